@@ -1,4 +1,5 @@
-// Command pelorus is the single binary for all Pelorus server roles and the command-line client. Run `pelorus help` for a list of commands. They are implemented in internal/cli.
+// Command pelorus is the single binary for all Pelorus server roles and the command-line client.
+// Run `pelorus help` for a list of commands. They are implemented in internal/cli.
 package main
 
 import (

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Table sizes, 100,000 rows in total. The sequences in ids.sql start after the last customer and order ID.
+// Table sizes, 100,000 rows in total. The sequences in ids.sql start after the last customer and
+// order ID.
 const (
 	customers = 5_000
 	orders    = 25_000
@@ -17,9 +18,18 @@ const (
 )
 
 var (
-	firstNames = []string{"Ada", "Ben", "Chloé", "Dimitri", "Eva", "Farah", "Goran", "Hana", "Ivo", "Jürgen", "Kaito", "Lúcia", "Mia", "Noor", "Olu", "Priya"}
-	lastNames  = []string{"Adeyemi", "Berg", "Costa", "Dubois", "Eriksen", "Fischer", "García", "Haddad", "Ito", "Jansen", "Kowalski", "Lindqvist", "Moreau", "Novák"}
-	cities     = []string{"Amsterdam", "Berlin", "København", "Lagos", "Lisboa", "London", "Madrid", "Oslo", "Osaka", "Paris", "Porto", "Praha", "Toronto", "Wellington"}
+	firstNames = []string{
+		"Ada", "Ben", "Chloé", "Dimitri", "Eva", "Farah", "Goran", "Hana", "Ivo", "Jürgen", "Kaito", "Lúcia", "Mia",
+		"Noor", "Olu", "Priya",
+	}
+	lastNames = []string{
+		"Adeyemi", "Berg", "Costa", "Dubois", "Eriksen", "Fischer", "García", "Haddad", "Ito", "Jansen", "Kowalski",
+		"Lindqvist", "Moreau", "Novák",
+	}
+	cities = []string{
+		"Amsterdam", "Berlin", "København", "Lagos", "Lisboa", "London", "Madrid", "Oslo", "Osaka", "Paris", "Porto",
+		"Praha", "Toronto", "Wellington",
+	}
 	categories = []string{"garden", "kitchen", "office", "sailing", "toys"}
 	goods      = []string{"compass", "kettle", "lamp", "notebook", "rope", "spade", "teapot", "whistle"}
 	states     = []string{"new", "paid", "shipped", "returned"}
@@ -42,7 +52,8 @@ func pick(r *rand.Rand, from []string) string { return from[r.IntN(len(from))] }
 func productRows(r *rand.Rand) table {
 	t := table{name: "product", columns: "id, name, category, price"}
 	for id := 1; id <= products; id++ {
-		t.rows = append(t.rows, fmt.Sprintf("(%d, '%s no. %d', '%s', %s)", id, pick(r, goods), id, pick(r, categories), price(id)))
+		t.rows = append(t.rows,
+			fmt.Sprintf("(%d, '%s no. %d', '%s', %s)", id, pick(r, goods), id, pick(r, categories), price(id)))
 	}
 	return t
 }
@@ -59,7 +70,8 @@ func customerRows(r *rand.Rand) table {
 	t := table{name: "customer", columns: "id, email, name, city, created_at"}
 	for id := 1; id <= customers; id++ {
 		first, last := pick(r, firstNames), pick(r, lastNames)
-		t.rows = append(t.rows, fmt.Sprintf("(%d, 'customer%d@example.com', '%s %s', '%s', '%s')", id, id, first, last, pick(r, cities), randomTime(r)))
+		t.rows = append(t.rows, fmt.Sprintf("(%d, 'customer%d@example.com', '%s %s', '%s', '%s')",
+			id, id, first, last, pick(r, cities), randomTime(r)))
 	}
 	return t
 }
@@ -70,7 +82,8 @@ func randomTime(r *rand.Rand) string {
 	return begin.Add(time.Duration(r.IntN(365*24*3600)) * time.Second).Format(time.DateTime)
 }
 
-// orderRows generates the orders and their items. Each order gets two or three items, so that the item count comes out exactly.
+// orderRows generates the orders and their items. Each order gets two or three items, so that the
+// item count comes out exactly.
 func orderRows(r *rand.Rand) []table {
 	head := table{name: "orders", columns: "id, customer_id, placed_at, status, total"}
 	lines := table{name: "order_item", columns: "order_id, line, customer_id, product_id, quantity, price"}
@@ -88,9 +101,11 @@ func orderRows(r *rand.Rand) []table {
 		for line := 1; line <= n; line++ {
 			product, quantity := 1+r.IntN(products), 1+r.IntN(4)
 			total += quantity * priceCents(product)
-			lines.rows = append(lines.rows, fmt.Sprintf("(%d, %d, %d, %d, %d, %s)", id, line, customer, product, quantity, price(product)))
+			lines.rows = append(lines.rows,
+				fmt.Sprintf("(%d, %d, %d, %d, %d, %s)", id, line, customer, product, quantity, price(product)))
 		}
-		head.rows = append(head.rows, fmt.Sprintf("(%d, %d, '%s', '%s', %d.%02d)", id, customer, randomTime(r), pick(r, states), total/100, total%100))
+		head.rows = append(head.rows, fmt.Sprintf("(%d, %d, '%s', '%s', %d.%02d)",
+			id, customer, randomTime(r), pick(r, states), total/100, total%100))
 	}
 	return []table{head, lines}
 }

@@ -1,4 +1,6 @@
-// Command shop loads the sample shop database and runs five queries against it. It is an ordinary gateway client: it uses the standard Go MySQL driver and is unaware of sharding. The files cluster.yaml, shop.sql and shop.json define its cluster.
+// Command shop loads the sample shop database and runs five queries against it. It is an ordinary
+// gateway client: it uses the standard Go MySQL driver and is unaware of sharding. The files
+// cluster.yaml, shop.sql and shop.json define its cluster.
 //
 //	pelorus up --detach --config examples/shop/cluster.yaml
 //	go run ./examples/shop
@@ -97,13 +99,17 @@ func load(ctx context.Context, db *sql.DB, t table) error {
 // sampleQueries run in this order. Each demonstrates a different kind of routing.
 var sampleQueries = []struct{ about, sql string }{
 	{"one customer by sharding key: routed to a single shard", "SELECT name, city FROM customer WHERE id = 4711"},
-	{"several customers: each matching shard receives only its own IDs", "SELECT id, name FROM customer WHERE id IN (7, 42, 1001) ORDER BY id"},
+	{"several customers: each matching shard receives only its own IDs",
+		"SELECT id, name FROM customer WHERE id IN (7, 42, 1001) ORDER BY id"},
 	{"one customer's purchases: a four-table join, sent unchanged to a single shard",
-		"SELECT o.id, o.status, p.name, i.quantity FROM customer c JOIN orders o ON o.customer_id = c.id JOIN order_item i ON i.customer_id = c.id AND i.order_id = o.id " +
+		"SELECT o.id, o.status, p.name, i.quantity FROM customer c JOIN orders o ON o.customer_id = c.id JOIN " +
+			"order_item i ON i.customer_id = c.id AND i.order_id = o.id " +
 			"JOIN product p ON p.id = i.product_id WHERE c.id = 42 ORDER BY o.id, i.line LIMIT 5"},
-	{"orders by status: every shard aggregates, and the gateway merges the results", "SELECT status, COUNT(*) AS orders, SUM(total) AS total FROM orders GROUP BY status ORDER BY status"},
+	{"orders by status: every shard aggregates, and the gateway merges the results",
+		"SELECT status, COUNT(*) AS orders, SUM(total) AS total FROM orders GROUP BY status ORDER BY status"},
 	{"top cities by revenue: joined on each shard, then merged, sorted and limited by the gateway",
-		"SELECT c.city, SUM(o.total) AS revenue FROM customer c JOIN orders o ON o.customer_id = c.id GROUP BY c.city ORDER BY revenue DESC LIMIT 3"},
+		"SELECT c.city, SUM(o.total) AS revenue FROM customer c JOIN orders o ON o.customer_id = c.id GROUP BY " +
+			"c.city ORDER BY revenue DESC LIMIT 3"},
 }
 
 func runSampleQueries(ctx context.Context, db *sql.DB, w io.Writer) error {

@@ -41,7 +41,8 @@ import (
 )
 
 const (
-	// registerRetryDelay is the delay between registration attempts while the topology is unreachable.
+	// registerRetryDelay is the delay between registration attempts while the topology is
+	// unreachable.
 	registerRetryDelay = time.Second
 	// topoTimeout bounds one request to the topology.
 	topoTimeout = 5 * time.Second
@@ -51,7 +52,8 @@ const (
 type Deps struct {
 	// Store replaces the etcd cluster named in the configuration.
 	Store topo.Store
-	// LeaseStore is a separate connection to the same etcd cluster, used only for the lease. It defaults to Store.
+	// LeaseStore is a separate connection to the same etcd cluster, used only for the lease. It
+	// defaults to Store.
 	LeaseStore topo.Store
 }
 
@@ -81,7 +83,8 @@ type Agent struct {
 	lease  *keeper.Keeper
 	peers  *peers.Peers
 	rejoin *rejoin.Rejoin
-	// fenceDB is a connection pool reserved for fencing after the lease lapses, so other work cannot delay the fence.
+	// fenceDB is a connection pool reserved for fencing after the lease lapses, so other work
+	// cannot delay the fence.
 	fenceDB     *dba.DB
 	redo        *txresolver.Resolver
 	streamer    *streamer.Streamer
@@ -97,7 +100,8 @@ type Agent struct {
 
 	// stateFile holds the state that must survive an agent restart.
 	stateFile *statefile.Store
-	// demoting counts the Demote calls in progress. Demote drains clients gracefully, so the reconcile loop does not fence the server while the count is positive.
+	// demoting counts the Demote calls in progress. Demote drains clients gracefully, so the
+	// reconcile loop does not fence the server while the count is positive.
 	demoting atomic.Int32
 	// setupCheckedAt is when the server's setup was last verified. It is guarded by op.
 	setupCheckedAt time.Time
@@ -113,7 +117,8 @@ type Agent struct {
 	reconciled DesiredState
 	view       *topo.ShardView
 	keyspace   *topov1.Keyspace
-	// latestShard is the shard record that was fetched when a request carried a newer term than view.
+	// latestShard is the shard record that was fetched when a request carried a newer term than
+	// view.
 	latestShard *topov1.Shard
 	// ownType is the tablet type according to the agent itself.
 	ownType topov1.TabletType
@@ -129,11 +134,13 @@ type Agent struct {
 	// ready is true if the server has the role that the topology assigns to it.
 	ready     bool
 	lastError string
-	// heartbeatDone is closed when the latest heartbeat write finishes. It is nil before the first heartbeat.
+	// heartbeatDone is closed when the latest heartbeat write finishes. It is nil before the first
+	// heartbeat.
 	heartbeatDone chan struct{}
 }
 
-// Run runs the agent until ctx is done or a fatal error occurs. It leaves the server untouched when it returns.
+// Run runs the agent until ctx is done or a fatal error occurs. It leaves the server untouched when
+// it returns.
 func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	return RunWith(ctx, cfg, log, Deps{})
 }
@@ -197,7 +204,8 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	return err
 }
 
-// openStores connects to etcd unless a store was injected. It opens one connection for general use and one for the lease.
+// openStores connects to etcd unless a store was injected. It opens one connection for general use
+// and one for the lease.
 func openStores(cfg Config, log *slog.Logger, deps Deps) (Deps, func(), error) {
 	var opened []topo.Store
 	closeAll := func() {
@@ -236,10 +244,14 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		return nil, err
 	}
 	a := &Agent{
-		cfg: cfg, creds: creds, log: log.With("tablet", cfg.Alias), deps: deps, stateFile: stateFile, started: time.Now(),
-		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1), newTablet: make(chan bool, 1),
-		hub: health.NewHub(), registry: prometheus.NewRegistry(), hostMonitor: health.NewHostMonitor(), hidden: hidden,
-		voter: lease.NewVoter(keeper.Boottime()), peers: peers.New(peers.Account{User: creds.DBA.User, Password: creds.DBA.Password}),
+		cfg: cfg, creds: creds, log: log.With("tablet", cfg.Alias), deps: deps, stateFile: stateFile,
+		started: time.Now(),
+		op:      make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1),
+		newTablet: make(chan bool, 1),
+		hub:       health.NewHub(), registry: prometheus.NewRegistry(), hostMonitor: health.NewHostMonitor(),
+		hidden: hidden,
+		voter:  lease.NewVoter(keeper.Boottime()),
+		peers:  peers.New(peers.Account{User: creds.DBA.User, Password: creds.DBA.Password}),
 	}
 	// The data directory of an adopted server is unknown, so its disk cannot be monitored.
 	network, addr, dir := "unix", cfg.Adopt, ""
@@ -250,8 +262,9 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		}
 		a.srv, err = mysqld.New(ctx, mysqld.Config{
 			Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort, Bind: cfg.ServerBind,
-			ServerID: uid, ReportHost: cfg.Host, BufferPoolBytes: cfg.BufferPoolBytes, PerformanceSchema: cfg.PerformanceSchema,
-			Extra: cfg.ServerOptions,
+			ServerID: uid, ReportHost: cfg.Host, BufferPoolBytes: cfg.BufferPoolBytes,
+			PerformanceSchema: cfg.PerformanceSchema,
+			Extra:             cfg.ServerOptions,
 		})
 		if err != nil {
 			return nil, err
@@ -262,14 +275,16 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	}
 	dbConfig := dba.Config{Network: network, Addr: addr, User: creds.DBA.User, Password: creds.DBA.Password}
 	a.db, a.fenceDB = dba.Open(dbConfig), dba.Open(dbConfig)
-	a.provisioner, a.accountLock = bootstrap.NewProvisioner(a.db, creds, a.srv == nil), bootstrap.NewAccountLock(a.db, creds.App.User)
+	a.provisioner, a.accountLock = bootstrap.NewProvisioner(a.db, creds, a.srv == nil),
+		bootstrap.NewAccountLock(a.db, creds.App.User)
 	a.reconnector = repl.NewReconnector(creds.DBA, a.runUnlessReceiverHeld, a.log)
 	a.reader = health.NewReader(a.db, dir, creds.App.User)
 	a.metrics = health.NewMetrics(a.registry, cfg.Alias, cfg.Keyspace, cfg.Shard)
 	return a, nil
 }
 
-// detectNewTablet determines, before registration, whether the tablet has neither data nor a topology record. It retries until the topology responds.
+// detectNewTablet determines, before registration, whether the tablet has neither data nor a
+// topology record. It retries until the topology responds.
 func (a *Agent) detectNewTablet(ctx context.Context) {
 	defer close(a.newTablet)
 	for lastLogged := ""; a.srv != nil && !a.srv.Initialized(); {
@@ -350,9 +365,11 @@ func (a *Agent) tabletRecord(l net.Listener) (*topov1.Tablet, error) {
 	return rec, nil
 }
 
-// watchTopology caches the latest shard view and keyspace record. The cached values stay in use while the topology is unreachable.
+// watchTopology caches the latest shard view and keyspace record. The cached values stay in use
+// while the topology is unreachable.
 func (a *Agent) watchTopology(ctx context.Context) {
-	shards, keyspaces := a.topo.WatchShard(ctx, a.cfg.Keyspace, a.cfg.Shard), a.topo.WatchKeyspaceRecord(ctx, a.cfg.Keyspace)
+	shards, keyspaces := a.topo.WatchShard(ctx, a.cfg.Keyspace, a.cfg.Shard),
+		a.topo.WatchKeyspaceRecord(ctx, a.cfg.Keyspace)
 	for shards != nil || keyspaces != nil {
 		select {
 		case view, ok := <-shards:
@@ -378,10 +395,12 @@ func (a *Agent) isReconciled() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.ready && a.view != nil && a.view.Tablets[a.cfg.Alias].GetType() == a.ownType &&
-		a.reconciled == ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State()).WithTempSource(a.tempSource, time.Now())
+		a.reconciled == ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State()).WithTempSource(
+			a.tempSource, time.Now())
 }
 
-// updateShardView stores a new shard view. If the keyspace record is not cached yet, it first tries to read it, so that the agent does not act without the keyspace's policy.
+// updateShardView stores a new shard view. If the keyspace record is not cached yet, it first tries
+// to read it, so that the agent does not act without the keyspace's policy.
 func (a *Agent) updateShardView(ctx context.Context, view *topo.ShardView) {
 	if _, keyspace := a.shardView(); keyspace == nil {
 		read, cancel := context.WithTimeout(ctx, topoTimeout)
@@ -415,7 +434,8 @@ func (a *Agent) triggerReconcile() {
 	}
 }
 
-// lockOperation waits for the previous operation on the server to finish. The caller must call the returned function to release the lock.
+// lockOperation waits for the previous operation on the server to finish. The caller must call the
+// returned function to release the lock.
 func (a *Agent) lockOperation(ctx context.Context) (end func(), err error) {
 	select {
 	case a.op <- struct{}{}:
@@ -425,7 +445,8 @@ func (a *Agent) lockOperation(ctx context.Context) (end func(), err error) {
 	}
 }
 
-// runUnlessReceiverHeld runs f as a serialized operation, unless StopReceiver is keeping the receiver stopped.
+// runUnlessReceiverHeld runs f as a serialized operation, unless StopReceiver is keeping the
+// receiver stopped.
 func (a *Agent) runUnlessReceiverHeld(ctx context.Context, f func(context.Context, *repl.Repl) error) error {
 	end, err := a.lockOperation(ctx)
 	if err != nil {
@@ -471,7 +492,8 @@ func (a *Agent) currentRepl() (*repl.Repl, error) {
 	return a.repl, nil
 }
 
-// setStopped records whether the server must stay down, and whether that persists across agent restarts.
+// setStopped records whether the server must stay down, and whether that persists across agent
+// restarts.
 func (a *Agent) setStopped(down, persist bool) error {
 	a.mu.Lock()
 	a.down = down

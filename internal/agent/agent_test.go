@@ -31,7 +31,8 @@ func TestShardLifecycle(t *testing.T) {
 			a, b, c := s.tablets[0], s.tablets[1], s.tablets[2]
 			for _, m := range s.tablets {
 				st := m.wait("a fenced server without a role", func(st *tabletv1.FullStatus) bool {
-					return st.GetServer().GetResponding() && st.GetServer().GetReadOnly() && st.ReignTerm == nil && st.GetFenced()
+					return st.GetServer().GetResponding() && st.GetServer().GetReadOnly() && st.ReignTerm == nil &&
+						st.GetFenced()
 				})
 				if pos := st.GetServer().GetExecuted(); pos != "" {
 					t.Errorf("a fresh server has position %q", pos)
@@ -43,18 +44,24 @@ func TestShardLifecycle(t *testing.T) {
 			b.wait("replication", replicating(a, true))
 			c.wait("replication", replicating(a, true))
 			st := a.wait("two ackers", lossless)
-			if ss := st.GetSemiSync(); !ss.GetSourceEnabled() || ss.GetWaitPoint() != "AFTER_SYNC" || ss.GetTimeoutMs() < 1<<31 {
+			if ss := st.GetSemiSync(); !ss.GetSourceEnabled() || ss.GetWaitPoint() != "AFTER_SYNC" ||
+				ss.GetTimeoutMs() < 1<<31 {
 				t.Errorf("semi-sync is not lossless: %v", ss)
 			}
 			for _, m := range s.tablets {
 				var left []string
-				if !m.eventually(func(st *tabletv1.FullStatus) bool { left = unexplainedFields(st); return len(left) == 0 }) {
+				if !m.eventually(func(st *tabletv1.FullStatus) bool {
+					left = unexplainedFields(st)
+					return len(left) == 0
+				}) {
 					t.Errorf("%s omits %v without a reason", m.cfg.Alias, left)
 				}
 				m.wait("two peers that answer", func(st *tabletv1.FullStatus) bool {
-					return len(st.GetPeers().GetList()) == 2 && !slices.ContainsFunc(st.GetPeers().GetList(), func(p *tabletv1.Peer) bool {
-						return p.GetAgent() != tabletv1.Contact_CONTACT_ANSWERS || p.GetServer() != tabletv1.Contact_CONTACT_ANSWERS
-					})
+					return len(st.GetPeers().GetList()) == 2 && !slices.ContainsFunc(st.GetPeers().GetList(),
+						func(p *tabletv1.Peer) bool {
+							return p.GetAgent() != tabletv1.Contact_CONTACT_ANSWERS ||
+								p.GetServer() != tabletv1.Contact_CONTACT_ANSWERS
+						})
 				})
 			}
 			t.Logf("shard ready after %v", time.Since(begin))
@@ -89,17 +96,23 @@ func unexplainedFields(st *tabletv1.FullStatus) []string {
 			part = part[:cut]
 		}
 		return slices.Contains([]string{
-			"lease.confirmations", "lease.granted_term", "lease.granted_left", "lease.revoked_term", "lease.lapsed_at", "lease.lapse_reason", // nothing went wrong
+			// Nothing went wrong.
+			"lease.confirmations", "lease.granted_term", "lease.granted_left", "lease.revoked_term", "lease.lapsed_at",
+			"lease.lapse_reason",
 			"host.paused_until",         // the host never paused
 			"server.commit_blocked_for", // not the primary
 			"redo.oldest_at",            // no redo records
-		}, field) || slices.Contains([]string{"lease.term", "lease.left", "lease.leadership_left"}, field) && st.GetOwnType() != topov1.TabletType_TABLET_TYPE_PRIMARY ||
+		}, field) || slices.Contains([]string{"lease.term", "lease.left", "lease.leadership_left"}, field) &&
+			st.GetOwnType() != topov1.TabletType_TABLET_TYPE_PRIMARY ||
 			strings.HasPrefix(field, "replication.") && !st.GetReplication().GetConfigured() ||
 			strings.HasPrefix(field, "lag") && !st.GetReplication().GetConfigured()
 	})
 }
 
-// TestFailover kills a primary that has an unacknowledged commit and promotes a replica. The client must not see that commit succeed, and no acknowledged commit may be lost. The former primary must not expose the errant row: MariaDB truncates its binlog and rejoins, while MySQL stays fenced and reports the GTID. Both save the transaction to a file.
+// TestFailover kills a primary that has an unacknowledged commit and promotes a replica. The client
+// must not see that commit succeed, and no acknowledged commit may be lost. The former primary must
+// not expose the errant row: MariaDB truncates its binlog and rejoins, while MySQL stays fenced and
+// reports the GTID. Both save the transaction to a file.
 func TestFailover(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -117,7 +130,9 @@ func TestFailover(t *testing.T) {
 				if n := s.count(a); n != "1" {
 					t.Errorf("the former primary has %s rows", n)
 				}
-				a.wait("the truncated transactions to be saved", func(st *tabletv1.FullStatus) bool { return st.GetErrant().GetFiles() == 1 })
+				a.wait("the truncated transactions to be saved", func(st *tabletv1.FullStatus) bool {
+					return st.GetErrant().GetFiles() == 1
+				})
 				r, err := a.client.ListErrant(t.Context(), connect.NewRequest(&tabletv1.ListErrantRequest{}))
 				if err != nil || len(r.Msg.GetFiles()) != 1 {
 					t.Fatalf("the files: %v, %v", r, err)
@@ -126,7 +141,8 @@ func TestFailover(t *testing.T) {
 				return
 			}
 			a.wait("the former primary to report its errant transactions", func(st *tabletv1.FullStatus) bool {
-				return strings.Contains(st.GetServer().GetLastError(), "transactions that 127.0.0.1:"+strconv.Itoa(b.cfg.ServerPort)+" lacks")
+				return strings.Contains(st.GetServer().GetLastError(),
+					"transactions that 127.0.0.1:"+strconv.Itoa(b.cfg.ServerPort)+" lacks")
 			})
 			if st := a.status(); !st.GetServer().GetOfflineMode() || !st.GetServer().GetSuperReadOnly() {
 				t.Errorf("the former primary is not fenced: %v", st.GetServer())
@@ -144,12 +160,15 @@ func TestFailover(t *testing.T) {
 	}
 }
 
-// lossless reports whether semi-sync is enabled with two replicas connected. A primary that was promoted before the replicas registered enables it once they connect.
+// lossless reports whether semi-sync is enabled with two replicas connected. A primary that was
+// promoted before the replicas registered enables it once they connect.
 func lossless(st *tabletv1.FullStatus) bool {
 	return st.GetSemiSync().GetSourceEnabled() && st.GetSemiSync().GetClients() == 2
 }
 
-// failOver stops the receivers, blocks a commit on its ACK, kills the primary and promotes the most advanced replica, as a control node would. It returns the result of the blocked commit, the new primary and the other replica.
+// failOver stops the receivers, blocks a commit on its ACK, kills the primary and promotes the most
+// advanced replica, as a control node would. It returns the result of the blocked commit, the new
+// primary and the other replica.
 func failOver(s *shard, a, b, c *member) (_ <-chan error, primary, other *member) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
@@ -185,7 +204,8 @@ func failOver(s *shard, a, b, c *member) (_ <-chan error, primary, other *member
 		s.t.Fatal(err)
 	}
 	s.setPrimary(2, b.cfg.Alias)
-	if _, err := b.client.Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{Term: proto.Uint64(2), SemiSync: proto.Bool(true)})); err != nil {
+	if _, err := b.client.Promote(ctx,
+		connect.NewRequest(&tabletv1.PromoteRequest{Term: proto.Uint64(2), SemiSync: proto.Bool(true)})); err != nil {
 		s.t.Fatalf("promote: %v", err)
 	}
 	b.wait("the new primary to open", writable)
@@ -208,7 +228,9 @@ func checkAgentRestart(s *shard, m *member) {
 		s.t.Fatalf("write while the agent is down: %v", err)
 	}
 	m.start()
-	after := m.wait("the new agent to find its role", func(st *tabletv1.FullStatus) bool { return writable(st) && st.Fenced != nil && !st.GetFenced() })
+	after := m.wait("the new agent to find its role", func(st *tabletv1.FullStatus) bool {
+		return writable(st) && st.Fenced != nil && !st.GetFenced()
+	})
 	if before.GetServer().GetPid() != after.GetServer().GetPid() {
 		s.t.Error("the server was restarted")
 	}
@@ -222,7 +244,10 @@ func checkPlannedReparent(s *shard, from, to, third *member) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
-	d, err := from.client.Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(1), Drain: durationpb.New(100 * time.Millisecond)}))
+	d, err := from.client.Demote(ctx,
+		connect.NewRequest(&tabletv1.DemoteRequest{
+			Term: proto.Uint64(1), Drain: durationpb.New(100 * time.Millisecond),
+		}))
 	if err != nil {
 		s.t.Fatalf("demote: %v", err)
 	}
@@ -241,17 +266,22 @@ func checkPlannedReparent(s *shard, from, to, third *member) {
 	if st := from.status(); writable(st) {
 		s.t.Fatal("a restarted agent opened a demoted server")
 	}
-	w, err := to.client.WaitPosition(ctx, connect.NewRequest(&tabletv1.WaitPositionRequest{Position: proto.String(d.Msg.GetPosition()), Timeout: durationpb.New(10 * time.Second)}))
+	w, err := to.client.WaitPosition(ctx,
+		connect.NewRequest(&tabletv1.WaitPositionRequest{
+			Position: proto.String(d.Msg.GetPosition()), Timeout: durationpb.New(10 * time.Second),
+		}))
 	if err != nil || !w.Msg.GetReached() {
 		s.t.Fatalf("the candidate does not reach %s: %v, %v", d.Msg.GetPosition(), w, err)
 	}
 	s.setPrimary(2, to.cfg.Alias)
-	if _, err := to.client.Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{Term: proto.Uint64(2), SemiSync: proto.Bool(true)})); err != nil {
+	if _, err := to.client.Promote(ctx,
+		connect.NewRequest(&tabletv1.PromoteRequest{Term: proto.Uint64(2), SemiSync: proto.Bool(true)})); err != nil {
 		s.t.Fatalf("promote: %v", err)
 	}
 	for _, m := range []*member{from, third} {
 		_, err := m.client.SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
-			Term: proto.Uint64(2), SourceAlias: &to.cfg.Alias, Host: proto.String("127.0.0.1"), Port: proto.Uint32(uint32(to.cfg.ServerPort)), Acks: proto.Bool(true),
+			Term: proto.Uint64(2), SourceAlias: &to.cfg.Alias, Host: proto.String("127.0.0.1"),
+			Port: proto.Uint32(uint32(to.cfg.ServerPort)), Acks: proto.Bool(true),
 		}))
 		if err != nil {
 			s.t.Fatalf("set source of %s: %v", m.cfg.Alias, err)
@@ -264,7 +294,9 @@ func checkPlannedReparent(s *shard, from, to, third *member) {
 	if st.GetReignTerm() != 2 {
 		s.t.Errorf("the new primary: %v", st)
 	}
-	if _, err := from.client.Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{Term: proto.Uint64(1)})); connect.CodeOf(err) != connect.CodeFailedPrecondition {
+	if _, err := from.client.Promote(ctx,
+		connect.NewRequest(&tabletv1.PromoteRequest{Term: proto.Uint64(1)})); connect.CodeOf(
+		err) != connect.CodeFailedPrecondition {
 		s.t.Errorf("a promotion of an old term: %v", err)
 	}
 }
@@ -302,7 +334,8 @@ func checkStopStart(s *shard, m, primary *member) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
-	stopped, err := m.client.StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: proto.Bool(true)}))
+	stopped, err := m.client.StopServer(ctx,
+		connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: proto.Bool(true)}))
 	if err != nil || stopped.Msg.Killed == nil || stopped.Msg.GetKilled() {
 		s.t.Fatalf("stop the server: %v, %v", stopped, err)
 	}
@@ -317,7 +350,9 @@ func checkStopStart(s *shard, m, primary *member) {
 	m.wait("replication to be back", replicating(primary, true))
 }
 
-// TestRestartedBeforeApplied restarts the promotion candidate before it has applied its relay log. It must become writable with all received transactions or not at all. MariaDB discards the relay log at a restart, and no other server may have those transactions.
+// TestRestartedBeforeApplied restarts the promotion candidate before it has applied its relay log.
+// It must become writable with all received transactions or not at all. MariaDB discards the relay
+// log at a restart, and no other server may have those transactions.
 func TestRestartedBeforeApplied(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -325,12 +360,15 @@ func TestRestartedBeforeApplied(t *testing.T) {
 			b := s.tablets[1]
 			b.wait("the first row", func(*tabletv1.FullStatus) bool { return s.count(b) == "1" })
 			ctx := t.Context()
-			lock, err := client.Dial(ctx, client.Config{Network: "unix", Addr: b.server().Socket(), User: s.creds.DBA.User, Password: s.creds.DBA.Password})
+			lock, err := client.Dial(ctx, client.Config{
+				Network: "unix", Addr: b.server().Socket(), User: s.creds.DBA.User, Password: s.creds.DBA.Password,
+			})
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer lock.Close()
-			if err := errors.Join(exec(ctx, lock, "BEGIN"), exec(ctx, lock, "SELECT * FROM shop.t")); err != nil { // holds a metadata lock
+			if err := errors.Join(exec(ctx, lock, "BEGIN"), exec(ctx, lock, "SELECT * FROM shop.t")); err != nil {
+				// Holds a metadata lock.
 				t.Fatal(err)
 			}
 			s.mustExec(a, "ALTER TABLE t COMMENT 'next'", "INSERT INTO t VALUES (2)")
@@ -339,11 +377,14 @@ func TestRestartedBeforeApplied(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			b.wait("a row that it has received and not applied", func(st *tabletv1.FullStatus) bool { // the third tablet may have acknowledged it
+			b.wait("a row that it has received and not applied", func(st *tabletv1.FullStatus) bool {
+				// The third tablet may have acknowledged it.
 				received, err := gtid.Parse(positions, st.GetReplication().GetReceived())
-				return err == nil && received.Contains(written).IsTrue() && st.GetReplication().GetReceived() != st.GetReplication().GetApplied()
+				return err == nil && received.Contains(written).IsTrue() &&
+					st.GetReplication().GetReceived() != st.GetReplication().GetApplied()
 			})
-			stopped, err := b.client.StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)}))
+			stopped, err := b.client.StopReceiver(ctx,
+				connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)}))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -351,7 +392,9 @@ func TestRestartedBeforeApplied(t *testing.T) {
 			if err := errors.Join(a.server().Kill(), b.server().Kill()); err != nil {
 				t.Fatal(err)
 			}
-			b.wait("its server to be back", func(st *tabletv1.FullStatus) bool { return st.GetServer().GetResponding() })
+			b.wait("its server to be back", func(st *tabletv1.FullStatus) bool {
+				return st.GetServer().GetResponding()
+			})
 			s.setPrimary(2, b.cfg.Alias)
 			if flavor != servers.MariaDB {
 				b.wait("it to open", writable)
@@ -361,16 +404,20 @@ func TestRestartedBeforeApplied(t *testing.T) {
 				return
 			}
 			b.wait("the missing transactions to be reported", func(st *tabletv1.FullStatus) bool {
-				return strings.Contains(st.GetServer().GetLastError(), "restarted before it had applied") && !writable(st)
+				return strings.Contains(st.GetServer().GetLastError(), "restarted before it had applied") &&
+					!writable(st)
 			})
 			d, err := b.client.Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(2)}))
 			if err != nil || !strings.Contains(d.Msg.GetPosition(), stopped.Msg.GetReceived()) {
 				t.Errorf("Demote returned %v, %v; received position was %s", d, err, stopped.Msg.GetReceived())
 			}
-			if _, err := b.client.UndoDemote(ctx, connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: proto.Uint64(2)})); connect.CodeOf(err) != connect.CodeFailedPrecondition {
+			if _, err := b.client.UndoDemote(ctx,
+				connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: proto.Uint64(2)})); connect.CodeOf(
+				err) != connect.CodeFailedPrecondition {
 				t.Errorf("UndoDemote was not rejected: %v", err)
 			}
-			if _, err := b.client.StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: proto.Bool(true)})); err != nil {
+			if _, err := b.client.StartServer(ctx,
+				connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: proto.Bool(true)})); err != nil {
 				t.Fatal(err)
 			}
 			b.wait("the server to become writable without the lost transactions", writable)
@@ -383,7 +430,9 @@ func TestRestartedBeforeApplied(t *testing.T) {
 	}
 }
 
-// TestPromotionBlockedByTableLock verifies that a new primary reports an applier that is blocked on a table lock, that the former primary does not advise a rebuild, and that the shard recovers once the lock is released.
+// TestPromotionBlockedByTableLock verifies that a new primary reports an applier that is blocked on
+// a table lock, that the former primary does not advise a rebuild, and that the shard recovers once
+// the lock is released.
 func TestPromotionBlockedByTableLock(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -395,7 +444,8 @@ func TestPromotionBlockedByTableLock(t *testing.T) {
 				if err := lock.Exec(ctx, "LOCK TABLES shop.t READ"); err != nil {
 					return err
 				}
-				s.mustExec(a, "ALTER TABLE t COMMENT 'next'", "INSERT INTO t VALUES (2)") // the INSERT cannot be applied in parallel with the DDL
+				// The INSERT cannot be applied in parallel with the DDL.
+				s.mustExec(a, "ALTER TABLE t COMMENT 'next'", "INSERT INTO t VALUES (2)")
 				ended, err := a.client.Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(1)}))
 				if err != nil {
 					return err
@@ -405,22 +455,28 @@ func TestPromotionBlockedByTableLock(t *testing.T) {
 				})
 				s.setPrimary(2, b.cfg.Alias)
 				b.wait("the blocked applier to be reported", func(st *tabletv1.FullStatus) bool {
-					return st.GetReplication().GetApplierBlocked() && strings.Contains(st.GetFenceReason(), "still applying")
+					return st.GetReplication().GetApplierBlocked() && strings.Contains(st.GetFenceReason(),
+						"still applying")
 				})
-				st := a.wait("the former primary to report why it does not replicate", func(st *tabletv1.FullStatus) bool { return strings.Contains(st.GetServer().GetLastError(), "refused") })
+				st := a.wait("the former primary to report why it does not replicate",
+					func(st *tabletv1.FullStatus) bool {
+						return strings.Contains(st.GetServer().GetLastError(), "refused")
+					})
 				if why := st.GetServer().GetLastError(); !strings.Contains(why, "no action is needed") {
 					t.Errorf("the former primary reports: %s", why)
 				}
 				shortCtx, cancel := context.WithTimeout(ctx, 15*time.Second) // half of convergeTimeout
 				defer cancel()
-				next, err := b.client.Demote(shortCtx, connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(2)}))
+				next, err := b.client.Demote(shortCtx,
+					connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(2)}))
 				if err != nil || next.Msg.GetPosition() != ended.Msg.GetPosition() {
 					t.Errorf("Demote returned %v, %v; received position is %s", next, err, ended.Msg.GetPosition())
 				}
 				if err := lock.Exec(ctx, "UNLOCK TABLES"); err != nil {
 					return err
 				}
-				_, err = b.client.UndoDemote(ctx, connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: proto.Uint64(2)}))
+				_, err = b.client.UndoDemote(ctx,
+					connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: proto.Uint64(2)}))
 				if connect.CodeOf(err) == connect.CodeDeadlineExceeded { // the agent keeps retrying
 					return nil
 				}

@@ -33,7 +33,8 @@ type shard struct {
 	topo    *topo.Topo
 	creds   credentials.Credentials
 	tablets []*member
-	// dir holds the tablet directories. credentials and binary are the paths of the credentials file and the server binary.
+	// dir holds the tablet directories. credentials and binary are the paths of the credentials
+	// file and the server binary.
 	dir, credentials, binary string
 }
 
@@ -70,7 +71,8 @@ func startShard(t *testing.T, flavor string, n int) *shard {
 	return s
 }
 
-// startShardWithPrimary starts a shard of three tablets, makes the first one primary with two semi-sync replicas, and runs the statements on it. It returns the shard and the primary.
+// startShardWithPrimary starts a shard of three tablets, makes the first one primary with two
+// semi-sync replicas, and runs the statements on it. It returns the shard and the primary.
 func startShardWithPrimary(t *testing.T, flavor string, statements ...string) (*shard, *member) {
 	t.Helper()
 	s := startShard(t, flavor, 3)
@@ -118,7 +120,8 @@ func (m *member) kill() {
 func (m *member) server() *mysqld.Server {
 	m.t.Helper()
 	srv, err := mysqld.New(context.Background(), mysqld.Config{
-		Dir: filepath.Join(m.cfg.Dir, "server"), Binary: m.cfg.ServerBinary, Port: m.cfg.ServerPort, Bind: "127.0.0.1", ServerID: 1,
+		Dir: filepath.Join(m.cfg.Dir, "server"), Binary: m.cfg.ServerBinary, Port: m.cfg.ServerPort,
+		Bind: "127.0.0.1", ServerID: 1,
 	})
 	if err != nil {
 		m.t.Fatal(err)
@@ -143,13 +146,17 @@ func (s *shard) setPrimary(term uint64, primary string) {
 	if term == 1 {
 		for _, m := range s.tablets {
 			if m.cfg.Alias == primary {
-				m.wait("the future primary to respond", func(st *tabletv1.FullStatus) bool { return st.GetServer().GetResponding() })
+				m.wait("the future primary to respond", func(st *tabletv1.FullStatus) bool {
+					return st.GetServer().GetResponding()
+				})
 			}
 		}
 		if err := s.topo.CreateKeyspace(ctx, &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
 			s.t.Fatal(err)
 		}
-		if err := s.topo.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("-80")}); err != nil {
+		if err := s.topo.CreateShard(ctx, &topov1.Shard{
+			Keyspace: proto.String("shop"), Name: proto.String("-80"),
+		}); err != nil {
 			s.t.Fatal(err)
 		}
 	}
@@ -182,7 +189,8 @@ func (m *member) wait(what string, cond func(*tabletv1.FullStatus) bool) *tablet
 	return last
 }
 
-// waitTimeout bounds each wait for an expected condition. Initializing three MySQL servers at once takes a minute on a busy machine.
+// waitTimeout bounds each wait for an expected condition. Initializing three MySQL servers at once
+// takes a minute on a busy machine.
 const waitTimeout = 3 * time.Minute
 
 // eventually reports whether the status satisfies cond within 30 seconds.
@@ -212,7 +220,8 @@ func writable(s *tabletv1.FullStatus) bool {
 func replicating(from *member, acks bool) func(*tabletv1.FullStatus) bool {
 	return func(s *tabletv1.FullStatus) bool {
 		r := s.GetReplication()
-		return s.GetServer().GetReadOnly() && !s.GetServer().GetOfflineMode() && r.GetConfigured() && r.GetSourcePort() == uint32(from.cfg.ServerPort) &&
+		return s.GetServer().GetReadOnly() && !s.GetServer().GetOfflineMode() && r.GetConfigured() &&
+			r.GetSourcePort() == uint32(from.cfg.ServerPort) &&
 			r.GetReceiver() == "Yes" && r.GetApplier() == "Yes" && s.GetSemiSync().GetReplicaActive() == acks
 	}
 }
@@ -222,7 +231,8 @@ func (s *shard) app(m *member, database string) (*client.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	return client.Dial(ctx, client.Config{
-		Network: "tcp", Addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(m.cfg.ServerPort)), User: s.creds.App.User, Password: s.creds.App.Password, Database: database,
+		Network: "tcp", Addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(m.cfg.ServerPort)), User: s.creds.App.User,
+		Password: s.creds.App.Password, Database: database,
 	})
 }
 

@@ -1,6 +1,10 @@
-// Package agent implements the `tablet` role. An agent runs next to one MySQL or MariaDB server. It keeps the server running, applies the role assigned in the topology, reports the server's status and serves RPCs from control nodes.
+// Package agent implements the `tablet` role. An agent runs next to one MySQL or MariaDB server. It
+// keeps the server running, applies the role assigned in the topology, reports the server's status
+// and serves RPCs from control nodes.
 //
-// The agent is not in the query path: it can be killed and restarted at any time without affecting a healthy server. It does not choose the primary, and it makes its server writable only if the tablet is primary in the newest term that the agent knows.
+// The agent is not in the query path: it can be killed and restarted at any time without affecting
+// a healthy server. It does not choose the primary, and it makes its server writable only if the
+// tablet is primary in the newest term that the agent knows.
 package agent
 
 import (
@@ -19,11 +23,13 @@ import (
 
 // Config is the agent's startup configuration. Start from DefaultConfig.
 type Config struct {
-	// Alias is the tablet's name, CELL-UID. The UID also becomes the server_id, so it must be unique in the cluster.
+	// Alias is the tablet's name, CELL-UID. The UID also becomes the server_id, so it must be
+	// unique in the cluster.
 	Alias string
 	// Keyspace and Shard identify the shard that the tablet belongs to.
 	Keyspace, Shard string
-	// Type is the type to register with if the topology has no record of the tablet yet: replica, rdonly, spare, drained.
+	// Type is the type to register with if the topology has no record of the tablet yet: replica,
+	// rdonly, spare, drained.
 	Type string
 	// Dir holds the server and the agent's own files.
 	Dir string
@@ -32,7 +38,8 @@ type Config struct {
 	// Host is the advertised host name or address of the agent and its server.
 	Host string
 
-	// Etcd lists the topology endpoints. Prefix is the cluster's key prefix, or empty for the default.
+	// Etcd lists the topology endpoints. Prefix is the cluster's key prefix, or empty for the
+	// default.
 	Etcd   []string
 	Prefix string
 	// Credentials is the path of the file that defines the database accounts.
@@ -47,22 +54,29 @@ type Config struct {
 	BufferPoolBytes int64
 	// PerformanceSchema turns the server's performance schema on; it costs about 100 MB on MySQL.
 	PerformanceSchema bool
-	// ServerOptions are additional lines for the server's option file. They override the agent's settings.
+	// ServerOptions are additional lines for the server's option file. They override the agent's
+	// settings.
 	ServerOptions []string
-	// Adopt is the socket path or HOST:PORT of a server that is started and stopped externally. The Pelorus DBA account must already exist on it.
+	// Adopt is the socket path or HOST:PORT of a server that is started and stopped externally. The
+	// Pelorus DBA account must already exist on it.
 	Adopt string
 
-	// DBName is the keyspace's database. It defaults to the name in the keyspace record, and then to the keyspace name.
+	// DBName is the keyspace's database. It defaults to the name in the keyspace record, and then
+	// to the keyspace name.
 	DBName string
-	// HeartbeatInterval is how often a primary writes its heartbeat row. StatusInterval is how often the agent polls the server's status.
+	// HeartbeatInterval is how often a primary writes its heartbeat row. StatusInterval is how
+	// often the agent polls the server's status.
 	HeartbeatInterval, StatusInterval time.Duration
-	// ReconcileInterval is how often the agent reconciles the server with its desired state when no event triggers a pass.
+	// ReconcileInterval is how often the agent reconciles the server with its desired state when no
+	// event triggers a pass.
 	ReconcileInterval time.Duration
-	// Lease is the TTL of the primary's lease. The agent fences the server before the lease expires.
+	// Lease is the TTL of the primary's lease. The agent fences the server before the lease
+	// expires.
 	Lease time.Duration
 	// MinFreeBytes is the free disk space below which the agent reports itself unhealthy.
 	MinFreeBytes uint64
-	// HideStatusFields lists status fields to omit, by field number, such as "11,12.4". Tests use it to imitate an older release.
+	// HideStatusFields lists status fields to omit, by field number, such as "11,12.4". Tests use
+	// it to imitate an older release.
 	HideStatusFields string
 }
 
@@ -71,7 +85,8 @@ func DefaultConfig() Config {
 	return Config{
 		Type: "replica", Listen: "127.0.0.1:15100", Host: "127.0.0.1",
 		ServerPort: 16000, ServerBind: "127.0.0.1", BufferPoolBytes: 128 << 20,
-		Lease: leadership.LeaseTTL, HeartbeatInterval: time.Second, StatusInterval: 500 * time.Millisecond, ReconcileInterval: time.Second, MinFreeBytes: 256 << 20,
+		Lease: leadership.LeaseTTL, HeartbeatInterval: time.Second, StatusInterval: 500 * time.Millisecond,
+		ReconcileInterval: time.Second, MinFreeBytes: 256 << 20,
 	}
 }
 
@@ -104,16 +119,21 @@ func (c *Config) Validate() error {
 	bad(len(c.Etcd) == 0, "at least one etcd endpoint is required")
 	bad(c.Credentials == "", "a credentials file is required")
 	if c.Adopt == "" {
-		bad(!filepath.IsAbs(c.ServerBinary), "server binary %q must be an absolute path unless a running server is adopted", c.ServerBinary)
+		bad(!filepath.IsAbs(c.ServerBinary),
+			"server binary %q must be an absolute path unless a running server is adopted", c.ServerBinary)
 		bad(c.ServerPort < 1 || c.ServerPort > 65535, "server port %d is not between 1 and 65535", c.ServerPort)
 		bad(net.ParseIP(c.ServerBind) == nil, "server bind address %q is not an IP address", c.ServerBind)
 	} else {
 		bad(c.ServerBinary != "", "cannot both adopt a running server and specify a server binary")
 	}
-	bad(c.HeartbeatInterval < 100*time.Millisecond || c.HeartbeatInterval > time.Minute, "heartbeat interval %v is not between 100ms and 1m", c.HeartbeatInterval)
-	bad(c.StatusInterval < 50*time.Millisecond || c.StatusInterval > 500*time.Millisecond, "status interval %v is not between 50ms and 500ms", c.StatusInterval)
-	bad(c.ReconcileInterval < 100*time.Millisecond || c.ReconcileInterval > time.Hour, "reconcile interval %v is not between 100ms and 1h", c.ReconcileInterval)
-	bad(c.Lease < topo.MinLockTTL || c.Lease > time.Minute || c.Lease%time.Second != 0, "lease %v is not a whole number of seconds between 2s and 1m", c.Lease)
+	bad(c.HeartbeatInterval < 100*time.Millisecond || c.HeartbeatInterval > time.Minute,
+		"heartbeat interval %v is not between 100ms and 1m", c.HeartbeatInterval)
+	bad(c.StatusInterval < 50*time.Millisecond || c.StatusInterval > 500*time.Millisecond,
+		"status interval %v is not between 50ms and 500ms", c.StatusInterval)
+	bad(c.ReconcileInterval < 100*time.Millisecond || c.ReconcileInterval > time.Hour,
+		"reconcile interval %v is not between 100ms and 1h", c.ReconcileInterval)
+	bad(c.Lease < topo.MinLockTTL || c.Lease > time.Minute || c.Lease%time.Second != 0,
+		"lease %v is not a whole number of seconds between 2s and 1m", c.Lease)
 	return errors.Join(errs...)
 }
 

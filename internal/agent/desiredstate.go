@@ -16,7 +16,8 @@ type Role int
 
 // The server roles.
 const (
-	// RoleUnknown leaves the server untouched, because the shard record has not been read or is older than a term the agent has seen.
+	// RoleUnknown leaves the server untouched, because the shard record has not been read or is
+	// older than a term the agent has seen.
 	RoleUnknown Role = iota
 	// RoleFenced keeps the server fenced, because it has no source to replicate from.
 	RoleFenced
@@ -38,16 +39,21 @@ type DesiredState struct {
 	Port uint32
 	// Acks is true if the server sends semi-sync ACKs. It applies to RoleReplica.
 	Acks bool
-	// SemiSync is true if commits must wait for an ACK. DurabilityNone is true if the keyspace's policy disables semi-sync altogether. Both apply to RolePrimary.
+	// SemiSync is true if commits must wait for an ACK. DurabilityNone is true if the keyspace's
+	// policy disables semi-sync altogether. Both apply to RolePrimary.
 	SemiSync, DurabilityNone bool
-	// LockAppAccount is true if the shard is not serving, so that applications must be locked out. It applies to RolePrimary.
+	// LockAppAccount is true if the shard is not serving, so that applications must be locked out.
+	// It applies to RolePrimary.
 	LockAppAccount bool
 	// TemporarySource is true if the source is not the shard's primary. It applies to RoleReplica.
 	TemporarySource bool
 }
 
-// ComputeDesiredState derives a tablet's desired state from the topology and the agent's persistent state. It is a pure function.
-func ComputeDesiredState(alias string, view *topo.ShardView, keyspace *topov1.Keyspace, s statefile.State) DesiredState {
+// ComputeDesiredState derives a tablet's desired state from the topology and the agent's persistent
+// state. It is a pure function.
+func ComputeDesiredState(
+	alias string, view *topo.ShardView, keyspace *topov1.Keyspace, s statefile.State,
+) DesiredState {
 	if view == nil {
 		return DesiredState{Role: RoleUnknown, Reason: "the topology has not been read yet"}
 	}
@@ -57,7 +63,8 @@ func ComputeDesiredState(alias string, view *topo.ShardView, keyspace *topov1.Ke
 	}
 	d := DesiredState{Term: shard.GetTerm(), Primary: shard.GetPrimary()}
 	if d.Term < s.Term {
-		d.Reason = fmt.Sprintf("the shard record is in term %d, but this tablet has already seen term %d", d.Term, s.Term)
+		d.Reason = fmt.Sprintf("the shard record is in term %d, but this tablet has already seen term %d",
+			d.Term, s.Term)
 		return d
 	}
 	if d.Primary == alias {
@@ -66,7 +73,8 @@ func ComputeDesiredState(alias string, view *topo.ShardView, keyspace *topov1.Ke
 			return d
 		}
 		d.Role, d.SemiSync = RolePrimary, durability.SemiSync(keyspace, view.Tablets, alias)
-		d.DurabilityNone, d.LockAppAccount = keyspace.GetDurability() == topov1.Durability_DURABILITY_NONE, IsNonServing(shard)
+		d.DurabilityNone, d.LockAppAccount = keyspace.GetDurability() == topov1.Durability_DURABILITY_NONE,
+			IsNonServing(shard)
 		return d
 	}
 	source, ok := view.Tablets[d.Primary]
@@ -79,7 +87,8 @@ func ComputeDesiredState(alias string, view *topo.ShardView, keyspace *topov1.Ke
 	return d
 }
 
-// TempSource is a source that a replica uses instead of the shard's primary during a reparent. It either has transactions that the replica lacks or is about to become primary.
+// TempSource is a source that a replica uses instead of the shard's primary during a reparent. It
+// either has transactions that the replica lacks or is about to become primary.
 type TempSource struct {
 	// Until is the expiry time, which guards against a crash of the requesting control node.
 	Until  time.Time
@@ -90,16 +99,19 @@ type TempSource struct {
 	Acks   bool
 }
 
-// WithTempSource returns d with its source replaced. It returns d unchanged unless d is a replica and source is unexpired, belongs to the same term and is not the primary.
+// WithTempSource returns d with its source replaced. It returns d unchanged unless d is a replica
+// and source is unexpired, belongs to the same term and is not the primary.
 func (d DesiredState) WithTempSource(source *TempSource, now time.Time) DesiredState {
-	if source == nil || d.Role != RoleReplica || source.Term != d.Term || source.Source == d.Primary || now.After(source.Until) {
+	if source == nil || d.Role != RoleReplica || source.Term != d.Term || source.Source == d.Primary ||
+		now.After(source.Until) {
 		return d
 	}
 	d.Host, d.Port, d.Acks, d.TemporarySource = source.Host, source.Port, source.Acks, true
 	return d
 }
 
-// IsNonServing reports whether a shard is not serving. Records from old releases lack the field and count as serving.
+// IsNonServing reports whether a shard is not serving. Records from old releases lack the field and
+// count as serving.
 func IsNonServing(shard *topov1.Shard) bool {
 	return shard != nil && shard.Serving != nil && !shard.GetServing()
 }

@@ -28,8 +28,10 @@ func newShardView(term uint64, primary string, tablets ...*topov1.Tablet) *topo.
 }
 
 func TestComputeDesiredState(t *testing.T) {
-	const replica, rdonly, primary = topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY, topov1.TabletType_TABLET_TYPE_PRIMARY
-	one, two, three := newTabletRecord("z-1", primary, 1), newTabletRecord("z-2", replica, 2), newTabletRecord("z-3", replica, 3)
+	const replica, rdonly, primary = topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY,
+		topov1.TabletType_TABLET_TYPE_PRIMARY
+	one, two, three := newTabletRecord("z-1", primary, 1), newTabletRecord("z-2", replica, 2),
+		newTabletRecord("z-3", replica, 3)
 	all := newShardView(5, "z-1", one, two, three)
 	for _, c := range []struct {
 		name  string
@@ -39,17 +41,29 @@ func TestComputeDesiredState(t *testing.T) {
 		want  agent.DesiredState
 	}{
 		{"nothing is known", "z-1", nil, statefile.State{}, agent.DesiredState{Role: agent.RoleUnknown}},
-		{"no shard record", "z-1", newShardView(0, "", one), statefile.State{}, agent.DesiredState{Role: agent.RoleFenced}},
-		{"the primary", "z-1", all, statefile.State{}, agent.DesiredState{Role: agent.RolePrimary, Term: 5, Primary: "z-1", SemiSync: true}},
-		{"the primary, demoted", "z-1", all, statefile.State{Term: 5, DemotedTerm: 5}, agent.DesiredState{Role: agent.RoleFenced, Term: 5, Primary: "z-1"}},
-		{"the primary, demoted in an older term", "z-1", all, statefile.State{Term: 5, DemotedTerm: 4}, agent.DesiredState{Role: agent.RolePrimary, Term: 5, Primary: "z-1", SemiSync: true}},
-		{"the shard record is older than the persisted term", "z-1", all, statefile.State{Term: 6}, agent.DesiredState{Role: agent.RoleUnknown, Term: 5, Primary: "z-1"}},
-		{"a replica", "z-2", all, statefile.State{Term: 5}, agent.DesiredState{Role: agent.RoleReplica, Term: 5, Primary: "z-1", Host: "127.0.0.1", Port: 1, Acks: true}},
-		{"a former primary acknowledges too", "z-1", newShardView(6, "z-2", one, two), statefile.State{Term: 5, DemotedTerm: 5},
-			agent.DesiredState{Role: agent.RoleReplica, Term: 6, Primary: "z-2", Host: "127.0.0.1", Port: 2, Acks: true}},
-		{"rdonly does not acknowledge", "z-9", newShardView(6, "z-2", two, newTabletRecord("z-9", rdonly, 9)), statefile.State{},
+		{"no shard record", "z-1", newShardView(0, "", one), statefile.State{},
+			agent.DesiredState{Role: agent.RoleFenced}},
+		{"the primary", "z-1", all, statefile.State{},
+			agent.DesiredState{Role: agent.RolePrimary, Term: 5, Primary: "z-1", SemiSync: true}},
+		{"the primary, demoted", "z-1", all, statefile.State{Term: 5, DemotedTerm: 5},
+			agent.DesiredState{Role: agent.RoleFenced, Term: 5, Primary: "z-1"}},
+		{"the primary, demoted in an older term", "z-1", all, statefile.State{Term: 5, DemotedTerm: 4},
+			agent.DesiredState{Role: agent.RolePrimary, Term: 5, Primary: "z-1", SemiSync: true}},
+		{"the shard record is older than the persisted term", "z-1", all, statefile.State{Term: 6},
+			agent.DesiredState{Role: agent.RoleUnknown, Term: 5, Primary: "z-1"}},
+		{"a replica", "z-2", all, statefile.State{Term: 5}, agent.DesiredState{
+			Role: agent.RoleReplica, Term: 5, Primary: "z-1", Host: "127.0.0.1", Port: 1, Acks: true,
+		}},
+		{"a former primary acknowledges too", "z-1", newShardView(6, "z-2", one, two),
+			statefile.State{Term: 5, DemotedTerm: 5},
+			agent.DesiredState{
+				Role: agent.RoleReplica, Term: 6, Primary: "z-2", Host: "127.0.0.1", Port: 2, Acks: true,
+			}},
+		{"rdonly does not acknowledge", "z-9", newShardView(6, "z-2", two, newTabletRecord("z-9", rdonly, 9)),
+			statefile.State{},
 			agent.DesiredState{Role: agent.RoleReplica, Term: 6, Primary: "z-2", Host: "127.0.0.1", Port: 2}},
-		{"the primary has no record", "z-1", newShardView(6, "z-8", one), statefile.State{}, agent.DesiredState{Role: agent.RoleFenced, Term: 6, Primary: "z-8"}},
+		{"the primary has no record", "z-1", newShardView(6, "z-8", one), statefile.State{},
+			agent.DesiredState{Role: agent.RoleFenced, Term: 6, Primary: "z-8"}},
 	} {
 		got := agent.ComputeDesiredState(c.alias, c.view, nil, c.state)
 		got.Reason = ""
@@ -59,10 +73,13 @@ func TestComputeDesiredState(t *testing.T) {
 	}
 }
 
-// TestWithTempSource verifies that a temporary source applies only to a replica, and only in the term in which it was set.
+// TestWithTempSource verifies that a temporary source applies only to a replica, and only in the
+// term in which it was set.
 func TestWithTempSource(t *testing.T) {
 	asReplica := agent.DesiredState{Role: agent.RoleReplica, Term: 5, Primary: "z-1", Host: "h", Port: 1, Acks: true}
-	redirected := agent.DesiredState{Role: agent.RoleReplica, Term: 5, Primary: "z-1", Host: "h", Port: 3, TemporarySource: true}
+	redirected := agent.DesiredState{
+		Role: agent.RoleReplica, Term: 5, Primary: "z-1", Host: "h", Port: 3, TemporarySource: true,
+	}
 	now := time.Now()
 	asPrimary := agent.DesiredState{Role: agent.RolePrimary, Term: 5, Primary: "z-2"}
 	temp := func(term uint64, source string) *agent.TempSource {

@@ -24,25 +24,33 @@ import (
 )
 
 const (
-	// leaseWaitTimeout is how long an operation waits for the lease, which normally takes milliseconds. A lease acquired later triggers a reconcile pass.
+	// leaseWaitTimeout is how long an operation waits for the lease, which normally takes
+	// milliseconds. A lease acquired later triggers a reconcile pass.
 	leaseWaitTimeout = 500 * time.Millisecond
-	// fenceTimeout bounds one attempt to fence the local server. The next reconcile pass retries after a timeout.
+	// fenceTimeout bounds one attempt to fence the local server. The next reconcile pass retries
+	// after a timeout.
 	fenceTimeout = time.Second
-	// persistTimeout bounds writing a demotion to the state file, which normally takes milliseconds.
+	// persistTimeout bounds writing a demotion to the state file, which normally takes
+	// milliseconds.
 	persistTimeout = time.Second
-	// minRevocationDuration is how long a demotion or revocation stays in effect before the agent checks whether the reparent was abandoned.
+	// minRevocationDuration is how long a demotion or revocation stays in effect before the agent
+	// checks whether the reparent was abandoned.
 	minRevocationDuration = 8 * time.Second
-	// reparentCheckTimeout bounds the check for a running reparent, which blocks other operations on the server.
+	// reparentCheckTimeout bounds the check for a running reparent, which blocks other operations
+	// on the server.
 	reparentCheckTimeout = 500 * time.Millisecond
-	// termCheckTimeout bounds validating a term against the shard record. It is half the timeout that a primary uses for lease grant requests.
+	// termCheckTimeout bounds validating a term against the shard record. It is half the timeout
+	// that a primary uses for lease grant requests.
 	termCheckTimeout = 500 * time.Millisecond
 	// remoteFenceTimeout bounds fencing the server of another tablet.
 	remoteFenceTimeout = 3 * time.Second
-	// responseMargin is how long before the caller's deadline a remote fence gives up, so that the caller still learns whether the server was writable.
+	// responseMargin is how long before the caller's deadline a remote fence gives up, so that the
+	// caller still learns whether the server was writable.
 	responseMargin = 200 * time.Millisecond
 )
 
-// errLeadershipUnconfirmed means that the tablet is the designated primary but holds neither the lease nor a quorum of lease grants.
+// errLeadershipUnconfirmed means that the tablet is the designated primary but holds neither the
+// lease nor a quorum of lease grants.
 var errLeadershipUnconfirmed = errors.New("cannot confirm leadership")
 
 // newKeeper creates the keeper of this tablet's lease.
@@ -60,14 +68,17 @@ func peerTablets(alias string, view *topo.ShardView) map[string]*topov1.Tablet {
 	return out
 }
 
-// ensureLeadership waits briefly for this tablet to hold the lease, and fences the server if it does not. If the lease has lapsed, it also fences before waiting, because the attempt made at the lapse may have failed.
+// ensureLeadership waits briefly for this tablet to hold the lease, and fences the server if it
+// does not. If the lease has lapsed, it also fences before waiting, because the attempt made at the
+// lapse may have failed.
 func (a *Agent) ensureLeadership(ctx context.Context, rp *repl.Repl, d DesiredState) error {
 	if a.lease.Holds(d.Term) {
 		return nil
 	}
 	if a.lease.Lapsed(d.Term) {
 		if err := a.fenceNow(ctx, rp); err != nil {
-			a.log.Error("server_not_fenced", "term", d.Term, "error", err, "next", "retrying until the server is fenced or the lease is reacquired")
+			a.log.Error("server_not_fenced", "term", d.Term, "error", err,
+				"next", "retrying until the server is fenced or the lease is reacquired")
 		}
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, leaseWaitTimeout)
@@ -76,7 +87,8 @@ func (a *Agent) ensureLeadership(ctx context.Context, rp *repl.Repl, d DesiredSt
 	if err == nil {
 		return nil
 	}
-	err = fmt.Errorf("%w in term %d by the lease or by a quorum of the shard's tablets: %w", errLeadershipUnconfirmed, d.Term, err)
+	err = fmt.Errorf("%w in term %d by the lease or by a quorum of the shard's tablets: %w",
+		errLeadershipUnconfirmed, d.Term, err)
 	a.setFence(err.Error())
 	a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
 	err = errors.Join(err, a.fenceNow(ctx, rp))
@@ -91,7 +103,8 @@ func (a *Agent) fenceNow(ctx context.Context, rp *repl.Repl) error {
 	return rp.FenceOnLeaseLoss(ctx, a.fenceDB)
 }
 
-// onLeaseLapse fences the server because leadership can no longer be confirmed. It does not wait for other operations.
+// onLeaseLapse fences the server because leadership can no longer be confirmed. It does not wait
+// for other operations.
 func (a *Agent) onLeaseLapse(ctx context.Context, term uint64, reason string) {
 	a.setFence(reason)
 	a.setReady(false)
@@ -102,7 +115,8 @@ func (a *Agent) onLeaseLapse(ctx context.Context, term uint64, reason string) {
 	}
 	begin := time.Now()
 	if err := a.fenceNow(ctx, rp); err != nil {
-		a.log.Error("server_not_fenced", "term", term, "error", err, "next", "retrying until the server is fenced or the lease is reacquired")
+		a.log.Error("server_not_fenced", "term", term, "error", err,
+			"next", "retrying until the server is fenced or the lease is reacquired")
 		return
 	}
 	a.log.Warn("server_fenced", "term", term, "took", time.Since(begin).Round(time.Millisecond), "reason", reason)
@@ -117,7 +131,9 @@ func (a *Agent) peer(alias string) (*topov1.Tablet, error) {
 	return view.Tablets[alias], nil
 }
 
-func (a *Agent) requestLeaseGrant(ctx context.Context, alias string, term uint64) (resp *tabletv1.ConfirmLeadershipResponse, seen bool, err error) {
+func (a *Agent) requestLeaseGrant(
+	ctx context.Context, alias string, term uint64,
+) (resp *tabletv1.ConfirmLeadershipResponse, seen bool, err error) {
 	t, err := a.peer(alias)
 	if err != nil {
 		return nil, false, err
@@ -126,11 +142,15 @@ func (a *Agent) requestLeaseGrant(ctx context.Context, alias string, term uint64
 	return a.peers.RequestGrant(ctx, t, a.cfg.Alias, view.Tablets[a.cfg.Alias], term)
 }
 
-// ConfirmLeadership gives the primary a time-limited lease grant. It refuses if this tablet knows of a newer term or a different primary, or has revoked the term.
-func (s *service) ConfirmLeadership(ctx context.Context, req *connect.Request[tabletv1.ConfirmLeadershipRequest]) (*connect.Response[tabletv1.ConfirmLeadershipResponse], error) {
+// ConfirmLeadership gives the primary a time-limited lease grant. It refuses if this tablet knows
+// of a newer term or a different primary, or has revoked the term.
+func (s *service) ConfirmLeadership(
+	ctx context.Context, req *connect.Request[tabletv1.ConfirmLeadershipRequest],
+) (*connect.Response[tabletv1.ConfirmLeadershipResponse], error) {
 	a, term, alias := s.agent, req.Msg.GetTerm(), req.Msg.GetAlias()
 	if term == 0 || alias == "" || alias == a.cfg.Alias {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a lease grant request requires a term and the alias of another tablet"))
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			errors.New("a lease grant request requires a term and the alias of another tablet"))
 	}
 	// A granted term is persisted below, so that no older term can be granted afterward.
 	if view, _ := a.shardView(); view != nil && view.Shard.GetTerm() == term && view.Shard.GetPrimary() != alias {
@@ -159,7 +179,10 @@ func (s *service) ConfirmLeadership(ctx context.Context, req *connect.Request[ta
 	return connect.NewResponse(resp), nil
 }
 
-// persistDemotion records this tablet's demotion in the state file. If the write fails or stalls, a restart could lose the demotion. In that case the agent disconnects the clients and releases the lease instead, so that a live agent with a failed disk does not block the failover. A restarted agent must reacquire the lease before it enables writes.
+// persistDemotion records this tablet's demotion in the state file. If the write fails or stalls, a
+// restart could lose the demotion. In that case the agent disconnects the clients and releases the
+// lease instead, so that a live agent with a failed disk does not block the failover. A restarted
+// agent must reacquire the lease before it enables writes.
 func (a *Agent) persistDemotion(ctx context.Context, term uint64) error {
 	written := make(chan error, 1)
 	go func() {
@@ -167,7 +190,8 @@ func (a *Agent) persistDemotion(ctx context.Context, term uint64) error {
 	}()
 	timer := time.NewTimer(persistTimeout)
 	defer timer.Stop()
-	reason := fmt.Sprintf("the primary of term %d was demoted, but the agent could not write the demotion to disk", term)
+	reason := fmt.Sprintf("the primary of term %d was demoted, but the agent could not write the demotion to disk",
+		term)
 	select {
 	case err := <-written:
 		if err == nil {
@@ -187,7 +211,8 @@ func (a *Agent) persistDemotion(ctx context.Context, term uint64) error {
 	} else if err == nil {
 		err = a.fenceNow(ctx, rp)
 	}
-	if errors.Is(err, repl.ErrTimeout) && rp.Flavor().IsMariaDB() && a.srv != nil { // it cannot commit but would accept readers again
+	if errors.Is(err, repl.ErrTimeout) && rp.Flavor().IsMariaDB() && a.srv != nil {
+		// It cannot commit but would accept readers again.
 		go func() { _ = a.srv.Kill() }()
 	} else if err != nil && !errors.Is(err, repl.ErrTimeout) {
 		return fmt.Errorf("%s; failed to disconnect clients: %w", reason, err)
@@ -205,7 +230,10 @@ func viewTerm(view *topo.ShardView) uint64 {
 	return view.Shard.GetTerm()
 }
 
-// validateTerm rejects a term that may not exist. The agent persists the highest term it sees, and assigns no role until the shard record reaches that term. Every term starts in the shard record, so an unknown term is checked against it. While the topology is unreachable, the next term is accepted unchecked, because a newly promoted primary may need this tablet's lease grant.
+// validateTerm rejects a term that may not exist. The agent persists the highest term it sees, and
+// assigns no role until the shard record reaches that term. Every term starts in the shard record,
+// so an unknown term is checked against it. While the topology is unreachable, the next term is
+// accepted unchecked, because a newly promoted primary may need this tablet's lease grant.
 func (a *Agent) validateTerm(ctx context.Context, term uint64) error {
 	a.mu.Lock()
 	known := max(a.stateFile.State().Term, viewTerm(a.view))
@@ -226,15 +254,18 @@ func (a *Agent) validateTerm(ctx context.Context, term uint64) error {
 		return connect.NewError(connect.CodeFailedPrecondition,
 			fmt.Errorf("request term %d is newer than the shard's current term %d", term, record.GetTerm()))
 	case errors.Is(err, topo.ErrNotFound):
-		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf("cannot validate request term %d: the shard is not in the topology: %w", term, err))
+		return connect.NewError(connect.CodeFailedPrecondition,
+			fmt.Errorf("cannot validate request term %d: the shard is not in the topology: %w", term, err))
 	case term == known+1:
 		return nil
 	}
 	return connect.NewError(connect.CodeAborted,
-		fmt.Errorf("request term %d is newer than this tablet's term %d and the shard record cannot be read; retry when the topology is reachable: %w", term, known, err))
+		fmt.Errorf("request term %d is newer than this tablet's term %d and the shard record cannot be read; retry "+
+			"when the topology is reachable: %w", term, known, err))
 }
 
-// shouldLockAppAccount reports whether the application account must be locked on a server promoted in term, according to the newest shard record that the agent has seen.
+// shouldLockAppAccount reports whether the application account must be locked on a server promoted
+// in term, according to the newest shard record that the agent has seen.
 func (a *Agent) shouldLockAppAccount(term uint64) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -244,7 +275,10 @@ func (a *Agent) shouldLockAppAccount(term uint64) bool {
 	return a.view != nil && IsNonServing(a.view.Shard)
 }
 
-// resumeAfterAbandonedReparent undoes a demotion, a receiver hold or a revocation if no reparent is running anymore. The control node may have crashed, failed to reach this tablet during its rollback, or been unsure of the outcome. This is safe because the shard record still has the same term, so no other tablet is primary, and a later reparent must contact this tablet again.
+// resumeAfterAbandonedReparent undoes a demotion, a receiver hold or a revocation if no reparent is
+// running anymore. The control node may have crashed, failed to reach this tablet during its
+// rollback, or been unsure of the outcome. This is safe because the shard record still has the same
+// term, so no other tablet is primary, and a later reparent must contact this tablet again.
 func (a *Agent) resumeAfterAbandonedReparent(ctx context.Context) {
 	a.mu.Lock()
 	term := viewTerm(a.view)
@@ -266,7 +300,8 @@ func (a *Agent) resumeAfterAbandonedReparent(ctx context.Context) {
 	}
 	if err := a.stateFile.Resume(seen); err == nil { // fails if a new reparent has started
 		a.setTempSource(nil)
-		a.log.Warn("primary_term_resumed", "term", term, "reason", "the reparent that was ending this term is no longer running")
+		a.log.Warn("primary_term_resumed", "term", term,
+			"reason", "the reparent that was ending this term is no longer running")
 	}
 }
 
@@ -277,7 +312,8 @@ func (a *Agent) grantRemaining() time.Duration {
 	return a.voter.Remaining(keeper.Boottime())
 }
 
-// reportLeaseGrants adds this tablet's lease grant and revoked term to the status. The caller must hold a.mu.
+// reportLeaseGrants adds this tablet's lease grant and revoked term to the status. The caller must
+// hold a.mu.
 func (a *Agent) reportLeaseGrants(s *tabletv1.LeaseStatus) {
 	if term, left, ok := a.voter.ActiveGrant(keeper.Boottime()); ok {
 		s.GrantedTerm, s.GrantedLeft = &term, durationpb.New(left)
@@ -288,7 +324,9 @@ func (a *Agent) reportLeaseGrants(s *tabletv1.LeaseStatus) {
 }
 
 // FenceServer fences the server of another tablet in the shard whose own agent cannot do so.
-func (s *service) FenceServer(ctx context.Context, req *connect.Request[tabletv1.FenceServerRequest]) (*connect.Response[tabletv1.FenceServerResponse], error) {
+func (s *service) FenceServer(
+	ctx context.Context, req *connect.Request[tabletv1.FenceServerRequest],
+) (*connect.Response[tabletv1.FenceServerResponse], error) {
 	a, term, alias := s.agent, req.Msg.GetTerm(), req.Msg.GetAlias()
 	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
@@ -298,7 +336,8 @@ func (s *service) FenceServer(ctx context.Context, req *connect.Request[tabletv1
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
 	if view, _ := a.shardView(); view.Shard.GetTerm() > term {
-		return nil, toRPCError(fmt.Errorf("the shard is already in term %d with primary %s: %w", view.Shard.GetTerm(), view.Shard.GetPrimary(), repl.ErrRefused))
+		return nil, toRPCError(fmt.Errorf("the shard is already in term %d with primary %s: %w",
+			view.Shard.GetTerm(), view.Shard.GetPrimary(), repl.ErrRefused))
 	}
 	limit := time.Now().Add(remoteFenceTimeout)
 	if end, ok := ctx.Deadline(); ok && end.Add(-responseMargin).Before(limit) {
@@ -307,7 +346,8 @@ func (s *service) FenceServer(ctx context.Context, req *connect.Request[tabletv1
 	ctx, cancel := context.WithDeadline(ctx, limit)
 	defer cancel()
 	addr := net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
-	open, err := fence.Remote(ctx, addr, fence.Account{User: a.creds.DBA.User, Password: a.creds.DBA.Password}, []string{a.creds.App.User}, req.Msg.GetGracePeriod().AsDuration())
+	open, err := fence.Remote(ctx, addr, fence.Account{User: a.creds.DBA.User, Password: a.creds.DBA.Password},
+		[]string{a.creds.App.User}, req.Msg.GetGracePeriod().AsDuration())
 	if err != nil && !errors.Is(err, fence.ErrBlocked) {
 		return nil, fenceError(err, open)
 	}
@@ -315,7 +355,8 @@ func (s *service) FenceServer(ctx context.Context, req *connect.Request[tabletv1
 	return connect.NewResponse(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(err == nil), WasOpen: &open}), nil
 }
 
-// fenceError returns the RPC error for a fence that failed partway. Its details report whether the server was writable, because the caller may then have to unfence it.
+// fenceError returns the RPC error for a fence that failed partway. Its details report whether the
+// server was writable, because the caller may then have to unfence it.
 func fenceError(err error, open bool) error {
 	failed := (*connect.Error)(nil)
 	if !errors.As(toRPCError(err), &failed) {

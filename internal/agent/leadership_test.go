@@ -66,10 +66,12 @@ func (f *partitionableStore) KeepAlive(ctx context.Context, id topo.LeaseID) (ti
 	return f.Store.KeepAlive(ctx, id)
 }
 
-// startPartitionableShard starts a shard of three tablets. The first is primary with two semi-sync replicas and can be partitioned from the topology.
+// startPartitionableShard starts a shard of three tablets. The first is primary with two semi-sync
+// replicas and can be partitioned from the topology.
 func startPartitionableShard(t *testing.T, flavor string) (*shard, *partitionableStore) {
 	t.Helper()
-	s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY)", "INSERT INTO t VALUES ()")
+	s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY)",
+		"INSERT INTO t VALUES ()")
 	store := &partitionableStore{Store: s.store}
 	a.kill()
 	a.store = store
@@ -80,7 +82,8 @@ func startPartitionableShard(t *testing.T, flavor string) (*shard, *partitionabl
 
 func holdsLease(st *tabletv1.FullStatus) bool {
 	l := st.GetLease()
-	return l.GetHeld() && l.GetTopologyReachable() && l.GetTerm() == 1 && l.GetLeft().AsDuration() > 0 && l.LeadershipLeft != nil && writable(st)
+	return l.GetHeld() && l.GetTopologyReachable() && l.GetTerm() == 1 && l.GetLeft().AsDuration() > 0 &&
+		l.LeadershipLeft != nil && writable(st)
 }
 
 // writer inserts rows over one connection until it fails or is told to stop.
@@ -144,12 +147,14 @@ func checkLeaseRecord(s *shard) {
 	if st := a.status(); st.GetReignTerm() != 1 {
 		s.t.Errorf("the last term recorded on the server is %d", st.GetReignTerm())
 	}
-	if l := s.tablets[1].status().GetLease(); l.GetHeld() || l.Held == nil || l.TopologyReachable != nil || l.LeadershipLeft != nil || l.Term != nil {
+	if l := s.tablets[1].status().GetLease(); l.GetHeld() || l.Held == nil || l.TopologyReachable != nil ||
+		l.LeadershipLeft != nil || l.Term != nil {
 		s.t.Errorf("a replica reports a lease: %v", l)
 	}
 }
 
-// checkTopologyOutage partitions the primary from the topology for several lease periods. Lease grants from the other tablets must keep its clients unaffected.
+// checkTopologyOutage partitions the primary from the topology for several lease periods. Lease
+// grants from the other tablets must keep its clients unaffected.
 func checkTopologyOutage(s *shard, store *partitionableStore) {
 	s.t.Helper()
 	a := s.tablets[0]
@@ -163,7 +168,8 @@ func checkTopologyOutage(s *shard, store *partitionableStore) {
 	defer over.Stop()
 	a.wait("lease grants from the other tablets", func(st *tabletv1.FullStatus) bool {
 		l := st.GetLease()
-		return !l.GetHeld() && l.TopologyReachable != nil && !l.GetTopologyReachable() && l.LeadershipLeft != nil && len(l.GetConfirmations().GetList()) == 2
+		return !l.GetHeld() && l.TopologyReachable != nil && !l.GetTopologyReachable() && l.LeadershipLeft != nil &&
+			len(l.GetConfirmations().GetList()) == 2
 	})
 	if l := s.tablets[1].status().GetLease(); l.GetGrantedTerm() != 1 || l.GetGrantedLeft().AsDuration() <= 0 {
 		s.t.Errorf("a tablet that has confirmed reports %v", l)
@@ -184,7 +190,8 @@ func checkTopologyOutage(s *shard, store *partitionableStore) {
 	}
 }
 
-// checkAgentOutage stops the agent until its lease expires. The server must keep serving, and the restarted agent must continue the term.
+// checkAgentOutage stops the agent until its lease expires. The server must keep serving, and the
+// restarted agent must continue the term.
 func checkAgentOutage(s *shard) {
 	s.t.Helper()
 	a := s.tablets[0]
@@ -208,7 +215,8 @@ func checkAgentOutage(s *shard) {
 	}
 }
 
-// checkIsolatedPrimary partitions the primary from the topology and from its peers. The server must be fenced before the lease expires, and lease grants alone must make it writable again.
+// checkIsolatedPrimary partitions the primary from the topology and from its peers. The server must
+// be fenced before the lease expires, and lease grants alone must make it writable again.
 func checkIsolatedPrimary(s *shard, store *partitionableStore) {
 	s.t.Helper()
 	a := s.tablets[0]
@@ -223,11 +231,14 @@ func checkIsolatedPrimary(s *shard, store *partitionableStore) {
 	}
 	wrote := time.Unix(0, w.last.Load()).Sub(isolatedAt)
 	s.t.Logf("the last write succeeded %v after the primary was isolated", wrote.Round(time.Millisecond))
-	// The last renewal completed before the partition, so the lease expires at most one TTL after it.
+	// The last renewal completed before the partition, so the lease expires at most one TTL after
+	// it.
 	if wrote >= leadership.LeaseTTL {
 		s.t.Errorf("a write succeeded %v after the partition, when the lease had expired", wrote)
 	}
-	st := a.wait("the server to be fenced", func(st *tabletv1.FullStatus) bool { return st.GetFenced() && st.GetServer().GetReadOnly() })
+	st := a.wait("the server to be fenced", func(st *tabletv1.FullStatus) bool {
+		return st.GetFenced() && st.GetServer().GetReadOnly()
+	})
 	if st.GetLease().GetLapseReason() == "" || st.GetLease().LeadershipLeft != nil {
 		s.t.Errorf("status of the isolated primary: %v", st.GetLease())
 	}
@@ -289,7 +300,9 @@ func checkRemoteFence(s *shard) {
 // checkReopen verifies that a remotely fenced server can be reopened unless it has restarted since.
 func checkReopen(s *shard, m *member) {
 	s.t.Helper()
-	addr, admin := net.JoinHostPort("127.0.0.1", strconv.Itoa(m.cfg.ServerPort)), fence.Account{User: s.creds.DBA.User, Password: s.creds.DBA.Password}
+	addr, admin := net.JoinHostPort("127.0.0.1", strconv.Itoa(m.cfg.ServerPort)), fence.Account{
+		User: s.creds.DBA.User, Password: s.creds.DBA.Password,
+	}
 	if err := fence.Reopen(s.t.Context(), addr, admin, time.Hour); !errors.Is(err, fence.ErrRestarted) {
 		s.t.Errorf("reopen a server with too short an uptime: %v", err)
 	}
@@ -299,14 +312,16 @@ func checkReopen(s *shard, m *member) {
 	s.mustExec(m, "INSERT INTO t VALUES ()")
 }
 
-// checkRevocation stops a receiver, as a reparent does, and verifies that the tablet then refuses lease grants.
+// checkRevocation stops a receiver, as a reparent does, and verifies that the tablet then refuses
+// lease grants.
 func checkRevocation(s *shard) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	a, b := s.tablets[0], s.tablets[1]
 	ask := func(term uint64, alias string) *tabletv1.ConfirmLeadershipResponse {
 		s.t.Helper()
-		r, err := b.client.ConfirmLeadership(ctx, connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: &alias, Term: &term}))
+		r, err := b.client.ConfirmLeadership(ctx,
+			connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: &alias, Term: &term}))
 		if err != nil {
 			s.t.Fatal(err)
 		}
@@ -325,14 +340,17 @@ func checkRevocation(s *shard) {
 	if left := stop.Msg.GetConfirmedFor(); stop.Msg.ConfirmedFor == nil || left.AsDuration() > leadership.GrantTTL {
 		s.t.Errorf("remaining grant time is %v", left)
 	}
-	if _, err := b.client.StartReceiver(ctx, connect.NewRequest(&tabletv1.StartReceiverRequest{Term: proto.Uint64(1)})); err != nil {
+	if _, err := b.client.StartReceiver(ctx,
+		connect.NewRequest(&tabletv1.StartReceiverRequest{Term: proto.Uint64(1)})); err != nil {
 		s.t.Fatal(err)
 	}
 	for _, again := range []bool{false, true} {
 		if again {
 			b.kill()
 			b.start()
-			b.wait("the agent to be back", func(st *tabletv1.FullStatus) bool { return st.GetLease().GetRevokedTerm() == 1 })
+			b.wait("the agent to be back", func(st *tabletv1.FullStatus) bool {
+				return st.GetLease().GetRevokedTerm() == 1
+			})
 		}
 		if r := ask(1, a.cfg.Alias); r.ConfirmedFor != nil || r.GetRefusal() == "" || r.NewerTerm != nil {
 			s.t.Errorf("lease granted for a revoked term (restarted %s): %v", strconv.FormatBool(again), r)
@@ -350,7 +368,8 @@ func checkRevocation(s *shard) {
 	checkDemoteOnFullDisk(s)
 }
 
-// checkDemoteOnFullDisk demotes a primary whose disk is full. It must report the error and release its lease so that another tablet can be promoted.
+// checkDemoteOnFullDisk demotes a primary whose disk is full. It must report the error and release
+// its lease so that another tablet can be promoted.
 func checkDemoteOnFullDisk(s *shard) {
 	s.t.Helper()
 	a := s.tablets[0]
@@ -363,24 +382,30 @@ func checkDemoteOnFullDisk(s *shard) {
 	if err == nil || !strings.Contains(err.Error(), "no space left") {
 		s.t.Errorf("demotion that could not be persisted: %v", err)
 	}
-	a.wait("the lease to be released", func(st *tabletv1.FullStatus) bool { return !st.GetLease().GetHeld() && st.GetFenced() })
+	a.wait("the lease to be released", func(st *tabletv1.FullStatus) bool {
+		return !st.GetLease().GetHeld() && st.GetFenced()
+	})
 	if err := os.Remove(full); err != nil {
 		s.t.Error(err)
 	}
 }
 
-// checkAbandonedRevocation stops a receiver without completing a reparent. The agent must restart the receiver by itself and grant leases for the term again.
+// checkAbandonedRevocation stops a receiver without completing a reparent. The agent must restart
+// the receiver by itself and grant leases for the term again.
 func checkAbandonedRevocation(s *shard) {
 	s.t.Helper()
 	b := s.tablets[1]
-	if _, err := b.client.StopReceiver(s.t.Context(), connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)})); err != nil {
+	if _, err := b.client.StopReceiver(s.t.Context(),
+		connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)})); err != nil {
 		s.t.Fatal(err)
 	}
 	b.wait("the receiver to be held", func(st *tabletv1.FullStatus) bool { return st.GetReplication().GetHeld() })
 	b.wait("the receiver to run again", func(st *tabletv1.FullStatus) bool {
-		return st.GetReplication().GetReceiver() == "Yes" && !st.GetReplication().GetHeld() && st.GetLease().RevokedTerm == nil
+		return st.GetReplication().GetReceiver() == "Yes" && !st.GetReplication().GetHeld() &&
+			st.GetLease().RevokedTerm == nil
 	})
-	r, err := b.client.ConfirmLeadership(s.t.Context(), connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: &s.tablets[0].cfg.Alias, Term: proto.Uint64(1)}))
+	r, err := b.client.ConfirmLeadership(s.t.Context(),
+		connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: &s.tablets[0].cfg.Alias, Term: proto.Uint64(1)}))
 	if err != nil || r.Msg.ConfirmedFor == nil {
 		s.t.Errorf("lease refused after the term resumed: %v, %v", r, err)
 	}

@@ -20,11 +20,14 @@ const (
 	startTimeout = 15 * time.Minute
 	// convergeTimeout bounds one attempt to give the server its role.
 	convergeTimeout = 30 * time.Second
-	// stopTimeout bounds a clean shutdown, which may flush gigabytes of dirty pages, before the server is killed. A primary gets the shorter primaryStopTimeout because it is not replaced until it has exited.
+	// stopTimeout bounds a clean shutdown, which may flush gigabytes of dirty pages, before the
+	// server is killed. A primary gets the shorter primaryStopTimeout because it is not replaced
+	// until it has exited.
 	stopTimeout, primaryStopTimeout, fastStopTimeout = 5 * time.Minute, 30 * time.Second, 10 * time.Second
 )
 
-// reconcileLoop reconciles the server with its desired state on every change and every ReconcileInterval, until ctx is done.
+// reconcileLoop reconciles the server with its desired state on every change and every
+// ReconcileInterval, until ctx is done.
 func (a *Agent) reconcileLoop(ctx context.Context) {
 	var r mysqld.RestartBackoff
 	ticker := time.NewTicker(a.cfg.ReconcileInterval)
@@ -111,11 +114,14 @@ func (a *Agent) applyDesiredState(ctx context.Context, d DesiredState, r *mysqld
 	if err := a.converge(ctx, d); err != nil || a.srv == nil || a.srv.Initialized() {
 		return err
 	}
-	return fmt.Errorf("data directory %s was deleted and the server will not survive a restart; reparent if it is the primary, then run \"pelorus tablet clone %s\"",
+	return fmt.Errorf("data directory %s was deleted and the server will not survive a restart; reparent if it is "+
+		"the primary, then run \"pelorus tablet clone %s\"",
 		a.srv.DataDir(), a.cfg.Alias)
 }
 
-// ensureServer starts the server if it is not running. The role must be known first, because it determines how MariaDB performs crash recovery and whether a missing data directory may be initialized.
+// ensureServer starts the server if it is not running. The role must be known first, because it
+// determines how MariaDB performs crash recovery and whether a missing data directory may be
+// initialized.
 func (a *Agent) ensureServer(ctx context.Context, d DesiredState, r *mysqld.RestartBackoff) error {
 	if a.srv == nil {
 		return nil
@@ -160,7 +166,8 @@ func (a *Agent) startServer(ctx context.Context, d DesiredState, r *mysqld.Resta
 	if upgraded {
 		a.publishServerVersion(ctx)
 	}
-	// The agent may have started after the binary was upgraded, while the old server was still running.
+	// The agent may have started after the binary was upgraded, while the old server was still
+	// running.
 	if rp, err := a.currentRepl(); err == nil && rp.Flavor().Version() != a.srv.Binary().Flavor.Version() {
 		a.resetServerCache()
 	}
@@ -180,32 +187,43 @@ func (a *Agent) startServer(ctx context.Context, d DesiredState, r *mysqld.Resta
 	a.db.Reset()
 	a.accountLock.Invalidate()
 	if started {
-		a.log.Info("server_started", "took", time.Since(begin).Round(time.Millisecond), "version", a.srv.Binary().Version)
+		a.log.Info("server_started", "took", time.Since(begin).Round(time.Millisecond),
+			"version", a.srv.Binary().Version)
 	}
 	return nil
 }
 
-// publishServerVersion updates the server version in the tablet record after the binary has changed since registration.
+// publishServerVersion updates the server version in the tablet record after the binary has changed
+// since registration.
 func (a *Agent) publishServerVersion(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, topoTimeout)
 	defer cancel()
 	version := a.srv.Binary().Version
-	err := a.topo.UpdateTablet(ctx, a.cfg.Alias, func(rec *topov1.Tablet) error { rec.ServerVersion = &version; return nil })
+	err := a.topo.UpdateTablet(ctx, a.cfg.Alias, func(rec *topov1.Tablet) error {
+		rec.ServerVersion = &version
+		return nil
+	})
 	if err != nil {
-		a.log.Warn("failed to update the server version in the tablet record after an upgrade", "error", err, "next", "the record is updated when the agent restarts")
+		a.log.Warn("failed to update the server version in the tablet record after an upgrade", "error", err,
+			"next", "the record is updated when the agent restarts")
 	}
 }
 
-// initDataDir creates the data directory if it is missing. The server must be bootstrapped afterward. It fails for a primary, because an empty server must not serve in place of the one that was elected. A replica may have sent semi-sync ACKs before it lost its data, so the loss is persisted first.
+// initDataDir creates the data directory if it is missing. The server must be bootstrapped
+// afterward. It fails for a primary, because an empty server must not serve in place of the one
+// that was elected. A replica may have sent semi-sync ACKs before it lost its data, so the loss is
+// persisted first.
 func (a *Agent) initDataDir(ctx context.Context, d DesiredState, role mysqld.Role) error {
 	if a.srv.Initialized() {
 		return nil
 	}
 	if role == mysqld.RolePrimary {
-		return fmt.Errorf("the primary's data directory %s is missing; restore it, or promote another tablet with \"pelorus reparent emergency\"", a.srv.DataDir())
+		return fmt.Errorf("the primary's data directory %s is missing; restore it, or promote another tablet with "+
+			"\"pelorus reparent emergency\"", a.srv.DataDir())
 	}
 	if isNew := a.isNewTablet(ctx); d.Primary != "" && !isNew {
-		if err := errors.Join(a.stateFile.RecordTerm(d.Term, ""), repl.RecordDataLoss(a.stateFile), a.stateFile.Update(func(s *statefile.State) { s.DataLost = true })); err != nil {
+		if err := errors.Join(a.stateFile.RecordTerm(d.Term, ""), repl.RecordDataLoss(a.stateFile),
+			a.stateFile.Update(func(s *statefile.State) { s.DataLost = true })); err != nil {
 			return err
 		}
 	}
@@ -213,7 +231,8 @@ func (a *Agent) initDataDir(ctx context.Context, d DesiredState, role mysqld.Rol
 	return a.srv.Initialize(ctx)
 }
 
-// isNewTablet reports whether the tablet had neither a record nor data when this agent started. It returns true at most once.
+// isNewTablet reports whether the tablet had neither a record nor data when this agent started. It
+// returns true at most once.
 func (a *Agent) isNewTablet(ctx context.Context) bool {
 	select {
 	case is := <-a.newTablet:
@@ -223,7 +242,9 @@ func (a *Agent) isNewTablet(ctx context.Context) bool {
 	}
 }
 
-// ensureSetup detects the server's flavor and updates the accounts and the sidecar database. It does so on the first call and when the keyspace's database name changes. Other calls only verify that the setup is intact.
+// ensureSetup detects the server's flavor and updates the accounts and the sidecar database. It
+// does so on the first call and when the keyspace's database name changes. Other calls only verify
+// that the setup is intact.
 func (a *Agent) ensureSetup(ctx context.Context) error {
 	database := a.database()
 	a.mu.Lock()
@@ -274,7 +295,8 @@ func (a *Agent) converge(ctx context.Context, d DesiredState) error {
 		return fmt.Errorf("leaving the server's role unchanged: %s", d.Reason)
 	case RoleFenced:
 		if a.srv == nil && d.Primary == "" {
-			// An adopted server may be serving applications. Leave it as it is until the shard has a primary, and after the shard is deleted.
+			// An adopted server may be serving applications. Leave it as it is until the shard has
+			// a primary, and after the shard is deleted.
 			a.setFence("")
 			a.setOwnType(topov1.TabletType_TABLET_TYPE_SPARE)
 			a.setReady(false)
@@ -304,22 +326,28 @@ func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d DesiredState
 		return err
 	}
 	a.markReplica(d.Primary)
-	source := repl.Source{Host: d.Host, Port: d.Port, Term: d.Term, Acks: d.Acks, HoldReceiver: a.stateFile.State().ReceiverHeld(d.Term), Temporary: d.TemporarySource}
+	source := repl.Source{
+		Host: d.Host, Port: d.Port, Term: d.Term, Acks: d.Acks, HoldReceiver: a.stateFile.State().ReceiverHeld(d.Term),
+		Temporary: d.TemporarySource,
+	}
 	changed, err := rp.ReplicateFrom(ctx, source)
 	if err = errors.Join(err, rp.UpdateRequiredPosition(ctx, source)); err != nil {
 		return err
 	}
 	if changed {
-		a.log.Info("replication_set", "source", d.Primary, "host", d.Host, "port", d.Port, "term", d.Term, "acks", d.Acks)
+		a.log.Info("replication_set", "source", d.Primary, "host", d.Host, "port", d.Port, "term", d.Term,
+			"acks", d.Acks)
 	}
 	a.setReady(true)
-	if _, err := a.accountLock.Set(ctx, rp.Flavor(), false); err != nil { // replicas accept reads even in a non-serving shard
+	if _, err := a.accountLock.Set(ctx, rp.Flavor(), false); err != nil {
+		// Replicas accept reads even in a non-serving shard.
 		return err
 	}
 	return a.rejoin.OnReplica(ctx, rp)
 }
 
-// markReplica records that the server is fenced and has the type in its tablet record, or replica by default.
+// markReplica records that the server is fenced and has the type in its tablet record, or replica
+// by default.
 func (a *Agent) markReplica(primary string) {
 	a.setFence("the shard's primary is " + primary)
 	typ := topov1.TabletType_TABLET_TYPE_REPLICA
@@ -334,7 +362,8 @@ func (a *Agent) markReplica(primary string) {
 	a.redo.Stop()
 }
 
-// ensurePrimary makes the server the writable primary of its term. It completes or repeats the promotion unless the server is already primary, as it is after an agent restart.
+// ensurePrimary makes the server the writable primary of its term. It completes or repeats the
+// promotion unless the server is already primary, as it is after an agent restart.
 func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d DesiredState) error {
 	open, err := rp.IsPrimary(ctx, d.Term)
 	if err != nil {
@@ -394,13 +423,17 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d DesiredState
 
 // promote makes the server a primary but leaves it fenced.
 func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d DesiredState) (position string, err error) {
-	if err := a.rejoin.BeforePromote(ctx, rp, d.Term); err != nil { // on failure, transactions that were received again are saved too
+	if err := a.rejoin.BeforePromote(ctx, rp, d.Term); err != nil {
+		// On failure, transactions that were received again are saved too.
 		a.log.Warn("promotion_state_not_recorded", "term", d.Term, "error", err)
 	}
-	return rp.Promote(ctx, repl.Promotion{Term: d.Term, Alias: a.cfg.Alias, Database: a.database(), SemiSync: d.SemiSync})
+	return rp.Promote(ctx, repl.Promotion{
+		Term: d.Term, Alias: a.cfg.Alias, Database: a.database(), SemiSync: d.SemiSync,
+	})
 }
 
-// enableWrites takes over unfinished cross-shard transactions and then opens the server to application writes.
+// enableWrites takes over unfinished cross-shard transactions and then opens the server to
+// application writes.
 func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d DesiredState) error {
 	if err := a.stateFile.RecordTerm(d.Term, ""); err != nil { // the term may not be on disk yet
 		return err
@@ -411,7 +444,8 @@ func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d DesiredState)
 	if err := a.ensureLeadership(ctx, rp, d); err != nil {
 		return err
 	}
-	// A Demote call may have arrived while the server was starting or recovery was taking row locks. That call is waiting for this operation to finish.
+	// A Demote call may have arrived while the server was starting or recovery was taking row
+	// locks. That call is waiting for this operation to finish.
 	if a.demoted(d.Term) {
 		return fmt.Errorf("the primary of term %d was demoted: %w", d.Term, repl.ErrRefused)
 	}
@@ -421,7 +455,8 @@ func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d DesiredState)
 	if err := rp.EnableWrites(ctx); err != nil {
 		return err
 	}
-	// The lease may have lapsed, and the server may have been fenced, while writes were being enabled.
+	// The lease may have lapsed, and the server may have been fenced, while writes were being
+	// enabled.
 	if err := a.ensureLeadership(ctx, rp, d); err != nil {
 		return err
 	}
@@ -429,7 +464,8 @@ func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d DesiredState)
 	return nil
 }
 
-// updateResolver starts the cross-shard transaction resolver. If the application account is locked there are no such transactions, so it stops the resolver instead.
+// updateResolver starts the cross-shard transaction resolver. If the application account is locked
+// there are no such transactions, so it stops the resolver instead.
 func (a *Agent) updateResolver(d DesiredState) {
 	if d.LockAppAccount {
 		a.redo.Stop()
@@ -448,13 +484,15 @@ func (a *Agent) setTempSource(source *TempSource) {
 	a.tempSource = source
 }
 
-// markDemoted records that the server is no longer primary. This also applies to a server that is down, because it restarts fenced.
+// markDemoted records that the server is no longer primary. This also applies to a server that is
+// down, because it restarts fenced.
 func (a *Agent) markDemoted(term uint64) {
 	a.setFence(fmt.Sprintf("the primary of term %d was demoted", term))
 	a.setOwnType(topov1.TabletType_TABLET_TYPE_SPARE)
 }
 
-// serverDown reports whether the server process is stopped or still starting. In both cases the server comes up fenced.
+// serverDown reports whether the server process is stopped or still starting. In both cases the
+// server comes up fenced.
 func (a *Agent) serverDown() bool {
 	if a.srv == nil {
 		return false // the process of an adopted server is not tracked

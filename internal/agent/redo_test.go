@@ -19,7 +19,9 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestRedoRecovery kills a participant's server during two-shard commits. It recovers once by a restart and once by promoting a replica. Transactions with a commit decision must be applied and the others rolled back. No other session may write their rows in between.
+// TestRedoRecovery kills a participant's server during two-shard commits. It recovers once by a
+// restart and once by promoting a replica. Transactions with a commit decision must be applied and
+// the others rolled back. No other session may write their rows in between.
 func TestRedoRecovery(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
@@ -73,16 +75,23 @@ func (s *shard) addCoordinator(flavorKind string) *client.Conn {
 		}
 	}
 	alias := "zone1-900"
-	rec := &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("80-"), Term: proto.Uint64(1), Primary: &alias, Serving: proto.Bool(true)}
-	tablet := &topov1.Tablet{Alias: &alias, Cell: proto.String("zone1"), Uid: proto.Uint32(900), Keyspace: rec.Keyspace, Shard: rec.Name,
-		Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: proto.String("127.0.0.1"), MysqlPort: proto.Uint32(uint32(srv.Port))}
+	rec := &topov1.Shard{
+		Keyspace: proto.String("shop"), Name: proto.String("80-"), Term: proto.Uint64(1), Primary: &alias,
+		Serving: proto.Bool(true),
+	}
+	tablet := &topov1.Tablet{
+		Alias: &alias, Cell: proto.String("zone1"), Uid: proto.Uint32(900), Keyspace: rec.Keyspace, Shard: rec.Name,
+		Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: proto.String("127.0.0.1"),
+		MysqlPort: proto.Uint32(uint32(srv.Port)),
+	}
 	if err := errors.Join(s.topo.CreateShard(ctx, rec), s.topo.CreateTablet(ctx, tablet)); err != nil {
 		s.t.Fatal(err)
 	}
 	return c
 }
 
-// prepareTransaction runs a single-row insert transaction up to, but not including, the participant's commit. It records a commit decision if decided is true.
+// prepareTransaction runs a single-row insert transaction up to, but not including, the
+// participant's commit. It records a commit decision if decided is true.
 func (s *shard) prepareTransaction(m *member, coordinator *client.Conn, id int, decided bool) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 20*time.Second)
@@ -94,8 +103,11 @@ func (s *shard) prepareTransaction(m *member, coordinator *client.Conn, id int, 
 	s.t.Cleanup(func() { _ = c.Close() })
 	txnID, insert := fmt.Sprintf("txn-%d", id), fmt.Sprintf(`INSERT INTO "t" VALUES (%d)`, id)
 	const settings = "SET SESSION sql_mode = 'ANSI_QUOTES'" // the INSERT is a syntax error without it
-	r := redo.Record{TxnID: txnID, Participant: "shop/-80", Coordinator: "shop/80-", Term: 1, ConnID: uint64(c.ConnectionID()),
-		CoordConnID: uint64(coordinator.ConnectionID()), Database: "shop", Settings: settings, Statements: []redo.Statement{{SQL: []byte(insert)}}, Key: redo.Key(s.creds.App.Password)}
+	r := redo.Record{
+		TxnID: txnID, Participant: "shop/-80", Coordinator: "shop/80-", Term: 1, ConnID: uint64(c.ConnectionID()),
+		CoordConnID: uint64(coordinator.ConnectionID()), Database: "shop", Settings: settings,
+		Statements: []redo.Statement{{SQL: []byte(insert)}}, Key: redo.Key(s.creds.App.Password),
+	}
 	exec := func(c *client.Conn, sql string) {
 		s.t.Helper()
 		if _, err := c.Exec(ctx, sql); err != nil {
@@ -112,7 +124,9 @@ func (s *shard) prepareTransaction(m *member, coordinator *client.Conn, id int, 
 	}
 }
 
-// checkRecovered waits until the server is writable. It verifies that no other session can ever insert the row of the decided transaction, and that the row of the undecided one eventually becomes free.
+// checkRecovered waits until the server is writable. It verifies that no other session can ever
+// insert the row of the decided transaction, and that the row of the undecided one eventually
+// becomes free.
 func (s *shard) checkRecovered(m *member, decided, undecided int) {
 	s.t.Helper()
 	insert := func(id int) error {

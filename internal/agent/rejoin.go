@@ -11,13 +11,16 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-// cloneInstallTimeout bounds one attempt to replace the server's data with a clone, including the shutdown and the scan of its binlogs.
+// cloneInstallTimeout bounds one attempt to replace the server's data with a clone, including the
+// shutdown and the scan of its binlogs.
 const cloneInstallTimeout = 12 * time.Minute
 
-// newRejoin creates the component that recovers a server whose history has diverged from the primary's.
+// newRejoin creates the component that recovers a server whose history has diverged from the
+// primary's.
 func (a *Agent) newRejoin() (*rejoin.Rejoin, error) {
 	return rejoin.New(rejoin.Config{
-		Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: a.srv, DB: a.db, DBA: a.creds.DBA, Tablet: rejoinAdapter{a}, Log: a.log,
+		Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: a.srv, DB: a.db, DBA: a.creds.DBA,
+		Tablet: rejoinAdapter{a}, Log: a.log,
 		BeforeSwap: func() error { return repl.RecordDataLoss(a.stateFile) },
 	})
 }
@@ -46,7 +49,8 @@ func (t rejoinAdapter) ReplicationSource() (rejoin.Primary, error) {
 	return rejoin.Primary{Alias: d.Primary, Host: d.Host, Port: d.Port, Term: d.Term}, nil
 }
 
-// advanceClone continues a pending replacement of the server's data. The new data may come from a different server, so cached server state is discarded.
+// advanceClone continues a pending replacement of the server's data. The new data may come from a
+// different server, so cached server state is discarded.
 func (a *Agent) advanceClone(ctx context.Context, d DesiredState) error {
 	ctx, cancel := context.WithTimeout(ctx, cloneInstallTimeout)
 	defer cancel()
@@ -57,7 +61,8 @@ func (a *Agent) advanceClone(ctx context.Context, d DesiredState) error {
 	return err
 }
 
-// resetServerCache discards pooled connections and cached server state, so that the next reconcile pass detects the server again.
+// resetServerCache discards pooled connections and cached server state, so that the next reconcile
+// pass detects the server again.
 func (a *Agent) resetServerCache() {
 	a.db.Reset()
 	a.accountLock.Invalidate()

@@ -22,7 +22,8 @@ func (m *member) readErrantFile(name string) string {
 	m.t.Helper()
 	var text []byte
 	for {
-		r, err := m.client.ReadErrant(m.t.Context(), connect.NewRequest(&tabletv1.ReadErrantRequest{Name: &name, Offset: proto.Uint64(uint64(len(text)))}))
+		r, err := m.client.ReadErrant(m.t.Context(),
+			connect.NewRequest(&tabletv1.ReadErrantRequest{Name: &name, Offset: proto.Uint64(uint64(len(text)))}))
 		if err != nil {
 			m.t.Fatal(err)
 		}
@@ -33,7 +34,8 @@ func (m *member) readErrantFile(name string) string {
 	}
 }
 
-// checkSavedInsert checks that a file has exactly one row of table shop.t, with the given key, besides the primary's heartbeats.
+// checkSavedInsert checks that a file has exactly one row of table shop.t, with the given key,
+// besides the primary's heartbeats.
 func checkSavedInsert(m *member, f *tabletv1.ErrantFile, key string) {
 	m.t.Helper()
 	text := m.readErrantFile(f.GetName())
@@ -48,7 +50,8 @@ func checkSavedInsert(m *member, f *tabletv1.ErrantFile, key string) {
 		}
 	}
 	rows := strings.Split(text, "### INSERT INTO `shop`.`t`\n")
-	if !found || len(rows) != 2 || !strings.HasPrefix(rows[1], "### SET\n###   @1="+key+"\n") || !strings.Contains(text, "BINLOG '") {
+	if !found || len(rows) != 2 || !strings.HasPrefix(rows[1], "### SET\n###   @1="+key+"\n") ||
+		!strings.Contains(text, "BINLOG '") {
 		m.t.Errorf("the file %v does not have the row %s and no other:\n%s", f, key, text)
 	}
 	if f.GetBytes() != uint64(len(text)) || f.GetTransactions() < 1 || f.GetGtids() == "" {
@@ -68,7 +71,8 @@ func (m *member) saveErrant(term uint64) *tabletv1.SaveErrantResponse {
 // clone copies a donor until the copy is ready or has failed.
 func (m *member) clone(term uint64, id string, donor *member) *tabletv1.CloneStatus {
 	m.t.Helper()
-	_, err := m.client.Clone(m.t.Context(), connect.NewRequest(&tabletv1.CloneRequest{Term: &term, Id: &id, Donor: &donor.cfg.Alias}))
+	_, err := m.client.Clone(m.t.Context(),
+		connect.NewRequest(&tabletv1.CloneRequest{Term: &term, Id: &id, Donor: &donor.cfg.Alias}))
 	if err != nil {
 		m.t.Fatalf("%s: %v", m.cfg.Alias, err)
 	}
@@ -78,11 +82,13 @@ func (m *member) clone(term uint64, id string, donor *member) *tabletv1.CloneSta
 }
 
 func (m *member) install(term uint64, id string) error {
-	_, err := m.client.InstallClone(m.t.Context(), connect.NewRequest(&tabletv1.InstallCloneRequest{Term: &term, Id: &id}))
+	_, err := m.client.InstallClone(m.t.Context(),
+		connect.NewRequest(&tabletv1.InstallCloneRequest{Term: &term, Id: &id}))
 	return err
 }
 
-// waitJoined waits until the server replicates on the cloned data and the old data has been discarded.
+// waitJoined waits until the server replicates on the cloned data and the old data has been
+// discarded.
 func (m *member) waitJoined(primary *member, acks bool) {
 	m.t.Helper()
 	m.wait("the tablet to replicate after the clone", func(st *tabletv1.FullStatus) bool {
@@ -102,11 +108,15 @@ func (s *shard) waitSameRows(tablets ...*member) {
 	}
 	want := sum(tablets[0])
 	for _, m := range tablets[1:] {
-		m.wait("the rows to be those of "+tablets[0].cfg.Alias, func(*tabletv1.FullStatus) bool { return sum(m) == want })
+		m.wait("the rows to be those of "+tablets[0].cfg.Alias, func(*tabletv1.FullStatus) bool {
+			return sum(m) == want
+		})
 	}
 }
 
-// TestErrantReplica writes an errant row on a replica and verifies that a clone is not installed until the row is saved. It also interrupts clones by killing the donor, restarting the agent and requesting other clones.
+// TestErrantReplica writes an errant row on a replica and verifies that a clone is not installed
+// until the row is saved. It also interrupts clones by killing the donor, restarting the agent and
+// requesting other clones.
 func TestErrantReplica(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -118,10 +128,12 @@ func TestErrantReplica(t *testing.T) {
 			}
 			writeErrantRow(s, c)
 			checkInterruptedClones(s, b, c)
-			if st := c.clone(1, "good", b); st.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY || st.GetTotalBytes() == 0 {
+			if st := c.clone(1, "good", b); st.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY ||
+				st.GetTotalBytes() == 0 {
 				t.Fatalf("the copy: %v", st)
 			}
-			if err := c.install(1, "good"); connect.CodeOf(err) != connect.CodeFailedPrecondition || !strings.Contains(err.Error(), "not been saved") {
+			if err := c.install(1, "good"); connect.CodeOf(err) != connect.CodeFailedPrecondition ||
+				!strings.Contains(err.Error(), "not been saved") {
 				t.Errorf("the install did not refuse to discard the errant row: %v", err)
 			}
 			r := c.saveErrant(1)
@@ -149,7 +161,9 @@ func TestErrantReplica(t *testing.T) {
 	}
 }
 
-// TestErrantWriteDuringCloneInstall kills the agent after the errant transaction check has passed and the install is recorded, and then writes an errant row. On MariaDB, replication also continues past that row. The restarted agent must find the row, save it and finish the install.
+// TestErrantWriteDuringCloneInstall kills the agent after the errant transaction check has passed
+// and the install is recorded, and then writes an errant row. On MariaDB, replication also
+// continues past that row. The restarted agent must find the row, save it and finish the install.
 func TestErrantWriteDuringCloneInstall(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -198,7 +212,8 @@ func markCloneSwapping(t *testing.T, m *member) {
 	}
 }
 
-// skipConflictingGTID makes a MariaDB replica skip the primary's transaction that has the same sequence number as its errant one, and replicate the later ones.
+// skipConflictingGTID makes a MariaDB replica skip the primary's transaction that has the same
+// sequence number as its errant one, and replicate the later ones.
 func skipConflictingGTID(s *shard, primary, replica *member) {
 	s.t.Helper()
 	s.mustExec(primary, "INSERT INTO t VALUES (2)")
@@ -219,7 +234,8 @@ func skipConflictingGTID(s *shard, primary, replica *member) {
 		s.t.Fatal(err)
 	}
 	position.Server = uint32(id)
-	if err := db.Exec(s.t.Context(), "STOP SLAVE", "SET GLOBAL gtid_slave_pos = '"+position.String()+"'", "START SLAVE"); err != nil {
+	if err := db.Exec(s.t.Context(), "STOP SLAVE", "SET GLOBAL gtid_slave_pos = '"+position.String()+"'",
+		"START SLAVE"); err != nil {
 		s.t.Fatal(err)
 	}
 	s.mustExec(primary, "INSERT INTO t VALUES (4)")
@@ -235,19 +251,24 @@ func writeErrantRow(s *shard, m *member) {
 	if m.server().Binary().FlavorName == servers.MySQL {
 		statements = []string{"SET GLOBAL super_read_only = OFF", statements[0], "SET GLOBAL super_read_only = ON"}
 	}
-	err := m.dba(s.creds).Session(s.t.Context(), func(c *dba.Conn) error { return c.Exec(s.t.Context(), statements...) })
+	err := m.dba(s.creds).Session(s.t.Context(), func(c *dba.Conn) error {
+		return c.Exec(s.t.Context(), statements...)
+	})
 	if err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// checkInterruptedClones interrupts clones by killing the donor's server, restarting the recipient's agent and abandoning the clone. Each time the tablet must keep its data and accept a new clone.
+// checkInterruptedClones interrupts clones by killing the donor's server, restarting the
+// recipient's agent and abandoning the clone. Each time the tablet must keep its data and accept a
+// new clone.
 func checkInterruptedClones(s *shard, donor, m *member) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
 	begin := func(id string) {
-		_, err := m.client.Clone(ctx, connect.NewRequest(&tabletv1.CloneRequest{Term: proto.Uint64(1), Id: &id, Donor: &donor.cfg.Alias}))
+		_, err := m.client.Clone(ctx,
+			connect.NewRequest(&tabletv1.CloneRequest{Term: proto.Uint64(1), Id: &id, Donor: &donor.cfg.Alias}))
 		if err != nil {
 			s.t.Fatal(err)
 		}
@@ -280,13 +301,15 @@ func checkInterruptedClones(s *shard, donor, m *member) {
 	m.wait("the agent to know its role", func(st *tabletv1.FullStatus) bool { return st.Fenced != nil })
 	waitFinished("agent restarts", phaseFailed, phaseReady)
 	begin("given up")
-	if _, err := m.client.AbandonClone(ctx, connect.NewRequest(&tabletv1.AbandonCloneRequest{Id: proto.String("given up")})); err != nil {
+	if _, err := m.client.AbandonClone(ctx,
+		connect.NewRequest(&tabletv1.AbandonCloneRequest{Id: proto.String("given up")})); err != nil {
 		s.t.Fatal(err)
 	}
 	waitFinished("given up", phaseFailed)
 }
 
-// checkPromoteClone promotes the cloned server and verifies that the other tablets replicate from it.
+// checkPromoteClone promotes the cloned server and verifies that the other tablets replicate from
+// it.
 func checkPromoteClone(s *shard, a, b, c *member) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)

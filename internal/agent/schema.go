@@ -16,7 +16,8 @@ import (
 // maxSchemaTables limits the tables in one response.
 const maxSchemaTables = 5000
 
-// DescribeSchema describes the base tables and views of a database that are named in only, or all of them if only is empty. It fails if there are more than 5,000.
+// DescribeSchema describes the base tables and views of a database that are named in only, or all
+// of them if only is empty. It fails if there are more than 5,000.
 func DescribeSchema(ctx context.Context, c *dba.Conn, database string, only []string) ([]*tabletv1.TableSchema, error) {
 	tables, err := listTables(ctx, c, database, only)
 	if err != nil {
@@ -31,7 +32,8 @@ func DescribeSchema(ctx context.Context, c *dba.Conn, database string, only []st
 }
 
 func listTables(ctx context.Context, c *dba.Conn, database string, only []string) ([]*tabletv1.TableSchema, error) {
-	query := "SELECT table_name, data_length + index_length, table_rows FROM information_schema.tables WHERE table_schema = " + value.String(database)
+	query := "SELECT table_name, data_length + index_length, table_rows FROM information_schema.tables WHERE " +
+		"table_schema = " + value.String(database)
 	if len(only) > 0 {
 		names := make([]string, len(only))
 		for i, n := range only {
@@ -44,11 +46,15 @@ func listTables(ctx context.Context, c *dba.Conn, database string, only []string
 		return nil, fmt.Errorf("list the tables of %s: %w", database, err)
 	}
 	if r.Truncated {
-		return nil, fmt.Errorf("database %s has more than %d tables; request specific tables by name", database, maxSchemaTables)
+		return nil, fmt.Errorf("database %s has more than %d tables; request specific tables by name",
+			database, maxSchemaTables)
 	}
 	out := make([]*tabletv1.TableSchema, len(r.Rows))
 	for i := range r.Rows {
-		out[i] = &tabletv1.TableSchema{Name: proto.String(r.Text(i, 0)), DataBytes: parseOptionalUint(r.Rows[i][1]), RowsEstimate: parseOptionalUint(r.Rows[i][2])}
+		out[i] = &tabletv1.TableSchema{
+			Name: proto.String(r.Text(i, 0)), DataBytes: parseOptionalUint(r.Rows[i][1]),
+			RowsEstimate: parseOptionalUint(r.Rows[i][2]),
+		}
 	}
 	return out, nil
 }
@@ -70,21 +76,27 @@ func describeTable(ctx context.Context, c *dba.Conn, database string, t *tabletv
 	if err != nil {
 		return fmt.Errorf("describe %s: %w", name, err)
 	}
-	t.CreateStatement = proto.String(strings.ToValidUTF8(r.Text(0, 1), "?")) // MariaDB prints the bytes of a binary default as they are
+	// MariaDB prints the bytes of a binary default as they are.
+	t.CreateStatement = proto.String(strings.ToValidUTF8(r.Text(0, 1), "?"))
 	where := " WHERE table_schema = " + value.String(database) + " AND table_name = " + value.String(t.GetName())
-	r, err = c.Query(ctx, "SELECT column_name, column_type, character_set_name, collation_name, is_nullable, extra, generation_expression, column_key"+
-		" FROM information_schema.columns"+where+" ORDER BY ordinal_position", dba.MaxRows)
+	r, err = c.Query(ctx,
+		"SELECT column_name, column_type, character_set_name, collation_name, is_nullable, extra, "+
+			"generation_expression, column_key"+
+			" FROM information_schema.columns"+where+" ORDER BY ordinal_position", dba.MaxRows)
 	if err != nil {
 		return fmt.Errorf("describe the columns of %s: %w", name, err)
 	}
 	for i, row := range r.Rows {
 		t.Columns = append(t.Columns, &tabletv1.ColumnSchema{
-			Name: proto.String(r.Text(i, 0)), ColumnType: proto.String(r.Text(i, 1)), Charset: row[2], Collation: row[3],
-			Nullable: proto.Bool(r.Text(i, 4) == "YES"), AutoIncrement: proto.Bool(strings.Contains(strings.ToLower(r.Text(i, 5)), "auto_increment")),
+			Name: proto.String(r.Text(i, 0)), ColumnType: proto.String(r.Text(i, 1)), Charset: row[2],
+			Collation:            row[3],
+			Nullable:             proto.Bool(r.Text(i, 4) == "YES"),
+			AutoIncrement:        proto.Bool(strings.Contains(strings.ToLower(r.Text(i, 5)), "auto_increment")),
 			GenerationExpression: row[6],
 		})
 	}
-	r, err = c.Query(ctx, "SELECT column_name FROM information_schema.key_column_usage"+where+" AND constraint_name = 'PRIMARY' ORDER BY ordinal_position", dba.MaxRows)
+	r, err = c.Query(ctx, "SELECT column_name FROM information_schema.key_column_usage"+where+
+		" AND constraint_name = 'PRIMARY' ORDER BY ordinal_position", dba.MaxRows)
 	if err != nil {
 		return fmt.Errorf("describe the primary key of %s: %w", name, err)
 	}

@@ -30,7 +30,9 @@ import (
 )
 
 func (m *member) dba(creds credentials.Credentials) *dba.DB {
-	db := dba.Open(dba.Config{Network: "unix", Addr: m.server().Socket(), User: creds.DBA.User, Password: creds.DBA.Password})
+	db := dba.Open(dba.Config{
+		Network: "unix", Addr: m.server().Socket(), User: creds.DBA.User, Password: creds.DBA.Password,
+	})
 	m.t.Cleanup(db.Close)
 	return db
 }
@@ -40,7 +42,9 @@ func exec(ctx context.Context, c *client.Conn, sql string) error {
 	return err
 }
 
-// TestManagedServer checks how an agent manages a new server: accounts have minimal privileges, default accounts cannot log in, the sidecar schema is repaired, and an agent restart does not disturb replication.
+// TestManagedServer checks how an agent manages a new server: accounts have minimal privileges,
+// default accounts cannot log in, the sidecar schema is repaired, and an agent restart does not
+// disturb replication.
 func TestManagedServer(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -73,10 +77,15 @@ func checkAppPrivileges(s *shard, m *member) {
 	}
 	defer c.Close()
 	for _, sql := range []string{
-		"CREATE TABLE rights (id INT PRIMARY KEY, v TEXT)", "INSERT INTO rights VALUES (1, 'a')", "UPDATE rights SET v = 'b'",
-		"ALTER TABLE rights ADD COLUMN w INT", "CREATE TEMPORARY TABLE tmp (a INT)", "DELETE FROM rights", "DROP TABLE rights",
-		"INSERT INTO _pelorus.redo (txn_id, seq, term, participant, statement) VALUES ('x', 1, 1, 'shop/-80', 'select 1')",
-		"DELETE FROM _pelorus.redo", "INSERT INTO _pelorus.decision (txn_id, state, participants) VALUES ('x', 'commit', '')", "DELETE FROM _pelorus.decision",
+		"CREATE TABLE rights (id INT PRIMARY KEY, v TEXT)", "INSERT INTO rights VALUES (1, 'a')",
+		"UPDATE rights SET v = 'b'",
+		"ALTER TABLE rights ADD COLUMN w INT", "CREATE TEMPORARY TABLE tmp (a INT)", "DELETE FROM rights",
+		"DROP TABLE rights",
+		"INSERT INTO _pelorus.redo (txn_id, seq, term, participant, statement) VALUES ('x', 1, 1, 'shop/-80', " +
+			"'select 1')",
+		"DELETE FROM _pelorus.redo",
+		"INSERT INTO _pelorus.decision (txn_id, state, participants) VALUES ('x', 'commit', '')",
+		"DELETE FROM _pelorus.decision",
 		"SET SESSION sql_mode = ''",
 	} {
 		if err := exec(s.t.Context(), c, sql); err != nil {
@@ -84,8 +93,10 @@ func checkAppPrivileges(s *shard, m *member) {
 		}
 	}
 	for _, sql := range []string{
-		"INSERT INTO _pelorus.reign VALUES (99, 'evil', NOW())", "UPDATE _pelorus.heartbeat SET term = 99", "DELETE FROM _pelorus.meta",
-		"DROP TABLE _pelorus.redo", "CREATE DATABASE other", "SET GLOBAL read_only = OFF", "SET SESSION sql_log_bin = 0", "CREATE USER evil",
+		"INSERT INTO _pelorus.reign VALUES (99, 'evil', NOW())", "UPDATE _pelorus.heartbeat SET term = 99",
+		"DELETE FROM _pelorus.meta",
+		"DROP TABLE _pelorus.redo", "CREATE DATABASE other", "SET GLOBAL read_only = OFF",
+		"SET SESSION sql_log_bin = 0", "CREATE USER evil",
 		"SELECT * FROM mysql.user", "GRANT ALL ON *.* TO pelorus_app", "SHUTDOWN", "SELECT 1 INTO OUTFILE '/tmp/evil'",
 	} {
 		if err := exec(s.t.Context(), c, sql); err == nil {
@@ -106,20 +117,23 @@ func checkDefaultAccountsLocked(s *shard, m *member) {
 		}
 	}
 	if m.status().GetServer().GetFlavor() == servers.MySQL {
-		if c, err := client.Dial(ctx, client.Config{Network: "unix", Addr: m.server().Socket(), User: "root"}); err == nil {
+		if c, err := client.Dial(ctx,
+			client.Config{Network: "unix", Addr: m.server().Socket(), User: "root"}); err == nil {
 			c.Close()
 			s.t.Error("root may log in by the socket without a password")
 		}
 	}
 }
 
-// checkSidecarUpgrade drops a column and an index to imitate an older release. The restarted agent must add them.
+// checkSidecarUpgrade drops a column and an index to imitate an older release. The restarted agent
+// must add them.
 func checkSidecarUpgrade(s *shard, m *member) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	db := m.dba(s.creds)
 	err := db.Session(ctx, func(c *dba.Conn) error {
-		return c.Exec(ctx, "SET SESSION sql_log_bin = 0", "ALTER TABLE _pelorus.redo DROP COLUMN conn_id, DROP KEY created_at")
+		return c.Exec(ctx, "SET SESSION sql_log_bin = 0",
+			"ALTER TABLE _pelorus.redo DROP COLUMN conn_id, DROP KEY created_at")
 	})
 	if err != nil {
 		s.t.Fatal(err)
@@ -131,13 +145,16 @@ func checkSidecarUpgrade(s *shard, m *member) {
 		r, err := db.Query(ctx, "SELECT conn_id FROM _pelorus.redo FORCE INDEX (created_at)")
 		return err == nil && len(r.Rows) == 0
 	})
-	after := m.wait("the agent to know its role", func(st *tabletv1.FullStatus) bool { return st.Fenced != nil && !st.GetFenced() })
+	after := m.wait("the agent to know its role", func(st *tabletv1.FullStatus) bool {
+		return st.Fenced != nil && !st.GetFenced()
+	})
 	if !writable(after) || after.GetServer().GetPid() != before.GetPid() {
 		s.t.Errorf("repairing the sidecar changed the server's role: %v", after.GetServer())
 	}
 }
 
-// checkReplicaDataLoss deletes a running replica's data directory. The agent must report it, and reinitialize the server after it exits.
+// checkReplicaDataLoss deletes a running replica's data directory. The agent must report it, and
+// reinitialize the server after it exits.
 func checkReplicaDataLoss(s *shard, p, r *member) {
 	s.t.Helper()
 	uuid := r.status().GetServer().GetServerUuid()
@@ -154,7 +171,8 @@ func checkReplicaDataLoss(s *shard, p, r *member) {
 	r.wait("a new server that replicates", replicating(p, true))
 }
 
-// checkPrimaryDataLoss deletes the primary's data directory and kills the server. The agent must not start an empty server as primary.
+// checkPrimaryDataLoss deletes the primary's data directory and kills the server. The agent must
+// not start an empty server as primary.
 func checkPrimaryDataLoss(s *shard, p *member) {
 	s.t.Helper()
 	server := p.server()
@@ -172,7 +190,8 @@ func checkPrimaryDataLoss(s *shard, p *member) {
 	}
 }
 
-// checkDemoteWithBlockedHeartbeat demotes the primary while a lock blocks its heartbeat. The heartbeat must not commit after the final position.
+// checkDemoteWithBlockedHeartbeat demotes the primary while a lock blocks its heartbeat. The
+// heartbeat must not commit after the final position.
 func checkDemoteWithBlockedHeartbeat(s *shard, m *member) {
 	s.t.Helper()
 	ctx, db := s.t.Context(), m.dba(s.creds)
@@ -182,7 +201,9 @@ func checkDemoteWithBlockedHeartbeat(s *shard, m *member) {
 			s.t.Fatal(err)
 		}
 		return slices.ContainsFunc(r.Rows, func(row []*string) bool {
-			return slices.ContainsFunc(row, func(v *string) bool { return v != nil && strings.HasPrefix(*v, "INSERT INTO _pelorus.heartbeat") })
+			return slices.ContainsFunc(row, func(v *string) bool {
+				return v != nil && strings.HasPrefix(*v, "INSERT INTO _pelorus.heartbeat")
+			})
 		})
 	}
 	var final string
@@ -207,7 +228,8 @@ func checkDemoteWithBlockedHeartbeat(s *shard, m *member) {
 	}
 }
 
-// checkSetupRestored drops the sidecar database on the primary, and thereby on the replica, and gives the replica the primary's server_id. The agents must repair both.
+// checkSetupRestored drops the sidecar database on the primary, and thereby on the replica, and
+// gives the replica the primary's server_id. The agents must repair both.
 func checkSetupRestored(s *shard, p, r *member) {
 	s.t.Helper()
 	ctx := s.t.Context()
@@ -217,23 +239,26 @@ func checkSetupRestored(s *shard, p, r *member) {
 	p.wait("the term marker to be written again", func(st *tabletv1.FullStatus) bool {
 		return writable(st) && st.ReignTerm != nil && st.GetReignTerm() == st.GetTerm()
 	})
-	r.wait("the term marker to replicate, before a duplicate server_id makes the replica skip it", func(st *tabletv1.FullStatus) bool {
-		return st.ReignTerm != nil && st.GetReignTerm() == st.GetTerm()
-	})
+	r.wait("the term marker to replicate, before a duplicate server_id makes the replica skip it",
+		func(st *tabletv1.FullStatus) bool {
+			return st.ReignTerm != nil && st.GetReignTerm() == st.GetTerm()
+		})
 	serverID := r.status().GetServer().GetServerId()
 	taken := fmt.Sprintf("SET GLOBAL server_id = %d", p.status().GetServer().GetServerId())
 	if err := r.dba(s.creds).Exec(ctx, taken, "STOP REPLICA", "START REPLICA"); err != nil {
 		s.t.Fatal(err)
 	}
 	r.wait("the replica to regain its server_id and replicate", func(st *tabletv1.FullStatus) bool {
-		return st.GetServer().GetServerId() == serverID && replicating(p, true)(st) && st.ReignTerm != nil && st.GetReignTerm() == st.GetTerm()
+		return st.GetServer().GetServerId() == serverID && replicating(p, true)(st) && st.ReignTerm != nil &&
+			st.GetReignTerm() == st.GetTerm()
 	})
 }
 
 // dumpThreads returns the connection IDs of the binlog dump threads.
 func dumpThreads(s *shard, db *dba.DB) string {
 	s.t.Helper()
-	r, err := db.Query(s.t.Context(), "SELECT GROUP_CONCAT(id ORDER BY id) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'")
+	r, err := db.Query(s.t.Context(),
+		"SELECT GROUP_CONCAT(id ORDER BY id) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'")
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -246,7 +271,9 @@ func checkReplicaUntouched(s *shard, p, r *member) {
 	before := dumpThreads(s, db)
 	r.kill()
 	r.start()
-	r.wait("the new agent to find its role", func(st *tabletv1.FullStatus) bool { return st.Fenced != nil && replicating(p, true)(st) })
+	r.wait("the new agent to find its role", func(st *tabletv1.FullStatus) bool {
+		return st.Fenced != nil && replicating(p, true)(st)
+	})
 	if after := dumpThreads(s, db); before == "" || after != before {
 		s.t.Errorf("replication was restarted: connections %s before, %s after", before, after)
 	}
@@ -272,14 +299,17 @@ func checkHTTPEndpoints(s *shard, m *member) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	for _, want := range []string{"pelorus_tablet_term{", "pelorus_tablet_server_responding{", `tablet="` + m.cfg.Alias + `"`} {
+	for _, want := range []string{
+		"pelorus_tablet_term{", "pelorus_tablet_server_responding{", `tablet="` + m.cfg.Alias + `"`,
+	} {
 		if !strings.Contains(string(body), want) {
 			s.t.Errorf("the metrics lack %s", want)
 		}
 	}
 }
 
-// checkHungServer suspends the server process. The agent must keep publishing status and report the server's state as unknown.
+// checkHungServer suspends the server process. The agent must keep publishing status and report the
+// server's state as unknown.
 func checkHungServer(s *shard, m *member) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
@@ -317,25 +347,36 @@ func checkHungServer(s *shard, m *member) {
 func checkSchemaAndExecute(s *shard, m *member) {
 	s.t.Helper()
 	ctx := s.t.Context()
-	s.mustExec(m, "CREATE TABLE things (a INT NOT NULL, b VARCHAR(20), c INT AS (a + 1) VIRTUAL, n INT AUTO_INCREMENT, PRIMARY KEY (a, n), KEY (n))")
+	s.mustExec(m,
+		"CREATE TABLE things (a INT NOT NULL, b VARCHAR(20), c INT AS (a + 1) VIRTUAL, n INT AUTO_INCREMENT, PRIMARY "+
+			"KEY (a, n), KEY (n))")
 	res, err := m.client.GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: []string{"things"}}))
 	if err != nil || len(res.Msg.GetTables()) != 1 {
 		s.t.Fatalf("schema: %v, %v", res, err)
 	}
 	table := res.Msg.GetTables()[0]
-	if strings.Join(table.GetPrimaryKey(), ",") != "a,n" || len(table.GetColumns()) != 4 || !table.GetColumns()[3].GetAutoIncrement() ||
-		!strings.Contains(table.GetColumns()[2].GetGenerationExpression(), "+ 1") || !strings.HasPrefix(table.GetCreateStatement(), "CREATE TABLE") {
+	if strings.Join(table.GetPrimaryKey(), ",") != "a,n" || len(table.GetColumns()) != 4 ||
+		!table.GetColumns()[3].GetAutoIncrement() ||
+		!strings.Contains(table.GetColumns()[2].GetGenerationExpression(), "+ 1") ||
+		!strings.HasPrefix(table.GetCreateStatement(), "CREATE TABLE") {
 		s.t.Errorf("schema: %v", table)
 	}
-	got, err := m.client.ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: proto.String("SELECT NULL, '', 7"), Database: proto.String("shop")}))
+	got, err := m.client.ExecuteSql(ctx,
+		connect.NewRequest(&tabletv1.ExecuteSqlRequest{
+			Sql: proto.String("SELECT NULL, '', 7"), Database: proto.String("shop"),
+		}))
 	if err != nil {
 		s.t.Fatal(err)
 	}
 	row := got.Msg.GetRows()[0].GetValues()
-	if row[0].Text != nil || row[1].Text == nil || string(row[2].GetText()) != "7" || got.Msg.GetColumns()[2].GetMysqlType() != uint32(wire.TypeLongLong) && got.Msg.GetColumns()[2].GetMysqlType() != uint32(wire.TypeLong) {
+	if row[0].Text != nil || row[1].Text == nil || string(row[2].GetText()) != "7" ||
+		got.Msg.GetColumns()[2].GetMysqlType() != uint32(wire.TypeLongLong) &&
+			got.Msg.GetColumns()[2].GetMysqlType() != uint32(wire.TypeLong) {
 		s.t.Errorf("result: %v", got.Msg)
 	}
-	if _, err := m.client.ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: proto.String("SELEC 1")})); connect.CodeOf(err) != connect.CodeInvalidArgument {
+	if _, err := m.client.ExecuteSql(ctx,
+		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: proto.String("SELEC 1")})); connect.CodeOf(
+		err) != connect.CodeInvalidArgument {
 		s.t.Errorf("a statement that the server refuses: %v", err)
 	}
 }
@@ -354,7 +395,8 @@ func TestAdopt(t *testing.T) {
 			m.start()
 			t.Cleanup(m.kill)
 			m.wait("the server to be known, and left as it is", func(st *tabletv1.FullStatus) bool {
-				return st.GetServer().GetResponding() && st.Server.ReadOnly != nil && !st.GetServer().GetReadOnly() && !st.GetFenced() && st.Server.Running == nil && st.OwnType != nil
+				return st.GetServer().GetResponding() && st.Server.ReadOnly != nil && !st.GetServer().GetReadOnly() &&
+					!st.GetFenced() && st.Server.Running == nil && st.OwnType != nil
 			})
 			s.setPrimary(1, m.cfg.Alias)
 			// The server stayed writable for applications throughout.
@@ -362,7 +404,9 @@ func TestAdopt(t *testing.T) {
 				return writable(st) && st.GetOwnType() == topov1.TabletType_TABLET_TYPE_PRIMARY
 			})
 			s.mustExec(m, "CREATE TABLE t (id INT PRIMARY KEY)")
-			if _, err := m.client.StopServer(t.Context(), connect.NewRequest(&tabletv1.StopServerRequest{})); connect.CodeOf(err) != connect.CodeFailedPrecondition {
+			if _, err := m.client.StopServer(t.Context(),
+				connect.NewRequest(&tabletv1.StopServerRequest{})); connect.CodeOf(
+				err) != connect.CodeFailedPrecondition {
 				t.Errorf("stopping an adopted server: %v", err)
 			}
 		})
@@ -376,7 +420,8 @@ func grantDBA(t *testing.T, db *dba.DB, flavor string, creds credentials.Credent
 	if flavor == servers.MySQL {
 		plugin = "IDENTIFIED WITH caching_sha2_password BY"
 	}
-	err := db.Exec(t.Context(), "CREATE USER '"+creds.DBA.User+"'@'%' "+plugin+" '"+creds.DBA.Password+"'", "GRANT ALL ON *.* TO '"+creds.DBA.User+"'@'%' WITH GRANT OPTION")
+	err := db.Exec(t.Context(), "CREATE USER '"+creds.DBA.User+"'@'%' "+plugin+" '"+creds.DBA.Password+"'",
+		"GRANT ALL ON *.* TO '"+creds.DBA.User+"'@'%' WITH GRANT OPTION")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -384,7 +429,8 @@ func grantDBA(t *testing.T, db *dba.DB, flavor string, creds credentials.Credent
 
 func TestConfigValidate(t *testing.T) {
 	good := DefaultConfig()
-	good.Alias, good.Keyspace, good.Shard, good.Dir = "zone1-101", "shop", "-80", filepath.Join("/", "var", "lib", "pelorus")
+	good.Alias, good.Keyspace, good.Shard, good.Dir = "zone1-101", "shop", "-80",
+		filepath.Join("/", "var", "lib", "pelorus")
 	good.Etcd, good.Credentials, good.ServerBinary = []string{"127.0.0.1:2379"}, "c.yaml", "/usr/sbin/mysqld"
 	if err := good.Validate(); err != nil {
 		t.Fatalf("a good configuration: %v", err)
@@ -415,28 +461,40 @@ func TestConfigValidate(t *testing.T) {
 	}
 }
 
-// TestDemoteDownServer verifies that after a demotion the agent stops reporting a stopped server as primary, so that the server needs no remote fence.
+// TestDemoteDownServer verifies that after a demotion the agent stops reporting a stopped server as
+// primary, so that the server needs no remote fence.
 func TestDemoteDownServer(t *testing.T) {
-	srv, err := mysqld.New(t.Context(), mysqld.Config{Dir: filepath.Join(t.TempDir(), "server"), Binary: servers.Binary(t, servers.Flavors()[0]), Port: 1, Bind: "127.0.0.1", ServerID: 1})
+	srv, err := mysqld.New(t.Context(), mysqld.Config{
+		Dir: filepath.Join(t.TempDir(), "server"), Binary: servers.Binary(t, servers.Flavors()[0]), Port: 1,
+		Bind: "127.0.0.1", ServerID: 1,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := &Agent{cfg: Config{Alias: "zone1-101"}, srv: srv, ownType: topov1.TabletType_TABLET_TYPE_PRIMARY, roleKnown: true}
+	a := &Agent{
+		cfg: Config{Alias: "zone1-101"}, srv: srv, ownType: topov1.TabletType_TABLET_TYPE_PRIMARY, roleKnown: true,
+	}
 	if a.stateFile, err = statefile.Open(t.TempDir()); err != nil {
 		t.Fatal(err)
 	}
 	if err := a.stateFile.Update(func(st *statefile.State) { st.Term = 4 }); err != nil {
 		t.Fatal(err)
 	}
-	_, err = (&service{agent: a}).Demote(t.Context(), connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(4)}))
-	if connect.CodeOf(err) != connect.CodeUnavailable || a.ownType != topov1.TabletType_TABLET_TYPE_SPARE || a.fenceReason == "" || !a.demoted(4) {
-		t.Errorf("error %v, type %v, fence reason %q, persistent state %+v", err, a.ownType, a.fenceReason, a.stateFile.State())
+	_, err = (&service{agent: a}).Demote(t.Context(),
+		connect.NewRequest(&tabletv1.DemoteRequest{Term: proto.Uint64(4)}))
+	if connect.CodeOf(err) != connect.CodeUnavailable || a.ownType != topov1.TabletType_TABLET_TYPE_SPARE ||
+		a.fenceReason == "" || !a.demoted(4) {
+		t.Errorf("error %v, type %v, fence reason %q, persistent state %+v",
+			err, a.ownType, a.fenceReason, a.stateFile.State())
 	}
 }
 
-// TestDemoteDeadServer verifies that a demotion and its rollback are persisted even if the server has never responded.
+// TestDemoteDeadServer verifies that a demotion and its rollback are persisted even if the server
+// has never responded.
 func TestDemoteDeadServer(t *testing.T) {
-	a := &Agent{cfg: Config{Alias: "zone1-101", Dir: t.TempDir()}, op: make(chan struct{}, 1), wake: make(chan struct{}, 1)}
+	a := &Agent{
+		cfg: Config{Alias: "zone1-101", Dir: t.TempDir()}, op: make(chan struct{}, 1), wake: make(chan struct{}, 1),
+	}
 	var err error
 	if a.stateFile, err = statefile.Open(a.cfg.Dir); err != nil {
 		t.Fatal(err)

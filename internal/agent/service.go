@@ -23,22 +23,29 @@ import (
 const (
 	// operationTimeout bounds an operation whose request has no deadline of its own.
 	operationTimeout = 60 * time.Second
-	// defaultPromoteTimeout is how long a promotion waits for the relay log to be applied unless the request sets a timeout.
+	// defaultPromoteTimeout is how long a promotion waits for the relay log to be applied unless
+	// the request sets a timeout.
 	defaultPromoteTimeout = 30 * time.Second
-	// enableWritesTimeout is how long a promotion waits for the server to become writable. It is exceeded only when redo records must be committed first. Those commits may need ACKs from replicas that are repointed only after Promote returns.
+	// enableWritesTimeout is how long a promotion waits for the server to become writable. It is
+	// exceeded only when redo records must be committed first. Those commits may need ACKs from
+	// replicas that are repointed only after Promote returns.
 	enableWritesTimeout = 2 * time.Second
 	// defaultMaxRows bounds ExecuteSql unless the request sets a limit.
 	defaultMaxRows = 1000
 )
 
-// service implements the agent's RPCs. Operations on the server are serialized, while read-only RPCs run concurrently.
+// service implements the agent's RPCs. Operations on the server are serialized, while read-only
+// RPCs run concurrently.
 type service struct {
 	*rejoin.Rejoin // RPCs for errant transactions and clones
 	agent          *Agent
 }
 
-// runOperation runs f as a serialized operation on the server. term is nil for operations that are not tied to a primary term.
-func (s *service) runOperation(ctx context.Context, term *uint64, f func(ctx context.Context, rp *repl.Repl) error) error {
+// runOperation runs f as a serialized operation on the server. term is nil for operations that are
+// not tied to a primary term.
+func (s *service) runOperation(
+	ctx context.Context, term *uint64, f func(ctx context.Context, rp *repl.Repl) error,
+) error {
 	a := s.agent
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
@@ -73,7 +80,9 @@ func (s *service) checkTerm(ctx context.Context, term uint64) error {
 	if err := s.agent.stateFile.Update(func(st *statefile.State) { st.ObserveTerm(term, "") }); err != nil {
 		return internalError(err)
 	}
-	if err := ctx.Err(); err != nil { // the caller left during the disk write; any other code would imply the operation had started
+	if err := ctx.Err(); err != nil {
+		// The caller left during the disk write; any other code would imply the operation had
+		// started.
 		return connect.NewError(connect.CodeCanceled, err)
 	}
 	return nil
@@ -117,12 +126,18 @@ func internalError(err error) error {
 }
 
 // GetFullStatus reads the status now.
-func (s *service) GetFullStatus(ctx context.Context, _ *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
-	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: s.agent.visibleStatus(s.agent.readStatus(ctx))}), nil
+func (s *service) GetFullStatus(
+	ctx context.Context, _ *connect.Request[tabletv1.GetFullStatusRequest],
+) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
+	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: s.agent.visibleStatus(s.agent.readStatus(ctx))}),
+		nil
 }
 
 // WatchStatus streams the latest status and every update until the caller disconnects.
-func (s *service) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.WatchStatusRequest], stream *connect.ServerStream[tabletv1.WatchStatusResponse]) error {
+func (s *service) WatchStatus(
+	ctx context.Context, _ *connect.Request[tabletv1.WatchStatusRequest],
+	stream *connect.ServerStream[tabletv1.WatchStatusResponse],
+) error {
 	var seen *tabletv1.FullStatus
 	for {
 		next, err := s.agent.hub.Wait(ctx, seen)
@@ -137,10 +152,13 @@ func (s *service) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.W
 }
 
 // StartServer allows the agent to start the server, and returns once the server responds.
-func (s *service) StartServer(ctx context.Context, req *connect.Request[tabletv1.StartServerRequest]) (*connect.Response[tabletv1.StartServerResponse], error) {
+func (s *service) StartServer(
+	ctx context.Context, req *connect.Request[tabletv1.StartServerRequest],
+) (*connect.Response[tabletv1.StartServerResponse], error) {
 	a := s.agent
 	if a.srv == nil && !req.Msg.GetAcceptDataLoss() {
-		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("cannot start an adopted server; use the service manager that runs it"))
+		return nil, connect.NewError(connect.CodeFailedPrecondition,
+			errors.New("cannot start an adopted server; use the service manager that runs it"))
 	}
 	err := a.setStopped(false, false)
 	if req.Msg.GetAcceptDataLoss() {
@@ -158,16 +176,22 @@ func (s *service) StartServer(ctx context.Context, req *connect.Request[tabletv1
 		select {
 		case <-next:
 		case <-ctx.Done():
-			return nil, connect.NewError(connect.CodeDeadlineExceeded, fmt.Errorf("wait for the server to start: %w", ctx.Err()))
+			return nil, connect.NewError(connect.CodeDeadlineExceeded,
+				fmt.Errorf("wait for the server to start: %w", ctx.Err()))
 		}
 	}
 }
 
-// StopServer shuts the server down and keeps it down until StartServer, across agent restarts if requested. The shutdown does not block other operations, and canceling the request does not kill the server.
-func (s *service) StopServer(ctx context.Context, req *connect.Request[tabletv1.StopServerRequest]) (*connect.Response[tabletv1.StopServerResponse], error) {
+// StopServer shuts the server down and keeps it down until StartServer, across agent restarts if
+// requested. The shutdown does not block other operations, and canceling the request does not kill
+// the server.
+func (s *service) StopServer(
+	ctx context.Context, req *connect.Request[tabletv1.StopServerRequest],
+) (*connect.Response[tabletv1.StopServerResponse], error) {
 	a := s.agent
 	if a.srv == nil {
-		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("cannot stop an adopted server; use the service manager that runs it"))
+		return nil, connect.NewError(connect.CodeFailedPrecondition,
+			errors.New("cannot stop an adopted server; use the service manager that runs it"))
 	}
 	defer a.triggerReconcile()
 	killed, persistErr, err := a.terminate(ctx, req.Msg.GetKeepDown())
@@ -190,14 +214,18 @@ func (s *service) StopServer(ctx context.Context, req *connect.Request[tabletv1.
 	return reply(&tabletv1.StopServerResponse{Killed: &killed}, internalError(errors.Join(persistErr, err)))
 }
 
-// isPrimary reports whether the tablet considers itself primary, whether or not its server is writable.
+// isPrimary reports whether the tablet considers itself primary, whether or not its server is
+// writable.
 func (a *Agent) isPrimary() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.ownType == topov1.TabletType_TABLET_TYPE_PRIMARY
 }
 
-// terminate asks the server to shut down and marks it as stopped. persistErr is set if the mark could not be persisted, so that a restarted agent would start the server again. Applications are disconnected first, because during shutdown a server may report success for commits that have no semi-sync ACK. A primary whose clients cannot be disconnected is killed.
+// terminate asks the server to shut down and marks it as stopped. persistErr is set if the mark
+// could not be persisted, so that a restarted agent would start the server again. Applications are
+// disconnected first, because during shutdown a server may report success for commits that have no
+// semi-sync ACK. A primary whose clients cannot be disconnected is killed.
 func (a *Agent) terminate(ctx context.Context, keepDown bool) (killed bool, persistErr, err error) {
 	end, err := a.lockOperation(ctx)
 	if err != nil {
@@ -223,7 +251,8 @@ func (a *Agent) terminate(ctx context.Context, keepDown bool) (killed bool, pers
 	if err != nil && !errors.Is(err, mysqld.ErrNotRunning) {
 		return killed, nil, internalError(err)
 	}
-	// Mark the server only now. An agent does not manage a server that is marked as stopped, so a crash or a full disk at an earlier point could leave a writable server unmanaged.
+	// Mark the server only now. An agent does not manage a server that is marked as stopped, so a
+	// crash or a full disk at an earlier point could leave a writable server unmanaged.
 	if err := a.setStopped(true, keepDown); err != nil {
 		persistErr = fmt.Errorf("the server is shutting down, but a restarted agent would start it again: %w", err)
 	}
@@ -231,7 +260,9 @@ func (a *Agent) terminate(ctx context.Context, keepDown bool) (killed bool, pers
 }
 
 // Promote makes the server the primary of a term.
-func (s *service) Promote(ctx context.Context, req *connect.Request[tabletv1.PromoteRequest]) (*connect.Response[tabletv1.PromoteResponse], error) {
+func (s *service) Promote(
+	ctx context.Context, req *connect.Request[tabletv1.PromoteRequest],
+) (*connect.Response[tabletv1.PromoteResponse], error) {
 	a := s.agent
 	d := DesiredState{Role: RolePrimary, Term: req.Msg.GetTerm(), Primary: a.cfg.Alias, SemiSync: req.Msg.GetSemiSync()}
 	if d.Term == 0 {
@@ -250,8 +281,11 @@ func (s *service) Promote(ctx context.Context, req *connect.Request[tabletv1.Pro
 	return reply(resp, err)
 }
 
-// ensurePromoted makes the server the primary of a term, unless the reconcile loop has already done so.
-func (a *Agent) ensurePromoted(ctx context.Context, rp *repl.Repl, d DesiredState, wait time.Duration) (*tabletv1.PromoteResponse, error) {
+// ensurePromoted makes the server the primary of a term, unless the reconcile loop has already done
+// so.
+func (a *Agent) ensurePromoted(
+	ctx context.Context, rp *repl.Repl, d DesiredState, wait time.Duration,
+) (*tabletv1.PromoteResponse, error) {
 	if a.demoted(d.Term) {
 		return nil, fmt.Errorf("the primary of term %d was demoted: %w", d.Term, repl.ErrRefused)
 	}
@@ -284,8 +318,11 @@ func (a *Agent) ensurePromoted(ctx context.Context, rp *repl.Repl, d DesiredStat
 	return &tabletv1.PromoteResponse{Position: &position, Open: proto.Bool(true)}, nil
 }
 
-// Demote ends this tablet's primary term. The server accepts no writes after it returns. The demotion is persisted first, so a server that is down or starting does not become writable later.
-func (s *service) Demote(ctx context.Context, req *connect.Request[tabletv1.DemoteRequest]) (*connect.Response[tabletv1.DemoteResponse], error) {
+// Demote ends this tablet's primary term. The server accepts no writes after it returns. The
+// demotion is persisted first, so a server that is down or starting does not become writable later.
+func (s *service) Demote(
+	ctx context.Context, req *connect.Request[tabletv1.DemoteRequest],
+) (*connect.Response[tabletv1.DemoteResponse], error) {
 	a, term := s.agent, req.Msg.GetTerm()
 	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
@@ -297,7 +334,8 @@ func (s *service) Demote(ctx context.Context, req *connect.Request[tabletv1.Demo
 	}
 	if a.serverDown() { // the reparent need not wait for the restart
 		a.markDemoted(term)
-		return nil, connect.NewError(connect.CodeUnavailable, fmt.Errorf("the server is down and will not accept writes again in term %d", term))
+		return nil, connect.NewError(connect.CodeUnavailable,
+			fmt.Errorf("the server is down and will not accept writes again in term %d", term))
 	}
 	var out repl.DemoteResult
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
@@ -317,12 +355,16 @@ func (s *service) Demote(ctx context.Context, req *connect.Request[tabletv1.Demo
 		return err
 	})
 	return reply(&tabletv1.DemoteResponse{
-		Position: &out.Position, PreparedXa: proto.Uint32(uint32(out.PreparedXA)), IdleSessions: &topov1.IdleSessions{Ids: out.IdleSessions},
+		Position: &out.Position, PreparedXa: proto.Uint32(uint32(out.PreparedXA)),
+		IdleSessions: &topov1.IdleSessions{Ids: out.IdleSessions},
 	}, err)
 }
 
-// UndoDemote rolls back a demotion if no newer term is known. A server that is down becomes writable when it restarts.
-func (s *service) UndoDemote(ctx context.Context, req *connect.Request[tabletv1.UndoDemoteRequest]) (*connect.Response[tabletv1.UndoDemoteResponse], error) {
+// UndoDemote rolls back a demotion if no newer term is known. A server that is down becomes
+// writable when it restarts.
+func (s *service) UndoDemote(
+	ctx context.Context, req *connect.Request[tabletv1.UndoDemoteRequest],
+) (*connect.Response[tabletv1.UndoDemoteResponse], error) {
 	a, term := s.agent, req.Msg.GetTerm()
 	revocations, _ := a.stateFile.Revocations()
 	if err := s.checkTerm(ctx, term); err != nil {
@@ -330,7 +372,8 @@ func (s *service) UndoDemote(ctx context.Context, req *connect.Request[tabletv1.
 	}
 	view, keyspace := a.shardView()
 	if view != nil && (view.Shard.GetTerm() != term || view.Shard.GetPrimary() != a.cfg.Alias) {
-		return nil, toRPCError(fmt.Errorf("the shard record names %s as primary in term %d: %w", view.Shard.GetPrimary(), view.Shard.GetTerm(), repl.ErrRefused))
+		return nil, toRPCError(fmt.Errorf("the shard record names %s as primary in term %d: %w",
+			view.Shard.GetPrimary(), view.Shard.GetTerm(), repl.ErrRefused))
 	}
 	if err := a.stateFile.UndoRevoke(revocations, func(st *statefile.State) { st.DemotedTerm = 0 }); err != nil {
 		return nil, internalError(err)
@@ -342,7 +385,8 @@ func (s *service) UndoDemote(ctx context.Context, req *connect.Request[tabletv1.
 		}
 		err := a.ensurePrimary(ctx, rp, d)
 		if errors.Is(err, errLeadershipUnconfirmed) {
-			a.log.Warn("the demotion was rolled back but the server is not writable yet; the agent will keep retrying", "term", term, "error", err)
+			a.log.Warn("the demotion was rolled back but the server is not writable yet; the agent will keep retrying",
+				"term", term, "error", err)
 			return nil
 		}
 		return err
@@ -353,8 +397,13 @@ func (s *service) UndoDemote(ctx context.Context, req *connect.Request[tabletv1.
 // tempSourceTTL exceeds the default timeout of a reparent.
 const tempSourceTTL = time.Minute
 
-// SetSource makes the server a replica of the given source. A source other than the shard's primary is temporary: it lasts until another request replaces it, the term ends or tempSourceTTL elapses. If switching to a temporary source fails, the server returns to the primary unless the receiver was being kept stopped.
-func (s *service) SetSource(ctx context.Context, req *connect.Request[tabletv1.SetSourceRequest]) (*connect.Response[tabletv1.SetSourceResponse], error) {
+// SetSource makes the server a replica of the given source. A source other than the shard's primary
+// is temporary: it lasts until another request replaces it, the term ends or tempSourceTTL elapses.
+// If switching to a temporary source fails, the server returns to the primary unless the receiver
+// was being kept stopped.
+func (s *service) SetSource(
+	ctx context.Context, req *connect.Request[tabletv1.SetSourceRequest],
+) (*connect.Response[tabletv1.SetSourceResponse], error) {
 	a, term := s.agent, req.Msg.GetTerm()
 	source := repl.Source{Host: req.Msg.GetHost(), Port: req.Msg.GetPort(), Term: term, Acks: req.Msg.GetAcks()}
 	revocations, _ := a.stateFile.Revocations()
@@ -366,10 +415,15 @@ func (s *service) SetSource(ctx context.Context, req *connect.Request[tabletv1.S
 			source.Temporary = view.Shard.GetPrimary() != req.Msg.GetSourceAlias()
 		}
 		held := a.stateFile.State().ReceiverHeld(term)
-		if err := a.stateFile.UndoRevoke(revocations, func(st *statefile.State) { st.ReleaseReceiver(term) }); err != nil {
+		if err := a.stateFile.UndoRevoke(revocations, func(st *statefile.State) {
+			st.ReleaseReceiver(term)
+		}); err != nil {
 			return internalError(err)
 		}
-		a.setTempSource(&TempSource{Until: time.Now().Add(tempSourceTTL), Term: term, Source: req.Msg.GetSourceAlias(), Host: source.Host, Port: source.Port, Acks: source.Acks})
+		a.setTempSource(&TempSource{
+			Until: time.Now().Add(tempSourceTTL), Term: term, Source: req.Msg.GetSourceAlias(), Host: source.Host,
+			Port: source.Port, Acks: source.Acks,
+		})
 		a.markReplica(req.Msg.GetSourceAlias())
 		if rp.ReplicationDeferred(term) { // the reconcile loop sets the source shortly
 			return nil
@@ -384,7 +438,9 @@ func (s *service) SetSource(ctx context.Context, req *connect.Request[tabletv1.S
 }
 
 // StopReceiver stops the receiver, and keeps it stopped in this term.
-func (s *service) StopReceiver(ctx context.Context, req *connect.Request[tabletv1.StopReceiverRequest]) (*connect.Response[tabletv1.StopReceiverResponse], error) {
+func (s *service) StopReceiver(
+	ctx context.Context, req *connect.Request[tabletv1.StopReceiverRequest],
+) (*connect.Response[tabletv1.StopReceiverResponse], error) {
 	a, term := s.agent, req.Msg.GetTerm()
 	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
@@ -404,12 +460,16 @@ func (s *service) StopReceiver(ctx context.Context, req *connect.Request[tabletv
 		return nil, err
 	}
 	return connect.NewResponse(&tabletv1.StopReceiverResponse{
-		Received: out.Received, Applied: out.Applied, RequiredPosition: out.Required, Incomplete: &out.Incomplete, ConfirmedFor: durationpb.New(a.grantRemaining()),
+		Received: out.Received, Applied: out.Applied, RequiredPosition: out.Required, Incomplete: &out.Incomplete,
+		ConfirmedFor: durationpb.New(a.grantRemaining()),
 	}), nil
 }
 
-// StartReceiver restarts the receiver and drops any temporary source in favor of the shard's primary. The change is persisted first, regardless of the server's state.
-func (s *service) StartReceiver(ctx context.Context, req *connect.Request[tabletv1.StartReceiverRequest]) (*connect.Response[tabletv1.StartReceiverResponse], error) {
+// StartReceiver restarts the receiver and drops any temporary source in favor of the shard's
+// primary. The change is persisted first, regardless of the server's state.
+func (s *service) StartReceiver(
+	ctx context.Context, req *connect.Request[tabletv1.StartReceiverRequest],
+) (*connect.Response[tabletv1.StartReceiverResponse], error) {
 	a, term := s.agent, req.Msg.GetTerm()
 	revocations, _ := a.stateFile.Revocations()
 	if err := s.checkTerm(ctx, term); err != nil {
@@ -424,18 +484,23 @@ func (s *service) StartReceiver(ctx context.Context, req *connect.Request[tablet
 }
 
 // SetSemiSync sets source-side or replica-side semi-sync, whichever the request specifies.
-func (s *service) SetSemiSync(ctx context.Context, req *connect.Request[tabletv1.SetSemiSyncRequest]) (*connect.Response[tabletv1.SetSemiSyncResponse], error) {
+func (s *service) SetSemiSync(
+	ctx context.Context, req *connect.Request[tabletv1.SetSemiSyncRequest],
+) (*connect.Response[tabletv1.SetSemiSyncResponse], error) {
 	a, term, changed := s.agent, req.Msg.GetTerm(), false
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
 		view, _ := a.shardView()
-		isPrimary := view != nil && view.Shard.GetTerm() == term && view.Shard.GetPrimary() == a.cfg.Alias && !a.demoted(term)
+		isPrimary := view != nil && view.Shard.GetTerm() == term && view.Shard.GetPrimary() == a.cfg.Alias &&
+			!a.demoted(term)
 		switch {
 		case req.Msg.Source != nil && (!isPrimary || req.Msg.Replica != nil):
-			return fmt.Errorf("source-side semi-sync can be set only on the primary of term %d, and not together with the replica side: %w", term, repl.ErrRefused)
+			return fmt.Errorf("source-side semi-sync can be set only on the primary of term %d, and not together "+
+				"with the replica side: %w", term, repl.ErrRefused)
 		case req.Msg.Source != nil:
 			changed, err = rp.AdjustSemiSync(ctx, req.Msg.GetSource(), true)
 		case req.Msg.Replica != nil && isPrimary:
-			return fmt.Errorf("cannot set replica-side semi-sync: this tablet is primary in term %d: %w", term, repl.ErrRefused)
+			return fmt.Errorf("cannot set replica-side semi-sync: this tablet is primary in term %d: %w",
+				term, repl.ErrRefused)
 		case req.Msg.Replica != nil:
 			changed, err = rp.SetAcks(ctx, req.Msg.GetReplica())
 		}
@@ -444,13 +509,17 @@ func (s *service) SetSemiSync(ctx context.Context, req *connect.Request[tabletv1
 	return reply(&tabletv1.SetSemiSyncResponse{Changed: &changed}, err)
 }
 
-// WaitPosition waits until the server reaches a GTID position. It changes nothing, so it does not take the operation lock.
-func (s *service) WaitPosition(ctx context.Context, req *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error) {
+// WaitPosition waits until the server reaches a GTID position. It changes nothing, so it does not
+// take the operation lock.
+func (s *service) WaitPosition(
+	ctx context.Context, req *connect.Request[tabletv1.WaitPositionRequest],
+) (*connect.Response[tabletv1.WaitPositionResponse], error) {
 	rp, err := s.agent.currentRepl()
 	if err != nil {
 		return nil, connect.NewError(connect.CodeUnavailable, err)
 	}
-	reached, position, err := rp.WaitPosition(ctx, req.Msg.GetPosition(), min(req.Msg.GetTimeout().AsDuration(), operationTimeout))
+	reached, position, err := rp.WaitPosition(ctx, req.Msg.GetPosition(),
+		min(req.Msg.GetTimeout().AsDuration(), operationTimeout))
 	if err != nil {
 		return nil, toRPCError(err)
 	}
@@ -458,7 +527,9 @@ func (s *service) WaitPosition(ctx context.Context, req *connect.Request[tabletv
 }
 
 // ExecuteSql runs one statement as the administrator.
-func (s *service) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
+func (s *service) ExecuteSql(
+	ctx context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest],
+) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
 	limit := int(req.Msg.GetMaxRows())
 	if limit == 0 {
 		limit = defaultMaxRows
@@ -472,8 +543,10 @@ func (s *service) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1.
 		if req.Msg.GetNoBinlog() {
 			before = append(before, "SET SESSION sql_log_bin = 0")
 		}
-		if end, ok := ctx.Deadline(); ok { // a metadata lock wait would otherwise outlive the caller and block the table
-			before = append(before, fmt.Sprintf("SET SESSION lock_wait_timeout = %d", max(1, int(time.Until(end).Seconds()))))
+		if end, ok := ctx.Deadline(); ok {
+			// A metadata lock wait would otherwise outlive the caller and block the table.
+			before = append(before, fmt.Sprintf("SET SESSION lock_wait_timeout = %d",
+				max(1, int(time.Until(end).Seconds()))))
 		}
 		if err := c.Exec(ctx, before...); err != nil {
 			return err
@@ -487,7 +560,8 @@ func (s *service) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1.
 	return connect.NewResponse(r.ToProto()), nil
 }
 
-// executeError distinguishes a statement that the server rejected from a failure to reach the server.
+// executeError distinguishes a statement that the server rejected from a failure to reach the
+// server.
 func executeError(err error) error {
 	if dba.Errno(err) != 0 {
 		return connect.NewError(connect.CodeInvalidArgument, err)
@@ -496,7 +570,9 @@ func executeError(err error) error {
 }
 
 // GetSchema describes the base tables and views of the keyspace's database.
-func (s *service) GetSchema(ctx context.Context, req *connect.Request[tabletv1.GetSchemaRequest]) (*connect.Response[tabletv1.GetSchemaResponse], error) {
+func (s *service) GetSchema(
+	ctx context.Context, req *connect.Request[tabletv1.GetSchemaRequest],
+) (*connect.Response[tabletv1.GetSchemaResponse], error) {
 	database := s.agent.database()
 	out := &tabletv1.GetSchemaResponse{Database: &database}
 	err := s.agent.db.Session(ctx, func(c *dba.Conn) (err error) {

@@ -19,7 +19,8 @@ import (
 // processPollInterval is how often watchServer checks for the server process while none is running.
 const processPollInterval = 250 * time.Millisecond
 
-// statusLoop polls and publishes the status until ctx is done. While the server is slow to respond, it publishes the agent's own fields, so missing updates always point to the agent.
+// statusLoop polls and publishes the status until ctx is done. While the server is slow to respond,
+// it publishes the agent's own fields, so missing updates always point to the agent.
 func (a *Agent) statusLoop(ctx context.Context) {
 	ticker := time.NewTicker(a.cfg.StatusInterval)
 	defer ticker.Stop()
@@ -43,7 +44,8 @@ func (a *Agent) statusLoop(ctx context.Context) {
 				publish(a.agentStatus())
 			case <-ticker.C:
 				s := a.agentStatus()
-				s.Unknowns["server"] = fmt.Sprintf("the server has not responded for %v", time.Since(begin).Round(time.Millisecond))
+				s.Unknowns["server"] = fmt.Sprintf("the server has not responded for %v",
+					time.Since(begin).Round(time.Millisecond))
 				publish(s)
 			}
 		}
@@ -56,7 +58,8 @@ func (a *Agent) statusLoop(ctx context.Context) {
 	}
 }
 
-// watchServer signals each exit of the server process immediately, so that a failed primary is detected without delay. It runs until ctx is done.
+// watchServer signals each exit of the server process immediately, so that a failed primary is
+// detected without delay. It runs until ctx is done.
 func (a *Agent) watchServer(ctx context.Context) {
 	for ctx.Err() == nil {
 		p, err := a.srv.Find()
@@ -72,7 +75,8 @@ func (a *Agent) watchServer(ctx context.Context) {
 	}
 }
 
-// visibleStatus returns the status without the fields in Config.HideStatusFields, which only tests set.
+// visibleStatus returns the status without the fields in Config.HideStatusFields, which only tests
+// set.
 func (a *Agent) visibleStatus(s *tabletv1.FullStatus) *tabletv1.FullStatus {
 	if len(a.hidden) == 0 {
 		return s
@@ -102,7 +106,8 @@ func (a *Agent) readStatus(ctx context.Context) *tabletv1.FullStatus {
 // agentStatus returns the status fields that require no query to the server.
 func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	s := &tabletv1.FullStatus{
-		Alias: &a.cfg.Alias, Keyspace: &a.cfg.Keyspace, Shard: &a.cfg.Shard, AgentVersion: proto.String(version.Version),
+		Alias: &a.cfg.Alias, Keyspace: &a.cfg.Keyspace, Shard: &a.cfg.Shard,
+		AgentVersion: proto.String(version.Version),
 		Capabilities: &tabletv1.Capabilities{Names: health.Capabilities()}, AgentStartedAt: timestamppb.New(a.started),
 		TakenAt: timestamppb.Now(), Unknowns: map[string]string{}, Server: &tabletv1.ServerStatus{},
 	}
@@ -153,7 +158,9 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	return s
 }
 
-// heartbeatLoop writes heartbeats while the server is primary, until ctx is done. A write that is blocked on a semi-sync ACK has no timeout, because each abandoned write would leave another blocked session on the server.
+// heartbeatLoop writes heartbeats while the server is primary, until ctx is done. A write that is
+// blocked on a semi-sync ACK has no timeout, because each abandoned write would leave another
+// blocked session on the server.
 func (a *Agent) heartbeatLoop(ctx context.Context) {
 	_, uid, err := topo.ParseAlias(a.cfg.Alias)
 	if err != nil {
@@ -191,7 +198,8 @@ func (a *Agent) heartbeatLoop(ctx context.Context) {
 	}
 }
 
-// lastHeartbeat returns a channel that is closed when the latest heartbeat write finishes, or nil before the first heartbeat.
+// lastHeartbeat returns a channel that is closed when the latest heartbeat write finishes, or nil
+// before the first heartbeat.
 func (a *Agent) lastHeartbeat() <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -15,11 +15,14 @@ func (a *Agent) newStreamer() *streamer.Streamer {
 	dialLocal := func(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
 		return func(ctx context.Context, initial []string) (*client.Conn, error) {
 			c := a.db.As(as.User, as.Password)
-			return client.Dial(ctx, client.Config{Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password, InitSQL: initial})
+			return client.Dial(ctx, client.Config{
+				Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password, InitSQL: initial,
+			})
 		}
 	}
 	return streamer.New(streamer.Config{
-		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Topo: a.topo, Login: a.creds.Stream, IsPrimary: a.isWritablePrimary, InPlannedReparent: a.isDemotedPrimary, Agent: a.peers.Client, Log: a.log,
+		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Topo: a.topo, Login: a.creds.Stream,
+		IsPrimary: a.isWritablePrimary, InPlannedReparent: a.isDemotedPrimary, Agent: a.peers.Client, Log: a.log,
 		DialSource: dialLocal(a.creds.DBA), DialCleanup: dialLocal(a.creds.Stream),
 	})
 }
@@ -31,11 +34,13 @@ func (a *Agent) isWritablePrimary() bool {
 	return a.ready && a.ownType == topov1.TabletType_TABLET_TYPE_PRIMARY && a.fenceReason == ""
 }
 
-// isDemotedPrimary reports whether this tablet has been demoted and the next term has not started yet.
+// isDemotedPrimary reports whether this tablet has been demoted and the next term has not started
+// yet.
 func (a *Agent) isDemotedPrimary() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.view != nil && a.view.Shard.GetPrimary() == a.cfg.Alias && a.stateFile.State().Demoted(a.view.Shard.GetTerm())
+	return a.view != nil && a.view.Shard.GetPrimary() == a.cfg.Alias &&
+		a.stateFile.State().Demoted(a.view.Shard.GetTerm())
 }
 
 // reportStreams adds the state of the account lock and of the data movement streams to the status.

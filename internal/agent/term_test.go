@@ -31,14 +31,16 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// newBareAgent returns an agent with no running server. Its persisted term is 4, and the shard record is in term 5.
+// newBareAgent returns an agent with no running server. Its persisted term is 4, and the shard
+// record is in term 5.
 func newBareAgent(t *testing.T) (*Agent, *service, *partitionableStore) {
 	t.Helper()
 	store := mem.New()
 	t.Cleanup(func() { store.Close() })
 	topoStore := &partitionableStore{Store: store}
 	a := &Agent{
-		cfg: Config{Alias: "zone1-101", Keyspace: "shop", Shard: "-80", Dir: t.TempDir()}, log: slog.New(slog.NewTextHandler(io.Discard, nil)), topo: topo.New(topoStore),
+		cfg: Config{Alias: "zone1-101", Keyspace: "shop", Shard: "-80", Dir: t.TempDir()},
+		log: slog.New(slog.NewTextHandler(io.Discard, nil)), topo: topo.New(topoStore),
 		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), voter: lease.NewVoter(keeper.Boottime()),
 	}
 	must := func(err error) {
@@ -48,12 +50,17 @@ func newBareAgent(t *testing.T) (*Agent, *service, *partitionableStore) {
 		}
 	}
 	must(a.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}))
-	must(a.topo.CreateShard(t.Context(), &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(5), Primary: proto.String("zone1-102")}))
+	must(a.topo.CreateShard(t.Context(), &topov1.Shard{
+		Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(5),
+		Primary: proto.String("zone1-102"),
+	}))
 	var err error
 	a.stateFile, err = statefile.Open(a.cfg.Dir)
 	must(err)
 	must(a.stateFile.Update(func(st *statefile.State) { st.Term = 4 }))
-	a.rejoin, err = rejoin.New(rejoin.Config{Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: newServer(t, a.cfg.Dir), Tablet: rejoinAdapter{a}, Log: a.log})
+	a.rejoin, err = rejoin.New(rejoin.Config{
+		Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: newServer(t, a.cfg.Dir), Tablet: rejoinAdapter{a}, Log: a.log,
+	})
 	must(err)
 	return a, &service{Rejoin: a.rejoin, agent: a}, topoStore
 }
@@ -61,7 +68,9 @@ func newBareAgent(t *testing.T) (*Agent, *service, *partitionableStore) {
 // newServer returns a stopped server with no data directory.
 func newServer(t *testing.T, dir string) *mysqld.Server {
 	t.Helper()
-	srv, err := mysqld.New(t.Context(), mysqld.Config{Dir: dir, Binary: servers.Binary(t, servers.Flavors()[0]), Port: 1, Bind: "127.0.0.1", ServerID: 101})
+	srv, err := mysqld.New(t.Context(), mysqld.Config{
+		Dir: dir, Binary: servers.Binary(t, servers.Flavors()[0]), Port: 1, Bind: "127.0.0.1", ServerID: 101,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,17 +87,21 @@ const (
 	declinesBadTerm termRule = "declines an invalid term in its response"
 	// readOnlyRPC means that the RPC changes nothing.
 	readOnlyRPC termRule = "changes nothing"
-	// termIndependent means that the RPC changes state unrelated to a term, on behalf of the operator or of the caller that created the state.
+	// termIndependent means that the RPC changes state unrelated to a term, on behalf of the
+	// operator or of the caller that created the state.
 	termIndependent termRule = "is independent of the term"
 )
 
 // termRules covers every RPC of the tablet service.
 var termRules = map[string]termRule{
-	"GetFullStatus": readOnlyRPC, "WatchStatus": readOnlyRPC, "WaitPosition": readOnlyRPC, "GetSchema": readOnlyRPC, "ListTransactions": readOnlyRPC, "ListErrant": readOnlyRPC, "ReadErrant": readOnlyRPC,
+	"GetFullStatus": readOnlyRPC, "WatchStatus": readOnlyRPC, "WaitPosition": readOnlyRPC, "GetSchema": readOnlyRPC,
+	"ListTransactions": readOnlyRPC, "ListErrant": readOnlyRPC, "ReadErrant": readOnlyRPC,
 	"SendData": readOnlyRPC, // only sends a copy; InstallClone checks the term
-	"Promote":  rejectsBadTerm, "Demote": rejectsBadTerm, "UndoDemote": rejectsBadTerm, "SetSource": rejectsBadTerm, "StopReceiver": rejectsBadTerm, "StartReceiver": rejectsBadTerm,
-	"FenceServer": rejectsBadTerm, "SetSemiSync": rejectsBadTerm, "SaveErrant": rejectsBadTerm, "Clone": rejectsBadTerm, "InstallClone": rejectsBadTerm,
-	"ConfirmLeadership":       declinesBadTerm,
+	"Promote":  rejectsBadTerm, "Demote": rejectsBadTerm, "UndoDemote": rejectsBadTerm, "SetSource": rejectsBadTerm,
+	"StopReceiver": rejectsBadTerm, "StartReceiver": rejectsBadTerm,
+	"FenceServer": rejectsBadTerm, "SetSemiSync": rejectsBadTerm, "SaveErrant": rejectsBadTerm, "Clone": rejectsBadTerm,
+	"InstallClone":       rejectsBadTerm,
+	"ConfirmLeadership":  declinesBadTerm,
 	"StartServer":        termIndependent, // the server starts fenced and gets its role from the topology
 	"StopServer":         termIndependent, // can only stop writes
 	"ExecuteSql":         termIndependent, // equivalent to an administrator's session on the server
@@ -97,7 +110,8 @@ var termRules = map[string]termRule{
 	"AbandonClone":       termIndependent, // affects only a clone that is not installed
 }
 
-// TestEveryRPCHasTermRule verifies that every RPC with a term rejects stale and nonexistent terms and does not persist them. A new RPC must be added to termRules.
+// TestEveryRPCHasTermRule verifies that every RPC with a term rejects stale and nonexistent terms
+// and does not persist them. A new RPC must be added to termRules.
 func TestEveryRPCHasTermRule(t *testing.T) {
 	methods := tabletv1.File_pelorus_tablet_v1_tablet_proto.Services().ByName("TabletService").Methods()
 	for i := range methods.Len() {
@@ -195,13 +209,15 @@ func TestValidateTerm(t *testing.T) {
 	}
 }
 
-// TestGrantedTermIsPersisted verifies that a tablet refuses lease grants for terms older than one it has granted.
+// TestGrantedTermIsPersisted verifies that a tablet refuses lease grants for terms older than one
+// it has granted.
 func TestGrantedTermIsPersisted(t *testing.T) {
 	a, s, _ := newBareAgent(t)
 	for _, tt := range []struct {
 		term, newer uint64
 	}{{4, 0}, {5, 0}, {4, 5}} {
-		r, err := s.ConfirmLeadership(t.Context(), connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: proto.String("zone1-102"), Term: &tt.term}))
+		r, err := s.ConfirmLeadership(t.Context(),
+			connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: proto.String("zone1-102"), Term: &tt.term}))
 		if err != nil || (r.Msg.ConfirmedFor != nil) != (tt.newer == 0) || r.Msg.GetNewerTerm() != tt.newer {
 			t.Errorf("term %d: %v, %v", tt.term, r, err)
 		}
@@ -211,13 +227,16 @@ func TestGrantedTermIsPersisted(t *testing.T) {
 	}
 }
 
-// TestReconcileDoesNotFenceDuringDemote verifies that the reconcile loop does not disconnect clients while Demote is draining them.
+// TestReconcileDoesNotFenceDuringDemote verifies that the reconcile loop does not disconnect
+// clients while Demote is draining them.
 func TestReconcileDoesNotFenceDuringDemote(t *testing.T) {
 	a, _, _ := newBareAgent(t)
 	a.srv = newServer(t, a.cfg.Dir)
 	a.view = &topo.ShardView{
-		Shard:   &topov1.Shard{Term: proto.Uint64(5), Primary: &a.cfg.Alias},
-		Tablets: map[string]*topov1.Tablet{a.cfg.Alias: {Alias: &a.cfg.Alias, Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum()}},
+		Shard: &topov1.Shard{Term: proto.Uint64(5), Primary: &a.cfg.Alias},
+		Tablets: map[string]*topov1.Tablet{
+			a.cfg.Alias: {Alias: &a.cfg.Alias, Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum()},
+		},
 	}
 	if err := a.stateFile.Revoke(func(st *statefile.State) { st.Term, st.DemotedTerm = 5, 5 }); err != nil {
 		t.Fatal(err)
@@ -228,7 +247,8 @@ func TestReconcileDoesNotFenceDuringDemote(t *testing.T) {
 	}
 	a.demoting.Add(-1)
 	// The error about the missing data directory shows that the pass reached the server.
-	if err := a.reconcileOnce(t.Context(), &mysqld.RestartBackoff{}); err == nil || !strings.Contains(err.Error(), "is missing") {
+	if err := a.reconcileOnce(t.Context(), &mysqld.RestartBackoff{}); err == nil ||
+		!strings.Contains(err.Error(), "is missing") {
 		t.Errorf("after the demotion: %v", err)
 	}
 }
@@ -241,7 +261,8 @@ func (l logLines) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// TestRemovedTabletDoesNotRegister verifies that a tablet stopped by the removal of its shard does not register again until the shard exists. A new tablet may register before its shard is created.
+// TestRemovedTabletDoesNotRegister verifies that a tablet stopped by the removal of its shard does
+// not register again until the shard exists. A new tablet may register before its shard is created.
 func TestRemovedTabletDoesNotRegister(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -259,10 +280,12 @@ func TestRemovedTabletDoesNotRegister(t *testing.T) {
 		done := make(chan struct{})
 		go func() { defer close(done); a.register(t.Context(), l) }()
 		first := <-logged
-		if _, _, err := a.topo.TabletByAlias(t.Context(), a.cfg.Alias); errors.Is(err, topo.ErrNotFound) != stopped || strings.Contains(first, "told to stay down") != stopped {
+		if _, _, err := a.topo.TabletByAlias(t.Context(), a.cfg.Alias); errors.Is(err, topo.ErrNotFound) != stopped ||
+			strings.Contains(first, "told to stay down") != stopped {
 			t.Errorf("stopped: %v, its record: %v, its log: %s", stopped, err, first)
 		}
-		if err := a.topo.CreateShard(t.Context(), &topov1.Shard{Keyspace: &a.cfg.Keyspace, Name: &a.cfg.Shard}); err != nil {
+		if err := a.topo.CreateShard(t.Context(),
+			&topov1.Shard{Keyspace: &a.cfg.Keyspace, Name: &a.cfg.Shard}); err != nil {
 			t.Fatal(err)
 		}
 		<-done
@@ -272,11 +295,13 @@ func TestRemovedTabletDoesNotRegister(t *testing.T) {
 	}
 }
 
-// TestStopOnFullDisk verifies that the server is shut down, and not left writable and unmanaged, when the agent cannot persist the stopped flag.
+// TestStopOnFullDisk verifies that the server is shut down, and not left writable and unmanaged,
+// when the agent cannot persist the stopped flag.
 func TestStopOnFullDisk(t *testing.T) {
 	a, s, _ := newBareAgent(t)
 	a.srv, a.db, a.hostMonitor = newServer(t, t.TempDir()), dba.Open(dba.Config{}), health.NewHostMonitor()
-	cmd := osexec.Command("/bin/sh", "-c", "read end", "/usr/sbin/mysqld", "--defaults-file="+filepath.Join(a.srv.Dir(), "my.cnf"))
+	cmd := osexec.Command("/bin/sh", "-c", "read end", "/usr/sbin/mysqld",
+		"--defaults-file="+filepath.Join(a.srv.Dir(), "my.cnf"))
 	if _, err := cmd.StdinPipe(); err != nil { // it is never written to
 		t.Fatal(err)
 	}

@@ -15,13 +15,16 @@ import (
 func (a *Agent) newResolver() *txresolver.Resolver {
 	local := a.db.As(a.creds.App.User, a.creds.App.Password)
 	return txresolver.New(txresolver.Config{
-		Network: local.Network, Addr: local.Addr, App: a.creds.App, Admin: a.creds.DBA, Stream: a.creds.Stream, Shards: txresolver.Primaries{Topo: a.topo},
-		Log: a.log, Timings: txresolver.DefaultTimings(), Registerer: a.registry,
+		Network: local.Network, Addr: local.Addr, App: a.creds.App, Admin: a.creds.DBA, Stream: a.creds.Stream,
+		Shards: txresolver.Primaries{Topo: a.topo},
+		Log:    a.log, Timings: txresolver.DefaultTimings(), Registerer: a.registry,
 	})
 }
 
 // ListTransactions lists the unresolved cross-shard transactions on this server.
-func (s *service) ListTransactions(ctx context.Context, req *connect.Request[tabletv1.ListTransactionsRequest]) (*connect.Response[tabletv1.ListTransactionsResponse], error) {
+func (s *service) ListTransactions(
+	ctx context.Context, req *connect.Request[tabletv1.ListTransactionsRequest],
+) (*connect.Response[tabletv1.ListTransactionsResponse], error) {
 	list, err := s.agent.redo.ListProto(ctx, req.Msg.GetTxnId())
 	if err != nil {
 		return nil, transactionError(err)
@@ -30,7 +33,9 @@ func (s *service) ListTransactions(ctx context.Context, req *connect.Request[tab
 }
 
 // RetryTransaction retries the recovery of a transaction immediately.
-func (s *service) RetryTransaction(ctx context.Context, req *connect.Request[tabletv1.RetryTransactionRequest]) (*connect.Response[tabletv1.RetryTransactionResponse], error) {
+func (s *service) RetryTransaction(
+	ctx context.Context, req *connect.Request[tabletv1.RetryTransactionRequest],
+) (*connect.Response[tabletv1.RetryTransactionResponse], error) {
 	if err := s.agent.redo.Retry(ctx, req.Msg.GetTxnId()); err != nil {
 		return nil, transactionError(err)
 	}
@@ -38,7 +43,9 @@ func (s *service) RetryTransaction(ctx context.Context, req *connect.Request[tab
 }
 
 // DiscardTransaction discards this server's part of a cross-shard transaction.
-func (s *service) DiscardTransaction(ctx context.Context, req *connect.Request[tabletv1.DiscardTransactionRequest]) (*connect.Response[tabletv1.DiscardTransactionResponse], error) {
+func (s *service) DiscardTransaction(
+	ctx context.Context, req *connect.Request[tabletv1.DiscardTransactionRequest],
+) (*connect.Response[tabletv1.DiscardTransactionResponse], error) {
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	if err := s.agent.redo.Discard(ctx, req.Msg.GetTxnId()); err != nil {

@@ -18,12 +18,16 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestTruncatedCommitSavedAfterRepromotion restarts a former MariaDB primary as a replica, which truncates an unacknowledged commit from its binlog. The server is promoted again before the binlog is compared with a primary, so it reuses the commit's GTID. The commit must still be saved to a file.
+// TestTruncatedCommitSavedAfterRepromotion restarts a former MariaDB primary as a replica, which
+// truncates an unacknowledged commit from its binlog. The server is promoted again before the
+// binlog is compared with a primary, so it reuses the commit's GTID. The commit must still be saved
+// to a file.
 func TestTruncatedCommitSavedAfterRepromotion(t *testing.T) {
 	s, a := startShardWithPrimary(t, servers.MariaDB, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 	b, c := s.tablets[1], s.tablets[2]
 	for _, m := range []*member{b, c} {
-		if _, err := m.client.StopReceiver(t.Context(), connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)})); err != nil {
+		if _, err := m.client.StopReceiver(t.Context(),
+			connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)})); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -49,14 +53,17 @@ func TestTruncatedCommitSavedAfterRepromotion(t *testing.T) {
 	s.setPrimary(2, b.cfg.Alias)
 	a.start()
 	a.wait("the server to restart and fail to reach its primary", func(st *tabletv1.FullStatus) bool {
-		return st.GetServer().GetResponding() && st.GetPrimaryAlias() == b.cfg.Alias && st.GetServer().GetLastError() != ""
+		return st.GetServer().GetResponding() && st.GetPrimaryAlias() == b.cfg.Alias &&
+			st.GetServer().GetLastError() != ""
 	})
 	s.setPrimary(3, a.cfg.Alias)
 	a.wait("the server to become primary again", writable)
 	if n := s.count(a); n != "1" {
 		t.Errorf("it has %s rows", n)
 	}
-	a.wait("the truncated transactions to be saved", func(st *tabletv1.FullStatus) bool { return st.GetErrant().GetFiles() == 1 })
+	a.wait("the truncated transactions to be saved", func(st *tabletv1.FullStatus) bool {
+		return st.GetErrant().GetFiles() == 1
+	})
 	r, err := a.client.ListErrant(t.Context(), connect.NewRequest(&tabletv1.ListErrantRequest{}))
 	if err != nil || len(r.Msg.GetFiles()) != 1 {
 		t.Fatalf("the files: %v, %v", r, err)
@@ -64,7 +71,8 @@ func TestTruncatedCommitSavedAfterRepromotion(t *testing.T) {
 	checkSavedInsert(a, r.Msg.GetFiles()[0], "2")
 }
 
-// TestStalledBinlogComparisonDoesNotBlockOperations verifies that operations on a replica proceed while a read of its preserved binlog copies hangs.
+// TestStalledBinlogComparisonDoesNotBlockOperations verifies that operations on a replica proceed
+// while a read of its preserved binlog copies hangs.
 func TestStalledBinlogComparisonDoesNotBlockOperations(t *testing.T) {
 	s := startShard(t, servers.MariaDB, 2)
 	a, b := s.tablets[0], s.tablets[1]
@@ -87,7 +95,8 @@ func TestStalledBinlogComparisonDoesNotBlockOperations(t *testing.T) {
 	t.Cleanup(unblock)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if _, err := b.client.StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)})); err != nil {
+	if _, err := b.client.StopReceiver(ctx,
+		connect.NewRequest(&tabletv1.StopReceiverRequest{Term: proto.Uint64(1)})); err != nil {
 		t.Errorf("operation during a stalled comparison: %v", err)
 	}
 	unblock()
@@ -97,7 +106,8 @@ func TestStalledBinlogComparisonDoesNotBlockOperations(t *testing.T) {
 	})
 }
 
-// createStalledBinlogCopies creates two binlog copies that await comparison. One is longer than the server's binlog. The other is a FIFO, so reading it blocks.
+// createStalledBinlogCopies creates two binlog copies that await comparison. One is longer than the
+// server's binlog. The other is a FIFO, so reading it blocks.
 func createStalledBinlogCopies(t *testing.T, m *member) (dir, hung string) {
 	t.Helper()
 	dir = filepath.Join(m.cfg.Dir, "extra", "recovering-20261121T150405.000000")

@@ -1,4 +1,5 @@
-// Package atomicfile replaces small files atomically and durably. After a power loss a file has either its old or its new contents.
+// Package atomicfile replaces small files atomically and durably. After a power loss a file has
+// either its old or its new contents.
 //
 // It does not create directories. Callers must serialize writes to the same path.
 package atomicfile
@@ -10,10 +11,12 @@ import (
 	"path/filepath"
 )
 
-// TempSuffix is appended to the path of the temporary file, which remains if a write is interrupted.
+// TempSuffix is appended to the path of the temporary file, which remains if a write is
+// interrupted.
 const TempSuffix = ".new"
 
-// Write writes PATH.new and renames it to path. It returns when the contents and the directory entry are on disk. After an error, path may hold either version.
+// Write writes PATH.new and renames it to path. It returns when the contents and the directory
+// entry are on disk. After an error, path may hold either version.
 func Write(path string, content []byte, mode fs.FileMode) error {
 	tmp := path + TempSuffix
 	f, err := os.OpenFile(tmp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, mode)

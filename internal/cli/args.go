@@ -21,7 +21,8 @@ func readableFile(path string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// keyRangeList matches a list of key ranges that starts with a hyphen, such as -40,40-80. The flag parser would mistake it for flags.
+// keyRangeList matches a list of key ranges that starts with a hyphen, such as -40,40-80. The flag
+// parser would mistake it for flags.
 var keyRangeList = regexp.MustCompile(`^-[0-9a-fA-F]+(,[0-9a-fA-F]*-[0-9a-fA-F]*)*$`)
 
 // escapeKeyRanges moves such an argument of add-shards after "--", which ends flag parsing.

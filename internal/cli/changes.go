@@ -25,7 +25,10 @@ func (a *opsCommands) changesCommand() *cobra.Command {
 		Use: "changes KEYSPACE", Short: "Stream a keyspace's row changes as JSON (change data capture)",
 		Example: "  pelorus changes commerce --table orders --table customer:id,email",
 		GroupID: GroupCluster, Args: ExactArgs("KEYSPACE"),
-		Long: "Stream a keyspace's committed row changes, one JSON object per line.\n\nThe feed runs until it is interrupted and continues across failovers and reshards.\n\nCursor lines appear between transactions. To resume, pass the last cursor you\nprocessed to --cursor. Changes printed after that cursor are delivered again.\n\nSee docs/guides/change-feed.md for the output format and the delivery guarantees.",
+		Long: "Stream a keyspace's committed row changes, one JSON object per line.\n\nThe feed runs until it is " +
+			"interrupted and continues across failovers and reshards.\n\nCursor lines appear between transactions. " +
+			"To resume, pass the last cursor you\nprocessed to --cursor. Changes printed after that cursor are " +
+			"delivered again.\n\nSee docs/guides/change-feed.md for the output format and the delivery guarantees.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := connect.NewRequest(&controlv1.WatchChangesRequest{Keyspace: &args[0], KeyRange: &keys})
 			if cmd.Flags().Changed("cursor") { // an empty cursor must fail, not silently skip changes
@@ -33,7 +36,9 @@ func (a *opsCommands) changesCommand() *cobra.Command {
 			}
 			for _, t := range tables {
 				name, columns, _ := strings.Cut(t, ":")
-				req.Msg.Tables = append(req.Msg.Tables, &changev1.TableFilter{Name: &name, Columns: strings.FieldsFunc(columns, func(r rune) bool { return r == ',' })})
+				req.Msg.Tables = append(req.Msg.Tables, &changev1.TableFilter{
+					Name: &name, Columns: strings.FieldsFunc(columns, func(r rune) bool { return r == ',' }),
+				})
 			}
 			a.Authorize(req.Header())
 			stream, err := a.Control().Reshards.WatchChanges(cmd.Context(), req)
@@ -49,9 +54,11 @@ func (a *opsCommands) changesCommand() *cobra.Command {
 			return cmp.Or(stream.Err(), errors.New("the control node closed the change feed; resume with --cursor"))
 		},
 	}
-	cmd.Flags().StringArrayVar(&tables, "table", nil, "stream only this TABLE, or selected columns as TABLE:COLUMN,COLUMN (repeatable; default: all tables)")
+	cmd.Flags().StringArrayVar(&tables, "table", nil,
+		"stream only this TABLE, or selected columns as TABLE:COLUMN,COLUMN (repeatable; default: all tables)")
 	cmd.Flags().StringVar(&keys, "key-range", "-", "stream only rows in this key range, such as 40-80")
-	cmd.Flags().StringVar(&cursor, "cursor", "", "resume after this previously printed cursor (default: start at the current position)")
+	cmd.Flags().StringVar(&cursor, "cursor", "",
+		"resume after this previously printed cursor (default: start at the current position)")
 	return cmd
 }
 
@@ -79,7 +86,8 @@ func printChanges(to io.Writer, res *controlv1.WatchChangesResponse) error {
 		for _, rows := range t.GetRows() {
 			for _, c := range rows.GetChanges() {
 				line := base
-				line.Table, line.Change, line.Before, line.After = rows.GetTable(), "update", changeRowJSON(rows, c.GetBefore()), changeRowJSON(rows, c.GetAfter())
+				line.Table, line.Change, line.Before, line.After = rows.GetTable(), "update",
+					changeRowJSON(rows, c.GetBefore()), changeRowJSON(rows, c.GetAfter())
 				if c.Before == nil {
 					line.Change = "insert"
 				} else if c.After == nil {
@@ -103,7 +111,8 @@ func printChanges(to io.Writer, res *controlv1.WatchChangesResponse) error {
 	return w.Flush()
 }
 
-// changeRowJSON converts a row to a map keyed by column name. A value that is not UTF-8 text becomes an object with its character set and bytes.
+// changeRowJSON converts a row to a map keyed by column name. A value that is not UTF-8 text
+// becomes an object with its character set and bytes.
 func changeRowJSON(rows *changev1.Rows, row *changev1.Row) map[string]any {
 	if row == nil {
 		return nil

@@ -30,11 +30,15 @@ func run(t *testing.T, in string, args ...string) (code int, out, errOut string)
 
 func TestUsageErrors(t *testing.T) {
 	for _, args := range [][]string{
-		{"nonsense"}, {"keyspace", "nonsense"}, {"keyspace", "show"}, {"status", "extra"}, {"up", "--nonsense"}, {"shard", "show", "commerce"},
-		{"schema", "apply", "commerce"}, {"schema", "apply", "commerce", "--sql", "x", "--file", "y"}, {"vschema", "apply", "commerce"},
-		{"tablet", "set-type", "zone1-1", "king"}, {"tablet", "set-type", "zone1-1", "primary"}, {"keyspace", "set", "commerce"},
+		{"nonsense"}, {"keyspace", "nonsense"}, {"keyspace", "show"}, {"status", "extra"}, {"up", "--nonsense"},
+		{"shard", "show", "commerce"},
+		{"schema", "apply", "commerce"}, {"schema", "apply", "commerce", "--sql", "x", "--file", "y"},
+		{"vschema", "apply", "commerce"},
+		{"tablet", "set-type", "zone1-1", "king"}, {"tablet", "set-type", "zone1-1", "primary"},
+		{"keyspace", "set", "commerce"},
 		{"keyspace", "create", "k", "--durability", "strong"}, {"local", "add-tablet", "k/-", "--type", "primary"},
-		{"up", "--shards", "-80,90-"}, {"up", "--replicas", "-1"}, {"up", "--bin", "mysqld=/bin/true"}, {"up", "--config", "x", "--keyspace", "k"},
+		{"up", "--shards", "-80,90-"}, {"up", "--replicas", "-1"}, {"up", "--bin", "mysqld=/bin/true"},
+		{"up", "--config", "x", "--keyspace", "k"},
 		{"topo", "--client-port", "0"}, {"vindex", "map", "--file", "/does/not/exist"},
 	} {
 		code, out, errOut := run(t, "", args...)
@@ -100,20 +104,25 @@ func TestEscapeKeyRanges(t *testing.T) {
 	}
 }
 
-// fakeControl implements only two methods of the keyspace service. It tests the client side of the protocol, not the control node's behavior.
+// fakeControl implements only two methods of the keyspace service. It tests the client side of the
+// protocol, not the control node's behavior.
 type fakeControl struct {
 	controlv1connect.UnimplementedKeyspaceServiceHandler
 	token string
 }
 
-func (f *fakeControl) ListKeyspaces(_ context.Context, r *connect.Request[controlv1.ListKeyspacesRequest]) (*connect.Response[controlv1.ListKeyspacesResponse], error) {
+func (f *fakeControl) ListKeyspaces(
+	_ context.Context, r *connect.Request[controlv1.ListKeyspacesRequest],
+) (*connect.Response[controlv1.ListKeyspacesResponse], error) {
 	f.token = r.Header().Get("Authorization")
 	return connect.NewResponse(&controlv1.ListKeyspacesResponse{Keyspaces: []*topov1.Keyspace{
 		{Name: proto.String("commerce"), Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum()},
 	}}), nil
 }
 
-func (f *fakeControl) DeleteKeyspace(context.Context, *connect.Request[controlv1.DeleteKeyspaceRequest]) (*connect.Response[controlv1.DeleteKeyspaceResponse], error) {
+func (f *fakeControl) DeleteKeyspace(
+	context.Context, *connect.Request[controlv1.DeleteKeyspaceRequest],
+) (*connect.Response[controlv1.DeleteKeyspaceResponse], error) {
 	return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("keyspace commerce still has shards"))
 }
 
@@ -146,7 +155,8 @@ func TestClient(t *testing.T) {
 	}
 
 	code, out, _ = run(t, "", "--control", addr, "keyspace", "list")
-	if want := "KEYSPACE  DATABASE  DURABILITY  CREATED\ncommerce  commerce  semi_sync   -\n"; code != 0 || out != want {
+	if want := "KEYSPACE  DATABASE  DURABILITY  CREATED\ncommerce  commerce  semi_sync   -\n"; code != 0 ||
+		out != want {
 		t.Errorf("exit code %d, table:\n%s", code, out)
 	}
 
@@ -187,7 +197,8 @@ func TestFromEnvironment(t *testing.T) {
 func TestVindexMap(t *testing.T) {
 	in := `{"type":"hash","values":[{"type":"INT64","hex":"31"}]}` + "\n"
 	code, out, errOut := run(t, in, "vindex", "map")
-	if want := `{"type":"hash","values":[{"type":"INT64","hex":"31"}],"keyspace_id":"166b40b44aba4bd6"}` + "\n"; code != 0 || out != want {
+	if want := `{"type":"hash","values":[{"type":"INT64","hex":"31"}],"keyspace_id":"166b40b44aba4bd6"}` +
+		"\n"; code != 0 || out != want {
 		t.Errorf("exit code %d, %q, %s", code, out, errOut)
 	}
 }

@@ -39,22 +39,31 @@ func (c *Console) Control() *ControlClient {
 	}))
 	h := http.DefaultClient
 	return &ControlClient{
-		Cluster: controlv1connect.NewClusterServiceClient(h, base, opt), Keyspaces: controlv1connect.NewKeyspaceServiceClient(h, base, opt),
-		Shards: controlv1connect.NewShardServiceClient(h, base, opt), Fleet: controlv1connect.NewFleetServiceClient(h, base, opt),
-		Users: controlv1connect.NewUserServiceClient(h, base, opt), Workflows: controlv1connect.NewWorkflowServiceClient(h, base, opt),
-		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base, opt), Reshards: controlv1connect.NewReshardServiceClient(h, base, opt),
+		Cluster:      controlv1connect.NewClusterServiceClient(h, base, opt),
+		Keyspaces:    controlv1connect.NewKeyspaceServiceClient(h, base, opt),
+		Shards:       controlv1connect.NewShardServiceClient(h, base, opt),
+		Fleet:        controlv1connect.NewFleetServiceClient(h, base, opt),
+		Users:        controlv1connect.NewUserServiceClient(h, base, opt),
+		Workflows:    controlv1connect.NewWorkflowServiceClient(h, base, opt),
+		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base, opt),
+		Reshards:     controlv1connect.NewReshardServiceClient(h, base, opt),
 	}
 }
 
-// Authorize adds the API token, if any, to a request. Only streaming calls need to call it; an interceptor handles unary calls.
+// Authorize adds the API token, if any, to a request. Only streaming calls need to call it; an
+// interceptor handles unary calls.
 func (c *Console) Authorize(h http.Header) {
-	if token := cmp.Or(c.Token, EnvOr("PELORUS_TOKEN", "")); token != "" { // not the flag's default, which --help would print
+	if token := cmp.Or(c.Token, EnvOr("PELORUS_TOKEN", "")); token != "" {
+		// Not the flag's default, which --help would print.
 		h.Set("Authorization", "Bearer "+token)
 	}
 }
 
 // Call sends one request to the control API with the command's timeout.
-func Call[Req, Res any](ctx context.Context, c *Console, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req) (*Res, error) {
+func Call[Req, Res any](
+	ctx context.Context, c *Console, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error),
+	req *Req,
+) (*Res, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	res, err := f(ctx, connect.NewRequest(req))

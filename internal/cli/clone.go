@@ -19,18 +19,25 @@ func (a *App) tabletClone() *cobra.Command {
 		Use: "clone ALIAS", Short: "Replace a tablet's data with a clone of another tablet",
 		Example: "  pelorus tablet clone zone1-103 --from zone1-102",
 		Args:    ExactArgs("ALIAS"),
-		Long:    "Replace a tablet's data with a clone of another tablet in the same shard.\n\nErrant transactions, which exist only on this tablet, are saved to a file first\n(see `pelorus tablet errant`). The old data is kept until the cloned server is\nreplicating, so the disk needs room for both copies.\n\nThe command returns immediately, and the clone runs as a background workflow.",
+		Long: "Replace a tablet's data with a clone of another tablet in the same shard.\n\nErrant transactions, " +
+			"which exist only on this tablet, are saved to a file first\n(see `pelorus tablet errant`). The old data " +
+			"is kept until the cloned server is\nreplicating, so the disk needs room for both copies.\n\nThe command " +
+			"returns immediately, and the clone runs as a background workflow.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.CloneTabletRequest{Alias: &args[0], Donor: FlagIfSet(cmd, "from", from), Force: &force, By: proto.String(CurrentUser())}
+			req := &controlv1.CloneTabletRequest{
+				Alias: &args[0], Donor: FlagIfSet(cmd, "from", from), Force: &force, By: proto.String(CurrentUser()),
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.CloneTablet, req)
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "clone workflow %s started; follow it with `pelorus workflow show %[1]s --wait`", res.GetWorkflow().GetId())
+			return a.PrintOutcome(res, "clone workflow %s started; follow it with `pelorus workflow show %[1]s --wait`",
+				res.GetWorkflow().GetId())
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&from, "from", "", "alias of the donor tablet (default: a replica in the same cell; the primary only as a last resort)")
+	cmd.Flags().StringVar(&from, "from", "",
+		"alias of the donor tablet (default: a replica in the same cell; the primary only as a last resort)")
 	cmd.Flags().BoolVar(&force, "force", false, "clone even if errant transactions cannot be saved (they will be lost)")
 	return cmd
 }
@@ -38,12 +45,16 @@ func (a *App) tabletClone() *cobra.Command {
 func (a *App) tabletErrant() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "errant ALIAS [NAME]", Short: "List or print a tablet's saved errant transactions", Args: aliasAndName,
-		Long: "List or print a tablet's saved errant transactions.\n\nErrant transactions exist on a tablet but not on its primary. Pelorus saves them to\na file before it removes them from the server. Without NAME, this command lists\nthose files. With NAME, it prints one file: the binlog events as executable\nstatements, with the changed rows in comments.",
+		Long: "List or print a tablet's saved errant transactions.\n\nErrant transactions exist on a tablet but not " +
+			"on its primary. Pelorus saves them to\na file before it removes them from the server. Without NAME, " +
+			"this command lists\nthose files. With NAME, it prints one file: the binlog events as " +
+			"executable\nstatements, with the changed rows in comments.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 {
 				return a.printErrantFile(cmd, args[0], args[1])
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.ListErrant, &controlv1.ListErrantRequest{Alias: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.ListErrant,
+				&controlv1.ListErrantRequest{Alias: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -52,7 +63,10 @@ func (a *App) tabletErrant() *cobra.Command {
 			}
 			var rows [][]string
 			for _, f := range res.GetFiles() {
-				rows = append(rows, []string{f.GetName(), f.GetSavedAt().AsTime().Format(time.RFC3339), fmt.Sprint(f.GetTransactions()), formatErrantTables(f), f.GetPath(), f.GetReason()})
+				rows = append(rows, []string{
+					f.GetName(), f.GetSavedAt().AsTime().Format(time.RFC3339), fmt.Sprint(f.GetTransactions()),
+					formatErrantTables(f), f.GetPath(), f.GetReason(),
+				})
 			}
 			return a.Table([]string{"NAME", "SAVED", "TRANSACTIONS", "ROWS", "PATH", "REASON"}, rows)
 		},
@@ -82,7 +96,8 @@ func formatErrantTables(f *tabletv1.ErrantFile) string {
 func (a *App) printErrantFile(cmd *cobra.Command, alias, name string) error {
 	var offset uint64
 	for {
-		res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.ReadErrant, &controlv1.ReadErrantRequest{Alias: &alias, Name: &name, Offset: &offset})
+		res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.ReadErrant,
+			&controlv1.ReadErrantRequest{Alias: &alias, Name: &name, Offset: &offset})
 		if err != nil {
 			return err
 		}

@@ -19,7 +19,8 @@ type Console struct {
 	In       io.Reader
 	Out, Err io.Writer
 
-	// ControlAddr is the HOST:PORT of a control node, and Token is its optional API token. Timeout limits each call. JSON selects JSON output instead of text.
+	// ControlAddr is the HOST:PORT of a control node, and Token is its optional API token. Timeout
+	// limits each call. JSON selects JSON output instead of text.
 	ControlAddr string
 	Token       string
 	Timeout     time.Duration

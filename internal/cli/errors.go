@@ -59,13 +59,16 @@ func ExitCode(err error) int {
 	}
 }
 
-// FormatError formats err for the user. The cause is on the first line, followed by any details from the server.
+// FormatError formats err for the user. The cause is on the first line, followed by any details
+// from the server.
 func FormatError(err error) string {
 	var remote *connect.Error
 	if errors.As(err, &remote) && err == error(remote) {
 		text := remote.Message()
-		if remote.Code() == connect.CodeUnavailable && !connect.IsWireError(err) { // a wire error means that the node responded
-			text = "cannot reach the control node: " + text + "; check that it is running and that --control or PELORUS_CONTROL is correct"
+		if remote.Code() == connect.CodeUnavailable && !connect.IsWireError(err) {
+			// A wire error means that the node responded.
+			text = "cannot reach the control node: " + text +
+				"; check that it is running and that --control or PELORUS_CONTROL is correct"
 		}
 		return "pelorus: " + strings.TrimSpace(text)
 	}

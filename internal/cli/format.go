@@ -13,7 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-// FormatEnum formats an enum value: TABLET_TYPE_PRIMARY becomes "primary". The unspecified value becomes "".
+// FormatEnum formats an enum value: TABLET_TYPE_PRIMARY becomes "primary". The unspecified value
+// becomes "".
 func FormatEnum(name, prefix string) string {
 	w := strings.ToLower(strings.TrimPrefix(name, prefix))
 	if w == "unspecified" {
@@ -36,7 +37,8 @@ func FormatTime(t *timestamppb.Timestamp) string {
 	return t.AsTime().UTC().Format(time.RFC3339)
 }
 
-// FormatTimeOfDay formats t with millisecond precision, because observations are often less than a second apart.
+// FormatTimeOfDay formats t with millisecond precision, because observations are often less than a
+// second apart.
 func FormatTimeOfDay(t *timestamppb.Timestamp) string {
 	if t == nil {
 		return ""
@@ -60,7 +62,8 @@ func Pluralize(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// FlagIfSet returns a pointer to v if the flag was given and nil otherwise. The API leaves unset fields unchanged.
+// FlagIfSet returns a pointer to v if the flag was given and nil otherwise. The API leaves unset
+// fields unchanged.
 func FlagIfSet[T any](cmd *cobra.Command, flag string, v T) *T {
 	if !cmd.Flags().Changed(flag) {
 		return nil

@@ -18,7 +18,8 @@ func formatDurability(d topov1.Durability) string {
 	return cmp.Or(FormatEnum(d.String(), "DURABILITY_"), durabilityAuto)
 }
 
-const durabilityHelp = "durability policy: none, semi_sync or cross_cell; with none, a failover can lose commits (if never set: " + durabilityAuto + ", which uses semi_sync in shards where two replicas can acknowledge)"
+const durabilityHelp = "durability policy: none, semi_sync or cross_cell; with none, a failover can lose commits (if " +
+	"never set: " + durabilityAuto + ", which uses semi_sync in shards where two replicas can acknowledge)"
 
 func parseDurability(word string) (*topov1.Durability, error) {
 	if word == "" {
@@ -51,7 +52,8 @@ func (a *App) keyspaceCreate() *cobra.Command {
 				return err
 			}
 			req := &controlv1.CreateKeyspaceRequest{
-				Name: &args[0], DbName: FlagIfSet(cmd, "db-name", dbName), Durability: d, Shards: shards, IfNotExists: &ifNotExists,
+				Name: &args[0], DbName: FlagIfSet(cmd, "db-name", dbName), Durability: d, Shards: shards,
+				IfNotExists: &ifNotExists,
 			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.CreateKeyspace, req)
 			if err != nil {
@@ -63,8 +65,10 @@ func (a *App) keyspaceCreate() *cobra.Command {
 	a.JSONFlag(cmd)
 	cmd.Flags().StringVar(&dbName, "db-name", "", "database name on the MySQL servers (default: the keyspace name)")
 	cmd.Flags().StringVar(&durability, "durability", "", durabilityHelp)
-	cmd.Flags().StringSliceVar(&shards, "shards", nil, "comma-separated key ranges of the shards to create, such as -80,80-")
-	cmd.Flags().BoolVar(&ifNotExists, "if-not-exists", false, "succeed if the keyspace already exists, and create any missing shards")
+	cmd.Flags().StringSliceVar(&shards, "shards", nil,
+		"comma-separated key ranges of the shards to create, such as -80,80-")
+	cmd.Flags().BoolVar(&ifNotExists, "if-not-exists", false,
+		"succeed if the keyspace already exists, and create any missing shards")
 	return cmd
 }
 
@@ -72,7 +76,8 @@ func (a *App) keyspaceList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List keyspaces", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.ListKeyspaces,
+				&controlv1.ListKeyspacesRequest{})
 			if err != nil {
 				return err
 			}
@@ -93,7 +98,9 @@ func (a *App) keyspaceTable(list []*topov1.Keyspace) error {
 		if db == "" {
 			db = k.GetName()
 		}
-		rows = append(rows, []string{k.GetName(), db, formatDurability(k.GetDurability()), FormatTime(k.GetCreatedAt())})
+		rows = append(rows, []string{
+			k.GetName(), db, formatDurability(k.GetDurability()), FormatTime(k.GetCreatedAt()),
+		})
 	}
 	return a.Table([]string{"KEYSPACE", "DATABASE", "DURABILITY", "CREATED"}, rows)
 }
@@ -102,7 +109,8 @@ func (a *App) keyspaceShow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show KEYSPACE", Short: "Show a keyspace and its shards", Args: ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetKeyspace, &controlv1.GetKeyspaceRequest{Name: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetKeyspace,
+				&controlv1.GetKeyspaceRequest{Name: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -134,7 +142,8 @@ func (a *App) keyspaceSet() *cobra.Command {
 			if d == nil {
 				return Usagef("nothing to change: specify --durability")
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.UpdateKeyspace,
+				&controlv1.UpdateKeyspaceRequest{Name: &args[0], Durability: d})
 			if err != nil {
 				return err
 			}
@@ -163,6 +172,7 @@ func (a *App) keyspaceDelete() *cobra.Command {
 	}
 	a.JSONFlag(cmd)
 	cmd.Flags().BoolVar(&recursive, "recursive", false, "also delete the records of the keyspace's shards and tablets")
-	cmd.Flags().BoolVar(&force, "force", false, "delete the keyspace even if a shard is serving (its queries will fail)")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"delete the keyspace even if a shard is serving (its queries will fail)")
 	return cmd
 }

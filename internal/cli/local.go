@@ -22,15 +22,18 @@ import (
 
 const defaultDir = "./pelorus-data"
 
-// localStopTimeout limits the shutdown of a local cluster after an interrupt has canceled the command's context.
+// localStopTimeout limits the shutdown of a local cluster after an interrupt has canceled the
+// command's context.
 const localStopTimeout = 2 * time.Minute
 
 func (a *App) localCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "local", Short: "Manage a local cluster for development and testing", GroupID: groupLocal, RunE: HelpOnly,
-		Long: "Manage a local cluster for development and testing.\n\nThe cluster uses real MySQL or MariaDB servers and runs each Pelorus role as a\nseparate process. All data and logs are kept in one directory (--dir).",
+		Long: "Manage a local cluster for development and testing.\n\nThe cluster uses real MySQL or MariaDB servers " +
+			"and runs each Pelorus role as a\nseparate process. All data and logs are kept in one directory (--dir).",
 	}
-	cmd.AddCommand(a.upCommand(), a.downCommand(), a.psCommand(), a.addShardsCommand(), a.addTabletCommand(), a.restartCommand())
+	cmd.AddCommand(a.upCommand(), a.downCommand(), a.psCommand(), a.addShardsCommand(), a.addTabletCommand(),
+		a.restartCommand())
 	return cmd
 }
 
@@ -50,7 +53,17 @@ func (a *App) upCommand() *cobra.Command {
 			"  pelorus up --detach --flavor mariadb --replicas 1\n" +
 			"  pelorus up --config examples/shop/cluster.yaml",
 		Args: NoArgs,
-		Long: "Start a complete cluster on this machine.\n\nThe default cluster has the keyspace commerce with shards -80 and 80- (one primary\nand two replicas each), one control node, one gateway and an embedded etcd. All\nprocesses listen on 127.0.0.1 only. Log in as root with no password. If --dir\nalready contains a cluster, it is restarted with its existing data.\n\nBy default the command stays in the foreground, restarts processes that exit, and\nstops the cluster on Ctrl-C or when the terminal closes.\n\nWith --detach the processes are not supervised. Use " + "`pelorus local ps` to find\nthose that have exited, and `pelorus up`" + " or " + "`pelorus local restart NAME`" + " to restart\nthem. In both modes, each agent restarts its own MySQL server.\n\nIf startup fails or is interrupted, the command stops the processes it started.\nThe data is kept, and the next start resumes from there.",
+		Long: "Start a complete cluster on this machine.\n\nThe default cluster has the keyspace commerce with " +
+			"shards -80 and 80- (one primary\nand two replicas each), one control node, one gateway and an embedded " +
+			"etcd. All\nprocesses listen on 127.0.0.1 only. Log in as root with no password. If --dir\nalready " +
+			"contains a cluster, it is restarted with its existing data.\n\nBy default the command stays in the " +
+			"foreground, restarts processes that exit, and\nstops the cluster on Ctrl-C or when the terminal " +
+			"closes.\n\nWith --detach the processes are not supervised. Use " +
+			"`pelorus local ps` to find\nthose that have exited, and `pelorus up`" + " or " +
+			"`pelorus local restart NAME`" +
+			" to restart\nthem. In both modes, each agent restarts its own MySQL server.\n\nIf startup fails or is " +
+			"interrupted, the command stops the processes it started.\nThe data is kept, and the next start resumes " +
+			"from there.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o, err := f.options(cmd)
 			if err != nil {
@@ -63,22 +76,27 @@ func (a *App) upCommand() *cobra.Command {
 	fl.StringVar(&f.dir, "dir", defaultDir, "directory of the local cluster")
 	fl.StringVar(&f.flavor, "flavor", devcluster.FlavorAuto, "server flavor: auto, mysql or mariadb")
 	fl.StringVar(&f.mysqld, "mysqld", "", "path to the mysqld or mariadbd binary (default: detect the installed one)")
-	fl.StringVar(&f.config, "config", "", "YAML file that defines the cluster (keys: flavor, cells, gateways, controls, server_options, keyspaces)")
+	fl.StringVar(&f.config, "config", "",
+		"YAML file that defines the cluster (keys: flavor, cells, gateways, controls, server_options, keyspaces)")
 	fl.StringVar(&f.keyspace, "keyspace", "commerce", "name of the keyspace to create")
-	fl.StringSliceVar(&f.shards, "shards", []string{"-80", "80-"}, "comma-separated key ranges of the shards, or - for an unsharded keyspace")
+	fl.StringSliceVar(&f.shards, "shards", []string{"-80", "80-"},
+		"comma-separated key ranges of the shards, or - for an unsharded keyspace")
 	fl.IntVar(&f.replicas, "replicas", 2, "number of replicas per shard, in addition to the primary")
 	fl.StringVar(&f.schema, "schema", "", "SQL file to apply when the keyspace is created")
 	fl.StringVar(&f.vschema, "vschema", "", "vschema JSON file to apply when the keyspace is created")
-	fl.StringSliceVar(&f.cells, "cells", []string{"zone1"}, "comma-separated cells to spread each shard's tablets across")
+	fl.StringSliceVar(&f.cells, "cells", []string{"zone1"},
+		"comma-separated cells to spread each shard's tablets across")
 	fl.IntVar(&f.gatewayPort, "gateway-port", 15306, "MySQL port of the first gateway (0 picks a free port)")
 	fl.IntVar(&f.controlPort, "control-port", 15000, "port of the first control node (0 picks a free port)")
 	fl.StringSliceVar(&f.etcd, "etcd", nil, "endpoints of an external etcd to use instead of the embedded one")
-	fl.StringArrayVar(&f.bins, "bin", nil, "run a role (topo, control, gateway or tablet) from another pelorus binary, given as ROLE=PATH (repeatable)")
+	fl.StringArrayVar(&f.bins, "bin", nil,
+		"run a role (topo, control, gateway or tablet) from another pelorus binary, given as ROLE=PATH (repeatable)")
 	fl.BoolVar(&f.detach, "detach", false, "run the cluster in the background and return once it is ready")
 	return cmd
 }
 
-// options converts the flags to devcluster options. Flags that define the cluster apply only if they were set explicitly, so that a plain `up` can restart any existing cluster.
+// options converts the flags to devcluster options. Flags that define the cluster apply only if
+// they were set explicitly, so that a plain `up` can restart any existing cluster.
 func (f *upFlags) options(cmd *cobra.Command) (devcluster.Options, error) {
 	changed := cmd.Flags().Changed
 	o := devcluster.Options{Dir: f.dir, Mysqld: f.mysqld, Etcd: f.etcd}
@@ -104,7 +122,8 @@ func (f *upFlags) options(cmd *cobra.Command) (devcluster.Options, error) {
 	if err := f.applySpec(changed, &o); err != nil {
 		return o, err
 	}
-	// Validate the given flags now, using defaults for the rest. An invalid value is then a usage error even if the directory already contains a cluster.
+	// Validate the given flags now, using defaults for the rest. An invalid value is then a usage
+	// error even if the directory already contains a cluster.
 	spec := devcluster.DefaultConfig()
 	if o.Spec != nil {
 		spec = *o.Spec
@@ -192,7 +211,8 @@ func (f *upFlags) applySpec(changed func(string) bool, o *devcluster.Options) er
 }
 
 func (a *App) up(ctx context.Context, o devcluster.Options, detach bool) error {
-	// The reader of stdout may exit first. Catch SIGPIPE so that this process survives to shut the cluster down cleanly.
+	// The reader of stdout may exit first. Catch SIGPIPE so that this process survives to shut the
+	// cluster down cleanly.
 	pipe := make(chan os.Signal, 1)
 	signal.Notify(pipe, syscall.SIGPIPE)
 	defer signal.Stop(pipe)
@@ -217,7 +237,8 @@ func (a *App) up(ctx context.Context, o devcluster.Options, detach bool) error {
 	return localError(devcluster.Down(stopCtx, devcluster.DownOptions{Dir: c.Dir}, a.Out))
 }
 
-// printCluster prints how to connect to the cluster and manage it. Every command in the output can be pasted into a shell.
+// printCluster prints how to connect to the cluster and manage it. Every command in the output can
+// be pasted into a shell.
 func (a *App) printCluster(c *devcluster.Cluster) {
 	host, port, _ := strings.Cut(c.Gateway, ":")
 	keyspace, _, _ := strings.Cut(c.Shards[len(c.Shards)-1], "/")
@@ -228,7 +249,8 @@ func (a *App) printCluster(c *devcluster.Cluster) {
 	if own, err := filepath.Abs(defaultDir); err != nil || own != c.Dir {
 		dir = " --dir " + c.Dir
 	}
-	fmt.Fprintf(a.Out, "\nReady after %.1f s: %s (%s), %s (%s, %s)\n\n", c.Took.Seconds(), Pluralize(len(c.Shards), "shard"), strings.Join(c.Shards, ", "),
+	fmt.Fprintf(a.Out, "\nReady after %.1f s: %s (%s), %s (%s, %s)\n\n",
+		c.Took.Seconds(), Pluralize(len(c.Shards), "shard"), strings.Join(c.Shards, ", "),
 		Pluralize(c.Servers, "server"), c.Flavor, c.Mysqld)
 	for _, line := range [][2]string{
 		{"SQL", fmt.Sprintf("mysql -h %s -P %s -u root %s", host, port, keyspace)},
@@ -286,13 +308,18 @@ func (a *App) psCommand() *cobra.Command {
 				} else {
 					dead++
 				}
-				rows = append(rows, []string{p.Name, pid, p.Role, p.Cell, p.Keyspace, p.Shard, p.Tablet, p.TabletType, strconv.Itoa(p.Port)})
+				rows = append(rows, []string{
+					p.Name, pid, p.Role, p.Cell, p.Keyspace, p.Shard, p.Tablet, p.TabletType, strconv.Itoa(p.Port),
+				})
 			}
-			if err := a.Table([]string{"NAME", "PID", "ROLE", "CELL", "KEYSPACE", "SHARD", "TABLET", "TYPE", "PORT"}, rows); err != nil {
+			if err := a.Table([]string{"NAME", "PID", "ROLE", "CELL", "KEYSPACE", "SHARD", "TABLET", "TYPE", "PORT"},
+				rows); err != nil {
 				return err
 			}
 			if dead > 0 {
-				fmt.Fprintf(a.Err, "%d of %d processes are not running: start all with `pelorus up --detach --dir %s`, or one with `pelorus local restart NAME --dir %s`\n",
+				fmt.Fprintf(a.Err,
+					"%d of %d processes are not running: start all with `pelorus up --detach --dir %s`, or one with "+
+						"`pelorus local restart NAME --dir %s`\n",
 					dead, len(list), dir, dir)
 			}
 			return nil
@@ -307,7 +334,8 @@ func (a *App) addShardsCommand() *cobra.Command {
 	var dir string
 	var replicas int
 	cmd := &cobra.Command{
-		Use: "add-shards KEYSPACE RANGES", Short: "Add shards and their tablets as targets for a reshard", Args: ExactArgs("KEYSPACE", "RANGES"),
+		Use: "add-shards KEYSPACE RANGES", Short: "Add shards and their tablets as targets for a reshard",
+		Args:    ExactArgs("KEYSPACE", "RANGES"),
 		Example: "  pelorus local add-shards commerce -40,40-80",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			names := strings.Split(args[1], ",")
@@ -372,7 +400,8 @@ func localError(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, devcluster.ErrBusy), errors.Is(err, devcluster.ErrConfigMismatch), errors.Is(err, devcluster.ErrNoCluster), errors.Is(err, devcluster.ErrPortTaken):
+	case errors.Is(err, devcluster.ErrBusy), errors.Is(err, devcluster.ErrConfigMismatch),
+		errors.Is(err, devcluster.ErrNoCluster), errors.Is(err, devcluster.ErrPortTaken):
 		return &CodedError{Code: ExitRefused, Err: err}
 	case errors.Is(err, devcluster.ErrNotFound), errors.Is(err, devcluster.ErrWrongServer):
 		return &CodedError{Code: ExitUsage, Err: err}

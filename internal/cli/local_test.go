@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// TestLocalCommandsRejectInvalidInput checks the error message and exit code for invalid input, and that no files are left behind. It needs no server.
+// TestLocalCommandsRejectInvalidInput checks the error message and exit code for invalid input, and
+// that no files are left behind. It needs no server.
 func TestLocalCommandsRejectInvalidInput(t *testing.T) {
 	base := t.TempDir()
 	file := func(name, text string) string {
@@ -24,7 +25,8 @@ func TestLocalCommandsRejectInvalidInput(t *testing.T) {
 	keyspaces := func(text string) string { return "keyspaces: [" + text + "]" }
 	plain := file("plain.txt", "not a program")
 	schema := file("good.sql", "CREATE TABLE t (id INT);")
-	damaged, newer := filepath.Dir(file("damaged/state.json", "{")), filepath.Dir(file("newer/state.json", `{"format": 99}`))
+	damaged, newer := filepath.Dir(file("damaged/state.json", "{")),
+		filepath.Dir(file("newer/state.json", `{"format": 99}`))
 	foreign := filepath.Dir(filepath.Dir(file("foreign/topo/mine.txt", "mine")))
 
 	for _, c := range []struct {
@@ -65,13 +67,21 @@ func TestLocalCommandsRejectInvalidInput(t *testing.T) {
 		{ExitUsage, "not a valid configuration", []string{"up", config("list", "- a")}},
 		{ExitUsage, "keyspace_s", []string{"up", config("unknown", "keyspace_s: []")}},
 		{ExitUsage, "replica", []string{"up", config("unknown2", keyspaces(`{name: k, shards: ["-"], replica: 1}`))}},
-		{ExitUsage, "defined twice", []string{"up", config("twice", keyspaces(`{name: k, shards: ["-"]}, {name: k, shards: ["-"]}`))}},
+		{ExitUsage, "defined twice", []string{
+			"up", config("twice", keyspaces(`{name: k, shards: ["-"]}, {name: k, shards: ["-"]}`)),
+		}},
 		{ExitUsage, "overlap", []string{"up", config("overlap", keyspaces(`{name: k, shards: ["-80", "40-"]}`))}},
 		{ExitUsage, "80-", []string{"up", config("gap", keyspaces(`{name: k, shards: ["-40", "80-"]}`))}},
 		{ExitUsage, "0 gateways", []string{"up", config("none", "gateways: 0")}},
-		{ExitUsage, "strong", []string{"up", config("durability", keyspaces(`{name: k, shards: ["-"], durability: strong}`))}},
-		{ExitUsage, "missing.sql", []string{"up", config("schema", keyspaces(`{name: k, shards: ["-"], schema: missing.sql}`))}},
-		{ExitUsage, "bad.json", []string{"up", config("vschema", keyspaces(`{name: k, shards: ["-"], vschema: bad.json}`))}},
+		{ExitUsage, "strong", []string{
+			"up", config("durability", keyspaces(`{name: k, shards: ["-"], durability: strong}`)),
+		}},
+		{ExitUsage, "missing.sql", []string{
+			"up", config("schema", keyspaces(`{name: k, shards: ["-"], schema: missing.sql}`)),
+		}},
+		{ExitUsage, "bad.json", []string{
+			"up", config("vschema", keyspaces(`{name: k, shards: ["-"], vschema: bad.json}`)),
+		}},
 		{ExitFailed, "not a directory", []string{"up", "--dir", plain, "--schema", schema}},
 		{ExitFailed, "not a directory", []string{"up", "--dir", filepath.Join(plain, "below")}},
 		{ExitFailed, "is corrupt", []string{"up", "--dir", damaged}},
@@ -80,7 +90,9 @@ func TestLocalCommandsRejectInvalidInput(t *testing.T) {
 		{ExitFailed, "is corrupt", []string{"local", "ps", "--dir", damaged}},
 		{ExitRefused, "no state.json", []string{"up", "--dir", foreign}},
 		{ExitRefused, "no local cluster", []string{"local", "ps", "--dir", filepath.Join(base, "none")}},
-		{ExitRefused, "no local cluster", []string{"local", "restart", "gateway-1", "--dir", filepath.Join(base, "none")}},
+		{ExitRefused, "no local cluster", []string{
+			"local", "restart", "gateway-1", "--dir", filepath.Join(base, "none"),
+		}},
 		{ExitUsage, "requires NAME", []string{"local", "restart"}},
 		{ExitUsage, "zz", []string{"local", "add-shards", "k", "zz", "--dir", filepath.Join(base, "none")}},
 		{ExitUsage, "KEYSPACE/SHARD", []string{"local", "add-tablet", "k"}},
@@ -92,7 +104,8 @@ func TestLocalCommandsRejectInvalidInput(t *testing.T) {
 		}
 		code, out, errOut := run(t, "", args...)
 		if code != c.code || out != "" || !strings.HasPrefix(errOut, "pelorus: ") || !strings.Contains(errOut, c.want) {
-			t.Errorf("pelorus %q: exit code %d, want %d; stdout %q; stderr %q, want it to contain %q", args, code, c.code, out, errOut, c.want)
+			t.Errorf("pelorus %q: exit code %d, want %d; stdout %q; stderr %q, want it to contain %q",
+				args, code, c.code, out, errOut, c.want)
 		}
 		if _, err := os.Stat(dir); err == nil {
 			t.Fatalf("pelorus %q left a directory behind", args)

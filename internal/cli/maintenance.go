@@ -13,7 +13,10 @@ import (
 )
 
 func (a *opsCommands) maintenanceCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "maintenance", Short: "Manage maintenance windows, which suspend automatic repairs", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd := &cobra.Command{
+		Use: "maintenance", Short: "Manage maintenance windows, which suspend automatic repairs", GroupID: GroupCluster,
+		RunE: HelpOnly,
+	}
 	cmd.AddCommand(a.maintenanceStart(), a.maintenanceEnd(), a.maintenanceList())
 	return cmd
 }
@@ -27,7 +30,10 @@ func (a *opsCommands) maintenanceStart() *cobra.Command {
 		Use: "start [KEYSPACE[/SHARD]]", Short: "Start a maintenance window for the cluster, a keyspace or a shard",
 		Example: "  pelorus maintenance start commerce/-80 --for 2h --reason 'replacing disks'",
 		Args:    atMostOne("KEYSPACE[/SHARD]"),
-		Long:    "Start a maintenance window for the cluster, a keyspace or a shard.\n\nThe orchestrator makes no automatic repairs during the window, but it still fails\nover a dead primary unless --freeze is given. Operator commands are not affected.\n\nThe window starts immediately. Set its end with --for or --until, at most 30 days\nahead.",
+		Long: "Start a maintenance window for the cluster, a keyspace or a shard.\n\nThe orchestrator makes no " +
+			"automatic repairs during the window, but it still fails\nover a dead primary unless --freeze is given. " +
+			"Operator commands are not affected.\n\nThe window starts immediately. Set its end with --for or " +
+			"--until, at most 30 days\nahead.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scope, err := where.scope(args)
 			if err != nil {
@@ -51,14 +57,16 @@ func (a *opsCommands) maintenanceStart() *cobra.Command {
 				return err
 			}
 			w := res.GetWindow()
-			return a.PrintOutcome(res, "%s of %s is active until %s; end it early with `pelorus maintenance end %s`", windowKind(w), formatScope(w.GetScope()), FormatTime(w.GetUntil()), w.GetId())
+			return a.PrintOutcome(res, "%s of %s is active until %s; end it early with `pelorus maintenance end %s`",
+				windowKind(w), formatScope(w.GetScope()), FormatTime(w.GetUntil()), w.GetId())
 		},
 	}
 	a.JSONFlag(cmd)
 	where.register(cmd)
 	cmd.Flags().DurationVar(&duration, "for", 0, "duration of the window, such as 2h")
 	cmd.Flags().StringVar(&until, "until", "", "end time of the window, such as 2026-11-21T15:04:05Z")
-	cmd.Flags().BoolVar(&freeze, "freeze", false, "also suspend automatic failover (a shard whose primary dies stays unavailable for writes)")
+	cmd.Flags().BoolVar(&freeze, "freeze", false,
+		"also suspend automatic failover (a shard whose primary dies stays unavailable for writes)")
 	cmd.Flags().StringVar(&owner, "owner", CurrentUser(), "operator to contact about the window")
 	cmd.Flags().StringVar(&reason, "reason", "", "reason for the window (required)")
 	return cmd
@@ -82,7 +90,8 @@ func (a *opsCommands) maintenanceEnd() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "%s of %s has ended", windowKind(res.GetWindow()), formatScope(res.GetWindow().GetScope()))
+			return a.PrintOutcome(res, "%s of %s has ended",
+				windowKind(res.GetWindow()), formatScope(res.GetWindow().GetScope()))
 		},
 	}
 	a.JSONFlag(cmd)
@@ -93,7 +102,8 @@ func (a *opsCommands) maintenanceList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List active maintenance windows and freezes", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.GetPolicy, &controlv1.GetPolicyRequest{})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.GetPolicy,
+				&controlv1.GetPolicyRequest{})
 			if err != nil {
 				return err
 			}
@@ -102,7 +112,10 @@ func (a *opsCommands) maintenanceList() *cobra.Command {
 			}
 			var rows [][]string
 			for _, w := range res.GetWindows() {
-				rows = append(rows, []string{w.GetId(), formatScope(w.GetScope()), windowKind(w), FormatTime(w.GetFrom()), FormatTime(w.GetUntil()), w.GetOwner(), w.GetReason()})
+				rows = append(rows, []string{
+					w.GetId(), formatScope(w.GetScope()), windowKind(w), FormatTime(w.GetFrom()),
+					FormatTime(w.GetUntil()), w.GetOwner(), w.GetReason(),
+				})
 			}
 			return a.Table([]string{"ID", "SCOPE", "TYPE", "FROM", "UNTIL", "OWNER", "REASON"}, rows)
 		},

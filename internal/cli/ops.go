@@ -11,7 +11,9 @@ type opsCommands struct{ *Console }
 func OpsCommands(c *Console) []*cobra.Command {
 	a := &opsCommands{c}
 	return []*cobra.Command{
-		a.workflowCommand(), a.recoveryCommand(), a.orchestratorCommand(), a.maintenanceCommand(), a.topCommand(), a.verifyCommand(),
-		a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(), a.backfillCommand(), a.changesCommand(),
+		a.workflowCommand(), a.recoveryCommand(), a.orchestratorCommand(), a.maintenanceCommand(), a.topCommand(),
+		a.verifyCommand(),
+		a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(), a.backfillCommand(),
+		a.changesCommand(),
 	}
 }

@@ -61,14 +61,18 @@ func formatScope(s *orchv1.Scope) string {
 func atMostOne(name string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 {
-			return Usagef("%s takes at most one argument, %s; see `%s --help`", cmd.CommandPath(), name, cmd.CommandPath())
+			return Usagef("%s takes at most one argument, %s; see `%s --help`",
+				cmd.CommandPath(), name, cmd.CommandPath())
 		}
 		return nil
 	}
 }
 
 func (a *opsCommands) orchestratorCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "orchestrator", Short: "Inspect failure detection and control automatic recovery", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd := &cobra.Command{
+		Use: "orchestrator", Short: "Inspect failure detection and control automatic recovery", GroupID: GroupCluster,
+		RunE: HelpOnly,
+	}
 	cmd.AddCommand(a.orchestratorMode(), a.orchestratorAnalyze())
 	return cmd
 }
@@ -76,13 +80,20 @@ func (a *opsCommands) orchestratorCommand() *cobra.Command {
 func (a *opsCommands) orchestratorMode() *cobra.Command {
 	var where scopeFlags
 	cmd := &cobra.Command{
-		Use: "mode [observe|act|inherit] [KEYSPACE[/SHARD]]", Short: "Show or set whether the orchestrator recovers automatically",
+		Use:   "mode [observe|act|inherit] [KEYSPACE[/SHARD]]",
+		Short: "Show or set whether the orchestrator recovers automatically",
 		Example: "  pelorus orchestrator mode\n" +
 			"  pelorus orchestrator mode observe commerce/-80",
-		Long: "Show or set whether the orchestrator recovers automatically.\n\nModes:\n  act      Detect problems and run recoveries. This is the default.\n  observe  Detect and record problems, but run no recovery, not even a failover.\n  inherit  Remove the setting and use the mode of the keyspace or cluster.\n\nA mode applies to the cluster, a keyspace or a shard, and the most specific setting\nwins. Without arguments, the command lists all settings. Operator commands such as\n`pelorus reparent` work in every mode.",
+		Long: "Show or set whether the orchestrator recovers automatically.\n\nModes:\n  act      Detect problems " +
+			"and run recoveries. This is the default.\n  observe  Detect and record problems, but run no recovery, " +
+			"not even a failover.\n  inherit  Remove the setting and use the mode of the keyspace or cluster.\n\nA " +
+			"mode applies to the cluster, a keyspace or a shard, and the most specific setting\nwins. Without " +
+			"arguments, the command lists all settings. Operator commands such as\n`pelorus reparent` work in " +
+			"every mode.",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 2 {
-				return Usagef("%s takes at most a mode and a scope; see `%s --help`", cmd.CommandPath(), cmd.CommandPath())
+				return Usagef("%s takes at most a mode and a scope; see `%s --help`",
+					cmd.CommandPath(), cmd.CommandPath())
 			}
 			return nil
 		},
@@ -153,8 +164,11 @@ func (a *opsCommands) orchestratorAnalyze() *cobra.Command {
 	var where scopeFlags
 	var all bool
 	cmd := &cobra.Command{
-		Use: "analyse [KEYSPACE[/SHARD]]", Aliases: []string{"analyze"}, Short: "Show current findings with their evidence and recovery actions",
-		Long: "Show each shard's current findings, the facts behind them, and whether a recovery\nwill start.\n\nA finding is unclear if facts needed to confirm it are missing. The orchestrator\ndoes not act on unclear findings. They are summarized last, grouped by the missing\nfacts; use --all to show them in full.",
+		Use: "analyse [KEYSPACE[/SHARD]]", Aliases: []string{"analyze"},
+		Short: "Show current findings with their evidence and recovery actions",
+		Long: "Show each shard's current findings, the facts behind them, and whether a recovery\nwill start.\n\nA " +
+			"finding is unclear if facts needed to confirm it are missing. The orchestrator\ndoes not act on unclear " +
+			"findings. They are summarized last, grouped by the missing\nfacts; use --all to show them in full.",
 		Args: atMostOne("KEYSPACE[/SHARD]"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scope, err := where.scope(args)
@@ -202,14 +216,16 @@ func (a *opsCommands) printFindings(res *controlv1.ListFindingsResponse, all boo
 			}
 		}
 		for _, key := range slices.Sorted(maps.Keys(unclear)) {
-			fmt.Fprintf(a.Out, "\n  unclear, no action taken: %s\n    %s\n", key, strings.Join(slices.Compact(unclear[key]), ", "))
+			fmt.Fprintf(a.Out, "\n  unclear, no action taken: %s\n    %s\n",
+				key, strings.Join(slices.Compact(unclear[key]), ", "))
 		}
 	}
 	_, err := fmt.Fprintf(a.Out, "\n%s, as seen by %s\n", Pluralize(len(res.GetShards()), "shard"), res.GetNode())
 	return err
 }
 
-// describeMissingFacts lists the subjects for which a finding lacks facts, with the reason for each.
+// describeMissingFacts lists the subjects for which a finding lacks facts, with the reason for
+// each.
 func describeMissingFacts(f *controlv1.ShardFinding) string {
 	why := map[string]string{}
 	for _, u := range f.GetFacts() {
@@ -256,7 +272,8 @@ func (a *opsCommands) printFinding(f *controlv1.ShardFinding) error {
 		about = "the shard"
 	}
 	fmt.Fprintf(a.Out, "\n  %s, %s: %s\n", f.GetCode(), about, f.GetDescription())
-	fmt.Fprintf(a.Out, "    %s: %s\n", strings.ReplaceAll(FormatEnum(f.GetStatus().String(), "VERDICT_"), "_", " "), f.GetReason())
+	fmt.Fprintf(a.Out, "    %s: %s\n", strings.ReplaceAll(FormatEnum(f.GetStatus().String(), "VERDICT_"), "_", " "),
+		f.GetReason())
 	switch {
 	case f.GetAction() == "":
 	case f.GetStarts():
@@ -269,7 +286,8 @@ func (a *opsCommands) printFinding(f *controlv1.ShardFinding) error {
 	for _, known := range []bool{false, true} {
 		for _, u := range f.GetFacts() {
 			if u.GetKnown() == known {
-				if _, err := fmt.Fprintf(a.Out, "      %s %s: %s\n", u.GetSubject(), u.GetName(), u.GetText()); err != nil {
+				if _, err := fmt.Fprintf(a.Out, "      %s %s: %s\n",
+					u.GetSubject(), u.GetName(), u.GetText()); err != nil {
 					return err
 				}
 			}

@@ -41,70 +41,137 @@ func respond[Res any](f *fakeOrchestrator, req proto.Message, res *Res) (*connec
 
 func sampleRecoveries() []*controlv1.Recovery {
 	return []*controlv1.Recovery{
-		{Id: proto.String("shop.rejoin-2"), Action: proto.String("rejoin"), Keyspace: proto.String("shop"), Shard: proto.String("-80"), Tablet: proto.String("zone1-101"), Cause: proto.String("errant_transactions"),
-			Term: proto.Uint64(8), State: workflowv1.State_STATE_DECLINED.Enum(), BeganAt: timestamppb.New(noon), EndedAt: timestamppb.New(noon.Add(time.Hour)), DeclineCount: proto.Uint32(3), Reason: proto.String("keyspace shop is in observe mode (set by ann)")},
-		{Id: proto.String("shop.emergency-reparent-1"), Action: proto.String("emergency_reparent"), Title: proto.String("replace the primary of shop/-80"), Keyspace: proto.String("shop"), Shard: proto.String("-80"), Cause: proto.String("primary_server_dead"),
-			Term: proto.Uint64(7), State: workflowv1.State_STATE_FAILED.Enum(), BeganAt: timestamppb.New(noon), EndedAt: timestamppb.New(noon.Add(1500 * time.Millisecond)),
-			Reason: proto.String("no replica answers"), CreatedBy: proto.String("orchestrator on c1"), Node: proto.String("c1"), Acknowledged: proto.Bool(true)},
+		{
+			Id: proto.String("shop.rejoin-2"), Action: proto.String("rejoin"), Keyspace: proto.String("shop"),
+			Shard: proto.String("-80"), Tablet: proto.String("zone1-101"), Cause: proto.String("errant_transactions"),
+			Term: proto.Uint64(8), State: workflowv1.State_STATE_DECLINED.Enum(), BeganAt: timestamppb.New(noon),
+			EndedAt: timestamppb.New(noon.Add(time.Hour)), DeclineCount: proto.Uint32(3),
+			Reason: proto.String("keyspace shop is in observe mode (set by ann)"),
+		},
+		{
+			Id: proto.String("shop.emergency-reparent-1"), Action: proto.String("emergency_reparent"),
+			Title: proto.String("replace the primary of shop/-80"), Keyspace: proto.String("shop"),
+			Shard: proto.String("-80"), Cause: proto.String("primary_server_dead"),
+			Term: proto.Uint64(7), State: workflowv1.State_STATE_FAILED.Enum(), BeganAt: timestamppb.New(noon),
+			EndedAt: timestamppb.New(noon.Add(1500 * time.Millisecond)),
+			Reason:  proto.String("no replica answers"), CreatedBy: proto.String("orchestrator on c1"),
+			Node: proto.String("c1"), Acknowledged: proto.Bool(true),
+		},
 	}
 }
 
-func (f *fakeOrchestrator) ListRecoveries(_ context.Context, r *connect.Request[controlv1.ListRecoveriesRequest]) (*connect.Response[controlv1.ListRecoveriesResponse], error) {
+func (f *fakeOrchestrator) ListRecoveries(
+	_ context.Context, r *connect.Request[controlv1.ListRecoveriesRequest],
+) (*connect.Response[controlv1.ListRecoveriesResponse], error) {
 	return respond(f, r.Msg, &controlv1.ListRecoveriesResponse{Recoveries: sampleRecoveries()})
 }
 
-func (f *fakeOrchestrator) GetRecovery(_ context.Context, r *connect.Request[controlv1.GetRecoveryRequest]) (*connect.Response[controlv1.GetRecoveryResponse], error) {
+func (f *fakeOrchestrator) GetRecovery(
+	_ context.Context, r *connect.Request[controlv1.GetRecoveryRequest],
+) (*connect.Response[controlv1.GetRecoveryResponse], error) {
 	w := sampleWorkflow(workflowv1.State_STATE_FAILED, workflowv1.StepState_STEP_STATE_DONE)
-	return respond(f, r.Msg, &controlv1.GetRecoveryResponse{Recovery: sampleRecoveries()[1], Workflow: w, Statements: []string{"zone1-102 answers"}})
+	return respond(f, r.Msg, &controlv1.GetRecoveryResponse{
+		Recovery: sampleRecoveries()[1], Workflow: w, Statements: []string{"zone1-102 answers"},
+	})
 }
 
-func (f *fakeOrchestrator) AcknowledgeRecovery(_ context.Context, r *connect.Request[controlv1.AcknowledgeRecoveryRequest]) (*connect.Response[controlv1.AcknowledgeRecoveryResponse], error) {
+func (f *fakeOrchestrator) AcknowledgeRecovery(
+	_ context.Context, r *connect.Request[controlv1.AcknowledgeRecoveryRequest],
+) (*connect.Response[controlv1.AcknowledgeRecoveryResponse], error) {
 	c := &orchv1.Acknowledgement{Keyspace: proto.String("shop"), Shard: proto.String("-80")}
-	return respond(f, r.Msg, &controlv1.AcknowledgeRecoveryResponse{Acknowledgement: c, Recoveries: sampleRecoveries()[1:]})
+	return respond(f, r.Msg, &controlv1.AcknowledgeRecoveryResponse{
+		Acknowledgement: c, Recoveries: sampleRecoveries()[1:],
+	})
 }
 
-func (f *fakeOrchestrator) ListFindings(_ context.Context, r *connect.Request[controlv1.ListFindingsRequest]) (*connect.Response[controlv1.ListFindingsResponse], error) {
+func (f *fakeOrchestrator) ListFindings(
+	_ context.Context, r *connect.Request[controlv1.ListFindingsRequest],
+) (*connect.Response[controlv1.ListFindingsResponse], error) {
 	s := &controlv1.ShardFindings{
-		Keyspace: proto.String("shop"), Shard: proto.String("-80"), AnalyzedAt: timestamppb.New(noon), StandbyReason: proto.String("c2 acts on it"), Running: proto.String("shop.set-type-1"),
+		Keyspace: proto.String("shop"), Shard: proto.String("-80"), AnalyzedAt: timestamppb.New(noon),
+		StandbyReason: proto.String("c2 acts on it"), Running: proto.String("shop.set-type-1"),
 		Findings: []*controlv1.ShardFinding{
-			{Code: proto.String("primary_server_dead"), Description: proto.String("the primary's server is dead, its agent says so"), Status: controlv1.FindingStatus_FINDING_STATUS_SUPPRESSED.Enum(), Reason: proto.String("something comes first"),
-				Action: proto.String("emergency_reparent"), BlockedReason: proto.String("something comes first"), Starts: proto.Bool(false),
+			{
+				Code:        proto.String("primary_server_dead"),
+				Description: proto.String("the primary's server is dead, its agent says so"),
+				Status:      controlv1.FindingStatus_FINDING_STATUS_SUPPRESSED.Enum(),
+				Reason:      proto.String("something comes first"),
+				Action:      proto.String("emergency_reparent"), BlockedReason: proto.String("something comes first"),
+				Starts: proto.Bool(false),
 				Facts: []*controlv1.UsedFact{
-					{Subject: proto.String("zone1-101"), Name: proto.String("server.running"), Known: proto.Bool(true), Text: proto.String("false (zone1-101 at 12:00:00.000)")},
-					{Subject: proto.String("zone1-102"), Name: proto.String("replication.silent_for"), Known: proto.Bool(false), Text: proto.String("unknown: never reported (zone1-102)")},
-				}},
-			{Code: proto.String("type_mismatch"), Tablet: proto.String("zone1-103"), Description: proto.String("its type is another"), Status: controlv1.FindingStatus_FINDING_STATUS_REPAIR.Enum(), Reason: proto.String("all is known"),
-				Action: proto.String("set_type"), BlockedReason: proto.String("shard shop/-80 is frozen"), Starts: proto.Bool(false)},
-			{Code: proto.String("stale_primary"), Tablet: proto.String("zone1-103"), Description: proto.String("it is of an older term"), Status: controlv1.FindingStatus_FINDING_STATUS_UNKNOWN.Enum(), Reason: proto.String("facts are missing: zone1-103 fenced"), Facts: []*controlv1.UsedFact{
-				{Subject: proto.String("zone1-103"), Name: proto.String("fenced"), Known: proto.Bool(false), Text: proto.String("unknown: unreachable: connection refused")},
-			}},
+					{
+						Subject: proto.String("zone1-101"), Name: proto.String("server.running"),
+						Known: proto.Bool(true), Text: proto.String("false (zone1-101 at 12:00:00.000)"),
+					},
+					{
+						Subject: proto.String("zone1-102"), Name: proto.String("replication.silent_for"),
+						Known: proto.Bool(false), Text: proto.String("unknown: never reported (zone1-102)"),
+					},
+				},
+			},
+			{
+				Code: proto.String("type_mismatch"), Tablet: proto.String("zone1-103"),
+				Description: proto.String("its type is another"),
+				Status:      controlv1.FindingStatus_FINDING_STATUS_REPAIR.Enum(), Reason: proto.String("all is known"),
+				Action: proto.String("set_type"), BlockedReason: proto.String("shard shop/-80 is frozen"),
+				Starts: proto.Bool(false),
+			},
+			{
+				Code: proto.String("stale_primary"), Tablet: proto.String("zone1-103"),
+				Description: proto.String("it is of an older term"),
+				Status:      controlv1.FindingStatus_FINDING_STATUS_UNKNOWN.Enum(),
+				Reason:      proto.String("facts are missing: zone1-103 fenced"), Facts: []*controlv1.UsedFact{
+					{
+						Subject: proto.String("zone1-103"), Name: proto.String("fenced"), Known: proto.Bool(false),
+						Text: proto.String("unknown: unreachable: connection refused"),
+					},
+				},
+			},
 		},
 	}
-	healthy := &controlv1.ShardFindings{Keyspace: proto.String("shop"), Shard: proto.String("80-"), AnalyzedAt: timestamppb.New(noon)}
-	return respond(f, r.Msg, &controlv1.ListFindingsResponse{Node: proto.String("c1"), Shards: []*controlv1.ShardFindings{s, healthy}})
+	healthy := &controlv1.ShardFindings{
+		Keyspace: proto.String("shop"), Shard: proto.String("80-"), AnalyzedAt: timestamppb.New(noon),
+	}
+	return respond(f, r.Msg, &controlv1.ListFindingsResponse{
+		Node: proto.String("c1"), Shards: []*controlv1.ShardFindings{s, healthy},
+	})
 }
 
 func samplePolicy() (modes []*orchv1.Mode, windows []*orchv1.Window) {
 	shop := &orchv1.Scope{Keyspace: proto.String("shop")}
 	return []*orchv1.Mode{{Scope: shop, Observe: proto.Bool(true), By: proto.String("ann"), At: timestamppb.New(noon)}},
-		[]*orchv1.Window{{Id: proto.String("m1"), Scope: shop, Freeze: proto.Bool(true), Owner: proto.String("ann"), Reason: proto.String("new disks"), From: timestamppb.New(noon), Until: timestamppb.New(noon.Add(time.Hour))}}
+		[]*orchv1.Window{
+			{
+				Id: proto.String("m1"), Scope: shop, Freeze: proto.Bool(true), Owner: proto.String("ann"),
+				Reason: proto.String("new disks"), From: timestamppb.New(noon),
+				Until: timestamppb.New(noon.Add(time.Hour)),
+			},
+		}
 }
 
-func (f *fakeOrchestrator) GetPolicy(_ context.Context, r *connect.Request[controlv1.GetPolicyRequest]) (*connect.Response[controlv1.GetPolicyResponse], error) {
+func (f *fakeOrchestrator) GetPolicy(
+	_ context.Context, r *connect.Request[controlv1.GetPolicyRequest],
+) (*connect.Response[controlv1.GetPolicyResponse], error) {
 	modes, windows := samplePolicy()
 	return respond(f, r.Msg, &controlv1.GetPolicyResponse{Modes: modes, Windows: windows})
 }
 
-func (f *fakeOrchestrator) SetMode(_ context.Context, r *connect.Request[controlv1.SetModeRequest]) (*connect.Response[controlv1.SetModeResponse], error) {
+func (f *fakeOrchestrator) SetMode(
+	_ context.Context, r *connect.Request[controlv1.SetModeRequest],
+) (*connect.Response[controlv1.SetModeResponse], error) {
 	return respond(f, r.Msg, &controlv1.SetModeResponse{})
 }
 
-func (f *fakeOrchestrator) StartMaintenance(_ context.Context, r *connect.Request[controlv1.StartMaintenanceRequest]) (*connect.Response[controlv1.StartMaintenanceResponse], error) {
+func (f *fakeOrchestrator) StartMaintenance(
+	_ context.Context, r *connect.Request[controlv1.StartMaintenanceRequest],
+) (*connect.Response[controlv1.StartMaintenanceResponse], error) {
 	_, windows := samplePolicy()
 	return respond(f, r.Msg, &controlv1.StartMaintenanceResponse{Window: windows[0]})
 }
 
-func (f *fakeOrchestrator) EndMaintenance(_ context.Context, r *connect.Request[controlv1.EndMaintenanceRequest]) (*connect.Response[controlv1.EndMaintenanceResponse], error) {
+func (f *fakeOrchestrator) EndMaintenance(
+	_ context.Context, r *connect.Request[controlv1.EndMaintenanceRequest],
+) (*connect.Response[controlv1.EndMaintenanceResponse], error) {
 	_, windows := samplePolicy()
 	return respond(f, r.Msg, &controlv1.EndMaintenanceResponse{Window: windows[0]})
 }
@@ -182,7 +249,8 @@ shop/80-: no problems found
 ID  SCOPE  TYPE    FROM                  UNTIL                 OWNER  REASON
 m1  shop   freeze  2026-11-21T12:00:00Z  2026-11-21T13:00:00Z  ann    new disks
 `},
-		{"maintenance start shop --freeze --for 1h --reason disks", "\nfreeze of shop is active until 2026-11-21T13:00:00Z; end it early with `pelorus maintenance end m1`\n"},
+		{"maintenance start shop --freeze --for 1h --reason disks",
+			"\nfreeze of shop is active until 2026-11-21T13:00:00Z; end it early with `pelorus maintenance end m1`\n"},
 		{"maintenance end m1", "\nfreeze of shop has ended\n"},
 	}
 	for _, tt := range tests {
@@ -198,7 +266,8 @@ m1  shop   freeze  2026-11-21T12:00:00Z  2026-11-21T13:00:00Z  ann    new disks
 	}
 }
 
-// squeeze collapses runs of spaces within lines, because column widths are not part of the contract.
+// squeeze collapses runs of spaces within lines, because column widths are not part of the
+// contract.
 func squeeze(s string) string {
 	lines := strings.Split(s, "\n")
 	for i, l := range lines {
@@ -215,20 +284,35 @@ func TestOrchestratorRequests(t *testing.T) {
 		args string
 		want proto.Message
 	}{
-		{"recovery list --keyspace shop --shard -80 --since 2026-11-21T12:00:00Z --declined --action rejoin", &controlv1.ListRecoveriesRequest{
-			Keyspace: shop, Shard: shard, Since: timestamppb.New(noon), Action: proto.String("rejoin"), Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()}},
-		{"recovery list shop/-80 --run", &controlv1.ListRecoveriesRequest{Keyspace: shop, Shard: shard, Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_RUN.Enum()}},
+		{"recovery list --keyspace shop --shard -80 --since 2026-11-21T12:00:00Z --declined --action rejoin",
+			&controlv1.ListRecoveriesRequest{
+				Keyspace: shop, Shard: shard, Since: timestamppb.New(noon), Action: proto.String("rejoin"),
+				Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()}},
+		{"recovery list shop/-80 --run", &controlv1.ListRecoveriesRequest{
+			Keyspace: shop, Shard: shard, Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_RUN.Enum(),
+		}},
 		{"recovery list", &controlv1.ListRecoveriesRequest{}},
-		{"recovery acknowledge shop.x", &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.x"), By: proto.String("ann")}},
-		{"recovery acknowledge shop/-80", &controlv1.AcknowledgeRecoveryRequest{Keyspace: shop, Shard: shard, By: proto.String("ann")}},
-		{"orchestrator mode observe", &controlv1.SetModeRequest{Scope: &orchv1.Scope{}, Observe: proto.Bool(true), By: proto.String("ann")}},
-		{"orchestrator mode act shop", &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: shop}, Observe: proto.Bool(false), By: proto.String("ann")}},
-		{"orchestrator mode inherit --keyspace shop --shard -80", &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: shop, Shard: shard}, By: proto.String("ann")}},
+		{"recovery acknowledge shop.x", &controlv1.AcknowledgeRecoveryRequest{
+			Id: proto.String("shop.x"), By: proto.String("ann"),
+		}},
+		{"recovery acknowledge shop/-80", &controlv1.AcknowledgeRecoveryRequest{
+			Keyspace: shop, Shard: shard, By: proto.String("ann"),
+		}},
+		{"orchestrator mode observe", &controlv1.SetModeRequest{
+			Scope: &orchv1.Scope{}, Observe: proto.Bool(true), By: proto.String("ann"),
+		}},
+		{"orchestrator mode act shop", &controlv1.SetModeRequest{
+			Scope: &orchv1.Scope{Keyspace: shop}, Observe: proto.Bool(false), By: proto.String("ann"),
+		}},
+		{"orchestrator mode inherit --keyspace shop --shard -80",
+			&controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: shop, Shard: shard}, By: proto.String("ann")}},
 		{"orchestrator analyse", &controlv1.ListFindingsRequest{}},
 		{"maintenance start shop --for 90m --reason disks", &controlv1.StartMaintenanceRequest{
-			Scope: &orchv1.Scope{Keyspace: shop}, Duration: durationpb.New(90 * time.Minute), Freeze: proto.Bool(false), Owner: proto.String("ann"), Reason: proto.String("disks")}},
+			Scope: &orchv1.Scope{Keyspace: shop}, Duration: durationpb.New(90 * time.Minute), Freeze: proto.Bool(false),
+			Owner: proto.String("ann"), Reason: proto.String("disks")}},
 		{"maintenance start --until 2026-11-21T12:00:00Z --owner bob --freeze", &controlv1.StartMaintenanceRequest{
-			Scope: &orchv1.Scope{}, Until: timestamppb.New(noon), Freeze: proto.Bool(true), Owner: proto.String("bob"), Reason: proto.String("")}},
+			Scope: &orchv1.Scope{}, Until: timestamppb.New(noon), Freeze: proto.Bool(true), Owner: proto.String("bob"),
+			Reason: proto.String("")}},
 		{"maintenance end m1", &controlv1.EndMaintenanceRequest{Id: proto.String("m1"), By: proto.String("ann")}},
 	}
 	for _, tt := range tests {
@@ -244,9 +328,12 @@ func TestOrchestratorRequests(t *testing.T) {
 
 func TestOrchestratorUsageErrors(t *testing.T) {
 	for _, args := range []string{
-		"recovery list a b", "recovery list shop/", "recovery list shop --keyspace shop", "recovery list --shard -80", "recovery list --since yesterday", "recovery list --run --declined",
-		"recovery show", "recovery acknowledge", "recovery acknowledge /x", "orchestrator mode loud", "orchestrator mode observe a b", "orchestrator mode --keyspace shop", "orchestrator analyse /",
-		"maintenance start --reason x", "maintenance start --reason x --for 1h --until 2026-11-21T12:00:00Z", "maintenance start --until soon", "maintenance end",
+		"recovery list a b", "recovery list shop/", "recovery list shop --keyspace shop", "recovery list --shard -80",
+		"recovery list --since yesterday", "recovery list --run --declined",
+		"recovery show", "recovery acknowledge", "recovery acknowledge /x", "orchestrator mode loud",
+		"orchestrator mode observe a b", "orchestrator mode --keyspace shop", "orchestrator analyse /",
+		"maintenance start --reason x", "maintenance start --reason x --for 1h --until 2026-11-21T12:00:00Z",
+		"maintenance start --until soon", "maintenance end",
 	} {
 		f := new(fakeOrchestrator)
 		code, out, errOut := runOps(t.Context(), t, serve(t, f), strings.Fields(args)...)

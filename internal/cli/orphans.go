@@ -18,9 +18,12 @@ func (a *opsCommands) workflowDoctor() *cobra.Command {
 		Use: "doctor", Short: "Find orphaned streams, tables and write blocks left by workflows",
 		Example: "  pelorus workflow doctor --fix",
 		Args:    NoArgs,
-		Long:    "Find orphaned streams, tables and write blocks left by workflows.\n\nThe command checks the topology and the servers of every shard, and shows how to\nremove each orphan. The exit code is 1 if any orphan remains or a shard could not\nbe checked.",
+		Long: "Find orphaned streams, tables and write blocks left by workflows.\n\nThe command checks the " +
+			"topology and the servers of every shard, and shows how to\nremove each orphan. The exit code is 1 if " +
+			"any orphan remains or a shard could not\nbe checked.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.FindOrphans, &controlv1.FindOrphansRequest{Remove: &fix})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.FindOrphans,
+				&controlv1.FindOrphansRequest{Remove: &fix})
 			if err != nil {
 				return err
 			}
@@ -62,7 +65,10 @@ func (a *opsCommands) workflowDoctor() *cobra.Command {
 }
 
 func (a *opsCommands) streamCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "stream", Short: "Inspect the streams that replicate rows between shards", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd := &cobra.Command{
+		Use: "stream", Short: "Inspect the streams that replicate rows between shards", GroupID: GroupCluster,
+		RunE: HelpOnly,
+	}
 	cmd.AddCommand(a.streamList(), a.streamShow())
 	return cmd
 }
@@ -71,7 +77,8 @@ func (a *opsCommands) streamList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the streams of all workflows", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ListStreams, &controlv1.ListStreamsRequest{})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ListStreams,
+				&controlv1.ListStreamsRequest{})
 			if err != nil {
 				return err
 			}
@@ -98,9 +105,11 @@ func streamState(s *controlv1.WorkflowStream) string {
 
 func (a *opsCommands) streamShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE.NAME", Short: "Show a workflow's streams and the position of each target", Args: ExactArgs("KEYSPACE.NAME"),
+		Use: "show KEYSPACE.NAME", Short: "Show a workflow's streams and the position of each target",
+		Args: ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ListStreams, &controlv1.ListStreamsRequest{Workflow: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ListStreams,
+				&controlv1.ListStreamsRequest{Workflow: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -108,7 +117,8 @@ func (a *opsCommands) streamShow() *cobra.Command {
 				return a.PrintProto(res)
 			}
 			for _, s := range res.GetStreams() {
-				fmt.Fprintf(a.Out, "from %s (%s): %s\n", s.GetSource().GetShard(), s.GetSource().GetTablet(), streamState(s))
+				fmt.Fprintf(a.Out, "from %s (%s): %s\n", s.GetSource().GetShard(), s.GetSource().GetTablet(),
+					streamState(s))
 				for _, t := range s.GetTargets() {
 					if t.GetError() != "" {
 						fmt.Fprintf(a.Out, "  to %s: unknown: %s\n", t.GetShard(), t.GetError())

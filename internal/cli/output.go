@@ -24,7 +24,8 @@ func (c *Console) PrintJSON(v any) error {
 	return enc.Encode(v)
 }
 
-// PrintProto prints a message as JSON with its proto field names. Unset (unknown) fields are omitted.
+// PrintProto prints a message as JSON with its proto field names. Unset (unknown) fields are
+// omitted.
 func (c *Console) PrintProto(m proto.Message) error {
 	b, err := ProtoJSON(m)
 	if err != nil {
@@ -43,7 +44,8 @@ func ProtoJSON(m proto.Message) (json.RawMessage, error) {
 	return b, nil
 }
 
-// Table prints rows in aligned columns. Empty cells are printed as "-" so that scripts can split on whitespace.
+// Table prints rows in aligned columns. Empty cells are printed as "-" so that scripts can split on
+// whitespace.
 func (c *Console) Table(head []string, rows [][]string) error {
 	w := tabwriter.NewWriter(c.Out, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, strings.Join(head, "\t"))
@@ -72,13 +74,15 @@ func NoArgs(cmd *cobra.Command, args []string) error {
 func ExactArgs(names ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) != len(names) {
-			return Usagef("%s requires %s; see `%s --help`", cmd.CommandPath(), strings.Join(names, " "), cmd.CommandPath())
+			return Usagef("%s requires %s; see `%s --help`", cmd.CommandPath(), strings.Join(names, " "),
+				cmd.CommandPath())
 		}
 		return nil
 	}
 }
 
-// PrintOutcome prints the outcome of a state-changing command: the response with --json, otherwise a one-line message.
+// PrintOutcome prints the outcome of a state-changing command: the response with --json, otherwise
+// a one-line message.
 func (c *Console) PrintOutcome(res proto.Message, format string, args ...any) error {
 	if c.JSON {
 		return c.PrintProto(res)

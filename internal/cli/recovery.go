@@ -16,7 +16,10 @@ import (
 )
 
 func (a *opsCommands) recoveryCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "recovery", Short: "Inspect and acknowledge failovers, reparents and repairs", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd := &cobra.Command{
+		Use: "recovery", Short: "Inspect and acknowledge failovers, reparents and repairs", GroupID: GroupCluster,
+		RunE: HelpOnly,
+	}
 	cmd.AddCommand(a.recoveryList(), a.recoveryShow(), a.recoveryAllow())
 	return cmd
 }
@@ -26,13 +29,16 @@ func (a *opsCommands) recoveryList() *cobra.Command {
 	var action, since string
 	var run, declined bool
 	cmd := &cobra.Command{
-		Use: "list [KEYSPACE[/SHARD]]", Short: "List running, finished and declined recoveries, newest first", Args: atMostOne("KEYSPACE[/SHARD]"),
+		Use: "list [KEYSPACE[/SHARD]]", Short: "List running, finished and declined recoveries, newest first",
+		Args: atMostOne("KEYSPACE[/SHARD]"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scope, err := where.scope(args)
 			if err != nil {
 				return err
 			}
-			req := &controlv1.ListRecoveriesRequest{Keyspace: scope.Keyspace, Shard: scope.Shard, Action: FlagIfSet(cmd, "action", action)}
+			req := &controlv1.ListRecoveriesRequest{
+				Keyspace: scope.Keyspace, Shard: scope.Shard, Action: FlagIfSet(cmd, "action", action),
+			}
 			if req.Since, err = parseSince(since, time.Now()); err != nil {
 				return err
 			}
@@ -57,7 +63,8 @@ func (a *opsCommands) recoveryList() *cobra.Command {
 	a.JSONFlag(cmd)
 	where.register(cmd)
 	cmd.Flags().StringVar(&action, "action", "", "list only recoveries with this action, such as emergency_reparent")
-	cmd.Flags().StringVar(&since, "since", "", "omit recoveries that ended before this time (2026-11-21T15:04:05Z) or longer ago than this (2h)")
+	cmd.Flags().StringVar(&since, "since", "",
+		"omit recoveries that ended before this time (2026-11-21T15:04:05Z) or longer ago than this (2h)")
 	cmd.Flags().BoolVar(&run, "run", false, "list only recoveries that were started")
 	cmd.Flags().BoolVar(&declined, "declined", false, "list only recoveries that were considered but not started")
 	return cmd
@@ -71,23 +78,29 @@ func (a *opsCommands) recoveryTable(list []*controlv1.Recovery) error {
 			state += ", acknowledged"
 		}
 		rows = append(rows, []string{
-			r.GetId(), r.GetKeyspace() + "/" + r.GetShard(), r.GetCause(), r.GetAction(), r.GetTablet(), state, FormatTime(r.GetBeganAt()), recoveryDuration(r), recoveryReason(r),
+			r.GetId(), r.GetKeyspace() + "/" + r.GetShard(), r.GetCause(), r.GetAction(), r.GetTablet(), state,
+			FormatTime(r.GetBeganAt()), recoveryDuration(r), recoveryReason(r),
 		})
 	}
-	return a.Table([]string{"RECOVERY", "SHARD", "CAUSE", "ACTION", "TABLET", "STATE", "STARTED", "TOOK", "REASON"}, rows)
+	return a.Table([]string{"RECOVERY", "SHARD", "CAUSE", "ACTION", "TABLET", "STATE", "STARTED", "TOOK", "REASON"},
+		rows)
 }
 
-// recoveryReason returns the reason for a recovery's state. For a repeatedly declined recovery it adds the count and the last occurrence.
+// recoveryReason returns the reason for a recovery's state. For a repeatedly declined recovery it
+// adds the count and the last occurrence.
 func recoveryReason(r *controlv1.Recovery) string {
 	if r.GetState() != workflowv1.State_STATE_DECLINED || !r.GetEndedAt().AsTime().After(r.GetBeganAt().AsTime()) {
 		return r.GetReason()
 	}
-	return fmt.Sprintf("%s (%s, last seen %s)", r.GetReason(), Pluralize(int(r.GetDeclineCount()), "time"), FormatTime(r.GetEndedAt()))
+	return fmt.Sprintf("%s (%s, last seen %s)", r.GetReason(), Pluralize(int(r.GetDeclineCount()), "time"),
+		FormatTime(r.GetEndedAt()))
 }
 
-// recoveryDuration formats the duration of a recovery. It returns "" if the recovery is still running or was declined.
+// recoveryDuration formats the duration of a recovery. It returns "" if the recovery is still
+// running or was declined.
 func recoveryDuration(r *controlv1.Recovery) string {
-	if r.GetState() == workflowv1.State_STATE_DECLINED || r.GetEndedAt() == nil || !r.GetEndedAt().AsTime().After(r.GetBeganAt().AsTime()) {
+	if r.GetState() == workflowv1.State_STATE_DECLINED || r.GetEndedAt() == nil ||
+		!r.GetEndedAt().AsTime().After(r.GetBeganAt().AsTime()) {
 		return ""
 	}
 	return FormatDuration(durationpb.New(r.GetEndedAt().AsTime().Sub(r.GetBeganAt().AsTime())))
@@ -95,9 +108,11 @@ func recoveryDuration(r *controlv1.Recovery) string {
 
 func (a *opsCommands) recoveryShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show ID", Short: "Show a recovery's evidence, decision, rejected alternatives and steps", Args: ExactArgs("ID"),
+		Use: "show ID", Short: "Show a recovery's evidence, decision, rejected alternatives and steps",
+		Args: ExactArgs("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.GetRecovery, &controlv1.GetRecoveryRequest{Id: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.GetRecovery,
+				&controlv1.GetRecoveryRequest{Id: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -152,7 +167,9 @@ func (a *opsCommands) recoveryAllow() *cobra.Command {
 		Use: "acknowledge ID|KEYSPACE/SHARD", Short: "Acknowledge a failed recovery so that the next one can start",
 		Example: "  pelorus recovery acknowledge commerce/-80",
 		Args:    ExactArgs("ID|KEYSPACE/SHARD"),
-		Long:    "Acknowledge a failed recovery so that the next one can start.\n\nAfter an emergency reparent fails, the orchestrator does not retry for the same\ncause until there is new evidence or an operator acknowledges the failure. This\ncommand acknowledges all of the shard's failed recoveries so far.",
+		Long: "Acknowledge a failed recovery so that the next one can start.\n\nAfter an emergency reparent " +
+			"fails, the orchestrator does not retry for the same\ncause until there is new evidence or an operator " +
+			"acknowledges the failure. This\ncommand acknowledges all of the shard's failed recoveries so far.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.AcknowledgeRecoveryRequest{By: proto.String(CurrentUser())}
 			if strings.Contains(args[0], "/") {
@@ -169,7 +186,8 @@ func (a *opsCommands) recoveryAllow() *cobra.Command {
 				return err
 			}
 			c := res.GetAcknowledgement()
-			return a.PrintOutcome(res, "recoveries of %s/%s are allowed again; acknowledged %s", c.GetKeyspace(), c.GetShard(), Pluralize(len(res.GetRecoveries()), "failure"))
+			return a.PrintOutcome(res, "recoveries of %s/%s are allowed again; acknowledged %s",
+				c.GetKeyspace(), c.GetShard(), Pluralize(len(res.GetRecoveries()), "failure"))
 		},
 	}
 	a.JSONFlag(cmd)
@@ -186,7 +204,8 @@ func parseSince(text string, now time.Time) (*timestamppb.Timestamp, error) {
 	}
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil {
-		return nil, Usagef("invalid time %q: expected a time such as 2026-11-21T15:04:05Z or a duration such as 2h", text)
+		return nil, Usagef("invalid time %q: expected a time such as 2026-11-21T15:04:05Z or a duration such as 2h",
+			text)
 	}
 	return timestamppb.New(at), nil
 }

@@ -21,7 +21,13 @@ import (
 func (a *opsCommands) reshardCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "reshard", Short: "Split or merge shards online", GroupID: GroupCluster, RunE: HelpOnly,
-		Long: "Split or merge shards while the application keeps running. The target shards must\ncover the same key range as the source shards.\n\nA reshard has three steps:\n  1. create          Copy the rows to the target shards and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the target shards.\n  3. complete        Make the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back to the source shards. `cancel` rolls\nthe workflow back, and is possible only while writes go to the source.\n\nA workflow is identified as KEYSPACE.NAME, with a NAME of your choice.\nSee docs/guides/resharding.md for a walkthrough.",
+		Long: "Split or merge shards while the application keeps running. The target shards must\ncover the same key " +
+			"range as the source shards.\n\nA reshard has three steps:\n  1. create          Copy the rows to the " +
+			"target shards and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to " +
+			"the target shards.\n  3. complete        Make the switch permanent and drop the source " +
+			"tables.\n\nBefore `complete`, `reverse-traffic` switches back to the source shards. `cancel` rolls\nthe " +
+			"workflow back, and is possible only while writes go to the source.\n\nA workflow is identified as " +
+			"KEYSPACE.NAME, with a NAME of your choice.\nSee docs/guides/resharding.md for a walkthrough.",
 	}
 	cmd.AddCommand(a.reshardCreate())
 	cmd.AddCommand(a.migrationCommands()...)
@@ -31,7 +37,15 @@ func (a *opsCommands) reshardCommand() *cobra.Command {
 func (a *opsCommands) moveTablesCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "movetables", Short: "Move tables to another keyspace online", GroupID: GroupCluster, RunE: HelpOnly,
-		Long: "Move tables to another keyspace while the application keeps running. The two\nkeyspaces may be sharded differently.\n\nA move has three steps:\n  1. create          Copy the tables to the target keyspace and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the target keyspace,\n                     whichever keyspace the queries name.\n  3. complete        Make the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back to the source keyspace. `cancel`\nrolls the workflow back, and is possible only while writes go to the source.\n\nMove tables together if queries join them: gateways reject cross-keyspace joins.\n\nA workflow is identified as KEYSPACE.NAME: the target keyspace and a name of your\nchoice. See docs/guides/resharding.md for a walkthrough.",
+		Long: "Move tables to another keyspace while the application keeps running. The two\nkeyspaces may be " +
+			"sharded differently.\n\nA move has three steps:\n  1. create          Copy the tables to the target " +
+			"keyspace and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the " +
+			"target keyspace,\n                     whichever keyspace the queries name.\n  3. complete        Make " +
+			"the switch permanent and drop the source tables.\n\nBefore `complete`, `reverse-traffic` switches back " +
+			"to the source keyspace. `cancel`\nrolls the workflow back, and is possible only while writes go to the " +
+			"source.\n\nMove tables together if queries join them: gateways reject cross-keyspace joins.\n\nA " +
+			"workflow is identified as KEYSPACE.NAME: the target keyspace and a name of your\nchoice. See " +
+			"docs/guides/resharding.md for a walkthrough.",
 	}
 	cmd.AddCommand(a.moveTablesCreate())
 	cmd.AddCommand(a.migrationCommands()...)
@@ -40,10 +54,14 @@ func (a *opsCommands) moveTablesCommand() *cobra.Command {
 
 func (a *opsCommands) materializeCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "materialize", Short: "Maintain a materialized view of a table in another keyspace", GroupID: GroupCluster, RunE: HelpOnly,
-		Long: "Keep a table continuously in sync with the result of a query on another keyspace.\n\nThe query reads one table. It can select columns and expressions, or compute COUNT\nand SUM with GROUP BY.\n\n`cancel` stops the workflow and drops the table. With --keep-data, the table is kept\nbut no longer updated.",
+		Use: "materialize", Short: "Maintain a materialized view of a table in another keyspace", GroupID: GroupCluster,
+		RunE: HelpOnly,
+		Long: "Keep a table continuously in sync with the result of a query on another keyspace.\n\nThe query reads " +
+			"one table. It can select columns and expressions, or compute COUNT\nand SUM with GROUP BY.\n\n`cancel` " +
+			"stops the workflow and drops the table. With --keep-data, the table is kept\nbut no longer updated.",
 	}
-	cmd.AddCommand(a.materializeCreate(), a.reshardShow(), a.reshardPause(), a.reshardResume(), a.reshardVerify(), a.reshardCancel())
+	cmd.AddCommand(a.materializeCreate(), a.reshardShow(), a.reshardPause(), a.reshardResume(), a.reshardVerify(),
+		a.reshardCancel())
 	return cmd
 }
 
@@ -52,7 +70,8 @@ func (a *opsCommands) materializeCreate() *cobra.Command {
 	var copyOpts copyFlags
 	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "create KEYSPACE.NAME --source KEYSPACE --query SELECT --into TABLE", Short: "Create a materialized table in KEYSPACE and keep it in sync",
+		Use:   "create KEYSPACE.NAME --source KEYSPACE --query SELECT --into TABLE",
+		Short: "Create a materialized table in KEYSPACE and keep it in sync",
 		Example: "  pelorus materialize create reports.totals --source commerce --into order_count \\\n" +
 			"    --query 'SELECT customer_id, COUNT(*) AS n FROM orders GROUP BY customer_id'",
 		Args: ExactArgs("KEYSPACE.NAME"),
@@ -60,7 +79,10 @@ func (a *opsCommands) materializeCreate() *cobra.Command {
 			if source == "" || query == "" || into == "" {
 				return Usagef("--source, --query and --into are required")
 			}
-			req := &controlv1.CreateMaterializeRequest{Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &opts.dryRun, By: proto.String(CurrentUser()), NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority}
+			req := &controlv1.CreateMaterializeRequest{
+				Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &opts.dryRun,
+				By: proto.String(CurrentUser()), NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority,
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMaterialize, req)
 			if err != nil {
 				return err
@@ -70,7 +92,8 @@ func (a *opsCommands) materializeCreate() *cobra.Command {
 	}
 	a.JSONFlag(cmd)
 	cmd.Flags().StringVar(&source, "source", "", "keyspace that the query reads from (required)")
-	cmd.Flags().StringVar(&query, "query", "", "SELECT statement on one source table, optionally with GROUP BY (required)")
+	cmd.Flags().StringVar(&query, "query", "",
+		"SELECT statement on one source table, optionally with GROUP BY (required)")
 	cmd.Flags().StringVar(&into, "into", "", "name of the table to create for the result (required)")
 	copyOpts.registerThrottling(cmd)
 	opts.register(cmd, "wait until the initial copy is complete")
@@ -79,7 +102,10 @@ func (a *opsCommands) materializeCreate() *cobra.Command {
 
 // migrationCommands returns the subcommands shared by reshard and movetables.
 func (a *opsCommands) migrationCommands() []*cobra.Command {
-	return []*cobra.Command{a.reshardShow(), a.reshardPause(), a.reshardResume(), a.reshardVerify(), a.reshardSwitch(), a.reshardReverse(), a.reshardComplete(), a.reshardCancel()}
+	return []*cobra.Command{
+		a.reshardShow(), a.reshardPause(), a.reshardResume(), a.reshardVerify(), a.reshardSwitch(), a.reshardReverse(),
+		a.reshardComplete(), a.reshardCancel(),
+	}
 }
 
 // operationFlags holds the flags common to all workflow operations.
@@ -90,8 +116,12 @@ func (w *operationFlags) register(cmd *cobra.Command, waitHelp string) {
 	cmd.Flags().BoolVar(&w.wait, "wait", false, waitHelp)
 }
 
-// reportOperation reports on a submitted operation. It prints the steps of a dry run, waits for the result with --wait, and otherwise confirms that the operation has started.
-func (a *opsCommands) reportOperation(cmd *cobra.Command, opts operationFlags, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step, activity string) error {
+// reportOperation reports on a submitted operation. It prints the steps of a dry run, waits for the
+// result with --wait, and otherwise confirms that the operation has started.
+func (a *opsCommands) reportOperation(
+	cmd *cobra.Command, opts operationFlags, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step,
+	activity string,
+) error {
 	switch {
 	case opts.dryRun && a.JSON:
 		return a.PrintProto(res)
@@ -106,7 +136,8 @@ func (a *opsCommands) reportOperation(cmd *cobra.Command, opts operationFlags, r
 	case opts.wait:
 		return a.waitAndPrint(cmd, w, w.GetOperation().GetCancels())
 	}
-	return a.PrintOutcome(res, "workflow %s %s; check progress with `pelorus %s show %[1]s`", w.GetId(), activity, w.GetKind())
+	return a.PrintOutcome(res, "workflow %s %s; check progress with `pelorus %s show %[1]s`",
+		w.GetId(), activity, w.GetKind())
 }
 
 func (a *opsCommands) reshardCreate() *cobra.Command {
@@ -114,15 +145,20 @@ func (a *opsCommands) reshardCreate() *cobra.Command {
 	var copyOpts copyFlags
 	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "create KEYSPACE.NAME --source-shards A,B --target-shards C,D", Short: "Start copying rows from the source shards to the target shards",
+		Use:     "create KEYSPACE.NAME --source-shards A,B --target-shards C,D",
+		Short:   "Start copying rows from the source shards to the target shards",
 		Example: "  pelorus reshard create commerce.split --source-shards=-80 --target-shards=-40,40-80",
 		Args:    ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(sources) == 0 || len(targets) == 0 {
 				return Usagef("--source-shards and --target-shards are required")
 			}
-			req := &controlv1.CreateReshardRequest{Id: &args[0], SourceShards: sources, TargetShards: targets, DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
-				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority, OnDdl: copyOpts.onDDL.value}
+			req := &controlv1.CreateReshardRequest{
+				Id: &args[0], SourceShards: sources, TargetShards: targets, DryRun: &opts.dryRun,
+				By:           proto.String(CurrentUser()),
+				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority,
+				OnDdl: copyOpts.onDDL.value,
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CreateReshard, req)
 			if err != nil {
 				return err
@@ -132,14 +168,17 @@ func (a *opsCommands) reshardCreate() *cobra.Command {
 	}
 	a.JSONFlag(cmd)
 	cmd.Flags().StringSliceVar(&sources, "source-shards", nil, "comma-separated serving shards to copy from (required)")
-	cmd.Flags().StringSliceVar(&targets, "target-shards", nil, "comma-separated non-serving shards to copy to, covering the same key range (required)")
+	cmd.Flags().StringSliceVar(&targets, "target-shards", nil,
+		"comma-separated non-serving shards to copy to, covering the same key range (required)")
 	copyOpts.register(cmd)
 	opts.register(cmd, "wait until the initial copy is complete")
 	return cmd
 }
 
 // reportCopy reports that a copy has started or, with --wait, waits until it is complete.
-func (a *opsCommands) reportCopy(cmd *cobra.Command, opts operationFlags, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step) error {
+func (a *opsCommands) reportCopy(
+	cmd *cobra.Command, opts operationFlags, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step,
+) error {
 	if !opts.wait || opts.dryRun {
 		return a.reportOperation(cmd, opts, res, w, steps, "is starting the copy")
 	}
@@ -156,7 +195,8 @@ func (a *opsCommands) moveTablesCreate() *cobra.Command {
 	var copyOpts copyFlags
 	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "create KEYSPACE.NAME --source KEYSPACE --tables A,B|--all-tables", Short: "Start copying tables from the source keyspace into KEYSPACE",
+		Use:     "create KEYSPACE.NAME --source KEYSPACE --tables A,B|--all-tables",
+		Short:   "Start copying tables from the source keyspace into KEYSPACE",
 		Example: "  pelorus movetables create sales.move --source commerce --tables orders,order_item",
 		Args:    ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -166,8 +206,11 @@ func (a *opsCommands) moveTablesCreate() *cobra.Command {
 			case (len(tables) > 0) == all:
 				return Usagef("exactly one of --tables and --all-tables is required")
 			}
-			req := &controlv1.CreateMoveTablesRequest{Id: &args[0], Source: &source, Tables: tables, DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
-				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority, OnDdl: copyOpts.onDDL.value}
+			req := &controlv1.CreateMoveTablesRequest{
+				Id: &args[0], Source: &source, Tables: tables, DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
+				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority,
+				OnDdl: copyOpts.onDDL.value,
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMoveTables, req)
 			if err != nil {
 				return err
@@ -192,14 +235,19 @@ type copyFlags struct {
 }
 
 func (c *copyFlags) registerThrottling(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&c.fullSpeed, "no-throttle", false, "disable throttling (the copy may slow down application queries)")
-	cmd.Flags().Int32Var(&c.priority, "priority", 0, "priority of the copy; lower-priority copies that use one of the same shards wait for it")
+	cmd.Flags().BoolVar(&c.fullSpeed, "no-throttle", false,
+		"disable throttling (the copy may slow down application queries)")
+	cmd.Flags().Int32Var(&c.priority, "priority", 0,
+		"priority of the copy; lower-priority copies that use one of the same shards wait for it")
 }
 
 func (c *copyFlags) register(cmd *cobra.Command) {
 	c.registerThrottling(cmd)
-	cmd.Flags().BoolVar(&c.earlyIndexes, "early-indexes", false, "maintain secondary indexes on the targets during the copy instead of building them afterward")
-	cmd.Flags().Var(&c.onDDL, "on-ddl", "action when a source table is altered: stop the stream (default), apply the DDL to the targets (implies --early-indexes), or ignore it")
+	cmd.Flags().BoolVar(&c.earlyIndexes, "early-indexes", false,
+		"maintain secondary indexes on the targets during the copy instead of building them afterward")
+	cmd.Flags().Var(&c.onDDL, "on-ddl",
+		"action when a source table is altered: stop the stream (default), apply the DDL to the targets (implies "+
+			"--early-indexes), or ignore it")
 }
 
 // onDDL implements pflag.Value for --on-ddl.
@@ -242,12 +290,15 @@ func (a *opsCommands) awaitCopy(cmd *cobra.Command, id string) error {
 }
 
 // watchStreams displays a workflow's streams until isDone returns true or an error.
-func (a *opsCommands) watchStreams(cmd *cobra.Command, id string, isDone func(*controlv1.GetReshardResponse) (bool, error)) error {
+func (a *opsCommands) watchStreams(
+	cmd *cobra.Command, id string, isDone func(*controlv1.GetReshardResponse) (bool, error),
+) error {
 	tick := time.NewTicker(streamPollInterval)
 	defer tick.Stop()
 	view := liveView{w: a.Err}
 	for {
-		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard, &controlv1.GetReshardRequest{Id: &id})
+		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard,
+			&controlv1.GetReshardRequest{Id: &id})
 		switch {
 		case err == nil:
 			view.show(streamLines(res.GetStreams()), streamProgressKey(res.GetStreams()))
@@ -260,7 +311,8 @@ func (a *opsCommands) watchStreams(cmd *cobra.Command, id string, isDone func(*c
 		select {
 		case <-tick.C:
 		case <-cmd.Context().Done():
-			return fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w", id, cmd.Context().Err())
+			return fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w",
+				id, cmd.Context().Err())
 		}
 	}
 }
@@ -268,14 +320,16 @@ func (a *opsCommands) watchStreams(cmd *cobra.Command, id string, isDone func(*c
 func (a *opsCommands) reshardShow() *cobra.Command {
 	var watch bool
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE.NAME", Short: "Show the progress of a workflow and its streams", Args: ExactArgs("KEYSPACE.NAME"),
+		Use: "show KEYSPACE.NAME", Short: "Show the progress of a workflow and its streams",
+		Args: ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if watch {
 				return a.watchStreams(cmd, args[0], func(res *controlv1.GetReshardResponse) (bool, error) {
 					return workflow.Final(res.GetWorkflow().GetState()), nil
 				})
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard, &controlv1.GetReshardRequest{Id: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard,
+				&controlv1.GetReshardRequest{Id: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -286,15 +340,19 @@ func (a *opsCommands) reshardShow() *cobra.Command {
 				return err
 			}
 			if len(res.GetStreams()) > 0 {
-				_, err = fmt.Fprintln(a.Out, "\nstreams by source shard\n  "+strings.Join(streamLines(res.GetStreams()), "\n  "))
+				_, err = fmt.Fprintln(a.Out,
+					"\nstreams by source shard\n  "+strings.Join(streamLines(res.GetStreams()), "\n  "))
 				return err
 			}
 			for _, d := range res.GetMovement().GetPendingCleanups() {
 				if len(d.GetIndex()) > 0 {
-					fmt.Fprintf(a.Out, "pending on %s/%s: its agent will build the missing indexes of the kept tables %v\n", d.GetKeyspace(), d.GetShard(), d.GetIndex())
+					fmt.Fprintf(a.Out,
+						"pending on %s/%s: its agent will build the missing indexes of the kept tables %v\n",
+						d.GetKeyspace(), d.GetShard(), d.GetIndex())
 					continue
 				}
-				fmt.Fprintf(a.Out, "pending cleanup on %s/%s: its agent will drop or empty the tables %v\n", d.GetKeyspace(), d.GetShard(), slices.Concat(d.GetDrop(), d.GetEmpty()))
+				fmt.Fprintf(a.Out, "pending cleanup on %s/%s: its agent will drop or empty the tables %v\n",
+					d.GetKeyspace(), d.GetShard(), slices.Concat(d.GetDrop(), d.GetEmpty()))
 			}
 			return nil
 		},
@@ -311,7 +369,8 @@ func (a *opsCommands) reshardPause() *cobra.Command {
 		Example: "  pelorus reshard pause commerce.split",
 		Args:    ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.PauseReshard, &controlv1.PauseReshardRequest{Id: &args[0], DryRun: &opts.dryRun, By: proto.String(CurrentUser())})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.PauseReshard,
+				&controlv1.PauseReshardRequest{Id: &args[0], DryRun: &opts.dryRun, By: proto.String(CurrentUser())})
 			if err != nil {
 				return err
 			}
@@ -338,7 +397,10 @@ func (a *opsCommands) reshardResume() *cobra.Command {
 		Example: "  pelorus reshard resume commerce.split",
 		Args:    ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.ResumeReshardRequest{Id: &args[0], DryRun: &opts.dryRun, By: proto.String(CurrentUser()), Args: &reshardv1.ResumeArgs{OnDdl: policy.value}}
+			req := &controlv1.ResumeReshardRequest{
+				Id: &args[0], DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
+				Args: &reshardv1.ResumeArgs{OnDdl: policy.value},
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ResumeReshard, req)
 			if err != nil {
 				return err
@@ -347,7 +409,8 @@ func (a *opsCommands) reshardResume() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().Var(&policy, "on-ddl", "change the action taken when a source table is altered; also applies to the DDL that stopped a stream")
+	cmd.Flags().Var(&policy, "on-ddl",
+		"change the action taken when a source table is altered; also applies to the DDL that stopped a stream")
 	opts.register(cmd, "wait until the streams are running or the resumed operation has finished")
 	return cmd
 }
@@ -356,22 +419,26 @@ func (a *opsCommands) reshardVerify() *cobra.Command {
 	var opts operationFlags
 	var every time.Duration
 	cmd := &cobra.Command{
-		Use: "verify KEYSPACE.NAME", Short: "Compare all rows between source and target", Args: ExactArgs("KEYSPACE.NAME"),
+		Use: "verify KEYSPACE.NAME", Short: "Compare all rows between source and target",
+		Args: ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.verifyMigration(cmd, args[0], opts, every) },
 	}
 	a.JSONFlag(cmd)
 	opts.register(cmd, "wait until the comparison has finished")
-	cmd.Flags().DurationVar(&every, "every", 0, "repeat the comparison after this interval until rows differ or the workflow finishes (implies --wait)")
+	cmd.Flags().DurationVar(&every, "every", 0,
+		"repeat the comparison after this interval until rows differ or the workflow finishes (implies --wait)")
 	return cmd
 }
 
-// verifyMigration compares the source and target of a migration, repeatedly if every is positive. The workflow is idle between rounds, so traffic can still be switched.
+// verifyMigration compares the source and target of a migration, repeatedly if every is positive.
+// The workflow is idle between rounds, so traffic can still be switched.
 func (a *opsCommands) verifyMigration(cmd *cobra.Command, id string, opts operationFlags, every time.Duration) error {
 	if every <= 0 || opts.dryRun {
 		return a.verifyOnce(cmd, id, opts)
 	}
 	for round := 0; ; round++ {
-		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard, &controlv1.GetReshardRequest{Id: &id})
+		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard,
+			&controlv1.GetReshardRequest{Id: &id})
 		if err != nil {
 			return err
 		}
@@ -391,9 +458,11 @@ func (a *opsCommands) verifyMigration(cmd *cobra.Command, id string, opts operat
 	}
 }
 
-// verifyRound runs one round of a repeated comparison. Rows that changed too fast to compare are not an error, because a later round may cover them.
+// verifyRound runs one round of a repeated comparison. Rows that changed too fast to compare are
+// not an error, because a later round may cover them.
 func (a *opsCommands) verifyRound(cmd *cobra.Command, id string) error {
-	res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard, &controlv1.VerifyReshardRequest{Id: &id, By: proto.String(CurrentUser())})
+	res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard,
+		&controlv1.VerifyReshardRequest{Id: &id, By: proto.String(CurrentUser())})
 	if err != nil {
 		return err
 	}
@@ -410,7 +479,8 @@ func (a *opsCommands) verifyRound(cmd *cobra.Command, id string) error {
 }
 
 func (a *opsCommands) verifyOnce(cmd *cobra.Command, id string, opts operationFlags) error {
-	res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard, &controlv1.VerifyReshardRequest{Id: &id, DryRun: &opts.dryRun, By: proto.String(CurrentUser())})
+	res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard,
+		&controlv1.VerifyReshardRequest{Id: &id, DryRun: &opts.dryRun, By: proto.String(CurrentUser())})
 	if err != nil {
 		return err
 	}
@@ -422,30 +492,43 @@ func switchFlags(cmd *cobra.Command, opts *operationFlags) func() *reshardv1.Swi
 	var types []string
 	var lag time.Duration
 	var unverified, force bool
-	cmd.Flags().StringSliceVar(&types, "tablet-types", nil, "comma-separated tablet types to switch: primary, replica, rdonly (default: all)")
-	cmd.Flags().DurationVar(&lag, "max-lag", migrate.DefaultLag, "maximum time the streams may take to catch up before writes are buffered for the cutover")
-	cmd.Flags().BoolVar(&unverified, "no-verify", false, "skip the row comparison before the switch (differences go undetected)")
-	cmd.Flags().BoolVar(&force, "force-unreachable", false, "finish the switch even if reverse replication cannot start (traffic cannot be switched back afterward)")
+	cmd.Flags().StringSliceVar(&types, "tablet-types", nil,
+		"comma-separated tablet types to switch: primary, replica, rdonly (default: all)")
+	cmd.Flags().DurationVar(&lag, "max-lag", migrate.DefaultLag,
+		"maximum time the streams may take to catch up before writes are buffered for the cutover")
+	cmd.Flags().BoolVar(&unverified, "no-verify", false,
+		"skip the row comparison before the switch (differences go undetected)")
+	cmd.Flags().BoolVar(&force, "force-unreachable", false,
+		"finish the switch even if reverse replication cannot start (traffic cannot be switched back afterward)")
 	opts.register(cmd, "wait until traffic has been switched")
 	return func() *reshardv1.SwitchArgs {
-		return &reshardv1.SwitchArgs{Types: types, MaxLag: durationpb.New(lag), Unverified: &unverified, ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force)}
+		return &reshardv1.SwitchArgs{
+			Types: types, MaxLag: durationpb.New(lag), Unverified: &unverified,
+			ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force),
+		}
 	}
 }
 
 func (a *opsCommands) reshardSwitch() *cobra.Command {
 	var opts operationFlags
-	cmd := &cobra.Command{Use: "switch-traffic KEYSPACE.NAME", Short: "Switch reads and writes from the source shards to the target shards",
+	cmd := &cobra.Command{
+		Use:   "switch-traffic KEYSPACE.NAME",
+		Short: "Switch reads and writes from the source shards to the target shards",
 		Example: "  pelorus reshard switch-traffic commerce.split --tablet-types replica,rdonly --wait\n" +
 			"  pelorus reshard switch-traffic commerce.split --wait",
-		Args: ExactArgs("KEYSPACE.NAME")}
+		Args: ExactArgs("KEYSPACE.NAME"),
+	}
 	args := switchFlags(cmd, &opts)
 	cmd.RunE = func(cmd *cobra.Command, names []string) error {
-		req := &controlv1.SwitchTrafficRequest{Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(CurrentUser())}
+		req := &controlv1.SwitchTrafficRequest{
+			Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
+		}
 		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.SwitchTraffic, req)
 		if err != nil {
 			return err
 		}
-		return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is switching traffic to the target shards")
+		return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(),
+			"is switching traffic to the target shards")
 	}
 	a.JSONFlag(cmd)
 	return cmd
@@ -453,17 +536,22 @@ func (a *opsCommands) reshardSwitch() *cobra.Command {
 
 func (a *opsCommands) reshardReverse() *cobra.Command {
 	var opts operationFlags
-	cmd := &cobra.Command{Use: "reverse-traffic KEYSPACE.NAME", Short: "Switch reads and writes back to the source shards",
+	cmd := &cobra.Command{
+		Use: "reverse-traffic KEYSPACE.NAME", Short: "Switch reads and writes back to the source shards",
 		Example: "  pelorus reshard reverse-traffic commerce.split --wait",
-		Args:    ExactArgs("KEYSPACE.NAME")}
+		Args:    ExactArgs("KEYSPACE.NAME"),
+	}
 	args := switchFlags(cmd, &opts)
 	cmd.RunE = func(cmd *cobra.Command, names []string) error {
-		req := &controlv1.ReverseTrafficRequest{Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(CurrentUser())}
+		req := &controlv1.ReverseTrafficRequest{
+			Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
+		}
 		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ReverseTraffic, req)
 		if err != nil {
 			return err
 		}
-		return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is switching traffic back to the source shards")
+		return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(),
+			"is switching traffic back to the source shards")
 	}
 	a.JSONFlag(cmd)
 	return cmd
@@ -479,7 +567,8 @@ func (a *opsCommands) reshardComplete() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.CompleteReshardRequest{Id: &args[0], Args: &reshardv1.CompleteArgs{
 				KeepData: FlagIfSet(cmd, "keep-data", keep), RemoveShards: FlagIfSet(cmd, "remove-shards", remove),
-				ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force), KeepRoutingRules: FlagIfSet(cmd, "keep-routing-rules", rules),
+				ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force),
+				KeepRoutingRules: FlagIfSet(cmd, "keep-routing-rules", rules),
 			}, DryRun: &opts.dryRun, By: proto.String(CurrentUser())}
 			if rename {
 				req.Args.KeepData, req.Args.RenameTables = &rename, &rename
@@ -493,10 +582,14 @@ func (a *opsCommands) reshardComplete() *cobra.Command {
 	}
 	a.JSONFlag(cmd)
 	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the source tables instead of dropping them")
-	cmd.Flags().BoolVar(&rename, "rename-tables", false, "rename the source tables to _NAME_old instead of dropping them")
-	cmd.Flags().BoolVar(&remove, "remove-shards", false, "stop the source shards' servers and remove the shards from the topology (reshard only)")
-	cmd.Flags().BoolVar(&force, "force-unreachable", false, "skip unreachable shards; their agents finish the cleanup when they return")
-	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false, "keep routing queries that name the source keyspace to the target (movetables only; default with --keep-data)")
+	cmd.Flags().BoolVar(&rename, "rename-tables", false,
+		"rename the source tables to _NAME_old instead of dropping them")
+	cmd.Flags().BoolVar(&remove, "remove-shards", false,
+		"stop the source shards' servers and remove the shards from the topology (reshard only)")
+	cmd.Flags().BoolVar(&force, "force-unreachable", false,
+		"skip unreachable shards; their agents finish the cleanup when they return")
+	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false,
+		"keep routing queries that name the source keyspace to the target (movetables only; default with --keep-data)")
 	opts.register(cmd, "wait until the workflow is complete")
 	return cmd
 }
@@ -510,7 +603,8 @@ func (a *opsCommands) reshardCancel() *cobra.Command {
 		Args:    ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.CancelReshardRequest{Id: &args[0], Args: &reshardv1.CancelArgs{
-				KeepData: FlagIfSet(cmd, "keep-data", keep), ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force),
+				KeepData:         FlagIfSet(cmd, "keep-data", keep),
+				ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force),
 				KeepRoutingRules: FlagIfSet(cmd, "keep-routing-rules", rules),
 			}, DryRun: &opts.dryRun, By: proto.String(CurrentUser())}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CancelReshard, req)
@@ -525,8 +619,10 @@ func (a *opsCommands) reshardCancel() *cobra.Command {
 	}
 	a.JSONFlag(cmd)
 	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the copied tables on the targets")
-	cmd.Flags().BoolVar(&force, "force-unreachable", false, "skip unreachable shards; their agents finish the cleanup when they return")
-	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false, "keep the rules that route the tables to the source keyspace (movetables only)")
+	cmd.Flags().BoolVar(&force, "force-unreachable", false,
+		"skip unreachable shards; their agents finish the cleanup when they return")
+	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false,
+		"keep the rules that route the tables to the source keyspace (movetables only)")
 	opts.register(cmd, "wait until the rollback has finished")
 	return cmd
 }

@@ -22,26 +22,35 @@ import (
 type fakeReshards struct {
 	controlv1connect.UnimplementedReshardServiceHandler
 	record *workflowv1.Workflow
-	// states are the workflow states returned by successive polls. verified counts the VerifyReshard calls.
+	// states are the workflow states returned by successive polls. verified counts the
+	// VerifyReshard calls.
 	states   []workflowv1.State
 	verified int
 }
 
-func (f *fakeReshards) GetReshard(context.Context, *connect.Request[controlv1.GetReshardRequest]) (*connect.Response[controlv1.GetReshardResponse], error) {
+func (f *fakeReshards) GetReshard(
+	context.Context, *connect.Request[controlv1.GetReshardRequest],
+) (*connect.Response[controlv1.GetReshardResponse], error) {
 	now := sampleWorkflow(f.states[0], workflowv1.StepState_STEP_STATE_DONE)
 	f.states = f.states[1:]
 	return connect.NewResponse(&controlv1.GetReshardResponse{Workflow: now}), nil
 }
 
-func (f *fakeReshards) PauseReshard(context.Context, *connect.Request[controlv1.PauseReshardRequest]) (*connect.Response[controlv1.PauseReshardResponse], error) {
+func (f *fakeReshards) PauseReshard(
+	context.Context, *connect.Request[controlv1.PauseReshardRequest],
+) (*connect.Response[controlv1.PauseReshardResponse], error) {
 	return connect.NewResponse(&controlv1.PauseReshardResponse{Workflow: f.record}), nil
 }
 
-func (f *fakeReshards) ResumeReshard(context.Context, *connect.Request[controlv1.ResumeReshardRequest]) (*connect.Response[controlv1.ResumeReshardResponse], error) {
+func (f *fakeReshards) ResumeReshard(
+	context.Context, *connect.Request[controlv1.ResumeReshardRequest],
+) (*connect.Response[controlv1.ResumeReshardResponse], error) {
 	return connect.NewResponse(&controlv1.ResumeReshardResponse{Workflow: f.record}), nil
 }
 
-func (f *fakeReshards) VerifyReshard(context.Context, *connect.Request[controlv1.VerifyReshardRequest]) (*connect.Response[controlv1.VerifyReshardResponse], error) {
+func (f *fakeReshards) VerifyReshard(
+	context.Context, *connect.Request[controlv1.VerifyReshardRequest],
+) (*connect.Response[controlv1.VerifyReshardResponse], error) {
 	f.verified++
 	return connect.NewResponse(&controlv1.VerifyReshardResponse{Workflow: f.record}), nil
 }
@@ -68,29 +77,39 @@ func TestWaitExitCodes(t *testing.T) {
 		mux.Handle(controlv1connect.NewReshardServiceHandler(&fakeReshards{record: running}))
 		mux.Handle(controlv1connect.NewWorkflowServiceHandler(&fakeWorkflows{records: []*workflowv1.Workflow{tt.then}}))
 		srv := httptest.NewServer(mux)
-		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", tt.verb, "shop.move", "--wait")
+		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", tt.verb,
+			"shop.move", "--wait")
 		srv.Close()
 		if code != tt.code || !strings.Contains(out, "shop.move") {
-			t.Errorf("%s, then %s: exit code %d, want %d\n%s%s", tt.verb, tt.then.GetState(), code, tt.code, out, errOut)
+			t.Errorf("%s, then %s: exit code %d, want %d\n%s%s",
+				tt.verb, tt.then.GetState(), code, tt.code, out, errOut)
 		}
 	}
 }
 
-// TestVerifyEvery checks that --every compares whenever the workflow is idle, until it finishes or rows differ.
+// TestVerifyEvery checks that --every compares whenever the workflow is idle, until it finishes or
+// rows differ.
 func TestVerifyEvery(t *testing.T) {
 	const idle, runs = workflowv1.State_STATE_RESTING, workflowv1.State_STATE_RUNNING
-	for found, want := range map[string][2]int{"": {0, 3}, migrate.FactUnverified: {0, 3}, migrate.FactWrong: {ExitFailed, 1}} {
+	for found, want := range map[string][2]int{
+		"": {0, 3}, migrate.FactUnverified: {0, 3}, migrate.FactWrong: {ExitFailed, 1},
+	} {
 		then := sampleWorkflow(idle, workflowv1.StepState_STEP_STATE_DONE)
 		if found != "" {
-			then.Operation.Back, then.Operation.Error = proto.Bool(true), proto.String("7 of 9 rows are not known to be equal")
+			then.Operation.Back, then.Operation.Error = proto.Bool(true),
+				proto.String("7 of 9 rows are not known to be equal")
 			then.Facts = workflow.Facts{found: workflow.Number(7)}
 		}
-		fake := &fakeReshards{record: sampleWorkflow(runs, workflowv1.StepState_STEP_STATE_BEGUN), states: []workflowv1.State{idle, idle, runs, idle, workflowv1.State_STATE_DONE}}
+		fake := &fakeReshards{
+			record: sampleWorkflow(runs, workflowv1.StepState_STEP_STATE_BEGUN),
+			states: []workflowv1.State{idle, idle, runs, idle, workflowv1.State_STATE_DONE},
+		}
 		mux := http.NewServeMux()
 		mux.Handle(controlv1connect.NewReshardServiceHandler(fake))
 		mux.Handle(controlv1connect.NewWorkflowServiceHandler(&fakeWorkflows{records: []*workflowv1.Workflow{then}}))
 		srv := httptest.NewServer(mux)
-		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", "verify", "shop.move", "--every=1ms")
+		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", "verify",
+			"shop.move", "--every=1ms")
 		srv.Close()
 		if got := [2]int{code, fake.verified}; got != want {
 			t.Errorf("with %q: exit code and comparisons %v, want %v\n%s%s", found, got, want, out, errOut)
@@ -102,10 +121,15 @@ func TestVerifyEvery(t *testing.T) {
 func TestStreamLines(t *testing.T) {
 	got := strings.Join(streamLines([]*controlv1.ShardStream{
 		{Shard: proto.String("-80"), Status: &tabletv1.StreamStatus{
-			Copied: proto.Bool(false), Rows: proto.Uint64(500), TotalRows: proto.Uint64(1000), Bytes: proto.Uint64(2_500_000), RowsPerSecond: proto.Float64(50),
+			Copied: proto.Bool(false), Rows: proto.Uint64(500), TotalRows: proto.Uint64(1000),
+			Bytes: proto.Uint64(2_500_000), RowsPerSecond: proto.Float64(50),
 			Table: proto.String("item"), TableRows: proto.Uint64(100), TableTotalRows: proto.Uint64(400),
 		}},
-		{Shard: proto.String("80-"), Status: &tabletv1.StreamStatus{Copied: proto.Bool(true), Changes: proto.Uint64(7)}},
+		{
+			Shard: proto.String("80-"), Status: &tabletv1.StreamStatus{
+				Copied: proto.Bool(true), Changes: proto.Uint64(7),
+			},
+		},
 	}), "\n")
 	const want = `-80  [############............]  50 %  500 of about 1000 rows (2.5 MB), 50/s, about 10s left
      [######..................]  25 %  100 of about 400 in table item

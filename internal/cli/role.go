@@ -15,13 +15,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
 )
 
-// roleCommand builds the command for a server role. Each flag can also be set with the environment variable PELORUS_ROLE_FLAG. run must return when ctx is canceled; the cancellation error is not treated as a failure.
-func (a *App) roleCommand(role, short string, flags func(*pflag.FlagSet), validate func() error, run func(context.Context, *slog.Logger) error) *cobra.Command {
+// roleCommand builds the command for a server role. Each flag can also be set with the environment
+// variable PELORUS_ROLE_FLAG. run must return when ctx is canceled; the cancellation error is not
+// treated as a failure.
+func (a *App) roleCommand(
+	role, short string, flags func(*pflag.FlagSet), validate func() error,
+	run func(context.Context, *slog.Logger) error,
+) *cobra.Command {
 	logs := obs.DefaultLogConfig()
 	cmd := &cobra.Command{
-		Use:     role,
-		Short:   short,
-		Long:    short + ".\n\nThe process runs until it receives SIGTERM or SIGINT.\n\nEvery flag can also be set with an environment variable. For example, --log-level\ncorresponds to " + envName(role, "log-level") + ". Flags take precedence.",
+		Use:   role,
+		Short: short,
+		Long: short +
+			".\n\nThe process runs until it receives SIGTERM or SIGINT.\n\nEvery flag can also be set with an " +
+			"environment variable. For example, --log-level\ncorresponds to " + envName(role, "log-level") +
+			". Flags take precedence.",
 		GroupID: groupRoles,
 		Args:    NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -76,10 +84,13 @@ func etcdFlags(f *pflag.FlagSet, endpoints *[]string, prefix *string) {
 
 func (a *App) topoCommand() *cobra.Command {
 	cfg := embed.DefaultConfig()
-	return a.roleCommand("topo", "Run a single-node embedded etcd for a local or small cluster", func(f *pflag.FlagSet) {
-		f.StringVar(&cfg.DataDir, "data-dir", cfg.DataDir, "etcd data directory")
-		f.StringVar(&cfg.Host, "host", cfg.Host, "address to listen on")
-		f.IntVar(&cfg.ClientPort, "client-port", cfg.ClientPort, "port for etcd client connections")
-		f.IntVar(&cfg.PeerPort, "peer-port", cfg.PeerPort, "port for etcd peer traffic")
-	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error { return embed.Run(ctx, cfg, log) })
+	return a.roleCommand("topo", "Run a single-node embedded etcd for a local or small cluster",
+		func(f *pflag.FlagSet) {
+			f.StringVar(&cfg.DataDir, "data-dir", cfg.DataDir, "etcd data directory")
+			f.StringVar(&cfg.Host, "host", cfg.Host, "address to listen on")
+			f.IntVar(&cfg.ClientPort, "client-port", cfg.ClientPort, "port for etcd client connections")
+			f.IntVar(&cfg.PeerPort, "peer-port", cfg.PeerPort, "port for etcd peer traffic")
+		}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
+			return embed.Run(ctx, cfg, log)
+		})
 }

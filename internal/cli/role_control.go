@@ -13,12 +13,21 @@ import (
 func (a *App) controlCommand() *cobra.Command {
 	cfg := control.DefaultConfig()
 	return a.roleCommand("control", "Run a control node (admin API, orchestrator and web UI)", func(f *pflag.FlagSet) {
-		f.StringVar(&cfg.Listen, "listen", cfg.Listen, "HOST:PORT to serve the API (gRPC, Connect, JSON) and the web UI on")
-		f.StringVar(&cfg.Name, "name", cfg.Name, "name of this node in locks and logs (default: derived from the host and listen address)")
-		f.StringVar(&cfg.TokenFile, "token-file", cfg.TokenFile, "file containing the token that API clients must present (default: no authentication)")
-		f.StringVar(&cfg.HooksFile, "hooks", cfg.HooksFile, "YAML file of commands and webhooks to notify about findings and recoveries")
-		f.StringVar(&cfg.CredentialsFile, "credentials", cfg.CredentialsFile, "file of MySQL account credentials, used by workflows and to probe or fence a server whose agent is unreachable")
-		f.BoolVar(&cfg.Observe, "observe", cfg.Observe, "detect problems but start no automatic recovery from this node")
+		f.StringVar(&cfg.Listen, "listen", cfg.Listen,
+			"HOST:PORT to serve the API (gRPC, Connect, JSON) and the web UI on")
+		f.StringVar(&cfg.Name, "name", cfg.Name,
+			"name of this node in locks and logs (default: derived from the host and listen address)")
+		f.StringVar(&cfg.TokenFile, "token-file", cfg.TokenFile,
+			"file containing the token that API clients must present (default: no authentication)")
+		f.StringVar(&cfg.HooksFile, "hooks", cfg.HooksFile,
+			"YAML file of commands and webhooks to notify about findings and recoveries")
+		f.StringVar(&cfg.CredentialsFile, "credentials", cfg.CredentialsFile,
+			"file of MySQL account credentials, used by workflows and to probe or fence a server whose agent is "+
+				"unreachable")
+		f.BoolVar(&cfg.Observe, "observe", cfg.Observe,
+			"detect problems but start no automatic recovery from this node")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
-	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error { return control.Run(ctx, cfg, log) })
+	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
+		return control.Run(ctx, cfg, log)
+	})
 }

@@ -17,25 +17,45 @@ func (a *App) gatewayCommand() *cobra.Command {
 		f.StringVar(&cfg.HTTP, "http", cfg.HTTP, "HOST:PORT to serve /metrics and /healthz on")
 		f.StringVar(&cfg.Cell, "cell", cfg.Cell, "cell that this gateway runs in")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
-		f.StringVar(&cfg.CredentialsFile, "credentials", cfg.CredentialsFile, "file of credentials for the accounts on the MySQL servers")
-		f.StringVar(&cfg.Version, "server-version", cfg.Version, "server version reported to clients (default: the version of the MySQL servers)")
+		f.StringVar(&cfg.CredentialsFile, "credentials", cfg.CredentialsFile,
+			"file of credentials for the accounts on the MySQL servers")
+		f.StringVar(&cfg.Version, "server-version", cfg.Version,
+			"server version reported to clients (default: the version of the MySQL servers)")
 		f.IntVar(&cfg.MaxConnections, "max-connections", cfg.MaxConnections, "maximum number of client connections")
-		f.IntVar(&cfg.PoolSize, "pool-size", cfg.PoolSize, "maximum connections to each MySQL server; keep the total of all gateways below its max_connections")
-		f.DurationVar(&cfg.PoolWait, "pool-wait", cfg.PoolWait, "maximum time a statement waits for a pooled connection")
-		f.DurationVar(&cfg.PoolIdle, "pool-idle", cfg.PoolIdle, "close pooled connections that have been idle for this long")
+		f.IntVar(&cfg.PoolSize, "pool-size", cfg.PoolSize,
+			"maximum connections to each MySQL server; keep the total of all gateways below its max_connections")
+		f.DurationVar(&cfg.PoolWait, "pool-wait", cfg.PoolWait,
+			"maximum time a statement waits for a pooled connection")
+		f.DurationVar(&cfg.PoolIdle, "pool-idle", cfg.PoolIdle,
+			"close pooled connections that have been idle for this long")
 		f.IntVar(&cfg.MaxPacket, "max-packet", cfg.MaxPacket, "maximum size of a command or row, in bytes")
-		f.IntVar(&cfg.MergeRows, "merge-rows", cfg.MergeRows, "maximum number of rows that a cross-shard statement may hold in memory")
-		f.IntVar(&cfg.MergeBytes, "merge-bytes", cfg.MergeBytes, "maximum bytes of row data that a cross-shard statement may hold in memory")
-		f.IntVar(&cfg.Memory, "memory", cfg.Memory, "soft memory limit in bytes, of which large statements may use half (default: half of system memory)")
-		f.IntVar(&cfg.BufferStatements, "buffer-statements", cfg.BufferStatements, "maximum number of statements buffered while waiting for a primary")
-		f.IntVar(&cfg.BufferBytes, "buffer-bytes", cfg.BufferBytes, "maximum total bytes of statements buffered while waiting for a primary")
-		f.DurationVar(&cfg.WaitPrimary, "buffer-timeout", cfg.WaitPrimary, "maximum time to buffer a statement while its shard has no primary")
-		f.DurationVar(&cfg.IdleTimeout, "idle-timeout", cfg.IdleTimeout, "disconnect clients that are idle for this long; sessions can override it with SET wait_timeout (0 disables)")
-		f.DurationVar(&cfg.QueryTimeout, "query-timeout", cfg.QueryTimeout, "abort read-only statements with error 3024 after this long (0 disables)")
-		f.DurationVar(&cfg.WriteTimeout, "write-timeout", cfg.WriteTimeout, "disconnect a client that stops reading its results for this long")
-		f.DurationVar(&cfg.DrainTime, "drain-time", cfg.DrainTime, "time allowed at shutdown for running statements and transactions to finish before clients are disconnected")
+		f.IntVar(&cfg.MergeRows, "merge-rows", cfg.MergeRows,
+			"maximum number of rows that a cross-shard statement may hold in memory")
+		f.IntVar(&cfg.MergeBytes, "merge-bytes", cfg.MergeBytes,
+			"maximum bytes of row data that a cross-shard statement may hold in memory")
+		f.IntVar(&cfg.Memory, "memory", cfg.Memory,
+			"soft memory limit in bytes, of which large statements may use half (default: half of system memory)")
+		f.IntVar(&cfg.BufferStatements, "buffer-statements", cfg.BufferStatements,
+			"maximum number of statements buffered while waiting for a primary")
+		f.IntVar(&cfg.BufferBytes, "buffer-bytes", cfg.BufferBytes,
+			"maximum total bytes of statements buffered while waiting for a primary")
+		f.DurationVar(&cfg.WaitPrimary, "buffer-timeout", cfg.WaitPrimary,
+			"maximum time to buffer a statement while its shard has no primary")
+		f.DurationVar(&cfg.IdleTimeout, "idle-timeout", cfg.IdleTimeout,
+			"disconnect clients that are idle for this long; sessions can override it with SET wait_timeout "+
+				"(0 disables)")
+		f.DurationVar(&cfg.QueryTimeout, "query-timeout", cfg.QueryTimeout,
+			"abort read-only statements with error 3024 after this long (0 disables)")
+		f.DurationVar(&cfg.WriteTimeout, "write-timeout", cfg.WriteTimeout,
+			"disconnect a client that stops reading its results for this long")
+		f.DurationVar(&cfg.DrainTime, "drain-time", cfg.DrainTime,
+			"time allowed at shutdown for running statements and transactions to finish before clients are "+
+				"disconnected")
 		f.StringVar(&cfg.TLSCert, "tls-cert", cfg.TLSCert, "PEM certificate file for TLS connections from clients")
 		f.StringVar(&cfg.TLSKey, "tls-key", cfg.TLSKey, "PEM private key file for --tls-cert")
-		f.BoolVar(&cfg.Profiling, "profiling", cfg.Profiling, "serve /debug/pprof/ on the --http address, without authentication")
-	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error { return gateway.Run(ctx, cfg, log) })
+		f.BoolVar(&cfg.Profiling, "profiling", cfg.Profiling,
+			"serve /debug/pprof/ on the --http address, without authentication")
+	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
+		return gateway.Run(ctx, cfg, log)
+	})
 }

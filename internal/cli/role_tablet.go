@@ -24,25 +24,39 @@ func (a *App) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 		f.IntVar(port, "port", *port, "port that the agent listens on")
 		f.StringVar(&cfg.Host, "host", cfg.Host, "host name or IP address that other nodes use to reach this tablet")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
-		f.StringVar(&cfg.Credentials, "credentials", cfg.Credentials, "file of credentials for the accounts on the MySQL servers")
-		f.StringVar(&cfg.ServerBinary, "server-binary", cfg.ServerBinary, "absolute path of the mysqld or mariadbd binary")
+		f.StringVar(&cfg.Credentials, "credentials", cfg.Credentials,
+			"file of credentials for the accounts on the MySQL servers")
+		f.StringVar(&cfg.ServerBinary, "server-binary", cfg.ServerBinary,
+			"absolute path of the mysqld or mariadbd binary")
 		f.IntVar(&cfg.ServerPort, "server-port", cfg.ServerPort, "port that the MySQL server listens on")
 		f.StringVar(&cfg.ServerBind, "server-bind", cfg.ServerBind, "address that the MySQL server listens on")
-		f.Int64Var(&cfg.BufferPoolBytes, "buffer-pool-bytes", cfg.BufferPoolBytes, "size of the InnoDB buffer pool, in bytes")
-		f.BoolVar(&cfg.PerformanceSchema, "performance-schema", cfg.PerformanceSchema, "enable the Performance Schema on the MySQL server")
-		f.StringArrayVar(&cfg.ServerOptions, "server-option", cfg.ServerOptions, "line to add to the MySQL option file (repeatable)")
-		f.StringVar(&cfg.Adopt, "adopt", cfg.Adopt, "manage an already running MySQL server, given as a socket path or HOST:PORT")
-		f.StringVar(&cfg.DBName, "db-name", cfg.DBName, "database name of the keyspace (default: taken from the keyspace record)")
-		f.DurationVar(&cfg.Lease, "lease", cfg.Lease, "primary lease duration; a primary that cannot renew its lease in this time fences itself")
-		f.DurationVar(&cfg.HeartbeatInterval, "heartbeat-interval", cfg.HeartbeatInterval, "interval between heartbeat writes on a primary")
-		f.DurationVar(&cfg.StatusInterval, "status-interval", cfg.StatusInterval, "interval between status polls of the MySQL server")
-		f.DurationVar(&cfg.ReconcileInterval, "reconcile-interval", cfg.ReconcileInterval, "interval between reconciliations of the server with its desired state (changes also trigger one)")
-		f.StringVar(&cfg.HideStatusFields, "hide-status-fields", cfg.HideStatusFields, "for testing: status field numbers to omit, such as 11,12.4, to simulate an older release")
-		f.Uint64Var(&cfg.MinFreeBytes, "min-free-bytes", cfg.MinFreeBytes, "report the tablet as unhealthy when free disk space falls below this many bytes")
+		f.Int64Var(&cfg.BufferPoolBytes, "buffer-pool-bytes", cfg.BufferPoolBytes,
+			"size of the InnoDB buffer pool, in bytes")
+		f.BoolVar(&cfg.PerformanceSchema, "performance-schema", cfg.PerformanceSchema,
+			"enable the Performance Schema on the MySQL server")
+		f.StringArrayVar(&cfg.ServerOptions, "server-option", cfg.ServerOptions,
+			"line to add to the MySQL option file (repeatable)")
+		f.StringVar(&cfg.Adopt, "adopt", cfg.Adopt,
+			"manage an already running MySQL server, given as a socket path or HOST:PORT")
+		f.StringVar(&cfg.DBName, "db-name", cfg.DBName,
+			"database name of the keyspace (default: taken from the keyspace record)")
+		f.DurationVar(&cfg.Lease, "lease", cfg.Lease,
+			"primary lease duration; a primary that cannot renew its lease in this time fences itself")
+		f.DurationVar(&cfg.HeartbeatInterval, "heartbeat-interval", cfg.HeartbeatInterval,
+			"interval between heartbeat writes on a primary")
+		f.DurationVar(&cfg.StatusInterval, "status-interval", cfg.StatusInterval,
+			"interval between status polls of the MySQL server")
+		f.DurationVar(&cfg.ReconcileInterval, "reconcile-interval", cfg.ReconcileInterval,
+			"interval between reconciliations of the server with its desired state (changes also trigger one)")
+		f.StringVar(&cfg.HideStatusFields, "hide-status-fields", cfg.HideStatusFields,
+			"for testing: status field numbers to omit, such as 11,12.4, to simulate an older release")
+		f.Uint64Var(&cfg.MinFreeBytes, "min-free-bytes", cfg.MinFreeBytes,
+			"report the tablet as unhealthy when free disk space falls below this many bytes")
 	}
 }
 
-// tabletRole builds `pelorus tablet`. Given an alias, the command runs an agent. It is also the parent of the tablet management commands.
+// tabletRole builds `pelorus tablet`. Given an alias, the command runs an agent. It is also the
+// parent of the tablet management commands.
 func (a *App) tabletRole() *cobra.Command {
 	cfg := agent.DefaultConfig()
 	bind, port := "127.0.0.1", 15100

@@ -1,6 +1,9 @@
-// Package cli implements the pelorus command line: the server roles (`pelorus gateway`), the client of the control API (`pelorus keyspace list`), the local cluster (`pelorus up`) and offline tools (`pelorus vindex map`).
+// Package cli implements the pelorus command line: the server roles (`pelorus gateway`), the client
+// of the control API (`pelorus keyspace list`), the local cluster (`pelorus up`) and offline tools
+// (`pelorus vindex map`).
 //
-// Commands parse arguments, call the API, print the result and map errors to exit codes. All decisions about the cluster are made by the control node.
+// Commands parse arguments, call the API, print the result and map errors to exit codes. All
+// decisions about the cluster are made by the control node.
 package cli
 
 import (
@@ -17,7 +20,8 @@ import (
 // App holds the state of one invocation.
 type App struct{ *Console }
 
-// Main runs the command line and returns the exit code. SIGINT, SIGTERM and SIGHUP (unless ignored, as under nohup) cancel the command's context. A second signal terminates the process.
+// Main runs the command line and returns the exit code. SIGINT, SIGTERM and SIGHUP (unless ignored,
+// as under nohup) cancel the command's context. A second signal terminates the process.
 func Main(args []string, in io.Reader, out, errOut io.Writer) int {
 	signals := []os.Signal{syscall.SIGINT, syscall.SIGTERM}
 	if !signal.Ignored(syscall.SIGHUP) {
@@ -53,9 +57,12 @@ const (
 
 func (a *App) root() *cobra.Command {
 	root := &cobra.Command{
-		Use:           "pelorus",
-		Short:         "Run many MySQL or MariaDB servers as one sharded database",
-		Long:          "Pelorus runs many MySQL or MariaDB servers as one sharded database.\n\nTo get started, run `pelorus up`, which starts a complete cluster on this machine.\nCluster commands connect to a control node (--control), and SQL commands connect\nto a gateway (--gateway).\n\nExit codes: 0 success, 1 failure, 2 invalid usage, 3 refused because of the\ncluster's state, 4 timeout.",
+		Use:   "pelorus",
+		Short: "Run many MySQL or MariaDB servers as one sharded database",
+		Long: "Pelorus runs many MySQL or MariaDB servers as one sharded database.\n\nTo get started, run " +
+			"`pelorus up`, which starts a complete cluster on this machine.\nCluster commands connect to a control " +
+			"node (--control), and SQL commands connect\nto a gateway (--gateway).\n\nExit codes: 0 success, 1 " +
+			"failure, 2 invalid usage, 3 refused because of the\ncluster's state, 4 timeout.",
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		Args:          cobra.ArbitraryArgs,
@@ -70,16 +77,20 @@ func (a *App) root() *cobra.Command {
 		return Usagef("%v; see `%s --help`", err, cmd.CommandPath())
 	})
 	root.CompletionOptions.HiddenDefaultCmd = true
-	root.AddGroup(&cobra.Group{ID: groupLocal, Title: "Local cluster:"}, &cobra.Group{ID: GroupCluster, Title: "Cluster management:"},
+	root.AddGroup(&cobra.Group{ID: groupLocal, Title: "Local cluster:"},
+		&cobra.Group{ID: GroupCluster, Title: "Cluster management:"},
 		&cobra.Group{ID: groupSQL, Title: "SQL:"}, &cobra.Group{ID: groupRoles, Title: "Server roles:"})
 	flags := root.PersistentFlags()
-	flags.StringVar(&a.ControlAddr, "control", EnvOr("PELORUS_CONTROL", "127.0.0.1:15000"), "HOST:PORT of a control node (env PELORUS_CONTROL)")
+	flags.StringVar(&a.ControlAddr, "control", EnvOr("PELORUS_CONTROL", "127.0.0.1:15000"),
+		"HOST:PORT of a control node (env PELORUS_CONTROL)")
 	flags.StringVar(&a.Token, "token", "", "authentication token for the control API (env PELORUS_TOKEN)")
-	flags.DurationVar(&a.Timeout, "timeout", DefaultTimeout, "maximum time to wait for a response from the control node")
+	flags.DurationVar(&a.Timeout, "timeout", DefaultTimeout,
+		"maximum time to wait for a response from the control node")
 	up, down := a.upCommand(), a.downCommand() // shortcuts for `local up` and `local down`
 	up.GroupID, down.GroupID = groupLocal, groupLocal
 	root.AddCommand(up, down, a.localCommand())
-	root.AddCommand(a.statusCommand(), a.doctorCommand(), a.keyspaceCommand(), a.shardCommand(), a.tabletCommand(), a.transactionCommand(), a.vschemaCommand(),
+	root.AddCommand(a.statusCommand(), a.doctorCommand(), a.keyspaceCommand(), a.shardCommand(), a.tabletCommand(),
+		a.transactionCommand(), a.vschemaCommand(),
 		a.routingRulesCommand(), a.schemaCommand(), a.reparentCommand(), a.userCommand())
 	root.AddCommand(OpsCommands(a.Console)...)
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.vindexCommand())

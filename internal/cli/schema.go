@@ -13,11 +13,15 @@ import (
 )
 
 func (a *App) vschemaCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "vschema", Short: "Manage vschemas, which define how tables are sharded", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd := &cobra.Command{
+		Use: "vschema", Short: "Manage vschemas, which define how tables are sharded", GroupID: GroupCluster,
+		RunE: HelpOnly,
+	}
 	show := &cobra.Command{
 		Use: "show KEYSPACE", Short: "Print a keyspace's vschema", Args: ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Keyspace: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetVSchema,
+				&controlv1.GetVSchemaRequest{Keyspace: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -40,7 +44,8 @@ func (a *App) vschemaCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.ApplyVSchema, &controlv1.ApplyVSchemaRequest{Keyspace: &args[0], Json: &doc, DryRun: &dryRun})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.ApplyVSchema,
+				&controlv1.ApplyVSchemaRequest{Keyspace: &args[0], Json: &doc, DryRun: &dryRun})
 			if err != nil {
 				return err
 			}
@@ -58,11 +63,15 @@ func (a *App) vschemaCommand() *cobra.Command {
 }
 
 func (a *App) routingRulesCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "routing-rules", Short: "Manage routing rules, which map table names to keyspaces", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd := &cobra.Command{
+		Use: "routing-rules", Short: "Manage routing rules, which map table names to keyspaces", GroupID: GroupCluster,
+		RunE: HelpOnly,
+	}
 	show := &cobra.Command{
 		Use: "show", Short: "Print the routing rules", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.GetRoutingRules, &controlv1.GetRoutingRulesRequest{})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.GetRoutingRules,
+				&controlv1.GetRoutingRulesRequest{})
 			if err != nil {
 				return err
 			}
@@ -85,7 +94,8 @@ func (a *App) routingRulesCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.ApplyRoutingRules, &controlv1.ApplyRoutingRulesRequest{Json: &doc, DryRun: &dryRun})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.ApplyRoutingRules,
+				&controlv1.ApplyRoutingRulesRequest{Json: &doc, DryRun: &dryRun})
 			if err != nil {
 				return err
 			}
@@ -103,7 +113,9 @@ func (a *App) routingRulesCommand() *cobra.Command {
 }
 
 func (a *App) schemaCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "schema", Short: "Show and change table definitions", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd := &cobra.Command{
+		Use: "schema", Short: "Show and change table definitions", GroupID: GroupCluster, RunE: HelpOnly,
+	}
 	cmd.AddCommand(a.schemaShow(), a.schemaApply())
 	return cmd
 }
@@ -114,7 +126,9 @@ func (a *App) schemaShow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show KEYSPACE", Short: "Print the CREATE statements of a keyspace's tables", Args: ExactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.GetSchemaRequest{Keyspace: &args[0], Shard: FlagIfSet(cmd, "shard", shard), Tables: tables}
+			req := &controlv1.GetSchemaRequest{
+				Keyspace: &args[0], Shard: FlagIfSet(cmd, "shard", shard), Tables: tables,
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetSchema, req)
 			if err != nil {
 				return err
@@ -157,7 +171,8 @@ func (a *App) schemaApply() *cobra.Command {
 			if !cmd.Flags().Changed("timeout") {
 				a.Timeout = schemaApplyTimeout
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.ApplySchema, &controlv1.ApplySchemaRequest{Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.ApplySchema,
+				&controlv1.ApplySchemaRequest{Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun})
 			if err != nil {
 				return err
 			}
@@ -167,7 +182,8 @@ func (a *App) schemaApply() *cobra.Command {
 				err = a.printSchemaResults(res)
 			}
 			if err == nil && !dryRun && !res.GetComplete() {
-				err = fmt.Errorf("schema change of %s is incomplete: some shards did not apply every statement", args[0])
+				err = fmt.Errorf("schema change of %s is incomplete: some shards did not apply every statement",
+					args[0])
 			}
 			return err
 		},
@@ -175,12 +191,14 @@ func (a *App) schemaApply() *cobra.Command {
 	a.JSONFlag(cmd)
 	cmd.Flags().StringVar(&sql, "sql", "", "SQL statements to run, separated by semicolons")
 	cmd.Flags().StringVar(&file, "file", "", "file of SQL statements to run, or - for standard input")
-	cmd.Flags().StringSliceVar(&shards, "shards", nil, "comma-separated shards to change (default: all except those fed by a reshard stream)")
+	cmd.Flags().StringSliceVar(&shards, "shards", nil,
+		"comma-separated shards to change (default: all except those fed by a reshard stream)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the statements without running them")
 	return cmd
 }
 
-// schemaApplyTimeout is the default timeout of `schema apply`. It is long because altering a large table takes hours, and a client that times out never learns which shards applied a statement.
+// schemaApplyTimeout is the default timeout of `schema apply`. It is long because altering a large
+// table takes hours, and a client that times out never learns which shards applied a statement.
 const schemaApplyTimeout = 7 * 24 * time.Hour
 
 // readStatements returns the SQL from --sql or --file. Exactly one of them must be set.
@@ -211,7 +229,9 @@ func (a *App) printSchemaResults(res *controlv1.ApplySchemaResponse) error {
 }
 
 func (a *App) userCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "user", Short: "Manage the users that can log in to gateways", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd := &cobra.Command{
+		Use: "user", Short: "Manage the users that can log in to gateways", GroupID: GroupCluster, RunE: HelpOnly,
+	}
 	cmd.AddCommand(a.userSet(), a.userList(), a.userDelete())
 	return cmd
 }
@@ -245,7 +265,8 @@ func (a *App) userSet() *cobra.Command {
 				}
 				password := strings.TrimRight(text, "\r\n")
 				if password == "" {
-					return Usagef("password file %s is empty; use --no-password to remove the user's password", passwordFile)
+					return Usagef("password file %s is empty; use --no-password to remove the user's password",
+						passwordFile)
 				}
 				req.Password = &password
 			}
@@ -257,8 +278,10 @@ func (a *App) userSet() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&passwordFile, "password-file", "", "file containing the password, or - for standard input (keeps the password out of the process list)")
-	cmd.Flags().StringSliceVar(&keyspaces, "keyspaces", nil, "comma-separated keyspaces that the user may access, or '*' for all (a new user may access all)")
+	cmd.Flags().StringVar(&passwordFile, "password-file", "",
+		"file containing the password, or - for standard input (keeps the password out of the process list)")
+	cmd.Flags().StringSliceVar(&keyspaces, "keyspaces", nil,
+		"comma-separated keyspaces that the user may access, or '*' for all (a new user may access all)")
 	cmd.Flags().BoolVar(&noPassword, "no-password", false, "allow the user to log in without a password")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "restrict the user to read-only statements")
 	return cmd
@@ -281,7 +304,9 @@ func (a *App) userList() *cobra.Command {
 				if keyspaces == "" {
 					keyspaces = "all"
 				}
-				rows = append(rows, []string{u.GetName(), fmt.Sprint(u.GetHasPassword()), keyspaces, fmt.Sprint(u.GetReadOnly())})
+				rows = append(rows, []string{
+					u.GetName(), fmt.Sprint(u.GetHasPassword()), keyspaces, fmt.Sprint(u.GetReadOnly()),
+				})
 			}
 			return a.Table([]string{"USER", "PASSWORD", "KEYSPACES", "READ ONLY"}, rows)
 		},
@@ -296,7 +321,8 @@ func (a *App) userDelete() *cobra.Command {
 		Example: "  pelorus user delete app",
 		Args:    ExactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Users.DeleteUser, &controlv1.DeleteUserRequest{Name: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Users.DeleteUser,
+				&controlv1.DeleteUserRequest{Name: &args[0]})
 			if err != nil {
 				return err
 			}

@@ -28,7 +28,10 @@ func (a *App) shardTable(list []*topov1.Shard) error {
 		if s.Serving != nil {
 			serving = strconv.FormatBool(s.GetServing())
 		}
-		rows = append(rows, []string{s.GetKeyspace() + "/" + s.GetName(), serving, s.GetPrimary(), strconv.FormatUint(s.GetTerm(), 10), FormatTime(s.GetPrimarySince())})
+		rows = append(rows, []string{
+			s.GetKeyspace() + "/" + s.GetName(), serving, s.GetPrimary(), strconv.FormatUint(s.GetTerm(), 10),
+			FormatTime(s.GetPrimarySince()),
+		})
 	}
 	return a.Table([]string{"SHARD", "SERVING", "PRIMARY", "TERM", "SINCE"}, rows)
 }
@@ -44,7 +47,10 @@ func (a *App) shardCreate() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			req := &controlv1.CreateShardRequest{Keyspace: &keyspace, Name: &shard, Serving: FlagIfSet(cmd, "serving", serving), IfNotExists: &ifNotExists}
+			req := &controlv1.CreateShardRequest{
+				Keyspace: &keyspace, Name: &shard, Serving: FlagIfSet(cmd, "serving", serving),
+				IfNotExists: &ifNotExists,
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.CreateShard, req)
 			if err != nil {
 				return err
@@ -53,7 +59,8 @@ func (a *App) shardCreate() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&serving, "serving", true, "route queries to this shard; if not given, it serves unless its key range overlaps a serving shard")
+	cmd.Flags().BoolVar(&serving, "serving", true,
+		"route queries to this shard; if not given, it serves unless its key range overlaps a serving shard")
 	cmd.Flags().BoolVar(&ifNotExists, "if-not-exists", false, "succeed if the shard already exists")
 	return cmd
 }
@@ -63,7 +70,8 @@ func (a *App) shardList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List shards", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ListShards, &controlv1.ListShardsRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ListShards,
+				&controlv1.ListShardsRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
@@ -86,7 +94,8 @@ func (a *App) shardShow() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.GetShard, &controlv1.GetShardRequest{Keyspace: &keyspace, Name: &shard})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.GetShard,
+				&controlv1.GetShardRequest{Keyspace: &keyspace, Name: &shard})
 			if err != nil {
 				return err
 			}
@@ -99,7 +108,10 @@ func (a *App) shardShow() *cobra.Command {
 			fmt.Fprintln(a.Out)
 			var rows [][]string
 			for _, t := range res.GetTablets() {
-				rows = append(rows, []string{t.GetAlias(), FormatTabletType(t.GetType()), fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()), t.GetServerVersion()})
+				rows = append(rows, []string{
+					t.GetAlias(), FormatTabletType(t.GetType()), fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()),
+					t.GetServerVersion(),
+				})
 			}
 			return a.Table([]string{"TABLET", "TYPE", "SERVER", "VERSION"}, rows)
 		},
@@ -132,7 +144,9 @@ func (a *App) shardSet() *cobra.Command {
 	}
 	a.JSONFlag(cmd)
 	cmd.Flags().BoolVar(&serving, "serving", true, "route queries to this shard (use --serving=false to stop)")
-	cmd.Flags().BoolVar(&force, "force", false, "proceed even if a key range is left without a serving shard (its queries will fail) or a workflow is moving its rows")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"proceed even if a key range is left without a serving shard (its queries will fail) or a workflow is "+
+			"moving its rows")
 	return cmd
 }
 
@@ -147,7 +161,9 @@ func (a *App) shardDelete() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			req := &controlv1.DeleteShardRequest{Keyspace: &keyspace, Name: &shard, Recursive: &recursive, Force: &force}
+			req := &controlv1.DeleteShardRequest{
+				Keyspace: &keyspace, Name: &shard, Recursive: &recursive, Force: &force,
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.DeleteShard, req)
 			if err != nil {
 				return err
@@ -173,7 +189,10 @@ func (a *App) shardInit() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			req := &controlv1.InitShardRequest{Keyspace: &keyspace, Name: &shard, Primary: FlagIfSet(cmd, "primary", primary), DryRun: &dryRun, Force: &force, Timeout: durationpb.New(a.operationTimeout())}
+			req := &controlv1.InitShardRequest{
+				Keyspace: &keyspace, Name: &shard, Primary: FlagIfSet(cmd, "primary", primary), DryRun: &dryRun,
+				Force: &force, Timeout: durationpb.New(a.operationTimeout()),
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.InitShard, req)
 			if err != nil {
 				return noteUnknownOutcome(err, args[0], dryRun)
@@ -185,14 +204,18 @@ func (a *App) shardInit() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&primary, "primary", "", "alias of the tablet to promote (default: the replica with the lowest alias)")
+	cmd.Flags().StringVar(&primary, "primary", "",
+		"alias of the tablet to promote (default: the replica with the lowest alias)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without making changes")
-	cmd.Flags().BoolVar(&force, "force", false, "proceed even if the servers have different GTID sets (transactions missing from the new primary will be lost)")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"proceed even if the servers have different GTID sets (transactions missing from the new primary will be lost)")
 	return cmd
 }
 
 func (a *App) reparentCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "reparent", Short: "Change the primary of a shard", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd := &cobra.Command{
+		Use: "reparent", Short: "Change the primary of a shard", GroupID: GroupCluster, RunE: HelpOnly,
+	}
 	cmd.AddCommand(a.reparentPlanned(), a.reparentEmergency())
 	return cmd
 }
@@ -201,7 +224,8 @@ func (a *App) reparentPlanned() *cobra.Command {
 	var primary string
 	var dryRun bool
 	cmd := &cobra.Command{
-		Use: "planned KEYSPACE/SHARD", Short: "Switch over from a healthy primary to a replica (open transactions may fail)",
+		Use:   "planned KEYSPACE/SHARD",
+		Short: "Switch over from a healthy primary to a replica (open transactions may fail)",
 		Long: "Switch over from a healthy primary to a replica.\n\n" +
 			"The old primary stops accepting writes, and the replica is promoted once it has caught\n" +
 			"up, so no committed transaction is lost. Gateways buffer new statements meanwhile.\n" +
@@ -217,7 +241,8 @@ func (a *App) reparentPlanned() *cobra.Command {
 				return err
 			}
 			req := &controlv1.ReparentPlannedRequest{
-				Keyspace: &keyspace, Name: &shard, NewPrimary: FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun, Timeout: durationpb.New(a.operationTimeout()),
+				Keyspace: &keyspace, Name: &shard, NewPrimary: FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun,
+				Timeout: durationpb.New(a.operationTimeout()),
 			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ReparentPlanned, req)
 			if err != nil {
@@ -230,7 +255,8 @@ func (a *App) reparentPlanned() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&primary, "new-primary", "", "alias of the tablet to promote (default: the best candidate among the replicas)")
+	cmd.Flags().StringVar(&primary, "new-primary", "",
+		"alias of the tablet to promote (default: the best candidate among the replicas)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without making changes")
 	return cmd
 }
@@ -254,7 +280,8 @@ func (a *App) reparentEmergency() *cobra.Command {
 				return err
 			}
 			req := &controlv1.ReparentEmergencyRequest{
-				Keyspace: &keyspace, Name: &shard, NewPrimary: FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun, Force: &force, Timeout: durationpb.New(a.operationTimeout()),
+				Keyspace: &keyspace, Name: &shard, NewPrimary: FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun,
+				Force: &force, Timeout: durationpb.New(a.operationTimeout()),
 			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ReparentEmergency, req)
 			if err != nil {
@@ -267,16 +294,19 @@ func (a *App) reparentEmergency() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().StringVar(&primary, "new-primary", "", "alias of the tablet to promote (default: the most advanced replica)")
+	cmd.Flags().StringVar(&primary, "new-primary", "",
+		"alias of the tablet to promote (default: the most advanced replica)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without making changes")
 	cmd.Flags().BoolVar(&force, "force", false, "fail over even if acknowledged transactions may be lost")
 	return cmd
 }
 
-// operationTimeout returns the server-side timeout for an operation. It is slightly shorter than the command's timeout, so that the control node can still report which step timed out.
+// operationTimeout returns the server-side timeout for an operation. It is slightly shorter than
+// the command's timeout, so that the control node can still report which step timed out.
 func (a *App) operationTimeout() time.Duration { return a.Timeout - a.Timeout/10 }
 
-// noteUnknownOutcome adds a note to err that the operation may still be running. It returns err unchanged if the control node responded or the request never reached it.
+// noteUnknownOutcome adds a note to err that the operation may still be running. It returns err
+// unchanged if the control node responded or the request never reached it.
 func noteUnknownOutcome(err error, shard string, dryRun bool) error {
 	var dial *net.OpError
 	if dryRun || connect.IsWireError(err) || errors.As(err, &dial) && dial.Op == "dial" {
@@ -308,7 +338,8 @@ func (a *App) printSteps(dryRun bool, shard *topov1.Shard, steps []*controlv1.St
 		fmt.Fprintln(a.Out, "\nnothing was changed")
 	}
 	if shard != nil {
-		fmt.Fprintf(a.Out, "\n%s/%s: primary %s, term %d\n", shard.GetKeyspace(), shard.GetName(), shard.GetPrimary(), shard.GetTerm())
+		fmt.Fprintf(a.Out, "\n%s/%s: primary %s, term %d\n", shard.GetKeyspace(), shard.GetName(), shard.GetPrimary(),
+			shard.GetTerm())
 	}
 	return nil
 }

@@ -31,7 +31,8 @@ const (
 type gatewayFlags struct{ addr, user, passwordFile, keyspace string }
 
 func (g *gatewayFlags) add(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&g.addr, "gateway", EnvOr("PELORUS_GATEWAY", "127.0.0.1:15306"), "HOST:PORT of a gateway (env PELORUS_GATEWAY)")
+	cmd.Flags().StringVar(&g.addr, "gateway", EnvOr("PELORUS_GATEWAY", "127.0.0.1:15306"),
+		"HOST:PORT of a gateway (env PELORUS_GATEWAY)")
 	cmd.Flags().StringVar(&g.user, "user", "root", "user name to log in with")
 	cmd.Flags().StringVar(&g.passwordFile, "password-file", "", "file containing the password")
 	cmd.Flags().StringVar(&g.keyspace, "keyspace", "", "default keyspace, or KEYSPACE:SHARD to target a single shard")
@@ -60,7 +61,8 @@ func (a *App) sqlCommand() *cobra.Command {
 		Use: "sql", Short: "Run SQL statements through a gateway",
 		Example: "  pelorus sql --keyspace commerce -e 'SELECT COUNT(*) FROM customer'",
 		GroupID: groupSQL, Args: NoArgs,
-		Long: "Run SQL statements through a gateway.\n\nStatements are taken from --execute or, without it, from standard input. On standard\ninput, a semicolon at the end of a line sends the statement.",
+		Long: "Run SQL statements through a gateway.\n\nStatements are taken from --execute or, without it, from " +
+			"standard input. On standard\ninput, a semicolon at the end of a line sends the statement.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			conn, err := a.dial(cmd.Context(), &g)
 			if err != nil {
@@ -113,7 +115,8 @@ func (a *App) explainCommand() *cobra.Command {
 	return cmd
 }
 
-// runSession runs the statements on standard input in order. In an interactive session, it continues after a statement fails.
+// runSession runs the statements on standard input in order. In an interactive session, it
+// continues after a statement fails.
 func (a *App) runSession(ctx context.Context, conn *client.Conn) error {
 	terminal := isInteractive(a.In)
 	in := bufio.NewReaderSize(a.In, 64<<10)
@@ -171,7 +174,8 @@ type sqlResult struct {
 func (a *App) query(ctx context.Context, conn *client.Conn, text string) error {
 	var results []sqlResult
 	for rest := []byte(text); len(rest) > 0; {
-		// On a syntax error, Split returns the remaining text whole. Send it anyway, because the gateway's error is more useful.
+		// On a syntax error, Split returns the remaining text whole. Send it anyway, because the
+		// gateway's error is more useful.
 		span, next, _ := parse.Split(rest, parse.Mode{})
 		statement := rest[span.Start:span.End]
 		rest = rest[next:]
@@ -316,7 +320,8 @@ that no shard can hold the values, and "(empty)" is the empty keyspace ID.`,
 	return cmd
 }
 
-// vindexFileReader returns a function that reads the files named in vindex parameters. A relative path is tried in base first, then in the working directory.
+// vindexFileReader returns a function that reads the files named in vindex parameters. A relative
+// path is tried in base first, then in the working directory.
 func vindexFileReader(base string) func(string) ([]byte, error) {
 	return func(name string) ([]byte, error) {
 		paths := []string{name}

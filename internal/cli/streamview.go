@@ -28,7 +28,9 @@ func streamLines(streams []*controlv1.ShardStream) []string {
 		out = append(out, fmt.Sprintf("%-*s  %s", longest, s.GetShard(), formatStream(s)))
 		if st := s.GetStatus(); st.GetTable() != "" {
 			rows := st.GetTableRows()
-			out = append(out, fmt.Sprintf("%*s  %s  %d of about %d in table %s", longest, "", progressBar(cappedPercent(rows, st.GetTableTotalRows())), rows, max(rows, st.GetTableTotalRows()), st.GetTable()))
+			out = append(out, fmt.Sprintf("%*s  %s  %d of about %d in table %s",
+				longest, "", progressBar(cappedPercent(rows, st.GetTableTotalRows())), rows,
+				max(rows, st.GetTableTotalRows()), st.GetTable()))
 		}
 	}
 	return out
@@ -49,7 +51,8 @@ func formatStream(s *controlv1.ShardStream) string {
 	case st.GetCopied() && st.Lag == nil:
 		return fmt.Sprintf("replicating, %d changes so far", st.GetChanges())
 	case st.GetCopied():
-		return fmt.Sprintf("replicating, lag %s, %d changes so far", st.GetLag().AsDuration().Round(time.Millisecond), st.GetChanges())
+		return fmt.Sprintf("replicating, lag %s, %d changes so far", st.GetLag().AsDuration().Round(time.Millisecond),
+			st.GetChanges())
 	case st.GetIndexing():
 		return progressBar(100) + fmt.Sprintf("  %d rows; building indexes on the targets", st.GetRows())
 	}
@@ -72,7 +75,8 @@ func formatCopyProgress(st *tabletv1.StreamStatus) string {
 	return out
 }
 
-// copyPercent returns the progress of a copy. It is capped at 99 because the total row count is an estimate.
+// copyPercent returns the progress of a copy. It is capped at 99 because the total row count is an
+// estimate.
 func copyPercent(st *tabletv1.StreamStatus) int {
 	return cappedPercent(st.GetRows(), st.GetTotalRows())
 }
@@ -84,7 +88,8 @@ func progressBar(percent int) string {
 	return fmt.Sprintf("[%s%s] %3d %%", strings.Repeat("#", full), strings.Repeat(".", barWidth-full), percent)
 }
 
-// liveView displays changing lines. It redraws them in place on a terminal, and otherwise prints them again after each significant change.
+// liveView displays changing lines. It redraws them in place on a terminal, and otherwise prints
+// them again after each significant change.
 type liveView struct {
 	w       io.Writer
 	drawn   int
@@ -113,12 +118,14 @@ func (l *liveView) show(lines []string, key string) {
 	_, _ = io.WriteString(l.w, b.String()) // progress output is best effort
 }
 
-// streamProgressKey returns a string that changes whenever a stream changes state or advances by plainStepPercent.
+// streamProgressKey returns a string that changes whenever a stream changes state or advances by
+// plainStepPercent.
 func streamProgressKey(streams []*controlv1.ShardStream) string {
 	var b strings.Builder
 	for _, s := range streams {
 		st := s.GetStatus()
-		fmt.Fprintf(&b, "%s %s %v %v %d %s;", s.GetError(), st.GetError(), st.GetCopied(), st.GetIndexing(), copyPercent(st)/plainStepPercent, st.GetWaitsFor())
+		fmt.Fprintf(&b, "%s %s %v %v %d %s;", s.GetError(), st.GetError(), st.GetCopied(), st.GetIndexing(),
+			copyPercent(st)/plainStepPercent, st.GetWaitsFor())
 	}
 	return b.String()
 }

@@ -17,7 +17,8 @@ import (
 
 func (a *App) tabletCommand() *cobra.Command {
 	cmd := a.tabletRole()
-	cmd.AddCommand(a.tabletList(), a.tabletShow(), a.tabletStatus(), a.tabletSetType(), a.tabletStart(), a.tabletStop(), a.tabletDelete(), a.tabletClone(), a.tabletErrant())
+	cmd.AddCommand(a.tabletList(), a.tabletShow(), a.tabletStatus(), a.tabletSetType(), a.tabletStart(), a.tabletStop(),
+		a.tabletDelete(), a.tabletClone(), a.tabletErrant())
 	return cmd
 }
 
@@ -26,7 +27,10 @@ func (a *App) tabletList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List tablets with their health and replication lag", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			req := &controlv1.ListTabletsRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace), Shard: FlagIfSet(cmd, "shard", shard), Cell: FlagIfSet(cmd, "cell", cell)}
+			req := &controlv1.ListTabletsRequest{
+				Keyspace: FlagIfSet(cmd, "keyspace", keyspace), Shard: FlagIfSet(cmd, "shard", shard),
+				Cell: FlagIfSet(cmd, "cell", cell),
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.ListTablets, req)
 			if err != nil {
 				return err
@@ -49,7 +53,8 @@ func (a *App) tabletTable(list []*controlv1.TabletStatus) error {
 	for _, t := range list {
 		rec := t.GetTablet()
 		rows = append(rows, []string{
-			rec.GetAlias(), rec.GetKeyspace() + "/" + rec.GetShard(), FormatTabletType(rec.GetType()), fmt.Sprintf("%s:%d", rec.GetHost(), rec.GetMysqlPort()),
+			rec.GetAlias(), rec.GetKeyspace() + "/" + rec.GetShard(), FormatTabletType(rec.GetType()),
+			fmt.Sprintf("%s:%d", rec.GetHost(), rec.GetMysqlPort()),
 			FormatEnum(t.GetHealth().String(), "HEALTH_"), formatLag(t), strings.Join(tabletRemarks(t), "; "),
 		})
 	}
@@ -84,7 +89,8 @@ func (a *App) tabletShow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show ALIAS", Short: "Show a tablet's record and last reported status", Args: ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.GetTablet, &controlv1.GetTabletRequest{Alias: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.GetTablet,
+				&controlv1.GetTabletRequest{Alias: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -100,9 +106,11 @@ func (a *App) tabletShow() *cobra.Command {
 
 func (a *App) tabletStatus() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status ALIAS", Short: "Fetch a tablet's full status from its agent (unknown fields are omitted)", Args: ExactArgs("ALIAS"),
+		Use: "status ALIAS", Short: "Fetch a tablet's full status from its agent (unknown fields are omitted)",
+		Args: ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.GetTabletStatus, &controlv1.GetTabletStatusRequest{Alias: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.GetTabletStatus,
+				&controlv1.GetTabletStatusRequest{Alias: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -124,9 +132,12 @@ func (a *App) tabletSetType() *cobra.Command {
 				return Usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", args[1])
 			}
 			if topov1.TabletType(v) == topov1.TabletType_TABLET_TYPE_PRIMARY {
-				return Usagef("cannot set the type to primary; use `pelorus reparent planned KEYSPACE/SHARD --new-primary %s`", args[0])
+				return Usagef(
+					"cannot set the type to primary; use `pelorus reparent planned KEYSPACE/SHARD --new-primary %s`",
+					args[0])
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.SetTabletType, &controlv1.SetTabletTypeRequest{Alias: &args[0], Type: topov1.TabletType(v).Enum()})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.SetTabletType,
+				&controlv1.SetTabletTypeRequest{Alias: &args[0], Type: topov1.TabletType(v).Enum()})
 			if err != nil {
 				return err
 			}
@@ -144,7 +155,8 @@ func (a *App) tabletStart() *cobra.Command {
 		Example: "  pelorus tablet start zone1-103",
 		Args:    ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.StartTablet, &controlv1.StartTabletRequest{Alias: &args[0], AcceptDataLoss: &lose})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.StartTablet,
+				&controlv1.StartTabletRequest{Alias: &args[0], AcceptDataLoss: &lose})
 			if err != nil {
 				return err
 			}
@@ -152,11 +164,14 @@ func (a *App) tabletStart() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&lose, "accept-data-loss", false, "allow this tablet to become primary even though it lost unapplied relay log transactions (acknowledged writes may be lost)")
+	cmd.Flags().BoolVar(&lose, "accept-data-loss", false,
+		"allow this tablet to become primary even though it lost unapplied relay log transactions (acknowledged "+
+			"writes may be lost)")
 	return cmd
 }
 
-// tabletStopTimeout is the default timeout of `tablet stop`. The agent first finishes its current operation and then gives the server five minutes to shut down.
+// tabletStopTimeout is the default timeout of `tablet stop`. The agent first finishes its current
+// operation and then gives the server five minutes to shut down.
 const tabletStopTimeout = 7 * time.Minute
 
 func (a *App) tabletStop() *cobra.Command {
@@ -169,19 +184,24 @@ func (a *App) tabletStop() *cobra.Command {
 			if !cmd.Flags().Changed("timeout") {
 				a.Timeout = tabletStopTimeout
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.StopTablet, &controlv1.StopTabletRequest{Alias: &args[0], Fast: &fast, Force: &force})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.StopTablet,
+				&controlv1.StopTabletRequest{Alias: &args[0], Fast: &fast, Force: &force})
 			if err != nil {
 				return err
 			}
 			if res.GetKilled() {
-				return a.PrintOutcome(res, "server of tablet %s did not shut down in time and was killed; crash recovery at the next start may take minutes", args[0])
+				return a.PrintOutcome(res,
+					"server of tablet %s did not shut down in time and was killed; crash recovery at the next start "+
+						"may take minutes", args[0])
 			}
 			return a.PrintOutcome(res, "server of tablet %s stopped", args[0])
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&fast, "fast", false, "kill the server if it has not shut down after 10s (normally 5m, or 30s for a primary)")
-	cmd.Flags().BoolVar(&force, "force", false, "stop the server even if it is the primary (interrupts writes to the shard)")
+	cmd.Flags().BoolVar(&fast, "fast", false,
+		"kill the server if it has not shut down after 10s (normally 5m, or 30s for a primary)")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"stop the server even if it is the primary (interrupts writes to the shard)")
 	return cmd
 }
 
@@ -192,7 +212,8 @@ func (a *App) tabletDelete() *cobra.Command {
 		Example: "  pelorus tablet delete zone1-103",
 		Args:    ExactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.DeleteTablet, &controlv1.DeleteTabletRequest{Alias: &args[0], Force: &force})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.DeleteTablet,
+				&controlv1.DeleteTabletRequest{Alias: &args[0], Force: &force})
 			if err != nil {
 				return err
 			}
@@ -200,7 +221,8 @@ func (a *App) tabletDelete() *cobra.Command {
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&force, "force", false, "delete the tablet even if it is the primary or may hold the only copy of some commits (they may be lost)")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"delete the tablet even if it is the primary or may hold the only copy of some commits (they may be lost)")
 	return cmd
 }
 
@@ -209,7 +231,8 @@ func (a *App) statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the health of all shards and tablets", GroupID: GroupCluster, Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.GetStatus, &controlv1.GetStatusRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.GetStatus,
+				&controlv1.GetStatusRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
@@ -222,7 +245,8 @@ func (a *App) statusCommand() *cobra.Command {
 				for _, s := range k.GetShards() {
 					rec := s.GetShard()
 					shards = append(shards, []string{
-						k.GetName() + "/" + s.GetName(), FormatEnum(s.GetHealth().String(), "HEALTH_"), rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), strings.Join(s.GetReasons(), "; "),
+						k.GetName() + "/" + s.GetName(), FormatEnum(s.GetHealth().String(), "HEALTH_"),
+						rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), strings.Join(s.GetReasons(), "; "),
 					})
 					tablets = append(tablets, s.GetTablets()...)
 				}
@@ -249,9 +273,12 @@ func (a *App) doctorCommand() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
 		Use: "doctor", Short: "Check the cluster for problems and suggest fixes", GroupID: GroupCluster, Args: NoArgs,
-		Long: "Check the cluster for current and impending problems, and suggest a fix for each.\n\nThe report also lists the Pelorus releases in use and what to upgrade next.\nThe exit code is 1 if any finding has the severity \"error\".",
+		Long: "Check the cluster for current and impending problems, and suggest a fix for each.\n\nThe report also " +
+			"lists the Pelorus releases in use and what to upgrade next.\nThe exit code is 1 if any finding has the " +
+			"severity \"error\".",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.RunDoctor, &controlv1.RunDoctorRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.RunDoctor,
+				&controlv1.RunDoctorRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
@@ -280,13 +307,15 @@ func (a *App) printDoctorReport(res *controlv1.RunDoctorResponse) error {
 		for _, each := range group {
 			scopes = append(scopes, each.GetScope())
 		}
-		fmt.Fprintf(a.Out, "%-8s %s: %s\n", FormatEnum(f.GetSeverity().String(), "SEVERITY_"), abbreviateList(scopes), f.GetMessage())
+		fmt.Fprintf(a.Out, "%-8s %s: %s\n", FormatEnum(f.GetSeverity().String(), "SEVERITY_"), abbreviateList(scopes),
+			f.GetMessage())
 		if f.GetCure() != "" {
 			fmt.Fprintf(a.Out, "         %s\n", f.GetCure())
 		}
 	}
 	a.printUpgradePlan(res.GetUpgrade())
-	_, err := fmt.Fprintf(a.Out, "checked %s and %s: %s\n", Pluralize(int(res.GetShardsChecked()), "shard"), Pluralize(int(res.GetTabletsChecked()), "tablet"), Pluralize(len(res.GetFindings()), "finding"))
+	_, err := fmt.Fprintf(a.Out, "checked %s and %s: %s\n", Pluralize(int(res.GetShardsChecked()), "shard"),
+		Pluralize(int(res.GetTabletsChecked()), "tablet"), Pluralize(len(res.GetFindings()), "finding"))
 	return err
 }
 
@@ -319,10 +348,12 @@ func abbreviateList(names []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
 }
 
-// printUpgradePlan prints the releases in use, the next upgrade steps, and the analyses that are limited until the upgrade is complete.
+// printUpgradePlan prints the releases in use, the next upgrade steps, and the analyses that are
+// limited until the upgrade is complete.
 func (a *App) printUpgradePlan(u *controlv1.Upgrade) {
 	if u == nil {
-		fmt.Fprintln(a.Out, "unknown  next upgrade step: this control node runs an older release that does not report it")
+		fmt.Fprintln(a.Out,
+			"unknown  next upgrade step: this control node runs an older release that does not report it")
 		return
 	}
 	releases := map[string]map[string]int{}
@@ -357,7 +388,8 @@ func (a *App) printUpgradePlan(u *controlv1.Upgrade) {
 	a.printLimitedAnalyses(u.GetIncompleteAnalyses())
 }
 
-// printLimitedAnalyses prints the analyses that lack input, grouped by the missing facts and the tablets that omit them.
+// printLimitedAnalyses prints the analyses that lack input, grouped by the missing facts and the
+// tablets that omit them.
 func (a *App) printLimitedAnalyses(list []*controlv1.IncompleteAnalysis) {
 	var order []*controlv1.IncompleteAnalysis
 	codes := map[string][]string{}
@@ -371,6 +403,7 @@ func (a *App) printLimitedAnalyses(list []*controlv1.IncompleteAnalysis) {
 		codes[missingKey(b)] = append(codes[missingKey(b)], b.GetCode())
 	}
 	for _, b := range order {
-		fmt.Fprintf(a.Out, "limited  %s: %s do not report %s\n", strings.Join(codes[missingKey(b)], ", "), abbreviateList(b.GetTablets()), strings.Join(b.GetFacts(), ", "))
+		fmt.Fprintf(a.Out, "limited  %s: %s do not report %s\n",
+			strings.Join(codes[missingKey(b)], ", "), abbreviateList(b.GetTablets()), strings.Join(b.GetFacts(), ", "))
 	}
 }

@@ -11,11 +11,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A finding shared by a hundred tablets is printed once, at its first position, but counted a hundred times.
+// A finding shared by a hundred tablets is printed once, at its first position, but counted a
+// hundred times.
 func TestDoctorGroupsIdenticalFindings(t *testing.T) {
 	finding := func(scope, message string) *controlv1.Finding {
 		return &controlv1.Finding{
-			Severity: controlv1.Severity_SEVERITY_INFO.Enum(), Code: proto.String("version_skew"), Scope: &scope, Message: &message, Cure: proto.String("upgrade it"),
+			Severity: controlv1.Severity_SEVERITY_INFO.Enum(), Code: proto.String("version_skew"), Scope: &scope,
+			Message: &message, Cure: proto.String("upgrade it"),
 		}
 	}
 	res := &controlv1.RunDoctorResponse{Upgrade: &controlv1.Upgrade{}}
@@ -28,7 +30,8 @@ func TestDoctorGroupsIdenticalFindings(t *testing.T) {
 		}
 	}
 	for _, code := range []string{"disk_low", "clock_skew"} {
-		res.Upgrade.IncompleteAnalyses = append(res.Upgrade.IncompleteAnalyses, &controlv1.IncompleteAnalysis{Code: &code, Tablets: tablets, Facts: []string{"taken_at"}})
+		res.Upgrade.IncompleteAnalyses = append(res.Upgrade.IncompleteAnalyses,
+			&controlv1.IncompleteAnalysis{Code: &code, Tablets: tablets, Facts: []string{"taken_at"}})
 	}
 	const some = "zone1-100, zone1-101, zone1-102, zone1-103, zone1-104, zone1-105, zone1-106, zone1-107 and 92 more"
 	want := strings.Join([]string{

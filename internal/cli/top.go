@@ -20,7 +20,8 @@ import (
 const (
 	// minTopInterval is the shortest refresh interval. Each refresh makes four API calls.
 	minTopInterval = 100 * time.Millisecond
-	// ANSI escape sequences to enter and leave the alternate screen with a hidden cursor, and to redraw it.
+	// ANSI escape sequences to enter and leave the alternate screen with a hidden cursor, and to
+	// redraw it.
 	enterScreen, leaveScreen          = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
 	cursorHome, eraseLine, eraseBelow = "\x1b[H", "\x1b[K", "\x1b[J"
 )
@@ -30,8 +31,12 @@ func (a *opsCommands) topCommand() *cobra.Command {
 	var interval time.Duration
 	var once, plain bool
 	cmd := &cobra.Command{
-		Use: "top [KEYSPACE[/SHARD]]", Short: "Monitor shards, findings and recoveries live", GroupID: GroupCluster, Args: atMostOne("KEYSPACE[/SHARD]"),
-		Long: "Monitor shards, findings and recoveries until interrupted.\n\nOn a terminal the display fills the screen and refreshes in place. When the output\nis a file or a pipe, each refresh is appended.\n\nCOMMITS/S is the primary's commit rate, including its agent's heartbeats.\nLAG is the highest lag among the shard's replicas.",
+		Use: "top [KEYSPACE[/SHARD]]", Short: "Monitor shards, findings and recoveries live", GroupID: GroupCluster,
+		Args: atMostOne("KEYSPACE[/SHARD]"),
+		Long: "Monitor shards, findings and recoveries until interrupted.\n\nOn a terminal the display fills the " +
+			"screen and refreshes in place. When the output\nis a file or a pipe, each refresh is " +
+			"appended.\n\nCOMMITS/S is the primary's commit rate, including its agent's heartbeats.\nLAG is the " +
+			"highest lag among the shard's replicas.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scope, err := where.scope(args)
 			if err != nil {
@@ -98,7 +103,8 @@ func (t *topRunner) once(ctx context.Context) error {
 	return t.PrintJSON(doc)
 }
 
-// run refreshes the display until ctx is canceled. If a poll fails, it shows the error and keeps polling.
+// run refreshes the display until ctx is canceled. If a poll fails, it shows the error and keeps
+// polling.
 func (t *topRunner) run(ctx context.Context, interval time.Duration, screen bool) error {
 	if screen {
 		fmt.Fprint(t.Out, enterScreen)
@@ -125,12 +131,14 @@ func (t *topRunner) run(ctx context.Context, interval time.Duration, screen bool
 	}
 }
 
-// show draws a snapshot. If the poll failed, it draws the error and, in full-screen mode, the last snapshot.
+// show draws a snapshot. If the poll failed, it draws the error and, in full-screen mode, the last
+// snapshot.
 func (t *topRunner) show(s *topSnapshot, failure error, screen bool) error {
 	var lines []string
 	switch {
 	case failure != nil && t.last != nil && screen:
-		lines = append([]string{FormatError(failure) + "; showing data from " + t.last.at.UTC().Format(time.TimeOnly)}, t.last.lines(nil)...)
+		lines = append([]string{FormatError(failure) + "; showing data from " + t.last.at.UTC().Format(time.TimeOnly)},
+			t.last.lines(nil)...)
 	case failure != nil:
 		lines = []string{FormatError(failure)}
 	default:
@@ -169,24 +177,28 @@ func truncateLine(line string, columns int) string {
 	return line
 }
 
-// poll fetches a snapshot from the control node. Only the status is required; an older control node may not provide the rest.
+// poll fetches a snapshot from the control node. Only the status is required; an older control node
+// may not provide the rest.
 func (t *topRunner) poll(ctx context.Context) (*topSnapshot, error) {
 	c := t.Control()
 	s := &topSnapshot{scope: t.scope, at: time.Now()}
 	var err error
-	if s.status, err = Call(ctx, t.Console, c.Cluster.GetStatus, &controlv1.GetStatusRequest{Keyspace: t.scope.Keyspace}); err != nil {
+	if s.status, err = Call(ctx, t.Console, c.Cluster.GetStatus,
+		&controlv1.GetStatusRequest{Keyspace: t.scope.Keyspace}); err != nil {
 		return nil, err
 	}
 	var errs [3]error
 	var wg sync.WaitGroup // in parallel: without etcd quorum, each call times out
 	wg.Go(func() {
-		s.findings, errs[0] = Call(ctx, t.Console, c.Orchestrator.ListFindings, &controlv1.ListFindingsRequest{Keyspace: t.scope.Keyspace, Shard: t.scope.Shard})
+		s.findings, errs[0] = Call(ctx, t.Console, c.Orchestrator.ListFindings,
+			&controlv1.ListFindingsRequest{Keyspace: t.scope.Keyspace, Shard: t.scope.Shard})
 	})
 	wg.Go(func() {
 		s.policy, errs[1] = Call(ctx, t.Console, c.Orchestrator.GetPolicy, &controlv1.GetPolicyRequest{})
 	})
 	wg.Go(func() {
-		s.workflows, errs[2] = Call(ctx, t.Console, c.Workflows.ListWorkflows, &controlv1.ListWorkflowsRequest{Keyspace: t.scope.Keyspace})
+		s.workflows, errs[2] = Call(ctx, t.Console, c.Workflows.ListWorkflows,
+			&controlv1.ListWorkflowsRequest{Keyspace: t.scope.Keyspace})
 	})
 	wg.Wait()
 	if err := cmp.Or(errs[:]...); err != nil { // the errors share one cause

@@ -27,26 +27,47 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 )
 
-// statusAt returns the status of two shards. The first has a primary at the given GTID position and replicas with known lag. The second has one replica with unknown lag.
+// statusAt returns the status of two shards. The first has a primary at the given GTID position and
+// replicas with known lag. The second has one replica with unknown lag.
 func statusAt(at time.Time, flavor, executed string) *controlv1.GetStatusResponse {
 	tablet := func(alias string, typ topov1.TabletType, st *tabletv1.FullStatus) *controlv1.TabletStatus {
 		st.TakenAt = timestamppb.New(at)
 		return &controlv1.TabletStatus{
-			Tablet: &topov1.Tablet{Alias: &alias, Keyspace: proto.String("shop"), Shard: proto.String("-80"), Type: &typ}, Status: st, Health: controlv1.Health_HEALTH_OK.Enum(),
+			Tablet: &topov1.Tablet{
+				Alias: &alias, Keyspace: proto.String("shop"), Shard: proto.String("-80"), Type: &typ,
+			}, Status: st, Health: controlv1.Health_HEALTH_OK.Enum(),
 		}
 	}
 	replica := topov1.TabletType_TABLET_TYPE_REPLICA
-	return &controlv1.GetStatusResponse{TakenAt: timestamppb.New(at), Keyspaces: []*controlv1.KeyspaceStatus{{Name: proto.String("shop"), Shards: []*controlv1.ShardStatus{
-		{
-			Keyspace: proto.String("shop"), Name: proto.String("-80"), Health: controlv1.Health_HEALTH_DEGRADED.Enum(), Shard: &topov1.Shard{Term: proto.Uint64(7), Primary: proto.String("zone1-101")},
-			Tablets: []*controlv1.TabletStatus{
-				tablet("zone1-101", topov1.TabletType_TABLET_TYPE_PRIMARY, &tabletv1.FullStatus{Server: &tabletv1.ServerStatus{Flavor: &flavor, Executed: &executed, ThreadsRunning: proto.Uint32(3)}}),
-				tablet("zone1-102", replica, &tabletv1.FullStatus{Lag: &tabletv1.LagStatus{HeartbeatLag: durationpb.New(1200 * time.Millisecond)}}),
-				tablet("zone1-103", replica, &tabletv1.FullStatus{Lag: &tabletv1.LagStatus{SecondsBehind: proto.Uint64(2)}}),
-			},
+	return &controlv1.GetStatusResponse{
+		TakenAt: timestamppb.New(at), Keyspaces: []*controlv1.KeyspaceStatus{
+			{Name: proto.String("shop"), Shards: []*controlv1.ShardStatus{
+				{
+					Keyspace: proto.String("shop"), Name: proto.String("-80"),
+					Health: controlv1.Health_HEALTH_DEGRADED.Enum(),
+					Shard:  &topov1.Shard{Term: proto.Uint64(7), Primary: proto.String("zone1-101")},
+					Tablets: []*controlv1.TabletStatus{
+						tablet("zone1-101", topov1.TabletType_TABLET_TYPE_PRIMARY, &tabletv1.FullStatus{
+							Server: &tabletv1.ServerStatus{
+								Flavor: &flavor, Executed: &executed, ThreadsRunning: proto.Uint32(3),
+							},
+						}),
+						tablet("zone1-102", replica, &tabletv1.FullStatus{
+							Lag: &tabletv1.LagStatus{HeartbeatLag: durationpb.New(1200 * time.Millisecond)},
+						}),
+						tablet("zone1-103", replica, &tabletv1.FullStatus{
+							Lag: &tabletv1.LagStatus{SecondsBehind: proto.Uint64(2)},
+						}),
+					},
+				},
+				{
+					Keyspace: proto.String("shop"), Name: proto.String("80-"),
+					Health: controlv1.Health_HEALTH_UNKNOWN.Enum(), Shard: &topov1.Shard{Term: proto.Uint64(0)},
+					Tablets: []*controlv1.TabletStatus{tablet("zone1-201", replica, &tabletv1.FullStatus{})},
+				},
+			}},
 		},
-		{Keyspace: proto.String("shop"), Name: proto.String("80-"), Health: controlv1.Health_HEALTH_UNKNOWN.Enum(), Shard: &topov1.Shard{Term: proto.Uint64(0)}, Tablets: []*controlv1.TabletStatus{tablet("zone1-201", replica, &tabletv1.FullStatus{})}},
-	}}}}
+	}
 }
 
 func sampleSnapshot(at time.Time, flavor, executed string) *topSnapshot {
@@ -56,7 +77,8 @@ func sampleSnapshot(at time.Time, flavor, executed string) *topSnapshot {
 	w := sampleWorkflow(workflowv1.State_STATE_WAITING, workflowv1.StepState_STEP_STATE_BEGUN)
 	w.CreatedAt, w.WaitingFor = timestamppb.New(at.Add(-90*time.Second)), proto.String("the disk is full")
 	return &topSnapshot{
-		scope: new(orchv1.Scope), at: at, status: statusAt(at, flavor, executed), findings: findings.Msg, policy: &controlv1.GetPolicyResponse{Modes: modes, Windows: windows},
+		scope: new(orchv1.Scope), at: at, status: statusAt(at, flavor, executed), findings: findings.Msg,
+		policy:    &controlv1.GetPolicyResponse{Modes: modes, Windows: windows},
 		workflows: &controlv1.ListWorkflowsResponse{Workflows: []*workflowv1.Workflow{w}},
 	}
 }
@@ -82,17 +104,20 @@ shop.move reshard waiting for an operator 1m30s the disk is full`
 		t.Error(d)
 	}
 	uuid := "3e11fa47-71ca-11e1-9e33-c80aa9429562:"
-	if got := sampleSnapshot(noon.Add(time.Second), "mysql", uuid+"1-150").lines(sampleSnapshot(noon, "mysql", uuid+"1-100")); !strings.Contains(strings.Join(got, "\n"), " 50 ") {
+	if got := sampleSnapshot(noon.Add(time.Second), "mysql", uuid+"1-150").lines(sampleSnapshot(noon, "mysql",
+		uuid+"1-100")); !strings.Contains(strings.Join(got, "\n"), " 50 ") {
 		t.Errorf("rate of MySQL:\n%s", strings.Join(got, "\n"))
 	}
 	older := sampleSnapshot(noon, "mariadb", "0-1-1000")
 	older.findings, older.policy, older.workflows, older.missing = nil, nil, nil, "unimplemented"
-	if got := strings.Join(older.lines(nil), "\n"); !strings.Contains(got, "unimplemented") || !strings.Contains(squeeze(got), "3 unknown unknown") {
+	if got := strings.Join(older.lines(nil), "\n"); !strings.Contains(got, "unimplemented") ||
+		!strings.Contains(squeeze(got), "3 unknown unknown") {
 		t.Errorf("output with an older control node:\n%s", got)
 	}
 }
 
-// TestTopScreen checks truncation on a small terminal and the display when the control node is unreachable.
+// TestTopScreen checks truncation on a small terminal and the display when the control node is
+// unreachable.
 func TestTopScreen(t *testing.T) {
 	var out bytes.Buffer
 	top := &topRunner{opsCommands: &opsCommands{&Console{Out: &out}}, last: sampleSnapshot(noon, "mariadb", "0-1-1")}
@@ -106,7 +131,8 @@ func TestTopScreen(t *testing.T) {
 		t.Fatal(err)
 	}
 	lines := strings.Split(strings.TrimPrefix(out.String(), cursorHome), "\r\n")
-	if len(lines) != 40 || !strings.HasPrefix(lines[39], "... and ") || !strings.HasSuffix(out.String(), eraseLine+eraseBelow) {
+	if len(lines) != 40 || !strings.HasPrefix(lines[39], "... and ") ||
+		!strings.HasSuffix(out.String(), eraseLine+eraseBelow) {
 		t.Errorf("%d lines, the last %q", len(lines), lines[len(lines)-1])
 	}
 	for _, l := range lines {
@@ -115,7 +141,8 @@ func TestTopScreen(t *testing.T) {
 		}
 	}
 	out.Reset()
-	if err := top.show(nil, errors.New("gone"), true); err != nil || !strings.Contains(out.String(), "pelorus: gone; showing data from 12:00:00") || !strings.Contains(out.String(), "zone1-101") {
+	if err := top.show(nil, errors.New("gone"), true); err != nil || !strings.Contains(out.String(),
+		"pelorus: gone; showing data from 12:00:00") || !strings.Contains(out.String(), "zone1-101") {
 		t.Errorf("%v: %s", err, out.String())
 	}
 	out.Reset()
@@ -131,12 +158,15 @@ type fakeCluster struct {
 	after func(n int64)
 }
 
-func (f *fakeCluster) GetStatus(context.Context, *connect.Request[controlv1.GetStatusRequest]) (*connect.Response[controlv1.GetStatusResponse], error) {
+func (f *fakeCluster) GetStatus(
+	context.Context, *connect.Request[controlv1.GetStatusRequest],
+) (*connect.Response[controlv1.GetStatusResponse], error) {
 	n := f.calls.Add(1)
 	if f.after != nil {
 		f.after(n)
 	}
-	return connect.NewResponse(statusAt(noon.Add(time.Duration(n)*time.Second), "mariadb", fmt.Sprintf("0-1-%d", 100*n))), nil
+	return connect.NewResponse(statusAt(noon.Add(time.Duration(n)*time.Second), "mariadb",
+		fmt.Sprintf("0-1-%d", 100*n))), nil
 }
 
 func TestTopCommand(t *testing.T) {
@@ -156,7 +186,8 @@ func TestTopCommand(t *testing.T) {
 	}
 	code, out, _ = runOps(ctx, t, addr, "top", "--json")
 	var doc map[string]map[string]any
-	if err := json.Unmarshal([]byte(out), &doc); code != 0 || err != nil || doc["status"]["keyspaces"] == nil || doc["findings"]["node"] != "c1" || doc["policy"]["windows"] == nil {
+	if err := json.Unmarshal([]byte(out), &doc); code != 0 || err != nil || doc["status"]["keyspaces"] == nil ||
+		doc["findings"]["node"] != "c1" || doc["policy"]["windows"] == nil {
 		t.Errorf("exit code %d, %v\n%s", code, err, out)
 	}
 	cluster.after = func(n int64) {
@@ -165,7 +196,8 @@ func TestTopCommand(t *testing.T) {
 		}
 	}
 	code, out, errOut = runOps(ctx, t, addr, "top", "--interval", "100ms")
-	if code != 0 || strings.Count(out, "SHARD") != 4 || !strings.Contains(squeeze(out), "2.0s 100 3") || strings.Contains(out, "\x1b") {
+	if code != 0 || strings.Count(out, "SHARD") != 4 || !strings.Contains(squeeze(out), "2.0s 100 3") ||
+		strings.Contains(out, "\x1b") {
 		t.Errorf("exit code %d, %s\n%s", code, errOut, out)
 	}
 	if code, _, _ := runOps(t.Context(), t, addr, "top", "--interval", "1ms"); code != ExitUsage {

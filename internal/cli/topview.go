@@ -54,7 +54,10 @@ func (s *topSnapshot) lines(before *topSnapshot) []string {
 		rows = append(rows, s.row(sh, before))
 	}
 	out = append(out, "")
-	out = append(out, tableLines([]string{"SHARD", "HEALTH", "PRIMARY", "TERM", "REPLICAS", "LAG", "COMMITS/S", "THREADS", "FINDINGS", "RECOVERY"}, rows)...)
+	out = append(out,
+		tableLines([]string{
+			"SHARD", "HEALTH", "PRIMARY", "TERM", "REPLICAS", "LAG", "COMMITS/S", "THREADS", "FINDINGS", "RECOVERY",
+		}, rows)...)
 	out = append(out, s.findingLines()...)
 	return append(out, s.workflowLines()...)
 }
@@ -66,7 +69,10 @@ func (s *topSnapshot) headline() string {
 		counts[sh.GetHealth()]++
 	}
 	line := fmt.Sprintf("pelorus %s  %s", s.at.UTC().Format(time.DateTime), Pluralize(len(shards), "shard"))
-	for _, h := range []controlv1.Health{controlv1.Health_HEALTH_OK, controlv1.Health_HEALTH_DEGRADED, controlv1.Health_HEALTH_DOWN, controlv1.Health_HEALTH_UNKNOWN} {
+	for _, h := range []controlv1.Health{
+		controlv1.Health_HEALTH_OK, controlv1.Health_HEALTH_DEGRADED, controlv1.Health_HEALTH_DOWN,
+		controlv1.Health_HEALTH_UNKNOWN,
+	} {
 		if counts[h] > 0 {
 			line += fmt.Sprintf("  %d %s", counts[h], FormatHealth(h))
 		}
@@ -86,7 +92,8 @@ func (s *topSnapshot) policyLines() []string {
 		}
 	}
 	for _, w := range s.policy.GetWindows() {
-		out = append(out, fmt.Sprintf("%s: %s until %s (%s: %s)", windowKind(w), formatScope(w.GetScope()), FormatTime(w.GetUntil()), w.GetOwner(), w.GetReason()))
+		out = append(out, fmt.Sprintf("%s: %s until %s (%s: %s)",
+			windowKind(w), formatScope(w.GetScope()), FormatTime(w.GetUntil()), w.GetOwner(), w.GetReason()))
 	}
 	return out
 }
@@ -111,7 +118,8 @@ func (s *topSnapshot) row(sh *controlv1.ShardStatus, before *topSnapshot) []stri
 	}
 	found, inProgress := s.findingsSummary(sh)
 	return []string{
-		sh.GetKeyspace() + "/" + sh.GetName(), FormatHealth(sh.GetHealth()), rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), fmt.Sprintf("%d/%d", healthy, all),
+		sh.GetKeyspace() + "/" + sh.GetName(), FormatHealth(sh.GetHealth()), rec.GetPrimary(),
+		fmt.Sprint(rec.GetTerm()), fmt.Sprintf("%d/%d", healthy, all),
 		largestLag(sh), commitRate(sh, primary, before), threads, found, inProgress,
 	}
 }
@@ -122,7 +130,8 @@ func largestLag(sh *controlv1.ShardStatus) string {
 	known, replicas := true, 0
 	for _, t := range sh.GetTablets() {
 		typ := t.GetTablet().GetType()
-		if t.GetTablet().GetAlias() == sh.GetShard().GetPrimary() || typ != topov1.TabletType_TABLET_TYPE_REPLICA && typ != topov1.TabletType_TABLET_TYPE_RDONLY {
+		if t.GetTablet().GetAlias() == sh.GetShard().GetPrimary() || typ != topov1.TabletType_TABLET_TYPE_REPLICA &&
+			typ != topov1.TabletType_TABLET_TYPE_RDONLY {
 			continue
 		}
 		replicas++
@@ -145,13 +154,15 @@ func largestLag(sh *controlv1.ShardStatus) string {
 	return fmt.Sprintf("%.1fs", maxLag.Seconds())
 }
 
-// commitRate formats the primary's commits per second, computed from its GTID positions in two snapshots of the same term.
+// commitRate formats the primary's commits per second, computed from its GTID positions in two
+// snapshots of the same term.
 func commitRate(sh *controlv1.ShardStatus, primary *controlv1.TabletStatus, before *topSnapshot) string {
 	if before == nil || primary.GetStale() {
 		return ""
 	}
 	for _, old := range before.shards() {
-		if old.GetKeyspace() != sh.GetKeyspace() || old.GetName() != sh.GetName() || old.GetShard().GetTerm() != sh.GetShard().GetTerm() {
+		if old.GetKeyspace() != sh.GetKeyspace() || old.GetName() != sh.GetName() ||
+			old.GetShard().GetTerm() != sh.GetShard().GetTerm() {
 			continue
 		}
 		for _, t := range old.GetTablets() {
@@ -169,7 +180,8 @@ func commitRate(sh *controlv1.ShardStatus, primary *controlv1.TabletStatus, befo
 	return ""
 }
 
-// transactionCount returns the number of transactions in a server's GTID position, and whether it is known.
+// transactionCount returns the number of transactions in a server's GTID position, and whether it
+// is known.
 func transactionCount(t *controlv1.TabletStatus) (uint64, bool) {
 	v := t.GetStatus().GetServer()
 	if v == nil || v.Executed == nil {
@@ -187,7 +199,8 @@ func transactionCount(t *controlv1.TabletStatus) (uint64, bool) {
 	return n, err == nil
 }
 
-// findingsSummary returns a shard's finding counts and its running recovery, as seen by the control node.
+// findingsSummary returns a shard's finding counts and its running recovery, as seen by the control
+// node.
 func (s *topSnapshot) findingsSummary(sh *controlv1.ShardStatus) (findings, inProgress string) {
 	if s.findings == nil {
 		return "unknown", "unknown"
@@ -219,7 +232,9 @@ func (s *topSnapshot) findingLines() []string {
 			if f.GetStarts() {
 				next = f.GetAction() + " is starting"
 			}
-			rows = append(rows, []string{sh.GetKeyspace() + "/" + sh.GetShard(), f.GetTablet(), f.GetCode(), f.GetDescription(), next})
+			rows = append(rows, []string{
+				sh.GetKeyspace() + "/" + sh.GetShard(), f.GetTablet(), f.GetCode(), f.GetDescription(), next,
+			})
 		}
 	}
 	if len(rows) == 0 {
@@ -233,7 +248,8 @@ func (s *topSnapshot) workflowLines() []string {
 	var rows [][]string
 	for _, w := range s.workflows.GetWorkflows() {
 		rows = append(rows, []string{
-			w.GetId(), w.GetKind(), workflow.StateName(w.GetState()), s.at.Sub(w.GetCreatedAt().AsTime()).Round(time.Second).String(), workflowReason(w),
+			w.GetId(), w.GetKind(), workflow.StateName(w.GetState()),
+			s.at.Sub(w.GetCreatedAt().AsTime()).Round(time.Second).String(), workflowReason(w),
 		})
 	}
 	if len(rows) == 0 {
@@ -252,7 +268,9 @@ func tableLines(head []string, rows [][]string) []string {
 // document returns the API responses for --json. Missing responses are omitted.
 func (s *topSnapshot) document() (map[string]json.RawMessage, error) {
 	out := map[string]json.RawMessage{}
-	for name, m := range map[string]proto.Message{"status": s.status, "findings": s.findings, "policy": s.policy, "workflows": s.workflows} {
+	for name, m := range map[string]proto.Message{
+		"status": s.status, "findings": s.findings, "policy": s.policy, "workflows": s.workflows,
+	} {
 		if !m.ProtoReflect().IsValid() {
 			continue
 		}

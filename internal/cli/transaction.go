@@ -13,18 +13,23 @@ import (
 )
 
 func (a *App) transactionCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "transaction", Short: "Inspect and resolve unfinished cross-shard transactions", GroupID: GroupCluster, RunE: HelpOnly}
+	cmd := &cobra.Command{
+		Use: "transaction", Short: "Inspect and resolve unfinished cross-shard transactions", GroupID: GroupCluster,
+		RunE: HelpOnly,
+	}
 	cmd.AddCommand(a.transactionList(), a.transactionShow(), a.transactionRetry(), a.transactionDiscard())
 	return cmd
 }
 
-// transactions fetches a shard's unresolved transactions, or only txnID if it is set. With --json it prints the response instead of returning it.
+// transactions fetches a shard's unresolved transactions, or only txnID if it is set. With --json
+// it prints the response instead of returning it.
 func (a *App) transactions(cmd *cobra.Command, path string, txnID *string) ([]*tabletv1.Transaction, error) {
 	keyspace, shard, err := SplitShard(path)
 	if err != nil {
 		return nil, err
 	}
-	res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ListTransactions, &controlv1.ListTransactionsRequest{Keyspace: &keyspace, Shard: &shard, TxnId: txnID})
+	res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ListTransactions,
+		&controlv1.ListTransactionsRequest{Keyspace: &keyspace, Shard: &shard, TxnId: txnID})
 	if err != nil || a.JSON {
 		if err == nil {
 			err = a.PrintProto(res)
@@ -36,8 +41,13 @@ func (a *App) transactions(cmd *cobra.Command, path string, txnID *string) ([]*t
 
 func (a *App) transactionList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list KEYSPACE/SHARD", Short: "List the unresolved cross-shard transactions on a shard", Args: ExactArgs("KEYSPACE/SHARD"),
-		Long: "List the unresolved cross-shard transactions on a shard.\n\nStates:\n  open      A gateway is committing the transaction.\n  working   Recovery is in progress or is waiting for the coordinator shard.\n  retrying  Recovery failed and will be retried automatically.\n  failing   The transaction committed on other shards but cannot be replayed on\n            this one. Fix the cause shown in the ERROR column.",
+		Use: "list KEYSPACE/SHARD", Short: "List the unresolved cross-shard transactions on a shard",
+		Args: ExactArgs("KEYSPACE/SHARD"),
+		Long: "List the unresolved cross-shard transactions on a shard.\n\nStates:\n  open      A gateway is " +
+			"committing the transaction.\n  working   Recovery is in progress or is waiting for the coordinator " +
+			"shard.\n  retrying  Recovery failed and will be retried automatically.\n  failing   The transaction " +
+			"committed on other shards but cannot be replayed on\n            this one. Fix the cause shown in the " +
+			"ERROR column.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			list, err := a.transactions(cmd, args[0], nil)
 			if err != nil || a.JSON {
@@ -57,13 +67,15 @@ func (a *App) transactionList() *cobra.Command {
 func transactionRow(t *tabletv1.Transaction) []string {
 	return []string{
 		t.GetTxnId(), t.GetCoordinator(), t.GetAge().AsDuration().Round(100 * time.Millisecond).String(),
-		FormatEnum(t.GetState().String(), "TRANSACTION_STATE_"), strconv.FormatUint(uint64(t.GetAttempts()), 10), t.GetError(),
+		FormatEnum(t.GetState().String(), "TRANSACTION_STATE_"), strconv.FormatUint(uint64(t.GetAttempts()), 10),
+		t.GetError(),
 	}
 }
 
 func (a *App) transactionShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE/SHARD TRANSACTION", Short: "Show a transaction's pending statements on a shard", Args: ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
+		Use: "show KEYSPACE/SHARD TRANSACTION", Short: "Show a transaction's pending statements on a shard",
+		Args: ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			list, err := a.transactions(cmd, args[0], &args[1])
 			if err != nil || a.JSON {
@@ -71,7 +83,8 @@ func (a *App) transactionShow() *cobra.Command {
 			}
 			for _, t := range list {
 				row := transactionRow(t)
-				fmt.Fprintf(a.Out, "transaction %s on %s, coordinator %s, age %s, %s after %s attempts\n", row[0], args[0], row[1], row[2], row[3], row[4])
+				fmt.Fprintf(a.Out, "transaction %s on %s, coordinator %s, age %s, %s after %s attempts\n",
+					row[0], args[0], row[1], row[2], row[3], row[4])
 				if t.GetError() != "" {
 					fmt.Fprintf(a.Out, "error: %s\n", t.GetError())
 				}
@@ -110,11 +123,15 @@ func (a *App) transactionRetry() *cobra.Command {
 
 func (a *App) transactionDiscard() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "discard KEYSPACE/SHARD TRANSACTION", Short: "Discard a transaction's changes on one shard (may lose data)",
+		Use:   "discard KEYSPACE/SHARD TRANSACTION",
+		Short: "Discard a transaction's changes on one shard (may lose data)",
 		Example: "  pelorus transaction show commerce/-80 $TXN_ID\n" +
 			"  pelorus transaction discard commerce/-80 $TXN_ID",
 		Args: ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
-		Long: "Discard a transaction's changes on one shard.\n\nWarning: the transaction may already be committed on other shards. In that case it\nstays partially applied and this shard's changes are lost. Their statements remain\nonly in the agent's log, as txn_discarded_statement events.\n\nReview the transaction with `pelorus transaction show` first.",
+		Long: "Discard a transaction's changes on one shard.\n\nWarning: the transaction may already be committed on " +
+			"other shards. In that case it\nstays partially applied and this shard's changes are lost. Their " +
+			"statements remain\nonly in the agent's log, as txn_discarded_statement events.\n\nReview the " +
+			"transaction with `pelorus transaction show` first.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, shard, err := SplitShard(args[0])
 			if err != nil {
@@ -125,7 +142,9 @@ func (a *App) transactionDiscard() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "transaction %s discarded on %s; its statements are in the log of the primary's agent", args[1], args[0])
+			return a.PrintOutcome(res,
+				"transaction %s discarded on %s; its statements are in the log of the primary's agent",
+				args[1], args[0])
 		},
 	}
 	a.JSONFlag(cmd)

@@ -21,11 +21,17 @@ func (a *opsCommands) verifyCommand() *cobra.Command {
 	var wait bool
 	var every time.Duration
 	cmd := &cobra.Command{
-		Use: "verify KEYSPACE[/SHARD]|KEYSPACE.NAME", Short: "Check that replicas match their primary and rows are on the correct shard",
+		Use:     "verify KEYSPACE[/SHARD]|KEYSPACE.NAME",
+		Short:   "Check that replicas match their primary and rows are on the correct shard",
 		Example: "  pelorus verify commerce --wait",
 		GroupID: GroupCluster,
 		Args:    ExactArgs("KEYSPACE[/SHARD]"),
-		Long:    "Check that replicas match their primary and that rows are on the correct shard.\n\nThe check runs online and changes no data. The servers checksum each table in chunks,\nand rows are compared only where the checksums differ.\n\nWithout --wait the command returns immediately. The check runs as a background\nworkflow that survives the failure of a control node.\n\nGiven the KEYSPACE.NAME of a workflow that moves rows, the command compares its\nsource and target, like `pelorus reshard verify`. See docs/guides/verify.md for details.",
+		Long: "Check that replicas match their primary and that rows are on the correct shard.\n\nThe check runs " +
+			"online and changes no data. The servers checksum each table in chunks,\nand rows are compared only " +
+			"where the checksums differ.\n\nWithout --wait the command returns immediately. The check runs as a " +
+			"background\nworkflow that survives the failure of a control node.\n\nGiven the KEYSPACE.NAME of a " +
+			"workflow that moves rows, the command compares its\nsource and target, like `pelorus reshard verify`. " +
+			"See docs/guides/verify.md for details.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if strings.Contains(args[0], ".") {
 				return a.verifyMigration(cmd, args[0], operationFlags{wait: wait}, every)
@@ -43,7 +49,9 @@ func (a *opsCommands) verifyCommand() *cobra.Command {
 				return err
 			}
 			if !wait {
-				return a.PrintOutcome(res, "verification workflow %s started; follow it with `pelorus workflow show %[1]s --wait`", res.GetWorkflow().GetId())
+				return a.PrintOutcome(res,
+					"verification workflow %s started; follow it with `pelorus workflow show %[1]s --wait`",
+					res.GetWorkflow().GetId())
 			}
 			w, err := a.follow(cmd, res.GetWorkflow())
 			if err != nil {
@@ -54,12 +62,15 @@ func (a *opsCommands) verifyCommand() *cobra.Command {
 	}
 	a.JSONFlag(cmd)
 	cmd.Flags().StringSliceVar(&tables, "tables", nil, "comma-separated tables to check (default: all)")
-	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the check has finished, and exit with a nonzero code if rows differ")
-	cmd.Flags().DurationVar(&every, "every", 0, "repeat the check after this interval until it finds a problem or the workflow is canceled")
+	cmd.Flags().BoolVar(&wait, "wait", false,
+		"wait until the check has finished, and exit with a nonzero code if rows differ")
+	cmd.Flags().DurationVar(&every, "every", 0,
+		"repeat the check after this interval until it finds a problem or the workflow is canceled")
 	return cmd
 }
 
-// printVerified prints the result of a verification. It returns an error if rows differ or the verification is incomplete.
+// printVerified prints the result of a verification. It returns an error if rows differ or the
+// verification is incomplete.
 func (a *opsCommands) printVerified(w *workflowv1.Workflow) error {
 	var err error
 	if a.JSON {
@@ -68,7 +79,8 @@ func (a *opsCommands) printVerified(w *workflowv1.Workflow) error {
 		err = a.printEvidence(w.GetEvidence())
 	}
 	if w.GetState() != workflowv1.State_STATE_DONE {
-		return errors.Join(err, fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateName(w.GetState()), workflowReason(w)))
+		return errors.Join(err,
+			fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateName(w.GetState()), workflowReason(w)))
 	}
 	facts := workflow.Facts(w.GetFacts())
 	if n, _ := facts.Number(verify.FactWrong); n > 0 {
@@ -78,7 +90,9 @@ func (a *opsCommands) printVerified(w *workflowv1.Workflow) error {
 		err = errors.Join(err, fmt.Errorf("%d tablets or tables could not be compared", n))
 	}
 	if n, _ := facts.Number(verify.FactUnverified); n > 0 {
-		err = errors.Join(err, fmt.Errorf("%d rows changed too fast to be compared; verify again, if necessary under a lower write load", n))
+		err = errors.Join(err,
+			fmt.Errorf("%d rows changed too fast to be compared; verify again, if necessary under a lower write load",
+				n))
 	}
 	return err
 }
@@ -89,21 +103,29 @@ func (a *opsCommands) backfillCommand() *cobra.Command {
 		Use: "backfill KEYSPACE.VINDEX", Short: "Populate a new lookup vindex from existing rows and enable it",
 		Example: "  pelorus backfill commerce.customer_email --wait",
 		GroupID: GroupCluster, Args: ExactArgs("KEYSPACE.VINDEX"),
-		Long: "Populate a new lookup vindex from existing rows and enable it for queries.\n\nFirst add the vindex to the vschema with an owner and the write_only parameter, so\nthat gateways maintain its lookup table for new writes. This command then adds the\nexisting rows while the application keeps running. When it finishes, it removes\nwrite_only from the vschema.",
+		Long: "Populate a new lookup vindex from existing rows and enable it for queries.\n\nFirst add the vindex to " +
+			"the vschema with an owner and the write_only parameter, so\nthat gateways maintain its lookup table for " +
+			"new writes. This command then adds the\nexisting rows while the application keeps running. When it " +
+			"finishes, it removes\nwrite_only from the vschema.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, vindex, ok := strings.Cut(args[0], ".")
 			if !ok {
 				return Usagef("specify the vindex as KEYSPACE.VINDEX")
 			}
-			req := &controlv1.BackfillLookupRequest{Keyspace: &keyspace, Vindex: &vindex, DryRun: &opts.dryRun, By: proto.String(CurrentUser())}
+			req := &controlv1.BackfillLookupRequest{
+				Keyspace: &keyspace, Vindex: &vindex, DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.BackfillLookup, req)
 			if err != nil {
 				return err
 			}
 			if !opts.wait && !opts.dryRun {
-				return a.PrintOutcome(res, "backfill workflow %s started; follow it with `pelorus workflow show %[1]s --wait`", res.GetWorkflow().GetId())
+				return a.PrintOutcome(res,
+					"backfill workflow %s started; follow it with `pelorus workflow show %[1]s --wait`",
+					res.GetWorkflow().GetId())
 			}
-			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is populating the lookup table")
+			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(),
+				"is populating the lookup table")
 		},
 	}
 	a.JSONFlag(cmd)

@@ -20,16 +20,19 @@ func (a *App) versionCommand() *cobra.Command {
 			if a.JSON {
 				return a.PrintJSON(info)
 			}
-			return a.Table([]string{"VERSION", "REVISION", "GO", "PLATFORM"}, [][]string{{info.Version, info.Revision, info.Go, info.Platform}})
+			return a.Table([]string{"VERSION", "REVISION", "GO", "PLATFORM"},
+				[][]string{{info.Version, info.Revision, info.Go, info.Platform}})
 		},
 	}
 	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&cluster, "cluster", false, "show the versions of the control node and of all agents and MySQL servers")
+	cmd.Flags().BoolVar(&cluster, "cluster", false,
+		"show the versions of the control node and of all agents and MySQL servers")
 	return cmd
 }
 
 func (a *App) clusterVersion(cmd *cobra.Command) error {
-	res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.GetVersion, &controlv1.GetVersionRequest{Cluster: proto.Bool(true)})
+	res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.GetVersion,
+		&controlv1.GetVersionRequest{Cluster: proto.Bool(true)})
 	if err != nil {
 		return err
 	}

@@ -17,15 +17,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// longPollTimeout is how long one call waits for a workflow to change. pollRetryDelay is the delay after a failed call.
+// longPollTimeout is how long one call waits for a workflow to change. pollRetryDelay is the delay
+// after a failed call.
 const (
 	longPollTimeout = 20 * time.Second
 	pollRetryDelay  = time.Second
 )
 
 func (a *opsCommands) workflowCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "workflow", Short: "Inspect and control multi-step background operations", GroupID: GroupCluster, RunE: HelpOnly}
-	cmd.AddCommand(a.workflowList(), a.workflowShow(), a.workflowPause(), a.workflowResume(), a.workflowCancel(), a.workflowDoctor())
+	cmd := &cobra.Command{
+		Use: "workflow", Short: "Inspect and control multi-step background operations", GroupID: GroupCluster,
+		RunE: HelpOnly,
+	}
+	cmd.AddCommand(a.workflowList(), a.workflowShow(), a.workflowPause(), a.workflowResume(), a.workflowCancel(),
+		a.workflowDoctor())
 	return cmd
 }
 
@@ -35,7 +40,9 @@ func (a *opsCommands) workflowList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List workflows, newest first", Args: NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			req := &controlv1.ListWorkflowsRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace), Kind: FlagIfSet(cmd, "kind", kind), Finished: &all}
+			req := &controlv1.ListWorkflowsRequest{
+				Keyspace: FlagIfSet(cmd, "keyspace", keyspace), Kind: FlagIfSet(cmd, "kind", kind), Finished: &all,
+			}
 			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.ListWorkflows, req)
 			if err != nil {
 				return err
@@ -46,7 +53,8 @@ func (a *opsCommands) workflowList() *cobra.Command {
 			var rows [][]string
 			for _, w := range res.GetWorkflows() {
 				rows = append(rows, []string{
-					w.GetId(), w.GetKind(), workflow.StateName(w.GetState()), w.GetStage(), w.GetOperation().GetName(), FormatTime(w.GetCreatedAt()), workflowReason(w),
+					w.GetId(), w.GetKind(), workflow.StateName(w.GetState()), w.GetStage(), w.GetOperation().GetName(),
+					FormatTime(w.GetCreatedAt()), workflowReason(w),
 				})
 			}
 			return a.Table([]string{"WORKFLOW", "KIND", "STATE", "STAGE", "OPERATION", "CREATED", "REASON"}, rows)
@@ -73,9 +81,11 @@ func workflowReason(w *workflowv1.Workflow) string {
 func (a *opsCommands) workflowShow() *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE.NAME", Short: "Show a workflow's state, steps and evidence", Args: ExactArgs("KEYSPACE.NAME"),
+		Use: "show KEYSPACE.NAME", Short: "Show a workflow's state, steps and evidence",
+		Args: ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.GetWorkflow,
+				&controlv1.GetWorkflowRequest{Id: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -102,12 +112,14 @@ func (a *opsCommands) workflowPause() *cobra.Command {
 		Example: "  pelorus workflow pause commerce.split",
 		Args:    ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.PauseWorkflow, &controlv1.PauseWorkflowRequest{Id: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.PauseWorkflow,
+				&controlv1.PauseWorkflowRequest{Id: &args[0]})
 			if err != nil {
 				return err
 			}
 			if res.GetWorkflow().GetState() == workflowv1.State_STATE_PAUSED {
-				return a.PrintOutcome(res, "workflow %s is paused; resume it with `pelorus workflow resume %s`", args[0], args[0])
+				return a.PrintOutcome(res, "workflow %s is paused; resume it with `pelorus workflow resume %s`",
+					args[0], args[0])
 			}
 			return a.PrintOutcome(res, "workflow %s will pause at its next safe point", args[0])
 		},
@@ -123,7 +135,8 @@ func (a *opsCommands) workflowResume() *cobra.Command {
 		Example: "  pelorus workflow resume commerce.split",
 		Args:    ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.ResumeWorkflow, &controlv1.ResumeWorkflowRequest{Id: &args[0]})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.ResumeWorkflow,
+				&controlv1.ResumeWorkflowRequest{Id: &args[0]})
 			if err != nil {
 				return err
 			}
@@ -146,7 +159,8 @@ func (a *opsCommands) workflowCancel() *cobra.Command {
 		Args:    ExactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			by := CurrentUser()
-			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{Id: &args[0], By: &by})
+			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.CancelWorkflow,
+				&controlv1.CancelWorkflowRequest{Id: &args[0], By: &by})
 			if err != nil {
 				return err
 			}
@@ -154,9 +168,11 @@ func (a *opsCommands) workflowCancel() *cobra.Command {
 				return a.waitAndPrint(cmd, res.GetWorkflow(), true)
 			}
 			if workflow.Final(res.GetWorkflow().GetState()) {
-				return a.PrintOutcome(res, "workflow %s is %s", args[0], workflow.StateName(res.GetWorkflow().GetState()))
+				return a.PrintOutcome(res, "workflow %s is %s",
+					args[0], workflow.StateName(res.GetWorkflow().GetState()))
 			}
-			return a.PrintOutcome(res, "workflow %s is rolling back; follow it with `pelorus workflow show %s --wait`", args[0], args[0])
+			return a.PrintOutcome(res, "workflow %s is rolling back; follow it with `pelorus workflow show %s --wait`",
+				args[0], args[0])
 		},
 	}
 	a.JSONFlag(cmd)
@@ -164,7 +180,8 @@ func (a *opsCommands) workflowCancel() *cobra.Command {
 	return cmd
 }
 
-// waitAndPrint is like followAndPrint but returns an error if the requested operation did not succeed.
+// waitAndPrint is like followAndPrint but returns an error if the requested operation did not
+// succeed.
 func (a *opsCommands) waitAndPrint(cmd *cobra.Command, w *workflowv1.Workflow, cancel bool) error {
 	w, err := a.followAndPrint(cmd, w)
 	if err != nil {
@@ -185,18 +202,25 @@ func (a *opsCommands) followAndPrint(cmd *cobra.Command, w *workflowv1.Workflow)
 	return w, a.printWorkflow(w)
 }
 
-// outcomeError returns an error if the workflow's operation, or its cancellation if cancel is set, did not succeed.
+// outcomeError returns an error if the workflow's operation, or its cancellation if cancel is set,
+// did not succeed.
 func outcomeError(w *workflowv1.Workflow, cancel bool) error {
 	switch s := w.GetState(); {
 	case s == workflowv1.State_STATE_WAITING, s == workflowv1.State_STATE_PAUSED:
-		return &CodedError{Code: ExitRefused, Err: fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateName(s), workflowReason(w))}
+		return &CodedError{
+			Code: ExitRefused,
+			Err:  fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateName(s), workflowReason(w)),
+		}
 	case !cancel && w.GetOperation().GetBack(), s == workflowv1.State_STATE_FAILED && !cancel:
-		return fmt.Errorf("workflow %s: %s was rolled back: %s", w.GetId(), w.GetOperation().GetName(), workflowReason(w))
+		return fmt.Errorf("workflow %s: %s was rolled back: %s",
+			w.GetId(), w.GetOperation().GetName(), workflowReason(w))
 	}
 	return nil
 }
 
-// follow waits until the workflow has no runnable step and prints progress to stderr. It retries while the control node is unreachable. It returns early on an interrupt or after an explicit --timeout; the workflow continues in both cases.
+// follow waits until the workflow has no runnable step and prints progress to stderr. It retries
+// while the control node is unreachable. It returns early on an interrupt or after an explicit
+// --timeout; the workflow continues in both cases.
 func (a *opsCommands) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
 	ctx := cmd.Context()
 	if cmd.Flags().Changed("timeout") {
@@ -213,11 +237,14 @@ func (a *opsCommands) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workf
 		if workflow.Next(w).Type == workflow.Nothing {
 			return w, nil
 		}
-		req := &controlv1.GetWorkflowRequest{Id: w.Id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(longPollTimeout)}
+		req := &controlv1.GetWorkflowRequest{
+			Id: w.Id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(longPollTimeout),
+		}
 		res, err := Call(ctx, a.Console, a.Control().Workflows.GetWorkflow, req)
 		switch {
 		case ctx.Err() != nil:
-			return w, fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w", w.GetId(), errors.Join(ctx.Err(), err))
+			return w, fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w",
+				w.GetId(), errors.Join(ctx.Err(), err))
 		case err == nil:
 			w = res.GetWorkflow()
 			continue
@@ -290,10 +317,13 @@ func stepRows(steps []*workflowv1.Step) [][]string {
 			failure = s.GetLastError()
 		}
 		rows = append(rows, []string{
-			s.GetName(), FormatEnum(s.GetState().String(), "STEP_STATE_"), strconv.FormatUint(uint64(s.GetAttempts()), 10), FormatDuration(s.GetTook()), s.GetChanges(), failure,
+			s.GetName(), FormatEnum(s.GetState().String(), "STEP_STATE_"),
+			strconv.FormatUint(uint64(s.GetAttempts()), 10), FormatDuration(s.GetTook()), s.GetChanges(), failure,
 		})
 		for _, p := range s.GetParts() {
-			rows = append(rows, []string{"  " + p.GetTarget(), "", "", FormatDuration(p.GetTook()), p.GetDetail(), p.GetError()})
+			rows = append(rows, []string{
+				"  " + p.GetTarget(), "", "", FormatDuration(p.GetTook()), p.GetDetail(), p.GetError(),
+			})
 		}
 	}
 	return rows

@@ -37,33 +37,56 @@ func (f *fakeWorkflows) next() (*workflowv1.Workflow, error) {
 	return w, nil
 }
 
-func (f *fakeWorkflows) GetWorkflow(context.Context, *connect.Request[controlv1.GetWorkflowRequest]) (*connect.Response[controlv1.GetWorkflowResponse], error) {
+func (f *fakeWorkflows) GetWorkflow(
+	context.Context, *connect.Request[controlv1.GetWorkflowRequest],
+) (*connect.Response[controlv1.GetWorkflowResponse], error) {
 	w, err := f.next()
 	return connect.NewResponse(&controlv1.GetWorkflowResponse{Workflow: w}), err
 }
 
-func (f *fakeWorkflows) CancelWorkflow(context.Context, *connect.Request[controlv1.CancelWorkflowRequest]) (*connect.Response[controlv1.CancelWorkflowResponse], error) {
+func (f *fakeWorkflows) CancelWorkflow(
+	context.Context, *connect.Request[controlv1.CancelWorkflowRequest],
+) (*connect.Response[controlv1.CancelWorkflowResponse], error) {
 	w, err := f.next()
 	return connect.NewResponse(&controlv1.CancelWorkflowResponse{Workflow: w}), err
 }
 
-func (f *fakeWorkflows) ListWorkflows(context.Context, *connect.Request[controlv1.ListWorkflowsRequest]) (*connect.Response[controlv1.ListWorkflowsResponse], error) {
+func (f *fakeWorkflows) ListWorkflows(
+	context.Context, *connect.Request[controlv1.ListWorkflowsRequest],
+) (*connect.Response[controlv1.ListWorkflowsResponse], error) {
 	return connect.NewResponse(&controlv1.ListWorkflowsResponse{Workflows: f.records}), nil
 }
 
 func sampleWorkflow(state workflowv1.State, step workflowv1.StepState) *workflowv1.Workflow {
 	at := timestamppb.New(time.Date(2026, 11, 21, 15, 0, 0, 0, time.UTC))
 	return &workflowv1.Workflow{
-		Id: proto.String("shop.move"), Kind: proto.String("reshard"), State: state.Enum(), CreatedAt: at, UpdatedAt: at, CreatedBy: proto.String("ann"),
-		Owner: &workflowv1.Owner{Name: proto.String("n1"), Token: proto.Int64(7)},
-		Operation: &workflowv1.Operation{Name: proto.String("create"), Number: proto.Uint32(1), Steps: []*workflowv1.Step{{
-			Name: proto.String("copy"), Changes: proto.String("tables on the targets"), State: step.Enum(), Attempts: proto.Uint32(1), Took: durationpb.New(1500 * time.Millisecond),
-			Parts: []*workflowv1.UpgradeComponent{{Target: proto.String("zone1-101"), Detail: proto.String("create t"), Took: durationpb.New(time.Second)}},
-		}}},
+		Id: proto.String("shop.move"), Kind: proto.String("reshard"), State: state.Enum(), CreatedAt: at, UpdatedAt: at,
+		CreatedBy: proto.String("ann"),
+		Owner:     &workflowv1.Owner{Name: proto.String("n1"), Token: proto.Int64(7)},
+		Operation: &workflowv1.Operation{
+			Name: proto.String("create"), Number: proto.Uint32(1), Steps: []*workflowv1.Step{{
+				Name: proto.String("copy"), Changes: proto.String("tables on the targets"), State: step.Enum(),
+				Attempts: proto.Uint32(1), Took: durationpb.New(1500 * time.Millisecond),
+				Parts: []*workflowv1.UpgradeComponent{
+					{
+						Target: proto.String("zone1-101"), Detail: proto.String("create t"),
+						Took: durationpb.New(time.Second),
+					},
+				},
+			}},
+		},
 		Evidence: &workflowv1.Evidence{
-			Problem: proto.String("dead_primary"), Scope: proto.String("shop/-80"), Decision: proto.String("replaced"), Unknown: []string{"zone1-103: never reported"},
-			Observations: []*workflowv1.Observation{{Fact: proto.String("receiver"), Value: proto.String("stopped"), Source: proto.String("zone1-102"), At: at}},
-			Alternatives: []*workflowv1.Alternative{{What: proto.String("waiting"), WhyNot: proto.String("both replicas agree")}},
+			Problem: proto.String("dead_primary"), Scope: proto.String("shop/-80"), Decision: proto.String("replaced"),
+			Unknown: []string{"zone1-103: never reported"},
+			Observations: []*workflowv1.Observation{
+				{
+					Fact: proto.String("receiver"), Value: proto.String("stopped"),
+					Source: proto.String("zone1-102"), At: at,
+				},
+			},
+			Alternatives: []*workflowv1.Alternative{
+				{What: proto.String("waiting"), WhyNot: proto.String("both replicas agree")},
+			},
 		},
 	}
 }
@@ -82,26 +105,36 @@ func TestWorkflowCommands(t *testing.T) {
 		out     []string // each must be in the output
 		err     string
 	}{
-		{"list", []*workflowv1.Workflow{running, waiting}, 0, []string{"WORKFLOW", "shop.move  reshard  running", "waiting for an operator", "the disk is full"}, ""},
+		{"list", []*workflowv1.Workflow{running, waiting}, 0,
+			[]string{"WORKFLOW", "shop.move  reshard  running", "waiting for an operator", "the disk is full"}, ""},
 		{"show shop.move", []*workflowv1.Workflow{done}, 0, []string{
-			"state       done", "created     2026-11-21", "by ann", "copy         done   1         1.5s  tables on the targets", "  zone1-101  -      -         1s    create t",
-			"dead_primary of shop/-80: replaced", "receiver                   stopped  zone1-102  15:00:00.000", "zone1-103: never reported  unknown", "rejected alternative: waiting: both replicas agree",
+			"state       done", "created     2026-11-21", "by ann",
+			"copy         done   1         1.5s  tables on the targets", "  zone1-101  -      -         1s    create t",
+			"dead_primary of shop/-80: replaced", "receiver                   stopped  zone1-102  15:00:00.000",
+			"zone1-103: never reported  unknown", "rejected alternative: waiting: both replicas agree",
 		}, ""},
 		{"show shop.move --wait", []*workflowv1.Workflow{running, nil, running, done}, 0, []string{"state       done"},
-			"shop.move: running, step 1 of 1, copy: tables on the targets\npelorus: gone for a moment\nshop.move: done\n"},
-		{"show shop.move --json", []*workflowv1.Workflow{done}, 0, []string{`"state": "STATE_DONE"`, `"created_by": "ann"`}, ""},
+			"shop.move: running, step 1 of 1, copy: tables on the targets\npelorus: gone for a " +
+				"moment\nshop.move: done\n"},
+		{"show shop.move --json", []*workflowv1.Workflow{done}, 0,
+			[]string{`"state": "STATE_DONE"`, `"created_by": "ann"`}, ""},
 		{"cancel shop.move", []*workflowv1.Workflow{running}, 0, []string{"is rolling back"}, ""},
 		{"cancel shop.move", []*workflowv1.Workflow{cancelled}, 0, []string{"workflow shop.move is cancelled"}, ""},
-		{"cancel shop.move --wait", []*workflowv1.Workflow{running, cancelled}, 0, []string{"state       cancelled"}, "shop.move: running, step 1 of 1, copy: tables on the targets\nshop.move: cancelled\n"},
+		{"cancel shop.move --wait", []*workflowv1.Workflow{running, cancelled}, 0, []string{"state       cancelled"},
+			"shop.move: running, step 1 of 1, copy: tables on the targets\nshop.move: cancelled\n"},
 		{"cancel shop.move --wait", []*workflowv1.Workflow{running, waiting}, ExitRefused, []string{"the disk is full"},
-			"shop.move: running, step 1 of 1, copy: tables on the targets\nshop.move: waiting for an operator\npelorus: workflow shop.move is waiting for an operator: the disk is full. Fix that, then resume\n"},
-		{"show", nil, ExitUsage, nil, "pelorus: pelorus workflow show requires KEYSPACE.NAME; see `pelorus workflow show --help`\n"},
+			"shop.move: running, step 1 of 1, copy: tables on the targets\nshop.move: waiting for an " +
+				"operator\npelorus: workflow shop.move is waiting for an operator: the disk is full. Fix that, " +
+				"then resume\n"},
+		{"show", nil, ExitUsage, nil,
+			"pelorus: pelorus workflow show requires KEYSPACE.NAME; see `pelorus workflow show --help`\n"},
 	}
 	for _, tt := range tests {
 		mux := http.NewServeMux()
 		mux.Handle(controlv1connect.NewWorkflowServiceHandler(&fakeWorkflows{records: tt.records}))
 		srv := httptest.NewServer(mux)
-		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), append([]string{"workflow"}, strings.Fields(tt.args)...)...)
+		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"),
+			append([]string{"workflow"}, strings.Fields(tt.args)...)...)
 		srv.Close()
 		if code != tt.code || errOut != tt.err {
 			t.Errorf("%s: exit code %d, want %d; error output:\n%s", tt.args, code, tt.code, errOut)

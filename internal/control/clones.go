@@ -18,7 +18,9 @@ import (
 )
 
 // CloneTablet implements the API.
-func (s fleetService) CloneTablet(ctx context.Context, req *connect.Request[controlv1.CloneTabletRequest]) (*connect.Response[controlv1.CloneTabletResponse], error) {
+func (s fleetService) CloneTablet(
+	ctx context.Context, req *connect.Request[controlv1.CloneTabletRequest],
+) (*connect.Response[controlv1.CloneTabletResponse], error) {
 	m := req.Msg
 	rec, shard, err := s.tablet(ctx, m.GetAlias())
 	if err != nil {
@@ -31,7 +33,8 @@ func (s fleetService) CloneTablet(ctx context.Context, req *connect.Request[cont
 	if err != nil {
 		return nil, err
 	}
-	// Check for a donor now so that the caller gets the error immediately. The workflow repeats the check.
+	// Check for a donor now so that the caller gets the error immediately. The workflow repeats the
+	// check.
 	if _, err := recovery.ChooseDonor(seen.Shard, m.GetAlias(), m.GetDonor()); err != nil {
 		return nil, err
 	}
@@ -42,7 +45,8 @@ func (s fleetService) CloneTablet(ctx context.Context, req *connect.Request[cont
 	w, err := s.Workflows.Begin(ctx, run.Request{
 		ID: run.NewID(rec.GetKeyspace(), string(analysis.Copy), time.Now()), Kind: string(analysis.Copy), Title: title,
 		Spec: &orchv1.RecoverySpec{
-			Keyspace: rec.Keyspace, Shard: rec.Shard, Term: shard.Term, Tablet: m.Alias, Source: m.Donor, Force: m.Force,
+			Keyspace: rec.Keyspace, Shard: rec.Shard, Term: shard.Term, Tablet: m.Alias, Source: m.Donor,
+			Force: m.Force,
 		},
 		Claims: policy.RecoveryClaims(analysis.Copy, rec.GetKeyspace(), rec.GetShard(), m.GetAlias()), By: m.GetBy(),
 	})
@@ -53,7 +57,9 @@ func (s fleetService) CloneTablet(ctx context.Context, req *connect.Request[cont
 }
 
 // ListErrant implements the API.
-func (s fleetService) ListErrant(ctx context.Context, req *connect.Request[controlv1.ListErrantRequest]) (*connect.Response[controlv1.ListErrantResponse], error) {
+func (s fleetService) ListErrant(
+	ctx context.Context, req *connect.Request[controlv1.ListErrantRequest],
+) (*connect.Response[controlv1.ListErrantResponse], error) {
 	rec, _, err := s.tablet(ctx, req.Msg.GetAlias())
 	if err != nil {
 		return nil, err
@@ -68,14 +74,17 @@ func (s fleetService) ListErrant(ctx context.Context, req *connect.Request[contr
 }
 
 // ReadErrant implements the API.
-func (s fleetService) ReadErrant(ctx context.Context, req *connect.Request[controlv1.ReadErrantRequest]) (*connect.Response[controlv1.ReadErrantResponse], error) {
+func (s fleetService) ReadErrant(
+	ctx context.Context, req *connect.Request[controlv1.ReadErrantRequest],
+) (*connect.Response[controlv1.ReadErrantResponse], error) {
 	rec, _, err := s.tablet(ctx, req.Msg.GetAlias())
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
-	resp, err := s.Agents.Agent(rec).ReadErrant(ctx, connect.NewRequest(&tabletv1.ReadErrantRequest{Name: req.Msg.Name, Offset: req.Msg.Offset}))
+	resp, err := s.Agents.Agent(rec).ReadErrant(ctx,
+		connect.NewRequest(&tabletv1.ReadErrantRequest{Name: req.Msg.Name, Offset: req.Msg.Offset}))
 	if err != nil {
 		return nil, agentError(rec, err)
 	}

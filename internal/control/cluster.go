@@ -19,11 +19,15 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// clusterService implements ClusterService. See vschema.go for routing rules and doctor.go for RunDoctor.
+// clusterService implements ClusterService. See vschema.go for routing rules and doctor.go for
+// RunDoctor.
 type clusterService struct{ *Server }
 
-// GetStatus implements the API. It responds from the watch cache, so it works while etcd is unavailable.
-func (s clusterService) GetStatus(ctx context.Context, req *connect.Request[controlv1.GetStatusRequest]) (*connect.Response[controlv1.GetStatusResponse], error) {
+// GetStatus implements the API. It responds from the watch cache, so it works while etcd is
+// unavailable.
+func (s clusterService) GetStatus(
+	ctx context.Context, req *connect.Request[controlv1.GetStatusRequest],
+) (*connect.Response[controlv1.GetStatusResponse], error) {
 	resp, err := s.status(ctx, req.Msg.GetKeyspace())
 	if err != nil {
 		return nil, err
@@ -37,7 +41,9 @@ func (s *Server) status(ctx context.Context, only string) (*controlv1.GetStatusR
 	case <-ctx.Done():
 		return nil, errcode.Wrap(errcode.TopoUnreachable, ctx.Err())
 	}
-	resp := &controlv1.GetStatusResponse{ControlVersion: proto.String(version.Version), TakenAt: timestamppb.New(time.Now())}
+	resp := &controlv1.GetStatusResponse{
+		ControlVersion: proto.String(version.Version), TakenAt: timestamppb.New(time.Now()),
+	}
 	views := s.Fleet.Keyspaces()
 	names := make([]string, 0, len(views))
 	for name := range views {
@@ -106,7 +112,8 @@ func (s *Server) pageData(ctx context.Context) (web.Cluster, error) {
 	}
 	out := web.Cluster{Status: status}
 	o := s.orchestratorService()
-	// Omit the sections that are unavailable because etcd is down or this node runs no orchestrator.
+	// Omit the sections that are unavailable because etcd is down or this node runs no
+	// orchestrator.
 	if res, err := o.ListFindings(ctx, connect.NewRequest(&controlv1.ListFindingsRequest{})); err == nil {
 		out.Findings = res.Msg
 	}
@@ -117,7 +124,9 @@ func (s *Server) pageData(ctx context.Context) (web.Cluster, error) {
 }
 
 // GetVersion implements the API.
-func (s clusterService) GetVersion(ctx context.Context, req *connect.Request[controlv1.GetVersionRequest]) (*connect.Response[controlv1.GetVersionResponse], error) {
+func (s clusterService) GetVersion(
+	ctx context.Context, req *connect.Request[controlv1.GetVersionRequest],
+) (*connect.Response[controlv1.GetVersionResponse], error) {
 	resp := &controlv1.GetVersionResponse{ControlVersion: proto.String(version.Version)}
 	if !req.Msg.GetCluster() {
 		return connect.NewResponse(resp), nil

@@ -1,6 +1,10 @@
-// Package control implements the control node, which serves the cluster's admin API. It authenticates and validates operator requests, carries them out through the topology and the agents, and reports cluster status.
+// Package control implements the control node, which serves the cluster's admin API. It
+// authenticates and validates operator requests, carries them out through the topology and the
+// agents, and reports cluster status.
 //
-// A control node is stateless and is not in the query path, so any number of them can run. Each node also hosts the orchestrator (package orch), which detects failures and chooses recovery actions.
+// A control node is stateless and is not in the query path, so any number of them can run. Each
+// node also hosts the orchestrator (package orch), which detects failures and chooses recovery
+// actions.
 package control
 
 import (
@@ -30,17 +34,21 @@ type Config struct {
 	// Etcd lists the etcd endpoints. Prefix is the cluster's key prefix; empty selects the default.
 	Etcd   []string
 	Prefix string
-	// TokenFile, if set, contains a secret that every caller must send as a bearer token or basic auth password.
+	// TokenFile, if set, contains a secret that every caller must send as a bearer token or basic
+	// auth password.
 	TokenFile string
 	// Name identifies this node in locks and logs. It defaults to the host and port.
 	Name string
-	// HooksFile, if set, lists the commands and webhooks to notify about findings and recoveries. See docs/guides/hooks.md.
+	// HooksFile, if set, lists the commands and webhooks to notify about findings and recoveries.
+	// See docs/guides/hooks.md.
 	HooksFile string
-	// CredentialsFile contains the MySQL account credentials. Servers are probed even without it, because a rejected login shows that a server is alive.
+	// CredentialsFile contains the MySQL account credentials. Servers are probed even without it,
+	// because a rejected login shows that a server is alive.
 	CredentialsFile string
 	// Observe disables automatic recoveries on this node. It still carries out operator requests.
 	Observe bool
-	// Failpoint lets tests crash this node at a chosen point in a workflow. It is nil in production.
+	// Failpoint lets tests crash this node at a chosen point in a workflow. It is nil in
+	// production.
 	Failpoint run.Failpoint
 }
 
@@ -74,7 +82,8 @@ func (c Config) token() (string, error) {
 	}
 	b = bytes.TrimSpace(b)
 	if len(b) < 16 || len(b) > maxTokenBytes {
-		return "", errcode.New(errcode.BadConfig, fmt.Sprintf("the token in %s must be 16 to %d bytes long", c.TokenFile, maxTokenBytes))
+		return "", errcode.New(errcode.BadConfig, fmt.Sprintf("the token in %s must be 16 to %d bytes long",
+			c.TokenFile, maxTokenBytes))
 	}
 	return string(b), nil
 }
@@ -128,7 +137,9 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	}
 	dialer := discovery.NewDialer()
 	defer dialer.Close()
-	o, err := newOrchestrator(cfg, node{name: name, address: ln.Addr().String(), hooks: hooks.New(hookConfig, name, log), accounts: creds}, tp, dialer, log)
+	o, err := newOrchestrator(cfg, node{
+		name: name, address: ln.Addr().String(), hooks: hooks.New(hookConfig, name, log), accounts: creds,
+	}, tp, dialer, log)
 	if err != nil {
 		return err
 	}
@@ -142,7 +153,8 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	adopter := &reparent.Adopter{Topo: tp, Agents: dialer, Owner: name, Log: log}
 	wg.Go(func() { adopter.Run(ctx) })
 	srv := New(Parts{
-		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Token: token, Name: name, Workflows: o.workflows, Hooks: o.hooks, Orchestrator: o.loop,
+		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Token: token, Name: name, Workflows: o.workflows,
+		Hooks: o.hooks, Orchestrator: o.loop,
 		Streams: creds.Stream,
 	})
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)

@@ -37,11 +37,13 @@ func TestConfigValidate(t *testing.T) {
 	}
 }
 
-// TestRun runs a node against a real etcd and restarts etcd. The status must stay available during the outage, and the node must recover afterward.
+// TestRun runs a node against a real etcd and restarts etcd. The status must stay available during
+// the outage, and the node must recover afterward.
 func TestRun(t *testing.T) {
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	store := embed.DefaultConfig()
-	store.DataDir, store.ClientPort, store.PeerPort = filepath.Join(t.TempDir(), "topo"), servers.FreePort(t), servers.FreePort(t)
+	store.DataDir, store.ClientPort, store.PeerPort = filepath.Join(t.TempDir(), "topo"), servers.FreePort(t),
+		servers.FreePort(t)
 	node, err := embed.Start(t.Context(), store, log)
 	if err != nil {
 		t.Fatal(err)
@@ -67,7 +69,9 @@ func TestRun(t *testing.T) {
 	await(t, "readiness", healthy)
 	keyspaces := controlv1connect.NewKeyspaceServiceClient(client, url)
 	cluster := controlv1connect.NewClusterServiceClient(client, url)
-	call(t, keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}})
+	call(t, keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{
+		Name: proto.String("shop"), Shards: []string{"0"},
+	})
 	seen := func() int { return len(call(t, cluster.GetStatus, &controlv1.GetStatusRequest{}).GetKeyspaces()) }
 	await(t, "the keyspace in the status", func() bool { return seen() == 1 })
 

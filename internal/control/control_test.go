@@ -93,7 +93,9 @@ func newAPI(t *testing.T, token string, opts ...connect.ClientOption) *api {
 }
 
 // call calls a method and fails the test on an error.
-func call[Req, Resp any](t *testing.T, method func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) *Resp {
+func call[Req, Resp any](
+	t *testing.T, method func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req,
+) *Resp {
 	t.Helper()
 	resp, err := method(t.Context(), connect.NewRequest(req))
 	if err != nil {
@@ -103,7 +105,10 @@ func call[Req, Resp any](t *testing.T, method func(context.Context, *connect.Req
 }
 
 // wantRPCError calls a method that must fail with code and returns the error text.
-func wantRPCError[Req, Resp any](t *testing.T, code connect.Code, method func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) string {
+func wantRPCError[Req, Resp any](
+	t *testing.T, code connect.Code,
+	method func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req,
+) string {
 	t.Helper()
 	_, err := method(t.Context(), connect.NewRequest(req))
 	if connect.CodeOf(err) != code || err == nil {
@@ -129,7 +134,8 @@ func withShard(t *testing.T, a *api) *orchtest.Model {
 func TestKeyspaces(t *testing.T) {
 	a := newAPI(t, "")
 	createShop(t, a, "-80", "80-")
-	wantRPCError(t, connect.CodeAlreadyExists, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{Name: proto.String("shop")})
+	wantRPCError(t, connect.CodeAlreadyExists, a.keyspaces.CreateKeyspace,
+		&controlv1.CreateKeyspaceRequest{Name: proto.String("shop")})
 	again := call(t, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{
 		Name: proto.String("shop"), Shards: []string{"-80", "80-"}, IfNotExists: proto.Bool(true),
 	})
@@ -146,14 +152,20 @@ func TestKeyspaces(t *testing.T) {
 		wantRPCError(t, connect.CodeInvalidArgument, a.keyspaces.CreateKeyspace, bad)
 	}
 	semi := topov1.Durability_DURABILITY_SEMI_SYNC
-	call(t, a.keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{Name: proto.String("shop"), Durability: semi.Enum()})
+	call(t, a.keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{
+		Name: proto.String("shop"), Durability: semi.Enum(),
+	})
 	got := call(t, a.keyspaces.GetKeyspace, &controlv1.GetKeyspaceRequest{Name: proto.String("shop")})
 	if got.GetKeyspace().GetDurability() != semi || len(got.GetShards()) != 2 {
 		t.Errorf("got %v", got)
 	}
-	wantRPCError(t, connect.CodeNotFound, a.keyspaces.GetKeyspace, &controlv1.GetKeyspaceRequest{Name: proto.String("none")})
-	wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace, &controlv1.DeleteKeyspaceRequest{Name: proto.String("shop")})
-	call(t, a.keyspaces.DeleteKeyspace, &controlv1.DeleteKeyspaceRequest{Name: proto.String("shop"), Recursive: proto.Bool(true)})
+	wantRPCError(t, connect.CodeNotFound, a.keyspaces.GetKeyspace,
+		&controlv1.GetKeyspaceRequest{Name: proto.String("none")})
+	wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace,
+		&controlv1.DeleteKeyspaceRequest{Name: proto.String("shop")})
+	call(t, a.keyspaces.DeleteKeyspace, &controlv1.DeleteKeyspaceRequest{
+		Name: proto.String("shop"), Recursive: proto.Bool(true),
+	})
 	if n := len(call(t, a.keyspaces.ListKeyspaces, &controlv1.ListKeyspacesRequest{}).GetKeyspaces()); n != 0 {
 		t.Errorf("%d keyspaces left", n)
 	}
@@ -170,19 +182,24 @@ func TestShards(t *testing.T) {
 	}
 	wantRPCError(t, connect.CodeAlreadyExists, a.shards.CreateShard, shard("-80"))
 	wantRPCError(t, connect.CodeInvalidArgument, a.shards.CreateShard, shard("80"))
-	wantRPCError(t, connect.CodeNotFound, a.shards.CreateShard, &controlv1.CreateShardRequest{Keyspace: proto.String("none"), Name: proto.String("0")})
+	wantRPCError(t, connect.CodeNotFound, a.shards.CreateShard,
+		&controlv1.CreateShardRequest{Keyspace: proto.String("none"), Name: proto.String("0")})
 	overlapping := shard("40-80")
 	overlapping.Serving = proto.Bool(true)
 	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.CreateShard, overlapping)
 
 	set := func(name string, serving, force bool) *controlv1.UpdateShardRequest {
-		return &controlv1.UpdateShardRequest{Keyspace: proto.String("shop"), Name: &name, Serving: &serving, Force: &force}
+		return &controlv1.UpdateShardRequest{
+			Keyspace: proto.String("shop"), Name: &name, Serving: &serving, Force: &force,
+		}
 	}
 	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.UpdateShard, set("-40", true, true))
 	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.UpdateShard, set("-80", false, false))
 	call(t, a.shards.UpdateShard, set("-80", false, true))
 	call(t, a.shards.UpdateShard, set("-40", true, false))
-	call(t, a.shards.DeleteShard, &controlv1.DeleteShardRequest{Keyspace: proto.String("shop"), Name: proto.String("-80")})
+	call(t, a.shards.DeleteShard, &controlv1.DeleteShardRequest{
+		Keyspace: proto.String("shop"), Name: proto.String("-80"),
+	})
 	list := call(t, a.shards.ListShards, &controlv1.ListShardsRequest{Keyspace: proto.String("shop")}).GetShards()
 	if len(list) != 2 || list[0].GetName() != "-40" {
 		t.Errorf("shards %v", list)
@@ -192,13 +209,17 @@ func TestShards(t *testing.T) {
 func TestDeleteRejectsServingShard(t *testing.T) {
 	a := newAPI(t, "")
 	withShard(t, a)
-	recursive := &controlv1.DeleteShardRequest{Keyspace: proto.String("shop"), Name: proto.String("0"), Recursive: proto.Bool(true)}
+	recursive := &controlv1.DeleteShardRequest{
+		Keyspace: proto.String("shop"), Name: proto.String("0"), Recursive: proto.Bool(true),
+	}
 	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.DeleteShard, recursive)
-	wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace, &controlv1.DeleteKeyspaceRequest{Name: proto.String("shop"), Recursive: proto.Bool(true)})
+	wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace,
+		&controlv1.DeleteKeyspaceRequest{Name: proto.String("shop"), Recursive: proto.Bool(true)})
 	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.DeleteShard, &controlv1.DeleteShardRequest{
 		Keyspace: proto.String("shop"), Name: proto.String("0"), Force: proto.Bool(true),
 	})
-	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.DeleteTablet, &controlv1.DeleteTabletRequest{Alias: proto.String("zone1-101")})
+	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.DeleteTablet,
+		&controlv1.DeleteTabletRequest{Alias: proto.String("zone1-101")})
 	call(t, a.fleet.DeleteTablet, &controlv1.DeleteTabletRequest{Alias: proto.String("zone1-103")})
 	recursive.Force = proto.Bool(true)
 	call(t, a.shards.DeleteShard, recursive)
@@ -207,22 +228,31 @@ func TestDeleteRejectsServingShard(t *testing.T) {
 	}
 }
 
-// TestRefusedDeletionChangesNothing tries to delete a keyspace while a workflow is moving the rows of its last shard.
+// TestRefusedDeletionChangesNothing tries to delete a keyspace while a workflow is moving the rows
+// of its last shard.
 func TestRefusedDeletionChangesNothing(t *testing.T) {
 	a := newAPI(t, "")
 	createShop(t, a, "-80", "80-")
 	for i, shard := range []string{"-80", "80-"} {
 		uid := uint32(101 + i)
-		rec := &topov1.Tablet{Alias: proto.String(topo.Alias("zone1", uid)), Cell: proto.String("zone1"), Uid: &uid, Keyspace: proto.String("shop"), Shard: &shard}
+		rec := &topov1.Tablet{
+			Alias: proto.String(topo.Alias("zone1", uid)), Cell: proto.String("zone1"), Uid: &uid,
+			Keyspace: proto.String("shop"), Shard: &shard,
+		}
 		if err := a.topo.CreateTablet(t.Context(), rec); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, err := a.runner.Begin(t.Context(), run.Request{ID: "shop.move", Kind: "slow", Claims: []string{topo.RowsClaim("shop", "80-")}}); err != nil {
+	if _, err := a.runner.Begin(t.Context(), run.Request{
+		ID: "shop.move", Kind: "slow", Claims: []string{topo.RowsClaim("shop", "80-")},
+	}); err != nil {
 		t.Fatal(err)
 	}
-	all := &controlv1.DeleteKeyspaceRequest{Name: proto.String("shop"), Recursive: proto.Bool(true), Force: proto.Bool(true)}
-	if text := wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace, all); !strings.Contains(text, "shop.move") {
+	all := &controlv1.DeleteKeyspaceRequest{
+		Name: proto.String("shop"), Recursive: proto.Bool(true), Force: proto.Bool(true),
+	}
+	if text := wantRPCError(t, connect.CodeFailedPrecondition, a.keyspaces.DeleteKeyspace, all); !strings.Contains(text,
+		"shop.move") {
 		t.Errorf("refused with %q", text)
 	}
 	shards := call(t, a.shards.ListShards, &controlv1.ListShardsRequest{Keyspace: proto.String("shop")}).GetShards()
@@ -241,19 +271,23 @@ func TestRefusedDeletionChangesNothing(t *testing.T) {
 func TestReparentsOverTheAPI(t *testing.T) {
 	a := newAPI(t, "")
 	w := withShard(t, a)
-	planned := &controlv1.ReparentPlannedRequest{Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: proto.String("zone1-102")}
+	planned := &controlv1.ReparentPlannedRequest{
+		Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: proto.String("zone1-102"),
+	}
 	got := call(t, a.shards.ReparentPlanned, planned)
 	if got.GetShard().GetPrimary() != "zone1-102" || got.GetShard().GetTerm() != 2 || len(got.GetSteps()) == 0 {
 		t.Errorf("got %v", got)
 	}
 	wantRPCError(t, connect.CodeFailedPrecondition, a.shards.ReparentPlanned, planned)
-	if _, err := a.shards.ReparentPlanned(t.Context(), connect.NewRequest(planned)); err == nil || !strings.Contains(err.Error(), "; nothing was changed)") {
+	if _, err := a.shards.ReparentPlanned(t.Context(), connect.NewRequest(planned)); err == nil ||
+		!strings.Contains(err.Error(), "; nothing was changed)") {
 		t.Errorf("error of a reparent rejected before any change: %v", err)
 	}
 	wantRPCError(t, connect.CodeInvalidArgument, a.shards.ReparentPlanned, &controlv1.ReparentPlannedRequest{
 		Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: proto.String("nonsense"),
 	})
-	wantRPCError(t, connect.CodeNotFound, a.shards.ReparentPlanned, &controlv1.ReparentPlannedRequest{Keyspace: proto.String("shop"), Name: proto.String("-")})
+	wantRPCError(t, connect.CodeNotFound, a.shards.ReparentPlanned,
+		&controlv1.ReparentPlannedRequest{Keyspace: proto.String("shop"), Name: proto.String("-")})
 	w.Do("zone1-102", (*orchtest.Server).Kill)
 	emergency := &controlv1.ReparentEmergencyRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}
 	if got := call(t, a.shards.ReparentEmergency, emergency); got.GetShard().GetTerm() != 3 {
@@ -278,9 +312,11 @@ func TestTablets(t *testing.T) {
 	setType := func(alias string, to topov1.TabletType) *controlv1.SetTabletTypeRequest {
 		return &controlv1.SetTabletTypeRequest{Alias: &alias, Type: to.Enum()}
 	}
-	const replica, rdonly, prim = topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY, topov1.TabletType_TABLET_TYPE_PRIMARY
+	const replica, rdonly, prim = topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY,
+		topov1.TabletType_TABLET_TYPE_PRIMARY
 	wantRPCError(t, connect.CodeInvalidArgument, a.fleet.SetTabletType, setType("zone1-102", prim))
-	wantRPCError(t, connect.CodeInvalidArgument, a.fleet.SetTabletType, setType("zone1-102", topov1.TabletType_TABLET_TYPE_BACKUP))
+	wantRPCError(t, connect.CodeInvalidArgument, a.fleet.SetTabletType,
+		setType("zone1-102", topov1.TabletType_TABLET_TYPE_BACKUP))
 	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-101", replica))
 	wantRPCError(t, connect.CodeNotFound, a.fleet.SetTabletType, setType("zone1-999", replica))
 	// With default durability, the primary keeps waiting for ACKs from the last replica.
@@ -296,19 +332,26 @@ func TestTablets(t *testing.T) {
 	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-102", rdonly))
 	w.Do("zone1-101", (*orchtest.Server).MakeWritable)
 	semi := topov1.Durability_DURABILITY_SEMI_SYNC
-	call(t, a.keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{Name: proto.String("shop"), Durability: semi.Enum()})
+	call(t, a.keyspaces.UpdateKeyspace, &controlv1.UpdateKeyspaceRequest{
+		Name: proto.String("shop"), Durability: semi.Enum(),
+	})
 	call(t, a.fleet.SetTabletType, setType("zone1-102", rdonly))
 	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.SetTabletType, setType("zone1-103", rdonly))
 
-	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.StopTablet, &controlv1.StopTabletRequest{Alias: proto.String("zone1-101")})
+	wantRPCError(t, connect.CodeFailedPrecondition, a.fleet.StopTablet,
+		&controlv1.StopTabletRequest{Alias: proto.String("zone1-101")})
 	call(t, a.fleet.StopTablet, &controlv1.StopTabletRequest{Alias: proto.String("zone1-103")})
-	status := call(t, a.fleet.GetTabletStatus, &controlv1.GetTabletStatusRequest{Alias: proto.String("zone1-103")}).GetStatus()
-	if status.GetServer().Responding == nil || status.GetServer().GetResponding() || status.GetServer().ReadOnly != nil {
+	status := call(t, a.fleet.GetTabletStatus, &controlv1.GetTabletStatusRequest{
+		Alias: proto.String("zone1-103"),
+	}).GetStatus()
+	if status.GetServer().Responding == nil || status.GetServer().GetResponding() ||
+		status.GetServer().ReadOnly != nil {
 		t.Errorf("status of a stopped server: %v", status)
 	}
 	call(t, a.fleet.StartTablet, &controlv1.StartTabletRequest{Alias: proto.String("zone1-103")})
 	w.Do("zone1-103", (*orchtest.Server).Mute)
-	text := wantRPCError(t, connect.CodeUnavailable, a.fleet.GetTabletStatus, &controlv1.GetTabletStatusRequest{Alias: proto.String("zone1-103")})
+	text := wantRPCError(t, connect.CodeUnavailable, a.fleet.GetTabletStatus,
+		&controlv1.GetTabletStatusRequest{Alias: proto.String("zone1-103")})
 	if !strings.Contains(text, "PLR1711") || !strings.Contains(text, "zone1-103") {
 		t.Errorf("error %s", text)
 	}
@@ -358,7 +401,8 @@ func TestStatusDoctorAndVersion(t *testing.T) {
 		t.Errorf("a healthy cluster has findings: %v", got)
 	}
 	versions := call(t, a.cluster.GetVersion, &controlv1.GetVersionRequest{Cluster: proto.Bool(true)})
-	if c := versions.GetComponents(); len(c) != 3 || c[0].GetAgentVersion() != version.Version || c[0].GetServerVersion() != "9.7.4" {
+	if c := versions.GetComponents(); len(c) != 3 || c[0].GetAgentVersion() != version.Version ||
+		c[0].GetServerVersion() != "9.7.4" {
 		t.Errorf("versions %v", versions)
 	}
 	w.Do("zone1-101", (*orchtest.Server).Kill)
@@ -368,7 +412,8 @@ func TestStatusDoctorAndVersion(t *testing.T) {
 	}
 	w.Do("zone1-101", (*orchtest.Server).Mute)
 	await(t, "an unknown shard", func() bool { return shard().GetHealth() == controlv1.Health_HEALTH_UNKNOWN })
-	wantRPCError(t, connect.CodeNotFound, a.cluster.GetStatus, &controlv1.GetStatusRequest{Keyspace: proto.String("none")})
+	wantRPCError(t, connect.CodeNotFound, a.cluster.GetStatus,
+		&controlv1.GetStatusRequest{Keyspace: proto.String("none")})
 }
 
 func TestDoctorReportsKeyRangeGap(t *testing.T) {
@@ -394,12 +439,14 @@ func TestVSchema(t *testing.T) {
 	dry := apply(good)
 	dry.DryRun = proto.Bool(true)
 	call(t, a.keyspaces.ApplyVSchema, dry)
-	if got := call(t, a.keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Keyspace: proto.String("shop")}); got.GetJson() != "" || got.GetRevision() != 0 {
+	if got := call(t, a.keyspaces.GetVSchema,
+		&controlv1.GetVSchemaRequest{Keyspace: proto.String("shop")}); got.GetJson() != "" || got.GetRevision() != 0 {
 		t.Errorf("a dry run wrote %v", got)
 	}
 	first := call(t, a.keyspaces.ApplyVSchema, apply(good))
 	got := call(t, a.keyspaces.GetVSchema, &controlv1.GetVSchemaRequest{Keyspace: proto.String("shop")})
-	if got.GetRevision() != first.GetRevision() || !strings.Contains(got.GetJson(), "customer") || got.GetUpdatedAt() == nil {
+	if got.GetRevision() != first.GetRevision() || !strings.Contains(got.GetJson(), "customer") ||
+		got.GetUpdatedAt() == nil {
 		t.Errorf("got %v", got)
 	}
 	for _, bad := range []string{
@@ -423,8 +470,10 @@ func TestRoutingRules(t *testing.T) {
 	if !strings.Contains(got.GetJson(), "shop.customer") || got.GetRevision() == 0 {
 		t.Errorf("got %v", got)
 	}
-	wantRPCError(t, connect.CodeInvalidArgument, a.cluster.ApplyRoutingRules, &controlv1.ApplyRoutingRulesRequest{Json: proto.String(`{"rulez": 1}`)})
-	wantRPCError(t, connect.CodeAborted, a.cluster.ApplyRoutingRules, &controlv1.ApplyRoutingRulesRequest{Json: &rules, Revision: proto.Int64(1)})
+	wantRPCError(t, connect.CodeInvalidArgument, a.cluster.ApplyRoutingRules,
+		&controlv1.ApplyRoutingRulesRequest{Json: proto.String(`{"rulez": 1}`)})
+	wantRPCError(t, connect.CodeAborted, a.cluster.ApplyRoutingRules,
+		&controlv1.ApplyRoutingRulesRequest{Json: &rules, Revision: proto.Int64(1)})
 }
 
 func TestApplySchema(t *testing.T) {
@@ -433,8 +482,10 @@ func TestApplySchema(t *testing.T) {
 	apply := func(sql string) *controlv1.ApplySchemaRequest {
 		return &controlv1.ApplySchemaRequest{Keyspace: proto.String("shop"), Sql: &sql}
 	}
-	got := call(t, a.keyspaces.ApplySchema, apply("CREATE TABLE a (id INT); -- the second\nCREATE TABLE b (c VARCHAR(9) DEFAULT ';');\n"))
-	if !got.GetComplete() || len(got.GetStatements()) != 2 || len(got.GetResults()) != 1 || got.GetResults()[0].GetStatementsDone() != 2 {
+	got := call(t, a.keyspaces.ApplySchema,
+		apply("CREATE TABLE a (id INT); -- the second\nCREATE TABLE b (c VARCHAR(9) DEFAULT ';');\n"))
+	if !got.GetComplete() || len(got.GetStatements()) != 2 || len(got.GetResults()) != 1 ||
+		got.GetResults()[0].GetStatementsDone() != 2 {
 		t.Errorf("got %v", got)
 	}
 	if sql := w.Inspect("zone1-101").SQL; len(sql) != 2 || !strings.HasPrefix(sql[0], "CREATE TABLE a") {
@@ -442,7 +493,8 @@ func TestApplySchema(t *testing.T) {
 	}
 	w.Do("zone1-101", func(s *orchtest.Server) { s.BreakSQL("BROKEN x") })
 	got = call(t, a.keyspaces.ApplySchema, apply("CREATE TABLE c (id INT); BROKEN x; CREATE TABLE d (id INT)"))
-	if r := got.GetResults()[0]; got.GetComplete() || r.GetStatementsDone() != 1 || !strings.Contains(r.GetError(), "1064") {
+	if r := got.GetResults()[0]; got.GetComplete() || r.GetStatementsDone() != 1 ||
+		!strings.Contains(r.GetError(), "1064") {
 		t.Errorf("got %v", got)
 	}
 	wantRPCError(t, connect.CodeInvalidArgument, a.keyspaces.ApplySchema, apply(" ; "))
@@ -459,14 +511,18 @@ func TestUsers(t *testing.T) {
 	if u := set(&controlv1.SetUserRequest{Name: proto.String("root")}); u.GetHasPassword() {
 		t.Error("a user without a password has one")
 	}
-	set(&controlv1.SetUserRequest{Name: proto.String("root"), Password: proto.String("secret"), Keyspaces: &controlv1.KeyspaceList{Names: []string{"shop"}}})
+	set(&controlv1.SetUserRequest{
+		Name: proto.String("root"), Password: proto.String("secret"),
+		Keyspaces: &controlv1.KeyspaceList{Names: []string{"shop"}},
+	})
 	// Unset fields keep their values.
 	u := set(&controlv1.SetUserRequest{Name: proto.String("root"), ReadOnly: proto.Bool(true)})
 	if !u.GetHasPassword() || !u.GetReadOnly() || len(u.GetKeyspaces()) != 1 {
 		t.Errorf("user %v", u)
 	}
 	rec, _, err := a.topo.User(t.Context(), "root")
-	if err != nil || string(rec.GetNativeHash()) != string(wire.HashNative("secret")) || string(rec.GetSha2Hash()) != string(wire.HashSHA2("secret")) || len(rec.GetEd25519Key()) != 32 {
+	if err != nil || string(rec.GetNativeHash()) != string(wire.HashNative("secret")) ||
+		string(rec.GetSha2Hash()) != string(wire.HashSHA2("secret")) || len(rec.GetEd25519Key()) != 32 {
 		t.Errorf("record %v, %v", rec, err)
 	}
 	if strings.Contains(rec.String(), "secret") {
@@ -510,11 +566,13 @@ func TestPageAndMetrics(t *testing.T) {
 	await(t, "readiness", func() bool { code, _ := get(t, a.http, a.url+"/healthz"); return code == http.StatusOK })
 	await(t, "the page with all tablets", func() bool {
 		code, body := get(t, a.http, a.url+"/")
-		return code == http.StatusOK && strings.Contains(body, "shop/0") && strings.Contains(body, "zone1-103") && strings.Contains(body, `<td class="primary">primary`)
+		return code == http.StatusOK && strings.Contains(body, "shop/0") && strings.Contains(body, "zone1-103") &&
+			strings.Contains(body, `<td class="primary">primary`)
 	})
 	await(t, "the metrics of a healthy shard", func() bool {
 		_, body := get(t, a.http, a.url+"/metrics")
-		return strings.Contains(body, `pelorus_control_shards{health="ok",keyspace="shop"} 1`) && strings.Contains(body, "pelorus_control_call_seconds")
+		return strings.Contains(body, `pelorus_control_shards{health="ok",keyspace="shop"} 1`) &&
+			strings.Contains(body, "pelorus_control_call_seconds")
 	})
 	if code, _ := get(t, a.http, a.url+"/nothing"); code != http.StatusNotFound {
 		t.Errorf("an unknown path gave %d", code)
@@ -526,7 +584,8 @@ func TestJSONOverHTTP1(t *testing.T) {
 	createShop(t, a, "0")
 	client := &http.Client{Transport: &http.Transport{}}
 	defer client.CloseIdleConnections()
-	resp, err := client.Post(a.url+"/pelorus.control.v1.KeyspaceService/ListKeyspaces", "application/json", strings.NewReader("{}"))
+	resp, err := client.Post(a.url+"/pelorus.control.v1.KeyspaceService/ListKeyspaces", "application/json",
+		strings.NewReader("{}"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -540,7 +599,8 @@ func TestJSONOverHTTP1(t *testing.T) {
 func TestGRPC(t *testing.T) {
 	a := newAPI(t, "", connect.WithGRPC())
 	createShop(t, a, "0")
-	wantRPCError(t, connect.CodeAlreadyExists, a.keyspaces.CreateKeyspace, &controlv1.CreateKeyspaceRequest{Name: proto.String("shop")})
+	wantRPCError(t, connect.CodeAlreadyExists, a.keyspaces.CreateKeyspace,
+		&controlv1.CreateKeyspaceRequest{Name: proto.String("shop")})
 }
 
 func TestToken(t *testing.T) {

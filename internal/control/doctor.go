@@ -19,7 +19,9 @@ import (
 )
 
 // RunDoctor implements the API.
-func (s clusterService) RunDoctor(ctx context.Context, req *connect.Request[controlv1.RunDoctorRequest]) (*connect.Response[controlv1.RunDoctorResponse], error) {
+func (s clusterService) RunDoctor(
+	ctx context.Context, req *connect.Request[controlv1.RunDoctorRequest],
+) (*connect.Response[controlv1.RunDoctorResponse], error) {
 	topoCtx, cancel := context.WithTimeout(ctx, topoTimeout)
 	defer cancel()
 	status, err := s.status(topoCtx, req.Msg.GetKeyspace())
@@ -29,13 +31,15 @@ func (s clusterService) RunDoctor(ctx context.Context, req *connect.Request[cont
 	f := new(doctor.Findings)
 	if _, err := s.Topo.Keyspaces(topoCtx); err != nil {
 		ctx = topoCtx // do not wait for etcd again in later reads
-		f.Add(doctor.Failure, "topology_unreachable", "cluster", errcode.Wrap(errcode.TopoUnreachable, err).Error(), "restore etcd; until then, gateways keep serving from their cached topology")
+		f.Add(doctor.Failure, "topology_unreachable", "cluster", errcode.Wrap(errcode.TopoUnreachable, err).Error(),
+			"restore etcd; until then, gateways keep serving from their cached topology")
 	} else if err := s.checkVSchemas(ctx, f); err != nil {
 		return nil, err
 	}
 	resp := &controlv1.RunDoctorResponse{TabletsChecked: proto.Uint32(0), ShardsChecked: proto.Uint32(0)}
 	if len(status.GetKeyspaces()) == 0 {
-		f.Add(doctor.Info, "no_keyspace", "cluster", "the cluster has no keyspaces", "create one: pelorus keyspace create NAME --shards ...")
+		f.Add(doctor.Info, "no_keyspace", "cluster", "the cluster has no keyspaces",
+			"create one: pelorus keyspace create NAME --shards ...")
 	}
 	for _, ks := range status.GetKeyspaces() {
 		f.CheckKeyspace(ks)
@@ -53,7 +57,9 @@ func (s clusterService) RunDoctor(ctx context.Context, req *connect.Request[cont
 		}
 	}
 	resp.Upgrade = s.checkReleases(ctx, f, status)
-	slices.SortStableFunc(f.List, func(a, b *controlv1.Finding) int { return int(b.GetSeverity()) - int(a.GetSeverity()) })
+	slices.SortStableFunc(f.List, func(a, b *controlv1.Finding) int {
+		return int(b.GetSeverity()) - int(a.GetSeverity())
+	})
 	resp.Findings = f.List
 	return connect.NewResponse(resp), nil
 }
@@ -70,18 +76,23 @@ func (s *Server) checkVSchemas(ctx context.Context, f *doctor.Findings) error {
 	}
 	_, problems := vschema.NewCluster(inputs, rules.GetJson(), 0)
 	for _, p := range problems {
-		f.Add(doctor.Failure, "vschema_problem", "cluster", p.Error(), "fix the definition and apply it with pelorus vschema apply or pelorus routing-rules apply")
+		f.Add(doctor.Failure, "vschema_problem", "cluster", p.Error(),
+			"fix the definition and apply it with pelorus vschema apply or pelorus routing-rules apply")
 	}
 	return nil
 }
 
-// checkReleases checks all components for version skew and for status fields that agents do not report.
-func (s *Server) checkReleases(ctx context.Context, f *doctor.Findings, status *controlv1.GetStatusResponse) *controlv1.Upgrade {
+// checkReleases checks all components for version skew and for status fields that agents do not
+// report.
+func (s *Server) checkReleases(
+	ctx context.Context, f *doctor.Findings, status *controlv1.GetStatusResponse,
+) *controlv1.Upgrade {
 	cluster := doctor.Cluster{Nodes: []doctor.Node{{Name: s.Name, Release: version.Version}}}
 	nodes, err := s.Topo.Nodes(ctx)
 	for _, n := range nodes {
 		if n.GetName() != s.Name {
-			cluster.Nodes = append(cluster.Nodes, doctor.Node{Name: n.GetName(), Release: n.GetRelease(), Capabilities: n.GetCapabilities().GetNames()})
+			cluster.Nodes = append(cluster.Nodes,
+				doctor.Node{Name: n.GetName(), Release: n.GetRelease(), Capabilities: n.GetCapabilities().GetNames()})
 		}
 	}
 	for _, ks := range status.GetKeyspaces() {
@@ -106,7 +117,9 @@ func (s *Server) checkReleases(ctx context.Context, f *doctor.Findings, status *
 		}
 	}
 	if n := len(advice.GetIncompleteAnalyses()); n > 0 {
-		f.Add(doctor.Info, "analyses_limited", "cluster", fmt.Sprintf("%d of %d analyses are limited because some agents do not report the facts they need", n, len(cluster.Needs)),
+		f.Add(doctor.Info, "analyses_limited", "cluster",
+			fmt.Sprintf("%d of %d analyses are limited because some agents do not report the facts they need",
+				n, len(cluster.Needs)),
 			"upgrade these agents; the orchestrator does not act on missing facts")
 	}
 	return advice
@@ -116,8 +129,10 @@ func (s *Server) checkReleases(ctx context.Context, f *doctor.Findings, status *
 func tabletRelease(shard *controlv1.ShardStatus, t *controlv1.TabletStatus) doctor.Tablet {
 	rec := t.GetTablet()
 	out := doctor.Tablet{
-		Alias: rec.GetAlias(), Shard: shard.GetKeyspace() + "/" + shard.GetName(), Primary: shard.GetShard().GetTerm() > 0 && shard.GetShard().GetPrimary() == rec.GetAlias(),
-		Healthy: shard.GetHealth() == controlv1.Health_HEALTH_OK && t.GetHealth() == controlv1.Health_HEALTH_OK, Server: serverVersion(rec.GetFlavor(), rec.GetServerVersion()),
+		Alias: rec.GetAlias(), Shard: shard.GetKeyspace() + "/" + shard.GetName(),
+		Primary: shard.GetShard().GetTerm() > 0 && shard.GetShard().GetPrimary() == rec.GetAlias(),
+		Healthy: shard.GetHealth() == controlv1.Health_HEALTH_OK && t.GetHealth() == controlv1.Health_HEALTH_OK,
+		Server:  serverVersion(rec.GetFlavor(), rec.GetServerVersion()),
 	}
 	if !t.GetStale() && t.GetStatus() != nil {
 		out.Status = t.GetStatus()

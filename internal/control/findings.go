@@ -18,7 +18,9 @@ import (
 )
 
 // ListFindings implements the API.
-func (s OrchestratorService) ListFindings(ctx context.Context, req *connect.Request[controlv1.ListFindingsRequest]) (*connect.Response[controlv1.ListFindingsResponse], error) {
+func (s OrchestratorService) ListFindings(
+	ctx context.Context, req *connect.Request[controlv1.ListFindingsRequest],
+) (*connect.Response[controlv1.ListFindingsResponse], error) {
 	scope, err := s.checkScope(ctx, &orchv1.Scope{Keyspace: req.Msg.Keyspace, Shard: req.Msg.Shard})
 	if err != nil {
 		return nil, err
@@ -58,7 +60,8 @@ func shardFindingsToProto(keyspace, shard string, v orch.View) *controlv1.ShardF
 
 func findingToProto(d decision.Decided) *controlv1.ShardFinding {
 	out := &controlv1.ShardFinding{
-		Code: proto.String(string(d.Code)), Description: &d.Description, Status: findingStatusToProto(d.Status).Enum(), Reason: &d.Reason, Since: timestampOrNil(d.Since),
+		Code: proto.String(string(d.Code)), Description: &d.Description, Status: findingStatusToProto(d.Status).Enum(),
+		Reason: &d.Reason, Since: timestampOrNil(d.Since),
 		Starts: &d.Decision.Run, BlockedReason: &d.Decision.Reason, Until: timestampOrNil(d.Decision.Until),
 	}
 	if d.Scope == analysis.TabletScope && d.Tablet != "" {
@@ -74,7 +77,9 @@ func findingToProto(d decision.Decided) *controlv1.ShardFinding {
 }
 
 func usedFactToProto(u analysis.UsedFact) *controlv1.UsedFact {
-	out := &controlv1.UsedFact{Subject: &u.Subject, Name: &u.Name, Known: &u.Known, Text: &u.Text, At: timestampOrNil(u.At)}
+	out := &controlv1.UsedFact{
+		Subject: &u.Subject, Name: &u.Name, Known: &u.Known, Text: &u.Text, At: timestampOrNil(u.At),
+	}
 	if u.Known {
 		out.Value = &u.Value
 	}

@@ -20,7 +20,9 @@ import (
 type keyspaceService struct{ *Server }
 
 // CreateKeyspace implements the API.
-func (s keyspaceService) CreateKeyspace(ctx context.Context, req *connect.Request[controlv1.CreateKeyspaceRequest]) (*connect.Response[controlv1.CreateKeyspaceResponse], error) {
+func (s keyspaceService) CreateKeyspace(
+	ctx context.Context, req *connect.Request[controlv1.CreateKeyspaceRequest],
+) (*connect.Response[controlv1.CreateKeyspaceResponse], error) {
 	m := req.Msg
 	for i, name := range m.GetShards() {
 		if err := topo.ValidateShardName(name); err != nil {
@@ -28,19 +30,23 @@ func (s keyspaceService) CreateKeyspace(ctx context.Context, req *connect.Reques
 		}
 		for _, other := range m.GetShards()[:i] {
 			if topo.ShardsOverlap(name, other) {
-				return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("shards %s and %s overlap", other, name))
+				return nil, connect.NewError(connect.CodeInvalidArgument,
+					fmt.Errorf("shards %s and %s overlap", other, name))
 			}
 		}
 	}
 	if _, ok := topov1.Durability_name[int32(m.GetDurability())]; !ok {
-		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("unknown durability %d", m.GetDurability()))
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			fmt.Errorf("unknown durability %d", m.GetDurability()))
 	}
 	if m.GetDbName() != "" {
 		if err := topo.ValidateKeyspaceName(m.GetDbName()); err != nil {
 			return nil, fmt.Errorf("database name: %w", err)
 		}
 	}
-	rec := &topov1.Keyspace{Name: proto.String(m.GetName()), Durability: m.Durability, CreatedAt: timestamppb.New(time.Now())}
+	rec := &topov1.Keyspace{
+		Name: proto.String(m.GetName()), Durability: m.Durability, CreatedAt: timestamppb.New(time.Now()),
+	}
 	if m.GetDbName() != "" {
 		rec.DbName = m.DbName
 	}
@@ -65,7 +71,9 @@ func (s keyspaceService) CreateKeyspace(ctx context.Context, req *connect.Reques
 }
 
 // ListKeyspaces implements the API.
-func (s keyspaceService) ListKeyspaces(ctx context.Context, _ *connect.Request[controlv1.ListKeyspacesRequest]) (*connect.Response[controlv1.ListKeyspacesResponse], error) {
+func (s keyspaceService) ListKeyspaces(
+	ctx context.Context, _ *connect.Request[controlv1.ListKeyspacesRequest],
+) (*connect.Response[controlv1.ListKeyspacesResponse], error) {
 	names, err := s.Topo.Keyspaces(ctx)
 	if err != nil {
 		return nil, err
@@ -85,7 +93,9 @@ func (s keyspaceService) ListKeyspaces(ctx context.Context, _ *connect.Request[c
 }
 
 // GetKeyspace implements the API.
-func (s keyspaceService) GetKeyspace(ctx context.Context, req *connect.Request[controlv1.GetKeyspaceRequest]) (*connect.Response[controlv1.GetKeyspaceResponse], error) {
+func (s keyspaceService) GetKeyspace(
+	ctx context.Context, req *connect.Request[controlv1.GetKeyspaceRequest],
+) (*connect.Response[controlv1.GetKeyspaceResponse], error) {
 	rec, err := s.keyspace(ctx, req.Msg.GetName())
 	if err != nil {
 		return nil, err
@@ -110,13 +120,16 @@ func (s *Server) keyspace(ctx context.Context, name string) (*topov1.Keyspace, e
 }
 
 // UpdateKeyspace implements the API.
-func (s keyspaceService) UpdateKeyspace(ctx context.Context, req *connect.Request[controlv1.UpdateKeyspaceRequest]) (*connect.Response[controlv1.UpdateKeyspaceResponse], error) {
+func (s keyspaceService) UpdateKeyspace(
+	ctx context.Context, req *connect.Request[controlv1.UpdateKeyspaceRequest],
+) (*connect.Response[controlv1.UpdateKeyspaceResponse], error) {
 	m := req.Msg
 	if _, err := s.keyspace(ctx, m.GetName()); err != nil {
 		return nil, err
 	}
 	if m.Durability == nil || topov1.Durability_name[int32(m.GetDurability())] == "" {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("nothing to change: specify a durability policy"))
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			errors.New("nothing to change: specify a durability policy"))
 	}
 	var out *topov1.Keyspace
 	err := s.Topo.UpdateKeyspace(ctx, m.GetName(), func(rec *topov1.Keyspace) error {
@@ -131,7 +144,9 @@ func (s keyspaceService) UpdateKeyspace(ctx context.Context, req *connect.Reques
 }
 
 // DeleteKeyspace implements the API.
-func (s keyspaceService) DeleteKeyspace(ctx context.Context, req *connect.Request[controlv1.DeleteKeyspaceRequest]) (*connect.Response[controlv1.DeleteKeyspaceResponse], error) {
+func (s keyspaceService) DeleteKeyspace(
+	ctx context.Context, req *connect.Request[controlv1.DeleteKeyspaceRequest],
+) (*connect.Response[controlv1.DeleteKeyspaceResponse], error) {
 	m := req.Msg
 	if _, err := s.keyspace(ctx, m.GetName()); err != nil {
 		return nil, err
@@ -145,7 +160,8 @@ func (s keyspaceService) DeleteKeyspace(ctx context.Context, req *connect.Reques
 		return nil, err
 	}
 	if len(shards)+len(tablets) > 0 && !m.GetRecursive() {
-		return nil, errcode.New(errcode.RecordInUse, "keyspace", m.GetName(), fmt.Sprintf("%d shards and %d tablets; --recursive deletes their records too", len(shards), len(tablets)))
+		return nil, errcode.New(errcode.RecordInUse, "keyspace", m.GetName(),
+			fmt.Sprintf("%d shards and %d tablets; --recursive deletes their records too", len(shards), len(tablets)))
 	}
 	if err := s.deleteShards(ctx, shards, true, m.GetForce()); err != nil {
 		return nil, err

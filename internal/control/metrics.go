@@ -16,9 +16,11 @@ type shardCollector struct {
 
 func newShardCollector(s *Server) *shardCollector {
 	return &shardCollector{
-		server:  s,
-		shards:  prometheus.NewDesc("pelorus_control_shards", "Number of shards by keyspace and health.", []string{"keyspace", "health"}, nil),
-		tablets: prometheus.NewDesc("pelorus_control_tablets", "Number of tablets by keyspace and health.", []string{"keyspace", "health"}, nil),
+		server: s,
+		shards: prometheus.NewDesc("pelorus_control_shards", "Number of shards by keyspace and health.",
+			[]string{"keyspace", "health"}, nil),
+		tablets: prometheus.NewDesc("pelorus_control_tablets", "Number of tablets by keyspace and health.",
+			[]string{"keyspace", "health"}, nil),
 	}
 }
 

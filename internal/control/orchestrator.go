@@ -37,7 +37,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// orchestrator groups the background components of a control node. They monitor all tablets, divide shard ownership with the other nodes, detect failures and run workflows.
+// orchestrator groups the background components of a control node. They monitor all tablets, divide
+// shard ownership with the other nodes, detect failures and run workflows.
 type orchestrator struct {
 	fleet     *discovery.Fleet
 	member    *orch.Member
@@ -55,10 +56,13 @@ type node struct {
 }
 
 // newOrchestrator creates an orchestrator without starting it.
-func newOrchestrator(cfg Config, n node, tp *topo.Topo, dialer *discovery.Dialer, log *slog.Logger) (*orchestrator, error) {
+func newOrchestrator(
+	cfg Config, n node, tp *topo.Topo, dialer *discovery.Dialer, log *slog.Logger,
+) (*orchestrator, error) {
 	o := &orchestrator{fleet: discovery.NewFleet(tp, dialer, log), hooks: n.hooks, observe: cfg.Observe}
 	rec := &orchv1.ControlNode{
-		Name: &n.name, Address: &n.address, Release: proto.String(version.Version), StartedAt: timestamppb.Now(), Capabilities: &orchv1.Capabilities{},
+		Name: &n.name, Address: &n.address, Release: proto.String(version.Version), StartedAt: timestamppb.Now(),
+		Capabilities: &orchv1.Capabilities{},
 	}
 	if !cfg.Observe {
 		rec.Capabilities.Names = []string{orch.CapabilityOrchestrator}
@@ -66,13 +70,15 @@ func newOrchestrator(cfg Config, n node, tp *topo.Topo, dialer *discovery.Dialer
 	o.member = orch.NewMember(tp, rec, log)
 	var err error
 	o.workflows, err = run.New(run.Config{
-		Topo: tp, Owner: n.name, Kinds: workflowKinds(n, tp, dialer), ShouldTakeOver: o.shouldTakeOver, Admit: o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
+		Topo: tp, Owner: n.name, Kinds: workflowKinds(n, tp, dialer), ShouldTakeOver: o.shouldTakeOver,
+		Admit: o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("control: %w", err)
 	}
 	o.loop, err = orch.New(orch.Config{
-		Name: n.name, Release: version.Version, Topo: tp, Fleet: o.fleet, Ownership: o.member, Workflows: o.workflows, Journal: o.workflows.Journal(),
+		Name: n.name, Release: version.Version, Topo: tp, Fleet: o.fleet, Ownership: o.member, Workflows: o.workflows,
+		Journal: o.workflows.Journal(),
 		Servers: orch.Prober{Login: n.accounts.DBA}, Hooks: o.hooks, Log: log,
 	})
 	if err != nil {
@@ -93,13 +99,16 @@ func workflowKinds(n node, tp *topo.Topo, dialer *discovery.Dialer) []run.Kind {
 		rejoin.Kinds(rejoin.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version}),
 		reshard.Kinds(migrateDeps),
 		materialize.Kinds(migrateDeps),
-		movetables.Kinds(movetables.Deps{Deps: migrateDeps, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User}, VSchema: compiled}),
+		movetables.Kinds(movetables.Deps{
+			Deps: migrateDeps, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User}, VSchema: compiled,
+		}),
 		backfill.Kinds(backfill.Deps{Deps: migrateDeps, VSchema: compiled}),
 		verify.Kinds(verify.Deps{Topo: tp, Login: n.accounts.Stream, VSchema: compiled}),
 	)
 }
 
-// fence returns a function that makes a server read-only directly, bypassing its agent. It returns nil without DBA credentials.
+// fence returns a function that makes a server read-only directly, bypassing its agent. It returns
+// nil without DBA credentials.
 func (n node) fence() func(context.Context, *topov1.Tablet) (bool, error) {
 	if n.accounts.DBA.User == "" {
 		return nil
@@ -127,7 +136,8 @@ func serverAddr(t *topov1.Tablet) string {
 	return net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
 }
 
-// shouldTakeOver reports whether this node should take over a workflow that no node is running. It takes over workflows on its own shards and those that the shard's owner leaves unattended.
+// shouldTakeOver reports whether this node should take over a workflow that no node is running. It
+// takes over workflows on its own shards and those that the shard's owner leaves unattended.
 func (o *orchestrator) shouldTakeOver(w *workflowv1.Workflow, idle time.Duration) bool {
 	ownershipKey := w.GetId()
 	for _, claim := range w.GetClaims() {

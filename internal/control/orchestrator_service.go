@@ -9,12 +9,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// ShardAnalyses provides this node's latest analysis of each shard. orch.Orchestrator implements it.
+// ShardAnalyses provides this node's latest analysis of each shard. orch.Orchestrator implements
+// it.
 type ShardAnalyses interface {
 	Shard(keyspace, shard string) (orch.View, bool)
 }
 
-// OrchestratorService implements the API for findings, recoveries and recovery policy. It reads findings from the orchestrator and recoveries from the journal. Package policy validates policy changes.
+// OrchestratorService implements the API for findings, recoveries and recovery policy. It reads
+// findings from the orchestrator and recoveries from the journal. Package policy validates policy
+// changes.
 type OrchestratorService struct {
 	// Node is this control node's name.
 	Node    string

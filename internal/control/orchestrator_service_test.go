@@ -38,7 +38,8 @@ func (l fakeAnalyses) Shard(keyspace, shard string) (orch.View, bool) {
 	return v, ok
 }
 
-// orchFixture is a service with an in-memory store and a fixed clock. It has the keyspace shop with shards -80 and 80-.
+// orchFixture is a service with an in-memory store and a fixed clock. It has the keyspace shop with
+// shards -80 and 80-.
 type orchFixture struct {
 	control.OrchestratorService
 	now time.Time
@@ -73,7 +74,9 @@ func newOrchFixture(t *testing.T, l fakeAnalyses) *orchFixture {
 }
 
 // mustCall calls a method that must succeed.
-func mustCall[Req, Res any](t *testing.T, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req) *Res {
+func mustCall[Req, Res any](
+	t *testing.T, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req,
+) *Res {
 	t.Helper()
 	res, err := f(t.Context(), connect.NewRequest(req))
 	if err != nil {
@@ -83,7 +86,10 @@ func mustCall[Req, Res any](t *testing.T, f func(context.Context, *connect.Reque
 }
 
 // wantErrorCode calls a method that must fail with code. Code 0 accepts any error.
-func wantErrorCode[Req, Res any](t *testing.T, code errcode.Code, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error), req *Req) {
+func wantErrorCode[Req, Res any](
+	t *testing.T, code errcode.Code, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error),
+	req *Req,
+) {
 	t.Helper()
 	_, err := f(t.Context(), connect.NewRequest(req))
 	if e, ok := errcode.Of(err); err == nil || code != 0 && (!ok || e.Code() != code) {
@@ -104,9 +110,14 @@ func packSpec(t *testing.T, m proto.Message) *anypb.Any {
 func (b *orchFixture) put(t *testing.T, id, shard string, state workflowv1.State, began, ended time.Duration) {
 	t.Helper()
 	w := &workflowv1.Workflow{
-		Id: &id, Kind: proto.String("emergency_reparent"), State: &state, Title: proto.String("replace the primary"), CreatedBy: proto.String("orchestrator on c1"),
-		Spec:      packSpec(t, &orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: &shard, Term: proto.Uint64(7), Cause: proto.String("primary_server_dead"), Statements: []string{"zone1-102 answers"}}),
-		CreatedAt: timestamppb.New(b.now.Add(began)), UpdatedAt: timestamppb.New(b.now.Add(ended)), Owner: &workflowv1.Owner{Name: proto.String("c2")},
+		Id: &id, Kind: proto.String("emergency_reparent"), State: &state, Title: proto.String("replace the primary"),
+		CreatedBy: proto.String("orchestrator on c1"),
+		Spec: packSpec(t, &orchv1.RecoverySpec{
+			Keyspace: proto.String("shop"), Shard: &shard, Term: proto.Uint64(7),
+			Cause: proto.String("primary_server_dead"), Statements: []string{"zone1-102 answers"},
+		}),
+		CreatedAt: timestamppb.New(b.now.Add(began)), UpdatedAt: timestamppb.New(b.now.Add(ended)),
+		Owner:    &workflowv1.Owner{Name: proto.String("c2")},
 		Evidence: &workflowv1.Evidence{Decision: proto.String("frozen by ann")},
 	}
 	if state == workflowv1.State_STATE_FAILED {
@@ -140,7 +151,8 @@ func TestListRecoveries(t *testing.T) {
 	b.put(t, "shop.c", "-80", stateDeclined, -time.Hour, -time.Hour)
 	b.put(t, "shop.d", "-80", stateRunning, -4*time.Hour, -time.Minute)
 	other := &workflowv1.Workflow{
-		Id: proto.String("shop.move"), Kind: proto.String("reshard"), State: stateDone.Enum(), Spec: packSpec(t, &orchv1.Scope{}), CreatedAt: timestamppb.New(b.now), UpdatedAt: timestamppb.New(b.now),
+		Id: proto.String("shop.move"), Kind: proto.String("reshard"), State: stateDone.Enum(),
+		Spec: packSpec(t, &orchv1.Scope{}), CreatedAt: timestamppb.New(b.now), UpdatedAt: timestamppb.New(b.now),
 	}
 	if err := b.Topo.AddFinishedWorkflow(t.Context(), other); err != nil {
 		t.Fatal(err)
@@ -151,11 +163,17 @@ func TestListRecoveries(t *testing.T) {
 		want string
 	}{
 		{&controlv1.ListRecoveriesRequest{}, "shop.c shop.b shop.a shop.d"},
-		{&controlv1.ListRecoveriesRequest{Keyspace: proto.String("shop"), Shard: proto.String("-80")}, "shop.c shop.a shop.d"},
-		{&controlv1.ListRecoveriesRequest{Keyspace: proto.String("shop"), Since: timestamppb.New(b.now.Add(time.Hour)), Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()}, ""},
-		{&controlv1.ListRecoveriesRequest{Since: timestamppb.New(b.now.Add(-150 * time.Minute))}, "shop.c shop.b shop.d"},
+		{&controlv1.ListRecoveriesRequest{Keyspace: proto.String("shop"), Shard: proto.String("-80")},
+			"shop.c shop.a shop.d"},
+		{&controlv1.ListRecoveriesRequest{
+			Keyspace: proto.String("shop"), Since: timestamppb.New(b.now.Add(time.Hour)),
+			Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum(),
+		}, ""},
+		{&controlv1.ListRecoveriesRequest{Since: timestamppb.New(b.now.Add(-150 * time.Minute))},
+			"shop.c shop.b shop.d"},
 		{&controlv1.ListRecoveriesRequest{Outcome: run}, "shop.b shop.a shop.d"},
-		{&controlv1.ListRecoveriesRequest{Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()}, "shop.c"},
+		{&controlv1.ListRecoveriesRequest{Outcome: controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()},
+			"shop.c"},
 		{&controlv1.ListRecoveriesRequest{Action: proto.String("rejoin")}, ""},
 	}
 	for _, tt := range tests {
@@ -168,16 +186,19 @@ func TestListRecoveries(t *testing.T) {
 		}
 	}
 	wantErrorCode(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Shard: proto.String("-80")})
-	wantErrorCode(t, errcode.RecordMissing, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Keyspace: proto.String("other")})
+	wantErrorCode(t, errcode.RecordMissing, b.ListRecoveries,
+		&controlv1.ListRecoveriesRequest{Keyspace: proto.String("other")})
 	wantErrorCode(t, 0, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Action: proto.String("failover")})
 	byID := map[string]*controlv1.Recovery{}
 	for _, r := range mustCall(t, b.ListRecoveries, &controlv1.ListRecoveriesRequest{}).GetRecoveries() {
 		byID[r.GetId()] = r
 	}
-	if r := byID["shop.c"]; r.GetReason() != "frozen by ann" || r.GetCause() != "primary_server_dead" || r.Acknowledged != nil {
+	if r := byID["shop.c"]; r.GetReason() != "frozen by ann" || r.GetCause() != "primary_server_dead" ||
+		r.Acknowledged != nil {
 		t.Errorf("declined: %v", r)
 	}
-	if r := byID["shop.b"]; r.GetReason() != "no replica answers" || r.Acknowledged == nil || r.GetAcknowledged() || r.GetNode() != "c2" {
+	if r := byID["shop.b"]; r.GetReason() != "no replica answers" || r.Acknowledged == nil || r.GetAcknowledged() ||
+		r.GetNode() != "c2" {
 		t.Errorf("failed: %v", r)
 	}
 	if r := byID["shop.a"]; r.GetReason() != "it is not open" {
@@ -187,7 +208,8 @@ func TestListRecoveries(t *testing.T) {
 		t.Errorf("running: %v", r)
 	}
 	shown := mustCall(t, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: proto.String("shop.b")})
-	if shown.GetWorkflow().GetId() != "shop.b" || shown.GetRecovery().GetTerm() != 7 || len(shown.GetStatements()) != 1 {
+	if shown.GetWorkflow().GetId() != "shop.b" || shown.GetRecovery().GetTerm() != 7 ||
+		len(shown.GetStatements()) != 1 {
 		t.Errorf("%v", shown)
 	}
 	wantErrorCode(t, errcode.RecordMissing, b.GetRecovery, &controlv1.GetRecoveryRequest{Id: proto.String("shop.move")})
@@ -205,15 +227,20 @@ func TestAllowRecovery(t *testing.T) {
 	b.put(t, "shop.b", "-80", stateFailed, -time.Second, time.Second) // the writer's clock is ahead
 	b.put(t, "shop.c", "80-", stateDone, -time.Hour, -time.Hour)
 	wantErrorCode(t, errcode.RefusedByState, b.AcknowledgeRecovery, shard("80-"))
-	wantErrorCode(t, errcode.RefusedByState, b.AcknowledgeRecovery, &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.c"), By: by})
-	wantErrorCode(t, errcode.RecordMissing, b.AcknowledgeRecovery, &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.x"), By: by})
+	wantErrorCode(t, errcode.RefusedByState, b.AcknowledgeRecovery,
+		&controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.c"), By: by})
+	wantErrorCode(t, errcode.RecordMissing, b.AcknowledgeRecovery,
+		&controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.x"), By: by})
 	wantErrorCode(t, errcode.RecordMissing, b.AcknowledgeRecovery, shard("c0-"))
-	wantErrorCode(t, errcode.PolicyInvalid, b.AcknowledgeRecovery, &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.a")})
+	wantErrorCode(t, errcode.PolicyInvalid, b.AcknowledgeRecovery,
+		&controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.a")})
 	got := mustCall(t, b.AcknowledgeRecovery, &controlv1.AcknowledgeRecoveryRequest{Id: proto.String("shop.a"), By: by})
-	if len(got.GetRecoveries()) != 2 || got.GetAcknowledgement().GetShard() != "-80" || got.GetAcknowledgement().GetBy() != "ann" {
+	if len(got.GetRecoveries()) != 2 || got.GetAcknowledgement().GetShard() != "-80" ||
+		got.GetAcknowledgement().GetBy() != "ann" {
 		t.Errorf("%v", got)
 	}
-	for _, r := range mustCall(t, b.ListRecoveries, &controlv1.ListRecoveriesRequest{Keyspace: proto.String("shop"), Shard: proto.String("-80")}).GetRecoveries() {
+	for _, r := range mustCall(t, b.ListRecoveries,
+		&controlv1.ListRecoveriesRequest{Keyspace: proto.String("shop"), Shard: proto.String("-80")}).GetRecoveries() {
 		if !r.GetAcknowledged() {
 			t.Errorf("%s is not acknowledged", r.GetId())
 		}
@@ -227,17 +254,23 @@ func TestModesAndMaintenance(t *testing.T) {
 	shard := &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("-80")}
 	mustCall(t, b.SetMode, &controlv1.SetModeRequest{Scope: shop, Observe: proto.Bool(true), By: by})
 	mustCall(t, b.SetMode, &controlv1.SetModeRequest{Scope: shard, Observe: proto.Bool(false), By: by})
-	if got := mustCall(t, b.GetPolicy, &controlv1.GetPolicyRequest{}).GetModes(); len(got) != 2 || !got[0].GetObserve() || got[1].GetObserve() {
+	if got := mustCall(t, b.GetPolicy, &controlv1.GetPolicyRequest{}).GetModes(); len(got) != 2 ||
+		!got[0].GetObserve() || got[1].GetObserve() {
 		t.Errorf("modes %v", got)
 	}
 	if got := mustCall(t, b.SetMode, &controlv1.SetModeRequest{Scope: shop, By: by}).GetModes(); len(got) != 1 {
 		t.Errorf("modes %v", got)
 	}
-	wantErrorCode(t, errcode.RecordMissing, b.SetMode, &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: proto.String("none")}, By: by})
-	wantErrorCode(t, errcode.RecordMissing, b.SetMode, &controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("c0-")}, By: by})
+	wantErrorCode(t, errcode.RecordMissing, b.SetMode,
+		&controlv1.SetModeRequest{Scope: &orchv1.Scope{Keyspace: proto.String("none")}, By: by})
+	wantErrorCode(t, errcode.RecordMissing, b.SetMode, &controlv1.SetModeRequest{
+		Scope: &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("c0-")}, By: by,
+	})
 
 	start := func(s *orchv1.Scope, change func(*controlv1.StartMaintenanceRequest)) *controlv1.StartMaintenanceRequest {
-		req := &controlv1.StartMaintenanceRequest{Scope: s, Duration: durationpb.New(time.Hour), Owner: by, Reason: proto.String("disks")}
+		req := &controlv1.StartMaintenanceRequest{
+			Scope: s, Duration: durationpb.New(time.Hour), Owner: by, Reason: proto.String("disks"),
+		}
 		if change != nil {
 			change(req)
 		}
@@ -247,16 +280,23 @@ func TestModesAndMaintenance(t *testing.T) {
 	second := mustCall(t, b.StartMaintenance, start(nil, func(r *controlv1.StartMaintenanceRequest) {
 		r.Duration, r.Until, r.Freeze = nil, timestamppb.New(b.now.Add(2*time.Hour)), proto.Bool(true)
 	})).GetWindow()
-	if !first.GetUntil().AsTime().Equal(b.now.Add(time.Hour)) || first.GetFreeze() || !second.GetFreeze() || first.GetId() == second.GetId() {
+	if !first.GetUntil().AsTime().Equal(b.now.Add(time.Hour)) || first.GetFreeze() || !second.GetFreeze() ||
+		first.GetId() == second.GetId() {
 		t.Errorf("windows %v, %v", first, second)
 	}
-	wantErrorCode(t, 0, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Until = timestamppb.New(b.now.Add(time.Hour)) }))
-	wantErrorCode(t, 0, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Duration = nil }))
-	wantErrorCode(t, errcode.PolicyInvalid, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Reason = nil }))
-	wantErrorCode(t, errcode.PolicyInvalid, b.StartMaintenance, start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Duration = durationpb.New(1000 * time.Hour) }))
-	wantErrorCode(t, errcode.RecordMissing, b.EndMaintenance, &controlv1.EndMaintenanceRequest{Id: proto.String("m0"), By: by})
+	wantErrorCode(t, 0, b.StartMaintenance,
+		start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Until = timestamppb.New(b.now.Add(time.Hour)) }))
+	wantErrorCode(t, 0, b.StartMaintenance,
+		start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Duration = nil }))
+	wantErrorCode(t, errcode.PolicyInvalid, b.StartMaintenance,
+		start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Reason = nil }))
+	wantErrorCode(t, errcode.PolicyInvalid, b.StartMaintenance,
+		start(shop, func(r *controlv1.StartMaintenanceRequest) { r.Duration = durationpb.New(1000 * time.Hour) }))
+	wantErrorCode(t, errcode.RecordMissing, b.EndMaintenance,
+		&controlv1.EndMaintenanceRequest{Id: proto.String("m0"), By: by})
 	b.now = b.now.Add(90 * time.Minute)
-	if got := mustCall(t, b.GetPolicy, &controlv1.GetPolicyRequest{}).GetWindows(); len(got) != 1 || got[0].GetId() != second.GetId() {
+	if got := mustCall(t, b.GetPolicy, &controlv1.GetPolicyRequest{}).GetWindows(); len(got) != 1 ||
+		got[0].GetId() != second.GetId() {
 		t.Errorf("an expired window is listed: %v", got)
 	}
 	mustCall(t, b.EndMaintenance, &controlv1.EndMaintenanceRequest{Id: second.Id, By: by})
@@ -269,18 +309,26 @@ func TestListFindings(t *testing.T) {
 	at := time.Date(2026, 11, 21, 11, 59, 59, 0, time.UTC)
 	decided := decision.Decided{
 		Finding: analysis.Finding{
-			Code: "primary_server_dead", Scope: analysis.ShardScope, Tablet: "zone1-101", Description: "it is dead", Status: analysis.Repair, Reason: "all is known", Action: analysis.EmergencyReparent,
+			Code: "primary_server_dead", Scope: analysis.ShardScope, Tablet: "zone1-101", Description: "it is dead",
+			Status: analysis.Repair, Reason: "all is known", Action: analysis.EmergencyReparent,
 			Facts: []analysis.UsedFact{
-				{Subject: "zone1-101", Name: "server.running", Text: "false (zone1-101 at ...)", Known: true, Value: "false", Source: "zone1-101", At: at},
+				{
+					Subject: "zone1-101", Name: "server.running", Text: "false (zone1-101 at ...)", Known: true,
+					Value: "false", Source: "zone1-101", At: at,
+				},
 				{Subject: "zone1-102", Name: "replication.receiver", Text: "unknown: never reported"},
 			},
 		},
 		Since: at, Decision: recovery.Decision{Reason: "frozen by ann", Until: at.Add(time.Hour)},
 	}
 	tabletFinding := decided
-	tabletFinding.Code, tabletFinding.Scope, tabletFinding.Action, tabletFinding.Since, tabletFinding.Status = "host_paused", analysis.TabletScope, analysis.NoRecovery, time.Time{}, analysis.Observed
+	tabletFinding.Code, tabletFinding.Scope, tabletFinding.Action, tabletFinding.Since, tabletFinding.Status =
+		"host_paused", analysis.TabletScope, analysis.NoRecovery, time.Time{}, analysis.Observed
 	b := newOrchFixture(t, fakeAnalyses{
-		"shop/-80": {At: at, NotOwnerReason: "c2 acts", Findings: []decision.Decided{decided, tabletFinding}, Input: decision.Input{History: recovery.History{Running: fact.Known("", at, "topology")}}},
+		"shop/-80": {
+			At: at, NotOwnerReason: "c2 acts", Findings: []decision.Decided{decided, tabletFinding},
+			Input: decision.Input{History: recovery.History{Running: fact.Known("", at, "topology")}},
+		},
 	})
 	got := mustCall(t, b.ListFindings, &controlv1.ListFindingsRequest{})
 	if got.GetNode() != "c1" || len(got.GetShards()) != 2 || got.GetShards()[0].GetShard() != "-80" {
@@ -294,18 +342,24 @@ func TestListFindings(t *testing.T) {
 		t.Errorf("%v", s)
 	}
 	f, other := s.GetFindings()[0], s.GetFindings()[1]
-	if f.Tablet != nil || f.GetStatus() != controlv1.FindingStatus_FINDING_STATUS_REPAIR || f.GetStarts() || f.GetBlockedReason() != "frozen by ann" || f.GetAction() != "emergency_reparent" || f.GetUntil() == nil {
+	if f.Tablet != nil || f.GetStatus() != controlv1.FindingStatus_FINDING_STATUS_REPAIR || f.GetStarts() ||
+		f.GetBlockedReason() != "frozen by ann" || f.GetAction() != "emergency_reparent" || f.GetUntil() == nil {
 		t.Errorf("%v", f)
 	}
-	if other.GetTablet() != "zone1-101" || other.Action != nil || other.Since != nil || other.GetStatus() != controlv1.FindingStatus_FINDING_STATUS_OBSERVED {
+	if other.GetTablet() != "zone1-101" || other.Action != nil || other.Since != nil ||
+		other.GetStatus() != controlv1.FindingStatus_FINDING_STATUS_OBSERVED {
 		t.Errorf("%v", other)
 	}
-	if a, u := f.GetFacts()[0], f.GetFacts()[1]; a.GetValue() != "false" || a.GetSource() != "zone1-101" || a.At == nil || u.Value != nil || u.At != nil || u.GetKnown() {
+	if a, u := f.GetFacts()[0], f.GetFacts()[1]; a.GetValue() != "false" || a.GetSource() != "zone1-101" ||
+		a.At == nil || u.Value != nil || u.At != nil || u.GetKnown() {
 		t.Errorf("facts %v, %v", a, u)
 	}
-	if one := mustCall(t, b.ListFindings, &controlv1.ListFindingsRequest{Keyspace: proto.String("shop"), Shard: proto.String("80-")}); len(one.GetShards()) != 1 {
+	if one := mustCall(t, b.ListFindings, &controlv1.ListFindingsRequest{
+		Keyspace: proto.String("shop"), Shard: proto.String("80-"),
+	}); len(one.GetShards()) != 1 {
 		t.Errorf("%v", one)
 	}
-	wantErrorCode(t, errcode.RecordMissing, b.ListFindings, &controlv1.ListFindingsRequest{Keyspace: proto.String("none")})
+	wantErrorCode(t, errcode.RecordMissing, b.ListFindings,
+		&controlv1.ListFindingsRequest{Keyspace: proto.String("none")})
 	wantErrorCode(t, errcode.RefusedByState, newOrchFixture(t, nil).ListFindings, &controlv1.ListFindingsRequest{})
 }

@@ -26,7 +26,8 @@ const (
 	eventMaintenanceEnded   obs.EventName = "maintenance_ended"
 )
 
-// checkScope validates a scope and checks that its keyspace and shard exist. A window for a nonexistent shard would protect nothing.
+// checkScope validates a scope and checks that its keyspace and shard exist. A window for a
+// nonexistent shard would protect nothing.
 func (s OrchestratorService) checkScope(ctx context.Context, requested *orchv1.Scope) (*orchv1.Scope, error) {
 	scope, err := policy.CheckScope(requested)
 	if err != nil || scope.Keyspace == nil {
@@ -55,17 +56,23 @@ func scopeAttr(s *orchv1.Scope) slog.Attr {
 }
 
 // GetPolicy implements the API.
-func (s OrchestratorService) GetPolicy(ctx context.Context, _ *connect.Request[controlv1.GetPolicyRequest]) (*connect.Response[controlv1.GetPolicyResponse], error) {
+func (s OrchestratorService) GetPolicy(
+	ctx context.Context, _ *connect.Request[controlv1.GetPolicyRequest],
+) (*connect.Response[controlv1.GetPolicyResponse], error) {
 	p, _, err := s.Topo.Policy(ctx)
 	if err != nil {
 		return nil, err
 	}
 	policy.Prune(p, s.Now())
-	return connect.NewResponse(&controlv1.GetPolicyResponse{Modes: p.GetModes(), Windows: p.GetWindows(), Acknowledgements: p.GetAcknowledgements()}), nil
+	return connect.NewResponse(&controlv1.GetPolicyResponse{
+		Modes: p.GetModes(), Windows: p.GetWindows(), Acknowledgements: p.GetAcknowledgements(),
+	}), nil
 }
 
 // SetMode implements the API.
-func (s OrchestratorService) SetMode(ctx context.Context, req *connect.Request[controlv1.SetModeRequest]) (*connect.Response[controlv1.SetModeResponse], error) {
+func (s OrchestratorService) SetMode(
+	ctx context.Context, req *connect.Request[controlv1.SetModeRequest],
+) (*connect.Response[controlv1.SetModeResponse], error) {
 	scope, err := s.checkScope(ctx, req.Msg.GetScope())
 	if err != nil {
 		return nil, err
@@ -92,10 +99,13 @@ func (s OrchestratorService) SetMode(ctx context.Context, req *connect.Request[c
 }
 
 // StartMaintenance implements the API.
-func (s OrchestratorService) StartMaintenance(ctx context.Context, req *connect.Request[controlv1.StartMaintenanceRequest]) (*connect.Response[controlv1.StartMaintenanceResponse], error) {
+func (s OrchestratorService) StartMaintenance(
+	ctx context.Context, req *connect.Request[controlv1.StartMaintenanceRequest],
+) (*connect.Response[controlv1.StartMaintenanceResponse], error) {
 	m := req.Msg
 	if (m.GetUntil() == nil) == (m.GetDuration() == nil) {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("specify either an end time or a duration for the maintenance window"))
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			errors.New("specify either an end time or a duration for the maintenance window"))
 	}
 	scope, err := s.checkScope(ctx, m.GetScope())
 	if err != nil {
@@ -115,12 +125,15 @@ func (s OrchestratorService) StartMaintenance(ctx context.Context, req *connect.
 	if err != nil {
 		return nil, err
 	}
-	obs.Event(ctx, s.Log, eventMaintenanceStarted, scopeAttr(scope), slog.String("id", w.GetId()), slog.Bool("freeze", w.GetFreeze()),
-		slog.Time("until", w.GetUntil().AsTime()), slog.String("owner", w.GetOwner()), slog.String("reason", w.GetReason()))
+	obs.Event(ctx, s.Log, eventMaintenanceStarted, scopeAttr(scope), slog.String("id", w.GetId()),
+		slog.Bool("freeze", w.GetFreeze()),
+		slog.Time("until", w.GetUntil().AsTime()), slog.String("owner", w.GetOwner()),
+		slog.String("reason", w.GetReason()))
 	return connect.NewResponse(&controlv1.StartMaintenanceResponse{Window: w}), nil
 }
 
-// newWindowID returns a short random ID that is easy to type. A duplicate is rejected when the window is added.
+// newWindowID returns a short random ID that is easy to type. A duplicate is rejected when the
+// window is added.
 func newWindowID() string {
 	var b [3]byte
 	_, _ = rand.Read(b[:]) // never fails
@@ -128,7 +141,9 @@ func newWindowID() string {
 }
 
 // EndMaintenance implements the API.
-func (s OrchestratorService) EndMaintenance(ctx context.Context, req *connect.Request[controlv1.EndMaintenanceRequest]) (*connect.Response[controlv1.EndMaintenanceResponse], error) {
+func (s OrchestratorService) EndMaintenance(
+	ctx context.Context, req *connect.Request[controlv1.EndMaintenanceRequest],
+) (*connect.Response[controlv1.EndMaintenanceResponse], error) {
 	var w *orchv1.Window
 	err := s.Topo.UpdatePolicy(ctx, func(p *orchv1.Policy) (err error) {
 		w, err = policy.CloseWindow(p, req.Msg.GetId(), s.Now())
@@ -137,6 +152,7 @@ func (s OrchestratorService) EndMaintenance(ctx context.Context, req *connect.Re
 	if err != nil {
 		return nil, err
 	}
-	obs.Event(ctx, s.Log, eventMaintenanceEnded, scopeAttr(w.GetScope()), slog.String("id", w.GetId()), slog.String("by", req.Msg.GetBy()))
+	obs.Event(ctx, s.Log, eventMaintenanceEnded, scopeAttr(w.GetScope()), slog.String("id", w.GetId()),
+		slog.String("by", req.Msg.GetBy()))
 	return connect.NewResponse(&controlv1.EndMaintenanceResponse{Window: w}), nil
 }

@@ -42,7 +42,8 @@ func (q *quorumStore) List(ctx context.Context, prefix string) ([]topo.KV, int64
 	return q.Store.List(ctx, prefix)
 }
 
-// TestWithoutQuorum checks that the calls operators use during an outage return promptly and name the topology as the cause.
+// TestWithoutQuorum checks that the calls operators use during an outage return promptly and name
+// the topology as the cause.
 func TestWithoutQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &quorumStore{Store: mem.New()}
@@ -63,11 +64,14 @@ func TestWithoutQuorum(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		h := control.New(control.Parts{Topo: tp, Fleet: watch, Agents: dialer, Log: log, Name: "test", Workflows: runner}).Handler()
+		h := control.New(control.Parts{
+			Topo: tp, Fleet: watch, Agents: dialer, Log: log, Name: "test", Workflows: runner,
+		}).Handler()
 		<-watch.Listed()
 		store.lost.Store(true)
 		for procedure, want := range map[string]string{
-			"ClusterService/RunDoctor": "topology_unreachable", "OrchestratorService/GetPolicy": "PLR1701", "WorkflowService/ListWorkflows": "PLR1701",
+			"ClusterService/RunDoctor": "topology_unreachable", "OrchestratorService/GetPolicy": "PLR1701",
+			"WorkflowService/ListWorkflows": "PLR1701",
 			"KeyspaceService/ListKeyspaces": "PLR1701", "ClusterService/GetStatus": "shop",
 		} {
 			req := httptest.NewRequest("POST", "/pelorus.control.v1."+procedure, strings.NewReader("{}"))

@@ -26,7 +26,9 @@ import (
 )
 
 // ListRecoveries implements the API.
-func (s OrchestratorService) ListRecoveries(ctx context.Context, req *connect.Request[controlv1.ListRecoveriesRequest]) (*connect.Response[controlv1.ListRecoveriesResponse], error) {
+func (s OrchestratorService) ListRecoveries(
+	ctx context.Context, req *connect.Request[controlv1.ListRecoveriesRequest],
+) (*connect.Response[controlv1.ListRecoveriesResponse], error) {
 	m := req.Msg
 	if m.GetShard() != "" && m.GetKeyspace() == "" {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a shard filter requires a keyspace"))
@@ -41,7 +43,8 @@ func (s OrchestratorService) ListRecoveries(ctx context.Context, req *connect.Re
 			return nil, err
 		}
 		if known := recoveryActions(); m.GetAction() != "" && !slices.Contains(known, m.GetAction()) {
-			return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("unknown recovery action %q: must be one of %s", m.GetAction(), strings.Join(known, ", ")))
+			return nil, connect.NewError(connect.CodeInvalidArgument,
+				fmt.Errorf("unknown recovery action %q: must be one of %s", m.GetAction(), strings.Join(known, ", ")))
 		}
 	}
 	return connect.NewResponse(&controlv1.ListRecoveriesResponse{Recoveries: recoveryProtos(out)}), nil
@@ -73,7 +76,8 @@ func matchesRecoveryFilter(r *controlv1.Recovery, m *controlv1.ListRecoveriesReq
 		}
 	}
 	early := m.GetSince() != nil && r.GetEndedAt() != nil && r.GetEndedAt().AsTime().Before(m.GetSince().AsTime())
-	return !early && (m.GetShard() == "" || m.GetShard() == r.GetShard()) && (m.GetAction() == "" || m.GetAction() == r.GetAction())
+	return !early && (m.GetShard() == "" || m.GetShard() == r.GetShard()) &&
+		(m.GetAction() == "" || m.GetAction() == r.GetAction())
 }
 
 // recoveryEntry is a recovery summary with the revision of its record.
@@ -122,7 +126,8 @@ func recoverySpec(w *workflowv1.Workflow) (*orchv1.RecoverySpec, bool) {
 func summarizeRecovery(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, orchPolicy *orchv1.Policy) *controlv1.Recovery {
 	w := e.Record
 	r := &controlv1.Recovery{
-		Id: w.Id, Action: w.Kind, Title: w.Title, Keyspace: spec.Keyspace, Shard: spec.Shard, Tablet: spec.Tablet, Cause: spec.Cause, Term: spec.Term,
+		Id: w.Id, Action: w.Kind, Title: w.Title, Keyspace: spec.Keyspace, Shard: spec.Shard, Tablet: spec.Tablet,
+		Cause: spec.Cause, Term: spec.Term,
 		State: w.State, BeganAt: w.CreatedAt, CreatedBy: w.CreatedBy, DeclineCount: w.DeclineCount,
 	}
 	if name := w.GetOwner().GetName(); name != "" {
@@ -142,13 +147,16 @@ func summarizeRecovery(e topo.WorkflowEntry, spec *orchv1.RecoverySpec, orchPoli
 		r.Reason = &closed
 	}
 	if w.GetState() == workflowv1.State_STATE_FAILED {
-		r.Acknowledged = proto.Bool(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision, w.GetUpdatedAt().AsTime()))
+		r.Acknowledged = proto.Bool(policy.Acknowledged(orchPolicy, spec.GetKeyspace(), spec.GetShard(), e.Revision,
+			w.GetUpdatedAt().AsTime()))
 	}
 	return r
 }
 
 // GetRecovery implements the API.
-func (s OrchestratorService) GetRecovery(ctx context.Context, req *connect.Request[controlv1.GetRecoveryRequest]) (*connect.Response[controlv1.GetRecoveryResponse], error) {
+func (s OrchestratorService) GetRecovery(
+	ctx context.Context, req *connect.Request[controlv1.GetRecoveryRequest],
+) (*connect.Response[controlv1.GetRecoveryResponse], error) {
 	e, err := s.Journal.Entry(ctx, req.Msg.GetId())
 	if err != nil {
 		return nil, err
@@ -161,11 +169,15 @@ func (s OrchestratorService) GetRecovery(ctx context.Context, req *connect.Reque
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.GetRecoveryResponse{Recovery: summarizeRecovery(e, spec, orchPolicy), Workflow: e.Record, Statements: spec.GetStatements()}), nil
+	return connect.NewResponse(&controlv1.GetRecoveryResponse{
+		Recovery: summarizeRecovery(e, spec, orchPolicy), Workflow: e.Record, Statements: spec.GetStatements(),
+	}), nil
 }
 
 // AcknowledgeRecovery implements the API.
-func (s OrchestratorService) AcknowledgeRecovery(ctx context.Context, req *connect.Request[controlv1.AcknowledgeRecoveryRequest]) (*connect.Response[controlv1.AcknowledgeRecoveryResponse], error) {
+func (s OrchestratorService) AcknowledgeRecovery(
+	ctx context.Context, req *connect.Request[controlv1.AcknowledgeRecoveryRequest],
+) (*connect.Response[controlv1.AcknowledgeRecoveryResponse], error) {
 	keyspace, shard := req.Msg.GetKeyspace(), req.Msg.GetShard()
 	if id := req.Msg.GetId(); id != "" {
 		w, err := s.Journal.Get(ctx, id)
@@ -177,7 +189,8 @@ func (s OrchestratorService) AcknowledgeRecovery(ctx context.Context, req *conne
 			return nil, errcode.New(errcode.RecordMissing, "recovery", id)
 		}
 		if w.GetState() != workflowv1.State_STATE_FAILED {
-			return nil, errcode.New(errcode.RefusedByState, "recovery "+id+" is "+workflow.StateName(w.GetState())+": only a failed recovery needs to be acknowledged")
+			return nil, errcode.New(errcode.RefusedByState, "recovery "+id+" is "+workflow.StateName(w.GetState())+
+				": only a failed recovery needs to be acknowledged")
 		}
 		keyspace, shard = spec.GetKeyspace(), spec.GetShard()
 	}
@@ -192,7 +205,8 @@ func (s OrchestratorService) AcknowledgeRecovery(ctx context.Context, req *conne
 		return r.GetShard() != shard || r.GetState() != workflowv1.State_STATE_FAILED || r.GetAcknowledged()
 	})
 	if len(failed) == 0 {
-		return nil, errcode.New(errcode.RefusedByState, "no recovery of "+keyspace+"/"+shard+" has failed since the last acknowledgement")
+		return nil, errcode.New(errcode.RefusedByState,
+			"no recovery of "+keyspace+"/"+shard+" has failed since the last acknowledgement")
 	}
 	now, newest := s.Now(), int64(0)
 	for _, r := range failed {
@@ -212,7 +226,9 @@ func (s OrchestratorService) AcknowledgeRecovery(ctx context.Context, req *conne
 	for _, r := range failed {
 		r.Acknowledged = proto.Bool(true)
 	}
-	return connect.NewResponse(&controlv1.AcknowledgeRecoveryResponse{Acknowledgement: cleared, Recoveries: recoveryProtos(failed)}), nil
+	return connect.NewResponse(&controlv1.AcknowledgeRecoveryResponse{
+		Acknowledgement: cleared, Recoveries: recoveryProtos(failed),
+	}), nil
 }
 
 // timestampOrNil converts t to a timestamp, or to nil if t is zero.

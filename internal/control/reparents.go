@@ -24,11 +24,15 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// reparentGrace is the time allowed for rolling back or finishing, in addition to the requested timeout.
+// reparentGrace is the time allowed for rolling back or finishing, in addition to the requested
+// timeout.
 const reparentGrace = 20 * time.Second
 
-// InitShard implements the API. It is a no-op if the shard already has a primary, unless the request names a different one.
-func (s shardService) InitShard(ctx context.Context, req *connect.Request[controlv1.InitShardRequest]) (*connect.Response[controlv1.InitShardResponse], error) {
+// InitShard implements the API. It is a no-op if the shard already has a primary, unless the
+// request names a different one.
+func (s shardService) InitShard(
+	ctx context.Context, req *connect.Request[controlv1.InitShardRequest],
+) (*connect.Response[controlv1.InitShardResponse], error) {
 	m := req.Msg
 	rec, err := s.shardRecord(ctx, m.GetKeyspace(), m.GetName())
 	if err != nil {
@@ -38,7 +42,8 @@ func (s shardService) InitShard(ctx context.Context, req *connect.Request[contro
 		return connect.NewResponse(&controlv1.InitShardResponse{Shard: rec}), nil
 	}
 	rec, steps, err := s.reparent(ctx, rec, reparentRequest{
-		kind: reparent.Initial, primary: m.GetPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(), force: m.GetForce(), title: "elect the first primary of %s",
+		kind: reparent.Initial, primary: m.GetPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(),
+		force: m.GetForce(), title: "elect the first primary of %s",
 	})
 	if err != nil {
 		return nil, err
@@ -47,14 +52,17 @@ func (s shardService) InitShard(ctx context.Context, req *connect.Request[contro
 }
 
 // ReparentPlanned implements the API.
-func (s shardService) ReparentPlanned(ctx context.Context, req *connect.Request[controlv1.ReparentPlannedRequest]) (*connect.Response[controlv1.ReparentPlannedResponse], error) {
+func (s shardService) ReparentPlanned(
+	ctx context.Context, req *connect.Request[controlv1.ReparentPlannedRequest],
+) (*connect.Response[controlv1.ReparentPlannedResponse], error) {
 	m := req.Msg
 	rec, err := s.shardRecord(ctx, m.GetKeyspace(), m.GetName())
 	if err != nil {
 		return nil, err
 	}
 	rec, steps, err := s.reparent(ctx, rec, reparentRequest{
-		kind: reparent.Planned, primary: m.GetNewPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(), title: "planned reparent of %s",
+		kind: reparent.Planned, primary: m.GetNewPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(),
+		title: "planned reparent of %s",
 	})
 	if err != nil {
 		return nil, err
@@ -63,14 +71,17 @@ func (s shardService) ReparentPlanned(ctx context.Context, req *connect.Request[
 }
 
 // ReparentEmergency implements the API.
-func (s shardService) ReparentEmergency(ctx context.Context, req *connect.Request[controlv1.ReparentEmergencyRequest]) (*connect.Response[controlv1.ReparentEmergencyResponse], error) {
+func (s shardService) ReparentEmergency(
+	ctx context.Context, req *connect.Request[controlv1.ReparentEmergencyRequest],
+) (*connect.Response[controlv1.ReparentEmergencyResponse], error) {
 	m := req.Msg
 	rec, err := s.shardRecord(ctx, m.GetKeyspace(), m.GetName())
 	if err != nil {
 		return nil, err
 	}
 	rec, steps, err := s.reparent(ctx, rec, reparentRequest{
-		kind: reparent.Emergency, primary: m.GetNewPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(), force: m.GetForce(),
+		kind: reparent.Emergency, primary: m.GetNewPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(),
+		force: m.GetForce(),
 		title: "emergency reparent of %s",
 	})
 	if err != nil {
@@ -88,8 +99,11 @@ type reparentRequest struct {
 	dryRun, force bool
 }
 
-// reparent starts a reparent workflow and waits for it to finish. The workflow continues if the caller disconnects. An error carries the performed steps as details.
-func (s *Server) reparent(ctx context.Context, rec *topov1.Shard, params reparentRequest) (*topov1.Shard, []*controlv1.Step, error) {
+// reparent starts a reparent workflow and waits for it to finish. The workflow continues if the
+// caller disconnects. An error carries the performed steps as details.
+func (s *Server) reparent(
+	ctx context.Context, rec *topov1.Shard, params reparentRequest,
+) (*topov1.Shard, []*controlv1.Step, error) {
 	keyspace, shard := rec.GetKeyspace(), rec.GetName()
 	if params.primary != "" {
 		if _, _, err := topo.ParseAlias(params.primary); err != nil {
@@ -102,14 +116,16 @@ func (s *Server) reparent(ctx context.Context, rec *topov1.Shard, params reparen
 	}
 	now, path := time.Now(), keyspace+"/"+shard
 	spec := &orchv1.RecoverySpec{
-		Keyspace: &keyspace, Shard: &shard, Term: proto.Uint64(rec.GetTerm()), Force: &params.force, Timeout: durationpb.New(limit),
+		Keyspace: &keyspace, Shard: &shard, Term: proto.Uint64(rec.GetTerm()), Force: &params.force,
+		Timeout: durationpb.New(limit),
 	}
 	if params.primary != "" {
 		spec.NewPrimary = &params.primary
 	}
 	req := run.Request{
-		ID: run.NewID(keyspace, strings.ReplaceAll(params.kind, "_", "-"), now), Kind: params.kind, Title: fmt.Sprintf(params.title, path),
-		Spec: spec, Claims: []string{policy.ShardClaim(keyspace, shard)}, By: "an operator",
+		ID: run.NewID(keyspace, strings.ReplaceAll(params.kind, "_", "-"), now), Kind: params.kind,
+		Title: fmt.Sprintf(params.title, path),
+		Spec:  spec, Claims: []string{policy.ShardClaim(keyspace, shard)}, By: "an operator",
 	}
 	if params.dryRun {
 		list, err := s.Workflows.DryRun(ctx, req)
@@ -121,7 +137,9 @@ func (s *Server) reparent(ctx context.Context, rec *topov1.Shard, params reparen
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, limit+reparentGrace)
 	defer cancel()
-	w, err = s.Workflows.Journal().Follow(waitCtx, w.GetId(), func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+	w, err = s.Workflows.Journal().Follow(waitCtx, w.GetId(), func(w *workflowv1.Workflow) bool {
+		return workflow.Next(w).Type == workflow.Nothing
+	})
 	if err == nil {
 		err = reparentError(w)
 	}
@@ -144,7 +162,8 @@ func reparentError(w *workflowv1.Workflow) error {
 		return nil
 	case workflowv1.State_STATE_FAILED:
 	default:
-		return errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "see pelorus workflow show "+w.GetId())
+		return errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+			"see pelorus workflow show "+w.GetId())
 	}
 	outcome := "nothing was changed"
 	if workflow.Changed(op) {
@@ -156,7 +175,8 @@ func reparentError(w *workflowv1.Workflow) error {
 	case known && registered:
 		return connect.NewError(connect.Code(info.RPC), why)
 	case op.GetGiveUpAt() != nil && !op.GetEndedAt().AsTime().Before(op.GetGiveUpAt().AsTime()):
-		return errcode.Wrap(errcode.OperationTimeout, why, "the reparent", op.GetGiveUpAt().AsTime().Sub(w.GetCreatedAt().AsTime()).Round(time.Millisecond))
+		return errcode.Wrap(errcode.OperationTimeout, why, "the reparent",
+			op.GetGiveUpAt().AsTime().Sub(w.GetCreatedAt().AsTime()).Round(time.Millisecond))
 	}
 	return why
 }
@@ -175,7 +195,8 @@ func withSteps(err error, performed []*controlv1.Step) error {
 	return out
 }
 
-// apiSteps flattens workflow steps into one entry per target, in order. A step without targets yields one entry with its description.
+// apiSteps flattens workflow steps into one entry per target, in order. A step without targets
+// yields one entry with its description.
 func apiSteps(in []*workflowv1.Step) []*controlv1.Step {
 	var out []*controlv1.Step
 	for _, step := range in {
@@ -184,11 +205,15 @@ func apiSteps(in []*workflowv1.Step) []*controlv1.Step {
 		}
 		for _, p := range step.GetParts() {
 			out = append(out, &controlv1.Step{
-				Name: step.Name, Target: p.Target, Detail: p.Detail, StartedAt: step.BeganAt, Duration: p.Took, Error: p.Error,
+				Name: step.Name, Target: p.Target, Detail: p.Detail, StartedAt: step.BeganAt, Duration: p.Took,
+				Error: p.Error,
 			})
 		}
 		if len(step.GetParts()) == 0 {
-			out = append(out, &controlv1.Step{Name: step.Name, Detail: step.Changes, StartedAt: step.BeganAt, Duration: step.Took, Error: step.LastError})
+			out = append(out, &controlv1.Step{
+				Name: step.Name, Detail: step.Changes, StartedAt: step.BeganAt, Duration: step.Took,
+				Error: step.LastError,
+			})
 		}
 	}
 	return out

@@ -30,7 +30,8 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// ReshardService implements the API for moving rows between shards and keyspaces online. It records requests as workflows and reports their progress. The packages under migrate do the work.
+// ReshardService implements the API for moving rows between shards and keyspaces online. It records
+// requests as workflows and reports their progress. The packages under migrate do the work.
 type ReshardService struct {
 	// Migrate holds the dependencies of the migration workflows.
 	Migrate   migrate.Deps
@@ -43,17 +44,23 @@ type ReshardService struct {
 }
 
 // CreateReshard implements the API.
-func (s ReshardService) CreateReshard(ctx context.Context, req *connect.Request[controlv1.CreateReshardRequest]) (*connect.Response[controlv1.CreateReshardResponse], error) {
+func (s ReshardService) CreateReshard(
+	ctx context.Context, req *connect.Request[controlv1.CreateReshardRequest],
+) (*connect.Response[controlv1.CreateReshardResponse], error) {
 	m := req.Msg
 	if err := topo.ValidateWorkflowID(m.GetId()); err != nil {
 		return nil, err
 	}
 	keyspace, _, _ := strings.Cut(m.GetId(), ".")
-	spec := &reshardv1.ReshardSpec{Keyspace: &keyspace, SourceShards: m.GetSourceShards(), TargetShards: m.GetTargetShards(), EarlyIndexes: m.EarlyIndexes, NoThrottle: m.NoThrottle,
-		OnDdl: m.OnDdl, Priority: m.Priority}
+	spec := &reshardv1.ReshardSpec{
+		Keyspace: &keyspace, SourceShards: m.GetSourceShards(), TargetShards: m.GetTargetShards(),
+		EarlyIndexes: m.EarlyIndexes, NoThrottle: m.NoThrottle,
+		OnDdl: m.OnDdl, Priority: m.Priority,
+	}
 	request := run.Request{
 		ID: m.GetId(), Kind: reshard.Kind, Spec: spec, By: m.GetBy(),
-		Title: fmt.Sprintf("reshard %s from %s to %s", keyspace, strings.Join(spec.GetSourceShards(), ", "), strings.Join(spec.GetTargetShards(), ", ")),
+		Title: fmt.Sprintf("reshard %s from %s to %s", keyspace, strings.Join(spec.GetSourceShards(), ", "),
+			strings.Join(spec.GetTargetShards(), ", ")),
 	}
 	for _, name := range slices.Concat(spec.GetSourceShards(), spec.GetTargetShards()) {
 		if err := topo.ValidateShardName(name); err != nil {
@@ -79,7 +86,10 @@ func (s ReshardService) CreateReshard(ctx context.Context, req *connect.Request[
 }
 
 // WatchChanges implements the API.
-func (s ReshardService) WatchChanges(ctx context.Context, req *connect.Request[controlv1.WatchChangesRequest], out *connect.ServerStream[controlv1.WatchChangesResponse]) error {
+func (s ReshardService) WatchChanges(
+	ctx context.Context, req *connect.Request[controlv1.WatchChangesRequest],
+	out *connect.ServerStream[controlv1.WatchChangesResponse],
+) error {
 	log := s.Log.With("keyspace", req.Msg.GetKeyspace(), "peer", req.Peer().Addr)
 	log.InfoContext(ctx, "change_feed_begun")
 	err := changefeed.Deps{Migrate: s.Migrate, Agent: s.Changes}.Watch(ctx, req.Msg, out.Send)
@@ -88,20 +98,29 @@ func (s ReshardService) WatchChanges(ctx context.Context, req *connect.Request[c
 }
 
 // CreateMoveTables implements the API.
-func (s ReshardService) CreateMoveTables(ctx context.Context, req *connect.Request[controlv1.CreateMoveTablesRequest]) (*connect.Response[controlv1.CreateMoveTablesResponse], error) {
+func (s ReshardService) CreateMoveTables(
+	ctx context.Context, req *connect.Request[controlv1.CreateMoveTablesRequest],
+) (*connect.Response[controlv1.CreateMoveTablesResponse], error) {
 	m := req.Msg
 	if err := topo.ValidateWorkflowID(m.GetId()); err != nil {
 		return nil, err
 	}
 	target, _, _ := strings.Cut(m.GetId(), ".")
-	spec := &reshardv1.MoveTablesSpec{Source: m.Source, Target: &target, Tables: m.GetTables(), EarlyIndexes: m.EarlyIndexes, NoThrottle: m.NoThrottle, OnDdl: m.OnDdl, Priority: m.Priority}
+	spec := &reshardv1.MoveTablesSpec{
+		Source: m.Source, Target: &target, Tables: m.GetTables(), EarlyIndexes: m.EarlyIndexes,
+		NoThrottle: m.NoThrottle, OnDdl: m.OnDdl, Priority: m.Priority,
+	}
 	what := "all tables"
 	if len(m.GetTables()) > 0 {
 		what = "tables " + strings.Join(m.GetTables(), ", ")
 	}
-	request := run.Request{ID: m.GetId(), Kind: movetables.Kind, Spec: spec, By: m.GetBy(), Title: fmt.Sprintf("move %s from %s to %s", what, spec.GetSource(), target)}
+	request := run.Request{
+		ID: m.GetId(), Kind: movetables.Kind, Spec: spec, By: m.GetBy(),
+		Title: fmt.Sprintf("move %s from %s to %s", what, spec.GetSource(), target),
+	}
 	var err error
-	if spec.SourceShards, spec.TargetShards, request.Claims, err = s.servingShards(ctx, spec.GetSource(), target); err != nil {
+	if spec.SourceShards, spec.TargetShards, request.Claims, err = s.servingShards(ctx, spec.GetSource(),
+		target); err != nil {
 		return nil, err
 	}
 	if m.GetDryRun() {
@@ -115,8 +134,11 @@ func (s ReshardService) CreateMoveTables(ctx context.Context, req *connect.Reque
 	return respond(&controlv1.CreateMoveTablesResponse{Workflow: w}, err)
 }
 
-// servingShards returns the serving shards of the source and target keyspaces, and the workflow claims on their rows.
-func (s ReshardService) servingShards(ctx context.Context, source, target string) (from, to, claims []string, err error) {
+// servingShards returns the serving shards of the source and target keyspaces, and the workflow
+// claims on their rows.
+func (s ReshardService) servingShards(
+	ctx context.Context, source, target string,
+) (from, to, claims []string, err error) {
 	for _, side := range []struct {
 		keyspace string
 		shards   *[]string
@@ -139,14 +161,21 @@ func (s ReshardService) servingShards(ctx context.Context, source, target string
 }
 
 // CreateMaterialize implements the API.
-func (s ReshardService) CreateMaterialize(ctx context.Context, req *connect.Request[controlv1.CreateMaterializeRequest]) (*connect.Response[controlv1.CreateMaterializeResponse], error) {
+func (s ReshardService) CreateMaterialize(
+	ctx context.Context, req *connect.Request[controlv1.CreateMaterializeRequest],
+) (*connect.Response[controlv1.CreateMaterializeResponse], error) {
 	m := req.Msg
 	if err := topo.ValidateWorkflowID(m.GetId()); err != nil {
 		return nil, err
 	}
 	target, _, _ := strings.Cut(m.GetId(), ".")
-	spec := &reshardv1.MaterializeSpec{Source: m.Source, Target: &target, Query: m.Query, Into: m.Into, NoThrottle: m.NoThrottle, Priority: m.Priority}
-	request := run.Request{ID: m.GetId(), Kind: materialize.Kind, Spec: spec, By: m.GetBy(), Title: fmt.Sprintf("materialize %s.%s from %s", target, m.GetInto(), m.GetSource())}
+	spec := &reshardv1.MaterializeSpec{
+		Source: m.Source, Target: &target, Query: m.Query, Into: m.Into, NoThrottle: m.NoThrottle, Priority: m.Priority,
+	}
+	request := run.Request{
+		ID: m.GetId(), Kind: materialize.Kind, Spec: spec, By: m.GetBy(),
+		Title: fmt.Sprintf("materialize %s.%s from %s", target, m.GetInto(), m.GetSource()),
+	}
 	var err error
 	if spec.SourceShards, spec.TargetShards, _, err = s.servingShards(ctx, spec.GetSource(), target); err != nil {
 		return nil, err
@@ -160,20 +189,24 @@ func (s ReshardService) CreateMaterialize(ctx context.Context, req *connect.Requ
 	return respond(&controlv1.CreateMaterializeResponse{Workflow: w}, err)
 }
 
-// migrationWorkflow returns the workflow with the given ID. It rejects kinds that do not support the migration operations.
+// migrationWorkflow returns the workflow with the given ID. It rejects kinds that do not support
+// the migration operations.
 func (s ReshardService) migrationWorkflow(ctx context.Context, id string) (*workflowv1.Workflow, error) {
 	w, err := s.Workflows.Journal().Get(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	if !slices.Contains([]string{reshard.Kind, movetables.Kind, materialize.Kind}, w.GetKind()) {
-		return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()), "its kind is "+w.GetKind()+", which does not move rows")
+		return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()),
+			"its kind is "+w.GetKind()+", which does not move rows")
 	}
 	return w, nil
 }
 
 // operate starts an operation or, in a dry run, returns its steps.
-func (s ReshardService) operate(ctx context.Context, id, name string, args proto.Message, dry bool, by string) (*workflowv1.Workflow, []*controlv1.Step, error) {
+func (s ReshardService) operate(
+	ctx context.Context, id, name string, args proto.Message, dry bool, by string,
+) (*workflowv1.Workflow, []*controlv1.Step, error) {
 	if _, err := s.migrationWorkflow(ctx, id); err != nil {
 		return nil, nil, err
 	}
@@ -185,11 +218,14 @@ func (s ReshardService) operate(ctx context.Context, id, name string, args proto
 	return w, nil, err
 }
 
-// isIdle reports whether no operation is running. Pause and resume then apply to the workflow's streams.
+// isIdle reports whether no operation is running. Pause and resume then apply to the workflow's
+// streams.
 func isIdle(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.State_STATE_RESTING }
 
 // PauseReshard implements the API.
-func (s ReshardService) PauseReshard(ctx context.Context, req *connect.Request[controlv1.PauseReshardRequest]) (*connect.Response[controlv1.PauseReshardResponse], error) {
+func (s ReshardService) PauseReshard(
+	ctx context.Context, req *connect.Request[controlv1.PauseReshardRequest],
+) (*connect.Response[controlv1.PauseReshardResponse], error) {
 	w, err := s.migrationWorkflow(ctx, req.Msg.GetId())
 	var steps []*controlv1.Step
 	switch {
@@ -205,15 +241,20 @@ func (s ReshardService) PauseReshard(ctx context.Context, req *connect.Request[c
 }
 
 // ResumeReshard implements the API.
-func (s ReshardService) ResumeReshard(ctx context.Context, req *connect.Request[controlv1.ResumeReshardRequest]) (*connect.Response[controlv1.ResumeReshardResponse], error) {
+func (s ReshardService) ResumeReshard(
+	ctx context.Context, req *connect.Request[controlv1.ResumeReshardRequest],
+) (*connect.Response[controlv1.ResumeReshardResponse], error) {
 	w, err := s.migrationWorkflow(ctx, req.Msg.GetId())
 	var steps []*controlv1.Step
 	switch {
 	case err != nil:
 	case isIdle(w):
-		w, steps, err = s.operate(ctx, w.GetId(), migrate.Resume, cmp.Or(req.Msg.GetArgs(), new(reshardv1.ResumeArgs)), req.Msg.GetDryRun(), req.Msg.GetBy())
+		w, steps, err = s.operate(ctx, w.GetId(), migrate.Resume, cmp.Or(req.Msg.GetArgs(), new(reshardv1.ResumeArgs)),
+			req.Msg.GetDryRun(), req.Msg.GetBy())
 	case req.Msg.GetArgs().GetOnDdl() != reshardv1.OnDdl_ON_DDL_UNSPECIFIED:
-		err = errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "the DDL policy cannot change during an operation; resume without --on-ddl, and again with it after the operation has finished")
+		err = errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+			"the DDL policy cannot change during an operation; resume without --on-ddl, and again with it after the "+
+				"operation has finished")
 	case req.Msg.GetDryRun():
 		steps = dryRunSteps(w, "resume", "would resume")
 	default:
@@ -224,16 +265,25 @@ func (s ReshardService) ResumeReshard(ctx context.Context, req *connect.Request[
 
 // dryRunSteps returns the dry-run result for pausing or resuming the current operation.
 func dryRunSteps(w *workflowv1.Workflow, name, effect string) []*controlv1.Step {
-	return []*controlv1.Step{{Name: &name, Target: w.Id, Detail: proto.String(fmt.Sprintf("the workflow is %s; its operation %q %s, unless it has finished", workflow.StateName(w.GetState()), w.GetOperation().GetName(), effect))}}
+	return []*controlv1.Step{
+		{
+			Name: &name, Target: w.Id,
+			Detail: proto.String(fmt.Sprintf("the workflow is %s; its operation %q %s, unless it has finished",
+				workflow.StateName(w.GetState()), w.GetOperation().GetName(), effect)),
+		},
+	}
 }
 
 // VerifyReshard implements the API.
-func (s ReshardService) VerifyReshard(ctx context.Context, req *connect.Request[controlv1.VerifyReshardRequest]) (*connect.Response[controlv1.VerifyReshardResponse], error) {
+func (s ReshardService) VerifyReshard(
+	ctx context.Context, req *connect.Request[controlv1.VerifyReshardRequest],
+) (*connect.Response[controlv1.VerifyReshardResponse], error) {
 	w, steps, err := s.operate(ctx, req.Msg.GetId(), migrate.Verify, nil, req.Msg.GetDryRun(), req.Msg.GetBy())
 	return respond(&controlv1.VerifyReshardResponse{Workflow: w, Steps: steps}, err)
 }
 
-// switchTraffic starts a traffic switch in either direction. If that switch is already running, a repeated request can only enable ForceUnreachable.
+// switchTraffic starts a traffic switch in either direction. If that switch is already running, a
+// repeated request can only enable ForceUnreachable.
 func (s ReshardService) switchTraffic(ctx context.Context, name string, m interface {
 	GetId() string
 	GetArgs() *reshardv1.SwitchArgs
@@ -248,7 +298,8 @@ func (s ReshardService) switchTraffic(ctx context.Context, name string, m interf
 		return s.operate(ctx, m.GetId(), name, m.GetArgs(), m.GetDryRun(), m.GetBy())
 	}
 	args := new(reshardv1.SwitchArgs)
-	if err := mergeArgs(args, w.GetOperation().GetArgs(), &reshardv1.SwitchArgs{ForceUnreachable: proto.Bool(true)}); err != nil {
+	if err := mergeArgs(args, w.GetOperation().GetArgs(),
+		&reshardv1.SwitchArgs{ForceUnreachable: proto.Bool(true)}); err != nil {
 		return nil, nil, err
 	}
 	w, err = s.Workflows.Amend(ctx, m.GetId(), name, args)
@@ -261,19 +312,26 @@ func inOperation(w *workflowv1.Workflow, name string) bool {
 }
 
 // SwitchTraffic implements the API.
-func (s ReshardService) SwitchTraffic(ctx context.Context, req *connect.Request[controlv1.SwitchTrafficRequest]) (*connect.Response[controlv1.SwitchTrafficResponse], error) {
+func (s ReshardService) SwitchTraffic(
+	ctx context.Context, req *connect.Request[controlv1.SwitchTrafficRequest],
+) (*connect.Response[controlv1.SwitchTrafficResponse], error) {
 	w, steps, err := s.switchTraffic(ctx, migrate.Switch, req.Msg)
 	return respond(&controlv1.SwitchTrafficResponse{Workflow: w, Steps: steps}, err)
 }
 
 // ReverseTraffic implements the API.
-func (s ReshardService) ReverseTraffic(ctx context.Context, req *connect.Request[controlv1.ReverseTrafficRequest]) (*connect.Response[controlv1.ReverseTrafficResponse], error) {
+func (s ReshardService) ReverseTraffic(
+	ctx context.Context, req *connect.Request[controlv1.ReverseTrafficRequest],
+) (*connect.Response[controlv1.ReverseTrafficResponse], error) {
 	w, steps, err := s.switchTraffic(ctx, migrate.Reverse, req.Msg)
 	return respond(&controlv1.ReverseTrafficResponse{Workflow: w, Steps: steps}, err)
 }
 
-// CompleteReshard implements the API. If the operation is already running, a repeated request updates its arguments.
-func (s ReshardService) CompleteReshard(ctx context.Context, req *connect.Request[controlv1.CompleteReshardRequest]) (*connect.Response[controlv1.CompleteReshardResponse], error) {
+// CompleteReshard implements the API. If the operation is already running, a repeated request
+// updates its arguments.
+func (s ReshardService) CompleteReshard(
+	ctx context.Context, req *connect.Request[controlv1.CompleteReshardRequest],
+) (*connect.Response[controlv1.CompleteReshardResponse], error) {
 	m := req.Msg
 	w, err := s.migrationWorkflow(ctx, m.GetId())
 	if err != nil {
@@ -303,7 +361,9 @@ func mergeArgs(into proto.Message, before *anypb.Any, update proto.Message) erro
 }
 
 // CancelReshard implements the API.
-func (s ReshardService) CancelReshard(ctx context.Context, req *connect.Request[controlv1.CancelReshardRequest]) (*connect.Response[controlv1.CancelReshardResponse], error) {
+func (s ReshardService) CancelReshard(
+	ctx context.Context, req *connect.Request[controlv1.CancelReshardRequest],
+) (*connect.Response[controlv1.CancelReshardResponse], error) {
 	m := req.Msg
 	if m.GetDryRun() {
 		_, steps, err := s.operate(ctx, m.GetId(), run.CancelOperation, m.GetArgs(), true, m.GetBy())
@@ -333,14 +393,17 @@ func respond[T any](msg *T, err error) (*connect.Response[T], error) {
 }
 
 // GetReshard implements the API.
-func (s ReshardService) GetReshard(ctx context.Context, req *connect.Request[controlv1.GetReshardRequest]) (*connect.Response[controlv1.GetReshardResponse], error) {
+func (s ReshardService) GetReshard(
+	ctx context.Context, req *connect.Request[controlv1.GetReshardRequest],
+) (*connect.Response[controlv1.GetReshardResponse], error) {
 	w, err := s.migrationWorkflow(ctx, req.Msg.GetId())
 	if err != nil {
 		return nil, err
 	}
 	out := &controlv1.GetReshardResponse{Workflow: w}
 	m, _, err := s.Migrate.Topo.Movement(ctx, w.GetId())
-	if errors.Is(err, topo.ErrNotFound) || err == nil && workflow.Final(w.GetState()) && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+	if errors.Is(err, topo.ErrNotFound) || err == nil && workflow.Final(w.GetState()) &&
+		m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 		return connect.NewResponse(out), nil
 	}
 	if err != nil {
@@ -355,8 +418,11 @@ func (s ReshardService) GetReshard(ctx context.Context, req *connect.Request[con
 	return connect.NewResponse(out), nil
 }
 
-// sourceStream returns the stream status reported by a source shard's primary, or the reason why it is unavailable.
-func (s ReshardService) sourceStream(ctx context.Context, m *reshardv1.Movement, e *reshardv1.MovementEnd) *controlv1.ShardStream {
+// sourceStream returns the stream status reported by a source shard's primary, or the reason why it
+// is unavailable.
+func (s ReshardService) sourceStream(
+	ctx context.Context, m *reshardv1.Movement, e *reshardv1.MovementEnd,
+) *controlv1.ShardStream {
 	out := &controlv1.ShardStream{Shard: proto.String(e.GetKeyspace() + "/" + e.GetShard())}
 	p, err := migrate.FindPrimary(ctx, s.Migrate.Topo, e.GetKeyspace(), e.GetShard())
 	if err != nil {

@@ -17,8 +17,11 @@ import (
 	"connectrpc.com/connect"
 )
 
-// StartVerify starts a workflow that compares the tables of a keyspace's replicas with their primaries.
-func StartVerify(ctx context.Context, t *topo.Topo, workflows *run.Runner, m *controlv1.VerifyRequest) (*controlv1.VerifyResponse, error) {
+// StartVerify starts a workflow that compares the tables of a keyspace's replicas with their
+// primaries.
+func StartVerify(
+	ctx context.Context, t *topo.Topo, workflows *run.Runner, m *controlv1.VerifyRequest,
+) (*controlv1.VerifyResponse, error) {
 	spec := &reshardv1.VerifySpec{Keyspace: m.Keyspace, Tables: m.GetTables(), Every: m.GetEvery()}
 	path := m.GetKeyspace()
 	if m.GetShard() != "" {
@@ -39,17 +42,22 @@ func StartVerify(ctx context.Context, t *topo.Topo, workflows *run.Runner, m *co
 }
 
 // BackfillLookup implements the API.
-func (s ReshardService) BackfillLookup(ctx context.Context, req *connect.Request[controlv1.BackfillLookupRequest]) (*connect.Response[controlv1.BackfillLookupResponse], error) {
+func (s ReshardService) BackfillLookup(
+	ctx context.Context, req *connect.Request[controlv1.BackfillLookupRequest],
+) (*connect.Response[controlv1.BackfillLookupResponse], error) {
 	m := req.Msg
 	request := run.Request{
-		ID: run.NewID(m.GetKeyspace(), backfill.Kind, time.Now()), Kind: backfill.Kind, Title: "backfill the " + m.GetVindex() + " lookup vindex",
-		Spec: &reshardv1.BackfillSpec{Keyspace: m.Keyspace, Vindex: m.Vindex}, Claims: []string{"vindex " + m.GetKeyspace() + "." + m.GetVindex()}, By: m.GetBy(),
+		ID: run.NewID(m.GetKeyspace(), backfill.Kind, time.Now()), Kind: backfill.Kind,
+		Title:  "backfill the " + m.GetVindex() + " lookup vindex",
+		Spec:   &reshardv1.BackfillSpec{Keyspace: m.Keyspace, Vindex: m.Vindex},
+		Claims: []string{"vindex " + m.GetKeyspace() + "." + m.GetVindex()}, By: m.GetBy(),
 	}
 	if m.GetDryRun() {
 		list, err := s.Workflows.DryRun(ctx, request)
 		return respond(&controlv1.BackfillLookupResponse{Steps: s.Steps(list)}, err)
 	}
-	// Claim the shards' rows to exclude migrations: rows that arrive through a stream get no lookup rows.
+	// Claim the shards' rows to exclude migrations: rows that arrive through a stream get no lookup
+	// rows.
 	doc, err := s.Migrate.VSchemaDocument(ctx, m.GetKeyspace())
 	if err != nil {
 		return nil, err

@@ -30,7 +30,9 @@ const (
 )
 
 // GetSchema implements the API.
-func (s keyspaceService) GetSchema(ctx context.Context, req *connect.Request[controlv1.GetSchemaRequest]) (*connect.Response[controlv1.GetSchemaResponse], error) {
+func (s keyspaceService) GetSchema(
+	ctx context.Context, req *connect.Request[controlv1.GetSchemaRequest],
+) (*connect.Response[controlv1.GetSchemaResponse], error) {
 	m := req.Msg
 	if _, err := s.keyspace(ctx, m.GetKeyspace()); err != nil {
 		return nil, err
@@ -44,7 +46,8 @@ func (s keyspaceService) GetSchema(ctx context.Context, req *connect.Request[con
 		return nil, err
 	}
 	p := primaries[0]
-	resp, err := s.Agents.Agent(p.tablet).GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: m.GetTables()}))
+	resp, err := s.Agents.Agent(p.tablet).GetSchema(ctx,
+		connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: m.GetTables()}))
 	if err != nil {
 		return nil, fmt.Errorf("schema of %s/%s from %s: %w", m.GetKeyspace(), p.shard, p.tablet.GetAlias(), err)
 	}
@@ -59,7 +62,9 @@ type shardPrimary struct {
 	tablet *topov1.Tablet
 }
 
-// primaries returns the primary of each shard, or of the shards in only. A shard without a primary is an error. Shards fed by a reshard stream are skipped unless named, because the stream must apply DDL in order with the row changes.
+// primaries returns the primary of each shard, or of the shards in only. A shard without a primary
+// is an error. Shards fed by a reshard stream are skipped unless named, because the stream must
+// apply DDL in order with the row changes.
 func (s *Server) primaries(ctx context.Context, keyspace string, only []string) ([]shardPrimary, error) {
 	shards, err := s.Topo.Shards(ctx, keyspace)
 	if err != nil {
@@ -71,7 +76,8 @@ func (s *Server) primaries(ctx context.Context, keyspace string, only []string) 
 	}
 	var out []shardPrimary
 	for _, rec := range shards {
-		if !slices.Contains(only, rec.GetName()) && (len(only) > 0 || move.IsReshardTarget(moving, keyspace, rec.GetName())) {
+		if !slices.Contains(only, rec.GetName()) &&
+			(len(only) > 0 || move.IsReshardTarget(moving, keyspace, rec.GetName())) {
 			continue
 		}
 		if rec.GetPrimary() == "" {
@@ -95,7 +101,9 @@ func (s *Server) primaries(ctx context.Context, keyspace string, only []string) 
 }
 
 // ApplySchema implements the API.
-func (s keyspaceService) ApplySchema(ctx context.Context, req *connect.Request[controlv1.ApplySchemaRequest]) (*connect.Response[controlv1.ApplySchemaResponse], error) {
+func (s keyspaceService) ApplySchema(
+	ctx context.Context, req *connect.Request[controlv1.ApplySchemaRequest],
+) (*connect.Response[controlv1.ApplySchemaResponse], error) {
 	m := req.Msg
 	ks, err := s.keyspace(ctx, m.GetKeyspace())
 	if err != nil {
@@ -140,7 +148,8 @@ func (s keyspaceService) ApplySchema(ctx context.Context, req *connect.Request[c
 	return connect.NewResponse(resp), nil
 }
 
-// checkWritable checks before the first statement that every primary accepts writes. This avoids partial schema changes with a foreseeable cause.
+// checkWritable checks before the first statement that every primary accepts writes. This avoids
+// partial schema changes with a foreseeable cause.
 func (s *Server) checkWritable(ctx context.Context, keyspace string, primaries []shardPrimary) error {
 	errs := make([]error, len(primaries))
 	var wg sync.WaitGroup
@@ -149,7 +158,8 @@ func (s *Server) checkWritable(ctx context.Context, keyspace string, primaries [
 			ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 			defer cancel()
 			path := keyspace + "/" + p.shard
-			resp, err := s.Agents.Agent(p.tablet).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+			resp, err := s.Agents.Agent(p.tablet).GetFullStatus(ctx,
+				connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 			server := statusOrNil(resp).GetServer()
 			switch {
 			case err != nil:
@@ -174,12 +184,15 @@ func statusOrNil(resp *connect.Response[tabletv1.GetFullStatusResponse]) *tablet
 }
 
 // applyTo runs the statements on one primary and stops at the first error.
-func (s *Server) applyTo(ctx context.Context, p shardPrimary, database string, statements []string) *controlv1.ShardSchemaResult {
+func (s *Server) applyTo(
+	ctx context.Context, p shardPrimary, database string, statements []string,
+) *controlv1.ShardSchemaResult {
 	began := time.Now()
 	out := &controlv1.ShardSchemaResult{Shard: &p.shard, Tablet: p.tablet.Alias, StatementsDone: proto.Uint32(0)}
 	agent := s.Agents.Agent(p.tablet)
 	for _, sql := range statements {
-		if _, err := agent.ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &database})); err != nil {
+		if _, err := agent.ExecuteSql(ctx,
+			connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &database})); err != nil {
 			out.Error = proto.String(err.Error())
 			break
 		}
@@ -189,7 +202,8 @@ func (s *Server) applyTo(ctx context.Context, p shardPrimary, database string, s
 	return out
 }
 
-// splitStatements splits text into statements, dropping those that are empty or contain only comments.
+// splitStatements splits text into statements, dropping those that are empty or contain only
+// comments.
 func splitStatements(text string) ([]string, error) {
 	var out []string
 	src := []byte(text)

@@ -26,11 +26,14 @@ import (
 )
 
 const (
-	// maxRequestBytes limits the request size. A vschema fits in a 1 MiB topology record, but a schema file can be larger.
+	// maxRequestBytes limits the request size. A vschema fits in a 1 MiB topology record, but a
+	// schema file can be larger.
 	maxRequestBytes = 16 << 20
-	// callTimeout limits every call, so that a vanished client cannot keep work running. It is long because of schema changes.
+	// callTimeout limits every call, so that a vanished client cannot keep work running. It is long
+	// because of schema changes.
 	callTimeout = 30 * time.Minute
-	// topoTimeout limits calls that only read the topology. An etcd election takes 3s and a long listing a few more. A longer wait means that etcd has lost quorum.
+	// topoTimeout limits calls that only read the topology. An etcd election takes 3s and a long
+	// listing a few more. A longer wait means that etcd has lost quorum.
 	topoTimeout = 8 * time.Second
 	// probeTimeout limits quick checks, such as the topology read for /healthz.
 	probeTimeout = time.Second
@@ -66,10 +69,13 @@ type Server struct {
 
 // New creates a Server.
 func New(parts Parts) *Server {
-	s := &Server{Parts: parts, registry: obs.NewRegistry("control"), calls: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: "pelorus_control_call_seconds", Help: "Duration of control API calls in seconds, by procedure and status code.",
-		Buckets: []float64{0.001, 0.01, 0.1, 1, 10, 100},
-	}, []string{"procedure", "code"})}
+	s := &Server{
+		Parts: parts, registry: obs.NewRegistry("control"), calls: prometheus.NewHistogramVec(prometheus.HistogramOpts{
+			Name:    "pelorus_control_call_seconds",
+			Help:    "Duration of control API calls in seconds, by procedure and status code.",
+			Buckets: []float64{0.001, 0.01, 0.1, 1, 10, 100},
+		}, []string{"procedure", "code"}),
+	}
 	s.registry.MustRegister(s.calls, newShardCollector(s))
 	if s.Hooks != nil {
 		s.registry.MustRegister(s.Hooks.Collector())
@@ -83,7 +89,9 @@ func New(parts Parts) *Server {
 // Handler serves the API, the web page, /healthz and /metrics.
 func (s *Server) Handler() http.Handler {
 	mux := obs.NewMux(s.registry, s.ready)
-	opts := []connect.HandlerOption{connect.WithInterceptors(s.interceptor()), connect.WithReadMaxBytes(maxRequestBytes)}
+	opts := []connect.HandlerOption{
+		connect.WithInterceptors(s.interceptor()), connect.WithReadMaxBytes(maxRequestBytes),
+	}
 	mount := func(path string, h http.Handler) { mux.Handle(path, s.requireToken(h)) }
 	mount(controlv1connect.NewClusterServiceHandler(clusterService{s}, opts...))
 	mount(controlv1connect.NewKeyspaceServiceHandler(keyspaceService{s}, opts...))
@@ -92,14 +100,20 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewUserServiceHandler(userService{s}, opts...))
 	mount(controlv1connect.NewWorkflowServiceHandler(workflowService{s}, opts...))
 	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestratorService(), opts...))
-	mount(controlv1connect.NewReshardServiceHandler(ReshardService{Migrate: migrate.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}, Workflows: s.Workflows, Steps: apiSteps, Changes: s.Agents.Changes, Log: s.Log}, opts...))
+	mount(controlv1connect.NewReshardServiceHandler(ReshardService{
+		Migrate: migrate.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}, Workflows: s.Workflows,
+		Steps: apiSteps, Changes: s.Agents.Changes, Log: s.Log,
+	}, opts...))
 	mount("GET /{$}", web.Page(s.pageData))
 	return mux
 }
 
 // orchestratorService returns the handler for OrchestratorService.
 func (s *Server) orchestratorService() OrchestratorService {
-	out := OrchestratorService{Node: s.Name, Topo: s.Topo, Journal: s.Workflows.Journal(), Keyspaces: s.Fleet.Keyspaces, Now: time.Now, Log: s.Log}
+	out := OrchestratorService{
+		Node: s.Name, Topo: s.Topo, Journal: s.Workflows.Journal(), Keyspaces: s.Fleet.Keyspaces,
+		Now: time.Now, Log: s.Log,
+	}
 	if s.Orchestrator != nil {
 		out.Analyses = s.Orchestrator
 	}
@@ -119,7 +133,8 @@ func (s *Server) ready(ctx context.Context) error {
 	return err
 }
 
-// requireToken rejects requests without the token. The token is accepted as a bearer token or, for browsers, as the basic auth password.
+// requireToken rejects requests without the token. The token is accepted as a bearer token or, for
+// browsers, as the basic auth password.
 func (s *Server) requireToken(h http.Handler) http.Handler {
 	if s.Token == "" {
 		return h
@@ -138,7 +153,8 @@ func (s *Server) requireToken(h http.Handler) http.Handler {
 	})
 }
 
-// interceptor applies a timeout to each call, maps errors to API codes, records metrics and logs the call.
+// interceptor applies a timeout to each call, maps errors to API codes, records metrics and logs
+// the call.
 func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
@@ -150,7 +166,8 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 			defer cancel()
 			began := time.Now()
 			resp, err := next(ctx, req)
-			if _, coded := errcode.Of(err); err != nil && !coded && limit == topoTimeout && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			if _, coded := errcode.Of(err); err != nil && !coded && limit == topoTimeout &&
+				errors.Is(ctx.Err(), context.DeadlineExceeded) {
 				err = errcode.Wrap(errcode.TopoUnreachable, err)
 			}
 			code := "ok"
@@ -173,7 +190,8 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 // readsOnlyTopology reports whether a procedure only reads the topology or this node's cache of it.
 func readsOnlyTopology(procedure string) bool {
 	switch procedure[strings.LastIndexByte(procedure, '/')+1:] {
-	case "GetStatus", "GetVersion", "GetRoutingRules", "ListKeyspaces", "GetKeyspace", "GetVSchema", "ListShards", "GetShard", "ListTablets", "GetTablet",
+	case "GetStatus", "GetVersion", "GetRoutingRules", "ListKeyspaces", "GetKeyspace", "GetVSchema", "ListShards",
+		"GetShard", "ListTablets", "GetTablet",
 		"ListUsers", "ListWorkflows", "ListFindings", "GetPolicy", "ListRecoveries", "GetRecovery":
 		return true
 	}

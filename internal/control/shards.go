@@ -17,7 +17,8 @@ import (
 )
 
 const (
-	// lockTTL is how long a shard stays locked if this node dies. lockWait is how long to wait for a lock that is already held.
+	// lockTTL is how long a shard stays locked if this node dies. lockWait is how long to wait for
+	// a lock that is already held.
 	lockTTL  = 5 * time.Second
 	lockWait = 10 * time.Second
 )
@@ -26,7 +27,9 @@ const (
 type shardService struct{ *Server }
 
 // CreateShard implements the API.
-func (s shardService) CreateShard(ctx context.Context, req *connect.Request[controlv1.CreateShardRequest]) (*connect.Response[controlv1.CreateShardResponse], error) {
+func (s shardService) CreateShard(
+	ctx context.Context, req *connect.Request[controlv1.CreateShardRequest],
+) (*connect.Response[controlv1.CreateShardResponse], error) {
 	m := req.Msg
 	if _, err := s.keyspace(ctx, m.GetKeyspace()); err != nil {
 		return nil, err
@@ -38,8 +41,11 @@ func (s shardService) CreateShard(ctx context.Context, req *connect.Request[cont
 	return connect.NewResponse(&controlv1.CreateShardResponse{Shard: rec}), nil
 }
 
-// createShard creates a shard. If serving is nil, the shard serves unless it overlaps a serving shard.
-func (s *Server) createShard(ctx context.Context, keyspace, name string, serving *bool, ifNotExists bool) (*topov1.Shard, error) {
+// createShard creates a shard. If serving is nil, the shard serves unless it overlaps a serving
+// shard.
+func (s *Server) createShard(
+	ctx context.Context, keyspace, name string, serving *bool, ifNotExists bool,
+) (*topov1.Shard, error) {
 	if err := topo.ValidateShardName(name); err != nil {
 		return nil, err
 	}
@@ -53,7 +59,8 @@ func (s *Server) createShard(ctx context.Context, keyspace, name string, serving
 		serve = *serving
 	}
 	rec := &topov1.Shard{
-		Keyspace: &keyspace, Name: &name, Term: proto.Uint64(0), Serving: &serve, CreatedAt: timestamppb.New(time.Now()),
+		Keyspace: &keyspace, Name: &name, Term: proto.Uint64(0), Serving: &serve,
+		CreatedAt: timestamppb.New(time.Now()),
 	}
 	for _, e := range existing {
 		if e.GetName() == name {
@@ -72,7 +79,8 @@ func (s *Server) createShard(ctx context.Context, keyspace, name string, serving
 	return rec, nil
 }
 
-// servingOverlap returns another serving shard whose key range overlaps name, or "" if there is none.
+// servingOverlap returns another serving shard whose key range overlaps name, or "" if there is
+// none.
 func servingOverlap(shards []*topov1.Shard, name string) string {
 	for _, s := range shards {
 		if s.GetServing() && s.GetName() != name && topo.ShardsOverlap(s.GetName(), name) {
@@ -83,7 +91,9 @@ func servingOverlap(shards []*topov1.Shard, name string) string {
 }
 
 // ListShards implements the API.
-func (s shardService) ListShards(ctx context.Context, req *connect.Request[controlv1.ListShardsRequest]) (*connect.Response[controlv1.ListShardsResponse], error) {
+func (s shardService) ListShards(
+	ctx context.Context, req *connect.Request[controlv1.ListShardsRequest],
+) (*connect.Response[controlv1.ListShardsResponse], error) {
 	names := []string{req.Msg.GetKeyspace()}
 	if req.Msg.GetKeyspace() == "" {
 		var err error
@@ -120,7 +130,9 @@ func (s *Server) shardRecord(ctx context.Context, keyspace, name string) (*topov
 }
 
 // GetShard implements the API.
-func (s shardService) GetShard(ctx context.Context, req *connect.Request[controlv1.GetShardRequest]) (*connect.Response[controlv1.GetShardResponse], error) {
+func (s shardService) GetShard(
+	ctx context.Context, req *connect.Request[controlv1.GetShardRequest],
+) (*connect.Response[controlv1.GetShardResponse], error) {
 	rec, err := s.shardRecord(ctx, req.Msg.GetKeyspace(), req.Msg.GetName())
 	if err != nil {
 		return nil, err
@@ -133,10 +145,13 @@ func (s shardService) GetShard(ctx context.Context, req *connect.Request[control
 }
 
 // UpdateShard implements the API.
-func (s shardService) UpdateShard(ctx context.Context, req *connect.Request[controlv1.UpdateShardRequest]) (*connect.Response[controlv1.UpdateShardResponse], error) {
+func (s shardService) UpdateShard(
+	ctx context.Context, req *connect.Request[controlv1.UpdateShardRequest],
+) (*connect.Response[controlv1.UpdateShardResponse], error) {
 	m := req.Msg
 	if m.Serving == nil {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("nothing to change: specify whether the shard is serving"))
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			errors.New("nothing to change: specify whether the shard is serving"))
 	}
 	if _, err := s.shardRecord(ctx, m.GetKeyspace(), m.GetName()); err != nil {
 		return nil, err
@@ -153,11 +168,14 @@ func (s shardService) UpdateShard(ctx context.Context, req *connect.Request[cont
 		if workflowID, err := s.Topo.ClaimHolder(ctx, topo.RowsClaim(m.GetKeyspace(), m.GetName())); err != nil {
 			return err
 		} else if workflowID != "" && !m.GetForce() {
-			return errcode.New(errcode.RecordInUse, "shard", m.GetKeyspace()+"/"+m.GetName(), "workflow "+workflowID+" is moving its rows and controls its serving state; cancel or complete the workflow first")
+			return errcode.New(errcode.RecordInUse, "shard", m.GetKeyspace()+"/"+m.GetName(),
+				"workflow "+workflowID+
+					" is moving its rows and controls its serving state; cancel or complete the workflow first")
 		}
 		return s.Topo.UpdateShard(ctx, m.GetKeyspace(), m.GetName(), func(rec *topov1.Shard) error {
 			if rec.GetServing() && !m.GetServing() && !m.GetForce() {
-				return errcode.New(errcode.ShardsOverlap, m.GetKeyspace(), "no shard would serve "+m.GetName()+"; use --force to proceed anyway")
+				return errcode.New(errcode.ShardsOverlap, m.GetKeyspace(),
+					"no shard would serve "+m.GetName()+"; use --force to proceed anyway")
 			}
 			rec.Serving, rec.Reads, out = m.Serving, nil, rec
 			return nil
@@ -169,7 +187,8 @@ func (s shardService) UpdateShard(ctx context.Context, req *connect.Request[cont
 	return connect.NewResponse(&controlv1.UpdateShardResponse{Shard: out}), nil
 }
 
-// withShardLock runs fn while holding the shard lock. The context passed to fn is canceled if the lock is lost.
+// withShardLock runs fn while holding the shard lock. The context passed to fn is canceled if the
+// lock is lost.
 func (s *Server) withShardLock(ctx context.Context, keyspace, shard string, fn func(context.Context) error) error {
 	wait, cancel := context.WithTimeout(ctx, lockWait)
 	defer cancel()
@@ -184,7 +203,9 @@ func (s *Server) withShardLock(ctx context.Context, keyspace, shard string, fn f
 }
 
 // DeleteShard implements the API.
-func (s shardService) DeleteShard(ctx context.Context, req *connect.Request[controlv1.DeleteShardRequest]) (*connect.Response[controlv1.DeleteShardResponse], error) {
+func (s shardService) DeleteShard(
+	ctx context.Context, req *connect.Request[controlv1.DeleteShardRequest],
+) (*connect.Response[controlv1.DeleteShardResponse], error) {
 	rec, err := s.shardRecord(ctx, req.Msg.GetKeyspace(), req.Msg.GetName())
 	if err != nil {
 		return nil, err
@@ -202,7 +223,8 @@ type shardDeletion struct {
 	tablets []*topov1.Tablet
 }
 
-// deleteShards deletes shard records of one keyspace. It locks and checks all shards first, so nothing is deleted if any check fails.
+// deleteShards deletes shard records of one keyspace. It locks and checks all shards first, so
+// nothing is deleted if any check fails.
 func (s *Server) deleteShards(ctx context.Context, shards []*topov1.Shard, recursive, force bool) error {
 	return s.withShardLocks(ctx, shards, func(ctx context.Context) error {
 		var all []shardDeletion
@@ -220,7 +242,8 @@ func (s *Server) deleteShards(ctx context.Context, shards []*topov1.Shard, recur
 				}
 			}
 			keyspace, name := d.rec.GetKeyspace(), d.rec.GetName()
-			if err := errors.Join(s.Topo.DeleteShard(ctx, keyspace, name, d.rev), s.Topo.RemovePendingCleanups(ctx, keyspace, name)); err != nil {
+			if err := errors.Join(s.Topo.DeleteShard(ctx, keyspace, name, d.rev),
+				s.Topo.RemovePendingCleanups(ctx, keyspace, name)); err != nil {
 				return err
 			}
 		}
@@ -233,11 +256,15 @@ func (s *Server) withShardLocks(ctx context.Context, shards []*topov1.Shard, fn 
 	if len(shards) == 0 {
 		return fn(ctx)
 	}
-	return s.withShardLock(ctx, shards[0].GetKeyspace(), shards[0].GetName(), func(ctx context.Context) error { return s.withShardLocks(ctx, shards[1:], fn) })
+	return s.withShardLock(ctx, shards[0].GetKeyspace(), shards[0].GetName(), func(ctx context.Context) error {
+		return s.withShardLocks(ctx, shards[1:], fn)
+	})
 }
 
 // checkDeletable returns the records to delete, or an error if the shard is in use.
-func (s *Server) checkDeletable(ctx context.Context, keyspace, name string, recursive, force bool) (shardDeletion, error) {
+func (s *Server) checkDeletable(
+	ctx context.Context, keyspace, name string, recursive, force bool,
+) (shardDeletion, error) {
 	refuse := func(why string) (shardDeletion, error) {
 		return shardDeletion{}, errcode.New(errcode.RecordInUse, "shard", keyspace+"/"+name, why)
 	}

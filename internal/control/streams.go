@@ -16,7 +16,9 @@ import (
 )
 
 // ListStreams implements the API.
-func (s ReshardService) ListStreams(ctx context.Context, req *connect.Request[controlv1.ListStreamsRequest]) (*connect.Response[controlv1.ListStreamsResponse], error) {
+func (s ReshardService) ListStreams(
+	ctx context.Context, req *connect.Request[controlv1.ListStreamsRequest],
+) (*connect.Response[controlv1.ListStreamsResponse], error) {
 	list, err := s.Migrate.Topo.Movements(ctx)
 	if id := req.Msg.GetWorkflow(); id != "" && err == nil {
 		if _, err = s.migrationWorkflow(ctx, id); err != nil {
@@ -26,11 +28,15 @@ func (s ReshardService) ListStreams(ctx context.Context, req *connect.Request[co
 	out := &controlv1.ListStreamsResponse{}
 	for _, m := range list {
 		selected := req.Msg.GetWorkflow() == m.GetWorkflow()
-		if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING || req.Msg.GetWorkflow() != "" && !selected {
+		if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING ||
+			req.Msg.GetWorkflow() != "" && !selected {
 			continue
 		}
 		for i, e := range m.GetSources() {
-			stream := &controlv1.WorkflowStream{Workflow: m.Workflow, Source: s.sourceStream(ctx, m, e), Stopped: proto.Bool(m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING)}
+			stream := &controlv1.WorkflowStream{
+				Workflow: m.Workflow, Source: s.sourceStream(ctx, m, e),
+				Stopped: proto.Bool(m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING),
+			}
 			if selected {
 				targets, err := move.TargetsOf(m, i)
 				if err != nil {
@@ -46,7 +52,8 @@ func (s ReshardService) ListStreams(ctx context.Context, req *connect.Request[co
 	return respond(out, err)
 }
 
-// targetStream returns the stream position stored on a target shard, or the reason why it is unavailable.
+// targetStream returns the stream position stored on a target shard, or the reason why it is
+// unavailable.
 func (s ReshardService) targetStream(ctx context.Context, e *reshardv1.MovementEnd, id string) *controlv1.TargetStream {
 	out := &controlv1.TargetStream{Shard: proto.String(e.GetKeyspace() + "/" + e.GetShard())}
 	err := func() error {
@@ -77,7 +84,9 @@ func (s ReshardService) targetStream(ctx context.Context, e *reshardv1.MovementE
 }
 
 // FindOrphans implements the API.
-func (s ReshardService) FindOrphans(ctx context.Context, req *connect.Request[controlv1.FindOrphansRequest]) (*connect.Response[controlv1.FindOrphansResponse], error) {
+func (s ReshardService) FindOrphans(
+	ctx context.Context, req *connect.Request[controlv1.FindOrphansRequest],
+) (*connect.Response[controlv1.FindOrphansResponse], error) {
 	found, unknown, err := orphans.Find(ctx, s.Migrate)
 	if err != nil {
 		return nil, err

@@ -28,7 +28,9 @@ const serverTimeout = 10 * time.Minute
 type fleetService struct{ *Server }
 
 // ListTablets implements the API.
-func (s fleetService) ListTablets(ctx context.Context, req *connect.Request[controlv1.ListTabletsRequest]) (*connect.Response[controlv1.ListTabletsResponse], error) {
+func (s fleetService) ListTablets(
+	ctx context.Context, req *connect.Request[controlv1.ListTabletsRequest],
+) (*connect.Response[controlv1.ListTabletsResponse], error) {
 	m := req.Msg
 	if m.GetKeyspace() != "" {
 		if _, err := s.keyspace(ctx, m.GetKeyspace()); err != nil {
@@ -55,7 +57,8 @@ func (s fleetService) ListTablets(ctx context.Context, req *connect.Request[cont
 	return connect.NewResponse(resp), nil
 }
 
-// shardOf returns the record of a tablet's shard, or nil if there is none. It caches results in known.
+// shardOf returns the record of a tablet's shard, or nil if there is none. It caches results in
+// known.
 func (s *Server) shardOf(ctx context.Context, known map[string]*topov1.Shard, t *topov1.Tablet) *topov1.Shard {
 	path := t.GetKeyspace() + "/" + t.GetShard()
 	if rec, ok := known[path]; ok {
@@ -74,7 +77,8 @@ func (s *Server) tabletStatus(t *topov1.Tablet, shard *topov1.Shard) *controlv1.
 	o, now := s.Fleet.Observe(t), time.Now()
 	sum := evidence.TabletHealth(o, shard, now)
 	out := &controlv1.TabletStatus{
-		Tablet: t, Status: o.Status, Stale: proto.Bool(o.Stale(now)), Health: healthToProto(sum.Health), Reasons: sum.Reasons,
+		Tablet: t, Status: o.Status, Stale: proto.Bool(o.Stale(now)), Health: healthToProto(sum.Health),
+		Reasons: sum.Reasons,
 	}
 	if o.Status != nil {
 		out.ReceivedAt = timestamppb.New(o.ReceivedAt)
@@ -114,7 +118,9 @@ func (s *Server) tablet(ctx context.Context, alias string) (*topov1.Tablet, *top
 }
 
 // GetTablet implements the API.
-func (s fleetService) GetTablet(ctx context.Context, req *connect.Request[controlv1.GetTabletRequest]) (*connect.Response[controlv1.GetTabletResponse], error) {
+func (s fleetService) GetTablet(
+	ctx context.Context, req *connect.Request[controlv1.GetTabletRequest],
+) (*connect.Response[controlv1.GetTabletResponse], error) {
 	rec, shard, err := s.tablet(ctx, req.Msg.GetAlias())
 	if err != nil {
 		return nil, err
@@ -123,7 +129,9 @@ func (s fleetService) GetTablet(ctx context.Context, req *connect.Request[contro
 }
 
 // GetTabletStatus implements the API.
-func (s fleetService) GetTabletStatus(ctx context.Context, req *connect.Request[controlv1.GetTabletStatusRequest]) (*connect.Response[controlv1.GetTabletStatusResponse], error) {
+func (s fleetService) GetTabletStatus(
+	ctx context.Context, req *connect.Request[controlv1.GetTabletStatusRequest],
+) (*connect.Response[controlv1.GetTabletStatusResponse], error) {
 	rec, _, err := s.tablet(ctx, req.Msg.GetAlias())
 	if err != nil {
 		return nil, err
@@ -137,23 +145,31 @@ func (s fleetService) GetTabletStatus(ctx context.Context, req *connect.Request[
 	return connect.NewResponse(&controlv1.GetTabletStatusResponse{Status: resp.Msg.GetStatus()}), nil
 }
 
-// agentError adds the tablet alias to an RPC error. Connection failures and timeouts become AgentUnreachable; the agent's own errors keep their code.
+// agentError adds the tablet alias to an RPC error. Connection failures and timeouts become
+// AgentUnreachable; the agent's own errors keep their code.
 func agentError(t *topov1.Tablet, err error) error {
 	if code := connect.CodeOf(err); code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded {
-		return errcode.Wrap(errcode.AgentUnreachable, err, t.GetAlias(), fmt.Sprintf("%s:%d", t.GetHost(), t.GetAgentPort()))
+		return errcode.Wrap(errcode.AgentUnreachable, err, t.GetAlias(),
+			fmt.Sprintf("%s:%d", t.GetHost(), t.GetAgentPort()))
 	}
 	return fmt.Errorf("agent of %s: %w", t.GetAlias(), err)
 }
 
-// SetTabletType implements the API. It only updates the tablet record, which the agent and the gateways watch.
-func (s fleetService) SetTabletType(ctx context.Context, req *connect.Request[controlv1.SetTabletTypeRequest]) (*connect.Response[controlv1.SetTabletTypeResponse], error) {
+// SetTabletType implements the API. It only updates the tablet record, which the agent and the
+// gateways watch.
+func (s fleetService) SetTabletType(
+	ctx context.Context, req *connect.Request[controlv1.SetTabletTypeRequest],
+) (*connect.Response[controlv1.SetTabletTypeResponse], error) {
 	m := req.Msg
 	switch m.GetType() {
-	case topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY, topov1.TabletType_TABLET_TYPE_SPARE, topov1.TabletType_TABLET_TYPE_DRAINED:
+	case topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY,
+		topov1.TabletType_TABLET_TYPE_SPARE, topov1.TabletType_TABLET_TYPE_DRAINED:
 	case topov1.TabletType_TABLET_TYPE_PRIMARY:
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("cannot set the type to primary; use \"pelorus reparent planned\""))
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			errors.New("cannot set the type to primary; use \"pelorus reparent planned\""))
 	default:
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("type must be replica, rdonly, spare or drained"))
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			errors.New("type must be replica, rdonly, spare or drained"))
 	}
 	rec, shard, err := s.tablet(ctx, m.GetAlias())
 	if err != nil {
@@ -172,11 +188,13 @@ func (s fleetService) SetTabletType(ctx context.Context, req *connect.Request[co
 	if err != nil {
 		return nil, err
 	}
-	s.Log.InfoContext(ctx, "tablet type set", "tablet", m.GetAlias(), "type", recovery.TypeName(m.GetType()), "shard", shard.GetName())
+	s.Log.InfoContext(ctx, "tablet type set", "tablet", m.GetAlias(), "type", recovery.TypeName(m.GetType()), "shard",
+		shard.GetName())
 	return connect.NewResponse(&controlv1.SetTabletTypeResponse{Tablet: out}), nil
 }
 
-// checkTypeChange rejects a type change of the primary, or one that would leave no replica to send semi-sync ACKs. The caller holds the shard lock, so the records are read again here.
+// checkTypeChange rejects a type change of the primary, or one that would leave no replica to send
+// semi-sync ACKs. The caller holds the shard lock, so the records are read again here.
 func (s *Server) checkTypeChange(ctx context.Context, t *topov1.Tablet, to topov1.TabletType) error {
 	shard, _, err := s.Topo.Shard(ctx, t.GetKeyspace(), t.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
@@ -186,7 +204,8 @@ func (s *Server) checkTypeChange(ctx context.Context, t *topov1.Tablet, to topov
 		return err
 	}
 	if shard.GetPrimary() == t.GetAlias() {
-		return refused(fmt.Sprintf("%s is the primary of %s/%s; reparent first", t.GetAlias(), t.GetKeyspace(), t.GetShard()))
+		return refused(fmt.Sprintf("%s is the primary of %s/%s; reparent first",
+			t.GetAlias(), t.GetKeyspace(), t.GetShard()))
 	}
 	ks, _, err := s.Topo.Keyspace(ctx, t.GetKeyspace())
 	if err != nil {
@@ -214,9 +233,14 @@ func (s *Server) checkTypeChange(ctx context.Context, t *topov1.Tablet, to topov
 	if len(durability.Ackers(ks, records, shard.GetPrimary())) >= durability.Acks {
 		return nil
 	}
-	// Without an explicit durability policy, ask the primary whether its commits wait for ACKs. If it does not report this, assume that they do.
-	if explicit := ks.GetDurability() != topov1.Durability_DURABILITY_UNSPECIFIED; explicit || recovery.CommitsWait(ks, s.fetchStatus(ctx, records[shard.GetPrimary()])) {
-		return refused(fmt.Sprintf("no replica would be left to acknowledge commits on %s/%s; change the keyspace's durability first", t.GetKeyspace(), t.GetShard()))
+	// Without an explicit durability policy, ask the primary whether its commits wait for ACKs. If
+	// it does not report this, assume that they do.
+	if explicit := ks.GetDurability() != topov1.Durability_DURABILITY_UNSPECIFIED; explicit ||
+		recovery.CommitsWait(ks, s.fetchStatus(ctx, records[shard.GetPrimary()])) {
+		return refused(
+			fmt.Sprintf(
+				"no replica would be left to acknowledge commits on %s/%s; change the keyspace's durability first",
+				t.GetKeyspace(), t.GetShard()))
 	}
 	return nil
 }
@@ -236,32 +260,39 @@ func (s *Server) fetchStatus(ctx context.Context, t *topov1.Tablet) *tabletv1.Fu
 }
 
 // StartTablet implements the API.
-func (s fleetService) StartTablet(ctx context.Context, req *connect.Request[controlv1.StartTabletRequest]) (*connect.Response[controlv1.StartTabletResponse], error) {
+func (s fleetService) StartTablet(
+	ctx context.Context, req *connect.Request[controlv1.StartTabletRequest],
+) (*connect.Response[controlv1.StartTabletResponse], error) {
 	rec, _, err := s.tablet(ctx, req.Msg.GetAlias())
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
-	if _, err := s.Agents.Agent(rec).StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: req.Msg.AcceptDataLoss})); err != nil {
+	if _, err := s.Agents.Agent(rec).StartServer(ctx,
+		connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: req.Msg.AcceptDataLoss})); err != nil {
 		return nil, agentError(rec, err)
 	}
 	return connect.NewResponse(&controlv1.StartTabletResponse{}), nil
 }
 
 // StopTablet implements the API. The server stays down until it is started explicitly.
-func (s fleetService) StopTablet(ctx context.Context, req *connect.Request[controlv1.StopTabletRequest]) (*connect.Response[controlv1.StopTabletResponse], error) {
+func (s fleetService) StopTablet(
+	ctx context.Context, req *connect.Request[controlv1.StopTabletRequest],
+) (*connect.Response[controlv1.StopTabletResponse], error) {
 	m := req.Msg
 	rec, shard, err := s.tablet(ctx, m.GetAlias())
 	if err != nil {
 		return nil, err
 	}
 	if shard.GetPrimary() == m.GetAlias() && !m.GetForce() {
-		return nil, refused(fmt.Sprintf("%s is the primary of %s/%s; reparent first, or stop it with --force", m.GetAlias(), rec.GetKeyspace(), rec.GetShard()))
+		return nil, refused(fmt.Sprintf("%s is the primary of %s/%s; reparent first, or stop it with --force",
+			m.GetAlias(), rec.GetKeyspace(), rec.GetShard()))
 	}
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
-	res, err := s.Agents.Agent(rec).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{Fast: m.Fast, KeepDown: proto.Bool(true)}))
+	res, err := s.Agents.Agent(rec).StopServer(ctx,
+		connect.NewRequest(&tabletv1.StopServerRequest{Fast: m.Fast, KeepDown: proto.Bool(true)}))
 	if err != nil {
 		return nil, agentError(rec, err)
 	}
@@ -269,14 +300,18 @@ func (s fleetService) StopTablet(ctx context.Context, req *connect.Request[contr
 }
 
 // DeleteTablet implements the API.
-func (s fleetService) DeleteTablet(ctx context.Context, req *connect.Request[controlv1.DeleteTabletRequest]) (*connect.Response[controlv1.DeleteTabletResponse], error) {
+func (s fleetService) DeleteTablet(
+	ctx context.Context, req *connect.Request[controlv1.DeleteTabletRequest],
+) (*connect.Response[controlv1.DeleteTabletResponse], error) {
 	m := req.Msg
 	rec, shard, err := s.tablet(ctx, m.GetAlias())
 	if err != nil {
 		return nil, err
 	}
 	if shard.GetPrimary() == m.GetAlias() && !m.GetForce() {
-		return nil, errcode.New(errcode.RecordInUse, "tablet", m.GetAlias(), fmt.Sprintf("it is the primary of %s/%s; use --force to delete it anyway", rec.GetKeyspace(), rec.GetShard()))
+		return nil, errcode.New(errcode.RecordInUse, "tablet", m.GetAlias(),
+			fmt.Sprintf("it is the primary of %s/%s; use --force to delete it anyway",
+				rec.GetKeyspace(), rec.GetShard()))
 	}
 	if !m.GetForce() {
 		if err := s.checkReplicaRemovable(ctx, rec); err != nil {
@@ -289,7 +324,9 @@ func (s fleetService) DeleteTablet(ctx context.Context, req *connect.Request[con
 	return connect.NewResponse(&controlv1.DeleteTabletResponse{}), nil
 }
 
-// checkReplicaRemovable returns an error if a failover could still need this replica's position because it may be the only one with some acknowledged commits. While the primary is serving, another replica gets catchUpTimeout to catch up.
+// checkReplicaRemovable returns an error if a failover could still need this replica's position
+// because it may be the only one with some acknowledged commits. While the primary is serving,
+// another replica gets catchUpTimeout to catch up.
 func (s *Server) checkReplicaRemovable(ctx context.Context, rec *topov1.Tablet) error {
 	seen, err := discovery.Refresher{Topo: s.Topo, Agents: s.Agents}.Records(ctx, rec.GetKeyspace(), rec.GetShard())
 	if err != nil {

@@ -12,13 +12,16 @@ import (
 )
 
 // ListTransactions implements the API.
-func (s shardService) ListTransactions(ctx context.Context, req *connect.Request[controlv1.ListTransactionsRequest]) (*connect.Response[controlv1.ListTransactionsResponse], error) {
+func (s shardService) ListTransactions(
+	ctx context.Context, req *connect.Request[controlv1.ListTransactionsRequest],
+) (*connect.Response[controlv1.ListTransactionsResponse], error) {
 	m := req.Msg
 	primary, err := s.primaryOf(ctx, m.GetKeyspace(), m.GetShard())
 	if err != nil {
 		return nil, err
 	}
-	resp, err := s.Agents.Agent(primary).ListTransactions(ctx, connect.NewRequest(&tabletv1.ListTransactionsRequest{TxnId: m.TxnId}))
+	resp, err := s.Agents.Agent(primary).ListTransactions(ctx,
+		connect.NewRequest(&tabletv1.ListTransactionsRequest{TxnId: m.TxnId}))
 	if err != nil {
 		return nil, agentError(primary, err)
 	}
@@ -26,26 +29,32 @@ func (s shardService) ListTransactions(ctx context.Context, req *connect.Request
 }
 
 // RetryTransaction implements the API.
-func (s shardService) RetryTransaction(ctx context.Context, req *connect.Request[controlv1.RetryTransactionRequest]) (*connect.Response[controlv1.RetryTransactionResponse], error) {
+func (s shardService) RetryTransaction(
+	ctx context.Context, req *connect.Request[controlv1.RetryTransactionRequest],
+) (*connect.Response[controlv1.RetryTransactionResponse], error) {
 	m := req.Msg
 	primary, err := s.primaryOf(ctx, m.GetKeyspace(), m.GetShard())
 	if err != nil {
 		return nil, err
 	}
-	if _, err := s.Agents.Agent(primary).RetryTransaction(ctx, connect.NewRequest(&tabletv1.RetryTransactionRequest{TxnId: m.TxnId})); err != nil {
+	if _, err := s.Agents.Agent(primary).RetryTransaction(ctx,
+		connect.NewRequest(&tabletv1.RetryTransactionRequest{TxnId: m.TxnId})); err != nil {
 		return nil, agentError(primary, err)
 	}
 	return connect.NewResponse(&controlv1.RetryTransactionResponse{}), nil
 }
 
 // DiscardTransaction implements the API.
-func (s shardService) DiscardTransaction(ctx context.Context, req *connect.Request[controlv1.DiscardTransactionRequest]) (*connect.Response[controlv1.DiscardTransactionResponse], error) {
+func (s shardService) DiscardTransaction(
+	ctx context.Context, req *connect.Request[controlv1.DiscardTransactionRequest],
+) (*connect.Response[controlv1.DiscardTransactionResponse], error) {
 	m := req.Msg
 	primary, err := s.primaryOf(ctx, m.GetKeyspace(), m.GetShard())
 	if err != nil {
 		return nil, err
 	}
-	if _, err := s.Agents.Agent(primary).DiscardTransaction(ctx, connect.NewRequest(&tabletv1.DiscardTransactionRequest{TxnId: m.TxnId})); err != nil {
+	if _, err := s.Agents.Agent(primary).DiscardTransaction(ctx,
+		connect.NewRequest(&tabletv1.DiscardTransactionRequest{TxnId: m.TxnId})); err != nil {
 		return nil, agentError(primary, err)
 	}
 	return connect.NewResponse(&controlv1.DiscardTransactionResponse{}), nil
@@ -58,7 +67,8 @@ func (s *Server) primaryOf(ctx context.Context, keyspace, shard string) (*topov1
 		return nil, err
 	}
 	if rec.GetPrimary() == "" {
-		return nil, refused(fmt.Sprintf("cannot access the transactions of %s/%s: the shard has no primary", keyspace, shard))
+		return nil, refused(fmt.Sprintf("cannot access the transactions of %s/%s: the shard has no primary",
+			keyspace, shard))
 	}
 	tablet, _, err := s.tablet(ctx, rec.GetPrimary())
 	return tablet, err

@@ -20,7 +20,8 @@ const (
 	maxPassword = 256
 	// maxUserKeyspaces limits the length of a user's keyspace list.
 	maxUserKeyspaces = 1000
-	// maxSetUserAttempts limits the attempts to update a user record that is being changed concurrently.
+	// maxSetUserAttempts limits the attempts to update a user record that is being changed
+	// concurrently.
 	maxSetUserAttempts = 5
 )
 
@@ -28,7 +29,9 @@ const (
 type userService struct{ *Server }
 
 // SetUser implements the API.
-func (s userService) SetUser(ctx context.Context, req *connect.Request[controlv1.SetUserRequest]) (*connect.Response[controlv1.SetUserResponse], error) {
+func (s userService) SetUser(
+	ctx context.Context, req *connect.Request[controlv1.SetUserRequest],
+) (*connect.Response[controlv1.SetUserResponse], error) {
 	m := req.Msg
 	if err := topo.ValidateUserName(m.GetName()); err != nil {
 		return nil, err
@@ -37,7 +40,8 @@ func (s userService) SetUser(ctx context.Context, req *connect.Request[controlv1
 		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("password exceeds %d bytes", maxPassword))
 	}
 	if len(m.GetKeyspaces().GetNames()) > maxUserKeyspaces {
-		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("keyspace list exceeds %d entries", maxUserKeyspaces))
+		return nil, connect.NewError(connect.CodeInvalidArgument,
+			fmt.Errorf("keyspace list exceeds %d entries", maxUserKeyspaces))
 	}
 	for _, name := range m.GetKeyspaces().GetNames() {
 		if err := topo.ValidateKeyspaceName(name); err != nil {
@@ -85,13 +89,16 @@ func (s userService) setUser(ctx context.Context, m *controlv1.SetUserRequest) (
 
 func userInfo(rec *topov1.User) *controlv1.UserInfo {
 	return &controlv1.UserInfo{
-		Name: rec.Name, HasPassword: proto.Bool(len(rec.GetNativeHash())+len(rec.GetSha2Hash())+len(rec.GetEd25519Key()) > 0),
-		Keyspaces: rec.GetKeyspaces(), ReadOnly: proto.Bool(rec.GetReadOnly()),
+		Name:        rec.Name,
+		HasPassword: proto.Bool(len(rec.GetNativeHash())+len(rec.GetSha2Hash())+len(rec.GetEd25519Key()) > 0),
+		Keyspaces:   rec.GetKeyspaces(), ReadOnly: proto.Bool(rec.GetReadOnly()),
 	}
 }
 
 // ListUsers implements the API.
-func (s userService) ListUsers(ctx context.Context, _ *connect.Request[controlv1.ListUsersRequest]) (*connect.Response[controlv1.ListUsersResponse], error) {
+func (s userService) ListUsers(
+	ctx context.Context, _ *connect.Request[controlv1.ListUsersRequest],
+) (*connect.Response[controlv1.ListUsersResponse], error) {
 	users, err := s.Topo.Users(ctx)
 	if err != nil {
 		return nil, err
@@ -104,7 +111,9 @@ func (s userService) ListUsers(ctx context.Context, _ *connect.Request[controlv1
 }
 
 // DeleteUser implements the API.
-func (s userService) DeleteUser(ctx context.Context, req *connect.Request[controlv1.DeleteUserRequest]) (*connect.Response[controlv1.DeleteUserResponse], error) {
+func (s userService) DeleteUser(
+	ctx context.Context, req *connect.Request[controlv1.DeleteUserRequest],
+) (*connect.Response[controlv1.DeleteUserResponse], error) {
 	_, rev, err := s.Topo.User(ctx, req.Msg.GetName())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil, errcode.Wrap(errcode.RecordMissing, err, "user", req.Msg.GetName())

@@ -9,7 +9,9 @@ import (
 )
 
 // Verify implements the API.
-func (s keyspaceService) Verify(ctx context.Context, req *connect.Request[controlv1.VerifyRequest]) (*connect.Response[controlv1.VerifyResponse], error) {
+func (s keyspaceService) Verify(
+	ctx context.Context, req *connect.Request[controlv1.VerifyRequest],
+) (*connect.Response[controlv1.VerifyResponse], error) {
 	if _, err := s.keyspace(ctx, req.Msg.GetKeyspace()); err != nil {
 		return nil, err
 	}

@@ -19,7 +19,9 @@ import (
 )
 
 // GetVSchema implements the API.
-func (s keyspaceService) GetVSchema(ctx context.Context, req *connect.Request[controlv1.GetVSchemaRequest]) (*connect.Response[controlv1.GetVSchemaResponse], error) {
+func (s keyspaceService) GetVSchema(
+	ctx context.Context, req *connect.Request[controlv1.GetVSchemaRequest],
+) (*connect.Response[controlv1.GetVSchemaResponse], error) {
 	if _, err := s.keyspace(ctx, req.Msg.GetKeyspace()); err != nil {
 		return nil, err
 	}
@@ -30,11 +32,15 @@ func (s keyspaceService) GetVSchema(ctx context.Context, req *connect.Request[co
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.GetVSchemaResponse{Json: proto.String(rec.GetJson()), Revision: &rev, UpdatedAt: rec.GetUpdatedAt()}), nil
+	return connect.NewResponse(&controlv1.GetVSchemaResponse{
+		Json: proto.String(rec.GetJson()), Revision: &rev, UpdatedAt: rec.GetUpdatedAt(),
+	}), nil
 }
 
 // ApplyVSchema implements the API. The document is kept in its canonical form.
-func (s keyspaceService) ApplyVSchema(ctx context.Context, req *connect.Request[controlv1.ApplyVSchemaRequest]) (*connect.Response[controlv1.ApplyVSchemaResponse], error) {
+func (s keyspaceService) ApplyVSchema(
+	ctx context.Context, req *connect.Request[controlv1.ApplyVSchemaRequest],
+) (*connect.Response[controlv1.ApplyVSchemaResponse], error) {
 	m := req.Msg
 	if _, err := s.keyspace(ctx, m.GetKeyspace()); err != nil {
 		return nil, err
@@ -57,7 +63,8 @@ func (s keyspaceService) ApplyVSchema(ctx context.Context, req *connect.Request[
 		after[name] = in
 	}
 	after[m.GetKeyspace()] = vschema.Input{JSON: text, Shards: before[m.GetKeyspace()].Shards}
-	if err := CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(), "keyspace "+m.GetKeyspace()+":"); err != nil {
+	if err := CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(),
+		"keyspace "+m.GetKeyspace()+":"); err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
 	_, rev, err := s.Topo.VSchema(ctx, m.GetKeyspace())
@@ -65,7 +72,8 @@ func (s keyspaceService) ApplyVSchema(ctx context.Context, req *connect.Request[
 		return nil, err
 	}
 	if m.Revision != nil && m.GetRevision() != rev {
-		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the vschema of %s (revision %d, not %d)", m.GetKeyspace(), rev, m.GetRevision()))
+		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the vschema of %s (revision %d, not %d)",
+			m.GetKeyspace(), rev, m.GetRevision()))
 	}
 	if !m.GetDryRun() {
 		rec := &topov1.VSchema{Json: &text, UpdatedAt: timestamppb.New(time.Now())}
@@ -77,16 +85,21 @@ func (s keyspaceService) ApplyVSchema(ctx context.Context, req *connect.Request[
 }
 
 // GetRoutingRules implements the API.
-func (s clusterService) GetRoutingRules(ctx context.Context, _ *connect.Request[controlv1.GetRoutingRulesRequest]) (*connect.Response[controlv1.GetRoutingRulesResponse], error) {
+func (s clusterService) GetRoutingRules(
+	ctx context.Context, _ *connect.Request[controlv1.GetRoutingRulesRequest],
+) (*connect.Response[controlv1.GetRoutingRulesResponse], error) {
 	rec, rev, err := s.Topo.RoutingRules(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.GetRoutingRulesResponse{Json: proto.String(rec.GetJson()), Revision: &rev}), nil
+	return connect.NewResponse(&controlv1.GetRoutingRulesResponse{Json: proto.String(rec.GetJson()), Revision: &rev}),
+		nil
 }
 
 // ApplyRoutingRules implements the API.
-func (s clusterService) ApplyRoutingRules(ctx context.Context, req *connect.Request[controlv1.ApplyRoutingRulesRequest]) (*connect.Response[controlv1.ApplyRoutingRulesResponse], error) {
+func (s clusterService) ApplyRoutingRules(
+	ctx context.Context, req *connect.Request[controlv1.ApplyRoutingRulesRequest],
+) (*connect.Response[controlv1.ApplyRoutingRulesResponse], error) {
 	m := req.Msg
 	rules, err := vschema.ParseRules(m.GetJson())
 	if err != nil {
@@ -98,7 +111,8 @@ func (s clusterService) ApplyRoutingRules(ctx context.Context, req *connect.Requ
 		return nil, err
 	}
 	if m.Revision != nil && m.GetRevision() != rev {
-		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the routing rules (revision %d, not %d)", rev, m.GetRevision()))
+		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the routing rules (revision %d, not %d)",
+			rev, m.GetRevision()))
 	}
 	before, _ := vschema.ParseRules(old.GetJson()) // unparsable rules count as empty
 	moving, err := s.Topo.Movements(ctx)
@@ -106,7 +120,9 @@ func (s clusterService) ApplyRoutingRules(ctx context.Context, req *connect.Requ
 		return nil, err
 	}
 	if owner, table := movetables.Owner(moving, before, rules); owner != "" {
-		return nil, errcode.New(errcode.RefusedByState, fmt.Sprintf("workflow %s is moving table %s and manages its routing rules; leave them unchanged until it finishes (see `pelorus routing-rules show`)", owner, table))
+		return nil, errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("workflow %s is moving table %s and manages its routing rules; leave them unchanged until it "+
+				"finishes (see `pelorus routing-rules show`)", owner, table))
 	}
 	inputs, err := VSchemaInputs(ctx, s.Topo)
 	if err != nil {

@@ -36,7 +36,8 @@ func VSchemaInputs(ctx context.Context, tp *topo.Topo) (map[string]vschema.Input
 	return out, nil
 }
 
-// CompileVSchemas compiles the current vschemas. Invalid parts of the result carry their own errors.
+// CompileVSchemas compiles the current vschemas. Invalid parts of the result carry their own
+// errors.
 func CompileVSchemas(ctx context.Context, tp *topo.Topo) (*vschema.Cluster, error) {
 	in, err := VSchemaInputs(ctx, tp)
 	if err != nil {
@@ -50,7 +51,9 @@ func CompileVSchemas(ctx context.Context, tp *topo.Topo) (*vschema.Cluster, erro
 	return out, nil
 }
 
-// CheckVSchemaChange compiles the vschemas before and after a change. It returns all problems in the changed part, whose messages start with changedPrefix, and any new problems elsewhere. Existing problems elsewhere are ignored so that they cannot block a repair.
+// CheckVSchemaChange compiles the vschemas before and after a change. It returns all problems in
+// the changed part, whose messages start with changedPrefix, and any new problems elsewhere.
+// Existing problems elsewhere are ignored so that they cannot block a repair.
 func CheckVSchemaChange(before, after map[string]vschema.Input, rulesBefore, rulesAfter, changedPrefix string) error {
 	known := make(map[string]bool)
 	_, problems := vschema.NewCluster(before, rulesBefore, 0)

@@ -11,16 +11,21 @@ import (
 	"connectrpc.com/connect"
 )
 
-// maxLongPoll limits how long GetWorkflow waits for a change, because proxies drop calls that are idle for a minute.
+// maxLongPoll limits how long GetWorkflow waits for a change, because proxies drop calls that are
+// idle for a minute.
 const maxLongPoll = 30 * time.Second
 
 // workflowService implements WorkflowService.
 type workflowService struct{ *Server }
 
 // ListWorkflows implements the API.
-func (s workflowService) ListWorkflows(ctx context.Context, req *connect.Request[controlv1.ListWorkflowsRequest]) (*connect.Response[controlv1.ListWorkflowsResponse], error) {
+func (s workflowService) ListWorkflows(
+	ctx context.Context, req *connect.Request[controlv1.ListWorkflowsRequest],
+) (*connect.Response[controlv1.ListWorkflowsResponse], error) {
 	m := req.Msg
-	list, err := s.Workflows.Journal().List(ctx, run.Filter{Keyspace: m.GetKeyspace(), Kind: m.GetKind(), Finished: m.GetFinished()})
+	list, err := s.Workflows.Journal().List(ctx, run.Filter{
+		Keyspace: m.GetKeyspace(), Kind: m.GetKind(), Finished: m.GetFinished(),
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -30,7 +35,8 @@ func (s workflowService) ListWorkflows(ctx context.Context, req *connect.Request
 	return connect.NewResponse(&controlv1.ListWorkflowsResponse{Workflows: list}), nil
 }
 
-// trimForList clears the fields that a listing does not show. A thousand full records could take many megabytes.
+// trimForList clears the fields that a listing does not show. A thousand full records could take
+// many megabytes.
 func trimForList(w *workflowv1.Workflow) {
 	w.Spec, w.Facts, w.Evidence, w.Cancelling = nil, nil, nil, nil
 	if op := w.GetOperation(); op != nil {
@@ -39,7 +45,9 @@ func trimForList(w *workflowv1.Workflow) {
 }
 
 // GetWorkflow implements the API.
-func (s workflowService) GetWorkflow(ctx context.Context, req *connect.Request[controlv1.GetWorkflowRequest]) (*connect.Response[controlv1.GetWorkflowResponse], error) {
+func (s workflowService) GetWorkflow(
+	ctx context.Context, req *connect.Request[controlv1.GetWorkflowRequest],
+) (*connect.Response[controlv1.GetWorkflowResponse], error) {
 	m := req.Msg
 	if m.GetChangedSince() == nil {
 		w, err := s.Workflows.Journal().Get(ctx, m.GetId())
@@ -51,7 +59,9 @@ func (s workflowService) GetWorkflow(ctx context.Context, req *connect.Request[c
 	waitCtx, cancel := context.WithTimeout(ctx, min(m.GetWait().AsDuration(), maxLongPoll))
 	defer cancel()
 	since := m.GetChangedSince().AsTime()
-	w, err := s.Workflows.Journal().Follow(waitCtx, m.GetId(), func(w *workflowv1.Workflow) bool { return w.GetUpdatedAt().AsTime().After(since) })
+	w, err := s.Workflows.Journal().Follow(waitCtx, m.GetId(), func(w *workflowv1.Workflow) bool {
+		return w.GetUpdatedAt().AsTime().After(since)
+	})
 	if err != nil && (w == nil || ctx.Err() != nil || waitCtx.Err() == nil) {
 		return nil, err
 	}
@@ -59,7 +69,9 @@ func (s workflowService) GetWorkflow(ctx context.Context, req *connect.Request[c
 }
 
 // PauseWorkflow implements the API.
-func (s workflowService) PauseWorkflow(ctx context.Context, req *connect.Request[controlv1.PauseWorkflowRequest]) (*connect.Response[controlv1.PauseWorkflowResponse], error) {
+func (s workflowService) PauseWorkflow(
+	ctx context.Context, req *connect.Request[controlv1.PauseWorkflowRequest],
+) (*connect.Response[controlv1.PauseWorkflowResponse], error) {
 	w, err := s.Workflows.Pause(ctx, req.Msg.GetId())
 	if err != nil {
 		return nil, err
@@ -68,7 +80,9 @@ func (s workflowService) PauseWorkflow(ctx context.Context, req *connect.Request
 }
 
 // ResumeWorkflow implements the API.
-func (s workflowService) ResumeWorkflow(ctx context.Context, req *connect.Request[controlv1.ResumeWorkflowRequest]) (*connect.Response[controlv1.ResumeWorkflowResponse], error) {
+func (s workflowService) ResumeWorkflow(
+	ctx context.Context, req *connect.Request[controlv1.ResumeWorkflowRequest],
+) (*connect.Response[controlv1.ResumeWorkflowResponse], error) {
 	w, err := s.Workflows.Resume(ctx, req.Msg.GetId())
 	if err != nil {
 		return nil, err
@@ -77,7 +91,9 @@ func (s workflowService) ResumeWorkflow(ctx context.Context, req *connect.Reques
 }
 
 // CancelWorkflow implements the API.
-func (s workflowService) CancelWorkflow(ctx context.Context, req *connect.Request[controlv1.CancelWorkflowRequest]) (*connect.Response[controlv1.CancelWorkflowResponse], error) {
+func (s workflowService) CancelWorkflow(
+	ctx context.Context, req *connect.Request[controlv1.CancelWorkflowRequest],
+) (*connect.Response[controlv1.CancelWorkflowResponse], error) {
 	w, err := s.Workflows.Cancel(ctx, req.Msg.GetId(), nil, req.Msg.GetBy())
 	if err != nil {
 		return nil, err

@@ -18,7 +18,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// blockingKind is a workflow kind whose operations block until they are stopped. "run" can be rolled back; "final" cannot.
+// blockingKind is a workflow kind whose operations block until they are stopped. "run" can be
+// rolled back; "final" cannot.
 type blockingKind struct{}
 
 func (blockingKind) Name() string { return "slow" }
@@ -44,7 +45,9 @@ func awaitWorkflowState(t *testing.T, a *api, id string, want workflowv1.State) 
 		if w.GetState() == want {
 			return w
 		}
-		w = call(t, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: &id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(5 * time.Second)}).GetWorkflow()
+		w = call(t, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{
+			Id: &id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(5 * time.Second),
+		}).GetWorkflow()
 	}
 	t.Fatalf("state is %s, want %s", workflow.StateName(w.GetState()), workflow.StateName(want))
 	return nil
@@ -54,7 +57,9 @@ func TestWorkflows(t *testing.T) {
 	a := newAPI(t, "")
 	const id, final = "shop.w", "shop.f"
 	for id, op := range map[string]string{id: "", final: "final"} {
-		_, err := a.runner.Begin(t.Context(), run.Request{ID: id, Kind: "slow", Operation: op, By: "ann", Facts: workflow.Facts{"x": workflow.Text("y")}})
+		_, err := a.runner.Begin(t.Context(), run.Request{
+			ID: id, Kind: "slow", Operation: op, By: "ann", Facts: workflow.Facts{"x": workflow.Text("y")},
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -64,15 +69,21 @@ func TestWorkflows(t *testing.T) {
 	if len(w.GetOperation().GetSteps()) != 1 || w.GetCreatedBy() != "ann" {
 		t.Errorf("got %v", w)
 	}
-	list := call(t, a.workflows.ListWorkflows, &controlv1.ListWorkflowsRequest{Kind: proto.String("slow")}).GetWorkflows()
-	if len(list) != 2 || list[0].Facts != nil || list[0].GetOperation().Steps != nil || list[0].GetOperation().GetName() == "" {
+	list := call(t, a.workflows.ListWorkflows,
+		&controlv1.ListWorkflowsRequest{Kind: proto.String("slow")}).GetWorkflows()
+	if len(list) != 2 || list[0].Facts != nil || list[0].GetOperation().Steps != nil ||
+		list[0].GetOperation().GetName() == "" {
 		t.Errorf("list %v", list)
 	}
-	if n := len(call(t, a.workflows.ListWorkflows, &controlv1.ListWorkflowsRequest{Keyspace: proto.String("other")}).GetWorkflows()); n != 0 {
+	if n := len(
+		call(t, a.workflows.ListWorkflows,
+			&controlv1.ListWorkflowsRequest{Keyspace: proto.String("other")}).GetWorkflows()); n != 0 {
 		t.Errorf("listed %d workflows for another keyspace, want 0", n)
 	}
 	// If nothing changes, a long poll returns the unchanged record when it times out.
-	same := call(t, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: proto.String(id), ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(10 * time.Millisecond)})
+	same := call(t, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{
+		Id: proto.String(id), ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(10 * time.Millisecond),
+	})
 	if !proto.Equal(same.GetWorkflow(), w) {
 		t.Errorf("it changed to %v", same)
 	}
@@ -81,18 +92,27 @@ func TestWorkflows(t *testing.T) {
 	call(t, a.workflows.ResumeWorkflow, &controlv1.ResumeWorkflowRequest{Id: proto.String(id)})
 	awaitWorkflowState(t, a, id, workflowv1.State_STATE_RUNNING)
 	for range 2 {
-		call(t, a.workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{Id: proto.String(id), By: proto.String("bob")})
+		call(t, a.workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{
+			Id: proto.String(id), By: proto.String("bob"),
+		})
 	}
 	awaitWorkflowState(t, a, id, workflowv1.State_STATE_CANCELLED)
-	text := wantRPCError(t, connect.CodeFailedPrecondition, a.workflows.CancelWorkflow, &controlv1.CancelWorkflowRequest{Id: proto.String(final)})
+	text := wantRPCError(t, connect.CodeFailedPrecondition, a.workflows.CancelWorkflow,
+		&controlv1.CancelWorkflowRequest{Id: proto.String(final)})
 	if !strings.Contains(text, "PLR2003") || !strings.Contains(text, "wait for it") {
 		t.Errorf("refused with %q", text)
 	}
-	wantRPCError(t, connect.CodeFailedPrecondition, a.workflows.PauseWorkflow, &controlv1.PauseWorkflowRequest{Id: proto.String(id)})
-	wantRPCError(t, connect.CodeNotFound, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: proto.String("shop.none")})
-	wantRPCError(t, connect.CodeNotFound, a.workflows.ResumeWorkflow, &controlv1.ResumeWorkflowRequest{Id: proto.String("shop.none")})
-	wantRPCError(t, connect.CodeInvalidArgument, a.workflows.GetWorkflow, &controlv1.GetWorkflowRequest{Id: proto.String("nonsense")})
-	if n := len(call(t, a.workflows.ListWorkflows, &controlv1.ListWorkflowsRequest{Finished: proto.Bool(true)}).GetWorkflows()); n != 2 {
+	wantRPCError(t, connect.CodeFailedPrecondition, a.workflows.PauseWorkflow,
+		&controlv1.PauseWorkflowRequest{Id: proto.String(id)})
+	wantRPCError(t, connect.CodeNotFound, a.workflows.GetWorkflow,
+		&controlv1.GetWorkflowRequest{Id: proto.String("shop.none")})
+	wantRPCError(t, connect.CodeNotFound, a.workflows.ResumeWorkflow,
+		&controlv1.ResumeWorkflowRequest{Id: proto.String("shop.none")})
+	wantRPCError(t, connect.CodeInvalidArgument, a.workflows.GetWorkflow,
+		&controlv1.GetWorkflowRequest{Id: proto.String("nonsense")})
+	if n := len(
+		call(t, a.workflows.ListWorkflows,
+			&controlv1.ListWorkflowsRequest{Finished: proto.Bool(true)}).GetWorkflows()); n != 2 {
 		t.Errorf("listed %d workflows including finished ones, want 2", n)
 	}
 }

@@ -34,9 +34,11 @@ func newControlClient(addr string) *controlClient {
 	base := "http://" + addr
 	c := http.DefaultClient
 	return &controlClient{
-		base: base, cluster: controlv1connect.NewClusterServiceClient(c, base), keyspaces: controlv1connect.NewKeyspaceServiceClient(c, base),
-		shards: controlv1connect.NewShardServiceClient(c, base), fleet: controlv1connect.NewFleetServiceClient(c, base),
-		users: controlv1connect.NewUserServiceClient(c, base),
+		base: base, cluster: controlv1connect.NewClusterServiceClient(c, base),
+		keyspaces: controlv1connect.NewKeyspaceServiceClient(c, base),
+		shards:    controlv1connect.NewShardServiceClient(c, base),
+		fleet:     controlv1connect.NewFleetServiceClient(c, base),
+		users:     controlv1connect.NewUserServiceClient(c, base),
 	}
 }
 
@@ -63,7 +65,8 @@ func agentStatus(ctx context.Context, p *process) (*tabletv1.FullStatus, error) 
 	return res.Msg.GetStatus(), nil
 }
 
-// checkServer returns nil if the MySQL server responds to its agent. If the agent's release does not report this, the agent's /healthz must pass instead.
+// checkServer returns nil if the MySQL server responds to its agent. If the agent's release does
+// not report this, the agent's /healthz must pass instead.
 func checkServer(ctx context.Context, p *process) error {
 	st, err := agentStatus(ctx, p)
 	switch server := st.GetServer(); {
@@ -109,7 +112,9 @@ func checkHealthEndpoint(ctx context.Context, p *process, path string) error {
 	return nil
 }
 
-// createKeyspace creates the keyspace and its shards if they do not exist. It reports whether an existing keyspace has a different durability than requested. That setting is kept, because an operator may have changed it.
+// createKeyspace creates the keyspace and its shards if they do not exist. It reports whether an
+// existing keyspace has a different durability than requested. That setting is kept, because an
+// operator may have changed it.
 func (a *controlClient) createKeyspace(ctx context.Context, k KeyspaceConfig) (durabilityDiffers bool, err error) {
 	req := &controlv1.CreateKeyspaceRequest{Name: proto.String(k.Name), Shards: k.Shards, IfNotExists: proto.Bool(true)}
 	d, err := k.DurabilityValue()
@@ -137,7 +142,8 @@ func (a *controlClient) createRoot(ctx context.Context) error {
 			return nil
 		}
 	}
-	if _, err := a.users.SetUser(ctx, connect.NewRequest(&controlv1.SetUserRequest{Name: proto.String("root")})); err != nil {
+	if _, err := a.users.SetUser(ctx,
+		connect.NewRequest(&controlv1.SetUserRequest{Name: proto.String("root")})); err != nil {
 		return fmt.Errorf("create gateway user root: %w", err)
 	}
 	return nil
@@ -145,7 +151,8 @@ func (a *controlClient) createRoot(ctx context.Context) error {
 
 // term returns a shard's term, which is 0 until it has had a primary.
 func (a *controlClient) term(ctx context.Context, keyspace, shard string) (uint64, error) {
-	res, err := a.shards.GetShard(ctx, connect.NewRequest(&controlv1.GetShardRequest{Keyspace: &keyspace, Name: &shard}))
+	res, err := a.shards.GetShard(ctx,
+		connect.NewRequest(&controlv1.GetShardRequest{Keyspace: &keyspace, Name: &shard}))
 	if err != nil {
 		return 0, fmt.Errorf("read shard %s/%s: %w", keyspace, shard, err)
 	}

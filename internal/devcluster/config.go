@@ -24,7 +24,8 @@ const (
 	FlavorMariaDB = "mariadb"
 )
 
-// Limits for a single machine; larger values are most likely typos. maxFileBytes applies to schema and vschema files.
+// Limits for a single machine; larger values are most likely typos. maxFileBytes applies to schema
+// and vschema files.
 const (
 	maxGateways        = 16
 	maxControls        = 9
@@ -37,13 +38,16 @@ const (
 
 // Config defines a local cluster. It is also the format of the file for `pelorus up --config`.
 type Config struct {
-	// Flavor is auto, mysql or mariadb. auto prefers an installed MySQL server and falls back to MariaDB.
+	// Flavor is auto, mysql or mariadb. auto prefers an installed MySQL server and falls back to
+	// MariaDB.
 	Flavor string `yaml:"flavor" json:"flavor"`
 	// Cells are assigned to the tablets of each shard in round-robin order.
 	Cells    []string `yaml:"cells" json:"cells"`
 	Gateways int      `yaml:"gateways" json:"gateways"`
 	Controls int      `yaml:"controls" json:"controls"`
-	// ServerOptions are lines for each server's option file, such as "innodb_buffer_pool_size = 1G". They override the defaults. If the slice is nil, an existing cluster keeps its options. A config file always yields a non-nil slice.
+	// ServerOptions are lines for each server's option file, such as "innodb_buffer_pool_size =
+	// 1G". They override the defaults. If the slice is nil, an existing cluster keeps its options.
+	// A config file always yields a non-nil slice.
 	ServerOptions []string `yaml:"server_options" json:"server_options,omitempty"`
 
 	Keyspaces []KeyspaceConfig `yaml:"keyspaces" json:"keyspaces"`
@@ -54,12 +58,14 @@ type KeyspaceConfig struct {
 	Name string `yaml:"name" json:"name"`
 	// Shards are key ranges such as "-80"; "-" or "0" alone is an unsharded keyspace.
 	Shards []string `yaml:"shards" json:"shards"`
-	// Replicas and Rdonly are the numbers of tablets per shard in addition to the primary. Replicas defaults to 2.
+	// Replicas and Rdonly are the numbers of tablets per shard in addition to the primary. Replicas
+	// defaults to 2.
 	Replicas *int `yaml:"replicas" json:"replicas,omitempty"`
 	Rdonly   int  `yaml:"rdonly" json:"rdonly,omitempty"`
 	// Durability is none, semi_sync or cross_cell. If it is empty, the default policy applies.
 	Durability string `yaml:"durability" json:"durability,omitempty"`
-	// Schema and VSchema are files to apply when the keyspace is created. Paths are relative to the config file.
+	// Schema and VSchema are files to apply when the keyspace is created. Paths are relative to the
+	// config file.
 	Schema  string `yaml:"schema" json:"schema,omitempty"`
 	VSchema string `yaml:"vschema" json:"vschema,omitempty"`
 }
@@ -80,7 +86,8 @@ func DefaultConfig() Config {
 	}
 }
 
-// LoadConfig reads a config file. Omitted keys take their values from DefaultConfig, and unknown keys are an error.
+// LoadConfig reads a config file. Omitted keys take their values from DefaultConfig, and unknown
+// keys are an error.
 func LoadConfig(path string) (Config, error) {
 	st, err := os.Stat(path)
 	if err != nil {
@@ -97,7 +104,8 @@ func LoadConfig(path string) (Config, error) {
 	if err != nil {
 		return Config{}, fmt.Errorf("%s: %w", path, err)
 	}
-	// Make the paths absolute: they are saved in the state, and later commands may run in another directory.
+	// Make the paths absolute: they are saved in the state, and later commands may run in another
+	// directory.
 	base, err := filepath.Abs(filepath.Dir(path))
 	if err != nil {
 		return Config{}, fmt.Errorf("find the directory of %s: %w", path, err)
@@ -156,7 +164,8 @@ func (c *Config) Validate() error {
 	}
 	for _, line := range c.ServerOptions {
 		if strings.TrimSpace(line) == "" || strings.ContainsAny(line, "\r\n") {
-			return fmt.Errorf("server_options: %q must be a single line, such as \"innodb_buffer_pool_size = 1G\"", line)
+			return fmt.Errorf("server_options: %q must be a single line, such as \"innodb_buffer_pool_size = 1G\"",
+				line)
 		}
 	}
 	tablets := 0
@@ -180,10 +189,12 @@ func (k KeyspaceConfig) validate() error {
 		return err
 	}
 	if len(k.Shards) == 0 {
-		return fmt.Errorf("keyspace %s has no shards: list them, such as [\"-80\", \"80-\"], or use [\"-\"] for an unsharded keyspace", k.Name)
+		return fmt.Errorf("keyspace %s has no shards: list them, such as [\"-80\", \"80-\"], or use [\"-\"] for an "+
+			"unsharded keyspace", k.Name)
 	}
 	if n := k.ReplicaCount() + k.Rdonly; k.ReplicaCount() < 0 || k.Rdonly < 0 || n >= MaxTabletsPerShard {
-		return fmt.Errorf("keyspace %s: %d replicas and %d rdonly per shard: neither may be negative, and the total must be at most %d", k.Name, k.ReplicaCount(), k.Rdonly, MaxTabletsPerShard-1)
+		return fmt.Errorf("keyspace %s: %d replicas and %d rdonly per shard: neither may be negative, and the total "+
+			"must be at most %d", k.Name, k.ReplicaCount(), k.Rdonly, MaxTabletsPerShard-1)
 	}
 	if _, err := k.DurabilityValue(); err != nil {
 		return fmt.Errorf("keyspace %s: %w", k.Name, err)
@@ -191,17 +202,20 @@ func (k KeyspaceConfig) validate() error {
 	return checkRanges(k.Name, k.Shards)
 }
 
-// SameLayout reports whether two configs have the same cells, keyspaces, shards and process counts. It ignores the flavor, because auto can resolve to either.
+// SameLayout reports whether two configs have the same cells, keyspaces, shards and process counts.
+// It ignores the flavor, because auto can resolve to either.
 func SameLayout(a, b Config) bool {
 	if !slices.Equal(a.Cells, b.Cells) || a.Gateways != b.Gateways || a.Controls != b.Controls {
 		return false
 	}
 	return slices.EqualFunc(a.Keyspaces, b.Keyspaces, func(x, y KeyspaceConfig) bool {
-		return x.Name == y.Name && slices.Equal(x.Shards, y.Shards) && x.ReplicaCount() == y.ReplicaCount() && x.Rdonly == y.Rdonly
+		return x.Name == y.Name && slices.Equal(x.Shards, y.Shards) && x.ReplicaCount() == y.ReplicaCount() &&
+			x.Rdonly == y.Rdonly
 	})
 }
 
-// CheckFiles validates the schema and vschema files as far as is possible without a server. The files must exist until they have been applied.
+// CheckFiles validates the schema and vschema files as far as is possible without a server. The
+// files must exist until they have been applied.
 func (c *Config) CheckFiles() error {
 	for _, k := range c.Keyspaces {
 		if k.Schema != "" {
@@ -239,7 +253,8 @@ func checkRanges(keyspace string, shards []string) error {
 	return nil
 }
 
-// DurabilityValue returns the durability as stored in the topology, or DURABILITY_UNSPECIFIED if it is unset.
+// DurabilityValue returns the durability as stored in the topology, or DURABILITY_UNSPECIFIED if it
+// is unset.
 func (k KeyspaceConfig) DurabilityValue() (topov1.Durability, error) {
 	if k.Durability == "" {
 		return topov1.Durability_DURABILITY_UNSPECIFIED, nil

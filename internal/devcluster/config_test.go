@@ -20,10 +20,16 @@ keyspaces:
 		t.Fatal(err)
 	}
 	zero := 0
-	want := Config{Flavor: "mariadb", Cells: []string{"a", "b"}, Gateways: 2, Controls: 1, ServerOptions: []string{}, Keyspaces: []KeyspaceConfig{
-		{Name: "shop", Shards: []string{"-80", "80-"}, Replicas: &zero, Rdonly: 1, Durability: "semi_sync", Schema: "s.sql"},
-		{Name: "lookup", Shards: []string{"-"}},
-	}}
+	want := Config{
+		Flavor: "mariadb", Cells: []string{"a", "b"}, Gateways: 2, Controls: 1, ServerOptions: []string{},
+		Keyspaces: []KeyspaceConfig{
+			{
+				Name: "shop", Shards: []string{"-80", "80-"}, Replicas: &zero, Rdonly: 1, Durability: "semi_sync",
+				Schema: "s.sql",
+			},
+			{Name: "lookup", Shards: []string{"-"}},
+		},
+	}
 	if d := cmp.Diff(want, spec); d != "" {
 		t.Error(d)
 	}

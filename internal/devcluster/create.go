@@ -17,13 +17,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
-// A new tablet uses 145 MB, mostly for the redo log and undo tablespaces. etcd preallocates 64 MB for its WAL.
+// A new tablet uses 145 MB, mostly for the redo log and undo tablespaces. etcd preallocates 64 MB
+// for its WAL.
 const (
 	tabletBytes = 160 << 20
 	topoBytes   = 80 << 20
 )
 
-// prepare creates the state of a new cluster or updates that of an existing one, and reserves its ports.
+// prepare creates the state of a new cluster or updates that of an existing one, and reserves its
+// ports.
 func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, running pidMap) error {
 	err := ports.CheckLockDir()
 	if err != nil {
@@ -52,7 +54,8 @@ func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, ru
 	return d.save()
 }
 
-// checkExternalEtcd checks that at least one endpoint accepts connections. An empty list means embedded etcd and passes.
+// checkExternalEtcd checks that at least one endpoint accepts connections. An empty list means
+// embedded etcd and passes.
 func checkExternalEtcd(ctx context.Context, endpoints []string) error {
 	var errs []error
 	for _, e := range endpoints {
@@ -111,7 +114,9 @@ func (d *directory) create(ctx context.Context, o Options, alloc *allocator) err
 	return nil
 }
 
-// checkUnused checks that the cluster's subdirectories contain no unrelated files, which a purge would delete. An empty logs directory is allowed, because a start that is killed before its first save leaves one.
+// checkUnused checks that the cluster's subdirectories contain no unrelated files, which a purge
+// would delete. An empty logs directory is allowed, because a start that is killed before its first
+// save leaves one.
 func (d *directory) checkUnused() error {
 	for _, name := range []string{tabletsDir, topoDir, logsDir} {
 		entries, err := os.ReadDir(filepath.Join(d.path, name))
@@ -119,7 +124,8 @@ func (d *directory) checkUnused() error {
 			return fmt.Errorf("list %s: %w", d.path, err)
 		}
 		if len(entries) > 0 {
-			return fmt.Errorf("%s contains a non-empty %s directory but no %s; choose another --dir: %w", d.path, name, stateFile, ErrConfigMismatch)
+			return fmt.Errorf("%s contains a non-empty %s directory but no %s; choose another --dir: %w",
+				d.path, name, stateFile, ErrConfigMismatch)
 		}
 	}
 	return nil
@@ -128,7 +134,9 @@ func (d *directory) checkUnused() error {
 // checkSpace returns an error if the cluster's initial files would not fit on the disk.
 func checkSpace(dir string, free uint64, tablets int) error {
 	if need := uint64(topoBytes + tablets*tabletBytes); free < need {
-		return fmt.Errorf("%s has %d MB free, but %d servers need at least %d MB; choose another --dir or fewer --replicas", dir, free>>20, tablets, need>>20)
+		return fmt.Errorf(
+			"%s has %d MB free, but %d servers need at least %d MB; choose another --dir or fewer --replicas",
+			dir, free>>20, tablets, need>>20)
 	}
 	return nil
 }

@@ -66,8 +66,10 @@ func TestPlan(t *testing.T) {
 	}
 	want := []string{
 		"topo", "control-1", "gateway-1",
-		"tablet-a-101 commerce -80 replica", "tablet-b-102 commerce -80 replica", "tablet-a-103 commerce -80 replica", "tablet-b-104 commerce -80 rdonly",
-		"tablet-a-201 commerce 80- replica", "tablet-b-202 commerce 80- replica", "tablet-a-203 commerce 80- replica", "tablet-b-204 commerce 80- rdonly",
+		"tablet-a-101 commerce -80 replica", "tablet-b-102 commerce -80 replica", "tablet-a-103 commerce -80 replica",
+		"tablet-b-104 commerce -80 rdonly",
+		"tablet-a-201 commerce 80- replica", "tablet-b-202 commerce 80- replica", "tablet-a-203 commerce 80- replica",
+		"tablet-b-204 commerce 80- rdonly",
 	}
 	if d := cmp.Diff(want, got); d != "" {
 		t.Error(d)
@@ -109,7 +111,10 @@ func TestStatePersists(t *testing.T) {
 	if _, err := openDir(dir, true); !errors.Is(err, ErrBusy) {
 		t.Errorf("a second command: %v, want ErrBusy", err)
 	}
-	d.state = &state{Format: stateFormat, Spec: DefaultConfig(), Flavor: "mysql", Processes: []*process{{Name: "topo", Role: RoleTopo, Port: 1, SidePort: 2}}}
+	d.state = &state{
+		Format: stateFormat, Spec: DefaultConfig(), Flavor: "mysql",
+		Processes: []*process{{Name: "topo", Role: RoleTopo, Port: 1, SidePort: 2}},
+	}
 	if err := d.save(); err != nil {
 		t.Fatal(err)
 	}
@@ -143,7 +148,8 @@ func TestNoCluster(t *testing.T) {
 	}
 }
 
-// TestMain lets the test binary act as a role. The gateway exits on SIGTERM, and the control node does not.
+// TestMain lets the test binary act as a role. The gateway exits on SIGTERM, and the control node
+// does not.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 {
 		switch os.Args[1] {
@@ -255,7 +261,8 @@ func TestServerOf(t *testing.T) {
 	}
 	for _, c := range []struct{ cmdline, want string }{
 		{"/usr/sbin/mariadbd --defaults-file=/d/tablets/zone1-101/server/my.cnf", "zone1-101"},
-		{"/lib/ld.so --library-path x /opt/mysqld --defaults-file=/d/tablets/zone1-102/my.cnf --basedir=x", "zone1-102"},
+		{"/lib/ld.so --library-path x /opt/mysqld --defaults-file=/d/tablets/zone1-102/my.cnf --basedir=x",
+			"zone1-102"},
 		{"/usr/sbin/mysqld --no-defaults --initialize-insecure --datadir=/d/tablets/zone1-103/data.new", "zone1-103"},
 		{"/usr/bin/mysql --defaults-file=/d/tablets/zone1-101/my.cnf", ""},
 		{"/usr/sbin/mysqld --defaults-file=/other/tablets/zone1-101/my.cnf", ""},
@@ -274,7 +281,8 @@ func TestArgsCoverEveryRole(t *testing.T) {
 		if len(args) < 3 {
 			t.Errorf("%s: %v", role, args)
 		}
-		if role != RoleTopo && (!slices.Contains(args, "--etcd=http://e:1,http://f:1") || !slices.Contains(args, "--etcd-prefix=/p")) {
+		if role != RoleTopo &&
+			(!slices.Contains(args, "--etcd=http://e:1,http://f:1") || !slices.Contains(args, "--etcd-prefix=/p")) {
 			t.Errorf("%s lacks the etcd flags: %v", role, args)
 		}
 	}
@@ -351,7 +359,8 @@ func TestPurgeKeepsUnrelatedFiles(t *testing.T) {
 	}
 }
 
-// TestPurgeKeepsOtherClustersKeys simulates two machines that share an etcd and use the same directory name.
+// TestPurgeKeepsOtherClustersKeys simulates two machines that share an etcd and use the same
+// directory name.
 func TestPurgeKeepsOtherClustersKeys(t *testing.T) {
 	cfg := embed.DefaultConfig()
 	cfg.DataDir, cfg.ClientPort, cfg.PeerPort = t.TempDir(), servers.FreePort(t), servers.FreePort(t)
@@ -361,11 +370,16 @@ func TestPurgeKeepsOtherClustersKeys(t *testing.T) {
 	}
 	defer node.Stop()
 	server := filepath.Join(t.TempDir(), "mysqld")
-	if err := os.WriteFile(server, []byte("#!/bin/sh\necho 'mysqld  Ver 8.4.6 for Linux on x86_64 (MySQL Community Server - GPL)'\n"), 0o700); err != nil {
+	if err := os.WriteFile(server,
+		[]byte("#!/bin/sh\necho 'mysqld  Ver 8.4.6 for Linux on x86_64 (MySQL Community Server - GPL)'\n"),
+		0o700); err != nil {
 		t.Fatal(err)
 	}
 	zero, ctx := 0, t.Context()
-	o := Options{Dir: "/home/me/pelorus-data", Mysqld: server, Etcd: []string{cfg.Endpoint()}, GatewayPort: &zero, ControlPort: &zero}
+	o := Options{
+		Dir: "/home/me/pelorus-data", Mysqld: server, Etcd: []string{cfg.Endpoint()}, GatewayPort: &zero,
+		ControlPort: &zero,
+	}
 	var stores []topo.Store
 	var clusters []*directory
 	for range 2 {
@@ -451,7 +465,8 @@ func TestPortClaimsAreRestored(t *testing.T) {
 	}
 }
 
-// TestGrowRequiresOwnControlNode runs another cluster's control node on the port of a stopped cluster.
+// TestGrowRequiresOwnControlNode runs another cluster's control node on the port of a stopped
+// cluster.
 func TestGrowRequiresOwnControlNode(t *testing.T) {
 	called := false
 	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { called = true }))
@@ -469,16 +484,19 @@ func TestGrowRequiresOwnControlNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.state = &state{Format: stateFormat, Spec: DefaultConfig(), Stopped: true, Processes: []*process{
-		{Name: "control-1", Role: RoleControl, Port: n}, {Name: "tablet-zone1-101", Role: RoleTablet, Tablet: "zone1-101", Keyspace: "commerce", Shard: "-80"},
+		{Name: "control-1", Role: RoleControl, Port: n},
+		{Name: "tablet-zone1-101", Role: RoleTablet, Tablet: "zone1-101", Keyspace: "commerce", Shard: "-80"},
 	}}
 	if err := d.save(); err != nil {
 		t.Fatal(err)
 	}
 	d.close()
-	if err := AddShards(t.Context(), d.path, "commerce", []string{"-40", "40-80"}, 0, io.Discard); err == nil || !strings.Contains(err.Error(), "pelorus up") {
+	if err := AddShards(t.Context(), d.path, "commerce", []string{"-40", "40-80"}, 0, io.Discard); err == nil ||
+		!strings.Contains(err.Error(), "pelorus up") {
 		t.Errorf("add shards: %v", err)
 	}
-	if _, err := AddTablet(t.Context(), d.path, "commerce", "-80", "replica", "", io.Discard); err == nil || !strings.Contains(err.Error(), "pelorus up") {
+	if _, err := AddTablet(t.Context(), d.path, "commerce", "-80", "replica", "", io.Discard); err == nil ||
+		!strings.Contains(err.Error(), "pelorus up") {
 		t.Errorf("add a tablet: %v", err)
 	}
 	if _, err := List(t.Context(), d.path); err != nil {

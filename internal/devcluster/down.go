@@ -27,7 +27,9 @@ type DownOptions struct {
 	Purge bool
 }
 
-// Down stops all processes of the cluster: first the gateways and control nodes, then the MySQL servers (cleanly), then the agents and etcd. It works even if processes are unhealthy or already stopped.
+// Down stops all processes of the cluster: first the gateways and control nodes, then the MySQL
+// servers (cleanly), then the agents and etcd. It works even if processes are unhealthy or already
+// stopped.
 func Down(ctx context.Context, o DownOptions, w io.Writer) error {
 	d, err := openDir(o.Dir, false)
 	if err != nil {
@@ -78,10 +80,12 @@ func (d *directory) down(ctx context.Context, purge bool, w io.Writer) error {
 	return nil
 }
 
-// remove deletes the cluster's files and reports whether other files remain. The state file and the lock are deleted last, so that an interrupted purge can be repeated.
+// remove deletes the cluster's files and reports whether other files remain. The state file and the
+// lock are deleted last, so that an interrupted purge can be repeated.
 func (d *directory) remove() (left bool, err error) {
 	names := []string{
-		tabletsDir, topoDir, logsDir, secretsFile, secretsFile + atomicfile.TempSuffix, stateFile, stateFile + atomicfile.TempSuffix, lockFile,
+		tabletsDir, topoDir, logsDir, secretsFile, secretsFile + atomicfile.TempSuffix, stateFile,
+		stateFile + atomicfile.TempSuffix, lockFile,
 	}
 	for _, name := range names {
 		if err := os.RemoveAll(filepath.Join(d.path, name)); err != nil {
@@ -109,7 +113,8 @@ func (d *directory) stopAll(ctx context.Context) (int, error) {
 	if err := d.stopRoles(ctx, running, termTimeout, RoleTablet); err != nil {
 		return 0, err
 	}
-	// Stop the servers that no agent stopped. Scan again, because an agent may have started one in the meantime.
+	// Stop the servers that no agent stopped. Scan again, because an agent may have started one in
+	// the meantime.
 	for _, role := range []string{RoleMysqld, RoleTopo} {
 		if running, err = d.findProcesses(); err != nil {
 			return 0, err
@@ -150,7 +155,10 @@ func (d *directory) stopRoles(ctx context.Context, running pidMap, grace time.Du
 	return errors.Join(errs...)
 }
 
-// stopServers asks all agents to stop their servers concurrently, because a MySQL primary takes ten seconds longer to shut down while replicas are connected. Replicas fetch any missed transactions after the next start; no other tablet becomes primary in between. Servers that fail to stop are signaled later.
+// stopServers asks all agents to stop their servers concurrently, because a MySQL primary takes ten
+// seconds longer to shut down while replicas are connected. Replicas fetch any missed transactions
+// after the next start; no other tablet becomes primary in between. Servers that fail to stop are
+// signaled later.
 func (d *directory) stopServers(ctx context.Context, running pidMap) {
 	if d.state == nil {
 		return
@@ -187,7 +195,8 @@ func (d *directory) purgeTopology(ctx context.Context) error {
 	defer store.Close()
 	keys, _, err := store.List(ctx, "")
 	if err != nil {
-		return fmt.Errorf("list the cluster's keys under %s in %s: %w", d.state.Prefix, strings.Join(d.state.Etcd, ","), err)
+		return fmt.Errorf("list the cluster's keys under %s in %s: %w",
+			d.state.Prefix, strings.Join(d.state.Etcd, ","), err)
 	}
 	for chunk := range slices.Chunk(keys, 100) { // maximum operations per Store transaction
 		var ops []topo.Op

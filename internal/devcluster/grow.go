@@ -38,7 +38,8 @@ func withCluster(ctx context.Context, dir string, w io.Writer, f func(*starter) 
 	return f(st)
 }
 
-// checkControlRunning returns an error unless this cluster's control node is running. Otherwise another cluster's node could be on its port and receive the changes.
+// checkControlRunning returns an error unless this cluster's control node is running. Otherwise
+// another cluster's node could be on its port and receive the changes.
 func (st *starter) checkControlRunning() error {
 	running, err := st.d.findProcesses()
 	if _, ok := running[RoleControl+"-1"]; err == nil && !ok {
@@ -47,7 +48,8 @@ func (st *starter) checkControlRunning() error {
 	return err
 }
 
-// AddShards adds shards and their tablets to a keyspace as targets for a reshard. Each shard gets a primary, but receives no traffic while serving shards cover its key range.
+// AddShards adds shards and their tablets to a keyspace as targets for a reshard. Each shard gets a
+// primary, but receives no traffic while serving shards cover its key range.
 func AddShards(ctx context.Context, dir, keyspace string, shards []string, replicas int, w io.Writer) error {
 	for _, name := range shards {
 		if _, err := vindex.ParseShardName(name); err != nil {
@@ -113,7 +115,8 @@ func (st *starter) startNew(ctx context.Context, first int) error {
 	return nil
 }
 
-// AddTablet adds a tablet to a shard. An empty cell selects the first cell. The new server gets its data through replication.
+// AddTablet adds a tablet to a shard. An empty cell selects the first cell. The new server gets its
+// data through replication.
 func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w io.Writer) (alias string, err error) {
 	err = withCluster(ctx, dir, w, func(st *starter) error {
 		s := st.d.state
@@ -148,7 +151,8 @@ func AddTablet(ctx context.Context, dir, keyspace, shard, typ, cell string, w io
 	return alias, err
 }
 
-// Restart restarts a process, using the binary bin if it is set. name is a name from `local ps`, or a tablet alias for that tablet's agent. A MySQL server is restarted through its agent.
+// Restart restarts a process, using the binary bin if it is set. name is a name from `local ps`, or
+// a tablet alias for that tablet's agent. A MySQL server is restarted through its agent.
 func Restart(ctx context.Context, dir, name, bin string, w io.Writer) error {
 	return withCluster(ctx, dir, w, func(st *starter) error {
 		if roleOf(name) == RoleMysqld {
@@ -198,7 +202,8 @@ func (st *starter) awaitRole(ctx context.Context, p *process) error {
 	case RoleTopo:
 		return st.await(ctx, roleStartTimeout, all, "etcd is ready", checkEtcd)
 	case RoleControl:
-		return st.await(ctx, roleStartTimeout, all, "the control node is ready", func(ctx context.Context, p *process) error { return newControlClient(addr(p)).ready(ctx) })
+		return st.await(ctx, roleStartTimeout, all, "the control node is ready",
+			func(ctx context.Context, p *process) error { return newControlClient(addr(p)).ready(ctx) })
 	case RoleTablet:
 		return st.awaitServers(ctx, all)
 	default:
@@ -208,7 +213,8 @@ func (st *starter) awaitRole(ctx context.Context, p *process) error {
 
 func (st *starter) restartServer(ctx context.Context, name, bin string) error {
 	if bin != "" {
-		return errors.New("--bin does not apply to MySQL servers; run `pelorus down` and then `pelorus up --mysqld PATH`")
+		return errors.New(
+			"--bin does not apply to MySQL servers; run `pelorus down` and then `pelorus up --mysqld PATH`")
 	}
 	p := st.d.state.byName(name[min(len(name), len(RoleMysqld)+1):])
 	if p == nil {

@@ -21,7 +21,8 @@ import (
 const (
 	// initTimeout limits electing a shard's first primary and attaching its replicas.
 	initTimeout = time.Minute
-	// primaryTimeout limits the wait for an existing primary to become writable again. readyTimeout limits the wait for the gateways to serve the shards.
+	// primaryTimeout limits the wait for an existing primary to become writable again. readyTimeout
+	// limits the wait for the gateways to serve the shards.
 	primaryTimeout, readyTimeout = 2 * time.Minute, time.Minute
 )
 
@@ -32,13 +33,15 @@ func (st *starter) createKeyspaces(ctx context.Context, api *controlClient) erro
 			return err
 		}
 		if durabilityDiffers {
-			st.logf("keyspace %s keeps its current durability instead of %s; change it with `pelorus keyspace set %[1]s --durability %[2]s`", k.Name, k.Durability)
+			st.logf("keyspace %s keeps its current durability instead of %s; change it with `pelorus keyspace set "+
+				"%[1]s --durability %[2]s`", k.Name, k.Durability)
 		}
 	}
 	return api.createRoot(ctx)
 }
 
-// ensurePrimaries elects a first primary for each new shard and waits for the primaries of the other shards, all concurrently.
+// ensurePrimaries elects a first primary for each new shard and waits for the primaries of the
+// other shards, all concurrently.
 func (st *starter) ensurePrimaries(ctx context.Context, api *controlClient) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, name := range st.d.state.shards() {
@@ -61,16 +64,19 @@ func (st *starter) ensurePrimaries(ctx context.Context, api *controlClient) erro
 
 func (st *starter) initShard(ctx context.Context, api *controlClient, keyspace, shard string) error {
 	req := &controlv1.InitShardRequest{
-		Keyspace: &keyspace, Name: &shard, Primary: proto.String(st.d.state.firstTablet(keyspace, shard)), Timeout: durationpb.New(initTimeout),
+		Keyspace: &keyspace, Name: &shard, Primary: proto.String(st.d.state.firstTablet(keyspace, shard)),
+		Timeout: durationpb.New(initTimeout),
 	}
-	// The control node may not have discovered every agent yet, so retry when it rejects the request.
+	// The control node may not have discovered every agent yet, so retry when it rejects the
+	// request.
 	wait, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()
 	var last error
 	err := pollUntil(wait, 4*requestPollInterval, func() (bool, error) {
 		_, last = api.shards.InitShard(wait, connect.NewRequest(req))
 		code := connect.CodeOf(last)
-		if last == nil || code == connect.CodeFailedPrecondition || code == connect.CodeUnavailable || code == connect.CodeNotFound {
+		if last == nil || code == connect.CodeFailedPrecondition || code == connect.CodeUnavailable ||
+			code == connect.CodeNotFound {
 			return last == nil, nil
 		}
 		return false, last
@@ -101,14 +107,17 @@ func (st *starter) awaitPrimary(ctx context.Context, keyspace, shard string) err
 			if p.Keyspace != keyspace || p.Shard != shard {
 				continue
 			}
-			if s, err := agentStatus(wait, p); err == nil && s.GetPrimaryAlias() == p.Tablet && s.Fenced != nil && !s.GetFenced() {
+			if s, err := agentStatus(wait, p); err == nil && s.GetPrimaryAlias() == p.Tablet && s.Fenced != nil &&
+				!s.GetFenced() {
 				return true, nil
 			}
 		}
 		return false, nil
 	})
 	if err != nil {
-		return fmt.Errorf("wait for the primary of %s/%s to become writable: %w; see `pelorus tablet list` and the logs in %s", keyspace, shard, err, st.d.path)
+		return fmt.Errorf(
+			"wait for the primary of %s/%s to become writable: %w; see `pelorus tablet list` and the logs in %s",
+			keyspace, shard, err, st.d.path)
 	}
 	return nil
 }
@@ -130,7 +139,8 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 			if err != nil {
 				return fmt.Errorf("vschema of keyspace %s: %w", k.Name, err)
 			}
-			if _, err := api.keyspaces.ApplyVSchema(ctx, connect.NewRequest(&controlv1.ApplyVSchemaRequest{Keyspace: &k.Name, Json: &doc})); err != nil {
+			if _, err := api.keyspaces.ApplyVSchema(ctx,
+				connect.NewRequest(&controlv1.ApplyVSchemaRequest{Keyspace: &k.Name, Json: &doc})); err != nil {
 				return fmt.Errorf("apply vschema %s to keyspace %s: %w", k.VSchema, k.Name, err)
 			}
 		}
@@ -142,13 +152,16 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 	return nil
 }
 
-// loadSchema runs a schema file one statement at a time and saves its progress, so that an interrupted start can resume. The first statement after resuming may have run before, so an "already applied" error counts as success for it.
+// loadSchema runs a schema file one statement at a time and saves its progress, so that an
+// interrupted start can resume. The first statement after resuming may have run before, so an
+// "already applied" error counts as success for it.
 func (st *starter) loadSchema(ctx context.Context, api *controlClient, k KeyspaceConfig) error {
 	text, err := ReadSchemaFile(k.Schema)
 	if err != nil {
 		return err
 	}
-	res, err := api.keyspaces.ApplySchema(ctx, connect.NewRequest(&controlv1.ApplySchemaRequest{Keyspace: &k.Name, Sql: &text, DryRun: proto.Bool(true)}))
+	res, err := api.keyspaces.ApplySchema(ctx,
+		connect.NewRequest(&controlv1.ApplySchemaRequest{Keyspace: &k.Name, Sql: &text, DryRun: proto.Bool(true)}))
 	if err != nil {
 		return err
 	}
@@ -165,7 +178,8 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k Keyspac
 		if err := st.d.save(); err != nil {
 			return err
 		}
-		res, err := api.keyspaces.ApplySchema(ctx, connect.NewRequest(&controlv1.ApplySchemaRequest{Keyspace: &k.Name, Sql: &sql}))
+		res, err := api.keyspaces.ApplySchema(ctx,
+			connect.NewRequest(&controlv1.ApplySchemaRequest{Keyspace: &k.Name, Sql: &sql}))
 		if err != nil {
 			return err
 		}
@@ -179,8 +193,11 @@ func (st *starter) loadSchema(ctx context.Context, api *controlClient, k Keyspac
 	return nil
 }
 
-// alreadyAppliedErrors matches the server errors which show that a statement has already taken effect: the database, table, column, key, row, routine, trigger, view or event to create exists, or the one to drop does not. MySQL and MariaDB use the same numbers.
-var alreadyAppliedErrors = regexp.MustCompile(`\bmysql error (1007|1008|1050|1051|1060|1061|1062|1091|1304|1305|1359|1360|1537|1539|1826) `)
+// alreadyAppliedErrors matches the server errors which show that a statement has already taken
+// effect: the database, table, column, key, row, routine, trigger, view or event to create exists,
+// or the one to drop does not. MySQL and MariaDB use the same numbers.
+var alreadyAppliedErrors = regexp.MustCompile(
+	`\bmysql error (1007|1008|1050|1051|1060|1061|1062|1091|1304|1305|1359|1360|1537|1539|1826) `)
 
 func alreadyApplied(text string) bool { return alreadyAppliedErrors.MatchString(text) }
 
@@ -192,21 +209,24 @@ func (st *starter) awaitShards(ctx context.Context) error {
 			names = append(names, k.Name+"/"+shard)
 		}
 	}
-	// A reshard may have replaced some shards. If the control node does not respond, wait for all of them.
-	if res, err := newControlClient(st.d.state.control()).shards.ListShards(ctx, connect.NewRequest(&controlv1.ListShardsRequest{})); err == nil {
+	// A reshard may have replaced some shards. If the control node does not respond, wait for all
+	// of them.
+	if res, err := newControlClient(st.d.state.control()).shards.ListShards(ctx,
+		connect.NewRequest(&controlv1.ListShardsRequest{})); err == nil {
 		names = slices.DeleteFunc(names, func(name string) bool {
 			return !slices.ContainsFunc(res.Msg.GetShards(), func(s *topov1.Shard) bool {
 				return s.GetKeyspace()+"/"+s.GetName() == name && (s.Serving == nil || s.GetServing())
 			})
 		})
 	}
-	return st.await(ctx, readyTimeout, st.d.state.byRole(RoleGateway), "all shards are reachable through the gateway", func(ctx context.Context, p *process) error {
-		for _, name := range names {
-			keyspace, shard, _ := strings.Cut(name, "/")
-			if err := checkShard(ctx, addr(p), keyspace, shard); err != nil {
-				return fmt.Errorf("%s: %w", name, err)
+	return st.await(ctx, readyTimeout, st.d.state.byRole(RoleGateway), "all shards are reachable through the gateway",
+		func(ctx context.Context, p *process) error {
+			for _, name := range names {
+				keyspace, shard, _ := strings.Cut(name, "/")
+				if err := checkShard(ctx, addr(p), keyspace, shard); err != nil {
+					return fmt.Errorf("%s: %w", name, err)
+				}
 			}
-		}
-		return nil
-	})
+			return nil
+		})
 }

@@ -28,13 +28,15 @@ const (
 // Options holds the options of `pelorus up`.
 type Options struct {
 	Dir string
-	// Spec defines the cluster. If it is nil, the directory's existing config or the default is used. Flavor and Cells override it when they are set.
+	// Spec defines the cluster. If it is nil, the directory's existing config or the default is
+	// used. Flavor and Cells override it when they are set.
 	Spec   *Config
 	Flavor string
 	Cells  []string
 	// Mysqld is the path of the server binary. If it is empty, the installed one is used.
 	Mysqld string
-	// GatewayPort and ControlPort apply to the first gateway and control node. Nil keeps the current or default port, and 0 picks a free one.
+	// GatewayPort and ControlPort apply to the first gateway and control node. Nil keeps the
+	// current or default port, and 0 picks a free one.
 	GatewayPort, ControlPort *int
 	// Etcd lists the endpoints of an external etcd. If it is empty, an embedded etcd is started.
 	Etcd []string
@@ -60,7 +62,9 @@ func chooseServer(ctx context.Context, flavor, path string) (string, string, err
 		if flavor != FlavorAuto {
 			what = "no " + flavor + " server is"
 		}
-		return "", "", fmt.Errorf("%s installed; run `apt-get install mariadb-server`, or specify a server binary with --mysqld", what)
+		return "", "",
+			fmt.Errorf("%s installed; run `apt-get install mariadb-server`, or specify a server binary with --mysqld",
+				what)
 	}
 	path, err := filepath.Abs(path)
 	if err != nil {
@@ -71,7 +75,8 @@ func chooseServer(ctx context.Context, flavor, path string) (string, string, err
 		return "", "", err
 	}
 	if flavor != FlavorAuto && flavor != b.FlavorName {
-		return "", "", fmt.Errorf("%s is %s %s, but the cluster requires flavor %s: %w", path, b.FlavorName, b.Version, flavor, ErrWrongServer)
+		return "", "", fmt.Errorf("%s is %s %s, but the cluster requires flavor %s: %w",
+			path, b.FlavorName, b.Version, flavor, ErrWrongServer)
 	}
 	return b.FlavorName, path, nil
 }
@@ -93,7 +98,8 @@ func plan(ctx context.Context, o Options, spec Config, alloc *allocator, s *stat
 			return err
 		}
 	} else {
-		// An external etcd may host clusters from many machines with identical directory names. Each cluster needs a unique prefix, because `down --purge` deletes everything under it.
+		// An external etcd may host clusters from many machines with identical directory names.
+		// Each cluster needs a unique prefix, because `down --purge` deletes everything under it.
 		s.Prefix = "/pelorus-" + strings.ToLower(rand.Text())
 	}
 	if err := planEntryPoints(o, spec, alloc, s); err != nil {
@@ -122,14 +128,18 @@ func planTopo(alloc *allocator, s *state) error {
 	return nil
 }
 
-// planEntryPoints plans the control nodes and gateways. The first of each gets the requested or default port.
+// planEntryPoints plans the control nodes and gateways. The first of each gets the requested or
+// default port.
 func planEntryPoints(o Options, spec Config, alloc *allocator, s *state) error {
 	for i := range spec.Controls {
 		port, err := entryPointPort(alloc, i, o.ControlPort, defaultControlPort, "--control-port")
 		if err != nil {
 			return err
 		}
-		s.Processes = append(s.Processes, &process{Name: fmt.Sprintf("%s-%d", RoleControl, i+1), Role: RoleControl, Cell: spec.Cells[i%len(spec.Cells)], Port: port})
+		s.Processes = append(s.Processes, &process{
+			Name: fmt.Sprintf("%s-%d", RoleControl, i+1), Role: RoleControl,
+			Cell: spec.Cells[i%len(spec.Cells)], Port: port,
+		})
 	}
 	for i := range spec.Gateways {
 		port, err := entryPointPort(alloc, i, o.GatewayPort, defaultGatewayPort, "--gateway-port")
@@ -145,7 +155,8 @@ func planEntryPoints(o Options, spec Config, alloc *allocator, s *state) error {
 			return err
 		}
 		s.Processes = append(s.Processes, &process{
-			Name: fmt.Sprintf("%s-%d", RoleGateway, i+1), Role: RoleGateway, Cell: spec.Cells[i%len(spec.Cells)], Port: port, SidePort: http,
+			Name: fmt.Sprintf("%s-%d", RoleGateway, i+1), Role: RoleGateway, Cell: spec.Cells[i%len(spec.Cells)],
+			Port: port, SidePort: http,
 		})
 	}
 	return nil
@@ -161,7 +172,8 @@ func entryPointPort(alloc *allocator, i int, requested *int, port int, flag stri
 	return alloc.require(port, flag)
 }
 
-// planShard plans the tablets of one shard. Each shard gets its own block of 100 UIDs, so zone1-203 is the third tablet of the second shard.
+// planShard plans the tablets of one shard. Each shard gets its own block of 100 UIDs, so zone1-203
+// is the third tablet of the second shard.
 func planShard(s *state, alloc *allocator, k KeyspaceConfig, shard string) error {
 	base := 0
 	for _, p := range s.byRole(RoleTablet) {
@@ -193,7 +205,8 @@ func planTablet(s *state, alloc *allocator, keyspace, shard, cell string, uid in
 	}
 	alias := fmt.Sprintf("%s-%d", cell, uid)
 	s.Processes = append(s.Processes, &process{
-		Name: RoleTablet + "-" + alias, Role: RoleTablet, Cell: cell, Keyspace: keyspace, Shard: shard, Tablet: alias, Type: typ, Port: agent, SidePort: server,
+		Name: RoleTablet + "-" + alias, Role: RoleTablet, Cell: cell, Keyspace: keyspace, Shard: shard, Tablet: alias,
+		Type: typ, Port: agent, SidePort: server,
 	})
 	return nil
 }
@@ -211,17 +224,21 @@ func splitAlias(alias string) (cell string, uid int) {
 	return alias[:i], uid
 }
 
-// adapt updates the settings of an existing cluster that may change: binaries and the ports of stopped processes. All other options must match the cluster.
+// adapt updates the settings of an existing cluster that may change: binaries and the ports of
+// stopped processes. All other options must match the cluster.
 func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running pidMap) error {
 	if o.Spec != nil && !SameLayout(*o.Spec, s.Spec) || len(o.Cells) > 0 && !slices.Equal(o.Cells, s.Spec.Cells) {
-		return fmt.Errorf("%s contains a cluster with a different layout (see `pelorus local ps`); start it without layout options, extend it with `pelorus local add-shards`, or delete it with `pelorus down --purge`: %w", o.Dir, ErrConfigMismatch)
+		return fmt.Errorf("%s contains a cluster with a different layout (see `pelorus local ps`); start it without "+
+			"layout options, extend it with `pelorus local add-shards`, or delete it with `pelorus down --purge`: %w",
+			o.Dir, ErrConfigMismatch)
 	}
 	flavor := o.Flavor
 	if flavor == "" && o.Spec != nil {
 		flavor = o.Spec.Flavor
 	}
 	if flavor != "" && flavor != FlavorAuto && flavor != s.Flavor {
-		return fmt.Errorf("the cluster in %s uses %s, whose data %s cannot read; choose another --dir: %w", o.Dir, s.Flavor, flavor, ErrConfigMismatch)
+		return fmt.Errorf("the cluster in %s uses %s, whose data %s cannot read; choose another --dir: %w",
+			o.Dir, s.Flavor, flavor, ErrConfigMismatch)
 	}
 	for _, want := range []struct {
 		port       *int
@@ -241,7 +258,8 @@ func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running p
 	}
 	path := o.Mysqld
 	if path == "" && !isExecutable(s.Mysqld) {
-		return fmt.Errorf("server binary %s of the cluster in %s no longer exists; specify a %s binary with --mysqld", s.Mysqld, o.Dir, s.Flavor)
+		return fmt.Errorf("server binary %s of the cluster in %s no longer exists; specify a %s binary with --mysqld",
+			s.Mysqld, o.Dir, s.Flavor)
 	}
 	if path != "" {
 		var err error
@@ -252,7 +270,8 @@ func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running p
 	return nil
 }
 
-// adaptSettings applies the settings that are not part of the layout: the server options, which servers read at startup, and the durability (see createKeyspaces).
+// adaptSettings applies the settings that are not part of the layout: the server options, which
+// servers read at startup, and the durability (see createKeyspaces).
 func adaptSettings(spec Config, s *state, running pidMap) error {
 	for i, k := range spec.Keyspaces {
 		s.Spec.Keyspaces[i].Durability = cmp.Or(k.Durability, s.Spec.Keyspaces[i].Durability)
@@ -262,7 +281,9 @@ func adaptSettings(spec Config, s *state, running pidMap) error {
 	}
 	for name := range running {
 		if role := roleOf(name); role == RoleTablet || role == RoleMysqld {
-			return fmt.Errorf("%s is running with different server_options; stop the cluster with `pelorus down` to change them: %w", name, ErrConfigMismatch)
+			return fmt.Errorf(
+				"%s is running with different server_options; stop the cluster with `pelorus down` to change them: %w",
+				name, ErrConfigMismatch)
 		}
 	}
 	s.Spec.ServerOptions = spec.ServerOptions
@@ -279,7 +300,8 @@ func adaptPort(port *int, have []*process, flag string, alloc *allocator, runnin
 		if *port == 0 {
 			return nil
 		}
-		return fmt.Errorf("%s is running on port %d; stop the cluster with `pelorus down` to change the port: %w", p.Name, p.Port, ErrConfigMismatch)
+		return fmt.Errorf("%s is running on port %d; stop the cluster with `pelorus down` to change the port: %w",
+			p.Name, p.Port, ErrConfigMismatch)
 	}
 	if *port == 0 {
 		if lock, ok := ports.Reserve(p.Port); ok { // any port will do, so keep the previous one
@@ -295,5 +317,6 @@ func adaptPort(port *int, have []*process, flag string, alloc *allocator, runnin
 // ErrWrongServer indicates that a server binary is not of the requested flavor.
 var ErrWrongServer = errors.New("wrong server binary")
 
-// ErrConfigMismatch indicates that the request conflicts with the contents of the cluster directory.
+// ErrConfigMismatch indicates that the request conflicts with the contents of the cluster
+// directory.
 var ErrConfigMismatch = errors.New("cluster configuration mismatch")

@@ -11,13 +11,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
 )
 
-// Range of automatically assigned ports. It lies below 32768, where the kernel's ephemeral ports start.
+// Range of automatically assigned ports. It lies below 32768, where the kernel's ephemeral ports
+// start.
 const firstPort, lastPort = 16000, 22999
 
 // ErrPortTaken indicates that a required port is in use.
 var ErrPortTaken = errors.New("port taken")
 
-// allocator assigns free ports on 127.0.0.1. It locks each port until the command finishes and the process is listening, so concurrent commands cannot pick the same one. Automatically assigned ports stay claimed while the cluster is stopped (see ports.Lock.Claim). Explicitly requested ports are first come, first served.
+// allocator assigns free ports on 127.0.0.1. It locks each port until the command finishes and the
+// process is listening, so concurrent commands cannot pick the same one. Automatically assigned
+// ports stay claimed while the cluster is stopped (see ports.Lock.Claim). Explicitly requested
+// ports are first come, first served.
 type allocator struct {
 	owner string // path of the state file
 	taken map[int]bool
@@ -52,7 +56,8 @@ func (p *allocator) any() (int, error) {
 			return p.next - 1, nil
 		}
 	}
-	return 0, errors.Join(fmt.Errorf("no free port between %d and %d on 127.0.0.1", firstPort, lastPort), ports.CheckLockDir())
+	return 0, errors.Join(fmt.Errorf("no free port between %d and %d on 127.0.0.1", firstPort, lastPort),
+		ports.CheckLockDir())
 }
 
 // prefer returns the preferred port if it is free, and any free port otherwise.
@@ -76,7 +81,8 @@ func (p *allocator) require(port int, flag string) (int, error) {
 		lock, ok = ports.Reserve(port)
 	}
 	if !ok {
-		return 0, fmt.Errorf("port %d on 127.0.0.1 is in use by %s; choose another with %s (0 picks a free port): %w", port, describeListener(port), flag, ErrPortTaken)
+		return 0, fmt.Errorf("port %d on 127.0.0.1 is in use by %s; choose another with %s (0 picks a free port): %w",
+			port, describeListener(port), flag, ErrPortTaken)
 	}
 	p.keep(port, lock)
 	return port, nil
@@ -104,7 +110,9 @@ func (p *allocator) keep(port int, lock *ports.Lock) {
 	p.locks[port] = lock
 }
 
-// reserveAll checks that the ports of the processes about to start are free, and locks them against other commands. A gateway's HTTP port is reassigned if it is taken, because nothing depends on it.
+// reserveAll checks that the ports of the processes about to start are free, and locks them against
+// other commands. A gateway's HTTP port is reassigned if it is taken, because nothing depends on
+// it.
 func (p *allocator) reserveAll(s *state, running pidMap) error {
 	for _, proc := range s.Processes {
 		_, runs := running[proc.Name]
@@ -122,7 +130,8 @@ func (p *allocator) reserveAll(s *state, running pidMap) error {
 				continue
 			}
 			if lock, ok := ports.Reserve(need.port); ok {
-				// Restore a claim that was lost because the cluster was moved or the temporary directory was cleaned. This is best effort: it matters only for the next start.
+				// Restore a claim that was lost because the cluster was moved or the temporary
+				// directory was cleaned. This is best effort: it matters only for the next start.
 				if lock.Owner() == "" && (portFlagHint(proc) == "" || need.port == proc.SidePort) {
 					_ = lock.Claim(p.owner)
 				}

@@ -17,13 +17,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 )
 
-// tagVariable is the environment variable that marks each started process, with the value DIRECTORY:NAME. It stays readable in /proc while the process lives, so processes are identified without relying on PIDs, which can be reused. MySQL servers inherit it from their agents, so the role on the command line must match as well.
+// tagVariable is the environment variable that marks each started process, with the value
+// DIRECTORY:NAME. It stays readable in /proc while the process lives, so processes are identified
+// without relying on PIDs, which can be reused. MySQL servers inherit it from their agents, so the
+// role on the command line must match as well.
 const tagVariable = "PELORUS_LOCAL"
 
 const (
 	// procPollInterval is short because reading /proc is cheap.
 	procPollInterval = 20 * time.Millisecond
-	// termTimeout is how long a role may take to exit after SIGTERM. killTimeout is the limit after SIGKILL.
+	// termTimeout is how long a role may take to exit after SIGTERM. killTimeout is the limit after
+	// SIGKILL.
 	termTimeout = 10 * time.Second
 	killTimeout = 10 * time.Second
 	// serverStopTimeout is how long a MySQL server may take to shut down cleanly.
@@ -31,7 +35,8 @@ const (
 	logTailBytes      = 2 << 10
 )
 
-// pidMap maps the names of a cluster's running processes to their PIDs. MySQL servers are named "mysqld-ALIAS".
+// pidMap maps the names of a cluster's running processes to their PIDs. MySQL servers are named
+// "mysqld-ALIAS".
 type pidMap map[string]int
 
 // findProcesses scans /proc for the cluster's running processes.
@@ -53,7 +58,8 @@ func findProcesses(dir string) (pidMap, error) {
 	return out, nil
 }
 
-// identify returns the name of the process in the cluster at dir, or "" if pid does not belong to it.
+// identify returns the name of the process in the cluster at dir, or "" if pid does not belong to
+// it.
 func identify(pid int, dir string) string {
 	proc := filepath.Join("/proc", strconv.Itoa(pid))
 	cmdline, err := os.ReadFile(filepath.Join(proc, "cmdline"))
@@ -77,7 +83,8 @@ func identify(pid int, dir string) string {
 	return ""
 }
 
-// clusterOf returns the cluster directory and name of a process, or empty strings if it belongs to no cluster.
+// clusterOf returns the cluster directory and name of a process, or empty strings if it belongs to
+// no cluster.
 func clusterOf(pid int) (dir, name string) {
 	environ, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "environ"))
 	if err != nil {
@@ -92,7 +99,9 @@ func clusterOf(pid int) (dir, name string) {
 	return "", ""
 }
 
-// serverOf returns the alias of the tablet whose server has this command line, or "". It matches mysqld or mariadbd, possibly run through a dynamic loader, with an option file or data directory under the tablet's directory.
+// serverOf returns the alias of the tablet whose server has this command line, or "". It matches
+// mysqld or mariadbd, possibly run through a dynamic loader, with an option file or data directory
+// under the tablet's directory.
 func serverOf(args [][]byte, dir string) string {
 	server := false
 	for _, a := range args {
@@ -117,7 +126,8 @@ func roleOf(name string) string {
 	return role
 }
 
-// start starts a detached process and appends its output to its log file. The returned channel is closed when the process exits.
+// start starts a detached process and appends its output to its log file. The returned channel is
+// closed when the process exits.
 func (d *directory) start(p *process, args []string) (exited <-chan struct{}, err error) {
 	bin := p.Binary
 	if bin == "" {
@@ -147,7 +157,9 @@ func (d *directory) start(p *process, args []string) (exited <-chan struct{}, er
 	return done, nil
 }
 
-// signal sends sig to pid if that is still the named process, and otherwise does nothing. FindProcess returns a pidfd, which stays bound to one process. Identifying the process after taking the handle therefore rules out PID reuse.
+// signal sends sig to pid if that is still the named process, and otherwise does nothing.
+// FindProcess returns a pidfd, which stays bound to one process. Identifying the process after
+// taking the handle therefore rules out PID reuse.
 func (d *directory) signal(name string, pid int, sig syscall.Signal) error {
 	h, err := os.FindProcess(pid)
 	if err != nil {
@@ -163,7 +175,9 @@ func (d *directory) signal(name string, pid int, sig syscall.Signal) error {
 	return nil
 }
 
-// stop sends SIGTERM to a process, and SIGKILL after grace. When it returns nil, the process's ports are free. It cannot wait with identify, which stops matching earlier, as soon as the process's memory is released.
+// stop sends SIGTERM to a process, and SIGKILL after grace. When it returns nil, the process's
+// ports are free. It cannot wait with identify, which stops matching earlier, as soon as the
+// process's memory is released.
 func (d *directory) stop(ctx context.Context, name string, pid int, grace time.Duration) error {
 	p, err := mysqld.ProcessOf(pid)
 	if err != nil || identify(pid, d.path) != name {
@@ -189,7 +203,8 @@ func (d *directory) stop(ctx context.Context, name string, pid int, grace time.D
 	return fmt.Errorf("%s (pid %d) did not exit after SIGKILL", name, pid)
 }
 
-// pollUntil calls cond immediately and then at each interval, until it returns true or an error, or ctx is done.
+// pollUntil calls cond immediately and then at each interval, until it returns true or an error, or
+// ctx is done.
 func pollUntil(ctx context.Context, interval time.Duration, cond func() (bool, error)) error {
 	t := time.NewTicker(interval)
 	defer t.Stop()

@@ -29,7 +29,8 @@ type Process struct {
 	Log      string `json:"log,omitempty"`
 }
 
-// List returns all configured processes of the cluster, running or not. Tablet types come from the topology if the control node responds; otherwise the initial types are used. It takes no lock.
+// List returns all configured processes of the cluster, running or not. Tablet types come from the
+// topology if the control node responds; otherwise the initial types are used. It takes no lock.
 func List(ctx context.Context, dir string) ([]Process, error) {
 	d, err := readDir(dir)
 	if err != nil {
@@ -51,7 +52,10 @@ func List(ctx context.Context, dir string) ([]Process, error) {
 		out = append(out, p)
 	}
 	for _, p := range d.state.Processes {
-		row := Process{Name: p.Name, Role: p.Role, Cell: p.Cell, Keyspace: p.Keyspace, Shard: p.Shard, Tablet: p.Tablet, Port: p.Port, Log: d.log(p)}
+		row := Process{
+			Name: p.Name, Role: p.Role, Cell: p.Cell, Keyspace: p.Keyspace, Shard: p.Shard, Tablet: p.Tablet,
+			Port: p.Port, Log: d.log(p),
+		}
 		switch p.Role {
 		case RoleGateway:
 			row.HTTPPort = p.SidePort
@@ -63,7 +67,9 @@ func List(ctx context.Context, dir string) ([]Process, error) {
 		add(row)
 	}
 	order := []string{RoleTopo, RoleControl, RoleGateway, RoleTablet, RoleMysqld}
-	slices.SortStableFunc(out, func(a, b Process) int { return slices.Index(order, a.Role) - slices.Index(order, b.Role) })
+	slices.SortStableFunc(out, func(a, b Process) int {
+		return slices.Index(order, a.Role) - slices.Index(order, b.Role)
+	})
 	return out, nil
 }
 
@@ -83,12 +89,14 @@ func readDir(dir string) (*directory, error) {
 	return &directory{path: path, state: s}, nil
 }
 
-// tabletTypes fetches the current tablet types. The result is empty if the control node does not respond.
+// tabletTypes fetches the current tablet types. The result is empty if the control node does not
+// respond.
 func (d *directory) tabletTypes(ctx context.Context) map[string]string {
 	out := map[string]string{}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := newControlClient(d.state.control()).fleet.ListTablets(ctx, connect.NewRequest(&controlv1.ListTabletsRequest{}))
+	res, err := newControlClient(d.state.control()).fleet.ListTablets(ctx,
+		connect.NewRequest(&controlv1.ListTabletsRequest{}))
 	if err != nil {
 		return out
 	}

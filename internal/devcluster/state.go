@@ -1,6 +1,11 @@
-// Package devcluster runs a complete cluster on the local machine for development, demos and tests. It implements `pelorus up`, `down` and `local`. etcd, control nodes, gateways, agents and MySQL servers each run as a separate process and listen on 127.0.0.1 only. One directory holds all state.
+// Package devcluster runs a complete cluster on the local machine for development, demos and tests.
+// It implements `pelorus up`, `down` and `local`. etcd, control nodes, gateways, agents and MySQL
+// servers each run as a separate process and listen on 127.0.0.1 only. One directory holds all
+// state.
 //
-// Only a foreground `up` restarts processes that exit (see Cluster.Supervise). With --detach they stay down until the next `up` or `local restart`. The package never signals a process or deletes a file that does not belong to the cluster.
+// Only a foreground `up` restarts processes that exit (see Cluster.Supervise). With --detach they
+// stay down until the next `up` or `local restart`. The package never signals a process or deletes
+// a file that does not belong to the cluster.
 package devcluster
 
 import (
@@ -42,7 +47,8 @@ var ErrNoCluster = errors.New("no local cluster found")
 // ErrBusy indicates that another command is changing the cluster.
 var ErrBusy = errors.New("another pelorus command is modifying this cluster")
 
-// process is the configuration of one cluster process. Its PID is not stored but looked up each time (see findProcesses), so it cannot become stale.
+// process is the configuration of one cluster process. Its PID is not stored but looked up each
+// time (see findProcesses), so it cannot become stale.
 type process struct {
 	Name     string `json:"name"`
 	Role     string `json:"role"`
@@ -52,7 +58,8 @@ type process struct {
 	Tablet   string `json:"tablet,omitempty"`
 	// Type is the tablet's initial type. The topology has the current one.
 	Type string `json:"type,omitempty"`
-	// Port is the main port: MySQL protocol for a gateway, HTTP for control nodes and agents, and the client port for etcd.
+	// Port is the main port: MySQL protocol for a gateway, HTTP for control nodes and agents, and
+	// the client port for etcd.
 	Port int `json:"port"`
 	// SidePort is the HTTP port of a gateway, the MySQL port of a tablet, or the peer port of etcd.
 	SidePort int `json:"side_port,omitempty"`
@@ -67,10 +74,12 @@ type state struct {
 	// Flavor and Mysqld are the resolved server flavor and binary.
 	Flavor string `json:"flavor"`
 	Mysqld string `json:"mysqld"`
-	// Etcd lists the endpoints of an external etcd and is empty for an embedded one. Prefix is the cluster's key prefix.
+	// Etcd lists the endpoints of an external etcd and is empty for an embedded one. Prefix is the
+	// cluster's key prefix.
 	Etcd   []string `json:"etcd,omitempty"`
 	Prefix string   `json:"prefix,omitempty"`
-	// Loaded lists the keyspaces whose schema and vschema files have been applied. Loading tracks the keyspace in progress.
+	// Loaded lists the keyspaces whose schema and vschema files have been applied. Loading tracks
+	// the keyspace in progress.
 	Loaded  []string        `json:"loaded,omitempty"`
 	Loading *schemaProgress `json:"loading,omitempty"`
 	// Stopped is set by `down` so that the supervisor does not restart processes.
@@ -78,7 +87,8 @@ type state struct {
 	Processes []*process `json:"processes"`
 }
 
-// schemaProgress tracks a schema file that is being applied. The first Done statements have run on every shard. The next one may have run on some.
+// schemaProgress tracks a schema file that is being applied. The first Done statements have run on
+// every shard. The next one may have run on some.
 type schemaProgress struct {
 	Keyspace string `json:"keyspace"`
 	Done     int    `json:"done"`
@@ -127,7 +137,8 @@ func openDir(dir string, create bool) (*directory, error) {
 	return d, nil
 }
 
-// canonicalPath resolves symlinks so that a directory has exactly one name. Processes are tagged with that name.
+// canonicalPath resolves symlinks so that a directory has exactly one name. Processes are tagged
+// with that name.
 func canonicalPath(dir string) (string, error) {
 	path, err := filepath.Abs(dir)
 	if err != nil {
@@ -161,7 +172,8 @@ func readState(path string) (*state, error) {
 		return nil, fmt.Errorf("%s is corrupt: %w", filepath.Join(path, stateFile), err)
 	}
 	if s.Format != stateFormat {
-		return nil, fmt.Errorf("%s has format %d, but this binary supports format %d; use the binary that created it", filepath.Join(path, stateFile), s.Format, stateFormat)
+		return nil, fmt.Errorf("%s has format %d, but this binary supports format %d; use the binary that created it",
+			filepath.Join(path, stateFile), s.Format, stateFormat)
 	}
 	return &s, nil
 }
@@ -222,9 +234,12 @@ func (s *state) byRole(role string) []*process {
 	return out
 }
 
-// byName finds a process by name, or an agent by its tablet alias. It returns nil if there is no match.
+// byName finds a process by name, or an agent by its tablet alias. It returns nil if there is no
+// match.
 func (s *state) byName(name string) *process {
-	i := slices.IndexFunc(s.Processes, func(p *process) bool { return p.Name == name || p.Role == RoleTablet && p.Tablet == name })
+	i := slices.IndexFunc(s.Processes, func(p *process) bool {
+		return p.Name == name || p.Role == RoleTablet && p.Tablet == name
+	})
 	if i < 0 {
 		return nil
 	}

@@ -10,13 +10,16 @@ import (
 const (
 	// superviseInterval is how often a foreground cluster's processes are checked.
 	superviseInterval = 500 * time.Millisecond
-	// A process that exits is restarted after minRestartDelay. The delay doubles, up to maxRestartDelay, each time the process runs for less than stableUptime.
+	// A process that exits is restarted after minRestartDelay. The delay doubles, up to
+	// maxRestartDelay, each time the process runs for less than stableUptime.
 	minRestartDelay = time.Second
 	maxRestartDelay = 30 * time.Second
 	stableUptime    = time.Minute
 )
 
-// Supervise restarts Pelorus processes that exit, and reports each exit and restart. MySQL servers are restarted by their agents. It returns when ctx is done or another command stops the cluster. Call it after Release, so that other commands can stop, restart and add processes.
+// Supervise restarts Pelorus processes that exit, and reports each exit and restart. MySQL servers
+// are restarted by their agents. It returns when ctx is done or another command stops the cluster.
+// Call it after Release, so that other commands can stop, restart and add processes.
 func (c *Cluster) Supervise(ctx context.Context, report func(text string)) {
 	w := supervisor{backoffs: map[string]*restartBackoff{}, report: report}
 	// The condition never returns an error: a failed check is retried at the next interval.
@@ -100,7 +103,8 @@ func (w *supervisor) check(d *directory, running pidMap, now time.Time) {
 	}
 }
 
-// restartIfDown starts a process unless it is running or the cluster has been stopped since the last check.
+// restartIfDown starts a process unless it is running or the cluster has been stopped since the
+// last check.
 func restartIfDown(dir, name string) (started bool, err error) {
 	d, err := openDir(dir, false)
 	if err != nil {

@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// roleStartTimeout limits the wait for a role to respond. serversStartTimeout limits initializing and starting all MySQL servers, which takes a second or two each on a slow disk.
+	// roleStartTimeout limits the wait for a role to respond. serversStartTimeout limits
+	// initializing and starting all MySQL servers, which takes a second or two each on a slow disk.
 	roleStartTimeout    = 30 * time.Second
 	serversStartTimeout = 3 * time.Minute
 	// requestPollInterval is the interval for checks that need a request.
@@ -61,7 +62,10 @@ type starter struct {
 	children []child
 }
 
-// Up creates the cluster if necessary, starts the processes that are not running, and returns when every shard is reachable through the gateway. It writes progress to w. If it fails or ctx is canceled and the cluster was stopped before, it stops the processes it started. The data is kept for another attempt or for Down.
+// Up creates the cluster if necessary, starts the processes that are not running, and returns when
+// every shard is reachable through the gateway. It writes progress to w. If it fails or ctx is
+// canceled and the cluster was stopped before, it stops the processes it started. The data is kept
+// for another attempt or for Down.
 func Up(ctx context.Context, o Options, w io.Writer) (*Cluster, error) {
 	st := &starter{began: time.Now()}
 	var logMu sync.Mutex
@@ -83,7 +87,8 @@ func Up(ctx context.Context, o Options, w io.Writer) (*Cluster, error) {
 	}
 	s := d.state
 	c := &Cluster{
-		Dir: d.path, Control: s.control(), Etcd: s.endpoints(), Flavor: s.Flavor, Mysqld: s.Mysqld, Took: time.Since(st.began), dir: d,
+		Dir: d.path, Control: s.control(), Etcd: s.endpoints(), Flavor: s.Flavor, Mysqld: s.Mysqld,
+		Took: time.Since(st.began), dir: d,
 	}
 	if g := s.byRole(RoleGateway); len(g) > 0 {
 		c.Gateway = fmt.Sprintf("127.0.0.1:%d", g[0].Port)
@@ -95,7 +100,8 @@ func Up(ctx context.Context, o Options, w io.Writer) (*Cluster, error) {
 // Release unlocks the cluster for other commands. Its processes keep running.
 func (c *Cluster) Release() { c.dir.close() }
 
-// cleanUpFailedStart stops the processes of a failed start. It also removes the directory if it never contained a cluster.
+// cleanUpFailedStart stops the processes of a failed start. It also removes the directory if it
+// never contained a cluster.
 func (st *starter) cleanUpFailedStart(ctx context.Context, cause error) error {
 	if ctx.Err() != nil {
 		cause = fmt.Errorf("startup was interrupted: %w", context.Cause(ctx))
@@ -112,7 +118,8 @@ func (st *starter) cleanUpFailedStart(ctx context.Context, cause error) error {
 	if _, err := st.d.stopAll(stopCtx); err != nil {
 		return errors.Join(cause, err)
 	}
-	return fmt.Errorf("%w\nthe data is kept in %s: resume with `pelorus up` or delete it with `pelorus down --purge` (pass the same --dir)", cause, st.d.path)
+	return fmt.Errorf("%w\nthe data is kept in %s: resume with `pelorus up` or delete it with `pelorus down --purge` "+
+		"(pass the same --dir)", cause, st.d.path)
 }
 
 func (st *starter) up(ctx context.Context, o Options) error {
@@ -138,7 +145,8 @@ func (st *starter) up(ctx context.Context, o Options) error {
 		}
 	}
 	api := newControlClient(s.control())
-	if err := st.await(ctx, roleStartTimeout, s.byRole(RoleControl), "the control node is ready", func(ctx context.Context, p *process) error { return newControlClient(addr(p)).ready(ctx) }); err != nil {
+	if err := st.await(ctx, roleStartTimeout, s.byRole(RoleControl), "the control node is ready",
+		func(ctx context.Context, p *process) error { return newControlClient(addr(p)).ready(ctx) }); err != nil {
 		return err
 	}
 	st.logf("control ready")
@@ -222,7 +230,9 @@ func (st *starter) hasExited(name string) bool {
 }
 
 // await waits until cond succeeds for every process. It fails immediately if one of them exits.
-func (st *starter) await(ctx context.Context, limit time.Duration, all []*process, what string, cond func(context.Context, *process) error) error {
+func (st *starter) await(
+	ctx context.Context, limit time.Duration, all []*process, what string, cond func(context.Context, *process) error,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
@@ -231,7 +241,8 @@ func (st *starter) await(ctx context.Context, limit time.Duration, all []*proces
 			var last error
 			err := pollUntil(ctx, requestPollInterval, func() (bool, error) {
 				if st.hasExited(p.Name) {
-					return false, fmt.Errorf("%s exited during startup; last lines of %s:\n%s", p.Name, st.d.log(p), st.d.tail(p))
+					return false, fmt.Errorf("%s exited during startup; last lines of %s:\n%s",
+						p.Name, st.d.log(p), st.d.tail(p))
 				}
 				if err := cond(ctx, p); err != nil {
 					if ctx.Err() == nil {
@@ -250,20 +261,22 @@ func (st *starter) await(ctx context.Context, limit time.Duration, all []*proces
 	return g.Wait()
 }
 
-// awaitServers waits until the servers of the given tablets respond. It starts stopped servers explicitly, because an agent does not restart a server that `down` has stopped.
+// awaitServers waits until the servers of the given tablets respond. It starts stopped servers
+// explicitly, because an agent does not restart a server that `down` has stopped.
 func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
-	return st.await(ctx, serversStartTimeout, tablets, "the MySQL server is ready", func(ctx context.Context, p *process) error {
-		s, err := agentStatus(ctx, p)
-		if err != nil {
-			return err
-		}
-		if srv := s.GetServer(); srv != nil && srv.Running != nil && !srv.GetRunning() {
-			if err := startServer(ctx, p); err != nil {
+	return st.await(ctx, serversStartTimeout, tablets, "the MySQL server is ready",
+		func(ctx context.Context, p *process) error {
+			s, err := agentStatus(ctx, p)
+			if err != nil {
 				return err
 			}
-		}
-		return checkServer(ctx, p)
-	})
+			if srv := s.GetServer(); srv != nil && srv.Running != nil && !srv.GetRunning() {
+				if err := startServer(ctx, p); err != nil {
+					return err
+				}
+			}
+			return checkServer(ctx, p)
+		})
 }
 
 func addr(p *process) string { return fmt.Sprintf("127.0.0.1:%d", p.Port) }

@@ -44,7 +44,9 @@ func codeNames(t *testing.T, fset *token.FileSet) map[string]Code {
 	return out
 }
 
-// TestCallers checks the argument count of every errcode.New and errcode.Wrap call in the project, as vet does for Printf. It also reports unused codes, which would be documented but never returned.
+// TestCallers checks the argument count of every errcode.New and errcode.Wrap call in the project,
+// as vet does for Printf. It also reports unused codes, which would be documented but never
+// returned.
 func TestCallers(t *testing.T) {
 	fset := token.NewFileSet()
 	names := codeNames(t, fset)
@@ -57,7 +59,8 @@ func TestCallers(t *testing.T) {
 		switch {
 		case err != nil:
 			return err
-		case d.IsDir() && (strings.HasPrefix(d.Name(), ".") && d.Name() != ".." || d.Name() == "testdata" || d.Name() == "node_modules"):
+		case d.IsDir() && (strings.HasPrefix(d.Name(), ".") && d.Name() != ".." || d.Name() == "testdata" ||
+			d.Name() == "node_modules"):
 			return fs.SkipDir
 		case d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, ".pb.go"):
 			return nil

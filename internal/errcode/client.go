@@ -53,7 +53,8 @@ func clientErrors() []Info {
 		{Code: NoSuchThread, Errno: 1094, State: "HY000", RPC: NotFound,
 			Text: "unknown thread id: %d", Args: []string{"id"},
 			Cause: "This gateway has no connection with that ID.",
-			Hint:  "Connection IDs are local to each gateway. Run SHOW PROCESSLIST on the gateway that has the connection."},
+			Hint: "Connection IDs are local to each gateway. Run SHOW PROCESSLIST on the gateway that has the " +
+				"connection."},
 		{Code: UnknownStatement, Errno: 1243, State: "HY000", RPC: NotFound,
 			Text: "unknown prepared statement handler (%v)", Args: []string{"id or name"},
 			Cause: "The statement was never prepared in this session, it was closed, or the session was reset.",
@@ -80,11 +81,15 @@ func clientErrors() []Info {
 			Hint:  "Close statements, or let the driver reuse them."},
 		{Code: NoOpenCursor, Errno: 1421, State: "HY000", RPC: FailedPrecondition,
 			Text: "the statement (%d) has no open cursor", Args: []string{"id"},
-			Cause: "The client sent COM_STMT_FETCH for a statement that was executed without a cursor, or whose cursor is exhausted. The gateway does not open a cursor for a statement that runs on more than one server.",
-			Hint:  "Read the rows from the COM_STMT_EXECUTE response. Execute the statement again to get a new result."},
+			Cause: "The client sent COM_STMT_FETCH for a statement that was executed without a cursor, or whose " +
+				"cursor is exhausted. The gateway does not open a cursor for a statement that runs on more than " +
+				"one server.",
+			Hint: "Read the rows from the COM_STMT_EXECUTE response. Execute the statement again to get a " +
+				"new result."},
 		{Code: GatewayShutdown, Errno: 1053, State: "08S01", RPC: Unavailable, Retry: true, Closes: true,
-			Text:  "this gateway is shutting down and did not run the statement; reconnect",
-			Cause: "The gateway is shutting down. It responded to the client's earlier statements, but did not run the statement that received this error.",
-			Hint:  "Reconnect, to another gateway if one is available, and retry the statement."},
+			Text: "this gateway is shutting down and did not run the statement; reconnect",
+			Cause: "The gateway is shutting down. It responded to the client's earlier statements, but did not run " +
+				"the statement that received this error.",
+			Hint: "Reconnect, to another gateway if one is available, and retry the statement."},
 	}
 }

@@ -1,8 +1,12 @@
-// Package errcode is the registry of errors raised by Pelorus. Each entry has a code (such as PLR1203), the MySQL errno and SQLSTATE for gateway clients, the status code for API clients, a retryable flag, a cause and a hint. docs/errors.md is generated from the registry.
+// Package errcode is the registry of errors raised by Pelorus. Each entry has a code (such as
+// PLR1203), the MySQL errno and SQLSTATE for gateway clients, the status code for API clients, a
+// retryable flag, a cause and a hint. docs/errors.md is generated from the registry.
 //
 // Errors from MySQL and MariaDB servers are not registered here. They reach the client unchanged.
 //
-// To add an error, add a constant and an entry to the file for its area (statement.go, name.go, ...). Then run "go test ./internal/errcode -rewrite" to regenerate the documentation. Never reuse a code for a different error.
+// To add an error, add a constant and an entry to the file for its area (statement.go, name.go,
+// ...). Then run "go test ./internal/errcode -rewrite" to regenerate the documentation. Never reuse
+// a code for a different error.
 package errcode
 
 import (
@@ -12,7 +16,8 @@ import (
 	"strings"
 )
 
-// Code identifies a Pelorus error. Valid codes are 1000 to 9999; zero means the error is not from Pelorus.
+// Code identifies a Pelorus error. Valid codes are 1000 to 9999; zero means the error is not from
+// Pelorus.
 type Code uint16
 
 // String returns the code as users see it: PLR followed by four digits.
@@ -20,7 +25,8 @@ func (c Code) String() string {
 	return "PLR" + strconv.FormatUint(uint64(c)+10000, 10)[1:]
 }
 
-// RPC is the status code that an API client (gRPC or Connect) receives. The values match those of gRPC, so they convert directly to a transport's code type.
+// RPC is the status code that an API client (gRPC or Connect) receives. The values match those of
+// gRPC, so they convert directly to a transport's code type.
 type RPC uint32
 
 // The gRPC status codes that Pelorus uses.
@@ -49,7 +55,8 @@ type Info struct {
 	Errno uint16 // MySQL error number
 	State string // SQLSTATE, five characters
 	RPC   RPC
-	// Retry is true if the statement had no effect and a retry may succeed. Inside a transaction, the client must retry the whole transaction.
+	// Retry is true if the statement had no effect and a retry may succeed. Inside a transaction,
+	// the client must retry the whole transaction.
 	Retry bool
 	// Closes is true if the gateway closes the connection after sending the error.
 	Closes bool
@@ -69,10 +76,13 @@ type Error struct {
 	causeInText bool // text already includes err's message
 }
 
-// New creates an error with the given code, formatting the registered text with args. An unregistered code yields PLR1900.
+// New creates an error with the given code, formatting the registered text with args. An
+// unregistered code yields PLR1900.
 func New(code Code, args ...any) error { return build(code, nil, args) }
 
-// Wrap is like New but records a cause for errors.Is and errors.As. The cause's message is used as the last argument if the caller omits that argument, and is appended otherwise. With a nil err, Wrap is equivalent to New.
+// Wrap is like New but records a cause for errors.Is and errors.As. The cause's message is used as
+// the last argument if the caller omits that argument, and is appended otherwise. With a nil err,
+// Wrap is equivalent to New.
 func Wrap(code Code, err error, args ...any) error { return build(code, err, args) }
 
 func build(code Code, err error, args []any) *Error {
@@ -126,7 +136,8 @@ func (e *Error) Retry() bool { return e.info.Retry }
 // Closes reports whether the gateway closes the connection after this error.
 func (e *Error) Closes() bool { return e.info.Closes }
 
-// Text returns the message without the code. It includes the cause only if the cause was used as a format argument.
+// Text returns the message without the code. It includes the cause only if the cause was used as a
+// format argument.
 func (e *Error) Text() string { return e.text }
 
 // Is makes errors.Is(err, errcode.New(code)) compare by code alone.
@@ -152,7 +163,8 @@ func Has(err error, code Code) bool {
 	return false
 }
 
-// Force returns the *Error in err's chain, or wraps err in PLR1900 if there is none, so that the caller always has a code to send to the client. Force(nil) returns nil.
+// Force returns the *Error in err's chain, or wraps err in PLR1900 if there is none, so that the
+// caller always has a code to send to the client. Force(nil) returns nil.
 func Force(err error) *Error {
 	if err == nil {
 		return nil

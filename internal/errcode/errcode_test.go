@@ -29,7 +29,8 @@ func TestRegistryEntries(t *testing.T) {
 				t.Errorf("%v: registered twice", in.Code)
 			}
 			seen[in.Code] = true
-			// MariaDB's client library reports a malformed packet if a server sends a client error number (2000 to 2999 or 5000 to 5999).
+			// MariaDB's client library reports a malformed packet if a server sends a client error
+			// number (2000 to 2999 or 5000 to 5999).
 			if in.Errno < 1000 || in.Errno/1000 == 2 || in.Errno/1000 == 5 || !state.MatchString(in.State) {
 				t.Errorf("%v: errno %d, SQLSTATE %q", in.Code, in.Errno, in.State)
 			}
@@ -51,7 +52,8 @@ func TestRegistryEntries(t *testing.T) {
 	}
 }
 
-// Drivers must see an unknown outcome as an error during commit, never as a failed statement. The error must not be retryable.
+// Drivers must see an unknown outcome as an error during commit, never as a failed statement. The
+// error must not be retryable.
 func TestUnknownOutcomes(t *testing.T) {
 	for _, c := range []Code{OutcomeUnknown, OutcomeUnknownClose} {
 		in, ok := Lookup(c)
@@ -68,7 +70,8 @@ func TestNewOfWrap(t *testing.T) {
 	}
 	outer := fmt.Errorf("route: %w", Wrap(ServerUnreachable, io.ErrUnexpectedEOF, "10.0.0.1:3306"))
 	e, ok := Of(outer)
-	if !ok || e.Code() != ServerUnreachable || e.Errno() != 3168 || e.State() != "HY000" || e.RPC() != Unavailable || !e.Retry() || e.Closes() {
+	if !ok || e.Code() != ServerUnreachable || e.Errno() != 3168 || e.State() != "HY000" || e.RPC() != Unavailable ||
+		!e.Retry() || e.Closes() {
 		t.Fatalf("Of = %+v, %v", e, ok)
 	}
 	if !errors.Is(outer, io.ErrUnexpectedEOF) {
@@ -78,7 +81,8 @@ func TestNewOfWrap(t *testing.T) {
 		t.Errorf("text %q, want %q", got, want)
 	}
 	inner := Wrap(InvalidVSchema, io.ErrUnexpectedEOF, "shop")
-	if got, want := inner.Error(), "PLR1106: the vschema of keyspace 'shop' is invalid: unexpected EOF"; got != want || !errors.Is(inner, io.ErrUnexpectedEOF) {
+	if got, want := inner.Error(), "PLR1106: the vschema of keyspace 'shop' is invalid: unexpected EOF"; got != want ||
+		!errors.Is(inner, io.ErrUnexpectedEOF) {
 		t.Errorf("text %q, want %q", got, want)
 	}
 	if !errors.Is(outer, New(ServerUnreachable, "")) || errors.Is(outer, New(NoPrimary, "")) {
@@ -118,6 +122,7 @@ func TestDocumentIsCurrent(t *testing.T) {
 	}
 	got, err := os.ReadFile(path)
 	if err != nil || string(got) != want {
-		t.Errorf("%s differs from the registry (%v); run go test ./internal/errcode -rewrite and review the difference", path, err)
+		t.Errorf("%s differs from the registry (%v); run go test ./internal/errcode -rewrite and review the difference",
+			path, err)
 	}
 }

@@ -22,7 +22,8 @@ func limitErrors() []Info {
 			Cause: "The gateway keeps rows in memory to sort, group or compare them across shards, up to a limit.",
 			Hint:  "Select fewer rows, select fewer or smaller columns, or raise the limit."},
 		{Code: TimeLimit, Errno: 3024, State: "HY000", RPC: DeadlineExceeded,
-			Text: "query execution was interrupted, maximum statement execution time of %v exceeded", Args: []string{"duration"},
+			Text:  "query execution was interrupted, maximum statement execution time of %v exceeded",
+			Args:  []string{"duration"},
 			Cause: "The statement exceeded the session's max_execution_time or a time limit set in the gateway.",
 			Hint:  "Optimize the statement, or raise the time limit."},
 		{Code: StatementLimit, Errno: 1390, State: "HY000", RPC: ResourceExhausted,
@@ -35,11 +36,15 @@ func limitErrors() []Info {
 			Hint:  "Retry, lower the concurrency, or raise the limit."},
 		{Code: WriteRowLimit, Errno: 1104, State: "42000", RPC: ResourceExhausted,
 			Text: "the statement would change more than %d rows through the gateway", Args: []string{"limit"},
-			Cause: "The rows of a cross-shard INSERT ... SELECT and of lookup vindex updates pass through the gateway, up to a limit.",
-			Hint:  "Split the statement by key, or raise the limit."},
+			Cause: "The rows of a cross-shard INSERT ... SELECT and of lookup vindex updates pass through the " +
+				"gateway, up to a limit.",
+			Hint: "Split the statement by key, or raise the limit."},
 		{Code: ClientStalled, Errno: 1161, State: "08S01", RPC: DeadlineExceeded, Closes: true,
-			Text: "the client stalled for %v while other sessions waited for %s", Args: []string{"duration", "a connection or memory"},
-			Cause: "The client stopped reading its results or did not finish sending a large command. It was using a pooled connection or memory that other sessions needed.",
-			Hint:  "Find out what blocks the client. It should read results as they arrive and send each command without pausing."},
+			Text: "the client stalled for %v while other sessions waited for %s",
+			Args: []string{"duration", "a connection or memory"},
+			Cause: "The client stopped reading its results or did not finish sending a large command. It was using a " +
+				"pooled connection or memory that other sessions needed.",
+			Hint: "Find out what blocks the client. It should read results as they arrive and send each command " +
+				"without pausing."},
 	}
 }

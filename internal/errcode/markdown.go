@@ -9,9 +9,12 @@ import (
 func Markdown() string {
 	var b strings.Builder
 	b.WriteString("# Pelorus errors\n\n")
-	b.WriteString("MySQL and MariaDB errors reach the client unchanged. Errors raised by Pelorus begin with `PLR` and a number. \"Retryable\" means that\n")
-	b.WriteString("the statement had no effect and can be retried (inside a transaction, retry the whole transaction). \"Closes the connection\" means that the\n")
-	b.WriteString("gateway disconnects the client after sending the error. This file is generated from the registry in `internal/errcode`\n")
+	b.WriteString("MySQL and MariaDB errors reach the client unchanged. Errors raised by Pelorus begin with `PLR` " +
+		"and a number. \"Retryable\" means that\n")
+	b.WriteString("the statement had no effect and can be retried (inside a transaction, retry the whole " +
+		"transaction). \"Closes the connection\" means that the\n")
+	b.WriteString("gateway disconnects the client after sending the error. This file is generated from the registry " +
+		"in `internal/errcode`\n")
 	b.WriteString("(`go test ./internal/errcode -rewrite`).\n")
 	for _, a := range areas() {
 		fmt.Fprintf(&b, "\n## %s\n", a.title)

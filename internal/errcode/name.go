@@ -20,7 +20,8 @@ func nameErrors() []Info {
 		{Code: NoSuchKeyspace, Errno: 1049, State: "42000", RPC: NotFound,
 			Text: "unknown database '%s'", Args: []string{"keyspace"},
 			Cause: "There is no keyspace of this name in the topology.",
-			Hint:  "List the keyspaces with \"pelorus keyspace list\", or create one with \"pelorus keyspace create\"."},
+			Hint: "List the keyspaces with \"pelorus keyspace list\", or create one with \"pelorus " +
+				"keyspace create\"."},
 		{Code: NoKeyspace, Errno: 1046, State: "3D000", RPC: InvalidArgument,
 			Text:  "no database selected",
 			Cause: "The statement uses an unqualified table name, and the session has no default keyspace.",
@@ -35,8 +36,9 @@ func nameErrors() []Info {
 			Hint:  "Write KEYSPACE.TABLE."},
 		{Code: NoSuchShard, Errno: 1049, State: "42000", RPC: NotFound,
 			Text: "keyspace '%s' has no shard '%s'", Args: []string{"keyspace", "shard"},
-			Cause: "The shard was named in USE or in a command, and is not in the topology; it may have been resharded.",
-			Hint:  "List the shards with \"pelorus shard list KEYSPACE\"."},
+			Cause: "The shard was named in USE or in a command, and is not in the topology; it may have " +
+				"been resharded.",
+			Hint: "List the shards with \"pelorus shard list KEYSPACE\"."},
 		{Code: InvalidVSchema, Errno: 1105, State: "HY000", RPC: InvalidArgument,
 			Text: "the vschema of keyspace '%s' is invalid: %s", Args: []string{"keyspace", "detail"},
 			Cause: "A vschema entry conflicts with another entry or refers to an object that does not exist.",
@@ -54,12 +56,14 @@ func nameErrors() []Info {
 			Cause: "The savepoint was never set, was released, or its transaction has ended.",
 			Hint:  "Set it in the same transaction first."},
 		{Code: NoPrimaryVindex, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
-			Text: "table '%s.%s' has no primary vindex, so its rows cannot be routed to a shard", Args: []string{"keyspace", "table"},
+			Text:  "table '%s.%s' has no primary vindex, so its rows cannot be routed to a shard",
+			Args:  []string{"keyspace", "table"},
 			Cause: "A table in a sharded keyspace has no column_vindexes in the vschema and is not a reference table.",
 			Hint:  "Give the table a column vindex, or make it a reference table."},
 		{Code: TableDisabled, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
 			Text: "table '%s' is disabled by a routing rule", Args: []string{"table"},
-			Cause: "The table's routing rule has no target. This happens while a table is being moved or is about to be dropped.",
-			Hint:  "Check \"pelorus routing-rules show\". Use the table's new keyspace, or remove the rule."},
+			Cause: "The table's routing rule has no target. This happens while a table is being moved or is about to " +
+				"be dropped.",
+			Hint: "Check \"pelorus routing-rules show\". Use the table's new keyspace, or remove the rule."},
 	}
 }

@@ -25,8 +25,9 @@ func servingErrors() []Info {
 			Hint:  "See \"pelorus tablet list\", add replicas, or read from the primary."},
 		{Code: PoolExhausted, Errno: 1041, State: "HY000", RPC: ResourceExhausted, Retry: true,
 			Text: "no free connection to shard %s: all %d are in use", Args: []string{"shard", "size"},
-			Cause: "All connections in the gateway's pool for the shard were busy, and the statement timed out waiting for one.",
-			Hint:  "Look for slow statements and long transactions (SHOW PROCESSLIST), or raise the pool size."},
+			Cause: "All connections in the gateway's pool for the shard were busy, and the statement timed out " +
+				"waiting for one.",
+			Hint: "Look for slow statements and long transactions (SHOW PROCESSLIST), or raise the pool size."},
 		{Code: ServerUnreachable, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
 			Text: "cannot connect to the server at %s", Args: []string{"address"},
 			Cause: "The server is down or unreachable over the network.",
@@ -41,15 +42,18 @@ func servingErrors() []Info {
 			Hint:  "Check \"pelorus shard list KEYSPACE\" and mark the missing shard as serving."},
 		{Code: ServerLost, Errno: 3168, State: "HY000", RPC: Unavailable,
 			Text: "lost connection to the server at %s during the query", Args: []string{"address"},
-			Cause: "The server went down or closed the connection during a read. The client may already have received some rows.",
-			Hint:  "Retry the statement. No data was changed."},
+			Cause: "The server went down or closed the connection during a read. The client may already have " +
+				"received some rows.",
+			Hint: "Retry the statement. No data was changed."},
 		{Code: NotReady, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
 			Text: "the gateway is not ready: %s", Args: []string{"reason"},
 			Cause: "The gateway has not read the topology yet.",
 			Hint:  "Wait until the gateway's /healthz reports that it is ready. Check that etcd is reachable."},
 		{Code: ServerFull, Errno: 1041, State: "HY000", RPC: ResourceExhausted, Retry: true,
 			Text: "the server at %s has reached its connection limit", Args: []string{"address"},
-			Cause: "The server has reached max_connections or the account's connection limit. The statement timed out before the gateway could open a connection.",
-			Hint:  "Run SHOW PROCESSLIST on the server to see which clients are connected. Keep the sum of all gateways' pool sizes below max_connections, or raise max_connections."},
+			Cause: "The server has reached max_connections or the account's connection limit. The statement timed " +
+				"out before the gateway could open a connection.",
+			Hint: "Run SHOW PROCESSLIST on the server to see which clients are connected. Keep the sum of all " +
+				"gateways' pool sizes below max_connections, or raise max_connections."},
 	}
 }

@@ -25,25 +25,33 @@ func statementErrors() []Info {
 		{Code: Unsupported, Errno: 1235, State: "42000", RPC: Unimplemented,
 			Text: "%s is not supported on a sharded keyspace; %s", Args: []string{"feature", "workaround"},
 			Cause: "The statement combines rows from several shards in a way that this release does not support.",
-			Hint:  "Use the workaround in the message. Usually this means filtering on the sharding key or splitting the statement."},
+			Hint: "Use the workaround in the message. Usually this means filtering on the sharding key or splitting " +
+				"the statement."},
 		{Code: SyntaxError, Errno: 1064, State: "42000", RPC: InvalidArgument,
 			Text: "syntax error: %s", Args: []string{"detail"},
 			Cause: "The gateway cannot parse the statement well enough to route it.",
-			Hint:  "Correct the statement. On an unsharded keyspace, statements are forwarded without parsing, so the client sees the server's error instead."},
+			Hint: "Correct the statement. On an unsharded keyspace, statements are forwarded without parsing, so " +
+				"the client sees the server's error instead."},
 		{Code: CrossShardJoin, Errno: 1235, State: "42000", RPC: Unimplemented,
 			Text: "cross-shard join is not supported: %s", Args: []string{"tables"},
 			Cause: "The tables are not joined on their sharding keys, so matching rows may be on different shards.",
-			Hint:  "Join on the columns of the primary vindexes, make the small table a reference table, or read the tables in two statements."},
+			Hint: "Join on the columns of the primary vindexes, make the small table a reference table, or read the " +
+				"tables in two statements."},
 		{Code: CrossShardSubquery, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text: "the subquery %s needs rows from different shards than the outer statement", Args: []string{"location"},
+			Text:  "the subquery %s needs rows from different shards than the outer statement",
+			Args:  []string{"location"},
 			Cause: "No equality between sharding keys ties the subquery and the outer statement to the same shard.",
-			Hint:  "Correlate them on their primary vindex columns, or run the subquery first and substitute its results."},
+			Hint: "Correlate them on their primary vindex columns, or run the subquery first and substitute " +
+				"its results."},
 		{Code: CrossShardLimit, Errno: 1235, State: "42000", RPC: Unimplemented,
 			Text: "%s with LIMIT is not supported across shards", Args: []string{"verb"},
-			Cause: "The limit applies to the rows of all shards together, so an individual shard cannot determine which rows to change.",
-			Hint:  "Filter on the sharding key in the WHERE clause, or select the keys first and change the rows by key."},
+			Cause: "The limit applies to the rows of all shards together, so an individual shard cannot determine " +
+				"which rows to change.",
+			Hint: "Filter on the sharding key in the WHERE clause, or select the keys first and change the " +
+				"rows by key."},
 		{Code: CrossKeyspace, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text: "the statement uses tables from several keyspaces (%s), which are on different servers", Args: []string{"keyspaces"},
+			Text:  "the statement uses tables from several keyspaces (%s), which are on different servers",
+			Args:  []string{"keyspaces"},
 			Cause: "Each keyspace has its own servers, so no single server has all the tables in the statement.",
 			Hint:  "Use tables from one keyspace, or make the smaller table a reference table in the other keyspace."},
 		{Code: EmptyQuery, Errno: 1065, State: "42000", RPC: InvalidArgument,
@@ -51,7 +59,8 @@ func statementErrors() []Info {
 			Cause: "The client sent no statement, or only white space or a semicolon.",
 			Hint:  "Send a non-empty statement. The connection remains usable."},
 		{Code: NotOnReplica, Errno: 1290, State: "HY000", RPC: FailedPrecondition,
-			Text: "%s writes or locks, but the session reads from replicas (USE ...@replica)", Args: []string{"statement"},
+			Text:  "%s writes or locks, but the session reads from replicas (USE ...@replica)",
+			Args:  []string{"statement"},
 			Cause: "The session targets replicas, which do not accept writes or locking reads.",
 			Hint:  "USE the keyspace without @replica for this statement."},
 		{Code: BadParameterCount, Errno: 1210, State: "HY000", RPC: InvalidArgument,
@@ -61,9 +70,11 @@ func statementErrors() []Info {
 		{Code: ColumnCount, Errno: 1136, State: "21S01", RPC: InvalidArgument,
 			Text: "column count doesn't match value count at row %d", Args: []string{"row"},
 			Cause: "A row of an INSERT has more or fewer values than columns.",
-			Hint:  "Give one value per column. If the statement names no columns, the vschema must list them all in order."},
+			Hint: "Give one value per column. If the statement names no columns, the vschema must list them " +
+				"all in order."},
 		{Code: UnsafeUpdate, Errno: 1175, State: "HY000", RPC: FailedPrecondition,
-			Text:  "safe update mode: the statement has no WHERE clause that uses a key column, and would touch every shard",
+			Text: "safe update mode: the statement has no WHERE clause that uses a key column, and would touch " +
+				"every shard",
 			Cause: "sql_safe_updates is on in the session.",
 			Hint:  "Add a WHERE clause with a key, add a LIMIT, or SET sql_safe_updates = 0."},
 		{Code: AggregateScatter, Errno: 1235, State: "42000", RPC: Unimplemented,
@@ -75,16 +86,25 @@ func statementErrors() []Info {
 			Cause: "The client connected without CLIENT_MULTI_STATEMENTS.",
 			Hint:  "Send one statement at a time, or turn multiple statements on in the driver."},
 		{Code: DatabaseManaged, Errno: 1044, State: "42000", RPC: PermissionDenied,
-			Text: "%s DATABASE %s: databases are keyspaces and cannot be managed through SQL; use \"%s\"", Args: []string{"verb", "name", "command"},
-			Cause: "Gateway clients can create and drop tables but not keyspaces, because a keyspace needs its own servers.",
-			Hint:  "Run the command in the message. CREATE DATABASE IF NOT EXISTS succeeds for an existing keyspace, and DROP DATABASE IF EXISTS succeeds for a nonexistent one."},
+			Text: "%s DATABASE %s: databases are keyspaces and cannot be managed through SQL; use \"%s\"",
+			Args: []string{"verb", "name", "command"},
+			Cause: "Gateway clients can create and drop tables but not keyspaces, because a keyspace needs its " +
+				"own servers.",
+			Hint: "Run the command in the message. CREATE DATABASE IF NOT EXISTS succeeds for an existing keyspace, " +
+				"and DROP DATABASE IF EXISTS succeeds for a nonexistent one."},
 		{Code: AccountManaged, Errno: 1227, State: "42000", RPC: PermissionDenied,
-			Text: "%s: users are kept in the topology, not on the servers; use \"pelorus user set\", \"list\" or \"delete\"", Args: []string{"statement"},
-			Cause: "The statement manages the accounts or privileges of a single server. Gateway users are separate from server accounts.",
-			Hint:  "Create users with \"pelorus user set NAME\". Its flags control keyspace access and write permission."},
+			Text: "%s: users are kept in the topology, not on the servers; use \"pelorus user set\", \"list\" " +
+				"or \"delete\"", Args: []string{"statement"},
+			Cause: "The statement manages the accounts or privileges of a single server. Gateway users are separate " +
+				"from server accounts.",
+			Hint: "Create users with \"pelorus user set NAME\". Its flags control keyspace access and write " +
+				"permission."},
 		{Code: PartialDDL, Errno: 1105, State: "HY000", RPC: Aborted,
-			Text: "the schema change succeeded on shards %s, but failed on %s; %s", Args: []string{"shards", "shards with their errors", "next step"},
-			Cause: "Each shard applies and commits DDL independently. A failure on one shard does not roll back the others.",
-			Hint:  "Fix the cause on the failed shards, then follow the instructions in the message. Until then, the schema differs between shards."},
+			Text: "the schema change succeeded on shards %s, but failed on %s; %s",
+			Args: []string{"shards", "shards with their errors", "next step"},
+			Cause: "Each shard applies and commits DDL independently. A failure on one shard does not roll back " +
+				"the others.",
+			Hint: "Fix the cause on the failed shards, then follow the instructions in the message. Until then, the " +
+				"schema differs between shards."},
 	}
 }

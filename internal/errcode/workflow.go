@@ -18,18 +18,22 @@ func workflowErrors() []Info {
 		{Code: WorkflowRefused, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
 			Text: "workflow %s is %s: %s", Args: []string{"id", "state", "reason"},
 			Cause: "The request is not valid in the workflow's current state.",
-			Hint:  "Check \"pelorus workflow show\". Wait for the current operation to finish, or resume or cancel the workflow."},
+			Hint: "Check \"pelorus workflow show\". Wait for the current operation to finish, or resume or cancel " +
+				"the workflow."},
 		{Code: WorkflowNoReturn, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
-			Text: "workflow %s can no longer be canceled: %s; next step: %s", Args: []string{"id", "reason", "next step"},
+			Text:  "workflow %s can no longer be canceled: %s; next step: %s",
+			Args:  []string{"id", "reason", "next step"},
 			Cause: "The workflow has passed, or may have passed, its point of no return and cannot be rolled back.",
 			Hint:  "Take the next step given in the message."},
 		{Code: WorkflowConflict, Errno: 1205, State: "HY000", RPC: FailedPrecondition,
 			Text: "%s belongs to workflow %s, which has not finished", Args: []string{"resource", "id"},
 			Cause: "Two workflows on the same resource would interfere with each other.",
-			Hint:  "Wait for that workflow to finish, or cancel it. \"pelorus workflow show\" reports what it is waiting for."},
+			Hint: "Wait for that workflow to finish, or cancel it. \"pelorus workflow show\" reports what it is " +
+				"waiting for."},
 		{Code: WorkflowUnknownSteps, Errno: 1235, State: "42000", RPC: FailedPrecondition,
 			Text: "this control node does not know the steps of workflow %s of kind %s", Args: []string{"id", "kind"},
 			Cause: "The workflow was started by a control node that runs a different release.",
-			Hint:  "Use a control node of that release to finish the workflow. Any control node can pause or cancel it."},
+			Hint: "Use a control node of that release to finish the workflow. Any control node can pause " +
+				"or cancel it."},
 	}
 }

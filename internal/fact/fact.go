@@ -1,6 +1,8 @@
-// Package fact represents values that a peer may not have reported, and three-valued conditions over them.
+// Package fact represents values that a peer may not have reported, and three-valued conditions
+// over them.
 //
-// Every accessor of a Fact requires the caller to handle the unknown case, so an absent field is never mistaken for zero or false. The package does not read the clock; callers pass in all times.
+// Every accessor of a Fact requires the caller to handle the unknown case, so an absent field is
+// never mistaken for zero or false. The package does not read the clock; callers pass in all times.
 package fact
 
 import (
@@ -38,7 +40,8 @@ func (r Reason) String() string {
 	return fmt.Sprintf("reason %d", uint8(r))
 }
 
-// Fact is either a value of type T with its source and time, or the reason why the value is unknown. It is immutable. The zero value is unknown with reason NeverReported.
+// Fact is either a value of type T with its source and time, or the reason why the value is
+// unknown. It is immutable. The zero value is unknown with reason NeverReported.
 type Fact[T any] struct {
 	value  T
 	known  bool
@@ -58,7 +61,8 @@ func Missing[T any](reason Reason, detail string) Fact[T] {
 	return Fact[T]{reason: reason, detail: detail}
 }
 
-// FromPtr returns the fact for a field with explicit presence. A nil pointer means NeverReported. The value is copied.
+// FromPtr returns the fact for a field with explicit presence. A nil pointer means NeverReported.
+// The value is copied.
 func FromPtr[T any](p *T, at time.Time, source string) Fact[T] {
 	if p == nil {
 		return Fact[T]{source: source, at: at}
@@ -66,10 +70,12 @@ func FromPtr[T any](p *T, at time.Time, source string) Fact[T] {
 	return Known(*p, at, source)
 }
 
-// Get returns the value and true, or the zero value and false if the fact is unknown. Callers must check the second result; test/arch enforces this.
+// Get returns the value and true, or the zero value and false if the fact is unknown. Callers must
+// check the second result; test/arch enforces this.
 func (f Fact[T]) Get() (T, bool) { return f.value, f.known }
 
-// OrElse returns the value, or other if the fact is unknown. Use it only for display or where the default cannot affect the outcome. Decisions must use Get, Is or Match.
+// OrElse returns the value, or other if the fact is unknown. Use it only for display or where the
+// default cannot affect the outcome. Decisions must use Get, Is or Match.
 func (f Fact[T]) OrElse(other T) T {
 	if f.known {
 		return f.value
@@ -80,7 +86,8 @@ func (f Fact[T]) OrElse(other T) T {
 // IsKnown reports whether the fact has a value.
 func (f Fact[T]) IsKnown() bool { return f.known }
 
-// At returns when the value was observed, or the zero time if that is unknown. The creator of the fact chooses between the reporter's clock and the receiver's.
+// At returns when the value was observed, or the zero time if that is unknown. The creator of the
+// fact chooses between the reporter's clock and the receiver's.
 func (f Fact[T]) At() time.Time { return f.at }
 
 // Source returns the peer that reported the fact or should have reported it. It may be empty.
@@ -97,7 +104,9 @@ func Match[T, R any](f Fact[T], known func(T) R, unknown func(Reason, string) R)
 	return unknown(f.reason, f.detail)
 }
 
-// Fresh returns the fact if it is at most maxAge old at now, and otherwise an unknown fact with reason Stale. To allow for clock skew, a timestamp up to maxAge in the future is also fresh. An unknown fact is returned unchanged.
+// Fresh returns the fact if it is at most maxAge old at now, and otherwise an unknown fact with
+// reason Stale. To allow for clock skew, a timestamp up to maxAge in the future is also fresh. An
+// unknown fact is returned unchanged.
 func (f Fact[T]) Fresh(now time.Time, maxAge time.Duration) Fact[T] {
 	if !f.known {
 		return f
@@ -109,7 +118,8 @@ func (f Fact[T]) Fresh(now time.Time, maxAge time.Duration) Fact[T] {
 	return Fact[T]{at: f.at, source: f.source, reason: Stale, detail: fmt.Sprintf("reported %v ago", age)}
 }
 
-// String formats the value with its source and time, or the reason why it is unknown, for logs and operator output.
+// String formats the value with its source and time, or the reason why it is unknown, for logs and
+// operator output.
 func (f Fact[T]) String() string {
 	if f.known {
 		return fmt.Sprintf("%v (%s at %s)", f.value, f.source, f.at.UTC().Format("15:04:05.000"))
@@ -124,7 +134,8 @@ func (f Fact[T]) String() string {
 	return s
 }
 
-// Map applies a function to a known value and keeps provenance; an unknown fact stays unknown for the same reason.
+// Map applies a function to a known value and keeps provenance; an unknown fact stays unknown for
+// the same reason.
 func Map[T, R any](f Fact[T], fn func(T) R) Fact[R] {
 	out := Fact[R]{known: f.known, at: f.at, source: f.source, reason: f.reason, detail: f.detail}
 	if f.known {
@@ -169,7 +180,8 @@ func AtMost[T cmp.Ordered](f Fact[T], v T) Truth { return Is(f, func(x T) bool {
 // Above reports whether the value of f is greater than v.
 func Above[T cmp.Ordered](f Fact[T], v T) Truth { return Is(f, func(x T) bool { return x > v }) }
 
-// Newest returns the most recent known fact. If all are unknown it returns the first, and if fs is empty the zero Fact.
+// Newest returns the most recent known fact. If all are unknown it returns the first, and if fs is
+// empty the zero Fact.
 func Newest[T any](fs ...Fact[T]) Fact[T] {
 	var best Fact[T]
 	if len(fs) > 0 {

@@ -10,7 +10,8 @@ import (
 
 var all = []Truth{Unknown, False, True}
 
-// assignments enumerates all ways to replace the Unknown values in ts by booleans. A Kleene connective must have a definite result exactly when all assignments agree.
+// assignments enumerates all ways to replace the Unknown values in ts by booleans. A Kleene
+// connective must have a definite result exactly when all assignments agree.
 func assignments(ts []Truth) [][]bool {
 	out := [][]bool{nil}
 	for _, t := range ts {
@@ -55,14 +56,18 @@ func count(w []bool) (n int) {
 func TestConnectivesExhaustive(t *testing.T) {
 	var check func(ts []Truth)
 	check = func(ts []Truth) {
-		if got, want := And(ts...), evalAllAssignments(ts, func(w []bool) bool { return count(w) == len(w) }); got != want {
+		if got, want := And(ts...), evalAllAssignments(ts, func(w []bool) bool {
+			return count(w) == len(w)
+		}); got != want {
 			t.Errorf("And(%v) = %v, want %v", ts, got, want)
 		}
 		if got, want := Or(ts...), evalAllAssignments(ts, func(w []bool) bool { return count(w) > 0 }); got != want {
 			t.Errorf("Or(%v) = %v, want %v", ts, got, want)
 		}
 		for n := 0; n <= len(ts)+1; n++ {
-			if got, want := AtLeast(n, ts...), evalAllAssignments(ts, func(w []bool) bool { return count(w) >= n }); got != want {
+			if got, want := AtLeast(n, ts...), evalAllAssignments(ts, func(w []bool) bool {
+				return count(w) >= n
+			}); got != want {
 				t.Errorf("AtLeast(%d, %v) = %v, want %v", n, ts, got, want)
 			}
 		}
@@ -125,17 +130,24 @@ func TestFresh(t *testing.T) {
 
 func TestMatchMapNewest(t *testing.T) {
 	f := Known(3, noon, "a")
-	if got := Match(f, func(int) string { return "known" }, func(Reason, string) string { return "unknown" }); got != "known" {
+	if got := Match(f, func(int) string { return "known" }, func(Reason, string) string {
+		return "unknown"
+	}); got != "known" {
 		t.Error(got)
 	}
-	if got := Match(Missing[int](Stale, ""), func(int) string { return "known" }, func(r Reason, _ string) string { return r.String() }); got != "stale" {
+	if got := Match(Missing[int](Stale, ""), func(int) string { return "known" }, func(r Reason, _ string) string {
+		return r.String()
+	}); got != "stale" {
 		t.Error(got)
 	}
 	d := Map(f, func(n int) string { return strings.Repeat("x", n) })
 	if v, ok := d.Get(); !ok || v != "xxx" || d.Source() != "a" || !d.At().Equal(noon) {
 		t.Errorf("Map: %v", d)
 	}
-	if m := Map(Missing[int](QueryFailed, "1064"), func(int) bool { t.Error("called on unknown"); return true }); m.IsKnown() {
+	if m := Map(Missing[int](QueryFailed, "1064"), func(int) bool {
+		t.Error("called on unknown")
+		return true
+	}); m.IsKnown() {
 		t.Error("Map made an unknown known")
 	}
 	newer := Known(4, noon.Add(time.Second), "b")

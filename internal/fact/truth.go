@@ -1,6 +1,7 @@
 package fact
 
-// Truth is a three-valued boolean. The zero value is Unknown, so an unset Truth is never mistaken for false.
+// Truth is a three-valued boolean. The zero value is Unknown, so an unset Truth is never mistaken
+// for false.
 type Truth uint8
 
 // Values of Truth.
@@ -32,7 +33,8 @@ func (t Truth) String() string {
 // IsTrue reports whether the condition is known to be true.
 func (t Truth) IsTrue() bool { return t == True }
 
-// IsFalse reports whether the condition is known to be false. It is not the negation of IsTrue: both return false for Unknown.
+// IsFalse reports whether the condition is known to be false. It is not the negation of IsTrue:
+// both return false for Unknown.
 func (t Truth) IsFalse() bool { return t == False }
 
 // Not negates t. The negation of Unknown is Unknown.
@@ -46,7 +48,8 @@ func (t Truth) Not() Truth {
 	return Unknown
 }
 
-// And returns False if any operand is False, otherwise Unknown if any is Unknown, and otherwise True. And() is True.
+// And returns False if any operand is False, otherwise Unknown if any is Unknown, and otherwise
+// True. And() is True.
 func And(ts ...Truth) Truth {
 	out := True
 	for _, t := range ts {
@@ -60,7 +63,8 @@ func And(ts ...Truth) Truth {
 	return out
 }
 
-// Or returns True if any operand is True, otherwise Unknown if any is Unknown, and otherwise False. Or() is False.
+// Or returns True if any operand is True, otherwise Unknown if any is Unknown, and otherwise False.
+// Or() is False.
 func Or(ts ...Truth) Truth {
 	out := False
 	for _, t := range ts {
@@ -74,7 +78,8 @@ func Or(ts ...Truth) Truth {
 	return out
 }
 
-// AtLeast returns True if at least n operands are True, False if fewer than n are True or Unknown, and Unknown otherwise. It is used to count quorums when some peers have not responded.
+// AtLeast returns True if at least n operands are True, False if fewer than n are True or Unknown,
+// and Unknown otherwise. It is used to count quorums when some peers have not responded.
 func AtLeast(n int, ts ...Truth) Truth {
 	yes, maybe := 0, 0
 	for _, t := range ts {

@@ -1,6 +1,8 @@
-// Package filelock provides exclusive locks between processes, for resources such as a directory or a port. The kernel releases a lock when its process exits, even after a crash.
+// Package filelock provides exclusive locks between processes, for resources such as a directory or
+// a port. The kernel releases a lock when its process exits, even after a crash.
 //
-// Locks are advisory (flock). Never delete a lock file while it is held: a second process could recreate the file and lock it too.
+// Locks are advisory (flock). Never delete a lock file while it is held: a second process could
+// recreate the file and lock it too.
 package filelock
 
 import (
@@ -26,7 +28,8 @@ type Lock struct {
 	File *os.File
 }
 
-// TryAcquire locks a file, creating it if necessary. It returns ErrHeld if the file is already locked.
+// TryAcquire locks a file, creating it if necessary. It returns ErrHeld if the file is already
+// locked.
 func TryAcquire(path string, mode fs.FileMode) (*Lock, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, mode)
 	if err != nil {
@@ -43,7 +46,8 @@ func TryAcquire(path string, mode fs.FileMode) (*Lock, error) {
 	return nil, fmt.Errorf("lock %s: %w", path, err)
 }
 
-// Acquire is like TryAcquire but waits for the lock. If ctx is done first, the error wraps both ErrHeld and ctx.Err().
+// Acquire is like TryAcquire but waits for the lock. If ctx is done first, the error wraps both
+// ErrHeld and ctx.Err().
 func Acquire(ctx context.Context, path string, mode fs.FileMode) (*Lock, error) {
 	tick := time.NewTicker(retryInterval)
 	defer tick.Stop()
@@ -60,7 +64,8 @@ func Acquire(ctx context.Context, path string, mode fs.FileMode) (*Lock, error) 
 	}
 }
 
-// Unlock releases the lock and closes the file. Closing alone is not enough, because a child process shares the descriptor between fork and exec.
+// Unlock releases the lock and closes the file. Closing alone is not enough, because a child
+// process shares the descriptor between fork and exec.
 func (l *Lock) Unlock() error {
 	return errors.Join(unix.Flock(int(l.File.Fd()), unix.LOCK_UN), l.File.Close())
 }

@@ -24,7 +24,8 @@ func TestOneOwner(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if _, err := filelock.Acquire(ctx, path, 0o600); !errors.Is(err, filelock.ErrHeld) || !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := filelock.Acquire(ctx, path, 0o600); !errors.Is(err, filelock.ErrHeld) ||
+		!errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("Acquire with a timeout: %v", err)
 	}
 	taken := make(chan error, 1)
@@ -41,12 +42,14 @@ func TestOneOwner(t *testing.T) {
 	if err := <-taken; err != nil {
 		t.Fatal(err)
 	}
-	if _, err := filelock.TryAcquire(filepath.Join(path, "below"), 0o600); err == nil || errors.Is(err, filelock.ErrHeld) {
+	if _, err := filelock.TryAcquire(filepath.Join(path, "below"), 0o600); err == nil ||
+		errors.Is(err, filelock.ErrHeld) {
 		t.Fatalf("invalid path: %v", err)
 	}
 }
 
-// TestUnlockWithDuplicateDescriptor duplicates the descriptor, as a child process does between fork and exec.
+// TestUnlockWithDuplicateDescriptor duplicates the descriptor, as a child process does between fork
+// and exec.
 func TestUnlockWithDuplicateDescriptor(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
 	l, err := filelock.TryAcquire(path, 0o600)

@@ -62,7 +62,8 @@ func (a *accounts) canAccess(user, keyspace string) bool {
 	return len(list) == 0 || slices.Contains(list, keyspace)
 }
 
-// restrictions reports whether user is restricted to certain keyspaces and whether user is read-only.
+// restrictions reports whether user is restricted to certain keyspaces and whether user is
+// read-only.
 func (a *accounts) restrictions(user string) (restricted, readOnly bool) {
 	u := a.find(user)
 	return len(u.GetKeyspaces()) > 0, u.GetReadOnly()

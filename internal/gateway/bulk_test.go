@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// shardedBulk runs INSERT statements that are too large to parse into a single syntax tree. Each must be atomic, inside and outside a transaction, and return a single result.
+// shardedBulk runs INSERT statements that are too large to parse into a single syntax tree. Each
+// must be atomic, inside and outside a transaction, and return a single result.
 func (b *fixture) shardedBulk(t *testing.T) {
 	const rows = 30_000 // at least 12 bytes each, so several batches
 	c := b.dial(t, "shop")
@@ -37,7 +38,8 @@ func (b *fixture) shardedBulk(t *testing.T) {
 
 	ok(insert("INSERT", good), fmt.Sprintf("affected %d id 0 warnings 0", rows+1))
 	expect(t, c, sum, all)
-	ok(insert("INSERT IGNORE", "(888888888, 0)"), fmt.Sprintf(`"Records: %d  Duplicates: %d  Warnings: %d"`, rows+1, rows, rows))
+	ok(insert("INSERT IGNORE", "(888888888, 0)"), fmt.Sprintf(`"Records: %d  Duplicates: %d  Warnings: %d"`,
+		rows+1, rows, rows))
 	empty()
 	ok(insert("INSERT", bad), "error 1062")
 	expect(t, c, sum, none)
@@ -65,7 +67,9 @@ func (b *fixture) shardedBulk(t *testing.T) {
 		fmt.Fprintf(&s, ", ('bulk%06d')", i)
 	}
 	ok(s.String(), fmt.Sprintf("affected %d", rows+1))
-	expect(t, c, "SELECT COUNT(DISTINCT id), MAX(id) - MIN(id), MIN(id) - LAST_INSERT_ID() FROM customer WHERE id >= LAST_INSERT_ID()", fmt.Sprintf("%d|%d|0", rows+1, rows))
+	expect(t, c,
+		"SELECT COUNT(DISTINCT id), MAX(id) - MIN(id), MIN(id) - LAST_INSERT_ID() FROM customer WHERE id >= "+
+			"LAST_INSERT_ID()", fmt.Sprintf("%d|%d|0", rows+1, rows))
 	ok("DELETE FROM customer WHERE id >= LAST_INSERT_ID()", "affected")
 	empty()
 }

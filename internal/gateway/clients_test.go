@@ -11,7 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestClients covers SHOW PROCESSLIST, KILL and client timeouts. The pool size is 1, so it is easy to make a statement wait for a connection.
+// TestClients covers SHOW PROCESSLIST, KILL and client timeouts. The pool size is 1, so it is easy
+// to make a statement wait for a connection.
 func TestClients(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -26,7 +27,8 @@ func TestClients(t *testing.T) {
 				f    func(*testing.T)
 			}{
 				{"kill while waiting for a connection", b.killWaiting}, {"kill while waiting for a lock", b.killLocked},
-				{"kill without a primary", b.killWithoutPrimary}, {"kill while the primary is unreachable", b.killBuffered},
+				{"kill without a primary", b.killWithoutPrimary},
+				{"kill while the primary is unreachable", b.killBuffered},
 				{"processlist", b.processlist}, {"wait_timeout", b.waitTimeout}, {"query timeout", b.queryTimeout},
 			} {
 				t.Run(s.name, s.f)
@@ -35,7 +37,8 @@ func TestClients(t *testing.T) {
 	}
 }
 
-// killTimeout bounds the waits in these tests. A statement that is not interrupted would wait for a minute.
+// killTimeout bounds the waits in these tests. A statement that is not interrupted would wait for a
+// minute.
 const killTimeout = 20 * time.Second
 
 // waitForStatement waits until the client is running a statement that contains text.
@@ -44,7 +47,8 @@ func (b *fixture) waitForStatement(t *testing.T, c *client.Conn, text string) {
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
 	for end := time.Now().Add(killTimeout); ; <-tick.C {
-		if known := b.gw.shared.Clients.Find(uint64(c.ConnectionID())); known != nil && strings.Contains(known.Info().Text, text) {
+		if known := b.gw.shared.Clients.Find(uint64(c.ConnectionID())); known != nil &&
+			strings.Contains(known.Info().Text, text) {
 			return
 		}
 		if time.Now().After(end) {
@@ -53,7 +57,8 @@ func (b *fixture) waitForStatement(t *testing.T, c *client.Conn, text string) {
 	}
 }
 
-// runAndKill runs a blocking statement once for each form of KILL, kills it, and returns the responses that its client received.
+// runAndKill runs a blocking statement once for each form of KILL, kills it, and returns the
+// responses that its client received.
 func (b *fixture) runAndKill(t *testing.T, before []string, q string) (byQuery, byConnection string) {
 	t.Helper()
 	for _, verb := range []string{"KILL QUERY", "KILL"} {
@@ -81,7 +86,8 @@ func (b *fixture) runAndKill(t *testing.T, before []string, q string) (byQuery, 
 	return byQuery, byConnection
 }
 
-// expectKilled kills a blocking statement. KILL QUERY must return an error, and KILL must close the connection.
+// expectKilled kills a blocking statement. KILL QUERY must return an error, and KILL must close the
+// connection.
 func (b *fixture) expectKilled(t *testing.T, before []string, q string) {
 	t.Helper()
 	byQuery, byConnection := b.runAndKill(t, before, q)
@@ -98,8 +104,10 @@ func (b *fixture) killWaiting(t *testing.T) {
 	mustExec(t, holder, "BEGIN")
 	expect(t, holder, "SELECT v FROM sbtest1 WHERE id = 1", "1")
 	for _, q := range []string{
-		"SELECT v FROM sbtest1 WHERE id = 1", "SELECT v FROM sbtest1 ORDER BY id", "UPDATE sbtest1 SET v = 5 WHERE id = 1",
-		"@exec SELECT v FROM sbtest1 WHERE id = 1", "SELECT @x := v FROM sbtest1 WHERE id = 1", "SET @y = 1 + 1", "LOCK TABLES sbtest1 WRITE",
+		"SELECT v FROM sbtest1 WHERE id = 1", "SELECT v FROM sbtest1 ORDER BY id",
+		"UPDATE sbtest1 SET v = 5 WHERE id = 1",
+		"@exec SELECT v FROM sbtest1 WHERE id = 1", "SELECT @x := v FROM sbtest1 WHERE id = 1", "SET @y = 1 + 1",
+		"LOCK TABLES sbtest1 WRITE",
 	} {
 		b.expectKilled(t, nil, q)
 	}
@@ -129,7 +137,10 @@ func (b *fixture) killWithoutPrimary(t *testing.T) {
 	var alias string
 	change := func(to func(*topov1.Shard)) {
 		t.Helper()
-		if err := b.gw.topo.UpdateShard(t.Context(), "shop", "-80", func(s *topov1.Shard) error { to(s); return nil }); err != nil {
+		if err := b.gw.topo.UpdateShard(t.Context(), "shop", "-80", func(s *topov1.Shard) error {
+			to(s)
+			return nil
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -150,7 +161,10 @@ func (b *fixture) killBuffered(t *testing.T) {
 	original := addr()
 	move := func(port uint32) {
 		t.Helper()
-		if err := b.gw.topo.UpdateTablet(t.Context(), alias, func(x *topov1.Tablet) error { x.MysqlPort = &port; return nil }); err != nil {
+		if err := b.gw.topo.UpdateTablet(t.Context(), alias, func(x *topov1.Tablet) error {
+			x.MysqlPort = &port
+			return nil
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -173,7 +187,8 @@ func (b *fixture) processlist(t *testing.T) {
 	got := runLine(c, "SHOW PROCESSLIST")
 	for _, want := range []string{
 		fmt.Sprintf(`"%d"|"root"|"127.0.0.1"|NULL|"Sleep"|`, idle.ConnectionID()),
-		fmt.Sprintf(`"%d"|"root"|"127.0.0.1"|"shop"|"Query"|`, busy.ConnectionID()), `|"executing"|"SELECT SLEEP(0.9), 'busy'"`,
+		fmt.Sprintf(`"%d"|"root"|"127.0.0.1"|"shop"|"Query"|`, busy.ConnectionID()),
+		`|"executing"|"SELECT SLEEP(0.9), 'busy'"`,
 		fmt.Sprintf(`"%d"|"root"|"127.0.0.1"|"main"|"Query"|"0"|"executing"|"SHOW PROCESSLIST"`, c.ConnectionID()),
 	} {
 		if !strings.Contains(got, want) {
@@ -200,7 +215,8 @@ func (b *fixture) namedLocks(t *testing.T) {
 	}
 	_ = other.Close()
 	expect(t, third, "SELECT GET_LOCK('l', 30)", "1")
-	if got := runLine(third, "SELECT GET_LOCK('m', 0), v FROM sbtest1 WHERE id = 4"); !strings.HasPrefix(got, "error 1235") {
+	if got := runLine(third, "SELECT GET_LOCK('m', 0), v FROM sbtest1 WHERE id = 4"); !strings.HasPrefix(got,
+		"error 1235") {
 		t.Errorf("GET_LOCK in a query routed to another server: %s", got)
 	}
 	_ = third.Close()
@@ -231,7 +247,8 @@ func (b *fixture) queryTimeout(t *testing.T) {
 	c := b.dial(t, "main")
 	mustExec(t, c, "CREATE TABLE many (n int)")
 	mustExec(t, c, "INSERT INTO many VALUES (0)"+strings.Repeat(", (1)", 300))
-	const long = "SELECT COUNT(*) FROM many a JOIN many b JOIN many c JOIN many d JOIN many e WHERE a.n + b.n + c.n + d.n + e.n < 5"
+	const long = "SELECT COUNT(*) FROM many a JOIN many b JOIN many c JOIN many d JOIN many e WHERE a.n + b.n + c.n " +
+		"+ d.n + e.n < 5"
 	for _, q := range []string{long, "@exec " + long, long + "; SELECT 1"} {
 		if got := runLine(c, q); !strings.Contains(got, "error 3024") {
 			t.Errorf("%s: %s", q, got)

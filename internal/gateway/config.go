@@ -8,9 +8,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 )
 
-// Config is the gateway's startup configuration. Flags, environment variables and configuration files map to its fields.
+// Config is the gateway's startup configuration. Flags, environment variables and configuration
+// files map to its fields.
 type Config struct {
-	// Listen is the host:port for MySQL clients. HTTP is the host:port for metrics and health checks.
+	// Listen is the host:port for MySQL clients. HTTP is the host:port for metrics and health
+	// checks.
 	Listen, HTTP string
 	// Cell is the failure domain of this gateway.
 	Cell string
@@ -33,23 +35,30 @@ type Config struct {
 	MaxPacket int
 	// MergeRows and MergeBytes limit the results that a multi-shard statement may keep in memory.
 	MergeRows, MergeBytes int
-	// Memory is the gateway's soft memory limit in bytes; 0 means half of the machine's memory. The large statements of all clients share a budget of half the limit. The garbage collector runs before the heap exceeds the full limit.
+	// Memory is the gateway's soft memory limit in bytes; 0 means half of the machine's memory. The
+	// large statements of all clients share a budget of half the limit. The garbage collector runs
+	// before the heap exceeds the full limit.
 	Memory int
 	// WaitPrimary is how long statements are buffered while a shard has no primary.
 	WaitPrimary time.Duration
-	// BufferStatements and BufferBytes limit the number of buffered statements and the total size of their SQL text.
+	// BufferStatements and BufferBytes limit the number of buffered statements and the total size
+	// of their SQL text.
 	BufferStatements, BufferBytes int
-	// IdleTimeout disconnects a client that is idle for this long, like wait_timeout. A session can override it with SET. 0 disables it.
+	// IdleTimeout disconnects a client that is idle for this long, like wait_timeout. A session can
+	// override it with SET. 0 disables it.
 	IdleTimeout time.Duration
-	// QueryTimeout aborts a read-only statement that runs longer, with error 3024, like max_execution_time. 0 disables it.
+	// QueryTimeout aborts a read-only statement that runs longer, with error 3024, like
+	// max_execution_time. 0 disables it.
 	QueryTimeout time.Duration
 	// WriteTimeout disconnects a client that does not read its results for this long.
 	WriteTimeout time.Duration
-	// DrainTime is how long clients have to finish a running statement or open transaction at shutdown. 0 disconnects them immediately.
+	// DrainTime is how long clients have to finish a running statement or open transaction at
+	// shutdown. 0 disconnects them immediately.
 	DrainTime time.Duration
 	// TLSCert and TLSKey are PEM files. If they are empty, TLS is disabled.
 	TLSCert, TLSKey string
-	// Profiling serves Go profiles under /debug/pprof/ on the HTTP address. There is no authentication, so enable it only on a trusted network.
+	// Profiling serves Go profiles under /debug/pprof/ on the HTTP address. There is no
+	// authentication, so enable it only on a trusted network.
 	Profiling bool
 }
 
@@ -60,7 +69,8 @@ func DefaultConfig() Config {
 		Etcd: []string{"http://127.0.0.1:15379"}, Prefix: "/pelorus",
 		MaxConnections: 10_000, PoolSize: 300, PoolWait: 10 * time.Second, PoolIdle: time.Minute,
 		MaxPacket: 64 << 20, MergeRows: 1_000_000, MergeBytes: 256 << 20,
-		WaitPrimary: 10 * time.Second, BufferStatements: 5000, BufferBytes: 64 << 20, WriteTimeout: time.Minute, IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second,
+		WaitPrimary: 10 * time.Second, BufferStatements: 5000, BufferBytes: 64 << 20, WriteTimeout: time.Minute,
+		IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second,
 	}
 }
 
@@ -92,7 +102,8 @@ func (c *Config) Validate() error {
 		name string
 		v    time.Duration
 	}{
-		{"pool-wait", c.PoolWait}, {"pool-idle", c.PoolIdle}, {"buffer-timeout", c.WaitPrimary}, {"write-timeout", c.WriteTimeout},
+		{"pool-wait", c.PoolWait}, {"pool-idle", c.PoolIdle}, {"buffer-timeout", c.WaitPrimary},
+		{"write-timeout", c.WriteTimeout},
 		{"idle-timeout", c.IdleTimeout}, {"query-timeout", c.QueryTimeout}, {"drain-time", c.DrainTime},
 	} {
 		if d.v < 0 {

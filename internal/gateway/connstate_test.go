@@ -12,20 +12,27 @@ func (b *fixture) killAllSessions(t *testing.T, server int) {
 	t.Helper()
 	d := b.direct(t, server, "")
 	d.SetMaxOpenConns(1)
-	for _, id := range strings.Fields(rows(t, d, "SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND user NOT IN ('system user', 'event_scheduler') AND command IN ('Sleep', 'Query', 'Execute')")) { // a session may not be in Sleep yet after responding
+	for _, id := range strings.Fields(rows(t, d,
+		"SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND user NOT IN ('system user', "+
+			"'event_scheduler') AND command IN ('Sleep', 'Query', 'Execute')")) {
+		// A session may not be in Sleep yet after responding.
 		_, _ = d.Exec("KILL " + id) // the session may already be gone
 	}
 	b.waitFor(t, "the end of the sessions", func() bool {
-		return rows(t, d, "SELECT COUNT(*) FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND command = 'Killed'") == "0\n"
+		return rows(t, d,
+			"SELECT COUNT(*) FROM information_schema.processlist WHERE id <> CONNECTION_ID() AND command = 'Killed'") ==
+			"0\n"
 	})
 }
 
-// procedures checks that a procedure that fails inside its own transaction does not leak that transaction to another client.
+// procedures checks that a procedure that fails inside its own transaction does not leak that
+// transaction to another client.
 func (b *fixture) procedures(t *testing.T) {
 	c := b.dial(t, "main")
 	for _, q := range []string{
 		"CREATE TABLE half (id INT PRIMARY KEY)",
-		"CREATE PROCEDURE half() BEGIN START TRANSACTION; INSERT INTO half VALUES (1); INSERT INTO half VALUES (1); COMMIT; END",
+		"CREATE PROCEDURE half() BEGIN START TRANSACTION; INSERT INTO half VALUES (1); INSERT INTO half VALUES (1); " +
+			"COMMIT; END",
 		"CREATE PROCEDURE off() BEGIN SET autocommit = 0; SIGNAL SQLSTATE '45000'; END",
 	} {
 		mustExec(t, c, q)
@@ -40,7 +47,8 @@ func (b *fixture) procedures(t *testing.T) {
 		mustExec(t, other, fmt.Sprintf("INSERT INTO half VALUES (%d)", 10+i))
 		_ = other.Close()
 	}
-	if got := strings.Fields(rows(t, b.direct(t, b.mainServer(t), "main"), "SELECT id FROM half ORDER BY id")); strings.Join(got, " ") != "10 11 12 13 14" {
+	if got := strings.Fields(rows(t, b.direct(t, b.mainServer(t), "main"),
+		"SELECT id FROM half ORDER BY id")); strings.Join(got, " ") != "10 11 12 13 14" {
 		t.Errorf("got rows %v", got)
 	}
 	expect(t, c, "SELECT GET_LOCK('half', 0)", "1") // reserves the connection
@@ -48,10 +56,13 @@ func (b *fixture) procedures(t *testing.T) {
 	mustExec(t, b.dial(t, "main"), "INSERT INTO half VALUES (1)")
 }
 
-// functions checks that variables set by a stored function do not leak to the next user of the connection.
+// functions checks that variables set by a stored function do not leak to the next user of the
+// connection.
 func (b *fixture) functions(t *testing.T) {
 	c := b.dial(t, "main")
-	mustExec(t, c, "CREATE FUNCTION leaving(n INT) RETURNS INT DETERMINISTIC BEGIN SET @left = 7, SESSION sql_select_limit = 0; RETURN n; END")
+	mustExec(t, c,
+		"CREATE FUNCTION leaving(n INT) RETURNS INT DETERMINISTIC BEGIN SET @left = 7, SESSION sql_select_limit = 0; "+
+			"RETURN n; END")
 	for range 3 {
 		expect(t, c, "SELECT leaving(1)", "1")
 		expect(t, b.dial(t, "main"), "SELECT @left := IFNULL(@left, 0) + 1", "1")
@@ -63,7 +74,9 @@ func (b *fixture) functions(t *testing.T) {
 func (b *fixture) mainServer(t *testing.T) int {
 	t.Helper()
 	for i := range b.servers {
-		if rows(t, b.direct(t, i, ""), "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'main' AND table_name = 'half'") == "1\n" {
+		if rows(t, b.direct(t, i, ""),
+			"SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'main' AND table_name = 'half'") ==
+			"1\n" {
 			return i
 		}
 	}
@@ -71,7 +84,8 @@ func (b *fixture) mainServer(t *testing.T) int {
 	return 0
 }
 
-// lostLocks checks that a transaction cannot commit its writes after losing the row locks it took on another shard.
+// lostLocks checks that a transaction cannot commit its writes after losing the row locks it took
+// on another shard.
 func (b *fixture) lostLocks(t *testing.T) {
 	for _, prepared := range []bool{false, true} {
 		d := b.open(t, "shop", map[bool]string{false: "interpolateParams=true", true: ""}[prepared])
@@ -96,9 +110,14 @@ func (b *fixture) lostLocks(t *testing.T) {
 	expect(t, c, allRows, "1|1 2|2 3|3 4|40 6|6 7|7")
 }
 
-// oneShardLost checks that a transaction that loses one server is rolled back on the others, whichever statement detects the loss.
+// oneShardLost checks that a transaction that loses one server is rolled back on the others,
+// whichever statement detects the loss.
 func (b *fixture) oneShardLost(t *testing.T) {
-	for _, q := range []string{"SET @n = (SELECT v FROM sbtest1 WHERE id = 4)", "SELECT v FROM sbtest1 WHERE id = 4", "SELECT SUM(v) FROM sbtest1", "SELECT @x := v FROM sbtest1 WHERE id = 4", "UPDATE sbtest1 SET v = 5 WHERE id IN (3, 4)", "SHOW VARIABLES"} {
+	for _, q := range []string{
+		"SET @n = (SELECT v FROM sbtest1 WHERE id = 4)", "SELECT v FROM sbtest1 WHERE id = 4",
+		"SELECT SUM(v) FROM sbtest1", "SELECT @x := v FROM sbtest1 WHERE id = 4",
+		"UPDATE sbtest1 SET v = 5 WHERE id IN (3, 4)", "SHOW VARIABLES",
+	} {
 		c := b.dial(t, "shop")
 		mustExec(t, c, "BEGIN")
 		lostServer, writeID, readID := 1, 1, 4
@@ -114,9 +133,12 @@ func (b *fixture) oneShardLost(t *testing.T) {
 	}
 }
 
-// lostSession checks that a client that loses a named lock or temporary table with its server gets an error and must reconnect.
+// lostSession checks that a client that loses a named lock or temporary table with its server gets
+// an error and must reconnect.
 func (b *fixture) lostSession(t *testing.T) {
-	for _, q := range []string{"SELECT GET_LOCK('l', 0)", "CREATE TEMPORARY TABLE main.tmp (a INT)", "LOCK TABLES sbtest1 READ"} {
+	for _, q := range []string{
+		"SELECT GET_LOCK('l', 0)", "CREATE TEMPORARY TABLE main.tmp (a INT)", "LOCK TABLES sbtest1 READ",
+	} {
 		c := b.dial(t, "shop")
 		if got := runLine(c, q); strings.HasPrefix(got, "error") {
 			t.Fatalf("%s: %s", q, got)
@@ -131,7 +153,8 @@ func (b *fixture) lostSession(t *testing.T) {
 	}
 }
 
-// insertWithSubquery checks that an INSERT can read rows with its own sharding key, even if the key is known only at execution time.
+// insertWithSubquery checks that an INSERT can read rows with its own sharding key, even if the key
+// is known only at execution time.
 func (b *fixture) insertWithSubquery(t *testing.T) {
 	d := b.open(t, "shop", "")
 	run(t, d, "DROP TABLE IF EXISTS orders")
@@ -142,13 +165,15 @@ func (b *fixture) insertWithSubquery(t *testing.T) {
 	if got := rows(t, d, "SELECT customer_id FROM orders WHERE a = customer_id ORDER BY customer_id"); got != "1\n4\n" {
 		t.Errorf("the rows have %q", got)
 	}
-	if _, err := d.Exec("INSERT INTO orders (customer_id, a) VALUES (?, (SELECT v FROM sbtest1 WHERE id = ?))", 2, 6); err == nil {
+	if _, err := d.Exec("INSERT INTO orders (customer_id, a) VALUES (?, (SELECT v FROM sbtest1 WHERE id = ?))", 2,
+		6); err == nil {
 		t.Error("INSERT with a subquery on another shard succeeded")
 	}
 	run(t, d, "DROP TABLE orders")
 }
 
-// releasedLock checks that a session that has released its named lock survives the loss of that server.
+// releasedLock checks that a session that has released its named lock survives the loss of that
+// server.
 func (b *fixture) releasedLock(t *testing.T) {
 	c := b.dial(t, "shop")
 	expect(t, c, "SELECT GET_LOCK('l', 0)", "1")
@@ -160,7 +185,8 @@ func (b *fixture) releasedLock(t *testing.T) {
 	expect(t, c, allRows, "1|1 2|2 3|3 4|4 6|6 7|7")
 }
 
-// unsafeSettings checks that the gateway rejects settings that would let a client smuggle SQL past its parser.
+// unsafeSettings checks that the gateway rejects settings that would let a client smuggle SQL past
+// its parser.
 func (b *fixture) unsafeSettings(t *testing.T) {
 	c := b.dial(t, "shop")
 	expect(t, c, "SET NAMES gbk", "error 1231")

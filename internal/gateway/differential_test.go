@@ -18,7 +18,9 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestDifferential runs the scripts in testdata/twin directly on a server and through the gateway. The responses must match in rows, column names, errors, affected rows, insert IDs, warning counts and the status flags that clients depend on. Each line is a statement or starts with a directive:
+// TestDifferential runs the scripts in testdata/twin directly on a server and through the gateway.
+// The responses must match in rows, column names, errors, affected rows, insert IDs, warning counts
+// and the status flags that clients depend on. Each line is a statement or starts with a directive:
 //
 //	#            a comment
 //	@mysql       MySQL only; @mariadb: MariaDB only
@@ -28,12 +30,14 @@ import (
 //	@exec SQL    run as a prepared statement without parameters
 //	@bag SQL     ignore the row order
 //
-// The scripts in testdata/twin use the unsharded keyspace main. Those in testdata/twin/sharded use shop, which has two shards.
+// The scripts in testdata/twin use the unsharded keyspace main. Those in testdata/twin/sharded use
+// shop, which has two shards.
 func TestDifferential(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			b := newFixture(t, flavor)
-			// Database main on the second server is unused and can be the reference. shop needs a dedicated reference server.
+			// Database main on the second server is unused and can be the reference. shop needs a
+			// dedicated reference server.
 			b.runScripts(t, "testdata/twin/*.sql", b.servers[1].Addr, "main")
 			dedicated := servers.Start(t, flavor)
 			d := connect(t, dedicated.Addr, "")
@@ -44,7 +48,8 @@ func TestDifferential(t *testing.T) {
 	}
 }
 
-// runScripts runs the scripts that match pattern in database db, on the server at addr and through the gateway.
+// runScripts runs the scripts that match pattern in database db, on the server at addr and through
+// the gateway.
 func (b *fixture) runScripts(t *testing.T, pattern, addr, db string) {
 	t.Helper()
 	files, err := filepath.Glob(pattern)
@@ -74,7 +79,9 @@ func (s *scriptTarget) conn(t *testing.T, name string) *client.Conn {
 
 func connect(t *testing.T, addr, db string) *client.Conn {
 	t.Helper()
-	c, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", Database: db, MultiStatements: true, DeprecateEOF: true})
+	c, err := client.Dial(t.Context(), client.Config{
+		Addr: addr, User: "root", Database: db, MultiStatements: true, DeprecateEOF: true,
+	})
 	if err != nil {
 		t.Fatalf("connect to %s: %v", addr, err)
 	}
@@ -125,7 +132,8 @@ func (b *fixture) runScript(t *testing.T, file, addr, db string) {
 			want, got = outcome(want), outcome(got)
 		}
 		if db == "shop" { // each shard generates its own warnings
-			want, got = warningCountRE.ReplaceAllString(want, "warnings some"), warningCountRE.ReplaceAllString(got, "warnings some")
+			want, got = warningCountRE.ReplaceAllString(want, "warnings some"),
+				warningCountRE.ReplaceAllString(got, "warnings some")
 		}
 		if unordered {
 			want, got = sortLines(want), sortLines(got)
@@ -255,7 +263,8 @@ func formatResults(rows *client.Rows) string {
 			break
 		}
 		ok := rows.OK()
-		fmt.Fprintf(&b, "ok rows %d affected %d id %d warnings %d status %x info %q\n", n, ok.Affected, ok.InsertID, ok.Warnings, ok.Status&(comparedStatusFlags|wire.StatusMoreResults), ok.Info)
+		fmt.Fprintf(&b, "ok rows %d affected %d id %d warnings %d status %x info %q\n",
+			n, ok.Affected, ok.InsertID, ok.Warnings, ok.Status&(comparedStatusFlags|wire.StatusMoreResults), ok.Info)
 		if !rows.NextResult() {
 			if err := rows.Err(); err != nil {
 				b.WriteString(formatError(err))

@@ -1,4 +1,5 @@
-// Package gateway implements the proxy that applications connect to. It speaks the MySQL protocol and sends each statement directly to the servers that store its rows. It has no persistent state.
+// Package gateway implements the proxy that applications connect to. It speaks the MySQL protocol
+// and sends each statement directly to the servers that store its rows. It has no persistent state.
 //
 // The gateway learns each shard's primary from the topology and does not communicate with agents.
 package gateway
@@ -39,7 +40,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 )
 
-// Run serves clients until ctx is done. It then waits up to Config.DrainTime for running statements and open transactions to finish.
+// Run serves clients until ctx is done. It then waits up to Config.DrainTime for running statements
+// and open transactions to finish.
 func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	if err := cfg.Validate(); err != nil {
 		return err
@@ -63,8 +65,10 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 
 func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *slog.Logger) *gateway {
 	return &gateway{
-		cfg: cfg, log: log, creds: creds, topo: t, reg: prometheus.NewRegistry(), accounts: accounts{loaded: make(chan struct{})},
-		memory: budget.New(int64(cfg.memory()/2), memoryWaitTimeout), buffer: route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes), evictions: newEvictionCounter(),
+		cfg: cfg, log: log, creds: creds, topo: t, reg: prometheus.NewRegistry(),
+		accounts: accounts{loaded: make(chan struct{})},
+		memory:   budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
+		buffer:   route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes), evictions: newEvictionCounter(),
 	}
 }
 
@@ -96,7 +100,9 @@ func (g *gateway) run(ctx context.Context) error {
 		return fmt.Errorf("listen for clients: %w", err)
 	}
 	defer lis.Close()
-	g.targets = discovery.NewWatcher(g.topo, discovery.Config{NewPool: g.newPool, ReapInterval: reapInterval(g.cfg.PoolIdle), Log: g.log})
+	g.targets = discovery.NewWatcher(g.topo, discovery.Config{
+		NewPool: g.newPool, ReapInterval: reapInterval(g.cfg.PoolIdle), Log: g.log,
+	})
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })
 	wg.Go(func() { g.accounts.watch(workCtx, g.topo) })
@@ -132,7 +138,8 @@ func (g *gateway) run(ctx context.Context) error {
 	return err
 }
 
-// drain waits for the sessions to finish after shutdown has started. It disconnects those that remain after Config.DrainTime.
+// drain waits for the sessions to finish after shutdown has started. It disconnects those that
+// remain after Config.DrainTime.
 func (g *gateway) drain(sessions *sync.WaitGroup, disconnect func()) {
 	done := make(chan struct{})
 	go func() {
@@ -144,7 +151,8 @@ func (g *gateway) drain(sessions *sync.WaitGroup, disconnect func()) {
 	select {
 	case <-done:
 	case <-limit.C:
-		g.log.Warn("drain time expired; disconnecting remaining clients", "clients", g.conns.Load(), "drain_time", g.cfg.DrainTime)
+		g.log.Warn("drain time expired; disconnecting remaining clients", "clients", g.conns.Load(),
+			"drain_time", g.cfg.DrainTime)
 	}
 	disconnect()
 	<-done
@@ -162,15 +170,19 @@ func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 	})
 }
 
-// reapInterval returns how often to scan the pools so that idle connections are closed soon after the idle timeout.
+// reapInterval returns how often to scan the pools so that idle connections are closed soon after
+// the idle timeout.
 func reapInterval(idle time.Duration) time.Duration {
 	return min(10*time.Second, max(idle/3, time.Second))
 }
 
-// managedVersionTimeout is how long the gateway waits for a server managed by Pelorus before it announces the version of an adopted server. The wait is needed because keyspaces are discovered one at a time.
+// managedVersionTimeout is how long the gateway waits for a server managed by Pelorus before it
+// announces the version of an adopted server. The wait is needed because keyspaces are discovered
+// one at a time.
 const managedVersionTimeout = 3 * time.Second
 
-// initShared waits until the server version is known, unless one is configured, and creates the state that sessions share.
+// initShared waits until the server version is known, unless one is configured, and creates the
+// state that sessions share.
 func (g *gateway) initShared(ctx context.Context) error {
 	version, flavor := g.cfg.Version, ""
 	timeout := time.NewTimer(managedVersionTimeout)
@@ -212,10 +224,15 @@ func (g *gateway) initShared(ctx context.Context) error {
 			Memory: g.memory, BufferLimiter: g.buffer, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
 		},
 		Targets: g.targets, Plans: plans, Scopes: route.NewScopes(),
-		Prepared:  &prepared.Config{Table: prepared.NewTable(), Max: 16_382, MaxLong: g.cfg.MaxPacket, MariaDB: mariaDB},
-		Variables: &variables.Config{Settings: variables.NewSettingsTable(), MaxUser: 10_000, IdleTimeout: g.cfg.IdleTimeout, MariaDB: mariaDB},
-		Clients:   reg, Server: server,
-		Errors: g.registerSessionMetrics(reg, plans), Admin: g, CanAccess: g.accounts.canAccess, Restrictions: g.accounts.restrictions,
+		Prepared: &prepared.Config{
+			Table: prepared.NewTable(), Max: 16_382, MaxLong: g.cfg.MaxPacket, MariaDB: mariaDB,
+		},
+		Variables: &variables.Config{
+			Settings: variables.NewSettingsTable(), MaxUser: 10_000, IdleTimeout: g.cfg.IdleTimeout, MariaDB: mariaDB,
+		},
+		Clients: reg, Server: server,
+		Errors: g.registerSessionMetrics(reg, plans), Admin: g, CanAccess: g.accounts.canAccess,
+		Restrictions: g.accounts.restrictions,
 		Limits: session.Limits{
 			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout,
 			QueryTimeout: g.cfg.QueryTimeout,
@@ -243,10 +260,13 @@ func (g *gateway) serverConfig(version string, mariaDB bool) (*wire.ServerConfig
 	if err != nil {
 		return nil, fmt.Errorf("generate RSA key for password exchange: %w", err)
 	}
-	caps := wire.ClientMySQL | wire.ClientFoundRows | wire.ClientLongFlag | wire.ClientConnectWithDB | wire.ClientNoSchema |
-		wire.ClientLocalFiles | wire.ClientIgnoreSpace | wire.ClientProtocol41 | wire.ClientInteractive | wire.ClientTransactions |
+	caps := wire.ClientMySQL | wire.ClientFoundRows | wire.ClientLongFlag | wire.ClientConnectWithDB |
+		wire.ClientNoSchema |
+		wire.ClientLocalFiles | wire.ClientIgnoreSpace | wire.ClientProtocol41 | wire.ClientInteractive |
+		wire.ClientTransactions |
 		wire.ClientSecureConnection | wire.ClientMultiStatements | wire.ClientMultiResults | wire.ClientPSMultiResults |
-		wire.ClientPluginAuth | wire.ClientConnectAttrs | wire.ClientPluginAuthLenenc | wire.ClientSessionTrack | wire.ClientDeprecateEOF |
+		wire.ClientPluginAuth | wire.ClientConnectAttrs | wire.ClientPluginAuthLenenc | wire.ClientSessionTrack |
+		wire.ClientDeprecateEOF |
 		wire.ClientCompress
 	sc := &wire.ServerConfig{
 		Version: version, Charset: 45, DefaultAuth: wire.PluginSHA2, RSAKey: key, AllowCleartextOverUnix: true,
@@ -286,7 +306,8 @@ func mysqlError(err error) *wire.MySQLError {
 	return &wire.MySQLError{Errno: e.Errno(), State: e.State(), Message: e.Error()}
 }
 
-// accept passes each new connection to serve. serve must not block, and must decrement g.conns when the client disconnects.
+// accept passes each new connection to serve. serve must not block, and must decrement g.conns when
+// the client disconnects.
 func (g *gateway) accept(ctx context.Context, lis net.Listener, serve func(net.Conn)) error {
 	for {
 		nc, err := lis.Accept()

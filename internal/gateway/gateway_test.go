@@ -21,7 +21,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// fixture is a gateway in front of two real servers, with an unsharded keyspace "main" and a sharded keyspace "shop".
+// fixture is a gateway in front of two real servers, with an unsharded keyspace "main" and a
+// sharded keyspace "shop".
 type fixture struct {
 	flavor  string
 	servers []*servers.Server
@@ -64,8 +65,15 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 		db := b.direct(t, i, "")
 		for _, q := range []string{
 			"CREATE DATABASE main", "CREATE DATABASE shop", "CREATE DATABASE _pelorus",
-			"CREATE TABLE _pelorus.redo (txn_id varbinary(64) NOT NULL, seq int unsigned NOT NULL, term bigint unsigned NOT NULL, participant varbinary(160) NOT NULL, statement longblob NOT NULL, settings blob, conn_id bigint unsigned NOT NULL DEFAULT 0, created_at timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6), coordinator varbinary(160) NOT NULL DEFAULT '', coord_conn_id bigint unsigned NOT NULL DEFAULT 0, db varbinary(256) NOT NULL DEFAULT '', insert_id bigint unsigned NOT NULL DEFAULT 0, ts_micro bigint NOT NULL DEFAULT 0, PRIMARY KEY (txn_id, seq))",
-			"CREATE TABLE _pelorus.decision (txn_id varbinary(64) NOT NULL PRIMARY KEY, state enum('commit','abort') NOT NULL, participants longblob NOT NULL, created_at timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6))",
+			"CREATE TABLE _pelorus.redo (txn_id varbinary(64) NOT NULL, seq int unsigned NOT NULL, term bigint " +
+				"unsigned NOT NULL, participant varbinary(160) NOT NULL, statement longblob NOT NULL, settings blob, " +
+				"conn_id bigint unsigned NOT NULL DEFAULT 0, created_at timestamp(6) NOT NULL DEFAULT " +
+				"CURRENT_TIMESTAMP(6), coordinator varbinary(160) NOT NULL DEFAULT '', coord_conn_id bigint unsigned " +
+				"NOT NULL DEFAULT 0, db varbinary(256) NOT NULL DEFAULT '', insert_id bigint unsigned NOT NULL " +
+				"DEFAULT 0, ts_micro bigint NOT NULL DEFAULT 0, PRIMARY KEY (txn_id, seq))",
+			"CREATE TABLE _pelorus.decision (txn_id varbinary(64) NOT NULL PRIMARY KEY, state enum('commit','abort') " +
+				"NOT NULL, participants longblob NOT NULL, created_at timestamp(6) NOT NULL DEFAULT " +
+				"CURRENT_TIMESTAMP(6))",
 		} {
 			if _, err := db.Exec(q); err != nil {
 				t.Fatalf("%s on %s: %v", q, s.Addr, err)
@@ -77,7 +85,8 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 	b.populateTopo(t, ctx, top)
 	cfg := DefaultConfig()
 	change(&cfg)
-	cfg.Listen, cfg.HTTP = "127.0.0.1:"+strconv.Itoa(servers.FreePort(t)), "127.0.0.1:"+strconv.Itoa(servers.FreePort(t))
+	cfg.Listen, cfg.HTTP = "127.0.0.1:"+strconv.Itoa(servers.FreePort(t)),
+		"127.0.0.1:"+strconv.Itoa(servers.FreePort(t))
 	level := slog.LevelWarn
 	if os.Getenv("PELORUS_TEST_LOG") != "" {
 		level = slog.LevelDebug
@@ -117,10 +126,14 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 			alias := topo.Alias("zone1", uid)
 			host, port, _ := net.SplitHostPort(b.servers[i].Addr)
 			n, _ := strconv.Atoi(port)
-			must(top.CreateShard(ctx, &topov1.Shard{Keyspace: ptr(ks.name), Name: ptr(sh), Term: ptr(uint64(1)), Primary: ptr(alias), Serving: ptr(true)}))
-			must(top.CreateTablet(ctx, &topov1.Tablet{Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uid), Keyspace: ptr(ks.name), Shard: ptr(sh),
+			must(top.CreateShard(ctx, &topov1.Shard{
+				Keyspace: ptr(ks.name), Name: ptr(sh), Term: ptr(uint64(1)), Primary: ptr(alias), Serving: ptr(true),
+			}))
+			must(top.CreateTablet(ctx, &topov1.Tablet{
+				Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uid), Keyspace: ptr(ks.name), Shard: ptr(sh),
 				Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(uint32(n)),
-				Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[i].Version)}))
+				Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[i].Version),
+			}))
 		}
 	}
 	_, err := top.PutUser(ctx, &topov1.User{Name: ptr("root")}, 0)
@@ -225,7 +238,8 @@ func run(t *testing.T, d interface {
 
 func TestReapInterval(t *testing.T) {
 	for idle, want := range map[time.Duration]time.Duration{
-		0: time.Second, 2 * time.Second: time.Second, 15 * time.Second: 5 * time.Second, time.Minute: 10 * time.Second, time.Hour: 10 * time.Second,
+		0: time.Second, 2 * time.Second: time.Second, 15 * time.Second: 5 * time.Second, time.Minute: 10 * time.Second,
+		time.Hour: 10 * time.Second,
 	} {
 		if got := reapInterval(idle); got != want {
 			t.Errorf("reapInterval(%v) = %v, want %v", idle, got, want)
@@ -285,7 +299,9 @@ func (b *fixture) testSharded(t *testing.T) {
 	run(t, d, "CREATE TABLE orders (customer_id bigint, no int, amount decimal(10,2), primary key (customer_id, no))")
 	run(t, d, "CREATE TABLE country (code char(2) primary key, name varchar(40))")
 	run(t, d, "INSERT INTO country VALUES ('de', 'Germany'), ('fr', 'France')")
-	res := run(t, d, "INSERT INTO customer (name, country) VALUES ('ann', 'de'), ('bob', 'fr'), ('cid', 'de'), ('dan', 'fr'), ('eve', 'de')")
+	res := run(t, d,
+		"INSERT INTO customer (name, country) VALUES ('ann', 'de'), ('bob', 'fr'), ('cid', 'de'), ('dan', 'fr'), "+
+			"('eve', 'de')")
 	if id, _ := res.LastInsertId(); id != 1 {
 		t.Errorf("last insert id %d, want 1", id)
 	}
@@ -297,17 +313,21 @@ func (b *fixture) testSharded(t *testing.T) {
 	}
 	for i := range b.servers {
 		var n int
-		if err := b.direct(t, i, "shop").QueryRow("SELECT COUNT(*) FROM customer").Scan(&n); err != nil || n == 0 || n == 5 {
+		if err := b.direct(t, i, "shop").QueryRow("SELECT COUNT(*) FROM customer").Scan(&n); err != nil ||
+			n == 0 || n == 5 {
 			t.Errorf("server %d has %d of 5 customers: %v", i, n, err)
 		}
 	}
 	for _, c := range []struct{ q, want string }{
 		{"SELECT name FROM customer WHERE id = 3", "cid\n"},
 		{"SELECT id, name FROM customer ORDER BY name DESC LIMIT 2", "5\teve\n4\tdan\n"},
-		{"SELECT COUNT(*), SUM(amount), MIN(amount), MAX(amount), AVG(amount) FROM orders", "10\t52.50\t1.50\t10.00\t5.250000\n"},
+		{"SELECT COUNT(*), SUM(amount), MIN(amount), MAX(amount), AVG(amount) FROM orders",
+			"10\t52.50\t1.50\t10.00\t5.250000\n"},
 		{"SELECT country, COUNT(*) FROM customer GROUP BY country ORDER BY country", "de\t3\nfr\t2\n"},
-		{"SELECT c.name, SUM(o.amount) FROM customer c JOIN orders o ON o.customer_id = c.id GROUP BY c.name ORDER BY 2 DESC LIMIT 1", "eve\t17.50\n"},
-		{"SELECT c.name, n.name FROM customer c JOIN country n ON n.code = c.country WHERE c.id IN (1, 2) ORDER BY c.id", "ann\tGermany\nbob\tFrance\n"},
+		{"SELECT c.name, SUM(o.amount) FROM customer c JOIN orders o ON o.customer_id = c.id GROUP BY c.name ORDER " +
+			"BY 2 DESC LIMIT 1", "eve\t17.50\n"},
+		{"SELECT c.name, n.name FROM customer c JOIN country n ON n.code = c.country WHERE c.id IN (1, 2) " +
+			"ORDER BY c.id", "ann\tGermany\nbob\tFrance\n"},
 		{"SELECT DISTINCT country FROM customer ORDER BY country", "de\nfr\n"},
 	} {
 		if got := rows(t, d, c.q); got != c.want {
@@ -323,19 +343,23 @@ func (b *fixture) testSharded(t *testing.T) {
 		t.Errorf("deleted %d rows, want 5", n)
 	}
 	p := b.open(t, "shop", "")
-	if got := rows(t, p, "SELECT id, name FROM customer WHERE id IN (?, ?) ORDER BY id", 1, 2); got != "1\tANN\n2\tbob\n" {
+	if got := rows(t, p, "SELECT id, name FROM customer WHERE id IN (?, ?) ORDER BY id", 1,
+		2); got != "1\tANN\n2\tbob\n" {
 		t.Errorf("prepared over shards: %q", got)
 	}
 	for _, n := range []int{1, 3} {
-		if got := rows(t, p, "SELECT id FROM customer ORDER BY id LIMIT ?, ?", n, 2); got != fmt.Sprintf("%d\n%d\n", n+1, n+2) {
+		if got := rows(t, p, "SELECT id FROM customer ORDER BY id LIMIT ?, ?", n, 2); got != fmt.Sprintf("%d\n%d\n",
+			n+1, n+2) {
 			t.Errorf("prepared with LIMIT %d, 2: %q", n, got)
 		}
-		if got := rows(t, p, "SELECT country FROM customer UNION SELECT name FROM customer ORDER BY 1 LIMIT ?", n); strings.Count(got, "\n") != n {
+		if got := rows(t, p, "SELECT country FROM customer UNION SELECT name FROM customer ORDER BY 1 LIMIT ?",
+			n); strings.Count(got, "\n") != n {
 			t.Errorf("prepared UNION with LIMIT %d: %q", n, got)
 		}
 	}
 	run(t, p, "INSERT INTO orders VALUES (?, 9, 1)", 2.5) // a double: stored as 2
-	if got := rows(t, p, "SELECT customer_id FROM orders WHERE no = 9") + rows(t, p, "SELECT no FROM orders WHERE customer_id = 2 AND no = 9"); got != "2\n9\n" {
+	if got := rows(t, p, "SELECT customer_id FROM orders WHERE no = 9") + rows(t, p,
+		"SELECT no FROM orders WHERE customer_id = 2 AND no = 9"); got != "2\n9\n" {
 		t.Errorf("a row inserted with 2.5: %q", got)
 	}
 	run(t, p, "DELETE FROM orders WHERE no = 9")
@@ -395,7 +419,8 @@ func (b *fixture) testSession(t *testing.T) {
 	if _, err := d.Exec("SELECT * FROM _pelorus.redo"); err == nil || !strings.Contains(err.Error(), "PLR1407") {
 		t.Errorf("sidecar: %v", err)
 	}
-	if _, err := d.Exec("INSERT INTO _pelorus.redo (txn_id) VALUES ('x')"); err == nil || !strings.Contains(err.Error(), "PLR") {
+	if _, err := d.Exec("INSERT INTO _pelorus.redo (txn_id) VALUES ('x')"); err == nil ||
+		!strings.Contains(err.Error(), "PLR") {
 		t.Errorf("sidecar write: %v", err)
 	}
 	if got := rows(t, d, "SHOW DATABASES LIKE 'sh%'"); got != "shop\n" {

@@ -12,21 +12,26 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// loadCases lists input files and their LOAD DATA options. Each row starts with a number, the table's sharding key.
+// loadCases lists input files and their LOAD DATA options. Each row starts with a number, the
+// table's sharding key.
 var loadCases = []struct{ name, options, file string }{
 	{"plain", "", "1\ta\t1.5\n2\tb\t2.5\n3\tc\t3.5\n4\td\t4.5\n"},
 	{"nulls and escapes", "", "1\t\\N\t\\N\n2\ta\\tb\\nc\\\\d\t0\n3\tN\t1\n4\tit's \"q\"\t2\n5\t\\0\\Z\\q\t3\n"},
 	{"utf-8", "CHARACTER SET utf8mb4", "1\té\t1\n2\t😀\t2\n3\t日本\t3\n"},
 	{"latin1", "CHARACTER SET latin1", "1\t\xe9\t1\n2\t\xdf\t2\n"},
 	{"database's charset", "", "1\té\t1\n2\tab\t2\n"},
-	{"csv", `FIELDS TERMINATED BY ',' ENCLOSED BY '"'`, "1,\"a,b\",1\n2,\"c\nd\",2\n3,\"say \"\"hi\"\"\",3\n4,bare,4\n5,NULL,NULL\n6,\"NULL\",6\n7,\"\\N\",7\n8,\\N,\\N\n"},
+	{"csv", `FIELDS TERMINATED BY ',' ENCLOSED BY '"'`,
+		"1,\"a,b\",1\n2,\"c\nd\",2\n3,\"say " +
+			"\"\"hi\"\"\",3\n4,bare,4\n5,NULL,NULL\n6,\"NULL\",6\n7,\"\\N\",7\n8,\\N,\\N\n"},
 	{"optionally enclosed", `FIELDS TERMINATED BY ';' OPTIONALLY ENCLOSED BY '\''`, "1;'a;b';1\n2;b'c;2\n3;'d''e';3\n"},
-	{"escaped by the quote", `FIELDS TERMINATED BY ',' ENCLOSED BY '"' ESCAPED BY '"'`, "1,\"a\"\"b\",1\n2,\\N,2\n3,c\"d,3\n"},
+	{"escaped by the quote", `FIELDS TERMINATED BY ',' ENCLOSED BY '"' ESCAPED BY '"'`,
+		"1,\"a\"\"b\",1\n2,\\N,2\n3,c\"d,3\n"},
 	{"no escape", `FIELDS TERMINATED BY ',' ESCAPED BY ''`, "1,a\\b,1\n2,\\N,2\n"},
 	{"crlf", `LINES TERMINATED BY '\r\n'`, "1\ta\t1\r\n2\tb\nc\t2\r\n"},
 	{"carriage returns kept", "", "1\ta\t1\n2\tb\r\t2\n"},
 	{"long terminators", `FIELDS TERMINATED BY '||' LINES TERMINATED BY '<eol>'`, "1||a|b||1<eol>2||c<d||2<eol>"},
-	{"starting by", `FIELDS TERMINATED BY ',' LINES STARTING BY 'row:'`, "row:1,a,1\njunk row:2,b,2\nnothing\nrow:3,c,3\n"},
+	{"starting by", `FIELDS TERMINATED BY ',' LINES STARTING BY 'row:'`,
+		"row:1,a,1\njunk row:2,b,2\nnothing\nrow:3,c,3\n"},
 	{"ignore lines", `FIELDS TERMINATED BY ',' ENCLOSED BY '"' IGNORE 2 LINES`, "\"id\nv\",x\n1,a,1\n2,b,2\n"},
 	{"missing fields", "", "1\n2\tb\n3\tc\t3\n"},
 	{"too many fields", "", "1\ta\t1\tmore\n2\tb\t2\tmore\teven\n"},
@@ -41,12 +46,14 @@ var loadCases = []struct{ name, options, file string }{
 	{"a field is dropped", "(id, @drop, v)", "1\tzzz\ta\n2\tzzz\tb\n"},
 }
 
-// TestLoadData loads each file directly into a table on one server, and through the gateway into a table with two shards. It then compares the rows.
+// TestLoadData loads each file directly into a table on one server, and through the gateway into a
+// table with two shards. It then compares the rows.
 func TestLoadData(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			b := newFixture(t, flavor)
-			const ddl = "CREATE TABLE %s (id bigint NOT NULL PRIMARY KEY, v varchar(20), n decimal(10,2) NOT NULL DEFAULT 7, w varchar(5) DEFAULT 'w', x int DEFAULT 3, y int) CHARACTER SET utf8mb4"
+			const ddl = "CREATE TABLE %s (id bigint NOT NULL PRIMARY KEY, v varchar(20), n decimal(10,2) NOT NULL " +
+				"DEFAULT 7, w varchar(5) DEFAULT 'w', x int DEFAULT 3, y int) CHARACTER SET utf8mb4"
 			plain := b.dialWithLocalFile(t, b.servers[0].Addr, "main")
 			for i := range b.servers {
 				mustExec(t, b.dialWithLocalFile(t, b.servers[i].Addr, ""), "SET GLOBAL local_infile = 1")
@@ -75,7 +82,8 @@ func TestLoadData(t *testing.T) {
 				}
 				b.file = file.String()
 				mustExec(t, gw, loadSQL("sbtest1", ""))
-				if got := runLine(gw, "SELECT COUNT(*), SUM(n) FROM sbtest1"); !strings.Contains(got, "\"5000\"|\"22500.00\"") {
+				if got := runLine(gw, "SELECT COUNT(*), SUM(n) FROM sbtest1"); !strings.Contains(got,
+					"\"5000\"|\"22500.00\"") {
 					t.Error(got)
 				}
 			})
@@ -91,7 +99,8 @@ func TestLoadData(t *testing.T) {
 			})
 			t.Run("a failed load leaves the connection usable", func(t *testing.T) {
 				for _, q := range []string{
-					loadSQL("nosuch", ""), loadSQL("sbtest1", "(nosuch)"), loadSQL("sbtest1", "FIELDS TERMINATED BY '' ENCLOSED BY ''"),
+					loadSQL("nosuch", ""), loadSQL("sbtest1", "(nosuch)"),
+					loadSQL("sbtest1", "FIELDS TERMINATED BY '' ENCLOSED BY ''"),
 					loadSQL("sbtest1", "") + "; SELECT 1",
 				} {
 					if got := runLine(gw, q); !strings.HasPrefix(got, "error ") {
@@ -115,8 +124,10 @@ func loadSQL(table, options string) string {
 // dialWithLocalFile opens a connection that sends the current value of b.file for LOAD DATA LOCAL.
 func (b *fixture) dialWithLocalFile(t *testing.T, addr, db string) *client.Conn {
 	t.Helper()
-	c, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", Database: db, LocalFiles: true, DeprecateEOF: true, MultiStatements: true,
-		LocalInfile: func(string) (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(b.file)), nil }})
+	c, err := client.Dial(t.Context(), client.Config{
+		Addr: addr, User: "root", Database: db, LocalFiles: true, DeprecateEOF: true, MultiStatements: true,
+		LocalInfile: func(string) (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(b.file)), nil },
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,18 +23,23 @@ import (
 )
 
 const (
-	// minMemory and minMemoryPackets are lower bounds for the memory limit, in bytes and in maximum-size packets. The budget is half of the limit. Three quarters of the budget must fit one maximum-size packet, its split copies for two shards and some headroom.
+	// minMemory and minMemoryPackets are lower bounds for the memory limit, in bytes and in
+	// maximum-size packets. The budget is half of the limit. Three quarters of the budget must fit
+	// one maximum-size packet, its split copies for two shards and some headroom.
 	minMemory        = 128 << 20
 	minMemoryPackets = 8
 	// memoryWaitTimeout is how long a large statement waits for memory.
 	memoryWaitTimeout = 10 * time.Second
-	// stallTimeout is how long a client may block other clients by not reading its rows or not sending the rest of its command.
+	// stallTimeout is how long a client may block other clients by not reading its rows or not
+	// sending the rest of its command.
 	stallTimeout = 2 * time.Second
-	// evictionInterval is how often the gateway checks for waiting clients. A stalled client blocks them for at most this interval plus stallTimeout.
+	// evictionInterval is how often the gateway checks for waiting clients. A stalled client blocks
+	// them for at most this interval plus stallTimeout.
 	evictionInterval = 250 * time.Millisecond
 )
 
-// memory returns the gateway's soft memory limit in bytes: the configured value, or half of the machine's or cgroup's memory.
+// memory returns the gateway's soft memory limit in bytes: the configured value, or half of the
+// machine's or cgroup's memory.
 func (c *Config) memory() int {
 	if c.Memory > 0 {
 		return c.Memory
@@ -42,7 +47,8 @@ func (c *Config) memory() int {
 	return max(machineMemory()/2, minMemory, minMemoryPackets*c.MaxPacket)
 }
 
-// machineMemory returns the memory available to the process in bytes, or 2 GiB if it cannot be determined.
+// machineMemory returns the memory available to the process in bytes, or 2 GiB if it cannot be
+// determined.
 func machineMemory() int {
 	total := 2 << 30
 	if b, err := os.ReadFile("/proc/meminfo"); err == nil {
@@ -91,7 +97,9 @@ func (g *gateway) evictionLoop(ctx context.Context) {
 	}
 }
 
-// evictStalled disconnects up to limit sessions that have been stalled for stallTimeout and hold a contended resource, longest stall first. The resource is a connection from p, or memory if p is nil. It returns the number of sessions disconnected.
+// evictStalled disconnects up to limit sessions that have been stalled for stallTimeout and hold a
+// contended resource, longest stall first. The resource is a connection from p, or memory if p is
+// nil. It returns the number of sessions disconnected.
 func evictStalled(all *clients.Registry, p *pool.Pool, limit int) int {
 	type victim struct {
 		s     *session.Session
@@ -123,7 +131,8 @@ func evictStalled(all *clients.Registry, p *pool.Pool, limit int) int {
 // newEvictionCounter creates the counter of stalled clients that were disconnected.
 func newEvictionCounter() *prometheus.CounterVec {
 	return prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "pelorus_gateway_clients_disconnected_total", Help: "Stalled clients disconnected because they held a resource that other clients were waiting for.",
+		Name: "pelorus_gateway_clients_disconnected_total",
+		Help: "Stalled clients disconnected because they held a resource that other clients were waiting for.",
 	}, []string{"for"})
 }
 
@@ -134,10 +143,14 @@ type memoryCollector struct {
 }
 
 var (
-	memoryBytesDesc        = prometheus.NewDesc("pelorus_gateway_memory_bytes", "Memory for large statements.", []string{"state"}, nil)
-	memoryReservationsDesc = prometheus.NewDesc("pelorus_gateway_memory_reservations_total", "Memory reservations that were not granted immediately.", []string{"result"}, nil)
-	bufferedDesc           = prometheus.NewDesc("pelorus_gateway_buffered_statements", "Statements buffered while waiting for a primary.", nil, nil)
-	bufferRejectedDesc     = prometheus.NewDesc("pelorus_gateway_buffer_rejected_total", "Statements rejected because the failover buffer was full.", nil, nil)
+	memoryBytesDesc = prometheus.NewDesc("pelorus_gateway_memory_bytes", "Memory for large statements.",
+		[]string{"state"}, nil)
+	memoryReservationsDesc = prometheus.NewDesc("pelorus_gateway_memory_reservations_total",
+		"Memory reservations that were not granted immediately.", []string{"result"}, nil)
+	bufferedDesc = prometheus.NewDesc("pelorus_gateway_buffered_statements",
+		"Statements buffered while waiting for a primary.", nil, nil)
+	bufferRejectedDesc = prometheus.NewDesc("pelorus_gateway_buffer_rejected_total",
+		"Statements rejected because the failover buffer was full.", nil, nil)
 )
 
 // Describe implements prometheus.Collector.

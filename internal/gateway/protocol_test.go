@@ -11,7 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestProtocol sends the same packets directly to a server and through the gateway, and compares the responses byte by byte.
+// TestProtocol sends the same packets directly to a server and through the gateway, and compares
+// the responses byte by byte.
 func TestProtocol(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -28,7 +29,8 @@ func TestProtocol(t *testing.T) {
 	}
 }
 
-// protocolPair holds a direct connection to a server and a connection to the gateway in front of an equivalent server.
+// protocolPair holds a direct connection to a server and a connection to the gateway in front of an
+// equivalent server.
 type protocolPair struct {
 	t               *testing.T
 	direct, proxied *client.Conn
@@ -76,7 +78,8 @@ func (p *protocolPair) prepare(q string) statement {
 	return st
 }
 
-// expectSame sends a command on both connections, using each connection's statement ID, and compares the responses.
+// expectSame sends a command on both connections, using each connection's statement ID, and
+// compares the responses.
 func (p *protocolPair) expectSame(what string, kind wire.ResponseKind, st statement, command func(id uint32) []byte) {
 	p.t.Helper()
 	want := packets(p.t, p.direct, kind, command(st.direct.ID))
@@ -86,7 +89,8 @@ func (p *protocolPair) expectSame(what string, kind wire.ResponseKind, st statem
 	}
 }
 
-// packets sends a command and returns the response packets in hexadecimal. Errors are reduced to the error number and SQLSTATE, which drivers depend on.
+// packets sends a command and returns the response packets in hexadecimal. Errors are reduced to
+// the error number and SQLSTATE, which drivers depend on.
 func packets(t *testing.T, c *client.Conn, kind wire.ResponseKind, command []byte) string {
 	t.Helper()
 	w := c.Wire()
@@ -131,7 +135,8 @@ func packets(t *testing.T, c *client.Conn, kind wire.ResponseKind, command []byt
 	return out.String()
 }
 
-// cursors opens cursors, fetches from them and closes them in every possible way, inside and outside transactions.
+// cursors opens cursors, fetches from them and closes them in every possible way, inside and
+// outside transactions.
 func (b *fixture) cursors(t *testing.T, deprecate bool) {
 	p := b.pair(t, client.Config{DeprecateEOF: deprecate, SessionTrack: deprecate})
 	p.exec("DROP TABLE IF EXISTS cu")
@@ -152,7 +157,9 @@ func (b *fixture) cursors(t *testing.T, deprecate bool) {
 	}
 	fetch := func(st statement, n uint32) {
 		t.Helper()
-		p.expectSame(fmt.Sprintf("fetch %d", n), wire.ResponseFetch, st, func(id uint32) []byte { return wire.AppendFetch(nil, id, n) })
+		p.expectSame(fmt.Sprintf("fetch %d", n), wire.ResponseFetch, st, func(id uint32) []byte {
+			return wire.AppendFetch(nil, id, n)
+		})
 	}
 	reset := func(st statement) {
 		t.Helper()
@@ -219,7 +226,8 @@ func (b *fixture) cursors(t *testing.T, deprecate bool) {
 	fetch(st, 1)
 }
 
-// shardedCursors checks that a single-shard query opens a cursor and that a multi-shard query returns its rows immediately.
+// shardedCursors checks that a single-shard query opens a cursor and that a multi-shard query
+// returns its rows immediately.
 func (b *fixture) shardedCursors(t *testing.T) {
 	c := b.dial(t, "shop")
 	mustExec(t, c, "CREATE TABLE IF NOT EXISTS customer (id BIGINT PRIMARY KEY, name VARCHAR(40))")
@@ -232,7 +240,8 @@ func (b *fixture) shardedCursors(t *testing.T) {
 		rows   int
 	}{
 		{"SELECT id FROM customer WHERE id = ?", []wire.Param{wire.IntParam(3)}, true, 1},
-		{"SELECT id FROM customer WHERE id IN (?, ?) ORDER BY id", []wire.Param{wire.IntParam(1), wire.IntParam(4)}, false, 2},
+		{"SELECT id FROM customer WHERE id IN (?, ?) ORDER BY id", []wire.Param{wire.IntParam(1), wire.IntParam(4)},
+			false, 2},
 		{"SELECT id FROM customer ORDER BY id", nil, false, 4},
 	} {
 		st, err := c.Prepare(t.Context(), tt.query)
@@ -271,7 +280,8 @@ func (b *fixture) shardedCursors(t *testing.T) {
 	}
 }
 
-// cursorsAndPool checks that open cursors pin a bounded number of pooled connections and release them when closed.
+// cursorsAndPool checks that open cursors pin a bounded number of pooled connections and release
+// them when closed.
 func (b *fixture) cursorsAndPool(t *testing.T) {
 	c := b.dial(t, "main")
 	mustExec(t, c, "CREATE TABLE IF NOT EXISTS cp (id INT PRIMARY KEY)")
@@ -342,9 +352,12 @@ func (b *fixture) cursorsAndPool(t *testing.T) {
 	}
 }
 
-// commands sends every protocol command, both well-formed and malformed. The gateway must reject administrative commands.
+// commands sends every protocol command, both well-formed and malformed. The gateway must reject
+// administrative commands.
 func (b *fixture) commands(t *testing.T, deprecate bool) {
-	p := b.pair(t, client.Config{DeprecateEOF: deprecate, SessionTrack: deprecate, MultiStatements: true, QueryAttributes: true})
+	p := b.pair(t, client.Config{
+		DeprecateEOF: deprecate, SessionTrack: deprecate, MultiStatements: true, QueryAttributes: true,
+	})
 	p.exec("DROP TABLE IF EXISTS fl")
 	p.exec("CREATE TABLE fl (id INT PRIMARY KEY, v VARCHAR(20) DEFAULT 'x', n DECIMAL(5, 2) NOT NULL)")
 	maria := b.flavor == servers.MariaDB
@@ -365,7 +378,8 @@ func (b *fixture) commands(t *testing.T, deprecate bool) {
 		{"multi-statements on", "\x1b\x00\x00", wire.ResponseOK, ""},
 		{"two statements, on", sql("DO 1; DO 2"), wire.ResponseQuery, ""},
 		{"an error in the middle", sql("SELECT 1 AS a; SELECT nothing; SELECT 2"), wire.ResponseQuery, ""},
-		{"alternating result sets and OK packets", sql("SELECT 1 AS a; DO 1; SELECT 2 AS b; SET @a = 1"), wire.ResponseQuery, ""},
+		{"alternating result sets and OK packets", sql("SELECT 1 AS a; DO 1; SELECT 2 AS b; SET @a = 1"),
+			wire.ResponseQuery, ""},
 		{"unknown option", "\x1b\x09\x00", wire.ResponseOK, ""},
 		{"empty statement", sql(""), wire.ResponseQuery, ""},
 		{"semicolon", sql(";"), wire.ResponseQuery, ""},
@@ -390,7 +404,8 @@ func (b *fixture) commands(t *testing.T, deprecate bool) {
 		{"debug", "\x0d", wire.ResponseOK, "error 1227 42000\n"},
 		{"binlog dump", "\x12\x04\x00\x00\x00\x00\x00\x09\x00\x00\x00", wire.ResponseOK, "error 1047 08S01\n"},
 		{"binlog dump by gtid", "\x1e\x00\x00\x09\x00\x00\x00", wire.ResponseOK, "error 1047 08S01\n"},
-		{"register replica", "\x15\x09\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00", wire.ResponseOK, "error 1047 08S01\n"},
+		{"register replica", "\x15\x09\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00",
+			wire.ResponseOK, "error 1047 08S01\n"},
 		{"refresh", "\x07\x01", wire.ResponseOK, "error 1047 08S01\n"},
 		{"shutdown", "\x08", wire.ResponseOK, "error 1047 08S01\n"},
 		{"process list", "\x0a", wire.ResponseOK, "error 1047 08S01\n"},
@@ -401,11 +416,14 @@ func (b *fixture) commands(t *testing.T, deprecate bool) {
 	}
 	for _, c := range list {
 		if c.wantGateway == "" {
-			p.expectSame(c.what, c.kind, statement{&client.Stmt{}, &client.Stmt{}}, func(uint32) []byte { return []byte(c.payload) })
+			p.expectSame(c.what, c.kind, statement{&client.Stmt{}, &client.Stmt{}}, func(uint32) []byte {
+				return []byte(c.payload)
+			})
 		} else if got := packets(t, p.proxied, c.kind, []byte(c.payload)); got != c.wantGateway {
 			t.Errorf("%s: the gateway answers %s", c.what, got)
 		}
-		p.expectSame("ping after "+c.what, wire.ResponseOK, statement{&client.Stmt{}, &client.Stmt{}}, func(uint32) []byte { return []byte{wire.ComPing} })
+		p.expectSame("ping after "+c.what, wire.ResponseOK, statement{&client.Stmt{}, &client.Stmt{}},
+			func(uint32) []byte { return []byte{wire.ComPing} })
 	}
 }
 
@@ -419,7 +437,8 @@ func (b *fixture) statements(t *testing.T, deprecate bool) {
 	p.exec("DROP TABLE IF EXISTS ps")
 	p.exec("CREATE TABLE ps (id INT PRIMARY KEY, v LONGTEXT)")
 	p.exec("DROP PROCEDURE IF EXISTS two")
-	p.exec("CREATE PROCEDURE two(IN a INT, OUT b INT) BEGIN SELECT a AS first; SET b = a + 1; SELECT 'x' AS second, a AS third; END")
+	p.exec("CREATE PROCEDURE two(IN a INT, OUT b INT) BEGIN SELECT a AS first; SET b = a + 1; SELECT 'x' AS second, " +
+		"a AS third; END")
 	insert := p.prepare("INSERT INTO ps VALUES (?, ?)")
 	read := p.prepare("SELECT id, v FROM ps WHERE id = ?")
 	call := p.prepare("CALL two(?, ?)")

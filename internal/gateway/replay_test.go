@@ -16,7 +16,9 @@ func (b *fixture) waitRedoPurged(t *testing.T) {
 	defer tick.Stop()
 	for i := 0; i < len(b.servers); {
 		var redo, decisions int
-		if err := b.direct(t, i, "").QueryRow("SELECT (SELECT COUNT(*) FROM _pelorus.redo), (SELECT COUNT(*) FROM _pelorus.decision)").Scan(&redo, &decisions); err != nil {
+		if err := b.direct(t, i, "").QueryRow(
+			"SELECT (SELECT COUNT(*) FROM _pelorus.redo), (SELECT COUNT(*) FROM _pelorus.decision)").Scan(&redo,
+			&decisions); err != nil {
 			t.Fatal(err)
 		}
 		if redo+decisions == 0 {
@@ -31,7 +33,8 @@ func (b *fixture) waitRedoPurged(t *testing.T) {
 	}
 }
 
-// testReplaySafety checks how multi-shard transactions handle statements that are unsafe for replay during recovery.
+// testReplaySafety checks how multi-shard transactions handle statements that are unsafe for replay
+// during recovery.
 func (b *fixture) testReplaySafety(t *testing.T) {
 	d := b.open(t, "shop", "interpolateParams=true")
 	d.SetMaxOpenConns(1)
@@ -62,8 +65,12 @@ func (b *fixture) testReplaySafety(t *testing.T) {
 		{"plain", [][]any{{plain, one}, {plain, other}}, ""},
 		{"one participant unsafe for replay", [][]any{{plain, one}, {limited, other}}, ""},
 		{"two participants unsafe for replay", [][]any{{limited, one}, {random, other}}, "PLR1215"},
-		{"pre-evaluated random values", [][]any{{insertRand, one}, {insertRand, other}, {insertRand2, one, one}, {insertRand2, other, other}}, ""},
-		{"temporary tables", [][]any{{"CREATE TEMPORARY TABLE main.tmp (a int)"}, {"INSERT INTO main.tmp VALUES (1)"}, {limited, one}}, "PLR1215"},
+		{"pre-evaluated random values", [][]any{
+			{insertRand, one}, {insertRand, other}, {insertRand2, one, one}, {insertRand2, other, other},
+		}, ""},
+		{"temporary tables", [][]any{
+			{"CREATE TEMPORARY TABLE main.tmp (a int)"}, {"INSERT INTO main.tmp VALUES (1)"}, {limited, one},
+		}, "PLR1215"},
 	} {
 		for _, prepared := range []bool{false, true} {
 			d := b.open(t, "shop", map[bool]string{false: "interpolateParams=true", true: ""}[prepared])
@@ -79,7 +86,8 @@ func (b *fixture) testReplaySafety(t *testing.T) {
 			}
 			seen := rows(t, tx, "SELECT customer_id, no, amount FROM orders ORDER BY 1, 2")
 			err = tx.Commit()
-			if c.wantErr == "" && err != nil || c.wantErr != "" && (err == nil || !strings.Contains(err.Error(), c.wantErr)) {
+			if c.wantErr == "" && err != nil ||
+				c.wantErr != "" && (err == nil || !strings.Contains(err.Error(), c.wantErr)) {
 				t.Errorf("%s, prepared %v: %v, want %q", c.name, prepared, err, c.wantErr)
 			}
 			if got := rows(t, d, "SELECT customer_id, no, amount FROM orders ORDER BY 1, 2"); got != seen {

@@ -18,7 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestSharded tests sessions on a keyspace with two shards. Rows 1, 2 and 3 of sbtest1 are on the first shard, and rows 4, 6 and 7 on the second.
+// TestSharded tests sessions on a keyspace with two shards. Rows 1, 2 and 3 of sbtest1 are on the
+// first shard, and rows 4, 6 and 7 on the second.
 func TestSharded(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -29,12 +30,19 @@ func TestSharded(t *testing.T) {
 				name string
 				f    func(*testing.T)
 			}{
-				{"savepoints", b.shardedSavepoints}, {"autocommit off", b.shardedAutocommit}, {"deadlock", b.shardedDeadlock},
+				{"savepoints", b.shardedSavepoints}, {"autocommit off", b.shardedAutocommit},
+				{"deadlock", b.shardedDeadlock},
 				{"lock wait", b.shardedLockWait}, {"modes", b.shardedModes}, {"implicit commit", b.shardedImplicit},
-				{"read only", b.shardedReadOnly}, {"warnings", b.shardedWarnings}, {"temporary tables", b.shardedTemporary},
-				{"kill", b.shardedKill}, {"named locks", b.namedLocks}, {"targets", b.shardedTargets}, {"users", b.shardedUsers}, {"set statement", b.setStatement}, {"bulk insert", b.shardedBulk},
-				{"admin statements", b.adminStatementsRejected}, {"reference tables", b.referenceTableWrites}, {"no connection leak", b.noConnectionLeak},
-				{"procedures", b.procedures}, {"functions", b.functions}, {"lost locks", b.lostLocks}, {"one shard lost", b.oneShardLost}, {"lost sessions", b.lostSession}, {"insert with subquery", b.insertWithSubquery}, {"released locks", b.releasedLock}, {"refused settings", b.unsafeSettings}, {"replan", b.replan},
+				{"read only", b.shardedReadOnly}, {"warnings", b.shardedWarnings},
+				{"temporary tables", b.shardedTemporary},
+				{"kill", b.shardedKill}, {"named locks", b.namedLocks}, {"targets", b.shardedTargets},
+				{"users", b.shardedUsers}, {"set statement", b.setStatement}, {"bulk insert", b.shardedBulk},
+				{"admin statements", b.adminStatementsRejected}, {"reference tables", b.referenceTableWrites},
+				{"no connection leak", b.noConnectionLeak},
+				{"procedures", b.procedures}, {"functions", b.functions}, {"lost locks", b.lostLocks},
+				{"one shard lost", b.oneShardLost}, {"lost sessions", b.lostSession},
+				{"insert with subquery", b.insertWithSubquery}, {"released locks", b.releasedLock},
+				{"refused settings", b.unsafeSettings}, {"replan", b.replan},
 			} {
 				mustExec(t, c, "DELETE FROM sbtest1")
 				mustExec(t, c, "INSERT INTO sbtest1 VALUES (1,1),(2,2),(3,3),(4,4),(6,6),(7,7)")
@@ -55,7 +63,9 @@ func (b *fixture) dial(t *testing.T, db string) *client.Conn {
 }
 
 func (b *fixture) dialAs(db, user, password string) (*client.Conn, error) {
-	return client.Dial(context.Background(), client.Config{Addr: b.addr, User: user, Password: password, Database: db, DeprecateEOF: true, MultiStatements: true})
+	return client.Dial(context.Background(), client.Config{
+		Addr: b.addr, User: user, Password: password, Database: db, DeprecateEOF: true, MultiStatements: true,
+	})
 }
 
 // expect runs q and compares its rows or error number with want.
@@ -91,7 +101,8 @@ func (b *fixture) shardedSavepoints(t *testing.T) {
 	expect(t, c, allRows, "1|10 2|2 3|3 4|4 6|60 7|7")
 	mustExec(t, c, "BEGIN")
 	mustExec(t, c, "UPDATE sbtest1 SET v = v + 1")
-	expect(t, c, "INSERT INTO sbtest1 VALUES (8, 8), (4, 0), (1, 0)", "error 1062") // rolled back on both shards; the UPDATE is kept
+	// Rolled back on both shards; the UPDATE is kept.
+	expect(t, c, "INSERT INTO sbtest1 VALUES (8, 8), (4, 0), (1, 0)", "error 1062")
 	mustExec(t, c, "COMMIT")
 	expect(t, c, allRows, "1|11 2|3 3|4 4|5 6|61 7|8")
 }
@@ -162,7 +173,9 @@ func (b *fixture) awaitStatements(t *testing.T, server int, text string, ok func
 	defer tick.Stop()
 	for end := time.Now().Add(15 * time.Second); ; <-tick.C {
 		var n int
-		if err := d.QueryRow("SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE ? AND id <> CONNECTION_ID()", "%"+text+"%").Scan(&n); err != nil {
+		if err := d.QueryRow(
+			"SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE ? AND id <> CONNECTION_ID()",
+			"%"+text+"%").Scan(&n); err != nil {
 			t.Fatal(err)
 		}
 		if ok(n) {
@@ -277,7 +290,8 @@ func (b *fixture) shardedKill(t *testing.T) {
 		b.awaitStatement(t, 1, "kill_me")
 		mustExec(t, killer, fmt.Sprintf("KILL QUERY %d", victim.ConnectionID()))
 		// An interrupted SLEEP can return 1, in which case the statement succeeds.
-		if got := <-done; time.Since(start) > 15*time.Second || !strings.Contains(got, "error 1317") && !strings.Contains(got, "\"4\"|\"1\"") {
+		if got := <-done; time.Since(start) > 15*time.Second || !strings.Contains(got, "error 1317") &&
+			!strings.Contains(got, "\"4\"|\"1\"") {
 			t.Errorf("%s: killed after %s: %s", q, time.Since(start), got)
 		}
 		expect(t, victim, "SELECT COUNT(*) FROM sbtest1", "6")
@@ -286,7 +300,8 @@ func (b *fixture) shardedKill(t *testing.T) {
 		b.awaitStatement(t, 1, "kill_me")
 		mustExec(t, killer, fmt.Sprintf("KILL %d", victim.ConnectionID()))
 		// The statement's result may reach the client just before the connection closes.
-		if got := <-done; !strings.Contains(got, "lost") && !strings.Contains(got, "1317") && !strings.Contains(got, "\"4\"|\"1\"") {
+		if got := <-done; !strings.Contains(got, "lost") && !strings.Contains(got, "1317") &&
+			!strings.Contains(got, "\"4\"|\"1\"") {
 			t.Errorf("%s: client received %s", q, got)
 		}
 		if got := runLine(victim, "SELECT 1"); !strings.Contains(got, "lost") {
@@ -304,11 +319,15 @@ func (b *fixture) shardedKill(t *testing.T) {
 }
 
 func (b *fixture) shardedTargets(t *testing.T) {
-	// An unrelated server is registered as a replica. Its rows differ, which shows where a query ran.
+	// An unrelated server is registered as a replica. Its rows differ, which shows where a query
+	// ran.
 	host, port := splitAddr(t, b.servers[1].Addr)
 	alias := topo.Alias("zone1", 200)
-	if err := b.gw.topo.CreateTablet(t.Context(), &topov1.Tablet{Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uint32(200)), Keyspace: ptr("shop"), Shard: ptr("-80"),
-		Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: ptr(host), MysqlPort: ptr(port), Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[1].Version)}); err != nil {
+	if err := b.gw.topo.CreateTablet(t.Context(), &topov1.Tablet{
+		Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uint32(200)), Keyspace: ptr("shop"), Shard: ptr("-80"),
+		Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: ptr(host), MysqlPort: ptr(port),
+		Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[1].Version),
+	}); err != nil {
 		t.Fatal(err)
 	}
 	b.awaitSnapshot(t, func() bool { return len(b.gw.targets.Current().Keyspaces["shop"].Shard("-80").Replicas) == 1 })
@@ -377,12 +396,15 @@ func (b *fixture) shardedUsers(t *testing.T) {
 	}
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(10 * time.Second); b.gw.accounts.find("reader") == nil || b.gw.accounts.find("bound") == nil; <-tick.C {
+	for end := time.Now().Add(10 * time.Second); b.gw.accounts.find("reader") == nil ||
+		b.gw.accounts.find("bound") == nil; <-tick.C {
 		if time.Now().After(end) {
 			t.Fatal("gateway did not load the new users")
 		}
 	}
-	for _, l := range [][3]string{{"main", "bound", "wrong"}, {"main", "bound", ""}, {"shop", "bound", "secret"}, {"", "nobody", ""}} {
+	for _, l := range [][3]string{
+		{"main", "bound", "wrong"}, {"main", "bound", ""}, {"shop", "bound", "secret"}, {"", "nobody", ""},
+	} {
 		if c, err := b.dialAs(l[0], l[1], l[2]); err == nil {
 			t.Errorf("the login %q was accepted", l)
 			_ = c.Close()
@@ -394,16 +416,24 @@ func (b *fixture) shardedUsers(t *testing.T) {
 	}
 	defer c.Close()
 	expect(t, c, "SELECT 1", "1")
-	for _, q := range []string{"USE shop", "SELECT * FROM shop.sbtest1", "SELECT * FROM shop.sbtest1 WHERE id = 1", "UPDATE shop.sbtest1 SET v = 0 WHERE id = 1",
-		"SELECT * FROM mysql.user", "SET @a = (SELECT MAX(v) FROM shop.sbtest1)", "PREPARE p FROM 'SELECT * FROM shop.sbtest1'; EXECUTE p",
-		"@exec SELECT * FROM shop.sbtest1 WHERE id = 1", "DROP TABLE shop.sbtest1", "CREATE TABLE shop.x (id int)", "ALTER TABLE shop.sbtest1 ADD COLUMN n int",
-		"SHOW TABLES FROM shop", "SHOW CREATE TABLE shop.sbtest1", "DESCRIBE shop.sbtest1", "SELECT table_name FROM information_schema.tables WHERE table_schema = 'shop'"} {
+	for _, q := range []string{
+		"USE shop", "SELECT * FROM shop.sbtest1", "SELECT * FROM shop.sbtest1 WHERE id = 1",
+		"UPDATE shop.sbtest1 SET v = 0 WHERE id = 1",
+		"SELECT * FROM mysql.user", "SET @a = (SELECT MAX(v) FROM shop.sbtest1)",
+		"PREPARE p FROM 'SELECT * FROM shop.sbtest1'; EXECUTE p",
+		"@exec SELECT * FROM shop.sbtest1 WHERE id = 1", "DROP TABLE shop.sbtest1", "CREATE TABLE shop.x (id int)",
+		"ALTER TABLE shop.sbtest1 ADD COLUMN n int",
+		"SHOW TABLES FROM shop", "SHOW CREATE TABLE shop.sbtest1", "DESCRIBE shop.sbtest1",
+		"SELECT table_name FROM information_schema.tables WHERE table_schema = 'shop'",
+	} {
 		if got := runLine(c, q); !strings.Contains(got, "error") {
 			t.Errorf("user restricted to main: %s: %s", q, got)
 		}
 	}
 	expect(t, c, "SELECT table_name FROM information_schema.tables WHERE table_schema IN ('main', 'shop')", "")
-	expect(t, c, "SELECT schema_name FROM information_schema.schemata WHERE schema_name NOT IN ('information_schema', 'mysql', 'performance_schema', 'sys')", "main")
+	expect(t, c,
+		"SELECT schema_name FROM information_schema.schemata WHERE schema_name NOT IN ('information_schema', "+
+			"'mysql', 'performance_schema', 'sys')", "main")
 	expect(t, c, "SHOW DATABASES LIKE '%o%'", "information_schema performance_schema")
 	r, err := b.dialAs("shop", "reader", "secret")
 	if err != nil {
@@ -412,8 +442,12 @@ func (b *fixture) shardedUsers(t *testing.T) {
 	defer r.Close()
 	expect(t, r, "SELECT v FROM sbtest1 WHERE id = 1", "1")
 	expect(t, r, "SHOW TABLES LIKE 'sb%'", "sbtest1")
-	for _, q := range []string{"UPDATE sbtest1 SET v = 0", "UPDATE sbtest1 SET v = 0 WHERE id = 1", "DROP TABLE sbtest1", "@exec DELETE FROM sbtest1 WHERE id = 1",
-		"TRUNCATE TABLE sbtest1", "LOAD DATA LOCAL INFILE 'x' INTO TABLE sbtest1", "SET @a = 1; DELETE FROM sbtest1", "LOCK TABLES sbtest1 WRITE"} {
+	for _, q := range []string{
+		"UPDATE sbtest1 SET v = 0", "UPDATE sbtest1 SET v = 0 WHERE id = 1", "DROP TABLE sbtest1",
+		"@exec DELETE FROM sbtest1 WHERE id = 1",
+		"TRUNCATE TABLE sbtest1", "LOAD DATA LOCAL INFILE 'x' INTO TABLE sbtest1", "SET @a = 1; DELETE FROM sbtest1",
+		"LOCK TABLES sbtest1 WRITE",
+	} {
 		if got := runLine(r, q); !strings.Contains(got, "error") {
 			t.Errorf("read only: %s: %s", q, got)
 		}
@@ -424,8 +458,10 @@ func (b *fixture) shardedUsers(t *testing.T) {
 func (b *fixture) setStatement(t *testing.T) {
 	c := b.dial(t, "main")
 	for _, q := range []string{
-		"SET STATEMENT max_statement_time = (SELECT 1) FOR SELECT 1", "SET STATEMENT sort_buffer_size = id FOR SELECT id FROM t",
-		"@exec SET STATEMENT max_statement_time = id FOR SELECT 1 AS id", "@exec SET STATEMENT max_statement_time = 1 + 1 FOR SELECT 1",
+		"SET STATEMENT max_statement_time = (SELECT 1) FOR SELECT 1",
+		"SET STATEMENT sort_buffer_size = id FOR SELECT id FROM t",
+		"@exec SET STATEMENT max_statement_time = id FOR SELECT 1 AS id",
+		"@exec SET STATEMENT max_statement_time = 1 + 1 FOR SELECT 1",
 	} {
 		if got := runLine(c, q); !strings.HasPrefix(got, "error ") {
 			t.Errorf("%s: %s", q, got)
@@ -443,10 +479,12 @@ func (b *fixture) setStatement(t *testing.T) {
 	expect(t, c, "SELECT 1", "1")
 }
 
-// referenceTableWrites writes to a reference table through its source and through a copy. The source and every shard's copy must have all rows.
+// referenceTableWrites writes to a reference table through its source and through a copy. The
+// source and every shard's copy must have all rows.
 func (b *fixture) referenceTableWrites(t *testing.T) {
 	c := b.dial(t, "shop")
-	// The fixture's first server hosts shards of both keyspaces, which therefore share one redo table.
+	// The fixture's first server hosts shards of both keyspaces, which therefore share one redo
+	// table.
 	mustExec(t, c, "SET transaction_mode = 'multi'")
 	mustExec(t, c, "CREATE TABLE currency (code char(3) PRIMARY KEY, title varchar(20))")
 	mustExec(t, c, "CREATE TABLE main.currency (code char(3) PRIMARY KEY, title varchar(20))")
@@ -466,28 +504,36 @@ func (b *fixture) referenceTableWrites(t *testing.T) {
 	mustExec(t, c, "DROP TABLE main.currency")
 }
 
-// adminStatementsRejected checks that clients cannot manage databases and accounts with SQL, because Pelorus manages them.
+// adminStatementsRejected checks that clients cannot manage databases and accounts with SQL,
+// because Pelorus manages them.
 func (b *fixture) adminStatementsRejected(t *testing.T) {
 	for _, ks := range []string{"main", "shop", "shop:-80"} {
 		c := b.dial(t, ks)
-		for _, q := range []string{"CREATE DATABASE fresh", "CREATE DATABASE IF NOT EXISTS fresh", "DROP DATABASE main", "DROP SCHEMA IF EXISTS shop"} {
+		for _, q := range []string{
+			"CREATE DATABASE fresh", "CREATE DATABASE IF NOT EXISTS fresh", "DROP DATABASE main",
+			"DROP SCHEMA IF EXISTS shop",
+		} {
 			expectRejected(t, c, q, 1044, "pelorus keyspace ")
 		}
 		for _, q := range []string{
-			"CREATE USER x IDENTIFIED BY 'y'", "ALTER USER root IDENTIFIED BY 'y'", "DROP USER IF EXISTS x", "CREATE ROLE r", "RENAME USER a TO b",
-			"GRANT SELECT ON *.* TO x", "REVOKE SELECT ON main.t FROM x", "SET PASSWORD = 'x'", "SET PASSWORD FOR root = 'x'",
+			"CREATE USER x IDENTIFIED BY 'y'", "ALTER USER root IDENTIFIED BY 'y'", "DROP USER IF EXISTS x",
+			"CREATE ROLE r", "RENAME USER a TO b",
+			"GRANT SELECT ON *.* TO x", "REVOKE SELECT ON main.t FROM x", "SET PASSWORD = 'x'",
+			"SET PASSWORD FOR root = 'x'",
 		} {
 			expectRejected(t, c, q, 1227, "pelorus user ")
 		}
 	}
 }
 
-// expectRejected checks that q fails with errno and with a Pelorus error message that contains hint.
+// expectRejected checks that q fails with errno and with a Pelorus error message that contains
+// hint.
 func expectRejected(t *testing.T, c *client.Conn, q string, errno uint16, hint string) {
 	t.Helper()
 	_, err := c.Exec(t.Context(), q)
 	var my *wire.MySQLError
-	if !errors.As(err, &my) || my.Errno != errno || !strings.Contains(my.Message, "PLR") || !strings.Contains(my.Message, hint) {
+	if !errors.As(err, &my) || my.Errno != errno || !strings.Contains(my.Message, "PLR") ||
+		!strings.Contains(my.Message, hint) {
 		t.Errorf("%s: %v, want error %d with %q", q, err, errno, hint)
 	}
 }
@@ -495,11 +541,16 @@ func expectRejected(t *testing.T, c *client.Conn, q string, errno uint16, hint s
 func (b *fixture) noConnectionLeak(t *testing.T) {
 	c := b.dial(t, "shop")
 	for _, q := range []string{
-		"SELECT nosuch FROM sbtest1", "SELECT nosuch FROM sbtest1 WHERE id = 1", "INSERT INTO sbtest1 VALUES (1, 1)", "INSERT INTO sbtest1 VALUES (1, 1), (4, 4)",
-		"@exec SELECT nosuch FROM sbtest1 WHERE id = 1", "@exec INSERT INTO sbtest1 VALUES (1, 1)", "SET TRANSACTION READ ONLY", allRows,
-		"SET TRANSACTION READ ONLY", "UPDATE sbtest1 SET v = 0 WHERE id = 1", "SELECT 1", "SET @a = nosuch()", "SELECT @x := v FROM sbtest1 WHERE id = 1",
-		"SELECT nosuch, @x := 1 FROM sbtest1 WHERE id = 1", "BEGIN", "UPDATE sbtest1 SET v = 1 WHERE id = 1", "ROLLBACK", "@fields nosuch", "@fields sbtest1",
-		"SELECT SQL_CALC_FOUND_ROWS v FROM sbtest1 WHERE id = 1", "SHOW WARNINGS", "SET NAMES nosuch", "SELECT 1; SELECT nosuch; SELECT 2",
+		"SELECT nosuch FROM sbtest1", "SELECT nosuch FROM sbtest1 WHERE id = 1", "INSERT INTO sbtest1 VALUES (1, 1)",
+		"INSERT INTO sbtest1 VALUES (1, 1), (4, 4)",
+		"@exec SELECT nosuch FROM sbtest1 WHERE id = 1", "@exec INSERT INTO sbtest1 VALUES (1, 1)",
+		"SET TRANSACTION READ ONLY", allRows,
+		"SET TRANSACTION READ ONLY", "UPDATE sbtest1 SET v = 0 WHERE id = 1", "SELECT 1", "SET @a = nosuch()",
+		"SELECT @x := v FROM sbtest1 WHERE id = 1",
+		"SELECT nosuch, @x := 1 FROM sbtest1 WHERE id = 1", "BEGIN", "UPDATE sbtest1 SET v = 1 WHERE id = 1",
+		"ROLLBACK", "@fields nosuch", "@fields sbtest1",
+		"SELECT SQL_CALC_FOUND_ROWS v FROM sbtest1 WHERE id = 1", "SHOW WARNINGS", "SET NAMES nosuch",
+		"SELECT 1; SELECT nosuch; SELECT 2",
 		"SET autocommit = 0", "INSERT INTO sbtest1 VALUES (1, 1)", allRows, "COMMIT", "SELECT 1", "SET autocommit = 1",
 		"SELECT v INTO @n FROM sbtest1", "SELECT id FROM sbtest1 WHERE id = 1 UNION SELECT nosuch",
 	} {
@@ -512,7 +563,8 @@ func (b *fixture) noConnectionLeak(t *testing.T) {
 	}
 }
 
-// replan checks that prepared statements pick up a new vschema and a new primary. It must run last, because it moves keyspace main to the other server.
+// replan checks that prepared statements pick up a new vschema and a new primary. It must run last,
+// because it moves keyspace main to the other server.
 func (b *fixture) replan(t *testing.T) {
 	for i := range b.servers {
 		d := b.direct(t, i, "main")
@@ -530,7 +582,9 @@ func (b *fixture) replan(t *testing.T) {
 	}
 	one := func(st *client.Stmt, id int) string {
 		t.Helper()
-		rows, err := st.Execute(t.Context(), wire.Param{Type: wire.TypeLongLong, Raw: binary.LittleEndian.AppendUint64(nil, uint64(id))})
+		rows, err := st.Execute(t.Context(), wire.Param{
+			Type: wire.TypeLongLong, Raw: binary.LittleEndian.AppendUint64(nil, uint64(id)),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -548,7 +602,8 @@ func (b *fixture) replan(t *testing.T) {
 		t.Fatal(err)
 	}
 	old := b.gw.targets.Current().Version
-	changed := strings.Replace(shopVSchema, `"sbtest1": {"column_vindexes": [{"column": "id", "name": "hash"}]}`, `"sbtest1": {"type": "reference"}`, 1)
+	changed := strings.Replace(shopVSchema, `"sbtest1": {"column_vindexes": [{"column": "id", "name": "hash"}]}`,
+		`"sbtest1": {"type": "reference"}`, 1)
 	if _, err := b.gw.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: ptr(changed)}, rev); err != nil {
 		t.Fatal(err)
 	}
@@ -558,8 +613,11 @@ func (b *fixture) replan(t *testing.T) {
 	}
 	host, port := splitAddr(t, b.servers[1].Addr)
 	alias := topo.Alias("zone1", 300)
-	if err := b.gw.topo.CreateTablet(t.Context(), &topov1.Tablet{Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uint32(300)), Keyspace: ptr("main"), Shard: ptr("-"),
-		Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(port), Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[1].Version)}); err != nil {
+	if err := b.gw.topo.CreateTablet(t.Context(), &topov1.Tablet{
+		Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uint32(300)), Keyspace: ptr("main"), Shard: ptr("-"),
+		Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(port),
+		Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[1].Version),
+	}); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.gw.topo.UpdateShard(t.Context(), "main", "-", func(s *topov1.Shard) error {

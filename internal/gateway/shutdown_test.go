@@ -16,7 +16,8 @@ import (
 // testTimeout is how long a test waits for an expected event.
 const testTimeout = 30 * time.Second
 
-// TestShutdownDrainsClients checks that a gateway that is shutting down rejects new clients and lets existing clients finish their statements and transactions.
+// TestShutdownDrainsClients checks that a gateway that is shutting down rejects new clients and
+// lets existing clients finish their statements and transactions.
 func TestShutdownDrainsClients(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -32,7 +33,9 @@ func TestShutdownDrainsClients(t *testing.T) {
 				slow <- err
 			}()
 			b.waitFor(t, "the slow statement on its server", func() bool {
-				return rows(t, b.direct(t, 0, ""), "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'INSERT INTO t SELECT%'") == "1\n"
+				return rows(t, b.direct(t, 0, ""),
+					"SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'INSERT INTO t SELECT%'") ==
+					"1\n"
 			})
 
 			b.stop()
@@ -56,7 +59,8 @@ func TestShutdownDrainsClients(t *testing.T) {
 	}
 }
 
-// TestShutdownDisconnectsAfterDrainTime checks that a client that exceeds the drain time is disconnected and its transaction is rolled back.
+// TestShutdownDisconnectsAfterDrainTime checks that a client that exceeds the drain time is
+// disconnected and its transaction is rolled back.
 func TestShutdownDisconnectsAfterDrainTime(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -111,12 +115,14 @@ func (b *fixture) waitStopped(t *testing.T) {
 func expectShutdownError(t *testing.T, c *client.Conn) {
 	t.Helper()
 	_, err := c.Exec(t.Context(), "INSERT INTO t VALUES (100)")
-	if my, ok := errors.AsType[*wire.MySQLError](err); !ok || my.Errno != errcode.Force(errcode.New(errcode.GatewayShutdown)).Errno() {
+	if my, ok := errors.AsType[*wire.MySQLError](err); !ok ||
+		my.Errno != errcode.Force(errcode.New(errcode.GatewayShutdown)).Errno() {
 		t.Errorf("statement during shutdown: got %v, want the shutdown error", err)
 	}
 }
 
-// expectShutdownNotice checks that the gateway sends an unsolicited shutdown error and then closes the connection.
+// expectShutdownNotice checks that the gateway sends an unsolicited shutdown error and then closes
+// the connection.
 func expectShutdownNotice(t *testing.T, c *client.Conn) {
 	t.Helper()
 	w := c.Wire()
@@ -132,7 +138,8 @@ func expectShutdownNotice(t *testing.T, c *client.Conn) {
 	if err != nil {
 		t.Fatalf("parse shutdown notice: %v", err)
 	}
-	if want := errcode.Force(errcode.New(errcode.GatewayShutdown)); my.Errno != want.Errno() || my.Message != want.Error() {
+	if want := errcode.Force(errcode.New(errcode.GatewayShutdown)); my.Errno != want.Errno() ||
+		my.Message != want.Error() {
 		t.Errorf("shutdown notice is %v, want %v", my, want)
 	}
 	if _, err := w.ReadPacket(); !errors.Is(err, io.EOF) {

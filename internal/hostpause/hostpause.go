@@ -1,6 +1,8 @@
-// Package hostpause measures pauses that Go's monotonic clock does not show. That clock stops while the host is suspended, so stale data appears fresh after a resume.
+// Package hostpause measures pauses that Go's monotonic clock does not show. That clock stops while
+// the host is suspended, so stale data appears fresh after a resume.
 //
-// A paused virtual machine is detected only after its wall clock is corrected. Any other forward step of the wall clock is also reported as a pause, which costs callers only a short delay.
+// A paused virtual machine is detected only after its wall clock is corrected. Any other forward
+// step of the wall clock is also reported as a pause, which costs callers only a short delay.
 package hostpause
 
 import (
@@ -30,7 +32,8 @@ func clockTime(clock int32) time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// PausedSince returns how much more time has passed since an earlier reading than the monotonic clock shows. It returns 0 if earlier is the zero value.
+// PausedSince returns how much more time has passed since an earlier reading than the monotonic
+// clock shows. It returns 0 if earlier is the zero value.
 func (r Reading) PausedSince(earlier Reading) time.Duration {
 	if earlier.Now.IsZero() {
 		return 0

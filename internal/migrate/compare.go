@@ -22,20 +22,26 @@ import (
 
 // Keys of the workflow facts that a diff records.
 const (
-	// FactRows counts the compared rows, FactWrong those that differ, and FactUnverified those that changed too fast to be compared.
+	// FactRows counts the compared rows, FactWrong those that differ, and FactUnverified those that
+	// changed too fast to be compared.
 	FactRows, FactWrong, FactUnverified = "rows", "wrong_rows", "unverified_rows"
-	// factCheckpoint holds a checkpoint. The counts above also include the current table, which the next attempt restarts. Older binaries store a list under this key, so neither version resumes from state older than an attempt by the other.
+	// factCheckpoint holds a checkpoint. The counts above also include the current table, which the
+	// next attempt restarts. Older binaries store a list under this key, so neither version resumes
+	// from state older than an attempt by the other.
 	factCheckpoint = "compared"
-	// factEqual is the stream generation in which all rows were found equal. From then on, the conflict keys on the targets identify all rows that may differ.
+	// factEqual is the stream generation in which all rows were found equal. From then on, the
+	// conflict keys on the targets identify all rows that may differ.
 	factEqual = "equal_in_generation"
 )
 
 const (
 	// maxListedDifferences limits how many differing rows are listed individually.
 	maxListedDifferences = 50
-	// maxRecopyRows limits the rows per table that are recopied individually. More differences than this are not explained by a race between streams.
+	// maxRecopyRows limits the rows per table that are recopied individually. More differences than
+	// this are not explained by a race between streams.
 	maxRecopyRows = 1000
-	// maxRecopyRounds limits the recopy attempts. Rows from different sources can displace each other if they have the same unique key value.
+	// maxRecopyRounds limits the recopy attempts. Rows from different sources can displace each
+	// other if they have the same unique key value.
 	maxRecopyRounds = 3
 	// checkpointInterval is how often progress is saved.
 	checkpointInterval = 5 * time.Second
@@ -72,7 +78,8 @@ type outcome struct {
 	Found      []finding `json:"found,omitempty"`
 }
 
-// checkpoint lists the fully compared tables and their outcome, for the next attempt. A checkpoint from another operation is stale, because the rows and possibly the stream direction have changed.
+// checkpoint lists the fully compared tables and their outcome, for the next attempt. A checkpoint
+// from another operation is stale, because the rows and possibly the stream direction have changed.
 type checkpoint struct {
 	Operation int64    `json:"operation"`
 	Tables    []string `json:"tables"`
@@ -105,7 +112,8 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		return err
 	}
 	standalone := !recopy // not part of a cutover
-	if materialized := func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" }; slices.ContainsFunc(m.GetTables(), materialized) {
+	if materialized := func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" }; slices.ContainsFunc(
+		m.GetTables(), materialized) {
 		recopy = true // materialize has no cutover that would recopy them
 	}
 	current, _, err := j.Topo.Workflow(ctx, w.ID())
@@ -167,10 +175,14 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		if run.IsPermanent(incomplete) { // differences are expected while the copy is incomplete
 			return incomplete
 		}
-		return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("%d of %d rows differ; `pelorus workflow show %s` lists the first ones", c.Wrong, c.Rows, j.ID)))
+		return run.Permanent(errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("%d of %d rows differ; `pelorus workflow show %s` lists the first ones",
+				c.Wrong, c.Rows, j.ID)))
 	}
 	if c.Unverified > 0 && standalone {
-		return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("%d of %d rows changed too fast to be compared, and the others are equal; verify again, if necessary under less write load", c.Unverified, c.Rows)))
+		return run.Permanent(errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("%d of %d rows changed too fast to be compared, and the others are equal; verify again, if "+
+				"necessary under less write load", c.Unverified, c.Rows)))
 	}
 	if c.Unverified > 0 { // the identifiable ones were recopied, but keep the conflict keys
 		return nil
@@ -181,7 +193,9 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 	return w.Set(factEqual, workflow.Number(int64(m.GetGeneration())))
 }
 
-// rowsToRecopy returns the rows of a table to recopy, or nil if recopying cannot fix the table. The first round includes unverified rows. A hot row with a wrong value in a column that is never updated appears as unverified, and a stream with a backlog may write only the changed columns.
+// rowsToRecopy returns the rows of a table to recopy, or nil if recopying cannot fix the table. The
+// first round includes unverified rows. A hot row with a wrong value in a column that is never
+// updated appears as unverified, and a stream with a backlog may write only the changed columns.
 func (c *comparison) rowsToRecopy(round int) []diff.Difference {
 	switch {
 	case len(c.differences) > maxRecopyRows, len(c.differences) > 0 && c.differences[0].Row == nil:
@@ -192,7 +206,8 @@ func (c *comparison) rowsToRecopy(round int) []diff.Difference {
 	return c.differences
 }
 
-// resume restores the checkpoint of an earlier attempt of the same operation. It reports whether there was one.
+// resume restores the checkpoint of an earlier attempt of the same operation. It reports whether
+// there was one.
 func (c *comparison) resume(facts workflow.Facts, attempt int) bool {
 	var saved checkpoint
 	data, _ := facts.Data(factCheckpoint)
@@ -208,7 +223,8 @@ func tableIndex(m *reshardv1.Movement, t *move.Table) int {
 	return slices.IndexFunc(m.GetTables(), func(m *reshardv1.MovedTable) bool { return m.GetName() == t.Name })
 }
 
-// compareTable compares a sharded table across all servers at once and checks that each row is on the correct target. If every target holds the whole table, it compares each target separately.
+// compareTable compares a sharded table across all servers at once and checks that each row is on
+// the correct target. If every target holds the whole table, it compares each target separately.
 func (c *comparison) compareTable(ctx context.Context, s *Sessions, t *move.Table) error {
 	t, err := s.Comparable(t)
 	if err != nil {
@@ -230,7 +246,8 @@ func (c *comparison) compareTable(ctx context.Context, s *Sessions, t *move.Tabl
 				from = from[:1]
 			}
 			return &diff.Pair{
-				Source: diffSessions(from...), Target: diffSessions(s.Targets[first : first+step]...), Placement: placement, Ranges: ranges,
+				Source: diffSessions(from...), Target: diffSessions(s.Targets[first : first+step]...),
+				Placement: placement, Ranges: ranges,
 				TargetTable: func(t *move.Table) *move.Table {
 					return t.WithName(s.Movement.GetTargets()[0].GetDatabase(), spec.GetInto())
 				},
@@ -241,7 +258,8 @@ func (c *comparison) compareTable(ctx context.Context, s *Sessions, t *move.Tabl
 				},
 			}
 		}
-		if err := pair(s).Compare(ctx, t, nil, func(p diff.Progress) error { return c.record(ctx, t, p) }, pair(s.Second)); err != nil {
+		if err := pair(s).Compare(ctx, t, nil, func(p diff.Progress) error { return c.record(ctx, t, p) },
+			pair(s.Second)); err != nil {
 			return err
 		}
 	}
@@ -252,11 +270,15 @@ func (c *comparison) record(ctx context.Context, t *move.Table, p diff.Progress)
 	if len(c.differences) <= maxRecopyRows {
 		c.differences = append(c.differences, p.Differences...)
 	}
-	c.unverifiedRows = append(c.unverifiedRows, p.UnverifiedRows[:min(len(p.UnverifiedRows), maxRecopyRows-len(c.unverifiedRows))]...)
-	c.Rows, c.Unverified, c.Wrong = c.Rows+int64(p.Rows), c.Unverified+int64(p.Unverified), c.Wrong+int64(len(p.Differences))
+	c.unverifiedRows = append(c.unverifiedRows,
+		p.UnverifiedRows[:min(len(p.UnverifiedRows), maxRecopyRows-len(c.unverifiedRows))]...)
+	c.Rows, c.Unverified, c.Wrong = c.Rows+int64(p.Rows), c.Unverified+int64(p.Unverified),
+		c.Wrong+int64(len(p.Differences))
 	for _, d := range p.Differences {
 		if len(c.Found) < maxListedDifferences {
-			c.Found = append(c.Found, finding{t.Name, fmt.Sprintf("(%s) is %s on the target shards", d.Row.Printable(), d.Kind)})
+			c.Found = append(c.Found, finding{
+				t.Name, fmt.Sprintf("(%s) is %s on the target shards", d.Row.Printable(), d.Kind),
+			})
 		}
 	}
 	if time.Since(c.saved) < checkpointInterval {
@@ -276,7 +298,8 @@ func (c *comparison) setFacts() error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(c.work.Set(FactRows, workflow.Number(c.Rows)), c.work.Set(FactWrong, workflow.Number(c.Wrong)), c.work.Set(FactUnverified, workflow.Number(c.Unverified)),
+	return errors.Join(c.work.Set(FactRows, workflow.Number(c.Rows)), c.work.Set(FactWrong, workflow.Number(c.Wrong)),
+		c.work.Set(FactUnverified, workflow.Number(c.Unverified)),
 		c.work.Set(factCheckpoint, at))
 }
 
@@ -284,7 +307,9 @@ func (c *comparison) setFacts() error {
 func (c *comparison) result(id string) *workflowv1.Evidence {
 	e := &workflowv1.Evidence{Problem: proto.String("no_difference"), Scope: &id}
 	for _, f := range c.Found {
-		e.Observations = append(e.Observations, &workflowv1.Observation{Fact: proto.String("table " + f.Table), Value: &f.Row})
+		e.Observations = append(e.Observations, &workflowv1.Observation{
+			Fact: proto.String("table " + f.Table), Value: &f.Row,
+		})
 	}
 	summary := fmt.Sprintf("%d rows were compared, and source and target are the same", c.Rows)
 	if c.Unverified > 0 {

@@ -8,10 +8,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// TestComparisonResume checks that a retry keeps the completed tables but not the interrupted one. It must ignore a checkpoint that a crashed earlier operation left behind.
+// TestComparisonResume checks that a retry keeps the completed tables but not the interrupted one.
+// It must ignore a checkpoint that a crashed earlier operation left behind.
 func TestComparisonResume(t *testing.T) {
 	final := outcome{Rows: 7, Wrong: 1, Found: []finding{{"t", "(3) is missing"}}}
-	at, err := (&comparison{operation: 2, done: []string{"t"}, final: final, outcome: outcome{Rows: 50, Wrong: 4}}).checkpoint()
+	at, err := (&comparison{
+		operation: 2, done: []string{"t"}, final: final, outcome: outcome{Rows: 50, Wrong: 4},
+	}).checkpoint()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,7 +30,8 @@ func TestComparisonResume(t *testing.T) {
 		{"the next operation", 3, 2, false},
 	} {
 		c := &comparison{operation: tt.operation}
-		if got := c.resume(facts, tt.attempt); got != tt.want || slices.Contains(c.done, "t") != tt.want || (c.Rows == 7 && c.Wrong == 1 && slices.Equal(c.Found, final.Found)) != tt.want {
+		if got := c.resume(facts, tt.attempt); got != tt.want || slices.Contains(c.done, "t") != tt.want ||
+			(c.Rows == 7 && c.Wrong == 1 && slices.Equal(c.Found, final.Found)) != tt.want {
 			t.Errorf("%s: %v, %+v", tt.name, got, c)
 		}
 	}
@@ -36,7 +40,8 @@ func TestComparisonResume(t *testing.T) {
 	}
 }
 
-// TestComparisonResult checks that source and target are reported as equal only if every row was verified.
+// TestComparisonResult checks that source and target are reported as equal only if every row was
+// verified.
 func TestComparisonResult(t *testing.T) {
 	for _, tt := range []struct {
 		wrong, unverified int64

@@ -29,22 +29,34 @@ func (j *Job) completeSteps() []run.Step {
 	}}
 	if !j.Completing.GetKeepData() {
 		steps = append(steps, run.Step{
-			Step: workflow.Step{Name: "drop tables", Changes: "drops the moved tables on the old shards", NoReturn: "traffic cannot be reversed without the old tables"},
-			Do:   j.dropOldTables, Done: j.oldTablesRemoved,
+			Step: workflow.Step{
+				Name: "drop tables", Changes: "drops the moved tables on the old shards",
+				NoReturn: "traffic cannot be reversed without the old tables",
+			},
+			Do: j.dropOldTables, Done: j.oldTablesRemoved,
 		})
 	}
 	if j.Completing.GetRenameTables() {
 		steps = append(slices.Insert(steps, 1, run.Step{
-			Step: workflow.Step{Name: "check names", Changes: "nothing: checks that the tables on the old shards can be renamed", ReadOnly: true, Tries: maxStepAttempts},
-			Do:   j.checkRetiredNames,
+			Step: workflow.Step{
+				Name: "check names", Changes: "nothing: checks that the tables on the old shards can be renamed",
+				ReadOnly: true, Tries: maxStepAttempts,
+			},
+			Do: j.checkRetiredNames,
 		}), run.Step{
-			Step: workflow.Step{Name: "rename tables", Changes: "renames the tables on the old shards to " + move.RetiredName("NAME"), NoReturn: "traffic cannot be reversed without the old tables"},
-			Do:   j.renameOldTables, Done: j.oldTablesRemoved,
+			Step: workflow.Step{
+				Name: "rename tables", Changes: "renames the tables on the old shards to " + move.RetiredName("NAME"),
+				NoReturn: "traffic cannot be reversed without the old tables",
+			},
+			Do: j.renameOldTables, Done: j.oldTablesRemoved,
 		})
 	}
 	return append(steps, run.Step{
-		Step: workflow.Step{Name: "forget", Changes: "removes the streams and their positions", NoReturn: "the old shards lack the writes made since reverse replication stopped"},
-		Do:   j.removeStreamsAndMovement, Done: j.movementRemoved,
+		Step: workflow.Step{
+			Name: "forget", Changes: "removes the streams and their positions",
+			NoReturn: "the old shards lack the writes made since reverse replication stopped",
+		},
+		Do: j.removeStreamsAndMovement, Done: j.movementRemoved,
 	})
 }
 
@@ -54,9 +66,10 @@ func (j *Job) dropOldTables(ctx context.Context, w *run.Work) error {
 	if m == nil || err != nil {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that were moved", func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
-		return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m), nil)
-	})
+	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that were moved",
+		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
+			return applier.RemoveTables(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m), nil)
+		})
 }
 
 // maxTableNameLength is the server's limit for table names, in characters.
@@ -68,36 +81,41 @@ func (j *Job) checkRetiredNames(ctx context.Context, w *run.Work) error {
 	if m == nil || err != nil {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "check that the new table names are available", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
-		for _, table := range TableNames(m) {
-			name := move.RetiredName(table)
-			if utf8.RuneCountInString(name) > maxTableNameLength {
-				return run.Permanent(errcode.New(errcode.RefusedByState, name+" is too long for a table name; use --keep-data instead"))
+	return j.Cleanup(ctx, w, m.GetTargets(), "check that the new table names are available",
+		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			for _, table := range TableNames(m) {
+				name := move.RetiredName(table)
+				if utf8.RuneCountInString(name) > maxTableNameLength {
+					return run.Permanent(errcode.New(errcode.RefusedByState,
+						name+" is too long for a table name; use --keep-data instead"))
+				}
+				exists, err := applier.TableExists(ctx, conn, m.GetTargets()[at].GetDatabase(), name)
+				if err != nil {
+					return err
+				}
+				if exists {
+					return TableExistsError(p, name)
+				}
 			}
-			exists, err := applier.TableExists(ctx, conn, m.GetTargets()[at].GetDatabase(), name)
-			if err != nil {
-				return err
-			}
-			if exists {
-				return TableExistsError(p, name)
-			}
-		}
-		return nil
-	})
+			return nil
+		})
 }
 
-// renameOldTables renames the moved tables on the shards that no longer serve them. Tables on unreachable shards keep their names.
+// renameOldTables renames the moved tables on the shards that no longer serve them. Tables on
+// unreachable shards keep their names.
 func (j *Job) renameOldTables(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "rename the tables that were moved", func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
-		return applier.RetireTables(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m))
-	})
+	return j.Cleanup(ctx, w, m.GetTargets(), "rename the tables that were moved",
+		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
+			return applier.RetireTables(ctx, conn, m.GetTargets()[at].GetDatabase(), TableNames(m))
+		})
 }
 
-// oldTablesRemoved always returns Unknown, because a list of table names cannot prove that nothing was dropped. The step is safe to repeat.
+// oldTablesRemoved always returns Unknown, because a list of table names cannot prove that nothing
+// was dropped. The step is safe to repeat.
 func (j *Job) oldTablesRemoved(context.Context, *run.Work) fact.Truth { return fact.Unknown }
 
 // removeStreamsAndMovement removes the forward and reverse streams and then the movement.
@@ -126,7 +144,8 @@ func (j *Job) movementRemoved(ctx context.Context, _ *run.Work) fact.Truth {
 	return fact.Of(m == nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING)
 }
 
-// cancelSteps returns the steps that undo createSteps. The movement record goes last, so that everything else can still be found.
+// cancelSteps returns the steps that undo createSteps. The movement record goes last, so that
+// everything else can still be found.
 func (j *Job) cancelSteps(keepData bool) []run.Step {
 	steps := []run.Step{j.switchReadsStep(readTypes, false), {
 		Step: workflow.Step{Name: "stop streams", Changes: "stops copying and replication"},
@@ -134,13 +153,17 @@ func (j *Job) cancelSteps(keepData bool) []run.Step {
 	}}
 	if keepData {
 		steps = append(steps, run.Step{
-			Step: workflow.Step{Name: "build indexes", Changes: "builds the missing indexes of the tables kept on the targets"},
-			Do:   j.buildDeferredIndexes,
+			Step: workflow.Step{
+				Name: "build indexes", Changes: "builds the missing indexes of the tables kept on the targets",
+			},
+			Do: j.buildDeferredIndexes,
 		})
 	} else {
 		steps = append(steps, run.Step{
-			Step: workflow.Step{Name: "drop tables", Changes: "drops only the target tables that this workflow created"},
-			Do:   j.dropCreatedTables,
+			Step: workflow.Step{
+				Name: "drop tables", Changes: "drops only the target tables that this workflow created",
+			},
+			Do: j.dropCreatedTables,
 		})
 	}
 	return append(steps, run.Step{
@@ -157,51 +180,58 @@ func (j *Job) stopAndDropStreams(ctx context.Context, w *run.Work) error {
 	if err := j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_STOPPED); err != nil {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "remove streams", func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
-		return errors.Join(forEachStream(ctx, conn, m, applier.DropStream), ddl.Kill(ctx, j.ID, conn))
-	})
+	return j.Cleanup(ctx, w, m.GetTargets(),
+		"remove streams", func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+			return errors.Join(forEachStream(ctx, conn, m, applier.DropStream), ddl.Kill(ctx, j.ID, conn))
+		})
 }
 
-// buildDeferredIndexes builds the indexes that the streams deferred. A cancel must finish, so it skips an index that the server keeps rejecting.
+// buildDeferredIndexes builds the indexes that the streams deferred. A cancel must finish, so it
+// skips an index that the server keeps rejecting.
 func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil || w.Dry() || j.EarlyIndexes {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "build indexes", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
-		created, _ := w.Facts().Texts(factCreated + p.Shard.GetName())
-		targetDB := m.GetTargets()[at].GetDatabase()
-		keys, unknown := move.RecordedIndexes(m, created)
-		plan, err := ddl.PlanIndexes(ctx, conn, targetDB, keys)
-		if err != nil {
-			return err
-		}
-		if len(unknown) > 0 {
-			more, err := j.planIndexesFromSource(ctx, m, conn, targetDB, unknown)
-			if err != nil {
-				w.Note(p.Shard.GetName(), fmt.Sprintf("indexes may be missing: %v", err))
-			}
-			plan = append(plan, more...)
-		}
-		for _, alter := range plan {
-			err := ddl.BuildIndexes(ctx, j.ID, conn, []string{alter})
-			_, refused := errors.AsType[*wire.MySQLError](err)
-			if refused && w.Attempt() >= maxStepAttempts {
-				if _, writableErr := ExecutedPosition(ctx, conn, true); writableErr == nil { // a read-only server rejects everything, so keep retrying there
-					w.Note(p.Shard.GetName(), fmt.Sprintf("indexes are missing: %v", err))
-					continue
-				}
-			}
+	return j.Cleanup(ctx, w, m.GetTargets(),
+		"build indexes", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			created, _ := w.Facts().Texts(factCreated + p.Shard.GetName())
+			targetDB := m.GetTargets()[at].GetDatabase()
+			keys, unknown := move.RecordedIndexes(m, created)
+			plan, err := ddl.PlanIndexes(ctx, conn, targetDB, keys)
 			if err != nil {
 				return err
 			}
-		}
-		return nil
-	})
+			if len(unknown) > 0 {
+				more, err := j.planIndexesFromSource(ctx, m, conn, targetDB, unknown)
+				if err != nil {
+					w.Note(p.Shard.GetName(), fmt.Sprintf("indexes may be missing: %v", err))
+				}
+				plan = append(plan, more...)
+			}
+			for _, alter := range plan {
+				err := ddl.BuildIndexes(ctx, j.ID, conn, []string{alter})
+				_, refused := errors.AsType[*wire.MySQLError](err)
+				if refused && w.Attempt() >= maxStepAttempts {
+					if _, writableErr := ExecutedPosition(ctx, conn, true); writableErr == nil {
+						// A read-only server rejects everything, so keep retrying there.
+						w.Note(p.Shard.GetName(), fmt.Sprintf("indexes are missing: %v", err))
+						continue
+					}
+				}
+				if err != nil {
+					return err
+				}
+			}
+			return nil
+		})
 }
 
-// planIndexesFromSource plans indexes from the current definitions on the first source. It is used for tables whose indexes are not in the movement record.
-func (j *Job) planIndexesFromSource(ctx context.Context, m *reshardv1.Movement, conn *client.Conn, targetDB string, tables []string) ([]string, error) {
+// planIndexesFromSource plans indexes from the current definitions on the first source. It is used
+// for tables whose indexes are not in the movement record.
+func (j *Job) planIndexesFromSource(
+	ctx context.Context, m *reshardv1.Movement, conn *client.Conn, targetDB string, tables []string,
+) ([]string, error) {
 	e := m.GetSources()[0]
 	source, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
 	if err != nil {
@@ -215,7 +245,8 @@ func (j *Job) planIndexesFromSource(ctx context.Context, m *reshardv1.Movement, 
 	return ddl.PlanIndexesFromSource(ctx, from, e.GetDatabase(), conn, targetDB, tables)
 }
 
-// finishMovement deletes the movement. If some targets were unreachable, it instead records a pending cleanup for each, which lists what the operation would have done there.
+// finishMovement deletes the movement. If some targets were unreachable, it instead records a
+// pending cleanup for each, which lists what the operation would have done there.
 func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
 	unreachable, _ := w.Facts().Texts(factUnreachable)
 	if len(unreachable) == 0 {
@@ -234,7 +265,9 @@ func (j *Job) finishMovement(ctx context.Context, w *run.Work) error {
 		if !slices.Contains(unreachable, shardPath(e.GetKeyspace(), e.GetShard())) {
 			continue
 		}
-		d := &reshardv1.PendingCleanup{Keyspace: e.Keyspace, Shard: e.Shard, Database: e.Database, Since: timestamppb.Now()}
+		d := &reshardv1.PendingCleanup{
+			Keyspace: e.Keyspace, Shard: e.Shard, Database: e.Database, Since: timestamppb.Now(),
+		}
 		switch {
 		case j.Completing != nil && !j.Completing.GetKeepData():
 			d.Drop = TableNames(m)

@@ -20,13 +20,17 @@ import (
 )
 
 const (
-	// maxDeadlockAttempts limits the attempts of a statement that deadlocks with a stream (errDeadlock).
+	// maxDeadlockAttempts limits the attempts of a statement that deadlocks with a stream
+	// (errDeadlock).
 	maxDeadlockAttempts, errDeadlock = 20, 1213
 	// conflictPageSize is the number of conflict keys processed at a time.
 	conflictPageSize = 500
-	// maxCutoverConflicts limits the conflict keys that may remain when writes are stopped, because writes wait while those rows are recopied. Below targetCutoverConflicts, another pass is not worthwhile.
+	// maxCutoverConflicts limits the conflict keys that may remain when writes are stopped, because
+	// writes wait while those rows are recopied. Below targetCutoverConflicts, another pass is not
+	// worthwhile.
 	maxCutoverConflicts, targetCutoverConflicts = 5000, 50
-	// maxConflictPasses limits the passes of ReduceConflicts, since applications keep causing new conflicts.
+	// maxConflictPasses limits the passes of ReduceConflicts, since applications keep causing new
+	// conflicts.
 	maxConflictPasses = 10
 )
 
@@ -46,7 +50,8 @@ func (s *Sessions) eachStream(do func(at int, stream string) error) error {
 func execRetryingDeadlocks(ctx context.Context, c *client.Conn, sql string) (affected uint64, err error) {
 	for attempt := 1; ; attempt++ {
 		ok, err := c.Exec(ctx, sql)
-		if mysqlErr, is := errors.AsType[*wire.MySQLError](err); !is || mysqlErr.Errno != errDeadlock || attempt == maxDeadlockAttempts {
+		if mysqlErr, is := errors.AsType[*wire.MySQLError](err); !is || mysqlErr.Errno != errDeadlock ||
+			attempt == maxDeadlockAttempts {
 			return ok.Affected, err
 		}
 	}
@@ -75,15 +80,19 @@ func (s *Sessions) MarkConflicts(ctx context.Context) error {
 	})
 }
 
-// ClearMarkedConflicts deletes the marked conflict keys. Call it only if all rows were found equal since MarkConflicts.
+// ClearMarkedConflicts deletes the marked conflict keys. Call it only if all rows were found equal
+// since MarkConflicts.
 func (s *Sessions) ClearMarkedConflicts(ctx context.Context) error {
 	return s.eachStream(func(at int, stream string) error {
 		return updateConflicts(ctx, s.Targets[at], stream, move.ConflictRange.DeleteOldSQL)
 	})
 }
 
-// forEachConflictPage calls visit for the conflict keys of a target. Each page belongs to a single stream.
-func (s *Sessions) forEachConflictPage(ctx context.Context, at int, visit func(stream string, page []move.ConflictKey) error) error {
+// forEachConflictPage calls visit for the conflict keys of a target. Each page belongs to a single
+// stream.
+func (s *Sessions) forEachConflictPage(
+	ctx context.Context, at int, visit func(stream string, page []move.ConflictKey) error,
+) error {
 	return s.eachStream(func(to int, stream string) error {
 		if to != at {
 			return nil
@@ -107,7 +116,8 @@ func (s *Sessions) forEachConflictPage(ctx context.Context, at int, visit func(s
 	})
 }
 
-// ReduceConflicts resolves conflict keys while applications keep writing, so that few remain for the cutover. Most of the rows are already correct, and it recopies the others.
+// ReduceConflicts resolves conflict keys while applications keep writing, so that few remain for
+// the cutover. Most of the rows are already correct, and it recopies the others.
 func (s *Sessions) ReduceConflicts(ctx context.Context) error {
 	for at := range s.Targets {
 		if len(s.sourcesOf[at]) < 2 {
@@ -128,14 +138,20 @@ func (s *Sessions) ReduceConflicts(ctx context.Context) error {
 			}
 		}
 		if remaining > maxCutoverConflicts {
-			return errcode.New(errcode.RefusedByState, fmt.Sprintf("%d rows still have conflicting changes because applications keep moving rows between shards; retry when there are fewer such writes", remaining))
+			return errcode.New(errcode.RefusedByState,
+				fmt.Sprintf("%d rows still have conflicting changes because applications keep moving rows between "+
+					"shards; retry when there are fewer such writes", remaining))
 		}
 	}
 	return nil
 }
 
-// resolvePage deletes the conflict keys whose rows match the sources. It recopies the other rows and returns their number. Their conflict keys remain, because a change may have raced with the recopy.
-func (s *Sessions) resolvePage(ctx context.Context, at int, stream string, page []move.ConflictKey) (unresolved int, err error) {
+// resolvePage deletes the conflict keys whose rows match the sources. It recopies the other rows
+// and returns their number. Their conflict keys remain, because a change may have raced with the
+// recopy.
+func (s *Sessions) resolvePage(
+	ctx context.Context, at int, stream string, page []move.ConflictKey,
+) (unresolved int, err error) {
 	matching, err := s.matchingConflicts(ctx, at, page)
 	if err != nil {
 		return 0, err
@@ -159,10 +175,15 @@ func (s *Sessions) resolvePage(ctx context.Context, at int, stream string, page 
 	return unresolved, s.recopyKeys(ctx, at, keys, "INSERT IGNORE")
 }
 
-// matchingConflicts returns the conflict keys whose rows on the caught-up target equal those read from the sources both before and after.
-func (s *Sessions) matchingConflicts(ctx context.Context, at int, page []move.ConflictKey) (out []move.ConflictKey, err error) {
+// matchingConflicts returns the conflict keys whose rows on the caught-up target equal those read
+// from the sources both before and after.
+func (s *Sessions) matchingConflicts(
+	ctx context.Context, at int, page []move.ConflictKey,
+) (out []move.ConflictKey, err error) {
 	for _, spec := range s.Movement.GetTables() {
-		conflicts := slices.DeleteFunc(slices.Clone(page), func(d move.ConflictKey) bool { return d.Table != cmp.Or(spec.GetInto(), spec.GetName()) })
+		conflicts := slices.DeleteFunc(slices.Clone(page), func(d move.ConflictKey) bool {
+			return d.Table != cmp.Or(spec.GetInto(), spec.GetName())
+		})
 		if len(conflicts) == 0 {
 			continue
 		}
@@ -211,8 +232,12 @@ func rowTextsByKey(rows []move.Row) map[string]string {
 	return out
 }
 
-// ResolveConflicts recopies all rows with conflict keys to a target. Writes on the sources must be stopped and the streams caught up. It calls open only if there are conflict keys.
-func ResolveConflicts(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, at int, open func(context.Context) (*Sessions, error)) error {
+// ResolveConflicts recopies all rows with conflict keys to a target. Writes on the sources must be
+// stopped and the streams caught up. It calls open only if there are conflict keys.
+func ResolveConflicts(
+	ctx context.Context, conn *client.Conn, m *reshardv1.Movement, at int,
+	open func(context.Context) (*Sessions, error),
+) error {
 	into, err := move.StreamsInto(m)
 	if err != nil || len(into[at]) < 2 {
 		return err
@@ -236,7 +261,8 @@ func ResolveConflicts(ctx context.Context, conn *client.Conn, m *reshardv1.Movem
 	return s.recopyKeys(ctx, at, keys, "INSERT")
 }
 
-// recopyKeys recopies rows to one target. keys is indexed by target table name. See move.Table.RecopySQL for verb.
+// recopyKeys recopies rows to one target. keys is indexed by target table name. See
+// move.Table.RecopySQL for verb.
 func (s *Sessions) recopyKeys(ctx context.Context, at int, keys map[string][]move.Key, verb string) error {
 	for _, spec := range s.Movement.GetTables() {
 		conflicts := keys[cmp.Or(spec.GetInto(), spec.GetName())]
@@ -250,7 +276,9 @@ func (s *Sessions) recopyKeys(ctx context.Context, at int, keys map[string][]mov
 	return nil
 }
 
-func (s *Sessions) recopyTableKeys(ctx context.Context, spec *reshardv1.MovedTable, at int, conflicts []move.Key, verb string) error {
+func (s *Sessions) recopyTableKeys(
+	ctx context.Context, spec *reshardv1.MovedTable, at int, conflicts []move.Key, verb string,
+) error {
 	t, err := s.loadTablePair(ctx, spec, at)
 	if err != nil {
 		return err
@@ -269,7 +297,8 @@ func (s *Sessions) recopyTableKeys(ctx context.Context, spec *reshardv1.MovedTab
 	}
 	for attempt := 1; ; attempt++ {
 		err := execInTxn(ctx, c, t.target.RecopySQL(verb, conflicts, rows, recopyStatementBytes))
-		if mysqlErr, is := errors.AsType[*wire.MySQLError](err); !is || mysqlErr.Errno != errDeadlock || attempt == maxDeadlockAttempts {
+		if mysqlErr, is := errors.AsType[*wire.MySQLError](err); !is || mysqlErr.Errno != errDeadlock ||
+			attempt == maxDeadlockAttempts {
 			return err
 		}
 	}
@@ -328,7 +357,8 @@ func (s *Sessions) loadTablePair(ctx context.Context, spec *reshardv1.MovedTable
 	return out, nil
 }
 
-// readSources returns the source rows that have the given keys and belong to the target's key range.
+// readSources returns the source rows that have the given keys and belong to the target's key
+// range.
 func (t *tablePair) readSources(ctx context.Context, from []*client.Conn, at []move.Key) (out []move.Row, err error) {
 	for _, c := range from {
 		for page := range slices.Chunk(at, conflictPageSize) {

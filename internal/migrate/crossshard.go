@@ -13,7 +13,9 @@ import (
 // commitPollInterval is how often in-flight cross-shard commits are polled.
 const commitPollInterval = 5 * time.Millisecond
 
-// WaitForCrossShardCommits waits for the cross-shard transactions that have started to commit on a server. If their gateway has crashed, the agents complete them from the redo records. It checks at least once and fails after timeout.
+// WaitForCrossShardCommits waits for the cross-shard transactions that have started to commit on a
+// server. If their gateway has crashed, the agents complete them from the redo records. It checks
+// at least once and fails after timeout.
 func WaitForCrossShardCommits(ctx context.Context, conn *client.Conn, timeout time.Duration) error {
 	const list = "SELECT DISTINCT txn_id FROM _pelorus.redo"
 	_, rows, err := conn.QueryAll(ctx, list)
@@ -30,7 +32,8 @@ func WaitForCrossShardCommits(ctx context.Context, conn *client.Conn, timeout ti
 			return err
 		}
 		if time.Now().After(deadline) || !sleep(ctx, commitPollInterval) {
-			return fmt.Errorf("%d cross-shard transactions are still committing, including %s; `pelorus transaction list` shows those that are stuck", len(rows), rows[0][0])
+			return fmt.Errorf("%d cross-shard transactions are still committing, including %s; `pelorus transaction "+
+				"list` shows those that are stuck", len(rows), rows[0][0])
 		}
 	}
 }

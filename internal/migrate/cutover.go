@@ -23,29 +23,39 @@ import (
 const (
 	// factGeneration is the stream generation before the cutover.
 	factGeneration = "leg"
-	// factEnd is the final position of a source after writes stopped. factStart is the position of a target before it took its first write.
+	// factEnd is the final position of a source after writes stopped. factStart is the position of
+	// a target before it took its first write.
 	factEnd, factStart = "end ", "start "
-	// factReverseAbandoned records that the operator gave up on reverse replication to the previously serving shards.
+	// factReverseAbandoned records that the operator gave up on reverse replication to the
+	// previously serving shards.
 	factReverseAbandoned = "no way back"
 )
 
 const (
-	// stopWritesTimeout and finalCatchUpTimeout bound how long writes are buffered before the cutover is rolled back. Stopping writes is attempted stopWritesAttempts times, because a cross-shard commit may be in flight.
+	// stopWritesTimeout and finalCatchUpTimeout bound how long writes are buffered before the
+	// cutover is rolled back. Stopping writes is attempted stopWritesAttempts times, because a
+	// cross-shard commit may be in flight.
 	stopWritesTimeout, finalCatchUpTimeout, stopWritesAttempts = 3 * time.Second, 3 * time.Second, 4
 	// PerShardTimeout is added to the timeout for stopping writes, once for each shard involved.
 	PerShardTimeout = 50 * time.Millisecond
-	// writeStopValidity is how long writes are assumed to stay stopped, measured from the start of stopWrites. Agents resume writes on their own, but not within 7 s.
+	// writeStopValidity is how long writes are assumed to stay stopped, measured from the start of
+	// stopWrites. Agents resume writes on their own, but not within 7 s.
 	writeStopValidity = 5 * time.Second
-	// resumeWritesTimeout limits the attempts to resume writes on unreachable sources. Their agents resume writes later on their own.
+	// resumeWritesTimeout limits the attempts to resume writes on unreachable sources. Their agents
+	// resume writes later on their own.
 	resumeWritesTimeout = time.Second
-	// writableTimeout is how long the newly serving shards may take to accept writes before an error is reported.
+	// writableTimeout is how long the newly serving shards may take to accept writes before an
+	// error is reported.
 	writableTimeout = 10 * time.Second
 )
 
 func (j *Job) precheckStep() run.Step {
 	return run.Step{
-		Step: workflow.Step{Name: "precheck", Changes: "nothing: checks that the copy is complete and waits for low stream lag", ReadOnly: true, Tries: 2},
-		Do:   j.precheck,
+		Step: workflow.Step{
+			Name: "precheck", Changes: "nothing: checks that the copy is complete and waits for low stream lag",
+			ReadOnly: true, Tries: 2,
+		},
+		Do: j.precheck,
 	}
 }
 
@@ -58,20 +68,31 @@ func (j *Job) cutoverSteps() []run.Step {
 	}
 	return append(steps,
 		run.Step{
-			Step: workflow.Step{Name: "reduce lag", Changes: "recopies rows with conflict keys and waits for the streams to catch up", ReadOnly: true, Tries: maxStepAttempts},
-			Do:   j.reduceLag,
-		},
-		run.Step{
-			Step: workflow.Step{Name: "close", Changes: "stops writes on the serving shards; gateways buffer statements", Urgent: true, Tries: stopWritesAttempts},
-			Do:   j.stopWrites, Undo: j.undoStopWrites, Locks: locks, Timeout: stopWritesTimeout + time.Duration(len(locks))*PerShardTimeout,
-		},
-		run.Step{
-			Step: workflow.Step{Name: "catch up", Changes: "applies the remaining changes to the new shards", Urgent: true, ReadOnly: true},
-			Do:   j.catchUp, Locks: locks, Timeout: finalCatchUpTimeout,
+			Step: workflow.Step{
+				Name: "reduce lag", Changes: "recopies rows with conflict keys and waits for the streams to catch up",
+				ReadOnly: true, Tries: maxStepAttempts,
+			},
+			Do: j.reduceLag,
 		},
 		run.Step{
 			Step: workflow.Step{
-				Name: "swap", Changes: "switches traffic to the new shards in one topology transaction", Urgent: true, NoReturn: "applications already write to the new shards; reverse traffic instead",
+				Name: "close", Changes: "stops writes on the serving shards; gateways buffer statements", Urgent: true,
+				Tries: stopWritesAttempts,
+			},
+			Do: j.stopWrites, Undo: j.undoStopWrites, Locks: locks,
+			Timeout: stopWritesTimeout + time.Duration(len(locks))*PerShardTimeout,
+		},
+		run.Step{
+			Step: workflow.Step{
+				Name: "catch up", Changes: "applies the remaining changes to the new shards", Urgent: true,
+				ReadOnly: true,
+			},
+			Do: j.catchUp, Locks: locks, Timeout: finalCatchUpTimeout,
+		},
+		run.Step{
+			Step: workflow.Step{
+				Name: "swap", Changes: "switches traffic to the new shards in one topology transaction", Urgent: true,
+				NoReturn: "applications already write to the new shards; reverse traffic instead",
 			},
 			Do: j.swap, Done: j.swapped, Write: j.swapChange, Locks: locks,
 		},
@@ -80,8 +101,10 @@ func (j *Job) cutoverSteps() []run.Step {
 			Do:   j.waitWritable,
 		},
 		run.Step{
-			Step: workflow.Step{Name: "reverse streams", Changes: "starts reverse replication to the previously serving shards"},
-			Do:   j.reverseStreams,
+			Step: workflow.Step{
+				Name: "reverse streams", Changes: "starts reverse replication to the previously serving shards",
+			},
+			Do: j.reverseStreams,
 		},
 	)
 }
@@ -113,7 +136,8 @@ func (j *Job) stopWrites(ctx context.Context, w *run.Work) error {
 	return nil
 }
 
-// writesStopped reports whether writes are known to be stopped, which requires that this node stopped them recently. After a takeover or a pause, they may have been resumed in the meantime.
+// writesStopped reports whether writes are known to be stopped, which requires that this node
+// stopped them recently. After a takeover or a pause, they may have been resumed in the meantime.
 func (j *Job) writesStopped() bool {
 	return !j.writesStoppedAt.IsZero() && time.Since(j.writesStoppedAt) < writeStopValidity
 }
@@ -138,7 +162,8 @@ func (j *Job) resumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 	return j.Switcher.ResumeWrites(ctx, w, m)
 }
 
-// CheckOwnership returns a permanent error if this node no longer owns the workflow. A node that was paused could otherwise resume writes that the new owner has stopped.
+// CheckOwnership returns a permanent error if this node no longer owns the workflow. A node that
+// was paused could otherwise resume writes that the new owner has stopped.
 func (j *Job) CheckOwnership(ctx context.Context, w *run.Work) error {
 	err := j.Topo.CheckLocksHeld(ctx, w.Fence())
 	if errors.Is(err, topo.ErrConflict) {
@@ -147,7 +172,8 @@ func (j *Job) CheckOwnership(ctx context.Context, w *run.Work) error {
 	return err
 }
 
-// catchUp waits until the targets reach the sources' final positions. It then records the targets' own positions, from which reverse replication starts.
+// catchUp waits until the targets reach the sources' final positions. It then records the targets'
+// own positions, from which reverse replication starts.
 func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 	if !j.writesStopped() && !w.Dry() {
 		if err := j.stopWrites(ctx, w); err != nil {
@@ -172,19 +198,22 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
-	return j.Each(ctx, w, m.GetTargets(), "apply the remaining changes", func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
-		if err := WaitForStreams(ctx, conn, m, into[at], ends); err != nil {
-			return err
-		}
-		if err := ResolveConflicts(ctx, conn, m, at, func(ctx context.Context) (*Sessions, error) { return j.openSessions(ctx, m, false) }); err != nil {
-			return err
-		}
-		position, err := tailer.Position(ctx, conn)
-		if err != nil {
-			return err
-		}
-		return w.Set(factStart+p.Shard.GetName(), workflow.Text(position.String()))
-	})
+	return j.Each(ctx, w, m.GetTargets(), "apply the remaining changes",
+		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
+			if err := WaitForStreams(ctx, conn, m, into[at], ends); err != nil {
+				return err
+			}
+			if err := ResolveConflicts(ctx, conn, m, at, func(ctx context.Context) (*Sessions, error) {
+				return j.openSessions(ctx, m, false)
+			}); err != nil {
+				return err
+			}
+			position, err := tailer.Position(ctx, conn)
+			if err != nil {
+				return err
+			}
+			return w.Set(factStart+p.Shard.GetName(), workflow.Text(position.String()))
+		})
 }
 
 // swap commits the cutover in the topology.
@@ -216,7 +245,8 @@ func (j *Job) swapChange(ctx context.Context, w *run.Work) (topo.Change, error) 
 	case m == nil && w.Dry():
 		return topo.Change{}, nil
 	case m == nil:
-		return topo.Change{}, run.Permanent(fmt.Errorf("the movement of workflow %s is missing from the topology", j.ID))
+		return topo.Change{},
+			run.Permanent(fmt.Errorf("the movement of workflow %s is missing from the topology", j.ID))
 	case (!j.writesStopped() || rev != j.stopRevision) && !w.Dry():
 		return topo.Change{}, errors.New("writes may have been resumed on the sources")
 	}
@@ -252,22 +282,25 @@ func (j *Job) waitWritable(ctx context.Context, w *run.Work) error {
 	return j.Switcher.WaitWritable(ctx, w, m)
 }
 
-// reverseStreams starts reverse replication. It removes the streams of the old direction first, because they would otherwise send the reverse streams' writes back.
+// reverseStreams starts reverse replication. It removes the streams of the old direction first,
+// because they would otherwise send the reverse streams' writes back.
 func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 	m, err := j.movementOrPlan(ctx, w)
 	if err != nil || w.Dry() || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
 		return err
 	}
-	if err := j.Each(ctx, w, m.GetSources(), "remove incoming streams", func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
-		return forEachStream(ctx, conn, m, applier.DropStream)
-	}); err != nil {
+	if err := j.Each(ctx, w, m.GetSources(), "remove incoming streams",
+		func(ctx context.Context, _ int, _ *Primary, conn *client.Conn) error {
+			return forEachStream(ctx, conn, m, applier.DropStream)
+		}); err != nil {
 		return err
 	}
 	starts := make([]gtid.Position, len(m.GetSources()))
 	for i, e := range m.GetSources() {
 		text, ok := w.Facts().Text(factStart + e.GetShard())
 		if !ok {
-			return run.Permanent(fmt.Errorf("the position at which shard %s started serving was not recorded", e.GetShard()))
+			return run.Permanent(fmt.Errorf("the position at which shard %s started serving was not recorded",
+				e.GetShard()))
 		}
 		if starts[i], err = ParsePosition(text); err != nil {
 			return err
@@ -287,16 +320,21 @@ func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 	return j.setState(ctx, w, reshardv1.MovementState_MOVEMENT_STATE_RUNNING)
 }
 
-// abandonReverseReplication finishes a cutover without reverse replication if the operator passed --force-unreachable. cause is why it could not be started. The step is still retried for long enough to outlast a failover.
+// abandonReverseReplication finishes a cutover without reverse replication if the operator passed
+// --force-unreachable. cause is why it could not be started. The step is still retried for long
+// enough to outlast a failover.
 func (j *Job) abandonReverseReplication(ctx context.Context, w *run.Work, cause error) error {
 	args := new(reshardv1.SwitchArgs)
 	if err := w.Args(args); err != nil {
 		return err
 	}
 	if !args.GetForceUnreachable() || w.Attempt() < maxStepAttempts || ctx.Err() != nil {
-		return fmt.Errorf("cannot start reverse replication; if the previously serving shards are permanently lost, repeat the command with --force-unreachable to finish without it, after which traffic cannot be reversed: %w", cause)
+		return fmt.Errorf("cannot start reverse replication; if the previously serving shards are permanently lost, "+
+			"repeat the command with --force-unreachable to finish without it, after which traffic cannot be "+
+			"reversed: %w", cause)
 	}
-	if err := j.switchReadsStep(readTypes, false).Do(ctx, w); err != nil { // reads on the old shards would become increasingly stale
+	if err := j.switchReadsStep(readTypes, false).Do(ctx, w); err != nil {
+		// Reads on the old shards would become increasingly stale.
 		return err
 	}
 	w.Note(j.ID, "reverse replication was abandoned: the previously serving shards will not receive new writes")

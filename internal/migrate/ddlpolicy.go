@@ -11,7 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// EarlyIndexes returns the Job.EarlyIndexes setting for a spec. DDL that is applied to the targets needs the same indexes there as on the sources.
+// EarlyIndexes returns the Job.EarlyIndexes setting for a spec. DDL that is applied to the targets
+// needs the same indexes there as on the sources.
 func EarlyIndexes(spec interface {
 	GetEarlyIndexes() bool
 	GetOnDdl() reshardv1.OnDdl
@@ -34,7 +35,10 @@ func (j *Job) checkDDLPolicy(ctx context.Context, m *reshardv1.Movement, policy 
 	}
 	flavors := map[bool]bool{}
 	for _, e := range []*reshardv1.MovementEnd{m.GetSources()[0], m.GetTargets()[0]} {
-		if err := j.onPrimary(ctx, e, func(_ *Primary, conn *client.Conn) error { flavors[conn.IsMariaDB()] = true; return nil }); err != nil {
+		if err := j.onPrimary(ctx, e, func(_ *Primary, conn *client.Conn) error {
+			flavors[conn.IsMariaDB()] = true
+			return nil
+		}); err != nil {
 			return err
 		}
 	}
@@ -44,11 +48,15 @@ func (j *Job) checkDDLPolicy(ctx context.Context, m *reshardv1.Movement, policy 
 	return nil
 }
 
-// resumeSteps returns the steps that resume the streams. A rollback stops the streams but keeps the new policy.
+// resumeSteps returns the steps that resume the streams. A rollback stops the streams but keeps the
+// new policy.
 func (j *Job) resumeSteps(args *reshardv1.ResumeArgs) []run.Step {
 	start := run.Step{
-		Step: workflow.Step{Name: "start streams", Changes: "resumes copying and replication from the saved position", Tries: maxStepAttempts},
-		Do:   j.startStreams, Undo: j.stopStreams,
+		Step: workflow.Step{
+			Name: "start streams", Changes: "resumes copying and replication from the saved position",
+			Tries: maxStepAttempts,
+		},
+		Do: j.startStreams, Undo: j.stopStreams,
 	}
 	if args.GetOnDdl() == reshardv1.OnDdl_ON_DDL_UNSPECIFIED {
 		return []run.Step{start}
@@ -68,10 +76,18 @@ func (j *Job) resumeSteps(args *reshardv1.ResumeArgs) []run.Step {
 		}
 		if args.GetOnDdl() == reshardv1.OnDdl_ON_DDL_APPLY && !j.EarlyIndexes {
 			if err := j.checkCopyComplete(ctx, w, m); err != nil {
-				return fmt.Errorf("DDL can be applied only after the targets have their indexes; to build them up front, run `cancel` and then `create --on-ddl=apply`: %w", err)
+				return fmt.Errorf("DDL can be applied only after the targets have their indexes; to build them up "+
+					"front, run `cancel` and then `create --on-ddl=apply`: %w", err)
 			}
 		}
 		return j.checkDDLPolicy(ctx, m, args.GetOnDdl())
 	}
-	return []run.Step{{Step: workflow.Step{Name: "check", Changes: "nothing: checks that the streams support the DDL policy", ReadOnly: true, Tries: 2}, Do: check}, start}
+	return []run.Step{
+		{
+			Step: workflow.Step{
+				Name: "check", Changes: "nothing: checks that the streams support the DDL policy",
+				ReadOnly: true, Tries: 2,
+			}, Do: check,
+		}, start,
+	}
 }

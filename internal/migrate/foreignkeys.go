@@ -12,16 +12,25 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// CheckForeignKeys rejects foreign keys between a moved table and one that is not moved. If sharded is true, it also rejects those whose parent and child rows would be on different shards. query must see all databases, which the stream account cannot (see Job.PagedAdminQuery).
-func CheckForeignKeys(query func(sql string) ([][]string, error), database string, list []*reshardv1.MovedTable, sharded bool) error {
+// CheckForeignKeys rejects foreign keys between a moved table and one that is not moved. If sharded
+// is true, it also rejects those whose parent and child rows would be on different shards. query
+// must see all databases, which the stream account cannot (see Job.PagedAdminQuery).
+func CheckForeignKeys(
+	query func(sql string) ([][]string, error), database string, list []*reshardv1.MovedTable, sharded bool,
+) error {
 	schemaLiteral := value.String(database)
-	rows, err := query("SELECT constraint_name, table_schema, table_name, referenced_table_schema, referenced_table_name, column_name, referenced_column_name FROM information_schema.key_column_usage WHERE (table_schema = " +
-		schemaLiteral + " OR referenced_table_schema = " + schemaLiteral + ") AND referenced_table_name IS NOT NULL ORDER BY 2, 3, 1, ordinal_position")
+	rows, err := query(
+		"SELECT constraint_name, table_schema, table_name, referenced_table_schema, referenced_table_name, " +
+			"column_name, referenced_column_name FROM information_schema.key_column_usage WHERE (table_schema = " +
+			schemaLiteral + " OR referenced_table_schema = " + schemaLiteral +
+			") AND referenced_table_name IS NOT NULL ORDER BY 2, 3, 1, ordinal_position")
 	if err != nil {
 		return err
 	}
 	find := func(schema, name string) *reshardv1.MovedTable {
-		if i := slices.IndexFunc(list, func(t *reshardv1.MovedTable) bool { return schema == database && t.GetName() == name }); i >= 0 {
+		if i := slices.IndexFunc(list, func(t *reshardv1.MovedTable) bool {
+			return schema == database && t.GetName() == name
+		}); i >= 0 {
 			return list[i]
 		}
 		return nil
@@ -38,20 +47,25 @@ func CheckForeignKeys(query func(sql string) ([][]string, error), database strin
 		a, b := find(first[1], first[2]), find(first[3], first[4])
 		switch {
 		case (a == nil) != (b == nil):
-			return refused("foreign key %s links table %s.%s to %s.%s; move both tables or drop the key", first[0], first[1], first[2], first[3], first[4])
+			return refused("foreign key %s links table %s.%s to %s.%s; move both tables or drop the key",
+				first[0], first[1], first[2], first[3], first[4])
 		case a != nil && sharded && !colocated(a.GetOnTargets(), b.GetOnTargets(), columns):
-			return refused("foreign key %s links table %s to %s, and the vschema places their rows on different shards; give both the same vindex on the key's columns or drop the key", first[0], first[2], first[4])
+			return refused("foreign key %s links table %s to %s, and the vschema places their rows on different "+
+				"shards; give both the same vindex on the key's columns or drop the key", first[0], first[2], first[4])
 		}
 	}
 	return nil
 }
 
-// colocated reports whether child rows are on the same shard as their parents. Sharding columns outside the foreign key are assumed to be equal if they have the same name, such as a tenant ID in both tables.
+// colocated reports whether child rows are on the same shard as their parents. Sharding columns
+// outside the foreign key are assumed to be equal if they have the same name, such as a tenant ID
+// in both tables.
 func colocated(child, parent *reshardv1.Placement, columns map[string]string) bool {
 	if parent == nil {
 		return true // every shard has all parent rows
 	}
-	return child != nil && child.GetVindex() == parent.GetVindex() && maps.Equal(child.GetParams(), parent.GetParams()) && slices.EqualFunc(child.GetColumns(), parent.GetColumns(), func(a, b string) bool {
+	return child != nil && child.GetVindex() == parent.GetVindex() && maps.Equal(child.GetParams(),
+		parent.GetParams()) && slices.EqualFunc(child.GetColumns(), parent.GetColumns(), func(a, b string) bool {
 		a, b = strings.ToLower(a), strings.ToLower(b)
 		for _, referenced := range columns {
 			if referenced == b {

@@ -46,24 +46,29 @@ func TestCheckForeignKeys(t *testing.T) {
 		}
 		try := func(want string, sharded bool, list ...*reshardv1.MovedTable) {
 			t.Helper()
-			if err := migrate.CheckForeignKeys(query, "shop", list, sharded); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+			if err := migrate.CheckForeignKeys(query, "shop", list, sharded); want == "" && err != nil ||
+				want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 				t.Errorf("%v: %v, want %q", list, err, want)
 			}
 		}
 		run("CREATE DATABASE shop")
 		run("CREATE DATABASE other")
 		run("CREATE TABLE shop.customer (id INT PRIMARY KEY)")
-		run("CREATE TABLE shop.orders (id INT PRIMARY KEY, customer INT, CONSTRAINT buys FOREIGN KEY (customer) REFERENCES customer (id))")
-		try("buys links table orders to customer, and the vschema places their rows on different shards", true, by("customer", "id"), by("orders", "id"))
+		run("CREATE TABLE shop.orders (id INT PRIMARY KEY, customer INT, CONSTRAINT buys FOREIGN KEY (customer) " +
+			"REFERENCES customer (id))")
+		try("buys links table orders to customer, and the vschema places their rows on different shards", true,
+			by("customer", "id"), by("orders", "id"))
 		try("", false, by("customer", "id"), by("orders", "id"))
 		try("", true, by("customer", "id"), by("orders", "customer"))
 		try("", true, by("customer", ""), by("orders", "id"))
 		try("links table shop.orders to shop.customer; move both", true, by("orders", "id"))
-		run("CREATE TABLE shop.item (id INT PRIMARY KEY, tenant INT, orders INT, CONSTRAINT part FOREIGN KEY (orders) REFERENCES orders (id))")
+		run("CREATE TABLE shop.item (id INT PRIMARY KEY, tenant INT, orders INT, CONSTRAINT part FOREIGN KEY " +
+			"(orders) REFERENCES orders (id))")
 		try("", true, by("customer", ""), by("orders", "tenant"), by("item", "tenant"))
 		try("part links table item to orders", true, by("customer", ""), by("orders", "tenant"), by("item", "id"))
 		run("DROP TABLE shop.item")
-		run("CREATE TABLE other.customer (id INT PRIMARY KEY, CONSTRAINT same FOREIGN KEY (id) REFERENCES shop.customer (id))")
+		run("CREATE TABLE other.customer (id INT PRIMARY KEY, CONSTRAINT same FOREIGN KEY (id) REFERENCES " +
+			"shop.customer (id))")
 		try("same links table other.customer to shop.customer", true, by("customer", "id"), by("orders", "customer"))
 	})
 }

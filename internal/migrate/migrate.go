@@ -1,6 +1,12 @@
-// Package migrate implements the steps shared by all workflows that move rows online. They check that tables can be moved, create tables and streams, verify the rows, switch and reverse traffic, and complete or cancel the workflow. Each workflow kind supplies a TrafficSwitcher, which decides what to move and how to route queries.
+// Package migrate implements the steps shared by all workflows that move rows online. They check
+// that tables can be moved, create tables and streams, verify the rows, switch and reverse traffic,
+// and complete or cancel the workflow. Each workflow kind supplies a TrafficSwitcher, which decides
+// what to move and how to route queries.
 //
-// The agents of the source primaries stream the rows, according to the movement record in the topology. This package connects to the primaries with the stream account and only recopies individual rows that differ or conflict. Until a cutover is completed, it never drops or empties a table unless the workflow created it or found it empty.
+// The agents of the source primaries stream the rows, according to the movement record in the
+// topology. This package connects to the primaries with the stream account and only recopies
+// individual rows that differ or conflict. Until a cutover is completed, it never drops or empties
+// a table unless the workflow created it or found it empty.
 package migrate
 
 import (
@@ -56,7 +62,8 @@ type Deps struct {
 	Login credentials.Login
 }
 
-// TrafficSwitcher is the part of a workflow that is specific to its kind. Its methods run inside steps, so they can be repeated after a failure, possibly on another control node.
+// TrafficSwitcher is the part of a workflow that is specific to its kind. Its methods run inside
+// steps, so they can be repeated after a failure, possibly on another control node.
 type TrafficSwitcher interface {
 	// Plan determines what to move and rejects what cannot be moved.
 	Plan(ctx context.Context) (*reshardv1.Movement, error)
@@ -64,15 +71,24 @@ type TrafficSwitcher interface {
 	Locks() []string
 	// Precheck runs the kind's own checks before a cutover blocks any traffic.
 	Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
-	// StopWrites fences application writes on the sources and records the final position of each with RecordFinalPosition.
+	// StopWrites fences application writes on the sources and records the final position of each
+	// with RecordFinalPosition.
 	StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
-	// ResumeWrites undoes StopWrites. It must call Job.CheckOwnership first, because ctx can outlive the workflow's locks. It quickly gives up on unreachable sources, whose agents must resume writes once no cutover is running.
+	// ResumeWrites undoes StopWrites. It must call Job.CheckOwnership first, because ctx can
+	// outlive the workflow's locks. It quickly gives up on unreachable sources, whose agents must
+	// resume writes once no cutover is running.
 	ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
-	// RoutingChange returns the topology change that routes the given tablet types to the movement's targets or, if targets is false, to its sources. If types includes PRIMARY, writes on the sources are already stopped.
-	RoutingChange(ctx context.Context, w *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool) (topo.Change, error)
-	// WaitWritable waits until the newly serving shards accept writes. At this point they are the movement's sources.
+	// RoutingChange returns the topology change that routes the given tablet types to the
+	// movement's targets or, if targets is false, to its sources. If types includes PRIMARY, writes
+	// on the sources are already stopped.
+	RoutingChange(
+		ctx context.Context, w *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool,
+	) (topo.Change, error)
+	// WaitWritable waits until the newly serving shards accept writes. At this point they are the
+	// movement's sources.
 	WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error
-	// Extend adds the kind's own steps to an operation. The result must depend only on the spec and the arguments.
+	// Extend adds the kind's own steps to an operation. The result must depend only on the spec and
+	// the arguments.
 	Extend(operation string, steps []run.Step) []run.Step
 }
 
@@ -82,18 +98,22 @@ type Job struct {
 	Switcher TrafficSwitcher
 	// ID is the workflow ID.
 	ID string
-	// EarlyIndexes creates the secondary indexes on the targets before the copy instead of after it.
+	// EarlyIndexes creates the secondary indexes on the targets before the copy instead of after
+	// it.
 	EarlyIndexes bool
-	// RequireNewTables rejects targets that already have the tables, even empty ones, because applications may be about to use them.
+	// RequireNewTables rejects targets that already have the tables, even empty ones, because
+	// applications may be about to use them.
 	RequireNewTables bool
-	// ExtraCleanupTables, if set, returns additional tables to drop on a target that a cancel cannot reach.
+	// ExtraCleanupTables, if set, returns additional tables to drop on a target that a cancel
+	// cannot reach.
 	ExtraCleanupTables func(w *run.Work, shard string, keepData bool) []string
 	Switching          *reshardv1.SwitchArgs
 	// Completing is set only for the Complete operation.
 	Completing *reshardv1.CompleteArgs
 	// types lists the tablet types whose traffic is switched.
 	types []topov1.TabletType
-	// writesStoppedAt is when this node began to stop writes on the sources (see writesStopped). stopRevision is the movement's revision at that time.
+	// writesStoppedAt is when this node began to stop writes on the sources (see writesStopped).
+	// stopRevision is the movement's revision at that time.
 	writesStoppedAt time.Time
 	stopRevision    int64
 }
@@ -131,7 +151,8 @@ func ShardNames(shards []*reshardv1.MovementEnd) []string {
 // shardPath returns KEYSPACE/SHARD.
 func shardPath(keyspace, shard string) string { return keyspace + "/" + shard }
 
-// Action runs on the primary of a shard. at is the shard's index in the list, and conn is a session on its server.
+// Action runs on the primary of a shard. at is the shard's index in the list, and conn is a session
+// on its server.
 type Action func(ctx context.Context, at int, p *Primary, conn *client.Conn) error
 
 // UnreachableError indicates that a shard has no reachable primary.
@@ -140,7 +161,8 @@ type UnreachableError struct{ error }
 // Unwrap returns the reason.
 func (e *UnreachableError) Unwrap() error { return e.error }
 
-// Each runs fn on the primaries of the given shards concurrently. An unreachable primary causes an UnreachableError.
+// Each runs fn on the primaries of the given shards concurrently. An unreachable primary causes an
+// UnreachableError.
 func (j *Job) Each(ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd, detail string, fn Action) error {
 	return w.Each(ctx, ShardNames(shards), run.Quorum{}, detail, func(ctx context.Context, shard string) error {
 		at := slices.IndexFunc(shards, func(e *reshardv1.MovementEnd) bool { return e.GetShard() == shard })
@@ -149,7 +171,9 @@ func (j *Job) Each(ctx context.Context, w *run.Work, shards []*reshardv1.Movemen
 }
 
 // onPrimary runs fn on the primary of one shard.
-func (j *Job) onPrimary(ctx context.Context, e *reshardv1.MovementEnd, fn func(p *Primary, conn *client.Conn) error) error {
+func (j *Job) onPrimary(
+	ctx context.Context, e *reshardv1.MovementEnd, fn func(p *Primary, conn *client.Conn) error,
+) error {
 	p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
 	switch {
 	case errcode.Has(err, errcode.RecordMissing):
@@ -170,8 +194,12 @@ func (j *Job) onPrimary(ctx context.Context, e *reshardv1.MovementEnd, fn func(p
 // factUnreachable lists the shards that were unreachable during a cleanup step.
 const factUnreachable = "owed"
 
-// Cleanup is like Each for actions that remove objects. With --force-unreachable it skips unreachable shards, and finishMovement records a pending cleanup for their agents. It ignores deleted shards.
-func (j *Job) Cleanup(ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd, detail string, fn Action) error {
+// Cleanup is like Each for actions that remove objects. With --force-unreachable it skips
+// unreachable shards, and finishMovement records a pending cleanup for their agents. It ignores
+// deleted shards.
+func (j *Job) Cleanup(
+	ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd, detail string, fn Action,
+) error {
 	force, err := j.Force(w)
 	if err != nil {
 		return err
@@ -199,7 +227,8 @@ func (j *Job) Cleanup(ctx context.Context, w *run.Work, shards []*reshardv1.Move
 			w.Note(shard, "the shard is unreachable; its agent will clean up later")
 			return nil
 		case unreachable:
-			return fmt.Errorf("%w; the step will be retried, or repeat the command with --force-unreachable to leave the cleanup to that shard's agent", err)
+			return fmt.Errorf("%w; the step will be retried, or repeat the command with --force-unreachable to leave "+
+				"the cleanup to that shard's agent", err)
 		}
 		return err
 	})

@@ -19,7 +19,8 @@ import (
 
 const (
 	primaryType = topov1.TabletType_TABLET_TYPE_PRIMARY
-	// routingPropagationDelay lets gateways see a routing change and finish running queries before the tables they read are removed. Propagation itself takes milliseconds.
+	// routingPropagationDelay lets gateways see a routing change and finish running queries before
+	// the tables they read are removed. Propagation itself takes milliseconds.
 	routingPropagationDelay = 500 * time.Millisecond
 )
 
@@ -27,7 +28,9 @@ const (
 var readTypes = []topov1.TabletType{topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY}
 
 // tabletTypeNames maps the names used on the command line to tablet types.
-var tabletTypeNames = map[string]topov1.TabletType{"primary": primaryType, "replica": readTypes[0], "rdonly": readTypes[1]}
+var tabletTypeNames = map[string]topov1.TabletType{
+	"primary": primaryType, "replica": readTypes[0], "rdonly": readTypes[1],
+}
 
 // parseTabletTypes parses a list of tablet types. An empty list means all types.
 func parseTabletTypes(names []string) ([]topov1.TabletType, error) {
@@ -38,7 +41,8 @@ func parseTabletTypes(names []string) ([]topov1.TabletType, error) {
 	for _, w := range names {
 		t, ok := tabletTypeNames[w]
 		if !ok {
-			return nil, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf("unknown tablet type %q; use primary, replica or rdonly", w))
+			return nil, errcode.New(errcode.WorkflowInvalid,
+				fmt.Sprintf("unknown tablet type %q; use primary, replica or rdonly", w))
 		}
 		out = append(out, t)
 	}
@@ -48,7 +52,8 @@ func parseTabletTypes(names []string) ([]topov1.TabletType, error) {
 // Operation builds an operation of a workflow.
 func (j *Job) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
 	refuse := func(reason string) (run.Operation, error) {
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), reason)
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(),
+			workflow.StateName(w.GetState()), reason)
 	}
 	stage := w.GetStage()
 	switch name {
@@ -58,8 +63,11 @@ func (j *Job) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 		return run.Operation{Steps: []run.Step{j.verifyStep(false)}, NextStage: stage}, nil
 	case Pause:
 		return run.Operation{Steps: []run.Step{{
-			Step: workflow.Step{Name: "stop streams", Changes: "stops copying and replication until the streams are resumed", Tries: maxStepAttempts},
-			Do:   j.stopStreams, Undo: j.startStreams,
+			Step: workflow.Step{
+				Name: "stop streams", Changes: "stops copying and replication until the streams are resumed",
+				Tries: maxStepAttempts,
+			},
+			Do: j.stopStreams, Undo: j.startStreams,
 		}}, NextStage: stage}, nil
 	case Resume:
 		resume := new(reshardv1.ResumeArgs)
@@ -80,10 +88,14 @@ func (j *Job) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 		if j.Completing.GetRenameTables() && !j.Completing.GetKeepData() {
 			return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "renaming tables requires keep_data")
 		}
-		return run.Operation{Steps: j.Switcher.Extend(name, j.completeSteps()), CancelHint: "wait for it to finish; the targets are serving"}, nil
+		return run.Operation{
+			Steps:      j.Switcher.Extend(name, j.completeSteps()),
+			CancelHint: "wait for it to finish; the targets are serving",
+		}, nil
 	case run.CancelOperation:
 		if stage == Switched {
-			return run.Operation{}, errcode.New(errcode.WorkflowNoReturn, w.GetId(), "its targets are serving", "run `reverse-traffic` and then cancel, or `complete` the workflow")
+			return run.Operation{}, errcode.New(errcode.WorkflowNoReturn, w.GetId(), "its targets are serving",
+				"run `reverse-traffic` and then cancel, or `complete` the workflow")
 		}
 		cancel := new(reshardv1.CancelArgs)
 		if err := unmarshalArgs(args, cancel); err != nil {
@@ -94,8 +106,11 @@ func (j *Job) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	return refuse("it has no operation " + name)
 }
 
-// switchOperation builds the operation that switches or reverses traffic for all or some tablet types.
-func (j *Job) switchOperation(name, stage string, args *anypb.Any, refuse func(string) (run.Operation, error)) (run.Operation, error) {
+// switchOperation builds the operation that switches or reverses traffic for all or some tablet
+// types.
+func (j *Job) switchOperation(
+	name, stage string, args *anypb.Any, refuse func(string) (run.Operation, error),
+) (run.Operation, error) {
 	j.Switching = new(reshardv1.SwitchArgs)
 	if err := unmarshalArgs(args, j.Switching); err != nil {
 		return run.Operation{}, err
@@ -107,17 +122,24 @@ func (j *Job) switchOperation(name, stage string, args *anypb.Any, refuse func(s
 	nextStage := map[string]string{Switch: Switched, Reverse: Running}[name]
 	switch {
 	case !slices.Contains(j.types, primaryType):
-		// The shards that take writes have all rows. Reads can move to the others only after the copy is complete.
+		// The shards that take writes have all rows. Reads can move to the others only after the
+		// copy is complete.
 		if stage == nextStage {
 			return run.Operation{Steps: []run.Step{j.switchReadsStep(j.types, false)}, NextStage: stage}, nil
 		}
-		return run.Operation{Steps: []run.Step{j.precheckStep(), j.switchReadsStep(j.types, true)}, NextStage: stage}, nil
+		return run.Operation{
+			Steps: []run.Step{j.precheckStep(), j.switchReadsStep(j.types, true)}, NextStage: stage,
+		}, nil
 	case stage == nextStage && nextStage == Switched:
 		return refuse("its targets are already serving")
 	case stage == nextStage:
 		return refuse("its sources are already serving")
 	}
-	return run.Operation{Steps: j.cutoverSteps(), NextStage: nextStage, CancelHint: "wait for it to finish and then reverse traffic; if the previously serving shards are permanently lost, repeat the command with --force-unreachable"}, nil
+	return run.Operation{
+		Steps: j.cutoverSteps(), NextStage: nextStage,
+		CancelHint: "wait for it to finish and then reverse traffic; if the previously serving shards are " +
+			"permanently lost, repeat the command with --force-unreachable",
+	}, nil
 }
 
 // unmarshalArgs decodes the arguments of an operation, if it has any.
@@ -131,7 +153,8 @@ func unmarshalArgs(args *anypb.Any, into proto.Message) error {
 	return nil
 }
 
-// switchReadsStep returns a step that routes the given read-only tablet types. They go to the movement's current targets if toTargets is true, and otherwise to the shards that take writes.
+// switchReadsStep returns a step that routes the given read-only tablet types. They go to the
+// movement's current targets if toTargets is true, and otherwise to the shards that take writes.
 func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Step {
 	to := func(toTargets bool) func(context.Context, *run.Work) error {
 		return func(ctx context.Context, w *run.Work) error {
@@ -158,7 +181,11 @@ func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Ste
 	}
 	undo := to(!toTargets)
 	if !toTargets {
-		undo = func(context.Context, *run.Work) error { return nil } // the shards that take writes are always safe to read
+		// The shards that take writes are always safe to read.
+		undo = func(context.Context, *run.Work) error { return nil }
 	}
-	return run.Step{Step: workflow.Step{Name: "switch reads", Changes: changes, Tries: maxStepAttempts}, Do: to(toTargets), Undo: undo}
+	return run.Step{
+		Step: workflow.Step{Name: "switch reads", Changes: changes, Tries: maxStepAttempts},
+		Do:   to(toTargets), Undo: undo,
+	}
 }

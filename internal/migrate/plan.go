@@ -24,16 +24,20 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// streamsCapability is required of all source and target agents. It covers streams and non-serving shards.
+// streamsCapability is required of all source and target agents. It covers streams and non-serving
+// shards.
 const streamsCapability = "streams_1"
 
-// diskSpaceFactor is the free space that the targets need, relative to the data size on the sources. It allows for indexes that grow in a different order, and for logs.
+// diskSpaceFactor is the free space that the targets need, relative to the data size on the
+// sources. It allows for indexes that grow in a different order, and for logs.
 const diskSpaceFactor = 1.3
 
-// mergeDiskSpaceFactor applies if rows from several sources are interleaved, which leaves pages two-thirds full.
+// mergeDiskSpaceFactor applies if rows from several sources are interleaved, which leaves pages
+// two-thirds full.
 const mergeDiskSpaceFactor = 2
 
-// Primaries returns the primaries of the named shards. It fails unless every shard has the given serving state.
+// Primaries returns the primaries of the named shards. It fails unless every shard has the given
+// serving state.
 func (d Deps) Primaries(ctx context.Context, keyspace string, names []string, serving bool) ([]*Primary, error) {
 	var out []*Primary
 	for _, n := range names {
@@ -73,7 +77,9 @@ func movementEnds(primaries []*Primary, database string) []*reshardv1.MovementEn
 	return out
 }
 
-// CheckTablets checks that all agents support streams and that the targets have disk space for the tables (all tables if the list is empty). It skips unreachable replicas, but primaries must respond.
+// CheckTablets checks that all agents support streams and that the targets have disk space for the
+// tables (all tables if the list is empty). It skips unreachable replicas, but primaries must
+// respond.
 func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, tables []string) error {
 	var used uint64
 	var free []*uint64 // of the targets' primaries
@@ -93,7 +99,9 @@ func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, tab
 			}
 			status := resp.Msg.GetStatus()
 			if !slices.Contains(status.GetCapabilities().GetNames(), streamsCapability) {
-				return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("the agent of %s runs release %s, which does not support streams; upgrade it first", t.GetAlias(), status.GetAgentVersion())))
+				return run.Permanent(errcode.New(errcode.RefusedByState,
+					fmt.Sprintf("the agent of %s runs release %s, which does not support streams; upgrade it first",
+						t.GetAlias(), status.GetAgentVersion())))
 			}
 			if isPrimary && i >= len(sources) {
 				free = append(free, freeBytes(status))
@@ -102,7 +110,8 @@ func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, tab
 		if i >= len(sources) {
 			continue
 		}
-		schema, err := d.Agents.Agent(p.Tablet).GetSchema(ctx, connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: tables}))
+		schema, err := d.Agents.Agent(p.Tablet).GetSchema(ctx,
+			connect.NewRequest(&tabletv1.GetSchemaRequest{Tables: tables}))
 		if err != nil {
 			return fmt.Errorf("read schema of %s: %w", p.Path(), err)
 		}
@@ -117,9 +126,12 @@ func (d Deps) CheckTablets(ctx context.Context, sources, targets []*Primary, tab
 	return checkDiskSpace(used, factor, free)
 }
 
-// diskFactorFor returns mergeDiskSpaceFactor if any target has several sources, and diskSpaceFactor otherwise.
+// diskFactorFor returns mergeDiskSpaceFactor if any target has several sources, and diskSpaceFactor
+// otherwise.
 func diskFactorFor(sources, targets []*Primary) (float64, error) {
-	into, err := move.StreamsInto(&reshardv1.Movement{Sources: movementEnds(sources, ""), Targets: movementEnds(targets, "")})
+	into, err := move.StreamsInto(&reshardv1.Movement{
+		Sources: movementEnds(sources, ""), Targets: movementEnds(targets, ""),
+	})
 	if slices.ContainsFunc(into, func(from []int) bool { return len(from) > 1 }) {
 		return mergeDiskSpaceFactor, err
 	}
@@ -133,7 +145,8 @@ func freeBytes(s *tabletv1.FullStatus) *uint64 {
 	return s.Server.DiskFreeBytes
 }
 
-// checkDiskSpace fails if the targets together have less than factor times used bytes free. It passes if the free space of any target is unknown (nil).
+// checkDiskSpace fails if the targets together have less than factor times used bytes free. It
+// passes if the free space of any target is unknown (nil).
 func checkDiskSpace(used uint64, factor float64, free []*uint64) error {
 	var sum uint64
 	for _, f := range free {
@@ -146,7 +159,9 @@ func checkDiskSpace(used uint64, factor float64, free []*uint64) error {
 	if sum >= needed {
 		return nil
 	}
-	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("not enough disk space: the rows use %d MB on the source shards, so the target shards need %d MB, but they have %d MB free", used>>20, needed>>20, sum>>20)))
+	return run.Permanent(errcode.New(errcode.RefusedByState,
+		fmt.Sprintf("not enough disk space: the rows use %d MB on the source shards, so the target shards need %d "+
+			"MB, but they have %d MB free", used>>20, needed>>20, sum>>20)))
 }
 
 // VSchemaDocument returns the uncompiled vschema of a keyspace, or an empty one if it has none.
@@ -164,7 +179,9 @@ func (d Deps) VSchemaDocument(ctx context.Context, keyspace string) (*vschema.Do
 
 // AutoIncrementColumns returns the AUTO_INCREMENT columns of a database, by table name.
 func AutoIncrementColumns(ctx context.Context, conn *client.Conn, database string) (map[string]string, error) {
-	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = "+value.String(database)+" AND extra LIKE '%auto_increment%'")
+	_, rows, err := conn.QueryAll(ctx,
+		"SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = "+value.String(database)+
+			" AND extra LIKE '%auto_increment%'")
 	out := map[string]string{}
 	for _, r := range rows {
 		out[r[0].String()] = r[1].String()
@@ -172,19 +189,25 @@ func AutoIncrementColumns(ctx context.Context, conn *client.Conn, database strin
 	return out, err
 }
 
-// ReferenceAutoIncrementError returns the permanent error for a reference table with an AUTO_INCREMENT column on several shards.
+// ReferenceAutoIncrementError returns the permanent error for a reference table with an
+// AUTO_INCREMENT column on several shards.
 func ReferenceAutoIncrementError(table, column string) error {
 	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-		"column %s of reference table %s is AUTO_INCREMENT, so each shard would assign different values; supply the values from the application and remove AUTO_INCREMENT", column, table)))
+		"column %s of reference table %s is AUTO_INCREMENT, so each shard would assign different values; supply the "+
+			"values from the application and remove AUTO_INCREMENT", column, table)))
 }
 
-// Placement returns the vindex and columns that shard a table in a keyspace, or an error if the table cannot be moved. It returns nil if every shard holds all rows.
+// Placement returns the vindex and columns that shard a table in a keyspace, or an error if the
+// table cannot be moved. It returns nil if every shard holds all rows.
 func Placement(t *move.Table, keyspace string, doc *vschema.Document) (*reshardv1.Placement, error) {
 	return PlacementAs(t, t.Name, func(column string) string { return column }, keyspace, doc)
 }
 
-// PlacementAs is like Placement for rows that go into a table named as. from maps a column of that table to a column of t, or to "" if there is none.
-func PlacementAs(t *move.Table, as string, from func(column string) string, keyspace string, doc *vschema.Document) (*reshardv1.Placement, error) {
+// PlacementAs is like Placement for rows that go into a table named as. from maps a column of that
+// table to a column of t, or to "" if there is none.
+func PlacementAs(
+	t *move.Table, as string, from func(column string) string, keyspace string, doc *vschema.Document,
+) (*reshardv1.Placement, error) {
 	if !t.Copyable() {
 		return nil, fmt.Errorf("table %s: %w", t.Name, copier.ErrNoKey)
 	}
@@ -196,12 +219,17 @@ func PlacementAs(t *move.Table, as string, from func(column string) string, keys
 		if name == as {
 			known = &d
 		} else if strings.EqualFold(name, as) {
-			return nil, fmt.Errorf("table %s is spelled %s in the vschema of %s; use the same case so that gateways can find it", as, name, keyspace)
+			return nil,
+				fmt.Errorf(
+					"table %s is spelled %s in the vschema of %s; use the same case so that gateways can find it",
+					as, name, keyspace)
 		}
 	}
 	switch {
 	case known == nil:
-		return nil, fmt.Errorf("table %s is not in the vschema of %s, so its rows cannot be routed; add it with `pelorus vschema apply`", as, keyspace)
+		return nil,
+			fmt.Errorf("table %s is not in the vschema of %s, so its rows cannot be routed; add it with `pelorus "+
+				"vschema apply`", as, keyspace)
 	case known.Type == vschema.TypeReference:
 		return nil, nil
 	case known.Pinned != "" || len(known.ColumnVindexes) == 0:
@@ -210,7 +238,10 @@ func PlacementAs(t *move.Table, as string, from func(column string) string, keys
 	out := PrimaryVindex(doc, as)
 	for i, c := range out.Columns {
 		if out.Columns[i] = from(c); out.Columns[i] == "" {
-			return nil, fmt.Errorf("sharding column %s of table %s in the vschema of %s must be an unmodified column of table %s", c, as, keyspace, t.Name)
+			return nil,
+				fmt.Errorf(
+					"sharding column %s of table %s in the vschema of %s must be an unmodified column of table %s",
+					c, as, keyspace, t.Name)
 		}
 	}
 	placement, err := t.PlacementFromProto(out)
@@ -234,7 +265,8 @@ func PrimaryVindex(doc *vschema.Document, table string) *reshardv1.Placement {
 	return out
 }
 
-// checkVindexesUnchanged rejects a cutover if a primary vindex has changed, because the rows were distributed by the old one.
+// checkVindexesUnchanged rejects a cutover if a primary vindex has changed, because the rows were
+// distributed by the old one.
 func (j *Job) checkVindexesUnchanged(ctx context.Context, m *reshardv1.Movement) error {
 	from, to := m.GetSources()[0], m.GetTargets()[0]
 	sourceDoc, err := j.VSchemaDocument(ctx, from.GetKeyspace())
@@ -256,22 +288,29 @@ func (j *Job) checkVindexesUnchanged(ctx context.Context, m *reshardv1.Movement)
 				keyspace string
 				doc      *vschema.Document
 				planned  *reshardv1.Placement
-			}{{from.GetKeyspace(), sourceDoc, m.GetTables()[at].GetOnSources()}, {to.GetKeyspace(), targetDoc, m.GetTables()[at].GetOnTargets()}} {
+			}{
+				{from.GetKeyspace(), sourceDoc, m.GetTables()[at].GetOnSources()},
+				{to.GetKeyspace(), targetDoc, m.GetTables()[at].GetOnTargets()},
+			} {
 				current, err := Placement(t, side.keyspace, side.doc)
 				if err == nil && proto.Equal(current, side.planned) {
 					continue
 				}
 				return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-					"the vschema of %s has changed since %s started, and rows of table %s now belong elsewhere; restore the vindex, or cancel and recreate the workflow (%v)", side.keyspace, j.ID, t.Name, err)))
+					"the vschema of %s has changed since %s started, and rows of table %s now belong elsewhere; "+
+						"restore the vindex, or cancel and recreate the workflow (%v)", side.keyspace, j.ID,
+					t.Name, err)))
 			}
 		}
 		return nil
 	})
 }
 
-// UnmovedTables returns the tables of a database that are not part of a movement, such as those created after it started.
+// UnmovedTables returns the tables of a database that are not part of a movement, such as those
+// created after it started.
 func UnmovedTables(ctx context.Context, conn *client.Conn, database string, m *reshardv1.Movement) ([]string, error) {
-	_, rows, err := conn.QueryAll(ctx, "SELECT table_name FROM information_schema.tables WHERE table_schema = "+value.String(database)+" AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')")
+	_, rows, err := conn.QueryAll(ctx, "SELECT table_name FROM information_schema.tables WHERE table_schema = "+
+		value.String(database)+" AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')")
 	if err != nil {
 		return nil, err
 	}

@@ -42,10 +42,13 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	if abandoned, _ := w.Facts().Flag(factReverseAbandoned); abandoned {
-		return run.Permanent(errcode.New(errcode.RefusedByState, "cannot switch traffic: reverse replication was abandoned with --force-unreachable, so the other shards lack recent writes; run `complete` if the targets are serving, or `cancel` otherwise"))
+		return run.Permanent(errcode.New(errcode.RefusedByState,
+			"cannot switch traffic: reverse replication was abandoned with --force-unreachable, so the other shards "+
+				"lack recent writes; run `complete` if the targets are serving, or `cancel` otherwise"))
 	}
 	if m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING && !w.Dry() {
-		return run.Permanent(errcode.New(errcode.RefusedByState, "the workflow's streams are stopped; run `resume` first"))
+		return run.Permanent(errcode.New(errcode.RefusedByState,
+			"the workflow's streams are stopped; run `resume` first"))
 	}
 	if err := j.Switcher.Precheck(ctx, w, m); err != nil {
 		return err
@@ -67,7 +70,8 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	return j.waitCaughtUp(ctx, w, j.maxLag())
 }
 
-// reduceLag resolves conflict keys and lets the streams catch up, so that the cutover blocks writes only briefly.
+// reduceLag resolves conflict keys and lets the streams catch up, so that the cutover blocks writes
+// only briefly.
 func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
 	if err := j.withSessions(ctx, w, (*Sessions).ReduceConflicts); err != nil {
 		return err
@@ -95,9 +99,12 @@ func (j *Job) checkStreamHealthy(ctx context.Context, m *reshardv1.Movement, e *
 	return err
 }
 
-// StreamStatus returns the status of a movement's stream from the agent of a source primary. The status is empty if the stream has not started.
+// StreamStatus returns the status of a movement's stream from the agent of a source primary. The
+// status is empty if the stream has not started.
 func StreamStatus(ctx context.Context, agent interface {
-	GetFullStatus(context.Context, *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error)
+	GetFullStatus(
+		context.Context, *connect.Request[tabletv1.GetFullStatusRequest],
+	) (*connect.Response[tabletv1.GetFullStatusResponse], error)
 }, m *reshardv1.Movement) (*tabletv1.StreamStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
 	defer cancel()
@@ -119,25 +126,28 @@ func (j *Job) checkCopyComplete(ctx context.Context, w *run.Work, m *reshardv1.M
 	if err != nil || w.Dry() {
 		return err
 	}
-	return j.Each(ctx, w, m.GetTargets(), "check that the copy is complete", func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
-		for _, source := range into[at] {
-			id := move.StreamID(m, source)
-			_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
-			if err != nil {
-				return err
-			}
-			var p copier.Progress
-			if len(rows) == 1 && rows[0][2].String() != "" {
-				if err := json.Unmarshal([]byte(rows[0][2].String()), &p); err != nil {
-					return run.Permanent(fmt.Errorf("parse progress of stream %s: %w", id, err))
+	return j.Each(ctx, w, m.GetTargets(), "check that the copy is complete",
+		func(ctx context.Context, at int, _ *Primary, conn *client.Conn) error {
+			for _, source := range into[at] {
+				id := move.StreamID(m, source)
+				_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
+				if err != nil {
+					return err
+				}
+				var p copier.Progress
+				if len(rows) == 1 && rows[0][2].String() != "" {
+					if err := json.Unmarshal([]byte(rows[0][2].String()), &p); err != nil {
+						return run.Permanent(fmt.Errorf("parse progress of stream %s: %w", id, err))
+					}
+				}
+				if !p.Done {
+					return run.Permanent(errcode.New(errcode.RefusedByState,
+						fmt.Sprintf("not all rows of %s are copied yet; see `show %s`",
+							m.GetSources()[source].GetShard(), j.ID)))
 				}
 			}
-			if !p.Done {
-				return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("not all rows of %s are copied yet; see `show %s`", m.GetSources()[source].GetShard(), j.ID)))
-			}
-		}
-		return nil
-	})
+			return nil
+		})
 }
 
 // waitCaughtUp waits until the targets reach the current positions of the sources.
@@ -177,7 +187,8 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// Await polls ok until it returns nil or a permanent error. If ctx is done first, it returns the last error.
+// Await polls ok until it returns nil or a permanent error. If ctx is done first, it returns the
+// last error.
 func Await(ctx context.Context, ok func() error) error {
 	for {
 		err := ok()
@@ -190,15 +201,20 @@ func Await(ctx context.Context, ok func() error) error {
 	}
 }
 
-// checkMergeVerified rejects the cutover of a merge unless the rows were verified earlier or will be verified now. A row that moved between source shards during the copy could otherwise be missing unnoticed.
+// checkMergeVerified rejects the cutover of a merge unless the rows were verified earlier or will
+// be verified now. A row that moved between source shards during the copy could otherwise be
+// missing unnoticed.
 func (j *Job) checkMergeVerified(w *run.Work, m *reshardv1.Movement) error {
 	into, err := move.StreamsInto(m)
 	compares := slices.Contains(j.types, primaryType) && !j.Switching.GetUnverified()
-	if err != nil || compares || m.GetGeneration() > 1 || !slices.ContainsFunc(into, func(sources []int) bool { return len(sources) > 1 }) {
+	if err != nil || compares || m.GetGeneration() > 1 || !slices.ContainsFunc(into, func(sources []int) bool {
+		return len(sources) > 1
+	}) {
 		return err
 	}
 	if generation, _ := w.Facts().Number(factEqual); generation == int64(m.GetGeneration()) {
 		return nil
 	}
-	return run.Permanent(errcode.New(errcode.RefusedByState, "a merge of several shards must be verified before switching traffic; run `verify` first"))
+	return run.Permanent(errcode.New(errcode.RefusedByState,
+		"a merge of several shards must be verified before switching traffic; run `verify` first"))
 }

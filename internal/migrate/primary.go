@@ -20,7 +20,8 @@ import (
 // Dial opens a session on a tablet's server, initialized with move.SessionSQL.
 func Dial(ctx context.Context, t *topov1.Tablet, login credentials.Login) (*client.Conn, error) {
 	return client.Dial(ctx, client.Config{
-		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: login.User, Password: login.Password, InitSQL: move.SessionSQL(),
+		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: login.User,
+		Password: login.Password, InitSQL: move.SessionSQL(),
 	})
 }
 
@@ -35,7 +36,8 @@ type Primary struct {
 // Path returns KEYSPACE/SHARD.
 func (p *Primary) Path() string { return p.Shard.GetKeyspace() + "/" + p.Shard.GetName() }
 
-// FindPrimary reads the primary of a shard from the topology. It returns errcode.NoPrimary if there is none.
+// FindPrimary reads the primary of a shard from the topology. It returns errcode.NoPrimary if there
+// is none.
 func FindPrimary(ctx context.Context, t *topo.Topo, keyspace, shard string) (*Primary, error) {
 	rec, rev, err := t.Shard(ctx, keyspace, shard)
 	if errors.Is(err, topo.ErrNotFound) {
@@ -54,7 +56,8 @@ func FindPrimary(ctx context.Context, t *topo.Topo, keyspace, shard string) (*Pr
 	return &Primary{Shard: rec, Tablet: tablet, Revision: rev}, nil
 }
 
-// ErrReadOnly indicates that a primary is read-only. It may have been demoted, in which case its position is stale.
+// ErrReadOnly indicates that a primary is read-only. It may have been demoted, in which case its
+// position is stale.
 var ErrReadOnly = errors.New("the primary is read-only")
 
 // ServerState returns the flavor and state of a server.
@@ -76,7 +79,8 @@ func ServerState(ctx context.Context, conn *client.Conn) (*flavor.Flavor, flavor
 	return fl, fl.ParseState(state), nil
 }
 
-// ExecutedPosition returns the executed GTID position of a server. If requireWritable is true, it returns ErrReadOnly for a read-only server.
+// ExecutedPosition returns the executed GTID position of a server. If requireWritable is true, it
+// returns ErrReadOnly for a read-only server.
 func ExecutedPosition(ctx context.Context, conn *client.Conn, requireWritable bool) (gtid.Position, error) {
 	fl, st, err := ServerState(ctx, conn)
 	switch {

@@ -21,8 +21,11 @@ const (
 	recopyStatementBytes = 64 << 10
 )
 
-// Recopy copies differing rows again. In a merge, a row can be missing on the target if it reused a unique value from another source's row and its own stream was ahead.
-func (s *Sessions) Recopy(ctx context.Context, t *move.Table, spec *reshardv1.MovedTable, found []diff.Difference) error {
+// Recopy copies differing rows again. In a merge, a row can be missing on the target if it reused a
+// unique value from another source's row and its own stream was ahead.
+func (s *Sessions) Recopy(
+	ctx context.Context, t *move.Table, spec *reshardv1.MovedTable, found []diff.Difference,
+) error {
 	placement, err := t.PlacementFromProto(spec.GetOnTargets())
 	if err != nil {
 		return err
@@ -67,9 +70,13 @@ func (s *Sessions) targetRanges() (out []vindex.KeyRange, err error) {
 	return out, nil
 }
 
-// TargetPlacement returns the Placement and Ranges for a diff.Pair. Both are nil if any target may hold any row.
-func (s *Sessions) TargetPlacement(t *move.Table, spec *reshardv1.MovedTable) (*move.Placement, []vindex.KeyRange, error) {
-	placement, err := t.WithName(s.Movement.GetTargets()[0].GetDatabase(), spec.GetInto()).PlacementFromProto(spec.GetOnTargets())
+// TargetPlacement returns the Placement and Ranges for a diff.Pair. Both are nil if any target may
+// hold any row.
+func (s *Sessions) TargetPlacement(
+	t *move.Table, spec *reshardv1.MovedTable,
+) (*move.Placement, []vindex.KeyRange, error) {
+	placement, err := t.WithName(s.Movement.GetTargets()[0].GetDatabase(), spec.GetInto()).PlacementFromProto(
+		spec.GetOnTargets())
 	if err != nil || placement == nil || len(s.Targets) == 1 {
 		return nil, nil, err
 	}
@@ -77,12 +84,18 @@ func (s *Sessions) TargetPlacement(t *move.Table, spec *reshardv1.MovedTable) (*
 	return placement, ranges, err
 }
 
-// recopyRow copies one row again. It locks the row on the sources so that it cannot change between the read and the write.
-func (s *Sessions) recopyRow(ctx context.Context, from []*client.Conn, t, into *move.Table, placement *move.Placement, ranges []vindex.KeyRange, key move.Key) (err error) {
+// recopyRow copies one row again. It locks the row on the sources so that it cannot change between
+// the read and the write.
+func (s *Sessions) recopyRow(
+	ctx context.Context, from []*client.Conn, t, into *move.Table, placement *move.Placement,
+	ranges []vindex.KeyRange, key move.Key,
+) (err error) {
 	rowsByTarget := make([][]move.Row, len(s.Targets)) // several sources may have this key, for different targets
 	for _, c := range from {
 		// Avoid gap locks, and have the server release the lock if this host disappears.
-		for _, sql := range []string{"SET SESSION wait_timeout = 10", "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN"} {
+		for _, sql := range []string{
+			"SET SESSION wait_timeout = 10", "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", "BEGIN",
+		} {
 			if _, err := c.Exec(ctx, sql); err != nil {
 				return err
 			}
@@ -129,7 +142,8 @@ func (s *Sessions) recopyRow(ctx context.Context, from []*client.Conn, t, into *
 	}
 	for i, c := range s.Targets {
 		// A row that wrongly holds the same unique value also differs and is recopied separately.
-		if err := execInTxn(ctx, c, into.RecopySQL("INSERT IGNORE", []move.Key{key}, rowsByTarget[i], recopyStatementBytes)); err != nil {
+		if err := execInTxn(ctx, c,
+			into.RecopySQL("INSERT IGNORE", []move.Key{key}, rowsByTarget[i], recopyStatementBytes)); err != nil {
 			return err
 		}
 	}

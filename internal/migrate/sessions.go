@@ -27,7 +27,8 @@ const (
 	streamPollInterval = 5 * time.Millisecond
 )
 
-// Sessions holds connections to the source and target primaries of a movement. It is not safe for concurrent use.
+// Sessions holds connections to the source and target primaries of a movement. It is not safe for
+// concurrent use.
 type Sessions struct {
 	Movement         *reshardv1.Movement
 	Sources, Targets []*client.Conn
@@ -50,9 +51,15 @@ func (s *Sessions) Close() {
 	}
 }
 
-// OpenSessions connects to all primaries of a movement, and also opens Second if compare is true. The caller must close the result.
-func OpenSessions(ctx context.Context, t *topo.Topo, login credentials.Login, m *reshardv1.Movement, compare bool) (_ *Sessions, err error) {
-	s := &Sessions{Movement: m, Sources: make([]*client.Conn, len(m.GetSources())), Targets: make([]*client.Conn, len(m.GetTargets()))}
+// OpenSessions connects to all primaries of a movement, and also opens Second if compare is true.
+// The caller must close the result.
+func OpenSessions(
+	ctx context.Context, t *topo.Topo, login credentials.Login, m *reshardv1.Movement, compare bool,
+) (_ *Sessions, err error) {
+	s := &Sessions{
+		Movement: m, Sources: make([]*client.Conn, len(m.GetSources())),
+		Targets: make([]*client.Conn, len(m.GetTargets())),
+	}
 	if s.sourcesOf, err = move.StreamsInto(m); err != nil {
 		return nil, err
 	}
@@ -71,7 +78,8 @@ func OpenSessions(ctx context.Context, t *topo.Topo, login credentials.Login, m 
 					return err
 				}
 				if side.conns[i], err = Dial(ctx, p.Tablet, login); err == nil {
-					_, err = side.conns[i].Exec(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED") // gap locks would block the streams
+					// Gap locks would block the streams.
+					_, err = side.conns[i].Exec(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
 				}
 				if err != nil {
 					return fmt.Errorf("connect to the primary of %s: %w", p.Path(), err)
@@ -106,7 +114,8 @@ func (s *Sessions) WaitCaughtUp(ctx context.Context) error {
 	return s.waitCaughtUpUsing(ctx, s.Sources)
 }
 
-// waitCaughtUpUsing is like WaitCaughtUp but reads the positions through the given source sessions, which ends their open transactions.
+// waitCaughtUpUsing is like WaitCaughtUp but reads the positions through the given source sessions,
+// which ends their open transactions.
 func (s *Sessions) waitCaughtUpUsing(ctx context.Context, from []*client.Conn) error {
 	positions := make([]gtid.Position, len(from))
 	var g errgroup.Group
@@ -127,7 +136,8 @@ func (s *Sessions) waitCaughtUpUsing(ctx context.Context, from []*client.Conn) e
 	return g.Wait()
 }
 
-// ParsePosition parses a GTID position of either flavor. It recognizes MySQL by the colon after the server UUID.
+// ParsePosition parses a GTID position of either flavor. It recognizes MySQL by the colon after the
+// server UUID.
 func ParsePosition(text string) (gtid.Position, error) {
 	flavorKind := gtid.MariaDB
 	if text == "" || strings.Contains(text, ":") {
@@ -137,7 +147,9 @@ func ParsePosition(text string) (gtid.Position, error) {
 }
 
 // WaitForStreams waits until the streams into a target reach the given source positions.
-func WaitForStreams(ctx context.Context, conn *client.Conn, m *reshardv1.Movement, sources []int, want []gtid.Position) error {
+func WaitForStreams(
+	ctx context.Context, conn *client.Conn, m *reshardv1.Movement, sources []int, want []gtid.Position,
+) error {
 	for _, source := range sources {
 		id := move.StreamID(m, source)
 		for {
@@ -158,7 +170,8 @@ func WaitForStreams(ctx context.Context, conn *client.Conn, m *reshardv1.Movemen
 			select {
 			case <-time.After(streamPollInterval):
 			case <-ctx.Done():
-				return fmt.Errorf("stream %s is at %.200q and has not reached %.200q: %w", id, at, want[source], ctx.Err())
+				return fmt.Errorf("stream %s is at %.200q and has not reached %.200q: %w",
+					id, at, want[source], ctx.Err())
 			}
 		}
 	}

@@ -14,10 +14,12 @@ import (
 
 // Row is a row encoded for writing to a target. The zero value means no row.
 type Row struct {
-	// text is a parenthesized VALUES tuple or a line of LOAD DATA input. key, shardKey and unique hold the literals of the key columns, the sharding columns and uniqueKeys.columns.
+	// text is a parenthesized VALUES tuple or a line of LOAD DATA input. key, shardKey and unique
+	// hold the literals of the key columns, the sharding columns and uniqueKeys.columns.
 	text                  string
 	key, shardKey, unique Key
-	// edit lists the changed columns if the row results from an update that can be written as an edit.
+	// edit lists the changed columns if the row results from an update that can be written as an
+	// edit.
 	edit edit
 }
 
@@ -45,8 +47,11 @@ func (r Row) Size() int {
 // WritableColumns returns the indexes of all columns that are not generated.
 func (t *Table) WritableColumns() []int { return t.writable }
 
-// buildRow encodes a row. literal appends the literal for the column at a given index in the table. edited is the column bitmap of the row's edit.
-func (t *Table) buildRow(buf []byte, edited uint64, literal func(dst []byte, n, at int) ([]byte, error)) (Row, []byte, error) {
+// buildRow encodes a row. literal appends the literal for the column at a given index in the table.
+// edited is the column bitmap of the row's edit.
+func (t *Table) buildRow(
+	buf []byte, edited uint64, literal func(dst []byte, n, at int) ([]byte, error),
+) (Row, []byte, error) {
 	var spans [8][2]int
 	tracked := t.trackedCount()
 	bounds := append(spans[:0], make([][2]int, tracked)...)
@@ -79,7 +84,8 @@ func (t *Table) buildRow(buf []byte, edited uint64, literal func(dst []byte, n, 
 	return out, buf, nil
 }
 
-// trackedCount returns how many literals a Row tracks individually. trackedColumn returns the column index of the kth one.
+// trackedCount returns how many literals a Row tracks individually. trackedColumn returns the
+// column index of the kth one.
 func (t *Table) trackedCount() int { return len(t.key) + len(t.shardKey) + len(t.secondary.columns) }
 
 func (t *Table) trackedColumn(k int) int {
@@ -95,10 +101,14 @@ func (t *Table) trackedColumn(k int) int {
 // newRow creates a row from its text and its tracked literals.
 func (t *Table) newRow(text string, literals Key) Row {
 	key, shardKey := len(t.key), len(t.key)+len(t.shardKey)
-	return Row{text: text, key: literals[:key:key], shardKey: literals[key:shardKey:shardKey], unique: literals[shardKey:len(literals):len(literals)]}
+	return Row{
+		text: text, key: literals[:key:key], shardKey: literals[key:shardKey:shardKey],
+		unique: literals[shardKey:len(literals):len(literals)],
+	}
 }
 
-// RowFromEvent encodes a row of a binlog event. The event must have full column metadata (see event.Table.Defined), and its columns must match the table.
+// RowFromEvent encodes a row of a binlog event. The event must have full column metadata (see
+// event.Table.Defined), and its columns must match the table.
 func (t *Table) RowFromEvent(r *event.Row) (Row, error) {
 	out, _, err := t.rowFromEvent(make([]byte, 0, rowBufferSize), r, 0)
 	return out, err
@@ -113,7 +123,8 @@ func (t *Table) rowFromEvent(buf []byte, r *event.Row, edited uint64) (Row, []by
 	}
 	return t.buildRow(buf, edited, func(dst []byte, _, at int) ([]byte, error) {
 		if !r.Has(at) {
-			return dst, fmt.Errorf("%w: column %s of %s is missing: binlog_row_image must be FULL", ErrRowMismatch, t.Columns[at].Name, t)
+			return dst, fmt.Errorf("%w: column %s of %s is missing: binlog_row_image must be FULL",
+				ErrRowMismatch, t.Columns[at].Name, t)
 		}
 		dst, err := r.AppendLiteral(dst, at)
 		if err != nil {
@@ -123,7 +134,8 @@ func (t *Table) rowFromEvent(buf []byte, r *event.Row, edited uint64) (Row, []by
 	})
 }
 
-// keysFromEvent extracts only the key, the sharding key and the unique key values from a binlog row. Batch.AddChange needs no more of a before image.
+// keysFromEvent extracts only the key, the sharding key and the unique key values from a binlog
+// row. Batch.AddChange needs no more of a before image.
 func (t *Table) keysFromEvent(r *event.Row) (Row, error) {
 	if r == nil {
 		return Row{}, nil
@@ -139,7 +151,8 @@ func (t *Table) keysFromEvent(r *event.Row) (Row, error) {
 			return t.newRow("()", literals[:len(t.key)+len(t.shardKey)]), nil
 		}
 		if !r.Has(at) {
-			return Row{}, fmt.Errorf("%w: column %s of %s is missing: binlog_row_image must be FULL", ErrRowMismatch, t.Columns[at].Name, t)
+			return Row{}, fmt.Errorf("%w: column %s of %s is missing: binlog_row_image must be FULL",
+				ErrRowMismatch, t.Columns[at].Name, t)
 		}
 		var err error
 		if buf, err = r.AppendLiteral(buf[:0], at); err != nil {
@@ -151,7 +164,8 @@ func (t *Table) keysFromEvent(r *event.Row) (Row, error) {
 }
 
 func (t *Table) columnCountError(r *event.Row) error {
-	return fmt.Errorf("%w: table %s has %d columns but the row event has %d: the table was altered", ErrRowMismatch, t, len(t.Columns), r.Len())
+	return fmt.Errorf("%w: table %s has %d columns but the row event has %d: the table was altered",
+		ErrRowMismatch, t, len(t.Columns), r.Len())
 }
 
 // keyBufferSize is the initial buffer size for a key.
@@ -160,9 +174,12 @@ const keyBufferSize = 64
 // rowBufferSize is the initial buffer size for a row.
 const rowBufferSize = 512
 
-// Batch holds the net effect of many changes to one table. It keeps only the final state of each row. A batch can therefore be written in any order, with multi-row statements, and again if the outcome of a write is unknown.
+// Batch holds the net effect of many changes to one table. It keeps only the final state of each
+// row. A batch can therefore be written in any order, with multi-row statements, and again if the
+// outcome of a write is unknown.
 //
-// The table must have a key (see Table.HasKey). Before the changes, the target must equal the source or a subset of it. Under that condition no unique key conflicts occur.
+// The table must have a key (see Table.HasKey). Before the changes, the target must equal the
+// source or a subset of it. Under that condition no unique key conflicts occur.
 type Batch struct {
 	// Interleaved is true if the target may hold rows from other sources between the copied rows.
 	Interleaved bool
@@ -178,7 +195,8 @@ type Batch struct {
 type rowState struct {
 	key    Key
 	latest Row
-	// existed is true if an earlier version of the row existed. That version must be deleted if latest is zero. shardKey and unique hold its values.
+	// existed is true if an earlier version of the row existed. That version must be deleted if
+	// latest is zero. shardKey and unique hold its values.
 	existed          bool
 	shardKey, unique Key
 	// inserted is true if the first change in the batch inserted the row.
@@ -229,7 +247,8 @@ func (b *Batch) AddChange(before, after Row) {
 	}
 }
 
-// AddCopied adds a row that was read from the source during the period that the batch's changes cover. If a change touched the same row, the change wins and r is discarded.
+// AddCopied adds a row that was read from the source during the period that the batch's changes
+// cover. If a change touched the same row, the change wins and r is discarded.
 func (b *Batch) AddCopied(r Row) {
 	if len(b.rows) > 0 {
 		if _, touched := b.rows[r.key.id()]; touched {
@@ -252,9 +271,13 @@ func (b *Batch) SplitCopied(n int) []*Batch {
 // CopiedRows returns the number of copied rows in the batch.
 func (b *Batch) CopiedRows() int { return len(b.copied) }
 
-// copiedInWriteOrder returns the copied rows in the order in which to write them. If the batch is Interleaved, every second row comes first.
+// copiedInWriteOrder returns the copied rows in the order in which to write them. If the batch is
+// Interleaved, every second row comes first.
 //
-// For sequential inserts InnoDB splits a full page right after the new row, and otherwise in the middle. Between the rows of another source, sequential splits leave pages almost empty permanently. A merge of two sources then needs 2.4 times their page count, compared with 1.5 times in this order. The order costs a few percent if there are no rows in between.
+// For sequential inserts InnoDB splits a full page right after the new row, and otherwise in the
+// middle. Between the rows of another source, sequential splits leave pages almost empty
+// permanently. A merge of two sources then needs 2.4 times their page count, compared with 1.5
+// times in this order. The order costs a few percent if there are no rows in between.
 func (b *Batch) copiedInWriteOrder() []string {
 	if !b.Interleaved {
 		return b.copied
@@ -268,9 +291,13 @@ func (b *Batch) copiedInWriteOrder() []string {
 	return out
 }
 
-// Statements returns the SQL that applies the batch. Deletes come first. The remaining rows are then written and replace any row that conflicts on a unique key, since such a row has also changed. Each statement is limited to about maxBytes.
+// Statements returns the SQL that applies the batch. Deletes come first. The remaining rows are
+// then written and replace any row that conflicts on a unique key, since such a row has also
+// changed. Each statement is limited to about maxBytes.
 //
-// In a MultiSource table, a change applies only while the target row still belongs to this source, and it never replaces another row. Those statements come with a ConditionalWrite: if they affect fewer rows than it lists, there was a conflict. UPDATEs and upserts also come with one.
+// In a MultiSource table, a change applies only while the target row still belongs to this source,
+// and it never replaces another row. Those statements come with a ConditionalWrite: if they affect
+// fewer rows than it lists, there was a conflict. UPDATEs and upserts also come with one.
 func (b *Batch) Statements(maxBytes int) iter.Seq2[string, *ConditionalWrite] {
 	var deleted []string
 	var live []*Row
@@ -278,7 +305,8 @@ func (b *Batch) Statements(maxBytes int) iter.Seq2[string, *ConditionalWrite] {
 	names := b.table.quotedKey()
 	multiSource := b.table.shardKey != nil
 	useInList := !multiSource && b.table.hasIntegerKey()
-	// Write adjacent rows together to save index traversals. For numeric keys this is numeric order.
+	// Write adjacent rows together to save index traversals. For numeric keys this is numeric
+	// order.
 	slices.SortFunc(b.order, func(a, b *rowState) int {
 		return cmp.Or(cmp.Compare(len(a.key[0]), len(b.key[0])), slices.Compare(a.key, b.key))
 	})
@@ -288,7 +316,8 @@ func (b *Batch) Statements(maxBytes int) iter.Seq2[string, *ConditionalWrite] {
 		case useInList:
 			deleted = append(deleted, s.key[0])
 		default:
-			deleted = append(deleted, b.table.rowCondition(names, s.key, s.shardKey[:min(len(s.shardKey), len(b.table.shardKey))]))
+			deleted = append(deleted,
+				b.table.rowCondition(names, s.key, s.shardKey[:min(len(s.shardKey), len(b.table.shardKey))]))
 		}
 		switch {
 		case s.latest.IsZero():
@@ -311,29 +340,41 @@ func (b *Batch) Statements(maxBytes int) iter.Seq2[string, *ConditionalWrite] {
 	}
 	return func(yield func(string, *ConditionalWrite) bool) {
 		plain := func(sql string, _, _ int) bool { return yield(sql, nil) }
-		_ = b.table.deletes(deleted, useInList, maxBytes, plain) && b.table.upserts(upserted, maxBytes, yield) && packStatements(b.table.InsertPrefix("REPLACE"), replaced, ", ", maxBytes, plain) &&
-			b.table.updates(edited, maxBytes, yield) && b.table.conditionalInserts(inserted, true, maxBytes, yield) && b.table.conditionalInserts(changed, false, maxBytes, yield)
+		_ = b.table.deletes(deleted, useInList, maxBytes, plain) && b.table.upserts(upserted, maxBytes, yield) &&
+			packStatements(b.table.InsertPrefix("REPLACE"), replaced, ", ", maxBytes, plain) &&
+			b.table.updates(edited, maxBytes, yield) && b.table.conditionalInserts(inserted, true, maxBytes, yield) &&
+			b.table.conditionalInserts(changed, false, maxBytes, yield)
 	}
 }
 
-// maxDeleteConditions limits the OR-ed row conditions in one DELETE. The server evaluates them in sequence for every row it finds: a row costs 30 µs with 200 conditions and 200 µs with 2,400. A lower limit gains little and adds round trips.
+// maxDeleteConditions limits the OR-ed row conditions in one DELETE. The server evaluates them in
+// sequence for every row it finds: a row costs 30 µs with 200 conditions and 200 µs with 2,400. A
+// lower limit gains little and adds round trips.
 const maxDeleteConditions = 200
 
-// deletes yields DELETE statements. deleted holds one condition per row or, if useInList is true, integer keys for an IN list, which is cheaper for the server.
-func (t *Table) deletes(deleted []string, useInList bool, maxBytes int, yield func(sql string, from, to int) bool) bool {
+// deletes yields DELETE statements. deleted holds one condition per row or, if useInList is true,
+// integer keys for an IN list, which is cheaper for the server.
+func (t *Table) deletes(
+	deleted []string, useInList bool, maxBytes int, yield func(sql string, from, to int) bool,
+) bool {
 	begin, separator, end, n := "DELETE FROM "+t.String()+" WHERE ", " OR ", "", maxDeleteConditions
 	if useInList {
 		begin, separator, end, n = begin+t.quotedKey()[0]+" IN (", ", ", ")", maxInListSize
 	}
 	for chunk := range slices.Chunk(deleted, n) {
-		if !packStatements(begin, chunk, separator, maxBytes, func(sql string, from, to int) bool { return yield(sql+end, from, to) }) {
+		if !packStatements(begin, chunk, separator, maxBytes, func(sql string, from, to int) bool {
+			return yield(sql+end, from, to)
+		}) {
 			return false
 		}
 	}
 	return true
 }
 
-// rowCondition returns the condition that matches a row by its key and sharding key. names are the quoted key columns. This is the form for which both MySQL and MariaDB use the index when many rows are listed. Strings that are equal only under their collation count as different keys, as they do for vindexes.
+// rowCondition returns the condition that matches a row by its key and sharding key. names are the
+// quoted key columns. This is the form for which both MySQL and MariaDB use the index when many
+// rows are listed. Strings that are equal only under their collation count as different keys, as
+// they do for vindexes.
 func (t *Table) rowCondition(names []string, key, shardKey Key) string {
 	var b strings.Builder
 	exactly := func(c *Column, name, literal string) {
@@ -359,7 +400,8 @@ func (t *Table) rowCondition(names []string, key, shardKey Key) string {
 	return b.String()
 }
 
-// InsertPrefix returns the start of a statement, up to and including VALUES. verb is INSERT or REPLACE.
+// InsertPrefix returns the start of a statement, up to and including VALUES. verb is INSERT or
+// REPLACE.
 func (t *Table) InsertPrefix(verb string) string {
 	var names []string
 	for _, at := range t.WritableColumns() {
@@ -368,8 +410,11 @@ func (t *Table) InsertPrefix(verb string) string {
 	return verb + " INTO " + t.String() + " (" + strings.Join(names, ", ") + ") VALUES "
 }
 
-// packStatements joins rows into statements of about maxBytes until yield returns false. Each statement contains rows[from:to].
-func packStatements(begin string, rows []string, separator string, maxBytes int, yield func(sql string, from, to int) bool) bool {
+// packStatements joins rows into statements of about maxBytes until yield returns false. Each
+// statement contains rows[from:to].
+func packStatements(
+	begin string, rows []string, separator string, maxBytes int, yield func(sql string, from, to int) bool,
+) bool {
 	for from := 0; from < len(rows); {
 		to, size := from+1, len(begin)+len(rows[from])
 		for to < len(rows) && size+len(separator)+len(rows[to]) <= maxBytes {

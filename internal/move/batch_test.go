@@ -9,9 +9,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 )
 
-// TestMultiSourceStatements checks that a change from a source applies only while the row still belongs to that source.
+// TestMultiSourceStatements checks that a change from a source applies only while the row still
+// belongs to that source.
 func TestMultiSourceStatements(t *testing.T) {
-	tbl, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}, {Name: "owner", Type: "int", Nullable: true}, {Name: "n", Type: "int"}}, []move.Index{index("PRIMARY", "id")})
+	tbl, err := move.NewTable("shop", "item", []move.Column{
+		{Name: "id", Type: "int"}, {Name: "owner", Type: "int", Nullable: true}, {Name: "n", Type: "int"},
+	}, []move.Index{index("PRIMARY", "id")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +56,8 @@ func TestMultiSourceStatements(t *testing.T) {
 			"REPLACE" + into + "(1, 7, 2), (3, 7, 1), (4, 7, 2), (8, 7, 1)",
 		}},
 		"several sources": {tbl.MultiSource([]string{"OWNER"}), []string{
-			"DELETE FROM `shop`.`item` WHERE `id` = 1 AND `owner` <=> 7 OR `id` = 2 AND `owner` <=> 7 OR `id` = 5 AND `owner` <=> 7 OR `id` = 6 AND `owner` <=> NULL",
+			"DELETE FROM `shop`.`item` WHERE `id` = 1 AND `owner` <=> 7 OR `id` = 2 AND `owner` <=> 7 OR `id` = 5 " +
+				"AND `owner` <=> 7 OR `id` = 6 AND `owner` <=> NULL",
 			"REPLACE" + into + "(8, 7, 1)",
 			"INSERT IGNORE" + into + "(3, 7, 1), (4, 7, 2)",
 			"INSERT IGNORE" + into + "(1, 7, 2)",
@@ -69,10 +73,12 @@ func TestMultiSourceStatements(t *testing.T) {
 	}
 }
 
-// TestConditionsPerStatementLimit checks that the number of conditions is bounded regardless of the size limit, because their cost is quadratic. It also checks that no row is omitted.
+// TestConditionsPerStatementLimit checks that the number of conditions is bounded regardless of the
+// size limit, because their cost is quadratic. It also checks that no row is omitted.
 func TestConditionsPerStatementLimit(t *testing.T) {
 	const n = 1234
-	tbl, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}, {Name: "owner", Type: "int"}}, []move.Index{index("PRIMARY", "id")})
+	tbl, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}, {Name: "owner", Type: "int"}},
+		[]move.Index{index("PRIMARY", "id")})
 	if err != nil {
 		t.Fatal(err)
 	}

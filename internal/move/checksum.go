@@ -11,21 +11,28 @@ import (
 // Fold is the method by which the server reduces the hexadecimal hash of a row to 64 bits.
 type Fold uint8
 
-// Fold methods. Converting hex digits to a number costs the server as much as reading the row. FoldBytes and FoldCRC avoid the conversion.
+// Fold methods. Converting hex digits to a number costs the server as much as reading the row.
+// FoldBytes and FoldCRC avoid the conversion.
 const (
 	// FoldNumber converts the first 16 digits to a number. All servers support it.
 	FoldNumber Fold = iota
 	// FoldBytes gives the same result as FoldNumber. It requires flavor.BitwiseBytes.
 	FoldBytes
-	// FoldCRC combines the CRC-32 and CRC-32C of all digits, which gives a different result. It requires flavor.CRC32C.
+	// FoldCRC combines the CRC-32 and CRC-32C of all digits, which gives a different result. It
+	// requires flavor.CRC32C.
 	FoldCRC
 )
 
-// ChecksumSQL returns a query for the row count and an order-independent checksum of a range. The result is one row with both as decimal numbers, followed by the result of check, if any. Checksums combine by XOR, so tables that are sharded differently can be compared. A table without a key can contain duplicate rows, so its row digests are added instead.
+// ChecksumSQL returns a query for the row count and an order-independent checksum of a range. The
+// result is one row with both as decimal numbers, followed by the result of check, if any.
+// Checksums combine by XOR, so tables that are sharded differently can be compared. A table without
+// a key can contain duplicate rows, so its row digests are added instead.
 func (t *Table) ChecksumSQL(r Range, fold Fold, check KeyRangeCheck) string {
 	digest := t.digestExpr()
 	if fold == FoldCRC {
-		// The user variable avoids hashing twice. Servers do not guarantee that it is set before it is read. If it were not, either equal chunks would appear different and be compared row by row, or only the first 32 bits would be effective.
+		// The user variable avoids hashing twice. Servers do not guarantee that it is set before it
+		// is read. If it were not, either equal chunks would appear different and be compared row
+		// by row, or only the first 32 bits would be effective.
 		digest = "CRC32(@row_hash := " + t.hashExpr() + ") << 32 | CRC32C(@row_hash)"
 	}
 	total := "BIT_XOR(" + digest + ")"
@@ -50,7 +57,9 @@ func (t *Table) RowDigestsSQL(r Range) string {
 // RowDigestsAtSQL is like RowDigestsSQL for the given keys. At least one key is required.
 func (t *Table) RowDigestsAtSQL(at ...Key) string { return t.RowDigestsSQL(Range{}) + t.whereKeys(at) }
 
-// WithoutFractions returns a copy of t for comparison with a server that prints the JSON number 1.0 as 1. Its digests omit every ".0" before a comma, a closing bracket or the end of the document. This includes JSON strings, which such a server cannot treat separately.
+// WithoutFractions returns a copy of t for comparison with a server that prints the JSON number 1.0
+// as 1. Its digests omit every ".0" before a comma, a closing bracket or the end of the document.
+// This includes JSON strings, which such a server cannot treat separately.
 func (t *Table) WithoutFractions() *Table {
 	out := *t
 	out.Columns = slices.Clone(t.Columns)
@@ -68,7 +77,9 @@ func leading64BitsExpr(hex string) string {
 	return "CAST(CONV(LEFT(" + hex + ", 16), 16, 10) AS UNSIGNED)"
 }
 
-// hashExpr returns an expression for the hexadecimal SHA-256 of a row. All servers have SHA2 (MySQL 9.6 removed MD5), and it is cheaper than two CRC-32 passes over the row. Generated columns are omitted, because each server computes them.
+// hashExpr returns an expression for the hexadecimal SHA-256 of a row. All servers have SHA2 (MySQL
+// 9.6 removed MD5), and it is cheaper than two CRC-32 passes over the row. Generated columns are
+// omitted, because each server computes them.
 func (t *Table) hashExpr() string {
 	var values, lengths, nullFlags []string
 	// Casting to binary copies each value, so do it only if character sets are mixed.
@@ -93,7 +104,8 @@ func (t *Table) hashExpr() string {
 			values = append(values, "CAST("+value.Ident(c.Name)+" AS UNSIGNED)")
 		}
 	}
-	// Strings can contain the separator, so include their lengths. One length is implied by the others.
+	// Strings can contain the separator, so include their lengths. One length is implied by the
+	// others.
 	values = append(values, lengths[min(1, len(lengths)):]...)
 	// CONCAT_WS skips NULLs, so record which columns are NULL.
 	if len(nullFlags) > 0 {
@@ -102,7 +114,8 @@ func (t *Table) hashExpr() string {
 	return "SHA2(CONCAT_WS(" + separator + ", " + strings.Join(values, ", ") + "), 256)"
 }
 
-// comparableExpr returns an expression that is equal only for equal values (but see WithoutFractions). allUTF8 means that all strings use the session's character set.
+// comparableExpr returns an expression that is equal only for equal values (but see
+// WithoutFractions). allUTF8 means that all strings use the session's character set.
 func (c *Column) comparableExpr(allUTF8 bool) string {
 	if c.isLOB() {
 		return "SHA2(" + c.stringExpr(allUTF8) + ", 256)"

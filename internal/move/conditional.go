@@ -8,7 +8,10 @@ import (
 
 // ConditionalWrite lists the rows of a statement that may fail to write some of them.
 //
-// In a MultiSource table, a row is written only if no other row conflicts with it. The conflicting row may be older or newer, which is unknown until all source streams have caught up. In other tables, these are rows that an UPDATE expects to find or that an upsert expects not to conflict. See FallbackSQL.
+// In a MultiSource table, a row is written only if no other row conflicts with it. The conflicting
+// row may be older or newer, which is unknown until all source streams have caught up. In other
+// tables, these are rows that an UPDATE expects to find or that an upsert expects not to conflict.
+// See FallbackSQL.
 type ConditionalWrite struct {
 	table *Table
 	rows  []Row
@@ -18,8 +21,11 @@ type ConditionalWrite struct {
 	attempted []*Row
 }
 
-// conditionalInserts yields INSERT IGNORE statements, which leave existing rows unchanged. It limits the rows per statement to keep SelectWrittenSQL cheap (see maxDeleteConditions).
-func (t *Table) conditionalInserts(all []Row, inserted bool, maxBytes int, yield func(string, *ConditionalWrite) bool) bool {
+// conditionalInserts yields INSERT IGNORE statements, which leave existing rows unchanged. It
+// limits the rows per statement to keep SelectWrittenSQL cheap (see maxDeleteConditions).
+func (t *Table) conditionalInserts(
+	all []Row, inserted bool, maxBytes int, yield func(string, *ConditionalWrite) bool,
+) bool {
 	for rows := range slices.Chunk(all, maxInListSize) {
 		texts := make([]string, len(rows))
 		for i, r := range rows {
@@ -38,7 +44,8 @@ func (t *Table) conditionalInserts(all []Row, inserted bool, maxBytes int, yield
 // Rows returns the number of rows that the statement should affect.
 func (c *ConditionalWrite) Rows() int { return len(c.rows) + len(c.attempted) }
 
-// SelectWrittenSQL returns a query for those rows that exist on the target and belong to this source. Pass its result to Rejected.
+// SelectWrittenSQL returns a query for those rows that exist on the target and belong to this
+// source. Pass its result to Rejected.
 func (c *ConditionalWrite) SelectWrittenSQL() string {
 	names, conditions := c.table.quotedKey(), make([]string, len(c.rows))
 	for i, r := range c.rows {
@@ -58,7 +65,8 @@ func (c *ConditionalWrite) Rejected(written iter.Seq[[][]byte]) *ConditionalWrit
 	return &out
 }
 
-// OverwriteSQL returns statements that let newly inserted rows replace existing rows with the same key. Usually such a row has moved from another source whose delete has not arrived yet.
+// OverwriteSQL returns statements that let newly inserted rows replace existing rows with the same
+// key. Usually such a row has moved from another source whose delete has not arrived yet.
 func (c *ConditionalWrite) OverwriteSQL(maxBytes int) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		if !c.inserted {
@@ -75,7 +83,9 @@ func (c *ConditionalWrite) OverwriteSQL(maxBytes int) iter.Seq[string] {
 				return
 			}
 		}
-		packStatements(c.table.InsertPrefix("INSERT IGNORE"), texts, ", ", maxBytes, func(sql string, _, _ int) bool { return yield(sql) })
+		packStatements(c.table.InsertPrefix("INSERT IGNORE"), texts, ", ", maxBytes, func(sql string, _, _ int) bool {
+			return yield(sql)
+		})
 	}
 }
 
@@ -88,7 +98,8 @@ func (c *ConditionalWrite) ConflictKeys() []ConflictKey {
 	return out
 }
 
-// RecopySQL returns statements that delete the given keys and then insert rows. Run them in one transaction. verb is INSERT, which fails on a duplicate key, or INSERT IGNORE.
+// RecopySQL returns statements that delete the given keys and then insert rows. Run them in one
+// transaction. verb is INSERT, which fails on a duplicate key, or INSERT IGNORE.
 func (t *Table) RecopySQL(verb string, keys []Key, rows []Row, maxBytes int) iter.Seq[string] {
 	names, conditions, texts := t.quotedKey(), make([]string, len(keys)), make([]string, len(rows))
 	for i, p := range keys {
@@ -99,6 +110,7 @@ func (t *Table) RecopySQL(verb string, keys []Key, rows []Row, maxBytes int) ite
 	}
 	return func(yield func(string) bool) {
 		plain := func(sql string, _, _ int) bool { return yield(sql) }
-		_ = t.deletes(conditions, false, maxBytes, plain) && packStatements(t.InsertPrefix(verb), texts, ", ", maxBytes, plain)
+		_ = t.deletes(conditions, false, maxBytes, plain) && packStatements(t.InsertPrefix(verb), texts, ", ",
+			maxBytes, plain)
 	}
 }

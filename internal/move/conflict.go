@@ -10,7 +10,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// ConflictKey identifies a target row that received conflicting changes from several source streams. The row must be read again from the sources after writes have stopped and all streams have caught up. Rows that matched in a diff and have had no conflict since are then known to be correct.
+// ConflictKey identifies a target row that received conflicting changes from several source
+// streams. The row must be read again from the sources after writes have stopped and all streams
+// have caught up. Rows that matched in a diff and have had no conflict since are then known to be
+// correct.
 type ConflictKey struct {
 	Table string
 	Key   Key
@@ -19,10 +22,13 @@ type ConflictKey struct {
 }
 
 const (
-	// ConflictTable is the table in which a target stores the conflict keys of each incoming stream. It has one row per key, however often that key conflicted.
+	// ConflictTable is the table in which a target stores the conflict keys of each incoming
+	// stream. It has one row per key, however often that key conflicted.
 	ConflictTable = "_pelorus.conflict_key"
-	// ConflictTableDefinition lists the columns and keys of ConflictTable. id is the SHA-256 of the encoded conflict key. old marks conflicts that predate the running diff.
-	ConflictTableDefinition = "stream varbinary(190) NOT NULL, id binary(32) NOT NULL, old tinyint NOT NULL DEFAULT 0, what longblob NOT NULL, PRIMARY KEY (stream, id)"
+	// ConflictTableDefinition lists the columns and keys of ConflictTable. id is the SHA-256 of the
+	// encoded conflict key. old marks conflicts that predate the running diff.
+	ConflictTableDefinition = "stream varbinary(190) NOT NULL, id binary(32) NOT NULL, old tinyint NOT NULL DEFAULT " +
+		"0, what longblob NOT NULL, PRIMARY KEY (stream, id)"
 	// conflictsPerStatement limits how many conflict keys one statement modifies.
 	conflictsPerStatement = 10_000
 )
@@ -33,7 +39,8 @@ type storedConflict struct {
 	Key   Key    `json:"at"`
 }
 
-// AddConflictsSQL returns statements of up to about maxBytes that record conflict keys for a stream. Run them in the transaction that hit the conflicts.
+// AddConflictsSQL returns statements of up to about maxBytes that record conflict keys for a
+// stream. Run them in the transaction that hit the conflicts.
 func AddConflictsSQL(stream string, conflicts []ConflictKey, maxBytes int) (iter.Seq[string], error) {
 	rows := make([]string, len(conflicts))
 	for i, d := range conflicts {
@@ -42,14 +49,17 @@ func AddConflictsSQL(stream string, conflicts []ConflictKey, maxBytes int) (iter
 			return nil, fmt.Errorf("encode conflict key: %w", err)
 		}
 		id := sha256.Sum256(encoded)
-		rows[i] = "(" + value.String(stream) + ", " + string(value.AppendBinary(nil, id[:])) + ", " + value.String(string(encoded)) + ")"
+		rows[i] = "(" + value.String(stream) + ", " + string(value.AppendBinary(nil, id[:])) + ", " +
+			value.String(string(encoded)) + ")"
 	}
 	return func(yield func(string) bool) {
-		packStatements("REPLACE INTO "+ConflictTable+" (stream, id, what) VALUES ", rows, ", ", maxBytes, func(sql string, _, _ int) bool { return yield(sql) })
+		packStatements("REPLACE INTO "+ConflictTable+" (stream, id, what) VALUES ", rows, ", ",
+			maxBytes, func(sql string, _, _ int) bool { return yield(sql) })
 	}, nil
 }
 
-// ConflictRange selects the conflict keys of a stream whose IDs are in (After, Upto]. A nil bound is open.
+// ConflictRange selects the conflict keys of a stream whose IDs are in (After, Upto]. A nil bound
+// is open.
 type ConflictRange struct {
 	Stream      string
 	After, Upto []byte
@@ -66,9 +76,11 @@ func (r ConflictRange) where() string {
 	return out
 }
 
-// NextBoundSQL returns a query for the last ID of the next conflictsPerStatement keys. It finds no row if fewer remain.
+// NextBoundSQL returns a query for the last ID of the next conflictsPerStatement keys. It finds no
+// row if fewer remain.
 func (r ConflictRange) NextBoundSQL() string {
-	return "SELECT id FROM " + ConflictTable + r.where() + " ORDER BY id LIMIT 1 OFFSET " + strconv.Itoa(conflictsPerStatement-1)
+	return "SELECT id FROM " + ConflictTable + r.where() + " ORDER BY id LIMIT 1 OFFSET " +
+		strconv.Itoa(conflictsPerStatement-1)
 }
 
 // MarkOldSQL returns a statement that marks the conflict keys in the range as old.
@@ -81,12 +93,15 @@ func (r ConflictRange) DeleteOldSQL() string {
 	return "DELETE FROM " + ConflictTable + r.where() + " AND old = 1"
 }
 
-// DropConflictsSQL returns a statement that deletes a limited number of a stream's conflict keys. Repeat it until it affects no rows.
+// DropConflictsSQL returns a statement that deletes a limited number of a stream's conflict keys.
+// Repeat it until it affects no rows.
 func DropConflictsSQL(stream string) string {
-	return "DELETE FROM " + ConflictTable + " WHERE stream = " + value.String(stream) + " LIMIT " + strconv.Itoa(conflictsPerStatement)
+	return "DELETE FROM " + ConflictTable + " WHERE stream = " + value.String(stream) + " LIMIT " +
+		strconv.Itoa(conflictsPerStatement)
 }
 
-// ReadConflictsSQL returns a query for the n conflict keys that follow after, or the first n if after is nil. Decode the rows with ParseConflictKey.
+// ReadConflictsSQL returns a query for the n conflict keys that follow after, or the first n if
+// after is nil. Decode the rows with ParseConflictKey.
 func ReadConflictsSQL(stream string, after *ConflictKey, n int) string {
 	r := ConflictRange{Stream: stream}
 	if after != nil {
@@ -107,7 +122,8 @@ func ParseConflictKey(row [][]byte) (ConflictKey, error) {
 	return ConflictKey{Table: n.Table, Key: n.Key, id: row[0]}, nil
 }
 
-// ResolveConflictsSQL returns a statement that deletes the given conflict keys if they are still marked old. Unmarked keys have conflicted again.
+// ResolveConflictsSQL returns a statement that deletes the given conflict keys if they are still
+// marked old. Unmarked keys have conflicted again.
 func ResolveConflictsSQL(stream string, conflicts []ConflictKey) string {
 	ids := make([]byte, 0, 70*len(conflicts))
 	for i, d := range conflicts {
@@ -116,7 +132,8 @@ func ResolveConflictsSQL(stream string, conflicts []ConflictKey) string {
 		}
 		ids = value.AppendBinary(ids, d.id)
 	}
-	return "DELETE FROM " + ConflictTable + " WHERE stream = " + value.String(stream) + " AND old = 1 AND id IN (" + string(ids) + ")"
+	return "DELETE FROM " + ConflictTable + " WHERE stream = " + value.String(stream) + " AND old = 1 AND id IN (" +
+		string(ids) + ")"
 }
 
 // MarshalJSON encodes each byte as one character, because the literals can be in any character set.

@@ -9,20 +9,26 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// loadableClasses lists the column classes for which LOAD DATA accepts the bytes that SELECT returns. It would treat the numeric form of ENUM, SET and BIT as a string, and JSON and geometry values need conversion.
+// loadableClasses lists the column classes for which LOAD DATA accepts the bytes that SELECT
+// returns. It would treat the numeric form of ENUM, SET and BIT as a string, and JSON and geometry
+// values need conversion.
 var loadableClasses = []typeClass{classNumber, classFloat, classText, classBinary, classQuoted}
 
-// temporalTypes lists the quoted types that LOAD DATA parses as text. For MariaDB's UUID and INET types it treats the input as the stored bytes.
+// temporalTypes lists the quoted types that LOAD DATA parses as text. For MariaDB's UUID and INET
+// types it treats the input as the stored bytes.
 var temporalTypes = []string{"date", "time", "datetime", "timestamp"}
 
-// loadableCharsets lists the character sets that LOAD DATA ... CHARACTER SET binary leaves unchanged.
+// loadableCharsets lists the character sets that LOAD DATA ... CHARACTER SET binary leaves
+// unchanged.
 var loadableCharsets = []string{"", "utf8mb4", "utf8mb3", "latin1", "ascii", "binary"}
 
-// WithLoadData returns a copy of t whose copied rows are written with LOAD DATA, which is cheaper for the server than INSERT. It returns t if a column does not support this.
+// WithLoadData returns a copy of t whose copied rows are written with LOAD DATA, which is cheaper
+// for the server than INSERT. It returns t if a column does not support this.
 func (t *Table) WithLoadData() *Table {
 	for _, at := range t.writable {
 		c := &t.Columns[at]
-		if !slices.Contains(loadableClasses, c.class()) || !slices.Contains(loadableCharsets, c.Charset) || c.class() == classQuoted && !slices.Contains(temporalTypes, c.baseType()) {
+		if !slices.Contains(loadableClasses, c.class()) || !slices.Contains(loadableCharsets, c.Charset) ||
+			c.class() == classQuoted && !slices.Contains(temporalTypes, c.baseType()) {
 			return t
 		}
 	}
@@ -57,7 +63,8 @@ func appendField(dst, v []byte) []byte {
 		return append(dst, `\N`...)
 	}
 	// Most values need no escaping. Three IndexByte calls detect that faster than one IndexAny.
-	if bytes.IndexByte(v, escapedBytes[0]) < 0 && bytes.IndexByte(v, escapedBytes[1]) < 0 && bytes.IndexByte(v, escapedBytes[2]) < 0 {
+	if bytes.IndexByte(v, escapedBytes[0]) < 0 && bytes.IndexByte(v, escapedBytes[1]) < 0 &&
+		bytes.IndexByte(v, escapedBytes[2]) < 0 {
 		return append(dst, v...)
 	}
 	for len(v) > 0 {
@@ -79,7 +86,8 @@ func appendField(dst, v []byte) []byte {
 	return append(dst, v...)
 }
 
-// LoadData returns the LOAD DATA statement for the batch's copied rows, and its input. ok is false if there are none or Statements includes them.
+// LoadData returns the LOAD DATA statement for the batch's copied rows, and its input. ok is false
+// if there are none or Statements includes them.
 func (b *Batch) LoadData() (statement string, rows io.Reader, ok bool) {
 	if !b.table.useLoadData || len(b.copied) == 0 {
 		return "", nil, false
@@ -88,7 +96,8 @@ func (b *Batch) LoadData() (statement string, rows io.Reader, ok bool) {
 	for i, at := range b.table.writable {
 		names[i] = value.Ident(b.table.Columns[at].Name)
 	}
-	return "LOAD DATA LOCAL INFILE 'rows' REPLACE INTO TABLE " + b.table.String() + ` CHARACTER SET binary FIELDS TERMINATED BY '\t' ESCAPED BY '\\' LINES TERMINATED BY '\n' (` +
+	return "LOAD DATA LOCAL INFILE 'rows' REPLACE INTO TABLE " + b.table.String() +
+		` CHARACTER SET binary FIELDS TERMINATED BY '\t' ESCAPED BY '\\' LINES TERMINATED BY '\n' (` +
 		strings.Join(names, ", ") + ")", &lineReader{list: b.copiedInWriteOrder()}, true
 }
 

@@ -8,21 +8,31 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 )
 
-// TestLoadData checks that copied rows use LOAD DATA if the column types allow it, and that changes still use statements.
+// TestLoadData checks that copied rows use LOAD DATA if the column types allow it, and that changes
+// still use statements.
 func TestLoadData(t *testing.T) {
-	columns := []move.Column{{Name: "id", Type: "int"}, {Name: "t", Type: "text", Charset: "utf8mb4", Nullable: true}, {Name: "g", Type: "int", Generated: true}}
+	columns := []move.Column{
+		{Name: "id", Type: "int"}, {Name: "t", Type: "text", Charset: "utf8mb4", Nullable: true},
+		{Name: "g", Type: "int", Generated: true},
+	}
 	tbl, err := move.NewTable("shop", "item", columns, []move.Index{index("PRIMARY", "id")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	loadable := tbl.WithLoadData()
 	b, r := loadable.NewBatch(), loadable.NewRowEncoder()
-	b.AddChange(tbl.RowFromText([][]byte{[]byte("2"), []byte("old")}), tbl.RowFromText([][]byte{[]byte("2"), []byte("new")}))
-	for _, row := range [][][]byte{{[]byte("1"), []byte("a\tb\nc\\N\x00")}, {[]byte("2"), []byte("old")}, {[]byte("3"), nil}, {[]byte("4"), []byte("")}} {
+	b.AddChange(tbl.RowFromText([][]byte{[]byte("2"), []byte("old")}),
+		tbl.RowFromText([][]byte{[]byte("2"), []byte("new")}))
+	for _, row := range [][][]byte{
+		{[]byte("1"), []byte("a\tb\nc\\N\x00")}, {[]byte("2"), []byte("old")}, {[]byte("3"), nil},
+		{[]byte("4"), []byte("")},
+	} {
 		b.AddCopied(r.Encode(row))
 	}
 	statement, rows, ok := b.LoadData()
-	if !ok || statement != "LOAD DATA LOCAL INFILE 'rows' REPLACE INTO TABLE `shop`.`item` CHARACTER SET binary FIELDS TERMINATED BY '\\t' ESCAPED BY '\\\\' LINES TERMINATED BY '\\n' (`id`, `t`)" {
+	if !ok ||
+		statement != "LOAD DATA LOCAL INFILE 'rows' REPLACE INTO TABLE `shop`.`item` CHARACTER SET binary FIELDS "+
+			"TERMINATED BY '\\t' ESCAPED BY '\\\\' LINES TERMINATED BY '\\n' (`id`, `t`)" {
 		t.Errorf("%s (%v)", statement, ok)
 	}
 	text, err := io.ReadAll(iotest.OneByteReader(rows))
@@ -35,7 +45,8 @@ func TestLoadData(t *testing.T) {
 		}
 	}
 	columns[1].Type = "json"
-	if tbl, err = move.NewTable("shop", "item", columns, []move.Index{index("PRIMARY", "id")}); err != nil || tbl.WithLoadData() != tbl {
+	if tbl, err = move.NewTable("shop", "item", columns, []move.Index{index("PRIMARY", "id")}); err != nil ||
+		tbl.WithLoadData() != tbl {
 		t.Errorf("a table with a JSON column uses LOAD DATA (%v)", err)
 	}
 }

@@ -12,8 +12,10 @@ func TestMentions(t *testing.T) {
 		text string
 		want bool
 	}{
-		{"ALTER TABLE item ADD x INT", true}, {"alter table `Item` add x int", true}, {"DROP TABLE shop.item", true}, {"TRUNCATE item", true}, {"item", true},
-		{"ALTER TABLE items ADD x INT", false}, {"CREATE TABLE my_item (item_id INT)", false}, {"CREATE TABLE items (item INT)", true}, {"", false}, {"CREATE TABLE éitem (a INT)", false},
+		{"ALTER TABLE item ADD x INT", true}, {"alter table `Item` add x int", true}, {"DROP TABLE shop.item", true},
+		{"TRUNCATE item", true}, {"item", true},
+		{"ALTER TABLE items ADD x INT", false}, {"CREATE TABLE my_item (item_id INT)", false},
+		{"CREATE TABLE items (item INT)", true}, {"", false}, {"CREATE TABLE éitem (a INT)", false},
 	} {
 		if got := move.Mentions(c.text, "item"); got != c.want {
 			t.Errorf("%q: %v", c.text, got)

@@ -13,7 +13,8 @@ import (
 
 // StreamID returns the ID under which the targets store the stream from one source of a movement.
 func StreamID(m *reshardv1.Movement, source int) string {
-	return m.GetWorkflow() + "#" + strconv.FormatUint(uint64(m.GetGeneration()), 10) + "/" + m.GetSources()[source].GetShard()
+	return m.GetWorkflow() + "#" + strconv.FormatUint(uint64(m.GetGeneration()), 10) + "/" +
+		m.GetSources()[source].GetShard()
 }
 
 // ParseStreamID parses a stream ID. ok is false if id is malformed.
@@ -24,7 +25,9 @@ func ParseStreamID(id string) (workflow string, generation uint32, ok bool) {
 	return workflow, uint32(n), found && hasShard && err == nil
 }
 
-// TargetsOf returns the indexes of the targets that receive rows from a source. These are the targets whose key ranges overlap the source's. All targets are included if this source supplies the tables that every target holds in full, or if they are in another keyspace.
+// TargetsOf returns the indexes of the targets that receive rows from a source. These are the
+// targets whose key ranges overlap the source's. All targets are included if this source supplies
+// the tables that every target holds in full, or if they are in another keyspace.
 func TargetsOf(m *reshardv1.Movement, source int) ([]int, error) {
 	from := m.GetSources()[source]
 	sourceRange, err := vindex.ParseShardName(from.GetShard())
@@ -48,7 +51,8 @@ func TargetsOf(m *reshardv1.Movement, source int) ([]int, error) {
 	return out, nil
 }
 
-// StreamsInto returns, for each target of a movement, the indexes of the sources that stream into it.
+// StreamsInto returns, for each target of a movement, the indexes of the sources that stream into
+// it.
 func StreamsInto(m *reshardv1.Movement) ([][]int, error) {
 	out := make([][]int, len(m.GetTargets()))
 	for source := range m.GetSources() {
@@ -63,23 +67,30 @@ func StreamsInto(m *reshardv1.Movement) ([][]int, error) {
 	return out, nil
 }
 
-// StagingTablePrefix is the name prefix of the tables that hold the source rows of a materialized query.
+// StagingTablePrefix is the name prefix of the tables that hold the source rows of a materialized
+// query.
 const StagingTablePrefix = "_rows_of_"
 
-// AcrossKeyspaces reports whether a movement's target is another keyspace. In that case both source and target shards serve, and writes are blocked per table.
+// AcrossKeyspaces reports whether a movement's target is another keyspace. In that case both source
+// and target shards serve, and writes are blocked per table.
 func AcrossKeyspaces(m *reshardv1.Movement) bool {
-	return len(m.GetSources()) > 0 && len(m.GetTargets()) > 0 && m.GetSources()[0].GetKeyspace() != m.GetTargets()[0].GetKeyspace()
+	return len(m.GetSources()) > 0 && len(m.GetTargets()) > 0 &&
+		m.GetSources()[0].GetKeyspace() != m.GetTargets()[0].GetKeyspace()
 }
 
-// IsReshardTarget reports whether a shard is non-serving and receives rows from other shards of its keyspace.
+// IsReshardTarget reports whether a shard is non-serving and receives rows from other shards of its
+// keyspace.
 func IsReshardTarget(list []*reshardv1.Movement, keyspace, shard string) bool {
 	return slices.ContainsFunc(list, func(m *reshardv1.Movement) bool {
 		return !AcrossKeyspaces(m) && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING &&
-			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool { return e.GetKeyspace() == keyspace && e.GetShard() == shard })
+			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
+				return e.GetKeyspace() == keyspace && e.GetShard() == shard
+			})
 	})
 }
 
-// Conflict names the object that prevents two movements from running concurrently, or returns "". Movements that only read the same table do not conflict.
+// Conflict names the object that prevents two movements from running concurrently, or returns "".
+// Movements that only read the same table do not conflict.
 func Conflict(a, b *reshardv1.Movement) string {
 	if !AcrossKeyspaces(a) || !AcrossKeyspaces(b) {
 		if e := commonShard(a, b); e != nil {
@@ -109,12 +120,15 @@ func commonShard(a, b *reshardv1.Movement) *reshardv1.MovementEnd {
 	return nil
 }
 
-// HasPriorityOver reports whether the copy of b must wait for a. It must if a is running, has a higher priority and uses one of the same shards.
+// HasPriorityOver reports whether the copy of b must wait for a. It must if a is running, has a
+// higher priority and uses one of the same shards.
 func HasPriorityOver(a, b *reshardv1.Movement) bool {
-	return a.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING && a.GetPriority() > b.GetPriority() && commonShard(a, b) != nil
+	return a.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING && a.GetPriority() > b.GetPriority() &&
+		commonShard(a, b) != nil
 }
 
-// tablesOf returns the tables that a movement modifies and those that it only reads, as KEYSPACE.TABLE.
+// tablesOf returns the tables that a movement modifies and those that it only reads, as
+// KEYSPACE.TABLE.
 func tablesOf(m *reshardv1.Movement) (writes, reads []string) {
 	for _, t := range m.GetTables() {
 		from := m.GetSources()[0].GetKeyspace() + "." + t.GetName()
@@ -127,15 +141,18 @@ func tablesOf(m *reshardv1.Movement) (writes, reads []string) {
 	return writes, reads
 }
 
-// RequiresWriteBlock reports whether a table on a shard must reject writes because another keyspace now serves it.
+// RequiresWriteBlock reports whether a table on a shard must reject writes because another keyspace
+// now serves it.
 func RequiresWriteBlock(list []*reshardv1.Movement, keyspace, shard, database, table string) bool {
 	return slices.ContainsFunc(list, func(m *reshardv1.Movement) bool {
 		if slices.ContainsFunc(m.GetPendingCleanups(), func(d *reshardv1.PendingCleanup) bool {
-			return d.GetKeyspace() == keyspace && d.GetShard() == shard && d.GetDatabase() == database && slices.Contains(d.GetDrop(), table)
+			return d.GetKeyspace() == keyspace && d.GetShard() == shard && d.GetDatabase() == database &&
+				slices.Contains(d.GetDrop(), table)
 		}) {
 			return true // the table is about to be dropped
 		}
-		return AcrossKeyspaces(m) && m.GetGeneration() > 1 && m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING &&
+		return AcrossKeyspaces(m) && m.GetGeneration() > 1 &&
+			m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING &&
 			slices.ContainsFunc(m.GetTargets(), func(e *reshardv1.MovementEnd) bool {
 				return e.GetKeyspace() == keyspace && e.GetShard() == shard && e.GetDatabase() == database
 			}) && slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetName() == table })
@@ -152,7 +169,8 @@ func Reverse(m *reshardv1.Movement) {
 	}
 }
 
-// RecordedIndexes returns the index definitions that the movement record stores for the given target tables, by table name. unknown lists the tables for which it stores none.
+// RecordedIndexes returns the index definitions that the movement record stores for the given
+// target tables, by table name. unknown lists the tables for which it stores none.
 func RecordedIndexes(m *reshardv1.Movement, tables []string) (keys map[string]string, unknown []string) {
 	keys = map[string]string{}
 	for _, t := range m.GetTables() {

@@ -9,7 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestConflict checks that only one workflow at a time can move a set of rows, while many can copy them.
+// TestConflict checks that only one workflow at a time can move a set of rows, while many can copy
+// them.
 func TestConflict(t *testing.T) {
 	end := func(keyspace, shard string) []*reshardv1.MovementEnd {
 		return []*reshardv1.MovementEnd{{Keyspace: &keyspace, Shard: &shard}}
@@ -21,16 +22,21 @@ func TestConflict(t *testing.T) {
 		}
 		return out
 	}
-	split, other := movement(end("shop", "-"), end("shop", "-80"), "item", ""), movement(end("shop", "80-c0"), end("shop", "80-"), "item", "")
-	in, in2 := movement(end("main", "0"), end("shop", "-"), "item", ""), movement(end("main", "0"), end("shop", "-"), "order", "")
-	view, view2 := movement(end("shop", "-"), end("main", "0"), "item", "a"), movement(end("shop", "-"), end("main", "0"), "item", "b")
+	split, other := movement(end("shop", "-"), end("shop", "-80"), "item", ""),
+		movement(end("shop", "80-c0"), end("shop", "80-"), "item", "")
+	in, in2 := movement(end("main", "0"), end("shop", "-"), "item", ""),
+		movement(end("main", "0"), end("shop", "-"), "order", "")
+	view, view2 := movement(end("shop", "-"), end("main", "0"), "item", "a"),
+		movement(end("shop", "-"), end("main", "0"), "item", "b")
 	for name, c := range map[string]struct {
 		a, b *reshardv1.Movement
 		want string
 	}{
-		"the same shard": {split, split, "rows of shop/-"}, "other shards": {split, other, ""}, "a shard's tables and the shard": {split, in, "rows of shop/-"},
-		"the same table": {in, in, "table main.item"}, "other tables": {in, in2, ""},
-		"a moved table that is copied": {in, view, "table shop.item"}, "copied twice": {view, view2, ""}, "the same copy": {view, view, "table main.a"},
+		"the same shard": {split, split, "rows of shop/-"}, "other shards": {split, other, ""},
+		"a shard's tables and the shard": {split, in, "rows of shop/-"},
+		"the same table":                 {in, in, "table main.item"}, "other tables": {in, in2, ""},
+		"a moved table that is copied": {in, view, "table shop.item"}, "copied twice": {view, view2, ""},
+		"the same copy": {view, view, "table main.a"},
 	} {
 		for _, got := range []string{move.Conflict(c.a, c.b), move.Conflict(c.b, c.a)} {
 			if (got == "") != (c.want == "") || got != c.want && name != "a shard's tables and the shard" {

@@ -10,20 +10,25 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// A table is scanned in the order of its key's index. An index whose columns are all descending is scanned backward.
+// A table is scanned in the order of its key's index. An index whose columns are all descending is
+// scanned backward.
 
-// maxSetMembers is the maximum number of members in a SET. The server sorts a value that contains the 64th member as unsigned but compares it as signed.
+// maxSetMembers is the maximum number of members in a SET. The server sorts a value that contains
+// the 64th member as unsigned but compares it as signed.
 const maxSetMembers = 64
 
-// Seekable reports whether the server can seek to a key value without scanning the preceding rows. It cannot if the key starts with an ENUM or SET that has too many values for an IN list.
+// Seekable reports whether the server can seek to a key value without scanning the preceding rows.
+// It cannot if the key starts with an ENUM or SET that has too many values for an IN list.
 func (t *Table) Seekable() bool {
 	return t.HasKey() && (t.Columns[t.key[0]].memberCount() == 0 || t.enumerableValues(0) > 0)
 }
 
-// Descending returns a bitmap of the key columns that are scanned in descending order, by position in the key. It determines which rows follow a key value.
+// Descending returns a bitmap of the key columns that are scanned in descending order, by position
+// in the key. It determines which rows follow a key value.
 func (t *Table) Descending() uint64 { return t.descending }
 
-// KeyDigest returns a hash of the key's column names, types, collations and directions. Store it with a saved Key to detect schema changes that invalidate the Key.
+// KeyDigest returns a hash of the key's column names, types, collations and directions. Store it
+// with a saved Key to detect schema changes that invalidate the Key.
 func (t *Table) KeyDigest() uint64 {
 	sum := fnv.New64a()
 	for part, at := range t.key {
@@ -60,7 +65,10 @@ func (t *Table) where(r Range) string {
 	return " WHERE " + strings.Join(parts, " AND ")
 }
 
-// boundCondition returns the condition for the rows after p or, if after is false, for all other rows. It covers the key columns from part onward, in the form a > 1 OR a = 1 AND b > 2, for which the server seeks directly. For (a, b) > (1, 2) it scans the whole table, and for a >= 1 AND (a > 1 OR b > 2) all rows with a = 1.
+// boundCondition returns the condition for the rows after p or, if after is false, for all other
+// rows. It covers the key columns from part onward, in the form a > 1 OR a = 1 AND b > 2, for which
+// the server seeks directly. For (a, b) > (1, 2) it scans the whole table, and for a >= 1 AND (a >
+// 1 OR b > 2) all rows with a = 1.
 func (t *Table) boundCondition(p Key, part int, after bool) string {
 	c, greater := &t.Columns[t.key[part]], after != t.descends(part)
 	name, op := value.Ident(c.Name), " <"
@@ -90,7 +98,9 @@ func (t *Table) boundCondition(p Key, part int, after bool) string {
 	return "(" + beyond + " OR " + at + " AND " + rest + ")"
 }
 
-// enumerableValues returns the number of possible values of a key column, counted from 0, if conditions should list them. Otherwise it returns 0. The server can seek on an ENUM or SET only with = and IN. The last key column has too few rows per value to benefit.
+// enumerableValues returns the number of possible values of a key column, counted from 0, if
+// conditions should list them. Otherwise it returns 0. The server can seek on an ENUM or SET only
+// with = and IN. The last key column has too few rows per value to benefit.
 func (t *Table) enumerableValues(part int) int {
 	c := &t.Columns[t.key[part]]
 	members := c.memberCount()
@@ -104,7 +114,9 @@ func (t *Table) enumerableValues(part int) int {
 	return values
 }
 
-// nonCoveredColumn returns a non-key column to add to a SELECT of the key, with a leading comma, or "". MySQL can overestimate the cost of several ranges and scan a whole covering index instead, even with FORCE INDEX.
+// nonCoveredColumn returns a non-key column to add to a SELECT of the key, with a leading comma, or
+// "". MySQL can overestimate the cost of several ranges and scan a whole covering index instead,
+// even with FORCE INDEX.
 func (t *Table) nonCoveredColumn() string {
 	for _, at := range t.writable {
 		if c := &t.Columns[at]; len(t.key) > 1 && !c.isLOB() && !slices.Contains(t.key, at) {
@@ -114,7 +126,8 @@ func (t *Table) nonCoveredColumn() string {
 	return ""
 }
 
-// memberCount returns the number of members of an ENUM or SET, and 0 for other types. It overcounts if ENUM members contain commas.
+// memberCount returns the number of members of an ENUM or SET, and 0 for other types. It overcounts
+// if ENUM members contain commas.
 func (c *Column) memberCount() int {
 	if c.class() != classOrdinal || c.baseType() == "bit" {
 		return 0

@@ -30,7 +30,8 @@ func (t *Table) Project(columns []string) (*Projection, error) {
 	return p, nil
 }
 
-// Values extracts the projected columns from a result row of ValuesSQL, in which they follow the key columns.
+// Values extracts the projected columns from a result row of ValuesSQL, in which they follow the
+// key columns.
 func (p *Projection) Values(row [][]byte) []vindex.Value {
 	out := make([]vindex.Value, len(p.columns))
 	for i, at := range p.columns {
@@ -46,7 +47,8 @@ type Placement struct {
 	multi  vindex.MultiColumn
 }
 
-// Placement returns the Placement for a vindex on the given columns. It rejects lookup vindexes, which record where a row is and not where it belongs.
+// Placement returns the Placement for a vindex on the given columns. It rejects lookup vindexes,
+// which record where a row is and not where it belongs.
 func (t *Table) Placement(v vindex.Vindex, columns []string) (*Placement, error) {
 	projection, err := t.Project(columns)
 	if err != nil {
@@ -67,17 +69,20 @@ func (t *Table) Placement(v vindex.Vindex, columns []string) (*Placement, error)
 	return p, nil
 }
 
-// CheckStreamable returns an error if keyspace IDs cannot be computed from binlog events, which contain strings in the column's own character set.
+// CheckStreamable returns an error if keyspace IDs cannot be computed from binlog events, which
+// contain strings in the column's own character set.
 func (p *Placement) CheckStreamable() error {
 	for _, at := range p.columns {
 		if c := &p.table.Columns[at]; c.class() == classText && !slices.Contains(utf8Charsets, c.Charset) {
-			return fmt.Errorf("table %s: sharding column %s uses character set %s, which cannot be decoded from the binlog; convert it to utf8mb4", p.table, c.Name, c.Charset)
+			return fmt.Errorf("table %s: sharding column %s uses character set %s, which cannot be decoded from the "+
+				"binlog; convert it to utf8mb4", p.table, c.Name, c.Charset)
 		}
 	}
 	return nil
 }
 
-// ValuesSQL returns a query for the key and the projected columns of each row in a range. Decode the result with Table.KeyOf and Values or Placement.KeyspaceID.
+// ValuesSQL returns a query for the key and the projected columns of each row in a range. Decode
+// the result with Table.KeyOf and Values or Placement.KeyspaceID.
 func (p *Projection) ValuesSQL(r Range) string {
 	out := strings.Join(p.expressions(), ", ")
 	if p.table.HasKey() {
@@ -103,7 +108,8 @@ func (p *Projection) expressions() []string {
 	return out
 }
 
-// SelectRangeSQL is like Table.SelectRangeSQL but appends the columns that KeyspaceIDFromText needs.
+// SelectRangeSQL is like Table.SelectRangeSQL but appends the columns that KeyspaceIDFromText
+// needs.
 func (p *Placement) SelectRangeSQL(r Range, n int) string {
 	return p.addShardingColumns(p.table.SelectRangeSQL(r, n))
 }
@@ -142,13 +148,16 @@ func (p *Placement) KeyspaceIDFromEvent(r *event.Row, scratch []byte) (id []byte
 
 // SameShardingKey reports whether two binlog rows have identical bytes in their sharding columns.
 func (p *Placement) SameShardingKey(a, b *event.Row) bool {
-	return !slices.ContainsFunc(p.columns, func(at int) bool { return a.Raw(at) == nil || b.Raw(at) == nil || !bytes.Equal(a.Raw(at), b.Raw(at)) })
+	return !slices.ContainsFunc(p.columns, func(at int) bool {
+		return a.Raw(at) == nil || b.Raw(at) == nil || !bytes.Equal(a.Raw(at), b.Raw(at))
+	})
 }
 
 // utf8Charsets lists the character sets that are subsets of UTF-8.
 var utf8Charsets = []string{"utf8mb4", "utf8mb3", "utf8", "ascii"}
 
-// KeyspaceID returns the keyspace ID for a result row of ValuesSQL. ok is false if the row maps to no shard. The ID may alias scratch.
+// KeyspaceID returns the keyspace ID for a result row of ValuesSQL. ok is false if the row maps to
+// no shard. The ID may alias scratch.
 func (p *Placement) KeyspaceID(row [][]byte, scratch []byte) (id []byte, ok bool, err error) {
 	return p.keyspaceID(row[len(p.table.key):], scratch)
 }

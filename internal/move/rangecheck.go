@@ -9,34 +9,45 @@ import (
 )
 
 const (
-	// groupConcatMaxLen limits the size of a GROUP_CONCAT result. It is below the smallest default max_allowed_packet.
+	// groupConcatMaxLen limits the size of a GROUP_CONCAT result. It is below the smallest default
+	// max_allowed_packet.
 	groupConcatMaxLen = 4_000_000
-	// The cost of a membership bitmap grows with the number of possible keys and of servers, and that of a value list with the number of rows. Bitmaps are therefore used for at most maxBitmapServers servers and maxBitmapKeysPerRow possible keys per row.
+	// The cost of a membership bitmap grows with the number of possible keys and of servers, and
+	// that of a value list with the number of rows. Bitmaps are therefore used for at most
+	// maxBitmapServers servers and maxBitmapKeysPerRow possible keys per row.
 	maxBitmapServers, maxBitmapKeysPerRow = 16, 2
 )
 
-// KeyRangeCheck is an extra aggregate in the checksum query (Table.ChecksumSQL). It confirms that every row in the chunk belongs to the shard's key range, which avoids a second scan with Projection.ValuesSQL. The zero value adds no aggregate and confirms nothing.
+// KeyRangeCheck is an extra aggregate in the checksum query (Table.ChecksumSQL). It confirms that
+// every row in the chunk belongs to the shard's key range, which avoids a second scan with
+// Projection.ValuesSQL. The zero value adds no aggregate and confirms nothing.
 type KeyRangeCheck struct {
 	column   string
 	confirms func(result []byte, rows uint64) bool
 }
 
-// Confirms reports whether the aggregate's result and the row count prove that all rows belong to the shard. False is inconclusive.
+// Confirms reports whether the aggregate's result and the row count prove that all rows belong to
+// the shard. False is inconclusive.
 func (r KeyRangeCheck) Confirms(result []byte, rows uint64) bool {
 	return r.confirms != nil && r.confirms(result, rows)
 }
 
-// KeyRangeChecks returns one check per key range for a chunk with about the given number of rows. The checks are zero unless the sharding key is a single integer, character or binary column.
+// KeyRangeChecks returns one check per key range for a chunk with about the given number of rows.
+// The checks are zero unless the sharding key is a single integer, character or binary column.
 func (p *Placement) KeyRangeChecks(r Range, rows int, keyRanges []vindex.KeyRange) []KeyRangeCheck {
 	out := make([]KeyRangeCheck, len(keyRanges))
 	c := &p.table.Columns[p.columns[0]]
 	switch width, bounded := p.table.Width(r); {
 	case len(p.columns) > 1:
-	case bounded && p.columns[0] == p.table.key[0] && !c.zerofill && width <= maxBitmapKeysPerRow*uint64(rows) && len(keyRanges) <= maxBitmapServers:
+	case bounded && p.columns[0] == p.table.key[0] && !c.zerofill && width <= maxBitmapKeysPerRow*uint64(rows) &&
+		len(keyRanges) <= maxBitmapServers:
 		after, _ := p.table.integerKey(r.After)
 		for i, bitmap := range p.membershipBitmaps(after, int(width), keyRanges) {
-			out[i] = KeyRangeCheck{"BIT_AND(ASCII(SUBSTRING(_binary'" + string(bitmap) + "', " + p.expressions()[0] + " - (" + strconv.FormatInt(after, 10) + "), 1))) & 1",
-				func(result []byte, _ uint64) bool { return string(result) == "1" }}
+			out[i] = KeyRangeCheck{
+				"BIT_AND(ASCII(SUBSTRING(_binary'" + string(bitmap) + "', " + p.expressions()[0] + " - (" +
+					strconv.FormatInt(after, 10) + "), 1))) & 1",
+				func(result []byte, _ uint64) bool { return string(result) == "1" },
+			}
 		}
 	case c.isInteger(), c.class() == classText, c.class() == classBinary:
 		listed := p.expressions()[0]
@@ -44,13 +55,18 @@ func (p *Placement) KeyRangeChecks(r Range, rows int, keyRanges []vindex.KeyRang
 			listed = "HEX(" + listed + ")"
 		}
 		for i := range keyRanges { // a comma terminates each value, to detect truncation
-			out[i] = KeyRangeCheck{"GROUP_CONCAT(" + listed + ", ',' SEPARATOR '')", func(list []byte, n uint64) bool { return p.allInRange(list, n, keyRanges[i]) }}
+			out[i] = KeyRangeCheck{
+				"GROUP_CONCAT(" + listed + ", ',' SEPARATOR '')",
+				func(list []byte, n uint64) bool { return p.allInRange(list, n, keyRanges[i]) },
+			}
 		}
 	}
 	return out
 }
 
-// membershipBitmaps returns a string of 1s and 0s for each key range. It marks which of the width integers following after map into that range. Looking rows up in it costs the server half as much as listing them.
+// membershipBitmaps returns a string of 1s and 0s for each key range. It marks which of the width
+// integers following after map into that range. Looking rows up in it costs the server half as much
+// as listing them.
 func (p *Placement) membershipBitmaps(after int64, width int, keyRanges []vindex.KeyRange) [][]byte {
 	out := make([][]byte, len(keyRanges))
 	for i := range out {
@@ -69,7 +85,8 @@ func (p *Placement) membershipBitmaps(after int64, width int, keyRanges []vindex
 	return out
 }
 
-// allInRange reports whether list holds n values that all map into keyRange. The list can be short, because GROUP_CONCAT omits NULLs and truncates long results.
+// allInRange reports whether list holds n values that all map into keyRange. The list can be short,
+// because GROUP_CONCAT omits NULLs and truncates long results.
 func (p *Placement) allInRange(list []byte, n uint64, keyRange vindex.KeyRange) bool {
 	scratch, row, isInteger := make([]byte, 64), [][]byte{{}}, p.table.Columns[p.columns[0]].isInteger()
 	for ; n > 0; n-- {

@@ -13,13 +13,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Key is the primary key value of a row, as one SQL literal per key column. As a range bound, nil means the start or the end of the table.
+// Key is the primary key value of a row, as one SQL literal per key column. As a range bound, nil
+// means the start or the end of the table.
 type Key []string
 
 // String joins the literals without escaping them.
 func (p Key) String() string { return strings.Join(p, ", ") }
 
-// Printable formats the key for display. It escapes control characters and invalid UTF-8 as in \xE9, and elides the middle of a long key.
+// Printable formats the key for display. It escapes control characters and invalid UTF-8 as in
+// \xE9, and elides the middle of a long key.
 func (p Key) Printable() string {
 	const end = 80 // bytes
 	var out []byte
@@ -71,12 +73,14 @@ func (t *Table) KeyOf(row [][]byte) Key {
 	return out
 }
 
-// SelectRangeSQL returns a query for the first n rows of a range. Decode the result with RowFromText.
+// SelectRangeSQL returns a query for the first n rows of a range. Decode the result with
+// RowFromText.
 func (t *Table) SelectRangeSQL(r Range, n int) string {
 	return t.selectRows() + t.where(r) + t.orderBy() + " LIMIT " + itoa(n)
 }
 
-// SelectKeysSQL returns a query for the rows with the given keys. Decode the result with RowFromText.
+// SelectKeysSQL returns a query for the rows with the given keys. Decode the result with
+// RowFromText.
 func (t *Table) SelectKeysSQL(at ...Key) string { return t.selectRows() + t.whereKeys(at) }
 
 // whereKeys returns the WHERE clause that matches the given keys.
@@ -116,7 +120,9 @@ func (t *Table) selectRows() string {
 
 // RowFromText encodes a result row of SelectRangeSQL.
 func (t *Table) RowFromText(values [][]byte) Row {
-	out, _, _ := t.buildRow(make([]byte, 0, rowBufferSize), 0, func(dst []byte, n, at int) ([]byte, error) { return t.Columns[at].appendLiteral(dst, values[n]), nil })
+	out, _, _ := t.buildRow(make([]byte, 0, rowBufferSize), 0, func(dst []byte, n, at int) ([]byte, error) {
+		return t.Columns[at].appendLiteral(dst, values[n]), nil
+	})
 	return out
 }
 
@@ -141,7 +147,8 @@ func (r *RowEncoder) Encode(values [][]byte) (out Row) {
 	return out
 }
 
-// appendLiteral appends a column value from a query result as an SQL literal. The literal is identical to the one that event.Row.AppendLiteral produces.
+// appendLiteral appends a column value from a query result as an SQL literal. The literal is
+// identical to the one that event.Row.AppendLiteral produces.
 func (c *Column) appendLiteral(dst, v []byte) []byte {
 	if v == nil {
 		return append(dst, "NULL"...)
@@ -169,22 +176,27 @@ func (c *Column) appendLiteral(dst, v []byte) []byte {
 	}
 }
 
-// ChunkEndSQL returns a query for the key of the nth row following after. It finds no row if fewer remain.
+// ChunkEndSQL returns a query for the key of the nth row following after. It finds no row if fewer
+// remain.
 func (t *Table) ChunkEndSQL(after Key, n int) string { return t.NthKeySQL(Range{After: after}, n) }
 
-// NthKeySQL returns a query for the key of the nth row in a range. It finds no row if the range has fewer.
+// NthKeySQL returns a query for the key of the nth row in a range. It finds no row if the range has
+// fewer.
 func (t *Table) NthKeySQL(r Range, n int) string {
-	return "SELECT " + t.keySelect() + t.nonCoveredColumn() + t.from() + t.where(r) + t.orderBy() + " LIMIT 1 OFFSET " + itoa(n-1)
+	return "SELECT " + t.keySelect() + t.nonCoveredColumn() + t.from() + t.where(r) + t.orderBy() +
+		" LIMIT 1 OFFSET " + itoa(n-1)
 }
 
-// Width returns the number of possible keys in a range. It returns false if the key is not a single integer or the range is open.
+// Width returns the number of possible keys in a range. It returns false if the key is not a single
+// integer or the range is open.
 func (t *Table) Width(r Range) (uint64, bool) {
 	after, ok := t.integerKey(r.After)
 	upto, uptoOK := t.integerKey(r.Upto)
 	return uint64(upto) - uint64(after), ok && uptoOK && after < upto
 }
 
-// AdvanceKey returns after plus width. It returns false if the key is not a single integer, after is nil or the sum overflows.
+// AdvanceKey returns after plus width. It returns false if the key is not a single integer, after
+// is nil or the sum overflows.
 func (t *Table) AdvanceKey(after Key, width int) (Key, bool) {
 	n, ok := t.integerKey(after)
 	if !ok || n > math.MaxInt64-int64(width) {

@@ -1,6 +1,9 @@
-// Package move describes tables whose rows are moved or compared, and builds the SQL for this on MySQL and MariaDB. It chooses the key by which rows are identified and scanned. It also builds the statements that track streams and block writes during a cutover.
+// Package move describes tables whose rows are moved or compared, and builds the SQL for this on
+// MySQL and MariaDB. It chooses the key by which rows are identified and scanned. It also builds
+// the statements that track streams and block writes during a cutover.
 //
-// The package executes no SQL; package diff loads the table definitions. Run the statements in sessions initialized with SessionSQL.
+// The package executes no SQL; package diff loads the table definitions. Run the statements in
+// sessions initialized with SessionSQL.
 package move
 
 import (
@@ -14,9 +17,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// SessionSQL returns the statements that initialize a session for this package. Strings are returned in their stored character sets, times are in UTC, and invalid dates are allowed.
+// SessionSQL returns the statements that initialize a session for this package. Strings are
+// returned in their stored character sets, times are in UTC, and invalid dates are allowed.
 func SessionSQL() []string {
-	return []string{"SET NAMES utf8mb4", "SET character_set_results = NULL, time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES', sql_quote_show_create = 1, group_concat_max_len = " + itoa(groupConcatMaxLen)}
+	return []string{
+		"SET NAMES utf8mb4",
+		"SET character_set_results = NULL, time_zone = '+00:00', sql_mode = 'ALLOW_INVALID_DATES', " +
+			"sql_quote_show_create = 1, group_concat_max_len = " + itoa(groupConcatMaxLen),
+	}
 }
 
 // Column is a column as information_schema.COLUMNS describes it.
@@ -40,9 +48,11 @@ type Column struct {
 type Index struct {
 	Name   string
 	Unique bool
-	// Invisible is true if the server maintains and enforces the index but does not use it for queries.
+	// Invisible is true if the server maintains and enforces the index but does not use it for
+	// queries.
 	Invisible bool
-	// Hashed is true if the index stores hashes of the values, as MariaDB does for long unique keys. Such an index is unordered.
+	// Hashed is true if the index stores hashes of the values, as MariaDB does for long unique
+	// keys. Such an index is unordered.
 	Hashed bool
 	Parts  []IndexPart
 }
@@ -67,7 +77,8 @@ type Table struct {
 	writable []int
 	// useLoadData is true if copied rows are encoded for LOAD DATA.
 	useLoadData bool
-	// shardKey holds the positions of the columns that determine a row's source shard. It is nil for a single source.
+	// shardKey holds the positions of the columns that determine a row's source shard. It is nil
+	// for a single source.
 	shardKey []int
 	// secondary describes the other unique keys.
 	secondary uniqueKeys
@@ -77,7 +88,9 @@ type Table struct {
 	canEdit, mustEdit uint64
 }
 
-// NewTable creates a Table and chooses the key that identifies its rows. It prefers the primary key, then the unique key with the fewest columns. Keys with nullable, prefix or floating-point columns do not qualify, so there may be none (see HasKey).
+// NewTable creates a Table and chooses the key that identifies its rows. It prefers the primary
+// key, then the unique key with the fewest columns. Keys with nullable, prefix or floating-point
+// columns do not qualify, so there may be none (see HasKey).
 func NewTable(database, name string, columns []Column, indexes []Index) (*Table, error) {
 	if len(columns) == 0 {
 		return nil, fmt.Errorf("table %s.%s has no columns", database, name)
@@ -109,7 +122,8 @@ func NewTable(database, name string, columns []Column, indexes []Index) (*Table,
 	return t, nil
 }
 
-// SameSchema reports whether other has the same columns and key. It ignores collations, which differ between flavors and versions.
+// SameSchema reports whether other has the same columns and key. It ignores collations, which
+// differ between flavors and versions.
 func (t *Table) SameSchema(other *Table) bool {
 	return slices.Equal(t.key, other.key) && slices.EqualFunc(t.Columns, other.Columns, func(a, b Column) bool {
 		a.Collation = b.Collation
@@ -122,14 +136,16 @@ func (t *Table) columnIndex(name string) int {
 	return slices.IndexFunc(t.Columns, func(c Column) bool { return strings.EqualFold(c.Name, name) })
 }
 
-// usableKey returns the column positions of an index and reports whether it can identify and order rows.
+// usableKey returns the column positions of an index and reports whether it can identify and order
+// rows.
 func (t *Table) usableKey(x Index) (columns []int, ok bool) {
 	if !x.Unique || x.Invisible || x.Hashed || len(x.Parts) == 0 {
 		return nil, false
 	}
 	for _, p := range x.Parts {
 		i := t.columnIndex(p.Column)
-		if i < 0 || p.Prefix || t.Columns[i].Nullable || t.Columns[i].class() == classFloat || t.Columns[i].class() == classSpatial {
+		if i < 0 || p.Prefix || t.Columns[i].Nullable || t.Columns[i].class() == classFloat ||
+			t.Columns[i].class() == classSpatial {
 			return nil, false
 		}
 		columns = append(columns, i)
@@ -137,10 +153,12 @@ func (t *Table) usableKey(x Index) (columns []int, ok bool) {
 	return columns, true
 }
 
-// HasKey reports whether the table has a key that identifies its rows. A table without one can only be compared as a whole.
+// HasKey reports whether the table has a key that identifies its rows. A table without one can only
+// be compared as a whole.
 func (t *Table) HasKey() bool { return t.key != nil }
 
-// Copyable reports whether the table has a key without generated columns, so that the written values identify a row.
+// Copyable reports whether the table has a key without generated columns, so that the written
+// values identify a row.
 func (t *Table) Copyable() bool {
 	return t.HasKey() && !slices.ContainsFunc(t.key, func(at int) bool { return t.Columns[at].Generated })
 }
@@ -156,12 +174,17 @@ func (t *Table) HasLargeValues() bool {
 	})
 }
 
-// MultiSource returns the table for a target that merges rows from several sources. columns are the sharding columns, which determine the source that owns a row. A row can move between sources and keep its key. Changes that arrive late from its old source must then not affect it.
+// MultiSource returns the table for a target that merges rows from several sources. columns are the
+// sharding columns, which determine the source that owns a row. A row can move between sources and
+// keep its key. Changes that arrive late from its old source must then not affect it.
 func (t *Table) MultiSource(columns []string) *Table {
 	out, canConflict := *t, len(t.secondary.keys) > 0
 	for i, c := range t.Columns {
-		if !c.Generated && c.class() != classSpatial && slices.ContainsFunc(columns, func(name string) bool { return strings.EqualFold(c.Name, name) }) {
-			out.shardKey, canConflict = append(out.shardKey, i), canConflict || c.class() == classText || !slices.Contains(t.key, i)
+		if !c.Generated && c.class() != classSpatial && slices.ContainsFunc(columns, func(name string) bool {
+			return strings.EqualFold(c.Name, name)
+		}) {
+			out.shardKey, canConflict = append(out.shardKey, i), canConflict || c.class() == classText ||
+				!slices.Contains(t.key, i)
 		}
 	}
 	if !canConflict { // rows from different sources cannot conflict
@@ -176,7 +199,8 @@ func (t *Table) singleSource() *Table {
 	return &out
 }
 
-// WithName returns a copy of t with another database and name. An empty argument keeps the current value.
+// WithName returns a copy of t with another database and name. An empty argument keeps the current
+// value.
 func (t *Table) WithName(database, name string) *Table {
 	out := *t
 	out.Database, out.Name = cmp.Or(database, t.Database), cmp.Or(name, t.Name)
@@ -201,7 +225,8 @@ func (t *Table) quotedKey() []string {
 	return out
 }
 
-// hashPrefix is the name prefix of the hidden columns in which MariaDB stores the hashes of Hashed keys. They follow all other columns and appear only in the binlog.
+// hashPrefix is the name prefix of the hidden columns in which MariaDB stores the hashes of Hashed
+// keys. They follow all other columns and appear only in the binlog.
 const hashPrefix = "DB_ROW_HASH_"
 
 // Define calls event.Table.Define with this table's columns.
@@ -212,19 +237,25 @@ func (t *Table) Define(logged *event.Table) error {
 	}
 	if t.matchesColumnCount(logged) {
 		for _, c := range logged.Columns[len(all):] {
-			all = append(all, event.Definition{Name: hashPrefix + strings.TrimPrefix(c.Name, hashPrefix), Type: "bigint unsigned"})
+			all = append(all, event.Definition{
+				Name: hashPrefix + strings.TrimPrefix(c.Name, hashPrefix), Type: "bigint unsigned",
+			})
 		}
 	}
 	return logged.Define(all)
 }
 
-// matchesColumnCount reports whether a binlog table map has as many columns as t, ignoring hash columns. Hash columns that the binlog names need not match the keys of t, because t may have been loaded from a target.
+// matchesColumnCount reports whether a binlog table map has as many columns as t, ignoring hash
+// columns. Hash columns that the binlog names need not match the keys of t, because t may have been
+// loaded from a target.
 func (t *Table) matchesColumnCount(logged *event.Table) bool {
 	extra := len(logged.Columns) - len(t.Columns)
-	return extra == 0 || extra == t.secondary.hashed || extra > 0 && t.IsInternalColumn(logged.Columns[len(t.Columns)].Name)
+	return extra == 0 || extra == t.secondary.hashed ||
+		extra > 0 && t.IsInternalColumn(logged.Columns[len(t.Columns)].Name)
 }
 
-// IsInternalColumn reports whether a binlog column is a hidden column of the server. t may be nil if the table was dropped.
+// IsInternalColumn reports whether a binlog column is a hidden column of the server. t may be nil
+// if the table was dropped.
 func (t *Table) IsInternalColumn(column string) bool {
 	return strings.HasPrefix(column, hashPrefix) && (t == nil || t.columnIndex(column) < 0)
 }
@@ -249,13 +280,17 @@ const (
 
 // typeClasses maps type names to classes. Unlisted types are classQuoted.
 var typeClasses = map[string]typeClass{
-	"tinyint": classNumber, "smallint": classNumber, "mediumint": classNumber, "int": classNumber, "bigint": classNumber, "decimal": classNumber, "year": classNumber,
+	"tinyint": classNumber, "smallint": classNumber, "mediumint": classNumber, "int": classNumber,
+	"bigint": classNumber, "decimal": classNumber, "year": classNumber,
 	"float": classFloat, "double": classFloat,
 	"enum": classOrdinal, "set": classOrdinal, "bit": classOrdinal,
-	"char": classText, "varchar": classText, "tinytext": classText, "text": classText, "mediumtext": classText, "longtext": classText,
-	"binary": classBinary, "varbinary": classBinary, "tinyblob": classBinary, "blob": classBinary, "mediumblob": classBinary, "longblob": classBinary,
+	"char": classText, "varchar": classText, "tinytext": classText, "text": classText, "mediumtext": classText,
+	"longtext": classText,
+	"binary":   classBinary, "varbinary": classBinary, "tinyblob": classBinary, "blob": classBinary,
+	"mediumblob": classBinary, "longblob": classBinary,
 	"json":     classJSON,
-	"geometry": classSpatial, "point": classSpatial, "linestring": classSpatial, "polygon": classSpatial, "multipoint": classSpatial, "multilinestring": classSpatial, "multipolygon": classSpatial,
+	"geometry": classSpatial, "point": classSpatial, "linestring": classSpatial, "polygon": classSpatial,
+	"multipoint": classSpatial, "multilinestring": classSpatial, "multipolygon": classSpatial,
 	"geometrycollection": classSpatial, "geomcollection": classSpatial, "vector": classSpatial,
 }
 
@@ -287,7 +322,8 @@ func (c *Column) classOf() typeClass {
 	return classQuoted
 }
 
-// isLOB reports whether values can be so long that a concatenated row would exceed the server's limit for strings.
+// isLOB reports whether values can be so long that a concatenated row would exceed the server's
+// limit for strings.
 func (c *Column) isLOB() bool {
 	switch c.baseType() {
 	case "mediumtext", "longtext", "mediumblob", "longblob", "json", "text", "blob", "vector":

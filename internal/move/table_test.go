@@ -23,8 +23,10 @@ func index(name string, parts ...string) move.Index {
 }
 
 var columns = []move.Column{
-	{Name: "id", Type: "bigint unsigned"}, {Name: "word", Type: "varchar(20)", Charset: "latin1"}, {Name: "maybe", Type: "int", Nullable: true},
-	{Name: "size", Type: "enum('s','m')", Charset: "utf8mb4"}, {Name: "ratio", Type: "float"}, {Name: "raw", Type: "varbinary(9)"}, {Name: "at", Type: "datetime(3)"},
+	{Name: "id", Type: "bigint unsigned"}, {Name: "word", Type: "varchar(20)", Charset: "latin1"},
+	{Name: "maybe", Type: "int", Nullable: true},
+	{Name: "size", Type: "enum('s','m')", Charset: "utf8mb4"}, {Name: "ratio", Type: "float"},
+	{Name: "raw", Type: "varbinary(9)"}, {Name: "at", Type: "datetime(3)"},
 	{Name: "doc", Type: "json", Nullable: true}, {Name: "twice", Type: "int", Generated: true},
 }
 
@@ -37,7 +39,8 @@ func table(t *testing.T, indexes ...move.Index) *move.Table {
 	return out
 }
 
-// TestKeySelection checks that the primary key is preferred, followed by the shortest usable unique key.
+// TestKeySelection checks that the primary key is preferred, followed by the shortest usable unique
+// key.
 func TestKeySelection(t *testing.T) {
 	for _, c := range []struct {
 		indexes []move.Index
@@ -48,7 +51,9 @@ func TestKeySelection(t *testing.T) {
 		{[]move.Index{index("a", "word"), index("PRIMARY", "word", "id")}, "word id"},
 		{[]move.Index{index("PRIMARY", "word", "id"), index("z", "id")}, "word id"},
 		{[]move.Index{index("a", "word", "raw"), index("b", "ID"), index("c", "raw")}, "id"},
-		{[]move.Index{index("null", "maybe"), index("cut", "word(5)"), index("inexact", "ratio"), index("unknown", "gone")}, ""},
+		{[]move.Index{
+			index("null", "maybe"), index("cut", "word(5)"), index("inexact", "ratio"), index("unknown", "gone"),
+		}, ""},
 		{[]move.Index{{Name: "plain", Parts: []move.IndexPart{{Column: "id"}}}}, ""},
 	} {
 		got := table(t, c.indexes...)
@@ -61,7 +66,8 @@ func TestKeySelection(t *testing.T) {
 	}
 }
 
-// TestStatements compares the statements with testdata/statements.golden. The end-to-end verify tests run them on real servers.
+// TestStatements compares the statements with testdata/statements.golden. The end-to-end verify
+// tests run them on real servers.
 func TestStatements(t *testing.T) {
 	var b strings.Builder
 	add := func(title, statement string) { b.WriteString("-- " + title + "\n" + statement + ";\n") }
@@ -97,7 +103,8 @@ func TestStatements(t *testing.T) {
 	}
 }
 
-// TestPlacement checks that keyspace IDs are computed from row values and that invalid sharding columns are rejected.
+// TestPlacement checks that keyspace IDs are computed from row values and that invalid sharding
+// columns are rejected.
 func TestPlacement(t *testing.T) {
 	tbl := table(t, index("PRIMARY", "id"))
 	hash, err := vindex.New("hash", "v", nil, vindex.Options{})
@@ -139,7 +146,8 @@ func TestKeyDigest(t *testing.T) {
 	was, descending := table(t, key).KeyDigest(), index("PRIMARY", "id", "size")
 	descending.Parts[1].Descending = true
 	for name, now := range map[string]*move.Table{
-		"no key": table(t), "a shorter key": table(t, index("PRIMARY", "id")), "columns swapped": table(t, index("PRIMARY", "size", "id")),
+		"no key": table(t), "a shorter key": table(t, index("PRIMARY", "id")),
+		"columns swapped":   table(t, index("PRIMARY", "size", "id")),
 		"another direction": table(t, descending), "members swapped": with(3, "enum('m','s')"),
 	} {
 		if now.KeyDigest() == was {
@@ -155,7 +163,8 @@ func TestKeyPrintable(t *testing.T) {
 	if got := (move.Key{"_latin1'\xe9\t'", "'é'"}).Printable(); got != `_latin1'\xE9\x09', 'é'` {
 		t.Errorf("got %q", got)
 	}
-	if got := (move.Key{"1", strings.Repeat("é", 500), "2"}).Printable(); got != "1, "+strings.Repeat("é", 38)+"..."+strings.Repeat("é", 38)+", 2" {
+	if got := (move.Key{"1", strings.Repeat("é", 500), "2"}).Printable(); got != "1, "+strings.Repeat("é", 38)+"..."+
+		strings.Repeat("é", 38)+", 2" {
 		t.Errorf("long key: got %q", got)
 	}
 }

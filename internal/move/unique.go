@@ -9,14 +9,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// uniqueKeys describes the unique keys of a table other than the one that identifies its rows. Different rows can conflict on them.
+// uniqueKeys describes the unique keys of a table other than the one that identifies its rows.
+// Different rows can conflict on them.
 type uniqueKeys struct {
-	// columns holds the positions of the key columns whose values each Row tracks. keys holds, for each key, indexes into columns. Prefix, computed and LOB parts are omitted, which can report false conflicts but never misses one.
+	// columns holds the positions of the key columns whose values each Row tracks. keys holds, for
+	// each key, indexes into columns. Prefix, computed and LOB parts are omitted, which can report
+	// false conflicts but never misses one.
 	columns []int
 	keys    [][]int
 	// used is a bitmap of the columns on which one of the keys may depend.
 	used uint64
-	// hashed is the number of Hashed keys. The server does not lock their values as it does index entries, so all rows are treated as conflicting.
+	// hashed is the number of Hashed keys. The server does not lock their values as it does index
+	// entries, so all rows are treated as conflicting.
 	hashed int
 }
 
@@ -51,10 +55,13 @@ func (t *Table) secondaryKeys(indexes []Index) (u uniqueKeys) {
 
 // A keyHash is the hash of a unique key value. Rows with the same hash may conflict.
 //
-// Only the server knows which strings are equal under a collation, so the hash approximates this (see normalizeLiteral). A wrong guess costs time but loses no rows, because the server serializes sessions that write equal values.
+// Only the server knows which strings are equal under a collation, so the hash approximates this
+// (see normalizeLiteral). A wrong guess costs time but loses no rows, because the server serializes
+// sessions that write equal values.
 type keyHash uint64
 
-// appendKeyHashes appends the hashes for a row: one for its own key if that contains a string, and one for every other unique key without a NULL value.
+// appendKeyHashes appends the hashes for a row: one for its own key if that contains a string, and
+// one for every other unique key without a NULL value.
 func (t *Table) appendKeyHashes(dst []keyHash, key, unique Key) []keyHash {
 	if t.hasCollatedKey() {
 		dst = append(dst, hashKey(len(t.secondary.keys), key))
@@ -104,7 +111,8 @@ func (s *rowState) appendKeyHashes(dst []keyHash, t *Table) []keyHash {
 	return dst
 }
 
-// writeSet returns all key hashes in the given batches. Other goroutines may be writing the batches to the target.
+// writeSet returns all key hashes in the given batches. Other goroutines may be writing the batches
+// to the target.
 func (t *Table) writeSet(batches []*Batch) map[keyHash]bool {
 	if !t.hasCollatedKey() && len(t.secondary.keys) == 0 {
 		return nil
@@ -122,7 +130,10 @@ func (t *Table) writeSet(batches []*Batch) map[keyHash]bool {
 	return out
 }
 
-// SplitByDependency divides the changes into those that are independent of the earlier batches and those that must be applied after them. A change is dependent if it shares a row or an old or new unique key value with an earlier batch. In a MultiSource table all changes are dependent. b is not modified.
+// SplitByDependency divides the changes into those that are independent of the earlier batches and
+// those that must be applied after them. A change is dependent if it shares a row or an old or new
+// unique key value with an earlier batch. In a MultiSource table all changes are dependent. b is
+// not modified.
 func (b *Batch) SplitByDependency(earlier []*Batch) (independent, dependent *Batch) {
 	t := b.table
 	independent, dependent = t.NewBatch(), &Batch{table: t, copied: b.copied}
@@ -135,7 +146,8 @@ func (b *Batch) SplitByDependency(earlier []*Batch) (independent, dependent *Bat
 	for _, s := range b.order {
 		key := s.key.id()
 		hashes = s.appendKeyHashes(hashes[:0], t)
-		if slices.ContainsFunc(earlier, func(e *Batch) bool { return e.rows[key] != nil }) || slices.ContainsFunc(hashes, func(m keyHash) bool { return earlierWrites[m] }) {
+		if slices.ContainsFunc(earlier, func(e *Batch) bool { return e.rows[key] != nil }) ||
+			slices.ContainsFunc(hashes, func(m keyHash) bool { return earlierWrites[m] }) {
 			dependent.order = append(dependent.order, s)
 		} else {
 			independent.order = append(independent.order, s)
@@ -144,7 +156,10 @@ func (b *Batch) SplitByDependency(earlier []*Batch) (independent, dependent *Bat
 	return independent, dependent
 }
 
-// upserts yields INSERT ... ON DUPLICATE KEY UPDATE statements for a table with several unique keys. REPLACE would delete and reinsert each row and lock its neighbors in those indexes, so sessions with no common value would block each other. A conflict with another row fails the statement (see ConditionalWrite.FallbackSQL).
+// upserts yields INSERT ... ON DUPLICATE KEY UPDATE statements for a table with several unique
+// keys. REPLACE would delete and reinsert each row and lock its neighbors in those indexes, so
+// sessions with no common value would block each other. A conflict with another row fails the
+// statement (see ConditionalWrite.FallbackSQL).
 func (t *Table) upserts(rows []*Row, maxBytes int, yield func(string, *ConditionalWrite) bool) bool {
 	if len(rows) == 0 {
 		return true
@@ -152,12 +167,15 @@ func (t *Table) upserts(rows []*Row, maxBytes int, yield func(string, *Condition
 	set := make([]string, len(t.writable))
 	for i, at := range t.writable {
 		name := value.Ident(t.Columns[at].Name)
-		if set[i] = name + " = VALUES(" + name + ")"; t.Columns[at].class() == classOrdinal && t.Columns[at].baseType() != "bit" {
-			set[i] = name + " = CAST(VALUES(" + name + ") AS UNSIGNED)" // assign by number, since member names can be ambiguous
+		if set[i] = name + " = VALUES(" + name + ")"; t.Columns[at].class() == classOrdinal &&
+			t.Columns[at].baseType() != "bit" {
+			// Assign by number, since member names can be ambiguous.
+			set[i] = name + " = CAST(VALUES(" + name + ") AS UNSIGNED)"
 		}
 	}
 	end := " ON DUPLICATE KEY UPDATE " + strings.Join(set, ", ")
-	return packStatements(t.InsertPrefix("INSERT"), rowTexts(rows), ", ", maxBytes, func(sql string, from, to int) bool {
-		return yield(sql+end, &ConditionalWrite{table: t, attempted: rows[from:to]})
-	})
+	return packStatements(t.InsertPrefix("INSERT"), rowTexts(rows), ", ",
+		maxBytes, func(sql string, from, to int) bool {
+			return yield(sql+end, &ConditionalWrite{table: t, attempted: rows[from:to]})
+		})
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 )
 
-// parseBatch builds a batch for a table (id, word, n) from strings such as "1 a 5 > 1 b -". Each has a before and an after image, either of which can be empty. "-" is NULL.
+// parseBatch builds a batch for a table (id, word, n) from strings such as "1 a 5 > 1 b -". Each
+// has a before and an after image, either of which can be empty. "-" is NULL.
 func parseBatch(table *move.Table, list ...string) *move.Batch {
 	row := func(text string) move.Row {
 		var values [][]byte
@@ -32,7 +33,10 @@ func parseBatch(table *move.Table, list ...string) *move.Batch {
 
 func wordTable(t *testing.T, keys ...move.Index) *move.Table {
 	t.Helper()
-	columns := []move.Column{{Name: "id", Type: "int"}, {Name: "word", Type: "varchar(9)", Charset: "utf8mb4"}, {Name: "n", Type: "int", Nullable: true}}
+	columns := []move.Column{
+		{Name: "id", Type: "int"}, {Name: "word", Type: "varchar(9)", Charset: "utf8mb4"},
+		{Name: "n", Type: "int", Nullable: true},
+	}
 	table, err := move.NewTable("shop", "t", columns, keys)
 	if err != nil {
 		t.Fatal(err)
@@ -40,7 +44,8 @@ func wordTable(t *testing.T, keys ...move.Index) *move.Table {
 	return table
 }
 
-// TestSplitByDependency checks that a change depends on an earlier one only if they share a row or an old or new unique key value.
+// TestSplitByDependency checks that a change depends on an earlier one only if they share a row or
+// an old or new unique key value.
 func TestSplitByDependency(t *testing.T) {
 	id, byWord := index("PRIMARY", "id"), index("PRIMARY", "word")
 	hidden := index("u", "n")
@@ -51,24 +56,56 @@ func TestSplitByDependency(t *testing.T) {
 		earlier, later string
 		independent    bool
 	}{
-		"another row":                          {keys: []move.Index{id}, earlier: "> 2 a 5", later: "> 1 a 5", independent: true},
-		"the same row":                         {keys: []move.Index{id}, earlier: "> 1 a 5", later: "1 a 5 >"},
-		"different string key":                 {keys: []move.Index{byWord}, earlier: "1 a 5 >", later: "> 1 b 5", independent: true},
-		"string key differs in case":           {keys: []move.Index{byWord}, earlier: "1 ä 5 >", later: "> 1 Ä_ 5"},
-		"other values":                         {keys: []move.Index{id, index("u", "n"), index("w", "word")}, earlier: "2 b 6 > 2 c 7", later: "1 a 5 > 1 d 8", independent: true},
-		"value released by an update":          {keys: []move.Index{id, index("u", "n")}, earlier: "2 b 6 > 2 b 7", later: "1 a 5 > 1 a 6"},
-		"value released by a delete":           {keys: []move.Index{id, index("u", "n")}, earlier: "2 b 6 >", later: "> 1 a 6"},
-		"value still in use":                   {keys: []move.Index{id, index("u", "n")}, earlier: "2 b 6 > 2 c 6", later: "> 1 a 6"},
-		"value released later":                 {keys: []move.Index{id, index("u", "n")}, earlier: "> 2 b 6", later: "1 a 6 >"},
-		"NULL never conflicts":                 {keys: []move.Index{id, index("u", "word", "n")}, earlier: "> 2 a -", later: "> 1 a -", independent: true},
-		"partial match of a composite key":     {keys: []move.Index{id, index("u", "word", "n")}, earlier: "2 a 6 >", later: "> 1 a 5", independent: true},
-		"the value of another key":             {keys: []move.Index{byWord, index("i", "id"), index("u", "n")}, earlier: "5 b 6 >", later: "> 1 a 5", independent: true},
-		"invisible index":                      {keys: []move.Index{id, hidden}, earlier: "2 b 6 >", later: "> 1 a 6"},
-		"prefix index":                         {keys: []move.Index{id, index("u", "word(5)")}, earlier: "2 abcdef 6 >", later: "> 1 abcdeg 5"},
-		"functional index":                     {keys: []move.Index{id, index("u", "")}, earlier: "2 b 6 >", later: "> 1 a 5"},
-		"functional index with a plain column": {keys: []move.Index{id, index("u", "", "n")}, earlier: "2 b 6 >", later: "> 1 a 5", independent: true},
-		"functional index, no earlier change":  {keys: []move.Index{id, index("u", "")}, earlier: ">", later: "> 1 a 5", independent: true},
-		"several sources":                      {keys: []move.Index{id}, shardKey: []string{"word"}, earlier: ">", later: "> 1 a 5"},
+		"another row": {
+			keys: []move.Index{id}, earlier: "> 2 a 5", later: "> 1 a 5", independent: true,
+		},
+		"the same row": {keys: []move.Index{id}, earlier: "> 1 a 5", later: "1 a 5 >"},
+		"different string key": {
+			keys: []move.Index{byWord}, earlier: "1 a 5 >", later: "> 1 b 5", independent: true,
+		},
+		"string key differs in case": {keys: []move.Index{byWord}, earlier: "1 ä 5 >", later: "> 1 Ä_ 5"},
+		"other values": {
+			keys: []move.Index{id, index("u", "n"), index("w", "word")}, earlier: "2 b 6 > 2 c 7",
+			later: "1 a 5 > 1 d 8", independent: true,
+		},
+		"value released by an update": {
+			keys: []move.Index{id, index("u", "n")}, earlier: "2 b 6 > 2 b 7", later: "1 a 5 > 1 a 6",
+		},
+		"value released by a delete": {
+			keys: []move.Index{id, index("u", "n")}, earlier: "2 b 6 >", later: "> 1 a 6",
+		},
+		"value still in use": {
+			keys: []move.Index{id, index("u", "n")}, earlier: "2 b 6 > 2 c 6", later: "> 1 a 6",
+		},
+		"value released later": {
+			keys: []move.Index{id, index("u", "n")}, earlier: "> 2 b 6", later: "1 a 6 >",
+		},
+		"NULL never conflicts": {
+			keys: []move.Index{id, index("u", "word", "n")}, earlier: "> 2 a -", later: "> 1 a -", independent: true,
+		},
+		"partial match of a composite key": {
+			keys: []move.Index{id, index("u", "word", "n")}, earlier: "2 a 6 >", later: "> 1 a 5", independent: true,
+		},
+		"the value of another key": {
+			keys: []move.Index{byWord, index("i", "id"), index("u", "n")}, earlier: "5 b 6 >", later: "> 1 a 5",
+			independent: true,
+		},
+		"invisible index": {keys: []move.Index{id, hidden}, earlier: "2 b 6 >", later: "> 1 a 6"},
+		"prefix index": {
+			keys: []move.Index{id, index("u", "word(5)")}, earlier: "2 abcdef 6 >", later: "> 1 abcdeg 5",
+		},
+		"functional index": {
+			keys: []move.Index{id, index("u", "")}, earlier: "2 b 6 >", later: "> 1 a 5",
+		},
+		"functional index with a plain column": {
+			keys: []move.Index{id, index("u", "", "n")}, earlier: "2 b 6 >", later: "> 1 a 5", independent: true,
+		},
+		"functional index, no earlier change": {
+			keys: []move.Index{id, index("u", "")}, earlier: ">", later: "> 1 a 5", independent: true,
+		},
+		"several sources": {
+			keys: []move.Index{id}, shardKey: []string{"word"}, earlier: ">", later: "> 1 a 5",
+		},
 	} {
 		table := wordTable(t, c.keys...).MultiSource(c.shardKey)
 		writes := func(b *move.Batch) bool {
@@ -77,22 +114,29 @@ func TestSplitByDependency(t *testing.T) {
 			}
 			return false
 		}
-		independent, dependent := parseBatch(table, c.later).SplitByDependency([]*move.Batch{parseBatch(table), parseBatch(table, c.earlier)})
+		independent, dependent := parseBatch(table, c.later).SplitByDependency([]*move.Batch{
+			parseBatch(table), parseBatch(table, c.earlier),
+		})
 		if writes(independent) != c.independent || writes(dependent) == c.independent {
 			t.Errorf("%s: independent %v, dependent %v", name, writes(independent), writes(dependent))
 		}
 	}
 }
 
-// TestUpserts checks that rows of a table with several unique keys are updated in place, with REPLACE as the fallback.
+// TestUpserts checks that rows of a table with several unique keys are updated in place, with
+// REPLACE as the fallback.
 func TestUpserts(t *testing.T) {
 	const rows = " INTO `shop`.`t` (`id`, `word`, `n`) VALUES (1, 'a', 6), (2, 'b', NULL)"
 	var got []string
-	for sql, write := range parseBatch(wordTable(t, index("PRIMARY", "id"), index("u", "n")), "1 a 5 > 1 a 6", "> 2 b -").Statements(1000) {
+	for sql, write := range parseBatch(wordTable(t, index("PRIMARY", "id"), index("u", "n")), "1 a 5 > 1 a 6",
+		"> 2 b -").Statements(1000) {
 		fallback, _ := write.FallbackSQL(1000)
 		got = append(append(got, sql), fallback...)
 	}
-	if want := []string{"INSERT" + rows + " ON DUPLICATE KEY UPDATE `id` = VALUES(`id`), `word` = VALUES(`word`), `n` = VALUES(`n`)", "REPLACE" + rows}; !slices.Equal(got, want) {
+	if want := []string{
+		"INSERT" + rows + " ON DUPLICATE KEY UPDATE `id` = VALUES(`id`), `word` = VALUES(`word`), `n` = VALUES(`n`)",
+		"REPLACE" + rows,
+	}; !slices.Equal(got, want) {
 		t.Errorf("%q,\nwant %q", got, want)
 	}
 }

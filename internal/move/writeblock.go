@@ -10,13 +10,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// WriteBlockPrefix is the name prefix of write block triggers. A write block rejects application writes to one table while the server's other tables keep serving.
+// WriteBlockPrefix is the name prefix of write block triggers. A write block rejects application
+// writes to one table while the server's other tables keep serving.
 const WriteBlockPrefix = "pelorus_closed_"
 
-// BypassWriteBlockSQL lets a session write to blocked tables. It is used to complete transactions that were prepared before the block.
+// BypassWriteBlockSQL lets a session write to blocked tables. It is used to complete transactions
+// that were prepared before the block.
 const BypassWriteBlockSQL = "SET @_pelorus_passes = 1"
 
-// blockedEvents lists the operations that a write block rejects, with the suffix of each trigger name. DDL is not blocked.
+// blockedEvents lists the operations that a write block rejects, with the suffix of each trigger
+// name. DDL is not blocked.
 var blockedEvents = []struct{ letter, event string }{{"i", "INSERT"}, {"u", "UPDATE"}, {"d", "DELETE"}}
 
 func writeBlockTrigger(database, table, letter string) string {
@@ -25,7 +28,9 @@ func writeBlockTrigger(database, table, letter string) string {
 	return value.Ident(database) + "." + value.Ident(fmt.Sprintf("%s%016x_%s", WriteBlockPrefix, h.Sum64(), letter))
 }
 
-// BlockWritesSQL returns the statements that block row changes to a table for all accounts except exemptUsers. Each statement waits for the transactions that use the table. A rejected write gets the server's read-only error, so gateways retry until they learn the table's new location.
+// BlockWritesSQL returns the statements that block row changes to a table for all accounts except
+// exemptUsers. Each statement waits for the transactions that use the table. A rejected write gets
+// the server's read-only error, so gateways retry until they learn the table's new location.
 func BlockWritesSQL(database, table string, exemptUsers ...string) []string {
 	names := make([]string, len(exemptUsers))
 	for i, n := range exemptUsers {
@@ -33,17 +38,25 @@ func BlockWritesSQL(database, table string, exemptUsers ...string) []string {
 	}
 	var out []string
 	for _, e := range blockedEvents {
-		out = append(out, "CREATE TRIGGER "+writeBlockTrigger(database, table, e.letter)+" BEFORE "+e.event+" ON "+value.Ident(database)+"."+value.Ident(table)+
-			" FOR EACH ROW IF @_pelorus_passes IS NULL AND SUBSTRING_INDEX(USER(), '@', 1) NOT IN ("+strings.Join(names, ", ")+
-			") THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836, MESSAGE_TEXT = 'The table is read-only here: its rows are being moved'; END IF")
+		out = append(out, "CREATE TRIGGER "+writeBlockTrigger(database, table, e.letter)+" BEFORE "+e.event+" ON "+
+			value.Ident(database)+"."+value.Ident(table)+
+			" FOR EACH ROW IF @_pelorus_passes IS NULL AND SUBSTRING_INDEX(USER(), '@', 1) NOT IN ("+
+			strings.Join(names, ", ")+
+			") THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836, MESSAGE_TEXT = 'The table is read-only here: its "+
+			"rows are being moved'; END IF")
 	}
 	return out
 }
 
-// PauseInsertsSQL returns a statement that rejects all inserts into a table with the server's read-only error. The pause ends at until, a UTC DATETIME by the server's clock, or earlier with ResumeInsertsSQL.
+// PauseInsertsSQL returns a statement that rejects all inserts into a table with the server's
+// read-only error. The pause ends at until, a UTC DATETIME by the server's clock, or earlier with
+// ResumeInsertsSQL.
 func PauseInsertsSQL(database, table string, until string) string {
-	return "CREATE TRIGGER " + writeBlockTrigger(database, table, "i") + " BEFORE INSERT ON " + value.Ident(database) + "." + value.Ident(table) +
-		" FOR EACH ROW IF UTC_TIMESTAMP() < " + value.String(until) + " THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836, MESSAGE_TEXT = 'The table is read-only for a moment: other servers take its rows'; END IF"
+	return "CREATE TRIGGER " + writeBlockTrigger(database, table, "i") + " BEFORE INSERT ON " + value.Ident(database) +
+		"." + value.Ident(table) +
+		" FOR EACH ROW IF UTC_TIMESTAMP() < " + value.String(until) +
+		" THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836, MESSAGE_TEXT = 'The table is read-only for a moment: " +
+		"other servers take its rows'; END IF"
 }
 
 // ResumeInsertsSQL returns an idempotent statement that undoes PauseInsertsSQL.
@@ -51,11 +64,13 @@ func ResumeInsertsSQL(database, table string) string {
 	return "DROP TRIGGER IF EXISTS " + writeBlockTrigger(database, table, "i")
 }
 
-// IsWriteBlockStatement reports whether a binlog statement creates or drops a write block trigger. Such a statement changes no rows.
+// IsWriteBlockStatement reports whether a binlog statement creates or drops a write block trigger.
+// Such a statement changes no rows.
 func IsWriteBlockStatement(statement string) bool {
 	before, _, found := strings.Cut(statement, "`"+WriteBlockPrefix)
 	words := strings.Fields(strings.ToUpper(before))
-	return found && len(words) > 1 && (words[0] == "CREATE" || words[0] == "DROP") && slices.Contains(words[1:min(len(words), 4)], "TRIGGER")
+	return found && len(words) > 1 && (words[0] == "CREATE" || words[0] == "DROP") &&
+		slices.Contains(words[1:min(len(words), 4)], "TRIGGER")
 }
 
 // UnblockWritesSQL returns idempotent statements that undo BlockWritesSQL.
@@ -67,8 +82,11 @@ func UnblockWritesSQL(database, table string) []string {
 	return out
 }
 
-// ListWriteBlocksSQL returns a query for the database, table and age in seconds of each write block. It omits paused inserts on sidecar tables, which expire on their own.
+// ListWriteBlocksSQL returns a query for the database, table and age in seconds of each write
+// block. It omits paused inserts on sidecar tables, which expire on their own.
 func ListWriteBlocksSQL() string {
-	return "SELECT trigger_schema, event_object_table, MIN(TIMESTAMPDIFF(SECOND, created, NOW())) FROM information_schema.triggers WHERE LEFT(trigger_name, " +
-		fmt.Sprint(len(WriteBlockPrefix)) + ") = " + value.String(WriteBlockPrefix) + " AND trigger_schema <> " + value.String(flavor.Sidecar) + " GROUP BY trigger_schema, event_object_table"
+	return "SELECT trigger_schema, event_object_table, MIN(TIMESTAMPDIFF(SECOND, created, NOW())) FROM " +
+		"information_schema.triggers WHERE LEFT(trigger_name, " +
+		fmt.Sprint(len(WriteBlockPrefix)) + ") = " + value.String(WriteBlockPrefix) + " AND trigger_schema <> " +
+		value.String(flavor.Sidecar) + " GROUP BY trigger_schema, event_object_table"
 }

@@ -1,6 +1,8 @@
-// Package obs provides observability: structured logs, named events, metrics and their HTTP endpoints.
+// Package obs provides observability: structured logs, named events, metrics and their HTTP
+// endpoints.
 //
-// It has no global state. Each role creates its own logger and registry and supplies its own health check.
+// It has no global state. Each role creates its own logger and registry and supplies its own health
+// check.
 package obs
 
 import (
@@ -62,7 +64,8 @@ func NewLogger(w io.Writer, c LogConfig, attrs ...slog.Attr) (*slog.Logger, erro
 	return slog.New(h.WithAttrs(attrs)), nil
 }
 
-// EventName is the snake_case name of an event that operators search logs for, such as "primary_promoted". Each package declares its names as constants.
+// EventName is the snake_case name of an event that operators search logs for, such as
+// "primary_promoted". Each package declares its names as constants.
 type EventName string
 
 // EventKey is the attribute that distinguishes events from ordinary log lines.

@@ -15,7 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/version"
 )
 
-// NewRegistry creates a registry with the process and Go runtime metrics, and pelorus_build_info labeled with the role.
+// NewRegistry creates a registry with the process and Go runtime metrics, and pelorus_build_info
+// labeled with the role.
 func NewRegistry(role string) *prometheus.Registry {
 	reg := prometheus.NewRegistry()
 	in := version.Get()
@@ -24,7 +25,8 @@ func NewRegistry(role string) *prometheus.Registry {
 		ConstLabels: prometheus.Labels{"role": role, "version": in.Version, "revision": in.Revision, "go": in.Go},
 	})
 	build.Set(1)
-	reg.MustRegister(build, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	reg.MustRegister(build, collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return reg
 }
 
@@ -34,7 +36,8 @@ type Ready func(ctx context.Context) error
 // readyTimeout bounds one call of Ready.
 const readyTimeout = 2 * time.Second
 
-// NewMux creates a mux that serves /metrics from reg, and /healthz. The latter responds with 200 "ok" if ready returns nil, and with 503 and the reason otherwise. The caller may add paths.
+// NewMux creates a mux that serves /metrics from reg, and /healthz. The latter responds with 200
+// "ok" if ready returns nil, and with 503 and the reason otherwise. The caller may add paths.
 func NewMux(reg *prometheus.Registry, ready Ready) *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(reg, promhttp.HandlerOpts{Registry: reg, MaxRequestsInFlight: 4}))
@@ -61,13 +64,16 @@ const (
 	stopTimeout    = 3 * time.Second
 )
 
-// Serve serves HTTP/1 and cleartext HTTP/2 on ln until ctx is canceled. Open requests are then canceled and get three seconds to finish. Serve closes the listener and returns nil if it stopped because of ctx.
+// Serve serves HTTP/1 and cleartext HTTP/2 on ln until ctx is canceled. Open requests are then
+// canceled and get three seconds to finish. Serve closes the listener and returns nil if it stopped
+// because of ctx.
 func Serve(ctx context.Context, ln net.Listener, h http.Handler) error {
 	protocols := new(http.Protocols)
 	protocols.SetHTTP1(true)
 	protocols.SetUnencryptedHTTP2(true)
 	srv := &http.Server{
-		Handler: h, ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes, Protocols: protocols,
+		Handler: h, ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
+		Protocols:   protocols,
 		BaseContext: func(net.Listener) context.Context { return ctx },
 	}
 	stopped := make(chan error, 1)

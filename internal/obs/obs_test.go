@@ -28,7 +28,10 @@ func TestEventJSON(t *testing.T) {
 	if err := json.Unmarshal(out.Bytes(), &line); err != nil {
 		t.Fatalf("%v in %q", err, out.String())
 	}
-	for k, want := range map[string]any{"event": "primary_promoted", "msg": "primary_promoted", "level": "INFO", "role": "gateway", "term": 7.0, "error": ""} {
+	for k, want := range map[string]any{
+		"event": "primary_promoted", "msg": "primary_promoted", "level": "INFO", "role": "gateway",
+		"term": 7.0, "error": "",
+	} {
 		if line[k] != want {
 			t.Errorf("%s = %v, want %v", k, line[k], want)
 		}
@@ -43,7 +46,8 @@ func TestLevelsAndFormats(t *testing.T) {
 	}
 	Event(t.Context(), log, "quiet")
 	Warn(t.Context(), log, "disk_full", Err(errors.New("no space")))
-	if got := out.String(); strings.Contains(got, "quiet") || !strings.Contains(got, `event=disk_full error="no space"`) {
+	if got := out.String(); strings.Contains(got, "quiet") ||
+		!strings.Contains(got, `event=disk_full error="no space"`) {
 		t.Errorf("log is %q", got)
 	}
 	for _, c := range []LogConfig{{"xml", "info"}, {"json", "loud"}, {}} {
@@ -75,7 +79,8 @@ func TestMux(t *testing.T) {
 	if code, body := get(t, mux, "/healthz"); code != 503 || body != "topology not read yet\n" {
 		t.Errorf("healthz %d %q", code, body)
 	}
-	if code, body := get(t, mux, "/metrics"); code != 200 || !strings.Contains(body, "pelorus_x 0") || !strings.Contains(body, `role="gateway"`) || !strings.Contains(body, "go_goroutines") {
+	if code, body := get(t, mux, "/metrics"); code != 200 || !strings.Contains(body, "pelorus_x 0") ||
+		!strings.Contains(body, `role="gateway"`) || !strings.Contains(body, "go_goroutines") {
 		t.Errorf("metrics %d %.200q", code, body)
 	}
 }

@@ -18,15 +18,24 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// Declined recoveries are recorded in the journal so that operators can see why they did not run. There is one record per cause, tablet and kind of reason, with the first time, the last time and a count. The journal keeps only a few thousand workflow records, so these writes are rate limited to avoid evicting recoveries that ran.
+// Declined recoveries are recorded in the journal so that operators can see why they did not run.
+// There is one record per cause, tablet and kind of reason, with the first time, the last time and
+// a count. The journal keeps only a few thousand workflow records, so these writes are rate limited
+// to avoid evicting recoveries that ran.
 const (
-	// declineDelay is how long a recovery must remain declined before it is recorded. Most findings clear within that time. busyDeclineDelay applies to a recovery that only waits for another one on the same shard.
+	// declineDelay is how long a recovery must remain declined before it is recorded. Most findings
+	// clear within that time. busyDeclineDelay applies to a recovery that only waits for another
+	// one on the same shard.
 	declineDelay, busyDeclineDelay = 10 * time.Second, time.Minute
-	// minRewriteInterval is the minimum time between two writes of a record. refreshInterval is how often an unchanged record is rewritten while the condition persists.
+	// minRewriteInterval is the minimum time between two writes of a record. refreshInterval is how
+	// often an unchanged record is rewritten while the condition persists.
 	minRewriteInterval, refreshInterval = time.Minute, 5 * time.Minute
-	// startFailureTTL is how long a failed start counts as the reason for declining. It covers the retry delay and a retry that runs until its timeout.
+	// startFailureTTL is how long a failed start counts as the reason for declining. It covers the
+	// retry delay and a retry that runs until its timeout.
 	startFailureTTL = decision.RetryDelay + startTimeout + 5*time.Second
-	// maxBurst is the burst size for new records. Emergencies have the larger maxEmergencyBurst, because one host failure can affect many primaries. newRecordRefill allows about 20 more records per hour, and rewriteRefill allows one update of an existing record per second.
+	// maxBurst is the burst size for new records. Emergencies have the larger maxEmergencyBurst,
+	// because one host failure can affect many primaries. newRecordRefill allows about 20 more
+	// records per hour, and rewriteRefill allows one update of an existing record per second.
 	maxBurst, maxEmergencyBurst, newRecordRefill, rewriteRefill = 50, 400, 3 * time.Minute, time.Second
 	// declineTimeout limits one write. A failed write is retried.
 	declineTimeout = 4 * time.Second
@@ -58,7 +67,8 @@ func (a *tokenBucket) take(now time.Time) bool {
 	return true
 }
 
-// Reasons for declining a recovery, in addition to those in package recovery. The values are hashed into record IDs and must not change.
+// Reasons for declining a recovery, in addition to those in package recovery. The values are hashed
+// into record IDs and must not change.
 const (
 	reasonPrecondition recovery.BlockReason = "not given"         // the precondition is false or unknown
 	reasonDeferred     recovery.BlockReason = "held back"         // another finding takes priority
@@ -81,10 +91,12 @@ type refusal struct {
 	plan func() workflow.Plan
 	// emergency is true if the declined action is an emergency reparent.
 	emergency bool
-	// active is true while the recovery is being declined. times counts how often it became active since the last write.
+	// active is true while the recovery is being declined. times counts how often it became active
+	// since the last write.
 	active bool
 	times  uint32
-	// lastWrite is the time of the last write attempt. writtenReason is the reason that it stored, or empty if nothing was stored.
+	// lastWrite is the time of the last write attempt. writtenReason is the reason that it stored,
+	// or empty if nothing was stored.
 	lastWrite     time.Time
 	writtenReason string
 	// result receives the result of the write in progress. It is nil if there is none.
@@ -93,8 +105,11 @@ type refusal struct {
 	id string
 }
 
-// decline records the recoveries that policy blocks, and the persistent findings whose recovery precondition is not met.
-func (w *watcher) decline(ctx context.Context, wg *sync.WaitGroup, in decision.Input, findings []decision.Decided, now time.Time) {
+// decline records the recoveries that policy blocks, and the persistent findings whose recovery
+// precondition is not met.
+func (w *watcher) decline(
+	ctx context.Context, wg *sync.WaitGroup, in decision.Input, findings []decision.Decided, now time.Time,
+) {
 	d := &w.declines
 	if len(findings) == 0 && len(d.since) == 0 && len(d.refusals) == 0 {
 		return
@@ -115,7 +130,9 @@ func (w *watcher) decline(ctx context.Context, wg *sync.WaitGroup, in decision.I
 		if now.Sub(since) >= recordDelay(reason) {
 			key := f.Key() + " " + string(reason)
 			active[key] = true
-			w.trackRefusal(ctx, key, f, why, func() workflow.Plan { return w.declinedPlan(in, f, findings, reason, why) })
+			w.trackRefusal(ctx, key, f, why, func() workflow.Plan {
+				return w.declinedPlan(in, f, findings, reason, why)
+			})
 		}
 	}
 	for key, r := range d.refusals {
@@ -127,7 +144,8 @@ func (w *watcher) decline(ctx context.Context, wg *sync.WaitGroup, in decision.I
 	}
 }
 
-// reason returns why the recovery for a finding is declined. It returns notDeclined if the recovery is starting or the finding has none.
+// reason returns why the recovery for a finding is declined. It returns notDeclined if the recovery
+// is starting or the finding has none.
 func (w *watcher) reason(in decision.Input, d decision.Decided, now time.Time) (recovery.BlockReason, string) {
 	idle := fact.EqualTo(in.History.Running, "")
 	switch {
@@ -138,7 +156,8 @@ func (w *watcher) reason(in decision.Input, d decision.Decided, now time.Time) (
 	case d.Status == analysis.Repair && now.Before(d.Since.Add(d.After)):
 		return notDeclined, "" // still within the grace period
 	case d.Status == analysis.Repair:
-		if last := w.lastAttempt(d.Key()); last.err != nil && now.Sub(last.at) < startFailureTTL && !d.Decision.BlockedBy.Persistent() {
+		if last := w.lastAttempt(d.Key()); last.err != nil && now.Sub(last.at) < startFailureTTL &&
+			!d.Decision.BlockedBy.Persistent() {
 			return startFailureReason(last.err)
 		}
 		return d.Decision.BlockedBy, d.Decision.Reason
@@ -178,7 +197,9 @@ func recordDelay(r recovery.BlockReason) time.Duration {
 }
 
 // trackRefusal notes that a recovery is currently declined.
-func (w *watcher) trackRefusal(ctx context.Context, key string, f decision.Decided, why string, plan func() workflow.Plan) {
+func (w *watcher) trackRefusal(
+	ctx context.Context, key string, f decision.Decided, why string, plan func() workflow.Plan,
+) {
 	d := &w.declines
 	r := d.refusals[key]
 	if r == nil {
@@ -198,7 +219,8 @@ func (w *watcher) trackRefusal(ctx context.Context, key string, f decision.Decid
 	r.why, r.plan = why, plan
 }
 
-// flushRefusal writes a refusal to the journal when it has changed, and periodically while it is active.
+// flushRefusal writes a refusal to the journal when it has changed, and periodically while it is
+// active.
 func (w *watcher) flushRefusal(ctx context.Context, wg *sync.WaitGroup, r *refusal, now time.Time) {
 	if r.result != nil {
 		select {
@@ -206,7 +228,8 @@ func (w *watcher) flushRefusal(ctx context.Context, wg *sync.WaitGroup, r *refus
 			if r.result = nil; err != nil && ctx.Err() == nil {
 				r.writtenReason = ""
 				r.times = max(r.times, 1)
-				w.log.WarnContext(ctx, "failed to record a declined recovery; will retry", "workflow", r.id, obs.Err(err))
+				w.log.WarnContext(ctx, "failed to record a declined recovery; will retry", "workflow",
+					r.id, obs.Err(err))
 			}
 		default:
 			return
@@ -234,8 +257,11 @@ func (w *watcher) flushRefusal(ctx context.Context, wg *sync.WaitGroup, r *refus
 	})
 }
 
-// declinedPlan builds the journal record of a declined recovery. The same finding and reason always produce the same ID.
-func (w *watcher) declinedPlan(in decision.Input, d decision.Decided, all []decision.Decided, reason recovery.BlockReason, why string) workflow.Plan {
+// declinedPlan builds the journal record of a declined recovery. The same finding and reason always
+// produce the same ID.
+func (w *watcher) declinedPlan(
+	in decision.Input, d decision.Decided, all []decision.Decided, reason recovery.BlockReason, why string,
+) workflow.Plan {
 	spec, err := anypb.New(w.spec(in, d.Finding, nil))
 	if err != nil {
 		w.log.Error("failed to encode the record of a declined recovery", obs.Err(err))

@@ -33,13 +33,15 @@ func silent(s *et.Shard) {
 // window returns a policy with a one-hour maintenance window.
 func window(freeze bool) *orchv1.Policy {
 	return &orchv1.Policy{Windows: []*orchv1.Window{{
-		Id: proto.String("w"), Freeze: &freeze, From: timestamppb.Now(), Until: timestamppb.New(time.Now().Add(time.Hour)), Owner: proto.String("ann"), Reason: proto.String("a move"),
+		Id: proto.String("w"), Freeze: &freeze, From: timestamppb.Now(),
+		Until: timestamppb.New(time.Now().Add(time.Hour)), Owner: proto.String("ann"), Reason: proto.String("a move"),
 	}}}
 }
 
 // startOtherRecovery records another running recovery for the shard.
 func startOtherRecovery(b *fixture) string {
-	w := b.record("shop.other-1", "planned_reparent", &orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("0")})
+	w := b.record("shop.other-1", "planned_reparent",
+		&orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("0")})
 	w.Claims, w.State = []string{"recovery shop/0"}, workflowv1.State_STATE_RUNNING.Enum()
 	_, err := b.topo.CreateWorkflow(b.t.Context(), w)
 	b.must(err)
@@ -49,7 +51,8 @@ func startOtherRecovery(b *fixture) string {
 // declineCases covers every reason for declining the recovery of an unhealthy shard.
 var declineCases = map[string]struct {
 	prepare func(b *fixture)
-	// cause is the expected finding. If it is empty, no record is expected, and why gives the explanation.
+	// cause is the expected finding. If it is empty, no record is expected, and why gives the
+	// explanation.
 	cause, why string
 	// soon means that the record appears within a second, and late that it takes well over ten.
 	soon, late bool
@@ -58,8 +61,10 @@ var declineCases = map[string]struct {
 		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
 		b.change(killPrimary)
 	}, "primary_server_dead", "the cluster is in observe mode (set by ann)", true, false},
-	"freeze":             {func(b *fixture) { b.setPolicy(window(true)); b.change(killPrimary) }, "primary_server_dead", "the cluster is frozen until", true, false},
-	"maintenance window": {func(b *fixture) { b.setPolicy(window(false)); b.change(stopped) }, "replica_stopped", "the cluster is under maintenance until", false, false},
+	"freeze": {func(b *fixture) { b.setPolicy(window(true)); b.change(killPrimary) }, "primary_server_dead",
+		"the cluster is frozen until", true, false},
+	"maintenance window": {func(b *fixture) { b.setPolicy(window(false)); b.change(stopped) }, "replica_stopped",
+		"the cluster is under maintenance until", false, false},
 	"cool-down of an emergency": {func(b *fixture) {
 		b.change(killPrimary)
 		b.end(b.wantOne("emergency_reparent", time.Second), workflowv1.State_STATE_DONE)
@@ -75,7 +80,8 @@ var declineCases = map[string]struct {
 		b.setNotOwner("")
 		b.end(b.wantOne("emergency_reparent", time.Second), workflowv1.State_STATE_FAILED)
 	}, "primary_server_dead", "an operator must allow another attempt", true, false},
-	"another recovery is running": {func(b *fixture) { startOtherRecovery(b); b.change(stopped) }, "replica_stopped", "recovery shop.other-1 is running on the shard", false, true},
+	"another recovery is running": {func(b *fixture) { startOtherRecovery(b); b.change(stopped) }, "replica_stopped",
+		"recovery shop.other-1 is running on the shard", false, true},
 	"hook veto": {func(b *fixture) {
 		b.locked(func() { b.startErr = errcode.New(errcode.HookRefused, "gate", "friday") })
 		b.change(killPrimary)
@@ -104,7 +110,8 @@ var declineCases = map[string]struct {
 			s.Status(et.Near).Server.Executed = proto.String(s.GTIDs(10, 2, 1))
 		})
 	}, "replica_stopped", "must be resolved first", false, false},
-	"primary health is unknown": {func(b *fixture) { b.change(silent) }, "primary_server_dead", "missing facts: a-1 server.responding", false, false},
+	"primary health is unknown": {func(b *fixture) { b.change(silent) }, "primary_server_dead",
+		"missing facts: a-1 server.responding", false, false},
 	"facts are missing but the primary is serving": {func(b *fixture) {
 		b.change(func(s *et.Shard) {
 			for _, alias := range et.Aliases() {
@@ -113,10 +120,12 @@ var declineCases = map[string]struct {
 			}
 		})
 	}, "", "its server responds", false, false},
-	"another node acts": {func(b *fixture) { b.setNotOwner("control node c2 owns the shard"); b.change(killPrimary) }, "", "the owner records it", false, false},
+	"another node acts": {func(b *fixture) { b.setNotOwner("control node c2 owns the shard"); b.change(killPrimary) },
+		"", "the owner records it", false, false},
 }
 
-// TestDeclineReasons checks that each reason for declining is recorded in the journal once, with an occurrence count.
+// TestDeclineReasons checks that each reason for declining is recorded in the journal once, with an
+// occurrence count.
 func TestDeclineReasons(t *testing.T) {
 	for name, tt := range declineCases {
 		t.Run(name, func(t *testing.T) {
@@ -132,7 +141,8 @@ func TestDeclineReasons(t *testing.T) {
 				}
 				var found *workflowv1.Workflow
 				for _, w := range b.declined() {
-					if w.GetEvidence().GetProblem() == tt.cause && strings.Contains(w.GetEvidence().GetDecision(), tt.why) {
+					if w.GetEvidence().GetProblem() == tt.cause &&
+						strings.Contains(w.GetEvidence().GetDecision(), tt.why) {
 						if found != nil {
 							t.Errorf("recorded twice: %v", w)
 						}
@@ -152,7 +162,8 @@ func TestDeclineReasons(t *testing.T) {
 	}
 }
 
-// TestFlappingFindingHasOneRecord checks that a flapping finding produces one record with its first time, last time and count, and is not written on every pass.
+// TestFlappingFindingHasOneRecord checks that a flapping finding produces one record with its first
+// time, last time and count, and is not written on every pass.
 func TestFlappingFindingHasOneRecord(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
@@ -171,8 +182,10 @@ func TestFlappingFindingHasOneRecord(t *testing.T) {
 			t.Fatalf("%d records", len(list))
 		}
 		w, last := list[0], time.Duration(rounds)*time.Minute
-		if w.GetDeclineCount() != rounds || w.GetCreatedAt().AsTime().Sub(began) > time.Second || w.GetUpdatedAt().AsTime().Sub(began) < last-2*time.Minute {
-			t.Errorf("%d times, from %s to %s after it began", w.GetDeclineCount(), w.GetCreatedAt().AsTime().Sub(began), w.GetUpdatedAt().AsTime().Sub(began))
+		if w.GetDeclineCount() != rounds || w.GetCreatedAt().AsTime().Sub(began) > time.Second ||
+			w.GetUpdatedAt().AsTime().Sub(began) < last-2*time.Minute {
+			t.Errorf("%d times, from %s to %s after it began",
+				w.GetDeclineCount(), w.GetCreatedAt().AsTime().Sub(began), w.GetUpdatedAt().AsTime().Sub(began))
 		}
 		if b.writes > rounds+2 {
 			t.Errorf("written %d times in %d minutes", b.writes, rounds)
@@ -180,14 +193,16 @@ func TestFlappingFindingHasOneRecord(t *testing.T) {
 	})
 }
 
-// TestPersistentDeclineIsRefreshed checks that the record of a persistent condition is updated periodically.
+// TestPersistentDeclineIsRefreshed checks that the record of a persistent condition is updated
+// periodically.
 func TestPersistentDeclineIsRefreshed(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
 		b.change(killPrimary)
 		b.advance(6 * time.Minute)
 		w := b.declined()
-		if len(w) != 1 || w[0].GetDeclineCount() != 1 || time.Since(w[0].GetUpdatedAt().AsTime()) > 2*time.Minute || b.writes > 2 {
+		if len(w) != 1 || w[0].GetDeclineCount() != 1 || time.Since(w[0].GetUpdatedAt().AsTime()) > 2*time.Minute ||
+			b.writes > 2 {
 			t.Fatalf("after 6 minutes and %d writes: %v", b.writes, w)
 		}
 	})
@@ -211,7 +226,8 @@ func TestFailedDeclineWriteIsRetried(t *testing.T) {
 	})
 }
 
-// TestLogged checks that the log has the evidence for a started recovery and reports when the primary's health is unknown.
+// TestLogged checks that the log has the evidence for a started recovery and reports when the
+// primary's health is unknown.
 func TestLogged(t *testing.T) {
 	type line struct {
 		Event, Why, Verdict string
@@ -235,7 +251,8 @@ func TestLogged(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.change(killPrimary)
 		b.advance(time.Second)
-		if l := find(b, "recovery_started"); len(l) != 1 || l[0].Evidence.Problem != "primary_server_dead" || len(l[0].Evidence.Observations) == 0 || l[0].Why == "" {
+		if l := find(b, "recovery_started"); len(l) != 1 || l[0].Evidence.Problem != "primary_server_dead" ||
+			len(l[0].Evidence.Observations) == 0 || l[0].Why == "" {
 			t.Errorf("started: %+v", l)
 		}
 	})

@@ -45,7 +45,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// fixture runs an orchestrator over one simulated shard, with a topology that can be made unavailable. It uses the synctest clock.
+// fixture runs an orchestrator over one simulated shard, with a topology that can be made
+// unavailable. It uses the synctest clock.
 type fixture struct {
 	t     *testing.T
 	store *outageStore
@@ -126,9 +127,13 @@ func newFixture(t *testing.T) *fixture {
 	}))
 	id, err := b.topo.Grant(ctx, 24*time.Hour)
 	b.must(err)
-	b.must(b.topo.AcquireLease(ctx, "shop", "0", &topov1.Lease{Alias: proto.String(et.Primary), Term: proto.Uint64(et.Term)}, id))
+	b.must(b.topo.AcquireLease(ctx, "shop", "0", &topov1.Lease{
+		Alias: proto.String(et.Primary), Term: proto.Uint64(et.Term),
+	}, id))
 	for _, rec := range b.shard.Tablets {
-		b.change(func(s *et.Shard) { s.Status(rec.GetAlias()).Capabilities.Names = []string{"full_status_1", "lease_1"} })
+		b.change(func(s *et.Shard) {
+			s.Status(rec.GetAlias()).Capabilities.Names = []string{"full_status_1", "lease_1"}
+		})
 	}
 	return b
 }
@@ -144,7 +149,8 @@ func (b *fixture) must(err error) {
 func (b *fixture) start() {
 	var err error
 	b.loop, err = orch.New(orch.Config{
-		Name: "c1", Release: "0.2.0", Topo: b.topo, Fleet: b, Ownership: b, Workflows: b, Journal: b, Servers: b, Hooks: b, Log: slog.New(slog.NewJSONHandler(&b.log, nil)),
+		Name: "c1", Release: "0.2.0", Topo: b.topo, Fleet: b, Ownership: b, Workflows: b, Journal: b, Servers: b,
+		Hooks: b, Log: slog.New(slog.NewJSONHandler(&b.log, nil)),
 	})
 	b.must(err)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -192,7 +198,10 @@ func (b *fixture) Keyspaces() map[string]*topo.KeyspaceView {
 	if b.deleted {
 		return nil
 	}
-	v := &topo.KeyspaceView{Name: "shop", Record: b.shard.Keyspace, Shards: map[string]*topov1.Shard{"0": b.shard.Shard}, Tablets: map[string]*topov1.Tablet{}}
+	v := &topo.KeyspaceView{
+		Name: "shop", Record: b.shard.Keyspace, Shards: map[string]*topov1.Shard{"0": b.shard.Shard},
+		Tablets: map[string]*topov1.Tablet{},
+	}
 	for _, t := range b.shard.Tablets {
 		v.Tablets[t.GetAlias()] = t
 	}
@@ -248,7 +257,8 @@ func (b *fixture) Fire(_ context.Context, e hooks.Event) {
 	b.fired = append(b.fired, e)
 }
 
-// Begin implements orch.Workflows. It records the workflow, which keeps running until the test calls end.
+// Begin implements orch.Workflows. It records the workflow, which keeps running until the test
+// calls end.
 func (b *fixture) Begin(ctx context.Context, req run.Request) (*workflowv1.Workflow, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -305,7 +315,9 @@ func (b *fixture) declined() []*workflowv1.Workflow {
 	b.t.Helper()
 	all, err := run.NewJournal(b.topo, slog.New(slog.DiscardHandler)).List(b.t.Context(), run.Filter{Finished: true})
 	b.must(err)
-	return slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool { return w.GetState() != workflowv1.State_STATE_DECLINED })
+	return slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool {
+		return w.GetState() != workflowv1.State_STATE_DECLINED
+	})
 }
 
 // setPolicy replaces the policy record.

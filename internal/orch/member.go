@@ -12,11 +12,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// CapabilityOrchestrator is advertised by control nodes that can own shards. A node that only observes registers without it.
+// CapabilityOrchestrator is advertised by control nodes that can own shards. A node that only
+// observes registers without it.
 const CapabilityOrchestrator = "orchestrator_1"
 
 const (
-	// RegistrationTTL is how long a registration lasts after its last renewal. Other nodes then take over the node's shards. It is the shortest TTL that etcd grants.
+	// RegistrationTTL is how long a registration lasts after its last renewal. Other nodes then
+	// take over the node's shards. It is the shortest TTL that etcd grants.
 	RegistrationTTL = 2 * time.Second
 	// renewInterval is the time between renewals. renewTimeout limits one renewal.
 	renewInterval = RegistrationTTL / 4
@@ -25,7 +27,8 @@ const (
 	registrationMargin = RegistrationTTL / 8
 )
 
-// Member registers this control node and tracks the others to determine shard ownership. Create it with NewMember and start it with Run. The other methods may be called at any time.
+// Member registers this control node and tracks the others to determine shard ownership. Create it
+// with NewMember and start it with Run. The other methods may be called at any time.
 type Member struct {
 	topo   *topo.Topo
 	record *orchv1.ControlNode
@@ -34,7 +37,8 @@ type Member struct {
 	Changed func()
 
 	mu sync.Mutex
-	// nodes lists the names of the nodes that can own shards, and releases holds their versions. known is true once they have been read.
+	// nodes lists the names of the nodes that can own shards, and releases holds their versions.
+	// known is true once they have been read.
 	nodes    []string
 	releases map[string]string
 	known    bool
@@ -47,7 +51,8 @@ func NewMember(t *topo.Topo, record *orchv1.ControlNode, log *slog.Logger) *Memb
 	return &Member{topo: t, record: record, log: log}
 }
 
-// Run keeps the node registered and watches the other nodes until ctx is done. It then deregisters so that they take over immediately.
+// Run keeps the node registered and watches the other nodes until ctx is done. It then deregisters
+// so that they take over immediately.
 func (m *Member) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -105,7 +110,8 @@ func (m *Member) keepRegistered(ctx context.Context) {
 	}
 }
 
-// renew renews the lease or, if there is none, registers under a new one. It returns the lease to renew next.
+// renew renews the lease or, if there is none, registers under a new one. It returns the lease to
+// renew next.
 func (m *Member) renew(ctx context.Context, lease topo.LeaseID) (topo.LeaseID, error) {
 	if lease != 0 {
 		_, err := m.topo.KeepAlive(ctx, lease)
@@ -133,7 +139,8 @@ func (m *Member) setValidUntil(until time.Time) {
 // Name returns the name of this node.
 func (m *Member) Name() string { return m.record.GetName() }
 
-// CheckOwner returns why this node does not own key, or "" if it does. takeoverDelay is how long it leaves a due recovery to the owner. Zero means that it never takes over.
+// CheckOwner returns why this node does not own key, or "" if it does. takeoverDelay is how long it
+// leaves a due recovery to the owner. Zero means that it never takes over.
 func (m *Member) CheckOwner(key string) (why string, takeoverDelay time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -145,7 +152,8 @@ func (m *Member) CheckOwner(key string) (why string, takeoverDelay time.Duration
 	case !m.known || owner == "":
 		return "the list of control nodes is unknown", 0
 	case owner != m.Name() && m.releases[owner] != m.record.GetRelease():
-		// Never take over across releases. This node's finding may come from a bug that the owner's release has fixed.
+		// Never take over across releases. This node's finding may come from a bug that the owner's
+		// release has fixed.
 		return "control node " + owner + " owns the shard and runs a different release", 0
 	case owner != m.Name():
 		return "control node " + owner + " owns the shard", TakeoverDelayFor(m.Name(), m.nodes, key)

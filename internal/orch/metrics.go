@@ -7,7 +7,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// metrics holds the orchestrator's Prometheus metrics. Every node exports the findings of all shards.
+// metrics holds the orchestrator's Prometheus metrics. Every node exports the findings of all
+// shards.
 type metrics struct {
 	orch                     *Orchestrator
 	findings, shards         *prometheus.Desc
@@ -17,24 +18,33 @@ type metrics struct {
 
 func newMetrics(l *Orchestrator) *metrics {
 	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
-		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: "pelorus_orchestrator_" + name, Help: help}, labels)
+		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: "pelorus_orchestrator_" + name, Help: help},
+			labels)
 	}
 	return &metrics{
-		orch:     l,
-		findings: prometheus.NewDesc("pelorus_orchestrator_findings", "Current findings in all shards, by code and status.", []string{"code", "verdict"}, nil),
-		shards:   prometheus.NewDesc("pelorus_orchestrator_shards", "Shards watched by this node, by whether it owns them.", []string{"acts"}, nil),
-		started:  counter("recoveries_begun_total", "Recoveries started by this node.", "action"),
-		declined: counter("recoveries_declined_total", "Recoveries that this node declined and recorded in the journal.", "action"),
-		ended:    counter("recoveries_ended_total", "Recoveries that have ended on any node since this node started.", "action", "outcome"),
+		orch: l,
+		findings: prometheus.NewDesc("pelorus_orchestrator_findings",
+			"Current findings in all shards, by code and status.", []string{"code", "verdict"}, nil),
+		shards: prometheus.NewDesc("pelorus_orchestrator_shards",
+			"Shards watched by this node, by whether it owns them.", []string{"acts"}, nil),
+		started: counter("recoveries_begun_total", "Recoveries started by this node.", "action"),
+		declined: counter("recoveries_declined_total",
+			"Recoveries that this node declined and recorded in the journal.", "action"),
+		ended: counter("recoveries_ended_total", "Recoveries that have ended on any node since this node started.",
+			"action", "outcome"),
 		step: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "pelorus_orchestrator_step_seconds", Help: "Duration of one analysis pass over one shard.", Buckets: []float64{1e-5, 1e-4, 1e-3, 1e-2, 0.1, 1},
+			Name: "pelorus_orchestrator_step_seconds", Help: "Duration of one analysis pass over one shard.",
+			Buckets: []float64{1e-5, 1e-4, 1e-3, 1e-2, 0.1, 1},
 		}),
 	}
 }
 
 // count adds recoveries that have ended.
 func (m *metrics) count(ended map[analysis.Recovery][]recovery.Outcome) {
-	names := map[recovery.Outcome]string{recovery.Done: "done", recovery.Failed: "failed", recovery.Cancelled: "cancelled", recovery.Unneeded: "cancelled"}
+	names := map[recovery.Outcome]string{
+		recovery.Done: "done", recovery.Failed: "failed", recovery.Cancelled: "cancelled",
+		recovery.Unneeded: "cancelled",
+	}
 	for action, outcomes := range ended {
 		for _, o := range outcomes {
 			m.ended.WithLabelValues(string(action), names[o]).Inc()

@@ -1,10 +1,19 @@
-// Package orch runs the orchestrator of a control node. For each shard it gathers evidence, passes it to package decision, and performs the resulting actions: probing servers, starting recovery workflows, recording declined recoveries and reporting findings. All durable state is in the topology. During a topology outage, the orchestrator keeps analyzing but starts no recoveries.
+// Package orch runs the orchestrator of a control node. For each shard it gathers evidence, passes
+// it to package decision, and performs the resulting actions: probing servers, starting recovery
+// workflows, recording declined recoveries and reporting findings. All durable state is in the
+// topology. During a topology outage, the orchestrator keeps analyzing but starts no recoveries.
 //
-// Every node watches all shards so that it can take over immediately, but acts only on the shards that it owns. Ownership is assigned by rendezvous hashing over the registered nodes, so a node that joins or leaves moves only its own shards. A node that cannot confirm its registration owns none.
+// Every node watches all shards so that it can take over immediately, but acts only on the shards
+// that it owns. Ownership is assigned by rendezvous hashing over the registered nodes, so a node
+// that joins or leaves moves only its own shards. A node that cannot confirm its registration owns
+// none.
 //
-// An owner may reach the topology but be partitioned from a shard's tablets. Another node therefore starts a recovery that has been due for its whole takeover delay. The delay grows with the node's rank for that shard.
+// An owner may reach the topology but be partitioned from a shard's tablets. Another node therefore
+// starts a recovery that has been due for its whole takeover delay. The delay grows with the node's
+// rank for that shard.
 //
-// Ownership is not a lock. Two nodes may briefly both act as the owner, and workflow claims and locks then provide mutual exclusion.
+// Ownership is not a lock. Two nodes may briefly both act as the owner, and workflow claims and
+// locks then provide mutual exclusion.
 package orch
 
 import (
@@ -44,7 +53,9 @@ type Journal interface {
 	Decline(ctx context.Context, p workflow.Plan, times uint32) error
 }
 
-// Ownership determines which node acts on a shard. CheckOwner returns why this node does not own KEYSPACE/SHARD, or "" if it does, and the delay before it takes over a due recovery. A zero delay means never.
+// Ownership determines which node acts on a shard. CheckOwner returns why this node does not own
+// KEYSPACE/SHARD, or "" if it does, and the delay before it takes over a due recovery. A zero delay
+// means never.
 type Ownership interface {
 	CheckOwner(key string) (why string, takeoverDelay time.Duration)
 }
@@ -73,12 +84,15 @@ type Config struct {
 	Log           *slog.Logger
 }
 
-// Orchestrator watches all shards and starts their recoveries. Create it with New, start it with Run, and report changes with Notify.
+// Orchestrator watches all shards and starts their recoveries. Create it with New, start it with
+// Run, and report changes with Notify.
 type Orchestrator struct {
 	cfg     Config
 	cache   *topoCache
 	metrics *metrics
-	// probeSlots and pollSlots limit concurrent server probes and agent polls. writes, emergencies and rewrites limit the rate of new declined records, new declined emergencies and record updates.
+	// probeSlots and pollSlots limit concurrent server probes and agent polls. writes, emergencies
+	// and rewrites limit the rate of new declined records, new declined emergencies and record
+	// updates.
 	probeSlots  chan struct{}
 	pollSlots   chan struct{}
 	writes      *tokenBucket
@@ -92,22 +106,30 @@ type Orchestrator struct {
 	dirty chan struct{}
 }
 
-// maxConcurrentProbes limits concurrent SQL probes. If a host with the primaries of 500 shards fails, each probe blocks for a second, while each shard may request one every 100 ms.
+// maxConcurrentProbes limits concurrent SQL probes. If a host with the primaries of 500 shards
+// fails, each probe blocks for a second, while each shard may request one every 100 ms.
 const maxConcurrentProbes = 256
 
-// maxConcurrentPolls limits concurrent agent polls. Excess polls are skipped, because agents report every 500 ms anyway.
+// maxConcurrentPolls limits concurrent agent polls. Excess polls are skipped, because agents report
+// every 500 ms anyway.
 const maxConcurrentPolls = 256
 
 // New creates an Orchestrator. It returns an error if cfg is incomplete.
 func New(cfg Config) (*Orchestrator, error) {
-	if cfg.Name == "" || cfg.Topo == nil || cfg.Fleet == nil || cfg.Ownership == nil || cfg.Workflows == nil || cfg.Journal == nil || cfg.Servers == nil || cfg.Hooks == nil || cfg.Log == nil {
-		return nil, errors.New("orchestrator: name, topology, fleet, ownership, workflows, journal, servers, hooks and logger are required")
+	if cfg.Name == "" || cfg.Topo == nil || cfg.Fleet == nil || cfg.Ownership == nil || cfg.Workflows == nil ||
+		cfg.Journal == nil || cfg.Servers == nil || cfg.Hooks == nil || cfg.Log == nil {
+		return nil,
+			errors.New("orchestrator: name, topology, fleet, ownership, workflows, journal, servers, hooks and " +
+				"logger are required")
 	}
 	now := time.Now()
 	l := &Orchestrator{
-		cfg: cfg, cache: newTopoCache(cfg.Topo), probeSlots: make(chan struct{}, maxConcurrentProbes), pollSlots: make(chan struct{}, maxConcurrentPolls),
-		writes: newTokenBucket(maxBurst, newRecordRefill, now), emergencies: newTokenBucket(maxEmergencyBurst, newRecordRefill, now), rewrites: newTokenBucket(maxBurst, rewriteRefill, now),
-		shards: map[string]*watcher{}, dirty: make(chan struct{}, 1),
+		cfg: cfg, cache: newTopoCache(cfg.Topo), probeSlots: make(chan struct{}, maxConcurrentProbes),
+		pollSlots:   make(chan struct{}, maxConcurrentPolls),
+		writes:      newTokenBucket(maxBurst, newRecordRefill, now),
+		emergencies: newTokenBucket(maxEmergencyBurst, newRecordRefill, now),
+		rewrites:    newTokenBucket(maxBurst, rewriteRefill, now),
+		shards:      map[string]*watcher{}, dirty: make(chan struct{}, 1),
 	}
 	l.metrics = newMetrics(l)
 	return l, nil
@@ -131,7 +153,8 @@ func (l *Orchestrator) Run(ctx context.Context) {
 	}
 }
 
-// Notify signals a change in the status of a shard's tablets. An empty shard signals a change in the keyspace's records, and an empty keyspace a change in shard ownership.
+// Notify signals a change in the status of a shard's tablets. An empty shard signals a change in
+// the keyspace's records, and an empty keyspace a change in shard ownership.
 func (l *Orchestrator) Notify(keyspace, shard string) {
 	switch {
 	case keyspace == "":

@@ -44,13 +44,15 @@ func (b *fixture) wantNone(d time.Duration) {
 	}
 }
 
-// setNotOwner sets the reason why the node does not own the shard. An empty reason makes it the owner.
+// setNotOwner sets the reason why the node does not own the shard. An empty reason makes it the
+// owner.
 func (b *fixture) setNotOwner(why string) {
 	b.locked(func() { b.notOwnerReason = why })
 	b.loop.Notify("", "")
 }
 
-// TestStartsRecoveryOnce checks that a recovery starts once, with its evidence, and that the next one waits for the cooldown.
+// TestStartsRecoveryOnce checks that a recovery starts once, with its evidence, and that the next
+// one waits for the cooldown.
 func TestStartsRecoveryOnce(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.change(killPrimary)
@@ -61,13 +63,16 @@ func TestStartsRecoveryOnce(t *testing.T) {
 		}
 		req := got[0]
 		spec, _ := req.Spec.(*orchv1.RecoverySpec)
-		if req.Kind != "emergency_reparent" || !slices.Equal(req.Claims, []string{"recovery shop/0"}) || !strings.HasPrefix(req.ID, "shop.emergency-reparent-") ||
-			spec.GetKeyspace() != "shop" || spec.GetShard() != "0" || spec.GetTerm() != et.Term || spec.GetCause() != "primary_server_dead" ||
+		if req.Kind != "emergency_reparent" || !slices.Equal(req.Claims, []string{"recovery shop/0"}) ||
+			!strings.HasPrefix(req.ID, "shop.emergency-reparent-") ||
+			spec.GetKeyspace() != "shop" || spec.GetShard() != "0" || spec.GetTerm() != et.Term ||
+			spec.GetCause() != "primary_server_dead" ||
 			spec.GetTablet() != et.Primary || len(spec.GetStatements()) == 0 {
 			t.Errorf("request %+v with spec %v", req, spec)
 		}
 		e := req.Evidence
-		if e.GetProblem() != "primary_server_dead" || e.GetScope() != "shop/0" || e.GetDecision() == "" || len(e.GetObservations()) == 0 {
+		if e.GetProblem() != "primary_server_dead" || e.GetScope() != "shop/0" || e.GetDecision() == "" ||
+			len(e.GetObservations()) == 0 {
 			t.Errorf("evidence %v", e)
 		}
 		for _, o := range e.GetObservations() {
@@ -77,7 +82,8 @@ func TestStartsRecoveryOnce(t *testing.T) {
 		}
 		var fired []hooks.Event
 		b.locked(func() { fired = slices.Clone(b.fired) })
-		if len(fired) == 0 || fired[0].Moment != hooks.Detected || fired[0].Finding != "primary_server_dead" || !*fired[0].WillRun || len(fired[0].Evidence) == 0 {
+		if len(fired) == 0 || fired[0].Moment != hooks.Detected || fired[0].Finding != "primary_server_dead" ||
+			!*fired[0].WillRun || len(fired[0].Evidence) == 0 {
 			t.Errorf("hook events: %+v", fired)
 		}
 		b.wantNone(time.Minute) // the recovery is still running
@@ -87,7 +93,8 @@ func TestStartsRecoveryOnce(t *testing.T) {
 	})
 }
 
-// TestPollsReplicas checks that the orchestrator polls replicas for state that they have not yet reported, and acts on it.
+// TestPollsReplicas checks that the orchestrator polls replicas for state that they have not yet
+// reported, and acts on it.
 func TestPollsReplicas(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.change(func(s *et.Shard) { killPrimary(s); s.Reconnect(et.Replicas()...) })
@@ -97,7 +104,8 @@ func TestPollsReplicas(t *testing.T) {
 	})
 }
 
-// TestFailedEmergencyIsNotRetried checks that a failed emergency reparent is not retried without new evidence, even by a newly started node.
+// TestFailedEmergencyIsNotRetried checks that a failed emergency reparent is not retried without
+// new evidence, even by a newly started node.
 func TestFailedEmergencyIsNotRetried(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.setNotOwner("another node acts")
@@ -107,7 +115,8 @@ func TestFailedEmergencyIsNotRetried(t *testing.T) {
 		id := b.wantOne("emergency_reparent", time.Second)
 		b.end(id, workflowv1.State_STATE_FAILED)
 		b.wantNone(time.Minute)
-		if len(b.declined()) != 1 || !strings.Contains(b.declined()[0].GetEvidence().GetDecision(), "an operator must allow another attempt") {
+		if len(b.declined()) != 1 || !strings.Contains(b.declined()[0].GetEvidence().GetDecision(),
+			"an operator must allow another attempt") {
 			t.Fatalf("declined records: %+v", b.declined())
 		}
 		b.kill()
@@ -116,19 +125,26 @@ func TestFailedEmergencyIsNotRetried(t *testing.T) {
 		if list := b.declined(); len(list) != 1 || list[0].GetDeclineCount() != 2 {
 			t.Errorf("want one record with count 2 after a restart, got %+v", list)
 		}
-		b.setPolicy(&orchv1.Policy{Acknowledgements: []*orchv1.Acknowledgement{{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.Now()}}})
+		b.setPolicy(&orchv1.Policy{
+			Acknowledgements: []*orchv1.Acknowledgement{
+				{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.Now()},
+			},
+		})
 		b.wantOne("emergency_reparent", time.Second)
 	})
 }
 
-// TestObserveMode checks that no recovery starts in observe mode and that the reason is recorded once.
+// TestObserveMode checks that no recovery starts in observe mode and that the reason is recorded
+// once.
 func TestObserveMode(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
 		b.advance(time.Second)
 		b.change(killPrimary)
 		b.wantNone(5 * time.Minute)
-		if len(b.declined()) != 1 || b.declined()[0].GetKind() != "emergency_reparent" || b.declined()[0].GetEvidence().GetDecision() != "the cluster is in observe mode (set by ann); enable automatic recovery with \"pelorus orchestrator mode act\"" {
+		if len(b.declined()) != 1 || b.declined()[0].GetKind() != "emergency_reparent" ||
+			b.declined()[0].GetEvidence().GetDecision() != "the cluster is in observe mode (set by ann); enable "+
+				"automatic recovery with \"pelorus orchestrator mode act\"" {
 			t.Fatalf("declined records: %+v", b.declined())
 		}
 		b.setPolicy(&orchv1.Policy{})
@@ -136,7 +152,8 @@ func TestObserveMode(t *testing.T) {
 	})
 }
 
-// TestWindows checks that a recovery blocked by a maintenance window is recorded with the operator's reason and runs when the window ends.
+// TestWindows checks that a recovery blocked by a maintenance window is recorded with the
+// operator's reason and runs when the window ends.
 func TestWindows(t *testing.T) {
 	for name, test := range map[string]struct {
 		freeze bool
@@ -145,23 +162,29 @@ func TestWindows(t *testing.T) {
 		want   string
 	}{
 		"frozen": {
-			freeze: true, change: killPrimary, action: "emergency_reparent", want: "the cluster is frozen until 2000-01-01 00:02:05Z by ann: a move (end it with \"pelorus maintenance end w\")",
+			freeze: true, change: killPrimary, action: "emergency_reparent",
+			want: "the cluster is frozen until 2000-01-01 00:02:05Z by ann: a move (end it with \"pelorus " +
+				"maintenance end w\")",
 		},
 		"under maintenance": {
-			change: func(s *et.Shard) { s.Status(et.Near).Replication.Configured = proto.Bool(false) }, action: "set_source",
-			want: "the cluster is under maintenance until 2000-01-01 00:02:05Z by ann: a move (end it with \"pelorus maintenance end w\")",
+			change: func(s *et.Shard) { s.Status(et.Near).Replication.Configured = proto.Bool(false) },
+			action: "set_source",
+			want: "the cluster is under maintenance until 2000-01-01 00:02:05Z by ann: a move (end it with \"pelorus " +
+				"maintenance end w\")",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runFixture(t, func(b *fixture) {
 				b.setPolicy(&orchv1.Policy{Windows: []*orchv1.Window{{
-					Id: proto.String("w"), Freeze: &test.freeze, From: timestamppb.Now(), Until: timestamppb.New(time.Now().Add(2 * time.Minute)),
+					Id: proto.String("w"), Freeze: &test.freeze, From: timestamppb.Now(),
+					Until: timestamppb.New(time.Now().Add(2 * time.Minute)),
 					Owner: proto.String("ann"), Reason: proto.String("a move"),
 				}}})
 				b.advance(time.Second)
 				b.change(test.change)
 				b.wantNone(time.Minute)
-				if list := b.declined(); len(list) != 1 || list[0].GetKind() != test.action || list[0].GetEvidence().GetDecision() != test.want {
+				if list := b.declined(); len(list) != 1 || list[0].GetKind() != test.action ||
+					list[0].GetEvidence().GetDecision() != test.want {
 					b.t.Fatalf("declined records: %+v", list)
 				}
 				b.wantOne(test.action, 2*time.Minute)
@@ -170,14 +193,16 @@ func TestWindows(t *testing.T) {
 	}
 }
 
-// TestNonOwnerDoesNotAct checks that a node watches a shard that it does not own and acts as soon as it becomes the owner.
+// TestNonOwnerDoesNotAct checks that a node watches a shard that it does not own and acts as soon
+// as it becomes the owner.
 func TestNonOwnerDoesNotAct(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.setNotOwner("control node c2 owns the shard")
 		b.change(killPrimary)
 		b.wantNone(time.Minute)
 		v, ok := b.loop.Shard("shop", "0")
-		if !ok || len(v.Findings) == 0 || v.Findings[0].Code != analysis.PrimaryServerDead || v.Findings[0].Decision.Reason != "control node c2 owns the shard" {
+		if !ok || len(v.Findings) == 0 || v.Findings[0].Code != analysis.PrimaryServerDead ||
+			v.Findings[0].Decision.Reason != "control node c2 owns the shard" {
 			t.Errorf("findings: %+v", v.Findings)
 		}
 		if len(b.declined()) != 0 {
@@ -188,7 +213,8 @@ func TestNonOwnerDoesNotAct(t *testing.T) {
 	})
 }
 
-// TestTopologyOutage checks that no recovery starts during a topology outage and that remaining problems are repaired afterward.
+// TestTopologyOutage checks that no recovery starts during a topology outage and that remaining
+// problems are repaired afterward.
 func TestTopologyOutage(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.store.set(true)
@@ -200,7 +226,8 @@ func TestTopologyOutage(t *testing.T) {
 	})
 }
 
-// TestFreshNode checks that a node that starts during a failure recovers the shard after its warm-up period.
+// TestFreshNode checks that a node that starts during a failure recovers the shard after its
+// warm-up period.
 func TestFreshNode(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.kill()
@@ -211,7 +238,8 @@ func TestFreshNode(t *testing.T) {
 	})
 }
 
-// TestStartFailureIsRetried checks that a recovery that failed to start is retried after a delay rather than on every pass.
+// TestStartFailureIsRetried checks that a recovery that failed to start is retried after a delay
+// rather than on every pass.
 func TestStartFailureIsRetried(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.locked(func() { b.startErr = errors.New("no such kind") })
@@ -222,13 +250,17 @@ func TestStartFailureIsRetried(t *testing.T) {
 	})
 }
 
-// TestRecheckAfterHooks checks that a recovery delayed by hooks starts only if it is still justified and allowed.
+// TestRecheckAfterHooks checks that a recovery delayed by hooks starts only if it is still
+// justified and allowed.
 func TestRecheckAfterHooks(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		var still error
 		var req run.Request
 		b.locked(func() {
-			b.onStart = func(asked run.Request) error { req, still = asked, asked.Precondition(); return errors.New("not now") }
+			b.onStart = func(asked run.Request) error {
+				req, still = asked, asked.Precondition()
+				return errors.New("not now")
+			}
 		})
 		b.change(killPrimary)
 		b.advance(time.Second)
@@ -254,7 +286,8 @@ func TestVeto(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		veto := func(why string) {
 			b.locked(func() {
-				b.startErr = fmt.Errorf("workflow shop.x-%s was not begun: %w", why, errcode.New(errcode.HookRefused, "gate", why))
+				b.startErr = fmt.Errorf("workflow shop.x-%s was not begun: %w",
+					why, errcode.New(errcode.HookRefused, "gate", why))
 			})
 		}
 		written := func(want ...string) {
@@ -294,7 +327,8 @@ func TestOverloaded(t *testing.T) {
 	})
 }
 
-// TestOldAgent checks that a missing lease is no evidence of failure if the primary's agent does not support leases.
+// TestOldAgent checks that a missing lease is no evidence of failure if the primary's agent does
+// not support leases.
 func TestOldAgent(t *testing.T) {
 	gone := func(s *et.Shard) { s.KillHost(et.Primary) }
 	endLease := func(b *fixture) {
@@ -322,7 +356,8 @@ func TestOldAgent(t *testing.T) {
 	})
 }
 
-// TestUnconfirmedFindingRecordedOnce checks that a persistent finding that is not repaired is recorded once, after a delay.
+// TestUnconfirmedFindingRecordedOnce checks that a persistent finding that is not repaired is
+// recorded once, after a delay.
 func TestUnconfirmedFindingRecordedOnce(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.change(func(s *et.Shard) {
@@ -350,7 +385,8 @@ func TestUnconfirmedFindingRecordedOnce(t *testing.T) {
 	})
 }
 
-// TestShardDeletedAndRecreated checks that watchers stop and start as shards are deleted and created.
+// TestShardDeletedAndRecreated checks that watchers stop and start as shards are deleted and
+// created.
 func TestShardDeletedAndRecreated(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		set := func(gone bool) {
@@ -385,8 +421,10 @@ func TestMetrics(t *testing.T) {
 			names = append(names, f.GetName())
 		}
 		want := []string{
-			"pelorus_orchestrator_findings", "pelorus_orchestrator_recoveries_started_total", "pelorus_orchestrator_recoveries_declined_total",
-			"pelorus_orchestrator_recoveries_ended_total", "pelorus_orchestrator_shards", "pelorus_orchestrator_step_seconds",
+			"pelorus_orchestrator_findings", "pelorus_orchestrator_recoveries_started_total",
+			"pelorus_orchestrator_recoveries_declined_total",
+			"pelorus_orchestrator_recoveries_ended_total", "pelorus_orchestrator_shards",
+			"pelorus_orchestrator_step_seconds",
 		}
 		if !slices.Equal(names, want) {
 			t.Errorf("metrics %v", names)

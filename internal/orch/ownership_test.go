@@ -28,7 +28,8 @@ func shardKeys() []string {
 	return out
 }
 
-// TestOwner checks that ownership is independent of node order and balanced, and that removing a node moves only its keys.
+// TestOwner checks that ownership is independent of node order and balanced, and that removing a
+// node moves only its keys.
 func TestOwner(t *testing.T) {
 	nodes := []string{"control-1", "control-2", "control-3"}
 	owners := map[string]string{}
@@ -55,7 +56,8 @@ func TestOwner(t *testing.T) {
 	}
 }
 
-// TestTakeoverDelay checks that the takeover delay grows with a node's rank, so that the next owner has the shortest.
+// TestTakeoverDelay checks that the takeover delay grows with a node's rank, so that the next owner
+// has the shortest.
 func TestTakeoverDelay(t *testing.T) {
 	nodes := []string{"control-1", "control-2", "control-3", "control-4"}
 	for _, key := range shardKeys()[:300] {
@@ -107,7 +109,9 @@ func (g *leaseOutageStore) set(down bool) {
 }
 
 func newCluster(t *testing.T, names ...string) *cluster {
-	c := &cluster{t: t, store: &leaseOutageStore{Store: mem.New()}, members: map[string]*orch.Member{}, kill: map[string]func(){}}
+	c := &cluster{
+		t: t, store: &leaseOutageStore{Store: mem.New()}, members: map[string]*orch.Member{}, kill: map[string]func(){},
+	}
 	for _, name := range names {
 		c.start(name, orch.CapabilityOrchestrator)
 	}
@@ -122,7 +126,9 @@ func newCluster(t *testing.T, names ...string) *cluster {
 
 func (c *cluster) start(name string, capabilities ...string) {
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	rec := &orchv1.ControlNode{Name: &name, Release: proto.String(c.release), Capabilities: &orchv1.Capabilities{Names: capabilities}}
+	rec := &orchv1.ControlNode{
+		Name: &name, Release: proto.String(c.release), Capabilities: &orchv1.Capabilities{Names: capabilities},
+	}
 	m := orch.NewMember(topo.New(c.store).WithLogger(log), rec, log)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -188,7 +194,8 @@ func TestMembers(t *testing.T) {
 			}
 			for name, m := range c.members {
 				_, delay := m.CheckOwner(key)
-				if same := (name == "newer") == (owner == "newer"); name != owner && name != "watcher" && same != (delay > 0) {
+				if same := (name == "newer") == (owner == "newer"); name != owner && name != "watcher" &&
+					same != (delay > 0) {
 					t.Errorf("%s acts on %s of %s after %s", name, key, owner, delay)
 				}
 			}
@@ -221,9 +228,12 @@ func TestMembers(t *testing.T) {
 	})
 }
 
-// TestShouldResume checks that the owner resumes a workflow immediately, other nodes later, and a partitioned node last.
+// TestShouldResume checks that the owner resumes a workflow immediately, other nodes later, and a
+// partitioned node last.
 func TestShouldResume(t *testing.T) {
-	silent, refused, reachable := evidence.Observation{Unreachable: "timeout"}, evidence.Observation{Unreachable: "refused", Refused: true}, evidence.Observation{}
+	silent, refused, reachable := evidence.Observation{Unreachable: "timeout"}, evidence.Observation{
+		Unreachable: "refused", Refused: true,
+	}, evidence.Observation{}
 	for name, tt := range map[string]struct {
 		owner   bool
 		tablets []evidence.Observation
@@ -236,7 +246,8 @@ func TestShouldResume(t *testing.T) {
 		"a partitioned owner":           {true, []evidence.Observation{silent, silent}, 2 * orch.AbandonedAfter},
 	} {
 		partitioned := orch.Partitioned(tt.tablets)
-		if !orch.ShouldResume(tt.owner, partitioned, tt.after+1) || tt.after > 0 && orch.ShouldResume(tt.owner, partitioned, tt.after) {
+		if !orch.ShouldResume(tt.owner, partitioned, tt.after+1) ||
+			tt.after > 0 && orch.ShouldResume(tt.owner, partitioned, tt.after) {
 			t.Errorf("%s does not take over after %v", name, tt.after)
 		}
 	}

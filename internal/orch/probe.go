@@ -30,13 +30,16 @@ type Prober struct {
 	Login credentials.Login
 }
 
-// Probe connects to the server and disconnects. A MySQL error counts as a response and results in nil.
+// Probe connects to the server and disconnects. A MySQL error counts as a response and results in
+// nil.
 func (p Prober) Probe(ctx context.Context, t *topov1.Tablet) error {
 	if t.GetMysqlPort() == 0 {
 		return ErrNoAddress
 	}
 	addr := net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
-	conn, err := client.Dial(ctx, client.Config{Addr: addr, User: p.Login.User, Password: p.Login.Password, ConnectTimeout: probeTimeout})
+	conn, err := client.Dial(ctx, client.Config{
+		Addr: addr, User: p.Login.User, Password: p.Login.Password, ConnectTimeout: probeTimeout,
+	})
 	var serverErr *wire.MySQLError
 	switch {
 	case err == nil:
@@ -48,7 +51,8 @@ func (p Prober) Probe(ctx context.Context, t *topov1.Tablet) error {
 	return fmt.Errorf("probe the server of %s: %w", t.GetAlias(), err)
 }
 
-// markInFlight marks alias in busy and returns its tablet record. It returns nil if the tablet is unknown or already marked.
+// markInFlight marks alias in busy and returns its tablet record. It returns nil if the tablet is
+// unknown or already marked.
 func (w *watcher) markInFlight(busy map[string]bool, alias string, tablets []*topov1.Tablet) *topov1.Tablet {
 	i := slices.IndexFunc(tablets, func(t *topov1.Tablet) bool { return t.GetAlias() == alias })
 	w.mu.Lock()
@@ -60,7 +64,8 @@ func (w *watcher) markInFlight(busy map[string]bool, alias string, tablets []*to
 	return tablets[i]
 }
 
-// poll fetches an agent's status in the background. The result arrives through the Fleet like any other report.
+// poll fetches an agent's status in the background. The result arrives through the Fleet like any
+// other report.
 func (w *watcher) poll(ctx context.Context, wg *sync.WaitGroup, alias string, tablets []*topov1.Tablet) {
 	select {
 	case w.orch.pollSlots <- struct{}{}:
@@ -121,7 +126,8 @@ func (w *watcher) probeOnce(ctx context.Context, t *topov1.Tablet) (evidence.Con
 	cancel()
 	now := time.Now()
 	c := evidence.Contact{Reachability: reachabilityOf(err), Since: now}
-	// If the probe far exceeded its timeout, this node was paused, and the result is no evidence about the server.
+	// If the probe far exceeded its timeout, this node was paused, and the result is no evidence
+	// about the server.
 	return c, ctx.Err() == nil && now.Sub(began) < 2*probeTimeout && !errors.Is(err, ErrNoAddress)
 }
 

@@ -14,7 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestProber checks that a server that rejects clients counts as reachable, and that one that accepts connections but sends nothing does not.
+// TestProber checks that a server that rejects clients counts as reachable, and that one that
+// accepts connections but sends nothing does not.
 func TestProber(t *testing.T) {
 	listen := func(serve func(net.Conn)) *topov1.Tablet {
 		t.Helper()
@@ -32,7 +33,10 @@ func TestProber(t *testing.T) {
 				}
 			}()
 		}
-		return &topov1.Tablet{Alias: proto.String("zone1-1"), Host: proto.String("127.0.0.1"), MysqlPort: proto.Uint32(uint32(ln.Addr().(*net.TCPAddr).Port))}
+		return &topov1.Tablet{
+			Alias: proto.String("zone1-1"), Host: proto.String("127.0.0.1"),
+			MysqlPort: proto.Uint32(uint32(ln.Addr().(*net.TCPAddr).Port)),
+		}
 	}
 	full := "\xff\x10\x04Too many connections" // error 1040, sent by both flavors instead of a handshake
 	for name, tt := range map[string]struct {

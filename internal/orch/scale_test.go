@@ -41,7 +41,9 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// Limits for TestFootprintOfThousandShards. The machine may be busy with other tests, so the 100-shard run has the same limits, and detectWithin applies to the median of simultaneous failures.
+// Limits for TestFootprintOfThousandShards. The machine may be busy with other tests, so the
+// 100-shard run has the same limits, and detectWithin applies to the median of simultaneous
+// failures.
 const (
 	detectWithin = 2 * time.Second
 	// detectWorst limits any single detection, which a busy machine may delay.
@@ -62,7 +64,8 @@ func tabletUID(i int, name string) uint32 { return uint32(10*i) + uint32(name[2]
 
 func alias(i int, name string) string { return fmt.Sprintf("zone1-%d", tabletUID(i, name)) }
 
-// serverPort returns a tablet's MySQL port. Nothing listens on it, and it is below the ephemeral port range.
+// serverPort returns a tablet's MySQL port. Nothing listens on it, and it is below the ephemeral
+// port range.
 func serverPort(i int, name string) uint32 { return 10_000 + tabletUID(i, name) }
 
 // shardAt returns the simulated state of shard i, with unique aliases and addresses.
@@ -73,7 +76,9 @@ func shardAt(i int) *et.Shard {
 		st := s.Status(name)
 		st.Alias, st.PrimaryAlias = rename(st.Alias), rename(st.PrimaryAlias)
 		st.Capabilities.Names = append(st.Capabilities.Names, "lease_1")
-		st.Peers.List = slices.DeleteFunc(st.Peers.List, func(p *tabletv1.Peer) bool { return p.GetAlias() == et.Reader })
+		st.Peers.List = slices.DeleteFunc(st.Peers.List, func(p *tabletv1.Peer) bool {
+			return p.GetAlias() == et.Reader
+		})
 		if r := st.Replication; r.GetConfigured() {
 			r.SourceHost, r.SourcePort = proto.String("127.0.0.1"), proto.Uint32(serverPort(i, et.Primary))
 		}
@@ -81,7 +86,8 @@ func shardAt(i int) *et.Shard {
 	return s
 }
 
-// agents holds the simulated agents. Each listens on its own port and sends its status twice a second.
+// agents holds the simulated agents. Each listens on its own port and sends its status twice a
+// second.
 type agents struct {
 	mu     sync.Mutex
 	shards []*et.Shard
@@ -97,7 +103,10 @@ type simulatedAgent struct {
 }
 
 // WatchStatus implements the service.
-func (s simulatedAgent) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.WatchStatusRequest], stream *connect.ServerStream[tabletv1.WatchStatusResponse]) error {
+func (s simulatedAgent) WatchStatus(
+	ctx context.Context, _ *connect.Request[tabletv1.WatchStatusRequest],
+	stream *connect.ServerStream[tabletv1.WatchStatusResponse],
+) error {
 	tick := time.NewTicker(500 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -123,7 +132,8 @@ func (s simulatedAgent) WatchStatus(ctx context.Context, _ *connect.Request[tabl
 	}
 }
 
-// runAgents is the main function of the child process. It prints the agents' ports, then kills the primaries of the shards named on standard input until EOF.
+// runAgents is the main function of the child process. It prints the agents' ports, then kills the
+// primaries of the shards named on standard input until EOF.
 func runAgents(shards int) error {
 	all := &agents{}
 	var ports [][]int
@@ -165,7 +175,8 @@ func runAgents(shards int) error {
 	return in.Err()
 }
 
-// node is a control node for many shards. The fleet, the orchestrator and the server probes are real.
+// node is a control node for many shards. The fleet, the orchestrator and the server probes are
+// real.
 type node struct {
 	t     *testing.T
 	child io.Writer
@@ -217,7 +228,10 @@ func shardName(i int) (keyspace, shard string) {
 	return fmt.Sprintf("k%d", i/perKeyspace), from + "-" + to
 }
 
-// TestFootprintOfThousandShards has one node watch a thousand shards whose agents report twice a second. Failures must be detected quickly, without spurious recoveries and with bounded memory. The short run uses a hundred shards. Under the race detector, which is ten times slower, it uses twenty, because agents that report late would correctly be flagged.
+// TestFootprintOfThousandShards has one node watch a thousand shards whose agents report twice a
+// second. Failures must be detected quickly, without spurious recoveries and with bounded memory.
+// The short run uses a hundred shards. Under the race detector, which is ten times slower, it uses
+// twenty, because agents that report late would correctly be flagged.
 func TestFootprintOfThousandShards(t *testing.T) {
 	shards, idle := 100, 3*time.Second
 	switch {
@@ -234,7 +248,8 @@ func TestFootprintOfThousandShards(t *testing.T) {
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	f := discovery.NewFleet(tp, dialer, log)
 	l, err := orch.New(orch.Config{
-		Name: "c1", Release: "0.2.0", Topo: tp, Fleet: f, Ownership: n, Workflows: n, Journal: n, Servers: orch.Prober{}, Hooks: n, Log: log,
+		Name: "c1", Release: "0.2.0", Topo: tp, Fleet: f, Ownership: n, Workflows: n, Journal: n,
+		Servers: orch.Prober{}, Hooks: n, Log: log,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -272,7 +287,8 @@ func TestFootprintOfThousandShards(t *testing.T) {
 	used := resident(t)
 	thousand := (liveMemory() - empty) * 1000 / shards
 	if max(used, thousand) > memoryBound && !raceEnabled {
-		t.Errorf("%d shards take %d MB, and a thousand need %d: want %d at most", shards, used>>20, thousand>>20, memoryBound>>20)
+		t.Errorf("%d shards take %d MB, and a thousand need %d: want %d at most",
+			shards, used>>20, thousand>>20, memoryBound>>20)
 	}
 	t.Logf("%d shards, %d agents: %.0f %% of a core while idle, %d MB (%d extrapolated to a thousand), %d goroutines",
 		shards, shards*len(tabletsOf()), 100*cpuFraction, used>>20, thousand>>20, runtime.NumGoroutine())
@@ -343,9 +359,11 @@ func (n *node) records(shards int, ports [][]int) *topo.Topo {
 		for j, name := range tabletsOf() {
 			uid := tabletUID(i, name)
 			must(tp.CreateTablet(ctx, &topov1.Tablet{
-				Alias: proto.String(alias(i, name)), Cell: proto.String("zone1"), Uid: &uid, Keyspace: &keyspace, Shard: &shard, Type: seen.Record(name).Type,
-				Host: proto.String("127.0.0.1"), MysqlPort: proto.Uint32(serverPort(i, name)), AgentPort: proto.Uint32(uint32(ports[i][j])),
-				Flavor: proto.String("mysql"), ServerVersion: seen.Record(name).ServerVersion,
+				Alias: proto.String(alias(i, name)), Cell: proto.String("zone1"), Uid: &uid, Keyspace: &keyspace,
+				Shard: &shard, Type: seen.Record(name).Type,
+				Host: proto.String("127.0.0.1"), MysqlPort: proto.Uint32(serverPort(i, name)),
+				AgentPort: proto.Uint32(uint32(ports[i][j])),
+				Flavor:    proto.String("mysql"), ServerVersion: seen.Record(name).ServerVersion,
 			}))
 		}
 		must(tp.AcquireLease(ctx, keyspace, shard, &topov1.Lease{Alias: &primary, Term: proto.Uint64(et.Term)}, lease))
@@ -353,7 +371,8 @@ func (n *node) records(shards int, ports [][]int) *topo.Topo {
 	return tp
 }
 
-// checkHealthy returns an error unless all shards are watched, all agents have reported, and there are no findings.
+// checkHealthy returns an error unless all shards are watched, all agents have reported, and there
+// are no findings.
 func (n *node) checkHealthy(l *orch.Orchestrator, shards int) error {
 	for i := range shards {
 		keyspace, shard := shardName(i)
@@ -400,13 +419,15 @@ func (n *node) detected(what string, shards ...int) {
 	}
 	slices.Sort(took)
 	median, worst := took[len(took)/2], took[len(took)-1]
-	n.t.Logf("failure of %s: recoveries started after %s (median), %s (maximum)", what, median.Round(time.Millisecond), worst.Round(time.Millisecond))
+	n.t.Logf("failure of %s: recoveries started after %s (median), %s (maximum)",
+		what, median.Round(time.Millisecond), worst.Round(time.Millisecond))
 	limit := detectWorst
 	if testenv.AtLeast(testenv.Long) { // the long run has the machine to itself
 		limit = detectWithin
 	}
 	if late := worst > limit || len(took) > 1 && median > detectWithin; late && !raceEnabled {
-		n.t.Errorf("failure of %s: detected after %s (median) and %s (maximum), want at most %s and %s", what, median, worst, detectWithin, limit)
+		n.t.Errorf("failure of %s: detected after %s (median) and %s (maximum), want at most %s and %s",
+			what, median, worst, detectWithin, limit)
 	}
 }
 
@@ -436,7 +457,9 @@ func cpuTime(t *testing.T) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// liveMemory estimates the bytes needed for live data as the stacks plus twice the heap, which doubles between collections. Unlike the resident size, this depends only on the number of shards. Garbage created during a collection counts as live, so it takes the minimum of several samples.
+// liveMemory estimates the bytes needed for live data as the stacks plus twice the heap, which
+// doubles between collections. Unlike the resident size, this depends only on the number of shards.
+// Garbage created during a collection counts as live, so it takes the minimum of several samples.
 func liveMemory() int {
 	least := math.MaxInt
 	for range 5 {

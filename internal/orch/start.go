@@ -28,13 +28,16 @@ import (
 )
 
 const (
-	// startTimeout limits calling the hooks and recording a recovery. After a timeout, the decision is made again. The write itself is limited to evidence.RecordsMaxAge.
+	// startTimeout limits calling the hooks and recording a recovery. After a timeout, the decision
+	// is made again. The write itself is limited to evidence.RecordsMaxAge.
 	startTimeout = 30 * time.Second
-	// maxIDAttempts limits the retries after an ID collision, which occurs when two recoveries in a keyspace start in the same microsecond.
+	// maxIDAttempts limits the retries after an ID collision, which occurs when two recoveries in a
+	// keyspace start in the same microsecond.
 	maxIDAttempts = 4
 )
 
-// startRecovery submits a recovery workflow in the background, so that analysis of the shard continues.
+// startRecovery submits a recovery workflow in the background, so that analysis of the shard
+// continues.
 func (w *watcher) startRecovery(ctx context.Context, wg *sync.WaitGroup, in decision.Input, a decision.Actions) {
 	w.mu.Lock()
 	w.starting = true
@@ -53,11 +56,16 @@ func (w *watcher) startRecovery(ctx context.Context, wg *sync.WaitGroup, in deci
 		w.mu.Lock()
 		w.starting = false
 		w.attempts[a.Start.Key()] = startAttempt{err: err, at: time.Now()}
-		maps.DeleteFunc(w.attempts, func(_ string, last startAttempt) bool { return time.Since(last.at) > startFailureTTL })
+		maps.DeleteFunc(w.attempts, func(_ string, last startAttempt) bool {
+			return time.Since(last.at) > startFailureTTL
+		})
 		w.mu.Unlock()
 		w.wake()
-		attrs := []slog.Attr{slog.String("workflow", req.ID), slog.String("action", req.Kind), slog.String("cause", req.Evidence.GetProblem()), slog.String("tablet", a.Start.Tablet),
-			slog.String("why", req.Evidence.GetDecision()), slog.Any("evidence", hooks.Evidence(req.Evidence))}
+		attrs := []slog.Attr{
+			slog.String("workflow", req.ID), slog.String("action", req.Kind),
+			slog.String("cause", req.Evidence.GetProblem()), slog.String("tablet", a.Start.Tablet),
+			slog.String("why", req.Evidence.GetDecision()), slog.Any("evidence", hooks.Evidence(req.Evidence)),
+		}
 		if err != nil {
 			if ctx.Err() == nil {
 				obs.Warn(ctx, w.log, eventStartFailed, append(attrs, obs.Err(err))...)
@@ -69,10 +77,13 @@ func (w *watcher) startRecovery(ctx context.Context, wg *sync.WaitGroup, in deci
 	})
 }
 
-// recheck returns an error if the recovery should no longer start. The shard or the policy may have changed while the hooks ran.
+// recheck returns an error if the recovery should no longer start. The shard or the policy may have
+// changed while the hooks ran.
 func (w *watcher) recheck(finding string) error {
 	all := w.latestView().Findings
-	i := slices.IndexFunc(all, func(d decision.Decided) bool { return d.Key() == finding && d.Status == analysis.Repair })
+	i := slices.IndexFunc(all, func(d decision.Decided) bool {
+		return d.Key() == finding && d.Status == analysis.Repair
+	})
 	switch {
 	case i < 0:
 		return errors.New("the finding has cleared or is no longer certain")
@@ -136,7 +147,8 @@ func (w *watcher) subject(f analysis.Finding) string {
 // spec builds the spec of a started or declined recovery.
 func (w *watcher) spec(in decision.Input, f analysis.Finding, statements []string) *orchv1.RecoverySpec {
 	s := &orchv1.RecoverySpec{
-		Keyspace: &w.keyspace, Shard: &w.shard, Term: proto.Uint64(in.Evidence.Shard.GetTerm()), Cause: proto.String(string(f.Code)), Statements: statements,
+		Keyspace: &w.keyspace, Shard: &w.shard, Term: proto.Uint64(in.Evidence.Shard.GetTerm()),
+		Cause: proto.String(string(f.Code)), Statements: statements,
 	}
 	if f.Tablet != "" {
 		s.Tablet = &f.Tablet
@@ -144,9 +156,12 @@ func (w *watcher) spec(in decision.Input, f analysis.Finding, statements []strin
 	return s
 }
 
-// evidence builds the journal evidence for a decision: the known facts with their sources and times, the unknown facts, and the rejected alternatives.
+// evidence builds the journal evidence for a decision: the known facts with their sources and
+// times, the unknown facts, and the rejected alternatives.
 func (w *watcher) evidence(d decision.Decided, all []decision.Decided, decided string) *workflowv1.Evidence {
-	e := &workflowv1.Evidence{Problem: proto.String(string(d.Code)), Scope: proto.String(w.subject(d.Finding)), Decision: &decided}
+	e := &workflowv1.Evidence{
+		Problem: proto.String(string(d.Code)), Scope: proto.String(w.subject(d.Finding)), Decision: &decided,
+	}
 	for _, u := range d.Facts {
 		if !u.Known {
 			e.Unknown = append(e.Unknown, u.String())
@@ -163,7 +178,8 @@ func (w *watcher) evidence(d decision.Decided, all []decision.Decided, decided s
 			continue
 		}
 		e.Alternatives = append(e.Alternatives, &workflowv1.Alternative{
-			What: proto.String(fmt.Sprintf("%s of %s for %s", other.Action, w.subject(other.Finding), other.Code)), WhyNot: proto.String(other.Decision.Reason),
+			What:   proto.String(fmt.Sprintf("%s of %s for %s", other.Action, w.subject(other.Finding), other.Code)),
+			WhyNot: proto.String(other.Decision.Reason),
 		})
 	}
 	return e

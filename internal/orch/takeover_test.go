@@ -21,7 +21,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// peerNode is one of several control nodes that watch the fixture's shard. A partitioned node reaches the topology but no tablet host.
+// peerNode is one of several control nodes that watch the fixture's shard. A partitioned node
+// reaches the topology but no tablet host.
 type peerNode struct {
 	*fixture
 	*orch.Member
@@ -36,7 +37,10 @@ func (c *peerNode) CheckOwner(key string) (string, time.Duration) { return c.Mem
 func (c *peerNode) Observe(t *topov1.Tablet) evidence.Observation {
 	o := c.fixture.Observe(t)
 	if c.partitioned {
-		return evidence.Observation{Record: o.Record, Unreachable: "no route to host", Since: time.Now().Add(-5 * time.Second), TriedAt: time.Now()}
+		return evidence.Observation{
+			Record: o.Record, Unreachable: "no route to host", Since: time.Now().Add(-5 * time.Second),
+			TriedAt: time.Now(),
+		}
 	}
 	return o
 }
@@ -57,10 +61,13 @@ func (b *fixture) startPeers(partitioned bool) (owner, other *peerNode, stop fun
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	for _, name := range names {
 		c := &peerNode{fixture: b, partitioned: partitioned && name == orch.Owner(names, "shop/0")}
-		c.Member = orch.NewMember(b.topo, &orchv1.ControlNode{Name: proto.String(name), Capabilities: &orchv1.Capabilities{Names: []string{orch.CapabilityOrchestrator}}}, log)
+		c.Member = orch.NewMember(b.topo, &orchv1.ControlNode{
+			Name: proto.String(name), Capabilities: &orchv1.Capabilities{Names: []string{orch.CapabilityOrchestrator}},
+		}, log)
 		var err error
 		c.loop, err = orch.New(orch.Config{
-			Name: name, Release: "0.2.0", Topo: b.topo, Fleet: c, Ownership: c, Workflows: b, Journal: b, Servers: c, Hooks: b, Log: log,
+			Name: name, Release: "0.2.0", Topo: b.topo, Fleet: c, Ownership: c, Workflows: b, Journal: b, Servers: c,
+			Hooks: b, Log: log,
 		})
 		b.must(err)
 		wg.Go(func() { c.Run(ctx) })
@@ -74,7 +81,8 @@ func (b *fixture) startPeers(partitioned bool) (owner, other *peerNode, stop fun
 	return owner, other, func() { cancel(); wg.Wait() }
 }
 
-// TestPartitionedOwner checks that the other node recovers the shard if the owner is partitioned, and that only the owner does otherwise.
+// TestPartitionedOwner checks that the other node recovers the shard if the owner is partitioned,
+// and that only the owner does otherwise.
 func TestPartitionedOwner(t *testing.T) {
 	for name, partitioned := range map[string]bool{"partitioned": true, "healthy": false} {
 		t.Run(name, func(t *testing.T) {
@@ -94,12 +102,16 @@ func TestPartitionedOwner(t *testing.T) {
 				}
 				b.wantNone(orch.TakeoverDelay - 100*time.Millisecond)
 				v, _ := other.loop.Shard("shop", "0")
-				if len(v.Findings) == 0 || v.Findings[0].Code != analysis.PrimaryServerDead || !strings.Contains(v.Findings[0].Decision.Reason, "control node "+owner.Name()+" owns the shard; this node takes over if no recovery starts within 5s") {
+				if len(v.Findings) == 0 || v.Findings[0].Code != analysis.PrimaryServerDead ||
+					!strings.Contains(v.Findings[0].Decision.Reason,
+						"control node "+owner.Name()+
+							" owns the shard; this node takes over if no recovery starts within 5s") {
 					t.Errorf("findings of the non-owner: %+v", v.Findings)
 				}
 				b.advance(time.Second)
 				got := b.recoveries()
-				if len(got) != 1 || got[0].Kind != "emergency_reparent" || got[0].By != "orchestrator on "+other.Name() || !strings.Contains(got[0].Evidence.GetDecision(), "has started no recovery for 5s") {
+				if len(got) != 1 || got[0].Kind != "emergency_reparent" || got[0].By != "orchestrator on "+
+					other.Name() || !strings.Contains(got[0].Evidence.GetDecision(), "has started no recovery for 5s") {
 					t.Fatalf("started: %+v, want one by %s", got, other.Name())
 				}
 				notified := 0
@@ -119,11 +131,13 @@ func TestPartitionedOwner(t *testing.T) {
 	}
 }
 
-// TestFailedTakeoverIsRecorded checks that a non-owner records a takeover that failed to start, because the owner does not know about it.
+// TestFailedTakeoverIsRecorded checks that a non-owner records a takeover that failed to start,
+// because the owner does not know about it.
 func TestFailedTakeoverIsRecorded(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.locked(func() {
-			b.notOwnerReason, b.takeoverDelay, b.startErr = "control node c2 owns the shard", 5*time.Second, errors.New("no such kind")
+			b.notOwnerReason, b.takeoverDelay, b.startErr = "control node c2 owns the shard", 5*time.Second,
+				errors.New("no such kind")
 		})
 		b.change(killPrimary)
 		b.advance(4 * time.Second)
@@ -131,7 +145,8 @@ func TestFailedTakeoverIsRecorded(t *testing.T) {
 			t.Errorf("recorded before the takeover delay passed: %+v", list)
 		}
 		b.advance(30 * time.Second)
-		if list := b.declined(); len(list) != 1 || !strings.Contains(list[0].GetEvidence().GetDecision(), "failed to start: no such kind") {
+		if list := b.declined(); len(list) != 1 || !strings.Contains(list[0].GetEvidence().GetDecision(),
+			"failed to start: no such kind") {
 			t.Errorf("declined records: %+v", list)
 		}
 	})

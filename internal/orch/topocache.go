@@ -16,14 +16,17 @@ import (
 )
 
 const (
-	// confirmInterval is how often the cache checks that the topology is available, with one small read for all shards. confirmTimeout limits that read. Four checks may fail before the records become unknown.
+	// confirmInterval is how often the cache checks that the topology is available, with one small
+	// read for all shards. confirmTimeout limits that read. Four checks may fail before the records
+	// become unknown.
 	confirmInterval = time.Second
 	confirmTimeout  = time.Second
 	// topologySource is the source name of facts from the topology.
 	topologySource = "topology"
 )
 
-// topoCache is a watched copy of the leases, the policy and the recovery history. It also tracks when the topology last confirmed them.
+// topoCache is a watched copy of the leases, the policy and the recovery history. It also tracks
+// when the topology last confirmed them.
 type topoCache struct {
 	topo *topo.Topo
 
@@ -40,7 +43,8 @@ func newTopoCache(t *topo.Topo) *topoCache { return &topoCache{topo: t} }
 
 // cacheUpdate describes a change in the cache.
 type cacheUpdate struct {
-	// all is true if the change may affect every shard. Otherwise shards lists the affected ones as KEYSPACE/SHARD.
+	// all is true if the change may affect every shard. Otherwise shards lists the affected ones as
+	// KEYSPACE/SHARD.
 	all    bool
 	shards []string
 	// ended holds the outcomes of newly finished recoveries. It is empty for the initial read.
@@ -136,7 +140,8 @@ func (t *topoCache) confirmedAt() time.Time {
 	return t.confirmed
 }
 
-// lease returns a shard's primary lease. An absent lease is unknown unless the primary's agent is known to hold leases.
+// lease returns a shard's primary lease. An absent lease is unknown unless the primary's agent is
+// known to hold leases.
 func (t *topoCache) lease(name string, holdsLeases bool) fact.Fact[evidence.Lease] {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -150,7 +155,8 @@ func (t *topoCache) lease(name string, holdsLeases bool) fact.Fact[evidence.Leas
 	return evidence.LeaseOf(rec, t.confirmed)
 }
 
-// shardHistory returns the policy and recovery history of a shard. They are unknown unless the topology has confirmed them recently and after this host last resumed.
+// shardHistory returns the policy and recovery history of a shard. They are unknown unless the
+// topology has confirmed them recently and after this host last resumed.
 func (t *topoCache) shardHistory(keyspace, shard string, resumed, now time.Time) recovery.History {
 	t.mu.Lock()
 	defer t.mu.Unlock()

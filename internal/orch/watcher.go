@@ -37,7 +37,8 @@ type records struct {
 	tablets  []*topov1.Tablet
 }
 
-// watcher analyzes one shard in the run goroutine. It starts recoveries and probes servers in separate goroutines.
+// watcher analyzes one shard in the run goroutine. It starts recoveries and probes servers in
+// separate goroutines.
 type watcher struct {
 	orch            *Orchestrator
 	keyspace, shard string
@@ -56,11 +57,13 @@ type watcher struct {
 
 	mu      sync.Mutex
 	records records
-	// servers holds the probe results by alias. probing and polling mark the probes and polls in flight.
+	// servers holds the probe results by alias. probing and polling mark the probes and polls in
+	// flight.
 	servers map[string]fact.Fact[evidence.Contact]
 	probing map[string]bool
 	polling map[string]bool
-	// starting is true while a recovery is being submitted, which hooks can delay. attempts holds the last start attempt by finding key.
+	// starting is true while a recovery is being submitted, which hooks can delay. attempts holds
+	// the last start attempt by finding key.
 	starting bool
 	attempts map[string]startAttempt
 	view     View
@@ -69,8 +72,10 @@ type watcher struct {
 func newWatcher(l *Orchestrator, keyspace, shard string, r records, stop context.CancelFunc) *watcher {
 	name := keyspace + "/" + shard
 	return &watcher{
-		orch: l, keyspace: keyspace, shard: shard, name: name, log: l.cfg.Log.With("shard", name), stop: stop, woken: make(chan struct{}, 1),
-		reported: map[string]string{}, records: r, servers: map[string]fact.Fact[evidence.Contact]{}, probing: map[string]bool{}, polling: map[string]bool{},
+		orch: l, keyspace: keyspace, shard: shard, name: name, log: l.cfg.Log.With("shard", name), stop: stop,
+		woken:    make(chan struct{}, 1),
+		reported: map[string]string{}, records: r, servers: map[string]fact.Fact[evidence.Contact]{},
+		probing: map[string]bool{}, polling: map[string]bool{},
 		attempts: map[string]startAttempt{},
 	}
 }
@@ -89,7 +94,8 @@ func (w *watcher) update(r records) {
 	}
 }
 
-// sameTablets reports whether a and b hold the same records in any order. Unchanged records keep their pointer.
+// sameTablets reports whether a and b hold the same records in any order. Unchanged records keep
+// their pointer.
 func sameTablets(a, b []*topov1.Tablet) bool {
 	if len(a) != len(b) {
 		return false
@@ -138,7 +144,8 @@ func (w *watcher) run(ctx context.Context) {
 	}
 }
 
-// step runs one analysis pass, performs the resulting actions, and returns the deadline for the next pass.
+// step runs one analysis pass, performs the resulting actions, and returns the deadline for the
+// next pass.
 func (w *watcher) step(ctx context.Context, wg *sync.WaitGroup, now time.Time) time.Time {
 	clocks := hostpause.Read()
 	suspended := clocks.PausedSince(w.clocks)
@@ -177,7 +184,8 @@ func (w *watcher) gather(now time.Time) decision.Input {
 	w.mu.Unlock()
 	in := evidence.Input{
 		Observer: l.cfg.Name, Release: l.cfg.Release, Keyspace: r.keyspace, Shard: r.shard, Tablets: r.tablets,
-		RecordsAt: l.cache.confirmedAt(), Reports: make(map[string]evidence.Observation, len(r.tablets)), Servers: servers,
+		RecordsAt: l.cache.confirmedAt(), Reports: make(map[string]evidence.Observation, len(r.tablets)),
+		Servers: servers,
 	}
 	if in.Tablets == nil {
 		in.Tablets = []*topov1.Tablet{} // known to be empty; nil would mean unknown
@@ -196,10 +204,14 @@ func (w *watcher) gather(now time.Time) decision.Input {
 	if notOwner != "" {
 		history.Skew = policy.MaxHistorySkew
 	}
-	return decision.Input{Evidence: in, History: history, NotOwnerReason: notOwner, TakeoverDelay: takeoverDelay, Starting: starting, Refused: refused}
+	return decision.Input{
+		Evidence: in, History: history, NotOwnerReason: notOwner, TakeoverDelay: takeoverDelay, Starting: starting,
+		Refused: refused,
+	}
 }
 
-// reportFindings logs new and cleared findings and notifies the hooks. A non-owner reports only the findings that it takes over.
+// reportFindings logs new and cleared findings and notifies the hooks. A non-owner reports only the
+// findings that it takes over.
 func (w *watcher) reportFindings(ctx context.Context, in decision.Input, findings []decision.Decided) {
 	owned := in.NotOwnerReason == ""
 	current := make(map[string]string, len(findings))
@@ -218,8 +230,10 @@ func (w *watcher) reportFindings(ctx context.Context, in decision.Input, finding
 			obs.Warn(ctx, w.log, eventFinding, findingAttrs(d)...)
 		}
 		w.orch.cfg.Hooks.Fire(ctx, hooks.Event{
-			Moment: hooks.Detected, Keyspace: w.keyspace, Shard: w.shard, Term: in.Evidence.Shard.GetTerm(), Tablet: d.Tablet,
-			Finding: string(d.Code), Description: d.Description, Status: d.Status.String(), Reason: d.Decision.Reason, Action: string(d.Action), WillRun: &d.Decision.Run,
+			Moment: hooks.Detected, Keyspace: w.keyspace, Shard: w.shard, Term: in.Evidence.Shard.GetTerm(),
+			Tablet:  d.Tablet,
+			Finding: string(d.Code), Description: d.Description, Status: d.Status.String(), Reason: d.Decision.Reason,
+			Action: string(d.Action), WillRun: &d.Decision.Run,
 			Evidence: hooks.Evidence(w.evidence(d, findings, d.Decision.Reason)),
 		})
 	}
@@ -234,6 +248,7 @@ func (w *watcher) reportFindings(ctx context.Context, in decision.Input, finding
 func findingAttrs(d decision.Decided) []slog.Attr {
 	return []slog.Attr{
 		slog.String("code", string(d.Code)), slog.String("tablet", d.Tablet), slog.String("says", d.Description),
-		slog.String("verdict", d.Status.String()), slog.String("action", string(d.Action)), slog.String("why", d.Decision.Reason),
+		slog.String("verdict", d.Status.String()), slog.String("action", string(d.Action)),
+		slog.String("why", d.Decision.Reason),
 	}
 }

@@ -1,12 +1,21 @@
-// Package redo defines the records that make a multi-shard transaction atomic, even if any process or server crashes at any point.
+// Package redo defines the records that make a multi-shard transaction atomic, even if any process
+// or server crashes at any point.
 //
-// The first participant is the coordinator. It inserts the commit decision into `_pelorus.decision` on its shard, inside its own transaction, so committing that transaction decides the outcome. Every other participant saves the statements it ran as a redo record in `_pelorus.redo` on its own shard.
+// The first participant is the coordinator. It inserts the commit decision into `_pelorus.decision`
+// on its shard, inside its own transaction, so committing that transaction decides the outcome.
+// Every other participant saves the statements it ran as a redo record in `_pelorus.redo` on its
+// own shard.
 //
-// Before the decision, each participant deletes its record inside its transaction. A record that exists therefore means "not committed on this shard". A locked record means that the transaction, or a replay of it, is still open. To end an abandoned transaction, recovery inserts an "abort" decision. The primary key allows only one decision per transaction.
+// Before the decision, each participant deletes its record inside its transaction. A record that
+// exists therefore means "not committed on this shard". A locked record means that the transaction,
+// or a replay of it, is still open. To end an abandoned transaction, recovery inserts an "abort"
+// decision. The primary key allows only one decision per transaction.
 //
-// A record is a single row, and every locking access specifies its full primary key. InnoDB thus takes only record locks, and no gap locks that would block other transactions' records.
+// A record is a single row, and every locking access specifies its full primary key. InnoDB thus
+// takes only record locks, and no gap locks that would block other transactions' records.
 //
-// The package builds SQL and encodes records, but performs no I/O. Gateways write the records and agents replay them.
+// The package builds SQL and encodes records, but performs no I/O. Gateways write the records and
+// agents replay them.
 package redo
 
 import (
@@ -23,9 +32,11 @@ type Statement struct {
 	SQL []byte
 	// InsertID is the first auto-increment value generated, or 0. A replay sets insert_id to it.
 	InsertID uint64
-	// UnixMicro is the gateway's time at the start of the statement, in microseconds, or 0. A replay sets timestamp to it.
+	// UnixMicro is the gateway's time at the start of the statement, in microseconds, or 0. A
+	// replay sets timestamp to it.
 	UnixMicro int64
-	// Affected is the number of rows changed, or matched if Found (CLIENT_FOUND_ROWS) is set. -1 means unknown.
+	// Affected is the number of rows changed, or matched if Found (CLIENT_FOUND_ROWS) is set. -1
+	// means unknown.
 	Affected int64
 	Found    bool
 }
@@ -42,7 +53,9 @@ func (s *Statement) SetupSQL() []string {
 	return out
 }
 
-// MatchesReplay reports whether a replay affected as many rows as the original execution. affected and info must come from a connection without CLIENT_FOUND_ROWS. A mismatch means that other transactions changed the rows in between.
+// MatchesReplay reports whether a replay affected as many rows as the original execution. affected
+// and info must come from a connection without CLIENT_FOUND_ROWS. A mismatch means that other
+// transactions changed the rows in between.
 func (s *Statement) MatchesReplay(affected uint64, info string) bool {
 	var matched uint64
 	if s.Found {
@@ -59,7 +72,8 @@ type Record struct {
 	// Participant and Coordinator are KEYSPACE/SHARD.
 	Participant, Coordinator string
 	Term                     uint64
-	// ConnID is the server connection ID of the participant's transaction. CoordConnID is the same for the coordinator, on the coordinator's server.
+	// ConnID is the server connection ID of the participant's transaction. CoordConnID is the same
+	// for the coordinator, on the coordinator's server.
 	ConnID, CoordConnID uint64
 	// Database is the default database of the statements.
 	Database string
@@ -94,23 +108,34 @@ func InsertRecord(r *Record) []byte {
 		settings = r.signedSettings(packed)
 	}
 	b := bytes.NewBuffer(make([]byte, 0, 2*len(packed)+512))
-	fmt.Fprintf(b, "INSERT INTO "+redoTable+" (txn_id, seq, term, participant, coordinator, conn_id, coord_conn_id, db, settings, statement)"+
-		" VALUES (%s, 0, %d, %s, %s, %d, %d, %s, %s, %s)", hex(r.TxnID), r.Term, hex(r.Participant), hex(r.Coordinator), r.ConnID, r.CoordConnID,
+	fmt.Fprintf(b,
+		"INSERT INTO "+redoTable+
+			" (txn_id, seq, term, participant, coordinator, conn_id, coord_conn_id, db, settings, statement)"+
+			" VALUES (%s, 0, %d, %s, %s, %d, %d, %s, %s, %s)", hex(r.TxnID), r.Term, hex(r.Participant),
+		hex(r.Coordinator),
+		r.ConnID, r.CoordConnID,
 		hex(r.Database), hex(settings), hex(packed))
 	return b.Bytes()
 }
 
-// SelectHeaders returns a query for the oldest records, without their statements. The columns are txn_id, participant, coordinator, term, conn_id, coord_conn_id and the age in microseconds. Records of the excluded coordinators are omitted.
+// SelectHeaders returns a query for the oldest records, without their statements. The columns are
+// txn_id, participant, coordinator, term, conn_id, coord_conn_id and the age in microseconds.
+// Records of the excluded coordinators are omitted.
 func SelectHeaders(limit int, excluded ...string) string {
 	where := ""
 	if len(excluded) > 0 {
 		where = " WHERE coordinator NOT IN (" + literals(excluded) + ")"
 	}
-	return fmt.Sprintf("SELECT txn_id, participant, coordinator, term, conn_id, coord_conn_id, TIMESTAMPDIFF(MICROSECOND, created_at, NOW(6))"+
-		" FROM "+redoTable+where+" ORDER BY created_at LIMIT %d", limit)
+	return fmt.Sprintf(
+		"SELECT txn_id, participant, coordinator, term, conn_id, coord_conn_id, TIMESTAMPDIFF(MICROSECOND, "+
+			"created_at, NOW(6))"+
+			" FROM "+redoTable+where+" ORDER BY created_at LIMIT %d", limit)
 }
 
-// LockRecord returns a query that locks a record and reads db, settings and statement (see Unpack). If another session holds the lock, the query fails immediately with NoWaitMySQL or NoWaitMariaDB, except on MySQL 5.7, where it waits. An empty result means that the transaction is finished on this shard.
+// LockRecord returns a query that locks a record and reads db, settings and statement (see Unpack).
+// If another session holds the lock, the query fails immediately with NoWaitMySQL or NoWaitMariaDB,
+// except on MySQL 5.7, where it waits. An empty result means that the transaction is finished on
+// this shard.
 func LockRecord(txnID string) string {
 	return SelectRecord(txnID) + " FOR UPDATE /*!80001 NOWAIT *//*M!100300 NOWAIT */"
 }
@@ -126,45 +151,58 @@ const (
 	NoWaitMariaDB = 1205
 )
 
-// CountByCoordinators returns a query that counts the records awaiting a decision from the given coordinators. The list must not be empty.
+// CountByCoordinators returns a query that counts the records awaiting a decision from the given
+// coordinators. The list must not be empty.
 func CountByCoordinators(coordinators []string) string {
 	return "SELECT COUNT(*) FROM " + redoTable + " WHERE coordinator IN (" + literals(coordinators) + ")"
 }
 
-// DeleteRecord returns the statement that deletes a record. Inside the participant's transaction it must affect exactly one row. Zero rows means that recovery has ended the transaction.
+// DeleteRecord returns the statement that deletes a record. Inside the participant's transaction it
+// must affect exactly one row. Zero rows means that recovery has ended the transaction.
 func DeleteRecord(txnID string) string {
 	return "DELETE FROM " + redoTable + whereTxn(txnID) + " AND seq = 0"
 }
 
-// CountRecord returns a query that checks whether a participant still has a transaction's record, locked or not.
+// CountRecord returns a query that checks whether a participant still has a transaction's record,
+// locked or not.
 func CountRecord(txnID string) string {
 	return "SELECT COUNT(*) FROM " + redoTable + whereTxn(txnID)
 }
 
-// InsertDecision returns the statement that records a decision. A duplicate key error (1062) means that a decision already exists.
+// InsertDecision returns the statement that records a decision. A duplicate key error (1062) means
+// that a decision already exists.
 func InsertDecision(txnID string, v Decision, participants []string) string {
 	return fmt.Sprintf("INSERT INTO "+decisionTable+" (txn_id, state, participants) VALUES (%s, '%s', %s)",
 		hex(txnID), v, hex(strings.Join(participants, ",")))
 }
 
-// SelectDecision returns a query for a decision's state. The result is empty if there is no decision.
+// SelectDecision returns a query for a decision's state. The result is empty if there is no
+// decision.
 func SelectDecision(txnID string) string {
 	return "SELECT state FROM " + decisionTable + whereTxn(txnID)
 }
 
-// ConfirmCommit returns an UPDATE that affects one row if the decision is commit, and none if it is abort or missing. The UPDATE waits for a commit in progress. Because it is a write, its semi-sync ACK also covers the decision. A restarted server therefore cannot confirm a decision that no replica has received.
+// ConfirmCommit returns an UPDATE that affects one row if the decision is commit, and none if it is
+// abort or missing. The UPDATE waits for a commit in progress. Because it is a write, its semi-sync
+// ACK also covers the decision. A restarted server therefore cannot confirm a decision that no
+// replica has received.
 func ConfirmCommit(txnID string) string {
-	return "UPDATE " + decisionTable + " SET created_at = created_at + INTERVAL 1 MICROSECOND" + whereTxn(txnID) + " AND state = '" + string(Commit) + "'"
+	return "UPDATE " + decisionTable + " SET created_at = created_at + INTERVAL 1 MICROSECOND" + whereTxn(txnID) +
+		" AND state = '" + string(Commit) + "'"
 }
 
-// SelectOldDecisions returns a query for the oldest decisions: txn_id, state and participants (comma-separated). It includes commits older than commitAge and aborts older than abortAge, both in seconds.
+// SelectOldDecisions returns a query for the oldest decisions: txn_id, state and participants
+// (comma-separated). It includes commits older than commitAge and aborts older than abortAge, both
+// in seconds.
 func SelectOldDecisions(commitAge, abortAge, limit int) string {
-	return fmt.Sprintf("SELECT txn_id, state, participants FROM "+decisionTable+" WHERE created_at < NOW(6) - INTERVAL %d SECOND"+
+	return fmt.Sprintf("SELECT txn_id, state, participants FROM "+decisionTable+
+		" WHERE created_at < NOW(6) - INTERVAL %d SECOND"+
 		" AND created_at < NOW(6) - INTERVAL IF(state = 'commit', %d, %d) SECOND ORDER BY created_at LIMIT %d",
 		min(commitAge, abortAge), commitAge, abortAge, limit)
 }
 
-// DeleteDecision returns the statement that deletes a decision. Run it only when no participant has a record of the transaction.
+// DeleteDecision returns the statement that deletes a decision. Run it only when no participant has
+// a record of the transaction.
 func DeleteDecision(txnID string) string { return "DELETE FROM " + decisionTable + whereTxn(txnID) }
 
 // DeleteDecisions is like DeleteDecision for several transactions. The list must not be empty.
@@ -172,17 +210,21 @@ func DeleteDecisions(txnIDs []string) string {
 	return "DELETE FROM " + decisionTable + " WHERE txn_id IN (" + literals(txnIDs) + ")"
 }
 
-// Barrier returns a transaction with no net effect. Once it commits, everything previously visible on the server is acknowledged as the shard's durability policy requires. This matters because a restarted server exposes commits that may not have reached any replica. id must be unused.
+// Barrier returns a transaction with no net effect. Once it commits, everything previously visible
+// on the server is acknowledged as the shard's durability policy requires. This matters because a
+// restarted server exposes commits that may not have reached any replica. id must be unused.
 func Barrier(id string) []string {
 	return []string{"BEGIN", InsertDecision(id, Abort, nil), DeleteDecision(id), "COMMIT"}
 }
 
-// SelectReplaySettings returns a query for the db and settings that a session needs before it begins a replay.
+// SelectReplaySettings returns a query for the db and settings that a session needs before it
+// begins a replay.
 func SelectReplaySettings(txnID string) string {
 	return "SELECT db, settings FROM " + redoTable + whereTxn(txnID) + " AND seq = 0"
 }
 
-// SelectSessions returns a query that lists which of the connection IDs exist. The list must not be empty.
+// SelectSessions returns a query that lists which of the connection IDs exist. The list must not be
+// empty.
 func SelectSessions(connIDs []uint64) string {
 	b := []byte("SELECT ID FROM information_schema.PROCESSLIST WHERE ID IN (")
 	for i, id := range connIDs {
@@ -194,13 +236,17 @@ func SelectSessions(connIDs []uint64) string {
 	return string(append(b, ')'))
 }
 
-// SelectTransaction returns a query that yields a row if the connection has an open transaction at least ageMicros old. The session's time zone must be SYSTEM, which InnoDB uses for these times. InnoDB caches innodb_trx for 100 ms or more, so the result is only a hint.
+// SelectTransaction returns a query that yields a row if the connection has an open transaction at
+// least ageMicros old. The session's time zone must be SYSTEM, which InnoDB uses for these times.
+// InnoDB caches innodb_trx for 100 ms or more, so the result is only a hint.
 func SelectTransaction(connID uint64, ageMicros int64) string {
 	return fmt.Sprintf("SELECT trx_started FROM information_schema.innodb_trx WHERE trx_mysql_thread_id = %d"+
 		" AND TIMESTAMPDIFF(MICROSECOND, trx_started, NOW(6)) >= %d", connID, ageMicros)
 }
 
-// packVersion is the first byte of the encoding. Each statement follows as packNumbers varints and then its SQL. The varints are InsertID, UnixMicro, (Affected + 1) * 2 with Found as the lowest bit, and the length of SQL.
+// packVersion is the first byte of the encoding. Each statement follows as packNumbers varints and
+// then its SQL. The varints are InsertID, UnixMicro, (Affected + 1) * 2 with Found as the lowest
+// bit, and the length of SQL.
 const packVersion, packNumbers = 2, 4
 
 // ErrInvalidEncoding means that a record's statements cannot be decoded.
@@ -230,7 +276,9 @@ func Pack(statements []Statement) []byte {
 // Unpack decodes the output of Pack. The statements share memory with b.
 func Unpack(b []byte) ([]Statement, error) {
 	if len(b) == 0 || b[0] != packVersion {
-		return nil, fmt.Errorf("%w: the data is empty or was written by another release; resolve the transaction with an agent of that release", ErrInvalidEncoding)
+		return nil,
+			fmt.Errorf("%w: the data is empty or was written by another release; resolve the transaction with an "+
+				"agent of that release", ErrInvalidEncoding)
 	}
 	b = b[1:]
 	var out []Statement
@@ -247,7 +295,10 @@ func Unpack(b []byte) ([]Statement, error) {
 		if v[1] > 1<<62 || text > uint64(len(b)) {
 			return nil, fmt.Errorf("%w: truncated statement", ErrInvalidEncoding)
 		}
-		out = append(out, Statement{InsertID: v[0], UnixMicro: int64(v[1]), Affected: int64(v[2]>>1) - 1, Found: v[2]&1 != 0, SQL: b[:text:text]})
+		out = append(out, Statement{
+			InsertID: v[0], UnixMicro: int64(v[1]), Affected: int64(v[2]>>1) - 1, Found: v[2]&1 != 0,
+			SQL: b[:text:text],
+		})
 		b = b[text:]
 	}
 	return out, nil

@@ -10,10 +10,13 @@ import (
 
 func TestPack(t *testing.T) {
 	for name, in := range map[string][]Statement{
-		"none":   nil,
-		"one":    {{SQL: []byte("UPDATE t SET a = 1")}},
-		"binary": {{SQL: []byte("INSERT INTO t VALUES ('\x00\xff''\\')"), InsertID: 1<<64 - 1, UnixMicro: 1_700_000_000_123_456, Affected: 3, Found: true}, {SQL: []byte{}, Affected: -1}},
-		"large":  {{SQL: bytes.Repeat([]byte{0, '\'', '\\', 0xff}, 2<<20)}, {SQL: []byte("SAVEPOINT a"), InsertID: 7}},
+		"none": nil,
+		"one":  {{SQL: []byte("UPDATE t SET a = 1")}},
+		"binary": {{
+			SQL: []byte("INSERT INTO t VALUES ('\x00\xff''\\')"), InsertID: 1<<64 - 1, UnixMicro: 1_700_000_000_123_456,
+			Affected: 3, Found: true,
+		}, {SQL: []byte{}, Affected: -1}},
+		"large": {{SQL: bytes.Repeat([]byte{0, '\'', '\\', 0xff}, 2<<20)}, {SQL: []byte("SAVEPOINT a"), InsertID: 7}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			out, err := Unpack(Pack(in))
@@ -90,11 +93,15 @@ func TestMatchesReplay(t *testing.T) {
 	}
 }
 
-// TestVerifySignature checks that a record is rejected if it was modified or created without the key.
+// TestVerifySignature checks that a record is rejected if it was modified or created without the
+// key.
 func TestVerifySignature(t *testing.T) {
 	key := Key("secret")
 	for _, settings := range []string{"", "SET NAMES utf8mb4 /* signed 00 */"} {
-		r := Record{TxnID: "t", Participant: "k/0", Coordinator: "k/1", Database: "k", Settings: settings, Statements: []Statement{{SQL: []byte("DELETE FROM t")}}, Key: key}
+		r := Record{
+			TxnID: "t", Participant: "k/0", Coordinator: "k/1", Database: "k", Settings: settings,
+			Statements: []Statement{{SQL: []byte("DELETE FROM t")}}, Key: key,
+		}
 		packed := Pack(r.Statements)
 		signed := r.signedSettings(packed)
 		if !VerifySignature(key, "t", "k/0", "k/1", "k", signed, packed) {
@@ -106,8 +113,9 @@ func TestVerifySignature(t *testing.T) {
 			"moved bytes":         VerifySignature(key, "tk", "/0", "k/1", "k", signed, packed),
 			"other settings":      VerifySignature(key, "t", "k/0", "k/1", "k", "GRANT "+signed, packed),
 			"trailing SQL":        VerifySignature(key, "t", "k/0", "k/1", "k", signed+"; GRANT", packed),
-			"other statements":    VerifySignature(key, "t", "k/0", "k/1", "k", signed, Pack([]Statement{{SQL: []byte("DROP TABLE t")}})),
-			"no signature":        VerifySignature(key, "t", "k/0", "k/1", "k", settings, packed),
+			"other statements": VerifySignature(key, "t", "k/0", "k/1", "k", signed,
+				Pack([]Statement{{SQL: []byte("DROP TABLE t")}})),
+			"no signature": VerifySignature(key, "t", "k/0", "k/1", "k", settings, packed),
 		} {
 			if ok {
 				t.Errorf("%s: signature was accepted", what)
@@ -116,12 +124,18 @@ func TestVerifySignature(t *testing.T) {
 	}
 }
 
-// TestStatementsCarryNoRawBytes checks that client data appears in the generated SQL only in hexadecimal.
+// TestStatementsCarryNoRawBytes checks that client data appears in the generated SQL only in
+// hexadecimal.
 func TestStatementsCarryNoRawBytes(t *testing.T) {
 	const evil = "x' OR 1=1 -- \x00\\"
-	r := Record{TxnID: evil, Participant: evil, Coordinator: evil, Database: evil, Settings: evil, Statements: []Statement{{SQL: []byte(evil)}}}
-	for _, sql := range append(Barrier(evil), string(InsertRecord(&r)), LockRecord(evil), DeleteRecord(evil), CountRecord(evil),
-		InsertDecision(evil, Commit, []string{evil}), SelectDecision(evil), DeleteDecision(evil), SelectHeaders(1, evil)) {
+	r := Record{
+		TxnID: evil, Participant: evil, Coordinator: evil, Database: evil, Settings: evil,
+		Statements: []Statement{{SQL: []byte(evil)}},
+	}
+	for _, sql := range append(Barrier(evil), string(InsertRecord(&r)), LockRecord(evil), DeleteRecord(evil),
+		CountRecord(evil),
+		InsertDecision(evil, Commit, []string{evil}), SelectDecision(evil), DeleteDecision(evil),
+		SelectHeaders(1, evil)) {
 		if strings.Contains(sql, "1=1") || strings.Contains(sql, "\x00") {
 			t.Errorf("raw bytes in %q", sql)
 		}

@@ -16,16 +16,23 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// tables returns DDL for the parts of the sidecar schema that this package uses, and for a test table.
+// tables returns DDL for the parts of the sidecar schema that this package uses, and for a test
+// table.
 func tables() []string {
 	return []string{
 		"CREATE DATABASE _pelorus",
-		"CREATE TABLE _pelorus.redo (txn_id varbinary(64) NOT NULL, seq int unsigned NOT NULL, term bigint unsigned NOT NULL," +
-			" participant varbinary(160) NOT NULL, statement longblob NOT NULL, settings blob, conn_id bigint unsigned NOT NULL DEFAULT 0," +
-			" created_at timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6), coordinator varbinary(160) NOT NULL DEFAULT ''," +
-			" coord_conn_id bigint unsigned NOT NULL DEFAULT 0, db varbinary(256) NOT NULL DEFAULT '', PRIMARY KEY (txn_id, seq), KEY (created_at))",
-		"CREATE TABLE _pelorus.decision (txn_id varbinary(64) NOT NULL PRIMARY KEY, state enum('commit','abort') NOT NULL," +
-			" participants longblob NOT NULL, created_at timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6), KEY (created_at))",
+		"CREATE TABLE _pelorus.redo (txn_id varbinary(64) NOT NULL, seq int unsigned NOT NULL, term bigint " +
+			"unsigned NOT NULL," +
+			" participant varbinary(160) NOT NULL, statement longblob NOT NULL, settings blob, conn_id bigint " +
+			"unsigned NOT NULL DEFAULT 0," +
+			" created_at timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6), coordinator varbinary(160) NOT NULL " +
+			"DEFAULT ''," +
+			" coord_conn_id bigint unsigned NOT NULL DEFAULT 0, db varbinary(256) NOT NULL DEFAULT '', PRIMARY KEY " +
+			"(txn_id, seq), KEY (created_at))",
+		"CREATE TABLE _pelorus.decision (txn_id varbinary(64) NOT NULL PRIMARY KEY, state " +
+			"enum('commit','abort') NOT NULL," +
+			" participants longblob NOT NULL, created_at timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6), KEY " +
+			"(created_at))",
 		"CREATE DATABASE k",
 		"CREATE TABLE k.t (id int AUTO_INCREMENT PRIMARY KEY, v longblob NOT NULL, at datetime(6) NOT NULL)",
 	}
@@ -41,7 +48,9 @@ func connect(t *testing.T, s *servers.Server) *session {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	c, err := client.Dial(ctx, client.Config{Addr: s.Addr, User: "root", InitSQL: []string{"SET time_zone = 'SYSTEM', innodb_lock_wait_timeout = 1"}})
+	c, err := client.Dial(ctx, client.Config{
+		Addr: s.Addr, User: "root", InitSQL: []string{"SET time_zone = 'SYSTEM', innodb_lock_wait_timeout = 1"},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,19 +124,26 @@ func testRecords(t *testing.T, srv *servers.Server) {
 			c.exec("SET NAMES " + charset)
 			for _, size := range []int{1, 1000, 8 << 20} {
 				r := redo.Record{
-					TxnID: string(awkwardBytes(64)), Participant: "k/80-", Coordinator: "k/-80", Term: 7, ConnID: 1 << 40, CoordConnID: 12,
-					Database: "k`'\"\\", Settings: "SET sql_mode = ''", Statements: []redo.Statement{{SQL: awkwardBytes(size), InsertID: 9, UnixMicro: 11}, {SQL: []byte("x")}},
+					TxnID: string(awkwardBytes(64)), Participant: "k/80-", Coordinator: "k/-80", Term: 7,
+					ConnID: 1 << 40, CoordConnID: 12,
+					Database: "k`'\"\\", Settings: "SET sql_mode = ''", Statements: []redo.Statement{
+						{SQL: awkwardBytes(size), InsertID: 9, UnixMicro: 11}, {SQL: []byte("x")},
+					},
 				}
 				c.exec(string(redo.InsertRecord(&r)))
 				head := c.rows(redo.SelectHeaders(10))
-				if len(head) != 1 || head[0][0].String() != r.TxnID || head[0][1].String() != r.Participant || head[0][2].String() != r.Coordinator ||
-					head[0][3].String() != "7" || head[0][4].String() != "1099511627776" || head[0][5].String() != "12" {
+				if len(head) != 1 || head[0][0].String() != r.TxnID || head[0][1].String() != r.Participant ||
+					head[0][2].String() != r.Coordinator ||
+					head[0][3].String() != "7" || head[0][4].String() != "1099511627776" ||
+					head[0][5].String() != "12" {
 					t.Fatalf("head %q", head)
 				}
-				if len(c.rows(redo.SelectHeaders(10, "k/x"))) != 1 || len(c.rows(redo.SelectHeaders(10, "k/x", r.Coordinator))) != 0 {
+				if len(c.rows(redo.SelectHeaders(10, "k/x"))) != 1 ||
+					len(c.rows(redo.SelectHeaders(10, "k/x", r.Coordinator))) != 0 {
 					t.Error("SelectHeaders must omit exactly the excluded coordinators")
 				}
-				if got := c.rows(redo.SelectReplaySettings(r.TxnID)); len(got) != 1 || got[0][0].String() != r.Database || got[0][1].String() != r.Settings {
+				if got := c.rows(redo.SelectReplaySettings(r.TxnID)); len(got) != 1 ||
+					got[0][0].String() != r.Database || got[0][1].String() != r.Settings {
 					t.Fatalf("session %q", got)
 				}
 				row := c.rows(redo.LockRecord(r.TxnID))
@@ -146,7 +162,9 @@ func testRecords(t *testing.T, srv *servers.Server) {
 	}
 }
 
-// testLocks checks that locking a record locks only that row. Other sessions must detect the lock immediately and be able to insert adjacent records, even if the table is small enough for a full scan.
+// testLocks checks that locking a record locks only that row. Other sessions must detect the lock
+// immediately and be able to insert adjacent records, even if the table is small enough for a full
+// scan.
 func testLocks(t *testing.T, srv *servers.Server) {
 	a, b := connect(t, srv), connect(t, srv)
 	insert := func(id string) string {
@@ -232,7 +250,8 @@ func testDecisions(t *testing.T, srv *servers.Server) {
 		t.Errorf("%s decisions are left", got[0][0])
 	}
 	id := a.rows("SELECT CONNECTION_ID()")[0][0].String()
-	if got := b.rows(redo.SelectSessions([]uint64{uint64(a.ConnectionID()), 1 << 40})); len(got) != 1 || got[0][0].String() != id {
+	if got := b.rows(redo.SelectSessions([]uint64{uint64(a.ConnectionID()), 1 << 40})); len(got) != 1 ||
+		got[0][0].String() != id {
 		t.Errorf("sessions %q, want %s", got, id)
 	}
 }
@@ -243,7 +262,10 @@ func testReplay(t *testing.T, srv *servers.Server) {
 	blob := awkwardBytes(1 << 20)
 	literal := "x'" + hex.EncodeToString(blob) + "'"
 	for _, st := range []redo.Statement{
-		{SQL: []byte("INSERT INTO k.t (v, at) VALUES (" + literal + ", NOW(6)), ('b', NOW(6))"), InsertID: 41, UnixMicro: 1_700_000_000_000_007},
+		{
+			SQL: []byte("INSERT INTO k.t (v, at) VALUES (" + literal + ", NOW(6)), ('b', NOW(6))"), InsertID: 41,
+			UnixMicro: 1_700_000_000_000_007,
+		},
 		{SQL: []byte("SAVEPOINT s")}, {SQL: []byte("DELETE FROM k.t")}, {SQL: []byte("ROLLBACK TO s")},
 	} {
 		for _, sql := range st.SetupSQL() {
@@ -256,7 +278,8 @@ func testReplay(t *testing.T, srv *servers.Server) {
 	}
 	c.exec("COMMIT")
 	got := c.rows("SELECT id, v, UNIX_TIMESTAMP(at) FROM k.t ORDER BY id")
-	if len(got) != 2 || got[0][0].String() != "41" || got[1][0].String() != "42" || !bytes.Equal(got[0][1], blob) || got[0][2].String() != "1700000000.000007" {
+	if len(got) != 2 || got[0][0].String() != "41" || got[1][0].String() != "42" || !bytes.Equal(got[0][1], blob) ||
+		got[0][2].String() != "1700000000.000007" {
 		t.Errorf("%d rows, first %s at %s", len(got), got[0][0], got[0][2])
 	}
 }

@@ -8,11 +8,15 @@ import (
 	"strings"
 )
 
-// Any user who can write to a database can also insert redo records, through stored programs that the gateway does not inspect. An agent replays records with administrator privileges before it makes a server writable, so it accepts only records signed by a gateway. The signature is a SQL comment after the settings, which releases without signature support ignore.
+// Any user who can write to a database can also insert redo records, through stored programs that
+// the gateway does not inspect. An agent replays records with administrator privileges before it
+// makes a server writable, so it accepts only records signed by a gateway. The signature is a SQL
+// comment after the settings, which releases without signature support ignore.
 
 const (
 	signBegin, signEnd = " /* signed ", " */"
-	// noSettings precedes the signature if there are no settings, because a comment alone is not a valid statement.
+	// noSettings precedes the signature if there are no settings, because a comment alone is not a
+	// valid statement.
 	noSettings = "DO 0"
 )
 
@@ -27,16 +31,19 @@ func (r *Record) signedSettings(packed []byte) string {
 	if settings == "" {
 		settings = noSettings
 	}
-	return settings + signBegin + signature(r.Key, r.TxnID, r.Participant, r.Coordinator, r.Database, settings, packed) + signEnd
+	return settings + signBegin + signature(r.Key, r.TxnID, r.Participant, r.Coordinator, r.Database, settings,
+		packed) + signEnd
 }
 
-// VerifySignature reports whether a record has a valid gateway signature. db, settings and packed are the stored values of its db, settings and statement columns.
+// VerifySignature reports whether a record has a valid gateway signature. db, settings and packed
+// are the stored values of its db, settings and statement columns.
 func VerifySignature(key []byte, txnID, participant, coordinator, db, settings string, packed []byte) bool {
 	i := strings.LastIndex(settings, signBegin)
 	if i < 0 {
 		return false
 	}
-	return hmac.Equal([]byte(settings[i:]), []byte(signBegin+signature(key, txnID, participant, coordinator, db, settings[:i], packed)+signEnd))
+	return hmac.Equal([]byte(settings[i:]),
+		[]byte(signBegin+signature(key, txnID, participant, coordinator, db, settings[:i], packed)+signEnd))
 }
 
 func signature(key []byte, txnID, participant, coordinator, db, settings string, packed []byte) string {

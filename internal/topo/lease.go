@@ -17,7 +17,8 @@ var (
 	ErrDeposed = errors.New("the tablet is no longer the primary")
 	// ErrTermNotStarted indicates that the shard record has not yet reached the requested term.
 	ErrTermNotStarted = errors.New("the primary term has not started yet")
-	// ErrLeaseRevoked indicates that a failover has revoked the lease and is ending the primary term.
+	// ErrLeaseRevoked indicates that a failover has revoked the lease and is ending the primary
+	// term.
 	ErrLeaseRevoked = errors.New("a failover is ending the primary term")
 )
 
@@ -31,12 +32,17 @@ func (t *Topo) Lease(ctx context.Context, keyspace, shard string) (*topov1.Lease
 	return rec, rev, nil
 }
 
-// LeaseAt returns a condition that a shard's primary lease has not been acquired since it was read at revision. Revision 0 means that it was not held. The condition guards a shard record update that replaces a primary without its cooperation.
+// LeaseAt returns a condition that a shard's primary lease has not been acquired since it was read
+// at revision. Revision 0 means that it was not held. The condition guards a shard record update
+// that replaces a primary without its cooperation.
 func LeaseAt(keyspace, shard string, revision int64) Cmp {
 	return Cmp{Key: leaseKey(keyspace, shard), Revision: revision}
 }
 
-// AcquireLease stores rec under an etcd lease as proof of leadership. The shard record must name the same primary and term. Otherwise it returns ErrDeposed, or ErrTermNotStarted if the record still has an older term. ErrConflict means that a record changed concurrently and the caller should retry.
+// AcquireLease stores rec under an etcd lease as proof of leadership. The shard record must name
+// the same primary and term. Otherwise it returns ErrDeposed, or ErrTermNotStarted if the record
+// still has an older term. ErrConflict means that a record changed concurrently and the caller
+// should retry.
 func (t *Topo) AcquireLease(ctx context.Context, keyspace, shard string, rec *topov1.Lease, lease LeaseID) error {
 	name := keyspace + "/" + shard
 	record, recordRev, err := t.Shard(ctx, keyspace, shard)
@@ -76,16 +82,24 @@ func (t *Topo) AcquireLease(ctx context.Context, keyspace, shard string, rec *to
 	return nil
 }
 
-// RevokePrimaryLease revokes a primary lease that is still being renewed. The lease cannot be acquired again in that term until UnblockLease is called or the etcd lease block expires. It fails unless conds hold and ctx lasts at least as long as the holder may rely on the revoked lease; see RevokedLeaseTTL.
-func (t *Topo) RevokePrimaryLease(ctx context.Context, keyspace, shard string, term uint64, block LeaseID, conds ...Cmp) error {
-	if err := t.revokePrimaryLease(ctx, keyspace, shard, term, block, conds); err != nil && !errors.Is(err, ErrNotFound) {
+// RevokePrimaryLease revokes a primary lease that is still being renewed. The lease cannot be
+// acquired again in that term until UnblockLease is called or the etcd lease block expires. It
+// fails unless conds hold and ctx lasts at least as long as the holder may rely on the revoked
+// lease; see RevokedLeaseTTL.
+func (t *Topo) RevokePrimaryLease(
+	ctx context.Context, keyspace, shard string, term uint64, block LeaseID, conds ...Cmp,
+) error {
+	if err := t.revokePrimaryLease(ctx, keyspace, shard, term, block, conds); err != nil &&
+		!errors.Is(err, ErrNotFound) {
 		return fmt.Errorf("revoke the lease of %s/%s: %w", keyspace, shard, err)
 	}
 	return nil
 }
 
 // revokePrimaryLease returns ErrNotFound if the lease no longer exists.
-func (t *Topo) revokePrimaryLease(ctx context.Context, keyspace, shard string, term uint64, block LeaseID, conds []Cmp) error {
+func (t *Topo) revokePrimaryLease(
+	ctx context.Context, keyspace, shard string, term uint64, block LeaseID, conds []Cmp,
+) error {
 	held, err := t.Get(ctx, leaseKey(keyspace, shard))
 	if err != nil {
 		return err
@@ -105,13 +119,17 @@ func (t *Topo) revokePrimaryLease(ctx context.Context, keyspace, shard string, t
 		return fmt.Errorf("the holder may rely on the lease for another %v, which exceeds the deadline", granted)
 	}
 	conds = append(conds, Cmp{Key: held.Key, Revision: held.ModRevision})
-	if _, err := t.Txn(ctx, conds, []Op{{Key: leaseBlockKey(keyspace, shard, term), Value: []byte(granted.String()), Lease: block}}); err != nil {
+	if _, err := t.Txn(ctx, conds, []Op{
+		{Key: leaseBlockKey(keyspace, shard, term), Value: []byte(granted.String()), Lease: block},
+	}); err != nil {
 		return err
 	}
 	return t.Revoke(ctx, held.Lease)
 }
 
-// RevokedLeaseTTL returns how long the holder may still rely on a lease after it was observed to be gone. The agent may have renewed it just before it was revoked. The result is 0 if the lease was not revoked in this term.
+// RevokedLeaseTTL returns how long the holder may still rely on a lease after it was observed to be
+// gone. The agent may have renewed it just before it was revoked. The result is 0 if the lease was
+// not revoked in this term.
 func (t *Topo) RevokedLeaseTTL(ctx context.Context, keyspace, shard string, term uint64) (time.Duration, error) {
 	block, err := t.Get(ctx, leaseBlockKey(keyspace, shard, term))
 	if errors.Is(err, ErrNotFound) {
@@ -135,9 +153,13 @@ func (t *Topo) UnblockLease(ctx context.Context, keyspace, shard string, term ui
 	return nil
 }
 
-// ReparentInProgress reports whether a shard's primary may be about to change. This is the case if a recovery is unfinished, a control node of an older release has set a reparent marker, or the shard lock is held.
+// ReparentInProgress reports whether a shard's primary may be about to change. This is the case if
+// a recovery is unfinished, a control node of an older release has set a reparent marker, or the
+// shard lock is held.
 func (t *Topo) ReparentInProgress(ctx context.Context, keyspace, shard string) (bool, error) {
-	for _, key := range []string{claimKey(RecoveryClaim(keyspace, shard)), reparentKey(keyspace, shard), lockKey(ShardLock(keyspace, shard))} {
+	for _, key := range []string{
+		claimKey(RecoveryClaim(keyspace, shard)), reparentKey(keyspace, shard), lockKey(ShardLock(keyspace, shard)),
+	} {
 		_, err := t.Get(ctx, key)
 		if err == nil {
 			return true, nil
@@ -149,7 +171,9 @@ func (t *Topo) ReparentInProgress(ctx context.Context, keyspace, shard string) (
 	return false, nil
 }
 
-// WatchLease sends a shard's primary lease, or nil if it is not held, initially and after each change until ctx ends. It sends nothing while the store is unreachable, so the last value may be stale.
+// WatchLease sends a shard's primary lease, or nil if it is not held, initially and after each
+// change until ctx ends. It sends nothing while the store is unreachable, so the last value may be
+// stale.
 func (t *Topo) WatchLease(ctx context.Context, keyspace, shard string) <-chan *topov1.Lease {
 	key := leaseKey(keyspace, shard)
 	return views(ctx, t.watchPrefix(ctx, key), func(s snapshot) (*topov1.Lease, bool) {
@@ -166,7 +190,9 @@ func (t *Topo) WatchLease(ctx context.Context, keyspace, shard string) <-chan *t
 	})
 }
 
-// WatchLeases sends all primary leases, keyed by KEYSPACE/SHARD, initially and after each change until ctx ends. Receivers must not modify the map. It sends nothing while the store is unreachable, so the last value may be stale.
+// WatchLeases sends all primary leases, keyed by KEYSPACE/SHARD, initially and after each change
+// until ctx ends. Receivers must not modify the map. It sends nothing while the store is
+// unreachable, so the last value may be stale.
 func (t *Topo) WatchLeases(ctx context.Context) <-chan map[string]*topov1.Lease {
 	records := newDecoder[topov1.Lease](t.log)
 	return views(ctx, t.watchPrefix(ctx, leasesPrefix), func(s snapshot) (map[string]*topov1.Lease, bool) {

@@ -12,7 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// TestAcquireLease checks that only the primary and term in the shard record can acquire the lease, and that LeaseAt detects a new acquisition.
+// TestAcquireLease checks that only the primary and term in the shard record can acquire the lease,
+// and that LeaseAt detects a new acquisition.
 func TestAcquireLease(t *testing.T) {
 	tp, _ := newTopo(t)
 	ctx := t.Context()
@@ -28,7 +29,8 @@ func TestAcquireLease(t *testing.T) {
 		t.Helper()
 		id, err := tp.Grant(ctx, time.Minute)
 		must(t, err)
-		return id, tp.AcquireLease(ctx, "shop", "-80", &topov1.Lease{Alias: &alias, Term: &term, Incarnation: proto.String("x")}, id)
+		return id, tp.AcquireLease(ctx, "shop", "-80",
+			&topov1.Lease{Alias: &alias, Term: &term, Incarnation: proto.String("x")}, id)
 	}
 	wantGone := func(want bool) {
 		t.Helper()
@@ -76,7 +78,8 @@ func TestAcquireLease(t *testing.T) {
 	}
 }
 
-// TestRevokePrimaryLease checks that a revoked lease cannot be acquired again in the same term until it is unblocked or the block expires.
+// TestRevokePrimaryLease checks that a revoked lease cannot be acquired again in the same term
+// until it is unblocked or the block expires.
 func TestRevokePrimaryLease(t *testing.T) {
 	tp, _ := newTopo(t)
 	ctx := t.Context()
@@ -141,7 +144,8 @@ func TestRevokePrimaryLease(t *testing.T) {
 	must(t, err)
 }
 
-// TestWatchLeases checks that the watch reports new and removed leases and reuses unchanged records.
+// TestWatchLeases checks that the watch reports new and removed leases and reuses unchanged
+// records.
 func TestWatchLeases(t *testing.T) {
 	tp, _ := newTopo(t)
 	ctx := t.Context()
@@ -197,7 +201,10 @@ func TestReparentInProgress(t *testing.T) {
 	lock, err := tp.Lock(ctx, topo.ShardLock("shop", "-80"), "control", time.Minute)
 	must(t, err)
 	want(true)
-	must(t, tp.MarkReparent(ctx, &topov1.Reparent{Keyspace: proto.String("shop"), Shard: proto.String("-80"), Term: proto.Uint64(1)}, lock.Cmp()))
+	must(t,
+		tp.MarkReparent(ctx, &topov1.Reparent{
+			Keyspace: proto.String("shop"), Shard: proto.String("-80"), Term: proto.Uint64(1),
+		}, lock.Cmp()))
 	lock.Unlock()
 	want(true)
 	lock, err = tp.Lock(ctx, topo.ShardLock("shop", "-80"), "control", time.Minute)
@@ -205,10 +212,14 @@ func TestReparentInProgress(t *testing.T) {
 	must(t, tp.UnmarkReparent(ctx, "shop", "-80", lock.Cmp()))
 	lock.Unlock()
 	want(false)
-	_, err = tp.CreateWorkflow(ctx, &workflowv1.Workflow{Id: proto.String("shop.one"), Claims: []string{topo.RecoveryClaim("shop", "80-")}})
+	_, err = tp.CreateWorkflow(ctx, &workflowv1.Workflow{
+		Id: proto.String("shop.one"), Claims: []string{topo.RecoveryClaim("shop", "80-")},
+	})
 	must(t, err)
 	want(false)
-	_, err = tp.CreateWorkflow(ctx, &workflowv1.Workflow{Id: proto.String("shop.two"), Claims: []string{topo.RecoveryClaim("shop", "-80")}})
+	_, err = tp.CreateWorkflow(ctx, &workflowv1.Workflow{
+		Id: proto.String("shop.two"), Claims: []string{topo.RecoveryClaim("shop", "-80")},
+	})
 	must(t, err)
 	want(true)
 }

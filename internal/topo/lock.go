@@ -8,10 +8,13 @@ import (
 	"time"
 )
 
-// MinLockTTL is the minimum TTL of a lock. etcd measures leases in whole seconds and must allow for a leader election.
+// MinLockTTL is the minimum TTL of a lock. etcd measures leases in whole seconds and must allow for
+// a leader election.
 const MinLockTTL = 2 * time.Second
 
-// Lock is a named distributed lock backed by an etcd lease, which expires if the holder crashes or cannot reach the store. The holder must stop its work once Done is closed. For strict safety it can add Cmp to its transactions.
+// Lock is a named distributed lock backed by an etcd lease, which expires if the holder crashes or
+// cannot reach the store. The holder must stop its work once Done is closed. For strict safety it
+// can add Cmp to its transactions.
 type Lock struct {
 	topo   *Topo
 	key    string
@@ -21,7 +24,9 @@ type Lock struct {
 	done   chan struct{}
 }
 
-// Lock acquires the named lock, waiting until ctx is done. On timeout, the error names the current holder. owner identifies the caller to other waiters. Once acquired, the lock is independent of ctx and is held until Unlock or until its lease cannot be renewed within ttl.
+// Lock acquires the named lock, waiting until ctx is done. On timeout, the error names the current
+// holder. owner identifies the caller to other waiters. Once acquired, the lock is independent of
+// ctx and is held until Unlock or until its lease cannot be renewed within ttl.
 func (t *Topo) Lock(ctx context.Context, name, owner string, ttl time.Duration) (*Lock, error) {
 	if err := validateLockName(name); err != nil {
 		return nil, err
@@ -56,7 +61,8 @@ func (l *Lock) acquire(ctx context.Context, name, owner string) error {
 		if !conflict && (ambiguous || errors.Is(err, ErrNotFound) || errors.Is(err, ErrInvalid)) {
 			return fmt.Errorf("lock %s: %w", name, err)
 		}
-		// Tolerate one lost response. A delayed write cannot acquire the lock after it was released, because its lease no longer exists.
+		// Tolerate one lost response. A delayed write cannot acquire the lock after it was
+		// released, because its lease no longer exists.
 		ambiguous = ambiguous || !conflict
 		holder, rev, err := l.holder(ctx)
 		if err != nil {
@@ -89,7 +95,8 @@ func (l *Lock) holder(ctx context.Context) (*KV, int64, error) {
 	return nil, rev, nil
 }
 
-// waitChange blocks until the key may have changed since rev. It fails if ctx or the waiter's lease ends first.
+// waitChange blocks until the key may have changed since rev. It fails if ctx or the waiter's lease
+// ends first.
 func (l *Lock) waitChange(ctx context.Context, rev int64) error {
 	watch, stop := context.WithCancel(ctx)
 	defer stop()
@@ -110,7 +117,8 @@ func (l *Lock) waitChange(ctx context.Context, rev int64) error {
 	}
 }
 
-// keepAlive renews the lease every third of its TTL. It closes done once the lease has expired or may have.
+// keepAlive renews the lease every third of its TTL. It closes done once the lease has expired or
+// may have.
 func (l *Lock) keepAlive(ctx context.Context, granted time.Time, ttl time.Duration) {
 	defer close(l.done)
 	// Notify the holder a sixth of the TTL before another process can take over.
@@ -149,7 +157,8 @@ func (t *Topo) HeldLocks(ctx context.Context) (map[string]string, error) {
 	return held, nil
 }
 
-// WatchReleases signals shortly after any lock is released or expires. Signals are coalesced for a slow receiver. The channel is closed when ctx ends.
+// WatchReleases signals shortly after any lock is released or expires. Signals are coalesced for a
+// slow receiver. The channel is closed when ctx ends.
 func (t *Topo) WatchReleases(ctx context.Context) <-chan struct{} {
 	out := make(chan struct{}, 1)
 	go func() {
@@ -178,7 +187,8 @@ func (l *Lock) Token() int64 { return l.token }
 // Cmp returns a transaction condition that the lock is still held.
 func (l *Lock) Cmp() Cmp { return Cmp{Key: l.key, Revision: l.token} }
 
-// CheckLocksHeld returns ErrConflict unless all locks, given as results of Lock.Cmp, are still held. Use it before changing state outside the topology.
+// CheckLocksHeld returns ErrConflict unless all locks, given as results of Lock.Cmp, are still
+// held. Use it before changing state outside the topology.
 func (t *Topo) CheckLocksHeld(ctx context.Context, locks []Cmp) error {
 	for _, l := range locks { // use Get, since a lagging member might serve a read-only transaction
 		kv, err := t.Get(ctx, l.Key)

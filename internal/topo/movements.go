@@ -29,7 +29,8 @@ func (t *Topo) Movements(ctx context.Context) ([]*reshardv1.Movement, error) {
 	return decodeAll[reshardv1.Movement](kvs, nil)
 }
 
-// MovementChange returns a Change that writes a movement record if it is still at revision rev. A rev of 0 creates it.
+// MovementChange returns a Change that writes a movement record if it is still at revision rev. A
+// rev of 0 creates it.
 func MovementChange(rec *reshardv1.Movement, rev int64) (Change, error) {
 	if err := ValidateWorkflowID(rec.GetWorkflow()); err != nil {
 		return Change{}, err
@@ -42,7 +43,8 @@ func MovementChange(rec *reshardv1.Movement, rev int64) (Change, error) {
 	return Change{If: []Cmp{{Key: key, Revision: rev}}, Do: []Op{op}}, nil
 }
 
-// PutMovement writes a movement record if it is still at revision rev and conds hold. A rev of 0 creates it.
+// PutMovement writes a movement record if it is still at revision rev and conds hold. A rev of 0
+// creates it.
 func (t *Topo) PutMovement(ctx context.Context, rec *reshardv1.Movement, rev int64, conds ...Cmp) (int64, error) {
 	change, err := MovementChange(rec, rev)
 	if err != nil {
@@ -55,7 +57,8 @@ func (t *Topo) PutMovement(ctx context.Context, rec *reshardv1.Movement, rev int
 	return newRev, nil
 }
 
-// LastMovementRevision returns the revision of the most recent CreateMovement, or 0 if there has been none.
+// LastMovementRevision returns the revision of the most recent CreateMovement, or 0 if there has
+// been none.
 func (t *Topo) LastMovementRevision(ctx context.Context) (int64, error) {
 	kv, err := t.Get(ctx, lastMovementKey)
 	if errors.Is(err, ErrNotFound) {
@@ -64,21 +67,27 @@ func (t *Topo) LastMovementRevision(ctx context.Context) (int64, error) {
 	return kv.ModRevision, err
 }
 
-// CreateMovement creates a movement record. It returns ErrConflict if another was created after since, a result of LastMovementRevision. A caller that has checked the existing movements for overlap can therefore rely on that check.
+// CreateMovement creates a movement record. It returns ErrConflict if another was created after
+// since, a result of LastMovementRevision. A caller that has checked the existing movements for
+// overlap can therefore rely on that check.
 func (t *Topo) CreateMovement(ctx context.Context, rec *reshardv1.Movement, since int64, conds ...Cmp) error {
 	change, err := MovementChange(rec, 0)
 	if err != nil {
 		return err
 	}
 	ops := append(change.Do, Op{Key: lastMovementKey, Value: []byte(rec.GetWorkflow())})
-	if _, err := t.Txn(ctx, append(append(change.If, Cmp{Key: lastMovementKey, Revision: since}), conds...), ops); err != nil {
+	if _, err := t.Txn(ctx, append(append(change.If, Cmp{Key: lastMovementKey, Revision: since}), conds...),
+		ops); err != nil {
 		return fmt.Errorf("create movement record of %s: %w", rec.GetWorkflow(), err)
 	}
 	return nil
 }
 
-// UpdateMovement applies fn to a movement record and writes it, retrying on conflict. Nothing is written if fn returns false or an error.
-func (t *Topo) UpdateMovement(ctx context.Context, workflow string, fn func(*reshardv1.Movement) (bool, error), conds ...Cmp) error {
+// UpdateMovement applies fn to a movement record and writes it, retrying on conflict. Nothing is
+// written if fn returns false or an error.
+func (t *Topo) UpdateMovement(
+	ctx context.Context, workflow string, fn func(*reshardv1.Movement) (bool, error), conds ...Cmp,
+) error {
 	return retry(ctx, "workflow "+workflow+"'s movement record", func() error {
 		rec, rev, err := t.Movement(ctx, workflow)
 		if err != nil {
@@ -95,13 +104,15 @@ func (t *Topo) UpdateMovement(ctx context.Context, workflow string, fn func(*res
 // DeleteMovement deletes a movement record if it is still at revision rev.
 func (t *Topo) DeleteMovement(ctx context.Context, workflow string, rev int64, conds ...Cmp) error {
 	key := movementKey(workflow)
-	if _, err := t.Txn(ctx, append([]Cmp{{Key: key, Revision: rev}}, conds...), []Op{{Key: key, Delete: true}}); err != nil && !errors.Is(err, ErrNotFound) {
+	if _, err := t.Txn(ctx, append([]Cmp{{Key: key, Revision: rev}}, conds...),
+		[]Op{{Key: key, Delete: true}}); err != nil && !errors.Is(err, ErrNotFound) {
 		return fmt.Errorf("delete movement record of %s: %w", workflow, err)
 	}
 	return nil
 }
 
-// RemovePendingCleanup removes a shard's pending cleanup from a movement record. It deletes the record if none remains.
+// RemovePendingCleanup removes a shard's pending cleanup from a movement record. It deletes the
+// record if none remains.
 func (t *Topo) RemovePendingCleanup(ctx context.Context, workflow, keyspace, shard string) error {
 	return retry(ctx, "workflow "+workflow+"'s pending cleanups", func() error {
 		rec, rev, err := t.Movement(ctx, workflow)
@@ -111,7 +122,9 @@ func (t *Topo) RemovePendingCleanup(ctx context.Context, workflow, keyspace, sha
 		if err != nil {
 			return err
 		}
-		matches := func(d *reshardv1.PendingCleanup) bool { return d.GetKeyspace() == keyspace && d.GetShard() == shard }
+		matches := func(d *reshardv1.PendingCleanup) bool {
+			return d.GetKeyspace() == keyspace && d.GetShard() == shard
+		}
 		if !slices.ContainsFunc(rec.PendingCleanups, matches) {
 			return nil // already removed; the record may now belong to a new workflow of the same name
 		}
@@ -124,18 +137,22 @@ func (t *Topo) RemovePendingCleanup(ctx context.Context, workflow, keyspace, sha
 	})
 }
 
-// RemovePendingCleanups removes a shard's pending cleanups from all movement records. Use it when no tablet remains to perform them.
+// RemovePendingCleanups removes a shard's pending cleanups from all movement records. Use it when
+// no tablet remains to perform them.
 func (t *Topo) RemovePendingCleanups(ctx context.Context, keyspace, shard string) error {
 	all, err := t.Movements(ctx)
 	for _, m := range all {
-		if slices.ContainsFunc(m.GetPendingCleanups(), func(d *reshardv1.PendingCleanup) bool { return d.GetKeyspace() == keyspace && d.GetShard() == shard }) {
+		if slices.ContainsFunc(m.GetPendingCleanups(), func(d *reshardv1.PendingCleanup) bool {
+			return d.GetKeyspace() == keyspace && d.GetShard() == shard
+		}) {
 			err = errors.Join(err, t.RemovePendingCleanup(ctx, m.GetWorkflow(), keyspace, shard))
 		}
 	}
 	return err
 }
 
-// WatchMovements sends all movement records, sorted by workflow ID, initially and after each change until ctx ends.
+// WatchMovements sends all movement records, sorted by workflow ID, initially and after each change
+// until ctx ends.
 func (t *Topo) WatchMovements(ctx context.Context) <-chan []*reshardv1.Movement {
 	records := newDecoder[reshardv1.Movement](t.log)
 	return views(ctx, t.watchPrefix(ctx, movementsPrefix), func(s snapshot) ([]*reshardv1.Movement, bool) {

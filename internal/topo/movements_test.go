@@ -12,7 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestMovements checks that CreateMovement detects concurrent creation, and that a record is deleted with its last pending cleanup.
+// TestMovements checks that CreateMovement detects concurrent creation, and that a record is
+// deleted with its last pending cleanup.
 func TestMovements(t *testing.T) {
 	store := mem.New()
 	defer store.Close()
@@ -25,7 +26,8 @@ func TestMovements(t *testing.T) {
 	move := func(id string, shards ...string) *reshardv1.Movement {
 		m := &reshardv1.Movement{Workflow: &id}
 		for _, s := range shards {
-			m.PendingCleanups = append(m.PendingCleanups, &reshardv1.PendingCleanup{Keyspace: proto.String("shop"), Shard: &s})
+			m.PendingCleanups = append(m.PendingCleanups,
+				&reshardv1.PendingCleanup{Keyspace: proto.String("shop"), Shard: &s})
 		}
 		return m
 	}
@@ -45,7 +47,8 @@ func TestMovements(t *testing.T) {
 		t.Fatal(err)
 	}
 	list, err := tp.Movements(ctx)
-	if err != nil || len(list) != 1 || list[0].GetWorkflow() != "shop.a" || len(list[0].GetPendingCleanups()) != 1 || list[0].GetPendingCleanups()[0].GetShard() != "80-" {
+	if err != nil || len(list) != 1 || list[0].GetWorkflow() != "shop.a" || len(list[0].GetPendingCleanups()) != 1 ||
+		list[0].GetPendingCleanups()[0].GetShard() != "80-" {
 		t.Errorf("remaining movements: %v (%v)", list, err)
 	}
 }

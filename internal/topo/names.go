@@ -14,13 +14,15 @@ import (
 var ErrInvalid = errors.New("invalid")
 
 const (
-	// maxKeyspaceName leaves room within MySQL's 64-character limit for a suffix that workflows add to database names.
+	// maxKeyspaceName leaves room within MySQL's 64-character limit for a suffix that workflows add
+	// to database names.
 	maxKeyspaceName = 48
 	maxCellName     = 32
 	maxUserName     = 128
 	maxLockName     = 256
 	maxWorkflowName = 64
-	// maxShardBound is the maximum number of hex digits in a key range bound. It corresponds to an 8-byte hashed keyspace ID.
+	// maxShardBound is the maximum number of hex digits in a key range bound. It corresponds to an
+	// 8-byte hashed keyspace ID.
 	maxShardBound = 16
 )
 
@@ -33,10 +35,12 @@ func reservedName(name string) bool {
 	return false
 }
 
-// ValidateKeyspaceName checks that name has 1 to 48 letters, digits or underscores and is not a reserved database name.
+// ValidateKeyspaceName checks that name has 1 to 48 letters, digits or underscores and is not a
+// reserved database name.
 func ValidateKeyspaceName(name string) error {
 	if name == "" || len(name) > maxKeyspaceName || !allBytes(name, isWordByte) {
-		return fmt.Errorf("keyspace name %q: use 1 to %d letters, digits or underscores: %w", name, maxKeyspaceName, ErrInvalid)
+		return fmt.Errorf("keyspace name %q: use 1 to %d letters, digits or underscores: %w",
+			name, maxKeyspaceName, ErrInvalid)
 	}
 	if reservedName(name) {
 		return fmt.Errorf("keyspace name %q is a reserved database name: %w", name, ErrInvalid)
@@ -56,12 +60,14 @@ func ValidateCellName(name string) error {
 func ValidateUserName(name string) error {
 	ok := func(c byte) bool { return c >= 0x20 && c != 0x7f && c != '/' }
 	if name == "" || len(name) > maxUserName || !allBytes(name, ok) {
-		return fmt.Errorf("user name %q: use 1 to %d bytes without slash or control characters: %w", name, maxUserName, ErrInvalid)
+		return fmt.Errorf("user name %q: use 1 to %d bytes without slash or control characters: %w",
+			name, maxUserName, ErrInvalid)
 	}
 	return nil
 }
 
-// ValidateShardName checks that name is a key range. It is either "0" or "-" for the full range, or START-END with whole bytes in lowercase hexadecimal. Either bound may be omitted.
+// ValidateShardName checks that name is a key range. It is either "0" or "-" for the full range, or
+// START-END with whole bytes in lowercase hexadecimal. Either bound may be omitted.
 func ValidateShardName(name string) error {
 	_, _, err := ShardBounds(name)
 	return err
@@ -74,7 +80,9 @@ func ShardBounds(name string) (start, end []byte, err error) {
 	}
 	from, to, found := strings.Cut(name, "-")
 	if !found {
-		return nil, nil, fmt.Errorf("shard name %q: use a key range such as -80, 40-80 or 80-, or 0 for the full range: %w", name, ErrInvalid)
+		return nil, nil,
+			fmt.Errorf("shard name %q: use a key range such as -80, 40-80 or 80-, or 0 for the full range: %w",
+				name, ErrInvalid)
 	}
 	if start, err = shardBound(name, from); err != nil {
 		return nil, nil, err
@@ -94,12 +102,14 @@ func shardBound(name, digits string) ([]byte, error) {
 	}
 	b, err := hex.DecodeString(digits)
 	if err != nil || digits != strings.ToLower(digits) {
-		return nil, fmt.Errorf("shard name %q: %q must be an even number of lowercase hexadecimal digits: %w", name, digits, ErrInvalid)
+		return nil, fmt.Errorf("shard name %q: %q must be an even number of lowercase hexadecimal digits: %w",
+			name, digits, ErrInvalid)
 	}
 	return b, nil
 }
 
-// ShardsOverlap reports whether the key ranges of two shards intersect. It returns false if either name is invalid.
+// ShardsOverlap reports whether the key ranges of two shards intersect. It returns false if either
+// name is invalid.
 func ShardsOverlap(a, b string) bool {
 	as, ae, errA := ShardBounds(a)
 	bs, be, errB := ShardBounds(b)
@@ -124,17 +134,20 @@ func ParseAlias(alias string) (cell string, uid uint32, err error) {
 	}
 	n, err := strconv.ParseUint(alias[i+1:], 10, 32)
 	if err != nil || n == 0 || Alias(alias[:i], uint32(n)) != alias {
-		return "", 0, fmt.Errorf("tablet alias %q: the number must be 1 to 4294967295 without leading zeros: %w", alias, ErrInvalid)
+		return "", 0, fmt.Errorf("tablet alias %q: the number must be 1 to 4294967295 without leading zeros: %w",
+			alias, ErrInvalid)
 	}
 	return alias[:i], uint32(n), nil
 }
 
-// ValidateWorkflowID checks that id has the form KEYSPACE.NAME, where NAME has 1 to 64 letters, digits, underscores or hyphens.
+// ValidateWorkflowID checks that id has the form KEYSPACE.NAME, where NAME has 1 to 64 letters,
+// digits, underscores or hyphens.
 func ValidateWorkflowID(id string) error {
 	keyspace, name, found := strings.Cut(id, ".")
 	ok := func(c byte) bool { return isWordByte(c) || c == '-' }
 	if !found || name == "" || len(name) > maxWorkflowName || !allBytes(name, ok) {
-		return fmt.Errorf("workflow %.80q: expected KEYSPACE.NAME with a name of 1 to %d letters, digits, underscores or hyphens: %w", id, maxWorkflowName, ErrInvalid)
+		return fmt.Errorf("workflow %.80q: expected KEYSPACE.NAME with a name of 1 to %d letters, digits, "+
+			"underscores or hyphens: %w", id, maxWorkflowName, ErrInvalid)
 	}
 	return ValidateKeyspaceName(keyspace)
 }
@@ -157,7 +170,8 @@ func ShardLock(keyspace, shard string) string { return "shards/" + keyspace + "/
 // RowsClaim returns the exclusive claim that a workflow holds while it moves a shard's rows.
 func RowsClaim(keyspace, shard string) string { return "rows of " + keyspace + "/" + shard }
 
-// RecoveryClaim returns the exclusive claim that a recovery workflow holds, so that a shard has only one recovery at a time.
+// RecoveryClaim returns the exclusive claim that a recovery workflow holds, so that a shard has
+// only one recovery at a time.
 func RecoveryClaim(keyspace, shard string) string {
 	return RecoveryClaimPrefix + keyspace + "/" + shard
 }
@@ -176,7 +190,8 @@ func validateLockName(name string) error {
 func validateNodeName(name string) error {
 	ok := func(c byte) bool { return c >= 0x20 && c != 0x7f }
 	if name == "" || len(name) > maxLockName || !allBytes(name, ok) {
-		return fmt.Errorf("control node name %q: use 1 to %d bytes without control characters: %w", name, maxLockName, ErrInvalid)
+		return fmt.Errorf("control node name %q: use 1 to %d bytes without control characters: %w",
+			name, maxLockName, ErrInvalid)
 	}
 	return nil
 }
@@ -211,7 +226,8 @@ const (
 	nodesPrefix     = "nodes/"
 	policyKey       = "orchestrator_policy"
 	routingRulesKey = "routing_rules"
-	// The transaction that finishes a workflow moves its record from openPrefix to finishedPrefix and releases its claims.
+	// The transaction that finishes a workflow moves its record from openPrefix to finishedPrefix
+	// and releases its claims.
 	workflowsPrefix = "workflows/"
 	openPrefix      = workflowsPrefix + "open/"
 	finishedPrefix  = workflowsPrefix + "finished/"
@@ -261,7 +277,8 @@ const (
 	kindTablet
 )
 
-// parseKeyspaceKey parses a key under keyspaces/. shard and alias are empty if they do not apply to the kind.
+// parseKeyspaceKey parses a key under keyspaces/. shard and alias are empty if they do not apply to
+// the kind.
 func parseKeyspaceKey(key string) (kind keyKind, keyspace, shard, alias string) {
 	parts := strings.Split(strings.TrimPrefix(key, keyspacesPrefix), "/")
 	switch {

@@ -16,12 +16,16 @@ func TestNames(t *testing.T) {
 	}{
 		{"keyspace", topo.ValidateKeyspaceName,
 			[]string{"commerce", "A_1", strings.Repeat("k", 48)},
-			[]string{"", "a-b", "a.b", "a/b", "ä", "mysql", "SYS", "Information_Schema", "_pelorus", strings.Repeat("k", 49)}},
-		{"cell", topo.ValidateCellName, []string{"zone1", "eu_west"}, []string{"", "zone-1", "a/b", strings.Repeat("c", 33)}},
+			[]string{
+				"", "a-b", "a.b", "a/b", "ä", "mysql", "SYS", "Information_Schema", "_pelorus", strings.Repeat("k", 49),
+			}},
+		{"cell", topo.ValidateCellName, []string{"zone1", "eu_west"},
+			[]string{"", "zone-1", "a/b", strings.Repeat("c", 33)}},
 		{"shard", topo.ValidateShardName,
 			[]string{"0", "-", "-80", "80-", "40-80", "4000-80", "-0180", "0123456789abcdef-"},
 			[]string{"", "80", "8-", "-8", "80-40", "80-80", "AB-", "-g0", "40-80-c0", "1", "0123456789abcdef00-"}},
-		{"user", topo.ValidateUserName, []string{"root", "an app", "ä"}, []string{"", "a/b", "a\n", strings.Repeat("u", 129)}},
+		{"user", topo.ValidateUserName, []string{"root", "an app", "ä"},
+			[]string{"", "a/b", "a\n", strings.Repeat("u", 129)}},
 		{"alias", func(s string) error { _, _, err := topo.ParseAlias(s); return err },
 			[]string{"zone1-101", "a-1"},
 			[]string{"", "zone1", "zone1-", "-1", "zone1-0", "zone1-01", "zone1-4294967296", "zone-1-2", "zone1-1x"}},
@@ -48,7 +52,8 @@ func TestShardsOverlap(t *testing.T) {
 		want bool
 	}{
 		{"-80", "80-", false}, {"-80", "40-c0", true}, {"0", "80-", true}, {"-", "0", true},
-		{"40-80", "80-c0", false}, {"40-80", "7fff-80", true}, {"80-", "8000-", true}, {"-80", "-8000", true}, {"bad", "0", false},
+		{"40-80", "80-c0", false}, {"40-80", "7fff-80", true}, {"80-", "8000-", true}, {"-80", "-8000", true},
+		{"bad", "0", false},
 	}
 	for _, tt := range tests {
 		if topo.ShardsOverlap(tt.a, tt.b) != tt.want || topo.ShardsOverlap(tt.b, tt.a) != tt.want {

@@ -14,14 +14,16 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Limits on the entries of the policy record. Together with the limits on text lengths, they keep it well below the store's size limit.
+// Limits on the entries of the policy record. Together with the limits on text lengths, they keep
+// it well below the store's size limit.
 const (
 	maxModes        = 1024
 	maxWindows      = 1024
 	maxRecoveryAcks = 4096
 )
 
-// Policy returns the operator-defined orchestrator policy and its revision. If none is set, it returns an empty policy and 0.
+// Policy returns the operator-defined orchestrator policy and its revision. If none is set, it
+// returns an empty policy and 0.
 func (t *Topo) Policy(ctx context.Context) (*orchv1.Policy, int64, error) {
 	rec := new(orchv1.Policy)
 	rev, err := t.read(ctx, "orchestrator policy", policyKey, rec)
@@ -31,7 +33,8 @@ func (t *Topo) Policy(ctx context.Context) (*orchv1.Policy, int64, error) {
 	return rec, rev, err
 }
 
-// UpdatePolicy applies fn to the policy and writes it, retrying on conflict. An error from fn is returned unchanged.
+// UpdatePolicy applies fn to the policy and writes it, retrying on conflict. An error from fn is
+// returned unchanged.
 func (t *Topo) UpdatePolicy(ctx context.Context, fn func(*orchv1.Policy) error) error {
 	for {
 		rec, rev, err := t.Policy(ctx)
@@ -42,7 +45,8 @@ func (t *Topo) UpdatePolicy(ctx context.Context, fn func(*orchv1.Policy) error) 
 			return err
 		}
 		if len(rec.Modes) > maxModes || len(rec.Windows) > maxWindows || len(rec.Acknowledgements) > maxRecoveryAcks {
-			return fmt.Errorf("orchestrator policy is limited to %d modes, %d maintenance windows and %d recovery acknowledgements: %w", maxModes, maxWindows, maxRecoveryAcks, ErrInvalid)
+			return fmt.Errorf("orchestrator policy is limited to %d modes, %d maintenance windows and %d recovery "+
+				"acknowledgements: %w", maxModes, maxWindows, maxRecoveryAcks, ErrInvalid)
 		}
 		if _, err = t.write(ctx, "orchestrator policy", policyKey, rec, rev); !errors.Is(err, ErrConflict) {
 			return err
@@ -50,7 +54,9 @@ func (t *Topo) UpdatePolicy(ctx context.Context, fn func(*orchv1.Policy) error) 
 	}
 }
 
-// WatchPolicy sends the policy, which is empty if none is set, initially and after each change until ctx ends. If the record cannot be decoded, it sends the previous version. Without a previous version it sends nothing, because the restrictions are then unknown.
+// WatchPolicy sends the policy, which is empty if none is set, initially and after each change
+// until ctx ends. If the record cannot be decoded, it sends the previous version. Without a
+// previous version it sends nothing, because the restrictions are then unknown.
 func (t *Topo) WatchPolicy(ctx context.Context) <-chan *orchv1.Policy {
 	records := newDecoder[orchv1.Policy](t.log)
 	return views(ctx, t.watchPrefix(ctx, policyKey), func(s snapshot) (*orchv1.Policy, bool) {
@@ -63,7 +69,8 @@ func (t *Topo) WatchPolicy(ctx context.Context) <-chan *orchv1.Policy {
 	})
 }
 
-// RegisterNode writes a control node's record, which is deleted when the lease expires. It replaces any earlier record with the same name.
+// RegisterNode writes a control node's record, which is deleted when the lease expires. It replaces
+// any earlier record with the same name.
 func (t *Topo) RegisterNode(ctx context.Context, rec *orchv1.ControlNode, lease LeaseID) error {
 	if err := validateNodeName(rec.GetName()); err != nil {
 		return err
@@ -97,7 +104,8 @@ func (t *Topo) Nodes(ctx context.Context) ([]*orchv1.ControlNode, error) {
 	return out, nil
 }
 
-// WatchNodes sends the registered control nodes, sorted by name, initially and after each change until ctx ends.
+// WatchNodes sends the registered control nodes, sorted by name, initially and after each change
+// until ctx ends.
 func (t *Topo) WatchNodes(ctx context.Context) <-chan []*orchv1.ControlNode {
 	records := newDecoder[orchv1.ControlNode](t.log)
 	return views(ctx, t.watchPrefix(ctx, nodesPrefix), func(s snapshot) ([]*orchv1.ControlNode, bool) {
@@ -114,7 +122,8 @@ func (t *Topo) WatchNodes(ctx context.Context) <-chan []*orchv1.ControlNode {
 
 // WorkflowsView is an immutable snapshot of all workflows at one revision.
 type WorkflowsView struct {
-	// Open holds the unfinished workflows by ID. Finished holds the finished ones, oldest first for each ID.
+	// Open holds the unfinished workflows by ID. Finished holds the finished ones, oldest first for
+	// each ID.
 	Open     map[string]*workflowv1.Workflow
 	Finished []Finished
 	// Claims maps each claim to the ID of the workflow that holds it.
@@ -122,14 +131,17 @@ type WorkflowsView struct {
 	Revision int64
 }
 
-// Finished is a finished workflow in a view. Successive views share the Record pointer while the record is unchanged.
+// Finished is a finished workflow in a view. Successive views share the Record pointer while the
+// record is unchanged.
 type Finished struct {
 	Record *workflowv1.Workflow
-	// Revision is the revision of the write that finished the workflow. It orders workflows by completion independently of clocks.
+	// Revision is the revision of the write that finished the workflow. It orders workflows by
+	// completion independently of clocks.
 	Revision int64
 }
 
-// WatchWorkflows sends all workflows initially and after each change until ctx ends. Changes are coalesced for a slow receiver.
+// WatchWorkflows sends all workflows initially and after each change until ctx ends. Changes are
+// coalesced for a slow receiver.
 func (t *Topo) WatchWorkflows(ctx context.Context) <-chan *WorkflowsView {
 	records := newDecoder[workflowv1.Workflow](t.log)
 	return views(ctx, t.watchPrefix(ctx, workflowsPrefix), func(s snapshot) (*WorkflowsView, bool) {

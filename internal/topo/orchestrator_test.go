@@ -55,8 +55,10 @@ func TestNodeRecordExpiresWithLease(t *testing.T) {
 	id, err := tp.Grant(ctx, time.Minute)
 	must(t, err)
 	wantErr(t, tp.RegisterNode(ctx, &orchv1.ControlNode{Name: proto.String("a\nb")}, id), topo.ErrInvalid)
-	must(t, tp.RegisterNode(ctx, &orchv1.ControlNode{Name: proto.String("control a:1"), Release: proto.String("1")}, id))
-	must(t, tp.RegisterNode(ctx, &orchv1.ControlNode{Name: proto.String("control a:1"), Release: proto.String("2")}, id))
+	must(t,
+		tp.RegisterNode(ctx, &orchv1.ControlNode{Name: proto.String("control a:1"), Release: proto.String("1")}, id))
+	must(t,
+		tp.RegisterNode(ctx, &orchv1.ControlNode{Name: proto.String("control a:1"), Release: proto.String("2")}, id))
 	await(t, views, "the node", func(n []*orchv1.ControlNode) bool { return len(n) == 1 && n[0].GetRelease() == "2" })
 	nodes, err := tp.Nodes(ctx)
 	must(t, err)
@@ -71,7 +73,9 @@ func TestWatchWorkflows(t *testing.T) {
 	tp, _ := newTopo(t)
 	ctx := t.Context()
 	views := tp.WatchWorkflows(ctx)
-	w := &workflowv1.Workflow{Id: proto.String("shop.one"), Claims: []string{"recovery shop/-80"}, CreatedAt: timestamppb.Now()}
+	w := &workflowv1.Workflow{
+		Id: proto.String("shop.one"), Claims: []string{"recovery shop/-80"}, CreatedAt: timestamppb.Now(),
+	}
 	rev, err := tp.CreateWorkflow(ctx, w)
 	must(t, err)
 	await(t, views, "the open workflow", func(v *topo.WorkflowsView) bool {
@@ -80,6 +84,7 @@ func TestWatchWorkflows(t *testing.T) {
 	_, err = tp.FinishWorkflow(ctx, w, rev)
 	must(t, err)
 	await(t, views, "the finished workflow", func(v *topo.WorkflowsView) bool {
-		return len(v.Open) == 0 && len(v.Claims) == 0 && len(v.Finished) == 1 && proto.Equal(v.Finished[0].Record, w) && v.Finished[0].Revision > rev
+		return len(v.Open) == 0 && len(v.Claims) == 0 && len(v.Finished) == 1 && proto.Equal(v.Finished[0].Record, w) &&
+			v.Finished[0].Revision > rev
 	})
 }

@@ -19,7 +19,8 @@ var (
 	ErrExists = errors.New("already exists")
 )
 
-// existsOr adds ErrExists to an ErrConflict from a transaction whose only conditions were that keys do not exist.
+// existsOr adds ErrExists to an ErrConflict from a transaction whose only conditions were that keys
+// do not exist.
 func existsOr(err error) error {
 	if errors.Is(err, ErrConflict) {
 		return fmt.Errorf("%w (%w)", ErrExists, err)
@@ -75,7 +76,8 @@ func (t *Topo) PutKeyspace(ctx context.Context, rec *topov1.Keyspace, rev int64)
 	return t.write(ctx, "keyspace "+rec.GetName(), keyspaceKey(rec.GetName()), rec, rev)
 }
 
-// UpdateKeyspace applies fn to a keyspace record and writes it, retrying on conflict. An error from fn aborts the update.
+// UpdateKeyspace applies fn to a keyspace record and writes it, retrying on conflict. An error from
+// fn aborts the update.
 func (t *Topo) UpdateKeyspace(ctx context.Context, name string, fn func(*topov1.Keyspace) error) error {
 	return retry(ctx, "keyspace "+name, func() error {
 		rec, rev, err := t.Keyspace(ctx, name)
@@ -90,9 +92,11 @@ func (t *Topo) UpdateKeyspace(ctx context.Context, name string, fn func(*topov1.
 	})
 }
 
-// DeleteKeyspace deletes a keyspace and its vschema. It returns ErrNotEmpty if the keyspace has shards or tablets.
+// DeleteKeyspace deletes a keyspace and its vschema. It returns ErrNotEmpty if the keyspace has
+// shards or tablets.
 //
-// CreateShard rewrites the keyspace's name key, so no shard can be created between the check and the deletion.
+// CreateShard rewrites the keyspace's name key, so no shard can be created between the check and
+// the deletion.
 func (t *Topo) DeleteKeyspace(ctx context.Context, name string) error {
 	return retry(ctx, "keyspace "+name, func() error {
 		nameKV, err := t.Get(ctx, nameKey(name))
@@ -161,7 +165,8 @@ func (t *Topo) Shard(ctx context.Context, keyspace, shard string) (*topov1.Shard
 	return rec, rev, nil
 }
 
-// CreateShard creates a shard. It returns ErrExists if the shard exists, or ErrNotFound if the keyspace does not.
+// CreateShard creates a shard. It returns ErrExists if the shard exists, or ErrNotFound if the
+// keyspace does not.
 func (t *Topo) CreateShard(ctx context.Context, rec *topov1.Shard) error {
 	ks, shard := rec.GetKeyspace(), rec.GetName()
 	if err := ValidateShardName(shard); err != nil {
@@ -197,7 +202,8 @@ type Change struct {
 // ShardChange returns a Change that writes a shard record if it is still at revision rev.
 func ShardChange(rec *topov1.Shard, rev int64) (Change, error) {
 	if rev == 0 {
-		return Change{}, fmt.Errorf("update shard %s/%s: a nonzero revision is required: %w", rec.GetKeyspace(), rec.GetName(), ErrInvalid)
+		return Change{}, fmt.Errorf("update shard %s/%s: a nonzero revision is required: %w",
+			rec.GetKeyspace(), rec.GetName(), ErrInvalid)
 	}
 	key := shardKey(rec.GetKeyspace(), rec.GetName())
 	op, err := encode(key, rec)
@@ -220,7 +226,8 @@ func (t *Topo) PutShard(ctx context.Context, rec *topov1.Shard, rev int64, conds
 	return newRev, nil
 }
 
-// UpdateShard applies fn to a shard record and writes it, retrying on conflict. An error from fn aborts the update.
+// UpdateShard applies fn to a shard record and writes it, retrying on conflict. An error from fn
+// aborts the update.
 func (t *Topo) UpdateShard(ctx context.Context, keyspace, shard string, fn func(*topov1.Shard) error) error {
 	return retry(ctx, "shard "+keyspace+"/"+shard, func() error {
 		rec, rev, err := t.Shard(ctx, keyspace, shard)
@@ -235,19 +242,22 @@ func (t *Topo) UpdateShard(ctx context.Context, keyspace, shard string, fn func(
 	})
 }
 
-// DeleteShard deletes a shard record if it is still at revision rev. It returns ErrNotEmpty if the shard has tablets.
+// DeleteShard deletes a shard record if it is still at revision rev. It returns ErrNotEmpty if the
+// shard has tablets.
 func (t *Topo) DeleteShard(ctx context.Context, keyspace, shard string, rev int64) error {
 	kvs, _, err := t.List(ctx, shardPrefix(keyspace, shard)+"tablets/")
 	if err != nil {
 		return fmt.Errorf("delete shard %s/%s: %w", keyspace, shard, err)
 	}
 	if len(kvs) > 0 {
-		return fmt.Errorf("delete shard %s/%s: %d tablets are registered in it: %w", keyspace, shard, len(kvs), ErrNotEmpty)
+		return fmt.Errorf("delete shard %s/%s: %d tablets are registered in it: %w",
+			keyspace, shard, len(kvs), ErrNotEmpty)
 	}
 	return t.remove(ctx, "shard "+keyspace+"/"+shard, shardKey(keyspace, shard), rev)
 }
 
-// MarkReparent records that a shard's servers are about to be fenced or disconnected. It fails unless the lock is still held.
+// MarkReparent records that a shard's servers are about to be fenced or disconnected. It fails
+// unless the lock is still held.
 func (t *Topo) MarkReparent(ctx context.Context, rec *topov1.Reparent, held Cmp) error {
 	op, err := encode(reparentKey(rec.GetKeyspace(), rec.GetShard()), rec)
 	if err != nil {
@@ -282,7 +292,8 @@ func (t *Topo) VSchema(ctx context.Context, keyspace string) (*topov1.VSchema, i
 	return rec, rev, nil
 }
 
-// PutVSchema writes a keyspace's vschema if it is still at revision rev, and returns the new revision. A rev of 0 creates it. The error is ErrNotFound if the keyspace does not exist.
+// PutVSchema writes a keyspace's vschema if it is still at revision rev, and returns the new
+// revision. A rev of 0 creates it. The error is ErrNotFound if the keyspace does not exist.
 func (t *Topo) PutVSchema(ctx context.Context, keyspace string, rec *topov1.VSchema, rev int64) (int64, error) {
 	if _, err := t.Get(ctx, nameKey(keyspace)); err != nil {
 		return 0, fmt.Errorf("write vschema: keyspace %s: %w", keyspace, err)
@@ -290,7 +301,8 @@ func (t *Topo) PutVSchema(ctx context.Context, keyspace string, rec *topov1.VSch
 	return t.write(ctx, "vschema of "+keyspace, vschemaKey(keyspace), rec, rev)
 }
 
-// RoutingRules returns the routing rules and their revision. If none are set, it returns an empty record and 0.
+// RoutingRules returns the routing rules and their revision. If none are set, it returns an empty
+// record and 0.
 func (t *Topo) RoutingRules(ctx context.Context) (*topov1.RoutingRules, int64, error) {
 	rec := new(topov1.RoutingRules)
 	rev, err := t.read(ctx, "routing rules", routingRulesKey, rec)
@@ -303,12 +315,14 @@ func (t *Topo) RoutingRules(ctx context.Context) (*topov1.RoutingRules, int64, e
 	return rec, rev, nil
 }
 
-// PutRoutingRules writes the routing rules if they are still at revision rev. A rev of 0 creates them.
+// PutRoutingRules writes the routing rules if they are still at revision rev. A rev of 0 creates
+// them.
 func (t *Topo) PutRoutingRules(ctx context.Context, rec *topov1.RoutingRules, rev int64) (int64, error) {
 	return t.write(ctx, "routing rules", routingRulesKey, rec, rev)
 }
 
-// RoutingRulesChange returns a Change that writes the routing rules if they are still at revision rev. A rev of 0 creates them.
+// RoutingRulesChange returns a Change that writes the routing rules if they are still at revision
+// rev. A rev of 0 creates them.
 func RoutingRulesChange(rec *topov1.RoutingRules, rev int64) (Change, error) {
 	op, err := encode(routingRulesKey, rec)
 	return Change{If: []Cmp{{Key: routingRulesKey, Revision: rev}}, Do: []Op{op}}, err

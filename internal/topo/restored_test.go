@@ -13,7 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// restoredStore simulates a store restored from an older snapshot. Its watches start at a future revision and send no events.
+// restoredStore simulates a store restored from an older snapshot. Its watches start at a future
+// revision and send no events.
 type restoredStore struct {
 	topo.Store
 	mu   sync.Mutex
@@ -34,7 +35,8 @@ func (s *restoredStore) Watch(ctx context.Context, _ string, _ int64) (<-chan []
 	return out, nil
 }
 
-// TestWatchDetectsRestoredStore checks that a watch picks up restored records, even if their revision was previously used for a different value.
+// TestWatchDetectsRestoredStore checks that a watch picks up restored records, even if their
+// revision was previously used for a different value.
 func TestWatchDetectsRestoredStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &restoredStore{term: 9, rev: 100}

@@ -19,7 +19,8 @@ func Serves(rec *topov1.Shard, t topov1.TabletType) bool {
 	return rec.GetServing()
 }
 
-// SetServing sets in rec whether the shard serves traffic for the given tablet types. Other types are unaffected.
+// SetServing sets in rec whether the shard serves traffic for the given tablet types. Other types
+// are unaffected.
 func SetServing(rec *topov1.Shard, serves bool, types ...topov1.TabletType) {
 	next := func(t topov1.TabletType) bool {
 		if slices.Contains(types, t) {
@@ -27,7 +28,8 @@ func SetServing(rec *topov1.Shard, serves bool, types ...topov1.TabletType) {
 		}
 		return Serves(rec, t)
 	}
-	primary, replica, rdonly := next(topov1.TabletType_TABLET_TYPE_PRIMARY), next(topov1.TabletType_TABLET_TYPE_REPLICA), next(topov1.TabletType_TABLET_TYPE_RDONLY)
+	primary, replica, rdonly := next(topov1.TabletType_TABLET_TYPE_PRIMARY),
+		next(topov1.TabletType_TABLET_TYPE_REPLICA), next(topov1.TabletType_TABLET_TYPE_RDONLY)
 	rec.Serving, rec.Reads = proto.Bool(primary), nil
 	if replica != primary || rdonly != primary {
 		rec.Reads = &topov1.Reads{Replica: &replica, Rdonly: &rdonly}

@@ -9,9 +9,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestSetServing checks that tablet types are set independently and that Reads is nil when all types agree.
+// TestSetServing checks that tablet types are set independently and that Reads is nil when all
+// types agree.
 func TestSetServing(t *testing.T) {
-	const primary, replica, rdonly = topov1.TabletType_TABLET_TYPE_PRIMARY, topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY
+	const primary, replica, rdonly = topov1.TabletType_TABLET_TYPE_PRIMARY, topov1.TabletType_TABLET_TYPE_REPLICA,
+		topov1.TabletType_TABLET_TYPE_RDONLY
 	rec := &topov1.Shard{Serving: proto.Bool(true)}
 	for _, step := range []struct {
 		types  []topov1.TabletType

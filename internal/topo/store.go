@@ -1,4 +1,6 @@
-// Package topo provides typed access to the cluster topology: cells, keyspaces, shards with their terms and primaries, tablets, vschemas, routing rules and users. It defines the key layout and encoding, and implements reads, watches and compare-and-swap updates.
+// Package topo provides typed access to the cluster topology: cells, keyspaces, shards with their
+// terms and primaries, tablets, vschemas, routing rules and users. It defines the key layout and
+// encoding, and implements reads, watches and compare-and-swap updates.
 //
 // All state is in a Store, which is implemented by topo/etcd and, for tests, by topo/mem.
 package topo
@@ -15,7 +17,8 @@ var (
 	ErrNotFound = errors.New("not found")
 	// ErrConflict indicates that a transaction's condition failed and nothing was changed.
 	ErrConflict = errors.New("modified concurrently")
-	// ErrCompacted indicates that a watch's start revision has been compacted. The caller must list again.
+	// ErrCompacted indicates that a watch's start revision has been compacted. The caller must list
+	// again.
 	ErrCompacted = errors.New("revision compacted")
 )
 
@@ -31,7 +34,8 @@ type KV struct {
 // LeaseID identifies a lease. Zero means no lease.
 type LeaseID int64
 
-// Cmp is a transaction condition: the key's ModRevision must equal Revision. Zero requires that the key does not exist.
+// Cmp is a transaction condition: the key's ModRevision must equal Revision. Zero requires that the
+// key does not exist.
 type Cmp struct {
 	Key      string
 	Revision int64
@@ -51,19 +55,25 @@ type Event struct {
 	Deleted bool
 }
 
-// Store is the subset of etcd that Pelorus uses. Keys are paths without a leading slash, and the store prepends the cluster prefix. All methods are safe for concurrent use and return when ctx is done.
+// Store is the subset of etcd that Pelorus uses. Keys are paths without a leading slash, and the
+// store prepends the cluster prefix. All methods are safe for concurrent use and return when ctx is
+// done.
 type Store interface {
 	Get(ctx context.Context, key string) (KV, error)
 	// List returns all keys with the prefix in sorted order, and the store revision of the read.
 	List(ctx context.Context, prefix string) ([]KV, int64, error)
-	// Txn atomically applies up to 100 ops, in order, if all comparisons hold. Otherwise it returns ErrConflict.
+	// Txn atomically applies up to 100 ops, in order, if all comparisons hold. Otherwise it returns
+	// ErrConflict.
 	Txn(ctx context.Context, cmps []Cmp, ops []Op) (revision int64, err error)
-	// Watch sends the changes to keys with the prefix after revision, one batch per revision. It reconnects transparently. The channel is closed when ctx ends or the watch is lost, after which the caller must list and watch again.
+	// Watch sends the changes to keys with the prefix after revision, one batch per revision. It
+	// reconnects transparently. The channel is closed when ctx ends or the watch is lost, after
+	// which the caller must list and watch again.
 	Watch(ctx context.Context, prefix string, revision int64) (<-chan []Event, error)
 	// Grant creates a lease that expires ttl after the last KeepAlive. Its keys are then deleted.
 	Grant(ctx context.Context, ttl time.Duration) (LeaseID, error)
 	KeepAlive(ctx context.Context, id LeaseID) (ttl time.Duration, err error)
-	// TimeToLive returns a lease's remaining TTL, which etcd rounds down to seconds, and its granted TTL.
+	// TimeToLive returns a lease's remaining TTL, which etcd rounds down to seconds, and its
+	// granted TTL.
 	TimeToLive(ctx context.Context, id LeaseID) (left, granted time.Duration, err error)
 	Revoke(ctx context.Context, id LeaseID) error
 	Close() error

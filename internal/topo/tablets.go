@@ -9,7 +9,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Tablets returns the tablets of a shard, sorted by alias. An empty shard selects the whole keyspace, and an empty keyspace the whole cluster.
+// Tablets returns the tablets of a shard, sorted by alias. An empty shard selects the whole
+// keyspace, and an empty keyspace the whole cluster.
 func (t *Topo) Tablets(ctx context.Context, keyspace, shard string) ([]*topov1.Tablet, error) {
 	prefix := keyspacesPrefix
 	switch {
@@ -54,7 +55,8 @@ func (t *Topo) TabletByAlias(ctx context.Context, alias string) (*topov1.Tablet,
 	return t.Tablet(ctx, loc.GetKeyspace(), loc.GetShard(), alias)
 }
 
-// CreateTablet creates a tablet record and its locator. It returns ErrExists if the alias is in use.
+// CreateTablet creates a tablet record and its locator. It returns ErrExists if the alias is in
+// use.
 func (t *Topo) CreateTablet(ctx context.Context, rec *topov1.Tablet) error {
 	if err := validateTablet(rec); err != nil {
 		return err
@@ -70,7 +72,8 @@ func (t *Topo) CreateTablet(ctx context.Context, rec *topov1.Tablet) error {
 	return nil
 }
 
-// PutTablet writes a tablet record if it is still at revision rev and conds, such as Lock.Cmp, hold. The keyspace, shard and alias must be unchanged.
+// PutTablet writes a tablet record if it is still at revision rev and conds, such as Lock.Cmp,
+// hold. The keyspace, shard and alias must be unchanged.
 func (t *Topo) PutTablet(ctx context.Context, rec *topov1.Tablet, rev int64, conds ...Cmp) (int64, error) {
 	if err := validateTablet(rec); err != nil {
 		return 0, err
@@ -90,7 +93,8 @@ func (t *Topo) PutTablet(ctx context.Context, rec *topov1.Tablet, rev int64, con
 	return newRev, nil
 }
 
-// UpdateTablet applies fn to a tablet record and writes it, retrying on conflict. An error from fn aborts the update.
+// UpdateTablet applies fn to a tablet record and writes it, retrying on conflict. An error from fn
+// aborts the update.
 func (t *Topo) UpdateTablet(ctx context.Context, alias string, fn func(*topov1.Tablet) error) error {
 	return retry(ctx, "tablet "+alias, func() error {
 		rec, rev, err := t.TabletByAlias(ctx, alias)
@@ -105,9 +109,13 @@ func (t *Topo) UpdateTablet(ctx context.Context, alias string, fn func(*topov1.T
 	})
 }
 
-// RegisterTablet creates or updates a tablet record at agent startup and returns the stored record. It preserves an existing tablet type, which the control nodes own, and fields from newer releases. A tablet that has changed shards is removed from the old one.
+// RegisterTablet creates or updates a tablet record at agent startup and returns the stored record.
+// It preserves an existing tablet type, which the control nodes own, and fields from newer
+// releases. A tablet that has changed shards is removed from the old one.
 //
-// stopped is true if the server was stopped on purpose. If neither the tablet nor its shard has a record in that case, both have been deleted, and RegisterTablet returns ErrNotFound instead of recreating the tablet.
+// stopped is true if the server was stopped on purpose. If neither the tablet nor its shard has a
+// record in that case, both have been deleted, and RegisterTablet returns ErrNotFound instead of
+// recreating the tablet.
 func (t *Topo) RegisterTablet(ctx context.Context, rec *topov1.Tablet, stopped bool) (*topov1.Tablet, error) {
 	if err := validateTablet(rec); err != nil {
 		return nil, err
@@ -166,7 +174,8 @@ func (t *Topo) DeleteTablet(ctx context.Context, alias string) error {
 	})
 }
 
-// tabletOps returns the operations that write a tablet's record and locator, which must always exist together.
+// tabletOps returns the operations that write a tablet's record and locator, which must always
+// exist together.
 func tabletOps(rec *topov1.Tablet) ([]Op, error) {
 	record, err := encode(tabletKey(rec.GetKeyspace(), rec.GetShard(), rec.GetAlias()), rec)
 	if err != nil {
@@ -185,7 +194,8 @@ func validateTablet(rec *topov1.Tablet) error {
 		return err
 	}
 	if rec.GetCell() != cell || rec.GetUid() != uid {
-		return fmt.Errorf("tablet %s: cell %q and number %d do not match the alias: %w", rec.GetAlias(), rec.GetCell(), rec.GetUid(), ErrInvalid)
+		return fmt.Errorf("tablet %s: cell %q and number %d do not match the alias: %w",
+			rec.GetAlias(), rec.GetCell(), rec.GetUid(), ErrInvalid)
 	}
 	if err := ValidateKeyspaceName(rec.GetKeyspace()); err != nil {
 		return fmt.Errorf("tablet %s: %w", rec.GetAlias(), err)

@@ -10,15 +10,19 @@ import (
 )
 
 const (
-	// maxAttempts limits the retries of a read-modify-write. Each conflict means that another writer succeeded. Eight in a row indicate sustained contention that further retries will not resolve.
+	// maxAttempts limits the retries of a read-modify-write. Each conflict means that another
+	// writer succeeded. Eight in a row indicate sustained contention that further retries will not
+	// resolve.
 	maxAttempts = 8
-	// maxRecordSize limits the size of an encoded record. etcd rejects requests over 1.5 MiB, and a transaction may contain a second record.
+	// maxRecordSize limits the size of an encoded record. etcd rejects requests over 1.5 MiB, and a
+	// transaction may contain a second record.
 	maxRecordSize = 1 << 20
 )
 
 // Topo reads and writes typed records in a Store. It is safe for concurrent use.
 //
-// Reads return a record, which the caller owns, and its modification revision. Writes take that revision and fail with ErrConflict if the record has changed since.
+// Reads return a record, which the caller owns, and its modification revision. Writes take that
+// revision and fail with ErrConflict if the record has changed since.
 type Topo struct {
 	Store
 	log *slog.Logger
@@ -30,7 +34,8 @@ func New(store Store) *Topo { return &Topo{Store: store, log: slog.Default()} }
 // WithLogger returns a copy of t that reports undecodable records and lost watches to log.
 func (t *Topo) WithLogger(log *slog.Logger) *Topo { return &Topo{Store: t.Store, log: log} }
 
-// Confirm performs a quorum read. If it succeeds, the watched views are current except for events still in transit.
+// Confirm performs a quorum read. If it succeeds, the watched views are current except for events
+// still in transit.
 func (t *Topo) Confirm(ctx context.Context) error {
 	if _, err := t.Get(ctx, policyKey); err != nil && !errors.Is(err, ErrNotFound) {
 		return fmt.Errorf("confirm that the topology is reachable: %w", err)
@@ -50,14 +55,16 @@ func (t *Topo) read(ctx context.Context, what, key string, rec proto.Message) (i
 	return kv.ModRevision, nil
 }
 
-// encode returns the Op that writes rec at key. The encoding is deterministic, so equal records have equal bytes.
+// encode returns the Op that writes rec at key. The encoding is deterministic, so equal records
+// have equal bytes.
 func encode(key string, rec proto.Message) (Op, error) {
 	b, err := proto.MarshalOptions{Deterministic: true}.Marshal(rec)
 	if err != nil {
 		return Op{}, fmt.Errorf("encode %s: %w (%w)", key, err, ErrInvalid)
 	}
 	if len(b) > maxRecordSize {
-		return Op{}, fmt.Errorf("the record at %s has %d bytes, the limit is %d: %w", key, len(b), maxRecordSize, ErrInvalid)
+		return Op{}, fmt.Errorf("the record at %s has %d bytes, the limit is %d: %w",
+			key, len(b), maxRecordSize, ErrInvalid)
 	}
 	if b == nil {
 		b = []byte{} // distinguish an empty record from no value
@@ -65,7 +72,8 @@ func encode(key string, rec proto.Message) (Op, error) {
 	return Op{Key: key, Value: b}, nil
 }
 
-// write stores rec at key if the key is still at revision rev, and returns the new revision. A rev of 0 creates the key.
+// write stores rec at key if the key is still at revision rev, and returns the new revision. A rev
+// of 0 creates the key.
 func (t *Topo) write(ctx context.Context, what, key string, rec proto.Message, rev int64) (int64, error) {
 	op, err := encode(key, rec)
 	if err != nil {

@@ -49,7 +49,8 @@ func tablet(alias, ks, shard string) *topov1.Tablet {
 		panic(err)
 	}
 	return &topov1.Tablet{
-		Alias: &alias, Cell: &cell, Uid: &uid, Keyspace: &ks, Shard: &shard, Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(),
+		Alias: &alias, Cell: &cell, Uid: &uid, Keyspace: &ks, Shard: &shard,
+		Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(),
 	}
 }
 
@@ -69,7 +70,8 @@ func TestKeyspaceLifecycle(t *testing.T) {
 	name := "shop"
 	wantErr(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: &name}), topo.ErrExists)
 	wantErr(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: &name, Name: proto.String("-80")}), topo.ErrExists)
-	wantErr(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("none"), Name: proto.String("0")}), topo.ErrNotFound)
+	wantErr(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("none"), Name: proto.String("0")}),
+		topo.ErrNotFound)
 
 	names, err := tp.Keyspaces(ctx)
 	must(t, err)
@@ -142,7 +144,8 @@ func TestUnknownFieldsSurvive(t *testing.T) {
 	must(t, err)
 	b = protowire.AppendTag(b, 999, protowire.BytesType) // a field of a later release
 	b = protowire.AppendString(b, "from the future")
-	_, err = store.Txn(ctx, []topo.Cmp{{Key: "keyspaces/shop/shards/0/record", Revision: rev}}, []topo.Op{{Key: "keyspaces/shop/shards/0/record", Value: b}})
+	_, err = store.Txn(ctx, []topo.Cmp{{Key: "keyspaces/shop/shards/0/record", Revision: rev}},
+		[]topo.Op{{Key: "keyspaces/shop/shards/0/record", Value: b}})
 	must(t, err)
 	must(t, tp.UpdateShard(ctx, "shop", "0", func(s *topov1.Shard) error { s.Term = proto.Uint64(3); return nil }))
 	rec, _, err = tp.Shard(ctx, "shop", "0")
@@ -263,7 +266,9 @@ func TestWatchKeyspace(t *testing.T) {
 	_, rev, err := store.List(ctx, "")
 	must(t, err)
 	store.Compact(rev)
-	await(t, views, "deletion", func(v *topo.KeyspaceView) bool { return len(v.Tablets) == 0 && v.Revision > full.Revision })
+	await(t, views, "deletion", func(v *topo.KeyspaceView) bool {
+		return len(v.Tablets) == 0 && v.Revision > full.Revision
+	})
 	cancel()
 	for range views {
 	}
@@ -327,7 +332,9 @@ func TestWatchGlobalAndNames(t *testing.T) {
 	must(t, err)
 	_, err = tp.PutRoutingRules(ctx, &topov1.RoutingRules{Json: proto.String("{}")}, 0)
 	must(t, err)
-	await(t, global, "user and rules", func(v *topo.GlobalView) bool { return v.Users["ann"] != nil && v.RoutingRules == "{}" })
+	await(t, global, "user and rules", func(v *topo.GlobalView) bool {
+		return v.Users["ann"] != nil && v.RoutingRules == "{}"
+	})
 	createKeyspace(t, tp, "shop", "0")
 	await(t, names, "keyspace", func(v []string) bool { return len(v) == 1 && v[0] == "shop" })
 	cancel()
@@ -379,7 +386,8 @@ func (f *flakyStore) Watch(ctx context.Context, prefix string, rev int64) (<-cha
 	return out, nil
 }
 
-// forward drops events once the watch is canceled, because the store may deliver another change before it notices.
+// forward drops events once the watch is canceled, because the store may deliver another change
+// before it notices.
 func (f *flakyStore) forward(ctx context.Context, in <-chan []topo.Event, out chan<- []topo.Event) {
 	defer close(out)
 	for events := range in {

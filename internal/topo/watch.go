@@ -14,7 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// KeyspaceView is an immutable snapshot of a keyspace at one revision. It may be shared and must not be modified.
+// KeyspaceView is an immutable snapshot of a keyspace at one revision. It may be shared and must
+// not be modified.
 type KeyspaceView struct {
 	Name string
 	// Record is nil if the keyspace does not exist. Tablets may register before it is created.
@@ -49,20 +50,26 @@ type GlobalView struct {
 }
 
 const (
-	// minRelistDelay and maxRelistDelay bound the backoff before relisting after a lost watch. Watchers recover quickly from a brief failure without flooding the store during an outage.
+	// minRelistDelay and maxRelistDelay bound the backoff before relisting after a lost watch.
+	// Watchers recover quickly from a brief failure without flooding the store during an outage.
 	minRelistDelay = 50 * time.Millisecond
 	maxRelistDelay = 2 * time.Second
-	// resyncInterval is how often a healthy watch relists, with up to 50% jitter. A store restored from an older snapshot sends no events until it reaches the watched revision again, which may take days. A thousand watchers cause about five lists per second.
+	// resyncInterval is how often a healthy watch relists, with up to 50% jitter. A store restored
+	// from an older snapshot sends no events until it reaches the watched revision again, which may
+	// take days. A thousand watchers cause about five lists per second.
 	resyncInterval = 3 * time.Minute
 )
 
-// snapshot holds all keys with a prefix at one revision. The map is immutable once watchPrefix has sent it.
+// snapshot holds all keys with a prefix at one revision. The map is immutable once watchPrefix has
+// sent it.
 type snapshot struct {
 	kvs      map[string]KV
 	revision int64
 }
 
-// watchPrefix sends a snapshot of a prefix initially and after each change, and closes the channel when ctx ends. Changes are coalesced for a slow receiver. During a store outage it sends nothing, so the receiver keeps its last snapshot. It relists afterward.
+// watchPrefix sends a snapshot of a prefix initially and after each change, and closes the channel
+// when ctx ends. Changes are coalesced for a slow receiver. During a store outage it sends nothing,
+// so the receiver keeps its last snapshot. It relists afterward.
 func (t *Topo) watchPrefix(ctx context.Context, prefix string) <-chan snapshot {
 	out := make(chan snapshot)
 	go func() {
@@ -95,7 +102,8 @@ type prefixWatcher struct {
 	pending  bool
 }
 
-// run lists the prefix and sends snapshots until the watch is lost. It reports whether the watch was established.
+// run lists the prefix and sends snapshots until the watch is lost. It reports whether the watch
+// was established.
 func (f *prefixWatcher) run(ctx context.Context) bool {
 	kvs, rev, err := f.topo.List(ctx, f.prefix)
 	if err != nil {
@@ -161,7 +169,9 @@ func (f *prefixWatcher) replace(kvs []KV, rev int64) {
 	for _, kv := range kvs {
 		next[kv.Key] = kv
 	}
-	same := f.state != nil && maps.EqualFunc(f.state, next, func(a, b KV) bool { return a.ModRevision == b.ModRevision && bytes.Equal(a.Value, b.Value) })
+	same := f.state != nil && maps.EqualFunc(f.state, next, func(a, b KV) bool {
+		return a.ModRevision == b.ModRevision && bytes.Equal(a.Value, b.Value)
+	})
 	f.revision = rev
 	if !same {
 		f.state, f.shared, f.pending = next, false, true
@@ -192,7 +202,8 @@ func closedEvents() <-chan []Event {
 	return c
 }
 
-// views converts snapshots to views by calling build for each in order, so build can reuse records it decoded earlier.
+// views converts snapshots to views by calling build for each in order, so build can reuse records
+// it decoded earlier.
 func views[V any](ctx context.Context, in <-chan snapshot, build func(snapshot) (V, bool)) <-chan V {
 	out := make(chan V)
 	go func() {
@@ -218,7 +229,9 @@ func views[V any](ctx context.Context, in <-chan snapshot, build func(snapshot) 
 	return out
 }
 
-// decoder caches decoded records so that only changed ones are decoded again. If decoding fails it keeps the previous version, so that a bad record from a newer release cannot make a keyspace disappear.
+// decoder caches decoded records so that only changed ones are decoded again. If decoding fails it
+// keeps the previous version, so that a bad record from a newer release cannot make a keyspace
+// disappear.
 type decoder[M any, P interface {
 	*M
 	proto.Message
@@ -242,7 +255,8 @@ func newDecoder[M any, P interface {
 // get returns the decoded record of kv, or nil if no version of it has been decodable.
 func (d *decoder[M, P]) get(kv KV) *M {
 	old, ok := d.seen[kv.Key]
-	if ok && old.kv.ModRevision == kv.ModRevision && bytes.Equal(old.kv.Value, kv.Value) { // a restored store can reuse revisions
+	if ok && old.kv.ModRevision == kv.ModRevision && bytes.Equal(old.kv.Value, kv.Value) {
+		// A restored store can reuse revisions.
 		return old.rec
 	}
 	rec := P(new(M))
@@ -263,7 +277,8 @@ func (d *decoder[M, P]) prune(kvs map[string]KV) {
 	}
 }
 
-// WatchKeyspaces sends the sorted names of all keyspaces initially and after each change until ctx ends.
+// WatchKeyspaces sends the sorted names of all keyspaces initially and after each change until ctx
+// ends.
 func (t *Topo) WatchKeyspaces(ctx context.Context) <-chan []string {
 	var last []string
 	first := true
@@ -279,7 +294,9 @@ func (t *Topo) WatchKeyspaces(ctx context.Context) <-chan []string {
 	})
 }
 
-// WatchKeyspace sends a view of the keyspace initially and after each change until ctx ends. Changes are coalesced for a slow receiver. It sends nothing while the store is unreachable, and the receiver should keep using the last view.
+// WatchKeyspace sends a view of the keyspace initially and after each change until ctx ends.
+// Changes are coalesced for a slow receiver. It sends nothing while the store is unreachable, and
+// the receiver should keep using the last view.
 func (t *Topo) WatchKeyspace(ctx context.Context, keyspace string) <-chan *KeyspaceView {
 	records := newDecoder[topov1.Keyspace](t.log)
 	vschemas := newDecoder[topov1.VSchema](t.log)
@@ -308,7 +325,8 @@ func (t *Topo) WatchKeyspace(ctx context.Context, keyspace string) <-chan *Keysp
 	})
 }
 
-// WatchKeyspaceRecord sends the keyspace record, or nil if there is none, initially and after each change until ctx ends.
+// WatchKeyspaceRecord sends the keyspace record, or nil if there is none, initially and after each
+// change until ctx ends.
 func (t *Topo) WatchKeyspaceRecord(ctx context.Context, keyspace string) <-chan *topov1.Keyspace {
 	records, key := newDecoder[topov1.Keyspace](t.log), keyspaceKey(keyspace)
 	return views(ctx, t.watchPrefix(ctx, key), func(s snapshot) (*topov1.Keyspace, bool) {
@@ -340,7 +358,8 @@ func (t *Topo) WatchShard(ctx context.Context, keyspace, shard string) <-chan *S
 	})
 }
 
-// WatchGlobal sends the routing rules and users once both have been read, and after each change until ctx ends.
+// WatchGlobal sends the routing rules and users once both have been read, and after each change
+// until ctx ends.
 func (t *Topo) WatchGlobal(ctx context.Context) <-chan *GlobalView {
 	ctx, cancel := context.WithCancel(ctx)
 	rules, users := t.watchPrefix(ctx, routingRulesKey), t.watchPrefix(ctx, usersPrefix)
@@ -366,7 +385,8 @@ func (t *Topo) WatchGlobal(ctx context.Context) <-chan *GlobalView {
 	})
 }
 
-// mergeSnapshots sends the union of the latest snapshots from a and b once both have delivered one. It returns when either channel is closed.
+// mergeSnapshots sends the union of the latest snapshots from a and b once both have delivered one.
+// It returns when either channel is closed.
 func mergeSnapshots(ctx context.Context, a, b <-chan snapshot, out chan<- snapshot) {
 	var last [2]snapshot
 	var merged snapshot

@@ -33,7 +33,9 @@ func (e *ClaimedError) Error() string {
 	return fmt.Sprintf("%s is claimed by workflow %s", e.Claim, e.Holder)
 }
 
-// CreateWorkflow creates an open workflow and acquires its claims. It returns ErrExists if a workflow with this ID is open, a ClaimedError if another workflow holds a claim, and a plain ErrConflict if this same workflow has already finished.
+// CreateWorkflow creates an open workflow and acquires its claims. It returns ErrExists if a
+// workflow with this ID is open, a ClaimedError if another workflow holds a claim, and a plain
+// ErrConflict if this same workflow has already finished.
 func (t *Topo) CreateWorkflow(ctx context.Context, rec *workflowv1.Workflow) (int64, error) {
 	id := rec.GetId()
 	if err := ValidateWorkflowID(id); err != nil {
@@ -59,7 +61,8 @@ func (t *Topo) CreateWorkflow(ctx context.Context, rec *workflowv1.Workflow) (in
 	return rev, nil
 }
 
-// explainCreateConflict returns the specific cause of a CreateWorkflow conflict, or conflict itself if the cause no longer exists.
+// explainCreateConflict returns the specific cause of a CreateWorkflow conflict, or conflict itself
+// if the cause no longer exists.
 func (t *Topo) explainCreateConflict(ctx context.Context, rec *workflowv1.Workflow, conflict error) error {
 	_, err := t.Get(ctx, openKey(rec.GetId()))
 	switch {
@@ -89,7 +92,8 @@ func (t *Topo) ClaimHolder(ctx context.Context, claim string) (string, error) {
 	return string(kv.Value), err
 }
 
-// Workflow returns an open workflow's record and revision. It returns ErrNotFound if the workflow has finished or never existed.
+// Workflow returns an open workflow's record and revision. It returns ErrNotFound if the workflow
+// has finished or never existed.
 func (t *Topo) Workflow(ctx context.Context, id string) (*workflowv1.Workflow, int64, error) {
 	rec := new(workflowv1.Workflow)
 	rev, err := t.read(ctx, "workflow "+id, openKey(id), rec)
@@ -99,7 +103,8 @@ func (t *Topo) Workflow(ctx context.Context, id string) (*workflowv1.Workflow, i
 	return rec, rev, nil
 }
 
-// PutWorkflow writes an open workflow's record if it is still at revision rev and conds, such as Lock.Cmp, hold.
+// PutWorkflow writes an open workflow's record if it is still at revision rev and conds, such as
+// Lock.Cmp, hold.
 func (t *Topo) PutWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64, conds ...Cmp) (int64, error) {
 	op, err := encode(openKey(rec.GetId()), rec)
 	if err != nil {
@@ -109,7 +114,9 @@ func (t *Topo) PutWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev in
 }
 
 // PutWorkflowWith is like PutWorkflow but applies another Change in the same transaction.
-func (t *Topo) PutWorkflowWith(ctx context.Context, rec *workflowv1.Workflow, rev int64, with Change, conds ...Cmp) (int64, error) {
+func (t *Topo) PutWorkflowWith(
+	ctx context.Context, rec *workflowv1.Workflow, rev int64, with Change, conds ...Cmp,
+) (int64, error) {
 	op, err := encode(openKey(rec.GetId()), rec)
 	if err != nil {
 		return 0, err
@@ -117,7 +124,8 @@ func (t *Topo) PutWorkflowWith(ctx context.Context, rec *workflowv1.Workflow, re
 	return t.changeWorkflow(ctx, rec, rev, append([]Op{op}, with.Do...), append(slices.Clone(with.If), conds...))
 }
 
-// FinishWorkflow moves a record from the open to the finished workflows and releases its claims, if it is still at revision rev.
+// FinishWorkflow moves a record from the open to the finished workflows and releases its claims, if
+// it is still at revision rev.
 func (t *Topo) FinishWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64, conds ...Cmp) (int64, error) {
 	op, err := encode(finishedKey(rec.GetId(), rec.GetCreatedAt().AsTime()), rec)
 	if err != nil {
@@ -130,7 +138,9 @@ func (t *Topo) FinishWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev
 	return t.changeWorkflow(ctx, rec, rev, ops, conds)
 }
 
-func (t *Topo) changeWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64, ops []Op, conds []Cmp) (int64, error) {
+func (t *Topo) changeWorkflow(
+	ctx context.Context, rec *workflowv1.Workflow, rev int64, ops []Op, conds []Cmp,
+) (int64, error) {
 	if rev == 0 {
 		return 0, fmt.Errorf("update workflow %s: a nonzero revision is required: %w", rec.GetId(), ErrInvalid)
 	}
@@ -141,7 +151,8 @@ func (t *Topo) changeWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev
 	return newRev, nil
 }
 
-// AddFinishedWorkflow records a finished workflow that was never open. It returns ErrExists if one has the same ID and creation time.
+// AddFinishedWorkflow records a finished workflow that was never open. It returns ErrExists if one
+// has the same ID and creation time.
 func (t *Topo) AddFinishedWorkflow(ctx context.Context, rec *workflowv1.Workflow) error {
 	if err := ValidateWorkflowID(rec.GetId()); err != nil {
 		return err
@@ -157,7 +168,8 @@ func (t *Topo) AddFinishedWorkflow(ctx context.Context, rec *workflowv1.Workflow
 	return nil
 }
 
-// PutFinishedWorkflow writes a finished workflow's record if it is still at revision rev. The ID and creation time must be unchanged.
+// PutFinishedWorkflow writes a finished workflow's record if it is still at revision rev. The ID
+// and creation time must be unchanged.
 func (t *Topo) PutFinishedWorkflow(ctx context.Context, rec *workflowv1.Workflow, rev int64) error {
 	key := finishedKey(rec.GetId(), rec.GetCreatedAt().AsTime())
 	op, err := encode(key, rec)
@@ -173,12 +185,14 @@ func (t *Topo) PutFinishedWorkflow(ctx context.Context, rec *workflowv1.Workflow
 	return nil
 }
 
-// OpenWorkflows returns the unfinished workflows of a keyspace, sorted by ID. An empty keyspace selects all.
+// OpenWorkflows returns the unfinished workflows of a keyspace, sorted by ID. An empty keyspace
+// selects all.
 func (t *Topo) OpenWorkflows(ctx context.Context, keyspace string) ([]WorkflowEntry, error) {
 	return t.workflows(ctx, workflowPrefixFor(openPrefix, keyspace))
 }
 
-// FinishedWorkflows returns the finished workflows of a keyspace, sorted by ID and then oldest first. An empty keyspace selects all.
+// FinishedWorkflows returns the finished workflows of a keyspace, sorted by ID and then oldest
+// first. An empty keyspace selects all.
 func (t *Topo) FinishedWorkflows(ctx context.Context, keyspace string) ([]WorkflowEntry, error) {
 	return t.workflows(ctx, workflowPrefixFor(finishedPrefix, keyspace))
 }
@@ -217,7 +231,8 @@ func (t *Topo) workflows(ctx context.Context, prefix string) ([]WorkflowEntry, e
 // deleteBatchSize is half of the operation limit of a transaction.
 const deleteBatchSize = 50
 
-// DeleteFinishedWorkflows deletes finished workflow records that are unchanged since they were read. Concurrent deletion is not an error.
+// DeleteFinishedWorkflows deletes finished workflow records that are unchanged since they were
+// read. Concurrent deletion is not an error.
 func (t *Topo) DeleteFinishedWorkflows(ctx context.Context, entries []WorkflowEntry) error {
 	for len(entries) > 0 {
 		n := min(len(entries), deleteBatchSize)
@@ -235,7 +250,9 @@ func (t *Topo) DeleteFinishedWorkflows(ctx context.Context, entries []WorkflowEn
 	return nil
 }
 
-// WatchWorkflow sends an open workflow's record initially and after each change. The entry has a nil Record while the workflow is not open. Changes are coalesced for a slow receiver. The channel is closed when ctx ends.
+// WatchWorkflow sends an open workflow's record initially and after each change. The entry has a
+// nil Record while the workflow is not open. Changes are coalesced for a slow receiver. The channel
+// is closed when ctx ends.
 func (t *Topo) WatchWorkflow(ctx context.Context, id string) <-chan WorkflowEntry {
 	out := make(chan WorkflowEntry)
 	key := openKey(id)

@@ -16,7 +16,9 @@ import (
 )
 
 func workflowRecord(id string, created int64, claims ...string) *workflowv1.Workflow {
-	return &workflowv1.Workflow{Id: &id, Kind: proto.String("k"), Claims: claims, CreatedAt: timestamppb.New(time.Unix(created, 0))}
+	return &workflowv1.Workflow{
+		Id: &id, Kind: proto.String("k"), Claims: claims, CreatedAt: timestamppb.New(time.Unix(created, 0)),
+	}
 }
 
 func ids(entries []topo.WorkflowEntry) string {
@@ -69,7 +71,9 @@ func TestWorkflowLifecycle(t *testing.T) {
 	if got := ids(open); got != "[shop.b@2]" {
 		t.Errorf("open %s", got)
 	}
-	for keyspace, want := range map[string]string{"": "[shop.a@1 shop.a@3 shop.ab@4]", "shop": "[shop.a@1 shop.a@3 shop.ab@4]", "sho": "[]"} {
+	for keyspace, want := range map[string]string{
+		"": "[shop.a@1 shop.a@3 shop.ab@4]", "shop": "[shop.a@1 shop.a@3 shop.ab@4]", "sho": "[]",
+	} {
 		all, err := tp.FinishedWorkflows(ctx, keyspace)
 		must(t, err)
 		if got := ids(all); got != want {

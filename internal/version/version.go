@@ -1,4 +1,5 @@
-// Package version reports the release and build information of this binary. For MySQL server versions, see package flavor.
+// Package version reports the release and build information of this binary. For MySQL server
+// versions, see package flavor.
 package version
 
 import (

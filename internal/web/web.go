@@ -1,4 +1,6 @@
-// Package web renders the control node's read-only status page. It shows keyspaces, shards, tablets, findings and restrictions on automatic recovery. Unknown values are marked or omitted, never shown as zero.
+// Package web renders the control node's read-only status page. It shows keyspaces, shards,
+// tablets, findings and restrictions on automatic recovery. Unknown values are marked or omitted,
+// never shown as zero.
 package web
 
 import (
@@ -34,7 +36,8 @@ type Source func(ctx context.Context) (Cluster, error)
 // Page serves the status page.
 func Page(source Source) http.Handler {
 	page := template.Must(template.New("status").Funcs(template.FuncMap{
-		"health": formatHealth, "type": formatTabletType, "lag": lag, "term": term, "age": age, "found": shardFindings, "verdict": formatFindingStatus, "place": formatScope, "next": nextAction,
+		"health": formatHealth, "type": formatTabletType, "lag": lag, "term": term, "age": age, "found": shardFindings,
+		"verdict": formatFindingStatus, "place": formatScope, "next": nextAction,
 	}).Parse(statusHTML))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")

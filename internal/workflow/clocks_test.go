@@ -12,7 +12,8 @@ func TestDeadlineWithClockSkew(t *testing.T) {
 	const limit, used, wait = time.Minute, 20 * time.Second, 10 * time.Second
 	for _, tt := range []struct {
 		name string
-		// ahead is the second owner's clock offset from the first. watched is true if the second owner has measured the record's idle time.
+		// ahead is the second owner's clock offset from the first. watched is true if the second
+		// owner has measured the record's idle time.
 		ahead   time.Duration
 		watched bool
 		// left is the time that remains at the takeover.
@@ -27,7 +28,10 @@ func TestDeadlineWithClockSkew(t *testing.T) {
 		{"ahead, idle time unknown: counted as elapsed", 10 * time.Minute, false, 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			w := created(t, workflow.Operation{Name: "run", Deadline: epoch.Add(limit), Steps: []workflow.Step{step("a"), step("b"), step("c"), step("d")}})
+			w := created(t, workflow.Operation{
+				Name: "run", Deadline: epoch.Add(limit),
+				Steps: []workflow.Step{step("a"), step("b"), step("c"), step("d")},
+			})
 			w = apply(t, w, take(1))
 			at := func(now time.Time, ev workflow.Event) {
 				t.Helper()
@@ -60,8 +64,13 @@ func TestDeadlineWithClockSkew(t *testing.T) {
 
 // The idle time measured for an older write does not apply to a newer one.
 func TestStaleIdleTimeIsIgnored(t *testing.T) {
-	w := apply(t, created(t, workflow.Operation{Name: "run", Deadline: epoch.Add(time.Minute), Steps: []workflow.Step{step("a")}}), take(1))
-	w, err := workflow.Apply(w, workflow.TakeOver{Owner: "m", Token: 2, Idle: workflow.Idle{Written: epoch.Add(-time.Hour), For: time.Hour}}, epoch.Add(time.Second))
+	w := apply(t,
+		created(t, workflow.Operation{
+			Name: "run", Deadline: epoch.Add(time.Minute), Steps: []workflow.Step{step("a")},
+		}), take(1))
+	w, err := workflow.Apply(w, workflow.TakeOver{
+		Owner: "m", Token: 2, Idle: workflow.Idle{Written: epoch.Add(-time.Hour), For: time.Hour},
+	}, epoch.Add(time.Second))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,7 +79,8 @@ func TestStaleIdleTimeIsIgnored(t *testing.T) {
 	}
 }
 
-// A clock that is behind does not extend the retry delay, and a resume takes effect immediately on any clock.
+// A clock that is behind does not extend the retry delay, and a resume takes effect immediately on
+// any clock.
 func TestRetryWithClockSkew(t *testing.T) {
 	retrying := step("a")
 	retrying.Tries = 9

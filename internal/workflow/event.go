@@ -14,7 +14,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// ErrSuperseded rejects a stale event from an owner: another node has taken over, or an operator has changed the workflow's course. The caller should read the record again.
+// ErrSuperseded rejects a stale event from an owner: another node has taken over, or an operator
+// has changed the workflow's course. The caller should read the record again.
 var ErrSuperseded = errors.New("superseded")
 
 // Event is an input to the state machine.
@@ -42,7 +43,9 @@ type TakeOver struct {
 	Idle Idle
 }
 
-// Idle states how long a record has been unchanged since the write with the timestamp Written. For is measured on a single clock, whereas the timestamps in a record come from the clocks of its writers.
+// Idle states how long a record has been unchanged since the write with the timestamp Written. For
+// is measured on a single clock, whereas the timestamps in a record come from the clocks of its
+// writers.
 type Idle struct {
 	Written time.Time
 	For     time.Duration
@@ -67,19 +70,23 @@ type Outcome struct {
 	Evidence *workflowv1.Evidence
 }
 
-// Checkpoint saves the facts of a running or interrupted step. Facts from the current owner and operation are always accepted, even if an operator has paused or canceled in the meantime.
+// Checkpoint saves the facts of a running or interrupted step. Facts from the current owner and
+// operation are always accepted, even if an operator has paused or canceled in the meantime.
 type Checkpoint struct {
 	Run   Run
 	Facts Facts
 }
 
-// Pause is an operator's request to start no further steps. It is deferred while urgent steps are in progress.
+// Pause is an operator's request to start no further steps. It is deferred while urgent steps are
+// in progress.
 type Pause struct{}
 
-// Resume continues a paused or waiting workflow and removes the operation's deadline. A step that is waiting to retry does so immediately.
+// Resume continues a paused or waiting workflow and removes the operation's deadline. A step that
+// is waiting to retry does so immediately.
 type Resume struct{}
 
-// Cancel is an operator's request to roll back the current operation and then all earlier ones. To cancel an idle workflow, Start its kind's "cancel" operation instead.
+// Cancel is an operator's request to roll back the current operation and then all earlier ones. To
+// cancel an idle workflow, Start its kind's "cancel" operation instead.
 type Cancel struct {
 	By   string
 	Args *anypb.Any
@@ -88,7 +95,8 @@ type Cancel struct {
 // Start begins the next operation of an idle workflow.
 type Start struct{ Operation Operation }
 
-// Apply returns the record that results from an event, without modifying w. An error, either ErrSuperseded or a coded rejection, means that the event had no effect.
+// Apply returns the record that results from an event, without modifying w. An error, either
+// ErrSuperseded or a coded rejection, means that the event had no effect.
 func Apply(w *workflowv1.Workflow, ev Event, now time.Time) (*workflowv1.Workflow, error) {
 	m := &machine{w: proto.Clone(w).(*workflowv1.Workflow), now: now}
 	m.op = m.w.GetOperation()
@@ -110,10 +118,12 @@ func Apply(w *workflowv1.Workflow, ev Event, now time.Time) (*workflowv1.Workflo
 
 func (e TakeOver) apply(m *machine) error {
 	if e.Token <= m.w.GetOwner().GetToken() {
-		return fmt.Errorf("token %d of %s is not newer than %d of %s: %w", e.Token, e.Owner, m.w.GetOwner().GetToken(), m.w.GetOwner().GetName(), ErrSuperseded)
+		return fmt.Errorf("token %d of %s is not newer than %d of %s: %w", e.Token, e.Owner, m.w.GetOwner().GetToken(),
+			m.w.GetOwner().GetName(), ErrSuperseded)
 	}
 	if Next(m.w).Type == Nothing {
-		return fmt.Errorf("workflow %s is %s, there is nothing to take over: %w", m.w.GetId(), StateName(m.w.GetState()), ErrSuperseded)
+		return fmt.Errorf("workflow %s is %s, there is nothing to take over: %w",
+			m.w.GetId(), StateName(m.w.GetState()), ErrSuperseded)
 	}
 	m.rebaseDeadlines(e.Idle)
 	m.w.Owner = &workflowv1.Owner{
@@ -143,7 +153,9 @@ func (m *machine) rebaseDeadlines(idle Idle) {
 	}
 }
 
-// clockOffset returns how far the local clock is ahead of the clock of the record's last writer. A difference below ClockSlack counts as elapsed time. So does any positive difference if the idle time is unknown. A write in the future can only be due to clock skew.
+// clockOffset returns how far the local clock is ahead of the clock of the record's last writer. A
+// difference below ClockSlack counts as elapsed time. So does any positive difference if the idle
+// time is unknown. A write in the future can only be due to clock skew.
 func (m *machine) clockOffset(idle Idle) time.Duration {
 	written := m.w.GetUpdatedAt().AsTime()
 	ahead := m.now.Sub(written)
@@ -177,7 +189,8 @@ func (e Begin) apply(m *machine) error {
 
 func (e Outcome) apply(m *machine) error {
 	if e.Run.Rollback != m.op.GetBack() {
-		// An operator started a rollback in the meantime. Keep the facts, because the step's Undo needs them.
+		// An operator started a rollback in the meantime. Keep the facts, because the step's Undo
+		// needs them.
 		return Checkpoint{Run: e.Run, Facts: e.Facts}.apply(m)
 	}
 	s, err := m.stepOf(e.Run)
@@ -238,7 +251,8 @@ func (e Resume) apply(m *machine) error {
 	return nil
 }
 
-// Amend replaces the arguments of the current operation and resumes it immediately. Its steps must stay the same.
+// Amend replaces the arguments of the current operation and resumes it immediately. Its steps must
+// stay the same.
 type Amend struct {
 	// Operation is the number of the operation to amend.
 	Operation uint32
@@ -267,9 +281,12 @@ func (e Cancel) apply(m *machine) error {
 		}
 	default:
 		if step, why, past := PastPointOfNoReturn(m.w); past {
-			return errcode.New(errcode.WorkflowNoReturn, m.w.GetId(), fmt.Sprintf("step %q cannot be rolled back: %s", step, why), cancelHint(m.op))
+			return errcode.New(errcode.WorkflowNoReturn, m.w.GetId(), fmt.Sprintf("step %q cannot be rolled back: %s",
+				step, why), cancelHint(m.op))
 		}
-		m.w.Cancelling = &workflowv1.Cancelling{By: proto.String(clip(e.By, maxName)), At: timestamppb.New(m.now), Args: e.Args}
+		m.w.Cancelling = &workflowv1.Cancelling{
+			By: proto.String(clip(e.By, maxName)), At: timestamppb.New(m.now), Args: e.Args,
+		}
 	}
 	if state == workflowv1.State_STATE_PAUSED || state == workflowv1.State_STATE_WAITING {
 		m.resume()

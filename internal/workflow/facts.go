@@ -11,10 +11,12 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// Facts are named values that steps store for later steps. A fact that is absent or has a different type is unknown; it never reads as zero or empty.
+// Facts are named values that steps store for later steps. A fact that is absent or has a different
+// type is unknown; it never reads as zero or empty.
 type Facts map[string]*workflowv1.Value
 
-// Text returns a string value. Invalid UTF-8 is replaced with question marks, so use Data for arbitrary bytes.
+// Text returns a string value. Invalid UTF-8 is replaced with question marks, so use Data for
+// arbitrary bytes.
 func Text(s string) *workflowv1.Value {
 	return &workflowv1.Value{Kind: &workflowv1.Value_Text{Text: strings.ToValidUTF8(s, "?")}}
 }
@@ -139,7 +141,8 @@ func checkFacts(f Facts) error {
 	return nil
 }
 
-// dropLongFacts removes large facts from a finished workflow and keeps those that an operator may want to read.
+// dropLongFacts removes large facts from a finished workflow and keeps those that an operator may
+// want to read.
 func dropLongFacts(w *workflowv1.Workflow) {
 	for _, name := range sortedNames(w.GetFacts()) {
 		if proto.Size(w.GetFacts()[name]) > maxFinalFactBytes {

@@ -18,10 +18,12 @@ const (
 	MaxParts = 12
 	// MaxTries bounds Step.Tries.
 	MaxTries = 1000
-	// MaxFacts limits the number of facts. MaxFactBytes limits the total size of their names and values, leaving room for four GTID sets of over 100 KB.
+	// MaxFacts limits the number of facts. MaxFactBytes limits the total size of their names and
+	// values, leaving room for four GTID sets of over 100 KB.
 	MaxFacts     = 256
 	MaxFactBytes = 480 << 10
-	// MaxClaims leaves room for the record and the lock comparisons in a transaction of 100 operations.
+	// MaxClaims leaves room for the record and the lock comparisons in a transaction of 100
+	// operations.
 	MaxClaims     = 80
 	maxClaimBytes = 256
 	// maxSpecBytes limits a spec. maxArgsBytes limits the arguments of an operation or a cancel.
@@ -35,9 +37,11 @@ const (
 	maxName  = 64
 	maxText  = 256
 	maxError = 512
-	// Size of a per-target result: target, detail and error, plus about 40 bytes of tags and duration.
+	// Size of a per-target result: target, detail and error, plus about 40 bytes of tags and
+	// duration.
 	maxPart = maxName + maxText/2 + maxError/4 + 40
-	// Size of a step: its strings and per-target results, plus about 100 bytes of tags, counters and times.
+	// Size of a step: its strings and per-target results, plus about 100 bytes of tags, counters
+	// and times.
 	maxStep = maxName + 2*maxText + maxError + MaxParts*maxPart + 100
 	// Size of a history entry: its strings, plus about 40 bytes of tags and times.
 	maxEnded = 2*maxName + maxError + 40
@@ -51,7 +55,8 @@ const (
 // Compile-time assertion that the total does not exceed 1 MiB.
 const _ uint = 1<<20 - maxTotal
 
-// clip truncates s to at most n bytes on a rune boundary. It replaces control characters, which could garble a terminal, with spaces.
+// clip truncates s to at most n bytes on a rune boundary. It replaces control characters, which
+// could garble a terminal, with spaces.
 func clip(s string, n int) string {
 	s = strings.Map(func(r rune) rune {
 		if r < ' ' || r == utf8.RuneError {
@@ -94,13 +99,15 @@ func checkRecord(w *workflowv1.Workflow) error {
 	}
 	for _, c := range w.GetClaims() {
 		if c == "" || len(c) > maxClaimBytes || !utf8.ValidString(c) {
-			return invalidf("workflow %s: claim %.40q has %d bytes, must have 1 to %d", w.GetId(), c, len(c), maxClaimBytes)
+			return invalidf("workflow %s: claim %.40q has %d bytes, must have 1 to %d",
+				w.GetId(), c, len(c), maxClaimBytes)
 		}
 	}
 	return checkFacts(w.GetFacts())
 }
 
-// truncateEvidence returns a copy of e that fits the size limit, so that large evidence never makes a recovery fail. It drops the last entries and records how many.
+// truncateEvidence returns a copy of e that fits the size limit, so that large evidence never makes
+// a recovery fail. It drops the last entries and records how many.
 func truncateEvidence(e *workflowv1.Evidence) *workflowv1.Evidence {
 	if e == nil {
 		return nil
@@ -124,7 +131,8 @@ func truncateEvidence(e *workflowv1.Evidence) *workflowv1.Evidence {
 	// Unknowns and alternatives may use at most half of the space.
 	const half, room = maxEvidenceBytes / 2, 100
 	all := len(e.Observations) + len(e.Unknown) + len(e.Alternatives)
-	for len(e.Alternatives) > 0 && proto.Size(&workflowv1.Evidence{Unknown: e.Unknown, Alternatives: e.Alternatives}) > half {
+	for len(e.Alternatives) > 0 &&
+		proto.Size(&workflowv1.Evidence{Unknown: e.Unknown, Alternatives: e.Alternatives}) > half {
 		e.Alternatives = e.Alternatives[:len(e.Alternatives)*3/4]
 	}
 	for len(e.Unknown) > 0 && proto.Size(&workflowv1.Evidence{Unknown: e.Unknown}) > half {
@@ -161,7 +169,8 @@ func truncateParts(in []*workflowv1.UpgradeComponent) []*workflowv1.UpgradeCompo
 	return all[:MaxParts]
 }
 
-// restoreOrder puts the shortened results back into their original start order. It requires that none was dropped.
+// restoreOrder puts the shortened results back into their original start order. It requires that
+// none was dropped.
 func restoreOrder(in, short []*workflowv1.UpgradeComponent) []*workflowv1.UpgradeComponent {
 	failed, succeeded := 0, 0
 	for _, p := range in {

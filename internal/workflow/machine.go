@@ -16,13 +16,15 @@ import (
 )
 
 const (
-	// minRetryDelay is the delay after a step's first failure. It doubles up to maxRetryDelay, or up to maxUrgentRetryDelay for an urgent step.
+	// minRetryDelay is the delay after a step's first failure. It doubles up to maxRetryDelay, or
+	// up to maxUrgentRetryDelay for an urgent step.
 	minRetryDelay       = 250 * time.Millisecond
 	maxRetryDelay       = 30 * time.Second
 	maxUrgentRetryDelay = time.Second
 )
 
-// ClockSlack is the clock difference between two owners below which skew is treated as elapsed time.
+// ClockSlack is the clock difference between two owners below which skew is treated as elapsed
+// time.
 const ClockSlack = 5 * time.Second
 
 // immediately returns a timestamp that is in the past on every clock.
@@ -50,14 +52,18 @@ type Action struct {
 	Type ActionType
 	// Run identifies the attempt to perform.
 	Run Run
-	// At is when to begin; zero means immediately. MaxDelay caps the wait, in case the clock has been set back since the record was written.
+	// At is when to begin; zero means immediately. MaxDelay caps the wait, in case the clock has
+	// been set back since the record was written.
 	At       time.Time
 	MaxDelay time.Duration
 }
 
-// Changed reports whether any step with side effects was begun, even if it has since been rolled back.
+// Changed reports whether any step with side effects was begun, even if it has since been rolled
+// back.
 func Changed(op *workflowv1.Operation) bool {
-	return slices.ContainsFunc(op.GetSteps(), func(s *workflowv1.Step) bool { return !s.GetReadOnly() && s.BeganAt != nil })
+	return slices.ContainsFunc(op.GetSteps(), func(s *workflowv1.Step) bool {
+		return !s.GetReadOnly() && s.BeganAt != nil
+	})
 }
 
 // Next returns the owner's next action. It depends only on the record.
@@ -85,7 +91,8 @@ func Next(w *workflowv1.Workflow) Action {
 		return Action{Type: ToBegin}
 	}
 	return Action{Type: ToPerform, Run: Run{
-		Token: w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetBack(), Step: i, Attempt: m.op.Steps[i].GetAttempts(),
+		Token: w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetBack(), Step: i,
+		Attempt: m.op.Steps[i].GetAttempts(),
 	}}
 }
 
@@ -96,7 +103,8 @@ type machine struct {
 	now time.Time
 }
 
-// current returns the index of the running or next step in the current direction. ok is false if no step is left.
+// current returns the index of the running or next step in the current direction. ok is false if no
+// step is left.
 func (m *machine) current() (i int, ok bool) {
 	if m.op.GetBack() {
 		for i := len(m.op.GetSteps()) - 1; i >= 0; i-- {
@@ -132,10 +140,15 @@ func (m *machine) active() bool {
 // stepOf returns the step of r, or ErrSuperseded if r is no longer the current attempt.
 func (m *machine) stepOf(r Run) (*workflowv1.Step, error) {
 	i, ok := m.current()
-	isCurrent := ok && m.begun(i) && (m.active() || m.w.GetState() == workflowv1.State_STATE_PAUSED) && m.op.Steps[i].RetryAt == nil &&
-		r == Run{Token: m.w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetBack(), Step: i, Attempt: m.op.Steps[i].GetAttempts()}
+	isCurrent := ok && m.begun(i) && (m.active() || m.w.GetState() == workflowv1.State_STATE_PAUSED) &&
+		m.op.Steps[i].RetryAt == nil &&
+		r == Run{
+			Token: m.w.GetOwner().GetToken(), Operation: m.op.GetNumber(), Rollback: m.op.GetBack(), Step: i,
+			Attempt: m.op.Steps[i].GetAttempts(),
+		}
 	if !isCurrent {
-		return nil, fmt.Errorf("workflow %s: attempt %d of step %d is no longer current: %w", m.w.GetId(), r.Attempt, r.Step, ErrSuperseded)
+		return nil, fmt.Errorf("workflow %s: attempt %d of step %d is no longer current: %w",
+			m.w.GetId(), r.Attempt, r.Step, ErrSuperseded)
 	}
 	return m.op.Steps[i], nil
 }
@@ -151,7 +164,8 @@ func (m *machine) mergeFacts(f Facts) {
 	merge(m.w.Facts, f)
 }
 
-// begin marks a step as begun before it runs. From then on it may have taken effect or, during a rollback, been undone.
+// begin marks a step as begun before it runs. From then on it may have taken effect or, during a
+// rollback, been undone.
 func (m *machine) begin(i int) {
 	s := m.op.Steps[i]
 	if !m.begun(i) || s.BeganAt == nil {
@@ -184,7 +198,8 @@ func (m *machine) failed(s *workflowv1.Step, e Outcome) {
 			s.State = workflowv1.StepState_STEP_STATE_PENDING.Enum()
 		}
 	}
-	// Retry an irreversible step with an unknown result even after a permanent error. Once the result is known, no operator is needed.
+	// Retry an irreversible step with an unknown result even after a permanent error. Once the
+	// result is known, no operator is needed.
 	ambiguous := forward && s.NoReturn != nil && e.Happened == fact.Unknown
 	permanent := e.Class == workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS && !ambiguous
 	_, _, past := PastPointOfNoReturn(m.w)
@@ -220,7 +235,8 @@ func (m *machine) waitForOperator(s *workflowv1.Step) {
 	if m.op.GetBack() {
 		doing = "rollback of step"
 	}
-	text := fmt.Sprintf("%s %q failed: %s. Fix the cause, then resume", doing, s.GetName(), clip(s.GetLastError(), maxText))
+	text := fmt.Sprintf("%s %q failed: %s. Fix the cause, then resume",
+		doing, s.GetName(), clip(s.GetLastError(), maxText))
 	if _, _, past := PastPointOfNoReturn(m.w); !past && !m.op.GetBack() {
 		text += ", or cancel"
 	}
@@ -258,12 +274,14 @@ func (m *machine) startRollback(reason string, class workflowv1.ErrorClass) {
 	}
 }
 
-// advance applies the consequences of an owner's event in the same write. It starts a rollback if the deadline has passed, and then finishes the operation, pauses, or begins the next step.
+// advance applies the consequences of an owner's event in the same write. It starts a rollback if
+// the deadline has passed, and then finishes the operation, pauses, or begins the next step.
 func (m *machine) advance() {
 	if !m.active() {
 		return
 	}
-	if _, _, past := PastPointOfNoReturn(m.w); !m.op.GetBack() && !past && m.op.GetGiveUpAt() != nil && !m.now.Before(m.op.GetGiveUpAt().AsTime()) {
+	if _, _, past := PastPointOfNoReturn(m.w); !m.op.GetBack() && !past && m.op.GetGiveUpAt() != nil &&
+		!m.now.Before(m.op.GetGiveUpAt().AsTime()) {
 		if i, ok := m.current(); ok {
 			m.startRollback(m.timeoutMessage(m.op.Steps[i]), workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL)
 		}
@@ -278,14 +296,16 @@ func (m *machine) advance() {
 
 // timeoutMessage describes an operation that has exceeded its deadline.
 func (m *machine) timeoutMessage(s *workflowv1.Step) string {
-	text := fmt.Sprintf("timed out after %s in step %q", m.op.GetGiveUpAt().AsTime().Sub(m.op.GetBeganAt().AsTime()).Round(time.Millisecond), s.GetName())
+	text := fmt.Sprintf("timed out after %s in step %q",
+		m.op.GetGiveUpAt().AsTime().Sub(m.op.GetBeganAt().AsTime()).Round(time.Millisecond), s.GetName())
 	if s.LastError != nil && s.GetFailures() > 0 {
 		text += ": " + s.GetLastError()
 	}
 	return text
 }
 
-// maybeFinish skips read-only steps during a rollback and finishes the operation if no step is left.
+// maybeFinish skips read-only steps during a rollback and finishes the operation if no step is
+// left.
 func (m *machine) maybeFinish() {
 	for m.op.GetBack() {
 		i, ok := m.current()
@@ -299,7 +319,8 @@ func (m *machine) maybeFinish() {
 	}
 }
 
-// maybePause pauses if a pause was requested and no urgent step is in progress. It reports whether it paused.
+// maybePause pauses if a pause was requested and no urgent step is in progress. It reports whether
+// it paused.
 func (m *machine) maybePause() bool {
 	i, ok := m.current()
 	if !ok || !m.w.GetPausing() || m.inUrgentSection(i) {
@@ -309,7 +330,8 @@ func (m *machine) maybePause() bool {
 	return true
 }
 
-// inUrgentSection reports whether step i is urgent and has either begun or follows another urgent step.
+// inUrgentSection reports whether step i is urgent and has either begun or follows another urgent
+// step.
 func (m *machine) inUrgentSection(i int) bool {
 	s := m.op.Steps[i]
 	if !s.GetUrgent() {
@@ -322,7 +344,8 @@ func (m *machine) inUrgentSection(i int) bool {
 func (m *machine) finish() {
 	m.op.EndedAt = timestamppb.New(m.now)
 	ended := &workflowv1.Ended{
-		Name: m.op.Name, BeganAt: m.op.BeganAt, EndedAt: m.op.EndedAt, By: m.op.By, Error: m.op.Error, End: workflowv1.End_END_DONE.Enum(),
+		Name: m.op.Name, BeganAt: m.op.BeganAt, EndedAt: m.op.EndedAt, By: m.op.By, Error: m.op.Error,
+		End: workflowv1.End_END_DONE.Enum(),
 	}
 	state := workflowv1.State_STATE_DONE
 	switch {

@@ -77,7 +77,10 @@ func TestApplyDoesNotModifyInput(t *testing.T) {
 func TestRejectedEvents(t *testing.T) {
 	noReturn := step("swap")
 	noReturn.NoReturn = "the record is written"
-	op := workflow.Operation{Name: "run", NextStage: "there", CancelHint: "reverse it", Steps: []workflow.Step{step("a"), noReturn, step("c")}}
+	op := workflow.Operation{
+		Name: "run", NextStage: "there", CancelHint: "reverse it",
+		Steps: []workflow.Step{step("a"), noReturn, step("c")},
+	}
 	running := apply(t, created(t, op), take(5))
 	swapping := apply(t, running, outcome(running, ""))
 	swapped := apply(t, swapping, outcome(swapping, ""))
@@ -90,19 +93,28 @@ func TestRejectedEvents(t *testing.T) {
 	}{
 		{"an older owner", running, take(5), "superseded"},
 		{"begin while a step is running", running, workflow.Begin{Token: 5}, "superseded"},
-		{"outcome from another owner", running, workflow.Outcome{Run: workflow.Run{Token: 4, Operation: 1, Attempt: 1}}, "superseded"},
-		{"another step's outcome", running, workflow.Outcome{Run: workflow.Run{Token: 5, Operation: 1, Step: 1, Attempt: 1}}, "superseded"},
-		{"checkpoint from another owner", running, workflow.Checkpoint{Run: workflow.Run{Token: 4, Operation: 1}}, "superseded"},
+		{"outcome from another owner", running, workflow.Outcome{Run: workflow.Run{Token: 4, Operation: 1, Attempt: 1}},
+			"superseded"},
+		{"another step's outcome", running, workflow.Outcome{
+			Run: workflow.Run{Token: 5, Operation: 1, Step: 1, Attempt: 1},
+		}, "superseded"},
+		{"checkpoint from another owner", running, workflow.Checkpoint{Run: workflow.Run{Token: 4, Operation: 1}},
+			"superseded"},
 		{"late facts", idle, workflow.Checkpoint{Run: workflow.Run{Token: 5, Operation: 1}}, "superseded"},
 		{"take over while idle", idle, take(6), "superseded"},
-		{"cancel during the swap", swapping, workflow.Cancel{}, `PLR2003: workflow shop.w can no longer be canceled: step "swap" cannot be rolled back: the record is written; next step: reverse it`},
+		{"cancel during the swap", swapping, workflow.Cancel{},
+			`PLR2003: workflow shop.w can no longer be canceled: step "swap" cannot be rolled back: the record is written; next step: reverse it`},
 		{"cancel after it", swapped, workflow.Cancel{}, "PLR2003"},
 		{"cancel while idle", idle, workflow.Cancel{}, "PLR2002"},
 		{"pause while idle", idle, workflow.Pause{}, "PLR2002: workflow shop.w is idle: there is nothing to pause"},
 		{"resume while idle", idle, workflow.Resume{}, "PLR2002"},
 		{"start while running", running, workflow.Start{Operation: op}, "PLR2002"},
 		{"start without steps", idle, workflow.Start{Operation: workflow.Operation{Name: "x"}}, "PLR2001"},
-		{"huge facts", running, workflow.Outcome{Run: workflow.Next(running).Run, Facts: workflow.Facts{"x": workflow.Data(make([]byte, workflow.MaxFactBytes))}}, "PLR2001"},
+		{"huge facts", running, workflow.Outcome{
+			Run: workflow.Next(running).Run, Facts: workflow.Facts{
+				"x": workflow.Data(make([]byte, workflow.MaxFactBytes)),
+			},
+		}, "PLR2001"},
 	}
 	for _, tt := range tests {
 		_, err := workflow.Apply(tt.w, tt.ev, epoch)
@@ -111,24 +123,34 @@ func TestRejectedEvents(t *testing.T) {
 		}
 	}
 	op.NextStage = ""
-	finished := apply(t, idle, workflow.Start{Operation: workflow.Operation{Name: "end", Steps: []workflow.Step{step("a")}}}, take(6))
+	finished := apply(t, idle, workflow.Start{
+		Operation: workflow.Operation{Name: "end", Steps: []workflow.Step{step("a")}},
+	}, take(6))
 	finished = apply(t, finished, outcome(finished, ""))
-	for _, ev := range []workflow.Event{take(7), workflow.Pause{}, workflow.Resume{}, workflow.Cancel{}, workflow.Start{Operation: op}} {
+	for _, ev := range []workflow.Event{
+		take(7), workflow.Pause{}, workflow.Resume{}, workflow.Cancel{}, workflow.Start{Operation: op},
+	} {
 		if _, err := workflow.Apply(finished, ev, epoch); !errors.Is(err, workflow.ErrSuperseded) {
 			t.Errorf("%T after the end: %v", ev, err)
 		}
 	}
 }
 
-// A cancel operation never rolls back. A permanent failure waits for an operator, and a second cancel replaces the arguments.
+// A cancel operation never rolls back. A permanent failure waits for an operator, and a second
+// cancel replaces the arguments.
 func TestCancelOperation(t *testing.T) {
 	w := created(t, workflow.Operation{Name: "create", NextStage: "created", Steps: []workflow.Step{step("a")}})
 	w = apply(t, w, take(1))
-	w = apply(t, w, outcome(w, ""), workflow.Start{Operation: workflow.Operation{Name: "cancel", Cancels: true, Steps: []workflow.Step{step("stop"), step("drop")}}}, take(2))
+	w = apply(t, w, outcome(w, ""), workflow.Start{
+		Operation: workflow.Operation{
+			Name: "cancel", Cancels: true, Steps: []workflow.Step{step("stop"), step("drop")},
+		},
+	}, take(2))
 	failure := outcome(w, "the target is gone")
 	failure.Class = permanent
 	w = apply(t, w, failure)
-	if w.GetState() != workflowv1.State_STATE_WAITING || !strings.Contains(w.GetWaitingFor(), "the target is gone") || strings.Contains(w.GetWaitingFor(), "cancel") {
+	if w.GetState() != workflowv1.State_STATE_WAITING || !strings.Contains(w.GetWaitingFor(), "the target is gone") ||
+		strings.Contains(w.GetWaitingFor(), "cancel") {
 		t.Fatalf("%s: %s", workflow.StateName(w.GetState()), w.GetWaitingFor())
 	}
 	force, err := anypb.New(structpb.NewStringValue("force"))
@@ -153,7 +175,9 @@ func TestUrgentSteps(t *testing.T) {
 		s.Urgent, s.Tries = true, 99
 		return s
 	}
-	w := created(t, workflow.Operation{Name: "run", Steps: []workflow.Step{step("a"), urgent("fence"), urgent("swap"), step("cleanup")}})
+	w := created(t, workflow.Operation{
+		Name: "run", Steps: []workflow.Step{step("a"), urgent("fence"), urgent("swap"), step("cleanup")},
+	})
 	w = apply(t, w, take(1))
 	if got := apply(t, w, workflow.Pause{}); got.GetState() != workflowv1.State_STATE_PAUSED {
 		t.Errorf("before the fence it is %s", workflow.StateName(got.GetState()))
@@ -184,9 +208,14 @@ func TestUrgentSteps(t *testing.T) {
 // A record at every limit at once still fits into the topology.
 func TestLargestRecordFits(t *testing.T) {
 	long := strings.Repeat("é", 4000)
-	op := workflow.Operation{Name: strings.Repeat("o", 64), NextStage: strings.Repeat("t", 64), CancelHint: long, By: long, Deadline: epoch.Add(time.Hour)}
+	op := workflow.Operation{
+		Name: strings.Repeat("o", 64), NextStage: strings.Repeat("t", 64), CancelHint: long, By: long,
+		Deadline: epoch.Add(time.Hour),
+	}
 	for i := range workflow.MaxSteps {
-		op.Steps = append(op.Steps, workflow.Step{Name: fmt.Sprintf("%064d", i), Changes: long, NoReturn: long, Tries: 9})
+		op.Steps = append(op.Steps, workflow.Step{
+			Name: fmt.Sprintf("%064d", i), Changes: long, NoReturn: long, Tries: 9,
+		})
 	}
 	var claims []string
 	for i := range workflow.MaxClaims {
@@ -205,7 +234,10 @@ func TestLargestRecordFits(t *testing.T) {
 	for range 1000 {
 		evidence.Observations = append(evidence.Observations, &workflowv1.Observation{Fact: &long})
 	}
-	w, err := workflow.New(workflow.Plan{ID: "shop.w", Kind: strings.Repeat("k", 64), Title: long, Claims: claims, Spec: spec, Evidence: evidence, Operation: op}, epoch)
+	w, err := workflow.New(workflow.Plan{
+		ID: "shop.w", Kind: strings.Repeat("k", 64), Title: long, Claims: claims, Spec: spec, Evidence: evidence,
+		Operation: op,
+	}, epoch)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -247,7 +279,8 @@ func TestLargestRecordFits(t *testing.T) {
 	}
 }
 
-// If there are too many per-target results, failures are kept first. Otherwise all are kept in order.
+// If there are too many per-target results, failures are kept first. Otherwise all are kept in
+// order.
 func TestPartsAreTruncated(t *testing.T) {
 	part := func(i int, failed bool) *workflowv1.UpgradeComponent {
 		p := &workflowv1.UpgradeComponent{Target: proto.String(fmt.Sprint("t", i))}
@@ -261,7 +294,8 @@ func TestPartsAreTruncated(t *testing.T) {
 		for i := range n {
 			in = append(in, part(i, i%5 == 4))
 		}
-		w := apply(t, created(t, workflow.Operation{Name: "run", Steps: []workflow.Step{step("a"), step("b")}}), take(1))
+		w := apply(t, created(t, workflow.Operation{Name: "run", Steps: []workflow.Step{step("a"), step("b")}}),
+			take(1))
 		out := outcome(w, "")
 		out.Parts = in
 		got := apply(t, w, out).GetOperation().GetSteps()[0].GetParts()
@@ -271,7 +305,8 @@ func TestPartsAreTruncated(t *testing.T) {
 		}
 		want := "[t0 t1 t2 t3 t4gone for good]"
 		if n == 30 {
-			want = "[t4gone for good t9gone for good t14gone for good t19gone for good t24gone for good t29gone for good t0 t1 t2 t3 t5 t6]"
+			want = "[t4gone for good t9gone for good t14gone for good t19gone for good t24gone for good t29gone for " +
+				"good t0 t1 t2 t3 t5 t6]"
 		}
 		if fmt.Sprint(names) != want {
 			t.Errorf("of %d parts: %v", n, names)
@@ -297,7 +332,8 @@ func TestLongFactsAreDroppedAtTheEnd(t *testing.T) {
 func TestFacts(t *testing.T) {
 	at := epoch.Add(time.Nanosecond)
 	f := workflow.Facts{
-		"text": workflow.Text("caf\xe9"), "number": workflow.Number(0), "flag": workflow.Flag(false), "texts": workflow.Texts(nil), "data": workflow.Data(nil), "time": workflow.Time(at),
+		"text": workflow.Text("caf\xe9"), "number": workflow.Number(0), "flag": workflow.Flag(false),
+		"texts": workflow.Texts(nil), "data": workflow.Data(nil), "time": workflow.Time(at),
 		"later": {},
 	}
 	for name := range f {
@@ -335,7 +371,11 @@ func TestOnlyTheLastOperationsAreKept(t *testing.T) {
 	w := created(t, workflow.Operation{Name: "op0", NextStage: "s", Steps: []workflow.Step{step("a")}})
 	for i := range 20 {
 		w = apply(t, w, take(int64(i+1)))
-		w = apply(t, w, outcome(w, ""), workflow.Start{Operation: workflow.Operation{Name: fmt.Sprint("op", i+1), NextStage: "s", Steps: []workflow.Step{step("a")}}})
+		w = apply(t, w, outcome(w, ""), workflow.Start{
+			Operation: workflow.Operation{
+				Name: fmt.Sprint("op", i+1), NextStage: "s", Steps: []workflow.Step{step("a")},
+			},
+		})
 	}
 	h := w.GetHistory()
 	if len(h) != 16 || h[15].GetName() != "op19" || h[0].GetName() != "op4" || w.GetOperation().GetNumber() != 21 {
@@ -350,7 +390,8 @@ func TestUnknownFieldsSurvive(t *testing.T) {
 	w.GetOperation().GetSteps()[1].ProtoReflect().SetUnknown([]byte{0xba, 0x3e, 0x01, 'y'})
 	w = apply(t, w, take(1))
 	w = apply(t, w, outcome(w, ""))
-	if string(w.ProtoReflect().GetUnknown()) != "\xba\x3e\x01x" || string(w.GetOperation().GetSteps()[1].ProtoReflect().GetUnknown()) != "\xba\x3e\x01y" {
+	if string(w.ProtoReflect().GetUnknown()) != "\xba\x3e\x01x" ||
+		string(w.GetOperation().GetSteps()[1].ProtoReflect().GetUnknown()) != "\xba\x3e\x01y" {
 		t.Error("fields of a later release were lost")
 	}
 }
@@ -364,16 +405,22 @@ func TestEvidenceIsTruncated(t *testing.T) {
 		e.Unknown = append(e.Unknown, long)
 		e.Alternatives = append(e.Alternatives, &workflowv1.Alternative{What: &long, WhyNot: &long})
 	}
-	w, err := workflow.New(workflow.Plan{ID: "shop.w", Kind: "k", Evidence: e, Operation: workflow.Operation{Name: "run", Steps: []workflow.Step{step("a")}}}, epoch)
+	w, err := workflow.New(workflow.Plan{
+		ID: "shop.w", Kind: "k", Evidence: e, Operation: workflow.Operation{
+			Name: "run", Steps: []workflow.Step{step("a")},
+		},
+	}, epoch)
 	if err != nil {
 		t.Fatal(err)
 	}
 	got := w.GetEvidence()
 	kept := len(got.GetObservations()) + len(got.GetUnknown()) - 1 + len(got.GetAlternatives())
-	if last := got.GetUnknown()[len(got.GetUnknown())-1]; last != fmt.Sprintf("%d entries omitted because of the size limit", 1200-kept) {
+	if last := got.GetUnknown()[len(got.GetUnknown())-1]; last != fmt.Sprintf(
+		"%d entries omitted because of the size limit", 1200-kept) {
 		t.Errorf("the last is %q, and %d are kept", last, kept)
 	}
-	if size := proto.Size(got); size > 64<<10 || size < 32<<10 || got.GetProblem() != "dead_primary" || got.GetDecision() != "replace it" {
+	if size := proto.Size(got); size > 64<<10 || size < 32<<10 || got.GetProblem() != "dead_primary" ||
+		got.GetDecision() != "replace it" {
 		t.Errorf("%d bytes about %s: %s", size, got.GetProblem(), got.GetDecision())
 	}
 	if _, err := proto.Marshal(w); err != nil {

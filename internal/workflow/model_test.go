@@ -19,7 +19,8 @@ const (
 	retryable = workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL
 )
 
-// model is a naive reference implementation of the state machine. It keeps the steps that may have taken effect on a stack, and all other state in plain variables.
+// model is a naive reference implementation of the state machine. It keeps the steps that may have
+// taken effect on a stack, and all other state in plain variables.
 type model struct {
 	steps           []workflow.Step
 	deadline        time.Time
@@ -170,7 +171,8 @@ func (w *model) resume(now time.Time) {
 
 // view returns the state that must match the record.
 func (w *model) view() string {
-	return fmt.Sprintf("%s back=%v done=%d at=%d active=%v retry=%v pausing=%v", w.state, w.back, w.done, w.at(), w.active && w.retry.IsZero(), !w.retry.IsZero(), w.pausing)
+	return fmt.Sprintf("%s back=%v done=%d at=%d active=%v retry=%v pausing=%v",
+		w.state, w.back, w.done, w.at(), w.active && w.retry.IsZero(), !w.retry.IsZero(), w.pausing)
 }
 
 func viewOf(rec *workflowv1.Workflow) string {
@@ -179,8 +181,10 @@ func viewOf(rec *workflowv1.Workflow) string {
 	counting := true
 	for i, s := range op.GetSteps() {
 		st := s.GetState()
-		// The current step is the first that is not done or, during a rollback, the last that is not pending.
-		if !op.GetBack() && at < 0 && st != workflowv1.StepState_STEP_STATE_DONE || op.GetBack() && st != workflowv1.StepState_STEP_STATE_PENDING {
+		// The current step is the first that is not done or, during a rollback, the last that is
+		// not pending.
+		if !op.GetBack() && at < 0 && st != workflowv1.StepState_STEP_STATE_DONE ||
+			op.GetBack() && st != workflowv1.StepState_STEP_STATE_PENDING {
 			at = i
 		}
 		if counting = counting && st == workflowv1.StepState_STEP_STATE_DONE; counting {
@@ -190,9 +194,11 @@ func viewOf(rec *workflowv1.Workflow) string {
 	if at >= 0 {
 		s := op.GetSteps()[at]
 		retry = s.GetRetryAt() != nil
-		active = !retry && (s.GetState() == workflowv1.StepState_STEP_STATE_UNDOING || !op.GetBack() && s.GetState() == workflowv1.StepState_STEP_STATE_BEGUN)
+		active = !retry && (s.GetState() == workflowv1.StepState_STEP_STATE_UNDOING ||
+			!op.GetBack() && s.GetState() == workflowv1.StepState_STEP_STATE_BEGUN)
 	}
-	return fmt.Sprintf("%s back=%v done=%d at=%d active=%v retry=%v pausing=%v", workflow.StateName(rec.GetState()), op.GetBack(), done, at, active, retry, rec.GetPausing())
+	return fmt.Sprintf("%s back=%v done=%d at=%d active=%v retry=%v pausing=%v",
+		workflow.StateName(rec.GetState()), op.GetBack(), done, at, active, retry, rec.GetPausing())
 }
 
 // simulation holds the real record, the model and the simulated effects of the steps.
@@ -258,7 +264,8 @@ func index(s, sub string) int {
 // perform applies a step's effect, fully or partly, and checks that the record allows it.
 func (w *simulation) perform(r workflow.Run, completely bool) {
 	for i := range w.effect {
-		if !r.Rollback && i < r.Step && (!w.effect[i] || w.rec.GetOperation().GetSteps()[i].GetState() != workflowv1.StepState_STEP_STATE_DONE) {
+		if !r.Rollback && i < r.Step &&
+			(!w.effect[i] || w.rec.GetOperation().GetSteps()[i].GetState() != workflowv1.StepState_STEP_STATE_DONE) {
 			w.t.Fatalf("step %d is performed, and step %d before it is not recorded as done", r.Step, i)
 		}
 		if r.Rollback && i > r.Step && w.effect[i] && !w.model.steps[i].ReadOnly {
@@ -313,7 +320,8 @@ func (w *simulation) owner(succeed bool, class workflowv1.ErrorClass, halfway bo
 		}
 		// An operator request may arrive while the step is running.
 		if !w.noRequests {
-			if command := rapid.SampledFrom([]string{"", "", "", "pause", "cancel", "resume"}).Draw(w.t, "meanwhile"); command != "" {
+			if command := rapid.SampledFrom([]string{"", "", "", "pause", "cancel", "resume"}).Draw(w.t,
+				"meanwhile"); command != "" {
 				w.request(command)
 			}
 		}
@@ -321,11 +329,13 @@ func (w *simulation) owner(succeed bool, class workflowv1.ErrorClass, halfway bo
 	}
 }
 
-// report applies an outcome. It counts unless an operator has started a rollback or interrupted the step.
+// report applies an outcome. It counts unless an operator has started a rollback or interrupted the
+// step.
 func (w *simulation) report(out workflow.Outcome, succeed bool) {
 	tw := &w.model
 	final := workflow.Final(w.rec.GetState())
-	counts := !final && tw.back == out.Run.Rollback && tw.active && tw.retry.IsZero() && (tw.moving() || tw.state == "paused")
+	counts := !final && tw.back == out.Run.Rollback && tw.active && tw.retry.IsZero() &&
+		(tw.moving() || tw.state == "paused")
 	reversed := !final && tw.back != out.Run.Rollback
 	w.lastFact++
 	out.Facts = workflow.Facts{"learnt": workflow.Number(w.lastFact)}
@@ -333,7 +343,8 @@ func (w *simulation) report(out workflow.Outcome, succeed bool) {
 	fact, _ := workflow.Facts(w.rec.GetFacts()).Number("learnt")
 	switch {
 	case (err == nil) != (counts || reversed), (fact == w.lastFact) != (counts || reversed):
-		w.t.Fatalf("outcome of step %d (counts %v, reversed %v): %v; fact is %d, latest %d", out.Run.Step, counts, reversed, err, fact, w.lastFact)
+		w.t.Fatalf("outcome of step %d (counts %v, reversed %v): %v; fact is %d, latest %d",
+			out.Run.Step, counts, reversed, err, fact, w.lastFact)
 	case !counts:
 		w.compare("an outcome that does not count")
 		return
@@ -344,7 +355,8 @@ func (w *simulation) report(out workflow.Outcome, succeed bool) {
 	}
 	tw.advance(w.now)
 	w.compare(fmt.Sprintf("outcome %v of step %d", succeed, out.Run.Step))
-	if err := w.apply(out); !errors.Is(err, workflow.ErrSuperseded) && w.rec.GetOperation().GetBack() == out.Run.Rollback {
+	if err := w.apply(out); !errors.Is(err, workflow.ErrSuperseded) &&
+		w.rec.GetOperation().GetBack() == out.Run.Rollback {
 		w.t.Fatalf("the same outcome counted twice: %v", err)
 	}
 	w.compare("the same outcome again")
@@ -394,7 +406,8 @@ func (w *simulation) zombie(i int) {
 		return
 	}
 	before := proto.Clone(w.rec)
-	if err := w.apply(w.zombies[i%len(w.zombies)]); !errors.Is(err, workflow.ErrSuperseded) || !proto.Equal(before, w.rec) {
+	if err := w.apply(w.zombies[i%len(w.zombies)]); !errors.Is(err, workflow.ErrSuperseded) ||
+		!proto.Equal(before, w.rec) {
 		w.t.Fatalf("a crashed owner's outcome was accepted: %v", err)
 	}
 }
@@ -451,7 +464,10 @@ func (w *simulation) request(command string) {
 func drawSteps(t *rapid.T) []workflow.Step {
 	steps := make([]workflow.Step, rapid.IntRange(1, 6).Draw(t, "steps"))
 	for i := range steps {
-		s := workflow.Step{Name: fmt.Sprint("s", i), Changes: "sets a bit", Tries: rapid.IntRange(1, 3).Draw(t, "tries"), Urgent: rapid.Bool().Draw(t, "urgent")}
+		s := workflow.Step{
+			Name: fmt.Sprint("s", i), Changes: "sets a bit", Tries: rapid.IntRange(1, 3).Draw(t, "tries"),
+			Urgent: rapid.Bool().Draw(t, "urgent"),
+		}
 		switch rapid.IntRange(0, 5).Draw(t, "sort") {
 		case 0:
 			s.ReadOnly = true
@@ -465,13 +481,21 @@ func drawSteps(t *rapid.T) []workflow.Step {
 	return steps
 }
 
-// Under any sequence of crashes and operator requests, the machine must match the model and end with either all steps in effect or none.
+// Under any sequence of crashes and operator requests, the machine must match the model and end
+// with either all steps in effect or none.
 func TestAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := &simulation{t: t, now: time.Unix(1_700_000_000, 0).UTC()}
-		w.model = model{steps: drawSteps(t), state: "pending", deadline: w.now.Add(time.Duration(rapid.IntRange(1, 120).Draw(t, "seconds")) * time.Second)}
+		w.model = model{
+			steps: drawSteps(t), state: "pending",
+			deadline: w.now.Add(time.Duration(rapid.IntRange(1, 120).Draw(t, "seconds")) * time.Second),
+		}
 		w.effect = make([]bool, len(w.model.steps))
-		rec, err := workflow.New(workflow.Plan{ID: "shop.w", Kind: "bits", Operation: workflow.Operation{Name: "run", Steps: w.model.steps, Deadline: w.model.deadline}}, w.now)
+		rec, err := workflow.New(workflow.Plan{
+			ID: "shop.w", Kind: "bits", Operation: workflow.Operation{
+				Name: "run", Steps: w.model.steps, Deadline: w.model.deadline,
+			},
+		}, w.now)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -480,7 +504,9 @@ func TestAgainstModel(t *testing.T) {
 		for range rapid.IntRange(0, 40).Draw(t, "events") {
 			w.now = w.now.Add(time.Duration(rapid.IntRange(0, 3000).Draw(t, "ms")) * time.Millisecond)
 			half := rapid.Bool().Draw(t, "half")
-			switch rapid.SampledFrom([]string{"succeeds", "succeeds", "succeeds", "fails", "permanent", "dies", "zombie", "pause", "resume", "cancel"}).Draw(t, "event") {
+			switch rapid.SampledFrom([]string{
+				"succeeds", "succeeds", "succeeds", "fails", "permanent", "dies", "zombie", "pause", "resume", "cancel",
+			}).Draw(t, "event") {
 			case "succeeds":
 				w.owner(true, 0, true)
 			case "fails":
@@ -500,7 +526,8 @@ func TestAgainstModel(t *testing.T) {
 			}
 		}
 		w.noRequests = true
-		// No more faults from here on. The bound allows each step to run and be undone, with one write before a retry.
+		// No more faults from here on. The bound allows each step to run and be undone, with one
+		// write before a retry.
 		for n := 0; !workflow.Final(w.rec.GetState()); n++ {
 			if n > 8*len(w.effect)+10 {
 				t.Fatalf("workflow did not finish: %s", viewOf(w.rec))

@@ -1,6 +1,12 @@
-// Package workflow is the state machine for crash-safe multi-step operations. An operation is an ordered list of steps that is either completed or rolled back as a whole, even if nodes crash. Apply computes the next record from the current record and an event. Next returns the owner's next action. Each step is recorded as begun before it runs and as done afterward; the end of one step and the start of the next share one write.
+// Package workflow is the state machine for crash-safe multi-step operations. An operation is an
+// ordered list of steps that is either completed or rolled back as a whole, even if nodes crash.
+// Apply computes the next record from the current record and an event. Next returns the owner's
+// next action. Each step is recorded as begun before it runs and as done afterward; the end of one
+// step and the start of the next share one write.
 //
-// The package is pure. Package run stores the records, runs the steps and supplies the time. The machine does not interpret steps, so its decisions hold for every kind of workflow, including those of later releases.
+// The package is pure. Package run stores the records, runs the steps and supplies the time. The
+// machine does not interpret steps, so its decisions hold for every kind of workflow, including
+// those of later releases.
 package workflow
 
 import (
@@ -16,21 +22,27 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// Step declares a step to the state machine. It is stored in the record so that nodes of all releases decide alike.
+// Step declares a step to the state machine. It is stored in the record so that nodes of all
+// releases decide alike.
 type Step struct {
-	// Name is unique within the operation. It must not change between releases, because a node that takes over matches steps by name.
+	// Name is unique within the operation. It must not change between releases, because a node that
+	// takes over matches steps by name.
 	Name string
 	// Changes describes the step's effect for operators.
 	Changes string
-	// NoReturn marks a point of no return. It explains why this step and all earlier ones cannot be rolled back once it has taken effect. It is empty for a reversible step.
+	// NoReturn marks a point of no return. It explains why this step and all earlier ones cannot be
+	// rolled back once it has taken effect. It is empty for a reversible step.
 	NoReturn string
 	// ReadOnly steps change nothing and need no rollback.
 	ReadOnly bool
-	// Urgent steps block something, such as application writes. A workflow never pauses between two urgent steps.
+	// Urgent steps block something, such as application writes. A workflow never pauses between two
+	// urgent steps.
 	Urgent bool
-	// Tries is the number of failures after which the operation rolls back, unless it has passed a point of no return. Zero means 1. A permanent error rolls back immediately.
+	// Tries is the number of failures after which the operation rolls back, unless it has passed a
+	// point of no return. Zero means 1. A permanent error rolls back immediately.
 	Tries int
-	// WaitOnFailure makes the workflow wait for an operator after Tries failures instead of rolling back.
+	// WaitOnFailure makes the workflow wait for an operator after Tries failures instead of rolling
+	// back.
 	WaitOnFailure bool
 }
 
@@ -39,11 +51,14 @@ type Operation struct {
 	Name  string
 	Args  *anypb.Any
 	Steps []Step
-	// NextStage is the stage in which the workflow idles after this operation. If it is empty, the workflow ends.
+	// NextStage is the stage in which the workflow idles after this operation. If it is empty, the
+	// workflow ends.
 	NextStage string
-	// Cancels marks an operation that ends the workflow as canceled. Such an operation is never rolled back.
+	// Cancels marks an operation that ends the workflow as canceled. Such an operation is never
+	// rolled back.
 	Cancels bool
-	// Deadline is when the operation rolls back unless it has passed a point of no return. Zero means no deadline.
+	// Deadline is when the operation rolls back unless it has passed a point of no return. Zero
+	// means no deadline.
 	Deadline time.Time
 	// CancelHint tells the operator what to do instead of canceling after the point of no return.
 	CancelHint string
@@ -59,7 +74,8 @@ type Plan struct {
 	// Claims name the resources that this workflow holds exclusively until it is final.
 	Claims []string
 	Facts  Facts
-	// Evidence records why the workflow was started. It is truncated, with a note, if it is too large.
+	// Evidence records why the workflow was started. It is truncated, with a note, if it is too
+	// large.
 	Evidence  *workflowv1.Evidence
 	Operation Operation
 }
@@ -76,7 +92,8 @@ func New(p Plan, now time.Time) (*workflowv1.Workflow, error) {
 	return w, checkRecord(w)
 }
 
-// Declined creates a final record for a workflow that was considered the given number of times but not started. It omits the plan's operation.
+// Declined creates a final record for a workflow that was considered the given number of times but
+// not started. It omits the plan's operation.
 func Declined(p Plan, times uint32, now time.Time) (*workflowv1.Workflow, error) {
 	w := p.record(now)
 	w.State, w.DeclineCount = workflowv1.State_STATE_DECLINED.Enum(), &times
@@ -84,9 +101,12 @@ func Declined(p Plan, times uint32, now time.Time) (*workflowv1.Workflow, error)
 	return w, checkRecord(w)
 }
 
-// MergeDeclined merges two declined records of the same workflow without modifying them. The result has the content of later, the creation time of first and the sum of their counts. It returns false if first is not a matching declined record.
+// MergeDeclined merges two declined records of the same workflow without modifying them. The result
+// has the content of later, the creation time of first and the sum of their counts. It returns
+// false if first is not a matching declined record.
 func MergeDeclined(first, later *workflowv1.Workflow) (*workflowv1.Workflow, bool) {
-	if first.GetState() != workflowv1.State_STATE_DECLINED || first.GetId() != later.GetId() || first.GetKind() != later.GetKind() {
+	if first.GetState() != workflowv1.State_STATE_DECLINED || first.GetId() != later.GetId() ||
+		first.GetKind() != later.GetKind() {
 		return nil, false
 	}
 	out := proto.CloneOf(later)
@@ -101,7 +121,8 @@ func (p Plan) record(now time.Time) *workflowv1.Workflow {
 	at := timestamppb.New(now)
 	w := &workflowv1.Workflow{
 		Id: &p.ID, Kind: &p.Kind, Title: proto.String(clip(p.Title, maxText)), Spec: p.Spec, Claims: p.Claims,
-		CreatedAt: at, UpdatedAt: at, CreatedBy: proto.String(clip(p.Operation.By, maxName)), Evidence: truncateEvidence(p.Evidence),
+		CreatedAt: at, UpdatedAt: at, CreatedBy: proto.String(clip(p.Operation.By, maxName)),
+		Evidence: truncateEvidence(p.Evidence),
 	}
 	if len(p.Facts) > 0 {
 		w.Facts = p.Facts
@@ -123,7 +144,8 @@ func (o Operation) record(number uint32) (*workflowv1.Operation, error) {
 	}
 	for _, s := range o.Steps {
 		rec := &workflowv1.Step{
-			Name: &s.Name, Changes: proto.String(clip(s.Changes, maxText)), ReadOnly: &s.ReadOnly, Urgent: &s.Urgent, Keep: &s.WaitOnFailure,
+			Name: &s.Name, Changes: proto.String(clip(s.Changes, maxText)), ReadOnly: &s.ReadOnly, Urgent: &s.Urgent,
+			Keep:  &s.WaitOnFailure,
 			Tries: proto.Uint32(uint32(max(s.Tries, 1))), State: workflowv1.StepState_STEP_STATE_PENDING.Enum(),
 		}
 		if s.NoReturn != "" {
@@ -168,7 +190,8 @@ func (o Operation) validate() error {
 	return nil
 }
 
-// SameSteps reports whether a recorded operation has exactly these steps in this order. A node whose code has different steps must not continue the operation.
+// SameSteps reports whether a recorded operation has exactly these steps in this order. A node
+// whose code has different steps must not continue the operation.
 func SameSteps(op *workflowv1.Operation, steps []Step) bool {
 	if len(op.GetSteps()) != len(steps) {
 		return false
@@ -184,13 +207,15 @@ func SameSteps(op *workflowv1.Operation, steps []Step) bool {
 // Final reports whether s is a terminal state.
 func Final(s workflowv1.State) bool {
 	switch s {
-	case workflowv1.State_STATE_DONE, workflowv1.State_STATE_CANCELLED, workflowv1.State_STATE_FAILED, workflowv1.State_STATE_DECLINED:
+	case workflowv1.State_STATE_DONE, workflowv1.State_STATE_CANCELLED, workflowv1.State_STATE_FAILED,
+		workflowv1.State_STATE_DECLINED:
 		return true
 	}
 	return false
 }
 
-// PastPointOfNoReturn returns the irreversible step that the current operation has or may have performed, and why it is irreversible. ok is false if the operation can still be rolled back.
+// PastPointOfNoReturn returns the irreversible step that the current operation has or may have
+// performed, and why it is irreversible. ok is false if the operation can still be rolled back.
 func PastPointOfNoReturn(w *workflowv1.Workflow) (step, why string, ok bool) {
 	op := w.GetOperation()
 	if op.GetCancels() {

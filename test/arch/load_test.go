@@ -45,7 +45,8 @@ func load(t *testing.T) *tree {
 		}
 		name := d.Name()
 		if d.IsDir() {
-			if path != root && (strings.HasPrefix(name, ".") || name == "testdata" || name == "node_modules" || name == "bin" || name == "pelorus-data") {
+			if path != root && (strings.HasPrefix(name, ".") || name == "testdata" || name == "node_modules" ||
+				name == "bin" || name == "pelorus-data") {
 				return filepath.SkipDir
 			}
 			return nil

@@ -12,7 +12,8 @@ import (
 	"testing"
 )
 
-// layers lists the packages under internal/ by layer, lowest first. A package may import its own layer and lower ones. Every package must be assigned to a layer here.
+// layers lists the packages under internal/ by layer, lowest first. A package may import its own
+// layer and lower ones. Every package must be assigned to a layer here.
 var layers = [][]string{
 	{"durable", "errcode", "fact", "filelock", "obs", "standstill", "version"},
 	{"mysql"},
@@ -27,31 +28,43 @@ var roles = []string{"internal/gateway", "internal/agent", "internal/orch", "int
 
 // pure packages have no goroutine, clock, network, disk or global randomness.
 var pure = []string{
-	"internal/errcode", "internal/fact", "internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
-	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan", "internal/redo", "internal/topo/durability",
-	"internal/gateway/rewrite", "internal/workflow", "internal/move", "internal/orch/evidence", "internal/orch/analysis", "internal/orch/recovery",
-	"internal/orch/decision", "internal/orch/ledger", "internal/orch/policy", "internal/control/upgrade", "internal/api/presence", "internal/topo/reign", "internal/agent/lease",
+	"internal/errcode", "internal/fact", "internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor",
+	"internal/mysql/binlog/event",
+	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan", "internal/redo",
+	"internal/topo/durability",
+	"internal/gateway/rewrite", "internal/workflow", "internal/move", "internal/orch/evidence",
+	"internal/orch/analysis", "internal/orch/recovery",
+	"internal/orch/decision", "internal/orch/ledger", "internal/orch/policy", "internal/control/upgrade",
+	"internal/api/presence", "internal/topo/reign", "internal/agent/lease",
 }
 
 // impureBelow lists packages below a pure one that are not pure themselves.
-var impureBelow = []string{"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/feed", "internal/move/copy", "internal/move/apply", "internal/move/diff",
-	"internal/agent/lease/keeper"}
+var impureBelow = []string{
+	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/feed", "internal/move/copy",
+	"internal/move/apply", "internal/move/diff",
+	"internal/agent/lease/keeper",
+}
 
 const maxFileLines, maxFuncLines, maxPackageLines = 800, 100, 2500
 
-// longFuncs lists the functions that may exceed maxFuncLines: table-like switches that splitting would only scatter.
+// longFuncs lists the functions that may exceed maxFuncLines: table-like switches that splitting
+// would only scatter.
 var longFuncs = map[string]string{}
 
-// largePackages lists the packages that may exceed maxPackageLines, not counting tests and generated code. Each has a single subject and shares unexported types throughout. A package that coordinates others must be split instead.
+// largePackages lists the packages that may exceed maxPackageLines, not counting tests and
+// generated code. Each has a single subject and shares unexported types throughout. A package that
+// coordinates others must be split instead.
 var largePackages = map[string]string{
-	"internal/mysql/wire":   "one protocol: each file is one of its messages, for both sides",
-	"internal/sql/parse":    "one grammar: each file is one kind of statement",
-	"internal/sql/plan":     "one planner: each file is one kind of statement, over the same tree of operations",
-	"test/sim":              "one model of a whole cluster, whose parts call each other in one thread; its engine is a package of its own",
+	"internal/mysql/wire": "one protocol: each file is one of its messages, for both sides",
+	"internal/sql/parse":  "one grammar: each file is one kind of statement",
+	"internal/sql/plan":   "one planner: each file is one kind of statement, over the same tree of operations",
+	"test/sim": "one model of a whole cluster, whose parts call each other in one thread; its engine is " +
+		"a package of its own",
 	"internal/gateway/exec": "one executor: each file is one operation of plans",
 }
 
-// layerOf returns the layer of a project package. Layer 6 is cmd, and layer 7 is tests and examples.
+// layerOf returns the layer of a project package. Layer 6 is cmd, and layer 7 is tests and
+// examples.
 func layerOf(pkg string) (int, bool) {
 	if under(pkg, "cmd") {
 		return 6, true
@@ -101,12 +114,15 @@ func TestImportDirection(t *testing.T) {
 
 func TestPurePackages(t *testing.T) {
 	forbiddenImports := []string{
-		"crypto/rand", "io/ioutil", "log", "log/slog", "math/rand", "math/rand/v2", "net", "net/http", "os", "os/exec", "os/signal",
+		"crypto/rand", "io/ioutil", "log", "log/slog", "math/rand", "math/rand/v2", "net", "net/http", "os",
+		"os/exec", "os/signal",
 		"sync/atomic", "syscall", "golang.org/x/sync/errgroup", "golang.org/x/sys/unix",
 	}
 	// One-time initialization and object pools are not observable state.
 	allowedSync := []string{"Once", "OnceFunc", "OnceValue", "OnceValues", "Pool"}
-	forbiddenTime := []string{"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker", "Local"}
+	forbiddenTime := []string{
+		"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker", "Local",
+	}
 	tr := load(t)
 	for _, f := range tr.files {
 		if f.test || !under(f.pkg, pure...) || under(f.pkg, impureBelow...) {
@@ -174,13 +190,16 @@ func TestNoSleep(t *testing.T) {
 	for _, f := range tr.files {
 		f.selectors(func(pkg, name string, at token.Pos) {
 			if pkg == "time" && name == "Sleep" && sleepExceptions[f.path] == "" {
-				t.Errorf("%s: time.Sleep: wait for the condition, for a timer with ctx, or use testing/synctest", tr.at(at))
+				t.Errorf("%s: time.Sleep: wait for the condition, for a timer with ctx, or use testing/synctest",
+					tr.at(at))
 			}
 		})
 	}
 }
 
-// TestNoFieldOfAbsentMessage forbids reading a field directly from the result of a protobuf getter. A sender of another release may omit a nested message. Methods are safe on a nil message, but a field access panics.
+// TestNoFieldOfAbsentMessage forbids reading a field directly from the result of a protobuf getter.
+// A sender of another release may omit a nested message. Methods are safe on a nil message, but a
+// field access panics.
 func TestNoFieldOfAbsentMessage(t *testing.T) {
 	tr := load(t)
 	for _, f := range tr.files {
@@ -197,8 +216,10 @@ func TestNoFieldOfAbsentMessage(t *testing.T) {
 				if !ok || methods[n] {
 					return true
 				}
-				if get, ok := call.Fun.(*ast.SelectorExpr); ok && len(call.Args) == 0 && strings.HasPrefix(get.Sel.Name, "Get") {
-					t.Errorf("%s: %s().%s: check that the message is not nil first", tr.at(n.Pos()), get.Sel.Name, n.Sel.Name)
+				if get, ok := call.Fun.(*ast.SelectorExpr); ok && len(call.Args) == 0 &&
+					strings.HasPrefix(get.Sel.Name, "Get") {
+					t.Errorf("%s: %s().%s: check that the message is not nil first",
+						tr.at(n.Pos()), get.Sel.Name, n.Sel.Name)
 				}
 			}
 			return true
@@ -206,7 +227,8 @@ func TestNoFieldOfAbsentMessage(t *testing.T) {
 	}
 }
 
-// TestUnknownFactsAreChecked forbids discarding the second result of a fact's Get, which would treat an unknown value as its zero value.
+// TestUnknownFactsAreChecked forbids discarding the second result of a fact's Get, which would
+// treat an unknown value as its zero value.
 func TestUnknownFactsAreChecked(t *testing.T) {
 	tr := load(t)
 	for _, f := range tr.files {
@@ -224,7 +246,8 @@ func TestUnknownFactsAreChecked(t *testing.T) {
 				return true
 			}
 			if get, ok := call.Fun.(*ast.SelectorExpr); ok && get.Sel.Name == "Get" {
-				t.Errorf("%s: the value may be unknown: check Get's second result, or use fact.Is or fact.Match; use OrElse only where no decision depends on it", tr.at(as.Pos()))
+				t.Errorf("%s: the value may be unknown: check Get's second result, or use fact.Is or fact.Match; use "+
+					"OrElse only where no decision depends on it", tr.at(as.Pos()))
 			}
 			return true
 		})
@@ -255,7 +278,8 @@ func TestNoMutableGlobals(t *testing.T) {
 				if !ok || id.Name == "_" || !globals[id.Name] {
 					return
 				}
-				// A local variable of the same name was declared inside a function; a global is unresolved or at file level.
+				// A local variable of the same name was declared inside a function; a global is
+				// unresolved or at file level.
 				if id.Obj == nil || f.ast.Scope.Lookup(id.Name) == id.Obj {
 					t.Errorf("%s: assigns to the package variable %s", tr.at(id.Pos()), id.Name)
 				}
@@ -288,13 +312,16 @@ func TestDocumented(t *testing.T) {
 		}
 		for _, f := range files {
 			for _, d := range f.ast.Decls {
-				undocumented(d, func(name string, at token.Pos) { t.Errorf("%s: exported %s has no comment", tr.at(at), name) })
+				undocumented(d, func(name string, at token.Pos) {
+					t.Errorf("%s: exported %s has no comment", tr.at(at), name)
+				})
 			}
 		}
 	}
 }
 
-// undocumented calls report for each exported name of a declaration without a comment of its own or of its group.
+// undocumented calls report for each exported name of a declaration without a comment of its own or
+// of its group.
 func undocumented(d ast.Decl, report func(name string, at token.Pos)) {
 	switch d := d.(type) {
 	case *ast.FuncDecl:
@@ -309,7 +336,8 @@ func undocumented(d ast.Decl, report func(name string, at token.Pos)) {
 					report(s.Name.Name, s.Pos())
 				}
 			case *ast.ValueSpec:
-				if s.Doc == nil && s.Comment == nil && d.Doc == nil && slices.ContainsFunc(s.Names, (*ast.Ident).IsExported) && len(d.Specs) == 1 {
+				if s.Doc == nil && s.Comment == nil && d.Doc == nil && slices.ContainsFunc(s.Names,
+					(*ast.Ident).IsExported) && len(d.Specs) == 1 {
 					report(s.Names[0].Name, s.Pos())
 				}
 			}
@@ -318,8 +346,10 @@ func undocumented(d ast.Decl, report func(name string, at token.Pos)) {
 }
 
 // wellKnown lists methods whose meaning the standard library defines, so they need no comment.
-var wellKnown = map[string]bool{"String": true, "Error": true, "Unwrap": true, "Is": true, "Close": true, "Len": true, "Less": true, "Swap": true,
-	"Write": true, "Read": true, "ServeHTTP": true, "MarshalJSON": true, "UnmarshalJSON": true}
+var wellKnown = map[string]bool{
+	"String": true, "Error": true, "Unwrap": true, "Is": true, "Close": true, "Len": true, "Less": true, "Swap": true,
+	"Write": true, "Read": true, "ServeHTTP": true, "MarshalJSON": true, "UnmarshalJSON": true,
+}
 
 func exportedReceiver(d *ast.FuncDecl) bool {
 	if d.Recv == nil {
@@ -383,7 +413,8 @@ func TestPackageSizes(t *testing.T) {
 	}
 }
 
-// TestArchitectureNamesPackages verifies that ARCHITECTURE.md lists every gateway package, since the gateway has the most.
+// TestArchitectureNamesPackages verifies that ARCHITECTURE.md lists every gateway package, since
+// the gateway has the most.
 func TestArchitectureNamesPackages(t *testing.T) {
 	tr := load(t)
 	doc, err := os.ReadFile(filepath.Join(tr.root, "ARCHITECTURE.md"))
@@ -488,7 +519,8 @@ func TestErrorCodesDocumented(t *testing.T) {
 	}
 }
 
-// TestNoKillByName requires processes to be killed by PID, because a name may match unrelated processes.
+// TestNoKillByName requires processes to be killed by PID, because a name may match unrelated
+// processes.
 func TestNoKillByName(t *testing.T) {
 	byName := regexp.MustCompile(`\b(p` + `kill|kill` + `all|skill)\b`)
 	root := load(t).root
@@ -515,7 +547,8 @@ func TestNoKillByName(t *testing.T) {
 	tr := load(t)
 	for _, f := range tr.files {
 		ast.Inspect(f.ast, func(n ast.Node) bool {
-			if lit, ok := n.(*ast.BasicLit); ok && lit.Kind == token.STRING && byName.MatchString(lit.Value) && !under(f.pkg, "test/arch") {
+			if lit, ok := n.(*ast.BasicLit); ok && lit.Kind == token.STRING && byName.MatchString(lit.Value) &&
+				!under(f.pkg, "test/arch") {
 				t.Errorf("%s uses %s", tr.at(lit.Pos()), fmt.Sprintf("%.60s", lit.Value))
 			}
 			return true

@@ -35,7 +35,10 @@ func TestParseSysbench(t *testing.T) {
 	if s.Queries != 51694 || s.QPS != 17231.23 || s.P95 != 0.87 || s.Ignored != 3 {
 		t.Errorf("got %+v", s)
 	}
-	for _, bad := range []string{"", "FATAL: no", strings.Replace(sysbenchReport, "51694  (", "x  (", 2), strings.Replace(sysbenchReport, "95th", "99th", 1)} {
+	for _, bad := range []string{
+		"", "FATAL: no", strings.Replace(sysbenchReport, "51694  (", "x  (", 2),
+		strings.Replace(sysbenchReport, "95th", "99th", 1),
+	} {
 		if s, err := parseSysbench(bad); err == nil {
 			t.Errorf("parseSysbench(%q) = %+v, want an error", bad, s)
 		}
@@ -88,7 +91,8 @@ func TestMedian(t *testing.T) {
 	}
 }
 
-// TestSummary checks that a uniformly slow round does not distort a ratio, and that goals are judged relative to Router.
+// TestSummary checks that a uniformly slow round does not distort a ratio, and that goals are
+// judged relative to Router.
 func TestSummary(t *testing.T) {
 	cfg, err := parseFlags([]string{"-quick", "-targets", "direct,router,pelorus,pelorus-2"}, io.Discard)
 	if err != nil {
@@ -96,8 +100,13 @@ func TestSummary(t *testing.T) {
 	}
 	r := &report{Config: cfg}
 	for round, speed := range []float64{1, 0.1, 1} {
-		for target, qps := range map[string]float64{targetDirect: 2000, targetRouter: 1000, targetPlain: 1200, targetShards: 900} {
-			r.Samples = append(r.Samples, sample{Round: round, Target: target, Workload: "point_select", Mode: modeText, Threads: 8, QPS: qps * speed, Queries: 1})
+		for target, qps := range map[string]float64{
+			targetDirect: 2000, targetRouter: 1000, targetPlain: 1200, targetShards: 900,
+		} {
+			r.Samples = append(r.Samples, sample{
+				Round: round, Target: target, Workload: "point_select", Mode: modeText, Threads: 8,
+				QPS: qps * speed, Queries: 1,
+			})
 		}
 	}
 	r.summarize()
@@ -105,7 +114,8 @@ func TestSummary(t *testing.T) {
 		t.Fatalf("%d rows, want one for each target: %+v", len(r.Rows), r.Rows)
 	}
 	for _, rw := range r.Rows {
-		if rw.Target == targetPlain && (rw.ToRouter != 1.2 || rw.ToDirect != 0.6 || rw.Median != 1200 || rw.Min != 120) {
+		if rw.Target == targetPlain && (rw.ToRouter != 1.2 || rw.ToDirect != 0.6 || rw.Median != 1200 ||
+			rw.Min != 120) {
 			t.Errorf("row %+v", rw)
 		}
 	}
@@ -138,10 +148,14 @@ func TestFlags(t *testing.T) {
 	if slices.Contains(cfg.Targets, targetRouter) || len(cfg.Threads) != 2 || cfg.Threads[1] != 4 {
 		t.Errorf("config %+v", cfg)
 	}
-	if cfg, err = parseFlags([]string{"-quick", "-rounds", "4"}, io.Discard); err != nil || cfg.Rounds != 4 || cfg.Seconds != 1 || len(cfg.Modes) != 1 {
+	if cfg, err = parseFlags([]string{"-quick", "-rounds", "4"}, io.Discard); err != nil || cfg.Rounds != 4 ||
+		cfg.Seconds != 1 || len(cfg.Modes) != 1 {
 		t.Errorf("quick with rounds: %+v, %v", cfg, err)
 	}
-	for _, bad := range []string{"-flavor=oracle", "-threads=0", "-threads=x", "-workloads=tpcc", "-modes=binary", "-seconds=0", "-rounds=-1", "-targets=a", "extra"} {
+	for _, bad := range []string{
+		"-flavor=oracle", "-threads=0", "-threads=x", "-workloads=tpcc", "-modes=binary", "-seconds=0", "-rounds=-1",
+		"-targets=a", "extra",
+	} {
 		if _, err := parseFlags([]string{bad}, io.Discard); err == nil {
 			t.Errorf("%s was accepted", bad)
 		}

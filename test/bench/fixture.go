@@ -50,7 +50,8 @@ const (
 	benchUser = "bench"
 )
 
-// clusterYAML has no replicas and no semi-sync, so that a write has the same server-side cost for every target.
+// clusterYAML has no replicas and no semi-sync, so that a write has the same server-side cost for
+// every target.
 const clusterYAML = `flavor: %s
 cells: [zone1]
 keyspaces:
@@ -86,20 +87,24 @@ type fixture struct {
 	env           []string
 }
 
-// newFixture starts all processes. The caller must close a non-nil fixture even if there is an error.
+// newFixture starts all processes. The caller must close a non-nil fixture even if there is an
+// error.
 func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, error) {
 	b := &fixture{bin: bin, dir: filepath.Join(dir, "cluster"), targets: map[string]*target{}}
 	if cfg.profile != "" {
 		b.env = []string{"PELORUS_GATEWAY_PROFILING=true"}
 	}
 	config := filepath.Join(dir, "cluster.yaml")
-	for path, text := range map[string]string{config: fmt.Sprintf(clusterYAML, cfg.Flavor), filepath.Join(dir, "vschema.json"): vschemaJSON} {
+	for path, text := range map[string]string{
+		config: fmt.Sprintf(clusterYAML, cfg.Flavor), filepath.Join(dir, "vschema.json"): vschemaJSON,
+	} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			return nil, err
 		}
 	}
 	b.up = true
-	if _, err := b.pelorus(ctx, "up", "--dir", b.dir, "--config", config, "--gateway-port", "0", "--control-port", "0", "--detach"); err != nil {
+	if _, err := b.pelorus(ctx, "up", "--dir", b.dir, "--config", config, "--gateway-port", "0", "--control-port", "0",
+		"--detach"); err != nil {
 		return b, err
 	}
 	out, err := b.pelorus(ctx, "local", "ps", "--dir", b.dir, "--json")
@@ -177,7 +182,8 @@ func (b *fixture) initTargets() error {
 
 func (b *fixture) target(name string) *target { return b.targets[name] }
 
-// createUser creates the account that sysbench uses to connect directly to the unsharded keyspace's server.
+// createUser creates the account that sysbench uses to connect directly to the unsharded keyspace's
+// server.
 func (b *fixture) createUser(ctx context.Context) error {
 	creds, err := credentials.Load(filepath.Join(b.dir, "credentials.yaml"))
 	if err != nil {
@@ -304,7 +310,10 @@ func findRouter(binary string) (path, plugins string, err error) {
 		}
 	}
 	if err != nil {
-		return "", "", fmt.Errorf("MySQL Router is not installed (%w): run `scripts/setup.sh bench`, or leave router out of -targets", err)
+		return "", "",
+			fmt.Errorf(
+				"MySQL Router is not installed (%w): run `scripts/setup.sh bench`, or leave router out of -targets",
+				err)
 	}
 	prefix := filepath.Dir(filepath.Dir(path))
 	for _, dir := range []string{prefix + "/root/usr/lib", prefix + "/lib", prefix + "/lib64"} {
@@ -317,7 +326,9 @@ func findRouter(binary string) (path, plugins string, err error) {
 	return "", "", fmt.Errorf("%s has no plugin routing.so under %s", path, prefix)
 }
 
-// linkPlugins creates a directory of symlinks to Router's plugins. Plugins load their libraries from ../private, relative to their own directory, which does not exist if the package was only unpacked.
+// linkPlugins creates a directory of symlinks to Router's plugins. Plugins load their libraries
+// from ../private, relative to their own directory, which does not exist if the package was only
+// unpacked.
 func linkPlugins(plugins, dir string) (string, error) {
 	libraries, err := filepath.Abs(filepath.Join(plugins, "..", "..", "mysql-router"))
 	if err != nil {
@@ -348,7 +359,8 @@ func freePort() (int, error) {
 	return 0, fmt.Errorf("no free port between %d and %d", firstPort, lastPort)
 }
 
-// startProfile starts a CPU profile of the gateway for the whole run if -profile is set. The returned function waits until the profile is written.
+// startProfile starts a CPU profile of the gateway for the whole run if -profile is set. The
+// returned function waits until the profile is written.
 func (b *fixture) startProfile(ctx context.Context, cfg *config) func() error {
 	if cfg.profile == "" {
 		return func() error { return nil }

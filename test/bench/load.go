@@ -25,7 +25,8 @@ type sample struct {
 	QPS      float64 `json:"queries_per_second"`
 	Queries  float64 `json:"queries"`
 	P95      float64 `json:"p95_milliseconds"`
-	// ProxyCPU and ServerCPU are CPU seconds per million queries, for Router or the gateway and for all servers combined.
+	// ProxyCPU and ServerCPU are CPU seconds per million queries, for Router or the gateway and for
+	// all servers combined.
 	ProxyCPU  float64 `json:"proxy_cpu_seconds_per_million"`
 	ServerCPU float64 `json:"server_cpu_seconds_per_million"`
 	// Others is the percentage of the machine's CPU used by unrelated processes.
@@ -37,7 +38,8 @@ type sample struct {
 // prepare loads the sysbench table into both keyspaces through the gateway and warms them up.
 func (b *fixture) prepare(ctx context.Context, cfg *config) error {
 	for _, name := range []string{targetPlain, targetShards} {
-		if _, _, err := runSysbench(ctx, b.target(name), "point_select", "prepare", cfg.Rows, modeText, 1, 0); err != nil {
+		if _, _, err := runSysbench(ctx, b.target(name), "point_select", "prepare", cfg.Rows, modeText, 1,
+			0); err != nil {
 			return err
 		}
 	}
@@ -49,7 +51,8 @@ func (b *fixture) prepare(ctx context.Context, cfg *config) error {
 	return nil
 }
 
-// sample measures up to maxAttempts times, until unrelated CPU usage is low enough. It returns the least disturbed sample.
+// sample measures up to maxAttempts times, until unrelated CPU usage is low enough. It returns the
+// least disturbed sample.
 func (b *fixture) sample(ctx context.Context, cfg *config, t *target, load, mode string, threads int) (*sample, error) {
 	var best *sample
 	for range maxAttempts {
@@ -71,7 +74,9 @@ func (b *fixture) sample(ctx context.Context, cfg *config, t *target, load, mode
 const maxAttempts = 10
 
 // measure takes a single measurement.
-func (b *fixture) measure(ctx context.Context, cfg *config, t *target, load, mode string, threads int) (*sample, error) {
+func (b *fixture) measure(
+	ctx context.Context, cfg *config, t *target, load, mode string, threads int,
+) (*sample, error) {
 	before, err := b.usage(t)
 	if err != nil {
 		return nil, err
@@ -96,7 +101,8 @@ func (b *fixture) measure(ctx context.Context, cfg *config, t *target, load, mod
 	return s, nil
 }
 
-// usage holds cumulative CPU times: of the proxy, the target's servers, all benchmark processes, and the machine (busy and total).
+// usage holds cumulative CPU times: of the proxy, the target's servers, all benchmark processes,
+// and the machine (busy and total).
 type usage struct{ proxy, servers, fixture, busy, all time.Duration }
 
 func (b *fixture) usage(t *target) (u usage, err error) {
@@ -125,7 +131,8 @@ func (b *fixture) usage(t *target) (u usage, err error) {
 	return u, err
 }
 
-// parseMachine parses the first line of proc_stat(5), the CPU time since boot by category. Values 4 and 5 are idle time. Guest time, from value 9 on, is already included in the first two.
+// parseMachine parses the first line of proc_stat(5), the CPU time since boot by category. Values 4
+// and 5 are idle time. Guest time, from value 9 on, is already included in the first two.
 func parseMachine(stat string) (busy, all time.Duration, err error) {
 	line, _, _ := strings.Cut(stat, "\n")
 	f := strings.Fields(line)
@@ -146,7 +153,9 @@ func parseMachine(stat string) (busy, all time.Duration, err error) {
 }
 
 // runSysbench runs a sysbench script and returns its output and its own CPU time.
-func runSysbench(ctx context.Context, t *target, load, command string, rows int, mode string, threads, seconds int) (string, time.Duration, error) {
+func runSysbench(
+	ctx context.Context, t *target, load, command string, rows int, mode string, threads, seconds int,
+) (string, time.Duration, error) {
 	ps := "disable"
 	if mode == modePrepared {
 		ps = "auto"
@@ -220,7 +229,8 @@ func cpuTime(pid int) (time.Duration, error) {
 	return parseStat(string(b))
 }
 
-// parseStat reads utime and stime, fields 14 and 15 of proc_pid_stat(5). The name in field 2 may contain spaces and parentheses.
+// parseStat reads utime and stime, fields 14 and 15 of proc_pid_stat(5). The name in field 2 may
+// contain spaces and parentheses.
 func parseStat(stat string) (time.Duration, error) {
 	_, rest, ok := strings.Cut(stat[max(0, strings.LastIndexByte(stat, ')')):], ")")
 	f := strings.Fields(rest)

@@ -1,6 +1,10 @@
-// Command bench measures the overhead of Pelorus with sysbench. It compares four targets: a server directly, MySQL Router in front of it, Pelorus in front of it (unsharded), and Pelorus in front of two shards. The targets alternate within one run so that machine noise affects them equally. The command starts its own cluster and Router on loopback and removes them on exit.
+// Command bench measures the overhead of Pelorus with sysbench. It compares four targets: a server
+// directly, MySQL Router in front of it, Pelorus in front of it (unsharded), and Pelorus in front
+// of two shards. The targets alternate within one run so that machine noise affects them equally.
+// The command starts its own cluster and Router on loopback and removes them on exit.
 //
-// No test depends on the results. The machine is not tuned, and results from different runs on a shared machine are not comparable.
+// No test depends on the results. The machine is not tuned, and results from different runs on a
+// shared machine are not comparable.
 package main
 
 import (
@@ -56,7 +60,8 @@ type config struct {
 	// What selects the benchmarks: gateway overhead, data movement or both.
 	What  []string `json:"-"`
 	moved rows.Config
-	// MaxOtherCPU is the percentage of CPU that unrelated processes may use before a measurement is repeated.
+	// MaxOtherCPU is the percentage of CPU that unrelated processes may use before a measurement is
+	// repeated.
 	MaxOtherCPU float64 `json:"calm_percent"`
 	pelorus     string
 	router      string
@@ -125,7 +130,8 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	var quick bool
 	fs := flag.NewFlagSet("bench", flag.ContinueOnError)
 	fs.SetOutput(w)
-	fs.StringVar(&c.Flavor, "flavor", "mysql", "server flavor: mysql or mariadb (MySQL Router is measured with mysql only)")
+	fs.StringVar(&c.Flavor, "flavor", "mysql",
+		"server flavor: mysql or mariadb (MySQL Router is measured with mysql only)")
 	fs.IntVar(&c.Seconds, "seconds", 5, "duration of each measurement in seconds")
 	fs.IntVar(&c.Rounds, "rounds", 5, "number of repetitions of each measurement")
 	fs.StringVar(&threads, "threads", "1,8,32", "comma-separated client thread counts")
@@ -133,14 +139,19 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	fs.StringVar(&ms, "modes", strings.Join(modes(), ","), "comma-separated protocols: text, prepared")
 	fs.StringVar(&targets, "targets", strings.Join(targetNames(), ","), "comma-separated targets to measure")
 	fs.IntVar(&c.Rows, "rows", 100_000, "number of rows in the sysbench table")
-	fs.Float64Var(&c.MaxOtherCPU, "calm", 100, "repeat a measurement, up to 10 times, if other processes used more than this percentage of CPU")
-	fs.StringVar(&what, "what", whatGateway+","+whatRows, "comma-separated benchmarks: gateway (query overhead), rows (resharding throughput)")
+	fs.Float64Var(&c.MaxOtherCPU, "calm", 100,
+		"repeat a measurement, up to 10 times, if other processes used more than this percentage of CPU")
+	fs.StringVar(&what, "what", whatGateway+","+whatRows,
+		"comma-separated benchmarks: gateway (query overhead), rows (resharding throughput)")
 	fs.IntVar(&c.moved.Rows, "moved-rows", 2_000_000, "number of rows to reshard")
 	fs.IntVar(&c.moved.Changes, "backlog", 1_000_000, "number of row changes in the catch-up backlog")
-	fs.IntVar(&c.moved.Writes, "moved-writes", 200, "writes per second through the gateway during copy, verify and catch-up (0 disables)")
+	fs.IntVar(&c.moved.Writes, "moved-writes", 200,
+		"writes per second through the gateway during copy, verify and catch-up (0 disables)")
 	fs.IntVar(&c.moved.Rounds, "moved-rounds", 3, "number of rounds of the rows benchmark")
-	fs.Func("moved-only", "comma-separated measurements of the rows benchmark to run (default: all)", func(list string) error { c.moved.Only = strings.Split(list, ","); return nil })
-	fs.BoolVar(&quick, "quick", false, "default to a short run: text point selects, 8 and 32 threads, 9 rounds of 1 second")
+	fs.Func("moved-only", "comma-separated measurements of the rows benchmark to run (default: all)",
+		func(list string) error { c.moved.Only = strings.Split(list, ","); return nil })
+	fs.BoolVar(&quick, "quick", false,
+		"default to a short run: text point selects, 8 and 32 threads, 9 rounds of 1 second")
 	fs.StringVar(&c.pelorus, "pelorus", "bin/pelorus", "pelorus binary to measure")
 	fs.StringVar(&c.router, "router", "", "path to mysqlrouter (default: next to mysqld, or in PATH)")
 	fs.StringVar(&c.out, "out", "bench-results", "directory for the JSON results")
@@ -160,15 +171,20 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	if c.Threads, err = parseThreads(threads); err != nil {
 		return nil, err
 	}
-	c.Workloads, c.Modes, c.Targets, c.What = strings.Split(loads, ","), strings.Split(ms, ","), strings.Split(targets, ","), strings.Split(what, ",")
+	c.Workloads, c.Modes, c.Targets, c.What = strings.Split(loads, ","), strings.Split(ms, ","),
+		strings.Split(targets, ","), strings.Split(what, ",")
 	return c, c.validate()
 }
 
-// setQuick applies the defaults of a short run to the flags that were not set. Many short rounds tolerate noise better than a few long ones.
+// setQuick applies the defaults of a short run to the flags that were not set. Many short rounds
+// tolerate noise better than a few long ones.
 func setQuick(fs *flag.FlagSet) error {
 	given := map[string]bool{}
 	fs.Visit(func(f *flag.Flag) { given[f.Name] = true })
-	for name, v := range map[string]string{"what": whatGateway, "seconds": "1", "rounds": "9", "workloads": "point_select", "modes": modeText, "threads": "8,32"} {
+	for name, v := range map[string]string{
+		"what": whatGateway, "seconds": "1", "rounds": "9", "workloads": "point_select", "modes": modeText,
+		"threads": "8,32",
+	} {
 		if given[name] {
 			continue
 		}
@@ -197,7 +213,8 @@ func (c *config) validate() error {
 		given, want []string
 	}{
 		{"flavor", []string{c.Flavor}, []string{flavorMySQL, flavorMariaDB}},
-		{"what", c.What, []string{whatGateway, whatRows}}, {"workload", c.Workloads, workloads()}, {"mode", c.Modes, modes()}, {"target", c.Targets, targetNames()},
+		{"what", c.What, []string{whatGateway, whatRows}}, {"workload", c.Workloads, workloads()},
+		{"mode", c.Modes, modes()}, {"target", c.Targets, targetNames()},
 	} {
 		for _, g := range l.given {
 			if !slices.Contains(l.want, g) {
@@ -209,7 +226,8 @@ func (c *config) validate() error {
 		what   string
 		v, top int
 	}{{"seconds", c.Seconds, maxSeconds}, {"rounds", c.Rounds, maxRounds}, {"rows", c.Rows, maxRows},
-		{"moved-rows", c.moved.Rows, 10 * maxRows}, {"backlog", c.moved.Changes, 10 * maxRows}, {"moved-rounds", c.moved.Rounds, maxRounds}} {
+		{"moved-rows", c.moved.Rows, 10 * maxRows}, {"backlog", c.moved.Changes, 10 * maxRows},
+		{"moved-rounds", c.moved.Rounds, maxRounds}} {
 		if n.v < 1 || n.v > n.top {
 			return fmt.Errorf("%s is %d, want 1 to %d", n.what, n.v, n.top)
 		}
@@ -223,7 +241,8 @@ func (c *config) validate() error {
 	return nil
 }
 
-// runGatewayBench creates the cluster, measures and reports. After an interrupt it reports the partial results.
+// runGatewayBench creates the cluster, measures and reports. After an interrupt it reports the
+// partial results.
 func runGatewayBench(ctx context.Context, cfg *config, w io.Writer) error {
 	if _, err := exec.LookPath("sysbench"); err != nil {
 		return errors.New("sysbench is not installed: run `scripts/setup.sh bench`")
@@ -252,8 +271,12 @@ func runGatewayBench(ctx context.Context, cfg *config, w io.Writer) error {
 	if err := fx.prepare(ctx, cfg); err != nil {
 		return err
 	}
-	r := &report{Started: time.Now().UTC(), Config: cfg, Machine: describeMachine(), Server: fx.version, RouterVersion: fx.routerVersion}
-	fmt.Fprintf(w, "%d measurements of %d s, about %s\n", cfg.count(), cfg.Seconds, (time.Duration(cfg.count()*(cfg.Seconds+1)) * time.Second).Round(time.Minute))
+	r := &report{
+		Started: time.Now().UTC(), Config: cfg, Machine: describeMachine(), Server: fx.version,
+		RouterVersion: fx.routerVersion,
+	}
+	fmt.Fprintf(w, "%d measurements of %d s, about %s\n",
+		cfg.count(), cfg.Seconds, (time.Duration(cfg.count()*(cfg.Seconds+1)) * time.Second).Round(time.Minute))
 	endProfile := fx.startProfile(ctx, cfg)
 	err = measure(ctx, cfg, fx, r, w)
 	if perr := endProfile(); perr != nil && err == nil {

@@ -25,7 +25,8 @@ type report struct {
 	Samples       []sample     `json:"samples"`
 }
 
-// row summarizes one target under one workload. Ratios are medians of per-round ratios, so that noise within a round cancels out.
+// row summarizes one target under one workload. Ratios are medians of per-round ratios, so that
+// noise within a round cancels out.
 type row struct {
 	Workload  string  `json:"workload"`
 	Mode      string  `json:"mode"`
@@ -77,7 +78,8 @@ func (r *report) summarize() {
 	}
 	for _, p := range goals() {
 		for _, rw := range r.Rows {
-			if rw.Workload == "point_select" && rw.Mode == modeText && rw.Target == p.target && rw.Threads == p.threads && rw.ToRouter > 0 {
+			if rw.Workload == "point_select" && rw.Mode == modeText && rw.Target == p.target &&
+				rw.Threads == p.threads && rw.ToRouter > 0 {
 				r.Goals = append(r.Goals, goalResult{p.target, p.threads, p.ratio, rw.ToRouter, rw.ToRouter >= p.ratio})
 			}
 		}
@@ -141,25 +143,32 @@ func median(v []float64) float64 {
 
 // print writes the tables.
 func (r *report) print(w io.Writer) {
-	fmt.Fprintf(w, "\n%s\nserver %s, no replicas, no semi-sync, binlog and commit flushed to disk; %d rows in one table\n", r.Machine, r.Server, r.Config.Rows)
+	fmt.Fprintf(w,
+		"\n%s\nserver %s, no replicas, no semi-sync, binlog and commit flushed to disk; %d rows in one table\n",
+		r.Machine, r.Server, r.Config.Rows)
 	if r.RouterVersion != "" {
 		fmt.Fprintf(w, "router %s, TLS off on both sides\n", r.RouterVersion)
 	} else if r.Config.Flavor == flavorMariaDB {
 		fmt.Fprintln(w, "MySQL Router does not support MariaDB: comparing with direct connections only")
 	}
-	fmt.Fprintf(w, "%d rounds of %d s; ratios are medians of the rounds' ratios; CPU is seconds per million queries\n", r.Config.Rounds, r.Config.Seconds)
+	fmt.Fprintf(w, "%d rounds of %d s; ratios are medians of the rounds' ratios; CPU is seconds per million queries\n",
+		r.Config.Rounds, r.Config.Seconds)
 	if len(r.Samples) > 0 {
 		others := make([]float64, len(r.Samples))
 		for i := range r.Samples {
 			others[i] = r.Samples[i].Others
 		}
-		fmt.Fprintf(w, "other processes used %.0f %% of the machine meanwhile (median; at most %.0f %%)\n\n", median(others), slices.Max(others))
+		fmt.Fprintf(w, "other processes used %.0f %% of the machine meanwhile (median; at most %.0f %%)\n\n",
+			median(others), slices.Max(others))
 	}
 	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(tw, "workload\tmode\tthreads\ttarget\tqueries/s\tmin-max\tx direct\tx router\tp95 ms\tproxy CPU\tserver CPU")
+	fmt.Fprintln(tw,
+		"workload\tmode\tthreads\ttarget\tqueries/s\tmin-max\tx direct\tx router\tp95 ms\tproxy CPU\tserver CPU")
 	for _, rw := range r.Rows {
-		fmt.Fprintf(tw, "%s\t%s\t%d\t%s\t%.0f\t%.0f-%.0f\t%s\t%s\t%.2f\t%s\t%.1f\n", rw.Workload, rw.Mode, rw.Threads, rw.Target,
-			rw.Median, rw.Min, rw.Max, optional(rw.ToDirect), optional(rw.ToRouter), rw.P95, optional(rw.ProxyCPU), rw.ServerCPU)
+		fmt.Fprintf(tw, "%s\t%s\t%d\t%s\t%.0f\t%.0f-%.0f\t%s\t%s\t%.2f\t%s\t%.1f\n",
+			rw.Workload, rw.Mode, rw.Threads, rw.Target,
+			rw.Median, rw.Min, rw.Max, optional(rw.ToDirect), optional(rw.ToRouter), rw.P95,
+			optional(rw.ProxyCPU), rw.ServerCPU)
 	}
 	fmt.Fprintln(tw)
 	_ = tw.Flush()

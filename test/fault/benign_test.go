@@ -15,7 +15,8 @@ import (
 
 // This file contains benign faults. Writes must continue and no recovery may start.
 
-// benignFaultDuration returns how long a benign fault lasts. It exceeds the time that any finding must persist before a recovery starts, except the finding for a dead agent.
+// benignFaultDuration returns how long a benign fault lasts. It exceeds the time that any finding
+// must persist before a recovery starts, except the finding for a dead agent.
 func benignFaultDuration() time.Duration {
 	if long() {
 		return time.Minute
@@ -24,10 +25,12 @@ func benignFaultDuration() time.Duration {
 }
 
 const (
-	// overloadConns is the number of connections to an overloaded primary. Of these, busyConns run CPU-bound queries continuously.
+	// overloadConns is the number of connections to an overloaded primary. Of these, busyConns run
+	// CPU-bound queries continuously.
 	overloadConns = 1000
 	busyConns     = 16
-	// heavyClients clients read and write at full speed for heavyDuration, each on its own heavyRows rows.
+	// heavyClients clients read and write at full speed for heavyDuration, each on its own
+	// heavyRows rows.
 	heavyClients, heavyRows = 32, 500
 	heavyDuration           = 10 * time.Minute
 	// slowDelay and slowLoss are the packet delay and loss rate of a degraded network.
@@ -49,9 +52,11 @@ func (s *siteFixture) recoveries() []string {
 	return names
 }
 
-// partitionFromControl partitions the primary's host from the control nodes. Its replicas and etcd can still reach it.
+// partitionFromControl partitions the primary's host from the control nodes. Its replicas and etcd
+// can still reach it.
 func partitionFromControl(s *siteFixture) (restore func()) {
-	s.Lan.Between([]*lan.Host{s.Host(s.Primary(s.shard()))}, []*lan.Host{s.Host("control-1"), s.Host("control-2")}, lan.Link{Down: true})
+	s.Lan.Between([]*lan.Host{s.Host(s.Primary(s.shard()))}, []*lan.Host{s.Host("control-1"), s.Host("control-2")},
+		lan.Link{Down: true})
 	s.waitFindings(analysis.PrimaryUnreachable)
 	return s.afterBenignDuration(s.Lan.ResetLinks)
 }
@@ -98,7 +103,8 @@ func (s *siteFixture) lock(alias string) (unlock func()) {
 	}
 }
 
-// restartControls restarts all control nodes, which clears their in-memory state, while a replica is locked.
+// restartControls restarts all control nodes, which clears their in-memory state, while a replica
+// is locked.
 func restartControls(s *siteFixture) (restore func()) {
 	unlock := lockForBackup(s)
 	for i := range controls {
@@ -131,10 +137,12 @@ func heavyLoad(s *siteFixture) (restore func()) {
 	for i := range heavyClients {
 		clients.Go(func() {
 			for id := 0; ctx.Err() == nil; id = (id + 1) % heavyRows {
-				_, err := s.db.ExecContext(ctx, "REPLACE INTO heavy (id, pad) VALUES (?, REPEAT('x', 1000))", i*heavyRows+id)
+				_, err := s.db.ExecContext(ctx, "REPLACE INTO heavy (id, pad) VALUES (?, REPEAT('x', 1000))",
+					i*heavyRows+id)
 				var n int
 				if err == nil {
-					err = s.db.QueryRowContext(ctx, "SELECT COUNT(*) FROM heavy WHERE id BETWEEN ? AND ?", i*heavyRows, i*heavyRows+id).Scan(&n)
+					err = s.db.QueryRowContext(ctx, "SELECT COUNT(*) FROM heavy WHERE id BETWEEN ? AND ?", i*heavyRows,
+						i*heavyRows+id).Scan(&n)
 				}
 				if err != nil && ctx.Err() == nil {
 					s.t.Errorf("client error in a healthy cluster: %v", err)

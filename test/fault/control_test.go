@@ -21,10 +21,13 @@ import (
 	"google.golang.org/protobuf/types/known/anypb"
 )
 
-// failpointTimeout limits the wait for a control node to crash after the primary is killed. It is far above the failover targets.
+// failpointTimeout limits the wait for a control node to crash after the primary is killed. It is
+// far above the failover targets.
 const failpointTimeout = time.Minute
 
-// controlCrashFaults returns faults that kill the primary's processes and then the control node that runs the failover. There is one fault immediately before and one immediately after each workflow step.
+// controlCrashFaults returns faults that kill the primary's processes and then the control node
+// that runs the failover. There is one fault immediately before and one immediately after each
+// workflow step.
 func controlCrashFaults(t testing.TB) []fault {
 	t.Helper()
 	var out []fault
@@ -43,7 +46,9 @@ func controlCrashFaults(t testing.TB) []fault {
 // emergencySteps returns the step names of an emergency reparent.
 func emergencySteps(t testing.TB) []string {
 	t.Helper()
-	spec, err := anypb.New(&orchv1.RecoverySpec{Keyspace: proto.String(site.Keyspace), Shard: proto.String("-"), Term: proto.Uint64(1)})
+	spec, err := anypb.New(&orchv1.RecoverySpec{
+		Keyspace: proto.String(site.Keyspace), Shard: proto.String("-"), Term: proto.Uint64(1),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +57,8 @@ func emergencySteps(t testing.TB) []string {
 		if kind.Name() != reparent.Emergency {
 			continue
 		}
-		op, err := kind.Operation(&workflowv1.Workflow{Kind: proto.String(kind.Name()), Spec: spec}, run.FirstOperation, nil)
+		op, err := kind.Operation(&workflowv1.Workflow{Kind: proto.String(kind.Name()), Spec: spec},
+			run.FirstOperation, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -66,7 +72,8 @@ func emergencySteps(t testing.TB) []string {
 	return names
 }
 
-// crashControlAt replaces the control nodes with failpoint binaries that crash at the given point of the reparent. It then kills the primary's processes.
+// crashControlAt replaces the control nodes with failpoint binaries that crash at the given point
+// of the reparent. It then kills the primary's processes.
 func (s *siteFixture) crashControlAt(step string, at run.At) (restore func()) {
 	s.t.Helper()
 	file := filepath.Join(s.t.TempDir(), "order")
@@ -74,7 +81,8 @@ func (s *siteFixture) crashControlAt(step string, at run.At) (restore func()) {
 		s.restart(controlNode(i), func(name string) { s.StartBinary(name, s.failpointBinary(), "--order="+file) })
 	}
 	s.waitControlsReady()
-	// Let the locks and registrations of the two replaced nodes expire, so that only one crash is measured.
+	// Let the locks and registrations of the two replaced nodes expire, so that only one crash is
+	// measured.
 	pause(s.t.Context(), 2*orch.RegistrationTTL)
 	trigger := failpoint.Trigger{Workflow: "." + strings.ReplaceAll(reparent.Emergency, "_", "-"), Step: step, At: at}
 	if err := trigger.Arm(file); err != nil {

@@ -19,18 +19,31 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// detectionFaults run only in long tests and have no strict downtime target. Each must produce the right finding. Those combined with a primary failure must not prevent the failover.
+// detectionFaults run only in long tests and have no strict downtime target. Each must produce the
+// right finding. Those combined with a primary failure must not prevent the failover.
 var detectionFaults = []fault{
-	{name: "starved", inject: dropReplicaAcks, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1, target: "fault duration; MariaDB: 20 s", maxRounds: 2},
+	{
+		name: "starved", inject: dropReplicaAcks, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1,
+		target: "fault duration; MariaDB: 20 s", maxRounds: 2,
+	},
 	{name: "primary_locked", inject: lockPrimary, wantNoRecovery: true, target: "fault duration", maxRounds: 1},
 	{name: "server_paused", inject: pauseServer, wantNoRecovery: true, target: "fault duration", maxRounds: 1},
 	{name: "replica_lags", inject: lagReplica, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
 	{name: "replica_connection_denied", inject: denyReplicaLogin, wantNoDowntime: true, maxRounds: 1},
 	{name: "replica_diverges", inject: divergeReplica, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
 	{name: "replica_fails", inject: breakReplica, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
-	{name: "killed_in_backup", inject: killDuringBackup, wantNewPrimary: true, maxUnknown: 1, target: "2 s, 4 s; MariaDB: until it is unlocked", maxRounds: 2},
-	{name: "reparented_in_backup", inject: reparentAndKillDuringBackup, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1, target: "2 s, 4 s; MariaDB: until it is unlocked", maxRounds: 2},
-	{name: "replica_silent_too", inject: killWithReplicaPaused, wantNewPrimary: true, maxUnknown: 1, allowedErrors: []string{"PLR1301", "PLR1304"}, target: "until the replica responds", maxRounds: 1},
+	{
+		name: "killed_in_backup", inject: killDuringBackup, wantNewPrimary: true, maxUnknown: 1,
+		target: "2 s, 4 s; MariaDB: until it is unlocked", maxRounds: 2,
+	},
+	{
+		name: "reparented_in_backup", inject: reparentAndKillDuringBackup, wantNewPrimary: true, allowSamePrimary: true,
+		maxUnknown: 1, target: "2 s, 4 s; MariaDB: until it is unlocked", maxRounds: 2,
+	},
+	{
+		name: "replica_silent_too", inject: killWithReplicaPaused, wantNewPrimary: true, maxUnknown: 1,
+		allowedErrors: []string{"PLR1301", "PLR1304"}, target: "until the replica responds", maxRounds: 1,
+	},
 }
 
 // runJSON runs a command with --json and decodes its output.
@@ -83,7 +96,9 @@ func (s *siteFixture) execWithoutBinlog(alias string, statements ...string) {
 	}
 }
 
-// dropReplicaAcks drops all packets from the replicas to the primary's server until the fault is detected. The replicas still receive some commits, but their ACKs are lost. MySQL recovers by itself afterward, while MariaDB needs a failover.
+// dropReplicaAcks drops all packets from the replicas to the primary's server until the fault is
+// detected. The replicas still receive some commits, but their ACKs are lost. MySQL recovers by
+// itself afterward, while MariaDB needs a failover.
 func dropReplicaAcks(s *siteFixture) (restore func()) {
 	primary := s.Primary(s.shard())
 	for _, alias := range s.Tablets(s.shard()) {
@@ -96,7 +111,8 @@ func dropReplicaAcks(s *siteFixture) (restore func()) {
 	return func() {}
 }
 
-// lockPrimary holds a global read lock on the primary, like a misdirected backup, until the fault is detected.
+// lockPrimary holds a global read lock on the primary, like a misdirected backup, until the fault
+// is detected.
 func lockPrimary(s *siteFixture) (restore func()) {
 	defer s.lock(s.Primary(s.shard()))()
 	s.waitFindings(analysis.PrimaryCannotCommit)
@@ -146,16 +162,19 @@ func (s *siteFixture) flavor(alias string) *flavor.Flavor {
 // divergeReplica inserts a row on a replica before the primary inserts the same key.
 func divergeReplica(s *siteFixture) (restore func()) {
 	const table = site.Keyspace + ".heavy"
-	return s.breakApplier(analysis.ReplicaDiverged, "INSERT INTO "+table+" VALUES (1 << 40, '')", "DELETE FROM "+table+" WHERE id = 1 << 40")
+	return s.breakApplier(analysis.ReplicaDiverged, "INSERT INTO "+table+" VALUES (1 << 40, '')",
+		"DELETE FROM "+table+" WHERE id = 1 << 40")
 }
 
 // breakReplica renames a table on a replica before the primary writes to it.
 func breakReplica(s *siteFixture) (restore func()) {
 	const table = site.Keyspace + ".heavy"
-	return s.breakApplier(analysis.ReplicaFailing, "RENAME TABLE "+table+" TO "+table+"_away", "RENAME TABLE "+table+"_away TO "+table)
+	return s.breakApplier(analysis.ReplicaFailing, "RENAME TABLE "+table+" TO "+table+"_away",
+		"RENAME TABLE "+table+"_away TO "+table)
 }
 
-// breakApplier modifies a replica so that it cannot apply row 1 << 40 of the table heavy. It then writes that row and waits for the expected finding.
+// breakApplier modifies a replica so that it cannot apply row 1 << 40 of the table heavy. It then
+// writes that row and waits for the expected finding.
 func (s *siteFixture) breakApplier(found analysis.Code, do, undo string) (restore func()) {
 	s.t.Helper()
 	alias := s.replica(s.Primary(s.shard()))
@@ -169,10 +188,14 @@ func (s *siteFixture) breakApplier(found analysis.Code, do, undo string) (restor
 	return func() { s.execWithoutBinlog(alias, undo) }
 }
 
-// killDuringBackup kills the primary's processes while a backup locks one replica. If possible, the lock stays until writes resume. The other replica must be promoted, so it is allowed to catch up first. Otherwise the failover would have to wait for transactions that only the locked replica received.
+// killDuringBackup kills the primary's processes while a backup locks one replica. If possible, the
+// lock stays until writes resume. The other replica must be promoted, so it is allowed to catch up
+// first. Otherwise the failover would have to wait for transactions that only the locked replica
+// received.
 func killDuringBackup(s *siteFixture) (restore func()) { return s.losePrimaryDuringBackup(func() {}) }
 
-// reparentAndKillDuringBackup is like killDuringBackup, but first runs a planned reparent that assigns the locked replica a new source.
+// reparentAndKillDuringBackup is like killDuringBackup, but first runs a planned reparent that
+// assigns the locked replica a new source.
 func reparentAndKillDuringBackup(s *siteFixture) (restore func()) {
 	return s.losePrimaryDuringBackup(func() {
 		plannedReparent(s)
@@ -185,7 +208,8 @@ func (s *siteFixture) losePrimaryDuringBackup(before func()) (restore func()) {
 	unlock := s.lock(locked)
 	s.WaitFor("the applier of "+locked+" to be blocked", func() error {
 		var status tabletv1.FullStatus
-		if err := s.runJSON(&status, "tablet", "status", locked); err != nil || status.GetReplication().GetApplierBlocked() {
+		if err := s.runJSON(&status, "tablet", "status", locked); err != nil ||
+			status.GetReplication().GetApplierBlocked() {
 			return err
 		}
 		return fmt.Errorf("replication status: %v", status.GetReplication())
@@ -209,15 +233,21 @@ func (s *siteFixture) losePrimaryDuringBackup(before func()) (restore func()) {
 	return func() { unlock(); start() }
 }
 
-// killWithReplicaPaused kills the primary's processes while a replica is paused. That replica may be the only one that acknowledged a commit, so no tablet may be promoted. A manual attempt must fail and leave the other replica's receiver running. Once the replica resumes, the failover must complete automatically.
+// killWithReplicaPaused kills the primary's processes while a replica is paused. That replica may
+// be the only one that acknowledged a commit, so no tablet may be promoted. A manual attempt must
+// fail and leave the other replica's receiver running. Once the replica resumes, the failover must
+// complete automatically.
 func killWithReplicaPaused(s *siteFixture) (restore func()) {
 	primary := s.Primary(s.shard())
 	paused := s.replica(primary)
-	other := slices.DeleteFunc(slices.Clone(s.Tablets(s.shard())), func(alias string) bool { return alias == primary || alias == paused })[0]
+	other := slices.DeleteFunc(slices.Clone(s.Tablets(s.shard())), func(alias string) bool {
+		return alias == primary || alias == paused
+	})[0]
 	s.Signal(paused, syscall.SIGSTOP, site.Agent, site.Server)
 	defer s.Signal(paused, syscall.SIGCONT, site.Agent, site.Server)
 	restore = killAgentAndServer(s)
-	if _, err := s.Try("reparent", "emergency", site.Keyspace+"/"+s.shard()); err == nil || !strings.Contains(err.Error(), paused) {
+	if _, err := s.Try("reparent", "emergency", site.Keyspace+"/"+s.shard()); err == nil ||
+		!strings.Contains(err.Error(), paused) {
 		s.t.Errorf("emergency reparent without the position of %s: got %v, want an error naming it", paused, err)
 	}
 	var status tabletv1.FullStatus
@@ -225,7 +255,8 @@ func killWithReplicaPaused(s *siteFixture) (restore func()) {
 		s.t.Fatal(err)
 	}
 	if r := status.GetReplication(); r.GetHeld() || r.GetReceiver() == "No" || s.Primary(s.shard()) != primary {
-		s.t.Errorf("after the attempt the primary is %s and the replication status of %s is: %v", s.Primary(s.shard()), other, r)
+		s.t.Errorf("after the attempt the primary is %s and the replication status of %s is: %v",
+			s.Primary(s.shard()), other, r)
 	}
 	return restore
 }

@@ -19,17 +19,26 @@ import (
 )
 
 const (
-	// diskBytes is the size of each tablet's disk. A new server uses a quarter of it, which leaves replicas enough space to be promoted.
+	// diskBytes is the size of each tablet's disk. A new server uses a quarter of it, which leaves
+	// replicas enough space to be promoted.
 	diskBytes = 1 << 30
-	// nearlyFullFreeBytes is the free space on a nearly full disk. It lets the server keep writing for a while.
+	// nearlyFullFreeBytes is the free space on a nearly full disk. It lets the server keep writing
+	// for a while.
 	nearlyFullFreeBytes = 16 << 20
 )
 
 // diskFaults require a separate disk for each tablet.
 var diskFaults = []fault{
-	{name: "disk_fills_up", inject: func(s *siteFixture) func() { return s.fillPrimaryDisk(nearlyFullFreeBytes) }, wantNewPrimary: true, target: "no client error"},
-	// A server with no free space may fail to become read-only, and each attempt disconnects its clients.
-	{name: "disk_full", inject: func(s *siteFixture) func() { return s.fillPrimaryDisk(0) }, wantNewPrimary: true, maxUnknown: math.MaxInt, allowedErrors: diskErrors, target: "writes resume"},
+	{
+		name: "disk_fills_up", inject: func(s *siteFixture) func() { return s.fillPrimaryDisk(nearlyFullFreeBytes) },
+		wantNewPrimary: true, target: "no client error",
+	},
+	// A server with no free space may fail to become read-only, and each attempt disconnects its
+	// clients.
+	{
+		name: "disk_full", inject: func(s *siteFixture) func() { return s.fillPrimaryDisk(0) }, wantNewPrimary: true,
+		maxUnknown: math.MaxInt, allowedErrors: diskErrors, target: "writes resume",
+	},
 }
 
 // diskErrors are substrings of the server errors for a full disk.
@@ -42,12 +51,14 @@ func TestFullDisk(t *testing.T) {
 	}
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			runFaults(t, site.Options{Flavor: flavor, Controls: controls, Gateways: 2, DiskBytes: diskBytes}, diskFaults)
+			runFaults(t, site.Options{Flavor: flavor, Controls: controls, Gateways: 2, DiskBytes: diskBytes},
+				diskFaults)
 		})
 	}
 }
 
-// fillPrimaryDisk fills the primary's disk until only left bytes are free. It waits until another tablet is primary and the old primary rejects writes.
+// fillPrimaryDisk fills the primary's disk until only left bytes are free. It waits until another
+// tablet is primary and the old primary rejects writes.
 func (s *siteFixture) fillPrimaryDisk(left uint64) (restore func()) {
 	s.t.Helper()
 	before, err := s.PrimaryTerm(s.shard())
@@ -67,7 +78,8 @@ func (s *siteFixture) fillPrimaryDisk(left uint64) (restore func()) {
 	})
 	s.waitNotWritable(before.Primary)
 	// The full disk may crash the server before the orchestrator reacts.
-	if cause, title := s.lastReparentCause(); !strings.HasPrefix(cause, "primary_disk_") && !strings.Contains(title, "its disk is full") {
+	if cause, title := s.lastReparentCause(); !strings.HasPrefix(cause, "primary_disk_") &&
+		!strings.Contains(title, "its disk is full") {
 		s.t.Errorf("the reparent was caused by %s (%s), want a full disk", cause, title)
 	}
 	return func() {

@@ -1,6 +1,9 @@
-// Package fault checks invariants under process failures and hostile clients. It runs complete MySQL and MariaDB clusters under load and kills agents, control nodes, etcd, gateways and servers.
+// Package fault checks invariants under process failures and hostile clients. It runs complete
+// MySQL and MariaDB clusters under load and kills agents, control nodes, etcd, gateways and
+// servers.
 //
-// Query results of a healthy cluster are tested elsewhere. These tests use only what an operator can see: the command line, SQL, logs and /proc.
+// Query results of a healthy cluster are tested elsewhere. These tests use only what an operator
+// can see: the command line, SQL, logs and /proc.
 package fault
 
 import (
@@ -27,7 +30,8 @@ import (
 // long reports whether long tests are enabled (`make test-long`).
 func long() bool { return testenv.AtLeast(testenv.Long) }
 
-// TestSequentialFaults injects all faults into one cluster per flavor, so that each fault also encounters the state left by earlier ones.
+// TestSequentialFaults injects all faults into one cluster per flavor, so that each fault also
+// encounters the state left by earlier ones.
 func TestSequentialFaults(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -66,7 +70,8 @@ type fixture struct {
 const keyspace = "commerce"
 
 var tables = []string{
-	"CREATE TABLE entry (id BIGINT NOT NULL PRIMARY KEY, worker INT NOT NULL, v BIGINT NOT NULL, pad VARCHAR(100) NOT NULL, KEY (worker))",
+	"CREATE TABLE entry (id BIGINT NOT NULL PRIMARY KEY, worker INT NOT NULL, v BIGINT NOT NULL, pad VARCHAR(100) " +
+		"NOT NULL, KEY (worker))",
 	"CREATE TABLE account (id BIGINT NOT NULL PRIMARY KEY, v BIGINT NOT NULL)",
 }
 
@@ -145,7 +150,8 @@ func (w *fixture) primaries() []devcluster.Process {
 func (w *fixture) server(p devcluster.Process) *sql.DB {
 	w.t.Helper()
 	cfg := mysql.NewConfig()
-	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), w.creds.DBA.User, w.creds.DBA.Password
+	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), w.creds.DBA.User,
+		w.creds.DBA.Password
 	cfg.Logger = nopLogger{}
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {
@@ -158,7 +164,9 @@ func (w *fixture) server(p devcluster.Process) *sql.DB {
 
 // appConnections counts the gateways' connections to a server.
 func appConnections(ctx context.Context, db *sql.DB) (n int, err error) {
-	err = db.QueryRowContext(ctx, "SELECT COUNT(*) FROM information_schema.processlist WHERE user = 'pelorus_app'").Scan(&n)
+	err = db.QueryRowContext(ctx,
+		"SELECT COUNT(*) FROM information_schema.processlist WHERE user = 'pelorus_app'").Scan(
+		&n)
 	return n, err
 }
 

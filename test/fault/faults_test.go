@@ -16,23 +16,32 @@ import (
 // fault is one row of the fault table.
 type fault struct {
 	name string
-	// inject applies the fault to the first shard and returns a function that reverts it. Both may block.
+	// inject applies the fault to the first shard and returns a function that reverts it. Both may
+	// block.
 	inject func(*siteFixture) (restore func())
-	// wantNewPrimary requires a different primary after the fault. If it is false, the primary must not change.
+	// wantNewPrimary requires a different primary after the fault. If it is false, the primary must
+	// not change.
 	wantNewPrimary bool
-	// allowSamePrimary also accepts the old primary, which may restart before its replicas detect the failure.
+	// allowSamePrimary also accepts the old primary, which may restart before its replicas detect
+	// the failure.
 	allowSamePrimary bool
-	// directWrites enables continuous writes directly to the old primary, for faults that leave it running.
+	// directWrites enables continuous writes directly to the old primary, for faults that leave it
+	// running.
 	directWrites bool
-	// wantNoRecovery forbids any recovery. wantNoDowntime requires uninterrupted writes from the injection until the cluster is healthy again.
+	// wantNoRecovery forbids any recovery. wantNoDowntime requires uninterrupted writes from the
+	// injection until the cluster is healthy again.
 	wantNoRecovery, wantNoDowntime bool
-	// maxUnknown limits the writes with unknown outcome per connection. The write in flight when a server dies is such a write.
+	// maxUnknown limits the writes with unknown outcome per connection. The write in flight when a
+	// server dies is such a write.
 	maxUnknown int
-	// allowedErrors are substrings of the errors that clients may receive for statements that the server itself rejected.
+	// allowedErrors are substrings of the errors that clients may receive for statements that the
+	// server itself rejected.
 	allowedErrors []string
-	// target is the acceptable write downtime: the median and maximum of 20 rounds on an idle machine.
+	// target is the acceptable write downtime: the median and maximum of 20 rounds on an idle
+	// machine.
 	target string
-	// long restricts the fault to long test runs. maxRounds, if nonzero, limits the number of rounds.
+	// long restricts the fault to long test runs. maxRounds, if nonzero, limits the number of
+	// rounds.
 	long      bool
 	maxRounds int
 }
@@ -48,13 +57,31 @@ var faults = []fault{
 	{name: "one_way", inject: oneWayPartition, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
 	{name: "bad_network", inject: badNetwork, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
 	{name: "overload", inject: overload, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
-	{name: "gateway_stopped", inject: stopGateway, allowedErrors: []string{"connection refused"}, target: "restart time", long: true},
-	{name: "host_partitioned", inject: partitionPrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1, target: "4 s, 6 s"},
-	{name: "server_killed", inject: killServer, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1, target: "1.0 s, 3 s"},
-	{name: "firewalled", inject: firewallPrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1, target: "detection time: 20 s", long: true, maxRounds: 2},
+	{
+		name: "gateway_stopped", inject: stopGateway, allowedErrors: []string{"connection refused"},
+		target: "restart time", long: true,
+	},
+	{
+		name: "host_partitioned", inject: partitionPrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1,
+		target: "4 s, 6 s",
+	},
+	{
+		name: "server_killed", inject: killServer, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1,
+		target: "1.0 s, 3 s",
+	},
+	{
+		name: "firewalled", inject: firewallPrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1,
+		target: "detection time: 20 s", long: true, maxRounds: 2,
+	},
 	{name: "both_killed", inject: killAgentAndServer, wantNewPrimary: true, maxUnknown: 1, target: "2 s, 4 s"},
-	{name: "successor_killed", inject: killSuccessor, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1, target: "lease duration + 3 s", long: true, maxRounds: 2},
-	{name: "paused", inject: pausePrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1, target: "4 s, 6 s", long: true},
+	{
+		name: "successor_killed", inject: killSuccessor, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1,
+		target: "lease duration + 3 s", long: true, maxRounds: 2,
+	},
+	{
+		name: "paused", inject: pausePrimary, wantNewPrimary: true, directWrites: true, maxUnknown: 1,
+		target: "4 s, 6 s", long: true,
+	},
 	{name: "etcd_down", inject: topoOutage, wantNoDowntime: true, long: true, maxRounds: 2},
 	{name: "control_down", inject: controlOutage, wantNoDowntime: true, long: true, maxRounds: 2},
 }
@@ -96,7 +123,8 @@ func killAgentAndServer(s *siteFixture) (restore func()) {
 	return func() { s.StartRole(alias) }
 }
 
-// killSuccessor promotes a replica with a planned reparent and kills it before the other tablets replicate from it.
+// killSuccessor promotes a replica with a planned reparent and kills it before the other tablets
+// replicate from it.
 func killSuccessor(s *siteFixture) (restore func()) {
 	next := s.replica(s.Primary(s.shard()))
 	for _, alias := range s.Tablets(s.shard()) {
@@ -109,7 +137,8 @@ func killSuccessor(s *siteFixture) (restore func()) {
 	return killAgentAndServer(s)
 }
 
-// stopGateway stops the workload's gateway with SIGTERM and restarts it. No write may have an unknown outcome.
+// stopGateway stops the workload's gateway with SIGTERM and restarts it. No write may have an
+// unknown outcome.
 func stopGateway(s *siteFixture) (restore func()) {
 	s.Signal(site.Gateway(0), syscall.SIGTERM, site.Agent)
 	s.WaitFor("the gateway to exit", func() error {
@@ -122,7 +151,8 @@ func stopGateway(s *siteFixture) (restore func()) {
 	return func() {}
 }
 
-// partitionPrimary partitions the primary's host and one gateway from all other hosts. Clients on the isolated side must not lose acknowledged writes or read stale data.
+// partitionPrimary partitions the primary's host and one gateway from all other hosts. Clients on
+// the isolated side must not lose acknowledged writes or read stale data.
 func partitionPrimary(s *siteFixture) (restore func()) {
 	alias := s.Primary(s.shard())
 	isolated := []*lan.Host{s.Host(alias), s.Host(site.Gateway(1))}
@@ -130,7 +160,8 @@ func partitionPrimary(s *siteFixture) (restore func()) {
 	return s.Lan.ResetLinks
 }
 
-// firewallPrimary blocks incoming connections to the primary's server and agent. The agent keeps renewing its lease.
+// firewallPrimary blocks incoming connections to the primary's server and agent. The agent keeps
+// renewing its lease.
 func firewallPrimary(s *siteFixture) (restore func()) {
 	primary := s.Host(s.Primary(s.shard()))
 	for _, h := range s.Lan.Others(primary) {
@@ -140,7 +171,8 @@ func firewallPrimary(s *siteFixture) (restore func()) {
 	return s.Lan.ResetLinks
 }
 
-// pausePrimary pauses the primary's agent and server, as if the host were suspended. The pause lasts for pauseDuration, and at least until another tablet is primary.
+// pausePrimary pauses the primary's agent and server, as if the host were suspended. The pause
+// lasts for pauseDuration, and at least until another tablet is primary.
 func pausePrimary(s *siteFixture) (restore func()) {
 	alias := s.Primary(s.shard())
 	timer := time.NewTimer(pauseDuration())
@@ -176,7 +208,8 @@ func (s *siteFixture) restart(name string, start func(name string)) {
 	start(name)
 }
 
-// startOutage kills the named roles. The returned function restarts them once the outage duration has elapsed.
+// startOutage kills the named roles. The returned function restarts them once the outage duration
+// has elapsed.
 func (s *siteFixture) startOutage(names ...string) (restore func()) {
 	s.t.Helper()
 	for _, name := range names {
@@ -192,7 +225,8 @@ func (s *siteFixture) startOutage(names ...string) (restore func()) {
 	}
 }
 
-// directWriter writes directly to a server, bypassing the gateways. It simulates a gateway that is partitioned together with the server.
+// directWriter writes directly to a server, bypassing the gateways. It simulates a gateway that is
+// partitioned together with the server.
 type directWriter struct {
 	s      *siteFixture
 	cancel context.CancelFunc
@@ -203,7 +237,8 @@ type directWriter struct {
 }
 
 const (
-	// directWriterConns is the number of concurrent writers, so that some can reconnect while others are blocked.
+	// directWriterConns is the number of concurrent writers, so that some can reconnect while
+	// others are blocked.
 	directWriterConns = 4
 	// directWriteInterval is the delay between the writes of one writer.
 	directWriteInterval = 50 * time.Millisecond

@@ -24,16 +24,21 @@ type gateway struct {
 	http string
 }
 
-// startGateway starts an additional gateway and waits until it is serving. The fixture embedded in the result connects to the new gateway.
+// startGateway starts an additional gateway and waits until it is serving. The fixture embedded in
+// the result connects to the new gateway.
 func (w *fixture) startGateway(args ...string) *gateway {
 	w.t.Helper()
 	dir := w.t.TempDir()
 	sub := *w
 	sub.Cluster = w.For(w.t)
 	sub.Gateway = fmt.Sprintf("127.0.0.1:%d", servers.FreePort(w.t))
-	g := &gateway{fixture: &sub, log: filepath.Join(dir, "gateway.log"), http: fmt.Sprintf("127.0.0.1:%d", servers.FreePort(w.t))}
-	args = append([]string{"gateway", "--listen", sub.Gateway, "--http", g.http, "--credentials", filepath.Join(w.Dir, "credentials.yaml"),
-		"--etcd", fmt.Sprintf("http://127.0.0.1:%d", w.process("topo").Port)}, args...)
+	g := &gateway{
+		fixture: &sub, log: filepath.Join(dir, "gateway.log"), http: fmt.Sprintf("127.0.0.1:%d", servers.FreePort(w.t)),
+	}
+	args = append([]string{
+		"gateway", "--listen", sub.Gateway, "--http", g.http, "--credentials", filepath.Join(w.Dir, "credentials.yaml"),
+		"--etcd", fmt.Sprintf("http://127.0.0.1:%d", w.process("topo").Port),
+	}, args...)
 	logFile, err := os.Create(g.log)
 	if err != nil {
 		w.t.Fatal(err)
@@ -94,7 +99,8 @@ func (g *gateway) checkAlive() {
 	}
 }
 
-// newConnectionID opens a connection and returns its ID, which is higher than those of all earlier clients.
+// newConnectionID opens a connection and returns its ID, which is higher than those of all earlier
+// clients.
 func (g *gateway) newConnectionID() int {
 	g.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), responseTimeout)

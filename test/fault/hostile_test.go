@@ -20,21 +20,25 @@ import (
 )
 
 const (
-	// hostileConnections is the connection limit of the gateway under attack. Well-behaved clients count toward it.
+	// hostileConnections is the connection limit of the gateway under attack. Well-behaved clients
+	// count toward it.
 	hostileConnections = 400
 	// numAttackers is the number of clients in a mass attack.
 	numAttackers = 100
 	// clientWriteTimeout is how long the gateway waits for a client that does not read.
 	clientWriteTimeout = 3 * time.Second
-	// hostileMemory is the gateway's memory limit. The garbage collector keeps the heap below it as long as the live data fits. Half of it is the budget for large statements.
+	// hostileMemory is the gateway's memory limit. The garbage collector keeps the heap below it as
+	// long as the live data fits. Half of it is the budget for large statements.
 	hostileMemory = 512 * mib
-	// memoryOverhead is the resident memory allowed beyond the limit: the binary's pages (30 MiB) and memory that the Go runtime does not track.
+	// memoryOverhead is the resident memory allowed beyond the limit: the binary's pages (30 MiB)
+	// and memory that the Go runtime does not track.
 	memoryOverhead = 96 * mib
 	// maxPacket is the gateway's maximum command size.
 	maxPacket = 64 * mib
 )
 
-// attack is one kind of client misbehavior. Its run function returns the number of clients, and an error if the gateway handled any of them incorrectly.
+// attack is one kind of client misbehavior. Its run function returns the number of clients, and an
+// error if the gateway handled any of them incorrectly.
 type attack struct {
 	name string
 	run  func(*gateway) (clients int, err error)
@@ -60,9 +64,11 @@ var attacks = []attack{
 	{name: "more connections than the limit", run: connectionFlood},
 }
 
-// hostileClients runs the attacks alongside a normal load. The load must see no errors, and the gateway must stay within its memory limit.
+// hostileClients runs the attacks alongside a normal load. The load must see no errors, and the
+// gateway must stay within its memory limit.
 func hostileClients(w *fixture) {
-	g := w.startGateway("--max-connections", fmt.Sprint(hostileConnections), "--write-timeout", clientWriteTimeout.String(),
+	g := w.startGateway("--max-connections", fmt.Sprint(hostileConnections), "--write-timeout",
+		clientWriteTimeout.String(),
 		"--max-packet", fmt.Sprint(maxPacket), "--memory", fmt.Sprint(hostileMemory))
 	l := g.startLoad(strict)
 	handshakes := g.startHandshakeAttack()
@@ -78,7 +84,8 @@ func hostileClients(w *fixture) {
 			}
 			g.checkAlive()
 			lines := attackLines(logSince(t, g.process(), size), before, math.MaxInt)
-			t.Logf("%d clients, %.1f s: peak gateway memory %d MiB, %d log lines", clients, time.Since(began).Seconds(), g.checkPeakMemory()/mib, len(lines))
+			t.Logf("%d clients, %.1f s: peak gateway memory %d MiB, %d log lines",
+				clients, time.Since(began).Seconds(), g.checkPeakMemory()/mib, len(lines))
 			if a.wantLogged || len(lines) > 0 {
 				wantLines(t, lines, clients)
 			}
@@ -96,7 +103,8 @@ func hostileClients(w *fixture) {
 	l.stop()
 }
 
-// checkPeakMemory checks that the gateway's memory has stayed within the limit since resetPeak. It returns the peak.
+// checkPeakMemory checks that the gateway's memory has stayed within the limit since resetPeak. It
+// returns the peak.
 func (g *gateway) checkPeakMemory() (peakBytes int) {
 	g.t.Helper()
 	if peakBytes = peakRSS(g.t, g.pid); peakBytes > hostileMemory+memoryOverhead {
@@ -109,14 +117,16 @@ func (g *gateway) checkPeakMemory() (peakBytes int) {
 func wantLines(t *testing.T, lines []string, clients int) {
 	t.Helper()
 	if len(lines) == 0 || len(lines) > clients {
-		t.Errorf("%d log lines about %d clients:\n%s", len(lines), clients, strings.Join(lines[:min(5, len(lines))], "\n"))
+		t.Errorf("%d log lines about %d clients:\n%s",
+			len(lines), clients, strings.Join(lines[:min(5, len(lines))], "\n"))
 	}
 }
 
 // connectionNumber extracts the connection ID from a log line.
 var connectionNumber = regexp.MustCompile(` conn=([0-9]+) `)
 
-// attackLines returns the log lines about failed clients that have a connection ID in (before, last] or no connection ID.
+// attackLines returns the log lines about failed clients that have a connection ID in (before,
+// last] or no connection ID.
 func attackLines(log string, before, last int) []string {
 	var out []string
 	for line := range strings.Lines(log) {
@@ -125,7 +135,8 @@ func attackLines(log string, before, last int) []string {
 				continue
 			}
 		}
-		if strings.Contains(line, "login failed") || strings.Contains(line, "client connection ended") || strings.Contains(line, "fault") {
+		if strings.Contains(line, "login failed") || strings.Contains(line, "client connection ended") ||
+			strings.Contains(line, "fault") {
 			out = append(out, strings.TrimSpace(line))
 		}
 	}
@@ -166,7 +177,9 @@ func wantError(c *rawClient, codes ...uint16) error {
 	return fmt.Errorf("%w, want one of %v", se, codes)
 }
 
-// handshakeAttack is a set of clients that answer the server greeting with garbage, a partial packet or nothing. The gateway's handshake timeout is ten seconds, so the other attacks run in the meantime.
+// handshakeAttack is a set of clients that answer the server greeting with garbage, a partial
+// packet or nothing. The gateway's handshake timeout is ten seconds, so the other attacks run in
+// the meantime.
 type handshakeAttack struct {
 	logOffset   int64         // log size before the clients connected
 	first, last int           // connection IDs are in (first, last]
@@ -174,10 +187,12 @@ type handshakeAttack struct {
 	err         error         // client errors; valid once done is closed
 }
 
-// numHandshakeAttackers counts numAttackers clients that send too little and half as many that send garbage.
+// numHandshakeAttackers counts numAttackers clients that send too little and half as many that send
+// garbage.
 const numHandshakeAttackers = numAttackers + numAttackers/2
 
-// startHandshakeAttack returns once all clients are connected. The attack finishes before the test's other cleanups run.
+// startHandshakeAttack returns once all clients are connected. The attack finishes before the
+// test's other cleanups run.
 func (g *gateway) startHandshakeAttack() *handshakeAttack {
 	g.t.Helper()
 	s := &handshakeAttack{logOffset: logSize(g.t, g.process()), first: g.newConnectionID(), done: make(chan struct{})}
@@ -207,7 +222,10 @@ func (g *gateway) startHandshakeAttack() *handshakeAttack {
 
 // badHandshake returns the bytes that client i sends instead of a handshake response.
 func badHandshake(i int) []byte {
-	texts := []string{"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "SSH-2.0-OpenSSH_9.2\r\n", "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", "\x00", "\xff\xff\xff\xff"}
+	texts := []string{
+		"GET / HTTP/1.1\r\nHost: x\r\n\r\n", "SSH-2.0-OpenSSH_9.2\r\n", "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
+		"\x00", "\xff\xff\xff\xff",
+	}
 	if i < numAttackers {
 		return header(200, 1)[:i%5]
 	}
@@ -331,7 +349,8 @@ func wrongSequenceID(g *gateway) (int, error) {
 	})
 }
 
-// partialPackets logs in clients that announce a 16 MB packet and send only a few bytes. They may stay connected because they use almost no memory.
+// partialPackets logs in clients that announce a 16 MB packet and send only a few bytes. They may
+// stay connected because they use almost no memory.
 func partialPackets(g *gateway) (int, error) {
 	return forEachClient(numAttackers, func(int) error {
 		c, err := loginRaw(g.Gateway)
@@ -342,7 +361,8 @@ func partialPackets(g *gateway) (int, error) {
 		if _, err := c.Write(append(header(1<<24-1, 0), "\x03SELECT 'half a pack"...)); err != nil {
 			return err
 		}
-		// Memory use is meaningful only after the gateway has read the bytes. A completed query by a second client on the same machine is a good enough sign of that.
+		// Memory use is meaningful only after the gateway has read the bytes. A completed query by
+		// a second client on the same machine is a good enough sign of that.
 		other, err := loginRaw(g.Gateway)
 		if err != nil {
 			return err
@@ -420,7 +440,8 @@ func longData(g *gateway) (int, error) {
 	})
 }
 
-// largeStatements sends statements near the size limit. Each must get a response from the server or the gateway.
+// largeStatements sends statements near the size limit. Each must get a response from the server or
+// the gateway.
 func largeStatements(g *gateway) (int, error) {
 	const size = 60 * mib
 	for _, sql := range []string{
@@ -446,7 +467,8 @@ func largeStatements(g *gateway) (int, error) {
 	return 4, nil
 }
 
-// concurrentLargeStatements sends more large statements at once than fit in the gateway's memory. Each must get the server's response, or an error if no memory became available in time.
+// concurrentLargeStatements sends more large statements at once than fit in the gateway's memory.
+// Each must get the server's response, or an error if no memory became available in time.
 func concurrentLargeStatements(g *gateway) (int, error) {
 	const size, clients = 20 * mib, 40
 	sql := "SELECT v FROM entry /* " + strings.Repeat("x", size) + " */ WHERE id = 1"
@@ -480,11 +502,13 @@ func concurrentLargeStatements(g *gateway) (int, error) {
 
 const (
 	errnoOutOfMemory = 1041
-	// errnoTooLargeForServer is the server's error for a statement that exceeds its max_allowed_packet.
+	// errnoTooLargeForServer is the server's error for a statement that exceeds its
+	// max_allowed_packet.
 	errnoTooLargeForServer = 1153
 )
 
-// partialLargeStatements exhausts the gateway's budget for large statements with incomplete commands. The gateway must disconnect those clients when another one needs memory.
+// partialLargeStatements exhausts the gateway's budget for large statements with incomplete
+// commands. The gateway must disconnect those clients when another one needs memory.
 func partialLargeStatements(g *gateway) (int, error) {
 	const clients = 30
 	conns := make([]*rawClient, clients)
@@ -523,7 +547,8 @@ func partialLargeStatements(g *gateway) (int, error) {
 	return n, nil
 }
 
-// unreadResults requests large results and never reads them. It covers the fast path, a scatter and a merge sort.
+// unreadResults requests large results and never reads them. It covers the fast path, a scatter and
+// a merge sort.
 func unreadResults(g *gateway) (int, error) {
 	queries := []string{
 		"SELECT REPEAT('x', 1000000) FROM entry WHERE id = 1 UNION ALL SELECT REPEAT('x', 12000000)",
@@ -542,7 +567,8 @@ func unreadResults(g *gateway) (int, error) {
 		if err := c.command(comQuery, queries[i%len(queries)]); err != nil {
 			return err
 		}
-		// Writes fail once the gateway closes the connection. Until then, the pings queue up unread.
+		// Writes fail once the gateway closes the connection. Until then, the pings queue up
+		// unread.
 		ctx, cancel := context.WithTimeout(context.Background(), responseTimeout)
 		defer cancel()
 		for pause(ctx, 100*time.Millisecond) {
@@ -691,7 +717,8 @@ func endlessLine(g *gateway) (int, error) {
 	return 1, err
 }
 
-// connectionFlood exceeds the gateway's connection limit. Excess clients must get MySQL error 1040, and new clients must be accepted after the flood ends.
+// connectionFlood exceeds the gateway's connection limit. Excess clients must get MySQL error 1040,
+// and new clients must be accepted after the flood ends.
 func connectionFlood(g *gateway) (int, error) {
 	var mu sync.Mutex
 	var accepted []*rawClient
@@ -719,7 +746,8 @@ func connectionFlood(g *gateway) (int, error) {
 		err = unexpected
 	}
 	if refused < numAttackers || len(accepted) < hostileConnections/2 {
-		err = errors.Join(err, fmt.Errorf("%d refused and %d accepted with a limit of %d", refused, len(accepted), hostileConnections))
+		err = errors.Join(err, fmt.Errorf("%d refused and %d accepted with a limit of %d",
+			refused, len(accepted), hostileConnections))
 	}
 	g.WaitFor("new clients to be accepted", func() error {
 		c, err := loginRaw(g.Gateway)

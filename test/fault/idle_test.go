@@ -11,7 +11,8 @@ const (
 	idleClients = 5000
 	// maxIdleMemory limits the gateway memory that all idle clients use together.
 	maxIdleMemory = 150 * mib
-	// maxIdleServerConns limits the connections to one server that remain after the burst. It corresponds to the number of concurrent statements.
+	// maxIdleServerConns limits the connections to one server that remain after the burst. It
+	// corresponds to the number of concurrent statements.
 	maxIdleServerConns = 64
 	// loginConcurrency is how many clients log in at the same time.
 	loginConcurrency = 32
@@ -49,7 +50,8 @@ func manyIdleClients(w *fixture) {
 	}
 	took := time.Since(began)
 	grown := rss(w.t, g.pid) - before
-	w.t.Logf("%d idle clients, each after one statement, logged in within %.1f s: the gateway has %d MiB, %d more than before (%.1f KiB each)",
+	w.t.Logf("%d idle clients, each after one statement, logged in within %.1f s: the gateway has %d MiB, %d more "+
+		"than before (%.1f KiB each)",
 		idleClients, took.Seconds(), rss(w.t, g.pid)/mib, grown/mib, float64(grown)/1024/idleClients)
 	if grown > maxIdleMemory {
 		w.t.Errorf("%d idle clients cost %d MiB, want at most %d", idleClients, grown/mib, maxIdleMemory/mib)

@@ -25,7 +25,8 @@ func outageDuration() time.Duration {
 	return 7 * time.Second
 }
 
-// killAll kills the named processes and returns a function that restarts them. Meanwhile it reserves their ports, so that other clusters on this machine cannot take them.
+// killAll kills the named processes and returns a function that restarts them. Meanwhile it
+// reserves their ports, so that other clusters on this machine cannot take them.
 func (w *fixture) killAll(names ...string) (restart func()) {
 	w.t.Helper()
 	var locks []*ports.Lock
@@ -58,7 +59,8 @@ func killAgents(w *fixture) {
 	bench := w.startSysbench()
 	monitor := w.monitorWritable()
 	before, records := w.Running(), w.shardRecords()
-	// The primaries' agents come first so that they restart first. A primary is replaced if its agent stays down while the replicas' agents run.
+	// The primaries' agents come first so that they restart first. A primary is replaced if its
+	// agent stays down while the replicas' agents run.
 	var agents []string
 	for _, p := range w.primaries() {
 		agents = append(agents, devcluster.RoleTablet+"-"+p.Tablet)
@@ -102,7 +104,8 @@ func (w *fixture) checkShardsUnchanged(before string) {
 	}
 }
 
-// waitAgentsReady waits until control gets a full status from each agent that reports a responding server.
+// waitAgentsReady waits until control gets a full status from each agent that reports a responding
+// server.
 func (w *fixture) waitAgentsReady(agents []string) {
 	w.t.Helper()
 	for _, name := range agents {
@@ -117,7 +120,8 @@ func (w *fixture) waitAgentsReady(agents []string) {
 	}
 }
 
-// killControl kills one control node, checks that the other takes over, and then kills that one too.
+// killControl kills one control node, checks that the other takes over, and then kills that one
+// too.
 func killControl(w *fixture) {
 	records := w.shardRecords()
 	l := w.startLoad(strict)
@@ -161,7 +165,8 @@ func killEtcd(w *fixture) {
 		w.t.Errorf("connect at the end of the outage: %v", err)
 	}
 	restart()
-	// The topology must work again for both roles: a record written through the gateway is visible to control.
+	// The topology must work again for both roles: a record written through the gateway is visible
+	// to control.
 	w.WaitFor("control to write", func() error {
 		_, err := w.Try("sql", "--keyspace", keyspace, "-e", "ALTER VSCHEMA CREATE VINDEX after_outage USING xxhash")
 		if err != nil && strings.Contains(err.Error(), "exists") {
@@ -184,7 +189,8 @@ func killEtcd(w *fixture) {
 	w.checkWatchesResumed()
 }
 
-// checkWatchesResumed checks that agents and gateways watch the topology again after an etcd outage. All of them must observe a planned reparent.
+// checkWatchesResumed checks that agents and gateways watch the topology again after an etcd
+// outage. All of them must observe a planned reparent.
 func (w *fixture) checkWatchesResumed() {
 	w.t.Helper()
 	first := w.primaryOf(reparentShard)
@@ -259,7 +265,8 @@ type bench struct {
 	waited bool
 }
 
-// startSysbench runs oltp_read_write for as long as the outage lasts, on a table that is sharded by id. Any error but a deadlock ends it.
+// startSysbench runs oltp_read_write for as long as the outage lasts, on a table that is sharded by
+// id. Any error but a deadlock ends it.
 func (w *fixture) startSysbench() *bench {
 	w.t.Helper()
 	path, err := exec.LookPath("sysbench")
@@ -267,10 +274,15 @@ func (w *fixture) startSysbench() *bench {
 		w.t.Fatal("sysbench is not installed on this machine: run `make setup`")
 	}
 	host, port, _ := strings.Cut(w.Gateway, ":")
-	args := []string{"oltp_read_write", "--db-driver=mysql", "--mysql-host=" + host, "--mysql-port=" + port, "--mysql-user=root", "--mysql-db=" + keyspace,
-		"--tables=1", "--table-size=2000", "--auto_inc=off", "--threads=2", "--db-ps-mode=auto", "--events=0", "--report-interval=0",
-		fmt.Sprintf("--time=%d", int(outageDuration().Seconds()))}
-	if _, err := w.Try("sql", "--keyspace", keyspace, "-e", "ALTER VSCHEMA ON sbtest1 ADD VINDEX hash(id)"); err == nil {
+	args := []string{
+		"oltp_read_write", "--db-driver=mysql", "--mysql-host=" + host, "--mysql-port=" + port, "--mysql-user=root",
+		"--mysql-db=" + keyspace,
+		"--tables=1", "--table-size=2000", "--auto_inc=off", "--threads=2", "--db-ps-mode=auto", "--events=0",
+		"--report-interval=0",
+		fmt.Sprintf("--time=%d", int(outageDuration().Seconds())),
+	}
+	if _, err := w.Try("sql", "--keyspace", keyspace, "-e",
+		"ALTER VSCHEMA ON sbtest1 ADD VINDEX hash(id)"); err == nil {
 		if out, err := exec.Command(path, append(args, "prepare")...).CombinedOutput(); err != nil {
 			w.t.Fatalf("sysbench prepare: %v\n%s", err, out)
 		}
@@ -308,7 +320,8 @@ func (b *bench) wait() {
 // openTransactions is how many transactions are open when the gateway dies.
 const openTransactions = 20
 
-// killGateway kills the gateway under load while transactions are open in every state: idle, running a statement, and waiting for a lock.
+// killGateway kills the gateway under load while transactions are open in every state: idle,
+// running a statement, and waiting for a lock.
 func killGateway(w *fixture) {
 	l := w.startLoad(lenient)
 	db := w.DB(keyspace)
@@ -334,7 +347,8 @@ func killGateway(w *fixture) {
 	died := time.Now()
 	w.WaitFor("the end of all transactions", func() error {
 		if n := countOpenTransactions(w.t, servers); n > 0 {
-			return fmt.Errorf("%d transactions are open %.1f s after the gateway's death", n, time.Since(died).Seconds())
+			return fmt.Errorf("%d transactions are open %.1f s after the gateway's death",
+				n, time.Since(died).Seconds())
 		}
 		return nil
 	})
@@ -359,7 +373,8 @@ func killGateway(w *fixture) {
 	newDB := w.DB(keyspace)
 	for i := range openTransactions {
 		var v int64
-		if err := newDB.QueryRow("SELECT v FROM account WHERE id = ?", lockedAccount(l, i)).Scan(&v); err != nil || v != 0 {
+		if err := newDB.QueryRow("SELECT v FROM account WHERE id = ?", lockedAccount(l, i)).Scan(&v); err != nil ||
+			v != 0 {
 			w.t.Errorf("account %d holds %d (%v): an uncommitted change survived", i, v, err)
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
@@ -373,7 +388,8 @@ func killGateway(w *fixture) {
 
 func lockedAccount(l *load, i int) int64 { return l.account(500 + i) }
 
-// openTransaction updates a row in a transaction and leaves it open. One in four transactions then sleeps in a statement, and another one in four blocks a second transaction.
+// openTransaction updates a row in a transaction and leaves it open. One in four transactions then
+// sleeps in a statement, and another one in four blocks a second transaction.
 func (w *fixture) openTransaction(db *sql.DB, l *load, i int, wg *sync.WaitGroup) {
 	w.t.Helper()
 	ctx := context.Background()
@@ -389,9 +405,11 @@ func (w *fixture) openTransaction(db *sql.DB, l *load, i int, wg *sync.WaitGroup
 	}
 	switch i % 4 {
 	case 1:
-		wg.Go(func() { _, _ = tx.Exec("SELECT SLEEP(120) FROM account WHERE id = ?", lockedAccount(l, i)) }) // returns when the gateway dies
+		// Returns when the gateway dies.
+		wg.Go(func() { _, _ = tx.Exec("SELECT SLEEP(120) FROM account WHERE id = ?", lockedAccount(l, i)) })
 	case 2:
-		// Use a transaction here too: an autocommit statement could complete once the lock is released.
+		// Use a transaction here too: an autocommit statement could complete once the lock is
+		// released.
 		other, err := db.BeginTx(ctx, nil)
 		if err != nil {
 			w.t.Fatal(err)
@@ -406,8 +424,9 @@ func countOpenTransactions(t testing.TB, servers []*sql.DB) int {
 	sum := 0
 	for _, db := range servers {
 		var n int
-		err := db.QueryRow("SELECT COUNT(*) FROM information_schema.innodb_trx t JOIN information_schema.processlist p " +
-			"ON p.id = t.trx_mysql_thread_id WHERE p.user = 'pelorus_app'").Scan(&n)
+		err := db.QueryRow(
+			"SELECT COUNT(*) FROM information_schema.innodb_trx t JOIN information_schema.processlist p " +
+				"ON p.id = t.trx_mysql_thread_id WHERE p.user = 'pelorus_app'").Scan(&n)
 		if err != nil {
 			t.Fatalf("count transactions: %v", err)
 		}

@@ -16,7 +16,8 @@ import (
 const (
 	// workers is how many clients a load has; each has one connection.
 	workers = 8
-	// transferEvery is the number of rows between a worker's transfers. Most transfers span two shards.
+	// transferEvery is the number of rows between a worker's transfers. Most transfers span two
+	// shards.
 	transferEvery = 4
 	// scanEvery is the number of rows between the scatter queries that count a worker's rows.
 	scanEvery = 16
@@ -30,13 +31,15 @@ type tolerance int
 const (
 	// strict accepts no errors.
 	strict tolerance = iota
-	// allowTxnErrors accepts errors inside transactions, because a planned reparent cannot preserve open transactions.
+	// allowTxnErrors accepts errors inside transactions, because a planned reparent cannot preserve
+	// open transactions.
 	allowTxnErrors
 	// lenient accepts any error. It is for tests that kill a process on the query path.
 	lenient
 )
 
-// load is self-checking traffic. Each worker inserts, reads and updates rows, and transfers money between accounts. After a tolerated error, it reconnects and continues with the next row.
+// load is self-checking traffic. Each worker inserts, reads and updates rows, and transfers money
+// between accounts. After a tolerated error, it reconnects and continues with the next row.
 type load struct {
 	w         *fixture
 	tolerance tolerance
@@ -81,7 +84,8 @@ func (l *load) row(worker int, i int64) int64 {
 	return int64(l.number)<<40 | int64(worker)<<32 | i
 }
 
-// waitProgress waits for another 100 statements, so that a fault overlaps with traffic. It returns immediately if the load has failed.
+// waitProgress waits for another 100 statements, so that a fault overlaps with traffic. It returns
+// immediately if the load has failed.
 func (l *load) waitProgress() {
 	l.w.t.Helper()
 	goal := l.statements.Load() + 100
@@ -105,11 +109,13 @@ func (l *load) fail(worker int, what string, err error) {
 		close(l.failed)
 	}
 	if len(l.errs) < maxReportedErrors {
-		l.errs = append(l.errs, fmt.Sprintf("after %.2f s, worker %d: %s: %v", time.Since(l.began).Seconds(), worker, what, err))
+		l.errs = append(l.errs,
+			fmt.Sprintf("after %.2f s, worker %d: %s: %v", time.Since(l.began).Seconds(), worker, what, err))
 	}
 }
 
-// wrongResultError is a result that does not match the stored data. It fails the test at every tolerance.
+// wrongResultError is a result that does not match the stored data. It fails the test at every
+// tolerance.
 type wrongResultError struct{ text string }
 
 func (e *wrongResultError) Error() string { return e.text }
@@ -231,7 +237,8 @@ func (l *load) wantInt(ctx context.Context, c *sql.Conn, want int64, q string, a
 // step runs one iteration of a worker.
 func (l *load) step(ctx context.Context, c *sql.Conn, worker int, i int64) error {
 	id := l.row(worker, i)
-	if err := l.exec(ctx, c, 1, "INSERT INTO entry (id, worker, v, pad) VALUES (?, ?, ?, ?)", id, l.number*workers+worker, i, strings.Repeat("x", 80)); err != nil {
+	if err := l.exec(ctx, c, 1, "INSERT INTO entry (id, worker, v, pad) VALUES (?, ?, ?, ?)", id,
+		l.number*workers+worker, i, strings.Repeat("x", 80)); err != nil {
 		return err
 	}
 	l.rows.Add(1)
@@ -261,7 +268,8 @@ func (l *load) transfer(ctx context.Context, c *sql.Conn, worker int, i int64) e
 	}
 	for k, sign := range []int{-1, 1} {
 		err := l.timed("UPDATE account", func() error {
-			_, err := tx.ExecContext(ctx, "UPDATE account SET v = v + ? WHERE id = ?", int64(sign)*i, l.account(2*worker+k))
+			_, err := tx.ExecContext(ctx, "UPDATE account SET v = v + ? WHERE id = ?", int64(sign)*i,
+				l.account(2*worker+k))
 			return err
 		})
 		if err != nil {
@@ -276,13 +284,15 @@ func (l *load) transfer(ctx context.Context, c *sql.Conn, worker int, i int64) e
 	return nil
 }
 
-// stop ends the load and logs its statistics. It checks that every acknowledged row exists and that the total balance is unchanged.
+// stop ends the load and logs its statistics. It checks that every acknowledged row exists and that
+// the total balance is unchanged.
 func (l *load) stop() {
 	l.w.t.Helper()
 	took := time.Since(l.began)
 	l.cancel()
 	l.done.Wait()
-	l.w.t.Logf("load: %d statements in %.1f s, %d rows, %d transactions, slowest %d ms, %d reconnects, %d errors", l.statements.Load(), took.Seconds(),
+	l.w.t.Logf("load: %d statements in %.1f s, %d rows, %d transactions, slowest %d ms, %d reconnects, %d errors",
+		l.statements.Load(), took.Seconds(),
 		l.rows.Load(), l.transfers.Load(), l.slowest.Load()/1e6, l.reconnects.Load(), len(l.errs))
 	for _, e := range l.errs {
 		l.w.t.Error(e)
@@ -317,13 +327,15 @@ func (l *load) stop() {
 	l.waitBalanced(db)
 }
 
-// waitBalanced waits until the account balances sum to zero, which shows that interrupted transactions have been resolved.
+// waitBalanced waits until the account balances sum to zero, which shows that interrupted
+// transactions have been resolved.
 func (l *load) waitBalanced(db *sql.DB) {
 	l.w.t.Helper()
 	began := time.Now()
 	l.w.WaitFor("the account balances to sum to zero", func() error {
 		var sum int64
-		err := db.QueryRow("SELECT SUM(v) FROM account WHERE id BETWEEN ? AND ?", l.account(0), l.account(2*workers)).Scan(&sum)
+		err := db.QueryRow("SELECT SUM(v) FROM account WHERE id BETWEEN ? AND ?", l.account(0),
+			l.account(2*workers)).Scan(&sum)
 		if err == nil && sum != 0 {
 			err = fmt.Errorf("the sum is %d", sum)
 		}

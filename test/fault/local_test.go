@@ -20,7 +20,8 @@ func startMinimalCluster(t *testing.T) *cluster.Cluster {
 	return cluster.Start(t, cluster.Options{Args: []string{"--keyspace", "k", "--shards=-", "--replicas", "0"}})
 }
 
-// wantFailure runs a command that must fail with the given exit code and a message that contains want.
+// wantFailure runs a command that must fail with the given exit code and a message that contains
+// want.
 func wantFailure(t *testing.T, c *cluster.Cluster, code int, want string, args ...string) {
 	t.Helper()
 	_, err := c.Try(args...)
@@ -56,8 +57,10 @@ func TestLocalClusterMisuse(t *testing.T) {
 			t.Fatal(err)
 		}
 		other := servers.TempDir(t)
-		wantFailure(t, c, 3, "in use", "up", "--detach", "--dir", other, "--flavor", c.Flavor, "--gateway-port", port, "--control-port", "0")
-		wantFailure(t, c, 3, "in use", "up", "--detach", "--dir", other, "--flavor", c.Flavor, "--gateway-port", "0", "--control-port", port)
+		wantFailure(t, c, 3, "in use", "up", "--detach", "--dir", other, "--flavor", c.Flavor, "--gateway-port", port,
+			"--control-port", "0")
+		wantFailure(t, c, 3, "in use", "up", "--detach", "--dir", other, "--flavor", c.Flavor, "--gateway-port", "0",
+			"--control-port", port)
 	})
 
 	t.Run("stale pid files", func(t *testing.T) { testStalePIDs(t, c.For(t)) })
@@ -94,7 +97,9 @@ func TestLocalClusterMisuse(t *testing.T) {
 	c.Down() // idempotent
 }
 
-// testStalePIDs simulates PID reuse: the cluster must not signal an unrelated process. To mislead a naive implementation, that process carries the tag of another directory and appears in the data directories' PID files.
+// testStalePIDs simulates PID reuse: the cluster must not signal an unrelated process. To mislead a
+// naive implementation, that process carries the tag of another directory and appears in the data
+// directories' PID files.
 func testStalePIDs(t *testing.T, c *cluster.Cluster) {
 	unrelated := exec.Command("sleep", "1000")
 	unrelated.Env = append(os.Environ(), "PELORUS_LOCAL="+filepath.Join(c.Dir, "tablets")+":gateway-1")
@@ -105,7 +110,8 @@ func testStalePIDs(t *testing.T, c *cluster.Cluster) {
 	go func() { exited <- unrelated.Wait() }()
 	t.Cleanup(func() { _ = unrelated.Process.Kill() })
 
-	// The cluster state stores no PIDs. The servers' PID files do, so point them at the unrelated process.
+	// The cluster state stores no PIDs. The servers' PID files do, so point them at the unrelated
+	// process.
 	c.Down()
 	pidFiles, err := filepath.Glob(filepath.Join(c.Dir, "tablets", "*", "*"))
 	if err != nil {
@@ -113,7 +119,8 @@ func testStalePIDs(t *testing.T, c *cluster.Cluster) {
 	}
 	for _, dir := range pidFiles {
 		if st, err := os.Stat(dir); err == nil && st.IsDir() {
-			if err := os.WriteFile(filepath.Join(dir, "mysqld.pid"), fmt.Appendln(nil, unrelated.Process.Pid), 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(dir, "mysqld.pid"), fmt.Appendln(nil, unrelated.Process.Pid),
+				0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -129,10 +136,12 @@ func testStalePIDs(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
-// TestParentKilled kills a foreground `pelorus up`. The cluster must keep running, and `down` must still stop it.
+// TestParentKilled kills a foreground `pelorus up`. The cluster must keep running, and `down` must
+// still stop it.
 func TestParentKilled(t *testing.T) {
 	bin, dir := cluster.Binary(t), servers.TempDir(t)
-	up := exec.Command(bin, "up", "--dir", dir, "--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0", "--keyspace", "k", "--shards=-", "--replicas", "0")
+	up := exec.Command(bin, "up", "--dir", dir, "--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port",
+		"0", "--keyspace", "k", "--shards=-", "--replicas", "0")
 	out, err := up.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -165,7 +174,8 @@ func TestParentKilled(t *testing.T) {
 	}
 }
 
-// TestWrongInput passes invalid input to every command and expects exit code 2 or 3 with a short error message.
+// TestWrongInput passes invalid input to every command and expects exit code 2 or 3 with a short
+// error message.
 func TestWrongInput(t *testing.T) {
 	c := startMinimalCluster(t)
 	dir := []string{"--dir", c.Dir}
@@ -238,7 +248,8 @@ func TestWrongInput(t *testing.T) {
 			_, text, _ := strings.Cut(err.Error(), ": ")
 			// The first line describes one problem. More lines may follow if there are several.
 			first, rest, _ := strings.Cut(strings.TrimSpace(text), "\n")
-			if !strings.HasPrefix(first, "pelorus: ") || len(first) < 20 || len(first) > 400 || strings.Count(rest, "\n") > 5 {
+			if !strings.HasPrefix(first, "pelorus: ") || len(first) < 20 || len(first) > 400 ||
+				strings.Count(rest, "\n") > 5 {
 				t.Errorf("error message is not short and well formed: %q", text)
 			}
 		})

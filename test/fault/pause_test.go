@@ -15,7 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 )
 
-// pauseProcesses sends SIGSTOP to processes, as if their host were suspended. They resume when the returned function is called or the test ends.
+// pauseProcesses sends SIGSTOP to processes, as if their host were suspended. They resume when the
+// returned function is called or the test ends.
 func (w *fixture) pauseProcesses(names ...string) (resume func()) {
 	w.t.Helper()
 	var pids []int
@@ -49,7 +50,8 @@ func (w *fixture) pauseProcesses(names ...string) (resume func()) {
 func (w *fixture) connectAsApp(p devcluster.Process) *sql.Conn {
 	w.t.Helper()
 	cfg := mysql.NewConfig()
-	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), w.creds.App.User, w.creds.App.Password
+	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), w.creds.App.User,
+		w.creds.App.Password
 	cfg.DBName, cfg.Logger = keyspace, nopLogger{}
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {
@@ -72,7 +74,9 @@ func pauseDuration() time.Duration {
 	return 2 * leadership.LeaseTTL
 }
 
-// failoverFromPausedPrimary pauses a primary and its agent while another tablet is promoted. Clients must continue on the new primary. After resuming, the old primary must be fenced first and must not acknowledge any queued write.
+// failoverFromPausedPrimary pauses a primary and its agent while another tablet is promoted.
+// Clients must continue on the new primary. After resuming, the old primary must be fenced first
+// and must not acknowledge any queued write.
 func failoverFromPausedPrimary(w *fixture) {
 	old := w.primaryOf(pauseShard)
 	l := w.startLoad(lenient)
@@ -103,14 +107,17 @@ func failoverFromPausedPrimary(w *fixture) {
 	l.stop()
 }
 
-// waitReplicatingOrFenced waits until a former primary is read-only and either replicates or reports errant transactions. The write queued during the pause may have reached its binlog without an ACK.
+// waitReplicatingOrFenced waits until a former primary is read-only and either replicates or
+// reports errant transactions. The write queued during the pause may have reached its binlog
+// without an ACK.
 func (w *fixture) waitReplicatingOrFenced(alias, primary string) {
 	w.t.Helper()
 	server, check := w.server(w.process("mysqld-"+alias)), w.replicationCheck(alias, primary)
 	w.WaitFor(alias+" to replicate or stay fenced", func() error {
 		err := check()
 		status := w.Pelorus("tablet", "status", alias, "--json")
-		if err != nil && !strings.Contains(status, "has transactions that") && !strings.Contains(status, "has diverged") {
+		if err != nil && !strings.Contains(status, "has transactions that") && !strings.Contains(status,
+			"has diverged") {
 			return err
 		}
 		var readOnly bool
@@ -121,7 +128,9 @@ func (w *fixture) waitReplicatingOrFenced(alias, primary string) {
 	})
 }
 
-// leaseWithoutEtcd pauses etcd. Clients must not notice, because the other tablets confirm each primary's leadership. It then pauses one shard's other agents too. That primary must be fenced before its lease can expire, and must accept writes again when they resume.
+// leaseWithoutEtcd pauses etcd. Clients must not notice, because the other tablets confirm each
+// primary's leadership. It then pauses one shard's other agents too. That primary must be fenced
+// before its lease can expire, and must accept writes again when they resume.
 func leaseWithoutEtcd(w *fixture) {
 	records := w.shardRecords()
 	first, replicas := w.tabletsOf(reparentShard)
@@ -156,7 +165,8 @@ func leaseWithoutEtcd(w *fixture) {
 	}
 	w.t.Logf("%s was writable for %.2f s after the last response from another agent", first, writableFor.Seconds())
 	if writableFor > leadership.LeaseTTL {
-		w.t.Errorf("the isolated primary was writable for %v, longer than its lease of %v", writableFor, leadership.LeaseTTL)
+		w.t.Errorf("the isolated primary was writable for %v, longer than its lease of %v",
+			writableFor, leadership.LeaseTTL)
 	}
 	resumeAgents()
 	w.WaitFor("the primary to accept writes on the votes of its peers", func() error {

@@ -13,7 +13,8 @@ import (
 // responseTimeout limits each wait of a hostile client. The gateway's handshake timeout is 10 s.
 const responseTimeout = 20 * time.Second
 
-// rawClient sends arbitrary bytes. It does not use the project's protocol code, which could share a bug with the gateway.
+// rawClient sends arbitrary bytes. It does not use the project's protocol code, which could share a
+// bug with the gateway.
 type rawClient struct {
 	net.Conn
 	r *bufio.Reader
@@ -44,7 +45,8 @@ func dialRaw(addr string) (*rawClient, error) {
 	return c, nil
 }
 
-// loginRaw connects and logs in as root without a password. It sets only the capabilities CONNECT_WITH_DB, LOCAL_FILES, PROTOCOL_41, TRANSACTIONS and SECURE_CONNECTION.
+// loginRaw connects and logs in as root without a password. It sets only the capabilities
+// CONNECT_WITH_DB, LOCAL_FILES, PROTOCOL_41, TRANSACTIONS and SECURE_CONNECTION.
 func loginRaw(addr string) (*rawClient, error) {
 	c, err := dialRaw(addr)
 	if err != nil {
@@ -127,7 +129,8 @@ func (c *rawClient) readPacket() ([]byte, error) {
 	return p, nil
 }
 
-// readUntilClosed reads until the gateway closes the connection. It returns the last ERR packet, if any.
+// readUntilClosed reads until the gateway closes the connection. It returns the last ERR packet, if
+// any.
 func (c *rawClient) readUntilClosed() (*serverError, error) {
 	var last *serverError
 	for {

@@ -12,7 +12,8 @@ import (
 
 const reparentShard = keyspace + "/-80"
 
-// pauseShard differs from reparentShard because an emergency reparent may leave the old primary fenced. That shard would have too few tablets for a second failover.
+// pauseShard differs from reparentShard because an emergency reparent may leave the old primary
+// fenced. That shard would have too few tablets for a second failover.
 const pauseShard = keyspace + "/80-"
 
 // primaryOf returns the alias of a shard's primary.
@@ -40,7 +41,8 @@ func (w *fixture) tabletsOf(shard string) (primary string, replicas []string) {
 	return primary, replicas
 }
 
-// plannedUnderLoad runs a planned reparent and then reverses it, under load. Statements may wait but must not fail.
+// plannedUnderLoad runs a planned reparent and then reverses it, under load. Statements may wait
+// but must not fail.
 func plannedUnderLoad(w *fixture) {
 	first := w.primaryOf(reparentShard)
 	l := w.startLoad(allowTxnErrors)
@@ -95,7 +97,9 @@ func (w *fixture) replicationCheck(alias, primary string) func() error {
 	}
 }
 
-// waitRejoinedOrFenced waits until a former primary replicates again, or is fenced and reports errant transactions. MySQL commits unacknowledged transactions during crash recovery, and they must not be discarded silently. The result reports whether the server replicates.
+// waitRejoinedOrFenced waits until a former primary replicates again, or is fenced and reports
+// errant transactions. MySQL commits unacknowledged transactions during crash recovery, and they
+// must not be discarded silently. The result reports whether the server replicates.
 func (w *fixture) waitRejoinedOrFenced(alias, primary string) (rejoined bool) {
 	w.t.Helper()
 	server, check := w.server(w.process("mysqld-"+alias)), w.replicationCheck(alias, primary)
@@ -110,18 +114,21 @@ func (w *fixture) waitRejoinedOrFenced(alias, primary string) (rejoined bool) {
 			return err
 		}
 		var readOnly, offline bool
-		if err := server.QueryRow("SELECT @@GLOBAL.super_read_only, @@GLOBAL.offline_mode").Scan(&readOnly, &offline); err != nil {
+		if err := server.QueryRow("SELECT @@GLOBAL.super_read_only, @@GLOBAL.offline_mode").Scan(&readOnly,
+			&offline); err != nil {
 			return err
 		}
 		if !readOnly || !offline {
-			return fmt.Errorf("it has errant transactions but is not fenced: read-only %v, offline %v", readOnly, offline)
+			return fmt.Errorf("it has errant transactions but is not fenced: read-only %v, offline %v",
+				readOnly, offline)
 		}
 		return nil
 	})
 	return rejoined
 }
 
-// replacePrimary requests an emergency reparent and returns the new primary. The orchestrator may already have started one.
+// replacePrimary requests an emergency reparent and returns the new primary. The orchestrator may
+// already have started one.
 func (w *fixture) replacePrimary(shard, old string) (next string) {
 	w.t.Helper()
 	out, err := w.Try("reparent", "emergency", shard)
@@ -138,7 +145,8 @@ func (w *fixture) replacePrimary(shard, old string) (next string) {
 	return next
 }
 
-// emergencyUnderLoad kills a primary's server and agent and promotes another tablet. The old primary then returns as a replica.
+// emergencyUnderLoad kills a primary's server and agent and promotes another tablet. The old
+// primary then returns as a replica.
 func emergencyUnderLoad(w *fixture) {
 	old := w.primaryOf(reparentShard)
 	l := w.startLoad(lenient)

@@ -10,14 +10,18 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// TestShards runs the part of the fault table that needs several shards. It reparents all of them at once.
+// TestShards runs the part of the fault table that needs several shards. It reparents all of them
+// at once.
 func TestShards(t *testing.T) {
 	if !long() {
 		t.Skip("needs twelve servers; set PELORUS_TIER=long to run")
 	}
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			runFaults(t, site.Options{Flavor: flavor, Shards: []string{"-40", "40-80", "80-c0", "c0-"}, Controls: controls, Gateways: 2, SharedNetwork: true},
+			runFaults(t, site.Options{
+				Flavor: flavor, Shards: []string{"-40", "40-80", "80-c0", "c0-"}, Controls: controls, Gateways: 2,
+				SharedNetwork: true,
+			},
 				[]fault{{name: "all_planned", inject: reparentAllShards, wantNewPrimary: true, target: "0.2 s, 0.8 s"}})
 		})
 	}

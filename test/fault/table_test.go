@@ -20,9 +20,12 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 )
 
-// TestTable runs the fault table. For each flavor it starts a multi-host cluster with a continuous write workload, and injects each fault PELORUS_ROUNDS times (default 1). The results of each fault are logged as a table row; `make table` adds the header.
+// TestTable runs the fault table. For each flavor it starts a multi-host cluster with a continuous
+// write workload, and injects each fault PELORUS_ROUNDS times (default 1). The results of each
+// fault are logged as a table row; `make table` adds the header.
 //
-// A lost row, an unexpected error or a stale read fails the test, as does downtime during a fault that allows none. Expected downtime up to resumeTimeout is only reported, next to its target.
+// A lost row, an unexpected error or a stale read fails the test, as does downtime during a fault
+// that allows none. Expected downtime up to resumeTimeout is only reported, next to its target.
 func TestTable(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -31,7 +34,8 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// TestCrossCell runs part of the fault table with commits that need a semi-sync ACK from another cell. One replica shares the first primary's cell, so its ACK does not count.
+// TestCrossCell runs part of the fault table with commits that need a semi-sync ACK from another
+// cell. One replica shares the first primary's cell, so its ACK does not count.
 func TestCrossCell(t *testing.T) {
 	if !long() {
 		t.Skip("needs six more servers; set PELORUS_TIER=long to run")
@@ -44,12 +48,16 @@ func TestCrossCell(t *testing.T) {
 	}
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			runFaults(t, site.Options{Flavor: flavor, Controls: controls, Gateways: 2, Cells: []string{"zone1", "zone1", "zone2"}, Durability: "cross_cell"}, chosen)
+			runFaults(t, site.Options{
+				Flavor: flavor, Controls: controls, Gateways: 2, Cells: []string{"zone1", "zone1", "zone2"},
+				Durability: "cross_cell",
+			}, chosen)
 		})
 	}
 }
 
-// runFaults runs each fault as a subtest. The cluster is started only if -run selects at least one of them.
+// runFaults runs each fault as a subtest. The cluster is started only if -run selects at least one
+// of them.
 func runFaults(t *testing.T, o site.Options, faults []fault) {
 	t.Helper()
 	lan.SkipIfUnsupported(t)
@@ -59,11 +67,14 @@ func runFaults(t *testing.T, o site.Options, faults []fault) {
 	}
 }
 
-// selectedFaults returns the faults for this run. Those that take many minutes run only under `make table`, which sets PELORUS_ROUNDS.
+// selectedFaults returns the faults for this run. Those that take many minutes run only under `make
+// table`, which sets PELORUS_ROUNDS.
 func selectedFaults(t *testing.T) []fault {
 	t.Helper()
 	if measuring() {
-		return slices.Concat(faults, detectionFaults, []fault{{name: "heavy_load", inject: heavyLoad, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1}}, controlCrashFaults(t))
+		return slices.Concat(faults, detectionFaults, []fault{
+			{name: "heavy_load", inject: heavyLoad, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
+		}, controlCrashFaults(t))
 	}
 	if long() {
 		return slices.Concat(faults, detectionFaults)
@@ -74,7 +85,9 @@ func selectedFaults(t *testing.T) []fault {
 // measuring reports whether this is a timing run: `make table` on an otherwise idle machine.
 func measuring() bool { return os.Getenv("PELORUS_ROUNDS") != "" && long() }
 
-// maxWriteGap returns the longest gap between acknowledged writes that does not count as downtime. Two seconds is shorter than a lease expiry or a failover, and longer than any pause observed with a loaded cluster on two CPUs. Runs on a shared machine allow five times as much.
+// maxWriteGap returns the longest gap between acknowledged writes that does not count as downtime.
+// Two seconds is shorter than a lease expiry or a failover, and longer than any pause observed with
+// a loaded cluster on two CPUs. Runs on a shared machine allow five times as much.
 func maxWriteGap() time.Duration {
 	if measuring() {
 		return 2 * time.Second
@@ -123,14 +136,23 @@ func newSiteFixture(t *testing.T, o site.Options) *siteFixture {
 	began := time.Now()
 	c := site.Start(t, o)
 	t.Logf("%s: started after %.1f s", o.Flavor, time.Since(began).Seconds())
-	s := &siteFixture{t: t, Cluster: c, db: c.DB(0, site.Keyspace), marks: new(int), failpointBinary: sync.OnceValue(func() string { return cluster.FailpointBinary(t) })}
-	ddl := []string{workload.DDL, "CREATE TABLE mark (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)", "CREATE TABLE witness (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)",
-		"CREATE TABLE heavy (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, pad TEXT NOT NULL)"}
+	s := &siteFixture{
+		t: t, Cluster: c, db: c.DB(0, site.Keyspace), marks: new(int),
+		failpointBinary: sync.OnceValue(func() string { return cluster.FailpointBinary(t) }),
+	}
+	ddl := []string{
+		workload.DDL, "CREATE TABLE mark (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)",
+		"CREATE TABLE witness (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)",
+		"CREATE TABLE heavy (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, pad TEXT NOT NULL)",
+	}
 	for _, q := range ddl {
 		c.Pelorus("schema", "apply", site.Keyspace, "--sql", q)
 	}
-	for _, q := range []string{"CREATE VINDEX numeric USING numeric", "ON ledger ADD VINDEX numeric(id)", "ON mark ADD VINDEX numeric(id)", "ON witness ADD VINDEX numeric(id)",
-		"ON heavy ADD VINDEX numeric(id)"} {
+	for _, q := range []string{
+		"CREATE VINDEX numeric USING numeric", "ON ledger ADD VINDEX numeric(id)", "ON mark ADD VINDEX numeric(id)",
+		"ON witness ADD VINDEX numeric(id)",
+		"ON heavy ADD VINDEX numeric(id)",
+	} {
 		if _, err := s.db.Exec("ALTER VSCHEMA " + q); err != nil {
 			t.Fatal(err)
 		}
@@ -156,9 +178,11 @@ func (s *siteFixture) shard() string { return s.Shards()[0] }
 
 // faultStats accumulates the results of a fault's rounds.
 type faultStats struct {
-	// gaps holds each round's write downtime on the worst shard, shardGaps that on every shard, and restoreGaps that while the fault was reverted.
+	// gaps holds each round's write downtime on the worst shard, shardGaps that on every shard, and
+	// restoreGaps that while the fault was reverted.
 	gaps, shardGaps, restoreGaps []time.Duration
-	// rows counts acknowledged rows and lost those that are missing. unknown counts writes with unknown outcome, and rolledBack transactions that had to be retried.
+	// rows counts acknowledged rows and lost those that are missing. unknown counts writes with
+	// unknown outcome, and rolledBack transactions that had to be retried.
 	rows, lost, unknown, rolledBack int
 	// maxUnknown is the highest number of unknown outcomes on one connection in one round.
 	maxUnknown int
@@ -185,8 +209,10 @@ func (a *faultStats) row(flavor string, f fault, failed bool) string {
 		slices.Sort(a.shardGaps)
 		median = fmt.Sprintf("%.2f (per shard: %.2f)", a.gaps[n/2].Seconds(), a.shardGaps[len(a.shardGaps)/2].Seconds())
 	}
-	return fmt.Sprintf("| %s | %s | %d | %s | %.2f | %s | %.2f | %d | %d | %d (%d) | %d | %.0f | %.1f |", flavor, name, n, median, a.gaps[n-1].Seconds(),
-		target, slices.Max(a.restoreGaps).Seconds(), a.rows, a.lost, a.unknown, a.maxUnknown, a.rolledBack, time.Since(a.began).Seconds()/float64(n), a.load)
+	return fmt.Sprintf("| %s | %s | %d | %s | %.2f | %s | %.2f | %d | %d | %d (%d) | %d | %.0f | %.1f |",
+		flavor, name, n, median, a.gaps[n-1].Seconds(),
+		target, slices.Max(a.restoreGaps).Seconds(), a.rows, a.lost, a.unknown, a.maxUnknown, a.rolledBack,
+		time.Since(a.began).Seconds()/float64(n), a.load)
 }
 
 // runFault runs all rounds of a fault.
@@ -233,7 +259,8 @@ func (s *siteFixture) runRound(f fault, wl *workload.Workload, stats *faultStats
 		check = s.startDirectWriter(before.Primary).check
 	}
 	s.waitWrites(wl)
-	// The one-second lease and status timers started with the previous fault. Without jitter, every fault would hit the same phase of those timers.
+	// The one-second lease and status timers started with the previous fault. Without jitter, every
+	// fault would hit the same phase of those timers.
 	pause(s.t.Context(), rand.N(time.Second))
 	injectedAt := time.Now()
 	restore := f.inject(s)
@@ -247,7 +274,8 @@ func (s *siteFixture) runRound(f fault, wl *workload.Workload, stats *faultStats
 	}
 	changed := after.Primary != before.Primary
 	if changed != f.wantNewPrimary && !(f.allowSamePrimary && !changed) {
-		s.t.Errorf("primary was %s in term %d and is %s in term %d; want a new primary: %v", before.Primary, before.Term, after.Primary, after.Term, f.wantNewPrimary)
+		s.t.Errorf("primary was %s in term %d and is %s in term %d; want a new primary: %v",
+			before.Primary, before.Term, after.Primary, after.Term, f.wantNewPrimary)
 	}
 	s.waitHealthy()
 	now := s.recoveries()
@@ -264,8 +292,10 @@ func (s *siteFixture) runRound(f fault, wl *workload.Workload, stats *faultStats
 	check()
 	total := wl.StatsSince(injectedAt)
 	stats.shardGaps = slices.AppendSeq(stats.shardGaps, maps.Values(duringFault.Gaps))
-	stats.gaps, stats.restoreGaps = append(stats.gaps, duringFault.Gap), append(stats.restoreGaps, wl.StatsSince(restoredAt).Gap)
-	stats.rows, stats.unknown, stats.rolledBack = stats.rows+total.Acknowledged, stats.unknown+total.Unknown, stats.rolledBack+total.RolledBack
+	stats.gaps, stats.restoreGaps = append(stats.gaps, duringFault.Gap),
+		append(stats.restoreGaps, wl.StatsSince(restoredAt).Gap)
+	stats.rows, stats.unknown, stats.rolledBack = stats.rows+total.Acknowledged, stats.unknown+total.Unknown,
+		stats.rolledBack+total.RolledBack
 	stats.load, stats.maxUnknown = max(stats.load, loadAverage(s.t)), max(stats.maxUnknown, total.MaxUnknown)
 	stats.lost += s.checkRound(f, wl, total)
 }
@@ -315,7 +345,8 @@ func (s *siteFixture) checkRound(f fault, wl *workload.Workload, p workload.Stat
 		s.t.Errorf("%d of %d acknowledged rows are lost: %v", len(v.Lost), v.Checked, v.Lost[:min(5, len(v.Lost))])
 	}
 	if len(v.Unexpected) > 0 {
-		s.t.Errorf("%d rows exist although their writes were reported as failed: %v", len(v.Unexpected), v.Unexpected[:min(5, len(v.Unexpected))])
+		s.t.Errorf("%d rows exist although their writes were reported as failed: %v",
+			len(v.Unexpected), v.Unexpected[:min(5, len(v.Unexpected))])
 	}
 	if len(v.Torn) > 0 {
 		s.t.Errorf("%d transactions were partially committed: %v", len(v.Torn), v.Torn[:min(5, len(v.Torn))])
@@ -337,12 +368,15 @@ func (s *siteFixture) checkRound(f fault, wl *workload.Workload, p workload.Stat
 		s.t.Errorf("unexpected client error, %s", e)
 	}
 	if p.MaxUnknown > f.maxUnknown {
-		s.t.Errorf("one connection had %d unknown outcomes, want at most %d: %q", p.MaxUnknown, f.maxUnknown, p.UnknownErrors)
+		s.t.Errorf("one connection had %d unknown outcomes, want at most %d: %q",
+			p.MaxUnknown, f.maxUnknown, p.UnknownErrors)
 	}
 	return len(v.Lost)
 }
 
-// waitHealthy waits until a new marker row has reached every tablet of every shard. Each primary must be writable. Each replica must be read-only and send semi-sync ACKs exactly if the durability policy requires it.
+// waitHealthy waits until a new marker row has reached every tablet of every shard. Each primary
+// must be writable. Each replica must be read-only and send semi-sync ACKs exactly if the
+// durability policy requires it.
 func (s *siteFixture) waitHealthy() {
 	s.t.Helper()
 	*s.marks++
@@ -382,7 +416,8 @@ func waitUntil(deadline time.Time, cond func() error) error {
 	}
 }
 
-// checkServerRole returns an error if a server lacks the marker row or its state does not match its role.
+// checkServerRole returns an error if a server lacks the marker row or its state does not match its
+// role.
 func checkServerRole(db *sql.DB, flavor string, primary, acks bool, mark uint64) error {
 	var n int
 	var readOnly bool

@@ -10,15 +10,19 @@ import (
 )
 
 const (
-	// nonReaders is the number of clients that never read. They are enough to occupy the gateway's whole pool for a server. Each absorbs about 10 MB before its buffers are full.
+	// nonReaders is the number of clients that never read. They are enough to occupy the gateway's
+	// whole pool for a server. Each absorbs about 10 MB before its buffers are full.
 	nonReaders        = 60
 	nonReaderPoolSize = 50
 	probeQueries      = 8 // statements sent by the well-behaved client
-	// probeTimeout limits each probe query. It covers the time for the non-readers to fill their sockets, count as stalled (2 s), be detected (0.25 s) and be disconnected.
+	// probeTimeout limits each probe query. It covers the time for the non-readers to fill their
+	// sockets, count as stalled (2 s), be detected (0.25 s) and be disconnected.
 	probeTimeout = 9 * time.Second
 )
 
-// exhaustPool occupies all server connections with clients that request large results and never read them. Other clients must still be served. The write timeout is set too high to have any effect.
+// exhaustPool occupies all server connections with clients that request large results and never
+// read them. Other clients must still be served. The write timeout is set too high to have any
+// effect.
 func exhaustPool(w *fixture) {
 	g := w.startGateway("--write-timeout", "10m", "--pool-size", fmt.Sprint(nonReaderPoolSize))
 	db := g.DB(keyspace)

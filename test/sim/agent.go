@@ -24,9 +24,11 @@ const (
 	selfFenceTimeout    = time.Second
 	queryTimeout        = 500 * time.Millisecond
 	drainTime           = 100 * time.Millisecond
-	// reconcileTimeout is how long an agent waits for a paused server. It acts as soon as the server resumes.
+	// reconcileTimeout is how long an agent waits for a paused server. It acts as soon as the
+	// server resumes.
 	reconcileTimeout = 30 * time.Second
-	// minRevocationAge is the minimum time before an agent undoes a demotion or receiver stop of an abandoned failover.
+	// minRevocationAge is the minimum time before an agent undoes a demotion or receiver stop of an
+	// abandoned failover.
 	minRevocationAge = 8 * time.Second
 )
 
@@ -56,7 +58,8 @@ type leaseMachine interface {
 	View() lease.View
 }
 
-// agent models a tablet's agent around the real lease state machine. It performs the same server operations as package agent, in the same order.
+// agent models a tablet's agent around the real lease state machine. It performs the same server
+// operations as package agent, in the same order.
 type agent struct {
 	*engine.Actor
 	w    *world
@@ -78,7 +81,8 @@ type agent struct {
 	startedAt   time.Duration
 	nextStart   time.Duration
 	alarm       uint64
-	// revocations counts the demotions and receiver stops on this tablet. revokedAt is the time of the last one.
+	// revocations counts the demotions and receiver stops on this tablet. revokedAt is the time of
+	// the last one.
 	revocations int
 	revokedAt   time.Duration
 	peers       map[*tablet]peerReachability
@@ -149,7 +153,8 @@ func (a *agent) step(e lease.Event) {
 	}
 }
 
-// fenceNow fences the server without waiting for other operations. It does not unblock semi-sync waiters.
+// fenceNow fences the server without waiting for other operations. It does not unblock semi-sync
+// waiters.
 func (a *agent) fenceNow(p *engine.Proc) {
 	s := a.server()
 	if !s.usable() || s.fenced() && (s.mariadb || s.offline) {
@@ -293,10 +298,12 @@ func (a *agent) reconcileLoop(p *engine.Proc) {
 // noteRevocation records a demotion or receiver stop on this tablet.
 func (a *agent) noteRevocation() { a.revocations, a.revokedAt = a.revocations+1, a.w.Now() }
 
-// resumeAbandonedTerm resumes as primary, or resumes granting leases, if the failover that was ending the term is no longer in progress. It mirrors package agent.
+// resumeAbandonedTerm resumes as primary, or resumes granting leases, if the failover that was
+// ending the term is no longer in progress. It mirrors package agent.
 func (a *agent) resumeAbandonedTerm(p *engine.Proc) {
 	term := a.view.shard.GetTerm()
-	if !a.disk.receiverHeld(term) && !a.disk.isDemoted(term) && a.disk.revoked != term || a.w.Now()-a.revokedAt < minRevocationAge {
+	if !a.disk.receiverHeld(term) && !a.disk.isDemoted(term) && a.disk.revoked != term ||
+		a.w.Now()-a.revokedAt < minRevocationAge {
 		return
 	}
 	seen := a.revocations
@@ -304,7 +311,8 @@ func (a *agent) resumeAbandonedTerm(p *engine.Proc) {
 	if busy, err := t.ReparentInProgress(ctx, keyspaceName, shardName); busy || err != nil {
 		return
 	}
-	if rec, _, err := t.Shard(ctx, keyspaceName, shardName); err != nil || rec.GetTerm() != term || a.revocations != seen {
+	if rec, _, err := t.Shard(ctx, keyspaceName, shardName); err != nil || rec.GetTerm() != term ||
+		a.revocations != seen {
 		return
 	}
 	a.disk.heldPlus1, a.disk.demoted, a.disk.revoked = 0, 0, 0
@@ -391,12 +399,16 @@ func (a *agent) semiSync() bool {
 	return durability.SemiSync(a.view.keyspace, a.w.records(a.view), a.tab.alias)
 }
 
-// requireLease waits briefly for leadership to be confirmed and fences the server if it is not. If the lease has already expired, it fences before waiting.
+// requireLease waits briefly for leadership to be confirmed and fences the server if it is not. If
+// the lease has already expired, it fences before waiting.
 func (a *agent) requireLease(p *engine.Proc, term uint64) error {
-	if v := a.core.View(); v.Term == term && v.Phase == lease.Acquiring && v.LapseReason != "" && !a.w.bug(bugServesWithoutLease) {
+	if v := a.core.View(); v.Term == term && v.Phase == lease.Acquiring && v.LapseReason != "" &&
+		!a.w.bug(bugServesWithoutLease) {
 		a.fenceNow(p)
 	}
-	if a.w.bug(bugServesWithoutLease) || p.Until(queryTimeout, 10*time.Millisecond, func() bool { return a.core.Holds(a.boot(), term) }) {
+	if a.w.bug(bugServesWithoutLease) || p.Until(queryTimeout, 10*time.Millisecond, func() bool {
+		return a.core.Holds(a.boot(), term)
+	}) {
 		return nil
 	}
 	a.setFence(errNoLease.Error())
@@ -416,7 +428,9 @@ func (a *agent) promote(p *engine.Proc, term uint64, semiSync bool) error {
 		if !s.applier {
 			s.startApplier()
 		}
-		if !a.w.bug(bugPromotesUnapplied) && !p.Until(30*time.Second, 20*time.Millisecond, func() bool { return !s.usable() || s.allApplied() }) {
+		if !a.w.bug(bugPromotesUnapplied) && !p.Until(30*time.Second, 20*time.Millisecond, func() bool {
+			return !s.usable() || s.allApplied()
+		}) {
 			return errServerTimeout
 		}
 		if !s.waitResponsive(p, queryTimeout) {
@@ -504,7 +518,9 @@ func (a *agent) attach(p *engine.Proc, src *tablet) error {
 	}
 	errant := true
 	for range 10 {
-		sourcePos, err := engine.Call(p, src.server.Actor, queryTimeout, func(*engine.Proc) (gtid.Position, error) { return src.server.written(), nil })
+		sourcePos, err := engine.Call(p, src.server.Actor, queryTimeout, func(*engine.Proc) (gtid.Position, error) {
+			return src.server.written(), nil
+		})
 		if err != nil {
 			return err
 		}

@@ -14,12 +14,14 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// Bug is a deliberately injected bug that verifies that the simulator detects it. Bugs are injected in the models or in wrappers, never in the real decision code.
+// Bug is a deliberately injected bug that verifies that the simulator detects it. Bugs are injected
+// in the models or in wrappers, never in the real decision code.
 type Bug string
 
 // Injectable bugs.
 const (
-	// bugIgnoresTerm makes agents accept RPCs from old terms and grant leases for terms that they have revoked.
+	// bugIgnoresTerm makes agents accept RPCs from old terms and grant leases for terms that they
+	// have revoked.
 	bugIgnoresTerm Bug = "ignores-term"
 	// bugPromotesLeastAdvanced promotes the least advanced candidate.
 	bugPromotesLeastAdvanced Bug = "promotes-less"
@@ -33,34 +35,43 @@ const (
 	bugForgetsReceiver Bug = "forgets-receiver"
 	// bugAckWithoutData acknowledges a commit before any replica has received it.
 	bugAckWithoutData Bug = "ack-without-data"
-	// bugStopsApplierToo stops both replication threads instead of only the receiver, which makes MariaDB discard its unapplied relay log.
+	// bugStopsApplierToo stops both replication threads instead of only the receiver, which makes
+	// MariaDB discard its unapplied relay log.
 	bugStopsApplierToo Bug = "stops-applier-too"
-	// bugClockIgnoresPause stops the agent's clock during a host pause, so that the tablet remains primary afterward.
+	// bugClockIgnoresPause stops the agent's clock during a host pause, so that the tablet remains
+	// primary afterward.
 	bugClockIgnoresPause Bug = "sleeps-through"
-	// bugServesWithoutLease makes a primary writable, and keeps it so, without confirming its leadership.
+	// bugServesWithoutLease makes a primary writable, and keeps it so, without confirming its
+	// leadership.
 	bugServesWithoutLease Bug = "no-proof"
 	// bugPromotesUnapplied promotes a replica before it has applied its relay log.
 	bugPromotesUnapplied Bug = "promotes-unapplied"
-	// bugUnblocksBeforeDisconnect unblocks semi-sync waiters while their clients are still connected.
+	// bugUnblocksBeforeDisconnect unblocks semi-sync waiters while their clients are still
+	// connected.
 	bugUnblocksBeforeDisconnect Bug = "releases-before-cutting"
 	// bugWritableAtStart starts servers without a fence.
 	bugWritableAtStart Bug = "opens-at-start"
-	// bugPerRecoveryLock gives each recovery its own lock and no claim, so that two control nodes can act on the shard concurrently.
+	// bugPerRecoveryLock gives each recovery its own lock and no claim, so that two control nodes
+	// can act on the shard concurrently.
 	bugPerRecoveryLock Bug = "locks-apart"
-	// bugOmitsPromotionPosition leaves the promotion position out of the shard record, so that a later failover trusts the former primary's reported position.
+	// bugOmitsPromotionPosition leaves the promotion position out of the shard record, so that a
+	// later failover trusts the former primary's reported position.
 	bugOmitsPromotionPosition Bug = "omits-promotion-position"
 )
 
 // Bugs returns all injectable bugs.
 func Bugs() []Bug {
 	return []Bug{
-		bugIgnoresTerm, bugPromotesLeastAdvanced, bugUnknownIsFalse, bugFencesLate, bugSkipsLeaseWait, bugForgetsReceiver, bugAckWithoutData,
-		bugStopsApplierToo, bugClockIgnoresPause, bugServesWithoutLease, bugPromotesUnapplied, bugUnblocksBeforeDisconnect, bugWritableAtStart, bugPerRecoveryLock,
+		bugIgnoresTerm, bugPromotesLeastAdvanced, bugUnknownIsFalse, bugFencesLate, bugSkipsLeaseWait,
+		bugForgetsReceiver, bugAckWithoutData,
+		bugStopsApplierToo, bugClockIgnoresPause, bugServesWithoutLease, bugPromotesUnapplied,
+		bugUnblocksBeforeDisconnect, bugWritableAtStart, bugPerRecoveryLock,
 		bugOmitsPromotionPosition,
 	}
 }
 
-// pausingClock wraps the lease state machine with a clock that does not advance while the process is paused.
+// pausingClock wraps the lease state machine with a clock that does not advance while the process
+// is paused.
 type pausingClock struct {
 	*lease.Core
 	last, asleep lease.Instant
@@ -111,7 +122,8 @@ func setZeroDefaults(m protoreflect.Message) {
 		f := fields.Get(i)
 		switch {
 		case f.IsList() || f.IsMap() || f.FullName() == "google.protobuf.Timestamp":
-		case f.Message() != nil && f.Message().FullName().Parent() == (&tabletv1.FullStatus{}).ProtoReflect().Descriptor().FullName().Parent():
+		case f.Message() != nil &&
+			f.Message().FullName().Parent() == (&tabletv1.FullStatus{}).ProtoReflect().Descriptor().FullName().Parent():
 			setZeroDefaults(m.Mutable(f).Message())
 		case f.Message() == nil && !m.Has(f):
 			m.Set(f, f.Default())
@@ -136,7 +148,8 @@ func (w *world) leastAdvanced(s recovery.Shard, ev recovery.Evidence, plan recov
 	return least
 }
 
-// emptyProgress returns the position that bugForgetsReceiver assumes for a replica that could not be stopped.
+// emptyProgress returns the position that bugForgetsReceiver assumes for a replica that could not
+// be stopped.
 func emptyProgress() recovery.ReportedPosition {
 	var empty string
 	return recovery.ReportedPosition{Received: &empty, Applied: &empty}
@@ -150,7 +163,8 @@ func lastReported(st *tabletv1.FullStatus) recovery.ReportedPosition {
 	return recovery.ReportedPosition{Received: st.Replication.Received, Applied: st.Server.Executed}
 }
 
-// chooseUnfenced selects a candidate from the last reported positions, without fencing the primary first.
+// chooseUnfenced selects a candidate from the last reported positions, without fencing the primary
+// first.
 func (d *driver) chooseUnfenced() error {
 	rec, _, err := d.shard()
 	if err != nil {

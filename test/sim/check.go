@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// agentResumeGrace is the time that an agent needs to detect that it was paused. found is the time that it needs to fence a server that was paused, given that it polls once per second.
+	// agentResumeGrace is the time that an agent needs to detect that it was paused. found is the
+	// time that it needs to fence a server that was paused, given that it polls once per second.
 	agentResumeGrace, found = 150 * time.Millisecond, reconcileInterval + 2*agentResumeGrace
 	// recoveryWindow is how long after a fault a recovery for it may still start.
 	recoveryWindow = 40 * time.Second
@@ -22,7 +23,8 @@ const (
 
 // Violation describes a violated invariant.
 type Violation struct {
-	// Invariant names the invariant. Shrink treats violations of the same invariant as the same failure.
+	// Invariant names the invariant. Shrink treats violations of the same invariant as the same
+	// failure.
 	Invariant string
 	Detail    string
 }
@@ -39,7 +41,8 @@ const (
 	NeverHealthy     = "the shard does not become healthy"
 )
 
-// writeHistory records the writes that were acknowledged to clients. It is outside the simulated cluster.
+// writeHistory records the writes that were acknowledged to clients. It is outside the simulated
+// cluster.
 type writeHistory struct {
 	ids       int
 	acked     []int
@@ -76,7 +79,8 @@ func firstMissingWrite(log []*txn, writes []int) int {
 type checker struct {
 	w         *world
 	violation *Violation
-	// faultUntil holds the end time of the last fault on each tablet. The nil key covers the whole cluster.
+	// faultUntil holds the end time of the last fault on each tablet. The nil key covers the whole
+	// cluster.
 	faultUntil  map[*tablet]time.Duration
 	unfenceable map[*tablet]unfenceableState
 	opened      map[uint64]*tablet
@@ -85,7 +89,10 @@ type checker struct {
 }
 
 func newChecker(w *world) *checker {
-	return &checker{w: w, faultUntil: map[*tablet]time.Duration{}, unfenceable: map[*tablet]unfenceableState{}, opened: map[uint64]*tablet{}, recoveries: map[analysis.Recovery]int{}}
+	return &checker{
+		w: w, faultUntil: map[*tablet]time.Duration{}, unfenceable: map[*tablet]unfenceableState{},
+		opened: map[uint64]*tablet{}, recoveries: map[analysis.Recovery]int{},
+	}
 }
 
 func (j *checker) fail(invariant, format string, args ...any) {
@@ -125,13 +132,15 @@ func (j *checker) checkSinglePrimary() {
 	}
 }
 
-// unfenceableState tracks a server that neither its agent nor the control nodes can be sure to have fenced.
+// unfenceableState tracks a server that neither its agent nor the control nodes can be sure to have
+// fenced.
 type unfenceableState struct {
 	active bool
 	last   time.Duration // when active was last true
 }
 
-// trackUnfenceable records whether a server has been paused or unreachable from a control node since its agent was last able to fence it.
+// trackUnfenceable records whether a server has been paused or unreachable from a control node
+// since its agent was last able to fence it.
 func (j *checker) trackUnfenceable(t *tablet) {
 	o, a := j.unfenceable[t], t.agent
 	switch {
@@ -146,7 +155,9 @@ func (j *checker) trackUnfenceable(t *tablet) {
 	j.unfenceable[t] = o
 }
 
-// exempt reports whether a server is allowed to be unfenced alongside another primary. The exemption covers writes without semi-sync, and reads by clients in the same partition. Semi-sync writes are never exempt, because such a server must receive no ACKs.
+// exempt reports whether a server is allowed to be unfenced alongside another primary. The
+// exemption covers writes without semi-sync, and reads by clients in the same partition. Semi-sync
+// writes are never exempt, because such a server must receive no ACKs.
 func (j *checker) exempt(t *tablet) bool {
 	now, o := j.w.Now(), j.unfenceable[t]
 	justResumed := func(a *engine.Actor, within time.Duration) bool { return !a.Paused() && now-a.ResumedAt() < within }
@@ -162,7 +173,8 @@ func (j *checker) exempt(t *tablet) bool {
 	}
 }
 
-// checkNewPrimary checks that a server has all acknowledged writes when it first accepts writes in a term.
+// checkNewPrimary checks that a server has all acknowledged writes when it first accepts writes in
+// a term.
 func (j *checker) checkNewPrimary(t *tablet) {
 	term := t.server.writableTerm
 	if j.opened[term] == t {
@@ -178,7 +190,8 @@ func (j *checker) checkNewPrimary(t *tablet) {
 	}
 }
 
-// checkRead checks that a strong read sees the first acked writes, which were acknowledged before it started.
+// checkRead checks that a strong read sees the first acked writes, which were acknowledged before
+// it started.
 func (j *checker) checkRead(g *gateway, t *tablet, log []*txn, acked int) {
 	if j.w.spec.Durability == "none" || j.exempt(t) {
 		return // a client partitioned with an unfenceable server may read stale data
@@ -207,11 +220,13 @@ func (j *checker) checkRecoveryStart(n *node, d decision.Decided) {
 	switch d.Action {
 	case analysis.EmergencyReparent, analysis.PlannedReparent:
 		if !recent(j.w.tablet(d.Tablet)) {
-			j.fail(SpuriousRecovery, "%s starts %s of %s for %s, but the tablet had no fault", n.Name, d.Action, d.Tablet, d.Code)
+			j.fail(SpuriousRecovery, "%s starts %s of %s for %s, but the tablet had no fault",
+				n.Name, d.Action, d.Tablet, d.Code)
 		}
 	default:
 		if !anyFault && j.unhealthyReason(0) == "" {
-			j.fail(SpuriousRecovery, "%s starts %s for %s of %s, but there was no fault", n.Name, d.Action, d.Code, d.Tablet)
+			j.fail(SpuriousRecovery, "%s starts %s for %s of %s, but there was no fault",
+				n.Name, d.Action, d.Code, d.Tablet)
 		}
 	}
 }
@@ -234,7 +249,8 @@ func (j *checker) unhealthyReason(since time.Duration) string {
 		if j.needsOperator(t) {
 			continue
 		}
-		if !s.fenced() || s.source != p || d == nil || !s.receiver.connectedVia(p.server, d) || !s.applier || len(p.server.binlog)-len(s.binlog) > 5 {
+		if !s.fenced() || s.source != p || d == nil || !s.receiver.connectedVia(p.server, d) || !s.applier ||
+			len(p.server.binlog)-len(s.binlog) > 5 {
 			return fmt.Sprintf("%v applies %v, sent %v, %v", s, s.applier, d, t.agent)
 		}
 	}

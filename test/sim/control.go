@@ -21,7 +21,8 @@ const (
 	streamIdleTimeout = 5 * time.Second
 )
 
-// node models a control node. It runs the real decision logic on status streams, probe results and the topology, and uses the real workflow state machine.
+// node models a control node. It runs the real decision logic on status streams, probe results and
+// the topology, and uses the real workflow state machine.
 type node struct {
 	*engine.Actor
 	w *world
@@ -36,7 +37,8 @@ type node struct {
 	probing map[*tablet]bool
 	work    engine.Signal
 	busy    map[string]bool
-	// own holds the workflows that this node started. seen records when other workflows last changed. registeredUntil is how long the node's registration is guaranteed to last.
+	// own holds the workflows that this node started. seen records when other workflows last
+	// changed. registeredUntil is how long the node's registration is guaranteed to last.
 	own             map[string]bool
 	seen            map[string]observedRevision
 	registeredUntil time.Time
@@ -62,11 +64,13 @@ func newNode(w *world, name string) *node {
 func (n *node) start() {
 	*n = node{Actor: n.Actor, w: n.w}
 	n.Start()
-	n.streams, n.probes, n.probing, n.busy = map[*tablet]*stream{}, map[*tablet]probeResult{}, map[*tablet]bool{}, map[string]bool{}
+	n.streams, n.probes, n.probing, n.busy = map[*tablet]*stream{}, map[*tablet]probeResult{}, map[*tablet]bool{},
+		map[string]bool{}
 	n.own, n.seen = map[string]bool{}, map[string]observedRevision{}
 	n.w.etcd.watch(n.Actor, func(s *snapshot) {
 		n.view, n.viewAt = s, n.wall()
-		n.history = policy.ReadHistory(&topo.WorkflowsView{Finished: s.finished, Claims: s.claims, Revision: s.rev}, n.history, n.wall())
+		n.history = policy.ReadHistory(&topo.WorkflowsView{Finished: s.finished, Claims: s.claims, Revision: s.rev},
+			n.history, n.wall())
 		n.work.Fire()
 	})
 	if n.w.spec.ShardOwnership {
@@ -88,7 +92,10 @@ func (n *node) receiveStatus(t *tablet, st *tabletv1.FullStatus) {
 	if s == nil || s.obs.Unreachable != "" && n.w.Now() < s.retryAt {
 		return // the stream is waiting to reconnect
 	}
-	*s = stream{obs: evidence.Observation{Record: n.w.record(n.view, t.alias), Status: st, ReceivedAt: n.wall()}, incarnation: t.agent.Incarnation(), backoff: minReconnectDelay, lastAt: n.w.Now()}
+	*s = stream{
+		obs:         evidence.Observation{Record: n.w.record(n.view, t.alias), Status: st, ReceivedAt: n.wall()},
+		incarnation: t.agent.Incarnation(), backoff: minReconnectDelay, lastAt: n.w.Now(),
+	}
 }
 
 // monitorStream detects a broken status stream and schedules reconnects.
@@ -109,7 +116,8 @@ func (n *node) monitorStream(p *engine.Proc, t *tablet) {
 		if alive && !broken {
 			continue // the next status reopens the stream
 		}
-		s.obs.Unreachable, s.obs.Refused, s.obs.TriedAt, s.incarnation = "the stream broke", linked && !t.agent.Up(), n.wall(), 0
+		s.obs.Unreachable, s.obs.Refused, s.obs.TriedAt, s.incarnation = "the stream broke",
+			linked && !t.agent.Up(), n.wall(), 0
 		s.retryAt = n.w.Now() + s.backoff
 		s.backoff = min(2*s.backoff, maxReconnectDelay)
 	}
@@ -120,7 +128,10 @@ func (n *node) decide(p *engine.Proc) {
 	for {
 		if n.view != nil {
 			notOwnerReason, gracePeriod := n.deferToOwner()
-			in := decision.Input{Evidence: n.input(), History: n.recoveryHistory(), NotOwnerReason: notOwnerReason, TakeoverDelay: gracePeriod}
+			in := decision.Input{
+				Evidence: n.input(), History: n.recoveryHistory(), NotOwnerReason: notOwnerReason,
+				TakeoverDelay: gracePeriod,
+			}
 			state, actions := n.w.step(n.state, in, n.wall())
 			n.state, n.lastFindings = state, actions.Findings
 			for _, alias := range actions.Probe {
@@ -150,8 +161,10 @@ func (n *node) probe(t *tablet) {
 // input returns the node's current evidence.
 func (n *node) input() evidence.Input {
 	in := evidence.Input{
-		Observer: n.Name, Release: release, Keyspace: n.view.keyspace, Shard: n.view.shard, Tablets: n.view.tablets, RecordsAt: n.viewAt,
-		Lease: evidence.LeaseOf(n.view.lease, n.viewAt), Reports: map[string]evidence.Observation{}, Servers: map[string]fact.Fact[evidence.Contact]{},
+		Observer: n.Name, Release: release, Keyspace: n.view.keyspace, Shard: n.view.shard, Tablets: n.view.tablets,
+		RecordsAt: n.viewAt,
+		Lease:     evidence.LeaseOf(n.view.lease, n.viewAt), Reports: map[string]evidence.Observation{},
+		Servers: map[string]fact.Fact[evidence.Contact]{},
 	}
 	for t, s := range n.streams {
 		if s.obs.Status != nil || s.obs.Unreachable != "" {
@@ -161,7 +174,9 @@ func (n *node) input() evidence.Input {
 	for t, c := range n.probes {
 		if c.reachability != 0 {
 			at := n.wall().Add(c.at - n.w.Now())
-			in.Servers[t.alias] = fact.Known(evidence.Contact{Reachability: evidence.Reachability(c.reachability), Since: at}, at, n.Name)
+			in.Servers[t.alias] = fact.Known(evidence.Contact{
+				Reachability: evidence.Reachability(c.reachability), Since: at,
+			}, at, n.Name)
 		}
 	}
 	return in
@@ -172,7 +187,8 @@ func (n *node) recoveryHistory() recovery.History {
 	past := n.history.Past(keyspaceName, shardName, nil)
 	l := recovery.History{
 		Policy: fact.Known(recovery.Policy{}, n.viewAt, "topology"), Past: fact.Known(past, n.viewAt, "topology"),
-		Running: fact.Known(n.history.Running(keyspaceName, shardName), n.viewAt, "topology"), Copying: n.history.Copying(),
+		Running: fact.Known(n.history.Running(keyspaceName, shardName), n.viewAt, "topology"),
+		Copying: n.history.Copying(),
 	}
 	l.Running = l.Running.Fresh(n.wall(), evidence.RecordsMaxAge)
 	return l

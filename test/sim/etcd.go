@@ -22,7 +22,8 @@ const etcdTimeout = 800 * time.Millisecond
 // errEtcdUnavailable indicates an etcd timeout. The outcome of the request is unknown.
 var errEtcdUnavailable = errors.New("etcd is not responding")
 
-// etcd models a linearizable store with leases and watches as a single actor. Member failures appear as outages. Leases survive an outage, as they do after a leader election.
+// etcd models a linearizable store with leases and watches as a single actor. Member failures
+// appear as outages. Leases survive an outage, as they do after a leader election.
 type etcd struct {
 	w     *world
 	actor *engine.Actor
@@ -150,7 +151,8 @@ func (e *etcd) commit(ops []topo.Op) {
 
 // notify sends the current state to a watcher. expire resends it in case the message was lost.
 func (e *etcd) notify(wa *watcher) {
-	if !wa.actor.Up() || wa.actor.Incarnation() != wa.incarnation || e.unavailable() || !e.w.Linked(e.actor.Host, wa.actor.Host) {
+	if !wa.actor.Up() || wa.actor.Incarnation() != wa.incarnation || e.unavailable() ||
+		!e.w.Linked(e.actor.Host, wa.actor.Host) {
 		return
 	}
 	s := e.snapshot()
@@ -164,7 +166,9 @@ func (e *etcd) notify(wa *watcher) {
 
 // watch sends the records to an actor now and after each change, until the actor is killed.
 func (e *etcd) watch(a *engine.Actor, callback func(*snapshot)) {
-	e.watchers = slices.DeleteFunc(e.watchers, func(wa *watcher) bool { return wa.incarnation != wa.actor.Incarnation() })
+	e.watchers = slices.DeleteFunc(e.watchers, func(wa *watcher) bool {
+		return wa.incarnation != wa.actor.Incarnation()
+	})
 	wa := &watcher{actor: a, incarnation: a.Incarnation(), callback: callback}
 	e.watchers = append(e.watchers, wa)
 	e.notify(wa)
@@ -187,9 +191,13 @@ func (e *etcd) snapshot() *snapshot {
 		case strings.HasPrefix(key, "leases/"):
 			s.lease = decode[topov1.Lease](kv)
 		case strings.HasPrefix(key, "workflows/open/"):
-			s.open = append(s.open, topo.WorkflowEntry{Record: decode[workflowv1.Workflow](kv), Revision: kv.ModRevision})
+			s.open = append(s.open, topo.WorkflowEntry{
+				Record: decode[workflowv1.Workflow](kv), Revision: kv.ModRevision,
+			})
 		case strings.HasPrefix(key, "workflows/finished/"):
-			s.finished = append(s.finished, topo.Finished{Record: decode[workflowv1.Workflow](kv), Revision: kv.ModRevision})
+			s.finished = append(s.finished, topo.Finished{
+				Record: decode[workflowv1.Workflow](kv), Revision: kv.ModRevision,
+			})
 		case strings.HasPrefix(key, "workflows/claims/"):
 			s.claims[strings.TrimPrefix(key, "workflows/claims/")] = string(kv.Value)
 		case strings.HasPrefix(key, nodesPrefix):

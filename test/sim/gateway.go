@@ -11,7 +11,8 @@ const (
 	writers          = 2
 )
 
-// gateway models a gateway that sends its clients' writes and strong reads to the last known primary.
+// gateway models a gateway that sends its clients' writes and strong reads to the last known
+// primary.
 type gateway struct {
 	*engine.Actor
 	w    *world
@@ -50,7 +51,8 @@ func (g *gateway) client(p *engine.Proc, statement func(*engine.Proc, *tablet, u
 	}
 }
 
-// session returns the server side of the gateway's connection. Connections from an older term are never reused.
+// session returns the server side of the gateway's connection. Connections from an older term are
+// never reused.
 func (g *gateway) session(t *tablet, term uint64) (*session, error) {
 	c := g.conn[t]
 	if c != nil && c.incarnation == t.server.Incarnation() && !c.session.killed && c.term == term {

@@ -12,9 +12,11 @@ import (
 )
 
 const (
-	// warmup is the initial period without faults. Faults start within the following faultWindow and last up to maxFaultDuration.
+	// warmup is the initial period without faults. Faults start within the following faultWindow
+	// and last up to maxFaultDuration.
 	warmup, faultWindow, maxFaultDuration = 2 * time.Second, 8 * time.Second, 12 * time.Second
-	// longOutage is an occasional duration for an agent crash or pause. It exceeds the time that the orchestrator waits for an agent.
+	// longOutage is an occasional duration for an agent crash or pause. It exceeds the time that
+	// the orchestrator waits for an agent.
 	longOutage = 40 * time.Second
 )
 
@@ -23,9 +25,12 @@ func Generate(seed uint64, bug Bug) Script {
 	r := rand.New(rand.NewPCG(seed, 1))
 	d := generator{r: r}
 	s := Script{
-		Seed: seed, Flavor: d.pick(mysql, mariadb), Durability: d.pick("semi_sync", "semi_sync", "semi_sync", "cross_cell", "none", "none"),
-		Tablets: 3, Nodes: 1 + r.IntN(2), Gateways: 1 + r.IntN(2), StepEvery: d.between(100*time.Millisecond, 400*time.Millisecond),
-		Skew: time.Duration(r.IntN(3)) * 400 * time.Millisecond, Drift: float64(r.IntN(3)) * 0.005, Network: d.pick("calm", "calm", "rough", "bad"), Bug: bug,
+		Seed: seed, Flavor: d.pick(mysql, mariadb),
+		Durability: d.pick("semi_sync", "semi_sync", "semi_sync", "cross_cell", "none", "none"),
+		Tablets:    3, Nodes: 1 + r.IntN(2), Gateways: 1 + r.IntN(2),
+		StepEvery: d.between(100*time.Millisecond, 400*time.Millisecond),
+		Skew:      time.Duration(r.IntN(3)) * 400 * time.Millisecond, Drift: float64(r.IntN(3)) * 0.005,
+		Network: d.pick("calm", "calm", "rough", "bad"), Bug: bug,
 	}
 	if r.IntN(5) == 0 {
 		s.Tablets = 2 + r.IntN(4)
@@ -76,17 +81,21 @@ func (d *generator) independentFaults() {
 	}
 }
 
-// correlatedFaults fails the primary and adds up to four faults at about the same time, as in a rack or link failure.
+// correlatedFaults fails the primary and adds up to four faults at about the same time, as in a
+// rack or link failure.
 func (d *generator) correlatedFaults() {
 	center := d.between(warmup, warmup+3*time.Second)
 	d.failPrimary(center)
 	for range d.r.IntN(5) {
-		at, duration := d.between(center-warmup/2, center+4*time.Second), d.between(500*time.Millisecond, maxFaultDuration)
+		at, duration := d.between(center-warmup/2, center+4*time.Second),
+			d.between(500*time.Millisecond, maxFaultDuration)
 		d.add("", at, duration, d.pick(correlatedFaultKinds...), d.alias(d.r.IntN(d.Tablets)))
 	}
 }
 
-// faultsDuringFailover fails the primary, usually while replicas are lagging, and adds faults during the failover. They occur at or shortly after a step boundary, the lease expiry, or the fencing or unfencing of a server.
+// faultsDuringFailover fails the primary, usually while replicas are lagging, and adds faults
+// during the failover. They occur at or shortly after a step boundary, the lease expiry, or the
+// fencing or unfencing of a server.
 func (d *generator) faultsDuringFailover() {
 	center := d.between(warmup+time.Second, warmup+2*time.Second)
 	if d.r.IntN(3) > 0 {
@@ -105,11 +114,13 @@ func (d *generator) faultsDuringFailover() {
 		if d.r.IntN(2) == 0 {
 			duration = d.between(2*time.Second, maxFaultDuration)
 		}
-		d.add(d.pick(triggers...), at, duration, d.pick(failoverFaultKinds...), d.pick("primary", "primary", "chosen", "chosen", "other"))
+		d.add(d.pick(triggers...), at, duration, d.pick(failoverFaultKinds...),
+			d.pick("primary", "primary", "chosen", "chosen", "other"))
 	}
 }
 
-// enableOwnership turns on shard ownership among the control nodes. It usually partitions the owner from all tablets, often permanently, so that the other nodes must take over.
+// enableOwnership turns on shard ownership among the control nodes. It usually partitions the owner
+// from all tablets, often permanently, so that the other nodes must take over.
 func (d *generator) enableOwnership() {
 	d.ShardOwnership = true
 	d.Nodes += d.r.IntN(2)
@@ -123,7 +134,8 @@ func (d *generator) enableOwnership() {
 	d.Faults = append(d.Faults, f)
 }
 
-// lagReplicas makes one or all replicas fall behind before the primary fails, by slowing their appliers or partitioning them from it.
+// lagReplicas makes one or all replicas fall behind before the primary fails, by slowing their
+// appliers or partitioning them from it.
 func (d *generator) lagReplicas(center time.Duration) {
 	duration := d.between(2*time.Second, maxFaultDuration)
 	behind := 1 + d.r.IntN(d.Tablets-1)
@@ -135,11 +147,15 @@ func (d *generator) lagReplicas(center time.Duration) {
 	case 1:
 		d.add("", center-2*time.Second, duration, "slow-applier", d.alias(behind))
 	default:
-		d.Faults = append(d.Faults, Fault{At: d.between(center-2*time.Second, center), For: duration, Kind: "split", Targets: []string{d.alias(0), d.alias(behind)}})
+		d.Faults = append(d.Faults, Fault{
+			At: d.between(center-2*time.Second, center), For: duration, Kind: "split",
+			Targets: []string{d.alias(0), d.alias(behind)},
+		})
 	}
 }
 
-// failPrimary adds a fault on the primary, usually not much longer than the detection time. Sometimes the primary returns fully isolated, or reachable only by gateways and replicas.
+// failPrimary adds a fault on the primary, usually not much longer than the detection time.
+// Sometimes the primary returns fully isolated, or reachable only by gateways and replicas.
 func (d *generator) failPrimary(at time.Duration) {
 	kind, duration := d.pick(primaryFaultKinds...), d.between(time.Second, maxFaultDuration/2)
 	switch {
@@ -155,26 +171,32 @@ func (d *generator) failPrimary(at time.Duration) {
 	case "pause-host", "kill-both", "kill-server", "pause-server":
 		if d.r.IntN(3) == 0 {
 			back := at + d.between(0, duration)
-			d.add("", back, d.between(duration, maxFaultDuration+duration), d.pick("isolate", "unwatched", "partition"), d.alias(0))
+			d.add("", back, d.between(duration, maxFaultDuration+duration), d.pick("isolate", "unwatched", "partition"),
+				d.alias(0))
 		}
 	}
 }
 
-// Fault kinds to choose from: at any time, for the primary, together with a primary failure, and during a failover.
+// Fault kinds to choose from: at any time, for the primary, together with a primary failure, and
+// during a failover.
 var (
 	allFaultKinds = []string{
-		"kill-server", "kill-agent", "kill-both", "pause-server", "pause-agent", "pause-host", "isolate", "unwatched", "partition", "split", "cut",
+		"kill-server", "kill-agent", "kill-both", "pause-server", "pause-agent", "pause-host", "isolate", "unwatched",
+		"partition", "split", "cut",
 		"etcd-away", "kill-node", "pause-node", "disk-full", "slow-applier", "planned",
 	}
 	primaryFaultKinds = []string{
-		"kill-server", "kill-both", "kill-both", "pause-host", "pause-server", "isolate", "isolate", "unwatched", "partition", "partition", "kill-agent", "pause-agent", "planned", "planned",
+		"kill-server", "kill-both", "kill-both", "pause-host", "pause-server", "isolate", "isolate", "unwatched",
+		"partition", "partition", "kill-agent", "pause-agent", "planned", "planned",
 	}
 	correlatedFaultKinds = []string{
-		"slow-applier", "slow-applier", "split", "split", "cut", "isolate", "unwatched", "unwatched", "partition", "kill-server", "kill-agent", "pause-host", "pause-server",
+		"slow-applier", "slow-applier", "split", "split", "cut", "isolate", "unwatched", "unwatched", "partition",
+		"kill-server", "kill-agent", "pause-host", "pause-server",
 		"pause-node", "kill-node", "etcd-away",
 	}
 	failoverFaultKinds = []string{
-		"kill-node", "pause-node", "kill-server", "kill-both", "kill-agent", "pause-host", "pause-server", "pause-agent", "isolate", "unwatched", "split", "partition",
+		"kill-node", "pause-node", "kill-server", "kill-both", "kill-agent", "pause-host", "pause-server",
+		"pause-agent", "isolate", "unwatched", "split", "partition",
 		"slow-applier", "etcd-away", "planned",
 	}
 )

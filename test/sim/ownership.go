@@ -14,7 +14,8 @@ import (
 const (
 	// nodesPrefix is the key prefix of control node registrations.
 	nodesPrefix = "nodes/"
-	// takeoverDelay is how long a workflow must be unchanged before the shard's owner picks it up. The node that started it runs it immediately.
+	// takeoverDelay is how long a workflow must be unchanged before the shard's owner picks it up.
+	// The node that started it runs it immediately.
 	takeoverDelay = time.Second
 )
 
@@ -44,7 +45,8 @@ func (n *node) register(p *engine.Proc) {
 	}
 }
 
-// deferToOwner returns why this node does not act on the shard, or "" if it does. It also returns how long the node leaves a due recovery to the owner.
+// deferToOwner returns why this node does not act on the shard, or "" if it does. It also returns
+// how long the node leaves a due recovery to the owner.
 func (n *node) deferToOwner() (string, time.Duration) {
 	const shardPath = keyspaceName + "/" + shardName
 	switch owner := orch.Owner(n.view.nodes, shardPath); {

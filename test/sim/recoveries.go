@@ -39,29 +39,56 @@ type step struct {
 // steps returns the steps of a recovery. Reparents use the same step names as the real workflows.
 func (w *world) steps(action analysis.Recovery) []step {
 	precheck := step{Step: workflow.Step{Name: "precheck", Changes: "nothing", ReadOnly: true}, do: (*driver).precheck}
-	revoke := step{Step: workflow.Step{Name: "revoke", Changes: "the old primary term is ended", Urgent: true}, do: (*driver).revoke, undo: (*driver).undoRevoke}
-	catchUp := step{Step: workflow.Step{Name: "catch up", Changes: "the new primary has all transactions", Urgent: true}, do: (*driver).catchUp, undo: noop}
-	swap := step{
-		Step: workflow.Step{Name: "swap record", Changes: "the shard's record", Urgent: true, Tries: 3, NoReturn: "the new primary term has started"},
-		do:   (*driver).swapRevoked, done: (*driver).swapped,
+	revoke := step{
+		Step: workflow.Step{Name: "revoke", Changes: "the old primary term is ended", Urgent: true},
+		do:   (*driver).revoke, undo: (*driver).undoRevoke,
 	}
-	establish := step{Step: workflow.Step{Name: "establish", Changes: "the servers' roles", Urgent: true}, do: (*driver).establish}
+	catchUp := step{
+		Step: workflow.Step{Name: "catch up", Changes: "the new primary has all transactions", Urgent: true},
+		do:   (*driver).catchUp, undo: noop,
+	}
+	swap := step{
+		Step: workflow.Step{
+			Name: "swap record", Changes: "the shard's record", Urgent: true, Tries: 3,
+			NoReturn: "the new primary term has started",
+		},
+		do: (*driver).swapRevoked, done: (*driver).swapped,
+	}
+	establish := step{
+		Step: workflow.Step{Name: "establish", Changes: "the servers' roles", Urgent: true}, do: (*driver).establish,
+	}
 	retype := step{Step: workflow.Step{Name: "retype", Changes: "the tablets' types"}, do: (*driver).updateTabletTypes}
 	switch action {
 	case analysis.EmergencyReparent:
 		if w.bug(bugFencesLate) {
-			return []step{precheck, {Step: catchUp.Step, do: (*driver).chooseUnfenced, undo: noop}, swap, establish, retype, {Step: revoke.Step, do: (*driver).fenceLate}}
+			return []step{
+				precheck, {Step: catchUp.Step, do: (*driver).chooseUnfenced, undo: noop}, swap, establish, retype,
+				{Step: revoke.Step, do: (*driver).fenceLate},
+			}
 		}
 		return []step{precheck, revoke, catchUp, swap, establish, retype}
 	case analysis.PlannedReparent:
 		plan := step{Step: precheck.Step, do: (*driver).plan}
-		keepUp := step{Step: workflow.Step{Name: "catch up", Changes: "nothing", ReadOnly: true}, do: (*driver).waitForCandidate}
-		preattach := step{Step: workflow.Step{Name: "attach replica", Changes: "a replica's source", Urgent: true}, do: (*driver).preattachReplica, undo: (*driver).undoPreattach}
-		demote := step{Step: workflow.Step{Name: "demote", Changes: "the old primary is fenced", Urgent: true}, do: (*driver).demote, undo: (*driver).undoDemote}
+		keepUp := step{
+			Step: workflow.Step{Name: "catch up", Changes: "nothing", ReadOnly: true}, do: (*driver).waitForCandidate,
+		}
+		preattach := step{
+			Step: workflow.Step{Name: "attach replica", Changes: "a replica's source", Urgent: true},
+			do:   (*driver).preattachReplica, undo: (*driver).undoPreattach,
+		}
+		demote := step{
+			Step: workflow.Step{Name: "demote", Changes: "the old primary is fenced", Urgent: true},
+			do:   (*driver).demote, undo: (*driver).undoDemote,
+		}
 		swap.do = (*driver).swapDemoted
 		return []step{plan, keepUp, preattach, demote, swap, establish, retype}
 	}
-	return []step{{Step: workflow.Step{Name: "repair", Changes: "a server's settings", Tries: 5}, do: (*driver).repair, undo: noop}}
+	return []step{
+		{
+			Step: workflow.Step{Name: "repair", Changes: "a server's settings", Tries: 5},
+			do:   (*driver).repair, undo: noop,
+		},
+	}
 }
 
 // Steps returns the simulated steps of a recovery, for comparison with the real ones.
@@ -77,7 +104,8 @@ func noop(*driver) error { return nil }
 
 func (d *driver) term() uint64 { return d.spec.GetTerm() }
 
-// shard reads the shard record. It returns a permanent error if the term has changed since the recovery started.
+// shard reads the shard record. It returns a permanent error if the term has changed since the
+// recovery started.
 func (d *driver) shard() (*topov1.Shard, int64, error) {
 	rec, rev, err := d.topo.Shard(ctx, keyspaceName, shardName)
 	if err == nil && rec.GetTerm() != d.term() {
@@ -130,7 +158,8 @@ func (d *driver) precheck() error {
 	return err
 }
 
-// catchUp waits for the candidate to apply its relay log. If an ineligible replica is further ahead, the candidate replicates the missing transactions from it.
+// catchUp waits for the candidate to apply its relay log. If an ineligible replica is further
+// ahead, the candidate replicates the missing transactions from it.
 func (d *driver) catchUp() error {
 	next := d.candidate()
 	alias, ok := d.text("catch up from")
@@ -138,7 +167,9 @@ func (d *driver) catchUp() error {
 		return d.apply(next)
 	}
 	from := d.n.w.tablet(alias)
-	has, err := engine.Call(d.p, from.agent.Actor, rpcTimeout, func(q *engine.Proc) (progress, error) { return from.agent.stopReceiverCall(q, d.term()) })
+	has, err := engine.Call(d.p, from.agent.Actor, rpcTimeout, func(q *engine.Proc) (progress, error) {
+		return from.agent.stopReceiverCall(q, d.term())
+	})
 	if err != nil {
 		return err
 	}
@@ -157,11 +188,14 @@ func (d *driver) catchUp() error {
 	if err := d.waitForPosition(next, *has.received); err != nil {
 		return err
 	}
-	_, err = engine.Call(d.p, next.agent.Actor, rpcTimeout, func(q *engine.Proc) (progress, error) { return next.agent.stopReceiverCall(q, d.term()) })
+	_, err = engine.Call(d.p, next.agent.Actor, rpcTimeout, func(q *engine.Proc) (progress, error) {
+		return next.agent.stopReceiverCall(q, d.term())
+	})
 	return err
 }
 
-// apply waits for the candidate to apply its relay log before the shard record is updated. If that times out, the candidate must at least still have the transactions.
+// apply waits for the candidate to apply its relay log before the shard record is updated. If that
+// times out, the candidate must at least still have the transactions.
 func (d *driver) apply(next *tablet) error {
 	position, known := d.text("received")
 	if !known || d.n.w.bug(bugPromotesUnapplied) {
@@ -171,16 +205,21 @@ func (d *driver) apply(next *tablet) error {
 	if err != nil {
 		return err
 	}
-	reached, err := engine.Call(d.p, next.agent.Actor, applyTimeout, func(q *engine.Proc) (bool, error) { return next.agent.waitForPositionCall(q, want, applyTimeout) })
+	reached, err := engine.Call(d.p, next.agent.Actor, applyTimeout, func(q *engine.Proc) (bool, error) {
+		return next.agent.waitForPositionCall(q, want, applyTimeout)
+	})
 	if err == nil && reached {
 		return nil
 	}
-	has, err := engine.Call(d.p, next.agent.Actor, rpcTimeout, func(q *engine.Proc) (progress, error) { return next.agent.stopReceiverCall(q, d.term()) })
+	has, err := engine.Call(d.p, next.agent.Actor, rpcTimeout, func(q *engine.Proc) (progress, error) {
+		return next.agent.stopReceiverCall(q, d.term())
+	})
 	if err != nil {
 		return err
 	}
 	t := recovery.Tablet{Record: d.n.w.record(d.n.view, next.alias)}
-	switch gtid.Compare(t.CombinedPosition(recovery.ReportedPosition{Received: has.received, Applied: &has.applied}), want) {
+	switch gtid.Compare(t.CombinedPosition(recovery.ReportedPosition{Received: has.received, Applied: &has.applied}),
+		want) {
 	case gtid.Equal, gtid.Ahead:
 		return nil
 	}
@@ -235,14 +274,17 @@ func (d *driver) waitForPosition(t *tablet, position string) error {
 	if err != nil {
 		return err
 	}
-	reached, err := engine.Call(d.p, t.agent.Actor, rpcTimeout, func(q *engine.Proc) (bool, error) { return t.agent.waitForPositionCall(q, at, rpcTimeout) })
+	reached, err := engine.Call(d.p, t.agent.Actor, rpcTimeout, func(q *engine.Proc) (bool, error) {
+		return t.agent.waitForPositionCall(q, at, rpcTimeout)
+	})
 	if err == nil && !reached {
 		err = fmt.Errorf("%s did not reach position %s", t.alias, position)
 	}
 	return err
 }
 
-// swapRevoked updates the shard record in a failover. On a retry it first repeats the revocation and candidate selection, because another node may have intervened.
+// swapRevoked updates the shard record in a failover. On a retry it first repeats the revocation
+// and candidate selection, because another node may have intervened.
 func (d *driver) swapRevoked() error {
 	if d.attempt > 1 {
 		before := d.candidate()
@@ -299,7 +341,8 @@ func (d *driver) swapped() fact.Truth {
 	return fact.Of(rec.GetTerm() > d.term()+1)
 }
 
-// establish applies the new shard record to the servers. It returns when the primary is writable or on timeout. Agents that miss the RPC reconcile with the record by themselves.
+// establish applies the new shard record to the servers. It returns when the primary is writable or
+// on timeout. Agents that miss the RPC reconcile with the record by themselves.
 func (d *driver) establish() error {
 	next, term := d.candidate(), d.term()+1
 	rec, _, err := d.topo.Shard(ctx, keyspaceName, shardName)
@@ -307,7 +350,8 @@ func (d *driver) establish() error {
 		return err
 	}
 	records := d.n.w.records(d.n.view)
-	semi, ackers := durability.SemiSync(d.n.view.keyspace, records, next.alias), durability.Ackers(d.n.view.keyspace, records, next.alias)
+	semi, ackers := durability.SemiSync(d.n.view.keyspace, records, next.alias),
+		durability.Ackers(d.n.view.keyspace, records, next.alias)
 	var repointing []*engine.Proc
 	for _, t := range d.n.w.tabletsExcept(next) {
 		repointing = append(repointing, d.n.Spawn(func(q *engine.Proc) {
@@ -317,7 +361,9 @@ func (d *driver) establish() error {
 		}))
 	}
 	d.p.Until(promoteTimeout, 100*time.Millisecond, func() bool {
-		_, err := engine.Call(d.p, next.agent.Actor, rpcTimeout, func(r *engine.Proc) (struct{}, error) { return struct{}{}, next.agent.promoteCall(r, term, semi) })
+		_, err := engine.Call(d.p, next.agent.Actor, rpcTimeout, func(r *engine.Proc) (struct{}, error) {
+			return struct{}{}, next.agent.promoteCall(r, term, semi)
+		})
 		return errors.Is(err, errRejected) || errors.Is(err, errOldTerm) || err == nil && next.server.acceptsWrites()
 	})
 	d.p.Sleep(time.Second)
@@ -340,7 +386,10 @@ func (d *driver) updateTabletTypes() error {
 		if d.n.w.record(d.n.view, t.alias).GetType() == want {
 			continue
 		}
-		if err := d.topo.UpdateTablet(ctx, t.alias, func(rec *topov1.Tablet) error { rec.Type = &want; return nil }); err != nil {
+		if err := d.topo.UpdateTablet(ctx, t.alias, func(rec *topov1.Tablet) error {
+			rec.Type = &want
+			return nil
+		}); err != nil {
 			return err
 		}
 	}
@@ -411,7 +460,9 @@ func (d *driver) waitForCandidate() error {
 func (d *driver) demote() error {
 	alias, _ := d.text("old")
 	old := d.n.w.tablet(alias)
-	at, err := engine.Call(d.p, old.agent.Actor, rpcTimeout, func(q *engine.Proc) (gtid.Position, error) { return old.agent.demoteCall(q, d.term()) })
+	at, err := engine.Call(d.p, old.agent.Actor, rpcTimeout, func(q *engine.Proc) (gtid.Position, error) {
+		return old.agent.demoteCall(q, d.term())
+	})
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,8 @@ import (
 )
 
 const (
-	// heartbeat is the source's heartbeat period. A receiver drops an idle connection after netTimeout and retries every reconnectDelay.
+	// heartbeat is the source's heartbeat period. A receiver drops an idle connection after
+	// netTimeout and retries every reconnectDelay.
 	heartbeat      = 500 * time.Millisecond
 	netTimeout     = 2 * time.Second
 	reconnectDelay = time.Second
@@ -19,7 +20,8 @@ var errDiverged = errors.New("not in the source's binlog")
 
 // dump models the source's dump thread for one connected receiver.
 type dump struct {
-	// next is the binlog index of the next transaction to send, and got the index of the next one to arrive.
+	// next is the binlog index of the next transaction to send, and got the index of the next one
+	// to arrive.
 	next, got int
 	semi      bool
 	// live is true once the receiver has completed the connection.
@@ -154,7 +156,8 @@ func (s *server) receive(p *engine.Proc) {
 	}
 }
 
-// receivedUpTo returns the position at which a MariaDB receiver resumes, which is the end of its relay log.
+// receivedUpTo returns the position at which a MariaDB receiver resumes, which is the end of its
+// relay log.
 func (s *server) receivedUpTo() gtid.Position {
 	if n := len(s.relay); n > 0 {
 		return gtid.FromDomains(gtid.Domains{}.Add(s.relay[n-1].triple()))
@@ -162,7 +165,8 @@ func (s *server) receivedUpTo() gtid.Position {
 	return s.executed()
 }
 
-// listen blocks until the connection breaks or times out. Instead of simulating each heartbeat, it checks whether one would have arrived.
+// listen blocks until the connection breaks or times out. Instead of simulating each heartbeat, it
+// checks whether one would have arrived.
 func (s *server) listen(p *engine.Proc, src *server, d *dump) {
 	incarnation := src.Incarnation()
 	for {
@@ -256,7 +260,8 @@ func (r *server) receiveBatch(s *server, d *dump, batch []*txn, upTo int) {
 	})
 }
 
-// has reports whether t is in the relay log or binlog. It searches backward, since t is usually recent.
+// has reports whether t is in the relay log or binlog. It searches backward, since t is usually
+// recent.
 func (s *server) has(t *txn) bool {
 	for _, list := range [][]*txn{s.relay, s.binlog} {
 		for i := len(list) - 1; i >= 0; i-- {

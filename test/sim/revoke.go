@@ -26,7 +26,8 @@ const (
 	leaseBlockTTL         = 30 * time.Second
 )
 
-// isAgentError reports whether err came from the agent and not from the network. The agent has then persisted the request, even though the server operation failed.
+// isAgentError reports whether err came from the agent and not from the network. The agent has then
+// persisted the request, even though the server operation failed.
 func isAgentError(err error) bool {
 	return err != nil && !errors.Is(err, engine.ErrRefused) && !errors.Is(err, engine.ErrTimeout)
 }
@@ -51,8 +52,13 @@ func (d *driver) revoke() error {
 	if err != nil {
 		return err
 	}
-	r := &revocation{driver: d, seen: d.statuses(rec), old: d.n.w.tablet(rec.GetPrimary()), ev: recovery.Evidence{Stopped: map[string]recovery.ReportedPosition{}}}
-	r.termination.UsesLeases, r.termination.Termination = true, leadership.Termination{Primary: r.old.alias, Revocations: map[string]leadership.Revocation{}}
+	r := &revocation{
+		driver: d, seen: d.statuses(rec), old: d.n.w.tablet(rec.GetPrimary()),
+		ev: recovery.Evidence{Stopped: map[string]recovery.ReportedPosition{}},
+	}
+	r.termination.UsesLeases, r.termination.Termination = true, leadership.Termination{
+		Primary: r.old.alias, Revocations: map[string]leadership.Revocation{},
+	}
 	for _, t := range d.n.w.tablets {
 		r.termination.Tablets = append(r.termination.Tablets, t.alias)
 	}
@@ -77,7 +83,9 @@ func (d *driver) revoke() error {
 		spawn(r.watchLease)
 	}
 	if err = r.awaitDecision(); err != nil {
-		unresponsive := slices.DeleteFunc(slices.Clone(r.termination.Tablets), func(alias string) bool { return alias == r.old.alias || r.ev.Responded(alias) })
+		unresponsive := slices.DeleteFunc(slices.Clone(r.termination.Tablets), func(alias string) bool {
+			return alias == r.old.alias || r.ev.Responded(alias)
+		})
 		d.facts[recovery.FactUnresponsive] = workflow.Texts(unresponsive)
 	}
 	return err
@@ -85,7 +93,9 @@ func (d *driver) revoke() error {
 
 // demoteGracefully demotes a primary that is still responding.
 func (r *revocation) demoteGracefully() {
-	at, err := engine.Call(r.p, r.old.agent.Actor, gracefulDemoteTimeout, func(q *engine.Proc) (gtid.Position, error) { return r.old.agent.demoteCall(q, r.term()) })
+	at, err := engine.Call(r.p, r.old.agent.Actor, gracefulDemoteTimeout, func(q *engine.Proc) (gtid.Position, error) {
+		return r.old.agent.demoteCall(q, r.term())
+	})
 	r.tried = true
 	if err == nil {
 		text := at.String()
@@ -98,14 +108,20 @@ func (r *revocation) stop(p *engine.Proc, t *tablet, ignoreFailure bool) {
 	if r.ev.Demoted != nil {
 		at, err := gtid.Parse(r.n.w.flavor(), *r.ev.Demoted)
 		if err == nil {
-			_, _ = engine.Call(p, t.agent.Actor, gracefulDemoteTimeout, func(q *engine.Proc) (bool, error) { return t.agent.waitForPositionCall(q, at, gracefulDemoteTimeout) }) // best effort; only the final position matters
+			// Best effort; only the final position matters.
+			_, _ = engine.Call(p, t.agent.Actor, gracefulDemoteTimeout, func(q *engine.Proc) (bool, error) {
+				return t.agent.waitForPositionCall(q, at, gracefulDemoteTimeout)
+			})
 		}
 	}
 	var got recovery.ReportedPosition
 	grantRemaining := leadership.GrantTTL
-	has, err := engine.Call(p, t.agent.Actor, stopReceiverTimeout, func(q *engine.Proc) (progress, error) { return t.agent.stopReceiverCall(q, r.term()) })
+	has, err := engine.Call(p, t.agent.Actor, stopReceiverTimeout, func(q *engine.Proc) (progress, error) {
+		return t.agent.stopReceiverCall(q, r.term())
+	})
 	if err == nil {
-		got, grantRemaining = recovery.ReportedPosition{Received: has.received, Applied: &has.applied}, has.grantRemaining
+		got, grantRemaining = recovery.ReportedPosition{Received: has.received, Applied: &has.applied},
+			has.grantRemaining
 	} else {
 		got.Err = err.Error()
 	}
@@ -151,7 +167,9 @@ func (r *revocation) revokeLease(p *engine.Proc) {
 // probeOldPrimary quickly checks whether the old primary's agent or server is reachable.
 func (r *revocation) probeOldPrimary(p *engine.Proc) {
 	agent, server := r.old.agent, r.old.server
-	linked := p.Until(primaryProbeTimeout, time.Millisecond, func() bool { return r.n.w.Linked(p.Actor.Host, agent.Host) })
+	linked := p.Until(primaryProbeTimeout, time.Millisecond, func() bool {
+		return r.n.w.Linked(p.Actor.Host, agent.Host)
+	})
 	if linked && !agent.Up() {
 		return
 	}
@@ -183,10 +201,13 @@ func (r *revocation) fence(p *engine.Proc) {
 	t := r.n.w.topology(p)
 	for i := 0; ; i++ {
 		_, lease, leaseErr := t.Lease(ctx, keyspaceName, shardName)
-		at, err := engine.Call(p, r.old.agent.Actor, fenceTimeout, func(q *engine.Proc) (gtid.Position, error) { return r.old.agent.demoteCall(q, r.term()) })
+		at, err := engine.Call(p, r.old.agent.Actor, fenceTimeout, func(q *engine.Proc) (gtid.Position, error) {
+			return r.old.agent.demoteCall(q, r.term())
+		})
 		gone := errors.Is(err, engine.ErrRefused)
 		known := leaseErr == nil || errors.Is(leaseErr, topo.ErrNotFound)
-		dead := gone && known && r.n.w.probe(p, probeResult{}, r.old.server.Actor).reachability == tabletv1.Contact_CONTACT_REFUSED
+		dead := gone && known && r.n.w.probe(p, probeResult{},
+			r.old.server.Actor).reachability == tabletv1.Contact_CONTACT_REFUSED
 		if !dead && (gone || errors.Is(err, engine.ErrTimeout)) && !r.termination.RemotelyFenced {
 			r.termination.RemotelyFenced = r.fenceRemotely(p, i)
 		}
@@ -209,13 +230,16 @@ func (r *revocation) fence(p *engine.Proc) {
 	}
 }
 
-// fenceRemotely fences the old primary's server over SQL. Successive attempts rotate through the replicas' agents and this node.
+// fenceRemotely fences the old primary's server over SQL. Successive attempts rotate through the
+// replicas' agents and this node.
 func (r *revocation) fenceRemotely(p *engine.Proc, attempt int) bool {
 	replicas := r.n.w.tabletsExcept(r.old)
 	turn := attempt % (len(replicas) + 1)
 	if turn < len(replicas) {
 		by := replicas[turn]
-		readOnly, err := engine.Call(p, by.agent.Actor, fenceTimeout, func(q *engine.Proc) (bool, error) { return by.agent.fenceServerCall(q, r.term(), r.old) })
+		readOnly, err := engine.Call(p, by.agent.Actor, fenceTimeout, func(q *engine.Proc) (bool, error) {
+			return by.agent.fenceServerCall(q, r.term(), r.old)
+		})
 		return err == nil && (readOnly || r.seen.PartialFenceIsSafe())
 	}
 	_, err := engine.Call(p, r.old.server.Actor, fenceTimeout, func(q *engine.Proc) (struct{}, error) {
@@ -232,7 +256,10 @@ func (r *revocation) awaitDecision() error {
 		plan, refused := r.n.w.emergency(r.seen, r.ev)
 		proof, at, reason := r.termination.Prove()
 		now := r.n.wall()
-		known := recovery.Progress{Refused: refused != nil, Proof: proof, At: at, OnlyLeaseRemains: r.termination.OnlyLeaseRemains(), AllReplied: len(r.ev.Stopped) == len(r.n.w.tabletsExcept(r.old)), FenceAttempted: r.tried}
+		known := recovery.Progress{
+			Refused: refused != nil, Proof: proof, At: at, OnlyLeaseRemains: r.termination.OnlyLeaseRemains(),
+			AllReplied: len(r.ev.Stopped) == len(r.n.w.tabletsExcept(r.old)), FenceAttempted: r.tried,
+		}
 		if r.n.w.bug(bugSkipsLeaseWait) {
 			known.Proof, known.At = recovery.LeaseExpired, now
 		}

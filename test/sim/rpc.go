@@ -41,7 +41,8 @@ func (a *agent) command(p *engine.Proc, term uint64, do func(s *server) error) e
 	})
 }
 
-// demoteCall demotes the primary and returns its final position. The agent persists the demotion first, so that it holds even if the server operation fails.
+// demoteCall demotes the primary and returns its final position. The agent persists the demotion
+// first, so that it holds even if the server operation fails.
 func (a *agent) demoteCall(p *engine.Proc, term uint64) (gtid.Position, error) {
 	var at gtid.Position
 	if err := a.checkTerm(term); err != nil {
@@ -58,7 +59,8 @@ func (a *agent) demoteCall(p *engine.Proc, term uint64) (gtid.Position, error) {
 			}
 		}
 		at = s.executed()
-		if text := s.receivedText(); s.source != nil && text != nil { // the promotion had not finished applying the relay log
+		if text := s.receivedText(); s.source != nil && text != nil {
+			// The promotion had not finished applying the relay log.
 			received, err := gtid.Parse(a.w.flavor(), *text)
 			if err == nil {
 				at, err = at.Union(received)
@@ -107,7 +109,8 @@ func (a *agent) promoteCall(p *engine.Proc, term uint64, semiSync bool) error {
 // setSourceCall makes the server a replica.
 func (a *agent) setSourceCall(p *engine.Proc, term uint64, src *tablet, acks bool) error {
 	return a.command(p, term, func(*server) error {
-		if v := a.view; v != nil && v.shard.GetTerm() == term && v.shard.GetPrimary() == a.tab.alias && !a.disk.isDemoted(term) {
+		if v := a.view; v != nil && v.shard.GetTerm() == term && v.shard.GetPrimary() == a.tab.alias &&
+			!a.disk.isDemoted(term) {
 			return errRejected
 		}
 		a.disk.heldPlus1 = 0
@@ -171,7 +174,8 @@ func (a *agent) waitForPositionCall(p *engine.Proc, at gtid.Position, limit time
 	return reached(), nil
 }
 
-// fenceServerCall fences another tablet's server over SQL. readOnly reports whether the server became read-only.
+// fenceServerCall fences another tablet's server over SQL. readOnly reports whether the server
+// became read-only.
 func (a *agent) fenceServerCall(p *engine.Proc, term uint64, t *tablet) (readOnly bool, err error) {
 	if err := a.checkTerm(term); err != nil {
 		return false, err
@@ -188,7 +192,8 @@ func (a *agent) fenceServerCall(p *engine.Proc, term uint64, t *tablet) (readOnl
 	return err == nil, err
 }
 
-// rejoinCall replaces the data of a server that has errant transactions with a clone of the primary.
+// rejoinCall replaces the data of a server that has errant transactions with a clone of the
+// primary.
 func (a *agent) rejoinCall(p *engine.Proc, term uint64, src *tablet) error {
 	return a.command(p, term, func(s *server) error {
 		if v := a.view; v == nil || v.shard.GetPrimary() == a.tab.alias || v.shard.GetTerm() != term {

@@ -69,7 +69,8 @@ func Run(s Script) Report {
 	return Report{Err: err, Writes: len(w.history.acked), Recoveries: w.checker.recoveries, Took: w.Now(), Log: w.lines}
 }
 
-// maxRunDuration exceeds the length of any run, since fault durations and recovery time are bounded.
+// maxRunDuration exceeds the length of any run, since fault durations and recovery time are
+// bounded.
 const maxRunDuration = time.Hour
 
 // extendFaultPeriod records that a fault lasts until end.
@@ -118,7 +119,8 @@ func (w *world) inject(f Fault) {
 	}
 }
 
-// partitionFromTablets partitions a control node from all tablets but not from etcd. The partition is permanent if the fault has no duration. It does not justify a recovery on any tablet.
+// partitionFromTablets partitions a control node from all tablets but not from etcd. The partition
+// is permanent if the fault has no duration. It does not justify a recovery on any tablet.
 func (w *world) partitionFromTablets(f Fault) {
 	for _, t := range w.tablets {
 		w.Block(f.Targets[0], t.alias)
@@ -138,7 +140,9 @@ func (w *world) nodeNames() []string {
 	return out
 }
 
-// blockLinkFor drops messages in one direction for d. This justifies replacing a primary at one end only if the other end is a replica or etcd. Being unreachable from control nodes or gateways does not.
+// blockLinkFor drops messages in one direction for d. This justifies replacing a primary at one end
+// only if the other end is a replica or etcd. Being unreachable from control nodes or gateways does
+// not.
 func (w *world) blockLinkFor(from, to string, d time.Duration) {
 	if from == to {
 		return
@@ -236,7 +240,8 @@ func (w *world) fillDisk(t *tablet, d time.Duration) {
 	})
 }
 
-// requestPlannedReparent simulates an operator's request for a planned reparent on the first control node.
+// requestPlannedReparent simulates an operator's request for a planned reparent on the first
+// control node.
 func (w *world) requestPlannedReparent(Fault) {
 	n := w.nodes[0]
 	if !n.Up() || n.view == nil {
@@ -246,7 +251,9 @@ func (w *world) requestPlannedReparent(Fault) {
 		w.checker.recordFault(t, 0)
 	}
 	n.Spawn(func(p *engine.Proc) {
-		spec, err := anypb.New(&orchv1.RecoverySpec{Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), Term: n.view.shard.Term})
+		spec, err := anypb.New(&orchv1.RecoverySpec{
+			Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), Term: n.view.shard.Term,
+		})
 		if err != nil {
 			panic(err)
 		}
@@ -256,8 +263,11 @@ func (w *world) requestPlannedReparent(Fault) {
 		}
 		w.recoveries++
 		rec, err := workflow.New(workflow.Plan{
-			ID: fmt.Sprintf("%s.asked-%d", keyspaceName, w.recoveries), Kind: string(analysis.PlannedReparent), Spec: spec, Claims: w.claims(),
-			Operation: workflow.Operation{Name: operation, Steps: steps, By: "operator", Deadline: n.wall().Add(workflowTimeout)},
+			ID: fmt.Sprintf("%s.asked-%d", keyspaceName, w.recoveries), Kind: string(analysis.PlannedReparent),
+			Spec: spec, Claims: w.claims(),
+			Operation: workflow.Operation{
+				Name: operation, Steps: steps, By: "operator", Deadline: n.wall().Add(workflowTimeout),
+			},
 		}, n.wall())
 		if err != nil {
 			panic(err)
@@ -268,7 +278,8 @@ func (w *world) requestPlannedReparent(Fault) {
 	})
 }
 
-// Shrink minimizes a failing script. It removes faults one at a time and then network noise and clock skew, as long as the same invariant is violated.
+// Shrink minimizes a failing script. It removes faults one at a time and then network noise and
+// clock skew, as long as the same invariant is violated.
 func Shrink(s Script) Script {
 	broken := invariant(Run(s).Err)
 	same := func(c Script) bool { return invariant(Run(c).Err) == broken }
@@ -282,7 +293,8 @@ func Shrink(s Script) Script {
 		}
 	}
 	for _, simpler := range []func(*Script){
-		func(c *Script) { c.Hidden = nil }, func(c *Script) { c.Network = "calm" }, func(c *Script) { c.Skew, c.Drift = 0, 0 },
+		func(c *Script) { c.Hidden = nil }, func(c *Script) { c.Network = "calm" },
+		func(c *Script) { c.Skew, c.Drift = 0, 0 },
 		func(c *Script) { c.Nodes = c.minNodes() }, func(c *Script) { c.Gateways = 1 },
 	} {
 		c := s
@@ -293,7 +305,8 @@ func Shrink(s Script) Script {
 	return s
 }
 
-// minNodes returns the minimum number of control nodes for the script. A node that is partitioned from all tablets needs a second one to take over.
+// minNodes returns the minimum number of control nodes for the script. A node that is partitioned
+// from all tablets needs a second one to take over.
 func (s Script) minNodes() int {
 	if slices.ContainsFunc(s.Faults, func(f Fault) bool { return f.Kind == "deaf" }) {
 		return min(s.Nodes, 2)

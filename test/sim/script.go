@@ -13,13 +13,15 @@ import (
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 )
 
-// Script defines a run: the cluster configuration and the faults. Runs of the same script are identical, event by event.
+// Script defines a run: the cluster configuration and the faults. Runs of the same script are
+// identical, event by event.
 type Script struct {
 	Seed                     uint64
 	Flavor                   string // mysql or mariadb
 	Durability               string // none, semi_sync or cross_cell
 	Tablets, Nodes, Gateways int
-	// ShardOwnership makes control nodes defer to the shard's owner, as in production. Otherwise all nodes act concurrently, which can also happen briefly in production.
+	// ShardOwnership makes control nodes defer to the shard's owner, as in production. Otherwise
+	// all nodes act concurrently, which can also happen briefly in production.
 	ShardOwnership bool
 	// StepEvery is the minimum interval between a control node's analysis passes.
 	StepEvery time.Duration
@@ -38,11 +40,15 @@ type Script struct {
 
 // Fault is a temporary failure injected into the cluster.
 type Fault struct {
-	// On names the trigger whose first occurrence At is relative to. If it is empty, At is relative to the start of the run. The fault is skipped if its trigger does not fire before the other faults have ended.
+	// On names the trigger whose first occurrence At is relative to. If it is empty, At is relative
+	// to the start of the run. The fault is skipped if its trigger does not fire before the other
+	// faults have ended.
 	On   string
 	At   time.Duration
 	Kind string
-	// Targets lists tablets, control nodes, gateways or etcd, by name or by role (see world.resolve). A "cut" takes the sender and the receiver, a "split" the two hosts to separate, and a "partition" the hosts on one side.
+	// Targets lists tablets, control nodes, gateways or etcd, by name or by role (see
+	// world.resolve). A "cut" takes the sender and the receiver, a "split" the two hosts to
+	// separate, and a "partition" the hosts on one side.
 	Targets []string
 	For     time.Duration
 }
@@ -62,7 +68,9 @@ func (f Fault) String() string {
 // String returns the script in the format that Parse reads.
 func (s Script) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "seed %d\nflavor %s\ndurability %s\ntablets %d\nnodes %d\ngateways %d\nstep %v\nskew %v\ndrift %v\nnetwork %s\n",
+	fmt.Fprintf(&b,
+		"seed %d\nflavor %s\ndurability %s\ntablets %d\nnodes %d\ngateways %d\nstep %v\nskew %v\ndrift "+
+			"%v\nnetwork %s\n",
 		s.Seed, s.Flavor, s.Durability, s.Tablets, s.Nodes, s.Gateways, s.StepEvery, s.Skew, s.Drift, s.Network)
 	if s.ShardOwnership {
 		fmt.Fprintln(&b, "shares true")
@@ -171,9 +179,15 @@ func parseFault(words []string) (f Fault, err error) {
 func (s Script) noise() engine.Noise {
 	switch s.Network {
 	case "rough":
-		return engine.Noise{MinDelay: time.Millisecond, MaxDelay: 20 * time.Millisecond, Loss: 0.002, Duplicate: 0.01, Slow: 0.02, SlowFor: 300 * time.Millisecond}
+		return engine.Noise{
+			MinDelay: time.Millisecond, MaxDelay: 20 * time.Millisecond, Loss: 0.002, Duplicate: 0.01, Slow: 0.02,
+			SlowFor: 300 * time.Millisecond,
+		}
 	case "bad":
-		return engine.Noise{MinDelay: time.Millisecond, MaxDelay: 60 * time.Millisecond, Loss: 0.01, Duplicate: 0.03, Slow: 0.05, SlowFor: time.Second}
+		return engine.Noise{
+			MinDelay: time.Millisecond, MaxDelay: 60 * time.Millisecond, Loss: 0.01, Duplicate: 0.03, Slow: 0.05,
+			SlowFor: time.Second,
+		}
 	}
 	return engine.Noise{MinDelay: 200 * time.Microsecond, MaxDelay: 2 * time.Millisecond}
 }

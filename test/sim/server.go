@@ -26,7 +26,8 @@ type txn struct {
 	// server and seq form the GTID. The sequence is global on MariaDB and per server on MySQL.
 	server uint32
 	seq    uint64
-	// write is the ID of the client write, and term is the primary term that this transaction starts. Each is 0 if it does not apply.
+	// write is the ID of the client write, and term is the primary term that this transaction
+	// starts. Each is 0 if it does not apply.
 	write int
 	term  uint64
 	// at is when it was written.
@@ -44,7 +45,8 @@ type commit struct {
 	reply func(error)
 }
 
-// server models the durable and volatile state of a MySQL or MariaDB server. Its behavior is based on experiments with both flavors.
+// server models the durable and volatile state of a MySQL or MariaDB server. Its behavior is based
+// on experiments with both flavors.
 type server struct {
 	*engine.Actor
 	w       *world
@@ -54,7 +56,8 @@ type server struct {
 	// Only binlog[:visible] is committed in the storage engine and visible to reads.
 	binlog  []*txn
 	visible int
-	// relay holds the transactions that are received but not yet applied. MySQL keeps them across a restart.
+	// relay holds the transactions that are received but not yet applied. MySQL keeps them across a
+	// restart.
 	relay []*txn
 	// source is the configured replication source.
 	source *tablet
@@ -122,10 +125,12 @@ func (s *server) crash() {
 	}
 }
 
-// flushInterval is how often MariaDB's storage engine flushes its commits. Until then a commit is durable only in the binlog, even if the client has received OK.
+// flushInterval is how often MariaDB's storage engine flushes its commits. Until then a commit is
+// durable only in the binlog, even if the client has received OK.
 const flushInterval = time.Second
 
-// unflushed reports whether a write that this server committed as primary would revert to the prepared state after a crash.
+// unflushed reports whether a write that this server committed as primary would revert to the
+// prepared state after a crash.
 func (s *server) unflushed(t *txn) bool {
 	return t.server == s.tab.id && t.write != 0 && s.w.Now()-t.at < flushInterval
 }
@@ -141,7 +146,8 @@ func (s *server) executed() gtid.Position {
 	return s.at(s.visible)
 }
 
-// written returns the position of the whole binlog, including commits that wait for an ACK. On MySQL this is gtid_executed plus gtid_owned.
+// written returns the position of the whole binlog, including commits that wait for an ACK. On
+// MySQL this is gtid_executed plus gtid_owned.
 func (s *server) written() gtid.Position { return s.at(len(s.binlog)) }
 
 // at returns the position after the first n transactions of the binlog.
@@ -177,7 +183,8 @@ func uuid(id uint32) string { return fmt.Sprintf("00000000-0000-0000-0000-%012x"
 // position returns the executed position as text.
 func (s *server) position() string { return s.executed().String() }
 
-// receivedText returns the received position as text, or nil if it is unknown, as on MariaDB after a restart.
+// receivedText returns the received position as text, or nil if it is unknown, as on MariaDB after
+// a restart.
 func (s *server) receivedText() *string {
 	if s.mariadb {
 		if !s.received.Known() {
@@ -229,7 +236,8 @@ func (s *server) login() (*session, error) {
 	return conn, nil
 }
 
-// write commits a client's write. It passes the result to reply, unless the session is killed or the server crashes first.
+// write commits a client's write. It passes the result to reply, unless the session is killed or
+// the server crashes first.
 func (s *server) write(conn *session, id int, reply func(error)) {
 	switch {
 	case conn.killed:
@@ -287,7 +295,8 @@ func (s *server) release(c commit, err error) {
 	c.reply(err)
 }
 
-// disconnectClients kills the application sessions. MySQL then rejects logins, and commits that wait for an ACK stay blocked. On MariaDB these commits end and their writes become visible.
+// disconnectClients kills the application sessions. MySQL then rejects logins, and commits that
+// wait for an ACK stay blocked. On MariaDB these commits end and their writes become visible.
 func (s *server) disconnectClients() {
 	for _, c := range s.sessions {
 		c.killed = true
@@ -305,7 +314,8 @@ func (s *server) disconnectClients() {
 	}
 }
 
-// unblockSemiSyncWaiters disables source-side semi-sync, which returns OK to all clients that are still waiting.
+// unblockSemiSyncWaiters disables source-side semi-sync, which returns OK to all clients that are
+// still waiting.
 func (s *server) unblockSemiSyncWaiters() {
 	s.semiSyncSource = false
 	waiting := s.waiting
@@ -319,7 +329,8 @@ func (s *server) unblockSemiSyncWaiters() {
 // canSetReadOnly reports whether setting read_only would succeed without blocking.
 func (s *server) canSetReadOnly() bool { return len(s.waiting) == 0 && len(s.stuck) == 0 }
 
-// waitResponsive simulates a query from the local agent. It returns false if the server is down or stays paused for longer than limit.
+// waitResponsive simulates a query from the local agent. It returns false if the server is down or
+// stays paused for longer than limit.
 func (s *server) waitResponsive(p *engine.Proc, limit time.Duration) bool {
 	p.Sleep(time.Millisecond)
 	incarnation := s.Incarnation()
@@ -327,7 +338,9 @@ func (s *server) waitResponsive(p *engine.Proc, limit time.Duration) bool {
 	return s.usable() && s.Incarnation() == incarnation
 }
 
-// fence disconnects clients and then makes the server read-only. If unacknowledged commits block that and release is true, it unblocks them. Otherwise it cancels the attempt on timeout and returns errBlocked.
+// fence disconnects clients and then makes the server read-only. If unacknowledged commits block
+// that and release is true, it unblocks them. Otherwise it cancels the attempt on timeout and
+// returns errBlocked.
 func (s *server) fence(p *engine.Proc, limit time.Duration, release bool) error {
 	alive := func() bool { return s.usable() }
 	if !alive() {
@@ -344,7 +357,9 @@ func (s *server) fence(p *engine.Proc, limit time.Duration, release bool) error 
 		s.unblockSemiSyncWaiters()
 	}
 	s.disconnectClients()
-	if !p.Until(min(limit, 2*time.Second), 20*time.Millisecond, func() bool { return !alive() || s.canSetReadOnly() }) && release && alive() {
+	if !p.Until(min(limit, 2*time.Second), 20*time.Millisecond, func() bool {
+		return !alive() || s.canSetReadOnly()
+	}) && release && alive() {
 		s.unblockSemiSyncWaiters()
 	}
 	if !alive() || s.Incarnation() != incarnation {
@@ -366,7 +381,8 @@ func (s *server) acceptsWrites() bool {
 	return s.Up() && !s.readOnly && !s.offline && s.blocking == 0 && !s.diskFull
 }
 
-// canCommit reports whether a write could return OK, because semi-sync is off or a replica would send an ACK.
+// canCommit reports whether a write could return OK, because semi-sync is off or a replica would
+// send an ACK.
 func (s *server) canCommit() bool {
 	if !s.semiSyncSource {
 		return true
@@ -383,7 +399,8 @@ func (s *server) String() string {
 	if !s.Up() {
 		return s.tab.alias + " dead"
 	}
-	out := s.tab.alias + " at " + s.position() + " (" + strconv.Itoa(s.visible) + "/" + strconv.Itoa(len(s.binlog)) + ")"
+	out := s.tab.alias + " at " + s.position() + " (" + strconv.Itoa(s.visible) + "/" +
+		strconv.Itoa(len(s.binlog)) + ")"
 	if !s.fenced() {
 		out += " writable"
 	}

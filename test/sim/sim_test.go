@@ -39,7 +39,8 @@ var (
 // Number of seeds in a normal test run and with PELORUS_TIER=long.
 const shortSeeds, longSeeds = 2_000, 100_000
 
-// gcPercent is the GOGC value while seeds run. The live heap is small, so the default of 100 would spend a third of the time on garbage collection.
+// gcPercent is the GOGC value while seeds run. The live heap is small, so the default of 100 would
+// spend a third of the time on garbage collection.
 const gcPercent = 800
 
 func seeds() uint64 {
@@ -55,7 +56,8 @@ func seeds() uint64 {
 // maxFailures is the number of failing seeds to shrink and print before stopping.
 const maxFailures = 3
 
-// runConcurrently runs up to n generated scripts in parallel, with an optional bug, until visit returns false. Calls to visit are serialized. It returns the number of seeds run.
+// runConcurrently runs up to n generated scripts in parallel, with an optional bug, until visit
+// returns false. Calls to visit are serialized. It returns the number of seeds run.
 func runConcurrently(bug sim.Bug, n uint64, visit func(sim.Script, sim.Report) bool) uint64 {
 	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent))
 	var next, ran atomic.Uint64
@@ -95,28 +97,34 @@ func TestSeeds(t *testing.T) {
 		}
 		return failed < maxFailures
 	})
-	t.Logf("%d seeds in %v, %d acknowledged writes, recoveries %v", ran, time.Since(began).Round(time.Second), writes, recoveries)
+	t.Logf("%d seeds in %v, %d acknowledged writes, recoveries %v",
+		ran, time.Since(began).Round(time.Second), writes, recoveries)
 	if failed > 0 || ran < shortSeeds {
 		return
 	}
 	// Check that the seeds exercise each kind of recovery.
-	for _, c := range []analysis.Recovery{analysis.EmergencyReparent, analysis.PlannedReparent, analysis.Rejoin, analysis.SetSource} {
+	for _, c := range []analysis.Recovery{
+		analysis.EmergencyReparent, analysis.PlannedReparent, analysis.Rejoin, analysis.SetSource,
+	} {
 		if recoveries[c] < 5 {
 			t.Errorf("%s started only %d times; the seeds do not exercise it enough", c, recoveries[c])
 		}
 	}
 }
 
-// found reports whether the run violated a safety invariant, as opposed to merely failing to recover.
+// found reports whether the run violated a safety invariant, as opposed to merely failing to
+// recover.
 func found(r sim.Report) bool {
 	var v *sim.Violation
 	return errors.As(r.Err, &v) && v.Invariant != sim.NeverHealthy
 }
 
-// maxSeedsPerBug is the number of seeds within which each injected bug must be detected. It is about ten times the number needed so far.
+// maxSeedsPerBug is the number of seeds within which each injected bug must be detected. It is
+// about ten times the number needed so far.
 const maxSeedsPerBug = 4_000
 
-// TestSeedsFindBugs checks that random scripts, and not only the handwritten ones, detect the injected bugs.
+// TestSeedsFindBugs checks that random scripts, and not only the handwritten ones, detect the
+// injected bugs.
 func TestSeedsFindBugs(t *testing.T) {
 	if !testenv.AtLeast(testenv.Long) {
 		t.Skip("takes minutes; set PELORUS_TIER=long to run it")
@@ -143,7 +151,8 @@ func report(t *testing.T, s sim.Script) {
 	small := sim.Shrink(s)
 	small.Verbose = true
 	r := sim.Run(small)
-	t.Errorf("seed %d: %v\nthe script, for go test ./test/sim -run TestScript -script FILE:\n%v\nthe run:\n%s", s.Seed, r.Err, small, strings.Join(r.Log, "\n"))
+	t.Errorf("seed %d: %v\nthe script, for go test ./test/sim -run TestScript -script FILE:\n%v\nthe run:\n%s",
+		s.Seed, r.Err, small, strings.Join(r.Log, "\n"))
 }
 
 // TestScript replays one run: -seed N or -script FILE.
@@ -171,7 +180,8 @@ func TestScript(t *testing.T) {
 	}
 }
 
-// TestRunIsDeterministic checks that a script produces the same run after a round trip through its text form.
+// TestRunIsDeterministic checks that a script produces the same run after a round trip through its
+// text form.
 func TestRunIsDeterministic(t *testing.T) {
 	for i := range uint64(20) {
 		s := sim.Generate(i, "")
@@ -195,7 +205,10 @@ func TestParse(t *testing.T) {
 		}
 	}
 	good := sim.Generate(1, "").String()
-	for _, bad := range []string{"", "seed", "seed x", "colour blue", "at", "at noon kill-server a-1", "at 1s", "at 1s isolate a-1 for ever", "on", "on lease-ends", "on lease-ends 1s", "step slow"} {
+	for _, bad := range []string{
+		"", "seed", "seed x", "colour blue", "at", "at noon kill-server a-1", "at 1s", "at 1s isolate a-1 for ever",
+		"on", "on lease-ends", "on lease-ends 1s", "step slow",
+	} {
 		text := good + bad
 		if bad == "" {
 			text = ""
@@ -208,7 +221,9 @@ func TestParse(t *testing.T) {
 
 // TestStepsMatchRealReparents checks that the simulator runs the same steps as package reparent.
 func TestStepsMatchRealReparents(t *testing.T) {
-	spec, err := anypb.New(&orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1)})
+	spec, err := anypb.New(&orchv1.RecoverySpec{
+		Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -231,7 +246,8 @@ func TestStepsMatchRealReparents(t *testing.T) {
 			got = append(got, describe(s))
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("%s has the steps\n%s\nand the simulator performs\n%s", k.Name(), strings.Join(want, "\n"), strings.Join(got, "\n"))
+			t.Errorf("%s has the steps\n%s\nand the simulator performs\n%s",
+				k.Name(), strings.Join(want, "\n"), strings.Join(got, "\n"))
 		}
 	}
 }
@@ -249,7 +265,8 @@ func load(t *testing.T, path string) sim.Script {
 	return s
 }
 
-// TestInjectedBugsAreDetected checks that each bug's script passes without the bug and violates a safety invariant with it.
+// TestInjectedBugsAreDetected checks that each bug's script passes without the bug and violates a
+// safety invariant with it.
 func TestInjectedBugsAreDetected(t *testing.T) {
 	for _, b := range sim.Bugs() {
 		t.Run(string(b), func(t *testing.T) {
@@ -282,7 +299,8 @@ func TestRegressions(t *testing.T) {
 	}
 }
 
-// TestFailoverWithPartitionedOwner checks that a primary that is down for minutes is replaced, even though the shard's owner cannot reach any tablet.
+// TestFailoverWithPartitionedOwner checks that a primary that is down for minutes is replaced, even
+// though the shard's owner cannot reach any tablet.
 func TestFailoverWithPartitionedOwner(t *testing.T) {
 	for _, nodes := range []int{2, 3} {
 		s := load(t, "testdata/deaf-owner.txt")
@@ -293,12 +311,15 @@ func TestFailoverWithPartitionedOwner(t *testing.T) {
 	}
 }
 
-// TestShrink checks that Shrink removes irrelevant faults and settings, and that the result still fails.
+// TestShrink checks that Shrink removes irrelevant faults and settings, and that the result still
+// fails.
 func TestShrink(t *testing.T) {
 	s := load(t, "testdata/bugs/opens-at-start.txt")
 	s.Bug = "opens-at-start"
 	s.Network, s.Nodes = "rough", 2
-	s.Faults = append(s.Faults, sim.Fault{At: 9 * time.Second, Kind: "kill-agent", Targets: []string{"a-3"}, For: time.Second})
+	s.Faults = append(s.Faults, sim.Fault{
+		At: 9 * time.Second, Kind: "kill-agent", Targets: []string{"a-3"}, For: time.Second,
+	})
 	small := sim.Shrink(s)
 	if len(small.Faults) > 1 || small.Network != "calm" || small.Nodes != 1 {
 		t.Errorf("shrunk to\n%v", small)

@@ -77,7 +77,8 @@ func (a *agent) report(p *engine.Proc) {
 	}
 }
 
-// sendStatus sends a status to the control nodes, omitting the fields that are hidden to simulate an older agent.
+// sendStatus sends a status to the control nodes, omitting the fields that are hidden to simulate
+// an older agent.
 func (a *agent) sendStatus(st *tabletv1.FullStatus) {
 	for _, path := range a.tab.hidden {
 		presence.Hide(st, path)
@@ -92,13 +93,17 @@ func (a *agent) sendStatus(st *tabletv1.FullStatus) {
 func (a *agent) status() *tabletv1.FullStatus {
 	s, wall := a.server(), a.Host.Wall(a.w.World)
 	st := &tabletv1.FullStatus{
-		Alias: &a.tab.alias, Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), AgentVersion: proto.String(release),
-		Capabilities: &tabletv1.Capabilities{Names: []string{"full_status_1", recovery.CapabilityTemporarySource}}, TakenAt: timestamppb.New(wall),
-		AgentStartedAt: timestamppb.New(wall.Add(a.startedAt - a.w.Now())), Term: proto.Uint64(a.disk.term), Fenced: a.fenced, FenceReason: &a.fenceReason,
+		Alias: &a.tab.alias, Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName),
+		AgentVersion:   proto.String(release),
+		Capabilities:   &tabletv1.Capabilities{Names: []string{"full_status_1", recovery.CapabilityTemporarySource}},
+		TakenAt:        timestamppb.New(wall),
+		AgentStartedAt: timestamppb.New(wall.Add(a.startedAt - a.w.Now())), Term: proto.Uint64(a.disk.term),
+		Fenced: a.fenced, FenceReason: &a.fenceReason,
 		PrimaryAlias: a.view.shard.Primary, TopoType: a.w.record(a.view, a.tab.alias).GetType().Enum(),
 		Server: &tabletv1.ServerStatus{
 			Running: proto.Bool(s.Up()), Responding: proto.Bool(s.usable()), Starting: proto.Bool(false),
-			DiskFreeBytes: proto.Uint64(50 * gigabyte), DiskTotalBytes: proto.Uint64(100 * gigabyte), DiskReadOnly: proto.Bool(false),
+			DiskFreeBytes: proto.Uint64(50 * gigabyte), DiskTotalBytes: proto.Uint64(100 * gigabyte),
+			DiskReadOnly:   proto.Bool(false),
 			DiskBlockedFor: durationpb.New(0), CommitBlockedFor: durationpb.New(0),
 		},
 		Host:  &tabletv1.HostStatus{BootId: proto.String("boot")},
@@ -109,13 +114,15 @@ func (a *agent) status() *tabletv1.FullStatus {
 		st.OwnType = a.ownType.Enum()
 	}
 	if s.diskFull {
-		st.Server.DiskFreeBytes = proto.Uint64(a.w.spec.Seed % 8 << 20) // usually nonzero, so that a planned reparent is tried
+		// Usually nonzero, so that a planned reparent is tried.
+		st.Server.DiskFreeBytes = proto.Uint64(a.w.spec.Seed % 8 << 20)
 	}
 	for _, t := range a.w.tablets {
 		if c, ok := a.peers[t]; ok && c.agent.reachability != 0 && c.server.reachability != 0 {
 			st.Peers.List = append(st.Peers.List, &tabletv1.Peer{
 				Alias: &t.alias, Agent: c.agent.reachability.Enum(), Server: c.server.reachability.Enum(),
-				AgentSince: durationpb.New(a.w.Now() - c.agent.since), ServerSince: durationpb.New(a.w.Now() - c.server.since),
+				AgentSince:  durationpb.New(a.w.Now() - c.agent.since),
+				ServerSince: durationpb.New(a.w.Now() - c.server.since),
 			})
 		}
 	}
@@ -131,7 +138,8 @@ func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 	st.ReignTerm = proto.Uint64(s.lastTerm())
 	st.Server.Flavor, st.Server.Version = &name, &version
 	st.Server.ServerId, st.Server.ServerUuid = &a.tab.id, proto.String(uuid(a.tab.id))
-	st.Server.ReadOnly, st.Server.SuperReadOnly, st.Server.OfflineMode = proto.Bool(s.readOnly), proto.Bool(s.readOnly), proto.Bool(s.offline)
+	st.Server.ReadOnly, st.Server.SuperReadOnly, st.Server.OfflineMode = proto.Bool(s.readOnly), proto.Bool(s.readOnly),
+		proto.Bool(s.offline)
 	st.Server.Executed, st.Server.Purged = proto.String(s.position()), proto.String("")
 	if s.mariadb {
 		st.Server.BinlogState = proto.String(s.binlogState())
@@ -139,9 +147,11 @@ func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 	st.Server.StuckCommits = proto.Uint32(uint32(len(s.waiting)))
 	active := s.semiSyncReplica && s.receiver.stream != nil && s.receiver.stream.semi
 	st.SemiSync = &tabletv1.SemiSyncStatus{
-		Available: proto.Bool(true), SourceEnabled: proto.Bool(s.semiSyncSource), ReplicaEnabled: proto.Bool(s.semiSyncReplica), ReplicaActive: &active,
-		Clients: proto.Uint32(uint32(s.clients())), WaitPoint: proto.String("AFTER_SYNC"), TimeoutMs: proto.Uint64(flavor.MinAckTimeoutMS),
-		NoTx: &s.noTx, YesTx: &s.yesTx, WaitNoReplica: proto.Bool(true),
+		Available: proto.Bool(true), SourceEnabled: proto.Bool(s.semiSyncSource),
+		ReplicaEnabled: proto.Bool(s.semiSyncReplica), ReplicaActive: &active,
+		Clients: proto.Uint32(uint32(s.clients())), WaitPoint: proto.String("AFTER_SYNC"),
+		TimeoutMs: proto.Uint64(flavor.MinAckTimeoutMS),
+		NoTx:      &s.noTx, YesTx: &s.yesTx, WaitNoReplica: proto.Bool(true),
 	}
 	st.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(s.source != nil)}
 	if s.source == nil {
@@ -153,11 +163,14 @@ func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 		applier = "Yes"
 	}
 	st.Replication = &tabletv1.ReplicationStatus{
-		Configured: proto.Bool(true), SourceHost: &s.source.alias, SourcePort: proto.Uint32(mysqlPort), SourceServerId: &s.source.id,
-		Receiver: proto.String(r.state()), Applier: &applier, LastIoErrno: &r.errno, LastIoError: &r.text,
-		LastSqlErrno: proto.Uint32(0), LastSqlError: proto.String(""), Received: s.receivedText(), Applied: proto.String(s.position()),
-		AutoPosition: proto.Bool(true), HeartbeatPeriod: durationpb.New(heartbeat), SilentFor: durationpb.New(a.w.Now() - r.lastEventAt),
-		Held: proto.Bool(a.disk.receiverHeld(a.view.shard.GetTerm())),
+		Configured: proto.Bool(true), SourceHost: &s.source.alias, SourcePort: proto.Uint32(mysqlPort),
+		SourceServerId: &s.source.id,
+		Receiver:       proto.String(r.state()), Applier: &applier, LastIoErrno: &r.errno, LastIoError: &r.text,
+		LastSqlErrno: proto.Uint32(0), LastSqlError: proto.String(""), Received: s.receivedText(),
+		Applied:      proto.String(s.position()),
+		AutoPosition: proto.Bool(true), HeartbeatPeriod: durationpb.New(heartbeat),
+		SilentFor: durationpb.New(a.w.Now() - r.lastEventAt),
+		Held:      proto.Bool(a.disk.receiverHeld(a.view.shard.GetTerm())),
 	}
 	st.Lag = &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(0)}
 }

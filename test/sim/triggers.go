@@ -14,10 +14,13 @@ const (
 	serverUnfenced = "server-opens"  // a primary becomes writable
 )
 
-// triggers lists the events that Generate chooses from. Steps that end or start a primary term are repeated to give them more weight.
+// triggers lists the events that Generate chooses from. Steps that end or start a primary term are
+// repeated to give them more weight.
 var triggers = []string{
-	stepStart("precheck"), stepStart("revoke"), stepStart("revoke"), stepEnd("revoke"), stepEnd("revoke"), stepStart("catch up"), stepEnd("catch up"), stepStart("demote"), stepStart("demote"),
-	stepEnd("demote"), stepStart("swap record"), stepEnd("swap record"), stepEnd("swap record"), stepStart("establish"), stepEnd("establish"), stepStart("repair"), stepEnd("repair"),
+	stepStart("precheck"), stepStart("revoke"), stepStart("revoke"), stepEnd("revoke"), stepEnd("revoke"),
+	stepStart("catch up"), stepEnd("catch up"), stepStart("demote"), stepStart("demote"),
+	stepEnd("demote"), stepStart("swap record"), stepEnd("swap record"), stepEnd("swap record"), stepStart("establish"),
+	stepEnd("establish"), stepStart("repair"), stepEnd("repair"),
 	leaseExpired, leaseExpired, serverFenced, serverUnfenced,
 }
 

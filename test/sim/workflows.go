@@ -48,7 +48,8 @@ func specOf(w *workflowv1.Workflow) *orchv1.RecoverySpec {
 func (n *node) begin(p *engine.Proc, b *decision.StartRequest) {
 	n.w.checker.checkRecoveryStart(n, b.Decided)
 	spec := &orchv1.RecoverySpec{
-		Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), Term: n.view.shard.Term, Cause: proto.String(string(b.Code)), Statements: b.Statements,
+		Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), Term: n.view.shard.Term,
+		Cause: proto.String(string(b.Code)), Statements: b.Statements,
 	}
 	if b.Scope == analysis.TabletScope {
 		spec.Tablet = proto.String(b.Tablet)
@@ -63,8 +64,11 @@ func (n *node) begin(p *engine.Proc, b *decision.StartRequest) {
 	}
 	n.w.recoveries++
 	rec, err := workflow.New(workflow.Plan{
-		ID: fmt.Sprintf("%s.%s-%d", keyspaceName, strings.ReplaceAll(string(b.Action), "_", "-"), n.w.recoveries), Kind: string(b.Action), Title: string(b.Code), Spec: packed,
-		Claims: n.w.claims(), Operation: workflow.Operation{Name: operation, Steps: steps, By: n.Name, Deadline: n.wall().Add(workflowTimeout)},
+		ID:   fmt.Sprintf("%s.%s-%d", keyspaceName, strings.ReplaceAll(string(b.Action), "_", "-"), n.w.recoveries),
+		Kind: string(b.Action), Title: string(b.Code), Spec: packed,
+		Claims: n.w.claims(), Operation: workflow.Operation{
+			Name: operation, Steps: steps, By: n.Name, Deadline: n.wall().Add(workflowTimeout),
+		},
 	}, n.wall())
 	if err != nil {
 		panic(err)
@@ -233,7 +237,8 @@ func (d *driver) perform(run workflow.Run) workflow.Outcome {
 	return out
 }
 
-// factsFor returns the current step's facts if they include name, and otherwise the facts in the record.
+// factsFor returns the current step's facts if they include name, and otherwise the facts in the
+// record.
 func (d *driver) factsFor(name string) workflow.Facts {
 	if _, found := d.facts[name]; found {
 		return d.facts
@@ -245,7 +250,8 @@ func (d *driver) text(name string) (string, bool) { return d.factsFor(name).Text
 
 func (d *driver) number(name string) (int64, bool) { return d.factsFor(name).Number(name) }
 
-// write applies an event and stores the resulting record, retrying until the outcome of the write is known.
+// write applies an event and stores the resulting record, retrying until the outcome of the write
+// is known.
 func (d *driver) write(ev workflow.Event) error {
 	for {
 		next, err := workflow.Apply(d.rec, ev, d.n.wall())

@@ -1,8 +1,16 @@
-// Package sim is a deterministic failover simulator. It runs models of servers, agents, control nodes, gateways and etcd through a random script of faults in simulated time, and checks invariants that are independent of the decision logic.
+// Package sim is a deterministic failover simulator. It runs models of servers, agents, control
+// nodes, gateways and etcd through a random script of faults in simulated time, and checks
+// invariants that are independent of the decision logic.
 //
-// Decisions are made by the production code: orch/decision and its dependencies, candidate selection in orch/recovery, the state machines in agent/lease and workflow, topo/leadership, and topo. Code that blocks on servers is modeled: the agent's server operations, the recovery steps and the control node's main loop. The models are based on experiments with real servers. They do not prove that the production code behaves the same way; the tests against real servers cover that.
+// Decisions are made by the production code: orch/decision and its dependencies, candidate
+// selection in orch/recovery, the state machines in agent/lease and workflow, topo/leadership, and
+// topo. Code that blocks on servers is modeled: the agent's server operations, the recovery steps
+// and the control node's main loop. The models are based on experiments with real servers. They do
+// not prove that the production code behaves the same way; the tests against real servers cover
+// that.
 //
-// A run depends only on its Script. Run executes a script, and Shrink removes the faults that a failure does not need. To replay a saved script, use:
+// A run depends only on its Script. Run executes a script, and Shrink removes the faults that a
+// failure does not need. To replay a saved script, use:
 //
 //	go test ./test/sim -run TestScript -script FILE
 package sim
@@ -49,10 +57,12 @@ type world struct {
 	checker    *checker
 	recoveries int
 	lines      []string
-	// waiting holds the faults whose triggers have not fired. faultsEnd is when all started faults will have ended.
+	// waiting holds the faults whose triggers have not fired. faultsEnd is when all started faults
+	// will have ended.
 	waiting   []Fault
 	faultsEnd time.Duration
-	// chosen is the most recently selected candidate. acting is the control node that ran the last step.
+	// chosen is the most recently selected candidate. acting is the control node that ran the last
+	// step.
 	chosen, acting string
 }
 
@@ -100,7 +110,10 @@ func newWorld(spec Script) *world {
 
 // writeInitialRecords writes the records of a shard in its first term.
 func (w *world) writeInitialRecords() {
-	policy := map[string]topov1.Durability{"none": topov1.Durability_DURABILITY_NONE, "semi_sync": topov1.Durability_DURABILITY_SEMI_SYNC, "cross_cell": topov1.Durability_DURABILITY_CROSS_CELL}[w.spec.Durability]
+	policy := map[string]topov1.Durability{
+		"none": topov1.Durability_DURABILITY_NONE, "semi_sync": topov1.Durability_DURABILITY_SEMI_SYNC,
+		"cross_cell": topov1.Durability_DURABILITY_CROSS_CELL,
+	}[w.spec.Durability]
 	put := func(key string, rec proto.Message) {
 		b, err := proto.Marshal(rec)
 		if err != nil {
@@ -110,18 +123,25 @@ func (w *world) writeInitialRecords() {
 	}
 	shard := "keyspaces/" + keyspaceName + "/shards/" + shardName
 	put("keyspaces/"+keyspaceName+"/record", &topov1.Keyspace{Name: proto.String(keyspaceName), Durability: &policy})
-	put(shard+"/record", &topov1.Shard{Keyspace: proto.String(keyspaceName), Name: proto.String(shardName), Term: proto.Uint64(1), Primary: &w.tablets[0].alias, Serving: proto.Bool(true)})
+	put(shard+"/record", &topov1.Shard{
+		Keyspace: proto.String(keyspaceName), Name: proto.String(shardName), Term: proto.Uint64(1),
+		Primary: &w.tablets[0].alias, Serving: proto.Bool(true),
+	})
 	for i, t := range w.tablets {
 		typ := topov1.TabletType_TABLET_TYPE_REPLICA
 		if i == 0 {
 			typ = topov1.TabletType_TABLET_TYPE_PRIMARY
 		}
 		rec := &topov1.Tablet{
-			Alias: &t.alias, Cell: proto.String(t.alias[:1]), Uid: &t.id, Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName), Type: &typ,
-			Host: &t.alias, MysqlPort: proto.Uint32(mysqlPort), Flavor: proto.String(w.spec.Flavor), ServerVersion: proto.String(w.version()),
+			Alias: &t.alias, Cell: proto.String(t.alias[:1]), Uid: &t.id, Keyspace: proto.String(keyspaceName),
+			Shard: proto.String(shardName), Type: &typ,
+			Host: &t.alias, MysqlPort: proto.Uint32(mysqlPort), Flavor: proto.String(w.spec.Flavor),
+			ServerVersion: proto.String(w.version()),
 		}
 		put(shard+"/tablets/"+t.alias, rec)
-		put("tablets/"+t.alias, &topov1.TabletLocator{Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName)})
+		put("tablets/"+t.alias, &topov1.TabletLocator{
+			Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName),
+		})
 	}
 }
 
@@ -143,7 +163,9 @@ func (w *world) initPrimary(first *tablet) {
 func (w *world) host(name string) *engine.Host {
 	h := w.hosts[name]
 	if h == nil {
-		h = &engine.Host{Name: name, Rate: 1 + w.spec.Drift*(2*w.Rand.Float64()-1), Offset: w.Between(-w.spec.Skew, w.spec.Skew)}
+		h = &engine.Host{
+			Name: name, Rate: 1 + w.spec.Drift*(2*w.Rand.Float64()-1), Offset: w.Between(-w.spec.Skew, w.spec.Skew),
+		}
 		w.hosts[name] = h
 	}
 	return h

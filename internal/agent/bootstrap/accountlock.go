@@ -11,7 +11,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// AccountLock locks and unlocks the application account on a server. The primary of a non-serving shard accepts only Pelorus streams, so that a gateway with stale routing cannot write to it. The lock is not written to the binlog, because a promoted replica manages its own.
+// AccountLock locks and unlocks the application account on a server. The primary of a non-serving
+// shard accepts only Pelorus streams, so that a gateway with stale routing cannot write to it. The
+// lock is not written to the binlog, because a promoted replica manages its own.
 type AccountLock struct {
 	db   *dba.DB
 	user string
@@ -24,7 +26,8 @@ type AccountLock struct {
 // NewAccountLock returns an AccountLock for the given application user.
 func NewAccountLock(db *dba.DB, user string) *AccountLock { return &AccountLock{db: db, user: user} }
 
-// Invalidate discards the cached lock state. Call it when the server or its data may have been replaced.
+// Invalidate discards the cached lock state. Call it when the server or its data may have been
+// replaced.
 func (l *AccountLock) Invalidate() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -38,7 +41,8 @@ func (l *AccountLock) Locked() (locked, known bool) {
 	return l.locked, l.known
 }
 
-// Set locks or unlocks the account and reports whether its state changed. Locking also kills the account's sessions.
+// Set locks or unlocks the account and reports whether its state changed. Locking also kills the
+// account's sessions.
 func (l *AccountLock) Set(ctx context.Context, fl *flavor.Flavor, locked bool) (changed bool, err error) {
 	current, known := l.Locked()
 	if known && current == locked {
@@ -63,7 +67,9 @@ func (l *AccountLock) Set(ctx context.Context, fl *flavor.Flavor, locked bool) (
 
 func (l *AccountLock) apply(ctx context.Context, fl *flavor.Flavor, account flavor.Account, locked bool) error {
 	return l.db.Session(ctx, func(c *dba.Conn) error {
-		err := repl.WithoutSuperReadOnly(ctx, c, fl, func() error { return c.Exec(ctx, fl.NoBinlog(), fl.LockAccount(account, locked)) })
+		err := repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
+			return c.Exec(ctx, fl.NoBinlog(), fl.LockAccount(account, locked))
+		})
 		if err != nil {
 			return fmt.Errorf("update account %s (locked=%v): %w", l.user, locked, err)
 		}

@@ -1,6 +1,9 @@
-// Package bootstrap provisions a server for Pelorus. It creates the Pelorus accounts and the sidecar database, installs the semi-sync plugin and secures the default root accounts. It also locks the application account on the primary of a non-serving shard.
+// Package bootstrap provisions a server for Pelorus. It creates the Pelorus accounts and the
+// sidecar database, installs the semi-sync plugin and secures the default root accounts. It also
+// locks the application account on the primary of a non-serving shard.
 //
-// It does not touch objects created by operators, and it never writes account statements to the binlog.
+// It does not touch objects created by operators, and it never writes account statements to the
+// binlog.
 package bootstrap
 
 import (
@@ -14,15 +17,18 @@ import (
 )
 
 const (
-	// rootsWithoutPassword selects the hosts of root accounts that require no authentication. It excludes socket-authenticated accounts, which also have no password.
-	rootsWithoutPassword = "SELECT host FROM mysql.user WHERE user = 'root' AND authentication_string = '' AND plugin NOT IN ('unix_socket', 'auth_socket')"
+	// rootsWithoutPassword selects the hosts of root accounts that require no authentication. It
+	// excludes socket-authenticated accounts, which also have no password.
+	rootsWithoutPassword = "SELECT host FROM mysql.user WHERE user = 'root' AND authentication_string = '' AND " +
+		"plugin NOT IN ('unix_socket', 'auth_socket')"
 	// errTableAccessDenied is ER_TABLEACCESS_DENIED_ERROR.
 	errTableAccessDenied = 1142
 	// errCantOpenLibrary is ER_CANT_OPEN_LIBRARY: a plugin file cannot be loaded.
 	errCantOpenLibrary = 1126
 )
 
-// Detect returns the server's flavor. fresh is true if the initial setup is unfinished, meaning that root has no password. In that case fl may be nil.
+// Detect returns the server's flavor. fresh is true if the initial setup is unfinished, meaning
+// that root has no password. In that case fl may be nil.
 func (p *Provisioner) Detect(ctx context.Context) (fl *flavor.Flavor, fresh bool, err error) {
 	fl, err = detect(ctx, p.db)
 	switch {
@@ -34,7 +40,8 @@ func (p *Provisioner) Detect(ctx context.Context) (fl *flavor.Flavor, fresh bool
 		return nil, false, err
 	}
 	r, err := p.db.Query(ctx, rootsWithoutPassword)
-	if dba.Errno(err) != errTableAccessDenied && (err != nil || len(r.Rows) == 0) { // the DBA account may exist without its grants yet
+	if dba.Errno(err) != errTableAccessDenied && (err != nil || len(r.Rows) == 0) {
+		// The DBA account may exist without its grants yet.
 		return fl, false, err
 	}
 	root := dba.Open(p.db.As("root", ""))
@@ -53,13 +60,17 @@ func detect(ctx context.Context, db *dba.DB) (*flavor.Flavor, error) {
 	return fl, err
 }
 
-// InitialSetup provisions a new server as the passwordless root user on the local socket, and then secures that account. Detect reports the server as fresh until this has completed.
+// InitialSetup provisions a new server as the passwordless root user on the local socket, and then
+// secures that account. Detect reports the server as fresh until this has completed.
 func (p *Provisioner) InitialSetup(ctx context.Context, database string) (*flavor.Flavor, error) {
 	root := dba.Open(p.db.As("root", ""))
 	defer root.Close()
 	fl, err := detect(ctx, root)
 	if err != nil {
-		return nil, fmt.Errorf("cannot log in as %s with the password from the credentials file, or as root without a password: %w", p.creds.DBA.User, err)
+		return nil,
+			fmt.Errorf(
+				"cannot log in as %s with the password from the credentials file, or as root without a password: %w",
+				p.creds.DBA.User, err)
 	}
 	if err := p.SetUp(ctx, root, fl, database); err != nil {
 		return nil, err
@@ -68,7 +79,9 @@ func (p *Provisioner) InitialSetup(ctx context.Context, database string) (*flavo
 	return fl, lockRoot(ctx, root, fl, p.creds.DBA.Password)
 }
 
-// lockRoot restricts root to users who already have full access: the operating system's root user on MariaDB, and holders of the DBA password on MySQL. It must run last, because Detect treats it as the sign that setup is complete.
+// lockRoot restricts root to users who already have full access: the operating system's root user
+// on MariaDB, and holders of the DBA password on MySQL. It must run last, because Detect treats it
+// as the sign that setup is complete.
 func lockRoot(ctx context.Context, root *dba.DB, fl *flavor.Flavor, password string) error {
 	r, err := root.Query(ctx, rootsWithoutPassword+" AND host <> 'localhost'")
 	if err != nil {

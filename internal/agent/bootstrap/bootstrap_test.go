@@ -9,7 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestInitialSetupResumes verifies that an initial setup interrupted at any step is resumed until root is secured.
+// TestInitialSetupResumes verifies that an initial setup interrupted at any step is resumed until
+// root is secured.
 func TestInitialSetupResumes(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		ctx, creds := t.Context(), credentials.Generate()
@@ -45,7 +46,8 @@ func TestInitialSetupResumes(t *testing.T) {
 		if missing, err := w.Missing(ctx, fl, "shop"); err != nil || missing != "" {
 			t.Errorf("missing: %q, %v", missing, err)
 		}
-		if err := db.Exec(ctx, "REVOKE CREATE TEMPORARY TABLES ON shop.* FROM "+creds.Stream.User); err != nil { // the grants of release 0.1.0
+		if err := db.Exec(ctx, "REVOKE CREATE TEMPORARY TABLES ON shop.* FROM "+creds.Stream.User); err != nil {
+			// The grants of release 0.1.0.
 			t.Fatal(err)
 		}
 		for _, want := range []string{"the stream account lacks privileges on shop", ""} {
@@ -59,7 +61,8 @@ func TestInitialSetupResumes(t *testing.T) {
 	})
 }
 
-// TestNoPasswordIsLogged verifies that setup on a writable adopted server replicates the sidecar DDL but not the accounts, whose passwords MariaDB would log in plain text.
+// TestNoPasswordIsLogged verifies that setup on a writable adopted server replicates the sidecar
+// DDL but not the accounts, whose passwords MariaDB would log in plain text.
 func TestNoPasswordIsLogged(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		ctx, creds := t.Context(), credentials.Generate()

@@ -24,7 +24,8 @@ const versionTimeout = 5 * time.Second
 // ErrAccessDenied is ER_ACCESS_DENIED_ERROR: the user or password is wrong.
 const ErrAccessDenied = 1045
 
-// Provisioner installs the prerequisites of Pelorus on a server: accounts and grants, the sidecar database and the semi-sync plugin.
+// Provisioner installs the prerequisites of Pelorus on a server: accounts and grants, the sidecar
+// database and the semi-sync plugin.
 type Provisioner struct {
 	db    *dba.DB
 	creds credentials.Credentials
@@ -37,7 +38,9 @@ func NewProvisioner(db *dba.DB, creds credentials.Credentials, adopted bool) *Pr
 	return &Provisioner{db: db, creds: creds, adopted: adopted}
 }
 
-// shouldBinlogSidecar reports whether the sidecar DDL must be written to the binlog. This is the case on a writable adopted server, whose replicas would otherwise stop at the first change to a sidecar table.
+// shouldBinlogSidecar reports whether the sidecar DDL must be written to the binlog. This is the
+// case on a writable adopted server, whose replicas would otherwise stop at the first change to a
+// sidecar table.
 func (p *Provisioner) shouldBinlogSidecar(ctx context.Context) (bool, error) {
 	if !p.adopted {
 		return false, nil
@@ -46,7 +49,8 @@ func (p *Provisioner) shouldBinlogSidecar(ctx context.Context) (bool, error) {
 	return err == nil && writable(r.Text(0, 0)), err
 }
 
-// writable reports whether a value of read_only allows writes. The variable is an enumeration since MariaDB 12.
+// writable reports whether a value of read_only allows writes. The variable is an enumeration since
+// MariaDB 12.
 func writable(value string) bool { return value == "0" || value == "OFF" }
 
 // FillVersion queries the server's flavor and version and stores them in rec.
@@ -75,7 +79,9 @@ func (p *Provisioner) accounts() []flavor.Account {
 	}
 }
 
-// Prepare detects the server's flavor and updates its accounts, sidecar database and plugins. It does not write to a server that is up to date. missing describes the problem that was found, even if the repair failed.
+// Prepare detects the server's flavor and updates its accounts, sidecar database and plugins. It
+// does not write to a server that is up to date. missing describes the problem that was found, even
+// if the repair failed.
 func (p *Provisioner) Prepare(ctx context.Context, database string) (fl *flavor.Flavor, missing string, err error) {
 	fl, open, err := p.Detect(ctx)
 	if err != nil {
@@ -91,7 +97,8 @@ func (p *Provisioner) Prepare(ctx context.Context, database string) (fl *flavor.
 	return fl, missing, err
 }
 
-// Missing describes the first problem found with the accounts, the sidecar database or the plugins. It returns "" if there is none.
+// Missing describes the first problem found with the accounts, the sidecar database or the plugins.
+// It returns "" if there is none.
 func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database string) (string, error) {
 	have, err := ReadSidecar(ctx, p.db)
 	if err != nil {
@@ -104,7 +111,8 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 	for _, acc := range p.accounts() {
 		names = append(names, value.String(acc.User))
 	}
-	r, err := p.db.Query(ctx, "SELECT COUNT(*) FROM mysql.user WHERE host = '%' AND user IN ("+strings.Join(names, ", ")+")")
+	r, err := p.db.Query(ctx,
+		"SELECT COUNT(*) FROM mysql.user WHERE host = '%' AND user IN ("+strings.Join(names, ", ")+")")
 	if err != nil {
 		return "", fmt.Errorf("check accounts: %w", err)
 	}
@@ -112,7 +120,8 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 		return "accounts are missing", nil
 	}
 	pattern := strings.NewReplacer("_", `\_`, "%", `\%`).Replace(database)
-	r, err = p.db.Query(ctx, "SELECT user, create_tmp_table_priv FROM mysql.db WHERE db = "+value.String(pattern)+" AND user IN ("+strings.Join(names, ", ")+") ORDER BY 2")
+	r, err = p.db.Query(ctx, "SELECT user, create_tmp_table_priv FROM mysql.db WHERE db = "+value.String(pattern)+
+		" AND user IN ("+strings.Join(names, ", ")+") ORDER BY 2")
 	if err != nil {
 		return "", fmt.Errorf("check grants: %w", err)
 	}
@@ -145,21 +154,29 @@ func (p *Provisioner) canLogIn(ctx context.Context, acc flavor.Account) bool {
 	return dba.Errno(err) != ErrAccessDenied
 }
 
-// CheckCanReplicate returns an error for an adopted server that is writable and has never been the shard's primary. Making it a replica would block writes from its existing applications.
+// CheckCanReplicate returns an error for an adopted server that is writable and has never been the
+// shard's primary. Making it a replica would block writes from its existing applications.
 func (p *Provisioner) CheckCanReplicate(ctx context.Context) error {
 	if !p.adopted {
 		return nil
 	}
 	r, err := p.db.Query(ctx, "SELECT @@GLOBAL.read_only, (SELECT COUNT(*) FROM "+SidecarDatabase+".reign)")
 	if err == nil && writable(r.Text(0, 0)) && r.Text(0, 1) == "0" {
-		err = errors.New("the adopted server is writable but the shard already has another primary; adopt it into its own keyspace, or make it read-only")
+		err = errors.New("the adopted server is writable but the shard already has another primary; adopt it into " +
+			"its own keyspace, or make it read-only")
 	}
 	return err
 }
 
-// Restore repairs essential state that was changed while the server was running. It recreates dropped sidecar tables empty, and resets server_id to want unless want is 0. It returns a description of each problem.
-func (p *Provisioner) Restore(ctx context.Context, fl *flavor.Flavor, database string, want uint32) (problems []string, err error) {
-	r, err := p.db.Query(ctx, "SELECT @@GLOBAL.server_id, (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = '"+SidecarDatabase+"')")
+// Restore repairs essential state that was changed while the server was running. It recreates
+// dropped sidecar tables empty, and resets server_id to want unless want is 0. It returns a
+// description of each problem.
+func (p *Provisioner) Restore(
+	ctx context.Context, fl *flavor.Flavor, database string, want uint32,
+) (problems []string, err error) {
+	r, err := p.db.Query(ctx,
+		"SELECT @@GLOBAL.server_id, (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = '"+
+			SidecarDatabase+"')")
 	if err != nil {
 		return nil, fmt.Errorf("check server_id and the sidecar tables: %w", err)
 	}
@@ -167,7 +184,8 @@ func (p *Provisioner) Restore(ctx context.Context, fl *flavor.Flavor, database s
 		if err := p.SetUp(ctx, p.db, fl, database); err != nil {
 			return nil, fmt.Errorf("recreate the dropped tables of %s: %w", SidecarDatabase, err)
 		}
-		problems = append(problems, "tables of "+SidecarDatabase+" were dropped; their records of unresolved cross-shard transactions are lost")
+		problems = append(problems,
+			"tables of "+SidecarDatabase+" were dropped; their records of unresolved cross-shard transactions are lost")
 	}
 	if id := fmt.Sprint(want); want != 0 && r.Text(0, 0) != id {
 		problems = append(problems, "server_id was "+r.Text(0, 0)+" instead of "+id)
@@ -199,7 +217,8 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 				statements = append(statements, fl.NoBinlog())
 			}
 			statements = append(statements, PlanSidecar(SidecarTables(), have, SidecarVersion)...)
-			// Accounts are local to each server, and MariaDB would write their passwords to the binlog in plain text.
+			// Accounts are local to each server, and MariaDB would write their passwords to the
+			// binlog in plain text.
 			statements = append(statements, fl.NoBinlog())
 			for _, acc := range p.accounts() {
 				if p.adopted && acc.Role == flavor.RoleDBA {

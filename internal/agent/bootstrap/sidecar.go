@@ -10,9 +10,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// SidecarDatabase is the name of the database that Pelorus keeps on each server. It holds heartbeats, term markers, stream state, and the redo and decision rows of cross-shard transactions.
+// SidecarDatabase is the name of the database that Pelorus keeps on each server. It holds
+// heartbeats, term markers, stream state, and the redo and decision rows of cross-shard
+// transactions.
 //
-// On a managed server the agent creates it outside the binlog, so a new server has an empty GTID position until replication starts.
+// On a managed server the agent creates it outside the binlog, so a new server has an empty GTID
+// position until replication starts.
 const SidecarDatabase = "_pelorus"
 
 // SidecarVersion is incremented with each change to the sidecar tables.
@@ -36,7 +39,9 @@ type Index struct {
 	Columns []string
 }
 
-// SidecarTables returns the sidecar tables of this release. Columns are never dropped or changed. New ones are appended with a default, so that servers with different sidecar versions can replicate from each other.
+// SidecarTables returns the sidecar tables of this release. Columns are never dropped or changed.
+// New ones are appended with a default, so that servers with different sidecar versions can
+// replicate from each other.
 func SidecarTables() []Table {
 	const created = "timestamp(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6)"
 	return []Table{
@@ -61,10 +66,12 @@ func SidecarTables() []Table {
 		{ // statements to replay if the decision is commit; one row (seq 0) per transaction
 			Name: "redo", Primary: []string{"txn_id", "seq"},
 			Columns: []Column{
-				{"txn_id", "varbinary(64) NOT NULL"}, {"seq", "int unsigned NOT NULL"}, {"term", "bigint unsigned NOT NULL"},
+				{"txn_id", "varbinary(64) NOT NULL"}, {"seq", "int unsigned NOT NULL"},
+				{"term", "bigint unsigned NOT NULL"},
 				{"participant", "varbinary(160) NOT NULL"}, {"statement", "longblob NOT NULL"}, {"settings", "blob"},
 				{"conn_id", "bigint unsigned NOT NULL DEFAULT 0"}, {"created_at", created},
-				{"coordinator", "varbinary(160) NOT NULL DEFAULT ''"}, {"coord_conn_id", "bigint unsigned NOT NULL DEFAULT 0"},
+				{"coordinator", "varbinary(160) NOT NULL DEFAULT ''"},
+				{"coord_conn_id", "bigint unsigned NOT NULL DEFAULT 0"},
 				{"db", "varbinary(256) NOT NULL DEFAULT ''"},
 			},
 			Indexes: []Index{{"created_at", []string{"created_at"}}},
@@ -80,13 +87,17 @@ func SidecarTables() []Table {
 		{ // progress of the streams into this shard; package move defines the contents
 			Name: "stream", Primary: []string{"id"},
 			Columns: []Column{
-				{"id", "varbinary(190) NOT NULL"}, {"epoch", "bigint unsigned NOT NULL"}, {"position", "longblob NOT NULL"}, {"progress", "longblob NOT NULL"},
+				{"id", "varbinary(190) NOT NULL"}, {"epoch", "bigint unsigned NOT NULL"},
+				{"position", "longblob NOT NULL"}, {"progress", "longblob NOT NULL"},
 				{"updated_at", created + " ON UPDATE CURRENT_TIMESTAMP(6)"},
 			},
 		},
 		{ // conflict keys: rows that several streams wrote inconsistently
 			Name: "doubt", Primary: []string{"stream", "id"},
-			Columns: []Column{{"stream", "varbinary(190) NOT NULL"}, {"id", "binary(32) NOT NULL"}, {"old", "tinyint NOT NULL DEFAULT 0"}, {"what", "longblob NOT NULL"}},
+			Columns: []Column{
+				{"stream", "varbinary(190) NOT NULL"}, {"id", "binary(32) NOT NULL"},
+				{"old", "tinyint NOT NULL DEFAULT 0"}, {"what", "longblob NOT NULL"},
+			},
 		},
 	}
 }
@@ -99,11 +110,13 @@ type SidecarSchema struct {
 	Version int
 }
 
-// PlanSidecar returns the statements that upgrade the existing schema to the desired one, or none if nothing is missing. The sidecar of a newer release needs no changes.
+// PlanSidecar returns the statements that upgrade the existing schema to the desired one, or none
+// if nothing is missing. The sidecar of a newer release needs no changes.
 func PlanSidecar(want []Table, have SidecarSchema, version int) []string {
 	var out []string
 	if have.Version == 0 {
-		out = append(out, "CREATE DATABASE IF NOT EXISTS "+value.Ident(SidecarDatabase)+" DEFAULT CHARACTER SET utf8mb4")
+		out = append(out,
+			"CREATE DATABASE IF NOT EXISTS "+value.Ident(SidecarDatabase)+" DEFAULT CHARACTER SET utf8mb4")
 	}
 	for _, t := range want {
 		columns, ok := have.Columns[t.Name]
@@ -114,7 +127,8 @@ func PlanSidecar(want []Table, have SidecarSchema, version int) []string {
 		out = append(out, t.alter(columns, have.Indexes[t.Name])...)
 	}
 	if have.Version < version {
-		out = append(out, fmt.Sprintf("REPLACE INTO %s.meta (name, value) VALUES ('version', '%d')", SidecarDatabase, version))
+		out = append(out, fmt.Sprintf("REPLACE INTO %s.meta (name, value) VALUES ('version', '%d')",
+			SidecarDatabase, version))
 	}
 	return out
 }
@@ -165,8 +179,10 @@ func ReadSidecar(ctx context.Context, q Querier) (SidecarSchema, error) {
 		query string
 		into  map[string]map[string]bool
 	}{
-		{"SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = '" + SidecarDatabase + "'", e.Columns},
-		{"SELECT DISTINCT table_name, index_name FROM information_schema.statistics WHERE table_schema = '" + SidecarDatabase + "'", e.Indexes},
+		{"SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = '" + SidecarDatabase +
+			"'", e.Columns},
+		{"SELECT DISTINCT table_name, index_name FROM information_schema.statistics WHERE table_schema = '" +
+			SidecarDatabase + "'", e.Indexes},
 	} {
 		r, err := q.Query(ctx, part.query)
 		if err != nil {

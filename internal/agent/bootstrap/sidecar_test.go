@@ -22,9 +22,12 @@ func schemaOf(tables []Table, version int) SidecarSchema {
 	return e
 }
 
-// TestSidecarMatchesMoveTables checks the definitions of the two tables that package move creates if an older agent has not.
+// TestSidecarMatchesMoveTables checks the definitions of the two tables that package move creates
+// if an older agent has not.
 func TestSidecarMatchesMoveTables(t *testing.T) {
-	definitions := map[string]string{move.StreamTable: move.StreamTableDefinition, move.ConflictTable: move.ConflictTableDefinition}
+	definitions := map[string]string{
+		move.StreamTable: move.StreamTableDefinition, move.ConflictTable: move.ConflictTableDefinition,
+	}
 	for _, table := range SidecarTables() {
 		definition, ok := definitions[SidecarDatabase+"."+table.Name]
 		if !ok {
@@ -44,7 +47,8 @@ func TestSidecarMatchesMoveTables(t *testing.T) {
 
 func TestPlanSidecar(t *testing.T) {
 	fresh := PlanSidecar(SidecarTables(), SidecarSchema{}, SidecarVersion)
-	if len(fresh) != len(SidecarTables())+2 || !strings.HasPrefix(fresh[0], "CREATE DATABASE") || !strings.HasPrefix(fresh[len(fresh)-1], "REPLACE") {
+	if len(fresh) != len(SidecarTables())+2 || !strings.HasPrefix(fresh[0], "CREATE DATABASE") ||
+		!strings.HasPrefix(fresh[len(fresh)-1], "REPLACE") {
 		t.Fatalf("a fresh server gets the database, each table, and the version last; got %q", fresh)
 	}
 	if p := PlanSidecar(SidecarTables(), schemaOf(SidecarTables(), SidecarVersion), SidecarVersion); len(p) != 0 {
@@ -58,7 +62,8 @@ func TestPlanSidecar(t *testing.T) {
 	delete(old.Indexes["redo"], "created_at")
 	newer := PlanSidecar(SidecarTables(), old, SidecarVersion+1)
 	want := []string{
-		"ALTER TABLE _pelorus.`redo` ADD COLUMN `conn_id` bigint unsigned NOT NULL DEFAULT 0, ADD KEY `created_at` (`created_at`)",
+		"ALTER TABLE _pelorus.`redo` ADD COLUMN `conn_id` bigint unsigned NOT NULL DEFAULT 0, ADD KEY `created_at` " +
+			"(`created_at`)",
 		"REPLACE INTO _pelorus.meta (name, value) VALUES ('version', '" + strconv.Itoa(SidecarVersion+1) + "')",
 	}
 	if strings.Join(newer, "\n") != strings.Join(want, "\n") {

@@ -9,22 +9,27 @@ import (
 )
 
 const (
-	// cancelTimeout bounds the cancellation of a clone. donorCancelTimeout is the part of it spent on a responsive donor.
+	// cancelTimeout bounds the cancellation of a clone. donorCancelTimeout is the part of it spent
+	// on a responsive donor.
 	cancelTimeout      = 45 * time.Second
 	donorCancelTimeout = 30 * time.Second
-	// donorLossGracePeriod is how long the recipient gets to close its connections to a donor that has just died.
+	// donorLossGracePeriod is how long the recipient gets to close its connections to a donor that
+	// has just died.
 	donorLossGracePeriod = 2 * time.Second
 	// cancelPollInterval is how often a canceled clone is checked for completion.
 	cancelPollInterval = 50 * time.Millisecond
 )
 
-// These queries select the CLONE INSTANCE thread on a MySQL recipient, and the donor threads that send data to the querying host.
+// These queries select the CLONE INSTANCE thread on a MySQL recipient, and the donor threads that
+// send data to the querying host.
 const (
 	receivingThreads = "SELECT id FROM information_schema.processlist WHERE info LIKE 'CLONE INSTANCE FROM%'"
-	sendingThreads   = "SELECT id FROM information_schema.processlist WHERE command = 'clone' AND host LIKE CONCAT(SUBSTRING_INDEX(USER(), '@', -1), ':%')"
+	sendingThreads   = "SELECT id FROM information_schema.processlist WHERE command = 'clone' AND host LIKE " +
+		"CONCAT(SUBSTRING_INDEX(USER(), '@', -1), ':%')"
 )
 
-// mayBeCloning reports whether the server may be running a clone. MySQL continues CLONE INSTANCE after its client disconnects, so no agent need be waiting for it.
+// mayBeCloning reports whether the server may be running a clone. MySQL continues CLONE INSTANCE
+// after its client disconnects, so no agent need be waiting for it.
 func (c *Cloner) mayBeCloning() bool {
 	_, err := c.cfg.Server.Find()
 	return err == nil && !c.cfg.Server.Binary().Flavor.IsMariaDB()
@@ -32,7 +37,10 @@ func (c *Cloner) mayBeCloning() bool {
 
 // cancelServerClone cancels the clone that a MySQL server is running and waits for it to end.
 //
-// It interrupts the clone at the donor. KILL on the recipient races with the statement to close the donor connection and can then spin forever (seen on 9.7 on a busy machine). That also hangs the process list and blocks further clones until the server restarts. KILL on the recipient is therefore used only if the donor is down or unresponsive.
+// It interrupts the clone at the donor. KILL on the recipient races with the statement to close the
+// donor connection and can then spin forever (seen on 9.7 on a busy machine). That also hangs the
+// process list and blocks further clones until the server restarts. KILL on the recipient is
+// therefore used only if the donor is down or unresponsive.
 func (c *Cloner) cancelServerClone(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, cancelTimeout)
 	defer cancel()
@@ -42,7 +50,9 @@ func (c *Cloner) cancelServerClone(ctx context.Context) error {
 	}
 	donor := c.dial(res.Text(0, 0))
 	defer donor.Close()
-	if c.waitForCloneEnd(ctx, donorCancelTimeout, func(ctx context.Context) error { return killQueries(ctx, donor, sendingThreads) }) == nil {
+	if c.waitForCloneEnd(ctx, donorCancelTimeout, func(ctx context.Context) error {
+		return killQueries(ctx, donor, sendingThreads)
+	}) == nil {
 		return nil
 	}
 	if c.waitForCloneEnd(ctx, donorLossGracePeriod, nil) == nil {
@@ -57,8 +67,11 @@ func (c *Cloner) cancelServerClone(ctx context.Context) error {
 	return nil
 }
 
-// waitForCloneEnd polls until the server is running no clone. If onRunning is not nil, it is called after each poll that finds one, and its error ends the wait.
-func (c *Cloner) waitForCloneEnd(ctx context.Context, limit time.Duration, onRunning func(context.Context) error) error {
+// waitForCloneEnd polls until the server is running no clone. If onRunning is not nil, it is called
+// after each poll that finds one, and its error ends the wait.
+func (c *Cloner) waitForCloneEnd(
+	ctx context.Context, limit time.Duration, onRunning func(context.Context) error,
+) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	tick := time.NewTicker(cancelPollInterval)

@@ -11,12 +11,16 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestCancelMySQLClone verifies that a running clone stops and leaves no files when the agent restarts or the clone is abandoned. KILL can hang the recipient, so it must be used there only if the donor is down.
+// TestCancelMySQLClone verifies that a running clone stops and leaves no files when the agent
+// restarts or the clone is abandoned. KILL can hang the recipient, so it must be used there only if
+// the donor is down.
 func TestCancelMySQLClone(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	start := func(id uint32) (*servers.Server, *dba.DB) {
-		s := servers.StartWith(t, servers.MySQL, servers.Options{ServerID: id, Extra: []string{"plugin-load-add = mysql_clone.so"}})
+		s := servers.StartWith(t, servers.MySQL, servers.Options{
+			ServerID: id, Extra: []string{"plugin-load-add = mysql_clone.so"},
+		})
 		db := dba.Open(dba.Config{Network: "unix", Addr: s.Socket, User: "root"})
 		t.Cleanup(db.Close)
 		return s, db
@@ -46,7 +50,8 @@ func TestCancelMySQLClone(t *testing.T) {
 		must(c.Begin(ctx, "x", Source{Alias: "zone1-102", Host: "127.0.0.1", Port: uint32(donor.Port)}))
 		tick := time.NewTicker(cancelPollInterval)
 		defer tick.Stop()
-		for files := []string(nil); len(files) == 0; files, _ = filepath.Glob(c.siblingPath(cloneDirPrefix + "*/ibdata1")) {
+		for files := []string(nil); len(files) == 0; files, _ = filepath.Glob(
+			c.siblingPath(cloneDirPrefix + "*/ibdata1")) {
 			if c.currentPhase() == failed || ctx.Err() != nil {
 				t.Fatalf("no files received: %v", c.Status())
 			}
@@ -59,7 +64,8 @@ func TestCancelMySQLClone(t *testing.T) {
 		left, _ := filepath.Glob(c.siblingPath(cloneDirPrefix + "*"))
 		running, kills := ask(receivingThreads), ask("SHOW GLOBAL STATUS LIKE 'Com_kill'").Text(0, 1)
 		if len(left) > 0 || len(running.Rows) > 0 || (kills != "0") != killed || c.currentPhase() != failed {
-			t.Fatalf("%s: it is %s, %v is left, %d statements run, %s were killed on the recipient", how, c.currentPhase(), left, len(running.Rows), kills)
+			t.Fatalf("%s: it is %s, %v is left, %d statements run, %s were killed on the recipient",
+				how, c.currentPhase(), left, len(running.Rows), kills)
 		}
 	}
 

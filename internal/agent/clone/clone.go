@@ -1,6 +1,12 @@
-// Package clone replaces a server's data with a physical copy of a donor's. MySQL uses the clone plugin. For MariaDB, the donor's agent streams the output of mariadb-backup. The clone is written next to the data directory, which stays in use until the clone is complete. The old data is retained until the server replicates on the clone.
+// Package clone replaces a server's data with a physical copy of a donor's. MySQL uses the clone
+// plugin. For MariaDB, the donor's agent streams the output of mariadb-backup. The clone is written
+// next to the data directory, which stays in use until the clone is complete. The old data is
+// retained until the server replicates on the clone.
 //
-// The process can be interrupted at any point. A restarted agent removes an incomplete clone and finishes a directory swap, so a server never starts on a partial clone. The caller chooses the donor. It also decides, through Config.Release after the server has stopped, whether the old data may be discarded.
+// The process can be interrupted at any point. A restarted agent removes an incomplete clone and
+// finishes a directory swap, so a server never starts on a partial clone. The caller chooses the
+// donor. It also decides, through Config.Release after the server has stopped, whether the old data
+// may be discarded.
 package clone
 
 import (
@@ -41,7 +47,8 @@ var (
 const (
 	// MaxID is the maximum length of a clone ID in bytes.
 	MaxID = 128
-	// minFreeBytes is the space that must remain free after a clone. The clone's size is estimated as the donor's reported size plus 10% for redo logs.
+	// minFreeBytes is the space that must remain free after a clone. The clone's size is estimated
+	// as the donor's reported size plus 10% for redo logs.
 	minFreeBytes = 256 << 20
 	// maxStarts is the number of failed server starts after which a clone is rolled back.
 	maxStarts = 3
@@ -51,7 +58,8 @@ const (
 	stopTimeout = 30 * time.Second
 )
 
-// phase is the progress of a clone. It is finer than the phases in the API, because it determines how a restarted agent resumes.
+// phase is the progress of a clone. It is finer than the phases in the API, because it determines
+// how a restarted agent resumes.
 type phase string
 
 const (
@@ -96,7 +104,8 @@ type record struct {
 	Dir       string    `json:"dir"`
 	StartedAt time.Time `json:"started_at"`
 	Total     uint64    `json:"total_bytes"`
-	// Position is the GTID position of a MariaDB clone. State is its gtid_binlog_state: the last GTID of each server up to that position.
+	// Position is the GTID position of a MariaDB clone. State is its gtid_binlog_state: the last
+	// GTID of each server up to that position.
 	Position string `json:"position,omitempty"`
 	State    string `json:"state,omitempty"`
 	Error    string `json:"error,omitempty"`
@@ -117,12 +126,16 @@ type Config struct {
 	DB     *dba.DB
 	// User and Password are the credentials for donor servers.
 	User, Password string
-	// Release is called after the server has stopped, and returns nil if its data may be discarded. It may be called again after it succeeds. An error that wraps ErrMustKeepData aborts the clone. After any other error the server stays down and the call is retried.
+	// Release is called after the server has stopped, and returns nil if its data may be discarded.
+	// It may be called again after it succeeds. An error that wraps ErrMustKeepData aborts the
+	// clone. After any other error the server stays down and the call is retried.
 	Release func(ctx context.Context) error
-	// BeforeSwap is called after the server has stopped and before the clone replaces its data. It must be idempotent.
+	// BeforeSwap is called after the server has stopped and before the clone replaces its data. It
+	// must be idempotent.
 	BeforeSwap func() error
 	Log        *slog.Logger
-	// failpoint, if set by a test, is called before each change on disk. An error simulates an agent crash at that point.
+	// failpoint, if set by a test, is called before each change on disk. An error simulates an
+	// agent crash at that point.
 	failpoint func() error
 }
 
@@ -139,7 +152,8 @@ type Source struct {
 	// Alias is the donor's tablet alias. Host and Port are the address of its server.
 	Alias, Host string
 	Port        uint32
-	// Fetch writes the backup stream from the donor's agent, and returns nil only if the stream was complete. It is used only for MariaDB.
+	// Fetch writes the backup stream from the donor's agent, and returns nil only if the stream was
+	// complete. It is used only for MariaDB.
 	Fetch func(ctx context.Context, to io.Writer) error
 }
 
@@ -148,18 +162,21 @@ type Cloner struct {
 	cfg Config
 	// opMu serializes the calls that start or end a clone.
 	opMu sync.Mutex
-	// writeMu is held while the record is written, which can block indefinitely. mu is not held during the write, so a stalled disk does not block Status.
+	// writeMu is held while the record is written, which can block indefinitely. mu is not held
+	// during the write, so a stalled disk does not block Status.
 	writeMu sync.Mutex
 
 	mu    sync.Mutex
 	rec   *record
 	bytes uint64
-	// stop cancels the running transfer, and stopped is closed when it has ended. stop is nil if there is no transfer.
+	// stop cancels the running transfer, and stopped is closed when it has ended. stop is nil if
+	// there is no transfer.
 	stop    context.CancelFunc
 	stopped chan struct{}
 }
 
-// Open loads the clone record left by a previous agent. A clone that was still being received is marked as failed.
+// Open loads the clone record left by a previous agent. A clone that was still being received is
+// marked as failed.
 func Open(cfg Config) (*Cloner, error) {
 	c := &Cloner{cfg: cfg}
 	b, err := os.ReadFile(c.recordPath())
@@ -171,7 +188,9 @@ func Open(cfg Config) (*Cloner, error) {
 	}
 	rec := &record{}
 	if err := json.Unmarshal(b, rec); err != nil {
-		return nil, fmt.Errorf("read the clone record: %s is corrupt; check which directory next to the data directory holds valid data before removing the file: %w", c.recordPath(), err)
+		return nil,
+			fmt.Errorf("read the clone record: %s is corrupt; check which directory next to the data directory holds "+
+				"valid data before removing the file: %w", c.recordPath(), err)
 	}
 	c.rec = rec
 	switch rec.Phase {
@@ -186,7 +205,8 @@ func Open(cfg Config) (*Cloner, error) {
 			c.cleanUpInterrupted(prevPhase)
 			break
 		}
-		// Clean up in the background: the server may be slow to cancel the clone, and the agent must renew its lease. stopTransfer waits for the cleanup.
+		// Clean up in the background: the server may be slow to cancel the clone, and the agent
+		// must renew its lease. stopTransfer waits for the cleanup.
 		c.stop, c.stopped = func() {}, make(chan struct{})
 		go func(stopped chan struct{}) {
 			defer close(stopped)
@@ -196,11 +216,14 @@ func Open(cfg Config) (*Cloner, error) {
 	return c, nil
 }
 
-// cleanUpInterrupted removes the files of a clone that a previous agent was receiving or aborting, which frees space to write the record. A failure to write the record is not fatal, because the next agent reaches the same conclusion.
+// cleanUpInterrupted removes the files of a clone that a previous agent was receiving or aborting,
+// which frees space to write the record. A failure to write the record is not fatal, because the
+// next agent reaches the same conclusion.
 func (c *Cloner) cleanUpInterrupted(prevPhase phase) {
 	rec := c.current()
 	if err := c.removeCopies(); err != nil {
-		c.cfg.Log.Warn("failed to remove an incomplete clone", "id", rec.ID, "error", err, "next", "removal is retried at the next clone or agent start")
+		c.cfg.Log.Warn("failed to remove an incomplete clone", "id", rec.ID, "error", err,
+			"next", "removal is retried at the next clone or agent start")
 	}
 	if prevPhase == failed {
 		return
@@ -277,7 +300,9 @@ func (c *Cloner) current() record {
 
 func (c *Cloner) currentPhase() phase { return c.current().Phase }
 
-// Begin starts a clone. Repeating an ID has no effect unless that clone has failed. A new ID aborts a clone that is not installed yet. It also supersedes an installed clone that is not replicating, whose data must then pass Config.Release like any other.
+// Begin starts a clone. Repeating an ID has no effect unless that clone has failed. A new ID aborts
+// a clone that is not installed yet. It also supersedes an installed clone that is not replicating,
+// whose data must then pass Config.Release like any other.
 func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 	if id == "" || len(id) > MaxID {
 		return fmt.Errorf("clone ID is %d bytes long, must be 1 to %d", len(id), MaxID)
@@ -297,7 +322,8 @@ func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 		return fmt.Errorf("query the data size of donor %s: %w", src.Alias, err)
 	}
 	if c.currentPhase() == joining {
-		// The data replaced by the previous clone is no longer needed. Remove it so that the disk need not hold three copies.
+		// The data replaced by the previous clone is no longer needed. Remove it so that the disk
+		// need not hold three copies.
 		if err := c.remove(c.cfg.Server.DataDir() + oldDataSuffix); err != nil {
 			return fmt.Errorf("remove the data replaced by the previous clone: %w", err)
 		}
@@ -309,7 +335,10 @@ func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 	c.writeMu.Lock()
 	defer c.writeMu.Unlock()
 	now := time.Now().UTC()
-	next := record{ID: id, Donor: src.Alias, Phase: receiving, Dir: cloneDirPrefix + now.Format("20060102T150405.000000"), StartedAt: now, Total: total}
+	next := record{
+		ID: id, Donor: src.Alias, Phase: receiving, Dir: cloneDirPrefix + now.Format("20060102T150405.000000"),
+		StartedAt: now, Total: total,
+	}
 	if err := c.writeRecord(next); err != nil {
 		return err
 	}
@@ -390,7 +419,8 @@ func (c *Cloner) removeCopies() error {
 	return nil
 }
 
-// checkDiskSpace returns ErrNoSpace if the disk cannot hold a clone of total bytes in addition to the old data.
+// checkDiskSpace returns ErrNoSpace if the disk cannot hold a clone of total bytes in addition to
+// the old data.
 func (c *Cloner) checkDiskSpace(donor string, total uint64) error {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(c.cfg.Server.Dir(), &disk); err != nil {
@@ -398,7 +428,8 @@ func (c *Cloner) checkDiskSpace(donor string, total uint64) error {
 	}
 	free, need := disk.Bavail*uint64(disk.Bsize), total+total/10+minFreeBytes
 	if free < need {
-		return fmt.Errorf("a clone of %s needs %d bytes in addition to the old data, but only %d are free: %w", donor, need, free, ErrNoSpace)
+		return fmt.Errorf("a clone of %s needs %d bytes in addition to the old data, but only %d are free: %w",
+			donor, need, free, ErrNoSpace)
 	}
 	return nil
 }
@@ -421,7 +452,8 @@ func (c *Cloner) receive(ctx context.Context, rec record, src Source) {
 		err = c.updateRecord(func(r *record) { r.Phase, r.Position, r.State = ready, at.position, at.state })
 	}
 	if err == nil {
-		c.cfg.Log.Info("clone_ready", "id", rec.ID, "donor", rec.Donor, "took", time.Since(begin).Round(time.Millisecond))
+		c.cfg.Log.Info("clone_ready", "id", rec.ID, "donor", rec.Donor,
+			"took", time.Since(begin).Round(time.Millisecond))
 		return
 	}
 	if ctx.Err() != nil {
@@ -441,7 +473,8 @@ func (c *Cloner) fetch(ctx context.Context, rec record, src Source) (backupPosit
 	return backupPosition{}, c.fetchMySQL(ctx, rec, src)
 }
 
-// backupPosition is the GTID position and binlog state of a MariaDB clone. A MySQL clone carries its position in its data.
+// backupPosition is the GTID position and binlog state of a MariaDB clone. A MySQL clone carries
+// its position in its data.
 type backupPosition struct{ position, state string }
 
 // measure periodically records the size of the incoming clone.

@@ -20,7 +20,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// fixture is a tablet directory with no running server. A marker file identifies the contents of each data directory.
+// fixture is a tablet directory with no running server. A marker file identifies the contents of
+// each data directory.
 type fixture struct {
 	t   *testing.T
 	dir string
@@ -36,7 +37,8 @@ func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	dir := t.TempDir()
 	srv, err := mysqld.New(t.Context(), mysqld.Config{
-		Dir: filepath.Join(dir, "server"), Binary: servers.Binary(t, servers.MariaDB), Port: servers.FreePort(t), Bind: "127.0.0.1", ServerID: 7,
+		Dir: filepath.Join(dir, "server"), Binary: servers.Binary(t, servers.MariaDB), Port: servers.FreePort(t),
+		Bind: "127.0.0.1", ServerID: 7,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -70,7 +72,8 @@ func (b *fixture) marker(name string) string {
 func (b *fixture) open(rec record) *Cloner {
 	b.t.Helper()
 	c := &Cloner{cfg: Config{
-		Dir: b.dir, Server: b.srv, DB: dba.Open(dba.Config{Network: "unix", Addr: b.srv.Socket()}), Log: slog.New(slog.DiscardHandler),
+		Dir: b.dir, Server: b.srv, DB: dba.Open(dba.Config{Network: "unix", Addr: b.srv.Socket()}),
+		Log:        slog.New(slog.DiscardHandler),
 		BeforeSwap: func() error { b.beforeSwapCalled = true; return nil },
 		Release: func(context.Context) error {
 			b.releaseCalls++
@@ -90,7 +93,8 @@ func (b *fixture) open(rec record) *Cloner {
 // errCrashed simulates an agent crash.
 var errCrashed = errors.New("the agent died")
 
-// TestCrashAtEveryStep crashes the agent before each change on disk in turn, and verifies that a restarted agent always reaches the same result.
+// TestCrashAtEveryStep crashes the agent before each change on disk in turn, and verifies that a
+// restarted agent always reaches the same result.
 func TestCrashAtEveryStep(t *testing.T) {
 	install := func(c *Cloner) error { return c.Install("x", false) }
 	fails := func(c *Cloner) error { return c.StartFailed(errors.New("injected failure")) }
@@ -104,11 +108,13 @@ func TestCrashAtEveryStep(t *testing.T) {
 		wantOld         string
 		changes         int // minimum number of changes on disk
 	}{
-		"installed":                           {ready, 0, "mine", "", "theirs", install, adopting, "theirs", "mine", 5},
-		"with old data from an earlier clone": {ready, 0, "mine", "ancient", "theirs", install, adopting, "theirs", "mine", 5},
-		"a tablet that had no data":           {ready, 0, "", "", "theirs", install, adopting, "theirs", "", 3},
-		"rolled back":                         {adopting, maxStarts - 1, "theirs", "mine", "", fails, failed, "mine", "", 4},
-		"rolled back without old data":        {adopting, maxStarts - 1, "theirs", "", "", fails, failed, "", "", 3},
+		"installed": {ready, 0, "mine", "", "theirs", install, adopting, "theirs", "mine", 5},
+		"with old data from an earlier clone": {ready, 0, "mine", "ancient", "theirs", install, adopting,
+			"theirs", "mine", 5},
+		"a tablet that had no data": {ready, 0, "", "", "theirs", install, adopting, "theirs", "", 3},
+		"rolled back": {adopting, maxStarts - 1, "theirs", "mine", "", fails, failed,
+			"mine", "", 4},
+		"rolled back without old data": {adopting, maxStarts - 1, "theirs", "", "", fails, failed, "", "", 3},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for point := 0; ; point++ {
@@ -149,8 +155,10 @@ func TestCrashAtEveryStep(t *testing.T) {
 						t.Errorf("crash before change %d: Release was called after the data had been moved", point)
 					}
 				}
-				if err != nil || c.currentPhase() != tt.want || b.marker("data") != tt.wantData || b.marker("data.old") != tt.wantOld || b.marker("copy-1") != "" {
-					t.Errorf("crash before change %d: %v, phase %s, data %q, old data %q", point, err, c.currentPhase(), b.marker("data"), b.marker("data.old"))
+				if err != nil || c.currentPhase() != tt.want || b.marker("data") != tt.wantData ||
+					b.marker("data.old") != tt.wantOld || b.marker("copy-1") != "" {
+					t.Errorf("crash before change %d: %v, phase %s, data %q, old data %q",
+						point, err, c.currentPhase(), b.marker("data"), b.marker("data.old"))
 				}
 				// Another call changes nothing.
 				if _, err := c.Advance(t.Context()); err != nil || b.marker("data") != tt.wantData {
@@ -164,20 +172,26 @@ func TestCrashAtEveryStep(t *testing.T) {
 	}
 }
 
-// TestAdvanceIgnoresOtherPhases verifies that no directory moves unless a swap or rollback is pending, and that a restart fails a clone that was being received.
+// TestAdvanceIgnoresOtherPhases verifies that no directory moves unless a swap or rollback is
+// pending, and that a restart fails a clone that was being received.
 func TestAdvanceIgnoresOtherPhases(t *testing.T) {
-	for before, after := range map[phase]phase{receiving: failed, ready: ready, adopting: adopting, joining: joining, failed: failed, done: done} {
+	for before, after := range map[phase]phase{
+		receiving: failed, ready: ready, adopting: adopting, joining: joining, failed: failed, done: done,
+	} {
 		b := newFixture(t)
 		b.put("data", "current")
 		b.put("data.old", "mine")
 		c := b.open(record{ID: "x", Phase: before, Dir: "copy-1"})
-		if changed, err := c.Advance(t.Context()); changed || err != nil || c.currentPhase() != after || b.marker("data") != "current" || b.marker("data.old") != "mine" || b.releaseCalls != 0 {
-			t.Errorf("%s: changed %t, %v, phase %s, data %q, old data %q", before, changed, err, c.currentPhase(), b.marker("data"), b.marker("data.old"))
+		if changed, err := c.Advance(t.Context()); changed || err != nil || c.currentPhase() != after ||
+			b.marker("data") != "current" || b.marker("data.old") != "mine" || b.releaseCalls != 0 {
+			t.Errorf("%s: changed %t, %v, phase %s, data %q, old data %q",
+				before, changed, err, c.currentPhase(), b.marker("data"), b.marker("data.old"))
 		}
 	}
 }
 
-// TestReleaseControlsSwap verifies that the old data stays unless Release succeeds. ErrMustKeepData aborts the clone, other errors are retried, and discard skips the call.
+// TestReleaseControlsSwap verifies that the old data stays unless Release succeeds. ErrMustKeepData
+// aborts the clone, other errors are retried, and discard skips the call.
 func TestReleaseControlsSwap(t *testing.T) {
 	for name, tt := range map[string]struct {
 		answer  error
@@ -205,7 +219,8 @@ func TestReleaseControlsSwap(t *testing.T) {
 			if _, err := c.Advance(t.Context()); (err != nil) != (tt.want == swapping) {
 				t.Errorf("advance: %v", err)
 			}
-			if c.currentPhase() != tt.want || b.marker("data") != tt.data || b.releaseCalls != tt.asks || c.Replacing() != (tt.want == swapping) {
+			if c.currentPhase() != tt.want || b.marker("data") != tt.data || b.releaseCalls != tt.asks ||
+				c.Replacing() != (tt.want == swapping) {
 				t.Errorf("phase %s, data %q, %d Release calls", c.currentPhase(), b.marker("data"), b.releaseCalls)
 			}
 			if left := b.marker("copy-1"); (left != "") != (tt.want == swapping) {
@@ -226,7 +241,8 @@ func TestDataAndCloneMissing(t *testing.T) {
 	}
 }
 
-// TestRollbackAfterFailedStarts verifies that the old data is restored after maxStarts failed starts, and no sooner.
+// TestRollbackAfterFailedStarts verifies that the old data is restored after maxStarts failed
+// starts, and no sooner.
 func TestRollbackAfterFailedStarts(t *testing.T) {
 	b := newFixture(t)
 	b.put("data", "theirs")
@@ -236,16 +252,19 @@ func TestRollbackAfterFailedStarts(t *testing.T) {
 		if !c.Pending() || c.currentPhase() != adopting {
 			t.Fatalf("after %d failures it is %s", i, c.currentPhase())
 		}
-		if err := errors.Join(c.StartFailed(errors.New("injected failure")), c.StartFailed(context.Canceled)); err != nil {
+		if err := errors.Join(c.StartFailed(errors.New("injected failure")),
+			c.StartFailed(context.Canceled)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if changed, err := c.Advance(t.Context()); !changed || err != nil || b.marker("data") != "mine" || !strings.Contains(c.Status().GetError(), "injected failure") {
+	if changed, err := c.Advance(t.Context()); !changed || err != nil || b.marker("data") != "mine" ||
+		!strings.Contains(c.Status().GetError(), "injected failure") {
 		t.Errorf("changed %v, %v, data of %q, %v", changed, err, b.marker("data"), c.Status())
 	}
 }
 
-// TestWithdraw verifies that a tablet being promoted keeps its data unless the swap has already started.
+// TestWithdraw verifies that a tablet being promoted keeps its data unless the swap has already
+// started.
 func TestWithdraw(t *testing.T) {
 	b := newFixture(t)
 	b.put("data", "mine")
@@ -263,9 +282,12 @@ func TestWithdraw(t *testing.T) {
 	}
 }
 
-// TestOneCloneAtATime verifies that a new clone does not abort an install in progress, and that an unknown ID cannot be installed.
+// TestOneCloneAtATime verifies that a new clone does not abort an install in progress, and that an
+// unknown ID cannot be installed.
 func TestOneCloneAtATime(t *testing.T) {
-	for phase, busy := range map[phase]bool{swapping: true, adopting: true, joining: false, reverting: true, ready: false, failed: false, done: false} {
+	for phase, busy := range map[phase]bool{
+		swapping: true, adopting: true, joining: false, reverting: true, ready: false, failed: false, done: false,
+	} {
 		c := newFixture(t).open(record{ID: "x", Phase: phase, Dir: "copy-1"})
 		// The donor does not exist, so a call that passes the busy check fails later.
 		err := c.Begin(t.Context(), "y", Source{Alias: "zone1-9", Host: "127.0.0.1", Port: uint32(servers.FreePort(t))})
@@ -289,7 +311,8 @@ func TestOneCloneAtATime(t *testing.T) {
 	}
 }
 
-// TestOpenRemovesInterruptedClone verifies that Open removes a partial clone before it writes the record, and succeeds even if that write fails.
+// TestOpenRemovesInterruptedClone verifies that Open removes a partial clone before it writes the
+// record, and succeeds even if that write fails.
 func TestOpenRemovesInterruptedClone(t *testing.T) {
 	for _, writes := range []bool{true, false} {
 		b := newFixture(t)
@@ -311,13 +334,15 @@ func TestOpenRemovesInterruptedClone(t *testing.T) {
 		if err != nil {
 			t.Fatalf("writes %v: %v", writes, err)
 		}
-		if again.currentPhase() != failed || b.marker("copy-1") != "" || b.marker("data") != "mine" || again.Status().GetError() == "" {
+		if again.currentPhase() != failed || b.marker("copy-1") != "" || b.marker("data") != "mine" ||
+			again.Status().GetError() == "" {
 			t.Errorf("writes %v: it is %s, %q is left of the copy", writes, again.currentPhase(), b.marker("copy-1"))
 		}
 	}
 }
 
-// TestStalledDisk verifies that Status returns the previous state while a write of the record is blocked.
+// TestStalledDisk verifies that Status returns the previous state while a write of the record is
+// blocked.
 func TestStalledDisk(t *testing.T) {
 	c := newFixture(t).open(record{ID: "x", Phase: ready, Dir: "copy-1"})
 	blocked := c.recordPath() + ".new"
@@ -406,7 +431,8 @@ func TestReadPosition(t *testing.T) {
 	}
 }
 
-// TestOldDataIsRemoved verifies that Joined deletes the old data, and that a restarted agent deletes any remainder.
+// TestOldDataIsRemoved verifies that Joined deletes the old data, and that a restarted agent
+// deletes any remainder.
 func TestOldDataIsRemoved(t *testing.T) {
 	b := newFixture(t)
 	b.put("data", "theirs")

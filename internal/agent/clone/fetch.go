@@ -62,7 +62,8 @@ func (c *Cloner) sizeOf(ctx context.Context, src Source) (uint64, error) {
 	return strconv.ParseUint(text, 10, 64)
 }
 
-// stateAt derives the gtid_binlog_state at position from a state that was read shortly before. It assumes that only the servers named in position have committed transactions since.
+// stateAt derives the gtid_binlog_state at position from a state that was read shortly before. It
+// assumes that only the servers named in position have committed transactions since.
 func stateAt(before, position string) (string, error) {
 	earlier, err := gtid.ParseTriples(before)
 	if err != nil {
@@ -74,7 +75,9 @@ func stateAt(before, position string) (string, error) {
 	}
 	var out []string
 	for _, t := range earlier {
-		if !slices.ContainsFunc(last, func(l gtid.Triple) bool { return l.Domain == t.Domain && l.Server == t.Server }) {
+		if !slices.ContainsFunc(last, func(l gtid.Triple) bool {
+			return l.Domain == t.Domain && l.Server == t.Server
+		}) {
 			out = append(out, t.String())
 		}
 	}
@@ -105,14 +108,16 @@ func maxPosition(a, b string) (string, error) {
 	return strings.Join(out, ","), nil
 }
 
-// fetchMySQL runs CLONE INSTANCE on the local server. That statement outlives its client, so one left by a crashed agent is canceled first.
+// fetchMySQL runs CLONE INSTANCE on the local server. That statement outlives its client, so one
+// left by a crashed agent is canceled first.
 func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) error {
 	if err := c.cancelServerClone(ctx); err != nil {
 		return err
 	}
 	err := c.cfg.DB.Session(ctx, func(conn *dba.Conn) error {
 		return conn.Exec(ctx, "SET GLOBAL clone_valid_donor_list="+value.String(src.addr()),
-			"CLONE INSTANCE FROM "+value.String(c.cfg.User)+"@"+value.String(src.Host)+":"+strconv.FormatUint(uint64(src.Port), 10)+
+			"CLONE INSTANCE FROM "+value.String(c.cfg.User)+"@"+value.String(src.Host)+":"+
+				strconv.FormatUint(uint64(src.Port), 10)+
 				" IDENTIFIED BY "+value.String(c.cfg.Password)+" DATA DIRECTORY="+value.String(c.siblingPath(rec.Dir)))
 	})
 	if err != nil && ctx.Err() != nil {
@@ -129,7 +134,8 @@ func redactPassword(err error, password string) error {
 	return errors.New(strings.ReplaceAll(err.Error(), password, "***"))
 }
 
-// fetchMariaDB receives the backup stream from the donor's agent and prepares it as a data directory.
+// fetchMariaDB receives the backup stream from the donor's agent and prepares it as a data
+// directory.
 func (c *Cloner) fetchMariaDB(ctx context.Context, rec record, src Source) (at backupPosition, err error) {
 	unpack, err := c.cfg.Server.Binary().Tool("mbstream")
 	if err != nil {
@@ -183,7 +189,9 @@ func (c *Cloner) fetchMariaDB(ctx context.Context, rec record, src Source) (at b
 
 func backupTool(b mysqld.Binary) (string, error) { return b.Tool("mariadb-backup", "mariabackup") }
 
-// readPosition returns the GTID position of a MariaDB backup. It is the third column of the binlog info file, after the binlog name and offset. The file name depends on the release. The position is empty if the server has never logged a transaction.
+// readPosition returns the GTID position of a MariaDB backup. It is the third column of the binlog
+// info file, after the binlog name and offset. The file name depends on the release. The position
+// is empty if the server has never logged a transaction.
 func readPosition(dir string) (string, error) {
 	for _, name := range []string{"xtrabackup_binlog_info", "mariadb_backup_binlog_info"} {
 		b, err := os.ReadFile(filepath.Join(dir, name))
@@ -217,7 +225,8 @@ func NewDonor(server *mysqld.Server, user, password, dir string) *Donor {
 	return &Donor{Server: server, User: user, Password: password, Dir: dir, sem: make(chan struct{}, 1)}
 }
 
-// Send writes a backup in mbstream format that is consistent as of the end of the call. It returns ErrBusy while another backup is being sent.
+// Send writes a backup in mbstream format that is consistent as of the end of the call. It returns
+// ErrBusy while another backup is being sent.
 func (d *Donor) Send(ctx context.Context, to io.Writer) error {
 	select {
 	case d.sem <- struct{}{}:
@@ -239,12 +248,14 @@ func (d *Donor) Send(ctx context.Context, to io.Writer) error {
 	defer os.RemoveAll(tmp)
 	options := filepath.Join(tmp, "options.cnf")
 	quoted := strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(d.Password)
-	text := "[mariadb-backup]\nuser=" + d.User + "\npassword=\"" + quoted + "\"\nsocket=" + d.Server.Socket() + "\ndatadir=" + d.Server.DataDir() + "\n"
+	text := "[mariadb-backup]\nuser=" + d.User + "\npassword=\"" + quoted + "\"\nsocket=" + d.Server.Socket() +
+		"\ndatadir=" + d.Server.DataDir() + "\n"
 	if err := os.WriteFile(options, []byte(text), 0o600); err != nil {
 		return fmt.Errorf("write the backup option file: %w", err)
 	}
 	output := &tailBuffer{}
-	cmd := exec.CommandContext(ctx, tool, "--defaults-file="+options, "--backup", "--stream=xbstream", "--target-dir="+filepath.Join(tmp, "backup"))
+	cmd := exec.CommandContext(ctx, tool, "--defaults-file="+options, "--backup", "--stream=xbstream",
+		"--target-dir="+filepath.Join(tmp, "backup"))
 	cmd.Stdout, cmd.Stderr = to, output
 	if err := cmd.Run(); err != nil || !strings.Contains(output.String(), backupSuccessMarker) {
 		return fmt.Errorf("back up the server: %w: %s", err, output)

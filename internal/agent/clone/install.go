@@ -12,7 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Install records that a ready clone is to replace the server's data. Advance performs the swap. If discard is true, Config.Release is skipped.
+// Install records that a ready clone is to replace the server's data. Advance performs the swap. If
+// discard is true, Config.Release is skipped.
 func (c *Cloner) Install(id string, discard bool) error {
 	c.opMu.Lock()
 	defer c.opMu.Unlock()
@@ -37,21 +38,25 @@ func (c *Cloner) Pending() bool {
 	return false
 }
 
-// Replacing reports whether an install is recorded but the old data is still in place, so that Advance will stop the server and move it.
+// Replacing reports whether an install is recorded but the old data is still in place, so that
+// Advance will stop the server and move it.
 func (c *Cloner) Replacing() bool {
 	r := c.current()
 	return r.Phase == swapping && exists(c.cfg.Server.DataDir()) && exists(c.siblingPath(r.Dir))
 }
 
-// Withdraw cancels an install that has not touched the server's data yet. Once the swap has started it must be completed, and Withdraw returns an error.
+// Withdraw cancels an install that has not touched the server's data yet. Once the swap has started
+// it must be completed, and Withdraw returns an error.
 func (c *Cloner) Withdraw() error {
 	if c.Replacing() {
 		return c.failAndRemove("the tablet has become its shard's primary")
 	}
-	return errors.New("cannot promote this tablet while a clone is replacing its data; wait until it replicates from another primary")
+	return errors.New("cannot promote this tablet while a clone is replacing its data; wait until it replicates from " +
+		"another primary")
 }
 
-// failAndRemove aborts a clone that has not touched the server's data. It records the failure first, so that a partly removed clone is never installed.
+// failAndRemove aborts a clone that has not touched the server's data. It records the failure
+// first, so that a partly removed clone is never installed.
 func (c *Cloner) failAndRemove(reason string) error {
 	if err := c.updateRecord(func(r *record) { r.Phase, r.Error = failed, reason }); err != nil {
 		return err
@@ -59,7 +64,9 @@ func (c *Cloner) failAndRemove(reason string) error {
 	return c.removeCopies()
 }
 
-// Advance stops the server and renames the directories for a pending install or rollback. The caller must start the server afterward. It can be retried after an interruption at any point. changed reports whether the server's data was replaced.
+// Advance stops the server and renames the directories for a pending install or rollback. The
+// caller must start the server afterward. It can be retried after an interruption at any point.
+// changed reports whether the server's data was replaced.
 func (c *Cloner) Advance(ctx context.Context) (changed bool, err error) {
 	switch c.currentPhase() {
 	case swapping:
@@ -82,7 +89,9 @@ func (c *Cloner) Advance(ctx context.Context) (changed bool, err error) {
 	return false, nil
 }
 
-// swap renames the data directory to its backup name and then moves the clone into its place. The clone's directory exists until the last rename. Config.Release is called only after the server has stopped, because a running server could still commit errant transactions.
+// swap renames the data directory to its backup name and then moves the clone into its place. The
+// clone's directory exists until the last rename. Config.Release is called only after the server
+// has stopped, because a running server could still commit errant transactions.
 func (c *Cloner) swap(ctx context.Context) error {
 	data, old, fresh := c.cfg.Server.DataDir(), c.cfg.Server.DataDir()+oldDataSuffix, c.siblingPath(c.current().Dir)
 	if !exists(fresh) {
@@ -100,7 +109,8 @@ func (c *Cloner) swap(ctx context.Context) error {
 				return err
 			}
 		}
-		// Data retained by an earlier clone is obsolete, because the server has since run on the current data.
+		// Data retained by an earlier clone is obsolete, because the server has since run on the
+		// current data.
 		if err := c.remove(old); err != nil {
 			return err
 		}
@@ -124,7 +134,8 @@ func (c *Cloner) stopServer(ctx context.Context) error {
 	return err
 }
 
-// revert undoes the swap. The data directory holds the clone as long as the old directory exists, or if there was no old data.
+// revert undoes the swap. The data directory holds the clone as long as the old directory exists,
+// or if there was no old data.
 func (c *Cloner) revert(ctx context.Context) error {
 	data, old, noOldData := c.cfg.Server.DataDir(), c.cfg.Server.DataDir()+oldDataSuffix, c.current().NoOldData
 	if noOldData || exists(old) {
@@ -143,7 +154,8 @@ func (c *Cloner) revert(ctx context.Context) error {
 	return atomicfile.SyncDir(c.siblingPath(""))
 }
 
-// StartFailed records that the server failed to start on the clone. After maxStarts failures the old data is restored. If there was no old data, the clone is removed so that another can start.
+// StartFailed records that the server failed to start on the clone. After maxStarts failures the
+// old data is restored. If there was no old data, the clone is removed so that another can start.
 func (c *Cloner) StartFailed(cause error) error {
 	if c.currentPhase() != adopting || errors.Is(cause, context.Canceled) { // the agent is shutting down
 		return nil
@@ -163,7 +175,10 @@ func (c *Cloner) StartFailed(cause error) error {
 	})
 }
 
-// correctPosition corrects the recorded position of a MariaDB clone. On a replica donor, the backup reports the applier's position, which can be one transaction behind the committed data. The clone's gtid_slave_pos table is exact, because it commits with the data. On a primary donor that table is stale and the backup is right. The later position is therefore used. It is idempotent.
+// correctPosition corrects the recorded position of a MariaDB clone. On a replica donor, the backup
+// reports the applier's position, which can be one transaction behind the committed data. The
+// clone's gtid_slave_pos table is exact, because it commits with the data. On a primary donor that
+// table is stale and the backup is right. The later position is therefore used. It is idempotent.
 func (c *Cloner) correctPosition(ctx context.Context, fl *flavor.Flavor) error {
 	res, err := c.cfg.DB.Query(ctx, fl.AppliedQuery())
 	if err != nil {
@@ -182,7 +197,8 @@ func (c *Cloner) correctPosition(ctx context.Context, fl *flavor.Flavor) error {
 	return c.updateRecord(func(r *record) { r.Position, r.State = position, state })
 }
 
-// Adopt sets the GTID position of a server that was started on a clone, and clears the replication source inherited from the donor. It does nothing unless a clone was just installed.
+// Adopt sets the GTID position of a server that was started on a clone, and clears the replication
+// source inherited from the donor. It does nothing unless a clone was just installed.
 func (c *Cloner) Adopt(ctx context.Context, fl *flavor.Flavor) error {
 	if c.currentPhase() != adopting {
 		return nil
@@ -201,7 +217,8 @@ func (c *Cloner) Adopt(ctx context.Context, fl *flavor.Flavor) error {
 // Joining reports whether the server runs on a clone and has not been seen replicating yet.
 func (c *Cloner) Joining() bool { return c.currentPhase() == joining }
 
-// Joined discards the old data once the server replicates on the clone. Deletion can be slow, so it runs in the background. A restarted agent removes any remainder.
+// Joined discards the old data once the server replicates on the clone. Deletion can be slow, so it
+// runs in the background. A restarted agent removes any remainder.
 func (c *Cloner) Joined() error {
 	c.opMu.Lock() // a new clone may supersede this one
 	defer c.opMu.Unlock()
@@ -257,7 +274,8 @@ func exists(path string) bool {
 	return !errors.Is(err, os.ErrNotExist)
 }
 
-// flushTree syncs the file system that contains dir, because the backup tools do not fsync their files.
+// flushTree syncs the file system that contains dir, because the backup tools do not fsync their
+// files.
 func flushTree(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

@@ -58,21 +58,26 @@ func rows(db *sql.DB, query string) int {
 	return n
 }
 
-// waitingReplica returns a replica whose parallel appliers have prepared transactions that wait to commit in order. The transaction before them is blocked on a row lock. Only the first of five rows is committed.
+// waitingReplica returns a replica whose parallel appliers have prepared transactions that wait to
+// commit in order. The transaction before them is blocked on a row lock. Only the first of five
+// rows is committed.
 func waitingReplica(t *testing.T) *servers.Server {
 	t.Helper()
 	primary := servers.StartWith(t, servers.MariaDB, servers.Options{ServerID: 1})
 	replica := servers.StartWith(t, servers.MariaDB, servers.Options{ServerID: 2})
 	p, r := root(t, primary.Addr), root(t, replica.Addr)
 	must(t, p, "CREATE DATABASE k", "CREATE TABLE k.t (id INT PRIMARY KEY)", "INSERT INTO k.t VALUES (1)")
-	must(t, r, fmt.Sprintf("CHANGE MASTER TO MASTER_HOST='127.0.0.1', MASTER_PORT=%d, MASTER_USER='root', MASTER_USE_GTID=slave_pos", primary.Port), "START SLAVE")
+	must(t, r,
+		fmt.Sprintf("CHANGE MASTER TO MASTER_HOST='127.0.0.1', MASTER_PORT=%d, MASTER_USER='root', "+
+			"MASTER_USE_GTID=slave_pos", primary.Port), "START SLAVE")
 	waitFor(t, "the first row", func() bool { return rows(r, "SELECT COUNT(*) FROM k.t") == 1 })
 	holder, err := r.Conn(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = holder.Close() })
-	if _, err := holder.ExecContext(t.Context(), "SET SESSION sql_log_bin=0; BEGIN; INSERT INTO k.t VALUES (2)"); err != nil {
+	if _, err := holder.ExecContext(t.Context(),
+		"SET SESSION sql_log_bin=0; BEGIN; INSERT INTO k.t VALUES (2)"); err != nil {
 		t.Fatal(err)
 	}
 	// A replica applies the transactions of one group commit in parallel and commits them in order.
@@ -84,7 +89,10 @@ func waitingReplica(t *testing.T) *servers.Server {
 			failed <- err
 		}()
 		waitFor(t, "a commit that waits for others", func() bool {
-			return id == 5 || rows(p, "SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'INSERT%' AND state='Commit'") == id-1
+			return id == 5 ||
+				rows(p,
+					"SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'INSERT%' AND "+
+						"state='Commit'") == id-1
 		})
 	}
 	for range 4 {
@@ -95,18 +103,25 @@ func waitingReplica(t *testing.T) *servers.Server {
 	return replica
 }
 
-// TestPreparedOnDonor clones a replica that has prepared transactions. The clone must start, contain only the committed data and report the right position.
+// TestPreparedOnDonor clones a replica that has prepared transactions. The clone must start,
+// contain only the committed data and report the right position.
 func TestPreparedOnDonor(t *testing.T) {
 	replica := waitingReplica(t)
 	r := root(t, replica.Addr)
 	waitFor(t, "transactions that wait for their turn", func() bool {
-		return rows(r, "SELECT COUNT(*) FROM information_schema.processlist WHERE state='Waiting for prior transaction to commit'") > 0
+		return rows(r,
+			"SELECT COUNT(*) FROM information_schema.processlist WHERE state='Waiting for prior "+
+				"transaction to commit'") > 0
 	})
 	b := newFixture(t)
 	donor := NewDonor(replica.Server, "root", "", t.TempDir())
 	cfg := Config{
-		Dir: b.dir, Server: b.srv, DB: dba.Open(dba.Config{Network: "unix", Addr: b.srv.Socket(), User: "root"}), Log: slog.New(slog.DiscardHandler),
-		User: "root", BeforeSwap: func() error { return nil }, Release: func(context.Context) error { b.releaseCalls++; return nil },
+		Dir: b.dir, Server: b.srv, DB: dba.Open(dba.Config{Network: "unix", Addr: b.srv.Socket(), User: "root"}),
+		Log:  slog.New(slog.DiscardHandler),
+		User: "root", BeforeSwap: func() error { return nil }, Release: func(context.Context) error {
+			b.releaseCalls++
+			return nil
+		},
 	}
 	t.Cleanup(cfg.DB.Close)
 	if err := os.MkdirAll(filepath.Join(b.dir, "server"), 0o750); err != nil {
@@ -118,11 +133,16 @@ func TestPreparedOnDonor(t *testing.T) {
 	}
 	replace := func(id string) {
 		t.Helper()
-		err = c.Begin(t.Context(), id, Source{Alias: "zone1-102", Host: "127.0.0.1", Port: uint32(replica.Port), Fetch: func(ctx context.Context, to io.Writer) error { return donor.Send(ctx, to) }})
+		err = c.Begin(t.Context(), id, Source{
+			Alias: "zone1-102", Host: "127.0.0.1", Port: uint32(replica.Port),
+			Fetch: func(ctx context.Context, to io.Writer) error { return donor.Send(ctx, to) },
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
-		waitFor(t, "the copy", func() bool { return c.Status().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_RECEIVING })
+		waitFor(t, "the copy", func() bool {
+			return c.Status().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_RECEIVING
+		})
 		if err := c.Install(id, false); err != nil {
 			t.Fatalf("%v: %v", err, c.Status())
 		}
@@ -148,10 +168,12 @@ func TestPreparedOnDonor(t *testing.T) {
 	if got := res.Text(0, 0) + " " + res.Text(0, 1) + " " + res.Text(0, 2); got != "1 1 0-1-3" {
 		t.Errorf("the copy has (rows, last, position) %s", got)
 	}
-	// The server is not replicating, so a second clone supersedes the first. It must call Release, and remove the data that the first clone replaced before its transfer starts.
+	// The server is not replicating, so a second clone supersedes the first. It must call Release,
+	// and remove the data that the first clone replaced before its transfer starts.
 	b.put("data.old", "mine")
 	replace("y")
-	if b.releaseCalls != 1 || b.marker("data.old") != "" || !exists(b.srv.DataDir()+oldDataSuffix) || c.currentPhase() != adopting {
+	if b.releaseCalls != 1 || b.marker("data.old") != "" || !exists(b.srv.DataDir()+oldDataSuffix) ||
+		c.currentPhase() != adopting {
 		t.Errorf("%d Release calls, phase %s, old data %q", b.releaseCalls, c.currentPhase(), b.marker("data.old"))
 	}
 }

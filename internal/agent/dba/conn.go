@@ -22,7 +22,8 @@ type Conn struct {
 func (d *DB) dial(ctx context.Context) (*Conn, error) {
 	dialed := time.Now()
 	c, err := client.Dial(ctx, client.Config{
-		Network: d.cfg.Network, Addr: d.cfg.Addr, User: d.cfg.User, Password: d.cfg.Password, ConnectTimeout: dialTimeout,
+		Network: d.cfg.Network, Addr: d.cfg.Addr, User: d.cfg.User, Password: d.cfg.Password,
+		ConnectTimeout: dialTimeout,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to the server at %s as %s: %w", d.cfg.Addr, d.cfg.User, err)

@@ -1,6 +1,9 @@
-// Package dba provides the agent's pool of administrative connections, over the local socket if there is one. The connections stay open, so the agent keeps access to a server that has reached max_connections.
+// Package dba provides the agent's pool of administrative connections, over the local socket if
+// there is one. The connections stay open, so the agent keeps access to a server that has reached
+// max_connections.
 //
-// Pooled connections carry no session state between calls. A connection in an uncertain state is closed and not reused.
+// Pooled connections carry no session state between calls. A connection in an uncertain state is
+// closed and not reused.
 package dba
 
 import (
@@ -12,7 +15,9 @@ import (
 )
 
 const (
-	// maxConns limits the pool size. It allows for status polling, one operation, one blocked statement (SET read_only behind a commit), a connection to unblock it, a heartbeat and three spares.
+	// maxConns limits the pool size. It allows for status polling, one operation, one blocked
+	// statement (SET read_only behind a commit), a connection to unblock it, a heartbeat and three
+	// spares.
 	maxConns = 8
 	// dialTimeout bounds connect and login, which take 0.3 ms on a healthy server.
 	dialTimeout = 5 * time.Second
@@ -20,7 +25,8 @@ const (
 	MaxRows = 10000
 )
 
-// errSpecificAccessDenied is ER_SPECIFIC_ACCESS_DENIED_ERROR: the statement requires a global privilege.
+// errSpecificAccessDenied is ER_SPECIFIC_ACCESS_DENIED_ERROR: the statement requires a global
+// privilege.
 const errSpecificAccessDenied = 1227
 
 // Config holds the server's address and the login credentials.
@@ -106,7 +112,9 @@ func (d *DB) Close() {
 	}
 }
 
-// Reset closes idle connections now, and connections in use when they are returned, so that later calls reconnect. Call it after a server restart, or after changing a setting that sessions inherit at login.
+// Reset closes idle connections now, and connections in use when they are returned, so that later
+// calls reconnect. Call it after a server restart, or after changing a setting that sessions
+// inherit at login.
 func (d *DB) Reset() {
 	d.mu.Lock()
 	idle := d.idle
@@ -132,7 +140,8 @@ func (d *DB) Query(ctx context.Context, statement string) (*Result, error) {
 	return r, err
 }
 
-// Session runs f on a dedicated connection that is closed afterward. Use it for work that sets session variables.
+// Session runs f on a dedicated connection that is closed afterward. Use it for work that sets
+// session variables.
 func (d *DB) Session(ctx context.Context, f func(*Conn) error) error {
 	if err := d.acquire(ctx); err != nil {
 		return err
@@ -157,7 +166,8 @@ func (d *DB) acquire(ctx context.Context) error {
 
 func (d *DB) release() { <-d.slots }
 
-// withConn runs f on a pooled connection. A connection that broke while idle, as after a server restart, is replaced before any statement is sent. Other failures are returned without a retry.
+// withConn runs f on a pooled connection. A connection that broke while idle, as after a server
+// restart, is replaced before any statement is sent. Other failures are returned without a retry.
 func (d *DB) withConn(ctx context.Context, f func(*Conn) error) error {
 	if err := d.acquire(ctx); err != nil {
 		return err
@@ -168,7 +178,8 @@ func (d *DB) withConn(ctx context.Context, f func(*Conn) error) error {
 		return err
 	}
 	err = f(c)
-	// A connection keeps the privileges it had at login, so one opened between CREATE USER and GRANT must not be reused.
+	// A connection keeps the privileges it had at login, so one opened between CREATE USER and
+	// GRANT must not be reused.
 	if n := Errno(err); err == nil || (n != 0 && n != errSpecificAccessDenied) {
 		d.put(c)
 		return err

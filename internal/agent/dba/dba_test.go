@@ -20,7 +20,8 @@ func TestDB(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m := r.Map(0); len(m) != 2 || m["name"] != "a" || r.Rows[0][1] != nil || r.Text(0, 0) != "a" || r.Text(5, 5) != "" {
+		if m := r.Map(0); len(m) != 2 || m["name"] != "a" || r.Rows[0][1] != nil || r.Text(0, 0) != "a" ||
+			r.Text(5, 5) != "" {
 			t.Errorf("got %v", m)
 		}
 		checkConnectionReuse(t, db)
@@ -66,7 +67,9 @@ func checkConnectionReuse(t *testing.T, db *dba.DB) {
 
 func checkSessionIsolation(t *testing.T, db *dba.DB) {
 	t.Helper()
-	err := db.Session(t.Context(), func(c *dba.Conn) error { return c.Exec(t.Context(), "SET SESSION sql_log_bin = 0") })
+	err := db.Session(t.Context(), func(c *dba.Conn) error {
+		return c.Exec(t.Context(), "SET SESSION sql_log_bin = 0")
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

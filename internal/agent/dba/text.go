@@ -5,7 +5,8 @@ import "strings"
 // maxStatementLength is how much of a statement error messages show.
 const maxStatementLength = 60
 
-// abbreviate shortens a statement for error messages. It drops everything from IDENTIFIED or PASSWORD onward to hide passwords.
+// abbreviate shortens a statement for error messages. It drops everything from IDENTIFIED or
+// PASSWORD onward to hide passwords.
 func abbreviate(statement string) string {
 	s := strings.Join(strings.Fields(statement), " ")
 	upper := strings.ToUpper(s)

@@ -19,7 +19,8 @@ import (
 )
 
 const (
-	// maxArgument limits the length of a GTID set on a command line. The kernel's limit for one argument is 128 KiB.
+	// maxArgument limits the length of a GTID set on a command line. The kernel's limit for one
+	// argument is 128 KiB.
 	maxArgument = 100 << 10
 	// maxPrefix is how many bytes of each output line are parsed.
 	maxPrefix = 512
@@ -79,7 +80,10 @@ func (l Binlogs) gtidsNotIn(ctx context.Context, set gtid.Set, files []string) (
 func gtidSetArg(set gtid.Set) (string, error) {
 	text := set.String()
 	if len(text) > maxArgument {
-		return "", fmt.Errorf("the GTID set is %d bytes long, over the limit of %d; save the transactions manually with mysqlbinlog", len(text), maxArgument)
+		return "",
+			fmt.Errorf(
+				"the GTID set is %d bytes long, over the limit of %d; save the transactions manually with mysqlbinlog",
+				len(text), maxArgument)
 	}
 	return text, nil
 }
@@ -210,7 +214,8 @@ func (c *decodeStats) copy(to io.Writer, from io.Reader) error {
 	}
 }
 
-// parseLine records the GTID or row change on one output line. mysqlbinlog prints GTIDs as SET GTID_NEXT statements, and mariadb-binlog prints them in comments.
+// parseLine records the GTID or row change on one output line. mysqlbinlog prints GTIDs as SET
+// GTID_NEXT statements, and mariadb-binlog prints them in comments.
 func (c *decodeStats) parseLine(b []byte) {
 	if rest, ok := bytes.CutPrefix(b, []byte("SET @@SESSION.GTID_NEXT= '")); ok {
 		if name, _, ok := bytes.Cut(rest, []byte("'")); ok && string(name) != "AUTOMATIC" {

@@ -1,6 +1,10 @@
-// Package errant finds and saves errant transactions, which exist on a server but not on its shard's primary. Before the server's data is rewound or replaced, they are decoded from its binlogs into an SQL file that an operator can read and replay.
+// Package errant finds and saves errant transactions, which exist on a server but not on its
+// shard's primary. Before the server's data is rewound or replaced, they are decoded from its
+// binlogs into an SQL file that an operator can read and replay.
 //
-// The package never modifies a server and never deletes a saved file. It reports transactions that have been purged from the binlogs. A file counts as saved only when it is synced to disk and contains every expected GTID.
+// The package never modifies a server and never deletes a saved file. It reports transactions that
+// have been purged from the binlogs. A file counts as saved only when it is synced to disk and
+// contains every expected GTID.
 package errant
 
 import (
@@ -26,7 +30,9 @@ import (
 )
 
 const (
-	// maxFileBytes limits the size of one saved file. A former primary has at most one unacknowledged commit per client, so a larger file indicates deliberate writes that an operator must review.
+	// maxFileBytes limits the size of one saved file. A former primary has at most one
+	// unacknowledged commit per client, so a larger file indicates deliberate writes that an
+	// operator must review.
 	maxFileBytes = 1 << 30
 	// maxListed bounds a list of files.
 	maxListed = 100
@@ -39,7 +45,8 @@ const (
 // ErrNotFound means that the saved file does not exist.
 var ErrNotFound = errors.New("errant transaction file not found")
 
-// Store is the directory of saved files. It is safe for concurrent use, except that calls to Save and SaveTruncated must be serialized.
+// Store is the directory of saved files. It is safe for concurrent use, except that calls to Save
+// and SaveTruncated must be serialized.
 type Store struct {
 	dir string
 	// free returns the free disk space in bytes.
@@ -57,7 +64,8 @@ type Summary struct {
 	Newest string
 }
 
-// Open returns the store in a tablet's directory and lists its files. It creates nothing. It removes incomplete binlog copies left by a crashed agent.
+// Open returns the store in a tablet's directory and lists its files. It creates nothing. It
+// removes incomplete binlog copies left by a crashed agent.
 func Open(dir string) *Store {
 	s := &Store{dir: filepath.Join(dir, "extra")}
 	s.free = func() (int64, error) { return freeBytes(s.dir) }
@@ -66,7 +74,8 @@ func Open(dir string) *Store {
 	return s
 }
 
-// Summary returns the cached result of the last listing by Open, Save, Files or Names. It does no disk I/O.
+// Summary returns the cached result of the last listing by Open, Save, Files or Names. It does no
+// disk I/O.
 func (s *Store) Summary() (Summary, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -88,7 +97,8 @@ type Cause struct {
 	Reason string
 }
 
-// Save writes the found transactions to a file, unless a file already holds them. Transactions purged from the binlogs are omitted; see Found.Unsaved.
+// Save writes the found transactions to a file, unless a file already holds them. Transactions
+// purged from the binlogs are omitted; see Found.Unsaved.
 func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause) (*tabletv1.ErrantFile, error) {
 	if found.Saveable() == "" {
 		return nil, errors.New("there is nothing to save")
@@ -109,8 +119,10 @@ func (s *Store) Save(ctx context.Context, logs Binlogs, found Found, cause Cause
 		return nil, errors.Join(fmt.Errorf("save the transactions %s: %w", found.Saveable(), err), remove(path))
 	}
 	f := &tabletv1.ErrantFile{
-		Name: &name, Path: &path, SavedAt: timestamppb.New(now), Reason: &cause.Reason, Term: &cause.Term, Gtids: proto.String(found.Saveable()),
-		Transactions: proto.Uint64(uint64(len(count.seen))), Bytes: proto.Uint64(uint64(count.bytes)), Tables: count.list(),
+		Name: &name, Path: &path, SavedAt: timestamppb.New(now), Reason: &cause.Reason, Term: &cause.Term,
+		Gtids:        proto.String(found.Saveable()),
+		Transactions: proto.Uint64(uint64(len(count.seen))), Bytes: proto.Uint64(uint64(count.bytes)),
+		Tables: count.list(),
 	}
 	if err := s.writeMetadata(f); err != nil {
 		return f, err
@@ -188,7 +200,8 @@ func (s *Store) find(gtids string) (*tabletv1.ErrantFile, error) {
 	return nil, nil
 }
 
-// Read returns up to ReadChunkSize bytes of a file from offset. The result is empty at the end of the file.
+// Read returns up to ReadChunkSize bytes of a file from offset. The result is empty at the end of
+// the file.
 func (s *Store) Read(name string, offset int64) ([]byte, error) {
 	if !validName(name) || offset < 0 {
 		return nil, fmt.Errorf("%q: %w", name, ErrNotFound)

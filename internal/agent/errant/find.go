@@ -37,13 +37,15 @@ type Server struct {
 	Executed, Purged gtid.Position
 }
 
-// Primary holds a primary's executed GTIDs. State applies only to MariaDB: it is the last GTID of each originating server in the primary's history.
+// Primary holds a primary's executed GTIDs. State applies only to MariaDB: it is the last GTID of
+// each originating server in the primary's history.
 type Primary struct {
 	Executed gtid.Position
 	State    []gtid.Triple
 }
 
-// has reports whether a MariaDB transaction is in the primary's history. It relies on each server assigning increasing sequence numbers.
+// has reports whether a MariaDB transaction is in the primary's history. It relies on each server
+// assigning increasing sequence numbers.
 func (p Primary) has(t gtid.Triple) bool {
 	for _, s := range p.last() {
 		if s.Domain == t.Domain && s.Server == t.Server && s.Seq >= t.Seq {
@@ -103,7 +105,8 @@ func (f Found) String() string {
 	return strings.Trim(f.Saveable()+","+f.Unsaved, ",")
 }
 
-// Find returns the server's errant transactions. The primary's position must have been read after the server's.
+// Find returns the server's errant transactions. The primary's position must have been read after
+// the server's.
 func (l Binlogs) Find(local Server, primary Primary) (Found, error) {
 	if local.Executed.Flavor() == gtid.MariaDB {
 		return l.findMariaDB(local, primary)
@@ -125,7 +128,8 @@ func (l Binlogs) Find(local Server, primary Primary) (Found, error) {
 	return found, err
 }
 
-// filesSince returns the MySQL binlogs starting at the newest one whose Previous_gtids set satisfies ok. It returns nil if none does.
+// filesSince returns the MySQL binlogs starting at the newest one whose Previous_gtids set
+// satisfies ok. It returns nil if none does.
 func (l Binlogs) filesSince(ok func(before gtid.Set) bool) ([]string, error) {
 	files, err := l.files()
 	if err != nil {
@@ -173,7 +177,9 @@ func (l Binlogs) FindStopped(ctx context.Context, primary Primary) (Found, error
 	return found, nil
 }
 
-// findMariaDB checks every transaction, from the newest binlog back to one whose starting state the primary contains. It cannot stop at the first common transaction, because a replica may have continued to replicate after an errant one.
+// findMariaDB checks every transaction, from the newest binlog back to one whose starting state the
+// primary contains. It cannot stop at the first common transaction, because a replica may have
+// continued to replicate after an errant one.
 func (l Binlogs) findMariaDB(local Server, primary Primary) (Found, error) {
 	files, err := l.files()
 	if err != nil {
@@ -192,7 +198,8 @@ func (l Binlogs) findMariaDB(local Server, primary Primary) (Found, error) {
 		if err := checkSingleDomain(list); err != nil {
 			return found, err
 		}
-		if extra := slices.DeleteFunc(list, func(t binlog.Transaction) bool { return primary.has(t.GTID) }); len(extra) > 0 {
+		if extra := slices.DeleteFunc(list,
+			func(t binlog.Transaction) bool { return primary.has(t.GTID) }); len(extra) > 0 {
 			found.segments = append([]segment{{file: files[i], head: head.End, list: extra}}, found.segments...)
 		}
 		if len(head.State) == 0 {
@@ -207,7 +214,8 @@ func (l Binlogs) findMariaDB(local Server, primary Primary) (Found, error) {
 			return found, nil
 		}
 	}
-	// The binlogs start from an empty state, so every executed transaction must be in them or on the primary.
+	// The binlogs start from an empty state, so every executed transaction must be in them or on
+	// the primary.
 	if len(found.segments) == 0 {
 		d, _ := local.Executed.Domains()
 		found.Unsaved = describePurged(slices.DeleteFunc(slices.Clone(d), primary.has))
@@ -215,7 +223,8 @@ func (l Binlogs) findMariaDB(local Server, primary Primary) (Found, error) {
 	return found, nil
 }
 
-// describePurged describes purged transactions by their last GTIDs. It returns "" if there are none.
+// describePurged describes purged transactions by their last GTIDs. It returns "" if there are
+// none.
 func describePurged(last []gtid.Triple) string {
 	var out []string
 	for _, t := range last {
@@ -224,11 +233,13 @@ func describePurged(last []gtid.Triple) string {
 	return strings.Join(out, ", ")
 }
 
-// checkSingleDomain rejects transactions from several GTID domains, because they have no total order.
+// checkSingleDomain rejects transactions from several GTID domains, because they have no total
+// order.
 func checkSingleDomain(list []binlog.Transaction) error {
 	for _, t := range list {
 		if t.GTID.Domain != list[0].GTID.Domain {
-			return fmt.Errorf("the server has transactions in GTID domains %d and %d, but only one domain is supported; save them manually with mariadb-binlog",
+			return fmt.Errorf("the server has transactions in GTID domains %d and %d, but only one domain is "+
+				"supported; save them manually with mariadb-binlog",
 				list[0].GTID.Domain, t.GTID.Domain)
 		}
 	}
@@ -283,7 +294,8 @@ func readHead(path string) (binlog.Head, error) {
 	return head, nil
 }
 
-// readTransactions lists the MariaDB transactions that start at or after offset from. It reads at most size bytes of the file.
+// readTransactions lists the MariaDB transactions that start at or after offset from. It reads at
+// most size bytes of the file.
 func readTransactions(path string, from, size int64) ([]binlog.Transaction, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -292,7 +304,9 @@ func readTransactions(path string, from, size int64) ([]binlog.Transaction, erro
 	defer f.Close()
 	list, err := binlog.Transactions(io.LimitReader(f, size), from)
 	if errors.Is(err, binlog.ErrFormat) { // a full disk can corrupt the binlog
-		return nil, fmt.Errorf("read %s: %w; back up that file, then discard this server's errant transactions with \"pelorus tablet clone --force\"", path, err)
+		return nil,
+			fmt.Errorf("read %s: %w; back up that file, then discard this server's errant transactions with "+
+				"\"pelorus tablet clone --force\"", path, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)

@@ -12,7 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// logFile builds a MariaDB binlog from a short description. "list 0-1-5; 0-1-6; 0-2-7" starts after 0-1-5 and has two transactions.
+// logFile builds a MariaDB binlog from a short description. "list 0-1-5; 0-1-6; 0-2-7" starts after
+// 0-1-5 and has two transactions.
 func logFile(t *testing.T, text string) []byte {
 	t.Helper()
 	file := append([]byte("\xfebin"), event(15, 0, make([]byte, 5))...)
@@ -95,39 +96,57 @@ func TestFindMariaDB(t *testing.T) {
 		"nothing":                    {"0-1-7", "0-1-7", "0-1-7", []string{"list; 0-1-6; 0-1-7"}, "", ""},
 		"behind":                     {"0-1-7", "0-1-9", "0-1-9", []string{"list; 0-1-6; 0-1-7"}, "", ""},
 		"a new primary has advanced": {"0-1-7", "0-2-9", "0-1-7,0-2-9", []string{"list; 0-1-6; 0-1-7"}, "", ""},
-		"a former primary has more":  {"0-1-9", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-6; 0-1-7; 0-1-8; 0-1-9"}, "0-1-8,0-1-9", ""},
-		"same sequence number from another server": {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-7; 0-1-8"}, "0-1-8", ""},
-		"lagging with an errant transaction":       {"0-3-8", "0-1-20", "0-1-20", []string{"list; 0-1-7; 0-3-8"}, "0-3-8", ""},
-		"received from a former primary":           {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-7; 0-1-8"}, "0-1-8", ""},
-		"over two files":                           {"0-1-9", "0-2-8", "0-1-6,0-2-8", []string{"list; 0-1-6; 0-1-7", "list 0-1-7; 0-1-8; 0-1-9"}, "0-1-7,0-1-8,0-1-9", ""},
-		"the file begins with them":                {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-7", "list 0-1-7; 0-1-8"}, "0-1-8", ""},
-		"older logs purged":                        {"0-1-8", "0-2-8", "0-1-7,0-2-8", []string{"list 0-1-7; 0-1-8"}, "0-1-8", ""},
-		"some purged":                              {"0-1-9", "0-2-8", "0-1-6,0-2-8", []string{"list 0-1-8; 0-1-9"}, "0-1-9", "0-1-8 and before"},
-		"unknown originating server":               {"0-2-30", "0-3-31", "0-2-30,0-3-31", []string{"list; 0-1-10; 0-2-30"}, "0-1-10", ""},
-		"overtaken by the primary":                 {"0-1-9", "0-1-12", "0-1-12", []string{"list; 0-1-7; 0-3-8; 0-1-9"}, "0-3-8", ""},
-		"overtaken, and received":                  {"0-2-10", "0-2-12", "0-1-7,0-2-12", []string{"list; 0-1-7; 0-1-8; 0-2-9; 0-2-10"}, "0-1-8", ""},
-		"overtaken, in an older file":              {"0-1-10", "0-1-12", "0-1-12", []string{"list; 0-3-8; 0-1-9", "list 0-3-8,0-1-9; 0-1-10"}, "0-3-8", ""},
-		"overtaken, twice":                         {"0-1-12", "0-1-12", "0-1-12", []string{"list; 0-1-7; 0-3-8; 0-1-9", "list 0-3-8,0-1-9; 0-3-10; 0-1-12"}, "0-3-8,0-3-10", ""},
-		"overtaken, and purged":                    {"0-1-10", "0-1-12", "0-1-12", []string{"list 0-3-8,0-1-9; 0-1-10"}, "", "0-3-8 and before"},
-		"a fresh server wrote by itself":           {"0-1-1", "0-2-8", "0-2-8", []string{"list; 0-1-1"}, "0-1-1", ""},
-		"an empty log after a copy":                {"0-1-7", "0-1-7", "0-1-7", []string{"list 0-1-7"}, "", ""},
-		"its position is not in the logs":          {"0-1-7", "0-2-8", "0-2-8", []string{"list"}, "", "0-1-7 and before"},
-		"an empty server":                          {"", "0-2-8", "0-2-8", []string{"list"}, "", ""},
+		"a former primary has more": {"0-1-9", "0-2-8", "0-1-7,0-2-8", []string{"list; 0-1-6; 0-1-7; 0-1-8; 0-1-9"},
+			"0-1-8,0-1-9", ""},
+		"same sequence number from another server": {"0-1-8", "0-2-8", "0-1-7,0-2-8",
+			[]string{"list; 0-1-7; 0-1-8"}, "0-1-8", ""},
+		"lagging with an errant transaction": {"0-3-8", "0-1-20", "0-1-20",
+			[]string{"list; 0-1-7; 0-3-8"}, "0-3-8", ""},
+		"received from a former primary": {"0-1-8", "0-2-8", "0-1-7,0-2-8",
+			[]string{"list; 0-1-7; 0-1-8"}, "0-1-8", ""},
+		"over two files": {"0-1-9", "0-2-8", "0-1-6,0-2-8",
+			[]string{"list; 0-1-6; 0-1-7", "list 0-1-7; 0-1-8; 0-1-9"}, "0-1-7,0-1-8,0-1-9", ""},
+		"the file begins with them": {"0-1-8", "0-2-8", "0-1-7,0-2-8",
+			[]string{"list; 0-1-7", "list 0-1-7; 0-1-8"}, "0-1-8", ""},
+		"older logs purged": {"0-1-8", "0-2-8", "0-1-7,0-2-8",
+			[]string{"list 0-1-7; 0-1-8"}, "0-1-8", ""},
+		"some purged": {"0-1-9", "0-2-8", "0-1-6,0-2-8", []string{"list 0-1-8; 0-1-9"},
+			"0-1-9", "0-1-8 and before"},
+		"unknown originating server": {"0-2-30", "0-3-31", "0-2-30,0-3-31",
+			[]string{"list; 0-1-10; 0-2-30"}, "0-1-10", ""},
+		"overtaken by the primary": {"0-1-9", "0-1-12", "0-1-12",
+			[]string{"list; 0-1-7; 0-3-8; 0-1-9"}, "0-3-8", ""},
+		"overtaken, and received": {"0-2-10", "0-2-12", "0-1-7,0-2-12",
+			[]string{"list; 0-1-7; 0-1-8; 0-2-9; 0-2-10"}, "0-1-8", ""},
+		"overtaken, in an older file": {"0-1-10", "0-1-12", "0-1-12",
+			[]string{"list; 0-3-8; 0-1-9", "list 0-3-8,0-1-9; 0-1-10"}, "0-3-8", ""},
+		"overtaken, twice": {"0-1-12", "0-1-12", "0-1-12",
+			[]string{"list; 0-1-7; 0-3-8; 0-1-9", "list 0-3-8,0-1-9; 0-3-10; 0-1-12"}, "0-3-8,0-3-10", ""},
+		"overtaken, and purged": {"0-1-10", "0-1-12", "0-1-12", []string{"list 0-3-8,0-1-9; 0-1-10"},
+			"", "0-3-8 and before"},
+		"a fresh server wrote by itself": {"0-1-1", "0-2-8", "0-2-8", []string{"list; 0-1-1"}, "0-1-1", ""},
+		"an empty log after a copy":      {"0-1-7", "0-1-7", "0-1-7", []string{"list 0-1-7"}, "", ""},
+		"its position is not in the logs": {"0-1-7", "0-2-8", "0-2-8", []string{"list"}, "",
+			"0-1-7 and before"},
+		"an empty server": {"", "0-2-8", "0-2-8", []string{"list"}, "", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			found, err := writeBinlogs(t, tt.files...).Find(Server{Executed: position(t, gtid.MariaDB, tt.own)},
 				Primary{Executed: position(t, gtid.MariaDB, tt.primary), State: parseTriples(t, tt.state)})
-			if err != nil || found.Saveable() != tt.want || found.Unsaved != tt.unsaved || found.Empty() != (tt.want+tt.unsaved == "") {
+			if err != nil || found.Saveable() != tt.want || found.Unsaved != tt.unsaved ||
+				found.Empty() != (tt.want+tt.unsaved == "") {
 				t.Errorf("found %q, unsaved %q, %v", found.Saveable(), found.Unsaved, err)
 			}
 		})
 	}
-	if _, err := writeBinlogs(t, "list; 0-1-6; 1-1-7").Find(Server{Executed: position(t, gtid.MariaDB, "0-1-6,1-1-7")}, Primary{Executed: position(t, gtid.MariaDB, "0-1-6")}); err == nil {
+	if _, err := writeBinlogs(t, "list; 0-1-6; 1-1-7").Find(Server{Executed: position(t, gtid.MariaDB, "0-1-6,1-1-7")},
+		Primary{Executed: position(t, gtid.MariaDB, "0-1-6")}); err == nil {
 		t.Error("accepted a history with two domains")
 	}
 }
 
-// TestFindUpTo verifies that events after the end position are ignored, and that Find fails if the end position's binlog has been purged.
+// TestFindUpTo verifies that events after the end position are ignored, and that Find fails if the
+// end position's binlog has been purged.
 func TestFindUpTo(t *testing.T) {
 	l := writeBinlogs(t, "list; 0-1-6", "list 0-1-6; 0-1-7; 0-3-8; 0-1-9", "list 0-1-9,0-3-8; 0-1-10")
 	primary := Primary{Executed: position(t, gtid.MariaDB, "0-1-6"), State: parseTriples(t, "0-1-6")}
@@ -183,9 +202,12 @@ func TestFindMySQL(t *testing.T) {
 	}{
 		"nothing":          {a + "1-7", "", a + "1-9", []string{""}, "", "", 0},
 		"in the last file": {a + "1-7," + b + "1", "", a + "1-9", []string{"", a + "1-5"}, b + "1", "", 1},
-		"over two files":   {a + "1-7," + b + "1-2", "", a + "1-9", []string{"", a + "1-5", a + "1-6," + b + "1"}, b + "1-2", "", 2},
-		"some purged":      {a + "1-7," + b + "1-2", a + "1-5," + b + "1", a + "1-9", []string{a + "1-5," + b + "1"}, b + "2", b + "1", 1},
-		"all purged":       {a + "1-7," + b + "1", a + "1-7," + b + "1", a + "1-9", []string{a + "1-7," + b + "1"}, "", b + "1", 0},
+		"over two files": {a + "1-7," + b + "1-2", "", a + "1-9", []string{"", a + "1-5", a + "1-6," + b + "1"},
+			b + "1-2", "", 2},
+		"some purged": {a + "1-7," + b + "1-2", a + "1-5," + b + "1", a + "1-9", []string{a + "1-5," + b + "1"},
+			b + "2", b + "1", 1},
+		"all purged": {a + "1-7," + b + "1", a + "1-7," + b + "1", a + "1-9", []string{a + "1-7," + b + "1"},
+			"", b + "1", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			l := Binlogs{Dir: t.TempDir()}
@@ -206,8 +228,11 @@ func TestFindMySQL(t *testing.T) {
 			if err := os.WriteFile(filepath.Join(l.Dir, indexFile), []byte(index.String()), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			found, err := l.Find(Server{Executed: position(t, gtid.MySQL, tt.own), Purged: position(t, gtid.MySQL, tt.purged)}, Primary{Executed: position(t, gtid.MySQL, tt.primary)})
-			if err != nil || found.Saveable() != tt.want || found.Unsaved != tt.unsaved || len(found.files) != tt.files {
+			found, err := l.Find(Server{
+				Executed: position(t, gtid.MySQL, tt.own), Purged: position(t, gtid.MySQL, tt.purged),
+			}, Primary{Executed: position(t, gtid.MySQL, tt.primary)})
+			if err != nil || found.Saveable() != tt.want || found.Unsaved != tt.unsaved ||
+				len(found.files) != tt.files {
 				t.Errorf("found %q in %v, unsaved %q, %v", found.Saveable(), found.files, found.Unsaved, err)
 			}
 		})
@@ -225,8 +250,9 @@ func TestFindTruncated(t *testing.T) {
 		"nothing":                  {[]string{"list; 0-1-6; 0-1-7"}, []int{0}, ""},
 		"the last":                 {[]string{"list; 0-1-6; 0-1-7; 0-1-8"}, []int{-80}, "0-1-8"},
 		"one that the primary has": {[]string{"list; 0-1-6; 0-1-7; 0-1-8"}, []int{-150}, "0-1-8"},
-		"with the file after it":   {[]string{"list; 0-1-7; 0-1-8", "list 0-1-8; 0-1-9"}, []int{-80, -1}, "0-1-8,0-1-9"},
-		"a file that was purged":   {[]string{"list; 0-1-7; 0-1-8", "list; 0-1-9"}, []int{-1, 0}, "0-1-8"},
+		"with the file after it": {[]string{"list; 0-1-7; 0-1-8", "list 0-1-8; 0-1-9"}, []int{-80, -1},
+			"0-1-8,0-1-9"},
+		"a file that was purged": {[]string{"list; 0-1-7; 0-1-8", "list; 0-1-9"}, []int{-1, 0}, "0-1-8"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			l, dir := Binlogs{Dir: t.TempDir()}, t.TempDir()
@@ -265,7 +291,8 @@ func TestFindTruncated(t *testing.T) {
 func TestDecodeStats(t *testing.T) {
 	text := "SET @@SESSION.GTID_NEXT= '11111111-1111-1111-1111-111111111111:5'/*!*/;\n" +
 		"#261121 10:00:00 server id 1  end_log_pos 400 CRC32 0x1 \tGTID 0-1-2 trans\n" +
-		"### INSERT INTO `d`.`t`\n### SET\n###   @1=1\n### INSERT INTO `d`.`t`\n### UPDATE `d`.`u`\n### DELETE FROM `d`.`t`\n" +
+		"### INSERT INTO `d`.`t`\n### SET\n###   @1=1\n### INSERT INTO `d`.`t`\n### UPDATE `d`.`u`\n### DELETE " +
+		"FROM `d`.`t`\n" +
 		"'" + strings.Repeat("x", 100000) + "### INSERT INTO `d`.`t`\n" + // in the middle of a line
 		"SET @@SESSION.GTID_NEXT= 'AUTOMATIC' /* added by mysqlbinlog */ /*!*/;\nDELIMITER ;"
 	var out bytes.Buffer
@@ -274,7 +301,8 @@ func TestDecodeStats(t *testing.T) {
 		t.Fatalf("%d of %d bytes, %v", out.Len(), len(text), err)
 	}
 	tables := c.list()
-	if len(c.seen) != 2 || !c.seen["0-1-2"] || len(tables) != 2 || tables[0].GetName() != "d.t" || tables[0].GetInserted() != 2 || tables[0].GetDeleted() != 1 || tables[1].GetUpdated() != 1 {
+	if len(c.seen) != 2 || !c.seen["0-1-2"] || len(tables) != 2 || tables[0].GetName() != "d.t" ||
+		tables[0].GetInserted() != 2 || tables[0].GetDeleted() != 1 || tables[1].GetUpdated() != 1 {
 		t.Errorf("seen %v, tables %v", c.seen, tables)
 	}
 }

@@ -23,24 +23,37 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// When a crashed MariaDB server restarts as a replica, it truncates from its binlog the transactions that the storage engine had not committed. The agent therefore copies the newest binlogs before the start and later compares them with the primary's history. If the server is promoted first, they are compared with its own state at the promotion, because from then on it reuses the truncated GTIDs.
+// When a crashed MariaDB server restarts as a replica, it truncates from its binlog the
+// transactions that the storage engine had not committed. The agent therefore copies the newest
+// binlogs before the start and later compares them with the primary's history. If the server is
+// promoted first, they are compared with its own state at the promotion, because from then on it
+// reuses the truncated GTIDs.
 
 const (
-	// preservedBinlogs is how many of the newest binlogs are copied. Commits that were waiting during a rotation are in the previous file.
+	// preservedBinlogs is how many of the newest binlogs are copied. Commits that were waiting
+	// during a rotation are in the previous file.
 	preservedBinlogs = 2
-	// maxTailTransactions is how many trailing transactions are copied if the disk has no room for whole binlogs. Each client or applier has at most one uncommitted transaction, and the default connection limit is 1,000.
+	// maxTailTransactions is how many trailing transactions are copied if the disk has no room for
+	// whole binlogs. Each client or applier has at most one uncommitted transaction, and the
+	// default connection limit is 1,000.
 	maxTailTransactions = 10_000
-	// minFreeBytes is the space that must remain free for the server after whole binlogs are copied.
+	// minFreeBytes is the space that must remain free for the server after whole binlogs are
+	// copied.
 	minFreeBytes = 256 << 20
-	// pendingPrefix marks directories of copies that await comparison. incompleteSuffix marks those still being written.
+	// pendingPrefix marks directories of copies that await comparison. incompleteSuffix marks those
+	// still being written.
 	pendingPrefix    = "recovering-"
 	incompleteSuffix = ".new"
-	// binlogPattern matches the copies in such a directory. promotionFile holds the server's GTID state at its promotion. Agents of earlier releases skip that file because its name sorts before the binlogs.
+	// binlogPattern matches the copies in such a directory. promotionFile holds the server's GTID
+	// state at its promotion. Agents of earlier releases skip that file because its name sorts
+	// before the binlogs.
 	binlogPattern = "binlog.*"
 	promotionFile = "again.json"
 )
 
-// PreserveBinlogs copies the newest binlogs if the server did not close them cleanly. Call it before starting a MariaDB server as a replica. Binlogs that were copied before a failed start are not copied again.
+// PreserveBinlogs copies the newest binlogs if the server did not close them cleanly. Call it
+// before starting a MariaDB server as a replica. Binlogs that were copied before a failed start are
+// not copied again.
 func (s *Store) PreserveBinlogs(logs Binlogs) error {
 	files, err := logs.files()
 	if errors.Is(err, fs.ErrNotExist) {
@@ -75,7 +88,9 @@ func (s *Store) PreserveBinlogs(logs Binlogs) error {
 	}
 	dir := filepath.Join(s.dir, pendingPrefix+time.Now().UTC().Format("20060102T150405.000000"))
 	if err := s.copyBinlogs(files, dir+incompleteSuffix); err != nil {
-		err = fmt.Errorf("cannot start the server as a replica until its newest binlogs are copied; free disk space in %s: %w", s.dir, err)
+		err = fmt.Errorf(
+			"cannot start the server as a replica until its newest binlogs are copied; free disk space in %s: %w",
+			s.dir, err)
 		return errors.Join(err, remove(dir+incompleteSuffix))
 	}
 	if err := os.Rename(dir+incompleteSuffix, dir); err != nil {
@@ -84,7 +99,8 @@ func (s *Store) PreserveBinlogs(logs Binlogs) error {
 	return atomicfile.SyncDir(s.dir)
 }
 
-// copyBinlogs copies files, given oldest first, into a new directory. If space is short it copies only their last transactions.
+// copyBinlogs copies files, given oldest first, into a new directory. If space is short it copies
+// only their last transactions.
 func (s *Store) copyBinlogs(files []string, dir string) error {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
@@ -115,7 +131,9 @@ func (s *Store) copyBinlogs(files []string, dir string) error {
 	return nil
 }
 
-// copyTail copies the format description and up to limit trailing transactions of a binlog, preserving their offsets. It returns the unused part of limit. A binlog that cannot be parsed completely is copied whole.
+// copyTail copies the format description and up to limit trailing transactions of a binlog,
+// preserving their offsets. It returns the unused part of limit. A binlog that cannot be parsed
+// completely is copied whole.
 func copyTail(from, to string, limit int) (left int, err error) {
 	head, headErr := readHead(from)
 	list, err := readTransactions(from, 0, math.MaxInt64)
@@ -166,7 +184,8 @@ func freeBytes(dir string) (int64, error) {
 	return int64(disk.Bavail) * disk.Bsize, nil
 }
 
-// removeIncomplete removes copies that a previous agent did not finish. It ignores errors, because the files only waste disk space.
+// removeIncomplete removes copies that a previous agent did not finish. It ignores errors, because
+// the files only waste disk space.
 func (s *Store) removeIncomplete() {
 	left, _ := filepath.Glob(filepath.Join(s.dir, pendingPrefix+"*"+incompleteSuffix))
 	for _, dir := range left {
@@ -174,7 +193,8 @@ func (s *Store) removeIncomplete() {
 	}
 }
 
-// alreadyCopied reports whether dir has current copies of the binlogs. Comparing sizes is enough: a binlog does not grow after its server exits, and crash recovery only shrinks it.
+// alreadyCopied reports whether dir has current copies of the binlogs. Comparing sizes is enough: a
+// binlog does not grow after its server exits, and crash recovery only shrinks it.
 func alreadyCopied(dir string, logs []string) bool {
 	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != len(logs) {
@@ -207,13 +227,16 @@ func (s *Store) Pending() ([]string, error) {
 	return out, nil
 }
 
-// promotionRecord is a server's GTID state at its promotion: a list of the last GTID of each originating server.
+// promotionRecord is a server's GTID state at its promotion: a list of the last GTID of each
+// originating server.
 type promotionRecord struct {
 	Term  uint64 `json:"term"`
 	GTIDs string `json:"has"`
 }
 
-// RecordPromotion stores the server's GTID state in a directory of copies as the baseline for their comparison, unless one is already stored. It must be called before the new primary writes anything.
+// RecordPromotion stores the server's GTID state in a directory of copies as the baseline for their
+// comparison, unless one is already stored. It must be called before the new primary writes
+// anything.
 func (s *Store) RecordPromotion(dir string, term uint64, local Primary) error {
 	path := filepath.Join(dir, promotionFile)
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
@@ -255,15 +278,23 @@ func readPromotion(dir string) (local Primary, term uint64, ok bool, err error) 
 	return local, r.Term, true, nil
 }
 
-// SaveTruncated compares a directory of copies with the binlogs of the restarted server. It saves the truncated transactions that the primary lacks and then removes the copies. If the server has been promoted since, its state at the promotion is used instead of the primary's.
-func (s *Store) SaveTruncated(ctx context.Context, logs Binlogs, dir string, primary Primary, cause Cause) (saved *tabletv1.ErrantFile, err error) {
+// SaveTruncated compares a directory of copies with the binlogs of the restarted server. It saves
+// the truncated transactions that the primary lacks and then removes the copies. If the server has
+// been promoted since, its state at the promotion is used instead of the primary's.
+func (s *Store) SaveTruncated(
+	ctx context.Context, logs Binlogs, dir string, primary Primary, cause Cause,
+) (saved *tabletv1.ErrantFile, err error) {
 	local, term, ok, err := readPromotion(dir)
 	if err != nil {
 		return nil, err
 	}
 	if ok {
 		primary = local
-		cause = Cause{Term: term, Reason: "truncated from the binlog during crash recovery as a replica; the server later became primary without them"}
+		cause = Cause{
+			Term: term,
+			Reason: "truncated from the binlog during crash recovery as a replica; the server later became primary " +
+				"without them",
+		}
 	}
 	found, err := logs.findTruncated(dir, primary)
 	if err != nil {
@@ -277,7 +308,10 @@ func (s *Store) SaveTruncated(ctx context.Context, logs Binlogs, dir string, pri
 	return saved, remove(dir)
 }
 
-// findTruncated returns the transactions in the copies that are missing from both the current binlogs and the primary's history. A missing binlog counts as fully truncated, even if it was purged. The exception is when there is no history to compare with: then a purged binlog is skipped.
+// findTruncated returns the transactions in the copies that are missing from both the current
+// binlogs and the primary's history. A missing binlog counts as fully truncated, even if it was
+// purged. The exception is when there is no history to compare with: then a purged binlog is
+// skipped.
 func (l Binlogs) findTruncated(dir string, primary Primary) (Found, error) {
 	var found Found
 	copies, err := filepath.Glob(filepath.Join(dir, binlogPattern))

@@ -12,7 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// TestPreserveSkipsUnchangedBinlogs verifies that binlogs are copied again after a failed start only if they have changed.
+// TestPreserveSkipsUnchangedBinlogs verifies that binlogs are copied again after a failed start
+// only if they have changed.
 func TestPreserveSkipsUnchangedBinlogs(t *testing.T) {
 	dir := t.TempDir()
 	log := filepath.Join(dir, "binlog.000001")
@@ -45,7 +46,8 @@ func TestPreserveSkipsUnchangedBinlogs(t *testing.T) {
 	keep(2)
 }
 
-// TestPreserveTailOnLowDiskSpace verifies that only the last transactions are copied when space is short, and that truncated transactions are found in them.
+// TestPreserveTailOnLowDiskSpace verifies that only the last transactions are copied when space is
+// short, and that truncated transactions are found in them.
 func TestPreserveTailOnLowDiskSpace(t *testing.T) {
 	run := func(from, to int) string {
 		var text strings.Builder
@@ -74,7 +76,8 @@ func TestPreserveTailOnLowDiskSpace(t *testing.T) {
 		t.Fatal(dirs, err)
 	}
 	for name, want := range map[string]int{"binlog.000001": 5, "binlog.000002": maxTailTransactions - 5} {
-		if list, err := readTransactions(filepath.Join(dirs[0], name), 0, math.MaxInt64); err != nil || len(list) != want || list[0].Start == 0 {
+		if list, err := readTransactions(filepath.Join(dirs[0], name), 0, math.MaxInt64); err != nil ||
+			len(list) != want || list[0].Start == 0 {
 			t.Errorf("%s: %d transactions, want %d (%v)", name, len(list), want, err)
 		}
 	}
@@ -86,14 +89,18 @@ func TestPreserveTailOnLowDiskSpace(t *testing.T) {
 	if err := os.WriteFile(logs.Tool, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	primary := Primary{Executed: position(t, gtid.MariaDB, fmt.Sprintf("0-1-%d", last-cut)), State: parseTriples(t, fmt.Sprintf("0-1-%d", last-cut))}
+	primary := Primary{
+		Executed: position(t, gtid.MariaDB, fmt.Sprintf("0-1-%d", last-cut)),
+		State:    parseTriples(t, fmt.Sprintf("0-1-%d", last-cut)),
+	}
 	f, err := s.SaveTruncated(t.Context(), logs, dirs[0], primary, Cause{Term: 9})
 	if want := fmt.Sprintf("0-1-%d,0-1-%d", last-1, last); err != nil || f.GetGtids() != want {
 		t.Errorf("saved: %v, %v, want %s", f, err, want)
 	}
 }
 
-// TestOpenRemovesIncompleteCopies verifies that a restarted agent removes copies interrupted by a crash.
+// TestOpenRemovesIncompleteCopies verifies that a restarted agent removes copies interrupted by a
+// crash.
 func TestOpenRemovesIncompleteCopies(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{"recovering-1.new", "recovering-2"} {
@@ -109,7 +116,8 @@ func TestOpenRemovesIncompleteCopies(t *testing.T) {
 	}
 }
 
-// TestPreserveSkipsEncryptedBinlogs verifies that encrypted binlogs do not prevent the server from starting.
+// TestPreserveSkipsEncryptedBinlogs verifies that encrypted binlogs do not prevent the server from
+// starting.
 func TestPreserveSkipsEncryptedBinlogs(t *testing.T) {
 	encrypted := append(append([]byte("\xfebin"), event(15, 0, make([]byte, 5))...), event(164, 0, make([]byte, 8))...)
 	open := logFile(t, "list; 0-1-5")
@@ -124,17 +132,20 @@ func TestPreserveSkipsEncryptedBinlogs(t *testing.T) {
 	} {
 		logs, s := writeBinlogs(t, "list", "list"), Open(t.TempDir())
 		s.free = func() (int64, error) { return 0, nil }
-		err := errors.Join(os.WriteFile(filepath.Join(logs.Dir, "binlog.000001"), tt.older, 0o600), os.WriteFile(filepath.Join(logs.Dir, "binlog.000002"), tt.newest, 0o600))
+		err := errors.Join(os.WriteFile(filepath.Join(logs.Dir, "binlog.000001"), tt.older, 0o600),
+			os.WriteFile(filepath.Join(logs.Dir, "binlog.000002"), tt.newest, 0o600))
 		if err := errors.Join(err, s.PreserveBinlogs(logs)); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		if kept, err := filepath.Glob(filepath.Join(s.dir, pendingPrefix+"*", binlogPattern)); err != nil || len(kept) != tt.kept {
+		if kept, err := filepath.Glob(filepath.Join(s.dir, pendingPrefix+"*", binlogPattern)); err != nil ||
+			len(kept) != tt.kept {
 			t.Errorf("%s: kept %v, %v", name, kept, err)
 		}
 	}
 }
 
-// TestSaveTruncatedAfterPromotion verifies that truncated transactions are compared with the server's state at its promotion. A later primary has different transactions with the same GTIDs.
+// TestSaveTruncatedAfterPromotion verifies that truncated transactions are compared with the
+// server's state at its promotion. A later primary has different transactions with the same GTIDs.
 func TestSaveTruncatedAfterPromotion(t *testing.T) {
 	later := Primary{Executed: position(t, gtid.MariaDB, "0-1-20"), State: parseTriples(t, "0-1-20")}
 	for name, tt := range map[string]struct {
@@ -171,12 +182,14 @@ func TestSaveTruncatedAfterPromotion(t *testing.T) {
 				t.Fatal(dirs, err)
 			}
 			for i, atPromotion := range tt.atPromotion {
-				if err := s.RecordPromotion(dirs[0], uint64(i+1), Primary{State: parseTriples(t, atPromotion)}); err != nil {
+				if err := s.RecordPromotion(dirs[0], uint64(i+1),
+					Primary{State: parseTriples(t, atPromotion)}); err != nil {
 					t.Fatal(err)
 				}
 			}
 			logs.Tool = filepath.Join(t.TempDir(), "binlog")
-			if err := os.WriteFile(logs.Tool, []byte("#!/bin/sh\nprintf '#1 \\tGTID 0-1-7 trans\\n#2 \\tGTID 0-1-8 trans\\n'\n"), 0o700); err != nil {
+			if err := os.WriteFile(logs.Tool,
+				[]byte("#!/bin/sh\nprintf '#1 \\tGTID 0-1-7 trans\\n#2 \\tGTID 0-1-8 trans\\n'\n"), 0o700); err != nil {
 				t.Fatal(err)
 			}
 			f, err := s.SaveTruncated(t.Context(), logs, dirs[0], later, Cause{Term: 9})

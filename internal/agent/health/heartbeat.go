@@ -10,7 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// WriteHeartbeat writes the primary's heartbeat row. Each server has its own row, so the writes never conflict. Like any commit, it waits for a semi-sync ACK.
+// WriteHeartbeat writes the primary's heartbeat row. Each server has its own row, so the writes
+// never conflict. Like any commit, it waits for a semi-sync ACK.
 func (r *Reader) WriteHeartbeat(ctx context.Context, uid uint32, alias string, term uint64) error {
 	return r.db.Exec(ctx, fmt.Sprintf(heartbeatPrefix+"VALUES (%d, UTC_TIMESTAMP(6), %d, '%s')"+
 		" ON DUPLICATE KEY UPDATE ts = VALUES(ts), term = VALUES(term), alias = VALUES(alias)", uid, term, alias))
@@ -40,15 +41,19 @@ func (r *Reader) killHeartbeats(ctx context.Context) (running int, err error) {
 // errNoSuchThread is ER_NO_SUCH_THREAD, which KILL returns if the session has already ended.
 const errNoSuchThread = 1094
 
-// heartbeatGracePeriod is how long a running heartbeat gets to finish. heartbeatKillInterval is the delay between kill attempts after that.
+// heartbeatGracePeriod is how long a running heartbeat gets to finish. heartbeatKillInterval is the
+// delay between kill attempts after that.
 const (
 	heartbeatGracePeriod  = 200 * time.Millisecond
 	heartbeatKillInterval = 20 * time.Millisecond
 )
 
-// StopHeartbeat waits for the running heartbeat write, and kills it if it is blocked. Heartbeats use the DBA account, which read_only does not stop. One that committed after the term's final position would be an errant transaction.
+// StopHeartbeat waits for the running heartbeat write, and kills it if it is blocked. Heartbeats
+// use the DBA account, which read_only does not stop. One that committed after the term's final
+// position would be an errant transaction.
 //
-// The caller must ensure that no new heartbeat starts. done is closed when WriteHeartbeat returns, and is nil before the first call. waited is false if no heartbeat was running.
+// The caller must ensure that no new heartbeat starts. done is closed when WriteHeartbeat returns,
+// and is nil before the first call. waited is false if no heartbeat was running.
 func (r *Reader) StopHeartbeat(ctx context.Context, done <-chan struct{}) (waited bool, err error) {
 	select {
 	case <-done:

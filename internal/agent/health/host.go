@@ -21,7 +21,8 @@ import (
 )
 
 const (
-	// clockCheckInterval is how often the agent reads the clock to detect pauses. A delay longer than minPause counts as a pause.
+	// clockCheckInterval is how often the agent reads the clock to detect pauses. A delay longer
+	// than minPause counts as a pause.
 	clockCheckInterval = 250 * time.Millisecond
 	minPause           = time.Second
 	// pauseRetention is how long a pause stays in the status.
@@ -32,7 +33,8 @@ const (
 	probeShutdownTimeout = time.Second
 )
 
-// HostMonitor detects host pauses, blocked disk writes and blocked heartbeat commits. It is safe for concurrent use.
+// HostMonitor detects host pauses, blocked disk writes and blocked heartbeat commits. It is safe
+// for concurrent use.
 type HostMonitor struct {
 	bootID string
 
@@ -42,7 +44,8 @@ type HostMonitor struct {
 	pausedUntil time.Time
 	// disk and commit track the disk probe and the heartbeat commit.
 	disk, commit writeProbe
-	// readOnly is true if the last disk probe failed with EROFS. Mount flags are not enough: on newer kernels, ext4 still reports itself writable after an error has made it read-only.
+	// readOnly is true if the last disk probe failed with EROFS. Mount flags are not enough: on
+	// newer kernels, ext4 still reports itself writable after an error has made it read-only.
 	readOnly bool
 	// starting is true if this agent has launched the server and it does not respond yet.
 	starting bool
@@ -115,7 +118,8 @@ func (m *HostMonitor) recordTick(gap time.Duration, now time.Time) {
 	}
 }
 
-// Fill adds the host's health to a status. managed is true if the agent starts the server, and therefore knows whether it is starting.
+// Fill adds the host's health to a status. managed is true if the agent starts the server, and
+// therefore knows whether it is starting.
 func (m *HostMonitor) Fill(s *tabletv1.FullStatus, managed bool, now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -146,7 +150,9 @@ func (p writeProbe) blockedFor(now time.Time) *durationpb.Duration {
 	return durationpb.New(now.Sub(p.since))
 }
 
-// WatchClock detects pauses of the agent, which are usually host pauses, until ctx is done. It calls resumed after a pause that Go's monotonic clock missed, because all cached data is then older than it appears.
+// WatchClock detects pauses of the agent, which are usually host pauses, until ctx is done. It
+// calls resumed after a pause that Go's monotonic clock missed, because all cached data is then
+// older than it appears.
 func (m *HostMonitor) WatchClock(ctx context.Context, resumed func()) {
 	m.watchClock(ctx, hostpause.Read, resumed)
 }
@@ -163,7 +169,9 @@ func (m *HostMonitor) watchClock(ctx context.Context, read func() hostpause.Read
 	}
 }
 
-// WatchDisk periodically writes and syncs a small file in dir until ctx is done. A blocked write appears in the status. A failed write does not count as blocked and is logged once. At shutdown a blocked write is abandoned.
+// WatchDisk periodically writes and syncs a small file in dir until ctx is done. A blocked write
+// appears in the status. A failed write does not count as blocked and is logged once. At shutdown a
+// blocked write is abandoned.
 func (m *HostMonitor) WatchDisk(ctx context.Context, dir string, log *slog.Logger) {
 	path, failing := filepath.Join(dir, "disk.probe"), false
 	for sleep(ctx, diskProbeInterval) {

@@ -21,7 +21,8 @@ func hostStatus(v *HostMonitor, managed bool, now time.Time) *tabletv1.FullStatu
 
 func TestBlockedWrites(t *testing.T) {
 	v, now := NewHostMonitor(), time.Now()
-	if s := hostStatus(v, false, now).Server; s.DiskBlockedFor != nil || s.CommitBlockedFor != nil || s.Starting != nil {
+	if s := hostStatus(v, false, now).Server; s.DiskBlockedFor != nil || s.CommitBlockedFor != nil ||
+		s.Starting != nil {
 		t.Errorf("fields are set before the first probe: %v", s)
 	}
 	done := v.track(&v.disk)
@@ -29,7 +30,8 @@ func TestBlockedWrites(t *testing.T) {
 		t.Errorf("a write that hangs: %s", got)
 	}
 	done()
-	if s := hostStatus(v, true, now).Server; s.DiskBlockedFor == nil || s.DiskBlockedFor.AsDuration() != 0 || s.CommitBlockedFor != nil || s.GetStarting() {
+	if s := hostStatus(v, true, now).Server; s.DiskBlockedFor == nil || s.DiskBlockedFor.AsDuration() != 0 ||
+		s.CommitBlockedFor != nil || s.GetStarting() {
 		t.Errorf("a completed write: %v", s)
 	}
 	v.reset(&v.disk)
@@ -68,7 +70,8 @@ func TestWatchClock(t *testing.T) {
 	})
 }
 
-// TestWatchClockDetectsSuspend verifies that a suspend is reported as a pause although Go's monotonic clock does not show it.
+// TestWatchClockDetectsSuspend verifies that a suspend is reported as a pause although Go's
+// monotonic clock does not show it.
 func TestWatchClockDetectsSuspend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v, readings, resumed := NewHostMonitor(), 0, 0

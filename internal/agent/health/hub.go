@@ -7,7 +7,8 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// Hub holds the latest status and notifies waiters of updates. A published status must not be modified.
+// Hub holds the latest status and notifies waiters of updates. A published status must not be
+// modified.
 type Hub struct {
 	mu   sync.Mutex
 	last *tabletv1.FullStatus
@@ -26,14 +27,16 @@ func (h *Hub) Publish(s *tabletv1.FullStatus) {
 	h.next = make(chan struct{})
 }
 
-// Last returns the last status, nil if there was none, and a channel that closes when there is a newer one.
+// Last returns the last status, nil if there was none, and a channel that closes when there is a
+// newer one.
 func (h *Hub) Last() (*tabletv1.FullStatus, <-chan struct{}) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.last, h.next
 }
 
-// Wait blocks until there is a status other than seen, which may be nil, or until ctx is done. A slow reader skips intermediate statuses and gets the latest.
+// Wait blocks until there is a status other than seen, which may be nil, or until ctx is done. A
+// slow reader skips intermediate statuses and gets the latest.
 func (h *Hub) Wait(ctx context.Context, seen *tabletv1.FullStatus) (*tabletv1.FullStatus, error) {
 	for {
 		last, next := h.Last()
@@ -50,6 +53,10 @@ func (h *Hub) Wait(ctx context.Context, seen *tabletv1.FullStatus) (*tabletv1.Fu
 
 // Capabilities lists the features of this agent release, for nodes that run other releases.
 func Capabilities() []string {
-	return []string{"full_status_1", "full_status_2", "promote_1", "demote_1", "set_source_1", "receiver_hold_1", "wait_position_1", "execute_sql_1", "get_schema_1",
-		"lease_1", "confirm_leadership_1", "fence_server_1", "set_source_2", "set_semi_sync_1", "save_errant_1", "clone_1", "streams_1"}
+	return []string{
+		"full_status_1", "full_status_2", "promote_1", "demote_1", "set_source_1", "receiver_hold_1", "wait_position_1",
+		"execute_sql_1", "get_schema_1",
+		"lease_1", "confirm_leadership_1", "fence_server_1", "set_source_2", "set_semi_sync_1", "save_errant_1",
+		"clone_1", "streams_1",
+	}
 }

@@ -35,7 +35,9 @@ func NewMetrics(registry prometheus.Registerer, tablet, keyspace, shard string) 
 	labels := prometheus.Labels{"tablet": tablet, "keyspace": keyspace, "shard": shard}
 	for name, help := range gaugeHelp() {
 		// Use a vector without variable labels, because a plain gauge cannot be left unset.
-		g := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: "pelorus", Subsystem: "tablet", Name: name, Help: help, ConstLabels: labels}, nil)
+		g := prometheus.NewGaugeVec(prometheus.GaugeOpts{
+			Namespace: "pelorus", Subsystem: "tablet", Name: name, Help: help, ConstLabels: labels,
+		}, nil)
 		registry.MustRegister(g)
 		m.gauges[name] = g
 	}

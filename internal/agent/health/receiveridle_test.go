@@ -14,7 +14,10 @@ func TestIdleTracker(t *testing.T) {
 	start := time.Now()
 	read := "binlog.1:4"
 	observe := func(at time.Duration, change func(*tabletv1.ReplicationStatus)) string {
-		p := &tabletv1.ReplicationStatus{SourceHost: proto.String("h"), SourcePort: proto.Uint32(1), Received: proto.String("0-1-9"), Heartbeats: proto.Uint64(3)}
+		p := &tabletv1.ReplicationStatus{
+			SourceHost: proto.String("h"), SourcePort: proto.Uint32(1), Received: proto.String("0-1-9"),
+			Heartbeats: proto.Uint64(3),
+		}
 		change(p)
 		if d := h.idleTime(p, read, start.Add(at)); d != nil {
 			return d.AsDuration().String()
@@ -39,7 +42,8 @@ func TestIdleTracker(t *testing.T) {
 			p.Received = proto.String("0-1-10")
 			read = "binlog.1:9000"
 		}, "0s"}, // a part of a transaction
-		{6 * time.Second, func(p *tabletv1.ReplicationStatus) { beat(p); p.SourcePort = proto.Uint32(2) }, "unknown"}, // another source
+		// Another source.
+		{6 * time.Second, func(p *tabletv1.ReplicationStatus) { beat(p); p.SourcePort = proto.Uint32(2) }, "unknown"},
 		{7 * time.Second, func(p *tabletv1.ReplicationStatus) { p.Received, p.Heartbeats = nil, nil }, "unknown"},
 		{8 * time.Second, same, "unknown"},
 	}

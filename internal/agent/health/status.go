@@ -1,6 +1,10 @@
-// Package health collects and publishes the status of a tablet's server and host. It polls the server, writes the primary's heartbeat, and detects host pauses and blocked disk writes. Interpreting the status is left to its readers.
+// Package health collects and publishes the status of a tablet's server and host. It polls the
+// server, writes the primary's heartbeat, and detects host pauses and blocked disk writes.
+// Interpreting the status is left to its readers.
 //
-// A field that could not be read is absent, with the reason recorded in the status. An absent field never means zero or false. A poll is cheap: five statements that take about a millisecond, twice a second.
+// A field that could not be read is absent, with the reason recorded in the status. An absent field
+// never means zero or false. A poll is cheap: five statements that take about a millisecond, twice
+// a second.
 package health
 
 import (
@@ -40,7 +44,8 @@ type Reader struct {
 	idle            idleTracker
 }
 
-// NewReader creates a Reader for the server behind db, whose data is under dir. app is the application user.
+// NewReader creates a Reader for the server behind db, whose data is under dir. app is the
+// application user.
 func NewReader(db *dba.DB, dir, app string) *Reader { return &Reader{db: db, dir: dir, app: app} }
 
 // SetFlavor sets the server's flavor. Until then, Read queries only whether the server responds.
@@ -60,7 +65,8 @@ func (g *statusBuilder) unknown(field string, err error) {
 	g.out.Unknowns[field] = err.Error()
 }
 
-// Read fills out with the server's state and its replication, semi-sync, lag and redo status. out.Server may already contain the agent's process information.
+// Read fills out with the server's state and its replication, semi-sync, lag and redo status.
+// out.Server may already contain the agent's process information.
 func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
@@ -108,7 +114,8 @@ func (r *Reader) disk(g *statusBuilder) {
 	}
 	g.out.Server.DiskFreeBytes = proto.Uint64(fs.Bavail * uint64(fs.Bsize))
 	g.out.Server.DiskTotalBytes = proto.Uint64(fs.Blocks * uint64(fs.Bsize))
-	g.out.Server.DiskReadOnly = proto.Bool(fs.Flags&unix.ST_RDONLY != 0 || g.out.Server.GetDiskReadOnly()) // the disk probe may have detected it
+	// The disk probe may have detected it.
+	g.out.Server.DiskReadOnly = proto.Bool(fs.Flags&unix.ST_RDONLY != 0 || g.out.Server.GetDiskReadOnly())
 }
 
 func (r *Reader) server(ctx context.Context, g *statusBuilder) (flavor.State, error) {
@@ -150,14 +157,16 @@ func (r *Reader) replication(ctx context.Context, g *statusBuilder, st flavor.St
 	p := &tabletv1.ReplicationStatus{
 		Configured: proto.Bool(true), SourceHost: rs.SourceHost, SourcePort: rs.SourcePort, SourceUuid: rs.SourceUUID,
 		SourceServerId: rs.SourceServerID, Receiver: rs.Receiver, Applier: rs.Applier,
-		LastIoErrno: rs.LastIOErrno, LastIoError: rs.LastIOError, LastSqlErrno: rs.LastSQLErrno, LastSqlError: rs.LastSQLError,
-		Received: repl.Received(g.fl, rs, st), Applied: st.Executed, AutoPosition: rs.AutoPosition,
+		LastIoErrno: rs.LastIOErrno, LastIoError: rs.LastIOError, LastSqlErrno: rs.LastSQLErrno,
+		LastSqlError: rs.LastSQLError,
+		Received:     repl.Received(g.fl, rs, st), Applied: st.Executed, AutoPosition: rs.AutoPosition,
 	}
 	if rs.Delay != nil {
 		p.Delay = durationpb.New(time.Duration(*rs.Delay) * time.Second)
 	}
 	if len(res.Rows) > 1 {
-		g.out.Unknowns["replication"] = fmt.Sprintf("the server has %d sources; only the first is reported", len(res.Rows))
+		g.out.Unknowns["replication"] = fmt.Sprintf("the server has %d sources; only the first is reported",
+			len(res.Rows))
 	}
 	if p.Received == nil {
 		g.out.Unknowns["replication.received"] = "the server has received nothing since it started"
@@ -172,12 +181,14 @@ func (r *Reader) replication(ctx context.Context, g *statusBuilder, st flavor.St
 	}
 	r.heartbeatsReceived(ctx, g, rs)
 	if p.LastHeartbeatAt == nil && p.Heartbeats != nil {
-		g.out.Unknowns["replication.last_heartbeat_at"] = "no heartbeat received yet; a source sends heartbeats only when idle"
+		g.out.Unknowns["replication.last_heartbeat_at"] = "no heartbeat received yet; a source sends heartbeats " +
+			"only when idle"
 	}
 	p.SilentFor = r.idle.idleTime(p, rs.ReadPosition, time.Now())
 }
 
-// heartbeatsReceived fills in the receiver's heartbeat fields. MySQL reports the time of the last heartbeat. For MariaDB it is derived from the counter.
+// heartbeatsReceived fills in the receiver's heartbeat fields. MySQL reports the time of the last
+// heartbeat. For MariaDB it is derived from the counter.
 func (r *Reader) heartbeatsReceived(ctx context.Context, g *statusBuilder, rs flavor.ReplicaStatus) {
 	p := g.out.Replication
 	if g.fl.IsMariaDB() {
@@ -190,9 +201,11 @@ func (r *Reader) heartbeatsReceived(ctx context.Context, g *statusBuilder, rs fl
 		}
 		return
 	}
-	res, err := r.db.Query(ctx, "SELECT s.COUNT_RECEIVED_HEARTBEATS, UNIX_TIMESTAMP(s.LAST_HEARTBEAT_TIMESTAMP), c.HEARTBEAT_INTERVAL"+
-		" FROM performance_schema.replication_connection_status s JOIN performance_schema.replication_connection_configuration c"+
-		" USING (CHANNEL_NAME)")
+	res, err := r.db.Query(ctx,
+		"SELECT s.COUNT_RECEIVED_HEARTBEATS, UNIX_TIMESTAMP(s.LAST_HEARTBEAT_TIMESTAMP), c.HEARTBEAT_INTERVAL"+
+			" FROM performance_schema.replication_connection_status s JOIN "+
+			"performance_schema.replication_connection_configuration c"+
+			" USING (CHANNEL_NAME)")
 	if err != nil || len(res.Rows) == 0 {
 		if err == nil {
 			err = fmt.Errorf("performance_schema has no row for the receiver")
@@ -246,7 +259,9 @@ func (r *Reader) semiSync(ctx context.Context, g *statusBuilder) {
 		g.out.SemiSync = &tabletv1.SemiSyncStatus{Available: proto.Bool(false)}
 		return
 	}
-	counters, err := r.db.Query(ctx, "SHOW GLOBAL STATUS WHERE variable_name LIKE 'Rpl\\_semi\\_sync%' OR variable_name IN ('Threads_connected', 'Threads_running', 'Uptime')")
+	counters, err := r.db.Query(ctx,
+		"SHOW GLOBAL STATUS WHERE variable_name LIKE 'Rpl\\_semi\\_sync%' OR variable_name IN ('Threads_connected', "+
+			"'Threads_running', 'Uptime')")
 	if err != nil {
 		g.unknown("semi_sync", err)
 		return
@@ -254,8 +269,9 @@ func (r *Reader) semiSync(ctx context.Context, g *statusBuilder) {
 	values := counters.Pairs()
 	ss := plugin.ParseSemiSync(settings, values)
 	g.out.SemiSync = &tabletv1.SemiSyncStatus{
-		Available: proto.Bool(true), SourceEnabled: ss.SourceEnabled, ReplicaEnabled: ss.ReplicaEnabled, ReplicaActive: ss.ReplicaActive,
-		Clients: ss.Clients, WaitPoint: ss.WaitPoint, TimeoutMs: ss.TimeoutMS, NoTx: ss.NoTx,
+		Available: proto.Bool(true), SourceEnabled: ss.SourceEnabled, ReplicaEnabled: ss.ReplicaEnabled,
+		ReplicaActive: ss.ReplicaActive,
+		Clients:       ss.Clients, WaitPoint: ss.WaitPoint, TimeoutMs: ss.TimeoutMS, NoTx: ss.NoTx,
 		WaitNoReplica: ss.WaitNoReplica, AckCount: ss.AckCount, YesTx: ss.YesTx,
 	}
 	if ss.AckCount == nil {
@@ -273,7 +289,9 @@ func (r *Reader) semiSync(ctx context.Context, g *statusBuilder) {
 	}
 }
 
-// processes scans the process list for a blocked applier and for commits that have waited at least a second for a semi-sync ACK. The server's own counter includes only group commit leaders. Shorter waits are normal: about every other poll sees the heartbeat waiting.
+// processes scans the process list for a blocked applier and for commits that have waited at least
+// a second for a semi-sync ACK. The server's own counter includes only group commit leaders.
+// Shorter waits are normal: about every other poll sees the heartbeat waiting.
 func (r *Reader) processes(ctx context.Context, g *statusBuilder) {
 	res, err := r.db.Query(ctx, "SHOW PROCESSLIST")
 	if err != nil {
@@ -312,11 +330,14 @@ func (r *Reader) processes(ctx context.Context, g *statusBuilder) {
 	}
 }
 
-// sidecar reads the last term marker, the latest heartbeat and the undecided redo records in one statement.
+// sidecar reads the last term marker, the latest heartbeat and the undecided redo records in one
+// statement.
 func (r *Reader) sidecar(ctx context.Context, g *statusBuilder) {
-	const waiting = flavor.Sidecar + ".redo WHERE created_at < NOW(6) - INTERVAL 2 SECOND" // younger ones are being committed
+	// Younger ones are being committed.
+	const waiting = flavor.Sidecar + ".redo WHERE created_at < NOW(6) - INTERVAL 2 SECOND"
 	const query = "SELECT (SELECT MAX(term) FROM " + flavor.Sidecar + ".reign)," +
-		" (SELECT TIMESTAMPDIFF(MICROSECOND, ts, UTC_TIMESTAMP(6)) FROM " + flavor.Sidecar + ".heartbeat ORDER BY term DESC, ts DESC LIMIT 1)," +
+		" (SELECT TIMESTAMPDIFF(MICROSECOND, ts, UTC_TIMESTAMP(6)) FROM " + flavor.Sidecar +
+		".heartbeat ORDER BY term DESC, ts DESC LIMIT 1)," +
 		" (SELECT COUNT(*) FROM " + waiting + ")," +
 		" (SELECT UNIX_TIMESTAMP(MIN(created_at)) FROM " + waiting + ")"
 	res, err := r.db.Query(ctx, query)

@@ -1,6 +1,10 @@
-// Package lease is the state machine that decides whether a primary may keep accepting writes. Leadership is confirmed by an etcd lease or, while etcd is unreachable, by time-limited lease grants from a quorum of the shard's tablets. Core decides when to renew the lease, request grants and fence the server. Voter is the granting side.
+// Package lease is the state machine that decides whether a primary may keep accepting writes.
+// Leadership is confirmed by an etcd lease or, while etcd is unreachable, by time-limited lease
+// grants from a quorum of the shard's tablets. Core decides when to renew the lease, request grants
+// and fence the server. Voter is the granting side.
 //
-// The package reads no clock and does no I/O; lease/keeper executes its actions. It does not elect a primary: the caller supplies the term.
+// The package reads no clock and does no I/O; lease/keeper executes its actions. It does not elect
+// a primary: the caller supplies the term.
 package lease
 
 import (
@@ -20,7 +24,8 @@ func (i Instant) Add(d time.Duration) Instant { return i + Instant(d) }
 // Sub returns the time from j to i.
 func (i Instant) Sub(j Instant) time.Duration { return time.Duration(i - j) }
 
-// RetryInterval is the interval between rounds of grant requests, and between retries of a failed topology request.
+// RetryInterval is the interval between rounds of grant requests, and between retries of a failed
+// topology request.
 const RetryInterval = 500 * time.Millisecond
 
 // Phase is the tablet's leadership state.
@@ -29,7 +34,8 @@ type Phase int
 const (
 	// Idle means that the tablet is not the designated primary.
 	Idle Phase = iota
-	// Acquiring means that the tablet is the designated primary but its leadership is unconfirmed. Its server must be fenced.
+	// Acquiring means that the tablet is the designated primary but its leadership is unconfirmed.
+	// Its server must be fenced.
 	Acquiring
 	// Leading means that leadership is confirmed for a limited time.
 	Leading
@@ -38,14 +44,18 @@ const (
 // Event is an input to the state machine.
 type Event interface{ event() }
 
-// The events. A response to an action carries its attempt number or term, and is ignored if that is stale.
+// The events. A response to an action carries its attempt number or term, and is ignored if that is
+// stale.
 type (
-	// Campaign designates the tablet as primary in a term. Writable means that the server already accepts writes in this term because only the agent restarted. The server then stays writable for up to one lease TTL. Repeating the same term has no effect.
+	// Campaign designates the tablet as primary in a term. Writable means that the server already
+	// accepts writes in this term because only the agent restarted. The server then stays writable
+	// for up to one lease TTL. Repeating the same term has no effect.
 	Campaign struct {
 		Term     uint64
 		Writable bool
 	}
-	// Resign reports that the tablet is no longer the designated primary, and that its server is fenced or about to be.
+	// Resign reports that the tablet is no longer the designated primary, and that its server is
+	// fenced or about to be.
 	Resign struct{}
 	// Peers lists the other tablets of the shard.
 	Peers struct{ Aliases []string }
@@ -60,13 +70,18 @@ type (
 	Failed struct{ Attempt uint64 }
 	// Lost reports that the lease no longer exists in the topology.
 	Lost struct{ Attempt uint64 }
-	// Denied reports that the topology refused the lease. Deposed means that another tablet is primary. Revoked means that a reparent has revoked the lease to end the term. Otherwise the shard record does not have this term yet.
+	// Denied reports that the topology refused the lease. Deposed means that another tablet is
+	// primary. Revoked means that a reparent has revoked the lease to end the term. Otherwise the
+	// shard record does not have this term yet.
 	Denied struct {
 		Attempt          uint64
 		Deposed, Revoked bool
 		Reason           string
 	}
-	// Granted reports a lease grant that is valid until Sent plus For. Inferred means that the peer's agent is too old to give grants but was observed replicating from this server. An inferred grant only extends leadership that has had no gap, because during a gap a reparent may have concluded that the term is over.
+	// Granted reports a lease grant that is valid until Sent plus For. Inferred means that the
+	// peer's agent is too old to give grants but was observed replicating from this server. An
+	// inferred grant only extends leadership that has had no gap, because during a gap a reparent
+	// may have concluded that the term is over.
 	Granted struct {
 		Term     uint64
 		Alias    string
@@ -74,7 +89,8 @@ type (
 		For      time.Duration
 		Inferred bool
 	}
-	// Refused reports that a peer refused a grant or was unreachable. Newer is a newer term that the peer has seen, if any.
+	// Refused reports that a peer refused a grant or was unreachable. Newer is a newer term that
+	// the peer has seen, if any.
 	Refused struct {
 		Term   uint64
 		Alias  string
@@ -97,7 +113,8 @@ func (Refused) event()  {}
 // Action is an output of the state machine that the caller must execute.
 type Action interface{ action() }
 
-// The actions. Each Acquire or Renew must be answered with Renewed, Failed, Lost or Denied before the next is issued.
+// The actions. Each Acquire or Renew must be answered with Renewed, Failed, Lost or Denied before
+// the next is issued.
 type (
 	// Acquire requests the lease for a term from the topology.
 	Acquire struct{ Attempt, Term uint64 }
@@ -123,7 +140,8 @@ func (RequestGrants) action() {}
 func (Fence) action()         {}
 func (Release) action()       {}
 
-// Core is the primary's lease state machine. Create one with New. It is not safe for concurrent use.
+// Core is the primary's lease state machine. Create one with New. It is not safe for concurrent
+// use.
 type Core struct {
 	lease time.Duration
 
@@ -131,14 +149,17 @@ type Core struct {
 	term  uint64
 	// until is when confirmed leadership expires. It is valid in phase Leading.
 	until Instant
-	// leased is true if there is a lease to renew. renewedAt is when the last successful request was sent, or when the campaign began.
+	// leased is true if there is a lease to renew. renewedAt is when the last successful request
+	// was sent, or when the campaign began.
 	leased    bool
 	renewedAt Instant
-	// inFlight is true while topology request number attempt is outstanding. nextAttemptAt is when the next request is due.
+	// inFlight is true while topology request number attempt is outstanding. nextAttemptAt is when
+	// the next request is due.
 	inFlight      bool
 	attempt       uint64
 	nextAttemptAt Instant
-	// reachable records whether the last request reached the topology. It is nil before the first response.
+	// reachable records whether the last request reached the topology. It is nil before the first
+	// response.
 	reachable          *bool
 	nextGrantRequestAt Instant
 	deposed            bool
@@ -159,7 +180,8 @@ func New(lease time.Duration) *Core {
 	return &Core{lease: lease, grants: map[string]Instant{}, refusals: map[string]string{}}
 }
 
-// margin returns how long before leadership expires the server is fenced. Fencing takes milliseconds, or up to a second on a busy machine.
+// margin returns how long before leadership expires the server is fenced. Fencing takes
+// milliseconds, or up to a second on a busy machine.
 func (c *Core) margin() time.Duration { return c.lease / 6 }
 
 // Step applies an event and returns the actions to execute.
@@ -253,7 +275,8 @@ func (c *Core) acceptResponse(attempt uint64, reached bool) bool {
 	return true
 }
 
-// extend extends leadership to until, unless the tablet is deposed or until is already within the fencing margin.
+// extend extends leadership to until, unless the tablet is deposed or until is already within the
+// fencing margin.
 func (c *Core) extend(now, until Instant) {
 	if until.Add(-c.margin()) <= now || c.deposed {
 		return
@@ -290,7 +313,8 @@ func (c *Core) countGrants(now Instant) {
 	c.extend(now, ends[len(ends)-need])
 }
 
-// needsGrants reports whether grants must be requested in place of the lease. A leader starts at half the TTL, when renewal is overdue. That leaves the peers a third of the TTL to respond.
+// needsGrants reports whether grants must be requested in place of the lease. A leader starts at
+// half the TTL, when renewal is overdue. That leaves the peers a third of the TTL to respond.
 func (c *Core) needsGrants(now Instant) bool {
 	if c.deposed {
 		return false
@@ -337,16 +361,19 @@ func (c *Core) lapse(reason string) {
 }
 
 func (c *Core) expiryReason(now Instant) string {
-	reason := fmt.Sprintf("the topology has not renewed the lease of term %d for %v", c.term, now.Sub(c.renewedAt).Round(time.Millisecond))
+	reason := fmt.Sprintf("the topology has not renewed the lease of term %d for %v",
+		c.term, now.Sub(c.renewedAt).Round(time.Millisecond))
 	if len(c.peers) == 0 {
 		return reason
 	}
-	return fmt.Sprintf("%s, and fewer than %d of %d other tablets granted a lease", reason, leadership.Quorum(len(c.peers)+1)-1, len(c.peers))
+	return fmt.Sprintf("%s, and fewer than %d of %d other tablets granted a lease",
+		reason, leadership.Quorum(len(c.peers)+1)-1, len(c.peers))
 }
 
 func (c *Core) fenceAt() Instant { return c.until.Add(-c.margin()) }
 
-// Next returns the time at which Step must be called with a Tick if no other event occurs. It returns false if no tick is needed.
+// Next returns the time at which Step must be called with a Tick if no other event occurs. It
+// returns false if no tick is needed.
 func (c *Core) Next() (Instant, bool) {
 	if c.phase == Idle {
 		return 0, false
@@ -382,24 +409,28 @@ func (c *Core) Holds(now Instant, term uint64) bool {
 type View struct {
 	Phase Phase
 	Term  uint64
-	// Leased is true if the lease is believed to exist in the topology. LeaseEnd is when it expires.
+	// Leased is true if the lease is believed to exist in the topology. LeaseEnd is when it
+	// expires.
 	Leased   bool
 	LeaseEnd Instant
 	// Until is when confirmed leadership expires. It is valid in phase Leading.
 	Until Instant
-	// Reachable records whether the last request reached the topology. It is nil before the first response.
+	// Reachable records whether the last request reached the topology. It is nil before the first
+	// response.
 	Reachable *bool
 	// Grants and Refusals are the latest responses of the other tablets.
 	Grants   map[string]Instant
 	Refusals map[string]string
-	// LapseReason explains why leadership last lapsed in this term. It is empty if it has not lapsed.
+	// LapseReason explains why leadership last lapsed in this term. It is empty if it has not
+	// lapsed.
 	LapseReason string
 }
 
 // View returns a snapshot of the state.
 func (c *Core) View() View {
 	v := View{
-		Phase: c.phase, Term: c.term, Leased: c.leased, LeaseEnd: c.renewedAt.Add(c.lease), Until: c.until, Reachable: c.reachable, LapseReason: c.lapseReason,
+		Phase: c.phase, Term: c.term, Leased: c.leased, LeaseEnd: c.renewedAt.Add(c.lease), Until: c.until,
+		Reachable: c.reachable, LapseReason: c.lapseReason,
 		Grants: make(map[string]Instant, len(c.grants)), Refusals: make(map[string]string, len(c.refusals)),
 	}
 	for alias, end := range c.grants {

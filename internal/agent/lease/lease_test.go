@@ -33,7 +33,8 @@ func peers() []string { return []string{"b", "c"} }
 
 func grantRequest() lease.Action { return lease.RequestGrants{Term: 7, Aliases: peers()} }
 
-// acquireSteps returns the steps that acquire the lease. outageSteps continues them with an unresponsive topology.
+// acquireSteps returns the steps that acquire the lease. outageSteps continues them with an
+// unresponsive topology.
 func acquireSteps() []step {
 	return []step{
 		{0, lease.Peers{Aliases: peers()}, nil, lease.Idle},
@@ -55,12 +56,19 @@ func TestLeading(t *testing.T) {
 			step{1000 * ms, lease.Tick{}, actions(lease.Renew{Attempt: 2}), lease.Leading},
 			step{1010 * ms, lease.Renewed{Attempt: 2, Sent: at(1000 * ms)}, nil, lease.Leading},
 			step{2000 * ms, lease.Tick{}, actions(lease.Renew{Attempt: 3}), lease.Leading},
-			step{3490 * ms, lease.Renewed{Attempt: 3, Sent: at(2000 * ms)}, actions(lease.Renew{Attempt: 4}), lease.Leading},
+			step{
+				3490 * ms, lease.Renewed{Attempt: 3, Sent: at(2000 * ms)}, actions(lease.Renew{Attempt: 4}),
+				lease.Leading,
+			},
 		),
 		"the first event detects a pause longer than the lease": append(acquireSteps(),
 			step{1000 * ms, lease.Tick{}, actions(lease.Renew{Attempt: 2}), lease.Leading},
 			step{21 * time.Second, lease.Renewed{Attempt: 2, Sent: at(1000 * ms)}, actions(
-				lease.Fence{Term: 7, Reason: "the topology has not renewed the lease of term 7 for 20s, and fewer than 1 of 2 other tablets granted a lease"},
+				lease.Fence{
+					Term: 7,
+					Reason: "the topology has not renewed the lease of term 7 for 20s, and fewer than 1 of 2 other " +
+						"tablets granted a lease",
+				},
 				lease.Renew{Attempt: 3}), lease.Acquiring},
 			step{21*time.Second + 10*ms, lease.Renewed{Attempt: 3, Sent: at(21 * time.Second)}, nil, lease.Leading},
 		),
@@ -69,8 +77,14 @@ func TestLeading(t *testing.T) {
 			step{1100 * ms, lease.Resign{}, actions(lease.Release{}), lease.Idle},
 			step{1200 * ms, lease.Campaign{Term: 7}, actions(lease.Acquire{Attempt: 3, Term: 7}), lease.Acquiring},
 			step{1210 * ms, lease.Renewed{Attempt: 2, Sent: at(1000 * ms)}, nil, lease.Acquiring},
-			step{1220 * ms, lease.Campaign{Term: 8}, actions(lease.Release{}, lease.Acquire{Attempt: 4, Term: 8}), lease.Acquiring},
-			step{1230 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(1200 * ms), For: time.Minute}, nil, lease.Acquiring},
+			step{
+				1220 * ms, lease.Campaign{Term: 8}, actions(lease.Release{}, lease.Acquire{Attempt: 4, Term: 8}),
+				lease.Acquiring,
+			},
+			step{
+				1230 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(1200 * ms), For: time.Minute}, nil,
+				lease.Acquiring,
+			},
 		),
 	})
 }
@@ -80,43 +94,104 @@ func TestTopologyUnreachable(t *testing.T) {
 		"no responses: fenced before the lease expires": append(outageSteps(),
 			step{2000 * ms, lease.Failed{Attempt: 2}, actions(grantRequest()), lease.Leading},
 			step{2499 * ms, lease.Tick{}, nil, lease.Leading},
-			step{2500 * ms, lease.Tick{}, actions(lease.Fence{Term: 7, Reason: "the topology has not renewed the lease of term 7 for 2.5s, and fewer than 1 of 2 other tablets granted a lease"}, grantRequest(), lease.Renew{Attempt: 3}), lease.Acquiring},
+			step{
+				2500 * ms, lease.Tick{},
+				actions(lease.Fence{
+					Term: 7,
+					Reason: "the topology has not renewed the lease of term 7 for 2.5s, and fewer than 1 of 2 other " +
+						"tablets granted a lease",
+				}, grantRequest(), lease.Renew{Attempt: 3}), lease.Acquiring,
+			},
 		),
 		"one of two confirms": append(outageSteps(),
-			step{1510 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(1500 * ms), For: 2 * time.Second}, nil, lease.Leading},
+			step{
+				1510 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(1500 * ms), For: 2 * time.Second}, nil,
+				lease.Leading,
+			},
 			step{2000 * ms, lease.Tick{}, actions(grantRequest()), lease.Leading},
 			step{2510 * ms, lease.Refused{Term: 7, Alias: "c", Reason: "no"}, actions(grantRequest()), lease.Leading},
 			step{2999 * ms, lease.Tick{}, nil, lease.Leading},
-			step{3000 * ms, lease.Tick{}, actions(lease.Fence{Term: 7, Reason: "the topology has not renewed the lease of term 7 for 3s, and fewer than 1 of 2 other tablets granted a lease"}), lease.Acquiring},
+			step{
+				3000 * ms, lease.Tick{},
+				actions(lease.Fence{
+					Term: 7,
+					Reason: "the topology has not renewed the lease of term 7 for 3s, and fewer than 1 of 2 other " +
+						"tablets granted a lease",
+				}), lease.Acquiring,
+			},
 		),
 		"the topology comes back while others confirm": append(outageSteps(),
-			step{1510 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(1500 * ms), For: 2 * time.Second}, nil, lease.Leading},
+			step{
+				1510 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(1500 * ms), For: 2 * time.Second}, nil,
+				lease.Leading,
+			},
 			step{1900 * ms, lease.Lost{Attempt: 2}, actions(lease.Acquire{Attempt: 3, Term: 7}), lease.Leading},
 			step{1950 * ms, lease.Renewed{Attempt: 3, Sent: at(1900 * ms)}, nil, lease.Leading},
 			step{3300 * ms, lease.Tick{}, actions(lease.Renew{Attempt: 4}), lease.Leading},
 		),
 		"a peer has seen a newer term": append(outageSteps(),
-			step{1510 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(1500 * ms), For: 2 * time.Second}, nil, lease.Leading},
-			step{1520 * ms, lease.Refused{Term: 7, Alias: "c", Newer: 8}, actions(lease.Fence{Term: 7, Reason: "c has seen newer term 8"}), lease.Acquiring},
-			step{1530 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(1525 * ms), For: 2 * time.Second}, nil, lease.Acquiring},
+			step{
+				1510 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(1500 * ms), For: 2 * time.Second}, nil,
+				lease.Leading,
+			},
+			step{
+				1520 * ms, lease.Refused{Term: 7, Alias: "c", Newer: 8},
+				actions(lease.Fence{Term: 7, Reason: "c has seen newer term 8"}), lease.Acquiring,
+			},
+			step{
+				1530 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(1525 * ms), For: 2 * time.Second}, nil,
+				lease.Acquiring,
+			},
 		),
 		"inferred grants extend leadership but do not restore it": append(outageSteps(),
-			step{1510 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(1500 * ms), For: 2 * time.Second, Inferred: true}, nil, lease.Leading},
+			step{
+				1510 * ms, lease.Granted{
+					Term: 7, Alias: "b", Sent: at(1500 * ms), For: 2 * time.Second, Inferred: true,
+				}, nil, lease.Leading,
+			},
 			step{2000 * ms, lease.Failed{Attempt: 2}, actions(grantRequest()), lease.Leading},
-			step{2999 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(2000 * ms), For: 2 * time.Second, Inferred: true}, actions(grantRequest(), lease.Renew{Attempt: 3}), lease.Leading},
+			step{
+				2999 * ms, lease.Granted{
+					Term: 7, Alias: "b", Sent: at(2000 * ms), For: 2 * time.Second, Inferred: true,
+				}, actions(grantRequest(), lease.Renew{Attempt: 3}), lease.Leading,
+			},
 			step{3500 * ms, lease.Tick{}, actions(
-				lease.Fence{Term: 7, Reason: "the topology has not renewed the lease of term 7 for 3.5s, and fewer than 1 of 2 other tablets granted a lease"}, grantRequest()), lease.Acquiring},
-			step{3510 * ms, lease.Granted{Term: 7, Alias: "b", Sent: at(3500 * ms), For: 2 * time.Second, Inferred: true}, nil, lease.Acquiring},
-			step{3520 * ms, lease.Granted{Term: 7, Alias: "c", Sent: at(3500 * ms), For: 2 * time.Second}, nil, lease.Leading},
+				lease.Fence{
+					Term: 7,
+					Reason: "the topology has not renewed the lease of term 7 for 3.5s, and fewer than 1 of 2 other " +
+						"tablets granted a lease",
+				}, grantRequest()), lease.Acquiring},
+			step{
+				3510 * ms, lease.Granted{
+					Term: 7, Alias: "b", Sent: at(3500 * ms), For: 2 * time.Second, Inferred: true,
+				}, nil, lease.Acquiring,
+			},
+			step{
+				3520 * ms, lease.Granted{Term: 7, Alias: "c", Sent: at(3500 * ms), For: 2 * time.Second}, nil,
+				lease.Leading,
+			},
 		),
 		"the shard record names another primary": append(outageSteps(),
 			step{1900 * ms, lease.Lost{Attempt: 2}, actions(lease.Acquire{Attempt: 3, Term: 7}), lease.Leading},
-			step{1910 * ms, lease.Denied{Attempt: 3, Deposed: true, Reason: "b is primary"}, actions(lease.Fence{Term: 7, Reason: "b is primary"}), lease.Acquiring},
+			step{
+				1910 * ms, lease.Denied{Attempt: 3, Deposed: true, Reason: "b is primary"},
+				actions(lease.Fence{Term: 7, Reason: "b is primary"}), lease.Acquiring,
+			},
 		),
 		"only tablets of the shard count": append(outageSteps(),
-			step{1510 * ms, lease.Granted{Term: 7, Alias: "stranger", Sent: at(1500 * ms), For: time.Minute}, nil, lease.Leading},
+			step{
+				1510 * ms, lease.Granted{Term: 7, Alias: "stranger", Sent: at(1500 * ms), For: time.Minute}, nil,
+				lease.Leading,
+			},
 			step{1600 * ms, lease.Failed{Attempt: 2}, nil, lease.Leading},
-			step{2500 * ms, lease.Tick{}, actions(lease.Fence{Term: 7, Reason: "the topology has not renewed the lease of term 7 for 2.5s, and fewer than 1 of 2 other tablets granted a lease"}, grantRequest(), lease.Renew{Attempt: 3}), lease.Acquiring},
+			step{
+				2500 * ms, lease.Tick{},
+				actions(lease.Fence{
+					Term: 7,
+					Reason: "the topology has not renewed the lease of term 7 for 2.5s, and fewer than 1 of 2 other " +
+						"tablets granted a lease",
+				}, grantRequest(), lease.Renew{Attempt: 3}), lease.Acquiring,
+			},
 		),
 	})
 }
@@ -126,14 +201,21 @@ func TestAcquiring(t *testing.T) {
 		"a writable server stays writable after an agent restart": {
 			{0, lease.Peers{Aliases: peers()}, nil, lease.Idle},
 			{0, lease.Campaign{Term: 7, Writable: true}, actions(lease.Acquire{Attempt: 1, Term: 7}), lease.Leading},
-			{2499 * ms, lease.Denied{Attempt: 1, Reason: "a reparent is in progress"}, actions(grantRequest()), lease.Leading},
-			{2500 * ms, lease.Tick{}, actions(lease.Fence{Term: 7, Reason: "the topology has not renewed the lease of term 7 for 2.5s, and fewer than 1 of 2 other tablets granted a lease"}), lease.Acquiring},
+			{2499 * ms, lease.Denied{Attempt: 1, Reason: "a reparent is in progress"}, actions(grantRequest()),
+				lease.Leading},
+			{2500 * ms, lease.Tick{},
+				actions(lease.Fence{
+					Term: 7,
+					Reason: "the topology has not renewed the lease of term 7 for 2.5s, and fewer than 1 of 2 other " +
+						"tablets granted a lease",
+				}), lease.Acquiring},
 		},
 		"grants confirm leadership while the topology is unreachable": {
 			{0, lease.Peers{Aliases: peers()}, nil, lease.Idle},
 			{0, lease.Campaign{Term: 7}, actions(lease.Acquire{Attempt: 1, Term: 7}), lease.Acquiring},
 			{900 * ms, lease.Failed{Attempt: 1}, actions(grantRequest()), lease.Acquiring},
-			{910 * ms, lease.Granted{Term: 7, Alias: "c", Sent: at(900 * ms), For: 2 * time.Second}, nil, lease.Leading},
+			{910 * ms, lease.Granted{Term: 7, Alias: "c", Sent: at(900 * ms), For: 2 * time.Second}, nil,
+				lease.Leading},
 		},
 		"the only tablet of a shard needs no grants": {
 			{0, lease.Peers{}, nil, lease.Idle},

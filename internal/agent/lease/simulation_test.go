@@ -11,18 +11,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 )
 
-// simulation models a primary, the topology, the shard's other tablets and a control node that tries to end the term. Messages are delayed or lost. All parties share one clock.
+// simulation models a primary, the topology, the shard's other tablets and a control node that
+// tries to end the term. Messages are delayed or lost. All parties share one clock.
 type simulation struct {
 	t    *rapid.T
 	now  lease.Instant
 	core *lease.Core
 	// leaseEnd is when the lease expires in the topology, or 0 if there is no lease.
 	leaseEnd lease.Instant
-	// reparenting is true once the control node starts to end the term. swapped is true once the shard record names the next primary.
+	// reparenting is true once the control node starts to end the term. swapped is true once the
+	// shard record names the next primary.
 	reparenting, swapped bool
 	// leaseRevoked is true if the lease was revoked and cannot be reacquired.
 	leaseRevoked bool
-	// topoUnreachable partitions the primary from the topology. partitioned holds the tablets that the primary cannot reach.
+	// topoUnreachable partitions the primary from the topology. partitioned holds the tablets that
+	// the primary cannot reach.
 	topoUnreachable bool
 	partitioned     map[string]bool
 	// paused is when the primary's current pause ends.
@@ -30,7 +33,8 @@ type simulation struct {
 	peers  []string
 	voters map[string]*lease.Voter
 	known  map[string]lease.TermState
-	// older holds the tablets whose release cannot give grants. The value is true if the tablet replicates from the primary.
+	// older holds the tablets whose release cannot give grants. The value is true if the tablet
+	// replicates from the primary.
 	older    map[string]bool
 	messages []message
 
@@ -45,7 +49,10 @@ type message struct {
 	do func()
 }
 
-// TestOldPrimaryNeverLeadsAfterReparent runs random simulations. The shard record is swapped when no lease exists and the leadership rules guarantee that the old primary is fenced. From then on it must not hold leadership. It must also never hold leadership that the reference implementation denies.
+// TestOldPrimaryNeverLeadsAfterReparent runs random simulations. The shard record is swapped when
+// no lease exists and the leadership rules guarantee that the old primary is fenced. From then on
+// it must not hold leadership. It must also never hold leadership that the reference implementation
+// denies.
 func TestOldPrimaryNeverLeadsAfterReparent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		sim := newSimulation(t)
@@ -76,7 +83,9 @@ func newSimulation(t *rapid.T) *simulation {
 			sim.older[p] = true
 		}
 	}
-	sim.ending = leadership.Termination{Primary: "a", Tablets: append([]string{"a"}, sim.peers...), Revocations: map[string]leadership.Revocation{}}
+	sim.ending = leadership.Termination{
+		Primary: "a", Tablets: append([]string{"a"}, sim.peers...), Revocations: map[string]leadership.Revocation{},
+	}
 	sim.step(lease.Peers{Aliases: sim.peers})
 	sim.step(lease.Campaign{Term: 7})
 	return sim
@@ -124,7 +133,9 @@ func (sim *simulation) advance(d time.Duration) {
 }
 
 func (sim *simulation) after(f func()) {
-	sim.messages = append(sim.messages, message{sim.now.Add(time.Duration(rapid.IntRange(0, 60).Draw(sim.t, "delay")) * 10 * ms), f})
+	sim.messages = append(sim.messages, message{
+		sim.now.Add(time.Duration(rapid.IntRange(0, 60).Draw(sim.t, "delay")) * 10 * ms), f,
+	})
 }
 
 func (sim *simulation) step(e lease.Event) {
@@ -197,7 +208,8 @@ func (sim *simulation) requestGrant(p string, sent lease.Instant) {
 	})
 }
 
-// stepReparent runs one step of the reparent. It asks one tablet to revoke the term and checks the lease. The swap of the shard record also requires that no lease exists.
+// stepReparent runs one step of the reparent. It asks one tablet to revoke the term and checks the
+// lease. The swap of the shard record also requires that no lease exists.
 func (sim *simulation) stepReparent() {
 	if !sim.reparenting || sim.swapped {
 		return
@@ -224,7 +236,8 @@ func (sim *simulation) stepReparent() {
 		sim.ending.Revocations[p] = leadership.Revocation{At: clock, GrantRemaining: &bound}
 	}
 	if at, _, ok := sim.ending.FencedAt(); ok && !clock.Before(at) {
-		// Until the record changes, an older agent that was given a temporary source may switch back to the recorded primary.
+		// Until the record changes, an older agent that was given a temporary source may switch
+		// back to the recorded primary.
 		if _, older := sim.older[p]; older && rapid.Bool().Draw(sim.t, "goes back") {
 			sim.older[p] = true
 			return

@@ -7,7 +7,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 )
 
-// Voter tracks the lease grants that a tablet has given to its shard's primary. Grants are not persisted, so a new Voter assumes that the previous agent process has just given one.
+// Voter tracks the lease grants that a tablet has given to its shard's primary. Grants are not
+// persisted, so a new Voter assumes that the previous agent process has just given one.
 type Voter struct {
 	// term is the term of the latest grant, and until is when that grant expires.
 	term  uint64
@@ -23,7 +24,8 @@ type TermState struct {
 	Seen, Revoked uint64
 }
 
-// Grant returns the duration of a new lease grant, which attests that this tablet has not helped to end the term. If the term is stale or revoked, it returns the reason for refusing instead.
+// Grant returns the duration of a new lease grant, which attests that this tablet has not helped to
+// end the term. If the term is stale or revoked, it returns the reason for refusing instead.
 func (v *Voter) Grant(now Instant, term uint64, terms TermState) (grant time.Duration, refusal string) {
 	switch {
 	case term < terms.Seen:
@@ -38,7 +40,8 @@ func (v *Voter) Grant(now Instant, term uint64, terms TermState) (grant time.Dur
 // Remaining returns how long grants for any term may remain valid, or 0 if there are none.
 func (v *Voter) Remaining(now Instant) time.Duration { return max(0, v.until.Sub(now)) }
 
-// ActiveGrant returns the term and remaining duration of the latest grant. ok is false if no grant is active.
+// ActiveGrant returns the term and remaining duration of the latest grant. ok is false if no grant
+// is active.
 func (v *Voter) ActiveGrant(now Instant) (term uint64, left time.Duration, ok bool) {
 	if now >= v.until || v.term == 0 {
 		return 0, 0, false

@@ -26,7 +26,8 @@ type Binary struct {
 	FlavorName string
 	// Flavor describes the capabilities of this server version.
 	Flavor *flavor.Flavor
-	// Version is the version as the server would announce it, such as "8.4.3" or "10.11.19-MariaDB-0+deb12u1".
+	// Version is the version as the server would announce it, such as "8.4.3" or
+	// "10.11.19-MariaDB-0+deb12u1".
 	Version string
 	// key is unique to each build and names its data directory template.
 	key string
@@ -48,7 +49,9 @@ func Inspect(ctx context.Context, path string) (Binary, error) {
 		return Binary{}, fmt.Errorf("use the server binary %s: %w", path, err)
 	}
 	if b.Flavor.IsMigrationOnly() {
-		return Binary{}, fmt.Errorf("use the server binary %s: %w", path, errcode.New(errcode.ServerVersion, strconv.Quote(b.Version), "servers of this version can be adopted but not started by Pelorus"))
+		return Binary{}, fmt.Errorf("use the server binary %s: %w",
+			path, errcode.New(errcode.ServerVersion, strconv.Quote(b.Version),
+				"servers of this version can be adopted but not started by Pelorus"))
 	}
 	b.FlavorName = b.Flavor.Name()
 	real, err := filepath.EvalSymlinks(path)
@@ -59,7 +62,8 @@ func Inspect(ctx context.Context, path string) (Binary, error) {
 	if err != nil {
 		return Binary{}, fmt.Errorf("find server binary: %w", err)
 	}
-	sum := sha256.Sum256(fmt.Appendf(nil, "%d|%s|%d|%d|%s", templateFormat, real, st.Size(), st.ModTime().UnixNano(), out))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d|%s|%d|%d|%s",
+		templateFormat, real, st.Size(), st.ModTime().UnixNano(), out))
 	b.key = b.FlavorName + "-" + hex.EncodeToString(sum[:8])
 	return b, nil
 }
@@ -75,7 +79,8 @@ func parseVersion(out string) string {
 	return ""
 }
 
-// Tool returns the path of the first of the named executables that it finds in the server's installation, or else in PATH.
+// Tool returns the path of the first of the named executables that it finds in the server's
+// installation, or else in PATH.
 func (b Binary) Tool(names ...string) (string, error) {
 	server := b.Path
 	if real, err := filepath.EvalSymlinks(server); err == nil {
@@ -97,7 +102,8 @@ func (b Binary) Tool(names ...string) (string, error) {
 	return "", fmt.Errorf("no %s for %s is installed", names[0], server)
 }
 
-// Locate finds a server binary of the given flavor. It uses PELORUS_MYSQLD or PELORUS_MARIADBD if set, and otherwise searches the usual locations. It returns "" if there is none.
+// Locate finds a server binary of the given flavor. It uses PELORUS_MYSQLD or PELORUS_MARIADBD if
+// set, and otherwise searches the usual locations. It returns "" if there is none.
 func Locate(flavorKind string) string {
 	env, candidates, name := "PELORUS_MYSQLD", []string{"/opt/pelorus-mysql/bin/mysqld", "/usr/sbin/mysqld"}, "mysqld"
 	if flavorKind == FlavorMariaDB {
@@ -111,12 +117,14 @@ func Locate(flavorKind string) string {
 	}
 	for _, p := range candidates {
 		// Debian's mariadb-server installs mysqld as a link to mariadbd.
-		if real, err := filepath.EvalSymlinks(p); err == nil && (flavorKind == FlavorMariaDB) == strings.Contains(filepath.Base(real), "mariadb") {
+		if real, err := filepath.EvalSymlinks(p); err == nil &&
+			(flavorKind == FlavorMariaDB) == strings.Contains(filepath.Base(real), "mariadb") {
 			return p
 		}
 	}
 	if p, err := exec.LookPath(name); err == nil {
-		if real, err := filepath.EvalSymlinks(p); err == nil && (flavorKind == FlavorMariaDB) == strings.Contains(filepath.Base(real), "mariadb") {
+		if real, err := filepath.EvalSymlinks(p); err == nil &&
+			(flavorKind == FlavorMariaDB) == strings.Contains(filepath.Base(real), "mariadb") {
 			return real
 		}
 	}

@@ -36,7 +36,8 @@ func copyTree(from, to string) error {
 	})
 }
 
-// CopyFile copies a file and syncs it to disk. It uses a reflink if the file system supports one, and otherwise makes a sparse copy. The destination must not exist.
+// CopyFile copies a file and syncs it to disk. It uses a reflink if the file system supports one,
+// and otherwise makes a sparse copy. The destination must not exist.
 func CopyFile(from, to string) (err error) {
 	in, err := os.Open(from)
 	if err != nil {
@@ -80,7 +81,8 @@ func copyData(out, in *os.File) error {
 	}
 }
 
-// sparsifyTree deallocates the zero-filled blocks of all files in dir, if the file system supports sparse files. A new data directory is mostly zeros, so this makes it faster to copy.
+// sparsifyTree deallocates the zero-filled blocks of all files in dir, if the file system supports
+// sparse files. A new data directory is mostly zeros, so this makes it faster to copy.
 func sparsifyTree(dir string) error {
 	return filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() {
@@ -103,7 +105,8 @@ func sparsify(f *os.File) error {
 			return err
 		}
 		if bytes.Equal(buf, zeroes) {
-			_ = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, sparseBlockSize) // best effort
+			// Best effort.
+			_ = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, sparseBlockSize)
 		}
 	}
 }

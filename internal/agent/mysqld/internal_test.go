@@ -21,7 +21,12 @@ func server(t *testing.T, version string) *Server {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &Server{cfg: Config{Dir: t.TempDir(), Binary: "/usr/sbin/mysqld", Port: 3306, Bind: "127.0.0.1", ServerID: 101, ReportHost: "db1"}}
+	s := &Server{
+		cfg: Config{
+			Dir: t.TempDir(), Binary: "/usr/sbin/mysqld", Port: 3306, Bind: "127.0.0.1", ServerID: 101,
+			ReportHost: "db1",
+		},
+	}
 	s.binary.Store(&Binary{Path: "/usr/sbin/mysqld", FlavorName: fl.Name(), Flavor: fl, Version: version})
 	return s
 }
@@ -40,7 +45,8 @@ func TestRefreshBinary(t *testing.T) {
 		{"10.11.19-MariaDB", "replica_net_timeout = 4", false, true},
 		{"", "replica_net_timeout = 4", false, true}, // the binary is being replaced
 	} {
-		if err := os.WriteFile(s.cfg.Binary, []byte("#!/bin/sh\necho mysqld Ver "+c.version+" for Linux\n"), 0o700); err != nil {
+		if err := os.WriteFile(s.cfg.Binary, []byte("#!/bin/sh\necho mysqld Ver "+c.version+" for Linux\n"),
+			0o700); err != nil {
 			t.Fatal(err)
 		}
 		changed, err := s.RefreshBinary(t.Context())
@@ -58,15 +64,28 @@ func TestOptionLines(t *testing.T) {
 		version    string
 		want, none []string
 	}{
-		{"8.0.20", []string{"gtid_mode=ON", "slave_net_timeout = 4", "log_slave_updates=ON", "innodb_log_file_size = 52428800", "relay_log_recovery=OFF"}, []string{"replica_", "gtid_strict"}},
-		{"8.4.3", []string{"gtid_mode=ON", "replica_net_timeout = 4", "log_replica_updates=ON", "innodb_redo_log_capacity = 104857600", "innodb-change-buffering = none"}, []string{"slave", "gtid_strict"}},
-		{"10.11.19-MariaDB", []string{"gtid_strict_mode=ON", "relay-log-recovery = ON", "innodb_log_file_size = 104857600", "rpl_semi_sync_master_wait_point=AFTER_SYNC"}, []string{"gtid_mode", "mysqlx", "replica_"}},
+		{"8.0.20", []string{
+			"gtid_mode=ON", "slave_net_timeout = 4", "log_slave_updates=ON", "innodb_log_file_size = 52428800",
+			"relay_log_recovery=OFF",
+		}, []string{"replica_", "gtid_strict"}},
+		{"8.4.3", []string{
+			"gtid_mode=ON", "replica_net_timeout = 4", "log_replica_updates=ON", "innodb_redo_log_capacity = 104857600",
+			"innodb-change-buffering = none",
+		}, []string{"slave", "gtid_strict"}},
+		{"10.11.19-MariaDB", []string{
+			"gtid_strict_mode=ON", "relay-log-recovery = ON", "innodb_log_file_size = 104857600",
+			"rpl_semi_sync_master_wait_point=AFTER_SYNC",
+		}, []string{"gtid_mode", "mysqlx", "replica_"}},
 	} {
 		s := server(t, c.version)
 		s.cfg.Extra = []string{"max-connections = 7"}
 		lines := s.optionLines(0)
 		text := strings.Join(lines, "\n")
-		common := []string{"sync_binlog=1", "innodb_flush_log_at_trx_commit=1", "binlog_row_image=FULL", "binlog_row_metadata=FULL", "local-infile = ON", "user = root", "server-id = 101", "report-host = db1", "max-allowed-packet = 1073741824", "max-prepared-stmt-count = 1048576", "innodb-fill-factor = 93"}
+		common := []string{
+			"sync_binlog=1", "innodb_flush_log_at_trx_commit=1", "binlog_row_image=FULL", "binlog_row_metadata=FULL",
+			"local-infile = ON", "user = root", "server-id = 101", "report-host = db1",
+			"max-allowed-packet = 1073741824", "max-prepared-stmt-count = 1048576", "innodb-fill-factor = 93",
+		}
 		for _, w := range append(common, c.want...) {
 			if !strings.Contains(text, w) {
 				t.Errorf("%s lacks %q:\n%s", c.version, w, text)
@@ -128,7 +147,10 @@ func TestParseStat(t *testing.T) {
 		state   string
 		threads int
 		ended   bool
-	}{{"S", 1, false}, {"R", 23, false}, {"Z", 1, true}, {"Z", 0, true}, {"X", 1, true}, {"Z", 2, false}, {"Z", 23, false}} {
+	}{
+		{"S", 1, false}, {"R", 23, false}, {"Z", 1, true}, {"Z", 0, true}, {"X", 1, true}, {"Z", 2, false},
+		{"Z", 23, false},
+	} {
 		start, ended, err := parseStat(fmt.Sprintf(format, c.state, c.threads))
 		if err != nil || start != 98765 || ended != c.ended {
 			t.Errorf("%s with %d threads: %d, ended %v, %v", c.state, c.threads, start, ended, err)
@@ -144,7 +166,8 @@ func TestParseStat(t *testing.T) {
 	}
 }
 
-// TestFindIgnoresOtherProcesses verifies that an unrelated process is never mistaken for the server, regardless of the pid file.
+// TestFindIgnoresOtherProcesses verifies that an unrelated process is never mistaken for the
+// server, regardless of the pid file.
 func TestFindIgnoresOtherProcesses(t *testing.T) {
 	s := server(t, "8.4.3")
 	if err := os.WriteFile(s.pidFile(), fmt.Appendln(nil, os.Getpid()), 0o600); err != nil {
@@ -173,7 +196,8 @@ func TestFindIgnoresOtherProcesses(t *testing.T) {
 	}
 }
 
-// TestFindIgnoresBackupTools verifies that a backup tool that uses the server's option file is not mistaken for the server.
+// TestFindIgnoresBackupTools verifies that a backup tool that uses the server's option file is not
+// mistaken for the server.
 func TestFindIgnoresBackupTools(t *testing.T) {
 	s := server(t, "8.4.3")
 	cmd := exec.Command("/bin/sh", "-c", "read end", "/usr/bin/xtrabackup", "--defaults-file="+s.optionsFile())
@@ -191,7 +215,8 @@ func TestFindIgnoresBackupTools(t *testing.T) {
 	_ = cmd.Wait() // its read fails
 }
 
-// TestFindCachesProcess verifies that Find returns a known process without a search or disk access until it exits.
+// TestFindCachesProcess verifies that Find returns a known process without a search or disk access
+// until it exits.
 func TestFindCachesProcess(t *testing.T) {
 	s := server(t, "8.4.3")
 	cmd := exec.Command("/bin/sh", "-c", "read end", "/usr/sbin/mysqld", "--defaults-file="+s.optionsFile())
@@ -227,7 +252,8 @@ func TestStopKills(t *testing.T) {
 		if ignoresTerm {
 			trap = "trap '' TERM; "
 		}
-		cmd := exec.Command("/bin/sh", "-c", trap+"echo ready; read end", "/usr/sbin/mysqld", "--defaults-file="+s.optionsFile())
+		cmd := exec.Command("/bin/sh", "-c", trap+"echo ready; read end", "/usr/sbin/mysqld",
+			"--defaults-file="+s.optionsFile())
 		_, err := cmd.StdinPipe() // it is never written to
 		out, failed := cmd.StdoutPipe()
 		if err := errors.Join(err, failed, cmd.Start()); err != nil {
@@ -249,7 +275,8 @@ func TestStopKills(t *testing.T) {
 	}
 }
 
-// TestWait verifies that Wait detects an exit even before the process is reaped, and honors its context.
+// TestWait verifies that Wait detects an exit even before the process is reaped, and honors its
+// context.
 func TestWait(t *testing.T) {
 	cmd := exec.Command("/bin/sleep", "600")
 	if err := cmd.Start(); err != nil {
@@ -301,9 +328,10 @@ func TestSocketPath(t *testing.T) {
 func TestCopyTree(t *testing.T) {
 	from, to := t.TempDir(), filepath.Join(t.TempDir(), "copy")
 	contents := map[string][]byte{
-		"empty": {}, "short": []byte("abc"), "sub/zeroes": make([]byte, 3*sparseBlockSize), "sub/deep/mixed": append(make([]byte, sparseBlockSize), "end"...),
-		"tail":    append(bytes.Repeat([]byte{7}, sparseBlockSize), make([]byte, sparseBlockSize+5)...),
-		"stripes": bytes.Repeat(append([]byte{7}, make([]byte, 2*sparseBlockSize-1)...), 3),
+		"empty": {}, "short": []byte("abc"), "sub/zeroes": make([]byte, 3*sparseBlockSize),
+		"sub/deep/mixed": append(make([]byte, sparseBlockSize), "end"...),
+		"tail":           append(bytes.Repeat([]byte{7}, sparseBlockSize), make([]byte, sparseBlockSize+5)...),
+		"stripes":        bytes.Repeat(append([]byte{7}, make([]byte, 2*sparseBlockSize-1)...), 3),
 	}
 	for name, b := range contents {
 		path := filepath.Join(from, name)
@@ -338,11 +366,14 @@ func TestCopyTree(t *testing.T) {
 func TestLogExcerpt(t *testing.T) {
 	limits := strings.Repeat("Max stack size  8388608\n", 50)
 	for name, tt := range map[string]struct{ log, want string }{
-		"short":               {"one\ntwo", "one\ntwo"},
-		"long":                {strings.Repeat("x", 200) + "the end", strings.Repeat("x", 83) + "the end"},
-		"a report":            {strings.Repeat("x", 200) + "Assertion failure\n mysqld got signal 6 ;\n" + limits, "Assertion failure\n mysqld got signal 6 ;"},
-		"an old crash report": {"mysqld got signal 6\n" + limits + "mysqld starting as process 7\n" + limits + "ready", "ready"},
-		"a report at the end": {"out of space\n mysqld got signal 6 ;\nbye", "out of space\n mysqld got signal 6 ;\nbye"},
+		"short": {"one\ntwo", "one\ntwo"},
+		"long":  {strings.Repeat("x", 200) + "the end", strings.Repeat("x", 83) + "the end"},
+		"a report": {strings.Repeat("x", 200) + "Assertion failure\n mysqld got signal 6 ;\n" + limits,
+			"Assertion failure\n mysqld got signal 6 ;"},
+		"an old crash report": {"mysqld got signal 6\n" + limits + "mysqld starting as process 7\n" + limits + "ready",
+			"ready"},
+		"a report at the end": {"out of space\n mysqld got signal 6 ;\nbye",
+			"out of space\n mysqld got signal 6 ;\nbye"},
 	} {
 		got := string(logExcerpt([]byte(tt.log), 90))
 		if len(got) > 90 || !strings.Contains(got, tt.want) {

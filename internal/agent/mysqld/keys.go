@@ -20,7 +20,10 @@ import (
 // rsaBits and validYears match the files that MySQL generates.
 const rsaBits, validYears = 2048, 10
 
-// generateKeys writes the keys and certificates that MySQL would otherwise generate at its first start, under the same names (see "Creating SSL and RSA Certificates and Keys using MySQL" in the manual). MySQL's four RSA keys take more than half of that start, although only the key for password exchange must be RSA.
+// generateKeys writes the keys and certificates that MySQL would otherwise generate at its first
+// start, under the same names (see "Creating SSL and RSA Certificates and Keys using MySQL" in the
+// manual). MySQL's four RSA keys take more than half of that start, although only the key for
+// password exchange must be RSA.
 func generateKeys(dir string) error {
 	ca, err := issue(dir, "CA", "ca.pem", "ca-key.pem", nil)
 	if err != nil {
@@ -39,7 +42,8 @@ func generateKeys(dir string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(writeKey(dir, "private_key.pem", key), writePEM(dir, "public_key.pem", "PUBLIC KEY", public, 0o644))
+	return errors.Join(writeKey(dir, "private_key.pem", key),
+		writePEM(dir, "public_key.pem", "PUBLIC KEY", public, 0o644))
 }
 
 // certAndKey is a certificate with its key.
@@ -48,7 +52,8 @@ type certAndKey struct {
 	key  crypto.Signer
 }
 
-// issue writes a new key and a certificate signed by ca. If ca is nil, it creates a self-signed CA certificate.
+// issue writes a new key and a certificate signed by ca. If ca is nil, it creates a self-signed CA
+// certificate.
 func issue(dir, name, certFile, keyFile string, ca *certAndKey) (*certAndKey, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -1,6 +1,11 @@
-// Package mysqld manages the lifecycle of one local database server. It initializes the data directory, writes the option file, starts mysqld or mariadbd detached from the agent, finds the process again after an agent restart, and stops it within a bounded time. All files of a server, including temporary ones, are in one directory.
+// Package mysqld manages the lifecycle of one local database server. It initializes the data
+// directory, writes the option file, starts mysqld or mariadbd detached from the agent, finds the
+// process again after an agent restart, and stops it within a bounded time. All files of a server,
+// including temporary ones, are in one directory.
 //
-// The package runs no SQL, so it knows whether a server accepts connections but not its role. A server starts read-only unless the caller requests otherwise. Signals are sent only to a process verified to be this server.
+// The package runs no SQL, so it knows whether a server accepts connections but not its role. A
+// server starts read-only unless the caller requests otherwise. Signals are sent only to a process
+// verified to be this server.
 package mysqld
 
 import (
@@ -27,8 +32,8 @@ const (
 	FlavorMariaDB = "mariadb"
 )
 
-// maxSocketPath leaves room below the 107 bytes that the kernel allows for a Unix socket's path, because mysqld adds
-// ".lock" to it.
+// maxSocketPath leaves room below the 107 bytes that the kernel allows for a Unix socket's path,
+// because mysqld adds ".lock" to it.
 const maxSocketPath = 100
 
 // ErrNotRunning means that no process of this server was found.
@@ -55,11 +60,13 @@ type Config struct {
 	MaxConnections int
 	// PerformanceSchema enables the performance schema, which uses about 100 MB of memory on MySQL.
 	PerformanceSchema bool
-	// RelaxedSync trades durability across host crashes for speed. Use it only for disposable servers.
+	// RelaxedSync trades durability across host crashes for speed. Use it only for disposable
+	// servers.
 	RelaxedSync bool
 	// Extra lines are appended to the option file and override earlier settings.
 	Extra []string
-	// CacheDir holds data directory templates. Empty means CacheDefault, and "off" disables the cache.
+	// CacheDir holds data directory templates. Empty means CacheDefault, and "off" disables the
+	// cache.
 	CacheDir string
 }
 
@@ -84,22 +91,26 @@ func (c *Config) Validate() error {
 			return fmt.Errorf("extra option %q must be one line", line)
 		}
 		name, _, _ := strings.Cut(line, "=")
-		switch name = strings.ReplaceAll(strings.ToLower(strings.TrimSpace(name)), "_", "-"); strings.TrimPrefix(name, "loose-") {
+		switch name = strings.ReplaceAll(strings.ToLower(strings.TrimSpace(name)), "_",
+			"-"); strings.TrimPrefix(name, "loose-") {
 		case "datadir", "log-bin", "log-bin-basename", "log-bin-index", "socket", "pid-file":
-			return fmt.Errorf("extra option %q is not allowed: the server's data, binlogs and socket must be in the tablet directory; mount a disk there instead", line)
+			return fmt.Errorf("extra option %q is not allowed: the server's data, binlogs and socket must be in the "+
+				"tablet directory; mount a disk there instead", line)
 		}
 	}
 	return nil
 }
 
-// Server is one local database server. Only Find, Binary, ID, Starts and the methods that stop the server are safe for concurrent use.
+// Server is one local database server. Only Find, Binary, ID, Starts and the methods that stop the
+// server are safe for concurrent use.
 type Server struct {
 	cfg Config
 	// binary is the latest result of Inspect.
 	binary atomic.Pointer[Binary]
 	// found is the process that was found last; nil before the first.
 	found atomic.Pointer[Process]
-	// terminated is the last process that was sent SIGTERM, and killed is the last that was sent SIGKILL. Both are initially nil.
+	// terminated is the last process that was sent SIGTERM, and killed is the last that was sent
+	// SIGKILL. Both are initially nil.
 	terminated, killed atomic.Pointer[Process]
 	id                 atomic.Uint32
 	starts             atomic.Uint64
@@ -125,7 +136,9 @@ func New(ctx context.Context, cfg Config) (*Server, error) {
 // Binary returns the latest result of inspecting the server binary. It is safe for concurrent use.
 func (s *Server) Binary() Binary { return *s.binary.Load() }
 
-// RefreshBinary inspects the binary again, so that an upgraded server starts with the options for its version. changed reports whether the version differs. It fails if the flavor differs, because that binary could not read the data.
+// RefreshBinary inspects the binary again, so that an upgraded server starts with the options for
+// its version. changed reports whether the version differs. It fails if the flavor differs, because
+// that binary could not read the data.
 func (s *Server) RefreshBinary(ctx context.Context) (changed bool, err error) {
 	b, err := Inspect(ctx, s.cfg.Binary)
 	if err != nil {
@@ -133,7 +146,9 @@ func (s *Server) RefreshBinary(ctx context.Context) (changed bool, err error) {
 	}
 	before := s.Binary()
 	if b.FlavorName != before.FlavorName {
-		return false, fmt.Errorf("%s is now a %s binary, but the data directory belongs to %s; reinstall the original flavor", b.Path, b.FlavorName, before.FlavorName)
+		return false,
+			fmt.Errorf("%s is now a %s binary, but the data directory belongs to %s; reinstall the original flavor",
+				b.Path, b.FlavorName, before.FlavorName)
 	}
 	s.binary.Store(&b)
 	return b.Version != before.Version, nil
@@ -150,7 +165,8 @@ func (s *Server) Dir() string { return s.cfg.Dir }
 // DataDir is the server's data directory.
 func (s *Server) DataDir() string { return filepath.Join(s.cfg.Dir, "data") }
 
-// Initialized reports whether the data directory exists. An inaccessible directory counts as existing.
+// Initialized reports whether the data directory exists. An inaccessible directory counts as
+// existing.
 func (s *Server) Initialized() bool {
 	_, err := os.Stat(s.DataDir())
 	return !errors.Is(err, fs.ErrNotExist)
@@ -159,7 +175,8 @@ func (s *Server) Initialized() bool {
 // ErrorLog is the path of the server's error log.
 func (s *Server) ErrorLog() string { return filepath.Join(s.cfg.Dir, "error.log") }
 
-// Socket returns the path of the Unix socket. It is in the server's directory unless that path would be too long.
+// Socket returns the path of the Unix socket. It is in the server's directory unless that path
+// would be too long.
 func (s *Server) Socket() string {
 	path := filepath.Join(s.cfg.Dir, "mysqld.sock")
 	if len(path) <= maxSocketPath {
@@ -176,7 +193,9 @@ func (s *Server) tmpDir() string      { return filepath.Join(s.cfg.Dir, "tmp") }
 // crashScanBytes bounds the part of the error log in which LogTail looks for a crash report.
 const crashScanBytes = 64 << 10
 
-// LogTail returns up to n bytes from the end of the error log, for use in error messages. If the log ends with a longer crash report, it returns the start of the report and the lines before it, which give the cause.
+// LogTail returns up to n bytes from the end of the error log, for use in error messages. If the
+// log ends with a longer crash report, it returns the start of the report and the lines before it,
+// which give the cause.
 func (s *Server) LogTail(n int64) string {
 	f, err := os.Open(s.ErrorLog())
 	if err != nil {
@@ -205,7 +224,8 @@ func logExcerpt(end []byte, n int) []byte {
 	return end[begin:min(begin+n, len(end))]
 }
 
-// waitUntil calls cond immediately and then every step, until it returns true or an error or ctx is done.
+// waitUntil calls cond immediately and then every step, until it returns true or an error or ctx is
+// done.
 func waitUntil(ctx context.Context, step time.Duration, cond func() (bool, error)) error {
 	t := time.NewTicker(step)
 	defer t.Stop()

@@ -87,7 +87,8 @@ func TestLifecycle(t *testing.T) {
 	}
 }
 
-// TestDetached starts a server from a process that is then killed with its whole process group, as an agent may be.
+// TestDetached starts a server from a process that is then killed with its whole process group, as
+// an agent may be.
 func TestDetached(t *testing.T) {
 	if dir := os.Getenv("PELORUS_TEST_STARTER_DIR"); dir != "" {
 		starter(t, dir)
@@ -132,7 +133,8 @@ func starter(t *testing.T, dir string) {
 		port = port*10 + int(c-'0')
 	}
 	s, err := mysqld.New(t.Context(), mysqld.Config{
-		Dir: dir, Binary: servers.Binary(t, servers.MariaDB), Port: port, Bind: "127.0.0.1", ServerID: 7, BufferPoolBytes: 32 << 20, RedoLogBytes: 16 << 20,
+		Dir: dir, Binary: servers.Binary(t, servers.MariaDB), Port: port, Bind: "127.0.0.1", ServerID: 7,
+		BufferPoolBytes: 32 << 20, RedoLogBytes: 16 << 20,
 	})
 	if err != nil {
 		t.Fatal(err)

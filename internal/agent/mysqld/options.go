@@ -12,19 +12,27 @@ const (
 	defaultRedoLog        = 100 << 20
 	defaultMaxConnections = 1000
 	binlogExpireSeconds   = 7 * 24 * 3600
-	// maxAllowedPacket is the largest value that servers accept. Streams write whole rows, which can be larger than the statement that changed one column.
+	// maxAllowedPacket is the largest value that servers accept. Streams write whole rows, which
+	// can be larger than the statement that changed one column.
 	maxAllowedPacket = 1 << 30
-	// maxPreparedStatements is the largest value that MySQL 5.7 accepts. A gateway may keep 50 statements on each of 300 connections, so the default of 16,382 is too low for two gateways.
+	// maxPreparedStatements is the largest value that MySQL 5.7 accepts. A gateway may keep 50
+	// statements on each of 300 connections, so the default of 16,382 is too low for two gateways.
 	maxPreparedStatements = 1 << 20
 	// netTimeout is replica_net_timeout in seconds. The source sends heartbeats twice a second.
 	netTimeout = 4
-	// applierThreads is the number of parallel applier workers, each of which uses 11 MB. MySQL's coordinator spins when no worker is free: with four workers it used a third of a small machine at 200 commits per second.
+	// applierThreads is the number of parallel applier workers, each of which uses 11 MB. MySQL's
+	// coordinator spins when no worker is free: with four workers it used a third of a small
+	// machine at 200 commits per second.
 	applierThreads = 8
-	// fillFactor is innodb_fill_factor in percent. It leaves 1/16 of each page free in a newly built index, as InnoDB does for clustered indexes. Full pages split on the first write into halves too large to merge, and InnoDB retries that merge for every purged entry. That makes updates of an indexed column about a sixth more expensive on both flavors.
+	// fillFactor is innodb_fill_factor in percent. It leaves 1/16 of each page free in a newly
+	// built index, as InnoDB does for clustered indexes. Full pages split on the first write into
+	// halves too large to merge, and InnoDB retries that merge for every purged entry. That makes
+	// updates of an indexed column about a sixth more expensive on both flavors.
 	fillFactor = 93
 )
 
-// optionLines renders the option file. Version-specific options have the "loose" prefix so that other versions ignore them.
+// optionLines renders the option file. Version-specific options have the "loose" prefix so that
+// other versions ignore them.
 func (s *Server) optionLines(uid int) []string {
 	c, f := s.cfg, s.Binary().Flavor
 	l := []string{
@@ -56,7 +64,9 @@ func (s *Server) optionLines(uid int) []string {
 		"relay-log = relay",
 		fmt.Sprintf("binlog-expire-logs-seconds = %d", binlogExpireSeconds),
 		fmt.Sprintf("%s = %d", f.Option("replica_net_timeout"), netTimeout),
-		// If the source hangs during login, stopping the receiver interrupts its read every two seconds, and the read is retried net_retry_count times. By default that delays a failover by 42 s on MySQL and 23 s on MariaDB. The minimum value reduces it to 6 s.
+		// If the source hangs during login, stopping the receiver interrupts its read every two
+		// seconds, and the read is retried net_retry_count times. By default that delays a failover
+		// by 42 s on MySQL and 23 s on MariaDB. The minimum value reduces it to 6 s.
 		"net-retry-count = 1",
 	}
 	l = append(l, f.ReplicationOptions(applierThreads)...)
@@ -71,10 +81,16 @@ func (s *Server) optionLines(uid int) []string {
 	}
 	redo := orDefault(c.RedoLogBytes, defaultRedoLog)
 	if s.Binary().FlavorName == FlavorMariaDB {
-		// In GTID mode the relay log is discarded at a restart anyway, and relay-log-recovery ensures that no stale files interfere. Stopping a semi-sync receiver connects to the source to kill its dump thread, which by default takes over two seconds if the source is unresponsive. Since 11.4, a server without replicas does not purge binlogs by default, and most servers in a shard have none.
-		l = append(l, "relay-log-recovery = ON", "gtid-domain-id = 0", "loose-feedback = OFF", "loose-rpl-semi-sync-slave-kill-conn-timeout = 1", "loose-slave-connections-needed-for-purge = 0")
+		// In GTID mode the relay log is discarded at a restart anyway, and relay-log-recovery
+		// ensures that no stale files interfere. Stopping a semi-sync receiver connects to the
+		// source to kill its dump thread, which by default takes over two seconds if the source is
+		// unresponsive. Since 11.4, a server without replicas does not purge binlogs by default,
+		// and most servers in a shard have none.
+		l = append(l, "relay-log-recovery = ON", "gtid-domain-id = 0", "loose-feedback = OFF",
+			"loose-rpl-semi-sync-slave-kill-conn-timeout = 1", "loose-slave-connections-needed-for-purge = 0")
 	} else {
-		// Disable the change buffer, as MySQL 8.4 and MariaDB do. It adds 10% CPU time to updates of an indexed column, even for cached pages.
+		// Disable the change buffer, as MySQL 8.4 and MariaDB do. It adds 10% CPU time to updates
+		// of an indexed column, even for cached pages.
 		l = append(l, "mysqlx = OFF", "loose-innodb-change-buffering = none")
 		if f.Option("innodb_redo_log_capacity") == "innodb_log_file_size" {
 			redo /= 2 // there are two files

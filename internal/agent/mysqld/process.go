@@ -15,7 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Process identifies an operating system process. The start time distinguishes it from a later process with the same PID.
+// Process identifies an operating system process. The start time distinguishes it from a later
+// process with the same PID.
 type Process struct {
 	Pid   int
 	start uint64
@@ -27,7 +28,8 @@ func ProcessOf(pid int) (Process, error) {
 	return Process{Pid: pid, start: start}, err
 }
 
-// Alive reports whether any thread of the process still exists. Ports and locks are released by the last thread, which may exit 250 ms after the process becomes a zombie.
+// Alive reports whether any thread of the process still exists. Ports and locks are released by the
+// last thread, which may exit 250 ms after the process becomes a zombie.
 func (p Process) Alive() bool {
 	start, ended, err := procStat(p.Pid)
 	return err == nil && start == p.start && !ended
@@ -45,7 +47,8 @@ func (p Process) Wait(ctx context.Context) error {
 	defer unix.Close(fd)
 	// The PID may have been reused before the pidfd was opened.
 	for ctx.Err() == nil && p.Alive() {
-		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, int(contextPollInterval.Milliseconds()))
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}},
+			int(contextPollInterval.Milliseconds()))
 		if err != nil && !errors.Is(err, unix.EINTR) {
 			return fmt.Errorf("watch process %d: %w", p.Pid, err)
 		}
@@ -62,7 +65,9 @@ func (p Process) Wait(ctx context.Context) error {
 // contextPollInterval is how often Wait checks its context.
 const contextPollInterval = 200 * time.Millisecond
 
-// Find returns the server's running process, or ErrNotRunning. It checks the previously found process first. It reads only /proc, so a stalled disk cannot block it. It is safe for concurrent use.
+// Find returns the server's running process, or ErrNotRunning. It checks the previously found
+// process first. It reads only /proc, so a stalled disk cannot block it. It is safe for concurrent
+// use.
 func (s *Server) Find() (Process, error) {
 	if p := s.found.Load(); p != nil && p.Alive() {
 		return *p, nil
@@ -82,7 +87,9 @@ func (s *Server) Find() (Process, error) {
 	return Process{}, ErrNotRunning
 }
 
-// matchProcess reports whether pid is this server. Its command line must name both a server binary and this server's option file, because backup tools use the same file. A wrapper script also matches, since it becomes the server under the same PID.
+// matchProcess reports whether pid is this server. Its command line must name both a server binary
+// and this server's option file, because backup tools use the same file. A wrapper script also
+// matches, since it becomes the server under the same PID.
 func (s *Server) matchProcess(pid int) (Process, bool) {
 	start, ended, err := procStat(pid)
 	if err != nil || ended {
@@ -97,12 +104,14 @@ func (s *Server) matchProcess(pid int) (Process, bool) {
 	for _, arg := range bytes.Split(cmdline, []byte{0}) {
 		program := filepath.Base(string(arg))
 		ours = ours || bytes.Equal(arg, want)
-		isServer = isServer || strings.HasPrefix(program, "mysqld") || strings.HasPrefix(program, "mariadbd") || program == filepath.Base(s.Binary().Path)
+		isServer = isServer || strings.HasPrefix(program, "mysqld") || strings.HasPrefix(program, "mariadbd") ||
+			program == filepath.Base(s.Binary().Path)
 	}
 	return Process{Pid: pid, start: start}, ours && isServer
 }
 
-// procStat reads when a process was started (in clock ticks since boot), and whether it has ended with all of its threads.
+// procStat reads when a process was started (in clock ticks since boot), and whether it has ended
+// with all of its threads.
 func procStat(pid int) (start uint64, ended bool, err error) {
 	b, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "stat"))
 	if err != nil {
@@ -111,7 +120,9 @@ func procStat(pid int) (start uint64, ended bool, err error) {
 	return parseStat(string(b))
 }
 
-// parseStat extracts fields 3 (state), 20 (thread count) and 22 (start time) from /proc/PID/stat. The command name before them may contain any character, so fields are counted from the last parenthesis. A process is a zombie as soon as its main thread exits.
+// parseStat extracts fields 3 (state), 20 (thread count) and 22 (start time) from /proc/PID/stat.
+// The command name before them may contain any character, so fields are counted from the last
+// parenthesis. A process is a zombie as soon as its main thread exits.
 func parseStat(line string) (start uint64, ended bool, err error) {
 	i := strings.LastIndexByte(line, ')')
 	if i < 0 {
@@ -132,7 +143,8 @@ func parseStat(line string) (start uint64, ended bool, err error) {
 	return start, (f[0] == "Z" || f[0] == "X") && threads <= 1, nil
 }
 
-// removeStaleLock removes the socket lock file of a dead server. mysqld refuses to start while any process has the PID in that file.
+// removeStaleLock removes the socket lock file of a dead server. mysqld refuses to start while any
+// process has the PID in that file.
 func (s *Server) removeStaleLock() error {
 	lock := s.Socket() + ".lock"
 	b, err := os.ReadFile(lock)

@@ -11,7 +11,10 @@ const (
 	maxRestartDelay = 30 * time.Second
 	// backoffResetUptime is how long a server must run for the backoff to be reset.
 	backoffResetUptime = time.Minute
-	// failoverGracePeriod delays the restart of a crashed primary while a replica takes over. The failover takes half a second, and a starting server uses two CPUs for a second, which the replica needs. A primary that returned during the failover would also accept writes that no replica acknowledges, leaving clients with unknown commit outcomes a second time.
+	// failoverGracePeriod delays the restart of a crashed primary while a replica takes over. The
+	// failover takes half a second, and a starting server uses two CPUs for a second, which the
+	// replica needs. A primary that returned during the failover would also accept writes that no
+	// replica acknowledges, leaving clients with unknown commit outcomes a second time.
 	failoverGracePeriod = time.Second
 )
 
@@ -25,7 +28,8 @@ type RestartBackoff struct {
 	up bool
 }
 
-// Running reports whether the server is running. It returns true and an error if that cannot be determined.
+// Running reports whether the server is running. It returns true and an error if that cannot be
+// determined.
 func (r *RestartBackoff) Running(s *Server) (bool, error) {
 	_, err := s.Find()
 	if errors.Is(err, ErrNotRunning) {
@@ -35,7 +39,8 @@ func (r *RestartBackoff) Running(s *Server) (bool, error) {
 	return true, err
 }
 
-// Due reports whether a start may be attempted now. replaceable means that a failover is faster than a restart. A server that has just crashed then waits for failoverGracePeriod first.
+// Due reports whether a start may be attempted now. replaceable means that a failover is faster
+// than a restart. A server that has just crashed then waits for failoverGracePeriod first.
 func (r *RestartBackoff) Due(now time.Time, replaceable bool) bool {
 	if until := now.Add(failoverGracePeriod); r.up && replaceable && r.next.Before(until) {
 		r.next = until

@@ -42,7 +42,8 @@ func TestRestartBackoffLastError(t *testing.T) {
 	}
 }
 
-// TestFailoverGracePeriod verifies that the grace period applies once, and only to a replaceable server that crashed while the agent was watching it.
+// TestFailoverGracePeriod verifies that the grace period applies once, and only to a replaceable
+// server that crashed while the agent was watching it.
 func TestFailoverGracePeriod(t *testing.T) {
 	now := time.Unix(1000, 0)
 	for _, c := range []struct {

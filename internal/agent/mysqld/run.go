@@ -12,14 +12,17 @@ import (
 )
 
 const (
-	// killTimeout is how long a process may take to exit after SIGKILL. It may be dumping core or blocked on disk I/O.
+	// killTimeout is how long a process may take to exit after SIGKILL. It may be dumping core or
+	// blocked on disk I/O.
 	killTimeout = 10 * time.Second
 	// handshakeTimeout bounds one attempt to read the handshake packet from the local socket.
 	handshakeTimeout = 2 * time.Second
 	pollInterval     = 10 * time.Millisecond
 )
 
-// Role is the role that a server will have after it starts. It determines how MariaDB performs crash recovery. A replica truncates from its binlog the transactions that the engine had not committed, because they were never acknowledged. A primary must keep them.
+// Role is the role that a server will have after it starts. It determines how MariaDB performs
+// crash recovery. A replica truncates from its binlog the transactions that the engine had not
+// committed, because they were never acknowledged. A primary must keep them.
 type Role int
 
 // Roles of a starting server.
@@ -35,7 +38,8 @@ type StartOptions struct {
 	Open bool
 }
 
-// Start starts the server as a detached process unless it is already running, and waits until it responds or ctx is done. started reports whether this call launched it.
+// Start starts the server as a detached process unless it is already running, and waits until it
+// responds or ctx is done. started reports whether this call launched it.
 func (s *Server) Start(ctx context.Context, o StartOptions) (started bool, err error) {
 	p, err := s.Find()
 	switch {
@@ -64,7 +68,9 @@ func (s *Server) Start(ctx context.Context, o StartOptions) (started bool, err e
 	return true, s.waitResponding(ctx, p)
 }
 
-// launch runs the server in its own session, so that it outlives the agent and receives no signals from the agent's terminal or process group. While the agent runs it must reap the server, which would otherwise remain a zombie.
+// launch runs the server in its own session, so that it outlives the agent and receives no signals
+// from the agent's terminal or process group. While the agent runs it must reap the server, which
+// would otherwise remain a zombie.
 func (s *Server) launch(o StartOptions) (Process, error) {
 	log, err := os.OpenFile(s.ErrorLog(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o640)
 	if err != nil {
@@ -87,7 +93,9 @@ func (s *Server) launch(o StartOptions) (Process, error) {
 	return p, nil
 }
 
-// startArgs returns the options that vary per start and are therefore not in the option file. Unacknowledged rows may be visible right after crash recovery, so the server stays fenced until it has its role.
+// startArgs returns the options that vary per start and are therefore not in the option file.
+// Unacknowledged rows may be visible right after crash recovery, so the server stays fenced until
+// it has its role.
 func (s *Server) startArgs(o StartOptions) []string {
 	if o.Open {
 		return nil
@@ -108,12 +116,14 @@ func (s *Server) waitResponding(ctx context.Context, p Process) error {
 		return s.Responds(ctx), nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("the server did not become ready in time; its error log ends with: %s: %w", s.LogTail(600), err)
+		return fmt.Errorf("the server did not become ready in time; its error log ends with: %s: %w",
+			s.LogTail(600), err)
 	}
 	return err
 }
 
-// Responds reports whether the server sends a handshake or an error packet, such as "too many connections", on the local socket. It does not log in.
+// Responds reports whether the server sends a handshake or an error packet, such as "too many
+// connections", on the local socket. It does not log in.
 func (s *Server) Responds(ctx context.Context) bool {
 	d := net.Dialer{Timeout: handshakeTimeout}
 	c, err := d.DialContext(ctx, "unix", s.Socket())
@@ -129,7 +139,9 @@ func (s *Server) Responds(ctx context.Context) bool {
 	return err == nil && n == len(head) && (head[4] == 10 || head[4] == 0xff)
 }
 
-// Terminate sends SIGTERM to the server without waiting for it to exit, or returns ErrNotRunning. The caller must disconnect clients first, because during shutdown the server may report success for commits that are waiting for a semi-sync ACK.
+// Terminate sends SIGTERM to the server without waiting for it to exit, or returns ErrNotRunning.
+// The caller must disconnect clients first, because during shutdown the server may report success
+// for commits that are waiting for a semi-sync ACK.
 func (s *Server) Terminate() (Process, error) {
 	p, err := s.Find()
 	if err != nil {
@@ -145,7 +157,9 @@ func (s *Server) ShuttingDown() bool {
 	return p != nil && p.Alive()
 }
 
-// Stop calls Terminate and waits for the server to exit. It kills the server if ctx is done first. killed reports whether this or a concurrent call killed it. Stopping a server that is not running succeeds.
+// Stop calls Terminate and waits for the server to exit. It kills the server if ctx is done first.
+// killed reports whether this or a concurrent call killed it. Stopping a server that is not running
+// succeeds.
 func (s *Server) Stop(ctx context.Context) (killed bool, err error) {
 	p, err := s.Terminate()
 	if errors.Is(err, ErrNotRunning) {

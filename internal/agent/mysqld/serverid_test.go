@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// TestRenumber verifies that a new server_id survives an agent restart, and is ignored by another tablet with a copy of the directory.
+// TestRenumber verifies that a new server_id survives an agent restart, and is ignored by another
+// tablet with a copy of the directory.
 func TestRenumber(t *testing.T) {
 	s := server(t, "8.4.3")
 	id, err := s.Renumber()

@@ -18,11 +18,13 @@ import (
 const (
 	// templateFormat is incremented to invalidate the templates created by older releases.
 	templateFormat = 2
-	// initTimeout bounds the initialization of a data directory, which takes 3 s on an idle 2-core machine.
+	// initTimeout bounds the initialization of a data directory, which takes 3 s on an idle 2-core
+	// machine.
 	initTimeout = 3 * time.Minute
 )
 
-// CacheDefault returns the user's cache directory for data directory templates, or "off" if there is none.
+// CacheDefault returns the user's cache directory for data directory templates, or "off" if there
+// is none.
 func CacheDefault() string {
 	dir, err := os.UserCacheDir()
 	if err != nil {
@@ -31,7 +33,9 @@ func CacheDefault() string {
 	return filepath.Join(dir, "pelorus", "datadir")
 }
 
-// Initialize atomically creates the data directory unless it exists, by copying a template that was initialized with the same binary. On 2 cores a copy takes 0.3 s, while initialization takes 3.3 s for MySQL 9.7 and 0.6 s for MariaDB 10.11.
+// Initialize atomically creates the data directory unless it exists, by copying a template that was
+// initialized with the same binary. On 2 cores a copy takes 0.3 s, while initialization takes 3.3 s
+// for MySQL 9.7 and 0.6 s for MariaDB 10.11.
 func (s *Server) Initialize(ctx context.Context) error {
 	if s.Initialized() {
 		return nil
@@ -109,7 +113,8 @@ func (s *Server) template(ctx context.Context, cache string) (string, error) {
 	return dir, nil
 }
 
-// dropIdentity removes the files that must be unique to each server: the server UUID, keys and certificates. Each copy gets new ones from generateKeys or at its first start.
+// dropIdentity removes the files that must be unique to each server: the server UUID, keys and
+// certificates. Each copy gets new ones from generateKeys or at its first start.
 func dropIdentity(dir string) error {
 	pems, err := filepath.Glob(filepath.Join(dir, "*.pem"))
 	if err != nil {
@@ -123,7 +128,8 @@ func dropIdentity(dir string) error {
 	return nil
 }
 
-// initializeInto runs the server's initialization command. It skips disk flushes, because a crash leaves only a temporary directory that is never used.
+// initializeInto runs the server's initialization command. It skips disk flushes, because a crash
+// leaves only a temporary directory that is never used.
 func (s *Server) initializeInto(ctx context.Context, dir string) error {
 	ctx, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()

@@ -14,9 +14,15 @@ import (
 
 // RequestGrant asks peer t for a lease grant. self and own are this tablet's alias and record.
 //
-// Agents of release 0.1 do not implement the RPC, so the grant is inferred from their status and inferred is true. Such a peer has not helped to end the term if it knows no newer term and still replicates from this server. The inferred grant lasts as long as a reparent waits after stopping that peer's receiver.
-func (p *Peers) RequestGrant(ctx context.Context, t *topov1.Tablet, self string, own *topov1.Tablet, term uint64) (grant *tabletv1.ConfirmLeadershipResponse, inferred bool, err error) {
-	resp, err := p.Client(t).ConfirmLeadership(ctx, connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: &self, Term: &term}))
+// Agents of release 0.1 do not implement the RPC, so the grant is inferred from their status and
+// inferred is true. Such a peer has not helped to end the term if it knows no newer term and still
+// replicates from this server. The inferred grant lasts as long as a reparent waits after stopping
+// that peer's receiver.
+func (p *Peers) RequestGrant(
+	ctx context.Context, t *topov1.Tablet, self string, own *topov1.Tablet, term uint64,
+) (grant *tabletv1.ConfirmLeadershipResponse, inferred bool, err error) {
+	resp, err := p.Client(t).ConfirmLeadership(ctx,
+		connect.NewRequest(&tabletv1.ConfirmLeadershipRequest{Alias: &self, Term: &term}))
 	if connect.CodeOf(err) == connect.CodeUnimplemented {
 		grant, err = p.inferGrant(ctx, t, own, term)
 		return grant, true, err
@@ -31,7 +37,9 @@ func (p *Peers) RequestGrant(ctx context.Context, t *topov1.Tablet, self string,
 }
 
 // inferGrant derives a grant or refusal from a peer's status. Missing fields result in a refusal.
-func (p *Peers) inferGrant(ctx context.Context, t, own *topov1.Tablet, term uint64) (*tabletv1.ConfirmLeadershipResponse, error) {
+func (p *Peers) inferGrant(
+	ctx context.Context, t, own *topov1.Tablet, term uint64,
+) (*tabletv1.ConfirmLeadershipResponse, error) {
 	resp, err := p.Client(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return nil, fmt.Errorf("read the status of %s, which does not support lease grants: %w", t.GetAlias(), err)

@@ -24,16 +24,21 @@ type fakeAgent struct {
 	status  *tabletv1.FullStatus
 }
 
-func (a *fakeAgent) ConfirmLeadership(context.Context, *connect.Request[tabletv1.ConfirmLeadershipRequest]) (*connect.Response[tabletv1.ConfirmLeadershipResponse], error) {
+func (a *fakeAgent) ConfirmLeadership(
+	context.Context, *connect.Request[tabletv1.ConfirmLeadershipRequest],
+) (*connect.Response[tabletv1.ConfirmLeadershipResponse], error) {
 	answer, err := a.confirm()
 	return connect.NewResponse(answer), err
 }
 
-func (a *fakeAgent) GetFullStatus(context.Context, *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
+func (a *fakeAgent) GetFullStatus(
+	context.Context, *connect.Request[tabletv1.GetFullStatusRequest],
+) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
 	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: a.status}), nil
 }
 
-// TestRequestGrant verifies that a current agent's response is used as is. For an older agent, a grant is inferred only if its status shows replication from this server.
+// TestRequestGrant verifies that a current agent's response is used as is. For an older agent, a
+// grant is inferred only if its status shows replication from this server.
 func TestRequestGrant(t *testing.T) {
 	own := tablet(1, 3306)
 	replicating := func(change func(*tabletv1.FullStatus)) *fakeAgent {
@@ -53,17 +58,40 @@ func TestRequestGrant(t *testing.T) {
 		confirms, inferred, bad bool
 		newer                   uint64
 	}{
-		"yes":                                   {agent: responding(&tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)}, nil), confirms: true},
-		"no":                                    {agent: responding(&tabletv1.ConfirmLeadershipResponse{Refusal: proto.String("no")}, nil)},
-		"an error":                              {agent: responding(nil, connect.NewError(connect.CodeInternal, errors.New("its disk is full"))), bad: true},
-		"older: replicates from this server":    {agent: replicating(func(*tabletv1.FullStatus) {}), confirms: true, inferred: true},
-		"older: a newer term":                   {agent: replicating(func(s *tabletv1.FullStatus) { s.Term = proto.Uint64(8) }), inferred: true, newer: 8},
-		"older: no term":                        {agent: replicating(func(s *tabletv1.FullStatus) { s.Term = nil }), inferred: true},
-		"older: no status":                      {agent: &fakeAgent{}, inferred: true},
-		"older: replication absent":             {agent: replicating(func(s *tabletv1.FullStatus) { s.Replication = nil }), inferred: true},
-		"older: receiver stopped":               {agent: replicating(func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("No") }), inferred: true},
-		"older: receiver absent":                {agent: replicating(func(s *tabletv1.FullStatus) { s.Replication.Receiver = nil }), inferred: true},
-		"older: replicates from another server": {agent: replicating(func(s *tabletv1.FullStatus) { s.Replication.SourcePort = proto.Uint32(3307) }), inferred: true},
+		"yes": {
+			agent: responding(&tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)},
+				nil), confirms: true,
+		},
+		"no": {
+			agent: responding(&tabletv1.ConfirmLeadershipResponse{Refusal: proto.String("no")}, nil),
+		},
+		"an error": {
+			agent: responding(nil, connect.NewError(connect.CodeInternal, errors.New("its disk is full"))), bad: true,
+		},
+		"older: replicates from this server": {
+			agent: replicating(func(*tabletv1.FullStatus) {}), confirms: true, inferred: true,
+		},
+		"older: a newer term": {
+			agent: replicating(func(s *tabletv1.FullStatus) { s.Term = proto.Uint64(8) }), inferred: true, newer: 8,
+		},
+		"older: no term": {
+			agent: replicating(func(s *tabletv1.FullStatus) { s.Term = nil }), inferred: true,
+		},
+		"older: no status": {agent: &fakeAgent{}, inferred: true},
+		"older: replication absent": {
+			agent: replicating(func(s *tabletv1.FullStatus) { s.Replication = nil }), inferred: true,
+		},
+		"older: receiver stopped": {
+			agent:    replicating(func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("No") }),
+			inferred: true,
+		},
+		"older: receiver absent": {
+			agent: replicating(func(s *tabletv1.FullStatus) { s.Replication.Receiver = nil }), inferred: true,
+		},
+		"older: replicates from another server": {
+			agent:    replicating(func(s *tabletv1.FullStatus) { s.Replication.SourcePort = proto.Uint32(3307) }),
+			inferred: true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, handler := tabletv1connect.NewTabletServiceHandler(tt.agent)
@@ -75,8 +103,11 @@ func TestRequestGrant(t *testing.T) {
 				handler.ServeHTTP(w, r)
 			}))
 			defer server.Close()
-			answer, inferred, err := New(Account{}).RequestGrant(t.Context(), tablet(port(t, server.Listener.Addr().String()), 0), "zone1-1", own, 7)
-			if (err != nil) != tt.bad || inferred != tt.inferred || (answer.GetConfirmedFor().AsDuration() == leadership.GrantTTL) != tt.confirms || answer.GetNewerTerm() != tt.newer {
+			answer, inferred, err := New(Account{}).RequestGrant(t.Context(),
+				tablet(port(t, server.Listener.Addr().String()), 0), "zone1-1", own, 7)
+			if (err != nil) != tt.bad || inferred != tt.inferred ||
+				(answer.GetConfirmedFor().AsDuration() == leadership.GrantTTL) != tt.confirms ||
+				answer.GetNewerTerm() != tt.newer {
 				t.Errorf("response %v, inferred %v, error %v", answer, inferred, err)
 			}
 			if err == nil && !tt.confirms && answer.GetRefusal() == "" {

@@ -1,6 +1,9 @@
-// Package peers monitors whether the agents and servers of a shard's other tablets are reachable, and for how long they have been in that state. It probes each once a second. Servers are pinged on a persistent DBA connection, so a hung server that still accepts TCP connections is detected.
+// Package peers monitors whether the agents and servers of a shard's other tablets are reachable,
+// and for how long they have been in that state. It probes each once a second. Servers are pinged
+// on a persistent DBA connection, so a hung server that still accepts TCP connections is detected.
 //
-// The results are one tablet's view and do not prove a failure. Stale results are omitted from the report, so they read as unknown.
+// The results are one tablet's view and do not prove a failure. Stale results are omitted from the
+// report, so they read as unknown.
 package peers
 
 import (
@@ -31,11 +34,13 @@ import (
 const (
 	// probeInterval is the time between probes of a peer, and probeTimeout bounds one probe.
 	probeInterval, probeTimeout = time.Second, time.Second
-	// staleAfter is the maximum age of a reported result: one interval plus one probe, doubled for a busy machine.
+	// staleAfter is the maximum age of a reported result: one interval plus one probe, doubled for
+	// a busy machine.
 	staleAfter = 4 * time.Second
 	// idleConnTimeout is how long idle connections to other agents are kept.
 	idleConnTimeout = time.Minute
-	// maxPeers limits the probed peers, and thus the open connections to their servers. Other peers are not reported.
+	// maxPeers limits the probed peers, and thus the open connections to their servers. Other peers
+	// are not reported.
 	maxPeers = 32
 	// maxResponseBytes limits how much of a health check response is read.
 	maxResponseBytes = 4096
@@ -57,7 +62,8 @@ type Peers struct {
 	generation int
 }
 
-// peer is the state of one tablet. Peers.mu guards all fields except conn, which only the server probe goroutine uses.
+// peer is the state of one tablet. Peers.mu guards all fields except conn, which only the server
+// probe goroutine uses.
 type peer struct {
 	record        *topov1.Tablet
 	agent, server contact
@@ -68,7 +74,8 @@ type peer struct {
 	stop context.CancelFunc
 }
 
-// contact holds the result of the last probe, when it finished, and since when the result has been the same.
+// contact holds the result of the last probe, when it finished, and since when the result has been
+// the same.
 type contact struct {
 	state     tabletv1.Contact
 	at, since time.Time
@@ -79,15 +86,18 @@ func New(dba Account) *Peers {
 	return &Peers{
 		dba: dba, changed: make(chan struct{}, 1),
 		http: &http.Client{Transport: &http.Transport{
-			DialContext: (&net.Dialer{Timeout: probeTimeout}).DialContext, IdleConnTimeout: idleConnTimeout, MaxIdleConnsPerHost: 2,
+			DialContext: (&net.Dialer{Timeout: probeTimeout}).DialContext, IdleConnTimeout: idleConnTimeout,
+			MaxIdleConnsPerHost: 2,
 		}},
 	}
 }
 
 // Client returns an RPC client for another tablet's agent.
 func (p *Peers) Client(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
-	// Disable gzip: clones use this client and would be limited by the compression speed of one CPU.
-	return tabletv1connect.NewTabletServiceClient(p.http, "http://"+agentAddr(t), connect.WithAcceptCompression("gzip", nil, nil))
+	// Disable gzip: clones use this client and would be limited by the compression speed of one
+	// CPU.
+	return tabletv1connect.NewTabletServiceClient(p.http, "http://"+agentAddr(t),
+		connect.WithAcceptCompression("gzip", nil, nil))
 }
 
 func agentAddr(t *topov1.Tablet) string { return address(t.GetHost(), t.GetAgentPort()) }
@@ -98,7 +108,8 @@ func address(host string, port uint32) string {
 	return net.JoinHostPort(host, strconv.FormatUint(uint64(port), 10))
 }
 
-// Set replaces the set of peers, keyed by alias. The first maxPeers in alias order are probed. A peer keeps its state if its addresses are unchanged.
+// Set replaces the set of peers, keyed by alias. The first maxPeers in alias order are probed. A
+// peer keeps its state if its addresses are unchanged.
 func (p *Peers) Set(tablets map[string]*topov1.Tablet) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -134,7 +145,8 @@ func (p *Peers) recordGrant(alias string, term uint64) {
 	}
 }
 
-// Invalidate discards all probe results. Call it after a host pause, when the results are stale although their timestamps may look recent.
+// Invalidate discards all probe results. Call it after a host pause, when the results are stale
+// although their timestamps may look recent.
 func (p *Peers) Invalidate() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -155,10 +167,14 @@ func (p *Peers) Run(ctx context.Context) {
 				sub, stop := context.WithCancel(ctx)
 				known.stop = stop
 				wg.Go(func() {
-					p.probeLoop(sub, &known.agent, func(ctx context.Context) error { return p.probeAgent(ctx, known.record) })
+					p.probeLoop(sub, &known.agent, func(ctx context.Context) error {
+						return p.probeAgent(ctx, known.record)
+					})
 				})
 				wg.Go(func() {
-					p.probeLoop(sub, &known.server, func(ctx context.Context) error { return p.probeServer(ctx, known) })
+					p.probeLoop(sub, &known.server, func(ctx context.Context) error {
+						return p.probeServer(ctx, known)
+					})
 					known.disconnect()
 				})
 			}
@@ -185,7 +201,8 @@ func (p *Peers) probeLoop(ctx context.Context, c *contact, probe func(context.Co
 		err := probe(attempt)
 		cancel()
 		now := time.Now()
-		// Discard a probe that far exceeded its timeout: this agent was paused, so the result does not reflect the peer.
+		// Discard a probe that far exceeded its timeout: this agent was paused, so the result does
+		// not reflect the peer.
 		if ctx.Err() == nil && now.Sub(begin) < 2*probeTimeout && !errors.Is(err, errNoAddress) {
 			p.mu.Lock()
 			if p.generation == generation {
@@ -241,7 +258,8 @@ func (p *Peers) probeAgent(ctx context.Context, t *topov1.Tablet) error {
 	return nil
 }
 
-// probeServer pings a server. It reconnects immediately if the connection broke, to distinguish a restarted server from a dead one.
+// probeServer pings a server. It reconnects immediately if the connection broke, to distinguish a
+// restarted server from a dead one.
 func (p *Peers) probeServer(ctx context.Context, known *peer) error {
 	if known.record.GetMysqlPort() == 0 {
 		return errNoAddress
@@ -250,7 +268,9 @@ func (p *Peers) probeServer(ctx context.Context, known *peer) error {
 		return nil
 	}
 	known.disconnect()
-	conn, err := client.Dial(ctx, client.Config{Addr: serverAddr(known.record), User: p.dba.User, Password: p.dba.Password, ConnectTimeout: probeTimeout})
+	conn, err := client.Dial(ctx, client.Config{
+		Addr: serverAddr(known.record), User: p.dba.User, Password: p.dba.Password, ConnectTimeout: probeTimeout,
+	})
 	if err != nil {
 		return fmt.Errorf("probe the server of %s: %w", known.record.GetAlias(), err)
 	}
@@ -265,7 +285,8 @@ func (k *peer) disconnect() {
 	}
 }
 
-// Report returns the peers' reachability, omitting stale results. If the peers are not known yet, it returns nil and adds the reason to unknowns.
+// Report returns the peers' reachability, omitting stale results. If the peers are not known yet,
+// it returns nil and adds the reason to unknowns.
 func (p *Peers) Report(unknowns map[string]string) *tabletv1.Peers {
 	p.mu.Lock()
 	defer p.mu.Unlock()

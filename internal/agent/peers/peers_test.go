@@ -141,7 +141,8 @@ func await(t *testing.T, p *Peers, what string, ok func(map[string]*tabletv1.Pee
 	}
 }
 
-// TestPeers checks each reachability state on real sockets. An unhealthy agent and a server that rejects logins are both reachable. A listener that never responds is silent.
+// TestPeers checks each reachability state on real sockets. An unhealthy agent and a server that
+// rejects logins are both reachable. A listener that never responds is silent.
 func TestPeers(t *testing.T) {
 	agent := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		http.Error(w, "not ready", http.StatusServiceUnavailable)
@@ -162,9 +163,12 @@ func TestPeers(t *testing.T) {
 	go func() { p.Run(ctx); close(done) }()
 	defer func() { cancel(); <-done }()
 	up, gone := tablet(port(t, agent.Listener.Addr().String()), full), tablet(closedPort(t), closedPort(t))
-	p.Set(map[string]*topov1.Tablet{"a-1": up, "a-2": gone, "a-3": tablet(unresponsive, unresponsive), "a-4": tablet(0, 0)})
+	p.Set(map[string]*topov1.Tablet{
+		"a-1": up, "a-2": gone, "a-3": tablet(unresponsive, unresponsive), "a-4": tablet(0, 0),
+	})
 	await(t, p, "all reachability states", func(seen map[string]*tabletv1.Peer) bool {
-		return seen["a-1"].GetAgent() == answers && seen["a-1"].GetServer() == answers && seen["a-2"].GetAgent() == refused &&
+		return seen["a-1"].GetAgent() == answers && seen["a-1"].GetServer() == answers &&
+			seen["a-2"].GetAgent() == refused &&
 			seen["a-2"].GetServer() == refused && seen["a-3"].GetAgent() == silent && seen["a-3"].GetServer() == silent
 	})
 	await(t, p, "since", func(seen map[string]*tabletv1.Peer) bool {
@@ -174,12 +178,15 @@ func TestPeers(t *testing.T) {
 	p.recordGrant("a-1", 6)
 	p.recordGrant("a-9", 8) // not in the shard
 	await(t, p, "terms", func(seen map[string]*tabletv1.Peer) bool {
-		return len(seen) == 4 && seen["a-1"].GetTerm() == 7 && seen["a-2"].Term == nil && seen["a-4"].Agent == nil && seen["a-4"].Server == nil
+		return len(seen) == 4 && seen["a-1"].GetTerm() == 7 && seen["a-2"].Term == nil && seen["a-4"].Agent == nil &&
+			seen["a-4"].Server == nil
 	})
-	// A moved peer is probed at its new address, a removed peer is dropped, and the others keep their state.
+	// A moved peer is probed at its new address, a removed peer is dropped, and the others keep
+	// their state.
 	p.Set(map[string]*topov1.Tablet{"a-1": up, "a-2": up})
 	await(t, p, "new address", func(seen map[string]*tabletv1.Peer) bool {
-		return len(seen) == 2 && seen["a-1"].GetTerm() == 7 && seen["a-2"].GetAgent() == answers && seen["a-2"].GetServer() == answers
+		return len(seen) == 2 && seen["a-1"].GetTerm() == 7 && seen["a-2"].GetAgent() == answers &&
+			seen["a-2"].GetServer() == answers
 	})
 }
 
@@ -194,7 +201,8 @@ func TestPeersAreLimited(t *testing.T) {
 	}
 }
 
-// TestProbeDuringLocalPauseIsDiscarded verifies that a probe during which this agent was paused is ignored, and that the next one is recorded.
+// TestProbeDuringLocalPauseIsDiscarded verifies that a probe during which this agent was paused is
+// ignored, and that the next one is recorded.
 func TestProbeDuringLocalPauseIsDiscarded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Account{})
@@ -221,7 +229,8 @@ func TestProbeDuringLocalPauseIsDiscarded(t *testing.T) {
 	})
 }
 
-// TestInvalidate verifies that results from before a host pause are dropped, including that of a probe in flight.
+// TestInvalidate verifies that results from before a host pause are dropped, including that of a
+// probe in flight.
 func TestInvalidate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := New(Account{})

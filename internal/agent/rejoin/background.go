@@ -10,17 +10,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 )
 
-// task is disk-bound work that runs in the background, so that a slow disk does not block operations on the server.
+// task is disk-bound work that runs in the background, so that a slow disk does not block
+// operations on the server.
 type task struct {
 	// joined is true if the server is replicating on its clone.
 	joined bool
-	// preserved lists the directories of binlog copies to compare. The server has been started since each was created.
+	// preserved lists the directories of binlog copies to compare. The server has been started
+	// since each was created.
 	preserved []string
 	// primaryTerm is the term in which this server is primary, or 0 for a replica.
 	primaryTerm uint64
 }
 
-// retryDelayFactor multiplies the duration of a failed task to get its retry delay. Retries thus use at most a quarter of the disk's time.
+// retryDelayFactor multiplies the duration of a failed task to get its retry delay. Retries thus
+// use at most a quarter of the disk's time.
 const retryDelayFactor = 3
 
 // Run executes the tasks submitted by OnReplica and OnPrimary until ctx is done.
@@ -38,7 +41,8 @@ func (r *Rejoin) Run(ctx context.Context) {
 			case err == nil && prevErr != nil:
 				r.cfg.Tablet.TriggerReconcile() // clear the error from the status
 			case err != nil && w.primaryTerm > 0 && (prevErr == nil || prevErr.Error() != err.Error()):
-				r.cfg.Log.Warn("truncated_transactions_not_saved", "term", w.primaryTerm, "error", err, "next", "the agent will retry")
+				r.cfg.Log.Warn("truncated_transactions_not_saved", "term", w.primaryTerm, "error", err,
+					"next", "the agent will retry")
 			}
 		}
 	}
@@ -53,7 +57,8 @@ func (r *Rejoin) recordResult(err error, took time.Duration) (prevErr error) {
 	return prevErr
 }
 
-// submit hands a task to Run if Run is idle and not backing off. It returns the error of the previous task.
+// submit hands a task to Run if Run is idle and not backing off. It returns the error of the
+// previous task.
 func (r *Rejoin) submit(w task) error {
 	r.mu.Lock()
 	lastErr, backingOff := r.lastErr, r.lastErr != nil && time.Now().Before(r.retryAt)
@@ -85,7 +90,9 @@ func (r *Rejoin) pending() []string {
 	return slices.Clone(r.preserved)
 }
 
-// OnReplica is called after the server has been pointed at its primary. It schedules saving truncated transactions, and removing the old data once a clone is replicating. It does not wait for either, so its error may be from an earlier attempt.
+// OnReplica is called after the server has been pointed at its primary. It schedules saving
+// truncated transactions, and removing the old data once a clone is replicating. It does not wait
+// for either, so its error may be from an earlier attempt.
 func (r *Rejoin) OnReplica(ctx context.Context, rp *repl.Repl) error {
 	if r.clones == nil {
 		return nil
@@ -103,7 +110,8 @@ func (r *Rejoin) OnReplica(ctx context.Context, rp *repl.Repl) error {
 	return r.submit(w)
 }
 
-// BeforePromote records the server's GTID state if binlog copies await comparison. It must be called before a promotion, after which the server reuses the GTIDs of truncated transactions.
+// BeforePromote records the server's GTID state if binlog copies await comparison. It must be
+// called before a promotion, after which the server reuses the GTIDs of truncated transactions.
 func (r *Rejoin) BeforePromote(ctx context.Context, rp *repl.Repl, term uint64) error {
 	preserved := r.pending()
 	if len(preserved) == 0 {
@@ -128,7 +136,8 @@ func (r *Rejoin) BeforePromote(ctx context.Context, rp *repl.Repl, term uint64) 
 	return nil
 }
 
-// OnPrimary is called while the server is primary. It schedules saving the transactions that were truncated before the promotion.
+// OnPrimary is called while the server is primary. It schedules saving the transactions that were
+// truncated before the promotion.
 func (r *Rejoin) OnPrimary(term uint64) {
 	if preserved := r.pending(); len(preserved) > 0 {
 		_ = r.submit(task{preserved: preserved, primaryTerm: term}) // Run logs it
@@ -148,7 +157,8 @@ func (r *Rejoin) runTask(ctx context.Context, w task) error {
 	var history errant.Primary
 	var err error
 	if w.primaryTerm > 0 {
-		// An agent of an earlier release records no state at promotion. It is then unknown which transactions were received again, so all truncated ones are saved.
+		// An agent of an earlier release records no state at promotion. It is then unknown which
+		// transactions were received again, so all truncated ones are saved.
 		for _, dir := range w.preserved {
 			if err := r.store.RecordPromotion(dir, w.primaryTerm, errant.Primary{}); err != nil {
 				return err
@@ -171,11 +181,15 @@ func (r *Rejoin) runTask(ctx context.Context, w task) error {
 	return r.saveTruncated(ctx, w.preserved, p, logs, history)
 }
 
-// saveTruncated saves the transactions that crash recovery truncated from the binlogs. The caller must hold saveMu.
-func (r *Rejoin) saveTruncated(ctx context.Context, preserved []string, p Primary, logs errant.Binlogs, history errant.Primary) error {
+// saveTruncated saves the transactions that crash recovery truncated from the binlogs. The caller
+// must hold saveMu.
+func (r *Rejoin) saveTruncated(
+	ctx context.Context, preserved []string, p Primary, logs errant.Binlogs, history errant.Primary,
+) error {
 	for _, dir := range preserved {
 		f, err := r.store.SaveTruncated(ctx, logs, dir, history, errant.Cause{
-			Term: p.Term, Reason: "truncated from the binlog during crash recovery as a replica; the primary never received them",
+			Term:   p.Term,
+			Reason: "truncated from the binlog during crash recovery as a replica; the primary never received them",
 		})
 		if f != nil {
 			r.logSaved(f)

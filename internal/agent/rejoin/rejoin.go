@@ -1,6 +1,12 @@
-// Package rejoin is the agent's side of recovering a server whose history has diverged from its primary's. It saves the server's errant transactions, replaces its data with a clone of another tablet, and acts as a clone donor. It connects packages errant and clone to the agent, which calls it at each server start and in each reconcile pass.
+// Package rejoin is the agent's side of recovering a server whose history has diverged from its
+// primary's. It saves the server's errant transactions, replaces its data with a clone of another
+// tablet, and acts as a clone donor. It connects packages errant and clone to the agent, which
+// calls it at each server start and in each reconcile pass.
 //
-// Only two actions are automatic: saving the transactions that MariaDB truncates during crash recovery, and finishing a clone install. Data is not replaced while it holds errant transactions that are not saved to a file. The final check runs after the server has stopped. A primary's data is never replaced.
+// Only two actions are automatic: saving the transactions that MariaDB truncates during crash
+// recovery, and finishing a clone install. Data is not replaced while it holds errant transactions
+// that are not saved to a file. The final check runs after the server has stopped. A primary's data
+// is never replaced.
 package rejoin
 
 import (
@@ -43,9 +49,11 @@ type Primary struct {
 type Tablet interface {
 	// CheckTerm rejects a request whose term is stale or does not exist.
 	CheckTerm(ctx context.Context, term uint64) error
-	// ReplicationSource returns the primary that the tablet must replicate from. It fails if the tablet is the primary or the primary is unknown.
+	// ReplicationSource returns the primary that the tablet must replicate from. It fails if the
+	// tablet is the primary or the primary is unknown.
 	ReplicationSource() (Primary, error)
-	// Peer returns the record of another tablet in the shard. PeerClient returns an RPC client for its agent.
+	// Peer returns the record of another tablet in the shard. PeerClient returns an RPC client for
+	// its agent.
 	Peer(alias string) (*topov1.Tablet, error)
 	PeerClient(t *topov1.Tablet) tabletv1connect.TabletServiceClient
 	// TriggerReconcile requests an immediate reconcile pass.
@@ -66,7 +74,9 @@ type Config struct {
 	Log        *slog.Logger
 }
 
-// Rejoin serves the RPCs for errant transactions and clones. The agent calls PreserveBinlogs, AdvanceClone, StartFailed, Started, OnReplica, BeforePromote and OnPrimary directly, serialized with other operations on the server.
+// Rejoin serves the RPCs for errant transactions and clones. The agent calls PreserveBinlogs,
+// AdvanceClone, StartFailed, Started, OnReplica, BeforePromote and OnPrimary directly, serialized
+// with other operations on the server.
 type Rejoin struct {
 	cfg     Config
 	store   *errant.Store
@@ -94,7 +104,8 @@ func New(cfg Config) (*Rejoin, error) {
 	}
 	var err error
 	r.clones, err = clone.Open(clone.Config{
-		Dir: cfg.Dir, Server: cfg.Server, DB: cfg.DB, User: cfg.DBA.User, Password: cfg.DBA.Password, Release: r.release, BeforeSwap: cfg.BeforeSwap, Log: cfg.Log,
+		Dir: cfg.Dir, Server: cfg.Server, DB: cfg.DB, User: cfg.DBA.User, Password: cfg.DBA.Password,
+		Release: r.release, BeforeSwap: cfg.BeforeSwap, Log: cfg.Log,
 	})
 	if err != nil {
 		return nil, err
@@ -102,7 +113,8 @@ func New(cfg Config) (*Rejoin, error) {
 	r.donor = clone.NewDonor(cfg.Server, cfg.DBA.User, cfg.DBA.Password, cfg.Dir)
 	r.binlogs.Dir = cfg.Server.DataDir()
 	if err := r.loadPending(); err != nil { // not fatal: the server can still run
-		cfg.Log.Error("preserved_binlogs_unknown", "error", err, "effect", "truncated transactions will not be saved until the server or the agent restarts")
+		cfg.Log.Error("preserved_binlogs_unknown", "error", err,
+			"effect", "truncated transactions will not be saved until the server or the agent restarts")
 	}
 	return r, nil
 }
@@ -143,7 +155,8 @@ func (r *Rejoin) Report(s *tabletv1.FullStatus) {
 	}
 }
 
-// PreserveBinlogs copies the binlogs that MariaDB may truncate during crash recovery. Call it before starting the server as a replica.
+// PreserveBinlogs copies the binlogs that MariaDB may truncate during crash recovery. Call it
+// before starting the server as a replica.
 func (r *Rejoin) PreserveBinlogs() error {
 	if r.clones == nil || !r.cfg.Server.Binary().Flavor.Has(flavor.TruncateOnStart) {
 		return nil
@@ -154,7 +167,9 @@ func (r *Rejoin) PreserveBinlogs() error {
 	return r.loadPending()
 }
 
-// AdvanceClone continues a pending clone install, which stops the server. Call it before starting the server. changed reports whether the data was replaced. A tablet that has since become primary keeps its data.
+// AdvanceClone continues a pending clone install, which stops the server. Call it before starting
+// the server. changed reports whether the data was replaced. A tablet that has since become primary
+// keeps its data.
 func (r *Rejoin) AdvanceClone(ctx context.Context, isPrimary bool) (changed bool, err error) {
 	if r.clones == nil || !r.clones.Pending() {
 		return false, nil
@@ -163,7 +178,8 @@ func (r *Rejoin) AdvanceClone(ctx context.Context, isPrimary bool) (changed bool
 		return false, r.clones.Withdraw()
 	}
 	if r.clones.Replacing() {
-		// The errant transaction check needs the primary, so do not stop the server until the primary is reachable.
+		// The errant transaction check needs the primary, so do not stop the server until the
+		// primary is reachable.
 		p, err := r.cfg.Tablet.ReplicationSource()
 		if err != nil {
 			return false, err
@@ -175,7 +191,8 @@ func (r *Rejoin) AdvanceClone(ctx context.Context, isPrimary bool) (changed bool
 	return r.clones.Advance(ctx)
 }
 
-// release implements clone.Config.Release. It returns nil once all errant transactions in the stopped server's binlogs are saved.
+// release implements clone.Config.Release. It returns nil once all errant transactions in the
+// stopped server's binlogs are saved.
 func (r *Rejoin) release(ctx context.Context) error {
 	p, err := r.cfg.Tablet.ReplicationSource()
 	if err != nil {
@@ -190,7 +207,9 @@ func (r *Rejoin) release(ctx context.Context) error {
 	return releaseError(ctx, r.saveStopped(ctx, p, history))
 }
 
-// releaseError converts a failure of the final errant transaction check into clone.ErrMustKeepData, which aborts the clone. Cancellation is not converted, so that the next agent repeats the check. A timeout is, because a retry would time out again.
+// releaseError converts a failure of the final errant transaction check into clone.ErrMustKeepData,
+// which aborts the clone. Cancellation is not converted, so that the next agent repeats the check.
+// A timeout is, because a retry would time out again.
 func releaseError(ctx context.Context, err error) error {
 	if err == nil || errors.Is(ctx.Err(), context.Canceled) {
 		return err
@@ -198,7 +217,8 @@ func releaseError(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", clone.ErrMustKeepData, err)
 }
 
-// saveStopped saves the errant transactions in a stopped server's binlogs, and any truncated transactions that still await comparison.
+// saveStopped saves the errant transactions in a stopped server's binlogs, and any truncated
+// transactions that still await comparison.
 func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history errant.Primary) error {
 	logs, err := r.decoder()
 	if err != nil {
@@ -234,7 +254,8 @@ func purgedError(gtids string) error {
 	return fmt.Errorf("the server has errant transactions that have been purged from its binlogs: %s", gtids)
 }
 
-// StartFailed records a failed server start, which counts toward rolling back a newly installed clone.
+// StartFailed records a failed server start, which counts toward rolling back a newly installed
+// clone.
 func (r *Rejoin) StartFailed(cause error) error {
 	if r.clones == nil {
 		return cause
@@ -242,7 +263,8 @@ func (r *Rejoin) StartFailed(cause error) error {
 	return errors.Join(cause, r.clones.StartFailed(cause))
 }
 
-// Started sets the GTID position of a server that runs on a new clone, and installs the clone plugin on MySQL. Call it before assigning a role to a newly detected server.
+// Started sets the GTID position of a server that runs on a new clone, and installs the clone
+// plugin on MySQL. Call it before assigning a role to a newly detected server.
 func (r *Rejoin) Started(ctx context.Context, fl *flavor.Flavor) error {
 	if r.clones == nil {
 		return nil
@@ -279,7 +301,8 @@ func (r *Rejoin) ensureClonePlugin(ctx context.Context, fl *flavor.Flavor) error
 
 // logSaved logs that errant transactions were saved.
 func (r *Rejoin) logSaved(f *tabletv1.ErrantFile) {
-	r.cfg.Log.Warn("transactions_saved", "gtids", f.GetGtids(), "transactions", f.GetTransactions(), "path", f.GetPath(), "reason", f.GetReason())
+	r.cfg.Log.Warn("transactions_saved", "gtids", f.GetGtids(), "transactions", f.GetTransactions(),
+		"path", f.GetPath(), "reason", f.GetReason())
 }
 
 // decoder returns the server's binlogs together with the tool that decodes them.
@@ -292,7 +315,8 @@ func (r *Rejoin) decoder() (errant.Binlogs, error) {
 	return errant.Binlogs{Dir: r.binlogs.Dir, Tool: tool}, err
 }
 
-// primaryHistory returns the primary's GTID state. The primary must have written its term marker, because only then has it applied everything it will get from earlier terms.
+// primaryHistory returns the primary's GTID state. The primary must have written its term marker,
+// because only then has it applied everything it will get from earlier terms.
 func (r *Rejoin) primaryHistory(ctx context.Context, p Primary) (out errant.Primary, err error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
@@ -305,7 +329,8 @@ func (r *Rejoin) primaryHistory(ctx context.Context, p Primary) (out errant.Prim
 		return out, fmt.Errorf("read the term marker of %s: %w", p.Alias, err)
 	}
 	if res.Text(0, 0) != strconv.FormatUint(p.Term, 10) {
-		return out, fmt.Errorf("%s has not begun term %d yet: its last recorded term is %q", p.Alias, p.Term, res.Text(0, 0))
+		return out, fmt.Errorf("%s has not begun term %d yet: its last recorded term is %q",
+			p.Alias, p.Term, res.Text(0, 0))
 	}
 	st, err := repl.ReadState(ctx, db, fl)
 	if err != nil {
@@ -355,7 +380,8 @@ type comparison struct {
 	logs    errant.Binlogs
 }
 
-// compare finds the local server's errant transactions. It reads the local position and binlog end before the primary's position, so that concurrent writes on the primary do not appear errant.
+// compare finds the local server's errant transactions. It reads the local position and binlog end
+// before the primary's position, so that concurrent writes on the primary do not appear errant.
 func (r *Rejoin) compare(ctx context.Context, p Primary) (c comparison, err error) {
 	if c.logs, err = r.decoder(); err != nil {
 		return c, err

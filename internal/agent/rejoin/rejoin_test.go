@@ -14,7 +14,8 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// TestReport verifies that the status reports saved files from a cache, because the disk may hang, and that listing the files refreshes the cache.
+// TestReport verifies that the status reports saved files from a cache, because the disk may hang,
+// and that listing the files refreshes the cache.
 func TestReport(t *testing.T) {
 	dir := t.TempDir()
 	files := filepath.Join(dir, "extra")
@@ -35,7 +36,8 @@ func TestReport(t *testing.T) {
 		t.Helper()
 		s := &tabletv1.FullStatus{Unknowns: map[string]string{}}
 		r.Report(s)
-		if s.Errant == nil || s.Errant.GetFiles() != number || s.Errant.GetNewest() != newest || (s.Unknowns["errant.newest"] == "") != (number > 0) {
+		if s.Errant == nil || s.Errant.GetFiles() != number || s.Errant.GetNewest() != newest ||
+			(s.Unknowns["errant.newest"] == "") != (number > 0) {
 			t.Errorf("%s: %v, %v", what, s.Errant, s.Unknowns)
 		}
 	}
@@ -60,7 +62,8 @@ func TestReport(t *testing.T) {
 	}
 }
 
-// TestReleaseError verifies that a failed final check aborts the clone unless the check was canceled.
+// TestReleaseError verifies that a failed final check aborts the clone unless the check was
+// canceled.
 func TestReleaseError(t *testing.T) {
 	ended, end := context.WithCancel(t.Context())
 	end()
@@ -78,7 +81,8 @@ func TestReleaseError(t *testing.T) {
 		"timed out":                     {late, failure, true, true},
 		"saved before the cancellation": {ended, nil, false, false},
 	} {
-		if err := releaseError(tt.ctx, tt.err); (err != nil) != tt.fails || errors.Is(err, clone.ErrMustKeepData) != tt.kept {
+		if err := releaseError(tt.ctx, tt.err); (err != nil) != tt.fails ||
+			errors.Is(err, clone.ErrMustKeepData) != tt.kept {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -30,7 +30,8 @@ func failedPrecondition(err error) error {
 // unavailable marks an error as retryable.
 func unavailable(err error) error { return connect.NewError(connect.CodeUnavailable, err) }
 
-// checkRequest validates a request's term and returns the primary that the tablet replicates from in that term.
+// checkRequest validates a request's term and returns the primary that the tablet replicates from
+// in that term.
 func (r *Rejoin) checkRequest(ctx context.Context, term uint64) (Primary, error) {
 	if r.clones == nil {
 		return Primary{}, failedPrecondition(errAdopted)
@@ -43,13 +44,16 @@ func (r *Rejoin) checkRequest(ctx context.Context, term uint64) (Primary, error)
 		return p, failedPrecondition(err)
 	}
 	if p.Term != term {
-		return p, unavailable(fmt.Errorf("request term %d differs from term %d in this tablet's view of the topology", term, p.Term))
+		return p, unavailable(fmt.Errorf("request term %d differs from term %d in this tablet's view of the topology",
+			term, p.Term))
 	}
 	return p, nil
 }
 
 // SaveErrant writes the server's errant transactions to a file.
-func (r *Rejoin) SaveErrant(ctx context.Context, req *connect.Request[tabletv1.SaveErrantRequest]) (*connect.Response[tabletv1.SaveErrantResponse], error) {
+func (r *Rejoin) SaveErrant(
+	ctx context.Context, req *connect.Request[tabletv1.SaveErrantRequest],
+) (*connect.Response[tabletv1.SaveErrantResponse], error) {
 	p, err := r.checkRequest(ctx, req.Msg.GetTerm())
 	if err != nil {
 		return nil, err
@@ -61,7 +65,8 @@ func (r *Rejoin) SaveErrant(ctx context.Context, req *connect.Request[tabletv1.S
 		return nil, unavailable(err)
 	}
 	out := &tabletv1.SaveErrantResponse{
-		Position: proto.String(c.local.Executed.String()), PrimaryPosition: proto.String(c.primary.Executed.String()), Errant: proto.String(c.found.String()),
+		Position: proto.String(c.local.Executed.String()), PrimaryPosition: proto.String(c.primary.Executed.String()),
+		Errant: proto.String(c.found.String()),
 	}
 	if c.found.Unsaved != "" {
 		out.Unsaved = &c.found.Unsaved
@@ -69,7 +74,8 @@ func (r *Rejoin) SaveErrant(ctx context.Context, req *connect.Request[tabletv1.S
 	if c.found.Saveable() == "" {
 		return connect.NewResponse(out), nil
 	}
-	if out.File, err = r.store.Save(ctx, c.logs, c.found, errant.Cause{Term: p.Term, Reason: errantReason(p)}); err != nil {
+	if out.File, err = r.store.Save(ctx, c.logs, c.found,
+		errant.Cause{Term: p.Term, Reason: errantReason(p)}); err != nil {
 		return nil, unavailable(err)
 	}
 	r.logSaved(out.File)
@@ -77,7 +83,9 @@ func (r *Rejoin) SaveErrant(ctx context.Context, req *connect.Request[tabletv1.S
 }
 
 // ListErrant lists the errant transaction files.
-func (r *Rejoin) ListErrant(context.Context, *connect.Request[tabletv1.ListErrantRequest]) (*connect.Response[tabletv1.ListErrantResponse], error) {
+func (r *Rejoin) ListErrant(
+	context.Context, *connect.Request[tabletv1.ListErrantRequest],
+) (*connect.Response[tabletv1.ListErrantResponse], error) {
 	files, err := r.store.Files()
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInternal, err)
@@ -86,7 +94,9 @@ func (r *Rejoin) ListErrant(context.Context, *connect.Request[tabletv1.ListErran
 }
 
 // ReadErrant reads a chunk of an errant transaction file.
-func (r *Rejoin) ReadErrant(_ context.Context, req *connect.Request[tabletv1.ReadErrantRequest]) (*connect.Response[tabletv1.ReadErrantResponse], error) {
+func (r *Rejoin) ReadErrant(
+	_ context.Context, req *connect.Request[tabletv1.ReadErrantRequest],
+) (*connect.Response[tabletv1.ReadErrantResponse], error) {
 	data, err := r.store.Read(req.Msg.GetName(), int64(req.Msg.GetOffset()))
 	if errors.Is(err, errant.ErrNotFound) {
 		return nil, connect.NewError(connect.CodeNotFound, err)
@@ -98,7 +108,9 @@ func (r *Rejoin) ReadErrant(_ context.Context, req *connect.Request[tabletv1.Rea
 }
 
 // Clone starts cloning another tablet's data.
-func (r *Rejoin) Clone(ctx context.Context, req *connect.Request[tabletv1.CloneRequest]) (*connect.Response[tabletv1.CloneResponse], error) {
+func (r *Rejoin) Clone(
+	ctx context.Context, req *connect.Request[tabletv1.CloneRequest],
+) (*connect.Response[tabletv1.CloneResponse], error) {
 	if _, err := r.checkRequest(ctx, req.Msg.GetTerm()); err != nil {
 		return nil, err
 	}
@@ -107,7 +119,8 @@ func (r *Rejoin) Clone(ctx context.Context, req *connect.Request[tabletv1.CloneR
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
 	if flavor := r.cfg.Server.Binary().FlavorName; donor.GetFlavor() != flavor {
-		return nil, failedPrecondition(fmt.Errorf("donor %s has flavor %q, but this server has flavor %q", donor.GetAlias(), donor.GetFlavor(), flavor))
+		return nil, failedPrecondition(fmt.Errorf("donor %s has flavor %q, but this server has flavor %q",
+			donor.GetAlias(), donor.GetFlavor(), flavor))
 	}
 	err = r.clones.Begin(ctx, req.Msg.GetId(), clone.Source{
 		Alias: donor.GetAlias(), Host: donor.GetHost(), Port: donor.GetMysqlPort(),
@@ -124,7 +137,8 @@ func (r *Rejoin) Clone(ctx context.Context, req *connect.Request[tabletv1.CloneR
 
 // fetch receives the backup stream from the donor's agent.
 func (r *Rejoin) fetch(ctx context.Context, donor *topov1.Tablet, to io.Writer) error {
-	stream, err := r.cfg.Tablet.PeerClient(donor).SendData(ctx, connect.NewRequest(&tabletv1.SendDataRequest{For: &r.cfg.Alias}))
+	stream, err := r.cfg.Tablet.PeerClient(donor).SendData(ctx,
+		connect.NewRequest(&tabletv1.SendDataRequest{For: &r.cfg.Alias}))
 	if err != nil {
 		return err
 	}
@@ -145,15 +159,19 @@ func (r *Rejoin) fetch(ctx context.Context, donor *topov1.Tablet, to io.Writer) 
 	return nil
 }
 
-// InstallClone replaces the server's data with a clone, unless unsaved errant transactions would be lost.
-func (r *Rejoin) InstallClone(ctx context.Context, req *connect.Request[tabletv1.InstallCloneRequest]) (*connect.Response[tabletv1.InstallCloneResponse], error) {
+// InstallClone replaces the server's data with a clone, unless unsaved errant transactions would be
+// lost.
+func (r *Rejoin) InstallClone(
+	ctx context.Context, req *connect.Request[tabletv1.InstallCloneRequest],
+) (*connect.Response[tabletv1.InstallCloneResponse], error) {
 	p, err := r.checkRequest(ctx, req.Msg.GetTerm())
 	if err != nil {
 		return nil, err
 	}
 	// Skip the check on a repeated call, when the server may already have the cloned data.
 	st := r.clones.Status()
-	if st.GetId() == req.Msg.GetId() && st.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_READY && !req.Msg.GetDiscardErrant() {
+	if st.GetId() == req.Msg.GetId() && st.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_READY &&
+		!req.Msg.GetDiscardErrant() {
 		if err := r.checkErrantSaved(ctx, p); err != nil {
 			return nil, err
 		}
@@ -165,7 +183,8 @@ func (r *Rejoin) InstallClone(ctx context.Context, req *connect.Request[tabletv1
 	return connect.NewResponse(&tabletv1.InstallCloneResponse{Clone: r.clones.Status()}), nil
 }
 
-// checkErrantSaved fails if the server has errant transactions that are not saved to a file. Transactions committed after this check are saved once the server has stopped.
+// checkErrantSaved fails if the server has errant transactions that are not saved to a file.
+// Transactions committed after this check are saved once the server has stopped.
 func (r *Rejoin) checkErrantSaved(ctx context.Context, p Primary) error {
 	c, err := r.compare(ctx, p)
 	if err != nil {
@@ -182,13 +201,16 @@ func (r *Rejoin) checkErrantSaved(ctx context.Context, p Primary) error {
 		return unavailable(err)
 	}
 	if !saved {
-		return failedPrecondition(fmt.Errorf("the server has errant transactions that have not been saved to a file: %s", c.found.Saveable()))
+		return failedPrecondition(
+			fmt.Errorf("the server has errant transactions that have not been saved to a file: %s", c.found.Saveable()))
 	}
 	return nil
 }
 
 // AbandonClone aborts a clone that is not installed yet.
-func (r *Rejoin) AbandonClone(_ context.Context, req *connect.Request[tabletv1.AbandonCloneRequest]) (*connect.Response[tabletv1.AbandonCloneResponse], error) {
+func (r *Rejoin) AbandonClone(
+	_ context.Context, req *connect.Request[tabletv1.AbandonCloneRequest],
+) (*connect.Response[tabletv1.AbandonCloneResponse], error) {
 	if r.clones == nil {
 		return nil, failedPrecondition(errAdopted)
 	}
@@ -199,7 +221,10 @@ func (r *Rejoin) AbandonClone(_ context.Context, req *connect.Request[tabletv1.A
 }
 
 // SendData streams a physical backup of a MariaDB server.
-func (r *Rejoin) SendData(ctx context.Context, req *connect.Request[tabletv1.SendDataRequest], stream *connect.ServerStream[tabletv1.SendDataResponse]) error {
+func (r *Rejoin) SendData(
+	ctx context.Context, req *connect.Request[tabletv1.SendDataRequest],
+	stream *connect.ServerStream[tabletv1.SendDataResponse],
+) error {
 	if r.clones == nil {
 		return failedPrecondition(errAdopted)
 	}

@@ -12,7 +12,10 @@ func TestIdleBackoff(t *testing.T) {
 	for _, step := range []struct {
 		received string
 		pause    time.Duration
-	}{{"0-1-1", minIdleBackoff}, {"0-1-1", 2 * minIdleBackoff}, {"0-1-1", 4 * minIdleBackoff}, {"0-1-2", minIdleBackoff}, {"0-1-2", 2 * minIdleBackoff}} {
+	}{
+		{"0-1-1", minIdleBackoff}, {"0-1-1", 2 * minIdleBackoff}, {"0-1-1", 4 * minIdleBackoff},
+		{"0-1-2", minIdleBackoff}, {"0-1-2", 2 * minIdleBackoff},
+	} {
 		if p.record(step.received, now); p.next.Sub(now) != step.pause {
 			t.Errorf("with %s: again after %v, want %v", step.received, p.next.Sub(now), step.pause)
 		}

@@ -12,16 +12,24 @@ import (
 )
 
 const (
-	// writeGracePeriod is how long running writes get to finish before their clients are disconnected. A healthy server gets plannedWriteGracePeriod, because a commit takes several flushes and the disk may be slow.
+	// writeGracePeriod is how long running writes get to finish before their clients are
+	// disconnected. A healthy server gets plannedWriteGracePeriod, because a commit takes several
+	// flushes and the disk may be slow.
 	writeGracePeriod        = time.Second
 	plannedWriteGracePeriod = 3 * time.Second
-	// disconnectTimeout bounds disconnecting clients, which continues after the caller's context is done.
+	// disconnectTimeout bounds disconnecting clients, which continues after the caller's context is
+	// done.
 	disconnectTimeout = 5 * time.Second
-	// minUptimeForSessionIDs is the uptime after which connection IDs are unambiguous. They restart at 1 when the server starts. A gateway asks about a lost session within 2 s, so this excludes IDs from before the start, even though uptime is reported in whole seconds.
+	// minUptimeForSessionIDs is the uptime after which connection IDs are unambiguous. They restart
+	// at 1 when the server starts. A gateway asks about a lost session within 2 s, so this excludes
+	// IDs from before the start, even though uptime is reported in whole seconds.
 	minUptimeForSessionIDs = 6 * time.Second
 )
 
-// fenceGracefully sets read_only first and then disconnects the clients. Running writes can finish and new ones are rejected, so no write ends with an unknown outcome. If read_only blocks for longer than wait, the clients are disconnected anyway. It returns the sessions that were seen idle between the two steps.
+// fenceGracefully sets read_only first and then disconnects the clients. Running writes can finish
+// and new ones are rejected, so no write ends with an unknown outcome. If read_only blocks for
+// longer than wait, the clients are disconnected anyway. It returns the sessions that were seen
+// idle between the two steps.
 func (r *Repl) fenceGracefully(ctx context.Context, wait time.Duration) (idle []uint32, err error) {
 	readOnly := false
 	err = r.db.Session(ctx, func(c *dba.Conn) error {
@@ -44,7 +52,8 @@ func (r *Repl) fenceGracefully(ctx context.Context, wait time.Duration) (idle []
 			}
 			return errors.Join(err, r.disconnectAfterReadOnly(ctx, fenceConn{c}))
 		}
-		// The statement ends whether or not the KILL succeeds. If it is blocked by commits that wait for an ACK, the fence below disconnects their clients.
+		// The statement ends whether or not the KILL succeeds. If it is blocked by commits that
+		// wait for an ACK, the fence below disconnects their clients.
 		succeeded, err := setReadOnly.Stop(ctx, r.session)
 		if err != nil {
 			return fmt.Errorf("cancel the blocked SET read_only: %w", err)
@@ -60,7 +69,8 @@ func (r *Repl) fenceGracefully(ctx context.Context, wait time.Duration) (idle []
 	return nil, r.fence(ctx, false)
 }
 
-// waitResult waits for a result until wait elapses or ctx is done. A result that is ready at that moment is still returned.
+// waitResult waits for a result until wait elapses or ctx is done. A result that is ready at that
+// moment is still returned.
 func waitResult(ctx context.Context, wait time.Duration, result <-chan error) (ended bool, err error) {
 	t := time.NewTimer(wait)
 	defer t.Stop()
@@ -78,14 +88,17 @@ func waitResult(ctx context.Context, wait time.Duration, result <-chan error) (e
 	}
 }
 
-// disconnectAfterReadOnly disconnects the clients of a server that has just become read-only, even if ctx is done. They still treat it as the primary, and no later step checks for them. It uses a new connection if c is broken.
+// disconnectAfterReadOnly disconnects the clients of a server that has just become read-only, even
+// if ctx is done. They still treat it as the primary, and no later step checks for them. It uses a
+// new connection if c is broken.
 func (r *Repl) disconnectAfterReadOnly(ctx context.Context, c fence.Conn) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), disconnectTimeout)
 	defer cancel()
 	if err := c.Exec(ctx, r.fl.DisconnectClients(r.apps)...); err == nil {
 		return nil
 	}
-	return wrap("disconnect clients", r.session(ctx, func(c fence.Conn) error { return c.Exec(ctx, r.fl.DisconnectClients(r.apps)...) }))
+	return wrap("disconnect clients",
+		r.session(ctx, func(c fence.Conn) error { return c.Exec(ctx, r.fl.DisconnectClients(r.apps)...) }))
 }
 
 // uptime returns the server's uptime in whole seconds.

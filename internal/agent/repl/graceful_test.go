@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestDemoteAlwaysDisconnectsClients verifies that clients are disconnected even if the caller cancels after read_only is set, or if the server was already read-only.
+// TestDemoteAlwaysDisconnectsClients verifies that clients are disconnected even if the caller
+// cancels after read_only is set, or if the server was already read-only.
 func TestDemoteAlwaysDisconnectsClients(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		s := newPrimary(t, flavor, false)

@@ -9,15 +9,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// gapApplyTimeout is how long the applier gets, after the receiver stops, to apply everything except the GTID gap.
+// gapApplyTimeout is how long the applier gets, after the receiver stops, to apply everything
+// except the GTID gap.
 const gapApplyTimeout = 2 * time.Second
 
-// GTIDGap returns the transactions that a MySQL replica received but skipped: those below its highest applied GTID from the same server. With replica_preserve_commit_order the applier never returns to them. A gap arises if the replica briefly has the same server_id as its source. MariaDB positions cannot show gaps.
+// GTIDGap returns the transactions that a MySQL replica received but skipped: those below its
+// highest applied GTID from the same server. With replica_preserve_commit_order the applier never
+// returns to them. A gap arises if the replica briefly has the same server_id as its source.
+// MariaDB positions cannot show gaps.
 func GTIDGap(received, applied gtid.Set) gtid.Set {
 	return received.Intersect(applied.FillGaps()).Subtract(applied)
 }
 
-// unapplied returns the transactions that a MySQL replica has received but not applied, and the GTID gap among them.
+// unapplied returns the transactions that a MySQL replica has received but not applied, and the
+// GTID gap among them.
 func unapplied(rs flavor.ReplicaStatus) (all, gap gtid.Set, err error) {
 	if rs.Received == nil || rs.Applied == nil {
 		return all, gap, nil
@@ -33,7 +38,8 @@ func unapplied(rs flavor.ReplicaStatus) (all, gap gtid.Set, err error) {
 	return received.Subtract(applied), GTIDGap(received, applied), nil
 }
 
-// hasPersistentGap reports whether a MySQL replica has a GTID gap that the previous call also saw. A new gap may be transient if transactions commit out of order.
+// hasPersistentGap reports whether a MySQL replica has a GTID gap that the previous call also saw.
+// A new gap may be transient if transactions commit out of order.
 func (r *Repl) hasPersistentGap(rs flavor.ReplicaStatus) (bool, error) {
 	if r.fl.IsMariaDB() {
 		return false, nil
@@ -49,7 +55,9 @@ func (r *Repl) hasPersistentGap(rs flavor.ReplicaStatus) (bool, error) {
 	return persistent, nil
 }
 
-// refetchGap makes a replica fetch its skipped transactions again, which discards the relay log. All other received transactions are applied first, because they may exist nowhere else. If that takes too long, the receiver is restarted and a later pass retries.
+// refetchGap makes a replica fetch its skipped transactions again, which discards the relay log.
+// All other received transactions are applied first, because they may exist nowhere else. If that
+// takes too long, the receiver is restarted and a later pass retries.
 func (r *Repl) refetchGap(ctx context.Context, source flavor.Source) (changed bool, err error) {
 	if err := r.db.Exec(ctx, r.fl.StopReceiver()); err != nil {
 		return false, fmt.Errorf("stop the receiver: %w", err)

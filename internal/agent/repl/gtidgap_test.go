@@ -8,14 +8,16 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestGTIDGapIsRefetched verifies that a MySQL replica refetches the transactions it skipped while it had its source's server_id.
+// TestGTIDGapIsRefetched verifies that a MySQL replica refetches the transactions it skipped while
+// it had its source's server_id.
 func TestGTIDGapIsRefetched(t *testing.T) {
 	p := newPrimary(t, servers.MySQL, false)
 	r := newTestServer(t, servers.MySQL, 2, p.creds)
 	ctx := t.Context()
 	waitCaughtUp := func() {
 		t.Helper()
-		if reached, at, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL.gtid_executed"), 20*time.Second); err != nil || !reached {
+		if reached, at, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL.gtid_executed"),
+			20*time.Second); err != nil || !reached {
 			t.Fatalf("the replica did not catch up: at %s, %v", at, err)
 		}
 	}
@@ -39,21 +41,28 @@ func TestGTIDGapIsRefetched(t *testing.T) {
 	}
 	write(2)
 	has := p.text(t, "SELECT @@GLOBAL.gtid_executed")
-	for r.text(t, fmt.Sprintf("SELECT GTID_SUBSET('%s', received_transaction_set) FROM performance_schema.replication_connection_status", has)) != "1" {
+	for r.text(t,
+		fmt.Sprintf("SELECT GTID_SUBSET('%s', received_transaction_set) FROM "+
+			"performance_schema.replication_connection_status", has)) != "1" {
 		if ctx.Err() != nil {
 			t.Fatal(ctx.Err())
 		}
 	}
 	serverID := r.text(t, "SELECT @@GLOBAL.server_id")
-	if err := r.db.Exec(ctx, "SET GLOBAL server_id = "+p.text(t, "SELECT @@GLOBAL.server_id"), "START REPLICA SQL_THREAD"); err != nil {
+	if err := r.db.Exec(ctx, "SET GLOBAL server_id = "+p.text(t, "SELECT @@GLOBAL.server_id"),
+		"START REPLICA SQL_THREAD"); err != nil {
 		t.Fatal(err)
 	}
-	for r.text(t, "SELECT COUNT(*) FROM performance_schema.replication_applier_status_by_coordinator WHERE service_state = 'ON'") != "1" {
+	for r.text(t,
+		"SELECT COUNT(*) FROM performance_schema.replication_applier_status_by_coordinator WHERE "+
+			"service_state = 'ON'") != "1" {
 		if ctx.Err() != nil {
 			t.Fatal(ctx.Err())
 		}
 	}
-	for r.text(t, "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE 'Replica has read all relay log%'") != "1" {
+	for r.text(t,
+		"SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE 'Replica has read all relay log%'") !=
+		"1" {
 		if ctx.Err() != nil {
 			t.Fatal(ctx.Err())
 		}

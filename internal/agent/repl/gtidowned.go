@@ -9,7 +9,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// ownedGTIDs returns a MySQL source's gtid_owned. Transactions that wait for a semi-sync ACK are in the binlog but not yet in gtid_executed, and a replica may already have them through another replica. MariaDB includes them in its position.
+// ownedGTIDs returns a MySQL source's gtid_owned. Transactions that wait for a semi-sync ACK are in
+// the binlog but not yet in gtid_executed, and a replica may already have them through another
+// replica. MariaDB includes them in its position.
 func (r *Repl) ownedGTIDs(ctx context.Context, source *dba.DB) (gtid.Position, error) {
 	res, err := source.Query(ctx, "SELECT @@GLOBAL.gtid_owned")
 	if err != nil {
@@ -22,7 +24,9 @@ func (r *Repl) ownedGTIDs(ctx context.Context, source *dba.DB) (gtid.Position, e
 	return own, nil
 }
 
-// withoutOwners converts the value of @@gtid_owned to a GTID set. Each entry is a UUID followed by colon-separated NUMBER#THREAD items. A number that several threads wait for has several owners. A tag appears as an item of its own (MySQL 8.4 manual, 19.1.6.5).
+// withoutOwners converts the value of @@gtid_owned to a GTID set. Each entry is a UUID followed by
+// colon-separated NUMBER#THREAD items. A number that several threads wait for has several owners. A
+// tag appears as an item of its own (MySQL 8.4 manual, 19.1.6.5).
 func withoutOwners(text string) string {
 	var out []string
 	for entry := range strings.SplitSeq(strings.ReplaceAll(text, "\n", ""), ",") {

@@ -13,7 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
-// TestSemiSyncResumesAfterLeaseLoss verifies that a primary that regains its lease gets ACKs again, whether or not the fence completed.
+// TestSemiSyncResumesAfterLeaseLoss verifies that a primary that regains its lease gets ACKs again,
+// whether or not the fence completed.
 func TestSemiSyncResumesAfterLeaseLoss(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		p, ctx := newPrimary(t, flavor, true), t.Context()
@@ -56,7 +57,8 @@ func TestSemiSyncResumesAfterLeaseLoss(t *testing.T) {
 	})
 }
 
-// TestConcurrentFences verifies that concurrent fences do not undo each other, and that no commit succeeds for clients that reconnect immediately.
+// TestConcurrentFences verifies that concurrent fences do not undo each other, and that no commit
+// succeeds for clients that reconnect immediately.
 func TestConcurrentFences(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		s := newPrimary(t, flavor, true)

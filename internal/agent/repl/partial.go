@@ -12,16 +12,21 @@ import (
 const (
 	// errKillDenied is ER_KILL_DENIED_ERROR.
 	errKillDenied = 1095
-	// partialRollbackTimeout bounds the rollback of a partly received transaction. It is a sixth of the one-minute wait that the rollback avoids.
+	// partialRollbackTimeout bounds the rollback of a partly received transaction. It is a sixth of
+	// the one-minute wait that the rollback avoids.
 	partialRollbackTimeout = 10 * time.Second
 )
 
-// coordinatorQuery inspects the applier coordinator of a MySQL replica whose receiver is stopped. It returns the thread ID, which is the lowest among the applier threads, whether a transaction is in progress, and whether the whole relay log has been read. It returns no row if the coordinator is not running.
+// coordinatorQuery inspects the applier coordinator of a MySQL replica whose receiver is stopped.
+// It returns the thread ID, which is the lowest among the applier threads, whether a transaction is
+// in progress, and whether the whole relay log has been read. It returns no row if the coordinator
+// is not running.
 const coordinatorQuery = `SELECT p.ID, c.PROCESSING_TRANSACTION <> '', p.STATE LIKE '%has read all relay log%'
 FROM performance_schema.replication_applier_status_by_coordinator c, information_schema.PROCESSLIST p
 WHERE c.SERVICE_STATE = 'ON' AND p.USER = 'system user' ORDER BY p.ID LIMIT 1`
 
-// stopAfterApply stops replication on a server whose receiver is stopped and whose applier has finished all complete transactions.
+// stopAfterApply stops replication on a server whose receiver is stopped and whose applier has
+// finished all complete transactions.
 func (r *Repl) stopAfterApply(ctx context.Context) error {
 	if err := r.rollBackPartial(ctx); err != nil {
 		r.log.Warn("the applier may take a minute to stop", "error", err)
@@ -29,7 +34,10 @@ func (r *Repl) stopAfterApply(ctx context.Context) error {
 	return r.db.Exec(ctx, r.fl.StopReplication())
 }
 
-// rollBackPartial rolls back a transaction that a MySQL replica had only partly received when its receiver stopped. No ACK was sent for it. The applier would keep its locks, and STOP REPLICA would wait a minute for the rest, which even KILL cannot interrupt. The coordinator is therefore killed first, which stops the applier with an error, and this function waits for it to exit.
+// rollBackPartial rolls back a transaction that a MySQL replica had only partly received when its
+// receiver stopped. No ACK was sent for it. The applier would keep its locks, and STOP REPLICA
+// would wait a minute for the rest, which even KILL cannot interrupt. The coordinator is therefore
+// killed first, which stops the applier with an error, and this function waits for it to exit.
 func (r *Repl) rollBackPartial(ctx context.Context) error {
 	if r.fl.IsMariaDB() {
 		return nil
@@ -57,7 +65,10 @@ func (r *Repl) rollBackPartial(ctx context.Context) error {
 	}
 }
 
-// killSystemThread kills an internal server thread, which requires SYSTEM_USER. The DBA account of a managed server lacks that privilege, because other users could then not drop the views and routines it creates. The agent falls back to root, which has the same password. On an adopted server the DBA account has all privileges.
+// killSystemThread kills an internal server thread, which requires SYSTEM_USER. The DBA account of
+// a managed server lacks that privilege, because other users could then not drop the views and
+// routines it creates. The agent falls back to root, which has the same password. On an adopted
+// server the DBA account has all privileges.
 func (r *Repl) killSystemThread(ctx context.Context, threadID string) error {
 	id, err := strconv.ParseUint(threadID, 10, 64)
 	if err != nil {

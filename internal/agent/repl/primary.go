@@ -27,7 +27,8 @@ type Promotion struct {
 	Alias string
 	// Database is the keyspace's database. It is created if it is missing.
 	Database string
-	// SemiSync is true if commits must wait for an ACK. Without semi-sync, a server may be promoted although it lost relay log transactions, because no other server is guaranteed to have them.
+	// SemiSync is true if commits must wait for an ACK. Without semi-sync, a server may be promoted
+	// although it lost relay log transactions, because no other server is guaranteed to have them.
 	SemiSync bool
 }
 
@@ -36,11 +37,14 @@ type DemoteResult struct {
 	// Position is final as long as PreparedXA is zero.
 	Position   string
 	PreparedXA int
-	// IdleSessions lists the connection IDs of application sessions that were seen idle after the server became read-only. A statement sent on one of them that got no response before the disconnect changed nothing. The list is empty if the server was already read-only.
+	// IdleSessions lists the connection IDs of application sessions that were seen idle after the
+	// server became read-only. A statement sent on one of them that got no response before the
+	// disconnect changed nothing. The list is empty if the server was already read-only.
 	IdleSessions []uint32
 }
 
-// IsPrimary reports whether the server is already the writable primary of term. A source may still be configured, provided that the receiver is stopped.
+// IsPrimary reports whether the server is already the writable primary of term. A source may still
+// be configured, provided that the receiver is stopped.
 func (r *Repl) IsPrimary(ctx context.Context, term uint64) (bool, error) {
 	st, err := r.state(ctx)
 	if err != nil {
@@ -72,16 +76,21 @@ func (r *Repl) lastTermMarker(ctx context.Context) (uint64, error) {
 	return term, nil
 }
 
-// Promote makes the server the primary of a term but leaves it fenced. It stops the receiver, applies the relay log and writes the term marker as the term's first transaction. It then enables semi-sync if requested. It is idempotent. The source stays configured until ResetSource, which is not on the critical path.
+// Promote makes the server the primary of a term but leaves it fenced. It stops the receiver,
+// applies the relay log and writes the term marker as the term's first transaction. It then enables
+// semi-sync if requested. It is idempotent. The source stays configured until ResetSource, which is
+// not on the critical path.
 //
-// The marker is written before semi-sync is enabled, because no replica may be connected yet. Only the marker and an empty database can be lost that way.
+// The marker is written before semi-sync is enabled, because no replica may be connected yet. Only
+// the marker and an empty database can be lost that way.
 func (r *Repl) Promote(ctx context.Context, promotion Promotion) (position string, err error) {
 	last, err := r.lastTermMarker(ctx)
 	if err != nil {
 		return "", err
 	}
 	if last > promotion.Term {
-		return "", fmt.Errorf("the server has already seen term %d, so it cannot be promoted in term %d: %w", last, promotion.Term, ErrRefused)
+		return "", fmt.Errorf("the server has already seen term %d, so it cannot be promoted in term %d: %w",
+			last, promotion.Term, ErrRefused)
 	}
 	if _, err := r.quiesce(ctx, nil); err != nil {
 		return "", err
@@ -121,7 +130,9 @@ func (r *Repl) Promote(ctx context.Context, promotion Promotion) (position strin
 	return text(st.Executed), nil
 }
 
-// disableSemiSyncForMarker disables semi-sync so that the term marker can commit, and returns the new settings. It leaves a writable server unchanged. That is a primary whose marker was deleted, and its clients' commits must not succeed without an ACK.
+// disableSemiSyncForMarker disables semi-sync so that the term marker can commit, and returns the
+// new settings. It leaves a writable server unchanged. That is a primary whose marker was deleted,
+// and its clients' commits must not succeed without an ACK.
 func (r *Repl) disableSemiSyncForMarker(ctx context.Context, semiSync semiSyncState) (semiSyncState, error) {
 	if !isTrue(semiSync.SourceEnabled) {
 		return semiSync, nil
@@ -136,10 +147,13 @@ func (r *Repl) disableSemiSyncForMarker(ctx context.Context, semiSync semiSyncSt
 	return r.readSemiSyncState(ctx)
 }
 
-// Quiesce stops the receiver of a read-only promotion candidate and waits until its relay log is applied.
+// Quiesce stops the receiver of a read-only promotion candidate and waits until its relay log is
+// applied.
 func (r *Repl) Quiesce(ctx context.Context) error { return r.quiesceIfReadOnly(ctx, nil) }
 
-// TryQuiesce is like Quiesce but returns ErrTimeout if the applier needs more than two seconds. The caller retries. An applier can be blocked for hours, and other operations, such as a demotion in favor of another server, must be able to run in between.
+// TryQuiesce is like Quiesce but returns ErrTimeout if the applier needs more than two seconds. The
+// caller retries. An applier can be blocked for hours, and other operations, such as a demotion in
+// favor of another server, must be able to run in between.
 func (r *Repl) TryQuiesce(ctx context.Context) error {
 	return r.quiesceIfReadOnly(ctx, time.After(tryQuiesceTimeout))
 }
@@ -159,7 +173,11 @@ func (r *Repl) quiesce(ctx context.Context, timeout <-chan time.Time) (configure
 		return configured, err
 	}
 	if stored, _ := r.requiredPosition(); stored != "" && r.startDiscardsRelayLog(rs) {
-		return true, fmt.Errorf("cannot promote this tablet: its applier has stopped, and restarting it makes MariaDB discard the relay log (received %s, applied %s); promote a tablet that has these transactions with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --accept-data-loss\": %w", text(rs.Received), text(rs.Applied), ErrRefused)
+		return true,
+			fmt.Errorf("cannot promote this tablet: its applier has stopped, and restarting it makes MariaDB discard "+
+				"the relay log (received %s, applied %s); promote a tablet that has these transactions with "+
+				"\"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start "+
+				"--accept-data-loss\": %w", text(rs.Received), text(rs.Applied), ErrRefused)
 	}
 	if err := r.resumeApplier(ctx, rs); err != nil { // must precede stopping the receiver
 		return true, err
@@ -175,7 +193,8 @@ func (r *Repl) quiesce(ctx context.Context, timeout <-chan time.Time) (configure
 	return true, nil
 }
 
-// resumeApplier starts an applier that stopped without an error or with a transient one. On MariaDB this discards the relay log unless the receiver is running.
+// resumeApplier starts an applier that stopped without an error or with a transient one. On MariaDB
+// this discards the relay log unless the receiver is running.
 func (r *Repl) resumeApplier(ctx context.Context, rs flavor.ReplicaStatus) error {
 	failure := flavor.ApplierFailure(num(rs.LastSQLErrno))
 	if text(rs.Applier) != "No" || failure != flavor.NoFailure && failure != flavor.Transient {
@@ -184,7 +203,8 @@ func (r *Repl) resumeApplier(ctx context.Context, rs flavor.ReplicaStatus) error
 	return wrap("start the applier", r.db.Exec(ctx, r.fl.StartApplier()))
 }
 
-// ResetSource removes the replication source from a promoted server. It takes longer than the rest of a promotion, so it runs after writes are enabled.
+// ResetSource removes the replication source from a promoted server. It takes longer than the rest
+// of a promotion, so it runs after writes are enabled.
 func (r *Repl) ResetSource(ctx context.Context) error {
 	configured, err := r.quiesce(ctx, nil)
 	if err == nil {
@@ -199,9 +219,12 @@ func (r *Repl) ResetSource(ctx context.Context) error {
 	return wrap("reset the replication source", err)
 }
 
-// writeTermMarker inserts the term's row into the sidecar database and creates the keyspace's database if necessary. The DBA account can write to a read-only server once super_read_only is off.
+// writeTermMarker inserts the term's row into the sidecar database and creates the keyspace's
+// database if necessary. The DBA account can write to a read-only server once super_read_only is
+// off.
 func (r *Repl) writeTermMarker(ctx context.Context, promotion Promotion) error {
-	existing, err := r.db.Query(ctx, "SELECT 1 FROM information_schema.schemata WHERE schema_name = "+value.String(promotion.Database))
+	existing, err := r.db.Query(ctx,
+		"SELECT 1 FROM information_schema.schemata WHERE schema_name = "+value.String(promotion.Database))
 	if err != nil {
 		return fmt.Errorf("check for the keyspace's database: %w", err)
 	}
@@ -209,15 +232,17 @@ func (r *Repl) writeTermMarker(ctx context.Context, promotion Promotion) error {
 	if r.fl.Has(flavor.SuperReadOnly) {
 		statements = append(statements, "SET GLOBAL super_read_only=OFF")
 	}
-	statements = append(statements, fmt.Sprintf("REPLACE INTO %s.reign (term, alias, started_at) VALUES (%d, %s, UTC_TIMESTAMP(6))",
-		flavor.Sidecar, promotion.Term, value.String(promotion.Alias)))
+	statements = append(statements,
+		fmt.Sprintf("REPLACE INTO %s.reign (term, alias, started_at) VALUES (%d, %s, UTC_TIMESTAMP(6))",
+			flavor.Sidecar, promotion.Term, value.String(promotion.Alias)))
 	if err := r.db.Exec(ctx, statements...); err != nil {
 		return fmt.Errorf("write the term marker: %w", err)
 	}
 	if len(existing.Rows) > 0 {
 		return nil
 	}
-	if err := r.db.Exec(ctx, "CREATE DATABASE "+value.Ident(promotion.Database)+" DEFAULT CHARACTER SET utf8mb4"); err != nil {
+	if err := r.db.Exec(ctx,
+		"CREATE DATABASE "+value.Ident(promotion.Database)+" DEFAULT CHARACTER SET utf8mb4"); err != nil {
 		return fmt.Errorf("create the keyspace's database: %w", err)
 	}
 	return nil
@@ -232,7 +257,8 @@ func (r *Repl) EnableWrites(ctx context.Context) error {
 	return nil
 }
 
-// DisconnectClients ends all application sessions. On MySQL, clients cannot reconnect until EnableWrites or ReplicateFrom is called.
+// DisconnectClients ends all application sessions. On MySQL, clients cannot reconnect until
+// EnableWrites or ReplicateFrom is called.
 func (r *Repl) DisconnectClients(ctx context.Context) error {
 	if err := r.db.Exec(ctx, r.fl.DisconnectClients(r.apps)...); err != nil {
 		return fmt.Errorf("disconnect clients: %w", err)
@@ -240,7 +266,9 @@ func (r *Repl) DisconnectClients(ctx context.Context) error {
 	return nil
 }
 
-// PrepareShutdown ends all application sessions before the server is stopped. MariaDB lets clients reconnect, and during shutdown may report success for commits without an ACK, so it is also made read-only.
+// PrepareShutdown ends all application sessions before the server is stopped. MariaDB lets clients
+// reconnect, and during shutdown may report success for commits without an ACK, so it is also made
+// read-only.
 func (r *Repl) PrepareShutdown(ctx context.Context) error {
 	if !r.fl.IsMariaDB() {
 		return r.DisconnectClients(ctx)
@@ -250,7 +278,9 @@ func (r *Repl) PrepareShutdown(ctx context.Context) error {
 	return r.Fence(ctx)
 }
 
-// Fence forces a writable server to become read-only. It disconnects applications first. If commits that wait for a semi-sync ACK block read_only, it then unblocks them. No client sees those commits succeed, but their rows become visible here and may exist nowhere else.
+// Fence forces a writable server to become read-only. It disconnects applications first. If commits
+// that wait for a semi-sync ACK block read_only, it then unblocks them. No client sees those
+// commits succeed, but their rows become visible here and may exist nowhere else.
 func (r *Repl) Fence(ctx context.Context) error {
 	st, err := r.state(ctx)
 	if err != nil || isReadOnly(st) {
@@ -259,7 +289,10 @@ func (r *Repl) Fence(ctx context.Context) error {
 	return r.fence(ctx, true)
 }
 
-// FenceOnLeaseLoss fences a primary whose leadership can no longer be confirmed. It disconnects applications and tries to set read_only until ctx is done. Commits that wait for an ACK stay blocked, because the lease may be regained and the ACK may still arrive. Their clients never see success. It uses connections from db and may run concurrently with other operations.
+// FenceOnLeaseLoss fences a primary whose leadership can no longer be confirmed. It disconnects
+// applications and tries to set read_only until ctx is done. Commits that wait for an ACK stay
+// blocked, because the lease may be regained and the ACK may still arrive. Their clients never see
+// success. It uses connections from db and may run concurrently with other operations.
 func (r *Repl) FenceOnLeaseLoss(ctx context.Context, db *dba.DB) error {
 	own := &Repl{db: db, fl: r.fl, apps: r.apps, log: r.log}
 	st, err := own.state(ctx)
@@ -269,9 +302,12 @@ func (r *Repl) FenceOnLeaseLoss(ctx context.Context, db *dba.DB) error {
 	return own.fence(ctx, false)
 }
 
-// Demote ends a primary term. Open application transactions get the drain time to finish. Then the server is made read-only and all clients are disconnected. If commits are blocked waiting for an ACK, it returns ErrTimeout and leaves the server without clients but not read-only.
+// Demote ends a primary term. Open application transactions get the drain time to finish. Then the
+// server is made read-only and all clients are disconnected. If commits are blocked waiting for an
+// ACK, it returns ErrTimeout and leaves the server without clients but not read-only.
 //
-// The returned position includes the transactions that the server had to apply before becoming writable, even if it has lost them. It may be the only replica that acknowledged them.
+// The returned position includes the transactions that the server had to apply before becoming
+// writable, even if it has lost them. It may be the only replica that acknowledged them.
 func (r *Repl) Demote(ctx context.Context, drain time.Duration) (DemoteResult, error) {
 	var out DemoteResult
 	st, err := r.state(ctx)
@@ -292,7 +328,8 @@ func (r *Repl) Demote(ctx context.Context, drain time.Duration) (DemoteResult, e
 		if out.IdleSessions, err = r.fenceGracefully(bounded, wait); err != nil {
 			return out, err
 		}
-	} else if err := r.DisconnectClients(ctx); err != nil { // an earlier fence may have been interrupted before this step
+	} else if err := r.DisconnectClients(ctx); err != nil {
+		// An earlier fence may have been interrupted before this step.
 		return out, err
 	}
 	xa, err := r.db.Query(ctx, r.fl.PreparedXAQuery())
@@ -312,7 +349,8 @@ func (r *Repl) Demote(ctx context.Context, drain time.Duration) (DemoteResult, e
 	return out, err
 }
 
-// withReceived returns the union of position and the transactions that the server received as a replica.
+// withReceived returns the union of position and the transactions that the server received as a
+// replica.
 func (r *Repl) withReceived(ctx context.Context, position string) (string, error) {
 	progress, err := r.progress(ctx)
 	if errors.Is(err, ErrRefused) { // it has several sources, so it was not elected for its received position
@@ -338,11 +376,13 @@ func (r *Repl) withReceived(ctx context.Context, position string) (string, error
 	return own.String(), nil
 }
 
-// drain waits up to limit for the currently open application transactions to end. A timeout is not an error. It ignores transactions that start later, because a busy server always has some.
+// drain waits up to limit for the currently open application transactions to end. A timeout is not
+// an error. It ignores transactions that start later, because a busy server always has some.
 func (r *Repl) drain(ctx context.Context, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	query := "SELECT trx_mysql_thread_id, trx_started, trx_id FROM information_schema.innodb_trx WHERE trx_mysql_thread_id IN (" + r.fl.SessionsQuery(r.apps) + ")"
+	query := "SELECT trx_mysql_thread_id, trx_started, trx_id FROM information_schema.innodb_trx WHERE " +
+		"trx_mysql_thread_id IN (" + r.fl.SessionsQuery(r.apps) + ")"
 	var open map[string]openTrx
 	for {
 		res, err := r.db.Query(ctx, query)
@@ -365,19 +405,23 @@ func (r *Repl) drain(ctx context.Context, limit time.Duration) error {
 	}
 }
 
-// trxPollInterval is the interval between reads of information_schema.innodb_trx. Both flavors refresh that table only after 100 ms without a read, so faster polling would never see a transaction end.
+// trxPollInterval is the interval between reads of information_schema.innodb_trx. Both flavors
+// refresh that table only after 100 ms without a read, so faster polling would never see a
+// transaction end.
 const trxPollInterval = 110 * time.Millisecond
 
 // openTrx is the transaction that a session has open.
 type openTrx struct{ started, id string }
 
-// same reports whether a session still has the same transaction open. A transaction that has not written yet has no real ID: it shows 0 or a value derived from a memory address.
+// same reports whether a session still has the same transaction open. A transaction that has not
+// written yet has no real ID: it shows 0 or a value derived from a memory address.
 func (t openTrx) same(now openTrx) bool {
 	const minAddressDigits = 15 // real transaction IDs count up from 1
 	return t.started == now.started && (t.id == now.id || t.id == "0" || len(t.id) >= minAddressDigits)
 }
 
-// fence fences the server. If unblockWaiters is true, it releases commits that block the fence while waiting for an ACK.
+// fence fences the server. If unblockWaiters is true, it releases commits that block the fence
+// while waiting for an ACK.
 func (r *Repl) fence(ctx context.Context, unblockWaiters bool) error {
 	server := fence.Server{Flavor: r.fl, Apps: r.apps, Session: r.session}
 	if unblockWaiters {
@@ -413,13 +457,15 @@ func (a fenceConn) States(ctx context.Context, query string) (map[string]string,
 	return out, nil
 }
 
-// unblockSemiSyncWaiters disables semi-sync to release the commits that wait for an ACK. Their clients must already be disconnected.
+// unblockSemiSyncWaiters disables semi-sync to release the commits that wait for an ACK. Their
+// clients must already be disconnected.
 func (r *Repl) unblockSemiSyncWaiters(ctx context.Context, c fence.Conn) error {
 	plugin, st, err := r.semiSync(ctx)
 	if err != nil || plugin == nil || !isTrue(st.SourceEnabled) {
 		return nil // the cause is different or unknown; the fence keeps waiting
 	}
-	r.log.Warn("commits_released", "reason", "commits without a semi-sync ACK were blocking read_only; their clients were disconnected")
+	r.log.Warn("commits_released",
+		"reason", "commits without a semi-sync ACK were blocking read_only; their clients were disconnected")
 	return c.Exec(ctx, plugin.DisableSource()...)
 }
 
@@ -430,8 +476,11 @@ func wrap(doing string, err error) error {
 	return nil
 }
 
-// WaitPosition waits until the server has applied a position. It also returns the server's current position.
-func (r *Repl) WaitPosition(ctx context.Context, position string, timeout time.Duration) (reached bool, at string, err error) {
+// WaitPosition waits until the server has applied a position. It also returns the server's current
+// position.
+func (r *Repl) WaitPosition(
+	ctx context.Context, position string, timeout time.Duration,
+) (reached bool, at string, err error) {
 	want, err := gtid.Parse(r.fl.Kind(), position)
 	if err != nil {
 		return false, "", fmt.Errorf("wait for a position: %w: %w", ErrInvalid, err)
@@ -469,7 +518,8 @@ func (r *Repl) WaitPosition(ctx context.Context, position string, timeout time.D
 		if !r.fl.IsMariaDB() {
 			return false, text(st.Executed), nil
 		}
-		return false, text(st.Executed), fmt.Errorf("the server's position %s has diverged from %s: %w", text(st.Executed), position, ErrRefused)
+		return false, text(st.Executed), fmt.Errorf("the server's position %s has diverged from %s: %w",
+			text(st.Executed), position, ErrRefused)
 	}
 	return false, text(st.Executed), nil
 }

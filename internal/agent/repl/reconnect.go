@@ -14,28 +14,41 @@ import (
 )
 
 const (
-	// minProbeDelay and maxProbeDelay bound the backoff between probes of a lost source. probeTimeout bounds one probe.
+	// minProbeDelay and maxProbeDelay bound the backoff between probes of a lost source.
+	// probeTimeout bounds one probe.
 	minProbeDelay, maxProbeDelay, probeTimeout = 20 * time.Millisecond, 160 * time.Millisecond, 300 * time.Millisecond
-	// probeWindow is how long a source is probed after a status reports it lost. Statuses arrive every 500 ms.
+	// probeWindow is how long a source is probed after a status reports it lost. Statuses arrive
+	// every 500 ms.
 	probeWindow = 600 * time.Millisecond
-	// minReconnectInterval is the minimum time between reconnects. It matches the server's own retry interval.
+	// minReconnectInterval is the minimum time between reconnects. It matches the server's own
+	// retry interval.
 	minReconnectInterval = time.Second
 	// reconnectTimeout bounds one reconnect.
 	reconnectTimeout = 5 * time.Second
-	// receiverIdleTimeout is how long a receiver may get neither transactions nor heartbeats, which normally arrive twice a second. With a longer heartbeat period, maxMissedHeartbeats periods apply instead.
+	// receiverIdleTimeout is how long a receiver may get neither transactions nor heartbeats, which
+	// normally arrive twice a second. With a longer heartbeat period, maxMissedHeartbeats periods
+	// apply instead.
 	receiverIdleTimeout, maxMissedHeartbeats = 1500 * time.Millisecond, 3
-	// minIdleBackoff and maxIdleBackoff bound the delay between reconnects that bring no progress. The source may be sending one very large event.
+	// minIdleBackoff and maxIdleBackoff bound the delay between reconnects that bring no progress.
+	// The source may be sending one very large event.
 	minIdleBackoff, maxIdleBackoff = 5 * time.Second, 5 * time.Minute
-	// receiverStartDelay is how long a MariaDB receiver needs after starting before it reacts to a stop request. An earlier request takes two seconds.
+	// receiverStartDelay is how long a MariaDB receiver needs after starting before it reacts to a
+	// stop request. An earlier request takes two seconds.
 	receiverStartDelay = 100 * time.Millisecond
 )
 
-// Operate runs f as a serialized operation on the server. It skips f if the receiver must stay stopped.
+// Operate runs f as a serialized operation on the server. It skips f if the receiver must stay
+// stopped.
 type Operate func(ctx context.Context, f func(context.Context, *Repl) error) error
 
-// Reconnector reconnects the receiver as soon as its source is reachable again. A receiver retries only once a second by itself, and a restarted primary cannot complete commits until a semi-sync replica is connected. Create one with NewReconnector.
+// Reconnector reconnects the receiver as soon as its source is reachable again. A receiver retries
+// only once a second by itself, and a restarted primary cannot complete commits until a semi-sync
+// replica is connected. Create one with NewReconnector.
 //
-// It also reconnects a MariaDB receiver whose source has gone silent, without waiting for the source. This speeds up a failover, which must stop the receiver. A connected receiver first notifies its source on a second connection, which takes a second if the source is down, while a receiver that is still connecting stops immediately.
+// It also reconnects a MariaDB receiver whose source has gone silent, without waiting for the
+// source. This speeds up a failover, which must stop the receiver. A connected receiver first
+// notifies its source on a second connection, which takes a second if the source is down, while a
+// receiver that is still connecting stops immediately.
 type Reconnector struct {
 	dba     credentials.Login
 	operate Operate
@@ -43,7 +56,8 @@ type Reconnector struct {
 	lost    chan lostSource
 }
 
-// lostSource is a source that is unreachable but may return soon. silent means that the receiver has not noticed the loss yet.
+// lostSource is a source that is unreachable but may return soon. silent means that the receiver
+// has not noticed the loss yet.
 type lostSource struct {
 	addr   string
 	silent bool
@@ -58,7 +72,8 @@ type idleBackoff struct {
 	next     time.Time
 }
 
-// record records a reconnect at the given received position and schedules the next. The delay doubles while the position does not advance.
+// record records a reconnect at the given received position and schedules the next. The delay
+// doubles while the position does not advance.
 func (p *idleBackoff) record(received string, now time.Time) {
 	if received != p.received || p.delay == 0 {
 		p.delay = minIdleBackoff
@@ -75,8 +90,10 @@ func NewReconnector(dba credentials.Login, operate Operate, log *slog.Logger) *R
 
 // Observe checks a replication status for a lost or silent source. p may be nil.
 func (c *Reconnector) Observe(p *tabletv1.ReplicationStatus) {
-	silent := p.GetReceiver() == "Yes" && p.GetSilentFor().AsDuration() >= max(receiverIdleTimeout, maxMissedHeartbeats*p.GetHeartbeatPeriod().AsDuration())
-	if p.GetHeld() || !silent && !awaitingRetry(p.GetReceiver(), p.GetLastIoErrno(), p.GetLastIoError()) || p.SourceHost == nil || p.SourcePort == nil {
+	silent := p.GetReceiver() == "Yes" && p.GetSilentFor().AsDuration() >= max(receiverIdleTimeout,
+		maxMissedHeartbeats*p.GetHeartbeatPeriod().AsDuration())
+	if p.GetHeld() || !silent && !awaitingRetry(p.GetReceiver(), p.GetLastIoErrno(), p.GetLastIoError()) ||
+		p.SourceHost == nil || p.SourcePort == nil {
 		return
 	}
 	select {
@@ -85,7 +102,8 @@ func (c *Reconnector) Observe(p *tabletv1.ReplicationStatus) {
 	}
 }
 
-// awaitingRetry reports whether a receiver is waiting to retry after a network failure. It returns false if the source rejected the receiver, or if no attempt has failed yet.
+// awaitingRetry reports whether a receiver is waiting to retry after a network failure. It returns
+// false if the source rejected the receiver, or if no attempt has failed yet.
 func awaitingRetry(receiver string, errno uint32, text string) bool {
 	if receiver != "Connecting" {
 		return false
@@ -114,7 +132,8 @@ func (c *Reconnector) Run(ctx context.Context) {
 			}
 			done, err := c.reconnect(ctx, s)
 			if err != nil && ctx.Err() == nil {
-				c.log.Warn("failed to reconnect the receiver; the server will retry by itself", "source", s.addr, "error", err)
+				c.log.Warn("failed to reconnect the receiver; the server will retry by itself",
+					"source", s.addr, "error", err)
 			}
 			if s.silent && done {
 				backoff.record(s.received, time.Now())
@@ -136,7 +155,9 @@ func (c *Reconnector) waitReachable(ctx context.Context, addr string) bool {
 	defer cancel()
 	for delay := minProbeDelay; ; delay = min(2*delay, maxProbeDelay) {
 		probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
-		conn, err := client.Dial(probeCtx, client.Config{Addr: addr, User: c.dba.User, Password: c.dba.Password, ConnectTimeout: probeTimeout})
+		conn, err := client.Dial(probeCtx, client.Config{
+			Addr: addr, User: c.dba.User, Password: c.dba.Password, ConnectTimeout: probeTimeout,
+		})
 		cancel()
 		if err == nil {
 			_ = conn.Close() // only the login matters
@@ -161,7 +182,9 @@ func (c *Reconnector) reconnect(ctx context.Context, s lostSource) (done bool, e
 	return done, err
 }
 
-// Reconnect restarts a receiver that is waiting to retry the source at addr. If silent is true, it instead restarts a connected MariaDB receiver that gets no data. It does nothing if a restart could lose unapplied transactions.
+// Reconnect restarts a receiver that is waiting to retry the source at addr. If silent is true, it
+// instead restarts a connected MariaDB receiver that gets no data. It does nothing if a restart
+// could lose unapplied transactions.
 func (r *Repl) Reconnect(ctx context.Context, addr string, silent bool) (changed bool, err error) {
 	rs, configured, err := r.status(ctx)
 	if err != nil || !configured || !r.canReconnect(rs) || address(text(rs.SourceHost), num(rs.SourcePort)) != addr {

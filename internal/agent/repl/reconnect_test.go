@@ -58,7 +58,8 @@ func (proxy *tcpProxy) close() {
 	proxy.ended.Wait()
 }
 
-// TestReconnector verifies that a receiver with a one-minute retry interval reconnects as soon as its source returns, and keeps its received position.
+// TestReconnector verifies that a receiver with a one-minute retry interval reconnects as soon as
+// its source returns, and keeps its received position.
 func TestReconnector(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		p := newPrimary(t, flavorKind, false)
@@ -70,7 +71,9 @@ func TestReconnector(t *testing.T) {
 		if _, err := r.rp.ReplicateFrom(ctx, src); err != nil {
 			t.Fatal(err)
 		}
-		slowRetry := []string{"STOP REPLICA IO_THREAD", "CHANGE REPLICATION SOURCE TO SOURCE_CONNECT_RETRY=60", "START REPLICA IO_THREAD"}
+		slowRetry := []string{
+			"STOP REPLICA IO_THREAD", "CHANGE REPLICATION SOURCE TO SOURCE_CONNECT_RETRY=60", "START REPLICA IO_THREAD",
+		}
 		if flavorKind == servers.MariaDB {
 			slowRetry = []string{"STOP SLAVE", "CHANGE MASTER TO MASTER_CONNECT_RETRY=60", "START SLAVE"}
 		}
@@ -93,7 +96,8 @@ func TestReconnector(t *testing.T) {
 			s := status()
 			return s.Received != nil && s.Applied != nil && *s.Received == received && *s.Applied == received
 		})
-		if done, err := r.rp.Reconnect(ctx, addr.String(), true); err != nil || done != (flavorKind == servers.MariaDB) {
+		if done, err := r.rp.Reconnect(ctx, addr.String(), true); err != nil ||
+			done != (flavorKind == servers.MariaDB) {
 			t.Errorf("reconnect of an idle receiver: %v, %v", done, err)
 		}
 		waitFor(t, "the receiver to reconnect", func() bool { return *status().Receiver == "Yes" })
@@ -101,11 +105,16 @@ func TestReconnector(t *testing.T) {
 			t.Errorf("it had received %s, and has %s", received, now)
 		}
 		proxy.close()
-		waitFor(t, "the receiver to have lost its source", func() bool { s := status(); return *s.Receiver == "Connecting" && *s.LastIOErrno != 0 })
+		waitFor(t, "the receiver to have lost its source", func() bool {
+			s := status()
+			return *s.Receiver == "Connecting" && *s.LastIOErrno != 0
+		})
 		if done, err := r.rp.Reconnect(ctx, p.Addr, true); err != nil || done {
 			t.Errorf("the receiver of another source was disturbed: %v, %v", done, err)
 		}
-		reconnector := repl.NewReconnector(p.creds.DBA, func(ctx context.Context, f func(context.Context, *repl.Repl) error) error { return f(ctx, r.rp) }, slog.New(slog.DiscardHandler))
+		reconnector := repl.NewReconnector(p.creds.DBA,
+			func(ctx context.Context, f func(context.Context, *repl.Repl) error) error { return f(ctx, r.rp) },
+			slog.New(slog.DiscardHandler))
 		done := make(chan struct{})
 		go func() { defer close(done); reconnector.Run(ctx) }()
 		defer func() { cancel(); <-done }()
@@ -114,7 +123,8 @@ func TestReconnector(t *testing.T) {
 		waitFor(t, "the receiver to be connected again", func() bool {
 			s := status()
 			reconnector.Observe(&tabletv1.ReplicationStatus{
-				SourceHost: s.SourceHost, SourcePort: s.SourcePort, Receiver: s.Receiver, LastIoErrno: s.LastIOErrno, LastIoError: s.LastIOError, Held: proto.Bool(false),
+				SourceHost: s.SourceHost, SourcePort: s.SourcePort, Receiver: s.Receiver, LastIoErrno: s.LastIOErrno,
+				LastIoError: s.LastIOError, Held: proto.Bool(false),
 			})
 			return *s.Receiver == "Yes"
 		})

@@ -1,6 +1,10 @@
-// Package repl configures a server as a primary or a replica. Each operation is idempotent and bounded by its context. Steps are ordered so that no acknowledged transaction is lost on either flavor.
+// Package repl configures a server as a primary or a replica. Each operation is idempotent and
+// bounded by its context. Steps are ordered so that no acknowledged transaction is lost on either
+// flavor.
 //
-// The package does not read the topology or choose the primary. It never stops an applier without first waiting for it to apply the relay log. It never lets a commit succeed without its semi-sync ACK: clients are disconnected before such commits are unblocked.
+// The package does not read the topology or choose the primary. It never stops an applier without
+// first waiting for it to apply the relay log. It never lets a commit succeed without its semi-sync
+// ACK: clients are disconnected before such commits are unblocked.
 package repl
 
 import (
@@ -23,7 +27,8 @@ import (
 
 // Errors that callers can test with errors.Is.
 var (
-	// ErrTimeout means that the server did not reach the requested state in time. Nothing was rolled back unless the error states otherwise.
+	// ErrTimeout means that the server did not reach the requested state in time. Nothing was
+	// rolled back unless the error states otherwise.
 	ErrTimeout = errors.New("timed out")
 	// ErrRefused means that the server's state does not allow the operation.
 	ErrRefused = errors.New("refused")
@@ -32,18 +37,23 @@ var (
 )
 
 const (
-	// pollInterval is the delay between checks while waiting for a state change. It is short because applications may be waiting and a check takes under 0.5 ms.
+	// pollInterval is the delay between checks while waiting for a state change. It is short
+	// because applications may be waiting and a check takes under 0.5 ms.
 	pollInterval = 5 * time.Millisecond
-	// applyTimeout is how long a source change waits for the applier. Transactions not applied by then are fetched again.
+	// applyTimeout is how long a source change waits for the applier. Transactions not applied by
+	// then are fetched again.
 	applyTimeout = 10 * time.Second
 	// historyCheckTimeout is how long a new source gets to catch up with this server.
 	historyCheckTimeout = 5 * time.Second
 	// remoteQueryBudget is the time normally allowed for one query to another server.
 	remoteQueryBudget = 500 * time.Millisecond
-	// minSourcePollDelay and maxSourcePollDelay bound the backoff between such queries. It starts short because commits may be waiting for this replica's ACK. It grows so that a diverged server does not load the primary.
+	// minSourcePollDelay and maxSourcePollDelay bound the backoff between such queries. It starts
+	// short because commits may be waiting for this replica's ACK. It grows so that a diverged
+	// server does not load the primary.
 	minSourcePollDelay = 10 * time.Millisecond
 	maxSourcePollDelay = 250 * time.Millisecond
-	// threadRetryInterval is the minimum time between attempts to restart a failed replication thread.
+	// threadRetryInterval is the minimum time between attempts to restart a failed replication
+	// thread.
 	threadRetryInterval = 10 * time.Second
 	// errAccessDenied is ER_ACCESS_DENIED_ERROR: the user or password is wrong.
 	errAccessDenied = 1045
@@ -59,20 +69,24 @@ type Source struct {
 	Acks bool
 	// HoldReceiver leaves a stopped receiver stopped.
 	HoldReceiver bool
-	// Temporary is true if the source is not the shard's primary. The primary may hold the only other copy of transactions that this replica acknowledged, so no received transaction is discarded.
+	// Temporary is true if the source is not the shard's primary. The primary may hold the only
+	// other copy of transactions that this replica acknowledged, so no received transaction is
+	// discarded.
 	Temporary bool
 }
 
 // Progress holds a replica's positions. A nil field is unknown.
 type Progress struct {
 	Received, Applied *string
-	// Required is the position that the server had received before it lost unapplied transactions, or empty if it lost none. If it is not empty, Received is nil, because more may be missing.
+	// Required is the position that the server had received before it lost unapplied transactions,
+	// or empty if it lost none. If it is not empty, Received is nil, because more may be missing.
 	Required *string
 	// Incomplete is true if Received is nil because transactions may have been lost.
 	Incomplete bool
 }
 
-// Repl controls replication on one server. Operations must not overlap, except WaitPosition and FenceOnLeaseLoss.
+// Repl controls replication on one server. Operations must not overlap, except WaitPosition and
+// FenceOnLeaseLoss.
 type Repl struct {
 	db *dba.DB
 	fl *flavor.Flavor
@@ -81,14 +95,17 @@ type Repl struct {
 	// apps lists the users that are disconnected when the server is fenced.
 	apps []string
 	log  *slog.Logger
-	// adopted is true for an externally managed server. It may have external replicas, so source-side semi-sync is left enabled.
+	// adopted is true for an externally managed server. It may have external replicas, so
+	// source-side semi-sync is left enabled.
 	adopted bool
-	// beforeDisconnect is a test hook. Demote calls it after the last check of the sessions and before it disconnects them.
+	// beforeDisconnect is a test hook. Demote calls it after the last check of the sessions and
+	// before it disconnects them.
 	beforeDisconnect func()
 	settings         SemiSyncReader
 	positions        PositionStore // nil: nothing is persisted
 	identity         Identity      // nil: server_id is never changed
-	// idVerifiedStart is one more than the value of Identity.Starts when the server_id was last verified to be safe.
+	// idVerifiedStart is one more than the value of Identity.Starts when the server_id was last
+	// verified to be safe.
 	idVerifiedStart atomic.Uint64
 
 	mu              sync.Mutex
@@ -100,17 +117,21 @@ type Repl struct {
 	demotedTerm     uint64
 }
 
-// replicationDeferral is how long a primary that was demoted in a planned reparent waits before it starts replicating. Setting up replication takes as long as a promotion. On shared CPUs it would delay the new primary and the reparents of other shards, and clients would wait for both.
+// replicationDeferral is how long a primary that was demoted in a planned reparent waits before it
+// starts replicating. Setting up replication takes as long as a promotion. On shared CPUs it would
+// delay the new primary and the reparents of other shards, and clients would wait for both.
 const replicationDeferral = 3 * time.Second
 
-// DeferReplication records that a planned reparent ended term and that the next primary has another semi-sync replica, so this server can start replicating later.
+// DeferReplication records that a planned reparent ended term and that the next primary has another
+// semi-sync replica, so this server can start replicating later.
 func (r *Repl) DeferReplication(term uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.demotedAt, r.demotedTerm = time.Now(), term
 }
 
-// ReplicationDeferred reports whether replication in term must wait because DeferReplication was just called for the previous term.
+// ReplicationDeferred reports whether replication in term must wait because DeferReplication was
+// just called for the previous term.
 func (r *Repl) ReplicationDeferred(term uint64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -158,10 +179,14 @@ func (r *Repl) status(ctx context.Context) (st flavor.ReplicaStatus, ok bool, er
 	case 1:
 		return r.fl.ParseReplicaStatus(res.Map(0)), true, nil
 	}
-	return st, false, fmt.Errorf("the server replicates from %d sources, but only one is supported; remove the others: %w", len(res.Rows), ErrRefused)
+	return st, false,
+		fmt.Errorf("the server replicates from %d sources, but only one is supported; remove the others: %w",
+			len(res.Rows), ErrRefused)
 }
 
-// ReplicateFrom makes the server a read-only replica of src, and reports whether it changed anything. It returns ErrRefused if the server has transactions that the source lacks. The server then stays read-only, and on MySQL offline_mode stays on if it was on.
+// ReplicateFrom makes the server a read-only replica of src, and reports whether it changed
+// anything. It returns ErrRefused if the server has transactions that the source lacks. The server
+// then stays read-only, and on MySQL offline_mode stays on if it was on.
 func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err error) {
 	st, err := r.state(ctx)
 	if err != nil {
@@ -212,7 +237,8 @@ func (r *Repl) connect(ctx context.Context, src Source, restartReceiver bool) (c
 		return false, err
 	}
 	target := flavor.Source{Host: src.Host, Port: int(src.Port), User: r.login.User, Password: r.login.Password}
-	lockedOut := text(rs.Receiver) != "Yes" && num(rs.LastIOErrno) == errAccessDenied && r.allowThreadRetry() // it may have an old password
+	// It may have an old password.
+	lockedOut := text(rs.Receiver) != "Yes" && num(rs.LastIOErrno) == errAccessDenied && r.allowThreadRetry()
 	if configured && hasSource(rs, src) && !lockedOut {
 		hasGap, err := r.hasPersistentGap(rs)
 		if err == nil && hasGap && text(rs.Receiver) == "Yes" && text(rs.Applier) == "Yes" && r.allowThreadRetry() {
@@ -250,7 +276,8 @@ func hasSource(rs flavor.ReplicaStatus, src Source) bool {
 	return text(rs.SourceHost) == src.Host && num(rs.SourcePort) == src.Port && isTrue(rs.AutoPosition)
 }
 
-// checkTempSource verifies that a temporary source responds before the replica leaves a working one.
+// checkTempSource verifies that a temporary source responds before the replica leaves a working
+// one.
 func (r *Repl) checkTempSource(ctx context.Context, rs flavor.ReplicaStatus, src Source) error {
 	if !src.Temporary || text(rs.Receiver) != "Yes" {
 		return nil
@@ -271,7 +298,9 @@ func (r *Repl) dialSource(src Source) (db *dba.DB, addr string) {
 	return dba.Open(dba.Config{Network: "tcp", Addr: addr, User: r.dba.User, Password: r.dba.Password}), addr
 }
 
-// stopReceiverAndCheck stops the receiver and verifies that the next source has all received transactions. It does not wait for the applier, because commits may be waiting for this replica's ACK.
+// stopReceiverAndCheck stops the receiver and verifies that the next source has all received
+// transactions. It does not wait for the applier, because commits may be waiting for this replica's
+// ACK.
 func (r *Repl) stopReceiverAndCheck(ctx context.Context, rs flavor.ReplicaStatus, src Source) error {
 	if err := r.checkTempSource(ctx, rs, src); err != nil {
 		return err
@@ -289,8 +318,11 @@ func (r *Repl) stopReceiverAndCheck(ctx context.Context, rs flavor.ReplicaStatus
 	return r.checkHistory(ctx, *current.Received, src)
 }
 
-// ensureThreadsRunning starts stopped replication threads. It retries a failed thread at most once per threadRetryInterval, and never restarts an applier that would skip a transaction.
-func (r *Repl) ensureThreadsRunning(ctx context.Context, rs flavor.ReplicaStatus, src Source, restartReceiver bool) (changed bool, err error) {
+// ensureThreadsRunning starts stopped replication threads. It retries a failed thread at most once
+// per threadRetryInterval, and never restarts an applier that would skip a transaction.
+func (r *Repl) ensureThreadsRunning(
+	ctx context.Context, rs flavor.ReplicaStatus, src Source, restartReceiver bool,
+) (changed bool, err error) {
 	receiver, applier := text(rs.Receiver) == "No", text(rs.Applier) == "No"
 	keepsRelayLog := r.fl.Has(flavor.KeepsRelayLog) || !applier || text(rs.Receiver) != "No"
 	if src.HoldReceiver {
@@ -298,7 +330,9 @@ func (r *Repl) ensureThreadsRunning(ctx context.Context, rs flavor.ReplicaStatus
 	}
 	stopReceiver := false
 	if applier && !r.fl.Has(flavor.KeepsRelayLog) {
-		// Restarting the receiver would discard the relay log, so restoreAcks does it later. A receiver that must stop sending ACKs is stopped now. The next pass restarts it if the source has the unapplied transactions.
+		// Restarting the receiver would discard the relay log, so restoreAcks does it later. A
+		// receiver that must stop sending ACKs is stopped now. The next pass restarts it if the
+		// source has the unapplied transactions.
 		stopReceiver, restartReceiver = restartReceiver && !receiver && !src.Acks, false
 	}
 	var statements []string
@@ -308,7 +342,8 @@ func (r *Repl) ensureThreadsRunning(ctx context.Context, rs flavor.ReplicaStatus
 	if restartReceiver && !receiver {
 		statements = append(statements, r.fl.StartReceiver())
 	}
-	start := applier && !stopReceiver && !flavor.SkipsOnRestart(num(rs.LastSQLErrno)) && !(src.HoldReceiver && r.startDiscardsRelayLog(rs))
+	start := applier && !stopReceiver && !flavor.SkipsOnRestart(num(rs.LastSQLErrno)) &&
+		!(src.HoldReceiver && r.startDiscardsRelayLog(rs))
 	failing := receiver && num(rs.LastIOErrno) != 0 || applier && num(rs.LastSQLErrno) != 0
 	if (receiver && !r.blockedByPurge(rs) || start) && (!failing || r.allowThreadRetry()) {
 		if receiver {
@@ -321,7 +356,10 @@ func (r *Repl) ensureThreadsRunning(ctx context.Context, rs flavor.ReplicaStatus
 	if len(statements) > 0 {
 		if r.startDiscardsRelayLog(rs) {
 			if err := r.checkReceived(ctx, src); err != nil {
-				return false, fmt.Errorf("replication stays stopped because starting it would discard unapplied relay log transactions: %w", err)
+				return false,
+					fmt.Errorf(
+						"replication stays stopped because starting it would discard unapplied relay log "+
+							"transactions: %w", err)
 			}
 		}
 		if err := r.persistReceived(rs, keepsRelayLog, src.HoldReceiver); err != nil {
@@ -333,9 +371,11 @@ func (r *Repl) ensureThreadsRunning(ctx context.Context, rs flavor.ReplicaStatus
 	}
 	switch {
 	case applier && num(rs.LastSQLErrno) != 0:
-		return len(statements) > 0, fmt.Errorf("the applier stopped with error %d: %s", num(rs.LastSQLErrno), text(rs.LastSQLError))
+		return len(statements) > 0, fmt.Errorf("the applier stopped with error %d: %s",
+			num(rs.LastSQLErrno), text(rs.LastSQLError))
 	case receiver && num(rs.LastIOErrno) != 0:
-		return len(statements) > 0, fmt.Errorf("the receiver stopped with error %d: %s", num(rs.LastIOErrno), text(rs.LastIOError))
+		return len(statements) > 0, fmt.Errorf("the receiver stopped with error %d: %s",
+			num(rs.LastIOErrno), text(rs.LastIOError))
 	}
 	return len(statements) > 0, nil
 }
@@ -350,7 +390,9 @@ func (r *Repl) allowThreadRetry() bool {
 	return true
 }
 
-// prepareSourceChange prepares the server for a new source and verifies that their histories are compatible. A replica first applies its relay log, which MariaDB would discard. A former primary adds its own writes to its replication position.
+// prepareSourceChange prepares the server for a new source and verifies that their histories are
+// compatible. A replica first applies its relay log, which MariaDB would discard. A former primary
+// adds its own writes to its replication position.
 func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus, configured bool, src Source) error {
 	if !configured {
 		if err := r.checkExecuted(ctx, src); err != nil {
@@ -363,7 +405,9 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 	}
 	applies, check := text(rs.Applier) == "Yes", r.checkExecuted
 	if src.Temporary && !applies {
-		return fmt.Errorf("cannot change the source: the applier is not running, so received transactions would be lost: %w", ErrRefused)
+		return fmt.Errorf(
+			"cannot change the source: the applier is not running, so received transactions would be lost: %w",
+			ErrRefused)
 	}
 	if err := errors.Join(r.checkApplierNotBlocked(ctx), r.checkTempSource(ctx, rs, src)); err != nil {
 		return err
@@ -396,7 +440,9 @@ func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus,
 	return nil
 }
 
-// checkApplierNotBlocked fails while the applier waits for a lock, such as a backup lock. The applier could neither finish nor be stopped, and waiting for it would keep an emergency reparent from stopping the receiver.
+// checkApplierNotBlocked fails while the applier waits for a lock, such as a backup lock. The
+// applier could neither finish nor be stopped, and waiting for it would keep an emergency reparent
+// from stopping the receiver.
 func (r *Repl) checkApplierNotBlocked(ctx context.Context) error {
 	res, err := r.db.Query(ctx, "SELECT USER, STATE FROM information_schema.PROCESSLIST WHERE USER = 'system user'")
 	if err != nil {
@@ -404,7 +450,8 @@ func (r *Repl) checkApplierNotBlocked(ctx context.Context) error {
 	}
 	for i := range res.Rows {
 		if state := res.Text(i, 1); r.fl.IsBlockedApplier(res.Text(i, 0), state) {
-			return fmt.Errorf("the applier is blocked (%s); the source will be changed when the lock is released (see SHOW PROCESSLIST): %w", state, ErrRefused)
+			return fmt.Errorf("the applier is blocked (%s); the source will be changed when the lock is released "+
+				"(see SHOW PROCESSLIST): %w", state, ErrRefused)
 		}
 	}
 	return nil
@@ -419,7 +466,8 @@ func (r *Repl) checkExecuted(ctx context.Context, src Source) error {
 	return r.checkHistory(ctx, text(st.Executed), src)
 }
 
-// checkReceived calls checkHistory with the server's received position, or with its executed position if the former is unknown.
+// checkReceived calls checkHistory with the server's received position, or with its executed
+// position if the former is unknown.
 func (r *Repl) checkReceived(ctx context.Context, src Source) error {
 	current, err := r.progress(ctx)
 	if err != nil || current.Received == nil {
@@ -428,7 +476,8 @@ func (r *Repl) checkReceived(ctx context.Context, src Source) error {
 	return r.checkHistory(ctx, *current.Received, src)
 }
 
-// checkHistory fails if the given position has transactions that the source lacks. It retries for up to historyCheckTimeout, because a new primary may still be applying its relay log.
+// checkHistory fails if the given position has transactions that the source lacks. It retries for
+// up to historyCheckTimeout, because a new primary may still be applying its relay log.
 func (r *Repl) checkHistory(ctx context.Context, current string, src Source) error {
 	localPos, err := gtid.Parse(r.fl.Kind(), current)
 	if err != nil {
@@ -449,15 +498,20 @@ func (r *Repl) checkHistory(ctx context.Context, current string, src Source) err
 		if missingGTIDs == "" {
 			return nil
 		}
-		// Stop before the deadline can interrupt a query, so that the error names the missing transactions.
-		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*remoteQueryBudget || sleep(ctx, delay) != nil {
+		// Stop before the deadline can interrupt a query, so that the error names the missing
+		// transactions.
+		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*remoteQueryBudget ||
+			sleep(ctx, delay) != nil {
 			return r.missingOnSourceError(ctx, source, addr, localPos, missingGTIDs)
 		}
 	}
 }
 
-// missingOnSourceError returns the error for a source that has not executed missingGTIDs. It advises rebuilding this server only if the source is known not to have received them either.
-func (r *Repl) missingOnSourceError(ctx context.Context, source *dba.DB, addr string, localPos gtid.Position, missingGTIDs string) error {
+// missingOnSourceError returns the error for a source that has not executed missingGTIDs. It
+// advises rebuilding this server only if the source is known not to have received them either.
+func (r *Repl) missingOnSourceError(
+	ctx context.Context, source *dba.DB, addr string, localPos gtid.Position, missingGTIDs string,
+) error {
 	sourceReceived := fact.Unknown
 	if current, err := (&Repl{db: source, fl: r.fl}).progress(ctx); err == nil && current.Received != nil {
 		if received, err := gtid.Parse(r.fl.Kind(), *current.Received); err == nil {
@@ -466,11 +520,14 @@ func (r *Repl) missingOnSourceError(ctx context.Context, source *dba.DB, addr st
 	}
 	switch sourceReceived {
 	case fact.True:
-		return fmt.Errorf("%s has received but not yet applied %s; no action is needed, replication starts once they are applied: %w", addr, missingGTIDs, ErrRefused)
+		return fmt.Errorf("%s has received but not yet applied %s; no action is needed, replication starts once they "+
+			"are applied: %w", addr, missingGTIDs, ErrRefused)
 	case fact.False:
-		return fmt.Errorf("the server has errant transactions that %s lacks: %s; save them if needed, then rebuild the server from a clone: %w", addr, missingGTIDs, ErrRefused)
+		return fmt.Errorf("the server has errant transactions that %s lacks: %s; save them if needed, then rebuild "+
+			"the server from a clone: %w", addr, missingGTIDs, ErrRefused)
 	}
-	return fmt.Errorf("%s has not executed %s and does not report whether it received them; keep this server's data, which may be needed, until that server is primary: %w", addr, missingGTIDs, ErrRefused)
+	return fmt.Errorf("%s has not executed %s and does not report whether it received them; keep this server's data, "+
+		"which may be needed, until that server is primary: %w", addr, missingGTIDs, ErrRefused)
 }
 
 // missingOnSource returns the GTIDs in localPos that the source lacks, or "" if there are none.
@@ -500,7 +557,8 @@ func (r *Repl) missingOnSource(ctx context.Context, localPos gtid.Position, sour
 	return diff.String(), nil
 }
 
-// waitApplied waits until all received transactions are applied. The receiver must be stopped. It gives up when timeout fires, which, unlike ctx, never interrupts a statement. timeout may be nil.
+// waitApplied waits until all received transactions are applied. The receiver must be stopped. It
+// gives up when timeout fires, which, unlike ctx, never interrupts a statement. timeout may be nil.
 func (r *Repl) waitApplied(ctx context.Context, timeout <-chan time.Time) error {
 	for {
 		rs, configured, err := r.status(ctx)
@@ -508,8 +566,10 @@ func (r *Repl) waitApplied(ctx context.Context, timeout <-chan time.Time) error 
 			return err
 		}
 		done, err := r.allApplied(rs)
-		if text(rs.Applier) != "Yes" && !(done && r.fl.Has(flavor.KeepsRelayLog)) { // rollBackPartial leaves the applier stopped
-			return fmt.Errorf("the applier is not running, so received transactions cannot be applied (error %d: %s): %w",
+		if text(rs.Applier) != "Yes" && !(done && r.fl.Has(flavor.KeepsRelayLog)) {
+			// rollBackPartial leaves the applier stopped.
+			return fmt.Errorf(
+				"the applier is not running, so received transactions cannot be applied (error %d: %s): %w",
 				num(rs.LastSQLErrno), text(rs.LastSQLError), ErrRefused)
 		}
 		if done || err != nil {
@@ -517,7 +577,8 @@ func (r *Repl) waitApplied(ctx context.Context, timeout <-chan time.Time) error 
 		}
 		select {
 		case <-timeout:
-			return fmt.Errorf("the server is still applying its relay log: received %s, applied %s: %w", text(rs.Received), text(rs.Applied), ErrTimeout)
+			return fmt.Errorf("the server is still applying its relay log: received %s, applied %s: %w",
+				text(rs.Received), text(rs.Applied), ErrTimeout)
 		default:
 		}
 		if err := sleep(ctx, pollInterval); err != nil {
@@ -526,7 +587,8 @@ func (r *Repl) waitApplied(ctx context.Context, timeout <-chan time.Time) error 
 	}
 }
 
-// allApplied reports whether all received transactions are applied. A restarted MariaDB replica has no received position and no relay log, so it has nothing left to apply.
+// allApplied reports whether all received transactions are applied. A restarted MariaDB replica has
+// no received position and no relay log, so it has nothing left to apply.
 func (r *Repl) allApplied(rs flavor.ReplicaStatus) (bool, error) {
 	if rs.Received == nil && r.fl.IsMariaDB() {
 		return true, nil
@@ -565,7 +627,8 @@ func (r *Repl) StopReceiver(ctx context.Context) (Progress, error) {
 		if err := r.detectRestart(ctx, rs); err != nil {
 			return Progress{}, err
 		}
-		if !r.fl.Has(flavor.KeepsRelayLog) && text(rs.Receiver) != "No" { // starting the applier later would discard the relay log
+		if !r.fl.Has(flavor.KeepsRelayLog) && text(rs.Receiver) != "No" {
+			// Starting the applier later would discard the relay log.
 			if err := r.resumeApplier(ctx, rs); err != nil {
 				r.log.Warn("failed to restart the applier", "error", err)
 			}
@@ -596,7 +659,8 @@ func (r *Repl) progress(ctx context.Context) (Progress, error) {
 	return Progress{Received: Received(r.fl, rs, st), Applied: st.Executed}, nil
 }
 
-// Received returns all transactions that a replica has retrieved or executed, or nil if that is unknown.
+// Received returns all transactions that a replica has retrieved or executed, or nil if that is
+// unknown.
 func Received(fl *flavor.Flavor, rs flavor.ReplicaStatus, st flavor.State) *string {
 	if fl.IsMariaDB() || rs.Received == nil || st.Executed == nil {
 		return rs.Received
@@ -620,7 +684,8 @@ func Received(fl *flavor.Flavor, rs flavor.ReplicaStatus, st flavor.State) *stri
 // StartReceiver starts the receiver, if there is a source.
 func (r *Repl) StartReceiver(ctx context.Context) error {
 	rs, configured, err := r.status(ctx)
-	if err != nil || !configured || text(rs.Receiver) != "No" || r.startDiscardsRelayLog(rs) || !r.serverIDVerified() { // ReplicateFrom starts it after checking the source
+	if err != nil || !configured || text(rs.Receiver) != "No" || r.startDiscardsRelayLog(rs) || !r.serverIDVerified() {
+		// ReplicateFrom starts it after checking the source.
 		return err
 	}
 	if err := r.persistReceived(rs, text(rs.Applier) != "No", false); err != nil {
@@ -632,7 +697,8 @@ func (r *Repl) StartReceiver(ctx context.Context) error {
 	return nil
 }
 
-// isReadOnly reports whether the server is known to have read_only on, and super_read_only if it is supported.
+// isReadOnly reports whether the server is known to have read_only on, and super_read_only if it is
+// supported.
 func isReadOnly(st flavor.State) bool {
 	return isTrue(st.ReadOnly) && (st.SuperReadOnly == nil || *st.SuperReadOnly)
 }
@@ -665,7 +731,8 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// WithoutSuperReadOnly runs f with super_read_only off, so that the DBA account can write, and then restores it. read_only stays on, so applications still cannot write.
+// WithoutSuperReadOnly runs f with super_read_only off, so that the DBA account can write, and then
+// restores it. read_only stays on, so applications still cannot write.
 func WithoutSuperReadOnly(ctx context.Context, c *dba.Conn, fl *flavor.Flavor, f func() error) error {
 	if !fl.Has(flavor.SuperReadOnly) {
 		return f()

@@ -40,8 +40,13 @@ func newTestServer(t *testing.T, flavorKind string, id uint32, creds credentials
 	if s.fl, _, err = flavor.Detect(s.Version); err != nil {
 		t.Fatal(err)
 	}
-	statements := append([]string{s.fl.NoBinlog()}, bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, bootstrap.SidecarVersion)...)
-	for _, a := range []flavor.Account{{User: creds.DBA.User, Password: creds.DBA.Password, Role: flavor.RoleDBA}, {User: creds.App.User, Password: creds.App.Password, Role: flavor.RoleApp}, {User: creds.Repl.User, Password: creds.Repl.Password, Role: flavor.RoleRepl}} {
+	statements := append([]string{s.fl.NoBinlog()},
+		bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, bootstrap.SidecarVersion)...)
+	for _, a := range []flavor.Account{
+		{User: creds.DBA.User, Password: creds.DBA.Password, Role: flavor.RoleDBA}, {
+			User: creds.App.User, Password: creds.App.Password, Role: flavor.RoleApp,
+		}, {User: creds.Repl.User, Password: creds.Repl.Password, Role: flavor.RoleRepl},
+	} {
 		statements = append(statements, s.fl.CreateAccount(a)...)
 		statements = append(statements, s.fl.Grants(a, "shop")...)
 	}
@@ -62,7 +67,8 @@ func (s *testServer) source() repl.Source {
 
 func (s *testServer) appConfig() client.Config {
 	return client.Config{
-		Network: "tcp", Addr: net.JoinHostPort("127.0.0.1", s.Addr[strings.LastIndexByte(s.Addr, ':')+1:]), User: s.creds.App.User, Password: s.creds.App.Password,
+		Network: "tcp", Addr: net.JoinHostPort("127.0.0.1", s.Addr[strings.LastIndexByte(s.Addr, ':')+1:]),
+		User: s.creds.App.User, Password: s.creds.App.Password,
 	}
 }
 
@@ -106,7 +112,9 @@ func newPrimary(t *testing.T, flavorKind string, semiSync bool) *testServer {
 		t.Fatal(err)
 	}
 	if semiSync {
-		if _, err := s.rp.Promote(ctx, repl.Promotion{Term: 1, Alias: "zone1-1", Database: "shop", SemiSync: true}); err != nil {
+		if _, err := s.rp.Promote(ctx, repl.Promotion{
+			Term: 1, Alias: "zone1-1", Database: "shop", SemiSync: true,
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -121,7 +129,8 @@ func checkIsPrimary(t *testing.T, s *testServer, term uint64) {
 	}
 }
 
-// startBlockedCommits starts n writes that no replica will acknowledge, and waits until they are blocked.
+// startBlockedCommits starts n writes that no replica will acknowledge, and waits until they are
+// blocked.
 func startBlockedCommits(t *testing.T, s *testServer, n int) <-chan error {
 	t.Helper()
 	before := stuckCommits(t, s)
@@ -165,7 +174,8 @@ func waitFor(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-// blockedFenceTimeout returns the timeout for a fence that unacknowledged commits block on MySQL but not on MariaDB.
+// blockedFenceTimeout returns the timeout for a fence that unacknowledged commits block on MySQL
+// but not on MariaDB.
 func blockedFenceTimeout(flavorKind string, onMySQL time.Duration) time.Duration {
 	if flavorKind == servers.MariaDB {
 		return 20 * time.Second
@@ -197,14 +207,16 @@ func TestFenceNeverAnswersOK(t *testing.T) {
 	})
 }
 
-// TestFenceOnLeaseLossLeavesCommitsWaiting verifies that a primary that loses its lease disconnects its clients without reporting success, keeps semi-sync enabled and does not block the agent.
+// TestFenceOnLeaseLossLeavesCommitsWaiting verifies that a primary that loses its lease disconnects
+// its clients without reporting success, keeps semi-sync enabled and does not block the agent.
 func TestFenceOnLeaseLossLeavesCommitsWaiting(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		s := newPrimary(t, flavorKind, true)
 		beat := make(chan struct{})
 		go func() {
 			defer close(beat)
-			_ = s.db.Exec(t.Context(), "INSERT INTO shop.t VALUES (9)") // imitates the agent's heartbeat; the result is irrelevant
+			// Imitates the agent's heartbeat; the result is irrelevant.
+			_ = s.db.Exec(t.Context(), "INSERT INTO shop.t VALUES (9)")
 		}()
 		waitFor(t, "the heartbeat to wait", func() bool { return stuckCommits(t, s) == 1 })
 		results := startBlockedCommits(t, s, 3)
@@ -217,7 +229,8 @@ func TestFenceOnLeaseLossLeavesCommitsWaiting(t *testing.T) {
 			t.Errorf("it took %v", took)
 		}
 		if s.fl.IsMariaDB() {
-			// MariaDB lets clients reconnect, so read_only must be set regardless of waiting commits.
+			// MariaDB lets clients reconnect, so read_only must be set regardless of waiting
+			// commits.
 			if v := s.text(t, "SELECT @@GLOBAL.read_only"); err != nil || v != "1" {
 				t.Errorf("read_only is %s: %v", v, err)
 			}
@@ -243,7 +256,8 @@ func TestFenceOnLeaseLossLeavesCommitsWaiting(t *testing.T) {
 	})
 }
 
-// TestTermMarkerDeleted verifies that a writable primary does not unblock waiting commits when it rewrites a deleted term marker.
+// TestTermMarkerDeleted verifies that a writable primary does not unblock waiting commits when it
+// rewrites a deleted term marker.
 func TestTermMarkerDeleted(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		s := newPrimary(t, flavorKind, true)
@@ -256,7 +270,9 @@ func TestTermMarkerDeleted(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := s.rp.Promote(ctx, repl.Promotion{Term: 1, Alias: "zone1-1", Database: "shop", SemiSync: true}); err == nil {
+		if _, err := s.rp.Promote(ctx, repl.Promotion{
+			Term: 1, Alias: "zone1-1", Database: "shop", SemiSync: true,
+		}); err == nil {
 			t.Error("the term marker committed without a semi-sync ACK")
 		}
 		select {
@@ -273,7 +289,8 @@ func TestTermMarkerDeleted(t *testing.T) {
 	})
 }
 
-// TestDemoteDoesNotReleaseCommits verifies that a planned demotion fails instead of making unacknowledged commits visible.
+// TestDemoteDoesNotReleaseCommits verifies that a planned demotion fails instead of making
+// unacknowledged commits visible.
 func TestDemoteDoesNotReleaseCommits(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		s := newPrimary(t, flavorKind, true)
@@ -299,7 +316,8 @@ func TestDemoteDoesNotReleaseCommits(t *testing.T) {
 	})
 }
 
-// TestDemoteHealthy verifies that a demotion drains and disconnects clients, and that the returned position is final.
+// TestDemoteHealthy verifies that a demotion drains and disconnects clients, and that the returned
+// position is final.
 func TestDemoteHealthy(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		s := newPrimary(t, flavorKind, false)
@@ -337,7 +355,8 @@ func TestDemoteHealthy(t *testing.T) {
 	})
 }
 
-// TestDemoteReportsIdleSessions verifies that statements sent on sessions reported as idle change nothing, and that a busy session is not reported.
+// TestDemoteReportsIdleSessions verifies that statements sent on sessions reported as idle change
+// nothing, and that a busy session is not reported.
 func TestDemoteReportsIdleSessions(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		s := newPrimary(t, flavorKind, false)
@@ -361,7 +380,8 @@ func TestDemoteReportsIdleSessions(t *testing.T) {
 				t.Fatal(err)
 			}
 			up, err := strconv.Atoi(r.Text(0, 1))
-			return err == nil && up >= 6 && s.text(t, "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE INFO = 'SELECT SLEEP(60)'") == "1"
+			return err == nil && up >= 6 &&
+				s.text(t, "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE INFO = 'SELECT SLEEP(60)'") == "1"
 		})
 		s.rp.BeforeDisconnect(func() {
 			for c, sql := range sent {
@@ -404,7 +424,8 @@ func send(t *testing.T, c *client.Conn, sql string) {
 	}
 }
 
-// TestDemoteEndsDrainEarly verifies that a demotion proceeds as soon as the open transactions have ended.
+// TestDemoteEndsDrainEarly verifies that a demotion proceeds as soon as the open transactions have
+// ended.
 func TestDemoteEndsDrainEarly(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		s := newPrimary(t, flavorKind, false)
@@ -431,7 +452,8 @@ func TestDemoteEndsDrainEarly(t *testing.T) {
 	})
 }
 
-// TestReplicateFrom sets up replication, checks idempotence, holds and releases the receiver, and repoints a former primary.
+// TestReplicateFrom sets up replication, checks idempotence, holds and releases the receiver, and
+// repoints a former primary.
 func TestReplicateFrom(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		p := newPrimary(t, flavorKind, false)
@@ -462,7 +484,8 @@ func TestReplicateFrom(t *testing.T) {
 	})
 }
 
-// TestChangeSourceWithBusyApplier verifies that a MySQL replica with a blocked applier changes its source immediately and keeps its relay log.
+// TestChangeSourceWithBusyApplier verifies that a MySQL replica with a blocked applier changes its
+// source immediately and keeps its relay log.
 func TestChangeSourceWithBusyApplier(t *testing.T) {
 	p := newPrimary(t, servers.MySQL, false)
 	r := newTestServer(t, servers.MySQL, 2, p.creds)
@@ -470,7 +493,8 @@ func TestChangeSourceWithBusyApplier(t *testing.T) {
 	if _, err := r.rp.ReplicateFrom(ctx, p.source()); err != nil {
 		t.Fatal(err)
 	}
-	if reached, at, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL.gtid_executed"), 20*time.Second); err != nil || !reached {
+	if reached, at, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL.gtid_executed"),
+		20*time.Second); err != nil || !reached {
 		t.Fatalf("the replica did not catch up: at %s, %v", at, err)
 	}
 	err := r.db.Session(ctx, func(blocker *dba.Conn) error {
@@ -482,7 +506,10 @@ func TestChangeSourceWithBusyApplier(t *testing.T) {
 		}
 		has := p.text(t, "SELECT @@GLOBAL.gtid_executed")
 		waitFor(t, "the row to be received", func() bool {
-			return r.text(t, "SELECT GTID_SUBSET('"+has+"', CONCAT(@@GLOBAL.gtid_executed, ',', RECEIVED_TRANSACTION_SET)) FROM performance_schema.replication_connection_status") == "1"
+			return r.text(t,
+				"SELECT GTID_SUBSET('"+has+
+					"', CONCAT(@@GLOBAL.gtid_executed, ',', RECEIVED_TRANSACTION_SET)) FROM "+
+					"performance_schema.replication_connection_status") == "1"
 		})
 		other := p.source() // the same server by another name
 		other.Host = "localhost"
@@ -490,7 +517,8 @@ func TestChangeSourceWithBusyApplier(t *testing.T) {
 		if err == nil && !changed {
 			err = errors.New("ReplicateFrom changed nothing")
 		}
-		if err == nil && r.text(t, "SELECT HOST FROM performance_schema.replication_connection_configuration") != "localhost" {
+		if err == nil &&
+			r.text(t, "SELECT HOST FROM performance_schema.replication_connection_configuration") != "localhost" {
 			err = errors.New("it has its old source")
 		}
 		return err // the applier is blocked until here
@@ -501,7 +529,8 @@ func TestChangeSourceWithBusyApplier(t *testing.T) {
 	if err := p.db.Exec(ctx, "INSERT INTO shop.t VALUES (2)"); err != nil {
 		t.Fatal(err)
 	}
-	if reached, at, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL.gtid_executed"), 20*time.Second); err != nil || !reached {
+	if reached, at, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL.gtid_executed"),
+		20*time.Second); err != nil || !reached {
 		t.Fatalf("the replica did not resume: at %s, %v", at, err)
 	}
 	if n := r.text(t, "SELECT COUNT(*) FROM shop.t"); n != "2" {
@@ -509,13 +538,15 @@ func TestChangeSourceWithBusyApplier(t *testing.T) {
 	}
 }
 
-// TestErrant verifies that a server with an errant transaction is refused as a replica and left read-only.
+// TestErrant verifies that a server with an errant transaction is refused as a replica and left
+// read-only.
 func TestErrant(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		p, r := newPrimaryAndReplica(t, flavorKind)
 		ctx := t.Context()
 		waitFor(t, "the replica to have all", func() bool {
-			return r.text(t, "SELECT @@GLOBAL."+positionVariable(flavorKind)) == p.text(t, "SELECT @@GLOBAL."+positionVariable(flavorKind))
+			return r.text(t, "SELECT @@GLOBAL."+positionVariable(flavorKind)) == p.text(t,
+				"SELECT @@GLOBAL."+positionVariable(flavorKind))
 		})
 		if err := r.db.Exec(ctx, r.fl.StopReplication(), r.fl.ResetReplica()); err != nil {
 			t.Fatal(err)
@@ -534,7 +565,9 @@ func TestErrant(t *testing.T) {
 	})
 }
 
-// TestApplierStaysStoppedAfterLocalWrite verifies that a MariaDB replica with a local write stops at the primary's next transaction. The applier must not be restarted, because it might skip that transaction.
+// TestApplierStaysStoppedAfterLocalWrite verifies that a MariaDB replica with a local write stops
+// at the primary's next transaction. The applier must not be restarted, because it might skip that
+// transaction.
 func TestApplierStaysStoppedAfterLocalWrite(t *testing.T) {
 	p := newPrimary(t, servers.MariaDB, false)
 	r := newTestServer(t, servers.MariaDB, 2, p.creds)
@@ -558,12 +591,14 @@ func TestApplierStaysStoppedAfterLocalWrite(t *testing.T) {
 		}
 		return len(st.Rows) == 1 && st.Map(0)["Last_SQL_Errno"] == "1950" && st.Map(0)["Slave_SQL_Running"] == "No"
 	})
-	if changed, err := r.rp.ReplicateFrom(ctx, p.source()); changed || err == nil || !strings.Contains(err.Error(), "1950") {
+	if changed, err := r.rp.ReplicateFrom(ctx, p.source()); changed || err == nil ||
+		!strings.Contains(err.Error(), "1950") {
 		t.Errorf("it was started again: %v, %v", changed, err)
 	}
 }
 
-// TestAdjustSemiSync verifies that semi-sync is enabled once a replica can send ACKs, and stays enabled when the replica is lost.
+// TestAdjustSemiSync verifies that semi-sync is enabled once a replica can send ACKs, and stays
+// enabled when the replica is lost.
 func TestAdjustSemiSync(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		p := newPrimary(t, flavorKind, false)
@@ -591,7 +626,9 @@ func TestAdjustSemiSync(t *testing.T) {
 		if _, err := p.app(t).Exec(ctx, "INSERT INTO shop.t VALUES (1)"); err != nil {
 			t.Fatal(err)
 		}
-		for _, c := range []struct{ want, allowDisable, changed bool }{{true, false, false}, {false, false, false}, {false, true, true}, {false, true, false}} {
+		for _, c := range []struct{ want, allowDisable, changed bool }{
+			{true, false, false}, {false, false, false}, {false, true, true}, {false, true, false},
+		} {
 			if changed, err := p.rp.AdjustSemiSync(ctx, c.want, c.allowDisable); err != nil || changed != c.changed {
 				t.Errorf("%+v: %v, %v", c, changed, err)
 			}
@@ -607,7 +644,8 @@ func shortTimeout(flavorKind string) string {
 	return "SET GLOBAL rpl_semi_sync_source_timeout=1000"
 }
 
-// TestRestoreAcks verifies that a receiver that connected without semi-sync is restarted so that it sends ACKs.
+// TestRestoreAcks verifies that a receiver that connected without semi-sync is restarted so that it
+// sends ACKs.
 func TestRestoreAcks(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		p := newPrimary(t, flavorKind, true)
@@ -625,7 +663,8 @@ func TestRestoreAcks(t *testing.T) {
 			}
 			row := res.Map(0)
 			rs, state := r.fl.ParseReplicaStatus(row), row["Replica_IO_State"]+row["Slave_IO_State"]
-			// The receiver reports Yes before it requests the binlog dump, which is when semi-sync is negotiated.
+			// The receiver reports Yes before it requests the binlog dump, which is when semi-sync
+			// is negotiated.
 			return rs.Receiver != nil && *rs.Receiver == "Yes" && strings.HasSuffix(state, "to send event")
 		}
 		waitFor(t, "the receiver to be connected without semi-sync", connected)
@@ -656,7 +695,9 @@ func TestRestoreAcks(t *testing.T) {
 			}
 			return active()
 		})
-		for _, c := range []struct{ acks, preset, changed bool }{{true, false, false}, {false, false, true}, {false, false, false}, {true, true, true}} {
+		for _, c := range []struct{ acks, preset, changed bool }{
+			{true, false, false}, {false, false, true}, {false, false, false}, {true, true, true},
+		} {
 			if c.preset {
 				if err := r.db.Exec(ctx, semi.SetReplica(c.acks)...); err != nil {
 					t.Fatal(err)
@@ -665,17 +706,22 @@ func TestRestoreAcks(t *testing.T) {
 			if changed, err := r.rp.SetAcks(ctx, c.acks); err != nil || changed != c.changed {
 				t.Fatalf("%+v: %v, %v", c, changed, err)
 			}
-			waitFor(t, "the replica-side setting to take effect", func() bool { return active() == c.acks && connected() })
+			waitFor(t, "the replica-side setting to take effect", func() bool {
+				return active() == c.acks && connected()
+			})
 		}
 		// Such a change can permanently stop a MySQL receiver that is still connecting.
 		for range 10 {
-			if err := r.db.Exec(ctx, append(semi.SetReplica(true), r.fl.StopReceiver(), r.fl.StartReceiver())...); err != nil {
+			if err := r.db.Exec(ctx,
+				append(semi.SetReplica(true), r.fl.StopReceiver(), r.fl.StartReceiver())...); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := r.rp.SetAcks(ctx, false); err != nil {
 				t.Fatal(err)
 			}
-			waitFor(t, "the receiver to be connected without semi-sync", func() bool { return !active() && connected() })
+			waitFor(t, "the receiver to be connected without semi-sync", func() bool {
+				return !active() && connected()
+			})
 		}
 	})
 }
@@ -702,7 +748,8 @@ func holdReceiver(t *testing.T, p, r *testServer) {
 	if err := p.db.Exec(ctx, "INSERT INTO shop.t VALUES (2)"); err != nil {
 		t.Fatal(err)
 	}
-	if reached, _, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL."+positionVariable(p.Flavor)), 200*time.Millisecond); err != nil || reached {
+	if reached, _, err := r.rp.WaitPosition(ctx, p.text(t, "SELECT @@GLOBAL."+positionVariable(p.Flavor)),
+		200*time.Millisecond); err != nil || reached {
 		t.Fatalf("a replica advanced with its receiver stopped: %v, %v", reached, err)
 	}
 	if err := r.rp.StartReceiver(ctx); err != nil {
@@ -721,7 +768,8 @@ func swapRoles(t *testing.T, p, r *testServer) {
 	if reached, at, err := r.rp.WaitPosition(ctx, d.Position, 10*time.Second); err != nil || !reached {
 		t.Fatalf("wait for %s: %v, at %s, %v", d.Position, reached, at, err)
 	}
-	if _, err := r.rp.Promote(ctx, repl.Promotion{Term: 2, Alias: "zone1-2", Database: "shop", SemiSync: true}); err != nil {
+	if _, err := r.rp.Promote(ctx,
+		repl.Promotion{Term: 2, Alias: "zone1-2", Database: "shop", SemiSync: true}); err != nil {
 		t.Fatal(err)
 	}
 	if err := r.rp.EnableWrites(ctx); err != nil {
@@ -735,7 +783,8 @@ func swapRoles(t *testing.T, p, r *testServer) {
 		t.Errorf("a primary with a source: %v, %v", res, err)
 	}
 	checkIsPrimary(t, r, 2)
-	if _, err := r.rp.Promote(ctx, repl.Promotion{Term: 1, Alias: "zone1-2", Database: "shop"}); !errors.Is(err, repl.ErrRefused) {
+	if _, err := r.rp.Promote(ctx, repl.Promotion{Term: 1, Alias: "zone1-2", Database: "shop"}); !errors.Is(err,
+		repl.ErrRefused) {
 		t.Errorf("a promotion for an older term: %v", err)
 	}
 	if _, err := p.rp.ReplicateFrom(ctx, r.source()); err != nil {

@@ -11,14 +11,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// A MariaDB replica discards its relay log when it restarts, and when one replication thread is started while both are stopped. It may have sent semi-sync ACKs for the unapplied transactions and held their only copy. The agent therefore persists the received position as the required position until the replica reaches it again. A replica of either flavor that starts with an empty data directory has lost all its transactions.
+// A MariaDB replica discards its relay log when it restarts, and when one replication thread is
+// started while both are stopped. It may have sent semi-sync ACKs for the unapplied transactions
+// and held their only copy. The agent therefore persists the received position as the required
+// position until the replica reaches it again. A replica of either flavor that starts with an empty
+// data directory has lost all its transactions.
 
-// PositionStore persists the required position across restarts of the agent, the server and the host.
+// PositionStore persists the required position across restarts of the agent, the server and the
+// host.
 type PositionStore interface {
-	// RequiredPosition returns the value last passed to SetRequiredPosition, and the highest known term at that time.
+	// RequiredPosition returns the value last passed to SetRequiredPosition, and the highest known
+	// term at that time.
 	RequiredPosition() (stored string, term uint64)
 	SetRequiredPosition(stored string) error
-	// DataLost reports whether the required position results from the loss of the whole data directory.
+	// DataLost reports whether the required position results from the loss of the whole data
+	// directory.
 	DataLost() bool
 	// ServerStartTime returns the recorded start time of an adopted server, or "" if there is none.
 	ServerStartTime() string
@@ -30,16 +37,20 @@ type PositionStore interface {
 //   - "": the server has lost nothing and is receiving.
 //   - "POS": the receiver is stopped and had received exactly POS.
 //   - "?": the received position is unknown.
-//   - "?POS": POS covers everything received before the receiver resumed. More may have arrived since.
+//   - "?POS": POS covers everything received before the receiver resumed. More may have arrived
+//     since.
 const unknownMarker = "?"
 
-// RecordDataLoss marks the received position as unknown. Call it before the server gets an empty data directory or a clone.
+// RecordDataLoss marks the received position as unknown. Call it before the server gets an empty
+// data directory or a clone.
 func RecordDataLoss(store PositionStore) error { return store.SetRequiredPosition(unknownMarker) }
 
-// sourcePositionTimeout bounds reading the source's position, which takes four round trips and blocks other operations on the server.
+// sourcePositionTimeout bounds reading the source's position, which takes four round trips and
+// blocks other operations on the server.
 const sourcePositionTimeout = 2 * time.Second
 
-// WithPositionStore sets the store for the required position and returns r. Without a store nothing is persisted.
+// WithPositionStore sets the store for the required position and returns r. Without a store nothing
+// is persisted.
 func (r *Repl) WithPositionStore(store PositionStore) *Repl {
 	r.positions = store
 	return r
@@ -61,7 +72,9 @@ func (r *Repl) setRequiredPosition(stored string) error {
 	return r.positions.SetRequiredPosition(stored)
 }
 
-// UnmetPosition returns the position that a server must still reach, given the stored required position. It returns "" if the server is missing no received transactions, and nil if that is unknown.
+// UnmetPosition returns the position that a server must still reach, given the stored required
+// position. It returns "" if the server is missing no received transactions, and nil if that is
+// unknown.
 func UnmetPosition(stored string, current Progress) *string {
 	bound, resumed := strings.CutPrefix(stored, unknownMarker)
 	switch {
@@ -82,7 +95,8 @@ func ReportRequiredPosition(store PositionStore, s *tabletv1.FullStatus) {
 		current = Progress{Received: s.Server.Executed, Applied: s.Server.Executed}
 	}
 	if s.Replication.RequiredPosition = UnmetPosition(stored, current); s.Replication.RequiredPosition == nil {
-		s.Unknowns["replication.required_position"] = "the previously received position is unknown because the server was restarted or has a new data directory"
+		s.Unknowns["replication.required_position"] = "the previously received position is unknown because the " +
+			"server was restarted or has a new data directory"
 	}
 }
 
@@ -108,7 +122,8 @@ func covers(current *string, want string) bool {
 	return ok && (order == gtid.Equal || order == gtid.Ahead)
 }
 
-// finalizeProgress combines the progress of a stopped receiver with the required position, and updates the store. It clears Received if the replica may be missing received transactions.
+// finalizeProgress combines the progress of a stopped receiver with the required position, and
+// updates the store. It clears Received if the replica may be missing received transactions.
 func (r *Repl) finalizeProgress(p Progress) (Progress, error) {
 	stored, _ := r.requiredPosition()
 	keepsRelayLog := r.fl.Has(flavor.KeepsRelayLog)
@@ -128,13 +143,17 @@ func (r *Repl) finalizeProgress(p Progress) (Progress, error) {
 	return p, r.setRequiredPosition(text(p.Received))
 }
 
-// startDiscardsRelayLog reports whether starting a replication thread would discard transactions that are known to be received but not applied.
+// startDiscardsRelayLog reports whether starting a replication thread would discard transactions
+// that are known to be received but not applied.
 func (r *Repl) startDiscardsRelayLog(rs flavor.ReplicaStatus) bool {
 	return !r.fl.Has(flavor.KeepsRelayLog) && text(rs.Receiver) == "No" && text(rs.Applier) == "No" &&
 		rs.Received != nil && !covers(rs.Applied, *rs.Received)
 }
 
-// persistReceived updates the required position before the receiver resumes or the relay log is discarded. keepsRelayLog is true if the relay log survives. A resumed receiver advances beyond the stored position, so that position is flagged as inexact. If held is true the receiver stays stopped, and an already stored position remains valid.
+// persistReceived updates the required position before the receiver resumes or the relay log is
+// discarded. keepsRelayLog is true if the relay log survives. A resumed receiver advances beyond
+// the stored position, so that position is flagged as inexact. If held is true the receiver stays
+// stopped, and an already stored position remains valid.
 func (r *Repl) persistReceived(rs flavor.ReplicaStatus, keepsRelayLog, held bool) error {
 	stored, _ := r.requiredPosition()
 	if r.fl.Has(flavor.KeepsRelayLog) || stored == "" && keepsRelayLog || stored != "" && held {
@@ -153,7 +172,9 @@ func (r *Repl) persistReceived(rs flavor.ReplicaStatus, keepsRelayLog, held bool
 	return r.setRequiredPosition(unknownMarker + bound)
 }
 
-// detectRestart records a possible relay log loss if an adopted server has restarted since the last check. Such a server may resume replication by itself, and its status does not show that it is refetching discarded transactions.
+// detectRestart records a possible relay log loss if an adopted server has restarted since the last
+// check. Such a server may resume replication by itself, and its status does not show that it is
+// refetching discarded transactions.
 func (r *Repl) detectRestart(ctx context.Context, rs flavor.ReplicaStatus) error {
 	if !r.adopted || r.positions == nil || r.fl.Has(flavor.KeepsRelayLog) {
 		return nil
@@ -173,7 +194,8 @@ func (r *Repl) detectRestart(ctx context.Context, rs flavor.ReplicaStatus) error
 	return r.positions.SetServerStartTime(at)
 }
 
-// UpdateRequiredPosition clears the required position once the replica has reached it. If a restart left that position unknown, it uses the primary's current position as an upper bound.
+// UpdateRequiredPosition clears the required position once the replica has reached it. If a restart
+// left that position unknown, it uses the primary's current position as an upper bound.
 func (r *Repl) UpdateRequiredPosition(ctx context.Context, src Source) error {
 	stored, term := r.requiredPosition()
 	if stored == "" || src.HoldReceiver {
@@ -187,7 +209,8 @@ func (r *Repl) UpdateRequiredPosition(ctx context.Context, src Source) error {
 	}
 	bound, prefix := strings.TrimPrefix(stored, unknownMarker), unknownMarker
 	if bound == "" {
-		// If the receiver is not connected, the source may be down and querying it would block other operations. A later pass retries.
+		// If the receiver is not connected, the source may be down and querying it would block
+		// other operations. A later pass retries.
 		rs, _, err := r.status(ctx)
 		if err != nil || src.Temporary || text(rs.Receiver) != "Yes" && !sourcePurged(rs) {
 			return err
@@ -214,7 +237,8 @@ func (r *Repl) UpdateRequiredPosition(ctx context.Context, src Source) error {
 		return err
 	}
 	switch {
-	case covers(current.Received, bound) && (!r.dataLost() || covers(current.Applied, bound)): // until it is applied, a MariaDB restart could lose nearly everything again
+	case covers(current.Received, bound) && (!r.dataLost() || covers(current.Applied, bound)):
+		// Until it is applied, a MariaDB restart could lose nearly everything again.
 		return r.setRequiredPosition("")
 	case stored == unknownMarker:
 		return r.setRequiredPosition(prefix + bound)
@@ -222,7 +246,8 @@ func (r *Repl) UpdateRequiredPosition(ctx context.Context, src Source) error {
 	return nil
 }
 
-// blockedByPurge reports whether the receiver must not be restarted because it needs binlogs that the source has purged. Each attempt would make the required position unknown for a while.
+// blockedByPurge reports whether the receiver must not be restarted because it needs binlogs that
+// the source has purged. Each attempt would make the required position unknown for a while.
 func (r *Repl) blockedByPurge(rs flavor.ReplicaStatus) bool {
 	stored, _ := r.requiredPosition()
 	return stored != "" && !strings.HasPrefix(stored, unknownMarker) && rs.Received == nil && sourcePurged(rs)
@@ -232,7 +257,8 @@ func sourcePurged(rs flavor.ReplicaStatus) bool {
 	return flavor.ReceiverFailure(num(rs.LastIOErrno), text(rs.LastIOError)) == flavor.Purged
 }
 
-// checkHasData rejects the promotion of a server that lost its data and has executed nothing since, because it may have been elected for the data it had. The shard's first term is exempt.
+// checkHasData rejects the promotion of a server that lost its data and has executed nothing since,
+// because it may have been elected for the data it had. The shard's first term is exempt.
 func (r *Repl) checkHasData(ctx context.Context, term uint64) error {
 	if stored, _ := r.requiredPosition(); stored == "" || term <= 1 {
 		return nil
@@ -240,10 +266,12 @@ func (r *Repl) checkHasData(ctx context.Context, term uint64) error {
 	if st, err := r.state(ctx); err != nil || text(st.Executed) != "" {
 		return err
 	}
-	return fmt.Errorf("cannot promote this tablet: its data was lost; promote another with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --accept-data-loss\": %w", ErrRefused)
+	return fmt.Errorf("cannot promote this tablet: its data was lost; promote another with \"pelorus reparent "+
+		"emergency\", or accept the data loss with \"pelorus tablet start --accept-data-loss\": %w", ErrRefused)
 }
 
-// checkRequiredPosition rejects the promotion of a server that has not applied its required position. The missing transactions may exist on no other server.
+// checkRequiredPosition rejects the promotion of a server that has not applied its required
+// position. The missing transactions may exist on no other server.
 func (r *Repl) checkRequiredPosition(ctx context.Context) error {
 	stored, _ := r.requiredPosition()
 	bound := strings.TrimPrefix(stored, unknownMarker)
@@ -254,10 +282,14 @@ func (r *Repl) checkRequiredPosition(ctx context.Context) error {
 	if err != nil || covers(st.Executed, bound) {
 		return err
 	}
-	return fmt.Errorf("cannot promote this tablet: the server lost its data or restarted before it had applied its relay log (executed %s, received %s), and the missing transactions may exist nowhere else; promote a tablet that has them, such as the former primary, with \"pelorus reparent emergency\", or accept the data loss with \"pelorus tablet start --accept-data-loss\": %w", text(st.Executed), bound, ErrRefused)
+	return fmt.Errorf("cannot promote this tablet: the server lost its data or restarted before it had applied its "+
+		"relay log (executed %s, received %s), and the missing transactions may exist nowhere else; promote a tablet "+
+		"that has them, such as the former primary, with \"pelorus reparent emergency\", or accept the data loss "+
+		"with \"pelorus tablet start --accept-data-loss\": %w", text(st.Executed), bound, ErrRefused)
 }
 
-// withRequiredPosition returns the union of position and the required position. A term that ends on this server must account for acknowledged transactions in both.
+// withRequiredPosition returns the union of position and the required position. A term that ends on
+// this server must account for acknowledged transactions in both.
 func (r *Repl) withRequiredPosition(position string) string {
 	stored, _ := r.requiredPosition()
 	bound := strings.TrimPrefix(stored, unknownMarker)

@@ -55,7 +55,9 @@ func (n *fakePositionStore) DataLost() bool                          { return n.
 func (n *fakePositionStore) ServerStartTime() string                 { return n.start }
 func (n *fakePositionStore) SetServerStartTime(at string) error      { n.start = at; return nil }
 
-// TestRequiredPositionLifecycle verifies that a MariaDB replica with both threads stopped keeps its relay log while the receiver is held. After the relay log is lost, the required position must remain until the replica reaches it again.
+// TestRequiredPositionLifecycle verifies that a MariaDB replica with both threads stopped keeps its
+// relay log while the receiver is held. After the relay log is lost, the required position must
+// remain until the replica reaches it again.
 func TestRequiredPositionLifecycle(t *testing.T) {
 	p, r := newPrimaryAndReplica(t, servers.MariaDB)
 	ctx, store := t.Context(), new(fakePositionStore)
@@ -94,7 +96,8 @@ func TestRequiredPositionLifecycle(t *testing.T) {
 	if err := r.db.Exec(ctx, r.fl.StartApplier()); err != nil { // as an operator might by mistake
 		t.Fatal(err)
 	}
-	if got, err := r.rp.StopReceiver(ctx); err != nil || got.Received != nil || got.Required == nil || *got.Required != has {
+	if got, err := r.rp.StopReceiver(ctx); err != nil || got.Received != nil || got.Required == nil ||
+		*got.Required != has {
 		t.Errorf("StopReceiver returned %+v, %v; want required %s", got, err, has)
 	}
 	if _, err := r.rp.ReplicateFrom(ctx, p.source()); err != nil {
@@ -115,14 +118,16 @@ func TestRequiredPositionLifecycle(t *testing.T) {
 	if got := received(); got != has {
 		t.Errorf("it has received %s, and the primary has %s", got, has)
 	}
-	// A running receiver advances beyond the stored position, which must then not be treated as exact.
+	// A running receiver advances beyond the stored position, which must then not be treated as
+	// exact.
 	if _, err := r.rp.StopReceiver(ctx); err != nil || store.required != has {
 		t.Fatalf("stored position %q, %v; want %s", store.required, err, has)
 	}
 	if err := r.rp.StartReceiver(ctx); err != nil || store.required != "" {
 		t.Errorf("the receiver is running but the stored position is %q: %v", store.required, err)
 	}
-	// After a restart the source's position becomes the upper bound, once the receiver is connected.
+	// After a restart the source's position becomes the upper bound, once the receiver is
+	// connected.
 	store.required = "?"
 	if err := r.db.Exec(ctx, r.fl.StopReceiver()); err != nil {
 		t.Fatal(err)
@@ -130,11 +135,13 @@ func TestRequiredPositionLifecycle(t *testing.T) {
 	if err := r.rp.UpdateRequiredPosition(ctx, p.source()); err != nil || store.required != "?" {
 		t.Errorf("with the receiver stopped the required position is %q: %v", store.required, err)
 	}
-	if err := r.db.Exec(ctx, r.fl.StartReceiver(), "SET SESSION gtid_domain_id = 9", "CREATE DATABASE own", "SET SESSION gtid_domain_id = 0"); err != nil {
+	if err := r.db.Exec(ctx, r.fl.StartReceiver(), "SET SESSION gtid_domain_id = 9", "CREATE DATABASE own",
+		"SET SESSION gtid_domain_id = 0"); err != nil {
 		t.Fatal(err)
 	}
 	waitFor(t, "it to receive", func() bool { ok, err := r.rp.IsReplicating(ctx); return err == nil && ok })
-	if err := r.rp.UpdateRequiredPosition(ctx, r.source()); err != nil || store.required != "?"+r.text(t, "SELECT @@GLOBAL.gtid_binlog_pos") {
+	if err := r.rp.UpdateRequiredPosition(ctx, r.source()); err != nil ||
+		store.required != "?"+r.text(t, "SELECT @@GLOBAL.gtid_binlog_pos") {
 		t.Errorf("with the source ahead the required position is %q: %v", store.required, err)
 	}
 	// Transactions that predate the primary's binlog never replicate.
@@ -154,13 +161,16 @@ func TestRequiredPositionLifecycle(t *testing.T) {
 		if want == "" {
 			store.required = ""
 		}
-		if got, err := r.rp.StopReceiver(ctx); err != nil || (got.Received == nil) != (want == "?") || want == "?" && store.required != want {
+		if got, err := r.rp.StopReceiver(ctx); err != nil || (got.Received == nil) != (want == "?") ||
+			want == "?" && store.required != want {
 			t.Errorf("StopReceiver returned %+v, %v; stored position %q", got, err, store.required)
 		}
 	}
 }
 
-// TestPromoteWithUnmetPosition verifies that a server that lost relay log transactions can be promoted only without semi-sync, where no other server need have them. An empty server is never promoted.
+// TestPromoteWithUnmetPosition verifies that a server that lost relay log transactions can be
+// promoted only without semi-sync, where no other server need have them. An empty server is never
+// promoted.
 func TestPromoteWithUnmetPosition(t *testing.T) {
 	s := newTestServer(t, servers.MariaDB, 1, credentials.Generate())
 	s.rp.WithPositionStore(&fakePositionStore{required: "?0-9-99"})
@@ -181,7 +191,8 @@ func TestPromoteWithUnmetPosition(t *testing.T) {
 	}
 }
 
-// TestDisableAcksWithStoppedApplier verifies that a MariaDB replica with a stopped applier stops sending ACKs on request and then resumes receiving.
+// TestDisableAcksWithStoppedApplier verifies that a MariaDB replica with a stopped applier stops
+// sending ACKs on request and then resumes receiving.
 func TestDisableAcksWithStoppedApplier(t *testing.T) {
 	p := newPrimary(t, servers.MariaDB, true)
 	r := newTestServer(t, servers.MariaDB, 2, p.creds)
@@ -205,7 +216,8 @@ func TestDisableAcksWithStoppedApplier(t *testing.T) {
 		return res.Pairs()["Rpl_semi_sync_slave_status"] == "ON"
 	}
 	waitFor(t, "the replica to acknowledge and to have the table", func() bool {
-		return acknowledges() && r.text(t, "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'shop'") == "1"
+		return acknowledges() &&
+			r.text(t, "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'shop'") == "1"
 	})
 	if err := r.db.Exec(ctx, "SET SESSION sql_log_bin = 0", "INSERT INTO shop.t VALUES (1)"); err != nil {
 		t.Fatal(err)

@@ -13,13 +13,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// SemiSyncReader reads the semi-sync settings of a server. The zero value is ready, and safe for concurrent use.
+// SemiSyncReader reads the semi-sync settings of a server. The zero value is ready, and safe for
+// concurrent use.
 type SemiSyncReader struct {
 	plugin atomic.Pointer[flavor.SemiSync]
 }
 
-// Read returns the server's semi-sync variable names and their values. plugin is nil if the server has no semi-sync. The names are cached, because discovering them costs the server more than all of the agent's other queries.
-func (s *SemiSyncReader) Read(ctx context.Context, db *dba.DB, fl *flavor.Flavor) (plugin *flavor.SemiSync, values map[string]string, err error) {
+// Read returns the server's semi-sync variable names and their values. plugin is nil if the server
+// has no semi-sync. The names are cached, because discovering them costs the server more than all
+// of the agent's other queries.
+func (s *SemiSyncReader) Read(
+	ctx context.Context, db *dba.DB, fl *flavor.Flavor,
+) (plugin *flavor.SemiSync, values map[string]string, err error) {
 	if plugin = s.plugin.Load(); plugin != nil {
 		if res, err := db.Query(ctx, plugin.VariablesQuery()); err == nil && len(res.Rows) == 1 {
 			return plugin, res.Map(0), nil
@@ -35,7 +40,8 @@ func (s *SemiSyncReader) Read(ctx context.Context, db *dba.DB, fl *flavor.Flavor
 	return plugin, values, nil
 }
 
-// semiSync reads the source and replica semi-sync settings. plugin is nil if the server has no semi-sync.
+// semiSync reads the source and replica semi-sync settings. plugin is nil if the server has no
+// semi-sync.
 func (r *Repl) semiSync(ctx context.Context) (plugin *flavor.SemiSync, st flavor.SemiSyncStatus, err error) {
 	plugin, values, err := r.settings.Read(ctx, r.db, r.fl)
 	if err != nil || plugin == nil {
@@ -47,7 +53,11 @@ func (r *Repl) semiSync(ctx context.Context) (plugin *flavor.SemiSync, st flavor
 // ErrNoAckers means that semi-sync cannot be enabled because no connected replica sends ACKs.
 var ErrNoAckers = errors.New("no semi-sync replica is connected")
 
-// AdjustSemiSync applies the durability policy to a writable primary, and repairs settings that would let commits succeed without an ACK. If want is true it enables semi-sync, or returns ErrNoAckers if no semi-sync replica is connected. It disables semi-sync only if allowDisable is true. Disabling reports success for all waiting commits, which must not happen merely because replicas were lost.
+// AdjustSemiSync applies the durability policy to a writable primary, and repairs settings that
+// would let commits succeed without an ACK. If want is true it enables semi-sync, or returns
+// ErrNoAckers if no semi-sync replica is connected. It disables semi-sync only if allowDisable is
+// true. Disabling reports success for all waiting commits, which must not happen merely because
+// replicas were lost.
 func (r *Repl) AdjustSemiSync(ctx context.Context, want, allowDisable bool) (changed bool, err error) {
 	plugin, st, err := r.semiSync(ctx)
 	switch {
@@ -66,7 +76,8 @@ func (r *Repl) AdjustSemiSync(ctx context.Context, want, allowDisable bool) (cha
 	return false, nil
 }
 
-// enableSource enables source-side semi-sync if a semi-sync replica is connected. A replica is counted as soon as its own side is enabled, even before the source's side is.
+// enableSource enables source-side semi-sync if a semi-sync replica is connected. A replica is
+// counted as soon as its own side is enabled, even before the source's side is.
 func (r *Repl) enableSource(ctx context.Context, plugin *flavor.SemiSync) (changed bool, err error) {
 	if has, err := r.hasAcker(ctx, plugin); err != nil || !has {
 		return false, cmp.Or(err, ErrNoAckers)
@@ -82,7 +93,10 @@ func (r *Repl) hasAcker(ctx context.Context, plugin *flavor.SemiSync) (bool, err
 	return plugin.ParseSemiSync(nil, res.Pairs()).HasAckers(1) == fact.True, nil
 }
 
-// awaitAcker waits up to ackerWaitTimeout for a semi-sync replica to connect. If the source side were enabled first, the first ACK would be delayed by a second, which is how long the ACK receiver thread polls the replicas it already knows. No commit can complete without a replica anyway.
+// awaitAcker waits up to ackerWaitTimeout for a semi-sync replica to connect. If the source side
+// were enabled first, the first ACK would be delayed by a second, which is how long the ACK
+// receiver thread polls the replicas it already knows. No commit can complete without a replica
+// anyway.
 func (r *Repl) awaitAcker(ctx context.Context, plugin *flavor.SemiSync) error {
 	if plugin == nil {
 		return nil
@@ -98,10 +112,12 @@ func (r *Repl) awaitAcker(ctx context.Context, plugin *flavor.SemiSync) error {
 	}
 }
 
-// ackerWaitTimeout is how long a new primary stays fenced, even for reads, while it waits for a semi-sync replica.
+// ackerWaitTimeout is how long a new primary stays fenced, even for reads, while it waits for a
+// semi-sync replica.
 const ackerWaitTimeout = 250 * time.Millisecond
 
-// semiSyncState holds the server's semi-sync settings. plugin is nil if the server has no semi-sync.
+// semiSyncState holds the server's semi-sync settings. plugin is nil if the server has no
+// semi-sync.
 type semiSyncState struct {
 	plugin *flavor.SemiSync
 	flavor.SemiSyncStatus
@@ -112,7 +128,8 @@ func (r *Repl) readSemiSyncState(ctx context.Context) (semiSyncState, error) {
 	return semiSyncState{plugin, st}, err
 }
 
-// setSemiSync enables or disables source-side and replica-side semi-sync. toggled reports whether the replica side changed, which takes effect when the receiver restarts.
+// setSemiSync enables or disables source-side and replica-side semi-sync. toggled reports whether
+// the replica side changed, which takes effect when the receiver restarts.
 func (r *Repl) setSemiSync(ctx context.Context, source, replica bool) (toggled bool, err error) {
 	current, err := r.readSemiSyncState(ctx)
 	if err != nil {
@@ -122,7 +139,9 @@ func (r *Repl) setSemiSync(ctx context.Context, source, replica bool) (toggled b
 }
 
 // applySemiSync is like setSemiSync for a caller that has already read the current settings.
-func (r *Repl) applySemiSync(ctx context.Context, current semiSyncState, source, replica bool) (toggled bool, err error) {
+func (r *Repl) applySemiSync(
+	ctx context.Context, current semiSyncState, source, replica bool,
+) (toggled bool, err error) {
 	if current.plugin == nil {
 		if source || replica {
 			return false, fmt.Errorf("semi-sync is required but not installed on the server: %w", ErrRefused)
@@ -146,23 +165,30 @@ func (r *Repl) applySemiSync(ctx context.Context, current semiSyncState, source,
 	return toggled, nil
 }
 
-// SetAcks sets whether the replica sends semi-sync ACKs. It restarts a running or connecting receiver if the change requires that. If the restart could lose unapplied transactions, it returns ErrRefused and the caller should retry. A stopped receiver stays stopped.
+// SetAcks sets whether the replica sends semi-sync ACKs. It restarts a running or connecting
+// receiver if the change requires that. If the restart could lose unapplied transactions, it
+// returns ErrRefused and the caller should retry. A stopped receiver stays stopped.
 func (r *Repl) SetAcks(ctx context.Context, acks bool) (changed bool, err error) {
 	toggled, err := r.setSemiSync(ctx, false, acks)
 	if err != nil {
 		return false, err
 	}
 	state, err := r.readReceiverState(ctx)
-	if err != nil || !toggled && (!state.running || state.acks == nil || *state.acks == acks) || !state.running && !state.connecting {
+	if err != nil || !toggled && (!state.running || state.acks == nil || *state.acks == acks) ||
+		!state.running && !state.connecting {
 		return toggled, err
 	}
 	if !state.safeToReconnect {
-		return toggled, fmt.Errorf("cannot restart the receiver for the semi-sync change until the relay log is applied: %w", ErrRefused)
+		return toggled,
+			fmt.Errorf("cannot restart the receiver for the semi-sync change until the relay log is applied: %w",
+				ErrRefused)
 	}
 	return true, r.reconnect(ctx)
 }
 
-// restoreAcks restarts a receiver that should send ACKs but does not. A receiver that connected before its source had semi-sync stays asynchronous until it reconnects. Attempts back off, because semi-sync may be disabled on the source on purpose.
+// restoreAcks restarts a receiver that should send ACKs but does not. A receiver that connected
+// before its source had semi-sync stays asynchronous until it reconnects. Attempts back off,
+// because semi-sync may be disabled on the source on purpose.
 func (r *Repl) restoreAcks(ctx context.Context) (changed bool, err error) {
 	state, err := r.readReceiverState(ctx)
 	if err != nil || !state.running || !state.safeToReconnect || state.acks == nil || !r.ackRetryDue(*state.acks) {
@@ -174,7 +200,8 @@ func (r *Repl) restoreAcks(ctx context.Context) (changed bool, err error) {
 // receiverState describes a replica's connection to its source.
 type receiverState struct {
 	running bool
-	// connecting is true if the receiver is connecting, or was stopped by the last semi-sync change.
+	// connecting is true if the receiver is connecting, or was stopped by the last semi-sync
+	// change.
 	connecting bool
 	// acks is true if the receiver sends ACKs. It is nil if that is unknown.
 	acks *bool
@@ -192,7 +219,10 @@ func (r *Repl) readReceiverState(ctx context.Context) (receiverState, error) {
 		return receiverState{}, fmt.Errorf("read the semi-sync status: %w", err)
 	}
 	receiver := text(rs.Receiver)
-	l := receiverState{running: receiver == "Yes", connecting: receiver != "Yes" && receiver != "No", safeToReconnect: r.canReconnect(rs)}
+	l := receiverState{
+		running: receiver == "Yes", connecting: receiver != "Yes" && receiver != "No",
+		safeToReconnect: r.canReconnect(rs),
+	}
 	if receiver == "No" {
 		l.connecting = flavor.ReceiverFailure(num(rs.LastIOErrno), text(rs.LastIOError)) == flavor.Transient
 	}

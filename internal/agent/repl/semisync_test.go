@@ -9,7 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestSemiSyncReader verifies that cached variable names yield the same settings as discovery, and that removing the plugin is detected.
+// TestSemiSyncReader verifies that cached variable names yield the same settings as discovery, and
+// that removing the plugin is detected.
 func TestSemiSyncReader(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -28,14 +29,16 @@ func TestSemiSyncReader(t *testing.T) {
 				if !reflect.DeepEqual(got, want) || want.SourceEnabled == nil || want.WaitPoint == nil {
 					t.Errorf("cached %+v, discovered %+v", got, want)
 				}
-				if err := s.db.Exec(t.Context(), append(names.SetReplica(!*want.ReplicaEnabled), names.EnableSource(1)...)...); err != nil {
+				if err := s.db.Exec(t.Context(),
+					append(names.SetReplica(!*want.ReplicaEnabled), names.EnableSource(1)...)...); err != nil {
 					t.Fatal(err)
 				}
 			}
 			if flavor == servers.MariaDB {
 				return // it is built in
 			}
-			if err := s.db.Exec(t.Context(), "UNINSTALL PLUGIN rpl_semi_sync_source", "UNINSTALL PLUGIN rpl_semi_sync_replica"); err != nil {
+			if err := s.db.Exec(t.Context(), "UNINSTALL PLUGIN rpl_semi_sync_source",
+				"UNINSTALL PLUGIN rpl_semi_sync_replica"); err != nil {
 				t.Fatal(err)
 			}
 			if names, _, err := settings.Read(t.Context(), s.db, s.fl); names != nil || err != nil {

@@ -12,23 +12,30 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// A replica silently skips transactions that carry its own server_id. A former primary may lack some of its own transactions: its disk was replaced, it was cloned from a lagging replica, or MariaDB truncated its last commits after a crash. It would replicate without them and appear healthy. Such a server therefore gets a new server_id before its receiver starts.
+// A replica silently skips transactions that carry its own server_id. A former primary may lack
+// some of its own transactions: its disk was replaced, it was cloned from a lagging replica, or
+// MariaDB truncated its last commits after a crash. It would replicate without them and appear
+// healthy. Such a server therefore gets a new server_id before its receiver starts.
 
 // Identity manages the server_id of a server that Pelorus starts.
 type Identity interface {
-	// Starts returns the number of server starts. Data can be lost or rewound only across a restart.
+	// Starts returns the number of server starts. Data can be lost or rewound only across a
+	// restart.
 	Starts() uint64
-	// Renumber persists and returns a random server_id. The range is so large that no other server in the shard is likely ever to have used it.
+	// Renumber persists and returns a random server_id. The range is so large that no other server
+	// in the shard is likely ever to have used it.
 	Renumber() (uint32, error)
 }
 
-// WithIdentity allows r to change the server_id, and returns r. Without an Identity, the server_id is left to the operator.
+// WithIdentity allows r to change the server_id, and returns r. Without an Identity, the server_id
+// is left to the operator.
 func (r *Repl) WithIdentity(id Identity) *Repl {
 	r.identity = id
 	return r
 }
 
-// serverIDVerified reports whether the server is known to lack no transaction with its own server_id. It is always true without an Identity.
+// serverIDVerified reports whether the server is known to lack no transaction with its own
+// server_id. It is always true without an Identity.
 func (r *Repl) serverIDVerified() bool {
 	return r.identity == nil || r.idVerifiedStart.Load() > r.identity.Starts()
 }
@@ -40,7 +47,8 @@ func (r *Repl) markServerIDVerified() {
 	}
 }
 
-// ensureSafeServerID changes the server_id unless the server is known to have every transaction with its current one. The check runs once per server start, before the receiver starts.
+// ensureSafeServerID changes the server_id unless the server is known to have every transaction
+// with its current one. The check runs once per server start, before the receiver starts.
 func (r *Repl) ensureSafeServerID(ctx context.Context, src Source) error {
 	if r.serverIDVerified() {
 		return nil
@@ -50,7 +58,8 @@ func (r *Repl) ensureSafeServerID(ctx context.Context, src Source) error {
 	switch err = errors.Join(err, cause); {
 	case err != nil:
 		return err
-	case configured && (text(rs.Receiver) != "No" || r.fl.IsMariaDB() && rs.Received != nil): // a previous agent already started the receiver
+	case configured && (text(rs.Receiver) != "No" || r.fl.IsMariaDB() && rs.Received != nil):
+		// A previous agent already started the receiver.
 	case last >= src.Term: // it has all earlier terms, including its own
 	case src.HoldReceiver:
 		return nil
@@ -74,30 +83,45 @@ func (r *Repl) renumberIfNeeded(ctx context.Context, src Source, rs flavor.Repli
 	case err != nil && (!configured || !hasSource(rs, src) || lastGTIDIsLocal(local)):
 		return fmt.Errorf("check the source for transactions with this server's server_id: %w", err)
 	case err != nil: // start the receiver anyway; failure detection relies on its status
-		err = r.renumber(ctx, configured, "the source could not be checked for missing transactions with the former server_id")
+		err = r.renumber(ctx, configured,
+			"the source could not be checked for missing transactions with the former server_id")
 	case lacks:
-		err = r.renumber(ctx, configured, "the server lacks transactions that may carry its former server_id and would skip them")
+		err = r.renumber(ctx, configured,
+			"the server lacks transactions that may carry its former server_id and would skip them")
 	case !begun && (src.Temporary || !lastGTIDIsLocal(local)): // waiting could block the promotion
-		err = r.renumber(ctx, configured, "the source has not begun its term and may be replaced by one that has transactions with the former server_id")
+		err = r.renumber(ctx, configured,
+			"the source has not begun its term and may be replaced by one that has transactions with the "+
+				"former server_id")
 	case !begun:
-		return cmp.Or(r.checkExecuted(ctx, src), fmt.Errorf("the source has not begun term %d; no action is needed, replication starts once it has: %w", src.Term, ErrRefused))
+		return cmp.Or(r.checkExecuted(ctx, src),
+			fmt.Errorf("the source has not begun term %d; no action is needed, replication starts once it has: %w",
+				src.Term, ErrRefused))
 	}
 	if err != nil || !r.fl.IsMariaDB() {
 		return err
 	}
-	// MariaDB sessions keep the server_id they started with. Always reset them, because an interrupted earlier attempt may have changed it.
+	// MariaDB sessions keep the server_id they started with. Always reset them, because an
+	// interrupted earlier attempt may have changed it.
 	defer r.db.Reset()
 	return r.DisconnectClients(ctx)
 }
 
-// lastGTIDIsLocal reports whether a MariaDB server's last transaction carries its own server_id. That transaction may be errant, which a failover detects by the server_id.
+// lastGTIDIsLocal reports whether a MariaDB server's last transaction carries its own server_id.
+// That transaction may be errant, which a failover detects by the server_id.
 func lastGTIDIsLocal(st flavor.State) bool {
 	lastGTIDs, err := gtid.ParseTriples(text(st.BinlogPos))
-	return err != nil || slices.ContainsFunc(lastGTIDs, func(t gtid.Triple) bool { return t.Server == num(st.ServerID) })
+	return err != nil || slices.ContainsFunc(lastGTIDs, func(t gtid.Triple) bool {
+		return t.Server == num(st.ServerID)
+	})
 }
 
-// mayLackOwnTransactions queries the source. lacks reports whether it has executed or received transactions that this server lacks and that may carry this server's ID. begun reports whether it has the term marker, or this is the first term. It waits briefly for the marker, because replicas are repointed while the source is being promoted.
-func (r *Repl) mayLackOwnTransactions(ctx context.Context, src Source, local flavor.State) (lacks, begun bool, err error) {
+// mayLackOwnTransactions queries the source. lacks reports whether it has executed or received
+// transactions that this server lacks and that may carry this server's ID. begun reports whether it
+// has the term marker, or this is the first term. It waits briefly for the marker, because replicas
+// are repointed while the source is being promoted.
+func (r *Repl) mayLackOwnTransactions(
+	ctx context.Context, src Source, local flavor.State,
+) (lacks, begun bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, sourcePositionTimeout+remoteQueryBudget)
 	defer cancel()
 	db, _ := r.dialSource(src)
@@ -108,7 +132,8 @@ func (r *Repl) mayLackOwnTransactions(ctx context.Context, src Source, local fla
 		if err != nil {
 			return false, false, err
 		}
-		if begun = last >= src.Term || src.Term == 1; begun || time.Now().After(end) || sleep(ctx, minSourcePollDelay) != nil {
+		if begun = last >= src.Term || src.Term == 1; begun || time.Now().After(end) ||
+			sleep(ctx, minSourcePollDelay) != nil {
 			break
 		}
 	}
@@ -128,7 +153,8 @@ func (r *Repl) mayLackOwnTransactions(ctx context.Context, src Source, local fla
 	return lacks, begun, err
 }
 
-// lacksOwnMariaDB reports whether the GTID lists contain a transaction with the local server_id beyond the local position.
+// lacksOwnMariaDB reports whether the GTID lists contain a transaction with the local server_id
+// beyond the local position.
 func lacksOwnMariaDB(local flavor.State, lists ...string) (bool, error) {
 	executed, err := gtid.ParseDomains(text(local.Executed))
 	if err != nil {
@@ -140,7 +166,9 @@ func lacksOwnMariaDB(local flavor.State, lists ...string) (bool, error) {
 			return false, err
 		}
 		for _, t := range lastGTIDs {
-			reached := slices.ContainsFunc(executed, func(h gtid.Triple) bool { return h.Domain == t.Domain && h.Seq >= t.Seq })
+			reached := slices.ContainsFunc(executed, func(h gtid.Triple) bool {
+				return h.Domain == t.Domain && h.Seq >= t.Seq
+			})
 			if t.Server == num(local.ServerID) && !reached {
 				return true, nil
 			}
@@ -149,7 +177,9 @@ func lacksOwnMariaDB(local flavor.State, lists ...string) (bool, error) {
 	return false, nil
 }
 
-// mayLackOwnMySQL reports whether the GTID sets contain a transaction that the local server lacks and that did not originate on sourceUUID. Any such transaction may carry the local server_id, because GTID sets hold only UUIDs and a rebuilt server gets a new UUID.
+// mayLackOwnMySQL reports whether the GTID sets contain a transaction that the local server lacks
+// and that did not originate on sourceUUID. Any such transaction may carry the local server_id,
+// because GTID sets hold only UUIDs and a rebuilt server gets a new UUID.
 func mayLackOwnMySQL(local flavor.State, sourceUUID string, sets ...string) (bool, error) {
 	executed, err := gtid.ParseSet(text(local.Executed))
 	if err != nil {
@@ -169,7 +199,9 @@ func mayLackOwnMySQL(local flavor.State, sourceUUID string, sets ...string) (boo
 	return false, nil
 }
 
-// renumber permanently changes the server_id of a server that has received nothing since it started. MariaDB's gtid_current_pos includes local writes only while they carry the current server_id, so they are added to the replication position first.
+// renumber permanently changes the server_id of a server that has received nothing since it
+// started. MariaDB's gtid_current_pos includes local writes only while they carry the current
+// server_id, so they are added to the replication position first.
 func (r *Repl) renumber(ctx context.Context, configured bool, reason string) error {
 	statements := r.fl.BecomeReplica()
 	if configured && len(statements) > 0 {

@@ -15,7 +15,9 @@ type fakeIdentity struct{ renumbered uint32 }
 func (d *fakeIdentity) Starts() uint64            { return 0 }
 func (d *fakeIdentity) Renumber() (uint32, error) { d.renumbered++; return 1000 + d.renumbered, nil }
 
-// TestSourceWithoutTermMarker verifies that a server takes a new server_id before it replicates from a source that has not begun its term. It waits instead if the current server_id is needed to identify its own writes.
+// TestSourceWithoutTermMarker verifies that a server takes a new server_id before it replicates
+// from a source that has not begun its term. It waits instead if the current server_id is needed to
+// identify its own writes.
 func TestSourceWithoutTermMarker(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		p, r := newPrimaryAndReplica(t, flavor)
@@ -32,20 +34,23 @@ func TestSourceWithoutTermMarker(t *testing.T) {
 		src := r.source()
 		src.Term = 2
 		if flavor == servers.MariaDB {
-			if _, err := p.rp.ReplicateFrom(ctx, src); !errors.Is(err, repl.ErrRefused) || !strings.Contains(err.Error(), "has not begun") || ids.renumbered != 0 {
+			if _, err := p.rp.ReplicateFrom(ctx, src); !errors.Is(err, repl.ErrRefused) ||
+				!strings.Contains(err.Error(), "has not begun") || ids.renumbered != 0 {
 				t.Fatalf("renumbered %d times: %v", ids.renumbered, err)
 			}
 			src.Temporary = true // as in an emergency reparent, where this source is never promoted
 		}
 		for range 2 {
-			if _, err := p.rp.ReplicateFrom(ctx, src); err != nil || p.text(t, "SELECT @@GLOBAL.server_id") != "1001" || p.text(t, query) != has {
+			if _, err := p.rp.ReplicateFrom(ctx, src); err != nil || p.text(t, "SELECT @@GLOBAL.server_id") != "1001" ||
+				p.text(t, query) != has {
 				t.Fatalf("renumbered %d times, position %s, want %s: %v", ids.renumbered, p.text(t, query), has, err)
 			}
 		}
 	})
 }
 
-// TestNewAgentKeepsReceived verifies that a restarted agent preserves the relay log of a MariaDB replica whose source is down.
+// TestNewAgentKeepsReceived verifies that a restarted agent preserves the relay log of a MariaDB
+// replica whose source is down.
 func TestNewAgentKeepsReceived(t *testing.T) {
 	p, r := newPrimaryAndReplica(t, servers.MariaDB)
 	ctx, ids := t.Context(), new(fakeIdentity)
@@ -70,7 +75,9 @@ func TestNewAgentKeepsReceived(t *testing.T) {
 	p.Kill()
 	src := p.source()
 	src.Term = 2
-	if _, err := r.rp.WithIdentity(ids).ReplicateFrom(ctx, src); err != nil || ids.renumbered != 0 || statusColumn("Slave_SQL_Running") != "Yes" || statusColumn("Gtid_IO_Pos") != has {
-		t.Errorf("renumbered %d times, received %s of %s, applier running %s: %v", ids.renumbered, statusColumn("Gtid_IO_Pos"), has, statusColumn("Slave_SQL_Running"), err)
+	if _, err := r.rp.WithIdentity(ids).ReplicateFrom(ctx, src); err != nil || ids.renumbered != 0 ||
+		statusColumn("Slave_SQL_Running") != "Yes" || statusColumn("Gtid_IO_Pos") != has {
+		t.Errorf("renumbered %d times, received %s of %s, applier running %s: %v",
+			ids.renumbered, statusColumn("Gtid_IO_Pos"), has, statusColumn("Slave_SQL_Running"), err)
 	}
 }

@@ -19,7 +19,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// belowServerTimeouts is shorter than the servers' own timeouts for a silent source, which range from 23 s to a minute on any machine.
+// belowServerTimeouts is shorter than the servers' own timeouts for a silent source, which range
+// from 23 s to a minute on any machine.
 const belowServerTimeouts = 22 * time.Second
 
 // droppingWriter forwards a limited number of writes, of at most 32 KiB each, and drops the rest.
@@ -37,7 +38,8 @@ func (m *droppingWriter) Write(b []byte) (int, error) {
 
 func (m *droppingWriter) silent() bool { return m.left.Load() < 0 }
 
-// replicateViaDroppingProxy connects a replica to a primary through one connection that drops the primary's output after the given number of writes.
+// replicateViaDroppingProxy connects a replica to a primary through one connection that drops the
+// primary's output after the given number of writes.
 func replicateViaDroppingProxy(t *testing.T, r, p *testServer, writes int64) *droppingWriter {
 	t.Helper()
 	var relay sync.WaitGroup
@@ -64,7 +66,9 @@ func replicateViaDroppingProxy(t *testing.T, r, p *testServer, writes int64) *dr
 		relay.Go(func() { _, _ = io.Copy(out, in) }) // until it is closed
 		_, _ = io.Copy(responses, out)
 	})
-	if _, err := r.rp.ReplicateFrom(t.Context(), repl.Source{Host: "127.0.0.1", Port: uint32(ln.Addr().(*net.TCPAddr).Port), Acks: true}); err != nil {
+	if _, err := r.rp.ReplicateFrom(t.Context(), repl.Source{
+		Host: "127.0.0.1", Port: uint32(ln.Addr().(*net.TCPAddr).Port), Acks: true,
+	}); err != nil {
 		t.Fatal(err)
 	}
 	return responses
@@ -88,21 +92,27 @@ func TestSilentInLogin(t *testing.T) {
 	})
 }
 
-// TestSilentInTransaction verifies that a replica can be promoted if its source goes silent mid-transaction, and that the partial transaction leaves no rows or locks.
+// TestSilentInTransaction verifies that a replica can be promoted if its source goes silent
+// mid-transaction, and that the partial transaction leaves no rows or locks.
 func TestSilentInTransaction(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		checkPromoteWithPartialTransaction(t, flavor, "INSERT INTO shop.wide WITH RECURSIVE s AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM s WHERE n < 800) SELECT n, REPEAT('x', 5000) FROM s",
+		checkPromoteWithPartialTransaction(t, flavor,
+			"INSERT INTO shop.wide WITH RECURSIVE s AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM s WHERE n < 800) "+
+				"SELECT n, REPEAT('x', 5000) FROM s",
 			"SELECT 1 FROM shop.wide LIMIT 1")
 	})
 }
 
-// TestSilentAtBeginning is like TestSilentInTransaction, but only the GTID event has arrived, which MySQL has not yet assigned to a worker.
+// TestSilentAtBeginning is like TestSilentInTransaction, but only the GTID event has arrived, which
+// MySQL has not yet assigned to a worker.
 func TestSilentAtBeginning(t *testing.T) {
-	checkPromoteWithPartialTransaction(t, servers.MySQL, "CREATE TABLE shop.late (id INT /* "+strings.Repeat("x", 4<<20)+" */ PRIMARY KEY)",
+	checkPromoteWithPartialTransaction(t, servers.MySQL,
+		"CREATE TABLE shop.late (id INT /* "+strings.Repeat("x", 4<<20)+" */ PRIMARY KEY)",
 		"SELECT 1 FROM performance_schema.replication_applier_status_by_coordinator WHERE PROCESSING_TRANSACTION <> ''")
 }
 
-// checkPromoteWithPartialTransaction promotes a replica that has received less than 1 MB of a 4 MB write, once the query begun returns a row on it.
+// checkPromoteWithPartialTransaction promotes a replica that has received less than 1 MB of a 4 MB
+// write, once the query begun returns a row on it.
 func checkPromoteWithPartialTransaction(t *testing.T, flavor, write, begun string) {
 	must := func(err error) {
 		t.Helper()
@@ -114,7 +124,9 @@ func checkPromoteWithPartialTransaction(t *testing.T, flavor, write, begun strin
 	r := newTestServer(t, flavor, 2, p.creds)
 	asAgent := dba.Open(r.db.As(r.creds.DBA.User, r.creds.DBA.Password)) // has fewer KILL privileges than root
 	defer asAgent.Close()
-	must(r.db.Exec(t.Context(), r.fl.NoBinlog(), "ALTER USER root@localhost IDENTIFIED BY "+value.String(r.creds.DBA.Password))) // as the agent's bootstrap does
+	// As the agent's bootstrap does.
+	must(r.db.Exec(t.Context(), r.fl.NoBinlog(),
+		"ALTER USER root@localhost IDENTIFIED BY "+value.String(r.creds.DBA.Password)))
 	r.db = asAgent
 	r.rp = repl.New(asAgent, r.fl, r.creds, slog.New(slog.NewTextHandler(t.Output(), nil)))
 	must(p.db.Exec(t.Context(), "CREATE TABLE shop.wide (id INT PRIMARY KEY, pad TEXT)"))

@@ -21,14 +21,16 @@ func newPrimaryAndReplica(t *testing.T, flavor string) (p, r *testServer) {
 	return p, r
 }
 
-// TestTemporarySource verifies that a replica does not switch to a temporary source that is unreachable, or if it would lose received transactions.
+// TestTemporarySource verifies that a replica does not switch to a temporary source that is
+// unreachable, or if it would lose received transactions.
 func TestTemporarySource(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		_, r := newPrimaryAndReplica(t, flavor)
 		ctx := t.Context()
 		waitFor(t, "replication", func() bool { ok, err := r.rp.IsReplicating(ctx); return err == nil && ok })
 		unreachable := repl.Source{Host: "127.0.0.1", Port: uint32(servers.FreePort(t)), Acks: true, Temporary: true}
-		if _, err := r.rp.ReplicateFrom(ctx, unreachable); err == nil || !strings.Contains(err.Error(), "does not respond") {
+		if _, err := r.rp.ReplicateFrom(ctx, unreachable); err == nil ||
+			!strings.Contains(err.Error(), "does not respond") {
 			t.Errorf("unreachable source: %v", err)
 		}
 		if ok, err := r.rp.IsReplicating(ctx); err != nil || !ok {
@@ -43,7 +45,9 @@ func TestTemporarySource(t *testing.T) {
 	})
 }
 
-// TestReplicaAheadOfUnacknowledgedCommit gives a replica, through an intermediate, a transaction that is still waiting for an ACK on the primary. The replica must be allowed to replicate from the primary, because it has to send that ACK.
+// TestReplicaAheadOfUnacknowledgedCommit gives a replica, through an intermediate, a transaction
+// that is still waiting for an ACK on the primary. The replica must be allowed to replicate from
+// the primary, because it has to send that ACK.
 func TestReplicaAheadOfUnacknowledgedCommit(t *testing.T) {
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		p := newPrimary(t, flavor, true)

@@ -1,6 +1,8 @@
-// Package statefile stores the agent state that must survive a restart, such as the highest term seen, demotions and stopped receivers.
+// Package statefile stores the agent state that must survive a restart, such as the highest term
+// seen, demotions and stopped receivers.
 //
-// A change that restricts the tablet takes effect immediately and is acknowledged once it is on disk. A change that lifts a restriction is written to disk before it takes effect.
+// A change that restricts the tablet takes effect immediately and is acknowledged once it is on
+// disk. A change that lifts a restriction is written to disk before it takes effect.
 package statefile
 
 import (
@@ -19,22 +21,28 @@ import (
 	"github.com/pelorusdb/pelorus/internal/filelock"
 )
 
-// State is the agent's persistent state. Except for the required position, ServerStartTime and Stopped, each field applies to one term and is obsolete once a newer term exists.
+// State is the agent's persistent state. Except for the required position, ServerStartTime and
+// Stopped, each field applies to one term and is obsolete once a newer term exists.
 type State struct {
 	// Term is the newest term that the agent has seen.
 	Term uint64 `json:"term"`
-	// Primary is the PrimaryID of the primary in Term. It is empty until the shard record has been read.
+	// Primary is the PrimaryID of the primary in Term. It is empty until the shard record has been
+	// read.
 	Primary string `json:"primary,omitempty"`
 	// DemotedTerm is the term in which this tablet was demoted.
 	DemotedTerm uint64 `json:"demoted_term,omitempty"`
-	// HeldPlus1 is one more than the term in which the receiver must stay stopped, or 0 for none. The offset is needed because 0 is a valid term.
+	// HeldPlus1 is one more than the term in which the receiver must stay stopped, or 0 for none.
+	// The offset is needed because 0 is a valid term.
 	HeldPlus1 uint64 `json:"held_plus_1,omitempty"`
-	// RevokedTerm is the highest term that this tablet has helped to end. The tablet refuses lease grants for it unless the reparent is known to be abandoned.
+	// RevokedTerm is the highest term that this tablet has helped to end. The tablet refuses lease
+	// grants for it unless the reparent is known to be abandoned.
 	RevokedTerm uint64 `json:"revoked_term,omitempty"`
-	// RequiredPosition is the position that the server received and may have lost, in the format of package repl. RequiredPositionTerm is the highest known term when it was recorded.
+	// RequiredPosition is the position that the server received and may have lost, in the format of
+	// package repl. RequiredPositionTerm is the highest known term when it was recorded.
 	RequiredPosition     string `json:"debt,omitempty"`
 	RequiredPositionTerm uint64 `json:"debt_term,omitempty"`
-	// DataLost is true if the required position results from the loss of the whole data directory. It is cleared with that position.
+	// DataLost is true if the required position results from the loss of the whole data directory.
+	// It is cleared with that position.
 	DataLost bool `json:"emptied,omitempty"`
 	// ServerStartTime is the last observed start time of an adopted server, by the server's clock.
 	ServerStartTime string `json:"start,omitempty"`
@@ -42,7 +50,8 @@ type State struct {
 	Stopped bool `json:"stopped,omitempty"`
 }
 
-// PrimaryID returns KEYSPACE/SHARD/ALIAS, or "" if alias is empty. It includes the shard because a tablet may have been moved from another one.
+// PrimaryID returns KEYSPACE/SHARD/ALIAS, or "" if alias is empty. It includes the shard because a
+// tablet may have been moved from another one.
 func PrimaryID(keyspace, shard, alias string) string {
 	if alias == "" {
 		return ""
@@ -50,7 +59,8 @@ func PrimaryID(keyspace, shard, alias string) string {
 	return keyspace + "/" + shard + "/" + alias
 }
 
-// PrimaryOf returns the alias of the primary in Term. It returns nil if that is unknown or Term belongs to another shard.
+// PrimaryOf returns the alias of the primary in Term. It returns nil if that is unknown or Term
+// belongs to another shard.
 func (s State) PrimaryOf(keyspace, shard string) *string {
 	alias, ok := strings.CutPrefix(s.Primary, keyspace+"/"+shard+"/")
 	if !ok {
@@ -59,7 +69,8 @@ func (s State) PrimaryOf(keyspace, shard string) *string {
 	return &alias
 }
 
-// ObserveTerm records a term unless a newer one is known. primary is the term's PrimaryID, or "" if unknown.
+// ObserveTerm records a term unless a newer one is known. primary is the term's PrimaryID, or "" if
+// unknown.
 func (s *State) ObserveTerm(term uint64, primary string) {
 	if term > s.Term || term == s.Term && primary != "" {
 		s.Term, s.Primary = term, primary
@@ -72,7 +83,8 @@ func (s State) Demoted(term uint64) bool { return s.DemotedTerm != 0 && s.Demote
 // ReceiverHeld reports whether the receiver must stay stopped in term.
 func (s State) ReceiverHeld(term uint64) bool { return s.HeldPlus1 != 0 && s.HeldPlus1 > term }
 
-// ReleaseReceiver allows the receiver to run in term. A hold from an older term has no effect and is left as it is.
+// ReleaseReceiver allows the receiver to run in term. A hold from an older term has no effect and
+// is left as it is.
 func (s *State) ReleaseReceiver(term uint64) {
 	if s.ReceiverHeld(term) {
 		s.HeldPlus1 = 0
@@ -92,7 +104,9 @@ func load(dir string) (State, error) {
 		return s, fmt.Errorf("read the agent's state: %w", err)
 	}
 	if err := json.Unmarshal(b, &s); err != nil {
-		return s, fmt.Errorf("read the agent's state: %s is corrupt; check the server's role before removing the file: %w", path(dir), err)
+		return s,
+			fmt.Errorf("read the agent's state: %s is corrupt; check the server's role before removing the file: %w",
+				path(dir), err)
 	}
 	if s.HeldPlus1 > 0 { // release 0.1 recorded only the stopped receiver when it ended a term
 		s.RevokedTerm = max(s.RevokedTerm, s.HeldPlus1-1)
@@ -100,7 +114,8 @@ func load(dir string) (State, error) {
 	return s, nil
 }
 
-// save writes the state and syncs it to disk. An agent that lost a demotion could make a fenced server writable.
+// save writes the state and syncs it to disk. An agent that lost a demotion could make a fenced
+// server writable.
 func (s State) save(dir string) error {
 	b, err := json.Marshal(s)
 	if err == nil {
@@ -112,7 +127,8 @@ func (s State) save(dir string) error {
 	return nil
 }
 
-// lockTimeout is how long to wait for the previous agent to exit. A killed process keeps its locks for about 100 to 250 ms.
+// lockTimeout is how long to wait for the previous agent to exit. A killed process keeps its locks
+// for about 100 to 250 ms.
 const lockTimeout = 2 * time.Second
 
 // Lock takes an exclusive lock on a tablet directory, so that only one agent uses it.
@@ -162,14 +178,16 @@ func (m *Store) State() State {
 	return m.state
 }
 
-// Revocations returns the number of Revoke calls and the time of the last one, or the time of Open if there was none.
+// Revocations returns the number of Revoke calls and the time of the last one, or the time of Open
+// if there was none.
 func (m *Store) Revocations() (n uint64, last time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.revocations, m.revokedAt
 }
 
-// Revoke applies an edit that helps to end a primary term, such as a demotion. The edit takes effect immediately, and is on disk when Revoke returns nil.
+// Revoke applies an edit that helps to end a primary term, such as a demotion. The edit takes
+// effect immediately, and is on disk when Revoke returns nil.
 func (m *Store) Revoke(edit func(*State)) error {
 	m.mu.Lock()
 	m.revocations, m.revokedAt = m.revocations+1, time.Now()
@@ -179,7 +197,8 @@ func (m *Store) Revoke(edit func(*State)) error {
 	return m.Update(func(*State) {})
 }
 
-// RecordTerm applies State.ObserveTerm. The change takes effect immediately, and is on disk when RecordTerm returns nil.
+// RecordTerm applies State.ObserveTerm. The change takes effect immediately, and is on disk when
+// RecordTerm returns nil.
 func (m *Store) RecordTerm(term uint64, primary string) error {
 	m.mu.Lock()
 	before := m.state
@@ -189,7 +208,8 @@ func (m *Store) RecordTerm(term uint64, primary string) error {
 	return m.Update(func(*State) {})
 }
 
-// TryRecordTerm is like RecordTerm but is meant for callers that retry soon. If the term is already in effect and another write is in progress, it returns without waiting.
+// TryRecordTerm is like RecordTerm but is meant for callers that retry soon. If the term is already
+// in effect and another write is in progress, it returns without waiting.
 func (m *Store) TryRecordTerm(term uint64, primary string) error {
 	if m.State().Term >= term {
 		if !m.saveMu.TryLock() {
@@ -200,10 +220,13 @@ func (m *Store) TryRecordTerm(term uint64, primary string) error {
 	return m.RecordTerm(term, primary)
 }
 
-// ErrRevokedAgain means that Revoke was called again after the caller decided to undo an earlier revocation.
+// ErrRevokedAgain means that Revoke was called again after the caller decided to undo an earlier
+// revocation.
 var ErrRevokedAgain = errors.New("a newer request has asked this tablet to end the primary term")
 
-// UndoRevoke is like Update for an edit that undoes Revoke. The caller passes the count from Revocations. If Revoke has been called since, the edit is skipped and ErrRevokedAgain is returned, because another reparent, possibly in the same term, relies on that revocation.
+// UndoRevoke is like Update for an edit that undoes Revoke. The caller passes the count from
+// Revocations. If Revoke has been called since, the edit is skipped and ErrRevokedAgain is
+// returned, because another reparent, possibly in the same term, relies on that revocation.
 func (m *Store) UndoRevoke(revocations uint64, edit func(*State)) error {
 	revoked := false
 	err := m.Update(func(s *State) {
@@ -249,7 +272,8 @@ func (m *Store) Resume(revocations uint64) error {
 	return m.UndoRevoke(revocations, func(s *State) { s.HeldPlus1, s.DemotedTerm, s.RevokedTerm = 0, 0, 0 })
 }
 
-// Update applies edit and writes the result to disk before it takes effect. edit may be called more than once.
+// Update applies edit and writes the result to disk before it takes effect. edit may be called more
+// than once.
 func (m *Store) Update(edit func(*State)) error {
 	m.saveMu.Lock()
 	defer m.saveMu.Unlock()
@@ -267,7 +291,8 @@ func (m *Store) Update(edit func(*State)) error {
 	}
 }
 
-// prepare returns the current state, the edited state and the revocation count. same is true if there is nothing to write.
+// prepare returns the current state, the edited state and the revocation count. same is true if
+// there is nothing to write.
 func (m *Store) prepare(edit func(*State)) (before, next State, revocations uint64, same bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -276,7 +301,8 @@ func (m *Store) prepare(edit func(*State)) (before, next State, revocations uint
 	return before, next, m.revocations, next == before && !m.dirty
 }
 
-// commit puts a written state into effect. It returns false if the state changed or Revoke was called during the write, even with no effect. The caller must then apply the edit again.
+// commit puts a written state into effect. It returns false if the state changed or Revoke was
+// called during the write, even with no effect. The caller must then apply the edit again.
 func (m *Store) commit(before, next State, revocations uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -21,12 +21,14 @@ func TestState(t *testing.T) {
 	if got, err := load(dir); err != nil || got != want {
 		t.Fatalf("got %+v, %v", got, err)
 	}
-	if !want.Demoted(7) || want.Demoted(8) || !want.ReceiverHeld(7) || want.ReceiverHeld(8) || (State{}).Demoted(0) || (State{}).ReceiverHeld(0) {
+	if !want.Demoted(7) || want.Demoted(8) || !want.ReceiverHeld(7) || want.ReceiverHeld(8) || (State{}).Demoted(0) ||
+		(State{}).ReceiverHeld(0) {
 		t.Error("a demotion or receiver hold must apply in its term and not in later ones")
 	}
 }
 
-// TestRevokeDuringStalledWrite verifies that a demotion takes effect immediately on a stalled disk, does not block reads, and is eventually persisted together with concurrent changes.
+// TestRevokeDuringStalledWrite verifies that a demotion takes effect immediately on a stalled disk,
+// does not block reads, and is eventually persisted together with concurrent changes.
 func TestRevokeDuringStalledWrite(t *testing.T) {
 	dir := t.TempDir()
 	m, err := Open(dir)
@@ -83,7 +85,8 @@ func TestResume(t *testing.T) {
 	}
 }
 
-// TestRepeatedRevokeBlocksUndo verifies that a Revoke call that changes nothing still cancels a concurrent undo.
+// TestRepeatedRevokeBlocksUndo verifies that a Revoke call that changes nothing still cancels a
+// concurrent undo.
 func TestRepeatedRevokeBlocksUndo(t *testing.T) {
 	m, err := Open(t.TempDir())
 	if err != nil {
@@ -102,12 +105,14 @@ func TestRepeatedRevokeBlocksUndo(t *testing.T) {
 	if m.commit(before, next, revocations) || !m.State().Demoted(3) {
 		t.Errorf("the undo took effect: %+v", m.State())
 	}
-	if err := m.UndoRevoke(seen, func(s *State) { s.DemotedTerm = 0 }); !errors.Is(err, ErrRevokedAgain) || !m.State().Demoted(3) {
+	if err := m.UndoRevoke(seen, func(s *State) { s.DemotedTerm = 0 }); !errors.Is(err, ErrRevokedAgain) ||
+		!m.State().Demoted(3) {
 		t.Errorf("%v, %+v", err, m.State())
 	}
 }
 
-// TestTryRecordTermDoesNotWait verifies that recording a known term does not block on a stalled disk.
+// TestTryRecordTermDoesNotWait verifies that recording a known term does not block on a stalled
+// disk.
 func TestTryRecordTermDoesNotWait(t *testing.T) {
 	m, err := Open(t.TempDir())
 	if err != nil {
@@ -123,7 +128,8 @@ func TestTryRecordTermDoesNotWait(t *testing.T) {
 	}
 }
 
-// TestPersistsPrimary verifies that a term can be recorded before its primary, that older terms are ignored, and that another shard's primary is not returned.
+// TestPersistsPrimary verifies that a term can be recorded before its primary, that older terms are
+// ignored, and that another shard's primary is not returned.
 func TestPersistsPrimary(t *testing.T) {
 	dir := t.TempDir()
 	m, err := Open(dir)
@@ -151,7 +157,8 @@ func TestPersistsPrimary(t *testing.T) {
 	}
 }
 
-// TestRequiredPositionTermAdvances verifies that setting the same required position in a later term updates its term, so that the start of that term does not clear it.
+// TestRequiredPositionTermAdvances verifies that setting the same required position in a later term
+// updates its term, so that the start of that term does not clear it.
 func TestRequiredPositionTermAdvances(t *testing.T) {
 	m, err := Open(t.TempDir())
 	if err != nil {

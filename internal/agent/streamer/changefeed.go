@@ -25,7 +25,8 @@ import (
 )
 
 const (
-	// At most maxFeeds change feeds can be open. Each buffers feedReadAheadBytes for reading and as much for sending, 128 MB in total.
+	// At most maxFeeds change feeds can be open. Each buffers feedReadAheadBytes for reading and as
+	// much for sending, 128 MB in total.
 	maxFeeds, feedReadAheadBytes = 32, 2 << 20
 	// feedHeartbeatInterval is how often an idle feed reports its position.
 	feedHeartbeatInterval = 500 * time.Millisecond
@@ -41,13 +42,18 @@ func (m *Streamer) Handler() (string, http.Handler) {
 	return changev1connect.NewChangeServiceHandler(m)
 }
 
-// ReadChanges implements the ReadChanges RPC. It returns FailedPrecondition for errors that are not retryable.
-func (m *Streamer) ReadChanges(ctx context.Context, req *connect.Request[changev1.ReadChangesRequest], out *connect.ServerStream[changev1.ReadChangesResponse]) error {
+// ReadChanges implements the ReadChanges RPC. It returns FailedPrecondition for errors that are not
+// retryable.
+func (m *Streamer) ReadChanges(
+	ctx context.Context, req *connect.Request[changev1.ReadChangesRequest],
+	out *connect.ServerStream[changev1.ReadChangesResponse],
+) error {
 	select {
 	case m.feedSlots <- struct{}{}:
 		defer func() { <-m.feedSlots }()
 	default:
-		return connect.NewError(connect.CodeResourceExhausted, fmt.Errorf("this tablet has reached its limit of %d open change feeds", maxFeeds))
+		return connect.NewError(connect.CodeResourceExhausted,
+			fmt.Errorf("this tablet has reached its limit of %d open change feeds", maxFeeds))
 	}
 	err := m.readChanges(ctx, req.Msg, out.Send)
 	if rolledBack, ok := errors.AsType[*tailer.RollbackError](err); ok {
@@ -62,7 +68,9 @@ func (m *Streamer) ReadChanges(ctx context.Context, req *connect.Request[changev
 }
 
 // readChanges streams changes until an error occurs.
-func (m *Streamer) readChanges(ctx context.Context, req *changev1.ReadChangesRequest, send func(*changev1.ReadChangesResponse) error) error {
+func (m *Streamer) readChanges(
+	ctx context.Context, req *changev1.ReadChangesRequest, send func(*changev1.ReadChangesResponse) error,
+) error {
 	if !m.canStream() {
 		return errNotPrimary
 	}
@@ -70,14 +78,19 @@ func (m *Streamer) readChanges(ctx context.Context, req *changev1.ReadChangesReq
 	if err != nil {
 		return err
 	}
-	filter, err := cdc.NewFilter(req, func(database, table string) (*move.Table, error) { return m.describeTable(ctx, database, table) })
+	filter, err := cdc.NewFilter(req, func(database, table string) (*move.Table, error) {
+		return m.describeTable(ctx, database, table)
+	})
 	if err != nil {
 		return err
 	}
 	m.mu.Lock()
 	rolledBack := m.rolledBack
 	m.mu.Unlock()
-	f, err := tailer.Open(ctx, tailer.Config[cdc.Changes]{Dial: m.dialSource, From: from, ServerID: m.nextReaderID(), Hub: m.hub, Decode: filter.Decode, ReadAhead: feedReadAheadBytes, RolledBack: rolledBack})
+	f, err := tailer.Open(ctx, tailer.Config[cdc.Changes]{
+		Dial: m.dialSource, From: from, ServerID: m.nextReaderID(), Hub: m.hub, Decode: filter.Decode,
+		ReadAhead: feedReadAheadBytes, RolledBack: rolledBack,
+	})
 	if err != nil {
 		return err
 	}
@@ -140,12 +153,14 @@ type feedSender struct {
 	send    func(*changev1.ReadChangesResponse) error
 	filter  *cdc.Filter
 	tracker *tailer.Tracker
-	// inTxn is true if the last transaction was only partly sent. lastSent is the time of the last response.
+	// inTxn is true if the last transaction was only partly sent. lastSent is the time of the last
+	// response.
 	inTxn    bool
 	lastSent time.Time
 }
 
-// sendTxns sends the changes that match the filter, and periodically the feed's position. A transaction that names a successor shard ends the current response.
+// sendTxns sends the changes that match the filter, and periodically the feed's position. A
+// transaction that names a successor shard ends the current response.
 func (s *feedSender) sendTxns(txns []tailer.Txn[cdc.Changes]) error {
 	out := &changev1.ReadChangesResponse{}
 	for _, t := range txns {

@@ -20,15 +20,20 @@ import (
 )
 
 const (
-	// cleanupInterval is how often the streamer looks for orphaned objects. cleanupTimeout limits one pass.
+	// cleanupInterval is how often the streamer looks for orphaned objects. cleanupTimeout limits
+	// one pass.
 	cleanupInterval, cleanupTimeout = 10 * time.Second, time.Minute
-	// writeBlockCheckInterval is how often write blocks are checked during a cross-keyspace movement. A block that no workflow requires is removed after writeBlockGracePeriod. By then the cutover that created it has finished or crashed.
+	// writeBlockCheckInterval is how often write blocks are checked during a cross-keyspace
+	// movement. A block that no workflow requires is removed after writeBlockGracePeriod. By then
+	// the cutover that created it has finished or crashed.
 	writeBlockCheckInterval, writeBlockGracePeriod = time.Second, 7 * time.Second
-	// maxInvalidateAttempts limits the attempts to rewrite a movement record that is being modified concurrently.
+	// maxInvalidateAttempts limits the attempts to rewrite a movement record that is being modified
+	// concurrently.
 	maxInvalidateAttempts, invalidateTimeout = 10, time.Second
 )
 
-// cleanupLoop removes objects left by movements into this shard whenever the tablet is primary. It runs until ctx is done.
+// cleanupLoop removes objects left by movements into this shard whenever the tablet is primary. It
+// runs until ctx is done.
 func (m *Streamer) cleanupLoop(ctx context.Context) {
 	tick := time.NewTicker(writeBlockCheckInterval)
 	defer tick.Stop()
@@ -49,7 +54,9 @@ func (m *Streamer) cleanupLoop(ctx context.Context) {
 	}
 }
 
-// indexBuildLoop builds the indexes that workflows could not build on this shard, whenever the tablet is primary. It runs until ctx is done. It is separate from cleanupLoop because a build can take hours, and blocked tables cannot wait that long.
+// indexBuildLoop builds the indexes that workflows could not build on this shard, whenever the
+// tablet is primary. It runs until ctx is done. It is separate from cleanupLoop because a build can
+// take hours, and blocked tables cannot wait that long.
 func (m *Streamer) indexBuildLoop(ctx context.Context) {
 	for lastMsg := ""; sleep(ctx, cleanupInterval) == nil; {
 		if m.cfg.IsPrimary() {
@@ -76,7 +83,8 @@ func (m *Streamer) buildPendingIndexes(ctx context.Context) error {
 	return m.runPendingCleanups(buildCtx, conn, true)
 }
 
-// killIndexBuilds kills the workflow's DDL statements, which the server keeps running after the client disconnects.
+// killIndexBuilds kills the workflow's DDL statements, which the server keeps running after the
+// client disconnects.
 func (m *Streamer) killIndexBuilds(ctx context.Context, workflow string) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
@@ -120,7 +128,8 @@ func (m *Streamer) removeStaleWriteBlocks(ctx context.Context, conn *client.Conn
 	if err != nil || len(rows) == 0 {
 		return err
 	}
-	// Read the movements after listing the blocks, so that a block is kept if its cutover committed in between.
+	// Read the movements after listing the blocks, so that a block is kept if its cutover committed
+	// in between.
 	list, err := m.cfg.Topo.Movements(ctx)
 	if err != nil {
 		return err
@@ -132,7 +141,8 @@ func (m *Streamer) removeStaleWriteBlocks(ctx context.Context, conn *client.Conn
 		if err != nil {
 			return fmt.Errorf("parse age of the write block on table %s: %w", table, err)
 		}
-		if time.Duration(seconds)*time.Second < writeBlockGracePeriod || move.RequiresWriteBlock(list, m.cfg.Keyspace, m.cfg.Shard, database, table) {
+		if time.Duration(seconds)*time.Second < writeBlockGracePeriod ||
+			move.RequiresWriteBlock(list, m.cfg.Keyspace, m.cfg.Shard, database, table) {
 			continue
 		}
 		// A running cutover holds the shard lock.
@@ -141,19 +151,25 @@ func (m *Streamer) removeStaleWriteBlocks(ctx context.Context, conn *client.Conn
 		}
 		unblocked, err := m.unblockTable(ctx, list, database, table)
 		if unblocked {
-			m.cfg.Log.Info("table_unblocked", "table", database+"."+table, "reason", "no workflow requires the write block")
+			m.cfg.Log.Info("table_unblocked", "table", database+"."+table,
+				"reason", "no workflow requires the write block")
 		}
 		failed = errors.Join(failed, err) // continue with the remaining tables
 	}
 	return failed
 }
 
-// invalidateCutovers rewrites the movement records that include the table. A cutover commits only if its record's revision is unchanged, so this fails any cutover that still assumes the table is blocked. It reports whether a record now requires the block.
-func (m *Streamer) invalidateCutovers(ctx context.Context, list []*reshardv1.Movement, database, table string) (blocked bool, err error) {
+// invalidateCutovers rewrites the movement records that include the table. A cutover commits only
+// if its record's revision is unchanged, so this fails any cutover that still assumes the table is
+// blocked. It reports whether a record now requires the block.
+func (m *Streamer) invalidateCutovers(
+	ctx context.Context, list []*reshardv1.Movement, database, table string,
+) (blocked bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, invalidateTimeout) // the table is locked
 	defer cancel()
 	for _, mv := range list {
-		if !slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()), m.isLocalShard) || !slices.ContainsFunc(mv.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetName() == table }) {
+		if !slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()), m.isLocalShard) ||
+			!slices.ContainsFunc(mv.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetName() == table }) {
 			continue
 		}
 		for attempt := 1; ; attempt++ {
@@ -178,14 +194,20 @@ func (m *Streamer) invalidateCutovers(ctx context.Context, list []*reshardv1.Mov
 	return false, nil
 }
 
-// unblockTable removes a table's write block in a separate session, unless the block was recreated after it was listed. The table lock prevents a concurrent cutover from recreating it.
-func (m *Streamer) unblockTable(ctx context.Context, list []*reshardv1.Movement, database, table string) (unblocked bool, err error) {
+// unblockTable removes a table's write block in a separate session, unless the block was recreated
+// after it was listed. The table lock prevents a concurrent cutover from recreating it.
+func (m *Streamer) unblockTable(
+	ctx context.Context, list []*reshardv1.Movement, database, table string,
+) (unblocked bool, err error) {
 	conn, err := m.cfg.DialCleanup(ctx, move.SessionSQL())
 	if err != nil {
 		return false, err
 	}
 	defer conn.Close()
-	for _, sql := range []string{"SET SESSION lock_wait_timeout = 1", "LOCK TABLES " + value.Ident(database) + "." + value.Ident(table) + " WRITE"} {
+	for _, sql := range []string{
+		"SET SESSION lock_wait_timeout = 1",
+		"LOCK TABLES " + value.Ident(database) + "." + value.Ident(table) + " WRITE",
+	} {
 		if _, err := conn.Exec(ctx, sql); err != nil {
 			return false, fmt.Errorf("unblock writes to table %s: %w", table, err)
 		}
@@ -196,7 +218,8 @@ func (m *Streamer) unblockTable(ctx context.Context, list []*reshardv1.Movement,
 	}
 	for _, r := range rows {
 		if r[0].String() == database && r[1].String() == table {
-			if seconds, err := strconv.Atoi(r[2].String()); err != nil || time.Duration(seconds)*time.Second < writeBlockGracePeriod {
+			if seconds, err := strconv.Atoi(r[2].String()); err != nil ||
+				time.Duration(seconds)*time.Second < writeBlockGracePeriod {
 				return false, err
 			}
 			if blocked, err := m.invalidateCutovers(ctx, list, database, table); blocked || err != nil {
@@ -225,7 +248,8 @@ func (m *Streamer) dropOrphanedStreams(ctx context.Context, conn *client.Conn) e
 		if !ok {
 			continue // created by a later release
 		}
-		// Read each movement after listing the streams. A movement is stored in the topology before its streams are created.
+		// Read each movement after listing the streams. A movement is stored in the topology before
+		// its streams are created.
 		current, _, err := m.cfg.Topo.Movement(ctx, workflow)
 		if err != nil && !errors.Is(err, topo.ErrNotFound) {
 			return err
@@ -241,7 +265,8 @@ func (m *Streamer) dropOrphanedStreams(ctx context.Context, conn *client.Conn) e
 	return nil
 }
 
-// runPendingCleanups performs the cleanups that workflows skipped because this shard was unreachable. If indexes is true, it runs those that build indexes. Otherwise it runs the others.
+// runPendingCleanups performs the cleanups that workflows skipped because this shard was
+// unreachable. If indexes is true, it runs those that build indexes. Otherwise it runs the others.
 func (m *Streamer) runPendingCleanups(ctx context.Context, conn *client.Conn, indexes bool) error {
 	list, err := m.cfg.Topo.Movements(ctx)
 	if err != nil {
@@ -263,8 +288,12 @@ func (m *Streamer) runPendingCleanups(ctx context.Context, conn *client.Conn, in
 	return nil
 }
 
-// reasonToKeepTables returns why the tables must not be removed, or "". They are kept if the shard has started serving or another workflow moves them. Serving is no reason in a cross-keyspace movement, whose target serves throughout.
-func (m *Streamer) reasonToKeepTables(ctx context.Context, list []*reshardv1.Movement, owner *reshardv1.Movement) (reason string, err error) {
+// reasonToKeepTables returns why the tables must not be removed, or "". They are kept if the shard
+// has started serving or another workflow moves them. Serving is no reason in a cross-keyspace
+// movement, whose target serves throughout.
+func (m *Streamer) reasonToKeepTables(
+	ctx context.Context, list []*reshardv1.Movement, owner *reshardv1.Movement,
+) (reason string, err error) {
 	shard, _, err := m.cfg.Topo.Shard(ctx, m.cfg.Keyspace, m.cfg.Shard)
 	if err != nil {
 		return "", err
@@ -273,7 +302,8 @@ func (m *Streamer) reasonToKeepTables(ctx context.Context, list []*reshardv1.Mov
 		return "the shard is serving", nil
 	}
 	for _, other := range list {
-		if move.Conflict(owner, other) != "" && other.GetWorkflow() != owner.GetWorkflow() && other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
+		if move.Conflict(owner, other) != "" && other.GetWorkflow() != owner.GetWorkflow() &&
+			other.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
 			return "workflow " + other.GetWorkflow() + " is moving the tables", nil
 		}
 	}
@@ -284,8 +314,13 @@ func (m *Streamer) isLocalCleanup(d *reshardv1.PendingCleanup) bool {
 	return d.GetKeyspace() == m.cfg.Keyspace && d.GetShard() == m.cfg.Shard
 }
 
-// runPendingCleanup removes the streams first, so that they cannot refill the tables. It then removes the tables, builds the deferred indexes of those that remain, and clears the pending cleanup.
-func (m *Streamer) runPendingCleanup(ctx context.Context, conn *client.Conn, list []*reshardv1.Movement, mv *reshardv1.Movement, d *reshardv1.PendingCleanup) error {
+// runPendingCleanup removes the streams first, so that they cannot refill the tables. It then
+// removes the tables, builds the deferred indexes of those that remain, and clears the pending
+// cleanup.
+func (m *Streamer) runPendingCleanup(
+	ctx context.Context, conn *client.Conn, list []*reshardv1.Movement, mv *reshardv1.Movement,
+	d *reshardv1.PendingCleanup,
+) error {
 	_, rows, err := conn.QueryAll(ctx, move.ListStreamsSQL())
 	if err != nil {
 		return err
@@ -304,7 +339,8 @@ func (m *Streamer) runPendingCleanup(ctx context.Context, conn *client.Conn, lis
 	drop, empty := d.GetDrop(), d.GetEmpty()
 	var newer []string
 	if move.AcrossKeyspaces(mv) {
-		// Applications have been using this shard throughout. A table created since belongs to them, and a pre-existing table may hold their rows.
+		// Applications have been using this shard throughout. A table created since belongs to
+		// them, and a pre-existing table may hold their rows.
 		if drop, newer, err = splitByCreateTime(ctx, conn, d); err != nil {
 			return err
 		}
@@ -316,7 +352,8 @@ func (m *Streamer) runPendingCleanup(ctx context.Context, conn *client.Conn, lis
 		}
 	}
 	if reason == "" && len(newer) > 0 {
-		return fmt.Errorf("tables %v were created or changed after the workflow ended; drop them, or keep them and run `pelorus workflow doctor --fix`", newer)
+		return fmt.Errorf("tables %v were created or changed after the workflow ended; drop them, or keep them and "+
+			"run `pelorus workflow doctor --fix`", newer)
 	}
 	keys, _ := move.RecordedIndexes(mv, d.GetIndex())
 	plan, err := ddl.PlanIndexes(ctx, conn, d.GetDatabase(), keys)
@@ -332,14 +369,19 @@ func (m *Streamer) runPendingCleanup(ctx context.Context, conn *client.Conn, lis
 	if err := m.cfg.Topo.RemovePendingCleanup(ctx, mv.GetWorkflow(), m.cfg.Keyspace, m.cfg.Shard); err != nil {
 		return err
 	}
-	m.cfg.Log.Info("pending_cleanup_done", "workflow", mv.GetWorkflow(), "dropped", drop, "emptied", empty, "indexed", d.GetIndex(), "spared", reason)
+	m.cfg.Log.Info("pending_cleanup_done", "workflow", mv.GetWorkflow(), "dropped", drop, "emptied", empty,
+		"indexed", d.GetIndex(), "spared", reason)
 	return nil
 }
 
-// splitByCreateTime divides the tables to drop into those that existed when the cleanup was recorded and those created later, according to information_schema.
-func splitByCreateTime(ctx context.Context, conn *client.Conn, d *reshardv1.PendingCleanup) (older, newer []string, err error) {
-	_, rows, err := conn.QueryAll(ctx, "SELECT table_name, UNIX_TIMESTAMP(create_time) <= "+strconv.FormatInt(d.GetSince().GetSeconds(), 10)+
-		" FROM information_schema.tables WHERE table_schema = "+value.String(d.GetDatabase()))
+// splitByCreateTime divides the tables to drop into those that existed when the cleanup was
+// recorded and those created later, according to information_schema.
+func splitByCreateTime(
+	ctx context.Context, conn *client.Conn, d *reshardv1.PendingCleanup,
+) (older, newer []string, err error) {
+	_, rows, err := conn.QueryAll(ctx,
+		"SELECT table_name, UNIX_TIMESTAMP(create_time) <= "+strconv.FormatInt(d.GetSince().GetSeconds(), 10)+
+			" FROM information_schema.tables WHERE table_schema = "+value.String(d.GetDatabase()))
 	if err != nil {
 		return nil, nil, fmt.Errorf("read table creation times: %w", err)
 	}

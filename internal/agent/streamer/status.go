@@ -13,7 +13,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// rateWindow is the period over which the copy rate is measured. The first estimate is available after firstRateDelay.
+// rateWindow is the period over which the copy rate is measured. The first estimate is available
+// after firstRateDelay.
 const rateWindow, firstRateDelay = 5 * time.Second, 500 * time.Millisecond
 
 // streamStatus holds the status that a stream reports.
@@ -24,7 +25,8 @@ type streamStatus struct {
 	// sizes holds the estimated row count of each table.
 	sizes      map[string]uint64
 	waitingFor string
-	// windowRows and windowStart are the row count and the time at the start of the current window. rate is the rate in the previous window. During the first window it is a running estimate.
+	// windowRows and windowStart are the row count and the time at the start of the current window.
+	// rate is the rate in the previous window. During the first window it is a running estimate.
 	windowRows      uint64
 	windowStart     time.Time
 	rate            float64
@@ -38,7 +40,8 @@ func (t *streamStatus) start(sizes map[string]uint64) {
 	t.sizes, t.windowStart, t.rate, t.pastFirstWindow, t.waitingFor = sizes, time.Time{}, 0, false, ""
 }
 
-// setError records why the stream is stalled and reports whether the error differs from the previous one.
+// setError records why the stream is stalled and reports whether the error differs from the
+// previous one.
 func (t *streamStatus) setError(err error) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -66,7 +69,8 @@ func (t *streamStatus) setProgress(p copier.Progress) error {
 	return nil
 }
 
-// setResumePoint records the saved progress of a resumed stream that has not written anything yet. Without it the stream would appear to restart the copy.
+// setResumePoint records the saved progress of a resumed stream that has not written anything yet.
+// Without it the stream would appear to restart the copy.
 func (t *streamStatus) setResumePoint(p copier.Progress) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -75,7 +79,8 @@ func (t *streamStatus) setResumePoint(p copier.Progress) {
 	}
 }
 
-// setWaitingFor records what the stream is waiting for. An empty reason means that it is not waiting.
+// setWaitingFor records what the stream is waiting for. An empty reason means that it is not
+// waiting.
 func (t *streamStatus) setWaitingFor(reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -86,7 +91,10 @@ func (t *streamStatus) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.progress
-	out := &tabletv1.StreamStatus{Workflow: m.Workflow, Generation: m.Generation, Copied: &p.Done, Rows: &p.Rows, Bytes: &p.Bytes, Changes: &p.Changes, ErrorPermanent: proto.Bool(isPermanent(t.err))}
+	out := &tabletv1.StreamStatus{
+		Workflow: m.Workflow, Generation: m.Generation, Copied: &p.Done, Rows: &p.Rows, Bytes: &p.Bytes,
+		Changes: &p.Changes, ErrorPermanent: proto.Bool(isPermanent(t.err)),
+	}
 	if t.err != nil {
 		out.Error = proto.String(t.err.Error())
 	}

@@ -39,7 +39,8 @@ const (
 	otherSourcesPollInterval = time.Second
 )
 
-// sessionCount returns the number of sessions that read rows during a copy: one per two CPUs. The same number of write sessions is divided among the targets, with at least one each.
+// sessionCount returns the number of sessions that read rows during a copy: one per two CPUs. The
+// same number of write sessions is divided among the targets, with at least one each.
 func sessionCount() int { return min(max(runtime.GOMAXPROCS(0)/2, minSessions), maxSessions) }
 
 // runOnce connects, resumes the stream from its saved position and runs it until an error occurs.
@@ -50,12 +51,15 @@ func (s *stream) runOnce(ctx context.Context) error {
 	}
 	defer source.Close()
 	cfg := copier.Config{
-		Dial: s.dialSource, Readers: sessionCount(), ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack, TargetDatabase: s.movement.GetTargets()[0].GetDatabase(), CheckAllowed: s.checkRunning, OnProgress: s.status.setProgress,
-		OnDDL: ddlPolicies[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), OnWait: s.status.setWaitingFor,
+		Dial: s.dialSource, Readers: sessionCount(), ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack,
+		TargetDatabase: s.movement.GetTargets()[0].GetDatabase(), CheckAllowed: s.checkRunning,
+		OnProgress: s.status.setProgress,
+		OnDDL:      ddlPolicies[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), OnWait: s.status.setWaitingFor,
 		PostCopy: func(ctx context.Context) error { return s.buildDeferredIndexes(ctx, source) },
 	}
 	throttler := &throttler{stream: s, conn: source}
-	if cfg.Throttle, cfg.ThrottleBacklog = throttler.throttleCopy, throttler.throttleBacklog; s.movement.GetNoThrottle() {
+	if cfg.Throttle, cfg.ThrottleBacklog = throttler.throttleCopy,
+		throttler.throttleBacklog; s.movement.GetNoThrottle() {
 		cfg.Throttle, cfg.ThrottleBacklog = throttler.waitForHigherPriority, nil
 	}
 	defer func() {
@@ -100,17 +104,28 @@ func (s *stream) runOnce(ctx context.Context) error {
 }
 
 // ddlPolicies maps API values to DDL policies. Any other value stops the stream at a DDL statement.
-var ddlPolicies = map[reshardv1.OnDdl]copier.OnDDL{reshardv1.OnDdl_ON_DDL_APPLY: copier.ApplyDDL, reshardv1.OnDdl_ON_DDL_IGNORE: copier.IgnoreDDL}
+var ddlPolicies = map[reshardv1.OnDdl]copier.OnDDL{
+	reshardv1.OnDdl_ON_DDL_APPLY: copier.ApplyDDL, reshardv1.OnDdl_ON_DDL_IGNORE: copier.IgnoreDDL,
+}
 
-// connectTarget opens this stream's share of the given number of sessions on a target and adds the target to cfg. It reports whether the target allows LOAD DATA LOCAL. The caller must close the sessions, even after an error.
-func (s *stream) connectTarget(ctx context.Context, cfg *copier.Config, target, sessions int) (useLoadData bool, err error) {
+// connectTarget opens this stream's share of the given number of sessions on a target and adds the
+// target to cfg. It reports whether the target allows LOAD DATA LOCAL. The caller must close the
+// sessions, even after an error.
+func (s *stream) connectTarget(
+	ctx context.Context, cfg *copier.Config, target, sessions int,
+) (useLoadData bool, err error) {
 	to := s.movement.GetTargets()[target]
 	into, err := move.StreamsInto(s.movement)
 	if err != nil {
 		return false, err
 	}
-	grouped := slices.ContainsFunc(s.movement.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" })
-	t := copier.Target{Stream: move.StreamID(s.movement, s.source), SkipConflictKeys: grouped, Dial: func(ctx context.Context) (*client.Conn, error) { return s.dial(ctx, to) }}
+	grouped := slices.ContainsFunc(s.movement.GetTables(), func(t *reshardv1.MovedTable) bool {
+		return t.GetInto() != ""
+	})
+	t := copier.Target{
+		Stream: move.StreamID(s.movement, s.source), SkipConflictKeys: grouped,
+		Dial: func(ctx context.Context) (*client.Conn, error) { return s.dial(ctx, to) },
+	}
 	for _, other := range into[target] {
 		if other != s.source {
 			t.OtherStreams = append(t.OtherStreams, move.StreamID(s.movement, other))
@@ -132,7 +147,8 @@ func (s *stream) connectTarget(ctx context.Context, cfg *copier.Config, target, 
 		return false, err
 	}
 	cfg.Epoch = max(cfg.Epoch, epoch+1)
-	for !grouped && 1+len(t.ExtraConns) < sessions/len(into[target]) { // sessions that update the same groups would contend
+	for !grouped && 1+len(t.ExtraConns) < sessions/len(into[target]) {
+		// Sessions that update the same groups would contend.
 		extraConn, err := s.dial(ctx, to)
 		if err != nil {
 			return false, err
@@ -142,7 +158,8 @@ func (s *stream) connectTarget(ctx context.Context, cfg *copier.Config, target, 
 	return localInfile[0][0].String() == "1", nil
 }
 
-// buildDeferredIndexes builds the deferred indexes on all targets concurrently. If a target has several sources, the first source builds its indexes.
+// buildDeferredIndexes builds the deferred indexes on all targets concurrently. If a target has
+// several sources, the first source builds its indexes.
 func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) error {
 	into, err := move.StreamsInto(s.movement)
 	if err != nil {
@@ -164,7 +181,8 @@ func (s *stream) buildDeferredIndexes(ctx context.Context, source *client.Conn) 
 				return err
 			}
 			sourceMu.Lock()
-			clauses, err := ddl.PlanIndexesFromSource(ctx, source, s.movement.GetSources()[s.source].GetDatabase(), conn, to.GetDatabase(), to.GetCreatedTables())
+			clauses, err := ddl.PlanIndexesFromSource(ctx, source, s.movement.GetSources()[s.source].GetDatabase(),
+				conn, to.GetDatabase(), to.GetCreatedTables())
 			sourceMu.Unlock()
 			if err == nil {
 				err = ddl.BuildIndexes(ctx, s.movement.GetWorkflow(), conn, clauses)
@@ -200,7 +218,8 @@ func (s *stream) waitForOtherSources(ctx context.Context, target *client.Conn, s
 	return nil
 }
 
-// killIndexBuilds kills the workflow's DDL statements on a target. The server keeps running them after the client disconnects.
+// killIndexBuilds kills the workflow's DDL statements on a target. The server keeps running them
+// after the client disconnects.
 func (s *stream) killIndexBuilds(ctx context.Context, to *reshardv1.MovementEnd) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxRetryDelay)
 	defer cancel()
@@ -210,11 +229,13 @@ func (s *stream) killIndexBuilds(ctx context.Context, to *reshardv1.MovementEnd)
 		err = ddl.Kill(ctx, s.movement.GetWorkflow(), conn)
 	}
 	if err != nil {
-		s.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "index_build_kill_failed", slog.String("shard", to.GetKeyspace()+"/"+to.GetShard()), obs.Err(err))
+		s.cfg.Log.LogAttrs(ctx, slog.LevelWarn, "index_build_kill_failed",
+			slog.String("shard", to.GetKeyspace()+"/"+to.GetShard()), obs.Err(err))
 	}
 }
 
-// checkRunning reads the topology directly to check that the stream may run. A workflow marks a stream as stopped in the topology before it revokes ownership on the targets.
+// checkRunning reads the topology directly to check that the stream may run. A workflow marks a
+// stream as stopped in the topology before it revokes ownership on the targets.
 func (s *stream) checkRunning(ctx context.Context) error {
 	current, _, err := s.cfg.Topo.Movement(ctx, s.movement.GetWorkflow())
 	switch {
@@ -222,14 +243,18 @@ func (s *stream) checkRunning(ctx context.Context) error {
 		return errStopped
 	case err != nil:
 		return err
-	case !sameMovement(current, s.movement) || current.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING || !s.canStream():
+	case !sameMovement(current, s.movement) || current.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING ||
+		!s.canStream():
 		return errStopped
 	}
 	return nil
 }
 
-// loadTables returns the tables that this source must move, as defined in database schemaDB on schemaConn. It records their estimated sizes in the stream status.
-func (s *stream) loadTables(ctx context.Context, conn, schemaConn *client.Conn, schemaDB string) ([]copier.Table, error) {
+// loadTables returns the tables that this source must move, as defined in database schemaDB on
+// schemaConn. It records their estimated sizes in the stream status.
+func (s *stream) loadTables(
+	ctx context.Context, conn, schemaConn *client.Conn, schemaDB string,
+) ([]copier.Table, error) {
 	database := s.movement.GetSources()[s.source].GetDatabase()
 	var names []string
 	specs := map[string]*reshardv1.MovedTable{}
@@ -263,7 +288,10 @@ func (s *stream) loadTables(ctx context.Context, conn, schemaConn *client.Conn, 
 			t = t.MultiSource(own.GetColumns())
 		}
 		fixed := slices.Concat(specs[t.Name].GetOnSources().GetColumns(), specs[t.Name].GetOnTargets().GetColumns())
-		out = append(out, copier.Table{Table: t, Placement: placement, TargetName: specs[t.Name].GetInto(), ShardingColumns: fixed, SingleSource: specs[t.Name].GetOnSources() == nil})
+		out = append(out, copier.Table{
+			Table: t, Placement: placement, TargetName: specs[t.Name].GetInto(), ShardingColumns: fixed,
+			SingleSource: specs[t.Name].GetOnSources() == nil,
+		})
 	}
 	return out, nil
 }
@@ -281,16 +309,19 @@ func (s *stream) primary(ctx context.Context, to *reshardv1.MovementEnd) (*topov
 	return t, err
 }
 
-// dial opens a session on the primary of a shard. If that server is no longer primary, it rejects the writes.
+// dial opens a session on the primary of a shard. If that server is no longer primary, it rejects
+// the writes.
 func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.Conn, error) {
 	t, err := s.primary(ctx, to)
 	if err != nil {
 		return nil, err
 	}
-	// If this host disappears, the target must not hold the session's locks for hours. copier.Run pings idle sessions before the timeout expires.
+	// If this host disappears, the target must not hold the session's locks for hours. copier.Run
+	// pings idle sessions before the timeout expires.
 	session := append(applier.SessionSQL(), "SET SESSION wait_timeout = 60")
 	return client.Dial(ctx, client.Config{
-		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: s.cfg.Login.User, Password: s.cfg.Login.Password,
+		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: s.cfg.Login.User,
+		Password:  s.cfg.Login.Password,
 		FoundRows: true, LocalFiles: true, InitSQL: session,
 	})
 }

@@ -1,6 +1,10 @@
-// Package streamer runs the row streams that leave this tablet's shard while the tablet is primary. It reads the set of streams from the topology and checks the topology again each time a stream resumes. It also removes orphaned objects left by streams into the shard, and serves change feeds from the same binlog reader.
+// Package streamer runs the row streams that leave this tablet's shard while the tablet is primary.
+// It reads the set of streams from the topology and checks the topology again each time a stream
+// resumes. It also removes orphaned objects left by streams into the shard, and serves change feeds
+// from the same binlog reader.
 //
-// Workflows decide what to move and when to switch traffic. The streamer cannot write to the targets of a stopped movement, because a target rejects writes from a former owner of a stream.
+// Workflows decide what to move and when to switch traffic. The streamer cannot write to the
+// targets of a stopped movement, because a target rejects writes from a former owner of a stream.
 package streamer
 
 import (
@@ -30,11 +34,14 @@ import (
 )
 
 const (
-	// pollInterval is how often the streamer checks whether the tablet is primary. There is no notification for this.
+	// pollInterval is how often the streamer checks whether the tablet is primary. There is no
+	// notification for this.
 	pollInterval = 250 * time.Millisecond
-	// minRetryDelay and maxRetryDelay bound the backoff after a failure. permanentErrorDelay applies after an error that needs manual intervention.
+	// minRetryDelay and maxRetryDelay bound the backoff after a failure. permanentErrorDelay
+	// applies after an error that needs manual intervention.
 	minRetryDelay, maxRetryDelay, permanentErrorDelay = 50 * time.Millisecond, 5 * time.Second, 30 * time.Second
-	// firstReaderID is the start of the server_id range for binlog readers. It is far above the server IDs of tablets.
+	// firstReaderID is the start of the server_id range for binlog readers. It is far above the
+	// server IDs of tablets.
 	firstReaderID, readerIDCount = 4_200_000_000, 90_000_000
 )
 
@@ -42,13 +49,18 @@ const (
 type Config struct {
 	Keyspace, Shard string
 	Topo            *topo.Topo
-	// DialSource opens a session on the local server with the admin account, which stays connected when application sessions are killed.
+	// DialSource opens a session on the local server with the admin account, which stays connected
+	// when application sessions are killed.
 	DialSource func(ctx context.Context, initial []string) (*client.Conn, error)
-	// DialCleanup opens a session for writing to the local server. Its account must be subject to read_only, which on MariaDB the admin account is not. The primary term can end at any time, and a write after its final position would be an errant transaction.
+	// DialCleanup opens a session for writing to the local server. Its account must be subject to
+	// read_only, which on MariaDB the admin account is not. The primary term can end at any time,
+	// and a write after its final position would be an errant transaction.
 	DialCleanup func(ctx context.Context, initial []string) (*client.Conn, error)
 	// Login is the account for other shards' servers.
 	Login credentials.Login
-	// IsPrimary reports whether the tablet is the writable primary of its shard. InPlannedReparent reports whether the tablet was demoted on request and no other tablet has been promoted yet. In that state the rest of its binlog must still be streamed.
+	// IsPrimary reports whether the tablet is the writable primary of its shard. InPlannedReparent
+	// reports whether the tablet was demoted on request and no other tablet has been promoted yet.
+	// In that state the rest of its binlog must still be streamed.
 	IsPrimary, InPlannedReparent func() bool
 	// Agent returns a client for another tablet's agent.
 	Agent func(*topov1.Tablet) tabletv1connect.TabletServiceClient
@@ -59,10 +71,12 @@ type Config struct {
 type Streamer struct {
 	cfg Config
 
-	// mayHaveWriteBlocks is true while this shard takes part in a cross-keyspace movement, which can block writes to its tables.
+	// mayHaveWriteBlocks is true while this shard takes part in a cross-keyspace movement, which
+	// can block writes to its tables.
 	mayHaveWriteBlocks atomic.Bool
 
-	// hub is the binlog reader shared by all streams and feeds. readerSeq counts the server IDs assigned to readers.
+	// hub is the binlog reader shared by all streams and feeds. readerSeq counts the server IDs
+	// assigned to readers.
 	hub       *dump.Hub
 	readerSeq atomic.Uint32
 	// feedSlots is a semaphore that limits the number of open change feeds.
@@ -121,7 +135,8 @@ func (m *Streamer) Run(ctx context.Context) {
 // reconcile starts and stops streams to match the movements in list.
 func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*reshardv1.Movement) {
 	m.mayHaveWriteBlocks.Store(slices.ContainsFunc(list, func(mv *reshardv1.Movement) bool {
-		return move.AcrossKeyspaces(mv) && slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()), m.isLocalShard)
+		return move.AcrossKeyspaces(mv) && slices.ContainsFunc(slices.Concat(mv.GetSources(), mv.GetTargets()),
+			m.isLocalShard)
 	}))
 	wanted := map[string]*stream{}
 	if m.canStream() {
@@ -151,10 +166,14 @@ func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*re
 	}
 }
 
-// sameMovement reports whether a stream can keep running after its movement record changed from a to b. It cannot if, for example, a new workflow has reused the name of a canceled one.
+// sameMovement reports whether a stream can keep running after its movement record changed from a
+// to b. It cannot if, for example, a new workflow has reused the name of a canceled one.
 func sameMovement(a, b *reshardv1.Movement) bool {
 	spec := func(m *reshardv1.Movement) *reshardv1.Movement {
-		return &reshardv1.Movement{Generation: m.Generation, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: m.GetTables(), OnDdl: m.OnDdl}
+		return &reshardv1.Movement{
+			Generation: m.Generation, Sources: m.GetSources(), Targets: m.GetTargets(), Tables: m.GetTables(),
+			OnDdl: m.OnDdl,
+		}
 	}
 	return proto.Equal(spec(a), spec(b))
 }
@@ -170,7 +189,9 @@ func (m *Streamer) Report() *tabletv1.StreamsStatus {
 	for _, s := range m.streams {
 		out.List = append(out.List, s.status.report(s.movement))
 	}
-	slices.SortFunc(out.List, func(a, b *tabletv1.StreamStatus) int { return cmpText(a.GetWorkflow(), b.GetWorkflow()) })
+	slices.SortFunc(out.List, func(a, b *tabletv1.StreamStatus) int {
+		return cmpText(a.GetWorkflow(), b.GetWorkflow())
+	})
 	return out
 }
 
@@ -181,7 +202,8 @@ type stream struct {
 	source   int
 	serverID uint32
 	stop     context.CancelFunc
-	// rolledBack lists the events that the stream skips because their source transaction rolled them back.
+	// rolledBack lists the events that the stream skips because their source transaction rolled
+	// them back.
 	rolledBack []tailer.RolledBackRange
 
 	status streamStatus
@@ -192,7 +214,8 @@ var errStopped = errors.New("the stream was stopped")
 
 // permanentErrors lists the errors that a retry cannot fix.
 var permanentErrors = []error{
-	copier.ErrAltered, copier.ErrNoKey, copier.ErrUnroutable, move.ErrRowMismatch, tailer.ErrPrepared, tailer.ErrUnknownSavepoint, dump.ErrPurged, dump.ErrDiverged, event.ErrPartial, event.ErrFormat,
+	copier.ErrAltered, copier.ErrNoKey, copier.ErrUnroutable, move.ErrRowMismatch, tailer.ErrPrepared,
+	tailer.ErrUnknownSavepoint, dump.ErrPurged, dump.ErrDiverged, event.ErrPartial, event.ErrFormat,
 }
 
 func isPermanent(err error) bool {
@@ -222,7 +245,8 @@ func (s *stream) run(ctx context.Context) {
 			delay = minRetryDelay
 		}
 		if s.status.setError(err) {
-			log.LogAttrs(ctx, slog.LevelWarn, "stream_stalled", slog.Bool("error_permanent", isPermanent(err)), obs.Err(err))
+			log.LogAttrs(ctx, slog.LevelWarn, "stream_stalled", slog.Bool("error_permanent", isPermanent(err)),
+				obs.Err(err))
 		}
 		if isPermanent(err) {
 			delay = permanentErrorDelay

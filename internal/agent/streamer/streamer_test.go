@@ -13,15 +13,18 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestReusedWorkflowNameRestartsStream checks that a movement that reuses the name of a canceled one gets new streams, even if the streamer never observed the cancellation.
+// TestReusedWorkflowNameRestartsStream checks that a movement that reuses the name of a canceled
+// one gets new streams, even if the streamer never observed the cancellation.
 func TestReusedWorkflowNameRestartsStream(t *testing.T) {
 	end := func(shard string) *reshardv1.MovementEnd {
 		return &reshardv1.MovementEnd{Keyspace: proto.String("shop"), Shard: &shard, Database: proto.String("shop")}
 	}
 	movement := func(edit func(*reshardv1.Movement)) []*reshardv1.Movement {
 		m := &reshardv1.Movement{
-			Workflow: proto.String("shop.x"), Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum(),
-			Sources: []*reshardv1.MovementEnd{end("0")}, Targets: []*reshardv1.MovementEnd{end("-80"), end("80-")}, Tables: []*reshardv1.MovedTable{{Name: proto.String("t")}},
+			Workflow: proto.String("shop.x"), Generation: proto.Uint32(1),
+			State:   reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum(),
+			Sources: []*reshardv1.MovementEnd{end("0")}, Targets: []*reshardv1.MovementEnd{end("-80"), end("80-")},
+			Tables: []*reshardv1.MovedTable{{Name: proto.String("t")}},
 		}
 		edit(m)
 		return []*reshardv1.Movement{m}
@@ -38,8 +41,11 @@ func TestReusedWorkflowNameRestartsStream(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := New(Config{
-				Keyspace: "shop", Shard: "0", IsPrimary: func() bool { return true }, Log: slog.New(slog.DiscardHandler),
-				DialSource: func(context.Context, []string) (*client.Conn, error) { return nil, errors.New("no server") },
+				Keyspace: "shop", Shard: "0", IsPrimary: func() bool { return true },
+				Log: slog.New(slog.DiscardHandler),
+				DialSource: func(context.Context, []string) (*client.Conn, error) {
+					return nil, errors.New("no server")
+				},
 			})
 			ctx, cancel := context.WithCancel(t.Context())
 			var wg sync.WaitGroup

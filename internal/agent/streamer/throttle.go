@@ -24,9 +24,11 @@ import (
 const (
 	// maxReplicaLag is the replication lag on the targets above which the copy pauses.
 	maxReplicaLag = 10 * time.Second
-	// drainDelay is how long statements that were delayed by the copy can keep arriving after it pauses.
+	// drainDelay is how long statements that were delayed by the copy can keep arriving after it
+	// pauses.
 	drainDelay = 50 * time.Millisecond
-	// lagCheckInterval is how often replica lag is checked, and lagCheckTimeout limits one check. throttleDelay is the pause between checks while the copy is throttled.
+	// lagCheckInterval is how often replica lag is checked, and lagCheckTimeout limits one check.
+	// throttleDelay is the pause between checks while the copy is throttled.
 	lagCheckInterval, lagCheckTimeout, throttleDelay = 2 * time.Second, 500 * time.Millisecond, 500 * time.Millisecond
 )
 
@@ -36,10 +38,12 @@ type throttler struct {
 	conn         *client.Conn
 	sourceLoad   throttle.Throttler
 	backlogLimit throttle.Backlog
-	// lastCount and lastSample are the statement count and the time of the last sample of the source.
+	// lastCount and lastSample are the statement count and the time of the last sample of the
+	// source.
 	lastCount  uint64
 	lastSample time.Time
-	// lagCheckedAt is when replica lag was last within the limit. priorityCheckedAt is when a check last found no higher-priority copy.
+	// lagCheckedAt is when replica lag was last within the limit. priorityCheckedAt is when a check
+	// last found no higher-priority copy.
 	lagCheckedAt, priorityCheckedAt time.Time
 }
 
@@ -66,7 +70,8 @@ func (p *throttler) sample(ctx context.Context) (elapsed time.Duration, statemen
 
 // throttleCopy implements copier.Config.Throttle.
 func (p *throttler) throttleCopy(ctx context.Context, waitIdle func()) error {
-	if err := cmp.Or(p.waitForHigherPriority(ctx, waitIdle), p.waitForReplicas(ctx, func() bool { return true })); err != nil {
+	if err := cmp.Or(p.waitForHigherPriority(ctx, waitIdle),
+		p.waitForReplicas(ctx, func() bool { return true })); err != nil {
 		return err
 	}
 	first := p.lastSample.IsZero()
@@ -115,7 +120,8 @@ func sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// waitForHigherPriority waits while a workflow with a higher priority copies from or to one of this workflow's shards. It can be used as copier.Config.Throttle.
+// waitForHigherPriority waits while a workflow with a higher priority copies from or to one of this
+// workflow's shards. It can be used as copier.Config.Throttle.
 func (p *throttler) waitForHigherPriority(ctx context.Context, _ func()) error {
 	for time.Since(p.priorityCheckedAt) >= lagCheckInterval {
 		other := p.higherPriorityWorkflow(ctx)
@@ -132,13 +138,15 @@ func (p *throttler) waitForHigherPriority(ctx context.Context, _ func()) error {
 	return nil
 }
 
-// higherPriorityWorkflow returns the name of a higher-priority workflow that is copying, or "". It ignores workflows that are stalled or whose status is unknown.
+// higherPriorityWorkflow returns the name of a higher-priority workflow that is copying, or "". It
+// ignores workflows that are stalled or whose status is unknown.
 func (p *throttler) higherPriorityWorkflow(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, lagCheckTimeout)
 	defer cancel()
 	all, _ := p.cfg.Topo.Movements(ctx)
 	for _, m := range all {
-		if move.HasPriorityOver(m, p.movement) && slices.ContainsFunc(m.GetSources(), func(e *reshardv1.MovementEnd) bool { return p.isCopying(ctx, m, e) }) {
+		if move.HasPriorityOver(m, p.movement) &&
+			slices.ContainsFunc(m.GetSources(), func(e *reshardv1.MovementEnd) bool { return p.isCopying(ctx, m, e) }) {
 			return m.GetWorkflow()
 		}
 	}
@@ -152,12 +160,14 @@ func (p *throttler) isCopying(ctx context.Context, m *reshardv1.Movement, source
 		return false
 	}
 	resp, err := p.cfg.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
-	return err == nil && slices.ContainsFunc(resp.Msg.GetStatus().GetStreams().GetList(), func(s *tabletv1.StreamStatus) bool {
-		return s.GetWorkflow() == m.GetWorkflow() && s.Copied != nil && !s.GetCopied() && s.GetError() == ""
-	})
+	return err == nil && slices.ContainsFunc(resp.Msg.GetStatus().GetStreams().GetList(),
+		func(s *tabletv1.StreamStatus) bool {
+			return s.GetWorkflow() == m.GetWorkflow() && s.Copied != nil && !s.GetCopied() && s.GetError() == ""
+		})
 }
 
-// throttleBacklog implements copier.Config.ThrottleBacklog. Reverse replication (even stream generations) is never throttled, because traffic may be switched back at any time.
+// throttleBacklog implements copier.Config.ThrottleBacklog. Reverse replication (even stream
+// generations) is never throttled, because traffic may be switched back at any time.
 func (p *throttler) throttleBacklog(ctx context.Context, before copier.Progress, logged time.Time) error {
 	if p.movement.GetGeneration()%2 == 0 {
 		return nil
@@ -167,7 +177,8 @@ func (p *throttler) throttleBacklog(ctx context.Context, before copier.Progress,
 	return p.waitForReplicas(ctx, func() bool { return time.Now().Before(until) && p.workflowIdle(ctx) })
 }
 
-// workflowIdle reports whether the workflow is known to be idle. Otherwise a cutover or a diff may be waiting for the stream, which in turn can block applications.
+// workflowIdle reports whether the workflow is known to be idle. Otherwise a cutover or a diff may
+// be waiting for the stream, which in turn can block applications.
 func (p *throttler) workflowIdle(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, lagCheckTimeout)
 	defer cancel()
@@ -198,7 +209,8 @@ func (p *throttler) waitForReplicas(ctx context.Context, mayWait func() bool) er
 	return nil
 }
 
-// mostLaggedReplica returns the target replica with the highest lag. It ignores replicas that are unreachable or not replicating.
+// mostLaggedReplica returns the target replica with the highest lag. It ignores replicas that are
+// unreachable or not replicating.
 func (p *throttler) mostLaggedReplica(ctx context.Context) (alias string, lag time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, lagCheckTimeout)
 	defer cancel()
@@ -233,7 +245,8 @@ func (p *throttler) fetchLag(ctx context.Context, t *topov1.Tablet) time.Duratio
 	return replicaLag(resp.Msg.GetStatus())
 }
 
-// replicaLag returns the lag of a replica minus its configured delay. It uses the primary's heartbeat if available, and Seconds_Behind_Source otherwise.
+// replicaLag returns the lag of a replica minus its configured delay. It uses the primary's
+// heartbeat if available, and Seconds_Behind_Source otherwise.
 func replicaLag(s *tabletv1.FullStatus) time.Duration {
 	r := s.GetReplication()
 	if s.GetOwnType() == topov1.TabletType_TABLET_TYPE_PRIMARY || r.GetApplier() != "Yes" || r.GetReceiver() != "Yes" {

@@ -17,12 +17,15 @@ func TestReplicaLag(t *testing.T) {
 		delay *durationpb.Duration
 		want  time.Duration
 	}{
-		"heartbeat":       {&tabletv1.LagStatus{HeartbeatLag: minute, SecondsBehind: proto.Uint64(1)}, nil, time.Minute},
+		"heartbeat": {&tabletv1.LagStatus{HeartbeatLag: minute, SecondsBehind: proto.Uint64(1)},
+			nil, time.Minute},
 		"no heartbeat":    {&tabletv1.LagStatus{SecondsBehind: proto.Uint64(20)}, nil, 20 * time.Second},
 		"delayed replica": {&tabletv1.LagStatus{HeartbeatLag: minute}, minute, 0},
 		"lag unknown":     {nil, nil, 0},
 	} {
-		s := &tabletv1.FullStatus{Lag: tt.lag, Replication: &tabletv1.ReplicationStatus{Receiver: yes, Applier: yes, Delay: tt.delay}}
+		s := &tabletv1.FullStatus{
+			Lag: tt.lag, Replication: &tabletv1.ReplicationStatus{Receiver: yes, Applier: yes, Delay: tt.delay},
+		}
 		if got := replicaLag(s); got != tt.want {
 			t.Errorf("%s: %v", name, got)
 		}

@@ -11,19 +11,24 @@ import (
 
 // Errors returned to an operator who inspects unresolved transactions.
 var (
-	// ErrNotPrimary means that the server is not the writable primary, so it resolves no transactions.
-	ErrNotPrimary = errors.New("this server is not its shard's writable primary; send the request to the primary's agent")
+	// ErrNotPrimary means that the server is not the writable primary, so it resolves no
+	// transactions.
+	ErrNotPrimary = errors.New(
+		"this server is not its shard's writable primary; send the request to the primary's agent")
 	// ErrNoTransaction means that the server has no redo record for the transaction.
 	ErrNoTransaction = errors.New("no redo record for this transaction: it is already resolved or was never prepared")
 	// ErrInUse means that another session has the redo record locked.
-	ErrInUse = errors.New("a gateway is still committing this transaction; retry later (its connection is killed after 30 seconds)")
+	ErrInUse = errors.New("a gateway is still committing this transaction; retry later (its connection is killed " +
+		"after 30 seconds)")
 )
 
 // Transaction is this server's part of a cross-shard transaction.
 type Transaction struct {
 	TxnID, Participant, Coordinator string
 	Age                             time.Duration
-	// Working is true while a recovery job runs. Attempts counts consecutive failures, and Err is the latest. ReplayFailed means that the transaction is committed on other shards but its statements fail here.
+	// Working is true while a recovery job runs. Attempts counts consecutive failures, and Err is
+	// the latest. ReplayFailed means that the transaction is committed on other shards but its
+	// statements fail here.
 	Working      bool
 	Attempts     int
 	Err          error
@@ -47,7 +52,10 @@ func (r *Resolver) List(ctx context.Context) ([]Transaction, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, h := range heads {
-		out[i] = Transaction{TxnID: h.txnID, Participant: h.participant, Coordinator: h.coordinator, Age: h.age, Working: r.jobs[h.txnID] != nil}
+		out[i] = Transaction{
+			TxnID: h.txnID, Participant: h.participant, Coordinator: h.coordinator, Age: h.age,
+			Working: r.jobs[h.txnID] != nil,
+		}
 		if t := r.retries[h.txnID]; t != nil {
 			out[i].Attempts, out[i].Err, out[i].ReplayFailed = t.attempts, t.err, t.replayFailed
 		}
@@ -93,7 +101,8 @@ func (r *Resolver) Retry(ctx context.Context, txnID string) error {
 // discardRetryDelay suspends the recovery of a transaction while it is being discarded.
 const discardRetryDelay = 5 * time.Second
 
-// Discard deletes this server's part of a transaction, even if other shards have committed it, and logs its statements. It may return ErrNoTransaction or ErrInUse.
+// Discard deletes this server's part of a transaction, even if other shards have committed it, and
+// logs its statements. It may return ErrNoTransaction or ErrInUse.
 func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 	t, err := r.Find(ctx, txnID)
 	if err != nil && !errors.Is(err, redo.ErrInvalidEncoding) {
@@ -101,7 +110,9 @@ func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 	}
 	r.mu.Lock()
 	j := r.jobs[txnID]
-	r.retries[txnID] = &retryState{next: time.Now().Add(discardRetryDelay), err: errors.New("the transaction is being discarded")}
+	r.retries[txnID] = &retryState{
+		next: time.Now().Add(discardRetryDelay), err: errors.New("the transaction is being discarded"),
+	}
 	r.mu.Unlock()
 	if j != nil {
 		j.cancel()
@@ -126,7 +137,8 @@ func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 		return ErrNoTransaction
 	}
 	log := r.cfg.Log.With("txn", txnID)
-	log.Warn("txn_discarded", "shard", t.Participant, "coordinator", t.Coordinator, "age", t.Age.Round(time.Millisecond), "statements", len(t.Statements))
+	log.Warn("txn_discarded", "shard", t.Participant, "coordinator", t.Coordinator,
+		"age", t.Age.Round(time.Millisecond), "statements", len(t.Statements))
 	for i := range t.Statements {
 		log.Warn("txn_discarded_statement", "number", i+1, "database", t.Database, "sql", string(t.Statements[i].SQL))
 	}

@@ -15,10 +15,13 @@ import (
 // errUndecided means that the coordinator's transaction is in the middle of its commit.
 var errUndecided = errors.New("the coordinator is committing")
 
-// coordinatorLockTimeout is how long an abort waits for the coordinator's transaction, which may be committing.
+// coordinatorLockTimeout is how long an abort waits for the coordinator's transaction, which may be
+// committing.
 const coordinatorLockTimeout = 2 * time.Second
 
-// resolveDecision returns a transaction's decision from the coordinator's shard, and records an abort if there is none. The result is durable under that shard's durability policy. For an aborted transaction, it also kills the connection on the coordinator's server.
+// resolveDecision returns a transaction's decision from the coordinator's shard, and records an
+// abort if there is none. The result is durable under that shard's durability policy. For an
+// aborted transaction, it also kills the connection on the coordinator's server.
 func (r *Resolver) resolveDecision(ctx context.Context, h *header) (redo.Decision, error) {
 	v, err := r.decide(ctx, h)
 	if ctx.Err() == nil {
@@ -54,7 +57,10 @@ func (r *Resolver) decide(ctx context.Context, h *header) (redo.Decision, error)
 	return v, nil
 }
 
-// dialShard connects to a shard's primary with the application account, so that a stale primary rejects writes. A shard whose data has moved to other shards locks that account but still holds its decisions. In that case it uses the stream account, which read_only restricts in the same way.
+// dialShard connects to a shard's primary with the application account, so that a stale primary
+// rejects writes. A shard whose data has moved to other shards locks that account but still holds
+// its decisions. In that case it uses the stream account, which read_only restricts in the same
+// way.
 func (r *Resolver) dialShard(ctx context.Context, shard string) (c *client.Conn, accountLocked bool, err error) {
 	addr, err := r.cfg.Shards.Primary(ctx, shard)
 	if err != nil {
@@ -105,7 +111,8 @@ func barrier(ctx context.Context, c *client.Conn) error {
 	return nil
 }
 
-// killCoordinatorConn kills the coordinator's transaction if a stalled gateway still has it open. The transaction can no longer commit but still holds its locks.
+// killCoordinatorConn kills the coordinator's transaction if a stalled gateway still has it open.
+// The transaction can no longer commit but still holds its locks.
 func killCoordinatorConn(ctx context.Context, c *client.Conn, h *header) error {
 	rows, err := query(ctx, c, redo.SelectTransaction(h.coordConnID, h.ageNow().Microseconds()))
 	if err != nil {
@@ -131,7 +138,8 @@ func killCoordinatorConn(ctx context.Context, c *client.Conn, h *header) error {
 	}
 }
 
-// killPollInterval is the interval between checks for a killed connection, which normally exits within milliseconds.
+// killPollInterval is the interval between checks for a killed connection, which normally exits
+// within milliseconds.
 const killPollInterval = 10 * time.Millisecond
 
 // sleep waits for d. It returns false if ctx is done first.

@@ -19,7 +19,8 @@ type oldDecision struct {
 	participants []string
 }
 
-// gcLoop deletes old decisions while the server is the writable primary, until ctx is done. It runs separately so that polling for redo records never waits for other shards.
+// gcLoop deletes old decisions while the server is the writable primary, until ctx is done. It runs
+// separately so that polling for redo records never waits for other shards.
 func (r *Resolver) gcLoop(ctx context.Context) {
 	for sleep(ctx, r.cfg.Timings.Collect) {
 		if !r.isOpen() {
@@ -31,7 +32,8 @@ func (r *Resolver) gcLoop(ctx context.Context) {
 	}
 }
 
-// collectDecisions deletes old decisions that no participant still needs. Decisions that involve an unreachable shard are kept.
+// collectDecisions deletes old decisions that no participant still needs. Decisions that involve an
+// unreachable shard are kept.
 func (r *Resolver) collectDecisions(ctx context.Context) error {
 	c, err := dial(ctx, r.cfg.Network, r.cfg.Addr, r.cfg.App, time.Second)
 	if err != nil {
@@ -44,7 +46,8 @@ func (r *Resolver) collectDecisions(ctx context.Context) error {
 		return query(ctx, c, sql)
 	}
 	seconds := func(d time.Duration) int { return int(d / time.Second) }
-	rows, err := local(redo.SelectOldDecisions(seconds(r.cfg.Timings.KeepCommit), seconds(r.cfg.Timings.KeepAbort), gcBatchSize))
+	rows, err := local(redo.SelectOldDecisions(seconds(r.cfg.Timings.KeepCommit),
+		seconds(r.cfg.Timings.KeepAbort), gcBatchSize))
 	if err != nil {
 		return fmt.Errorf("list old decisions: %w", err)
 	}
@@ -84,7 +87,8 @@ func (r *Resolver) collectDecisions(ctx context.Context) error {
 	return nil
 }
 
-// resolvedOn returns the transactions among ids that have no redo record on a shard's primary. The result is durable across a failover.
+// resolvedOn returns the transactions among ids that have no redo record on a shard's primary. The
+// result is durable across a failover.
 func (r *Resolver) resolvedOn(ctx context.Context, shard string, ids []string) (map[string]bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.Timings.RemoteTimeout)
 	defer cancel()

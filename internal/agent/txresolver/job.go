@@ -19,16 +19,20 @@ type job struct {
 	header header
 	login  credentials.Login
 	cancel context.CancelFunc
-	// opening is true for a job started by BeforeOpen. It uses the DBA account and takes the row locks before it queries the coordinator.
+	// opening is true for a job started by BeforeOpen. It uses the DBA account and takes the row
+	// locks before it queries the coordinator.
 	opening bool
 	// hasWaitSlot is true if the job has one of the maxWaiting slots. It is guarded by Resolver.mu.
 	hasWaitSlot bool
-	// ready is closed when the transaction's row locks are held or cannot be taken. done is closed when the job ends.
+	// ready is closed when the transaction's row locks are held or cannot be taken. done is closed
+	// when the job ends.
 	ready, done chan struct{}
 	readyOnce   sync.Once
-	// unsigned is true if the record has no valid signature, so its replay was deferred until the server is writable.
+	// unsigned is true if the record has no valid signature, so its replay was deferred until the
+	// server is writable.
 	unsigned bool
-	// changed describes the first replayed statement that affected a different number of rows than it did originally.
+	// changed describes the first replayed statement that affected a different number of rows than
+	// it did originally.
 	changed string
 }
 
@@ -38,7 +42,8 @@ func (j *job) markReady() { j.readyOnce.Do(func() { close(j.ready) }) }
 // errBusy means that the original transaction or another replay has the redo record locked.
 var errBusy = errors.New("the redo record is locked by another session")
 
-// startJob starts a job for a redo record. It returns nil if one is running, the retry is not due, the phase does not match or no slot is free.
+// startJob starts a job for a redo record. It returns nil if one is running, the retry is not due,
+// the phase does not match or no slot is free.
 func (r *Resolver) startJob(h header, opening bool) *job {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -48,7 +53,9 @@ func (r *Resolver) startJob(h header, opening bool) *job {
 		opening != (r.phase == phaseOpening), r.phase == phaseIdle:
 		return nil
 	}
-	j := &job{r: r, header: h, login: r.cfg.App, opening: opening, ready: make(chan struct{}), done: make(chan struct{})}
+	j := &job{
+		r: r, header: h, login: r.cfg.App, opening: opening, ready: make(chan struct{}), done: make(chan struct{}),
+	}
 	if opening {
 		j.login = r.cfg.Admin
 	}
@@ -90,7 +97,8 @@ func (r *Resolver) finishJob(j *job, v redo.Decision, err error, canceled bool) 
 		r.retries[id] = &t
 	}
 	r.mu.Unlock()
-	log := r.cfg.Log.With("txn", id, "shard", j.header.participant, "coordinator", j.header.coordinator, "verdict", string(v))
+	log := r.cfg.Log.With("txn", id, "shard", j.header.participant, "coordinator", j.header.coordinator,
+		"verdict", string(v))
 	switch {
 	case err == nil && v != "":
 		r.metrics.finished(v)
@@ -98,12 +106,15 @@ func (r *Resolver) finishJob(j *job, v redo.Decision, err error, canceled bool) 
 		if v == redo.Commit && j.changed != "" {
 			r.metrics.changed.Inc()
 			log.Error("txn_replayed_on_changed_rows", "statement", j.changed,
-				"hint", "other sessions changed its rows after its connection was lost; the transaction is fully committed, but verify that the result is correct")
+				"hint",
+				"other sessions changed its rows after its connection was lost; the transaction is fully committed, "+
+					"but verify that the result is correct")
 		}
 	case err == nil, canceled, errors.Is(err, errBusy):
 	case t.replayFailed:
 		r.metrics.failed()
-		log.Error("txn_replay_failed", "error", err, "attempts", t.attempts, "hint", "the record stays in _pelorus.redo until its statements succeed")
+		log.Error("txn_replay_failed", "error", err, "attempts", t.attempts,
+			"hint", "the record stays in _pelorus.redo until its statements succeed")
 	default:
 		r.metrics.failed()
 		log.Warn("txn_not_resolved_yet", "error", err, "attempts", t.attempts)
@@ -116,7 +127,8 @@ type replayError struct{ err error }
 func (e *replayError) Error() string { return e.err.Error() }
 func (e *replayError) Unwrap() error { return e.err }
 
-// run resolves the transaction. It returns an empty decision and no error if the transaction was already resolved.
+// run resolves the transaction. It returns an empty decision and no error if the transaction was
+// already resolved.
 func (j *job) run(ctx context.Context) (redo.Decision, error) {
 	c, statements, err := j.lock(ctx)
 	var failed *replayError
@@ -129,12 +141,16 @@ func (j *job) run(ctx context.Context) (redo.Decision, error) {
 	defer c.Close()
 	var v redo.Decision
 	if !j.opening {
-		// Query the decision first to avoid replaying an aborted transaction. If the coordinator is unreachable, replay anyway to lock the rows.
+		// Query the decision first to avoid replaying an aborted transaction. If the coordinator is
+		// unreachable, replay anyway to lock the rows.
 		if v, err = j.r.resolveDecision(ctx, &j.header); err != nil {
 			if !j.r.acquireWaitSlot(j) {
-				return "", fmt.Errorf("the transaction's rows are not locked because %d others are already waiting for their coordinators: %w", maxWaiting, err)
+				return "",
+					fmt.Errorf("the transaction's rows are not locked because %d others are already waiting for "+
+						"their coordinators: %w", maxWaiting, err)
 			}
-			j.r.cfg.Log.Info("txn_waits_for_coordinator", "txn", j.header.txnID, "coordinator", j.header.coordinator, "error", err)
+			j.r.cfg.Log.Info("txn_waits_for_coordinator", "txn", j.header.txnID,
+				"coordinator", j.header.coordinator, "error", err)
 		}
 	}
 	if v != redo.Abort {
@@ -154,7 +170,8 @@ func (j *job) run(ctx context.Context) (redo.Decision, error) {
 	return v, j.drop(ctx, c)
 }
 
-// dropUnreadable deletes a redo record whose replay cannot even start, provided that the decision is abort.
+// dropUnreadable deletes a redo record whose replay cannot even start, provided that the decision
+// is abort.
 func (j *job) dropUnreadable(ctx context.Context, cause error) (redo.Decision, error) {
 	j.markReady() // there are no locks to wait for
 	v, err := j.r.resolveDecision(ctx, &j.header)
@@ -169,7 +186,9 @@ func (j *job) dropUnreadable(ctx context.Context, cause error) (redo.Decision, e
 	return v, j.drop(ctx, c)
 }
 
-// lock recreates the transaction's session, begins a transaction and locks the redo record. It returns a nil connection and no error if the record does not exist. During BeforeOpen it retries briefly, because a canceled replay may still hold the lock.
+// lock recreates the transaction's session, begins a transaction and locks the redo record. It
+// returns a nil connection and no error if the record does not exist. During BeforeOpen it retries
+// briefly, because a canceled replay may still hold the lock.
 func (j *job) lock(ctx context.Context) (*client.Conn, []redo.Statement, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*localTimeout)
 	defer cancel()
@@ -184,7 +203,8 @@ func (j *job) lock(ctx context.Context) (*client.Conn, []redo.Statement, error) 
 			return c, statements, nil
 		}
 		if errors.Is(err, errBusy) && j.header.age >= j.r.cfg.Timings.KillAfter {
-			j.r.cfg.Log.Warn("txn_given_up", "txn", j.header.txnID, "age", j.header.age.Round(time.Millisecond), "conn", j.header.connID)
+			j.r.cfg.Log.Warn("txn_given_up", "txn", j.header.txnID, "age", j.header.age.Round(time.Millisecond),
+				"conn", j.header.connID)
 			err = errors.Join(err, kill(ctx, c, j.header.connID))
 		}
 		_ = c.Close() // nothing was done on it
@@ -195,13 +215,16 @@ func (j *job) lock(ctx context.Context) (*client.Conn, []redo.Statement, error) 
 }
 
 const (
-	// busyTimeout is how long a disconnected session may keep a record locked. The server normally notices the disconnect within milliseconds.
+	// busyTimeout is how long a disconnected session may keep a record locked. The server normally
+	// notices the disconnect within milliseconds.
 	busyTimeout    = time.Second
 	busyRetryDelay = 20 * time.Millisecond
 )
 
-// errUnsigned means that the origin of a redo record cannot be verified. The record is replayed with application privileges once the server is writable.
-var errUnsigned = errors.New("the redo record has no valid gateway signature, so its replay is deferred until the server is writable")
+// errUnsigned means that the origin of a redo record cannot be verified. The record is replayed
+// with application privileges once the server is writable.
+var errUnsigned = errors.New("the redo record has no valid gateway signature, so its replay is deferred until the " +
+	"server is writable")
 
 // verifySignature authenticates a redo record before it is replayed with DBA privileges.
 func (j *job) verifySignature(ctx context.Context, c *client.Conn) error {
@@ -210,7 +233,8 @@ func (j *job) verifySignature(ctx context.Context, c *client.Conn) error {
 		return err
 	}
 	h, r := &j.header, rows[0]
-	if !redo.VerifySignature(redo.Key(j.r.cfg.App.Password), h.txnID, h.participant, h.coordinator, r[0], r[1], []byte(r[2])) {
+	if !redo.VerifySignature(redo.Key(j.r.cfg.App.Password), h.txnID, h.participant, h.coordinator, r[0], r[1],
+		[]byte(r[2])) {
 		return errUnsigned
 	}
 	return nil
@@ -263,12 +287,14 @@ func (j *job) begin(ctx context.Context, c *client.Conn) ([]redo.Statement, erro
 	return statements, nil
 }
 
-// transientErrnos lists the retryable errors: lock wait timeouts, deadlocks, and errors from a server that is being fenced or shut down.
+// transientErrnos lists the retryable errors: lock wait timeouts, deadlocks, and errors from a
+// server that is being fenced or shut down.
 func transientErrnos() []uint16 {
 	return []uint16{errLockWait, errDeadlock, errReadOnly, errOffline, errShutdown, errKilled}
 }
 
-// replay executes the statements. changed describes the first one that affected a different number of rows than it did originally.
+// replay executes the statements. changed describes the first one that affected a different number
+// of rows than it did originally.
 func replay(ctx context.Context, c *client.Conn, statements []redo.Statement) (changed string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, replayTimeout)
 	defer cancel()
@@ -284,7 +310,8 @@ func replay(ctx context.Context, c *client.Conn, statements []redo.Statement) (c
 			return "", classifyReplayError(string(st.SQL), err)
 		}
 		if changed == "" && !st.MatchesReplay(ok.Affected, ok.Info) {
-			changed = fmt.Sprintf("%q affected %d rows instead of the original %d", abbreviate(string(st.SQL)), ok.Affected, st.Affected)
+			changed = fmt.Sprintf("%q affected %d rows instead of the original %d",
+				abbreviate(string(st.SQL)), ok.Affected, st.Affected)
 		}
 	}
 	return changed, nil
@@ -313,7 +340,8 @@ func (j *job) waitForDecision(ctx context.Context) (redo.Decision, error) {
 			return v, nil
 		}
 		if attempt == 1 || attempt%10 == 0 {
-			j.r.cfg.Log.Warn("txn_waits_for_coordinator", "txn", j.header.txnID, "coordinator", j.header.coordinator, "attempt", attempt, "error", err)
+			j.r.cfg.Log.Warn("txn_waits_for_coordinator", "txn", j.header.txnID, "coordinator", j.header.coordinator,
+				"attempt", attempt, "error", err)
 		}
 		j.r.metrics.failed()
 		if !sleep(ctx, retryDelay(attempt)) {
@@ -322,7 +350,9 @@ func (j *job) waitForDecision(ctx context.Context) (redo.Decision, error) {
 	}
 }
 
-// commit deletes the redo record and commits the replayed transaction. It does not start after Stop. If the semi-sync ACK times out, the commit continues on the server, and the presence of the record later shows the outcome.
+// commit deletes the redo record and commits the replayed transaction. It does not start after
+// Stop. If the semi-sync ACK times out, the commit continues on the server, and the presence of the
+// record later shows the outcome.
 func (j *job) commit(ctx context.Context, c *client.Conn) error {
 	j.r.commits.RLock()
 	defer j.r.commits.RUnlock()

@@ -17,12 +17,20 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) *metrics {
 	const namespace, subsystem = "pelorus", "redo"
 	m := &metrics{
-		resolved: prometheus.NewCounterVec(prometheus.CounterOpts{Namespace: namespace, Subsystem: subsystem, Name: "resolved_total",
-			Help: "Cross-shard transactions resolved by recovery on this server, by commit decision."}, []string{"verdict"}),
-		failures: prometheus.NewCounter(prometheus.CounterOpts{Namespace: namespace, Subsystem: subsystem, Name: "failures_total",
-			Help: "Failed attempts to resolve a cross-shard transaction."}),
-		changed: prometheus.NewCounter(prometheus.CounterOpts{Namespace: namespace, Subsystem: subsystem, Name: "changed_rows_total",
-			Help: "Cross-shard transactions whose replay affected a different number of rows because other sessions had changed them."}),
+		resolved: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Namespace: namespace, Subsystem: subsystem, Name: "resolved_total",
+			Help: "Cross-shard transactions resolved by recovery on this server, by commit decision.",
+		},
+			[]string{"verdict"}),
+		failures: prometheus.NewCounter(prometheus.CounterOpts{
+			Namespace: namespace, Subsystem: subsystem, Name: "failures_total",
+			Help: "Failed attempts to resolve a cross-shard transaction.",
+		}),
+		changed: prometheus.NewCounter(prometheus.CounterOpts{
+			Namespace: namespace, Subsystem: subsystem, Name: "changed_rows_total",
+			Help: "Cross-shard transactions whose replay affected a different number of rows because other sessions " +
+				"had changed them.",
+		}),
 		working: prometheus.NewGauge(prometheus.GaugeOpts{Namespace: namespace, Subsystem: subsystem, Name: "working",
 			Help: "Cross-shard transactions that recovery is resolving or holding row locks for."}),
 		retries: prometheus.NewGauge(prometheus.GaugeOpts{Namespace: namespace, Subsystem: subsystem, Name: "retrying",

@@ -8,9 +8,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
-// BeforeOpen takes the row locks of all unresolved transactions, by replaying them in transactions that stay open until their coordinators respond. The server must be fenced. It waits for neither coordinators nor semi-sync ACKs.
+// BeforeOpen takes the row locks of all unresolved transactions, by replaying them in transactions
+// that stay open until their coordinators respond. The server must be fenced. It waits for neither
+// coordinators nor semi-sync ACKs.
 //
-// If locks cannot be taken in time, it logs an error and proceeds. Those transactions are still resolved later, but their rows are unprotected until then. Calling it again starts over.
+// If locks cannot be taken in time, it logs an error and proceeds. Those transactions are still
+// resolved later, but their rows are unprotected until then. Calling it again starts over.
 func (r *Resolver) BeforeOpen(ctx context.Context, db *dba.DB) error {
 	for _, j := range r.cancelJobs(phaseOpening) {
 		select {

@@ -14,7 +14,9 @@ const (
 	actionKill
 )
 
-// chooseAction picks the action for a record from its age and whether its connection exists. The connection is only a hint, because connections are reused and their IDs restart with the server. Only the lock on the record proves that the transaction is active.
+// chooseAction picks the action for a record from its age and whether its connection exists. The
+// connection is only a hint, because connections are reused and their IDs restart with the server.
+// Only the lock on the record proves that the transaction is active.
 func chooseAction(age time.Duration, alive bool, t Timings) action {
 	switch {
 	case !alive:
@@ -37,8 +39,11 @@ func retryDelay(attempts int) time.Duration {
 	return min(minRetryDelay<<min(attempts-1, 10), maxRetryDelay)
 }
 
-// canDeleteDecision reports whether every participant except the first, the coordinator, has confirmed that it has no redo record. gone holds the shards that no longer exist.
-func canDeleteDecision(txnID string, participants []string, clean map[string]map[string]bool, gone map[string]bool) bool {
+// canDeleteDecision reports whether every participant except the first, the coordinator, has
+// confirmed that it has no redo record. gone holds the shards that no longer exist.
+func canDeleteDecision(
+	txnID string, participants []string, clean map[string]map[string]bool, gone map[string]bool,
+) bool {
 	for _, p := range participants[min(1, len(participants)):] {
 		if !gone[p] && !clean[p][txnID] {
 			return false

@@ -64,14 +64,19 @@ func TestCanDeleteDecision(t *testing.T) {
 func TestParseHeader(t *testing.T) {
 	now := time.Now()
 	h, err := parseHeader([]string{"t1", "k/80-", "k/-80", "3", "17", "18", "1500000"}, now)
-	want := header{txnID: "t1", participant: "k/80-", coordinator: "k/-80", term: 3, connID: 17, coordConnID: 18, age: 1500 * time.Millisecond, seen: now}
+	want := header{
+		txnID: "t1", participant: "k/80-", coordinator: "k/-80", term: 3, connID: 17, coordConnID: 18,
+		age: 1500 * time.Millisecond, seen: now,
+	}
 	if err != nil || h != want {
 		t.Errorf("%+v, %v", h, err)
 	}
 	if h, err := parseHeader([]string{"t1", "p", "c", "0", "0", "0", "-5"}, now); err != nil || h.age != 0 {
 		t.Errorf("a record from the future has age %v, %v", h.age, err)
 	}
-	for _, row := range [][]string{nil, {"t1"}, {"t1", "p", "c", "x", "0", "0", "0"}, {"t1", "p", "c", "0", "0", "0", ""}} {
+	for _, row := range [][]string{
+		nil, {"t1"}, {"t1", "p", "c", "x", "0", "0", "0"}, {"t1", "p", "c", "0", "0", "0", ""},
+	} {
 		if _, err := parseHeader(row, now); err == nil {
 			t.Errorf("%q is accepted", row)
 		}

@@ -8,13 +8,16 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// maxShown limits the number of statements reported for a transaction, and maxShownBytes limits the length of each.
+// maxShown limits the number of statements reported for a transaction, and maxShownBytes limits the
+// length of each.
 const maxShown, maxShownBytes = 1000, 4096
 
-// ToProto converts the transaction to its API representation, truncating the statements to maxShown and maxShownBytes.
+// ToProto converts the transaction to its API representation, truncating the statements to maxShown
+// and maxShownBytes.
 func (t *Transaction) ToProto() *tabletv1.Transaction {
 	m := &tabletv1.Transaction{
-		TxnId: &t.TxnID, Participant: &t.Participant, Coordinator: &t.Coordinator, Age: durationpb.New(t.Age), Attempts: proto.Uint32(uint32(t.Attempts)),
+		TxnId: &t.TxnID, Participant: &t.Participant, Coordinator: &t.Coordinator, Age: durationpb.New(t.Age),
+		Attempts: proto.Uint32(uint32(t.Attempts)),
 	}
 	switch {
 	case t.ReplayFailed:
@@ -39,7 +42,8 @@ func (t *Transaction) ToProto() *tabletv1.Transaction {
 	return m
 }
 
-// ListProto returns the result of Find if txnID is set, and otherwise of List, in the API representation.
+// ListProto returns the result of Find if txnID is set, and otherwise of List, in the API
+// representation.
 func (r *Resolver) ListProto(ctx context.Context, txnID string) ([]*tabletv1.Transaction, error) {
 	if txnID != "" {
 		one, err := r.Find(ctx, txnID)

@@ -1,6 +1,12 @@
-// Package txresolver resolves cross-shard transactions that were abandoned because a gateway or server crashed or a connection was lost. It runs in the agent of each shard's primary. It finds orphaned redo records and reads their decision from the coordinator's shard, recording an abort if there is none. It then replays the transaction or deletes the record. It also deletes decisions that are no longer needed.
+// Package txresolver resolves cross-shard transactions that were abandoned because a gateway or
+// server crashed or a connection was lost. It runs in the agent of each shard's primary. It finds
+// orphaned redo records and reads their decision from the coordinator's shard, recording an abort
+// if there is none. It then replays the transaction or deletes the record. It also deletes
+// decisions that are no longer needed.
 //
-// Until the coordinator responds, a transaction stays unresolved with its row locks held. A record whose replay fails is never deleted automatically. Except during BeforeOpen, writes use the application account, so a fenced server rejects them.
+// Until the coordinator responds, a transaction stays unresolved with its row locks held. A record
+// whose replay fails is never deleted automatically. Except during BeforeOpen, writes use the
+// application account, so a fenced server rejects them.
 package txresolver
 
 import (
@@ -27,9 +33,11 @@ type Shards interface {
 
 // Timings holds the resolver's intervals and timeouts.
 type Timings struct {
-	// Poll is the interval between checks for redo records. BusyPoll replaces it while records exist.
+	// Poll is the interval between checks for redo records. BusyPoll replaces it while records
+	// exist.
 	Poll, BusyPoll time.Duration
-	// Grace is the age at which the resolver checks whether a record with a live connection is still locked. It covers the time between saving a record and locking it.
+	// Grace is the age at which the resolver checks whether a record with a live connection is
+	// still locked. It covers the time between saving a record and locking it.
 	Grace time.Duration
 	// KillAfter is the age at which the connection that holds a record's lock is killed.
 	KillAfter time.Duration
@@ -37,14 +45,16 @@ type Timings struct {
 	RemoteTimeout time.Duration
 	// OpenTimeout bounds how long BeforeOpen waits for locks.
 	OpenTimeout time.Duration
-	// Collect is the interval between garbage collections of decisions. Commit decisions are eligible after KeepCommit, and abort decisions after KeepAbort.
+	// Collect is the interval between garbage collections of decisions. Commit decisions are
+	// eligible after KeepCommit, and abort decisions after KeepAbort.
 	Collect, KeepCommit, KeepAbort time.Duration
 }
 
 // DefaultTimings returns the production settings.
 func DefaultTimings() Timings {
 	return Timings{
-		Poll: 500 * time.Millisecond, BusyPoll: 100 * time.Millisecond, Grace: 2 * time.Second, KillAfter: 30 * time.Second,
+		Poll: 500 * time.Millisecond, BusyPoll: 100 * time.Millisecond, Grace: 2 * time.Second,
+		KillAfter:     30 * time.Second,
 		RemoteTimeout: 5 * time.Second, OpenTimeout: 10 * time.Second,
 		Collect: 10 * time.Second, KeepCommit: time.Minute, KeepAbort: time.Hour,
 	}
@@ -53,15 +63,19 @@ func DefaultTimings() Timings {
 const (
 	// maxHeaders limits the redo records read in one poll.
 	maxHeaders = 256
-	// maxJobs limits concurrent jobs, each of which uses one connection (max_connections defaults to 151). Up to maxWaiting of them may wait for a coordinator with their locks held. The rest are reserved for jobs that can finish.
+	// maxJobs limits concurrent jobs, each of which uses one connection (max_connections defaults
+	// to 151). Up to maxWaiting of them may wait for a coordinator with their locks held. The rest
+	// are reserved for jobs that can finish.
 	maxJobs, maxWaiting = 120, 100
-	// lockWaitSeconds is how long a replay waits for a row lock. The holder may in turn be waiting for the replay's rows.
+	// lockWaitSeconds is how long a replay waits for a row lock. The holder may in turn be waiting
+	// for the replay's rows.
 	lockWaitSeconds = 5
 	// localTimeout bounds one statement on the local server, except replayed statements.
 	localTimeout = 5 * time.Second
 	// replayTimeout bounds a whole replay. A gateway saves at most 24 MB of statements.
 	replayTimeout = time.Minute
-	// commitTimeout bounds the wait for a replay's commit, which may block on a semi-sync ACK. The commit continues on the server after a timeout.
+	// commitTimeout bounds the wait for a replay's commit, which may block on a semi-sync ACK. The
+	// commit continues on the server after a timeout.
 	commitTimeout = 3 * time.Second
 )
 
@@ -69,7 +83,8 @@ const (
 type Config struct {
 	// Network and Addr locate the local server: "unix" and a path, or "tcp" and HOST:PORT.
 	Network, Addr string
-	// App is the gateways' account on all servers. Admin is the agent's account. Stream is the account of change streams, which can log in when App is locked.
+	// App is the gateways' account on all servers. Admin is the agent's account. Stream is the
+	// account of change streams, which can log in when App is locked.
 	App, Admin, Stream credentials.Login
 	Shards             Shards
 	Log                *slog.Logger
@@ -87,15 +102,16 @@ type Resolver struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
-	// commits is held for reading while a job commits, and for writing by Stop, so that nothing is committed by the
-	// administrator's account once a demotion has begun.
+	// commits is held for reading while a job commits, and for writing by Stop, so that nothing is
+	// committed by the administrator's account once a demotion has begun.
 	commits sync.RWMutex
 
 	mu      sync.Mutex
 	phase   phase
 	jobs    map[string]*job
 	retries map[string]*retryState
-	// unreachable maps each coordinator shard that failed to respond to the time of the last attempt.
+	// unreachable maps each coordinator shard that failed to respond to the time of the last
+	// attempt.
 	unreachable map[string]time.Time
 
 	// local is the polling connection. Only Run uses it.
@@ -116,18 +132,23 @@ type retryState struct {
 	attempts int
 	next     time.Time
 	err      error
-	// replayFailed is true if the decision is commit but the replay fails. This requires manual intervention.
+	// replayFailed is true if the decision is commit but the replay fails. This requires manual
+	// intervention.
 	replayFailed bool
 }
 
 // New creates an idle resolver. See Start, BeforeOpen and Run.
 func New(cfg Config) *Resolver {
-	r := &Resolver{cfg: cfg, jobs: map[string]*job{}, retries: map[string]*retryState{}, unreachable: map[string]time.Time{}, metrics: newMetrics(cfg.Registerer)}
+	r := &Resolver{
+		cfg: cfg, jobs: map[string]*job{}, retries: map[string]*retryState{}, unreachable: map[string]time.Time{},
+		metrics: newMetrics(cfg.Registerer),
+	}
 	r.base, r.cancel = context.WithCancel(context.Background())
 	return r
 }
 
-// Close cancels all jobs and waits for them. Unresolved transactions are left for the next resolver.
+// Close cancels all jobs and waits for them. Unresolved transactions are left for the next
+// resolver.
 func (r *Resolver) Close() {
 	r.cancel()
 	r.wg.Wait()
@@ -140,7 +161,8 @@ func (r *Resolver) Start() {
 	r.phase = phaseOpen
 }
 
-// Stop disables recovery at the end of a primary term. It waits up to commitTimeout for running commits. After it returns no job commits, and row locks are released asynchronously.
+// Stop disables recovery at the end of a primary term. It waits up to commitTimeout for running
+// commits. After it returns no job commits, and row locks are released asynchronously.
 func (r *Resolver) Stop() {
 	r.commits.Lock()
 	defer r.commits.Unlock()
@@ -169,9 +191,11 @@ func (r *Resolver) isOpen() bool {
 
 // State summarizes the resolver for status reports.
 type State struct {
-	// Working counts the transactions that are being resolved or are waiting for their coordinator with their locks held.
+	// Working counts the transactions that are being resolved or are waiting for their coordinator
+	// with their locks held.
 	Working int
-	// Failing counts the committed transactions whose replay fails here; Error is the newest reason.
+	// Failing counts the committed transactions whose replay fails here; Error is the newest
+	// reason.
 	Failing int
 	Error   string
 }

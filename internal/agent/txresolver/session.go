@@ -74,10 +74,15 @@ func parseHeader(row []string, now time.Time) (header, error) {
 	return h, nil
 }
 
-func dial(ctx context.Context, network, addr string, login credentials.Login, wait time.Duration) (*client.Conn, error) {
+func dial(
+	ctx context.Context, network, addr string, login credentials.Login, wait time.Duration,
+) (*client.Conn, error) {
 	c, err := client.Dial(ctx, client.Config{
 		Network: network, Addr: addr, User: login.User, Password: login.Password, ConnectTimeout: localTimeout,
-		InitSQL: []string{fmt.Sprintf("SET time_zone = 'SYSTEM', innodb_lock_wait_timeout = %d", int(wait.Seconds())), move.BypassWriteBlockSQL},
+		InitSQL: []string{
+			fmt.Sprintf("SET time_zone = 'SYSTEM', innodb_lock_wait_timeout = %d", int(wait.Seconds())),
+			move.BypassWriteBlockSQL,
+		},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("connect to the server at %s as %s: %w", addr, login.User, err)
@@ -166,7 +171,8 @@ func (r *Resolver) liveSessions(ctx context.Context, heads []header) (map[uint64
 	return out, nil
 }
 
-// kill kills a connection of the same account. It ignores one that has ended or belongs to another account.
+// kill kills a connection of the same account. It ignores one that has ended or belongs to another
+// account.
 func kill(ctx context.Context, c *client.Conn, connID uint64) error {
 	fl, _, err := flavor.Detect(c.ServerVersion())
 	if err != nil {

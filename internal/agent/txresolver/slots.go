@@ -6,10 +6,14 @@ import (
 	"time"
 )
 
-// probeInterval is the minimum time between probes of an unreachable shard that no waiting job is querying.
+// probeInterval is the minimum time between probes of an unreachable shard that no waiting job is
+// querying.
 const probeInterval = time.Second
 
-// admit reports whether a slot is available for a new job. A job that waits for a coordinator occupies its slot for the whole outage. Jobs for an unreachable shard are therefore limited to the free maxWaiting slots. If none is free, one job is admitted periodically to probe the shard. The caller must hold r.mu.
+// admit reports whether a slot is available for a new job. A job that waits for a coordinator
+// occupies its slot for the whole outage. Jobs for an unreachable shard are therefore limited to
+// the free maxWaiting slots. If none is free, one job is admitted periodically to probe the shard.
+// The caller must hold r.mu.
 func (r *Resolver) admit(j *job) bool {
 	waiting, same := r.countJobs(j.header.coordinator)
 	lastAttempt, unreachable := r.unreachable[j.header.coordinator]
@@ -36,7 +40,8 @@ func (r *Resolver) acquireWaitSlot(j *job) bool {
 	return j.hasWaitSlot
 }
 
-// countJobs returns the number of jobs with a wait slot, and the number with the given coordinator. The caller must hold r.mu.
+// countJobs returns the number of jobs with a wait slot, and the number with the given coordinator.
+// The caller must hold r.mu.
 func (r *Resolver) countJobs(coordinator string) (waiting, same int) {
 	for _, j := range r.jobs {
 		if j.hasWaitSlot {

@@ -6,14 +6,17 @@ import (
 	"time"
 )
 
-// TestJobSlots checks admission when there are more transactions with unreachable coordinators than slots.
+// TestJobSlots checks admission when there are more transactions with unreachable coordinators than
+// slots.
 func TestJobSlots(t *testing.T) {
 	r := New(Config{})
 	defer r.Close()
 	// fill requests many slots and returns how many it got.
 	fill := func(coordinator string, opening bool) (got int) {
 		for range 2 * maxJobs {
-			j := &job{r: r, header: header{txnID: strconv.Itoa(len(r.jobs)), coordinator: coordinator}, opening: opening}
+			j := &job{
+				r: r, header: header{txnID: strconv.Itoa(len(r.jobs)), coordinator: coordinator}, opening: opening,
+			}
 			if r.admit(j) {
 				r.jobs[j.header.txnID] = j
 				got++

@@ -1,4 +1,5 @@
-// Package presence inspects protobuf field presence. It lists the fields of a message, checks that each has explicit presence, and clears fields to simulate a sender that does not know them.
+// Package presence inspects protobuf field presence. It lists the fields of a message, checks that
+// each has explicit presence, and clears fields to simulate a sender that does not know them.
 //
 // Clearing fields is meant for tests and for the agent option that emulates an older release.
 package presence
@@ -16,7 +17,8 @@ import (
 // maxDepth limits the length of a Path. Pelorus messages nest at most three levels deep.
 const maxDepth = 8
 
-// Path identifies a nested field by field numbers: 12.4 is field 4 of the message in field 12. A path through a repeated message field refers to every element.
+// Path identifies a nested field by field numbers: 12.4 is field 4 of the message in field 12. A
+// path through a repeated message field refers to every element.
 type Path []protoreflect.FieldNumber
 
 // String returns the field numbers joined by dots.
@@ -28,7 +30,8 @@ func (p Path) String() string {
 	return strings.Join(parts, ".")
 }
 
-// ParsePaths parses comma-separated paths, such as "11,12.4", and checks that m has these fields. An empty string yields no paths.
+// ParsePaths parses comma-separated paths, such as "11,12.4", and checks that m has these fields.
+// An empty string yields no paths.
 func ParsePaths(m proto.Message, text string) ([]Path, error) {
 	if text == "" {
 		return nil, nil
@@ -38,17 +41,21 @@ func ParsePaths(m proto.Message, text string) ([]Path, error) {
 	for _, part := range strings.Split(text, ",") {
 		at := slices.IndexFunc(known, func(p Path) bool { return p.String() == strings.TrimSpace(part) })
 		if at < 0 {
-			return nil, fmt.Errorf("%s has no field %q; use field numbers, such as 11 or 12.4", m.ProtoReflect().Descriptor().Name(), part)
+			return nil, fmt.Errorf("%s has no field %q; use field numbers, such as 11 or 12.4",
+				m.ProtoReflect().Descriptor().Name(), part)
 		}
 		out = append(out, known[at])
 	}
 	return out, nil
 }
 
-// Paths lists the fields of m and its nested messages in field number order. It does not descend into well-known types such as timestamps.
+// Paths lists the fields of m and its nested messages in field number order. It does not descend
+// into well-known types such as timestamps.
 func Paths(m proto.Message) []Path {
 	var out []Path
-	walk(m.ProtoReflect().Descriptor(), nil, func(p Path, _ protoreflect.FieldDescriptor) { out = append(out, slices.Clone(p)) })
+	walk(m.ProtoReflect().Descriptor(), nil, func(p Path, _ protoreflect.FieldDescriptor) {
+		out = append(out, slices.Clone(p))
+	})
 	return out
 }
 
@@ -100,7 +107,8 @@ func hide(m protoreflect.Message, p Path) {
 	}
 }
 
-// Absent returns the names of the unset fields of m, such as server.pid, in declaration order. An unset message is listed without its fields.
+// Absent returns the names of the unset fields of m, such as server.pid, in declaration order. An
+// unset message is listed without its fields.
 func Absent(m proto.Message) []string { return absent(m.ProtoReflect(), "") }
 
 func absent(m protoreflect.Message, prefix string) []string {
@@ -118,7 +126,9 @@ func absent(m protoreflect.Message, prefix string) []string {
 	return out
 }
 
-// Problems lists the fields of m and its nested messages for which "unset" cannot be distinguished from the zero value. A repeated field is accepted only as the sole field of a wrapper message. Fields whose full names are in except are skipped.
+// Problems lists the fields of m and its nested messages for which "unset" cannot be distinguished
+// from the zero value. A repeated field is accepted only as the sole field of a wrapper message.
+// Fields whose full names are in except are skipped.
 func Problems(m proto.Message, except ...protoreflect.FullName) []string {
 	var out []string
 	walk(m.ProtoReflect().Descriptor(), nil, func(_ Path, f protoreflect.FieldDescriptor) {

@@ -14,15 +14,19 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// TestEveryFieldHasPresence checks every message that the orchestrator uses as evidence. Without explicit presence, a field missing from an old agent's status or an old record would be read as a reported zero.
+// TestEveryFieldHasPresence checks every message that the orchestrator uses as evidence. Without
+// explicit presence, a field missing from an old agent's status or an old record would be read as a
+// reported zero.
 func TestEveryFieldHasPresence(t *testing.T) {
 	for _, m := range []proto.Message{
 		&tabletv1.FullStatus{}, &tabletv1.GetFullStatusResponse{}, &tabletv1.WatchStatusResponse{},
 		&topov1.Keyspace{}, &topov1.Shard{}, &topov1.Tablet{}, &topov1.Reparent{}, &topov1.Lease{},
 		&orchv1.ControlNode{},
-		&tabletv1.ConfirmLeadershipResponse{}, &tabletv1.StopReceiverResponse{}, &tabletv1.FenceServerResponse{}, &tabletv1.DemoteResponse{},
+		&tabletv1.ConfirmLeadershipResponse{}, &tabletv1.StopReceiverResponse{}, &tabletv1.FenceServerResponse{},
+		&tabletv1.DemoteResponse{},
 	} {
-		// The unknowns map is exempt. It only explains why other fields are unset, and a missing entry means that no reason was given.
+		// The unknowns map is exempt. It only explains why other fields are unset, and a missing
+		// entry means that no reason was given.
 		for _, p := range presence.Problems(m, "pelorus.tablet.v1.FullStatus.unknowns") {
 			t.Error(p)
 		}
@@ -32,7 +36,8 @@ func TestEveryFieldHasPresence(t *testing.T) {
 	}
 }
 
-// TestProblemsAreFound checks that Problems detects fields without presence, using a message that is not part of a status.
+// TestProblemsAreFound checks that Problems detects fields without presence, using a message that
+// is not part of a status.
 func TestProblemsAreFound(t *testing.T) {
 	if got := presence.Problems(&tabletv1.GetSchemaResponse{}); len(got) == 0 || !strings.Contains(got[0], "tables") {
 		t.Errorf("unwrapped repeated fields were accepted: %v", got)
@@ -92,7 +97,8 @@ func TestAbsent(t *testing.T) {
 	s.Term, s.Server.Pid = proto.Uint64(0), nil
 	got := presence.Absent(s)
 	for name, want := range map[string]bool{
-		"alias": false, "term": false, "keyspace": true, "server": false, "server.running": false, "server.pid": true, "replication": true, "replication.receiver": false,
+		"alias": false, "term": false, "keyspace": true, "server": false, "server.running": false, "server.pid": true,
+		"replication": true, "replication.receiver": false,
 	} {
 		if slices.Contains(got, name) != want {
 			t.Errorf("%s: absent is %v in %v", name, !want, got)

@@ -1,6 +1,9 @@
-// Package doctor implements the checks of `pelorus doctor`. It examines the status of keyspaces, shards and tablets and reports each problem with a severity and a suggested fix. It also reports version skew, the next upgrade steps, and the analyses that lack facts from some agents.
+// Package doctor implements the checks of `pelorus doctor`. It examines the status of keyspaces,
+// shards and tablets and reports each problem with a severity and a suggested fix. It also reports
+// version skew, the next upgrade steps, and the analyses that lack facts from some agents.
 //
-// The package does no I/O and is purely advisory. It does not influence the orchestrator and only relays the orchestrator's decisions.
+// The package does no I/O and is purely advisory. It does not influence the orchestrator and only
+// relays the orchestrator's decisions.
 package doctor
 
 import (
@@ -37,10 +40,12 @@ const (
 	Failure = controlv1.Severity_SEVERITY_ERROR
 )
 
-// CheckKeyspace checks that a keyspace has a record and that its serving shards cover the whole key range.
+// CheckKeyspace checks that a keyspace has a record and that its serving shards cover the whole key
+// range.
 func (f *Findings) CheckKeyspace(ks *controlv1.KeyspaceStatus) {
 	if ks.GetKeyspace() == nil {
-		f.Add(Failure, "keyspace_without_record", ks.GetName(), "tablets have registered in a keyspace that does not exist", "create the keyspace, or stop these tablets")
+		f.Add(Failure, "keyspace_without_record", ks.GetName(),
+			"tablets have registered in a keyspace that does not exist", "create the keyspace, or stop these tablets")
 	}
 	var serving []string
 	for _, shard := range ks.GetShards() {
@@ -49,11 +54,13 @@ func (f *Findings) CheckKeyspace(ks *controlv1.KeyspaceStatus) {
 		}
 	}
 	if problem := partitionProblem(serving); problem != "" {
-		f.Add(Failure, "serving_shards", ks.GetName(), problem, "correct the set of serving shards with pelorus shard set")
+		f.Add(Failure, "serving_shards", ks.GetName(), problem,
+			"correct the set of serving shards with pelorus shard set")
 	}
 }
 
-// partitionProblem describes a gap or overlap in serving shards, which must be sorted by key range. It returns "" if every keyspace ID belongs to exactly one shard.
+// partitionProblem describes a gap or overlap in serving shards, which must be sorted by key range.
+// It returns "" if every keyspace ID belongs to exactly one shard.
 func partitionProblem(serving []string) string {
 	if len(serving) == 0 {
 		return "no shard is serving"
@@ -83,29 +90,37 @@ func (f *Findings) CheckShard(shard *controlv1.ShardStatus) {
 	rec := shard.GetShard()
 	switch {
 	case rec == nil:
-		f.Add(Failure, "shard_without_record", scope, "tablets have registered in a shard that does not exist", "create it: pelorus shard create "+scope)
+		f.Add(Failure, "shard_without_record", scope, "tablets have registered in a shard that does not exist",
+			"create it: pelorus shard create "+scope)
 	case rec.GetTerm() == 0:
-		f.Add(Failure, "shard_without_primary", scope, "the shard has no primary yet", "elect the first primary: pelorus shard init "+scope)
+		f.Add(Failure, "shard_without_primary", scope, "the shard has no primary yet",
+			"elect the first primary: pelorus shard init "+scope)
 	case shard.GetHealth() == controlv1.Health_HEALTH_DOWN:
-		f.Add(Failure, "shard_down", scope, strings.Join(shard.GetReasons(), "; "), "see the tablet findings below; to replace a dead primary, run: pelorus reparent emergency "+scope)
+		f.Add(Failure, "shard_down", scope, strings.Join(shard.GetReasons(), "; "),
+			"see the tablet findings below; to replace a dead primary, run: pelorus reparent emergency "+scope)
 	case shard.GetHealth() == controlv1.Health_HEALTH_UNKNOWN:
-		f.Add(Warning, "shard_unknown", scope, strings.Join(shard.GetReasons(), "; "), "restart the primary's agent; this does not affect its MySQL server")
+		f.Add(Warning, "shard_unknown", scope, strings.Join(shard.GetReasons(), "; "),
+			"restart the primary's agent; this does not affect its MySQL server")
 	}
 	replicas := 0
 	for _, t := range shard.GetTablets() {
-		if t.GetTablet().GetAlias() != rec.GetPrimary() && t.GetTablet().GetType() == topov1.TabletType_TABLET_TYPE_REPLICA {
+		if t.GetTablet().GetAlias() != rec.GetPrimary() &&
+			t.GetTablet().GetType() == topov1.TabletType_TABLET_TYPE_REPLICA {
 			replicas++
 		}
 	}
 	if rec.GetTerm() > 0 && replicas == 0 {
-		f.Add(Warning, "shard_without_replica", scope, "the shard has no replica to fail over to", "add a tablet of type replica")
+		f.Add(Warning, "shard_without_replica", scope, "the shard has no replica to fail over to",
+			"add a tablet of type replica")
 	}
 }
 
-// AddOrchestratorFindings adds the confirmed findings that have a recovery action, and notes whether that action will start. It adds an unclear finding only if the primary may be dead.
+// AddOrchestratorFindings adds the confirmed findings that have a recovery action, and notes
+// whether that action will start. It adds an unclear finding only if the primary may be dead.
 func (f *Findings) AddOrchestratorFindings(shard string, list []decision.Decided) {
 	for _, d := range list {
-		if d.Status == analysis.Unclear && d.Decision.BlockedBy != recovery.ByMissingFacts || d.Action == analysis.NoRecovery {
+		if d.Status == analysis.Unclear && d.Decision.BlockedBy != recovery.ByMissingFacts ||
+			d.Action == analysis.NoRecovery {
 			continue
 		}
 		severity, scope := Warning, shard
@@ -118,7 +133,8 @@ func (f *Findings) AddOrchestratorFindings(shard string, list []decision.Decided
 		if !d.Decision.Run {
 			action = fmt.Sprintf("%s not started: %s", d.Action, d.Decision.Reason)
 		}
-		f.Add(severity, string(d.Code), scope, d.Description, action+"; for the evidence, run: pelorus orchestrator analyse "+shard)
+		f.Add(severity, string(d.Code), scope, d.Description,
+			action+"; for the evidence, run: pelorus orchestrator analyse "+shard)
 	}
 }
 
@@ -127,24 +143,32 @@ func (f *Findings) CheckTablet(t *controlv1.TabletStatus) {
 	alias := t.GetTablet().GetAlias()
 	switch t.GetHealth() {
 	case controlv1.Health_HEALTH_DOWN:
-		f.Add(Failure, "tablet_down", alias, strings.Join(t.GetReasons(), "; "), "check the server's error log, then start it: pelorus tablet start "+alias)
+		f.Add(Failure, "tablet_down", alias, strings.Join(t.GetReasons(), "; "),
+			"check the server's error log, then start it: pelorus tablet start "+alias)
 	case controlv1.Health_HEALTH_DEGRADED:
-		f.Add(Warning, "tablet_degraded", alias, strings.Join(t.GetReasons(), "; "), "for details, run: pelorus tablet status "+alias)
+		f.Add(Warning, "tablet_degraded", alias, strings.Join(t.GetReasons(), "; "),
+			"for details, run: pelorus tablet status "+alias)
 	case controlv1.Health_HEALTH_UNKNOWN:
-		f.Add(Warning, "tablet_unknown", alias, strings.Join(t.GetReasons(), "; "), "restart the tablet's agent; this does not affect its MySQL server")
+		f.Add(Warning, "tablet_unknown", alias, strings.Join(t.GetReasons(), "; "),
+			"restart the tablet's agent; this does not affect its MySQL server")
 	}
 	st := t.GetStatus()
 	if t.GetStale() || st == nil {
 		return
 	}
 	server := st.GetServer()
-	if server != nil && server.DiskFreeBytes != nil && server.DiskTotalBytes != nil && analysis.LowOnDisk(server.GetDiskFreeBytes(), server.GetDiskTotalBytes()) {
+	if server != nil && server.DiskFreeBytes != nil && server.DiskTotalBytes != nil &&
+		analysis.LowOnDisk(server.GetDiskFreeBytes(), server.GetDiskTotalBytes()) {
 		free := float64(server.GetDiskFreeBytes())
 		f.Add(Warning, string(analysis.DiskLow), alias,
-			fmt.Sprintf("only %.1f%% of the disk is free (%.1f GiB)", 100*free/float64(server.GetDiskTotalBytes()), free/(1<<30)), "free up disk space: a server with a full disk cannot commit")
+			fmt.Sprintf("only %.1f%% of the disk is free (%.1f GiB)", 100*free/float64(server.GetDiskTotalBytes()),
+				free/(1<<30)), "free up disk space: a server with a full disk cannot commit")
 	}
-	if taken, received := st.GetTakenAt(), t.GetReceivedAt(); taken != nil && received != nil && analysis.ClockSkewed(taken.AsTime(), received.AsTime()) {
+	if taken, received := st.GetTakenAt(), t.GetReceivedAt(); taken != nil && received != nil &&
+		analysis.ClockSkewed(taken.AsTime(), received.AsTime()) {
 		skew := received.AsTime().Sub(taken.AsTime()).Abs()
-		f.Add(Warning, string(analysis.ClockSkew), alias, fmt.Sprintf("the tablet's clock differs from this control node's by %s", skew.Round(time.Second)), "synchronize the clocks")
+		f.Add(Warning, string(analysis.ClockSkew), alias,
+			fmt.Sprintf("the tablet's clock differs from this control node's by %s", skew.Round(time.Second)),
+			"synchronize the clocks")
 	}
 }

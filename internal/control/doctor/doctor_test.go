@@ -17,12 +17,17 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// TestHiddenFields checks that a missing status field causes neither a panic nor an additional finding.
+// TestHiddenFields checks that a missing status field causes neither a panic nor an additional
+// finding.
 func TestHiddenFields(t *testing.T) {
 	now := timestamppb.New(time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC))
 	full := &controlv1.TabletStatus{
 		ReceivedAt: now, Stale: proto.Bool(false), Health: controlv1.Health_HEALTH_OK.Enum(),
-		Status: &tabletv1.FullStatus{TakenAt: now, Server: &tabletv1.ServerStatus{DiskFreeBytes: proto.Uint64(1), DiskTotalBytes: proto.Uint64(100)}},
+		Status: &tabletv1.FullStatus{
+			TakenAt: now, Server: &tabletv1.ServerStatus{
+				DiskFreeBytes: proto.Uint64(1), DiskTotalBytes: proto.Uint64(100),
+			},
+		},
 	}
 	codes := func(status *controlv1.TabletStatus) (out []string) {
 		f := new(doctor.Findings)
@@ -47,14 +52,18 @@ func TestHiddenFields(t *testing.T) {
 // TestUnclearFindings checks that an unclear finding is reported only if the primary may be dead.
 func TestUnclearFindings(t *testing.T) {
 	f := new(doctor.Findings)
-	unclear := decision.Decided{Finding: analysis.Finding{Code: analysis.PrimaryServerDead, Action: analysis.EmergencyReparent}, Decision: recovery.Decision{Reason: "facts are missing"}}
+	unclear := decision.Decided{
+		Finding:  analysis.Finding{Code: analysis.PrimaryServerDead, Action: analysis.EmergencyReparent},
+		Decision: recovery.Decision{Reason: "facts are missing"},
+	}
 	f.AddOrchestratorFindings("shop/0", []decision.Decided{unclear})
 	if len(f.List) != 0 {
 		t.Errorf("findings for a serving primary: %v", f.List)
 	}
 	unclear.Decision.BlockedBy = recovery.ByMissingFacts
 	f.AddOrchestratorFindings("shop/0", []decision.Decided{unclear})
-	if len(f.List) != 1 || f.List[0].GetSeverity() != doctor.Warning || !strings.Contains(f.List[0].GetCure(), "emergency_reparent not started: facts are missing") {
+	if len(f.List) != 1 || f.List[0].GetSeverity() != doctor.Warning ||
+		!strings.Contains(f.List[0].GetCure(), "emergency_reparent not started: facts are missing") {
 		t.Errorf("findings for a primary that may be dead: %v", f.List)
 	}
 }

@@ -22,7 +22,8 @@ const (
 // peersField is the status field in which an agent reports its contact with other tablets.
 const peersField = "peers"
 
-// statusPath maps the name of an analysis fact to its status field. All contact facts map to peersField.
+// statusPath maps the name of an analysis fact to its status field. All contact facts map to
+// peersField.
 func statusPath(fact string) string {
 	if _, name, ok := strings.Cut(fact, "'s "); ok {
 		fact = name
@@ -33,7 +34,8 @@ func statusPath(fact string) string {
 	return fact
 }
 
-// notApplicable reports whether a field does not apply to a tablet in its reported role, so that its absence is expected.
+// notApplicable reports whether a field does not apply to a tablet in its reported role, so that
+// its absence is expected.
 func notApplicable(s *tabletv1.FullStatus, path string) bool {
 	replication := s.GetReplication()
 	replicates := replication == nil || replication.Configured == nil || replication.GetConfigured()
@@ -41,7 +43,8 @@ func notApplicable(s *tabletv1.FullStatus, path string) bool {
 	switch path {
 	case "server.commit_blocked_for", "lease.term", "lease.left", "lease.leadership_left":
 		return !isPrimary
-	case "lease.confirmations", "lease.granted_term", "lease.granted_left", "lease.revoked_term", "lease.lapsed_at", "lease.lapse_reason", "host.paused_until", "redo.oldest_at":
+	case "lease.confirmations", "lease.granted_term", "lease.granted_left", "lease.revoked_term", "lease.lapsed_at",
+		"lease.lapse_reason", "host.paused_until", "redo.oldest_at":
 		return true // unset on a healthy tablet
 	}
 	return !replicates && (strings.HasPrefix(path, "replication.") || strings.HasPrefix(path, "lag."))
@@ -55,7 +58,8 @@ func presenceOf(s *tabletv1.FullStatus, path string) fieldPresence {
 		f := m.Descriptor().Fields().ByName(protoreflect.Name(name))
 		last := i == len(names)-1
 		switch {
-		case f == nil || f.IsMap() || !last && f.Message() == nil, last && f.Message() != nil && f.Message().ParentFile() == m.Descriptor().ParentFile() && name != peersField:
+		case f == nil || f.IsMap() || !last && f.Message() == nil,
+			last && f.Message() != nil && f.Message().ParentFile() == m.Descriptor().ParentFile() && name != peersField:
 			return noField // facts "host" and "lease" mean topology records
 		case m.Has(f) && last:
 			return present

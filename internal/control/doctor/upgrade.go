@@ -15,7 +15,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Supported version skew in minor releases. A cluster is upgraded one minor release at a time, and agents may lag by one more.
+// Supported version skew in minor releases. A cluster is upgraded one minor release at a time, and
+// agents may lag by one more.
 const (
 	maxControlBehind = 1
 	maxAgentBehind   = 2
@@ -40,9 +41,11 @@ type Tablet struct {
 	// Shard is KEYSPACE/SHARD. Primary is true if the shard record names this tablet as primary.
 	Shard   string
 	Primary bool
-	// Healthy is true if both the shard and the tablet are healthy, so that the agent can be restarted safely.
+	// Healthy is true if both the shard and the tablet are healthy, so that the agent can be
+	// restarted safely.
 	Healthy bool
-	// Status is nil if the agent has not reported recently. Server is the MySQL version from the status or the tablet record.
+	// Status is nil if the agent has not reported recently. Server is the MySQL version from the
+	// status or the tablet record.
 	Status *tabletv1.FullStatus
 	Server string
 }
@@ -74,8 +77,13 @@ type Skew struct {
 // PlanUpgrade returns the upgrade advice and the version skews of a cluster.
 func PlanUpgrade(c Cluster) (*controlv1.Upgrade, []Skew) {
 	newest := c.newest()
-	out := &controlv1.Upgrade{Newest: proto.String(newest), Components: c.components(), Next: c.nextSteps(newest), IncompleteAnalyses: c.limitedAnalyses(newest)}
-	out.UnknownReleases = append(out.UnknownReleases, "the releases of gateways and of 0.1.0 control nodes, which do not register; see pelorus_build_info in their /metrics")
+	out := &controlv1.Upgrade{
+		Newest: proto.String(newest), Components: c.components(), Next: c.nextSteps(newest),
+		IncompleteAnalyses: c.limitedAnalyses(newest),
+	}
+	out.UnknownReleases = append(out.UnknownReleases,
+		"the releases of gateways and of 0.1.0 control nodes, which do not register; see pelorus_build_info in "+
+			"their /metrics")
 	for _, n := range c.Nodes {
 		if parseRelease(n.Release) == nil {
 			out.UnknownReleases = append(out.UnknownReleases, "the release of control node "+n.Name)
@@ -116,7 +124,8 @@ func isOlder(a, b string) bool {
 	return x != nil && y != nil && slices.Compare(x, y) < 0
 }
 
-// releasesBehind returns how many minor releases a is behind b. A different major release counts as limit+1.
+// releasesBehind returns how many minor releases a is behind b. A different major release counts as
+// limit+1.
 func releasesBehind(a, b string, limit int) (int, bool) {
 	x, y := parseRelease(a), parseRelease(b)
 	switch {
@@ -165,7 +174,8 @@ func (c Cluster) components() []*controlv1.UpgradeComponent {
 	return out
 }
 
-// nextSteps lists the outdated components in upgrade order: unhealthy tablets to repair first, replica agents, primary agents, then control nodes.
+// nextSteps lists the outdated components in upgrade order: unhealthy tablets to repair first,
+// replica agents, primary agents, then control nodes.
 func (c Cluster) nextSteps(newest string) []*controlv1.UpgradeStep {
 	var out []*controlv1.UpgradeStep
 	add := func(kind string, names []string, advice string) {
@@ -190,14 +200,22 @@ func (c Cluster) nextSteps(newest string) []*controlv1.UpgradeStep {
 			nodes = append(nodes, n.Name)
 		}
 	}
-	add(KindAgent, unhealthy, "repair these tablets or their shards first: restarting an agent in an unhealthy shard discards evidence that recovery needs")
-	add(KindAgent, replicas, "restart the agents of these replicas with release "+newest+", one per shard at a time, waiting until `pelorus status` shows the shard as ok; their MySQL servers keep running")
-	add(KindAgent, primaries, "restart the agents of these primaries with release "+newest+", one at a time, starting each as soon as the old one has exited; queries keep running")
-	add(KindControl, nodes, "restart these control nodes with release "+newest+", one at a time, after all agents and gateways")
+	add(KindAgent, unhealthy,
+		"repair these tablets or their shards first: restarting an agent in an unhealthy shard discards evidence "+
+			"that recovery needs")
+	add(KindAgent, replicas,
+		"restart the agents of these replicas with release "+newest+
+			", one per shard at a time, waiting until `pelorus status` shows the shard as ok; their MySQL servers "+
+			"keep running")
+	add(KindAgent, primaries, "restart the agents of these primaries with release "+newest+
+		", one at a time, starting each as soon as the old one has exited; queries keep running")
+	add(KindControl, nodes,
+		"restart these control nodes with release "+newest+", one at a time, after all agents and gateways")
 	return out
 }
 
-// skews returns the components that are older than the newest release and marks those beyond the supported skew.
+// skews returns the components that are older than the newest release and marks those beyond the
+// supported skew.
 func (c Cluster) skews(newest string) []Skew {
 	var out []Skew
 	check := func(kind, name, release string, limit int) {
@@ -205,10 +223,18 @@ func (c Cluster) skews(newest string) []Skew {
 		switch {
 		case !ok || n == 0 && !isOlder(release, newest):
 		case n > limit:
-			out = append(out, Skew{name, fmt.Sprintf("the %s runs release %s and the newest component runs %s: a skew of %d releases is not supported", kind, release, newest, n),
-				"upgrade it, following the listed upgrade steps", true})
+			out = append(out, Skew{
+				name,
+				fmt.Sprintf(
+					"the %s runs release %s and the newest component runs %s: a skew of %d releases is not supported",
+					kind, release, newest, n),
+				"upgrade it, following the listed upgrade steps", true,
+			})
 		default:
-			out = append(out, Skew{name, fmt.Sprintf("the %s runs release %s and the newest component runs %s", kind, release, newest), "upgrade the older components when convenient", false})
+			out = append(out, Skew{
+				name, fmt.Sprintf("the %s runs release %s and the newest component runs %s", kind, release, newest),
+				"upgrade the older components when convenient", false,
+			})
 		}
 	}
 	for _, n := range c.Nodes {
@@ -238,8 +264,11 @@ func (c Cluster) serverSkews() []Skew {
 			}
 			for _, t := range shards[shard] {
 				if replica, _, err := flavor.Detect(t.Server); err == nil && !replica.CanReplicateFrom(source) {
-					out = append(out, Skew{t.Alias, fmt.Sprintf("its server, %s, cannot replicate from %s on primary %s", replica, source, p.Alias),
-						"upgrade this server now; replicas must be upgraded before their primary", true})
+					out = append(out, Skew{
+						t.Alias, fmt.Sprintf("its server, %s, cannot replicate from %s on primary %s",
+							replica, source, p.Alias),
+						"upgrade this server now; replicas must be upgraded before their primary", true,
+					})
 				}
 			}
 		}
@@ -256,7 +285,10 @@ func abbreviateList(names []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], ", "), len(names)-limit)
 }
 
-// limitedAnalyses lists the analyses that need facts which some agents do not report. For an agent of the newest release, any field that is absent without a reason counts as missing. Older agents give no reasons, and some fields depend on the role (a primary has no source). For them, a field counts only if no agent of that release reports it.
+// limitedAnalyses lists the analyses that need facts which some agents do not report. For an agent
+// of the newest release, any field that is absent without a reason counts as missing. Older agents
+// give no reasons, and some fields depend on the role (a primary has no source). For them, a field
+// counts only if no agent of that release reports it.
 func (c Cluster) limitedAnalyses(newest string) []*controlv1.IncompleteAnalysis {
 	facts := map[string]bool{}
 	for _, n := range c.Needs {
@@ -291,7 +323,9 @@ func (c Cluster) limitedAnalyses(newest string) []*controlv1.IncompleteAnalysis 
 			}
 		}
 		if len(lacks) > 0 {
-			out = append(out, &controlv1.IncompleteAnalysis{Code: &n.Code, Tablets: slices.Sorted(maps.Keys(tablets)), Facts: slices.Sorted(maps.Keys(lacks))})
+			out = append(out, &controlv1.IncompleteAnalysis{
+				Code: &n.Code, Tablets: slices.Sorted(maps.Keys(tablets)), Facts: slices.Sorted(maps.Keys(lacks)),
+			})
 		}
 	}
 	slices.SortStableFunc(out, func(a, b *controlv1.IncompleteAnalysis) int {

@@ -13,11 +13,17 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// tablet returns a healthy tablet of shop/-80; tablet 1 is the primary. With an empty release, its agent has not reported.
+// tablet returns a healthy tablet of shop/-80; tablet 1 is the primary. With an empty release, its
+// agent has not reported.
 func tablet(n int, release string) doctor.Tablet {
-	t := doctor.Tablet{Alias: fmt.Sprintf("zone1-10%d", n), Shard: "shop/-80", Primary: n == 1, Healthy: true, Server: "10.11.6-MariaDB"}
+	t := doctor.Tablet{
+		Alias: fmt.Sprintf("zone1-10%d", n), Shard: "shop/-80", Primary: n == 1, Healthy: true,
+		Server: "10.11.6-MariaDB",
+	}
 	if release != "" {
-		t.Status = &tabletv1.FullStatus{AgentVersion: &release, Capabilities: &tabletv1.Capabilities{Names: []string{"lease_1"}}}
+		t.Status = &tabletv1.FullStatus{
+			AgentVersion: &release, Capabilities: &tabletv1.Capabilities{Names: []string{"lease_1"}},
+		}
 	}
 	return t
 }
@@ -45,17 +51,26 @@ func TestUpgradeOrder(t *testing.T) {
 		{"control went first", nodes("0.2.0"), []string{"0.1.0", "0.1.0", "0.1.0"}, nil, "0.2.0",
 			[]string{"agent zone1-102 zone1-103", "agent zone1-101"}, []string{"zone1-101", "zone1-102", "zone1-103"}},
 		{"one agent went first", nodes("0.2.0", "0.2.0"), []string{"0.2.0", "0.3.0", "0.2.0"}, nil, "0.3.0",
-			[]string{"agent zone1-103", "agent zone1-101", "control c1 c2"}, []string{"c1", "c2", "zone1-101", "zone1-103"}},
-		{"control is last", nodes("0.3.0", "0.2.0"), []string{"0.3.0", "0.3.0"}, nil, "0.3.0", []string{"control c2"}, []string{"c2"}},
-		{"unhealthy tablet is listed separately", nodes("0.2.0"), []string{"0.2.0", "0.1.0", "0.1.0"}, []int{2}, "0.2.0",
+			[]string{"agent zone1-103", "agent zone1-101", "control c1 c2"},
+			[]string{"c1", "c2", "zone1-101", "zone1-103"}},
+		{"control is last", nodes("0.3.0", "0.2.0"), []string{"0.3.0", "0.3.0"}, nil, "0.3.0", []string{"control c2"},
+			[]string{"c2"}},
+		{"unhealthy tablet is listed separately", nodes("0.2.0"), []string{"0.2.0", "0.1.0", "0.1.0"},
+			[]int{2}, "0.2.0",
 			[]string{"agent zone1-102", "agent zone1-103"}, []string{"zone1-102", "zone1-103"}},
-		{"patches", nodes("0.2.1"), []string{"0.2.0", "0.2.1"}, nil, "0.2.1", []string{"agent zone1-101"}, []string{"zone1-101"}},
-		{"an agent two behind", nodes("0.4.0"), []string{"0.2.0"}, nil, "0.4.0", []string{"agent zone1-101"}, []string{"zone1-101"}},
-		{"an agent three behind", nodes("0.4.0"), []string{"0.1.0"}, nil, "0.4.0", []string{"agent zone1-101"}, []string{"!zone1-101"}},
-		{"a control node two behind", nodes("0.4.0", "0.2.0"), []string{"0.4.0"}, nil, "0.4.0", []string{"control c2"}, []string{"!c2"}},
-		{"another major release", nodes("1.0.0"), []string{"0.9.0"}, nil, "1.0.0", []string{"agent zone1-101"}, []string{"!zone1-101"}},
+		{"patches", nodes("0.2.1"), []string{"0.2.0", "0.2.1"}, nil, "0.2.1", []string{"agent zone1-101"},
+			[]string{"zone1-101"}},
+		{"an agent two behind", nodes("0.4.0"), []string{"0.2.0"}, nil, "0.4.0", []string{"agent zone1-101"},
+			[]string{"zone1-101"}},
+		{"an agent three behind", nodes("0.4.0"), []string{"0.1.0"}, nil, "0.4.0", []string{"agent zone1-101"},
+			[]string{"!zone1-101"}},
+		{"a control node two behind", nodes("0.4.0", "0.2.0"), []string{"0.4.0"}, nil, "0.4.0", []string{"control c2"},
+			[]string{"!c2"}},
+		{"another major release", nodes("1.0.0"), []string{"0.9.0"}, nil, "1.0.0", []string{"agent zone1-101"},
+			[]string{"!zone1-101"}},
 		{"unknown releases", nodes("0.2.0", ""), []string{"", "development"}, nil, "0.2.0", nil, nil},
-		{"releases compare numerically", nodes("0.10.0"), []string{"0.9.0"}, nil, "0.10.0", []string{"agent zone1-101"}, []string{"zone1-101"}},
+		{"releases compare numerically", nodes("0.10.0"), []string{"0.9.0"}, nil, "0.10.0", []string{"agent zone1-101"},
+			[]string{"zone1-101"}},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -94,7 +109,9 @@ func TestUnknownReleases(t *testing.T) {
 	}
 	got, _ := doctor.PlanUpgrade(c)
 	text := strings.Join(got.GetUnknownReleases(), "\n")
-	for _, want := range []string{"gateways and of 0.1.0 control nodes, which do not register", "control node c2", "zone1-100, ", "and 2 more"} {
+	for _, want := range []string{
+		"gateways and of 0.1.0 control nodes, which do not register", "control node c2", "zone1-100, ", "and 2 more",
+	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is not in\n%s", want, text)
 		}
@@ -107,7 +124,8 @@ func TestUnknownReleases(t *testing.T) {
 func TestServerVersionSkew(t *testing.T) {
 	c := doctor.Cluster{Tablets: []doctor.Tablet{tablet(1, ""), tablet(2, ""), tablet(3, "")}}
 	c.Tablets[0].Server, c.Tablets[2].Server = "11.4.2-MariaDB", "11.4.3-MariaDB"
-	if _, skews := doctor.PlanUpgrade(c); len(skews) != 1 || skews[0].Scope != "zone1-102" || !strings.Contains(skews[0].Message, "zone1-101") {
+	if _, skews := doctor.PlanUpgrade(c); len(skews) != 1 || skews[0].Scope != "zone1-102" ||
+		!strings.Contains(skews[0].Message, "zone1-101") {
 		t.Errorf("%v", skews)
 	}
 	c.Tablets[0].Server = "" // unknown version
@@ -116,7 +134,8 @@ func TestServerVersionSkew(t *testing.T) {
 	}
 }
 
-// TestLimitedAnalyses hides status fields. For agents of the newest release, every unexplained absence counts. For older agents, only fields that no agent of that release reports count.
+// TestLimitedAnalyses hides status fields. For agents of the newest release, every unexplained
+// absence counts. For older agents, only fields that no agent of that release reports count.
 func TestLimitedAnalyses(t *testing.T) {
 	needs := []doctor.AnalysisNeeds{
 		{"disk_stalled", []string{"server.disk_blocked_for", "primary", "replica's server.disk_free_bytes"}},
@@ -126,8 +145,12 @@ func TestLimitedAnalyses(t *testing.T) {
 	}
 	status := func(release string, change func(*tabletv1.FullStatus)) *tabletv1.FullStatus {
 		s := &tabletv1.FullStatus{
-			AgentVersion: &release, Peers: &tabletv1.Peers{}, Server: &tabletv1.ServerStatus{DiskFreeBytes: proto.Uint64(0)},
-			Unknowns: map[string]string{"host": "it is not known", "server.disk_blocked_for": "no write waits", "lag.heartbeat_lag": "not a replica", "lag": "not a replica"},
+			AgentVersion: &release, Peers: &tabletv1.Peers{},
+			Server: &tabletv1.ServerStatus{DiskFreeBytes: proto.Uint64(0)},
+			Unknowns: map[string]string{
+				"host": "it is not known", "server.disk_blocked_for": "no write waits",
+				"lag.heartbeat_lag": "not a replica", "lag": "not a replica",
+			},
 		}
 		if change != nil {
 			change(s)
@@ -144,7 +167,8 @@ func TestLimitedAnalyses(t *testing.T) {
 		got, _ := doctor.PlanUpgrade(c)
 		var out []string
 		for _, b := range got.GetIncompleteAnalyses() {
-			out = append(out, b.GetCode()+": "+strings.Join(b.GetTablets(), ",")+" lack "+strings.Join(b.GetFacts(), ","))
+			out = append(out,
+				b.GetCode()+": "+strings.Join(b.GetTablets(), ",")+" lack "+strings.Join(b.GetFacts(), ","))
 		}
 		return strings.Join(out, "; ")
 	}
@@ -157,7 +181,8 @@ func TestLimitedAnalyses(t *testing.T) {
 	}{
 		{"all is reported or explained", limited(status("0.2.0", nil), status("0.2.0", nil)), ""},
 		{"no agent has reported", limited(nil, nil), ""},
-		{"a field is hidden", limited(status("0.2.0", nil), status("0.2.0", noDisk)), "disk_stalled: zone1-102 lack server.disk_free_bytes"},
+		{"a field is hidden", limited(status("0.2.0", nil), status("0.2.0", noDisk)),
+			"disk_stalled: zone1-102 lack server.disk_free_bytes"},
 		{"replication is not configured", limited(status("0.2.0", func(s *tabletv1.FullStatus) {
 			s.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(false)}
 			delete(s.Unknowns, "lag")
@@ -168,15 +193,19 @@ func TestLimitedAnalyses(t *testing.T) {
 			delete(s.Unknowns, "lag")
 			delete(s.Unknowns, "lag.heartbeat_lag")
 		})), "lagging: zone1-101 lack lag.heartbeat_lag"},
-		{"peers are hidden", limited(status("0.2.0", func(s *tabletv1.FullStatus) { s.Peers = nil })), "isolated: zone1-101 lack peers"},
+		{"peers are hidden", limited(status("0.2.0", func(s *tabletv1.FullStatus) { s.Peers = nil })),
+			"isolated: zone1-101 lack peers"},
 		{"an agent that explains nothing", limited(status("0.2.0", silent)),
-			"disk_stalled: zone1-101 lack server.disk_blocked_for; lagging: zone1-101 lack lag.heartbeat_lag; paused: zone1-101 lack host.paused_for"},
+			"disk_stalled: zone1-101 lack server.disk_blocked_for; lagging: zone1-101 lack lag.heartbeat_lag; " +
+				"paused: zone1-101 lack host.paused_for"},
 		{"older agents, one of which reports the field", limited(
 			status("0.1.0", silent),
 			status("0.1.0", func(s *tabletv1.FullStatus) {
 				s.Unknowns, s.Lag, s.Host = nil, &tabletv1.LagStatus{}, &tabletv1.HostStatus{}
 				s.Server = nil
-			})), "disk_stalled: zone1-101,zone1-102 lack server.disk_blocked_for; lagging: zone1-101,zone1-102 lack lag.heartbeat_lag; paused: zone1-101,zone1-102 lack host.paused_for"},
+			})),
+			"disk_stalled: zone1-101,zone1-102 lack server.disk_blocked_for; lagging: zone1-101,zone1-102 lack " +
+				"lag.heartbeat_lag; paused: zone1-101,zone1-102 lack host.paused_for"},
 	}
 	for _, tt := range tests {
 		if tt.got != tt.want {
@@ -185,13 +214,17 @@ func TestLimitedAnalyses(t *testing.T) {
 	}
 }
 
-// TestFactsAreFields checks fact names against the status proto. A renamed fact would otherwise never count as missing.
+// TestFactsAreFields checks fact names against the status proto. A renamed fact would otherwise
+// never count as missing.
 func TestFactsAreFields(t *testing.T) {
 	fields, others := 0, map[string]bool{}
 	empty := "0.2.0"
 	for _, row := range analysis.Rules() {
 		for _, f := range row.Needs {
-			c := doctor.Cluster{Nodes: nodes("0.2.0"), Needs: []doctor.AnalysisNeeds{{Code: "x", Facts: []string{f}}}, Tablets: []doctor.Tablet{{Alias: "a", Status: &tabletv1.FullStatus{AgentVersion: &empty}}}}
+			c := doctor.Cluster{
+				Nodes: nodes("0.2.0"), Needs: []doctor.AnalysisNeeds{{Code: "x", Facts: []string{f}}},
+				Tablets: []doctor.Tablet{{Alias: "a", Status: &tabletv1.FullStatus{AgentVersion: &empty}}},
+			}
 			if got, _ := doctor.PlanUpgrade(c); len(got.GetIncompleteAnalyses()) > 0 {
 				fields++
 			} else {

@@ -1,6 +1,9 @@
-// Package ports coordinates TCP ports on 127.0.0.1 among one user's commands and tests. A free port could be taken before its process starts listening, so the caller locks it until then. A cluster's state file can also claim a port, which keeps it reserved while the process is stopped.
+// Package ports coordinates TCP ports on 127.0.0.1 among one user's commands and tests. A free port
+// could be taken before its process starts listening, so the caller locks it until then. A
+// cluster's state file can also claim a port, which keeps it reserved while the process is stopped.
 //
-// Reservations are advisory. Other programs can still bind a reserved port; ListenerPID identifies them.
+// Reservations are advisory. Other programs can still bind a reserved port; ListenerPID identifies
+// them.
 package ports
 
 import (
@@ -71,13 +74,15 @@ func ReserveUnclaimed(port int) (*Lock, bool) {
 	return l, ok
 }
 
-// CheckLockDir returns an error if the lock directory is unusable, in which case no port can be reserved.
+// CheckLockDir returns an error if the lock directory is unusable, in which case no port can be
+// reserved.
 func CheckLockDir() error {
 	_, err := lockDir()
 	return err
 }
 
-// lockDir returns the directory of this user's locks and claims. Its parent is world-writable, so ownership is checked: another user who created it could redirect writes to arbitrary files.
+// lockDir returns the directory of this user's locks and claims. Its parent is world-writable, so
+// ownership is checked: another user who created it could redirect writes to arbitrary files.
 func lockDir() (string, error) {
 	dir := filepath.Join(os.TempDir(), fmt.Sprintf("pelorus-ports-%d", os.Geteuid()))
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -88,7 +93,9 @@ func lockDir() (string, error) {
 		return "", fmt.Errorf("check the owner of the port lock directory: %w", err)
 	}
 	if st.Mode&unix.S_IFMT != unix.S_IFDIR || int(st.Uid) != os.Geteuid() || st.Mode&0o022 != 0 {
-		return "", fmt.Errorf("port lock directory %s must be a directory that only you can write to; remove it or set TMPDIR", dir)
+		return "",
+			fmt.Errorf("port lock directory %s must be a directory that only you can write to; remove it or set TMPDIR",
+				dir)
 	}
 	return dir, nil
 }
@@ -106,7 +113,8 @@ func lock(port int) (*Lock, bool) {
 	return &Lock{held: l}, true
 }
 
-// isFree reports whether the port can be bound. The caller must hold the port's lock, because the brief test bind could disturb a process that is about to listen.
+// isFree reports whether the port can be bound. The caller must hold the port's lock, because the
+// brief test bind could disturb a process that is about to listen.
 func isFree(port int) bool {
 	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
 	if err != nil {
@@ -115,7 +123,8 @@ func isFree(port int) bool {
 	return l.Close() == nil
 }
 
-// ListenerPID returns the process that listens on a port, on any address. It returns 0 if there is none or it is not visible in /proc.
+// ListenerPID returns the process that listens on a port, on any address. It returns 0 if there is
+// none or it is not visible in /proc.
 func ListenerPID(port int) (pid int) {
 	inodes := map[string]bool{}
 	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
@@ -137,7 +146,9 @@ func ListenerPID(port int) (pid int) {
 	return 0
 }
 
-// addListeningSockets adds the sockets in a /proc/net table that listen on port, named as in /proc/PID/fd links. Field 2 of a line is the local HOST:PORT in hex, field 4 the state (0A is LISTEN) and field 10 the inode. See proc(5).
+// addListeningSockets adds the sockets in a /proc/net table that listen on port, named as in
+// /proc/PID/fd links. Field 2 of a line is the local HOST:PORT in hex, field 4 the state (0A is
+// LISTEN) and field 10 the inode. See proc(5).
 func addListeningSockets(table string, port int, into map[string]bool) {
 	f, err := os.Open(table)
 	if err != nil {

@@ -1,6 +1,9 @@
-// Package backend manages the server side of a client session: its server connections, its transaction across shards, the statements that the executor runs for it, and their cancellation by KILL.
+// Package backend manages the server side of a client session: its server connections, its
+// transaction across shards, the statements that the executor runs for it, and their cancellation
+// by KILL.
 //
-// Connections come from package pool. The agents, not this package, resolve transactions left behind by a crashed gateway.
+// Connections come from package pool. The agents, not this package, resolve transactions left
+// behind by a crashed gateway.
 package backend
 
 import (
@@ -38,7 +41,9 @@ type Config struct {
 	Log           *slog.Logger
 }
 
-// Backend is the server side of one session. Only the session's goroutine may call its methods, except for Kill and Abandon. The session owns the exported fields and changes them between statements.
+// Backend is the server side of one session. Only the session's goroutine may call its methods,
+// except for Kill and Abandon. The session owns the exported fields and changes them between
+// statements.
 type Backend struct {
 	Route    route.Router
 	Class    pool.Class
@@ -66,16 +71,23 @@ type Backend struct {
 	buf       []byte                    // small encode buffer
 }
 
-// waitState holds the context for all waits of the running statement, other than waiting for a server's response.
+// waitState holds the context for all waits of the running statement, other than waiting for a
+// server's response.
 type waitState struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 }
 
-// New creates the backend for a session. ctx bounds its lifetime. id is any number that differs between sessions.
+// New creates the backend for a session. ctx bounds its lifetime. id is any number that differs
+// between sessions.
 func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backend {
-	b := &Backend{cfg: cfg, ctx: ctx, Route: route.Router{Targets: cfg.Targets, WaitPrimary: cfg.WaitPrimary, ReplicaSeed: id, Scope: scope, Limiter: cfg.BufferLimiter},
-		Memory: cfg.Memory.Account()}
+	b := &Backend{
+		cfg: cfg, ctx: ctx, Route: route.Router{
+			Targets: cfg.Targets, WaitPrimary: cfg.WaitPrimary, ReplicaSeed: id, Scope: scope,
+			Limiter: cfg.BufferLimiter,
+		},
+		Memory: cfg.Memory.Account(),
+	}
 	b.resetWaitContext()
 	return b
 }
@@ -85,7 +97,8 @@ func (b *Backend) resetWaitContext() {
 	b.wait.Store(&waitState{ctx, cancel})
 }
 
-// BeginCommand must be called before each command, with the command's size. It clears any kill aimed at the previous command.
+// BeginCommand must be called before each command, with the command's size. It clears any kill
+// aimed at the previous command.
 func (b *Backend) BeginCommand(bytes int) {
 	b.Route.Bytes = bytes
 	if b.wait.Load().ctx.Err() != nil && b.ctx.Err() == nil {
@@ -93,7 +106,8 @@ func (b *Backend) BeginCommand(bytes int) {
 	}
 }
 
-// EndCommand must be called after each command. It releases the command's memory reservations and discards its memoized side effects.
+// EndCommand must be called after each command. It releases the command's memory reservations and
+// discards its memoized side effects.
 func (b *Backend) EndCommand() {
 	b.effects = effectMemo{}
 	if n := b.commandBytes.Load(); n > 0 {
@@ -120,7 +134,8 @@ func (b *Backend) TryReserveMemory(n int) error {
 	return err
 }
 
-// UsesPool reports whether the running statement holds a connection from p. It is safe for concurrent use.
+// UsesPool reports whether the running statement holds a connection from p. It is safe for
+// concurrent use.
 func (b *Backend) UsesPool(p *pool.Pool) bool {
 	if c := b.cur.Load(); c != nil && c.Pool() == p {
 		return true
@@ -135,7 +150,8 @@ func (b *Backend) UsesPool(p *pool.Pool) bool {
 	return false
 }
 
-// WaitContext returns the context that the running statement uses to wait for a pooled connection or a primary. Kill cancels it. It is not used to wait for a server's response.
+// WaitContext returns the context that the running statement uses to wait for a pooled connection
+// or a primary. Kill cancels it. It is not used to wait for a server's response.
 func (b *Backend) WaitContext() context.Context { return b.wait.Load().ctx }
 
 // waitContextWithin is like WaitContext, but the result is also canceled when ctx is done.
@@ -161,7 +177,9 @@ func (b *Backend) Interrupted() error {
 	return errcode.New(errcode.Killed)
 }
 
-// Kill aborts the running statement, whether it is waiting for a connection or a primary or executing on servers. reason is the error returned to the client. A COMMIT in progress is not interrupted. Kill is safe for concurrent use.
+// Kill aborts the running statement, whether it is waiting for a connection or a primary or
+// executing on servers. reason is the error returned to the client. A COMMIT in progress is not
+// interrupted. Kill is safe for concurrent use.
 func (b *Backend) Kill(reason error) {
 	b.wait.Load().cancel(reason)
 	gen := b.watchGen.Load()
@@ -181,10 +199,13 @@ func (b *Backend) Kill(reason error) {
 	b.runMu.Unlock()
 }
 
-// Abandon records that the client no longer reads results, so the remaining rows are not fetched. It is safe for concurrent use.
+// Abandon records that the client no longer reads results, so the remaining rows are not fetched.
+// It is safe for concurrent use.
 func (b *Backend) Abandon() { b.abandoned.Store(true) }
 
-// killOnServer kills the statement that runs on c. A KILL that reaches the server before the statement has no effect, so it is resent while the session is still waiting. If the KILL cannot be delivered, c is closed, because the server may never respond.
+// killOnServer kills the statement that runs on c. A KILL that reaches the server before the
+// statement has no effect, so it is resent while the session is still waiting. If the KILL cannot
+// be delivered, c is closed, because the server may never respond.
 func (b *Backend) killOnServer(c *pool.Conn, hard bool, stillWaiting func() bool) {
 	const maxAttempts, timeout = 10, 5 * time.Second // covers the time the statement may be in transit
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), timeout)
@@ -221,14 +242,16 @@ func (b *Backend) isKillPending(c *pool.Conn) bool {
 	return b.running[c]
 }
 
-// Watch registers c as the connection on which the session awaits a response, so that Kill can reach it. Only one connection is watched at a time.
+// Watch registers c as the connection on which the session awaits a response, so that Kill can
+// reach it. Only one connection is watched at a time.
 func (b *Backend) Watch(c *pool.Conn) {
 	b.watchGen.Add(1)
 	b.cur.Store(c)
 	b.redeliverKill()
 }
 
-// redeliverKill repeats a kill that arrived after the statement started but before its connection was registered.
+// redeliverKill repeats a kill that arrived after the statement started but before its connection
+// was registered.
 func (b *Backend) redeliverKill() {
 	if ctx := b.WaitContext(); ctx.Err() != nil {
 		b.Kill(context.Cause(ctx))
@@ -267,7 +290,8 @@ func (b *Backend) release(c *pool.Conn) {
 	c.Release()
 }
 
-// releaseFailed releases a connection after a failed statement. It closes the connection if a stored procedure may have left a transaction open.
+// releaseFailed releases a connection after a failed statement. It closes the connection if a
+// stored procedure may have left a transaction open.
 func (b *Backend) releaseFailed(c *pool.Conn, p *plan.Plan) {
 	if MayOpenTxn(p) {
 		b.track(c, false)
@@ -277,7 +301,8 @@ func (b *Backend) releaseFailed(c *pool.Conn, p *plan.Plan) {
 	b.release(c)
 }
 
-// Endpoint selects the shard's server for the current statement. It waits if the shard has no primary.
+// Endpoint selects the shard's server for the current statement. It waits if the shard has no
+// primary.
 func (b *Backend) Endpoint(sh *discovery.Shard, write bool) (*discovery.Endpoint, error) {
 	ep, err := b.Route.Endpoint(b.WaitContext(), sh, write)
 	if err != nil {
@@ -291,15 +316,20 @@ func (b *Backend) Get(ep *discovery.Endpoint) (*pool.Conn, error) {
 	return ep.Get(b.WaitContext(), b.Class, b.Settings)
 }
 
-// BufferIfUnreachable buffers the statement after Get failed with err, and returns the endpoint to retry on. It returns false if waiting cannot resolve the error.
-func (b *Backend) BufferIfUnreachable(waitCtx context.Context, h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, err error) (*discovery.Endpoint, bool) {
+// BufferIfUnreachable buffers the statement after Get failed with err, and returns the endpoint to
+// retry on. It returns false if waiting cannot resolve the error.
+func (b *Backend) BufferIfUnreachable(
+	waitCtx context.Context, h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, err error,
+) (*discovery.Endpoint, bool) {
 	if !route.IsUnreachable(err) {
 		return nil, false
 	}
 	return b.Route.Buffer(waitCtx, h, sh, ep)
 }
 
-// WriteNotApplied reports whether a write whose connection to the shard's primary was lost definitely had no effect. It may block to find out. A false result means that the outcome is unknown.
+// WriteNotApplied reports whether a write whose connection to the shard's primary was lost
+// definitely had no effect. It may block to find out. A false result means that the outcome is
+// unknown.
 func (b *Backend) WriteNotApplied(sh *discovery.Shard, c *pool.Conn, err error) bool {
 	return b.Route.WriteNotApplied(b.WaitContext(), sh, c, err)
 }
@@ -336,7 +366,9 @@ type ConnLostError struct {
 func (e *ConnLostError) Error() string { return "connection to the server was lost: " + e.Err.Error() }
 func (e *ConnLostError) Unwrap() error { return e.Err }
 
-// WithPooledConn runs f on a pooled connection with the session's settings, in the session's keyspace or any serving keyspace. The connection is never part of the session's transaction. A transaction that f leaves open is rolled back.
+// WithPooledConn runs f on a pooled connection with the session's settings, in the session's
+// keyspace or any serving keyspace. The connection is never part of the session's transaction. A
+// transaction that f leaves open is rolled back.
 func (b *Backend) WithPooledConn(f func(context.Context, *pool.Conn) error) error {
 	sh, err := b.Route.AnyShard(b.Route.Snapshot())
 	if err != nil {

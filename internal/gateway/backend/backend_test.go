@@ -67,13 +67,15 @@ func TestTxnActive(t *testing.T) {
 		open bool
 		want bool
 	}{
-		"autocommit":                     {tx: Txn{Autocommit: true}},
-		"no autocommit":                  {tx: Txn{}, want: true},
-		"begun":                          {tx: Txn{Autocommit: true, explicit: true}, want: true, open: true},
-		"reserved":                       {tx: Txn{Autocommit: true, reserved: true}, want: true},
-		"SET TRANSACTION":                {tx: Txn{Autocommit: true, next: []string{"x"}}, want: true},
-		"shard session":                  {tx: Txn{Autocommit: true, shardSessions: []*ShardSession{{}}}, want: true},
-		"shard session in a transaction": {tx: Txn{shardSessions: []*ShardSession{{}, {begun: true}}}, want: true, open: true},
+		"autocommit":      {tx: Txn{Autocommit: true}},
+		"no autocommit":   {tx: Txn{}, want: true},
+		"begun":           {tx: Txn{Autocommit: true, explicit: true}, want: true, open: true},
+		"reserved":        {tx: Txn{Autocommit: true, reserved: true}, want: true},
+		"SET TRANSACTION": {tx: Txn{Autocommit: true, next: []string{"x"}}, want: true},
+		"shard session":   {tx: Txn{Autocommit: true, shardSessions: []*ShardSession{{}}}, want: true},
+		"shard session in a transaction": {
+			tx: Txn{shardSessions: []*ShardSession{{}, {begun: true}}}, want: true, open: true,
+		},
 	} {
 		if c.tx.Active() != c.want || c.tx.Open() != c.open {
 			t.Errorf("%s: active %v, open %v", name, c.tx.Active(), c.tx.Open())
@@ -109,8 +111,10 @@ func TestAfterStatement(t *testing.T) {
 		begun  bool
 	}{
 		{"a transaction is open", Txn{explicit: true}, wire.StatusInTrans, 0, true},
-		{"an implicit commit", Txn{explicit: true, shardSessions: []*ShardSession{{begun: true, tableLocks: true}}}, 0, 0, false},
-		{"an error", Txn{explicit: true, shardSessions: []*ShardSession{{begun: true, tableLocks: true}}}, 0, 1062, true},
+		{"an implicit commit", Txn{explicit: true, shardSessions: []*ShardSession{{begun: true, tableLocks: true}}}, 0,
+			0, false},
+		{"an error", Txn{explicit: true, shardSessions: []*ShardSession{{begun: true, tableLocks: true}}},
+			0, 1062, true},
 		{"nothing begun yet", Txn{explicit: true}, 0, 0, false},
 	} {
 		b := newTestBackend(t, nil)
@@ -176,7 +180,8 @@ func TestBeginSQL(t *testing.T) {
 		"BEGIN":                       "",
 		"START TRANSACTION":           "",
 		"START TRANSACTION READ ONLY": beginText + " READ ONLY",
-		"START TRANSACTION /* now */ READ WRITE, WITH CONSISTENT SNAPSHOT": beginText + " WITH CONSISTENT SNAPSHOT, READ WRITE",
+		"START TRANSACTION /* now */ READ WRITE, WITH CONSISTENT SNAPSHOT": beginText +
+			" WITH CONSISTENT SNAPSHOT, READ WRITE",
 	} {
 		stmt, err := parse.Parse([]byte(sql), parse.Mode{})
 		if err != nil {
@@ -211,7 +216,8 @@ func TestConnectError(t *testing.T) {
 	}
 }
 
-// A retried statement first gets the values of its earlier attempts, then new ones. The next statement gets only new values.
+// A retried statement first gets the values of its earlier attempts, then new ones. The next
+// statement gets only new values.
 func TestRetryReusesMemoizedValues(t *testing.T) {
 	var counter int64
 	next := func() (int64, error) { counter++; return counter, nil }
@@ -219,7 +225,10 @@ func TestRetryReusesMemoizedValues(t *testing.T) {
 	for i, attempt := range []struct {
 		retry bool
 		want  []int64
-	}{{false, []int64{1, 2}}, {true, []int64{1}}, {true, []int64{1, 2, 3}}, {true, []int64{1, 2, 3}}, {false, []int64{4}}, {true, []int64{4, 5}}} {
+	}{
+		{false, []int64{1, 2}}, {true, []int64{1}}, {true, []int64{1, 2, 3}}, {true, []int64{1, 2, 3}},
+		{false, []int64{4}}, {true, []int64{4, 5}},
+	} {
 		if attempt.retry {
 			b.MarkRetry()
 		}
@@ -229,7 +238,8 @@ func TestRetryReusesMemoizedValues(t *testing.T) {
 				t.Errorf("attempt %d: %d, %v; want %d", i+1, got, err, n)
 			}
 		}
-		if got, err := exec.Once(r, fmt.Sprint("other ", i), func() (int64, error) { return -1, nil }); err != nil || got != -1 {
+		if got, err := exec.Once(r, fmt.Sprint("other ", i), func() (int64, error) { return -1, nil }); err != nil ||
+			got != -1 {
 			t.Errorf("attempt %d: unrelated side effect: %d, %v", i+1, got, err)
 		}
 	}

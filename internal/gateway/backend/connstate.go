@@ -14,12 +14,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Some session state exists on a single server and is lost when that server fails or stops being primary. Row locks last for a transaction. Named locks, table locks and temporary tables last longer. Other clients may acquire the same locks after the loss, so the session must not continue as if it still held them.
+// Some session state exists on a single server and is lost when that server fails or stops being
+// primary. Row locks last for a transaction. Named locks, table locks and temporary tables last
+// longer. Other clients may acquire the same locks after the loss, so the session must not continue
+// as if it still held them.
 
-// MayOpenTxn reports whether a statement can leave a transaction open without its response showing it. For example, a stored procedure can begin a transaction and then fail.
+// MayOpenTxn reports whether a statement can leave a transaction open without its response showing
+// it. For example, a stored procedure can begin a transaction and then fail.
 func MayOpenTxn(p *plan.Plan) bool { return p != nil && p.Class == plan.Other }
 
-// DirtiesConn reports whether the connection must be reset after the statement, before another session uses it. A stored procedure, a stored function or a LOAD DATA column list can set variables or take named locks. Side effects of triggers are not detected.
+// DirtiesConn reports whether the connection must be reset after the statement, before another
+// session uses it. A stored procedure, a stored function or a LOAD DATA column list can set
+// variables or take named locks. Side effects of triggers are not detected.
 func DirtiesConn(p *plan.Plan) bool {
 	return MayOpenTxn(p) || p != nil && p.Uses.TaintsConnection()
 }
@@ -33,13 +39,17 @@ func (p *ShardSession) noteLocking(pl *plan.Plan, locks bool) {
 // NoteLocking records the possible locks and side effects of a statement that is about to run on p.
 func (b *Backend) NoteLocking(p *ShardSession, pl *plan.Plan) { p.noteLocking(pl, false) }
 
-// maxNamedLocks limits the named locks tracked per connection. Beyond it, the connection stays reserved even after the locks are released.
+// maxNamedLocks limits the named locks tracked per connection. Beyond it, the connection stays
+// reserved even after the locks are released.
 const maxNamedLocks = 100
 
-// untrackedLock is a placeholder in ShardSession.namedLocks for locks that cannot be checked by name. It keeps the connection reserved until the session ends.
+// untrackedLock is a placeholder in ShardSession.namedLocks for locks that cannot be checked by
+// name. It keeps the connection reserved until the session ends.
 const untrackedLock = ""
 
-// refreshNamedLocks asks the server which named locks the session holds after a statement acquired or released some. The statement's result is not sufficient: it can be any expression, and a lock acquired twice must be released twice.
+// refreshNamedLocks asks the server which named locks the session holds after a statement acquired
+// or released some. The statement's result is not sufficient: it can be any expression, and a lock
+// acquired twice must be released twice.
 func (b *Backend) refreshNamedLocks(p *ShardSession, sql []byte, locks rewrite.Locks) {
 	names := slices.Clone(p.namedLocks)
 	if locks == rewrite.AcquiresLock {
@@ -67,7 +77,8 @@ func (b *Backend) refreshNamedLocks(p *ShardSession, sql []byte, locks rewrite.L
 	}
 }
 
-// lockNames returns the names of the locks that a statement acquires, as SQL expressions. It returns untrackedLock for a name that is not constant.
+// lockNames returns the names of the locks that a statement acquires, as SQL expressions. It
+// returns untrackedLock for a name that is not constant.
 func lockNames(sql []byte, mode parse.Mode) []string {
 	stmt, err := parse.Parse(sql, mode)
 	if err != nil {
@@ -78,7 +89,8 @@ func lockNames(sql []byte, mode parse.Mode) []string {
 		if f, ok := n.(*parse.FuncCall); ok && f.Name == "GET_LOCK" && len(f.Args) > 0 {
 			span := f.Args[0].Range()
 			name := string(span.Text(sql))
-			if !isConstant(f.Args[0]) || strings.ContainsFunc(name, func(r rune) bool { return r == '\\' || r > '~' }) { // its meaning depends on session settings
+			if !isConstant(f.Args[0]) || strings.ContainsFunc(name, func(r rune) bool { return r == '\\' || r > '~' }) {
+				// Its meaning depends on session settings.
 				name = untrackedLock
 			}
 			names = append(names, name)
@@ -106,7 +118,8 @@ func isConstant(e parse.Expr) bool {
 // reserved reports whether the connection has session state that outlives transactions.
 func (p *ShardSession) reserved() bool { return p.tableLocks || p.tempTables || len(p.namedLocks) > 0 }
 
-// checkShardSession returns an error if p has lost its server-side state, because the connection was closed or the primary changed.
+// checkShardSession returns an error if p has lost its server-side state, because the connection
+// was closed or the primary changed.
 func (b *Backend) checkShardSession(p *ShardSession) error {
 	if err := p.Conn.Wire().CheckIdle(); err != nil {
 		return fmt.Errorf("the server closed the connection: %w", err)
@@ -117,7 +130,8 @@ func (b *Backend) checkShardSession(p *ShardSession) error {
 	return nil
 }
 
-// checkRowLocks runs before writes are committed. It rolls back the transaction if a shard on which it only read has lost row locks that the writes may depend on.
+// checkRowLocks runs before writes are committed. It rolls back the transaction if a shard on which
+// it only read has lost row locks that the writes may depend on.
 func (b *Backend) checkRowLocks() error {
 	for _, p := range b.Tx.shardSessions {
 		if !p.mayBeInTxn() || p.wrote || !p.rowLocks && !b.isSerializable() {
@@ -134,16 +148,21 @@ func (b *Backend) checkRowLocks() error {
 	return nil
 }
 
-// isSerializable reports whether the isolation level is SERIALIZABLE, in which every read takes row locks.
+// isSerializable reports whether the isolation level is SERIALIZABLE, in which every read takes row
+// locks.
 func (b *Backend) isSerializable() bool {
 	texts := b.Tx.next
 	if b.Settings != nil {
 		texts = append(slices.Clone(texts), b.Settings.SQL)
 	}
-	return slices.ContainsFunc(texts, func(s string) bool { return strings.Contains(strings.ToUpper(s), "SERIALIZABLE") })
+	return slices.ContainsFunc(texts, func(s string) bool {
+		return strings.Contains(strings.ToUpper(s), "SERIALIZABLE")
+	})
 }
 
-// FailShardSession handles an error after which the transaction cannot continue on p. It drops p, unless the connection is reserved and the server only rejected a write. In that case writes may be blocked for just one table.
+// FailShardSession handles an error after which the transaction cannot continue on p. It drops p,
+// unless the connection is reserved and the server only rejected a write. In that case writes may
+// be blocked for just one table.
 func (b *Backend) FailShardSession(p *ShardSession, err error) {
 	if my, ok := errors.AsType[*wire.MySQLError](err); !ok || !route.IsReadOnly(my) || !p.reserved() {
 		b.Drop(p)
@@ -152,7 +171,9 @@ func (b *Backend) FailShardSession(p *ShardSession, err error) {
 	p.maybeBegun = true // a procedure may have begun a transaction first
 }
 
-// CheckReservedConns returns a client error if the session has lost state that outlives transactions. As with a direct MySQL connection, the session cannot continue after that. It must not be called while a statement is running.
+// CheckReservedConns returns a client error if the session has lost state that outlives
+// transactions. As with a direct MySQL connection, the session cannot continue after that. It must
+// not be called while a statement is running.
 func (b *Backend) CheckReservedConns() error {
 	if !b.Tx.reserved && !b.stateLost {
 		return nil

@@ -27,7 +27,9 @@ type allowAll struct{}
 
 func (allowAll) Account(string) (wire.Account, bool) { return wire.Account{}, true }
 
-// fakeServer responds with OK by default. A statement that contains "fail" gets error 1146, or error N for "fail(N)". A statement that contains "silence" gets no response. IS_USED_LOCK queries report that the session holds the locks in f.locks.
+// fakeServer responds with OK by default. A statement that contains "fail" gets error 1146, or
+// error N for "fail(N)". A statement that contains "silence" gets no response. IS_USED_LOCK queries
+// report that the session holds the locks in f.locks.
 type fakeServer struct {
 	lis        net.Listener
 	unanswered chan struct{} // signaled for each statement that gets no response
@@ -61,7 +63,8 @@ func (f *fakeServer) serve(nc net.Conn, id uint32) {
 	defer nc.Close()
 	login, c, err := wire.ServerHandshake(wire.NewConn(nc, 1<<20), id, &wire.ServerConfig{
 		Version: "9.7.4", Charset: 45, DefaultAuth: wire.PluginNative, Auth: allowAll{},
-		Caps: wire.ClientMySQL | wire.ClientProtocol41 | wire.ClientSecureConnection | wire.ClientPluginAuth | wire.ClientTransactions,
+		Caps: wire.ClientMySQL | wire.ClientProtocol41 | wire.ClientSecureConnection | wire.ClientPluginAuth |
+			wire.ClientTransactions,
 	})
 	for err == nil {
 		var p []byte
@@ -100,7 +103,8 @@ func (f *fakeServer) usedLockResult(sql string, caps wire.Capability) [][]byte {
 	packets := [][]byte{{byte(len(asked))}}
 	var row []byte
 	for _, q := range asked {
-		packets = append(packets, wire.AppendColumn(nil, &wire.Column{Name: "c", Charset: 63, Type: wire.TypeLongLong}, caps))
+		packets = append(packets,
+			wire.AppendColumn(nil, &wire.Column{Name: "c", Charset: 63, Type: wire.TypeLongLong}, caps))
 		has := slices.ContainsFunc(f.locks, func(name string) bool { return strings.Contains(q, "("+name+")") })
 		row = append(row, 1, map[bool]byte{true: '1', false: '0'}[has])
 	}
@@ -114,10 +118,13 @@ func (f *fakeServer) setLocks(locks ...string) {
 	f.locks = locks
 }
 
-// newTwoShardBackend returns an autocommit backend with a connection to each of two shards, a statement on it, and the shards.
+// newTwoShardBackend returns an autocommit backend with a connection to each of two shards, a
+// statement on it, and the shards.
 func newTwoShardBackend(t *testing.T, f *fakeServer) (*Backend, *Statement, []*discovery.Shard) {
 	t.Helper()
-	servers := pool.New(pool.Config{Dial: client.Config{Addr: f.lis.Addr().String(), User: "u", ConnectTimeout: 5 * time.Second}, Max: 9})
+	servers := pool.New(pool.Config{
+		Dial: client.Config{Addr: f.lis.Addr().String(), User: "u", ConnectTimeout: 5 * time.Second}, Max: 9,
+	})
 	t.Cleanup(servers.Close)
 	ks := &discovery.Keyspace{Name: "k"}
 	ks.Shards = []*discovery.Shard{{Name: "-80", Keyspace: ks}, {Name: "80-", Keyspace: ks}}
@@ -139,7 +146,8 @@ func TestAutocommitWriteIsNotReplayed(t *testing.T) {
 	b, r, shards := newTwoShardBackend(t, newFake(t))
 	r.plan = &plan.Plan{Class: plan.Write, ReplayUnsafeReason: "LIMIT"}
 	for _, sh := range shards {
-		rows, err := r.Query(t.Context(), exec.ShardRef{Keyspace: "k", Shard: sh.Name}, exec.Query{SQL: []byte("UPDATE t SET v = 1 LIMIT 1"), Write: true})
+		rows, err := r.Query(t.Context(), exec.ShardRef{Keyspace: "k", Shard: sh.Name},
+			exec.Query{SQL: []byte("UPDATE t SET v = 1 LIMIT 1"), Write: true})
 		if err == nil {
 			err = rows.Close()
 		}
@@ -149,17 +157,20 @@ func TestAutocommitWriteIsNotReplayed(t *testing.T) {
 	}
 	for _, p := range b.Tx.shardSessions {
 		if p.wrote || len(p.redo) > 0 || p.unsafeReason != "" || b.Tx.redoBytes != 0 {
-			t.Errorf("%s: wrote %v, %d redo statements, unsafe reason %q, %d bytes", p.shard.Name, p.wrote, len(p.redo), p.unsafeReason, b.Tx.redoBytes)
+			t.Errorf("%s: wrote %v, %d redo statements, unsafe reason %q, %d bytes",
+				p.shard.Name, p.wrote, len(p.redo), p.unsafeReason, b.Tx.redoBytes)
 		}
 	}
 }
 
-// Writes made by a procedure before it failed would be lost with the server, so the commit must treat the shard as written.
+// Writes made by a procedure before it failed would be lost with the server, so the commit must
+// treat the shard as written.
 func TestFailedProcedureCountsAsWrite(t *testing.T) {
 	b, r, _ := newTwoShardBackend(t, newFake(t))
 	b.Tx.explicit = true
 	r.plan = &plan.Plan{Class: plan.Other}
-	if _, err := r.Query(t.Context(), exec.ShardRef{Keyspace: "k", Shard: "-80"}, exec.Query{SQL: []byte("CALL fail()"), Write: true}); err == nil {
+	if _, err := r.Query(t.Context(), exec.ShardRef{Keyspace: "k", Shard: "-80"},
+		exec.Query{SQL: []byte("CALL fail()"), Write: true}); err == nil {
 		t.Fatal("the call succeeded")
 	}
 	if p := b.Tx.shardSessions[0]; !p.wrote || p.unsafeReason == "" {
@@ -167,20 +178,25 @@ func TestFailedProcedureCountsAsWrite(t *testing.T) {
 	}
 }
 
-// A failed procedure may have begun a transaction. It must be rolled back so that its locks do not block other clients, whether or not the connection is reserved.
+// A failed procedure may have begun a transaction. It must be rolled back so that its locks do not
+// block other clients, whether or not the connection is reserved.
 func TestFailedProcedureLeavesNothingOpen(t *testing.T) {
 	const readOnly = 1836 // closes the connection unless it is reserved
 	for _, c := range []struct {
 		reserved     bool
 		errno        int
 		wantRollback bool
-	}{{true, 1146, true}, {false, 1146, true}, {true, errnoDeadlock, true}, {false, errnoDeadlock, true}, {true, readOnly, true}, {false, readOnly, false}} {
+	}{
+		{true, 1146, true}, {false, 1146, true}, {true, errnoDeadlock, true}, {false, errnoDeadlock, true},
+		{true, readOnly, true}, {false, readOnly, false},
+	} {
 		f := newFake(t)
 		b, r, _ := newTwoShardBackend(t, f)
 		reserved := b.Tx.shardSessions[0]
 		reserved.namedLocks = []string{"'job'"}
 		r.plan = &plan.Plan{Class: plan.Other}
-		ref, call := exec.ShardRef{Keyspace: "k", Shard: map[bool]string{true: "-80", false: "80-"}[c.reserved]}, fmt.Sprintf("CALL fail(%d)", c.errno)
+		ref, call := exec.ShardRef{Keyspace: "k", Shard: map[bool]string{true: "-80", false: "80-"}[c.reserved]},
+			fmt.Sprintf("CALL fail(%d)", c.errno)
 		if _, err := r.Query(t.Context(), ref, exec.Query{SQL: []byte(call), Write: true}); err == nil {
 			t.Fatal("the call succeeded")
 		}
@@ -195,7 +211,8 @@ func TestFailedProcedureLeavesNothingOpen(t *testing.T) {
 		}
 		f.mu.Unlock()
 		if !slices.Equal(b.Tx.shardSessions, []*ShardSession{reserved}) || reserved.mayBeInTxn() {
-			t.Errorf("%+v: %d connections reserved, transaction open: %v", c, len(b.Tx.shardSessions), reserved.mayBeInTxn())
+			t.Errorf("%+v: %d connections reserved, transaction open: %v",
+				c, len(b.Tx.shardSessions), reserved.mayBeInTxn())
 		}
 	}
 }
@@ -207,9 +224,10 @@ func TestOnlyLockHoldingConnsAreReserved(t *testing.T) {
 	run := func(sql string, locks rewrite.Locks) {
 		t.Helper()
 		b.ReserveConn()
-		_, err := b.LockingStatement(nil, locks).WithConn(shards[0], nil, exec.Query{SQL: []byte(sql), Lock: true}, nil, func(_ context.Context, c *pool.Conn) (wire.OK, error) {
-			return c.Exec(t.Context(), sql)
-		})
+		_, err := b.LockingStatement(nil, locks).WithConn(shards[0], nil, exec.Query{SQL: []byte(sql), Lock: true},
+			nil, func(_ context.Context, c *pool.Conn) (wire.OK, error) {
+				return c.Exec(t.Context(), sql)
+			})
 		if (err != nil) != strings.Contains(sql, "fail") {
 			t.Fatalf("%s: %v", sql, err)
 		}
@@ -218,7 +236,8 @@ func TestOnlyLockHoldingConnsAreReserved(t *testing.T) {
 	expectReserved := func(what string, want ...*ShardSession) {
 		t.Helper()
 		if !slices.Equal(b.Tx.shardSessions, want) || b.Tx.reserved != (len(want) > 0) {
-			t.Errorf("%s: %d connections are kept, want %d; reserved %v", what, len(b.Tx.shardSessions), len(want), b.Tx.reserved)
+			t.Errorf("%s: %d connections are kept, want %d; reserved %v",
+				what, len(b.Tx.shardSessions), len(want), b.Tx.reserved)
 		}
 	}
 	first := b.Tx.shardSessions[0]

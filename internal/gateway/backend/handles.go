@@ -50,7 +50,8 @@ func (b *Backend) Describe(sh *discovery.Shard, text *pool.Statement) (params, c
 	}
 }
 
-// describeFailed rolls back the transaction if err means that the shard session's connection was lost.
+// describeFailed rolls back the transaction if err means that the shard session's connection was
+// lost.
 func (b *Backend) describeFailed(p *ShardSession, err error) error {
 	if my, ok := errors.AsType[*wire.MySQLError](err); ok && !route.IsDisconnect(my) {
 		return err
@@ -77,7 +78,8 @@ func (b *Backend) describeOn(c *pool.Conn, text *pool.Statement) (params, cols [
 	return ps.Params, ps.Columns, b.CacheHandle(c, text, ps.ID)
 }
 
-// CacheHandle caches a prepared statement handle on c for reuse by any session. If the cache is full, it closes the oldest handle.
+// CacheHandle caches a prepared statement handle on c for reuse by any session. If the cache is
+// full, it closes the oldest handle.
 func (b *Backend) CacheHandle(c *pool.Conn, text *pool.Statement, id uint32) error {
 	if old, evict := c.CacheHandle(text, id); evict {
 		return CloseHandle(c, old)
@@ -89,13 +91,15 @@ func (b *Backend) CacheHandle(c *pool.Conn, text *pool.Statement, id uint32) err
 func CloseHandle(c *pool.Conn, id uint32) error {
 	w := c.Wire()
 	w.SetSeq(0)
-	if err := w.WritePacket([]byte{wire.ComStmtClose, byte(id), byte(id >> 8), byte(id >> 16), byte(id >> 24)}); err != nil {
+	if err := w.WritePacket([]byte{wire.ComStmtClose, byte(id), byte(id >> 8), byte(id >> 16),
+		byte(id >> 24)}); err != nil {
 		return err
 	}
 	return w.Flush()
 }
 
-// Handle returns the statement's handle on c, preparing the statement if necessary. The error is either a *ConnLostError or the server's error for the statement.
+// Handle returns the statement's handle on c, preparing the statement if necessary. The error is
+// either a *ConnLostError or the server's error for the statement.
 func (b *Backend) Handle(c *pool.Conn, text *pool.Statement) (uint32, error) {
 	if id, ok := c.Handle(text); ok {
 		return id, nil

@@ -17,7 +17,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// A multi-shard transaction records its writes so that recovery can replay them. It also records which writes are unsafe for replay, so that the commit can be rejected before any shard commits.
+// A multi-shard transaction records its writes so that recovery can replay them. It also records
+// which writes are unsafe for replay, so that the commit can be rejected before any shard commits.
 
 // WriteRecord describes a write that a server executed on a transaction's connection.
 type WriteRecord struct {
@@ -28,7 +29,8 @@ type WriteRecord struct {
 	OK    wire.OK
 	// Rows is true if the statement returned rows instead of an affected-row count.
 	Rows bool
-	// Committed is true if the statement was autocommitted, so there is nothing to commit or replay.
+	// Committed is true if the statement was autocommitted, so there is nothing to commit or
+	// replay.
 	Committed bool
 }
 
@@ -67,7 +69,9 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	p.appendRedo(st)
 }
 
-// replayUnsafeReason returns why a write is unsafe for replay, or "" if it is safe. Nondeterministic functions are safe in a single-statement transaction, because no client sees their results before the commit.
+// replayUnsafeReason returns why a write is unsafe for replay, or "" if it is safe.
+// Nondeterministic functions are safe in a single-statement transaction, because no client sees
+// their results before the commit.
 func (b *Backend) replayUnsafeReason(p *ShardSession, w *WriteRecord) string {
 	switch {
 	case w.Plan.Class != plan.Write:
@@ -89,7 +93,8 @@ func (p *ShardSession) markReplayUnsafe(reason string) {
 	}
 }
 
-// appendRedo records a statement for replay. For the first statement it also records the connection's settings.
+// appendRedo records a statement for replay. For the first statement it also records the
+// connection's settings.
 func (p *ShardSession) appendRedo(st redo.Statement) {
 	if len(p.redo) == 0 {
 		p.redoSettings = p.Conn.Settings()
@@ -97,12 +102,15 @@ func (p *ShardSession) appendRedo(st redo.Statement) {
 	p.redo = append(p.redo, st)
 }
 
-// adoptedShardSession creates a shard session for a connection on which an autocommit statement, such as CALL, left a transaction open.
+// adoptedShardSession creates a shard session for a connection on which an autocommit statement,
+// such as CALL, left a transaction open.
 func adoptedShardSession(sh *discovery.Shard, c *pool.Conn) *ShardSession {
 	return &ShardSession{shard: sh, server: c.Pool(), Conn: c, begun: true, wrote: true, unsafeReason: "a procedure"}
 }
 
-// coordinatorFirst moves the shard session that is unsafe for replay to the front. That makes it the coordinator, whose statements are never replayed. If two are unsafe, the transaction cannot be atomic and an error is returned.
+// coordinatorFirst moves the shard session that is unsafe for replay to the front. That makes it
+// the coordinator, whose statements are never replayed. If two are unsafe, the transaction cannot
+// be atomic and an error is returned.
 func coordinatorFirst(sessions []*ShardSession) error {
 	firstUnsafe := slices.IndexFunc(sessions, func(p *ShardSession) bool { return p.unsafeReason != "" })
 	if firstUnsafe < 0 {
@@ -110,7 +118,8 @@ func coordinatorFirst(sessions []*ShardSession) error {
 	}
 	for _, p := range sessions[firstUnsafe+1:] {
 		if p.unsafeReason != "" {
-			return errcode.New(errcode.NotReplayable, sessions[firstUnsafe].name(), sessions[firstUnsafe].unsafeReason, p.name(), p.unsafeReason)
+			return errcode.New(errcode.NotReplayable, sessions[firstUnsafe].name(), sessions[firstUnsafe].unsafeReason,
+				p.name(), p.unsafeReason)
 		}
 	}
 	sessions[0], sessions[firstUnsafe] = sessions[firstUnsafe], sessions[0]
@@ -119,15 +128,20 @@ func coordinatorFirst(sessions []*ShardSession) error {
 
 func (p *ShardSession) name() string { return p.shard.Keyspace.Name + "/" + p.shard.Name }
 
-// maxPreEvaluatedCalls limits the nondeterministic calls that are evaluated in advance for one statement.
+// maxPreEvaluatedCalls limits the nondeterministic calls that are evaluated in advance for one
+// statement.
 const maxPreEvaluatedCalls = 1000
 
-// NeedsPreEvaluation reports whether nondeterministic calls such as UUID() must be evaluated before the statement runs. The client can read their results in the same transaction and write them to another shard, so a replay must use the same values.
+// NeedsPreEvaluation reports whether nondeterministic calls such as UUID() must be evaluated before
+// the statement runs. The client can read their results in the same transaction and write them to
+// another shard, so a replay must use the same values.
 func (b *Backend) NeedsPreEvaluation(p *plan.Plan) bool {
 	return p.HasNondeterministicValues && b.Tx.Mode == txn.Atomic && (b.Tx.explicit || !b.Tx.Autocommit)
 }
 
-// PreEvaluate returns the statement with its nondeterministic calls replaced by literals. A server evaluates the calls, so the values are like those it would have generated. It returns nil if there are too many calls.
+// PreEvaluate returns the statement with its nondeterministic calls replaced by literals. A server
+// evaluates the calls, so the values are like those it would have generated. It returns nil if
+// there are too many calls.
 func (b *Backend) PreEvaluate(stmt parse.Statement, sql []byte) ([]byte, error) {
 	calls := plan.NondeterministicCalls(stmt)
 	if len(calls) == 0 || len(calls) > maxPreEvaluatedCalls {
@@ -154,7 +168,8 @@ func (b *Backend) PreEvaluate(stmt parse.Statement, sql []byte) ([]byte, error) 
 	return edits.Apply(nil, sql), nil
 }
 
-// typedLiteral formats v as a SQL literal that preserves the column's type where a plain literal would not.
+// typedLiteral formats v as a SQL literal that preserves the column's type where a plain literal
+// would not.
 func typedLiteral(col wire.Column, v []byte) string {
 	switch col.Type {
 	case wire.TypeDouble:

@@ -12,7 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// TestCoordinatorFirst checks that the one shard that is unsafe for replay becomes the coordinator, and that an atomic commit is rejected if there are two.
+// TestCoordinatorFirst checks that the one shard that is unsafe for replay becomes the coordinator,
+// and that an atomic commit is rejected if there are two.
 func TestCoordinatorFirst(t *testing.T) {
 	for _, c := range []struct {
 		name  string
@@ -29,7 +30,9 @@ func TestCoordinatorFirst(t *testing.T) {
 			var parts []*ShardSession
 			for _, p := range strings.Fields(c.parts) {
 				name, reason, _ := strings.Cut(p, "=")
-				parts = append(parts, &ShardSession{shard: &discovery.Shard{Keyspace: &discovery.Keyspace{Name: "k"}, Name: name}, unsafeReason: reason})
+				parts = append(parts, &ShardSession{
+					shard: &discovery.Shard{Keyspace: &discovery.Keyspace{Name: "k"}, Name: name}, unsafeReason: reason,
+				})
 			}
 			n := len(parts)
 			err := coordinatorFirst(parts)
@@ -50,7 +53,8 @@ func TestCoordinatorFirst(t *testing.T) {
 	}
 }
 
-// DDL commits implicitly, so it is not recorded for replay. DDL on a temporary table does not commit and is unsafe for replay.
+// DDL commits implicitly, so it is not recorded for replay. DDL on a temporary table does not
+// commit and is unsafe for replay.
 func TestDDLIsNotReplayed(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -63,7 +67,9 @@ func TestDDLIsNotReplayed(t *testing.T) {
 	} {
 		b := &Backend{cfg: &Config{MaxRedoBytes: 1 << 20}, Tx: Txn{Mode: txn.Atomic}}
 		p := &ShardSession{Conn: &pool.Conn{}, begun: true}
-		b.RecordWrite(p, WriteRecord{Plan: &plan.Plan{Class: plan.DDL, Uses: c.uses}, SQL: []byte("ALTER TABLE t DISABLE KEYS")})
+		b.RecordWrite(p, WriteRecord{
+			Plan: &plan.Plan{Class: plan.DDL, Uses: c.uses}, SQL: []byte("ALTER TABLE t DISABLE KEYS"),
+		})
 		if p.wrote != c.wrote || p.unsafeReason != c.reason || len(p.redo) > 0 != c.wrote {
 			t.Errorf("%s: wrote %v, %d redo statements, unsafe reason %q", c.name, p.wrote, len(p.redo), p.unsafeReason)
 		}
@@ -79,7 +85,8 @@ func TestTypedLiteral(t *testing.T) {
 		{wire.Column{Type: wire.TypeDouble}, "0.25", "0.25e0"},
 		{wire.Column{Type: wire.TypeDouble}, "2.5e-7", "2.5e-7"},
 		{wire.Column{Type: wire.TypeLongLong}, "17", "17"},
-		{wire.Column{Type: wire.TypeDatetime, Charset: 63}, "2030-01-02 03:04:05.678901", "TIMESTAMP'2030-01-02 03:04:05.678901'"},
+		{wire.Column{Type: wire.TypeDatetime, Charset: 63}, "2030-01-02 03:04:05.678901",
+			"TIMESTAMP'2030-01-02 03:04:05.678901'"},
 		{wire.Column{Type: wire.TypeVarString, Charset: 63}, "\x00a", "x'0061'"},
 		{wire.Column{Type: wire.TypeVarString, Charset: 45}, "6ccd780c", "'6ccd780c'"},
 	} {

@@ -2,7 +2,8 @@ package backend
 
 import "crypto/sha256"
 
-// effectMemo memoizes the side effects of a statement that survive its rollback: sequence values, sharding keys computed by a server, and rows written to autocommit lookup tables.
+// effectMemo memoizes the side effects of a statement that survive its rollback: sequence values,
+// sharding keys computed by a server, and rows written to autocommit lookup tables.
 type effectMemo struct {
 	current  []effect                    // effects of the current attempt
 	previous map[[sha256.Size]byte][]any // results of earlier attempts not yet reused
@@ -15,7 +16,10 @@ type effect struct {
 	result any
 }
 
-// MarkRetry declares that the next statement is a retry of the previous one, which failed and was rolled back on all shards. The retry reuses the same sequence values and computed keys. It does not insert the same lookup rows again, because they would appear to be duplicates written by another client.
+// MarkRetry declares that the next statement is a retry of the previous one, which failed and was
+// rolled back on all shards. The retry reuses the same sequence values and computed keys. It does
+// not insert the same lookup rows again, because they would appear to be duplicates written by
+// another client.
 func (b *Backend) MarkRetry() { b.effects.retry = true }
 
 // begin discards the effects of the previous statement, unless the new statement is a retry of it.
@@ -34,7 +38,8 @@ func (d *effectMemo) begin() {
 	*d = effectMemo{previous: previous}
 }
 
-// Memoized returns the result that an earlier attempt memoized under key. Each memoized result is returned once per attempt.
+// Memoized returns the result that an earlier attempt memoized under key. Each memoized result is
+// returned once per attempt.
 func (r *Statement) Memoized(key string) (result any, ok bool) {
 	memo, sum := &r.b.effects, sha256.Sum256([]byte(key))
 	remaining := memo.previous[sum]

@@ -10,7 +10,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Run executes a fast-path or general plan and sends its rows to sink. If it returns exec.ErrNeedsScatter, nothing was executed, and the caller must plan the statement again without relying on its literals.
+// Run executes a fast-path or general plan and sends its rows to sink. If it returns
+// exec.ErrNeedsScatter, nothing was executed, and the caller must plan the statement again without
+// relying on its literals.
 func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.Sink) (wire.OK, error) {
 	ctx := r.b.ctx
 	r.plan = p
@@ -27,7 +29,8 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 	if p.Fast.Rewrite != nil {
 		sql = p.Fast.Rewrite.Append(nil, sql, slots)
 	}
-	rows, err := r.Query(ctx, exec.ShardRef{Keyspace: sh.Keyspace.Name, Shard: sh.Name}, exec.Query{SQL: sql, Write: p.Writes()})
+	rows, err := r.Query(ctx, exec.ShardRef{Keyspace: sh.Keyspace.Name, Shard: sh.Name},
+		exec.Query{SQL: sql, Write: p.Writes()})
 	if err != nil {
 		return wire.OK{}, err
 	}
@@ -41,7 +44,8 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 	return rows.OK(), nil
 }
 
-// CopyResults copies a response's rows to sink. It copies all result sets if sink supports more than one.
+// CopyResults copies a response's rows to sink. It copies all result sets if sink supports more
+// than one.
 func CopyResults(rows exec.Rows, sink exec.Sink) error {
 	multiRows, ok := rows.(interface{ NextResult() bool })
 	multiSink, sinkIsMulti := sink.(interface{ NextResult(wire.OK) error })

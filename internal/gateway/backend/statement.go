@@ -67,7 +67,8 @@ func (r *Statement) shard(ref exec.ShardRef) (*discovery.Shard, error) {
 	return sh, nil
 }
 
-// Shards returns the serving shards of a keyspace, sorted by key range. After USE ks:shard it returns only that shard.
+// Shards returns the serving shards of a keyspace, sorted by key range. After USE ks:shard it
+// returns only that shard.
 func (r *Statement) Shards(keyspace string) ([]vschema.ShardInfo, error) {
 	ks := r.snap.Keyspaces[keyspace]
 	if ks == nil {
@@ -136,7 +137,10 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 		ok := rows.OK()
 		p.begun, p.maybeBegun = ok.Status&wire.StatusInTrans != 0, false
 		if q.Write {
-			b.RecordWrite(p, WriteRecord{Plan: r.plan, SQL: q.SQL, Began: began, OK: ok, Rows: len(rows.Columns()) > 0, Committed: b.Autocommits(p, nil)})
+			b.RecordWrite(p, WriteRecord{
+				Plan: r.plan, SQL: q.SQL, Began: began, OK: ok, Rows: len(rows.Columns()) > 0,
+				Committed: b.Autocommits(p, nil),
+			})
 		}
 		if ok.Warnings > 0 {
 			r.Warnings = b.Warnings(p.Conn, r.Warnings)
@@ -145,8 +149,11 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 	}}, nil
 }
 
-// queryAutocommit runs a statement outside a transaction and holds a pooled connection until the rows are closed. waitCtx bounds every wait except the wait for the server's response.
-func (r *Statement) queryAutocommit(ctx, waitCtx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, q exec.Query) (exec.Rows, error) {
+// queryAutocommit runs a statement outside a transaction and holds a pooled connection until the
+// rows are closed. waitCtx bounds every wait except the wait for the server's response.
+func (r *Statement) queryAutocommit(
+	ctx, waitCtx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, q exec.Query,
+) (exec.Rows, error) {
 	b := r.b
 	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
@@ -163,7 +170,11 @@ func (r *Statement) queryAutocommit(ctx, waitCtx context.Context, sh *discovery.
 		b.track(c, true)
 		rows, err := c.QueryBytes(ctx, q.SQL)
 		if err == nil {
-			return &shardRows{Rows: rows, b: b, conn: c, done: func(err error) error { return r.finishAutocommit(sh, c, rows.OK(), err, q.Write) }}, nil
+			return &shardRows{
+				Rows: rows, b: b, conn: c, done: func(err error) error {
+					return r.finishAutocommit(sh, c, rows.OK(), err, q.Write)
+				},
+			}, nil
 		}
 		if !isConnBroken(err) {
 			b.releaseFailed(c, r.plan)
@@ -188,13 +199,16 @@ func (r *Statement) queryAutocommit(ctx, waitCtx context.Context, sh *discovery.
 	}
 }
 
-// isConnBroken reports whether err leaves the connection unusable and the outcome of its last statement unknown.
+// isConnBroken reports whether err leaves the connection unusable and the outcome of its last
+// statement unknown.
 func isConnBroken(err error) bool {
 	var my *wire.MySQLError
 	return !errors.As(err, &my) || route.IsDisconnect(my)
 }
 
-// finishAutocommit releases the connection of a statement that ran outside a transaction, and returns the error for the client. If a stored procedure left a transaction open, the session adopts it.
+// finishAutocommit releases the connection of a statement that ran outside a transaction, and
+// returns the error for the client. If a stored procedure left a transaction open, the session
+// adopts it.
 func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.OK, err error, write bool) error {
 	b := r.b
 	if err != nil {
@@ -221,8 +235,14 @@ func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.
 	return nil
 }
 
-// WithConn runs f on the transaction's connection to a shard, or on a pooled connection if there is no transaction. replay lists the statements that f runs, for the redo log of a write. The last one corresponds to pl, and f returns its insert ID and row counts. f is responsible for collecting warnings.
-func (r *Statement) WithConn(sh *discovery.Shard, pl *plan.Plan, q exec.Query, replay [][]byte, f func(context.Context, *pool.Conn) (wire.OK, error)) (wire.OK, error) {
+// WithConn runs f on the transaction's connection to a shard, or on a pooled connection if there is
+// no transaction. replay lists the statements that f runs, for the redo log of a write. The last
+// one corresponds to pl, and f returns its insert ID and row counts. f is responsible for
+// collecting warnings.
+func (r *Statement) WithConn(
+	sh *discovery.Shard, pl *plan.Plan, q exec.Query, replay [][]byte,
+	f func(context.Context, *pool.Conn) (wire.OK, error),
+) (wire.OK, error) {
 	b := r.b
 	r.plan = pl
 	if err := b.CheckShardAllowed(sh, q.Write); err != nil {
@@ -270,7 +290,9 @@ func (r *Statement) WithConn(sh *discovery.Shard, pl *plan.Plan, q exec.Query, r
 	return ok, nil
 }
 
-// handleTxnError handles an error on a transaction's connection, records whether it aborted the transaction, and returns the error for the client. sent is true if the failed statement was a write.
+// handleTxnError handles an error on a transaction's connection, records whether it aborted the
+// transaction, and returns the error for the client. sent is true if the failed statement was a
+// write.
 func (r *Statement) handleTxnError(p *ShardSession, err error, sent bool) error {
 	var my *wire.MySQLError
 	isMy := errors.As(err, &my)
@@ -325,7 +347,8 @@ func (b *Backend) RollbackIfAborted() {
 
 const stmtSavepoint = "SAVEPOINT pelorus_stmt"
 
-// EnterTxn makes the following queries atomic across shards until the returned function is called. Inside an open transaction, a failed statement is rolled back to a savepoint.
+// EnterTxn makes the following queries atomic across shards until the returned function is called.
+// Inside an open transaction, a failed statement is rolled back to a savepoint.
 func (r *Statement) EnterTxn(ctx context.Context) (func(error) error, error) {
 	b := r.b
 	if b.Tx.implicit > 0 {
@@ -372,7 +395,8 @@ func (r *Statement) enterStatement(ctx context.Context) (func(error) error, erro
 				q = "ROLLBACK TO pelorus_stmt"
 			}
 			if _, rerr := p.Conn.Exec(ctx, q); rerr != nil {
-				b.abortErr = errcode.Wrap(errcode.TxnRolledBack, rerr, "cannot roll back only the failed statement: "+err.Error())
+				b.abortErr = errcode.Wrap(errcode.TxnRolledBack, rerr,
+					"cannot roll back only the failed statement: "+err.Error())
 				return b.abortErr
 			}
 			if hasSavepoint {
@@ -474,7 +498,8 @@ func (r *shardRows) Close() error {
 	}
 	r.closed = true
 	if r.b.abandoned.Load() {
-		// The client is gone and the remaining result may be large. Closing the connection makes the server stop sending it.
+		// The client is gone and the remaining result may be large. Closing the connection makes
+		// the server stop sending it.
 		_ = r.conn.Kill()
 	}
 	err := r.Rows.Close()

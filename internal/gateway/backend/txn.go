@@ -19,7 +19,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// ShardSession is a session's connection to one shard, with the transaction state on that connection.
+// ShardSession is a session's connection to one shard, with the transaction state on that
+// connection.
 type ShardSession struct {
 	Conn         *pool.Conn
 	shard        *discovery.Shard
@@ -29,10 +30,12 @@ type ShardSession struct {
 	wrote        bool
 	redo         []redo.Statement
 	redoSettings *pool.Settings // settings of the first redo statement
-	// unsafeReason is why the transaction is unsafe for replay, or "" if it is safe. tempTables is true if the connection has temporary tables, which do not exist during a replay.
+	// unsafeReason is why the transaction is unsafe for replay, or "" if it is safe. tempTables is
+	// true if the connection has temporary tables, which do not exist during a replay.
 	unsafeReason string
 	tempTables   bool
-	// rowLocks is true if the transaction may have locked rows that it does not write. tableLocks is true after LOCK TABLES. namedLocks lists the named locks held, as SQL expressions.
+	// rowLocks is true if the transaction may have locked rows that it does not write. tableLocks
+	// is true after LOCK TABLES. namedLocks lists the named locks held, as SQL expressions.
 	rowLocks, tableLocks bool
 	namedLocks           []string
 }
@@ -42,7 +45,8 @@ func (p *ShardSession) mayBeInTxn() bool { return p.begun || p.maybeBegun }
 
 // clearTxn records that the transaction on the server has ended.
 func (p *ShardSession) clearTxn() {
-	p.begun, p.maybeBegun, p.wrote, p.rowLocks, p.redo, p.redoSettings, p.unsafeReason = false, false, false, false, nil, nil, ""
+	p.begun, p.maybeBegun, p.wrote, p.rowLocks, p.redo, p.redoSettings, p.unsafeReason = false, false, false,
+		false, nil, nil, ""
 }
 
 // Txn is a session's transaction and the connections that it holds.
@@ -84,7 +88,8 @@ func (t *Txn) Locked() bool { return t.locked }
 // Chain begins the next transaction, as COMMIT AND CHAIN does after the commit.
 func (t *Txn) Chain() { t.explicit = true }
 
-// maxSetTransaction limits the distinct SET TRANSACTION statements pending for the next transaction. There are only six isolation levels and access modes.
+// maxSetTransaction limits the distinct SET TRANSACTION statements pending for the next
+// transaction. There are only six isolation levels and access modes.
 const maxSetTransaction = 12
 
 // SetNext stores a SET TRANSACTION statement for the next transaction.
@@ -130,10 +135,12 @@ func (b *Backend) Close() {
 	b.wait.Load().cancel(nil)
 }
 
-// ReserveConn must be called before a statement that creates a temporary table or takes a lock. If the statement succeeds, its connection stays reserved for the session.
+// ReserveConn must be called before a statement that creates a temporary table or takes a lock. If
+// the statement succeeds, its connection stays reserved for the session.
 func (b *Backend) ReserveConn() { b.Tx.reserved = true }
 
-// ApplySettings runs sql on every connection that the session holds. sql must bring a connection in line with b.Settings.
+// ApplySettings runs sql on every connection that the session holds. sql must bring a connection in
+// line with b.Settings.
 func (b *Backend) ApplySettings(sql string) error {
 	for _, p := range slices.Clone(b.Tx.shardSessions) {
 		if _, err := p.Conn.Exec(b.ctx, sql); err != nil {
@@ -166,7 +173,8 @@ func (b *Backend) LockTables(shards []*discovery.Shard, sql string) error {
 	return nil
 }
 
-// UnlockTables runs UNLOCK TABLES on all of the session's connections, and closes those that are not reserved for another reason.
+// UnlockTables runs UNLOCK TABLES on all of the session's connections, and closes those that are
+// not reserved for another reason.
 func (b *Backend) UnlockTables() error {
 	var failed error
 	for _, p := range slices.Clone(b.Tx.shardSessions) {
@@ -184,7 +192,8 @@ func (b *Backend) UnlockTables() error {
 
 const beginText = "START TRANSACTION"
 
-// ShardSession returns the shard session for sh, creating it if necessary. ctx bounds the wait for a connection.
+// ShardSession returns the shard session for sh, creating it if necessary. ctx bounds the wait for
+// a connection.
 func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write bool) (*ShardSession, error) {
 	t := &b.Tx
 	b.txMu.Lock()
@@ -212,12 +221,17 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 	return p, nil
 }
 
-// getBuffered returns a connection to the shard and the endpoint it belongs to. During a reparent it waits for the new primary. This is safe because nothing has run on the shard yet.
-func (b *Backend) getBuffered(ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint) (*pool.Conn, *discovery.Endpoint, error) {
+// getBuffered returns a connection to the shard and the endpoint it belongs to. During a reparent
+// it waits for the new primary. This is safe because nothing has run on the shard yet.
+func (b *Backend) getBuffered(
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint,
+) (*pool.Conn, *discovery.Endpoint, error) {
 	return b.getBufferedWith(ctx, sh, ep, b.Settings)
 }
 
-func (b *Backend) getBufferedWith(ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, settings *pool.Settings) (*pool.Conn, *discovery.Endpoint, error) {
+func (b *Backend) getBufferedWith(
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, settings *pool.Settings,
+) (*pool.Conn, *discovery.Endpoint, error) {
 	var buffering route.BufferState
 	for {
 		c, err := ep.Get(ctx, b.Class, settings)
@@ -232,10 +246,13 @@ func (b *Backend) getBufferedWith(ctx context.Context, sh *discovery.Shard, ep *
 	}
 }
 
-// needsBegin reports whether the transaction starts with START TRANSACTION, rather than implicitly with its first statement.
+// needsBegin reports whether the transaction starts with START TRANSACTION, rather than implicitly
+// with its first statement.
 func (t *Txn) needsBegin() bool { return t.explicit || t.implicit > 0 }
 
-// beginStatements returns the statements that begin the transaction on p, including the client's savepoints so far. It returns none if the transaction has already begun there or begins implicitly.
+// beginStatements returns the statements that begin the transaction on p, including the client's
+// savepoints so far. It returns none if the transaction has already begun there or begins
+// implicitly.
 func (b *Backend) beginStatements(p *ShardSession) []string {
 	if p.mayBeInTxn() {
 		return nil
@@ -247,7 +264,8 @@ func (b *Backend) beginStatements(p *ShardSession) []string {
 			}
 			return b.Tx.next
 		}
-		// With autocommit off the server begins the transaction implicitly, but it lacks the savepoints and pending SET TRANSACTION statements.
+		// With autocommit off the server begins the transaction implicitly, but it lacks the
+		// savepoints and pending SET TRANSACTION statements.
 		if len(b.Tx.next) == 0 && len(b.Tx.savepoints) == 0 {
 			return nil
 		}
@@ -280,7 +298,8 @@ func (b *Backend) BeginOn(ctx context.Context, p *ShardSession) error {
 	return nil
 }
 
-// markBegun records that the statements from beginStatements succeeded. It adds the savepoints to the redo log, because the client may roll back to them later.
+// markBegun records that the statements from beginStatements succeeded. It adds the savepoints to
+// the redo log, because the client may roll back to them later.
 func (b *Backend) markBegun(p *ShardSession) {
 	b.txMu.Lock() // other goroutines read all shard sessions
 	defer b.txMu.Unlock()
@@ -293,7 +312,9 @@ func (b *Backend) markBegun(p *ShardSession) {
 	}
 }
 
-// PipelineBegin writes the statements that begin the transaction without flushing, so that they share a round trip with the next statement. It returns the number of responses to read with ReadPipelined before that statement's response.
+// PipelineBegin writes the statements that begin the transaction without flushing, so that they
+// share a round trip with the next statement. It returns the number of responses to read with
+// ReadPipelined before that statement's response.
 func (b *Backend) PipelineBegin(p *ShardSession) (int, error) {
 	sqls := b.beginStatements(p)
 	w := p.Conn.Wire()
@@ -307,7 +328,8 @@ func (b *Backend) PipelineBegin(p *ShardSession) (int, error) {
 	return len(sqls), nil
 }
 
-// ReadPipelined reads the responses to PipelineBegin. After an error the connection is unusable, because a response is still outstanding.
+// ReadPipelined reads the responses to PipelineBegin. After an error the connection is unusable,
+// because a response is still outstanding.
 func (b *Backend) ReadPipelined(p *ShardSession, n int) error {
 	w := p.Conn.Wire()
 	for range n {
@@ -328,13 +350,17 @@ func (b *Backend) ReadPipelined(p *ShardSession, n int) error {
 	return nil
 }
 
-// CheckShardAllowed returns an error if the transaction may not run a statement on sh. With transaction_mode=single it rejects a write to a second shard. It rejects every statement once rows that the transaction used have moved to other shards, because its locks on them are lost. HandleError then rolls back the transaction.
+// CheckShardAllowed returns an error if the transaction may not run a statement on sh. With
+// transaction_mode=single it rejects a write to a second shard. It rejects every statement once
+// rows that the transaction used have moved to other shards, because its locks on them are lost.
+// HandleError then rolls back the transaction.
 func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() && b.shardReplaced(p.shard) {
-			b.abortErr = errcode.New(errcode.TxnRolledBack, "the rows of "+p.shard.Keyspace.Name+"/"+p.shard.Name+" have moved to other shards")
+			b.abortErr = errcode.New(errcode.TxnRolledBack,
+				"the rows of "+p.shard.Keyspace.Name+"/"+p.shard.Name+" have moved to other shards")
 			return b.abortErr
 		}
 		if write && b.Tx.Mode == txn.Single && p.wrote && p.shard.Name != sh.Name {
@@ -349,7 +375,9 @@ func (b *Backend) shardReplaced(sh *discovery.Shard) bool {
 	return ks != nil && ks != sh.Keyspace && ks.Replaced(sh)
 }
 
-// HandleError calls RollbackIfAborted and returns the error for the client. If the client's transaction was aborted, that error replaces err. Otherwise the client would continue, and its COMMIT would succeed without its earlier writes.
+// HandleError calls RollbackIfAborted and returns the error for the client. If the client's
+// transaction was aborted, that error replaces err. Otherwise the client would continue, and its
+// COMMIT would succeed without its earlier writes.
 func (b *Backend) HandleError(err error) error {
 	if b.abortErr != nil && (b.Tx.explicit || !b.Tx.Autocommit) {
 		err = b.abortErr
@@ -358,7 +386,9 @@ func (b *Backend) HandleError(err error) error {
 	return err
 }
 
-// Autocommits reports whether the server commits a write on p as soon as it completes, so that losing the connection does not roll it back. This is the case for DDL, and when no transaction is open, as on a connection reserved for a named lock. A nil plan is not DDL.
+// Autocommits reports whether the server commits a write on p as soon as it completes, so that
+// losing the connection does not roll it back. This is the case for DDL, and when no transaction is
+// open, as on a connection reserved for a named lock. A nil plan is not DDL.
 func (b *Backend) Autocommits(p *ShardSession, pl *plan.Plan) bool {
 	if pl != nil && pl.Class == plan.DDL {
 		return true
@@ -366,7 +396,8 @@ func (b *Backend) Autocommits(p *ShardSession, pl *plan.Plan) bool {
 	return b.Tx.Autocommit && !b.Tx.needsBegin() && !p.mayBeInTxn()
 }
 
-// AfterStatement updates the transaction state from the status flags or error number of a statement's response.
+// AfterStatement updates the transaction state from the status flags or error number of a
+// statement's response.
 func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, isErr bool, errno uint16) {
 	if isErr {
 		b.noteFailure(p, pl)
@@ -384,14 +415,17 @@ func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, 
 	}
 }
 
-// noteFailure records that a statement failed and may have opened a transaction first, as a stored procedure can.
+// noteFailure records that a statement failed and may have opened a transaction first, as a stored
+// procedure can.
 func (b *Backend) noteFailure(p *ShardSession, pl *plan.Plan) {
 	if !b.Tx.needsBegin() && (!b.Tx.Autocommit || MayOpenTxn(pl)) {
 		p.maybeBegun = true
 	}
 }
 
-// ReleaseIdleConns releases connections that an autocommit statement acquired because of SET TRANSACTION and that have no open transaction. It first rolls back any transaction that a failed procedure may have left open.
+// ReleaseIdleConns releases connections that an autocommit statement acquired because of SET
+// TRANSACTION and that have no open transaction. It first rolls back any transaction that a failed
+// procedure may have left open.
 func (b *Backend) ReleaseIdleConns() {
 	t := &b.Tx
 	if t.needsBegin() || !t.Autocommit {
@@ -403,7 +437,8 @@ func (b *Backend) ReleaseIdleConns() {
 	}
 }
 
-// endShardTxn records that p no longer has an open transaction. If no other shard has one, the session's transaction ends.
+// endShardTxn records that p no longer has an open transaction. If no other shard has one, the
+// session's transaction ends.
 func (b *Backend) endShardTxn(p *ShardSession) {
 	p.clearTxn()
 	if slices.ContainsFunc(b.Tx.shardSessions, (*ShardSession).mayBeInTxn) {
@@ -422,7 +457,8 @@ const (
 
 // endsTransaction reports whether errno means that the server rolled back the whole transaction.
 func (b *Backend) endsTransaction(errno uint16) bool {
-	return errno == errnoDeadlock || errno == errnoCommitFailed || errno == errnoLockTableFull || errno == errnoRecordChanged && b.cfg.MariaDB
+	return errno == errnoDeadlock || errno == errnoCommitFailed || errno == errnoLockTableFull ||
+		errno == errnoRecordChanged && b.cfg.MariaDB
 }
 
 // Drop removes a shard session and discards its connection.
@@ -463,7 +499,8 @@ func (b *Backend) Rollback() {
 	b.finishTxn()
 }
 
-// rollbackMatching rolls back the shard sessions selected by match. It drops those on which ROLLBACK fails.
+// rollbackMatching rolls back the shard sessions selected by match. It drops those on which
+// ROLLBACK fails.
 func (b *Backend) rollbackMatching(match func(*ShardSession) bool) {
 	t := &b.Tx
 	if !slices.ContainsFunc(t.shardSessions, match) {
@@ -487,7 +524,8 @@ func (b *Backend) rollbackMatching(match func(*ShardSession) bool) {
 	t.shardSessions = kept
 }
 
-// closeReservedConns closes the remaining connections, which immediately releases their locks and drops their temporary tables.
+// closeReservedConns closes the remaining connections, which immediately releases their locks and
+// drops their temporary tables.
 func (b *Backend) closeReservedConns() {
 	for _, p := range b.Tx.shardSessions {
 		p.Conn.Discard()
@@ -495,7 +533,8 @@ func (b *Backend) closeReservedConns() {
 	b.Tx.shardSessions = nil
 }
 
-// beginSQL returns the START TRANSACTION statement with the client's options, without any comments that enclosed them. It returns "" if there are no options.
+// beginSQL returns the START TRANSACTION statement with the client's options, without any comments
+// that enclosed them. It returns "" if there are no options.
 func beginSQL(st *parse.TxnStmt) string {
 	var options []string
 	if st.Snapshot {
@@ -525,7 +564,8 @@ func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 	if !st.Snapshot || ks == nil {
 		return nil
 	}
-	// WITH CONSISTENT SNAPSHOT takes the snapshot immediately, so the transaction must begin on every shard now.
+	// WITH CONSISTENT SNAPSHOT takes the snapshot immediately, so the transaction must begin on
+	// every shard now.
 	for _, sh := range ks.Shards {
 		if b.Route.Scope.Shard != "" && b.Route.Scope.Shard != sh.Name {
 			continue
@@ -561,7 +601,8 @@ func (b *Backend) Commit() error {
 	}
 	b.commitReaders(false)
 	for i, p := range writers {
-		// A server that is being fenced closes idle connections. Check for that first, because a COMMIT sent on a closed connection would have an unknown outcome.
+		// A server that is being fenced closes idle connections. Check for that first, because a
+		// COMMIT sent on a closed connection would have an unknown outcome.
 		if err := p.Conn.Wire().CheckIdle(); err != nil {
 			return b.commitUnsent(p, i, len(writers), err)
 		}
@@ -575,7 +616,9 @@ func (b *Backend) Commit() error {
 	return nil
 }
 
-// commitReaders commits on shards without writes. Errors there do not fail the transaction. It is called before the writes are committed, and again afterwards with locks set, for shards that hold row locks that the writes may depend on.
+// commitReaders commits on shards without writes. Errors there do not fail the transaction. It is
+// called before the writes are committed, and again afterwards with locks set, for shards that hold
+// row locks that the writes may depend on.
 func (b *Backend) commitReaders(locks bool) {
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() && !p.wrote && (locks || !p.rowLocks) {
@@ -587,7 +630,8 @@ func (b *Backend) commitReaders(locks bool) {
 	}
 }
 
-// commitUnsent rolls back and returns the client error when writer i of n lost its connection before COMMIT was sent.
+// commitUnsent rolls back and returns the client error when writer i of n lost its connection
+// before COMMIT was sent.
 func (b *Backend) commitUnsent(p *ShardSession, i, n int, err error) error {
 	b.Drop(p)
 	b.Rollback()
@@ -597,7 +641,8 @@ func (b *Backend) commitUnsent(p *ShardSession, i, n int, err error) error {
 	return errcode.Wrap(errcode.TxnRolledBack, err, "the server at "+p.server.Addr()+" closed the connection")
 }
 
-// reasonWritesRejected is the rollback reason during a planned reparent or a cutover of the transaction's tables.
+// reasonWritesRejected is the rollback reason during a planned reparent or a cutover of the
+// transaction's tables.
 const reasonWritesRejected = "its server no longer accepts writes"
 
 // commitFailed rolls back and returns the client error after COMMIT failed on writer i of n.
@@ -691,7 +736,8 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	return err
 }
 
-// maxSavepoints limits the savepoints per transaction, because all of them are sent to each shard that joins later.
+// maxSavepoints limits the savepoints per transaction, because all of them are sent to each shard
+// that joins later.
 const maxSavepoints = 1000
 
 // Savepoint runs SAVEPOINT on every shard of the transaction.
@@ -711,7 +757,8 @@ func (b *Backend) Savepoint(name string) error {
 			p.appendRedo(redo.Statement{SQL: []byte("SAVEPOINT " + q)})
 		}
 	}
-	b.Tx.savepoints = append(slices.DeleteFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) }), q)
+	b.Tx.savepoints = append(slices.DeleteFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) }),
+		q)
 	return nil
 }
 
@@ -733,7 +780,8 @@ func (b *Backend) ReleaseSavepoint(name string) error {
 	return err
 }
 
-// onSavepoint runs a savepoint statement on every shard of the transaction and returns the savepoint's index.
+// onSavepoint runs a savepoint statement on every shard of the transaction and returns the
+// savepoint's index.
 func (b *Backend) onSavepoint(verb, name string) (int, error) {
 	q := rewrite.Ident(name)
 	i := slices.IndexFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) })

@@ -1,6 +1,9 @@
-// Package budget limits the gateway memory used by large objects: packets, statements that need parsing, rows being sorted or grouped, and prepared statement data. Callers reserve memory before they allocate it. If none is free, a reservation waits and fails after a timeout.
+// Package budget limits the gateway memory used by large objects: packets, statements that need
+// parsing, rows being sorted or grouped, and prepared statement data. Callers reserve memory before
+// they allocate it. If none is free, a reservation waits and fails after a timeout.
 //
-// The package only does accounting and does not measure memory. Small allocations are not counted, because the connection limit bounds them.
+// The package only does accounting and does not measure memory. Small allocations are not counted,
+// because the connection limit bounds them.
 package budget
 
 import (
@@ -14,7 +17,8 @@ import (
 
 // Budget is a number of bytes shared by accounts. It is safe for concurrent use.
 //
-// An account's first reservation must fit within three quarters of the budget. The last quarter is for accounts that already hold memory, so that they can finish instead of waiting for each other.
+// An account's first reservation must fit within three quarters of the budget. The last quarter is
+// for accounts that already hold memory, so that they can finish instead of waiting for each other.
 type Budget struct {
 	limit, admissionLimit int64
 	timeout               time.Duration
@@ -53,7 +57,8 @@ func (b *Budget) Stats() Stats {
 	return s
 }
 
-// Account tracks the reservations of one session. It is safe for concurrent use. The zero Account is unlimited.
+// Account tracks the reservations of one session. It is safe for concurrent use. The zero Account
+// is unlimited.
 type Account struct {
 	b        *Budget
 	reserved int64 // guarded by the budget's lock
@@ -72,7 +77,8 @@ func (a *Account) Reserved() int64 {
 	return a.reserved
 }
 
-// Reserve reserves n bytes, waiting if necessary. Use it when the total size is known in advance, because incremental blocking reservations could deadlock. It fails with errcode.MemoryLimit.
+// Reserve reserves n bytes, waiting if necessary. Use it when the total size is known in advance,
+// because incremental blocking reservations could deadlock. It fails with errcode.MemoryLimit.
 func (a *Account) Reserve(n int) error {
 	if a.b == nil || n <= 0 {
 		return nil
@@ -108,7 +114,8 @@ func (a *Account) Reserve(n int) error {
 	return b.refuse()
 }
 
-// TryReserve reserves n bytes if they are free, without waiting. Use it for incremental allocations.
+// TryReserve reserves n bytes if they are free, without waiting. Use it for incremental
+// allocations.
 func (a *Account) TryReserve(n int) error {
 	if a.b == nil || n <= 0 {
 		return nil
@@ -154,7 +161,8 @@ func (b *Budget) refuse() error {
 	return errcode.New(errcode.MemoryLimit, b.limit)
 }
 
-// enqueue queues w in FIFO order, with accounts that already hold memory ahead of the others. The caller must hold b.mu.
+// enqueue queues w in FIFO order, with accounts that already hold memory ahead of the others. The
+// caller must hold b.mu.
 func (b *Budget) enqueue(w *waiter) {
 	at := len(b.waiters)
 	if w.a.reserved > 0 {
@@ -166,7 +174,9 @@ func (b *Budget) enqueue(w *waiter) {
 	b.waiters = slices.Insert(b.waiters, at, w)
 }
 
-// grant grants reservations in queue order until one does not fit. That one is not overtaken, so large reservations do not starve. It blocks later waiters for at most the timeout. The caller must hold b.mu.
+// grant grants reservations in queue order until one does not fit. That one is not overtaken, so
+// large reservations do not starve. It blocks later waiters for at most the timeout. The caller
+// must hold b.mu.
 func (b *Budget) grant() {
 	for len(b.waiters) > 0 {
 		w := b.waiters[0]

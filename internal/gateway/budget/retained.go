@@ -1,6 +1,7 @@
 package budget
 
-// Retained tracks memory that a session keeps between commands, such as the text of prepared statements, and reserves it from an Account. It is not safe for concurrent use.
+// Retained tracks memory that a session keeps between commands, such as the text of prepared
+// statements, and reserves it from an Account. It is not safe for concurrent use.
 type Retained struct {
 	account   *Account
 	allowance int
@@ -16,7 +17,8 @@ func NewRetained(a *Account, allowance int) Retained {
 // Reserved returns the number of bytes reserved from the account.
 func (h *Retained) Reserved() int { return h.reserved }
 
-// Add counts n more bytes. Bytes beyond the allowance are reserved at least 1 MiB at a time, without waiting. On failure it returns errcode.MemoryLimit and counts nothing.
+// Add counts n more bytes. Bytes beyond the allowance are reserved at least 1 MiB at a time,
+// without waiting. On failure it returns errcode.MemoryLimit and counts nothing.
 func (h *Retained) Add(n int) error {
 	const step = 1 << 20
 	if needed := h.bytes + n - h.allowance - h.reserved; needed > 0 {

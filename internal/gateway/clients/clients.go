@@ -1,4 +1,6 @@
-// Package clients is the registry of a gateway's client connections and their current activity. It looks up clients for KILL, lists them for SHOW PROCESSLIST, and enforces the idle and query timeouts. The actual killing is done through the Session interface.
+// Package clients is the registry of a gateway's client connections and their current activity. It
+// looks up clients for KILL, lists them for SHOW PROCESSLIST, and enforces the idle and query
+// timeouts. The actual killing is done through the Session interface.
 package clients
 
 import (
@@ -11,7 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Session lets other goroutines interrupt a client session. Its methods are safe for concurrent use and do not block.
+// Session lets other goroutines interrupt a client session. Its methods are safe for concurrent use
+// and do not block.
 type Session interface {
 	// Kill aborts the running statement. It also closes the connection unless queryOnly is set.
 	Kill(queryOnly bool)
@@ -19,13 +22,16 @@ type Session interface {
 	TimeOut(limit time.Duration)
 }
 
-// maxText is the number of bytes kept of a running statement's text. 5,000 idle clients use at most 5 MB for it.
+// maxText is the number of bytes kept of a running statement's text. 5,000 idle clients use at most
+// 5 MB for it.
 const maxText = 1024
 
-// tick is the resolution of the registry's clock. A shared coarse clock avoids reading the system time for each statement.
+// tick is the resolution of the registry's clock. A shared coarse clock avoids reading the system
+// time for each statement.
 const tick = 100 * time.Millisecond
 
-// Client is the registry entry for one connection. Its session can update it while other goroutines read it.
+// Client is the registry entry for one connection. Its session can update it while other goroutines
+// read it.
 type Client struct {
 	id      uint32
 	reg     *Registry
@@ -90,7 +96,8 @@ func (c *Client) SetIdleTimeout(d time.Duration) { c.idleTimeout.Store(int64(d))
 // IdleTimeout returns the client's idle timeout; 0 means none.
 func (c *Client) IdleTimeout() time.Duration { return time.Duration(c.idleTimeout.Load()) }
 
-// Begin records the start of a command. It copies text into a reused buffer, so it does not allocate in the steady state.
+// Begin records the start of a command. It copies text into a reused buffer, so it does not
+// allocate in the steady state.
 func (c *Client) Begin(command string, text []byte) {
 	c.timeoutEnabled.Store(false)
 	c.since.Store(c.reg.clock.Load())
@@ -209,7 +216,9 @@ func (r *Registry) List() []*Client {
 	return l
 }
 
-// Run advances the clock and enforces timeouts until ctx is done. It disconnects clients that exceed their idle timeout. It aborts statements that exceed queryTimeout (0 disables it) if EnableQueryTimeout was called for them.
+// Run advances the clock and enforces timeouts until ctx is done. It disconnects clients that
+// exceed their idle timeout. It aborts statements that exceed queryTimeout (0 disables it) if
+// EnableQueryTimeout was called for them.
 func (r *Registry) Run(ctx context.Context, queryTimeout time.Duration) {
 	t := time.NewTicker(tick)
 	defer t.Stop()

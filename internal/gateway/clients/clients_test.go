@@ -109,7 +109,8 @@ func TestInfo(t *testing.T) {
 	})
 }
 
-// TestDrainState checks that an idle session runs no further command after Drain, and that a busy session notices Drain when it becomes idle.
+// TestDrainState checks that an idle session runs no further command after Drain, and that a busy
+// session notices Drain when it becomes idle.
 func TestDrainState(t *testing.T) {
 	for name, tt := range map[string]struct {
 		steps string // A: MarkIdle, T: MarkBusy, L: Drain

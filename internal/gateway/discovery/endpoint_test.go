@@ -11,7 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestReadOnlyPrimaryIsRejected checks that Get returns a primary's connection only while the server is writable, and always returns a replica's.
+// TestReadOnlyPrimaryIsRejected checks that Get returns a primary's connection only while the
+// server is writable, and always returns a replica's.
 func TestReadOnlyPrimaryIsRejected(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		admin, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root"})
@@ -19,11 +20,15 @@ func TestReadOnlyPrimaryIsRejected(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer admin.Close()
-		p := pool.New(pool.Config{Dial: client.Config{Addr: s.Addr, User: "root"}, Max: 10, Wait: time.Second, IdleTimeout: time.Minute})
+		p := pool.New(pool.Config{
+			Dial: client.Config{Addr: s.Addr, User: "root"}, Max: 10, Wait: time.Second, IdleTimeout: time.Minute,
+		})
 		defer p.Close()
 		newest := new(atomic.Uint64)
 		newest.Store(1)
-		primary, replica := &Endpoint{Alias: "zone1-101", Pool: p, term: 1, latestTerm: newest, writable: newWritableSignal()}, &Endpoint{Alias: "zone1-101", Pool: p}
+		primary, replica := &Endpoint{
+			Alias: "zone1-101", Pool: p, term: 1, latestTerm: newest, writable: newWritableSignal(),
+		}, &Endpoint{Alias: "zone1-101", Pool: p}
 		// A session setting that would hide the result of the read_only query.
 		settings := &pool.Settings{SQL: "SET sql_select_limit = 0", Key: "none"}
 

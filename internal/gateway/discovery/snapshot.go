@@ -1,4 +1,6 @@
-// Package discovery tracks which servers serve each shard. It watches the topology and publishes immutable snapshots. A snapshot maps a keyspace ID to its shard by binary search, and a shard to the connection pools of its primary and replicas.
+// Package discovery tracks which servers serve each shard. It watches the topology and publishes
+// immutable snapshots. A snapshot maps a keyspace ID to its shard by binary search, and a shard to
+// the connection pools of its primary and replicas.
 //
 // Package route selects among replicas and buffers statements.
 package discovery
@@ -18,7 +20,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Endpoint is a server that statements can be sent to. Its pool is shared between snapshots as long as its address stays the same.
+// Endpoint is a server that statements can be sent to. Its pool is shared between snapshots as long
+// as its address stays the same.
 type Endpoint struct {
 	Alias  string
 	Addr   string // host:port
@@ -26,7 +29,8 @@ type Endpoint struct {
 	Type   string // "primary", "replica", "rdonly"
 	Pool   *pool.Pool
 
-	// The following fields are set only for primaries. term is the primary's term, latestTerm is the newest term seen for its shard, and writable is the signal for this term.
+	// The following fields are set only for primaries. term is the primary's term, latestTerm is
+	// the newest term seen for its shard, and writable is the signal for this term.
 	term       uint64
 	latestTerm *atomic.Uint64
 	writable   *writableSignal
@@ -35,14 +39,17 @@ type Endpoint struct {
 // ErrSuperseded means that the server was its shard's primary in a term that has ended.
 var ErrSuperseded = errors.New("the shard has a newer primary")
 
-// ErrNotWritable means that the recorded primary is read-only: it is fenced, or its promotion is not complete.
+// ErrNotWritable means that the recorded primary is read-only: it is fenced, or its promotion is
+// not complete.
 var ErrNotWritable = errors.New("the server is read-only, so it is no longer or not yet the primary")
 
 // Get returns a connection from the pool. For a primary it makes two checks.
 //
-// It fails with ErrNotWritable while the server is read-only. The server may have been fenced and replaced without this gateway knowing, so even reads could be stale.
+// It fails with ErrNotWritable while the server is read-only. The server may have been fenced and
+// replaced without this gateway knowing, so even reads could be stale.
 //
-// It fails with ErrSuperseded if the gateway has seen a newer term, regardless of which snapshot e came from. Connections returned earlier are invalidated when that term is seen.
+// It fails with ErrSuperseded if the gateway has seen a newer term, regardless of which snapshot e
+// came from. Connections returned earlier are invalidated when that term is seen.
 func (e *Endpoint) Get(ctx context.Context, class pool.Class, settings *pool.Settings) (*pool.Conn, error) {
 	if err := e.checkTerm(); err != nil {
 		return nil, err
@@ -51,7 +58,8 @@ func (e *Endpoint) Get(ctx context.Context, class pool.Class, settings *pool.Set
 	if err != nil {
 		return nil, err
 	}
-	// Check again. A connection obtained before the new term was seen gets invalidated, and one obtained afterwards is rejected here.
+	// Check again. A connection obtained before the new term was seen gets invalidated, and one
+	// obtained afterwards is rejected here.
 	if err := e.checkTerm(); err != nil {
 		c.Release()
 		return nil, err
@@ -91,13 +99,16 @@ type Shard struct {
 	demoted  *demotedPrimary // how the previous term ended; nil if unknown
 }
 
-// demotedPrimary is the old primary of a planned reparent, with the IDs of the sessions known to be idle at its demotion.
+// demotedPrimary is the old primary of a planned reparent, with the IDs of the sessions known to be
+// idle at its demotion.
 type demotedPrimary struct {
 	server *pool.Pool
 	idle   []uint32
 }
 
-// WasIdleAtDemotion reports whether c belongs to the previous term's primary and, according to the shard record, was idle after that server became read-only. If so, a statement sent on c that got no response before the server closed it had no effect.
+// WasIdleAtDemotion reports whether c belongs to the previous term's primary and, according to the
+// shard record, was idle after that server became read-only. If so, a statement sent on c that got
+// no response before the server closed it had no effect.
 func (s *Shard) WasIdleAtDemotion(c *pool.Conn) bool {
 	return s.demoted != nil && s.demoted.server == c.Pool() && slices.Contains(s.demoted.idle, c.ConnectionID())
 }
@@ -117,19 +128,23 @@ type Snapshot struct {
 	Version   uint64
 	Keyspaces map[string]*Keyspace
 	VSchema   *vschema.Cluster
-	// Layout is incremented when the set of serving shards or the routing rules change. Plans built for an earlier layout are invalid.
+	// Layout is incremented when the set of serving shards or the routing rules change. Plans built
+	// for an earlier layout are invalid.
 	Layout uint64
 	// Problems lists vschema errors. The affected keyspaces remain usable where possible.
 	Problems []error
-	// ServerVersion and Flavor come from the primary with the highest version, and are announced to clients. They are empty if no primary is known.
+	// ServerVersion and Flavor come from the primary with the highest version, and are announced to
+	// clients. They are empty if no primary is known.
 	ServerVersion, Flavor string
-	// Managed is true if that primary is run by Pelorus. Such servers take precedence, because an adopted server may only be a migration source.
+	// Managed is true if that primary is run by Pelorus. Such servers take precedence, because an
+	// adopted server may only be a migration source.
 	Managed bool
 
 	byTabletType map[string]*Snapshot // see For
 }
 
-// For returns the view of the snapshot for a tablet type. During a migration, read traffic can be switched to the target shards before writes.
+// For returns the view of the snapshot for a tablet type. During a migration, read traffic can be
+// switched to the target shards before writes.
 func (s *Snapshot) For(tabletType string) *Snapshot {
 	if r := s.byTabletType[tabletType]; r != nil {
 		return r
@@ -193,10 +208,14 @@ func (k *Keyspace) LookupShard(name string) *Shard {
 
 // Replaced reports whether sh is no longer serving and other shards serve its key range.
 func (k *Keyspace) Replaced(sh *Shard) bool {
-	return k.Shard(sh.Name) == nil && slices.ContainsFunc(k.Shards, func(s *Shard) bool { return s.Range.Intersects(sh.Range) })
+	return k.Shard(sh.Name) == nil && slices.ContainsFunc(k.Shards, func(s *Shard) bool {
+		return s.Range.Intersects(sh.Range)
+	})
 }
 
 // sameShards reports whether k and o have the same serving shards and routing rules.
 func (k *Keyspace) sameShards(o *Keyspace) bool {
-	return o != nil && k.rulesVersion == o.rulesVersion && slices.EqualFunc(k.Shards, o.Shards, func(a, b *Shard) bool { return a.Name == b.Name })
+	return o != nil && k.rulesVersion == o.rulesVersion && slices.EqualFunc(k.Shards, o.Shards, func(a, b *Shard) bool {
+		return a.Name == b.Name
+	})
 }

@@ -22,9 +22,11 @@ import (
 
 // Config configures a Watcher.
 type Config struct {
-	// NewPool creates the connection pool for a database on a server. socket is the server's Unix socket path if it is on this machine, and empty otherwise.
+	// NewPool creates the connection pool for a database on a server. socket is the server's Unix
+	// socket path if it is on this machine, and empty otherwise.
 	NewPool func(addr, socket, db string) *pool.Pool
-	// ReapInterval is how often connections that have exceeded the pool's IdleTimeout are closed. The default is 10 s.
+	// ReapInterval is how often connections that have exceeded the pool's IdleTimeout are closed.
+	// The default is 10 s.
 	ReapInterval time.Duration
 	Log          *slog.Logger
 }
@@ -94,7 +96,8 @@ func WaitForChange(ctx context.Context, changed <-chan struct{}) {
 	}
 }
 
-// Run watches the topology until ctx is done. During a topology outage the last snapshot stays in use.
+// Run watches the topology until ctx is done. During a topology outage the last snapshot stays in
+// use.
 func (w *Watcher) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -146,7 +149,8 @@ func (w *Watcher) watchKeyspace(ctx context.Context, ks string) {
 	}
 }
 
-// updateKeyspace stores a keyspace's view and publishes a snapshot. It returns false if the keyspace was removed in the meantime.
+// updateKeyspace stores a keyspace's view and publishes a snapshot. It returns false if the
+// keyspace was removed in the meantime.
 func (w *Watcher) updateKeyspace(ctx context.Context, ks string, view *topo.KeyspaceView) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -166,7 +170,8 @@ func (w *Watcher) removeKeyspace(ks string) {
 	w.rebuild()
 }
 
-// pruneTerms drops the terms of shards that no longer exist in the keyspace, because a recreated shard restarts its term numbering.
+// pruneTerms drops the terms of shards that no longer exist in the keyspace, because a recreated
+// shard restarts its term numbering.
 func (w *Watcher) pruneTerms(ks string, view *topo.KeyspaceView) {
 	for key := range w.terms {
 		name, shard, _ := strings.Cut(key, "/")
@@ -234,7 +239,8 @@ func (w *Watcher) rebuild() {
 	w.cur.Store(snap)
 	close(w.changed)
 	w.changed = make(chan struct{})
-	// Older snapshots can no longer return connections to the old primaries. Close the existing connections, which also unblocks statements on a stalled server.
+	// Older snapshots can no longer return connections to the old primaries. Close the existing
+	// connections, which also unblocks statements on a stalled server.
 	for _, p := range superseded {
 		p.Invalidate()
 	}
@@ -259,9 +265,12 @@ func (w *Watcher) layout(snap *Snapshot) uint64 {
 // The read-only tablet types.
 const replica, rdonly = "replica", "rdonly"
 
-// addReadViews adds a view for each read-only tablet type whose serving shards differ from those that serve writes.
+// addReadViews adds a view for each read-only tablet type whose serving shards differ from those
+// that serve writes.
 func (w *Watcher) addReadViews(snap *Snapshot) {
-	for name, typ := range map[string]topov1.TabletType{replica: topov1.TabletType_TABLET_TYPE_REPLICA, rdonly: topov1.TabletType_TABLET_TYPE_RDONLY} {
+	for name, typ := range map[string]topov1.TabletType{
+		replica: topov1.TabletType_TABLET_TYPE_REPLICA, rdonly: topov1.TabletType_TABLET_TYPE_RDONLY,
+	} {
 		differs := false
 		out := *snap
 		out.Keyspaces, out.byTabletType = make(map[string]*Keyspace, len(snap.Keyspaces)), nil
@@ -297,7 +306,9 @@ func (k *Keyspace) add(sh *Shard) {
 }
 
 func (k *Keyspace) sort() {
-	slices.SortFunc(k.Shards, func(a, b *Shard) int { return strings.Compare(string(a.Range.Start), string(b.Range.Start)) })
+	slices.SortFunc(k.Shards, func(a, b *Shard) int {
+		return strings.Compare(string(a.Range.Start), string(b.Range.Start))
+	})
 }
 
 // vschemaInput returns the input for building the keyspace's vschema.
@@ -309,7 +320,8 @@ func (k *Keyspace) vschemaInput(json string) vschema.Input {
 	return in
 }
 
-// cutoverWindow is how long it may take to unblock writes on tables after they are routed to another keyspace.
+// cutoverWindow is how long it may take to unblock writes on tables after they are routed to
+// another keyspace.
 const cutoverWindow = 5 * time.Second
 
 // RulesRecentlyChanged reports whether the routing rules changed within the last cutoverWindow.
@@ -319,19 +331,24 @@ func (w *Watcher) RulesRecentlyChanged() bool {
 	return time.Since(w.rulesChangedAt) < cutoverWindow
 }
 
-// CurrentKeyspace returns the current state of sh's keyspace for the same tablet type, or nil if it no longer exists.
+// CurrentKeyspace returns the current state of sh's keyspace for the same tablet type, or nil if it
+// no longer exists.
 func (w *Watcher) CurrentKeyspace(sh *Shard) *Keyspace {
 	return w.Current().For(sh.Keyspace.tabletType).Keyspaces[sh.Keyspace.Name]
 }
 
-// Moved reports whether rows on sh may now be served elsewhere, because it was replaced or the routing rules changed.
+// Moved reports whether rows on sh may now be served elsewhere, because it was replaced or the
+// routing rules changed.
 func (w *Watcher) Moved(sh *Shard) bool {
 	ks := w.CurrentKeyspace(sh)
 	return ks != nil && (ks.rulesVersion != sh.Keyspace.rulesVersion || ks.Replaced(sh))
 }
 
-// buildKeyspace creates a Keyspace from its view. superseded lists the pools of primaries whose term has ended.
-func (w *Watcher) buildKeyspace(name string, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot) (_ *Keyspace, superseded []*pool.Pool) {
+// buildKeyspace creates a Keyspace from its view. superseded lists the pools of primaries whose
+// term has ended.
+func (w *Watcher) buildKeyspace(
+	name string, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot,
+) (_ *Keyspace, superseded []*pool.Pool) {
 	ks := &Keyspace{Name: name, DBName: name, rulesVersion: w.rulesVersion}
 	if db := view.Record.GetDbName(); db != "" {
 		ks.DBName = db
@@ -350,7 +367,8 @@ func (w *Watcher) buildKeyspace(name string, view *topo.KeyspaceView, used map[s
 			w.terms[key] = seen
 		}
 		if rec.GetTerm() < seen.term.Load() {
-			// The record has an older term than one already seen. Keep the state from the newer term.
+			// The record has an older term than one already seen. Keep the state from the newer
+			// term.
 			if old := w.cur.Load().Keyspaces[name]; old != nil {
 				if sh := old.Shard(shName); sh != nil && sh.Primary != nil {
 					used[endpointKey(sh.Primary, ks.DBName)] = true
@@ -375,7 +393,8 @@ func (w *Watcher) buildKeyspace(name string, view *topo.KeyspaceView, used map[s
 	return ks, superseded
 }
 
-// observeTerm records a shard's term and what the shard record reports about the end of the previous one. If the term is new and the primary changed, it returns the old primary's pool.
+// observeTerm records a shard's term and what the shard record reports about the end of the
+// previous one. If the term is new and the primary changed, it returns the old primary's pool.
 func (w *Watcher) observeTerm(seen *termState, sh *Shard, reparent *topov1.Switchover) (superseded *pool.Pool) {
 	var primary *pool.Pool
 	if sh.Primary != nil {
@@ -384,13 +403,16 @@ func (w *Watcher) observeTerm(seen *termState, sh *Shard, reparent *topov1.Switc
 	}
 	before := seen.term.Load()
 	newer := sh.Term > before
-	// The application account stays locked on the primary of a non-serving shard until shortly after the shard starts serving.
+	// The application account stays locked on the primary of a non-serving shard until shortly
+	// after the shard starts serving.
 	startsServing := sh.Serving && !seen.serving
 	seen.serving = sh.Serving
 	if newer {
 		seen.demoted = nil
 	}
-	// Use the idle session list only if it is for the immediately preceding term and this gateway saw that term's primary. Otherwise the gateway has no connections from that term. An older control node leaves a stale value in the field.
+	// Use the idle session list only if it is for the immediately preceding term and this gateway
+	// saw that term's primary. Otherwise the gateway has no connections from that term. An older
+	// control node leaves a stale value in the field.
 	if newer && reparent.GetTerm() == before && sh.Term == before+1 && seen.primary != nil {
 		seen.demoted = &demotedPrimary{server: seen.primary, idle: reparent.GetIdle().GetIds()}
 	}
@@ -413,7 +435,9 @@ func (w *Watcher) observeTerm(seen *termState, sh *Shard, reparent *topov1.Switc
 }
 
 // attachTablets finds the shard's primary and replicas among the tablets.
-func (w *Watcher) attachTablets(sh *Shard, rec *topov1.Shard, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot) {
+func (w *Watcher) attachTablets(
+	sh *Shard, rec *topov1.Shard, view *topo.KeyspaceView, used map[string]bool, snap *Snapshot,
+) {
 	aliases := make([]string, 0, len(view.Tablets))
 	for a := range view.Tablets {
 		aliases = append(aliases, a)
@@ -425,13 +449,15 @@ func (w *Watcher) attachTablets(sh *Shard, rec *topov1.Shard, view *topo.Keyspac
 			continue
 		}
 		primary := rec.GetPrimary() == a
-		if !primary && t.GetType() != topov1.TabletType_TABLET_TYPE_REPLICA && t.GetType() != topov1.TabletType_TABLET_TYPE_RDONLY {
+		if !primary && t.GetType() != topov1.TabletType_TABLET_TYPE_REPLICA &&
+			t.GetType() != topov1.TabletType_TABLET_TYPE_RDONLY {
 			continue
 		}
 		e := w.endpoint(t, sh.Keyspace.DBName, used)
 		if primary {
 			sh.Primary = &Endpoint{Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool}
-			if managed := t.GetMysqlSocket() != ""; managed && !snap.Managed || managed == snap.Managed && isNewerVersion(t.GetServerVersion(), snap.ServerVersion) {
+			if managed := t.GetMysqlSocket() != ""; managed && !snap.Managed ||
+				managed == snap.Managed && isNewerVersion(t.GetServerVersion(), snap.ServerVersion) {
 				snap.ServerVersion, snap.Flavor, snap.Managed = t.GetServerVersion(), t.GetFlavor(), managed
 			}
 			continue
@@ -458,7 +484,8 @@ func endpointKey(e *Endpoint, db string) string { return e.Addr + "/" + db + "/"
 
 func (w *Watcher) endpoint(t *topov1.Tablet, db string, used map[string]bool) *Endpoint {
 	e := &Endpoint{
-		Alias: t.GetAlias(), Addr: net.JoinHostPort(t.GetHost(), strconv.Itoa(int(t.GetMysqlPort()))), socket: localSocket(t),
+		Alias: t.GetAlias(), Addr: net.JoinHostPort(t.GetHost(), strconv.Itoa(int(t.GetMysqlPort()))),
+		socket: localSocket(t),
 	}
 	key := endpointKey(e, db)
 	used[key] = true
@@ -470,7 +497,9 @@ func (w *Watcher) endpoint(t *topov1.Tablet, db string, used map[string]bool) *E
 	return e
 }
 
-// localSocket returns the tablet's Unix socket path, which is cheaper than TCP, if its host is a loopback address. Otherwise it returns "". Other names of this machine do not qualify, so that a deliberate network block of such an address is not bypassed.
+// localSocket returns the tablet's Unix socket path, which is cheaper than TCP, if its host is a
+// loopback address. Otherwise it returns "". Other names of this machine do not qualify, so that a
+// deliberate network block of such an address is not bypassed.
 func localSocket(t *topov1.Tablet) string {
 	if ip, err := netip.ParseAddr(t.GetHost()); err == nil && ip.IsLoopback() {
 		return t.GetMysqlSocket()

@@ -110,15 +110,20 @@ func (x *fixture) keyspace(name string, shards ...string) {
 	x.t.Helper()
 	x.must(x.top.CreateKeyspace(x.t.Context(), &topov1.Keyspace{Name: ptr(name)}))
 	for _, sh := range shards {
-		x.must(x.top.CreateShard(x.t.Context(), &topov1.Shard{Keyspace: ptr(name), Name: ptr(sh), Term: ptr(uint64(1)), Serving: ptr(true)}))
+		x.must(x.top.CreateShard(x.t.Context(), &topov1.Shard{
+			Keyspace: ptr(name), Name: ptr(sh), Term: ptr(uint64(1)), Serving: ptr(true),
+		}))
 	}
 }
 
 func (x *fixture) tablet(uid uint32, ks, shard string, typ topov1.TabletType, port uint32) string {
 	x.t.Helper()
 	alias := topo.Alias("zone1", uid)
-	x.must(x.top.CreateTablet(x.t.Context(), &topov1.Tablet{Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uid), Keyspace: ptr(ks), Shard: ptr(shard),
-		Type: typ.Enum(), Host: ptr("127.0.0.1"), MysqlPort: ptr(port), ServerVersion: ptr("9.7.0"), Flavor: ptr("mysql")}))
+	x.must(x.top.CreateTablet(x.t.Context(), &topov1.Tablet{
+		Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uid), Keyspace: ptr(ks), Shard: ptr(shard),
+		Type: typ.Enum(), Host: ptr("127.0.0.1"), MysqlPort: ptr(port), ServerVersion: ptr("9.7.0"),
+		Flavor: ptr("mysql"),
+	}))
 	return alias
 }
 
@@ -198,10 +203,12 @@ func newShardWithPrimary(t *testing.T) (x *fixture, a, b string, sh *Shard) {
 	a = x.tablet(1, "k", "-", typeReplica, 1001)
 	b = x.tablet(2, "k", "-", typeReplica, 1002)
 	x.setPrimary("k", "-", a, 2)
-	return x, a, b, x.await("term 2", func(s *Snapshot) bool { return primary(s, "k", "-") == a }).Keyspaces["k"].Shard("-")
+	return x, a, b,
+		x.await("term 2", func(s *Snapshot) bool { return primary(s, "k", "-") == a }).Keyspaces["k"].Shard("-")
 }
 
-// TestOlderTermIsNotServed checks that a snapshot from an older term returns no connection to its primary, which may not know that its term has ended.
+// TestOlderTermIsNotServed checks that a snapshot from an older term returns no connection to its
+// primary, which may not know that its term has ended.
 func TestOlderTermIsNotServed(t *testing.T) {
 	x, _, b, sh := newShardWithPrimary(t)
 	old := sh.Primary
@@ -216,12 +223,14 @@ func TestOlderTermIsNotServed(t *testing.T) {
 		t.Errorf("the primary of an older term: %v", err)
 	}
 	// The same server may serve reads as a replica in the new term.
-	if _, err := s.Keyspaces["k"].Shard("-").Replicas[0].Get(t.Context(), 0, nil); err == nil || errors.Is(err, ErrSuperseded) {
+	if _, err := s.Keyspaces["k"].Shard("-").Replicas[0].Get(t.Context(), 0, nil); err == nil ||
+		errors.Is(err, ErrSuperseded) {
 		t.Errorf("the same server as replica: %v", err)
 	}
 }
 
-// TestPlannedReparentIdleSessions checks that the previous term's idle sessions stay available throughout the new term, and only if the gateway observed the previous term.
+// TestPlannedReparentIdleSessions checks that the previous term's idle sessions stay available
+// throughout the new term, and only if the gateway observed the previous term.
 func TestPlannedReparentIdleSessions(t *testing.T) {
 	x, a, b, first := newShardWithPrimary(t)
 	reparent := func(to string, term, oldTerm uint64) *Shard {
@@ -265,7 +274,8 @@ func TestOlderTermIsIgnored(t *testing.T) {
 	b := x.tablet(2, "k", "-", typeReplica, 1002)
 	x.setPrimary("k", "-", b, 7)
 	s := x.await("term 7", func(s *Snapshot) bool {
-		return primary(s, "k", "-") == b && s.Keyspaces["k"].Shard("-").Term == 7 && len(s.Keyspaces["k"].Shard("-").Replicas) == 1
+		return primary(s, "k", "-") == b && s.Keyspaces["k"].Shard("-").Term == 7 &&
+			len(s.Keyspaces["k"].Shard("-").Replicas) == 1
 	})
 	v := s.Version
 	x.setPrimary("k", "-", a, 6)
@@ -318,7 +328,8 @@ func TestAddAndRemoveKeyspaces(t *testing.T) {
 	x.keyspace("k", "-")
 	a := x.tablet(1, "k", "-", typePrimary, 1001)
 	x.setPrimary("k", "-", a, 9)
-	p := x.await("keyspace", func(s *Snapshot) bool { return primary(s, "k", "-") == a }).Keyspaces["k"].Shard("-").Primary.Pool
+	p := x.await("keyspace", func(s *Snapshot) bool { return primary(s, "k", "-") == a }).Keyspaces["k"].Shard(
+		"-").Primary.Pool
 	x.keyspace("other", "-")
 	x.await("two keyspaces", func(s *Snapshot) bool { return strings.Join(s.Names(), " ") == "k other" })
 
@@ -358,7 +369,8 @@ func TestVSchemaProblems(t *testing.T) {
 		_, err = x.top.PutVSchema(t.Context(), ks, &topov1.VSchema{Json: ptr(json)}, rev)
 		x.must(err)
 	}
-	put("good", `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "tables": {"t": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`)
+	put("good",
+		`{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "tables": {"t": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`)
 	put("bad", `{"sharded": true, "tables": {"t": {"column_vindexes": [{"column": "id", "name": "nowhere"}]}}}`)
 	s := x.await("a problem is reported", func(s *Snapshot) bool {
 		g := s.VSchema.Keyspace("good")
@@ -387,7 +399,8 @@ func TestFind(t *testing.T) {
 		id   []byte
 		want string
 	}{
-		{nil, "-40"}, {[]byte{0}, "-40"}, {[]byte{0x3f, 0xff, 0xff}, "-40"}, {[]byte{0x40}, "40-80"}, {[]byte{0x7f}, "40-80"},
+		{nil, "-40"}, {[]byte{0}, "-40"}, {[]byte{0x3f, 0xff, 0xff}, "-40"}, {[]byte{0x40}, "40-80"},
+		{[]byte{0x7f}, "40-80"},
 		{[]byte{0x80}, ""}, {[]byte{0xbf, 0xff}, ""}, {[]byte{0xc0}, "c0-"}, {[]byte{0xff, 0xff, 0xff}, "c0-"},
 	} {
 		got := ""
@@ -408,7 +421,9 @@ func TestFind(t *testing.T) {
 
 // The Unix socket is used only for loopback IP addresses, not for host names, even localhost.
 func TestLocalSocket(t *testing.T) {
-	for host, want := range map[string]string{"127.0.0.1": "/s", "::1": "/s", "10.0.0.1": "", "localhost": "", "db1.example": "", "": ""} {
+	for host, want := range map[string]string{
+		"127.0.0.1": "/s", "::1": "/s", "10.0.0.1": "", "localhost": "", "db1.example": "", "": "",
+	} {
 		if got := localSocket(&topov1.Tablet{Host: &host, MysqlSocket: ptr("/s")}); got != want {
 			t.Errorf("%q: %q, want %q", host, got, want)
 		}
@@ -418,15 +433,22 @@ func TestLocalSocket(t *testing.T) {
 	}
 }
 
-// TestReadTrafficSwitch checks that replica traffic can be served by different shards during a migration, and that each switch invalidates older plans.
+// TestReadTrafficSwitch checks that replica traffic can be served by different shards during a
+// migration, and that each switch invalidates older plans.
 func TestReadTrafficSwitch(t *testing.T) {
 	x := newFixture(t)
 	x.keyspace("shop", "-", "-80", "80-")
 	serve := func(name string, serves bool, types ...topov1.TabletType) {
 		t.Helper()
-		x.must(x.top.UpdateShard(t.Context(), "shop", name, func(s *topov1.Shard) error { topo.SetServing(s, serves, types...); return nil }))
+		x.must(x.top.UpdateShard(t.Context(), "shop", name, func(s *topov1.Shard) error {
+			topo.SetServing(s, serves, types...)
+			return nil
+		}))
 	}
-	all := []topov1.TabletType{topov1.TabletType_TABLET_TYPE_PRIMARY, topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY}
+	all := []topov1.TabletType{
+		topov1.TabletType_TABLET_TYPE_PRIMARY, topov1.TabletType_TABLET_TYPE_REPLICA,
+		topov1.TabletType_TABLET_TYPE_RDONLY,
+	}
 	names := func(s *Snapshot, typ string) string {
 		var out []string
 		for _, sh := range s.For(typ).Keyspaces["shop"].Shards {
@@ -437,7 +459,8 @@ func TestReadTrafficSwitch(t *testing.T) {
 	has := func(primary, replica, rdonly string) *Snapshot {
 		t.Helper()
 		return x.await(primary+", "+replica+", "+rdonly, func(s *Snapshot) bool {
-			return s.Keyspaces["shop"] != nil && names(s, "") == primary && names(s, "replica") == replica && names(s, "rdonly") == rdonly
+			return s.Keyspaces["shop"] != nil && names(s, "") == primary && names(s, "replica") == replica &&
+				names(s, "rdonly") == rdonly
 		})
 	}
 	for _, name := range []string{"-80", "80-"} {

@@ -5,7 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// writableSignal coordinates the statements that wait for a new primary to become writable. One of them, the prober, retries frequently. The others are woken as soon as any statement finds the primary writable.
+// writableSignal coordinates the statements that wait for a new primary to become writable. One of
+// them, the prober, retries frequently. The others are woken as soon as any statement finds the
+// primary writable.
 type writableSignal struct {
 	waiting      atomic.Int64
 	seenWritable atomic.Bool // the primary has been found writable
@@ -28,12 +30,15 @@ func (g *writableSignal) markWritable() {
 	g.notify = make(chan struct{})
 }
 
-// AwaitingWritable reports whether this gateway has not yet found the primary writable in its current term.
+// AwaitingWritable reports whether this gateway has not yet found the primary writable in its
+// current term.
 func (e *Endpoint) AwaitingWritable() bool {
 	return e.writable != nil && !e.writable.seenWritable.Load()
 }
 
-// WatchWritable registers a statement as waiting for the primary to become writable, until it calls done. The channel is closed when Get finds the server writable. If isProber is true, this caller must retry soon on behalf of the others. The channel is nil for servers that are not primaries.
+// WatchWritable registers a statement as waiting for the primary to become writable, until it calls
+// done. The channel is closed when Get finds the server writable. If isProber is true, this caller
+// must retry soon on behalf of the others. The channel is nil for servers that are not primaries.
 func (e *Endpoint) WatchWritable() (writable <-chan struct{}, isProber bool, done func()) {
 	g := e.writable
 	if g == nil {

@@ -11,7 +11,8 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// Exactly one waiter is the prober. Finding the primary writable wakes all current waiters, but not later ones.
+// Exactly one waiter is the prober. Finding the primary writable wakes all current waiters, but not
+// later ones.
 func TestWritableSignal(t *testing.T) {
 	e := &Endpoint{writable: newWritableSignal()}
 	e.writable.markWritable() // no waiters yet

@@ -12,7 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// broadcast runs DDL on all shards in parallel. DDL commits immediately and cannot be rolled back if other shards fail. The error therefore lists the shards that succeeded and those that failed.
+// broadcast runs DDL on all shards in parallel. DDL commits immediately and cannot be rolled back
+// if other shards fail. The error therefore lists the shards that succeeded and those that failed.
 func (r *run) broadcast(ctx context.Context, b *plan.Broadcast) (wire.OK, error) {
 	shards, err := r.s.Shards(b.Keyspace)
 	if err != nil {

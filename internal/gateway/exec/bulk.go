@@ -9,7 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// bulk inserts the rows of a large statement in batches, atomically. Only one batch at a time is kept in parsed form.
+// bulk inserts the rows of a large statement in batches, atomically. Only one batch at a time is
+// kept in parsed form.
 func (n *inserter) bulk(ctx context.Context, sink Sink) (total wire.OK, err error) {
 	if err := n.reserveSequence(ctx); err != nil {
 		return wire.OK{}, err
@@ -46,7 +47,8 @@ func (n *inserter) loadBatch(span parse.Span, before int) (err error) {
 	return nil
 }
 
-// reserveSequence reserves the sequence values for all batches at once, because clients assume that generated IDs are consecutive.
+// reserveSequence reserves the sequence values for all batches at once, because clients assume that
+// generated IDs are consecutive.
 func (n *inserter) reserveSequence(ctx context.Context) error {
 	auto := n.op.Table.AutoIncrement
 	if auto == nil {

@@ -26,7 +26,10 @@ func typeOf(c *wire.Column) value.Type {
 	return value.TypeOf(c.Type, c.Flags, c.Charset, c.Decimals, c.Length)
 }
 
-// customSortKey returns the sort key function for MariaDB's UUID, INET4 and INET6 types, which do not sort like their text. It returns nil for other types. In the protocol these columns are strings of 36, 15 and 39 characters, at one to four bytes per character. They are the only strings with the UNSIGNED flag.
+// customSortKey returns the sort key function for MariaDB's UUID, INET4 and INET6 types, which do
+// not sort like their text. It returns nil for other types. In the protocol these columns are
+// strings of 36, 15 and 39 characters, at one to four bytes per character. They are the only
+// strings with the UNSIGNED flag.
 func customSortKey(c *wire.Column) func(text []byte) [16]byte {
 	if c.Type != wire.TypeString || c.Flags&wire.FlagUnsigned == 0 {
 		return nil
@@ -43,7 +46,9 @@ func customSortKey(c *wire.Column) func(text []byte) [16]byte {
 
 const uuidLength = 36
 
-// uuidSortKey converts a UUID to bytes that sort in MariaDB's order: node, clock sequence, then the time fields from high to low. This groups UUIDs by host and time. Versions 6 and later, and values that are not RFC 9562 UUIDs, sort as written (observed on 10.11.14).
+// uuidSortKey converts a UUID to bytes that sort in MariaDB's order: node, clock sequence, then the
+// time fields from high to low. This groups UUIDs by host and time. Versions 6 and later, and
+// values that are not RFC 9562 UUIDs, sort as written (observed on 10.11.14).
 func uuidSortKey(text []byte) (out [16]byte) {
 	var b [16]byte
 	digits := bytes.ReplaceAll(text, []byte("-"), nil)
@@ -72,18 +77,24 @@ func addressSortKey(text []byte) (out [16]byte) {
 	return out
 }
 
-// comparers resolves keys against the result columns. numericKeys has a bit set for each key that sorts an ENUM or SET, whose weight must be requested as a number. If equalityOnly is set, comparing the labels is sufficient.
-func comparers(keys []plan.Key, cols []wire.Column, equalityOnly bool) (out []keyCompare, numericKeys uint64, err error) {
+// comparers resolves keys against the result columns. numericKeys has a bit set for each key that
+// sorts an ENUM or SET, whose weight must be requested as a number. If equalityOnly is set,
+// comparing the labels is sufficient.
+func comparers(
+	keys []plan.Key, cols []wire.Column, equalityOnly bool,
+) (out []keyCompare, numericKeys uint64, err error) {
 	for _, k := range keys {
 		at := columnIndex(k.Col, len(cols))
 		if at < 0 {
-			return nil, 0, errcode.New(errcode.InternalFault, "sort key refers to a column that the shards did not return")
+			return nil, 0, errcode.New(errcode.InternalFault,
+				"sort key refers to a column that the shards did not return")
 		}
 		c := keyCompare{col: at, typ: typeOf(&cols[at]), desc: k.Desc}
 		hasWeight := k.Weight != plan.NoColumn
 		switch kind := c.typ.Kind(); {
 		case kind == value.KindJSON && !equalityOnly:
-			return nil, 0, errcode.New(errcode.Unsupported, "ORDER BY a JSON value over several shards", "order by a value extracted from it")
+			return nil, 0, errcode.New(errcode.Unsupported, "ORDER BY a JSON value over several shards",
+				"order by a value extracted from it")
 		case customSortKey(&cols[at]) != nil:
 			c.sortKey = customSortKey(&cols[at])
 		case (kind == value.KindEnum || kind == value.KindSet) && !equalityOnly && hasWeight && k.Number >= 0:
@@ -140,7 +151,8 @@ func compareValues(a, b []byte, k *keyCompare) int {
 	return value.Compare(a, b, &k.typ)
 }
 
-// appendGroupKey appends an encoding of the row's keys. Two rows have the same encoding if and only if their keys are equal.
+// appendGroupKey appends an encoding of the row's keys. Two rows have the same encoding if and only
+// if their keys are equal.
 func appendGroupKey(dst []byte, row [][]byte, keys []keyCompare) []byte {
 	for i := range keys {
 		v := row[keys[i].col]

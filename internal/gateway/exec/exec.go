@@ -1,6 +1,9 @@
-// Package exec executes plans that need more than forwarding one statement to one shard. It maps values to shards and queries them concurrently. It then merges, groups, limits and post-processes the results. It also splits writes by shard and maintains lookup vindexes and sequences.
+// Package exec executes plans that need more than forwarding one statement to one shard. It maps
+// values to shards and queries them concurrently. It then merges, groups, limits and post-processes
+// the results. It also splits writes by shard and maintains lookup vindexes and sequences.
 //
-// Package sql/plan builds the plans. Connections and transactions belong to the Session. The session's Limits bound the rows kept in memory.
+// Package sql/plan builds the plans. Connections and transactions belong to the Session. The
+// session's Limits bound the rows kept in memory.
 package exec
 
 import (
@@ -29,7 +32,8 @@ type Query struct {
 type Limits struct {
 	MaxRows  int // rows that are sorted, grouped or compared
 	MaxBytes int // total size of those rows
-	// Reserve reserves gateway memory until the statement ends. If it is nil, no reservation is needed.
+	// Reserve reserves gateway memory until the statement ends. If it is nil, no reservation is
+	// needed.
 	Reserve func(bytes int) error
 }
 
@@ -37,9 +41,12 @@ type Limits struct {
 type Session interface {
 	// Shards returns the serving shards of a keyspace, sorted by range.
 	Shards(keyspace string) ([]vschema.ShardInfo, error)
-	// Query runs a statement in the session's open transaction, beginning it on the shard if necessary. Without a transaction it uses autocommit. Different shards may be queried concurrently. A shard may be queried again only after its previous Rows are closed.
+	// Query runs a statement in the session's open transaction, beginning it on the shard if
+	// necessary. Without a transaction it uses autocommit. Different shards may be queried
+	// concurrently. A shard may be queried again only after its previous Rows are closed.
 	Query(ctx context.Context, sh ShardRef, q Query) (Rows, error)
-	// EnterTxn makes the following queries atomic across shards, until exit is called with the outcome.
+	// EnterTxn makes the following queries atomic across shards, until exit is called with the
+	// outcome.
 	EnterTxn(ctx context.Context) (exit func(err error) error, err error)
 	// Sequence reserves n values and returns the first.
 	Sequence(ctx context.Context, seq *vschema.Table, n int64) (first int64, err error)
@@ -47,7 +54,8 @@ type Session interface {
 	InTransaction() bool
 	// Autonomous runs a statement outside the transaction, on a separate connection.
 	Autonomous(ctx context.Context, sh ShardRef, q Query) (Rows, error)
-	// Memoize stores the result of a side effect that survives the statement's failure. When the statement is retried, Memoized returns each stored result once.
+	// Memoize stores the result of a side effect that survives the statement's failure. When the
+	// statement is retried, Memoized returns each stored result once.
 	Memoize(key string, result any)
 	Memoized(key string) (result any, ok bool)
 	// SetInsertID sets the value of LAST_INSERT_ID() after the statement.
@@ -59,7 +67,9 @@ type Session interface {
 	MariaDB() bool
 }
 
-// Once calls do and memoizes its result, or returns the result from an earlier attempt of the statement. Use it for side effects that survive a rollback and for values that must not change on retry.
+// Once calls do and memoizes its result, or returns the result from an earlier attempt of the
+// statement. Use it for side effects that survive a rollback and for values that must not change on
+// retry.
 func Once[T any](s Session, key string, do func() (T, error)) (T, error) {
 	if result, ok := s.Memoized(key); ok {
 		return result.(T), nil
@@ -111,7 +121,8 @@ type run struct {
 	calcFound bool
 }
 
-// Run executes a plan. For a statement that returns rows, the OK contains only status, warnings and info. For a write it contains the totals across shards.
+// Run executes a plan. For a statement that returns rows, the OK contains only status, warnings and
+// info. For a write it contains the totals across shards.
 func Run(ctx context.Context, p *plan.Plan, in Input, s Session, sink Sink) (wire.OK, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -160,7 +171,10 @@ func (r *run) execRoot(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, e
 // fastRoute converts a fast-path plan into the equivalent Route operator.
 func fastRoute(p *plan.Plan) *plan.Route {
 	f := p.Fast
-	out := &plan.Route{Keyspace: f.Keyspace, Text: f.Rewrite, Write: p.Class == plan.Write, Lock: p.Locks, Dest: plan.Dest{Kind: plan.DestAny}}
+	out := &plan.Route{
+		Keyspace: f.Keyspace, Text: f.Rewrite, Write: p.Class == plan.Write, Lock: p.Locks,
+		Dest: plan.Dest{Kind: plan.DestAny},
+	}
 	switch {
 	case f.Kind == plan.ByValue && f.Multi != nil:
 		out.Dest = plan.Dest{Kind: plan.DestValue, Vindex: f.Multi, Values: f.Values, Strict: f.Strict}
@@ -176,7 +190,9 @@ func fastRoute(p *plan.Plan) *plan.Route {
 
 // sendLines sends text stored in the plan as a single-column result.
 func sendLines(l *plan.Lines, sink Sink) (wire.OK, error) {
-	col := wire.Column{Name: l.Name, Charset: uint16(wire.CharsetUTF8MB4), Length: 1 << 16, Type: wire.TypeVarString, Decimals: 31}
+	col := wire.Column{
+		Name: l.Name, Charset: uint16(wire.CharsetUTF8MB4), Length: 1 << 16, Type: wire.TypeVarString, Decimals: 31,
+	}
 	if err := sink.Columns([]wire.Column{col}); err != nil {
 		return wire.OK{}, err
 	}
@@ -275,7 +291,8 @@ type memTracker struct {
 }
 
 const (
-	// unreservedBytes may be used without a reservation. Beyond that, at least reserveStep bytes are reserved at a time.
+	// unreservedBytes may be used without a reservation. Beyond that, at least reserveStep bytes
+	// are reserved at a time.
 	unreservedBytes = 256 << 10
 	reserveStep     = 1 << 20
 )

@@ -87,7 +87,8 @@ func (f *fake) Autonomous(_ context.Context, _ exec.ShardRef, q exec.Query) (exe
 	defer f.mu.Unlock()
 	f.open++
 	var to, from int64
-	if _, err := fmt.Sscanf(string(q.SQL), "UPDATE `main`.`customer_seq` SET next_id = %d WHERE id = 0 AND next_id = %d", &to, &from); err != nil {
+	if _, err := fmt.Sscanf(string(q.SQL),
+		"UPDATE `main`.`customer_seq` SET next_id = %d WHERE id = 0 AND next_id = %d", &to, &from); err != nil {
 		return &fakeRows{f: f, rows: [][]string{{fmt.Sprint(f.next), "10"}}}, nil
 	}
 	r := &fakeRows{f: f, write: true}
@@ -200,9 +201,18 @@ func TestStreams(t *testing.T) {
 		{"limit 0", limit(route(), 0, 0), nil},
 		{"offset past the end", limit(route(), 5, 50), nil},
 		{"dedup", &plan.Dedup{Input: route(), Keys: byFirst}, []string{"1", "4", "9", "10", "-3", "100"}},
-		{"sort", &plan.Sort{Input: route(), Keys: []plan.Key{{Col: 0, Weight: plan.NoColumn, Number: -1, Desc: true}}}, []string{"100", "10", "9", "4", "4", "1", "-3"}},
-		{"count", &plan.Group{Input: route(), Scalar: true, Aggs: []plan.Agg{{Kind: plan.AggCount, Col: 0, Weight: plan.NoColumn, Sum: plan.NoColumn, Count: plan.NoColumn}}}, []string{"125"}},
-		{"max", &plan.Group{Input: route(), Scalar: true, Aggs: []plan.Agg{{Kind: plan.AggMax, Col: 0, Weight: plan.NoColumn, Sum: plan.NoColumn, Count: plan.NoColumn}}}, []string{"100"}},
+		{"sort", &plan.Sort{Input: route(), Keys: []plan.Key{{Col: 0, Weight: plan.NoColumn, Number: -1, Desc: true}}},
+			[]string{"100", "10", "9", "4", "4", "1", "-3"}},
+		{"count", &plan.Group{
+			Input: route(), Scalar: true, Aggs: []plan.Agg{
+				{Kind: plan.AggCount, Col: 0, Weight: plan.NoColumn, Sum: plan.NoColumn, Count: plan.NoColumn},
+			},
+		}, []string{"125"}},
+		{"max", &plan.Group{
+			Input: route(), Scalar: true, Aggs: []plan.Agg{
+				{Kind: plan.AggMax, Col: 0, Weight: plan.NoColumn, Sum: plan.NoColumn, Count: plan.NoColumn},
+			},
+		}, []string{"100"}},
 		{"group", &plan.Group{Input: route(), Keys: byFirst}, []string{"1", "4", "9", "10", "-3", "100"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -218,7 +228,8 @@ func TestStreams(t *testing.T) {
 func TestShardErrorsPropagate(t *testing.T) {
 	broken := errors.New("server lost")
 	for name, root := range map[string]plan.Op{
-		"concat": route(), "merge": &plan.Merge{Input: route(), Keys: byFirst}, "sort": &plan.Sort{Input: route(), Keys: byFirst},
+		"concat": route(), "merge": &plan.Merge{Input: route(), Keys: byFirst},
+		"sort":  &plan.Sort{Input: route(), Keys: byFirst},
 		"group": &plan.Group{Input: route(), Keys: byFirst}, "dedup": &plan.Dedup{Input: route(), Keys: byFirst},
 		"strip": &plan.Strip{Input: &plan.Limit{Input: route(), Count: 100}, Hidden: 0},
 	} {
@@ -239,7 +250,8 @@ func TestShardErrorsPropagate(t *testing.T) {
 
 func TestLimits(t *testing.T) {
 	for name, root := range map[string]plan.Op{
-		"sort": &plan.Sort{Input: route(), Keys: byFirst}, "group": &plan.Group{Input: route(), Keys: byFirst}, "dedup": &plan.Dedup{Input: route(), Keys: byFirst},
+		"sort": &plan.Sort{Input: route(), Keys: byFirst}, "group": &plan.Group{Input: route(), Keys: byFirst},
+		"dedup": &plan.Dedup{Input: route(), Keys: byFirst},
 	} {
 		f := threeShards(t)
 		f.limits = exec.Limits{MaxRows: 3}
@@ -277,7 +289,8 @@ func (s *disconnectingSink) RawRow(raw []byte) error {
 func TestClientDisconnects(t *testing.T) {
 	for _, root := range []plan.Op{route(), &plan.Merge{Input: route(), Keys: byFirst}} {
 		f := threeShards(t)
-		_, err := exec.Run(t.Context(), &plan.Plan{Root: root, Class: plan.Read}, exec.Input{}, f, &disconnectingSink{after: 2})
+		_, err := exec.Run(t.Context(), &plan.Plan{Root: root, Class: plan.Read}, exec.Input{}, f,
+			&disconnectingSink{after: 2})
 		if !errors.Is(err, errGone) {
 			t.Errorf("error is %v", err)
 		}
@@ -315,7 +328,8 @@ func TestWritesAreAtomic(t *testing.T) {
 	r := route()
 	r.Write = true
 	f := threeShards(t)
-	if a, err := execute(f, r); err != nil || a.ok.Affected != 7 || a.ok.Warnings != 3 || strings.Join(f.txns, " ") != "begin commit" {
+	if a, err := execute(f, r); err != nil || a.ok.Affected != 7 || a.ok.Warnings != 3 ||
+		strings.Join(f.txns, " ") != "begin commit" {
 		t.Errorf("a write of three shards gives %+v, %v, transactions %v", a.ok, err, f.txns)
 	}
 	f = threeShards(t)
@@ -341,7 +355,8 @@ func TestBroadcast(t *testing.T) {
 	}
 	delete(f.queryErr, "40-80")
 	_, err := execute(f, ddl)
-	want := "done on shards 40-80, but failed on -40 (table 'x' already exists); 80- (table 'x' already exists); repeat it"
+	want := "done on shards 40-80, but failed on -40 (table 'x' already exists); 80- (table 'x' already " +
+		"exists); repeat it"
 	if !errcode.Has(err, errcode.PartialDDL) || !strings.Contains(err.Error(), want) || errors.Is(err, exists) {
 		t.Errorf("DDL succeeded on one shard, got error %v", err)
 	}

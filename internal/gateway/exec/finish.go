@@ -13,13 +13,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Limits on the rows that openFinish inlines into a statement. Servers parse about 200,000 rows per second in this form, and reject statements larger than max_allowed_packet.
+// Limits on the rows that openFinish inlines into a statement. Servers parse about 200,000 rows per
+// second in this form, and reject statements larger than max_allowed_packet.
 const (
 	maxFinishRows  = 100_000
 	maxFinishBytes = 12 << 20 // MariaDB's default max_allowed_packet is 16 MB
 )
 
-// openFinish inlines the merged rows into a query as a derived table, so that a server evaluates the remaining expressions and clauses.
+// openFinish inlines the merged rows into a query as a derived table, so that a server evaluates
+// the remaining expressions and clauses.
 func (r *run) openFinish(ctx context.Context, f *plan.Finish) (stream, error) {
 	in, err := r.open(ctx, f.Input)
 	if err != nil {
@@ -35,11 +37,16 @@ func (r *run) openFinish(ctx context.Context, f *plan.Finish) (stream, error) {
 	}
 	for _, at := range f.ExprInputs {
 		if t := typeOf(&cols[at]); t.Enum || t.Set {
-			return nil, closeWithError(in, errcode.New(errcode.Unsupported, "an ENUM or SET column in ORDER BY or in an expression together with aggregates",
-				"also group by column + 0 and order by that, or sort the rows in the client"))
+			return nil, closeWithError(in,
+				errcode.New(errcode.Unsupported,
+					"an ENUM or SET column in ORDER BY or in an expression together with aggregates",
+					"also group by column + 0 and order by that, or sort the rows in the client"))
 		}
 	}
-	w := &rowWriter{cols: cols[:max(1, min(f.Columns, len(cols)))], mariadb: r.s.MariaDB(), backslash: !r.s.Mode().NoBackslashEscapes}
+	w := &rowWriter{
+		cols: cols[:max(1, min(f.Columns, len(cols)))], mariadb: r.s.MariaDB(),
+		backslash: !r.s.Mode().NoBackslashEscapes,
+	}
 	sql := append(f.Head.Fill(nil, fill), " FROM ("...)
 	rows := 0
 	for in.Next() {
@@ -75,7 +82,8 @@ func (r *run) openFinish(ctx context.Context, f *plan.Finish) (stream, error) {
 	return &finishStream{stream: out, direct: f.Direct, from: cols}, nil
 }
 
-// finishStream hides the derived table's name from the column definitions. A column that is passed through unchanged gets the definition that the shards returned.
+// finishStream hides the derived table's name from the column definitions. A column that is passed
+// through unchanged gets the definition that the shards returned.
 type finishStream struct {
 	stream
 	direct []int // per column: its index in from, or -1 for an expression
@@ -97,7 +105,8 @@ func (u *finishStream) Columns() []wire.Column {
 	return u.cols
 }
 
-// hideDerivedTable returns the columns without the name of the derived table that the plan introduced.
+// hideDerivedTable returns the columns without the name of the derived table that the plan
+// introduced.
 func hideDerivedTable(cols []wire.Column) []wire.Column {
 	out := append([]wire.Column(nil), cols...)
 	for i := range out {
@@ -120,7 +129,8 @@ type rowWriter struct {
 func (w *rowWriter) readCollations(from []plan.Column, row [][]byte) {
 	w.collation = make([]string, len(w.cols))
 	for i, c := range from {
-		if at := columnIndex(c, len(row)); c != plan.NoColumn && at >= 0 && i < len(w.collation) && isCollationName(row[at]) {
+		if at := columnIndex(c, len(row)); c != plan.NoColumn && at >= 0 && i < len(w.collation) &&
+			isCollationName(row[at]) {
 			w.collation[i] = string(row[at])
 		}
 	}

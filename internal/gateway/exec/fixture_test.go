@@ -18,7 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// serverSession is a session on one real server, with one database per shard. Database shop has an unsharded copy of all rows and serves as the oracle.
+// serverSession is a session on one real server, with one database per shard. Database shop has an
+// unsharded copy of all rows and serves as the oracle.
 type serverSession struct {
 	cluster *vschema.Cluster
 	mode    parse.Mode
@@ -54,7 +55,9 @@ func newServerSession(t *testing.T, srv *servers.Server) *serverSession {
 		f.mode.Version = 101100
 	}
 	f.dial = func(database string) (*client.Conn, error) {
-		return client.Dial(t.Context(), client.Config{Addr: srv.Addr, User: "root", Database: database, InitSQL: []string{"SET NAMES utf8mb4"}})
+		return client.Dial(t.Context(), client.Config{
+			Addr: srv.Addr, User: "root", Database: database, InitSQL: []string{"SET NAMES utf8mb4"},
+		})
 	}
 	inputs := map[string]vschema.Input{}
 	for name, shards := range map[string][]string{"shop": {"-80", "80-"}, "main": {"0"}} {
@@ -203,7 +206,8 @@ func (a *result) Columns(cols []wire.Column) error {
 	return nil
 }
 
-// Row stores a row as text, normalized so that values that are equal under a case-insensitive collation match.
+// Row stores a row as text, normalized so that values that are equal under a case-insensitive
+// collation match.
 func (a *result) Row(values [][]byte) error {
 	var s strings.Builder
 	for i, v := range values {

@@ -50,7 +50,8 @@ func (r *run) openGroupFor(ctx context.Context, g *plan.Group, order []plan.Key)
 	return b, nil
 }
 
-// exactColumns widens the scale of exact averages to the precision that servers use internally for a quotient: a multiple of nine digits.
+// exactColumns widens the scale of exact averages to the precision that servers use internally for
+// a quotient: a multiple of nine digits.
 func exactColumns(g *plan.Group, cols []wire.Column) []wire.Column {
 	if !slices.ContainsFunc(g.Aggs, func(a plan.Agg) bool { return a.Exact }) {
 		return cols
@@ -70,7 +71,8 @@ func exactColumns(g *plan.Group, cols []wire.Column) []wire.Column {
 	return cols
 }
 
-// openWithEnumOrder opens op. If op is a route and a sort key turns out to be an ENUM or SET, it runs the route again with numeric weights.
+// openWithEnumOrder opens op. If op is a route and a sort key turns out to be an ENUM or SET, it
+// runs the route again with numeric weights.
 func (r *run) openWithEnumOrder(ctx context.Context, op plan.Op, order []plan.Key) (stream, error) {
 	route, ok := op.(*plan.Route)
 	if !ok {
@@ -153,7 +155,8 @@ func (g *grouping) addRow(row [][]byte) error {
 	return nil
 }
 
-// addEmptyGroup adds the single group of an aggregate query without GROUP BY when the shards returned no rows.
+// addEmptyGroup adds the single group of an aggregate query without GROUP BY when the shards
+// returned no rows.
 func (g *grouping) addEmptyGroup() {
 	g.order = append(g.order, &group{row: make([][]byte, len(g.cols)), accs: make([]accumulator, len(g.op.Aggs))})
 }
@@ -371,7 +374,8 @@ func (g *grouping) averageDistinct(acc *accumulator, a *plan.Agg, decimals int) 
 	return out, err
 }
 
-// weightColumn returns the column with the weight string of a MIN or MAX result, which a Sort uses, or -1 if there is none.
+// weightColumn returns the column with the weight string of a MIN or MAX result, which a Sort uses,
+// or -1 if there is none.
 func (g *grouping) weightColumn(a *plan.Agg) int {
 	if a.Weight == plan.NoColumn {
 		return -1

@@ -68,7 +68,9 @@ func (r *run) insert(ctx context.Context, op *plan.Insert, sink Sink) (wire.OK, 
 	return ok, nil
 }
 
-// usesGeneratedID reports whether the first sequence value is the statement's insert ID. It is not if the statement's only row already exists. The insert ID is then the one that the server reports through LAST_INSERT_ID(id), if any.
+// usesGeneratedID reports whether the first sequence value is the statement's insert ID. It is not
+// if the statement's only row already exists. The insert ID is then the one that the server reports
+// through LAST_INSERT_ID(id), if any.
 func (n *inserter) usesGeneratedID(ok wire.OK) bool {
 	switch {
 	case n.firstID == 0 || n.op.Bulk == nil && len(n.rows) == 1 && ok.InsertID != 0:
@@ -99,7 +101,8 @@ func (n *inserter) needsColumns() bool {
 	return n.op.Table.Keyspace.Sharded && len(n.op.Table.ColumnVindexes) > 0 || n.op.Table.AutoIncrement != nil
 }
 
-// readColumns fetches the table's columns from a shard, for a statement without a column list. The result is not cached, because a stale list after DDL would route rows to the wrong shards.
+// readColumns fetches the table's columns from a shard, for a statement without a column list. The
+// result is not cached, because a stale list after DDL would route rows to the wrong shards.
 func (n *inserter) readColumns(ctx context.Context) ([]string, error) {
 	t := n.op.Table
 	sql := []byte("SELECT column_name FROM information_schema.columns WHERE table_schema = ")
@@ -225,7 +228,10 @@ func (n *inserter) fillSequenceValues(ctx context.Context) error {
 	for _, i := range missing {
 		text := strconv.FormatInt(next, 10)
 		row := append([]plan.InsertValue(nil), n.rows[i]...)
-		row[at] = plan.InsertValue{Text: plan.FixedText(text), Known: true, Value: plan.ConstRef(vindex.Value{Kind: vindex.Int, Raw: []byte(text)})}
+		row[at] = plan.InsertValue{
+			Text: plan.FixedText(text), Known: true,
+			Value: plan.ConstRef(vindex.Value{Kind: vindex.Int, Raw: []byte(text)}),
+		}
 		n.rows[i] = row
 		next++
 	}
@@ -305,7 +311,8 @@ func (n *inserter) keyspaceIDs(ctx context.Context) ([][]byte, error) {
 	return ids, n.verifySecondaryVindexes(ctx, ids)
 }
 
-// mapStoredValue handles a value that the primary vindex cannot map as written. It maps the value that an integer column would store instead.
+// mapStoredValue handles a value that the primary vindex cannot map as written. It maps the value
+// that an integer column would store instead.
 func (n *inserter) mapStoredValue(values []vindex.Value) (vindex.Dest, error) {
 	p := n.op.Table.ColumnVindexes[0]
 	if values[0].Kind == vindex.Null {
@@ -324,7 +331,8 @@ func (n *inserter) mapStoredValue(values []vindex.Value) (vindex.Dest, error) {
 	return d, nil
 }
 
-// verifySecondaryVindexes checks that the other functional vindexes map each row to the same keyspace ID as the primary vindex.
+// verifySecondaryVindexes checks that the other functional vindexes map each row to the same
+// keyspace ID as the primary vindex.
 func (n *inserter) verifySecondaryVindexes(_ context.Context, ids [][]byte) error {
 	for _, cv := range n.op.Table.ColumnVindexes[1:] {
 		if cv.Vindex.NeedsLookup() || !cv.Vindex.Unique() || cv.Owned {
@@ -356,7 +364,8 @@ func (n *inserter) write(ctx context.Context, ids [][]byte, sink Sink) (wire.OK,
 		at := 0
 		if n.op.Table.Keyspace.Sharded {
 			if at = vschema.Locate(n.shards, id); at < 0 {
-				return wire.OK{}, errcode.New(errcode.KeyspaceIncomplete, n.op.Table.Keyspace.Name, "keyspace id of row "+strconv.Itoa(i+1))
+				return wire.OK{}, errcode.New(errcode.KeyspaceIncomplete, n.op.Table.Keyspace.Name,
+					"keyspace id of row "+strconv.Itoa(i+1))
 			}
 		}
 		if len(byShard[at]) == 0 {
@@ -367,7 +376,9 @@ func (n *inserter) write(ctx context.Context, ids [][]byte, sink Sink) (wire.OK,
 	targets := make([]target, 0, used)
 	for at, rows := range byShard {
 		if len(rows) > 0 {
-			targets = append(targets, target{shard: ShardRef{n.op.Table.Keyspace.Name, n.shards[at].Name}, sql: n.buildSQL(rows)})
+			targets = append(targets, target{
+				shard: ShardRef{n.op.Table.Keyspace.Name, n.shards[at].Name}, sql: n.buildSQL(rows),
+			})
 		}
 	}
 	owned := n.op.Table.Owned()
@@ -400,7 +411,8 @@ func (n *inserter) write(ctx context.Context, ids [][]byte, sink Sink) (wire.OK,
 	return ok, nil
 }
 
-// info builds the info string that a server returns for a multi-row INSERT. A shard that received one row returns none, so its counts are derived from the affected rows.
+// info builds the info string that a server returns for a multi-row INSERT. A shard that received
+// one row returns none, so its counts are derived from the affected rows.
 func (n *inserter) info(oks []wire.OK, byShard [][]int) string {
 	if len(n.rows) < 2 && n.op.Select == nil && n.op.Bulk == nil {
 		return ""

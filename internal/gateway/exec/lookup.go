@@ -17,8 +17,13 @@ const lookupBatch = 500
 
 // readLookup reads the keyspace IDs for the values from a lookup table into out.
 //
-// If lock is set, it locks the lookup rows until the transaction ends. The rows they point to are about to be locked or changed, and the transaction's snapshot may be stale. Autocommit lookup tables are never locked, because the session's own later writes to them would block on the lock.
-func (r *run) readLookup(ctx context.Context, lk vindex.Lookup, table *vschema.Table, groups [][]vindex.Value, lock bool, out [][]vindex.Dest) error {
+// If lock is set, it locks the lookup rows until the transaction ends. The rows they point to are
+// about to be locked or changed, and the transaction's snapshot may be stale. Autocommit lookup
+// tables are never locked, because the session's own later writes to them would block on the lock.
+func (r *run) readLookup(
+	ctx context.Context, lk vindex.Lookup, table *vschema.Table, groups [][]vindex.Value, lock bool,
+	out [][]vindex.Dest,
+) error {
 	t := lk.Table()
 	lock = lock && !t.Autocommit && r.s.InTransaction()
 	type entry struct{ groups []int }
@@ -54,7 +59,8 @@ func (r *run) readLookup(ctx context.Context, lk vindex.Lookup, table *vschema.T
 			err := r.forEachQueryRow(ctx, shard, Query{SQL: sql, Lock: lock}, func(row [][]byte) error {
 				p := wanted[string(row[0])]
 				if p == nil {
-					// The server matched a value that is not byte-equal to any requested one, so the row may belong to any of them.
+					// The server matched a value that is not byte-equal to any requested one, so
+					// the row may belong to any of them.
 					p = &entry{}
 					for _, other := range wanted {
 						p.groups = append(p.groups, other.groups...)
@@ -136,7 +142,8 @@ func (r *run) forEachQueryRow(ctx context.Context, shard ShardRef, q Query, f fu
 	return closeWithError(rows, rows.Err())
 }
 
-// bind replaces the question marks in sql with values. Every question mark in sql must be a placeholder.
+// bind replaces the question marks in sql with values. Every question mark in sql must be a
+// placeholder.
 func (r *run) bind(sql string, values []vindex.Value) []byte {
 	out := make([]byte, 0, len(sql)+16*len(values))
 	for _, part := range strings.SplitAfter(sql, "?") {
@@ -177,7 +184,8 @@ type lookupWriter struct {
 	table *vschema.Table
 }
 
-// params returns the statement parameters for a lookup row. ok is false if no lookup row is needed because a value is NULL and NULLs are ignored.
+// params returns the statement parameters for a lookup row. ok is false if no lookup row is needed
+// because a value is NULL and NULLs are ignored.
 func (c *lookupWriter) params(row lookupRow) (params []vindex.Value, ok bool, err error) {
 	t := c.lk.Table()
 	for _, v := range row.values {
@@ -200,9 +208,12 @@ func (c *lookupWriter) params(row lookupRow) (params []vindex.Value, ok bool, er
 	return append(params, to), true, nil
 }
 
-// insert writes new lookup rows, sorted by value so that concurrent transactions lock them in the same order.
+// insert writes new lookup rows, sorted by value so that concurrent transactions lock them in the
+// same order.
 func (c *lookupWriter) insert(ctx context.Context, rows []lookupRow) error {
-	// Autocommitted lookup rows survive a failed statement and would cause duplicate key errors on retry. They are memoized per row, because the lookup table may be resharded before the retry, which changes the batches.
+	// Autocommitted lookup rows survive a failed statement and would cause duplicate key errors on
+	// retry. They are memoized per row, because the lookup table may be resharded before the retry,
+	// which changes the batches.
 	memoize := c.lk.Table().Autocommit && c.lk.Table().Unique
 	byShard := map[ShardRef][][]vindex.Value{}
 	for _, row := range rows {
@@ -282,7 +293,8 @@ func (c *lookupWriter) delete(ctx context.Context, rows []lookupRow) error {
 	return nil
 }
 
-// exec runs one write on the lookup table. It uses the transaction unless the vindex has autocommit set.
+// exec runs one write on the lookup table. It uses the transaction unless the vindex has autocommit
+// set.
 func (c *lookupWriter) exec(ctx context.Context, shard ShardRef, sql string, params []vindex.Value) error {
 	query := c.run.s.Query
 	if c.lk.Table().Autocommit {

@@ -34,7 +34,9 @@ func lookups(t *testing.T, f *serverSession) {
 		}
 		return a
 	}
-	if a := run("INSERT INTO customer (email, name) VALUES ('a@x', 'ann'), ('b@x', 'bob'), ('c@x', 'ann')"); a.ok.InsertID != 1 || f.insertID != 1 {
+	if a := run(
+		"INSERT INTO customer (email, name) VALUES ('a@x', 'ann'), ('b@x', 'bob'), ('c@x', 'ann')"); a.ok.InsertID !=
+		1 || f.insertID != 1 {
 		t.Errorf("first generated id is %d (session: %d), want 1", a.ok.InsertID, f.insertID)
 	}
 	if a := run("INSERT INTO customer SET id = NULL, email = 'd@x', name = 'dan'"); a.ok.InsertID != 4 {
@@ -81,7 +83,11 @@ func lookups(t *testing.T, f *serverSession) {
 	for _, c := range []struct {
 		sql  string
 		lock bool
-	}{{"SELECT name FROM customer WHERE email = 'd@x'", false}, {"SELECT name FROM customer WHERE email = 'd@x' FOR UPDATE", true}, {"UPDATE customer SET phone = '1' WHERE email = 'd@x'", true}} {
+	}{
+		{"SELECT name FROM customer WHERE email = 'd@x'", false},
+		{"SELECT name FROM customer WHERE email = 'd@x' FOR UPDATE", true},
+		{"UPDATE customer SET phone = '1' WHERE email = 'd@x'", true},
+	} {
 		f.last = nil
 		run(c.sql)
 		if len(f.last) != 2 || strings.HasSuffix(f.last[0], "for update") != c.lock {
@@ -92,7 +98,8 @@ func lookups(t *testing.T, f *serverSession) {
 	if !f.mariadb {
 		return // MySQL has no RETURNING
 	}
-	a := run("INSERT INTO customer (email, name) VALUES ('r1@x', 'r'), ('r2@x', 'r'), ('r3@x', 'r'), ('r4@x', 'r') RETURNING id, email")
+	a := run("INSERT INTO customer (email, name) VALUES ('r1@x', 'r'), ('r2@x', 'r'), ('r3@x', 'r'), ('r4@x', 'r') " +
+		"RETURNING id, email")
 	var ordered []string
 	for i := range 4 {
 		ordered = append(ordered, fmt.Sprintf("%d|r%d@x", int(f.insertID)+i, i+1))

@@ -9,7 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// mergeStream merges the sorted results of several shards into one sorted stream. It implements heap.Interface over the shards that have rows left.
+// mergeStream merges the sorted results of several shards into one sorted stream. It implements
+// heap.Interface over the shards that have rows left.
 type mergeStream struct {
 	rows   []Rows // all shard results
 	heads  []Rows // heap of the results that have a current row
@@ -149,7 +150,8 @@ func (r *run) openSort(ctx context.Context, s *plan.Sort) (stream, error) {
 	return b, nil
 }
 
-// openSortInput opens the input of a Sort and returns rows that the caller may retain. If the input is a Group, ENUM and SET sort keys are fetched as numbers.
+// openSortInput opens the input of a Sort and returns rows that the caller may retain. If the input
+// is a Group, ENUM and SET sort keys are fetched as numbers.
 func (r *run) openSortInput(ctx context.Context, op plan.Op, keys []plan.Key) (stream, error) {
 	if g, ok := op.(*plan.Group); ok {
 		return r.openGroupFor(ctx, g, keys)

@@ -11,7 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// retrySession is a session that supports statement retries and records writes to an autocommit lookup table.
+// retrySession is a session that supports statement retries and records writes to an autocommit
+// lookup table.
 type retrySession struct {
 	*fake
 	memo   map[string]any
@@ -31,28 +32,38 @@ func (r *retrySession) Autonomous(_ context.Context, sh exec.ShardRef, q exec.Qu
 	return &fakeRows{f: r.fake, write: true}, nil
 }
 
-// TestRetriedInsertSkipsWrittenLookupRows checks that a retry does not insert the lookup rows of an earlier attempt again, even if the lookup table was resharded in between.
+// TestRetriedInsertSkipsWrittenLookupRows checks that a retry does not insert the lookup rows of an
+// earlier attempt again, even if the lookup table was resharded in between.
 func TestRetriedInsertSkipsWrittenLookupRows(t *testing.T) {
 	cluster, errs := vschema.NewCluster(map[string]vschema.Input{
-		"main": {Shards: []string{"-"}, JSON: `{"sharded": true, "vindexes": {"x": {"type": "xxhash"}}, "tables": {"by_mail": {"column_vindexes": [{"column": "mail", "name": "x"}]}}}`},
-		"shop": {Shards: []string{"-"}, JSON: `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "by_mail": {"type": "lookup_unique", "owner": "person",
+		"main": {
+			Shards: []string{"-"},
+			JSON:   `{"sharded": true, "vindexes": {"x": {"type": "xxhash"}}, "tables": {"by_mail": {"column_vindexes": [{"column": "mail", "name": "x"}]}}}`,
+		},
+		"shop": {
+			Shards: []string{"-"},
+			JSON: `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "by_mail": {"type": "lookup_unique", "owner": "person",
 				"params": {"table": "main.by_mail", "from": "mail", "to": "kid", "autocommit": "true"}}},
-			"tables": {"person": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "mail", "name": "by_mail"}]}}}`},
+			"tables": {"person": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "mail", "name": "by_mail"}]}}}`,
+		},
 	}, "", 1)
 	if len(errs) > 0 {
 		t.Fatal(errs)
 	}
 	src := []byte("INSERT INTO person (id, mail) VALUES (1, 'a@x'), (2, 'b@x'), (3, 'c@x'), (4, 'd@x')")
 	_, slots, _ := parse.Fingerprint(src, parse.Mode{}, nil)
-	p := must(plan.Build(src, slots, must(parse.Parse(src, parse.Mode{})), plan.Env{VSchema: cluster, Keyspace: "shop"}))
+	p := must(plan.Build(src, slots, must(parse.Parse(src, parse.Mode{})),
+		plan.Env{VSchema: cluster, Keyspace: "shop"}))
 	rejected := errors.New("no more writes")
 	s := &retrySession{fake: newFake(t, "-"), memo: map[string]any{}}
 	s.queryErr["-"] = rejected
-	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); !errors.Is(err, rejected) || len(s.lookup) != 1 {
+	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); !errors.Is(err,
+		rejected) || len(s.lookup) != 1 {
 		t.Fatalf("first attempt: %v, lookup statements %q", err, s.lookup)
 	}
 	s.shards = newFake(t, "-80", "80-").shards
-	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); err != nil || len(s.lookup) != 1 {
+	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); err != nil ||
+		len(s.lookup) != 1 {
 		t.Errorf("second attempt: %v, lookup statements %q", err, s.lookup)
 	}
 }

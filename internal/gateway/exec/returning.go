@@ -7,7 +7,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// returningSink collects the results of a multi-shard INSERT ... RETURNING. It buffers them until all shards have written, so that the client gets either committed rows or an error.
+// returningSink collects the results of a multi-shard INSERT ... RETURNING. It buffers them until
+// all shards have written, so that the client gets either committed rows or an error.
 type returningSink struct {
 	mem     *memTracker
 	cols    []wire.Column
@@ -56,7 +57,10 @@ func (b *returningSink) Row(values [][]byte) error {
 	return nil
 }
 
-// send sends the rows in the order of the statement's VALUES list, as a single server does. Clients rely on that order to match generated IDs to their objects. byShard lists the row indexes sent to each shard. If a shard returned fewer rows than it received (INSERT IGNORE), the order cannot be restored, and the rows are sent shard by shard.
+// send sends the rows in the order of the statement's VALUES list, as a single server does. Clients
+// rely on that order to match generated IDs to their objects. byShard lists the row indexes sent to
+// each shard. If a shard returned fewer rows than it received (INSERT IGNORE), the order cannot be
+// restored, and the rows are sent shard by shard.
 func (b *returningSink) send(byShard [][]int, sink Sink) error {
 	if err := sink.Columns(b.cols); err != nil {
 		return err

@@ -12,7 +12,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// ErrNeedsScatter is returned when a single-shard plan gets a value that its vindex cannot map, but that a server may coerce to a stored value. For example, 'abc' equals 0 in an integer column. Nothing was sent. The caller must plan the statement again, as a scatter or row by row.
+// ErrNeedsScatter is returned when a single-shard plan gets a value that its vindex cannot map, but
+// that a server may coerce to a stored value. For example, 'abc' equals 0 in an integer column.
+// Nothing was sent. The caller must plan the statement again, as a scatter or row by row.
 var ErrNeedsScatter = errors.New("the value may be on any shard")
 
 // target is a statement for one shard.
@@ -21,7 +23,8 @@ type target struct {
 	sql   []byte
 }
 
-// targets returns the shards of a route with the SQL for each. It always returns at least one: if no row can match, an arbitrary shard produces the empty result.
+// targets returns the shards of a route with the SQL for each. It always returns at least one: if
+// no row can match, an arbitrary shard produces the empty result.
 func (r *run) targets(ctx context.Context, route *plan.Route, numericKeys uint64) ([]target, error) {
 	if route.Dest.Kind == plan.DestEachKeyspace {
 		return r.keyspaceTargets(route, numericKeys)
@@ -52,7 +55,8 @@ func (r *run) targets(ctx context.Context, route *plan.Route, numericKeys uint64
 	return out, nil
 }
 
-// keyspaceTargets returns one shard of each serving keyspace that the client may see. On success it returns at least one.
+// keyspaceTargets returns one shard of each serving keyspace that the client may see. On success it
+// returns at least one.
 func (r *run) keyspaceTargets(route *plan.Route, numericKeys uint64) ([]target, error) {
 	var out []target
 	visibility, restricted := r.s.(Visibility)
@@ -63,7 +67,9 @@ func (r *run) keyspaceTargets(route *plan.Route, numericKeys uint64) ([]target, 
 			failed = errcode.New(errcode.KeyspaceIncomplete, ks, "any key")
 			continue
 		}
-		f := plan.Bindings{Src: r.in.Src, Slots: r.in.Slots, NumericKeys: numericKeys, Keyspace: ks, SystemSchemas: len(out) == 0}
+		f := plan.Bindings{
+			Src: r.in.Src, Slots: r.in.Slots, NumericKeys: numericKeys, Keyspace: ks, SystemSchemas: len(out) == 0,
+		}
 		if restricted && !visibility.MaySee(ks) {
 			if f.Keyspace = ""; !f.SystemSchemas {
 				continue
@@ -77,8 +83,11 @@ func (r *run) keyspaceTargets(route *plan.Route, numericKeys uint64) ([]target, 
 	return out, nil
 }
 
-// chooseShards returns the sorted shard indexes and, for each shard, the indexes of the IN list values that map to it.
-func (r *run) chooseShards(ctx context.Context, route *plan.Route, shards []vschema.ShardInfo) (chosen []int, lists [][]int, err error) {
+// chooseShards returns the sorted shard indexes and, for each shard, the indexes of the IN list
+// values that map to it.
+func (r *run) chooseShards(
+	ctx context.Context, route *plan.Route, shards []vschema.ShardInfo,
+) (chosen []int, lists [][]int, err error) {
 	d := &route.Dest
 	switch d.Kind {
 	case plan.DestAll:
@@ -105,7 +114,9 @@ func (r *run) chooseShards(ctx context.Context, route *plan.Route, shards []vsch
 }
 
 // shardsForValues maps the values of a route to shards.
-func (r *run) shardsForValues(ctx context.Context, route *plan.Route, shards []vschema.ShardInfo) ([]int, [][]int, error) {
+func (r *run) shardsForValues(
+	ctx context.Context, route *plan.Route, shards []vschema.ShardInfo,
+) ([]int, [][]int, error) {
 	d := &route.Dest
 	values := make([]vindex.Value, len(d.Values))
 	for i := range d.Values {
@@ -182,8 +193,11 @@ func shardsForDest(shards []vschema.ShardInfo, d vindex.Dest, keyspace string) (
 	return nil, nil
 }
 
-// mapValues maps each group of values (one per vindex column) to its destinations. A group that the vindex cannot map goes to all shards. Lookup vindexes read their table; see readLookup for lock.
-func (r *run) mapValues(ctx context.Context, v vindex.Vindex, table *vschema.Table, groups [][]vindex.Value, lock bool) ([][]vindex.Dest, error) {
+// mapValues maps each group of values (one per vindex column) to its destinations. A group that the
+// vindex cannot map goes to all shards. Lookup vindexes read their table; see readLookup for lock.
+func (r *run) mapValues(
+	ctx context.Context, v vindex.Vindex, table *vschema.Table, groups [][]vindex.Value, lock bool,
+) ([][]vindex.Dest, error) {
 	out := make([][]vindex.Dest, len(groups))
 	if lk, ok := v.(vindex.Lookup); ok {
 		return out, r.readLookup(ctx, lk, table, groups, lock, out)
@@ -200,7 +214,8 @@ func (r *run) mapValues(ctx context.Context, v vindex.Vindex, table *vschema.Tab
 		case d.Kind != vindex.DestNone:
 			out[i] = []vindex.Dest{d}
 		case len(g) != 1 || !vindex.NoRows(d, g[0]):
-			// A server may coerce the value to a stored one, so query all shards. Inserts accept only a single keyspace ID.
+			// A server may coerce the value to a stored one, so query all shards. Inserts accept
+			// only a single keyspace ID.
 			out[i] = []vindex.Dest{{Kind: vindex.DestRange}}
 		}
 	}

@@ -13,10 +13,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// maxParallel limits the shards that one statement queries concurrently. It is high enough to hide slow shards, and low enough that one client cannot exhaust the pools when there are hundreds of shards.
+// maxParallel limits the shards that one statement queries concurrently. It is high enough to hide
+// slow shards, and low enough that one client cannot exhaust the pools when there are hundreds of
+// shards.
 const maxParallel = 32
 
-// openRoute queries the shards of a route and returns their rows one shard at a time. The other shards execute concurrently, and flow control on their connections applies backpressure.
+// openRoute queries the shards of a route and returns their rows one shard at a time. The other
+// shards execute concurrently, and flow control on their connections applies backpressure.
 func (r *run) openRoute(ctx context.Context, route *plan.Route, numericKeys uint64) (stream, error) {
 	targets, err := r.targets(ctx, route, numericKeys)
 	if err != nil {
@@ -131,7 +134,8 @@ func (c *concatStream) Close() error {
 	return err
 }
 
-// openAll queries all targets and returns once each has started to respond. On error it closes all results.
+// openAll queries all targets and returns once each has started to respond. On error it closes all
+// results.
 func (r *run) openAll(ctx context.Context, targets []target, lock bool) ([]Rows, error) {
 	rows := make([]Rows, len(targets))
 	var g errgroup.Group
@@ -159,7 +163,8 @@ func closeAll(rows []Rows) error {
 	return g.Wait()
 }
 
-// execAll runs writes on several shards and returns their OK packets. Rows from RETURNING go to sink.
+// execAll runs writes on several shards and returns their OK packets. Rows from RETURNING go to
+// sink.
 func (r *run) execAll(ctx context.Context, targets []target, sink Sink) ([]wire.OK, error) {
 	oks := make([]wire.OK, len(targets))
 	var mu sync.Mutex // sink is not safe for concurrent use
@@ -210,7 +215,8 @@ func addOK(a, b wire.OK) wire.OK {
 	return a
 }
 
-// addInfo sums the numbers in two info strings such as "Rows matched: 1  Changed: 1  Warnings: 0", if they have the same format.
+// addInfo sums the numbers in two info strings such as "Rows matched: 1 Changed: 1 Warnings: 0", if
+// they have the same format.
 func addInfo(a, b string) string {
 	fa, fb := strings.Fields(a), strings.Fields(b)
 	if len(fa) != len(fb) {

@@ -13,10 +13,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// maxSequenceCount limits the sequence values that one statement may use. It matches the gateway's row limit per statement.
+// maxSequenceCount limits the sequence values that one statement may use. It matches the gateway's
+// row limit per statement.
 const maxSequenceCount = 1_000_000
 
-// Sequences allocates sequence values from ranges that it reserves in the sequence tables. It is safe for concurrent use. Values are unique but can have gaps, because the unused part of a range is lost when the process exits.
+// Sequences allocates sequence values from ranges that it reserves in the sequence tables. It is
+// safe for concurrent use. Values are unique but can have gaps, because the unused part of a range
+// is lost when the process exits.
 type Sequences struct {
 	mu     sync.Mutex
 	ranges map[string]*sequenceRange
@@ -32,7 +35,10 @@ type sequenceRange struct {
 // NewSequences returns an empty cache of ranges.
 func NewSequences() *Sequences { return &Sequences{ranges: map[string]*sequenceRange{}} }
 
-// Next allocates n consecutive values and returns the first. If the cached range is too small, it reserves a new one through s in a separate transaction. A cached range is discarded when the topology layout changes, because after rows have moved, the same values may have been allocated elsewhere.
+// Next allocates n consecutive values and returns the first. If the cached range is too small, it
+// reserves a new one through s in a separate transaction. A cached range is discarded when the
+// topology layout changes, because after rows have moved, the same values may have been allocated
+// elsewhere.
 func (q *Sequences) Next(ctx context.Context, s Session, layout uint64, seq *vschema.Table, n int64) (int64, error) {
 	if n < 1 || n > maxSequenceCount {
 		return 0, errcode.New(errcode.SequenceCount, n, maxSequenceCount)
@@ -59,10 +65,12 @@ func (q *Sequences) Next(ctx context.Context, s Session, layout uint64, seq *vsc
 	return first, nil
 }
 
-// maxReserveAttempts limits the attempts to reserve a range when other gateways update the sequence concurrently.
+// maxReserveAttempts limits the attempts to reserve a range when other gateways update the sequence
+// concurrently.
 const maxReserveAttempts = 100
 
-// reserve reserves at least n values in the sequence table. The UPDATE is a compare-and-swap on next_id, so two gateways never get the same range and no multi-statement transaction is needed.
+// reserve reserves at least n values in the sequence table. The UPDATE is a compare-and-swap on
+// next_id, so two gateways never get the same range and no multi-statement transaction is needed.
 func (r *sequenceRange) reserve(ctx context.Context, s Session, seq *vschema.Table, n int64) error {
 	shards, err := s.Shards(seq.Keyspace.Name)
 	if err != nil {
@@ -97,12 +105,17 @@ func (r *sequenceRange) reserve(ctx context.Context, s Session, seq *vschema.Tab
 			return nil
 		}
 	}
-	return errcode.New(errcode.SequenceMissing, seq.String(), "every attempt to reserve a range conflicted with another gateway")
+	return errcode.New(errcode.SequenceMissing, seq.String(),
+		"every attempt to reserve a range conflicted with another gateway")
 }
 
 // readSequence reads the row of a sequence.
-func readSequence(ctx context.Context, s Session, at ShardRef, seq *vschema.Table, table string) (next, cache int64, err error) {
-	rows, err := s.Autonomous(ctx, at, Query{SQL: []byte("SELECT next_id, cache FROM " + table + " WHERE id = 0"), Write: true})
+func readSequence(
+	ctx context.Context, s Session, at ShardRef, seq *vschema.Table, table string,
+) (next, cache int64, err error) {
+	rows, err := s.Autonomous(ctx, at, Query{
+		SQL: []byte("SELECT next_id, cache FROM " + table + " WHERE id = 0"), Write: true,
+	})
 	if err != nil {
 		return 0, 0, errcode.Wrap(errcode.SequenceMissing, err, seq.String(), "cannot read the table")
 	}
@@ -132,7 +145,9 @@ func (r *run) nextValue(ctx context.Context, n *plan.NextValue, sink Sink) (wire
 	if err != nil {
 		return wire.OK{}, err
 	}
-	col := wire.Column{Name: n.Name, Charset: value.BinaryID, Length: 20, Type: wire.TypeLongLong, Flags: wire.FlagNotNull}
+	col := wire.Column{
+		Name: n.Name, Charset: value.BinaryID, Length: 20, Type: wire.TypeLongLong, Flags: wire.FlagNotNull,
+	}
 	if err := sink.Columns([]wire.Column{col}); err != nil {
 		return wire.OK{}, err
 	}

@@ -53,9 +53,12 @@ func load(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 		cust := rng.IntN(40) + 1
 		pick := func(list ...string) string { return list[rng.IntN(len(list))] }
 		orders = append(orders, fmt.Sprintf("(%d, %d, %s, %s, %s, %s, %s, %s, %s, %s, %d)", cust, i+1, pick(texts...),
-			pick("NULL", "-5", "0", "7", "12", "100"), pick("NULL", "1.50", "-2.25", "10.00", "3.33"), pick("NULL", "0.5", "1.25", "-8", "1000"),
-			pick("NULL", "'z'", "'m'", "'a'"), pick("NULL", "'2024-01-02 03:04:05'", "'2023-11-30 10:00:00'", "'2025-06-01 00:00:00'"),
-			pick("NULL", "'-10:00:00'", "'09:30:00'", "'100:00:00'"), pick("NULL", "x'00ff'", "x'61'", "'zz'"), rng.IntN(4)+1))
+			pick("NULL", "-5", "0", "7", "12", "100"), pick("NULL", "1.50", "-2.25", "10.00", "3.33"),
+			pick("NULL", "0.5", "1.25", "-8", "1000"),
+			pick("NULL", "'z'", "'m'", "'a'"),
+			pick("NULL", "'2024-01-02 03:04:05'", "'2023-11-30 10:00:00'", "'2025-06-01 00:00:00'"),
+			pick("NULL", "'-10:00:00'", "'09:30:00'", "'100:00:00'"), pick("NULL", "x'00ff'", "x'61'", "'zz'"),
+			rng.IntN(4)+1))
 		items = append(items, fmt.Sprintf("(%d, %d, %d, %d, '%c')", cust, i+1, i+1, rng.IntN(9), 'a'+rng.IntN(3)))
 	}
 	for _, sql := range []string{
@@ -72,7 +75,8 @@ func load(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 	}
 }
 
-// expectSame runs a statement through the executor and on the oracle, and compares columns and rows. Row order matters only with ORDER BY.
+// expectSame runs a statement through the executor and on the oracle, and compares columns and
+// rows. Row order matters only with ORDER BY.
 func expectSame(t *testing.T, f *serverSession, oracleConn *client.Conn, sql string) {
 	t.Helper()
 	want, err := oracle(t.Context(), oracleConn, sql)
@@ -153,12 +157,15 @@ var queries = []string{
 	"SELECT COUNT(DISTINCT 1), COUNT(DISTINCT NULL), COUNT(DISTINCT a, 2), SUM(DISTINCT 3) FROM orders",
 	"SELECT e, COUNT(DISTINCT 1) FROM orders GROUP BY e",
 	"SELECT COUNT(DISTINCT 1), COUNT(DISTINCT 'a', 2), SUM(DISTINCT 3) FROM orders WHERE id < 0",
-	"SELECT 1, SUM(b) + 1 FROM orders GROUP BY 1", "SELECT 2 AS k, 3, COUNT(*) FROM orders GROUP BY k HAVING COUNT(*) > 5",
-	"SELECT SUM(b / 3), AVG(c / 7), SUM((b + 1) / 9 * 2), SUM(d / 3) > 0 FROM orders", "SELECT a, SUM(b / 7), AVG(b / 7) FROM orders GROUP BY a",
+	"SELECT 1, SUM(b) + 1 FROM orders GROUP BY 1",
+	"SELECT 2 AS k, 3, COUNT(*) FROM orders GROUP BY k HAVING COUNT(*) > 5",
+	"SELECT SUM(b / 3), AVG(c / 7), SUM((b + 1) / 9 * 2), SUM(d / 3) > 0 FROM orders",
+	"SELECT a, SUM(b / 7), AVG(b / 7) FROM orders GROUP BY a",
 	"SELECT customer_id, DATE(dt) AS day, SUM(b) FROM orders GROUP BY customer_id, DATE(dt) ORDER BY day, customer_id",
 	"SELECT customer_id, CONCAT(a, e), SUM(b) FROM orders GROUP BY customer_id, CONCAT(a, e) ORDER BY 1, 2, SUM(b)",
 	"SELECT bn, COUNT(*) + 1 FROM orders GROUP BY bn HAVING MIN(bn) < 5", "SELECT MAX(bn) + 1 FROM orders",
-	"SELECT SUM(DISTINCT dt), AVG(DISTINCT tm), SUM(DISTINCT e), SUM(DISTINCT c), AVG(DISTINCT c), SUM(DISTINCT d), SUM(DISTINCT b + 1) FROM orders",
+	"SELECT SUM(DISTINCT dt), AVG(DISTINCT tm), SUM(DISTINCT e), SUM(DISTINCT c), AVG(DISTINCT c), SUM(DISTINCT d), " +
+		"SUM(DISTINCT b + 1) FROM orders",
 	"SELECT SUM(DISTINCT CONCAT(b, '.0')), AVG(DISTINCT bn IS NULL) FROM orders",
 	"SELECT e, SUM(DISTINCT dt) FROM orders GROUP BY e",
 	"SELECT a, COUNT(*) AS n FROM orders GROUP BY a HAVING n > 30 AND a <> 'zebra' ORDER BY n, a",
@@ -170,22 +177,28 @@ var queries = []string{
 	"SELECT MAX(dt), IFNULL(MAX(tm), 'none'), MIN(bn) IS NULL FROM orders",
 	"SELECT UPPER(a), COUNT(*) FROM orders GROUP BY a ORDER BY UPPER(a) LIMIT 3",
 	"SELECT o.id, i.qty FROM orders o JOIN item i ON o.customer_id = i.customer_id AND o.id = i.order_id",
-	"SELECT o.id, i.qty FROM orders o LEFT JOIN item i ON o.customer_id = i.customer_id AND o.id = i.order_id AND i.qty > 6 ORDER BY o.id",
+	"SELECT o.id, i.qty FROM orders o LEFT JOIN item i ON o.customer_id = i.customer_id AND o.id = i.order_id AND " +
+		"i.qty > 6 ORDER BY o.id",
 	"SELECT o.id, i.id FROM orders o JOIN item i USING (customer_id) WHERE o.customer_id < 5 ORDER BY 1, 2",
 	"SELECT o.id, c.name FROM orders o JOIN country c ON c.id = o.country ORDER BY o.id LIMIT 9",
 	"SELECT c.name, COUNT(*) FROM orders o JOIN country c ON c.id = o.country GROUP BY c.name",
-	"SELECT i.label, SUM(o.c), AVG(i.qty) FROM orders o JOIN item i ON i.customer_id = o.customer_id AND i.order_id = o.id GROUP BY i.label ORDER BY i.label",
-	"SELECT id FROM orders o WHERE EXISTS (SELECT 1 FROM item i WHERE i.customer_id = o.customer_id AND i.qty = 8) ORDER BY id",
-	"SELECT id FROM orders o WHERE NOT EXISTS (SELECT 1 FROM item i WHERE i.customer_id = o.customer_id AND i.qty = 8) ORDER BY id",
+	"SELECT i.label, SUM(o.c), AVG(i.qty) FROM orders o JOIN item i ON i.customer_id = o.customer_id AND i.order_id " +
+		"= o.id GROUP BY i.label ORDER BY i.label",
+	"SELECT id FROM orders o WHERE EXISTS (SELECT 1 FROM item i WHERE i.customer_id = o.customer_id AND i.qty = 8) " +
+		"ORDER BY id",
+	"SELECT id FROM orders o WHERE NOT EXISTS (SELECT 1 FROM item i WHERE i.customer_id = o.customer_id AND i.qty = " +
+		"8) ORDER BY id",
 	"SELECT id FROM orders WHERE customer_id IN (SELECT customer_id FROM item WHERE qty = 8)",
 	"SELECT id, (SELECT COUNT(*) FROM item i WHERE i.customer_id = o.customer_id) FROM orders o ORDER BY id",
-	"SELECT x.id FROM (SELECT id, customer_id FROM orders WHERE b > 5) x JOIN item i ON i.customer_id = x.customer_id AND i.order_id = x.id",
+	"SELECT x.id FROM (SELECT id, customer_id FROM orders WHERE b > 5) x JOIN item i ON i.customer_id = " +
+		"x.customer_id AND i.order_id = x.id",
 	"SELECT t.n, COUNT(*) FROM (SELECT customer_id, COUNT(*) AS n FROM orders GROUP BY customer_id) t GROUP BY t.n",
 	"WITH x AS (SELECT customer_id, id, b FROM orders WHERE b > 0) SELECT COUNT(*) FROM x",
 	"SELECT a FROM orders UNION ALL SELECT label FROM item",
 	"SELECT b FROM orders UNION SELECT qty FROM item ORDER BY b LIMIT 8",
 	"SELECT a FROM orders UNION SELECT label FROM item",
-	"SELECT GROUP_CONCAT(qty) FROM item WHERE customer_id = 3", "SELECT LENGTH(GROUP_CONCAT(label)) FROM item", "SELECT label, GROUP_CONCAT(label) FROM item GROUP BY label",
+	"SELECT GROUP_CONCAT(qty) FROM item WHERE customer_id = 3", "SELECT LENGTH(GROUP_CONCAT(label)) FROM item",
+	"SELECT label, GROUP_CONCAT(label) FROM item GROUP BY label",
 	"SELECT 1, 'x'", "SELECT * FROM country ORDER BY id",
 	"SELECT id FROM orders WHERE customer_id = NULL", "SELECT COUNT(*) FROM orders WHERE customer_id = NULL",
 	"SELECT * FROM orders ORDER BY id LIMIT 0",
@@ -212,7 +225,8 @@ func TestResultsMatchSingleServer(t *testing.T) {
 			}
 			_, _, err := f.run(t.Context(), "SELECT MIN(JSON_ARRAY(a, b)) FROM orders")
 			if !errcode.Has(err, errcode.AggregateScatter) {
-				t.Errorf("MIN of JSON across shards: got %v, want an error because the gateway cannot compare JSON", err)
+				t.Errorf("MIN of JSON across shards: got %v, want an error because the gateway cannot compare JSON",
+					err)
 			}
 		})
 		t.Run("random", func(t *testing.T) { randomQueries(t, f, oracleConn) })
@@ -227,21 +241,32 @@ func randomQueries(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 	const seed = 20260101
 	rng := rand.New(rand.NewPCG(seed, 1))
 	pick := func(list []string) string { return list[rng.IntN(len(list))] }
-	wheres := []string{"", " WHERE b > 0", " WHERE a = 'apple'", " WHERE c IS NULL OR d < 1", " WHERE customer_id IN (1, 5, 9, 30)", " WHERE customer_id = 7",
-		" WHERE customer_id BETWEEN 3 AND 9", " WHERE a LIKE 'c%' AND e = 'm'", " WHERE id > 1000"}
+	wheres := []string{
+		"", " WHERE b > 0", " WHERE a = 'apple'", " WHERE c IS NULL OR d < 1", " WHERE customer_id IN (1, 5, 9, 30)",
+		" WHERE customer_id = 7",
+		" WHERE customer_id BETWEEN 3 AND 9", " WHERE a LIKE 'c%' AND e = 'm'", " WHERE id > 1000",
+	}
 	columns := []string{"a", "b", "c", "e", "dt", "country", "b % 3", "YEAR(dt)"}
-	aggs := []string{"COUNT(*)", "COUNT(a)", "SUM(b)", "SUM(c)", "MIN(a)", "MAX(a)", "MIN(b)", "MAX(dt)", "AVG(b)", "AVG(c)", "COUNT(DISTINCT a)", "COUNT(DISTINCT b)",
-		"SUM(b) + COUNT(*)", "COALESCE(MAX(c), 0)", "ROUND(AVG(d), 2)"}
+	aggs := []string{
+		"COUNT(*)", "COUNT(a)", "SUM(b)", "SUM(c)", "MIN(a)", "MAX(a)", "MIN(b)", "MAX(dt)", "AVG(b)", "AVG(c)",
+		"COUNT(DISTINCT a)", "COUNT(DISTINCT b)",
+		"SUM(b) + COUNT(*)", "COALESCE(MAX(c), 0)", "ROUND(AVG(d), 2)",
+	}
 	for range 120 {
 		var sql string
 		if rng.IntN(2) == 0 {
 			col := pick(columns)
-			sql = "SELECT id, " + col + " FROM orders" + pick(wheres) + " ORDER BY " + col + pick([]string{"", " DESC"}) + ", id" +
+			sql = "SELECT id, " + col + " FROM orders" + pick(wheres) + " ORDER BY " + col +
+				pick([]string{"", " DESC"}) + ", id" +
 				pick([]string{"", " LIMIT 5", " LIMIT 3, 9", " LIMIT 400"})
 		} else {
 			col := pick(columns)
-			sql = "SELECT " + col + ", " + pick(aggs) + ", " + pick(aggs) + " FROM orders" + pick(wheres) + " GROUP BY " + col +
-				pick([]string{"", " HAVING COUNT(*) > 3", " ORDER BY " + col, " ORDER BY 1 LIMIT 3", " HAVING MAX(b) > 5 ORDER BY " + col})
+			sql = "SELECT " + col + ", " + pick(aggs) + ", " + pick(aggs) + " FROM orders" + pick(wheres) +
+				" GROUP BY " + col +
+				pick([]string{
+					"", " HAVING COUNT(*) > 3", " ORDER BY " + col, " ORDER BY 1 LIMIT 3",
+					" HAVING MAX(b) > 5 ORDER BY " + col,
+				})
 		}
 		if strings.HasPrefix(sql, "SELECT e, ") && strings.Contains(sql, "ORDER BY") {
 			continue // unsupported; see the "enum order" subtest
@@ -259,19 +284,22 @@ func writes(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 		"UPDATE orders SET b = b + 1 WHERE customer_id = 5",
 		"UPDATE orders SET b = 3 WHERE customer_id IN (1, 2, 3)",
 		"UPDATE orders SET c = c * 2 WHERE b > 5",
-		"UPDATE orders o JOIN item i ON o.customer_id = i.customer_id AND o.id = i.order_id SET o.a = i.label WHERE i.qty = 4",
+		"UPDATE orders o JOIN item i ON o.customer_id = i.customer_id AND o.id = i.order_id SET o.a = i.label " +
+			"WHERE i.qty = 4",
 		"UPDATE country SET name = 'uno' WHERE id = 1",
 		"DELETE FROM orders WHERE id % 7 = 0",
 		"DELETE FROM orders WHERE customer_id IN (9, 10)",
 		"DELETE o FROM orders o JOIN item i ON o.customer_id = i.customer_id AND o.id = i.order_id WHERE i.qty = 1",
-		"INSERT INTO orders (customer_id, id, a) VALUES (1, 1001, 'new'), (2, 1002, 'it''s'), (3, 1003, 'back\\\\slash')",
+		"INSERT INTO orders (customer_id, id, a) VALUES (1, 1001, 'new'), (2, 1002, 'it''s'), (3, 1003, " +
+			"'back\\\\slash')",
 		"INSERT INTO orders SET customer_id = 8, id = 1008, a = 'set'",
 		"INSERT INTO orders (customer_id, id, b) VALUES (1, 1001, 1), (4, 1004, 2) ON DUPLICATE KEY UPDATE b = 17",
 		"INSERT IGNORE INTO orders (customer_id, id, b) VALUES (1, 1001, 9), (6, 1006, 2)",
 		"REPLACE INTO orders (customer_id, id, b) VALUES (1, 1001, 44), (7, 1007, 45)",
 		"INSERT INTO page (path, hits) VALUES ('/a', 1), ('/b', 2), ('/c', 3), ('/d', 4)",
 		"INSERT INTO item (customer_id, id, label) SELECT customer_id, id + 5000, 'sel' FROM orders WHERE b > 40",
-		"INSERT INTO orders (customer_id, id, c, dt, bn, e, d) SELECT customer_id + 1, id + 9000, c, dt, bn, e, d FROM orders WHERE id < 30",
+		"INSERT INTO orders (customer_id, id, c, dt, bn, e, d) SELECT customer_id + 1, id + 9000, c, dt, bn, e, d " +
+			"FROM orders WHERE id < 30",
 	} {
 		want, err := oracle(t.Context(), oracleConn, sql)
 		if err != nil {
@@ -289,7 +317,9 @@ func writes(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 			t.Errorf("%s: info %q, want %q", sql, got.ok.Info, want.ok.Info)
 		}
 	}
-	for _, sql := range []string{"SELECT * FROM orders", "SELECT * FROM item", "SELECT * FROM country", "SELECT * FROM page"} {
+	for _, sql := range []string{
+		"SELECT * FROM orders", "SELECT * FROM item", "SELECT * FROM country", "SELECT * FROM page",
+	} {
 		expectSame(t, f, oracleConn, sql)
 	}
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
-// trickyQueries return wrong results if the planner infers too much from equality predicates. Each must either be rejected as unsupported or match the result of a single server.
+// trickyQueries return wrong results if the planner infers too much from equality predicates. Each
+// must either be rejected as unsupported or match the result of a single server.
 var trickyQueries = []string{
 	"SELECT o.id, i.id FROM orders o LEFT JOIN item i ON i.customer_id = 5",
 	"SELECT o.id, i.id FROM orders o LEFT JOIN item i ON o.customer_id = i.customer_id AND o.customer_id = 5",
@@ -22,18 +23,22 @@ var trickyQueries = []string{
 	"SELECT COUNT(*) FROM orders a, orders b WHERE a.customer_id = b.id",
 	"SELECT COUNT(*) FROM orders a, orders b WHERE a.customer_id = 5 AND b.customer_id = 6",
 	"SELECT COUNT(*) FROM orders WHERE customer_id = NULL AND customer_id = 5",
-	"SELECT COUNT(*) FROM orders a JOIN orders b ON a.customer_id = b.customer_id WHERE a.customer_id = NULL AND a.customer_id = 5",
+	"SELECT COUNT(*) FROM orders a JOIN orders b ON a.customer_id = b.customer_id WHERE a.customer_id = NULL AND " +
+		"a.customer_id = 5",
 	"SELECT COUNT(*) FROM orders a, orders b WHERE a.customer_id = NULL AND b.customer_id = NULL",
 	"SELECT COUNT(*) FROM orders a, orders b WHERE a.customer_id = TRUE AND b.customer_id = 1",
 	"SELECT COUNT(*) FROM orders a, orders b WHERE a.customer_id IN (5, 6) AND b.customer_id IN (5, 6)",
 	"SELECT COUNT(*) FROM orders a, orders b WHERE a.customer_id = b.customer_id OR a.id = 3",
 	"SELECT COUNT(*) FROM orders a, orders b WHERE NOT (a.customer_id = b.customer_id) AND a.id < 20 AND b.id < 20",
 	"SELECT id FROM orders a WHERE EXISTS (SELECT 1 FROM item i WHERE i.customer_id = 5)",
-	"SELECT id FROM orders a WHERE NOT EXISTS (SELECT 1 FROM item i WHERE i.customer_id = a.customer_id AND i.customer_id = 5)",
-	"SELECT COUNT(*) FROM orders a, orders b WHERE a.id < 9 AND b.id < 9 AND NOT EXISTS (SELECT 1 FROM item i WHERE i.customer_id = a.customer_id AND i.customer_id = b.customer_id)",
+	"SELECT id FROM orders a WHERE NOT EXISTS (SELECT 1 FROM item i WHERE i.customer_id = a.customer_id AND " +
+		"i.customer_id = 5)",
+	"SELECT COUNT(*) FROM orders a, orders b WHERE a.id < 9 AND b.id < 9 AND NOT EXISTS (SELECT 1 FROM item i WHERE " +
+		"i.customer_id = a.customer_id AND i.customer_id = b.customer_id)",
 	"SELECT id FROM orders WHERE customer_id NOT IN (SELECT customer_id FROM item WHERE qty = 8)",
 	"SELECT id FROM orders WHERE customer_id IN (SELECT MAX(customer_id) FROM item)",
-	"SELECT id FROM orders WHERE customer_id IN (SELECT customer_id FROM item WHERE qty > 2 GROUP BY customer_id HAVING COUNT(*) > 3)",
+	"SELECT id FROM orders WHERE customer_id IN (SELECT customer_id FROM item WHERE qty > 2 GROUP BY customer_id " +
+		"HAVING COUNT(*) > 3)",
 	"SELECT id FROM orders WHERE customer_id = (SELECT MAX(customer_id) FROM item)",
 	"SELECT id FROM orders WHERE id IN (SELECT customer_id FROM item)",
 	"SELECT id FROM orders WHERE (customer_id, id) IN (SELECT customer_id, order_id FROM item WHERE qty = 2)",
@@ -47,26 +52,31 @@ var trickyQueries = []string{
 	"SELECT * FROM (SELECT id FROM orders ORDER BY id LIMIT 3) x",
 	"SELECT COUNT(*) FROM (SELECT DISTINCT a FROM orders) x",
 	"SELECT COUNT(*) FROM (SELECT a FROM orders UNION ALL SELECT label FROM item) x",
-	"SELECT COUNT(*) FROM (SELECT customer_id, id FROM orders) x JOIN (SELECT customer_id, order_id FROM item) y ON x.customer_id = y.customer_id AND x.id = y.order_id",
-	"SELECT COUNT(*) FROM (SELECT customer_id + 1 AS customer_id FROM orders) x JOIN item i ON i.customer_id = x.customer_id",
+	"SELECT COUNT(*) FROM (SELECT customer_id, id FROM orders) x JOIN (SELECT customer_id, order_id FROM item) y ON " +
+		"x.customer_id = y.customer_id AND x.id = y.order_id",
+	"SELECT COUNT(*) FROM (SELECT customer_id + 1 AS customer_id FROM orders) x JOIN item i ON i.customer_id = " +
+		"x.customer_id",
 	"SELECT COUNT(*) FROM (SELECT id AS customer_id FROM orders) x WHERE x.customer_id = 5",
 	"SELECT COUNT(*) FROM (SELECT id AS customer_id, customer_id AS id FROM orders) x WHERE x.customer_id = 5",
 	"SELECT COUNT(*) FROM (SELECT id AS customer_id, customer_id AS id FROM orders) x WHERE x.id = 5",
 	"WITH x AS (SELECT MAX(id) AS m FROM orders) SELECT o.id FROM orders o JOIN x ON o.id = x.m",
 	"WITH x AS (SELECT customer_id, id FROM orders) SELECT COUNT(*) FROM x a JOIN x b ON a.customer_id = b.customer_id",
-	"WITH x AS (SELECT customer_id FROM orders WHERE customer_id = 5) SELECT COUNT(*) FROM x, item i WHERE i.customer_id = 5",
+	"WITH x AS (SELECT customer_id FROM orders WHERE customer_id = 5) SELECT COUNT(*) FROM x, item i WHERE " +
+		"i.customer_id = 5",
 	"SELECT id FROM country UNION ALL SELECT id FROM orders WHERE id < 5",
 	"SELECT COUNT(*) FROM orders UNION ALL SELECT COUNT(*) FROM item",
 	"(SELECT id FROM orders ORDER BY id LIMIT 2) UNION ALL (SELECT id FROM item ORDER BY id LIMIT 2)",
 	"SELECT a FROM orders UNION SELECT a FROM orders UNION ALL SELECT 'z'",
 	"SELECT id FROM orders WHERE customer_id = 5 UNION ALL SELECT id FROM item WHERE customer_id = 6",
-	"SELECT o.a, COUNT(*) FROM orders o JOIN item i ON i.customer_id = o.customer_id AND i.order_id = o.id GROUP BY o.a HAVING COUNT(*) > (SELECT 1)",
+	"SELECT o.a, COUNT(*) FROM orders o JOIN item i ON i.customer_id = o.customer_id AND i.order_id = o.id GROUP BY " +
+		"o.a HAVING COUNT(*) > (SELECT 1)",
 	"SELECT a, SUM(b) OVER (PARTITION BY customer_id) FROM orders",
 	"SELECT a, b, COUNT(*) FROM orders GROUP BY a, b WITH ROLLUP",
 	"SELECT customer_id, a, COUNT(*) FROM orders GROUP BY customer_id, a",
 	"SELECT DISTINCT a, COUNT(*) FROM orders GROUP BY a, b",
 	"SELECT DISTINCT * FROM orders",
-	"SELECT DISTINCT * FROM orders ORDER BY id", "SELECT DISTINCT o.* FROM orders o JOIN item i ON i.customer_id = o.customer_id ORDER BY LOWER(o.a), o.id",
+	"SELECT DISTINCT * FROM orders ORDER BY id",
+	"SELECT DISTINCT o.* FROM orders o JOIN item i ON i.customer_id = o.customer_id ORDER BY LOWER(o.a), o.id",
 	"SELECT COUNT(*) FROM orders HAVING COUNT(*) > 1000000",
 	"SELECT COUNT(*) c FROM orders HAVING c > 1",
 	"SELECT 1 FROM orders HAVING COUNT(*) > 1",

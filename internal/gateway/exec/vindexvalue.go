@@ -11,7 +11,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// evalVindexExprs evaluates the expressions in vindex columns on a server and replaces them with the results. This ensures that a row with, for example, UUID() stores the same value that it was routed by.
+// evalVindexExprs evaluates the expressions in vindex columns on a server and replaces them with
+// the results. This ensures that a row with, for example, UUID() stores the same value that it was
+// routed by.
 func (n *inserter) evalVindexExprs(ctx context.Context) error {
 	type position struct{ row, at int }
 	var positions []position
@@ -67,7 +69,9 @@ func (n *inserter) queryValues(ctx context.Context, sql []byte) ([]vindex.Value,
 	return out, closeWithError(rows, rows.Err())
 }
 
-// storedValue returns v as the column will store it, for use by a vindex. A number with a fraction or exponent becomes an integer, unless the column is known to hold text. A row inserted with 2.0 can thus be found with 2.
+// storedValue returns v as the column will store it, for use by a vindex. A number with a fraction
+// or exponent becomes an integer, unless the column is known to hold text. A row inserted with 2.0
+// can thus be found with 2.
 func (n *inserter) storedValue(vx vindex.Vindex, column string, v vindex.Value) vindex.Value {
 	if !vindex.IsFractional(v) || strings.HasPrefix(vx.Type(), "unicode_loose") {
 		return v
@@ -81,7 +85,8 @@ func (n *inserter) storedValue(vx vindex.Vindex, column string, v vindex.Value) 
 	return v
 }
 
-// toStoredInteger returns the value that an integer column stores for the non-integer value v. ok is false if there is no such conversion.
+// toStoredInteger returns the value that an integer column stores for the non-integer value v. ok
+// is false if there is no such conversion.
 func toStoredInteger(v vindex.Value) (out vindex.Value, ok bool) {
 	text := string(v.Raw)
 	switch v.Kind {

@@ -12,12 +12,16 @@ func TestToStoredInteger(t *testing.T) {
 		raw  string
 		want string // "" for none
 	}{
-		{vindex.Decimal, "12.0", "12"}, {vindex.Decimal, "12.4", "12"}, {vindex.Decimal, "12.5", "13"}, {vindex.Decimal, "-12.5", "-13"},
-		{vindex.Decimal, ".5", "1"}, {vindex.Decimal, "-0.4", "0"}, {vindex.Decimal, "9223372036854775807.1", "9223372036854775807"},
+		{vindex.Decimal, "12.0", "12"}, {vindex.Decimal, "12.4", "12"}, {vindex.Decimal, "12.5", "13"},
+		{vindex.Decimal, "-12.5", "-13"},
+		{vindex.Decimal, ".5", "1"}, {vindex.Decimal, "-0.4", "0"},
+		{vindex.Decimal, "9223372036854775807.1", "9223372036854775807"},
 		{vindex.Decimal, "9223372036854775807.5", ""}, {vindex.Decimal, "99999999999999999999.0", ""},
-		{vindex.Float, "4e0", "4"}, {vindex.Float, "-1.5e1", "-15"}, {vindex.Float, "2.5e0", "2"}, {vindex.Float, "1e300", ""}, {vindex.Float, "1e400", ""},
+		{vindex.Float, "4e0", "4"}, {vindex.Float, "-1.5e1", "-15"}, {vindex.Float, "2.5e0", "2"},
+		{vindex.Float, "1e300", ""}, {vindex.Float, "1e400", ""},
 		{vindex.HexLiteral, "0x0c", "12"}, {vindex.HexLiteral, "x'ffffffffffffffff'", "18446744073709551615"},
-		{vindex.HexLiteral, "0xffffffffffffffffff", ""}, {vindex.BitLiteral, "b'101'", "5"}, {vindex.HexLiteral, "x'0'", ""},
+		{vindex.HexLiteral, "0xffffffffffffffffff", ""}, {vindex.BitLiteral, "b'101'", "5"},
+		{vindex.HexLiteral, "x'0'", ""},
 		{vindex.Text, "12", ""}, {vindex.Int, "12", ""}, {vindex.Null, "", ""},
 	} {
 		v, ok := toStoredInteger(vindex.Value{Kind: c.kind, Raw: []byte(c.raw)})

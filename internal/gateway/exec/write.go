@@ -57,7 +57,8 @@ func (r *run) atomic(ctx context.Context, multi bool, f func() error) error {
 // change updates or deletes rows of a table that owns lookup vindexes.
 func (r *run) change(ctx context.Context, c *plan.Change) (ok wire.OK, err error) {
 	err = r.atomic(ctx, true, func() error {
-		// Resolve the shards first, because updateLookups may delete the lookup rows needed for routing.
+		// Resolve the shards first, because updateLookups may delete the lookup rows needed for
+		// routing.
 		targets, err := r.targets(ctx, c.Route, 0)
 		if err != nil {
 			return err
@@ -72,7 +73,8 @@ func (r *run) change(ctx context.Context, c *plan.Change) (ok wire.OK, err error
 	return ok, err
 }
 
-// updateLookups reads and locks the rows affected by an UPDATE or DELETE, and updates their lookup rows.
+// updateLookups reads and locks the rows affected by an UPDATE or DELETE, and updates their lookup
+// rows.
 func (r *run) updateLookups(ctx context.Context, c *plan.Change) error {
 	read := *c.Route
 	read.Text, read.Write, read.Lock, read.Split = c.Read, false, true, false
@@ -117,7 +119,8 @@ func (r *run) diffLookups(c *plan.Change, cols []wire.Column, row [][]byte, remo
 		return errcode.Wrap(errcode.VindexValue, err, formatValues(values[:c.KeyCols]), c.Table.ColumnVindexes[0].Name)
 	}
 	if d.Kind != vindex.DestID {
-		return errcode.New(errcode.NoShardForValue, c.Table.Name, formatValues(values[:c.KeyCols]), c.Table.ColumnVindexes[0].Columns[0])
+		return errcode.New(errcode.NoShardForValue, c.Table.Name, formatValues(values[:c.KeyCols]),
+			c.Table.ColumnVindexes[0].Columns[0])
 	}
 	at := c.KeyCols
 	for i, o := range c.Owned {

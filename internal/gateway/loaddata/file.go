@@ -5,7 +5,8 @@ import (
 	"io"
 )
 
-// PacketReader supplies the packets of a client's file. The result of ReadPacket is valid until the next call. An empty packet ends the file.
+// PacketReader supplies the packets of a client's file. The result of ReadPacket is valid until the
+// next call. An empty packet ends the file.
 type PacketReader interface {
 	ReadPacket() ([]byte, error)
 }
@@ -41,7 +42,8 @@ func (f *File) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// Drain discards the rest of the file. The client does not read the response until it has sent the whole file.
+// Drain discards the rest of the file. The client does not read the response until it has sent the
+// whole file.
 func (f *File) Drain() error {
 	f.rest = nil
 	for !f.done {

@@ -51,7 +51,9 @@ func TestFileDrained(t *testing.T) {
 }
 
 func TestIsCharset(t *testing.T) {
-	for name, want := range map[string]bool{"utf8mb4": true, "latin1_x": true, "": true, "utf8 x": false, "a'b": false, "ä": false} {
+	for name, want := range map[string]bool{
+		"utf8mb4": true, "latin1_x": true, "": true, "utf8 x": false, "a'b": false, "ä": false,
+	} {
 		if got := isCharset(name); got != want {
 			t.Errorf("%q: %v", name, got)
 		}

@@ -16,14 +16,19 @@ const (
 type Target struct {
 	Table   string   // as SQL text
 	Columns []string // as SQL text, in field order; "" discards the field
-	// Missing holds, as SQL text, each column's value for rows with too few fields; "" means NULL. MySQL does not use the column default in this case. It stores NULL if the default is NULL, and the type's zero value otherwise. INSERT IGNORE of NULL or an empty string has the same effect. Missing is nil or as long as Columns.
+	// Missing holds, as SQL text, each column's value for rows with too few fields; "" means NULL.
+	// MySQL does not use the column default in this case. It stores NULL if the default is NULL,
+	// and the type's zero value otherwise. INSERT IGNORE of NULL or an empty string has the same
+	// effect. Missing is nil or as long as Columns.
 	Missing []string
 	Charset string // MySQL name of the file's character set
 	Replace bool   // replace duplicates; by default LOAD DATA LOCAL ignores them
 	Skip    uint64 // leading lines to ignore
 }
 
-// Insert reads all rows and passes them to insert as batched statements. It returns the number of rows read, even if the reader or insert fails, and returns their errors unwrapped. insert must not retain sql.
+// Insert reads all rows and passes them to insert as batched statements. It returns the number of
+// rows read, even if the reader or insert fails, and returns their errors unwrapped. insert must
+// not retain sql.
 func Insert(rows *Reader, t Target, insert func(sql []byte) error) (read uint64, err error) {
 	for range t.Skip {
 		if err := rows.SkipLine(); err != nil {

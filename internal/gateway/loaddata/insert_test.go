@@ -9,17 +9,21 @@ import (
 
 func TestInsert(t *testing.T) {
 	reader := func(file string) *Reader {
-		r, err := NewReader(strings.NewReader(file), Format{FieldsTerminated: ",", FieldsEscaped: `\`, LinesTerminated: "\n"})
+		r, err := NewReader(strings.NewReader(file),
+			Format{FieldsTerminated: ",", FieldsEscaped: `\`, LinesTerminated: "\n"})
 		if err != nil {
 			t.Fatal(err)
 		}
 		return r
 	}
-	target := Target{Table: "`t`", Columns: []string{"`a`", "", "`b`"}, Missing: []string{"", "", "''"}, Charset: "utf8mb4", Skip: 1}
+	target := Target{
+		Table: "`t`", Columns: []string{"`a`", "", "`b`"}, Missing: []string{"", "", "''"}, Charset: "utf8mb4", Skip: 1,
+	}
 	var got []string
 	keep := func(sql []byte) error { got = append(got, string(sql)); return nil }
 	n, err := Insert(reader("head\n1,x,2\n\\N,x,3\n4\n"), target, keep)
-	if want := []string{"INSERT IGNORE INTO `t` (`a`, `b`) VALUES ('1','2'),(NULL,'3'),('4','')"}; err != nil || n != 3 || !slices.Equal(got, want) {
+	if want := []string{"INSERT IGNORE INTO `t` (`a`, `b`) VALUES ('1','2'),(NULL,'3'),('4','')"}; err != nil ||
+		n != 3 || !slices.Equal(got, want) {
 		t.Errorf("%d rows, %v, %q, want %q", n, err, got, want)
 	}
 	got = nil

@@ -1,6 +1,9 @@
-// Package loaddata implements LOAD DATA LOCAL for sharded tables. It parses the file into rows and fields as MySQL does and converts them to INSERT statements, using the column list from one of the servers.
+// Package loaddata implements LOAD DATA LOCAL for sharded tables. It parses the file into rows and
+// fields as MySQL does and converts them to INSERT statements, using the column list from one of
+// the servers.
 //
-// The caller requests the file from the client and executes the statements. Fixed-width rows (fields neither terminated nor enclosed) are not supported.
+// The caller requests the file from the client and executes the statements. Fixed-width rows
+// (fields neither terminated nor enclosed) are not supported.
 package loaddata
 
 import (
@@ -34,7 +37,8 @@ type Field struct {
 	Null bool
 }
 
-// Reader splits a file into rows and fields. It follows "Field and Line Handling" under "LOAD DATA Statement" in the MySQL manual, and observed server behavior for edge cases.
+// Reader splits a file into rows and fields. It follows "Field and Line Handling" under "LOAD DATA
+// Statement" in the MySQL manual, and observed server behavior for edge cases.
 type Reader struct {
 	r                      *bufio.Reader
 	term, line, start      []byte
@@ -45,7 +49,8 @@ type Reader struct {
 	spans                  []span
 	buf                    []byte
 	allowed                int // row size allowed without a further reservation
-	// Reserve is called before a row uses more memory than any earlier row. If it is nil, MaxRow is the only limit.
+	// Reserve is called before a row uses more memory than any earlier row. If it is nil, MaxRow is
+	// the only limit.
 	Reserve func(bytes int) error
 }
 
@@ -62,7 +67,10 @@ func NewReader(in io.Reader, f Format) (*Reader, error) {
 	if f.FieldsTerminated == "" && f.FieldsEnclosed == "" {
 		return nil, ErrFixedWidth
 	}
-	r := &Reader{r: bufio.NewReaderSize(in, 64<<10), term: []byte(f.FieldsTerminated), line: []byte(f.LinesTerminated), start: []byte(f.LinesStarting), allowed: unreservedRowBytes}
+	r := &Reader{
+		r: bufio.NewReaderSize(in, 64<<10), term: []byte(f.FieldsTerminated), line: []byte(f.LinesTerminated),
+		start: []byte(f.LinesStarting), allowed: unreservedRowBytes,
+	}
 	if f.FieldsEnclosed != "" {
 		r.enclosed, r.hasEnclosed = f.FieldsEnclosed[0], true
 	}
@@ -77,7 +85,8 @@ func NewReader(in io.Reader, f Format) (*Reader, error) {
 	return r, nil
 }
 
-// Next returns the fields of the next row, which are valid until the next call. It returns io.EOF at the end of the file.
+// Next returns the fields of the next row, which are valid until the next call. It returns io.EOF
+// at the end of the file.
 func (r *Reader) Next() ([]Field, error) {
 	r.fields, r.spans, r.buf = r.fields[:0], r.spans[:0], r.buf[:0]
 	if err := r.skipStart(); err != nil {
@@ -174,7 +183,8 @@ func (r *Reader) consume(text []byte) bool {
 	return err == nil
 }
 
-// field appends one field to r.buf and reports whether it is NULL and whether it is the last in its row.
+// field appends one field to r.buf and reports whether it is NULL and whether it is the last in its
+// row.
 func (r *Reader) field() (null, last bool, err error) {
 	from := len(r.buf)
 	quoted := r.hasEnclosed && r.consume([]byte{r.enclosed})
@@ -228,7 +238,8 @@ func (r *Reader) field() (null, last bool, err error) {
 	return null, last, nil
 }
 
-// consumePlain copies buffered bytes up to the next special byte and reports whether there were any. It stops one byte past the allowed row size.
+// consumePlain copies buffered bytes up to the next special byte and reports whether there were
+// any. It stops one byte past the allowed row size.
 func (r *Reader) consumePlain() bool {
 	p, _ := r.r.Peek(min(r.r.Buffered(), max(0, r.allowed-len(r.buf))+1)) // cannot fail for buffered bytes
 	n := 0
@@ -240,7 +251,8 @@ func (r *Reader) consumePlain() bool {
 	return n > 0
 }
 
-// readEscape handles the byte after an escape character. It returns false if the escape character is also the quote character and does not act as an escape here.
+// readEscape handles the byte after an escape character. It returns false if the escape character
+// is also the quote character and does not act as an escape here.
 func (r *Reader) readEscape(sawN *bool) (bool, error) {
 	p, err := r.r.Peek(1)
 	if errors.Is(err, io.EOF) {
@@ -260,7 +272,8 @@ func (r *Reader) readEscape(sawN *bool) (bool, error) {
 	return true, nil
 }
 
-// isClosingQuote reports whether the quote just read ends its field, which is the case if a terminator or EOF follows.
+// isClosingQuote reports whether the quote just read ends its field, which is the case if a
+// terminator or EOF follows.
 func (r *Reader) isClosingQuote(last *bool) bool {
 	if r.consume(r.line) {
 		*last = true
@@ -294,7 +307,8 @@ func unescape(c byte) byte {
 	return c
 }
 
-// AppendValue appends v as a string literal in the file's character set. The literal has the same meaning under every sql_mode.
+// AppendValue appends v as a string literal in the file's character set. The literal has the same
+// meaning under every sql_mode.
 func AppendValue(dst, v []byte, charset string) []byte {
 	for _, b := range v {
 		if b >= 0x80 || b == '\\' {

@@ -61,7 +61,8 @@ func TestReader(t *testing.T) {
 		{"escaped terminators", tabs, "a\\\tb\\\nc\td\n", "\"a\\tb\\nc\" \"d\"\n"},
 		{"escape at the end", tabs, "a\\", "\"a\\\\\"\n"},
 		{"carriage returns stay", tabs, "a\r\n", "\"a\\r\"\n"},
-		{"crlf", with(tabs, func(f *Format) { f.LinesTerminated = "\r\n" }), "a\tb\r\nc\rd\ne\r\n", "\"a\" \"b\"\n\"c\\rd\\ne\"\n"},
+		{"crlf", with(tabs, func(f *Format) { f.LinesTerminated = "\r\n" }), "a\tb\r\nc\rd\ne\r\n",
+			"\"a\" \"b\"\n\"c\\rd\\ne\"\n"},
 		{"enclosed", csv, "\"a,b\",\"c\nd\",e\n", "\"a,b\" \"c\\nd\" \"e\"\n"},
 		{"doubled quotes", csv, `"a""b","""",""` + "\n", "\"a\\\"b\" \"\\\"\" \"\"\n"},
 		{"quote inside", csv, `"a"b",c` + "\n", "\"a\\\"b\" \"c\"\n"},
@@ -70,10 +71,13 @@ func TestReader(t *testing.T) {
 		{"NULL is text without enclosing", tabs, "NULL\n", "\"NULL\"\n"},
 		{"quote at the end of the file", csv, `"a"`, "\"a\"\n"},
 		{"quote that never ends", csv, "\"a,b\nc", "\"a,b\\nc\"\n"},
-		{"escaped by the quote", with(csv, func(f *Format) { f.FieldsEscaped = `"` }), `"a""b",c"d` + "\n", "\"a\\\"b\" \"c\\\"d\"\n"},
+		{"escaped by the quote", with(csv, func(f *Format) { f.FieldsEscaped = `"` }), `"a""b",c"d` + "\n",
+			"\"a\\\"b\" \"c\\\"d\"\n"},
 		{"no escape", with(tabs, func(f *Format) { f.FieldsEscaped = "" }), "a\\tb\t\\N\n", "\"a\\\\tb\" \"\\\\N\"\n"},
-		{"long terminators", with(csv, func(f *Format) { f.FieldsTerminated, f.LinesTerminated = "||", "<eol>" }), "a|b||c<eol>d<e<eol>", "\"a|b\" \"c\"\n\"d<e\"\n"},
-		{"starting by", with(csv, func(f *Format) { f.LinesStarting = "xxx" }), "xxx\"abc\",1\nsomething xxx\"def\",2\n\"ghi\",3\n", "\"abc\" \"1\"\n\"def\" \"2\"\n"},
+		{"long terminators", with(csv, func(f *Format) { f.FieldsTerminated, f.LinesTerminated = "||", "<eol>" }),
+			"a|b||c<eol>d<e<eol>", "\"a|b\" \"c\"\n\"d<e\"\n"},
+		{"starting by", with(csv, func(f *Format) { f.LinesStarting = "xxx" }),
+			"xxx\"abc\",1\nsomething xxx\"def\",2\n\"ghi\",3\n", "\"abc\" \"1\"\n\"def\" \"2\"\n"},
 		{"utf-8", tabs, "é\t😀\n", "\"é\" \"😀\"\n"},
 		{"binary", tabs, "\xff\xfe\t\x00\n", "\"\\xff\\xfe\" \"\\x00\"\n"},
 	} {
@@ -154,12 +158,16 @@ func TestAppendValue(t *testing.T) {
 	}
 }
 
-// FuzzReader checks that the reader terminates on any input and that its output does not depend on how the input is split into reads.
+// FuzzReader checks that the reader terminates on any input and that its output does not depend on
+// how the input is split into reads.
 func FuzzReader(f *testing.F) {
 	f.Add("a,b\n", ",", `"`, "\\", "", "\n")
 	f.Add(`"a""b",\N`, ",", `"`, `"`, "x", "\r\n")
 	f.Fuzz(func(t *testing.T, in, term, enclosed, escaped, start, line string) {
-		format := Format{FieldsTerminated: term, FieldsEnclosed: enclosed, FieldsEscaped: escaped, LinesStarting: start, LinesTerminated: line}
+		format := Format{
+			FieldsTerminated: term, FieldsEnclosed: enclosed, FieldsEscaped: escaped, LinesStarting: start,
+			LinesTerminated: line,
+		}
 		if len(term)+len(line)+len(start) > 1000 {
 			return
 		}

@@ -22,9 +22,13 @@ func FormatOf(st *parse.LoadDataStmt) Format {
 	}
 }
 
-// TargetOf queries a server for the table's columns, in field order, and determines the file's character set. The default is the database's character set.
+// TargetOf queries a server for the table's columns, in field order, and determines the file's
+// character set. The default is the database's character set.
 func TargetOf(ctx context.Context, c *pool.Conn, st *parse.LoadDataStmt) (Target, error) {
-	to := Target{Table: rewrite.Table(st.Table), Charset: strings.ToLower(st.Charset), Replace: st.Duplicate == "REPLACE", Skip: st.IgnoreLines}
+	to := Target{
+		Table: rewrite.Table(st.Table), Charset: strings.ToLower(st.Charset), Replace: st.Duplicate == "REPLACE",
+		Skip: st.IgnoreLines,
+	}
 	if to.Charset == "" {
 		_, rows, err := backend.QueryAll(ctx, c, "SELECT @@character_set_database", 1)
 		if err != nil {
@@ -64,5 +68,7 @@ func TargetOf(ctx context.Context, c *pool.Conn, st *parse.LoadDataStmt) (Target
 
 // isCharset reports whether name is safe to embed in SQL as a character set name.
 func isCharset(name string) bool {
-	return !strings.ContainsFunc(name, func(c rune) bool { return c != '_' && (c < '0' || c > '9') && (c < 'a' || c > 'z') })
+	return !strings.ContainsFunc(name, func(c rune) bool {
+		return c != '_' && (c < '0' || c > '9') && (c < 'a' || c > 'z')
+	})
 }

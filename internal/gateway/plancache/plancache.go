@@ -1,4 +1,6 @@
-// Package plancache caches plans by statement fingerprint, so that a repeated statement is neither parsed nor planned again. The caller must still check that a cached plan fits the statement's literals.
+// Package plancache caches plans by statement fingerprint, so that a repeated statement is neither
+// parsed nor planned again. The caller must still check that a cached plan fits the statement's
+// literals.
 package plancache
 
 import (
@@ -16,7 +18,8 @@ type Key struct {
 	Mode        parse.Mode
 }
 
-// Entry is a cached plan, or a parsed statement without literals that the session handles itself (BEGIN, COMMIT, ...). It is immutable.
+// Entry is a cached plan, or a parsed statement without literals that the session handles itself
+// (BEGIN, COMMIT, ...). It is immutable.
 type Entry struct {
 	Plan *plan.Plan
 	Stmt parse.Statement
@@ -27,7 +30,8 @@ const (
 	cachePerShard = 2048 // 16 x 2,048 plans of about 2 KB: 64 MB at the very most
 )
 
-// Cache holds plans by fingerprint. It is invalidated when the topology or a vschema changes. It is safe for concurrent use.
+// Cache holds plans by fingerprint. It is invalidated when the topology or a vschema changes. It is
+// safe for concurrent use.
 type Cache struct {
 	shards [cacheShards]cacheShard
 }
@@ -55,7 +59,8 @@ func (c *Cache) Get(k Key, version uint64) *Entry {
 	return e
 }
 
-// Put stores an entry. An entry for an older snapshot version is ignored. An entry for a newer version first clears its partition.
+// Put stores an entry. An entry for an older snapshot version is ignored. An entry for a newer
+// version first clears its partition.
 func (c *Cache) Put(k Key, version uint64, e *Entry) {
 	sh := &c.shards[k.Fingerprint.Lo%cacheShards]
 	sh.mu.Lock()

@@ -34,7 +34,9 @@ func TestKeys(t *testing.T) {
 	c.Put(key(1, sc), 1, e)
 	other := key(1, sc)
 	other.Mode.ANSIQuotes = true
-	for name, k := range map[string]Key{"scope": key(1, &route.Scope{}), "fingerprint": key(1+cacheShards, sc), "mode": other} {
+	for name, k := range map[string]Key{
+		"scope": key(1, &route.Scope{}), "fingerprint": key(1+cacheShards, sc), "mode": other,
+	} {
 		if c.Get(k, 1) != nil {
 			t.Errorf("another %s has the same entry", name)
 		}

@@ -5,10 +5,12 @@ import (
 	"time"
 )
 
-// coarseNow returns the time for the idle check, which needs a precision of only about 100 ms. Reading the clock takes about 50 ns, so no shared cached clock is needed.
+// coarseNow returns the time for the idle check, which needs a precision of only about 100 ms.
+// Reading the clock takes about 50 ns, so no shared cached clock is needed.
 func coarseNow() time.Time { return time.Now() }
 
-// handles is one connection's bounded cache of prepared statement IDs. The oldest entry is evicted first.
+// handles is one connection's bounded cache of prepared statement IDs. The oldest entry is evicted
+// first.
 type handles struct {
 	max   int
 	byKey map[*Statement]*handle
@@ -17,7 +19,8 @@ type handles struct {
 
 type handle struct{ id uint32 }
 
-// Statement identifies a prepared statement across sessions. Sessions that prepare the same SQL in the same keyspace and mode share a Statement, so each connection prepares it only once.
+// Statement identifies a prepared statement across sessions. Sessions that prepare the same SQL in
+// the same keyspace and mode share a Statement, so each connection prepares it only once.
 type Statement struct {
 	SQL  string
 	refs atomic.Int64
@@ -49,7 +52,8 @@ func (c *Conn) Handle(s *Statement) (uint32, bool) {
 	return 0, false
 }
 
-// CacheHandle stores the server's ID for a statement that the caller has prepared on this connection. If the cache is full, it returns an evicted ID, which the caller must close.
+// CacheHandle stores the server's ID for a statement that the caller has prepared on this
+// connection. If the cache is full, it returns an evicted ID, which the caller must close.
 func (c *Conn) CacheHandle(s *Statement, id uint32) (evicted uint32, evict bool) {
 	h := &c.handles
 	if h.byKey == nil {
@@ -66,7 +70,8 @@ func (c *Conn) CacheHandle(s *Statement, id uint32) (evicted uint32, evict bool)
 	return evicted, evict
 }
 
-// RemoveHandle removes a statement's handle from the cache, for example after the server reported it as unknown.
+// RemoveHandle removes a statement's handle from the cache, for example after the server reported
+// it as unknown.
 func (c *Conn) RemoveHandle(s *Statement) {
 	h := &c.handles
 	if _, ok := h.byKey[s]; !ok {

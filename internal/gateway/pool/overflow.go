@@ -9,10 +9,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// maxOverflowConns is the number of connections beyond the pool limit that ExecOverflow may use. Its statements take about a millisecond, so eight connections handle thousands per second.
+// maxOverflowConns is the number of connections beyond the pool limit that ExecOverflow may use.
+// Its statements take about a millisecond, so eight connections handle thousands per second.
 const maxOverflowConns = 8
 
-// overflowRetryDelay is the delay before an overflow connection redials a server that is at its connection limit. Together they dial once per fullRetryDelay.
+// overflowRetryDelay is the delay before an overflow connection redials a server that is at its
+// connection limit. Together they dial once per fullRetryDelay.
 const overflowRetryDelay = maxOverflowConns * fullRetryDelay
 
 // overflowSet holds the connections for ExecOverflow.
@@ -26,7 +28,9 @@ type overflowConn struct {
 	idleAt time.Time
 }
 
-// ExecOverflow runs one autocommit statement on a connection outside the pool limit. It is for callers that already hold a pooled connection, which could deadlock if they all waited for a second one.
+// ExecOverflow runs one autocommit statement on a connection outside the pool limit. It is for
+// callers that already hold a pooled connection, which could deadlock if they all waited for a
+// second one.
 func (p *Pool) ExecOverflow(ctx context.Context, sql []byte) (wire.OK, error) {
 	timer := time.NewTimer(p.cfg.Wait)
 	defer timer.Stop()
@@ -34,7 +38,8 @@ func (p *Pool) ExecOverflow(ctx context.Context, sql []byte) (wire.OK, error) {
 	case p.overflow.slots <- struct{}{}:
 		defer func() { <-p.overflow.slots }()
 	case <-timer.C:
-		return wire.OK{}, fmt.Errorf("%w: all %d overflow connections to %s were busy for %s", ErrExhausted, maxOverflowConns, p.Addr(), p.cfg.Wait)
+		return wire.OK{}, fmt.Errorf("%w: all %d overflow connections to %s were busy for %s",
+			ErrExhausted, maxOverflowConns, p.Addr(), p.cfg.Wait)
 	case <-ctx.Done():
 		return wire.OK{}, ctx.Err()
 	}
@@ -52,7 +57,8 @@ func (p *Pool) ExecOverflow(ctx context.Context, sql []byte) (wire.OK, error) {
 	return ok, err
 }
 
-// getOverflow returns a live idle overflow connection or dials a new one. If the server is at its connection limit, it retries until timeout fires.
+// getOverflow returns a live idle overflow connection or dials a new one. If the server is at its
+// connection limit, it retries until timeout fires.
 func (p *Pool) getOverflow(ctx context.Context, timeout <-chan time.Time) (*client.Conn, error) {
 	for {
 		c, err := p.idleOverflow()

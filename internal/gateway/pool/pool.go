@@ -1,8 +1,13 @@
-// Package pool implements the gateway's bounded connection pools, one per server. Connections are reused in LIFO order, so that a few stay warm and the rest time out.
+// Package pool implements the gateway's bounded connection pools, one per server. Connections are
+// reused in LIFO order, so that a few stay warm and the rest time out.
 //
-// A connection has a class and settings. The class consists of protocol options that affect the wire format and cannot change after login. The settings (session variables, character set, database) can change. Get prefers an idle connection that matches both. Otherwise it opens a new connection if the pool is below its limit, or reconfigures an idle one.
+// A connection has a class and settings. The class consists of protocol options that affect the
+// wire format and cannot change after login. The settings (session variables, character set,
+// database) can change. Get prefers an idle connection that matches both. Otherwise it opens a new
+// connection if the pool is below its limit, or reconfigures an idle one.
 //
-// The pool itself sends statements only to apply settings, to kill a statement and to check read_only.
+// The pool itself sends statements only to apply settings, to kill a statement and to check
+// read_only.
 package pool
 
 import (
@@ -32,7 +37,8 @@ const (
 	classes      = 1 << 3
 )
 
-// Settings is the session state that a connection must have. The caller interns Settings, so equal settings have the same pointer. nil is the state right after login.
+// Settings is the session state that a connection must have. The caller interns Settings, so equal
+// settings have the same pointer. nil is the state right after login.
 type Settings struct {
 	// SQL is one SET statement that brings a freshly reset connection into this state.
 	SQL string
@@ -46,7 +52,9 @@ var (
 	ErrClosed = errors.New("pool is closed")
 	// ErrExhausted means that all connections stayed in use until the timeout.
 	ErrExhausted = errors.New("all connections to the server are in use")
-	// ErrFull means that the server stayed at its connection limit until the timeout. The server's error is included only as text, because it concerns the gateway's login and must not be mistaken for a statement's response.
+	// ErrFull means that the server stayed at its connection limit until the timeout. The server's
+	// error is included only as text, because it concerns the gateway's login and must not be
+	// mistaken for a statement's response.
 	ErrFull = errors.New("the server has too many connections")
 )
 
@@ -55,7 +63,8 @@ type Config struct {
 	Dial client.Config // address, account and database; the pool sets the class options
 	// Max is how many connections may be open at once, in use and idle.
 	Max int
-	// Wait is how long Get waits when all connections are in use or the server is at its connection limit.
+	// Wait is how long Get waits when all connections are in use or the server is at its connection
+	// limit.
 	Wait time.Duration
 	// IdleTimeout is how long an unused connection stays open.
 	IdleTimeout time.Duration
@@ -103,10 +112,15 @@ type Pool struct {
 
 // New creates a pool. Connections are opened on demand.
 func New(cfg Config) *Pool {
-	return &Pool{cfg: cfg, recordKey: redo.Key(cfg.Dial.Password), all: map[*Conn]struct{}{}, killSlots: make(chan struct{}, maxKillConns), overflow: overflowSet{slots: make(chan struct{}, maxOverflowConns)}}
+	return &Pool{
+		cfg: cfg, recordKey: redo.Key(cfg.Dial.Password), all: map[*Conn]struct{}{},
+		killSlots: make(chan struct{}, maxKillConns),
+		overflow:  overflowSet{slots: make(chan struct{}, maxOverflowConns)},
+	}
 }
 
-// maxKillConns is the number of connections beyond the pool limit that may be open at once to send KILL.
+// maxKillConns is the number of connections beyond the pool limit that may be open at once to send
+// KILL.
 const maxKillConns = 4
 
 // Addr returns the server's address.
@@ -124,11 +138,15 @@ type Conn struct {
 	db       string
 	idleAt   time.Time
 	handles  handles
-	// Dirty means that the session state may differ from the settings, so the connection is reset before reuse.
+	// Dirty means that the session state may differ from the settings, so the connection is reset
+	// before reuse.
 	Dirty bool
-	// KillPending means that a KILL may still be in flight. The connection is closed on release, so that the KILL cannot hit another session's statement.
+	// KillPending means that a KILL may still be in flight. The connection is closed on release, so
+	// that the KILL cannot hit another session's statement.
 	KillPending bool
-	// KillHard means that the running statement must be stopped by killing its connection. In MariaDB, KILL QUERY does not interrupt an autocommit write that is waiting for a semi-sync ACK.
+	// KillHard means that the running statement must be stopped by killing its connection. In
+	// MariaDB, KILL QUERY does not interrupt an autocommit write that is waiting for a semi-sync
+	// ACK.
 	KillHard    atomic.Bool
 	writable    bool        // read_only was off when checked on this connection
 	discarded   bool        // closed, and its slot released
@@ -144,7 +162,8 @@ func (c *Conn) Pool() *Pool { return c.pool }
 // Settings returns the connection's current settings.
 func (c *Conn) Settings() *Settings { return c.settings }
 
-// Writable reports whether the server accepts writes. A positive result is cached on the connection. This is safe because fencing a server also kills its connections.
+// Writable reports whether the server accepts writes. A positive result is cached on the
+// connection. This is safe because fencing a server also kills its connections.
 func (c *Conn) Writable(ctx context.Context) (bool, error) {
 	if c.writable {
 		return true, nil
@@ -166,13 +185,16 @@ func (c *Conn) Writable(ctx context.Context) (bool, error) {
 // RecordKey returns the key that signs the redo records of multi-shard transactions.
 func (p *Pool) RecordKey() []byte { return p.recordKey }
 
-// MarkSettings records that the caller has applied s to the connection. Statements prepared earlier may have a different meaning under s, so a change marks the connection dirty to keep other sessions from reusing them.
+// MarkSettings records that the caller has applied s to the connection. Statements prepared earlier
+// may have a different meaning under s, so a change marks the connection dirty to keep other
+// sessions from reusing them.
 func (c *Conn) MarkSettings(s *Settings) {
 	c.Dirty = c.Dirty || c.settings != s
 	c.settings = s
 }
 
-// Get returns a connection with the given class and settings. If a matching connection is idle, no network round trip is needed.
+// Get returns a connection with the given class and settings. If a matching connection is idle, no
+// network round trip is needed.
 func (p *Pool) Get(ctx context.Context, class Class, settings *Settings) (*Conn, error) {
 	var w waiter
 	for {
@@ -215,7 +237,8 @@ func (p *Pool) Get(ctx context.Context, class Class, settings *Settings) (*Conn,
 	}
 }
 
-// take returns the best matching idle connection, which may be of any class. A nil connection without an error means that a slot is reserved and the caller must dial.
+// take returns the best matching idle connection, which may be of any class. A nil connection
+// without an error means that a slot is reserved and the caller must dial.
 func (p *Pool) take(ctx context.Context, w *waiter, class Class, settings *Settings) (*Conn, error) {
 	for {
 		p.mu.Lock()
@@ -246,7 +269,8 @@ func (p *Pool) take(ctx context.Context, w *waiter, class Class, settings *Setti
 	}
 }
 
-// takeMatching removes and returns the most recently used idle connection with the given class and settings. The caller must hold p.mu.
+// takeMatching removes and returns the most recently used idle connection with the given class and
+// settings. The caller must hold p.mu.
 func (p *Pool) takeMatching(class Class, settings *Settings) *Conn {
 	for _, st := range p.stacks {
 		if st.key.class != class || st.key.settings != settings {
@@ -265,7 +289,8 @@ func (p *Pool) takeMatching(class Class, settings *Settings) *Conn {
 	return nil
 }
 
-// steal removes and returns a least recently used idle connection, preferably of the given class. The caller must hold p.mu.
+// steal removes and returns a least recently used idle connection, preferably of the given class.
+// The caller must hold p.mu.
 func (p *Pool) steal(class Class) *Conn {
 	var best *stack
 	for _, st := range p.stacks {
@@ -310,7 +335,9 @@ func (p *Pool) dial(ctx context.Context, class Class, settings *Settings) (*Conn
 	return c, nil
 }
 
-// Put returns a connection to the pool. The caller must have read every response, because the connection is reused as is. A connection that is broken, invalidated or has a pending KILL is discarded.
+// Put returns a connection to the pool. The caller must have read every response, because the
+// connection is reused as is. A connection that is broken, invalidated or has a pending KILL is
+// discarded.
 func (p *Pool) Put(c *Conn) {
 	if c.discarded {
 		return
@@ -347,7 +374,8 @@ func (p *Pool) Put(c *Conn) {
 	p.mu.Unlock()
 }
 
-// releaseSlot frees a slot or passes it to the first waiter. While the server is at its connection limit no waiter is woken, because the probing waiter will find the free slot.
+// releaseSlot frees a slot or passes it to the first waiter. While the server is at its connection
+// limit no waiter is woken, because the probing waiter will find the free slot.
 func (p *Pool) releaseSlot() {
 	p.mu.Lock()
 	if len(p.waiters) > 0 && !p.closed && !p.full {
@@ -360,7 +388,8 @@ func (p *Pool) releaseSlot() {
 	p.mu.Unlock()
 }
 
-// Reap closes connections that have exceeded the idle timeout and removes empty stacks. The pool's owner must call it periodically.
+// Reap closes connections that have exceeded the idle timeout and removes empty stacks. The pool's
+// owner must call it periodically.
 func (p *Pool) Reap(now time.Time) {
 	var old []*Conn
 	p.mu.Lock()
@@ -389,10 +418,14 @@ func (p *Pool) Reap(now time.Time) {
 // DropIdle closes all idle connections, for example after the server at the address has changed.
 func (p *Pool) DropIdle() { p.Reap(time.Now().Add(1000 * time.Hour)) }
 
-// invalidateGracePeriod is how long Invalidate keeps connections open for in-flight responses. A fenced server rejects a statement within milliseconds. Without that response, the client could not know that the statement had no effect.
+// invalidateGracePeriod is how long Invalidate keeps connections open for in-flight responses. A
+// fenced server rejects a statement within milliseconds. Without that response, the client could
+// not know that the statement had no effect.
 const invalidateGracePeriod = 200 * time.Millisecond
 
-// Invalidate closes all current connections after a primary term has ended, which the server may not know yet. The pool remains usable. Nothing more can be sent on the old connections, and pending reads fail after invalidateGracePeriod.
+// Invalidate closes all current connections after a primary term has ended, which the server may
+// not know yet. The pool remains usable. Nothing more can be sent on the old connections, and
+// pending reads fail after invalidateGracePeriod.
 func (p *Pool) Invalidate() {
 	p.mu.Lock()
 	conns := make([]*Conn, 0, len(p.all))
@@ -412,7 +445,8 @@ func (p *Pool) Invalidate() {
 	})
 }
 
-// Close closes the idle connections and rejects further requests. Connections in use are closed when they are released.
+// Close closes the idle connections and rejects further requests. Connections in use are closed
+// when they are released.
 func (p *Pool) Close() {
 	p.mu.Lock()
 	p.closed = true
@@ -456,7 +490,9 @@ func (c *Conn) closeOnly() {
 	_ = c.Conn.Close()
 }
 
-// Kill kills the statement on server connection id, or the whole connection if hard is set. It dials outside the pool limit, so it works when the pool is exhausted. It blocks until the server responds.
+// Kill kills the statement on server connection id, or the whole connection if hard is set. It
+// dials outside the pool limit, so it works when the pool is exhausted. It blocks until the server
+// responds.
 func (p *Pool) Kill(ctx context.Context, id uint32, hard bool) error {
 	select {
 	case p.killSlots <- struct{}{}:
@@ -498,7 +534,8 @@ func (c *Conn) resetTo(ctx context.Context, settings *Settings) error {
 	return c.apply(ctx, settings)
 }
 
-// apply applies settings to a new or freshly reset connection. A reset restores the server's default character set, so a character set is applied even for nil settings.
+// apply applies settings to a new or freshly reset connection. A reset restores the server's
+// default character set, so a character set is applied even for nil settings.
 func (c *Conn) apply(ctx context.Context, settings *Settings) error {
 	sql := baseSQL
 	if settings != nil {
@@ -511,10 +548,12 @@ func (c *Conn) apply(ctx context.Context, settings *Settings) error {
 	return nil
 }
 
-// baseSQL restores the character set, which COM_RESET_CONNECTION resets to the server default in MySQL.
+// baseSQL restores the character set, which COM_RESET_CONNECTION resets to the server default in
+// MySQL.
 const baseSQL = "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci"
 
-// idleCheckThreshold is the idle time after which Get checks whether the server has closed a connection. The check costs a system call, so busy connections skip it.
+// idleCheckThreshold is the idle time after which Get checks whether the server has closed a
+// connection. The check costs a system call, so busy connections skip it.
 const idleCheckThreshold = 5 * time.Millisecond
 
 // stale reports whether the server has closed the connection or sent unsolicited data.

@@ -17,7 +17,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeServer accepts any login and responds with OK to every command, except for the statements configured with setFaults.
+// fakeServer accepts any login and responds with OK to every command, except for the statements
+// configured with setFaults.
 type fakeServer struct {
 	addr string
 
@@ -77,7 +78,9 @@ func newFake(t *testing.T) *fakeServer {
 // refuse sends "Too many connections" instead of the initial handshake, as a real server does.
 func refuse(nc net.Conn) {
 	c := wire.NewConn(nc, 1<<20)
-	if c.WritePacket(wire.AppendErr(nil, &wire.MySQLError{Errno: 1040, State: "08004", Message: "Too many connections"})) == nil {
+	if c.WritePacket(wire.AppendErr(nil, &wire.MySQLError{
+		Errno: 1040, State: "08004", Message: "Too many connections",
+	})) == nil {
 		_ = c.Flush() // the client may be gone
 	}
 	_ = nc.Close() // likewise
@@ -148,7 +151,8 @@ func (f *fakeServer) serve(nc net.Conn) {
 	f.mu.Unlock()
 	cfg := &wire.ServerConfig{
 		Version: "9.7.0-fake", Charset: 45, DefaultAuth: wire.PluginNative, Auth: allowAll{},
-		Caps: wire.ClientMySQL | wire.ClientProtocol41 | wire.ClientSecureConnection | wire.ClientPluginAuth | wire.ClientTransactions |
+		Caps: wire.ClientMySQL | wire.ClientProtocol41 | wire.ClientSecureConnection | wire.ClientPluginAuth |
+			wire.ClientTransactions |
 			wire.ClientDeprecateEOF | wire.ClientSessionTrack | wire.ClientFoundRows | wire.ClientConnectWithDB,
 	}
 	login, c, err := wire.ServerHandshake(wire.NewConn(nc, 1<<20), id, cfg)
@@ -339,7 +343,8 @@ func TestSettingsAndClasses(t *testing.T) {
 	}
 	c.Release()
 	d := get(t, p, DeprecateEOF|FoundRows, nil)
-	if d == a || d.Caps()&wire.ClientDeprecateEOF == 0 || d.Caps()&wire.ClientFoundRows == 0 || a.Caps()&wire.ClientFoundRows != 0 {
+	if d == a || d.Caps()&wire.ClientDeprecateEOF == 0 || d.Caps()&wire.ClientFoundRows == 0 ||
+		a.Caps()&wire.ClientFoundRows != 0 {
 		t.Error("login capabilities do not match the class")
 	}
 	wantStats(t, p, 2, 0)
@@ -391,7 +396,8 @@ func TestStaleAndBroken(t *testing.T) {
 	wantStats(t, p, 0, 0)
 }
 
-// TestInvalidate checks that both idle and checked-out connections are closed, and that the pool then opens new ones.
+// TestInvalidate checks that both idle and checked-out connections are closed, and that the pool
+// then opens new ones.
 func TestInvalidate(t *testing.T) {
 	f := newFake(t)
 	p := newPool(f, 3, time.Second)
@@ -414,7 +420,8 @@ func TestInvalidate(t *testing.T) {
 	wantStats(t, p, 1, 1)
 }
 
-// TestInvalidateWakesReader checks that Invalidate unblocks a statement that waits for a stalled server.
+// TestInvalidateWakesReader checks that Invalidate unblocks a statement that waits for a stalled
+// server.
 func TestInvalidateWakesReader(t *testing.T) {
 	f := newFake(t)
 	p := newPool(f, 1, time.Second)

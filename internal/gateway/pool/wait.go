@@ -10,7 +10,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// fullRetryDelay is the delay before a server that is at its connection limit is dialed again. One waiter, the prober, then dials. If it succeeds, the next waiter dials immediately, so at most one login is in progress.
+// fullRetryDelay is the delay before a server that is at its connection limit is dialed again. One
+// waiter, the prober, then dials. If it succeeds, the next waiter dials immediately, so at most one
+// login is in progress.
 const fullRetryDelay = 50 * time.Millisecond
 
 // grant is sent to a queued waiter to wake it.
@@ -28,14 +30,16 @@ type waiter struct {
 	lastErr  error     // the server's last rejection of this waiter
 }
 
-// popWaiter removes and returns the first waiter. The caller must hold p.mu, and the queue must not be empty.
+// popWaiter removes and returns the first waiter. The caller must hold p.mu, and the queue must not
+// be empty.
 func (p *Pool) popWaiter() chan grant {
 	ch := p.waiters[0]
 	p.waiters = append(p.waiters[:0], p.waiters[1:]...)
 	return ch
 }
 
-// await waits for a grant on ch, which the caller has queued. It returns the zero grant when it is time to probe a full server.
+// await waits for a grant on ch, which the caller has queued. It returns the zero grant when it is
+// time to probe a full server.
 func (p *Pool) await(ctx context.Context, w *waiter, ch chan grant) (grant, error) {
 	p.waits.Add(1)
 	now := time.Now()
@@ -79,7 +83,8 @@ func (p *Pool) await(ctx context.Context, w *waiter, ch chan grant) (grant, erro
 	return grant{}, p.timeoutError(w)
 }
 
-// removeWaiter removes ch from the queue. If ch was already dequeued, it returns the grant sent to it and false.
+// removeWaiter removes ch from the queue. If ch was already dequeued, it returns the grant sent to
+// it and false.
 func (p *Pool) removeWaiter(ch chan grant) (grant, bool) {
 	p.mu.Lock()
 	for i, c := range p.waiters {
@@ -99,7 +104,8 @@ func (p *Pool) timeoutError(w *waiter) error {
 	full := p.full
 	p.mu.Unlock()
 	if !full {
-		return fmt.Errorf("%w: %d of %d connections to %s were busy for %s", ErrExhausted, p.cfg.Max, p.cfg.Max, p.Addr(), p.cfg.Wait)
+		return fmt.Errorf("%w: %d of %d connections to %s were busy for %s",
+			ErrExhausted, p.cfg.Max, p.cfg.Max, p.Addr(), p.cfg.Wait)
 	}
 	if w.lastErr != nil {
 		return fmt.Errorf("%w: server %s, waited %s: %v", ErrFull, p.Addr(), p.cfg.Wait, w.lastErr)
@@ -107,7 +113,8 @@ func (p *Pool) timeoutError(w *waiter) error {
 	return fmt.Errorf("%w: server %s, waited %s", ErrFull, p.Addr(), p.cfg.Wait)
 }
 
-// markFull records that the server rejected w's login with err because of its connection limit. If there is no prober yet, w becomes the prober.
+// markFull records that the server rejected w's login with err because of its connection limit. If
+// there is no prober yet, w becomes the prober.
 func (p *Pool) markFull(w *waiter, err error) {
 	p.refused.Add(1)
 	w.lastErr, w.probeDue = err, false
@@ -118,7 +125,9 @@ func (p *Pool) markFull(w *waiter, err error) {
 	p.mu.Unlock()
 }
 
-// endProbe passes the prober role from w to the next waiter, or clears the full state if there is none. failed means that the dial failed for a reason other than the connection limit. In that case all waiters dial normally.
+// endProbe passes the prober role from w to the next waiter, or clears the full state if there is
+// none. failed means that the dial failed for a reason other than the connection limit. In that
+// case all waiters dial normally.
 func (p *Pool) endProbe(w *waiter, failed bool) {
 	if !w.isProber {
 		return
@@ -143,7 +152,8 @@ func (p *Pool) endProbe(w *waiter, failed bool) {
 	}
 }
 
-// isTooManyConnections reports whether err is a connection limit error: max_connections, the global max_user_connections, or an account's own limit.
+// isTooManyConnections reports whether err is a connection limit error: max_connections, the global
+// max_user_connections, or an account's own limit.
 func isTooManyConnections(err error) bool {
 	const errnoTooManyConnections, errnoTooManyOfUser, errnoUserLimit = 1040, 1203, 1226
 	var my *wire.MySQLError

@@ -113,7 +113,8 @@ func TestProberRolePassesToNextWaiter(t *testing.T) {
 	held.Release()
 }
 
-// TestFullServerDies checks that all waiters fail promptly. Dialing one at a time would be slow if the host did not respond.
+// TestFullServerDies checks that all waiters fail promptly. Dialing one at a time would be slow if
+// the host did not respond.
 func TestFullServerDies(t *testing.T) {
 	f := newFake(t)
 	f.setMaxConns(1)
@@ -159,9 +160,15 @@ func TestIsTooManyConnections(t *testing.T) {
 		full bool
 	}{
 		{wire.MySQLError{Errno: 1040, Message: "Too many connections"}, true},
-		{wire.MySQLError{Errno: 1203, Message: "User app already has more than 'max_user_connections' active connections"}, true},
-		{wire.MySQLError{Errno: 1226, Message: "User 'app' has exceeded the 'max_user_connections' resource (current value: 3)"}, true},
-		{wire.MySQLError{Errno: 1226, Message: "User 'app' has exceeded the 'max_queries_per_hour' resource (current value: 3)"}, false},
+		{wire.MySQLError{
+			Errno: 1203, Message: "User app already has more than 'max_user_connections' active connections",
+		}, true},
+		{wire.MySQLError{
+			Errno: 1226, Message: "User 'app' has exceeded the 'max_user_connections' resource (current value: 3)",
+		}, true},
+		{wire.MySQLError{
+			Errno: 1226, Message: "User 'app' has exceeded the 'max_queries_per_hour' resource (current value: 3)",
+		}, false},
 		{wire.MySQLError{Errno: 1045, Message: "Access denied"}, false},
 	} {
 		if got := isTooManyConnections(&c.my); got != c.full {

@@ -7,10 +7,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 )
 
-// maxCursors limits the open cursors per session, because each may pin a pooled connection. Beyond the limit the rows are returned immediately without a cursor, which the protocol requires clients to accept.
+// maxCursors limits the open cursors per session, because each may pin a pooled connection. Beyond
+// the limit the rows are returned immediately without a cursor, which the protocol requires clients
+// to accept.
 const maxCursors = 8
 
-// Cursor is an open server-side cursor of a prepared statement. It owns its statement handle, which other executions of the same SQL must not use. The session pins the connection while the cursor is open, even after the transaction ends.
+// Cursor is an open server-side cursor of a prepared statement. It owns its statement handle, which
+// other executions of the same SQL must not use. The session pins the connection while the cursor
+// is open, even after the transaction ends.
 type Cursor struct {
 	Conn *pool.Conn
 	ID   uint32 // the server's id of the statement
@@ -30,7 +34,8 @@ func NewCursors(back *backend.Backend) Cursors { return Cursors{back: back} }
 // Full reports whether the session has reached its cursor limit.
 func (cs *Cursors) Full() bool { return len(cs.open) >= maxCursors }
 
-// BeginOpen removes a handle from the connection's cache and assigns it to the cursor that the next execution may open.
+// BeginOpen removes a handle from the connection's cache and assigns it to the cursor that the next
+// execution may open.
 func (cs *Cursors) BeginOpen(c *pool.Conn, st *Statement, id uint32) {
 	c.RemoveHandle(st.Text)
 	cs.opening = &Cursor{stmt: st, Conn: c, ID: id}
@@ -39,7 +44,8 @@ func (cs *Cursors) BeginOpen(c *pool.Conn, st *Statement, id uint32) {
 // CancelOpen clears the pending cursor, regardless of the execution's outcome.
 func (cs *Cursors) CancelOpen() { cs.opening = nil }
 
-// FinishOpen reports whether the execution opened the pending cursor, and registers the cursor if so. exists is the response's SERVER_STATUS_CURSOR_EXISTS flag.
+// FinishOpen reports whether the execution opened the pending cursor, and registers the cursor if
+// so. exists is the response's SERVER_STATUS_CURSOR_EXISTS flag.
 func (cs *Cursors) FinishOpen(exists bool) bool {
 	cu := cs.opening
 	if cu == nil {
@@ -103,7 +109,8 @@ func (cs *Cursors) CloseAll() {
 	}
 }
 
-// HandleConnLost removes a cursor whose connection was lost. It returns the shard session that used the same connection, or nil.
+// HandleConnLost removes a cursor whose connection was lost. It returns the shard session that used
+// the same connection, or nil.
 func (cs *Cursors) HandleConnLost(cu *Cursor) *backend.ShardSession {
 	cs.remove(cu)
 	shardSession := cs.back.ShardSessionOf(cu.Conn)

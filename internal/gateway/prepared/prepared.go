@@ -1,4 +1,6 @@
-// Package prepared tracks a session's prepared statements: their SQL, parameter types, long data and open server-side cursors. It converts parameters to vindex values and SQL literals. The session executes the statements.
+// Package prepared tracks a session's prepared statements: their SQL, parameter types, long data
+// and open server-side cursors. It converts parameters to vindex values and SQL literals. The
+// session executes the statements.
 package prepared
 
 import (
@@ -24,7 +26,8 @@ type Statement struct {
 	Scope  *route.Scope    // at prepare time
 	Mode   parse.Mode      // at prepare time
 	Params int             // number of parameters
-	// Plan is the fast-path plan, valid for snapshot Version. If it is nil, the statement is executed as text.
+	// Plan is the fast-path plan, valid for snapshot Version. If it is nil, the statement is
+	// executed as text.
 	Plan    *plan.Plan
 	Version uint64
 
@@ -47,12 +50,14 @@ func New(sql []byte, slots []parse.Slot, scope *route.Scope, mode parse.Mode) *S
 	return st
 }
 
-// UntypedParams returns generic parameter definitions, for a statement that was not prepared on a server.
+// UntypedParams returns generic parameter definitions, for a statement that was not prepared on a
+// server.
 func (st *Statement) UntypedParams() []wire.Column {
 	return slices.Repeat([]wire.Column{{Name: "?", Charset: 63, Type: wire.TypeVarString}}, st.Params)
 }
 
-// AddLong buffers a chunk of long data for the next EXECUTE if reserve succeeds. It ignores data for a nonexistent parameter.
+// AddLong buffers a chunk of long data for the next EXECUTE if reserve succeeds. It ignores data
+// for a nonexistent parameter.
 func (st *Statement) AddLong(d wire.LongData, reserve func(total, more int) error) error {
 	if int(d.Param) >= st.Params || st.longErr != nil {
 		return nil
@@ -74,7 +79,8 @@ func (st *Statement) AddLong(d wire.LongData, reserve func(total, more int) erro
 // maxRetainedValues is the largest value buffer that is reused by the next EXECUTE.
 const maxRetainedValues = 2048
 
-// DropLong discards the long data and the result of Values, which may refer to it. It returns the size of the discarded data.
+// DropLong discards the long data and the result of Values, which may refer to it. It returns the
+// size of the discarded data.
 func (st *Statement) DropLong() int {
 	n := st.longN
 	st.long, st.longN, st.longErr = nil, 0, nil
@@ -90,7 +96,8 @@ func (st *Statement) SetLongDataErr(err error) { st.longErr = err }
 // LongDataErr returns the error passed to SetLongDataErr since the last EXECUTE, or nil.
 func (st *Statement) LongDataErr() error { return st.longErr }
 
-// Parse decodes a COM_STMT_EXECUTE payload into ex, using previously sent long data and types. ex refers to payload and to the long data.
+// Parse decodes a COM_STMT_EXECUTE payload into ex, using previously sent long data and types. ex
+// refers to payload and to the long data.
 func (st *Statement) Parse(ex *wire.Execute, payload []byte, caps wire.Capability) error {
 	if err := ex.Parse(payload, st.Params, st.types, st.long, caps); err != nil {
 		return err
@@ -101,7 +108,8 @@ func (st *Statement) Parse(ex *wire.Execute, payload []byte, caps wire.Capabilit
 	return nil
 }
 
-// Values returns the parameters as vindex values. The result refers to ex and is valid until the next call to Values or DropLong.
+// Values returns the parameters as vindex values. The result refers to ex and is valid until the
+// next call to Values or DropLong.
 func (st *Statement) Values(ex *wire.Execute) ([]vindex.Value, error) {
 	st.values, st.texts = slices.Grow(st.values[:0], len(ex.Params)), st.texts[:0]
 	for i := range ex.Params {
@@ -152,18 +160,24 @@ func isInteger(text []byte) bool {
 	return len(text) > 0
 }
 
-// WithParams returns the SQL with the parameters inlined, using the session's current mode and settings. It fails if the SQL is tokenized differently than under the mode in which it was prepared.
+// WithParams returns the SQL with the parameters inlined, using the session's current mode and
+// settings. It fails if the SQL is tokenized differently than under the mode in which it was
+// prepared.
 func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, current *pool.Settings) ([]byte, error) {
 	if mode != st.Mode {
 		if _, slots, ok := parse.Fingerprint(st.SQL, mode, nil); !ok || !slices.Equal(slots, st.Slots) {
-			return nil, &wire.MySQLError{Errno: 1615, State: "HY000", Message: "Prepared statement needs to be re-prepared: a change of sql_mode has changed its meaning"}
+			return nil, &wire.MySQLError{
+				Errno: 1615, State: "HY000",
+				Message: "Prepared statement needs to be re-prepared: a change of sql_mode has changed its meaning",
+			}
 		}
 	}
 	unicode := sendsUTF8(current)
 	values := make([][]byte, len(ex.Params))
 	for i := range ex.Params {
 		p := &ex.Params[i]
-		if !unicode && p.IsBytes() && paramValue(p, nil).Kind == vindex.Text { // AppendSQL would treat invalid UTF-8 as binary
+		if !unicode && p.IsBytes() && paramValue(p, nil).Kind == vindex.Text {
+			// AppendSQL would treat invalid UTF-8 as binary.
 			values[i] = wire.AppendQuoted(nil, p.Raw, mode.NoBackslashEscapes)
 			continue
 		}
@@ -179,7 +193,8 @@ func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, current *pool
 	return text, nil
 }
 
-// sendsUTF8 reports whether the client character set is UTF-8 rather than a single-byte character set.
+// sendsUTF8 reports whether the client character set is UTF-8 rather than a single-byte character
+// set.
 func sendsUTF8(s *pool.Settings) bool {
 	if s == nil {
 		return true

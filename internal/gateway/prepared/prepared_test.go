@@ -36,8 +36,11 @@ func TestValues(t *testing.T) {
 	}{
 		{wire.Param{Null: true}, "Null "},
 		{wire.Param{Type: wire.TypeLongLong, Raw: binary.LittleEndian.AppendUint64(nil, math.MaxUint64)}, "Int -1"},
-		{wire.Param{Type: wire.TypeLongLong, Unsigned: true, Raw: binary.LittleEndian.AppendUint64(nil, math.MaxUint64)}, "Uint 18446744073709551615"},
-		{wire.Param{Type: wire.TypeDouble, Raw: double(7)}, "Int 7"}, // some drivers send all numbers, even IDs, as doubles
+		{wire.Param{
+			Type: wire.TypeLongLong, Unsigned: true, Raw: binary.LittleEndian.AppendUint64(nil, math.MaxUint64),
+		}, "Uint 18446744073709551615"},
+		// Some drivers send all numbers, even IDs, as doubles.
+		{wire.Param{Type: wire.TypeDouble, Raw: double(7)}, "Int 7"},
 		{wire.Param{Type: wire.TypeDouble, Raw: double(-7)}, "Int -7"},
 		{wire.Param{Type: wire.TypeDouble, Raw: double(7.5)}, "Float 7.5"},
 		{wire.Param{Type: wire.TypeNewDecimal, Raw: []byte("1.50")}, "Decimal 1.50"},
@@ -57,7 +60,8 @@ func TestValues(t *testing.T) {
 
 // kinds names the kinds of values.
 var kinds = map[vindex.ValueKind]string{
-	vindex.Null: "Null", vindex.Int: "Int", vindex.Uint: "Uint", vindex.Float: "Float", vindex.Decimal: "Decimal", vindex.Text: "Text", vindex.Binary: "Binary",
+	vindex.Null: "Null", vindex.Int: "Int", vindex.Uint: "Uint", vindex.Float: "Float", vindex.Decimal: "Decimal",
+	vindex.Text: "Text", vindex.Binary: "Binary",
 }
 
 func TestWithParams(t *testing.T) {
@@ -89,7 +93,8 @@ func TestWithParams(t *testing.T) {
 			t.Errorf("%s with %q under %+v: %s (%v), want %s", c.sql, c.value, c.mode, got, err, c.want)
 		}
 	}
-	if _, err := statement(t, sql).WithParams(&wire.Execute{Params: []wire.Param{{Null: true}}}, parse.Mode{}, nil); err == nil {
+	if _, err := statement(t, sql).WithParams(&wire.Execute{Params: []wire.Param{{Null: true}}}, parse.Mode{},
+		nil); err == nil {
 		t.Error("one value was accepted for two parameters")
 	}
 }
@@ -140,7 +145,8 @@ func TestLongData(t *testing.T) {
 		t.Errorf("after a refusal: %v, %v", err, st.LongDataErr())
 	}
 	st.DropLong()
-	if err := errors.Join(add(0, "gh"), st.LongDataErr(), st.Parse(&ex, payload, caps)); err != nil || string(ex.Params[0].Raw) != "gh" {
+	if err := errors.Join(add(0, "gh"), st.LongDataErr(), st.Parse(&ex, payload, caps)); err != nil ||
+		string(ex.Params[0].Raw) != "gh" {
 		t.Errorf("after the statement was reset: %+v, %v", ex.Params, err)
 	}
 }

@@ -19,10 +19,12 @@ type Config struct {
 	MariaDB bool
 }
 
-// unreservedBytes is the amount of SQL text, and separately of long data, that a session may keep without a memory reservation.
+// unreservedBytes is the amount of SQL text, and separately of long data, that a session may keep
+// without a memory reservation.
 const unreservedBytes = 256 << 10
 
-// Set holds one session's prepared statements: binary protocol statements by ID, and PREPARE statements by name. It is not safe for concurrent use.
+// Set holds one session's prepared statements: binary protocol statements by ID, and PREPARE
+// statements by name. It is not safe for concurrent use.
 type Set struct {
 	cfg   *Config
 	byID  map[uint32]*Statement
@@ -45,7 +47,8 @@ func (s *Set) CheckLimit() error {
 	return nil
 }
 
-// Add stores a statement and assigns its ID. The set takes ownership of the reference to st.Text, even on error.
+// Add stores a statement and assigns its ID. The set takes ownership of the reference to st.Text,
+// even on error.
 func (s *Set) Add(st *Statement) error {
 	if err := s.texts.Add(len(st.SQL)); err != nil {
 		s.dropText(st)
@@ -60,7 +63,8 @@ func (s *Set) Add(st *Statement) error {
 	return nil
 }
 
-// Lookup returns the statement whose ID is in a command's payload. It fails with errcode.UnknownStatement.
+// Lookup returns the statement whose ID is in a command's payload. It fails with
+// errcode.UnknownStatement.
 func (s *Set) Lookup(payload []byte) (*Statement, error) {
 	id, err := wire.StmtID(payload)
 	if err != nil {
@@ -98,7 +102,8 @@ func (s *Set) Clear() {
 	s.named = nil
 }
 
-// AddLong buffers a chunk of long data. COM_STMT_SEND_LONG_DATA has no response, so the next EXECUTE reports any error.
+// AddLong buffers a chunk of long data. COM_STMT_SEND_LONG_DATA has no response, so the next
+// EXECUTE reports any error.
 func (s *Set) AddLong(st *Statement, d wire.LongData) {
 	if int(d.Param) >= st.Params {
 		st.SetLongDataErr(errcode.New(errcode.BadParameterCount, st.Params, int(d.Param)+1))
@@ -123,7 +128,8 @@ func (s *Set) DropLong(st *Statement) {
 	}
 }
 
-// HoldsLong reports whether long data holds a memory reservation that other sessions may be waiting for.
+// HoldsLong reports whether long data holds a memory reservation that other sessions may be waiting
+// for.
 func (s *Set) HoldsLong() bool { return s.long.Reserved() > 0 }
 
 // AddNamed validates and stores the text of PREPARE name FROM text.
@@ -163,16 +169,21 @@ func (s *Set) DropNamed(name string) error {
 	return nil
 }
 
-// CheckNotNested returns an error for PREPARE, EXECUTE and DEALLOCATE, which cannot themselves be prepared.
+// CheckNotNested returns an error for PREPARE, EXECUTE and DEALLOCATE, which cannot themselves be
+// prepared.
 func CheckNotNested(stmt parse.Statement) error {
 	switch stmt.(type) {
 	case *parse.PrepareStmt, *parse.ExecuteStmt, *parse.DeallocateStmt:
-		return &wire.MySQLError{Errno: 1295, State: "HY000", Message: "This command is not supported in the prepared statement protocol yet"}
+		return &wire.MySQLError{
+			Errno: 1295, State: "HY000",
+			Message: "This command is not supported in the prepared statement protocol yet",
+		}
 	}
 	return nil
 }
 
-// BindUserVars replaces the placeholders in text with user variables, as EXECUTE ... USING does. user maps lower-case variable names to SQL literals.
+// BindUserVars replaces the placeholders in text with user variables, as EXECUTE ... USING does.
+// user maps lower-case variable names to SQL literals.
 func BindUserVars(text string, mode parse.Mode, names []string, user map[string]string) ([]byte, error) {
 	_, slots, ok := parse.Fingerprint([]byte(text), mode, nil)
 	if !ok {

@@ -6,7 +6,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 )
 
-// Table interns prepared statement SQL across sessions, so that each server connection prepares a statement only once. It is safe for concurrent use.
+// Table interns prepared statement SQL across sessions, so that each server connection prepares a
+// statement only once. It is safe for concurrent use.
 type Table struct {
 	mu sync.Mutex
 	m  map[string]*pool.Statement

@@ -1,6 +1,10 @@
-// Package rewrite substitutes session state into a statement before it is planned: user variables, LAST_INSERT_ID(), CONNECTION_ID(), USER() and similar. Servers do not have these values, because a session is not tied to a server connection. The package also formats SQL literals that have the same meaning under every sql_mode.
+// Package rewrite substitutes session state into a statement before it is planned: user variables,
+// LAST_INSERT_ID(), CONNECTION_ID(), USER() and similar. Servers do not have these values, because
+// a session is not tied to a server connection. The package also formats SQL literals that have the
+// same meaning under every sql_mode.
 //
-// It edits the client's original text instead of printing a syntax tree. It is stateless and does not evaluate expressions.
+// It edits the client's original text instead of printing a syntax tree. It is stateless and does
+// not evaluate expressions.
 package rewrite
 
 import (
@@ -51,7 +55,8 @@ const (
 	AcquiresLock        // GET_LOCK: reserves the connection
 )
 
-// Statement replaces references to session state with their values. It adds aliases so that the result column names stay the same. sql is the text of stmt; neither is modified.
+// Statement replaces references to session state with their values. It adds aliases so that the
+// result column names stay the same. sql is the text of stmt; neither is modified.
 func Statement(stmt parse.Statement, sql []byte, mode parse.Mode, v *Values) *Result {
 	return rewrite(stmt, sql, topItems(stmt), mode, v)
 }
@@ -72,7 +77,8 @@ func Expr(e parse.Expr, sql []byte, mode parse.Mode, v *Values) (string, Locks, 
 	return string(text[len(verb):]), r.Locks, nil
 }
 
-// rewrite performs the substitution and adds an alias to each of items whose column name would change.
+// rewrite performs the substitution and adds an alias to each of items whose column name would
+// change.
 func rewrite(stmt parse.Statement, sql []byte, items []*parse.SelectItem, mode parse.Mode, v *Values) *Result {
 	w := &rewriter{v: v, out: &Result{}, assigned: map[string]bool{}}
 	parse.Walk(stmt, w.collect)
@@ -110,7 +116,8 @@ type rewriter struct {
 	assigned map[string]bool // lower-case names of user variables that the statement assigns
 }
 
-// collect records the statement's variable assignments, named lock functions and SQL_CALC_FOUND_ROWS.
+// collect records the statement's variable assignments, named lock functions and
+// SQL_CALC_FOUND_ROWS.
 func (w *rewriter) collect(n parse.Node) bool {
 	switch x := n.(type) {
 	case *parse.Binary:
@@ -268,10 +275,12 @@ func (w *rewriter) systemVariable(x *parse.Variable) (string, bool) {
 	return "", false
 }
 
-// ShownVersion returns the version as VERSION() reports it, without the prefix that MariaDB 10 adds in the handshake.
+// ShownVersion returns the version as VERSION() reports it, without the prefix that MariaDB 10 adds
+// in the handshake.
 func ShownVersion(announced string) string { return strings.TrimPrefix(announced, "5.5.5-") }
 
-// VersionNumber turns 9.7.4-pelorus or 5.5.5-10.11.19-MariaDB into the number that versioned comments compare with.
+// VersionNumber turns 9.7.4-pelorus or 5.5.5-10.11.19-MariaDB into the number that versioned
+// comments compare with.
 func VersionNumber(announced string) int {
 	var n [3]int
 	for i, f := range strings.SplitN(ShownVersion(announced), ".", 3) {

@@ -10,7 +10,8 @@ import (
 
 func TestVersionNumber(t *testing.T) {
 	for v, want := range map[string]int{
-		"9.7.4-pelorus": 90704, "8.0.36": 80036, "5.5.5-10.11.19-MariaDB-pelorus": 101119, "11.4.2-MariaDB": 110402, "10": 100000, "": 0, "x.y.z": 0,
+		"9.7.4-pelorus": 90704, "8.0.36": 80036, "5.5.5-10.11.19-MariaDB-pelorus": 101119, "11.4.2-MariaDB": 110402,
+		"10": 100000, "": 0, "x.y.z": 0,
 	} {
 		if got := VersionNumber(v); got != want {
 			t.Errorf("%q is %d, want %d", v, got, want)
@@ -51,8 +52,11 @@ func TestContainsNumber(t *testing.T) {
 			t.Errorf("%s: %v, want %v", sql, got, want)
 		}
 	}
-	for _, p := range []wire.Param{wire.IntParam(7), wire.UintParam(7), wire.FloatParam(7), wire.TextParam("7"), wire.BlobParam([]byte("7"))} {
-		if !ContainsNumber(nil, nil, []wire.Param{wire.NullParam(), p}, 7) || ContainsNumber(nil, nil, []wire.Param{wire.NullParam(), p}, 8) {
+	for _, p := range []wire.Param{
+		wire.IntParam(7), wire.UintParam(7), wire.FloatParam(7), wire.TextParam("7"), wire.BlobParam([]byte("7")),
+	} {
+		if !ContainsNumber(nil, nil, []wire.Param{wire.NullParam(), p}, 7) ||
+			ContainsNumber(nil, nil, []wire.Param{wire.NullParam(), p}, 8) {
 			t.Errorf("%+v must match 7 and not 8", p)
 		}
 	}
@@ -60,8 +64,9 @@ func TestContainsNumber(t *testing.T) {
 
 func TestEmpty(t *testing.T) {
 	for sql, want := range map[string]bool{
-		"": true, " ;; \n": true, "-- x": true, "-- x\n# y\n/* z */ ;": true, "/*! SELECT 1 */": false, "/*M! SELECT 1 */": false,
-		"--x": false, "-- x\nSELECT 1": false, "/* open": true,
+		"": true, " ;; \n": true, "-- x": true, "-- x\n# y\n/* z */ ;": true, "/*! SELECT 1 */": false,
+		"/*M! SELECT 1 */": false,
+		"--x":              false, "-- x\nSELECT 1": false, "/* open": true,
 	} {
 		if got := Empty([]byte(sql)); got != want {
 			t.Errorf("%q: %v", sql, got)
@@ -76,9 +81,12 @@ func TestLiteral(t *testing.T) {
 		v    []byte
 		want string
 	}{
-		{text, nil, "NULL"}, {text, []byte("it's"), "'it''s'"}, {text, []byte(`a\b`), "_utf8mb4 x'615c62'"}, {text, []byte{}, "''"},
-		{wire.Column{Type: wire.TypeLongLong, Charset: 63}, []byte("-5"), "-5"}, {wire.Column{Type: wire.TypeNewDecimal, Charset: 63}, []byte("1.50"), "1.50"},
-		{wire.Column{Type: wire.TypeBlob, Charset: 63}, []byte{0, 0xff}, "x'00ff'"}, {wire.Column{Type: wire.TypeBit, Charset: 63}, []byte{5}, "b'00000101'"},
+		{text, nil, "NULL"}, {text, []byte("it's"), "'it''s'"}, {text, []byte(`a\b`), "_utf8mb4 x'615c62'"},
+		{text, []byte{}, "''"},
+		{wire.Column{Type: wire.TypeLongLong, Charset: 63}, []byte("-5"), "-5"},
+		{wire.Column{Type: wire.TypeNewDecimal, Charset: 63}, []byte("1.50"), "1.50"},
+		{wire.Column{Type: wire.TypeBlob, Charset: 63}, []byte{0, 0xff}, "x'00ff'"},
+		{wire.Column{Type: wire.TypeBit, Charset: 63}, []byte{5}, "b'00000101'"},
 	} {
 		if got := Literal(c.col, c.v); got != c.want {
 			t.Errorf("%q as type %d: %s, want %s", c.v, c.col.Type, got, c.want)
@@ -103,24 +111,31 @@ func TestParams(t *testing.T) {
 
 func TestStatement(t *testing.T) {
 	v := &Values{
-		User: "ann", Host: "10.0.0.1", Keyspace: "shop", Version: "5.5.5-10.11.19-MariaDB-pelorus", ConnectionID: 9, LastInsertID: 5, FoundRows: 3, RowCount: -1,
+		User: "ann", Host: "10.0.0.1", Keyspace: "shop", Version: "5.5.5-10.11.19-MariaDB-pelorus", ConnectionID: 9,
+		LastInsertID: 5, FoundRows: 3, RowCount: -1,
 		TxnMode: "atomic", Warnings: 2, Errors: 1, UserVars: map[string]string{"a": "7", "b": "'it''s'"},
 	}
 	for sql, want := range map[string]string{
 		"SELECT 1": "",
-		"SELECT id FROM t WHERE id = LAST_INSERT_ID()":                "SELECT id FROM t WHERE id = 5",
-		"SELECT LAST_INSERT_ID()":                                     "SELECT 5 AS `LAST_INSERT_ID()`",
-		"SELECT LAST_INSERT_ID() AS x":                                "SELECT 5 AS x",
-		"SELECT LAST_INSERT_ID(8)":                                    "",
-		"SELECT @A + 1, @b, @none":                                    "SELECT (7) + 1 AS `@A + 1`, ('it''s') AS `@b`, NULL AS `@none`",
-		"SELECT USER(), CURRENT_USER, DATABASE()":                     "SELECT 'ann@10.0.0.1' AS `USER()`, 'ann@%' AS `CURRENT_USER`, 'shop' AS `DATABASE()`",
-		"SELECT FOUND_ROWS(), ROW_COUNT(), CONNECTION_ID()":           "SELECT 3 AS `FOUND_ROWS()`, -1 AS `ROW_COUNT()`, 9 AS `CONNECTION_ID()`",
-		"SELECT VERSION(), @@version_comment":                         "SELECT '10.11.19-MariaDB-pelorus' AS `VERSION()`, 'Pelorus' AS `@@version_comment`",
-		"SELECT @@warning_count, @@error_count, @@max_allowed_packet": "SELECT 2 AS `@@warning_count`, 1 AS `@@error_count`, LEAST(@@max_allowed_packet, 0) AS `@@max_allowed_packet`",
-		"SELECT s.USER(), 'LAST_INSERT_ID()', `@a` FROM t":            "",
-		"INSERT INTO t VALUES (@a, LAST_INSERT_ID())":                 "INSERT INTO t VALUES ((7), 5)",
-		"SELECT * FROM (SELECT @a) x":                                 "SELECT * FROM (SELECT (7)) x",
-		"SELECT @@transaction_mode UNION SELECT @a":                   "SELECT 'atomic' AS `@@transaction_mode` UNION SELECT (7)",
+		"SELECT id FROM t WHERE id = LAST_INSERT_ID()": "SELECT id FROM t WHERE id = 5",
+		"SELECT LAST_INSERT_ID()":                      "SELECT 5 AS `LAST_INSERT_ID()`",
+		"SELECT LAST_INSERT_ID() AS x":                 "SELECT 5 AS x",
+		"SELECT LAST_INSERT_ID(8)":                     "",
+		"SELECT @A + 1, @b, @none": "SELECT (7) + 1 AS `@A + 1`, ('it''s') AS " +
+			"`@b`, NULL AS `@none`",
+		"SELECT USER(), CURRENT_USER, DATABASE()": "SELECT 'ann@10.0.0.1' AS `USER()`, 'ann@%' " +
+			"AS `CURRENT_USER`, 'shop' AS `DATABASE()`",
+		"SELECT FOUND_ROWS(), ROW_COUNT(), CONNECTION_ID()": "SELECT 3 AS `FOUND_ROWS()`, -1 AS " +
+			"`ROW_COUNT()`, 9 AS `CONNECTION_ID()`",
+		"SELECT VERSION(), @@version_comment": "SELECT '10.11.19-MariaDB-pelorus' AS " +
+			"`VERSION()`, 'Pelorus' AS `@@version_comment`",
+		"SELECT @@warning_count, @@error_count, @@max_allowed_packet": "SELECT 2 AS `@@warning_count`, 1 AS " +
+			"`@@error_count`, LEAST(@@max_allowed_packet, 0) AS `@@max_allowed_packet`",
+		"SELECT s.USER(), 'LAST_INSERT_ID()', `@a` FROM t": "",
+		"INSERT INTO t VALUES (@a, LAST_INSERT_ID())":      "INSERT INTO t VALUES ((7), 5)",
+		"SELECT * FROM (SELECT @a) x":                      "SELECT * FROM (SELECT (7)) x",
+		"SELECT @@transaction_mode UNION SELECT @a": "SELECT 'atomic' AS `@@transaction_mode` " +
+			"UNION SELECT (7)",
 	} {
 		stmt, err := parse.Parse([]byte(sql), parse.Mode{})
 		if err != nil {

@@ -64,9 +64,11 @@ func isNumber(t byte) bool {
 	return false
 }
 
-// Unquote returns the value of a string literal, including the hexadecimal forms that Literal produces.
+// Unquote returns the value of a string literal, including the hexadecimal forms that Literal
+// produces.
 func Unquote(literal string, mode parse.Mode) string {
-	if _, digits, ok := strings.Cut(strings.TrimSuffix(literal, "'"), "x'"); ok && !strings.HasPrefix(literal, "'") && !strings.HasPrefix(literal, `"`) {
+	if _, digits, ok := strings.Cut(strings.TrimSuffix(literal, "'"), "x'"); ok && !strings.HasPrefix(literal, "'") &&
+		!strings.HasPrefix(literal, `"`) {
 		if text, err := hex.DecodeString(digits); err == nil {
 			return string(text)
 		}
@@ -75,7 +77,8 @@ func Unquote(literal string, mode parse.Mode) string {
 	return string(parse.Unquote([]byte(literal), slot, mode, nil))
 }
 
-// Params replaces the placeholders in sql with literals. It also returns the number of placeholders.
+// Params replaces the placeholders in sql with literals. It also returns the number of
+// placeholders.
 func Params(sql []byte, slots []parse.Slot, values [][]byte) ([]byte, int) {
 	out := make([]byte, 0, len(sql)+64)
 	at, n := 0, 0
@@ -163,7 +166,8 @@ func Empty(sql []byte) bool {
 			return true
 		case sql[0] == '#' || bytes.HasPrefix(sql, []byte("-- ")):
 			_, sql, _ = bytes.Cut(sql, []byte("\n"))
-		case bytes.HasPrefix(sql, []byte("/*")) && !bytes.HasPrefix(sql, []byte("/*!")) && !bytes.HasPrefix(sql, []byte("/*M!")):
+		case bytes.HasPrefix(sql, []byte("/*")) && !bytes.HasPrefix(sql, []byte("/*!")) &&
+			!bytes.HasPrefix(sql, []byte("/*M!")):
 			_, sql, _ = bytes.Cut(sql, []byte("*/"))
 		default:
 			return false

@@ -28,14 +28,19 @@ const (
 )
 
 const (
-	// fencedRetryDelay is the delay before a statement retries a server that rejected it, unless the topology changes first. It is long compared with a statement, so few are in flight when the fenced server kills its connections. It also exceeds the idle time after which the pool checks a connection.
+	// fencedRetryDelay is the delay before a statement retries a server that rejected it, unless
+	// the topology changes first. It is long compared with a statement, so few are in flight when
+	// the fenced server kills its connections. It also exceeds the idle time after which the pool
+	// checks a connection.
 	fencedRetryDelay = 500 * time.Millisecond
-	// promotionRetryDelay is the retry delay for a new primary that is not writable yet. One of the waiting statements probes it more often, every probeRetryDelay.
+	// promotionRetryDelay is the retry delay for a new primary that is not writable yet. One of the
+	// waiting statements probes it more often, every probeRetryDelay.
 	promotionRetryDelay = 50 * time.Millisecond
 	probeRetryDelay     = 5 * time.Millisecond
 )
 
-// IsDisconnect reports whether the error means that the server is closing the connection. As with a broken connection, the outcome of an in-flight write is unknown.
+// IsDisconnect reports whether the error means that the server is closing the connection. As with a
+// broken connection, the outcome of an in-flight write is unknown.
 func IsDisconnect(my *wire.MySQLError) bool {
 	switch my.Errno {
 	case errnoShutdown, errnoKilled, errnoSessionKilled:
@@ -57,19 +62,23 @@ func IsCommitInDoubt(err error) bool {
 	return !errors.As(err, &my) || my.Errno == errnoInterrupted || my.Errno == errnoWriteFile || IsDisconnect(my)
 }
 
-// IsReparentError reports whether a server error may be caused by a reparent rather than by the statement.
+// IsReparentError reports whether a server error may be caused by a reparent rather than by the
+// statement.
 func IsReparentError(my *wire.MySQLError) bool {
 	return my.Errno == errnoOptionPrevents || my.Errno == errnoReadOnlyMode || IsDisconnect(my)
 }
 
-// BufferState tracks the failover buffering of one statement outside a transaction. The statement waits for a writable primary for up to Router.WaitPrimary. The zero value has not been buffered yet.
+// BufferState tracks the failover buffering of one statement outside a transaction. The statement
+// waits for a writable primary for up to Router.WaitPrimary. The zero value has not been buffered
+// yet.
 type BufferState struct {
 	deadline  time.Time
 	firstAddr string // the first server that rejected the statement
 	stopErr   error  // why buffering stopped early: buffer full, or ErrMoved
 }
 
-// ErrOr returns the error for the client after Buffer returned false: the reason why buffering stopped early, or else err.
+// ErrOr returns the error for the client after Buffer returned false: the reason why buffering
+// stopped early, or else err.
 func (h *BufferState) ErrOr(err error) error {
 	if h.stopErr != nil {
 		return h.stopErr
@@ -82,13 +91,15 @@ func IsReadOnly(my *wire.MySQLError) bool {
 	return my.Errno == errnoReadOnlyMode || my.Errno == errnoOptionPrevents && strings.Contains(my.Message, "read-only")
 }
 
-// IsAccountLocked reports whether a login failed because the application account is locked, which is the case while the shard is not serving.
+// IsAccountLocked reports whether a login failed because the application account is locked, which
+// is the case while the shard is not serving.
 func IsAccountLocked(err error) bool {
 	my, ok := errors.AsType[*wire.MySQLError](err)
 	return ok && flavor.IsAccountLocked(my.Errno)
 }
 
-// IsUnreachable reports whether a connection attempt failed because the server is down, shutting down or not accepting clients.
+// IsUnreachable reports whether a connection attempt failed because the server is down, shutting
+// down or not accepting clients.
 func IsUnreachable(err error) bool {
 	var my *wire.MySQLError
 	if errors.As(err, &my) {
@@ -97,8 +108,12 @@ func IsUnreachable(err error) bool {
 	return !errors.Is(err, pool.ErrExhausted) && !errors.Is(err, pool.ErrFull) && !errors.Is(err, context.Canceled)
 }
 
-// Buffer blocks after ep rejected a statement until a retry may succeed, and returns the endpoint to retry on. It returns false if buffering timed out or stopped early, the statement is not for a primary, or ctx is done.
-func (r *Router) Buffer(ctx context.Context, h *BufferState, sh *discovery.Shard, ep *discovery.Endpoint) (*discovery.Endpoint, bool) {
+// Buffer blocks after ep rejected a statement until a retry may succeed, and returns the endpoint
+// to retry on. It returns false if buffering timed out or stopped early, the statement is not for a
+// primary, or ctx is done.
+func (r *Router) Buffer(
+	ctx context.Context, h *BufferState, sh *discovery.Shard, ep *discovery.Endpoint,
+) (*discovery.Endpoint, bool) {
 	if !r.Scope.Primary() {
 		return nil, false
 	}
@@ -140,7 +155,8 @@ func (r *Router) Buffer(ctx context.Context, h *BufferState, sh *discovery.Shard
 		}
 		select {
 		case <-changed:
-			// The new primary may have become writable even if this topology change did not affect the shard's record.
+			// The new primary may have become writable even if this topology change did not affect
+			// the shard's record.
 			retryDue = retryDue || promoting
 		case <-writable:
 			retryDue = true
@@ -160,7 +176,8 @@ func (r *Router) readOnlyRetryDelay() time.Duration {
 	return fencedRetryDelay
 }
 
-// PrimaryAddr returns the address of the shard's current primary. It returns "" if there is none or the session does not target primaries.
+// PrimaryAddr returns the address of the shard's current primary. It returns "" if there is none or
+// the session does not target primaries.
 func (r *Router) PrimaryAddr(sh *discovery.Shard) string {
 	if current := r.currentPrimary(sh); current != nil && r.Scope.Primary() {
 		return current.Addr
@@ -185,7 +202,9 @@ func (r *Router) currentShard(sh *discovery.Shard) *discovery.Shard {
 	return ks.Shard(sh.Name)
 }
 
-// BufferPlan is like Buffer for a multi-shard plan that failed with err, and reports whether to retry. The failed attempt must not have sent anything to the client or left changes on a server. It waits until deadline at most.
+// BufferPlan is like Buffer for a multi-shard plan that failed with err, and reports whether to
+// retry. The failed attempt must not have sent anything to the client or left changes on a server.
+// It waits until deadline at most.
 func (r *Router) BufferPlan(ctx context.Context, deadline time.Time, err error) bool {
 	if !isTransient(err) || !r.Limiter.acquire(r.Bytes) {
 		return false
@@ -215,7 +234,8 @@ func isTransient(err error) bool {
 	return false
 }
 
-// WaitBeforeRetry waits for a topology change or for the read-only retry delay. It returns false if ctx is done.
+// WaitBeforeRetry waits for a topology change or for the read-only retry delay. It returns false if
+// ctx is done.
 func (r *Router) WaitBeforeRetry(ctx context.Context) bool {
 	timer := time.NewTimer(r.readOnlyRetryDelay())
 	defer timer.Stop()

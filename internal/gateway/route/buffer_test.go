@@ -19,10 +19,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestBufferUsesSingleProber checks that, of the statements waiting for a new primary to become writable, only one retries frequently. This applies both to statements that the old primary rejected and to later ones.
+// TestBufferUsesSingleProber checks that, of the statements waiting for a new primary to become
+// writable, only one retries frequently. This applies both to statements that the old primary
+// rejected and to later ones.
 func TestBufferUsesSingleProber(t *testing.T) {
 	for name, first := range map[string]string{"rejected by the old primary": "10.0.0.1:3306", "new": "10.0.0.2:3306"} {
-		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { testBufferUsesSingleProber(t, first) }) })
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { testBufferUsesSingleProber(t, first) })
+		})
 	}
 }
 
@@ -38,21 +42,29 @@ func testBufferUsesSingleProber(t *testing.T, first string) {
 	}
 	must(top.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}))
 	must(top.CreateShard(t.Context(), &topov1.Shard{
-		Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(2), Primary: proto.String("z-2"), Serving: proto.Bool(true),
+		Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(2), Primary: proto.String("z-2"),
+		Serving: proto.Bool(true),
 	}))
 	must(top.CreateTablet(t.Context(), &topov1.Tablet{
-		Alias: proto.String("z-2"), Cell: proto.String("z"), Uid: proto.Uint32(2), Keyspace: proto.String("shop"), Shard: proto.String("0"),
-		Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: proto.String("10.0.0.2"), MysqlPort: proto.Uint32(3306),
+		Alias: proto.String("z-2"), Cell: proto.String("z"), Uid: proto.Uint32(2), Keyspace: proto.String("shop"),
+		Shard: proto.String("0"),
+		Type:  topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: proto.String("10.0.0.2"),
+		MysqlPort: proto.Uint32(3306),
 	}))
-	w := discovery.NewWatcher(top, discovery.Config{Log: slog.New(slog.DiscardHandler), NewPool: func(addr, _, db string) *pool.Pool {
-		return pool.New(pool.Config{Dial: client.Config{Addr: addr, Database: db}, Max: 1})
-	}})
+	w := discovery.NewWatcher(top, discovery.Config{
+		Log: slog.New(slog.DiscardHandler), NewPool: func(addr, _, db string) *pool.Pool {
+			return pool.New(pool.Config{Dial: client.Config{Addr: addr, Database: db}, Max: 1})
+		},
+	})
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { w.Run(ctx) })
 	defer func() { cancel(); wg.Wait(); w.Close() }()
 	synctest.Wait()
-	must(top.UpdateShard(t.Context(), "shop", "0", func(rec *topov1.Shard) error { rec.Term = proto.Uint64(3); return nil }))
+	must(top.UpdateShard(t.Context(), "shop", "0", func(rec *topov1.Shard) error {
+		rec.Term = proto.Uint64(3)
+		return nil
+	}))
 	synctest.Wait()
 	sh := w.Current().Keyspaces["shop"].Shard("0")
 

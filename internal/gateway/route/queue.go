@@ -7,7 +7,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 )
 
-// BufferLimiter limits the statements that a gateway buffers while they wait for a primary. Statements over the limit fail immediately with a retryable error. A nil BufferLimiter is unlimited. It is safe for concurrent use.
+// BufferLimiter limits the statements that a gateway buffers while they wait for a primary.
+// Statements over the limit fail immediately with a retryable error. A nil BufferLimiter is
+// unlimited. It is safe for concurrent use.
 type BufferLimiter struct {
 	maxStatements, maxBytes int64
 	statements, bytes       atomic.Int64
@@ -19,19 +21,22 @@ func NewBufferLimiter(statements, bytes int) *BufferLimiter {
 	return &BufferLimiter{maxStatements: int64(statements), maxBytes: int64(bytes)}
 }
 
-// Stats returns the number and total size of the buffered statements, and the number rejected so far.
+// Stats returns the number and total size of the buffered statements, and the number rejected so
+// far.
 func (q *BufferLimiter) Stats() (statements, bytes int64, refused uint64) {
 	return q.statements.Load(), q.bytes.Load(), q.refused.Load()
 }
 
-// acquire admits a statement of n bytes until release is called. It returns false if the buffer is full.
+// acquire admits a statement of n bytes until release is called. It returns false if the buffer is
+// full.
 func (q *BufferLimiter) acquire(n int) bool {
 	if q == nil {
 		return true
 	}
 	statements, bytes := q.statements.Add(1), q.bytes.Add(int64(n))
 	if statements > q.maxStatements || bytes > q.maxBytes {
-		// A concurrent statement may be rejected too. That is acceptable, because the buffer is nearly full.
+		// A concurrent statement may be rejected too. That is acceptable, because the buffer is
+		// nearly full.
 		q.refused.Add(1)
 		q.release(n)
 		return false

@@ -1,4 +1,6 @@
-// Package route selects the shard and server for a session's statement. It resolves the session's target (keyspace, shard and tablet type) and maps a fast-path plan's values to a shard. It also buffers statements during reparents and failovers.
+// Package route selects the shard and server for a session's statement. It resolves the session's
+// target (keyspace, shard and tablet type) and maps a fast-path plan's values to a shard. It also
+// buffers statements during reparents and failovers.
 //
 // It gets the topology from package discovery and does not communicate with servers.
 package route
@@ -18,7 +20,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// Scope is the target of a session's unqualified statements. Scopes are interned, so they can be compared by pointer.
+// Scope is the target of a session's unqualified statements. Scopes are interned, so they can be
+// compared by pointer.
 type Scope struct {
 	Keyspace string // "" when none is selected; may be a system schema such as information_schema
 	Shard    string // USE ks:shard
@@ -28,7 +31,8 @@ type Scope struct {
 // Primary reports whether statements are sent to primaries.
 func (s *Scope) Primary() bool { return s.Type == "" || s.Type == "primary" }
 
-// maxScopes limits the intern table. A full table is cleared, which only causes statements to be planned again.
+// maxScopes limits the intern table. A full table is cleared, which only causes statements to be
+// planned again.
 const maxScopes = 10_000
 
 // Scopes interns scopes. Safe for concurrent use.
@@ -54,7 +58,8 @@ func (t *Scopes) Intern(s Scope) *Scope {
 	return &s
 }
 
-// Parse parses the target of a USE statement: "ks", "ks:shard", "ks@replica", "ks:shard@replica" or a system schema. An omitted keyspace means currentKeyspace. The keyspace and shard must exist.
+// Parse parses the target of a USE statement: "ks", "ks:shard", "ks@replica", "ks:shard@replica" or
+// a system schema. An omitted keyspace means currentKeyspace. The keyspace and shard must exist.
 func Parse(snap *discovery.Snapshot, currentKeyspace, name string) (Scope, error) {
 	ks, typ, hasType := strings.Cut(name, "@")
 	ks, shard, _ := strings.Cut(ks, ":")
@@ -87,7 +92,8 @@ func SystemSchema(name string) bool {
 	return false
 }
 
-// Router selects shards and servers for one session. All methods except Find are safe for concurrent use.
+// Router selects shards and servers for one session. All methods except Find are safe for
+// concurrent use.
 type Router struct {
 	Targets     *discovery.Watcher
 	WaitPrimary time.Duration // how long a statement waits for a writable primary
@@ -104,7 +110,8 @@ type Router struct {
 // Snapshot returns the current topology for the session's tablet type.
 func (r *Router) Snapshot() *discovery.Snapshot { return r.Targets.Current().For(r.Scope.Type) }
 
-// ErrMoved means that a shard is no longer serving and its rows have moved to other shards. Nothing was sent, and the caller must plan the statement again.
+// ErrMoved means that a shard is no longer serving and its rows have moved to other shards. Nothing
+// was sent, and the caller must plan the statement again.
 var ErrMoved = errors.New("its rows have moved to other shards")
 
 func movedError(sh *discovery.Shard) error {
@@ -115,7 +122,9 @@ func movedError(sh *discovery.Shard) error {
 var ErrNotFast = errors.New("statement cannot use the fast path")
 
 // Find returns the shard of a fast plan, or ErrNotFast. It does not allocate.
-func (r *Router) Find(snap *discovery.Snapshot, f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value) (*discovery.Shard, error) {
+func (r *Router) Find(
+	snap *discovery.Snapshot, f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value,
+) (*discovery.Shard, error) {
 	if f.Keyspace == "" {
 		return r.AnyShard(snap)
 	}
@@ -160,8 +169,11 @@ func shardForID(ks *discovery.Keyspace, id []byte) (*discovery.Shard, error) {
 	return nil, errcode.New(errcode.KeyspaceIncomplete, ks.Name, fmt.Sprintf("keyspace id %x", id))
 }
 
-// locate maps the statement's values to a destination. empty is true if a DestNone result proves that no row can match.
-func (r *Router) locate(f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value) (d vindex.Dest, empty bool, err error) {
+// locate maps the statement's values to a destination. empty is true if a DestNone result proves
+// that no row can match.
+func (r *Router) locate(
+	f *plan.Fast, sql []byte, slots []parse.Slot, params []vindex.Value,
+) (d vindex.Dest, empty bool, err error) {
 	if f.Vindex != nil {
 		v, err := f.Value.Resolve(sql, slots, params)
 		if err != nil || vindex.IsFractional(v) {
@@ -186,7 +198,9 @@ func (r *Router) locate(f *plan.Fast, sql []byte, slots []parse.Slot, params []v
 	return d, false, nil
 }
 
-// AnyShard returns a serving shard of the session's keyspace, or else of any keyspace visible to the user. Visibility matters because the statement may refer to tables that were not checked against the user's permissions.
+// AnyShard returns a serving shard of the session's keyspace, or else of any keyspace visible to
+// the user. Visibility matters because the statement may refer to tables that were not checked
+// against the user's permissions.
 func (r *Router) AnyShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
 	if ks := snap.Keyspaces[r.Scope.Keyspace]; ks != nil && len(ks.Shards) > 0 {
 		return ks.Shards[0], nil
@@ -204,7 +218,8 @@ func (r *Router) AnyShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
 	return nil, errcode.New(errcode.NotReady, "no keyspace has a serving shard")
 }
 
-// AnyShardForPlan returns any shard that has the plan's tables, for metadata requests that every such shard can answer.
+// AnyShardForPlan returns any shard that has the plan's tables, for metadata requests that every
+// such shard can answer.
 func (r *Router) AnyShardForPlan(snap *discovery.Snapshot, p *plan.Plan) (*discovery.Shard, error) {
 	name := r.Scope.Keyspace
 	if p.Fast != nil {
@@ -227,7 +242,9 @@ func (r *Router) AnyShardForPlan(snap *discovery.Snapshot, p *plan.Plan) (*disco
 	return ks.Shards[0], nil
 }
 
-// NamedLockShard returns the shard whose primary holds the named locks (GET_LOCK) of all sessions. It is the shard of the first unsharded keyspace by name. If all keyspaces are sharded, it is the first shard of the first keyspace. All gateways choose the same shard.
+// NamedLockShard returns the shard whose primary holds the named locks (GET_LOCK) of all sessions.
+// It is the shard of the first unsharded keyspace by name. If all keyspaces are sharded, it is the
+// first shard of the first keyspace. All gateways choose the same shard.
 func NamedLockShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
 	var fallback *discovery.Shard
 	for _, n := range snap.Names() {

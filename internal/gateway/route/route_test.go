@@ -17,7 +17,10 @@ import (
 func snapshot() *discovery.Snapshot {
 	shop, main := &discovery.Keyspace{Name: "shop"}, &discovery.Keyspace{Name: "main"}
 	shop.Shards = []*discovery.Shard{
-		{Keyspace: shop, Name: "-80", Range: vindex.KeyRange{End: []byte{0x80}}, Primary: &discovery.Endpoint{Alias: "z1-100", Type: "primary"}},
+		{
+			Keyspace: shop, Name: "-80", Range: vindex.KeyRange{End: []byte{0x80}},
+			Primary: &discovery.Endpoint{Alias: "z1-100", Type: "primary"},
+		},
 		{Keyspace: shop, Name: "80-", Range: vindex.KeyRange{Start: []byte{0x80}}, Replicas: []*discovery.Endpoint{
 			{Alias: "z1-201", Type: "replica"}, {Alias: "z1-202", Type: "replica"}, {Alias: "z1-203", Type: "rdonly"},
 		}},
@@ -87,13 +90,15 @@ func TestFind(t *testing.T) {
 		{"unsharded", Scope{}, plan.Fast{Keyspace: "main", Kind: plan.Unsharded}, "main/0", 0},
 		{"any shard", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.AnyShard}, "shop/-80", 0},
 		{"the scope's shard", Scope{Shard: "80-"}, plan.Fast{Keyspace: "shop", Kind: plan.AnyShard}, "shop/80-", 0},
-		{"a scope's shard that is gone", Scope{Shard: "40-"}, plan.Fast{Keyspace: "shop", Kind: plan.AnyShard}, "", errcode.NoSuchShard},
+		{"a scope's shard that is gone", Scope{Shard: "40-"}, plan.Fast{Keyspace: "shop", Kind: plan.AnyShard}, "",
+			errcode.NoSuchShard},
 		{"the plan's shard", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.OneShard, Shard: "80-"}, "shop/80-", 0},
 		{"pinned low", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.Pinned, ID: []byte{0x7f, 0xff}}, "shop/-80", 0},
 		{"pinned high", Scope{}, plan.Fast{Keyspace: "shop", Kind: plan.Pinned, ID: []byte{0x80}}, "shop/80-", 0},
 		{"no keyspace: the session's", Scope{Keyspace: "main"}, plan.Fast{}, "main/0", 0},
 		{"no keyspace at all: one that serves", Scope{}, plan.Fast{}, "shop/-80", 0},
-		{"a keyspace that is gone", Scope{}, plan.Fast{Keyspace: "none", Kind: plan.AnyShard}, "", errcode.KeyspaceIncomplete},
+		{"a keyspace that is gone", Scope{}, plan.Fast{Keyspace: "none", Kind: plan.AnyShard}, "",
+			errcode.KeyspaceIncomplete},
 	} {
 		r := Router{Scope: &c.scope}
 		sh, err := r.Find(snapshot(), &c.fast, nil, nil, nil)
@@ -190,7 +195,9 @@ func TestServerErrors(t *testing.T) {
 		{3169, "The session was killed, please reconnect", true, true, false},
 		{4031, "The client was disconnected by the server because of inactivity", true, true, false},
 		{4031, "Referenced trigger 'x' does not exist", false, false, false}, // MariaDB
-		{1598, "Binary logging not possible. Message: 'binlog_error_action' is set to 'ABORT_SERVER'. Hence aborting the server.", true, true, false},
+		{1598,
+			"Binary logging not possible. Message: 'binlog_error_action' is set to 'ABORT_SERVER'. Hence aborting " +
+				"the server.", true, true, false},
 		{1598, "Binary logging not possible. Message: the isolation level is not safe", false, false, false},
 		{1062, "Duplicate entry", false, false, false},
 	} {
@@ -203,7 +210,8 @@ func TestServerErrors(t *testing.T) {
 		}
 	}
 	for err, want := range map[error]bool{
-		io.ErrUnexpectedEOF: true, &wire.MySQLError{Errno: 1317}: true, &wire.MySQLError{Errno: 1180}: false, &wire.MySQLError{Errno: 1026}: true,
+		io.ErrUnexpectedEOF: true, &wire.MySQLError{Errno: 1317}: true, &wire.MySQLError{Errno: 1180}: false,
+		&wire.MySQLError{Errno: 1026}:                           true,
 		fmt.Errorf("commit: %w", &wire.MySQLError{Errno: 1053}): true,
 	} {
 		if IsCommitInDoubt(err) != want {

@@ -18,7 +18,8 @@ type lastWrite struct {
 	err    error
 }
 
-// TestShutdownErrorsAreInDoubt shuts a server down under write load. If a write failed but its row exists after the restart, its error must be classified as in doubt.
+// TestShutdownErrorsAreInDoubt shuts a server down under write load. If a write failed but its row
+// exists after the restart, its error must be classified as in doubt.
 func TestShutdownErrorsAreInDoubt(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -71,7 +72,8 @@ func TestShutdownErrorsAreInDoubt(t *testing.T) {
 	})
 }
 
-// writeUntilError inserts rows one at a time, in a transaction or with autocommit, until an error occurs. It calls ready after warm rows, or on an earlier error.
+// writeUntilError inserts rows one at a time, in a transaction or with autocommit, until an error
+// occurs. It calls ready after warm rows, or on an earlier error.
 func writeUntilError(ctx context.Context, c *client.Conn, writer, warm int, inTxn bool, ready func()) lastWrite {
 	for n := 0; ; n++ {
 		if n == warm {

@@ -16,7 +16,8 @@ func (s *Session) wantsCursor(p *plan.Plan, ex *wire.Execute) bool {
 	return ex.Flags&wire.CursorReadOnly != 0 && p.Class == plan.Read && !s.cursors.Full()
 }
 
-// registerCursor registers the cursor that the last execution opened, and reports whether there was one.
+// registerCursor registers the cursor that the last execution opened, and reports whether there was
+// one.
 func (s *Session) registerCursor() bool {
 	return s.cursors.FinishOpen(!s.scan.IsErr && s.scan.Status&wire.StatusCursorExists != 0)
 }
@@ -57,14 +58,17 @@ func (s *Session) fetch(cu *prepared.Cursor, rows uint32) error {
 	return s.forwardDetached(cu.Conn, wire.ResponseFetch)
 }
 
-// forwardDetached forwards a response from a connection that may not belong to the session's transaction.
+// forwardDetached forwards a response from a connection that may not belong to the session's
+// transaction.
 func (s *Session) forwardDetached(c *pool.Conn, kind wire.ResponseKind) error {
 	s.detached = true
 	defer func() { s.detached = false }()
 	return s.forward(c, kind, false)
 }
 
-// patchStatus sets the transaction flags in a response's last packet to those of the session. packet includes its header. The status has the same offset in an EOF packet as in an OK packet with zero affected rows and insert ID.
+// patchStatus sets the transaction flags in a response's last packet to those of the session.
+// packet includes its header. The status has the same offset in an EOF packet as in an OK packet
+// with zero affected rows and insert ID.
 func (s *Session) patchStatus(packet []byte) {
 	const at, mask = 4 + 3, byte(wire.StatusInTrans | wire.StatusAutocommit)
 	if s.scan.IsErr || len(packet) <= at {

@@ -10,7 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// TestCursorOutlivesLateKill checks that a cursor remains usable if KILL QUERY arrives after the server has opened it.
+// TestCursorOutlivesLateKill checks that a cursor remains usable if KILL QUERY arrives after the
+// server has opened it.
 func TestCursorOutlivesLateKill(t *testing.T) {
 	executing, killed := make(chan struct{}), make(chan struct{})
 	var once sync.Once
@@ -32,7 +33,8 @@ func TestCursorOutlivesLateKill(t *testing.T) {
 					<-killed
 					reply = frame(1, []byte{1})
 					reply = append(reply, frame(2, listPackets(login.Caps, 1)[0])...)
-					reply = append(reply, frame(3, wire.AppendEOF(nil, 0, wire.StatusAutocommit|wire.StatusCursorExists))...)
+					reply = append(reply,
+						frame(3, wire.AppendEOF(nil, 0, wire.StatusAutocommit|wire.StatusCursorExists))...)
 				case wire.ComStmtFetch:
 					reply = frame(1, wire.AppendEOF(nil, 0, wire.StatusAutocommit|wire.StatusLastRowSent))
 				case wire.ComStmtClose:
@@ -57,7 +59,8 @@ func TestCursorOutlivesLateKill(t *testing.T) {
 	var killing sync.WaitGroup
 	killing.Go(func() {
 		<-executing
-		_, _ = other.Exec(t.Context(), fmt.Sprintf("KILL QUERY %d", c.ConnectionID())) // if this fails, OpenCursor never gets a response
+		// If this fails, OpenCursor never gets a response.
+		_, _ = other.Exec(t.Context(), fmt.Sprintf("KILL QUERY %d", c.ConnectionID()))
 	})
 	rows, err := st.OpenCursor(t.Context())
 	killing.Wait()

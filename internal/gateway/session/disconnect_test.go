@@ -11,16 +11,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// scriptedServer is a fake server that responds with OK by default and tracks the transaction status.
+// scriptedServer is a fake server that responds with OK by default and tracks the transaction
+// status.
 type scriptedServer struct {
-	// onQuery is called with each statement before the response. onDisconnect is called with the ID of a session that the server closed. Both may be nil.
+	// onQuery is called with each statement before the response. onDisconnect is called with the ID
+	// of a session that the server closed. Both may be nil.
 	onQuery      func(sql []byte)
 	onDisconnect func(id uint32)
-	// neverDisconnect disables the scripted disconnects. By default, a statement that contains "vanish" closes the session. A statement that contains "goodbye", or a COMMIT after one that contains "doomed", gets a shutdown error before the close.
+	// neverDisconnect disables the scripted disconnects. By default, a statement that contains
+	// "vanish" closes the session. A statement that contains "goodbye", or a COMMIT after one that
+	// contains "doomed", gets a shutdown error before the close.
 	neverDisconnect bool
 	// respond overrides the response to a statement. A nil result means the default response.
 	respond func(id uint32, sql string) *scriptedResponse
-	// resets counts COM_RESET_CONNECTION commands. If it is nil, that command closes the connection.
+	// resets counts COM_RESET_CONNECTION commands. If it is nil, that command closes the
+	// connection.
 	resets *atomic.Int32
 }
 
@@ -129,7 +134,8 @@ func (m scriptedServer) serve(nc net.Conn, id uint32) (disconnected bool) {
 	}
 }
 
-// TestServerDisconnectDuringWrite checks that a write interrupted by a server shutdown is reported as having an unknown outcome. A write in an uncommitted transaction is reported as rolled back.
+// TestServerDisconnectDuringWrite checks that a write interrupted by a server shutdown is reported
+// as having an unknown outcome. A write in an uncommitted transaction is reported as rolled back.
 func TestServerDisconnectDuringWrite(t *testing.T) {
 	const unknown, rolledBack = 1180, 1213
 	addr := gatewayOver(t, disconnectingServer)
@@ -137,14 +143,17 @@ func TestServerDisconnectDuringWrite(t *testing.T) {
 		statements []string // all but the last one succeed
 		want       uint16
 	}{
-		"a write":                          {[]string{"INSERT INTO t VALUES ('goodbye')"}, unknown},
-		"a write on a reserved connection": {[]string{"SELECT GET_LOCK('x', 1)", "INSERT INTO t VALUES ('goodbye')"}, unknown},
-		"a write that assigns":             {[]string{"INSERT INTO t VALUES (@a := 'goodbye')"}, unknown},
-		"a COMMIT":                         {[]string{"BEGIN", "INSERT INTO t VALUES ('doomed')", "COMMIT"}, unknown},
-		"a write before the COMMIT":        {[]string{"BEGIN", "INSERT INTO t VALUES (1)", "INSERT INTO t VALUES ('goodbye')"}, rolledBack},
-		"DDL":                              {[]string{"CREATE TABLE goodbye (a INT)"}, unknown},
-		"DDL without autocommit":           {[]string{"SET autocommit = 0", "CREATE TABLE goodbye (a INT)"}, unknown},
-		"an implicit COMMIT":               {[]string{"BEGIN", "INSERT INTO t VALUES ('doomed')", "BEGIN"}, unknown},
+		"a write": {[]string{"INSERT INTO t VALUES ('goodbye')"}, unknown},
+		"a write on a reserved connection": {[]string{"SELECT GET_LOCK('x', 1)", "INSERT INTO t VALUES ('goodbye')"},
+			unknown},
+		"a write that assigns": {[]string{"INSERT INTO t VALUES (@a := 'goodbye')"}, unknown},
+		"a COMMIT":             {[]string{"BEGIN", "INSERT INTO t VALUES ('doomed')", "COMMIT"}, unknown},
+		"a write before the COMMIT": {[]string{
+			"BEGIN", "INSERT INTO t VALUES (1)", "INSERT INTO t VALUES ('goodbye')",
+		}, rolledBack},
+		"DDL":                    {[]string{"CREATE TABLE goodbye (a INT)"}, unknown},
+		"DDL without autocommit": {[]string{"SET autocommit = 0", "CREATE TABLE goodbye (a INT)"}, unknown},
+		"an implicit COMMIT":     {[]string{"BEGIN", "INSERT INTO t VALUES ('doomed')", "BEGIN"}, unknown},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

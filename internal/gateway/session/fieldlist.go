@@ -10,7 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// comFieldList forwards COM_FIELD_LIST, which clients use for name completion. The server returns a table's columns and their defaults.
+// comFieldList forwards COM_FIELD_LIST, which clients use for name completion. The server returns a
+// table's columns and their defaults.
 func (s *Session) comFieldList(payload []byte) error {
 	if s.back.Route.Scope.Keyspace == "" {
 		return s.fail(errcode.New(errcode.NoKeyspace))

@@ -17,13 +17,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// fencedError means that a server rejected a write because it is read-only. The write had no effect.
+// fencedError means that a server rejected a write because it is read-only. The write had no
+// effect.
 type fencedError struct{ my *wire.MySQLError }
 
 func (e *fencedError) Error() string { return e.my.Error() }
 func (e *fencedError) Unwrap() error { return e.my }
 
-// runFast sends the statement to one shard and forwards the response. raw is the client's original packet. If it is nil, a new packet is built from body, the COM_QUERY payload without the command byte.
+// runFast sends the statement to one shard and forwards the response. raw is the client's original
+// packet. If it is nil, a new packet is built from body, the COM_QUERY payload without the command
+// byte.
 func (s *Session) runFast(sh *discovery.Shard, p *plan.Plan, body, raw []byte) error {
 	s.mayCommitPartly = backend.MayOpenTxn(p)
 	if s.back.Tx.Active() {
@@ -43,8 +46,13 @@ func (s *Session) runFast(sh *discovery.Shard, p *plan.Plan, body, raw []byte) e
 	})
 }
 
-// runAutocommit runs a statement outside a transaction on a primary or replica. It retries a statement that definitely had no effect: immediately after a lost connection, or after buffering during a reparent. A write whose connection was lost is known to have had no effect only after a planned reparent.
-func (s *Session) runAutocommit(sh *discovery.Shard, ep *discovery.Endpoint, write bool, f func(*pool.Conn) error) error {
+// runAutocommit runs a statement outside a transaction on a primary or replica. It retries a
+// statement that definitely had no effect: immediately after a lost connection, or after buffering
+// during a reparent. A write whose connection was lost is known to have had no effect only after a
+// planned reparent.
+func (s *Session) runAutocommit(
+	sh *discovery.Shard, ep *discovery.Endpoint, write bool, f func(*pool.Conn) error,
+) error {
 	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
 		c, err := s.back.Get(ep)
@@ -65,8 +73,12 @@ func (s *Session) runAutocommit(sh *discovery.Shard, ep *discovery.Endpoint, wri
 	}
 }
 
-// retryTarget decides how to proceed after a statement failed with err, and returns the server to retry on. It returns nil if the client has received a response, or if the session must end with the returned error.
-func (s *Session) retryTarget(h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, c *pool.Conn, write bool, attempt int, err error) (*discovery.Endpoint, error) {
+// retryTarget decides how to proceed after a statement failed with err, and returns the server to
+// retry on. It returns nil if the client has received a response, or if the session must end with
+// the returned error.
+func (s *Session) retryTarget(
+	h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, c *pool.Conn, write bool, attempt int, err error,
+) (*discovery.Endpoint, error) {
 	if fenced, ok := errors.AsType[*fencedError](err); ok { // c was already discarded
 		next, ok := s.back.Route.Buffer(s.back.WaitContext(), h, sh, ep)
 		if !ok {
@@ -93,7 +105,8 @@ func (s *Session) retryTarget(h *route.BufferState, sh *discovery.Shard, ep *dis
 	return next, nil
 }
 
-// reportConnLost responds to a statement whose server connection was lost. The outcome of a write is unknown, so the client gets an error that drivers treat as a connection lost during a query.
+// reportConnLost responds to a statement whose server connection was lost. The outcome of a write
+// is unknown, so the client gets an error that drivers treat as a connection lost during a query.
 func (s *Session) reportConnLost(addr string, lost *backend.ConnLostError, write bool) error {
 	if reason := s.back.Interrupted(); reason != nil && !write {
 		return s.fail(reason)
@@ -107,7 +120,8 @@ func (s *Session) reportConnLost(addr string, lost *backend.ConnLostError, write
 	return fmt.Errorf("outcome of a write is unknown: %w", lost)
 }
 
-// send writes a COM_QUERY to the server. It uses the client's original packet if raw is set, and builds a new one otherwise.
+// send writes a COM_QUERY to the server. It uses the client's original packet if raw is set, and
+// builds a new one otherwise.
 func (s *Session) send(c *pool.Conn, body, raw []byte) error {
 	w := c.Wire()
 	var err error
@@ -127,7 +141,10 @@ func (s *Session) send(c *pool.Conn, body, raw []byte) error {
 	return nil
 }
 
-// forward copies one complete response from the server to the client without decoding it. If release is set, the connection returns to its pool as soon as the last byte is read, unless a transaction needs it. A *backend.ConnLostError means that the server connection broke before the client received anything. Any other error ends the session.
+// forward copies one complete response from the server to the client without decoding it. If
+// release is set, the connection returns to its pool as soon as the last byte is read, unless a
+// transaction needs it. A *backend.ConnLostError means that the server connection broke before the
+// client received anything. Any other error ends the session.
 func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) error {
 	w := c.Wire()
 	s.back.Watch(c)
@@ -152,10 +169,12 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 		if err != nil || done && n != len(chunk) {
 			s.back.Unwatch(c)
 			c.Discard()
-			return fmt.Errorf("server %s sent an invalid MySQL response: %w", c.Pool().Addr(), cmp.Or(err, wire.ErrMalformed))
+			return fmt.Errorf("server %s sent an invalid MySQL response: %w",
+				c.Pool().Addr(), cmp.Or(err, wire.ErrMalformed))
 		}
 		if done {
-			if my := s.trailingError(chunk); sent && my != nil && route.IsDisconnect(my) { // the server is closing the connection
+			if my := s.trailingError(chunk); sent && my != nil && route.IsDisconnect(my) {
+				// The server is closing the connection.
 				s.back.Unwatch(c)
 				c.Discard()
 				return errors.New("the server closed the connection in the middle of a response")
@@ -169,7 +188,8 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 		}
 		sent = true
 		if err := s.resp.Conn.WriteRaw(chunk); err != nil {
-			// The client cannot receive the rest of the result. Closing the connection makes the server stop sending it.
+			// The client cannot receive the rest of the result. Closing the connection makes the
+			// server stop sending it.
 			s.back.Unwatch(c)
 			c.Discard()
 			return err
@@ -178,7 +198,10 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 	}
 }
 
-// interceptReparentError withholds an error response that was caused by a reparent rather than by the statement. If it returns a *fencedError, it has discarded the connection. If it returns a *backend.ConnLostError, the caller must discard it. In a transaction only the latter is used, because the transaction cannot continue.
+// interceptReparentError withholds an error response that was caused by a reparent rather than by
+// the statement. If it returns a *fencedError, it has discarded the connection. If it returns a
+// *backend.ConnLostError, the caller must discard it. In a transaction only the latter is used,
+// because the transaction cannot continue.
 func (s *Session) interceptReparentError(c *pool.Conn, n int, inTxn bool) error {
 	w := c.Wire()
 	my := s.trailingError(w.Buffered()[:n])
@@ -192,20 +215,23 @@ func (s *Session) interceptReparentError(c *pool.Conn, n int, inTxn bool) error 
 		w.Release()
 		return &backend.ConnLostError{Sent: disconnected, NoRetry: s.relayed, Err: my}
 	}
-	if !readOnly || inTxn || s.relayed || s.mayCommitPartly { // a file cannot be resent; a procedure may have partly committed
+	if !readOnly || inTxn || s.relayed || s.mayCommitPartly {
+		// A file cannot be resent; a procedure may have partly committed.
 		return nil
 	}
 	s.back.Unwatch(c)
 	w.Discard(n)
 	w.Release()
-	// The fenced server is about to kill its connections. Drop the idle ones, because a write sent on a closing connection would have an unknown outcome.
+	// The fenced server is about to kill its connections. Drop the idle ones, because a write sent
+	// on a closing connection would have an unknown outcome.
 	server := c.Pool()
 	c.Discard()
 	server.DropIdle()
 	return &fencedError{my: my}
 }
 
-// trailingError parses the ERR packet at the end of a response, given the response's last bytes. It returns nil if there is none or if the start of the packet was already forwarded.
+// trailingError parses the ERR packet at the end of a response, given the response's last bytes. It
+// returns nil if there is none or if the start of the packet was already forwarded.
 func (s *Session) trailingError(end []byte) *wire.MySQLError {
 	const header = 4
 	at := len(end) - s.scan.LastPacket
@@ -219,7 +245,8 @@ func (s *Session) trailingError(end []byte) *wire.MySQLError {
 	return my
 }
 
-// finishResponse records the outcome of a fully read response, releases the connection, and sends the last bytes to the client.
+// finishResponse records the outcome of a fully read response, releases the connection, and sends
+// the last bytes to the client.
 func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	killed := s.back.Unwatch(c)
 	w := c.Wire()
@@ -250,7 +277,8 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	return s.resp.Conn.WriteRaw(response)
 }
 
-// patchKillError replaces a trailing "query interrupted" error in response with the gateway's reason for the kill.
+// patchKillError replaces a trailing "query interrupted" error in response with the gateway's
+// reason for the kill.
 func (s *Session) patchKillError(response []byte) []byte {
 	my := s.trailingError(response)
 	if my == nil {
@@ -276,7 +304,8 @@ func (s *Session) recordError(end []byte) {
 	s.warnings = append(s.warnings[:0], w)
 }
 
-// recordCounts updates ROW_COUNT() and FOUND_ROWS(). That is sufficient for a result without an error, warnings or insert ID.
+// recordCounts updates ROW_COUNT() and FOUND_ROWS(). That is sufficient for a result without an
+// error, warnings or insert ID.
 func (s *Session) recordCounts() {
 	if s.detached {
 		return // no statement was executed
@@ -292,7 +321,8 @@ func (s *Session) recordCounts() {
 	}
 }
 
-// recordFullResult handles a result with an error, warnings or an insert ID. It fetches the warnings while the session still holds the connection.
+// recordFullResult handles a result with an error, warnings or an insert ID. It fetches the
+// warnings while the session still holds the connection.
 func (s *Session) recordFullResult(c *pool.Conn) {
 	s.recordCounts()
 	if s.scan.IsErr {
@@ -307,7 +337,9 @@ func (s *Session) recordFullResult(c *pool.Conn) {
 	}
 }
 
-// isGeneratedID reports whether the server generated the insert ID in its OK packet. The packet also reports an explicitly inserted value, which does not change LAST_INSERT_ID(). If the number appears in the statement, the server is therefore queried.
+// isGeneratedID reports whether the server generated the insert ID in its OK packet. The packet
+// also reports an explicitly inserted value, which does not change LAST_INSERT_ID(). If the number
+// appears in the statement, the server is therefore queried.
 func (s *Session) isGeneratedID(c *pool.Conn, id uint64) bool {
 	if !rewrite.ContainsNumber(s.body, s.slots, s.ex.Params, id) {
 		return true
@@ -316,7 +348,8 @@ func (s *Session) isGeneratedID(c *pool.Conn, id uint64) bool {
 	return err == nil && len(rows) == 1 && parseUint(rows[0][0]) == id
 }
 
-// releaseConn releases a connection after an autocommit statement. If the server reports an open transaction, which a stored procedure may have begun, the session adopts the connection instead.
+// releaseConn releases a connection after an autocommit statement. If the server reports an open
+// transaction, which a stored procedure may have begun, the session adopts the connection instead.
 func (s *Session) releaseConn(c *pool.Conn) {
 	if s.scan.Status&wire.StatusInTrans != 0 && !s.scan.IsErr {
 		s.back.Adopt(s.fastShard, c)

@@ -43,8 +43,10 @@ func (noPasswords) Account(string) (wire.Account, bool) { return wire.Account{},
 func fakeConfig(version string) *wire.ServerConfig {
 	return &wire.ServerConfig{
 		Version: version, Charset: 45, DefaultAuth: wire.PluginNative, Auth: noPasswords{},
-		Caps: wire.ClientMySQL | wire.ClientFoundRows | wire.ClientLongFlag | wire.ClientConnectWithDB | wire.ClientProtocol41 |
-			wire.ClientTransactions | wire.ClientSecureConnection | wire.ClientMultiResults | wire.ClientPSMultiResults |
+		Caps: wire.ClientMySQL | wire.ClientFoundRows | wire.ClientLongFlag | wire.ClientConnectWithDB |
+			wire.ClientProtocol41 |
+			wire.ClientTransactions | wire.ClientSecureConnection | wire.ClientMultiResults |
+			wire.ClientPSMultiResults |
 			wire.ClientPluginAuth | wire.ClientConnectAttrs | wire.ClientPluginAuthLenenc | wire.ClientSessionTrack |
 			wire.ClientDeprecateEOF | wire.ClientLocalFiles,
 	}
@@ -70,7 +72,9 @@ func listen(t testing.TB, serve func(net.Conn)) string {
 	return l.Addr().String()
 }
 
-// fakeServer returns one row with one column for every SELECT and EXECUTE, 0 for read_only, and OK for everything else. It does not allocate per command, so all measured allocations come from the gateway.
+// fakeServer returns one row with one column for every SELECT and EXECUTE, 0 for read_only, and OK
+// for everything else. It does not allocate per command, so all measured allocations come from the
+// gateway.
 func fakeServer(t testing.TB) string {
 	var ids atomic.Uint32
 	return listen(t, func(nc net.Conn) {
@@ -125,7 +129,9 @@ func frame(seq byte, payload []byte) []byte {
 func listPackets(caps wire.Capability, n int) [][]byte {
 	var out [][]byte
 	for range n {
-		out = append(out, wire.AppendColumn(nil, &wire.Column{Name: "c", Table: "t", Charset: 63, Length: 11, Type: wire.TypeLong}, caps))
+		out = append(out,
+			wire.AppendColumn(nil, &wire.Column{Name: "c", Table: "t", Charset: 63, Length: 11, Type: wire.TypeLong},
+				caps))
 		if caps&wire.ClientDeprecateEOF == 0 {
 			out = append(out, wire.AppendEOF(nil, 0, wire.StatusAutocommit))
 		}
@@ -149,7 +155,8 @@ func oneRow(caps wire.Capability, row []byte) []byte {
 	return out
 }
 
-// fakeTopology creates the keyspaces plain (one shard) and sharded (two shards), with one server per shard.
+// fakeTopology creates the keyspaces plain (one shard) and sharded (two shards), with one server
+// per shard.
 func fakeTopology(t testing.TB, ctx context.Context, server func(testing.TB) string) *topo.Topo {
 	t.Helper()
 	top := topo.New(mem.New())
@@ -165,7 +172,8 @@ func fakeTopology(t testing.TB, ctx context.Context, server func(testing.TB) str
 		shards        []string
 	}{
 		{"plain", `{"sharded": false, "tables": {"t": {}, "by_mail": {}}}`, []string{"-"}},
-		{"sharded", `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "by_mail": {"type": "lookup_unique", "owner": "person",
+		{"sharded",
+			`{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "by_mail": {"type": "lookup_unique", "owner": "person",
 				"params": {"table": "plain.by_mail", "from": "mail", "to": "kid", "autocommit": "true"}}},
 			"tables": {"t": {"column_vindexes": [{"column": "id", "name": "hash"}]},
 				"person": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "mail", "name": "by_mail"}]}}}`, []string{"-80", "80-"}},
@@ -179,11 +187,17 @@ func fakeTopology(t testing.TB, ctx context.Context, server func(testing.TB) str
 			must(err)
 			n, err := strconv.Atoi(port)
 			must(err)
-			alias, id, cell, flavor, version, mysqlPort := topo.Alias("zone1", uid), uid, "zone1", "mysql", "9.7.4", uint32(n)
+			alias, id, cell, flavor, version, mysqlPort := topo.Alias("zone1", uid), uid, "zone1", "mysql",
+				"9.7.4", uint32(n)
 			one, serving := uint64(1), true
-			must(top.CreateShard(ctx, &topov1.Shard{Keyspace: &ks.name, Name: &sh, Term: &one, Primary: &alias, Serving: &serving}))
-			must(top.CreateTablet(ctx, &topov1.Tablet{Alias: &alias, Cell: &cell, Uid: &id, Keyspace: &ks.name, Shard: &sh,
-				Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: &host, MysqlPort: &mysqlPort, Flavor: &flavor, ServerVersion: &version}))
+			must(top.CreateShard(ctx, &topov1.Shard{
+				Keyspace: &ks.name, Name: &sh, Term: &one, Primary: &alias, Serving: &serving,
+			}))
+			must(top.CreateTablet(ctx, &topov1.Tablet{
+				Alias: &alias, Cell: &cell, Uid: &id, Keyspace: &ks.name, Shard: &sh,
+				Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: &host, MysqlPort: &mysqlPort, Flavor: &flavor,
+				ServerVersion: &version,
+			}))
 		}
 	}
 	return top
@@ -210,7 +224,10 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	top := fakeTopology(t, ctx, server)
 	targets := discovery.NewWatcher(top, discovery.Config{Log: log, NewPool: func(addr, _, db string) *pool.Pool {
-		return pool.New(pool.Config{Dial: client.Config{Addr: addr, User: "app", Database: db}, Max: 10, Wait: testTimeout, IdleTimeout: time.Minute})
+		return pool.New(pool.Config{
+			Dial: client.Config{Addr: addr, User: "app", Database: db}, Max: 10, Wait: testTimeout,
+			IdleTimeout: time.Minute,
+		})
 	}})
 	done := make(chan struct{})
 	go func() { defer close(done); targets.Run(ctx) }()
@@ -229,13 +246,19 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 	}
 	reg, plans := clients.New(), plancache.New()
 	sh := &Shared{
-		Targets: targets, Plans: plans, Scopes: route.NewScopes(), Variables: &variables.Config{Settings: variables.NewSettingsTable(), MaxUser: 10}, Prepared: &prepared.Config{Table: prepared.NewTable(), Max: 100, MaxLong: 1 << 20}, Clients: reg, Server: fakeConfig("9.7.4-pelorus"),
+		Targets: targets, Plans: plans, Scopes: route.NewScopes(), Variables: &variables.Config{
+			Settings: variables.NewSettingsTable(), MaxUser: 10,
+		}, Prepared: &prepared.Config{Table: prepared.NewTable(), Max: 100, MaxLong: 1 << 20}, Clients: reg,
+		Server: fakeConfig("9.7.4-pelorus"),
 		Backend: &backend.Config{
-			Targets: targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(log, txn.Hooks{}), Merge: exec.Limits{MaxRows: 1000, MaxBytes: 1 << 20},
+			Targets: targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(log, txn.Hooks{}),
+			Merge:        exec.Limits{MaxRows: 1000, MaxBytes: 1 << 20},
 			MaxRedoBytes: 1 << 20, WaitPrimary: testTimeout, Log: log,
 		},
 		Errors:    prometheus.NewCounter(prometheus.CounterOpts{Name: "errors"}),
-		CanAccess: func(string, string) bool { return true }, Restrictions: func(string) (bool, bool) { return false, false },
+		CanAccess: func(string, string) bool { return true }, Restrictions: func(string) (bool, bool) {
+			return false, false
+		},
 		Limits:  Limits{MaxPacket: 1 << 20, WriteTimeout: time.Minute},
 		Version: "9.7.4-pelorus", Log: log,
 	}
@@ -265,7 +288,9 @@ type fakeClient struct {
 
 func dialFake(t testing.TB, addr, keyspace string, deprecateEOF bool) *fakeClient {
 	t.Helper()
-	c, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", Database: keyspace, DeprecateEOF: deprecateEOF, SessionTrack: true})
+	c, err := client.Dial(t.Context(), client.Config{
+		Addr: addr, User: "root", Database: keyspace, DeprecateEOF: deprecateEOF, SessionTrack: true,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -299,7 +324,8 @@ func (f *fakeClient) do(t testing.TB, command []byte) {
 	}
 }
 
-// steadyWorkloads returns commands that an application typically repeats, with their expected row counts.
+// steadyWorkloads returns commands that an application typically repeats, with their expected row
+// counts.
 func steadyWorkloads(t testing.TB, addr string) []struct {
 	name     string
 	client   *fakeClient
@@ -307,7 +333,8 @@ func steadyWorkloads(t testing.TB, addr string) []struct {
 	rows     uint64
 } {
 	query := func(q string) []byte { return frame(0, append([]byte{wire.ComQuery}, q...)) }
-	plain, sharded, old := dialFake(t, addr, "plain", true), dialFake(t, addr, "sharded", true), dialFake(t, addr, "sharded", false)
+	plain, sharded, old := dialFake(t, addr, "plain", true), dialFake(t, addr, "sharded", true),
+		dialFake(t, addr, "sharded", false)
 	inTxn := dialFake(t, addr, "sharded", true)
 	inTxn.do(t, query("BEGIN"))
 	var points [][]byte
@@ -320,7 +347,11 @@ func steadyWorkloads(t testing.TB, addr string) []struct {
 		t.Fatal(err)
 	}
 	for id := range 16 {
-		executes = append(executes, frame(0, wire.AppendStmtExecute(nil, handle.ID, 0, []wire.Param{{Type: wire.TypeLongLong, Raw: binary.LittleEndian.AppendUint64(nil, uint64(1000+id))}}, nil, sharded.c.Caps())))
+		executes = append(executes,
+			frame(0,
+				wire.AppendStmtExecute(nil, handle.ID, 0, []wire.Param{
+					{Type: wire.TypeLongLong, Raw: binary.LittleEndian.AppendUint64(nil, uint64(1000+id))},
+				}, nil, sharded.c.Caps())))
 	}
 	return []struct {
 		name     string
@@ -337,7 +368,9 @@ func steadyWorkloads(t testing.TB, addr string) []struct {
 	}
 }
 
-// TestFootprintOfForwarding checks that the fast path does not allocate in the steady state. The count covers the whole process, including the fake client and server, which do not allocate either.
+// TestFootprintOfForwarding checks that the fast path does not allocate in the steady state. The
+// count covers the whole process, including the fake client and server, which do not allocate
+// either.
 func TestFootprintOfForwarding(t *testing.T) {
 	if raceEnabled {
 		t.Skip("sync.Pool drops items under the race detector")

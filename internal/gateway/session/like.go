@@ -2,7 +2,8 @@ package session
 
 import "strings"
 
-// matchLike implements case-insensitive SQL LIKE, with the wildcards % and _ and backslash as the escape character.
+// matchLike implements case-insensitive SQL LIKE, with the wildcards % and _ and backslash as the
+// escape character.
 func matchLike(s, pattern string) bool {
 	return matchLikeRunes([]rune(strings.ToLower(s)), []rune(strings.ToLower(pattern)))
 }

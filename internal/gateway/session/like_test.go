@@ -7,10 +7,12 @@ func TestLike(t *testing.T) {
 		s, p string
 		want bool
 	}{
-		{"", "", true}, {"", "%", true}, {"a", "", false}, {"abc", "abc", true}, {"ABC", "abc", true}, {"abc", "a%", true},
+		{"", "", true}, {"", "%", true}, {"a", "", false}, {"abc", "abc", true}, {"ABC", "abc", true},
+		{"abc", "a%", true},
 		{"abc", "%c", true}, {"abc", "%b%", true}, {"abc", "a_c", true}, {"ac", "a_c", false}, {"abc", "____", false},
 		{"a_c", `a\_c`, true}, {"abc", `a\_c`, false}, {"50%", `50\%`, true}, {"50x", `50\%`, false},
-		{"aab", "%ab", true}, {"aaab", "a%ab", true}, {"éa", "_a", true}, {"mississippi", "%iss%ip%i", true}, {"mississippi", "%iss%ips%", false},
+		{"aab", "%ab", true}, {"aaab", "a%ab", true}, {"éa", "_a", true}, {"mississippi", "%iss%ip%i", true},
+		{"mississippi", "%iss%ips%", false},
 	} {
 		if got := matchLike(c.s, c.p); got != c.want {
 			t.Errorf("%q LIKE %q: %v", c.s, c.p, got)

@@ -17,7 +17,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// relayInfile forwards a server's LOCAL INFILE request to the client, the file to the server, and the response to the client.
+// relayInfile forwards a server's LOCAL INFILE request to the client, the file to the server, and
+// the response to the client.
 func (s *Session) relayInfile(c *pool.Conn, request []byte) error {
 	if err := s.resp.Conn.WriteRaw(request); err != nil {
 		c.Discard()
@@ -35,10 +36,12 @@ func (s *Session) relayInfile(c *pool.Conn, request []byte) error {
 	return s.forward(c, wire.ResponseQuery, !s.back.Tx.Active())
 }
 
-// loadData runs LOAD DATA. For a single shard the file is relayed unchanged. For several shards it is parsed and converted to INSERT statements.
+// loadData runs LOAD DATA. For a single shard the file is relayed unchanged. For several shards it
+// is parsed and converted to INSERT statements.
 func (s *Session) loadData(snap *discovery.Snapshot, st *parse.LoadDataStmt, sql []byte, more bool) error {
 	if more || s.continuation || s.binary {
-		return s.fail(errcode.New(errcode.Unsupported, "LOAD DATA in a multi-statement query or prepared statement", "send it as a separate statement"))
+		return s.fail(errcode.New(errcode.Unsupported, "LOAD DATA in a multi-statement query or prepared statement",
+			"send it as a separate statement"))
 	}
 	if !st.Local {
 		return s.fail(errcode.New(errcode.PrivilegeNeeded, "FILE (use LOAD DATA LOCAL INFILE)"))
@@ -55,7 +58,10 @@ func (s *Session) loadData(snap *discovery.Snapshot, st *parse.LoadDataStmt, sql
 		return s.fail(errcode.New(errcode.NoSuchKeyspace, name))
 	}
 	if len(ks.Shards) == 1 || s.back.Route.Scope.Shard != "" {
-		p := &plan.Plan{Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, Uses: plan.SetsUserVars, ReplayUnsafeReason: "LOAD DATA"}
+		p := &plan.Plan{
+			Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, Uses: plan.SetsUserVars,
+			ReplayUnsafeReason: "LOAD DATA",
+		}
 		sh, err := s.back.Route.Find(snap, p.Fast, sql, nil, nil)
 		if err != nil {
 			return s.fail(err)
@@ -65,15 +71,18 @@ func (s *Session) loadData(snap *discovery.Snapshot, st *parse.LoadDataStmt, sql
 	return s.loadSharded(st)
 }
 
-// loadSharded parses the client's file and inserts the rows in batches. Each batch is one atomic statement, or part of the client's open transaction.
+// loadSharded parses the client's file and inserts the rows in batches. Each batch is one atomic
+// statement, or part of the client's open transaction.
 func (s *Session) loadSharded(st *parse.LoadDataStmt) error {
 	if st.XML || len(st.Set) > 0 {
-		return s.fail(errcode.New(errcode.Unsupported, "LOAD DATA with SET or LOAD XML into a sharded table", "load into an unsharded table and INSERT .. SELECT from it"))
+		return s.fail(errcode.New(errcode.Unsupported, "LOAD DATA with SET or LOAD XML into a sharded table",
+			"load into an unsharded table and INSERT .. SELECT from it"))
 	}
 	in := loaddata.NewFile(s.resp.Conn)
 	rows, err := loaddata.NewReader(in, loaddata.FormatOf(st))
 	if err != nil {
-		return s.fail(errcode.New(errcode.Unsupported, err.Error()+" into a sharded table", "load into an unsharded table and INSERT .. SELECT from it"))
+		return s.fail(errcode.New(errcode.Unsupported, err.Error()+" into a sharded table",
+			"load into an unsharded table and INSERT .. SELECT from it"))
 	}
 	rows.Reserve = s.back.TryReserveMemory
 	var into loaddata.Target
@@ -105,7 +114,8 @@ func (s *Session) loadSharded(st *parse.LoadDataStmt) error {
 		return s.flushErr(s.back.HandleError(loadErr)) // no retry: the client sends its file only once
 	}
 	s.rowCount = int64(total.Affected)
-	total.Info = fmt.Sprintf("Records: %d  Deleted: 0  Skipped: %d  Warnings: %d", read, read-min(read, total.Affected), len(s.warnings))
+	total.Info = fmt.Sprintf("Records: %d  Deleted: 0  Skipped: %d  Warnings: %d",
+		read, read-min(read, total.Affected), len(s.warnings))
 	return s.resp.OK(total, false)
 }
 
@@ -114,7 +124,8 @@ func (s *Session) insertBatch(sql []byte) (wire.OK, error) {
 	autocommit, deadline := !s.back.Tx.Active(), time.Now().Add(s.shared.Backend.WaitPrimary)
 	for {
 		ok, err := s.insertBatchOnce(sql)
-		if err == nil || !autocommit || !errors.Is(err, route.ErrMoved) && !s.back.Route.BufferPlan(s.back.WaitContext(), deadline, err) {
+		if err == nil || !autocommit || !errors.Is(err, route.ErrMoved) &&
+			!s.back.Route.BufferPlan(s.back.WaitContext(), deadline, err) {
 			return ok, err
 		}
 		s.back.RollbackIfAborted()

@@ -25,7 +25,8 @@ func (s *Session) isLocal(stmt parse.Statement) bool {
 	case *parse.ExplainStmt:
 		return st.Format == "PELORUS"
 	case *parse.OtherStmt:
-		return len(st.Words) > 0 && (st.Words[0] == "FLUSH" || st.Words[0] == "XA" || st.Words[0] == "SHUTDOWN" || st.Words[0] == "RESET")
+		return len(st.Words) > 0 && (st.Words[0] == "FLUSH" || st.Words[0] == "XA" || st.Words[0] == "SHUTDOWN" ||
+			st.Words[0] == "RESET")
 	}
 	return false
 }
@@ -120,13 +121,15 @@ func (s *Session) sendOutcome(err error, more bool) error {
 	return s.sendOK(more)
 }
 
-// runServerAdmin handles XA, FLUSH, RESET and SHUTDOWN, which apply to a single server rather than to a sharded database.
+// runServerAdmin handles XA, FLUSH, RESET and SHUTDOWN, which apply to a single server rather than
+// to a sharded database.
 func (s *Session) runServerAdmin(st *parse.OtherStmt, more bool) error {
 	switch st.Words[0] {
 	case "XA":
 		return s.fail(errcode.New(errcode.XAForbidden))
 	case "FLUSH":
-		if len(st.Words) > 1 && (st.Words[1] == "TABLES" || st.Words[1] == "TABLE" || st.Words[1] == "STATUS" || st.Words[1] == "LOCAL" || st.Words[1] == "NO_WRITE_TO_BINLOG") &&
+		if len(st.Words) > 1 && (st.Words[1] == "TABLES" || st.Words[1] == "TABLE" || st.Words[1] == "STATUS" ||
+			st.Words[1] == "LOCAL" || st.Words[1] == "NO_WRITE_TO_BINLOG") &&
 			(len(st.Words) < 3 || st.Words[2] != "WITH") {
 			return s.sendOK(more) // a no-op: the servers close their files themselves
 		}
@@ -167,7 +170,8 @@ func (s *Session) alterVSchema(sql []byte, more bool) error {
 	if err := s.shared.Admin.AlterVSchema(s.ctx, s.back.Route.Scope.Keyspace, string(sql)); err != nil {
 		return s.fail(err)
 	}
-	// The client expects its next statement to see the change, so wait a bounded time for the topology watch.
+	// The client expects its next statement to see the change, so wait a bounded time for the
+	// topology watch.
 	discovery.WaitForChange(s.ctx, changed)
 	return s.sendOK(more)
 }

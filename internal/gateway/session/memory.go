@@ -9,9 +9,11 @@ import (
 )
 
 const (
-	// largeText is the size from which a statement reserves memory for parsing and for its copies. A shorter statement needs about 20 MiB at worst, and only one per CPU is parsed at a time.
+	// largeText is the size from which a statement reserves memory for parsing and for its copies.
+	// A shorter statement needs about 20 MiB at worst, and only one per CPU is parsed at a time.
 	largeText = 256 << 10
-	// textCopies is the number of copies of a statement's SQL that the executor creates: one for the per-shard statements and one for the transaction's redo log.
+	// textCopies is the number of copies of a statement's SQL that the executor creates: one for
+	// the per-shard statements and one for the transaction's redo log.
 	textCopies = 2
 )
 
@@ -31,7 +33,8 @@ func (s *Session) reserveForCopies(sql []byte) error {
 	return s.back.ReserveMemory(textCopies * len(sql))
 }
 
-// rejectForMemory responds to a command that could not be read for lack of memory. If the command has no response, the client could not detect that it was dropped, so the session ends.
+// rejectForMemory responds to a command that could not be read for lack of memory. If the command
+// has no response, the client could not detect that it was dropped, so the session ends.
 func (s *Session) rejectForMemory(r *wire.RefusedError) error {
 	err := s.fail(r.Err)
 	if err == nil && (r.Command == wire.ComStmtSendLongData || r.Command == wire.ComStmtClose) {
@@ -40,7 +43,8 @@ func (s *Session) rejectForMemory(r *wire.RefusedError) error {
 	return err
 }
 
-// Stalled returns how long the client has been stalled: not reading its rows, sending a large command slowly, or leaving prepared statement long data unused. It is safe for concurrent use.
+// Stalled returns how long the client has been stalled: not reading its rows, sending a large
+// command slowly, or leaving prepared statement long data unused. It is safe for concurrent use.
 func (s *Session) Stalled(now time.Time) time.Duration {
 	d := s.resp.Conn.Stalled(now)
 	if since := s.longDataIdleSince.Load(); since != 0 {
@@ -49,7 +53,8 @@ func (s *Session) Stalled(now time.Time) time.Duration {
 	return d
 }
 
-// Holds reports whether the session holds a connection from p, or reserved memory if p is nil. It is safe for concurrent use.
+// Holds reports whether the session holds a connection from p, or reserved memory if p is nil. It
+// is safe for concurrent use.
 func (s *Session) Holds(p *pool.Pool) bool {
 	if p == nil {
 		return s.back.Memory.Reserved() > 0
@@ -59,6 +64,7 @@ func (s *Session) Holds(p *pool.Pool) bool {
 
 // Disconnect logs reason and ends the session. It is safe for concurrent use.
 func (s *Session) Disconnect(reason error) {
-	s.log.Info("client connection ended", "user", s.client.User(), "remote", s.resp.Conn.NetConn().RemoteAddr(), "error", reason)
+	s.log.Info("client connection ended", "user", s.client.User(), "remote", s.resp.Conn.NetConn().RemoteAddr(),
+		"error", reason)
 	s.Kill(false)
 }

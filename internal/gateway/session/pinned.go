@@ -20,9 +20,11 @@ import (
 // Values returns the session state that can be substituted into statements.
 func (s *Session) Values() *rewrite.Values {
 	v := &rewrite.Values{
-		User: s.login.User, Host: s.host, Keyspace: s.back.Route.Scope.Keyspace, Version: s.shared.Version, ConnectionID: s.id,
+		User: s.login.User, Host: s.host, Keyspace: s.back.Route.Scope.Keyspace, Version: s.shared.Version,
+		ConnectionID: s.id,
 		LastInsertID: s.lastInsertID, FoundRows: s.foundRows, RowCount: s.rowCount, TxnMode: s.back.Tx.Mode.String(),
-		Warnings: len(s.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket,
+		Warnings: len(s.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(),
+		MaxPacket: s.shared.Limits.MaxPacket,
 	}
 	for _, w := range s.warnings {
 		if w.Level == "Error" {
@@ -32,18 +34,27 @@ func (s *Session) Values() *rewrite.Values {
 	return v
 }
 
-// needsPinnedConn reports whether the statement needs setup or follow-up queries on the same connection.
+// needsPinnedConn reports whether the statement needs setup or follow-up queries on the same
+// connection.
 func needsPinnedConn(u *rewrite.Result, p *plan.Plan) bool {
-	return len(u.Assigns) > 0 || u.Locks != rewrite.NoLocks || u.CalcFoundRows && p.Fast != nil // the executor counts multi-shard results itself
+	// The executor counts multi-shard results itself.
+	return len(u.Assigns) > 0 || u.Locks != rewrite.NoLocks || u.CalcFoundRows && p.Fast != nil
 }
 
-// runPinned runs a statement that assigns user variables, uses named locks or has SQL_CALC_FOUND_ROWS. It runs on a single shard. The variables are set beforehand and read back afterwards on the same connection.
-func (s *Session) runPinned(snap *discovery.Snapshot, p *plan.Plan, stmt parse.Statement, u *rewrite.Result, sql []byte, slots []parse.Slot, more bool) error {
+// runPinned runs a statement that assigns user variables, uses named locks or has
+// SQL_CALC_FOUND_ROWS. It runs on a single shard. The variables are set beforehand and read back
+// afterwards on the same connection.
+func (s *Session) runPinned(
+	snap *discovery.Snapshot, p *plan.Plan, stmt parse.Statement, u *rewrite.Result, sql []byte,
+	slots []parse.Slot, more bool,
+) error {
 	if p.Fast == nil {
 		if u.Locks != rewrite.NoLocks {
-			return s.fail(errcode.New(errcode.Unsupported, "a named lock in a statement over several shards", "take the lock in a separate statement"))
+			return s.fail(errcode.New(errcode.Unsupported, "a named lock in a statement over several shards",
+				"take the lock in a separate statement"))
 		}
-		return s.fail(errcode.New(errcode.Unsupported, "assigning user variables in a statement over several shards", "select the values and set the variables with SET"))
+		return s.fail(errcode.New(errcode.Unsupported, "assigning user variables in a statement over several shards",
+			"select the values and set the variables with SET"))
 	}
 	sh, err := s.pinnedShard(snap, p, u, sql, slots)
 	if err != nil {
@@ -64,9 +75,10 @@ func (s *Session) runPinned(snap *discovery.Snapshot, p *plan.Plan, stmt parse.S
 	}
 	replay = append(replay, sql)
 	q := exec.Query{SQL: sql, Write: p.Writes(), Lock: u.Locks != rewrite.NoLocks}
-	ok, err := s.back.LockingStatement(snap, u.Locks).WithConn(sh, p, q, replay, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
-		return s.queryPinned(ctx, c, u, sql, out)
-	})
+	ok, err := s.back.LockingStatement(snap, u.Locks).WithConn(sh, p, q,
+		replay, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
+			return s.queryPinned(ctx, c, u, sql, out)
+		})
 	if err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
@@ -85,8 +97,11 @@ func (s *Session) runPinned(snap *discovery.Snapshot, p *plan.Plan, stmt parse.S
 	return s.resp.OK(ok, more)
 }
 
-// pinnedShard returns the shard for runPinned. A statement that uses named locks runs on the named lock shard.
-func (s *Session) pinnedShard(snap *discovery.Snapshot, p *plan.Plan, u *rewrite.Result, sql []byte, slots []parse.Slot) (*discovery.Shard, error) {
+// pinnedShard returns the shard for runPinned. A statement that uses named locks runs on the named
+// lock shard.
+func (s *Session) pinnedShard(
+	snap *discovery.Snapshot, p *plan.Plan, u *rewrite.Result, sql []byte, slots []parse.Slot,
+) (*discovery.Shard, error) {
 	if u.Locks == rewrite.NoLocks {
 		return s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 	}
@@ -96,13 +111,16 @@ func (s *Session) pinnedShard(snap *discovery.Snapshot, p *plan.Plan, u *rewrite
 	}
 	sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 	if err == nil && (sh.Keyspace.Name != lockShard.Keyspace.Name || sh.Name != lockShard.Name) {
-		return nil, errcode.New(errcode.Unsupported, "a named lock in a statement on shard "+sh.Keyspace.Name+"/"+sh.Name, "take the lock in a separate statement")
+		return nil, errcode.New(errcode.Unsupported, "a named lock in a statement on shard "+sh.Keyspace.Name+"/"+
+			sh.Name, "take the lock in a separate statement")
 	}
 	return sh, err
 }
 
 // queryPinned sets the user variables on c, runs the statement and reads the variables back.
-func (s *Session) queryPinned(ctx context.Context, c *pool.Conn, u *rewrite.Result, sql []byte, out *RowWriter) (ok wire.OK, err error) {
+func (s *Session) queryPinned(
+	ctx context.Context, c *pool.Conn, u *rewrite.Result, sql []byte, out *RowWriter,
+) (ok wire.OK, err error) {
 	c.Dirty = c.Dirty || len(u.Assigns) > 0
 	if set := s.setUserVarsSQL(u); set != "" {
 		if _, err := c.Exec(ctx, set); err != nil {
@@ -131,7 +149,8 @@ func (s *Session) queryPinned(ctx context.Context, c *pool.Conn, u *rewrite.Resu
 	return ok, s.pullUserVars(ctx, c, u)
 }
 
-// setUserVarsSQL returns the SET statement that copies the statement's defined user variables to a connection.
+// setUserVarsSQL returns the SET statement that copies the statement's defined user variables to a
+// connection.
 func (s *Session) setUserVarsSQL(u *rewrite.Result) string {
 	return s.vars.PushSQL(slices.Concat(u.Reads, u.Assigns)...)
 }

@@ -18,7 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// comPrepare handles COM_STMT_PREPARE. A server describes the parameters and columns, and the gateway assigns the statement ID.
+// comPrepare handles COM_STMT_PREPARE. A server describes the parameters and columns, and the
+// gateway assigns the statement ID.
 func (s *Session) comPrepare(payload []byte) error {
 	for {
 		if err := s.prepareOnce(payload); !errors.Is(err, route.ErrMoved) {
@@ -120,7 +121,8 @@ func (s *Session) comStmtReset(payload []byte) error {
 	return s.resp.OK(wire.OK{}, false)
 }
 
-// comLongData handles COM_STMT_SEND_LONG_DATA. The command has no response, even for an unknown statement.
+// comLongData handles COM_STMT_SEND_LONG_DATA. The command has no response, even for an unknown
+// statement.
 func (s *Session) comLongData(payload []byte) {
 	d, err := wire.ParseLongData(payload)
 	if err != nil {
@@ -131,7 +133,8 @@ func (s *Session) comLongData(payload []byte) {
 	}
 }
 
-// comExecute handles COM_STMT_EXECUTE. A requested cursor is opened only for a single-shard query. Otherwise the rows are sent immediately, which clients accept.
+// comExecute handles COM_STMT_EXECUTE. A requested cursor is opened only for a single-shard query.
+// Otherwise the rows are sent immediately, which clients accept.
 func (s *Session) comExecute(payload []byte) error {
 	st, err := s.prepared.Lookup(payload)
 	if err != nil {
@@ -177,7 +180,8 @@ func (s *Session) executeOnce(st *prepared.Statement, ex *wire.Execute) error {
 	return s.executeText(st, ex)
 }
 
-// preparedPlan returns the statement's fast-path plan, or nil. It rebuilds the plan if the topology has changed.
+// preparedPlan returns the statement's fast-path plan, or nil. It rebuilds the plan if the topology
+// has changed.
 func (s *Session) preparedPlan(snap *discovery.Snapshot, st *prepared.Statement) *plan.Plan {
 	if st.Plan == nil || st.Scope != s.back.Route.Scope || st.Mode != s.back.Mode {
 		return nil
@@ -199,7 +203,8 @@ func (s *Session) preparedPlan(snap *discovery.Snapshot, st *prepared.Statement)
 	return st.Plan
 }
 
-// executeFast forwards the binary parameters to one shard, using that connection's handle for the statement.
+// executeFast forwards the binary parameters to one shard, using that connection's handle for the
+// statement.
 func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.Statement, ex *wire.Execute) error {
 	write := p.Writes()
 	s.body, s.slots, s.mayCommitPartly = st.SQL, append(s.slots[:0], st.Slots...), backend.MayOpenTxn(p)
@@ -251,7 +256,8 @@ func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.St
 	})
 }
 
-// isPrepareError reports whether an error from executeOn means that the server rejected the statement's SQL.
+// isPrepareError reports whether an error from executeOn means that the server rejected the
+// statement's SQL.
 func isPrepareError(err error) bool {
 	_, fenced := errors.AsType[*fencedError](err)
 	_, lost := errors.AsType[*backend.ConnLostError](err)
@@ -259,7 +265,8 @@ func isPrepareError(err error) bool {
 	return my && !fenced && !lost
 }
 
-// executeOn sends COM_STMT_EXECUTE with the connection's handle for the statement, and forwards the response.
+// executeOn sends COM_STMT_EXECUTE with the connection's handle for the statement, and forwards the
+// response.
 func (s *Session) executeOn(c *pool.Conn, st *prepared.Statement, ex *wire.Execute, withCursor, release bool) error {
 	id, err := s.back.Handle(c, st.Text)
 	if err != nil {
@@ -306,7 +313,8 @@ func (s *Session) executeText(st *prepared.Statement, ex *wire.Execute) error {
 	return s.query(text, nil, false)
 }
 
-// Statements prepared with SQL PREPARE are stored as text. EXECUTE substitutes the variables' values into that text.
+// Statements prepared with SQL PREPARE are stored as text. EXECUTE substitutes the variables'
+// values into that text.
 
 func (s *Session) sqlPrepare(st *parse.PrepareStmt, more bool) error {
 	text := st.Text

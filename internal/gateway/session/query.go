@@ -60,7 +60,9 @@ func (s *Session) multiQuery(sql, raw []byte) error {
 	}
 }
 
-// query runs one statement. If more is set, another statement follows in the same command, so the response has SERVER_MORE_RESULTS_EXISTS and is not flushed. If a cutover replaces the shard before the statement has any effect, it is retried on the new shards.
+// query runs one statement. If more is set, another statement follows in the same command, so the
+// response has SERVER_MORE_RESULTS_EXISTS and is not flushed. If a cutover replaces the shard
+// before the statement has any effect, it is retried on the new shards.
 func (s *Session) query(sql, raw []byte, more bool) error {
 	for {
 		if err := s.queryOnce(sql, raw, more); !errors.Is(err, route.ErrMoved) {
@@ -90,7 +92,9 @@ func (s *Session) queryOnce(sql, raw []byte, more bool) error {
 }
 
 // run executes a cached entry.
-func (s *Session) run(snap *discovery.Snapshot, e *plancache.Entry, sql, raw []byte, slots []parse.Slot, more bool) error {
+func (s *Session) run(
+	snap *discovery.Snapshot, e *plancache.Entry, sql, raw []byte, slots []parse.Slot, more bool,
+) error {
 	if e.Stmt != nil {
 		return s.runLocal(snap, e.Stmt, sql, more)
 	}
@@ -139,7 +143,9 @@ func (s *Session) authorize(p *plan.Plan) error {
 }
 
 // planAndRun parses and plans a statement, caches the plan if it is reusable, and runs it.
-func (s *Session) planAndRun(snap *discovery.Snapshot, sql, raw []byte, slots []parse.Slot, key *plancache.Key, more bool) error {
+func (s *Session) planAndRun(
+	snap *discovery.Snapshot, sql, raw []byte, slots []parse.Slot, key *plancache.Key, more bool,
+) error {
 	if rewrite.ReferencesSidecar(sql, slots) {
 		return s.fail(errcode.New(errcode.ForbiddenObject, rewrite.Sidecar))
 	}
@@ -160,7 +166,8 @@ func (s *Session) planAndRun(snap *discovery.Snapshot, sql, raw []byte, slots []
 	}
 	sub := rewrite.Statement(stmt, sql, s.back.Mode, s.Values())
 	if sub.SQL != nil {
-		// The SQL now contains session-specific values, so parse it again and do not cache the plan.
+		// The SQL now contains session-specific values, so parse it again and do not cache the
+		// plan.
 		sql, raw, key = sub.SQL, nil, nil
 		if _, slots, _ = parse.Fingerprint(sql, s.back.Mode, nil); slots == nil {
 			slots = []parse.Slot{}
@@ -193,7 +200,8 @@ func (s *Session) planAndRun(snap *discovery.Snapshot, sql, raw []byte, slots []
 	}
 	if rewrite.IsTemporaryDDL(stmt) {
 		if p.Fast == nil {
-			return s.fail(errcode.New(errcode.Unsupported, "a temporary table in a sharded keyspace", "create it in an unsharded keyspace, or USE keyspace:shard"))
+			return s.fail(errcode.New(errcode.Unsupported, "a temporary table in a sharded keyspace",
+				"create it in an unsharded keyspace, or USE keyspace:shard"))
 		}
 		s.back.ReserveConn()
 	}
@@ -207,8 +215,11 @@ func (s *Session) planAndRun(snap *discovery.Snapshot, sql, raw []byte, slots []
 	return s.run(snap, e, sql, raw, slots, more)
 }
 
-// runUnparsed forwards a statement that the parser does not support, provided that the session targets a single shard.
-func (s *Session) runUnparsed(snap *discovery.Snapshot, sql, raw []byte, slots []parse.Slot, err error, more bool) error {
+// runUnparsed forwards a statement that the parser does not support, provided that the session
+// targets a single shard.
+func (s *Session) runUnparsed(
+	snap *discovery.Snapshot, sql, raw []byte, slots []parse.Slot, err error, more bool,
+) error {
 	if rewrite.Blank(sql) {
 		return s.fail(errcode.New(errcode.EmptyQuery))
 	}
@@ -230,8 +241,10 @@ func (s *Session) runUnparsed(snap *discovery.Snapshot, sql, raw []byte, slots [
 // env returns the session state that the planner needs.
 func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 	return plan.Env{
-		VSchema: snap.VSchema, Keyspace: s.back.Route.Scope.Keyspace, Mode: s.back.Mode, ForcedShard: s.back.Route.Scope.Shard,
-		Replica: s.back.Route.Scope.Type != "" && s.back.Route.Scope.Type != "primary", TabletType: s.back.Route.Scope.Type,
+		VSchema: snap.VSchema, Keyspace: s.back.Route.Scope.Keyspace, Mode: s.back.Mode,
+		ForcedShard: s.back.Route.Scope.Shard,
+		Replica:     s.back.Route.Scope.Type != "" && s.back.Route.Scope.Type != "primary",
+		TabletType:  s.back.Route.Scope.Type,
 	}
 }
 
@@ -291,8 +304,11 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 	return s.resp.OK(ok, more)
 }
 
-// runClientPlan is runPlan for a statement sent by the client. A single-shard write keeps its connection for the follow-up queries on warnings and the insert ID.
-func (s *Session) runClientPlan(r *backend.Statement, p *plan.Plan, sql []byte, slots []parse.Slot, out *RowWriter) (wire.OK, error) {
+// runClientPlan is runPlan for a statement sent by the client. A single-shard write keeps its
+// connection for the follow-up queries on warnings and the insert ID.
+func (s *Session) runClientPlan(
+	r *backend.Statement, p *plan.Plan, sql []byte, slots []parse.Slot, out *RowWriter,
+) (wire.OK, error) {
 	if p.Fast == nil || p.Class != plan.Write {
 		return s.runPlan(r, p, sql, slots, out)
 	}
@@ -304,20 +320,25 @@ func (s *Session) runClientPlan(r *backend.Statement, p *plan.Plan, sql []byte, 
 		sql = p.Fast.Rewrite.Append(nil, sql, slots)
 	}
 	autocommit := !s.back.Tx.Active()
-	return r.WithConn(sh, p, exec.Query{SQL: sql, Write: true}, [][]byte{sql}, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
-		s.warnings = s.warnings[:0]
-		ok, err := s.queryPinned(ctx, c, &rewrite.Result{}, sql, out)
-		r.Warnings = s.warnings
-		my, fromServer := errors.AsType[*wire.MySQLError](err)
-		if err != nil && autocommit && (!fromServer || route.IsDisconnect(my)) && s.back.WriteNotApplied(sh, c, err) {
-			err = errcode.Wrap(errcode.ServerUnreachable, err, c.Pool().Addr())
-		}
-		return ok, err
-	})
+	return r.WithConn(sh, p, exec.Query{SQL: sql, Write: true},
+		[][]byte{sql}, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
+			s.warnings = s.warnings[:0]
+			ok, err := s.queryPinned(ctx, c, &rewrite.Result{}, sql, out)
+			r.Warnings = s.warnings
+			my, fromServer := errors.AsType[*wire.MySQLError](err)
+			if err != nil && autocommit && (!fromServer || route.IsDisconnect(my)) &&
+				s.back.WriteNotApplied(sh, c, err) {
+				err = errcode.Wrap(errcode.ServerUnreachable, err, c.Pool().Addr())
+			}
+			return ok, err
+		})
 }
 
-// runPlan runs a plan and sends its rows to sink. If a value may be on any shard, the statement is planned again without relying on its literals.
-func (s *Session) runPlan(r *backend.Statement, p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.Sink) (wire.OK, error) {
+// runPlan runs a plan and sends its rows to sink. If a value may be on any shard, the statement is
+// planned again without relying on its literals.
+func (s *Session) runPlan(
+	r *backend.Statement, p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.Sink,
+) (wire.OK, error) {
 	ok, err := r.Run(p, sql, slots, sink)
 	if !errors.Is(err, exec.ErrNeedsScatter) {
 		return ok, err

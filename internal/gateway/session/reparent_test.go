@@ -18,7 +18,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestWriteLostDuringPlannedReparent covers a write whose session the old primary closes. It is retried on the new primary only if it definitely had no effect. Otherwise it is neither retried nor reported as failed.
+// TestWriteLostDuringPlannedReparent covers a write whose session the old primary closes. It is
+// retried on the new primary only if it definitely had no effect. Otherwise it is neither retried
+// nor reported as failed.
 func TestWriteLostDuringPlannedReparent(t *testing.T) {
 	const (
 		done, unknown, rolledBack = 0, 1180, 1213
@@ -27,29 +29,39 @@ func TestWriteLostDuringPlannedReparent(t *testing.T) {
 		doomed, lateCommit        = "INSERT INTO t VALUES ('doomed')", "COMMIT"
 	)
 	idle := func(term uint64, ended uint32) *topov1.Shard {
-		return &topov1.Shard{Term: &term, Switchover: &topov1.Switchover{Term: proto.Uint64(1), Idle: &topov1.IdleSessions{Ids: []uint32{ended, 99}}}}
+		return &topov1.Shard{
+			Term: &term, Switchover: &topov1.Switchover{
+				Term: proto.Uint64(1), Idle: &topov1.IdleSessions{Ids: []uint32{ended, 99}},
+			},
+		}
 	}
 	reparented := func(ended uint32) *topov1.Shard { return idle(2, ended) }
 	for name, tt := range map[string]struct {
 		statements []string // all but the last one succeed
-		// next returns the shard record for the next term, given the ID of the closed session. It is nil if no reparent follows.
+		// next returns the shard record for the next term, given the ID of the closed session. It
+		// is nil if no reparent follows.
 		next func(ended uint32) *topov1.Shard
 		want uint16
 		// retries is how many times the new primary must receive the last statement.
 		retries int32
 	}{
-		"idle session":                        {[]string{vanishes}, reparented, done, 1},
-		"idle session, shutdown error":        {[]string{goodbye}, reparented, done, 1},
-		"idle session, DDL":                   {[]string{"CREATE TABLE vanish (a INT)"}, reparented, done, 1},
-		"idle session, multi-statement":       {[]string{"DELETE FROM t;" + vanishes}, reparented, done, 1},
-		"idle session with a named lock":      {[]string{lock, vanishes}, reparented, rolledBack, 0},
-		"idle session, lost COMMIT":           {[]string{begin, doomed, lateCommit}, reparented, rolledBack, 0},
-		"idle session, lost implicit COMMIT":  {[]string{begin, doomed, begin}, reparented, rolledBack, 0},
-		"other session idle":                  {[]string{vanishes}, func(ended uint32) *topov1.Shard { return idle(2, ended+1) }, unknown, 0},
-		"other session idle, lost COMMIT":     {[]string{begin, doomed, lateCommit}, func(ended uint32) *topov1.Shard { return idle(2, ended+1) }, unknown, 0},
-		"other session idle, multi-statement": {[]string{"DELETE FROM t;" + vanishes}, func(ended uint32) *topov1.Shard { return idle(2, ended+1) }, unknown, 0},
-		"no idle sessions recorded":           {[]string{vanishes}, func(uint32) *topov1.Shard { return &topov1.Shard{Term: proto.Uint64(2)} }, unknown, 0},
-		"idle sessions of an older term":      {[]string{vanishes}, func(ended uint32) *topov1.Shard { return idle(3, ended) }, unknown, 0},
+		"idle session":                       {[]string{vanishes}, reparented, done, 1},
+		"idle session, shutdown error":       {[]string{goodbye}, reparented, done, 1},
+		"idle session, DDL":                  {[]string{"CREATE TABLE vanish (a INT)"}, reparented, done, 1},
+		"idle session, multi-statement":      {[]string{"DELETE FROM t;" + vanishes}, reparented, done, 1},
+		"idle session with a named lock":     {[]string{lock, vanishes}, reparented, rolledBack, 0},
+		"idle session, lost COMMIT":          {[]string{begin, doomed, lateCommit}, reparented, rolledBack, 0},
+		"idle session, lost implicit COMMIT": {[]string{begin, doomed, begin}, reparented, rolledBack, 0},
+		"other session idle": {[]string{vanishes},
+			func(ended uint32) *topov1.Shard { return idle(2, ended+1) }, unknown, 0},
+		"other session idle, lost COMMIT": {[]string{begin, doomed, lateCommit},
+			func(ended uint32) *topov1.Shard { return idle(2, ended+1) }, unknown, 0},
+		"other session idle, multi-statement": {[]string{"DELETE FROM t;" + vanishes},
+			func(ended uint32) *topov1.Shard { return idle(2, ended+1) }, unknown, 0},
+		"no idle sessions recorded": {[]string{vanishes},
+			func(uint32) *topov1.Shard { return &topov1.Shard{Term: proto.Uint64(2)} }, unknown, 0},
+		"idle sessions of an older term": {[]string{vanishes},
+			func(ended uint32) *topov1.Shard { return idle(3, ended) }, unknown, 0},
 		"idle sessions of an unobserved term": {[]string{vanishes}, func(ended uint32) *topov1.Shard {
 			next := idle(3, ended)
 			next.Switchover.Term = proto.Uint64(2)
@@ -76,11 +88,12 @@ func TestWriteLostDuringPlannedReparent(t *testing.T) {
 					swapped <- nil
 					return
 				}
-				swapped <- top.UpdateShard(context.WithoutCancel(t.Context()), "plain", "-", func(rec *topov1.Shard) error {
-					rec.Primary = proto.String(newPrimaryAlias)
-					proto.Merge(rec, tt.next(id))
-					return nil
-				})
+				swapped <- top.UpdateShard(context.WithoutCancel(t.Context()), "plain",
+					"-", func(rec *topov1.Shard) error {
+						rec.Primary = proto.String(newPrimaryAlias)
+						proto.Merge(rec, tt.next(id))
+						return nil
+					})
 			}()
 			c, err := client.Dial(t.Context(), client.Config{Addr: addr, User: "root", Database: "plain"})
 			if err != nil {
@@ -102,7 +115,8 @@ func TestWriteLostDuringPlannedReparent(t *testing.T) {
 				t.Error(err)
 			}
 			if n := retries.Load(); got != tt.want || n != tt.retries {
-				t.Errorf("error %d (%v), sent %d times to the new primary; want error %d, %d times", got, err, n, tt.want, tt.retries)
+				t.Errorf("error %d (%v), sent %d times to the new primary; want error %d, %d times",
+					got, err, n, tt.want, tt.retries)
 			}
 			if err := <-swapped; err != nil {
 				t.Error(err)
@@ -126,8 +140,10 @@ func addReplica(t *testing.T, top *topo.Topo, m scriptedServer) {
 		t.Fatal(err)
 	}
 	err = top.CreateTablet(t.Context(), &topov1.Tablet{
-		Alias: proto.String(newPrimaryAlias), Cell: proto.String("zone1"), Uid: proto.Uint32(200), Keyspace: proto.String("plain"), Shard: proto.String("-"),
-		Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: &host, MysqlPort: proto.Uint32(uint32(n)), Flavor: proto.String("mysql"), ServerVersion: proto.String("9.7.4"),
+		Alias: proto.String(newPrimaryAlias), Cell: proto.String("zone1"), Uid: proto.Uint32(200),
+		Keyspace: proto.String("plain"), Shard: proto.String("-"),
+		Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: &host, MysqlPort: proto.Uint32(uint32(n)),
+		Flavor: proto.String("mysql"), ServerVersion: proto.String("9.7.4"),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -7,12 +7,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// ResponseWriter encodes the responses that the gateway generates itself: OK and ERR packets, local result sets, and rows merged from several shards. It supports the text and binary protocols. Forwarded responses bypass it. It is not safe for concurrent use.
+// ResponseWriter encodes the responses that the gateway generates itself: OK and ERR packets, local
+// result sets, and rows merged from several shards. It supports the text and binary protocols.
+// Forwarded responses bypass it. It is not safe for concurrent use.
 type ResponseWriter struct {
-	// Conn is the client connection and Caps its negotiated capabilities. COM_CHANGE_USER may change both.
+	// Conn is the client connection and Caps its negotiated capabilities. COM_CHANGE_USER may
+	// change both.
 	Conn *wire.Conn
 	Caps wire.Capability
-	// Status returns the status flags for a response. more is true if another result follows in the same command.
+	// Status returns the status flags for a response. more is true if another result follows in the
+	// same command.
 	Status func(more bool) uint16
 	// OnDisconnect is called when a response cannot be written.
 	OnDisconnect func()
@@ -38,7 +42,8 @@ func (c *ResponseWriter) OK(ok wire.OK, more bool) error {
 	return c.Packet(c.buf)
 }
 
-// EOF sends an EOF packet, or the equivalent OK packet with CLIENT_DEPRECATE_EOF. It terminates rows and is also the response to COM_SET_OPTION.
+// EOF sends an EOF packet, or the equivalent OK packet with CLIENT_DEPRECATE_EOF. It terminates
+// rows and is also the response to COM_SET_OPTION.
 func (c *ResponseWriter) EOF() error {
 	c.encodeEOF(wire.OK{}, false)
 	return c.Packet(c.buf)
@@ -92,7 +97,8 @@ func (c *ResponseWriter) columns(cols []wire.Column, more bool) error {
 	return c.Conn.WritePacket(c.buf)
 }
 
-// Rows starts a response that may contain rows. binary selects the binary protocol of COM_STMT_EXECUTE. more is true if another statement's response follows.
+// Rows starts a response that may contain rows. binary selects the binary protocol of
+// COM_STMT_EXECUTE. more is true if another statement's response follows.
 func (c *ResponseWriter) Rows(binary, more bool) *RowWriter {
 	return &RowWriter{c: c, binary: binary, more: more}
 }
@@ -190,7 +196,8 @@ func (r *RowWriter) Finish(ok wire.OK, more bool) error {
 func ToMySQLError(err error) *wire.MySQLError {
 	e, coded := errcode.Of(err)
 	var my *wire.MySQLError
-	if errors.As(err, &my) && (!coded || !errors.Is(e, my)) { // a gateway error takes precedence over the server error it wraps
+	if errors.As(err, &my) && (!coded || !errors.Is(e, my)) {
+		// A gateway error takes precedence over the server error it wraps.
 		return my
 	}
 	e = errcode.Force(err)

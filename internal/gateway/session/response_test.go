@@ -10,7 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// capturePackets runs f on a writer with the given capabilities and returns the written packets in hexadecimal. Long packets are shown as "column".
+// capturePackets runs f on a writer with the given capabilities and returns the written packets in
+// hexadecimal. Long packets are shown as "column".
 func capturePackets(t *testing.T, caps wire.Capability, f func(*ResponseWriter) error) string {
 	t.Helper()
 	near, far := net.Pipe()
@@ -19,12 +20,15 @@ func capturePackets(t *testing.T, caps wire.Capability, f func(*ResponseWriter) 
 		b, _ := io.ReadAll(far) // read until the pipe closes
 		sent <- b
 	}()
-	c := &ResponseWriter{Conn: wire.NewConn(near, 0), Caps: caps | wire.ClientProtocol41, OnDisconnect: func() {}, Status: func(more bool) uint16 {
-		if more {
-			return wire.StatusAutocommit | wire.StatusMoreResults
-		}
-		return wire.StatusAutocommit
-	}}
+	c := &ResponseWriter{
+		Conn: wire.NewConn(near, 0), Caps: caps | wire.ClientProtocol41, OnDisconnect: func() {},
+		Status: func(more bool) uint16 {
+			if more {
+				return wire.StatusAutocommit | wire.StatusMoreResults
+			}
+			return wire.StatusAutocommit
+		},
+	}
 	if err := f(c); err != nil {
 		t.Fatal(err)
 	}
@@ -56,7 +60,8 @@ func TestResponsePackets(t *testing.T) {
 	rows := func(binary, more bool) func(*ResponseWriter) error {
 		return func(c *ResponseWriter) error {
 			r := c.Rows(binary, more)
-			err := errors.Join(r.Columns(cols), r.Row([][]byte{[]byte("7")}), r.RawRow([]byte("\x0212")), r.Row([][]byte{nil}))
+			err := errors.Join(r.Columns(cols), r.Row([][]byte{[]byte("7")}), r.RawRow([]byte("\x0212")),
+				r.Row([][]byte{nil}))
 			if r.Count() != 3 || !r.Started() {
 				t.Errorf("%d rows, started %v", r.Count(), r.Started())
 			}
@@ -69,18 +74,24 @@ func TestResponsePackets(t *testing.T) {
 		do   func(*ResponseWriter) error
 		want string
 	}{
-		{"ok", 0, func(c *ResponseWriter) error { return c.OK(wire.OK{Affected: 2, InsertID: 5}, false) }, "00020502000000 "},
+		{"ok", 0, func(c *ResponseWriter) error { return c.OK(wire.OK{Affected: 2, InsertID: 5}, false) },
+			"00020502000000 "},
 		{"ok, and more follows", 0, func(c *ResponseWriter) error { return c.OK(wire.OK{}, true) }, "0000000a000000 "},
 		{"eof", 0, func(c *ResponseWriter) error { return c.EOF() }, "fe00000200 "},
-		{"ok instead of eof", wire.ClientDeprecateEOF, func(c *ResponseWriter) error { return c.EOF() }, "fe000002000000 "},
+		{"ok instead of eof", wire.ClientDeprecateEOF, func(c *ResponseWriter) error { return c.EOF() },
+			"fe000002000000 "},
 		{"text rows", 0, rows(false, false), "01 column fe00000200 0137 023132 fb fe01000200 "},
-		{"text rows without EOF", wire.ClientDeprecateEOF, rows(false, false), "01 column 0137 023132 fb fe000002000100 "},
+		{"text rows without EOF", wire.ClientDeprecateEOF, rows(false, false),
+			"01 column 0137 023132 fb fe000002000100 "},
 		{"text rows, and more follows", 0, rows(false, true), "01 column fe00000a00 0137 023132 fb fe01000a00 "},
-		{"binary rows", wire.ClientDeprecateEOF, rows(true, false), "01 column 00000700000000000000 00000c00000000000000 0004 fe000002000100 "},
-		{"prepared", 0, func(c *ResponseWriter) error { return c.Prepared(3, nil, cols) }, "000300000001000000000000 column fe00000200 "},
+		{"binary rows", wire.ClientDeprecateEOF, rows(true, false),
+			"01 column 00000700000000000000 00000c00000000000000 0004 fe000002000100 "},
+		{"prepared", 0, func(c *ResponseWriter) error { return c.Prepared(3, nil, cols) },
+			"000300000001000000000000 column fe00000200 "},
 		{"two results", wire.ClientDeprecateEOF, func(c *ResponseWriter) error {
 			r := c.Rows(false, false)
-			return errors.Join(r.Columns(cols), r.NextResult(wire.OK{}), r.NextResult(wire.OK{Affected: 1}), r.Columns(cols), r.Finish(wire.OK{}, false))
+			return errors.Join(r.Columns(cols), r.NextResult(wire.OK{}), r.NextResult(wire.OK{Affected: 1}),
+				r.Columns(cols), r.Finish(wire.OK{}, false))
 		}, "01 column fe00000a000000 0001000a000000 01 column fe000002000000 "},
 	} {
 		if got := capturePackets(t, c.caps, c.do); got != c.want {
@@ -94,7 +105,10 @@ func TestRowWriterReportsDisconnect(t *testing.T) {
 	near, far := net.Pipe()
 	_ = far.Close()
 	gone := 0
-	c := &ResponseWriter{Conn: wire.NewConn(near, 0), Caps: wire.ClientProtocol41, Status: func(bool) uint16 { return 0 }, OnDisconnect: func() { gone++ }}
+	c := &ResponseWriter{
+		Conn: wire.NewConn(near, 0), Caps: wire.ClientProtocol41, Status: func(bool) uint16 { return 0 },
+		OnDisconnect: func() { gone++ },
+	}
 	r := c.Rows(false, false)
 	big := make([]byte, 4<<20) // larger than the write buffer
 	if err := r.Row([][]byte{big}); err == nil || gone == 0 {

@@ -44,7 +44,9 @@ func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt, sq
 		return s.fail(err)
 	}
 	out := s.resp.Rows(s.binary, more)
-	sink := &ShowVariablesSink{Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket}
+	sink := &ShowVariablesSink{
+		Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket,
+	}
 	if _, err := s.runPlan(s.back.Statement(snap), p, sql, slots, sink); err != nil {
 		return s.fail(s.back.HandleError(err))
 	}

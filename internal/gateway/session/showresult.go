@@ -51,7 +51,8 @@ func SingleColumnResult(name string, values ...string) *TextResult {
 	return t
 }
 
-// PlanResult formats a statement's plan. If to is not nil, it adds the single shard that the statement is routed to.
+// PlanResult formats a statement's plan. If to is not nil, it adds the single shard that the
+// statement is routed to.
 func PlanResult(p *plan.Plan, to *discovery.Shard) *TextResult {
 	lines := strings.Split(strings.TrimRight(p.Explain(), "\n"), "\n")
 	if to != nil {
@@ -64,7 +65,8 @@ func PlanResult(p *plan.Plan, to *discovery.Shard) *TextResult {
 	return SingleColumnResult("plan", lines...)
 }
 
-// ShowContext is the input for SHOW statements that describe the whole cluster, which the gateway answers without querying a server. Clients, Pools and Plans are called only when needed.
+// ShowContext is the input for SHOW statements that describe the whole cluster, which the gateway
+// answers without querying a server. Clients, Pools and Plans are called only when needed.
 type ShowContext struct {
 	Snapshot *discovery.Snapshot
 	Keyspace string // current keyspace; "" if none
@@ -98,7 +100,9 @@ var showHandlers = map[string]func(st *parse.ShowStmt, f *ShowContext) *TextResu
 	"COUNT(*) ERRORS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
 		return SingleColumnResult("@@session.error_count", strconv.Itoa(len(onlyErrors(f.Warnings))))
 	},
-	"PROCESSLIST":       func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showProcesslist(f.Clients(), 100) },
+	"PROCESSLIST": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+		return showProcesslist(f.Clients(), 100)
+	},
 	"FULL PROCESSLIST":  func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showProcesslist(f.Clients(), 0) },
 	"GRANTS":            showGrants,
 	"VSCHEMA TABLES":    showVSchemaTables,
@@ -112,7 +116,8 @@ var showHandlers = map[string]func(st *parse.ShowStmt, f *ShowContext) *TextResu
 	},
 }
 
-// isReplicationShow reports whether a SHOW statement is about binlogs or replication. These apply only to individual servers: the cluster as a whole has no binlog and no replication source.
+// isReplicationShow reports whether a SHOW statement is about binlogs or replication. These apply
+// only to individual servers: the cluster as a whole has no binlog and no replication source.
 func isReplicationShow(what string) bool {
 	switch what {
 	case "MASTER STATUS", "BINARY LOG STATUS", "BINARY LOGS", "MASTER LOGS", "SLAVE STATUS", "REPLICA STATUS",
@@ -132,7 +137,8 @@ func LocalShow(st *parse.ShowStmt, f *ShowContext) *TextResult {
 
 func showDatabases(st *parse.ShowStmt, f *ShowContext) *TextResult {
 	hidden := func(keyspace string) bool { return f.Visible != nil && !f.Visible(keyspace) }
-	names := append(slices.DeleteFunc(f.Snapshot.Names(), hidden), "information_schema", "performance_schema", "mysql", "sys")
+	names := append(slices.DeleteFunc(f.Snapshot.Names(), hidden), "information_schema", "performance_schema",
+		"mysql", "sys")
 	slices.Sort(names)
 	title := "Database"
 	if st.HasLike {
@@ -166,7 +172,8 @@ func showProcesslist(list []clients.Info, length int) *TextResult {
 			state = "executing"
 		}
 		t.Rows = append(t.Rows, []TextValue{
-			{Text: strconv.FormatUint(uint64(c.ID), 10)}, {Text: c.User}, {Text: c.Host}, {Text: c.Keyspace, Null: c.Keyspace == ""}, {Text: c.Command},
+			{Text: strconv.FormatUint(uint64(c.ID), 10)}, {Text: c.User}, {Text: c.Host},
+			{Text: c.Keyspace, Null: c.Keyspace == ""}, {Text: c.Command},
 			{Text: strconv.Itoa(int(c.Time.Seconds()))}, {Text: state}, {Text: string(text), Null: len(text) == 0},
 		})
 	}
@@ -192,7 +199,9 @@ func showVindexes(_ *parse.ShowStmt, f *ShowContext) *TextResult {
 	if ks := f.Snapshot.VSchema.Keyspace(f.Keyspace); ks != nil {
 		for _, t := range ks.Tables() {
 			for _, cv := range t.ColumnVindexes {
-				rows = append(rows, []string{t.Name, strings.Join(cv.Columns, ", "), cv.Vindex.Name(), cv.Vindex.Type()})
+				rows = append(rows, []string{
+					t.Name, strings.Join(cv.Columns, ", "), cv.Vindex.Name(), cv.Vindex.Type(),
+				})
 			}
 		}
 	}
@@ -220,7 +229,10 @@ func showShards(_ *parse.ShowStmt, f *ShowContext) *TextResult {
 	var rows [][]string
 	for _, sh := range servingShards(f.Snapshot) {
 		primary := cmp.Or(sh.Primary, &discovery.Endpoint{})
-		rows = append(rows, []string{sh.Keyspace.Name, sh.Name, strconv.FormatUint(sh.Term, 10), primary.Alias, primary.Addr, strconv.Itoa(len(sh.Replicas))})
+		rows = append(rows, []string{
+			sh.Keyspace.Name, sh.Name, strconv.FormatUint(sh.Term, 10), primary.Alias, primary.Addr,
+			strconv.Itoa(len(sh.Replicas)),
+		})
 	}
 	return newTextResult([]string{"Keyspace", "Shard", "Term", "Primary", "Address", "Replicas"}, rows...)
 }

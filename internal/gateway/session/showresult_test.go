@@ -17,9 +17,14 @@ func testShowContext() *ShowContext {
 	shop, main := &discovery.Keyspace{Name: "shop"}, &discovery.Keyspace{Name: "main"}
 	shop.Shards = []*discovery.Shard{
 		{Keyspace: shop, Name: "-80", Term: 3, Primary: &discovery.Endpoint{Alias: "z1-100", Addr: "h:1"}},
-		{Keyspace: shop, Name: "80-", Term: 4, Replicas: []*discovery.Endpoint{{Alias: "z1-201", Addr: "h:2", Type: "rdonly"}}},
+		{
+			Keyspace: shop, Name: "80-", Term: 4,
+			Replicas: []*discovery.Endpoint{{Alias: "z1-201", Addr: "h:2", Type: "rdonly"}},
+		},
 	}
-	main.Shards = []*discovery.Shard{{Keyspace: main, Name: "0", Term: 1, Primary: &discovery.Endpoint{Alias: "z1-300", Addr: "h:3"}}}
+	main.Shards = []*discovery.Shard{
+		{Keyspace: main, Name: "0", Term: 1, Primary: &discovery.Endpoint{Alias: "z1-300", Addr: "h:3"}},
+	}
 	return &ShowContext{
 		Snapshot: &discovery.Snapshot{Keyspaces: map[string]*discovery.Keyspace{"shop": shop, "main": main}},
 		Keyspace: "shop", User: "ann",
@@ -32,7 +37,10 @@ func testShowContext() *ShowContext {
 		Clients: func() []clients.Info {
 			return []clients.Info{
 				{ID: 1, User: "ann", Host: "h", Command: "Sleep", Time: 90 * time.Second},
-				{ID: 2, User: "bob", Host: "h", Keyspace: "shop", Command: "Query", Text: strings.Repeat("ä", 101), Time: 1500 * time.Millisecond},
+				{
+					ID: 2, User: "bob", Host: "h", Keyspace: "shop", Command: "Query", Text: strings.Repeat("ä", 101),
+					Time: 1500 * time.Millisecond,
+				},
 			}
 		},
 	}
@@ -56,21 +64,23 @@ func formatTextResult(t *TextResult) string {
 
 func TestLocalShow(t *testing.T) {
 	for sql, want := range map[string]string{
-		"SHOW DATABASES":             "Database\ninformation_schema\nmysql\nperformance_schema\nshop\nsys",
-		"show schemas like 's%'":     "Database (s%)\nshop\nsys",
-		"SHOW WARNINGS":              "Level|Code|Message\nNote|1051|n\nError|1062|e",
-		"SHOW ERRORS":                "Level|Code|Message\nError|1062|e",
-		"SHOW COUNT(*) WARNINGS":     "@@session.warning_count\n2",
-		"SHOW COUNT(*) ERRORS":       "@@session.error_count\n1",
-		"SHOW GRANTS":                "Grants for ann@%\nGRANT ALL PRIVILEGES ON *.* TO `ann`@`%`",
-		"SHOW BINARY LOGS":           "File|Position|Binlog_Do_DB|Binlog_Ignore_DB",
-		"SHOW PELORUS  KEYSPACES":    "Keyspace|Shards\nmain|1\nshop|2",
-		"SHOW PELORUS SHARDS":        "Keyspace|Shard|Term|Primary|Address|Replicas\nmain|0|1|z1-300|h:3|0\nshop|-80|3|z1-100|h:1|0\nshop|80-|4|||1",
-		"SHOW PELORUS TABLETS":       "Alias|Keyspace|Shard|Type|Address\nz1-300|main|0|primary|h:3\nz1-100|shop|-80|primary|h:1\nz1-201|shop|80-|rdonly|h:2",
-		"SHOW PELORUS PLANS":         "Plans\n17",
-		"SHOW PELORUS POOLS":         "Server|Open|Idle|Waiting|Dials|Resets|Waits|Timeouts\nh:1|5|4|1|0|0|0|0\nh:2|2|0|0|0|0|0|0",
-		"SHOW PROCESSLIST":           processlistHeader + "\n1|ann|h|NULL|Sleep|90||NULL\n2|bob|h|shop|Query|1|executing|" + strings.Repeat("ä", 100),
-		"SHOW FULL PROCESSLIST":      processlistHeader + "\n1|ann|h|NULL|Sleep|90||NULL\n2|bob|h|shop|Query|1|executing|" + strings.Repeat("ä", 101),
+		"SHOW DATABASES":          "Database\ninformation_schema\nmysql\nperformance_schema\nshop\nsys",
+		"show schemas like 's%'":  "Database (s%)\nshop\nsys",
+		"SHOW WARNINGS":           "Level|Code|Message\nNote|1051|n\nError|1062|e",
+		"SHOW ERRORS":             "Level|Code|Message\nError|1062|e",
+		"SHOW COUNT(*) WARNINGS":  "@@session.warning_count\n2",
+		"SHOW COUNT(*) ERRORS":    "@@session.error_count\n1",
+		"SHOW GRANTS":             "Grants for ann@%\nGRANT ALL PRIVILEGES ON *.* TO `ann`@`%`",
+		"SHOW BINARY LOGS":        "File|Position|Binlog_Do_DB|Binlog_Ignore_DB",
+		"SHOW PELORUS  KEYSPACES": "Keyspace|Shards\nmain|1\nshop|2",
+		"SHOW PELORUS SHARDS":     "Keyspace|Shard|Term|Primary|Address|Replicas\nmain|0|1|z1-300|h:3|0\nshop|-80|3|z1-100|h:1|0\nshop|80-|4|||1",
+		"SHOW PELORUS TABLETS":    "Alias|Keyspace|Shard|Type|Address\nz1-300|main|0|primary|h:3\nz1-100|shop|-80|primary|h:1\nz1-201|shop|80-|rdonly|h:2",
+		"SHOW PELORUS PLANS":      "Plans\n17",
+		"SHOW PELORUS POOLS":      "Server|Open|Idle|Waiting|Dials|Resets|Waits|Timeouts\nh:1|5|4|1|0|0|0|0\nh:2|2|0|0|0|0|0|0",
+		"SHOW PROCESSLIST": processlistHeader +
+			"\n1|ann|h|NULL|Sleep|90||NULL\n2|bob|h|shop|Query|1|executing|" + strings.Repeat("ä", 100),
+		"SHOW FULL PROCESSLIST": processlistHeader +
+			"\n1|ann|h|NULL|Sleep|90||NULL\n2|bob|h|shop|Query|1|executing|" + strings.Repeat("ä", 101),
 		"SHOW CREATE TABLE customer": "not known",
 		"SHOW VARIABLES":             "not known",
 	} {
@@ -94,7 +104,9 @@ const processlistHeader = "Id|User|Host|db|Command|Time|State|Info"
 type recordingSink struct{ rows []string }
 
 func (k *recordingSink) Columns([]wire.Column) error { return nil }
-func (k *recordingSink) RawRow([]byte) error         { return wire.ErrMalformed } // a raw row would bypass the overrides
+
+// A raw row would bypass the overrides.
+func (k *recordingSink) RawRow([]byte) error { return wire.ErrMalformed }
 func (k *recordingSink) Row(values [][]byte) error {
 	k.rows = append(k.rows, string(values[0])+"="+string(values[1]))
 	return nil
@@ -103,12 +115,16 @@ func (k *recordingSink) Row(values [][]byte) error {
 func TestShowVariablesSink(t *testing.T) {
 	k := &recordingSink{}
 	v := &ShowVariablesSink{Sink: k, Version: "9.7.4-pelorus", WaitTimeout: time.Minute}
-	for _, row := range [][2]string{{"version", "9.7.4"}, {"read_only", "ON"}, {"gtid_executed", "x:1"}, {"wait_timeout", "28800"}, {"sql_mode", "ANSI"}} {
+	for _, row := range [][2]string{
+		{"version", "9.7.4"}, {"read_only", "ON"}, {"gtid_executed", "x:1"}, {"wait_timeout", "28800"},
+		{"sql_mode", "ANSI"},
+	} {
 		if err := v.RawRow(wire.AppendTextRow(nil, [][]byte{[]byte(row[0]), []byte(row[1])})); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got, want := strings.Join(k.rows, " "), "version=9.7.4-pelorus read_only=OFF gtid_executed= wait_timeout=60 sql_mode=ANSI"; got != want {
+	if got, want := strings.Join(k.rows, " "),
+		"version=9.7.4-pelorus read_only=OFF gtid_executed= wait_timeout=60 sql_mode=ANSI"; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
 }

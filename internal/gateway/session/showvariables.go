@@ -9,7 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// ShowVariablesSink forwards a server's SHOW VARIABLES rows to another sink. It replaces values that describe that server rather than the cluster.
+// ShowVariablesSink forwards a server's SHOW VARIABLES rows to another sink. It replaces values
+// that describe that server rather than the cluster.
 type ShowVariablesSink struct {
 	exec.Sink
 	Version     string        // as announced to clients

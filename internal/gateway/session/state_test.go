@@ -39,7 +39,9 @@ func (h *queryLog) record(id uint32, sql string) {
 func (h *queryLog) take() []string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	list := slices.DeleteFunc(h.list, func(q string) bool { return strings.HasPrefix(q, "SET ") || strings.Contains(q, "read_only") })
+	list := slices.DeleteFunc(h.list, func(q string) bool {
+		return strings.HasPrefix(q, "SET ") || strings.Contains(q, "read_only")
+	})
 	h.list = nil
 	return list
 }
@@ -60,7 +62,8 @@ func mustDial(t *testing.T, addr, keyspace string) *client.Conn {
 	return c
 }
 
-// runStatements returns the error number of the last statement, or 0. All earlier statements must succeed.
+// runStatements returns the error number of the last statement, or 0. All earlier statements must
+// succeed.
 func runStatements(t *testing.T, c *client.Conn, statements ...string) uint16 {
 	t.Helper()
 	for i, sql := range statements {
@@ -81,29 +84,35 @@ func TestNestedExecuteIsRejected(t *testing.T) {
 	const refused = 1295
 	c := mustDial(t, gatewayOver(t, scriptedServer{}.start), "plain")
 	for _, q := range []string{
-		"PREPARE s FROM 'EXECUTE s'", "PREPARE s FROM 'PREPARE s FROM ''DO 1'''", "PREPARE s FROM 'DEALLOCATE PREPARE s'",
+		"PREPARE s FROM 'EXECUTE s'", "PREPARE s FROM 'PREPARE s FROM ''DO 1'''",
+		"PREPARE s FROM 'DEALLOCATE PREPARE s'",
 		"EXECUTE IMMEDIATE 'EXECUTE IMMEDIATE ''DO 1'''", "EXECUTE IMMEDIATE 'EXECUTE s'",
 	} {
 		if got := runStatements(t, c, "PREPARE s FROM 'DO 1'", q); got != refused {
 			t.Errorf("%s: error %d, want %d", q, got, refused)
 		}
 	}
-	if got := runStatements(t, c, "PREPARE s FROM 'DELETE FROM t'", "EXECUTE s", "EXECUTE IMMEDIATE 'DELETE FROM t'", "EXECUTE s"); got != 0 {
+	if got := runStatements(t, c, "PREPARE s FROM 'DELETE FROM t'", "EXECUTE s", "EXECUTE IMMEDIATE 'DELETE FROM t'",
+		"EXECUTE s"); got != 0 {
 		t.Errorf("ordinary prepared statement: error %d", got)
 	}
 }
 
-// TestRepeatedDDL checks that DDL with a known fingerprint commits implicitly and reserves its connection, as on the first run.
+// TestRepeatedDDL checks that DDL with a known fingerprint commits implicitly and reserves its
+// connection, as on the first run.
 func TestRepeatedDDL(t *testing.T) {
 	var h queryLog
-	addr := gatewayOver(t, scriptedServer{respond: func(id uint32, sql string) *scriptedResponse { h.record(id, sql); return nil }}.start)
+	addr := gatewayOver(t, scriptedServer{
+		respond: func(id uint32, sql string) *scriptedResponse { h.record(id, sql); return nil },
+	}.start)
 	const truncate, temporary, insert = "TRUNCATE t", "CREATE TEMPORARY TABLE x (a INT)", "INSERT INTO x VALUES (1)"
 	for i := range 3 {
 		c := mustDial(t, addr, "plain")
 		if errno := runStatements(t, c, "BEGIN", "INSERT INTO t VALUES (1)", truncate); errno != 0 {
 			t.Fatalf("error %d", errno)
 		}
-		if got, want := h.take(), []string{"START TRANSACTION", "INSERT INTO t VALUES (1)", "COMMIT", truncate}; !slices.Equal(got, want) {
+		if got, want := h.take(), []string{"START TRANSACTION", "INSERT INTO t VALUES (1)", "COMMIT",
+			truncate}; !slices.Equal(got, want) {
 			t.Errorf("run %d: servers received %q, want %q", i+1, got, want)
 		}
 	}
@@ -121,7 +130,8 @@ func TestRepeatedDDL(t *testing.T) {
 		if err := rows.Close(); err != nil {
 			t.Fatal(err)
 		}
-		if got, want := h.take(), []string{"START TRANSACTION", "INSERT INTO t VALUES (1)", "COMMIT", truncate}; !slices.Equal(got, want) {
+		if got, want := h.take(), []string{"START TRANSACTION", "INSERT INTO t VALUES (1)", "COMMIT",
+			truncate}; !slices.Equal(got, want) {
 			t.Errorf("run %d, prepared: servers received %q, want %q", i+1, got, want)
 		}
 	}
@@ -136,7 +146,8 @@ func TestRepeatedDDL(t *testing.T) {
 	}
 }
 
-// TestIdleClientsReleaseBuffers checks that the memory of large commands is freed while their clients are idle.
+// TestIdleClientsReleaseBuffers checks that the memory of large commands is freed while their
+// clients are idle.
 func TestIdleClientsReleaseBuffers(t *testing.T) {
 	addr := fakeGateway(t)
 	const clients, size, spare = 24, 900 << 10, 8 << 20
@@ -151,7 +162,9 @@ func TestIdleClientsReleaseBuffers(t *testing.T) {
 			t.Fatal(err)
 		}
 		all = append(all, c)
-		executes = append(executes, frame(0, wire.AppendStmtExecute(nil, st.ID, 0, []wire.Param{{Type: wire.TypeBlob, Raw: large}}, nil, c.c.Caps())))
+		executes = append(executes,
+			frame(0, wire.AppendStmtExecute(nil, st.ID, 0, []wire.Param{{Type: wire.TypeBlob, Raw: large}},
+				nil, c.c.Caps())))
 	}
 	heapAlloc := func() uint64 {
 		var m runtime.MemStats
@@ -172,9 +185,11 @@ func TestIdleClientsReleaseBuffers(t *testing.T) {
 	runtime.KeepAlive(executes)
 }
 
-// TestLastInsertID checks that an explicitly inserted ID does not change LAST_INSERT_ID(), and that the query for the ID does not clear the warnings.
+// TestLastInsertID checks that an explicitly inserted ID does not change LAST_INSERT_ID(), and that
+// the query for the ID does not clear the warnings.
 func TestLastInsertID(t *testing.T) {
-	const parent, log, assigning = "INSERT INTO t(n) VALUES(1)", "INSERT INTO log(id) VALUES(7)", "INSERT INTO log(id) VALUES(@a := 7)"
+	const parent, log, assigning = "INSERT INTO t(n) VALUES(1)", "INSERT INTO log(id) VALUES(7)",
+		"INSERT INTO log(id) VALUES(@a := 7)"
 	var h queryLog
 	addr := gatewayOver(t, scriptedServer{respond: func(id uint32, sql string) *scriptedResponse {
 		h.record(id, sql)
@@ -212,7 +227,8 @@ func TestLastInsertID(t *testing.T) {
 			c := mustDial(t, addr, "plain")
 			f(t, c)
 			received := h.take()
-			idQuery, warnings := slices.Index(received, "SELECT LAST_INSERT_ID()"), slices.Index(received, "SHOW WARNINGS")
+			idQuery, warnings := slices.Index(received, "SELECT LAST_INSERT_ID()"),
+				slices.Index(received, "SHOW WARNINGS")
 			if warnings < 0 || idQuery < warnings {
 				t.Errorf("warnings were not fetched first: %q", received)
 			}
@@ -226,7 +242,8 @@ func TestLastInsertID(t *testing.T) {
 
 // LOAD DATA is unsafe for replay, because the client's file cannot be read again.
 func TestLoadInTransaction(t *testing.T) {
-	const load, nondeterministic = "LOAD DATA LOCAL INFILE 'f' INTO TABLE t", "UPDATE sharded.t SET c = RAND() WHERE id = 1"
+	const load, nondeterministic = "LOAD DATA LOCAL INFILE 'f' INTO TABLE t",
+		"UPDATE sharded.t SET c = RAND() WHERE id = 1"
 	addr := gatewayOver(t, scriptedServer{respond: func(_ uint32, sql string) *scriptedResponse {
 		if sql == load {
 			return &scriptedResponse{file: true, ok: wire.OK{Affected: 1}}
@@ -250,7 +267,9 @@ func TestLoadInTransaction(t *testing.T) {
 func TestFailedCallCountsAsWrite(t *testing.T) {
 	addr := gatewayOver(t, scriptedServer{respond: func(_ uint32, sql string) *scriptedResponse {
 		if strings.HasPrefix(sql, "CALL") {
-			return &scriptedResponse{my: &wire.MySQLError{Errno: 1644, State: "45000", Message: "signal"}, closeAfter: true}
+			return &scriptedResponse{
+				my: &wire.MySQLError{Errno: 1644, State: "45000", Message: "signal"}, closeAfter: true,
+			}
 		}
 		return nil
 	}}.start)
@@ -264,7 +283,8 @@ func TestFailedCallCountsAsWrite(t *testing.T) {
 	}
 }
 
-// TestDirtyConnectionIsReset checks that state set by LOAD DATA or a stored function does not leak to other clients, and that other statements cause no reset.
+// TestDirtyConnectionIsReset checks that state set by LOAD DATA or a stored function does not leak
+// to other clients, and that other statements cause no reset.
 func TestDirtyConnectionIsReset(t *testing.T) {
 	const load = "LOAD DATA LOCAL INFILE 'f' INTO TABLE t (@v)"
 	var resets atomic.Int32
@@ -280,7 +300,10 @@ func TestDirtyConnectionIsReset(t *testing.T) {
 	for _, c := range []struct {
 		sql  string
 		want int32
-	}{{"DELETE FROM t WHERE a = ABS(1)", 0}, {load, 1}, {"DELETE FROM t WHERE a = f(1)", 1}, {"SET @a = f(1)", 1}, {"SET @a = ABS(1)", 0}, {"SET @a = (@b := ABS(1))", 1}} {
+	}{
+		{"DELETE FROM t WHERE a = ABS(1)", 0}, {load, 1}, {"DELETE FROM t WHERE a = f(1)", 1}, {"SET @a = f(1)", 1},
+		{"SET @a = ABS(1)", 0}, {"SET @a = (@b := ABS(1))", 1},
+	} {
 		t.Run(c.sql, func(t *testing.T) {
 			for _, begin := range []string{"DO 0", "BEGIN"} {
 				resets.Store(0)
@@ -305,7 +328,10 @@ func TestDirtyConnectionIsReset(t *testing.T) {
 	}
 }
 
-// TestRetriedInsertWithAutocommitLookup checks that a retried INSERT does not conflict with its own row in a unique autocommit lookup vindex. This must hold even if a layout change forces a new plan and the sharding key is generated by a server. A second INSERT of the same value must conflict.
+// TestRetriedInsertWithAutocommitLookup checks that a retried INSERT does not conflict with its own
+// row in a unique autocommit lookup vindex. This must hold even if a layout change forces a new
+// plan and the sharding key is generated by a server. A second INSERT of the same value must
+// conflict.
 func TestRetriedInsertWithAutocommitLookup(t *testing.T) {
 	const duplicate, readOnly = 1062, 1836
 	for name, moves := range map[string]bool{"same shards": false, "layout changed": true} {
@@ -319,14 +345,21 @@ func TestRetriedInsertWithAutocommitLookup(t *testing.T) {
 				case strings.HasPrefix(sql, "SELECT UUID_SHORT()"):
 					return &scriptedResponse{row: fmt.Appendf(nil, "\x01%d", generated.Add(1))}
 				case strings.HasPrefix(sql, "insert into `plain`.`by_mail`") && found.Swap(true):
-					return &scriptedResponse{my: &wire.MySQLError{Errno: duplicate, State: "23000", Message: "Duplicate entry 'a@b' for key 'mail'"}}
+					return &scriptedResponse{
+						my: &wire.MySQLError{
+							Errno: duplicate, State: "23000", Message: "Duplicate entry 'a@b' for key 'mail'",
+						},
+					}
 				case strings.HasPrefix(sql, "INSERT INTO") && !refused.Swap(true):
 					if moves {
-						if err := shared.Load().CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("another")}); err != nil {
+						if err := shared.Load().CreateKeyspace(t.Context(),
+							&topov1.Keyspace{Name: proto.String("another")}); err != nil {
 							t.Error(err)
 						}
 					}
-					return &scriptedResponse{my: &wire.MySQLError{Errno: readOnly, State: "HY000", Message: "Running in read-only mode"}}
+					return &scriptedResponse{
+						my: &wire.MySQLError{Errno: readOnly, State: "HY000", Message: "Running in read-only mode"},
+					}
 				}
 				return nil
 			}}.start)
@@ -334,7 +367,8 @@ func TestRetriedInsertWithAutocommitLookup(t *testing.T) {
 			c := mustDial(t, addr, "sharded")
 			const insert = "INSERT INTO person (id, mail) VALUES (UUID_SHORT(), 'a@b')"
 			if errno := runStatements(t, c, insert); errno != 0 || !found.Load() || !refused.Load() {
-				t.Errorf("error %d; the lookup row was written: %v, the row was refused once: %v", errno, found.Load(), refused.Load())
+				t.Errorf("error %d; the lookup row was written: %v, the row was refused once: %v",
+					errno, found.Load(), refused.Load())
 			}
 			if errno := runStatements(t, c, insert); errno != duplicate {
 				t.Errorf("the same row again: error %d, want %d", errno, duplicate)
@@ -343,7 +377,8 @@ func TestRetriedInsertWithAutocommitLookup(t *testing.T) {
 	}
 }
 
-// TestRollbackErrorTakesPrecedence checks that the client learns of its transaction's rollback on one shard, even if another shard fails the same statement for a different reason.
+// TestRollbackErrorTakesPrecedence checks that the client learns of its transaction's rollback on
+// one shard, even if another shard fails the same statement for a different reason.
 func TestRollbackErrorTakesPrecedence(t *testing.T) {
 	const both = "SELECT a FROM t"
 	var started atomic.Int32
@@ -356,7 +391,10 @@ func TestRollbackErrorTakesPrecedence(t *testing.T) {
 				return nil
 			case at == 3:
 				defer close(gone)
-				return &scriptedResponse{my: &wire.MySQLError{Errno: 1053, State: "08S01", Message: "Server shutdown in progress"}, closeAfter: true}
+				return &scriptedResponse{
+					my:         &wire.MySQLError{Errno: 1053, State: "08S01", Message: "Server shutdown in progress"},
+					closeAfter: true,
+				}
 			}
 			<-gone
 			return &scriptedResponse{my: &wire.MySQLError{Errno: 1146, State: "42S02", Message: "no such table"}}

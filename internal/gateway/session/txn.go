@@ -49,7 +49,8 @@ func (s *Session) runInTxn(sh *discovery.Shard, p *plan.Plan, body, raw []byte) 
 	return nil
 }
 
-// wroteInTxn reports whether the statement just forwarded wrote in the transaction. A stored procedure may have written before it failed.
+// wroteInTxn reports whether the statement just forwarded wrote in the transaction. A stored
+// procedure may have written before it failed.
 func (s *Session) wroteInTxn(p *plan.Plan) bool {
 	return p.Writes() && (!s.scan.IsErr || s.mayCommitPartly && (s.back.Tx.Open() || !s.back.Tx.Autocommit))
 }
@@ -60,7 +61,9 @@ func (s *Session) lastWriteRecord(p *plan.Plan, sql []byte, began time.Time) bac
 	return backend.WriteRecord{Plan: p, SQL: sql, Began: began, OK: ok, Rows: s.scan.HadResultSet}
 }
 
-// handleTxnConnLost handles the loss of a transaction's server connection by rolling back the whole transaction. An autocommit write on that connection may have been applied. pl is nil for commands that are not statements.
+// handleTxnConnLost handles the loss of a transaction's server connection by rolling back the whole
+// transaction. An autocommit write on that connection may have been applied. pl is nil for commands
+// that are not statements.
 func (s *Session) handleTxnConnLost(p *backend.ShardSession, pl *plan.Plan, err error) error {
 	lost, isLost := errors.AsType[*backend.ConnLostError](err)
 	if _, my := errors.AsType[*wire.MySQLError](err); my && !isLost {
@@ -107,7 +110,8 @@ func (s *Session) txnStmt(st *parse.TxnStmt, more bool) error {
 	return nil
 }
 
-// txnFailed responds to a failed transaction statement. If the outcome is unknown, it also ends the session.
+// txnFailed responds to a failed transaction statement. If the outcome is unknown, it also ends the
+// session.
 func (s *Session) txnFailed(err error) error {
 	if ferr := s.fail(err); ferr != nil {
 		return ferr

@@ -7,7 +7,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// use changes the keyspace: "ks", "ks:shard", "ks@replica" or "ks:shard@replica", or a system schema.
+// use changes the keyspace: "ks", "ks:shard", "ks@replica" or "ks:shard@replica", or a system
+// schema.
 func (s *Session) use(name string) error {
 	sc, err := s.shared.resolve(s.login.User, s.back.Route.Scope.Keyspace, name)
 	if err != nil {
@@ -24,7 +25,8 @@ func (sh *Shared) Admit(user, name string) error {
 	return err
 }
 
-// resolve parses a target name and checks that user may access it. An omitted keyspace means currentKeyspace.
+// resolve parses a target name and checks that user may access it. An omitted keyspace means
+// currentKeyspace.
 func (sh *Shared) resolve(user, currentKeyspace, name string) (route.Scope, error) {
 	sc, err := route.Parse(sh.Targets.Current(), currentKeyspace, name)
 	if err == nil && !route.SystemSchema(sc.Keyspace) && !sh.CanAccess(user, sc.Keyspace) {

@@ -10,15 +10,19 @@ import (
 )
 
 const (
-	// purgeDelay is how long decisions are batched before they are deleted. Each DELETE is a separate commit with an fsync and a semi-sync ACK, which must not add to client latency.
+	// purgeDelay is how long decisions are batched before they are deleted. Each DELETE is a
+	// separate commit with an fsync and a semi-sync ACK, which must not add to client latency.
 	purgeDelay = 100 * time.Millisecond
-	// maxPurgeQueue limits the queued decisions per server (50 bytes each), and purgeBatchSize those per DELETE. Decisions that do not fit are left to recovery, which removes them after a minute.
+	// maxPurgeQueue limits the queued decisions per server (50 bytes each), and purgeBatchSize
+	// those per DELETE. Decisions that do not fit are left to recovery, which removes them after a
+	// minute.
 	maxPurgeQueue, purgeBatchSize = 20_000, 500
 	// purgeTimeout is the timeout for one DELETE.
 	purgeTimeout = 5 * time.Second
 )
 
-// decisionPurger deletes the decision rows of fully committed transactions asynchronously, in batches.
+// decisionPurger deletes the decision rows of fully committed transactions asynchronously, in
+// batches.
 type decisionPurger struct {
 	c *Committer
 
@@ -64,15 +68,18 @@ func (f *decisionPurger) work(p *pool.Pool) {
 		_, err := p.ExecOverflow(ctx, []byte(redo.DeleteDecisions(ids)))
 		cancel()
 		if err != nil {
-			// Drop the queue. The remaining batches would fail too, and each would delay gateway shutdown.
-			f.c.log.Info("cannot delete commit decision rows; leaving them to recovery", "server", p.Addr(), "rows", len(ids)+f.drop(p), "first", ids[0], "error", err)
+			// Drop the queue. The remaining batches would fail too, and each would delay gateway
+			// shutdown.
+			f.c.log.Info("cannot delete commit decision rows; leaving them to recovery", "server", p.Addr(),
+				"rows", len(ids)+f.drop(p), "first", ids[0], "error", err)
 			return
 		}
 		timer.Reset(purgeDelay)
 	}
 }
 
-// nextBatch removes and returns the oldest decisions in a server's queue. It deletes the queue if it is empty.
+// nextBatch removes and returns the oldest decisions in a server's queue. It deletes the queue if
+// it is empty.
 func (f *decisionPurger) nextBatch(p *pool.Pool) []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()

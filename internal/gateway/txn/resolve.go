@@ -11,18 +11,23 @@ import (
 )
 
 const (
-	// resolveTimeout is how long a client waits for the outcome of an in-doubt commit. It covers a worst-case emergency reparent and is well below the minute for which decisions are retained.
+	// resolveTimeout is how long a client waits for the outcome of an in-doubt commit. It covers a
+	// worst-case emergency reparent and is well below the minute for which decisions are retained.
 	resolveTimeout = 15 * time.Second
-	// resolveRetryDelay is the delay between attempts. The shard record may name a primary that is already fenced or not yet writable.
+	// resolveRetryDelay is the delay between attempts. The shard record may name a primary that is
+	// already fenced or not yet writable.
 	resolveRetryDelay = 20 * time.Millisecond
 	// errnoDuplicate on inserting a decision means that one already exists.
 	errnoDuplicate = 1062
 )
 
-// errNoPrimaryLookup means that an in-doubt commit cannot be resolved because Participant.Primary is nil.
+// errNoPrimaryLookup means that an in-doubt commit cannot be resolved because Participant.Primary
+// is nil.
 var errNoPrimaryLookup = errors.New("cannot locate the coordinator's primary to resolve the commit")
 
-// resolve determines the outcome of a coordinator COMMIT whose response was lost, by querying the coordinator's current primary. If no decision exists, it records an abort. The row's primary key allows only one decision.
+// resolve determines the outcome of a coordinator COMMIT whose response was lost, by querying the
+// coordinator's current primary. If no decision exists, it records an abort. The row's primary key
+// allows only one decision.
 func (c *Committer) resolve(ctx context.Context, id string, parts []Participant) (redo.Decision, error) {
 	coordinator := &parts[0]
 	if coordinator.Primary == nil {

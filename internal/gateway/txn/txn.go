@@ -1,6 +1,8 @@
-// Package txn commits multi-shard transactions atomically. It does not use XA, because MariaDB can lose prepared XA transactions. Package redo describes the protocol and its records.
+// Package txn commits multi-shard transactions atomically. It does not use XA, because MariaDB can
+// lose prepared XA transactions. Package redo describes the protocol and its records.
 //
-// The caller owns the connections. The agents resolve transactions left behind by a crashed gateway.
+// The caller owns the connections. The agents resolve transactions left behind by a crashed
+// gateway.
 package txn
 
 import (
@@ -44,21 +46,28 @@ type Participant struct {
 	// Settings is the SET statement for the session's settings, or "". A replay runs it first.
 	Settings string
 	Redo     []redo.Statement
-	// Primary waits until the shard has a primary and returns its pool. It is called only for the first participant, when the response to its COMMIT was lost. If it is nil, the commit stays in doubt.
+	// Primary waits until the shard has a primary and returns its pool. It is called only for the
+	// first participant, when the response to its COMMIT was lost. If it is nil, the commit stays
+	// in doubt.
 	Primary func(ctx context.Context) (*pool.Pool, error)
 }
 
 func (p *Participant) name() string { return p.Keyspace + "/" + p.Shard }
 
-// ErrInDoubt is wrapped in the error when the transaction's outcome is not known yet. Recovery resolves it.
+// ErrInDoubt is wrapped in the error when the transaction's outcome is not known yet. Recovery
+// resolves it.
 var ErrInDoubt = errors.New("the transaction's outcome is being decided")
 
-// decisionTimeout limits the time from the first redo record to the decision. It is a second line of defense, because recovery aborts a transaction with a decision row that is kept for an hour. It prevents a gateway that was paused for longer from committing a transaction whose abort has been purged.
+// decisionTimeout limits the time from the first redo record to the decision. It is a second line
+// of defense, because recovery aborts a transaction with a decision row that is kept for an hour.
+// It prevents a gateway that was paused for longer from committing a transaction whose abort has
+// been purged.
 const decisionTimeout = time.Minute
 
 // Hooks provides failpoints between the steps of a commit, for tests. A nil hook does nothing.
 type Hooks struct {
-	// At is called with one of Steps. "saved" occurs concurrently, once for each participant except the first. The other steps occur once.
+	// At is called with one of Steps. "saved" occurs concurrently, once for each participant except
+	// the first. The other steps occur once.
 	At func(step string)
 }
 
@@ -86,7 +95,8 @@ func NewCommitter(log *slog.Logger, hooks Hooks) *Committer {
 	return c
 }
 
-// Close deletes the queued decision rows, which takes a few seconds at most. The decisions of later commits are left to recovery.
+// Close deletes the queued decision rows, which takes a few seconds at most. The decisions of later
+// commits are left to recovery.
 func (c *Committer) Close() { c.purger.close() }
 
 func (c *Committer) failpoint(step string) {
@@ -97,7 +107,10 @@ func (c *Committer) failpoint(step string) {
 
 // Commit atomically commits the participants' open transactions.
 //
-// A nil error means that the commit decision is recorded. Recovery completes any participant whose connection is in broken. An error that does not wrap ErrInDoubt means that nothing was committed, and the caller must roll back every connection. The caller must always discard the connections in broken.
+// A nil error means that the commit decision is recorded. Recovery completes any participant whose
+// connection is in broken. An error that does not wrap ErrInDoubt means that nothing was committed,
+// and the caller must roll back every connection. The caller must always discard the connections in
+// broken.
 func (c *Committer) Commit(ctx context.Context, parts []Participant) (broken []*pool.Conn, err error) {
 	// A client disconnect must not interrupt the commit.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), decisionTimeout)
@@ -125,7 +138,8 @@ func (c *Committer) Commit(ctx context.Context, parts []Participant) (broken []*
 			return broken, fmt.Errorf("%w: %s on %s: %w", ErrInDoubt, id, parts[0].name(), errors.Join(err, resolveErr))
 		case decision == redo.Abort:
 			c.abort(ctx, id, parts)
-			return broken, errcode.Wrap(errcode.TxnRolledBack, err, "the connection to the server of "+parts[0].name()+" was lost during COMMIT")
+			return broken, errcode.Wrap(errcode.TxnRolledBack, err,
+				"the connection to the server of "+parts[0].name()+" was lost during COMMIT")
 		}
 	} else if err != nil {
 		c.abort(ctx, id, parts)
@@ -148,7 +162,9 @@ func newID() (string, error) {
 	return fmt.Sprintf("%012x-%s", time.Now().UnixMicro(), hex.EncodeToString(b[:])), nil
 }
 
-// prepare saves a redo record for each participant except the first, in a separate transaction. It then deletes the record inside the participant's transaction. This proves that the transaction is still open, and locks the record so that recovery cannot replay it before it ends.
+// prepare saves a redo record for each participant except the first, in a separate transaction. It
+// then deletes the record inside the participant's transaction. This proves that the transaction is
+// still open, and locks the record so that recovery cannot replay it before it ends.
 func (c *Committer) prepare(ctx context.Context, id string, parts []Participant) error {
 	return forEachParticipant(parts[1:], func(p *Participant) error {
 		r := redo.Record{
@@ -174,7 +190,8 @@ func (c *Committer) prepare(ctx context.Context, id string, parts []Participant)
 	})
 }
 
-// prepareError returns the client error for a participant that could not be prepared. A write rejected because of a planned reparent or cutover is reported as an ordinary rollback.
+// prepareError returns the client error for a participant that could not be prepared. A write
+// rejected because of a planned reparent or cutover is reported as an ordinary rollback.
 func prepareError(p *Participant, err error) error {
 	if my, ok := errors.AsType[*wire.MySQLError](err); ok && route.IsReadOnly(my) {
 		return errcode.Wrap(errcode.TxnRolledBack, err, "the server of "+p.name()+" no longer accepts writes")
@@ -182,7 +199,8 @@ func prepareError(p *Participant, err error) error {
 	return errcode.Wrap(errcode.PrepareFailed, err, p.name())
 }
 
-// decide inserts the commit decision in the first participant's transaction and commits it. inDoubt is true if the outcome is unknown.
+// decide inserts the commit decision in the first participant's transaction and commits it. inDoubt
+// is true if the outcome is unknown.
 func (c *Committer) decide(ctx context.Context, id string, parts []Participant) (inDoubt bool, err error) {
 	conn := parts[0].Conn
 	if _, err := conn.Exec(ctx, redo.InsertDecision(id, redo.Commit, participantNames(parts))); err != nil {
@@ -203,7 +221,8 @@ func (c *Committer) finish(ctx context.Context, id string, parts []Participant) 
 	var mu sync.Mutex
 	_ = forEachParticipant(parts, func(p *Participant) error {
 		if _, err := p.Conn.Exec(ctx, "COMMIT"); err != nil {
-			c.log.Warn("participant failed to commit after the commit decision; leaving it to recovery", "txn", id, "shard", p.name(), "error", err)
+			c.log.Warn("participant failed to commit after the commit decision; leaving it to recovery", "txn", id,
+				"shard", p.name(), "error", err)
 			mu.Lock()
 			broken = append(broken, p.Conn)
 			mu.Unlock()
@@ -213,7 +232,8 @@ func (c *Committer) finish(ctx context.Context, id string, parts []Participant) 
 	return broken
 }
 
-// abort rolls back all participants except the first, which unlocks their redo records, and then deletes the records. Recovery cleans up after any failure.
+// abort rolls back all participants except the first, which unlocks their redo records, and then
+// deletes the records. Recovery cleans up after any failure.
 func (c *Committer) abort(ctx context.Context, id string, parts []Participant) {
 	_ = forEachParticipant(parts[1:], func(p *Participant) error {
 		_, err := p.Conn.Exec(ctx, "ROLLBACK")
@@ -221,7 +241,8 @@ func (c *Committer) abort(ctx context.Context, id string, parts []Participant) {
 			err = execAutocommit(ctx, p.Conn.Pool(), []byte(redo.DeleteRecord(id)))
 		}
 		if err != nil {
-			c.log.Warn("cannot delete the redo record of an aborted transaction; leaving it to recovery", "txn", id, "shard", p.name(), "error", err)
+			c.log.Warn("cannot delete the redo record of an aborted transaction; leaving it to recovery", "txn", id,
+				"shard", p.name(), "error", err)
 		}
 		return nil
 	})

@@ -23,8 +23,10 @@ import (
 // step returns the name of the commit step that a statement belongs to.
 func step(sql string) string {
 	for _, k := range []struct{ prefix, name string }{
-		{"INSERT INTO _pelorus.redo", "save"}, {"DELETE FROM _pelorus.redo", "lock"}, {"INSERT INTO _pelorus.decision", "decide"},
-		{"DELETE FROM _pelorus.decision", "forget"}, {"UPDATE _pelorus.decision", "confirm"}, {"COMMIT", "commit"}, {"ROLLBACK", "rollback"},
+		{"INSERT INTO _pelorus.redo", "save"}, {"DELETE FROM _pelorus.redo", "lock"},
+		{"INSERT INTO _pelorus.decision", "decide"},
+		{"DELETE FROM _pelorus.decision", "forget"}, {"UPDATE _pelorus.decision", "confirm"}, {"COMMIT", "commit"},
+		{"ROLLBACK", "rollback"},
 	} {
 		if strings.HasPrefix(sql, k.prefix) {
 			return k.name
@@ -41,7 +43,8 @@ type fault struct {
 	ended      bool   // OK, with no transaction open
 }
 
-// fake is a server that records the commit steps it receives. Steps on overflow connections are marked with "*".
+// fake is a server that records the commit steps it receives. Steps on overflow connections are
+// marked with "*".
 type fake struct {
 	mu     sync.Mutex
 	faults map[string]fault
@@ -55,7 +58,8 @@ func (allowAll) Account(string) (wire.Account, bool) { return wire.Account{}, tr
 
 func (f *fake) serve(nc net.Conn, id uint32) {
 	defer nc.Close()
-	caps := wire.ClientMySQL | wire.ClientProtocol41 | wire.ClientSecureConnection | wire.ClientPluginAuth | wire.ClientTransactions
+	caps := wire.ClientMySQL | wire.ClientProtocol41 | wire.ClientSecureConnection | wire.ClientPluginAuth |
+		wire.ClientTransactions
 	login, c, err := wire.ServerHandshake(wire.NewConn(nc, 1<<20), id, &wire.ServerConfig{
 		Version: "9.7.0-fake", Charset: 45, DefaultAuth: wire.PluginNative, Auth: allowAll{}, Caps: caps,
 	})
@@ -96,7 +100,8 @@ func (f *fake) answer(step string, id uint32, caps wire.Capability) ([]byte, boo
 	return wire.AppendOK(nil, ok, caps, false), true
 }
 
-// newFakes starts a coordinator "c" and a participant "p", and opens a transaction's connection to each.
+// newFakes starts a coordinator "c" and a participant "p", and opens a transaction's connection to
+// each.
 func newFakes(t *testing.T, faults map[string]map[string]fault) (parts []Participant, seen func(server string) string) {
 	t.Helper()
 	fakes := map[string]*fake{}
@@ -118,13 +123,17 @@ func newFakes(t *testing.T, faults map[string]map[string]fault) (parts []Partici
 				wg.Go(func() { f.serve(nc, id) })
 			}
 		})
-		p := pool.New(pool.Config{Dial: client.Config{Addr: lis.Addr().String()}, Max: 1, Wait: time.Second, IdleTimeout: time.Minute})
+		p := pool.New(pool.Config{
+			Dial: client.Config{Addr: lis.Addr().String()}, Max: 1, Wait: time.Second, IdleTimeout: time.Minute,
+		})
 		conn, err := p.Get(t.Context(), 0, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { conn.Discard(); p.Close(); _ = lis.Close() })
-		parts = append(parts, Participant{Keyspace: "k", Shard: name, Conn: conn, Redo: []redo.Statement{{SQL: []byte("x")}}})
+		parts = append(parts, Participant{
+			Keyspace: "k", Shard: name, Conn: conn, Redo: []redo.Statement{{SQL: []byte("x")}},
+		})
 	}
 	return parts, func(server string) string {
 		f := fakes[server]
@@ -147,29 +156,85 @@ func TestCommit(t *testing.T) {
 		hasPrimary   bool // the coordinator's shard has a primary again
 	}{
 		{name: "no faults", onC: "decide commit forget*", onP: allSteps},
-		{name: "record refused", participant: map[string]fault{"save*": {errno: 1114}}, onP: "save* rollback lock*", code: errcode.PrepareFailed},
-		{name: "record in doubt", participant: map[string]fault{"save*": {disconnect: true}}, onP: "save* rollback lock*", code: errcode.PrepareFailed},
-		{name: "transaction lost", participant: map[string]fault{"lock": {disconnect: true}}, onP: "save* lock", code: errcode.PrepareFailed},
-		{name: "record removed by recovery", participant: map[string]fault{"lock": {noRows: true}}, onP: "save* lock rollback lock*", code: errcode.TxnRolledBack},
-		{name: "ended by the server", participant: map[string]fault{"lock": {ended: true}}, onP: "save* lock rollback lock*", code: errcode.TxnRolledBack},
-		{name: "aborted by recovery", coordinator: map[string]fault{"decide": {errno: 1062}}, onC: "decide", onP: "save* lock rollback lock*",
-			code: errcode.TxnRolledBack},
-		{name: "coordinator lost before the decision", coordinator: map[string]fault{"decide": {disconnect: true}}, onC: "decide", onP: "save* lock rollback lock*"},
-		{name: "commit refused", coordinator: map[string]fault{"commit": {errno: 1290}}, onC: "decide commit", onP: "save* lock rollback lock*"},
-		{name: "commit in doubt", coordinator: map[string]fault{"commit": {disconnect: true}}, onC: "decide commit", onP: "save* lock",
-			unknown: true, brokenShards: "c"},
-		{name: "commit interrupted by a shutdown", coordinator: map[string]fault{"commit": {errno: 1053}}, onC: "decide commit", onP: "save* lock",
-			unknown: true, brokenShards: "c"},
-		{name: "commit killed", coordinator: map[string]fault{"commit": {errno: 1317}}, onC: "decide commit", onP: "save* lock",
-			unknown: true, brokenShards: "c"},
-		{name: "in doubt, and was committed", hasPrimary: true, coordinator: map[string]fault{"commit": {disconnect: true}}, onC: "decide commit confirm*", onP: allSteps, brokenShards: "c"},
-		{name: "in doubt, and was not committed", hasPrimary: true, coordinator: map[string]fault{"commit": {disconnect: true}, "confirm*": {noRows: true}},
-			onC: "decide commit confirm* decide*", onP: "save* lock rollback lock*", code: errcode.TxnRolledBack, brokenShards: "c"},
-		{name: "in doubt, and aborted by recovery", hasPrimary: true, coordinator: map[string]fault{"commit": {disconnect: true}, "confirm*": {noRows: true}, "decide*": {errno: 1062}},
-			onC: "decide commit confirm* decide* confirm*", onP: "save* lock rollback lock*", code: errcode.TxnRolledBack, brokenShards: "c"},
-		{name: "participant lost after the decision", participant: map[string]fault{"commit": {disconnect: true}}, onC: "decide commit", onP: allSteps, brokenShards: "p"},
-		{name: "participant fails after the decision", participant: map[string]fault{"commit": {errno: 1290}}, onC: "decide commit", onP: allSteps, brokenShards: "p"},
-		{name: "purge fails", coordinator: map[string]fault{"forget*": {disconnect: true}}, onC: "decide commit forget*", onP: allSteps},
+		{
+			name: "record refused", participant: map[string]fault{"save*": {errno: 1114}}, onP: "save* rollback lock*",
+			code: errcode.PrepareFailed,
+		},
+		{
+			name: "record in doubt", participant: map[string]fault{"save*": {disconnect: true}},
+			onP: "save* rollback lock*", code: errcode.PrepareFailed,
+		},
+		{
+			name: "transaction lost", participant: map[string]fault{"lock": {disconnect: true}}, onP: "save* lock",
+			code: errcode.PrepareFailed,
+		},
+		{
+			name: "record removed by recovery", participant: map[string]fault{"lock": {noRows: true}},
+			onP: "save* lock rollback lock*", code: errcode.TxnRolledBack,
+		},
+		{
+			name: "ended by the server", participant: map[string]fault{"lock": {ended: true}},
+			onP: "save* lock rollback lock*", code: errcode.TxnRolledBack,
+		},
+		{
+			name: "aborted by recovery", coordinator: map[string]fault{"decide": {errno: 1062}}, onC: "decide",
+			onP:  "save* lock rollback lock*",
+			code: errcode.TxnRolledBack,
+		},
+		{
+			name: "coordinator lost before the decision", coordinator: map[string]fault{"decide": {disconnect: true}},
+			onC: "decide", onP: "save* lock rollback lock*",
+		},
+		{
+			name: "commit refused", coordinator: map[string]fault{"commit": {errno: 1290}}, onC: "decide commit",
+			onP: "save* lock rollback lock*",
+		},
+		{
+			name: "commit in doubt", coordinator: map[string]fault{"commit": {disconnect: true}}, onC: "decide commit",
+			onP:     "save* lock",
+			unknown: true, brokenShards: "c",
+		},
+		{
+			name: "commit interrupted by a shutdown", coordinator: map[string]fault{"commit": {errno: 1053}},
+			onC: "decide commit", onP: "save* lock",
+			unknown: true, brokenShards: "c",
+		},
+		{
+			name: "commit killed", coordinator: map[string]fault{"commit": {errno: 1317}}, onC: "decide commit",
+			onP:     "save* lock",
+			unknown: true, brokenShards: "c",
+		},
+		{
+			name: "in doubt, and was committed", hasPrimary: true, coordinator: map[string]fault{
+				"commit": {disconnect: true},
+			}, onC: "decide commit confirm*", onP: allSteps, brokenShards: "c",
+		},
+		{
+			name: "in doubt, and was not committed", hasPrimary: true,
+			coordinator: map[string]fault{"commit": {disconnect: true}, "confirm*": {noRows: true}},
+			onC:         "decide commit confirm* decide*", onP: "save* lock rollback lock*",
+			code:         errcode.TxnRolledBack,
+			brokenShards: "c",
+		},
+		{
+			name: "in doubt, and aborted by recovery", hasPrimary: true, coordinator: map[string]fault{
+				"commit": {disconnect: true}, "confirm*": {noRows: true}, "decide*": {errno: 1062},
+			},
+			onC: "decide commit confirm* decide* confirm*", onP: "save* lock rollback lock*",
+			code: errcode.TxnRolledBack, brokenShards: "c",
+		},
+		{
+			name: "participant lost after the decision", participant: map[string]fault{"commit": {disconnect: true}},
+			onC: "decide commit", onP: allSteps, brokenShards: "p",
+		},
+		{
+			name: "participant fails after the decision", participant: map[string]fault{"commit": {errno: 1290}},
+			onC: "decide commit", onP: allSteps, brokenShards: "p",
+		},
+		{
+			name: "purge fails", coordinator: map[string]fault{"forget*": {disconnect: true}},
+			onC: "decide commit forget*", onP: allSteps,
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			parts, seen := newFakes(t, map[string]map[string]fault{"c": c.coordinator, "p": c.participant})
@@ -223,7 +288,8 @@ func TestCommitSurvivesClientDisconnect(t *testing.T) {
 	}
 }
 
-// TestDecisionsArePurgedInBatches checks that decisions are deleted asynchronously in batches, and that the queue is bounded.
+// TestDecisionsArePurgedInBatches checks that decisions are deleted asynchronously in batches, and
+// that the queue is bounded.
 func TestDecisionsArePurgedInBatches(t *testing.T) {
 	parts, seen := newFakes(t, nil)
 	c := NewCommitter(slog.New(slog.NewTextHandler(io.Discard, nil)), Hooks{})

@@ -17,7 +17,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Value returns the SQL text of a value. Constants are returned unchanged, and a server evaluates other expressions.
+// Value returns the SQL text of a value. Constants are returned unchanged, and a server evaluates
+// other expressions.
 func (v *Variables) Value(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
 	if text, ok := ConstantText(e, sql); ok {
 		return text, nil
@@ -25,7 +26,8 @@ func (v *Variables) Value(snap *discovery.Snapshot, e parse.Expr, sql []byte) (s
 	return v.Evaluate(snap, e, sql)
 }
 
-// userValue returns the literal to assign to a user variable. Text whose meaning depends on sql_mode is evaluated by a server immediately.
+// userValue returns the literal to assign to a user variable. Text whose meaning depends on
+// sql_mode is evaluated by a server immediately.
 func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
 	switch x := e.(type) {
 	case *parse.ColumnRef:
@@ -38,7 +40,8 @@ func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte
 	return v.Value(snap, e, sql)
 }
 
-// Evaluate evaluates an expression on a server, with the session's variables substituted, and returns the result as a literal.
+// Evaluate evaluates an expression on a server, with the session's variables substituted, and
+// returns the result as a literal.
 func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
 	text, locks, err := rewrite.Expr(e, sql, v.back.Mode, v.session.Values())
 	if err != nil {
@@ -70,7 +73,8 @@ func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 	return out, err
 }
 
-// analyze reports whether any SELECT in q has a FROM clause, and whether the connection must be reset after q.
+// analyze reports whether any SELECT in q has a FROM clause, and whether the connection must be
+// reset after q.
 func (v *Variables) analyze(q string) (readsTables, dirtiesConn bool) {
 	stmt, err := parse.Parse([]byte(q), v.back.Mode)
 	if err != nil {
@@ -84,20 +88,25 @@ func (v *Variables) analyze(q string) (readsTables, dirtiesConn bool) {
 	return readsTables, plan.UsesOf(stmt, v.back.Mode).TaintsConnection()
 }
 
-// evaluateRows evaluates an expression that reads tables by planning and running it as a normal query.
+// evaluateRows evaluates an expression that reads tables by planning and running it as a normal
+// query.
 func (v *Variables) evaluateRows(snap *discovery.Snapshot, q string) (string, error) {
 	var one singleValueSink
 	if err := v.session.Read(snap, []byte(q), &one); err != nil {
 		return "", err
 	}
 	if one.rows != 1 {
-		return "", errcode.New(errcode.BadVariableValue, "expression", fmt.Sprintf("a query that returns %d rows", one.rows))
+		return "", errcode.New(errcode.BadVariableValue, "expression",
+			fmt.Sprintf("a query that returns %d rows", one.rows))
 	}
 	return one.text, nil
 }
 
-// onNamedLockShard runs f, which executes q, on the shard that holds the named locks. If q acquires a lock, the connection stays reserved for the session.
-func (v *Variables) onNamedLockShard(snap *discovery.Snapshot, q string, locks rewrite.Locks, f func(context.Context, *pool.Conn) error) error {
+// onNamedLockShard runs f, which executes q, on the shard that holds the named locks. If q acquires
+// a lock, the connection stays reserved for the session.
+func (v *Variables) onNamedLockShard(
+	snap *discovery.Snapshot, q string, locks rewrite.Locks, f func(context.Context, *pool.Conn) error,
+) error {
 	lockShard, err := route.NamedLockShard(snap)
 	if err != nil {
 		return err
@@ -105,10 +114,11 @@ func (v *Variables) onNamedLockShard(snap *discovery.Snapshot, q string, locks r
 	if locks == rewrite.AcquiresLock {
 		v.back.ReserveConn()
 	}
-	_, err = v.back.LockingStatement(snap, locks).WithConn(lockShard, nil, exec.Query{SQL: []byte(q), Lock: true}, nil, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
-		err := f(ctx, c)
-		return wire.OK{Status: c.Status()}, err
-	})
+	_, err = v.back.LockingStatement(snap, locks).WithConn(lockShard, nil, exec.Query{SQL: []byte(q), Lock: true},
+		nil, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
+			err := f(ctx, c)
+			return wire.OK{Status: c.Status()}, err
+		})
 	if err != nil {
 		return v.back.HandleError(err)
 	}

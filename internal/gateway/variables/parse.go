@@ -12,7 +12,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// HandshakeNames converts the collation ID from a client's handshake into a clause for SetNames. It returns "" if pooled connections already use that collation. An ID that the server flavor does not know means utf8mb4_general_ci.
+// HandshakeNames converts the collation ID from a client's handshake into a clause for SetNames. It
+// returns "" if pooled connections already use that collation. An ID that the server flavor does
+// not know means utf8mb4_general_ci.
 func HandshakeNames(id uint8, mariaDB bool) string {
 	const generalUTF8MB4, newestUTF8MB4 = 45, 255
 	if id == generalUTF8MB4 || id == 0 {
@@ -32,16 +34,28 @@ func HandshakeNames(id uint8, mariaDB bool) string {
 	return "NAMES '" + c.Charset + "' COLLATE '" + c.Name + "'"
 }
 
-// CheckClientCharset validates a client character set, given as a name or SQL literal; "" is the default. It rejects character sets in which a multibyte character can contain a quote or backslash byte, because the gateway and the server would disagree on where a string ends. It also rejects anything that is not a known name, because servers accept numbers and other spellings of the unsafe names.
+// CheckClientCharset validates a client character set, given as a name or SQL literal; "" is the
+// default. It rejects character sets in which a multibyte character can contain a quote or
+// backslash byte, because the gateway and the server would disagree on where a string ends. It also
+// rejects anything that is not a known name, because servers accept numbers and other spellings of
+// the unsafe names.
 func CheckClientCharset(charset string) error {
 	switch name := strings.ToLower(strings.Trim(charset, "'\"")); name {
-	case "", "default", "utf8mb4", "utf8mb3", "utf8", "binary", "ascii", "latin1", "latin2", "latin5", "latin7", "cp1250", "cp1251", "cp1256", "cp1257", "cp850", "cp852", "cp866",
-		"armscii8", "dec8", "geostd8", "greek", "hebrew", "hp8", "keybcs2", "koi8r", "koi8u", "macce", "macroman", "swe7", "tis620", "eucjpms", "euckr", "gb2312", "ujis":
+	case "", "default", "utf8mb4", "utf8mb3", "utf8", "binary", "ascii", "latin1", "latin2", "latin5", "latin7",
+		"cp1250", "cp1251", "cp1256", "cp1257", "cp850", "cp852", "cp866",
+		"armscii8", "dec8", "geostd8", "greek", "hebrew", "hp8", "keybcs2", "koi8r", "koi8u", "macce", "macroman",
+		"swe7", "tis620", "eucjpms", "euckr", "gb2312", "ujis":
 		return nil
 	case "big5", "cp932", "gb18030", "gbk", "sjis", "ucs2", "utf16", "utf16le", "utf32":
-		return &wire.MySQLError{Errno: 1231, State: "42000", Message: "Variable 'character_set_client' can't be set to the value of '" + name + "': the gateway cannot parse this character set safely; use utf8mb4 or a single-byte character set"}
+		return &wire.MySQLError{
+			Errno: 1231, State: "42000",
+			Message: "Variable 'character_set_client' can't be set to the value of '" + name +
+				"': the gateway cannot parse this character set safely; use utf8mb4 or a single-byte character set",
+		}
 	default:
-		return &wire.MySQLError{Errno: 1115, State: "42000", Message: fmt.Sprintf("Unknown character set: '%.64s'", name)}
+		return &wire.MySQLError{
+			Errno: 1115, State: "42000", Message: fmt.Sprintf("Unknown character set: '%.64s'", name),
+		}
 	}
 }
 
@@ -58,7 +72,10 @@ func NamesClause(st *parse.SetStmt) string {
 	return c
 }
 
-// ConstantText returns the SQL text of a value that needs no evaluation. DEFAULT yields "", and a bare word is returned unchanged. ok is false for other expressions and for text with a backslash. Settings are applied to connections under a different sql_mode than the session's, where such a string could end at a different position.
+// ConstantText returns the SQL text of a value that needs no evaluation. DEFAULT yields "", and a
+// bare word is returned unchanged. ok is false for other expressions and for text with a backslash.
+// Settings are applied to connections under a different sql_mode than the session's, where such a
+// string could end at a different position.
 func ConstantText(e parse.Expr, sql []byte) (text string, ok bool) {
 	switch v := e.(type) {
 	case nil, *parse.Default:
@@ -77,7 +94,8 @@ func ConstantText(e parse.Expr, sql []byte) (text string, ok bool) {
 	return "", false
 }
 
-// CheckStatementSet rejects non-constant values in SET STATEMENT, because MariaDB 10.11 crashes when it prepares some of them. It accepts all other statements.
+// CheckStatementSet rejects non-constant values in SET STATEMENT, because MariaDB 10.11 crashes
+// when it prepares some of them. It accepts all other statements.
 func CheckStatementSet(stmt parse.Statement) error {
 	st, ok := stmt.(*parse.SetStmt)
 	if !ok || st.Special != "STATEMENT" {
@@ -95,9 +113,11 @@ func CheckStatementSet(stmt parse.Statement) error {
 			case "ON", "OFF":
 				continue
 			}
-			return errcode.New(errcode.BadVariableValue, st.Items[i].Var.Name, v.Name.Name+" (SET STATEMENT takes constants)")
+			return errcode.New(errcode.BadVariableValue, st.Items[i].Var.Name,
+				v.Name.Name+" (SET STATEMENT takes constants)")
 		default:
-			return errcode.New(errcode.BadVariableValue, st.Items[i].Var.Name, "an expression (SET STATEMENT takes constants)")
+			return errcode.New(errcode.BadVariableValue, st.Items[i].Var.Name,
+				"an expression (SET STATEMENT takes constants)")
 		}
 	}
 	return nil
@@ -111,7 +131,9 @@ func ParseBool(name, v string) (bool, error) {
 	case "0", "OFF", "FALSE":
 		return false, nil
 	}
-	return false, &wire.MySQLError{Errno: 1231, State: "42000", Message: fmt.Sprintf("Variable '%s' can't be set to the value of '%s'", name, v)}
+	return false, &wire.MySQLError{
+		Errno: 1231, State: "42000", Message: fmt.Sprintf("Variable '%s' can't be set to the value of '%s'", name, v),
+	}
 }
 
 // ApplySQLMode returns mode with the parser flags set from a value of @@sql_mode.

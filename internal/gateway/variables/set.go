@@ -18,7 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Set runs a SET statement. It validates new settings by applying them to a server connection, and returns the server's error if they are rejected.
+// Set runs a SET statement. It validates new settings by applying them to a server connection, and
+// returns the server's error if they are rejected.
 func (v *Variables) Set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte) error {
 	switch st.Special {
 	case "":
@@ -41,7 +42,8 @@ func (v *Variables) Set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte)
 	case "PASSWORD", "ROLE", "DEFAULT ROLE":
 		return errcode.New(errcode.AccountManaged, "SET "+st.Special)
 	default:
-		return errcode.New(errcode.PrivilegeNeeded, "SUPER (ask the server administrator to run account and role statements)")
+		return errcode.New(errcode.PrivilegeNeeded,
+			"SUPER (ask the server administrator to run account and role statements)")
 	}
 	ch := pendingSet{next: v.system}
 	for i := range st.Items {
@@ -62,7 +64,8 @@ func (v *Variables) Set(snap *discovery.Snapshot, st *parse.SetStmt, sql []byte)
 	return nil
 }
 
-// pendingSet collects the effects of a SET statement, so that all values are evaluated before any takes effect.
+// pendingSet collects the effects of a SET statement, so that all values are evaluated before any
+// takes effect.
 type pendingSet struct {
 	next    SystemVars
 	changed bool // next was modified
@@ -120,7 +123,9 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		ch.changed = true
 	default:
 		if strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_.") != "" {
-			return &wire.MySQLError{Errno: 1193, State: "HY000", Message: fmt.Sprintf("Unknown system variable '%.64s'", name)}
+			return &wire.MySQLError{
+				Errno: 1193, State: "HY000", Message: fmt.Sprintf("Unknown system variable '%.64s'", name),
+			}
 		}
 		ch.next.Set(name, value)
 		ch.changed = true
@@ -128,14 +133,17 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 	return nil
 }
 
-// parseWaitTimeout parses wait_timeout in seconds and clamps it to between one second and one year. The gateway enforces it and does not send it to servers.
+// parseWaitTimeout parses wait_timeout in seconds and clamps it to between one second and one year.
+// The gateway enforces it and does not send it to servers.
 func parseWaitTimeout(value string, byDefault time.Duration) (time.Duration, error) {
 	if value == "" {
 		return byDefault, nil
 	}
 	n, err := strconv.ParseInt(value, 10, 64)
 	if err != nil {
-		return 0, &wire.MySQLError{Errno: 1232, State: "42000", Message: "Incorrect argument type to variable 'wait_timeout'"}
+		return 0, &wire.MySQLError{
+			Errno: 1232, State: "42000", Message: "Incorrect argument type to variable 'wait_timeout'",
+		}
 	}
 	const year = 365 * 24 * 3600
 	return time.Duration(min(max(n, 1), year)) * time.Second, nil
@@ -181,13 +189,15 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	return v.back.ApplySettings(before.ChangeSQL(next))
 }
 
-// portableSQLMode removes MySQL 5.7 modes that newer servers reject, because the session may later run on a newer server.
+// portableSQLMode removes MySQL 5.7 modes that newer servers reject, because the session may later
+// run on a newer server.
 func portableSQLMode(mode string) string {
 	words := strings.Split(mode, ",")
 	return strings.Join(slices.DeleteFunc(words, func(w string) bool { return w == "NO_AUTO_CREATE_USER" }), ",")
 }
 
-// setAutocommit behaves as MySQL does: enabling autocommit commits, and disabling it leaves an open transaction unchanged.
+// setAutocommit behaves as MySQL does: enabling autocommit commits, and disabling it leaves an open
+// transaction unchanged.
 func (v *Variables) setAutocommit(on bool) error {
 	if on == v.back.Tx.Autocommit {
 		return nil

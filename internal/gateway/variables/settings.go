@@ -8,7 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 )
 
-// SystemVars holds the session's system variables that differ from the defaults of a new connection. The zero value has no differences. Changing a copy does not affect the original.
+// SystemVars holds the session's system variables that differ from the defaults of a new
+// connection. The zero value has no differences. Changing a copy does not affect the original.
 type SystemVars struct {
 	names string // the NAMES or CHARACTER SET clause; "" for the default
 	list  []systemVar
@@ -19,7 +20,8 @@ type systemVar struct {
 	value string // SQL text
 }
 
-// Set sets the variable with the given lower-case name to a SQL value. An empty value restores the default.
+// Set sets the variable with the given lower-case name to a SQL value. An empty value restores the
+// default.
 func (v *SystemVars) Set(name, value string) {
 	i := slices.IndexFunc(v.list, func(s systemVar) bool { return s.name == name })
 	switch {
@@ -34,7 +36,8 @@ func (v *SystemVars) Set(name, value string) {
 	}
 }
 
-// SetNames sets all character set variables from a clause (NAMES 'x' or CHARACTER SET 'x'). An empty clause restores the default.
+// SetNames sets all character set variables from a clause (NAMES 'x' or CHARACTER SET 'x'). An
+// empty clause restores the default.
 func (v *SystemVars) SetNames(clause string) {
 	v.names = clause
 	v.list = slices.DeleteFunc(slices.Clone(v.list), func(s systemVar) bool { return isSetByNames(s.name) })
@@ -93,10 +96,12 @@ func isSetByNames(name string) bool {
 	return false
 }
 
-// maxSettings limits the intern table. A full table is cleared, which only causes additional connection resets.
+// maxSettings limits the intern table. A full table is cleared, which only causes additional
+// connection resets.
 const maxSettings = 10_000
 
-// SettingsTable interns settings, so that sessions with equal variables can share connections. It is safe for concurrent use.
+// SettingsTable interns settings, so that sessions with equal variables can share connections. It
+// is safe for concurrent use.
 type SettingsTable struct {
 	mu sync.Mutex
 	m  map[string]*pool.Settings

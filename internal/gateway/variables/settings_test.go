@@ -15,7 +15,9 @@ func TestSystemVars(t *testing.T) {
 	v.Set("time_zone", "'+01:00'")
 	v.Set("autocommit", "0")
 	before := v
-	if got, want := v.SQL(), "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, SESSION autocommit = 0, SESSION time_zone = '+01:00'"; got != want {
+	if got, want := v.SQL(),
+		"SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, SESSION autocommit = 0, SESSION time_zone = '+01:00'"; got !=
+		want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	a := table.Intern(&v)
@@ -29,7 +31,9 @@ func TestSystemVars(t *testing.T) {
 	if before.Value("time_zone") != "'+01:00'" {
 		t.Error("a copy changes with its original")
 	}
-	if got, want := before.ChangeSQL(&v), "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, SESSION autocommit = 0, SESSION time_zone = DEFAULT"; got != want {
+	if got, want := before.ChangeSQL(&v),
+		"SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, SESSION autocommit = 0, SESSION time_zone = DEFAULT"; got !=
+		want {
 		t.Errorf("the change is %s, want %s", got, want)
 	}
 	v.Set("character_set_results", "NULL")
@@ -60,7 +64,8 @@ func TestHandshakeNames(t *testing.T) {
 		mariaDB bool
 		want    string
 	}{
-		{0, false, ""}, {45, true, ""}, {8, false, "NAMES 'latin1' COLLATE 'latin1_swedish_ci'"}, {33, true, "NAMES 'utf8mb3' COLLATE 'utf8mb3_general_ci'"},
+		{0, false, ""}, {45, true, ""}, {8, false, "NAMES 'latin1' COLLATE 'latin1_swedish_ci'"},
+		{33, true, "NAMES 'utf8mb3' COLLATE 'utf8mb3_general_ci'"},
 		{255, false, "NAMES 'utf8mb4'"}, {255, true, ""},
 	} {
 		if got := HandshakeNames(c.id, c.mariaDB); got != c.want {
@@ -69,11 +74,14 @@ func TestHandshakeNames(t *testing.T) {
 	}
 }
 
-// A character set that the gateway cannot parse safely is rejected in every spelling that a server would accept.
+// A character set that the gateway cannot parse safely is rejected in every spelling that a server
+// would accept.
 func TestCheckClientCharset(t *testing.T) {
 	for charset, ok := range map[string]bool{
-		"": true, "DEFAULT": true, "utf8mb4": true, "'UTF8MB4'": true, `"latin1"`: true, "binary": true, "'binary'": true, "gb2312": true,
-		"gbk": false, "'GBK'": false, "`gbk`": false, "28": false, "0x67626b": false, "x'67626b'": false, `'g\bk'`: false, "'g' 'bk'": false, "_utf8'gbk'": false, "NULL": false,
+		"": true, "DEFAULT": true, "utf8mb4": true, "'UTF8MB4'": true, `"latin1"`: true, "binary": true,
+		"'binary'": true, "gb2312": true,
+		"gbk": false, "'GBK'": false, "`gbk`": false, "28": false, "0x67626b": false, "x'67626b'": false,
+		`'g\bk'`: false, "'g' 'bk'": false, "_utf8'gbk'": false, "NULL": false,
 	} {
 		if err := CheckClientCharset(charset); (err == nil) != ok {
 			t.Errorf("%s: %v", charset, err)
@@ -97,7 +105,8 @@ func TestNamesClause(t *testing.T) {
 
 func TestConstantText(t *testing.T) {
 	for value, want := range map[string]string{
-		"1": "1", "-5": "-5", "'x'": "'x'", "ON": "ON", "utf8mb4": "utf8mb4", "DEFAULT": "", "1 + 1": "no", "CONCAT('a', 'b')": "no", "@a": "no", `'x\\'`: "no", "`x\\`": "no",
+		"1": "1", "-5": "-5", "'x'": "'x'", "ON": "ON", "utf8mb4": "utf8mb4", "DEFAULT": "", "1 + 1": "no",
+		"CONCAT('a', 'b')": "no", "@a": "no", `'x\\'`: "no", "`x\\`": "no",
 	} {
 		sql := "SET x = " + value
 		got, ok := ConstantText(parseSet(t, sql).Items[0].Value, []byte(sql))
@@ -129,7 +138,9 @@ func TestCheckStatementSet(t *testing.T) {
 }
 
 func TestParseBool(t *testing.T) {
-	for v, want := range map[string]bool{"1": true, "on": true, "'ON'": true, "TRUE": true, "": true, "0": false, "\"off\"": false, "False": false} {
+	for v, want := range map[string]bool{
+		"1": true, "on": true, "'ON'": true, "TRUE": true, "": true, "0": false, "\"off\"": false, "False": false,
+	} {
 		if got, err := ParseBool("autocommit", v); got != want || err != nil {
 			t.Errorf("%s: %v, %v", v, got, err)
 		}

@@ -1,6 +1,9 @@
-// Package variables implements SET and stores a session's system and user variables. Servers evaluate expressions and validate values.
+// Package variables implements SET and stores a session's system and user variables. Servers
+// evaluate expressions and validate values.
 //
-// System variables are stored as differences from a new connection's defaults and rendered as a single SET statement. These settings are interned, so that sessions with equal variables can share pooled connections.
+// System variables are stored as differences from a new connection's defaults and rendered as a
+// single SET statement. These settings are interned, so that sessions with equal variables can
+// share pooled connections.
 package variables
 
 import (
@@ -36,7 +39,8 @@ type Session interface {
 	SetLastInsertID(n uint64)
 }
 
-// Variables holds one session's variables. Only the session's goroutine may use it. System variables are mirrored in the settings of the session's backend.
+// Variables holds one session's variables. Only the session's goroutine may use it. System
+// variables are mirrored in the settings of the session's backend.
 type Variables struct {
 	cfg     *Config
 	session Session
@@ -47,15 +51,20 @@ type Variables struct {
 	bytes   budget.Retained   // memory used by user variables
 }
 
-// unreservedBytes is the size that a session's user variables may reach before they count against the gateway's memory budget.
+// unreservedBytes is the size that a session's user variables may reach before they count against
+// the gateway's memory budget.
 const unreservedBytes = 64 << 10
 
 // New creates an empty set of session variables.
 func New(cfg *Config, session Session, back *backend.Backend, client *clients.Client) *Variables {
-	return &Variables{cfg: cfg, session: session, back: back, client: client, bytes: budget.NewRetained(&back.Memory, unreservedBytes)}
+	return &Variables{
+		cfg: cfg, session: session, back: back, client: client,
+		bytes: budget.NewRetained(&back.Memory, unreservedBytes),
+	}
 }
 
-// Reset clears all variables. names is the SET clause for the character set in the client's handshake, or "".
+// Reset clears all variables. names is the SET clause for the character set in the client's
+// handshake, or "".
 func (v *Variables) Reset(names string, ignoreSpace bool) {
 	for name, literal := range v.user {
 		v.bytes.Remove(len(name) + len(literal))
@@ -70,7 +79,8 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 	v.back.Settings = v.cfg.Settings.Intern(&v.system)
 }
 
-// User returns a map from lower-case user variable names to SQL literals. It must not be modified and is valid until the next change.
+// User returns a map from lower-case user variable names to SQL literals. It must not be modified
+// and is valid until the next change.
 func (v *Variables) User() map[string]string { return v.user }
 
 // SetUser sets a user variable to an SQL literal.
@@ -93,7 +103,8 @@ func (v *Variables) SetUser(name, literal string) error {
 	return nil
 }
 
-// PushSQL returns the SET statement that copies the named user variables to a connection. It skips unset variables and returns "" if all are unset.
+// PushSQL returns the SET statement that copies the named user variables to a connection. It skips
+// unset variables and returns "" if all are unset.
 func (v *Variables) PushSQL(names ...string) string {
 	var sets []string
 	for _, name := range names {

@@ -27,12 +27,14 @@ func (s *fakeSession) SetLastInsertID(n uint64) { s.lastID = n }
 func (s *fakeSession) Kill(bool)                {}
 func (s *fakeSession) TimeOut(time.Duration)    {}
 
-// newTestVariables returns variables for a session without servers, so any SET that needs a server fails.
+// newTestVariables returns variables for a session without servers, so any SET that needs a server
+// fails.
 func newTestVariables(t *testing.T) (*Variables, *fakeSession) {
 	t.Helper()
 	s := &fakeSession{}
 	back := backend.New(t.Context(), &backend.Config{}, 1, &route.Scope{})
-	v := New(&Config{Settings: NewSettingsTable(), MaxUser: 2, IdleTimeout: time.Hour}, s, back, clients.New().Add(1, s))
+	v := New(&Config{Settings: NewSettingsTable(), MaxUser: 2, IdleTimeout: time.Hour}, s, back,
+		clients.New().Add(1, s))
 	back.Reset()
 	v.Reset("", false)
 	return v, s
@@ -63,14 +65,17 @@ func TestSetNeedsNoServer(t *testing.T) {
 	if got := v.PushSQL("c"); got != "" {
 		t.Errorf("a variable that is not set is pushed: %s", got)
 	}
-	if s.lastID != 77 || v.client.IdleTimeout() != 30*time.Second || v.back.Tx.Autocommit || v.back.Tx.Mode != txn.Single {
-		t.Errorf("last id %d, idle limit %v, autocommit %v, mode %v", s.lastID, v.client.IdleTimeout(), v.back.Tx.Autocommit, v.back.Tx.Mode)
+	if s.lastID != 77 || v.client.IdleTimeout() != 30*time.Second || v.back.Tx.Autocommit ||
+		v.back.Tx.Mode != txn.Single {
+		t.Errorf("last id %d, idle limit %v, autocommit %v, mode %v",
+			s.lastID, v.client.IdleTimeout(), v.back.Tx.Autocommit, v.back.Tx.Mode)
 	}
 	if sql := v.back.Settings.SQL; !strings.Contains(sql, "autocommit = 0") {
 		t.Errorf("connection settings are %s", sql)
 	}
 	v.Reset("NAMES 'latin1'", true)
-	if len(v.User()) != 0 || v.client.IdleTimeout() != time.Hour || v.back.Settings.SQL != "SET NAMES 'latin1', SESSION sql_mode = concat(@@sql_mode,',IGNORE_SPACE')" {
+	if len(v.User()) != 0 || v.client.IdleTimeout() != time.Hour ||
+		v.back.Settings.SQL != "SET NAMES 'latin1', SESSION sql_mode = concat(@@sql_mode,',IGNORE_SPACE')" {
 		t.Errorf("after a reset: %v, %v, %s", v.User(), v.client.IdleTimeout(), v.back.Settings.SQL)
 	}
 }
@@ -106,7 +111,8 @@ func TestSetAllOrNothing(t *testing.T) {
 
 func TestParseWaitTimeout(t *testing.T) {
 	for value, want := range map[string]time.Duration{
-		"": time.Minute, "30": 30 * time.Second, "0": time.Second, "-5": time.Second, "99999999": 365 * 24 * time.Hour, "'x'": -1, "1.5": -1,
+		"": time.Minute, "30": 30 * time.Second, "0": time.Second, "-5": time.Second, "99999999": 365 * 24 * time.Hour,
+		"'x'": -1, "1.5": -1,
 	} {
 		got, err := parseWaitTimeout(value, time.Minute)
 		if err != nil {

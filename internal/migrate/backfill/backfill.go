@@ -1,6 +1,9 @@
-// Package backfill implements the workflow that populates a new lookup vindex from existing rows and then enables it for reads.
+// Package backfill implements the workflow that populates a new lookup vindex from existing rows
+// and then enables it for reads.
 //
-// Once the vindex is in the vschema as write_only, gateways maintain its table on every write. The workflow adds the missing rows in short transactions that lock the owner rows they read. It needs no binlog stream and never deletes rows.
+// Once the vindex is in the vschema as write_only, gateways maintain its table on every write. The
+// workflow adds the missing rows in short transactions that lock the owner rows they read. It needs
+// no binlog stream and never deletes rows.
 package backfill
 
 import (
@@ -30,9 +33,11 @@ const Kind = "backfill"
 const (
 	// maxAttempts limits the attempts of steps whose servers may be unavailable.
 	maxAttempts = 20
-	// vschemaPropagationDelay is the time allowed for gateways to load the vindex, which normally takes milliseconds. pollInterval is how often older transactions are checked.
+	// vschemaPropagationDelay is the time allowed for gateways to load the vindex, which normally
+	// takes milliseconds. pollInterval is how often older transactions are checked.
 	vschemaPropagationDelay, pollInterval = 2 * time.Second, 200 * time.Millisecond
-	// factSince, followed by a shard name, is the key of the server time after which all new transactions maintain the vindex.
+	// factSince, followed by a shard name, is the key of the server time after which all new
+	// transactions maintain the vindex.
 	factSince = "since "
 	writeOnly = "write_only"
 )
@@ -55,7 +60,8 @@ func (kind) Name() string { return Kind }
 // Operation implements run.Kind.
 func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	if name != run.FirstOperation {
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "it has no operation "+name)
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+			"it has no operation "+name)
 	}
 	spec := new(reshardv1.BackfillSpec)
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
@@ -64,16 +70,24 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	j := &job{Deps: k.Deps, spec: spec}
 	return run.Operation{Steps: []run.Step{
 		{
-			Step: workflow.Step{Name: "check", Changes: "nothing: checks that the vindex can be backfilled", ReadOnly: true, Tries: 2},
-			Do:   func(ctx context.Context, _ *run.Work) error { _, err := j.resolveVindex(ctx); return err },
+			Step: workflow.Step{
+				Name: "check", Changes: "nothing: checks that the vindex can be backfilled", ReadOnly: true, Tries: 2,
+			},
+			Do: func(ctx context.Context, _ *run.Work) error { _, err := j.resolveVindex(ctx); return err },
 		},
 		{
-			Step: workflow.Step{Name: "wait", Changes: "nothing: waits for transactions that started before the vindex existed", ReadOnly: true, Tries: maxAttempts},
-			Do:   j.waitForOldTransactions,
+			Step: workflow.Step{
+				Name: "wait", Changes: "nothing: waits for transactions that started before the vindex existed",
+				ReadOnly: true, Tries: maxAttempts,
+			},
+			Do: j.waitForOldTransactions,
 		},
 		{
-			Step: workflow.Step{Name: "fill", Changes: "inserts the missing rows into the lookup table", ReadOnly: true, Tries: maxAttempts},
-			Do:   j.fill,
+			Step: workflow.Step{
+				Name: "fill", Changes: "inserts the missing rows into the lookup table", ReadOnly: true,
+				Tries: maxAttempts,
+			},
+			Do: j.fill,
 		},
 		{
 			Step: workflow.Step{Name: "use", Changes: "enables the vindex for query routing", Tries: maxAttempts},
@@ -89,7 +103,8 @@ type job struct {
 
 // lookupSpec describes the vindex to backfill, according to the current vschema.
 type lookupSpec struct {
-	// owner is the table that owns the vindex. Its primary vindex provides the keyspace IDs. from lists its indexed columns.
+	// owner is the table that owns the vindex. Its primary vindex provides the keyspace IDs. from
+	// lists its indexed columns.
 	owner        *vschema.Table
 	from         []string
 	lookupVindex vindex.Lookup
@@ -110,7 +125,9 @@ func (j *job) resolveVindex(ctx context.Context) (*lookupSpec, error) {
 	name := j.spec.GetVindex()
 	keyspace := compiled.Keyspace(j.spec.GetKeyspace())
 	if keyspace == nil || keyspace.Vindex(name) == nil {
-		return nil, refused("keyspace %s has no usable vindex %s; see `pelorus vschema show %[1]s` and `pelorus doctor`", j.spec.GetKeyspace(), name)
+		return nil,
+			refused("keyspace %s has no usable vindex %s; see `pelorus vschema show %[1]s` and `pelorus doctor`",
+				j.spec.GetKeyspace(), name)
 	}
 	for _, t := range keyspace.Tables() {
 		for _, cv := range t.ColumnVindexes {
@@ -122,7 +139,9 @@ func (j *job) resolveVindex(ctx context.Context) (*lookupSpec, error) {
 			case !ok:
 				return nil, refused("vindex %s is not a lookup vindex and needs no backfill", name)
 			case !lookup.Table().WriteOnly:
-				return nil, refused("vindex %s is already used for reads; to backfill it, set the parameter write_only so that gateways maintain it without relying on it", name)
+				return nil,
+					refused("vindex %s is already used for reads; to backfill it, set the parameter write_only so "+
+						"that gateways maintain it without relying on it", name)
 			case cv.Lookup == nil:
 				return nil, refused("lookup table %s of vindex %s is not in any vschema", lookup.Table().Name, name)
 			case t.Primary() == nil:
@@ -160,7 +179,8 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// waitForOldTransactions waits for the transactions that may have been planned before gateways loaded the vindex. Their writes create no lookup rows.
+// waitForOldTransactions waits for the transactions that may have been planned before gateways
+// loaded the vindex. Their writes create no lookup rows.
 func (j *job) waitForOldTransactions(ctx context.Context, w *run.Work) error {
 	list, err := j.servingPrimaries(ctx, j.spec.GetKeyspace())
 	if err != nil || w.Dry() {
@@ -182,7 +202,8 @@ func (j *job) waitForOldTransactions(ctx context.Context, w *run.Work) error {
 			}
 		}
 		for {
-			rows, err := j.queryAsAdmin(ctx, p, "SELECT COUNT(*) FROM information_schema.innodb_trx WHERE trx_started <= '"+since+"'")
+			rows, err := j.queryAsAdmin(ctx, p,
+				"SELECT COUNT(*) FROM information_schema.innodb_trx WHERE trx_started <= '"+since+"'")
 			if err != nil {
 				return err
 			}
@@ -228,8 +249,10 @@ func (j *job) setWriteOnly(enabled bool) func(context.Context, *run.Work) error 
 			v.Params[writeOnly] = "true"
 		}
 		text := doc.Encode()
-		return w.Act(ctx, j.spec.GetKeyspace(), fmt.Sprintf("set write_only of vindex %s to %v", j.spec.GetVindex(), enabled), func(ctx context.Context) error {
-			_, err := j.Topo.PutVSchema(ctx, j.spec.GetKeyspace(), &topov1.VSchema{Json: &text, UpdatedAt: timestamppb.Now()}, rev)
+		return w.Act(ctx, j.spec.GetKeyspace(), fmt.Sprintf("set write_only of vindex %s to %v",
+			j.spec.GetVindex(), enabled), func(ctx context.Context) error {
+			_, err := j.Topo.PutVSchema(ctx, j.spec.GetKeyspace(),
+				&topov1.VSchema{Json: &text, UpdatedAt: timestamppb.Now()}, rev)
 			return err
 		})
 	}

@@ -15,11 +15,14 @@ import (
 )
 
 const (
-	// maxLockAttempts limits the one-second waits for a single row lock. lockRetryDelay lets other transactions proceed in between, since they may be waiting for the backfill on another server.
+	// maxLockAttempts limits the one-second waits for a single row lock. lockRetryDelay lets other
+	// transactions proceed in between, since they may be waiting for the backfill on another
+	// server.
 	maxLockAttempts, lockRetryDelay = 50, 50 * time.Millisecond
 	// errLockWait, errDeadlock and errNoWait are the server errors for a lock that was not granted.
 	errLockWait, errDeadlock, errNoWait = 1205, 1213, 3572
-	// maxRereads limits the attempts to find a row whose primary key changes each time before it can be locked.
+	// maxRereads limits the attempts to find a row whose primary key changes each time before it
+	// can be locked.
 	maxRereads = 100
 )
 
@@ -30,9 +33,12 @@ type ownerRow struct {
 	shard int
 }
 
-// fillChunk adds the lookup rows for the next chunk. It returns the last key of the chunk, or nil at the end of the table.
+// fillChunk adds the lookup rows for the next chunk. It returns the last key of the chunk, or nil
+// at the end of the table.
 //
-// It reads the rows without locks and then locks them by key. A range lock would also wait for uncommitted inserts, which never stop at the end of a busy table and which write their own lookup rows. A row that is moving from another key is found under that key or by the next pass.
+// It reads the rows without locks and then locks them by key. A range lock would also wait for
+// uncommitted inserts, which never stop at the end of a busy table and which write their own lookup
+// rows. A row that is moving from another key is found under that key or by the next pass.
 func (f *filler) fillChunk(ctx context.Context, cp checkpoint) (move.Key, error) {
 	_, last, err := f.conn.QueryAll(ctx, f.ownerTable.ChunkEndSQL(cp.After, chunkRows))
 	if err != nil {
@@ -58,7 +64,8 @@ func (f *filler) fillChunk(ctx context.Context, cp checkpoint) (move.Key, error)
 	return r.Upto, f.checkPrimary(ctx, f.conn)
 }
 
-// possiblyMissing removes the rows whose lookup shard already has all expected entries. Gateways maintain existing lookup rows, so these need no locks.
+// possiblyMissing removes the rows whose lookup shard already has all expected entries. Gateways
+// maintain existing lookup rows, so these need no locks.
 func (f *filler) possiblyMissing(ctx context.Context, rows []ownerRow) ([]ownerRow, error) {
 	complete := make([]bool, len(f.lookupShards))
 	for i, list := range f.groupByShard(rows) {
@@ -85,11 +92,13 @@ func (f *filler) groupByShard(rows []ownerRow) [][]entry {
 	return lists
 }
 
-// fillRange adds the lookup rows for rows that were read from a range and are still in it, even under another key.
+// fillRange adds the lookup rows for rows that were read from a range and are still in it, even
+// under another key.
 func (f *filler) fillRange(ctx context.Context, r move.Range, rows []ownerRow) error {
 	for attempt := 0; len(rows) > 0; attempt++ {
 		if attempt == maxRereads {
-			return fmt.Errorf("cannot lock a row of %s, last seen at (%s): its primary key changed before each of %d attempts; stop the statements that change it", f.owner, rows[0].key, maxRereads)
+			return fmt.Errorf("cannot lock a row of %s, last seen at (%s): its primary key changed before each of %d "+
+				"attempts; stop the statements that change it", f.owner, rows[0].key, maxRereads)
 		}
 		missing := make(map[entry]bool, len(rows))
 		for _, row := range rows {
@@ -113,7 +122,9 @@ func (f *filler) fillRange(ctx context.Context, r move.Range, rows []ownerRow) e
 	return nil
 }
 
-// fillRows adds the lookup rows for the rows that currently have the given keys, and returns those rows. In a busy table they may never all be unlocked at once, so it halves the set after a lock conflict.
+// fillRows adds the lookup rows for the rows that currently have the given keys, and returns those
+// rows. In a busy table they may never all be unlocked at once, so it halves the set after a lock
+// conflict.
 func (f *filler) fillRows(ctx context.Context, rows []ownerRow) ([]ownerRow, error) {
 	for attempt := 1; ; attempt++ {
 		filled, err := f.tryFillRows(ctx, rows)
@@ -128,7 +139,10 @@ func (f *filler) fillRows(ctx context.Context, rows []ownerRow) ([]ownerRow, err
 			more, err := f.fillRows(ctx, rows[len(rows)/2:])
 			return append(filled, more...), err
 		case attempt == maxLockAttempts:
-			return nil, fmt.Errorf("row (%s) of %s or its lookup row is still locked; end the transaction that holds the lock: %w", rows[0].key, f.owner, err)
+			return nil,
+				fmt.Errorf(
+					"row (%s) of %s or its lookup row is still locked; end the transaction that holds the lock: %w",
+					rows[0].key, f.owner, err)
 		}
 		if err := pause(ctx, lockRetryDelay); err != nil {
 			return nil, err
@@ -136,7 +150,9 @@ func (f *filler) fillRows(ctx context.Context, rows []ownerRow) ([]ownerRow, err
 	}
 }
 
-// tryFillRows is one attempt of fillRows. While the owner rows are locked, their lookup rows cannot be deleted. It waits for a lock only if there is a single row, so that it never blocks other rows while it waits.
+// tryFillRows is one attempt of fillRows. While the owner rows are locked, their lookup rows cannot
+// be deleted. It waits for a lock only if there is a single row, so that it never blocks other rows
+// while it waits.
 func (f *filler) tryFillRows(ctx context.Context, rows []ownerRow) (filled []ownerRow, err error) {
 	if _, err := f.conn.Exec(ctx, "BEGIN"); err != nil {
 		return nil, err

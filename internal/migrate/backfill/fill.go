@@ -24,7 +24,8 @@ import (
 )
 
 const (
-	// chunkRows is the number of rows locked at a time, which takes some tens of milliseconds. The backfill then pauses for pauseRatio of that time.
+	// chunkRows is the number of rows locked at a time, which takes some tens of milliseconds. The
+	// backfill then pauses for pauseRatio of that time.
 	chunkRows, pauseRatio = 500, 0.5
 	// checkpointInterval is how often the checkpoint is saved.
 	checkpointInterval = 5 * time.Second
@@ -37,7 +38,10 @@ const (
 )
 
 // sessionSQL keeps lock waits short and avoids gap locks.
-var sessionSQL = []string{"SET SESSION innodb_lock_wait_timeout = 1, sql_mode = 'STRICT_ALL_TABLES,ALLOW_INVALID_DATES'", "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED"}
+var sessionSQL = []string{
+	"SET SESSION innodb_lock_wait_timeout = 1, sql_mode = 'STRICT_ALL_TABLES,ALLOW_INVALID_DATES'",
+	"SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
+}
 
 // checkpoint is the progress of the backfill on one shard.
 type checkpoint struct {
@@ -51,7 +55,9 @@ type checkpoint struct {
 
 // advance returns the checkpoint after a chunk that ends at next.
 //
-// A primary key update can move a row into the range that was already scanned, so the backfill ends only after a pass that adds nothing. The first pass is never final. An earlier backfill or the gateways may have written all lookup rows except the one for the row that this pass missed.
+// A primary key update can move a row into the range that was already scanned, so the backfill ends
+// only after a pass that adds nothing. The first pass is never final. An earlier backfill or the
+// gateways may have written all lookup rows except the one for the row that this pass missed.
 func (d checkpoint) advance(next move.Key, added bool) checkpoint {
 	switch {
 	case next != nil:
@@ -62,7 +68,8 @@ func (d checkpoint) advance(next move.Key, added bool) checkpoint {
 	return checkpoint{Done: true}
 }
 
-// errPrimaryChanged indicates that a shard was reparented or stopped serving after the session was opened.
+// errPrimaryChanged indicates that a shard was reparented or stopped serving after the session was
+// opened.
 var errPrimaryChanged = errors.New("the shard has a new primary or is no longer serving")
 
 // server is a session on a shard's primary.
@@ -80,7 +87,8 @@ type filler struct {
 	placement  *move.Placement
 	projection *move.Projection
 	conn       *server
-	// lookupShards holds a session on each shard of the lookup table, in the keyspace's shard order.
+	// lookupShards holds a session on each shard of the lookup table, in the keyspace's shard
+	// order.
 	lookupShards []*server
 	database     string
 	rows         int64
@@ -139,11 +147,14 @@ func (f *filler) dial(ctx context.Context, p *migrate.Primary) (*server, error) 
 	return &server{conn, p}, nil
 }
 
-// checkPrimary returns errPrimaryChanged unless s is still the primary of a serving shard. Another server accepts writes only after the topology names it, so until then the rows locked on s cannot change.
+// checkPrimary returns errPrimaryChanged unless s is still the primary of a serving shard. Another
+// server accepts writes only after the topology names it, so until then the rows locked on s cannot
+// change.
 func (f *filler) checkPrimary(ctx context.Context, s *server) error {
 	keyspace, name := s.primary.Shard.GetKeyspace(), s.primary.Shard.GetName()
 	current, _, err := f.job.Topo.Shard(ctx, keyspace, name)
-	if errors.Is(err, topo.ErrNotFound) || err == nil && (!current.GetServing() || current.GetTerm() != s.primary.Shard.GetTerm()) {
+	if errors.Is(err, topo.ErrNotFound) ||
+		err == nil && (!current.GetServing() || current.GetTerm() != s.primary.Shard.GetTerm()) {
 		return fmt.Errorf("%s: %w", s.primary.Path(), errPrimaryChanged)
 	}
 	return err
@@ -176,7 +187,9 @@ func (f *filler) run(ctx context.Context, p *migrate.Primary) (err error) {
 	}
 	for !cp.Done {
 		if cp.Passes == maxPasses {
-			return refused("%d passes over table %s each found rows without lookup rows: either primary keys are updated constantly, or a gateway that cannot reach etcd is writing without the vindex; stop those writes and restart the backfill", maxPasses, f.owner)
+			return refused("%d passes over table %s each found rows without lookup rows: either primary keys are "+
+				"updated constantly, or a gateway that cannot reach etcd is writing without the vindex; stop those "+
+				"writes and restart the backfill", maxPasses, f.owner)
 		}
 		start := time.Now()
 		next, err := f.fillChunk(ctx, cp)
@@ -248,7 +261,8 @@ func (f *filler) saveCheckpoint(ctx context.Context, shard string, cp checkpoint
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(f.work.Set(factCheckpoint+shard, workflow.Text(string(text))), f.work.Set(FactRows, workflow.Number(f.rows))); err != nil {
+	if err := errors.Join(f.work.Set(factCheckpoint+shard, workflow.Text(string(text))),
+		f.work.Set(FactRows, workflow.Number(f.rows))); err != nil {
 		return err
 	}
 	if !cp.Done && time.Since(f.saved) < checkpointInterval {
@@ -258,10 +272,12 @@ func (f *filler) saveCheckpoint(ctx context.Context, shard string, cp checkpoint
 	return f.work.Save(ctx)
 }
 
-// entry is a lookup row as SQL: a tuple of its from values, a tuple of all its values, and a condition that matches it.
+// entry is a lookup row as SQL: a tuple of its from values, a tuple of all its values, and a
+// condition that matches it.
 type entry struct{ from, all, where string }
 
-// entry returns the lookup row for an owner row and the index of its lookup shard. The index is -1 if the row needs no lookup row.
+// entry returns the lookup row for an owner row and the index of its lookup shard. The index is -1
+// if the row needs no lookup row.
 func (f *filler) entry(row [][]byte) (e entry, shard int, err error) {
 	id, ok, err := f.placement.KeyspaceID(row, make([]byte, 0, 64))
 	if err != nil || !ok {
@@ -275,7 +291,8 @@ func (f *filler) entry(row [][]byte) (e entry, shard int, err error) {
 			if t.IgnoreNulls || len(values) > 1 {
 				return e, -1, nil
 			}
-			return e, -1, fmt.Errorf("a row of %s has NULL in %s; set the vindex parameter ignore_nulls", f.owner, f.from[i])
+			return e, -1, fmt.Errorf("a row of %s has NULL in %s; set the vindex parameter ignore_nulls",
+				f.owner, f.from[i])
 		}
 		if values[i], err = t.FromValue(v); err != nil {
 			return e, -1, err
@@ -334,20 +351,24 @@ func (f *filler) add(ctx context.Context, to *server, list []entry) (err error) 
 	if len(list) == 0 {
 		return nil
 	}
-	// If this host disappears, the server must release the locks. The timeout is reset afterward, because the session can be idle for longer between chunks.
+	// If this host disappears, the server must release the locks. The timeout is reset afterward,
+	// because the session can be idle for longer between chunks.
 	for _, sql := range []string{"SET SESSION wait_timeout = 10", "BEGIN"} {
 		if _, err := to.Exec(ctx, sql); err != nil {
 			return err
 		}
 	}
 	defer func() {
-		for _, sql := range []string{"ROLLBACK", "SET SESSION wait_timeout = DEFAULT"} { // after a COMMIT there is nothing to roll back
+		for _, sql := range []string{"ROLLBACK", "SET SESSION wait_timeout = DEFAULT"} {
+			// After a COMMIT there is nothing to roll back.
 			_, cleanupErr := to.Exec(ctx, sql)
 			err = errors.Join(err, cleanupErr)
 		}
 	}()
 	n, err := f.insert(ctx, to, list)
-	// From here on, a transaction that deletes an owner row waits for the new lookup row and deletes it too. Until now only the locks on the owner rows prevented a delete, so check that they are still held.
+	// From here on, a transaction that deletes an owner row waits for the new lookup row and
+	// deletes it too. Until now only the locks on the owner rows prevented a delete, so check that
+	// they are still held.
 	if _, pingErr := f.conn.Exec(ctx, "DO 0"); pingErr != nil {
 		return fmt.Errorf("lost the locks on the rows of %s: %w", f.owner, pingErr)
 	}
@@ -364,10 +385,12 @@ func (f *filler) add(ctx context.Context, to *server, list []entry) (err error) 
 	return err
 }
 
-// insert inserts the missing lookup rows and returns how many are new. It verifies that all of them exist afterward, because a unique vindex allows only one row per value.
+// insert inserts the missing lookup rows and returns how many are new. It verifies that all of them
+// exist afterward, because a unique vindex allows only one row per value.
 func (f *filler) insert(ctx context.Context, to *server, list []entry) (added uint64, err error) {
 	table, columns := f.lookupTable()
-	ok, err := to.Exec(ctx, "INSERT INTO "+table+" ("+strings.Join(columns, ", ")+") VALUES "+tuples(list)+" ON DUPLICATE KEY UPDATE "+columns[0]+" = "+columns[0])
+	ok, err := to.Exec(ctx, "INSERT INTO "+table+" ("+strings.Join(columns, ", ")+") VALUES "+tuples(list)+
+		" ON DUPLICATE KEY UPDATE "+columns[0]+" = "+columns[0])
 	if err != nil {
 		return 0, err
 	}
@@ -392,7 +415,8 @@ func (f *filler) count(ctx context.Context, on *server, list ...entry) (int, err
 	for i, e := range list {
 		conditions[i] = e.where
 	}
-	_, rows, err := on.QueryAll(ctx, "SELECT COUNT(DISTINCT "+strings.Join(columns, ", ")+") FROM "+table+" WHERE "+strings.Join(conditions, " OR "))
+	_, rows, err := on.QueryAll(ctx,
+		"SELECT COUNT(DISTINCT "+strings.Join(columns, ", ")+") FROM "+table+" WHERE "+strings.Join(conditions, " OR "))
 	if err != nil {
 		return 0, err
 	}
@@ -417,5 +441,7 @@ func tuples(list []entry) string {
 }
 
 func (f *filler) duplicateError(values string) error {
-	return refused("the lookup table of vindex %s already has another row for %s = %s: either two rows of %s have this value, or the lookup row is stale and the lookup table must be emptied before the backfill", f.lookupVindex.Name(), strings.Join(f.from, ", "), values, f.owner)
+	return refused("the lookup table of vindex %s already has another row for %s = %s: either two rows of %s have "+
+		"this value, or the lookup row is stale and the lookup table must be emptied before the backfill",
+		f.lookupVindex.Name(), strings.Join(f.from, ", "), values, f.owner)
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 )
 
-// TestCheckpointAdvance checks that rows whose primary key changes during a pass are still found. This includes the case where only they lack lookup rows, as after an interrupted backfill.
+// TestCheckpointAdvance checks that rows whose primary key changes during a pass are still found.
+// This includes the case where only they lack lookup rows, as after an interrupted backfill.
 func TestCheckpointAdvance(t *testing.T) {
 	const rows, chunkSize = 100, 10
 	for _, c := range []struct{ changes, existing int }{{0, 0}, {1, 0}, {3, 0}, {1, rows - 1}} {
@@ -51,7 +52,8 @@ func TestCheckpointAdvance(t *testing.T) {
 			}
 		}
 		if len(found) != rows {
-			t.Errorf("after %d key changes: found %d of %d rows in %d chunks, %d already present", changes, len(found), rows, steps, c.existing)
+			t.Errorf("after %d key changes: found %d of %d rows in %d chunks, %d already present",
+				changes, len(found), rows, steps, c.existing)
 		}
 	}
 }

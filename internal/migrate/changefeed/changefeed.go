@@ -1,6 +1,10 @@
-// Package changefeed merges the shards of a keyspace into one change feed. It reads each shard through the agent of its primary. It continues on the new primary after a failover and on the successor shards after a reshard. Each change is delivered once, and the changes to a row are in order.
+// Package changefeed merges the shards of a keyspace into one change feed. It reads each shard
+// through the agent of its primary. It continues on the new primary after a failover and on the
+// successor shards after a reshard. Each change is delivered once, and the changes to a row are in
+// order.
 //
-// The client holds the cursor; the package stores no state. The feed has no initial snapshot and no ordering across shards.
+// The client holds the cursor; the package stores no state. The feed has no initial snapshot and no
+// ordering across shards.
 package changefeed
 
 import (
@@ -26,11 +30,13 @@ import (
 )
 
 const (
-	// idleTimeout limits the time between responses of an agent, which normally sends two per second. firstResponseTimeout is longer because MariaDB may have to scan a binlog file first.
+	// idleTimeout limits the time between responses of an agent, which normally sends two per
+	// second. firstResponseTimeout is longer because MariaDB may have to scan a binlog file first.
 	idleTimeout, firstResponseTimeout = 5 * time.Second, 30 * time.Second
 	// servingCheckInterval is how often the feed checks that a shard it reads is still serving.
 	servingCheckInterval = 5 * time.Second
-	// retryDelay is the pause between attempts to read a shard. retryTimeout is how long they may keep failing, which is enough for several failovers.
+	// retryDelay is the pause between attempts to read a shard. retryTimeout is how long they may
+	// keep failing, which is enough for several failovers.
 	retryDelay, retryTimeout = 200 * time.Millisecond, time.Minute
 	// idleCursorInterval is how often a cursor is sent while nothing changes.
 	idleCursorInterval = time.Second
@@ -59,8 +65,11 @@ type watch struct {
 	lastSent time.Time
 }
 
-// Watch sends changes until ctx is done or an error occurs, and returns the cause. It never calls send concurrently.
-func (d Deps) Watch(ctx context.Context, req *controlv1.WatchChangesRequest, send func(*controlv1.WatchChangesResponse) error) error {
+// Watch sends changes until ctx is done or an error occurs, and returns the cause. It never calls
+// send concurrently.
+func (d Deps) Watch(
+	ctx context.Context, req *controlv1.WatchChangesRequest, send func(*controlv1.WatchChangesResponse) error,
+) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	w := &watch{Deps: d, send: send, fail: fail, reading: map[*changev1.ShardPosition]bool{}}
@@ -95,7 +104,8 @@ func (w *watch) resume(req *controlv1.WatchChangesRequest, keys vindex.KeyRange)
 		return fmt.Errorf("%w: malformed cursor: %w", topo.ErrInvalid, err)
 	}
 	if w.cursor.GetKeyspace() != req.GetKeyspace() || !w.cursor.keys.Equal(keys) {
-		return fmt.Errorf("%w: the cursor belongs to keyspace %s and key range %s", topo.ErrInvalid, w.cursor.GetKeyspace(), w.cursor.keys.Name())
+		return fmt.Errorf("%w: the cursor belongs to keyspace %s and key range %s",
+			topo.ErrInvalid, w.cursor.GetKeyspace(), w.cursor.keys.Name())
 	}
 	return nil
 }
@@ -114,9 +124,11 @@ func (w *watch) startAtCurrent(ctx context.Context, keyspace string, keys vindex
 		}
 		w.cursor.Shards = append(w.cursor.Shards, s)
 	}
-	// Successors are written to a shard's binlog only after the topology changes. If the serving shards are unchanged, the positions precede any such record.
+	// Successors are written to a shard's binlog only after the topology changes. If the serving
+	// shards are unchanged, the positions precede any such record.
 	if still, err := w.servingShards(ctx, keyspace, keys); err != nil || !slices.Equal(still, names) {
-		return cmp.Or(err, fmt.Errorf("%w: the serving shards changed while the feed was starting; retry", topo.ErrConflict))
+		return cmp.Or(err, fmt.Errorf("%w: the serving shards changed while the feed was starting; retry",
+			topo.ErrConflict))
 	}
 	return nil
 }
@@ -124,14 +136,18 @@ func (w *watch) startAtCurrent(ctx context.Context, keyspace string, keys vindex
 // currentPosition returns the current GTID position of a shard.
 func (w *watch) currentPosition(ctx context.Context, shard string) (*changev1.ShardPosition, error) {
 	s := &changev1.ShardPosition{Shard: &shard}
-	return s, w.readWithRetry(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) { s.Position = r.Position; return true, nil }, nil)
+	return s, w.readWithRetry(ctx, s, func(r *changev1.ReadChangesResponse) (bool, error) {
+		s.Position = r.Position
+		return true, nil
+	}, nil)
 }
 
 // servingShards returns the serving shards that overlap a key range. It fails if there are none.
 func (d Deps) servingShards(ctx context.Context, keyspace string, keys vindex.KeyRange) (names []string, err error) {
 	list, err := d.Migrate.Topo.Shards(ctx, keyspace)
 	for _, s := range list {
-		if shardRange, err := vindex.ParseShardName(s.GetName()); err == nil && s.GetServing() && shardRange.Intersects(keys) {
+		if shardRange, err := vindex.ParseShardName(s.GetName()); err == nil && s.GetServing() &&
+			shardRange.Intersects(keys) {
 			names = append(names, s.GetName())
 		}
 	}
@@ -202,8 +218,12 @@ func (w *watch) sendWithCursor(out *controlv1.WatchChangesResponse) error {
 // handlerError wraps an error returned by the response handler.
 type handlerError struct{ error }
 
-// readWithRetry reads a shard from its current primary until handle reports that it is done. It does not retry while *inTxn is true, because part of a transaction was already delivered.
-func (w *watch) readWithRetry(ctx context.Context, s *changev1.ShardPosition, handle func(*changev1.ReadChangesResponse) (done bool, err error), inTxn *bool) error {
+// readWithRetry reads a shard from its current primary until handle reports that it is done. It
+// does not retry while *inTxn is true, because part of a transaction was already delivered.
+func (w *watch) readWithRetry(
+	ctx context.Context, s *changev1.ShardPosition, handle func(*changev1.ReadChangesResponse) (done bool, err error),
+	inTxn *bool,
+) error {
 	path, lastResponse := w.cursor.GetKeyspace()+"/"+s.GetShard(), time.Now()
 	for {
 		responses := 0
@@ -219,13 +239,16 @@ func (w *watch) readWithRetry(ctx context.Context, s *changev1.ShardPosition, ha
 		case err == nil || fromHandler:
 			return handlerErr.error
 		case errcode.Has(err, errcode.RecordMissing):
-			return errcode.New(errcode.RefusedByState, "shard "+path+" was removed before all of its changes were read; restart the feed without a cursor")
+			return errcode.New(errcode.RefusedByState,
+				"shard "+path+" was removed before all of its changes were read; restart the feed without a cursor")
 		case code == connect.CodeUnimplemented:
-			return errcode.New(errcode.RefusedByState, "the agent of the primary of "+path+" does not support change feeds; upgrade it")
+			return errcode.New(errcode.RefusedByState,
+				"the agent of the primary of "+path+" does not support change feeds; upgrade it")
 		case code == connect.CodeFailedPrecondition, code == connect.CodeResourceExhausted:
 			return fmt.Errorf("read changes of %s: %w", path, err)
 		case inTxn != nil && *inTxn, time.Since(lastResponse) > retryTimeout:
-			return connect.NewError(connect.CodeUnavailable, fmt.Errorf("read changes of %s: %w; retry from the last cursor", path, err))
+			return connect.NewError(connect.CodeUnavailable,
+				fmt.Errorf("read changes of %s: %w; retry from the last cursor", path, err))
 		}
 		select {
 		case <-time.After(retryDelay):
@@ -236,7 +259,9 @@ func (w *watch) readWithRetry(ctx context.Context, s *changev1.ShardPosition, ha
 }
 
 // readOnce is one attempt of readWithRetry.
-func (w *watch) readOnce(ctx context.Context, s *changev1.ShardPosition, handle func(*changev1.ReadChangesResponse) (bool, error)) error {
+func (w *watch) readOnce(
+	ctx context.Context, s *changev1.ShardPosition, handle func(*changev1.ReadChangesResponse) (bool, error),
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	timer := time.AfterFunc(firstResponseTimeout, cancel)

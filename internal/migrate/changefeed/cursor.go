@@ -56,7 +56,8 @@ func keyRangeOf(s *changev1.ShardPosition) vindex.KeyRange {
 	return keys
 }
 
-// readable returns the shards that can be read now. A shard must wait until all shards that served any of its keys earlier are fully read, to keep the changes to each row in order.
+// readable returns the shards that can be read now. A shard must wait until all shards that served
+// any of its keys earlier are fully read, to keep the changes to each row in order.
 func (c *cursor) readable() []*changev1.ShardPosition {
 	return slices.DeleteFunc(slices.Clone(c.GetShards()), func(s *changev1.ShardPosition) bool {
 		return slices.ContainsFunc(c.GetShards(), func(o *changev1.ShardPosition) bool {
@@ -65,20 +66,27 @@ func (c *cursor) readable() []*changev1.ShardPosition {
 	})
 }
 
-// addSuccessor records a successor of s. Once the successors cover the key range of s, it is fully read. They then replace it in the cursor, and addSuccessor returns true.
+// addSuccessor records a successor of s. Once the successors cover the key range of s, it is fully
+// read. They then replace it in the cursor, and addSuccessor returns true.
 func (c *cursor) addSuccessor(s, successor *changev1.ShardPosition) bool {
-	if _, err := vindex.ParseShardName(successor.GetShard()); err != nil || !keyRangeOf(successor).Intersects(keyRangeOf(s)) { // that stream carries only reference tables
+	if _, err := vindex.ParseShardName(successor.GetShard()); err != nil ||
+		!keyRangeOf(successor).Intersects(keyRangeOf(s)) {
+		// That stream carries only reference tables.
 		return false
 	}
-	s.Successors = append(slices.DeleteFunc(s.Successors, func(o *changev1.ShardPosition) bool { return o.GetShard() == successor.GetShard() }), successor)
+	s.Successors = append(slices.DeleteFunc(s.Successors, func(o *changev1.ShardPosition) bool {
+		return o.GetShard() == successor.GetShard()
+	}), successor)
 	if !covered(keyRangeOf(s), s.GetSuccessors()) {
 		return false
 	}
 	c.Shards = slices.DeleteFunc(c.Shards, func(o *changev1.ShardPosition) bool { return o == s })
 	for _, next := range s.GetSuccessors() {
-		// After a merge, every predecessor names the same successor at the same position. Add it only once.
+		// After a merge, every predecessor names the same successor at the same position. Add it
+		// only once.
 		if keyRangeOf(next).Intersects(c.keys) && !slices.ContainsFunc(c.Shards, func(o *changev1.ShardPosition) bool {
-			return o.GetShard() == next.GetShard() && o.GetPosition() == next.GetPosition() && o.GetSince() > s.GetSince()
+			return o.GetShard() == next.GetShard() && o.GetPosition() == next.GetPosition() &&
+				o.GetSince() > s.GetSince()
 		}) {
 			c.Shards = append(c.Shards, next)
 		}

@@ -13,9 +13,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestSuccessors checks that each key is read exactly once per serving period, in order. It uses random reshard histories and read orders, and resumes from every cursor.
+// TestSuccessors checks that each key is read exactly once per serving period, in order. It uses
+// random reshard histories and read orders, and resumes from every cursor.
 func TestSuccessors(t *testing.T) {
-	layouts := [][]string{{"-"}, {"-80", "80-"}, {"-55", "55-aa", "aa-"}, {"-33", "33-66", "66-99", "99-cc", "cc-"}, {"-40", "40-c0", "c0-"}}
+	layouts := [][]string{
+		{"-"}, {"-80", "80-"}, {"-55", "55-aa", "aa-"}, {"-33", "33-66", "66-99", "99-cc", "cc-"},
+		{"-40", "40-c0", "c0-"},
+	}
 	for seed := range uint64(300) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		var history [][]*changev1.ShardPosition
@@ -23,7 +27,10 @@ func TestSuccessors(t *testing.T) {
 			last = (last + 1 + random.IntN(len(layouts)-1)) % len(layouts)
 			var shards []*changev1.ShardPosition
 			for _, name := range layouts[last] {
-				shards = append(shards, &changev1.ShardPosition{Shard: &name, Position: proto.String(strconv.Itoa(len(history))), Since: proto.Int64(int64(len(history)))})
+				shards = append(shards, &changev1.ShardPosition{
+					Shard: &name, Position: proto.String(strconv.Itoa(len(history))),
+					Since: proto.Int64(int64(len(history))),
+				})
 			}
 			history = append(history, shards)
 		}
@@ -50,7 +57,9 @@ func TestSuccessors(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			readable := slices.DeleteFunc(c.readable(), func(s *changev1.ShardPosition) bool { return int(s.GetSince()) == len(history)-1 })
+			readable := slices.DeleteFunc(c.readable(), func(s *changev1.ShardPosition) bool {
+				return int(s.GetSince()) == len(history)-1
+			})
 			if len(readable) == 0 {
 				break
 			}
@@ -74,7 +83,9 @@ func TestSuccessors(t *testing.T) {
 // FuzzCursor checks that every cursor that parses is usable.
 func FuzzCursor(f *testing.F) {
 	one := &changev1.ShardPosition{Shard: proto.String("-80"), Position: proto.String("0-1-5")}
-	text, err := (&cursor{Cursor: &changev1.Cursor{KeyRange: proto.String("-"), Shards: []*changev1.ShardPosition{one}}}).encode()
+	text, err := (&cursor{
+		Cursor: &changev1.Cursor{KeyRange: proto.String("-"), Shards: []*changev1.ShardPosition{one}},
+	}).encode()
 	if err != nil {
 		f.Fatal(err)
 	}

@@ -18,12 +18,16 @@ import (
 )
 
 // agentRequest builds the request for the agents, without a position.
-func (d Deps) agentRequest(ctx context.Context, req *controlv1.WatchChangesRequest, keys vindex.KeyRange) (*changev1.ReadChangesRequest, error) {
+func (d Deps) agentRequest(
+	ctx context.Context, req *controlv1.WatchChangesRequest, keys vindex.KeyRange,
+) (*changev1.ReadChangesRequest, error) {
 	database, err := d.Migrate.Database(ctx, req.GetKeyspace())
 	if err != nil {
 		return nil, fmt.Errorf("keyspace %s: %w", req.GetKeyspace(), err)
 	}
-	out := &changev1.ReadChangesRequest{Database: &database, AllTables: proto.Bool(len(req.GetTables()) == 0), KeyRange: proto.String(keys.Name())}
+	out := &changev1.ReadChangesRequest{
+		Database: &database, AllTables: proto.Bool(len(req.GetTables()) == 0), KeyRange: proto.String(keys.Name()),
+	}
 	for _, t := range req.GetTables() {
 		if slices.ContainsFunc(out.Tables, func(o *changev1.TableFilter) bool { return o.GetName() == t.GetName() }) {
 			return nil, fmt.Errorf("%w: table %s is listed twice", topo.ErrInvalid, t.GetName())
@@ -56,7 +60,8 @@ func (d Deps) agentRequest(ctx context.Context, req *controlv1.WatchChangesReque
 	return out, nil
 }
 
-// checkTablesExist rejects tables and columns that the keyspace does not have, since they would never produce changes.
+// checkTablesExist rejects tables and columns that the keyspace does not have, since they would
+// never produce changes.
 func (d Deps) checkTablesExist(ctx context.Context, keyspace string, req *changev1.ReadChangesRequest) error {
 	names, err := d.servingShards(ctx, keyspace, vindex.KeyRange{})
 	if err != nil {

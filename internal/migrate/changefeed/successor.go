@@ -13,12 +13,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// successorCheck detects a shard that stopped serving without recording its successors, as happens if it was unreachable during the cutover. A feed would otherwise wait on it forever.
+// successorCheck detects a shard that stopped serving without recording its successors, as happens
+// if it was unreachable during the cutover. A feed would otherwise wait on it forever.
 type successorCheck struct {
 	*watch
 	shard     string
 	lastCheck time.Time
-	// limit is a position by which the shard has recorded any successors. It is unknown while the shard may still be serving.
+	// limit is a position by which the shard has recorded any successors. It is unknown while the
+	// shard may still be serving.
 	limit gtid.Position
 }
 
@@ -43,10 +45,13 @@ func (e *successorCheck) check(ctx context.Context, position string) error {
 	if at, err := gtid.Parse(e.limit.Flavor(), position); err != nil || !at.Contains(e.limit).IsTrue() {
 		return err
 	}
-	return errcode.New(errcode.RefusedByState, "shard "+e.cursor.GetKeyspace()+"/"+e.shard+" is no longer serving and did not record its successors; restart the feed without a cursor")
+	return errcode.New(errcode.RefusedByState,
+		"shard "+e.cursor.GetKeyspace()+"/"+e.shard+
+			" is no longer serving and did not record its successors; restart the feed without a cursor")
 }
 
-// stoppedServing reports whether the shard is known to be non-serving and its cutover has finished. It returns false on errors, so the next check tries again.
+// stoppedServing reports whether the shard is known to be non-serving and its cutover has finished.
+// It returns false on errors, so the next check tries again.
 func (e *successorCheck) stoppedServing(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -58,7 +63,8 @@ func (e *successorCheck) stoppedServing(ctx context.Context) bool {
 		if !move.IsReshardTarget([]*reshardv1.Movement{m}, e.cursor.GetKeyspace(), e.shard) {
 			continue
 		}
-		if w, _, err := e.Migrate.Topo.Workflow(ctx, m.GetWorkflow()); !errors.Is(err, topo.ErrNotFound) && (err != nil || w.GetOperation().GetEndedAt() == nil) {
+		if w, _, err := e.Migrate.Topo.Workflow(ctx, m.GetWorkflow()); !errors.Is(err, topo.ErrNotFound) &&
+			(err != nil || w.GetOperation().GetEndedAt() == nil) {
 			return false
 		}
 	}

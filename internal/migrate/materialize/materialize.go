@@ -1,6 +1,10 @@
-// Package materialize implements the workflow that maintains the result of a query on one table of another keyspace, until it is canceled. The query can include grouped sums and counts. The common steps are in package migrate.
+// Package materialize implements the workflow that maintains the result of a query on one table of
+// another keyspace, until it is canceled. The query can include grouped sums and counts. The common
+// steps are in package migrate.
 //
-// The source rows are copied and replicated unchanged into a staging table on the target. Triggers on that table update the result in the same transaction, so the result stays consistent through crashes. The workflow never writes to the source.
+// The source rows are copied and replicated unchanged into a staging table on the target. Triggers
+// on that table update the result in the same transaction, so the result stays consistent through
+// crashes. The workflow never writes to the source.
 package materialize
 
 import (
@@ -47,19 +51,24 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	}
 	switch name {
 	case migrate.Switch, migrate.Reverse, migrate.Complete:
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "a materialize workflow has no traffic to switch; end it with `cancel`, adding --keep-data to keep the table")
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+			"a materialize workflow has no traffic to switch; end it with `cancel`, adding --keep-data to "+
+				"keep the table")
 	}
 	v, err := parseView(spec.GetQuery())
 	if err != nil {
 		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, err.Error())
 	}
 	if spec.GetSource() == spec.GetTarget() || len(spec.GetSourceShards()) == 0 || len(spec.GetTargetShards()) == 0 {
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "source and target must be different keyspaces with serving shards")
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
+			"source and target must be different keyspaces with serving shards")
 	}
 	if err := topo.ValidateKeyspaceName(spec.GetInto()); err != nil {
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "invalid table name: "+err.Error())
 	}
-	j := &job{Job: &migrate.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: true, RequireNewTables: true}, spec: spec, view: v}
+	j := &job{
+		Job: &migrate.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: true, RequireNewTables: true}, spec: spec, view: v,
+	}
 	j.Switcher, j.ExtraCleanupTables = j, j.extraCleanupTables
 	return j.Job.Operation(w, name, args)
 }
@@ -88,7 +97,10 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err := j.CheckTablets(ctx, sources, targets, []string{j.view.table}); err != nil {
 		return nil, err
 	}
-	m := &reshardv1.Movement{Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(), NoThrottle: j.spec.NoThrottle, Priority: j.spec.Priority}
+	m := &reshardv1.Movement{
+		Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
+		NoThrottle: j.spec.NoThrottle, Priority: j.spec.Priority,
+	}
 	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
 		return nil, err
 	}
@@ -147,9 +159,13 @@ func (j *job) sourceTable(ctx context.Context, p *migrate.Primary, database stri
 	return list[0], nil
 }
 
-// checkKeysUnique rejects a table for which several source shards can generate the same key. The staging table could hold only one of those rows.
-func (j *job) checkKeysUnique(ctx context.Context, p *migrate.Primary, database string, t *move.Table, doc *vschema.Document) error {
-	if len(j.spec.GetSourceShards()) < 2 || doc.Tables[t.Name].AutoIncrement != nil || doc.Tables[t.Name].Type == vschema.TypeReference {
+// checkKeysUnique rejects a table for which several source shards can generate the same key. The
+// staging table could hold only one of those rows.
+func (j *job) checkKeysUnique(
+	ctx context.Context, p *migrate.Primary, database string, t *move.Table, doc *vschema.Document,
+) error {
+	if len(j.spec.GetSourceShards()) < 2 || doc.Tables[t.Name].AutoIncrement != nil ||
+		doc.Tables[t.Name].Type == vschema.TypeReference {
 		return nil
 	}
 	conn, err := migrate.Dial(ctx, p.Tablet, j.Login)
@@ -157,19 +173,22 @@ func (j *job) checkKeysUnique(ctx context.Context, p *migrate.Primary, database 
 		return err
 	}
 	defer conn.Close()
-	_, rows, err := conn.QueryAll(ctx, "SELECT column_name FROM information_schema.columns WHERE table_schema = "+value.String(database)+" AND table_name = "+value.String(t.Name)+" AND extra LIKE '%auto_increment%'")
+	_, rows, err := conn.QueryAll(ctx, "SELECT column_name FROM information_schema.columns WHERE table_schema = "+
+		value.String(database)+" AND table_name = "+value.String(t.Name)+" AND extra LIKE '%auto_increment%'")
 	if err != nil {
 		return err
 	}
 	for _, r := range rows {
 		if key := t.KeyColumns(); len(key) == 1 && strings.EqualFold(key[0], r[0].String()) {
-			return refused("column %s of table %s is AUTO_INCREMENT on each shard, so keys can collide; give the table an `auto_increment` with a sequence in the vschema of %s", r[0], t.Name, j.spec.GetSource())
+			return refused("column %s of table %s is AUTO_INCREMENT on each shard, so keys can collide; give the "+
+				"table an `auto_increment` with a sequence in the vschema of %s", r[0], t.Name, j.spec.GetSource())
 		}
 	}
 	return nil
 }
 
-// extraCleanupTables returns the additional tables that the agent of an unreachable target must drop.
+// extraCleanupTables returns the additional tables that the agent of an unreachable target must
+// drop.
 func (j *job) extraCleanupTables(w *run.Work, shard string, keepData bool) []string {
 	if keepData {
 		return []string{move.StagingTablePrefix + j.spec.GetInto()}
@@ -199,7 +218,9 @@ func (*job) ResumeWrites(context.Context, *run.Work, *reshardv1.Movement) error 
 func (*job) WaitWritable(context.Context, *run.Work, *reshardv1.Movement) error { return errNoCutover }
 
 // RoutingChange implements migrate.TrafficSwitcher. Routing never changes.
-func (*job) RoutingChange(context.Context, *run.Work, *reshardv1.Movement, []topov1.TabletType, bool) (topo.Change, error) {
+func (*job) RoutingChange(
+	context.Context, *run.Work, *reshardv1.Movement, []topov1.TabletType, bool,
+) (topo.Change, error) {
 	return topo.Change{}, nil
 }
 
@@ -209,18 +230,25 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 	case run.FirstOperation:
 		at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == "create streams" })
 		return slices.Insert(steps, at, run.Step{
-			Step: workflow.Step{Name: "create result", Changes: "creates the empty result table and its triggers on the targets", Tries: 3},
-			Do:   j.createResult, Undo: j.dropResult,
+			Step: workflow.Step{
+				Name: "create result", Changes: "creates the empty result table and its triggers on the targets",
+				Tries: 3,
+			},
+			Do: j.createResult, Undo: j.dropResult,
 		})
 	case run.CancelOperation:
 		return slices.Insert(steps, len(steps)-1, run.Step{
-			Step: workflow.Step{Name: "drop result", Changes: "drops the result table on the targets, or the staging table if the result is kept"}, Do: j.cleanUpOnCancel,
+			Step: workflow.Step{
+				Name:    "drop result",
+				Changes: "drops the result table on the targets, or the staging table if the result is kept",
+			}, Do: j.cleanUpOnCancel,
 		})
 	}
 	return steps
 }
 
-// factResultCreated, followed by a shard name, records that this workflow created the result table on that shard.
+// factResultCreated, followed by a shard name, records that this workflow created the result table
+// on that shard.
 const factResultCreated = "result "
 
 // createResult creates the result table and its triggers on each target.
@@ -238,40 +266,43 @@ func (j *job) createResult(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	name := m.GetTables()[0].GetInto()
-	return j.Each(ctx, w, m.GetTargets(), "create the result table", func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
-		database := m.GetTargets()[at].GetDatabase()
-		result := value.Ident(database) + "." + value.Ident(j.spec.GetInto())
-		if _, created := w.Facts().Text(factResultCreated + p.Shard.GetName()); !created {
-			existing, err := diff.Tables(ctx, conn, database, nil)
+	return j.Each(ctx, w, m.GetTargets(), "create the result table",
+		func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
+			database := m.GetTargets()[at].GetDatabase()
+			result := value.Ident(database) + "." + value.Ident(j.spec.GetInto())
+			if _, created := w.Facts().Text(factResultCreated + p.Shard.GetName()); !created {
+				existing, err := diff.Tables(ctx, conn, database, nil)
+				if err != nil {
+					return err
+				}
+				if slices.ContainsFunc(existing, func(t *move.Table) bool { return t.Name == j.spec.GetInto() }) {
+					return refused("%s already has a table %s; choose another name", p.Path(), j.spec.GetInto())
+				}
+				if err := errors.Join(w.Set(factResultCreated+p.Shard.GetName(), workflow.Text("made")),
+					w.Save(ctx)); err != nil {
+					return err
+				}
+			}
+			createSQL, err := j.view.createTableSQL(result, value.Ident(database)+"."+value.Ident(name), t.KeyColumns())
 			if err != nil {
-				return err
+				return refused("%v", err)
 			}
-			if slices.ContainsFunc(existing, func(t *move.Table) bool { return t.Name == j.spec.GetInto() }) {
-				return refused("%s already has a table %s; choose another name", p.Path(), j.spec.GetInto())
+			// Recreate anything left by an earlier attempt. No rows have been copied yet.
+			statements := []string{"DROP TABLE IF EXISTS " + result, createSQL}
+			for _, s := range j.view.triggers(database, name, j.spec.GetInto(), t.KeyColumns()) {
+				statements = append(statements, "DROP TRIGGER IF EXISTS "+triggerName(s), s)
 			}
-			if err := errors.Join(w.Set(factResultCreated+p.Shard.GetName(), workflow.Text("made")), w.Save(ctx)); err != nil {
-				return err
+			for _, s := range statements {
+				if _, err := conn.Exec(ctx, s); err != nil {
+					return fmt.Errorf("%.200s: %w", s, err)
+				}
 			}
-		}
-		createSQL, err := j.view.createTableSQL(result, value.Ident(database)+"."+value.Ident(name), t.KeyColumns())
-		if err != nil {
-			return refused("%v", err)
-		}
-		// Recreate anything left by an earlier attempt. No rows have been copied yet.
-		statements := []string{"DROP TABLE IF EXISTS " + result, createSQL}
-		for _, s := range j.view.triggers(database, name, j.spec.GetInto(), t.KeyColumns()) {
-			statements = append(statements, "DROP TRIGGER IF EXISTS "+triggerName(s), s)
-		}
-		for _, s := range statements {
-			if _, err := conn.Exec(ctx, s); err != nil {
-				return fmt.Errorf("%.200s: %w", s, err)
-			}
-		}
-		return nil
-	})
+			return nil
+		})
 }
 
-// dropResult drops the result table where this workflow created it. The triggers are dropped with the staging table.
+// dropResult drops the result table where this workflow created it. The triggers are dropped with
+// the staging table.
 func (j *job) dropResult(ctx context.Context, w *run.Work) error {
 	return j.dropOnTargets(ctx, w, func(p *migrate.Primary) string {
 		if _, created := w.Facts().Text(factResultCreated + p.Shard.GetName()); created {
@@ -298,12 +329,14 @@ func (j *job) dropOnTargets(ctx context.Context, w *run.Work, table func(*migrat
 	if m == nil || err != nil {
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that are not kept", func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
-		name := table(p)
-		if name == "" {
-			return nil
-		}
-		_, err := conn.Exec(ctx, "DROP TABLE IF EXISTS "+value.Ident(m.GetTargets()[at].GetDatabase())+"."+value.Ident(name))
-		return err
-	})
+	return j.Cleanup(ctx, w, m.GetTargets(), "drop the tables that are not kept",
+		func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
+			name := table(p)
+			if name == "" {
+				return nil
+			}
+			_, err := conn.Exec(ctx,
+				"DROP TABLE IF EXISTS "+value.Ident(m.GetTargets()[at].GetDatabase())+"."+value.Ident(name))
+			return err
+		})
 }

@@ -50,7 +50,8 @@ func unsupported(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", errQuery, fmt.Sprintf(format, args...))
 }
 
-// parseView parses a single-table SELECT of columns and expressions. With GROUP BY it may also use COUNT and SUM.
+// parseView parses a single-table SELECT of columns and expressions. With GROUP BY it may also use
+// COUNT and SUM.
 func parseView(query string) (*view, error) {
 	src := []byte(query)
 	stmt, err := parse.Parse(src, parse.Mode{})
@@ -61,8 +62,10 @@ func parseView(query string) (*view, error) {
 	switch {
 	case !ok:
 		return nil, unsupported("expected a single SELECT")
-	case q.With != nil || q.Distinct || q.Having != nil || q.OrderBy != nil || q.Limit != nil || q.Into != nil || q.Lock != nil || q.Windows != nil || q.Qualify != nil || q.Rollup:
-		return nil, unsupported("only WHERE and GROUP BY are supported: no DISTINCT, HAVING, ORDER BY, LIMIT or other clauses")
+	case q.With != nil || q.Distinct || q.Having != nil || q.OrderBy != nil || q.Limit != nil || q.Into != nil ||
+		q.Lock != nil || q.Windows != nil || q.Qualify != nil || q.Rollup:
+		return nil,
+			unsupported("only WHERE and GROUP BY are supported: no DISTINCT, HAVING, ORDER BY, LIMIT or other clauses")
 	case len(q.From) != 1:
 		return nil, unsupported("FROM must name exactly one table")
 	}
@@ -122,14 +125,22 @@ func (v *view) parseColumn(item parse.SelectItem) (column, error) {
 }
 
 // aggregates lists the aggregate functions.
-var aggregates = []string{"COUNT", "SUM", "AVG", "MIN", "MAX", "GROUP_CONCAT", "BIT_AND", "BIT_OR", "BIT_XOR", "STD", "STDDEV", "VARIANCE", "JSON_ARRAYAGG", "JSON_OBJECTAGG", "ANY_VALUE"}
+var aggregates = []string{
+	"COUNT", "SUM", "AVG", "MIN", "MAX", "GROUP_CONCAT", "BIT_AND", "BIT_OR", "BIT_XOR", "STD", "STDDEV", "VARIANCE",
+	"JSON_ARRAYAGG", "JSON_OBJECTAGG", "ANY_VALUE",
+}
 
 func isAggregate(name string) bool { return slices.Contains(aggregates, name) }
 
-// nondeterministicFuncs lists functions that can return different values when a row is added and when it is removed.
-var nondeterministicFuncs = []string{"NOW", "CURRENT_TIMESTAMP", "SYSDATE", "CURDATE", "CURRENT_DATE", "CURTIME", "CURRENT_TIME", "UTC_TIMESTAMP", "UTC_DATE", "UTC_TIME", "LOCALTIME", "LOCALTIMESTAMP",
-	"UNIX_TIMESTAMP", "RAND", "UUID", "UUID_SHORT", "USER", "CURRENT_USER", "SESSION_USER", "SYSTEM_USER", "DATABASE", "SCHEMA", "CONNECTION_ID", "LAST_INSERT_ID", "FOUND_ROWS", "ROW_COUNT",
-	"SLEEP", "VERSION", "GET_LOCK", "RELEASE_LOCK", "NEXTVAL", "LASTVAL"}
+// nondeterministicFuncs lists functions that can return different values when a row is added and
+// when it is removed.
+var nondeterministicFuncs = []string{
+	"NOW", "CURRENT_TIMESTAMP", "SYSDATE", "CURDATE", "CURRENT_DATE", "CURTIME", "CURRENT_TIME", "UTC_TIMESTAMP",
+	"UTC_DATE", "UTC_TIME", "LOCALTIME", "LOCALTIMESTAMP",
+	"UNIX_TIMESTAMP", "RAND", "UUID", "UUID_SHORT", "USER", "CURRENT_USER", "SESSION_USER", "SYSTEM_USER", "DATABASE",
+	"SCHEMA", "CONNECTION_ID", "LAST_INSERT_ID", "FOUND_ROWS", "ROW_COUNT",
+	"SLEEP", "VERSION", "GET_LOCK", "RELEASE_LOCK", "NEXTVAL", "LASTVAL",
+}
 
 // checkDeterministic rejects expressions that depend on anything but the row.
 func checkDeterministic(e parse.Expr) (err error) {
@@ -162,13 +173,15 @@ func (v *view) checkGroupBy(by []parse.OrderItem) error {
 	for _, item := range by {
 		ref, ok := item.Expr.(*parse.ColumnRef)
 		if !ok || !slices.ContainsFunc(v.columns, func(c column) bool {
-			return c.kind == plainValue && (strings.EqualFold(c.name, ref.Name.Name) || strings.EqualFold(c.source, ref.Name.Name))
+			return c.kind == plainValue &&
+				(strings.EqualFold(c.name, ref.Name.Name) || strings.EqualFold(c.source, ref.Name.Name))
 		}) {
 			return unsupported("each GROUP BY column must be in the select list and be referenced by name")
 		}
 	}
 	if n := len(v.groupColumns()); n != len(by) {
-		return unsupported("GROUP BY has %d columns and the select list has %d non-aggregate columns; they must match", len(by), n)
+		return unsupported("GROUP BY has %d columns and the select list has %d non-aggregate columns; they must match",
+			len(by), n)
 	}
 	if !slices.ContainsFunc(v.columns, func(c column) bool { return c.kind == countRows }) {
 		v.columns = append(v.columns, column{name: rowCountColumn, kind: countRows})
@@ -181,7 +194,8 @@ func (v *view) groupColumns() []column {
 	return slices.DeleteFunc(slices.Clone(v.columns), func(c column) bool { return c.kind != plainValue })
 }
 
-// qualify returns the text of e with each column qualified by row, which is NEW, OLD or a table alias.
+// qualify returns the text of e with each column qualified by row, which is NEW, OLD or a table
+// alias.
 func (v *view) qualify(e parse.Expr, row string) string {
 	var refs []*parse.ColumnRef
 	parse.Walk(e, func(n parse.Node) bool {
@@ -212,7 +226,8 @@ func (v *view) sourceColumn(name string) string {
 	return ""
 }
 
-// check validates the query against the column types. It rejects nullable grouping columns, inexact sums and expressions that depend on the time zone.
+// check validates the query against the column types. It rejects nullable grouping columns, inexact
+// sums and expressions that depend on the time zone.
 func (v *view) check(t *move.Table) error {
 	types := map[string]move.Column{}
 	for _, c := range t.Columns {
@@ -238,7 +253,8 @@ func (v *view) check(t *move.Table) error {
 				}
 			case *parse.Binary:
 				if c.kind == sumValues && n.Op == "/" {
-					err = unsupported("a sum of quotients is rounded differently when it is computed incrementally; use CAST(%s AS DECIMAL(30, 10))", c.expr.Range().Text(v.src))
+					err = unsupported("a sum of quotients is rounded differently when it is computed incrementally; "+
+						"use CAST(%s AS DECIMAL(30, 10))", c.expr.Range().Text(v.src))
 				}
 			case *parse.ColumnRef:
 				col, ok := types[strings.ToLower(n.Name.Name)]
@@ -247,13 +263,16 @@ func (v *view) check(t *move.Table) error {
 				case !ok:
 					err = unsupported("table %s has no column %s", t.Name, n.Name.Name)
 				case c.kind == sumValues && (strings.HasPrefix(typ, "float") || strings.HasPrefix(typ, "double")):
-					err = unsupported("a sum of %s, which is a %s, is not exact; use SUM(CAST(%s AS DECIMAL(30, 10)))", col.Name, typ, col.Name)
+					err = unsupported("a sum of %s, which is a %s, is not exact; use SUM(CAST(%s AS DECIMAL(30, 10)))",
+						col.Name, typ, col.Name)
 				case c.source == "" && strings.HasPrefix(typ, "timestamp"):
-					err = unsupported("expressions on TIMESTAMP column %s depend on the time zone; select it unchanged or convert it to DATETIME", col.Name)
+					err = unsupported("expressions on TIMESTAMP column %s depend on the time zone; select it "+
+						"unchanged or convert it to DATETIME", col.Name)
 				case col.Nullable && c.kind == sumValues && !coalesced(c.expr):
 					err = unsupported("column %s is nullable; use SUM(COALESCE(%[1]s, 0)) AS %s", col.Name, c.name)
 				case col.Nullable && c.kind == plainValue && v.grouped && !coalesced(c.expr):
-					err = unsupported("cannot group by nullable column %s; use COALESCE(%[1]s, ...) AS %s", col.Name, c.name)
+					err = unsupported("cannot group by nullable column %s; use COALESCE(%[1]s, ...) AS %s",
+						col.Name, c.name)
 				}
 			}
 			return err == nil
@@ -271,7 +290,8 @@ func coalesced(e parse.Expr) bool {
 	return ok && (f.Name == "COALESCE" || f.Name == "IFNULL")
 }
 
-// createTableSQL returns the statement that creates the empty result table. key lists the key columns of the source table.
+// createTableSQL returns the statement that creates the empty result table. key lists the key
+// columns of the source table.
 func (v *view) createTableSQL(into, staging string, key []string) (string, error) {
 	var list, by, primary []string
 	for _, c := range v.columns {
@@ -304,7 +324,8 @@ func (v *view) createTableSQL(into, staging string, key []string) (string, error
 	return "CREATE TABLE " + into + " (PRIMARY KEY (" + strings.Join(primary, ", ") + ")) " + out, nil
 }
 
-// addRowSQL returns the trigger body that adds NEW to the result. removeRowSQL returns the one that removes OLD.
+// addRowSQL returns the trigger body that adds NEW to the result. removeRowSQL returns the one that
+// removes OLD.
 func (v *view) addRowSQL(into string) string {
 	var names, values, increments []string
 	for _, c := range v.columns {
@@ -326,7 +347,8 @@ func (v *view) addRowSQL(into string) string {
 	if v.grouped {
 		head, tail = "INSERT INTO ", " ON DUPLICATE KEY UPDATE "+strings.Join(increments, ", ")
 	}
-	return v.ifSelected("NEW", head+into+" ("+strings.Join(names, ", ")+") VALUES ("+strings.Join(values, ", ")+")"+tail+";")
+	return v.ifSelected("NEW",
+		head+into+" ("+strings.Join(names, ", ")+") VALUES ("+strings.Join(values, ", ")+")"+tail+";")
 }
 
 func (v *view) removeRowSQL(into string, key []string) string {
@@ -350,7 +372,8 @@ func (v *view) removeRowSQL(into string, key []string) string {
 	if !v.grouped {
 		return v.ifSelected("OLD", "DELETE FROM "+into+where+";")
 	}
-	return v.ifSelected("OLD", "UPDATE "+into+" SET "+strings.Join(decrements, ", ")+where+"; DELETE FROM "+into+where+" AND "+count+" = 0;")
+	return v.ifSelected("OLD",
+		"UPDATE "+into+" SET "+strings.Join(decrements, ", ")+where+"; DELETE FROM "+into+where+" AND "+count+" = 0;")
 }
 
 // ifSelected wraps body in the query's WHERE condition.
@@ -361,12 +384,15 @@ func (v *view) ifSelected(row, body string) string {
 	return "IF " + v.qualify(v.where, row) + " THEN " + body + " END IF;"
 }
 
-// triggers returns the statements that create the triggers on the staging table. They update the result in the transaction that writes the rows.
+// triggers returns the statements that create the triggers on the staging table. They update the
+// result in the transaction that writes the rows.
 func (v *view) triggers(database, staging, into string, key []string) []string {
 	at, result := value.Ident(database)+"."+value.Ident(staging), value.Ident(database)+"."+value.Ident(into)
 	add, remove := v.addRowSQL(result), v.removeRowSQL(result, key)
 	var out []string
-	for _, t := range []struct{ event, body string }{{"INSERT", add}, {"UPDATE", remove + " " + add}, {"DELETE", remove}} {
+	for _, t := range []struct{ event, body string }{
+		{"INSERT", add}, {"UPDATE", remove + " " + add}, {"DELETE", remove},
+	} {
 		name := value.Ident(database) + "." + value.Ident(staging+"_"+strings.ToLower(t.event[:1]))
 		out = append(out, "CREATE TRIGGER "+name+" AFTER "+t.event+" ON "+at+" FOR EACH ROW BEGIN "+t.body+" END")
 	}

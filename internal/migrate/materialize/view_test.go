@@ -31,32 +31,38 @@ func TestParseView(t *testing.T) {
 		"SELECT FROM":                                                         "syntax",
 	} {
 		_, err := parseView(query)
-		if (err == nil) != (want == "") || err != nil && (!errors.Is(err, errQuery) || !strings.Contains(err.Error(), want)) {
+		if (err == nil) != (want == "") ||
+			err != nil && (!errors.Is(err, errQuery) || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: %v, want %q", query, err, want)
 		}
 	}
 }
 
 func TestTriggers(t *testing.T) {
-	v, err := parseView("SELECT city AS place, COUNT(*) AS n, SUM(a * b) AS s FROM item i WHERE i.n > 0 AND `x y` = 'n' GROUP BY city")
+	v, err := parseView("SELECT city AS place, COUNT(*) AS n, SUM(a * b) AS s FROM item i WHERE i.n > 0 AND `x y` = " +
+		"'n' GROUP BY city")
 	if err != nil {
 		t.Fatal(err)
 	}
 	got := v.triggers("shop", "_copy", "by`city", []string{"id"})[1]
 	const want = "CREATE TRIGGER `shop`.`_copy_u` AFTER UPDATE ON `shop`.`_copy` FOR EACH ROW BEGIN " +
-		"IF OLD.`n` > 0 AND OLD.`x y` = 'n' THEN UPDATE `shop`.`by``city` SET `n` = `n` - 1, `s` = `s` - COALESCE(OLD.`a` * OLD.`b`, 0) WHERE `place` <=> (OLD.`city`); " +
+		"IF OLD.`n` > 0 AND OLD.`x y` = 'n' THEN UPDATE `shop`.`by``city` SET `n` = `n` - 1, `s` = `s` - " +
+		"COALESCE(OLD.`a` * OLD.`b`, 0) WHERE `place` <=> (OLD.`city`); " +
 		"DELETE FROM `shop`.`by``city` WHERE `place` <=> (OLD.`city`) AND `n` = 0; END IF; " +
-		"IF NEW.`n` > 0 AND NEW.`x y` = 'n' THEN INSERT INTO `shop`.`by``city` (`place`, `n`, `s`) VALUES (NEW.`city`, 1, COALESCE(NEW.`a` * NEW.`b`, 0)) " +
+		"IF NEW.`n` > 0 AND NEW.`x y` = 'n' THEN INSERT INTO `shop`.`by``city` (`place`, `n`, `s`) VALUES " +
+		"(NEW.`city`, 1, COALESCE(NEW.`a` * NEW.`b`, 0)) " +
 		"ON DUPLICATE KEY UPDATE `n` = `n` + VALUES(`n`), `s` = `s` + VALUES(`s`); END IF; END"
 	if got != want {
 		t.Errorf("%s,\nwant %s", got, want)
 	}
 }
 
-// TestCheck checks that queries are rejected, with a suggested fix, if the column types prevent materializing them.
+// TestCheck checks that queries are rejected, with a suggested fix, if the column types prevent
+// materializing them.
 func TestCheck(t *testing.T) {
 	table, err := move.NewTable("shop", "item", []move.Column{
-		{Name: "id", Type: "int"}, {Name: "city", Type: "varchar(9)", Charset: "utf8mb4", Nullable: true}, {Name: "price", Type: "double"}, {Name: "at", Type: "timestamp"}, {Name: "n", Type: "int", Nullable: true},
+		{Name: "id", Type: "int"}, {Name: "city", Type: "varchar(9)", Charset: "utf8mb4", Nullable: true},
+		{Name: "price", Type: "double"}, {Name: "at", Type: "timestamp"}, {Name: "n", Type: "int", Nullable: true},
 	}, nil)
 	if err != nil {
 		t.Fatal(err)

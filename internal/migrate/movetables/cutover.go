@@ -31,11 +31,14 @@ import (
 const (
 	// drainTimeout is how long an open transaction may run before its connection is killed.
 	drainTimeout = time.Second
-	// maxConcurrentTables is how many tables of a server are blocked or unblocked at once. Concurrent DDL statements share disk flushes.
+	// maxConcurrentTables is how many tables of a server are blocked or unblocked at once.
+	// Concurrent DDL statements share disk flushes.
 	maxConcurrentTables = 16
-	// perTableTimeout is the time allowed for the three DDL statements that block or unblock a table. resumeWritesTimeout limits the wait for unreachable sources, as in package migrate.
+	// perTableTimeout is the time allowed for the three DDL statements that block or unblock a
+	// table. resumeWritesTimeout limits the wait for unreachable sources, as in package migrate.
 	perTableTimeout, resumeWritesTimeout = 80 * time.Millisecond, time.Second
-	// crossShardCommitTimeout limits the wait for cross-shard commits that are in flight when the tables are blocked.
+	// crossShardCommitTimeout limits the wait for cross-shard commits that are in flight when the
+	// tables are blocked.
 	crossShardCommitTimeout = 2 * time.Second
 	// errTriggerExists is the server error for a table that is already blocked.
 	errTriggerExists = 1359
@@ -43,7 +46,8 @@ const (
 
 // tabletTypes maps tablet types to their names in routing rules.
 var tabletTypes = map[topov1.TabletType]string{
-	topov1.TabletType_TABLET_TYPE_PRIMARY: vschema.Primary, topov1.TabletType_TABLET_TYPE_REPLICA: vschema.Replica, topov1.TabletType_TABLET_TYPE_RDONLY: vschema.ReadOnly,
+	topov1.TabletType_TABLET_TYPE_PRIMARY: vschema.Primary, topov1.TabletType_TABLET_TYPE_REPLICA: vschema.Replica,
+	topov1.TabletType_TABLET_TYPE_RDONLY: vschema.ReadOnly,
 }
 
 // rules returns the current routing rules and their revision.
@@ -59,8 +63,11 @@ func (j *job) rules(ctx context.Context) (*vschema.Rules, int64, error) {
 	return rules, rev, nil
 }
 
-// reroute applies change to the rules for each table of a movement and returns the topology change. The result is empty if the rules are unchanged.
-func (j *job) reroute(ctx context.Context, m *reshardv1.Movement, change func(rules *vschema.Rules, table string)) (topo.Change, error) {
+// reroute applies change to the rules for each table of a movement and returns the topology change.
+// The result is empty if the rules are unchanged.
+func (j *job) reroute(
+	ctx context.Context, m *reshardv1.Movement, change func(rules *vschema.Rules, table string),
+) (topo.Change, error) {
 	rules, rev, err := j.rules(ctx)
 	if err != nil {
 		return topo.Change{}, err
@@ -77,7 +84,9 @@ func (j *job) reroute(ctx context.Context, m *reshardv1.Movement, change func(ru
 }
 
 // RoutingChange implements migrate.TrafficSwitcher with routing rules.
-func (j *job) RoutingChange(ctx context.Context, _ *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool) (topo.Change, error) {
+func (j *job) RoutingChange(
+	ctx context.Context, _ *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool,
+) (topo.Change, error) {
 	to := m.GetSources()[0].GetKeyspace()
 	if targets {
 		to = m.GetTargets()[0].GetKeyspace()
@@ -105,7 +114,8 @@ func (j *job) commitRules(ctx context.Context, w *run.Work, detail string, chang
 // factRules holds the rules that the tables had before the workflow.
 const factRules = "rules"
 
-// routeToSource routes all queries for the tables to the source. It runs before the tables are created on the target.
+// routeToSource routes all queries for the tables to the source. It runs before the tables are
+// created on the target.
 func (j *job) routeToSource(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil && err == nil {
@@ -118,7 +128,9 @@ func (j *job) routeToSource(ctx context.Context, w *run.Work) error {
 	var before vschema.Rules
 	change, err := j.reroute(ctx, m, func(rules *vschema.Rules, table string) {
 		before.Rules = append(before.Rules, removeRules(rules, source, target, table)...)
-		setRules(rules, source, target, table, routes{vschema.Primary: source, vschema.Replica: source, vschema.ReadOnly: source})
+		setRules(rules, source, target, table, routes{
+			vschema.Primary: source, vschema.Replica: source, vschema.ReadOnly: source,
+		})
 	})
 	if err != nil {
 		return err
@@ -164,15 +176,17 @@ func (j *job) replaceRules(ctx context.Context, w *run.Work, others *vschema.Rul
 	return j.commitRules(ctx, w, "remove the workflow's routing rules", change)
 }
 
-// removeBlocksAndRules removes the write blocks on the non-serving tables and, unless they are kept, the routing rules.
+// removeBlocksAndRules removes the write blocks on the non-serving tables and, unless they are
+// kept, the routing rules.
 func (j *job) removeBlocksAndRules(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
 		return err
 	}
-	err = j.Cleanup(ctx, w, m.GetTargets(), "remove the remaining write blocks", func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
-		return j.unblockTables(ctx, w, p, conn, m.GetTargets()[at].GetDatabase(), migrate.TableNames(m), false)
-	})
+	err = j.Cleanup(ctx, w, m.GetTargets(), "remove the remaining write blocks",
+		func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
+			return j.unblockTables(ctx, w, p, conn, m.GetTargets()[at].GetDatabase(), migrate.TableNames(m), false)
+		})
 	if err != nil {
 		return err
 	}
@@ -185,7 +199,8 @@ func (j *job) removeBlocksAndRules(ctx context.Context, w *run.Work) error {
 	return j.replaceRules(ctx, w, &vschema.Rules{})
 }
 
-// keepsRules reports whether the routing rules outlive the workflow, and whether it is being canceled.
+// keepsRules reports whether the routing rules outlive the workflow, and whether it is being
+// canceled.
 func (j *job) keepsRules(w *run.Work) (keep, cancels bool, err error) {
 	cancel := new(reshardv1.CancelArgs)
 	if canceling, err := w.CancelArgs(cancel); canceling || err != nil {
@@ -201,7 +216,8 @@ func (j *job) keepsRules(w *run.Work) (keep, cancels bool, err error) {
 	return complete.GetKeepData() && (!complete.GetRenameTables() || complete.GetForceUnreachable()), false, nil
 }
 
-// blocksRemoved always returns Unknown, because a table may have been blocked in the meantime. The step is safe to repeat.
+// blocksRemoved always returns Unknown, because a table may have been blocked in the meantime. The
+// step is safe to repeat.
 func (j *job) blocksRemoved(context.Context, *run.Work) fact.Truth { return fact.Unknown }
 
 // Precheck implements migrate.TrafficSwitcher.
@@ -210,16 +226,20 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 		return nil
 	}
 	if len(j.spec.GetTables()) == 0 && m.GetSources()[0].GetKeyspace() == j.spec.GetSource() {
-		err := j.Each(ctx, w, m.GetSources()[:1], "check for new tables", func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
-			others, err := migrate.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
-			if err != nil {
-				return err
-			}
-			if others, err = j.excludeSequences(ctx, p.Shard.GetKeyspace(), others); err != nil || len(others) == 0 {
-				return err
-			}
-			return refused("%s has tables that were created after %s started moving all tables and are not being moved: %s; drop them, or cancel and recreate the workflow", p.Path(), j.ID, strings.Join(others, ", "))
-		})
+		err := j.Each(ctx, w, m.GetSources()[:1], "check for new tables",
+			func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
+				others, err := migrate.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
+				if err != nil {
+					return err
+				}
+				if others, err = j.excludeSequences(ctx, p.Shard.GetKeyspace(), others); err != nil ||
+					len(others) == 0 {
+					return err
+				}
+				return refused("%s has tables that were created after %s started moving all tables and are not being "+
+					"moved: %s; drop them, or cancel and recreate the workflow", p.Path(), j.ID,
+					strings.Join(others, ", "))
+			})
 		if err != nil {
 			return err
 		}
@@ -238,21 +258,23 @@ func (j *job) excludeSequences(ctx context.Context, keyspace string, names []str
 	return slices.DeleteFunc(names, func(n string) bool { return doc.Tables[n].Type == vschema.TypeSequence }), nil
 }
 
-// StopWrites implements migrate.TrafficSwitcher. Triggers on the source servers reject writes to the tables.
+// StopWrites implements migrate.TrafficSwitcher. Triggers on the source servers reject writes to
+// the tables.
 func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	err := j.Each(ctx, w, m.GetSources(), "block writes to these tables", func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
-		if err := j.blockTables(ctx, p, m.GetSources()[at].GetDatabase(), migrate.TableNames(m)); err != nil {
-			return err
-		}
-		if err := migrate.WaitForCrossShardCommits(ctx, conn, crossShardCommitTimeout); err != nil {
-			return err
-		}
-		position, err := tailer.Position(ctx, conn)
-		if err != nil {
-			return err
-		}
-		return migrate.RecordFinalPosition(w, p.Shard.GetName(), position.String())
-	})
+	err := j.Each(ctx, w, m.GetSources(), "block writes to these tables",
+		func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
+			if err := j.blockTables(ctx, p, m.GetSources()[at].GetDatabase(), migrate.TableNames(m)); err != nil {
+				return err
+			}
+			if err := migrate.WaitForCrossShardCommits(ctx, conn, crossShardCommitTimeout); err != nil {
+				return err
+			}
+			position, err := tailer.Position(ctx, conn)
+			if err != nil {
+				return err
+			}
+			return migrate.RecordFinalPosition(w, p.Shard.GetName(), position.String())
+		})
 	if err != nil || w.Dry() {
 		return err
 	}
@@ -261,13 +283,18 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 
 // blockTables blocks writes to tables on one server.
 func (j *job) blockTables(ctx context.Context, p *migrate.Primary, database string, names []string) error {
-	return j.eachTableWithDrain(ctx, p, database, names, func(ctx context.Context, conn *client.Conn, name string) error {
-		return blockTable(ctx, conn, database, name, j.deps.Trusted)
-	})
+	return j.eachTableWithDrain(ctx, p, database,
+		names, func(ctx context.Context, conn *client.Conn, name string) error {
+			return blockTable(ctx, conn, database, name, j.deps.Trusted)
+		})
 }
 
-// eachTableWithDrain is like eachTable for actions that need an exclusive lock. After drainTimeout it kills the sessions that may be blocking them.
-func (j *job) eachTableWithDrain(ctx context.Context, p *migrate.Primary, database string, names []string, fn func(ctx context.Context, conn *client.Conn, name string) error) error {
+// eachTableWithDrain is like eachTable for actions that need an exclusive lock. After drainTimeout
+// it kills the sessions that may be blocking them.
+func (j *job) eachTableWithDrain(
+	ctx context.Context, p *migrate.Primary, database string, names []string,
+	fn func(ctx context.Context, conn *client.Conn, name string) error,
+) error {
 	done := make(chan error, 1)
 	go func() { done <- j.eachTable(ctx, p, names, fn) }()
 	timer := time.NewTimer(drainTimeout)
@@ -281,7 +308,10 @@ func (j *job) eachTableWithDrain(ctx context.Context, p *migrate.Primary, databa
 }
 
 // eachTable calls fn for tables of a server concurrently, each in its own session.
-func (j *job) eachTable(ctx context.Context, p *migrate.Primary, names []string, fn func(ctx context.Context, conn *client.Conn, name string) error) error {
+func (j *job) eachTable(
+	ctx context.Context, p *migrate.Primary, names []string,
+	fn func(ctx context.Context, conn *client.Conn, name string) error,
+) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxConcurrentTables)
 	for _, name := range names {
@@ -300,7 +330,10 @@ func (j *job) eachTable(ctx context.Context, p *migrate.Primary, names []string,
 // lockTable locks a table exclusively until the session ends.
 func lockTable(ctx context.Context, conn *client.Conn, database, name string) error {
 	// If this host disappears, the server holds the lock until wait_timeout expires.
-	for _, sql := range []string{"SET SESSION lock_wait_timeout = 2, wait_timeout = 5", "LOCK TABLES " + value.Ident(database) + "." + value.Ident(name) + " WRITE"} {
+	for _, sql := range []string{
+		"SET SESSION lock_wait_timeout = 2, wait_timeout = 5",
+		"LOCK TABLES " + value.Ident(database) + "." + value.Ident(name) + " WRITE",
+	} {
 		if _, err := conn.Exec(ctx, sql); err != nil {
 			return fmt.Errorf("lock table %s: %w", name, err)
 		}
@@ -329,7 +362,8 @@ func blockTable(ctx context.Context, conn *client.Conn, database, name string, t
 	return nil
 }
 
-// killBlockers kills sessions whose transaction is older than drainTimeout and that are idle or using one of the tables.
+// killBlockers kills sessions whose transaction is older than drainTimeout and that are idle or
+// using one of the tables.
 func (j *job) killBlockers(ctx context.Context, p *migrate.Primary, database string, names []string) error {
 	conn, err := migrate.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
@@ -344,8 +378,13 @@ func (j *job) killBlockers(ctx context.Context, p *migrate.Primary, database str
 	for i, t := range j.deps.Trusted {
 		trusted[i] = value.String(t)
 	}
-	rows, err := j.AdminQuery(ctx, p, "SELECT p.id, p.command, COALESCE(p.info, '') FROM information_schema.innodb_trx t JOIN information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE p.db = "+value.String(database)+" AND p.user NOT IN ("+
-		strings.Join(trusted, ", ")+", 'system user', 'event_scheduler') AND t.trx_started <= CONVERT_TZ(NOW(), @@SESSION.time_zone, 'SYSTEM') - INTERVAL "+fmt.Sprint(int(drainTimeout.Seconds()))+" SECOND")
+	rows, err := j.AdminQuery(ctx, p,
+		"SELECT p.id, p.command, COALESCE(p.info, '') FROM information_schema.innodb_trx t JOIN "+
+			"information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE p.db = "+value.String(database)+
+			" AND p.user NOT IN ("+
+			strings.Join(trusted, ", ")+
+			", 'system user', 'event_scheduler') AND t.trx_started <= CONVERT_TZ(NOW(), @@SESSION.time_zone, "+
+			"'SYSTEM') - INTERVAL "+fmt.Sprint(int(drainTimeout.Seconds()))+" SECOND")
 	for _, r := range rows {
 		if r[1] != "Sleep" && !slices.ContainsFunc(names, func(n string) bool { return move.Mentions(r[2], n) }) {
 			continue
@@ -362,26 +401,33 @@ func (j *job) killBlockers(ctx context.Context, p *migrate.Primary, database str
 
 // ResumeWrites implements migrate.TrafficSwitcher. Its timeout grows with the number of tables.
 func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resumeWritesTimeout+time.Duration(len(m.GetTables()))*perTableTimeout/maxConcurrentTables)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx),
+		resumeWritesTimeout+time.Duration(len(m.GetTables()))*perTableTimeout/maxConcurrentTables)
 	defer cancel()
 	return j.unblockSources(ctx, w, m)
 }
 
-// WaitWritable implements migrate.TrafficSwitcher. It removes write blocks that an earlier cutover left on the newly serving tables.
+// WaitWritable implements migrate.TrafficSwitcher. It removes write blocks that an earlier cutover
+// left on the newly serving tables.
 func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	return j.unblockSources(ctx, w, m)
 }
 
 func (j *job) unblockSources(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	return j.Each(ctx, w, m.GetSources(), "unblock writes to these tables", func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
-		return migrate.Await(ctx, func() error {
-			return j.unblockTables(ctx, w, p, conn, m.GetSources()[at].GetDatabase(), migrate.TableNames(m), true)
+	return j.Each(ctx, w, m.GetSources(), "unblock writes to these tables",
+		func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
+			return migrate.Await(ctx, func() error {
+				return j.unblockTables(ctx, w, p, conn, m.GetSources()[at].GetDatabase(), migrate.TableNames(m), true)
+			})
 		})
-	})
 }
 
-// unblockTables removes the write blocks of the given tables. If urgent is true, it kills sessions that delay it.
-func (j *job) unblockTables(ctx context.Context, w *run.Work, p *migrate.Primary, conn *client.Conn, database string, names []string, urgent bool) error {
+// unblockTables removes the write blocks of the given tables. If urgent is true, it kills sessions
+// that delay it.
+func (j *job) unblockTables(
+	ctx context.Context, w *run.Work, p *migrate.Primary, conn *client.Conn, database string,
+	names []string, urgent bool,
+) error {
 	_, rows, err := conn.QueryAll(ctx, move.ListWriteBlocksSQL())
 	if err != nil {
 		return err

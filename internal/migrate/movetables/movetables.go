@@ -1,4 +1,7 @@
-// Package movetables implements the workflow that moves tables online to another keyspace, which can have different shards and vindexes. The common steps are in package migrate. This package manages the routing rules and the write blocks of the moved tables, and leaves all other tables alone.
+// Package movetables implements the workflow that moves tables online to another keyspace, which
+// can have different shards and vindexes. The common steps are in package migrate. This package
+// manages the routing rules and the write blocks of the moved tables, and leaves all other tables
+// alone.
 //
 // The vschema of the target keyspace must already describe the tables.
 package movetables
@@ -23,10 +26,13 @@ import (
 // Kind is the name of the workflow kind.
 const Kind = "movetables"
 
-// MaxShards limits the total number of source and target shards, because a cutover holds all their locks at once.
+// MaxShards limits the total number of source and target shards, because a cutover holds all their
+// locks at once.
 const MaxShards = 80
 
-// MaxTables limits the tables in one workflow, because all must be blocked within 3 s. Open transactions can take 1 s of that and cross-shard commits about 0.5 s. In the remaining time, 16 sessions block tables at up to 80 ms each.
+// MaxTables limits the tables in one workflow, because all must be blocked within 3 s. Open
+// transactions can take 1 s of that and cross-shard commits about 0.5 s. In the remaining time, 16
+// sessions block tables at up to 80 ms each.
 const MaxTables = 300
 
 // maxStepAttempts limits the attempts of steps that can conflict with concurrent changes.
@@ -56,18 +62,27 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be read")
 	}
 	if spec.GetSource() == spec.GetTarget() {
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the tables are already in keyspace "+spec.GetTarget()+"; specify a different source")
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
+			"the tables are already in keyspace "+spec.GetTarget()+"; specify a different source")
 	}
-	if n := len(spec.GetSourceShards()) + len(spec.GetTargetShards()); len(spec.GetSourceShards()) == 0 || len(spec.GetTargetShards()) == 0 || n > MaxShards {
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf("both keyspaces must have serving shards, at most %d in total", MaxShards))
+	if n := len(spec.GetSourceShards()) + len(spec.GetTargetShards()); len(spec.GetSourceShards()) == 0 ||
+		len(spec.GetTargetShards()) == 0 || n > MaxShards {
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
+			fmt.Sprintf("both keyspaces must have serving shards, at most %d in total", MaxShards))
 	}
 	if name == migrate.Complete && args != nil {
 		complete := new(reshardv1.CompleteArgs)
 		if err := args.UnmarshalTo(complete); err == nil && complete.GetRemoveShards() {
-			return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the shards of "+spec.GetSource()+" may hold other tables, so --remove-shards is not supported when moving tables")
+			return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
+				"the shards of "+spec.GetSource()+
+					" may hold other tables, so --remove-shards is not supported when moving tables")
 		}
 	}
-	j := &job{Job: &migrate.Job{Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: migrate.EarlyIndexes(spec), RequireNewTables: true}, deps: k.Deps, spec: spec}
+	j := &job{
+		Job: &migrate.Job{
+			Deps: k.Deps.Deps, ID: w.GetId(), EarlyIndexes: migrate.EarlyIndexes(spec), RequireNewTables: true,
+		}, deps: k.Deps, spec: spec,
+	}
 	j.Switcher = j
 	return j.Job.Operation(w, name, args)
 }
@@ -79,7 +94,8 @@ type job struct {
 	spec *reshardv1.MoveTablesSpec
 }
 
-// Locks implements migrate.TrafficSwitcher. The shard locks prevent reparents while writes are blocked.
+// Locks implements migrate.TrafficSwitcher. The shard locks prevent reparents while writes are
+// blocked.
 func (j *job) Locks() []string {
 	var out []string
 	for _, s := range j.spec.GetSourceShards() {
@@ -91,17 +107,23 @@ func (j *job) Locks() []string {
 	return out
 }
 
-// Extend implements migrate.TrafficSwitcher. Routing rules point to the source from before the target tables are created until after a cancel drops them.
+// Extend implements migrate.TrafficSwitcher. Routing rules point to the source from before the
+// target tables are created until after a cancel drops them.
 func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 	switch operation {
 	case run.FirstOperation:
 		at := slices.IndexFunc(steps, func(s run.Step) bool { return s.Name == "create tables" })
 		return slices.Insert(steps, at, run.Step{
-			Step: workflow.Step{Name: "route", Changes: "routes queries for these tables to the source, regardless of the keyspace they name", Tries: maxStepAttempts},
-			Do:   j.routeToSource, Undo: j.restoreRules,
+			Step: workflow.Step{
+				Name:    "route",
+				Changes: "routes queries for these tables to the source, regardless of the keyspace they name",
+				Tries:   maxStepAttempts,
+			},
+			Do: j.routeToSource, Undo: j.restoreRules,
 		})
 	case migrate.Complete, run.CancelOperation:
-		if operation == migrate.Complete && (!j.Completing.GetKeepData() || j.Completing.GetRenameTables()) { // a separate step would break operations started by an earlier release
+		if operation == migrate.Complete && (!j.Completing.GetKeepData() || j.Completing.GetRenameTables()) {
+			// A separate step would break operations started by an earlier release.
 			switchReads := steps[0].Do
 			steps[0].Do = func(ctx context.Context, w *run.Work) error {
 				if err := j.checkNewDependents(ctx, w); err != nil {
@@ -110,7 +132,10 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 				return switchReads(ctx, w)
 			}
 		}
-		lift := run.Step{Step: workflow.Step{Name: "unblock writes", Changes: "removes the write blocks and routing rules"}, Do: j.removeBlocksAndRules}
+		lift := run.Step{
+			Step: workflow.Step{Name: "unblock writes", Changes: "removes the write blocks and routing rules"},
+			Do:   j.removeBlocksAndRules,
+		}
 		if operation == migrate.Complete {
 			lift.NoReturn, lift.Done = "the old tables can accept writes again", j.blocksRemoved
 		}

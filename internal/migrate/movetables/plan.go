@@ -24,7 +24,8 @@ func refused(format string, args ...any) error {
 	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(format, args...)))
 }
 
-// Plan implements migrate.TrafficSwitcher. Its errors are permanent, except those caused by an unreachable component.
+// Plan implements migrate.TrafficSwitcher. Its errors are permanent, except those caused by an
+// unreachable component.
 func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	sources, err := j.Primaries(ctx, j.spec.GetSource(), j.spec.GetSourceShards(), true)
 	if err != nil {
@@ -37,7 +38,10 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err := j.CheckTablets(ctx, sources, targets, j.spec.GetTables()); err != nil {
 		return nil, err
 	}
-	m := &reshardv1.Movement{Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(), NoThrottle: j.spec.NoThrottle}
+	m := &reshardv1.Movement{
+		Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
+		NoThrottle: j.spec.NoThrottle,
+	}
 	m.OnDdl, m.Priority = j.spec.OnDdl, j.spec.Priority
 	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
 		return nil, err
@@ -60,15 +64,20 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		}
 		if i == 0 {
 			m.Tables = list
-		} else if !slices.EqualFunc(m.Tables, list, func(a, b *reshardv1.MovedTable) bool { return a.GetName() == b.GetName() }) {
-			return nil, refused("%s and %s have different tables; apply the schema to all shards first", p.Path(), sources[0].Path())
+		} else if !slices.EqualFunc(m.Tables, list, func(a, b *reshardv1.MovedTable) bool {
+			return a.GetName() == b.GetName()
+		}) {
+			return nil, refused("%s and %s have different tables; apply the schema to all shards first",
+				p.Path(), sources[0].Path())
 		}
 	}
 	switch n := len(m.GetTables()); {
 	case n == 0:
 		return nil, refused("keyspace %s has no tables to move", j.spec.GetSource())
 	case n > MaxTables:
-		return nil, refused("cannot switch %d tables at once; list at most %d with --tables and move the others afterward", n, MaxTables)
+		return nil,
+			refused("cannot switch %d tables at once; list at most %d with --tables and move the others afterward",
+				n, MaxTables)
 	}
 	if err := j.checkRoutingRules(ctx, m); err != nil {
 		return nil, err
@@ -79,7 +88,8 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	return m, j.checkTargetTablesAbsent(ctx, targets, m)
 }
 
-// checkTargetTablesAbsent rejects targets that already have tables with these names, because the routing rules would hide them.
+// checkTargetTablesAbsent rejects targets that already have tables with these names, because the
+// routing rules would hide them.
 func (j *job) checkTargetTablesAbsent(ctx context.Context, targets []*migrate.Primary, m *reshardv1.Movement) error {
 	for i, p := range targets {
 		conn, err := migrate.Dial(ctx, p.Tablet, j.Login)
@@ -99,7 +109,8 @@ func (j *job) checkTargetTablesAbsent(ctx context.Context, targets []*migrate.Pr
 	return nil
 }
 
-// checkLookupVindexes rejects active lookup vindexes owned by the tables in the keyspace that will serve them. Their lookup tables lack the moved rows, so gateways would not find those rows.
+// checkLookupVindexes rejects active lookup vindexes owned by the tables in the keyspace that will
+// serve them. Their lookup tables lack the moved rows, so gateways would not find those rows.
 func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) error {
 	compiled, err := j.deps.VSchema(ctx)
 	if err != nil {
@@ -120,7 +131,9 @@ func (j *job) checkLookupVindexes(ctx context.Context, m *reshardv1.Movement) er
 		}
 		for _, cv := range t.ColumnVindexes {
 			if lookup, ok := cv.Vindex.(vindex.Lookup); ok && cv.Owned && !lookup.Table().WriteOnly {
-				return refused("lookup vindex %s of table %s.%s has no entries for the moved rows; empty its table %[4]s, set the parameter write_only, and run `pelorus backfill %[2]s.%[1]s` after switching traffic", cv.Name, keyspace, name, lookup.Table().Name)
+				return refused("lookup vindex %s of table %s.%s has no entries for the moved rows; empty its table "+
+					"%[4]s, set the parameter write_only, and run `pelorus backfill %[2]s.%[1]s` after "+
+					"switching traffic", cv.Name, keyspace, name, lookup.Table().Name)
 			}
 		}
 	}
@@ -135,14 +148,18 @@ func (j *job) checkRoutingRules(ctx context.Context, m *reshardv1.Movement) erro
 	}
 	for _, name := range migrate.TableNames(m) {
 		if rule := conflictingRule(rules, j.spec.GetSource(), j.spec.GetTarget(), name); rule != "" {
-			return refused("the routing rule from %s conflicts with moving table %s; remove it with `pelorus routing-rules apply`", rule, name)
+			return refused(
+				"the routing rule from %s conflicts with moving table %s; remove it with `pelorus routing-rules apply`",
+				rule, name)
 		}
 	}
 	return nil
 }
 
 // tables returns the tables to move from a source, with their primary vindexes in both keyspaces.
-func (j *job) tables(ctx context.Context, p *migrate.Primary, database string, from, to *vschema.Document) ([]*reshardv1.MovedTable, error) {
+func (j *job) tables(
+	ctx context.Context, p *migrate.Primary, database string, from, to *vschema.Document,
+) ([]*reshardv1.MovedTable, error) {
 	conn, err := migrate.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
 		return nil, err
@@ -174,7 +191,9 @@ func (j *job) tables(ctx context.Context, p *migrate.Primary, database string, f
 			continue
 		}
 		onTargets, err := migrate.Placement(t, j.spec.GetTarget(), to)
-		out, names, errs = append(out, &reshardv1.MovedTable{Name: &t.Name, OnSources: onSources, OnTargets: onTargets}), append(names, t.Name), append(errs, err)
+		out, names, errs = append(out, &reshardv1.MovedTable{
+			Name: &t.Name, OnSources: onSources, OnTargets: onTargets,
+		}), append(names, t.Name), append(errs, err)
 	}
 	if err := errors.Join(errs...); err != nil {
 		return nil, refused("%s: %s", p.Path(), strings.ReplaceAll(err.Error(), "\n", "; "))
@@ -194,7 +213,8 @@ func (j *job) tables(ctx context.Context, p *migrate.Primary, database string, f
 	return out, migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, true)
 }
 
-// checkVSchemaReferences rejects tables that gateways access in a fixed keyspace: lookup tables and the sources of reference tables.
+// checkVSchemaReferences rejects tables that gateways access in a fixed keyspace: lookup tables and
+// the sources of reference tables.
 func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) error {
 	from, names := m.GetSources()[0].GetKeyspace(), migrate.TableNames(m)
 	moved := func(t *vschema.Table) bool {
@@ -203,11 +223,14 @@ func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) er
 	for _, k := range compiled.Keyspaces() {
 		for _, t := range k.Tables() {
 			if moved(t.Source) {
-				return refused("table %s is the source of reference table %s; first remove its `source` from the vschema of %s", t.Source, t, k.Name)
+				return refused(
+					"table %s is the source of reference table %s; first remove its `source` from the vschema of %s",
+					t.Source, t, k.Name)
 			}
 			for _, cv := range t.ColumnVindexes {
 				if moved(cv.Lookup) {
-					return refused("table %s backs the lookup vindex %s of %s and cannot be moved; omit it", cv.Lookup, cv.Name, t)
+					return refused("table %s backs the lookup vindex %s of %s and cannot be moved; omit it",
+						cv.Lookup, cv.Name, t)
 				}
 			}
 		}
@@ -215,23 +238,31 @@ func checkVSchemaReferences(compiled *vschema.Cluster, m *reshardv1.Movement) er
 	return nil
 }
 
-// checkDependents rejects tables that a view, routine, event or trigger in any database of the server refers to.
+// checkDependents rejects tables that a view, routine, event or trigger in any database of the
+// server refers to.
 func (j *job) checkDependents(ctx context.Context, p *migrate.Primary, database string, names []string) error {
-	const all = "SELECT 'view' AS kind, table_schema AS home, table_name AS name, view_definition AS text FROM information_schema.views" +
-		" UNION ALL SELECT LOWER(routine_type), routine_schema, routine_name, COALESCE(routine_definition, '') FROM information_schema.routines" +
+	const all = "SELECT 'view' AS kind, table_schema AS home, table_name AS name, view_definition AS text FROM " +
+		"information_schema.views" +
+		" UNION ALL SELECT LOWER(routine_type), routine_schema, routine_name, COALESCE(routine_definition, '') FROM " +
+		"information_schema.routines" +
 		" UNION ALL SELECT 'event', event_schema, event_name, event_definition FROM information_schema.events" +
-		" UNION ALL SELECT 'trigger', trigger_schema, trigger_name, action_statement FROM information_schema.triggers WHERE trigger_name NOT LIKE '" + move.WriteBlockPrefix + "%'"
-	rows, err := j.PagedAdminQuery(ctx, p)("SELECT * FROM (" + all + ") o WHERE home NOT IN ('sys', 'mysql', 'information_schema', 'performance_schema') ORDER BY 1, 2, 3")
+		" UNION ALL SELECT 'trigger', trigger_schema, trigger_name, action_statement FROM " +
+		"information_schema.triggers WHERE trigger_name NOT LIKE '" + move.WriteBlockPrefix + "%'"
+	rows, err := j.PagedAdminQuery(ctx, p)("SELECT * FROM (" + all +
+		") o WHERE home NOT IN ('sys', 'mysql', 'information_schema', 'performance_schema') ORDER BY 1, 2, 3")
 	if err != nil {
 		return err
 	}
 	if r, name := findDependent(rows, database, names); r != nil {
-		return refused("%s %s.%s of %s uses table %s and would break; drop it and recreate it in the table's new keyspace", r[0], r[1], r[2], p.Path(), name)
+		return refused(
+			"%s %s.%s of %s uses table %s and would break; drop it and recreate it in the table's new keyspace",
+			r[0], r[1], r[2], p.Path(), name)
 	}
 	return nil
 }
 
-// checkNewDependents prevents dropping tables that have gained dependent objects since the workflow started.
+// checkNewDependents prevents dropping tables that have gained dependent objects since the workflow
+// started.
 func (j *job) checkNewDependents(ctx context.Context, w *run.Work) error {
 	m, _, err := j.Movement(ctx)
 	if m == nil || err != nil {
@@ -240,16 +271,19 @@ func (j *job) checkNewDependents(ctx context.Context, w *run.Work) error {
 	if force, err := j.Force(w); force || err != nil { // some shards are unreachable
 		return err
 	}
-	return j.Cleanup(ctx, w, m.GetTargets(), "check that nothing uses these tables", func(ctx context.Context, at int, p *migrate.Primary, _ *client.Conn) error {
-		database := m.GetTargets()[at].GetDatabase()
-		if err := j.checkDependents(ctx, p, database, migrate.TableNames(m)); err != nil {
-			return err
-		}
-		return migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, m.GetTables(), false)
-	})
+	return j.Cleanup(ctx, w, m.GetTargets(), "check that nothing uses these tables",
+		func(ctx context.Context, at int, p *migrate.Primary, _ *client.Conn) error {
+			database := m.GetTargets()[at].GetDatabase()
+			if err := j.checkDependents(ctx, p, database, migrate.TableNames(m)); err != nil {
+				return err
+			}
+			return migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, m.GetTables(), false)
+		})
 }
 
-// findDependent returns the first object that mentions one of the tables, and that table. Each object is a row of kind, database, name and text. An object in another database must also mention database.
+// findDependent returns the first object that mentions one of the tables, and that table. Each
+// object is a row of kind, database, name and text. An object in another database must also mention
+// database.
 func findDependent(objects [][]string, database string, names []string) (object []string, table string) {
 	for _, o := range objects {
 		if o[1] != database && !move.Mentions(o[3], database) {
@@ -264,15 +298,19 @@ func findDependent(objects [][]string, database string, names []string) (object 
 	return nil, ""
 }
 
-// checkAutoIncrement rejects tables whose new rows would get no ID or conflicting IDs on the target.
-func (j *job) checkAutoIncrement(ctx context.Context, conn *client.Conn, database string, list []*reshardv1.MovedTable, from, to *vschema.Document) error {
+// checkAutoIncrement rejects tables whose new rows would get no ID or conflicting IDs on the
+// target.
+func (j *job) checkAutoIncrement(
+	ctx context.Context, conn *client.Conn, database string, list []*reshardv1.MovedTable, from, to *vschema.Document,
+) error {
 	autoIncColumns, err := migrate.AutoIncrementColumns(ctx, conn, database)
 	if err != nil {
 		return err
 	}
 	for _, t := range list {
 		name := t.GetName()
-		if err := checkTableAutoIncrement(name, autoIncColumns[name], from.Tables[name], to.Tables[name], len(j.spec.GetTargetShards())); err != nil {
+		if err := checkTableAutoIncrement(name, autoIncColumns[name], from.Tables[name], to.Tables[name],
+			len(j.spec.GetTargetShards())); err != nil {
 			return fmt.Errorf("keyspace %s: %w", j.spec.GetTarget(), err)
 		}
 	}
@@ -285,12 +323,16 @@ func checkTableAutoIncrement(name, column string, from, to vschema.TableDoc, sha
 	case to.Type == vschema.TypeReference && column != "" && shards > 1:
 		return migrate.ReferenceAutoIncrementError(name, column)
 	case to.Type == vschema.TypeReference && column == "" && from.AutoIncrement != nil:
-		return refused("table %s takes %s from a sequence, but reference tables cannot use sequences; supply the values from the application and remove `auto_increment` from the source vschema", name, from.AutoIncrement.Column)
+		return refused("table %s takes %s from a sequence, but reference tables cannot use sequences; supply the "+
+			"values from the application and remove `auto_increment` from the source vschema", name,
+			from.AutoIncrement.Column)
 	case to.AutoIncrement != nil:
 	case column != "" && shards > 1:
-		return refused("column %s of table %s is AUTO_INCREMENT, and each shard would generate values independently; give the table an `auto_increment` with a sequence in the target vschema", column, name)
+		return refused("column %s of table %s is AUTO_INCREMENT, and each shard would generate values independently; "+
+			"give the table an `auto_increment` with a sequence in the target vschema", column, name)
 	case column == "" && from.AutoIncrement != nil:
-		return refused("table %s takes %s from a sequence but has none on the target; give the table an `auto_increment` in the target vschema", name, from.AutoIncrement.Column)
+		return refused("table %s takes %s from a sequence but has none on the target; give the table an "+
+			"`auto_increment` in the target vschema", name, from.AutoIncrement.Column)
 	}
 	return nil
 }

@@ -25,7 +25,9 @@ type fakeAgent struct {
 
 func (a fakeAgent) Agent(*topov1.Tablet) tabletv1connect.TabletServiceClient { return a }
 
-func (a fakeAgent) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
+func (a fakeAgent) ExecuteSql(
+	ctx context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest],
+) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
 	_, rows, err := a.conn.QueryAll(ctx, req.Msg.GetSql())
 	out := new(tabletv1.ExecuteSqlResponse)
 	for _, r := range rows[:min(len(rows), int(req.Msg.GetMaxRows()))] {
@@ -38,7 +40,8 @@ func (a fakeAgent) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1
 	return connect.NewResponse(out), err
 }
 
-// TestCheckDependents checks that dependent objects are found in any database, even beyond the first page of results.
+// TestCheckDependents checks that dependent objects are found in any database, even beyond the
+// first page of results.
 func TestCheckDependents(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		conn, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root"})
@@ -58,19 +61,23 @@ func TestCheckDependents(t *testing.T) {
 		p := &migrate.Primary{Shard: &topov1.Shard{}, Tablet: &topov1.Tablet{}}
 		try := func(want string) {
 			t.Helper()
-			if err := j.checkDependents(t.Context(), p, "shop", []string{"item", "user"}); want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+			if err := j.checkDependents(t.Context(), p, "shop", []string{"item", "user"}); want == "" && err != nil ||
+				want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 				t.Errorf("%v, want %q", err, want)
 			}
 		}
-		run("SET GLOBAL log_bin_trust_function_creators = ON", "CREATE DATABASE shop", "CREATE DATABASE reports", "CREATE TABLE shop.item (id INT PRIMARY KEY)", "CREATE TABLE reports.item (id INT PRIMARY KEY)",
+		run("SET GLOBAL log_bin_trust_function_creators = ON", "CREATE DATABASE shop", "CREATE DATABASE reports",
+			"CREATE TABLE shop.item (id INT PRIMARY KEY)", "CREATE TABLE reports.item (id INT PRIMARY KEY)",
 			"CREATE VIEW reports.own AS SELECT id FROM reports.item")
 		for i := range migrate.MaxAdminRows {
 			run(fmt.Sprintf("CREATE FUNCTION shop.f%d() RETURNS INT RETURN 1", i))
 		}
 		try("")
 		for object, create := range map[string]string{
-			"VIEW reports.zz": "AS SELECT id FROM shop.item", "VIEW shop.zz": "AS SELECT id FROM shop.item", "PROCEDURE shop.zz": "() DELETE FROM item",
-			"TRIGGER reports.zz": "BEFORE INSERT ON reports.item FOR EACH ROW DELETE FROM shop.item", "EVENT reports.zz": "ON SCHEDULE EVERY 1 DAY DO DELETE FROM shop.item",
+			"VIEW reports.zz": "AS SELECT id FROM shop.item", "VIEW shop.zz": "AS SELECT id FROM shop.item",
+			"PROCEDURE shop.zz":  "() DELETE FROM item",
+			"TRIGGER reports.zz": "BEFORE INSERT ON reports.item FOR EACH ROW DELETE FROM shop.item",
+			"EVENT reports.zz":   "ON SCHEDULE EVERY 1 DAY DO DELETE FROM shop.item",
 		} {
 			run("CREATE " + object + " " + create)
 			try(strings.ToLower(object) + " of")
@@ -80,21 +87,29 @@ func TestCheckDependents(t *testing.T) {
 	})
 }
 
-// TestCheckTableAutoIncrement checks that a table with generated IDs must also have a valid ID source on the target.
+// TestCheckTableAutoIncrement checks that a table with generated IDs must also have a valid ID
+// source on the target.
 func TestCheckTableAutoIncrement(t *testing.T) {
-	withSequence, reference := vschema.TableDoc{AutoIncrement: &vschema.AutoIncrementDoc{Column: "id"}}, vschema.TableDoc{Type: vschema.TypeReference}
+	withSequence, reference := vschema.TableDoc{AutoIncrement: &vschema.AutoIncrementDoc{Column: "id"}},
+		vschema.TableDoc{Type: vschema.TypeReference}
 	for _, c := range []struct {
 		column   string
 		from, to vschema.TableDoc
 		shards   int
 		want     string
 	}{
-		{"", vschema.TableDoc{}, vschema.TableDoc{}, 2, ""}, {"id", vschema.TableDoc{}, vschema.TableDoc{}, 1, ""}, {"id", withSequence, vschema.TableDoc{}, 1, ""}, {"id", vschema.TableDoc{}, withSequence, 2, ""}, {"", withSequence, withSequence, 2, ""},
+		{"", vschema.TableDoc{}, vschema.TableDoc{}, 2, ""}, {"id", vschema.TableDoc{}, vschema.TableDoc{}, 1, ""},
+		{"id", withSequence, vschema.TableDoc{}, 1, ""}, {"id", vschema.TableDoc{}, withSequence, 2, ""},
+		{"", withSequence, withSequence, 2, ""},
 		{"id", vschema.TableDoc{}, reference, 1, ""}, {"", vschema.TableDoc{}, reference, 2, ""},
-		{"id", vschema.TableDoc{}, vschema.TableDoc{}, 2, "each shard would generate values independently"}, {"", withSequence, vschema.TableDoc{}, 1, "has none on the target"}, {"", withSequence, vschema.TableDoc{}, 2, "has none on the target"},
-		{"id", vschema.TableDoc{}, reference, 2, "different values"}, {"", withSequence, reference, 1, "cannot use sequences"},
+		{"id", vschema.TableDoc{}, vschema.TableDoc{}, 2, "each shard would generate values independently"},
+		{"", withSequence, vschema.TableDoc{}, 1, "has none on the target"},
+		{"", withSequence, vschema.TableDoc{}, 2, "has none on the target"},
+		{"id", vschema.TableDoc{}, reference, 2, "different values"},
+		{"", withSequence, reference, 1, "cannot use sequences"},
 	} {
-		if err := checkTableAutoIncrement("item", c.column, c.from, c.to, c.shards); c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
+		if err := checkTableAutoIncrement("item", c.column, c.from, c.to, c.shards); c.want == "" && err != nil ||
+			c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%+v: %v", c, err)
 		}
 	}

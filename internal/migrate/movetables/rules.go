@@ -15,7 +15,8 @@ var readTypes = []string{vschema.Replica, vschema.ReadOnly}
 // routes maps each tablet type to the keyspace that serves a table.
 type routes map[string]string
 
-// tableAliases maps each name by which a query can refer to a table to the keyspace that it implies, or to "" if it is unqualified.
+// tableAliases maps each name by which a query can refer to a table to the keyspace that it
+// implies, or to "" if it is unqualified.
 func tableAliases(source, target, table string) map[string]string {
 	return map[string]string{source + "." + table: source, target + "." + table: target, table: ""}
 }
@@ -81,7 +82,9 @@ func setRules(rules *vschema.Rules, source, target, table string, to routes) {
 	}
 }
 
-// conflictingRule returns the name of an existing rule that would bypass or contradict the workflow's rules for a table, or "". A rule from one of the table's names to the source is allowed, because a workflow starts with the same routing.
+// conflictingRule returns the name of an existing rule that would bypass or contradict the
+// workflow's rules for a table, or "". A rule from one of the table's names to the source is
+// allowed, because a workflow starts with the same routing.
 func conflictingRule(rules *vschema.Rules, source, target, table string) string {
 	for _, r := range rules.Rules {
 		toSource := slices.Equal(r.ToTables, []string{source + "." + table})
@@ -96,7 +99,8 @@ func conflictingRule(rules *vschema.Rules, source, target, table string) string 
 	return ""
 }
 
-// Owner returns a workflow and a table that it is moving, if the change from before to after would reroute that table. Otherwise it returns empty strings.
+// Owner returns a workflow and a table that it is moving, if the change from before to after would
+// reroute that table. Otherwise it returns empty strings.
 func Owner(moving []*reshardv1.Movement, before, after *vschema.Rules) (workflow, table string) {
 	for _, m := range moving {
 		if !move.AcrossKeyspaces(m) || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
@@ -110,7 +114,9 @@ func Owner(moving []*reshardv1.Movement, before, after *vschema.Rules) (workflow
 			encodeRules := func(rules *vschema.Rules) string {
 				copied := &vschema.Rules{Rules: slices.Clone(rules.Rules)}
 				removed := removeRules(copied, m.GetSources()[0].GetKeyspace(), m.GetTargets()[0].GetKeyspace(), name)
-				slices.SortFunc(removed, func(a, b vschema.Rule) int { return strings.Compare(a.FromTable, b.FromTable) })
+				slices.SortFunc(removed, func(a, b vschema.Rule) int {
+					return strings.Compare(a.FromTable, b.FromTable)
+				})
 				return (&vschema.Rules{Rules: removed}).Encode()
 			}
 			if encodeRules(before) != encodeRules(after) {

@@ -12,7 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestSetRules checks that every name of a table resolves to the right keyspace for each tablet type, and that routesOf returns the same routes.
+// TestSetRules checks that every name of a table resolves to the right keyspace for each tablet
+// type, and that routesOf returns the same routes.
 func TestSetRules(t *testing.T) {
 	for _, c := range []struct {
 		to   routes
@@ -20,11 +21,14 @@ func TestSetRules(t *testing.T) {
 	}{
 		{routes{"primary": "a", "replica": "a", "rdonly": "a"}, "b.t>a.t t>a.t"},
 		{routes{"primary": "b", "replica": "b", "rdonly": "b"}, "a.t>b.t t>b.t"},
-		{routes{"primary": "a", "replica": "b", "rdonly": "a"}, "a.t@replica>b.t b.t>a.t b.t@replica>b.t t>a.t t@replica>b.t"},
-		{routes{"primary": "b", "replica": "b", "rdonly": "a"}, "a.t>b.t a.t@rdonly>a.t b.t@rdonly>a.t t>b.t t@rdonly>a.t"},
+		{routes{"primary": "a", "replica": "b", "rdonly": "a"},
+			"a.t@replica>b.t b.t>a.t b.t@replica>b.t t>a.t t@replica>b.t"},
+		{routes{"primary": "b", "replica": "b", "rdonly": "a"},
+			"a.t>b.t a.t@rdonly>a.t b.t@rdonly>a.t t>b.t t@rdonly>a.t"},
 	} {
 		rules := &vschema.Rules{Rules: []vschema.Rule{
-			{FromTable: "other", ToTables: []string{"a.other"}}, {FromTable: "b.t@replica", ToTables: []string{"a.t"}}, {FromTable: "a.t", ToTables: []string{"b.t"}},
+			{FromTable: "other", ToTables: []string{"a.other"}}, {FromTable: "b.t@replica", ToTables: []string{"a.t"}},
+			{FromTable: "a.t", ToTables: []string{"b.t"}},
 		}}
 		setRules(rules, "a", "b", "t", c.to)
 		var got []string
@@ -37,13 +41,16 @@ func TestSetRules(t *testing.T) {
 		if again := routesOf(rules, "a", "t"); fmt.Sprint(again) != fmt.Sprint(c.to) {
 			t.Errorf("routesOf returned %v, want %v", again, c.to)
 		}
-		cluster, problems := vschema.NewCluster(map[string]vschema.Input{"a": {Shards: []string{"0"}}, "b": {Shards: []string{"0"}}}, rules.Encode(), 1)
+		cluster, problems := vschema.NewCluster(map[string]vschema.Input{
+			"a": {Shards: []string{"0"}}, "b": {Shards: []string{"0"}},
+		}, rules.Encode(), 1)
 		if len(problems) > 0 {
 			t.Errorf("%v: %v", c.to, problems)
 		}
 		for typ, keyspace := range c.to {
 			for _, from := range []string{"", "a", "b"} {
-				if found, err := cluster.FindTableOn(typ, from, "", "t"); err != nil || found.String() != keyspace+".t" {
+				if found, err := cluster.FindTableOn(typ, from, "", "t"); err != nil ||
+					found.String() != keyspace+".t" {
 					t.Errorf("%v: %q.t for %s is %v (%v), want %s.t", c.to, from, typ, found, err, keyspace)
 				}
 			}
@@ -55,7 +62,8 @@ func TestSetRules(t *testing.T) {
 	}
 }
 
-// TestConflictingRule checks that user-defined rules are neither overwritten nor allowed to bypass the workflow's rules.
+// TestConflictingRule checks that user-defined rules are neither overwritten nor allowed to bypass
+// the workflow's rules.
 func TestConflictingRule(t *testing.T) {
 	for text, want := range map[string]string{
 		``: "",
@@ -79,19 +87,26 @@ func TestConflictingRule(t *testing.T) {
 	}
 }
 
-// TestOwner checks that the rules of a table cannot change while it is being moved, and that other rules can.
+// TestOwner checks that the rules of a table cannot change while it is being moved, and that other
+// rules can.
 func TestOwner(t *testing.T) {
 	m := &reshardv1.Movement{
 		Workflow: proto.String("b.in"), Tables: []*reshardv1.MovedTable{{Name: proto.String("t")}},
-		Sources: []*reshardv1.MovementEnd{{Keyspace: proto.String("a")}}, Targets: []*reshardv1.MovementEnd{{Keyspace: proto.String("b")}},
+		Sources: []*reshardv1.MovementEnd{{Keyspace: proto.String("a")}},
+		Targets: []*reshardv1.MovementEnd{{Keyspace: proto.String("b")}},
 	}
 	before := &vschema.Rules{}
 	setRules(before, "a", "b", "t", routes{"primary": "a", "replica": "b", "rdonly": "a"})
-	same := &vschema.Rules{Rules: append([]vschema.Rule{{FromTable: "other", ToTables: []string{"a.other"}}}, before.Rules...)}
+	same := &vschema.Rules{
+		Rules: append([]vschema.Rule{{FromTable: "other", ToTables: []string{"a.other"}}}, before.Rules...),
+	}
 	for _, c := range []struct {
 		after *vschema.Rules
 		want  string
-	}{{same, ""}, {&vschema.Rules{}, "b.in"}, {&vschema.Rules{Rules: before.Rules[1:]}, "b.in"}, {&vschema.Rules{Rules: append(slices.Clone(before.Rules), vschema.Rule{FromTable: "a.t"})}, "b.in"}} {
+	}{
+		{same, ""}, {&vschema.Rules{}, "b.in"}, {&vschema.Rules{Rules: before.Rules[1:]}, "b.in"},
+		{&vschema.Rules{Rules: append(slices.Clone(before.Rules), vschema.Rule{FromTable: "a.t"})}, "b.in"},
+	} {
 		if got, _ := Owner([]*reshardv1.Movement{m}, before, c.after); got != c.want {
 			t.Errorf("%v: %q, want %q", c.after, got, c.want)
 		}

@@ -14,7 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestCheckRoutingRules checks that hidden tables and dangling rules are reported, unless a workflow is moving the table or a shard is unreachable.
+// TestCheckRoutingRules checks that hidden tables and dangling rules are reported, unless a
+// workflow is moving the table or a shard is unreachable.
 func TestCheckRoutingRules(t *testing.T) {
 	store := mem.New()
 	defer store.Close()
@@ -30,7 +31,9 @@ func TestCheckRoutingRules(t *testing.T) {
 		t.Helper()
 		f := &finder{
 			Deps: migrate.Deps{Topo: tp}, unknown: []string{"away/80-: unreachable"},
-			tables: map[string][]string{"main": {"item", "other"}, "shop": {"item", "_rows_of_sums", "item", "_rows_of_sums"}, "away": {"near"}},
+			tables: map[string][]string{
+				"main": {"item", "other"}, "shop": {"item", "_rows_of_sums", "item", "_rows_of_sums"}, "away": {"near"},
+			},
 		}
 		if err := f.checkRoutingRules(t.Context(), []string{"away", "main", "shop"}); err != nil {
 			t.Fatal(err)
@@ -41,10 +44,12 @@ func TestCheckRoutingRules(t *testing.T) {
 		return out
 	}
 	dangling := []string{
-		"topology routing_rule: the routing rule for old points to main.old, which does not exist", "topology routing_rule: the routing rule for lost points to gone.lost, which does not exist",
+		"topology routing_rule: the routing rule for old points to main.old, which does not exist",
+		"topology routing_rule: the routing rule for lost points to gone.lost, which does not exist",
 	}
 	all := []string{
-		"main kept_tables: table item exists, but a routing rule sends its queries to shop.item", dangling[0], dangling[1],
+		"main kept_tables: table item exists, but a routing rule sends its queries to shop.item",
+		dangling[0], dangling[1],
 		"shop kept_tables: staging table _rows_of_sums belongs to no materialize workflow",
 	}
 	if got := find(); !slices.Equal(got, all) {
@@ -54,7 +59,11 @@ func TestCheckRoutingRules(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = tp.CreateMovement(t.Context(), &reshardv1.Movement{Workflow: proto.String("shop.in"), Tables: []*reshardv1.MovedTable{{Name: proto.String("item")}, {Name: proto.String("n"), Into: proto.String("_rows_of_sums")}}}, since)
+	err = tp.CreateMovement(t.Context(), &reshardv1.Movement{
+		Workflow: proto.String("shop.in"), Tables: []*reshardv1.MovedTable{
+			{Name: proto.String("item")}, {Name: proto.String("n"), Into: proto.String("_rows_of_sums")},
+		},
+	}, since)
 	if err != nil {
 		t.Fatal(err)
 	}

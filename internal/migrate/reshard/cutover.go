@@ -24,7 +24,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// factTerm and factIdle, followed by a shard name, hold the primary term in which the shard was fenced and the sessions that were idle at that time.
+// factTerm and factIdle, followed by a shard name, hold the primary term in which the shard was
+// fenced and the sessions that were idle at that time.
 const factTerm, factIdle = "term ", "idle "
 
 const (
@@ -34,7 +35,8 @@ const (
 	agentCallTimeout = time.Second
 )
 
-// Precheck implements migrate.TrafficSwitcher. It rejects tables created since the workflow started, because they are not moved.
+// Precheck implements migrate.TrafficSwitcher. It rejects tables created since the workflow
+// started, because they are not moved.
 func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	if w.Dry() {
 		return nil
@@ -48,49 +50,60 @@ func (j *job) Precheck(ctx context.Context, w *run.Work, m *reshardv1.Movement) 
 	return j.resumeCrossShardCommits(ctx, w, m.GetTargets())
 }
 
-// checkNoNewTables rejects a cutover that would leave behind tables that are not part of the movement.
+// checkNoNewTables rejects a cutover that would leave behind tables that are not part of the
+// movement.
 func (j *job) checkNoNewTables(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	return j.Each(ctx, w, m.GetSources(), "check for new tables", func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
-		others, err := migrate.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
-		if err == nil && len(others) > 0 {
-			err = run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-				"%s has tables that were created after %s started and are not being moved: %s; drop them and recreate them after switching traffic, or cancel and recreate the workflow",
-				p.Path(), j.ID, strings.Join(others, ", "))))
-		}
-		return err
-	})
+	return j.Each(ctx, w, m.GetSources(), "check for new tables",
+		func(ctx context.Context, at int, p *migrate.Primary, conn *client.Conn) error {
+			others, err := migrate.UnmovedTables(ctx, conn, m.GetSources()[at].GetDatabase(), m)
+			if err == nil && len(others) > 0 {
+				err = run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
+					"%s has tables that were created after %s started and are not being moved: %s; drop them and "+
+						"recreate them after switching traffic, or cancel and recreate the workflow",
+					p.Path(), j.ID, strings.Join(others, ", "))))
+			}
+			return err
+		})
 }
 
-// StopWrites implements migrate.TrafficSwitcher. It fences the serving primaries as a planned reparent does.
+// StopWrites implements migrate.TrafficSwitcher. It fences the serving primaries as a planned
+// reparent does.
 func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	if !w.Dry() {
 		if err := j.pauseCrossShardCommits(ctx, w, m); err != nil {
 			return err
 		}
 	}
-	err := w.Each(ctx, migrate.ShardNames(m.GetSources()), run.Quorum{}, "stop writes", func(ctx context.Context, shard string) error {
-		p, err := migrate.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
-		if err != nil {
-			return err
-		}
-		ctx, cancel := context.WithTimeout(ctx, drainTimeout+agentCallTimeout)
-		defer cancel()
-		resp, err := j.Agents.Agent(p.Tablet).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: p.Shard.Term, Drain: durationpb.New(drainTimeout)}))
-		if err != nil {
-			return err
-		}
-		if resp.Msg.Position == nil {
-			return errors.New("the agent did not report a final position")
-		}
-		if n := resp.Msg.GetPreparedXa(); n > 0 {
-			return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf("the shard has %d prepared XA transactions; commit them or roll them back (see XA RECOVER)", n)))
-		}
-		idle, err := proto.Marshal(&topov1.Switchover{Term: p.Shard.Term, Idle: resp.Msg.GetIdleSessions()})
-		if err != nil {
-			return err
-		}
-		return errors.Join(migrate.RecordFinalPosition(w, shard, resp.Msg.GetPosition()), w.Set(factTerm+shard, workflow.Number(int64(p.Shard.GetTerm()))), w.Set(factIdle+shard, workflow.Data(idle)))
-	})
+	err := w.Each(ctx, migrate.ShardNames(m.GetSources()), run.Quorum{},
+		"stop writes", func(ctx context.Context, shard string) error {
+			p, err := migrate.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+			if err != nil {
+				return err
+			}
+			ctx, cancel := context.WithTimeout(ctx, drainTimeout+agentCallTimeout)
+			defer cancel()
+			resp, err := j.Agents.Agent(p.Tablet).Demote(ctx,
+				connect.NewRequest(&tabletv1.DemoteRequest{Term: p.Shard.Term, Drain: durationpb.New(drainTimeout)}))
+			if err != nil {
+				return err
+			}
+			if resp.Msg.Position == nil {
+				return errors.New("the agent did not report a final position")
+			}
+			if n := resp.Msg.GetPreparedXa(); n > 0 {
+				return run.Permanent(errcode.New(errcode.RefusedByState,
+					fmt.Sprintf(
+						"the shard has %d prepared XA transactions; commit them or roll them back (see XA RECOVER)",
+						n)))
+			}
+			idle, err := proto.Marshal(&topov1.Switchover{Term: p.Shard.Term, Idle: resp.Msg.GetIdleSessions()})
+			if err != nil {
+				return err
+			}
+			return errors.Join(migrate.RecordFinalPosition(w, shard, resp.Msg.GetPosition()),
+				w.Set(factTerm+shard, workflow.Number(int64(p.Shard.GetTerm()))),
+				w.Set(factIdle+shard, workflow.Data(idle)))
+		})
 	if err != nil || w.Dry() {
 		return err
 	}
@@ -102,22 +115,24 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 
 // ResumeWrites implements migrate.TrafficSwitcher.
 func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	err := w.Each(ctx, migrate.ShardNames(m.GetSources()), run.Quorum{}, "resume writes", func(ctx context.Context, shard string) error {
-		return migrate.Await(ctx, func() error {
-			p, err := migrate.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
-			if err != nil {
+	err := w.Each(ctx, migrate.ShardNames(m.GetSources()), run.Quorum{},
+		"resume writes", func(ctx context.Context, shard string) error {
+			return migrate.Await(ctx, func() error {
+				p, err := migrate.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+				if err != nil {
+					return err
+				}
+				if err := j.CheckOwnership(ctx, w); err != nil {
+					return err
+				}
+				_, err = j.Agents.Agent(p.Tablet).UndoDemote(ctx,
+					connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: p.Shard.Term}))
+				if connect.CodeOf(err) == connect.CodeFailedPrecondition {
+					return nil // a new primary term has started
+				}
 				return err
-			}
-			if err := j.CheckOwnership(ctx, w); err != nil {
-				return err
-			}
-			_, err = j.Agents.Agent(p.Tablet).UndoDemote(ctx, connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: p.Shard.Term}))
-			if connect.CodeOf(err) == connect.CodeFailedPrecondition {
-				return nil // a new primary term has started
-			}
-			return err
+			})
 		})
-	})
 	if err == nil && !w.Dry() {
 		_ = j.resumeCrossShardCommits(ctx, w, m.GetSources()) // on failure the pause expires after commitPauseDuration
 	}
@@ -125,7 +140,9 @@ func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Moveme
 }
 
 // RoutingChange implements migrate.TrafficSwitcher by updating the source and target shard records.
-func (j *job) RoutingChange(ctx context.Context, w *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool) (topo.Change, error) {
+func (j *job) RoutingChange(
+	ctx context.Context, w *run.Work, m *reshardv1.Movement, types []topov1.TabletType, targets bool,
+) (topo.Change, error) {
 	switchesWrites := slices.Contains(types, topov1.TabletType_TABLET_TYPE_PRIMARY)
 	facts := w.Facts()
 	changes := make([]topo.Change, len(m.GetSources())+len(m.GetTargets()))
@@ -163,11 +180,13 @@ func (j *job) RoutingChange(ctx context.Context, w *run.Work, m *reshardv1.Movem
 	return out, nil
 }
 
-// endServingTerm ends the primary term in which a shard served. The same tablet stays primary in the next term, with the application account locked.
+// endServingTerm ends the primary term in which a shard served. The same tablet stays primary in
+// the next term, with the application account locked.
 func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 	term, _ := facts.Number(factTerm + rec.GetName())
 	if uint64(term) != rec.GetTerm() {
-		return fmt.Errorf("%s/%s is in term %d but was fenced in term %d", rec.GetKeyspace(), rec.GetName(), rec.GetTerm(), term)
+		return fmt.Errorf("%s/%s is in term %d but was fenced in term %d",
+			rec.GetKeyspace(), rec.GetName(), rec.GetTerm(), term)
 	}
 	data, ok := facts.Data(factIdle + rec.GetName())
 	if !ok {
@@ -181,69 +200,80 @@ func endServingTerm(rec *topov1.Shard, facts workflow.Facts) error {
 	return nil
 }
 
-// WaitWritable implements migrate.TrafficSwitcher. The agents of the newly serving primaries enable writes on their own.
+// WaitWritable implements migrate.TrafficSwitcher. The agents of the newly serving primaries enable
+// writes on their own.
 func (j *job) WaitWritable(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
-	return w.Each(ctx, migrate.ShardNames(m.GetSources()), run.Quorum{}, "wait until writes are accepted", func(ctx context.Context, shard string) error {
-		return migrate.Await(ctx, func() error {
-			p, err := migrate.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
-			if err != nil {
-				return err
-			}
-			resp, err := j.Agents.Agent(p.Tablet).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
-			if err != nil {
-				return err
-			}
-			if !acceptsWrites(resp.Msg.GetStatus()) {
-				return fmt.Errorf("the primary of %s, %s, does not accept application writes yet", p.Path(), p.Tablet.GetAlias())
-			}
-			return nil
+	return w.Each(ctx, migrate.ShardNames(m.GetSources()), run.Quorum{}, "wait until writes are accepted",
+		func(ctx context.Context, shard string) error {
+			return migrate.Await(ctx, func() error {
+				p, err := migrate.FindPrimary(ctx, j.Topo, j.spec.GetKeyspace(), shard)
+				if err != nil {
+					return err
+				}
+				resp, err := j.Agents.Agent(p.Tablet).GetFullStatus(ctx,
+					connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+				if err != nil {
+					return err
+				}
+				if !acceptsWrites(resp.Msg.GetStatus()) {
+					return fmt.Errorf("the primary of %s, %s, does not accept application writes yet",
+						p.Path(), p.Tablet.GetAlias())
+				}
+				return nil
+			})
 		})
-	})
 }
 
 // acceptsWrites reports whether the status confirms that applications can log in and write.
 func acceptsWrites(s *tabletv1.FullStatus) bool {
 	server := s.GetServer()
-	return s != nil && s.AppAccountLocked != nil && !s.GetAppAccountLocked() && server != nil && server.ReadOnly != nil && !server.GetReadOnly()
+	return s != nil && s.AppAccountLocked != nil && !s.GetAppAccountLocked() && server != nil &&
+		server.ReadOnly != nil && !server.GetReadOnly()
 }
 
-// removeShards stops the old shards' servers, which could not be managed afterward, and then deletes their records. A shard whose servers cannot be stopped stays in the topology.
+// removeShards stops the old shards' servers, which could not be managed afterward, and then
+// deletes their records. A shard whose servers cannot be stopped stays in the topology.
 func (j *job) removeShards(ctx context.Context, w *run.Work) error {
 	force, err := j.Force(w)
 	if err != nil {
 		return err
 	}
-	return w.Each(ctx, j.spec.GetSourceShards(), run.Quorum{}, "stop its servers and remove its records", func(ctx context.Context, shard string) error {
-		rec, rev, err := j.Topo.Shard(ctx, j.spec.GetKeyspace(), shard)
-		if errors.Is(err, topo.ErrNotFound) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		if rec.GetServing() {
-			return run.Permanent(fmt.Errorf("cannot remove %s/%s: the shard is serving", j.spec.GetKeyspace(), shard))
-		}
-		tablets, err := j.Topo.Tablets(ctx, j.spec.GetKeyspace(), shard)
-		if err != nil {
-			return err
-		}
-		for _, t := range tablets {
-			_, err := j.Agents.Agent(t).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: proto.Bool(true)}))
-			if err != nil && (force || connect.CodeOf(err) == connect.CodeFailedPrecondition) {
-				w.Note(shard, fmt.Sprintf("the shard stays in the topology because the server of %s could not be stopped: %v; stop it and run: pelorus shard delete %s/%s --recursive",
-					t.GetAlias(), err, j.spec.GetKeyspace(), shard))
+	return w.Each(ctx, j.spec.GetSourceShards(), run.Quorum{}, "stop its servers and remove its records",
+		func(ctx context.Context, shard string) error {
+			rec, rev, err := j.Topo.Shard(ctx, j.spec.GetKeyspace(), shard)
+			if errors.Is(err, topo.ErrNotFound) {
 				return nil
 			}
 			if err != nil {
-				return fmt.Errorf("stop the server of %s: %w", t.GetAlias(), err)
-			}
-		}
-		for _, t := range tablets {
-			if err := j.Topo.DeleteTablet(ctx, t.GetAlias()); err != nil && !errors.Is(err, topo.ErrNotFound) {
 				return err
 			}
-		}
-		return j.Topo.DeleteShard(ctx, j.spec.GetKeyspace(), shard, rev)
-	})
+			if rec.GetServing() {
+				return run.Permanent(fmt.Errorf("cannot remove %s/%s: the shard is serving",
+					j.spec.GetKeyspace(), shard))
+			}
+			tablets, err := j.Topo.Tablets(ctx, j.spec.GetKeyspace(), shard)
+			if err != nil {
+				return err
+			}
+			for _, t := range tablets {
+				_, err := j.Agents.Agent(t).StopServer(ctx,
+					connect.NewRequest(&tabletv1.StopServerRequest{KeepDown: proto.Bool(true)}))
+				if err != nil && (force || connect.CodeOf(err) == connect.CodeFailedPrecondition) {
+					w.Note(shard,
+						fmt.Sprintf("the shard stays in the topology because the server of %s could not be stopped: "+
+							"%v; stop it and run: pelorus shard delete %s/%s --recursive",
+							t.GetAlias(), err, j.spec.GetKeyspace(), shard))
+					return nil
+				}
+				if err != nil {
+					return fmt.Errorf("stop the server of %s: %w", t.GetAlias(), err)
+				}
+			}
+			for _, t := range tablets {
+				if err := j.Topo.DeleteTablet(ctx, t.GetAlias()); err != nil && !errors.Is(err, topo.ErrNotFound) {
+					return err
+				}
+			}
+			return j.Topo.DeleteShard(ctx, j.spec.GetKeyspace(), shard, rev)
+		})
 }

@@ -9,9 +9,12 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestAcceptsWrites checks that a status without the account lock or read_only field does not count as writable.
+// TestAcceptsWrites checks that a status without the account lock or read_only field does not count
+// as writable.
 func TestAcceptsWrites(t *testing.T) {
-	open := &tabletv1.FullStatus{AppAccountLocked: proto.Bool(false), Server: &tabletv1.ServerStatus{ReadOnly: proto.Bool(false)}}
+	open := &tabletv1.FullStatus{
+		AppAccountLocked: proto.Bool(false), Server: &tabletv1.ServerStatus{ReadOnly: proto.Bool(false)},
+	}
 	if !acceptsWrites(open) {
 		t.Fatal("a writable primary was reported as not writable")
 	}

@@ -21,7 +21,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Plan implements migrate.TrafficSwitcher. Its errors are permanent, except those caused by an unreachable component.
+// Plan implements migrate.TrafficSwitcher. Its errors are permanent, except those caused by an
+// unreachable component.
 func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err := Check(j.spec); err != nil {
 		return nil, err
@@ -34,7 +35,10 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &reshardv1.Movement{Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(), NoThrottle: j.spec.NoThrottle}
+	m := &reshardv1.Movement{
+		Workflow: &j.ID, Generation: proto.Uint32(1), State: reshardv1.MovementState_MOVEMENT_STATE_STOPPED.Enum(),
+		NoThrottle: j.spec.NoThrottle,
+	}
 	m.OnDdl, m.Priority = j.spec.OnDdl, j.spec.Priority
 	if m.Sources, err = j.MovementEnds(ctx, sources); err != nil {
 		return nil, err
@@ -51,7 +55,8 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 	}
 	if !doc.Sharded {
 		return nil, run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-			"the vschema of %s is not sharded; set `sharded` and a vindex for each table with `pelorus vschema apply`", j.spec.GetKeyspace())))
+			"the vschema of %s is not sharded; set `sharded` and a vindex for each table with `pelorus vschema apply`",
+			j.spec.GetKeyspace())))
 	}
 	for i, p := range sources {
 		tables, err := j.tables(ctx, p, m.GetSources()[i].GetDatabase(), doc)
@@ -60,14 +65,19 @@ func (j *job) Plan(ctx context.Context) (*reshardv1.Movement, error) {
 		}
 		if i == 0 {
 			m.Tables = tables
-		} else if !slices.EqualFunc(m.Tables, tables, func(a, b *reshardv1.MovedTable) bool { return a.GetName() == b.GetName() }) {
-			return nil, run.Permanent(fmt.Errorf("%s and %s have different tables; apply the schema to all shards first", p.Path(), sources[0].Path()))
+		} else if !slices.EqualFunc(m.Tables, tables, func(a, b *reshardv1.MovedTable) bool {
+			return a.GetName() == b.GetName()
+		}) {
+			return nil,
+				run.Permanent(fmt.Errorf("%s and %s have different tables; apply the schema to all shards first",
+					p.Path(), sources[0].Path()))
 		}
 	}
 	return m, nil
 }
 
-// Check verifies that the source and target shards cover the same key range without gaps or overlaps.
+// Check verifies that the source and target shards cover the same key range without gaps or
+// overlaps.
 func Check(spec *reshardv1.ReshardSpec) error {
 	source, err := combinedRange(spec.GetSourceShards())
 	if err != nil {
@@ -79,7 +89,8 @@ func Check(spec *reshardv1.ReshardSpec) error {
 	}
 	if !source.Equal(target) {
 		return run.Permanent(errcode.New(errcode.WorkflowInvalid,
-			fmt.Sprintf("the source shards cover %s and the target shards %s; both must have the same key range", source.Name(), target.Name())))
+			fmt.Sprintf("the source shards cover %s and the target shards %s; both must have the same key range",
+				source.Name(), target.Name())))
 	}
 	for _, s := range spec.GetSourceShards() {
 		if slices.Contains(spec.GetTargetShards(), s) {
@@ -89,10 +100,12 @@ func Check(spec *reshardv1.ReshardSpec) error {
 	return nil
 }
 
-// combinedRange returns the key range that the shards cover. It fails if they have a gap or overlap.
+// combinedRange returns the key range that the shards cover. It fails if they have a gap or
+// overlap.
 func combinedRange(names []string) (vindex.KeyRange, error) {
 	if len(names) == 0 {
-		return vindex.KeyRange{}, run.Permanent(errcode.New(errcode.WorkflowInvalid, "both source and target shards must be named"))
+		return vindex.KeyRange{},
+			run.Permanent(errcode.New(errcode.WorkflowInvalid, "both source and target shards must be named"))
 	}
 	var list []vindex.KeyRange
 	for _, n := range names {
@@ -113,7 +126,9 @@ func combinedRange(names []string) (vindex.KeyRange, error) {
 }
 
 // tables returns the tables of a source with their primary vindexes.
-func (j *job) tables(ctx context.Context, p *migrate.Primary, database string, doc *vschema.Document) ([]*reshardv1.MovedTable, error) {
+func (j *job) tables(
+	ctx context.Context, p *migrate.Primary, database string, doc *vschema.Document,
+) ([]*reshardv1.MovedTable, error) {
 	conn, err := migrate.Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
 		return nil, err
@@ -133,19 +148,26 @@ func (j *job) tables(ctx context.Context, p *migrate.Primary, database string, d
 	var errs []error
 	for _, t := range list {
 		placement, err := migrate.Placement(t, j.spec.GetKeyspace(), doc)
-		out, errs = append(out, &reshardv1.MovedTable{Name: &t.Name, OnSources: placement, OnTargets: placement}), append(errs, err)
+		out, errs = append(out, &reshardv1.MovedTable{Name: &t.Name, OnSources: placement, OnTargets: placement}),
+			append(errs, err)
 	}
 	if err := errors.Join(errs...); err != nil {
 		return nil, run.Permanent(fmt.Errorf("%s: %w", p.Path(), err))
 	}
-	if err := migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, len(j.spec.GetTargetShards()) > 1); err != nil {
+	if err := migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out,
+		len(j.spec.GetTargetShards()) > 1); err != nil {
 		return nil, err
 	}
 	return out, j.checkAutoIncrement(ctx, conn, p, database, out, doc)
 }
 
-// checkAutoIncrement rejects tables for which several shards would generate the same AUTO_INCREMENT values, because those rows could not be merged. Sharding columns are exempt, since their values are known before the row reaches a shard.
-func (j *job) checkAutoIncrement(ctx context.Context, conn *client.Conn, p *migrate.Primary, database string, list []*reshardv1.MovedTable, doc *vschema.Document) error {
+// checkAutoIncrement rejects tables for which several shards would generate the same AUTO_INCREMENT
+// values, because those rows could not be merged. Sharding columns are exempt, since their values
+// are known before the row reaches a shard.
+func (j *job) checkAutoIncrement(
+	ctx context.Context, conn *client.Conn, p *migrate.Primary, database string, list []*reshardv1.MovedTable,
+	doc *vschema.Document,
+) error {
 	if len(j.spec.GetSourceShards()) == 1 && len(j.spec.GetTargetShards()) == 1 {
 		return nil
 	}
@@ -158,22 +180,32 @@ func (j *job) checkAutoIncrement(ctx context.Context, conn *client.Conn, p *migr
 		if hasAutoInc && t.GetOnSources() == nil && len(j.spec.GetSourceShards()) == 1 {
 			return migrate.ReferenceAutoIncrementError(t.GetName(), column)
 		}
-		isShardingColumn := slices.ContainsFunc(t.GetOnSources().GetColumns(), func(c string) bool { return strings.EqualFold(c, column) })
+		isShardingColumn := slices.ContainsFunc(t.GetOnSources().GetColumns(), func(c string) bool {
+			return strings.EqualFold(c, column)
+		})
 		if hasAutoInc && !isShardingColumn && t.GetOnSources() != nil && doc.Tables[t.GetName()].AutoIncrement == nil {
 			return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-				"column %s of table %s is AUTO_INCREMENT, and each shard of %s would generate values independently; give the table an `auto_increment` with a sequence in the vschema", column, t.GetName(), p.Shard.GetKeyspace())))
+				"column %s of table %s is AUTO_INCREMENT, and each shard of %s would generate values independently; "+
+					"give the table an `auto_increment` with a sequence in the vschema", column, t.GetName(),
+				p.Shard.GetKeyspace())))
 		}
 	}
 	return nil
 }
 
-// checkOnlyTables rejects a database with views, routines, sequences or events, which are not copied to the targets.
+// checkOnlyTables rejects a database with views, routines, sequences or events, which are not
+// copied to the targets.
 func (j *job) checkOnlyTables(ctx context.Context, p *migrate.Primary, database string) error {
 	schemaLiteral := value.String(database)
-	rows, err := j.AdminQuery(ctx, p, "SELECT 'view', table_name FROM information_schema.views WHERE table_schema = "+schemaLiteral+
-		" UNION ALL SELECT LOWER(routine_type), routine_name FROM information_schema.routines WHERE routine_schema = "+schemaLiteral+
-		" UNION ALL SELECT 'sequence', table_name FROM information_schema.tables WHERE table_type = 'SEQUENCE' AND table_schema = "+schemaLiteral+
-		" UNION ALL SELECT 'event', event_name FROM information_schema.events WHERE event_schema = "+schemaLiteral)
+	rows, err := j.AdminQuery(ctx, p,
+		"SELECT 'view', table_name FROM information_schema.views WHERE table_schema = "+schemaLiteral+
+			" UNION ALL SELECT LOWER(routine_type), routine_name FROM information_schema.routines WHERE "+
+			"routine_schema = "+
+			schemaLiteral+
+			" UNION ALL SELECT 'sequence', table_name FROM information_schema.tables WHERE table_type = "+
+			"'SEQUENCE' AND "+
+			"table_schema = "+schemaLiteral+
+			" UNION ALL SELECT 'event', event_name FROM information_schema.events WHERE event_schema = "+schemaLiteral)
 	if err != nil || len(rows) == 0 {
 		return err
 	}
@@ -182,5 +214,6 @@ func (j *job) checkOnlyTables(ctx context.Context, p *migrate.Primary, database 
 		names[i] = r[0] + " " + r[1]
 	}
 	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-		"%s has objects that are not copied to the target shards: %s; drop them and recreate them after switching traffic", p.Path(), strings.Join(names, ", "))))
+		"%s has objects that are not copied to the target shards: %s; drop them and recreate them after "+
+			"switching traffic", p.Path(), strings.Join(names, ", "))))
 }

@@ -1,4 +1,6 @@
-// Package reshard implements the workflow that moves rows online from one set of shards to another with the same key range. The common steps are in package migrate. This package validates the shards and switches their serving state.
+// Package reshard implements the workflow that moves rows online from one set of shards to another
+// with the same key range. The common steps are in package migrate. This package validates the
+// shards and switches their serving state.
 //
 // Target shards are never removed from the topology, even if the workflow is canceled.
 package reshard
@@ -21,7 +23,8 @@ import (
 // Kind is the name of the workflow kind.
 const Kind = "reshard"
 
-// MaxShards limits the total number of source and target shards, because their records change in one topology transaction.
+// MaxShards limits the total number of source and target shards, because their records change in
+// one topology transaction.
 const MaxShards = 80
 
 // Kinds returns the reshard workflow kind.
@@ -38,8 +41,10 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (r
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be read")
 	}
-	if n := len(spec.GetSourceShards()) + len(spec.GetTargetShards()); len(spec.GetSourceShards()) == 0 || len(spec.GetTargetShards()) == 0 || n > MaxShards {
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, fmt.Sprintf("specify source and target shards, at most %d in total", MaxShards))
+	if n := len(spec.GetSourceShards()) + len(spec.GetTargetShards()); len(spec.GetSourceShards()) == 0 ||
+		len(spec.GetTargetShards()) == 0 || n > MaxShards {
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
+			fmt.Sprintf("specify source and target shards, at most %d in total", MaxShards))
 	}
 	j := &job{Job: &migrate.Job{Deps: k.Deps, ID: w.GetId(), EarlyIndexes: migrate.EarlyIndexes(spec)}, spec: spec}
 	j.Switcher = j
@@ -71,10 +76,18 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 		return steps
 	}
 	return append(append([]run.Step{{
-		Step: workflow.Step{Name: "check transactions", Changes: "nothing: checks that no transaction on another shard needs a commit decision from the old shards", ReadOnly: true, Tries: 3},
-		Do:   j.checkNoDependentTransactions,
+		Step: workflow.Step{
+			Name: "check transactions",
+			Changes: "nothing: checks that no transaction on another shard needs a commit decision from " +
+				"the old shards",
+			ReadOnly: true, Tries: 3,
+		},
+		Do: j.checkNoDependentTransactions,
 	}}, steps...), run.Step{
-		Step: workflow.Step{Name: "remove shards", Changes: "stops the old shards' servers and removes the shards and their tablets from the topology"},
-		Do:   j.removeShards, Locks: j.locks(j.spec.GetSourceShards()),
+		Step: workflow.Step{
+			Name:    "remove shards",
+			Changes: "stops the old shards' servers and removes the shards and their tablets from the topology",
+		},
+		Do: j.removeShards, Locks: j.locks(j.spec.GetSourceShards()),
 	})
 }

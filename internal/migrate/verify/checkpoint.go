@@ -20,7 +20,8 @@ import (
 const (
 	// FactRows counts row comparisons. A row counts each time it is compared.
 	FactRows = "rows"
-	// FactWrong counts the rows that differ or are misplaced. FactUnverified counts those that changed too fast to be compared.
+	// FactWrong counts the rows that differ or are misplaced. FactUnverified counts those that
+	// changed too fast to be compared.
 	FactWrong, FactUnverified = "wrong_rows", "unverified_rows"
 	// FactSkipped counts the tablets and tables that could not be compared.
 	FactSkipped = "not_compared"
@@ -28,14 +29,17 @@ const (
 	// FactRounds counts the completed rounds of a continuous verification.
 	FactRounds = "rounds"
 
-	// These keys are used only to resume. They hold the current unit, its cursor, the first findings and the reasons for skipped work.
+	// These keys are used only to resume. They hold the current unit, its cursor, the first
+	// findings and the reasons for skipped work.
 	factAt, factAfter, factNamed, factReasons = "at", "after", "named", "reasons"
 	// factPrimary and factBefore hold the primary and the counts at the start of the current shard.
 	factPrimary, factBefore = "primary", "before"
 )
 
-// errTablesChanged indicates that a table may have been given a name that the scan has already passed.
-var errTablesChanged = errors.New("tables were created, renamed or dropped during the verification, so a table with a new name may have been skipped")
+// errTablesChanged indicates that a table may have been given a name that the scan has already
+// passed.
+var errTablesChanged = errors.New("tables were created, renamed or dropped during the verification, so a table with " +
+	"a new name may have been skipped")
 
 // finding is a row that differs or is misplaced.
 type finding struct{ table, row, tablet string }
@@ -52,7 +56,8 @@ type factStore interface {
 	Explain(e *workflowv1.Evidence)
 }
 
-// checkpoint is the progress of a verification, as stored in the workflow. The work is divided into units, each of one table on one tablet.
+// checkpoint is the progress of a verification, as stored in the workflow. The work is divided into
+// units, each of one table on one tablet.
 type checkpoint struct {
 	work              factStore
 	unit              string
@@ -68,7 +73,8 @@ type checkpoint struct {
 
 // unitCursor is the progress within the current unit.
 type unitCursor struct {
-	// After is the key of the last processed row. KeyDigest is the move.Table.KeyDigest for which it is valid.
+	// After is the key of the last processed row. KeyDigest is the move.Table.KeyDigest for which
+	// it is valid.
 	After     move.Key `json:"after,omitempty"`
 	KeyDigest uint64   `json:"order"`
 	// Before holds the counts at the start of the unit.
@@ -86,10 +92,13 @@ func (c *checkpoint) counts() counts {
 
 // restoreCounts discards the results recorded since saved was taken.
 func (c *checkpoint) restoreCounts(saved counts) {
-	c.rows, c.wrong, c.unverified, c.findings, c.skipped = saved[0], saved[1], saved[2], c.findings[:saved[3]], c.skipped[:saved[4]]
+	c.rows, c.wrong, c.unverified, c.findings, c.skipped = saved[0], saved[1], saved[2], c.findings[:saved[3]],
+		c.skipped[:saved[4]]
 }
 
-// beginShard starts or resumes a shard. It restarts the shard if the primary has changed, because the former primary has not been compared as a replica. A changed set of tables does not restart it, or a verification would never finish where tables are created and dropped constantly.
+// beginShard starts or resumes a shard. It restarts the shard if the primary has changed, because
+// the former primary has not been compared as a replica. A changed set of tables does not restart
+// it, or a verification would never finish where tables are created and dropped constantly.
 func (c *checkpoint) beginShard(shard, alias, tables string) {
 	key := shard + " " + alias
 	switch {
@@ -131,7 +140,8 @@ func loadCheckpoint(w factStore) *checkpoint {
 	return c
 }
 
-// beginUnit reports whether a unit still needs to be processed, and after which key. Units must be processed in name order. A unit is restarted if its table's key has changed.
+// beginUnit reports whether a unit still needs to be processed, and after which key. Units must be
+// processed in name order. A unit is restarted if its table's key has changed.
 func (c *checkpoint) beginUnit(unit string, keyDigest uint64) (after move.Key, todo bool) {
 	switch {
 	case c.passed(unit):
@@ -192,9 +202,12 @@ func (c *checkpoint) setFacts() error {
 		return err
 	}
 	for name, v := range map[string]*workflowv1.Value{
-		factPrimary: workflow.Text(c.primary), factBefore: workflow.Data(before), FactSkipped: workflow.Number(int64(len(c.skipped))),
-		factAt: workflow.Text(c.unit), factAfter: workflow.Data(cursor), FactRows: workflow.Number(c.rows), FactWrong: workflow.Number(c.wrong),
-		FactUnverified: workflow.Number(c.unverified), factNamed: workflow.Texts(c.findings), factReasons: workflow.Texts(c.skipped),
+		factPrimary: workflow.Text(c.primary), factBefore: workflow.Data(before),
+		FactSkipped: workflow.Number(int64(len(c.skipped))),
+		factAt:      workflow.Text(c.unit), factAfter: workflow.Data(cursor), FactRows: workflow.Number(c.rows),
+		FactWrong:      workflow.Number(c.wrong),
+		FactUnverified: workflow.Number(c.unverified), factNamed: workflow.Texts(c.findings),
+		factReasons: workflow.Texts(c.skipped),
 	} {
 		if err := c.work.Set(name, v); err != nil {
 			return err

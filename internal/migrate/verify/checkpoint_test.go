@@ -11,7 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// TestBeginUnit checks that a resumed run skips finished units and continues the current one after its last key.
+// TestBeginUnit checks that a resumed run skips finished units and continues the current one after
+// its last key.
 func TestBeginUnit(t *testing.T) {
 	units := []string{"shop/-80 zone1-101 a", "shop/-80 zone1-101 b", "shop/-80 zone1-102 a", "shop/80- zone1-201 a"}
 	if !slices.IsSorted(units) {
@@ -43,7 +44,8 @@ func (k fakeStore) Set(name string, v *workflowv1.Value) error { k[name] = v; re
 func (fakeStore) Save(context.Context) error                   { return nil }
 func (fakeStore) Explain(*workflowv1.Evidence)                 {}
 
-// TestResumeFromCheckpoint checks that a retry resumes after the exact saved key, restarts work whose checkpoint is invalid, and counts no row twice.
+// TestResumeFromCheckpoint checks that a retry resumes after the exact saved key, restarts work
+// whose checkpoint is invalid, and counts no row twice.
 func TestResumeFromCheckpoint(t *testing.T) {
 	const shard, primary, unit = "shop/-80", "zone1-101", "shop/-80 zone1-102 b"
 	at := move.Key{"_latin1'M\xfcller'", "7"}
@@ -54,12 +56,13 @@ func TestResumeFromCheckpoint(t *testing.T) {
 		after     move.Key
 		want      counts
 	}{
-		"unchanged":                {nil, "a b", 1, at, counts{105, 2, 0, 2, 0}},
-		"another key":              {nil, "a b", 2, nil, counts{5, 1, 0, 1, 0}},
-		"other tables":             {nil, "b c", 1, at, counts{105, 2, 0, 2, 1}},
-		"both":                     {nil, "b c", 2, nil, counts{5, 1, 0, 1, 1}},
-		"saved by an older binary": {func(b *checkpoint) error { return b.work.Set(factAfter, workflow.Texts(at)) }, "a b", 1, nil, counts{}},
-		"the next round":           {func(b *checkpoint) error { return b.finish("shop") }, "a b", 1, nil, counts{}},
+		"unchanged":    {nil, "a b", 1, at, counts{105, 2, 0, 2, 0}},
+		"another key":  {nil, "a b", 2, nil, counts{5, 1, 0, 1, 0}},
+		"other tables": {nil, "b c", 1, at, counts{105, 2, 0, 2, 1}},
+		"both":         {nil, "b c", 2, nil, counts{5, 1, 0, 1, 1}},
+		"saved by an older binary": {func(b *checkpoint) error { return b.work.Set(factAfter, workflow.Texts(at)) },
+			"a b", 1, nil, counts{}},
+		"the next round": {func(b *checkpoint) error { return b.finish("shop") }, "a b", 1, nil, counts{}},
 	} {
 		b := loadCheckpoint(fakeStore{})
 		b.beginShard(shard, primary, "a b")
@@ -71,13 +74,15 @@ func TestResumeFromCheckpoint(t *testing.T) {
 		}
 		b = loadCheckpoint(b.work)
 		b.beginShard(shard, primary, c.tables)
-		if after, todo := b.beginUnit(unit, c.keyDigest); err != nil || !todo || !slices.Equal(after, c.after) || b.counts() != c.want {
+		if after, todo := b.beginUnit(unit, c.keyDigest); err != nil || !todo || !slices.Equal(after, c.after) ||
+			b.counts() != c.want {
 			t.Errorf("%s: resumed after %q with %v: %v", name, after, b.counts(), err)
 		}
 	}
 }
 
-// TestReparentRestartsShard checks that a new primary restarts the shard and discards its earlier results.
+// TestReparentRestartsShard checks that a new primary restarts the shard and discards its earlier
+// results.
 func TestReparentRestartsShard(t *testing.T) {
 	b := &checkpoint{rows: 5, wrong: 1, findings: []string{"before"}}
 	b.beginShard("shop/-80", "zone1-101", "a")
@@ -106,14 +111,17 @@ func TestResult(t *testing.T) {
 		t.Errorf("nothing is wrong: %v", e)
 	}
 	b.unverified = 3
-	if e := b.result("shop"); e.GetProblem() != "not_all_compared" || e.GetDecision() != "10 rows were checked, and no difference was found; 3 changed too fast to be compared" {
+	if e := b.result("shop"); e.GetProblem() != "not_all_compared" ||
+		e.GetDecision() != "10 rows were checked, and no difference was found; 3 changed too fast to be compared" {
 		t.Errorf("with unverified rows: %v", e)
 	}
 	f := finding{table: "shop/-80 item", row: "(1) is missing", tablet: "zone1-102"}
 	b.wrong, b.unverified, b.findings = 2, 3, []string{f.String()}
 	e := b.result("shop")
-	const want = "10 rows were compared, and 2 differ or are misplaced, of which the first 1 are listed; 3 changed too fast to be compared"
-	if o := e.GetObservations(); e.GetDecision() != want || len(o) != 1 || o[0].GetFact() != f.table || o[0].GetValue() != f.row || o[0].GetSource() != f.tablet {
+	const want = "10 rows were compared, and 2 differ or are misplaced, of which the first 1 are listed; 3 changed " +
+		"too fast to be compared"
+	if o := e.GetObservations(); e.GetDecision() != want || len(o) != 1 || o[0].GetFact() != f.table ||
+		o[0].GetValue() != f.row || o[0].GetSource() != f.tablet {
 		t.Errorf("%v", e)
 	}
 }

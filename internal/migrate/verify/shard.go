@@ -54,7 +54,9 @@ func (v *shardCheck) run(ctx context.Context) error {
 		return err
 	}
 	slices.SortFunc(tablets, func(a, b *topov1.Tablet) int { return cmp.Compare(a.GetAlias(), b.GetAlias()) })
-	primaryIndex := slices.IndexFunc(tablets, func(t *topov1.Tablet) bool { return t.GetAlias() == v.shard.GetPrimary() })
+	primaryIndex := slices.IndexFunc(tablets, func(t *topov1.Tablet) bool {
+		return t.GetAlias() == v.shard.GetPrimary()
+	})
 	if primaryIndex < 0 {
 		return fmt.Errorf("%s has no record of its primary tablet %s", v.path(), v.shard.GetPrimary())
 	}
@@ -90,7 +92,8 @@ func (v *shardCheck) run(ctx context.Context) error {
 	return nil
 }
 
-// compareReplica compares the tables of a replica with those of the primary. It skips a replica that is unreachable or does not catch up.
+// compareReplica compares the tables of a replica with those of the primary. It skips a replica
+// that is unreachable or does not catch up.
 func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error {
 	scope := v.path() + " " + t.GetAlias()
 	if v.checkpoint.passed(scope + " \xff") { // sorts after all of its tables
@@ -104,7 +107,11 @@ func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error
 		return ctx.Err()
 	}
 	defer conn.Close()
-	pair := diff.Pair{Source: []diff.Session{v.primary}, Target: []diff.Session{conn}, WaitCaughtUp: func(ctx context.Context) error { return v.waitCaughtUp(ctx, conn) }}
+	pair := diff.Pair{
+		Source: []diff.Session{v.primary}, Target: []diff.Session{conn}, WaitCaughtUp: func(ctx context.Context) error {
+			return v.waitCaughtUp(ctx, conn)
+		},
+	}
 	for _, table := range v.tables {
 		after, todo := v.checkpoint.beginUnit(scope+" "+table.Name, table.KeyDigest())
 		if !todo {
@@ -183,8 +190,11 @@ func (v *shardCheck) checkPlacement(ctx context.Context, alias string) error {
 	return nil
 }
 
-// findMisplaced scans a table in chunks for rows whose keyspace IDs are outside the shard's key range.
-func (v *shardCheck) findMisplaced(ctx context.Context, t *move.Table, p *move.Placement, keyRange vindex.KeyRange, after move.Key, alias string) error {
+// findMisplaced scans a table in chunks for rows whose keyspace IDs are outside the shard's key
+// range.
+func (v *shardCheck) findMisplaced(
+	ctx context.Context, t *move.Table, p *move.Placement, keyRange vindex.KeyRange, after move.Key, alias string,
+) error {
 	for {
 		r := move.Range{After: after}
 		if t.HasKey() {
@@ -202,7 +212,9 @@ func (v *shardCheck) findMisplaced(ctx context.Context, t *move.Table, p *move.P
 		}
 		var found []finding
 		for _, at := range wrong {
-			found = append(found, finding{v.path() + " " + t.Name, fmt.Sprintf("(%s) belongs on another shard", at.Printable()), alias})
+			found = append(found, finding{
+				v.path() + " " + t.Name, fmt.Sprintf("(%s) belongs on another shard", at.Printable()), alias,
+			})
 		}
 		if err := v.record(ctx, t, diff.Progress{LastKey: r.Upto, Rows: n}, found); err != nil || r.Upto == nil {
 			return err
@@ -211,14 +223,18 @@ func (v *shardCheck) findMisplaced(ctx context.Context, t *move.Table, p *move.P
 	}
 }
 
-// record adds the results for a chunk. After the last chunk it checks that the table's key is unchanged, because a new key order could have moved rows behind the cursor. The next attempt restarts such a table.
+// record adds the results for a chunk. After the last chunk it checks that the table's key is
+// unchanged, because a new key order could have moved rows behind the cursor. The next attempt
+// restarts such a table.
 func (v *shardCheck) record(ctx context.Context, t *move.Table, p diff.Progress, wrong []finding) error {
 	if p.LastKey == nil && v.checkpoint.cursor.After != nil {
 		current, err := diff.Tables(ctx, v.primary, t.Database, []string{t.Name})
 		if err != nil {
 			return err
 		}
-		if !slices.ContainsFunc(current, func(n *move.Table) bool { return n.Name == t.Name && n.KeyDigest() == t.KeyDigest() }) {
+		if !slices.ContainsFunc(current, func(n *move.Table) bool {
+			return n.Name == t.Name && n.KeyDigest() == t.KeyDigest()
+		}) {
 			return fmt.Errorf("the key of %s was altered while its rows were compared", t)
 		}
 	}

@@ -1,6 +1,9 @@
-// Package verify implements the workflow that compares each replica with its primary while both stay online. In a sharded keyspace it also checks that every row is on the shard that the vschema assigns to it.
+// Package verify implements the workflow that compares each replica with its primary while both
+// stay online. In a sharded keyspace it also checks that every row is on the shard that the vschema
+// assigns to it.
 //
-// The workflow only reads and repairs nothing. It stores its findings and a checkpoint in the workflow's facts, so another control node can resume it.
+// The workflow only reads and repairs nothing. It stores its findings and a checkpoint in the
+// workflow's facts, so another control node can resume it.
 package verify
 
 import (
@@ -33,7 +36,8 @@ const (
 	maxAttempts = 20
 	// checkpointInterval is how often the checkpoint is saved.
 	checkpointInterval = 5 * time.Second
-	// maxListedFindings limits the findings that are stored with their row keys. Further findings are only counted.
+	// maxListedFindings limits the findings that are stored with their row keys. Further findings
+	// are only counted.
 	maxListedFindings = 50
 )
 
@@ -57,7 +61,8 @@ func (kind) Name() string { return Kind }
 // Operation implements run.Kind.
 func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	if name != run.FirstOperation {
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "a verify workflow has no operation "+name)
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+			"a verify workflow has no operation "+name)
 	}
 	spec := new(reshardv1.VerifySpec)
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
@@ -68,8 +73,11 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	}
 	j := &job{Deps: k.Deps, spec: spec}
 	return run.Operation{Steps: []run.Step{{
-		Step: workflow.Step{Name: "compare", Changes: "nothing: reads the tables of " + spec.GetKeyspace(), ReadOnly: true, Tries: maxAttempts},
-		Do:   j.compare,
+		Step: workflow.Step{
+			Name: "compare", Changes: "nothing: reads the tables of " + spec.GetKeyspace(), ReadOnly: true,
+			Tries: maxAttempts,
+		},
+		Do: j.compare,
 	}}}, nil
 }
 
@@ -112,10 +120,13 @@ func (j *job) runRound(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	if len(j.spec.GetShards()) > 0 {
-		shards = slices.DeleteFunc(shards, func(s *topov1.Shard) bool { return !slices.Contains(j.spec.GetShards(), s.GetName()) })
+		shards = slices.DeleteFunc(shards, func(s *topov1.Shard) bool {
+			return !slices.Contains(j.spec.GetShards(), s.GetName())
+		})
 	}
 	if len(shards) == 0 {
-		return run.Permanent(fmt.Errorf("keyspace %s has none of the shards %s", j.spec.GetKeyspace(), strings.Join(j.spec.GetShards(), ", ")))
+		return run.Permanent(fmt.Errorf("keyspace %s has none of the shards %s",
+			j.spec.GetKeyspace(), strings.Join(j.spec.GetShards(), ", ")))
 	}
 	slices.SortFunc(shards, func(a, b *topov1.Shard) int { return cmp.Compare(a.GetName(), b.GetName()) })
 	cluster, err := j.VSchema(ctx)
@@ -125,7 +136,8 @@ func (j *job) runRound(ctx context.Context, w *run.Work) error {
 	b := loadCheckpoint(w)
 	for _, s := range shards {
 		if w.Dry() {
-			w.Note(j.spec.GetKeyspace()+"/"+s.GetName(), "compare each replica with the primary and check for misplaced rows")
+			w.Note(j.spec.GetKeyspace()+"/"+s.GetName(),
+				"compare each replica with the primary and check for misplaced rows")
 			continue
 		}
 		v := shardCheck{job: j, checkpoint: b, shard: s, keyspace: cluster.Keyspace(j.spec.GetKeyspace())}

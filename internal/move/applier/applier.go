@@ -1,6 +1,9 @@
-// Package applier applies changes to a target exactly once. It commits the rows and the stream position in one transaction. The target itself rejects a writer whose stream has a new owner or was removed.
+// Package applier applies changes to a target exactly once. It commits the rows and the stream
+// position in one transaction. The target itself rejects a writer whose stream has a new owner or
+// was removed.
 //
-// The caller routes rows and recovers from errors. After an error, the stored position shows what was committed.
+// The caller routes rows and recovers from errors. After an error, the stored position shows what
+// was committed.
 package applier
 
 import (
@@ -21,34 +24,46 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// maxStatementBytes is the approximate size limit of a statement. At this size the per-statement overhead is negligible. Servers accept longer statements but run them more slowly.
+// maxStatementBytes is the approximate size limit of a statement. At this size the per-statement
+// overhead is negligible. Servers accept longer statements but run them more slowly.
 const maxStatementBytes = 64 << 10
 
 const (
 	// minParallelRows is the minimum number of copied rows for which several sessions are used.
 	minParallelRows = 1000
-	// maxAttempts limits the attempts to write rows that contend with another session or stream. The server reports contention as errDeadlock, or as errDuplicate if a row that REPLACE found was deleted before it could be replaced.
+	// maxAttempts limits the attempts to write rows that contend with another session or stream.
+	// The server reports contention as errDeadlock, or as errDuplicate if a row that REPLACE found
+	// was deleted before it could be replaced.
 	maxAttempts, errDeadlock, errDuplicate = 10, 1213, 1062
 	// errNoTable and errNoDatabase are the server errors for a missing table or database.
 	errNoTable, errNoDatabase = 1146, 1049
-	// errNoKey reports a missing index, and errRange a generated value that is out of range. errCheck and errCheckMariaDB report a CHECK constraint violation.
+	// errNoKey reports a missing index, and errRange a generated value that is out of range.
+	// errCheck and errCheckMariaDB report a CHECK constraint violation.
 	errNoKey, errRange, errCheck, errCheckMariaDB = 1176, 1690, 3819, 4025
 )
 
 // ErrSuperseded indicates that the stream has a new owner or was removed.
 var ErrSuperseded = errors.New("the stream has a new owner or was removed")
 
-// SessionSQL returns the statements that initialize a write session. The session accepts any row that the source accepted, in any order.
+// SessionSQL returns the statements that initialize a write session. The session accepts any row
+// that the source accepted, in any order.
 //
-// Foreign key checks are off, so cascaded changes must come from the binlog. MariaDB and MySQL before 9.6 do not log the effects of ON DELETE CASCADE and similar actions, so such tables cannot be streamed from them.
+// Foreign key checks are off, so cascaded changes must come from the binlog. MariaDB and MySQL
+// before 9.6 do not log the effects of ON DELETE CASCADE and similar actions, so such tables cannot
+// be streamed from them.
 func SessionSQL() []string {
-	return append(move.SessionSQL(), "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0, unique_checks = 1",
+	return append(move.SessionSQL(),
+		"SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES', foreign_key_checks = 0, unique_checks = 1",
 		"SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED")
 }
 
-// Writer applies one stream to one target. Only Ping may be called concurrently with other methods. The connection must use FoundRows and be initialized with SessionSQL.
+// Writer applies one stream to one target. Only Ping may be called concurrently with other methods.
+// The connection must use FoundRows and be initialized with SessionSQL.
 type Writer struct {
-	// ExtraConns holds additional sessions on the same server, initialized in the same way. WriteAll uses them. If there are any, copied rows are also written in advance in separate transactions. After a failure the target can therefore hold rows beyond its saved progress. The resumed stream overwrites them with their current values.
+	// ExtraConns holds additional sessions on the same server, initialized in the same way.
+	// WriteAll uses them. If there are any, copied rows are also written in advance in separate
+	// transactions. After a failure the target can therefore hold rows beyond its saved progress.
+	// The resumed stream overwrites them with their current values.
 	ExtraConns []*client.Conn
 	// SkipConflictKeys disables the recording of conflict keys, for workflows that never read them.
 	SkipConflictKeys bool
@@ -60,12 +75,14 @@ type Writer struct {
 	inTxn bool
 	// connMu and extraConnsMu are held while conn and ExtraConns are in use.
 	connMu, extraConnsMu sync.Mutex
-	// lastOrderTimeout is when a group last timed out waiting for its predecessor to commit. after creates the timer for that wait.
+	// lastOrderTimeout is when a group last timed out waiting for its predecessor to commit. after
+	// creates the timer for that wait.
 	lastOrderTimeout atomic.Pointer[time.Time]
 	after            func(time.Duration) <-chan time.Time
 }
 
-// CurrentEpoch returns the epoch of a stream's owner. It returns ErrSuperseded if the stream does not exist.
+// CurrentEpoch returns the epoch of a stream's owner. It returns ErrSuperseded if the stream does
+// not exist.
 func CurrentEpoch(ctx context.Context, conn *client.Conn, id string) (uint64, error) {
 	_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
 	if err != nil {
@@ -77,8 +94,11 @@ func CurrentEpoch(ctx context.Context, conn *client.Conn, id string) (uint64, er
 	return strconv.ParseUint(rows[0][0].String(), 10, 64)
 }
 
-// Acquire takes ownership of a stream and returns its last committed position and progress. epoch must be newer than that of the current owner.
-func Acquire(ctx context.Context, conn *client.Conn, id string, epoch uint64) (w *Writer, position, progress string, err error) {
+// Acquire takes ownership of a stream and returns its last committed position and progress. epoch
+// must be newer than that of the current owner.
+func Acquire(
+	ctx context.Context, conn *client.Conn, id string, epoch uint64,
+) (w *Writer, position, progress string, err error) {
 	ok, err := conn.Exec(ctx, move.AcquireStreamSQL(id, epoch))
 	if err != nil {
 		return nil, "", "", fmt.Errorf("acquire stream %s: %w", id, err)
@@ -119,11 +139,13 @@ func StopStream(ctx context.Context, conn *client.Conn, id string) error {
 	return nil
 }
 
-// RemoveTables drops and truncates the given tables. It ignores missing tables, so it is idempotent.
+// RemoveTables drops and truncates the given tables. It ignores missing tables, so it is
+// idempotent.
 func RemoveTables(ctx context.Context, conn *client.Conn, database string, drop, truncate []string) error {
 	for _, sql := range move.RemoveTablesSQL(database, drop, truncate) {
 		_, err := conn.Exec(ctx, sql)
-		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && (mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
+		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok &&
+			(mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
 			continue
 		}
 		if err != nil {
@@ -133,7 +155,8 @@ func RemoveTables(ctx context.Context, conn *client.Conn, database string, drop,
 	return nil
 }
 
-// RetireTables renames tables to their move.RetiredName and removes their write blocks. It ignores missing tables, so it is idempotent.
+// RetireTables renames tables to their move.RetiredName and removes their write blocks. It ignores
+// missing tables, so it is idempotent.
 func RetireTables(ctx context.Context, conn *client.Conn, database string, tables []string) error {
 	for _, table := range tables {
 		exists, err := TableExists(ctx, conn, database, table)
@@ -153,18 +176,23 @@ func RetireTables(ctx context.Context, conn *client.Conn, database string, table
 // TableExists reports whether a database has a table or view with the given name.
 func TableExists(ctx context.Context, conn *client.Conn, database, table string) (bool, error) {
 	_, err := conn.Exec(ctx, move.ProbeTableSQL(database, table))
-	if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && (mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
+	if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok &&
+		(mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
 		return false, nil
 	}
 	return err == nil, err
 }
 
-// UnblockWrites removes the write block created by move.BlockWritesSQL. It succeeds if the table is not blocked or does not exist.
+// UnblockWrites removes the write block created by move.BlockWritesSQL. It succeeds if the table is
+// not blocked or does not exist.
 func UnblockWrites(ctx context.Context, conn *client.Conn, database, table string) error {
-	// A session that waits for the metadata lock blocks all other users of the table, so keep the wait short.
-	for _, sql := range append([]string{"SET SESSION lock_wait_timeout = 1"}, move.UnblockWritesSQL(database, table)...) {
+	// A session that waits for the metadata lock blocks all other users of the table, so keep the
+	// wait short.
+	for _, sql := range append([]string{"SET SESSION lock_wait_timeout = 1"},
+		move.UnblockWritesSQL(database, table)...) {
 		_, err := conn.Exec(ctx, sql)
-		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && (mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
+		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok &&
+			(mysqlErr.Errno == errNoTable || mysqlErr.Errno == errNoDatabase) {
 			continue
 		}
 		if err != nil {
@@ -174,14 +202,19 @@ func UnblockWrites(ctx context.Context, conn *client.Conn, database, table strin
 	return nil
 }
 
-// Write commits the batches, the position and the progress atomically. Only copied rows may be committed earlier (see ExtraConns). After any error other than a statement error from the server, the connection is broken and the outcome is unknown. Call Acquire to find out.
+// Write commits the batches, the position and the progress atomically. Only copied rows may be
+// committed earlier (see ExtraConns). After any error other than a statement error from the server,
+// the connection is broken and the outcome is unknown. Call Acquire to find out.
 func (w *Writer) Write(ctx context.Context, batches []*move.Batch, position, progress string) error {
 	return w.write(ctx, batches, position, progress, false)
 }
 
-// LockStreams waits until no other stream of the movement has a partial transaction open on this target. It excludes such transactions until Write ends this writer's own.
+// LockStreams waits until no other stream of the movement has a partial transaction open on this
+// target. It excludes such transactions until Write ends this writer's own.
 //
-// A caller with several targets must lock all of them before the first WritePartial, in the same order as other streams. Otherwise two streams can deadlock across targets, which no server can detect.
+// A caller with several targets must lock all of them before the first WritePartial, in the same
+// order as other streams. Otherwise two streams can deadlock across targets, which no server can
+// detect.
 func (w *Writer) LockStreams(ctx context.Context) error {
 	w.connMu.Lock()
 	defer w.connMu.Unlock()
@@ -195,7 +228,8 @@ func (w *Writer) LockStreams(ctx context.Context) error {
 	return nil
 }
 
-// WritePartial is like Write but does not commit. The next successful Write commits the changes, and an error rolls all of them back. Use it for transactions that are too large for one call.
+// WritePartial is like Write but does not commit. The next successful Write commits the changes,
+// and an error rolls all of them back. Use it for transactions that are too large for one call.
 func (w *Writer) WritePartial(ctx context.Context, batches []*move.Batch, position, progress string) error {
 	return w.write(ctx, batches, position, progress, true)
 }
@@ -217,15 +251,19 @@ func (w *Writer) write(ctx context.Context, batches []*move.Batch, position, pro
 	return nil
 }
 
-// advanceFunc returns a function that saves the position if this writer still owns the stream. The update locks the stream's row, so ownership cannot change during the transaction.
-func (w *Writer) advanceFunc(ctx context.Context, conn *client.Conn, position, progress string) func() (owned bool, err error) {
+// advanceFunc returns a function that saves the position if this writer still owns the stream. The
+// update locks the stream's row, so ownership cannot change during the transaction.
+func (w *Writer) advanceFunc(
+	ctx context.Context, conn *client.Conn, position, progress string,
+) func() (owned bool, err error) {
 	return func() (bool, error) {
 		ok, err := conn.Exec(ctx, move.AdvanceStreamSQL(w.id, w.epoch, position, progress))
 		return ok.Affected == 1, err
 	}
 }
 
-// Ping keeps idle sessions alive. These are all sessions if the stream is idle, and ExtraConns during a large transaction.
+// Ping keeps idle sessions alive. These are all sessions if the stream is idle, and ExtraConns
+// during a large transaction.
 func (w *Writer) Ping(ctx context.Context) error {
 	return cmp.Or(w.ping(ctx, &w.connMu, w.conn), w.ping(ctx, &w.extraConnsMu, w.ExtraConns...))
 }
@@ -243,7 +281,8 @@ func (w *Writer) ping(ctx context.Context, mu *sync.Mutex, conns ...*client.Conn
 	return nil
 }
 
-// writeCopiedRows writes the copied rows in parallel, in separate transactions, if there are enough of them.
+// writeCopiedRows writes the copied rows in parallel, in separate transactions, if there are enough
+// of them.
 func (w *Writer) writeCopiedRows(ctx context.Context, batches []*move.Batch) error {
 	rows := 0
 	for _, b := range batches {
@@ -273,15 +312,20 @@ func (w *Writer) writeCopiedRows(ctx context.Context, batches []*move.Batch) err
 	return g.Wait()
 }
 
-// runTxn writes batches in one transaction, or in part of one, after checkOwner has confirmed ownership of the stream. It retries after contention, unless the rollback also discarded earlier parts.
-func (w *Writer) runTxn(ctx context.Context, conn *client.Conn, batches []*move.Batch, partial bool, checkOwner func() (bool, error)) error {
+// runTxn writes batches in one transaction, or in part of one, after checkOwner has confirmed
+// ownership of the stream. It retries after contention, unless the rollback also discarded earlier
+// parts.
+func (w *Writer) runTxn(
+	ctx context.Context, conn *client.Conn, batches []*move.Batch, partial bool, checkOwner func() (bool, error),
+) error {
 	for attempt := 1; ; attempt++ {
 		if !w.inTxn {
 			if _, err := conn.Exec(ctx, "BEGIN"); err != nil {
 				return err
 			}
 		}
-		if err := w.applyBatches(ctx, conn, batches, partial, checkOwner); !isContention(err) || attempt == maxAttempts || w.inTxn {
+		if err := w.applyBatches(ctx, conn, batches, partial, checkOwner); !isContention(err) ||
+			attempt == maxAttempts || w.inTxn {
 			return err
 		}
 	}
@@ -294,7 +338,9 @@ func isContention(err error) bool {
 }
 
 // applyBatches performs one attempt of runTxn in an open transaction. It rolls back on error.
-func (w *Writer) applyBatches(ctx context.Context, conn *client.Conn, batches []*move.Batch, partial bool, checkOwner func() (bool, error)) (err error) {
+func (w *Writer) applyBatches(
+	ctx context.Context, conn *client.Conn, batches []*move.Batch, partial bool, checkOwner func() (bool, error),
+) (err error) {
 	defer func() {
 		if err == nil {
 			return
@@ -338,8 +384,11 @@ func (w *Writer) applyBatches(ctx context.Context, conn *client.Conn, batches []
 	return err
 }
 
-// execStatement executes one statement of a batch and checks its conditional write, if any. It returns the rows that conflicted, which happens only in MultiSource tables.
-func execStatement(ctx context.Context, conn *client.Conn, statement string, write *move.ConditionalWrite) (rejected *move.ConditionalWrite, err error) {
+// execStatement executes one statement of a batch and checks its conditional write, if any. It
+// returns the rows that conflicted, which happens only in MultiSource tables.
+func execStatement(
+	ctx context.Context, conn *client.Conn, statement string, write *move.ConditionalWrite,
+) (rejected *move.ConditionalWrite, err error) {
 	ok, err := conn.Exec(ctx, statement)
 	if write == nil || err == nil && ok.Affected >= uint64(write.Rows()) {
 		return nil, err
@@ -359,14 +408,18 @@ func execStatement(ctx context.Context, conn *client.Conn, statement string, wri
 	return nil, nil
 }
 
-// isTargetMismatch reports whether a single statement was rolled back because the target's table or row differs from the source's. Writing full rows may still succeed.
+// isTargetMismatch reports whether a single statement was rolled back because the target's table or
+// row differs from the source's. Writing full rows may still succeed.
 func isTargetMismatch(err error) bool {
 	mysqlErr, ok := errors.AsType[*wire.MySQLError](err)
 	return ok && slices.Contains([]uint16{errDuplicate, errNoKey, errRange, errCheck, errCheckMariaDB}, mysqlErr.Errno)
 }
 
-// handleConflicts finds the rows that a conditional write skipped, applies the most likely resolution and returns those rows.
-func handleConflicts(ctx context.Context, conn *client.Conn, write *move.ConditionalWrite) (rejected *move.ConditionalWrite, err error) {
+// handleConflicts finds the rows that a conditional write skipped, applies the most likely
+// resolution and returns those rows.
+func handleConflicts(
+	ctx context.Context, conn *client.Conn, write *move.ConditionalWrite,
+) (rejected *move.ConditionalWrite, err error) {
 	_, rows, err := conn.QueryAll(ctx, write.SelectWrittenSQL())
 	if err != nil {
 		return nil, err

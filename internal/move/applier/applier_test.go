@@ -24,7 +24,9 @@ import (
 
 func dial(t *testing.T, s *servers.Server) *client.Conn {
 	t.Helper()
-	c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: applier.SessionSQL()})
+	c, err := client.Dial(t.Context(), client.Config{
+		Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: applier.SessionSQL(),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,12 +58,17 @@ type fixture struct {
 
 func newFixture(t *testing.T, flavorKind string) *fixture {
 	t.Helper()
-	b := &fixture{t: t, flavorKind: flavorKind, source: servers.Start(t, flavorKind), target: servers.StartWith(t, flavorKind, servers.Options{ServerID: 2, Durable: true})}
+	b := &fixture{
+		t: t, flavorKind: flavorKind, source: servers.Start(t, flavorKind),
+		target: servers.StartWith(t, flavorKind, servers.Options{ServerID: 2, Durable: true}),
+	}
 	b.from, b.to = dial(t, b.source), dial(t, b.target)
 	for _, c := range []*client.Conn{b.from, b.to} {
-		run(t, c, "CREATE DATABASE shop", "CREATE TABLE shop.item (id INT PRIMARY KEY, u INT UNIQUE, name VARCHAR(50) CHARACTER SET latin1)")
+		run(t, c, "CREATE DATABASE shop",
+			"CREATE TABLE shop.item (id INT PRIMARY KEY, u INT UNIQUE, name VARCHAR(50) CHARACTER SET latin1)")
 	}
-	run(t, b.to, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")", "CREATE TABLE "+move.ConflictTable+" ("+move.ConflictTableDefinition+")")
+	run(t, b.to, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
+		"CREATE TABLE "+move.ConflictTable+" ("+move.ConflictTableDefinition+")")
 	tables, err := diff.Tables(t.Context(), b.from, "shop", nil)
 	if err != nil {
 		t.Fatal(err)
@@ -118,9 +125,11 @@ func (b *fixture) stream(ctx context.Context, conn *client.Conn, epoch uint64, u
 	if err != nil {
 		return err
 	}
-	f, err := tailer.Open(ctx, tailer.Config[[]change]{From: from, ServerID: 99, Decode: b.decodeRows, Dial: func(ctx context.Context) (*client.Conn, error) {
-		return client.Dial(ctx, client.Config{Network: "unix", Addr: b.source.Socket, User: "root"})
-	}})
+	f, err := tailer.Open(ctx, tailer.Config[[]change]{
+		From: from, ServerID: 99, Decode: b.decodeRows, Dial: func(ctx context.Context) (*client.Conn, error) {
+			return client.Dial(ctx, client.Config{Network: "unix", Addr: b.source.Socket, User: "root"})
+		},
+	})
 	if err != nil {
 		return err
 	}
@@ -148,7 +157,8 @@ func (b *fixture) stream(ctx context.Context, conn *client.Conn, epoch uint64, u
 	}
 }
 
-// TestExactlyOnce checks that source and target end up equal when the target is killed repeatedly under write load.
+// TestExactlyOnce checks that source and target end up equal when the target is killed repeatedly
+// under write load.
 func TestExactlyOnce(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
@@ -163,8 +173,10 @@ func TestExactlyOnce(t *testing.T) {
 					for ctx.Err() == nil {
 						id, u := rand.IntN(300), rand.IntN(300)
 						_, err := c.Exec(t.Context(), []string{
-							fmt.Sprintf("REPLACE INTO shop.item VALUES (%d, %d, 'né %d')", id, u, rand.IntN(1000)), fmt.Sprintf("UPDATE IGNORE shop.item SET u = %d WHERE id = %d", u, id),
-							fmt.Sprintf("DELETE FROM shop.item WHERE u = %d", u), fmt.Sprintf("UPDATE IGNORE shop.item SET id = %d WHERE u = %d", id, u),
+							fmt.Sprintf("REPLACE INTO shop.item VALUES (%d, %d, 'né %d')", id, u, rand.IntN(1000)),
+							fmt.Sprintf("UPDATE IGNORE shop.item SET u = %d WHERE id = %d", u, id),
+							fmt.Sprintf("DELETE FROM shop.item WHERE u = %d", u),
+							fmt.Sprintf("UPDATE IGNORE shop.item SET id = %d WHERE u = %d", id, u),
 						}[rand.IntN(4)])
 						if err != nil && !isContention(err) {
 							t.Errorf("write: %v", err)
@@ -207,15 +219,22 @@ func TestExactlyOnce(t *testing.T) {
 	}
 }
 
-// isContention reports whether a statement failed because of a concurrent one. For REPLACE, MySQL can report this as a duplicate key.
+// isContention reports whether a statement failed because of a concurrent one. For REPLACE, MySQL
+// can report this as a duplicate key.
 func isContention(err error) bool {
-	return slices.ContainsFunc([]string{"1213", "1205", "1020", "1062"}, func(n string) bool { return strings.Contains(err.Error(), n) })
+	return slices.ContainsFunc([]string{"1213", "1205", "1020", "1062"}, func(n string) bool {
+		return strings.Contains(err.Error(), n)
+	})
 }
 
 // checkEqual compares source and target. Both must be idle.
 func (b *fixture) checkEqual() {
 	b.t.Helper()
-	p := diff.Pair{Source: []diff.Session{b.from}, Target: []diff.Session{b.to}, WaitCaughtUp: func(context.Context) error { return nil }}
+	p := diff.Pair{
+		Source: []diff.Session{b.from}, Target: []diff.Session{b.to}, WaitCaughtUp: func(context.Context) error {
+			return nil
+		},
+	}
 	var rows uint64
 	err := p.Compare(b.t.Context(), b.table, nil, func(g diff.Progress) error {
 		rows += g.Rows
@@ -246,7 +265,8 @@ func TestSuperseded(t *testing.T) {
 			if err := write(old, 1); err != nil {
 				t.Fatal(err)
 			}
-			if _, _, _, err := applier.Acquire(t.Context(), dial(t, b.target), "s", 1); !errors.Is(err, applier.ErrSuperseded) {
+			if _, _, _, err := applier.Acquire(t.Context(), dial(t, b.target), "s", 1); !errors.Is(err,
+				applier.ErrSuperseded) {
 				t.Errorf("acquired twice in one epoch: %v", err)
 			}
 			newOwner, _, _, err := applier.Acquire(t.Context(), dial(t, b.target), "s", 2)
@@ -275,7 +295,8 @@ func TestSuperseded(t *testing.T) {
 func TestPing(t *testing.T) {
 	s := servers.Start(t, servers.MariaDB)
 	to, extraConn, other := dial(t, s), dial(t, s), dial(t, s)
-	run(t, to, "CREATE DATABASE shop", "CREATE TABLE shop.item (id INT PRIMARY KEY)", "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
+	run(t, to, "CREATE DATABASE shop", "CREATE TABLE shop.item (id INT PRIMARY KEY)", "CREATE DATABASE _pelorus",
+		"CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 		move.CreateStreamSQL("s", 0, "", ""))
 	tables, err := diff.Tables(t.Context(), to, "shop", nil)
 	if err != nil {

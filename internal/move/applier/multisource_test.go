@@ -30,7 +30,9 @@ type sources struct {
 }
 
 func (s *sources) row(i item) move.Row {
-	return s.table.RowFromText([][]byte{[]byte(i.id), []byte(strconv.Itoa(i.owner)), []byte(strconv.Itoa(i.u)), []byte(strconv.Itoa(i.n))})
+	return s.table.RowFromText([][]byte{
+		[]byte(i.id), []byte(strconv.Itoa(i.owner)), []byte(strconv.Itoa(i.u)), []byte(strconv.Itoa(i.n)),
+	})
 }
 
 // set changes a row. A zero item means no row.
@@ -87,14 +89,18 @@ func (s *sources) randomChange(r *rand.Rand) {
 	s.set(before, now)
 }
 
-// TestSeveralSources merges two streams with different lag. Rows move between the sources, reuse each other's unique values and change the case of their keys. Only rows with a conflict key may be wrong afterward, and recopying them must fix all differences.
+// TestSeveralSources merges two streams with different lag. Rows move between the sources, reuse
+// each other's unique values and change the case of their keys. Only rows with a conflict key may
+// be wrong afterward, and recopying them must fix all differences.
 func TestSeveralSources(t *testing.T) {
 	seed := uint64(rand.Uint32())
 	t.Logf("seed %d", seed)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			to := dial(t, servers.Start(t, flavor))
-			run(t, to, "CREATE DATABASE shop", "CREATE TABLE shop.item (id VARCHAR(5) CHARACTER SET latin1 PRIMARY KEY, owner INT, u INT UNIQUE, n INT)",
+			run(t, to, "CREATE DATABASE shop",
+				"CREATE TABLE shop.item (id VARCHAR(5) CHARACTER SET latin1 PRIMARY KEY, owner INT, u INT "+
+					"UNIQUE, n INT)",
 				"CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
 				"CREATE TABLE "+move.ConflictTable+" ("+move.ConflictTableDefinition+")")
 			tables, err := diff.Tables(t.Context(), to, "shop", nil)
@@ -119,7 +125,8 @@ func TestSeveralSources(t *testing.T) {
 	}
 }
 
-// merge applies both binlogs to the target. It returns the number of wrong rows and of conflict keys.
+// merge applies both binlogs to the target. It returns the number of wrong rows and of conflict
+// keys.
 func (s *sources) merge(t *testing.T, r *rand.Rand, to *client.Conn, round int) (wrong, conflicts int) {
 	t.Helper()
 	run(t, to, "DELETE FROM shop.item")
@@ -182,7 +189,8 @@ func (s *sources) merge(t *testing.T, r *rand.Rand, to *client.Conn, round int) 
 	return wrong, len(keys)
 }
 
-// differingIDs returns the IDs of the rows that are not byte-identical on the target and the sources.
+// differingIDs returns the IDs of the rows that are not byte-identical on the target and the
+// sources.
 func (s *sources) differingIDs(t *testing.T, to *client.Conn) (out []string) {
 	t.Helper()
 	_, rows, err := to.QueryAll(t.Context(), "SELECT id, owner, u, n FROM shop.item")

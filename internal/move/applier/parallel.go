@@ -12,22 +12,30 @@ import (
 )
 
 const (
-	// commitOrderTimeout is the minimum time for which a group holds its locks while it waits for the previous group to commit. That group may need the same locks, a deadlock that the server cannot detect. The value is the time needed to apply 25,000 changes.
+	// commitOrderTimeout is the minimum time for which a group holds its locks while it waits for
+	// the previous group to commit. That group may need the same locks, a deadlock that the server
+	// cannot detect. The value is the time needed to apply 25,000 changes.
 	commitOrderTimeout = 500 * time.Millisecond
-	// serialFallbackPeriod is how long groups are written serially after such a timeout. It limits these waits to 1% of the total time.
+	// serialFallbackPeriod is how long groups are written serially after such a timeout. It limits
+	// these waits to 1% of the total time.
 	serialFallbackPeriod = 100 * commitOrderTimeout
 )
 
-// TxnGroup is the net effect of consecutive complete source transactions. It has one batch per table, and the position and progress after the last transaction.
+// TxnGroup is the net effect of consecutive complete source transactions. It has one batch per
+// table, and the position and progress after the last transaction.
 type TxnGroup struct {
 	Batches            []*move.Batch
 	Position, Progress string
 }
 
-// WriteAll writes consecutive groups, at most one per session. It must not be called in a transaction opened by WritePartial. Independent changes are applied concurrently (see move.Batch.SplitByDependency). The groups commit in order, each with its position, so the target always matches some past state of the source. The caller must close the sessions after an error.
+// WriteAll writes consecutive groups, at most one per session. It must not be called in a
+// transaction opened by WritePartial. Independent changes are applied concurrently (see
+// move.Batch.SplitByDependency). The groups commit in order, each with its position, so the target
+// always matches some past state of the source. The caller must close the sessions after an error.
 func (w *Writer) WriteAll(ctx context.Context, groups []TxnGroup) error {
 	if len(groups) > 1+len(w.ExtraConns) || w.inTxn {
-		return fmt.Errorf("write to stream %s: cannot write %d transaction groups concurrently: too few sessions, or a transaction is open", w.id, len(groups))
+		return fmt.Errorf("write to stream %s: cannot write %d transaction groups concurrently: too few sessions, or "+
+			"a transaction is open", w.id, len(groups))
 	}
 	if at := w.lastOrderTimeout.Load(); at != nil && time.Since(*at) < serialFallbackPeriod {
 		for _, group := range groups {
@@ -47,7 +55,8 @@ func (w *Writer) WriteAll(ctx context.Context, groups []TxnGroup) error {
 		prevCommitted, committed := before, make(chan struct{})
 		g.Go(func() (err error) {
 			if i == 0 {
-				err = w.runTxn(ctx, w.conn, group.Batches, false, w.advanceFunc(ctx, w.conn, group.Position, group.Progress))
+				err = w.runTxn(ctx, w.conn, group.Batches, false,
+					w.advanceFunc(ctx, w.conn, group.Position, group.Progress))
 			} else {
 				err = w.writeConcurrently(ctx, w.ExtraConns[i-1], group, groups[:i], prevCommitted)
 			}
@@ -64,8 +73,12 @@ func (w *Writer) WriteAll(ctx context.Context, groups []TxnGroup) error {
 	return nil
 }
 
-// writeConcurrently applies the changes that are independent of earlier groups immediately, and the rest after prevCommitted is closed. On contention with an earlier group it rolls back, waits for prevCommitted and applies the whole group.
-func (w *Writer) writeConcurrently(ctx context.Context, conn *client.Conn, group TxnGroup, earlier []TxnGroup, prevCommitted <-chan struct{}) error {
+// writeConcurrently applies the changes that are independent of earlier groups immediately, and the
+// rest after prevCommitted is closed. On contention with an earlier group it rolls back, waits for
+// prevCommitted and applies the whole group.
+func (w *Writer) writeConcurrently(
+	ctx context.Context, conn *client.Conn, group TxnGroup, earlier []TxnGroup, prevCommitted <-chan struct{},
+) error {
 	start, checkOwner := time.Now(), w.advanceFunc(ctx, conn, group.Position, group.Progress)
 	dependent, err := w.writeIndependent(ctx, conn, group, earlier)
 	if err != nil && !isContention(err) {
@@ -93,8 +106,11 @@ func (w *Writer) writeConcurrently(ctx context.Context, conn *client.Conn, group
 	}
 }
 
-// writeIndependent begins the group's transaction, applies the changes that are independent of earlier groups and returns the rest.
-func (w *Writer) writeIndependent(ctx context.Context, conn *client.Conn, group TxnGroup, earlier []TxnGroup) (rest []*move.Batch, err error) {
+// writeIndependent begins the group's transaction, applies the changes that are independent of
+// earlier groups and returns the rest.
+func (w *Writer) writeIndependent(
+	ctx context.Context, conn *client.Conn, group TxnGroup, earlier []TxnGroup,
+) (rest []*move.Batch, err error) {
 	if _, err := conn.Exec(ctx, "BEGIN"); err != nil {
 		return nil, err
 	}
@@ -105,7 +121,8 @@ func (w *Writer) writeIndependent(ctx context.Context, conn *client.Conn, group 
 		}
 		independent, dependent := b.SplitByDependency(others)
 		for sql, write := range independent.Statements(maxStatementBytes) {
-			if _, err := execStatement(ctx, conn, sql, write); err != nil { // rows of MultiSource tables are never independent
+			if _, err := execStatement(ctx, conn, sql, write); err != nil {
+				// Rows of MultiSource tables are never independent.
 				return nil, err
 			}
 		}

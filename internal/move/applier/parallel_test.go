@@ -14,7 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestWriteAll checks that independent groups are applied concurrently, that dependent ones are applied in order, and that all commit in order.
+// TestWriteAll checks that independent groups are applied concurrently, that dependent ones are
+// applied in order, and that all commit in order.
 func TestWriteAll(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -39,7 +40,9 @@ func TestWriteAll(t *testing.T) {
 			reader, dirty, other := dial(t, b.target), dial(t, b.target), dial(t, b.target)
 			run(t, dirty, "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED")
 			seen := func(c *client.Conn) string {
-				_, rows, err := c.QueryAll(t.Context(), "SELECT CONCAT((SELECT GROUP_CONCAT(id, '=', n ORDER BY id) FROM shop.pair), ' at ', position) FROM "+move.StreamTable)
+				_, rows, err := c.QueryAll(t.Context(),
+					"SELECT CONCAT((SELECT GROUP_CONCAT(id, '=', n ORDER BY id) FROM shop.pair), ' at ', "+
+						"position) FROM "+move.StreamTable)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -69,7 +72,8 @@ func TestWriteAll(t *testing.T) {
 			want(w.Write(t.Context(), nil, "0", ""), "1=0 at 0")
 
 			giveUp := false
-			// writeBlocked writes groups, blocking the first on row 1 until the uncommitted state equals early.
+			// writeBlocked writes groups, blocking the first on row 1 until the uncommitted state
+			// equals early.
 			writeBlocked := func(early string, groups ...applier.TxnGroup) error {
 				t.Helper()
 				before, done := seen(reader), make(chan error, 1)
@@ -83,16 +87,22 @@ func TestWriteAll(t *testing.T) {
 				}
 				return <-done
 			}
-			want(writeBlocked("1=0,3=2,4=3 at a", groupOf("a", [2]int{1, 1}, [2]int{2, 1}, [2]int{5, 1}), groupOf("b", [2]int{2, -1}, [2]int{3, 2}), groupOf("c", [2]int{4, 3}, [2]int{5, 3})), "1=1,3=2,4=3,5=3 at c")
+			want(writeBlocked("1=0,3=2,4=3 at a", groupOf("a", [2]int{1, 1}, [2]int{2, 1}, [2]int{5, 1}),
+				groupOf("b", [2]int{2, -1}, [2]int{3, 2}), groupOf("c", [2]int{4, 3}, [2]int{5, 3})),
+				"1=1,3=2,4=3,5=3 at c")
 
-			// The first group needs a lock that the second holds, on an index unknown to the writer.
+			// The first group needs a lock that the second holds, on an index unknown to the
+			// writer.
 			run(t, b.to, "DELETE FROM shop.pair WHERE id > 1", "ALTER TABLE shop.pair ADD UNIQUE (n)")
 			giveUp = true
-			want(writeBlocked("1=1,3=7 at d", groupOf("d", [2]int{1, 7}), groupOf("e", [2]int{1, 8}, [2]int{3, 7})), "1=8,3=7 at e")
+			want(writeBlocked("1=1,3=7 at d", groupOf("d", [2]int{1, 7}), groupOf("e", [2]int{1, 8}, [2]int{3, 7})),
+				"1=8,3=7 at e")
 
-			want(w.WriteAll(t.Context(), []applier.TxnGroup{groupOf("x", [2]int{1, 9}), groupOf("e", [2]int{1, 8})}), "1=8,3=7 at e")
+			want(w.WriteAll(t.Context(), []applier.TxnGroup{groupOf("x", [2]int{1, 9}), groupOf("e", [2]int{1, 8})}),
+				"1=8,3=7 at e")
 
-			// If the server crashes between two commits or the stream is stopped, the position matches the data.
+			// If the server crashes between two commits or the stream is stopped, the position
+			// matches the data.
 			w, _, _, err = applier.Acquire(t.Context(), dial(t, b.target), "s", 2)
 			if err != nil {
 				t.Fatal(err)
@@ -101,7 +111,9 @@ func TestWriteAll(t *testing.T) {
 			run(t, other, "BEGIN", "UPDATE shop.pair SET n = n WHERE id = 3")
 			done := make(chan error, 1)
 			go func() {
-				done <- w.WriteAll(t.Context(), []applier.TxnGroup{groupOf("f", [2]int{1, 20}), groupOf("g", [2]int{1, 21}, [2]int{2, 22}, [2]int{3, 23})})
+				done <- w.WriteAll(t.Context(), []applier.TxnGroup{
+					groupOf("f", [2]int{1, 20}), groupOf("g", [2]int{1, 21}, [2]int{2, 22}, [2]int{3, 23}),
+				})
 			}()
 			await(reader, "1=20,3=7 at f")
 			if err := errors.Join(b.target.Kill(), b.target.Restart(t.Context())); err != nil || <-done == nil {
@@ -112,7 +124,9 @@ func TestWriteAll(t *testing.T) {
 			want(err, "1=20,3=7 at f")
 			w.ExtraConns = []*client.Conn{dial(t, b.target)}
 			run(t, other, move.StopStreamSQL("s"))
-			if err := w.WriteAll(t.Context(), []applier.TxnGroup{groupOf("f", [2]int{6, 10}), groupOf("g", [2]int{7, 11})}); !errors.Is(err, applier.ErrSuperseded) {
+			if err := w.WriteAll(t.Context(), []applier.TxnGroup{
+				groupOf("f", [2]int{6, 10}), groupOf("g", [2]int{7, 11}),
+			}); !errors.Is(err, applier.ErrSuperseded) {
 				t.Errorf("write to a stopped stream: %v", err)
 			}
 			want(nil, "1=20,3=7 at f")
@@ -120,13 +134,16 @@ func TestWriteAll(t *testing.T) {
 	}
 }
 
-// TestAdjacentRowsDoNotBlock checks that groups without a common value do not wait for each other, even if their rows are adjacent in a secondary unique index or have string keys.
+// TestAdjacentRowsDoNotBlock checks that groups without a common value do not wait for each other,
+// even if their rows are adjacent in a secondary unique index or have string keys.
 func TestAdjacentRowsDoNotBlock(t *testing.T) {
 	const rows = 400
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		to, dirty, other := dial(t, s), dial(t, s), dial(t, s)
-		run(t, to, "CREATE DATABASE shop", "CREATE TABLE shop.seat (name VARCHAR(9) PRIMARY KEY, u INT UNIQUE, n INT)", "CREATE TABLE shop.stop (id INT PRIMARY KEY)",
-			"CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")", move.CreateStreamSQL("s", 0, "", ""))
+		run(t, to, "CREATE DATABASE shop", "CREATE TABLE shop.seat (name VARCHAR(9) PRIMARY KEY, u INT UNIQUE, n INT)",
+			"CREATE TABLE shop.stop (id INT PRIMARY KEY)",
+			"CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
+			move.CreateStreamSQL("s", 0, "", ""))
 		run(t, dirty, "SET SESSION TRANSACTION ISOLATION LEVEL READ UNCOMMITTED")
 		tables, err := diff.Tables(t.Context(), to, "shop", nil)
 		if err != nil {
@@ -138,7 +155,9 @@ func TestAdjacentRowsDoNotBlock(t *testing.T) {
 		}
 		groups := make([]applier.TxnGroup, 3)
 		for i := range groups {
-			groups[i] = applier.TxnGroup{Batches: []*move.Batch{seat.NewBatch(), stop.NewBatch()}, Position: strconv.Itoa(i)}
+			groups[i] = applier.TxnGroup{
+				Batches: []*move.Batch{seat.NewBatch(), stop.NewBatch()}, Position: strconv.Itoa(i),
+			}
 		}
 		for i := range rows {
 			groups[0].Batches[0].AddChange(move.Row{}, row(i, 10*i, 0))

@@ -9,7 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestEdgeCaseValues checks that JSON decimals, negative zero and invalid dates are copied unchanged.
+// TestEdgeCaseValues checks that JSON decimals, negative zero and invalid dates are copied
+// unchanged.
 func TestEdgeCaseValues(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		c := dial(t, s)
@@ -51,7 +52,8 @@ func TestEdgeCaseValues(t *testing.T) {
 		}
 		for i := range want {
 			if last := len(want[i]) - 1; want[i][last].String() != got[i][last].String() {
-				t.Errorf("row %v:\n%q\n%q", want[i], ask("SELECT * FROM shop.item")[i], ask("SELECT * FROM shop.copy")[i])
+				t.Errorf("row %v:\n%q\n%q",
+					want[i], ask("SELECT * FROM shop.item")[i], ask("SELECT * FROM shop.copy")[i])
 			}
 		}
 		if s.Flavor == servers.MySQL {

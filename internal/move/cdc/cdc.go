@@ -1,4 +1,5 @@
-// Package cdc converts the binlog of one server into change feed events. It filters rows by table, column and key range, and detects when another shard takes over from this one.
+// Package cdc converts the binlog of one server into change feed events. It filters rows by table,
+// column and key range, and detects when another shard takes over from this one.
 //
 // Package tailer reads the binlog, and package changefeed merges the feeds of a keyspace's shards.
 package cdc
@@ -56,8 +57,11 @@ type tableView struct {
 	placement *move.Placement
 }
 
-// NewFilter creates the filter for a request. describe returns the current definition of a table, or nil if it was dropped.
-func NewFilter(req *changev1.ReadChangesRequest, describe func(database, table string) (*move.Table, error)) (*Filter, error) {
+// NewFilter creates the filter for a request. describe returns the current definition of a table,
+// or nil if it was dropped.
+func NewFilter(
+	req *changev1.ReadChangesRequest, describe func(database, table string) (*move.Table, error),
+) (*Filter, error) {
 	keys, err := vindex.ParseShardName(cmp.Or(req.GetKeyRange(), "-"))
 	if err != nil {
 		return nil, fmt.Errorf("%w: invalid key range: %w", ErrFilter, err)
@@ -65,7 +69,8 @@ func NewFilter(req *changev1.ReadChangesRequest, describe func(database, table s
 	return &Filter{req: req, keyRange: keys, describe: describe, views: map[*event.Table]*tableView{}}, nil
 }
 
-// tableFilter reports whether the request includes a table, and returns the table's filter if it has one.
+// tableFilter reports whether the request includes a table, and returns the table's filter if it
+// has one.
 func (f *Filter) tableFilter(database, table string) (*changev1.TableFilter, bool) {
 	if database != f.req.GetDatabase() {
 		return nil, false
@@ -78,7 +83,8 @@ func (f *Filter) tableFilter(database, table string) (*changev1.TableFilter, boo
 	return nil, f.req.GetAllTables()
 }
 
-// Decode implements tailer.Config.Decode. Its errors wrap ErrFilter, an event decoding error or an error from describe.
+// Decode implements tailer.Config.Decode. Its errors wrap ErrFilter, an event decoding error or an
+// error from describe.
 func (f *Filter) Decode(changes Changes, rows *event.Rows) (all Changes, size int, err error) {
 	isNewStream := rows.Change == event.Insert && rows.Table.Database+"."+rows.Table.Name == move.StreamTable
 	spec, wanted := f.tableFilter(rows.Table.Database, rows.Table.Name)
@@ -119,7 +125,8 @@ func equalRows(a, b *changev1.Row) bool {
 	})
 }
 
-// parseSuccessor extracts the successor shard from a row inserted into move.StreamTable. See copier.SuccessorProgress.
+// parseSuccessor extracts the successor shard from a row inserted into move.StreamTable. See
+// copier.SuccessorProgress.
 func parseSuccessor(rows *changev1.Rows) *changev1.ShardPosition {
 	row := map[string]string{}
 	for i, c := range rows.GetColumns() {
@@ -134,13 +141,15 @@ func parseSuccessor(rows *changev1.Rows) *changev1.ShardPosition {
 	return &changev1.ShardPosition{Shard: &shard, Position: &position, Since: &progress.Since}
 }
 
-// row converts a binlog row and returns its size in memory. It returns nil if r is nil or outside the key range.
+// row converts a binlog row and returns its size in memory. It returns nil if r is nil or outside
+// the key range.
 func (f *Filter) row(v *tableView, r *event.Row) (out *changev1.Row, size int, err error) {
 	if r == nil {
 		return nil, 0, nil
 	}
 	if v.placement != nil {
-		if id, ok, err := v.placement.KeyspaceIDFromEvent(r, f.scratch[:]); err != nil || !ok || !f.keyRange.Contains(id) {
+		if id, ok, err := v.placement.KeyspaceIDFromEvent(r, f.scratch[:]); err != nil || !ok ||
+			!f.keyRange.Contains(id) {
 			return nil, 0, err
 		}
 	}
@@ -148,7 +157,8 @@ func (f *Filter) row(v *tableView, r *event.Row) (out *changev1.Row, size int, e
 	for i, at := range v.positions {
 		val := &changev1.Value{}
 		if !r.Has(at) {
-			return nil, 0, fmt.Errorf("%w: column %s is missing from the binlog: binlog_row_image must be FULL", ErrFilter, v.columns[i].GetName())
+			return nil, 0, fmt.Errorf("%w: column %s is missing from the binlog: binlog_row_image must be FULL",
+				ErrFilter, v.columns[i].GetName())
 		}
 		if !r.IsNull(at) {
 			if val.Text, err = r.AppendText([]byte{}, at); err != nil {
@@ -177,7 +187,9 @@ func (f *Filter) view(t *event.Table, spec *changev1.TableFilter) (*tableView, e
 		if current.IsInternalColumn(c.Name) {
 			continue
 		}
-		if len(spec.GetColumns()) == 0 || slices.ContainsFunc(spec.GetColumns(), func(name string) bool { return strings.EqualFold(name, c.Name) }) {
+		if len(spec.GetColumns()) == 0 || slices.ContainsFunc(spec.GetColumns(), func(name string) bool {
+			return strings.EqualFold(name, c.Name)
+		}) {
 			v.positions, v.columns = append(v.positions, at), append(v.columns, column(&c))
 		}
 	}
@@ -193,15 +205,19 @@ func (f *Filter) view(t *event.Table, spec *changev1.TableFilter) (*tableView, e
 	return v, nil
 }
 
-// define adds column metadata to t from the current table definition, if that still matches. Otherwise the binlog itself must contain the column names.
+// define adds column metadata to t from the current table definition, if that still matches.
+// Otherwise the binlog itself must contain the column names.
 func define(t *event.Table, current *move.Table) error {
-	if current != nil && slices.EqualFunc(t.Columns[:min(len(t.Columns), len(current.Columns))], current.Columns, func(logged event.Column, defined move.Column) bool {
-		return logged.Charset == "" || logged.Charset == cmp.Or(defined.Charset, "binary") || logged.Kind() == value.KindJSON
-	}) && current.Define(t) == nil {
+	if current != nil && slices.EqualFunc(t.Columns[:min(len(t.Columns), len(current.Columns))],
+		current.Columns, func(logged event.Column, defined move.Column) bool {
+			return logged.Charset == "" || logged.Charset == cmp.Or(defined.Charset, "binary") ||
+				logged.Kind() == value.KindJSON
+		}) && current.Define(t) == nil {
 		return nil
 	}
 	if !t.Defined() || t.Columns[0].Name == "" {
-		return fmt.Errorf("%w: table %s was altered since the event was logged, and the binlog has no column metadata; SET GLOBAL binlog_row_metadata = FULL and restart the feed without a cursor", ErrFilter, t.Name)
+		return fmt.Errorf("%w: table %s was altered since the event was logged, and the binlog has no column "+
+			"metadata; SET GLOBAL binlog_row_metadata = FULL and restart the feed without a cursor", ErrFilter, t.Name)
 	}
 	return nil
 }
@@ -221,9 +237,11 @@ func column(c *event.Column) *changev1.Column {
 	return &changev1.Column{Name: &name, Charset: &charset}
 }
 
-// vindexTypes maps value kinds to the column types that vindexes distinguish. Vindexes treat all other kinds as text.
+// vindexTypes maps value kinds to the column types that vindexes distinguish. Vindexes treat all
+// other kinds as text.
 var vindexTypes = map[value.Kind]string{
-	value.KindInt: "bigint", value.KindUint: "bigint unsigned", value.KindYear: "year", value.KindDecimal: "decimal", value.KindFloat: "float", value.KindDouble: "double",
+	value.KindInt: "bigint", value.KindUint: "bigint unsigned", value.KindYear: "year", value.KindDecimal: "decimal",
+	value.KindFloat: "float", value.KindDouble: "double",
 	value.KindBit: "bit", value.KindBytes: "blob", value.KindString: "text",
 }
 
@@ -245,21 +263,28 @@ func placement(t *event.Table, spec *changev1.TableFilter) (*move.Placement, err
 }
 
 // accountStatement matches statements that may contain a password, even after leading comments.
-var accountStatement = regexp.MustCompile(`(?is)^(\s|/\*.*?\*/|(#|-- )[^\n]*\n)*(GRANT|REVOKE|SET\s+PASSWORD)\b|\bIDENTIFIED\s+(BY|WITH|VIA)\b`)
+var accountStatement = regexp.MustCompile(
+	`(?is)^(\s|/\*.*?\*/|(#|-- )[^\n]*\n)*(GRANT|REVOKE|SET\s+PASSWORD)\b|\bIDENTIFIED\s+(BY|WITH|VIA)\b`)
 
-// MatchesStatement reports whether a binlog statement, run with the given default database, may have changed a requested table. Account management statements never match.
+// MatchesStatement reports whether a binlog statement, run with the given default database, may
+// have changed a requested table. Account management statements never match.
 func (f *Filter) MatchesStatement(database, text string) bool {
 	parsed, _ := parse.Parse([]byte(text), parse.Mode{})
 	if x, ok := parsed.(*parse.DDLStmt); ok {
-		return !x.Temporary && slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"}, x.Verb) && slices.ContainsFunc(x.Tables, func(t parse.TableName) bool {
-			_, wanted := f.tableFilter(cmp.Or(t.Schema.Name, database), t.Name.Name)
-			return wanted && (x.Object == "TABLE" || x.Object == "INDEX") || x.Object == "DATABASE" && t.Name.Name == f.req.GetDatabase()
-		})
+		return !x.Temporary && slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE"}, x.Verb) &&
+			slices.ContainsFunc(x.Tables, func(t parse.TableName) bool {
+				_, wanted := f.tableFilter(cmp.Or(t.Schema.Name, database), t.Name.Name)
+				return wanted && (x.Object == "TABLE" || x.Object == "INDEX") ||
+					x.Object == "DATABASE" && t.Name.Name == f.req.GetDatabase()
+			})
 	}
 	verbs := []string{"INSERT", "UPDATE", "DELETE", "REPLACE", "LOAD", "TABLE"}
-	if !slices.ContainsFunc(verbs, func(w string) bool { return move.Mentions(text, w) }) || accountStatement.MatchString(text) || move.IsWriteBlockStatement(text) {
+	if !slices.ContainsFunc(verbs, func(w string) bool { return move.Mentions(text, w) }) ||
+		accountStatement.MatchString(text) || move.IsWriteBlockStatement(text) {
 		return false
 	}
 	return (database == f.req.GetDatabase() || move.Mentions(text, f.req.GetDatabase())) &&
-		(f.req.GetAllTables() || slices.ContainsFunc(f.req.GetTables(), func(t *changev1.TableFilter) bool { return move.Mentions(text, t.GetName()) }))
+		(f.req.GetAllTables() || slices.ContainsFunc(f.req.GetTables(), func(t *changev1.TableFilter) bool {
+			return move.Mentions(text, t.GetName())
+		}))
 }

@@ -8,7 +8,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestMatchesStatement checks that a feed includes the statements that affect its tables and never one that contains a password.
+// TestMatchesStatement checks that a feed includes the statements that affect its tables and never
+// one that contains a password.
 func TestMatchesStatement(t *testing.T) {
 	for text, want := range map[string][2]bool{ // for all tables, and for item alone
 		"ALTER TABLE item ADD x INT":                          {true, true},
@@ -24,7 +25,9 @@ func TestMatchesStatement(t *testing.T) {
 		"GRANT INSERT ON shop.item TO u IDENTIFIED BY 'shop'": {},
 		"SET PASSWORD FOR item = 'update'":                    {},
 	} {
-		for i, req := range []*changev1.ReadChangesRequest{{AllTables: proto.Bool(true)}, {Tables: []*changev1.TableFilter{{Name: proto.String("item")}}}} {
+		for i, req := range []*changev1.ReadChangesRequest{
+			{AllTables: proto.Bool(true)}, {Tables: []*changev1.TableFilter{{Name: proto.String("item")}}},
+		} {
 			req.Database = proto.String("shop")
 			f, err := NewFilter(req, nil)
 			if err != nil {

@@ -23,26 +23,33 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// OnDDL is the policy for a statement that alters or truncates a single copied table. Any other statement that affects a copied table stops the copier with ErrAltered.
+// OnDDL is the policy for a statement that alters or truncates a single copied table. Any other
+// statement that affects a copied table stops the copier with ErrAltered.
 type OnDDL uint8
 
 // DDL policies.
 const (
-	// StopAtDDL stops the copier with ErrAltered after the targets have applied all earlier changes.
+	// StopAtDDL stops the copier with ErrAltered after the targets have applied all earlier
+	// changes.
 	StopAtDDL OnDDL = iota
-	// ApplyDDL runs the statement on the targets and stops the copier with ErrRestart. A target with several sources runs it once, after it has arrived from every source.
+	// ApplyDDL runs the statement on the targets and stops the copier with ErrRestart. A target
+	// with several sources runs it once, after it has arrived from every source.
 	ApplyDDL
-	// IgnoreDDL skips the statement. The first row that no longer matches the target table causes ErrAltered.
+	// IgnoreDDL skips the statement. The first row that no longer matches the target table causes
+	// ErrAltered.
 	IgnoreDDL
 )
 
-// ErrRestart indicates that a DDL statement was applied to the targets. The caller must call Run again with the new table definitions.
+// ErrRestart indicates that a DDL statement was applied to the targets. The caller must call Run
+// again with the new table definitions.
 var ErrRestart = errors.New("DDL statement was applied to the targets")
 
-// barrierPollInterval is how often a stream checks whether the other sources have reached the same DDL statement.
+// barrierPollInterval is how often a stream checks whether the other sources have reached the same
+// DDL statement.
 const barrierPollInterval = 100 * time.Millisecond
 
-// DDLState is a target's record of the DDL statements in a stream. DDL cannot commit atomically with the position, so each statement is recorded before it runs.
+// DDLState is a target's record of the DDL statements in a stream. DDL cannot commit atomically
+// with the position, so each statement is recorded before it runs.
 type DDLState struct {
 	// Applied describes the executed statements, by table.
 	Applied map[string]AppliedDDL `json:"altered,omitempty"`
@@ -59,13 +66,15 @@ type AppliedDDL struct {
 // PendingDDL is a statement that may or may not have been executed.
 type PendingDDL struct {
 	Table string `json:"table"`
-	// Position, Statement and Before are digests of the position before the statement, of its text, and of the table definition before it ran.
+	// Position, Statement and Before are digests of the position before the statement, of its text,
+	// and of the table definition before it ran.
 	Position  string `json:"at"`
 	Statement string `json:"statement"`
 	Before    string `json:"before"`
 }
 
-// ddlEvent is a DDL statement to apply. It implements error because it must stop all work that uses the old table definition.
+// ddlEvent is a DDL statement to apply. It implements error because it must stop all work that uses
+// the old table definition.
 type ddlEvent struct {
 	id    tailer.ID
 	at    time.Time
@@ -78,14 +87,18 @@ type ddlEvent struct {
 func (a *ddlEvent) Error() string { return fmt.Sprintf("%.200s", a.text) }
 func (a *ddlEvent) Unwrap() error { return ErrAltered }
 
-// applyDDLPolicy handles a statement that checkStatement rejected with stopErr. It returns nil to skip the statement, a *ddlEvent to apply it, or stopErr, with a hint where there is one.
+// applyDDLPolicy handles a statement that checkStatement rejected with stopErr. It returns nil to
+// skip the statement, a *ddlEvent to apply it, or stopErr, with a hint where there is one.
 func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, stopErr error) error {
 	// These sql_mode bits are the same in MySQL and MariaDB.
 	const ansiQuotes, noBackslashEscapes = 1 << 2, 1 << 20
-	mode := parse.Mode{ANSIQuotes: q.Session.SQLMode&ansiQuotes != 0, NoBackslashEscapes: q.Session.SQLMode&noBackslashEscapes != 0}
+	mode := parse.Mode{
+		ANSIQuotes: q.Session.SQLMode&ansiQuotes != 0, NoBackslashEscapes: q.Session.SQLMode&noBackslashEscapes != 0,
+	}
 	parsed, _ := parse.Parse([]byte(q.Text), mode)
 	x, ok := parsed.(*parse.DDLStmt)
-	if !ok || len(x.Tables) != 1 || len(txn.Rows) > 0 || !slices.Contains([]string{"ALTER TABLE", "TRUNCATE TABLE", "CREATE INDEX", "DROP INDEX"}, x.Verb+" "+x.Object) {
+	if !ok || len(x.Tables) != 1 || len(txn.Rows) > 0 ||
+		!slices.Contains([]string{"ALTER TABLE", "TRUNCATE TABLE", "CREATE INDEX", "DROP INDEX"}, x.Verb+" "+x.Object) {
 		return stopErr
 	}
 	name := x.Tables[0]
@@ -98,29 +111,37 @@ func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, s
 	case c.OnDDL == IgnoreDDL:
 		return nil
 	}
-	merges := !c.Tables[at].SingleSource && slices.ContainsFunc(c.Targets, func(t Target) bool { return len(t.OtherStreams) > 0 })
+	merges := !c.Tables[at].SingleSource && slices.ContainsFunc(c.Targets, func(t Target) bool {
+		return len(t.OtherStreams) > 0
+	})
 	if reason := unsupportedReason(q.Text, mode, c.Tables[at].ShardingColumns, merges); reason != "" {
 		return fmt.Errorf("%w (it cannot be applied to the targets because it %s)", stopErr, reason)
 	}
 	if c.OnDDL == StopAtDDL {
 		return fmt.Errorf("%w (use `resume --on-ddl=apply` to run it on the targets)", stopErr)
 	}
-	return &ddlEvent{id: txn.ID, at: txn.Time, query: q, table: at, text: q.Text[:name.Start] + c.targetTables[at].String() + q.Text[name.End:]}
+	return &ddlEvent{
+		id: txn.ID, at: txn.Time, query: q, table: at,
+		text: q.Text[:name.Start] + c.targetTables[at].String() + q.Text[name.End:],
+	}
 }
 
 var (
 	quotedName   = regexp.MustCompile("`[^`]*`|\"[^\"]*\"")
 	primaryIndex = regexp.MustCompile("(?i)\\b(INDEX|KEY)\\s*[`\"]PRIMARY[`\"]")
-	// unsupportedKeywords matches clauses that prevent a table from being streamed or have a different effect on each server.
-	unsupportedKeywords = regexp.MustCompile(`(?i)\b(?:(?:PRIMARY|REFERENCES|AUTO_INCREMENT|SERIAL|VERSIONING|TABLESPACE|IGNORE|CONVERT|(?:DROP|TRUNCATE)\s+PARTITION|NEXT\s+VALUE)\b|` +
-		`(?:UUID\w*|SYS_GUID|RAND\w*|SYSDATE|NEXTVAL|\w*USER|CONNECTION_ID|DATABASE)\s*\(|ENGINE\b\s*=?\s*\w*)`)
+	// unsupportedKeywords matches clauses that prevent a table from being streamed or have a
+	// different effect on each server.
+	unsupportedKeywords = regexp.MustCompile(
+		`(?i)\b(?:(?:PRIMARY|REFERENCES|AUTO_INCREMENT|SERIAL|VERSIONING|TABLESPACE|IGNORE|CONVERT|(?:DROP|TRUNCATE)\s+PARTITION|NEXT\s+VALUE)\b|` +
+			`(?:UUID\w*|SYS_GUID|RAND\w*|SYSDATE|NEXTVAL|\w*USER|CONNECTION_ID|DATABASE)\s*\(|ENGINE\b\s*=?\s*\w*)`)
 	// addsCurrentTimeColumn matches a new column that may be filled with the current time.
 	addsCurrentTimeColumn = regexp.MustCompile(`(?is)\bADD\b.*\bDEFAULT\b.*\b(?:CURRENT_(?:TIME|DATE)|LOCALTIME|UTC_(?:TIME|DATE)|(?:NOW|CURDATE|CURTIME|UNIX_TIMESTAMP)\s*\()`)
 	// changedColumn captures the names of the columns that a statement changes.
 	changedColumn = regexp.MustCompile("(?i)\\b(?:CHANGE|MODIFY|DROP|RENAME)\\b\\s*(?:COLUMN\\b\\s*)?(?:IF\\s+EXISTS\\b\\s*)?(?:[`\"]?[^`\"\\s,.]*[`\"]?\\s*\\.\\s*)*[`\"]?([^`\"\\s,.]+)")
 )
 
-// unsupportedReason returns why a statement cannot be applied, or "". shardingColumns must not be changed. merges is true if a target has several sources.
+// unsupportedReason returns why a statement cannot be applied, or "". shardingColumns must not be
+// changed. merges is true if a target has several sources.
 func unsupportedReason(text string, mode parse.Mode, shardingColumns []string, merges bool) string {
 	text = blankOut(text, mode, parse.SlotComment, parse.SlotString)
 	words := quotedName.ReplaceAllString(primaryIndex.ReplaceAllString(text, "PRIMARY"), " ")
@@ -140,13 +161,15 @@ func unsupportedReason(text string, mode parse.Mode, shardingColumns []string, m
 	return ""
 }
 
-// halt stops the copier for the given reason. If a table was altered, it first flushes all queued work, so that the targets are positioned just before the statement.
+// halt stops the copier for the given reason. If a table was altered, it first flushes all queued
+// work, so that the targets are positioned just before the statement.
 func (c *copier) halt(ctx context.Context, reason error) error {
 	if !errors.Is(reason, ErrAltered) {
 		return reason
 	}
 	a, applied := errors.AsType[*ddlEvent](reason)
-	if applied && c.progress.LastKey != nil && c.progress.Table == c.Tables[a.table].Name { // the statement may change the scan order
+	if applied && c.progress.LastKey != nil && c.progress.Table == c.Tables[a.table].Name {
+		// The statement may change the scan order.
 		if err := c.send(ctx, c.newBatches(), c.progress.restartTable()); err != nil {
 			return err
 		}
@@ -160,7 +183,9 @@ func (c *copier) halt(ctx context.Context, reason error) error {
 	return fmt.Errorf("%w: %.200s", ErrRestart, a.text)
 }
 
-// alterTargets runs a statement on the targets that have not applied it. Every target is positioned just before or just after it. A restarted copier therefore reads this statement first and needs no table definition until then.
+// alterTargets runs a statement on the targets that have not applied it. Every target is positioned
+// just before or just after it. A restarted copier therefore reads this statement first and needs
+// no table definition until then.
 func (c *copier) alterTargets(ctx context.Context, a *ddlEvent) error {
 	before, err := c.tracker.Position()
 	if err != nil {
@@ -180,7 +205,8 @@ func (c *copier) alterTargets(ctx context.Context, a *ddlEvent) error {
 	return work.Wait()
 }
 
-// alterTarget records a statement as pending on one target and waits for the target's other sources. It then runs the statement, unless it has already run, and advances the stream past it.
+// alterTarget records a statement as pending on one target and waits for the target's other
+// sources. It then runs the statement, unless it has already run, and advances the stream past it.
 func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, after string) error {
 	t, table, progress := c.Targets[at], c.targetTables[a.table], c.progress
 	progress.DDLState = c.ddlStates[at]
@@ -194,7 +220,10 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 		if err != nil {
 			return err
 		}
-		progress.Pending = &PendingDDL{Table: table.Name, Position: digest(before), Statement: digest(strings.Join(strings.Fields(stripComments(a.text)), " ")), Before: original}
+		progress.Pending = &PendingDDL{
+			Table: table.Name, Position: digest(before),
+			Statement: digest(strings.Join(strings.Fields(stripComments(a.text)), " ")), Before: original,
+		}
 		if err := c.saveProgress(ctx, at, before, progress); err != nil {
 			return err
 		}
@@ -205,7 +234,8 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 	if _, err := c.waitAtBarrier(ctx, conn, t.OtherStreams, progress.DDLState); err != nil {
 		return err
 	}
-	// Hold the lock in the session that runs the statement, because the server keeps running it if this process dies.
+	// Hold the lock in the session that runs the statement, because the server keeps running it if
+	// this process dies.
 	if _, rows, err := conn.QueryAll(ctx, move.LockStreamsSQL(t.Stream)); err != nil || rows[0][0].String() != "1" {
 		return fmt.Errorf("wait for other streams: %w", cmp.Or(err, errors.New("the server did not grant the lock")))
 	}
@@ -217,14 +247,17 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 	if err != nil {
 		return err
 	}
-	// A statement that leaves the definition unchanged, such as TRUNCATE, can safely run again. No stream has written to the table since.
+	// A statement that leaves the definition unchanged, such as TRUNCATE, can safely run again. No
+	// stream has written to the table since.
 	if !done && current == progress.Pending.Before {
 		if err := c.execDDL(ctx, conn, t.Stream, a); err != nil {
 			return err
 		}
 	}
 	progress.Applied = maps.Collect(maps.All(progress.Applied))
-	progress.Applied[table.Name], progress.Pending = AppliedDDL{progress.Applied[table.Name].Count + 1, progress.Pending.Statement}, nil
+	progress.Applied[table.Name], progress.Pending = AppliedDDL{
+		progress.Applied[table.Name].Count + 1, progress.Pending.Statement,
+	}, nil
 	return c.saveProgress(ctx, at, after, progress)
 }
 
@@ -237,7 +270,8 @@ func (c *copier) saveProgress(ctx context.Context, at int, position string, p Pr
 	return c.writers[at].Write(ctx, nil, position, text)
 }
 
-// barrierState is the state of another stream into the same target, relative to this stream's pending DDL statement.
+// barrierState is the state of another stream into the same target, relative to this stream's
+// pending DDL statement.
 type barrierState uint8
 
 const (
@@ -247,7 +281,8 @@ const (
 	divergedDDL                       // has a different sequence of statements
 )
 
-// peerState returns the state of another stream. shared reports whether both streams write to a table.
+// peerState returns the state of another stream. shared reports whether both streams write to a
+// table.
 func (s DDLState) peerState(other DDLState, shared func(table string) bool) barrierState {
 	table, statement := s.Pending.Table, s.Pending.Statement
 	ahead := func(table string) int { return other.Applied[table].Count - s.Applied[table].Count }
@@ -258,7 +293,8 @@ func (s DDLState) peerState(other DDLState, shared func(table string) bool) barr
 		return divergedDDL
 	case at == nil, !shared(at.Table):
 		return beforeBarrier
-	case ahead(at.Table) == -1 && s.Applied[at.Table].Last == at.Statement: // the peer will find that its statement has already run
+	case ahead(at.Table) == -1 && s.Applied[at.Table].Last == at.Statement:
+		// The peer will find that its statement has already run.
 		return beforeBarrier
 	case ahead(table) == 0 && at.Table == table && at.Statement == statement:
 		return atBarrier
@@ -266,8 +302,11 @@ func (s DDLState) peerState(other DDLState, shared func(table string) bool) barr
 	return divergedDDL
 }
 
-// waitAtBarrier waits until the other streams into a target reach this stream's pending statement. It reports whether one of them has already applied it.
-func (c *copier) waitAtBarrier(ctx context.Context, conn *client.Conn, others []string, s DDLState) (done bool, err error) {
+// waitAtBarrier waits until the other streams into a target reach this stream's pending statement.
+// It reports whether one of them has already applied it.
+func (c *copier) waitAtBarrier(
+	ctx context.Context, conn *client.Conn, others []string, s DDLState,
+) (done bool, err error) {
 	table := s.Pending.Table
 	shared := func(name string) bool {
 		return slices.ContainsFunc(c.Tables, func(t Table) bool { return t.Name == name && !t.SingleSource })
@@ -281,7 +320,9 @@ func (c *copier) waitAtBarrier(ctx context.Context, conn *client.Conn, others []
 		case pastBarrier:
 			return true, nil
 		case divergedDDL:
-			return false, fmt.Errorf("%w: stream %s has different DDL statements, or the same ones in a different order; alter the targets manually, then run `resume --on-ddl=ignore`", ErrAltered, others[0])
+			return false,
+				fmt.Errorf("%w: stream %s has different DDL statements, or the same ones in a different order; alter "+
+					"the targets manually, then run `resume --on-ddl=ignore`", ErrAltered, others[0])
 		case atBarrier:
 			others = others[1:]
 			continue
@@ -298,7 +339,8 @@ func (c *copier) waitAtBarrier(ctx context.Context, conn *client.Conn, others []
 	return false, nil
 }
 
-// execDDL runs a statement with the session settings that it had on the source, if this copier still owns the stream.
+// execDDL runs a statement with the session settings that it had on the source, if this copier
+// still owns the stream.
 func (c *copier) execDDL(ctx context.Context, conn *client.Conn, stream string, a *ddlEvent) error {
 	if _, rows, err := conn.QueryAll(ctx, move.CheckStreamOwnerSQL(stream, c.Epoch)); err != nil || len(rows) != 1 {
 		return cmp.Or(err, applier.ErrSuperseded)
@@ -309,7 +351,8 @@ func (c *copier) execDDL(ctx context.Context, conn *client.Conn, stream string, 
 	// Bits 8 to 17 and 28 are MySQL 5.7 modes that later versions reject.
 	const removed = 0x3ff<<8 | 1<<28
 	original := a.query.Session
-	settings := fmt.Sprintf("SET timestamp = %d.%06d3", a.at.Unix(), original.Microseconds) // the server parses a double and may truncate it
+	// The server parses a double and may truncate it.
+	settings := fmt.Sprintf("SET timestamp = %d.%06d3", a.at.Unix(), original.Microseconds)
 	if !conn.IsMariaDB() {
 		original.SQLMode &^= removed
 	}
@@ -320,7 +363,8 @@ func (c *copier) execDDL(ctx context.Context, conn *client.Conn, stream string, 
 		settings += ", time_zone = " + value.String(string(original.TimeZone))
 	}
 	if original.Client != 0 {
-		settings += fmt.Sprintf(", character_set_client = %d, collation_connection = %d", original.Client, original.Connection)
+		settings += fmt.Sprintf(", character_set_client = %d, collation_connection = %d",
+			original.Client, original.Connection)
 	}
 	if _, err := conn.Exec(ctx, settings); err != nil {
 		return err

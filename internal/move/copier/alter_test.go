@@ -37,11 +37,14 @@ func (b *fixture) reloadTables(target int) {
 }
 
 // copyWithPolicy runs the copier once with the given DDL policy.
-func (b *fixture) copyWithPolicy(ctx context.Context, epoch uint64, policy copier.OnDDL, onWait func(string), until func(copier.Progress) bool) error {
+func (b *fixture) copyWithPolicy(
+	ctx context.Context, epoch uint64, policy copier.OnDDL, onWait func(string), until func(copier.Progress) bool,
+) error {
 	b.t.Helper()
 	b.reloadTables(int(epoch % 2))
 	cfg := copier.Config{
-		Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) }, Readers: 2, ServerID: 99, Tables: b.tables, Epoch: epoch, OnDDL: policy, OnWait: onWait,
+		Dial:    func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) },
+		Readers: 2, ServerID: 99, Tables: b.tables, Epoch: epoch, OnDDL: policy, OnWait: onWait,
 		OnProgress: func(p copier.Progress) error {
 			if until(p) {
 				return errStop
@@ -50,12 +53,17 @@ func (b *fixture) copyWithPolicy(ctx context.Context, epoch uint64, policy copie
 		},
 	}
 	for i, s := range b.targets {
-		cfg.Targets = append(cfg.Targets, copier.Target{Conn: b.dial(s), Stream: "s", Range: b.ranges[i], Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, s, applier.SessionSQL()) }})
+		cfg.Targets = append(cfg.Targets, copier.Target{
+			Conn: b.dial(s), Stream: "s", Range: b.ranges[i], Dial: func(ctx context.Context) (*client.Conn, error) {
+				return dial(ctx, s, applier.SessionSQL())
+			},
+		})
 	}
 	return runOnce(ctx, cfg)
 }
 
-// checkSameDefinition checks that table item has the same definition on the targets as on the source.
+// checkSameDefinition checks that table item has the same definition on the targets as on the
+// source.
 func (b *fixture) checkSameDefinition() {
 	b.t.Helper()
 	var want string
@@ -76,7 +84,9 @@ func reached(end gtid.Position) func(copier.Progress) bool {
 	return func(p copier.Progress) bool { return p.Done && p.Position.Contains(end).IsTrue() }
 }
 
-// TestOnDDL alters tables during a copy under write load. Each target must run each statement exactly once, with its original session settings, even if the copier crashes. The test then covers the stop and ignore policies.
+// TestOnDDL alters tables during a copy under write load. Each target must run each statement
+// exactly once, with its original session settings, even if the copier crashes. The test then
+// covers the stop and ignore policies.
 func TestOnDDL(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -87,22 +97,31 @@ func TestOnDDL(t *testing.T) {
 			defer stop()
 			b.write(load, &wg)
 			epoch := uint64(1)
-			if err := b.copyWithPolicy(t.Context(), epoch, copier.ApplyDDL, nil, func(p copier.Progress) bool { return p.Batches >= 2 }); !errors.Is(err, errStop) {
+			if err := b.copyWithPolicy(t.Context(), epoch, copier.ApplyDDL, nil, func(p copier.Progress) bool {
+				return p.Batches >= 2
+			}); !errors.Is(err, errStop) {
 				t.Fatal(err)
 			}
 			// The first statement is not idempotent.
 			const nonIdempotent = "ALTER TABLE shop.item ADD KEY (name)"
 			ddlConn := b.dial(b.source)
-			b.run(ddlConn, "USE shop", nonIdempotent, "SET NAMES latin1, sql_mode = 'ANSI_QUOTES', time_zone = '+02:00'",
-				"ALTER TABLE \"item\" ADD \"note\" VARCHAR(9) DEFAULT '\xe9' FIRST, ADD seen TIMESTAMP NULL DEFAULT '2026-01-01 12:00:00', DROP kind, ADD made DATETIME(6) DEFAULT NOW(6)",
-				"CREATE INDEX by_price ON item (price)", "DROP INDEX by_price ON shop.item", "ALTER TABLE item MODIFY u BIGINT")
+			b.run(ddlConn, "USE shop", nonIdempotent,
+				"SET NAMES latin1, sql_mode = 'ANSI_QUOTES', time_zone = '+02:00'",
+				"ALTER TABLE \"item\" ADD \"note\" VARCHAR(9) DEFAULT '\xe9' FIRST, ADD seen TIMESTAMP NULL DEFAULT "+
+					"'2026-01-01 12:00:00', DROP kind, ADD made DATETIME(6) DEFAULT NOW(6)",
+				"CREATE INDEX by_price ON item (price)", "DROP INDEX by_price ON shop.item",
+				"ALTER TABLE item MODIFY u BIGINT")
 			// Crash after the first statement is recorded and one target has run it.
 			crashCtx, crash := context.WithCancel(t.Context())
 			defer crash()
 			var both sync.WaitGroup
 			both.Add(len(b.targets))
 			epoch++
-			if err := b.copyWithPolicy(crashCtx, epoch, copier.ApplyDDL, func(string) { both.Done(); both.Wait(); crash() }, func(copier.Progress) bool { return false }); !errors.Is(err, context.Canceled) {
+			if err := b.copyWithPolicy(crashCtx, epoch, copier.ApplyDDL, func(string) {
+				both.Done()
+				both.Wait()
+				crash()
+			}, func(copier.Progress) bool { return false }); !errors.Is(err, context.Canceled) {
 				t.Fatal(err)
 			}
 			b.run(b.dial(b.targets[0]), nonIdempotent)
@@ -112,7 +131,8 @@ func TestOnDDL(t *testing.T) {
 			applied := 0
 			for err := copier.ErrRestart; !errors.Is(err, errStop); {
 				epoch++
-				if err = b.copyWithPolicy(t.Context(), epoch, copier.ApplyDDL, nil, reached(b.position())); errors.Is(err, copier.ErrRestart) {
+				if err = b.copyWithPolicy(t.Context(), epoch, copier.ApplyDDL, nil,
+					reached(b.position())); errors.Is(err, copier.ErrRestart) {
 					applied++
 				} else if !errors.Is(err, errStop) {
 					t.Fatal(err)
@@ -124,20 +144,23 @@ func TestOnDDL(t *testing.T) {
 			b.checkSameDefinition()
 			b.checkSplit()
 
-			b.run(b.from, "CREATE INDEX by_price ON item (price)", "UPDATE item SET price = 3 WHERE id = 1", "ALTER TABLE item ADD x INT", "UPDATE item SET x = 1 WHERE id = 1")
+			b.run(b.from, "CREATE INDEX by_price ON item (price)", "UPDATE item SET price = 3 WHERE id = 1",
+				"ALTER TABLE item ADD x INT", "UPDATE item SET x = 1 WHERE id = 1")
 			for _, want := range []struct {
 				policy    copier.OnDDL
 				substring string
 			}{{copier.StopAtDDL, "by_price"}, {copier.IgnoreDDL, "columns"}} {
 				epoch++
-				if err := b.copyWithPolicy(t.Context(), epoch, want.policy, nil, reached(b.position())); !errors.Is(err, copier.ErrAltered) || !strings.Contains(err.Error(), want.substring) {
+				if err := b.copyWithPolicy(t.Context(), epoch, want.policy, nil, reached(b.position())); !errors.Is(err,
+					copier.ErrAltered) || !strings.Contains(err.Error(), want.substring) {
 					t.Fatalf("policy %d: %v", want.policy, err)
 				}
 			}
 			for _, s := range b.targets {
 				b.run(b.dial(s), "CREATE INDEX by_price ON shop.item (price)", "ALTER TABLE shop.item ADD x INT")
 			}
-			if err := b.copyWithPolicy(t.Context(), epoch+1, copier.IgnoreDDL, nil, reached(b.position())); !errors.Is(err, errStop) {
+			if err := b.copyWithPolicy(t.Context(), epoch+1, copier.IgnoreDDL, nil,
+				reached(b.position())); !errors.Is(err, errStop) {
 				t.Fatal(err)
 			}
 			b.checkSameDefinition()

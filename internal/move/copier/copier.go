@@ -1,8 +1,14 @@
-// Package copier copies tables to other servers while they are being written to, and then keeps the copies up to date from the binlog. It uses neither locks nor long-lived snapshots.
+// Package copier copies tables to other servers while they are being written to, and then keeps the
+// copies up to date from the binlog. It uses neither locks nor long-lived snapshots.
 //
-// Tables are read in chunk batches, each by several sessions. Each batch is reconciled with the binlog: a row that changed during the read takes its value from the binlog. A target is therefore always a subset of the source at the stream's position, and unique keys hold. Bracketing each read with two binlog positions is the approach of Netflix's DBLog (Andreakis and Papapanagiotou, 2020).
+// Tables are read in chunk batches, each by several sessions. Each batch is reconciled with the
+// binlog: a row that changed during the read takes its value from the binlog. A target is therefore
+// always a subset of the source at the stream's position, and unique keys hold. Bracketing each
+// read with two binlog positions is the approach of Netflix's DBLog (Andreakis and Papapanagiotou,
+// 2020).
 //
-// The caller creates the target tables, switches traffic and retries after errors. A new run resumes after the last chunk batch that all targets have committed.
+// The caller creates the target tables, switches traffic and retries after errors. A new run
+// resumes after the last chunk batch that all targets have committed.
 package copier
 
 import (
@@ -29,19 +35,26 @@ import (
 // readAheadBytes limits the buffered binlog changes, as measured by Change.size.
 const readAheadBytes = 8 << 20
 
-// maxBufferedChangeBytes limits the changes that may arrive while a chunk batch is read. They stay in memory until the batch is written, so the batch is discarded if they exceed the limit. Two write jobs can be in flight while a third is collected, about 100 MB in total.
+// maxBufferedChangeBytes limits the changes that may arrive while a chunk batch is read. They stay
+// in memory until the batch is written, so the batch is discarded if they exceed the limit. Two
+// write jobs can be in flight while a third is collected, about 100 MB in total.
 const maxBufferedChangeBytes = 4 * readAheadBytes
 
 // ErrNoKey indicates that a table has no key that identifies its rows.
-var ErrNoKey = errors.New("the table has neither a primary key nor a unique key on NOT NULL columns, so it cannot be copied online")
+var ErrNoKey = errors.New("the table has neither a primary key nor a unique key on NOT NULL columns, so it cannot be " +
+	"copied online")
 
-// CopiedProgress is the encoded progress of a stream that skips the copy phase and only replicates changes.
+// CopiedProgress is the encoded progress of a stream that skips the copy phase and only replicates
+// changes.
 const CopiedProgress = `{"part":0,"table":"","copied":true,"done":true}`
 
-// ErrAltered indicates that a copied table was altered on the source, or that a statement changed its rows without logging row events.
+// ErrAltered indicates that a copied table was altered on the source, or that a statement changed
+// its rows without logging row events.
 var ErrAltered = errors.New("cannot replicate a statement from the source")
 
-// SuccessorProgress is like CopiedProgress for a stream whose source took over from the target at topology revision since. Change feeds that read the target's binlog use it to find where to continue.
+// SuccessorProgress is like CopiedProgress for a stream whose source took over from the target at
+// topology revision since. Change feeds that read the target's binlog use it to find where to
+// continue.
 func SuccessorProgress(since int64) string {
 	return strings.TrimSuffix(CopiedProgress, "}") + `,"since":` + strconv.FormatInt(since, 10) + "}"
 }
@@ -49,14 +62,16 @@ func SuccessorProgress(since int64) string {
 // Target is a server that receives rows.
 type Target struct {
 	Conn *client.Conn
-	// ExtraConns holds additional sessions on the same server, for parallel writes. See applier.Writer.
+	// ExtraConns holds additional sessions on the same server, for parallel writes. See
+	// applier.Writer.
 	ExtraConns []*client.Conn
 	// Stream is the stream ID. The stream must already exist (see move.CreateStreamSQL).
 	Stream string
 	Range  vindex.KeyRange
 	// SkipConflictKeys is passed to applier.Writer.
 	SkipConflictKeys bool
-	// Dial opens another session on the target. It is required for ApplyDDL. OtherStreams holds the IDs of the streams from other sources into this target.
+	// Dial opens another session on the target. It is required for ApplyDDL. OtherStreams holds the
+	// IDs of the streams from other sources into this target.
 	Dial         func(ctx context.Context) (*client.Conn, error)
 	OtherStreams []string
 }
@@ -70,35 +85,47 @@ type Config struct {
 	// Hub and RolledBack are passed to tailer.Config.
 	Hub        *dump.Hub
 	RolledBack []tailer.RolledBackRange
-	// OnDDL is the policy for altered tables. Unless it is StopAtDDL, Tables must hold the definitions from the targets, because the source may be ahead.
+	// OnDDL is the policy for altered tables. Unless it is StopAtDDL, Tables must hold the
+	// definitions from the targets, because the source may be ahead.
 	OnDDL OnDDL
-	// Owner tags DDL statements so that ddl.Kill can find them. OnWait, if set, is called with a description of what such a statement is waiting for.
+	// Owner tags DDL statements so that ddl.Kill can find them. OnWait, if set, is called with a
+	// description of what such a statement is waiting for.
 	Owner  string
 	OnWait func(reason string)
-	// Tables lists the tables in copy order. A resumed run must pass the same tables in the same order.
+	// Tables lists the tables in copy order. A resumed run must pass the same tables in the same
+	// order.
 	Tables []Table
-	// Readers is the maximum number of chunks read concurrently, each in its own session. Zero means one.
+	// Readers is the maximum number of chunks read concurrently, each in its own session. Zero
+	// means one.
 	Readers int
 	Targets []Target
 	// TargetDatabase is the database name on the targets, if it differs from the source's.
 	TargetDatabase string
 	// Epoch must be greater than the epoch of any previous run.
 	Epoch uint64
-	// CheckAllowed, if set, is called after the streams are acquired and before the first write. An error stops the copier.
+	// CheckAllowed, if set, is called after the streams are acquired and before the first write. An
+	// error stops the copier.
 	CheckAllowed func(ctx context.Context) error
-	// PostCopy, if set, is called after all rows are copied, concurrently with replication. The copy phase is complete when it returns.
+	// PostCopy, if set, is called after all rows are copied, concurrently with replication. The
+	// copy phase is complete when it returns.
 	PostCopy func(ctx context.Context) error
-	// Throttle, if set, is called before the first chunk batch and after each one, and may block. waitIdle returns when the copier has no reads or writes in flight.
+	// Throttle, if set, is called before the first chunk batch and after each one, and may block.
+	// waitIdle returns when the copier has no reads or writes in flight.
 	Throttle func(ctx context.Context, waitIdle func()) error
-	// ThrottleBacklog, if set, is called before a large set of changes is written, and may block. No transaction is open during the call. It receives the progress before the changes and the binlog timestamp of the first one.
+	// ThrottleBacklog, if set, is called before a large set of changes is written, and may block.
+	// No transaction is open during the call. It receives the progress before the changes and the
+	// binlog timestamp of the first one.
 	ThrottleBacklog func(ctx context.Context, before Progress, logged time.Time) error
-	// OnProgress, if set, is called after each chunk batch and each batch of changes. An error stops the copier.
+	// OnProgress, if set, is called after each chunk batch and each batch of changes. An error
+	// stops the copier.
 	OnProgress func(Progress) error
 }
 
 // Progress describes the progress of a stream.
 type Progress struct {
-	// Batches counts the copied chunk batches. Table is the table being copied, and LastKey is the key of its last copied row. Copied is true once all rows are copied. Done is true once Config.PostCopy has also finished.
+	// Batches counts the copied chunk batches. Table is the table being copied, and LastKey is the
+	// key of its last copied row. Copied is true once all rows are copied. Done is true once
+	// Config.PostCopy has also finished.
 	Batches int      `json:"part"`
 	Table   string   `json:"table"`
 	LastKey move.Key `json:"after,omitempty"`
@@ -106,17 +133,20 @@ type Progress struct {
 	Done    bool     `json:"done,omitempty"`
 	// Descending is the scan order to which LastKey refers. See move.Table.Descending.
 	Descending uint64 `json:"descending,omitempty"`
-	// Rows counts all copied rows, and TableRows those of the current table. Bytes counts the bytes read, including rows that were copied twice.
+	// Rows counts all copied rows, and TableRows those of the current table. Bytes counts the bytes
+	// read, including rows that were copied twice.
 	Rows      uint64 `json:"rows"`
 	Bytes     uint64 `json:"bytes,omitempty"`
 	TableRows uint64 `json:"table_rows"`
 	// Since is the revision passed to SuccessorProgress.
 	Since int64 `json:"since,omitempty"`
-	// PendingXA lists the XA transactions that are prepared at the saved position. See tailer.Config.
+	// PendingXA lists the XA transactions that are prepared at the saved position. See
+	// tailer.Config.
 	PendingXA tailer.PendingXA `json:"undecided,omitempty"`
 	// DDLState is stored separately for each target.
 	DDLState
-	// Changes counts the row changes replicated by this run. Committed is the commit time of the latest one, by the source's clock.
+	// Changes counts the row changes replicated by this run. Committed is the commit time of the
+	// latest one, by the source's clock.
 	Changes   uint64    `json:"-"`
 	Committed time.Time `json:"-"`
 	// Position is the source GTID position that the targets have applied.
@@ -138,7 +168,8 @@ type copier struct {
 	inTxn bool
 	// targetTables holds the tables under their names on the targets.
 	targetTables []*move.Table
-	// startPositions holds the position of each target when the run started. A target skips the transactions in its position.
+	// startPositions holds the position of each target when the run started. A target skips the
+	// transactions in its position.
 	startPositions []gtid.Position
 	// startPendingXA is the union of the pending XA transactions saved with those positions.
 	startPendingXA tailer.PendingXA
@@ -150,7 +181,9 @@ type copier struct {
 	nextReadAt time.Time
 }
 
-// Run copies the tables and then replicates changes until ctx is done or an error occurs. The error wraps ErrAltered, ErrRestart, ErrUnroutable, a server error, or an error of package tailer or applier.
+// Run copies the tables and then replicates changes until ctx is done or an error occurs. The error
+// wraps ErrAltered, ErrRestart, ErrUnroutable, a server error, or an error of package tailer or
+// applier.
 func Run(ctx context.Context, cfg Config) error {
 	c := &copier{Config: cfg}
 	for _, t := range cfg.Tables {
@@ -177,7 +210,8 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	if c.progress.LastKey != nil && c.progress.Descending != c.Tables[at].Descending() { // some server versions ignore DESC in an index
+	if c.progress.LastKey != nil && c.progress.Descending != c.Tables[at].Descending() {
+		// Some server versions ignore DESC in an index.
 		c.progress = c.progress.restartTable()
 	}
 	if err := c.checkSourceHistory(ctx, source); err != nil {
@@ -193,7 +227,10 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	c.router = NewRouter(cfg.Tables, ranges)
 	c.tracker = tailer.NewTracker(from)
-	if c.tailer, err = tailer.Open(ctx, tailer.Config[[]Change]{Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.router.Decode, ReadAhead: readAheadBytes, Hub: cfg.Hub, RolledBack: cfg.RolledBack}); err != nil {
+	if c.tailer, err = tailer.Open(ctx, tailer.Config[[]Change]{
+		Dial: cfg.Dial, From: from, PendingXA: c.progress.PendingXA, ServerID: cfg.ServerID, Decode: c.router.Decode,
+		ReadAhead: readAheadBytes, Hub: cfg.Hub, RolledBack: cfg.RolledBack,
+	}); err != nil {
 		return fmt.Errorf("copy: %w", err)
 	}
 	defer c.tailer.Close()
@@ -218,7 +255,8 @@ func Run(ctx context.Context, cfg Config) error {
 	return g.Wait()
 }
 
-// checkSourceHistory rejects a source that lacks transactions that a target has applied. This happens after a failover that lost transactions.
+// checkSourceHistory rejects a source that lacks transactions that a target has applied. This
+// happens after a failover that lost transactions.
 func (c *copier) checkSourceHistory(ctx context.Context, source *client.Conn) error {
 	current, err := tailer.Position(ctx, source)
 	if err != nil {
@@ -226,13 +264,15 @@ func (c *copier) checkSourceHistory(ctx context.Context, source *client.Conn) er
 	}
 	for i, at := range c.startPositions {
 		if current.Contains(at).IsFalse() {
-			return fmt.Errorf("stream %s for key range %s: %w", c.Targets[i].Stream, c.Targets[i].Range.Name(), dump.ErrDiverged)
+			return fmt.Errorf("stream %s for key range %s: %w", c.Targets[i].Stream, c.Targets[i].Range.Name(),
+				dump.ErrDiverged)
 		}
 	}
 	return nil
 }
 
-// alignProgress saves the common resume point on every target. Each run chooses its own chunk boundaries, so batch counts are comparable only within a run.
+// alignProgress saves the common resume point on every target. Each run chooses its own chunk
+// boundaries, so batch counts are comparable only within a run.
 func (c *copier) alignProgress(ctx context.Context) error {
 	if len(c.writers) == 1 {
 		return nil
@@ -270,7 +310,8 @@ func (p Progress) encode() (string, error) {
 	return string(text), err
 }
 
-// ReadProgress reads the progress of a stream from its target. It returns applier.ErrSuperseded if the stream does not exist.
+// ReadProgress reads the progress of a stream from its target. It returns applier.ErrSuperseded if
+// the stream does not exist.
 func ReadProgress(ctx context.Context, conn *client.Conn, id string) (p Progress, err error) {
 	_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
 	if err != nil || len(rows) != 1 {
@@ -311,7 +352,8 @@ func (c *copier) currentTable() (int, error) {
 	return 0, fmt.Errorf("cannot resume the copy at table %s: it is not among the tables to copy", c.progress.Table)
 }
 
-// acquireStreams acquires the stream on every target. It returns the position that all targets have reached and sets c.progress to that of the least advanced target.
+// acquireStreams acquires the stream on every target. It returns the position that all targets have
+// reached and sets c.progress to that of the least advanced target.
 func (c *copier) acquireStreams(ctx context.Context, source *client.Conn) (from gtid.Position, err error) {
 	for i, t := range c.Targets {
 		w, position, progress, err := applier.Acquire(ctx, t.Conn, t.Stream, c.Epoch)

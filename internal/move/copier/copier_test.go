@@ -26,7 +26,8 @@ import (
 // initialRows is large enough for several chunk batches.
 const initialRows = 20_000
 
-// fixture holds a source and the two targets of a split. One table is sharded by an integer and one by a string.
+// fixture holds a source and the two targets of a split. One table is sharded by an integer and one
+// by a string.
 type fixture struct {
 	t       *testing.T
 	source  *servers.Server
@@ -39,7 +40,9 @@ type fixture struct {
 }
 
 func dial(ctx context.Context, s *servers.Server, session []string) (*client.Conn, error) {
-	return client.Dial(ctx, client.Config{Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: session})
+	return client.Dial(ctx, client.Config{
+		Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: session,
+	})
 }
 
 func (b *fixture) dial(s *servers.Server) *client.Conn {
@@ -67,12 +70,16 @@ func newFixture(t *testing.T, flavorKind string) *fixture {
 	b.from = b.dial(b.source)
 	definitions := []string{
 		"CREATE DATABASE shop", "USE shop",
-		"CREATE TABLE item (id BIGINT UNSIGNED PRIMARY KEY, u INT UNIQUE, name VARCHAR(50) CHARACTER SET latin1, price FLOAT, at DATETIME(3), kind ENUM('a','b'), twice BIGINT AS (id * 2))",
+		"CREATE TABLE item (id BIGINT UNSIGNED PRIMARY KEY, u INT UNIQUE, name VARCHAR(50) CHARACTER SET latin1, " +
+			"price FLOAT, at DATETIME(3), kind ENUM('a','b'), twice BIGINT AS (id * 2))",
 		"CREATE TABLE word (word VARCHAR(40) PRIMARY KEY, n INT(6) ZEROFILL, doc JSON)",
 	}
 	b.run(b.from, definitions...)
-	sequence := fmt.Sprintf("SELECT a.n + 100 * b.n + 10000 * c.n + 1 AS n FROM (%[1]s) a, (%[1]s) b, (%[2]s) c", numbers(100), numbers(initialRows/10_000))
-	b.run(b.from, "INSERT INTO item (id, u, name, price, at, kind) SELECT n, n, CONCAT('é ', n), n / 7, '2026-01-01' + INTERVAL n SECOND, 1 + n % 2 FROM ("+sequence+") s",
+	sequence := fmt.Sprintf("SELECT a.n + 100 * b.n + 10000 * c.n + 1 AS n FROM (%[1]s) a, (%[1]s) b, (%[2]s) c",
+		numbers(100), numbers(initialRows/10_000))
+	b.run(b.from,
+		"INSERT INTO item (id, u, name, price, at, kind) SELECT n, n, CONCAT('é ', n), n / 7, '2026-01-01' + "+
+			"INTERVAL n SECOND, 1 + n % 2 FROM ("+sequence+") s",
 		`INSERT INTO word SELECT CONCAT('wörd ', n), n, CONCAT('{"n": ', n, '}') FROM (`+sequence+") s")
 	var err error
 	if b.ranges, err = vindex.SplitEven(2); err != nil {
@@ -98,7 +105,9 @@ func newFixture(t *testing.T, flavorKind string) *fixture {
 		b.targets[i] = servers.StartWith(t, flavorKind, servers.Options{ServerID: uint32(i + 2), Durable: true})
 		c := b.dial(b.targets[i])
 		b.run(c, definitions...)
-		b.run(c, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")", "CREATE TABLE "+move.ConflictTable+" ("+move.ConflictTableDefinition+")", move.CreateStreamSQL("s", 0, start, ""))
+		b.run(c, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
+			"CREATE TABLE "+move.ConflictTable+" ("+move.ConflictTableDefinition+")",
+			move.CreateStreamSQL("s", 0, start, ""))
 	}
 	return b
 }
@@ -142,9 +151,12 @@ func (b *fixture) write(ctx context.Context, wg *sync.WaitGroup) {
 			for ctx.Err() == nil {
 				id, u := 1+rand.IntN(initialRows+100), 1+rand.IntN(initialRows+100)
 				for _, q := range []string{
-					fmt.Sprintf("REPLACE INTO item (id, u, name) VALUES (%d, %d, 'new')", id, u), fmt.Sprintf("UPDATE IGNORE item SET u = %d, price = 0.1 WHERE id = %d", u, id),
-					fmt.Sprintf("DELETE FROM item WHERE id = %d", id), fmt.Sprintf("UPDATE IGNORE item SET id = %d WHERE id = %d", id, u),
-					fmt.Sprintf("UPDATE IGNORE word SET word = 'WÖRD %d' WHERE word = 'wörd %d'", id, id), fmt.Sprintf("REPLACE INTO word VALUES ('wörd %d', 42, NULL)", id),
+					fmt.Sprintf("REPLACE INTO item (id, u, name) VALUES (%d, %d, 'new')", id, u),
+					fmt.Sprintf("UPDATE IGNORE item SET u = %d, price = 0.1 WHERE id = %d", u, id),
+					fmt.Sprintf("DELETE FROM item WHERE id = %d", id),
+					fmt.Sprintf("UPDATE IGNORE item SET id = %d WHERE id = %d", id, u),
+					fmt.Sprintf("UPDATE IGNORE word SET word = 'WÖRD %d' WHERE word = 'wörd %d'", id, id),
+					fmt.Sprintf("REPLACE INTO word VALUES ('wörd %d', 42, NULL)", id),
 				}[rand.IntN(6):][:1] {
 					if _, err := c.Exec(b.t.Context(), q); err != nil && !strings.Contains(err.Error(), "1213") {
 						b.t.Errorf("%s: %v", q, err)
@@ -160,7 +172,8 @@ func (b *fixture) write(ctx context.Context, wg *sync.WaitGroup) {
 func (b *fixture) copy(epoch uint64, until func(copier.Progress) bool) (last copier.Progress, err error) {
 	b.t.Helper()
 	cfg := copier.Config{
-		Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) }, Readers: 3, ServerID: 99, Tables: b.tables, Epoch: epoch,
+		Dial:    func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) },
+		Readers: 3, ServerID: 99, Tables: b.tables, Epoch: epoch,
 		OnProgress: func(p copier.Progress) error {
 			if last = p; until(p) {
 				return errStop
@@ -169,13 +182,16 @@ func (b *fixture) copy(epoch uint64, until func(copier.Progress) bool) (last cop
 		},
 	}
 	for i, s := range b.targets {
-		cfg.Targets = append(cfg.Targets, copier.Target{Conn: b.dial(s), ExtraConns: []*client.Conn{b.dial(s)}, Stream: "s", Range: b.ranges[i]})
+		cfg.Targets = append(cfg.Targets, copier.Target{
+			Conn: b.dial(s), ExtraConns: []*client.Conn{b.dial(s)}, Stream: "s", Range: b.ranges[i],
+		})
 	}
 	err = runOnce(b.t.Context(), cfg)
 	return last, err
 }
 
-// runOnce runs the copier and closes its sessions, as the agent does. An interrupted run can leave a transaction open, which would block the next run.
+// runOnce runs the copier and closes its sessions, as the agent does. An interrupted run can leave
+// a transaction open, which would block the next run.
 func runOnce(ctx context.Context, cfg copier.Config) error {
 	defer func() {
 		for _, to := range cfg.Targets {
@@ -189,7 +205,8 @@ func runOnce(ctx context.Context, cfg copier.Config) error {
 
 var errStop = errors.New("stopped by the test")
 
-// TestSplit splits two tables across two servers under write load and kills the targets during the copy. Each row must end up only on its own target.
+// TestSplit splits two tables across two servers under write load and kills the targets during the
+// copy. Each row must end up only on its own target.
 func TestSplit(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
@@ -238,7 +255,8 @@ func TestSplit(t *testing.T) {
 	}
 }
 
-// TestPreparedXAInOtherDatabase checks that the copier can resume between XA PREPARE and XA COMMIT of a transaction in another database. A prepared transaction on a copied table must stop it.
+// TestPreparedXAInOtherDatabase checks that the copier can resume between XA PREPARE and XA COMMIT
+// of a transaction in another database. A prepared transaction on a copied table must stop it.
 func TestPreparedXAInOtherDatabase(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
@@ -254,7 +272,8 @@ func TestPreparedXAInOtherDatabase(t *testing.T) {
 					t.Fatalf("after %q: %v", statements, err)
 				}
 			}
-			b.run(other, "XA START 'x'", "DELETE FROM shop.item WHERE id < 9", "XA END 'x'", "XA PREPARE 'x'", "XA ROLLBACK 'x'")
+			b.run(other, "XA START 'x'", "DELETE FROM shop.item WHERE id < 9", "XA END 'x'", "XA PREPARE 'x'",
+				"XA ROLLBACK 'x'")
 			if _, err := b.copy(3, reached(b.position())); !errors.Is(err, tailer.ErrPrepared) {
 				t.Errorf("after XA PREPARE on a copied table: %v", err)
 			}
@@ -263,7 +282,8 @@ func TestPreparedXAInOtherDatabase(t *testing.T) {
 	}
 }
 
-// checkSplit checks that each source row is on the target that owns its keyspace ID, and that the targets have no other rows.
+// checkSplit checks that each source row is on the target that owns its keyspace ID, and that the
+// targets have no other rows.
 func (b *fixture) checkSplit() {
 	b.t.Helper()
 	for _, table := range b.tables {
@@ -308,20 +328,23 @@ func (b *fixture) checkKeyRange(c *client.Conn, table copier.Table, keyRange vin
 	}
 	defer rows.Close()
 	for rows.Next() {
-		if id, ok, err := table.Placement.KeyspaceID(rows.Values(), make([]byte, 64)); err != nil || !ok || !keyRange.Contains(id) {
+		if id, ok, err := table.Placement.KeyspaceID(rows.Values(), make([]byte, 64)); err != nil || !ok ||
+			!keyRange.Contains(id) {
 			b.t.Fatalf("row %q of %s is outside key range %s (%v)", rows.Values(), table, keyRange.Name(), err)
 		}
 	}
 }
 
-// TestAlterStopsCopy checks that DDL on a copied table stops the copier and DDL on another table does not.
+// TestAlterStopsCopy checks that DDL on a copied table stops the copier and DDL on another table
+// does not.
 func TestAlterStopsCopy(t *testing.T) {
 	b := newFixture(t, servers.MariaDB)
 	altered := false
 	_, err := b.copy(1, func(p copier.Progress) bool {
 		if p.Done && !altered {
 			altered = true
-			b.run(b.from, "CREATE TABLE items (id INT)", "REPLACE INTO word VALUES ('x', 1, NULL)", "ALTER TABLE item ADD x INT")
+			b.run(b.from, "CREATE TABLE items (id INT)", "REPLACE INTO word VALUES ('x', 1, NULL)",
+				"ALTER TABLE item ADD x INT")
 		}
 		return false
 	})
@@ -330,7 +353,8 @@ func TestAlterStopsCopy(t *testing.T) {
 	}
 }
 
-// TestManyTargetsShareBinlogReader checks that the source's binlog is read once regardless of the number of targets. Two servers host 64 key ranges.
+// TestManyTargetsShareBinlogReader checks that the source's binlog is read once regardless of the
+// number of targets. Two servers host 64 key ranges.
 func TestManyTargetsShareBinlogReader(t *testing.T) {
 	const targets = 64
 	b := newFixture(t, servers.MariaDB)
@@ -339,7 +363,10 @@ func TestManyTargetsShareBinlogReader(t *testing.T) {
 		t.Fatal(err)
 	}
 	start := b.position().String()
-	cfg := copier.Config{Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) }, ServerID: 99, Tables: b.tables, Epoch: 1}
+	cfg := copier.Config{
+		Dial:     func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) },
+		ServerID: 99, Tables: b.tables, Epoch: 1,
+	}
 	for i, r := range ranges {
 		c, id := b.dial(b.targets[i%2]), fmt.Sprint("many ", i)
 		b.run(c, move.CreateStreamSQL(id, 0, start, ""))
@@ -350,7 +377,8 @@ func TestManyTargetsShareBinlogReader(t *testing.T) {
 		if !p.Done {
 			return nil
 		}
-		_, rows, err := b.from.QueryAll(t.Context(), "SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'")
+		_, rows, err := b.from.QueryAll(t.Context(),
+			"SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'")
 		if err == nil {
 			readers, err = strconv.Atoi(rows[0][0].String())
 		}
@@ -375,7 +403,8 @@ func TestManyTargetsShareBinlogReader(t *testing.T) {
 	}
 }
 
-// TestLargeTransactions checks that transactions too large for memory are applied atomically, during and after the copy phase.
+// TestLargeTransactions checks that transactions too large for memory are applied atomically,
+// during and after the copy phase.
 func TestLargeTransactions(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {

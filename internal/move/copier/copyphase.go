@@ -13,15 +13,20 @@ import (
 const (
 	// targetBatchDuration is how long one chunk batch should take.
 	targetBatchDuration = 300 * time.Millisecond
-	// The first chunk batch of a table is small, and has only initialLOBRows rows if they may be large. Batches then grow by a factor of at most maxBatchGrowth, up to maxBatchRows.
+	// The first chunk batch of a table is small, and has only initialLOBRows rows if they may be
+	// large. Batches then grow by a factor of at most maxBatchGrowth, up to maxBatchRows.
 	initialLOBRows, maxBatchRows, maxBatchGrowth = 4, 50_000, 16
-	// targetBatchBytes is the desired size of a chunk batch. Reading stops at maxBatchBytes if the rows are much larger than earlier ones.
+	// targetBatchBytes is the desired size of a chunk batch. Reading stops at maxBatchBytes if the
+	// rows are much larger than earlier ones.
 	targetBatchBytes, maxBatchBytes = 8 << 20, 2 * targetBatchBytes
-	// maxBatchAge is the age at which an unwritten chunk batch is read again. All changes since the read must be held in memory until it is written.
+	// maxBatchAge is the age at which an unwritten chunk batch is read again. All changes since the
+	// read must be held in memory until it is written.
 	maxBatchAge = 2 * time.Second
 )
 
-// copyAll copies the remaining rows, starting at the given table. It reads the next chunk batch while the current one is written. All changes since the start of a read are written together with its rows.
+// copyAll copies the remaining rows, starting at the given table. It reads the next chunk batch
+// while the current one is written. All changes since the start of a read are written together with
+// its rows.
 func (c *copier) copyAll(ctx context.Context, table int) error {
 	if len(c.Tables) == 0 {
 		c.progress.Copied = true
@@ -119,7 +124,8 @@ func (c *copier) waitIdle(ctx context.Context, reading *chunkBatch) {
 	}
 }
 
-// collectConcurrentChanges collects the changes up to the current end of the binlog. It stops early and returns false if they exceed maxBufferedChangeBytes.
+// collectConcurrentChanges collects the changes up to the current end of the binlog. It stops early
+// and returns false if they exceed maxBufferedChangeBytes.
 func (c *copier) collectConcurrentChanges(ctx context.Context, batches [][]*move.Batch) (all bool, err error) {
 	end, err := c.tailer.End(ctx)
 	for size := 0; err == nil && size <= maxBufferedChangeBytes; {
@@ -140,7 +146,8 @@ func (c *copier) collectConcurrentChanges(ctx context.Context, batches [][]*move
 	return false, err
 }
 
-// progressAfter returns the progress after a chunk batch and the table to read next. It also sets the size of the next batch.
+// progressAfter returns the progress after a chunk batch and the table to read next. It also sets
+// the size of the next batch.
 func (c *copier) progressAfter(p *chunkBatch, elapsed time.Duration) (next Progress, table int) {
 	next = c.progress
 	next.Batches++
@@ -171,11 +178,14 @@ func initialBatchRows(t Table) int {
 	return minChunkRows
 }
 
-// nextBatchRows returns the row count of the next chunk batch, given the rows, bytes and duration of the previous one. It ignores the duration if the table is not seekable, because smaller batches would be no faster.
+// nextBatchRows returns the row count of the next chunk batch, given the rows, bytes and duration
+// of the previous one. It ignores the duration if the table is not seekable, because smaller
+// batches would be no faster.
 func nextBatchRows(t Table, n, bytes int, elapsed time.Duration) int {
 	rows := float64(n) * min(maxBatchGrowth, targetBatchBytes/float64(max(bytes, 1)))
 	if t.Seekable() {
-		rows = min(rows, max(minChunkRows, float64(n)*float64(targetBatchDuration)/float64(max(elapsed, time.Microsecond))))
+		rows = min(rows,
+			max(minChunkRows, float64(n)*float64(targetBatchDuration)/float64(max(elapsed, time.Microsecond))))
 	}
 	return max(1, min(maxBatchRows, int(rows)))
 }

@@ -16,7 +16,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// editCases lists column types with values that might not survive conversion to a string. Some must be written with UPDATE, and all must arrive unchanged.
+// editCases lists column types with values that might not survive conversion to a string. Some must
+// be written with UPDATE, and all must arrive unchanged.
 var editCases = []struct {
 	definition string
 	update     bool
@@ -29,7 +30,9 @@ var editCases = []struct {
 	{"ENUM('3','1','2')", true, []string{"'1'", "'2'", "'3'", "'none'", "NULL"}},
 	{"DATE", true, []string{"'0000-00-00'", "'2024-02-31'", "'2024-02-29'"}},
 	{"TIME(6)", true, []string{"'-00:00:00.000001'", "'838:59:59'"}},
-	{"VARCHAR(20) CHARACTER SET utf8mb4", true, []string{"'a'", "'A'", "'a '", "''", "'😀'", `'it''s \\ \0'`, "'_x'", "NULL", "'NULL'"}},
+	{"VARCHAR(20) CHARACTER SET utf8mb4", true, []string{
+		"'a'", "'A'", "'a '", "''", "'😀'", `'it''s \\ \0'`, "'_x'", "NULL", "'NULL'",
+	}},
 	{"CHAR(9) CHARACTER SET latin1", true, []string{"'a'", "'A'", "'b'", "'ä'"}},
 	{"VARCHAR(9) CHARACTER SET utf16", false, []string{"'a'", "'語'"}},
 	{"YEAR", false, []string{"0", "2000"}},
@@ -46,15 +49,20 @@ const ballast = "UPDATE ballast SET v = REPEAT(RAND(), 20000)"
 func (b *fixture) catchUp(epoch uint64) (updates int, tables []*move.Table) {
 	b.t.Helper()
 	to, end := b.dial(b.targets[0]), b.position()
-	b.run(to, "SET GLOBAL log_output = 'TABLE', GLOBAL general_log = OFF", "TRUNCATE mysql.general_log", "SET GLOBAL general_log = ON")
+	b.run(to, "SET GLOBAL log_output = 'TABLE', GLOBAL general_log = OFF", "TRUNCATE mysql.general_log",
+		"SET GLOBAL general_log = ON")
 	_, tables = b.copyWide(epoch, func(p copier.Progress) bool { return p.Position.Contains(end).IsTrue() })
-	if _, err := fmt.Sscanf(b.queryString(to, "SELECT COUNT(*) FROM mysql.general_log WHERE argument LIKE 'UPDATE `wide`%'"), "[[%d]]", &updates); err != nil {
+	if _, err := fmt.Sscanf(b.queryString(to,
+		"SELECT COUNT(*) FROM mysql.general_log WHERE argument LIKE 'UPDATE `wide`%'"), "[[%d]]",
+		&updates); err != nil {
 		b.t.Fatal(err)
 	}
 	return updates, tables
 }
 
-// TestEdits checks that a backlog of updates is applied with UPDATEs of the changed columns, with the same result as full rows. It covers all types, keys that exceed the precision of a double, and targets that differ from the source.
+// TestEdits checks that a backlog of updates is applied with UPDATEs of the changed columns, with
+// the same result as full rows. It covers all types, keys that exceed the precision of a double,
+// and targets that differ from the source.
 func TestEdits(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -65,12 +73,21 @@ func TestEdits(t *testing.T) {
 			for i, c := range editCases {
 				columns = append(columns, fmt.Sprintf("c%d %s", i, c.definition))
 			}
-			b.runOnBoth("CREATE DATABASE wide", "USE wide", "CREATE TABLE many (id BIGINT UNSIGNED PRIMARY KEY, "+strings.Join(columns, ", ")+")",
-				"CREATE TABLE stamped (id INT PRIMARY KEY, a INT, b INT, twice INT AS (a * 2) STORED, at TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6), KEY (a), CHECK (a <= b))",
-				"CREATE TABLE seat (id INT PRIMARY KEY, u INT UNIQUE, n INT)", "CREATE TABLE ballast (id INT PRIMARY KEY, v LONGBLOB)", "CREATE TABLE odd (id INT NOT NULL, a INT, b INT, huge BIGINT AS (4611686018427387904 * (a DIV b)) STORED, UNIQUE KEY one (id))")
-			b.run(b.from, "INSERT INTO ballast VALUES (1, ''), (2, '')", "INSERT INTO odd (id, a, b) SELECT id, id, 1000 FROM shop.item WHERE id <= 50")
-			b.run(b.from, "INSERT INTO many (id) SELECT id FROM shop.item WHERE id <= 120 UNION ALL SELECT 18446744073709551615 - id FROM shop.item WHERE id <= 600",
-				"INSERT INTO stamped (id, a, b, at) SELECT CAST(id AS SIGNED) - 50, 0, 1000, '2001-01-01' FROM shop.item WHERE id <= 200", "INSERT INTO seat SELECT id, id, 0 FROM shop.item WHERE id <= 100")
+			b.runOnBoth("CREATE DATABASE wide", "USE wide",
+				"CREATE TABLE many (id BIGINT UNSIGNED PRIMARY KEY, "+strings.Join(columns, ", ")+")",
+				"CREATE TABLE stamped (id INT PRIMARY KEY, a INT, b INT, twice INT AS (a * 2) STORED, at "+
+					"TIMESTAMP(6) NULL ON UPDATE CURRENT_TIMESTAMP(6), KEY (a), CHECK (a <= b))",
+				"CREATE TABLE seat (id INT PRIMARY KEY, u INT UNIQUE, n INT)",
+				"CREATE TABLE ballast (id INT PRIMARY KEY, v LONGBLOB)",
+				"CREATE TABLE odd (id INT NOT NULL, a INT, b INT, huge BIGINT AS (4611686018427387904 * (a DIV b)) "+
+					"STORED, UNIQUE KEY one (id))")
+			b.run(b.from, "INSERT INTO ballast VALUES (1, ''), (2, '')",
+				"INSERT INTO odd (id, a, b) SELECT id, id, 1000 FROM shop.item WHERE id <= 50")
+			b.run(b.from,
+				"INSERT INTO many (id) SELECT id FROM shop.item WHERE id <= 120 UNION ALL SELECT "+
+					"18446744073709551615 - id FROM shop.item WHERE id <= 600",
+				"INSERT INTO stamped (id, a, b, at) SELECT CAST(id AS SIGNED) - 50, 0, 1000, '2001-01-01' FROM "+
+					"shop.item WHERE id <= 200", "INSERT INTO seat SELECT id, id, 0 FROM shop.item WHERE id <= 100")
 			b.copyWide(epoch, func(p copier.Progress) bool { return p.Done })
 			step := func(what string, update bool, statements ...string) {
 				t.Helper()
@@ -82,7 +99,8 @@ func TestEdits(t *testing.T) {
 				}
 			}
 			set := func(column, shift int) string {
-				out := fmt.Sprintf("UPDATE many SET c%d = CASE (id %% 101 + %d) %% %d", column, shift, len(editCases[column].values))
+				out := fmt.Sprintf("UPDATE many SET c%d = CASE (id %% 101 + %d) %% %d",
+					column, shift, len(editCases[column].values))
 				for i, v := range editCases[column].values {
 					out += fmt.Sprintf(" WHEN %d THEN %s", i, v)
 				}
@@ -95,8 +113,10 @@ func TestEdits(t *testing.T) {
 			for range 100 {
 				where := fmt.Sprintf(" WHERE id %% 37 = %d", rnd.IntN(37))
 				mixed = append(mixed, []string{
-					set(rnd.IntN(2), rnd.IntN(9)) + where, set(rnd.IntN(len(editCases)), rnd.IntN(9)) + where, "DELETE FROM many" + where + " AND id < 200 LIMIT 1",
-					fmt.Sprintf("REPLACE INTO many (id, c3) VALUES (%d, 7)", rnd.IntN(200)), "UPDATE IGNORE many SET id = id + 1" + where + " AND id < 200",
+					set(rnd.IntN(2), rnd.IntN(9)) + where, set(rnd.IntN(len(editCases)), rnd.IntN(9)) + where,
+					"DELETE FROM many" + where + " AND id < 200 LIMIT 1",
+					fmt.Sprintf("REPLACE INTO many (id, c3) VALUES (%d, 7)", rnd.IntN(200)),
+					"UPDATE IGNORE many SET id = id + 1" + where + " AND id < 200",
 				}[rnd.IntN(5)])
 			}
 			step("several changes of the same rows", true, append(mixed, "UPDATE stamped SET b = b + 1")...)
@@ -134,15 +154,24 @@ func TestEdits(t *testing.T) {
 	}
 }
 
-// TestEditsFallBackToFullRows checks that backlog updates can move rows to another target. It also checks that a table with a different target name receives full rows, which its triggers rely on.
+// TestEditsFallBackToFullRows checks that backlog updates can move rows to another target. It also
+// checks that a table with a different target name receives full rows, which its triggers rely on.
 func TestEditsFallBackToFullRows(t *testing.T) {
 	b := newFixture(t, servers.MariaDB)
-	definitions := []string{"CREATE DATABASE wide", "USE wide", "CREATE TABLE ballast (id INT PRIMARY KEY, v LONGBLOB)", "CREATE TABLE moved (id INT PRIMARY KEY, home BIGINT NOT NULL)",
-		"CREATE TABLE named (id INT PRIMARY KEY, n INT)"}
-	b.run(b.from, append(definitions, "INSERT INTO ballast VALUES (1, ''), (2, '')", "INSERT INTO moved SELECT id, id FROM shop.item WHERE id <= 500", "INSERT INTO named SELECT id, 0 FROM moved")...)
+	definitions := []string{
+		"CREATE DATABASE wide", "USE wide", "CREATE TABLE ballast (id INT PRIMARY KEY, v LONGBLOB)",
+		"CREATE TABLE moved (id INT PRIMARY KEY, home BIGINT NOT NULL)",
+		"CREATE TABLE named (id INT PRIMARY KEY, n INT)",
+	}
+	b.run(b.from,
+		append(definitions, "INSERT INTO ballast VALUES (1, ''), (2, '')",
+			"INSERT INTO moved SELECT id, id FROM shop.item WHERE id <= 500",
+			"INSERT INTO named SELECT id, 0 FROM moved")...)
 	for _, s := range b.targets {
-		b.run(b.dial(s), append(definitions, "RENAME TABLE named TO other", move.DropStreamSQL("s"), move.CreateStreamSQL("s", 0, b.position().String(), ""),
-			"CREATE TRIGGER never BEFORE UPDATE ON other FOR EACH ROW SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'a row was updated'")...)
+		b.run(b.dial(s), append(definitions, "RENAME TABLE named TO other", move.DropStreamSQL("s"),
+			move.CreateStreamSQL("s", 0, b.position().String(), ""),
+			"CREATE TRIGGER never BEFORE UPDATE ON other FOR EACH ROW SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'a "+
+				"row was updated'")...)
 	}
 	tables, err := diff.Tables(t.Context(), b.from, "wide", nil)
 	if err != nil {
@@ -156,7 +185,9 @@ func TestEditsFallBackToFullRows(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.tables = []copier.Table{{Table: tables[0]}, {Table: tables[1], Placement: placement}, {Table: tables[2], TargetName: "other"}}
+	b.tables = []copier.Table{
+		{Table: tables[0]}, {Table: tables[1], Placement: placement}, {Table: tables[2], TargetName: "other"},
+	}
 	if _, err := b.copy(1, func(p copier.Progress) bool { return p.Done }); !errors.Is(err, errStop) {
 		t.Fatal(err)
 	}
@@ -175,7 +206,8 @@ func TestEditsFallBackToFullRows(t *testing.T) {
 			}
 			delete(all, key)
 		}
-		if onSource, onTarget := b.queryString(b.from, sums+"named"), b.queryString(to, sums+"other"); onSource != onTarget {
+		if onSource, onTarget := b.queryString(b.from, sums+"named"),
+			b.queryString(to, sums+"other"); onSource != onTarget {
 			t.Errorf("target %d has %s, and the source %s", i, onTarget, onSource)
 		}
 	}

@@ -20,14 +20,17 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// TestLargeTransactionsDoNotDeadlockAcrossTargets updates all rows on two sources at once. Neither stream may hold locks on one target while it waits for the other stream on the second target. No server could detect that deadlock, and one stream would fail after innodb_lock_wait_timeout.
+// TestLargeTransactionsDoNotDeadlockAcrossTargets updates all rows on two sources at once. Neither
+// stream may hold locks on one target while it waits for the other stream on the second target. No
+// server could detect that deadlock, and one stream would fail after innodb_lock_wait_timeout.
 func TestLargeTransactionsDoNotDeadlockAcrossTargets(t *testing.T) {
 	b := newFixture(t, servers.MariaDB)
 	const each, definition = 60_000, "item (id BIGINT PRIMARY KEY, owner INT, u INT UNIQUE, n INT)"
 	for i, s := range b.targets {
 		b.run(b.dial(s), "CREATE DATABASE joint", "CREATE TABLE joint."+definition)
 		b.run(b.from, fmt.Sprintf("CREATE DATABASE half%d", i), fmt.Sprintf("CREATE TABLE half%d.%s", i, definition),
-			fmt.Sprintf("INSERT INTO half%d.item SELECT 2 * seq + %d, %d, 2 * seq + %d, 0 FROM seq_1_to_%d", i, i, i, i, each))
+			fmt.Sprintf("INSERT INTO half%d.item SELECT 2 * seq + %d, %d, 2 * seq + %d, 0 FROM seq_1_to_%d",
+				i, i, i, i, each))
 	}
 	v, err := vindex.New("hash", "v", nil, vindex.Options{})
 	if err != nil {
@@ -49,7 +52,9 @@ func TestLargeTransactionsDoNotDeadlockAcrossTargets(t *testing.T) {
 		}
 		cfg := copier.Config{
 			Dial:     func(ctx context.Context) (*client.Conn, error) { return dial(ctx, b.source, move.SessionSQL()) },
-			ServerID: uint32(90 + source), Tables: []copier.Table{{Table: tables[0].MultiSource([]string{"owner"}), Placement: placement}}, Epoch: 1, TargetDatabase: "joint",
+			ServerID: uint32(90 + source), Tables: []copier.Table{
+				{Table: tables[0].MultiSource([]string{"owner"}), Placement: placement},
+			}, Epoch: 1, TargetDatabase: "joint",
 			OnProgress: func(p copier.Progress) error {
 				mu.Lock()
 				defer mu.Unlock()
@@ -94,18 +99,27 @@ func TestLargeTransactionsDoNotDeadlockAcrossTargets(t *testing.T) {
 	}
 }
 
-// TestMergeKeepsPagesFull checks that rows interleaved with those of another source leave InnoDB pages more than half full, with both LOAD DATA and statements.
+// TestMergeKeepsPagesFull checks that rows interleaved with those of another source leave InnoDB
+// pages more than half full, with both LOAD DATA and statements.
 func TestMergeKeepsPagesFull(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		b := &fixture{t: t, source: s}
 		b.from = b.dial(s)
-		b.run(b.from, "SET GLOBAL local_infile = ON", "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")", "CREATE DATABASE shop", "USE shop",
-			"CREATE TABLE whole (id INT PRIMARY KEY, pad VARCHAR(50)) STATS_AUTO_RECALC = 0", "CREATE TABLE low LIKE whole", "CREATE TABLE high LIKE whole",
-			fmt.Sprintf("INSERT INTO whole SELECT a.n + 100 * b.n AS id, REPEAT('x', 50) FROM (%s) a, (%s) b ORDER BY id", numbers(100), numbers(200)),
-			"INSERT INTO low SELECT * FROM whole WHERE SHA2(id, 256) < '8'", "INSERT INTO high SELECT * FROM whole WHERE SHA2(id, 256) >= '8'")
+		b.run(b.from, "SET GLOBAL local_infile = ON", "CREATE DATABASE _pelorus",
+			"CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")", "CREATE DATABASE shop", "USE shop",
+			"CREATE TABLE whole (id INT PRIMARY KEY, pad VARCHAR(50)) STATS_AUTO_RECALC = 0",
+			"CREATE TABLE low LIKE whole", "CREATE TABLE high LIKE whole",
+			fmt.Sprintf(
+				"INSERT INTO whole SELECT a.n + 100 * b.n AS id, REPEAT('x', 50) FROM (%s) a, (%s) b ORDER BY id",
+				numbers(100), numbers(200)),
+			"INSERT INTO low SELECT * FROM whole WHERE SHA2(id, 256) < '8'",
+			"INSERT INTO high SELECT * FROM whole WHERE SHA2(id, 256) >= '8'")
 		size := func(table string) (rows string, pages int) {
 			_, _, err := b.from.QueryAll(t.Context(), "ANALYZE LOCAL TABLE "+table)
-			_, got, queryErr := b.from.QueryAll(t.Context(), "SELECT (SELECT COUNT(*) FROM "+table+"), stat_value FROM mysql.innodb_index_stats WHERE stat_name = 'n_leaf_pages' AND table_name = '"+table+"'")
+			_, got, queryErr := b.from.QueryAll(t.Context(),
+				"SELECT (SELECT COUNT(*) FROM "+table+
+					"), stat_value FROM mysql.innodb_index_stats WHERE stat_name = 'n_leaf_pages' AND table_name = '"+
+					table+"'")
 			if err = errors.Join(err, queryErr); err == nil {
 				pages, err = strconv.Atoi(got[0][1].String())
 			}
@@ -119,19 +133,31 @@ func TestMergeKeepsPagesFull(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for into, halves := range map[string][]*move.Table{"by_statements": tables, "by_files": {tables[0].WithLoadData(), tables[1].WithLoadData()}} {
+		for into, halves := range map[string][]*move.Table{
+			"by_statements": tables, "by_files": {tables[0].WithLoadData(), tables[1].WithLoadData()},
+		} {
 			b.run(b.from, "CREATE TABLE "+into+" LIKE whole")
 			for _, half := range halves {
 				b.run(b.from, move.CreateStreamSQL(into+half.Name, 0, b.position().String(), ""))
 				var conns [2]*client.Conn
 				for i := range conns {
-					if conns[i], err = client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root", FoundRows: true, LocalFiles: true, InitSQL: applier.SessionSQL()}); err != nil {
+					if conns[i], err = client.Dial(t.Context(), client.Config{
+						Addr: s.Addr, User: "root", FoundRows: true, LocalFiles: true, InitSQL: applier.SessionSQL(),
+					}); err != nil {
 						t.Fatal(err)
 					}
 				}
 				err := runOnce(t.Context(), copier.Config{
-					Dial: func(ctx context.Context) (*client.Conn, error) { return dial(ctx, s, move.SessionSQL()) }, ServerID: 99, Epoch: 1,
-					Tables: []copier.Table{{Table: half, TargetName: into}}, Targets: []copier.Target{{Conn: conns[0], ExtraConns: conns[1:], Stream: into + half.Name, OtherStreams: []string{"other"}}},
+					Dial: func(ctx context.Context) (*client.Conn, error) {
+						return dial(ctx, s, move.SessionSQL())
+					},
+					ServerID: 99, Epoch: 1,
+					Tables: []copier.Table{{Table: half, TargetName: into}}, Targets: []copier.Target{
+						{
+							Conn: conns[0], ExtraConns: conns[1:], Stream: into + half.Name,
+							OtherStreams: []string{"other"},
+						},
+					},
 					OnProgress: func(p copier.Progress) error {
 						if p.Done {
 							return errStop

@@ -19,14 +19,21 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// copyWide copies database wide to the first target, with four sessions on each side. It stops when until returns true.
-func (b *fixture) copyWide(epoch uint64, until func(copier.Progress) bool) (last copier.Progress, tables []*move.Table) {
+// copyWide copies database wide to the first target, with four sessions on each side. It stops when
+// until returns true.
+func (b *fixture) copyWide(
+	epoch uint64, until func(copier.Progress) bool,
+) (last copier.Progress, tables []*move.Table) {
 	b.t.Helper()
 	tables, err := diff.Tables(b.t.Context(), b.from, "wide", nil)
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	to := copier.Target{Conn: b.dial(b.targets[0]), Stream: "s", ExtraConns: []*client.Conn{b.dial(b.targets[0]), b.dial(b.targets[0]), b.dial(b.targets[0])}}
+	to := copier.Target{
+		Conn: b.dial(b.targets[0]), Stream: "s", ExtraConns: []*client.Conn{
+			b.dial(b.targets[0]), b.dial(b.targets[0]), b.dial(b.targets[0]),
+		},
+	}
 	cfg := copier.Config{
 		Dial: b.dialObserved, Readers: 4, ServerID: 99, Epoch: epoch, Targets: []copier.Target{to},
 		OnProgress: func(p copier.Progress) error {
@@ -79,7 +86,8 @@ func (e observer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// runOnBoth runs statements on the source and the first target, and recreates the stream at the position after them.
+// runOnBoth runs statements on the source and the first target, and recreates the stream at the
+// position after them.
 func (b *fixture) runOnBoth(statements ...string) {
 	b.t.Helper()
 	to := b.dial(b.targets[0])
@@ -106,7 +114,8 @@ func (b *fixture) queryString(c *client.Conn, query string) string {
 	return fmt.Sprint(rows)
 }
 
-// TestManyTables checks that tables of all sizes are copied several at a time and each row once, even if a chunk is truncated because its rows are large.
+// TestManyTables checks that tables of all sizes are copied several at a time and each row once,
+// even if a chunk is truncated because its rows are large.
 func TestManyTables(t *testing.T) {
 	b := newFixture(t, servers.MariaDB)
 	sizes, all := []int{0, 1, 255, 256, 257, 512, 9000, 0, 3}, 0
@@ -114,7 +123,8 @@ func TestManyTables(t *testing.T) {
 		sizes = append(sizes, len(sizes))
 	}
 	b.run(b.from, "DROP DATABASE shop")
-	b.runOnBoth("CREATE DATABASE wide", "CREATE TABLE wide.t03b (id INT PRIMARY KEY, doc LONGBLOB)", "CREATE TABLE wide.t20b (id INT PRIMARY KEY, doc VARBINARY(60000))")
+	b.runOnBoth("CREATE DATABASE wide", "CREATE TABLE wide.t03b (id INT PRIMARY KEY, doc LONGBLOB)",
+		"CREATE TABLE wide.t20b (id INT PRIMARY KEY, doc VARBINARY(60000))")
 	for i := range sizes {
 		b.runOnBoth(fmt.Sprintf("CREATE TABLE wide.t%02d (id INT PRIMARY KEY)", i))
 	}
@@ -122,23 +132,27 @@ func TestManyTables(t *testing.T) {
 		b.run(b.from, fmt.Sprintf("INSERT INTO wide.t%02d SELECT seq FROM wide.seq_0_to_%d WHERE seq > 0", i, n))
 		all += n
 	}
-	b.run(b.from, "INSERT INTO wide.t03b SELECT seq, REPEAT('x', IF(seq > 10, 3000000, 1)) FROM wide.seq_1_to_20", "INSERT INTO wide.t20b SELECT seq, REPEAT('x', IF(seq > 300, 60000, 1)) FROM wide.seq_1_to_900")
+	b.run(b.from, "INSERT INTO wide.t03b SELECT seq, REPEAT('x', IF(seq > 10, 3000000, 1)) FROM wide.seq_1_to_20",
+		"INSERT INTO wide.t20b SELECT seq, REPEAT('x', IF(seq > 300, 60000, 1)) FROM wide.seq_1_to_900")
 	b.runOnBoth() // start the stream after the inserts
 	b.copyWide(1, func(p copier.Progress) bool { return p.Batches >= 3 })
 	seenTables := map[string]bool{}
 	p, tables := b.copyWide(2, func(p copier.Progress) bool { seenTables[p.Table] = true; return p.Done })
 	if b.checkEqual(tables); p.Rows != uint64(all+920) || p.Bytes < 66e6 || len(seenTables) > len(tables)/2 {
-		t.Errorf("copied %d rows and %d bytes, with chunk batches ending in %d of %d tables; want %d rows", p.Rows, p.Bytes, len(seenTables), len(tables), all+920)
+		t.Errorf("copied %d rows and %d bytes, with chunk batches ending in %d of %d tables; want %d rows",
+			p.Rows, p.Bytes, len(seenTables), len(tables), all+920)
 	}
 }
 
-// TestBacklog applies a backlog of transfers in parallel. The total balance on the target must be correct at all times, including after interruptions.
+// TestBacklog applies a backlog of transfers in parallel. The total balance on the target must be
+// correct at all times, including after interruptions.
 func TestBacklog(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			const accounts, transfers = 5000, 4000
 			b := newFixture(t, flavor)
-			b.runOnBoth("CREATE DATABASE wide", "CREATE TABLE wide.account (id INT PRIMARY KEY, money INT)", "CREATE TABLE wide.seat (id INT PRIMARY KEY, u INT UNIQUE)")
+			b.runOnBoth("CREATE DATABASE wide", "CREATE TABLE wide.account (id INT PRIMARY KEY, money INT)",
+				"CREATE TABLE wide.seat (id INT PRIMARY KEY, u INT UNIQUE)")
 			b.run(b.from, fmt.Sprintf("INSERT INTO wide.account SELECT id, 0 FROM shop.item WHERE id <= %d", accounts))
 			b.copyWide(1, func(p copier.Progress) bool { return p.Done })
 
@@ -149,7 +163,8 @@ func TestBacklog(t *testing.T) {
 			defer stop()
 			wg.Go(func() {
 				for ctx.Err() == nil && !t.Failed() {
-					if sum := b.queryString(reader, "SELECT SUM(money), COUNT(*) FROM wide.account"); sum != fmt.Sprintf("[[0 %d]]", accounts) {
+					if sum := b.queryString(reader,
+						"SELECT SUM(money), COUNT(*) FROM wide.account"); sum != fmt.Sprintf("[[0 %d]]", accounts) {
 						t.Errorf("the target has %s", sum)
 					}
 				}
@@ -157,7 +172,10 @@ func TestBacklog(t *testing.T) {
 			for epoch := uint64(2); epoch < 5; epoch++ {
 				for range transfers / 3 {
 					from, to := 1+rand.IntN(accounts/2), accounts-rand.IntN(20)
-					b.run(b.from, "BEGIN", fmt.Sprintf("UPDATE wide.account SET money = money + IF(id = %d, 9, -1) WHERE id = %[1]d OR id BETWEEN %d AND %d", to, from, from+8),
+					b.run(b.from, "BEGIN",
+						fmt.Sprintf(
+							"UPDATE wide.account SET money = money + IF(id = %d, 9, -1) WHERE id = %[1]d OR id "+
+								"BETWEEN %d AND %d", to, from, from+8),
 						fmt.Sprintf("REPLACE INTO wide.seat VALUES (%d, %d)", rand.IntN(300), rand.IntN(300)), "COMMIT")
 				}
 				b.copyWide(epoch, func(p copier.Progress) bool { return p.Changes > transfers })
@@ -170,15 +188,18 @@ func TestBacklog(t *testing.T) {
 	}
 }
 
-// TestChunkBoundaries checks that chunks are contiguous for every key type, even if a chunk receives more rows than planned.
+// TestChunkBoundaries checks that chunks are contiguous for every key type, even if a chunk
+// receives more rows than planned.
 func TestChunkBoundaries(t *testing.T) {
 	keys := [][2]string{
 		{"k VARCHAR(30) CHARACTER SET utf8mb4 PRIMARY KEY", "CONCAT(ELT(1 + id % 4, 'ß', 'A', 'ä', '😀'), id)"},
 		{"k VARCHAR(30) CHARACTER SET latin1 PRIMARY KEY", "CONCAT(ELT(1 + id % 3, 'ÿ', 'B', 'é'), id)"},
 		{"k VARBINARY(16) PRIMARY KEY", "CONCAT(x'00', CHAR(id % 256), x'ff', id)"},
-		{"k BIT(64) PRIMARY KEY", "18446744073709551615 - id * 1000"}, {"k INT(7) ZEROFILL PRIMARY KEY", "id"}, {"k DECIMAL(30, 10) PRIMARY KEY", "(id - 500) / 7"},
+		{"k BIT(64) PRIMARY KEY", "18446744073709551615 - id * 1000"}, {"k INT(7) ZEROFILL PRIMARY KEY", "id"},
+		{"k DECIMAL(30, 10) PRIMARY KEY", "(id - 500) / 7"},
 		{"k TIMESTAMP(3) NOT NULL, n INT, PRIMARY KEY (k, n)", "FROM_UNIXTIME(1e9 + id % 7 + 0.5), id"},
-		{"k ENUM('z', 'y', 'x'), n INT, PRIMARY KEY (k, n)", "1 + id % 3, id"}, {"n INT, k SET('z', 'y', 'x'), PRIMARY KEY (n, k)", "id DIV 8, id % 8"},
+		{"k ENUM('z', 'y', 'x'), n INT, PRIMARY KEY (k, n)", "1 + id % 3, id"},
+		{"n INT, k SET('z', 'y', 'x'), PRIMARY KEY (n, k)", "id DIV 8, id % 8"},
 		{"k INT, n INT, PRIMARY KEY (k, n DESC)", "id % 5, id"}, {"k INT, PRIMARY KEY (k DESC)", "id"},
 	}
 	for _, flavor := range servers.Flavors() {
@@ -188,17 +209,21 @@ func TestChunkBoundaries(t *testing.T) {
 			b.runOnBoth("CREATE DATABASE wide", "CREATE TABLE wide.a (id INT PRIMARY KEY)")
 			for i, k := range keys {
 				b.runOnBoth(fmt.Sprintf("CREATE TABLE wide.t%02d (%s)", i, k[0]))
-				b.run(b.from, fmt.Sprintf("INSERT INTO wide.t%02d SELECT %s FROM (SELECT CAST(id AS SIGNED) AS id FROM shop.item WHERE id <= %d) s", i, k[1], each))
+				b.run(b.from,
+					fmt.Sprintf("INSERT INTO wide.t%02d SELECT %s FROM (SELECT CAST(id AS SIGNED) AS id FROM "+
+						"shop.item WHERE id <= %d) s", i, k[1], each))
 			}
 			b.run(b.from, "INSERT INTO wide.a SELECT id * 100000 FROM shop.item")
 			b.runOnBoth()
-			// These rows are not in the binlog, so only the chunk read can copy them. They are inserted between the boundary query and the read.
+			// These rows are not in the binlog, so only the chunk read can copy them. They are
+			// inserted between the boundary query and the read.
 			unlogged := b.dial(b.source)
 			b.run(unlogged, "SET sql_log_bin = 0")
 			var burst sync.Once
 			b.onQuery = func(query string) {
 				var after int
-				if _, err := fmt.Sscanf(query[max(0, strings.Index(query, "(`id` > ")):], "(`id` > %d) AND", &after); err == nil {
+				if _, err := fmt.Sscanf(query[max(0, strings.Index(query, "(`id` > ")):], "(`id` > %d) AND",
+					&after); err == nil {
 					burst.Do(func() {
 						b.queryString(unlogged, fmt.Sprintf("INSERT INTO wide.a SELECT %d + id FROM shop.item", after))
 					})
@@ -212,21 +237,24 @@ func TestChunkBoundaries(t *testing.T) {
 	}
 }
 
-// TestResumeAfterScanOrderChange checks that no row is missed if the key order changes during a copy.
+// TestResumeAfterScanOrderChange checks that no row is missed if the key order changes during a
+// copy.
 func TestResumeAfterScanOrderChange(t *testing.T) {
 	b := newFixture(t, servers.MariaDB)
 	b.runOnBoth("CREATE DATABASE wide", "CREATE TABLE wide.a (k INT, n INT, PRIMARY KEY (k, n))")
 	b.run(b.from, "INSERT INTO wide.a SELECT 1, id FROM shop.item")
 	b.runOnBoth()
 	b.copyWide(1, func(p copier.Progress) bool { return p.LastKey != nil })
-	b.run(b.dial(b.source), "SET sql_log_bin = 0", "ALTER TABLE wide.a DROP PRIMARY KEY, ADD PRIMARY KEY (k, n DESC), ALGORITHM = COPY")
+	b.run(b.dial(b.source), "SET sql_log_bin = 0",
+		"ALTER TABLE wide.a DROP PRIMARY KEY, ADD PRIMARY KEY (k, n DESC), ALGORITHM = COPY")
 	p, tables := b.copyWide(2, func(p copier.Progress) bool { return p.Done })
 	if b.checkEqual(tables); p.Rows != initialRows || tables[0].Descending() == 0 {
 		t.Errorf("%d rows were copied, in the order %b", p.Rows, tables[0].Descending())
 	}
 }
 
-// TestDiverged checks that a source is rejected if it lacks transactions that the target received from a previous primary. It also covers a GTID set of 100 KB.
+// TestDiverged checks that a source is rejected if it lacks transactions that the target received
+// from a previous primary. It also covers a GTID set of 100 KB.
 func TestDiverged(t *testing.T) {
 	b := newFixture(t, servers.MySQL)
 	var old []string
@@ -241,7 +269,8 @@ func TestDiverged(t *testing.T) {
 		t.Errorf("the position has %d bytes", len(p.Position.String()))
 	}
 	for _, s := range b.targets {
-		b.run(b.dial(s), move.DropStreamSQL("s"), move.CreateStreamSQL("s", 0, p.Position.String()+",00000000-0000-0000-0001-000000000000:1", ""))
+		b.run(b.dial(s), move.DropStreamSQL("s"),
+			move.CreateStreamSQL("s", 0, p.Position.String()+",00000000-0000-0000-0001-000000000000:1", ""))
 	}
 	if _, err := b.copy(2, func(copier.Progress) bool { return true }); !errors.Is(err, dump.ErrDiverged) {
 		t.Errorf("a source that lacks a transaction was accepted: %v", err)

@@ -8,19 +8,28 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 )
 
-// TestApplyDDLPolicy checks that applied statements are rewritten to name the target table. Statements that would prevent streaming or that involve two tables must never be applied.
+// TestApplyDDLPolicy checks that applied statements are rewritten to name the target table.
+// Statements that would prevent streaming or that involve two tables must never be applied.
 func TestApplyDDLPolicy(t *testing.T) {
 	table, err := move.NewTable("shop", "item", []move.Column{{Name: "id", Type: "int"}}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &copier{Config: Config{OnDDL: ApplyDDL, Targets: []Target{{OtherStreams: []string{"other"}}}, Tables: []Table{{Table: table, ShardingColumns: []string{"id"}}}}, targetTables: []*move.Table{table.WithName("depot", "")}}
+	c := &copier{
+		Config: Config{
+			OnDDL: ApplyDDL, Targets: []Target{{OtherStreams: []string{"other"}}},
+			Tables: []Table{{Table: table, ShardingColumns: []string{"id"}}},
+		}, targetTables: []*move.Table{table.WithName("depot", "")},
+	}
 	for text, want := range map[string]string{
-		"ALTER TABLE item ADD x INT":                                  "ALTER TABLE `depot`.`item` ADD x INT",
-		"alter table `shop` . item add key (id, x), engine = InnoDB":  "alter table `depot`.`item` add key (id, x), engine = InnoDB",
-		"ALTER TABLE item ADD `primary` INT COMMENT 'drop id IGNORE'": "ALTER TABLE `depot`.`item` ADD `primary` INT COMMENT 'drop id IGNORE'",
-		"TRUNCATE item":                                                     "TRUNCATE `depot`.`item`",
-		"CREATE UNIQUE INDEX u ON item (x)":                                 "CREATE UNIQUE INDEX u ON `depot`.`item` (x)",
+		"ALTER TABLE item ADD x INT": "ALTER TABLE `depot`.`item` ADD x INT",
+		"alter table `shop` . item add key (id, x), engine = InnoDB": "alter table `depot`.`item` add key (id, x), " +
+			"engine = InnoDB",
+		"ALTER TABLE item ADD `primary` INT COMMENT 'drop id IGNORE'": "ALTER TABLE `depot`.`item` ADD `primary` INT " +
+			"COMMENT 'drop id IGNORE'",
+		"TRUNCATE item": "TRUNCATE `depot`.`item`",
+		"CREATE UNIQUE INDEX u ON item (x)": "CREATE UNIQUE INDEX u ON " +
+			"`depot`.`item` (x)",
 		"DROP INDEX u ON shop.item":                                         "DROP INDEX u ON `depot`.`item`",
 		"ALTER TABLE item DROP ids":                                         "ALTER TABLE `depot`.`item` DROP ids",
 		"ALTER TABLE item MODIFY `ID` BIGINT":                               "",
@@ -38,10 +47,11 @@ func TestApplyDDLPolicy(t *testing.T) {
 		"ALTER TABLE item ENGINE`MyISAM`":                                   "",
 		"ALTER TABLE item ADD u UUID DEFAULT UUID()":                        "",
 		"ALTER TABLE item ADD at DATETIME DEFAULT CURRENT_TIMESTAMP":        "",
-		"ALTER TABLE item ADD u UUID, ADD serial_no INT":                    "ALTER TABLE `depot`.`item` ADD u UUID, ADD serial_no INT",
-		"DROP TABLE item":                                                   "",
-		"UPDATE item SET x = 1":                                             "",
-		"CREATE TRIGGER t BEFORE INSERT ON item FOR EACH ROW SET @a=1":      "",
+		"ALTER TABLE item ADD u UUID, ADD serial_no INT": "ALTER TABLE `depot`.`item` ADD u UUID, " +
+			"ADD serial_no INT",
+		"DROP TABLE item":       "",
+		"UPDATE item SET x = 1": "",
+		"CREATE TRIGGER t BEFORE INSERT ON item FOR EACH ROW SET @a=1": "",
 	} {
 		q := tailer.Statement{Database: "shop", Text: text}
 		err := c.applyDDLPolicy(&tailer.Txn[[]Change]{}, q, c.checkStatement(q))
@@ -55,7 +65,8 @@ func TestApplyDDLPolicy(t *testing.T) {
 	}
 }
 
-// TestPeerState checks that a stream proceeds only if its peer is at or past the same statement, and waits only if the peer can still reach it.
+// TestPeerState checks that a stream proceeds only if its peer is at or past the same statement,
+// and waits only if the peer can still reach it.
 func TestPeerState(t *testing.T) {
 	at := func(table, statement string) *PendingDDL { return &PendingDDL{Table: table, Statement: statement} }
 	own := DDLState{Applied: map[string]AppliedDDL{"item": {1, "first"}}, Pending: at("item", "second")}
@@ -64,11 +75,12 @@ func TestPeerState(t *testing.T) {
 		other DDLState
 		want  barrierState
 	}{
-		"replicating rows":               {DDLState{Applied: same}, beforeBarrier},
-		"at the previous statement":      {DDLState{Pending: at("item", "first")}, beforeBarrier},
-		"altering an unshared table":     {DDLState{same, at("country", "x")}, beforeBarrier},
-		"at the same statement":          {DDLState{same, at("item", "second")}, atBarrier},
-		"applied the statement":          {DDLState{Applied: map[string]AppliedDDL{"item": {2, "second"}}}, pastBarrier},
+		"replicating rows":           {DDLState{Applied: same}, beforeBarrier},
+		"at the previous statement":  {DDLState{Pending: at("item", "first")}, beforeBarrier},
+		"altering an unshared table": {DDLState{same, at("country", "x")}, beforeBarrier},
+		"at the same statement":      {DDLState{same, at("item", "second")}, atBarrier},
+		"applied the statement": {DDLState{Applied: map[string]AppliedDDL{"item": {2, "second"}}},
+			pastBarrier},
 		"applied a different statement":  {DDLState{Applied: map[string]AppliedDDL{"item": {2, "other"}}}, divergedDDL},
 		"at a different statement":       {DDLState{same, at("item", "other")}, divergedDDL},
 		"waiting at another table":       {DDLState{same, at("word", "x")}, divergedDDL},
@@ -78,7 +90,8 @@ func TestPeerState(t *testing.T) {
 			t.Errorf("%s: %d, want %d", name, got, tt.want)
 		}
 	}
-	if p, err := parseProgress("s", "0-1-9", `{"altering":{"table":"item","at":"`+digest("0-1-5")+`"}}`); err != nil || p.Pending != nil {
+	if p, err := parseProgress("s", "0-1-9", `{"altering":{"table":"item","at":"`+digest("0-1-5")+`"}}`); err != nil ||
+		p.Pending != nil {
 		t.Errorf("a stream that has advanced still has pending DDL %v (%v)", p.Pending, err)
 	}
 }

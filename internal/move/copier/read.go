@@ -13,10 +13,12 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// minChunkRows is the minimum number of rows that justifies a separate session. This many rows of up to 64 KB fit in maxBatchBytes.
+// minChunkRows is the minimum number of rows that justifies a separate session. This many rows of
+// up to 64 KB fit in maxBatchBytes.
 const minChunkRows = 256
 
-// chunkBatch is a set of chunks that are read concurrently and written in one transaction. The chunks are contiguous and may span tables, so a single key describes the progress of the copy.
+// chunkBatch is a set of chunks that are read concurrently and written in one transaction. The
+// chunks are contiguous and may span tables, so a single key describes the progress of the copy.
 type chunkBatch struct {
 	chunks []*chunk
 	// bytes is the running total for all chunks.
@@ -82,7 +84,8 @@ func (r *reader) closeFrom(from int) {
 	}
 }
 
-// startBatch starts reading a chunk batch with about n rows of the given table, following the key after.
+// startBatch starts reading a chunk batch with about n rows of the given table, following the key
+// after.
 func (r *reader) startBatch(ctx context.Context, table int, after move.Key, n int) *chunkBatch {
 	p := &chunkBatch{done: make(chan struct{})}
 	go func() {
@@ -97,11 +100,15 @@ func (r *reader) startBatch(ctx context.Context, table int, after move.Key, n in
 	return p
 }
 
-// needsSerialRead reports whether the table must be read one chunk at a time. That is the case if a few rows could exhaust memory, or if finding the end of a chunk costs as much as reading it.
+// needsSerialRead reports whether the table must be read one chunk at a time. That is the case if a
+// few rows could exhaust memory, or if finding the end of a chunk costs as much as reading it.
 func (t Table) needsSerialRead() bool { return t.HasLargeValues() || !t.Seekable() }
 
-// planChunks finds the chunk boundaries of a batch and starts each read as soon as its range is known. At the end of a table it continues with the next one.
-func (r *reader) planChunks(ctx context.Context, p *chunkBatch, g *errgroup.Group, table int, after move.Key, n int) (err error) {
+// planChunks finds the chunk boundaries of a batch and starts each read as soon as its range is
+// known. At the end of a table it continues with the next one.
+func (r *reader) planChunks(
+	ctx context.Context, p *chunkBatch, g *errgroup.Group, table int, after move.Key, n int,
+) (err error) {
 	left := max(1, min(len(r.conns), n/minChunkRows)) // chunks of this table
 	if r.Tables[table].needsSerialRead() {
 		left = 1
@@ -131,7 +138,8 @@ func (r *reader) planChunks(ctx context.Context, p *chunkBatch, g *errgroup.Grou
 			}
 			return nil
 		})
-		if after, left = ch.Upto, left-1; after == nil && table+1 < len(r.Tables) && !r.Tables[table+1].needsSerialRead() {
+		if after, left = ch.Upto, left-1; after == nil && table+1 < len(r.Tables) &&
+			!r.Tables[table+1].needsSerialRead() {
 			table, left, size = table+1, 1, minChunkRows
 		} else if after == nil {
 			left = 0

@@ -15,7 +15,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// finishCopy runs Config.PostCopy while replicating changes, and then marks the copy phase as complete.
+// finishCopy runs Config.PostCopy while replicating changes, and then marks the copy phase as
+// complete.
 func (c *copier) finishCopy(ctx context.Context) error {
 	if c.progress.Done {
 		return nil
@@ -50,7 +51,9 @@ func (c *copier) finishCopy(ctx context.Context) error {
 	return c.send(ctx, c.newBatches(), next)
 }
 
-// coalesceDelay is the minimum delay between a small set of changes and the next read. Each write job costs a durable commit on every target, even one that receives no rows. One job per transaction, at 200 small transactions per second, used 20% of two CPUs.
+// coalesceDelay is the minimum delay between a small set of changes and the next read. Each write
+// job costs a durable commit on every target, even one that receives no rows. One job per
+// transaction, at 200 small transactions per second, used 20% of two CPUs.
 const coalesceDelay = 20 * time.Millisecond
 
 // replicate reads the available binlog transactions and queues them for the targets.
@@ -97,7 +100,8 @@ func (c *copier) throttleBacklog(ctx context.Context, txns []tailer.Txn[[]Change
 	return c.ThrottleBacklog(ctx, c.progress, relevant[0].Time)
 }
 
-// isSmall reports whether txns are complete and use only a small fraction of the read-ahead buffer, which means that there is no backlog.
+// isSmall reports whether txns are complete and use only a small fraction of the read-ahead buffer,
+// which means that there is no backlog.
 func isSmall(txns []tailer.Txn[[]Change]) bool {
 	size := 0
 	for i := range txns {
@@ -106,10 +110,12 @@ func isSmall(txns []tailer.Txn[[]Change]) bool {
 	return size < readAheadBytes/16 && !txns[len(txns)-1].More
 }
 
-// minGroupChanges is the minimum number of changes that justifies a separate session. At 20 µs each, they take ten times as long as the extra commit.
+// minGroupChanges is the minimum number of changes that justifies a separate session. At 20 µs
+// each, they take ten times as long as the extra commit.
 const minGroupChanges = 500
 
-// splitGroups divides transactions into groups with similar numbers of changes, at most one per target session. It returns a single group if there are statements or partial transactions.
+// splitGroups divides transactions into groups with similar numbers of changes, at most one per
+// target session. It returns a single group if there are statements or partial transactions.
 func (c *copier) splitGroups(txns []tailer.Txn[[]Change]) [][]tailer.Txn[[]Change] {
 	left, splittable := 0, !c.inTxn
 	for _, t := range txns {
@@ -130,7 +136,8 @@ func (c *copier) splitGroups(txns []tailer.Txn[[]Change]) [][]tailer.Txn[[]Chang
 	return append(out, txns)
 }
 
-// flushBeforeDDL queues the changes collected so far if cause is ErrAltered. It returns cause unless queuing fails.
+// flushBeforeDDL queues the changes collected so far if cause is ErrAltered. It returns cause
+// unless queuing fails.
 func (c *copier) flushBeforeDDL(ctx context.Context, batches [][]*move.Batch, cause error) error {
 	if !errors.Is(cause, ErrAltered) {
 		return cause
@@ -153,7 +160,9 @@ func (c *copier) newBatches() [][]*move.Batch {
 
 // collect adds the changes of txns to the batches of the targets that have not applied them.
 //
-// Unless allowEdits is true, it writes full rows. That is required while a target may lack a row or hold a newer version. It is also worthwhile while the stream keeps up, because it repairs rows that were modified on a target and change too often for a diff to compare.
+// Unless allowEdits is true, it writes full rows. That is required while a target may lack a row or
+// hold a newer version. It is also worthwhile while the stream keeps up, because it repairs rows
+// that were modified on a target and change too often for a diff to compare.
 func (c *copier) collect(txns []tailer.Txn[[]Change], batches [][]*move.Batch, allowEdits bool) error {
 	for _, txn := range txns {
 		for _, q := range txn.Statements {
@@ -191,17 +200,22 @@ func (c *copier) collect(txns []tailer.Txn[[]Change], batches [][]*move.Batch, a
 	return nil
 }
 
-// Statements with one of ignoredVerbs change neither rows nor table definitions. The same holds for statements on ignoredObjects, whatever the object's name.
+// Statements with one of ignoredVerbs change neither rows nor table definitions. The same holds for
+// statements on ignoredObjects, whatever the object's name.
 var (
 	ignoredVerbs   = []string{"ANALYZE", "CHECK", "OPTIMIZE", "GRANT", "REVOKE", "FLUSH"}
-	ignoredObjects = []string{"VIEW", "USER", "ROLE", "EVENT", "PROCEDURE", "FUNCTION", "PACKAGE", "LIBRARY", "SERVER", "TABLESPACE", "LOGFILE GROUP", "RESOURCE GROUP", "INSTANCE", "SPATIAL REFERENCE SYSTEM"}
+	ignoredObjects = []string{
+		"VIEW", "USER", "ROLE", "EVENT", "PROCEDURE", "FUNCTION", "PACKAGE", "LIBRARY", "SERVER", "TABLESPACE",
+		"LOGFILE GROUP", "RESOURCE GROUP", "INSTANCE", "SPATIAL REFERENCE SYSTEM",
+	}
 )
 
 // checkStatement returns ErrAltered for a statement that may affect a copied table.
 func (c *copier) checkStatement(q tailer.Statement) error {
 	q.Text = stripComments(q.Text)
 	words := strings.Fields(strings.ToUpper(q.Text))
-	if len(words) == 0 || slices.Contains(ignoredVerbs, words[0]) || move.IsWriteBlockStatement(q.Text) || isHarmlessAlter(words) || isAccountSet(words) {
+	if len(words) == 0 || slices.Contains(ignoredVerbs, words[0]) || move.IsWriteBlockStatement(q.Text) ||
+		isHarmlessAlter(words) || isAccountSet(words) {
 		return nil
 	}
 	if ddl, err := parse.Parse([]byte(q.Text), parse.Mode{}); err == nil {
@@ -220,7 +234,8 @@ func (c *copier) checkStatement(q tailer.Statement) error {
 	}
 	for _, t := range c.Tables {
 		namesDatabase := move.Mentions(text, t.Database)
-		if isDatabaseDDL && namesDatabase || !isDatabaseDDL && (namesDatabase || q.Database == t.Database) && move.Mentions(text, t.Name) {
+		if isDatabaseDDL && namesDatabase || !isDatabaseDDL && (namesDatabase || q.Database == t.Database) &&
+			move.Mentions(text, t.Name) {
 			return fmt.Errorf("%w: %.200s", ErrAltered, q.Text)
 		}
 	}
@@ -247,15 +262,19 @@ func blankOut(text string, mode parse.Mode, kinds ...parse.SlotKind) string {
 
 // isHarmlessDDL reports whether a statement leaves all existing tables and databases unchanged.
 func isHarmlessDDL(x *parse.DDLStmt) bool {
-	return x.Verb == "CREATE" && x.IfNotExists && !x.OrReplace && (x.Object == "TABLE" || x.Object == "DATABASE") || slices.Contains(ignoredObjects, x.Object)
+	return x.Verb == "CREATE" && x.IfNotExists && !x.OrReplace && (x.Object == "TABLE" || x.Object == "DATABASE") ||
+		slices.Contains(ignoredObjects, x.Object)
 }
 
-// isAccountSet reports whether a statement is SET PASSWORD or SET DEFAULT ROLE. Other SET statements are not safe, because MariaDB's SET STATEMENT ... FOR can wrap any statement.
+// isAccountSet reports whether a statement is SET PASSWORD or SET DEFAULT ROLE. Other SET
+// statements are not safe, because MariaDB's SET STATEMENT ... FOR can wrap any statement.
 func isAccountSet(words []string) bool {
 	return len(words) > 1 && words[0] == "SET" && (words[1] == "PASSWORD" || words[1] == "DEFAULT")
 }
 
-// isHarmlessAlter reports whether a statement is an ALTER TABLE that can be ignored. A cutover runs ALTER TABLE name AUTO_INCREMENT = number. mysqldump wraps rows in /*!40000 ALTER TABLE name DISABLE KEYS */ and ENABLE KEYS, which have no effect on a table that can be copied.
+// isHarmlessAlter reports whether a statement is an ALTER TABLE that can be ignored. A cutover runs
+// ALTER TABLE name AUTO_INCREMENT = number. mysqldump wraps rows in /*!40000 ALTER TABLE name
+// DISABLE KEYS */ and ENABLE KEYS, which have no effect on a table that can be copied.
 func isHarmlessAlter(words []string) bool {
 	words = slices.DeleteFunc(slices.Clone(words), func(w string) bool { return w == "/*!40000" || w == "*/" })
 	if len(words) < 4 || words[0] != "ALTER" || words[1] != "TABLE" {
@@ -270,7 +289,8 @@ func isHarmlessAlter(words []string) bool {
 func (c *copier) checkTables(q tailer.Statement, tables []parse.TableName) error {
 	for _, t := range c.Tables {
 		for _, other := range tables {
-			if strings.EqualFold(other.Name.Name, t.Name) && strings.EqualFold(cmp.Or(other.Schema.Name, q.Database), t.Database) {
+			if strings.EqualFold(other.Name.Name, t.Name) &&
+				strings.EqualFold(cmp.Or(other.Schema.Name, q.Database), t.Database) {
 				return fmt.Errorf("%w: %.200s", ErrAltered, q.Text)
 			}
 		}
@@ -278,7 +298,9 @@ func (c *copier) checkTables(q tailer.Statement, tables []parse.TableName) error
 	return nil
 }
 
-// createTarget returns the part of a CREATE statement that can name an affected table. For a table this is its name, because of OR REPLACE. For objects unrelated to tables it is "". For anything else, such as an index or a trigger, it is the whole text.
+// createTarget returns the part of a CREATE statement that can name an affected table. For a table
+// this is its name, because of OR REPLACE. For objects unrelated to tables it is "". For anything
+// else, such as an index or a trigger, it is the whole text.
 func createTarget(text string) string {
 	words := strings.Fields(text)
 	for i, w := range words {

@@ -8,7 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
-// TestSplitGroups checks that a backlog is divided among sessions at transaction boundaries, unless it is small or contains statements or partial transactions.
+// TestSplitGroups checks that a backlog is divided among sessions at transaction boundaries, unless
+// it is small or contains statements or partial transactions.
 func TestSplitGroups(t *testing.T) {
 	for name, c := range map[string]struct {
 		changes    []int
@@ -16,20 +17,40 @@ func TestSplitGroups(t *testing.T) {
 		change     func(c *copier, last *tailer.Txn[[]Change])
 		want       string
 	}{
-		"even":                             {changes: []int{300, 300, 300, 300, 300, 300}, extraConns: 2, want: "[2 2 2]"},
+		"even": {
+			changes: []int{300, 300, 300, 300, 300, 300}, extraConns: 2, want: "[2 2 2]",
+		},
 		"one session":                      {changes: []int{900, 900}, want: "[2]"},
 		"too few changes for all sessions": {changes: []int{300, 300, 300, 300}, extraConns: 7, want: "[2 2]"},
 		"a large one first":                {changes: []int{5000, 400, 400}, extraConns: 2, want: "[1 1 1]"},
 		"a large one last":                 {changes: []int{1, 1, 5000}, extraConns: 2, want: "[3]"},
-		"a statement":                      {changes: []int{900, 900}, extraConns: 1, want: "[2]", change: func(_ *copier, last *tailer.Txn[[]Change]) { last.Statements = make([]tailer.Statement, 1) }},
-		"ends inside a transaction":        {changes: []int{900, 900}, extraConns: 1, want: "[2]", change: func(_ *copier, last *tailer.Txn[[]Change]) { last.More = true }},
-		"starts inside a transaction":      {changes: []int{900, 900}, extraConns: 1, want: "[2]", change: func(c *copier, _ *tailer.Txn[[]Change]) { c.inTxn = true }},
+		"a statement": {
+			changes: []int{900, 900}, extraConns: 1, want: "[2]", change: func(_ *copier, last *tailer.Txn[[]Change]) {
+				last.Statements = make([]tailer.Statement, 1)
+			},
+		},
+		"ends inside a transaction": {
+			changes: []int{900, 900}, extraConns: 1, want: "[2]", change: func(_ *copier, last *tailer.Txn[[]Change]) {
+				last.More = true
+			},
+		},
+		"starts inside a transaction": {
+			changes: []int{900, 900}, extraConns: 1, want: "[2]", change: func(c *copier, _ *tailer.Txn[[]Change]) {
+				c.inTxn = true
+			},
+		},
 	} {
 		txns := make([]tailer.Txn[[]Change], len(c.changes))
 		for i, n := range c.changes {
 			txns[i].Rows = make([]Change, n)
 		}
-		cp := &copier{Config: Config{Targets: []Target{{ExtraConns: make([]*client.Conn, c.extraConns)}, {ExtraConns: make([]*client.Conn, 7)}}}}
+		cp := &copier{
+			Config: Config{
+				Targets: []Target{
+					{ExtraConns: make([]*client.Conn, c.extraConns)}, {ExtraConns: make([]*client.Conn, 7)},
+				},
+			},
+		}
 		if c.change != nil {
 			c.change(cp, &txns[len(txns)-1])
 		}

@@ -16,20 +16,24 @@ type Table struct {
 	Placement *move.Placement
 	// TargetName is the name of the table on the targets, if it differs.
 	TargetName string
-	// ShardingColumns lists the sharding columns of source and target. DDL that changes one of them is never applied.
+	// ShardingColumns lists the sharding columns of source and target. DDL that changes one of them
+	// is never applied.
 	ShardingColumns []string
-	// SingleSource is true if all rows of the table come from this source, even if the movement has others.
+	// SingleSource is true if all rows of the table come from this source, even if the movement has
+	// others.
 	SingleSource bool
 }
 
-// Change is an encoded row change. From and To are the indexes of the targets that own the row before and after the change.
+// Change is an encoded row change. From and To are the indexes of the targets that own the row
+// before and after the change.
 type Change struct {
 	Table         int
 	Before, After move.Row
 	From, To      int
 }
 
-// changeOverheadBytes is the memory that a change uses in addition to its values: about 320 bytes while it is buffered and 280 in a batch.
+// changeOverheadBytes is the memory that a change uses in addition to its values: about 320 bytes
+// while it is buffered and 280 in a batch.
 const changeOverheadBytes = 600
 
 // size estimates the memory that the change uses until it is written, in bytes.
@@ -79,7 +83,8 @@ func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size 
 		if c.To, err = r.routeRow(t, after); err != nil {
 			return nil, 0, err
 		}
-		if c.From = c.To; before == nil || after == nil || t.Placement != nil && !t.Placement.SameShardingKey(before, after) {
+		if c.From = c.To; before == nil || after == nil ||
+			t.Placement != nil && !t.Placement.SameShardingKey(before, after) {
 			if c.From, err = r.routeRow(t, before); err != nil {
 				return nil, 0, err
 			}
@@ -92,7 +97,8 @@ func (r *Router) Decode(decoded []Change, rows *event.Rows) (all []Change, size 
 	return append(decoded, changes...), size, rows.Err()
 }
 
-// findTable returns the index of a table, or -1. It adds column metadata from the table definition to t, so that keys from the binlog have the same literals as keys from queries.
+// findTable returns the index of a table, or -1. It adds column metadata from the table definition
+// to t, so that keys from the binlog have the same literals as keys from queries.
 func (r *Router) findTable(t *event.Table) (int, error) {
 	at, ok := r.tableIndexes[t]
 	if !ok {

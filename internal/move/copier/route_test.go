@@ -8,10 +8,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 )
 
-// TestChangeSizeEstimate checks that Change.size approximates the memory that small rows use until they are written.
+// TestChangeSizeEstimate checks that Change.size approximates the memory that small rows use until
+// they are written.
 func TestChangeSizeEstimate(t *testing.T) {
 	columns := []move.Column{{Name: "id", Type: "bigint"}, {Name: "n", Type: "int"}}
-	item, err := move.NewTable("shop", "item", columns, []move.Index{{Name: "PRIMARY", Unique: true, Parts: []move.IndexPart{{Column: "id"}}}})
+	item, err := move.NewTable("shop", "item", columns,
+		[]move.Index{{Name: "PRIMARY", Unique: true, Parts: []move.IndexPart{{Column: "id"}}}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,17 +10,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// keepAliveInterval is how often idle target sessions are pinged. The server closes them after 60 s, and a session may already have spent 50 s behind another session's lock wait.
+// keepAliveInterval is how often idle target sessions are pinged. The server closes them after 60
+// s, and a session may already have spent 50 s behind another session's lock wait.
 const keepAliveInterval = 5 * time.Second
 
-// writeJob is a unit of work for all targets. It holds the rows for each target and the progress after them.
+// writeJob is a unit of work for all targets. It holds the rows for each target and the progress
+// after them.
 type writeJob struct {
 	// groups holds the transaction groups of each target. All targets have the same number.
 	groups [][]applier.TxnGroup
 	next   Progress
 	// partial is true if the job ends inside a transaction that the next job continues.
 	partial bool
-	// remaining counts the targets that have not written the job. written is closed when it reaches zero.
+	// remaining counts the targets that have not written the job. written is closed when it reaches
+	// zero.
 	remaining atomic.Int32
 	written   chan struct{}
 }
@@ -62,13 +65,16 @@ func (c *copier) addGroup(job *writeJob, batches [][]*move.Batch, next Progress)
 		if c.startPositions[i].Known() {
 			position = c.startPositions[i].String()
 		}
-		job.groups[i] = append(job.groups[i], applier.TxnGroup{Batches: batches[i], Position: position, Progress: progress[i]})
+		job.groups[i] = append(job.groups[i], applier.TxnGroup{
+			Batches: batches[i], Position: position, Progress: progress[i],
+		})
 	}
 	job.next, job.partial = next, c.inTxn
 	return nil
 }
 
-// enqueue queues a job for all targets. Targets write independently, and each can have one job waiting while it writes another.
+// enqueue queues a job for all targets. Targets write independently, and each can have one job
+// waiting while it writes another.
 func (c *copier) enqueue(ctx context.Context, job *writeJob) error {
 	if job.partial && (c.lastJob == nil || !c.lastJob.partial) {
 		if err := c.lockStreams(ctx); err != nil {
@@ -113,7 +119,8 @@ func (c *copier) waitWritten(ctx context.Context) error {
 	}
 }
 
-// lockStreams prepares for a partial transaction. It waits until the queued jobs are written and no other stream has a partial transaction open on the targets.
+// lockStreams prepares for a partial transaction. It waits until the queued jobs are written and no
+// other stream has a partial transaction open on the targets.
 func (c *copier) lockStreams(ctx context.Context) error {
 	if err := c.waitWritten(ctx); err != nil {
 		return err
@@ -134,7 +141,8 @@ func (c *copier) writeLoop(ctx context.Context, at int, w *applier.Writer) error
 			if err := job.write(ctx, at, w); err != nil {
 				return err
 			}
-			// The last target to finish reports progress. Reports stay in order, because this target has not started the next job.
+			// The last target to finish reports progress. Reports stay in order, because this
+			// target has not started the next job.
 			if job.remaining.Add(-1) > 0 {
 				continue
 			}

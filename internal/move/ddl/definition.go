@@ -1,8 +1,13 @@
 // Package ddl reads and rewrites table definitions in order to recreate tables on a target.
 //
-// SHOW CREATE TABLE is lossy. Servers print ? for characters outside utf8mb3 in ENUM and SET members, and MariaDB also does so in defaults. MariaDB prints binary defaults as raw bytes. Both flavors print only six digits of a FLOAT, and both convert to Unicode, which is ambiguous for character sets with two codes for one character. ReadDefinition queries such values individually, without changing anything outside its session.
+// SHOW CREATE TABLE is lossy. Servers print ? for characters outside utf8mb3 in ENUM and SET
+// members, and MariaDB also does so in defaults. MariaDB prints binary defaults as raw bytes. Both
+// flavors print only six digits of a FLOAT, and both convert to Unicode, which is ambiguous for
+// character sets with two codes for one character. ReadDefinition queries such values individually,
+// without changing anything outside its session.
 //
-// The package also defers non-unique secondary indexes until the rows are copied. Building an index once is cheaper than maintaining it for every row.
+// The package also defers non-unique secondary indexes until the rows are copied. Building an index
+// once is cheaper than maintaining it for every row.
 package ddl
 
 import (
@@ -23,25 +28,31 @@ import (
 const (
 	quotedName = "`(?:[^`]|``)*`"
 	quotedText = `'(?:[^'\\]|\\.|'')*'`
-	// probeTable is the name of the temporary table. probeKey is its primary key, because servers can be configured to require one.
+	// probeTable is the name of the temporary table. probeKey is its primary key, because servers
+	// can be configured to require one.
 	probeTable, probeKey = "_pelorus_probe", "_pelorus_n"
 	// errNoColumn is the server error for a default or constraint that refers to a missing column.
 	errNoColumn = 1054
 )
 
 var (
-	// columnPattern matches columns that can have lossy literals. It captures the name, type, members and a literal default, and skips all other quoted text.
-	columnPattern = regexp.MustCompile(`(?s)\n  (` + quotedName + `) (enum|set|float|(?:var)?char|(?:var)?binary)(?:\(((?:` + quotedText + `|[^')])*)\))?` +
+	// columnPattern matches columns that can have lossy literals. It captures the name, type,
+	// members and a literal default, and skips all other quoted text.
+	columnPattern = regexp.MustCompile(`(?s)\n  (` + quotedName +
+		`) (enum|set|float|(?:var)?char|(?:var)?binary)(?:\(((?:` + quotedText + `|[^')])*)\))?` +
 		`(?:[^'\n` + "`" + `]* DEFAULT (` + quotedText + `|-?[0-9][0-9.e+-]*))?|` + quotedName + `|` + quotedText)
 	memberPattern = regexp.MustCompile(`(?s)x?` + quotedText)
-	// ambiguousCharset matches character sets whose bytes may not survive a round trip through Unicode.
-	ambiguousCharset = regexp.MustCompile(`(CHARACTER SET |CHARSET=)(cp932|sjis|ujis|eucjpms|big5|gb|euckr|armscii8|tis620)`)
+	// ambiguousCharset matches character sets whose bytes may not survive a round trip through
+	// Unicode.
+	ambiguousCharset = regexp.MustCompile(
+		`(CHARACTER SET |CHARSET=)(cp932|sjis|ujis|eucjpms|big5|gb|euckr|armscii8|tis620)`)
 )
 
 // lossyLiteral is a literal in a definition that may not represent its exact value.
 type lossyLiteral struct {
 	from, to int
-	// column is the quoted column name. number is the value to insert to obtain the literal: a member's number, or DEFAULT.
+	// column is the quoted column name. number is the value to insert to obtain the literal: a
+	// member's number, or DEFAULT.
 	column, number string
 	// float is true for a FLOAT default and false for a string.
 	float bool
@@ -52,7 +63,8 @@ func findLossyLiterals(definition string) (out []lossyLiteral) {
 	ambiguous := ambiguousCharset.MatchString(definition)
 	add := func(lit lossyLiteral) {
 		literal := definition[lit.from:lit.to]
-		lossy := strings.Contains(literal, "?") || !utf8.ValidString(literal) || ambiguous && utf8.RuneCountInString(literal) < len(literal)
+		lossy := strings.Contains(literal, "?") || !utf8.ValidString(literal) ||
+			ambiguous && utf8.RuneCountInString(literal) < len(literal)
 		if lit.float {
 			lossy = strings.ContainsAny(literal, "123456789")
 		}
@@ -70,7 +82,9 @@ func findLossyLiterals(definition string) (out []lossyLiteral) {
 			if kind == "set" {
 				number = 1 << i
 			}
-			add(lossyLiteral{from: list + m[0], to: list + m[1], column: column, number: strconv.FormatUint(number, 10)})
+			add(lossyLiteral{
+				from: list + m[0], to: list + m[1], column: column, number: strconv.FormatUint(number, 10),
+			})
 		}
 		if at[8] >= 0 {
 			add(lossyLiteral{from: at[8], to: at[9], column: column, number: "DEFAULT", float: kind == "float"})
@@ -79,7 +93,9 @@ func findLossyLiterals(definition string) (out []lossyLiteral) {
 	return out
 }
 
-// ReadDefinition returns the exact CREATE TABLE statement of a table. The session must be initialized with move.SessionSQL and must not be in a transaction. If the definition has lossy literals, the account needs CREATE TEMPORARY TABLES on the database.
+// ReadDefinition returns the exact CREATE TABLE statement of a table. The session must be
+// initialized with move.SessionSQL and must not be in a transaction. If the definition has lossy
+// literals, the account needs CREATE TEMPORARY TABLES on the database.
 func ReadDefinition(ctx context.Context, conn *client.Conn, database, table string) (string, error) {
 	name, text, err := showCreateTable(ctx, conn, database, table)
 	if err != nil {
@@ -93,14 +109,16 @@ func ReadDefinition(ctx context.Context, conn *client.Conn, database, table stri
 			exact, err = probeLiteral(ctx, conn, value.Ident(database)+"."+probeTable, name, lit)
 		}
 		if err != nil {
-			return "", fmt.Errorf("read exact value of %q in column %s of %s: %w", text[lit.from:lit.to], lit.column, name, err)
+			return "", fmt.Errorf("read exact value of %q in column %s of %s: %w",
+				text[lit.from:lit.to], lit.column, name, err)
 		}
 		text = text[:lit.from] + exact + text[lit.to:]
 	}
 	return text, nil
 }
 
-// ExactMembers returns exact literals, in order, for the ENUM and SET members that the server prints with a question mark. It has the same session requirements as ReadDefinition.
+// ExactMembers returns exact literals, in order, for the ENUM and SET members that the server
+// prints with a question mark. It has the same session requirements as ReadDefinition.
 func ExactMembers(ctx context.Context, conn *client.Conn, database, table string) (out []string, err error) {
 	name, text, err := showCreateTable(ctx, conn, database, table)
 	if err != nil {
@@ -129,9 +147,13 @@ func showCreateTable(ctx context.Context, conn *client.Conn, database, table str
 	return name, rows[0][1].String(), nil
 }
 
-// probeLiteral returns the exact literal for a value by inserting it into a temporary table with the same column.
-func probeLiteral(ctx context.Context, conn *client.Conn, temporary, table string, lit lossyLiteral) (literal string, err error) {
-	create := "CREATE TEMPORARY TABLE " + temporary + " (" + probeKey + " INT PRIMARY KEY) SELECT 0 AS " + probeKey + ", "
+// probeLiteral returns the exact literal for a value by inserting it into a temporary table with
+// the same column.
+func probeLiteral(
+	ctx context.Context, conn *client.Conn, temporary, table string, lit lossyLiteral,
+) (literal string, err error) {
+	create := "CREATE TEMPORARY TABLE " + temporary + " (" + probeKey + " INT PRIMARY KEY) SELECT 0 AS " +
+		probeKey + ", "
 	_, err = conn.Exec(ctx, create+lit.column+" FROM "+table+" LIMIT 0")
 	if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && mysqlErr.Errno == errNoColumn {
 		var all string
@@ -147,7 +169,8 @@ func probeLiteral(ctx context.Context, conn *client.Conn, temporary, table strin
 		err = errors.Join(err, dropErr)
 	}()
 	const unchecked = "/*M! SET STATEMENT check_constraint_checks = 0 FOR */ " // only MariaDB copies column constraints
-	if _, err := conn.Exec(ctx, unchecked+"INSERT INTO "+temporary+" ("+probeKey+", "+lit.column+") VALUES (0, "+lit.number+")"); err != nil {
+	if _, err := conn.Exec(ctx,
+		unchecked+"INSERT INTO "+temporary+" ("+probeKey+", "+lit.column+") VALUES (0, "+lit.number+")"); err != nil {
 		return "", err
 	}
 	_, rows, err := conn.QueryAll(ctx, "SELECT HEX("+lit.column+") FROM "+temporary)
@@ -170,8 +193,11 @@ func allColumns(ctx context.Context, conn *client.Conn, table string) (string, e
 	return strings.Join(names, ", "), err
 }
 
-// probeFloatDefault returns a FLOAT default with full precision, which a temporary table would not preserve. DEFAULT() needs a row, so for an empty table it returns printed.
-func probeFloatDefault(ctx context.Context, conn *client.Conn, table, column, printed string) (literal string, err error) {
+// probeFloatDefault returns a FLOAT default with full precision, which a temporary table would not
+// preserve. DEFAULT() needs a row, so for an empty table it returns printed.
+func probeFloatDefault(
+	ctx context.Context, conn *client.Conn, table, column, printed string,
+) (literal string, err error) {
 	_, rows, err := conn.QueryAll(ctx, "SELECT DEFAULT("+column+") * 1e0 FROM "+table+" LIMIT 1")
 	if err != nil || len(rows) == 0 || rows[0][0].IsNull() {
 		return printed, err

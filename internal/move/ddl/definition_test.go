@@ -10,18 +10,27 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestReadDefinition checks that a table recreated from its definition has byte-identical members and defaults.
+// TestReadDefinition checks that a table recreated from its definition has byte-identical members
+// and defaults.
 func TestReadDefinition(t *testing.T) {
 	columns := []string{
-		"ENUM('a', '😀', '?', 'it''s ?)', '😁') COLLATE utf8mb4_bin NOT NULL DEFAULT '😁'", "SET('😀', 'a', '😁') COLLATE utf8mb4_bin DEFAULT '😀,a'", "ENUM(x'ff', x'fe', 'a') CHARSET binary",
-		"ENUM('é?', 'b') CHARSET latin1 DEFAULT 'é?'", "ENUM('😀', '😁') CHARSET utf16 COLLATE utf16_bin DEFAULT '😁'", `VARCHAR(9) DEFAULT '😀\\''é' COMMENT 'why? DEFAULT ''?'''`,
-		"CHAR(3) DEFAULT '😀' INVISIBLE", "BINARY(4) DEFAULT x'ff0027'", "VARBINARY(4) DEFAULT x'5cfe'", "TEXT DEFAULT ('😀?')", "VARCHAR(9) DEFAULT (CONCAT('😀', '?'))", "VARCHAR(9) COMMENT ' DEFAULT ''?'''",
-		"FLOAT DEFAULT 1234567", "FLOAT NOT NULL DEFAULT -1.2345678e-20", "FLOAT(9, 2) UNSIGNED ZEROFILL DEFAULT 12345.67", "FLOAT DEFAULT (1234567 + id)", "ENUM(x'ed40', x'8790') CHARSET cp932",
-		"ENUM('yes', '?') DEFAULT (id)", "VARCHAR(5) DEFAULT '?' CHECK (%s <> CONCAT('x', id))", "ENUM('a', 'b', 'c', 'd', 'e', '?') DEFAULT 'a' CHECK (%s <> '?')",
+		"ENUM('a', '😀', '?', 'it''s ?)', '😁') COLLATE utf8mb4_bin NOT NULL DEFAULT '😁'",
+		"SET('😀', 'a', '😁') COLLATE utf8mb4_bin DEFAULT '😀,a'", "ENUM(x'ff', x'fe', 'a') CHARSET binary",
+		"ENUM('é?', 'b') CHARSET latin1 DEFAULT 'é?'", "ENUM('😀', '😁') CHARSET utf16 COLLATE utf16_bin DEFAULT '😁'",
+		`VARCHAR(9) DEFAULT '😀\\''é' COMMENT 'why? DEFAULT ''?'''`,
+		"CHAR(3) DEFAULT '😀' INVISIBLE", "BINARY(4) DEFAULT x'ff0027'", "VARBINARY(4) DEFAULT x'5cfe'",
+		"TEXT DEFAULT ('😀?')", "VARCHAR(9) DEFAULT (CONCAT('😀', '?'))", "VARCHAR(9) COMMENT ' DEFAULT ''?'''",
+		"FLOAT DEFAULT 1234567", "FLOAT NOT NULL DEFAULT -1.2345678e-20",
+		"FLOAT(9, 2) UNSIGNED ZEROFILL DEFAULT 12345.67", "FLOAT DEFAULT (1234567 + id)",
+		"ENUM(x'ed40', x'8790') CHARSET cp932",
+		"ENUM('yes', '?') DEFAULT (id)", "VARCHAR(5) DEFAULT '?' CHECK (%s <> CONCAT('x', id))",
+		"ENUM('a', 'b', 'c', 'd', 'e', '?') DEFAULT 'a' CHECK (%s <> '?')",
 		"VARCHAR(5) DEFAULT '😀' INVISIBLE CHECK (%s <> CONCAT('x', id))",
 	}
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
-		c, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", InitSQL: move.SessionSQL()})
+		c, err := client.Dial(t.Context(), client.Config{
+			Network: "unix", Addr: s.Socket, User: "root", InitSQL: move.SessionSQL(),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -42,9 +51,11 @@ func TestReadDefinition(t *testing.T) {
 			if s.Flavor == servers.MySQL { // multi-column constraints must be table constraints
 				column = strings.Replace(column, " CHECK", ", CHECK", 1)
 			}
-			ask("CREATE TABLE a." + name + " (id INT PRIMARY KEY, " + odd + " " + strings.ReplaceAll(column, "%s", odd) + ")")
+			ask("CREATE TABLE a." + name + " (id INT PRIMARY KEY, " + odd + " " + strings.ReplaceAll(column, "%s",
+				odd) + ")")
 			has := func(table string) string {
-				ask("INSERT INTO " + table + " (id, " + odd + ") VALUES (0, DEFAULT), (1, 1), (2, 2), (3, 3), (4, 4), (5, 5)")
+				ask("INSERT INTO " + table + " (id, " + odd +
+					") VALUES (0, DEFAULT), (1, 1), (2, 2), (3, 3), (4, 4), (5, 5)")
 				return ask("SELECT HEX(" + odd + "), " + odd + " * 1e0 FROM " + table + " ORDER BY id")
 			}
 			want := has("a." + name)
@@ -66,7 +77,8 @@ func FuzzFindLossyLiterals(f *testing.F) {
 	f.Fuzz(func(t *testing.T, definition string) {
 		end := 0
 		for _, g := range findLossyLiterals(definition) {
-			if literal := strings.TrimPrefix(definition[g.from:g.to], "x"); g.from < end || !g.float && (len(literal) < 2 || literal[0] != '\'' || !strings.HasSuffix(literal, "'")) {
+			if literal := strings.TrimPrefix(definition[g.from:g.to], "x"); g.from < end ||
+				!g.float && (len(literal) < 2 || literal[0] != '\'' || !strings.HasSuffix(literal, "'")) {
 				t.Fatalf("%+v after offset %d", g, end)
 			}
 			end = g.to

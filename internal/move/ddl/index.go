@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// errOnlineLogTooBig is the server error for concurrent writes that overflow the log of an online index build. errDuplicateKey means that the index already exists.
+	// errOnlineLogTooBig is the server error for concurrent writes that overflow the log of an
+	// online index build. errDuplicateKey means that the index already exists.
 	errOnlineLogTooBig, errDuplicateKey = 1799, 1061
 	// errNoTable is the server error for a missing table.
 	errNoTable = 1146
@@ -42,11 +43,14 @@ func splitLines(definition string) (lines []string) {
 	return append(lines, definition[from:])
 }
 
-// StripDeferredIndexes removes the non-unique secondary indexes from a table definition. It keeps all indexes if the table has foreign keys or its AUTO_INCREMENT column would be left without a key.
+// StripDeferredIndexes removes the non-unique secondary indexes from a table definition. It keeps
+// all indexes if the table has foreign keys or its AUTO_INCREMENT column would be left without a
+// key.
 func StripDeferredIndexes(definition string) string {
 	lines := splitLines(definition)
 	end := slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, ")") })
-	if end < 1 || strings.Contains(definition, "\n  CONSTRAINT ") && strings.Contains(definition, " FOREIGN KEY ") || !keepsAutoIncrementKey(lines[1:end]) {
+	if end < 1 || strings.Contains(definition, "\n  CONSTRAINT ") && strings.Contains(definition, " FOREIGN KEY ") ||
+		!keepsAutoIncrementKey(lines[1:end]) {
 		return definition
 	}
 	var rest []string
@@ -58,10 +62,15 @@ func StripDeferredIndexes(definition string) string {
 	return lines[0] + "\n" + strings.Join(rest, ",\n") + "\n" + strings.Join(lines[end:], "\n")
 }
 
-// unicodeCharset matches a Unicode character set and a following COLLATE keyword, and skips quoted text.
-var unicodeCharset = regexp.MustCompile("'(?:[^'\\\\]|\\\\.)*'|`[^`]*`|(?:CHARACTER SET |CHARSET=)(utf8mb4|utf8mb3|utf8|ucs2|utf16|utf32)\\b(?: COLLATE)?")
+// unicodeCharset matches a Unicode character set and a following COLLATE keyword, and skips quoted
+// text.
+var unicodeCharset = regexp.MustCompile("'(?:[^'\\\\]|\\\\.)*'|`[^`]*`|(?:CHARACTER SET " +
+	"|CHARSET=)(utf8mb4|utf8mb3|utf8|ucs2|utf16|utf32)\\b(?: COLLATE)?")
 
-// WithExplicitCollations adds the collation wherever a definition names only a Unicode character set. Older servers omit their default collation, and defaults have changed. MySQL 5.7 and MariaDB releases before late 2022 had a different default for utf8mb4 than the servers that read the definition. MariaDB 11.5 changed the default for all Unicode character sets.
+// WithExplicitCollations adds the collation wherever a definition names only a Unicode character
+// set. Older servers omit their default collation, and defaults have changed. MySQL 5.7 and MariaDB
+// releases before late 2022 had a different default for utf8mb4 than the servers that read the
+// definition. MariaDB 11.5 changed the default for all Unicode character sets.
 func WithExplicitCollations(definition string) string {
 	return unicodeCharset.ReplaceAllStringFunc(definition, func(found string) string {
 		set := unicodeCharset.FindStringSubmatch(found)[1]
@@ -96,7 +105,8 @@ func DeferredIndexes(definition string) string {
 
 func isDeferrable(line string) bool { return strings.HasPrefix(line, "  KEY ") }
 
-// keepsAutoIncrementKey reports whether the AUTO_INCREMENT column, if any, is the first column of a primary or unique key.
+// keepsAutoIncrementKey reports whether the AUTO_INCREMENT column, if any, is the first column of a
+// primary or unique key.
 func keepsAutoIncrementKey(lines []string) bool {
 	for _, l := range lines {
 		if !strings.HasPrefix(l, "  `") || !strings.Contains(l, " AUTO_INCREMENT") {
@@ -104,13 +114,15 @@ func keepsAutoIncrementKey(lines []string) bool {
 		}
 		name := l[2 : 3+strings.Index(l[3:], "`")+1]
 		return slices.ContainsFunc(lines, func(k string) bool {
-			return (strings.HasPrefix(k, "  PRIMARY KEY") || strings.HasPrefix(k, "  UNIQUE KEY")) && strings.Contains(k, "("+name)
+			return (strings.HasPrefix(k, "  PRIMARY KEY") || strings.HasPrefix(k, "  UNIQUE KEY")) &&
+				strings.Contains(k, "("+name)
 		})
 	}
 	return true
 }
 
-// MissingIndexes returns ALTER TABLE clauses that add the deferrable indexes of want that have lacks.
+// MissingIndexes returns ALTER TABLE clauses that add the deferrable indexes of want that have
+// lacks.
 func MissingIndexes(want, have string) []string {
 	existing := splitLines(have)
 	for i := range existing {
@@ -125,8 +137,11 @@ func MissingIndexes(want, have string) []string {
 	return out
 }
 
-// PlanIndexesFromSource returns the statements that add the indexes of the source tables to the same tables on a target.
-func PlanIndexesFromSource(ctx context.Context, from Conn, database string, to Conn, targetDB string, tables []string) ([]string, error) {
+// PlanIndexesFromSource returns the statements that add the indexes of the source tables to the
+// same tables on a target.
+func PlanIndexesFromSource(
+	ctx context.Context, from Conn, database string, to Conn, targetDB string, tables []string,
+) ([]string, error) {
 	keys := make(map[string]string, len(tables))
 	for _, name := range tables {
 		want, err := rawDefinition(ctx, from, database, name)
@@ -138,7 +153,8 @@ func PlanIndexesFromSource(ctx context.Context, from Conn, database string, to C
 	return PlanIndexes(ctx, to, targetDB, keys)
 }
 
-// PlanIndexes returns the statements that add missing indexes on a target. keys maps table names to results of DeferredIndexes. Tables that no longer exist are skipped.
+// PlanIndexes returns the statements that add missing indexes on a target. keys maps table names to
+// results of DeferredIndexes. Tables that no longer exist are skipped.
 func PlanIndexes(ctx context.Context, to Conn, targetDB string, keys map[string]string) ([]string, error) {
 	var out []string
 	for _, name := range slices.Sorted(maps.Keys(keys)) {
@@ -193,13 +209,15 @@ func rawDefinition(ctx context.Context, c Conn, database, name string) (string, 
 
 func ownerComment(owner string) string { return "/* " + strings.ReplaceAll(owner, "*/", "") + " */ " }
 
-// Kill kills the running statements that are tagged with owner. The server keeps running DDL after its client has disconnected.
+// Kill kills the running statements that are tagged with owner. The server keeps running DDL after
+// its client has disconnected.
 func Kill(ctx context.Context, owner string, c *client.Conn) error {
 	fl, _, err := flavor.Detect(c.ServerVersion())
 	if err != nil {
 		return err
 	}
-	_, rows, err := c.QueryAll(ctx, "SELECT ID FROM information_schema.PROCESSLIST WHERE LEFT(INFO, "+fmt.Sprint(len(ownerComment(owner)))+") = "+value.String(ownerComment(owner)))
+	_, rows, err := c.QueryAll(ctx, "SELECT ID FROM information_schema.PROCESSLIST WHERE LEFT(INFO, "+
+		fmt.Sprint(len(ownerComment(owner)))+") = "+value.String(ownerComment(owner)))
 	if err != nil {
 		return fmt.Errorf("list running index builds: %w", err)
 	}

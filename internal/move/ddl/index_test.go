@@ -6,8 +6,10 @@ import (
 	"testing"
 )
 
-const item = "CREATE TABLE `item` (\n  `id` bigint NOT NULL AUTO_INCREMENT,\n  `owner` int NOT NULL,\n  `code` char(2) DEFAULT NULL,\n  PRIMARY KEY (`id`),\n" +
-	"  UNIQUE KEY `code` (`code`),\n  KEY `owner` (`owner`,`code`),\n  KEY `a,b` (`code`(1)) COMMENT 'x',\n  FULLTEXT KEY `t` (`code`)\n) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4"
+const item = "CREATE TABLE `item` (\n  `id` bigint NOT NULL AUTO_INCREMENT,\n  `owner` int NOT NULL,\n  `code` " +
+	"char(2) DEFAULT NULL,\n  PRIMARY KEY (`id`),\n" +
+	"  UNIQUE KEY `code` (`code`),\n  KEY `owner` (`owner`,`code`),\n  KEY `a,b` (`code`(1)) COMMENT 'x',\n  " +
+	"FULLTEXT KEY `t` (`code`)\n) ENGINE=InnoDB DEFAULT CHARSET=utf8mb4"
 
 func TestStripDeferredIndexes(t *testing.T) {
 	slim := StripDeferredIndexes(item)
@@ -20,7 +22,9 @@ func TestStripDeferredIndexes(t *testing.T) {
 	if !strings.HasSuffix(slim, want) {
 		t.Errorf("got\n%s\nwant it to end with\n%s", slim, want)
 	}
-	if got, want := MissingIndexes(DeferredIndexes(item), slim), []string{"ADD KEY `owner` (`owner`,`code`)", "ADD KEY `a,b` (`code`(1)) COMMENT 'x'"}; !slices.Equal(got, want) {
+	if got, want := MissingIndexes(DeferredIndexes(item), slim), []string{
+		"ADD KEY `owner` (`owner`,`code`)", "ADD KEY `a,b` (`code`(1)) COMMENT 'x'",
+	}; !slices.Equal(got, want) {
 		t.Errorf("missing %q, want %q", got, want)
 	}
 	if got := MissingIndexes(item, item); got != nil {
@@ -28,7 +32,8 @@ func TestStripDeferredIndexes(t *testing.T) {
 	}
 }
 
-// TestRequiredIndexesAreKept checks that a definition is unchanged if a foreign key or an AUTO_INCREMENT column needs one of its indexes.
+// TestRequiredIndexesAreKept checks that a definition is unchanged if a foreign key or an
+// AUTO_INCREMENT column needs one of its indexes.
 func TestRequiredIndexesAreKept(t *testing.T) {
 	for _, definition := range []string{
 		strings.Replace(item, "  PRIMARY KEY (`id`),\n", "  KEY `id` (`id`),\n", 1),

@@ -28,7 +28,8 @@ type serverChecksum struct {
 	rangeCheck client.Value
 }
 
-// fold returns the fastest fold for s whose result is compatible with all other servers of the pair.
+// fold returns the fastest fold for s whose result is compatible with all other servers of the
+// pair.
 func (p *Pair) fold(s Session) move.Fold {
 	switch {
 	case allSupport(flavor.BitwiseBytes, s):
@@ -66,7 +67,9 @@ func readChecksum(ctx context.Context, s Session, query string) (out serverCheck
 }
 
 // combineChecksums reads the checksums of n servers concurrently and combines them.
-func combineChecksums(t *move.Table, n int, read func(server int) (serverChecksum, error)) (out sideChecksum, err error) {
+func combineChecksums(
+	t *move.Table, n int, read func(server int) (serverChecksum, error),
+) (out sideChecksum, err error) {
 	results := make([]serverChecksum, n)
 	var g errgroup.Group
 	for i := range results {
@@ -94,7 +97,8 @@ func (p *Pair) checksum(ctx context.Context, side []Session, t *move.Table, r mo
 	})
 }
 
-// targetChecksum returns the checksum of the target and records its misplaced rows. It scans the rows a second time only if the key range check is inconclusive.
+// targetChecksum returns the checksum of the target and records its misplaced rows. It scans the
+// rows a second time only if the key range check is inconclusive.
 func (p *Pair) targetChecksum(ctx context.Context, t *move.Table, c chunk) (sideChecksum, error) {
 	if p.Placement == nil {
 		return p.checksum(ctx, p.Target, t, c.Range)
@@ -112,7 +116,8 @@ func (p *Pair) targetChecksum(ctx context.Context, t *move.Table, c chunk) (side
 	return out, err
 }
 
-// checksums computes the checksums of a chunk on both sides concurrently. An error on one side does not cancel the other.
+// checksums computes the checksums of a chunk on both sides concurrently. An error on one side does
+// not cancel the other.
 func (p *Pair) checksums(ctx context.Context, t *move.Table, c chunk) (source, target sideChecksum, err error) {
 	var g errgroup.Group
 	var targetErr error

@@ -11,15 +11,24 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// maxKeySpread is the largest number of possible keys per row at which the next chunk boundary is computed instead of queried. It bounds the factor by which that chunk can be too large.
+// maxKeySpread is the largest number of possible keys per row at which the next chunk boundary is
+// computed instead of queried. It bounds the factor by which that chunk can be too large.
 const maxKeySpread = 8
 
-// maxUnreportedChunks limits the chunks that are planned but not yet reported. Up to this limit, other pairs continue while one chunk is slow.
+// maxUnreportedChunks limits the chunks that are planned but not yet reported. Up to this limit,
+// other pairs continue while one chunk is slow.
 const maxUnreportedChunks = 64
 
-// Compare compares the rows of a table that follow the key after. It calls report for each chunk, serially and in key order. others are pairs with their own sessions on the same servers, which compare further chunks concurrently. Compare stops at the first error, including one from report.
-func (p *Pair) Compare(ctx context.Context, t *move.Table, after move.Key, report func(Progress) error, others ...*Pair) error {
-	sc := &scan{table: t, sizer: &p.sizer, after: after, report: report, slots: make(chan struct{}, maxUnreportedChunks), waiting: map[int]Progress{}}
+// Compare compares the rows of a table that follow the key after. It calls report for each chunk,
+// serially and in key order. others are pairs with their own sessions on the same servers, which
+// compare further chunks concurrently. Compare stops at the first error, including one from report.
+func (p *Pair) Compare(
+	ctx context.Context, t *move.Table, after move.Key, report func(Progress) error, others ...*Pair,
+) error {
+	sc := &scan{
+		table: t, sizer: &p.sizer, after: after, report: report, slots: make(chan struct{}, maxUnreportedChunks),
+		waiting: map[int]Progress{},
+	}
 	g, ctx := errgroup.WithContext(ctx)
 	for _, pair := range append([]*Pair{p}, others...) {
 		g.Go(func() error { return sc.run(ctx, pair) })
@@ -36,11 +45,13 @@ type scan struct {
 
 	mu    sync.Mutex
 	sizer *chunkSizer
-	// after is where the next chunk starts, unless finished is true. planned and reported count chunks.
+	// after is where the next chunk starts, unless finished is true. planned and reported count
+	// chunks.
 	after             move.Key
 	finished          bool
 	planned, reported int
-	// spread is the number of possible keys per row in the last chunk. It is 0 if unknown or above maxKeySpread.
+	// spread is the number of possible keys per row in the last chunk. It is 0 if unknown or above
+	// maxKeySpread.
 	spread float64
 	// waiting holds the results that finished out of order, by chunk number.
 	waiting map[int]Progress
@@ -97,14 +108,19 @@ func (sc *scan) next(ctx context.Context, side []Session) (next chunk, ok bool, 
 	return next, true, nil
 }
 
-// chunkEnd returns the last key of a chunk of about n rows, or nil at the end of the table. For dense integer keys it computes the boundary. Only a server can order other keys, so it queries the first server that has enough rows left. It shortens the chunk if another server has far more rows in that range, such as all rows of one tenant.
+// chunkEnd returns the last key of a chunk of about n rows, or nil at the end of the table. For
+// dense integer keys it computes the boundary. Only a server can order other keys, so it queries
+// the first server that has enough rows left. It shortens the chunk if another server has far more
+// rows in that range, such as all rows of one tenant.
 func (sc *scan) chunkEnd(ctx context.Context, side []Session, n int) (move.Key, error) {
 	t := sc.table
 	if !t.HasKey() {
 		return nil, nil
 	}
 	if sc.spread > 0 {
-		if end, ok := t.AdvanceKey(sc.after, max(1, min(maxRowsComparedSingly/len(side), int(sc.spread*float64(n))))); ok { // every server may hold every key
+		if end, ok := t.AdvanceKey(sc.after,
+			max(1, min(maxRowsComparedSingly/len(side), int(sc.spread*float64(n))))); ok {
+			// Every server may hold every key.
 			return end, nil
 		}
 	}

@@ -1,6 +1,10 @@
-// Package diff compares tables between a source and a target that replicates from it, while both stay online. It compares server-side checksums chunk by chunk, and individual rows where the checksums differ. Either side can consist of several shards.
+// Package diff compares tables between a source and a target that replicates from it, while both
+// stay online. It compares server-side checksums chunk by chunk, and individual rows where the
+// checksums differ. Either side can consist of several shards.
 //
-// It only reads, takes no locks and uses the caller's connections. It reports a difference only if it sees it repeatedly, after the target has caught up, in a row that did not change on the source in the meantime.
+// It only reads, takes no locks and uses the caller's connections. It reports a difference only if
+// it sees it repeatedly, after the target has caught up, in a row that did not change on the source
+// in the meantime.
 package diff
 
 import (
@@ -16,13 +20,16 @@ import (
 )
 
 const (
-	// checksumAttempts is how often a chunk is checksummed before its rows are read, which takes ten times as long.
+	// checksumAttempts is how often a chunk is checksummed before its rows are read, which takes
+	// ten times as long.
 	checksumAttempts = 3
 	// maxRowsComparedSingly is the size of the largest chunk that is compared row by row.
 	maxRowsComparedSingly = 3 * unseekableChunkRows
-	// recheckDelay is the pause before differing rows are read again. It gives in-flight changes time to reach both sides.
+	// recheckDelay is the pause before differing rows are read again. It gives in-flight changes
+	// time to reach both sides.
 	recheckDelay = 300 * time.Millisecond
-	// maxPasses is how often rows are read before those that keep changing are reported as unverified. requiredConfirmations is how often a difference must be observed.
+	// maxPasses is how often rows are read before those that keep changing are reported as
+	// unverified. requiredConfirmations is how often a difference must be observed.
 	maxPasses, requiredConfirmations = 8, 2
 )
 
@@ -46,7 +53,8 @@ const (
 	Changed Kind = "different"
 	// Misplaced means that the row is on the wrong target shard.
 	Misplaced Kind = "misplaced"
-	// Unlocated means that the differing rows cannot be identified, because the table has no key or the chunk is too large.
+	// Unlocated means that the differing rows cannot be identified, because the table has no key or
+	// the chunk is too large.
 	Unlocated Kind = "different somewhere"
 )
 
@@ -61,21 +69,26 @@ type Difference struct {
 type Progress struct {
 	// LastKey is the key up to which rows were compared. It is nil at the end of the table.
 	LastKey move.Key
-	// Rows counts the rows in the chunk. Unverified counts those that changed constantly and were never seen to match, so their state is unknown.
+	// Rows counts the rows in the chunk. Unverified counts those that changed constantly and were
+	// never seen to match, so their state is unknown.
 	Rows, Unverified uint64
 	Differences      []Difference
 	// UnverifiedRows lists the unverified rows that can be identified. Their Kind is empty.
 	UnverifiedRows []Difference
 }
 
-// Pair holds sessions on a source and a target. Each side is one server, or several with disjoint rows. A Pair is not safe for concurrent use.
+// Pair holds sessions on a source and a target. Each side is one server, or several with disjoint
+// rows. A Pair is not safe for concurrent use.
 type Pair struct {
 	Source, Target []Session
-	// TargetTable maps a source table to the target table. It can be nil if database and table names are the same.
+	// TargetTable maps a source table to the target table. It can be nil if database and table
+	// names are the same.
 	TargetTable func(*move.Table) *move.Table
-	// WaitCaughtUp waits until the target has applied everything that the source had committed at the time of the call.
+	// WaitCaughtUp waits until the target has applied everything that the source had committed at
+	// the time of the call.
 	WaitCaughtUp func(ctx context.Context) error
-	// Placement computes the keyspace IDs of target rows, and Ranges holds the key range of each target server. If it is nil, rows may be on any server.
+	// Placement computes the keyspace IDs of target rows, and Ranges holds the key range of each
+	// target server. If it is nil, rows may be on any server.
 	Placement *move.Placement
 	Ranges    []vindex.KeyRange
 	// misplaced holds the keys of the misplaced rows in the last chunk.
@@ -91,7 +104,8 @@ func (p *Pair) targetTable(t *move.Table) *move.Table {
 	return p.TargetTable(t)
 }
 
-// compareChunk compares checksums, retries after the target has caught up, and finally compares rows. It passes the outcome of the first checksum to onFirstSample.
+// compareChunk compares checksums, retries after the target has caught up, and finally compares
+// rows. It passes the outcome of the first checksum to onFirstSample.
 func (p *Pair) compareChunk(ctx context.Context, t *move.Table, c chunk, onFirstSample func(sample)) (Progress, error) {
 	var rowCount uint64
 	for attempt := range checksumAttempts {
@@ -137,7 +151,8 @@ func pause(ctx context.Context) error {
 	}
 }
 
-// compareByChecksumOnly handles a chunk whose checksums never matched and whose rows have no key or are too many to read. The target is wrong if the source's checksum is stable.
+// compareByChecksumOnly handles a chunk whose checksums never matched and whose rows have no key or
+// are too many to read. The target is wrong if the source's checksum is stable.
 func (p *Pair) compareByChecksumOnly(ctx context.Context, t *move.Table, r move.Range) (Progress, error) {
 	before, err := p.checksum(ctx, p.Source, t, r)
 	if err == nil {

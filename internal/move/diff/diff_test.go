@@ -33,7 +33,9 @@ func newFixture(t *testing.T, flavorKind string) *fixture {
 	w := &fixture{t: t, flavorKind: flavorKind}
 	for i, c := range []**client.Conn{&w.source, &w.target} {
 		s := servers.StartWith(t, flavorKind, servers.Options{ServerID: uint32(i + 1)})
-		conn, err := client.Dial(t.Context(), client.Config{Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: move.SessionSQL()})
+		conn, err := client.Dial(t.Context(), client.Config{
+			Network: "unix", Addr: s.Socket, User: "root", FoundRows: true, InitSQL: move.SessionSQL(),
+		})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,12 +72,15 @@ func (w *fixture) table(name string) *move.Table {
 	return tables[0]
 }
 
-// oldServer is a session that reports the oldest supported version. Checksums must agree across versions.
+// oldServer is a session that reports the oldest supported version. Checksums must agree across
+// versions.
 type oldServer struct{ *client.Conn }
 
 func (oldServer) ServerVersion() string { return "5.7.44" }
 
-// compare compares a table in chunks of n rows and returns the row count and the differences. It treats the target as the oldest version first. If the rows match, it repeats the comparison with the real version.
+// compare compares a table in chunks of n rows and returns the row count and the differences. It
+// treats the target as the oldest version first. If the rows match, it repeats the comparison with
+// the real version.
 func (w *fixture) compare(t *move.Table, n int) (rows int, found []string) {
 	w.t.Helper()
 	if rows, found = w.compareWith(oldServer{w.target}, t, n); found != nil {
@@ -87,7 +92,12 @@ func (w *fixture) compare(t *move.Table, n int) (rows int, found []string) {
 func (w *fixture) compareWith(target diff.Session, t *move.Table, n int) (rows int, found []string) {
 	w.t.Helper()
 	waited := false
-	p := diff.Pair{Source: []diff.Session{w.source}, Target: []diff.Session{target}, WaitCaughtUp: func(context.Context) error { waited = true; return nil }}
+	p := diff.Pair{
+		Source: []diff.Session{w.source}, Target: []diff.Session{target}, WaitCaughtUp: func(context.Context) error {
+			waited = true
+			return nil
+		},
+	}
 	p.SetChunkRows(n)
 	err := p.Compare(w.t.Context(), t, nil, func(g diff.Progress) error {
 		p.SetChunkRows(n)
@@ -106,7 +116,8 @@ func (w *fixture) compareWith(target diff.Session, t *move.Table, n int) (rows i
 	return rows, found
 }
 
-// column is a type with values that must all compare as different. An empty flavorKind means that both flavors have the type.
+// column is a type with values that must all compare as different. An empty flavorKind means that
+// both flavors have the type.
 type column struct {
 	def, flavorKind string
 	values          []string
@@ -131,20 +142,32 @@ var columns = []column{
 	{def: "VARCHAR(30) CHARACTER SET gbk", values: []string{"_gbk x'bf5c'", "'a'"}},
 	{def: "VARBINARY(30)", values: []string{"''", "x'00'", "x'0000'", "x'1f'"}},
 	{def: "BINARY(3)", values: []string{"'a'", "'b'"}},
-	{def: "LONGTEXT CHARACTER SET latin1", values: []string{"'ä'", "''", "REPEAT('x', 1000000)", "REPEAT('x', 1000001)"}},
+	{
+		def: "LONGTEXT CHARACTER SET latin1", values: []string{
+			"'ä'", "''", "REPEAT('x', 1000000)", "REPEAT('x', 1000001)",
+		},
+	},
 	{def: "LONGBLOB", values: []string{"x'00'", "''", "REPEAT('x', 3000000)"}},
 	{def: "ENUM('s','m','ä') CHARACTER SET latin1", values: []string{"'s'", "'ä'", "''"}},
 	{def: "SET('a','b','c')", values: []string{"'a'", "'a,c'", "''"}},
 	{def: "ENUM('','x')", values: []string{"0", "1", "2"}},
 	{def: "SET('','x')", values: []string{"0", "1", "2", "3"}},
 	{def: "JSON", values: []string{`'{"a": 1}'`, `'{"a": "1"}'`, `'[]'`, `'null'`}},
-	{def: "GEOMETRY", values: []string{"ST_GeomFromText('POINT(1 2)')", "ST_GeomFromText('POINT(1 3)')", "ST_GeomFromText('POINT(1 2)', 4326)"}},
-	{def: "UUID", flavorKind: servers.MariaDB, values: []string{"'123e4567-e89b-12d3-a456-426655440000'", "'123e4567-e89b-12d3-a456-426655440001'"}},
+	{
+		def: "GEOMETRY", values: []string{
+			"ST_GeomFromText('POINT(1 2)')", "ST_GeomFromText('POINT(1 3)')", "ST_GeomFromText('POINT(1 2)', 4326)",
+		},
+	},
+	{
+		def: "UUID", flavorKind: servers.MariaDB,
+		values: []string{"'123e4567-e89b-12d3-a456-426655440000'", "'123e4567-e89b-12d3-a456-426655440001'"},
+	},
 	{def: "INET6", flavorKind: servers.MariaDB, values: []string{"'::1'", "'::2'"}},
 	{def: "VECTOR(2)", flavorKind: servers.MySQL, values: []string{"TO_VECTOR('[1,2]')", "TO_VECTOR('[1,3]')"}},
 }
 
-// TestTypes checks that each value of each type equals itself on another server and differs from all other values, including NULL.
+// TestTypes checks that each value of each type equals itself on another server and differs from
+// all other values, including NULL.
 func TestTypes(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
@@ -158,7 +181,9 @@ func TestTypes(t *testing.T) {
 				if !strings.Contains(c.def, "NULL") {
 					null = " NULL"
 				}
-				w.runOnBoth(fmt.Sprintf("CREATE TABLE %s (id INT PRIMARY KEY, v %s%s, other INT NULL, twice INT AS (id * 2))", name, c.def, null))
+				w.runOnBoth(
+					fmt.Sprintf("CREATE TABLE %s (id INT PRIMARY KEY, v %s%s, other INT NULL, twice INT AS (id * 2))",
+						name, c.def, null))
 				values := append([]string{"NULL"}, c.values...)
 				for k, v := range values {
 					w.runOnBoth(fmt.Sprintf("INSERT INTO %s (id, v) VALUES (%d, %s)", name, k, v))
@@ -173,7 +198,8 @@ func TestTypes(t *testing.T) {
 				}
 				// Each row now gets the value of the next.
 				for k := range values {
-					w.run(w.target, fmt.Sprintf("UPDATE %s SET v = %s WHERE id = %d", name, values[(k+1)%len(values)], k))
+					w.run(w.target, fmt.Sprintf("UPDATE %s SET v = %s WHERE id = %d",
+						name, values[(k+1)%len(values)], k))
 				}
 				if _, found := w.compare(table, 1000); len(found) != len(values) {
 					t.Errorf("%s: %d of %d differences were found: %v", c.def, len(found), len(values), found)
@@ -208,8 +234,10 @@ var keys = []struct {
 }{
 	{"a BIGINT", "a", "", []string{"n * 7 - 300"}},
 	{"a INT, b INT", "b, a", "", []string{"n % 5", "n DIV 5"}},
-	{"a INT, b VARCHAR(20) CHARACTER SET utf8mb4, c DATE", "a, b, c", "", []string{"n % 3", "CONCAT('é''', n % 7)", "DATE '2020-01-01' + INTERVAL n DAY"}},
-	{"a VARCHAR(20) CHARACTER SET latin1 COLLATE latin1_german2_ci", "a", "", []string{"CONCAT(CHAR(97 + n % 26), 'ß', n)"}},
+	{"a INT, b VARCHAR(20) CHARACTER SET utf8mb4, c DATE", "a, b, c", "",
+		[]string{"n % 3", "CONCAT('é''', n % 7)", "DATE '2020-01-01' + INTERVAL n DAY"}},
+	{"a VARCHAR(20) CHARACTER SET latin1 COLLATE latin1_german2_ci", "a", "",
+		[]string{"CONCAT(CHAR(97 + n % 26), 'ß', n)"}},
 	{"a VARCHAR(20) CHARACTER SET utf16", "a", "", []string{"CONCAT('語', n)"}},
 	{"a VARBINARY(20)", "a", "", []string{"UNHEX(LPAD(HEX(n * 65521), 10, '0'))"}},
 	{"a ENUM('z','y','x','w'), b BIT(9)", "a, b", "", []string{"1 + n % 4", "n"}},
@@ -232,24 +260,32 @@ func TestKeys(t *testing.T) {
 					continue
 				}
 				name := fmt.Sprintf("k%d", i)
-				w.runOnBoth(fmt.Sprintf("CREATE TABLE %s (%s, v INT, PRIMARY KEY (%s))", name, k.columns, k.key), fmt.Sprintf(
-					"INSERT INTO %s WITH RECURSIVE s AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM s WHERE n < %d) SELECT %s, 0 FROM s", name, n, strings.Join(k.values, ", ")))
+				w.runOnBoth(fmt.Sprintf("CREATE TABLE %s (%s, v INT, PRIMARY KEY (%s))", name, k.columns, k.key),
+					fmt.Sprintf(
+						"INSERT INTO %s WITH RECURSIVE s AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM s "+
+							"WHERE n < %d) "+
+							"SELECT %s, 0 FROM s", name, n, strings.Join(k.values, ", ")))
 				table := w.table(name)
 				for _, chunkRows := range []int{1, 7, 300, 301} {
 					if rows, found := w.compare(table, chunkRows); rows != n || found != nil {
-						t.Errorf("PRIMARY KEY (%s) of %s in chunks of %d: %d rows, found %v", k.key, k.columns, chunkRows, rows, found)
+						t.Errorf("PRIMARY KEY (%s) of %s in chunks of %d: %d rows, found %v",
+							k.key, k.columns, chunkRows, rows, found)
 					}
 				}
-				w.run(w.target, fmt.Sprintf("UPDATE %s SET v = 1 ORDER BY %s LIMIT 1", name, k.key), fmt.Sprintf("DELETE FROM %s WHERE v = 0 ORDER BY %s LIMIT 1", name, k.key))
-				if _, found := w.compare(table, 7); len(found) != 2 || !strings.HasSuffix(strings.Join(found, "|"), "missing") && !strings.Contains(strings.Join(found, "|"), "missing|") {
-					t.Errorf("PRIMARY KEY (%s) of %s: want one changed and one missing row, found %v", k.key, k.columns, found)
+				w.run(w.target, fmt.Sprintf("UPDATE %s SET v = 1 ORDER BY %s LIMIT 1", name, k.key),
+					fmt.Sprintf("DELETE FROM %s WHERE v = 0 ORDER BY %s LIMIT 1", name, k.key))
+				if _, found := w.compare(table, 7); len(found) != 2 || !strings.HasSuffix(strings.Join(found, "|"),
+					"missing") && !strings.Contains(strings.Join(found, "|"), "missing|") {
+					t.Errorf("PRIMARY KEY (%s) of %s: want one changed and one missing row, found %v",
+						k.key, k.columns, found)
 				}
 			}
 		})
 	}
 }
 
-// TestKeysMatchBinlog checks that a row has the same Key in a query result and in the binlog. The copier relies on this to detect which copied rows have changed.
+// TestKeysMatchBinlog checks that a row has the same Key in a query result and in the binlog. The
+// copier relies on this to detect which copied rows have changed.
 func TestKeysMatchBinlog(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
@@ -258,13 +294,19 @@ func TestKeysMatchBinlog(t *testing.T) {
 			for i, k := range append(keys, struct {
 				columns, key, flavorKind string
 				values                   []string
-			}{"a INT(7) ZEROFILL, b DECIMAL(9,3) ZEROFILL, c CHAR(9) CHARACTER SET utf8mb3", "a, b, c", "", []string{"n - 1", "n / 10 - 0.1", "'x '"}}) {
+			}{
+				"a INT(7) ZEROFILL, b DECIMAL(9,3) ZEROFILL, c CHAR(9) CHARACTER SET utf8mb3", "a, b, c", "",
+				[]string{"n - 1", "n / 10 - 0.1", "'x '"},
+			}) {
 				if k.flavorKind != "" && k.flavorKind != flavorKind {
 					continue
 				}
 				name := fmt.Sprintf("p%d", i)
-				w.run(w.source, fmt.Sprintf("CREATE TABLE %s (%s, v INT, PRIMARY KEY (%s))", name, k.columns, k.key), fmt.Sprintf(
-					"INSERT INTO %s WITH RECURSIVE s AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM s WHERE n < 50) SELECT %s, 0 FROM s", name, strings.Join(k.values, ", ")))
+				w.run(w.source, fmt.Sprintf("CREATE TABLE %s (%s, v INT, PRIMARY KEY (%s))", name, k.columns, k.key),
+					fmt.Sprintf(
+						"INSERT INTO %s WITH RECURSIVE s AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM s "+
+							"WHERE n < 50) "+
+							"SELECT %s, 0 FROM s", name, strings.Join(k.values, ", ")))
 				table := w.table(name)
 				fromBinlog := map[string]bool{}
 				for len(fromBinlog) < 50 {
@@ -297,7 +339,9 @@ func TestKeysMatchBinlog(t *testing.T) {
 						values[i] = r[i]
 					}
 					if at := table.RowFromText(values).Key().String(); !fromBinlog[at] {
-						t.Errorf("PRIMARY KEY (%s) of %s: key (%s) from the query matches none of the %d keys from the binlog", k.key, k.columns, at, len(fromBinlog))
+						t.Errorf(
+							"PRIMARY KEY (%s) of %s: key (%s) from the query matches none of the %d keys "+
+								"from the binlog", k.key, k.columns, at, len(fromBinlog))
 						break
 					}
 				}
@@ -306,12 +350,14 @@ func TestKeysMatchBinlog(t *testing.T) {
 	}
 }
 
-// TestUnusualTables checks that tables without a key are compared as a whole, that invisible indexes are not used, and that a missing table is an error.
+// TestUnusualTables checks that tables without a key are compared as a whole, that invisible
+// indexes are not used, and that a missing table is an error.
 func TestUnusualTables(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
 			w := newFixture(t, flavorKind)
-			w.runOnBoth("CREATE TABLE `it``s` (a INT, `b c` VARCHAR(20))", "INSERT INTO `it``s` VALUES (1, 'x'), (1, 'x'), (2, NULL)", "CREATE VIEW seen AS SELECT 1 AS a")
+			w.runOnBoth("CREATE TABLE `it``s` (a INT, `b c` VARCHAR(20))",
+				"INSERT INTO `it``s` VALUES (1, 'x'), (1, 'x'), (2, NULL)", "CREATE VIEW seen AS SELECT 1 AS a")
 			if rows, found := w.compare(w.table("it`s"), 1); rows != 3 || found != nil {
 				t.Errorf("without a key: %d rows, found %v", rows, found)
 			}
@@ -320,12 +366,14 @@ func TestUnusualTables(t *testing.T) {
 				t.Errorf("pairs of equal rows were replaced by pairs of others: found %v", found)
 			}
 			hidden := map[string]string{servers.MySQL: "INVISIBLE", servers.MariaDB: "IGNORED"}[flavorKind]
-			w.runOnBoth("CREATE TABLE hidden (a INT NOT NULL, b INT NOT NULL, UNIQUE KEY l (b, a), UNIQUE KEY k (a) "+hidden+")", "INSERT INTO hidden VALUES (1, 2)")
+			w.runOnBoth("CREATE TABLE hidden (a INT NOT NULL, b INT NOT NULL, UNIQUE KEY l (b, a), UNIQUE KEY k (a) "+
+				hidden+")", "INSERT INTO hidden VALUES (1, 2)")
 			if rows, found := w.compare(w.table("hidden"), 1); rows != 1 || found != nil {
 				t.Errorf("with a hidden key: %d rows, found %v", rows, found)
 			}
 			for _, name := range []string{"gone", "seen"} {
-				if _, err := diff.Tables(t.Context(), w.source, "shop", []string{name}); !errors.Is(err, diff.ErrNoTable) {
+				if _, err := diff.Tables(t.Context(), w.source, "shop", []string{name}); !errors.Is(err,
+					diff.ErrNoTable) {
 					t.Errorf("table %s: %v", name, err)
 				}
 			}
@@ -333,7 +381,8 @@ func TestUnusualTables(t *testing.T) {
 	}
 }
 
-// TestBatches checks that applying random binlog changes in batches makes the target equal to the source. It covers unique keys, key changes and repeated batches.
+// TestBatches checks that applying random binlog changes in batches makes the target equal to the
+// source. It covers unique keys, key changes and repeated batches.
 func TestBatches(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
@@ -341,7 +390,8 @@ func TestBatches(t *testing.T) {
 			t.Logf("seed %d", seed)
 			rnd := rand.New(rand.NewPCG(seed, 0))
 			w := newFixture(t, flavorKind)
-			w.runOnBoth("CREATE TABLE r (a INT, b VARCHAR(9) CHARACTER SET latin1, u INT UNIQUE, txt TEXT, twice INT AS (u * 2), PRIMARY KEY (a, b))",
+			w.runOnBoth("CREATE TABLE r (a INT, b VARCHAR(9) CHARACTER SET latin1, u INT UNIQUE, txt TEXT, twice INT "+
+				"AS (u * 2), PRIMARY KEY (a, b))",
 				"SET SESSION foreign_key_checks = 0")
 			table := w.table("r")
 			stream, writer := w.stream(), w.writer()
@@ -351,7 +401,8 @@ func TestBatches(t *testing.T) {
 				for range 200 {
 					a, b, u := rnd.IntN(12), string("aAbBé"[rnd.IntN(4)]), rnd.IntN(60)
 					for _, q := range []string{
-						fmt.Sprintf("INSERT IGNORE INTO r (a, b, u, txt) VALUES (%d, '%s', %d, 'it''s %d')", a, b, u, rnd.IntN(1000)),
+						fmt.Sprintf("INSERT IGNORE INTO r (a, b, u, txt) VALUES (%d, '%s', %d, 'it''s %d')",
+							a, b, u, rnd.IntN(1000)),
 						fmt.Sprintf("UPDATE IGNORE r SET u = %d, txt = NULL WHERE a = %d", u, a),
 						fmt.Sprintf("UPDATE IGNORE r SET a = %d, b = '%s' WHERE u = %d", rnd.IntN(12), b, u),
 						fmt.Sprintf("DELETE FROM r WHERE u = %d", rnd.IntN(60)),
@@ -388,7 +439,8 @@ func TestBatches(t *testing.T) {
 // writer returns an applier for the target, which handles the conditional writes of a batch.
 func (w *fixture) writer() *applier.Writer {
 	w.t.Helper()
-	w.run(w.target, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")", move.CreateStreamSQL("s", 0, "", ""))
+	w.run(w.target, "CREATE DATABASE _pelorus", "CREATE TABLE "+move.StreamTable+" ("+move.StreamTableDefinition+")",
+		move.CreateStreamSQL("s", 0, "", ""))
 	writer, _, _, err := applier.Acquire(w.t.Context(), w.target, "s", 1)
 	if err != nil {
 		w.t.Fatal(err)

@@ -8,8 +8,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// FindMisplaced scans the sharding columns of a range on one server. It returns the row count and the keys of the rows whose keyspace IDs are outside keyRange.
-func FindMisplaced(ctx context.Context, conn Session, t *move.Table, p *move.Placement, keyRange vindex.KeyRange, r move.Range) (n uint64, misplaced []move.Key, err error) {
+// FindMisplaced scans the sharding columns of a range on one server. It returns the row count and
+// the keys of the rows whose keyspace IDs are outside keyRange.
+func FindMisplaced(
+	ctx context.Context, conn Session, t *move.Table, p *move.Placement, keyRange vindex.KeyRange, r move.Range,
+) (n uint64, misplaced []move.Key, err error) {
 	rows, err := conn.Query(ctx, p.ValuesSQL(r))
 	if err != nil {
 		return 0, nil, err
@@ -30,7 +33,8 @@ func FindMisplaced(ctx context.Context, conn Session, t *move.Table, p *move.Pla
 	return n, misplaced, rows.Err()
 }
 
-// appendMisplaced appends the misplaced rows of the last chunk to diffs, unless they are already listed.
+// appendMisplaced appends the misplaced rows of the last chunk to diffs, unless they are already
+// listed.
 func (p *Pair) appendMisplaced(t *move.Table, diffs []Difference) []Difference {
 	if len(p.misplaced) == 0 {
 		return diffs

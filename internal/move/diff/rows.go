@@ -10,7 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
-// Between two passes, up to maxWatchedRows rows are read every watchInterval for at most maxWatchDuration. That is at most 500,000 digests.
+// Between two passes, up to maxWatchedRows rows are read every watchInterval for at most
+// maxWatchDuration. That is at most 500,000 digests.
 const maxWatchedRows, watchInterval, maxWatchDuration = 100, time.Millisecond, 5 * time.Second
 
 // rowDigests maps row keys to digests. A missing row has the digest "".
@@ -18,7 +19,8 @@ type rowDigests map[string]string
 
 // suspect is a row that has not matched in any pass so far.
 type suspect struct {
-	// confirmations counts the consecutive passes in which the row was unchanged on the source. kind is how it differed in the last one.
+	// confirmations counts the consecutive passes in which the row was unchanged on the source.
+	// kind is how it differed in the last one.
 	confirmations int
 	kind          Kind
 }
@@ -70,7 +72,9 @@ func (q *rowComparison) hasUndecided() bool {
 	return false
 }
 
-// runPass reads all rows and returns the source's row count. It reads the source before and after the target. If a row is the same in both reads, the caught-up target must match it. A row that changed and changed back can cause one false result, but is unlikely to do so twice.
+// runPass reads all rows and returns the source's row count. It reads the source before and after
+// the target. If a row is the same in both reads, the caught-up target must match it. A row that
+// changed and changed back can cause one false result, but is unlikely to do so twice.
 func (q *rowComparison) runPass(ctx context.Context, r move.Range, first bool) (rows uint64, err error) {
 	before, err := q.read(ctx, q.Source, q.table.RowDigestsSQL(r))
 	if err != nil {
@@ -104,7 +108,10 @@ func (q *rowComparison) runPass(ctx context.Context, r move.Range, first bool) (
 	return uint64(len(after)), nil
 }
 
-// watchHotRows clears suspects that change faster than their chunk can be read, such as counters. It polls only those rows, for longer than the target's lag. A row is correct once the target shows a version that the source showed during that time. Absence on both sides proves nothing, because the row may be moving between source shards.
+// watchHotRows clears suspects that change faster than their chunk can be read, such as counters.
+// It polls only those rows, for longer than the target's lag. A row is correct once the target
+// shows a version that the source showed during that time. Absence on both sides proves nothing,
+// because the row may be moving between source shards.
 func (q *rowComparison) watchHotRows(ctx context.Context) error {
 	seen := map[string]map[string]bool{}
 	for key, s := range q.suspects {
@@ -142,7 +149,8 @@ func (q *rowComparison) watchHotRows(ctx context.Context) error {
 	return nil
 }
 
-// read runs a query for keys and digests (see move.Table.RowDigestsSQL) on every server of one side.
+// read runs a query for keys and digests (see move.Table.RowDigestsSQL) on every server of one
+// side.
 func (q *rowComparison) read(ctx context.Context, side []Session, query string) (rowDigests, error) {
 	out := rowDigests{}
 	for _, s := range side {
@@ -156,7 +164,8 @@ func (q *rowComparison) read(ctx context.Context, side []Session, query string) 
 			if _, known := q.keys[key]; !known {
 				q.keys[key] = at
 			}
-			// If two servers have the same key, concatenate the digests so that no single row can match.
+			// If two servers have the same key, concatenate the digests so that no single row can
+			// match.
 			out[key] += row[len(row)-1].String()
 		}
 	}

@@ -3,13 +3,16 @@ package diff
 import "time"
 
 const (
-	// targetChunkDuration is how long a server should spend on one chunk. A long read delays the purge of old row versions.
+	// targetChunkDuration is how long a server should spend on one chunk. A long read delays the
+	// purge of old row versions.
 	targetChunkDuration = 300 * time.Millisecond
-	// Chunk sizes in rows. Above maxChunkRows the per-statement overhead is negligible, while rereading a chunk gets more expensive.
+	// Chunk sizes in rows. Above maxChunkRows the per-statement overhead is negligible, while
+	// rereading a chunk gets more expensive.
 	initialChunkRows, minChunkRows, maxChunkRows = 2000, 100, 40_000
 	// unseekableChunkRows is the chunk size if the server must scan the table for every chunk.
 	unseekableChunkRows = 200_000
-	// slowGrowth is the growth factor after the first checksum mismatch. A mismatch halves the size, so about one chunk in fifteen mismatches, regardless of the write rate.
+	// slowGrowth is the growth factor after the first checksum mismatch. A mismatch halves the
+	// size, so about one chunk in fifteen mismatches, regardless of the write rate.
 	slowGrowth = 1.05
 )
 
@@ -20,7 +23,9 @@ type sample struct {
 	equal   bool
 }
 
-// chunkSizer chooses the number of rows per chunk. A chunk with a change that has not reached the target must be read again, so busy tables are compared faster in small chunks. The size drops quickly and grows slowly, like the TCP congestion window.
+// chunkSizer chooses the number of rows per chunk. A chunk with a change that has not reached the
+// target must be read again, so busy tables are compared faster in small chunks. The size drops
+// quickly and grows slowly, like the TCP congestion window.
 type chunkSizer struct {
 	// rows is the size of the next chunk. It is 0 before the first.
 	rows int

@@ -7,11 +7,13 @@ import (
 	"time"
 )
 
-// TestChunkSizer checks that chunks of an idle table grow to the time limit. On a busy table few chunks may be read twice, and they must stay reasonably large.
+// TestChunkSizer checks that chunks of an idle table grow to the time limit. On a busy table few
+// chunks may be read twice, and they must stay reasonably large.
 func TestChunkSizer(t *testing.T) {
 	for _, c := range []struct {
 		name string
-		// perRow is the time per row. inFlight is the probability that a row has an unreplicated change.
+		// perRow is the time per row. inFlight is the probability that a row has an unreplicated
+		// change.
 		perRow           time.Duration
 		inFlight         float64
 		minRows, maxRows int

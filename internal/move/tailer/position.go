@@ -9,7 +9,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// Position returns the GTID position that contains exactly the transactions visible on the server. A tailer can start from it. MariaDB's GTID position includes transactions that are not visible yet, so it uses a snapshot position there.
+// Position returns the GTID position that contains exactly the transactions visible on the server.
+// A tailer can start from it. MariaDB's GTID position includes transactions that are not visible
+// yet, so it uses a snapshot position there.
 func Position(ctx context.Context, conn *client.Conn) (gtid.Position, error) {
 	flavor, query := gtid.MySQL, "SELECT @@GLOBAL.gtid_executed"
 	if conn.IsMariaDB() {
@@ -33,7 +35,8 @@ type ID struct {
 	Triple gtid.Triple
 }
 
-// In reports whether p contains the transaction. On MariaDB it assumes that both belong to the same history.
+// In reports whether p contains the transaction. On MariaDB it assumes that both belong to the same
+// history.
 func (id ID) In(p gtid.Position) bool {
 	if set, ok := p.Set(); ok {
 		return set.Has(id.SID, id.Number)
@@ -45,7 +48,8 @@ func (id ID) In(p gtid.Position) bool {
 	return false
 }
 
-// Tracker accumulates GTIDs into a position without copying the position for each one. Create it with NewTracker.
+// Tracker accumulates GTIDs into a position without copying the position for each one. Create it
+// with NewTracker.
 type Tracker struct {
 	base      gtid.Position
 	intervals map[gtid.SID][]gtid.Interval

@@ -21,7 +21,10 @@ func TestTracker(t *testing.T) {
 	set, _ := parse(t, gtid.MySQL, a+":1,"+b+":1").Set()
 	sids := set.SIDs()
 	my := NewTracker(parse(t, gtid.MySQL, a+":1-5"))
-	for _, id := range []ID{{SID: sids[0], Number: 6}, {SID: sids[1], Number: 3}, {SID: sids[0], Number: 7}, {SID: sids[0], Number: 9}, {SID: sids[1], Number: 1}} {
+	for _, id := range []ID{
+		{SID: sids[0], Number: 6}, {SID: sids[1], Number: 3}, {SID: sids[0], Number: 7}, {SID: sids[0], Number: 9},
+		{SID: sids[1], Number: 1},
+	} {
 		if p, err := my.Position(); err != nil || id.In(p) {
 			t.Errorf("position contains %v before it was added (%v)", id, err)
 		}

@@ -6,9 +6,13 @@ import (
 	"testing"
 )
 
-// TestTakeCommitted checks that the first part of a large transaction starts a new result, so that earlier transactions can commit without it. It also checks that the queue releases delivered transactions.
+// TestTakeCommitted checks that the first part of a large transaction starts a new result, so that
+// earlier transactions can commit without it. It also checks that the queue releases delivered
+// transactions.
 func TestTakeCommitted(t *testing.T) {
-	whole, first, next, last := Txn[int]{Rows: 1}, Txn[int]{Rows: 2, More: true}, Txn[int]{Rows: 3, More: true, continued: true}, Txn[int]{Rows: 4, continued: true}
+	whole, first, next, last := Txn[int]{Rows: 1}, Txn[int]{Rows: 2, More: true}, Txn[int]{
+		Rows: 3, More: true, continued: true,
+	}, Txn[int]{Rows: 4, continued: true}
 	queue := []Txn[int]{whole, whole, first, next, last, whole, first, last, first}
 	f := &Tailer[int]{queue: queue}
 	f.changed = sync.NewCond(&f.mu)

@@ -1,8 +1,13 @@
-// Package tailer reads the committed transactions of a server in binlog order, starting at a GTID position.
+// Package tailer reads the committed transactions of a server in binlog order, starting at a GTID
+// position.
 //
-// The server sends a transaction to binlog readers before it commits and, under semi-sync, before any replica has acknowledged it. A consumer that applied such a transaction would diverge permanently if a failover lost it. The tailer therefore delivers a transaction only after it is visible on the server.
+// The server sends a transaction to binlog readers before it commits and, under semi-sync, before
+// any replica has acknowledged it. A consumer that applied such a transaction would diverge
+// permanently if a failover lost it. The tailer therefore delivers a transaction only after it is
+// visible on the server.
 //
-// A tailer uses two connections and changes nothing. The caller supplies the function that decodes rows.
+// A tailer uses two connections and changes nothing. The caller supplies the function that decodes
+// rows.
 package tailer
 
 import (
@@ -22,30 +27,37 @@ import (
 )
 
 const (
-	// commitPollInterval is how often the committed position is polled while a caller is waiting. One poll takes 0.1 ms on MySQL and 1 ms on MariaDB.
+	// commitPollInterval is how often the committed position is polled while a caller is waiting.
+	// One poll takes 0.1 ms on MySQL and 1 ms on MariaDB.
 	commitPollInterval = 5 * time.Millisecond
-	// heartbeatInterval is how soon an idle server signals the end of its binlog. More waits for this signal.
+	// heartbeatInterval is how soon an idle server signals the end of its binlog. More waits for
+	// this signal.
 	heartbeatInterval = 10 * time.Millisecond
 	// defaultReadAhead is the default for Config.ReadAhead, in bytes.
 	defaultReadAhead = 32 << 20
-	// maxSavepoints limits the savepoints carried into the next part of a transaction to about 10 MB. Servers do not log RELEASE SAVEPOINT.
+	// maxSavepoints limits the savepoints carried into the next part of a transaction to about 10
+	// MB. Servers do not log RELEASE SAVEPOINT.
 	maxSavepoints = 100_000
 )
 
-// ErrUnknownSavepoint indicates that a transaction in the binlog rolls back to a savepoint that the tailer has no record of.
+// ErrUnknownSavepoint indicates that a transaction in the binlog rolls back to a savepoint that the
+// tailer has no record of.
 var ErrUnknownSavepoint = errors.New("cannot replicate a transaction that rolls back to an unknown savepoint")
 
-// RolledBackRange identifies the row events [From, To) that a transaction rolled back. Events are counted from 0.
+// RolledBackRange identifies the row events [From, To) that a transaction rolled back. Events are
+// counted from 0.
 type RolledBackRange struct {
 	ID       ID
 	From, To int
 }
 
-// RollbackError indicates that a large transaction rolled back events that were already delivered. Reopen the tailer with Ranges in Config.RolledBack to skip them.
+// RollbackError indicates that a large transaction rolled back events that were already delivered.
+// Reopen the tailer with Ranges in Config.RolledBack to skip them.
 type RollbackError struct{ Ranges []RolledBackRange }
 
 func (*RollbackError) Error() string {
-	return "a large transaction in the binlog was fully or partly rolled back; the stream skips those changes when it restarts"
+	return "a large transaction in the binlog was fully or partly rolled back; the stream skips those changes when " +
+		"it restarts"
 }
 
 // Txn is a committed transaction, or a part of one.
@@ -61,7 +73,8 @@ type Txn[T any] struct {
 	Statements []Statement
 	// PendingXA is the Config.PendingXA with which to resume after this transaction.
 	PendingXA PendingXA
-	// Size estimates the memory used, in bytes: the raw events plus the sizes that Config.Decode reported.
+	// Size estimates the memory used, in bytes: the raw events plus the sizes that Config.Decode
+	// reported.
 	Size       int
 	savepoints []savepoint[T]
 	// end is the binlog file position after the transaction.
@@ -70,11 +83,14 @@ type Txn[T any] struct {
 	open bool
 	// continued is true if earlier parts were already delivered.
 	continued bool
-	// events counts the row events in all parts. rolledBack lists the events to skip. needsReread is true if some of them were already delivered.
+	// events counts the row events in all parts. rolledBack lists the events to skip. needsReread
+	// is true if some of them were already delivered.
 	events      int
 	rolledBack  []RolledBackRange
 	needsReread bool
-	// relevance explains why the outcome of the transaction matters. It is set if any part kept rows or statements. xid is the digest of the XID, as stored in PendingXA. prepared is true if the transaction is known to end with XA PREPARE.
+	// relevance explains why the outcome of the transaction matters. It is set if any part kept
+	// rows or statements. xid is the digest of the XID, as stored in PendingXA. prepared is true if
+	// the transaction is known to end with XA PREPARE.
 	relevance, xid string
 	prepared       bool
 }
@@ -84,7 +100,8 @@ type savepoint[T any] struct {
 	name       string
 	rows       T
 	statements int
-	// events is the transaction's event count at the savepoint. delivered is true if a part with later events was delivered.
+	// events is the transaction's event count at the savepoint. delivered is true if a part with
+	// later events was delivered.
 	events    int
 	delivered bool
 }
@@ -92,7 +109,8 @@ type savepoint[T any] struct {
 // Statement is a statement, and the default database of its session.
 type Statement struct {
 	Database, Text string
-	// Session holds the session settings logged with the statement. Its Database and Text are cleared.
+	// Session holds the session settings logged with the statement. Its Database and Text are
+	// cleared.
 	Session event.Query
 }
 
@@ -102,17 +120,24 @@ type Config[T any] struct {
 	Dial func(ctx context.Context) (*client.Conn, error)
 	// From is the position that the caller has already processed. It must be known.
 	From gtid.Position
-	// PendingXA is the Txn.PendingXA of the last transaction in From. Without it, the commit of an XA transaction prepared before From stops the tailer.
+	// PendingXA is the Txn.PendingXA of the last transaction in From. Without it, the commit of an
+	// XA transaction prepared before From stops the tailer.
 	PendingXA PendingXA
 	// ServerID must be unique among the readers of the server. See dump.Config.
 	ServerID uint32
-	// Hub is the server's shared reader from NewHub. If it is nil, the tailer reads the binlog on its own.
+	// Hub is the server's shared reader from NewHub. If it is nil, the tailer reads the binlog on
+	// its own.
 	Hub *dump.Hub
-	// Decode adds the rows of an event to the decoded rows of its transaction. It returns the memory added, which must be 0 only if it added no rows. The event is valid only during the call. Decode must leave its first argument intact, because a rollback to a savepoint restores an earlier value. Appending to a slice is safe.
+	// Decode adds the rows of an event to the decoded rows of its transaction. It returns the
+	// memory added, which must be 0 only if it added no rows. The event is valid only during the
+	// call. Decode must leave its first argument intact, because a rollback to a savepoint restores
+	// an earlier value. Appending to a slice is safe.
 	Decode func(decoded T, rows *event.Rows) (all T, size int, err error)
-	// ReadAhead limits the memory of undelivered transactions, as measured by Txn.Size. Zero means 32 MB. A larger transaction is delivered in parts of about this size.
+	// ReadAhead limits the memory of undelivered transactions, as measured by Txn.Size. Zero means
+	// 32 MB. A larger transaction is delivered in parts of about this size.
 	ReadAhead int
-	// RolledBack lists the events to skip (see RollbackError). The ranges must come from the binlog of the same server.
+	// RolledBack lists the events to skip (see RollbackError). The ranges must come from the binlog
+	// of the same server.
 	RolledBack []RolledBackRange
 }
 
@@ -122,7 +147,8 @@ type Tailer[T any] struct {
 	cancel   context.CancelFunc
 	done     sync.WaitGroup
 	pollConn *client.Conn
-	// committed (MySQL) and committedMark (MariaDB) hold the server's committed position at the last poll.
+	// committed (MySQL) and committedMark (MariaDB) hold the server's committed position at the
+	// last poll.
 	committed     gtid.Position
 	committedMark event.Coordinates
 
@@ -130,13 +156,15 @@ type Tailer[T any] struct {
 	changed     *sync.Cond
 	queue       []Txn[T]
 	queuedBytes int
-	// readMark is the position up to which the binlog was read. All earlier transactions are queued or delivered.
+	// readMark is the position up to which the binlog was read. All earlier transactions are queued
+	// or delivered.
 	readMark event.Coordinates
 	woken    bool
 	err      error
 }
 
-// NewHub creates a reader that all tailers of a server can share, so that the server sends its binlog once. See dump.HubConfig for the arguments.
+// NewHub creates a reader that all tailers of a server can share, so that the server sends its
+// binlog once. See dump.HubConfig for the arguments.
 func NewHub(dial func(context.Context) (*client.Conn, error), serverID func() uint32) *dump.Hub {
 	return dump.NewHub(dump.HubConfig{Dial: dial, ServerID: serverID, Heartbeat: heartbeatInterval})
 }
@@ -156,7 +184,9 @@ func Open[T any](ctx context.Context, cfg Config[T]) (*Tailer[T], error) {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	stream, err := dump.Open(ctx, conn, dump.Config{From: cfg.From, ServerID: cfg.ServerID, Heartbeat: heartbeatInterval, Hub: cfg.Hub})
+	stream, err := dump.Open(ctx, conn, dump.Config{
+		From: cfg.From, ServerID: cfg.ServerID, Heartbeat: heartbeatInterval, Hub: cfg.Hub,
+	})
 	if err != nil {
 		cancel()
 		pollConn.Close()
@@ -199,7 +229,9 @@ func (tl *Tailer[T]) Wake() {
 	tl.changed.Broadcast()
 }
 
-// Next waits for committed transactions and returns at least one, unless Wake was called. After an error the tailer can only be closed. The error wraps ErrPrepared or an error from package dump, Config.Decode or ctx.
+// Next waits for committed transactions and returns at least one, unless Wake was called. After an
+// error the tailer can only be closed. The error wraps ErrPrepared or an error from package dump,
+// Config.Decode or ctx.
 func (tl *Tailer[T]) Next(ctx context.Context) ([]Txn[T], error) {
 	stop := context.AfterFunc(ctx, func() { tl.fail(ctx.Err()) })
 	defer stop()
@@ -229,7 +261,8 @@ func (tl *Tailer[T]) End(ctx context.Context) (event.Coordinates, error) {
 	return dump.End(ctx, tl.pollConn)
 }
 
-// More reports whether there are undelivered transactions up to end. It blocks until that is known. See Next for errors.
+// More reports whether there are undelivered transactions up to end. It blocks until that is known.
+// See Next for errors.
 func (tl *Tailer[T]) More(ctx context.Context, end event.Coordinates) (bool, error) {
 	stop := context.AfterFunc(ctx, func() { tl.fail(ctx.Err()) })
 	defer stop()
@@ -258,7 +291,9 @@ func (tl *Tailer[T]) waitForOne() (bool, error) {
 	return false, tl.err
 }
 
-// takeCommitted dequeues the transactions that were committed at the last poll. It stops before the first part of a large transaction, so that the caller can commit the earlier ones without waiting for its end.
+// takeCommitted dequeues the transactions that were committed at the last poll. It stops before the
+// first part of a large transaction, so that the caller can commit the earlier ones without waiting
+// for its end.
 func (tl *Tailer[T]) takeCommitted() []Txn[T] {
 	tl.mu.Lock()
 	defer tl.mu.Unlock()
@@ -283,7 +318,9 @@ func (tl *Tailer[T]) isCommitted(t *Txn[T]) bool {
 	return t.ID.In(tl.committed)
 }
 
-// pollCommitted reads the position up to which transactions are visible to other sessions. MariaDB's GTID position includes transactions that are not visible yet, so it uses a snapshot position there.
+// pollCommitted reads the position up to which transactions are visible to other sessions.
+// MariaDB's GTID position includes transactions that are not visible yet, so it uses a snapshot
+// position there.
 func (tl *Tailer[T]) pollCommitted(ctx context.Context) error {
 	if !tl.pollConn.IsMariaDB() {
 		_, rows, err := tl.pollConn.QueryAll(ctx, "SELECT @@GLOBAL.gtid_executed")
@@ -360,7 +397,10 @@ func (tl *Tailer[T]) run(stream *dump.Stream) error {
 		case *event.GTID:
 			txn = tl.begin(Txn[T]{ID: ID{SID: b.SID, Number: b.Number}, PendingXA: txn.PendingXA, Size: int(e.Size)})
 		case *event.MariaDBGTID:
-			txn = tl.begin(Txn[T]{ID: ID{Triple: b.GTID}, PendingXA: txn.PendingXA, Size: int(e.Size), open: !b.Standalone, prepared: b.Prepared})
+			txn = tl.begin(Txn[T]{
+				ID: ID{Triple: b.GTID}, PendingXA: txn.PendingXA, Size: int(e.Size), open: !b.Standalone,
+				prepared: b.Prepared,
+			})
 		case *event.Rows:
 			if err := tl.addRows(&txn, b); err != nil {
 				return err
@@ -440,7 +480,10 @@ func (tl *Tailer[T]) begin(t Txn[T]) Txn[T] {
 
 // nextPart returns the empty part that follows t.
 func (t *Txn[T]) nextPart() Txn[T] {
-	out := Txn[T]{ID: t.ID, PendingXA: t.PendingXA, open: t.open, continued: true, events: t.events, rolledBack: t.rolledBack, needsReread: t.needsReread, relevance: t.relevance, prepared: t.prepared}
+	out := Txn[T]{
+		ID: t.ID, PendingXA: t.PendingXA, open: t.open, continued: true, events: t.events, rolledBack: t.rolledBack,
+		needsReread: t.needsReread, relevance: t.relevance, prepared: t.prepared,
+	}
 	for _, s := range t.savepoints[max(0, len(t.savepoints)-maxSavepoints):] {
 		out.savepoints = append(out.savepoints, savepoint[T]{name: s.name, events: s.events, delivered: true})
 	}
@@ -461,7 +504,9 @@ func (t *Txn[T]) addStatement(q *event.Query) (end bool, err error) {
 		t.open = true
 		return false, nil
 	case "SAVEPOINT":
-		t.savepoints = append(t.savepoints, savepoint[T]{name: rest, rows: t.Rows, statements: len(t.Statements), events: t.events})
+		t.savepoints = append(t.savepoints, savepoint[T]{
+			name: rest, rows: t.Rows, statements: len(t.Statements), events: t.events,
+		})
 		return false, nil
 	case "XA":
 		return t.handleXA(rest)
@@ -477,7 +522,9 @@ func (t *Txn[T]) addStatement(q *event.Query) (end bool, err error) {
 	return !t.open, nil
 }
 
-// rollback handles ROLLBACK, which ends the transaction, and ROLLBACK TO a savepoint. Servers log these if the transaction also had an effect that cannot be undone, such as creating a temporary table. Changes to nontransactional tables are logged as a separate transaction.
+// rollback handles ROLLBACK, which ends the transaction, and ROLLBACK TO a savepoint. Servers log
+// these if the transaction also had an effect that cannot be undone, such as creating a temporary
+// table. Changes to nontransactional tables are logged as a separate transaction.
 func (t *Txn[T]) rollback(rest string) (end bool, err error) {
 	const to = "TO "
 	if len(rest) < len(to) || !strings.EqualFold(rest[:len(to)], to) {
@@ -494,11 +541,15 @@ func (t *Txn[T]) rollback(rest string) (end bool, err error) {
 	return false, ErrUnknownSavepoint
 }
 
-// rollbackTo discards everything after a savepoint. If some of it was already delivered, the whole range must be skipped on a reread. The tailer first reads the transaction to its end to find all such ranges.
+// rollbackTo discards everything after a savepoint. If some of it was already delivered, the whole
+// range must be skipped on a reread. The tailer first reads the transaction to its end to find all
+// such ranges.
 func (t *Txn[T]) rollbackTo(s savepoint[T]) {
 	t.Rows, t.Statements = s.rows, t.Statements[:s.statements]
 	if s.delivered && !t.skips(s.events, t.events) {
-		t.rolledBack = slices.DeleteFunc(slices.Clone(t.rolledBack), func(u RolledBackRange) bool { return u.From >= s.events })
+		t.rolledBack = slices.DeleteFunc(slices.Clone(t.rolledBack), func(u RolledBackRange) bool {
+			return u.From >= s.events
+		})
 		t.rolledBack, t.needsReread = append(t.rolledBack, RolledBackRange{t.ID, s.events, t.events}), true
 	}
 }

@@ -89,21 +89,26 @@ func (s *source) open(from gtid.Position) *tailer.Tailer[[]string] {
 	return s.openWithReadAhead(from, 0)
 }
 
-func (s *source) openWithReadAhead(from gtid.Position, readAhead int, rolledBack ...tailer.RolledBackRange) *tailer.Tailer[[]string] {
+func (s *source) openWithReadAhead(
+	from gtid.Position, readAhead int, rolledBack ...tailer.RolledBackRange,
+) *tailer.Tailer[[]string] {
 	s.t.Helper()
-	f, err := tailer.Open(s.t.Context(), tailer.Config[[]string]{Dial: s.connect, From: from, PendingXA: s.pendingXA, ServerID: 99, ReadAhead: readAhead, RolledBack: rolledBack, Decode: func(kept []string, rows *event.Rows) ([]string, int, error) {
-		before := len(kept)
-		for rows.Table.Name != s.ignoredTable && rows.Next() {
-			if after := rows.After(); after != nil {
-				text, err := after.AppendText(nil, 0)
-				if err != nil {
-					return nil, 0, err
+	f, err := tailer.Open(s.t.Context(), tailer.Config[[]string]{
+		Dial: s.connect, From: from, PendingXA: s.pendingXA, ServerID: 99, ReadAhead: readAhead, RolledBack: rolledBack,
+		Decode: func(kept []string, rows *event.Rows) ([]string, int, error) {
+			before := len(kept)
+			for rows.Table.Name != s.ignoredTable && rows.Next() {
+				if after := rows.After(); after != nil {
+					text, err := after.AppendText(nil, 0)
+					if err != nil {
+						return nil, 0, err
+					}
+					kept = append(kept, string(text))
 				}
-				kept = append(kept, string(text))
 			}
-		}
-		return kept, rowBytes * (len(kept) - before), rows.Err()
-	}})
+			return kept, rowBytes * (len(kept) - before), rows.Err()
+		},
+	})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -111,7 +116,8 @@ func (s *source) openWithReadAhead(from gtid.Position, readAhead int, rolledBack
 	return f
 }
 
-// TestOrder checks that under concurrent writes each transaction is delivered once and is visible when delivered, including across restarts of the tailer.
+// TestOrder checks that under concurrent writes each transaction is delivered once and is visible
+// when delivered, including across restarts of the tailer.
 func TestOrder(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		const writers, each = 4, 200
@@ -124,7 +130,10 @@ func TestOrder(t *testing.T) {
 			wg.Go(func() {
 				for i := range each {
 					id := w*each + i
-					for _, q := range []string{"BEGIN", fmt.Sprintf("INSERT INTO shop.item VALUES (%d, 1)", 2*id), fmt.Sprintf("INSERT INTO shop.item VALUES (%d, 1)", 2*id+1), "COMMIT"} {
+					for _, q := range []string{
+						"BEGIN", fmt.Sprintf("INSERT INTO shop.item VALUES (%d, 1)", 2*id),
+						fmt.Sprintf("INSERT INTO shop.item VALUES (%d, 1)", 2*id+1), "COMMIT",
+					} {
 						if _, err := c.Exec(t.Context(), q); err != nil {
 							t.Errorf("%s: %v", q, err)
 							return
@@ -147,7 +156,8 @@ func TestOrder(t *testing.T) {
 					t.Fatal(err)
 				}
 				last := txns[len(txns)-1]
-				_, rows, err := reader.QueryAll(t.Context(), "SELECT COUNT(*) FROM shop.item WHERE id IN ("+strings.Join(last.Rows, ", ")+")")
+				_, rows, err := reader.QueryAll(t.Context(),
+					"SELECT COUNT(*) FROM shop.item WHERE id IN ("+strings.Join(last.Rows, ", ")+")")
 				if err != nil || rows[0][0].String() != "2" {
 					t.Fatalf("delivered rows %v, of which %v are visible (%v)", last.Rows, rows, err)
 				}
@@ -169,7 +179,8 @@ func TestOrder(t *testing.T) {
 	})
 }
 
-// TestWaitsForSemiSyncAck checks that a transaction in the binlog is not delivered while it waits for a semi-sync ACK.
+// TestWaitsForSemiSyncAck checks that a transaction in the binlog is not delivered while it waits
+// for a semi-sync ACK.
 func TestWaitsForSemiSyncAck(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
@@ -218,13 +229,17 @@ func TestWaitsForSemiSyncAck(t *testing.T) {
 	})
 }
 
-// TestStatements checks that DDL is delivered as text with the rows it writes, and that a prepared XA transaction stops the tailer.
+// TestStatements checks that DDL is delivered as text with the rows it writes, and that a prepared
+// XA transaction stops the tailer.
 func TestStatements(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		f := s.open(s.position())
-		s.run("USE shop", "CREATE TABLE other (id INT PRIMARY KEY)", "CREATE TABLE copied (PRIMARY KEY (id)) AS SELECT 7 AS id", "INSERT INTO item VALUES (1, 1)", "ALTER TABLE item ADD x INT", "DROP TABLE other",
-			"BEGIN", "INSERT INTO item VALUES (2, 1, 1)", "SAVEPOINT a", "INSERT INTO item VALUES (3, 1, 1)", "ROLLBACK TO a", "INSERT INTO item VALUES (4, 1, 1)", "COMMIT")
+		s.run("USE shop", "CREATE TABLE other (id INT PRIMARY KEY)",
+			"CREATE TABLE copied (PRIMARY KEY (id)) AS SELECT 7 AS id", "INSERT INTO item VALUES (1, 1)",
+			"ALTER TABLE item ADD x INT", "DROP TABLE other",
+			"BEGIN", "INSERT INTO item VALUES (2, 1, 1)", "SAVEPOINT a", "INSERT INTO item VALUES (3, 1, 1)",
+			"ROLLBACK TO a", "INSERT INTO item VALUES (4, 1, 1)", "COMMIT")
 		var got []string
 		for !strings.Contains(strings.Join(got, "|"), "[2 4]") {
 			txns, err := f.Next(t.Context())
@@ -240,7 +255,8 @@ func TestStatements(t *testing.T) {
 				got = append(got, line+fmt.Sprint(txn.Rows))
 			}
 		}
-		if want := []string{"CREATE shop []", "CREATE shop [7]", "[1]", "ALTER shop []", "DROP shop []", "[2 4]"}; !slices.Equal(got, want) {
+		if want := []string{"CREATE shop []", "CREATE shop [7]", "[1]", "ALTER shop []", "DROP shop []",
+			"[2 4]"}; !slices.Equal(got, want) {
 			t.Errorf("got  %q\nwant %q", got, want)
 		}
 		s.run("XA START 'a'", "INSERT INTO item VALUES (5, 1, 1)", "XA END 'a'", "XA PREPARE 'a'")
@@ -251,7 +267,8 @@ func TestStatements(t *testing.T) {
 	})
 }
 
-// TestRolledBack checks that rolled-back changes are not delivered even if they are logged, as MariaDB does after CREATE TEMPORARY TABLE. Changes that persist must be delivered.
+// TestRolledBack checks that rolled-back changes are not delivered even if they are logged, as
+// MariaDB does after CREATE TEMPORARY TABLE. Changes that persist must be delivered.
 func TestRolledBack(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
@@ -261,10 +278,14 @@ func TestRolledBack(t *testing.T) {
 		}
 		s.run("CREATE TABLE shop.plain (id INT PRIMARY KEY, n INT) ENGINE = "+engine, "USE shop")
 		f := s.open(s.position())
-		s.run("BEGIN", "INSERT INTO item VALUES (1, 1)", "CREATE TEMPORARY TABLE t1 (id INT)", "INSERT INTO t1 VALUES (1)", "ROLLBACK",
-			"BEGIN", "INSERT INTO item VALUES (2, 1)", "CREATE TEMPORARY TABLE t2 (id INT)", "INSERT INTO plain VALUES (3, 1)", "INSERT INTO item VALUES (4, 1)", "ROLLBACK",
-			"BEGIN", "INSERT INTO item VALUES (5, 1)", "SAVEPOINT `a b`", "INSERT INTO item VALUES (6, 1)", "SAVEPOINT c", "CREATE TEMPORARY TABLE t3 (id INT)", "INSERT INTO item VALUES (7, 1)",
-			"SAVEPOINT `a b`", "INSERT INTO item VALUES (8, 1)", "ROLLBACK TO `A B`", "INSERT INTO item VALUES (9, 1)", "ROLLBACK TO SAVEPOINT c", "INSERT INTO item VALUES (10, 1)", "COMMIT",
+		s.run("BEGIN", "INSERT INTO item VALUES (1, 1)", "CREATE TEMPORARY TABLE t1 (id INT)",
+			"INSERT INTO t1 VALUES (1)", "ROLLBACK",
+			"BEGIN", "INSERT INTO item VALUES (2, 1)", "CREATE TEMPORARY TABLE t2 (id INT)",
+			"INSERT INTO plain VALUES (3, 1)", "INSERT INTO item VALUES (4, 1)", "ROLLBACK",
+			"BEGIN", "INSERT INTO item VALUES (5, 1)", "SAVEPOINT `a b`", "INSERT INTO item VALUES (6, 1)",
+			"SAVEPOINT c", "CREATE TEMPORARY TABLE t3 (id INT)", "INSERT INTO item VALUES (7, 1)",
+			"SAVEPOINT `a b`", "INSERT INTO item VALUES (8, 1)", "ROLLBACK TO `A B`", "INSERT INTO item VALUES (9, 1)",
+			"ROLLBACK TO SAVEPOINT c", "INSERT INTO item VALUES (10, 1)", "COMMIT",
 			"INSERT INTO item VALUES (11, 1)")
 		var got []string
 		for !slices.Contains(got, "11") {
@@ -282,7 +303,8 @@ func TestRolledBack(t *testing.T) {
 	})
 }
 
-// TestPreparedBefore checks that the commit of an XA transaction prepared before the start position stops the tailer, because its rows are unavailable.
+// TestPreparedBefore checks that the commit of an XA transaction prepared before the start position
+// stops the tailer, because its rows are unavailable.
 func TestPreparedBefore(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
@@ -303,14 +325,16 @@ func TestPreparedBefore(t *testing.T) {
 	})
 }
 
-// TestIrrelevantXA checks that XA transactions without relevant changes are delivered without rows, even if the tailer restarts between prepare and commit or they are split into parts.
+// TestIrrelevantXA checks that XA transactions without relevant changes are delivered without rows,
+// even if the tailer restarts between prepare and commit or they are split into parts.
 func TestIrrelevantXA(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		s := start(t, server)
 		s.run("CREATE TABLE shop.elsewhere (id INT PRIMARY KEY, pad TEXT)")
 		s.ignoredTable = "elsewhere"
 		tracker := tailer.NewTracker(s.position())
-		// readAll reads to the end of the binlog with a new tailer that resumes where the last one stopped.
+		// readAll reads to the end of the binlog with a new tailer that resumes where the last one
+		// stopped.
 		readAll := func(wantPending int, want ...string) {
 			t.Helper()
 			from, err := tracker.Position()
@@ -335,7 +359,8 @@ func TestIrrelevantXA(t *testing.T) {
 				}
 			}
 			if !slices.Equal(got, want) || len(s.pendingXA) != wantPending {
-				t.Fatalf("got %q and %d pending XA transactions, want %q and %d", got, len(s.pendingXA), want, wantPending)
+				t.Fatalf("got %q and %d pending XA transactions, want %q and %d",
+					got, len(s.pendingXA), want, wantPending)
 			}
 		}
 		// prepare uses a separate session for each transaction, as MariaDB requires.
@@ -345,7 +370,8 @@ func TestIrrelevantXA(t *testing.T) {
 			return other
 		}
 		a := prepare("'a'", "INSERT INTO shop.elsewhere VALUES (1, '')")
-		b := prepare("'a', 'b c', 7", "INSERT INTO shop.elsewhere VALUES (2, REPEAT('x', 20000)), (3, REPEAT('y', 20000))")
+		b := prepare("'a', 'b c', 7",
+			"INSERT INTO shop.elsewhere VALUES (2, REPEAT('x', 20000)), (3, REPEAT('y', 20000))")
 		readAll(2)
 		a.run("XA COMMIT 'a'")
 		s.run("INSERT INTO shop.item VALUES (1, 1)")
@@ -355,13 +381,15 @@ func TestIrrelevantXA(t *testing.T) {
 		b.run("XA COMMIT 'a', 'b c', 7")
 		readAll(0, "2")
 
-		// A relevant transaction stops the tailer even if its XID is in PendingXA. If it is rolled back, a tailer that starts after the prepare continues.
+		// A relevant transaction stops the tailer even if its XID is in PendingXA. If it is rolled
+		// back, a tailer that starts after the prepare continues.
 		a = prepare("'a'", "INSERT INTO shop.elsewhere VALUES (5, '')")
 		readAll(1)
 		a.run("XA COMMIT 'a'")
 		f := s.open(s.position())
 		a = prepare("'a'", "INSERT INTO shop.item VALUES (3, 1)")
-		if txns, err := f.Next(t.Context()); !errors.Is(err, tailer.ErrPrepared) || !strings.Contains(err.Error(), "item") {
+		if txns, err := f.Next(t.Context()); !errors.Is(err, tailer.ErrPrepared) ||
+			!strings.Contains(err.Error(), "item") {
 			t.Errorf("got %v (%v)", txns, err)
 		}
 		f.Close()
@@ -371,7 +399,8 @@ func TestIrrelevantXA(t *testing.T) {
 	})
 }
 
-// TestLargeTransaction checks that a transaction larger than the read-ahead limit is delivered in parts, in order and only after it commits.
+// TestLargeTransaction checks that a transaction larger than the read-ahead limit is delivered in
+// parts, in order and only after it commits.
 func TestLargeTransaction(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, server *servers.Server) {
 		const readAhead, rows = 100_000, 30_000
@@ -404,8 +433,10 @@ func TestLargeTransaction(t *testing.T) {
 				ids[txn.ID]++
 				parts++
 				total := next + len(txn.Rows) // the last part may have no rows
-				if max(txn.Size, rowBytes*len(txn.Rows)) > 2*readAhead || txn.More && total > rows || !txn.More && total < rows {
-					t.Fatalf("after %d rows: got %d rows of %d bytes, more: %v", next, len(txn.Rows), txn.Size, txn.More)
+				if max(txn.Size, rowBytes*len(txn.Rows)) > 2*readAhead || txn.More && total > rows ||
+					!txn.More && total < rows {
+					t.Fatalf("after %d rows: got %d rows of %d bytes, more: %v",
+						next, len(txn.Rows), txn.Size, txn.More)
 				}
 				for _, row := range txn.Rows {
 					if want := fmt.Sprint(next); row != want && next < rows {
@@ -421,29 +452,38 @@ func TestLargeTransaction(t *testing.T) {
 	})
 }
 
-// TestLargeTransactionRolledBack checks that the tailer stops if the binlog rolls back parts that were already delivered, and skips them after a restart. MySQL does not log such changes.
+// TestLargeTransactionRolledBack checks that the tailer stops if the binlog rolls back parts that
+// were already delivered, and skips them after a restart. MySQL does not log such changes.
 func TestLargeTransactionRolledBack(t *testing.T) {
 	const readAhead, rows = 100_000, 30_000
 	s := start(t, servers.Start(t, servers.MariaDB))
-	s.run("USE shop", "CREATE TABLE large (id BIGINT PRIMARY KEY, n INT)", fmt.Sprintf("INSERT INTO large SELECT seq, 1 FROM seq_1000_to_%d", 999+rows))
+	s.run("USE shop", "CREATE TABLE large (id BIGINT PRIMARY KEY, n INT)",
+		fmt.Sprintf("INSERT INTO large SELECT seq, 1 FROM seq_1000_to_%d", 999+rows))
 	for at, test := range []struct {
 		statements []string
 		want       string
 		large      int
 	}{
 		{[]string{"UPDATE large SET n = n + 1", "ROLLBACK"}, "", 0},
-		{[]string{"INSERT INTO item VALUES (1, 1)", "SAVEPOINT a", "UPDATE large SET n = n + 1", "ROLLBACK TO a", "INSERT INTO item VALUES (2, 1)", "COMMIT"}, "1 2", 0},
 		{[]string{
-			"INSERT INTO item VALUES (3, 1)", "SAVEPOINT a", "INSERT INTO item VALUES (4, 1)", "SAVEPOINT b", "UPDATE large SET n = n + 1", "ROLLBACK TO b", "INSERT INTO item VALUES (5, 1)",
-			"SAVEPOINT c", "INSERT INTO item VALUES (6, 1)", "ROLLBACK TO c", "UPDATE large SET n = n + 1", "ROLLBACK TO b", "INSERT INTO item VALUES (7, 1)", "COMMIT",
+			"INSERT INTO item VALUES (1, 1)", "SAVEPOINT a", "UPDATE large SET n = n + 1", "ROLLBACK TO a",
+			"INSERT INTO item VALUES (2, 1)", "COMMIT",
+		}, "1 2", 0},
+		{[]string{
+			"INSERT INTO item VALUES (3, 1)", "SAVEPOINT a", "INSERT INTO item VALUES (4, 1)", "SAVEPOINT b",
+			"UPDATE large SET n = n + 1", "ROLLBACK TO b", "INSERT INTO item VALUES (5, 1)",
+			"SAVEPOINT c", "INSERT INTO item VALUES (6, 1)", "ROLLBACK TO c", "UPDATE large SET n = n + 1",
+			"ROLLBACK TO b", "INSERT INTO item VALUES (7, 1)", "COMMIT",
 		}, "3 4 7", 0},
 		{[]string{
-			"INSERT INTO item VALUES (8, 1)", "SAVEPOINT a", "UPDATE large SET n = n + 1", "ROLLBACK TO a", "UPDATE large SET n = n + 1", "SAVEPOINT b", "UPDATE large SET n = n + 1",
+			"INSERT INTO item VALUES (8, 1)", "SAVEPOINT a", "UPDATE large SET n = n + 1", "ROLLBACK TO a",
+			"UPDATE large SET n = n + 1", "SAVEPOINT b", "UPDATE large SET n = n + 1",
 			"ROLLBACK TO b", "INSERT INTO item VALUES (9, 1)", "COMMIT",
 		}, "8 9", rows},
 	} {
 		from := s.position()
-		s.run("BEGIN", "INSERT INTO item VALUES (100, 1)", "DELETE FROM item WHERE id = 100", fmt.Sprintf("CREATE TEMPORARY TABLE t%d (id INT)", at))
+		s.run("BEGIN", "INSERT INTO item VALUES (100, 1)", "DELETE FROM item WHERE id = 100",
+			fmt.Sprintf("CREATE TEMPORARY TABLE t%d (id INT)", at))
 		s.run(test.statements...)
 		s.run("INSERT INTO item VALUES (99, 1)", "DELETE FROM item WHERE id = 99")
 		var rolledBack []tailer.RolledBackRange
@@ -481,7 +521,8 @@ func TestLargeTransactionRolledBack(t *testing.T) {
 			want = want[1:]
 		}
 		if !slices.Equal(got, want) || large != test.large {
-			t.Errorf("%q, without %v: got %q and %d rows, want %q and %d", test.statements, rolledBack, got, large, want, test.large)
+			t.Errorf("%q, without %v: got %q and %d rows, want %q and %d",
+				test.statements, rolledBack, got, large, want, test.large)
 		}
 	}
 }

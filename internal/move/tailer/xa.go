@@ -8,15 +8,20 @@ import (
 	"strings"
 )
 
-// maxPendingXA limits the number of tracked prepared transactions. The oldest is dropped first, because MariaDB loses some in a crash and never logs their outcome.
+// maxPendingXA limits the number of tracked prepared transactions. The oldest is dropped first,
+// because MariaDB loses some in a crash and never logs their outcome.
 const maxPendingXA = 1000
 
-// ErrPrepared indicates that the binlog contains a prepared XA transaction with relevant changes. Its outcome is decided later, possibly after this reader has crashed. The error is also returned for the commit of a transaction prepared before the stream started, whose changes are unknown.
+// ErrPrepared indicates that the binlog contains a prepared XA transaction with relevant changes.
+// Its outcome is decided later, possibly after this reader has crashed. The error is also returned
+// for the commit of a transaction prepared before the stream started, whose changes are unknown.
 var ErrPrepared = errors.New("cannot replicate a prepared XA transaction")
 
-// PendingXA lists prepared XA transactions that have no relevant changes, so that their outcome can be ignored. It holds digests of their XIDs, oldest first, and is never modified in place.
+// PendingXA lists prepared XA transactions that have no relevant changes, so that their outcome can
+// be ignored. It holds digests of their XIDs, oldest first, and is never modified in place.
 //
-// Stale entries are harmless. An XID belongs to one prepared transaction at a time, and no tailer gets past a relevant one.
+// Stale entries are harmless. An XID belongs to one prepared transaction at a time, and no tailer
+// gets past a relevant one.
 type PendingXA []string
 
 // Union returns the entries of both lists.
@@ -38,7 +43,8 @@ func (u PendingXA) without(name string) PendingXA {
 	return slices.DeleteFunc(slices.Clone(u), func(other string) bool { return other == name })
 }
 
-// handleXA processes the text after the XA keyword and reports whether it ends the transaction. Both flavors log an XID in the same form in every statement: X'67',X'62',1.
+// handleXA processes the text after the XA keyword and reports whether it ends the transaction.
+// Both flavors log an XID in the same form in every statement: X'67',X'62',1.
 func (t *Txn[T]) handleXA(statement string) (end bool, err error) {
 	verb, name, _ := strings.Cut(statement, " ")
 	digest := fmt.Sprintf("%.8x", sha256.Sum256([]byte(name)))

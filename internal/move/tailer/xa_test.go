@@ -24,14 +24,17 @@ func buildTxn(t *testing.T, statements ...string) (txn Txn[[]int], end bool) {
 	return txn, end
 }
 
-// TestRolledBackUnprepared checks that rows followed by XA ROLLBACK in the same binlog transaction are discarded.
+// TestRolledBackUnprepared checks that rows followed by XA ROLLBACK in the same binlog transaction
+// are discarded.
 func TestRolledBackUnprepared(t *testing.T) {
-	if txn, end := buildTxn(t, "XA START X'61',X'',1", "XA END X'61',X'',1", "XA ROLLBACK X'61',X'',1"); !end || len(txn.Rows) > 0 {
+	if txn, end := buildTxn(t, "XA START X'61',X'',1", "XA END X'61',X'',1", "XA ROLLBACK X'61',X'',1"); !end ||
+		len(txn.Rows) > 0 {
 		t.Errorf("ended: %v, with the rows %v", end, txn.Rows)
 	}
 }
 
-// TestPreparedStatements checks that a logged statement makes an XA transaction relevant, even if it was in an earlier part, because its effects are unknown.
+// TestPreparedStatements checks that a logged statement makes an XA transaction relevant, even if
+// it was in an earlier part, because its effects are unknown.
 func TestPreparedStatements(t *testing.T) {
 	first, _ := buildTxn(t, "XA START X'61',X'',1", "DELETE FROM item")
 	if rest := first.nextPart(); !errors.Is(rest.prepare(), ErrPrepared) {
@@ -39,7 +42,8 @@ func TestPreparedStatements(t *testing.T) {
 	}
 }
 
-// TestPendingXA checks that the oldest entries are dropped and that existing lists are never modified.
+// TestPendingXA checks that the oldest entries are dropped and that existing lists are never
+// modified.
 func TestPendingXA(t *testing.T) {
 	var u PendingXA
 	for i := range maxPendingXA + 2 {
@@ -50,7 +54,8 @@ func TestPendingXA(t *testing.T) {
 	}
 	u = append(make(PendingXA, 0, 8), "a", "b")
 	more, other, less := u.Union(PendingXA{"b", "c"}), u.with("d"), u.without("a")
-	if got := slices.Concat(u, more, other, less); !slices.Equal(got, PendingXA{"a", "b", "a", "b", "c", "a", "b", "d", "b"}) {
+	if got := slices.Concat(u, more, other, less); !slices.Equal(got,
+		PendingXA{"a", "b", "a", "b", "c", "a", "b", "d", "b"}) {
 		t.Errorf("got %v", got)
 	}
 }

@@ -5,15 +5,18 @@ import (
 	"time"
 )
 
-// TestBacklog simulates a stream that lags by a minute and waits as long as allowed before each write job. The waits must not let its lag grow, however little source time a job covers.
+// TestBacklog simulates a stream that lags by a minute and waits as long as allowed before each
+// write job. The waits must not let its lag grow, however little source time a job covers.
 func TestBacklog(t *testing.T) {
 	const work = 300 * time.Millisecond
 	for _, covers := range []time.Duration{work, time.Second, maxBacklogDelay, 2 * maxBacklogDelay} {
 		var b Backlog
 		now := time.Unix(1e9, 0)
-		for logged, job := now.Add(-time.Minute), 0; job < 1000 && now.Sub(logged) > minBacklogAge; logged, job = logged.Add(covers), job+1 {
+		for logged, job := now.Add(-time.Minute),
+			0; job < 1000 && now.Sub(logged) > minBacklogAge; logged, job = logged.Add(covers), job+1 {
 			wait := max(0, b.Until(now, logged).Sub(now))
-			if now = now.Add(wait); wait > maxBacklogDelay || now.Sub(logged) > time.Minute+maxBacklogDelay || wait == 0 && covers > work {
+			if now = now.Add(wait); wait > maxBacklogDelay || now.Sub(logged) > time.Minute+maxBacklogDelay ||
+				wait == 0 && covers > work {
 				t.Fatalf("jobs covering %v: job %d waits %v and is then %v old", covers, job, wait, now.Sub(logged))
 			}
 			now = now.Add(work)

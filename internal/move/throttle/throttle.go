@@ -1,4 +1,6 @@
-// Package throttle decides how long a copy pauses so that the server's other workload keeps most of its throughput. It measures the baseline throughput during pauses, and occasionally pauses only to measure. It also limits how long a backlog of changes may be delayed.
+// Package throttle decides how long a copy pauses so that the server's other workload keeps most of
+// its throughput. It measures the baseline throughput during pauses, and occasionally pauses only
+// to measure. It also limits how long a backlog of changes may be delayed.
 //
 // The caller supplies all measurements and times.
 package throttle
@@ -11,19 +13,25 @@ import (
 const (
 	// TargetShare is the fraction of its baseline throughput that the other workload should keep.
 	TargetShare = 0.85
-	// probeInterval is the longest time between pauses. steadyProbeInterval applies instead while the workload does not exceed its baseline. probePause is the length of a pause taken only to measure.
+	// probeInterval is the longest time between pauses. steadyProbeInterval applies instead while
+	// the workload does not exceed its baseline. probePause is the length of a pause taken only to
+	// measure.
 	probeInterval, steadyProbeInterval, probePause = 5 * time.Second, 20 * time.Second, 100 * time.Millisecond
-	// noiseSigmas is the number of standard deviations by which a statement count may vary by chance. For independent arrivals, one standard deviation is the square root of the count.
+	// noiseSigmas is the number of standard deviations by which a statement count may vary by
+	// chance. For independent arrivals, one standard deviation is the square root of the count.
 	noiseSigmas = 2
-	// minSampleStatements is the count that determines a rate to within 10%. uncertainProbeInterval is the time between pauses while it is unclear whether the workload is affected.
+	// minSampleStatements is the count that determines a rate to within 10%. uncertainProbeInterval
+	// is the time between pauses while it is unclear whether the workload is affected.
 	minSampleStatements, uncertainProbeInterval = 400, 2 * time.Second
 	// minPause and maxPause bound the length of a pause.
 	minPause, maxPause = 100 * time.Millisecond, 3 * time.Second
-	// maxPauseFraction limits the fraction of time spent paused, so that the copy eventually finishes.
+	// maxPauseFraction limits the fraction of time spent paused, so that the copy eventually
+	// finishes.
 	maxPauseFraction = 0.9
 	// decay is the weight that earlier samples keep when a new one is added.
 	decay = 0.6
-	// minMeasurableRate is the rate, in statements per second, below which the workload is too light to measure.
+	// minMeasurableRate is the rate, in statements per second, below which the workload is too
+	// light to measure.
 	minMeasurableRate = 50
 )
 
@@ -48,13 +56,15 @@ func (r *rate) errorMargin() float64 { return noiseSigmas * math.Sqrt(r.statemen
 
 // Throttler decides when a copy pauses. The zero value is ready to use.
 type Throttler struct {
-	// loaded is the workload's rate while the copy runs, and baseline its rate while the copy is paused.
+	// loaded is the workload's rate while the copy runs, and baseline its rate while the copy is
+	// paused.
 	loaded, baseline rate
 	// sincePause is how long the copy has run since its last pause.
 	sincePause time.Duration
 }
 
-// RecordWork records a period of copying and the number of other statements executed in it. It returns how long to pause, usually 0.
+// RecordWork records a period of copying and the number of other statements executed in it. It
+// returns how long to pause, usually 0.
 func (t *Throttler) RecordWork(elapsed time.Duration, statements uint64) time.Duration {
 	t.loaded.add(elapsed, statements, decay)
 	t.sincePause += elapsed
@@ -64,9 +74,11 @@ func (t *Throttler) RecordWork(elapsed time.Duration, statements uint64) time.Du
 		return min(pause, maxPause)
 	case t.baseline.seconds == 0: // measure the baseline first
 		return probePause
-	case t.sincePause >= uncertainProbeInterval && t.baseline.perSecond() >= minMeasurableRate && t.loaded.perSecond() < TargetShare*t.baseline.perSecond():
+	case t.sincePause >= uncertainProbeInterval && t.baseline.perSecond() >= minMeasurableRate &&
+		t.loaded.perSecond() < TargetShare*t.baseline.perSecond():
 		return probePause
-	case t.sincePause >= steadyProbeInterval, t.sincePause >= probeInterval && t.loaded.perSecond() > max(minMeasurableRate, t.baseline.perSecond()+t.baseline.errorMargin()):
+	case t.sincePause >= steadyProbeInterval, t.sincePause >= probeInterval &&
+		t.loaded.perSecond() > max(minMeasurableRate, t.baseline.perSecond()+t.baseline.errorMargin()):
 		return probePause
 	}
 	return 0
@@ -78,7 +90,8 @@ func (t *Throttler) pauseRatio() float64 {
 	if baseline < minMeasurableRate || loaded >= min(TargetShare*baseline, baseline-t.baseline.errorMargin()) {
 		return 0
 	}
-	// The workload runs at the baseline rate for this fraction of the time, and at the loaded rate otherwise.
+	// The workload runs at the baseline rate for this fraction of the time, and at the loaded rate
+	// otherwise.
 	fraction := min(maxPauseFraction, (TargetShare*baseline-loaded)/(baseline-loaded))
 	return fraction / (1 - fraction)
 }

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// simulate runs a copy against a workload with the given loaded and baseline rates. It returns the fraction of throughput that the workload kept and the fraction of time that the copy ran.
+// simulate runs a copy against a workload with the given loaded and baseline rates. It returns the
+// fraction of throughput that the workload kept and the fraction of time that the copy ran.
 func simulate(loaded, baseline float64) (kept, worked float64) {
 	const batch = 300 * time.Millisecond
 	var g Throttler
@@ -39,7 +40,8 @@ func TestThrottler(t *testing.T) {
 	} {
 		kept, worked := simulate(c.loaded, c.baseline)
 		if kept < c.kept || worked < c.worked {
-			t.Errorf("%s: others kept %.2f of their speed, want %.2f; the copy worked %.2f of the time, want %.2f", c.name, kept, c.kept, worked, c.worked)
+			t.Errorf("%s: others kept %.2f of their speed, want %.2f; the copy worked %.2f of the time, want %.2f",
+				c.name, kept, c.kept, worked, c.worked)
 		}
 	}
 }
@@ -65,7 +67,8 @@ func TestThrottlerDetectsNewLoad(t *testing.T) {
 	}
 }
 
-// TestThrottlerIgnoresNoise checks that random arrivals that are unaffected by the copy do not slow it down, even though short pauses sometimes measure a higher rate.
+// TestThrottlerIgnoresNoise checks that random arrivals that are unaffected by the copy do not slow
+// it down, even though short pauses sometimes measure a higher rate.
 func TestThrottlerIgnoresNoise(t *testing.T) {
 	const batch, perSecond = 300 * time.Millisecond, 200
 	rnd := rand.New(rand.NewPCG(1, 2))

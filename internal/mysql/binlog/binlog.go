@@ -1,6 +1,8 @@
-// Package binlog scans MySQL and MariaDB binlog files. It reports the offsets of transactions, the GTIDs that precede a file, and whether the server closed the file cleanly.
+// Package binlog scans MySQL and MariaDB binlog files. It reports the offsets of transactions, the
+// GTIDs that precede a file, and whether the server closed the file cleanly.
 //
-// It parses only event headers and GTID events, as described in the servers' replication protocol documentation. It does not decode rows or support encrypted files.
+// It parses only event headers and GTID events, as described in the servers' replication protocol
+// documentation. It does not decode rows or support encrypted files.
 package binlog
 
 import (
@@ -25,7 +27,8 @@ const (
 	magic          = "\xfebin"
 	encryptedMagic = "\xfdbin"
 	headerSize     = 19
-	// maxHeadEventSize limits the size in bytes of the events before a file's first transaction, which contain GTID lists.
+	// maxHeadEventSize limits the size in bytes of the events before a file's first transaction,
+	// which contain GTID lists.
 	maxHeadEventSize = gtid.MaxText
 	// flagInUse is set in the first event of a file until the server closes the file.
 	flagInUse    = 1
@@ -46,13 +49,16 @@ const (
 
 // Head holds the metadata that precedes the first transaction of a binlog file.
 type Head struct {
-	// InUse is true if the server has not closed the file, because it is still writing to it or has crashed.
+	// InUse is true if the server has not closed the file, because it is still writing to it or has
+	// crashed.
 	InUse bool
 	// Before is the GTID set of all transactions logged before this file (MySQL only).
 	Before gtid.Set
-	// State is the MariaDB equivalent of Before: the last GTID of each server in each domain. The entries are in the server's order, with the newest of each domain last.
+	// State is the MariaDB equivalent of Before: the last GTID of each server in each domain. The
+	// entries are in the server's order, with the newest of each domain last.
 	State []gtid.Triple
-	// End is the end offset of the format description event. The bytes before it are sufficient to decode the file's transactions.
+	// End is the end offset of the format description event. The bytes before it are sufficient to
+	// decode the file's transactions.
 	End int64
 }
 
@@ -98,7 +104,8 @@ func newReader(r io.Reader) (*reader, error) {
 	return nil, fmt.Errorf("invalid magic number %x: %w", head, ErrFormat)
 }
 
-// next returns the header of the next event without consuming it. It returns io.EOF if no complete header remains, which includes a file truncated by a crash.
+// next returns the header of the next event without consuming it. It returns io.EOF if no complete
+// header remains, which includes a file truncated by a crash.
 func (r *reader) next() (event, error) {
 	b, err := r.r.Peek(headerSize)
 	if err != nil {
@@ -123,7 +130,8 @@ func (r *reader) next() (event, error) {
 // body consumes the event and returns the bytes between its header and its checksum.
 func (r *reader) body(e event) ([]byte, error) {
 	if e.size > maxHeadEventSize {
-		return nil, fmt.Errorf("event of type %d is too large (%d bytes) at offset %d: %w", e.kind, e.size, e.start, ErrFormat)
+		return nil, fmt.Errorf("event of type %d is too large (%d bytes) at offset %d: %w",
+			e.kind, e.size, e.start, ErrFormat)
 	}
 	b := make([]byte, e.size)
 	n, err := io.ReadFull(r.r, b)
@@ -133,7 +141,8 @@ func (r *reader) body(e event) ([]byte, error) {
 	}
 	b = b[headerSize:]
 	if e.kind == typeFormat {
-		// The format description event always has a checksum field. The byte before it indicates whether checksums are enabled.
+		// The format description event always has a checksum field. The byte before it indicates
+		// whether checksums are enabled.
 		if len(b) < checksumSize+1 {
 			return nil, fmt.Errorf("format description event is too short (%d bytes): %w", len(b), ErrFormat)
 		}
@@ -214,7 +223,8 @@ func (h *Head) addEvent(e event, body []byte) (err error) {
 	return err
 }
 
-// parseGTIDList parses a MariaDB Gtid_list event: a 28-bit count, four flag bits, and 16 bytes per GTID.
+// parseGTIDList parses a MariaDB Gtid_list event: a 28-bit count, four flag bits, and 16 bytes per
+// GTID.
 func parseGTIDList(b []byte) ([]gtid.Triple, error) {
 	if len(b) < 4 {
 		return nil, fmt.Errorf("GTID list event is too short (%d bytes): %w", len(b), ErrFormat)
@@ -227,12 +237,16 @@ func parseGTIDList(b []byte) ([]gtid.Triple, error) {
 	out := make([]gtid.Triple, n)
 	for i := range out {
 		at := b[i*16:]
-		out[i] = gtid.Triple{Domain: binary.LittleEndian.Uint32(at), Server: binary.LittleEndian.Uint32(at[4:]), Seq: binary.LittleEndian.Uint64(at[8:])}
+		out[i] = gtid.Triple{
+			Domain: binary.LittleEndian.Uint32(at), Server: binary.LittleEndian.Uint32(at[4:]),
+			Seq: binary.LittleEndian.Uint64(at[8:]),
+		}
 	}
 	return out, nil
 }
 
-// Transactions lists the transactions in a MariaDB binlog file that start at or after offset from. A partially written final transaction ends at its last complete event.
+// Transactions lists the transactions in a MariaDB binlog file that start at or after offset from.
+// A partially written final transaction ends at its last complete event.
 func Transactions(file io.Reader, from int64) ([]Transaction, error) {
 	r, err := newReader(file)
 	if err != nil {
@@ -264,9 +278,12 @@ func Transactions(file io.Reader, from int64) ([]Transaction, error) {
 				continue
 			}
 			if len(body) < 13 {
-				return out, fmt.Errorf("GTID event at offset %d is too short (%d bytes): %w", e.start, len(body), ErrFormat)
+				return out, fmt.Errorf("GTID event at offset %d is too short (%d bytes): %w",
+					e.start, len(body), ErrFormat)
 			}
-			id := gtid.Triple{Domain: binary.LittleEndian.Uint32(body[8:]), Server: e.server, Seq: binary.LittleEndian.Uint64(body)}
+			id := gtid.Triple{
+				Domain: binary.LittleEndian.Uint32(body[8:]), Server: e.server, Seq: binary.LittleEndian.Uint64(body),
+			}
 			out = append(out, Transaction{GTID: id, Start: e.start, End: e.end()})
 			continue
 		case typeStop, typeRotate, typeCheckpoint, typeGTIDList:
@@ -281,7 +298,8 @@ func Transactions(file io.Reader, from int64) ([]Transaction, error) {
 	}
 }
 
-// PaddingHeader returns the header of an event of size bytes whose body readers ignore. Such an event replaces a range omitted from a file.
+// PaddingHeader returns the header of an event of size bytes whose body readers ignore. Such an
+// event replaces a range omitted from a file.
 func PaddingHeader(size uint32) []byte {
 	b := make([]byte, headerSize)
 	b[4] = typeStop

@@ -14,7 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestRealFiles checks that the metadata read from real binlog files matches what the servers report.
+// TestRealFiles checks that the metadata read from real binlog files matches what the servers
+// report.
 func TestRealFiles(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		ctx := t.Context()
@@ -31,7 +32,8 @@ func TestRealFiles(t *testing.T) {
 			return rows[0][0].String()
 		}
 		for _, sql := range []string{
-			"CREATE DATABASE d", "CREATE TABLE d.t (a INT PRIMARY KEY, b LONGTEXT)", "INSERT INTO d.t VALUES (1, REPEAT('x', 200000))", "FLUSH BINARY LOGS",
+			"CREATE DATABASE d", "CREATE TABLE d.t (a INT PRIMARY KEY, b LONGTEXT)",
+			"INSERT INTO d.t VALUES (1, REPEAT('x', 200000))", "FLUSH BINARY LOGS",
 			"INSERT INTO d.t VALUES (2, 'y'), (3, 'z')", "DELETE FROM d.t",
 		} {
 			if _, err := conn.Exec(ctx, sql); err != nil {
@@ -44,13 +46,15 @@ func TestRealFiles(t *testing.T) {
 		}
 		if s.Flavor == servers.MySQL {
 			executed, err := gtid.ParseSet(query("SELECT @@GLOBAL.gtid_executed"))
-			if err != nil || !first.Before.Empty() || second.Before.Count() != executed.Count()-2 || !executed.Contains(second.Before) {
+			if err != nil || !first.Before.Empty() || second.Before.Count() != executed.Count()-2 ||
+				!executed.Contains(second.Before) {
 				t.Errorf("before: %v and %v of %v (%v)", first.Before, second.Before, executed, err)
 			}
 			return
 		}
 		state, err := gtid.ParseTriples(query("SELECT @@GLOBAL.gtid_binlog_state"))
-		if err != nil || len(state) != 1 || len(first.State) != 0 || len(second.State) != 1 || second.State[0].Seq != state[0].Seq-2 {
+		if err != nil || len(state) != 1 || len(first.State) != 0 || len(second.State) != 1 ||
+			second.State[0].Seq != state[0].Seq-2 {
 			t.Fatalf("before: %v and %v of %v (%v)", first.State, second.State, state, err)
 		}
 		content, err := os.ReadFile(filepath.Join(s.DataDir(), "binlog.000002"))
@@ -58,14 +62,16 @@ func TestRealFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		list, err := binlog.Transactions(bytes.NewReader(content), 0)
-		if err != nil || len(list) != 2 || list[1].GTID != state[0] || list[0].End != list[1].Start || list[1].End != int64(len(content)) {
+		if err != nil || len(list) != 2 || list[1].GTID != state[0] || list[0].End != list[1].Start ||
+			list[1].End != int64(len(content)) {
 			t.Errorf("transactions: %v, %v; the file has %d bytes", list, err, len(content))
 		}
 		later, err := binlog.Transactions(bytes.NewReader(content), list[0].Start+1)
 		if err != nil || len(later) != 1 || later[0] != list[1] {
 			t.Errorf("transactions after the first: %v, %v", later, err)
 		}
-		// A crash can truncate the file at any offset. Most of this file is a single row, so offsets in the middle are only sampled.
+		// A crash can truncate the file at any offset. Most of this file is a single row, so
+		// offsets in the middle are only sampled.
 		const every, stride = 1 << 10, 997
 		for n := 0; n < len(content); n++ {
 			if n > every && n+stride < len(content)-every {
@@ -136,7 +142,9 @@ func TestBadFiles(t *testing.T) {
 
 func FuzzTransactions(f *testing.F) {
 	f.Add([]byte("\xfebin"))
-	f.Add(bytes.Join([][]byte{[]byte("\xfebin"), format(), event(162, make([]byte, 13)...), event(16, make([]byte, 8)...), event(3)}, nil))
+	f.Add(bytes.Join([][]byte{
+		[]byte("\xfebin"), format(), event(162, make([]byte, 13)...), event(16, make([]byte, 8)...), event(3),
+	}, nil))
 	f.Fuzz(func(t *testing.T, file []byte) {
 		_, _ = binlog.ReadHead(bytes.NewReader(file)) // must not panic or hang
 		list, _ := binlog.Transactions(bytes.NewReader(file), 0)

@@ -45,11 +45,14 @@ func (a *auth) response() ([]byte, error) {
 		return []byte{1}, nil
 	case wire.PluginClear:
 		if !a.clearAllowed() {
-			return nil, errors.New("the server requested a cleartext password, which is only sent over TLS or a unix socket")
+			return nil,
+				errors.New("the server requested a cleartext password, which is only sent over TLS or a unix socket")
 		}
 		return []byte(a.password + "\x00"), nil
 	}
-	return nil, fmt.Errorf("authentication plugin %q is not supported; change the user to caching_sha2_password, mysql_native_password or ed25519", a.plugin)
+	return nil,
+		fmt.Errorf("authentication plugin %q is not supported; change the user to caching_sha2_password, "+
+			"mysql_native_password or ed25519", a.plugin)
 }
 
 // clearAllowed reports whether the transport is secure enough for a cleartext password.

@@ -10,7 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Conn is a connection to one server. It is not safe for concurrent use, except where a method documents otherwise.
+// Conn is a connection to one server. It is not safe for concurrent use, except where a method
+// documents otherwise.
 type Conn struct {
 	w        *wire.Conn
 	cfg      Config
@@ -26,7 +27,8 @@ type Conn struct {
 // ErrBusy indicates that the previous query's Rows has been neither fully read nor closed.
 var ErrBusy = errors.New("the result of the previous query is still open; close it first")
 
-// Wire returns the underlying packet connection for forwarding. The caller must not leave a command in progress on it.
+// Wire returns the underlying packet connection for forwarding. The caller must not leave a command
+// in progress on it.
 func (c *Conn) Wire() *wire.Conn { return c.w }
 
 // Caps returns the negotiated capabilities.
@@ -58,10 +60,12 @@ func (c *Conn) Close() error {
 	return c.w.Close()
 }
 
-// Kill closes the socket immediately. It may be called while another goroutine is blocked on the connection.
+// Kill closes the socket immediately. It may be called while another goroutine is blocked on the
+// connection.
 func (c *Conn) Kill() error { return c.w.Close() }
 
-// CloseWrite prevents further commands from being sent. The response to a command already sent can still be read. It may be called while another goroutine is blocked on the connection.
+// CloseWrite prevents further commands from being sent. The response to a command already sent can
+// still be read. It may be called while another goroutine is blocked on the connection.
 func (c *Conn) CloseWrite() error { return c.w.CloseWrite() }
 
 // call is one command and its response. It watches the context until end is called.
@@ -94,7 +98,8 @@ func (c *Conn) begin(ctx context.Context, command byte, body ...[]byte) (*call, 
 	return k, nil
 }
 
-// end stops watching the context. It returns the context's error if cancellation has closed the connection.
+// end stops watching the context. It returns the context's error if cancellation has closed the
+// connection.
 func (k *call) end() error {
 	k.c.w.Release()
 	if k.stop != nil && !k.stop() {
@@ -138,7 +143,8 @@ func (k *call) read() ([]byte, error) {
 	}
 }
 
-// done ends the exchange with the result err. An error returned by the server leaves the connection usable.
+// done ends the exchange with the result err. An error returned by the server leaves the connection
+// usable.
 func (k *call) done(err error) error {
 	var e *wire.MySQLError
 	if err != nil && !errors.As(err, &e) {
@@ -186,7 +192,9 @@ func (c *Conn) InitDB(ctx context.Context, db string) error {
 	return err
 }
 
-// ResetConnection resets the session's transaction, variables, temporary tables and prepared statements. MySQL reverts to the server's default character set, and MariaDB to the one from the handshake.
+// ResetConnection resets the session's transaction, variables, temporary tables and prepared
+// statements. MySQL reverts to the server's default character set, and MariaDB to the one from the
+// handshake.
 func (c *Conn) ResetConnection(ctx context.Context) error {
 	_, err := c.simpleCommand(ctx, wire.ComResetConnection)
 	return err
@@ -198,7 +206,8 @@ func (c *Conn) SetOption(ctx context.Context, option uint16) error {
 	return err
 }
 
-// ChangeUser authenticates as another user on the same connection and resets the session. After an error the connection is broken, because the server closes it.
+// ChangeUser authenticates as another user on the same connection and resets the session. After an
+// error the connection is broken, because the server closes it.
 func (c *Conn) ChangeUser(ctx context.Context, user, password, database string) error {
 	a := auth{c: c, password: password, plugin: c.greeting.Plugin, nonce: c.greeting.Nonce}
 	h := &wire.HandshakeResponse{
@@ -233,7 +242,8 @@ func (c *Conn) Statistics(ctx context.Context) (string, error) {
 	return text, k.done(err)
 }
 
-// FieldList returns the columns of a table whose names match a wildcard. Newer servers no longer support COM_FIELD_LIST.
+// FieldList returns the columns of a table whose names match a wildcard. Newer servers no longer
+// support COM_FIELD_LIST.
 func (c *Conn) FieldList(ctx context.Context, table, wildcard string) ([]wire.Column, error) {
 	k, err := c.begin(ctx, wire.ComFieldList, []byte(table), []byte{0}, []byte(wildcard))
 	if err != nil {
@@ -260,7 +270,8 @@ func (c *Conn) FieldList(ctx context.Context, table, wildcard string) ([]wire.Co
 func (k *call) sendFile(request []byte) error {
 	name := string(request[1:])
 	if k.c.cfg.LocalInfile == nil {
-		return k.rejectFileRequest(fmt.Errorf("the server requested file %q, but no handler for LOAD DATA LOCAL is set", name))
+		return k.rejectFileRequest(fmt.Errorf("the server requested file %q, but no handler for LOAD DATA LOCAL is set",
+			name))
 	}
 	f, err := k.c.cfg.LocalInfile(name)
 	if err != nil {
@@ -269,7 +280,8 @@ func (k *call) sendFile(request []byte) error {
 	defer f.Close()
 	if err := k.c.w.SendFile(f); err != nil {
 		if errors.Is(err, wire.ErrSource) {
-			// The server would load the partial file. Only breaking the connection makes it roll back.
+			// The server would load the partial file. Only breaking the connection makes it roll
+			// back.
 			return fmt.Errorf("read %q for LOAD DATA LOCAL: %w", name, err)
 		}
 		return err

@@ -19,7 +19,8 @@ import (
 type Config struct {
 	Network string // "tcp" (the default) or "unix"
 	Addr    string // HOST:PORT, or the path of a socket
-	// Socket is the Unix socket path of the local server that listens on Addr's port. Dial tries it first, and falls back to Addr if that fails or reaches a different server.
+	// Socket is the Unix socket path of the local server that listens on Addr's port. Dial tries it
+	// first, and falls back to Addr if that fails or reaches a different server.
 	Socket   string
 	User     string
 	Password string
@@ -38,13 +39,15 @@ type Config struct {
 
 	// TLS, if set, makes TLS mandatory.
 	TLS *tls.Config
-	// Charset is the collation ID sent in the handshake. The default is 45 (utf8mb4_general_ci), which all servers support.
+	// Charset is the collation ID sent in the handshake. The default is 45 (utf8mb4_general_ci),
+	// which all servers support.
 	Charset uint8
 	// InitSQL lists statements to run in order after login.
 	InitSQL []string
 	// ConnectTimeout limits the total time for dialing, login and InitSQL. The default is 10s.
 	ConnectTimeout time.Duration
-	// MaxPacket limits the size in bytes of a packet from the server. The default is 1 GiB, the upper limit of max_allowed_packet.
+	// MaxPacket limits the size in bytes of a packet from the server. The default is 1 GiB, the
+	// upper limit of max_allowed_packet.
 	MaxPacket int
 	Attrs     map[string]string
 	// ServerKey, if set, is used instead of requesting the server's RSA public key.
@@ -116,7 +119,8 @@ func Dial(ctx context.Context, cfg Config) (*Conn, error) {
 	return c, nil
 }
 
-// NewConn logs in over an established connection. It takes ownership of nc and closes it on failure.
+// NewConn logs in over an established connection. It takes ownership of nc and closes it on
+// failure.
 func NewConn(ctx context.Context, nc net.Conn, cfg Config) (*Conn, error) {
 	if cfg.Charset == 0 {
 		cfg.Charset = wire.CharsetUTF8MB4

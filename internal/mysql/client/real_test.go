@@ -132,7 +132,8 @@ func testLogins(t *testing.T, e *env) {
 			}
 			if err := c.ChangeUser(t.Context(), "root", "", "mysql"); err != nil {
 				t.Errorf("change user from %s: %v", plugin, err)
-			} else if got := queryValue(t, c, "SELECT concat(user(), database())"); !strings.HasPrefix(got, "root@") || !strings.HasSuffix(got, "mysql") {
+			} else if got := queryValue(t, c, "SELECT concat(user(), database())"); !strings.HasPrefix(got, "root@") ||
+				!strings.HasSuffix(got, "mysql") {
 				t.Errorf("after change user: %s", got)
 			}
 			if err := c.ChangeUser(t.Context(), user, "pässword", ""); err != nil {
@@ -174,7 +175,9 @@ func testTLS(t *testing.T, e *env) {
 	cfg.User, cfg.Password = "tlsuser", "secret"
 	for range 2 {
 		c := e.dial(t, cfg)
-		if got := queryValue(t, c, "SELECT variable_value FROM performance_schema.session_status WHERE variable_name = 'ssl_cipher'"); got == "" {
+		if got := queryValue(t, c,
+			"SELECT variable_value FROM performance_schema.session_status WHERE variable_name = 'ssl_cipher'"); got ==
+			"" {
 			t.Error("no cipher: the connection is not encrypted")
 		}
 		if got := queryValue(t, c, "SELECT repeat('x', 1000000)"); len(got) != 1000000 {
@@ -206,7 +209,8 @@ func testResults(t *testing.T, e *env) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(cols) != 3 || cols[0].Name != "id" || cols[0].Type != wire.TypeLongLong || !cols[0].Unsigned() || cols[1].Table != "t" || cols[1].Schema != "d" {
+		if len(cols) != 3 || cols[0].Name != "id" || cols[0].Type != wire.TypeLongLong || !cols[0].Unsigned() ||
+			cols[1].Table != "t" || cols[1].Schema != "d" {
 			t.Errorf("columns: %+v", cols)
 		}
 		want := "1,a,1|2,,NULL|3,NULL,-3"
@@ -302,7 +306,8 @@ func testBigPackets(t *testing.T, cfg client.Config, deprecateEOF ...bool) {
 	for _, deprecate := range deprecateEOF {
 		cfg.DeprecateEOF = deprecate
 		c := dial(t, cfg)
-		// With their 4- or 9-byte length prefix, these values end just before, at and just after the 16 MiB packet boundary, or span two boundaries.
+		// With their 4- or 9-byte length prefix, these values end just before, at and just after
+		// the 16 MiB packet boundary, or span two boundaries.
 		for _, n := range []int{1 << 20, chunk - 5, chunk - 4, chunk - 3, chunk, 20 << 20, 40 << 20} {
 			sql := make([]byte, 0, n+100)
 			sql = append(sql, "SELECT '"...)
@@ -326,7 +331,8 @@ func testBigPackets(t *testing.T, cfg client.Config, deprecateEOF ...bool) {
 	}
 }
 
-// testCompression covers the cases with special framing: large packets, LOCAL INFILE, COM_CHANGE_USER and errors.
+// testCompression covers the cases with special framing: large packets, LOCAL INFILE,
+// COM_CHANGE_USER and errors.
 func testCompression(t *testing.T, e *env) {
 	cfg := e.config()
 	cfg.Compress = true
@@ -395,7 +401,8 @@ func testSession(t *testing.T, e *env) {
 	if err := c.ResetConnection(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if got := queryValue(t, c, "SELECT concat(coalesce(@a, 'gone'), connection_id())"); got != fmt.Sprintf("gone%d", id) {
+	if got := queryValue(t, c, "SELECT concat(coalesce(@a, 'gone'), connection_id())"); got != fmt.Sprintf("gone%d",
+		id) {
 		t.Errorf("after reset: %s", got)
 	}
 	if err := c.Ping(t.Context()); err != nil {

@@ -9,7 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Rows is the response to a query: a sequence of results, each of which is a result set or an OK packet. It must be fully read or closed before the connection is used again.
+// Rows is the response to a query: a sequence of results, each of which is a result set or an OK
+// packet. It must be fully read or closed before the connection is used again.
 type Rows struct {
 	k      *call
 	cols   []wire.Column
@@ -24,7 +25,8 @@ type Rows struct {
 	closed bool
 }
 
-// Query runs a statement and reads the header of the first result. If the response starts with an error, Query returns it.
+// Query runs a statement and reads the header of the first result. If the response starts with an
+// error, Query returns it.
 func (c *Conn) Query(ctx context.Context, sql string) (*Rows, error) {
 	return c.QueryBytes(ctx, []byte(sql))
 }
@@ -108,7 +110,8 @@ func (r *Rows) readColumns(p []byte) error {
 	return nil
 }
 
-// endResult handles the packet that terminates a result. It finishes the response if no more results follow.
+// endResult handles the packet that terminates a result. It finishes the response if no more
+// results follow.
 func (r *Rows) endResult(p []byte) {
 	ok, err := wire.ParseOK(p, r.k.c.caps)
 	if err != nil {
@@ -173,7 +176,8 @@ func (r *Rows) Next() bool {
 // Raw returns the payload of the current row. It is valid until the next call to Next.
 func (r *Rows) Raw() []byte { return r.raw }
 
-// Values returns the values of the current row as text, with nil for NULL. The next call to Next reuses the slice and its contents.
+// Values returns the values of the current row as text, with nil for NULL. The next call to Next
+// reuses the slice and its contents.
 func (r *Rows) Values() [][]byte { return r.values }
 
 // Err returns the error that ended the response, if any.
@@ -212,7 +216,8 @@ func (c *Conn) Exec(ctx context.Context, sql string) (wire.OK, error) {
 	return r.OK(), nil
 }
 
-// Load runs a LOAD DATA LOCAL statement with r as the file. The connection must have Config.LocalFiles set.
+// Load runs a LOAD DATA LOCAL statement with r as the file. The connection must have
+// Config.LocalFiles set.
 func (c *Conn) Load(ctx context.Context, sql string, r io.Reader) (wire.OK, error) {
 	prev := c.cfg.LocalInfile
 	defer func() { c.cfg.LocalInfile = prev }()
@@ -238,10 +243,12 @@ func Raw(row []Value) [][]byte {
 	return out
 }
 
-// MaxQueryAllRows is the row limit of QueryAll, which is meant for administrative queries. Use Query to stream larger results.
+// MaxQueryAllRows is the row limit of QueryAll, which is meant for administrative queries. Use
+// Query to stream larger results.
 const MaxQueryAllRows = 1 << 20
 
-// QueryAll runs a statement and returns the rows of its first result. It fails if there are more than MaxQueryAllRows rows.
+// QueryAll runs a statement and returns the rows of its first result. It fails if there are more
+// than MaxQueryAllRows rows.
 func (c *Conn) QueryAll(ctx context.Context, sql string) ([]wire.Column, [][]Value, error) {
 	r, err := c.Query(ctx, sql)
 	if err != nil {

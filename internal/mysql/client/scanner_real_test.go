@@ -9,7 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// scan sends a raw command and feeds the response to a Scanner in chunks of the given size, as the gateway does when forwarding. No bytes may follow the response.
+// scan sends a raw command and feeds the response to a Scanner in chunks of the given size, as the
+// gateway does when forwarding. No bytes may follow the response.
 func scan(t *testing.T, c *client.Conn, kind wire.ResponseKind, chunkSize int, payload []byte) *wire.Scanner {
 	t.Helper()
 	w := c.Wire()
@@ -84,12 +85,14 @@ func scanQueries(t *testing.T, c *client.Conn, chunkSize int) {
 		{sql: "BEGIN; ROLLBACK; SET autocommit = 1", results: 3},
 	} {
 		s := scan(t, c, wire.ResponseQuery, chunkSize, wire.AppendQuery(nil, []byte(tt.sql), nil, c.Caps()))
-		if s.Rows != tt.rows && tt.errno != 1242 || s.Affected != tt.affected && tt.affected > 0 || s.Results != tt.results ||
+		if s.Rows != tt.rows && tt.errno != 1242 || s.Affected != tt.affected && tt.affected > 0 ||
+			s.Results != tt.results ||
 			s.Errno != tt.errno || s.IsErr != (tt.errno != 0) || tt.insertID > 0 && s.InsertID != tt.insertID {
 			t.Errorf("%q in chunks of %d, caps %#x: %+v", tt.sql, chunkSize, c.Caps(), s)
 		}
 	}
-	if s := scan(t, c, wire.ResponseQuery, chunkSize, wire.AppendQuery(nil, []byte("USE d"), nil, c.Caps())); !s.SessionState {
+	if s := scan(t, c, wire.ResponseQuery, chunkSize,
+		wire.AppendQuery(nil, []byte("USE d"), nil, c.Caps())); !s.SessionState {
 		t.Error("USE d: no session state")
 	}
 	for command, kind := range map[byte]wire.ResponseKind{
@@ -102,7 +105,8 @@ func scanQueries(t *testing.T, c *client.Conn, chunkSize int) {
 	if s := scan(t, c, wire.ResponseOK, chunkSize, []byte{wire.ComSetOption, 0, 0}); s.IsErr {
 		t.Errorf("set option: %+v", s)
 	}
-	if s := scan(t, c, wire.ResponseFieldList, chunkSize, append([]byte{wire.ComFieldList}, "sc\x00"...)); s.IsErr || s.Rows != 2 {
+	if s := scan(t, c, wire.ResponseFieldList, chunkSize, append([]byte{wire.ComFieldList}, "sc\x00"...)); s.IsErr ||
+		s.Rows != 2 {
 		t.Errorf("field list: %+v", s)
 	}
 }
@@ -135,7 +139,8 @@ func scanPrepared(t *testing.T, c *client.Conn, chunkSize int) {
 		if tt.rows == 0 {
 			continue
 		}
-		r = scan(t, c, wire.ResponseQuery, chunkSize, wire.AppendStmtExecute(nil, id, wire.CursorReadOnly, params, nil, c.Caps()))
+		r = scan(t, c, wire.ResponseQuery, chunkSize,
+			wire.AppendStmtExecute(nil, id, wire.CursorReadOnly, params, nil, c.Caps()))
 		if r.IsErr || r.Rows != 0 || r.Status&wire.StatusCursorExists == 0 {
 			t.Errorf("cursor of %s: %+v", tt.sql, r)
 		}
@@ -149,7 +154,8 @@ func scanPrepared(t *testing.T, c *client.Conn, chunkSize int) {
 			t.Errorf("second fetch of %s: %+v", tt.sql, r)
 		}
 	}
-	if s := scan(t, c, wire.ResponsePrepare, chunkSize, append([]byte{wire.ComStmtPrepare}, "SELEKT"...)); s.Errno != 1064 {
+	if s := scan(t, c, wire.ResponsePrepare, chunkSize,
+		append([]byte{wire.ComStmtPrepare}, "SELEKT"...)); s.Errno != 1064 {
 		t.Errorf("prepare invalid SQL: %+v", s)
 	}
 	if got := queryValue(t, c, "SELECT 5"); got != fmt.Sprint(5) {

@@ -155,7 +155,8 @@ func (s *fakeServer) lastLogin(t *testing.T) wire.Login {
 
 const mysqlCaps = wire.ClientMySQL | wire.ClientFoundRows | wire.ClientLongFlag | wire.ClientConnectWithDB |
 	wire.ClientLocalFiles | wire.ClientTransactions | wire.ClientMultiStatements | wire.ClientMultiResults |
-	wire.ClientPSMultiResults | wire.ClientConnectAttrs | wire.ClientSessionTrack | wire.ClientDeprecateEOF | wire.ClientCompress
+	wire.ClientPSMultiResults | wire.ClientConnectAttrs | wire.ClientSessionTrack | wire.ClientDeprecateEOF |
+	wire.ClientCompress
 
 func testCert(t *testing.T) *tls.Config {
 	t.Helper()
@@ -198,7 +199,8 @@ func testConfig(t *testing.T, maria bool) *wire.ServerConfig {
 	return cfg
 }
 
-// TestClientServerLogin tests this client against wire.ServerHandshake with every authentication plugin and transport.
+// TestClientServerLogin tests this client against wire.ServerHandshake with every authentication
+// plugin and transport.
 func TestClientServerLogin(t *testing.T) {
 	for _, maria := range []bool{false, true} {
 		s := startServer(t, testConfig(t, maria))
@@ -232,7 +234,8 @@ func checkLogin(t *testing.T, s *fakeServer, kind, user string) {
 		t.Fatal(err)
 	}
 	l := s.lastLogin(t)
-	if l.User != user || l.Database != "shop" || l.TLS != (kind == "tls") || l.Attrs["program"] != "test" || l.Charset != 45 {
+	if l.User != user || l.Database != "shop" || l.TLS != (kind == "tls") || l.Attrs["program"] != "test" ||
+		l.Charset != 45 {
 		t.Errorf("login %+v", l)
 	}
 	if l.Caps != c.Caps() {
@@ -282,16 +285,19 @@ func TestRefusedLogins(t *testing.T) {
 		}
 		return err
 	}
-	if err := tryLogin(func(c *client.Config) { c.User = "nobody" }); !isErrno(err, 1045) || !strings.Contains(err.Error(), "'nobody'@'127.0.0.1' (using password: YES)") {
+	if err := tryLogin(func(c *client.Config) { c.User = "nobody" }); !isErrno(err, 1045) ||
+		!strings.Contains(err.Error(), "'nobody'@'127.0.0.1' (using password: YES)") {
 		t.Errorf("unknown user: %v", err)
 	}
-	if err := tryLogin(func(c *client.Config) { c.User, c.Password = "nobody", "" }); !isErrno(err, 1045) || !strings.Contains(err.Error(), "password: NO") {
+	if err := tryLogin(func(c *client.Config) { c.User, c.Password = "nobody", "" }); !isErrno(err, 1045) ||
+		!strings.Contains(err.Error(), "password: NO") {
 		t.Errorf("unknown user without password: %v", err)
 	}
 	if err := tryLogin(func(c *client.Config) { c.Database = "missing" }); !isErrno(err, 1049) {
 		t.Errorf("unknown database: %v", err)
 	}
-	if err := tryLogin(func(c *client.Config) { c.TLS = &tls.Config{} }); err == nil || !strings.Contains(err.Error(), "certificate") {
+	if err := tryLogin(func(c *client.Config) { c.TLS = &tls.Config{} }); err == nil ||
+		!strings.Contains(err.Error(), "certificate") {
 		t.Errorf("untrusted certificate: %v", err)
 	}
 	if err := tryLogin(func(c *client.Config) { c.User = strings.Repeat("u", 100_000) }); err == nil {
@@ -309,27 +315,30 @@ func TestRefusedLogins(t *testing.T) {
 	bare := testConfig(t, false)
 	bare.RSAKey, bare.TLS = nil, nil
 	s = startServer(t, bare)
-	// Without RSA or TLS the server cannot obtain the cleartext password, so it switches to the user's plugin.
+	// Without RSA or TLS the server cannot obtain the cleartext password, so it switches to the
+	// user's plugin.
 	if err := tryLogin(func(c *client.Config) { c.User = "native" }); err != nil {
 		t.Errorf("native without RSA and TLS: %v", err)
 	}
 }
 
-// TestMalformedHandshake checks that a malformed handshake affects only the connection that sent it.
+// TestMalformedHandshake checks that a malformed handshake affects only the connection that sent
+// it.
 func TestMalformedHandshake(t *testing.T) {
 	cfg := testConfig(t, false)
 	cfg.HandshakeTimeout = 200 * time.Millisecond
 	s := startServer(t, cfg)
 	for name, data := range map[string][]byte{
-		"nothing":               nil,
-		"half a header":         {1, 2},
-		"a gigabyte":            {0xff, 0xff, 0xff, 1},
-		"a wrong sequence":      {1, 0, 0, 7, 0},
-		"an empty packet":       {0, 0, 0, 1},
-		"zeros":                 append([]byte{64, 0, 0, 1}, make([]byte, 64)...),
-		"http":                  []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
-		"invalid tls handshake": append([]byte{32, 0, 0, 1, 0, 0x0a, 0, 0}, append(make([]byte, 28), "not a client hello"...)...),
-		"truncated response":    append([]byte{40, 0, 0, 1, 0, 2, 0, 0}, make([]byte, 10)...),
+		"nothing":          nil,
+		"half a header":    {1, 2},
+		"a gigabyte":       {0xff, 0xff, 0xff, 1},
+		"a wrong sequence": {1, 0, 0, 7, 0},
+		"an empty packet":  {0, 0, 0, 1},
+		"zeros":            append([]byte{64, 0, 0, 1}, make([]byte, 64)...),
+		"http":             []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
+		"invalid tls handshake": append([]byte{32, 0, 0, 1, 0, 0x0a, 0, 0},
+			append(make([]byte, 28), "not a client hello"...)...),
+		"truncated response": append([]byte{40, 0, 0, 1, 0, 2, 0, 0}, make([]byte, 10)...),
 	} {
 		t.Run(name, func(t *testing.T) {
 			nc, err := net.Dial("tcp", s.addr)
@@ -389,12 +398,14 @@ func TestCommandLineClients(t *testing.T) {
 			users     string
 		}{
 			{"mysql tls", mysql, append(tcp, "--ssl-mode=REQUIRED"), "all native sha2 ed25519"},
-			{"mysql rsa", mysql, append(tcp, "--ssl-mode=DISABLED", "--get-server-public-key"), "all native sha2 ed25519"},
+			{"mysql rsa", mysql, append(tcp, "--ssl-mode=DISABLED", "--get-server-public-key"),
+				"all native sha2 ed25519"},
 			{"mysql unix", mysql, unix, "all native sha2 ed25519"},
 			{"mariadb", maria, append(tcp, "--skip-ssl"), "all native sha2 ed25519 strict strict25"},
 			{"mariadb tls", maria, append(tcp, "--ssl"), "all native sha2 ed25519 strict strict25"},
 			{"mariadb unix", maria, unix, "all native sha2 ed25519 strict strict25"},
-			{"mysql tls compressed", mysql, append(tcp, "--ssl-mode=REQUIRED", "--compression-algorithms=zlib"), "sha2"},
+			{"mysql tls compressed", mysql, append(tcp, "--ssl-mode=REQUIRED", "--compression-algorithms=zlib"),
+				"sha2"},
 			{"mysql unix compressed", mysql, append(unix, "--compress"), "sha2"},
 			{"mariadb compressed", maria, append(tcp, "--skip-ssl", "--compress"), "native"},
 			{"mariadb tls compressed", maria, append(tcp, "--ssl", "--compress"), "ed25519"},
@@ -409,7 +420,8 @@ func TestCommandLineClients(t *testing.T) {
 					continue
 				}
 				l := s.lastLogin(t)
-				if l.User != user || l.Database != "shop" || l.Caps.Has(wire.ClientCompress) != strings.Contains(tt.name, "compressed") {
+				if l.User != user || l.Database != "shop" ||
+					l.Caps.Has(wire.ClientCompress) != strings.Contains(tt.name, "compressed") {
 					t.Errorf("%s as %s: login %+v", tt.name, user, l)
 				}
 			}

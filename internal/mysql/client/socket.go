@@ -5,7 +5,9 @@ import (
 	"net"
 )
 
-// dialSocket connects through cfg.Socket if it is set and leads to the same server as cfg.Addr. Otherwise it returns nil. Errors are discarded because the caller falls back to cfg.Addr, which also fails if the server is down.
+// dialSocket connects through cfg.Socket if it is set and leads to the same server as cfg.Addr.
+// Otherwise it returns nil. Errors are discarded because the caller falls back to cfg.Addr, which
+// also fails if the server is down.
 func dialSocket(ctx context.Context, cfg Config) *Conn {
 	if cfg.Socket == "" || cfg.TLS != nil {
 		return nil
@@ -23,7 +25,8 @@ func dialSocket(ctx context.Context, cfg Config) *Conn {
 	if err != nil {
 		return nil
 	}
-	// In another container the same path may belong to a different server. The port identifies the server on this host.
+	// In another container the same path may belong to a different server. The port identifies the
+	// server on this host.
 	if ok, err := c.listensOn(ctx, port); err != nil || !ok {
 		_ = c.Close()
 		return nil

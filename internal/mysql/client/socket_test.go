@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// testSocket checks that Config.Socket is used if and only if it leads to the same server as Config.Addr.
+// testSocket checks that Config.Socket is used if and only if it leads to the same server as
+// Config.Addr.
 func testSocket(t *testing.T, e *env) {
 	empty := filepath.Join(t.TempDir(), "s")
 	for _, tt := range []struct {
@@ -21,7 +22,8 @@ func testSocket(t *testing.T, e *env) {
 		cfg := e.config()
 		cfg.Addr, cfg.Socket = tt.addr, tt.socket
 		c := e.dial(t, cfg)
-		host := queryValue(t, c, "SELECT substring_index(host, ':', 1) FROM information_schema.processlist WHERE id = connection_id()")
+		host := queryValue(t, c,
+			"SELECT substring_index(host, ':', 1) FROM information_schema.processlist WHERE id = connection_id()")
 		if host != tt.wantHost {
 			t.Errorf("%s: connected from %s, want %s", tt.name, host, tt.wantHost)
 		}

@@ -8,7 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// Stmt is a prepared statement on one connection. Close, ResetConnection and ChangeUser on the connection invalidate it.
+// Stmt is a prepared statement on one connection. Close, ResetConnection and ChangeUser on the
+// connection invalidate it.
 type Stmt struct {
 	ID       uint32
 	Params   []wire.Column
@@ -74,7 +75,8 @@ func (s *Stmt) Execute(ctx context.Context, params ...wire.Param) (*Rows, error)
 	return s.execute(ctx, 0, params)
 }
 
-// OpenCursor runs the statement with a read-only cursor. Use Fetch to read the rows. The returned Rows contains rows only if the server did not open a cursor.
+// OpenCursor runs the statement with a read-only cursor. Use Fetch to read the rows. The returned
+// Rows contains rows only if the server did not open a cursor.
 func (s *Stmt) OpenCursor(ctx context.Context, params ...wire.Param) (*Rows, error) {
 	return s.execute(ctx, wire.CursorReadOnly, params)
 }
@@ -91,7 +93,8 @@ func (s *Stmt) execute(ctx context.Context, flags byte, params []wire.Param) (*R
 	return k.rows(true)
 }
 
-// Fetch reads up to n rows from an open cursor. The cursor is exhausted when the OK packet of the returned Rows has wire.StatusLastRowSent set.
+// Fetch reads up to n rows from an open cursor. The cursor is exhausted when the OK packet of the
+// returned Rows has wire.StatusLastRowSent set.
 func (s *Stmt) Fetch(ctx context.Context, n uint32, cols []wire.Column) (*Rows, error) {
 	p := wire.AppendFetch(nil, s.ID, n)
 	k, err := s.c.begin(ctx, p[0], p[1:])
@@ -102,7 +105,8 @@ func (s *Stmt) Fetch(ctx context.Context, n uint32, cols []wire.Column) (*Rows, 
 	return &Rows{k: k, cols: cols, values: make([][]byte, len(cols)), binary: true, inRows: true}, nil
 }
 
-// SendLongData sends part of a parameter value before the next execution, which then omits that value. The server sends no response and reports any error at execution.
+// SendLongData sends part of a parameter value before the next execution, which then omits that
+// value. The server sends no response and reports any error at execution.
 func (s *Stmt) SendLongData(ctx context.Context, param int, data []byte) error {
 	p := wire.AppendLongData(nil, wire.LongData{ID: s.ID, Param: uint16(param), Data: data})
 	k, err := s.c.begin(ctx, p[0], p[1:])

@@ -28,10 +28,14 @@ var typesRows = []string{
 
 // doubles are values whose text is easy to get wrong.
 var doubles = []string{
-	"0", "-0.0", "1", "-1", "0.1", "1e14", "1e15", "1e16", "123456789012345", "1234567890123456", "12345678901234567", "1e-4", "1e-5",
-	"1e-14", "1e-15", "1e-16", "1.5e-15", "1.25e-14", "1.7976931348623157e308", "2.2250738585072014e-308", "5e-324", "1e100", "1e-100",
-	"3.141592653589793", "100000", "1e21", "1e22", "16777216", "16777217", "0.3333333333333333", "999999999999999.9", "99999999999999.99",
-	"123456", "1234567", "12345678", "0.000123456789", "1e6", "1e7", "3.4e38", "1.17549e-38", "1e-45", "999999.5", "9999995", "0.00012345650",
+	"0", "-0.0", "1", "-1", "0.1", "1e14", "1e15", "1e16", "123456789012345", "1234567890123456", "12345678901234567",
+	"1e-4", "1e-5",
+	"1e-14", "1e-15", "1e-16", "1.5e-15", "1.25e-14", "1.7976931348623157e308", "2.2250738585072014e-308", "5e-324",
+	"1e100", "1e-100",
+	"3.141592653589793", "100000", "1e21", "1e22", "16777216", "16777217", "0.3333333333333333", "999999999999999.9",
+	"99999999999999.99",
+	"123456", "1234567", "12345678", "0.000123456789", "1e6", "1e7", "3.4e38", "1.17549e-38", "1e-45", "999999.5",
+	"9999995", "0.00012345650",
 }
 
 func testPrepared(t *testing.T, e *env) {
@@ -51,14 +55,17 @@ func testPrepared(t *testing.T, e *env) {
 		compareTextAndBinary(t, c, "SELECT * FROM types ORDER BY id")
 		compareTextAndBinary(t, c, "SELECT * FROM floats")
 		compareTextAndBinary(t, c, "SELECT d + f, sum(d), avg(f) FROM floats GROUP BY d, f ORDER BY 1, 2, 3")
-		compareTextAndBinary(t, c, "SELECT 1, 1.5, 'a', NULL, now(6) = now(6), cast('2020-01-01 00:00:00.5' AS DATETIME(6)), maketime(-1, 2, 3.25), timediff('10:00:00.5', '20:00:00')")
+		compareTextAndBinary(t, c,
+			"SELECT 1, 1.5, 'a', NULL, now(6) = now(6), cast('2020-01-01 00:00:00.5' AS DATETIME(6)), maketime(-1, "+
+				"2, 3.25), timediff('10:00:00.5', '20:00:00')")
 		testParams(t, c)
 		testCursor(t, c)
 		testOutParams(t, c)
 	}
 }
 
-// testOutParams calls a procedure whose OUT parameter is returned as a separate result set before the final OK.
+// testOutParams calls a procedure whose OUT parameter is returned as a separate result set before
+// the final OK.
 func testOutParams(t *testing.T, c *client.Conn) {
 	t.Helper()
 	exec(t, c, "DROP PROCEDURE IF EXISTS outs")
@@ -84,7 +91,8 @@ func testOutParams(t *testing.T, c *client.Conn) {
 	}
 }
 
-// compareTextAndBinary checks that a query returns the same values in both protocols, and that AppendBinaryRow reproduces the server's binary rows from the text.
+// compareTextAndBinary checks that a query returns the same values in both protocols, and that
+// AppendBinaryRow reproduces the server's binary rows from the text.
 func compareTextAndBinary(t *testing.T, c *client.Conn, sql string) {
 	t.Helper()
 	cols, want, err := c.QueryAll(t.Context(), sql)

@@ -10,20 +10,29 @@ import (
 )
 
 const (
-	// settleTime gives busy clients time to have their next write rejected, so that none is in flight when they are disconnected. Gateways leave a server that rejects writes, and the wait ends early once all have left.
+	// settleTime gives busy clients time to have their next write rejected, so that none is in
+	// flight when they are disconnected. Gateways leave a server that rejects writes, and the wait
+	// ends early once all have left.
 	//
-	// drainTimeout is how long to wait for in-flight statements to be rejected. It is shorter than the gateways' delay before retrying a rejected statement.
+	// drainTimeout is how long to wait for in-flight statements to be rejected. It is shorter than
+	// the gateways' delay before retrying a rejected statement.
 	settleTime   = 25 * time.Millisecond
 	drainTimeout = 300 * time.Millisecond
-	// minDrainPolls extends drainTimeout until this many polls have run, because statements make no progress while the host is paused.
+	// minDrainPolls extends drainTimeout until this many polls have run, because statements make no
+	// progress while the host is paused.
 	minDrainPolls = 30
-	// maxIdleSessions limits the idle sessions that a demotion reports, to 20 KB in the shard record. The state of an unlisted session is unknown.
+	// maxIdleSessions limits the idle sessions that a demotion reports, to 20 KB in the shard
+	// record. The state of an unlisted session is unknown.
 	maxIdleSessions = 4096
-	// drainPollInterval is the interval between polls of the process list. Applications are waiting meanwhile.
+	// drainPollInterval is the interval between polls of the process list. Applications are waiting
+	// meanwhile.
 	drainPollInterval = 5 * time.Millisecond
 )
 
-// Drain waits on a read-only server until all application sessions have disconnected, all are idle after settleTime, or drainTimeout expires. It returns the sorted IDs of the sessions that were idle in any poll. Such a session had sent the responses to all earlier statements and cannot have written since.
+// Drain waits on a read-only server until all application sessions have disconnected, all are idle
+// after settleTime, or drainTimeout expires. It returns the sorted IDs of the sessions that were
+// idle in any poll. Such a session had sent the responses to all earlier statements and cannot have
+// written since.
 func (s Server) Drain(ctx context.Context, c Conn) ([]uint32, error) {
 	settled, end := time.Now().Add(settleTime), time.Now().Add(drainTimeout)
 	query, idle := s.Flavor.SessionCommandsQuery(s.Apps), make(map[uint32]bool)
@@ -44,7 +53,8 @@ func (s Server) Drain(ctx context.Context, c Conn) ([]uint32, error) {
 				idle[uint32(id)] = true
 			}
 		}
-		if len(commands) == 0 || !busy && now.After(settled) || now.After(end) && (polls >= minDrainPolls || now.After(end.Add(2*drainTimeout))) {
+		if len(commands) == 0 || !busy && now.After(settled) ||
+			now.After(end) && (polls >= minDrainPolls || now.After(end.Add(2*drainTimeout))) {
 			return slices.Sorted(maps.Keys(idle)), nil
 		}
 		select {

@@ -1,6 +1,10 @@
-// Package fence blocks writes on a server by disconnecting its clients and making it read-only. The order of the steps guarantees that no client receives OK for a commit without a semi-sync ACK. A tablet's agent uses it locally, and Remote fences a server whose agent is down.
+// Package fence blocks writes on a server by disconnecting its clients and making it read-only. The
+// order of the steps guarantees that no client receives OK for a commit without a semi-sync ACK. A
+// tablet's agent uses it locally, and Remote fences a server whose agent is down.
 //
-// On MySQL, commits that wait for an ACK stay blocked unless the caller sets Server.Release. A fence is undone only by an explicit Reopen. MariaDB continues to accept logins, so the caller must repeat the fence for as long as clients may connect.
+// On MySQL, commits that wait for an ACK stay blocked unless the caller sets Server.Release. A
+// fence is undone only by an explicit Reopen. MariaDB continues to accept logins, so the caller
+// must repeat the fence for as long as clients may connect.
 package fence
 
 import (
@@ -19,14 +23,19 @@ import (
 )
 
 const (
-	// releaseAfter is how long setting read_only may wait behind unacknowledged commits before Server.Release is called. Their clients are disconnected by then.
+	// releaseAfter is how long setting read_only may wait behind unacknowledged commits before
+	// Server.Release is called. Their clients are disconnected by then.
 	releaseAfter = 2 * time.Second
-	// stuckAfter is how long commits of non-application users may wait for an ACK before their sessions are also killed. It applies only to servers without offline_mode, which keep accepting logins meanwhile. stuckPollInterval is the interval between checks for such commits.
+	// stuckAfter is how long commits of non-application users may wait for an ACK before their
+	// sessions are also killed. It applies only to servers without offline_mode, which keep
+	// accepting logins meanwhile. stuckPollInterval is the interval between checks for such
+	// commits.
 	stuckAfter        = 100 * time.Millisecond
 	stuckPollInterval = 50 * time.Millisecond
 	// killTimeout limits the time to cancel a statement that has not completed.
 	killTimeout = 5 * time.Second
-	// extraConnections is added to max_connections while fencing a server that has reached its limit.
+	// extraConnections is added to max_connections while fencing a server that has reached its
+	// limit.
 	extraConnections = 4
 	// connectTimeout limits the time to connect to a remote server.
 	connectTimeout = time.Second
@@ -34,7 +43,9 @@ const (
 	errNoSuchThread = 1094
 )
 
-// ErrBlocked indicates that clients were disconnected but the server is not read-only, because writes or unacknowledged commits did not finish in time. The attempt to set read_only was canceled.
+// ErrBlocked indicates that clients were disconnected but the server is not read-only, because
+// writes or unacknowledged commits did not finish in time. The attempt to set read_only was
+// canceled.
 var ErrBlocked = errors.New("setting read_only timed out waiting for in-flight writes or unacknowledged commits")
 
 // Conn is a session with administrative privileges.
@@ -54,25 +65,31 @@ type Server struct {
 	Apps []string
 	// Session runs f on a dedicated session.
 	Session func(ctx context.Context, f func(Conn) error) error
-	// Release unblocks commits that wait for a semi-sync ACK. If it is nil, they stay blocked. The server then cannot complete any commit, which is as effective as a fence, and a late ACK loses no data.
+	// Release unblocks commits that wait for a semi-sync ACK. If it is nil, they stay blocked. The
+	// server then cannot complete any commit, which is as effective as a fence, and a late ACK
+	// loses no data.
 	Release func(ctx context.Context, c Conn) error
 }
 
-// Fence disconnects clients and makes the server read-only. It uses two sessions, because setting read_only may block until the other session kills the writers. It returns ErrBlocked if ctx ends first.
+// Fence disconnects clients and makes the server read-only. It uses two sessions, because setting
+// read_only may block until the other session kills the writers. It returns ErrBlocked if ctx ends
+// first.
 func (s Server) Fence(ctx context.Context) error {
 	return s.Session(ctx, func(c1 Conn) error {
 		err := s.Session(ctx, func(c2 Conn) error { return s.runSteps(ctx, c1, c2) })
 		if !isTooManyConnections(err) {
 			return err
 		}
-		// The server is at max_connections. Disconnecting clients frees their slots, except for MariaDB sessions whose commits wait for an ACK.
+		// The server is at max_connections. Disconnecting clients frees their slots, except for
+		// MariaDB sessions whose commits wait for an ACK.
 		if err := c1.Exec(ctx, s.Flavor.DisconnectClients(s.Apps)...); err != nil {
 			return fmt.Errorf("disconnect clients: %w", err)
 		}
 		if err := c1.Exec(ctx, s.Flavor.AdjustMaxConnections(extraConnections)); err != nil {
 			return fmt.Errorf("raise max_connections for a second session: %w", err)
 		}
-		defer func() { _ = c1.Exec(context.WithoutCancel(ctx), s.Flavor.AdjustMaxConnections(-extraConnections)) }() // a slightly higher limit is harmless
+		// A slightly higher limit is harmless.
+		defer func() { _ = c1.Exec(context.WithoutCancel(ctx), s.Flavor.AdjustMaxConnections(-extraConnections)) }()
 		return s.Session(ctx, func(c2 Conn) error { return s.runSteps(ctx, c1, c2) })
 	})
 }
@@ -103,14 +120,17 @@ func (s Server) runSteps(ctx context.Context, c1, c2 Conn) error {
 	if err := s.waitReadOnly(ctx, setReadOnly, free); err != nil {
 		return err
 	}
-	// Clients that logged in before read_only took effect saw a writable server. Disconnect them so that they notice the change.
+	// Clients that logged in before read_only took effect saw a writable server. Disconnect them so
+	// that they notice the change.
 	if err := s.disconnectNewClients(ctx, free); err != nil {
 		return fmt.Errorf("the server is read-only: %w", err)
 	}
 	return nil
 }
 
-// disconnectNewClients disconnects clients that logged in during the fence, on servers without offline_mode. It runs even if ctx is done, because the server may already be read-only and its clients will not be checked again.
+// disconnectNewClients disconnects clients that logged in during the fence, on servers without
+// offline_mode. It runs even if ctx is done, because the server may already be read-only and its
+// clients will not be checked again.
 func (s Server) disconnectNewClients(ctx context.Context, c Conn) error {
 	if s.Flavor.Has(flavor.OfflineMode) {
 		return nil
@@ -127,14 +147,17 @@ func (s Server) disconnectNewClients(ctx context.Context, c Conn) error {
 	return nil
 }
 
-// AsyncStatement is a statement that runs in the background and may block in the server for a long time. The caller must either receive from Done or call Stop.
+// AsyncStatement is a statement that runs in the background and may block in the server for a long
+// time. The caller must either receive from Done or call Stop.
 type AsyncStatement struct {
 	conn   Conn
 	done   chan error
 	cancel context.CancelFunc
 }
 
-// Start runs a statement in the background. The caller must not use c until the statement finishes. Use Stop to cancel it. Cancellation of ctx is ignored, because merely closing the session would leave the statement waiting in the server, where it could take effect later.
+// Start runs a statement in the background. The caller must not use c until the statement finishes.
+// Use Stop to cancel it. Cancellation of ctx is ignored, because merely closing the session would
+// leave the statement waiting in the server, where it could take effect later.
 func Start(ctx context.Context, c Conn, sql string) *AsyncStatement {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r := &AsyncStatement{conn: c, done: make(chan error, 1), cancel: cancel}
@@ -148,13 +171,18 @@ func Start(ctx context.Context, c Conn, sql string) *AsyncStatement {
 // Done delivers the result of the statement, once.
 func (r *AsyncStatement) Done() <-chan error { return r.done }
 
-// Stop kills the statement from another administrative session, even if ctx is done. completed reports whether the statement had already succeeded. After an error, the statement may still be waiting in the server and take effect later. In all cases its session may then be closed.
-func (r *AsyncStatement) Stop(ctx context.Context, session func(context.Context, func(Conn) error) error) (completed bool, err error) {
+// Stop kills the statement from another administrative session, even if ctx is done. completed
+// reports whether the statement had already succeeded. After an error, the statement may still be
+// waiting in the server and take effect later. In all cases its session may then be closed.
+func (r *AsyncStatement) Stop(
+	ctx context.Context, session func(context.Context, func(Conn) error) error,
+) (completed bool, err error) {
 	defer r.cancel()
 	kill, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
 	err = session(kill, func(c Conn) error {
-		err := c.Exec(kill, "KILL "+strconv.FormatUint(uint64(r.conn.ID()), 10)) // not a commit, so KILL SOFT is unnecessary
+		// Not a commit, so KILL SOFT is unnecessary.
+		err := c.Exec(kill, "KILL "+strconv.FormatUint(uint64(r.conn.ID()), 10))
 		if mysqlErr := (*wire.MySQLError)(nil); errors.As(err, &mysqlErr) && mysqlErr.Errno == errNoSuchThread {
 			return nil
 		}
@@ -172,7 +200,8 @@ func (r *AsyncStatement) Stop(ctx context.Context, session func(context.Context,
 	return <-r.done == nil, err
 }
 
-// abort cancels the pending read_only statement, if any, after another step has failed. It returns cause annotated with the resulting state of the server.
+// abort cancels the pending read_only statement, if any, after another step has failed. It returns
+// cause annotated with the resulting state of the server.
 func (s Server) abort(ctx context.Context, setReadOnly *AsyncStatement, free Conn, cause error) error {
 	if setReadOnly == nil {
 		return cause
@@ -182,7 +211,8 @@ func (s Server) abort(ctx context.Context, setReadOnly *AsyncStatement, free Con
 	case completed:
 		return errors.Join(fmt.Errorf("%w; the server is read-only", cause), s.disconnectNewClients(ctx, free))
 	case err != nil:
-		return fmt.Errorf("%w; the server may still become read-only, because the statement could not be canceled: %w", cause, err)
+		return fmt.Errorf("%w; the server may still become read-only, because the statement could not be canceled: %w",
+			cause, err)
 	}
 	return fmt.Errorf("%w; the server is not read-only", cause)
 }
@@ -197,13 +227,16 @@ func (s Server) stop(ctx context.Context, r *AsyncStatement, free Conn) (complet
 	})
 }
 
-// waitReadOnly waits for the read_only statement. If it stays blocked, waitReadOnly calls s.Release, if set, to unblock semi-sync waiters. The statement is canceled when ctx ends.
+// waitReadOnly waits for the read_only statement. If it stays blocked, waitReadOnly calls
+// s.Release, if set, to unblock semi-sync waiters. The statement is canceled when ctx ends.
 func (s Server) waitReadOnly(ctx context.Context, setReadOnly *AsyncStatement, free Conn) error {
 	if ended, err := s.waitAndUnblock(ctx, setReadOnly, free); ended {
 		return err
 	}
 	if s.Release != nil && ctx.Err() == nil {
-		// On MariaDB, a client may have reconnected before the read_only statement began to block writers, and may now be waiting for an ACK too. No new write can start at this point. Disconnect again so that no client receives OK when the waiters are unblocked.
+		// On MariaDB, a client may have reconnected before the read_only statement began to block
+		// writers, and may now be waiting for an ACK too. No new write can start at this point.
+		// Disconnect again so that no client receives OK when the waiters are unblocked.
 		if err := s.disconnectNewClients(ctx, free); err != nil {
 			return s.abort(ctx, setReadOnly, free, err)
 		}
@@ -225,7 +258,9 @@ func (s Server) waitReadOnly(ctx context.Context, setReadOnly *AsyncStatement, f
 	return ErrBlocked
 }
 
-// waitAndUnblock waits up to releaseAfter for the read_only statement. A server without offline_mode would stay open to clients for as long as commits wait for an ACK, so those commits are unblocked.
+// waitAndUnblock waits up to releaseAfter for the read_only statement. A server without
+// offline_mode would stay open to clients for as long as commits wait for an ACK, so those commits
+// are unblocked.
 func (s Server) waitAndUnblock(ctx context.Context, setReadOnly *AsyncStatement, free Conn) (ended bool, err error) {
 	release := time.NewTimer(releaseAfter)
 	defer release.Stop()
@@ -251,7 +286,9 @@ func (s Server) waitAndUnblock(ctx context.Context, setReadOnly *AsyncStatement,
 	}
 }
 
-// unblockSemiSyncWaiters unblocks commits that wait for an ACK if the read_only statement is queued behind them, at which point no new write can start. It first kills all sessions with a write in flight, including administrators and heartbeats, so that none receives OK.
+// unblockSemiSyncWaiters unblocks commits that wait for an ACK if the read_only statement is queued
+// behind them, at which point no new write can start. It first kills all sessions with a write in
+// flight, including administrators and heartbeats, so that none receives OK.
 func (s Server) unblockSemiSyncWaiters(ctx context.Context, setReadOnly *AsyncStatement, free Conn) error {
 	states, err := free.States(ctx, s.Flavor.StatesQuery())
 	if err != nil {
@@ -274,7 +311,8 @@ func (s Server) unblockSemiSyncWaiters(ctx context.Context, setReadOnly *AsyncSt
 	if err != nil {
 		return fmt.Errorf("list in-flight writes: %w", err)
 	}
-	maps.DeleteFunc(states, func(_, state string) bool { return !s.Flavor.IsStuckCommit(state) }) // DDL has no transaction open
+	// DDL has no transaction open.
+	maps.DeleteFunc(states, func(_, state string) bool { return !s.Flavor.IsStuckCommit(state) })
 	maps.Copy(writers, states)
 	for id := range writers {
 		if err := kill(ctx, free, s.Flavor, id); err != nil {
@@ -313,10 +351,16 @@ func wrapReadOnlyError(err error) error {
 // Account holds login credentials.
 type Account struct{ User, Password string }
 
-// Remote fences a server over the network as admin, bypassing its agent, and kills the sessions of the users in apps. The server first gets up to gracePeriod to become read-only with its clients connected, so that in-flight writes finish cleanly.
+// Remote fences a server over the network as admin, bypassing its agent, and kills the sessions of
+// the users in apps. The server first gets up to gracePeriod to become read-only with its clients
+// connected, so that in-flight writes finish cleanly.
 //
-// It returns ErrBlocked if the clients were disconnected but the server is not read-only. wasWritable reports whether read_only was off at the start, even if the fence then fails. It is therefore also true after an earlier attempt that only disconnected the clients.
-func Remote(ctx context.Context, addr string, admin Account, apps []string, gracePeriod time.Duration) (wasWritable bool, err error) {
+// It returns ErrBlocked if the clients were disconnected but the server is not read-only.
+// wasWritable reports whether read_only was off at the start, even if the fence then fails. It is
+// therefore also true after an earlier attempt that only disconnected the clients.
+func Remote(
+	ctx context.Context, addr string, admin Account, apps []string, gracePeriod time.Duration,
+) (wasWritable bool, err error) {
 	first, fl, err := dial(ctx, addr, admin)
 	if err != nil {
 		return false, fmt.Errorf("fence the server at %s: %w", addr, err)
@@ -350,7 +394,9 @@ func Remote(ctx context.Context, addr string, admin Account, apps []string, grac
 	return wasWritable, nil
 }
 
-// setReadOnlyGracefully sets read_only without disconnecting clients if in-flight writes finish within gracePeriod. It then waits for further writes to be rejected, because a disconnected client cannot know the outcome of its write.
+// setReadOnlyGracefully sets read_only without disconnecting clients if in-flight writes finish
+// within gracePeriod. It then waits for further writes to be rejected, because a disconnected
+// client cannot know the outcome of its write.
 func (s Server) setReadOnlyGracefully(ctx context.Context, gracePeriod time.Duration) error {
 	return s.Session(ctx, func(c Conn) error {
 		setReadOnly := Start(ctx, c, s.Flavor.ReadOnly()[0])
@@ -370,10 +416,13 @@ func (s Server) setReadOnlyGracefully(ctx context.Context, gracePeriod time.Dura
 	})
 }
 
-// ErrRestarted indicates that the server restarted after it was fenced. Only its agent may make it writable.
+// ErrRestarted indicates that the server restarted after it was fenced. Only its agent may make it
+// writable.
 var ErrRestarted = errors.New("the server restarted after it was fenced")
 
-// Reopen undoes Remote on a server that was writable before the fence. since is the time elapsed since the fence. Reopen bypasses the agent, so the caller must be certain that no other primary has been elected.
+// Reopen undoes Remote on a server that was writable before the fence. since is the time elapsed
+// since the fence. Reopen bypasses the agent, so the caller must be certain that no other primary
+// has been elected.
 func Reopen(ctx context.Context, addr string, admin Account, since time.Duration) error {
 	c, fl, err := dial(ctx, addr, admin)
 	if err != nil {
@@ -405,7 +454,9 @@ func Reopen(ctx context.Context, addr string, admin Account, since time.Duration
 }
 
 func dial(ctx context.Context, addr string, admin Account) (*client.Conn, *flavor.Flavor, error) {
-	c, err := client.Dial(ctx, client.Config{Network: "tcp", Addr: addr, User: admin.User, Password: admin.Password, ConnectTimeout: connectTimeout})
+	c, err := client.Dial(ctx, client.Config{
+		Network: "tcp", Addr: addr, User: admin.User, Password: admin.Password, ConnectTimeout: connectTimeout,
+	})
 	if err != nil {
 		return nil, nil, err
 	}

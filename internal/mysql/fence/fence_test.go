@@ -15,23 +15,28 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// server is a fake server whose clients reconnect immediately. Commits never get an ACK and block until semi-sync is disabled.
+// server is a fake server whose clients reconnect immediately. Commits never get an ACK and block
+// until semi-sync is disabled.
 type server struct {
 	mu sync.Mutex
-	// waiting counts blocked commits whose client is connected, and orphaned those whose client was disconnected.
+	// waiting counts blocked commits whose client is connected, and orphaned those whose client was
+	// disconnected.
 	waiting, orphaned int
 	// falseOKs counts the clients that received OK for an unacknowledged commit.
 	falseOKs int
-	// late is the number of clients that reconnect between the first disconnect and the blocking of writers.
+	// late is the number of clients that reconnect between the first disconnect and the blocking of
+	// writers.
 	late int
-	// fails maps statement prefixes to injected errors. hangs lists the prefixes of statements that block until their session is closed.
+	// fails maps statement prefixes to injected errors. hangs lists the prefixes of statements that
+	// block until their session is closed.
 	fails map[string]error
 	hangs []string
 	// stuck blocks the read_only statement for a reason unrelated to semi-sync.
 	stuck bool
 	// heartbeatWaiting is true if an administrator's commit (session 99) is waiting for an ACK.
 	heartbeatWaiting bool
-	// settingReadOnly holds the sessions with a pending read_only statement, and killed the sessions that were killed.
+	// settingReadOnly holds the sessions with a pending read_only statement, and killed the
+	// sessions that were killed.
 	settingReadOnly, killed map[uint32]bool
 	readOnly                bool
 	sessions                uint32
@@ -144,7 +149,8 @@ func (s *server) apply(sql string) error {
 	return nil
 }
 
-// wait makes the server read-only once no commit is blocked. If the client closes the session, the statement stays pending.
+// wait makes the server read-only once no commit is blocked. If the client closes the session, the
+// statement stays pending.
 func (s *server) wait(ctx context.Context, id uint32) error {
 	for waits := true; waits; {
 		s.mu.Lock()
@@ -176,10 +182,13 @@ func mariaDB(t *testing.T) *flavor.Flavor {
 	return fl
 }
 
-// TestFenceNeverReturnsOKForUnacknowledgedCommit checks that unacknowledged commits of any user cannot keep a MariaDB server writable. Their clients must be disconnected before the commits are unblocked, including a client that reconnected during the fence.
+// TestFenceNeverReturnsOKForUnacknowledgedCommit checks that unacknowledged commits of any user
+// cannot keep a MariaDB server writable. Their clients must be disconnected before the commits are
+// unblocked, including a client that reconnected during the fence.
 func TestFenceNeverReturnsOKForUnacknowledgedCommit(t *testing.T) {
 	for name, s := range map[string]*server{
-		"clients": {waiting: 3}, "client reconnects": {waiting: 3, late: 1}, "a heartbeat": {waiting: 1, heartbeatWaiting: true}, "no blocked commits": {},
+		"clients": {waiting: 3}, "client reconnects": {waiting: 3, late: 1},
+		"a heartbeat": {waiting: 1, heartbeatWaiting: true}, "no blocked commits": {},
 		"the session breaks": {waiting: 2, hangs: []string{"BEGIN NOT ATOMIC"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -196,7 +205,8 @@ func TestFenceNeverReturnsOKForUnacknowledgedCommit(t *testing.T) {
 	}
 }
 
-// TestFailedFenceCancelsPendingStatement checks that a failed fence leaves no statement that could make the server read-only later, and that the error describes the server's state.
+// TestFailedFenceCancelsPendingStatement checks that a failed fence leaves no statement that could
+// make the server read-only later, and that the error describes the server's state.
 func TestFailedFenceCancelsPendingStatement(t *testing.T) {
 	boom := errors.New("boom")
 	release := func(err error) func(context.Context, fence.Conn) error {
@@ -210,23 +220,34 @@ func TestFailedFenceCancelsPendingStatement(t *testing.T) {
 		// pending is true if the read_only statement is expected to remain in the server.
 		pending bool
 	}{
-		"disconnect fails":     {server: &server{waiting: 1, fails: map[string]error{"KILL SOFT USER": boom}}, want: boom, wantText: "the server is not read-only"},
-		"release fails":        {server: &server{stuck: true}, release: release(boom), want: boom, wantText: "the server is not read-only"},
+		"disconnect fails": {
+			server: &server{waiting: 1, fails: map[string]error{"KILL SOFT USER": boom}}, want: boom,
+			wantText: "the server is not read-only",
+		},
+		"release fails": {
+			server: &server{stuck: true}, release: release(boom), want: boom, wantText: "the server is not read-only",
+		},
 		"commits stay blocked": {server: &server{stuck: true}, want: fence.ErrBlocked},
 		"connection hangs during the fence": {
-			server: &server{stuck: true, hangs: []string{"KILL SOFT USER"}}, want: context.DeadlineExceeded, wantText: "the server is not read-only",
+			server: &server{stuck: true, hangs: []string{"KILL SOFT USER"}}, want: context.DeadlineExceeded,
+			wantText: "the server is not read-only",
 		},
 		"kill fails": {
-			server: &server{stuck: true, fails: map[string]error{"KILL 1": boom}}, want: boom, wantText: "could not be", pending: true,
+			server: &server{stuck: true, fails: map[string]error{"KILL 1": boom}}, want: boom, wantText: "could not be",
+			pending: true,
 		},
-		"not blocked":                        {server: &server{}},
-		"disconnect fails while not blocked": {server: &server{fails: map[string]error{"KILL SOFT USER": boom}}, want: boom, wantText: "the server is "},
+		"not blocked": {server: &server{}},
+		"disconnect fails while not blocked": {
+			server: &server{fails: map[string]error{"KILL SOFT USER": boom}}, want: boom, wantText: "the server is ",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 				defer cancel()
-				err := fence.Server{Flavor: mariaDB(t), Apps: []string{"app"}, Session: tt.server.session, Release: tt.release}.Fence(ctx)
+				err := fence.Server{
+					Flavor: mariaDB(t), Apps: []string{"app"}, Session: tt.server.session, Release: tt.release,
+				}.Fence(ctx)
 				if !errors.Is(err, tt.want) || err != nil && !strings.Contains(err.Error(), tt.wantText) {
 					t.Errorf("got %v, want %v containing %q", err, tt.want, tt.wantText)
 				}
@@ -235,7 +256,8 @@ func TestFailedFenceCancelsPendingStatement(t *testing.T) {
 				if left := len(tt.server.settingReadOnly) > 0; left != tt.pending {
 					t.Errorf("read_only statement pending: %v, after %v", left, tt.server.executed)
 				}
-				if wantText := err == nil || strings.Contains(err.Error(), "the server is read-only"); wantText != tt.server.readOnly {
+				if wantText := err == nil ||
+					strings.Contains(err.Error(), "the server is read-only"); wantText != tt.server.readOnly {
 					t.Errorf("read-only is %v, but the error is %v", tt.server.readOnly, err)
 				}
 			})

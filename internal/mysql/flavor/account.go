@@ -37,7 +37,8 @@ func (a Account) name() string {
 	return value.String(a.User) + "@" + value.String(host)
 }
 
-// AuthPlugin returns the authentication plugin for Pelorus accounts, the strongest that both client and server support.
+// AuthPlugin returns the authentication plugin for Pelorus accounts, the strongest that both client
+// and server support.
 func (f *Flavor) AuthPlugin() string {
 	if f.mysqlAtLeast(8, 0, 4) {
 		return "caching_sha2_password"
@@ -45,7 +46,8 @@ func (f *Flavor) AuthPlugin() string {
 	return "mysql_native_password"
 }
 
-// CreateAccount returns the statements that create an account or reset its password, without grants. Run them with sql_log_bin=0, because each agent creates the accounts on its own server.
+// CreateAccount returns the statements that create an account or reset its password, without
+// grants. Run them with sql_log_bin=0, because each agent creates the accounts on its own server.
 func (f *Flavor) CreateAccount(a Account) []string {
 	auth := " IDENTIFIED WITH " + f.AuthPlugin() + " BY " + value.String(a.Password)
 	if f.IsMariaDB() {
@@ -57,14 +59,17 @@ func (f *Flavor) CreateAccount(a Account) []string {
 // DropAccount returns the statement that drops an account if it exists.
 func (f *Flavor) DropAccount(a Account) string { return "DROP USER IF EXISTS " + a.name() }
 
-// Grants returns idempotent statements that grant an account the privileges of its role for the given keyspace database. The sidecar tables redo and decision must exist.
+// Grants returns idempotent statements that grant an account the privileges of its role for the
+// given keyspace database. The sidecar tables redo and decision must exist.
 func (f *Flavor) Grants(a Account, database string) []string {
 	to := " TO " + a.name()
 	db := "`" + grantPattern(database) + "`.*"
 	sidecar := "`" + Sidecar + "`"
 	switch a.Role {
 	case RoleApp:
-		// SESSION_VARIABLES_ADMIN is withheld because it would let an application bypass the binlog (sql_log_bin=0). mysqldump requires PROCESS, which reveals nothing that the account could not see in its other sessions.
+		// SESSION_VARIABLES_ADMIN is withheld because it would let an application bypass the binlog
+		// (sql_log_bin=0). mysqldump requires PROCESS, which reveals nothing that the account could
+		// not see in its other sessions.
 		out := []string{
 			"GRANT " + appPrivileges + " ON " + db + to,
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".`redo`" + to,
@@ -75,41 +80,50 @@ func (f *Flavor) Grants(a Account, database string) []string {
 	case RoleDBA:
 		return []string{"GRANT " + strings.Join(f.dbaPrivileges(), ", ") + " ON *.*" + to + " WITH GRANT OPTION"}
 	case RoleRepl:
-		// offline_mode kills the dump threads of accounts without CONNECTION_ADMIN, which would keep replicas from reaching the final position.
+		// offline_mode kills the dump threads of accounts without CONNECTION_ADMIN, which would
+		// keep replicas from reaching the final position.
 		if f.mysqlAtLeast(8, 0, 0) {
 			return []string{"GRANT REPLICATION SLAVE, CONNECTION_ADMIN ON *.*" + to}
 		}
 		return []string{"GRANT REPLICATION SLAVE ON *.*" + to}
 	case RoleStream:
-		reads := "GRANT REPLICATION SLAVE, REPLICATION CLIENT" // MariaDB has called the latter BINLOG MONITOR since 10.5
+		// MariaDB has called the latter BINLOG MONITOR since 10.5.
+		reads := "GRANT REPLICATION SLAVE, REPLICATION CLIENT"
 		if f.mysqlAtLeast(8, 0, 0) {
 			reads += ", CONNECTION_ADMIN"
 		}
 		return []string{
 			reads + " ON *.*" + to,
-			"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, INDEX, ALTER, REFERENCES, CREATE TEMPORARY TABLES, LOCK TABLES, SHOW VIEW, TRIGGER ON " + db + to,
+			"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, INDEX, ALTER, REFERENCES, CREATE TEMPORARY TABLES, " +
+				"LOCK TABLES, SHOW VIEW, TRIGGER ON " + db + to,
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".*" + to,
 		}
 	}
 	return nil
 }
 
-const appPrivileges = "SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, REFERENCES, INDEX, ALTER, CREATE TEMPORARY TABLES, LOCK TABLES, EXECUTE, " +
+const appPrivileges = "SELECT, INSERT, UPDATE, DELETE, CREATE, DROP, REFERENCES, INDEX, ALTER, CREATE TEMPORARY " +
+	"TABLES, LOCK TABLES, EXECUTE, " +
 	"CREATE VIEW, SHOW VIEW, CREATE ROUTINE, ALTER ROUTINE, EVENT, TRIGGER"
 
-// dbaPrivileges returns the privileges that agents and control nodes need. They include neither FILE nor SUPER.
+// dbaPrivileges returns the privileges that agents and control nodes need. They include neither
+// FILE nor SUPER.
 func (f *Flavor) dbaPrivileges() []string {
 	common := []string{
-		"SELECT", "INSERT", "UPDATE", "DELETE", "CREATE", "DROP", "RELOAD", "SHUTDOWN", "PROCESS", "REFERENCES", "INDEX", "ALTER",
+		"SELECT", "INSERT", "UPDATE", "DELETE", "CREATE", "DROP", "RELOAD", "SHUTDOWN", "PROCESS", "REFERENCES",
+		"INDEX", "ALTER",
 		"SHOW DATABASES", "CREATE TEMPORARY TABLES", "LOCK TABLES", "EXECUTE", "REPLICATION SLAVE",
 		"CREATE VIEW", "SHOW VIEW", "CREATE ROUTINE", "ALTER ROUTINE", "CREATE USER", "EVENT", "TRIGGER",
 	}
 	if f.IsMariaDB() {
-		return append(common, "BINLOG MONITOR", "BINLOG ADMIN", "BINLOG REPLAY", "REPLICATION MASTER ADMIN", "REPLICATION SLAVE ADMIN",
+		return append(common, "BINLOG MONITOR", "BINLOG ADMIN", "BINLOG REPLAY", "REPLICATION MASTER ADMIN",
+			"REPLICATION SLAVE ADMIN",
 			"SLAVE MONITOR", "CONNECTION ADMIN", "READ_ONLY ADMIN", "SET USER")
 	}
-	return append(common, "REPLICATION CLIENT", "BACKUP_ADMIN", "BINLOG_ADMIN", "CLONE_ADMIN", "CONNECTION_ADMIN", "SERVICE_CONNECTION_ADMIN",
-		"REPLICATION_APPLIER", "REPLICATION_SLAVE_ADMIN", "SESSION_VARIABLES_ADMIN", "SYSTEM_VARIABLES_ADMIN", "XA_RECOVER_ADMIN")
+	return append(common, "REPLICATION CLIENT", "BACKUP_ADMIN", "BINLOG_ADMIN", "CLONE_ADMIN", "CONNECTION_ADMIN",
+		"SERVICE_CONNECTION_ADMIN",
+		"REPLICATION_APPLIER", "REPLICATION_SLAVE_ADMIN", "SESSION_VARIABLES_ADMIN", "SYSTEM_VARIABLES_ADMIN",
+		"XA_RECOVER_ADMIN")
 }
 
 // grantPattern escapes a database name for GRANT, which treats _ and % as wildcards.
@@ -130,7 +144,8 @@ func (f *Flavor) AccountLocked(a Account) string {
 	return "SELECT account_locked = 'Y' FROM mysql.user" + where
 }
 
-// LockAccount returns the statement that locks or unlocks an account. Existing sessions are not affected.
+// LockAccount returns the statement that locks or unlocks an account. Existing sessions are not
+// affected.
 func (f *Flavor) LockAccount(a Account, lock bool) string {
 	if lock {
 		return "ALTER USER " + a.name() + " ACCOUNT LOCK"

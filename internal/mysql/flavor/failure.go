@@ -30,7 +30,8 @@ func (f Failure) String() string {
 	return "other"
 }
 
-// isConnectionRefused reports whether the text of error 2003 contains Linux's ECONNREFUSED, in MySQL or MariaDB format.
+// isConnectionRefused reports whether the text of error 2003 contains Linux's ECONNREFUSED, in
+// MySQL or MariaDB format.
 func isConnectionRefused(text string) bool {
 	return strings.Contains(text, "(111)") || strings.Contains(text, "(111 ")
 }
@@ -45,18 +46,21 @@ func ReceiverFailure(errno uint32, text string) Failure {
 			return Refused
 		}
 		return Unreachable
-	case 1040, 1045, 1129, 1130, 1203, 1226, 1227, 1251, 1698, 1862, 2026, 2059, 2061, 3032, 3159, 3955, 4150, errLockedMySQL, errLockedMariaDB:
+	case 1040, 1045, 1129, 1130, 1203, 1226, 1227, 1251, 1698, 1862, 2026, 2059, 2061, 3032, 3159, 3955, 4150,
+		errLockedMySQL, errLockedMariaDB:
 		return Denied
 	case 1236, 13114:
 		if strings.Contains(text, "diverged") || strings.Contains(text, "not in the master's binlog") ||
 			strings.Contains(text, "has more GTIDs than") || strings.Contains(text, "out-of-order") {
 			return Diverged
 		}
-		if strings.Contains(text, "purged") || strings.Contains(text, "Could not find") || strings.Contains(text, "could not find") {
+		if strings.Contains(text, "purged") || strings.Contains(text, "Could not find") ||
+			strings.Contains(text, "could not find") {
 			return Purged
 		}
 	case 1593, 13117:
-		// If replica-side semi-sync is disabled while the receiver connects, the receiver expects a semi-sync header that it did not request, and stops. The server does not restart it.
+		// If replica-side semi-sync is disabled while the receiver connects, the receiver expects a
+		// semi-sync header that it did not request, and stops. The server does not restart it.
 		if strings.Contains(text, "Failed to run '") {
 			return Transient
 		}
@@ -67,7 +71,9 @@ func ReceiverFailure(errno uint32, text string) Failure {
 // errGTIDOutOfOrder is MariaDB's applier error for a GTID whose sequence number is already in use.
 const errGTIDOutOfOrder = 1950
 
-// SkipsOnRestart reports whether restarting the applier after this error could skip a transaction, so that it must stay stopped. MariaDB's parallel workers may already have applied transactions after the failed one (observed in 1 of 89 runs). The applier would silently resume after them.
+// SkipsOnRestart reports whether restarting the applier after this error could skip a transaction,
+// so that it must stay stopped. MariaDB's parallel workers may already have applied transactions
+// after the failed one (observed in 1 of 89 runs). The applier would silently resume after them.
 func SkipsOnRestart(errno uint32) bool { return errno == errGTIDOutOfOrder }
 
 // ApplierFailure classifies Last_SQL_Errno.

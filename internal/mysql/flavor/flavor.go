@@ -1,6 +1,8 @@
-// Package flavor encapsulates the differences between versions of MySQL and MariaDB: capabilities, SQL syntax, option names, grants and status output. No other package compares server versions.
+// Package flavor encapsulates the differences between versions of MySQL and MariaDB: capabilities,
+// SQL syntax, option names, grants and status output. No other package compares server versions.
 //
-// The package builds statements but does not run them. Statements have no trailing semicolon and assume a session without NO_BACKSLASH_ESCAPES or ANSI_QUOTES.
+// The package builds statements but does not run them. Statements have no trailing semicolon and
+// assume a session without NO_BACKSLASH_ESCAPES or ANSI_QUOTES.
 package flavor
 
 import (
@@ -18,10 +20,12 @@ type Version struct{ Major, Minor, Patch int }
 // String returns MAJOR.MINOR.PATCH.
 func (v Version) String() string { return fmt.Sprintf("%d.%d.%d", v.Major, v.Minor, v.Patch) }
 
-// Number returns the version in the form used by executable comments and client libraries, such as 80040 for 8.0.40.
+// Number returns the version in the form used by executable comments and client libraries, such as
+// 80040 for 8.0.40.
 func (v Version) Number() int { return v.Major*10000 + v.Minor*100 + v.Patch }
 
-// Compare returns a negative number if v is older than o, a positive number if it is newer, and 0 otherwise.
+// Compare returns a negative number if v is older than o, a positive number if it is newer, and 0
+// otherwise.
 func (v Version) Compare(o Version) int { return v.Number() - o.Number() }
 
 // Flavor is a specific version of MySQL or MariaDB. It is immutable and safe for concurrent use.
@@ -30,7 +34,8 @@ type Flavor struct {
 	version Version
 }
 
-// The oldest versions that are supported as a migration source, and the oldest that are fully supported.
+// The oldest versions that are supported as a migration source, and the oldest that are fully
+// supported.
 var (
 	oldestMySQL, oldestManagedMySQL     = Version{5, 7, 20}, Version{8, 0, 20}
 	oldestMariaDB, oldestManagedMariaDB = Version{10, 4, 6}, Version{10, 6, 0}
@@ -39,10 +44,12 @@ var (
 // maxVersionText limits the length of a version string. Real ones have up to 60 bytes.
 const maxVersionText = 256
 
-// Detect parses a version string from a server greeting or SELECT VERSION(). It returns errcode.ServerVersion if the server is too old or is neither MySQL nor MariaDB.
+// Detect parses a version string from a server greeting or SELECT VERSION(). It returns
+// errcode.ServerVersion if the server is too old or is neither MySQL nor MariaDB.
 func Detect(text string) (*Flavor, Version, error) {
 	refuse := func(why string) (*Flavor, Version, error) {
-		return nil, Version{}, errcode.New(errcode.ServerVersion, strconv.Quote(text[:min(len(text), maxVersionText)]), why)
+		return nil, Version{}, errcode.New(errcode.ServerVersion, strconv.Quote(text[:min(len(text), maxVersionText)]),
+			why)
 	}
 	if len(text) > maxVersionText {
 		return refuse("the version string is too long")
@@ -58,7 +65,8 @@ func Detect(text string) (*Flavor, Version, error) {
 	if strings.Contains(lower, "mariadb") {
 		f.kind = gtid.MariaDB
 		oldest, name = oldestMariaDB, "MariaDB"
-		// MariaDB 10 adds this prefix to its greeting so that old clients do not mistake it for MySQL 10.
+		// MariaDB 10 adds this prefix to its greeting so that old clients do not mistake it for
+		// MySQL 10.
 		text = strings.TrimPrefix(text, "5.5.5-")
 	}
 	v, ok := parseVersion(text)
@@ -92,7 +100,8 @@ func parseVersion(text string) (Version, bool) {
 	return Version{n[0], n[1], n[2]}, true
 }
 
-// IsMigrationOnly reports whether this version is supported only as a migration source. Pelorus adopts such servers to move their tables to newer ones, but never starts one.
+// IsMigrationOnly reports whether this version is supported only as a migration source. Pelorus
+// adopts such servers to move their tables to newer ones, but never starts one.
 func (f *Flavor) IsMigrationOnly() bool {
 	if f.IsMariaDB() {
 		return f.version.Compare(oldestManagedMariaDB) < 0
@@ -133,7 +142,8 @@ func (f *Flavor) pick(mysql, mariadb string) string {
 	return mysql
 }
 
-// CanReplicateFrom reports whether f can replicate from source. Both must be the same kind, and the source must not be from a newer release series.
+// CanReplicateFrom reports whether f can replicate from source. Both must be the same kind, and the
+// source must not be from a newer release series.
 func (f *Flavor) CanReplicateFrom(source *Flavor) bool {
 	if f.kind != source.kind {
 		return false
@@ -142,7 +152,8 @@ func (f *Flavor) CanReplicateFrom(source *Flavor) bool {
 	return a.Major > b.Major || a.Major == b.Major && a.Minor >= b.Minor
 }
 
-// AdvertisedVersion returns the version string that a gateway reports for such backend servers. It is the form for the handshake if greeting is true, and for SELECT VERSION() otherwise.
+// AdvertisedVersion returns the version string that a gateway reports for such backend servers. It
+// is the form for the handshake if greeting is true, and for SELECT VERSION() otherwise.
 func (f *Flavor) AdvertisedVersion(release string, greeting bool) string {
 	if !f.IsMariaDB() {
 		return f.version.String() + "-Pelorus-" + release
@@ -185,8 +196,10 @@ const (
 
 // capabilityNames holds the display names, indexed by Capability.
 var capabilityNames = [capabilityCount]string{
-	"offline_mode", "super_read_only", "gtid_tags", "ack_count", "keeps_received", "truncate_on_start", "kill_user", "values_row",
-	"derived_columns", "reopens_temporary", "set_var_hint", "set_statement", "returning", "md5_function", "clone_instance", "removed_slave_sql",
+	"offline_mode", "super_read_only", "gtid_tags", "ack_count", "keeps_received", "truncate_on_start",
+	"kill_user", "values_row",
+	"derived_columns", "reopens_temporary", "set_var_hint", "set_statement", "returning", "md5_function",
+	"clone_instance", "removed_slave_sql",
 	"json_fractions", "bitwise_bytes", "crc32c", "finds_keys", "replaces_hashed",
 }
 
@@ -213,7 +226,8 @@ func (f *Flavor) Has(c Capability) bool {
 	case FindsKeys: // all builds use OpenSSL since 8.0.18
 		return f.mysqlAtLeast(8, 0, 18)
 	case ReplacesHashed: // the May 2024 releases fixed MDEV-32837 and MDEV-30046
-		patch, fixed := map[[2]int]int{{10, 5}: 25, {10, 6}: 18, {10, 11}: 8, {11, 0}: 6, {11, 1}: 5, {11, 2}: 4}[[2]int{f.version.Major, f.version.Minor}]
+		patch, fixed := map[[2]int]int{{10, 5}: 25, {10, 6}: 18, {10, 11}: 8, {11, 0}: 6, {11, 1}: 5,
+			{11, 2}: 4}[[2]int{f.version.Major, f.version.Minor}]
 		return f.mariaDBAtLeast(11, 4, 2) || !mysql && fixed && f.version.Patch >= patch
 	case CRC32C:
 		return f.mariaDBAtLeast(10, 8, 0)

@@ -2,7 +2,8 @@ package flavor
 
 import "strconv"
 
-// option holds the names of a server option across flavors and versions. An empty name means that the option does not exist.
+// option holds the names of a server option across flavors and versions. An empty name means that
+// the option does not exist.
 type option struct {
 	modern  string // current MySQL name
 	old     string // MySQL name in versions older than since
@@ -10,7 +11,8 @@ type option struct {
 	mariadb string
 }
 
-// lookupOption finds an option by its current MySQL name. Options with the same name everywhere are not listed.
+// lookupOption finds an option by its current MySQL name. Options with the same name everywhere are
+// not listed.
 func lookupOption(modern string) (option, bool) {
 	renamed := Version{8, 0, 26}
 	for _, o := range []option{
@@ -23,9 +25,11 @@ func lookupOption(modern string) (option, bool) {
 		{"log_replica_updates", "log_slave_updates", renamed, "log_slave_updates"},
 		{"skip_replica_start", "skip_slave_start", renamed, "skip_slave_start"},
 		{"rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled", renamed, "rpl_semi_sync_master_enabled"},
-		{"rpl_semi_sync_source_wait_point", "rpl_semi_sync_master_wait_point", renamed, "rpl_semi_sync_master_wait_point"},
+		{"rpl_semi_sync_source_wait_point", "rpl_semi_sync_master_wait_point", renamed,
+			"rpl_semi_sync_master_wait_point"},
 		{"rpl_semi_sync_source_timeout", "rpl_semi_sync_master_timeout", renamed, "rpl_semi_sync_master_timeout"},
-		{"rpl_semi_sync_source_wait_no_replica", "rpl_semi_sync_master_wait_no_slave", renamed, "rpl_semi_sync_master_wait_no_slave"},
+		{"rpl_semi_sync_source_wait_no_replica", "rpl_semi_sync_master_wait_no_slave", renamed,
+			"rpl_semi_sync_master_wait_no_slave"},
 		{"rpl_semi_sync_source_wait_for_replica_count", "rpl_semi_sync_master_wait_for_slave_count", renamed, ""},
 		{"rpl_semi_sync_replica_enabled", "rpl_semi_sync_slave_enabled", renamed, "rpl_semi_sync_slave_enabled"},
 		{"innodb_redo_log_capacity", "innodb_log_file_size", Version{8, 0, 30}, "innodb_log_file_size"},
@@ -45,7 +49,8 @@ func lookupOption(modern string) (option, bool) {
 	return option{}, false
 }
 
-// Option translates the current MySQL name of an option or variable to this server's name for it. It returns "" if the server has no equivalent. Names that never differ are returned unchanged.
+// Option translates the current MySQL name of an option or variable to this server's name for it.
+// It returns "" if the server has no equivalent. Names that never differ are returned unchanged.
 func (f *Flavor) Option(modern string) string {
 	o, ok := lookupOption(modern)
 	switch {
@@ -65,24 +70,29 @@ func (f *Flavor) Option(modern string) string {
 	return o.modern
 }
 
-// ReplicationOptions returns the name=value lines of the option file for row-based GTID replication with the given number of applier threads.
+// ReplicationOptions returns the name=value lines of the option file for row-based GTID replication
+// with the given number of applier threads.
 func (f *Flavor) ReplicationOptions(applierThreads int) []string {
 	n := strconv.Itoa(applierThreads)
 	out := []string{
-		"binlog_format=ROW", "binlog_row_image=FULL", "binlog_row_metadata=FULL", "binlog_checksum=CRC32", "sync_binlog=1",
+		"binlog_format=ROW", "binlog_row_image=FULL", "binlog_row_metadata=FULL", "binlog_checksum=CRC32",
+		"sync_binlog=1",
 		"innodb_flush_log_at_trx_commit=1", "log_bin_trust_function_creators=ON",
-		f.Option("log_replica_updates") + "=ON", f.Option("skip_replica_start") + "=ON", f.Option("replica_parallel_workers") + "=" + n,
+		f.Option("log_replica_updates") + "=ON", f.Option("skip_replica_start") + "=ON",
+		f.Option("replica_parallel_workers") + "=" + n,
 	}
 	if f.IsMariaDB() {
 		return append(out, "gtid_strict_mode=ON", "slave_parallel_mode=conservative", "master_retry_count=0",
 			"rpl_semi_sync_master_wait_point=AFTER_SYNC")
 	}
-	out = append(out, "gtid_mode=ON", "enforce_gtid_consistency=ON", f.Option("replica_preserve_commit_order")+"=ON", "relay_log_recovery=OFF")
+	out = append(out, "gtid_mode=ON", "enforce_gtid_consistency=ON", f.Option("replica_preserve_commit_order")+"=ON",
+		"relay_log_recovery=OFF")
 	if !f.mysqlAtLeast(8, 0, 27) {
 		out = append(out, f.Option("replica_parallel_type")+"=LOGICAL_CLOCK")
 	}
 	if !f.mysqlAtLeast(8, 4, 0) {
-		out = append(out, "master_info_repository=TABLE", "relay_log_info_repository=TABLE", "binlog_transaction_dependency_tracking=WRITESET")
+		out = append(out, "master_info_repository=TABLE", "relay_log_info_repository=TABLE",
+			"binlog_transaction_dependency_tracking=WRITESET")
 	}
 	return out
 }

@@ -15,7 +15,8 @@ type Source struct {
 	Port     int
 	User     string
 	Password string
-	// Heartbeat is the heartbeat period of an idle source (default 500ms). ConnectRetry is the receiver's delay between connection attempts (default 1s), rounded to whole seconds.
+	// Heartbeat is the heartbeat period of an idle source (default 500ms). ConnectRetry is the
+	// receiver's delay between connection attempts (default 1s), rounded to whole seconds.
 	Heartbeat    time.Duration
 	ConnectRetry time.Duration
 }
@@ -31,7 +32,8 @@ func (f *Flavor) replicaKeyword() string {
 	return "SLAVE"
 }
 
-// ChangeSource returns the statement that points a stopped replica at a source, with GTID auto-positioning and unlimited retries.
+// ChangeSource returns the statement that points a stopped replica at a source, with GTID
+// auto-positioning and unlimited retries.
 func (f *Flavor) ChangeSource(s Source) string {
 	auto := "MASTER_USE_GTID=slave_pos"
 	if !f.IsMariaDB() {
@@ -40,7 +42,10 @@ func (f *Flavor) ChangeSource(s Source) string {
 	return f.changeReceiver(s) + ", " + auto
 }
 
-// RepointReceiver returns the statement that points a replica at a new source while its applier keeps running and its relay log is preserved. It requires KeepsRelayLog, auto-positioning and a stopped receiver. This is about ten times faster than stopping and restarting replication for ChangeSource.
+// RepointReceiver returns the statement that points a replica at a new source while its applier
+// keeps running and its relay log is preserved. It requires KeepsRelayLog, auto-positioning and a
+// stopped receiver. This is about ten times faster than stopping and restarting replication for
+// ChangeSource.
 func (f *Flavor) RepointReceiver(s Source) string { return f.changeReceiver(s) }
 
 // sourceKeyword returns SOURCE or MASTER.
@@ -87,13 +92,16 @@ func seconds(d time.Duration) string {
 // StartReplication returns the statement that starts the receiver and the applier.
 func (f *Flavor) StartReplication() string { return "START " + f.replicaKeyword() }
 
-// StopReplication returns the statement that stops the receiver and the applier. Use it only when the applier is idle. It blocks while the applier waits for a row lock, and on MariaDB (no KeepsRelayLog) it discards unapplied relay log transactions.
+// StopReplication returns the statement that stops the receiver and the applier. Use it only when
+// the applier is idle. It blocks while the applier waits for a row lock, and on MariaDB (no
+// KeepsRelayLog) it discards unapplied relay log transactions.
 func (f *Flavor) StopReplication() string { return "STOP " + f.replicaKeyword() }
 
 // StartReceiver returns the statement that starts only the receiver.
 func (f *Flavor) StartReceiver() string { return "START " + f.replicaKeyword() + " IO_THREAD" }
 
-// StopReceiver returns the statement that stops only the receiver. It takes milliseconds and preserves the relay log.
+// StopReceiver returns the statement that stops only the receiver. It takes milliseconds and
+// preserves the relay log.
 func (f *Flavor) StopReceiver() string { return "STOP " + f.replicaKeyword() + " IO_THREAD" }
 
 // StartApplier returns the statement that starts only the applier.
@@ -102,7 +110,8 @@ func (f *Flavor) StartApplier() string { return "START " + f.replicaKeyword() + 
 // ResetReplica returns the statement that removes the source configuration of a stopped replica.
 func (f *Flavor) ResetReplica() string { return "RESET " + f.replicaKeyword() + " ALL" }
 
-// ResetPositions returns the statement that irreversibly deletes all binlogs and the server's GTID state.
+// ResetPositions returns the statement that irreversibly deletes all binlogs and the server's GTID
+// state.
 func (f *Flavor) ResetPositions() string {
 	if f.mysqlAtLeast(8, 2, 0) {
 		return "RESET BINARY LOGS AND GTIDS"
@@ -110,7 +119,8 @@ func (f *Flavor) ResetPositions() string {
 	return "RESET MASTER"
 }
 
-// StartFrom returns the statements that set the GTID position of a stopped replica, for example after a restore. On MySQL, run ResetPositions first.
+// StartFrom returns the statements that set the GTID position of a stopped replica, for example
+// after a restore. On MySQL, run ResetPositions first.
 func (f *Flavor) StartFrom(position string) []string {
 	if f.IsMariaDB() {
 		return []string{"SET GLOBAL gtid_slave_pos=" + value.String(position)}
@@ -118,37 +128,50 @@ func (f *Flavor) StartFrom(position string) []string {
 	return []string{"SET GLOBAL gtid_purged=" + value.String(position)}
 }
 
-// InitFromClone returns the statements that initialize a server started on cloned data. Replication must be stopped. They remove the donor's source configuration and, on MariaDB, set the clone's GTID position and binlog state. On MySQL the position is part of the cloned data.
+// InitFromClone returns the statements that initialize a server started on cloned data. Replication
+// must be stopped. They remove the donor's source configuration and, on MariaDB, set the clone's
+// GTID position and binlog state. On MySQL the position is part of the cloned data.
 func (f *Flavor) InitFromClone(position, state string) []string {
 	if !f.IsMariaDB() {
 		return []string{f.ResetReplica()}
 	}
-	// The binlog state lists GTIDs that replicas may have even though no local binlog contains them.
-	return append([]string{f.ResetReplica(), f.ResetPositions(), "SET GLOBAL gtid_binlog_state=" + value.String(state)}, f.StartFrom(position)...)
+	// The binlog state lists GTIDs that replicas may have even though no local binlog contains
+	// them.
+	return append([]string{f.ResetReplica(), f.ResetPositions(), "SET GLOBAL gtid_binlog_state=" + value.String(state)},
+		f.StartFrom(position)...)
 }
 
-// AppliedQuery returns the MariaDB query for the applied replication position, which is stored in a table alongside the data.
+// AppliedQuery returns the MariaDB query for the applied replication position, which is stored in a
+// table alongside the data.
 func (f *Flavor) AppliedQuery() string { return "SELECT @@GLOBAL.gtid_slave_pos" }
 
 // TablespacesQuery returns a query for the total size of the InnoDB tablespaces in bytes.
 func (f *Flavor) TablespacesQuery() string {
-	return "SELECT COALESCE(SUM(FILE_SIZE), 0) FROM information_schema." + f.pick("INNODB_TABLESPACES", "INNODB_SYS_TABLESPACES")
+	return "SELECT COALESCE(SUM(FILE_SIZE), 0) FROM information_schema." + f.pick("INNODB_TABLESPACES",
+		"INNODB_SYS_TABLESPACES")
 }
 
-// ClonePlugin returns the statement that installs MySQL's clone plugin, and the error code that means it is already installed.
+// ClonePlugin returns the statement that installs MySQL's clone plugin, and the error code that
+// means it is already installed.
 func (f *Flavor) ClonePlugin() (sql string, done uint16) {
 	return "INSTALL PLUGIN clone SONAME 'mysql_clone.so'", 1125
 }
 
-// StartTimeQuery returns the MariaDB query for the server's start time in Unix seconds. The result is stable even if the clock is adjusted later.
+// StartTimeQuery returns the MariaDB query for the server's start time in Unix seconds. The result
+// is stable even if the clock is adjusted later.
 func (f *Flavor) StartTimeQuery() string {
-	return "SELECT CAST(UNIX_TIMESTAMP() - VARIABLE_VALUE AS INT) FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = 'UPTIME'"
+	return "SELECT CAST(UNIX_TIMESTAMP() - VARIABLE_VALUE AS INT) FROM information_schema.GLOBAL_STATUS WHERE " +
+		"VARIABLE_NAME = 'UPTIME'"
 }
 
-// BinlogStateQuery returns the MariaDB query for the last GTID of each originating server in the binlog history.
+// BinlogStateQuery returns the MariaDB query for the last GTID of each originating server in the
+// binlog history.
 func (f *Flavor) BinlogStateQuery() string { return "SELECT @@GLOBAL.gtid_binlog_state" }
 
-// BecomeReplica returns the statements to run on a former primary, with replication stopped, before ChangeSource. MariaDB must add its own writes to gtid_slave_pos, because an empty position replicates from the beginning. Source-side semi-sync must already be off, or the applier's commits would wait for an ACK.
+// BecomeReplica returns the statements to run on a former primary, with replication stopped, before
+// ChangeSource. MariaDB must add its own writes to gtid_slave_pos, because an empty position
+// replicates from the beginning. Source-side semi-sync must already be off, or the applier's
+// commits would wait for an ACK.
 func (f *Flavor) BecomeReplica() []string {
 	if f.IsMariaDB() {
 		return []string{"SET GLOBAL gtid_slave_pos=@@GLOBAL.gtid_current_pos"}
@@ -156,7 +179,8 @@ func (f *Flavor) BecomeReplica() []string {
 	return nil
 }
 
-// ReplicaStatusQuery returns the query for the replication status. It yields no row if no source is configured.
+// ReplicaStatusQuery returns the query for the replication status. It yields no row if no source is
+// configured.
 func (f *Flavor) ReplicaStatusQuery() string {
 	switch {
 	case f.IsMariaDB():
@@ -175,7 +199,8 @@ func (f *Flavor) ReplicasQuery() string {
 	return "SHOW SLAVE HOSTS"
 }
 
-// BinlogStatusQuery returns a query for the current binlog coordinates, in the columns File and Position.
+// BinlogStatusQuery returns a query for the current binlog coordinates, in the columns File and
+// Position.
 func (f *Flavor) BinlogStatusQuery() string {
 	if f.mysqlAtLeast(8, 2, 0) {
 		return "SHOW BINARY LOG STATUS"
@@ -183,7 +208,8 @@ func (f *Flavor) BinlogStatusQuery() string {
 	return "SHOW MASTER STATUS"
 }
 
-// ReplicaStatus is the parsed output of SHOW REPLICA STATUS. A field is nil if the server did not report it.
+// ReplicaStatus is the parsed output of SHOW REPLICA STATUS. A field is nil if the server did not
+// report it.
 type ReplicaStatus struct {
 	SourceHost     *string
 	SourcePort     *uint32
@@ -205,7 +231,8 @@ type ReplicaStatus struct {
 	Delay          *uint32 // configured replication delay in seconds
 }
 
-// ParseReplicaStatus parses a row of ReplicaStatusQuery, keyed by column name with NULL columns omitted. Values that cannot be parsed are left nil.
+// ParseReplicaStatus parses a row of ReplicaStatusQuery, keyed by column name with NULL columns
+// omitted. Values that cannot be parsed are left nil.
 func (f *Flavor) ParseReplicaStatus(row map[string]string) ReplicaStatus {
 	src, rep := "Source", "Replica"
 	if !f.hasReplicaSyntax() {
@@ -214,7 +241,8 @@ func (f *Flavor) ParseReplicaStatus(row map[string]string) ReplicaStatus {
 	r := statusRow(row)
 	s := ReplicaStatus{
 		SourceHost: r.text(src + "_Host"), SourcePort: r.uint32(src + "_Port"), SourceUUID: r.text(src + "_UUID"),
-		SourceServerID: r.uint32(src + "_Server_Id"), Receiver: r.text(rep + "_IO_Running"), Applier: r.text(rep + "_SQL_Running"),
+		SourceServerID: r.uint32(src + "_Server_Id"), Receiver: r.text(rep + "_IO_Running"),
+		Applier:     r.text(rep + "_SQL_Running"),
 		LastIOErrno: r.uint32("Last_IO_Errno"), LastIOError: r.text("Last_IO_Error"),
 		LastSQLErrno: r.uint32("Last_SQL_Errno"), LastSQLError: r.text("Last_SQL_Error"),
 		SecondsBehind: r.uint64("Seconds_Behind_" + src), Delay: r.uint32("SQL_Delay"),
@@ -223,7 +251,9 @@ func (f *Flavor) ParseReplicaStatus(row map[string]string) ReplicaStatus {
 		s.ReadPosition = row[src+"_Log_File"] + ":" + pos
 	}
 	if f.IsMariaDB() {
-		// A restart discards unapplied relay log transactions, and START SLAVE resets Gtid_IO_Pos to the applied position. Master_Server_Id is 0 until the receiver reconnects (observed on 10.11.14).
+		// A restart discards unapplied relay log transactions, and START SLAVE resets Gtid_IO_Pos
+		// to the applied position. Master_Server_Id is 0 until the receiver reconnects (observed on
+		// 10.11.14).
 		if s.SourceServerID == nil || *s.SourceServerID != 0 {
 			s.Received = r.nonEmpty("Gtid_IO_Pos")
 		}
@@ -250,13 +280,16 @@ func (f *Flavor) ParseReplicaStatus(row map[string]string) ReplicaStatus {
 	return s
 }
 
-// WaitPosition returns a query that waits until the server has applied a position. The timeout is rounded to milliseconds and is at least 1ms. On MariaDB it works only on replicas; a primary never reaches the position. Pass the result to ParseWaitResult.
+// WaitPosition returns a query that waits until the server has applied a position. The timeout is
+// rounded to milliseconds and is at least 1ms. On MariaDB it works only on replicas; a primary
+// never reaches the position. Pass the result to ParseWaitResult.
 func (f *Flavor) WaitPosition(position string, timeout time.Duration) string {
 	fn := f.pick("WAIT_FOR_EXECUTED_GTID_SET", "MASTER_GTID_WAIT")
 	return "SELECT " + fn + "(" + value.String(position) + ", " + seconds(max(timeout, time.Millisecond)) + ")"
 }
 
-// ParseWaitResult reports whether a WaitPosition query reached the position or timed out. Any other result, such as NULL, is an error.
+// ParseWaitResult reports whether a WaitPosition query reached the position or timed out. Any other
+// result, such as NULL, is an error.
 func (f *Flavor) ParseWaitResult(result string) (reached bool, err error) {
 	switch {
 	case result == "0":

@@ -7,7 +7,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 )
 
-// SemiSync builds statements for one variant of the semi-sync variable names. MySQL 8.0.26 and later use source/replica. Older versions, MariaDB, and upgraded servers with the old plugins use master/slave.
+// SemiSync builds statements for one variant of the semi-sync variable names. MySQL 8.0.26 and
+// later use source/replica. Older versions, MariaDB, and upgraded servers with the old plugins use
+// master/slave.
 type SemiSync struct {
 	source, replica string
 	hasAckCount     bool // the number of required ACKs is configurable
@@ -20,12 +22,16 @@ type Statement struct {
 	DoneErrno uint16
 }
 
-// errPluginLoaded is MySQL's "function already exists" error, which INSTALL PLUGIN returns for an installed plugin.
+// errPluginLoaded is MySQL's "function already exists" error, which INSTALL PLUGIN returns for an
+// installed plugin.
 const errPluginLoaded = 1125
 
-// InstallSemiSync returns the statements that install the semi-sync plugins, or nil if semi-sync is built in. Run them only if DetectSemiSync returned nil. The server must still be writable, because a fenced MySQL server cannot install plugins.
+// InstallSemiSync returns the statements that install the semi-sync plugins, or nil if semi-sync is
+// built in. Run them only if DetectSemiSync returned nil. The server must still be writable,
+// because a fenced MySQL server cannot install plugins.
 func (f *Flavor) InstallSemiSync(variables map[string]string) []Statement {
-	// One of the old master/slave plugins may already be installed, and the new plugins cannot be loaded alongside it.
+	// One of the old master/slave plugins may already be installed, and the new plugins cannot be
+	// loaded alongside it.
 	_, master := variables["rpl_semi_sync_master_enabled"]
 	_, slave := variables["rpl_semi_sync_slave_enabled"]
 	switch {
@@ -43,7 +49,8 @@ func (f *Flavor) InstallSemiSync(variables map[string]string) []Statement {
 	}
 }
 
-// SemiSyncVariablesQuery returns a query for the name/value rows that DetectSemiSync and ParseSemiSync take. MySQL scans all variables for it; SemiSync.VariablesQuery is faster.
+// SemiSyncVariablesQuery returns a query for the name/value rows that DetectSemiSync and
+// ParseSemiSync take. MySQL scans all variables for it; SemiSync.VariablesQuery is faster.
 func (f *Flavor) SemiSyncVariablesQuery() string {
 	return `SHOW GLOBAL VARIABLES LIKE 'rpl\_semi\_sync%'`
 }
@@ -51,10 +58,15 @@ func (f *Flavor) SemiSyncVariablesQuery() string {
 // SemiSyncStatusQuery returns a query for the status name/value rows that ParseSemiSync takes.
 func (f *Flavor) SemiSyncStatusQuery() string { return `SHOW GLOBAL STATUS LIKE 'Rpl\_semi\_sync%'` }
 
-// VariablesQuery returns a query for the variables that ParseSemiSync takes, as one row with a column per variable. It is about seven times faster than SemiSyncVariablesQuery, but fails if the plugins are uninstalled.
+// VariablesQuery returns a query for the variables that ParseSemiSync takes, as one row with a
+// column per variable. It is about seven times faster than SemiSyncVariablesQuery, but fails if the
+// plugins are uninstalled.
 func (s *SemiSync) VariablesQuery() string {
 	source, replica := "rpl_semi_sync_"+s.source+"_", "rpl_semi_sync_"+s.replica+"_"
-	names := []string{source + "enabled", source + "wait_point", source + "timeout", source + "wait_no_" + s.replica, replica + "enabled"}
+	names := []string{
+		source + "enabled", source + "wait_point", source + "timeout", source + "wait_no_" + s.replica,
+		replica + "enabled",
+	}
 	if s.hasAckCount {
 		names = append(names, source+"wait_for_"+s.replica+"_count")
 	}
@@ -64,7 +76,8 @@ func (s *SemiSync) VariablesQuery() string {
 	return "SELECT " + strings.Join(names, ", ")
 }
 
-// DetectSemiSync determines the naming variant from the server's variables. It returns nil unless both the source and replica plugins are loaded.
+// DetectSemiSync determines the naming variant from the server's variables. It returns nil unless
+// both the source and replica plugins are loaded.
 func (f *Flavor) DetectSemiSync(variables map[string]string) *SemiSync {
 	for _, s := range []SemiSync{{"source", "replica", true}, {"master", "slave", !f.IsMariaDB()}} {
 		_, a := variables["rpl_semi_sync_"+s.source+"_enabled"]
@@ -76,10 +89,14 @@ func (f *Flavor) DetectSemiSync(variables map[string]string) *SemiSync {
 	return nil
 }
 
-// AckTimeoutMS is the semi-sync timeout in milliseconds, after which the source falls back to asynchronous replication. To avoid any fallback it is 49.7 days, the maximum that older MySQL and MariaDB versions accept.
+// AckTimeoutMS is the semi-sync timeout in milliseconds, after which the source falls back to
+// asynchronous replication. To avoid any fallback it is 49.7 days, the maximum that older MySQL and
+// MariaDB versions accept.
 const AckTimeoutMS = 1<<32 - 1
 
-// EnableSource returns the statements that enable lossless source-side semi-sync, without fallback, for subsequent commits. acks is the number of replicas that must acknowledge a transaction. MariaDB always waits for one.
+// EnableSource returns the statements that enable lossless source-side semi-sync, without fallback,
+// for subsequent commits. acks is the number of replicas that must acknowledge a transaction.
+// MariaDB always waits for one.
 func (s *SemiSync) EnableSource(acks int) []string {
 	v := "SET GLOBAL rpl_semi_sync_" + s.source + "_"
 	out := []string{
@@ -93,12 +110,14 @@ func (s *SemiSync) EnableSource(acks int) []string {
 	return append(out, v+"enabled=ON")
 }
 
-// DisableSource returns the statements that disable source-side semi-sync. Waiting commits then return OK without an ACK, so the caller must disconnect the clients first.
+// DisableSource returns the statements that disable source-side semi-sync. Waiting commits then
+// return OK without an ACK, so the caller must disconnect the clients first.
 func (s *SemiSync) DisableSource() []string {
 	return []string{"SET GLOBAL rpl_semi_sync_" + s.source + "_enabled=OFF"}
 }
 
-// SetReplica returns the statements that enable or disable replica-side semi-sync. The change takes effect when the receiver restarts.
+// SetReplica returns the statements that enable or disable replica-side semi-sync. The change takes
+// effect when the receiver restarts.
 func (s *SemiSync) SetReplica(on bool) []string {
 	word := "OFF"
 	if on {
@@ -127,17 +146,23 @@ func (s *SemiSync) ParseSemiSync(variables, status map[string]string) SemiSyncSt
 	src, rep := "rpl_semi_sync_"+s.source+"_", "rpl_semi_sync_"+s.replica+"_"
 	stSrc, stRep := "Rpl_semi_sync_"+s.source+"_", "Rpl_semi_sync_"+s.replica+"_"
 	return SemiSyncStatus{
-		SourceEnabled: v.onOff(src + "enabled"), ReplicaEnabled: v.onOff(rep + "enabled"), ReplicaActive: st.onOff(stRep + "status"),
-		Clients: st.uint32(stSrc + "clients"), WaitPoint: v.text(src + "wait_point"), TimeoutMS: v.uint64(src + "timeout"),
-		WaitNoReplica: v.onOff(src + "wait_no_" + s.replica), AckCount: v.uint32(src + "wait_for_" + s.replica + "_count"),
-		NoTx: st.uint64(stSrc + "no_tx"), YesTx: st.uint64(stSrc + "yes_tx"),
+		SourceEnabled: v.onOff(src + "enabled"), ReplicaEnabled: v.onOff(rep + "enabled"),
+		ReplicaActive: st.onOff(stRep + "status"),
+		Clients:       st.uint32(stSrc + "clients"), WaitPoint: v.text(src + "wait_point"),
+		TimeoutMS:     v.uint64(src + "timeout"),
+		WaitNoReplica: v.onOff(src + "wait_no_" + s.replica),
+		AckCount:      v.uint32(src + "wait_for_" + s.replica + "_count"),
+		NoTx:          st.uint64(stSrc + "no_tx"), YesTx: st.uint64(stSrc + "yes_tx"),
 	}
 }
 
-// MinAckTimeoutMS is the shortest timeout that is treated as "never fall back". At 24 days it exceeds any timeout that is meant to expire.
+// MinAckTimeoutMS is the shortest timeout that is treated as "never fall back". At 24 days it
+// exceeds any timeout that is meant to expire.
 const MinAckTimeoutMS = 1 << 31
 
-// Lossless reports whether the source's settings guarantee that no commit returns before enough replicas have received it. Rpl_semi_sync_source_status=ON alone does not prove this. Whether a replica actually sends ACKs must be checked on that replica.
+// Lossless reports whether the source's settings guarantee that no commit returns before enough
+// replicas have received it. Rpl_semi_sync_source_status=ON alone does not prove this. Whether a
+// replica actually sends ACKs must be checked on that replica.
 func (s SemiSyncStatus) Lossless() fact.Truth {
 	t := fact.And(holds(s.SourceEnabled), is(s.WaitPoint, func(p string) bool { return p == "AFTER_SYNC" }),
 		is(s.TimeoutMS, func(ms uint64) bool { return ms >= MinAckTimeoutMS }), holds(s.WaitNoReplica))

@@ -5,10 +5,13 @@ import (
 	"time"
 )
 
-// NoBinlog returns the statement that keeps a session's writes out of the binlog and the GTID position.
+// NoBinlog returns the statement that keeps a session's writes out of the binlog and the GTID
+// position.
 func (f *Flavor) NoBinlog() string { return "SET SESSION sql_log_bin=0" }
 
-// TrackGTID returns the statement that makes a session report each commit's GTID in the OK packet. MySQL sends a GTID entry, and MariaDB the variable last_gtid. variables is a comma-separated list of other session variables to track. Resetting the connection disables tracking.
+// TrackGTID returns the statement that makes a session report each commit's GTID in the OK packet.
+// MySQL sends a GTID entry, and MariaDB the variable last_gtid. variables is a comma-separated list
+// of other session variables to track. Resetting the connection disables tracking.
 func (f *Flavor) TrackGTID(variables string) string {
 	if f.IsMariaDB() {
 		if variables != "" {
@@ -19,7 +22,8 @@ func (f *Flavor) TrackGTID(variables string) string {
 	return "SET SESSION session_track_gtids=OWN_GTID, SESSION session_track_system_variables='" + variables + "'"
 }
 
-// StatementTimeout returns the statement that limits execution time in the session, with millisecond precision. Zero means no limit. On MySQL the limit applies only to SELECT.
+// StatementTimeout returns the statement that limits execution time in the session, with
+// millisecond precision. Zero means no limit. On MySQL the limit applies only to SELECT.
 func (f *Flavor) StatementTimeout(d time.Duration) string {
 	if f.IsMariaDB() {
 		return "SET SESSION max_statement_time=" + seconds(d)

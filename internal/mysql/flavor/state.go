@@ -2,14 +2,17 @@ package flavor
 
 import "strings"
 
-// StateQuery returns a cheap (0.1ms) single-row query for the server's state. Pass the row to ParseState.
+// StateQuery returns a cheap (0.1ms) single-row query for the server's state. Pass the row to
+// ParseState.
 func (f *Flavor) StateQuery() string {
 	if f.IsMariaDB() {
 		return "SELECT VERSION() AS version, @@GLOBAL.server_id AS server_id, @@GLOBAL.read_only AS read_only," +
-			" @@GLOBAL.gtid_current_pos AS executed, @@GLOBAL.gtid_binlog_pos AS binlog_pos, @@GLOBAL.gtid_slave_pos AS slave_pos," +
+			" @@GLOBAL.gtid_current_pos AS executed, @@GLOBAL.gtid_binlog_pos AS binlog_pos, @@GLOBAL.gtid_slave_pos " +
+			"AS slave_pos," +
 			" @@GLOBAL.gtid_binlog_state AS binlog_state"
 	}
-	return "SELECT VERSION() AS version, @@GLOBAL.server_id AS server_id, @@GLOBAL.server_uuid AS server_uuid, @@GLOBAL.read_only AS read_only," +
+	return "SELECT VERSION() AS version, @@GLOBAL.server_id AS server_id, @@GLOBAL.server_uuid AS server_uuid, " +
+		"@@GLOBAL.read_only AS read_only," +
 		" @@GLOBAL.super_read_only AS super_read_only, @@GLOBAL.offline_mode AS offline_mode," +
 		" @@GLOBAL.gtid_executed AS executed, @@GLOBAL.gtid_purged AS purged"
 }
@@ -29,13 +32,16 @@ type State struct {
 	BinlogState   *string // MariaDB: last GTID of each server in the binlog history
 }
 
-// ParseState parses the row of StateQuery, keyed by column name with NULL columns omitted. It removes line breaks from MySQL GTID sets.
+// ParseState parses the row of StateQuery, keyed by column name with NULL columns omitted. It
+// removes line breaks from MySQL GTID sets.
 func (f *Flavor) ParseState(row map[string]string) State {
 	r := statusRow(row)
 	s := State{
-		Version: r.text("version"), ServerID: r.uint32("server_id"), ServerUUID: r.text("server_uuid"), ReadOnly: r.onOff("read_only"),
-		SuperReadOnly: r.onOff("super_read_only"), OfflineMode: r.onOff("offline_mode"), Executed: r.oneLine("executed"),
-		Purged: r.oneLine("purged"), BinlogPos: r.text("binlog_pos"), SlavePos: r.text("slave_pos"),
+		Version: r.text("version"), ServerID: r.uint32("server_id"), ServerUUID: r.text("server_uuid"),
+		ReadOnly:      r.onOff("read_only"),
+		SuperReadOnly: r.onOff("super_read_only"), OfflineMode: r.onOff("offline_mode"),
+		Executed: r.oneLine("executed"),
+		Purged:   r.oneLine("purged"), BinlogPos: r.text("binlog_pos"), SlavePos: r.text("slave_pos"),
 		BinlogState: r.text("binlog_state"),
 	}
 	if v := r["read_only"]; s.ReadOnly == nil && strings.HasPrefix(strings.ToUpper(v), "NO_LOCK") {
@@ -53,7 +59,8 @@ func (r statusRow) oneLine(name string) *string {
 	return v
 }
 
-// IsStuckCommit reports whether a process list state belongs to a commit that waits for a semi-sync ACK or is queued behind one. Brief waits are normal; many long ones are not.
+// IsStuckCommit reports whether a process list state belongs to a commit that waits for a semi-sync
+// ACK or is queued behind one. Brief waits are normal; many long ones are not.
 func (f *Flavor) IsStuckCommit(state string) bool {
 	if f.IsMariaDB() {
 		return f.AwaitsAck(state) || state == "Commit"
@@ -61,15 +68,20 @@ func (f *Flavor) IsStuckCommit(state string) bool {
 	return f.AwaitsAck(state) || state == "waiting for handler commit"
 }
 
-// IsBlockedApplier reports whether a process list entry is an applier that waits for a global or table lock. MariaDB's appliers pause for FLUSH TABLES WITH READ LOCK before they reach the lock itself.
+// IsBlockedApplier reports whether a process list entry is an applier that waits for a global or
+// table lock. MariaDB's appliers pause for FLUSH TABLES WITH READ LOCK before they reach the lock
+// itself.
 func (f *Flavor) IsBlockedApplier(user, state string) bool {
-	return user == "system user" && (f.IsWaitingForGlobalLock(state) || state == "Waiting for table metadata lock" || state == "Waiting due to global read lock")
+	return user == "system user" && (f.IsWaitingForGlobalLock(state) || state == "Waiting for table metadata lock" ||
+		state == "Waiting due to global read lock")
 }
 
-// AwaitsAck reports whether a process list state belongs to a commit that is itself waiting for a semi-sync ACK.
+// AwaitsAck reports whether a process list state belongs to a commit that is itself waiting for a
+// semi-sync ACK.
 func (f *Flavor) AwaitsAck(state string) bool {
 	return strings.HasPrefix(state, "Waiting for semi-sync ACK from ")
 }
 
-// PreparedXAQuery returns a query with one row per prepared XA transaction. A fenced server is quiescent only if there are none.
+// PreparedXAQuery returns a query with one row per prepared XA transaction. A fenced server is
+// quiescent only if there are none.
 func (f *Flavor) PreparedXAQuery() string { return "XA RECOVER" }

@@ -11,7 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 )
 
-// ErrDiverged indicates that two MariaDB positions have different transactions with the same sequence number.
+// ErrDiverged indicates that two MariaDB positions have different transactions with the same
+// sequence number.
 var ErrDiverged = errors.New("histories have diverged")
 
 // Triple is one MariaDB GTID: domain, server, sequence number.
@@ -30,10 +31,12 @@ func (t Triple) append(dst []byte) []byte {
 	return strconv.AppendUint(append(dst, '-'), t.Seq, 10)
 }
 
-// Domains is a MariaDB position: the last GTID of each replication domain, sorted by domain. Nil is the empty position.
+// Domains is a MariaDB position: the last GTID of each replication domain, sorted by domain. Nil is
+// the empty position.
 type Domains []Triple
 
-// Run is the range of sequence numbers, First to Last, by which one position is ahead of another in a domain. Only the server ID of the last transaction is known.
+// Run is the range of sequence numbers, First to Last, by which one position is ahead of another in
+// a domain. Only the server ID of the last transaction is known.
 type Run struct {
 	Domain uint32
 	Server uint32 // of the last transaction
@@ -65,7 +68,8 @@ func ParseTriple(text string) (Triple, error) {
 	return Triple{uint32(domain), uint32(server), seq}, nil
 }
 
-// ParseDomains parses a MariaDB position: comma-separated GTIDs in any order, with optional white space. Like the server, it rejects duplicate domains.
+// ParseDomains parses a MariaDB position: comma-separated GTIDs in any order, with optional white
+// space. Like the server, it rejects duplicate domains.
 func ParseDomains(text string) (Domains, error) {
 	if len(text) > MaxText {
 		return nil, fmt.Errorf("parse gtid position: %d bytes, the limit is %d: %w", len(text), MaxText, ErrSyntax)
@@ -84,13 +88,15 @@ func ParseDomains(text string) (Domains, error) {
 	slices.SortFunc(out, func(a, b Triple) int { return cmp.Compare(a.Domain, b.Domain) })
 	for i := 1; i < len(out); i++ {
 		if out[i].Domain == out[i-1].Domain {
-			return nil, fmt.Errorf("parse gtid position: %v and %v have the same domain: %w", out[i-1], out[i], ErrSyntax)
+			return nil, fmt.Errorf("parse gtid position: %v and %v have the same domain: %w",
+				out[i-1], out[i], ErrSyntax)
 		}
 	}
 	return out, nil
 }
 
-// ParseTriples parses an unordered list of MariaDB GTIDs in which domains may repeat, such as gtid_binlog_state.
+// ParseTriples parses an unordered list of MariaDB GTIDs in which domains may repeat, such as
+// gtid_binlog_state.
 func ParseTriples(text string) ([]Triple, error) {
 	if len(text) > MaxText {
 		return nil, fmt.Errorf("parse gtid list: %d bytes, the limit is %d: %w", len(text), MaxText, ErrSyntax)
@@ -123,7 +129,9 @@ func (d Domains) String() string {
 
 // Last returns the last transaction of a domain; ok is false if there is none.
 func (d Domains) Last(domain uint32) (t Triple, ok bool) {
-	i, ok := slices.BinarySearchFunc(d, domain, func(t Triple, domain uint32) int { return cmp.Compare(t.Domain, domain) })
+	i, ok := slices.BinarySearchFunc(d, domain, func(t Triple, domain uint32) int {
+		return cmp.Compare(t.Domain, domain)
+	})
 	if !ok {
 		return Triple{}, false
 	}
@@ -132,7 +140,9 @@ func (d Domains) Last(domain uint32) (t Triple, ok bool) {
 
 // Add returns a copy of d in which t unconditionally replaces the last GTID of its domain.
 func (d Domains) Add(t Triple) Domains {
-	i, ok := slices.BinarySearchFunc(d, t.Domain, func(x Triple, domain uint32) int { return cmp.Compare(x.Domain, domain) })
+	i, ok := slices.BinarySearchFunc(d, t.Domain, func(x Triple, domain uint32) int {
+		return cmp.Compare(x.Domain, domain)
+	})
 	out := slices.Clone(d)
 	if ok {
 		out[i] = t
@@ -141,7 +151,8 @@ func (d Domains) Add(t Triple) Domains {
 	return slices.Insert(out, i, t)
 }
 
-// Compare compares d with e domain by domain, as the package-level Compare describes. It never returns Unknown.
+// Compare compares d with e domain by domain, as the package-level Compare describes. It never
+// returns Unknown.
 func (d Domains) Compare(e Domains) Order {
 	behind, ahead, diverged := false, false, false
 	d.pair(e, func(a, b *Triple) {
@@ -166,7 +177,8 @@ func (d Domains) Compare(e Domains) Order {
 }
 
 // Contains reports whether d includes all transactions up to e. For each domain the result is:
-//   - True if both GTIDs are from the same server and e is not ahead. A server reuses a sequence number only after it has been rewound.
+//   - True if both GTIDs are from the same server and e is not ahead. A server reuses a sequence
+//     number only after it has been rewound.
 //   - False if d is behind, or has the same sequence number from a different server.
 //   - Unknown if d is ahead and its last GTID is from a different server.
 func (d Domains) Contains(e Domains) fact.Truth {
@@ -205,7 +217,8 @@ func (d Domains) Union(e Domains) (Domains, error) {
 	return out, nil
 }
 
-// Subtract returns the transactions of d that e lacks, by domain. A GTID with the same sequence number but a different server counts as missing.
+// Subtract returns the transactions of d that e lacks, by domain. A GTID with the same sequence
+// number but a different server counts as missing.
 func (d Domains) Subtract(e Domains) []Run {
 	var out []Run
 	d.pair(e, func(a, b *Triple) {
@@ -222,7 +235,8 @@ func (d Domains) Subtract(e Domains) []Run {
 	return out
 }
 
-// pair calls f for each domain of either position, in order. An argument is nil if its position lacks the domain.
+// pair calls f for each domain of either position, in order. An argument is nil if its position
+// lacks the domain.
 func (d Domains) pair(e Domains, f func(a, b *Triple)) {
 	i, j := 0, 0
 	for i < len(d) || j < len(e) {

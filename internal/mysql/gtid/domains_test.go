@@ -25,7 +25,10 @@ func TestParseDomains(t *testing.T) {
 			t.Errorf("ParseDomains(%q) = %q, %v; want %q", c.in, d, err, c.want)
 		}
 	}
-	for _, in := range []string{"0-1", "0-1-1,", ",", "0-1-1,0-2-3", "4294967296-1-1", "0-4294967296-1", "0-1-18446744073709551616", "0-1-1-1", "a-1-1", "-1-1-1", u1 + ":1"} {
+	for _, in := range []string{
+		"0-1", "0-1-1,", ",", "0-1-1,0-2-3", "4294967296-1-1", "0-4294967296-1", "0-1-18446744073709551616", "0-1-1-1",
+		"a-1-1", "-1-1-1", u1 + ":1",
+	} {
 		if d, err := ParseDomains(in); !errors.Is(err, ErrSyntax) {
 			t.Errorf("ParseDomains(%q) = %q, %v; want a syntax error", in, d, err)
 		}
@@ -99,12 +102,15 @@ func TestUnknownPositions(t *testing.T) {
 	}
 }
 
-// drawDomains draws from a small value range, so that different servers often have equal sequence numbers.
+// drawDomains draws from a small value range, so that different servers often have equal sequence
+// numbers.
 func drawDomains(t *rapid.T, label string) Domains {
 	var d Domains
 	for domain := range uint32(3) {
 		if rapid.Bool().Draw(t, label) {
-			d = append(d, Triple{domain, uint32(rapid.IntRange(1, 2).Draw(t, "server")), uint64(rapid.IntRange(1, 4).Draw(t, "seq"))})
+			d = append(d, Triple{
+				domain, uint32(rapid.IntRange(1, 2).Draw(t, "server")), uint64(rapid.IntRange(1, 4).Draw(t, "seq")),
+			})
 		}
 	}
 	return d

@@ -1,6 +1,8 @@
-// Package gtid parses, formats, compares and combines replication positions. A position is a GTID set on MySQL, and the last GTID of each domain on MariaDB.
+// Package gtid parses, formats, compares and combines replication positions. A position is a GTID
+// set on MySQL, and the last GTID of each domain on MariaDB.
 //
-// A MariaDB position does not identify the transactions before its last one. When a result cannot be determined, the package reports unknown or diverged instead of guessing.
+// A MariaDB position does not identify the transactions before its last one. When a result cannot
+// be determined, the package reports unknown or diverged instead of guessing.
 package gtid
 
 import (
@@ -31,7 +33,8 @@ func (f Flavor) String() string {
 	return "unknown"
 }
 
-// MaxText is the maximum length in bytes of a position to parse. 8 MiB holds more than 150,000 UUIDs with one interval each.
+// MaxText is the maximum length in bytes of a position to parse. 8 MiB holds more than 150,000
+// UUIDs with one interval each.
 const MaxText = 8 << 20
 
 // ErrSyntax is wrapped by every parse error for a malformed position.
@@ -67,7 +70,8 @@ func (o Order) String() string {
 	return "unknown"
 }
 
-// Position is an immutable MySQL or MariaDB replication position. The zero value is an unknown position, which differs from an empty one.
+// Position is an immutable MySQL or MariaDB replication position. The zero value is an unknown
+// position, which differs from an empty one.
 type Position struct {
 	flavor Flavor
 	set    Set     // MySQL
@@ -80,7 +84,8 @@ func FromSet(s Set) Position { return Position{flavor: MySQL, set: s} }
 // FromDomains returns the position for a MariaDB GTID list.
 func FromDomains(d Domains) Position { return Position{flavor: MariaDB, list: d} }
 
-// Parse parses a position of flavor f. An empty string yields the empty position. The caller must handle cases where empty means unknown, such as MariaDB's Gtid_IO_Pos after a restart.
+// Parse parses a position of flavor f. An empty string yields the empty position. The caller must
+// handle cases where empty means unknown, such as MariaDB's Gtid_IO_Pos after a restart.
 func Parse(f Flavor, text string) (Position, error) {
 	switch f {
 	case MySQL:
@@ -107,10 +112,12 @@ func (p Position) Empty() bool {
 // Set returns the GTID set. ok is false unless p is a MySQL position.
 func (p Position) Set() (s Set, ok bool) { return p.set, p.flavor == MySQL }
 
-// Domains returns the GTID list, which the caller must not modify. ok is false unless p is a MariaDB position.
+// Domains returns the GTID list, which the caller must not modify. ok is false unless p is a
+// MariaDB position.
 func (p Position) Domains() (d Domains, ok bool) { return p.list, p.flavor == MariaDB }
 
-// String returns the canonical text, which servers accept. Both unknown and empty positions yield "", so check Known first.
+// String returns the canonical text, which servers accept. Both unknown and empty positions yield
+// "", so check Known first.
 func (p Position) String() string {
 	switch p.flavor {
 	case MySQL:
@@ -121,7 +128,9 @@ func (p Position) String() string {
 	return ""
 }
 
-// Compare returns the order of a relative to b. MariaDB positions are compared domain by domain. Equal sequence numbers from different servers are Diverged. A lower number counts as Behind, although the positions cannot prove that the earlier histories match.
+// Compare returns the order of a relative to b. MariaDB positions are compared domain by domain.
+// Equal sequence numbers from different servers are Diverged. A lower number counts as Behind,
+// although the positions cannot prove that the earlier histories match.
 func Compare(a, b Position) Order {
 	if a.flavor != b.flavor {
 		return Unknown
@@ -135,7 +144,9 @@ func Compare(a, b Position) Order {
 	return Unknown
 }
 
-// Contains reports whether p includes all transactions of q. On MariaDB the result is unknown if p is ahead of q in a domain and the server IDs differ. The last transaction of q could then be in p's history or be an errant write of a former primary.
+// Contains reports whether p includes all transactions of q. On MariaDB the result is unknown if p
+// is ahead of q in a domain and the server IDs differ. The last transaction of q could then be in
+// p's history or be an errant write of a former primary.
 func (p Position) Contains(q Position) fact.Truth {
 	if p.flavor != q.flavor {
 		return fact.Unknown
@@ -149,7 +160,8 @@ func (p Position) Contains(q Position) fact.Truth {
 	return fact.Unknown
 }
 
-// Union returns the position that includes the transactions of both. On MariaDB it takes the later GTID in each domain, and fails if a domain has diverged.
+// Union returns the position that includes the transactions of both. On MariaDB it takes the later
+// GTID in each domain, and fails if a domain has diverged.
 func (p Position) Union(q Position) (Position, error) {
 	if p.flavor != q.flavor || p.flavor == NoFlavor {
 		return Position{}, fmt.Errorf("union of %v and %v positions: %w", p.flavor, q.flavor, ErrFlavorMismatch)
@@ -161,7 +173,8 @@ func (p Position) Union(q Position) (Position, error) {
 	return Position{flavor: MariaDB, list: d}, err
 }
 
-// Subtract returns the transactions of p that q lacks. For a replica at p and its source at q, these are the errant transactions.
+// Subtract returns the transactions of p that q lacks. For a replica at p and its source at q,
+// these are the errant transactions.
 func (p Position) Subtract(q Position) (Difference, error) {
 	if p.flavor != q.flavor || p.flavor == NoFlavor {
 		return Difference{}, fmt.Errorf("difference of %v and %v positions: %w", p.flavor, q.flavor, ErrFlavorMismatch)
@@ -187,7 +200,8 @@ func (d Difference) Set() Set { return d.set }
 // Runs returns the difference of MariaDB positions. The caller must not change it.
 func (d Difference) Runs() []Run { return d.runs }
 
-// String formats the difference for display, as a MySQL GTID set or as MariaDB runs such as 0-11-51..53 (domain, last server ID, sequence numbers).
+// String formats the difference for display, as a MySQL GTID set or as MariaDB runs such as
+// 0-11-51..53 (domain, last server ID, sequence numbers).
 func (d Difference) String() string {
 	if len(d.runs) == 0 {
 		return d.set.String()

@@ -10,7 +10,8 @@ import (
 // MaxNumber is the largest transaction number that MySQL assigns.
 const MaxNumber = 1<<63 - 2
 
-// SID is the source identifier of a MySQL GTID: the originating server's UUID and an optional tag (MySQL 8.3 and later).
+// SID is the source identifier of a MySQL GTID: the originating server's UUID and an optional tag
+// (MySQL 8.3 and later).
 type SID struct {
 	UUID [16]byte
 	Tag  string // lower case, up to 32 letters, digits and underscores, no digit first
@@ -36,7 +37,8 @@ func compareSIDs(a, b SID) int {
 // Interval is an inclusive range of transaction numbers, where 1 <= First <= Last <= MaxNumber.
 type Interval struct{ First, Last int64 }
 
-// Set is an immutable MySQL GTID set in canonical form. SIDs are sorted and have at least one interval each. Intervals are sorted, disjoint and not adjacent. The zero value is the empty set.
+// Set is an immutable MySQL GTID set in canonical form. SIDs are sorted and have at least one
+// interval each. Intervals are sorted, disjoint and not adjacent. The zero value is the empty set.
 type Set struct{ entries []sidEntry }
 
 type sidEntry struct {
@@ -214,7 +216,8 @@ func (s Set) Add(sid SID, number int64) Set {
 	return s.Union(Set{[]sidEntry{{sid, []Interval{{number, number}}}}})
 }
 
-// pair calls f for each SID of either set, in order, with the intervals from both. An argument is nil if its set lacks the SID.
+// pair calls f for each SID of either set, in order, with the intervals from both. An argument is
+// nil if its set lacks the SID.
 func (s Set) pair(t Set, f func(sid SID, a, b []Interval)) {
 	i, j := 0, 0
 	for i < len(s.entries) || j < len(t.entries) {
@@ -257,7 +260,8 @@ func mergeIntervals(a, b []Interval) []Interval {
 	return out
 }
 
-// extend appends iv, merging it into the last interval if they overlap or are adjacent. iv must not start before the last interval.
+// extend appends iv, merging it into the last interval if they overlap or are adjacent. iv must not
+// start before the last interval.
 func extend(list []Interval, iv Interval) []Interval {
 	if n := len(list); n > 0 && iv.First <= list[n-1].Last+1 {
 		list[n-1].Last = max(list[n-1].Last, iv.Last)
@@ -288,7 +292,8 @@ func subtract(a, b []Interval) []Interval {
 	return out
 }
 
-// String returns the canonical text. UUIDs are separated by commas, and the tags of a UUID follow its untagged intervals.
+// String returns the canonical text. UUIDs are separated by commas, and the tags of a UUID follow
+// its untagged intervals.
 func (s Set) String() string { return string(s.AppendText(nil)) }
 
 // AppendText appends the canonical text to dst.

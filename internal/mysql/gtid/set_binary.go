@@ -5,14 +5,19 @@ import (
 	"fmt"
 )
 
-// COM_BINLOG_DUMP_GTID and the PREVIOUS_GTIDS event use this binary form. It starts with the number of SIDs. Each SID has a UUID, an interval count, and the start and exclusive end of each interval. All integers are 8 bytes, little-endian.
+// COM_BINLOG_DUMP_GTID and the PREVIOUS_GTIDS event use this binary form. It starts with the number
+// of SIDs. Each SID has a UUID, an interval count, and the start and exclusive end of each
+// interval. All integers are 8 bytes, little-endian.
 //
-// In the tagged form (MySQL 8.3 and later), the SID count takes the middle six bytes, and the first and last byte are 1. Each UUID is followed by one byte with twice the tag's length, and then the tag.
+// In the tagged form (MySQL 8.3 and later), the SID count takes the middle six bytes, and the first
+// and last byte are 1. Each UUID is followed by one byte with twice the tag's length, and then the
+// tag.
 
 // taggedMark is the first and the last byte of the count in the tagged form.
 const taggedMark = 1
 
-// AppendBinary appends the binary form to dst. For compatibility with older servers, it uses the tagged form only if the set has a tag.
+// AppendBinary appends the binary form to dst. For compatibility with older servers, it uses the
+// tagged form only if the set has a tag.
 func (s Set) AppendBinary(dst []byte) []byte {
 	tagged := false
 	for _, l := range s.entries {
@@ -37,7 +42,8 @@ func (s Set) AppendBinary(dst []byte) []byte {
 	return dst
 }
 
-// ParseBinary parses a set in binary form and rejects trailing bytes. Memory use is proportional to len(data).
+// ParseBinary parses a set in binary form and rejects trailing bytes. Memory use is proportional to
+// len(data).
 func ParseBinary(data []byte) (Set, error) {
 	r := binaryReader{in: data}
 	count := r.uint64()

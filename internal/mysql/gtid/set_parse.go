@@ -2,7 +2,9 @@ package gtid
 
 import "fmt"
 
-// ParseSet parses a MySQL GTID set as leniently as the server does. It accepts UUIDs with or without hyphens or braces, tags, unordered intervals, white space and empty elements. An interval that ends before it starts is empty.
+// ParseSet parses a MySQL GTID set as leniently as the server does. It accepts UUIDs with or
+// without hyphens or braces, tags, unordered intervals, white space and empty elements. An interval
+// that ends before it starts is empty.
 func ParseSet(text string) (Set, error) {
 	if len(text) > MaxText {
 		return Set{}, fmt.Errorf("parse gtid set: %d bytes, the limit is %d: %w", len(text), MaxText, ErrSyntax)

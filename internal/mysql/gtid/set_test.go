@@ -55,7 +55,8 @@ func TestParseSet(t *testing.T) {
 		}
 	}
 	for _, in := range []string{
-		u1 + ":", u1 + ":0", u1 + ":1-", u1 + "::1", u1 + ":1::2", u1 + ":+1", u1 + ":1a:1", u1 + ":1a", u1 + " " + u2, u1[:35], "x", "{" + u1 + ":1",
+		u1 + ":", u1 + ":0", u1 + ":1-", u1 + "::1", u1 + ":1::2", u1 + ":+1", u1 + ":1a:1", u1 + ":1a", u1 + " " + u2,
+		u1[:35], "x", "{" + u1 + ":1",
 		u1 + ":9223372036854775807", u1 + ":1-9223372036854775807", u1 + ":99999999999999999999", u1 + ":é:1",
 		u1 + ":_a1234567890123456789012345678901:1", strings.Replace(u1, "-", "", 1) + ":1",
 	} {
@@ -120,7 +121,10 @@ func naiveOf(s Set) naive {
 func drawNaive(t *rapid.T, label string) naive {
 	out := naive{}
 	for range rapid.IntRange(0, 4).Draw(t, label+" lines") {
-		sid := SID{UUID: [16]byte{rapid.SampledFrom([]byte{0, 1, 255}).Draw(t, "uuid")}, Tag: rapid.SampledFrom([]string{"", "a", "ab", "_z9"}).Draw(t, "tag")}
+		sid := SID{
+			UUID: [16]byte{rapid.SampledFrom([]byte{0, 1, 255}).Draw(t, "uuid")},
+			Tag:  rapid.SampledFrom([]string{"", "a", "ab", "_z9"}).Draw(t, "tag"),
+		}
 		nums := rapid.SliceOfN(rapid.Int64Range(1, 12), 1, 10).Draw(t, "numbers")
 		out[sid] = map[int64]bool{}
 		for _, n := range nums {
@@ -176,7 +180,10 @@ func TestSetAgainstNaive(t *testing.T) {
 		for what, c := range map[string]struct {
 			got  Set
 			want naive
-		}{"parse": {a, na}, "fill gaps": {a.FillGaps(), filled}, "subtract": {a.Subtract(b), sub}, "intersect": {a.Intersect(b), both}, "union": {a.Union(b), union}} {
+		}{
+			"parse": {a, na}, "fill gaps": {a.FillGaps(), filled}, "subtract": {a.Subtract(b), sub},
+			"intersect": {a.Intersect(b), both}, "union": {a.Union(b), union},
+		} {
 			checkCanonical(t, c.got)
 			if !naiveOf(c.got).equal(c.want) {
 				t.Fatalf("%s of %v and %v = %v", what, a, b, c.got)
@@ -299,7 +306,8 @@ func FuzzParseBinary(f *testing.F) {
 	})
 }
 
-// bigSet returns a GTID set of about 100 KB, as in a cluster with many former servers and GTID gaps.
+// bigSet returns a GTID set of about 100 KB, as in a cluster with many former servers and GTID
+// gaps.
 func bigSet(step int64) string {
 	var b strings.Builder
 	for i := range 400 {

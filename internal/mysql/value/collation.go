@@ -39,7 +39,9 @@ func (c *Collation) existsIn(f gtid.Flavor) bool {
 	return true
 }
 
-// collationText has one line for each collation of MySQL 9.7 and MariaDB 10.11, sorted by ID. A line contains the ID, the name and flags: m (in MySQL), a (in MariaDB) and n (NO PAD). The name starts with the character set name.
+// collationText has one line for each collation of MySQL 9.7 and MariaDB 10.11, sorted by ID. A
+// line contains the ID, the name and flags: m (in MySQL), a (in MariaDB) and n (NO PAD). The name
+// starts with the character set name.
 //
 //go:embed collations.txt
 var collationText string
@@ -63,7 +65,8 @@ var collations = func() []Collation {
 	return out
 }()
 
-// CollationByID returns the collation with the given ID in flavor f. With the zero flavor it searches both and prefers MySQL's name. The caller must not modify the result.
+// CollationByID returns the collation with the given ID in flavor f. With the zero flavor it
+// searches both and prefers MySQL's name. The caller must not modify the result.
 func CollationByID(f gtid.Flavor, id uint16) (*Collation, bool) {
 	i, ok := slices.BinarySearchFunc(collations, id, func(c Collation, id uint16) int { return int(c.ID) - int(id) })
 	for ; ok && i < len(collations) && collations[i].ID == id; i++ {

@@ -6,7 +6,10 @@ import (
 	"strconv"
 )
 
-// Compare orders two text protocol values of one column as the server's ORDER BY does, and returns a negative number, zero or a positive number. A nil value is NULL and sorts first. Kinds that are not Comparable are ordered bytewise, which groups identical values but differs from the server's order. Text that is invalid for the type is also compared bytewise.
+// Compare orders two text protocol values of one column as the server's ORDER BY does, and returns
+// a negative number, zero or a positive number. A nil value is NULL and sorts first. Kinds that are
+// not Comparable are ordered bytewise, which groups identical values but differs from the server's
+// order. Text that is invalid for the type is also compared bytewise.
 func Compare(a, b []byte, t *Type) int {
 	if a == nil || b == nil {
 		switch {
@@ -48,7 +51,8 @@ func compareMagnitudes(a, b []byte) int {
 	return bytes.Compare(a, b)
 }
 
-// CompareNumbers compares two decimal numbers of any length (-12, 3.50, .5, +7) exactly. Non-numeric text is compared bytewise.
+// CompareNumbers compares two decimal numbers of any length (-12, 3.50, .5, +7) exactly.
+// Non-numeric text is compared bytewise.
 func CompareNumbers(a, b []byte) int {
 	x, ok1 := splitNumber(a)
 	y, ok2 := splitNumber(b)
@@ -71,7 +75,8 @@ func CompareNumbers(a, b []byte) int {
 	return c
 }
 
-// number is a decimal number split into integer digits without leading zeros and fractional digits without trailing zeros.
+// number is a decimal number split into integer digits without leading zeros and fractional digits
+// without trailing zeros.
 type number struct {
 	neg         bool // false for zero
 	whole, frac []byte
@@ -104,7 +109,8 @@ func splitNumber(s []byte) (n number, ok bool) {
 	return n, true
 }
 
-// compareDateTimes compares dates and datetimes, such as 2026-01-31 and 2026-01-31 12:00:00.5. Missing trailing components count as zero.
+// compareDateTimes compares dates and datetimes, such as 2026-01-31 and 2026-01-31 12:00:00.5.
+// Missing trailing components count as zero.
 func compareDateTimes(a, b []byte) int {
 	n := min(len(a), len(b))
 	if c := bytes.Compare(a[:n], b[:n]); c != 0 {

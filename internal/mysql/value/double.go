@@ -6,10 +6,15 @@ import (
 	"strconv"
 )
 
-// notFixed is the lowest decimals value that denotes a variable number of fractional digits. MySQL sends 31 and MariaDB sends 39.
+// notFixed is the lowest decimals value that denotes a variable number of fractional digits. MySQL
+// sends 31 and MariaDB sends 39.
 const notFixed = 31
 
-// AppendDouble appends a double in the server's format, using the fewest digits that round-trip. It uses an exponent, without a plus sign, for integers of at least 1e15 and for values below 1e-15. If decimals is less than 31, it writes exactly that many fractional digits. For very small numbers the server's last digit occasionally differs by one, but both forms parse to the same double.
+// AppendDouble appends a double in the server's format, using the fewest digits that round-trip. It
+// uses an exponent, without a plus sign, for integers of at least 1e15 and for values below 1e-15.
+// If decimals is less than 31, it writes exactly that many fractional digits. For very small
+// numbers the server's last digit occasionally differs by one, but both forms parse to the same
+// double.
 func AppendDouble(dst []byte, v float64, decimals int) []byte {
 	if math.IsNaN(v) || math.IsInf(v, 0) {
 		return append(dst, "NULL"...)
@@ -39,7 +44,8 @@ func AppendDouble(dst []byte, v float64, decimals int) []byte {
 	return strconv.AppendInt(dst, int64(exp), 10)
 }
 
-// AppendFloat is like AppendDouble for single precision, which the server prints with six significant digits.
+// AppendFloat is like AppendDouble for single precision, which the server prints with six
+// significant digits.
 func AppendFloat(dst []byte, v float32, decimals int) []byte {
 	if decimals < notFixed || v != v || math.IsInf(float64(v), 0) {
 		return AppendDouble(dst, float64(v), decimals)

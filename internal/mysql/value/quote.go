@@ -1,9 +1,15 @@
-// Package value implements MySQL and MariaDB values: types, literals and quoting, exact arithmetic, ordering of numbers and times, floating-point formatting, character sets and collations.
+// Package value implements MySQL and MariaDB values: types, literals and quoting, exact arithmetic,
+// ordering of numbers and times, floating-point formatting, character sets and collations.
 //
-// The package has no collation weights. Callers order strings bytewise or by weight strings obtained from the server.
+// The package has no collation weights. Callers order strings bytewise or by weight strings
+// obtained from the server.
 package value
 
-// AppendString appends s as a single-quoted string literal. With noBackslash (sql_mode NO_BACKSLASH_ESCAPES) it only doubles quotes; otherwise it also uses MySQL's backslash escapes. Bytes are not converted, so s must be valid in the connection's character set. Do not use it with character sets whose multibyte characters can contain a backslash or quote byte (sjis, gbk, big5, gb18030).
+// AppendString appends s as a single-quoted string literal. With noBackslash (sql_mode
+// NO_BACKSLASH_ESCAPES) it only doubles quotes; otherwise it also uses MySQL's backslash escapes.
+// Bytes are not converted, so s must be valid in the connection's character set. Do not use it with
+// character sets whose multibyte characters can contain a backslash or quote byte (sjis, gbk, big5,
+// gb18030).
 func AppendString[T string | []byte](dst []byte, s T, noBackslash bool) []byte {
 	dst = append(dst, '\'')
 	start := 0
@@ -41,7 +47,8 @@ func AppendString[T string | []byte](dst []byte, s T, noBackslash bool) []byte {
 	return append(dst, '\'')
 }
 
-// AppendBytes appends b as a hexadecimal literal such as x'0a1b', which is valid in every sql_mode and character set.
+// AppendBytes appends b as a hexadecimal literal such as x'0a1b', which is valid in every sql_mode
+// and character set.
 func AppendBytes(dst []byte, b []byte) []byte {
 	const digits = "0123456789abcdef"
 	dst = append(dst, 'x', '\'')
@@ -51,7 +58,8 @@ func AppendBytes(dst []byte, b []byte) []byte {
 	return append(dst, '\'')
 }
 
-// AppendBinary appends b as a compact binary literal, only slightly longer than b. The session must use utf8mb4 and an empty sql_mode.
+// AppendBinary appends b as a compact binary literal, only slightly longer than b. The session must
+// use utf8mb4 and an empty sql_mode.
 func AppendBinary(dst, b []byte) []byte {
 	const short = 32
 	if len(b) <= short {

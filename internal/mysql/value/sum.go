@@ -17,11 +17,14 @@ var ErrTooLarge = errors.New("more than 65 digits")
 const (
 	maxDigits = 65 // maximum DECIMAL precision
 	maxScale  = 38 // on MariaDB; MySQL allows 30
-	// maxNumberText limits the length of one number's text. A server sends at most 67 bytes for a DECIMAL.
+	// maxNumberText limits the length of one number's text. A server sends at most 67 bytes for a
+	// DECIMAL.
 	maxNumberText = 128
 )
 
-// Sum adds numbers as SUM does. Integers and decimals are added exactly, at the largest scale seen. Floats are added in double precision, in input order. The zero value is an empty exact sum. A Sum is not safe for concurrent use.
+// Sum adds numbers as SUM does. Integers and decimals are added exactly, at the largest scale seen.
+// Floats are added in double precision, in input order. The zero value is an empty exact sum. A Sum
+// is not safe for concurrent use.
 type Sum struct {
 	approx   bool
 	nonEmpty bool    // at least one number was added
@@ -92,7 +95,9 @@ func (s *Sum) flush() {
 	}
 }
 
-// Append appends the sum in the server's text format with the given number of fractional digits. If decimals is 39 or more, it uses the scale of the inputs; for doubles, see AppendDouble. If no number was added, the sum is NULL: Append appends nothing and returns false.
+// Append appends the sum in the server's text format with the given number of fractional digits. If
+// decimals is 39 or more, it uses the scale of the inputs; for doubles, see AppendDouble. If no
+// number was added, the sum is NULL: Append appends nothing and returns false.
 func (s *Sum) Append(dst []byte, decimals int) ([]byte, bool, error) {
 	if !s.nonEmpty {
 		return dst, false, nil
@@ -127,7 +132,8 @@ func (a *Avg) Add(sum []byte, count []byte) error {
 	return a.sum.Add(sum)
 }
 
-// Append appends the average with the given number of fractional digits, rounded half away from zero as AVG does. It returns false if the average is NULL.
+// Append appends the average with the given number of fractional digits, rounded half away from
+// zero as AVG does. It returns false if the average is NULL.
 func (a *Avg) Append(dst []byte, decimals int) ([]byte, bool, error) {
 	if !a.sum.nonEmpty || a.count == 0 {
 		return dst, false, nil
@@ -178,7 +184,8 @@ func parseSmall(text []byte) (n int64, scale int, ok bool) {
 	return n, scale, true
 }
 
-// parseDecimal parses an exact number as an integer scaled by 10^scale. It rejects exponents, which denote approximate numbers in SQL.
+// parseDecimal parses an exact number as an integer scaled by 10^scale. It rejects exponents, which
+// denote approximate numbers in SQL.
 func parseDecimal(text []byte) (n *big.Int, scale int, err error) {
 	bad := func() (*big.Int, int, error) {
 		return nil, 0, fmt.Errorf("add %q: %w", clip(text), ErrNotNumber)

@@ -46,7 +46,8 @@ const (
 // TypeOf builds a Type from the fields of a column definition packet.
 func TypeOf(code byte, flags uint16, charset uint16, decimals byte, length uint32) Type {
 	return Type{
-		Code: code, Unsigned: flags&flagUnsigned != 0, Enum: flags&flagEnum != 0 || code == codeEnum, Set: flags&flagSet != 0 || code == codeSet,
+		Code: code, Unsigned: flags&flagUnsigned != 0, Enum: flags&flagEnum != 0 || code == codeEnum,
+		Set:      flags&flagSet != 0 || code == codeSet,
 		Decimals: decimals, Charset: charset, Length: length,
 	}
 }
@@ -133,7 +134,9 @@ func (k Kind) Numeric() bool {
 	return k == KindInt || k == KindUint || k == KindDecimal || k == KindFloat || k == KindDouble || k == KindYear
 }
 
-// Comparable reports whether Compare orders values of this kind as the server does. Strings need weight strings, ENUM and SET need their numeric value (col+0), and only the server can order JSON.
+// Comparable reports whether Compare orders values of this kind as the server does. Strings need
+// weight strings, ENUM and SET need their numeric value (col+0), and only the server can order
+// JSON.
 func (k Kind) Comparable() bool {
 	switch k {
 	case KindString, KindEnum, KindSet, KindJSON, KindGeometry:
@@ -142,7 +145,8 @@ func (k Kind) Comparable() bool {
 	return true
 }
 
-// Name returns the SQL name of the type in lower case and without a length, such as "bigint unsigned".
+// Name returns the SQL name of the type in lower case and without a length, such as "bigint
+// unsigned".
 func (t Type) Name() string {
 	name := t.baseName()
 	if t.Unsigned && t.Kind().Numeric() && t.Kind() != KindYear {

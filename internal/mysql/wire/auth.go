@@ -15,9 +15,11 @@ import (
 	"filippo.io/edwards25519"
 )
 
-// Account stores the password hashes of a user. Each hash that is set enables the corresponding authentication plugin. An account with no hashes has an empty password.
+// Account stores the password hashes of a user. Each hash that is set enables the corresponding
+// authentication plugin. An account with no hashes has an empty password.
 type Account struct {
-	// Plugin, if set, is the only plugin that the user may use. If it is empty, the client's plugin is used, provided that the account has a hash for it.
+	// Plugin, if set, is the only plugin that the user may use. If it is empty, the client's plugin
+	// is used, provided that the account has a hash for it.
 	Plugin     string
 	NativeHash []byte // SHA1(SHA1(password)), 20 bytes
 	SHA2Hash   []byte // SHA256(SHA256(password)), 32 bytes
@@ -33,7 +35,8 @@ func (a *Account) empty() bool {
 	return len(a.NativeHash) == 0 && len(a.SHA2Hash) == 0 && len(a.Ed25519Key) == 0
 }
 
-// supportsPlugin reports whether plugin can authenticate this account without the cleartext password.
+// supportsPlugin reports whether plugin can authenticate this account without the cleartext
+// password.
 func (a *Account) supportsPlugin(plugin string) bool {
 	switch plugin {
 	case PluginNative:
@@ -85,7 +88,8 @@ func HashSHA2(password string) []byte {
 	return two[:]
 }
 
-// ScrambleNative computes the client's response to nonce: SHA1(pw) XOR SHA1(nonce, SHA1(SHA1(pw))). The response is empty for an empty password.
+// ScrambleNative computes the client's response to nonce: SHA1(pw) XOR SHA1(nonce, SHA1(SHA1(pw))).
+// The response is empty for an empty password.
 func ScrambleNative(password string, nonce []byte) []byte {
 	if password == "" {
 		return nil
@@ -105,7 +109,8 @@ func checkNative(scramble, nonce, hash []byte) bool {
 	return subtle.ConstantTimeCompare(got[:], hash) == 1
 }
 
-// ScrambleSHA2 computes the client's response to nonce: SHA256(pw) XOR SHA256(SHA256(SHA256(pw)), nonce). The response is empty for an empty password.
+// ScrambleSHA2 computes the client's response to nonce: SHA256(pw) XOR SHA256(SHA256(SHA256(pw)),
+// nonce). The response is empty for an empty password.
 func ScrambleSHA2(password string, nonce []byte) []byte {
 	if password == "" {
 		return nil
@@ -125,7 +130,8 @@ func checkSHA2(scramble, nonce, hash []byte) bool {
 	return subtle.ConstantTimeCompare(got[:], hash) == 1
 }
 
-// ed25519Key derives the secret scalar and the prefix for MariaDB's ed25519 plugin. They are the two halves of SHA512(password); RFC 8032 hashes a seed instead.
+// ed25519Key derives the secret scalar and the prefix for MariaDB's ed25519 plugin. They are the
+// two halves of SHA512(password); RFC 8032 hashes a seed instead.
 func ed25519Key(password string) (s *edwards25519.Scalar, prefix []byte) {
 	h := sha512.Sum512([]byte(password))
 	s, err := edwards25519.NewScalar().SetBytesWithClamping(h[:32])
@@ -141,7 +147,8 @@ func Ed25519PublicKey(password string) []byte {
 	return (&edwards25519.Point{}).ScalarBaseMult(s).Bytes()
 }
 
-// SignEd25519 computes the client's response to nonce for MariaDB's ed25519 plugin. The response is an RFC 8032 signature with the key derived from the password.
+// SignEd25519 computes the client's response to nonce for MariaDB's ed25519 plugin. The response is
+// an RFC 8032 signature with the key derived from the password.
 func SignEd25519(password string, nonce []byte) []byte {
 	s, prefix := ed25519Key(password)
 	pub := (&edwards25519.Point{}).ScalarBaseMult(s).Bytes()
@@ -167,7 +174,9 @@ func checkEd25519(sig, nonce, key []byte) bool {
 	return len(key) == ed25519.PublicKeySize && ed25519.Verify(key, nonce, sig)
 }
 
-// EncryptPassword computes the client's response for caching_sha2_password full authentication without TLS. It XORs the NUL-terminated password with the nonce and encrypts the result with the server's public key.
+// EncryptPassword computes the client's response for caching_sha2_password full authentication
+// without TLS. It XORs the NUL-terminated password with the nonce and encrypts the result with the
+// server's public key.
 func EncryptPassword(password string, nonce []byte, pub *rsa.PublicKey) ([]byte, error) {
 	return rsa.EncryptOAEP(sha1.New(), rand.Reader, pub, xorNonce([]byte(password+"\x00"), nonce), nil)
 }
@@ -206,7 +215,8 @@ func marshalPublicKey(key *rsa.PrivateKey) ([]byte, error) {
 	return pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}), nil
 }
 
-// newNonce returns n random bytes. It avoids NUL and '$', which some clients treat as the terminators of a string and of a salt.
+// newNonce returns n random bytes. It avoids NUL and '$', which some clients treat as the
+// terminators of a string and of a salt.
 func newNonce(n int) []byte {
 	b := make([]byte, n)
 	rand.Read(b) // never returns an error; it crashes the process instead

@@ -28,7 +28,8 @@ func (b *buffer) free() {
 	smallBuffers.Put(b)
 }
 
-// Lease is a range of raw bytes that remains valid after the connection's next read. The caller can release the connection to another user and write the bytes later.
+// Lease is a range of raw bytes that remains valid after the connection's next read. The caller can
+// release the connection to another user and write the bytes later.
 type Lease struct {
 	buf  *buffer
 	data []byte

@@ -89,7 +89,8 @@ func TestGoldenResponses(t *testing.T) {
 	if err != nil || *e != (MySQLError{1045, "28000", "Access denied"}) || !bytes.Equal(AppendErr(nil, e), p) {
 		t.Errorf("error %+v, %v", e, err)
 	}
-	if e, err := ParseErr(unhex(t, "ff 1004 546f6f206d616e79")); err != nil || e.State != "" || e.Message != "Too many" || e.Errno != 1040 {
+	if e, err := ParseErr(unhex(t, "ff 1004 546f6f206d616e79")); err != nil || e.State != "" ||
+		e.Message != "Too many" || e.Errno != 1040 {
 		t.Errorf("error without state: %+v, %v", e, err)
 	}
 }
@@ -124,7 +125,10 @@ func TestStateGTID(t *testing.T) {
 func TestColumnRoundTrip(t *testing.T) {
 	golden := unhex(t, "03646566 0164 0174 0474657374 026964 026964 0c 3f00 14000000 08 2342 00 0000")
 	c, err := ParseColumn(golden, 0)
-	want := Column{Schema: "d", Table: "t", OrgTable: "test", Name: "id", OrgName: "id", Charset: 63, Length: 20, Type: 8, Flags: 0x4223}
+	want := Column{
+		Schema: "d", Table: "t", OrgTable: "test", Name: "id", OrgName: "id", Charset: 63, Length: 20, Type: 8,
+		Flags: 0x4223,
+	}
 	if err != nil || c != want {
 		t.Fatalf("%+v, %v", c, err)
 	}
@@ -161,8 +165,10 @@ func TestRowsRoundTrip(t *testing.T) {
 		typ  byte
 		text string
 	}{
-		{TypeLong, "x"}, {TypeLong, ""}, {TypeDouble, "1,5"}, {TypeDate, "2024-01"}, {TypeDatetime, "2024-01-01T00:00:00"},
-		{TypeTime, "1:2"}, {TypeTime, "1:2:3.1234567"}, {TypeDatetime, "2024-01-01 00:00:00x"}, {TypeDate, "20240-01-01"},
+		{TypeLong, "x"}, {TypeLong, ""}, {TypeDouble, "1,5"}, {TypeDate, "2024-01"},
+		{TypeDatetime, "2024-01-01T00:00:00"},
+		{TypeTime, "1:2"}, {TypeTime, "1:2:3.1234567"}, {TypeDatetime, "2024-01-01 00:00:00x"},
+		{TypeDate, "20240-01-01"},
 	} {
 		if _, err := AppendBinaryRow(nil, []Column{{Type: bad.typ}}, [][]byte{[]byte(bad.text)}); err == nil {
 			t.Errorf("type %d accepts %q", bad.typ, bad.text)
@@ -170,14 +176,18 @@ func TestRowsRoundTrip(t *testing.T) {
 	}
 }
 
-// TestGoldenExecute uses a packet captured from a real client: SELECT ?, ?, ? with 42, "ab" and NULL.
+// TestGoldenExecute uses a packet captured from a real client: SELECT ?, ?, ? with 42, "ab" and
+// NULL.
 func TestGoldenExecute(t *testing.T) {
 	p := unhex(t, "17 05000000 00 01000000 04 01 0800 fd00 0600 2a00000000000000 026162")
 	e, err := ParseStmtExecute(p, 3, nil, nil, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []Param{{Type: TypeLongLong, Raw: []byte{42, 0, 0, 0, 0, 0, 0, 0}}, {Type: TypeVarString, Raw: []byte("ab")}, {Type: TypeNull, Null: true}}
+	want := []Param{
+		{Type: TypeLongLong, Raw: []byte{42, 0, 0, 0, 0, 0, 0, 0}}, {Type: TypeVarString, Raw: []byte("ab")},
+		{Type: TypeNull, Null: true},
+	}
 	if e.ID != 5 || e.Iterations != 1 || !reflect.DeepEqual(e.Params, want) || len(e.NewTypes) != 3 {
 		t.Fatalf("%+v", e)
 	}
@@ -191,7 +201,8 @@ func TestGoldenExecute(t *testing.T) {
 	if err := e.Parse(next, 3, types, long, 0); err != nil {
 		t.Fatal(err)
 	}
-	if e.NewTypes != nil || e.Params[0].Raw[0] != 43 || string(e.Params[1].Raw) != "long" || !e.Params[1].Long || !e.Params[2].Null {
+	if e.NewTypes != nil || e.Params[0].Raw[0] != 43 || string(e.Params[1].Raw) != "long" || !e.Params[1].Long ||
+		!e.Params[2].Null {
 		t.Errorf("%+v", e)
 	}
 	if err := e.Parse(next, 3, nil, long, 0); !errors.Is(err, ErrMalformed) {
@@ -214,7 +225,9 @@ func TestGoldenExecute(t *testing.T) {
 }
 
 func TestQueryAttributes(t *testing.T) {
-	attrs := []Attribute{{Name: "a", Param: IntParam(7)}, {Name: "", Param: NullParam()}, {Name: "t", Param: TextParam("text")}}
+	attrs := []Attribute{
+		{Name: "a", Param: IntParam(7)}, {Name: "", Param: NullParam()}, {Name: "t", Param: TextParam("text")},
+	}
 	for _, tt := range []struct {
 		caps  Capability
 		attrs []Attribute
@@ -226,7 +239,8 @@ func TestQueryAttributes(t *testing.T) {
 			t.Errorf("%x: %q, %+v, %v", p, q, got, err)
 		}
 	}
-	if _, _, err := StripQueryAttributes([]byte{ComQuery, 2, 1, 0}, ClientQueryAttributes); !errors.Is(err, ErrMalformed) {
+	if _, _, err := StripQueryAttributes([]byte{ComQuery, 2, 1, 0}, ClientQueryAttributes); !errors.Is(err,
+		ErrMalformed) {
 		t.Errorf("half a block: %v", err)
 	}
 }
@@ -253,7 +267,8 @@ func TestLiterals(t *testing.T) {
 		{Param{Type: TypeNewDecimal, Raw: []byte("1 OR 1=1")}, "'1 OR 1=1'", "'1 OR 1=1'"},
 		{Param{Type: TypeNewDecimal, Raw: []byte("-")}, "'-'", "'-'"},
 		{Param{Type: TypeDate, Raw: []byte{0xe8, 7, 2, 29}}, "'2024-02-29'", "'2024-02-29'"},
-		{Param{Type: TypeDatetime, Raw: []byte{0xe8, 7, 2, 29, 1, 2, 3, 0x40, 0xe2, 1, 0}}, "'2024-02-29 01:02:03.123456'", "'2024-02-29 01:02:03.123456'"},
+		{Param{Type: TypeDatetime, Raw: []byte{0xe8, 7, 2, 29, 1, 2, 3, 0x40, 0xe2, 1, 0}},
+			"'2024-02-29 01:02:03.123456'", "'2024-02-29 01:02:03.123456'"},
 		{Param{Type: TypeTime, Raw: []byte{1, 1, 0, 0, 0, 2, 3, 4}}, "'-26:03:04'", "'-26:03:04'"},
 		{Param{Type: TypeTime}, "'00:00:00'", "'00:00:00'"},
 	}
@@ -264,10 +279,13 @@ func TestLiterals(t *testing.T) {
 			}
 		}
 	}
-	if got, err := (&Param{Type: TypeVarString, Raw: []byte("\x81\\")}).AppendHex(nil, "_gbk"); err != nil || string(got) != "_gbk x'815c'" {
+	if got, err := (&Param{Type: TypeVarString, Raw: []byte("\x81\\")}).AppendHex(nil, "_gbk"); err != nil ||
+		string(got) != "_gbk x'815c'" {
 		t.Errorf("%s, %v", got, err)
 	}
-	for _, bad := range []Param{{Type: TypeLong, Raw: []byte{1}}, {Type: TypeDate, Raw: []byte{1, 2}}, {Type: TypeTime, Raw: []byte{1}}} {
+	for _, bad := range []Param{
+		{Type: TypeLong, Raw: []byte{1}}, {Type: TypeDate, Raw: []byte{1, 2}}, {Type: TypeTime, Raw: []byte{1}},
+	} {
 		if got, err := bad.AppendSQL(nil, false); err == nil {
 			t.Errorf("invalid parameter %+v was formatted as %s", bad, got)
 		}
@@ -279,7 +297,10 @@ func TestGreetingRoundTrip(t *testing.T) {
 		ClientMySQL | ClientProtocol41 | ClientSecureConnection | ClientPluginAuth,
 		ClientProtocol41 | ClientSecureConnection | ClientPluginAuth | MariaDBBulk | MariaDBCacheMetadata,
 	} {
-		g := &Greeting{Version: "8.4.0-x", ConnID: 0x01020304, Nonce: newNonce(scrambleLen), Caps: caps, Charset: 45, Status: 2, Plugin: PluginSHA2}
+		g := &Greeting{
+			Version: "8.4.0-x", ConnID: 0x01020304, Nonce: newNonce(scrambleLen), Caps: caps, Charset: 45, Status: 2,
+			Plugin: PluginSHA2,
+		}
 		p := AppendGreeting(nil, g)
 		got, err := ParseGreeting(p)
 		if err != nil || !reflect.DeepEqual(got, g) {
@@ -291,13 +312,15 @@ func TestGreetingRoundTrip(t *testing.T) {
 			}
 		}
 	}
-	if _, err := ParseGreeting(AppendErr(nil, &MySQLError{1040, "08004", "Too many connections"})); err == nil || !strings.Contains(err.Error(), "1040") {
+	if _, err := ParseGreeting(AppendErr(nil, &MySQLError{1040, "08004", "Too many connections"})); err == nil ||
+		!strings.Contains(err.Error(), "1040") {
 		t.Errorf("a refusal: %v", err)
 	}
 }
 
 func TestHandshakeResponseRoundTrip(t *testing.T) {
-	const all = ClientProtocol41 | ClientSecureConnection | ClientPluginAuth | ClientPluginAuthLenenc | ClientConnectWithDB | ClientConnectAttrs
+	const all = ClientProtocol41 | ClientSecureConnection | ClientPluginAuth | ClientPluginAuthLenenc |
+		ClientConnectWithDB | ClientConnectAttrs
 	h := &HandshakeResponse{Caps: all | MariaDBBulk, MaxPacket: 1 << 24, Charset: 45, User: "u", Auth: []byte("secret"),
 		Database: "d", Plugin: PluginNative, Attrs: map[string]string{"a": "b", "c": ""}}
 	p := AppendHandshakeResponse(nil, h)
@@ -319,7 +342,8 @@ func TestHandshakeResponseRoundTrip(t *testing.T) {
 	}
 }
 
-// TestScrambles checks the client side of each plugin against its server side, and checks a known hash of the password "secret".
+// TestScrambles checks the client side of each plugin against its server side, and checks a known
+// hash of the password "secret".
 func TestScrambles(t *testing.T) {
 	nonce := newNonce(scrambleLen)
 	for _, password := range []string{"a", "secret", strings.Repeat("ä", 100)} {
@@ -340,13 +364,18 @@ func TestScrambles(t *testing.T) {
 	}
 }
 
-// The fuzz tests check that no parser panics or reads out of bounds, and that accepted input round-trips through the encoder.
+// The fuzz tests check that no parser panics or reads out of bounds, and that accepted input
+// round-trips through the encoder.
 
 func FuzzPackets(f *testing.F) {
-	f.Add(AppendOK(nil, OK{Affected: 1, Info: "x", State: []byte("\x01\x02\x01d")}, ClientSessionTrack, false), true, true)
+	f.Add(AppendOK(nil, OK{Affected: 1, Info: "x", State: []byte("\x01\x02\x01d")}, ClientSessionTrack, false), true,
+		true)
 	f.Add(AppendErr(nil, &MySQLError{1, "HY000", "m"}), false, false)
 	f.Add(AppendColumn(nil, &Column{Name: "c", Extended: "\x01\x04json"}, MariaDBExtendedMetadata), true, true)
-	f.Add(AppendGreeting(nil, &Greeting{Version: "v", Nonce: newNonce(20), Caps: ClientProtocol41 | ClientSecureConnection | ClientPluginAuth, Plugin: "p"}), true, false)
+	f.Add(AppendGreeting(nil, &Greeting{
+		Version: "v", Nonce: newNonce(20), Caps: ClientProtocol41 | ClientSecureConnection | ClientPluginAuth,
+		Plugin: "p",
+	}), true, false)
 	f.Add(AppendAuthSwitch(nil, PluginNative, newNonce(20)), true, false)
 	f.Fuzz(func(t *testing.T, p []byte, track, deprecate bool) {
 		var caps Capability
@@ -372,7 +401,8 @@ func FuzzPackets(f *testing.F) {
 			}
 		}
 		if e, err := ParseErr(p); err == nil {
-			if again, err := ParseErr(AppendErr(nil, e)); err != nil || again.Errno != e.Errno || again.Message != e.Message {
+			if again, err := ParseErr(AppendErr(nil, e)); err != nil || again.Errno != e.Errno ||
+				again.Message != e.Message {
 				t.Errorf("error %+v became %+v, %v", e, again, err)
 			}
 		}
@@ -387,7 +417,8 @@ func FuzzPackets(f *testing.F) {
 			}
 		}
 		if plugin, nonce, err := ParseAuthSwitch(p); err == nil {
-			if _, again, err := ParseAuthSwitch(AppendAuthSwitch(nil, plugin, nonce)); err != nil || !bytes.Equal(again, nonce) {
+			if _, again, err := ParseAuthSwitch(AppendAuthSwitch(nil, plugin, nonce)); err != nil ||
+				!bytes.Equal(again, nonce) {
 				t.Errorf("nonce %x became %x, %v", nonce, again, err)
 			}
 		}
@@ -403,8 +434,11 @@ func FuzzPackets(f *testing.F) {
 }
 
 func FuzzHandshakeResponse(f *testing.F) {
-	const all = ClientProtocol41 | ClientSecureConnection | ClientPluginAuth | ClientPluginAuthLenenc | ClientConnectWithDB | ClientConnectAttrs | ClientSSL
-	h := &HandshakeResponse{Caps: all, User: "u", Auth: []byte("a"), Database: "d", Plugin: "p", Attrs: map[string]string{"k": "v"}}
+	const all = ClientProtocol41 | ClientSecureConnection | ClientPluginAuth | ClientPluginAuthLenenc |
+		ClientConnectWithDB | ClientConnectAttrs | ClientSSL
+	h := &HandshakeResponse{
+		Caps: all, User: "u", Auth: []byte("a"), Database: "d", Plugin: "p", Attrs: map[string]string{"k": "v"},
+	}
 	f.Add(AppendHandshakeResponse(nil, h))
 	f.Add(AppendSSLRequest(nil, h))
 	f.Add(AppendChangeUser(nil, h))
@@ -412,7 +446,8 @@ func FuzzHandshakeResponse(f *testing.F) {
 		if h, partial, err := ParseHandshakeResponse(p, all); err == nil && !partial {
 			h.Caps |= ClientPluginAuthLenenc // the parser also accepts the older encodings
 			again, _, err := ParseHandshakeResponse(AppendHandshakeResponse(nil, h), all)
-			if err != nil || again.User != h.User || !bytes.Equal(again.Auth, h.Auth) || again.Database != h.Database || again.Plugin != strings.TrimRight(h.Plugin, "\x00") {
+			if err != nil || again.User != h.User || !bytes.Equal(again.Auth, h.Auth) || again.Database != h.Database ||
+				again.Plugin != strings.TrimRight(h.Plugin, "\x00") {
 				t.Errorf("%+v became %+v, %v", h, again, err)
 			}
 		}
@@ -435,7 +470,10 @@ func columnsOf(types []byte) []Column {
 }
 
 func FuzzRows(f *testing.F) {
-	types := []byte{TypeTiny, TypeLongLong, TypeDouble, TypeFloat, TypeDate, TypeDatetime, TypeTime, TypeVarString, TypeNull, TypeYear}
+	types := []byte{
+		TypeTiny, TypeLongLong, TypeDouble, TypeFloat, TypeDate, TypeDatetime, TypeTime, TypeVarString,
+		TypeNull, TypeYear,
+	}
 	row, err := AppendBinaryRow(nil, columnsOf(types), [][]byte{
 		[]byte("1"), []byte("2"), []byte("1.5"), []byte("2.5"), []byte("2024-01-02"), []byte("2024-01-02 03:04:05.6"),
 		[]byte("-30:00:00.5"), []byte("text"), nil, []byte("2024"),
@@ -470,8 +508,10 @@ func FuzzRows(f *testing.F) {
 
 func FuzzCommands(f *testing.F) {
 	f.Add(AppendStmtExecute(nil, 1, 0, []Param{IntParam(1), TextParam("x")}, nil, 0), uint8(2), false)
-	f.Add(AppendStmtExecute(nil, 1, 0, []Param{NullParam()}, []Attribute{{Name: "n", Param: TextParam("x")}}, ClientQueryAttributes), uint8(1), true)
-	f.Add(AppendQuery(nil, []byte("q"), []Attribute{{Name: "n", Param: IntParam(1)}}, ClientQueryAttributes), uint8(0), true)
+	f.Add(AppendStmtExecute(nil, 1, 0, []Param{NullParam()}, []Attribute{{Name: "n", Param: TextParam("x")}},
+		ClientQueryAttributes), uint8(1), true)
+	f.Add(AppendQuery(nil, []byte("q"), []Attribute{{Name: "n", Param: IntParam(1)}}, ClientQueryAttributes),
+		uint8(0), true)
 	f.Add(AppendLongData(nil, LongData{ID: 1, Param: 2, Data: []byte("x")}), uint8(0), false)
 	f.Fuzz(func(t *testing.T, p []byte, nparams uint8, attrs bool) {
 		var caps Capability
@@ -482,7 +522,8 @@ func FuzzCommands(f *testing.F) {
 		types := make([]ParamType, nparams)
 		if err := e.Parse(p, int(nparams), types, nil, caps); err == nil {
 			var again Execute
-			if err := again.Parse(AppendStmtExecute(nil, e.ID, e.Flags, e.Params, e.Attrs, caps), int(nparams), nil, nil, caps); err != nil {
+			if err := again.Parse(AppendStmtExecute(nil, e.ID, e.Flags, e.Params, e.Attrs, caps), int(nparams), nil,
+				nil, caps); err != nil {
 				t.Fatalf("cannot parse re-encoded %+v: %v", e, err)
 			}
 			if len(e.Params) > 0 && !reflect.DeepEqual(again.Params, e.Params) {

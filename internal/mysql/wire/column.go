@@ -3,7 +3,8 @@ package wire
 // Column is a column definition.
 type Column struct {
 	Schema, Table, OrgTable, Name, OrgName string
-	// Extended is MariaDB's raw extended metadata: pairs of a kind byte and a length-encoded string. It is present only with MariaDBExtendedMetadata.
+	// Extended is MariaDB's raw extended metadata: pairs of a kind byte and a length-encoded
+	// string. It is present only with MariaDBExtendedMetadata.
 	Extended string
 	Charset  uint16 // collation id; 63: binary
 	Length   uint32 // maximum length of a text value in bytes
@@ -52,7 +53,8 @@ func AppendColumn(dst []byte, c *Column, caps Capability) []byte {
 		c.Type, byte(c.Flags), byte(c.Flags>>8), c.Decimals, 0, 0)
 }
 
-// AppendColumnCount appends the payload of the first packet of a result set. It adds the "metadata follows" byte if caps includes one of the metadata capabilities.
+// AppendColumnCount appends the payload of the first packet of a result set. It adds the "metadata
+// follows" byte if caps includes one of the metadata capabilities.
 func AppendColumnCount(dst []byte, n int, caps Capability) []byte {
 	dst = AppendLenencInt(dst, uint64(n))
 	if caps&(ClientOptionalMetadata|MariaDBCacheMetadata) != 0 {

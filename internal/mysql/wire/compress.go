@@ -11,18 +11,24 @@ import (
 	"sync"
 )
 
-// With ClientCompress, packets are carried in frames. A frame consists of a 3-byte length, a 1-byte sequence number, a 3-byte uncompressed length (0 if not compressed) and the data. Frame boundaries are independent of packet boundaries.
+// With ClientCompress, packets are carried in frames. A frame consists of a 3-byte length, a 1-byte
+// sequence number, a 3-byte uncompressed length (0 if not compressed) and the data. Frame
+// boundaries are independent of packet boundaries.
 const (
 	frameHeaderLen = 7
-	// minCompress is the minimum payload size to compress, the same as in the server. Shorter payloads would grow.
+	// minCompress is the minimum payload size to compress, the same as in the server. Shorter
+	// payloads would grow.
 	minCompress = 50
-	// maxFrame is the maximum payload of an outgoing frame. The format allows 16 MiB - 1 for both lengths. A smaller frame lets the peer start reading earlier and bounds the memory used by a write.
+	// maxFrame is the maximum payload of an outgoing frame. The format allows 16 MiB - 1 for both
+	// lengths. A smaller frame lets the peer start reading earlier and bounds the memory used by a
+	// write.
 	maxFrame = 256 << 10
 	// frameWindow is the size of the socket read buffer that each compressed connection retains.
 	frameWindow = 4 << 10
 )
 
-// Pooled deflaters and inflaters carry no state between uses. A deflater uses about 800 KiB, so a connection borrows one only for the duration of a write.
+// Pooled deflaters and inflaters carry no state between uses. A deflater uses about 800 KiB, so a
+// connection borrows one only for the duration of a write.
 var (
 	deflaters = sync.Pool{New: func() any { return newDeflater() }}
 	inflaters sync.Pool
@@ -67,7 +73,8 @@ func (d *deflater) frame(p []byte, seq uint8) ([]byte, error) {
 	return b, nil
 }
 
-// compressed is a net.Conn that uses the compressed protocol. It inflates on demand, so memory use depends on the size of the read and not on the frame's declared length.
+// compressed is a net.Conn that uses the compressed protocol. It inflates on demand, so memory use
+// depends on the size of the read and not on the frame's declared length.
 type compressed struct {
 	net.Conn
 	seq  uint8 // sequence number of the next frame in either direction
@@ -77,7 +84,8 @@ type compressed struct {
 	left int              // uncompressed bytes remaining in the frame
 }
 
-// Compressed switches to the compressed protocol. Both sides must call it immediately after the OK packet that completes the login. The returned Conn replaces c.
+// Compressed switches to the compressed protocol. Both sides must call it immediately after the OK
+// packet that completes the login. The returned Conn replaces c.
 func (c *Conn) Compressed() *Conn {
 	nc := c.unread()
 	z := &compressed{Conn: nc, in: bufio.NewReaderSize(nc, frameWindow)}
@@ -159,7 +167,8 @@ func (z *compressed) inflate() error {
 	return nil
 }
 
-// endFrame checks that the zlib stream ends at the declared length and returns the inflater to the pool.
+// endFrame checks that the zlib stream ends at the declared length and returns the inflater to the
+// pool.
 func (z *compressed) endFrame() error {
 	if z.z == nil {
 		return nil

@@ -24,7 +24,9 @@ func TestCompressedPackets(t *testing.T) {
 		noise[i] = byte(r.Uint32())
 	}
 	var packets [][]byte
-	for _, n := range []int{1, minCompress - 5, minCompress - 4, minCompress, 1000, maxFrame - 4, maxFrame, maxFrame + 1, len(noise)} {
+	for _, n := range []int{
+		1, minCompress - 5, minCompress - 4, minCompress, 1000, maxFrame - 4, maxFrame, maxFrame + 1, len(noise),
+	} {
 		packets = append(packets, noise[:n], bytes.Repeat([]byte("all the same "), n/13+1)[:n])
 	}
 	packets = append(packets, bytes.Repeat([]byte{'x'}, maxChunk), bytes.Repeat([]byte{'y'}, maxChunk+5))
@@ -114,7 +116,8 @@ func TestBadCompressedFrames(t *testing.T) {
 	}
 }
 
-// FuzzCompressed checks that reading arbitrary bytes as frames never panics or exceeds the packet limit.
+// FuzzCompressed checks that reading arbitrary bytes as frames never panics or exceeds the packet
+// limit.
 func FuzzCompressed(f *testing.F) {
 	long := append(AppendHeader(nil, 100, 0), make([]byte, 100)...)
 	f.Add(frameOf(f, long, 0))

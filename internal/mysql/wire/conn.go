@@ -11,9 +11,12 @@ import (
 	"time"
 )
 
-// Conn is one end of a MySQL protocol connection. It is not safe for concurrent use, except that another goroutine may call Close to fail pending reads and writes.
+// Conn is one end of a MySQL protocol connection. It is not safe for concurrent use, except that
+// another goroutine may call Close to fail pending reads and writes.
 //
-// On TCP and Unix sockets, Conn issues system calls directly from SyscallConn callbacks. It attempts the I/O before parking the goroutine, allocates nothing per call, and holds no buffer while waiting for the next command. On other connections (TLS, net.Pipe) it uses Read and Write.
+// On TCP and Unix sockets, Conn issues system calls directly from SyscallConn callbacks. It
+// attempts the I/O before parking the goroutine, allocates nothing per call, and holds no buffer
+// while waiting for the next command. On other connections (TLS, net.Pipe) it uses Read and Write.
 type Conn struct {
 	nc        net.Conn
 	raw       rawSocket
@@ -37,14 +40,16 @@ type Conn struct {
 	first [64]byte // read buffer of an idle connection without raw I/O
 }
 
-// NewConn wraps nc and takes ownership of it. maxPacket is the maximum size of a logical packet in bytes; 0 means DefaultMaxPacket.
+// NewConn wraps nc and takes ownership of it. maxPacket is the maximum size of a logical packet in
+// bytes; 0 means DefaultMaxPacket.
 func NewConn(nc net.Conn, maxPacket int) *Conn {
 	if maxPacket <= 0 {
 		maxPacket = DefaultMaxPacket
 	}
 	c := &Conn{nc: nc, maxPacket: maxPacket}
 	if t, ok := nc.(*net.TCPConn); ok {
-		// Go sets TCP_NODELAY on new connections, but an inherited socket may lack it. The error can be ignored because a dead socket also fails the first read.
+		// Go sets TCP_NODELAY on new connections, but an inherited socket may lack it. The error
+		// can be ignored because a dead socket also fails the first read.
 		_ = t.SetNoDelay(true)
 	}
 	c.raw.init(c, nc)
@@ -71,10 +76,13 @@ func (c *Conn) MaxPacket() int { return c.maxPacket }
 // SetMaxPacket changes the limit of a logical packet, in bytes.
 func (c *Conn) SetMaxPacket(n int) { c.maxPacket = n }
 
-// SetWriteTimeout limits how long a write may block without making progress; 0 means no limit. It adds no overhead to writes that do not block.
+// SetWriteTimeout limits how long a write may block without making progress; 0 means no limit. It
+// adds no overhead to writes that do not block.
 func (c *Conn) SetWriteTimeout(d time.Duration) { c.writeTimeout = d }
 
-// Stalled returns how long the peer has been stalled. A peer is stalled if it does not read (detected only with a write timeout), or if it is too slow in sending a packet for which memory is reserved. Stalled may be called from any goroutine.
+// Stalled returns how long the peer has been stalled. A peer is stalled if it does not read
+// (detected only with a write timeout), or if it is too slow in sending a packet for which memory
+// is reserved. Stalled may be called from any goroutine.
 func (c *Conn) Stalled(now time.Time) time.Duration {
 	since := c.stalled.Load()
 	if since == 0 {
@@ -87,7 +95,9 @@ func (c *Conn) Stalled(now time.Time) time.Duration {
 // goroutine may still be using them.
 func (c *Conn) Close() error { return c.nc.Close() }
 
-// CloseWrite shuts down the sending side of the connection. An in-flight response can still be read. It may be called while another goroutine reads or writes. A connection that does not support half-close is closed completely.
+// CloseWrite shuts down the sending side of the connection. An in-flight response can still be
+// read. It may be called while another goroutine reads or writes. A connection that does not
+// support half-close is closed completely.
 func (c *Conn) CloseWrite() error {
 	nc := c.nc
 	if t, ok := nc.(*tls.Conn); ok {
@@ -116,7 +126,9 @@ func (c *Conn) Discard(n int) {
 	c.r += n
 }
 
-// Lease consumes the first n bytes of Buffered and transfers their ownership to the caller. They remain valid until the lease is freed, even if c is reused or closed. This lets a backend connection return to its pool before the end of the response is written to the client.
+// Lease consumes the first n bytes of Buffered and transfers their ownership to the caller. They
+// remain valid until the lease is freed, even if c is reused or closed. This lets a backend
+// connection return to its pool before the end of the response is written to the client.
 func (c *Conn) Lease(n int) Lease {
 	if n <= 0 || n > c.w-c.r {
 		if n == 0 {
@@ -138,7 +150,8 @@ func (c *Conn) Lease(n int) Lease {
 	return Lease{buf: old, data: data}
 }
 
-// Release frees the read buffer if it has no unread bytes, and always frees the large-packet buffer. It invalidates the slices returned by earlier reads.
+// Release frees the read buffer if it has no unread bytes, and always frees the large-packet
+// buffer. It invalidates the slices returned by earlier reads.
 func (c *Conn) Release() {
 	c.dropBig()
 	if c.in != nil && c.r == c.w {
@@ -147,7 +160,9 @@ func (c *Conn) Release() {
 	}
 }
 
-// Fill blocks until it has read at least one more byte, and returns all unconsumed bytes. It fails with ErrWindowFull if 64 KiB are already buffered, so a caller that forwards bytes must consume them.
+// Fill blocks until it has read at least one more byte, and returns all unconsumed bytes. It fails
+// with ErrWindowFull if 64 KiB are already buffered, so a caller that forwards bytes must consume
+// them.
 func (c *Conn) Fill() ([]byte, error) {
 	if err := c.fill(); err != nil {
 		return nil, err
@@ -251,7 +266,10 @@ func (c *Conn) need(n int) error {
 	return nil
 }
 
-// CheckIdle checks the health of an idle connection without blocking. It returns nil if no data is pending, io.EOF if the peer has closed the connection, and ErrUnexpectedData if the peer has sent data, such as a server's error before it disconnects. Connections without raw I/O are assumed to be healthy.
+// CheckIdle checks the health of an idle connection without blocking. It returns nil if no data is
+// pending, io.EOF if the peer has closed the connection, and ErrUnexpectedData if the peer has sent
+// data, such as a server's error before it disconnects. Connections without raw I/O are assumed to
+// be healthy.
 func (c *Conn) CheckIdle() error {
 	if c.w > c.r {
 		return ErrUnexpectedData
@@ -262,7 +280,8 @@ func (c *Conn) CheckIdle() error {
 	return c.raw.peek()
 }
 
-// WriteRaw writes any buffered output followed by b, without framing. It uses a single system call if possible.
+// WriteRaw writes any buffered output followed by b, without framing. It uses a single system call
+// if possible.
 func (c *Conn) WriteRaw(b []byte) error {
 	if c.out == nil {
 		return c.write(b, nil)
@@ -320,7 +339,8 @@ func (c *Conn) write(a, b []byte) error {
 	return err
 }
 
-// writePlain writes in pieces and renews the deadline for each, so that a slow peer is not mistaken for a stalled one.
+// writePlain writes in pieces and renews the deadline for each, so that a slow peer is not mistaken
+// for a stalled one.
 func (c *Conn) writePlain(a, b []byte) error {
 	for _, p := range [2][]byte{a, b} {
 		for len(p) > 0 {

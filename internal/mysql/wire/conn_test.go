@@ -62,7 +62,8 @@ func pair(t testing.TB, transport string) (a, b *Conn) {
 	return a, b
 }
 
-// start runs f in a goroutine. The returned function waits for f and fails the test if f returned an error.
+// start runs f in a goroutine. The returned function waits for f and fails the test if f returned
+// an error.
 func start(t testing.TB, f func() error) (wait func()) {
 	t.Helper()
 	done := make(chan error, 1)
@@ -174,11 +175,14 @@ func TestBadFrames(t *testing.T) {
 		{"end in the header", []byte{1, 0}, 0, io.ErrUnexpectedEOF},
 		{"end in the payload", []byte{5, 0, 0, 0, 'a'}, 0, io.ErrUnexpectedEOF},
 		{"end in a big payload", append([]byte{0, 0, 0x80, 0}, pattern(100_000)...), 0, io.ErrUnexpectedEOF},
-		{"end after a full chunk", append([]byte{0xff, 0xff, 0xff, 0}, make([]byte, maxChunk)...), 0, io.ErrUnexpectedEOF},
+		{"end after a full chunk", append([]byte{0xff, 0xff, 0xff, 0}, make([]byte, maxChunk)...), 0,
+			io.ErrUnexpectedEOF},
 		{"wrong sequence", []byte{1, 0, 0, 1, 'a'}, 0, ErrSequence},
-		{"wrong sequence of the second chunk", append(append([]byte{0xff, 0xff, 0xff, 0}, make([]byte, maxChunk)...), 0, 0, 0, 0), 0, ErrSequence},
+		{"wrong sequence of the second chunk",
+			append(append([]byte{0xff, 0xff, 0xff, 0}, make([]byte, maxChunk)...), 0, 0, 0, 0), 0, ErrSequence},
 		{"over the limit", []byte{101, 0, 0, 0}, 100, ErrPacketTooLarge},
-		{"over the limit in the second chunk", append(append([]byte{0xff, 0xff, 0xff, 0}, make([]byte, maxChunk)...), 2, 0, 0, 1), maxChunk + 1, ErrPacketTooLarge},
+		{"over the limit in the second chunk", append(append([]byte{0xff, 0xff, 0xff, 0}, make([]byte, maxChunk)...), 2,
+			0, 0, 1), maxChunk + 1, ErrPacketTooLarge},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -202,7 +206,8 @@ func TestBadFrames(t *testing.T) {
 	}
 }
 
-// TestDeclaredLengthIsNotPreallocated sends a header that declares 16 MB and then closes the connection.
+// TestDeclaredLengthIsNotPreallocated sends a header that declares 16 MB and then closes the
+// connection.
 func TestDeclaredLengthIsNotPreallocated(t *testing.T) {
 	na, nb := tcpPair(t)
 	b := NewConn(nb, 1<<30)
@@ -377,7 +382,8 @@ func TestWriteTimeout(t *testing.T) {
 	}
 }
 
-// TestSlowReaderIsNotTimedOut checks that the write timeout applies only to a peer that makes no progress.
+// TestSlowReaderIsNotTimedOut checks that the write timeout applies only to a peer that makes no
+// progress.
 func TestSlowReaderIsNotTimedOut(t *testing.T) {
 	a, b := pair(t, "tcp")
 	const limit = time.Second // generous, because a busy machine can pause the reader

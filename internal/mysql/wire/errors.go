@@ -5,7 +5,8 @@ import (
 	"fmt"
 )
 
-// Framing and codec errors. They are wrapped with context, so compare them with errors.Is. After any of them the connection is unusable.
+// Framing and codec errors. They are wrapped with context, so compare them with errors.Is. After
+// any of them the connection is unusable.
 var (
 	// ErrPacketTooLarge indicates that a packet exceeds the connection's limit (MySQL error 1153).
 	ErrPacketTooLarge = errors.New("packet is larger than max_allowed_packet")
@@ -21,7 +22,8 @@ var (
 	ErrUnexpectedData = errors.New("unexpected data on an idle connection")
 )
 
-// RefusedError indicates that the Meter denied the memory for a packet. The packet was read completely and discarded, so the connection remains usable.
+// RefusedError indicates that the Meter denied the memory for a packet. The packet was read
+// completely and discarded, so the connection remains usable.
 type RefusedError struct {
 	Command byte  // the first byte of the packet
 	Err     error // the error from the Meter

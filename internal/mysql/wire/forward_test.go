@@ -4,7 +4,8 @@ import (
 	"testing"
 )
 
-// forwarder is a minimal version of the gateway's inner loop. It forwards a command to the server and relays the response without decoding either.
+// forwarder is a minimal version of the gateway's inner loop. It forwards a command to the server
+// and relays the response without decoding either.
 type forwarder struct {
 	client, server *Conn
 	scanner        Scanner
@@ -53,7 +54,8 @@ func pointSelect() []byte {
 	return a.buf
 }
 
-// chain connects a client, a forwarder and a server with sockets. The returned function runs one query.
+// chain connects a client, a forwarder and a server with sockets. The returned function runs one
+// query.
 func chain(t testing.TB) (f *forwarder, roundTrip func() error) {
 	clientOut, clientIn := pair(t, "tcp")
 	serverIn, serverOut := pair(t, "tcp")

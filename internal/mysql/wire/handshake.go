@@ -20,7 +20,8 @@ func AppendGreeting(dst []byte, g *Greeting) []byte {
 	dst = append(append(dst, g.Version...), 0)
 	dst = binary.LittleEndian.AppendUint32(dst, g.ConnID)
 	dst = append(append(dst, g.Nonce[:8]...), 0)
-	dst = append(dst, byte(low), byte(low>>8), g.Charset, byte(g.Status), byte(g.Status>>8), byte(low>>16), byte(low>>24))
+	dst = append(dst, byte(low), byte(low>>8), g.Charset, byte(g.Status), byte(g.Status>>8), byte(low>>16),
+		byte(low>>24))
 	dst = append(dst, scrambleLen+1, 0, 0, 0, 0, 0, 0)
 	ext := uint32(g.Caps >> 32)
 	if g.Caps.Has(ClientMySQL) {
@@ -75,7 +76,8 @@ func ParseGreeting(payload []byte) (*Greeting, error) {
 
 // HandshakeResponse is the client's response to the greeting.
 type HandshakeResponse struct {
-	// Caps is the set of capabilities that the client sends. Only those that the server also offered take effect.
+	// Caps is the set of capabilities that the client sends. Only those that the server also
+	// offered take effect.
 	Caps      Capability
 	MaxPacket uint32
 	Charset   uint8
@@ -86,7 +88,8 @@ type HandshakeResponse struct {
 	Attrs     map[string]string
 }
 
-// AppendSSLRequest appends an SSLRequest payload, which is the fixed-size prefix of a handshake response.
+// AppendSSLRequest appends an SSLRequest payload, which is the fixed-size prefix of a handshake
+// response.
 func AppendSSLRequest(dst []byte, h *HandshakeResponse) []byte {
 	dst = binary.LittleEndian.AppendUint32(dst, uint32(h.Caps))
 	dst = binary.LittleEndian.AppendUint32(dst, h.MaxPacket)
@@ -123,7 +126,9 @@ func AppendHandshakeResponse(dst []byte, h *HandshakeResponse) []byte {
 
 const sslRequestLen = 32
 
-// ParseHandshakeResponse parses the client's response to a greeting. The returned Caps is the intersection of the client's capabilities and offered. If partial is true, the packet is an SSLRequest and the full response follows the TLS handshake.
+// ParseHandshakeResponse parses the client's response to a greeting. The returned Caps is the
+// intersection of the client's capabilities and offered. If partial is true, the packet is an
+// SSLRequest and the full response follows the TLS handshake.
 func ParseHandshakeResponse(payload []byte, offered Capability) (h *HandshakeResponse, partial bool, err error) {
 	r := reader{p: payload}
 	sent := Capability(r.u32())
@@ -159,7 +164,8 @@ func ParseHandshakeResponse(payload []byte, offered Capability) (h *HandshakeRes
 	return h, false, nil
 }
 
-// parseLoginTail reads the database, plugin and attributes. Old clients omit trailing fields even though they set the capability. Omitted fields are left empty.
+// parseLoginTail reads the database, plugin and attributes. Old clients omit trailing fields even
+// though they set the capability. Omitted fields are left empty.
 func parseLoginTail(r *reader, h *HandshakeResponse) {
 	if h.Caps.Has(ClientConnectWithDB) && len(r.p) > 0 {
 		h.Database = string(r.zeroString())
@@ -182,7 +188,8 @@ func lastString(r *reader) string {
 	return string(r.rest())
 }
 
-// maxAttrs limits the number of connection attributes stored per client. MySQL's clients send about ten.
+// maxAttrs limits the number of connection attributes stored per client. MySQL's clients send about
+// ten.
 const maxAttrs = 128
 
 func parseAttrs(r *reader) map[string]string {
@@ -236,7 +243,8 @@ func ParseAuthSwitch(payload []byte) (plugin string, nonce []byte, err error) {
 	return plugin, append([]byte(nil), nonce...), nil
 }
 
-// AppendChangeUser appends a COM_CHANGE_USER payload. h.Auth is the response to the nonce from the initial handshake.
+// AppendChangeUser appends a COM_CHANGE_USER payload. h.Auth is the response to the nonce from the
+// initial handshake.
 func AppendChangeUser(dst []byte, h *HandshakeResponse) []byte {
 	dst = append(dst, ComChangeUser)
 	dst = append(append(dst, h.User...), 0)

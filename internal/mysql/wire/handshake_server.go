@@ -12,11 +12,14 @@ import (
 	"time"
 )
 
-// ServerConfig configures the server side of the handshake. Any number of connections may share it. It must not be modified while in use.
+// ServerConfig configures the server side of the handshake. Any number of connections may share it.
+// It must not be modified while in use.
 type ServerConfig struct {
 	// Version is the version string that clients see.
 	Version string
-	// Caps is the set of capabilities to offer. Omit ClientMySQL to identify as MariaDB. ClientCompress offers zlib compression. Zstandard and multi-factor authentication are never offered, and ClientSSL is offered only if TLS is set.
+	// Caps is the set of capabilities to offer. Omit ClientMySQL to identify as MariaDB.
+	// ClientCompress offers zlib compression. Zstandard and multi-factor authentication are never
+	// offered, and ClientSSL is offered only if TLS is set.
 	Caps    Capability
 	Charset uint8
 	Status  uint16 // for the greeting and the final OK; 0 means StatusAutocommit
@@ -25,12 +28,16 @@ type ServerConfig struct {
 	// TLS, if set, is offered to clients. RequireTLS rejects clients that do not use it.
 	TLS        *tls.Config
 	RequireTLS bool
-	// RSAKey lets clients without TLS encrypt their password for caching_sha2_password full authentication.
+	// RSAKey lets clients without TLS encrypt their password for caching_sha2_password full
+	// authentication.
 	RSAKey *rsa.PrivateKey
-	// AllowCleartextOverUnix accepts cleartext passwords over Unix sockets during full authentication.
+	// AllowCleartextOverUnix accepts cleartext passwords over Unix sockets during full
+	// authentication.
 	AllowCleartextOverUnix bool
 	Auth                   Accounts
-	// Admit, if set, is called after the password is verified and before the OK packet is sent. It can reject the login, for example for an unknown database or too many connections. A *MySQLError is sent to the client unchanged.
+	// Admit, if set, is called after the password is verified and before the OK packet is sent. It
+	// can reject the login, for example for an unknown database or too many connections. A
+	// *MySQLError is sent to the client unchanged.
 	Admit func(*Login) error
 	// HandshakeTimeout limits the whole handshake; 0 means 10 s.
 	HandshakeTimeout time.Duration
@@ -52,7 +59,8 @@ type Login struct {
 
 const (
 	defaultHandshakeTimeout = 10 * time.Second
-	// maxHandshakePacket limits the packet size before login. Names and the auth response need a few hundred bytes, and attributes at most 64 KiB.
+	// maxHandshakePacket limits the packet size before login. Names and the auth response need a
+	// few hundred bytes, and attributes at most 64 KiB.
 	maxHandshakePacket = 72 << 10
 
 	errnoHandshake    = 1043
@@ -91,9 +99,13 @@ func (cfg *ServerConfig) status() uint16 {
 	return cfg.Status
 }
 
-// ServerHandshake greets and authenticates a client, and sends the final OK or ERR packet. The returned Conn replaces c: it is either c itself or a wrapper that adds TLS or compression. It is never nil, and the caller must close it.
+// ServerHandshake greets and authenticates a client, and sends the final OK or ERR packet. The
+// returned Conn replaces c: it is either c itself or a wrapper that adds TLS or compression. It is
+// never nil, and the caller must close it.
 //
-// If the password is wrong, the user does not exist or cfg.Admit rejects the login, ServerHandshake returns the *MySQLError that it sent to the client. Unknown users go through the same exchange as known users.
+// If the password is wrong, the user does not exist or cfg.Admit rejects the login, ServerHandshake
+// returns the *MySQLError that it sent to the client. Unknown users go through the same exchange as
+// known users.
 func ServerHandshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, error) {
 	limit := c.MaxPacket()
 	timeout := cfg.HandshakeTimeout
@@ -165,7 +177,9 @@ func handshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, error)
 	return login, c, x.run()
 }
 
-// ServerChangeUser handles a COM_CHANGE_USER payload and sends the final OK or ERR packet. After an error the caller must close the session, as MySQL does. The new Login keeps the capabilities of prev.
+// ServerChangeUser handles a COM_CHANGE_USER payload and sends the final OK or ERR packet. After an
+// error the caller must close the session, as MySQL does. The new Login keeps the capabilities of
+// prev.
 func ServerChangeUser(c *Conn, payload []byte, prev *Login, cfg *ServerConfig) (*Login, error) {
 	h, err := ParseChangeUser(payload, prev.Caps)
 	if err != nil {
@@ -203,12 +217,14 @@ type authExchange struct {
 func (x *authExchange) run() error {
 	account, known := x.cfg.Auth.Account(x.login.User)
 	if !known {
-		// Use random hashes that match no password, so that the exchange proceeds as it does for a known user.
+		// Use random hashes that match no password, so that the exchange proceeds as it does for a
+		// known user.
 		account = Account{NativeHash: newNonce(20), SHA2Hash: newNonce(32), Ed25519Key: newNonce(32)}
 	}
 	plugin := x.choosePlugin(&account)
 	if x.emptyResponse() && !account.empty() && x.offered != x.cfg.plugin() {
-		// A client that does not support the announced plugin names another one and sends an empty response. It waits for an auth switch request for that plugin.
+		// A client that does not support the announced plugin names another one and sends an empty
+		// response. It waits for an auth switch request for that plugin.
 		x.stale = true
 	}
 	if plugin != x.offered || x.stale || plugin == PluginEd25519 {
@@ -240,7 +256,8 @@ func (x *authExchange) choosePlugin(a *Account) string {
 	if a.supportsPlugin(x.offered) {
 		return x.offered
 	}
-	// The account has no hash for the client's plugin, but a cleartext password can be checked against any hash.
+	// The account has no hash for the client's plugin, but a cleartext password can be checked
+	// against any hash.
 	if x.offered == PluginSHA2 && (x.secure() || x.cfg.RSAKey != nil && x.lacksNative()) {
 		return PluginSHA2
 	}
@@ -252,7 +269,9 @@ func (x *authExchange) choosePlugin(a *Account) string {
 	return x.cfg.plugin()
 }
 
-// lacksNative reports whether the client lacks mysql_native_password, as libmysql 9.0 and later do. Other clients may refuse to encrypt a password with an unknown public key, so the server avoids RSA authentication for them when it can.
+// lacksNative reports whether the client lacks mysql_native_password, as libmysql 9.0 and later do.
+// Other clients may refuse to encrypt a password with an unknown public key, so the server avoids
+// RSA authentication for them when it can.
 func (x *authExchange) lacksNative() bool {
 	major, _, _ := strings.Cut(x.login.Attrs["_client_version"], ".")
 	n, err := strconv.Atoi(major)
@@ -283,7 +302,8 @@ func (x *authExchange) switchTo(plugin string) error {
 	return x.read()
 }
 
-// read stores the client's next packet as the response. It copies the bytes because they outlive the read buffer.
+// read stores the client's next packet as the response. It copies the bytes because they outlive
+// the read buffer.
 func (x *authExchange) read() error {
 	p, err := x.c.ReadPacket()
 	if err != nil {
@@ -320,7 +340,8 @@ func (x *authExchange) verify(a *Account, plugin string) (bool, error) {
 	return false, nil
 }
 
-// fullAuth performs caching_sha2_password full authentication. The client sends its password over TLS, over a Unix socket, or encrypted with the server's RSA key.
+// fullAuth performs caching_sha2_password full authentication. The client sends its password over
+// TLS, over a Unix socket, or encrypted with the server's RSA key.
 func (x *authExchange) fullAuth(a *Account) (bool, error) {
 	if err := x.c.send([]byte{packetMore, 4}); err != nil {
 		return false, err
@@ -386,7 +407,8 @@ func (c *Conn) refuse(e *MySQLError) error {
 	return e
 }
 
-// badHandshake wraps a handshake error. For protocol violations it also sends "Bad handshake" to the client.
+// badHandshake wraps a handshake error. For protocol violations it also sends "Bad handshake" to
+// the client.
 func badHandshake(c *Conn, err error) error {
 	if errors.Is(err, ErrMalformed) || errors.Is(err, ErrSequence) || errors.Is(err, ErrPacketTooLarge) {
 		if e := c.send(AppendErr(nil, &MySQLError{errnoHandshake, "08S01", "Bad handshake"})); e != nil {

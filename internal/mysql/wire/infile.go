@@ -6,13 +6,16 @@ import (
 	"io"
 )
 
-// ErrSource indicates that reading the LOCAL INFILE data failed, as opposed to a connection failure. The caller must close the connection so that the server does not treat the file as complete.
+// ErrSource indicates that reading the LOCAL INFILE data failed, as opposed to a connection
+// failure. The caller must close the connection so that the server does not treat the file as
+// complete.
 var ErrSource = errors.New("reading the source of LOAD DATA LOCAL failed")
 
 // infileChunk is the payload size of file packets. With its header, a packet fills one large write.
 const infileChunk = largeWindow - headerLen
 
-// SendFile implements the client side of LOCAL INFILE. It sends the content of r followed by an empty packet. Sequence numbers continue from the server's request.
+// SendFile implements the client side of LOCAL INFILE. It sends the content of r followed by an
+// empty packet. Sequence numbers continue from the server's request.
 func (c *Conn) SendFile(r io.Reader) error {
 	b := takeLarge()
 	defer b.free()

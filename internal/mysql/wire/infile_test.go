@@ -36,7 +36,8 @@ func TestSendFile(t *testing.T) {
 	}
 	a, _ := pair(t, "tcp")
 	broken := errors.New("disk broke")
-	if err := a.SendFile(io.MultiReader(bytes.NewReader(pattern(10)), failing{broken})); !errors.Is(err, ErrSource) || !errors.Is(err, broken) {
+	if err := a.SendFile(io.MultiReader(bytes.NewReader(pattern(10)), failing{broken})); !errors.Is(err, ErrSource) ||
+		!errors.Is(err, broken) {
 		t.Errorf("a source that fails: %v", err)
 	}
 }
@@ -45,7 +46,8 @@ type failing struct{ err error }
 
 func (f failing) Read([]byte) (int, error) { return 0, f.err }
 
-// TestFootprintOfIdleConnections checks that an idle session uses very little memory, because a gateway has thousands of them.
+// TestFootprintOfIdleConnections checks that an idle session uses very little memory, because a
+// gateway has thousands of them.
 func TestFootprintOfIdleConnections(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector keeps memory of its own")

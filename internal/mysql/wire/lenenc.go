@@ -24,7 +24,8 @@ func AppendLenencString[T string | []byte](dst []byte, s T) []byte {
 	return append(AppendLenencInt(dst, uint64(len(s))), s...)
 }
 
-// LenencInt decodes a length-encoded integer and returns its value and encoded size. The size is 0 if p is too short or does not start with such an integer. The NULL marker 0xfb is not an integer.
+// LenencInt decodes a length-encoded integer and returns its value and encoded size. The size is 0
+// if p is too short or does not start with such an integer. The NULL marker 0xfb is not an integer.
 func LenencInt(p []byte) (v uint64, size int) {
 	if len(p) == 0 {
 		return 0, 0
@@ -42,7 +43,8 @@ func LenencInt(p []byte) (v uint64, size int) {
 	return 0, 0
 }
 
-// reader decodes fields from a packet. After the first missing field it sets bad and returns zero values, so callers need to check only once, at the end.
+// reader decodes fields from a packet. After the first missing field it sets bad and returns zero
+// values, so callers need to check only once, at the end.
 type reader struct {
 	p   []byte
 	bad bool

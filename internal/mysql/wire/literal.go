@@ -7,9 +7,12 @@ import (
 	"unicode/utf8"
 )
 
-// AppendSQL appends the parameter as an SQL literal. Set noBackslash if the session's sql_mode includes NO_BACKSLASH_ESCAPES. Blob values and invalid UTF-8 get the _binary introducer.
+// AppendSQL appends the parameter as an SQL literal. Set noBackslash if the session's sql_mode
+// includes NO_BACKSLASH_ESCAPES. Blob values and invalid UTF-8 get the _binary introducer.
 //
-// The session's character_set_client must be utf8mb4, utf8mb3, latin1, ascii or binary. Quoting is unsafe if a multibyte character can contain a backslash or quote byte (gbk, sjis, big5, cp932, gb18030). Use AppendHex for those character sets.
+// The session's character_set_client must be utf8mb4, utf8mb3, latin1, ascii or binary. Quoting is
+// unsafe if a multibyte character can contain a backslash or quote byte (gbk, sjis, big5, cp932,
+// gb18030). Use AppendHex for those character sets.
 func (p *Param) AppendSQL(dst []byte, noBackslash bool) ([]byte, error) {
 	if p.Null || p.Type == TypeNull {
 		return append(dst, "NULL"...), nil
@@ -39,7 +42,8 @@ func (p *Param) AppendSQL(dst []byte, noBackslash bool) ([]byte, error) {
 	return AppendQuoted(dst, p.Raw, noBackslash), nil
 }
 
-// AppendHex appends a string parameter as a hexadecimal literal with an introducer such as "_gbk". For other types it behaves like AppendSQL.
+// AppendHex appends a string parameter as a hexadecimal literal with an introducer such as "_gbk".
+// For other types it behaves like AppendSQL.
 func (p *Param) AppendHex(dst []byte, introducer string) ([]byte, error) {
 	if p.Null || valueSize(p.Type) != 0 || isTemporal(p.Type) {
 		return p.AppendSQL(dst, true)
@@ -78,7 +82,8 @@ func (p *Param) AppendText(dst []byte) ([]byte, error) {
 	return out, nil
 }
 
-// Int returns the value of an integer parameter. Convert it to int64 unless p.Unsigned is set. ok is false if the parameter is not an integer.
+// Int returns the value of an integer parameter. Convert it to int64 unless p.Unsigned is set. ok
+// is false if the parameter is not an integer.
 func (p *Param) Int() (v uint64, ok bool) {
 	switch p.Type {
 	case TypeTiny, TypeShort, TypeYear, TypeLong, TypeInt24, TypeLongLong:
@@ -105,7 +110,8 @@ func (p *Param) Float() (v float64, ok bool) {
 	return 0, false
 }
 
-// maxExactFloat is the largest magnitude at which an integral double is formatted as an exact integer.
+// maxExactFloat is the largest magnitude at which an integral double is formatted as an exact
+// integer.
 const maxExactFloat = 1 << 53
 
 func (p *Param) appendNumber(dst []byte) []byte {
@@ -120,7 +126,8 @@ func (p *Param) appendNumber(dst []byte) []byte {
 	case math.IsNaN(v) || math.IsInf(v, 0):
 		return append(dst, "NULL"...) // matches the server's behavior
 	case v == math.Trunc(v) && math.Abs(v) <= maxExactFloat:
-		// Clients whose only numeric type is double send integers this way, even where the grammar requires an integer, as in LIMIT.
+		// Clients whose only numeric type is double send integers this way, even where the grammar
+		// requires an integer, as in LIMIT.
 		return strconv.AppendInt(dst, int64(v), 10)
 	case p.Type == TypeFloat:
 		return strconv.AppendFloat(dst, v, 'e', -1, 32)

@@ -88,7 +88,9 @@ func TestMeter(t *testing.T) {
 
 // TestWriteCommand checks that a body written in parts arrives as one contiguous payload.
 func TestWriteCommand(t *testing.T) {
-	for _, size := range []int{0, 1, smallWindow - 6, smallWindow, maxChunk - 2, maxChunk - 1, maxChunk, 2*maxChunk - 1} {
+	for _, size := range []int{
+		0, 1, smallWindow - 6, smallWindow, maxChunk - 2, maxChunk - 1, maxChunk, 2*maxChunk - 1,
+	} {
 		near, far := tcpPair(t)
 		r, w := NewConn(near, 0), NewConn(far, 0)
 		body := bytes.Repeat([]byte("ab"), size/2+1)[:size]
@@ -130,7 +132,9 @@ func TestStalled(t *testing.T) {
 			w.SetWriteTimeout(time.Minute)
 			done := make(chan error, 1)
 			go func() { done <- w.WriteRaw(make([]byte, 32<<20)) }()
-			eventually(t, "a blocked write does not count as stalled", func() bool { return w.Stalled(time.Now()) > 10*time.Millisecond })
+			eventually(t, "a blocked write does not count as stalled", func() bool {
+				return w.Stalled(time.Now()) > 10*time.Millisecond
+			})
 			go func() {
 				buf := make([]byte, 1<<20)
 				for {
@@ -156,7 +160,9 @@ func TestStalled(t *testing.T) {
 				t.Fatal(err)
 			}
 			// At minSendRate, 300 KiB takes 1.2 seconds.
-			eventually(t, "half a packet does not count as stalled", func() bool { return r.Stalled(time.Now()) > 10*time.Millisecond })
+			eventually(t, "half a packet does not count as stalled", func() bool {
+				return r.Stalled(time.Now()) > 10*time.Millisecond
+			})
 		})
 	}
 }

@@ -7,7 +7,10 @@ import (
 	"time"
 )
 
-// ReadCommand waits for the client's next command, which must start with sequence number 0. payload is the command without packet headers. raw includes the header, for forwarding, and is nil if the command spans several chunks (16 MiB or more). Both are valid until the next read or Release. The connection holds no buffer while it waits for the first byte.
+// ReadCommand waits for the client's next command, which must start with sequence number 0. payload
+// is the command without packet headers. raw includes the header, for forwarding, and is nil if the
+// command spans several chunks (16 MiB or more). Both are valid until the next read or Release. The
+// connection holds no buffer while it waits for the first byte.
 func (c *Conn) ReadCommand() (payload, raw []byte, err error) {
 	c.Release()
 	c.SetSeq(0)
@@ -17,7 +20,9 @@ func (c *Conn) ReadCommand() (payload, raw []byte, err error) {
 	return payload, raw, err
 }
 
-// ReadPacket reads and reassembles the next logical packet and advances the sequence number. The payload is valid until the next read or Release. The error is io.EOF if the stream ends between packets, and io.ErrUnexpectedEOF if it ends within one.
+// ReadPacket reads and reassembles the next logical packet and advances the sequence number. The
+// payload is valid until the next read or Release. The error is io.EOF if the stream ends between
+// packets, and io.ErrUnexpectedEOF if it ends within one.
 func (c *Conn) ReadPacket() ([]byte, error) {
 	payload, _, err := c.readPacket()
 	return payload, err
@@ -45,7 +50,9 @@ func (c *Conn) readPacket() (payload, raw []byte, err error) {
 	return raw[headerLen:], raw, nil
 }
 
-// header returns the length from the chunk header at the read position without consuming it. It also checks and advances the sequence number. With compression only frame sequence numbers are checked, because libmysql resets its packet number to the frame number after each write.
+// header returns the length from the chunk header at the read position without consuming it. It
+// also checks and advances the sequence number. With compression only frame sequence numbers are
+// checked, because libmysql resets its packet number to the frame number after each write.
 func (c *Conn) header() (int, error) {
 	h := c.in.b[c.r : c.r+headerLen]
 	if h[3] != c.seq && c.frames == nil {
@@ -59,7 +66,9 @@ func tooLarge(n, limit int) error {
 	return fmt.Errorf("%w: %d bytes, the limit is %d", ErrPacketTooLarge, n, limit)
 }
 
-// readBig reads a packet that does not fit in a window; n is the length of its first chunk. Memory grows with the bytes received, not with the declared length. If the Meter rejects the packet, readBig discards it so that the next packet can be read, and returns a *RefusedError.
+// readBig reads a packet that does not fit in a window; n is the length of its first chunk. Memory
+// grows with the bytes received, not with the declared length. If the Meter rejects the packet,
+// readBig discards it so that the next packet can be read, and returns a *RefusedError.
 func (c *Conn) readBig(n int) (payload, raw []byte, err error) {
 	if cap(c.big) > maxReusedPacketBuffer {
 		c.dropBig()
@@ -108,7 +117,8 @@ type bigPacket struct {
 	refused   error // the Meter's error if it rejected the packet
 }
 
-// bigGrowth is the growth factor of the large-packet buffer. It grows from 64 KiB to a 16 MiB chunk in four steps, and the intermediate buffers add up to a third of the final size.
+// bigGrowth is the growth factor of the large-packet buffer. It grows from 64 KiB to a 16 MiB chunk
+// in four steps, and the intermediate buffers add up to a third of the final size.
 const bigGrowth = 4
 
 // readChunk appends the n bytes of a chunk to big, or skips them if the packet was refused.
@@ -129,10 +139,12 @@ func (c *Conn) readChunk(p *bigPacket, n int) error {
 	return nil
 }
 
-// readPiece consumes buffered bytes or performs one read. It reads into big, or into the window if the packet is being discarded.
+// readPiece consumes buffered bytes or performs one read. It reads into big, or into the window if
+// the packet is being discarded.
 func (c *Conn) readPiece(p *bigPacket, left int) (int, error) {
 	if c.w == c.r && c.metered > 0 {
-		// Record the time at which a peer sending at minSendRate would have reached this point. A slower peer accumulates stall time.
+		// Record the time at which a peer sending at minSendRate would have reached this point. A
+		// slower peer accumulates stall time.
 		c.stalled.Store(p.began.Add(time.Duration(p.got) * time.Second / minSendRate).UnixNano())
 	}
 	if c.w == c.r && p.refused != nil {
@@ -187,7 +199,8 @@ func (c *Conn) WritePacket(payload []byte) error {
 	}
 }
 
-// WriteCommand resets the sequence number, writes a command and flushes it. The body is the concatenation of parts. Large parts are not copied.
+// WriteCommand resets the sequence number, writes a command and flushes it. The body is the
+// concatenation of parts. Large parts are not copied.
 func (c *Conn) WriteCommand(command byte, parts ...[]byte) error {
 	c.SetSeq(0)
 	left, room := 1, 0 // bytes remaining in the packet and in the current chunk
@@ -265,7 +278,8 @@ func (c *Conn) writeBytes(p []byte) error {
 	return c.WriteRaw(p)
 }
 
-// AppendHeader appends the header for an n-byte payload, for callers that frame packets themselves. n must be less than 16 MiB - 1.
+// AppendHeader appends the header for an n-byte payload, for callers that frame packets themselves.
+// n must be less than 16 MiB - 1.
 func AppendHeader(dst []byte, n int, seq uint8) []byte {
 	return append(dst, byte(n), byte(n>>8), byte(n>>16), seq)
 }

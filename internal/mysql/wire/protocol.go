@@ -1,11 +1,14 @@
 package wire
 
-// Capability is a set of capability flags. The low 32 bits are MySQL's flags and the high 32 bits are MariaDB's extended flags. The negotiated set is the intersection of the server's and the client's flags. Both sides must decode packets using only that set.
+// Capability is a set of capability flags. The low 32 bits are MySQL's flags and the high 32 bits
+// are MariaDB's extended flags. The negotiated set is the intersection of the server's and the
+// client's flags. Both sides must decode packets using only that set.
 type Capability uint64
 
 // Capability flags. MySQL and MariaDB share the low 32 bits.
 const (
-	// ClientMySQL is also known as CLIENT_LONG_PASSWORD. MariaDB leaves it clear to signal that the greeting contains extended capabilities.
+	// ClientMySQL is also known as CLIENT_LONG_PASSWORD. MariaDB leaves it clear to signal that the
+	// greeting contains extended capabilities.
 	ClientMySQL Capability = 1 << iota
 	// ClientFoundRows makes affected rows count the rows found, not those changed.
 	ClientFoundRows
@@ -51,7 +54,8 @@ const (
 	MariaDBBulk
 	// MariaDBExtendedMetadata adds a length-encoded string to each column definition.
 	MariaDBExtendedMetadata
-	// MariaDBCacheMetadata adds a byte to the column count packet that indicates whether column definitions follow.
+	// MariaDBCacheMetadata adds a byte to the column count packet that indicates whether column
+	// definitions follow.
 	MariaDBCacheMetadata
 	MariaDBBulkUnitResults
 )
@@ -191,7 +195,8 @@ const (
 	ed25519NonceLen = 32
 )
 
-// DefaultMaxPacket is the default size limit of a logical packet: 64 MiB, MySQL's default max_allowed_packet.
+// DefaultMaxPacket is the default size limit of a logical packet: 64 MiB, MySQL's default
+// max_allowed_packet.
 const DefaultMaxPacket = 64 << 20
 
 // Framing constants and the header bytes that identify packet types.

@@ -9,12 +9,16 @@ import (
 	"unsafe"
 )
 
-// Socket I/O uses recv and send. They are about 10% cheaper than read and write, which go through the kernel's file layer.
+// Socket I/O uses recv and send. They are about 10% cheaper than read and write, which go through
+// the kernel's file layer.
 
-// rawLimit is the largest transfer that uses RawSyscall, which does not notify the Go scheduler. Non-blocking calls of this size return within tens of microseconds. That is faster than the scheduler can react, so notifying it would only add overhead.
+// rawLimit is the largest transfer that uses RawSyscall, which does not notify the Go scheduler.
+// Non-blocking calls of this size return within tens of microseconds. That is faster than the
+// scheduler can react, so notifying it would only add overhead.
 const rawLimit = 64 << 10
 
-// rawSocket performs the I/O of a Conn with direct system calls. The callbacks are created once and keep their state in this struct, so a call does not allocate.
+// rawSocket performs the I/O of a Conn with direct system calls. The callbacks are created once and
+// keep their state in this struct, so a call does not allocate.
 type rawSocket struct {
 	rc              syscall.RawConn // nil if not a plain socket
 	c               *Conn
@@ -51,7 +55,8 @@ func (s *rawSocket) init(c *Conn, nc net.Conn) {
 
 func (s *rawSocket) usable() bool { return s.rc != nil }
 
-// read reads once into dst. If dst is nil, it reads into a pooled window, which it keeps only when data has arrived.
+// read reads once into dst. If dst is nil, it reads into a pooled window, which it keeps only when
+// data has arrived.
 func (s *rawSocket) read(dst []byte) (int, error) {
 	s.dst, s.n, s.errno = dst, 0, 0
 	err := s.rc.Read(s.readFn)
@@ -166,7 +171,8 @@ func (s *rawSocket) tryWrite(fd uintptr) bool {
 
 func (s *rawSocket) writeOnce(fd uintptr) (int, syscall.Errno) {
 	total := len(s.a) + len(s.b)
-	trap, p, n, flags := uintptr(syscall.SYS_SENDTO), unsafe.Pointer(nil), uintptr(total), uintptr(syscall.MSG_DONTWAIT|syscall.MSG_NOSIGNAL)
+	trap, p, n, flags := uintptr(syscall.SYS_SENDTO), unsafe.Pointer(nil), uintptr(total),
+		uintptr(syscall.MSG_DONTWAIT|syscall.MSG_NOSIGNAL)
 	switch {
 	case len(s.b) == 0:
 		p = unsafe.Pointer(&s.a[0])

@@ -10,7 +10,9 @@ type OK struct {
 	State              []byte // session state entries, see WalkState; a slice of the packet when parsed
 }
 
-// AppendOK appends an OK packet payload using the negotiated capabilities caps. With eofHeader it uses the header 0xfe, which ends a result set under ClientDeprecateEOF. It sets StatusSessionState only if the packet includes session state.
+// AppendOK appends an OK packet payload using the negotiated capabilities caps. With eofHeader it
+// uses the header 0xfe, which ends a result set under ClientDeprecateEOF. It sets
+// StatusSessionState only if the packet includes session state.
 func AppendOK(dst []byte, ok OK, caps Capability, eofHeader bool) []byte {
 	head := packetOK
 	if eofHeader {
@@ -36,7 +38,8 @@ func AppendOK(dst []byte, ok OK, caps Capability, eofHeader bool) []byte {
 	}
 }
 
-// ParseOK parses an OK packet payload. The header is 0x00, or 0xfe at the end of a result set under ClientDeprecateEOF. It also accepts a classic EOF packet, which it recognizes by its length.
+// ParseOK parses an OK packet payload. The header is 0x00, or 0xfe at the end of a result set under
+// ClientDeprecateEOF. It also accepts a classic EOF packet, which it recognizes by its length.
 func ParseOK(payload []byte, caps Capability) (OK, error) {
 	r := reader{p: payload}
 	var ok OK
@@ -46,12 +49,14 @@ func ParseOK(payload []byte, caps Capability) (OK, error) {
 	case head != packetOK && head != packetEOF:
 		return OK{}, malformed("OK packet")
 	case head == packetEOF && len(payload) == 5:
-		// COM_SET_OPTION and some other commands return a classic EOF even under ClientDeprecateEOF. An OK packet has at least 7 bytes.
+		// COM_SET_OPTION and some other commands return a classic EOF even under
+		// ClientDeprecateEOF. An OK packet has at least 7 bytes.
 		return parseEOF(payload)
 	}
 	ok.Affected, ok.InsertID = r.lenencInt(), r.lenencInt()
 	ok.Status, ok.Warnings = r.u16(), r.u16()
-	// According to the documentation, info is the rest of the packet without ClientSessionTrack. In practice the servers always length-encode it.
+	// According to the documentation, info is the rest of the packet without ClientSessionTrack. In
+	// practice the servers always length-encode it.
 	if len(r.p) > 0 {
 		ok.Info = string(r.lenencBytes())
 	}
@@ -110,18 +115,22 @@ func ParseErr(payload []byte) (*MySQLError, error) {
 // IsErr reports whether payload is an ERR packet.
 func IsErr(payload []byte) bool { return len(payload) > 0 && payload[0] == packetErr }
 
-// IsOK reports whether payload is an OK packet (header 0x00). Use it only where the protocol allows an OK packet.
+// IsOK reports whether payload is an OK packet (header 0x00). Use it only where the protocol allows
+// an OK packet.
 func IsOK(payload []byte) bool { return len(payload) > 0 && payload[0] == packetOK }
 
 // IsLocalInfile reports whether payload is a LOCAL INFILE request.
 func IsLocalInfile(payload []byte) bool { return len(payload) > 0 && payload[0] == packetLocalInfile }
 
-// IsEnd reports whether payload, read in place of a row, ends the result set. The terminator is an EOF packet or an OK packet with the header 0xfe.
+// IsEnd reports whether payload, read in place of a row, ends the result set. The terminator is an
+// EOF packet or an OK packet with the header 0xfe.
 func IsEnd(payload []byte) bool {
 	return len(payload) > 0 && payload[0] == packetEOF && len(payload) < maxChunk
 }
 
-// AfterOutParams returns the status flags to add to the final EOF of a result set, given the status of the EOF after its column definitions. When a server sends a procedure's OUT parameters, it sets StatusMoreResults only in that first EOF.
+// AfterOutParams returns the status flags to add to the final EOF of a result set, given the status
+// of the EOF after its column definitions. When a server sends a procedure's OUT parameters, it
+// sets StatusMoreResults only in that first EOF.
 func AfterOutParams(columns uint16) uint16 {
 	if columns&StatusPSOutParams == 0 {
 		return 0
@@ -129,7 +138,8 @@ func AfterOutParams(columns uint16) uint16 {
 	return columns & (StatusPSOutParams | StatusMoreResults)
 }
 
-// IsProgress reports whether payload is a MariaDB progress report, which uses the ERR packet header.
+// IsProgress reports whether payload is a MariaDB progress report, which uses the ERR packet
+// header.
 func IsProgress(payload []byte) bool {
 	return len(payload) >= 3 && payload[0] == packetErr && payload[1] == 0xff && payload[2] == 0xff
 }
@@ -149,7 +159,8 @@ func AppendState(dst []byte, kind byte, data []byte) []byte {
 	return AppendLenencString(append(dst, kind), data)
 }
 
-// WalkState calls f for each session state entry of an OK packet until f returns false. data is a slice of state.
+// WalkState calls f for each session state entry of an OK packet until f returns false. data is a
+// slice of state.
 func WalkState(state []byte, f func(kind byte, data []byte) bool) error {
 	r := reader{p: state}
 	for len(r.p) > 0 {
@@ -164,7 +175,8 @@ func WalkState(state []byte, f func(kind byte, data []byte) bool) error {
 	return nil
 }
 
-// StateGTID extracts the GTID text from session state, using MySQL's GTID entry or MariaDB's last_gtid variable. It returns "" if neither is present.
+// StateGTID extracts the GTID text from session state, using MySQL's GTID entry or MariaDB's
+// last_gtid variable. It returns "" if neither is present.
 func StateGTID(state []byte) (string, error) {
 	gtid := ""
 	bad := false

@@ -8,7 +8,8 @@ import (
 	"strconv"
 )
 
-// valueSize returns the fixed size of a binary value of type t. It returns 0 for length-prefixed types and -1 for TypeNull.
+// valueSize returns the fixed size of a binary value of type t. It returns 0 for length-prefixed
+// types and -1 for TypeNull.
 func valueSize(t byte) int {
 	switch t {
 	case TypeTiny:
@@ -42,7 +43,9 @@ func bitmapLen(n, offset int) int { return (n + offset + 7) / 8 }
 // rowBitOffset is the bit offset of a row's NULL bitmap. A parameter bitmap has offset 0.
 const rowBitOffset = 2
 
-// ParseBinaryRow parses a binary protocol row and returns its values as the server would send them in the text protocol; nil is NULL. It reuses values if that has enough capacity. Converted values are appended to text, which is returned for reuse with the next row.
+// ParseBinaryRow parses a binary protocol row and returns its values as the server would send them
+// in the text protocol; nil is NULL. It reuses values if that has enough capacity. Converted values
+// are appended to text, which is returned for reuse with the next row.
 func ParseBinaryRow(payload []byte, cols []Column, values [][]byte, text []byte) ([][]byte, []byte, error) {
 	r := reader{p: payload}
 	head := r.u8()
@@ -152,7 +155,9 @@ func appendIntText(dst []byte, c *Column, raw []byte) []byte {
 // notFixed is the lowest Decimals value that denotes a variable number of fractional digits.
 const notFixed = 31
 
-// appendFloatText formats a floating-point number as the server does. It uses the column's fixed decimals if there are any, and otherwise the fewest digits that round-trip (6 for FLOAT). It uses an exponent only if the decimal point is more than 15 digits away.
+// appendFloatText formats a floating-point number as the server does. It uses the column's fixed
+// decimals if there are any, and otherwise the fewest digits that round-trip (6 for FLOAT). It uses
+// an exponent only if the decimal point is more than 15 digits away.
 func appendFloatText(dst []byte, c *Column, v float64, bits int) []byte {
 	if c.Decimals < notFixed {
 		return appendFixed(dst, v, int(c.Decimals))
@@ -166,7 +171,8 @@ func appendFloatText(dst []byte, c *Column, v float64, bits int) []byte {
 	return appendShortest(dst, e)
 }
 
-// appendFixed formats v with the given number of decimals. If the shortest round-trip form has fewer, it pads with zeros instead of printing more digits of the exact binary value.
+// appendFixed formats v with the given number of decimals. If the shortest round-trip form has
+// fewer, it pads with zeros instead of printing more digits of the exact binary value.
 func appendFixed(dst []byte, v float64, decimals int) []byte {
 	at := len(dst)
 	dst = strconv.AppendFloat(dst, v, 'f', -1, 64)
@@ -313,7 +319,8 @@ func (m *temporal) appendClock(dst []byte) []byte {
 	return appendPadded(dst, m.second, 2)
 }
 
-// appendFraction appends fractional seconds at the column's precision. If the precision is unknown, it appends six digits, or none if micros is zero.
+// appendFraction appends fractional seconds at the column's precision. If the precision is unknown,
+// it appends six digits, or none if micros is zero.
 func appendFraction(dst []byte, micros uint32, decimals byte) []byte {
 	if decimals == 0 || decimals > 6 {
 		if micros == 0 {
@@ -325,7 +332,8 @@ func appendFraction(dst []byte, micros uint32, decimals byte) []byte {
 	return dst[:len(dst)-6+int(decimals)]
 }
 
-// AppendBinaryRow appends a binary protocol row. It converts values from the text protocol format to the types of cols; nil is NULL.
+// AppendBinaryRow appends a binary protocol row. It converts values from the text protocol format
+// to the types of cols; nil is NULL.
 func AppendBinaryRow(dst []byte, cols []Column, values [][]byte) ([]byte, error) {
 	if len(values) != len(cols) {
 		return dst, fmt.Errorf("binary row: %d values for %d columns", len(values), len(cols))

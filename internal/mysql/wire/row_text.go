@@ -16,7 +16,9 @@ func AppendTextRow(dst []byte, values [][]byte) []byte {
 	return dst
 }
 
-// ParseTextRow parses a text row payload. The slice into must have one element per column, or be nil to accept any number of values. NULL is returned as nil and the empty string as a non-nil empty slice. The values are slices of payload.
+// ParseTextRow parses a text row payload. The slice into must have one element per column, or be
+// nil to accept any number of values. NULL is returned as nil and the empty string as a non-nil
+// empty slice. The values are slices of payload.
 func ParseTextRow(payload []byte, into [][]byte) ([][]byte, error) {
 	p := payload
 	open := into == nil

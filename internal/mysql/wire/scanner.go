@@ -7,9 +7,11 @@ type ResponseKind uint8
 
 // Kinds of responses.
 const (
-	// ResponseQuery is the response to COM_QUERY, COM_STMT_EXECUTE and COM_STMT_BULK_EXECUTE: one or more results.
+	// ResponseQuery is the response to COM_QUERY, COM_STMT_EXECUTE and COM_STMT_BULK_EXECUTE: one
+	// or more results.
 	ResponseQuery ResponseKind = iota
-	// ResponseOK is a single OK, EOF or ERR packet. It is the response to commands such as COM_INIT_DB, COM_PING, COM_RESET_CONNECTION, COM_SET_OPTION and COM_STMT_RESET.
+	// ResponseOK is a single OK, EOF or ERR packet. It is the response to commands such as
+	// COM_INIT_DB, COM_PING, COM_RESET_CONNECTION, COM_SET_OPTION and COM_STMT_RESET.
 	ResponseOK
 	// ResponsePrepare is the response to COM_STMT_PREPARE.
 	ResponsePrepare
@@ -35,12 +37,16 @@ const (
 	scanDone
 )
 
-// maxHeadLen is the number of leading payload bytes that a Scanner inspects. It covers an OK packet through its warning count (1 + 9 + 9 + 2 + 2 bytes). Other packets need less.
+// maxHeadLen is the number of leading payload bytes that a Scanner inspects. It covers an OK packet
+// through its warning count (1 + 9 + 9 + 2 + 2 bytes). Other packets need less.
 const maxHeadLen = 23
 
-// Scanner finds the end of a server response in raw bytes, which can be fed in pieces of any size. It records the metadata that a proxy needs. It does not allocate or retain its input. The zero Scanner must be Reset before use.
+// Scanner finds the end of a server response in raw bytes, which can be fed in pieces of any size.
+// It records the metadata that a proxy needs. It does not allocate or retain its input. The zero
+// Scanner must be Reset before use.
 //
-// Scanner does not check sequence numbers. The bytes are forwarded unchanged, and the client checks them.
+// Scanner does not check sequence numbers. The bytes are forwarded unchanged, and the client checks
+// them.
 type Scanner struct {
 	// The exported fields describe the response. They are valid after Feed returns done.
 
@@ -57,7 +63,8 @@ type Scanner struct {
 	NumColumns         uint16  // ResponsePrepare only
 	NumParams          uint16  // ResponsePrepare only
 	Results            uint32  // OKs and result sets
-	// LastPacket is the length of the last packet, including its header. If it does not exceed the n returned by the last Feed, the packet is the final LastPacket bytes of p[:n].
+	// LastPacket is the length of the last packet, including its header. If it does not exceed the
+	// n returned by the last Feed, the packet is the final LastPacket bytes of p[:n].
 	LastPacket int
 
 	kind  ResponseKind
@@ -75,7 +82,8 @@ type Scanner struct {
 	headN int
 }
 
-// Reset prepares the Scanner for a new response of the given kind, using the negotiated capabilities caps.
+// Reset prepares the Scanner for a new response of the given kind, using the negotiated
+// capabilities caps.
 func (s *Scanner) Reset(kind ResponseKind, caps Capability) {
 	*s = Scanner{kind: kind, caps: caps}
 	if kind == ResponseFetch || kind == ResponseFieldList {
@@ -83,7 +91,9 @@ func (s *Scanner) Reset(kind ResponseKind, caps Capability) {
 	}
 }
 
-// Feed scans the next bytes. It returns how many of them belong to the response and whether the response is complete. Unless commands are pipelined, any bytes after the first n are a protocol violation by the server.
+// Feed scans the next bytes. It returns how many of them belong to the response and whether the
+// response is complete. Unless commands are pipelined, any bytes after the first n are a protocol
+// violation by the server.
 func (s *Scanner) Feed(p []byte) (n int, done bool, err error) {
 	i := 0
 	for s.state != scanDone {
@@ -120,7 +130,8 @@ func (s *Scanner) skipRows(p []byte) int {
 	return i
 }
 
-// chunk consumes bytes of the current chunk and reports whether the chunk is complete. If it is, s.cont indicates whether the packet continues in another chunk.
+// chunk consumes bytes of the current chunk and reports whether the chunk is complete. If it is,
+// s.cont indicates whether the packet continues in another chunk.
 func (s *Scanner) chunk(p []byte) (n int, complete bool) {
 	if s.hdrN < headerLen {
 		n = copy(s.hdr[s.hdrN:], p)

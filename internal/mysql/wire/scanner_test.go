@@ -91,12 +91,17 @@ func (a *responseBuilder) row(payload []byte) {
 // randomResponse builds a response of a random kind.
 func randomResponse(r *rand.Rand) *responseBuilder {
 	a := &responseBuilder{kind: ResponseKind(r.IntN(6))}
-	for _, c := range []Capability{ClientDeprecateEOF, ClientSessionTrack, MariaDBExtendedMetadata, MariaDBCacheMetadata} {
+	for _, c := range []Capability{
+		ClientDeprecateEOF, ClientSessionTrack, MariaDBExtendedMetadata, MariaDBCacheMetadata,
+	} {
 		if r.IntN(2) == 0 {
 			a.caps |= c
 		}
 	}
-	last := OK{Affected: r.Uint64N(1 << r.IntN(64)), InsertID: r.Uint64N(1 << r.IntN(64)), Status: StatusAutocommit, Warnings: uint16(r.IntN(3))}
+	last := OK{
+		Affected: r.Uint64N(1 << r.IntN(64)), InsertID: r.Uint64N(1 << r.IntN(64)), Status: StatusAutocommit,
+		Warnings: uint16(r.IntN(3)),
+	}
 	if r.IntN(2) == 0 {
 		last.State = []byte("\x01\x02\x01d")
 		last.Info = "Records: 3"
@@ -239,10 +244,12 @@ func TestScannerOnRandomResponses(t *testing.T) {
 			s.Reset(a.kind, a.caps)
 			n, done, err := feed(&s, data, size)
 			if err != nil || !done || n != len(a.buf) {
-				t.Fatalf("seed %d/%d, %s: %d bytes of %d, done %v, %v (kind %d, caps %#x)", seed, i, name, n, len(a.buf), done, err, a.kind, a.caps)
+				t.Fatalf("seed %d/%d, %s: %d bytes of %d, done %v, %v (kind %d, caps %#x)",
+					seed, i, name, n, len(a.buf), done, err, a.kind, a.caps)
 			}
 			if got := exportedFields(&s); got != a.want {
-				t.Fatalf("seed %d/%d, %s, kind %d, caps %#x:\n got %+v\nwant %+v", seed, i, name, a.kind, a.caps, got, a.want)
+				t.Fatalf("seed %d/%d, %s, kind %d, caps %#x:\n got %+v\nwant %+v",
+					seed, i, name, a.kind, a.caps, got, a.want)
 			}
 			if n, done, err := s.Feed(tail); n != 0 || !done || err != nil {
 				t.Fatalf("after the end: %d bytes taken, done %v, %v", n, done, err)
@@ -251,7 +258,9 @@ func TestScannerOnRandomResponses(t *testing.T) {
 	}
 }
 
-// TestScannerOnOutParams scans the response of both flavors to a prepared CALL with an OUT parameter. Without ClientDeprecateEOF, only the first EOF of the parameter result set indicates that the CALL's OK packet follows.
+// TestScannerOnOutParams scans the response of both flavors to a prepared CALL with an OUT
+// parameter. Without ClientDeprecateEOF, only the first EOF of the parameter result set indicates
+// that the CALL's OK packet follows.
 func TestScannerOnOutParams(t *testing.T) {
 	const out = StatusAutocommit | StatusMoreResults | StatusPSOutParams
 	column := AppendColumn(nil, &Column{Name: "b", Type: TypeLong, Charset: 63}, 0)
@@ -261,8 +270,10 @@ func TestScannerOnOutParams(t *testing.T) {
 		caps    Capability
 		packets [][]byte
 	}{
-		"classic":    {0, [][]byte{{1}, column, AppendEOF(nil, 0, out), row, AppendEOF(nil, 0, StatusAutocommit), ok}},
-		"deprecated": {ClientDeprecateEOF, [][]byte{{1}, column, row, AppendOK(nil, OK{Status: out}, ClientDeprecateEOF, true), ok}},
+		"classic": {0, [][]byte{{1}, column, AppendEOF(nil, 0, out), row, AppendEOF(nil, 0, StatusAutocommit), ok}},
+		"deprecated": {ClientDeprecateEOF, [][]byte{
+			{1}, column, row, AppendOK(nil, OK{Status: out}, ClientDeprecateEOF, true), ok,
+		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var answer []byte
@@ -291,7 +302,8 @@ func TestScannerOnBigRows(t *testing.T) {
 			s.Reset(a.kind, a.caps)
 			got, done, err := feed(&s, a.buf, func() int { return 65521 })
 			if err != nil || !done || got != len(a.buf) || exportedFields(&s) != a.want {
-				t.Errorf("row of %d bytes: %d bytes of %d, done %v, %v; %+v", n, got, len(a.buf), done, err, exportedFields(&s))
+				t.Errorf("row of %d bytes: %d bytes of %d, done %v, %v; %+v",
+					n, got, len(a.buf), done, err, exportedFields(&s))
 			}
 		}
 	}
@@ -311,7 +323,8 @@ func TestScannerRejectsMalformedResponses(t *testing.T) {
 		{"short ERR", ResponseQuery, frame(0xff, 1)},
 		{"EOF first", ResponseQuery, frame(0xfe, 0, 0, 2, 0)},
 		{"row instead of OK", ResponseOK, frame(1, 'a')},
-		{"no EOF after the definitions", ResponseQuery, append(append(frame(1), frame(3, 'd', 'e', 'f')...), frame(1, 'a')...)},
+		{"no EOF after the definitions", ResponseQuery,
+			append(append(frame(1), frame(3, 'd', 'e', 'f')...), frame(1, 'a')...)},
 		{"short prepare response", ResponsePrepare, frame(0, 1, 0, 0, 0)},
 		{"EOF of a wrong length", ResponseFetch, frame(0xfe, 0, 0, 2)},
 	}
@@ -326,7 +339,9 @@ func TestScannerRejectsMalformedResponses(t *testing.T) {
 	}
 }
 
-// referenceScan is a simple reference implementation of Scanner. It splits the whole input into logical packets and then walks them. It returns the length of the response, or -1 if the response is incomplete or invalid.
+// referenceScan is a simple reference implementation of Scanner. It splits the whole input into
+// logical packets and then walks them. It returns the length of the response, or -1 if the response
+// is incomplete or invalid.
 func referenceScan(p []byte, kind ResponseKind, caps Capability) int {
 	var packets [][]byte
 	var ends []int

@@ -26,9 +26,12 @@ type Param struct {
 	Type     byte
 	Unsigned bool
 	Null     bool
-	// Long is true if the value was sent with COM_STMT_SEND_LONG_DATA and is therefore absent from COM_STMT_EXECUTE. Clear it to have AppendStmtExecute write the value.
+	// Long is true if the value was sent with COM_STMT_SEND_LONG_DATA and is therefore absent from
+	// COM_STMT_EXECUTE. Clear it to have AppendStmtExecute write the value.
 	Long bool
-	// Raw is the binary encoding of the value without a length prefix. A number has 1 to 8 bytes, little endian. A date has 0, 4, 7 or 11 bytes, and a time has 0, 8 or 12. Other types are stored verbatim.
+	// Raw is the binary encoding of the value without a length prefix. A number has 1 to 8 bytes,
+	// little endian. A date has 0, 4, 7 or 11 bytes, and a time has 0, 8 or 12. Other types are
+	// stored verbatim.
 	Raw []byte
 }
 
@@ -44,7 +47,9 @@ type Execute struct {
 	Flags      byte
 	Iterations uint32
 	Params     []Param
-	// NewTypes contains the types of Params if the packet included them. It is nil if the packet relies on the types of the previous execution, so the caller must keep a copy per statement handle.
+	// NewTypes contains the types of Params if the packet included them. It is nil if the packet
+	// relies on the types of the previous execution, so the caller must keep a copy per statement
+	// handle.
 	NewTypes []ParamType
 	Attrs    []Attribute
 
@@ -52,7 +57,8 @@ type Execute struct {
 	types []ParamType
 }
 
-// StmtID returns the statement ID from a COM_STMT_EXECUTE, CLOSE, RESET, FETCH or SEND_LONG_DATA payload.
+// StmtID returns the statement ID from a COM_STMT_EXECUTE, CLOSE, RESET, FETCH or SEND_LONG_DATA
+// payload.
 func StmtID(payload []byte) (uint32, error) {
 	r := reader{p: payload}
 	r.u8()
@@ -70,7 +76,10 @@ func ParseStmtExecute(payload []byte, nparams int, types []ParamType, long [][]b
 	return e, err
 }
 
-// Parse parses COM_STMT_EXECUTE for a statement with nparams parameters, using the negotiated capabilities caps. types contains the parameter types most recently sent for the handle. long contains the values sent with COM_STMT_SEND_LONG_DATA since the last execution, which are absent from the packet; its other elements are nil. Raw values are slices of payload and long.
+// Parse parses COM_STMT_EXECUTE for a statement with nparams parameters, using the negotiated
+// capabilities caps. types contains the parameter types most recently sent for the handle. long
+// contains the values sent with COM_STMT_SEND_LONG_DATA since the last execution, which are absent
+// from the packet; its other elements are nil. Raw values are slices of payload and long.
 func (e *Execute) Parse(payload []byte, nparams int, types []ParamType, long [][]byte, caps Capability) error {
 	r := reader{p: payload}
 	if r.u8() != ComStmtExecute {
@@ -143,7 +152,8 @@ func (e *Execute) readTypes(r *reader, n int, names bool) {
 	}
 }
 
-// AppendStmtExecute appends COM_STMT_EXECUTE, including the parameter types. Attributes are sent only if caps includes ClientQueryAttributes.
+// AppendStmtExecute appends COM_STMT_EXECUTE, including the parameter types. Attributes are sent
+// only if caps includes ClientQueryAttributes.
 func AppendStmtExecute(dst []byte, id uint32, flags byte, params []Param, attrs []Attribute, caps Capability) []byte {
 	withAttrs := caps.Has(ClientQueryAttributes)
 	if !withAttrs {
@@ -262,7 +272,9 @@ type Prepared struct {
 	NoDefinitions bool // ClientOptionalMetadata: the definitions are left out
 }
 
-// ParsePrepared parses the first packet of a COM_STMT_PREPARE response. The parameter definitions follow, and then the column definitions. Each block ends with an EOF unless ClientDeprecateEOF was negotiated.
+// ParsePrepared parses the first packet of a COM_STMT_PREPARE response. The parameter definitions
+// follow, and then the column definitions. Each block ends with an EOF unless ClientDeprecateEOF
+// was negotiated.
 func ParsePrepared(payload []byte, caps Capability) (Prepared, error) {
 	r := reader{p: payload}
 	head := r.u8()
@@ -295,7 +307,8 @@ func AppendPrepared(dst []byte, p Prepared, caps Capability) []byte {
 	return dst
 }
 
-// StripQueryAttributes parses COM_QUERY using the negotiated capabilities caps. It returns the statement text, as a slice of payload, and any query attributes.
+// StripQueryAttributes parses COM_QUERY using the negotiated capabilities caps. It returns the
+// statement text, as a slice of payload, and any query attributes.
 func StripQueryAttributes(payload []byte, caps Capability) (query []byte, attrs []Attribute, err error) {
 	r := reader{p: payload}
 	if r.u8() != ComQuery {

@@ -49,7 +49,8 @@ func (c *Conn) startTLS(cfg *tls.Config) (*Conn, error) {
 	return c.withTransport(t), nil
 }
 
-// StartTLS performs the client side of a TLS handshake after an SSLRequest has been sent. The returned Conn replaces c. ctx bounds the handshake.
+// StartTLS performs the client side of a TLS handshake after an SSLRequest has been sent. The
+// returned Conn replaces c. ctx bounds the handshake.
 func (c *Conn) StartTLS(ctx context.Context, cfg *tls.Config) (*Conn, error) {
 	t := tls.Client(c.unread(), cfg)
 	if err := t.HandshakeContext(ctx); err != nil {

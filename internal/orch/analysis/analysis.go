@@ -1,8 +1,11 @@
-// Package analysis detects problems in a shard. It evaluates a table of rules against a shard snapshot. Each rule has either a recovery action or advice for the operator.
+// Package analysis detects problems in a shard. It evaluates a table of rules against a shard
+// snapshot. Each rule has either a recovery action or advice for the operator.
 //
-// A condition is true, false or unknown, and only a true condition can lead to a recovery. The analysis is monotonic: removing facts from a snapshot never causes an additional recovery.
+// A condition is true, false or unknown, and only a true condition can lead to a recovery. The
+// analysis is monotonic: removing facts from a snapshot never causes an additional recovery.
 //
-// The package is pure: it has no side effects, state or clock. Packages decision and recovery take account of how long a condition has held, of operator policy and of earlier attempts.
+// The package is pure: it has no side effects, state or clock. Packages decision and recovery take
+// account of how long a condition has held, of operator policy and of earlier attempts.
 package analysis
 
 import (
@@ -47,7 +50,8 @@ const (
 	Copy              Recovery = "copy"               // reclone a replica without errant transactions
 )
 
-// MayClone reports whether the action may clone a server's data. Such an action can take a long time but affects only one tablet.
+// MayClone reports whether the action may clone a server's data. Such an action can take a long
+// time but affects only one tablet.
 func (r Recovery) MayClone() bool { return r == Rejoin || r == Copy }
 
 // rule detects one kind of problem.
@@ -56,17 +60,21 @@ type rule struct {
 	scope Scope
 	// description explains the problem to the operator.
 	description string
-	// when is the detection condition. A shard-scoped rule receives the primary, which may be a placeholder with no known facts.
+	// when is the detection condition. A shard-scoped rule receives the primary, which may be a
+	// placeholder with no known facts.
 	when func(*analyzer, *evidence.Tablet) fact.Truth
-	// action is the recovery action. For a rule without one, advice explains why and what the operator can do.
+	// action is the recovery action. For a rule without one, advice explains why and what the
+	// operator can do.
 	action Recovery
 	advice string
-	// precondition, if not nil, must also hold before the recovery may run. preconditionText describes it.
+	// precondition, if not nil, must also hold before the recovery may run. preconditionText
+	// describes it.
 	precondition     func(*analyzer, *evidence.Tablet) fact.Truth
 	preconditionText string
 	// after is how long both conditions must have held.
 	after time.Duration
-	// detail, if not nil, detects a related circumstance. When it holds, detailText is appended to the description. It does not affect the recovery.
+	// detail, if not nil, detects a related circumstance. When it holds, detailText is appended to
+	// the description. It does not affect the recovery.
 	detail     func(*analyzer, *evidence.Tablet) fact.Truth
 	detailText string
 	// blocks lists the findings whose recovery is deferred unless this rule is known to be false.
@@ -107,7 +115,8 @@ type UsedFact struct {
 	// Text is the value with its source and time, or the reason why it is unknown.
 	Text  string
 	Known bool
-	// Value, Source and At are the components of Text for a known fact. Source and At are zero if they were not recorded.
+	// Value, Source and At are the components of Text for a known fact. Source and At are zero if
+	// they were not recorded.
 	Value, Source string
 	At            time.Time
 }
@@ -119,13 +128,16 @@ func (u UsedFact) String() string { return u.Subject + " " + u.Name + ": " + u.T
 type Finding struct {
 	Code  Code
 	Scope Scope
-	// Tablet is the alias of the affected tablet. For a shard-scoped finding it is the primary, or empty if the primary is unknown.
+	// Tablet is the alias of the affected tablet. For a shard-scoped finding it is the primary, or
+	// empty if the primary is unknown.
 	Tablet string
-	// Description explains the problem, including any known detail. Status classifies the finding, and Reason explains the status.
+	// Description explains the problem, including any known detail. Status classifies the finding,
+	// and Reason explains the status.
 	Description string
 	Status      Status
 	Reason      string
-	// Action is the rule's recovery action. It is set even if the action must not run now. After is how long the finding must persist before the action runs.
+	// Action is the rule's recovery action. It is set even if the action must not run now. After is
+	// how long the finding must persist before the action runs.
 	Action Recovery
 	After  time.Duration
 	// Priority orders recoveries: 0 comes first.
@@ -151,7 +163,8 @@ func (f Finding) String() string {
 	return fmt.Sprintf("%s (%s): %s; %s: %s", f.Code, subject, f.Description, f.Status, f.Reason)
 }
 
-// Analyze evaluates all rules in priority order and returns a finding for each condition that is true or unknown.
+// Analyze evaluates all rules in priority order and returns a finding for each condition that is
+// true or unknown.
 func Analyze(w *evidence.Snapshot) []Finding {
 	s := newAnalyzer(w)
 	states := s.evaluate()
@@ -172,7 +185,8 @@ type ruleResult struct {
 	state  fact.Truth
 }
 
-// evaluate evaluates each rule's condition, for the shard or for every tablet depending on the rule's scope.
+// evaluate evaluates each rule's condition, for the shard or for every tablet depending on the
+// rule's scope.
 func (s *analyzer) evaluate() [][]ruleResult {
 	out := make([][]ruleResult, len(rules))
 	for i, r := range rules {
@@ -188,7 +202,10 @@ func (s *analyzer) evaluate() [][]ruleResult {
 }
 
 func (s *analyzer) finding(i int, r rule, c ruleResult, states [][]ruleResult) Finding {
-	f := Finding{Code: r.code, Scope: r.scope, Tablet: c.tablet.Alias, Description: r.description, Action: r.action, After: r.after, Priority: i}
+	f := Finding{
+		Code: r.code, Scope: r.scope, Tablet: c.tablet.Alias, Description: r.description, Action: r.action,
+		After: r.after, Priority: i,
+	}
 	s.trace = &trace{used: make([]UsedFact, 0, typicalFactCount)}
 	r.when(s, c.tablet)
 	precondition := fact.True
@@ -221,7 +238,8 @@ func (s *analyzer) finding(i int, r rule, c ruleResult, states [][]ruleResult) F
 	return f
 }
 
-// blockedBy returns a message naming the rule that defers the recovery for code, or "" if there is none.
+// blockedBy returns a message naming the rule that defers the recovery for code, or "" if there is
+// none.
 func (s *analyzer) blockedBy(code Code, t *evidence.Tablet, states [][]ruleResult) string {
 	for i, r := range rules {
 		if !slices.Contains(r.blocks, code) {
@@ -255,7 +273,8 @@ func (f Finding) missingFacts() string {
 	return out.String()
 }
 
-// RuleInfo describes a rule. It is used to generate documentation and to determine which rules are disabled when an older agent does not report a fact.
+// RuleInfo describes a rule. It is used to generate documentation and to determine which rules are
+// disabled when an older agent does not report a fact.
 type RuleInfo struct {
 	Code        Code
 	Scope       Scope
@@ -267,11 +286,13 @@ type RuleInfo struct {
 	Detail string
 	// After is how long the condition must persist before the recovery runs.
 	After time.Duration
-	// Needs lists the facts that the rule reads. Facts of the shard and of the tablet itself are unqualified. Others are prefixed with "primary's" or "replica's".
+	// Needs lists the facts that the rule reads. Facts of the shard and of the tablet itself are
+	// unqualified. Others are prefixed with "primary's" or "replica's".
 	Needs []string
 }
 
-// Rules describes all rules in priority order. It finds the facts that a rule reads by tracing the rule on a snapshot in which only the tablet list and the primary are known.
+// Rules describes all rules in priority order. It finds the facts that a rule reads by tracing the
+// rule on a snapshot in which only the tablet list and the primary are known.
 func Rules() []RuleInfo {
 	var out []RuleInfo
 	for _, r := range rules {
@@ -286,7 +307,10 @@ func Rules() []RuleInfo {
 		s := newAnalyzer(blank)
 		s.trace = new(trace)
 		r.when(s, blank.Tablets[0])
-		a := RuleInfo{Code: r.code, Scope: r.scope, Description: r.description, Action: r.action, After: r.after, Reason: r.advice, Detail: r.detailText}
+		a := RuleInfo{
+			Code: r.code, Scope: r.scope, Description: r.description, Action: r.action, After: r.after,
+			Reason: r.advice, Detail: r.detailText,
+		}
 		if r.precondition != nil {
 			r.precondition(s, blank.Tablets[0])
 			a.Reason = "only if " + r.preconditionText

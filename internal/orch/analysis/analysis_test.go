@@ -44,7 +44,8 @@ func checkRule(t *testing.T, flavor string, e example) {
 		}
 		return
 	}
-	if !ok || (info.Action == analysis.NoRecovery) != (f.Status == analysis.Observed) || f.Status == analysis.Unclear || f.Status == analysis.Unconfirmed {
+	if !ok || (info.Action == analysis.NoRecovery) != (f.Status == analysis.Observed) || f.Status == analysis.Unclear ||
+		f.Status == analysis.Unconfirmed {
 		t.Errorf("positive: found %v, %v", ok, f)
 	}
 	if f.Reason == "" || f.Description == "" || len(f.Facts) == 0 || len(f.Facts) == len(f.UnknownFacts()) {
@@ -56,7 +57,8 @@ func checkRule(t *testing.T, flavor string, e example) {
 	s := et.New(flavor)
 	e.unclear(s)
 	i := slices.IndexFunc(analysis.Analyze(s.Build()), func(f analysis.Finding) bool {
-		return f.Code == e.code && f.Status == analysis.Unclear && len(f.UnknownFacts()) > 0 && strings.Contains(f.Reason, "missing")
+		return f.Code == e.code && f.Status == analysis.Unclear && len(f.UnknownFacts()) > 0 &&
+			strings.Contains(f.Reason, "missing")
 	})
 	if i < 0 {
 		t.Errorf("unknown: no unclear finding in %v", analysis.Analyze(s.Build()))
@@ -69,7 +71,8 @@ func checkRule(t *testing.T, flavor string, e example) {
 	}
 }
 
-// TestDelayedReplicaIsLabeled checks that the lag finding of a delayed replica mentions the configured delay.
+// TestDelayedReplicaIsLabeled checks that the lag finding of a delayed replica mentions the
+// configured delay.
 func TestDelayedReplicaIsLabeled(t *testing.T) {
 	for delay, wantLabel := range map[*durationpb.Duration]bool{seconds(3600): true, seconds(0): false, nil: false} {
 		s := et.New("mariadb")
@@ -81,24 +84,31 @@ func TestDelayedReplicaIsLabeled(t *testing.T) {
 	}
 }
 
-// TestErrantDetectedWhenSourceRejectsGTID covers a former MariaDB primary none of whose transactions were replicated. Its server ID is absent from the new primary's binlog, so the transactions are detected as errant only when the new primary rejects its position.
+// TestErrantDetectedWhenSourceRejectsGTID covers a former MariaDB primary none of whose
+// transactions were replicated. Its server ID is absent from the new primary's binlog, so the
+// transactions are detected as errant only when the new primary rejects its position.
 func TestErrantDetectedWhenSourceRejectsGTID(t *testing.T) {
 	for _, rejected := range []bool{false, true} {
 		s := et.New("mariadb")
 		p, st := s.Status(et.Primary).Server, s.Status(et.Near)
 		p.BinlogState = p.Executed
-		st.ReignTerm, st.Server.Executed, st.Server.BinlogState = proto.Uint64(et.Term-1), proto.String("0-777-2"), proto.String("0-777-2")
+		st.ReignTerm, st.Server.Executed, st.Server.BinlogState = proto.Uint64(et.Term-1), proto.String("0-777-2"),
+			proto.String("0-777-2")
 		if r := st.Replication; rejected {
-			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("No"), proto.Uint32(1236), proto.String("0-777-2, which is not in the master's binlog")
+			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("No"), proto.Uint32(1236),
+				proto.String("0-777-2, which is not in the master's binlog")
 		}
 		found := analysis.Analyze(s.Build())
-		if slices.ContainsFunc(found, func(f analysis.Finding) bool { return f.Action == analysis.Rejoin && f.Status == analysis.Repair }) != rejected {
+		if slices.ContainsFunc(found, func(f analysis.Finding) bool {
+			return f.Action == analysis.Rejoin && f.Status == analysis.Repair
+		}) != rejected {
 			t.Errorf("rejected=%v: %v", rejected, found)
 		}
 	}
 }
 
-// TestDiskOfDeadServer checks that the finding for a dead server mentions a failed disk, and that its status and reason stay the same.
+// TestDiskOfDeadServer checks that the finding for a dead server mentions a failed disk, and that
+// its status and reason stay the same.
 func TestDiskOfDeadServer(t *testing.T) {
 	for _, c := range []struct {
 		code   analysis.Code
@@ -117,15 +127,19 @@ func TestDiskOfDeadServer(t *testing.T) {
 			"read-only": func(sv *tabletv1.ServerStatus) { sv.DiskReadOnly = proto.Bool(true) },
 		} {
 			f := dead(disk)
-			if f.Description != plain.Description+", and its disk is full or read-only" || f.Status != plain.Status || f.Reason != plain.Reason {
+			if f.Description != plain.Description+", and its disk is full or read-only" || f.Status != plain.Status ||
+				f.Reason != plain.Reason {
 				t.Errorf("%s, %s: %v; with a healthy disk: %v", c.code, name, f, plain)
 			}
-			if !slices.ContainsFunc(f.Facts, func(u analysis.UsedFact) bool { return strings.HasPrefix(u.Name, "server.disk_") && u.Known }) {
+			if !slices.ContainsFunc(f.Facts, func(u analysis.UsedFact) bool {
+				return strings.HasPrefix(u.Name, "server.disk_") && u.Known
+			}) {
 				t.Errorf("%s, %s: no disk fact in %v", c.code, name, f.Facts)
 			}
 		}
 		unknown := dead(func(sv *tabletv1.ServerStatus) { sv.DiskFreeBytes, sv.DiskReadOnly = nil, nil })
-		if unknown.Description != plain.Description || unknown.Reason != plain.Reason || len(unknown.Facts) != len(plain.Facts) {
+		if unknown.Description != plain.Description || unknown.Reason != plain.Reason ||
+			len(unknown.Facts) != len(plain.Facts) {
 			t.Errorf("%s, disk state unknown: %v", c.code, unknown)
 		}
 	}
@@ -176,9 +190,12 @@ func TestEveryRuleHasExamples(t *testing.T) {
 			t.Errorf("%s lacks an example of true, false or unknown", a.Code)
 		}
 		if strings.HasPrefix(a.Reason, "only if") != (e.unconfirmed != nil) {
-			t.Errorf("%s: a rule needs an unconfirmed example if and only if it has a precondition (%q); has example: %v", a.Code, a.Reason, e.unconfirmed != nil)
+			t.Errorf(
+				"%s: a rule needs an unconfirmed example if and only if it has a precondition (%q); has example: %v",
+				a.Code, a.Reason, e.unconfirmed != nil)
 		}
-		if a.Description == "" || len(a.Needs) == 0 || (a.Action == analysis.NoRecovery) == (a.Reason == "" || strings.HasPrefix(a.Reason, "only if")) {
+		if a.Description == "" || len(a.Needs) == 0 ||
+			(a.Action == analysis.NoRecovery) == (a.Reason == "" || strings.HasPrefix(a.Reason, "only if")) {
 			t.Errorf("%s: incomplete description: %+v", a.Code, a)
 		}
 	}
@@ -189,7 +206,8 @@ func TestEveryRuleHasExamples(t *testing.T) {
 	}
 }
 
-// TestHealthy checks that no problem is detected in a healthy shard, even with agents of the previous release or without any status reports.
+// TestHealthy checks that no problem is detected in a healthy shard, even with agents of the
+// previous release or without any status reports.
 func TestHealthy(t *testing.T) {
 	for _, flavor := range []string{"mysql", "mariadb"} {
 		s := et.New(flavor)
@@ -228,7 +246,9 @@ func TestOlderAgents(t *testing.T) {
 		for _, alias := range et.Aliases() {
 			s.DowngradeAgent(alias)
 		}
-		found := slices.ContainsFunc(analysis.Analyze(s.Build()), func(f analysis.Finding) bool { return f.Code == code && f.Status == analysis.Repair })
+		found := slices.ContainsFunc(analysis.Analyze(s.Build()), func(f analysis.Finding) bool {
+			return f.Code == code && f.Status == analysis.Repair
+		})
 		if !found {
 			t.Errorf("%s is not repaired: %v", code, analysis.Analyze(s.Build()))
 		}
@@ -257,25 +277,38 @@ func priorityCases() []priorityCase {
 			s.Status(et.Primary).Term = proto.Uint64(et.Term - 1)
 			for _, alias := range et.Replicas() { // first connection attempt
 				r := s.Status(alias).Replication
-				r.Receiver, r.LastIoErrno, r.LastIoError, r.SilentFor = proto.String("Connecting"), proto.Uint32(0), proto.String(""), nil
+				r.Receiver, r.LastIoErrno, r.LastIoError, r.SilentFor = proto.String("Connecting"), proto.Uint32(0),
+					proto.String(""), nil
 			}
 		}, map[analysis.Code]analysis.Status{analysis.PrimaryServerDead: analysis.Unconfirmed}},
 		{"errant transactions take priority over stopped threads", all(errant, stopped),
-			map[analysis.Code]analysis.Status{analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaStopped: analysis.Deferred}},
-		{"errant transactions take priority over recloning", all(errant, func(s testShard) { applierStops(s, et.Near, 1205) }, purged),
-			map[analysis.Code]analysis.Status{analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaFailingForNow: analysis.Deferred}},
+			map[analysis.Code]analysis.Status{
+				analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaStopped: analysis.Deferred,
+			}},
+		{"errant transactions take priority over recloning",
+			all(errant, func(s testShard) { applierStops(s, et.Near, 1205) }, purged),
+			map[analysis.Code]analysis.Status{
+				analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaFailingForNow: analysis.Deferred,
+			}},
 		{"errant transactions are unknown", all(stopped, func(s testShard) { s.Status(et.Near).Server.Executed = nil }),
-			map[analysis.Code]analysis.Status{analysis.ErrantTransactions: analysis.Unclear, analysis.ReplicaStopped: analysis.Deferred}},
+			map[analysis.Code]analysis.Status{
+				analysis.ErrantTransactions: analysis.Unclear, analysis.ReplicaStopped: analysis.Deferred,
+			}},
 		{"two tablets are repaired independently", all(errant, func(s testShard) { receiverStops(s, et.Far, 0, "") }),
-			map[analysis.Code]analysis.Status{analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaStopped: analysis.Repair}},
+			map[analysis.Code]analysis.Status{
+				analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaStopped: analysis.Repair,
+			}},
 		{"all problems of one tablet are reported", func(s testShard) {
 			s.Status(et.Near).Server.ReadOnly = new(bool)
 			s.Status(et.Near).Replication.Configured = new(bool)
-		}, map[analysis.Code]analysis.Status{analysis.ReplicaWritable: analysis.Repair, analysis.ReplicationNotSet: analysis.Repair}},
+		}, map[analysis.Code]analysis.Status{
+			analysis.ReplicaWritable: analysis.Repair, analysis.ReplicationNotSet: analysis.Repair,
+		}},
 	}
 }
 
-// TestPriority checks that a higher-priority finding defers the repairs that its recovery would supersede.
+// TestPriority checks that a higher-priority finding defers the repairs that its recovery would
+// supersede.
 func TestPriority(t *testing.T) {
 	for _, tt := range priorityCases() {
 		s := et.New("mysql")

@@ -12,7 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// analyzer is the analysis context: a shard snapshot and the predicates from which rules are built. Every predicate is monotonic: with fewer known facts, its result is either unchanged or unknown.
+// analyzer is the analysis context: a shard snapshot and the predicates from which rules are built.
+// Every predicate is monotonic: with fewer known facts, its result is either unchanged or unknown.
 type analyzer struct {
 	snapshot *evidence.Snapshot
 	// primary is the primary named in the shard record, or a placeholder with no known facts.
@@ -50,7 +51,9 @@ func use[T any](s *analyzer, subject, name string, f fact.Fact[T]) fact.Fact[T] 
 		return f
 	}
 	if !slices.ContainsFunc(s.trace.used, func(u UsedFact) bool { return u.Subject == subject && u.Name == name }) {
-		u := UsedFact{Subject: subject, Name: name, Text: f.String(), Known: f.IsKnown(), Source: f.Source(), At: f.At()}
+		u := UsedFact{
+			Subject: subject, Name: name, Text: f.String(), Known: f.IsKnown(), Source: f.Source(), At: f.At(),
+		}
 		if v, known := f.Get(); known {
 			u.Value = fmt.Sprint(v)
 		}
@@ -65,17 +68,23 @@ func (s *analyzer) isPrimary(t *evidence.Tablet) fact.Truth {
 
 // hasPrimary reports whether the shard has been initialized with a primary.
 func (s *analyzer) hasPrimary() fact.Truth {
-	return fact.And(fact.Above(use(s, shard, "term", s.snapshot.Term), 0), fact.Is(use(s, shard, "primary", s.snapshot.Primary), func(a string) bool { return a != "" }))
+	return fact.And(fact.Above(use(s, shard, "term", s.snapshot.Term), 0),
+		fact.Is(use(s, shard, "primary", s.snapshot.Primary), func(a string) bool { return a != "" }))
 }
 
 func (s *analyzer) typeIn(t *evidence.Tablet, types ...topov1.TabletType) fact.Truth {
-	return fact.Is(use(s, t.Alias, "type", t.Type), func(typ topov1.TabletType) bool { return slices.Contains(types, typ) })
+	return fact.Is(use(s, t.Alias, "type", t.Type), func(typ topov1.TabletType) bool {
+		return slices.Contains(types, typ)
+	})
 }
 
-// shouldReplicate reports whether t should replicate from the primary. Drained, backup and restore tablets should not. Type PRIMARY is included because a former primary's tablet record may still have it.
+// shouldReplicate reports whether t should replicate from the primary. Drained, backup and restore
+// tablets should not. Type PRIMARY is included because a former primary's tablet record may still
+// have it.
 func (s *analyzer) shouldReplicate(t *evidence.Tablet) fact.Truth {
 	return fact.And(s.hasPrimary(), s.isPrimary(t).Not(), s.typeIn(t, topov1.TabletType_TABLET_TYPE_PRIMARY,
-		topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY, topov1.TabletType_TABLET_TYPE_SPARE))
+		topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_RDONLY,
+		topov1.TabletType_TABLET_TYPE_SPARE))
 }
 
 func (s *analyzer) responding(t *evidence.Tablet) fact.Truth {
@@ -102,43 +111,58 @@ func (s *analyzer) agentTerm(t *evidence.Tablet) fact.Fact[uint64] {
 
 func (s *analyzer) term() fact.Fact[uint64] { return use(s, shard, "term", s.snapshot.Term) }
 
-// termPrimary returns the primary of the agent's newest term, as the agent once read it from the shard record.
+// termPrimary returns the primary of the agent's newest term, as the agent once read it from the
+// shard record.
 func (s *analyzer) termPrimary(t *evidence.Tablet) fact.Fact[string] {
 	return use(s, t.Alias, "term_primary", t.Status.TermPrimary)
 }
 
-// knowsLatestTerm reports whether the term stored by t is certain to be the shard's latest. The primary of that term must be registered, but need not respond. All other tablets must report the same term and primary. A tablet with an older term may belong to a new shard of the same name, whose primary must not be replaced.
+// knowsLatestTerm reports whether the term stored by t is certain to be the shard's latest. The
+// primary of that term must be registered, but need not respond. All other tablets must report the
+// same term and primary. A tablet with an older term may belong to a new shard of the same name,
+// whose primary must not be replaced.
 func (s *analyzer) knowsLatestTerm(t *evidence.Tablet) fact.Truth {
 	var registered []fact.Truth
 	all := []fact.Truth{fact.Holds(use(s, shard, "tablets", s.snapshot.Listed))}
 	for _, o := range s.snapshot.Tablets {
 		wasPrimary := fact.EqualTo(s.termPrimary(t), o.Alias)
 		registered = append(registered, wasPrimary)
-		all = append(all, fact.Or(wasPrimary, fact.And(fact.Equal(s.termPrimary(o), s.termPrimary(t)), fact.Equal(s.agentTerm(o), s.agentTerm(t)))))
+		all = append(all,
+			fact.Or(wasPrimary,
+				fact.And(fact.Equal(s.termPrimary(o), s.termPrimary(t)), fact.Equal(s.agentTerm(o), s.agentTerm(t)))))
 	}
 	return fact.And(append(all, fact.Or(registered...))...)
 }
 
-// agentIsCurrentPrimary reports whether the agent of t is in the shard's term and considers its server the primary.
+// agentIsCurrentPrimary reports whether the agent of t is in the shard's term and considers its
+// server the primary.
 func (s *analyzer) agentIsCurrentPrimary(t *evidence.Tablet) fact.Truth {
 	return fact.And(s.believesPrimary(t), fact.Equal(s.agentTerm(t), s.term()))
 }
 
 // agent reports whether the reachability of t's agent from this node is one of states.
 func (s *analyzer) agent(t *evidence.Tablet, states ...evidence.Reachability) fact.Truth {
-	return fact.Is(use(s, t.Alias, "agent contact", t.Own.Agent), func(c evidence.Contact) bool { return slices.Contains(states, c.Reachability) })
+	return fact.Is(use(s, t.Alias, "agent contact", t.Own.Agent), func(c evidence.Contact) bool {
+		return slices.Contains(states, c.Reachability)
+	})
 }
 
 // server reports whether the reachability of t's server from this node, over SQL, is one of states.
 func (s *analyzer) server(t *evidence.Tablet, states ...evidence.Reachability) fact.Truth {
-	return fact.Is(use(s, t.Alias, "server contact", t.Own.Server), func(c evidence.Contact) bool { return slices.Contains(states, c.Reachability) })
+	return fact.Is(use(s, t.Alias, "server contact", t.Own.Server), func(c evidence.Contact) bool {
+		return slices.Contains(states, c.Reachability)
+	})
 }
 
-// serverSeen reports whether any observer (this node or a peer agent) found t's server in the given reachability state.
+// serverSeen reports whether any observer (this node or a peer agent) found t's server in the given
+// reachability state.
 func (s *analyzer) serverSeen(t *evidence.Tablet, state evidence.Reachability) fact.Truth {
 	out := []fact.Truth{s.server(t, state)}
 	for _, v := range t.Others {
-		out = append(out, fact.Is(use(s, t.Alias, "server contact of "+v.Observer, v.Server), func(c evidence.Contact) bool { return c.Reachability == state }))
+		out = append(out,
+			fact.Is(use(s, t.Alias, "server contact of "+v.Observer, v.Server), func(c evidence.Contact) bool {
+				return c.Reachability == state
+			}))
 	}
 	return fact.Or(out...)
 }
@@ -147,15 +171,20 @@ func (s *analyzer) serverSeen(t *evidence.Tablet, state evidence.Reachability) f
 func (s *analyzer) agentSeen(t *evidence.Tablet, states ...evidence.Reachability) fact.Truth {
 	out := []fact.Truth{s.agent(t, states...)}
 	for _, v := range t.Others {
-		out = append(out, fact.Is(use(s, t.Alias, "agent contact of "+v.Observer, v.Agent), func(c evidence.Contact) bool { return slices.Contains(states, c.Reachability) }))
+		out = append(out,
+			fact.Is(use(s, t.Alias, "agent contact of "+v.Observer, v.Agent), func(c evidence.Contact) bool {
+				return slices.Contains(states, c.Reachability)
+			}))
 	}
 	return fact.Or(out...)
 }
 
-// vote holds the value of a predicate for one replica, and whether that replica is eligible to vote.
+// vote holds the value of a predicate for one replica, and whether that replica is eligible to
+// vote.
 type vote struct{ counts, value fact.Truth }
 
-// votes evaluates pred for every replica. A replica is eligible if it is configured to replicate from the primary, its own server responds, and it passes all filters.
+// votes evaluates pred for every replica. A replica is eligible if it is configured to replicate
+// from the primary, its own server responds, and it passes all filters.
 func (s *analyzer) votes(pred func(*evidence.Tablet) fact.Truth, filters ...func(*evidence.Tablet) fact.Truth) []vote {
 	var out []vote
 	for _, t := range s.snapshot.Tablets {
@@ -197,26 +226,32 @@ func (s *analyzer) lostSource(t *evidence.Tablet) fact.Truth { return s.traceRec
 func (s *analyzer) connected(t *evidence.Tablet) fact.Truth  { return s.traceReceiver(t).Receiving() }
 func (s *analyzer) refused(t *evidence.Tablet) fact.Truth    { return s.traceReceiver(t).SourceRefused() }
 
-// promotable reports whether t is connected to the primary, responds, and has a tablet type that can be promoted.
+// promotable reports whether t is connected to the primary, responds, and has a tablet type that
+// can be promoted.
 func (s *analyzer) promotable(t *evidence.Tablet) fact.Truth {
 	return fact.And(s.connected(t), s.responding(t), s.typeIn(t, topov1.TabletType_TABLET_TYPE_REPLICA))
 }
 
-// stuckInPreviousTerm reports whether t is still in the previous primary term, has not been pointed at the current primary, and cannot reach that primary's server.
+// stuckInPreviousTerm reports whether t is still in the previous primary term, has not been pointed
+// at the current primary, and cannot reach that primary's server.
 func (s *analyzer) stuckInPreviousTerm(t *evidence.Tablet) fact.Truth {
 	unreachable := fact.Unknown
 	for _, v := range s.primary.Others {
 		if v.Observer == t.Alias {
-			unreachable = fact.Is(use(s, s.primary.Alias, "server contact of "+v.Observer, v.Server), func(c evidence.Contact) bool {
-				return c.Reachability == evidence.Refused || c.Reachability == evidence.Silent
-			})
+			unreachable = fact.Is(use(s, s.primary.Alias, "server contact of "+v.Observer, v.Server),
+				func(c evidence.Contact) bool {
+					return c.Reachability == evidence.Refused || c.Reachability == evidence.Silent
+				})
 		}
 	}
-	before := fact.Both(use(s, t.Alias, "reign_term", t.Status.PrimaryTerm), s.term(), func(own, now uint64) bool { return own > 0 && own+1 == now })
+	before := fact.Both(use(s, t.Alias, "reign_term", t.Status.PrimaryTerm), s.term(), func(own, now uint64) bool {
+		return own > 0 && own+1 == now
+	})
 	return fact.And(s.responding(t), s.replicatesFromPrimary(t).Not(), before, unreachable)
 }
 
-// everyAcker reports whether the predicate holds for every tablet that may send semi-sync ACKs, regardless of its source. It is false if there is no such tablet.
+// everyAcker reports whether the predicate holds for every tablet that may send semi-sync ACKs,
+// regardless of its source. It is false if there is no such tablet.
 func (s *analyzer) everyAcker(holds func(*evidence.Tablet) fact.Truth) fact.Truth {
 	if !fact.Holds(use(s, shard, "tablets", s.snapshot.Listed)).IsTrue() {
 		return fact.Unknown
@@ -236,12 +271,14 @@ func (s *analyzer) some(pred func(*evidence.Tablet) fact.Truth) fact.Truth {
 	return s.quorum(pred, func(int) int { return 1 })
 }
 
-// majority reports whether pred holds for more than half of the replicas. It is false if there are none.
+// majority reports whether pred holds for more than half of the replicas. It is false if there are
+// none.
 func (s *analyzer) majority(pred func(*evidence.Tablet) fact.Truth) fact.Truth {
 	return s.quorum(pred, func(n int) int { return n/2 + 1 })
 }
 
-// majorityOfAckers is like majority, but counts only replicas that may send semi-sync ACKs. Other replicas may be offline for a long time and are not needed.
+// majorityOfAckers is like majority, but counts only replicas that may send semi-sync ACKs. Other
+// replicas may be offline for a long time and are not needed.
 func (s *analyzer) majorityOfAckers(pred func(*evidence.Tablet) fact.Truth) fact.Truth {
 	return s.quorum(pred, func(n int) int { return n/2 + 1 }, s.mayAck)
 }
@@ -251,9 +288,13 @@ func (s *analyzer) every(pred func(*evidence.Tablet) fact.Truth) fact.Truth {
 	return s.quorum(pred, func(n int) int { return max(1, n) })
 }
 
-// quorum reports whether pred holds for at least needed(n) of the n eligible replicas. A replica of unknown eligibility counts toward n with an unknown vote, which keeps the result monotonic.
-func (s *analyzer) quorum(pred func(*evidence.Tablet) fact.Truth, needed func(int) int, filters ...func(*evidence.Tablet) fact.Truth) fact.Truth {
-	if !fact.Holds(use(s, shard, "tablets", s.snapshot.Listed)).IsTrue() || !use(s, shard, "primary", s.snapshot.Primary).IsKnown() {
+// quorum reports whether pred holds for at least needed(n) of the n eligible replicas. A replica of
+// unknown eligibility counts toward n with an unknown vote, which keeps the result monotonic.
+func (s *analyzer) quorum(
+	pred func(*evidence.Tablet) fact.Truth, needed func(int) int, filters ...func(*evidence.Tablet) fact.Truth,
+) fact.Truth {
+	if !fact.Holds(use(s, shard, "tablets", s.snapshot.Listed)).IsTrue() ||
+		!use(s, shard, "primary", s.snapshot.Primary).IsKnown() {
 		return fact.Unknown
 	}
 	var votes []fact.Truth
@@ -268,7 +309,8 @@ func (s *analyzer) quorum(pred func(*evidence.Tablet) fact.Truth, needed func(in
 	return fact.AtLeast(needed(len(votes)), votes...)
 }
 
-// serverDown reports whether the agent of t observes directly that its server is dead or still starting. A running server that responds slowly is not down.
+// serverDown reports whether the agent of t observes directly that its server is dead or still
+// starting. A running server that responds slowly is not down.
 func (s *analyzer) serverDown(t *evidence.Tablet) fact.Truth {
 	sv := t.Status.Server
 	return fact.And(s.responding(t).Not(), fact.Or(
@@ -280,16 +322,19 @@ func (s *analyzer) serverDown(t *evidence.Tablet) fact.Truth {
 
 // primaryHoldsLease reports whether the lease holder is the primary named in the shard record.
 func (s *analyzer) primaryHoldsLease() fact.Truth {
-	return fact.Both(use(s, shard, "lease", s.snapshot.Lease), use(s, shard, "primary", s.snapshot.Primary), func(l evidence.Lease, p string) bool { return l.Holder == p })
+	return fact.Both(use(s, shard, "lease", s.snapshot.Lease), use(s, shard, "primary", s.snapshot.Primary),
+		func(l evidence.Lease, p string) bool { return l.Holder == p })
 }
 
-// acker reports whether semi-sync ACKs from t count for the primary's commits. It restates the rule of package durability in three-valued logic.
+// acker reports whether semi-sync ACKs from t count for the primary's commits. It restates the rule
+// of package durability in three-valued logic.
 func (s *analyzer) acker(t *evidence.Tablet) fact.Truth {
 	cross := fact.EqualTo(use(s, shard, "durability", s.snapshot.Policy), topov1.Durability_DURABILITY_CROSS_CELL)
 	return fact.And(s.mayAck(t), fact.Or(cross.Not(), s.inOtherCell(t), s.hasCrossCellAcker().Not()))
 }
 
-// hasCrossCellAcker reports whether any replica that may send ACKs is in a different cell from the primary.
+// hasCrossCellAcker reports whether any replica that may send ACKs is in a different cell from the
+// primary.
 func (s *analyzer) hasCrossCellAcker() fact.Truth {
 	return s.memoize(&s.crossCellCache, func() fact.Truth {
 		across := []fact.Truth{fact.Holds(use(s, shard, "tablets", s.snapshot.Listed)).Not()}
@@ -300,7 +345,8 @@ func (s *analyzer) hasCrossCellAcker() fact.Truth {
 	})
 }
 
-// memoize caches a result that is the same for all rules. It bypasses the cache while tracing, so that the facts are recorded.
+// memoize caches a result that is the same for all rules. It bypasses the cache while tracing, so
+// that the facts are recorded.
 func (s *analyzer) memoize(cached **fact.Truth, compute func() fact.Truth) fact.Truth {
 	if s.trace != nil {
 		return compute()
@@ -314,7 +360,8 @@ func (s *analyzer) memoize(cached **fact.Truth, compute func() fact.Truth) fact.
 
 // mayAck reports whether t is a replica whose tablet type may send semi-sync ACKs.
 func (s *analyzer) mayAck(t *evidence.Tablet) fact.Truth {
-	return fact.And(s.isPrimary(t).Not(), s.typeIn(t, topov1.TabletType_TABLET_TYPE_PRIMARY, topov1.TabletType_TABLET_TYPE_REPLICA))
+	return fact.And(s.isPrimary(t).Not(),
+		s.typeIn(t, topov1.TabletType_TABLET_TYPE_PRIMARY, topov1.TabletType_TABLET_TYPE_REPLICA))
 }
 
 // inOtherCell reports whether t is in a different cell from the primary.
@@ -353,7 +400,8 @@ func (s *analyzer) errant(t *evidence.Tablet) fact.Fact[string] {
 	return use(s, t.Alias, "errant transactions", f)
 }
 
-// traceErrant traces the facts from which errant transactions are computed. The origin of a transaction is identified by server ID on MariaDB and by server UUID on MySQL.
+// traceErrant traces the facts from which errant transactions are computed. The origin of a
+// transaction is identified by server ID on MariaDB and by server UUID on MySQL.
 func (s *analyzer) traceErrant(t *evidence.Tablet) {
 	p := s.primary
 	use(s, p.Alias, "reign_term", p.Status.PrimaryTerm)
@@ -383,7 +431,8 @@ func (s *analyzer) canReplicate(t *evidence.Tablet) fact.Truth {
 	return fact.And(s.primaryReady(), fact.EqualTo(s.errant(t), ""))
 }
 
-// primaryReady reports whether the primary responds and has recorded the shard's current term in the sidecar database.
+// primaryReady reports whether the primary responds and has recorded the shard's current term in
+// the sidecar database.
 func (s *analyzer) primaryReady() fact.Truth {
 	p := s.primary
 	return fact.And(s.responding(p), fact.Equal(use(s, p.Alias, "reign_term", p.Status.PrimaryTerm), s.term()))
@@ -414,7 +463,9 @@ func (s *analyzer) applierFails(t *evidence.Tablet, kinds ...flavor.Failure) fac
 
 // diskFull reports whether the disk of t is full.
 func (s *analyzer) diskFull(t *evidence.Tablet) fact.Truth {
-	return fact.Is(use(s, t.Alias, "server.disk_free_bytes", t.Status.Server.DiskFreeBytes), func(n uint64) bool { return n < fullDiskBytes })
+	return fact.Is(use(s, t.Alias, "server.disk_free_bytes", t.Status.Server.DiskFreeBytes), func(n uint64) bool {
+		return n < fullDiskBytes
+	})
 }
 
 // delayed reports whether t is a delayed replica (SOURCE_DELAY).
@@ -429,12 +480,17 @@ func (s *analyzer) diskUnwritable(t *evidence.Tablet) fact.Truth {
 
 const diskUnwritableText = "its disk is full or read-only"
 
-// hasHealthyDisk reports whether t is a responding replica whose disk is fit for a primary. A primary is replaced for a disk problem only if such a replica exists.
+// hasHealthyDisk reports whether t is a responding replica whose disk is fit for a primary. A
+// primary is replaced for a disk problem only if such a replica exists.
 func (s *analyzer) hasHealthyDisk(t *evidence.Tablet) fact.Truth {
 	sv := t.Status.Server
 	return fact.And(
-		fact.Is(use(s, t.Alias, "server.disk_free_bytes", sv.DiskFreeBytes), func(n uint64) bool { return n >= minCandidateFreeBytes }),
+		fact.Is(use(s, t.Alias, "server.disk_free_bytes", sv.DiskFreeBytes), func(n uint64) bool {
+			return n >= minCandidateFreeBytes
+		}),
 		fact.Holds(use(s, t.Alias, "server.disk_read_only", sv.DiskReadOnly)).Not(),
-		fact.Is(use(s, t.Alias, "server.disk_blocked_for", sv.DiskBlockedFor), func(d time.Duration) bool { return d < time.Second }),
+		fact.Is(use(s, t.Alias, "server.disk_blocked_for", sv.DiskBlockedFor), func(d time.Duration) bool {
+			return d < time.Second
+		}),
 		s.responding(t), s.typeIn(t, topov1.TabletType_TABLET_TYPE_REPLICA))
 }

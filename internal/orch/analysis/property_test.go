@@ -26,13 +26,15 @@ import (
 // variantsPerSnapshot is the number of random sets of facts that are hidden from each snapshot.
 const variantsPerSnapshot = 4
 
-// gcPercent is the GOGC value for the property test. Almost all allocations are short-lived, so the default of 100 would spend a third of the time in the garbage collector.
+// gcPercent is the GOGC value for the property test. Almost all allocations are short-lived, so the
+// default of 100 would spend a third of the time in the garbage collector.
 const gcPercent = 800
 
 // factInterface is the interface that every fact implements.
 var factInterface = reflect.TypeFor[interface{ IsKnown() bool }]()
 
-// checks returns the number of snapshots to generate. It yields 20,000 variants, or a million with PELORUS_TIER=long.
+// checks returns the number of snapshots to generate. It yields 20,000 variants, or a million with
+// PELORUS_TIER=long.
 func checks() int {
 	if testenv.AtLeast(testenv.Long) {
 		return 1_000_000 / variantsPerSnapshot
@@ -62,7 +64,8 @@ func facts(out []reflect.Value, v reflect.Value) []reflect.Value {
 	return out
 }
 
-// key identifies a finding. Shard-scoped findings use only the code, because their tablet is unknown when the primary is hidden.
+// key identifies a finding. Shard-scoped findings use only the code, because their tablet is
+// unknown when the primary is hidden.
 func key(f analysis.Finding) string {
 	if f.Scope == analysis.ShardScope {
 		return string(f.Code)
@@ -70,7 +73,8 @@ func key(f analysis.Finding) string {
 	return f.Key()
 }
 
-// compare describes a conclusion that was drawn with hidden facts but does not follow from all facts. It returns "" if there is none.
+// compare describes a conclusion that was drawn with hidden facts but does not follow from all
+// facts. It returns "" if there is none.
 func compare(full, hidden []analysis.Finding) string {
 	inFull, inHidden := map[string]analysis.Finding{}, map[string]bool{}
 	for _, f := range full {
@@ -80,7 +84,8 @@ func compare(full, hidden []analysis.Finding) string {
 		inHidden[key(h)] = true
 		f, ok := inFull[key(h)]
 		switch {
-		case h.Status == analysis.Repair && (f.Status != analysis.Repair || f.Action != h.Action || f.Tablet != h.Tablet):
+		case h.Status == analysis.Repair &&
+			(f.Status != analysis.Repair || f.Action != h.Action || f.Tablet != h.Tablet):
 			return fmt.Sprintf("hiding facts caused a recovery: %v; with all facts: %v", h, f)
 		case h.Status != analysis.Unclear && (!ok || f.Status == analysis.Unclear):
 			return fmt.Sprintf("hiding facts caused a finding: %v; with all facts: %v", h, f)
@@ -95,8 +100,11 @@ func compare(full, hidden []analysis.Finding) string {
 }
 
 // sampleStrings lists possible values for the string fields of a status.
-var sampleStrings = []string{"", "Yes", "No", "Connecting", "AFTER_SYNC", "mysql", "mariadb", "9.7.4", "8.4.0", "10.0.0.1", "rubbish",
-	et.UUID(1) + ":1-100", et.UUID(1) + ":1-90," + et.UUID(2) + ":1-3", "0-1-100", "0-2-101", "connection refused (111)"}
+var sampleStrings = []string{
+	"", "Yes", "No", "Connecting", "AFTER_SYNC", "mysql", "mariadb", "9.7.4", "8.4.0", "10.0.0.1", "rubbish",
+	et.UUID(1) + ":1-100", et.UUID(1) + ":1-90," + et.UUID(2) + ":1-3", "0-1-100", "0-2-101",
+	"connection refused (111)",
+}
 
 // mutateField sets a random status field to a random value of its type.
 func mutateField(t *rapid.T, m protoreflect.Message) {
@@ -107,7 +115,9 @@ func mutateField(t *rapid.T, m protoreflect.Message) {
 	case f.Message() != nil && f.Message().FullName().Parent() != "google.protobuf":
 		mutateField(t, m.Mutable(f).Message())
 	case f.Message() != nil && f.Message().Name() == "Duration":
-		m.Set(f, protoreflect.ValueOfMessage(seconds(rapid.SampledFrom([]int{0, 2, 20, 100}).Draw(t, "seconds")).ProtoReflect()))
+		m.Set(f,
+			protoreflect.ValueOfMessage(
+				seconds(rapid.SampledFrom([]int{0, 2, 20, 100}).Draw(t, "seconds")).ProtoReflect()))
 	case f.Kind() == protoreflect.BoolKind:
 		m.Set(f, protoreflect.ValueOfBool(rapid.Bool().Draw(t, "bool")))
 	case f.Kind() == protoreflect.StringKind:
@@ -115,9 +125,14 @@ func mutateField(t *rapid.T, m protoreflect.Message) {
 	case f.Kind() == protoreflect.EnumKind:
 		m.Set(f, protoreflect.ValueOfEnum(protoreflect.EnumNumber(rapid.IntRange(0, 8).Draw(t, "enum"))))
 	case f.Kind() == protoreflect.Uint32Kind:
-		m.Set(f, protoreflect.ValueOfUint32(rapid.SampledFrom([]uint32{0, 1, 2, 7, 1045, 1205, 1236, 1950, 2003, 3306}).Draw(t, "number")))
+		m.Set(f,
+			protoreflect.ValueOfUint32(
+				rapid.SampledFrom([]uint32{0, 1, 2, 7, 1045, 1205, 1236, 1950, 2003, 3306}).Draw(t, "number")))
 	case f.Kind() == protoreflect.Uint64Kind:
-		m.Set(f, protoreflect.ValueOfUint64(rapid.SampledFrom([]uint64{0, 1, et.Term - 1, et.Term, et.Term + 1, 1 << 20, 1 << 40}).Draw(t, "number")))
+		m.Set(f,
+			protoreflect.ValueOfUint64(
+				rapid.SampledFrom([]uint64{0, 1, et.Term - 1, et.Term, et.Term + 1, 1 << 20, 1 << 40}).Draw(t,
+					"number")))
 	}
 }
 
@@ -149,7 +164,8 @@ func faults() map[string]func(testShard) {
 	return out
 }
 
-// drawShard generates a shard with up to three faults. Some shards also have agents of two releases or randomly mutated fields.
+// drawShard generates a shard with up to three faults. Some shards also have agents of two releases
+// or randomly mutated fields.
 func drawShard(t *rapid.T, all map[string]func(testShard), names []string) *et.Shard {
 	s := et.New(rapid.SampledFrom([]string{"mysql", "mariadb"}).Draw(t, "flavor"))
 	for range rapid.IntRange(0, 3).Draw(t, "faults") {
@@ -170,18 +186,23 @@ func drawShard(t *rapid.T, all map[string]func(testShard), names []string) *et.S
 	return s
 }
 
-// sampleUniformly is like rapid.SampledFrom, but without the bias toward the first elements that leaves the last ones almost untested. It uses Fibonacci hashing.
+// sampleUniformly is like rapid.SampledFrom, but without the bias toward the first elements that
+// leaves the last ones almost untested. It uses Fibonacci hashing.
 func sampleUniformly(names []string) *rapid.Generator[string] {
-	return rapid.Map(rapid.Uint64(), func(n uint64) string { return names[(n*0x9e3779b97f4a7c15>>32)%uint64(len(names))] })
+	return rapid.Map(rapid.Uint64(), func(n uint64) string {
+		return names[(n*0x9e3779b97f4a7c15>>32)%uint64(len(names))]
+	})
 }
 
-// injectFault applies a fault and ignores panics. Faults assume a healthy shard, so one may panic if an earlier fault removed the state that it modifies.
+// injectFault applies a fault and ignores panics. Faults assume a healthy shard, so one may panic
+// if an earlier fault removed the state that it modifies.
 func injectFault(s testShard, fault func(testShard)) {
 	defer func() { _ = recover() }()
 	fault(s)
 }
 
-// hide returns a snapshot with random facts removed. It clears status fields, as an older agent would, and sets arbitrary facts to unknown.
+// hide returns a snapshot with random facts removed. It clears status fields, as an older agent
+// would, and sets arbitrary facts to unknown.
 func hide(t *rapid.T, s *et.Shard, fields []presence.Path) *evidence.Snapshot {
 	h := s.Clone()
 	for range rapid.IntRange(0, 6).Draw(t, "fields") {
@@ -224,7 +245,8 @@ func (cov *coverage) count(fs []analysis.Finding) {
 	}
 }
 
-// TestHidingFactsNeverCreatesARecovery checks the package's central invariant: with fewer facts, the analysis chooses the same recovery or none.
+// TestHidingFactsNeverCreatesARecovery checks the package's central invariant: with fewer facts,
+// the analysis chooses the same recovery or none.
 func TestHidingFactsNeverCreatesARecovery(t *testing.T) {
 	workers := runtime.GOMAXPROCS(0)
 	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue {
@@ -246,7 +268,8 @@ func TestHidingFactsNeverCreatesARecovery(t *testing.T) {
 	minHits := checks() / 5000 // the rarest rules match about 14 times per 5,000 snapshots
 	for _, a := range analysis.Rules() {
 		if cov.reached[a.Code] < minHits || a.Action != analysis.NoRecovery && cov.repaired[a.Code] < minHits {
-			t.Errorf("%s was found %d times and repaired %d times; the generated snapshots do not cover it", a.Code, cov.reached[a.Code], cov.repaired[a.Code])
+			t.Errorf("%s was found %d times and repaired %d times; the generated snapshots do not cover it",
+				a.Code, cov.reached[a.Code], cov.repaired[a.Code])
 		}
 	}
 }
@@ -268,7 +291,8 @@ func checkMonotonicity(t *testing.T, cov *coverage) {
 	})
 }
 
-// TestEachFieldHidden hides each status field in turn, on one tablet and on all, in every example scenario.
+// TestEachFieldHidden hides each status field in turn, on one tablet and on all, in every example
+// scenario.
 func TestEachFieldHidden(t *testing.T) {
 	fields := presence.Paths(&tabletv1.FullStatus{})
 	all := faults()
@@ -295,7 +319,8 @@ func TestEachFieldHidden(t *testing.T) {
 	}
 }
 
-// TestCompareDetectsViolation checks that the property test can fail, so that it would catch a rule that treats unknown as false.
+// TestCompareDetectsViolation checks that the property test can fail, so that it would catch a rule
+// that treats unknown as false.
 func TestCompareDetectsViolation(t *testing.T) {
 	s := et.New("mysql")
 	healthy := analysis.Analyze(s.Build())
@@ -307,7 +332,9 @@ func TestCompareDetectsViolation(t *testing.T) {
 	if n := len(facts(nil, reflect.ValueOf(s.Build()))); n < 300 {
 		t.Errorf("only %d facts can be hidden", n)
 	}
-	if !slices.ContainsFunc(evidence.Aliases(faults()), func(n string) bool { return strings.HasPrefix(n, "unconfirmed") }) {
+	if !slices.ContainsFunc(evidence.Aliases(faults()), func(n string) bool {
+		return strings.HasPrefix(n, "unconfirmed")
+	}) {
 		t.Error("no scenario has an unconfirmed recovery")
 	}
 }

@@ -13,16 +13,20 @@ import (
 const (
 	canReplicateText = "the primary has started the shard's current term and the tablet has no errant transactions"
 	primaryReadyText = "the primary responds and has started the shard's current term"
-	// failoverWarning describes a case in which recovery.PlanEmergency refuses to choose a new primary.
-	failoverWarning = ". If this tablet is a semi-sync replica and the primary fails in the meantime, the failover must be forced; see docs/guides/reparents.md"
+	// failoverWarning describes a case in which recovery.PlanEmergency refuses to choose a new
+	// primary.
+	failoverWarning = ". If this tablet is a semi-sync replica and the primary fails in the meantime, the failover " +
+		"must be forced; see docs/guides/reparents.md"
 )
 
-// gtidRules returns the rules for replicas that have errant transactions, have diverged, or need purged transactions.
+// gtidRules returns the rules for replicas that have errant transactions, have diverged, or need
+// purged transactions.
 func gtidRules() []rule {
 	attach := []Code{ReplicaNeedsCopy, ReplicationNotSet, ReplicaWrongSource, ReplicaStopped, ReplicaFailingForNow}
 	return []rule{
 		{
-			code: ErrantTransactions, scope: TabletScope, description: "the tablet has errant transactions, which did not come from the primary",
+			code: ErrantTransactions, scope: TabletScope,
+			description: "the tablet has errant transactions, which did not come from the primary",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.isPrimary(t).Not(), fact.EqualTo(s.errant(t), "").Not())
 			},
@@ -33,19 +37,25 @@ func gtidRules() []rule {
 			preconditionText: primaryReadyText + ", and this tablet should replicate from it",
 		},
 		{
-			code: ReplicaDiverged, scope: TabletScope, description: "replication stopped because the replica's rows or GTID history conflict with the primary's",
+			code: ReplicaDiverged, scope: TabletScope,
+			description: "replication stopped because the replica's rows or GTID history conflict with the primary's",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				return fact.And(s.shouldReplicate(t), fact.Or(fact.And(s.receiver(t, "No"), s.receiverFails(t, flavor.Diverged)), fact.And(s.applier(t, "No"), s.applierFails(t, flavor.Diverged))))
+				return fact.And(s.shouldReplicate(t),
+					fact.Or(fact.And(s.receiver(t, "No"), s.receiverFails(t, flavor.Diverged)),
+						fact.And(s.applier(t, "No"), s.applierFails(t, flavor.Diverged))))
 			},
-			advice: "if an errant transaction is the cause, the recovery for errant_transactions repairs it; otherwise investigate, then reclone the replica with \"pelorus tablet clone\"",
+			advice: "if an errant transaction is the cause, the recovery for errant_transactions repairs it; " +
+				"otherwise investigate, then reclone the replica with \"pelorus tablet clone\"",
 			blocks: []Code{ReplicaNeedsCopy, ReplicaStopped, ReplicaFailingForNow},
 		},
 		{
-			code: ReplicaNeedsCopy, scope: TabletScope, description: "the primary has purged binlogs that the replica needs",
+			code: ReplicaNeedsCopy, scope: TabletScope,
+			description: "the primary has purged binlogs that the replica needs",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.shouldReplicate(t), s.receiver(t, "No"), s.receiverFails(t, flavor.Purged))
 			},
-			action: Copy, after: longGracePeriod, precondition: (*analyzer).canReplicate, preconditionText: canReplicateText,
+			action: Copy, after: longGracePeriod, precondition: (*analyzer).canReplicate,
+			preconditionText: canReplicateText,
 		},
 	}
 }
@@ -59,39 +69,52 @@ func replicationRules() []rule {
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.shouldReplicate(t), s.responding(t), s.configured(t).Not())
 			},
-			action: SetSource, after: gracePeriod, precondition: (*analyzer).canReplicate, preconditionText: canReplicateText,
+			action: SetSource, after: gracePeriod, precondition: (*analyzer).canReplicate,
+			preconditionText: canReplicateText,
 		},
 		{
 			code: ReplicaWrongSource, scope: TabletScope, description: "the replica's source is not the primary",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				r, p := t.Status.Replication, s.primary
 				same := fact.And(
-					fact.Equal(use(s, t.Alias, "replication.source_host", r.SourceHost), use(s, p.Alias, "host", p.Host)),
-					fact.Equal(use(s, t.Alias, "replication.source_port", r.SourcePort), use(s, p.Alias, "port", p.Port)))
+					fact.Equal(use(s, t.Alias, "replication.source_host", r.SourceHost),
+						use(s, p.Alias, "host", p.Host)),
+					fact.Equal(use(s, t.Alias, "replication.source_port", r.SourcePort),
+						use(s, p.Alias, "port", p.Port)))
 				return fact.And(s.shouldReplicate(t), s.responding(t), s.configured(t), same.Not())
 			},
-			action: SetSource, after: gracePeriod, precondition: (*analyzer).canReplicate, preconditionText: canReplicateText,
+			action: SetSource, after: gracePeriod, precondition: (*analyzer).canReplicate,
+			preconditionText: canReplicateText,
 		},
 		{
 			code: ReplicaStopped, scope: TabletScope, description: "replication is stopped without an error",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.shouldReplicate(t), s.configured(t),
 					fact.Holds(use(s, t.Alias, "replication.held", t.Status.Replication.Held)).Not(),
-					fact.Or(fact.And(s.receiver(t, "No"), s.receiverFails(t, flavor.NoFailure)), fact.And(s.applier(t, "No"), s.applierFails(t, flavor.NoFailure))))
+					fact.Or(fact.And(s.receiver(t, "No"), s.receiverFails(t, flavor.NoFailure)),
+						fact.And(s.applier(t, "No"), s.applierFails(t, flavor.NoFailure))))
 			},
-			action: StartReplication, after: gracePeriod, precondition: primaryReady, preconditionText: primaryReadyText,
+			action: StartReplication, after: gracePeriod, precondition: primaryReady,
+			preconditionText: primaryReadyText,
 		},
 		{
-			code: ReplicaFailingForNow, scope: TabletScope, description: "replication stopped with a transient error, such as a lock wait timeout",
+			code: ReplicaFailingForNow, scope: TabletScope,
+			description: "replication stopped with a transient error, such as a lock wait timeout",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				return fact.And(s.shouldReplicate(t), fact.Or(fact.And(s.receiver(t, "No"), s.receiverFails(t, flavor.Transient)), fact.And(s.applier(t, "No"), s.applierFails(t, flavor.Transient))))
+				return fact.And(s.shouldReplicate(t),
+					fact.Or(fact.And(s.receiver(t, "No"), s.receiverFails(t, flavor.Transient)),
+						fact.And(s.applier(t, "No"), s.applierFails(t, flavor.Transient))))
 			},
-			action: StartReplication, after: gracePeriod, precondition: primaryReady, preconditionText: primaryReadyText,
+			action: StartReplication, after: gracePeriod, precondition: primaryReady,
+			preconditionText: primaryReadyText,
 		},
 		{
-			code: ReplicaFailing, scope: TabletScope, description: "replication stopped with an error that a retry cannot fix",
+			code: ReplicaFailing, scope: TabletScope,
+			description: "replication stopped with an error that a retry cannot fix",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				return fact.And(s.shouldReplicate(t), fact.Or(fact.And(s.receiver(t, "No"), s.receiverFails(t, flavor.OtherFailure)), fact.And(s.applier(t, "No"), s.applierFails(t, flavor.OtherFailure))))
+				return fact.And(s.shouldReplicate(t),
+					fact.Or(fact.And(s.receiver(t, "No"), s.receiverFails(t, flavor.OtherFailure)),
+						fact.And(s.applier(t, "No"), s.applierFails(t, flavor.OtherFailure))))
 			},
 			advice: "check last_io_error and last_sql_error in \"pelorus tablet status\"",
 		},
@@ -103,11 +126,14 @@ func replicationRules() []rule {
 			advice: "see last_io_error, and check the replication account, its password and the connection limit",
 		},
 		{
-			code: ReplicaNotConnected, scope: TabletScope, description: "the replica has lost its connection to the primary, which is still running",
+			code: ReplicaNotConnected, scope: TabletScope,
+			description: "the replica has lost its connection to the primary, which is still running",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				return fact.And(s.shouldReplicate(t), s.replicatesFromPrimary(t), s.lostSource(t), s.responding(s.primary))
+				return fact.And(s.shouldReplicate(t), s.replicatesFromPrimary(t), s.lostSource(t),
+					s.responding(s.primary))
 			},
-			advice: "the network between them is partitioned, possibly in one direction only; replication resumes automatically when the network recovers",
+			advice: "the network between them is partitioned, possibly in one direction only; replication resumes " +
+				"automatically when the network recovers",
 		},
 	}
 }
@@ -117,21 +143,25 @@ func replicaServerRules() []rule {
 	primaryReady := func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.primaryReady() }
 	return []rule{
 		{
-			code: ReplicaSemiSyncOff, scope: TabletScope, description: "the replica should send semi-sync ACKs but does not",
+			code: ReplicaSemiSyncOff, scope: TabletScope,
+			description: "the replica should send semi-sync ACKs but does not",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				ss, p := t.Status.SemiSync, s.primary
 				idle := fact.And(fact.Holds(use(s, t.Alias, "semi_sync.replica_active", ss.ReplicaActive)).Not(),
 					// The replica can be active only if semi-sync is enabled on the primary.
 					fact.Holds(use(s, p.Alias, "semi_sync.source_enabled", p.Status.SemiSync.SourceEnabled)))
-				return fact.And(s.hasPrimary(), s.acker(t), s.semiSync(), s.replicatesFromPrimary(t), s.receiver(t, "Yes"),
+				return fact.And(s.hasPrimary(), s.acker(t), s.semiSync(), s.replicatesFromPrimary(t),
+					s.receiver(t, "Yes"),
 					fact.Or(fact.Holds(use(s, t.Alias, "semi_sync.replica_enabled", ss.ReplicaEnabled)).Not(), idle))
 			},
 			action: SetSemiSync, after: gracePeriod, precondition: primaryReady, preconditionText: primaryReadyText,
 		},
 		{
-			code: ReplicaSemiSyncOn, scope: TabletScope, description: "the replica sends semi-sync ACKs, but the durability policy excludes it",
+			code: ReplicaSemiSyncOn, scope: TabletScope,
+			description: "the replica sends semi-sync ACKs, but the durability policy excludes it",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				return fact.And(s.hasPrimary(), s.isPrimary(t).Not(), s.acker(t).Not(), fact.Holds(use(s, t.Alias, "semi_sync.replica_enabled", t.Status.SemiSync.ReplicaEnabled)))
+				return fact.And(s.hasPrimary(), s.isPrimary(t).Not(), s.acker(t).Not(),
+					fact.Holds(use(s, t.Alias, "semi_sync.replica_enabled", t.Status.SemiSync.ReplicaEnabled)))
 			},
 			action: SetSemiSync, after: gracePeriod, precondition: primaryReady, preconditionText: primaryReadyText,
 		},
@@ -140,9 +170,11 @@ func replicaServerRules() []rule {
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.shouldReplicate(t), s.responding(t), fact.Or(
 					fact.Above(use(s, t.Alias, "lag.heartbeat_lag", t.Status.HeartbeatLag), evidence.MaxLag),
-					fact.Above(use(s, t.Alias, "lag.seconds_behind", t.Status.SecondsBehind), uint64(evidence.MaxLag/time.Second))))
+					fact.Above(use(s, t.Alias, "lag.seconds_behind", t.Status.SecondsBehind),
+						uint64(evidence.MaxLag/time.Second))))
 			},
-			advice: "unless the delay is intentional, the replica either catches up by itself or lacks the capacity for the primary's write load",
+			advice: "unless the delay is intentional, the replica either catches up by itself or lacks the capacity " +
+				"for the primary's write load",
 			detail: (*analyzer).delayed, detailText: "it is delayed on purpose (SOURCE_DELAY)",
 		},
 		{
@@ -167,16 +199,20 @@ func agentAndDiskRules() []rule {
 			advice: "restart the agent, which does not interrupt the server" + failoverWarning,
 		},
 		{
-			code: ObserversDisagree, scope: TabletScope, description: "the tablet's agent is reachable from some observers but not from others",
+			code: ObserversDisagree, scope: TabletScope,
+			description: "the tablet's agent is reachable from some observers but not from others",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.agentSeen(t, evidence.Reachable), s.agentSeen(t, evidence.Refused, evidence.Silent))
 			},
-			advice: "the network between the tablet and some observers is partitioned, possibly in one direction only; this alone does not mark a tablet as failed",
+			advice: "the network between the tablet and some observers is partitioned, possibly in one direction " +
+				"only; this alone does not mark a tablet as failed",
 		},
 		{
-			code: DiskLow, scope: TabletScope, description: "the disk is nearly full: free space is below both 10% and 10 GiB, or below 2%",
+			code: DiskLow, scope: TabletScope,
+			description: "the disk is nearly full: free space is below both 10% and 10 GiB, or below 2%",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				return fact.Both(use(s, t.Alias, "server.disk_free_bytes", t.Status.Server.DiskFreeBytes), use(s, t.Alias, "server.disk_total_bytes", t.Status.Server.DiskTotalBytes),
+				return fact.Both(use(s, t.Alias, "server.disk_free_bytes", t.Status.Server.DiskFreeBytes),
+					use(s, t.Alias, "server.disk_total_bytes", t.Status.Server.DiskTotalBytes),
 					LowOnDisk)
 			},
 			advice: "free up disk space, because a server with a full disk stops committing",
@@ -190,23 +226,31 @@ func versionRules() []rule {
 		{
 			code: UnsupportedVersion, scope: TabletScope, description: "the server version is not supported",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				return fact.Is(use(s, t.Alias, "server.version", t.Status.Server.Version), func(v string) bool { _, _, err := flavor.Detect(v); return err != nil })
+				return fact.Is(use(s, t.Alias, "server.version", t.Status.Server.Version), func(v string) bool {
+					_, _, err := flavor.Detect(v)
+					return err != nil
+				})
 			},
 			advice: "upgrade the server",
 		},
 		{
-			code: VersionCannotFollow, scope: TabletScope, description: "the replica runs an older server version than the primary, so replication may fail",
+			code: VersionCannotFollow, scope: TabletScope,
+			description: "the replica runs an older server version than the primary, so replication may fail",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				use(s, t.Alias, "server.version", t.Status.Server.Version)
 				use(s, s.primary.Alias, "server.version", s.primary.Status.Server.Version)
 				s.traceFlavor(t)
 				s.traceFlavor(s.primary)
-				return fact.And(s.shouldReplicate(t), fact.Both(t.Version(), s.primary.Version(), func(mine, theirs *flavor.Flavor) bool { return !mine.CanReplicateFrom(theirs) }))
+				return fact.And(s.shouldReplicate(t),
+					fact.Both(t.Version(), s.primary.Version(), func(mine, theirs *flavor.Flavor) bool {
+						return !mine.CanReplicateFrom(theirs)
+					}))
 			},
 			advice: "upgrade the replica, or promote a server of the oldest version with \"pelorus reparent planned\"",
 		},
 		{
-			code: AgentVersionUnsupported, scope: TabletScope, description: "the agent and this control node are more than two releases apart",
+			code: AgentVersionUnsupported, scope: TabletScope,
+			description: "the agent and this control node are more than two releases apart",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				ours, ok := parseRelease(s.snapshot.Release)
 				if !ok {
@@ -233,18 +277,25 @@ func timingRules() []rule {
 			advice: "synchronize the clocks; skew does not affect safety, but it distorts displayed times",
 		},
 		{
-			code: LeaseAnomaly, description: "the primary lease is held by a tablet other than the primary in the shard record",
+			code:        LeaseAnomaly,
+			description: "the primary lease is held by a tablet other than the primary in the shard record",
 			when: func(s *analyzer, _ *evidence.Tablet) fact.Truth {
-				return fact.And(s.hasPrimary(), s.primaryHoldsLease().Not(), fact.Is(use(s, shard, "lease", s.snapshot.Lease), func(l evidence.Lease) bool { return l.Holder != "" }))
+				return fact.And(s.hasPrimary(), s.primaryHoldsLease().Not(),
+					fact.Is(use(s, shard, "lease", s.snapshot.Lease), func(l evidence.Lease) bool {
+						return l.Holder != ""
+					}))
 			},
-			advice: "this occurs briefly during a reparent; if it persists, the recovery for stale_primary fences the lease holder",
+			advice: "this occurs briefly during a reparent; if it persists, the recovery for stale_primary fences " +
+				"the lease holder",
 		},
 		{
-			code: HostPaused, scope: TabletScope, description: "the tablet's host or agent was paused within the last minute",
+			code: HostPaused, scope: TabletScope,
+			description: "the tablet's host or agent was paused within the last minute",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.Above(use(s, t.Alias, "host.paused_for", t.Status.PausedFor), hostPauseThreshold)
 			},
-			advice: "find out what suspends this host; a primary that is paused for the duration of its lease is replaced",
+			advice: "find out what suspends this host; a primary that is paused for the duration of its lease " +
+				"is replaced",
 		},
 	}
 }

@@ -70,21 +70,26 @@ func all(fs ...func(testShard)) func(testShard) {
 	}
 }
 
-// example holds scenarios in which a rule is true (yes), false (no) and unknown (unclear). If the rule has a recovery precondition, unconfirmed is a scenario in which the rule is true but the precondition is not.
+// example holds scenarios in which a rule is true (yes), false (no) and unknown (unclear). If the
+// rule has a recovery precondition, unconfirmed is a scenario in which the rule is true but the
+// precondition is not.
 type example struct {
 	code             analysis.Code
 	tablet           string
 	yes, no, unclear func(testShard)
 	unconfirmed      func(testShard)
-	// only restricts the example to one flavor. For the other flavor, the rule must be false even in the yes scenario.
+	// only restricts the example to one flavor. For the other flavor, the rule must be false even
+	// in the yes scenario.
 	only string
 }
 
 func examples() []example {
-	return slices.Concat(failedPrimaryExamples(), splitBrainExamples(), degradedPrimaryExamples(), misconfiguredPrimaryExamples(), replicaExamples(), otherExamples())
+	return slices.Concat(failedPrimaryExamples(), splitBrainExamples(), degradedPrimaryExamples(),
+		misconfiguredPrimaryExamples(), replicaExamples(), otherExamples())
 }
 
-// fullAndStuck simulates a primary whose disk is full and whose heartbeat commit has been blocked for the given time.
+// fullAndStuck simulates a primary whose disk is full and whose heartbeat commit has been blocked
+// for the given time.
 func fullAndStuck(commit *durationpb.Duration) func(testShard) {
 	return func(s testShard) {
 		sv := s.Status(et.Primary).Server
@@ -101,12 +106,20 @@ func failedPrimaryExamples() []example {
 		}
 	}
 	return []example{
-		{code: analysis.NoPrimary, yes: func(s testShard) { s.Input.Shard.Term, s.Input.Shard.Primary = nil, nil }, no: healthy, unclear: topologyDown},
-		{code: analysis.PrimaryUnregistered, tablet: "z-9", yes: func(s testShard) { s.Input.Shard.Primary = proto.String("z-9") }, no: healthy, unclear: topologyDown},
+		{
+			code: analysis.NoPrimary, yes: func(s testShard) { s.Input.Shard.Term, s.Input.Shard.Primary = nil, nil },
+			no: healthy, unclear: topologyDown,
+		},
+		{
+			code: analysis.PrimaryUnregistered, tablet: "z-9", yes: func(s testShard) {
+				s.Input.Shard.Primary = proto.String("z-9")
+			}, no: healthy, unclear: topologyDown,
+		},
 		{
 			code: analysis.RecordOutdated, tablet: et.Far, yes: outdatedRecord, no: healthy,
-			unclear:     func(s testShard) { outdatedRecord(s); s.Status(et.Far).Term = nil },
-			unconfirmed: func(s testShard) { outdatedRecord(s); s.Status(et.Near).Term = proto.Uint64(et.Term + 1) }, // a later term exists
+			unclear: func(s testShard) { outdatedRecord(s); s.Status(et.Far).Term = nil },
+			// A later term exists.
+			unconfirmed: func(s testShard) { outdatedRecord(s); s.Status(et.Near).Term = proto.Uint64(et.Term + 1) },
 		},
 		{
 			code: analysis.PrimaryServerDead, tablet: et.Primary,
@@ -155,14 +168,18 @@ func failedPrimaryExamples() []example {
 		},
 		{
 			code: analysis.PrimaryIsolated, tablet: et.Primary,
-			yes: func(s testShard) { s.KillHost(et.Primary) }, no: func(s testShard) { s.KillHost(et.Primary); s.Reconnect(et.Near) },
+			yes: func(s testShard) { s.KillHost(et.Primary) }, no: func(s testShard) {
+				s.KillHost(et.Primary)
+				s.Reconnect(et.Near)
+			},
 			unclear:     func(s testShard) { s.KillHost(et.Primary); s.Lease = fact.Fact[evidence.Lease]{} },
 			unconfirmed: func(s testShard) { s.KillHost(et.Primary); s.Keyspace.Durability = none.Enum() },
 		},
 		{
 			code: analysis.PrimaryDiskStalled, tablet: et.Primary,
 			yes: blocked(seconds(16), seconds(16), et.Primary), no: blocked(seconds(0), seconds(16), et.Primary),
-			unclear: blocked(nil, seconds(16), et.Primary), unconfirmed: blocked(seconds(16), seconds(16), et.Aliases()...),
+			unclear:     blocked(nil, seconds(16), et.Primary),
+			unconfirmed: blocked(seconds(16), seconds(16), et.Aliases()...),
 		},
 		{
 			code: analysis.PrimaryDiskStalled, tablet: et.Primary,
@@ -192,12 +209,16 @@ func splitBrainExamples() []example {
 	return []example{
 		{
 			code: analysis.StalePrimary, tablet: et.Near,
-			yes: actsAsPrimary, no: func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Term = proto.Uint64(et.Term + 1) },
+			yes: actsAsPrimary, no: func(s testShard) {
+				actsAsPrimary(s)
+				s.Status(et.Near).Term = proto.Uint64(et.Term + 1)
+			},
 			unclear: func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Term = nil },
 		},
 		{
 			code: analysis.TwoPrimaries, tablet: et.Primary,
-			yes: func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Server.ReadOnly = proto.Bool(false) }, no: actsAsPrimary,
+			yes:     func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Server.ReadOnly = proto.Bool(false) },
+			no:      actsAsPrimary,
 			unclear: func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Server.ReadOnly = nil },
 		},
 		{
@@ -223,11 +244,13 @@ func degradedPrimaryExamples() []example {
 		s.Status(et.Primary).Lease.TopologyReachable = proto.Bool(false)
 	}
 	stuck := func(s testShard) {
-		s.Status(et.Primary).Server.StuckCommits, s.Status(et.Primary).SemiSync.Clients = proto.Uint32(20), proto.Uint32(0)
+		s.Status(et.Primary).Server.StuckCommits, s.Status(et.Primary).SemiSync.Clients = proto.Uint32(20),
+			proto.Uint32(0)
 	}
 	counted := func(s testShard) {
 		stuck(s)
-		s.Status(et.Primary).SemiSync.Clients, s.Status(et.Primary).SemiSync.WaitingForAck = proto.Uint32(2), proto.Bool(true)
+		s.Status(et.Primary).SemiSync.Clients, s.Status(et.Primary).SemiSync.WaitingForAck = proto.Uint32(2),
+			proto.Bool(true)
 	}
 	waits := func(s testShard) { s.Status(et.Primary).Server.CommitBlockedFor = seconds(11) }
 	return []example{
@@ -247,11 +270,16 @@ func degradedPrimaryExamples() []example {
 		},
 		{
 			code: analysis.PrimaryCutFromTopology, tablet: et.Primary,
-			yes: partitioned, no: fenced, unclear: func(s testShard) { partitioned(s); s.Status(et.Primary).Fenced = nil },
+			yes: partitioned, no: fenced, unclear: func(s testShard) {
+				partitioned(s)
+				s.Status(et.Primary).Fenced = nil
+			},
 		},
 		{
 			code: analysis.PrimaryAgentDead, tablet: et.Primary,
-			yes: func(s testShard) { s.KillAgent(et.Primary); s.ExpireLease() }, no: func(s testShard) { s.KillProcesses(et.Primary) },
+			yes: func(s testShard) { s.KillAgent(et.Primary); s.ExpireLease() }, no: func(s testShard) {
+				s.KillProcesses(et.Primary)
+			},
 			unconfirmed: func(s testShard) { s.KillAgent(et.Primary) },
 			unclear: func(s testShard) {
 				s.KillAgent(et.Primary)
@@ -268,17 +296,28 @@ func degradedPrimaryExamples() []example {
 		},
 		{ // the server still counts disconnected replicas
 			code: analysis.PrimarySemiSyncStarved, tablet: et.Primary,
-			yes: func(s testShard) { counted(s); s.Disconnect(et.LostQuiet, et.Replicas()...) }, no: func(s testShard) { counted(s); s.Disconnect(et.LostQuiet, et.Near) },
-			unclear: func(s testShard) { counted(s); s.Disconnect(et.LostQuiet, et.Near); s.Status(et.Far).Replication = nil },
+			yes: func(s testShard) { counted(s); s.Disconnect(et.LostQuiet, et.Replicas()...) }, no: func(s testShard) {
+				counted(s)
+				s.Disconnect(et.LostQuiet, et.Near)
+			},
+			unclear: func(s testShard) {
+				counted(s)
+				s.Disconnect(et.LostQuiet, et.Near)
+				s.Status(et.Far).Replication = nil
+			},
 		},
 		{
 			code: analysis.PrimaryAcksLost, tablet: et.Primary, only: "mariadb",
-			yes: all(counted, waits), no: all(counted, waits, func(s testShard) { s.Status(et.Primary).Server.BinlogPos = proto.String(s.GTIDs(1000, 0, 0)) }),
+			yes: all(counted, waits), no: all(counted, waits, func(s testShard) {
+				s.Status(et.Primary).Server.BinlogPos = proto.String(s.GTIDs(1000, 0, 0))
+			}),
 			unclear: all(counted, waits, func(s testShard) { s.Status(et.Primary).Server.BinlogPos = nil }),
 		},
 		{ // commits that are slow for another reason
 			code: analysis.PrimaryAcksLost, tablet: et.Primary, only: "mariadb",
-			yes: all(counted, waits), no: all(counted, waits, func(s testShard) { s.Status(et.Primary).SemiSync.WaitingForAck = proto.Bool(false) }),
+			yes: all(counted, waits), no: all(counted, waits, func(s testShard) {
+				s.Status(et.Primary).SemiSync.WaitingForAck = proto.Bool(false)
+			}),
 			unclear: all(counted, waits, func(s testShard) { s.Status(et.Primary).SemiSync.WaitingForAck = nil }),
 		},
 		{
@@ -299,7 +338,10 @@ func misconfiguredPrimaryExamples() []example {
 	return []example{
 		{
 			code: analysis.PrimaryReadOnly, tablet: et.Primary,
-			yes: readOnly, no: all(readOnly, fenced), unclear: func(s testShard) { readOnly(s); s.Status(et.Primary).Fenced = nil },
+			yes: readOnly, no: all(readOnly, fenced), unclear: func(s testShard) {
+				readOnly(s)
+				s.Status(et.Primary).Fenced = nil
+			},
 			unconfirmed: all(readOnly, actsAsReplica),
 		},
 		{
@@ -308,19 +350,26 @@ func misconfiguredPrimaryExamples() []example {
 		},
 		{
 			code: analysis.PrimaryIncomplete, tablet: et.Primary,
-			yes: all(fenced, missingReceived), no: fenced, unclear: func(s testShard) { fenced(s); s.Status(et.Primary).Replication.RequiredPosition = nil }, unconfirmed: all(fenced, missingReceived, noPolicy),
+			yes: all(fenced, missingReceived), no: fenced, unclear: func(s testShard) {
+				fenced(s)
+				s.Status(et.Primary).Replication.RequiredPosition = nil
+			}, unconfirmed: all(fenced, missingReceived, noPolicy),
 		},
 		{
 			code: analysis.PrimaryHasSource, tablet: et.Primary,
-			yes: hasSource, no: healthy, unclear: func(s testShard) { s.Status(et.Primary).Replication = nil }, unconfirmed: all(hasSource, termNotStarted),
+			yes: hasSource, no: healthy, unclear: func(s testShard) { s.Status(et.Primary).Replication = nil },
+			unconfirmed: all(hasSource, termNotStarted),
 		},
 		{
 			code: analysis.PrimarySemiSyncOff, tablet: et.Primary,
-			yes: lossy, no: all(lossy, noPolicy), unclear: func(s testShard) { s.Status(et.Primary).SemiSync.WaitNoReplica = nil }, unconfirmed: all(lossy, actsAsReplica),
+			yes: lossy, no: all(lossy, noPolicy), unclear: func(s testShard) {
+				s.Status(et.Primary).SemiSync.WaitNoReplica = nil
+			}, unconfirmed: all(lossy, actsAsReplica),
 		},
 		{
 			code: analysis.PrimarySemiSyncOn, tablet: et.Primary,
-			yes: noPolicy, no: healthy, unclear: func(s testShard) { noPolicy(s); s.Status(et.Primary).SemiSync = nil }, unconfirmed: all(noPolicy, actsAsReplica),
+			yes: noPolicy, no: healthy, unclear: func(s testShard) { noPolicy(s); s.Status(et.Primary).SemiSync = nil },
+			unconfirmed: all(noPolicy, actsAsReplica),
 		},
 		{
 			code: analysis.TypeMismatch, tablet: et.Primary,
@@ -349,30 +398,39 @@ func replicaExamples() []example {
 		{
 			code: analysis.ReplicaDiverged, tablet: et.Near,
 			yes: func(s testShard) { applierStops(s, et.Near, 1950) }, no: purged,
-			unclear: func(s testShard) { applierStops(s, et.Near, 1950); s.Status(et.Near).Replication.LastSqlErrno = nil },
+			unclear: func(s testShard) {
+				applierStops(s, et.Near, 1950)
+				s.Status(et.Near).Replication.LastSqlErrno = nil
+			},
 		},
 		{
 			code: analysis.ReplicaNeedsCopy, tablet: et.Near,
 			yes: purged, no: func(s testShard) { receiverStops(s, et.Near, 1236, "the slave has diverged") },
-			unclear: func(s testShard) { purged(s); s.Status(et.Near).Replication.LastIoError = nil }, unconfirmed: all(purged, errant),
+			unclear:     func(s testShard) { purged(s); s.Status(et.Near).Replication.LastIoError = nil },
+			unconfirmed: all(purged, errant),
 		},
 		{
 			code: analysis.ReplicationNotSet, tablet: et.Near,
-			yes: unset, no: healthy, unclear: func(s testShard) { s.Status(et.Near).Replication.Configured = nil }, unconfirmed: all(unset, errant),
+			yes: unset, no: healthy, unclear: func(s testShard) { s.Status(et.Near).Replication.Configured = nil },
+			unconfirmed: all(unset, errant),
 		},
 		{
 			code: analysis.ReplicaWrongSource, tablet: et.Near,
-			yes: wrongSource, no: all(wrongSource, unset), unclear: func(s testShard) { s.Status(et.Near).Replication.SourceHost = nil }, unconfirmed: all(wrongSource, errant),
+			yes: wrongSource, no: all(wrongSource, unset), unclear: func(s testShard) {
+				s.Status(et.Near).Replication.SourceHost = nil
+			}, unconfirmed: all(wrongSource, errant),
 		},
 		{
 			code: analysis.ReplicaStopped, tablet: et.Near,
 			yes: stopped, no: func(s testShard) { stopped(s); s.Status(et.Near).Replication.Held = proto.Bool(true) },
-			unclear: func(s testShard) { stopped(s); s.Status(et.Near).Replication.Held = nil }, unconfirmed: all(stopped, termNotStarted),
+			unclear:     func(s testShard) { stopped(s); s.Status(et.Near).Replication.Held = nil },
+			unconfirmed: all(stopped, termNotStarted),
 		},
 		{
 			code: analysis.ReplicaFailingForNow, tablet: et.Near,
 			yes: transient, no: func(s testShard) { applierStops(s, et.Near, 1950) },
-			unclear: func(s testShard) { transient(s); s.Status(et.Near).Replication.Applier = nil }, unconfirmed: all(transient, termNotStarted),
+			unclear:     func(s testShard) { transient(s); s.Status(et.Near).Replication.Applier = nil },
+			unconfirmed: all(transient, termNotStarted),
 		},
 		{
 			code: analysis.ReplicaFailingForNow, tablet: et.Near,
@@ -392,7 +450,10 @@ func replicaExamples() []example {
 		{
 			code: analysis.ReplicaFailing, tablet: et.Near,
 			yes: func(s testShard) { applierStops(s, et.Near, 1146) }, no: transient,
-			unclear: func(s testShard) { applierStops(s, et.Near, 1146); s.Status(et.Near).Replication.LastSqlErrno = nil },
+			unclear: func(s testShard) {
+				applierStops(s, et.Near, 1146)
+				s.Status(et.Near).Replication.LastSqlErrno = nil
+			},
 		},
 		{
 			code: analysis.ReplicaTurnedAway, tablet: et.Near,
@@ -408,18 +469,26 @@ func replicaExamples() []example {
 		},
 		{
 			code: analysis.ReplicaNotConnected, tablet: et.Near,
-			yes: func(s testShard) { s.Disconnect(et.LostQuiet, et.Near) }, no: func(s testShard) { s.KillServer(et.Primary) },
+			yes: func(s testShard) { s.Disconnect(et.LostQuiet, et.Near) }, no: func(s testShard) {
+				s.KillServer(et.Primary)
+			},
 			unclear: func(s testShard) { s.Status(et.Near).Replication.SilentFor = nil },
 		},
 		{
 			code: analysis.ReplicaSemiSyncOff, tablet: et.Near,
-			yes: silentAcker, no: func(s testShard) { silentAcker(s); s.Status(et.Near).Replication.Receiver = proto.String("Connecting") },
-			unclear: func(s testShard) { s.Status(et.Near).SemiSync.ReplicaActive = nil }, unconfirmed: all(silentAcker, termNotStarted),
+			yes: silentAcker, no: func(s testShard) {
+				silentAcker(s)
+				s.Status(et.Near).Replication.Receiver = proto.String("Connecting")
+			},
+			unclear:     func(s testShard) { s.Status(et.Near).SemiSync.ReplicaActive = nil },
+			unconfirmed: all(silentAcker, termNotStarted),
 		},
 		{
 			code: analysis.ReplicaSemiSyncOff, tablet: et.Near,
-			yes:         func(s testShard) { s.Status(et.Near).SemiSync.ReplicaEnabled = proto.Bool(false) },
-			no:          all(silentAcker, func(s testShard) { s.Status(et.Primary).SemiSync.SourceEnabled = proto.Bool(false) }),
+			yes: func(s testShard) { s.Status(et.Near).SemiSync.ReplicaEnabled = proto.Bool(false) },
+			no: all(silentAcker, func(s testShard) {
+				s.Status(et.Primary).SemiSync.SourceEnabled = proto.Bool(false)
+			}),
 			unclear:     all(silentAcker, func(s testShard) { s.Status(et.Primary).SemiSync.SourceEnabled = nil }),
 			unconfirmed: all(silentAcker, termNotStarted),
 		},
@@ -435,7 +504,9 @@ func replicaExamples() []example {
 		},
 		{
 			code: analysis.ReplicaServerDown, tablet: et.Near,
-			yes: func(s testShard) { s.KillServer(et.Near) }, no: healthy, unclear: func(s testShard) { s.Status(et.Near).Server.Responding = nil },
+			yes: func(s testShard) { s.KillServer(et.Near) }, no: healthy, unclear: func(s testShard) {
+				s.Status(et.Near).Server.Responding = nil
+			},
 		},
 	}
 }
@@ -448,7 +519,9 @@ func otherExamples() []example {
 	return []example{
 		{
 			code: analysis.TabletAgentGone, tablet: et.Near,
-			yes: func(s testShard) { s.KillAgent(et.Near) }, no: healthy, unclear: func(s testShard) { s.Reports[et.Near] = evidence.Observation{} },
+			yes: func(s testShard) { s.KillAgent(et.Near) }, no: healthy, unclear: func(s testShard) {
+				s.Reports[et.Near] = evidence.Observation{}
+			},
 		},
 		{
 			code: analysis.ObserversDisagree, tablet: et.Primary,
@@ -480,7 +553,9 @@ func otherExamples() []example {
 		},
 		{
 			code: analysis.AgentVersionUnsupported, tablet: et.Near,
-			yes: agent("1.0.0"), no: agent("0.0.9"), unclear: func(s testShard) { s.Status(et.Near).AgentVersion = nil },
+			yes: agent("1.0.0"), no: agent("0.0.9"), unclear: func(s testShard) {
+				s.Status(et.Near).AgentVersion = nil
+			},
 		},
 		{
 			code: analysis.ClockSkew, tablet: et.Near,

@@ -1,6 +1,11 @@
-// Package decision is the orchestrator's state machine for one shard. Step takes the previous state, the current evidence and the time, and returns the next state and the actions to perform. The orchestrator and the simulator run the same code.
+// Package decision is the orchestrator's state machine for one shard. Step takes the previous
+// state, the current evidence and the time, and returns the next state and the actions to perform.
+// The orchestrator and the simulator run the same code.
 //
-// The package is pure, and its state may be lost at any time. A control node that starts during a failure collects status for a short warm-up period. It then decides like a node that was running all along. Durable state, such as the recovery history and operator policy, comes from the topology.
+// The package is pure, and its state may be lost at any time. A control node that starts during a
+// failure collects status for a short warm-up period. It then decides like a node that was running
+// all along. Durable state, such as the recovery history and operator policy, comes from the
+// topology.
 package decision
 
 import (
@@ -15,38 +20,56 @@ import (
 )
 
 const (
-	// IdleInterval and AlertInterval are the times between steps when no new input arrives, for a healthy and an unhealthy shard respectively.
+	// IdleInterval and AlertInterval are the times between steps when no new input arrives, for a
+	// healthy and an unhealthy shard respectively.
 	IdleInterval, AlertInterval = 500 * time.Millisecond, 100 * time.Millisecond
-	// maxGap is the longest time between two steps before the node assumes that it was paused. After a pause, its latest reports may be stale regardless of their timestamps.
+	// maxGap is the longest time between two steps before the node assumes that it was paused.
+	// After a pause, its latest reports may be stale regardless of their timestamps.
 	maxGap = 2 * time.Second
-	// warmupPeriod is how long a node waits after startup or a pause before it acts. Agents report every 500 ms, so this is enough for a fresh report from each.
+	// warmupPeriod is how long a node waits after startup or a pause before it acts. Agents report
+	// every 500 ms, so this is enough for a fresh report from each.
 	warmupPeriod = evidence.AgentSilenceTimeout
-	// startTimeout is how long a submitted recovery may take to appear in the history before it counts as not started.
+	// startTimeout is how long a submitted recovery may take to appear in the history before it
+	// counts as not started.
 	startTimeout = 5 * time.Second
-	// RetryDelay is the delay before retrying a recovery that could not start, for example because a hook vetoed it. emergencyRetryDelay applies to emergency reparents. Lower-priority recoveries may run in the meantime.
+	// RetryDelay is the delay before retrying a recovery that could not start, for example because
+	// a hook vetoed it. emergencyRetryDelay applies to emergency reparents. Lower-priority
+	// recoveries may run in the meantime.
 	RetryDelay, emergencyRetryDelay = 30 * time.Second, 5 * time.Second
-	// vetoTTL is how long other nodes honor a hook's veto. The node that runs the hook records the veto again every 5 minutes while it lasts.
+	// vetoTTL is how long other nodes honor a hook's veto. The node that runs the hook records the
+	// veto again every 5 minutes while it lasts.
 	vetoTTL = 6 * time.Minute
-	// primaryProbeInterval and replicaProbeInterval are the times between SQL probes of servers that their agents do not report as healthy.
+	// primaryProbeInterval and replicaProbeInterval are the times between SQL probes of servers
+	// that their agents do not report as healthy.
 	primaryProbeInterval, replicaProbeInterval = 100 * time.Millisecond, 2 * time.Second
-	// pollInterval is how often replica agents are polled to confirm a reported primary failure. Replicas notice the failure within 100 ms, but agents report only every 500 ms. Polling stops after pollWindow: a replica that has noticed nothing by then has a different problem, which its regular reports show.
+	// pollInterval is how often replica agents are polled to confirm a reported primary failure.
+	// Replicas notice the failure within 100 ms, but agents report only every 500 ms. Polling stops
+	// after pollWindow: a replica that has noticed nothing by then has a different problem, which
+	// its regular reports show.
 	pollInterval, pollWindow = 50 * time.Millisecond, 3 * time.Second
 )
 
-// State is the in-memory decision state for a shard. The zero value is the state of a node that has just started. Step does not modify its State argument.
+// State is the in-memory decision state for a shard. The zero value is the state of a node that has
+// just started. Step does not modify its State argument.
 type State struct {
-	// last is the time of the last step. resumed is when the node started or last resumed from a pause.
+	// last is the time of the last step. resumed is when the node started or last resumed from a
+	// pause.
 	last, resumed time.Time
 	// since maps a finding key to the time when its status became Repair.
 	since map[string]time.Time
-	// due maps a finding key to the time since which only shard ownership has blocked its recovery. It is reset whenever activity (see activityKey) changes, because that shows that the owner is working on the shard.
+	// due maps a finding key to the time since which only shard ownership has blocked its recovery.
+	// It is reset whenever activity (see activityKey) changes, because that shows that the owner is
+	// working on the shard.
 	due      map[string]time.Time
 	activity string
 	// probed maps a tablet alias to the time of its last SQL probe.
 	probed map[string]time.Time
-	// suspectedAt is when a primary failure began to await confirmation, or zero if none does. polledAt is when the agents were last polled about it.
+	// suspectedAt is when a primary failure began to await confirmation, or zero if none does.
+	// polledAt is when the agents were last polled about it.
 	suspectedAt, polledAt time.Time
-	// startedAt is when the last recovery was requested. It is cleared when the recovery appears in the history or fails to start. startedKey is the key of its finding, and cloneTarget is the tablet that it clones, if any.
+	// startedAt is when the last recovery was requested. It is cleared when the recovery appears in
+	// the history or fails to start. startedKey is the key of its finding, and cloneTarget is the
+	// tablet that it clones, if any.
 	startedAt               time.Time
 	startedKey, cloneTarget string
 	// reported is the signature of the previous step's findings.
@@ -57,13 +80,18 @@ type State struct {
 type Input struct {
 	Evidence evidence.Input
 	History  recovery.History
-	// Suspended is how long the node's host was suspended since the previous step. Step times do not include it.
+	// Suspended is how long the node's host was suspended since the previous step. Step times do
+	// not include it.
 	Suspended time.Duration
-	// NotOwnerReason explains why this node does not own the shard, or is empty if it does. A non-owner still evaluates the shard so that it can take over immediately.
+	// NotOwnerReason explains why this node does not own the shard, or is empty if it does. A
+	// non-owner still evaluates the shard so that it can take over immediately.
 	NotOwnerReason string
-	// TakeoverDelay is how long a recovery must be continuously due, with no recovery activity on the shard, before a non-owner starts it. The owner may be unable to reach the tablets that this node can. Zero disables takeover.
+	// TakeoverDelay is how long a recovery must be continuously due, with no recovery activity on
+	// the shard, before a non-owner starts it. The owner may be unable to reach the tablets that
+	// this node can. Zero disables takeover.
 	TakeoverDelay time.Duration
-	// Starting is true while the last StartRequest is still being submitted, which hooks can delay. Refused maps a finding key to the last time that its recovery failed to start.
+	// Starting is true while the last StartRequest is still being submitted, which hooks can delay.
+	// Refused maps a finding key to the last time that its recovery failed to start.
 	Starting bool
 	Refused  map[string]time.Time
 }
@@ -78,7 +106,8 @@ type Decided struct {
 	Takeover bool
 }
 
-// StartRequest requests a recovery. The recovery must take the shard lock and recheck its preconditions on the servers.
+// StartRequest requests a recovery. The recovery must take the shard lock and recheck its
+// preconditions on the servers.
 type StartRequest struct {
 	Decided
 	// Statements summarizes the evidence for the journal. See recovery.Attempt.
@@ -93,16 +122,21 @@ type Actions struct {
 	Probe []string
 	// Poll lists, in order, the tablets whose agents should be polled for their status now.
 	Poll []string
-	// Findings lists all findings in priority order. Changed is true if they differ from the previous step's.
+	// Findings lists all findings in priority order. Changed is true if they differ from the
+	// previous step's.
 	Findings []Decided
 	Changed  bool
 	// Next is the deadline for the next step. The caller steps earlier when new input arrives.
 	Next time.Time
 }
 
-// Step runs one analysis pass over a shard. Step times should not decrease. A decrease is treated as a pause of the node.
+// Step runs one analysis pass over a shard. Step times should not decrease. A decrease is treated
+// as a pause of the node.
 func Step(s State, in Input, now time.Time) (State, Actions) {
-	n := State{last: now, resumed: s.resumed, since: map[string]time.Time{}, due: map[string]time.Time{}, probed: map[string]time.Time{}}
+	n := State{
+		last: now, resumed: s.resumed, since: map[string]time.Time{}, due: map[string]time.Time{},
+		probed: map[string]time.Time{},
+	}
 	n.startedAt, n.startedKey, n.cloneTarget = s.startedAt, s.startedKey, s.cloneTarget
 	if gap := now.Sub(s.last) + in.Suspended; s.last.IsZero() || gap > maxGap || gap < 0 {
 		n.resumed, s.since, s.due = now, nil, nil
@@ -151,16 +185,24 @@ func (n *State) decide(s State, f analysis.Finding, w *evidence.Snapshot, in Inp
 	switch ready := n.resumed.Add(warmupPeriod); {
 	case !d.Decision.Run:
 	case n.last.Before(ready):
-		d.Decision = recovery.Decision{Reason: "this node has just started or resumed and is still collecting status", Until: ready}
+		d.Decision = recovery.Decision{
+			Reason: "this node has just started or resumed and is still collecting status", Until: ready,
+		}
 	case !n.startedAt.IsZero() && n.last.Before(n.startedAt.Add(startTimeout)):
-		d.Decision = recovery.Decision{Reason: "another recovery is starting on the shard", Until: n.startedAt.Add(startTimeout)}
+		d.Decision = recovery.Decision{
+			Reason: "another recovery is starting on the shard", Until: n.startedAt.Add(startTimeout),
+		}
 	case n.last.Before(retryAt):
-		d.Decision = recovery.Decision{Reason: "the recovery recently failed to start and will be retried", Until: retryAt}
+		d.Decision = recovery.Decision{
+			Reason: "the recovery recently failed to start and will be retried", Until: retryAt,
+		}
 	}
 	return d
 }
 
-// flagUnknownPrimaryHealth flags the first unclear emergency finding if there is no evidence that the primary is serving. This shows the operator which missing facts prevent a failover. Nothing is flagged for a serving primary, even if older agents omit some facts.
+// flagUnknownPrimaryHealth flags the first unclear emergency finding if there is no evidence that
+// the primary is serving. This shows the operator which missing facts prevent a failover. Nothing
+// is flagged for a serving primary, even if older agents omit some facts.
 func flagUnknownPrimaryHealth(ds []Decided, w *evidence.Snapshot) {
 	primary, known := w.Primary.Get()
 	t := w.Tablet(primary)
@@ -169,19 +211,22 @@ func flagUnknownPrimaryHealth(ds []Decided, w *evidence.Snapshot) {
 	}
 	serves := fact.Or(fact.Holds(t.Status.Server.Responding), fact.Is(t.Own.Server, isReachable))
 	explained := func(d Decided) bool {
-		return d.Status != analysis.Unclear && (d.Action == analysis.EmergencyReparent || d.Code == analysis.PrimaryUnreachable)
+		return d.Status != analysis.Unclear &&
+			(d.Action == analysis.EmergencyReparent || d.Code == analysis.PrimaryUnreachable)
 	}
 	if serves.IsTrue() || slices.ContainsFunc(ds, explained) {
 		return
 	}
 	if i := slices.IndexFunc(ds, func(d Decided) bool { return d.Action == analysis.EmergencyReparent }); i >= 0 {
-		ds[i].Description, ds[i].Decision.BlockedBy = "cannot determine whether the primary is serving or has failed", recovery.ByMissingFacts
+		ds[i].Description, ds[i].Decision.BlockedBy = "cannot determine whether the primary is serving or has failed",
+			recovery.ByMissingFacts
 	}
 }
 
 func isReachable(c evidence.Contact) bool { return c.Reachability == evidence.Reachable }
 
-// decideTakeover decides on a due recovery for a shard that another node owns, and reports whether this node takes it over. The recovery is left to the owner until TakeoverDelay has passed.
+// decideTakeover decides on a due recovery for a shard that another node owns, and reports whether
+// this node takes it over. The recovery is left to the owner until TakeoverDelay has passed.
 func (n *State) decideTakeover(s State, d Decided, in Input) (recovery.Decision, bool) {
 	due, ok := s.due[d.Key()]
 	if !ok {
@@ -189,18 +234,29 @@ func (n *State) decideTakeover(s State, d Decided, in Input) (recovery.Decision,
 	}
 	n.due[d.Key()] = due
 	if vetoed := in.History.Vetoed[d.Key()].Add(vetoTTL); n.last.Before(vetoed) {
-		return recovery.Decision{Reason: in.NotOwnerReason + ", and a hook there vetoes the recovery", Until: vetoed, BlockedBy: recovery.ByHook}, false
+		return recovery.Decision{
+			Reason: in.NotOwnerReason + ", and a hook there vetoes the recovery", Until: vetoed,
+			BlockedBy: recovery.ByHook,
+		}, false
 	}
 	switch until := due.Add(in.TakeoverDelay); {
 	case in.TakeoverDelay == 0:
 		return recovery.Decision{Reason: in.NotOwnerReason}, false
 	case n.last.Before(until):
-		return recovery.Decision{Reason: fmt.Sprintf("%s; this node takes over if no recovery starts within %s", in.NotOwnerReason, in.TakeoverDelay), Until: until}, false
+		return recovery.Decision{
+			Reason: fmt.Sprintf("%s; this node takes over if no recovery starts within %s",
+				in.NotOwnerReason, in.TakeoverDelay), Until: until,
+		}, false
 	}
-	return recovery.Decision{Run: true, Reason: fmt.Sprintf("%s; %s but has started no recovery for %s", d.Decision.Reason, in.NotOwnerReason, in.TakeoverDelay)}, true
+	return recovery.Decision{
+		Run: true, Reason: fmt.Sprintf("%s; %s but has started no recovery for %s",
+			d.Decision.Reason, in.NotOwnerReason, in.TakeoverDelay),
+	}, true
 }
 
-// activityKey returns a string that changes whenever a recovery starts or ends on the shard. It is built from the last finished recovery and the running ones. While these are unknown no recovery is due, so the value does not matter.
+// activityKey returns a string that changes whenever a recovery starts or ends on the shard. It is
+// built from the last finished recovery and the running ones. While these are unknown no recovery
+// is due, so the value does not matter.
 func activityKey(w *evidence.Snapshot, l recovery.History) string {
 	var last int64
 	for _, p := range l.Past.OrElse(nil) {
@@ -215,7 +271,8 @@ func activityKey(w *evidence.Snapshot, l recovery.History) string {
 	return out
 }
 
-// clearStarted clears startedAt once the requested recovery has appeared in the history or has failed to start.
+// clearStarted clears startedAt once the requested recovery has appeared in the history or has
+// failed to start.
 func (n *State) clearStarted(in Input, now time.Time) {
 	if n.startedAt.IsZero() {
 		return
@@ -229,12 +286,14 @@ func (n *State) clearStarted(in Input, now time.Time) {
 		return slices.ContainsFunc(past, func(p recovery.Attempt) bool { return p.ObservedEnd.After(n.startedAt) })
 	})
 	seen := fact.Or(running, ended).IsTrue() || in.History.Copying[n.cloneTarget] != ""
-	if refused := in.Refused[n.startedKey]; seen || !refused.Before(n.startedAt) || !now.Before(n.startedAt.Add(startTimeout)) {
+	if refused := in.Refused[n.startedKey]; seen || !refused.Before(n.startedAt) ||
+		!now.Before(n.startedAt.Add(startTimeout)) {
 		n.startedAt = time.Time{}
 	}
 }
 
-// selectRecovery selects the highest-priority recovery that may run. Only one recovery at a time starts on a shard.
+// selectRecovery selects the highest-priority recovery that may run. Only one recovery at a time
+// starts on a shard.
 func (n *State) selectRecovery(ds []Decided, w *evidence.Snapshot) *StartRequest {
 	for i := range ds {
 		if !ds[i].Decision.Run {
@@ -255,7 +314,8 @@ func (n *State) selectRecovery(ds []Decided, w *evidence.Snapshot) *StartRequest
 	return nil
 }
 
-// selectProbes returns the tablets to probe over SQL: the primary, unless its agent reports that it responds, and tablets whose agents are unreachable.
+// selectProbes returns the tablets to probe over SQL: the primary, unless its agent reports that it
+// responds, and tablets whose agents are unreachable.
 func (n *State) selectProbes(s State, w *evidence.Snapshot) []string {
 	var out []string
 	for _, t := range w.Tablets {
@@ -275,10 +335,12 @@ func (n *State) selectProbes(s State, w *evidence.Snapshot) []string {
 	return out
 }
 
-// selectPolls returns the tablets whose agents should be polled now. These are the replicas, when the primary is reported dead and they have not yet confirmed it.
+// selectPolls returns the tablets whose agents should be polled now. These are the replicas, when
+// the primary is reported dead and they have not yet confirmed it.
 func (n *State) selectPolls(s State, ds []Decided, w *evidence.Snapshot) []string {
 	unconfirmed := func(d Decided) bool {
-		return d.Status == analysis.Unconfirmed && (d.Code == analysis.PrimaryServerDead || d.Code == analysis.PrimaryProcessesDead)
+		return d.Status == analysis.Unconfirmed &&
+			(d.Code == analysis.PrimaryServerDead || d.Code == analysis.PrimaryProcessesDead)
 	}
 	if !slices.ContainsFunc(ds, unconfirmed) {
 		return nil
@@ -303,7 +365,8 @@ func (n *State) selectPolls(s State, ds []Decided, w *evidence.Snapshot) []strin
 // next returns when to step again if no new input arrives.
 func (n *State) next(ds []Decided) time.Time {
 	pause := IdleInterval
-	// Stepping more often does not resolve unclear findings, such as those caused by facts that older agents never report.
+	// Stepping more often does not resolve unclear findings, such as those caused by facts that
+	// older agents never report.
 	if slices.ContainsFunc(ds, func(d Decided) bool { return d.Status != analysis.Unclear }) {
 		pause = AlertInterval
 	}

@@ -36,12 +36,14 @@ type node struct {
 	refused  map[string]time.Time
 }
 
-// newNode returns a node that has finished warming up on a healthy shard. Elapsed times are measured from that point.
+// newNode returns a node that has finished warming up on a healthy shard. Elapsed times are
+// measured from that point.
 func newNode(flavor string) *node {
 	n := &node{shard: et.New(flavor)}
 	now := n.shard.Now
 	n.history = recovery.History{
-		Policy: fact.Known(recovery.Policy{}, now, "topology"), Running: fact.Known("", now, "topology"), Past: fact.Known[[]recovery.Attempt](nil, now, "topology"),
+		Policy: fact.Known(recovery.Policy{}, now, "topology"), Running: fact.Known("", now, "topology"),
+		Past: fact.Known[[]recovery.Attempt](nil, now, "topology"),
 	}
 	n.start = n.shard.Now.Add(-time.Hour)
 	n.run(2 * time.Second)
@@ -50,13 +52,17 @@ func newNode(flavor string) *node {
 }
 
 func (n *node) step() *decision.StartRequest {
-	in := decision.Input{Evidence: n.shard.Input, History: n.history, NotOwnerReason: n.notOwnerReason, TakeoverDelay: n.takeoverDelay, Suspended: n.suspended, Starting: n.starting, Refused: n.refused}
+	in := decision.Input{
+		Evidence: n.shard.Input, History: n.history, NotOwnerReason: n.notOwnerReason, TakeoverDelay: n.takeoverDelay,
+		Suspended: n.suspended, Starting: n.starting, Refused: n.refused,
+	}
 	n.state, n.last = decision.Step(n.state, in, n.shard.Now)
 	n.suspended = 0
 	return n.last.Start
 }
 
-// run advances time by up to d until a recovery starts, and returns the request and the elapsed time. It steps every 50 ms at first and less often later.
+// run advances time by up to d until a recovery starts, and returns the request and the elapsed
+// time. It steps every 50 ms at first and less often later.
 func (n *node) run(d time.Duration) (*decision.StartRequest, time.Duration) {
 	for end := n.shard.Now.Add(d); n.shard.Now.Before(end); {
 		step := 50 * ms
@@ -93,7 +99,8 @@ func (n *node) play(events []event, total time.Duration) (*decision.StartRequest
 
 const ms = time.Millisecond
 
-// TestDetection replays the observations that follow each fault, with the delays measured on real agents and servers.
+// TestDetection replays the observations that follow each fault, with the delays measured on real
+// agents and servers.
 func TestDetection(t *testing.T) {
 	loseAll := func(how et.LossKind) func(*et.Shard) {
 		return func(s *et.Shard) { s.Disconnect(how, et.Replicas()...) }
@@ -101,7 +108,11 @@ func TestDetection(t *testing.T) {
 	quietly := func(f func(*et.Shard)) func(*et.Shard) { // the replicas have not noticed yet
 		return func(s *et.Shard) { f(s); s.Reconnect(et.Replicas()...) }
 	}
-	refusedServer := func(s *et.Shard) { s.KillServer(et.Primary); s.Reconnect(et.Replicas()...); s.KillAgent(et.Primary) }
+	refusedServer := func(s *et.Shard) {
+		s.KillServer(et.Primary)
+		s.Reconnect(et.Replicas()...)
+		s.KillAgent(et.Primary)
+	}
 	tests := []struct {
 		name   string
 		events []event
@@ -171,7 +182,8 @@ func TestDetection(t *testing.T) {
 				t.Errorf("%s: no recovery started", tt.name)
 			case b == nil:
 			case b.Code != tt.cause || b.Action != tt.action || at < tt.from || at > tt.within:
-				t.Errorf("%s: %s for %s after %s, want %s between %s and %s", tt.name, b.Action, b.Code, at, tt.cause, tt.from, tt.within)
+				t.Errorf("%s: %s for %s after %s, want %s between %s and %s",
+					tt.name, b.Action, b.Code, at, tt.cause, tt.from, tt.within)
 			case len(b.Statements) == 0 || len(b.Facts) == 0:
 				t.Errorf("%s: without evidence", tt.name)
 			}
@@ -179,7 +191,8 @@ func TestDetection(t *testing.T) {
 	}
 }
 
-// TestFreshNode checks that a node that starts during a failure reaches the usual decision after its warm-up period.
+// TestFreshNode checks that a node that starts during a failure reaches the usual decision after
+// its warm-up period.
 func TestFreshNode(t *testing.T) {
 	n := newNode("mysql")
 	n.shard.KillServer(et.Primary)
@@ -193,7 +206,8 @@ func TestFreshNode(t *testing.T) {
 	}
 }
 
-// TestPausedNode checks that a node that was paused acts neither on earlier reports nor on reports that were buffered during the pause.
+// TestPausedNode checks that a node that was paused acts neither on earlier reports nor on reports
+// that were buffered during the pause.
 func TestPausedNode(t *testing.T) {
 	n := newNode("mysql")
 	n.shard.KillHost(et.Primary)
@@ -214,7 +228,9 @@ func TestPausedNode(t *testing.T) {
 		t.Errorf("a primary that is dead: %+v after %s", b, at)
 	}
 	// The clock stops while a host is suspended, so no report appears stale.
-	for suspended, earliest := range map[time.Duration]time.Duration{0: 0, time.Second: 0, 20 * time.Second: 1500 * ms} {
+	for suspended, earliest := range map[time.Duration]time.Duration{
+		0: 0, time.Second: 0, 20 * time.Second: 1500 * ms,
+	} {
 		n = newNode("mysql")
 		n.shard.KillServer(et.Primary)
 		n.suspended = suspended
@@ -247,7 +263,8 @@ func TestOneAtATime(t *testing.T) {
 	}
 	n.history.Running = fact.Known("", n.shard.Now, "topology")
 	n.history.Past = fact.Known([]recovery.Attempt{{
-		Cause: first.Code, Action: first.Action, Tablet: first.Tablet, Term: et.Term, Ended: n.shard.Now, ObservedEnd: n.shard.Now, Outcome: recovery.Failed, Evidence: first.Statements,
+		Cause: first.Code, Action: first.Action, Tablet: first.Tablet, Term: et.Term, Ended: n.shard.Now,
+		ObservedEnd: n.shard.Now, Outcome: recovery.Failed, Evidence: first.Statements,
 	}}, n.shard.Now, "topology")
 	if b, at := n.run(time.Minute); b != nil {
 		t.Errorf("after a failure without new evidence: %+v after %s", b, at)
@@ -259,7 +276,8 @@ func TestOneAtATime(t *testing.T) {
 	}
 }
 
-// TestVetoDoesNotBlockOtherRepairs checks that a vetoed recovery does not block other repairs on the shard and is retried later.
+// TestVetoDoesNotBlockOtherRepairs checks that a vetoed recovery does not block other repairs on
+// the shard and is retried later.
 func TestVetoDoesNotBlockOtherRepairs(t *testing.T) {
 	n := newNode("mysql")
 	n.shard.Status(et.Near).Server.ReadOnly = proto.Bool(false)
@@ -278,12 +296,14 @@ func TestVetoDoesNotBlockOtherRepairs(t *testing.T) {
 		t.Fatalf("the next in order: %+v", b)
 	}
 	n.shard.Status(et.Far).Replication.Configured = proto.Bool(true)
-	if b, _ := n.run(time.Minute); b == nil || b.Key() != first.Key() || n.shard.Now.Sub(refused) < decision.RetryDelay {
+	if b, _ := n.run(time.Minute); b == nil || b.Key() != first.Key() ||
+		n.shard.Now.Sub(refused) < decision.RetryDelay {
 		t.Errorf("retry: %+v after %s", b, n.shard.Now.Sub(refused))
 	}
 }
 
-// TestCloneDoesNotDelayFailover checks that a failed primary is replaced immediately while a clone is running.
+// TestCloneDoesNotDelayFailover checks that a failed primary is replaced immediately while a clone
+// is running.
 func TestCloneDoesNotDelayFailover(t *testing.T) {
 	n := newNode("mysql")
 	n.shard.Status(et.Near).Server.Executed = proto.String(n.shard.GTIDs(10, 2, 1))
@@ -298,10 +318,12 @@ func TestCloneDoesNotDelayFailover(t *testing.T) {
 	}
 }
 
-// TestBlockedReasonReportedOnce checks that a blocked recovery has a reason, is reported once, and never requests the lock.
+// TestBlockedReasonReportedOnce checks that a blocked recovery has a reason, is reported once, and
+// never requests the lock.
 func TestBlockedReasonReportedOnce(t *testing.T) {
 	n := newNode("mysql")
-	n.history.Policy = fact.Known(recovery.Policy{Modes: []recovery.Mode{{Observe: true, By: "ann"}}}, n.shard.Now, "topology")
+	n.history.Policy = fact.Known(recovery.Policy{Modes: []recovery.Mode{{Observe: true, By: "ann"}}},
+		n.shard.Now, "topology")
 	n.shard.KillServer(et.Primary)
 	changes := 0
 	for range 40 {
@@ -316,8 +338,11 @@ func TestBlockedReasonReportedOnce(t *testing.T) {
 	if changes != 1 {
 		t.Errorf("reported %d times, want 1", changes)
 	}
-	i := slices.IndexFunc(n.last.Findings, func(d decision.Decided) bool { return d.Code == analysis.PrimaryServerDead })
-	if i < 0 || !strings.Contains(n.last.Findings[i].Decision.Reason, "observe mode (set by ann)") || n.last.Findings[i].Since.IsZero() {
+	i := slices.IndexFunc(n.last.Findings, func(d decision.Decided) bool {
+		return d.Code == analysis.PrimaryServerDead
+	})
+	if i < 0 || !strings.Contains(n.last.Findings[i].Decision.Reason, "observe mode (set by ann)") ||
+		n.last.Findings[i].Since.IsZero() {
 		t.Errorf("%+v", n.last.Findings)
 	}
 }
@@ -332,13 +357,16 @@ func TestOrderOfRepairs(t *testing.T) {
 		t.Fatalf("%+v", b)
 	}
 	n.shard.Status(et.Near).Server.ReadOnly = proto.Bool(true)
-	n.history.Past = fact.Known([]recovery.Attempt{{Cause: b.Code, Tablet: b.Tablet, Term: et.Term, Ended: n.shard.Now.Add(1)}}, n.shard.Now, "topology")
+	n.history.Past = fact.Known([]recovery.Attempt{
+		{Cause: b.Code, Tablet: b.Tablet, Term: et.Term, Ended: n.shard.Now.Add(1)},
+	}, n.shard.Now, "topology")
 	if b, _ = n.run(time.Minute); b == nil || b.Code != analysis.ReplicationNotSet || b.Tablet != et.Far {
 		t.Fatalf("%+v", b)
 	}
 }
 
-// TestProbes checks that only servers not reported as healthy are probed over SQL, at the expected rate.
+// TestProbes checks that only servers not reported as healthy are probed over SQL, at the expected
+// rate.
 func TestProbes(t *testing.T) {
 	n := newNode("mysql")
 	if len(n.last.Probe) != 0 {
@@ -359,7 +387,8 @@ func TestProbes(t *testing.T) {
 	}
 }
 
-// TestPollsReplicasToConfirmFailure checks that replica agents are polled, for a limited time, while no replica has confirmed a reported primary failure.
+// TestPollsReplicasToConfirmFailure checks that replica agents are polled, for a limited time,
+// while no replica has confirmed a reported primary failure.
 func TestPollsReplicasToConfirmFailure(t *testing.T) {
 	n := newNode("mysql")
 	n.shard.KillServer(et.Primary)
@@ -399,20 +428,26 @@ func TestNext(t *testing.T) {
 	}
 }
 
-// TestHidingFactsNeverStartsRecovery injects a sequence of faults. A node with fewer facts must never start a recovery that a node with all facts would not consider justified at that time.
+// TestHidingFactsNeverStartsRecovery injects a sequence of faults. A node with fewer facts must
+// never start a recovery that a node with all facts would not consider justified at that time.
 func TestHidingFactsNeverStartsRecovery(t *testing.T) {
 	faults := []func(*et.Shard){
 		func(s *et.Shard) { s.KillServer(et.Primary) }, func(s *et.Shard) { s.KillAgent(et.Primary) },
-		func(s *et.Shard) { s.KillHost(et.Primary) }, (*et.Shard).ExpireLease, func(s *et.Shard) { s.Silence(et.Primary) },
+		func(s *et.Shard) { s.KillHost(et.Primary) }, (*et.Shard).ExpireLease,
+		func(s *et.Shard) { s.Silence(et.Primary) },
 		func(s *et.Shard) { s.Disconnect(et.LostSilent, et.Near) }, func(s *et.Shard) { s.KillAgent(et.Far) },
 		func(s *et.Shard) { s.Record(et.Near).Type = topov1.TabletType_TABLET_TYPE_DRAINED.Enum() },
-		func(s *et.Shard) { s.Status(et.Far).Server.ReadOnly = proto.Bool(false) }, func(s *et.Shard) { s.Overload(et.Primary) },
+		func(s *et.Shard) { s.Status(et.Far).Server.ReadOnly = proto.Bool(false) },
+		func(s *et.Shard) { s.Overload(et.Primary) },
 	}
 	hidings := []func(*et.Shard, string){
-		func(s *et.Shard, a string) { s.Status(a).Server.Responding = nil }, func(s *et.Shard, a string) { s.Status(a).Server = nil },
-		func(s *et.Shard, a string) { s.Status(a).Replication = nil }, func(s *et.Shard, a string) { s.Status(a).Term = nil },
+		func(s *et.Shard, a string) { s.Status(a).Server.Responding = nil },
+		func(s *et.Shard, a string) { s.Status(a).Server = nil },
+		func(s *et.Shard, a string) { s.Status(a).Replication = nil },
+		func(s *et.Shard, a string) { s.Status(a).Term = nil },
 		func(s *et.Shard, a string) { delete(s.Servers, a) }, func(s *et.Shard, a string) { s.DowngradeAgent(a) },
-		func(s *et.Shard, _ string) { s.Lease = fact.Fact[evidence.Lease]{} }, func(s *et.Shard, a string) { s.Status(a).OwnType = nil },
+		func(s *et.Shard, _ string) { s.Lease = fact.Fact[evidence.Lease]{} },
+		func(s *et.Shard, a string) { s.Status(a).OwnType = nil },
 	}
 	begun := 0
 	rapid.Check(t, func(t *rapid.T) {
@@ -438,7 +473,8 @@ func TestHidingFactsNeverStartsRecovery(t *testing.T) {
 			}
 			begun++
 			justified := slices.ContainsFunc(full.last.Findings, func(d decision.Decided) bool {
-				return d.Key() == b.Key() && d.Status == analysis.Repair && d.Action == b.Action && !d.Since.After(b.Since)
+				return d.Key() == b.Key() && d.Status == analysis.Repair && d.Action == b.Action &&
+					!d.Since.After(b.Since)
 			})
 			if !justified {
 				t.Fatalf("started with facts hidden: %v; with all facts: %v", b.Finding, full.last.Findings)
@@ -450,7 +486,8 @@ func TestHidingFactsNeverStartsRecovery(t *testing.T) {
 	}
 }
 
-// injectFault applies f and ignores the panic that results if an earlier fault removed the state that f modifies.
+// injectFault applies f and ignores the panic that results if an earlier fault removed the state
+// that f modifies.
 func injectFault(s *et.Shard, f func(*et.Shard)) {
 	defer func() { _ = recover() }()
 	f(s)
@@ -475,7 +512,8 @@ func BenchmarkStepWithoutTopology(b *testing.B) {
 	}
 }
 
-// TestNonOwnerDoesNotAct checks that a non-owner reaches the same findings as the owner, reports why it does not act, and acts as soon as it becomes the owner.
+// TestNonOwnerDoesNotAct checks that a non-owner reaches the same findings as the owner, reports
+// why it does not act, and acts as soon as it becomes the owner.
 func TestNonOwnerDoesNotAct(t *testing.T) {
 	n := newNode("mysql")
 	n.notOwnerReason = "c2 owns the shard"
@@ -483,7 +521,8 @@ func TestNonOwnerDoesNotAct(t *testing.T) {
 	if b, _ := n.run(10 * time.Second); b != nil {
 		t.Fatalf("started: %+v", b)
 	}
-	if d := n.last.Findings[0]; d.Code != analysis.PrimaryServerDead || d.Status != analysis.Repair || d.Decision.Reason != n.notOwnerReason {
+	if d := n.last.Findings[0]; d.Code != analysis.PrimaryServerDead || d.Status != analysis.Repair ||
+		d.Decision.Reason != n.notOwnerReason {
 		t.Errorf("%+v", d)
 	}
 	n.notOwnerReason = ""
@@ -492,7 +531,8 @@ func TestNonOwnerDoesNotAct(t *testing.T) {
 	}
 }
 
-// TestTakeover checks that a non-owner starts an overdue recovery after the takeover delay, and no sooner.
+// TestTakeover checks that a non-owner starts an overdue recovery after the takeover delay, and no
+// sooner.
 func TestTakeover(t *testing.T) {
 	for name, tt := range map[string]struct {
 		// meanwhile happens three seconds after the primary has died.
@@ -505,16 +545,27 @@ func TestTakeover(t *testing.T) {
 			n.step()
 			n.shard.Disconnect(et.LostRefused, et.Replicas()...)
 		}, 8 * time.Second, 8500 * ms},
-		"this node is paused":                {func(n *node) { n.suspended = 20 * time.Second }, 8 * time.Second, 8500 * ms},
-		"this node has just started":         {func(n *node) { n.state = decision.State{} }, 8 * time.Second, 8500 * ms},
-		"the owner copies data to a replica": {func(n *node) { n.history.Copying = map[string]string{et.Far: "r-1"} }, 8 * time.Second, 8500 * ms},
+		"this node is paused": {func(n *node) { n.suspended = 20 * time.Second },
+			8 * time.Second, 8500 * ms},
+		"this node has just started": {func(n *node) { n.state = decision.State{} },
+			8 * time.Second, 8500 * ms},
+		"the owner copies data to a replica": {func(n *node) { n.history.Copying = map[string]string{et.Far: "r-1"} },
+			8 * time.Second, 8500 * ms},
 		"the owner has just finished another recovery": {func(n *node) {
-			n.history.Past = fact.Known([]recovery.Attempt{{Cause: analysis.ReplicaWritable, Action: analysis.FenceTablet, Tablet: et.Near, Order: 7, ObservedEnd: n.shard.Now}}, n.shard.Now, "topology")
+			n.history.Past = fact.Known([]recovery.Attempt{
+				{
+					Cause: analysis.ReplicaWritable, Action: analysis.FenceTablet, Tablet: et.Near, Order: 7,
+					ObservedEnd: n.shard.Now,
+				},
+			}, n.shard.Now, "topology")
 		}, 8 * time.Second, 8500 * ms},
-		"the owner is running a recovery":  {func(n *node) { n.history.Running = fact.Known("r-1", n.shard.Now, "topology") }, 0, 0},
+		"the owner is running a recovery": {func(n *node) {
+			n.history.Running = fact.Known("r-1", n.shard.Now, "topology")
+		}, 0, 0},
 		"this node loses its registration": {func(n *node) { n.takeoverDelay = 0 }, 0, 0},
 		"policy forbids recovery": {func(n *node) {
-			n.history.Policy = fact.Known(recovery.Policy{Modes: []recovery.Mode{{Observe: true}}}, n.shard.Now, "topology")
+			n.history.Policy = fact.Known(recovery.Policy{Modes: []recovery.Mode{{Observe: true}}},
+				n.shard.Now, "topology")
 		}, 0, 0},
 		"running recoveries are unknown": {func(n *node) { n.history.Running = fact.Fact[string]{} }, 0, 0},
 	} {
@@ -525,7 +576,9 @@ func TestTakeover(t *testing.T) {
 			if b, at := n.run(3 * time.Second); b != nil {
 				t.Fatalf("%+v after %s", b, at)
 			}
-			if d := n.last.Findings[0]; !strings.HasPrefix(d.Decision.Reason, n.notOwnerReason+"; this node takes over if no recovery starts within 5s") || d.Decision.Until.IsZero() || d.Takeover {
+			if d := n.last.Findings[0]; !strings.HasPrefix(d.Decision.Reason,
+				n.notOwnerReason+"; this node takes over if no recovery starts within 5s") ||
+				d.Decision.Until.IsZero() || d.Takeover {
 				t.Errorf("missing reason for waiting: %+v", d)
 			}
 			tt.meanwhile(n)
@@ -533,14 +586,16 @@ func TestTakeover(t *testing.T) {
 			if (b != nil) != (tt.to > 0) || at < tt.from || at > tt.to {
 				t.Fatalf("%+v after %s, want it between %s and %s", b, at, tt.from, tt.to)
 			}
-			if b != nil && (b.Code != analysis.PrimaryServerDead || !b.Takeover || !strings.Contains(b.Decision.Reason, "c2 owns the shard but has started no recovery for 5s")) {
+			if b != nil && (b.Code != analysis.PrimaryServerDead || !b.Takeover ||
+				!strings.Contains(b.Decision.Reason, "c2 owns the shard but has started no recovery for 5s")) {
 				t.Errorf("started: %+v", b)
 			}
 		})
 	}
 }
 
-// TestTakeoverHonorsVeto checks that a non-owner does not take over a recovery that the owner's hook vetoed, until the veto expires.
+// TestTakeoverHonorsVeto checks that a non-owner does not take over a recovery that the owner's
+// hook vetoed, until the veto expires.
 func TestTakeoverHonorsVeto(t *testing.T) {
 	n := newNode("mysql")
 	n.notOwnerReason, n.takeoverDelay = "control node c2 owns the shard", 5*time.Second

@@ -1,6 +1,8 @@
 // Package discovery collects topology records and tablet status for the control node.
 //
-// A Fleet keeps a continuously updated in-memory view: it watches every keyspace and streams status from every agent. A Refresher reads one shard directly from the topology and the agents, for workflows that must not act on cached data. The package never writes to the topology.
+// A Fleet keeps a continuously updated in-memory view: it watches every keyspace and streams status
+// from every agent. A Refresher reads one shard directly from the topology and the agents, for
+// workflows that must not act on cached data. The package never writes to the topology.
 package discovery
 
 import (
@@ -31,9 +33,11 @@ import (
 )
 
 const (
-	// maxStatusBytes limits the size of an agent message. It fits a full status with the largest GTID set that the parser accepts.
+	// maxStatusBytes limits the size of an agent message. It fits a full status with the largest
+	// GTID set that the parser accepts.
 	maxStatusBytes = 16 << 20
-	// streamIdleTimeout is how long a status stream may be idle before it is closed. Agents report at least every 500 ms.
+	// streamIdleTimeout is how long a status stream may be idle before it is closed. Agents report
+	// at least every 500 ms.
 	streamIdleTimeout = 5 * time.Second
 	// minRetryDelay and maxRetryDelay bound the backoff before reconnecting to an agent.
 	minRetryDelay = 200 * time.Millisecond
@@ -67,15 +71,18 @@ func newClient() *http.Client {
 // Agent returns a client for a tablet's agent. The client connects on first use.
 func (d *Dialer) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
 	// Reports are small and frequent, so compression would cost more CPU than it saves bandwidth.
-	return tabletv1connect.NewTabletServiceClient(d.http, agentURL(t), connect.WithReadMaxBytes(maxStatusBytes), connect.WithAcceptCompression("gzip", nil, nil))
+	return tabletv1connect.NewTabletServiceClient(d.http, agentURL(t), connect.WithReadMaxBytes(maxStatusBytes),
+		connect.WithAcceptCompression("gzip", nil, nil))
 }
 
 // Changes returns a change feed client for a tablet's agent.
 func (d *Dialer) Changes(t *topov1.Tablet) changev1connect.ChangeServiceClient {
-	return changev1connect.NewChangeServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(maxChangeBytes), connect.WithAcceptCompression("gzip", nil, nil))
+	return changev1connect.NewChangeServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(maxChangeBytes),
+		connect.WithAcceptCompression("gzip", nil, nil))
 }
 
-// maxChangeBytes limits the size of a change feed response. It fits the before and after images of a 1 GiB row, the largest max_allowed_packet.
+// maxChangeBytes limits the size of a change feed response. It fits the before and after images of
+// a 1 GiB row, the largest max_allowed_packet.
 const maxChangeBytes = math.MaxInt32
 
 func agentURL(t *topov1.Tablet) string {
@@ -93,12 +100,14 @@ type AgentDialer interface {
 	Agent(tablet *topov1.Tablet) tabletv1connect.TabletServiceClient
 }
 
-// Fleet caches the latest records and status of all tablets. Create it with NewFleet and start it with Run. The other methods may be called at any time.
+// Fleet caches the latest records and status of all tablets. Create it with NewFleet and start it
+// with Run. The other methods may be called at any time.
 type Fleet struct {
 	topo   *topo.Topo
 	agents AgentDialer
 	log    *slog.Logger
-	// Notify, if set before Run, is called after a keyspace's records change (with an empty shard) and after a significant status change in a shard. It must not block.
+	// Notify, if set before Run, is called after a keyspace's records change (with an empty shard)
+	// and after a significant status change in a shard. It must not block.
 	Notify func(keyspace, shard string)
 
 	mu        sync.Mutex
@@ -204,7 +213,9 @@ func (f *Fleet) watchAgent(ctx context.Context, t *topov1.Tablet) {
 func (f *Fleet) readStream(ctx context.Context, t *topov1.Tablet) (received bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	idle := time.AfterFunc(streamIdleTimeout, func() { cancel(fmt.Errorf("the agent sent no status for %s", streamIdleTimeout)) })
+	idle := time.AfterFunc(streamIdleTimeout, func() {
+		cancel(fmt.Errorf("the agent sent no status for %s", streamIdleTimeout))
+	})
 	defer idle.Stop()
 	stream, err := f.agents.Agent(t).WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))
 	if err != nil {
@@ -233,7 +244,9 @@ func (f *Fleet) recordStatus(t *topov1.Tablet, status *tabletv1.FullStatus) {
 	}
 }
 
-// Poll fetches an agent's status without waiting for its next report. It blocks for at most pollTimeout. The result is discarded if the agent's stream is down or has delivered a newer status.
+// Poll fetches an agent's status without waiting for its next report. It blocks for at most
+// pollTimeout. The result is discarded if the agent's stream is down or has delivered a newer
+// status.
 func (f *Fleet) Poll(ctx context.Context, t *topov1.Tablet) {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
@@ -244,7 +257,8 @@ func (f *Fleet) Poll(ctx context.Context, t *topov1.Tablet) {
 	f.mu.Lock()
 	last := f.reports[t.GetAlias()]
 	f.mu.Unlock()
-	if last.status != nil && last.unreachable == "" && resp.Msg.GetStatus().GetTakenAt().AsTime().After(last.status.GetTakenAt().AsTime()) {
+	if last.status != nil && last.unreachable == "" &&
+		resp.Msg.GetStatus().GetTakenAt().AsTime().After(last.status.GetTakenAt().AsTime()) {
 		f.recordStatus(t, resp.Msg.GetStatus())
 	}
 }
@@ -282,14 +296,16 @@ func (f *Fleet) forget(alias string) {
 	delete(f.reports, alias)
 }
 
-// Keyspaces returns the views of all keyspaces by name. The caller owns the map, but the views are shared.
+// Keyspaces returns the views of all keyspaces by name. The caller owns the map, but the views are
+// shared.
 func (f *Fleet) Keyspaces() map[string]*topo.KeyspaceView {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return maps.Clone(f.keyspaces)
 }
 
-// Shard returns an observation for each tablet of KEYSPACE/SHARD, or nil if the shard does not exist.
+// Shard returns an observation for each tablet of KEYSPACE/SHARD, or nil if the shard does not
+// exist.
 func (f *Fleet) Shard(path string) (out []evidence.Observation) {
 	keyspace, shard, _ := strings.Cut(path, "/")
 	if view := f.Keyspaces()[keyspace]; view != nil {
@@ -308,6 +324,7 @@ func (f *Fleet) Observe(t *topov1.Tablet) evidence.Observation {
 	defer f.mu.Unlock()
 	r := f.reports[t.GetAlias()]
 	return evidence.Observation{
-		Record: t, Status: r.status, ReceivedAt: r.at, Unreachable: r.unreachable, Refused: r.refused, Since: r.since, TriedAt: r.triedAt,
+		Record: t, Status: r.status, ReceivedAt: r.at, Unreachable: r.unreachable, Refused: r.refused, Since: r.since,
+		TriedAt: r.triedAt,
 	}
 }

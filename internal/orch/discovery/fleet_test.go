@@ -72,7 +72,10 @@ func TestFleetTracksTablets(t *testing.T) {
 	eventually(t, "the agent to be unreachable", func() bool { return observe().Unreachable != "" })
 	eventually(t, "the last report to become stale", func() bool { return observe().Stale(time.Now()) })
 	w.Do("zone1-102", (*orchtest.Server).Unmute)
-	eventually(t, "the agent to reconnect", func() bool { o := observe(); return o.Unreachable == "" && !o.Stale(time.Now()) })
+	eventually(t, "the agent to reconnect", func() bool {
+		o := observe()
+		return o.Unreachable == "" && !o.Stale(time.Now())
+	})
 	gone := observe().Record
 	if err := tp.DeleteTablet(t.Context(), "zone1-102"); err != nil {
 		t.Fatal(err)
@@ -82,7 +85,8 @@ func TestFleetTracksTablets(t *testing.T) {
 	<-done
 }
 
-// TestKeyspaceRecreated checks that a deleted and recreated keyspace is visible even if the first watch exits late.
+// TestKeyspaceRecreated checks that a deleted and recreated keyspace is visible even if the first
+// watch exits late.
 func TestKeyspaceRecreated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := slog.New(slog.NewTextHandler(io.Discard, nil))
@@ -166,7 +170,8 @@ func TestPoll(t *testing.T) {
 	}
 }
 
-// TestRefused checks that a refused connection is distinguished from silence. Only a refusal is evidence that the process is dead.
+// TestRefused checks that a refused connection is distinguished from silence. Only a refusal is
+// evidence that the process is dead.
 func TestRefused(t *testing.T) {
 	w, f, rec := singleTabletFleet(t)
 	eventually(t, "a report", func() bool { return f.Observe(rec).Status != nil })

@@ -16,7 +16,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// StatusTimeout is the usual timeout for a status request. A request normally takes milliseconds, but for a hung server it lasts until the agent's own timeout.
+// StatusTimeout is the usual timeout for a status request. A request normally takes milliseconds,
+// but for a hung server it lasts until the agent's own timeout.
 const StatusTimeout = 3 * time.Second
 
 // Agents returns clients for tablet agents.
@@ -24,7 +25,9 @@ type Agents interface {
 	Agent(tablet *topov1.Tablet) tabletv1connect.TabletServiceClient
 }
 
-// Refresher reads a shard's current records and tablet statuses. Workflows use it before each change to a shard. An unreachable agent does not cause an error; its tablet is returned with the reason. A Refresher is stateless and safe for concurrent use.
+// Refresher reads a shard's current records and tablet statuses. Workflows use it before each
+// change to a shard. An unreachable agent does not cause an error; its tablet is returned with the
+// reason. A Refresher is stateless and safe for concurrent use.
 type Refresher struct {
 	Topo   *topo.Topo
 	Agents Agents
@@ -71,7 +74,9 @@ func (s Refresher) Records(ctx context.Context, keyspace, shard string) (*Shard,
 	return state, nil
 }
 
-// Poll fetches the replicas' statuses concurrently and then the primary's. In this order, a transaction committed between the requests cannot appear errant. The timeout applies to each agent.
+// Poll fetches the replicas' statuses concurrently and then the primary's. In this order, a
+// transaction committed between the requests cannot appear errant. The timeout applies to each
+// agent.
 func (s *Shard) Poll(ctx context.Context, timeout time.Duration) {
 	s.PollReplicas(ctx, timeout)
 	s.poll(ctx, timeout, func(alias string) bool { return alias == s.Record.GetPrimary() })
@@ -82,7 +87,8 @@ func (s *Shard) PollReplicas(ctx context.Context, timeout time.Duration) {
 	s.poll(ctx, timeout, func(alias string) bool { return alias != s.Record.GetPrimary() })
 }
 
-// PollConcurrently fetches all statuses concurrently. Use it only if the replicas' positions are not compared with the primary's.
+// PollConcurrently fetches all statuses concurrently. Use it only if the replicas' positions are
+// not compared with the primary's.
 func (s *Shard) PollConcurrently(ctx context.Context, timeout time.Duration) {
 	s.poll(ctx, timeout, func(string) bool { return true })
 }

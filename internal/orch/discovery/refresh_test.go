@@ -26,7 +26,9 @@ func newRefresher(t *testing.T) (discovery.Refresher, *orchtest.Model) {
 	if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
 		t.Fatal(err)
 	}
-	shard := &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(1), Primary: proto.String(primary)}
+	shard := &topov1.Shard{
+		Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(1), Primary: proto.String(primary),
+	}
 	if err := tp.CreateShard(t.Context(), shard); err != nil {
 		t.Fatal(err)
 	}
@@ -45,7 +47,8 @@ func TestRefresh(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if state.Path() != "shop/0" || state.Record.GetPrimary() != primary || state.Revision == 0 || len(state.Tablets) != 3 || state.Keyspace.GetName() != "shop" {
+	if state.Path() != "shop/0" || state.Record.GetPrimary() != primary || state.Revision == 0 ||
+		len(state.Tablets) != 3 || state.Keyspace.GetName() != "shop" {
 		t.Errorf("the records are %+v", state)
 	}
 	if tab := state.Tablets[silent]; tab.Status != nil || tab.Unreachable == "" || tab.Record.GetAlias() != silent {
@@ -61,7 +64,8 @@ func TestRefresh(t *testing.T) {
 	}
 }
 
-// TestPollOrder checks that Poll contacts the primary only after the replicas, and that PollConcurrently does not wait.
+// TestPollOrder checks that Poll contacts the primary only after the replicas, and that
+// PollConcurrently does not wait.
 func TestPollOrder(t *testing.T) {
 	const timeout = 2 * time.Second // enough for healthy agents on a busy machine
 	for _, test := range []struct {
@@ -89,7 +93,8 @@ func TestPollOrder(t *testing.T) {
 				t.Errorf("the primary was polled %d times while a replica was pending, want %d", got, test.want)
 			}
 			<-done
-			if state.Tablets[silent].Unreachable == "" || state.Tablets[primary].Status == nil || state.Tablets[replica].Status == nil {
+			if state.Tablets[silent].Unreachable == "" || state.Tablets[primary].Status == nil ||
+				state.Tablets[replica].Status == nil {
 				t.Errorf("a hanging agent affected the other results: %+v", state.Tablets)
 			}
 		})

@@ -5,7 +5,9 @@ import (
 	"sync"
 )
 
-// tasks runs named goroutines, at most one per name. A new task waits for its predecessor to return, so that the predecessor's cleanup cannot undo its work. The type is not safe for concurrent use. The zero value is ready to use.
+// tasks runs named goroutines, at most one per name. A new task waits for its predecessor to
+// return, so that the predecessor's cleanup cannot undo its work. The type is not safe for
+// concurrent use. The zero value is ready to use.
 type tasks struct {
 	wg     sync.WaitGroup
 	byName map[string]*task

@@ -4,7 +4,9 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-// SignificantChange reports whether two consecutive reports differ in a way that needs immediate analysis, such as in liveness, writability or replication state. Constantly changing values, such as positions, wait for the next analysis pass.
+// SignificantChange reports whether two consecutive reports differ in a way that needs immediate
+// analysis, such as in liveness, writability or replication state. Constantly changing values, such
+// as positions, wait for the next analysis pass.
 func SignificantChange(before, now *tabletv1.FullStatus) bool {
 	if (before == nil) != (now == nil) {
 		return true
@@ -12,7 +14,8 @@ func SignificantChange(before, now *tabletv1.FullStatus) bool {
 	return significantFieldsOf(before) != significantFieldsOf(now)
 }
 
-// significantFields holds the fields that SignificantChange compares. Absent fields read as zero, which is safe because the comparison only triggers an analysis.
+// significantFields holds the fields that SignificantChange compares. Absent fields read as zero,
+// which is safe because the comparison only triggers an analysis.
 type significantFields struct {
 	running, responding, starting, readOnly, fenced bool
 	configured, held                                bool
@@ -26,9 +29,11 @@ type significantFields struct {
 func significantFieldsOf(m *tabletv1.FullStatus) significantFields {
 	s, r := m.GetServer(), m.GetReplication()
 	return significantFields{
-		running: s.GetRunning(), responding: s.GetResponding(), starting: s.GetStarting(), readOnly: s.GetReadOnly(), fenced: m.GetFenced(),
+		running: s.GetRunning(), responding: s.GetResponding(), starting: s.GetStarting(), readOnly: s.GetReadOnly(),
+		fenced:     m.GetFenced(),
 		configured: r.GetConfigured(), held: r.GetHeld(), receiver: r.GetReceiver(), applier: r.GetApplier(),
-		ioErrno: r.GetLastIoErrno(), sqlErrno: r.GetLastSqlErrno(), pid: s.GetPid(), term: m.GetTerm(), primaryTerm: m.GetReignTerm(),
-		leaseHeld: m.GetLease().GetHeld(),
+		ioErrno: r.GetLastIoErrno(), sqlErrno: r.GetLastSqlErrno(), pid: s.GetPid(), term: m.GetTerm(),
+		primaryTerm: m.GetReignTerm(),
+		leaseHeld:   m.GetLease().GetHeld(),
 	}
 }

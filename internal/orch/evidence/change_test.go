@@ -24,8 +24,9 @@ func TestSignificantChange(t *testing.T) {
 		"it does not answer": {func(s *tabletv1.FullStatus) { s.Server.Responding = nil }, true},
 		"another process":    {func(s *tabletv1.FullStatus) { s.Server.Pid = proto.Uint32(7) }, true},
 		"writable":           {func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(false) }, true},
-		"the receiver":       {func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Connecting") }, true},
-		"the lease":          {func(s *tabletv1.FullStatus) { s.Lease.Held = proto.Bool(true) }, true},
+		"the receiver": {func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Connecting") },
+			true},
+		"the lease": {func(s *tabletv1.FullStatus) { s.Lease.Held = proto.Bool(true) }, true},
 	} {
 		before := et.New("mysql").Status(et.Near)
 		now := proto.CloneOf(before)
@@ -34,12 +35,14 @@ func TestSignificantChange(t *testing.T) {
 			t.Errorf("%s: %v", name, got)
 		}
 	}
-	if s := et.New("mysql").Status(et.Near); !evidence.SignificantChange(nil, s) || evidence.SignificantChange(s, s) || evidence.SignificantChange(nil, nil) {
+	if s := et.New("mysql").Status(et.Near); !evidence.SignificantChange(nil, s) || evidence.SignificantChange(s, s) ||
+		evidence.SignificantChange(nil, nil) {
 		t.Error("want the first report to be significant and an identical report not to be")
 	}
 }
 
-// TestHoldsLeases checks that the agent's reported capabilities take precedence. Without them, the tablet record counts if the most recently registered agent set its lease field.
+// TestHoldsLeases checks that the agent's reported capabilities take precedence. Without them, the
+// tablet record counts if the most recently registered agent set its lease field.
 func TestHoldsLeases(t *testing.T) {
 	now := timestamppb.New(time.Unix(1_800_000_000, 0))
 	earlier := timestamppb.New(time.Unix(1_700_000_000, 0))
@@ -50,13 +53,26 @@ func TestHoldsLeases(t *testing.T) {
 		o    evidence.Observation
 		want bool
 	}{
-		"nothing is known":                     {evidence.Observation{Record: &topov1.Tablet{RegisteredAt: now}}, false},
-		"supported according to the record":    {evidence.Observation{Record: &topov1.Tablet{RegisteredAt: now, Leases: now}}, true},
-		"an older agent registered later":      {evidence.Observation{Record: &topov1.Tablet{RegisteredAt: now, Leases: earlier}}, false},
-		"supported according to the agent":     {evidence.Observation{Record: &topov1.Tablet{}, Status: capable("full_status_1", "lease_1")}, true},
-		"the agent does not support leases":    {evidence.Observation{Record: &topov1.Tablet{RegisteredAt: now, Leases: now}, Status: capable("full_status_1")}, false},
-		"no capabilities, set in the record":   {evidence.Observation{Record: &topov1.Tablet{RegisteredAt: now, Leases: now}, Status: &tabletv1.FullStatus{}}, true},
-		"no capabilities, unset in the record": {evidence.Observation{Record: &topov1.Tablet{RegisteredAt: now}, Status: &tabletv1.FullStatus{}}, false},
+		"nothing is known": {evidence.Observation{Record: &topov1.Tablet{RegisteredAt: now}},
+			false},
+		"supported according to the record": {evidence.Observation{
+			Record: &topov1.Tablet{RegisteredAt: now, Leases: now},
+		}, true},
+		"an older agent registered later": {evidence.Observation{
+			Record: &topov1.Tablet{RegisteredAt: now, Leases: earlier},
+		}, false},
+		"supported according to the agent": {evidence.Observation{
+			Record: &topov1.Tablet{}, Status: capable("full_status_1", "lease_1"),
+		}, true},
+		"the agent does not support leases": {evidence.Observation{
+			Record: &topov1.Tablet{RegisteredAt: now, Leases: now}, Status: capable("full_status_1"),
+		}, false},
+		"no capabilities, set in the record": {evidence.Observation{
+			Record: &topov1.Tablet{RegisteredAt: now, Leases: now}, Status: &tabletv1.FullStatus{},
+		}, true},
+		"no capabilities, unset in the record": {evidence.Observation{
+			Record: &topov1.Tablet{RegisteredAt: now}, Status: &tabletv1.FullStatus{},
+		}, false},
 	} {
 		if got := evidence.HoldsLeases(tt.o); got != tt.want {
 			t.Errorf("%s: %v", name, got)

@@ -1,6 +1,10 @@
-// Package evidence assembles the known state of a shard. Its inputs are the topology records, each agent's status, the replicas' and peers' views of the primary, and the results of connection attempts. Build turns them into a Snapshot, in which every value is either a fact with a source and time or unknown with a reason.
+// Package evidence assembles the known state of a shard. Its inputs are the topology records, each
+// agent's status, the replicas' and peers' views of the primary, and the results of connection
+// attempts. Build turns them into a Snapshot, in which every value is either a fact with a source
+// and time or unknown with a reason.
 //
-// The package is pure and only describes. Missing or stale data is unknown, and never makes a tablet appear healthy or failed. Package analysis draws the conclusions.
+// The package is pure and only describes. Missing or stale data is unknown, and never makes a
+// tablet appear healthy or failed. Package analysis draws the conclusions.
 package evidence
 
 import (
@@ -15,9 +19,11 @@ import (
 )
 
 const (
-	// AgentSilenceTimeout is how long an open status stream may be idle before the agent counts as silent. Agents report at least every 500 ms, so this is two missed reports.
+	// AgentSilenceTimeout is how long an open status stream may be idle before the agent counts as
+	// silent. Agents report at least every 500 ms, so this is two missed reports.
 	AgentSilenceTimeout = 1500 * time.Millisecond
-	// RecordsMaxAge is how long records remain valid after the topology last confirmed them. It allows for an etcd leader election, which takes up to two seconds.
+	// RecordsMaxAge is how long records remain valid after the topology last confirmed them. It
+	// allows for an etcd leader election, which takes up to two seconds.
 	RecordsMaxAge = 5 * time.Second
 )
 
@@ -55,7 +61,8 @@ func (c Contact) String() string {
 	return c.Reachability.String() + " since " + c.Since.UTC().Format("15:04:05.000")
 }
 
-// View is one observer's view of one tablet. The agent is observed through its status stream, and the server over SQL with the dba account.
+// View is one observer's view of one tablet. The agent is observed through its status stream, and
+// the server over SQL with the dba account.
 type View struct {
 	// Observer is the name of this control node or the alias of the observing tablet.
 	Observer string
@@ -69,7 +76,8 @@ type Lease struct {
 	Term   uint64
 }
 
-// String formats the lease. Do not change the text: it is part of recovery.Statements, which are stored and compared.
+// String formats the lease. Do not change the text: it is part of recovery.Statements, which are
+// stored and compared.
 func (l Lease) String() string {
 	if l.Holder == "" {
 		return "not held"
@@ -77,26 +85,29 @@ func (l Lease) String() string {
 	return "held by " + l.Holder
 }
 
-// LeaseOf converts a lease record that was read at the given time to a fact. rec is nil if the lease was not held.
+// LeaseOf converts a lease record that was read at the given time to a fact. rec is nil if the
+// lease was not held.
 func LeaseOf(rec *topov1.Lease, at time.Time) fact.Fact[Lease] {
 	return fact.Known(Lease{Holder: rec.GetAlias(), Term: rec.GetTerm()}, at, "topology")
 }
 
-// HoldsLeases reports whether a tablet's agent is known, from its status or its record, to hold a lease while it is primary. For other agents, the absence of a lease proves nothing.
+// HoldsLeases reports whether a tablet's agent is known, from its status or its record, to hold a
+// lease while it is primary. For other agents, the absence of a lease proves nothing.
 func HoldsLeases(o Observation) bool {
 	if slices.Contains(o.Status.GetCapabilities().GetNames(), "lease_1") {
 		return true
 	}
 	since := o.Record.GetLeases()
-	return o.Status.GetCapabilities() == nil && since != nil && since.AsTime().Equal(o.Record.GetRegisteredAt().AsTime())
+	return o.Status.GetCapabilities() == nil && since != nil &&
+		since.AsTime().Equal(o.Record.GetRegisteredAt().AsTime())
 }
 
 // Input is the raw data that an observer has collected about one shard.
 type Input struct {
 	// Observer is the name of the observing control node. Release is the version of its binary.
 	Observer, Release string
-	// Keyspace, Shard and Tablets are the records. RecordsAt is when the topology last confirmed that they are current;
-	// zero if it never did.
+	// Keyspace, Shard and Tablets are the records. RecordsAt is when the topology last confirmed
+	// that they are current; zero if it never did.
 	Keyspace  *topov1.Keyspace
 	Shard     *topov1.Shard
 	Tablets   []*topov1.Tablet
@@ -107,7 +118,8 @@ type Input struct {
 	Reports map[string]Observation
 	// Servers holds the results of this observer's SQL probes, by alias.
 	Servers map[string]fact.Fact[Contact]
-	// Resumed is when the observer last resumed from a pause, or zero if it was never paused. Silence before that time does not count, because the observer was not receiving.
+	// Resumed is when the observer last resumed from a pause, or zero if it was never paused.
+	// Silence before that time does not count, because the observer was not receiving.
 	Resumed time.Time
 }
 
@@ -116,9 +128,11 @@ type Snapshot struct {
 	Keyspace, Shard   string
 	Now               time.Time
 	Observer, Release string
-	// Policy is the durability policy in the keyspace record. If it is unspecified, the number of replicas determines it.
+	// Policy is the durability policy in the keyspace record. If it is unspecified, the number of
+	// replicas determines it.
 	Policy fact.Fact[topov1.Durability]
-	// Term and Primary come from the shard record. They are 0 and "" until the shard is initialized.
+	// Term and Primary come from the shard record. They are 0 and "" until the shard is
+	// initialized.
 	Term    fact.Fact[uint64]
 	Primary fact.Fact[string]
 	Lease   fact.Fact[Lease]
@@ -139,7 +153,8 @@ type Tablet struct {
 	RecordVersion fact.Fact[string]
 	RecordFlavor  fact.Fact[string]
 	Promotion     fact.Fact[topov1.Promotion]
-	// Own is this observer's view. Others holds the views of the other tablets' agents, sorted by alias.
+	// Own is this observer's view. Others holds the views of the other tablets' agents, sorted by
+	// alias.
 	Own    View
 	Others []View
 	// ReceivedAt is when the latest report arrived, on the observer's clock.
@@ -160,17 +175,23 @@ func (w *Snapshot) Tablet(alias string) *Tablet {
 	return nil
 }
 
-// Build creates the snapshot for the time now. It is the only place that checks ages. A report is unknown if it is older than MaxAge or its stream has broken. Records are unknown if the topology has not confirmed them within RecordsMaxAge. Data from before Resumed is always stale, because ages exclude the time for which this host was suspended.
+// Build creates the snapshot for the time now. It is the only place that checks ages. A report is
+// unknown if it is older than MaxAge or its stream has broken. Records are unknown if the topology
+// has not confirmed them within RecordsMaxAge. Data from before Resumed is always stale, because
+// ages exclude the time for which this host was suspended.
 func Build(in Input, now time.Time) *Snapshot {
 	w := &Snapshot{
-		Keyspace: in.Shard.GetKeyspace(), Shard: in.Shard.GetName(), Now: now, Observer: in.Observer, Release: in.Release,
-		Lease: in.Lease.Fresh(now, in.maxAge(RecordsMaxAge, now)),
+		Keyspace: in.Shard.GetKeyspace(), Shard: in.Shard.GetName(), Now: now, Observer: in.Observer,
+		Release: in.Release,
+		Lease:   in.Lease.Fresh(now, in.maxAge(RecordsMaxAge, now)),
 	}
 	rec := recordReader(in, now)
 	if in.Keyspace == nil {
 		w.Policy = fact.Missing[topov1.Durability](fact.NeverReported, "the keyspace has no record")
 	} else {
-		w.Policy = fact.Map(rec.always(in.Keyspace.Durability != nil), func(set bool) topov1.Durability { return in.Keyspace.GetDurability() })
+		w.Policy = fact.Map(rec.always(in.Keyspace.Durability != nil), func(set bool) topov1.Durability {
+			return in.Keyspace.GetDurability()
+		})
 	}
 	if in.Shard == nil {
 		w.Term = fact.Missing[uint64](fact.NeverReported, "the shard has no record")
@@ -180,7 +201,9 @@ func Build(in Input, now time.Time) *Snapshot {
 		w.Primary = fact.Map(rec.always(true), func(bool) string { return in.Shard.GetPrimary() })
 	}
 	w.Listed = rec.always(in.Tablets != nil)
-	records := slices.SortedFunc(slices.Values(in.Tablets), func(a, b *topov1.Tablet) int { return cmp.Compare(a.GetAlias(), b.GetAlias()) })
+	records := slices.SortedFunc(slices.Values(in.Tablets), func(a, b *topov1.Tablet) int {
+		return cmp.Compare(a.GetAlias(), b.GetAlias())
+	})
 	for _, t := range records {
 		w.Tablets = append(w.Tablets, buildTablet(in, rec, t, now))
 	}
@@ -193,14 +216,16 @@ func (in Input) maxAge(age time.Duration, now time.Time) time.Duration {
 	return min(age, now.Sub(in.Resumed))
 }
 
-// recordReader returns a reader for topology records. All its facts are unknown if the topology has not confirmed the records recently.
+// recordReader returns a reader for topology records. All its facts are unknown if the topology has
+// not confirmed the records recently.
 func recordReader(in Input, now time.Time) *reader {
 	r := &reader{at: in.RecordsAt, source: "topology"}
 	switch {
 	case in.RecordsAt.IsZero():
 		r.missing, r.why = fact.NeverReported, "the topology has not been read"
 	case now.Sub(in.RecordsAt) > in.maxAge(RecordsMaxAge, now):
-		r.missing, r.why = fact.Stale, "the topology has not confirmed its records since "+in.RecordsAt.UTC().Format("15:04:05.000")
+		r.missing, r.why = fact.Stale, "the topology has not confirmed its records since "+
+			in.RecordsAt.UTC().Format("15:04:05.000")
 	default:
 		return r
 	}
@@ -212,12 +237,14 @@ func buildTablet(in Input, rec *reader, t *topov1.Tablet, now time.Time) *Tablet
 	alias := t.GetAlias()
 	o := in.Reports[alias]
 	out := &Tablet{
-		Alias: alias, Cell: field(rec, "", t.Cell), Type: enum(rec, "", t.Type), Host: field(rec, "", t.Host), Port: field(rec, "", t.MysqlPort),
+		Alias: alias, Cell: field(rec, "", t.Cell), Type: enum(rec, "", t.Type), Host: field(rec, "", t.Host),
+		Port:          field(rec, "", t.MysqlPort),
 		RecordVersion: field(rec, "", t.ServerVersion), RecordFlavor: field(rec, "", t.Flavor),
 		// An unset promotion rule means neutral, not unknown.
 		Promotion: fact.Map(rec.always(true), func(bool) topov1.Promotion { return t.GetPromotion() }),
 		Own: View{
-			Observer: in.Observer, Agent: agentContact(in, o, now), Server: in.Servers[alias].Fresh(now, in.maxAge(MaxAge, now)),
+			Observer: in.Observer, Agent: agentContact(in, o, now),
+			Server: in.Servers[alias].Fresh(now, in.maxAge(MaxAge, now)),
 		},
 	}
 	r := statusReader(in, o, alias, now)
@@ -228,7 +255,8 @@ func buildTablet(in Input, rec *reader, t *topov1.Tablet, now time.Time) *Tablet
 	return out
 }
 
-// agentContact derives an agent's reachability from whether its status stream is active, idle or broken.
+// agentContact derives an agent's reachability from whether its status stream is active, idle or
+// broken.
 func agentContact(in Input, o Observation, now time.Time) fact.Fact[Contact] {
 	lastSeen := o.ReceivedAt
 	if in.Resumed.After(lastSeen) {
@@ -251,13 +279,16 @@ func agentContact(in Input, o Observation, now time.Time) fact.Fact[Contact] {
 	return fact.Known(Contact{Silent, lastSeen}, now, in.Observer)
 }
 
-// MaxContactAge is how long the result of a connection attempt remains valid. An unreachable agent is retried at least every five seconds, plus up to 50% jitter.
+// MaxContactAge is how long the result of a connection attempt remains valid. An unreachable agent
+// is retried at least every five seconds, plus up to 50% jitter.
 const MaxContactAge = 8 * time.Second
 
-// maxSilentAge is the equivalent for a peer that accepts connections but does not respond, where each attempt takes another five seconds.
+// maxSilentAge is the equivalent for a peer that accepts connections but does not respond, where
+// each attempt takes another five seconds.
 const maxSilentAge = 15 * time.Second
 
-// statusReader returns a reader for a status report. If the report is missing or stale, all its facts are unknown with that reason.
+// statusReader returns a reader for a status report. If the report is missing or stale, all its
+// facts are unknown with that reason.
 func statusReader(in Input, o Observation, alias string, now time.Time) *reader {
 	r := &reader{at: o.ReceivedAt, source: alias, unknowns: o.Status.GetUnknowns()}
 	switch {
@@ -266,7 +297,8 @@ func statusReader(in Input, o Observation, alias string, now time.Time) *reader 
 	case o.Status == nil:
 		r.missing, r.why = fact.NeverReported, "no report yet"
 	case o.Stale(now), o.ReceivedAt.Before(in.Resumed):
-		r.missing, r.why = fact.Stale, "the last report arrived "+now.Sub(o.ReceivedAt).Round(time.Millisecond).String()+" ago"
+		r.missing, r.why = fact.Stale,
+			"the last report arrived "+now.Sub(o.ReceivedAt).Round(time.Millisecond).String()+" ago"
 	default:
 		return r
 	}
@@ -274,7 +306,9 @@ func statusReader(in Input, o Observation, alias string, now time.Time) *reader 
 	return r
 }
 
-// addPeers converts the agents' reports about their peers to views of those peers. An agent that reports nothing about a tablet contributes a view with unknown facts, because it might be the only observer that can reach the tablet.
+// addPeers converts the agents' reports about their peers to views of those peers. An agent that
+// reports nothing about a tablet contributes a view with unknown facts, because it might be the
+// only observer that can reach the tablet.
 func (w *Snapshot) addPeers() {
 	for _, seen := range w.Tablets {
 		for _, observer := range w.Tablets {
@@ -289,13 +323,16 @@ func (w *Snapshot) addPeers() {
 func (t *Tablet) viewOf(alias string) View {
 	for _, p := range t.Status.Peers {
 		if fact.EqualTo(p.Alias, alias).IsTrue() {
-			return View{Observer: t.Alias, Agent: contact(p.Agent, p.AgentSince), Server: contact(p.Server, p.ServerSince)}
+			return View{
+				Observer: t.Alias, Agent: contact(p.Agent, p.AgentSince), Server: contact(p.Server, p.ServerSince),
+			}
 		}
 	}
 	return View{Observer: t.Alias}
 }
 
-// contact combines a peer's reachability and its age. tabletv1.Contact has the same numeric values as Reachability. Without an age, the contact dates from the report.
+// contact combines a peer's reachability and its age. tabletv1.Contact has the same numeric values
+// as Reachability. Without an age, the contact dates from the report.
 func contact(reachability fact.Fact[tabletv1.Contact], age fact.Fact[time.Duration]) fact.Fact[Contact] {
 	return fact.Map(reachability, func(c tabletv1.Contact) Contact {
 		return Contact{Reachability(c), reachability.At().Add(-age.OrElse(0))}

@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// MaxAge is the age after which a report is stale. Agents report at least every 500 ms, so this is six missed reports.
+	// MaxAge is the age after which a report is stale. Agents report at least every 500 ms, so this
+	// is six missed reports.
 	MaxAge = 3 * time.Second
 	// MaxLag is the highest replication lag at which a replica counts as healthy.
 	MaxLag = 30 * time.Second
@@ -52,7 +53,9 @@ type Observation struct {
 	ReceivedAt time.Time
 	// Unreachable is the error that ended the status stream. It is empty while the stream is up.
 	Unreachable string
-	// Refused is true if the agent's host refused the connection. Since is when the stream broke or the first attempt failed, and TriedAt is the time of the last attempt. These fields are valid only if Unreachable is set.
+	// Refused is true if the agent's host refused the connection. Since is when the stream broke or
+	// the first attempt failed, and TriedAt is the time of the last attempt. These fields are valid
+	// only if Unreachable is set.
 	Refused        bool
 	Since, TriedAt time.Time
 }
@@ -88,7 +91,8 @@ func rank(h Health) int {
 	return 3
 }
 
-// TabletHealth summarizes the health of one tablet. The shard record determines whether it should be the primary.
+// TabletHealth summarizes the health of one tablet. The shard record determines whether it should
+// be the primary.
 func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 	s := Summary{Health: OK}
 	if o.Stale(now) {
@@ -117,7 +121,8 @@ func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 		s.add(Degraded, "%d cross-shard transactions are waiting for a commit decision", n)
 	}
 	if redo := o.Status.GetRedo(); redo.GetFailing() > 0 {
-		s.add(Degraded, "%d committed cross-shard transactions cannot be replayed on this tablet%s", redo.GetFailing(), detail(redo.GetLastError()))
+		s.add(Degraded, "%d committed cross-shard transactions cannot be replayed on this tablet%s",
+			redo.GetFailing(), detail(redo.GetLastError()))
 	}
 	if why := server.GetLastError(); why != "" && len(s.Reasons) == 0 {
 		s.add(Degraded, "the agent cannot reconcile the server: %s", why)
@@ -154,10 +159,12 @@ func (s *Summary) primary(status *tabletv1.FullStatus) {
 	}
 }
 
-// PromotionWaitReason explains why a new primary is not yet writable, and what the operator can do. It returns "" unless the tablet is known to be read-only and still applying its relay log.
+// PromotionWaitReason explains why a new primary is not yet writable, and what the operator can do.
+// It returns "" unless the tablet is known to be read-only and still applying its relay log.
 func PromotionWaitReason(status *tabletv1.FullStatus) string {
 	rep, flavor := status.GetReplication(), flavorsByName[status.GetServer().GetFlavor()]
-	if !status.GetServer().GetReadOnly() || rep.GetReceiver() != "No" || rep.GetApplier() != "Yes" || rep.Received == nil || rep.Applied == nil {
+	if !status.GetServer().GetReadOnly() || rep.GetReceiver() != "No" || rep.GetApplier() != "Yes" ||
+		rep.Received == nil || rep.Applied == nil {
 		return ""
 	}
 	if status.GetOwnType() == topov1.TabletType_TABLET_TYPE_SPARE { // it was demoted
@@ -171,7 +178,9 @@ func PromotionWaitReason(status *tabletv1.FullStatus) string {
 	const waiting = "the primary becomes writable once it has applied its relay log"
 	switch delay := rep.GetDelay().AsDuration(); {
 	case rep.GetApplierBlocked():
-		return waiting + ", but the applier is waiting for a lock, such as a backup lock; end the session that holds it (SHOW PROCESSLIST)"
+		return waiting +
+			", but the applier is waiting for a lock, such as a backup lock; end the session that holds it (SHOW " +
+			"PROCESSLIST)"
 	case delay > 0:
 		return fmt.Sprintf("%s, but the applier has a configured delay of %v", waiting, delay)
 	}
@@ -212,7 +221,8 @@ func (s *Summary) replica(status *tabletv1.FullStatus) {
 	}
 }
 
-// Lag returns the replication lag measured by the primary's heartbeat, falling back to Seconds_Behind_Source.
+// Lag returns the replication lag measured by the primary's heartbeat, falling back to
+// Seconds_Behind_Source.
 func Lag(status *tabletv1.FullStatus) (time.Duration, bool) {
 	lag := status.GetLag()
 	switch {
@@ -224,7 +234,8 @@ func Lag(status *tabletv1.FullStatus) (time.Duration, bool) {
 	return 0, false
 }
 
-// ShardHealth summarizes the health of a shard. The shard is down if it has no serving primary, and degraded if any other tablet is unhealthy.
+// ShardHealth summarizes the health of a shard. The shard is down if it has no serving primary, and
+// degraded if any other tablet is unhealthy.
 func ShardHealth(rec *topov1.Shard, keyspace *topov1.Keyspace, tablets map[string]Observation, now time.Time) Summary {
 	s := Summary{Health: OK}
 	if rec.GetTerm() == 0 || rec.GetPrimary() == "" {

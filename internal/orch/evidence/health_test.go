@@ -17,19 +17,24 @@ var now = time.Unix(1_800_000_000, 0)
 
 func observation(alias string, change func(*tabletv1.FullStatus)) evidence.Observation {
 	st := &tabletv1.FullStatus{
-		Server:      &tabletv1.ServerStatus{Responding: proto.Bool(true), ReadOnly: proto.Bool(true)},
-		Replication: &tabletv1.ReplicationStatus{Configured: proto.Bool(true), Receiver: proto.String("Yes"), Applier: proto.String("Yes")},
-		Lag:         &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0)},
+		Server: &tabletv1.ServerStatus{Responding: proto.Bool(true), ReadOnly: proto.Bool(true)},
+		Replication: &tabletv1.ReplicationStatus{
+			Configured: proto.Bool(true), Receiver: proto.String("Yes"), Applier: proto.String("Yes"),
+		},
+		Lag: &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0)},
 	}
 	if alias == "a-1" {
-		st.Server.ReadOnly, st.Replication, st.Lag = proto.Bool(false), &tabletv1.ReplicationStatus{Configured: proto.Bool(false)}, nil
+		st.Server.ReadOnly, st.Replication, st.Lag = proto.Bool(false), &tabletv1.ReplicationStatus{
+			Configured: proto.Bool(false),
+		}, nil
 		st.Server.StuckCommits = proto.Uint32(0)
 	}
 	if change != nil {
 		change(st)
 	}
 	return evidence.Observation{
-		Record: &topov1.Tablet{Alias: &alias, Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum()}, Status: st, ReceivedAt: now,
+		Record: &topov1.Tablet{Alias: &alias, Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum()}, Status: st,
+		ReceivedAt: now,
 	}
 }
 
@@ -44,31 +49,50 @@ func TestTabletHealth(t *testing.T) {
 	}{
 		{"healthy primary", "a-1", nil, evidence.OK, ""},
 		{"healthy replica", "a-2", nil, evidence.OK, ""},
-		{"dead", "a-2", func(s *tabletv1.FullStatus) { s.Server.Responding = proto.Bool(false) }, evidence.Down, "does not respond"},
-		{"not reported", "a-2", func(s *tabletv1.FullStatus) { s.Server.Responding = nil }, evidence.Unknown, "not reported"},
+		{"dead", "a-2", func(s *tabletv1.FullStatus) { s.Server.Responding = proto.Bool(false) }, evidence.Down,
+			"does not respond"},
+		{"not reported", "a-2", func(s *tabletv1.FullStatus) { s.Server.Responding = nil }, evidence.Unknown,
+			"not reported"},
 		{"no server at all", "a-2", func(s *tabletv1.FullStatus) { s.Server = nil }, evidence.Unknown, "not reported"},
-		{"fenced primary", "a-1", func(s *tabletv1.FullStatus) { s.Fenced = proto.Bool(true) }, evidence.Down, "fenced"},
-		{"read-only primary", "a-1", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(true) }, evidence.Down, "read-only"},
+		{"fenced primary", "a-1", func(s *tabletv1.FullStatus) { s.Fenced = proto.Bool(true) },
+			evidence.Down, "fenced"},
+		{"read-only primary", "a-1", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(true) },
+			evidence.Down, "read-only"},
 		{"read-only primary with a reason", "a-1", func(s *tabletv1.FullStatus) {
 			s.Server.ReadOnly, s.Server.LastError = proto.Bool(true), proto.String("no room")
 		}, evidence.Down, "read-only: no room"},
-		{"primary, unknown", "a-1", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = nil }, evidence.Unknown, "not reported"},
-		{"primary has a source", "a-1", func(s *tabletv1.FullStatus) { s.Replication.Configured = proto.Bool(true) }, evidence.Degraded, "source"},
-		{"writable replica", "a-2", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(false) }, evidence.Degraded, "is writable"},
-		{"primary, stuck commits unknown", "a-1", func(s *tabletv1.FullStatus) { s.Server.StuckCommits = nil }, evidence.Unknown, "number of commits waiting"},
-		{"primary, source unknown", "a-1", func(s *tabletv1.FullStatus) { s.Replication.Configured = nil }, evidence.Unknown, "source is not reported"},
-		{"primary, replication unknown", "a-1", func(s *tabletv1.FullStatus) { s.Replication = nil }, evidence.Unknown, "source is not reported"},
-		{"replica, read-only unknown", "a-2", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = nil }, evidence.Unknown, "read_only setting is not reported"},
-		{"replica, lag unknown", "a-2", func(s *tabletv1.FullStatus) { s.Lag = nil }, evidence.Unknown, "lag is not reported"},
-		{"stopped replica, no lag", "a-2", func(s *tabletv1.FullStatus) { s.Lag, s.Replication.Applier = nil, proto.String("No") }, evidence.Degraded, "applier"},
-		{"connecting", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Connecting") }, evidence.Degraded, "receiver"},
-		{"applier stopped", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Applier = proto.String("No") }, evidence.Degraded, "applier"},
-		{"threads unknown", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Receiver = nil }, evidence.Unknown, "threads"},
-		{"replication unknown", "a-2", func(s *tabletv1.FullStatus) { s.Replication = nil }, evidence.Unknown, "replication"},
+		{"primary, unknown", "a-1", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = nil }, evidence.Unknown,
+			"not reported"},
+		{"primary has a source", "a-1", func(s *tabletv1.FullStatus) { s.Replication.Configured = proto.Bool(true) },
+			evidence.Degraded, "source"},
+		{"writable replica", "a-2", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = proto.Bool(false) },
+			evidence.Degraded, "is writable"},
+		{"primary, stuck commits unknown", "a-1", func(s *tabletv1.FullStatus) { s.Server.StuckCommits = nil },
+			evidence.Unknown, "number of commits waiting"},
+		{"primary, source unknown", "a-1", func(s *tabletv1.FullStatus) { s.Replication.Configured = nil },
+			evidence.Unknown, "source is not reported"},
+		{"primary, replication unknown", "a-1", func(s *tabletv1.FullStatus) { s.Replication = nil }, evidence.Unknown,
+			"source is not reported"},
+		{"replica, read-only unknown", "a-2", func(s *tabletv1.FullStatus) { s.Server.ReadOnly = nil },
+			evidence.Unknown, "read_only setting is not reported"},
+		{"replica, lag unknown", "a-2", func(s *tabletv1.FullStatus) { s.Lag = nil }, evidence.Unknown,
+			"lag is not reported"},
+		{"stopped replica, no lag", "a-2",
+			func(s *tabletv1.FullStatus) { s.Lag, s.Replication.Applier = nil, proto.String("No") },
+			evidence.Degraded, "applier"},
+		{"connecting", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Connecting") },
+			evidence.Degraded, "receiver"},
+		{"applier stopped", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Applier = proto.String("No") },
+			evidence.Degraded, "applier"},
+		{"threads unknown", "a-2", func(s *tabletv1.FullStatus) { s.Replication.Receiver = nil },
+			evidence.Unknown, "threads"},
+		{"replication unknown", "a-2", func(s *tabletv1.FullStatus) { s.Replication = nil }, evidence.Unknown,
+			"replication"},
 		{"lag", "a-2", func(s *tabletv1.FullStatus) {
 			s.Lag = &tabletv1.LagStatus{HeartbeatLag: durationpb.New(time.Minute)}
 		}, evidence.Degraded, "1m0s behind"},
-		{"redo", "a-1", func(s *tabletv1.FullStatus) { s.Redo = &tabletv1.RedoStatus{Undecided: proto.Uint32(2)} }, evidence.Degraded, "decision"},
+		{"redo", "a-1", func(s *tabletv1.FullStatus) { s.Redo = &tabletv1.RedoStatus{Undecided: proto.Uint32(2)} },
+			evidence.Degraded, "decision"},
 		{"redo fails", "a-1", func(s *tabletv1.FullStatus) {
 			s.Redo = &tabletv1.RedoStatus{Failing: proto.Uint32(1), LastError: proto.String("no such table")}
 		}, evidence.Degraded, "no such table"},
@@ -89,19 +113,27 @@ func TestPromotionWaitReason(t *testing.T) {
 		want   string // suffix of the reason
 	}{
 		{"applying", func(*tabletv1.FullStatus) {}, waiting},
-		{"locked", func(s *tabletv1.FullStatus) { s.Replication.ApplierBlocked = proto.Bool(true) }, "(SHOW PROCESSLIST)"},
-		{"delayed", func(s *tabletv1.FullStatus) { s.Replication.Delay = durationpb.New(time.Hour) }, "configured delay of 1h0m0s"},
-		{"fully applied", func(s *tabletv1.FullStatus) { s.Replication.Applied = s.Replication.Received }, "fenced: why"},
-		{"demoted", func(s *tabletv1.FullStatus) { s.OwnType = topov1.TabletType_TABLET_TYPE_SPARE.Enum() }, "fenced: why"},
-		{"still receiving", func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Yes") }, "fenced: why"},
-		{"the applier has stopped", func(s *tabletv1.FullStatus) { s.Replication.Applier = proto.String("No") }, "fenced: why"},
+		{"locked", func(s *tabletv1.FullStatus) { s.Replication.ApplierBlocked = proto.Bool(true) },
+			"(SHOW PROCESSLIST)"},
+		{"delayed", func(s *tabletv1.FullStatus) { s.Replication.Delay = durationpb.New(time.Hour) },
+			"configured delay of 1h0m0s"},
+		{"fully applied", func(s *tabletv1.FullStatus) { s.Replication.Applied = s.Replication.Received },
+			"fenced: why"},
+		{"demoted", func(s *tabletv1.FullStatus) { s.OwnType = topov1.TabletType_TABLET_TYPE_SPARE.Enum() },
+			"fenced: why"},
+		{"still receiving", func(s *tabletv1.FullStatus) { s.Replication.Receiver = proto.String("Yes") },
+			"fenced: why"},
+		{"the applier has stopped", func(s *tabletv1.FullStatus) { s.Replication.Applier = proto.String("No") },
+			"fenced: why"},
 		{"applied is not reported", func(s *tabletv1.FullStatus) { s.Replication.Applied = nil }, "fenced: why"},
 		{"the flavor is not reported", func(s *tabletv1.FullStatus) { s.Server.Flavor = nil }, "fenced: why"},
 	} {
 		got := evidence.TabletHealth(observation("a-1", func(s *tabletv1.FullStatus) {
-			s.Fenced, s.FenceReason, s.Server.ReadOnly, s.Server.Flavor = proto.Bool(true), proto.String("why"), proto.Bool(true), proto.String("mariadb")
+			s.Fenced, s.FenceReason, s.Server.ReadOnly, s.Server.Flavor = proto.Bool(true), proto.String("why"),
+				proto.Bool(true), proto.String("mariadb")
 			s.Replication = &tabletv1.ReplicationStatus{
-				Receiver: proto.String("No"), Applier: proto.String("Yes"), Received: proto.String("0-1-9"), Applied: proto.String("0-1-5"),
+				Receiver: proto.String("No"), Applier: proto.String("Yes"), Received: proto.String("0-1-9"),
+				Applied: proto.String("0-1-5"),
 			}
 			tt.change(s)
 		}), shard, now)
@@ -124,7 +156,9 @@ func TestStaleIsUnknown(t *testing.T) {
 func TestShardHealth(t *testing.T) {
 	healthy := func() map[string]evidence.Observation {
 		acknowledged := func(s *tabletv1.FullStatus) { s.SemiSync = &tabletv1.SemiSyncStatus{Clients: proto.Uint32(2)} }
-		return map[string]evidence.Observation{"a-1": observation("a-1", acknowledged), "a-2": observation("a-2", nil), "a-3": observation("a-3", nil)}
+		return map[string]evidence.Observation{
+			"a-1": observation("a-1", acknowledged), "a-2": observation("a-2", nil), "a-3": observation("a-3", nil),
+		}
 	}
 	tests := []struct {
 		name   string
@@ -135,15 +169,20 @@ func TestShardHealth(t *testing.T) {
 		{"healthy", func(map[string]evidence.Observation) {}, shard, evidence.OK},
 		{"new", func(map[string]evidence.Observation) {}, &topov1.Shard{}, evidence.Down},
 		{"primary gone", func(m map[string]evidence.Observation) { delete(m, "a-1") }, shard, evidence.Down},
-		{"primary silent", func(m map[string]evidence.Observation) { m["a-1"] = evidence.Observation{Record: m["a-1"].Record} }, shard, evidence.Unknown},
-		{"replica silent", func(m map[string]evidence.Observation) { m["a-2"] = evidence.Observation{Record: m["a-2"].Record} }, shard, evidence.Degraded},
+		{"primary silent", func(m map[string]evidence.Observation) {
+			m["a-1"] = evidence.Observation{Record: m["a-1"].Record}
+		}, shard, evidence.Unknown},
+		{"replica silent", func(m map[string]evidence.Observation) {
+			m["a-2"] = evidence.Observation{Record: m["a-2"].Record}
+		}, shard, evidence.Degraded},
 		{"no semi-sync replica", func(m map[string]evidence.Observation) {
 			m["a-1"].Status.SemiSync = &tabletv1.SemiSyncStatus{Clients: proto.Uint32(0)}
 		}, shard, evidence.Degraded},
 		{"acknowledgers unknown", func(m map[string]evidence.Observation) {
 			m["a-1"].Status.SemiSync = &tabletv1.SemiSyncStatus{}
 		}, shard, evidence.Unknown},
-		{"semi-sync unknown", func(m map[string]evidence.Observation) { m["a-1"].Status.SemiSync = nil }, shard, evidence.Unknown},
+		{"semi-sync unknown", func(m map[string]evidence.Observation) { m["a-1"].Status.SemiSync = nil }, shard,
+			evidence.Unknown},
 		{"a server without semi-sync", func(m map[string]evidence.Observation) {
 			m["a-1"].Status.SemiSync = &tabletv1.SemiSyncStatus{Available: proto.Bool(false)}
 		}, shard, evidence.Degraded},

@@ -12,12 +12,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// ReceiverIdleTimeout is how long a running receiver may get no data before it counts as having lost its source. Heartbeats arrive every 500 ms, so this is two missed heartbeats. The server itself takes up to a minute to notice.
+// ReceiverIdleTimeout is how long a running receiver may get no data before it counts as having
+// lost its source. Heartbeats arrive every 500 ms, so this is two missed heartbeats. The server
+// itself takes up to a minute to notice.
 const ReceiverIdleTimeout = 1500 * time.Millisecond
 
 // both combines two facts. The result is unknown if either is unknown.
 func both[A, B, R any](a fact.Fact[A], b fact.Fact[B], fn func(A, B) R) fact.Fact[R] {
-	return fact.Match(a, func(x A) fact.Fact[R] { return fact.Map(b, func(y B) R { return fn(x, y) }) }, fact.Missing[R])
+	return fact.Match(a, func(x A) fact.Fact[R] { return fact.Map(b, func(y B) R { return fn(x, y) }) },
+		fact.Missing[R])
 }
 
 // ReceiverFailure classifies the receiver's last error by its number and text.
@@ -37,13 +40,18 @@ func (t *Tablet) ApplierFailure() fact.Fact[flavor.Failure] {
 // ReplicatesFrom reports whether the server is configured to replicate from source.
 func (t *Tablet) ReplicatesFrom(source *Tablet) fact.Truth {
 	r := t.Status.Replication
-	return fact.And(fact.Holds(r.Configured), fact.Equal(r.SourceHost, source.Host), fact.Equal(r.SourcePort, source.Port))
+	return fact.And(fact.Holds(r.Configured), fact.Equal(r.SourceHost, source.Host),
+		fact.Equal(r.SourcePort, source.Port))
 }
 
-// Receiving reports whether the receiver gets transactions or heartbeats from its source. The thread state is not sufficient, because it remains "Yes" for up to a minute after the source fails silently.
+// Receiving reports whether the receiver gets transactions or heartbeats from its source. The
+// thread state is not sufficient, because it remains "Yes" for up to a minute after the source
+// fails silently.
 func (t *Tablet) Receiving() fact.Truth {
 	r := t.Status.Replication
-	age := both(r.LastHeartbeatAt, t.Status.TakenAt, func(beat, taken time.Time) time.Duration { return taken.Sub(beat) })
+	age := both(r.LastHeartbeatAt, t.Status.TakenAt, func(beat, taken time.Time) time.Duration {
+		return taken.Sub(beat)
+	})
 	beat, fresh := fact.AtMost(age, ReceiverIdleTimeout), fact.AtMost(r.SilentFor, ReceiverIdleTimeout)
 	if beat.IsFalse() && !fresh.IsFalse() {
 		beat = fact.Unknown // a source sends no heartbeats while it sends transactions
@@ -51,12 +59,15 @@ func (t *Tablet) Receiving() fact.Truth {
 	return fact.And(fact.EqualTo(r.Receiver, "Yes"), fact.Or(fresh, beat))
 }
 
-// LostSource reports whether the receiver has lost its source. That is the case if it is reconnecting without having been denied access, has stopped with a connection error, or gets no data.
+// LostSource reports whether the receiver has lost its source. That is the case if it is
+// reconnecting without having been denied access, has stopped with a connection error, or gets no
+// data.
 func (t *Tablet) LostSource() fact.Truth {
 	r, failure := t.Status.Replication, t.ReceiverFailure()
 	connectionLost := func(f flavor.Failure) bool { return f == flavor.Refused || f == flavor.Unreachable }
 	return fact.Or(
-		fact.And(fact.EqualTo(r.Receiver, "Connecting"), fact.Is(failure, func(f flavor.Failure) bool { return connectionLost(f) || f == flavor.NoFailure })),
+		fact.And(fact.EqualTo(r.Receiver, "Connecting"),
+			fact.Is(failure, func(f flavor.Failure) bool { return connectionLost(f) || f == flavor.NoFailure })),
 		fact.And(fact.EqualTo(r.Receiver, "No"), fact.Is(failure, connectionLost)),
 		fact.And(fact.EqualTo(r.Receiver, "Yes"), fact.Above(r.SilentFor, ReceiverIdleTimeout)),
 	)
@@ -64,10 +75,12 @@ func (t *Tablet) LostSource() fact.Truth {
 
 // SourceRefused reports whether the receiver's connection attempts fail with "connection refused".
 func (t *Tablet) SourceRefused() fact.Truth {
-	return fact.And(fact.EqualTo(t.Status.Replication.Receiver, "Connecting"), fact.EqualTo(t.ReceiverFailure(), flavor.Refused))
+	return fact.And(fact.EqualTo(t.Status.Replication.Receiver, "Connecting"),
+		fact.EqualTo(t.ReceiverFailure(), flavor.Refused))
 }
 
-// Version returns the reported server version, or the version in the tablet record if the agent is unreachable.
+// Version returns the reported server version, or the version in the tablet record if the agent is
+// unreachable.
 func (t *Tablet) Version() fact.Fact[*flavor.Flavor] {
 	version, name := t.Status.Server.Version, t.Status.Server.Flavor
 	if reason, _, unknown := version.Why(); unknown && (reason == fact.Unreachable || reason == fact.Stale) {
@@ -105,12 +118,17 @@ func (t *Tablet) Position() fact.Fact[gtid.Position] {
 	if !known || flavorsByName[name] == gtid.NoFlavor {
 		return fact.Missing[gtid.Position](fact.NeverReported, "the server's flavor is unknown")
 	}
-	return parsed(t.Status.Server.Executed, func(text string) (gtid.Position, error) { return gtid.Parse(flavorsByName[name], text) })
+	return parsed(t.Status.Server.Executed, func(text string) (gtid.Position, error) {
+		return gtid.Parse(flavorsByName[name], text)
+	})
 }
 
-// Errant returns the transactions that this server has, the primary lacks, and the primary did not originate, or "" if there are none. The primary's own transactions are excluded because the replica's report may be newer than the primary's.
+// Errant returns the transactions that this server has, the primary lacks, and the primary did not
+// originate, or "" if there are none. The primary's own transactions are excluded because the
+// replica's report may be newer than the primary's.
 //
-// The result is unknown until the primary reports that it has started the given term. From then on it receives no more transactions from earlier terms.
+// The result is unknown until the primary reports that it has started the given term. From then on
+// it receives no more transactions from earlier terms.
 func (t *Tablet) Errant(primary *Tablet, term fact.Fact[uint64]) fact.Fact[string] {
 	if !fact.Equal(primary.Status.PrimaryTerm, term).IsTrue() {
 		return fact.Missing[string](fact.NeverReported, "the primary has not reported that it started this term")
@@ -127,14 +145,17 @@ func (t *Tablet) Errant(primary *Tablet, term fact.Fact[uint64]) fact.Fact[strin
 	case err != nil:
 		return fact.Missing[string](fact.QueryFailed, err.Error())
 	case a.Flavor() != gtid.MariaDB:
-		return fact.Map(primary.Status.Server.ServerUUID, func(uuid string) string { return foreignSet(diff.Set(), uuid) })
+		return fact.Map(primary.Status.Server.ServerUUID, func(uuid string) string {
+			return foreignSet(diff.Set(), uuid)
+		})
 	case !idKnown:
 		return fact.Map(primary.Status.Server.ServerID, func(uint32) string { return "" })
 	}
 	if runs := foreignRuns(diff.Runs(), id); runs != "" {
 		return fact.Known(runs, mine.At(), mine.Source())
 	}
-	// A MariaDB position shows only the latest transaction. An earlier one that originated here may or may not exist on the primary.
+	// A MariaDB position shows only the latest transaction. An earlier one that originated here may
+	// or may not exist on the primary.
 	last := t.lastGTIDsByServer(a, id)
 	if len(last) == 0 {
 		return fact.Known("", mine.At(), mine.Source())
@@ -152,7 +173,9 @@ func (t *Tablet) Errant(primary *Tablet, term fact.Fact[uint64]) fact.Fact[strin
 		})
 }
 
-// lastGTIDsByServer returns, for a MariaDB server, the last GTID from each originating server other than exclude. It uses the position and, if known, gtid_binlog_state. Agents of release 0.1 do not report the latter, but their replicas must still be repaired.
+// lastGTIDsByServer returns, for a MariaDB server, the last GTID from each originating server other
+// than exclude. It uses the position and, if known, gtid_binlog_state. Agents of release 0.1 do not
+// report the latter, but their replicas must still be repaired.
 func (t *Tablet) lastGTIDsByServer(position gtid.Position, exclude uint32) []gtid.Triple {
 	list, _ := position.Domains()
 	if more, err := gtid.ParseTriples(t.Status.Server.BinlogState.OrElse("")); err == nil {
@@ -165,10 +188,18 @@ func (t *Tablet) lastGTIDsByServer(position gtid.Position, exclude uint32) []gti
 	return slices.DeleteFunc(list, func(x gtid.Triple) bool { return x.Server == exclude })
 }
 
-// missingFromBinlogState returns the GTIDs of a MariaDB server that are beyond the primary's gtid_binlog_state, even though the primary's position has a higher sequence number. These are the unreplicated last transactions of a former primary, or writes on a replica that then continued to replicate.
+// missingFromBinlogState returns the GTIDs of a MariaDB server that are beyond the primary's
+// gtid_binlog_state, even though the primary's position has a higher sequence number. These are the
+// unreplicated last transactions of a former primary, or writes on a replica that then continued to
+// replicate.
 //
-// If the state has no entry for an originating server, it may just be incomplete, so the result is unknown unless foreign is true. The caller sets foreign if the replica already has the first transaction of the current term, after which only the primary originates transactions. It also sets it if the primary has rejected the replica as diverged.
-func missingFromBinlogState(mine []gtid.Triple, state string, from fact.Fact[gtid.Position], foreign fact.Truth) fact.Fact[string] {
+// If the state has no entry for an originating server, it may just be incomplete, so the result is
+// unknown unless foreign is true. The caller sets foreign if the replica already has the first
+// transaction of the current term, after which only the primary originates transactions. It also
+// sets it if the primary has rejected the replica as diverged.
+func missingFromBinlogState(
+	mine []gtid.Triple, state string, from fact.Fact[gtid.Position], foreign fact.Truth,
+) fact.Fact[string] {
 	listed, err := gtid.ParseTriples(state)
 	if err != nil {
 		return fact.Missing[string](fact.QueryFailed, err.Error())
@@ -180,9 +211,11 @@ func missingFromBinlogState(mine []gtid.Triple, state string, from fact.Fact[gti
 		case at < 0 && foreign == fact.True:
 			out = append(out, gtid.Run{Domain: m.Domain, Server: m.Server, First: m.Seq, Last: m.Seq}.String())
 		case at < 0:
-			return fact.Missing[string](fact.NeverReported, "the primary's binlog state has no entry for server "+strconv.FormatUint(uint64(m.Server), 10))
+			return fact.Missing[string](fact.NeverReported,
+				"the primary's binlog state has no entry for server "+strconv.FormatUint(uint64(m.Server), 10))
 		case listed[at].Seq < m.Seq:
-			out = append(out, gtid.Run{Domain: m.Domain, Server: m.Server, First: listed[at].Seq + 1, Last: m.Seq}.String())
+			out = append(out,
+				gtid.Run{Domain: m.Domain, Server: m.Server, First: listed[at].Seq + 1, Last: m.Seq}.String())
 		}
 	}
 	return fact.Known(strings.Join(out, ","), from.At(), from.Source())
@@ -199,7 +232,8 @@ func foreignSet(set gtid.Set, uuid string) string {
 	return strings.Join(out, ",")
 }
 
-// foreignRuns formats the runs whose last transaction did not originate on the server with the given ID.
+// foreignRuns formats the runs whose last transaction did not originate on the server with the
+// given ID.
 func foreignRuns(runs []gtid.Run, id uint32) string {
 	var out []string
 	for _, r := range runs {

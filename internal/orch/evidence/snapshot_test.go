@@ -62,13 +62,17 @@ func known(v reflect.Value) (n int) {
 func build(st *tabletv1.FullStatus, at time.Time) *evidence.Snapshot {
 	rec := &topov1.Tablet{Alias: proto.String("a-1"), Host: proto.String("h"), MysqlPort: proto.Uint32(101)}
 	return evidence.Build(evidence.Input{
-		Observer: "c1", Shard: &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(3), Primary: proto.String("a-1")},
+		Observer: "c1", Shard: &topov1.Shard{
+			Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(3),
+			Primary: proto.String("a-1"),
+		},
 		Keyspace: &topov1.Keyspace{}, Tablets: []*topov1.Tablet{rec}, RecordsAt: now,
 		Reports: map[string]evidence.Observation{"a-1": {Record: rec, Status: st, ReceivedAt: now}},
 	}, at)
 }
 
-// TestEveryFieldIsAFact checks that each status field maps to exactly one fact, which becomes unknown when the field is hidden.
+// TestEveryFieldIsAFact checks that each status field maps to exactly one fact, which becomes
+// unknown when the field is hidden.
 func TestEveryFieldIsAFact(t *testing.T) {
 	whole := &tabletv1.FullStatus{}
 	fill(whole.ProtoReflect())
@@ -80,7 +84,8 @@ func TestEveryFieldIsAFact(t *testing.T) {
 		lost := all - facts(hidden)
 		switch {
 		case p.String() == "15" || p.String() == "5.1": // the unknowns map; an empty name list is still known
-		case p.String() == "24" || strings.HasPrefix(p.String(), "25"): // closed and streams are used only by migrations
+		case p.String() == "24" || strings.HasPrefix(p.String(), "25"):
+			// Closed and streams are used only by migrations.
 		case lost == 0:
 			t.Errorf("field %s maps to no fact", p)
 		case lost == 1:
@@ -114,14 +119,16 @@ func TestAges(t *testing.T) {
 		w := build(st, now.Add(tt.after))
 		tab := w.Tablets[0]
 		c, ok := tab.Own.Agent.Get()
-		if tab.Status.Term.IsKnown() != tt.status || ok != tt.contact || c.Reachability != tt.reachability || w.Primary.IsKnown() != tt.rec ||
+		if tab.Status.Term.IsKnown() != tt.status || ok != tt.contact || c.Reachability != tt.reachability ||
+			w.Primary.IsKnown() != tt.rec ||
 			w.Listed.IsKnown() != tt.rec || tab.Host.IsKnown() != tt.rec {
 			t.Errorf("after %s: status %v, agent %v, primary %v", tt.after, tab.Status.Term, tab.Own.Agent, w.Primary)
 		}
 	}
 }
 
-// TestOwnPause checks that a control node does not mark agents as silent because it was paused itself.
+// TestOwnPause checks that a control node does not mark agents as silent because it was paused
+// itself.
 func TestOwnPause(t *testing.T) {
 	rec := &topov1.Tablet{Alias: proto.String("a-1")}
 	later := now.Add(20 * time.Second)
@@ -134,9 +141,12 @@ func TestOwnPause(t *testing.T) {
 	}
 	// Data received just before the pause is stale, regardless of its timestamp.
 	justBefore := in
-	justBefore.RecordsAt, justBefore.Reports = later.Add(-1), map[string]evidence.Observation{"a-1": {Record: rec, Status: &tabletv1.FullStatus{Term: proto.Uint64(3)}, ReceivedAt: later.Add(-1)}}
+	justBefore.RecordsAt, justBefore.Reports = later.Add(-1), map[string]evidence.Observation{
+		"a-1": {Record: rec, Status: &tabletv1.FullStatus{Term: proto.Uint64(3)}, ReceivedAt: later.Add(-1)},
+	}
 	if w := evidence.Build(justBefore, later.Add(1)); w.Primary.IsKnown() || w.Tablets[0].Status.Term.IsKnown() {
-		t.Errorf("facts from before the pause are still known: primary %v, term %v", w.Primary, w.Tablets[0].Status.Term)
+		t.Errorf("facts from before the pause are still known: primary %v, term %v",
+			w.Primary, w.Tablets[0].Status.Term)
 	}
 	c, _ := evidence.Build(in, later.Add(evidence.AgentSilenceTimeout+1)).Tablets[0].Own.Agent.Get()
 	if c.Reachability != evidence.Silent || !c.Since.Equal(later) {
@@ -147,9 +157,15 @@ func TestOwnPause(t *testing.T) {
 func TestBrokenStream(t *testing.T) {
 	rec := &topov1.Tablet{Alias: proto.String("a-1")}
 	for _, refused := range []bool{true, false} {
-		in := evidence.Input{Shard: &topov1.Shard{}, Tablets: []*topov1.Tablet{rec}, RecordsAt: now, Reports: map[string]evidence.Observation{
-			"a-1": {Record: rec, Status: &tabletv1.FullStatus{Term: proto.Uint64(3)}, ReceivedAt: now, Unreachable: "gone", Refused: refused, Since: now, TriedAt: now},
-		}}
+		in := evidence.Input{
+			Shard: &topov1.Shard{}, Tablets: []*topov1.Tablet{rec}, RecordsAt: now,
+			Reports: map[string]evidence.Observation{
+				"a-1": {
+					Record: rec, Status: &tabletv1.FullStatus{Term: proto.Uint64(3)}, ReceivedAt: now,
+					Unreachable: "gone", Refused: refused, Since: now, TriedAt: now,
+				},
+			},
+		}
 		tab := evidence.Build(in, now).Tablets[0]
 		want := map[bool]evidence.Reachability{true: evidence.Refused, false: evidence.Silent}[refused]
 		if c, _ := tab.Own.Agent.Get(); c.Reachability != want {
@@ -164,7 +180,9 @@ func TestBrokenStream(t *testing.T) {
 func TestAgentReasonsForUnknownFields(t *testing.T) {
 	st := &tabletv1.FullStatus{Unknowns: map[string]string{"server": "it hangs", "replication.received": "nothing yet"}}
 	s := build(st, now).Tablets[0].Status
-	for name, f := range map[string]fact.Fact[string]{"it hangs": s.Server.Executed, "nothing yet": s.Replication.Received} {
+	for name, f := range map[string]fact.Fact[string]{
+		"it hangs": s.Server.Executed, "nothing yet": s.Replication.Received,
+	} {
 		if reason, why, _ := f.Why(); reason != fact.QueryFailed || why != name {
 			t.Errorf("want %q: %v", name, f)
 		}
@@ -187,10 +205,12 @@ func TestEnums(t *testing.T) {
 func TestPeersAreObservers(t *testing.T) {
 	rec := func(alias string) *topov1.Tablet { return &topov1.Tablet{Alias: &alias} }
 	for c, want := range map[tabletv1.Contact]evidence.Reachability{
-		tabletv1.Contact_CONTACT_ANSWERS: evidence.Reachable, tabletv1.Contact_CONTACT_REFUSED: evidence.Refused, tabletv1.Contact_CONTACT_SILENT: evidence.Silent,
+		tabletv1.Contact_CONTACT_ANSWERS: evidence.Reachable, tabletv1.Contact_CONTACT_REFUSED: evidence.Refused,
+		tabletv1.Contact_CONTACT_SILENT: evidence.Silent,
 	} {
 		st := &tabletv1.FullStatus{Peers: &tabletv1.Peers{List: []*tabletv1.Peer{
-			{Alias: proto.String("a-1"), Agent: c.Enum(), AgentSince: durationpb.New(time.Second)}, {Alias: proto.String("a-9")}, {Alias: proto.String("a-2")}, {},
+			{Alias: proto.String("a-1"), Agent: c.Enum(), AgentSince: durationpb.New(time.Second)},
+			{Alias: proto.String("a-9")}, {Alias: proto.String("a-2")}, {},
 		}}}
 		w := evidence.Build(evidence.Input{
 			Shard: &topov1.Shard{}, Tablets: []*topov1.Tablet{rec("a-2"), rec("a-1")}, RecordsAt: now,
@@ -211,11 +231,16 @@ func TestPeersAreObservers(t *testing.T) {
 
 func TestReceiverConnectionState(t *testing.T) {
 	rep := func(change func(*tabletv1.ReplicationStatus)) *tabletv1.ReplicationStatus {
-		r := &tabletv1.ReplicationStatus{Receiver: proto.String("Yes"), LastIoErrno: proto.Uint32(0), LastIoError: proto.String(""), SilentFor: durationpb.New(0)}
+		r := &tabletv1.ReplicationStatus{
+			Receiver: proto.String("Yes"), LastIoErrno: proto.Uint32(0), LastIoError: proto.String(""),
+			SilentFor: durationpb.New(0),
+		}
 		change(r)
 		return r
 	}
-	long, ago := durationpb.New(2*time.Second), func(d time.Duration) *timestamppb.Timestamp { return timestamppb.New(now.Add(-d)) }
+	long, ago := durationpb.New(2*time.Second), func(d time.Duration) *timestamppb.Timestamp {
+		return timestamppb.New(now.Add(-d))
+	}
 	tests := []struct {
 		name                     string
 		rep                      *tabletv1.ReplicationStatus
@@ -223,12 +248,21 @@ func TestReceiverConnectionState(t *testing.T) {
 	}{
 		{"healthy", rep(func(*tabletv1.ReplicationStatus) {}), fact.True, fact.False, fact.False},
 		{"idle", rep(func(r *tabletv1.ReplicationStatus) { r.SilentFor = long }), fact.Unknown, fact.True, fact.False},
-		{"idle, old heartbeat", rep(func(r *tabletv1.ReplicationStatus) { r.SilentFor, r.LastHeartbeatAt = long, ago(9*time.Second) }), fact.False, fact.True, fact.False},
-		{"older agent, fresh heartbeat", rep(func(r *tabletv1.ReplicationStatus) { r.SilentFor, r.LastHeartbeatAt = nil, ago(time.Second) }), fact.True, fact.Unknown, fact.False},
-		{"older agent, busy", rep(func(r *tabletv1.ReplicationStatus) { r.SilentFor, r.LastHeartbeatAt = nil, ago(9*time.Second) }), fact.Unknown, fact.Unknown, fact.False},
-		{"connecting, no error yet", rep(func(r *tabletv1.ReplicationStatus) { r.Receiver = proto.String("Connecting") }), fact.False, fact.True, fact.False},
+		{"idle, old heartbeat", rep(func(r *tabletv1.ReplicationStatus) {
+			r.SilentFor, r.LastHeartbeatAt = long, ago(9*time.Second)
+		}), fact.False, fact.True, fact.False},
+		{"older agent, fresh heartbeat", rep(func(r *tabletv1.ReplicationStatus) {
+			r.SilentFor, r.LastHeartbeatAt = nil, ago(time.Second)
+		}), fact.True, fact.Unknown, fact.False},
+		{"older agent, busy", rep(func(r *tabletv1.ReplicationStatus) {
+			r.SilentFor, r.LastHeartbeatAt = nil, ago(9*time.Second)
+		}), fact.Unknown, fact.Unknown, fact.False},
+		{"connecting, no error yet", rep(func(r *tabletv1.ReplicationStatus) {
+			r.Receiver = proto.String("Connecting")
+		}), fact.False, fact.True, fact.False},
 		{"connecting, refused", rep(func(r *tabletv1.ReplicationStatus) {
-			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003), proto.String("(111)")
+			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003),
+				proto.String("(111)")
 		}), fact.False, fact.True, fact.True},
 		{"connecting, access denied", rep(func(r *tabletv1.ReplicationStatus) {
 			r.Receiver, r.LastIoErrno = proto.String("Connecting"), proto.Uint32(1045)
@@ -236,7 +270,8 @@ func TestReceiverConnectionState(t *testing.T) {
 		{"connecting, error unknown", rep(func(r *tabletv1.ReplicationStatus) {
 			r.Receiver, r.LastIoErrno = proto.String("Connecting"), nil
 		}), fact.False, fact.Unknown, fact.Unknown},
-		{"stopped", rep(func(r *tabletv1.ReplicationStatus) { r.Receiver = proto.String("No") }), fact.False, fact.False, fact.False},
+		{"stopped", rep(func(r *tabletv1.ReplicationStatus) { r.Receiver = proto.String("No") }), fact.False,
+			fact.False, fact.False},
 		{"given up", rep(func(r *tabletv1.ReplicationStatus) {
 			r.Receiver, r.LastIoErrno = proto.String("No"), proto.Uint32(2003)
 		}), fact.False, fact.True, fact.False},
@@ -245,7 +280,8 @@ func TestReceiverConnectionState(t *testing.T) {
 	for _, tt := range tests {
 		tab := build(&tabletv1.FullStatus{TakenAt: timestamppb.New(now), Replication: tt.rep}, now).Tablets[0]
 		if tab.Receiving() != tt.receiving || tab.LostSource() != tt.lost || tab.SourceRefused() != tt.refused {
-			t.Errorf("%s: receiving %v, lost %v, refused %v", tt.name, tab.Receiving(), tab.LostSource(), tab.SourceRefused())
+			t.Errorf("%s: receiving %v, lost %v, refused %v",
+				tt.name, tab.Receiving(), tab.LostSource(), tab.SourceRefused())
 		}
 	}
 }
@@ -276,19 +312,41 @@ func TestErrant(t *testing.T) {
 		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-11", term: 3, state: "0-2-9,0-1-20", want: "0-2-10..11"},
 		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-2-9,0-1-20"},
 		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-3-9,0-1-20", unknown: true},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-3-9,0-1-20", replicaTerm: 2, unknown: true},
+		{
+			flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-3-9,0-1-20", replicaTerm: 2,
+			unknown: true,
+		},
 		// A tablet that was never primary and wrote a transaction after the current term started.
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-3-9,0-1-20", replicaTerm: 3, want: "0-2-9"},
+		{
+			flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-3-9,0-1-20", replicaTerm: 3,
+			want: "0-2-9",
+		},
 		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "0-2-9,0-1-20", replicaTerm: 3},
 		{flavor: "mariadb", primary: "0-1-20", replica: "0-2-9", term: 3, state: "rubbish", unknown: true},
 		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-9", term: 3}, // originated on the primary
 		// A replica that continued to replicate after an errant transaction.
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-1-20", replicaTerm: 3, replicaState: "0-2-9,0-1-19", want: "0-2-9"},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-25", term: 3, state: "0-1-20", replicaTerm: 3, replicaState: "0-2-9,0-1-25", want: "0-2-9"},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-2-7,0-1-20", replicaState: "0-2-9,0-1-19", want: "0-2-8..9"},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-2-9,0-1-20", replicaTerm: 3, replicaState: "0-2-9,0-1-19"},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-1-20", replicaState: "0-2-9,0-1-19", unknown: true},
-		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, replicaState: "0-2-9,0-1-19"}, // an older agent's report has no state
+		{
+			flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-1-20", replicaTerm: 3,
+			replicaState: "0-2-9,0-1-19", want: "0-2-9",
+		},
+		{
+			flavor: "mariadb", primary: "0-1-20", replica: "0-1-25", term: 3, state: "0-1-20", replicaTerm: 3,
+			replicaState: "0-2-9,0-1-25", want: "0-2-9",
+		},
+		{
+			flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-2-7,0-1-20",
+			replicaState: "0-2-9,0-1-19", want: "0-2-8..9",
+		},
+		{
+			flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-2-9,0-1-20", replicaTerm: 3,
+			replicaState: "0-2-9,0-1-19",
+		},
+		{
+			flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, state: "0-1-20",
+			replicaState: "0-2-9,0-1-19", unknown: true,
+		},
+		// An older agent's report has no state.
+		{flavor: "mariadb", primary: "0-1-20", replica: "0-1-19", term: 3, replicaState: "0-2-9,0-1-19"},
 	}
 	for _, tt := range tests {
 		tablet := func(id uint32, uuid, executed string, term uint64) *evidence.Tablet {
@@ -308,7 +366,8 @@ func TestErrant(t *testing.T) {
 			}
 			return build(st, now).Tablets[0]
 		}
-		got := tablet(2, r, tt.replica, tt.replicaTerm).Errant(tablet(1, p, tt.primary, tt.term), fact.Known(uint64(3), now, "topology"))
+		got := tablet(2, r, tt.replica, tt.replicaTerm).Errant(tablet(1, p, tt.primary, tt.term),
+			fact.Known(uint64(3), now, "topology"))
 		if text, ok := got.Get(); ok == tt.unknown || text != tt.want {
 			t.Errorf("%s %s against %s (%s): %v", tt.flavor, tt.replica, tt.primary, tt.state, got)
 		}
@@ -323,7 +382,8 @@ func TestVersion(t *testing.T) {
 		st   *tabletv1.FullStatus
 		want string
 	}{
-		{st("9.7.4", "mysql"), "mysql 9.7.4"}, {st("10.11.19-MariaDB-log", "mariadb"), "mariadb 10.11.19"}, {st("10.11.19", "mariadb"), "mariadb 10.11.19"},
+		{st("9.7.4", "mysql"), "mysql 9.7.4"}, {st("10.11.19-MariaDB-log", "mariadb"), "mariadb 10.11.19"},
+		{st("10.11.19", "mariadb"), "mariadb 10.11.19"},
 		{st("5.6.51", "mysql"), ""}, {&tabletv1.FullStatus{}, ""},
 	} {
 		got, ok := build(tt.st, now).Tablets[0].Version().Get()

@@ -153,7 +153,8 @@ type reader struct {
 	why     string
 }
 
-// field converts one field to a fact. If the field is absent, path is used to look up the reason that the agent gave.
+// field converts one field to a fact. If the field is absent, path is used to look up the reason
+// that the agent gave.
 func field[T any](r *reader, path string, p *T) fact.Fact[T] {
 	if r.invalid {
 		return fact.Missing[T](r.missing, r.why)
@@ -177,7 +178,8 @@ func field[T any](r *reader, path string, p *T) fact.Fact[T] {
 // always returns v as a fact that is known whenever the reader's source is valid.
 func (r *reader) always(v bool) fact.Fact[bool] { return field(r, "", &v) }
 
-// enum converts an enum field to a fact. The zero value and values that this release does not define are unknown.
+// enum converts an enum field to a fact. The zero value and values that this release does not
+// define are unknown.
 func enum[E interface {
 	~int32
 	protoreflect.Enum
@@ -215,15 +217,22 @@ func orEmpty[M any](m *M) *M {
 func readStatus(r *reader, msg *tabletv1.FullStatus) Status {
 	m := orEmpty(msg)
 	s := Status{
-		Alias: field(r, "alias", m.Alias), Keyspace: field(r, "keyspace", m.Keyspace), Shard: field(r, "shard", m.Shard),
-		AgentVersion: field(r, "agent_version", m.AgentVersion), AgentStartedAt: timestamp(r, "agent_started_at", m.AgentStartedAt),
-		TakenAt: timestamp(r, "taken_at", m.TakenAt), TopoType: enum(r, "topo_type", m.TopoType), OwnType: enum(r, "own_type", m.OwnType),
-		Term: field(r, "term", m.Term), PrimaryTerm: field(r, "reign_term", m.ReignTerm), TermPrimary: field(r, "term_primary", m.TermPrimary), Fenced: field(r, "fenced", m.Fenced),
+		Alias: field(r, "alias", m.Alias), Keyspace: field(r, "keyspace", m.Keyspace),
+		Shard:          field(r, "shard", m.Shard),
+		AgentVersion:   field(r, "agent_version", m.AgentVersion),
+		AgentStartedAt: timestamp(r, "agent_started_at", m.AgentStartedAt),
+		TakenAt:        timestamp(r, "taken_at", m.TakenAt), TopoType: enum(r, "topo_type", m.TopoType),
+		OwnType: enum(r, "own_type", m.OwnType),
+		Term:    field(r, "term", m.Term), PrimaryTerm: field(r, "reign_term", m.ReignTerm),
+		TermPrimary: field(r, "term_primary", m.TermPrimary), Fenced: field(r, "fenced", m.Fenced),
 		FenceReason: field(r, "fence_reason", m.FenceReason), PrimaryAlias: field(r, "primary_alias", m.PrimaryAlias),
-		Server: readServer(r, orEmpty(m.Server)), Replication: readReplication(r, orEmpty(m.Replication)), SemiSync: readSemiSync(r, orEmpty(m.SemiSync)),
-		SecondsBehind: field(r, "lag.seconds_behind", orEmpty(m.Lag).SecondsBehind), HeartbeatLag: duration(r, "lag.heartbeat_lag", orEmpty(m.Lag).HeartbeatLag),
-		BootID: field(r, "host.boot_id", orEmpty(m.Host).BootId), PausedFor: duration(r, "host.paused_for", orEmpty(m.Host).PausedFor),
-		PausedUntil: timestamp(r, "host.paused_until", orEmpty(m.Host).PausedUntil),
+		Server: readServer(r, orEmpty(m.Server)), Replication: readReplication(r, orEmpty(m.Replication)),
+		SemiSync:      readSemiSync(r, orEmpty(m.SemiSync)),
+		SecondsBehind: field(r, "lag.seconds_behind", orEmpty(m.Lag).SecondsBehind),
+		HeartbeatLag:  duration(r, "lag.heartbeat_lag", orEmpty(m.Lag).HeartbeatLag),
+		BootID:        field(r, "host.boot_id", orEmpty(m.Host).BootId),
+		PausedFor:     duration(r, "host.paused_for", orEmpty(m.Host).PausedFor),
+		PausedUntil:   timestamp(r, "host.paused_until", orEmpty(m.Host).PausedUntil),
 	}
 	var names *[]string
 	if m.Capabilities != nil {
@@ -238,15 +247,18 @@ func readStatus(r *reader, msg *tabletv1.FullStatus) Status {
 	s.Lease = readLease(r, orEmpty(m.Lease))
 	clone := orEmpty(m.Clone)
 	s.Clone = Clone{
-		ID: field(r, "clone.id", clone.Id), Donor: field(r, "clone.donor", clone.Donor), Error: field(r, "clone.error", clone.Error),
+		ID: field(r, "clone.id", clone.Id), Donor: field(r, "clone.donor", clone.Donor),
+		Error: field(r, "clone.error", clone.Error),
 		Phase: enum(r, "clone.phase", clone.Phase), StartedAt: timestamp(r, "clone.started_at", clone.StartedAt),
 		Bytes: field(r, "clone.bytes", clone.Bytes), Total: field(r, "clone.total_bytes", clone.TotalBytes),
 	}
-	s.ErrantFiles, s.NewestErrantFile = field(r, "errant.files", orEmpty(m.Errant).Files), field(r, "errant.newest", orEmpty(m.Errant).Newest)
+	s.ErrantFiles, s.NewestErrantFile = field(r, "errant.files", orEmpty(m.Errant).Files),
+		field(r, "errant.newest", orEmpty(m.Errant).Newest)
 	for _, p := range m.GetPeers().GetList() {
 		s.Peers = append(s.Peers, Peer{
 			Alias: field(r, "peers", p.Alias), Agent: enum(r, "peers", p.Agent), Server: enum(r, "peers", p.Server),
-			AgentSince: duration(r, "peers", p.AgentSince), ServerSince: duration(r, "peers", p.ServerSince), Term: field(r, "peers", p.Term),
+			AgentSince: duration(r, "peers", p.AgentSince), ServerSince: duration(r, "peers", p.ServerSince),
+			Term: field(r, "peers", p.Term),
 		})
 	}
 	return s
@@ -258,14 +270,20 @@ func readServer(r *reader, m *tabletv1.ServerStatus) Server {
 		Starting: field(r, "server.starting", m.Starting), Pid: field(r, "server.pid", m.Pid),
 		Flavor: field(r, "server.flavor", m.Flavor), Version: field(r, "server.version", m.Version),
 		ServerID: field(r, "server.server_id", m.ServerId), ServerUUID: field(r, "server.server_uuid", m.ServerUuid),
-		ReadOnly: field(r, "server.read_only", m.ReadOnly), SuperReadOnly: field(r, "server.super_read_only", m.SuperReadOnly),
-		OfflineMode: field(r, "server.offline_mode", m.OfflineMode), Executed: field(r, "server.executed", m.Executed),
-		Purged: field(r, "server.purged", m.Purged), BinlogPos: field(r, "server.binlog_pos", m.BinlogPos),
+		ReadOnly:      field(r, "server.read_only", m.ReadOnly),
+		SuperReadOnly: field(r, "server.super_read_only", m.SuperReadOnly),
+		OfflineMode:   field(r, "server.offline_mode", m.OfflineMode),
+		Executed:      field(r, "server.executed", m.Executed),
+		Purged:        field(r, "server.purged", m.Purged), BinlogPos: field(r, "server.binlog_pos", m.BinlogPos),
 		BinlogState:      field(r, "server.binlog_state", m.BinlogState),
-		ThreadsConnected: field(r, "server.threads_connected", m.ThreadsConnected), ThreadsRunning: field(r, "server.threads_running", m.ThreadsRunning),
-		UptimeSeconds: field(r, "server.uptime_seconds", m.UptimeSeconds), DiskFreeBytes: field(r, "server.disk_free_bytes", m.DiskFreeBytes),
-		DiskTotalBytes: field(r, "server.disk_total_bytes", m.DiskTotalBytes), DiskReadOnly: field(r, "server.disk_read_only", m.DiskReadOnly),
-		StuckCommits: field(r, "server.stuck_commits", m.StuckCommits), LastError: field(r, "server.last_error", m.LastError),
+		ThreadsConnected: field(r, "server.threads_connected", m.ThreadsConnected),
+		ThreadsRunning:   field(r, "server.threads_running", m.ThreadsRunning),
+		UptimeSeconds:    field(r, "server.uptime_seconds", m.UptimeSeconds),
+		DiskFreeBytes:    field(r, "server.disk_free_bytes", m.DiskFreeBytes),
+		DiskTotalBytes:   field(r, "server.disk_total_bytes", m.DiskTotalBytes),
+		DiskReadOnly:     field(r, "server.disk_read_only", m.DiskReadOnly),
+		StuckCommits:     field(r, "server.stuck_commits", m.StuckCommits),
+		LastError:        field(r, "server.last_error", m.LastError),
 		ProbeDuration:    duration(r, "server.probe_duration", m.ProbeDuration),
 		DiskBlockedFor:   duration(r, "server.disk_blocked_for", m.DiskBlockedFor),
 		CommitBlockedFor: duration(r, "server.commit_blocked_for", m.CommitBlockedFor),
@@ -274,32 +292,47 @@ func readServer(r *reader, m *tabletv1.ServerStatus) Server {
 
 func readReplication(r *reader, m *tabletv1.ReplicationStatus) Replication {
 	return Replication{
-		Configured: field(r, "replication.configured", m.Configured), SourceHost: field(r, "replication.source_host", m.SourceHost),
-		SourcePort: field(r, "replication.source_port", m.SourcePort), SourceUUID: field(r, "replication.source_uuid", m.SourceUuid),
-		SourceServerID: field(r, "replication.source_server_id", m.SourceServerId), Receiver: field(r, "replication.receiver", m.Receiver),
-		Applier: field(r, "replication.applier", m.Applier), LastIOErrno: field(r, "replication.last_io_errno", m.LastIoErrno),
-		LastIOError: field(r, "replication.last_io_error", m.LastIoError), LastSQLErrno: field(r, "replication.last_sql_errno", m.LastSqlErrno),
-		LastSQLError: field(r, "replication.last_sql_error", m.LastSqlError), Received: field(r, "replication.received", m.Received),
-		Applied: field(r, "replication.applied", m.Applied), AutoPosition: field(r, "replication.auto_position", m.AutoPosition),
-		Heartbeats: field(r, "replication.heartbeats", m.Heartbeats), LastHeartbeatAt: timestamp(r, "replication.last_heartbeat_at", m.LastHeartbeatAt),
-		HeartbeatPeriod: duration(r, "replication.heartbeat_period", m.HeartbeatPeriod), SilentFor: duration(r, "replication.silent_for", m.SilentFor),
-		Held: field(r, "replication.held", m.Held), Delay: duration(r, "replication.delay", m.Delay),
-		RequiredPosition: field(r, "replication.required_position", m.RequiredPosition), ApplierBlocked: field(r, "replication.applier_blocked", m.ApplierBlocked),
-		Emptied: field(r, "replication.data_lost", m.DataLost),
+		Configured:      field(r, "replication.configured", m.Configured),
+		SourceHost:      field(r, "replication.source_host", m.SourceHost),
+		SourcePort:      field(r, "replication.source_port", m.SourcePort),
+		SourceUUID:      field(r, "replication.source_uuid", m.SourceUuid),
+		SourceServerID:  field(r, "replication.source_server_id", m.SourceServerId),
+		Receiver:        field(r, "replication.receiver", m.Receiver),
+		Applier:         field(r, "replication.applier", m.Applier),
+		LastIOErrno:     field(r, "replication.last_io_errno", m.LastIoErrno),
+		LastIOError:     field(r, "replication.last_io_error", m.LastIoError),
+		LastSQLErrno:    field(r, "replication.last_sql_errno", m.LastSqlErrno),
+		LastSQLError:    field(r, "replication.last_sql_error", m.LastSqlError),
+		Received:        field(r, "replication.received", m.Received),
+		Applied:         field(r, "replication.applied", m.Applied),
+		AutoPosition:    field(r, "replication.auto_position", m.AutoPosition),
+		Heartbeats:      field(r, "replication.heartbeats", m.Heartbeats),
+		LastHeartbeatAt: timestamp(r, "replication.last_heartbeat_at", m.LastHeartbeatAt),
+		HeartbeatPeriod: duration(r, "replication.heartbeat_period", m.HeartbeatPeriod),
+		SilentFor:       duration(r, "replication.silent_for", m.SilentFor),
+		Held:            field(r, "replication.held", m.Held), Delay: duration(r, "replication.delay", m.Delay),
+		RequiredPosition: field(r, "replication.required_position", m.RequiredPosition),
+		ApplierBlocked:   field(r, "replication.applier_blocked", m.ApplierBlocked),
+		Emptied:          field(r, "replication.data_lost", m.DataLost),
 	}
 }
 
 func readLease(r *reader, m *tabletv1.LeaseStatus) AgentLease {
 	l := AgentLease{
-		TopologyReachable: field(r, "lease.topology_reachable", m.TopologyReachable), Held: field(r, "lease.held", m.Held),
-		Term: field(r, "lease.term", m.Term), Left: duration(r, "lease.left", m.Left), LeadershipLeft: duration(r, "lease.leadership_left", m.LeadershipLeft),
-		GrantedTerm: field(r, "lease.granted_term", m.GrantedTerm), GrantLeft: duration(r, "lease.granted_left", m.GrantedLeft),
-		RevokedTerm: field(r, "lease.revoked_term", m.RevokedTerm), LapsedAt: timestamp(r, "lease.lapsed_at", m.LapsedAt),
-		LapseReason: field(r, "lease.lapse_reason", m.LapseReason),
+		TopologyReachable: field(r, "lease.topology_reachable", m.TopologyReachable),
+		Held:              field(r, "lease.held", m.Held),
+		Term:              field(r, "lease.term", m.Term), Left: duration(r, "lease.left", m.Left),
+		LeadershipLeft: duration(r, "lease.leadership_left", m.LeadershipLeft),
+		GrantedTerm:    field(r, "lease.granted_term", m.GrantedTerm),
+		GrantLeft:      duration(r, "lease.granted_left", m.GrantedLeft),
+		RevokedTerm:    field(r, "lease.revoked_term", m.RevokedTerm),
+		LapsedAt:       timestamp(r, "lease.lapsed_at", m.LapsedAt),
+		LapseReason:    field(r, "lease.lapse_reason", m.LapseReason),
 	}
 	for _, c := range m.GetConfirmations().GetList() {
 		l.Confirmations = append(l.Confirmations, Confirmation{
-			Alias: field(r, "lease.confirmations", c.Alias), Left: duration(r, "lease.confirmations", c.Left), Refusal: field(r, "lease.confirmations", c.Refusal),
+			Alias: field(r, "lease.confirmations", c.Alias), Left: duration(r, "lease.confirmations", c.Left),
+			Refusal: field(r, "lease.confirmations", c.Refusal),
 		})
 	}
 	return l
@@ -307,11 +340,16 @@ func readLease(r *reader, m *tabletv1.LeaseStatus) AgentLease {
 
 func readSemiSync(r *reader, m *tabletv1.SemiSyncStatus) SemiSync {
 	return SemiSync{
-		Available: field(r, "semi_sync.available", m.Available), SourceEnabled: field(r, "semi_sync.source_enabled", m.SourceEnabled),
-		ReplicaEnabled: field(r, "semi_sync.replica_enabled", m.ReplicaEnabled), ReplicaActive: field(r, "semi_sync.replica_active", m.ReplicaActive),
-		Clients: field(r, "semi_sync.clients", m.Clients), WaitPoint: field(r, "semi_sync.wait_point", m.WaitPoint),
-		TimeoutMS: field(r, "semi_sync.timeout_ms", m.TimeoutMs), NoTx: field(r, "semi_sync.no_tx", m.NoTx), YesTx: field(r, "semi_sync.yes_tx", m.YesTx),
+		Available:      field(r, "semi_sync.available", m.Available),
+		SourceEnabled:  field(r, "semi_sync.source_enabled", m.SourceEnabled),
+		ReplicaEnabled: field(r, "semi_sync.replica_enabled", m.ReplicaEnabled),
+		ReplicaActive:  field(r, "semi_sync.replica_active", m.ReplicaActive),
+		Clients:        field(r, "semi_sync.clients", m.Clients),
+		WaitPoint:      field(r, "semi_sync.wait_point", m.WaitPoint),
+		TimeoutMS:      field(r, "semi_sync.timeout_ms", m.TimeoutMs), NoTx: field(r, "semi_sync.no_tx", m.NoTx),
+		YesTx:         field(r, "semi_sync.yes_tx", m.YesTx),
 		Awaited:       field(r, "semi_sync.waiting_for_ack", m.WaitingForAck),
-		WaitNoReplica: field(r, "semi_sync.wait_no_replica", m.WaitNoReplica), AckCount: field(r, "semi_sync.ack_count", m.AckCount),
+		WaitNoReplica: field(r, "semi_sync.wait_no_replica", m.WaitNoReplica),
+		AckCount:      field(r, "semi_sync.ack_count", m.AckCount),
 	}
 }

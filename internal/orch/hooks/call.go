@@ -22,16 +22,19 @@ import (
 )
 
 const (
-	// exitVeto and statusVeto are the exit status and the HTTP status with which a hook vetoes a recovery.
+	// exitVeto and statusVeto are the exit status and the HTTP status with which a hook vetoes a
+	// recovery.
 	exitVeto, statusVeto = 3, http.StatusConflict
 	// A failed webhook is retried after 1, 2 and 4 seconds.
 	maxAttempts       = 4
 	initialRetryDelay = time.Second
 	// maxOutputBytes limits how much of a command's output or an HTTP response is read.
 	maxOutputBytes = 4096
-	// outputWaitDelay limits the wait for output after a command has exited. Its children may keep the pipes open.
+	// outputWaitDelay limits the wait for output after a command has exited. Its children may keep
+	// the pipes open.
 	outputWaitDelay = 500 * time.Millisecond
-	// signatureHeader carries the request time and signature as t=SECONDS,v1=HEX, where HEX is the HMAC-SHA256 of "SECONDS.BODY".
+	// signatureHeader carries the request time and signature as t=SECONDS,v1=HEX, where HEX is the
+	// HMAC-SHA256 of "SECONDS.BODY".
 	signatureHeader = "Pelorus-Signature"
 )
 
@@ -85,7 +88,8 @@ func (c *caller) attempt(ctx context.Context, e Event) error {
 
 // execute runs the command in its own process group, which is killed when ctx is done.
 func (c *caller) execute(ctx context.Context, e Event, body []byte) error {
-	// The Go runtime stalls while exec opens the executable, which never finishes on a hung file system. Start a shell instead and let it exec the command.
+	// The Go runtime stalls while exec opens the executable, which never finishes on a hung file
+	// system. Start a shell instead and let it exec the command.
 	cmd := exec.CommandContext(ctx, "/bin/sh", append([]string{"-c", `exec "$@"`, "hook"}, c.Command...)...)
 	// The node's environment may contain secrets, so pass only the basic variables.
 	for _, name := range []string{"PATH", "HOME", "LANG", "TZ"} {
@@ -186,7 +190,8 @@ func (p *webhook) send(ctx context.Context, e Event, body []byte) error {
 	return &permanentError{failure}
 }
 
-// sign returns the signature header for body. The signature covers the time so that the receiver can reject replays.
+// sign returns the signature header for body. The signature covers the time so that the receiver
+// can reject replays.
 func sign(secret []byte, at time.Time, body []byte) string {
 	seconds := strconv.FormatInt(at.Unix(), 10)
 	mac := hmac.New(sha256.New, secret)

@@ -29,11 +29,13 @@ const (
 )
 
 const (
-	// maxHooks limits the hooks per node. It also limits concurrent commands, because each hook runs one at a time apart from Before calls.
+	// maxHooks limits the hooks per node. It also limits concurrent commands, because each hook
+	// runs one at a time apart from Before calls.
 	maxHooks = 32
 	// Size limits for the configuration file and for a secret.
 	maxConfigBytes, maxSecretBytes = 256 << 10, 4096
-	// Before hooks have short timeouts because the recovery waits for them, possibly while the shard has no primary.
+	// Before hooks have short timeouts because the recovery waits for them, possibly while the
+	// shard has no primary.
 	defaultBeforeTimeout, maxBeforeTimeout = time.Second, 3 * time.Second
 	// Other hooks get enough time for a slow service without stalling their queue for long.
 	defaultTimeout, maxTimeout = 10 * time.Second, time.Minute
@@ -47,14 +49,19 @@ type Hook struct {
 	On []Moment `yaml:"on"`
 	// Keyspaces restricts the hook to these keyspaces. Empty means all keyspaces.
 	Keyspaces []string `yaml:"keyspaces"`
-	// Command is the absolute path of an executable followed by its arguments, which are not subject to shell expansion. URL is the address to which events are posted. Exactly one of them must be set.
+	// Command is the absolute path of an executable followed by its arguments, which are not
+	// subject to shell expansion. URL is the address to which events are posted. Exactly one of
+	// them must be set.
 	Command []string `yaml:"command"`
 	URL     string   `yaml:"url"`
-	// SecretFile names the file with the key for signing requests. If it is empty, requests are not signed.
+	// SecretFile names the file with the key for signing requests. If it is empty, requests are not
+	// signed.
 	SecretFile string `yaml:"secret_file"`
-	// Timeout limits one attempt. The default is 1 s (maximum 3 s) for Before hooks and 10 s (maximum one minute) for others.
+	// Timeout limits one attempt. The default is 1 s (maximum 3 s) for Before hooks and 10 s
+	// (maximum one minute) for others.
 	Timeout time.Duration `yaml:"timeout"`
-	// Veto allows a Before hook to block a recovery by returning exit status 3 or HTTP status 409. Any other failure does not block it.
+	// Veto allows a Before hook to block a recovery by returning exit status 3 or HTTP status 409.
+	// Any other failure does not block it.
 	Veto bool `yaml:"veto"`
 
 	secret []byte
@@ -144,7 +151,8 @@ func (h *Hook) complete() error {
 		h.Timeout = fallback
 	}
 	if h.Timeout < 0 || h.Timeout > limit {
-		return fmt.Errorf("timeout %s must be positive and at most %s (before hooks have a lower limit because they delay the recovery)", h.Timeout, limit)
+		return fmt.Errorf("timeout %s must be positive and at most %s (before hooks have a lower limit because they "+
+			"delay the recovery)", h.Timeout, limit)
 	}
 	return nil
 }

@@ -31,12 +31,14 @@ type Event struct {
 	Term uint64 `json:"term,omitempty"`
 	// Tablet is the affected tablet. It is empty if the event concerns the whole shard.
 	Tablet string `json:"tablet,omitempty"`
-	// Finding is a code from docs/reference/findings.md. Description explains it, and Status and Reason give the result of the analysis. They are empty if an operator requested the recovery.
+	// Finding is a code from docs/reference/findings.md. Description explains it, and Status and
+	// Reason give the result of the analysis. They are empty if an operator requested the recovery.
 	Finding     string `json:"finding,omitempty"`
 	Description string `json:"says,omitempty"`
 	Status      string `json:"verdict,omitempty"`
 	Reason      string `json:"why,omitempty"`
-	// Action is the recovery action, which is also the workflow kind. For a Detected event, WillRun is true if the recovery starts now.
+	// Action is the recovery action, which is also the workflow kind. For a Detected event, WillRun
+	// is true if the recovery starts now.
 	Action  string `json:"action,omitempty"`
 	WillRun *bool  `json:"will,omitempty"`
 	// Workflow is the ID accepted by `pelorus recovery show`. State and Error describe the outcome.
@@ -51,7 +53,8 @@ type Event struct {
 	Evidence json.RawMessage `json:"evidence,omitempty"`
 }
 
-// beforeEvent returns the event for a recovery that is about to start. It returns false if the workflow is not a recovery.
+// beforeEvent returns the event for a recovery that is about to start. It returns false if the
+// workflow is not a recovery.
 func beforeEvent(req run.Request) (Event, bool) {
 	spec, ok := req.Spec.(*orchv1.RecoverySpec)
 	if !ok {
@@ -62,7 +65,8 @@ func beforeEvent(req run.Request) (Event, bool) {
 	return e, true
 }
 
-// outcomeEvent returns the event for a recovery that has finished or needs an operator. It returns false for other states and other workflows.
+// outcomeEvent returns the event for a recovery that has finished or needs an operator. It returns
+// false for other states and other workflows.
 func outcomeEvent(w *workflowv1.Workflow) (Event, bool) {
 	spec, ok := specOf(w.GetSpec())
 	if !ok {
@@ -100,8 +104,9 @@ func specOf(packed *anypb.Any) (*orchv1.RecoverySpec, bool) {
 
 func newEvent(spec *orchv1.RecoverySpec, evidence *workflowv1.Evidence) Event {
 	return Event{
-		Keyspace: spec.GetKeyspace(), Shard: spec.GetShard(), Term: spec.GetTerm(), Tablet: spec.GetTablet(), Finding: spec.GetCause(),
-		Reason: evidence.GetDecision(), Evidence: Evidence(evidence),
+		Keyspace: spec.GetKeyspace(), Shard: spec.GetShard(), Term: spec.GetTerm(), Tablet: spec.GetTablet(),
+		Finding: spec.GetCause(),
+		Reason:  evidence.GetDecision(), Evidence: Evidence(evidence),
 	}
 }
 
@@ -117,15 +122,19 @@ func Evidence(e *workflowv1.Evidence) json.RawMessage {
 	return b
 }
 
-// maxEnvValueBytes limits the value of an environment variable. The JSON on standard input has the full value.
+// maxEnvValueBytes limits the value of an environment variable. The JSON on standard input has the
+// full value.
 const maxEnvValueBytes = 1024
 
-// environment returns the event as environment variables, for commands that do not parse JSON. Every variable is set, and unknown values are empty.
+// environment returns the event as environment variables, for commands that do not parse JSON.
+// Every variable is set, and unknown values are empty.
 func (e Event) environment() []string {
 	var out []string
 	for _, v := range []struct{ name, value string }{
-		{"ID", e.ID}, {"MOMENT", string(e.Moment)}, {"NODE", e.Node}, {"KEYSPACE", e.Keyspace}, {"SHARD", e.Shard}, {"TABLET", e.Tablet},
-		{"TERM", fmt.Sprint(e.Term)}, {"FINDING", e.Finding}, {"VERDICT", e.Status}, {"WHY", e.Reason}, {"CURE", e.Action}, {"WORKFLOW", e.Workflow},
+		{"ID", e.ID}, {"MOMENT", string(e.Moment)}, {"NODE", e.Node}, {"KEYSPACE", e.Keyspace}, {"SHARD", e.Shard},
+		{"TABLET", e.Tablet},
+		{"TERM", fmt.Sprint(e.Term)}, {"FINDING", e.Finding}, {"VERDICT", e.Status}, {"WHY", e.Reason},
+		{"CURE", e.Action}, {"WORKFLOW", e.Workflow},
 		{"STATE", e.State}, {"ERROR", e.Error}, {"BY", e.By},
 	} {
 		value := strings.ToValidUTF8(strings.ReplaceAll(v.value, "\x00", ""), "")

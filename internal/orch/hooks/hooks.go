@@ -1,6 +1,10 @@
-// Package hooks notifies operator-defined commands and webhooks of findings, of recoveries that are about to start, and of their outcomes. A command receives the event as environment variables and as JSON on standard input. A webhook receives it as an HTTP POST.
+// Package hooks notifies operator-defined commands and webhooks of findings, of recoveries that are
+// about to start, and of their outcomes. A command receives the event as environment variables and
+// as JSON on standard input. A webhook receives it as an HTTP POST.
 //
-// Only Before hooks delay a recovery, and only up to their timeout. A hook that fails never blocks a recovery. Events are not persisted, so undelivered ones are lost when the node exits. The workflow journal remains the complete record.
+// Only Before hooks delay a recovery, and only up to their timeout. A hook that fails never blocks
+// a recovery. Events are not persisted, so undelivered ones are lost when the node exits. The
+// workflow journal remains the complete record.
 package hooks
 
 import (
@@ -22,11 +26,14 @@ import (
 )
 
 const (
-	// queueSize is the number of events that may wait for one hook. It allows for an outage that affects part of a thousand-shard cluster.
+	// queueSize is the number of events that may wait for one hook. It allows for an outage that
+	// affects part of a thousand-shard cluster.
 	queueSize = 256
-	// maxConcurrentBefore limits concurrent calls of Before hooks. A recovery that gets no slot in time starts without calling the hook.
+	// maxConcurrentBefore limits concurrent calls of Before hooks. A recovery that gets no slot in
+	// time starts without calling the hook.
 	maxConcurrentBefore = 64
-	// dedupWindow is how long repeats of a finding are suppressed, so that a flapping finding produces one event.
+	// dedupWindow is how long repeats of a finding are suppressed, so that a flapping finding
+	// produces one event.
 	dedupWindow = time.Minute
 	// maxDedupEntries limits the number of findings tracked for deduplication.
 	maxDedupEntries = 4096
@@ -39,7 +46,8 @@ const (
 	eventVetoed  obs.EventName = "hook_vetoed"
 )
 
-// Hooks calls the hooks of a control node. Create it with New. It is safe for concurrent use. Fire, NotifyOutcome and Admit do nothing on a nil receiver.
+// Hooks calls the hooks of a control node. Create it with New. It is safe for concurrent use. Fire,
+// NotifyOutcome and Admit do nothing on a nil receiver.
 type Hooks struct {
 	node  string
 	log   *slog.Logger
@@ -58,12 +66,14 @@ type caller struct {
 	post  *webhook
 }
 
-// New creates the hooks for a configuration returned by Load. node is the name of this control node.
+// New creates the hooks for a configuration returned by Load. node is the name of this control
+// node.
 func New(cfg Config, node string, log *slog.Logger) *Hooks {
 	h := &Hooks{
 		node: node, log: log, slots: make(chan struct{}, maxConcurrentBefore), lastSent: map[string]time.Time{},
 		calls: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "pelorus_hook_calls_total", Help: "Hook calls by outcome: ok, failed, vetoed, or dropped because the queue was full.",
+			Name: "pelorus_hook_calls_total",
+			Help: "Hook calls by outcome: ok, failed, vetoed, or dropped because the queue was full.",
 		}, []string{"hook", "moment", "outcome"}),
 	}
 	for _, hook := range cfg.Hooks {
@@ -75,7 +85,8 @@ func New(cfg Config, node string, log *slog.Logger) *Hooks {
 // Collector returns the hook metrics.
 func (h *Hooks) Collector() prometheus.Collector { return h.calls }
 
-// Run delivers events, in order for each hook, until ctx is done. Events that are still queued then are dropped.
+// Run delivers events, in order for each hook, until ctx is done. Events that are still queued then
+// are dropped.
 func (h *Hooks) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -93,7 +104,8 @@ func (h *Hooks) Run(ctx context.Context) {
 	}
 }
 
-// Fire queues an event without blocking. It skips a finding that was already sent with the same status within dedupWindow.
+// Fire queues an event without blocking. It skips a finding that was already sent with the same
+// status within dedupWindow.
 func (h *Hooks) Fire(ctx context.Context, e Event) {
 	if h == nil || len(h.all) == 0 || e.Moment == Detected && h.repeated(e) {
 		return
@@ -112,14 +124,17 @@ func (h *Hooks) Fire(ctx context.Context, e Event) {
 	}
 }
 
-// NotifyOutcome fires the event for the outcome of a recovery and ignores other workflows. It is the callback for run.Config.OnStopped.
+// NotifyOutcome fires the event for the outcome of a recovery and ignores other workflows. It is
+// the callback for run.Config.OnStopped.
 func (h *Hooks) NotifyOutcome(ctx context.Context, w *workflowv1.Workflow) {
 	if e, ok := outcomeEvent(w); ok {
 		h.Fire(ctx, e)
 	}
 }
 
-// Admit calls the Before hooks concurrently before a recovery is recorded, and waits until they respond or time out. It returns an error only for a veto. It is the callback for run.Config.Admit.
+// Admit calls the Before hooks concurrently before a recovery is recorded, and waits until they
+// respond or time out. It returns an error only for a veto. It is the callback for
+// run.Config.Admit.
 func (h *Hooks) Admit(ctx context.Context, req run.Request) error {
 	e, ok := beforeEvent(req)
 	if h == nil || !ok {
@@ -144,7 +159,8 @@ func (h *Hooks) Admit(ctx context.Context, req run.Request) error {
 	return errors.Join(vetoes...)
 }
 
-// callBefore calls a hook once, if a slot is available. A call that cannot be canceled, such as a command blocked on a dead disk, is abandoned and keeps its slot.
+// callBefore calls a hook once, if a slot is available. A call that cannot be canceled, such as a
+// command blocked on a dead disk, is abandoned and keeps its slot.
 func (h *Hooks) callBefore(ctx context.Context, c *caller, e Event) error {
 	abandon := time.NewTimer(c.Timeout + 2*outputWaitDelay)
 	defer abandon.Stop()
@@ -182,8 +198,10 @@ func (h *Hooks) report(ctx context.Context, c *caller, e Event, err error) {
 }
 
 func attrs(c *caller, e Event) []slog.Attr {
-	return []slog.Attr{slog.String("hook", c.Name), slog.String("moment", string(e.Moment)), slog.String("keyspace", e.Keyspace),
-		slog.String("shard", e.Shard), slog.String("finding", e.Finding), slog.String("workflow", e.Workflow)}
+	return []slog.Attr{
+		slog.String("hook", c.Name), slog.String("moment", string(e.Moment)), slog.String("keyspace", e.Keyspace),
+		slog.String("shard", e.Shard), slog.String("finding", e.Finding), slog.String("workflow", e.Workflow),
+	}
 }
 
 // stamp sets the event's ID, node and time.
@@ -198,7 +216,8 @@ func (h *Hooks) stamp(e Event) Event {
 	return e
 }
 
-// repeated reports whether the finding was sent within dedupWindow. If not, it records the finding as sent now.
+// repeated reports whether the finding was sent within dedupWindow. If not, it records the finding
+// as sent now.
 func (h *Hooks) repeated(e Event) bool {
 	will, _ := json.Marshal(e.WillRun) // null, true or false
 	key := e.Keyspace + "/" + e.Shard + " " + e.Tablet + " " + e.Finding + " " + e.Status + " " + string(will)

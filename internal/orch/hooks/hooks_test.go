@@ -107,11 +107,17 @@ func (h *Hooks) count(t *testing.T, hook string, m Moment, outcome string) int {
 
 func request() run.Request {
 	return run.Request{
-		ID: "shop.emergency-reparent-1", Kind: "emergency_reparent", Title: "replace the primary of shop/-80", By: "control-1",
-		Spec: &orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("-80"), Term: proto.Uint64(7), Cause: proto.String("primary_server_dead"), Tablet: proto.String("zone1-101")},
+		ID: "shop.emergency-reparent-1", Kind: "emergency_reparent", Title: "replace the primary of shop/-80",
+		By: "control-1",
+		Spec: &orchv1.RecoverySpec{
+			Keyspace: proto.String("shop"), Shard: proto.String("-80"), Term: proto.Uint64(7),
+			Cause: proto.String("primary_server_dead"), Tablet: proto.String("zone1-101"),
+		},
 		Evidence: &workflowv1.Evidence{
 			Decision: proto.String("all recovery preconditions are met"), Unknown: []string{"lease: never reported"},
-			Observations: []*workflowv1.Observation{{Fact: proto.String("server.running"), Value: proto.String("false"), Source: proto.String("zone1-101")}},
+			Observations: []*workflowv1.Observation{
+				{Fact: proto.String("server.running"), Value: proto.String("false"), Source: proto.String("zone1-101")},
+			},
 		},
 	}
 }
@@ -119,7 +125,9 @@ func request() run.Request {
 func TestCommandGetsTheEvent(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("A_SECRET_OF_THE_NODE", "x")
-	prog := script(t, fmt.Sprintf("cat > %[1]s/stdin\nenv > %[1]s/env.part\npwd >> %[1]s/env.part\necho \"$@\" >> %[1]s/env.part\nmv %[1]s/env.part %[1]s/env\n", dir))
+	prog := script(t,
+		fmt.Sprintf("cat > %[1]s/stdin\nenv > %[1]s/env.part\npwd >> %[1]s/env.part\necho \"$@\" >> "+
+			"%[1]s/env.part\nmv %[1]s/env.part %[1]s/env\n", dir))
 	h := start(t, fmt.Sprintf("hooks: [{name: page, on: [after, failed], command: [%s, --to, dba on call]}]", prog))
 	spec, err := anypb.New(request().Spec)
 	if err != nil {
@@ -127,9 +135,12 @@ func TestCommandGetsTheEvent(t *testing.T) {
 	}
 	began := time.Date(2026, 11, 21, 15, 0, 0, 0, time.UTC)
 	w := &workflowv1.Workflow{
-		Id: proto.String("shop.emergency-reparent-1"), Kind: proto.String("emergency_reparent"), State: workflowv1.State_STATE_FAILED.Enum(), Spec: spec,
-		CreatedAt: timestamppb.New(began), UpdatedAt: timestamppb.New(began.Add(1500 * time.Millisecond)), CreatedBy: proto.String("control-1"),
-		Operation: &workflowv1.Operation{Error: proto.String("no replica can be reached")}, Evidence: request().Evidence,
+		Id: proto.String("shop.emergency-reparent-1"), Kind: proto.String("emergency_reparent"),
+		State: workflowv1.State_STATE_FAILED.Enum(), Spec: spec,
+		CreatedAt: timestamppb.New(began), UpdatedAt: timestamppb.New(began.Add(1500 * time.Millisecond)),
+		CreatedBy: proto.String("control-1"),
+		Operation: &workflowv1.Operation{Error: proto.String("no replica can be reached")},
+		Evidence:  request().Evidence,
 	}
 	h.NotifyOutcome(t.Context(), w)
 	eventually(t, "the call is counted", func() bool { return h.count(t, "page", Failed, "ok") == 1 })
@@ -138,8 +149,10 @@ func TestCommandGetsTheEvent(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, want := range []string{
-		"PELORUS_HOOK=page\n", "PELORUS_MOMENT=failed\n", "PELORUS_NODE=control-1\n", "PELORUS_KEYSPACE=shop\n", "PELORUS_SHARD=-80\n", "PELORUS_TABLET=zone1-101\n",
-		"PELORUS_FINDING=primary_server_dead\n", "PELORUS_ACTION=emergency_reparent\n", "PELORUS_WORKFLOW=shop.emergency-reparent-1\n", "PELORUS_STATE=failed\n",
+		"PELORUS_HOOK=page\n", "PELORUS_MOMENT=failed\n", "PELORUS_NODE=control-1\n", "PELORUS_KEYSPACE=shop\n",
+		"PELORUS_SHARD=-80\n", "PELORUS_TABLET=zone1-101\n",
+		"PELORUS_FINDING=primary_server_dead\n", "PELORUS_ACTION=emergency_reparent\n",
+		"PELORUS_WORKFLOW=shop.emergency-reparent-1\n", "PELORUS_STATE=failed\n",
 		"PELORUS_ERROR=no replica can be reached\n", "PELORUS_TERM=7\n", "\n/\n", "\n--to dba on call\n",
 	} {
 		if !strings.Contains(string(env), want) {
@@ -161,15 +174,18 @@ func TestCommandGetsTheEvent(t *testing.T) {
 	if err != nil || json.Unmarshal(in, &got) != nil {
 		t.Fatalf("%v: %s", err, in)
 	}
-	if got.Seconds != 1.5 || got.State != "failed" || got.ID == "" || len(got.Evidence.Unknown) != 1 || got.Evidence.Observations[0].Fact != "server.running" {
+	if got.Seconds != 1.5 || got.State != "failed" || got.ID == "" || len(got.Evidence.Unknown) != 1 ||
+		got.Evidence.Observations[0].Fact != "server.running" {
 		t.Errorf("%s", in)
 	}
 }
 
-// TestCommandKilledOnTimeout checks that a command and its child process are killed when the timeout expires.
+// TestCommandKilledOnTimeout checks that a command and its child process are killed when the
+// timeout expires.
 func TestCommandKilledOnTimeout(t *testing.T) {
 	dir := t.TempDir()
-	prog := script(t, fmt.Sprintf("sleep 600 &\necho $! > %[1]s/child.part; mv %[1]s/child.part %[1]s/child\nwait\n", dir))
+	prog := script(t, fmt.Sprintf("sleep 600 &\necho $! > %[1]s/child.part; mv %[1]s/child.part %[1]s/child\nwait\n",
+		dir))
 	h := start(t, fmt.Sprintf("hooks: [{name: slow, on: [detected], command: [%s], timeout: 2s}]", prog))
 	h.Fire(t.Context(), Event{Moment: Detected, Keyspace: "shop", Shard: "-80"})
 	eventually(t, "the call times out", func() bool { return h.count(t, "slow", Detected, "failed") == 1 })
@@ -195,13 +211,18 @@ func TestAdmit(t *testing.T) {
 		name, hooks, want string
 		outcome           string // of the first hook
 	}{
-		{"a veto", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true}", veto), "PLR2101: hook a does not allow the recovery: not on a Friday", "vetoed"},
+		{"a veto", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true}", veto),
+			"PLR2101: hook a does not allow the recovery: not on a Friday", "vetoed"},
 		{"veto not enabled", fmt.Sprintf("{name: a, on: [before], command: [%s]}", veto), "", "failed"},
 		{"failing hook", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true}", fails), "", "failed"},
 		{"missing command", "{name: a, on: [before], command: [/does/not/exist], veto: true}", "", "failed"},
-		{"slow hook", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true, timeout: 300ms}", slow), "", "failed"},
-		{"one of several hooks vetoes", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true}, {name: b, on: [before], command: [%s], veto: true}", fails, veto), "hook b does not allow", "failed"},
-		{"another keyspace", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true, keyspaces: [other]}", veto), "", ""},
+		{"slow hook", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true, timeout: 300ms}", slow),
+			"", "failed"},
+		{"one of several hooks vetoes",
+			fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true}, {name: b, on: [before], command: [%s], "+
+				"veto: true}", fails, veto), "hook b does not allow", "failed"},
+		{"another keyspace", fmt.Sprintf("{name: a, on: [before], command: [%s], veto: true, keyspaces: [other]}",
+			veto), "", ""},
 		{"another moment", fmt.Sprintf("{name: a, on: [after], command: [%s]}", veto), "", ""},
 		{"none", "", "", ""},
 	}
@@ -259,7 +280,8 @@ func TestAdmitAbandonsStuckCall(t *testing.T) {
 
 // TestOtherWorkflowsAreIgnored checks that no hook is called for a workflow that is not a recovery.
 func TestOtherWorkflowsAreIgnored(t *testing.T) {
-	h := start(t, fmt.Sprintf("hooks: [{name: a, on: [before, after, failed], command: [%s], veto: true}]", script(t, "exit 3\n")))
+	h := start(t, fmt.Sprintf("hooks: [{name: a, on: [before, after, failed], command: [%s], veto: true}]",
+		script(t, "exit 3\n")))
 	if err := h.Admit(t.Context(), run.Request{ID: "shop.move", Kind: "reshard"}); err != nil {
 		t.Error(err)
 	}
@@ -269,13 +291,17 @@ func TestOtherWorkflowsAreIgnored(t *testing.T) {
 	}
 }
 
-// TestEventReportsUnwritablePrimary checks that the event for a completed failover reports when the new primary is not writable.
+// TestEventReportsUnwritablePrimary checks that the event for a completed failover reports when the
+// new primary is not writable.
 func TestEventReportsUnwritablePrimary(t *testing.T) {
 	spec, err := anypb.New(request().Spec)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &workflowv1.Workflow{State: workflowv1.State_STATE_DONE.Enum(), Spec: spec, Facts: workflow.Facts{recovery.FactNotWritable: workflow.Text("it is not open")}}
+	w := &workflowv1.Workflow{
+		State: workflowv1.State_STATE_DONE.Enum(), Spec: spec,
+		Facts: workflow.Facts{recovery.FactNotWritable: workflow.Text("it is not open")},
+	}
 	if e, ok := outcomeEvent(w); !ok || e.Moment != After || e.Error != "it is not open" {
 		t.Errorf("event = %+v", e)
 	}
@@ -311,27 +337,33 @@ func TestWebhook(t *testing.T) {
 	keyFile := write(t, "key", secret+"\n", 0o600)
 	r, url := serve(t, http.StatusBadGateway)
 	h := start(t, fmt.Sprintf("hooks: [{name: chat, on: [detected], url: %s/events, secret_file: %s}]", url, keyFile))
-	h.Fire(t.Context(), Event{Moment: Detected, Keyspace: "shop", Shard: "-80", Finding: "primary_server_dead", WillRun: proto.Bool(true)})
+	h.Fire(t.Context(), Event{
+		Moment: Detected, Keyspace: "shop", Shard: "-80", Finding: "primary_server_dead", WillRun: proto.Bool(true),
+	})
 	eventually(t, "the second attempt succeeds", func() bool { return h.count(t, "chat", Detected, "ok") == 1 })
 	if len(r.got) != 2 {
 		t.Fatalf("%d posts, want two", len(r.got))
 	}
 	first, second := <-r.got, <-r.got
 	a, b := <-r.bodies, <-r.bodies
-	if !bytes.Equal(a, b) || first.Header.Get("Pelorus-Delivery") == "" || first.Header.Get("Pelorus-Delivery") != second.Header.Get("Pelorus-Delivery") {
+	if !bytes.Equal(a, b) || first.Header.Get("Pelorus-Delivery") == "" ||
+		first.Header.Get("Pelorus-Delivery") != second.Header.Get("Pelorus-Delivery") {
 		t.Error("the retry sent a different event")
 	}
-	if first.Method != "POST" || first.URL.Path != "/events" || first.Header.Get("Content-Type") != "application/json" || first.Header.Get("Pelorus-Moment") != "detected" {
+	if first.Method != "POST" || first.URL.Path != "/events" ||
+		first.Header.Get("Content-Type") != "application/json" || first.Header.Get("Pelorus-Moment") != "detected" {
 		t.Errorf("%s %s %v", first.Method, first.URL, first.Header)
 	}
 	signature := second.Header.Get(signatureHeader)
 	seconds, _, _ := strings.Cut(strings.TrimPrefix(signature, "t="), ",")
 	at, err := strconv.ParseInt(seconds, 10, 64)
-	if err != nil || sign([]byte(secret), time.Unix(at, 0), b) != signature || sign([]byte("another secret of 16"), time.Unix(at, 0), b) == signature {
+	if err != nil || sign([]byte(secret), time.Unix(at, 0), b) != signature ||
+		sign([]byte("another secret of 16"), time.Unix(at, 0), b) == signature {
 		t.Errorf("signature %q", signature)
 	}
 	var e Event
-	if err := json.Unmarshal(a, &e); err != nil || e.Finding != "primary_server_dead" || e.WillRun == nil || !*e.WillRun || e.Node != "control-1" || e.At.IsZero() {
+	if err := json.Unmarshal(a, &e); err != nil || e.Finding != "primary_server_dead" || e.WillRun == nil ||
+		!*e.WillRun || e.Node != "control-1" || e.At.IsZero() {
 		t.Errorf("%v: %s", err, a)
 	}
 }
@@ -362,7 +394,8 @@ func TestWebhookOutcomes(t *testing.T) {
 	}
 }
 
-// TestRepeatedFindings checks that a finding is sent once per status and that events are dropped when the queue is full.
+// TestRepeatedFindings checks that a finding is sent once per status and that events are dropped
+// when the queue is full.
 func TestRepeatedFindings(t *testing.T) {
 	cfg := Config{Hooks: []Hook{{Name: "a", On: []Moment{Detected}, Command: []string{"/bin/true"}}}}
 	if err := cfg.complete(); err != nil {
@@ -418,7 +451,8 @@ func TestConfigIsChecked(t *testing.T) {
 	}
 }
 
-// TestCommandHangs uses an executable whose open blocks, as on a hung network file system. The call must time out without stalling the Go runtime.
+// TestCommandHangs uses an executable whose open blocks, as on a hung network file system. The call
+// must time out without stalling the Go runtime.
 func TestCommandHangs(t *testing.T) {
 	prog := script(t, "exit 0\n")
 	f, err := os.Open(prog)

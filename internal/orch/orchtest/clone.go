@@ -15,7 +15,8 @@ import (
 
 // cloneState holds a simulated server's clone and its saved errant transactions.
 type cloneState struct {
-	// clone is the status of the last clone. cloneData holds its transactions until it is installed.
+	// clone is the status of the last clone. cloneData holds its transactions until it is
+	// installed.
 	clone     *tabletv1.CloneStatus
 	cloneData map[string]uint64
 	// saved lists the GTID sets that were saved to files.
@@ -36,7 +37,9 @@ func (w *Model) Saved(alias string) []string {
 
 // reportClone adds the capabilities and the clone status to st.
 func (s *Server) reportClone(st *tabletv1.FullStatus) {
-	st.Capabilities = &tabletv1.Capabilities{Names: []string{recovery.CapabilityClone, recovery.CapabilityTemporarySource}}
+	st.Capabilities = &tabletv1.Capabilities{
+		Names: []string{recovery.CapabilityClone, recovery.CapabilityTemporarySource},
+	}
 	if s.Record.Leases != nil {
 		st.Capabilities.Names = append(st.Capabilities.Names, "lease_1")
 	}
@@ -69,7 +72,9 @@ func (w *Model) currentPrimary() string {
 }
 
 // SaveErrant implements the service.
-func (s *Server) SaveErrant(_ context.Context, req *connect.Request[tabletv1.SaveErrantRequest]) (*connect.Response[tabletv1.SaveErrantResponse], error) {
+func (s *Server) SaveErrant(
+	_ context.Context, req *connect.Request[tabletv1.SaveErrantRequest],
+) (*connect.Response[tabletv1.SaveErrantResponse], error) {
 	resp := &tabletv1.SaveErrantResponse{}
 	err := s.act(req.Msg.GetTerm(), func() error {
 		errant := s.errant()
@@ -82,8 +87,10 @@ func (s *Server) SaveErrant(_ context.Context, req *connect.Request[tabletv1.Sav
 			if len(s.saved) == 0 || s.saved[len(s.saved)-1] != errant {
 				s.saved = append(s.saved, errant)
 			}
-			resp.File = &tabletv1.ErrantFile{Name: proto.String("file"), Path: proto.String("/file"), Gtids: &errant, Transactions: proto.Uint64(1),
-				Tables: []*tabletv1.ErrantTable{{Name: proto.String("shop.t"), Inserted: proto.Uint64(1)}}}
+			resp.File = &tabletv1.ErrantFile{
+				Name: proto.String("file"), Path: proto.String("/file"), Gtids: &errant, Transactions: proto.Uint64(1),
+				Tables: []*tabletv1.ErrantTable{{Name: proto.String("shop.t"), Inserted: proto.Uint64(1)}},
+			}
 		}
 		return nil
 	})
@@ -91,24 +98,32 @@ func (s *Server) SaveErrant(_ context.Context, req *connect.Request[tabletv1.Sav
 }
 
 // Clone implements the service. The clone is ready immediately.
-func (s *Server) Clone(_ context.Context, req *connect.Request[tabletv1.CloneRequest]) (*connect.Response[tabletv1.CloneResponse], error) {
+func (s *Server) Clone(
+	_ context.Context, req *connect.Request[tabletv1.CloneRequest],
+) (*connect.Response[tabletv1.CloneResponse], error) {
 	err := s.act(req.Msg.GetTerm(), func() error {
 		if s.clone.GetId() == req.Msg.GetId() && s.clone.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_FAILED {
 			return nil
 		}
 		donor := s.model.servers[req.Msg.GetDonor()]
-		s.clone = &tabletv1.CloneStatus{Id: req.Msg.Id, Donor: req.Msg.Donor, Phase: tabletv1.ClonePhase_CLONE_PHASE_READY.Enum()}
+		s.clone = &tabletv1.CloneStatus{
+			Id: req.Msg.Id, Donor: req.Msg.Donor, Phase: tabletv1.ClonePhase_CLONE_PHASE_READY.Enum(),
+		}
 		s.cloneData = maps.Clone(donor.applied)
 		if !donor.alive {
-			s.clone.Phase, s.clone.Error = tabletv1.ClonePhase_CLONE_PHASE_FAILED.Enum(), proto.String("the donor is dead")
+			s.clone.Phase, s.clone.Error = tabletv1.ClonePhase_CLONE_PHASE_FAILED.Enum(),
+				proto.String("the donor is dead")
 		}
 		return nil
 	})
 	return connect.NewResponse(&tabletv1.CloneResponse{}), err
 }
 
-// InstallClone implements the service. The server switches to the clone immediately and replicates from the primary.
-func (s *Server) InstallClone(_ context.Context, req *connect.Request[tabletv1.InstallCloneRequest]) (*connect.Response[tabletv1.InstallCloneResponse], error) {
+// InstallClone implements the service. The server switches to the clone immediately and replicates
+// from the primary.
+func (s *Server) InstallClone(
+	_ context.Context, req *connect.Request[tabletv1.InstallCloneRequest],
+) (*connect.Response[tabletv1.InstallCloneResponse], error) {
 	err := s.act(req.Msg.GetTerm(), func() error {
 		if s.clone.GetId() != req.Msg.GetId() || s.clone.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED {
 			return connect.NewError(connect.CodeFailedPrecondition, errors.New("no such copy"))
@@ -116,7 +131,8 @@ func (s *Server) InstallClone(_ context.Context, req *connect.Request[tabletv1.I
 		if s.clone.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY {
 			return nil
 		}
-		if errant := s.errant(); errant != "" && !req.Msg.GetDiscardErrant() && !strings.Contains(strings.Join(s.saved, ","), errant) {
+		if errant := s.errant(); errant != "" && !req.Msg.GetDiscardErrant() &&
+			!strings.Contains(strings.Join(s.saved, ","), errant) {
 			return connect.NewError(connect.CodeFailedPrecondition, errors.New("unsaved errant transactions: "+errant))
 		}
 		s.applied, s.received, s.cloneData = maps.Clone(s.cloneData), maps.Clone(s.cloneData), nil
@@ -128,7 +144,9 @@ func (s *Server) InstallClone(_ context.Context, req *connect.Request[tabletv1.I
 }
 
 // AbandonClone implements the service.
-func (s *Server) AbandonClone(_ context.Context, req *connect.Request[tabletv1.AbandonCloneRequest]) (*connect.Response[tabletv1.AbandonCloneResponse], error) {
+func (s *Server) AbandonClone(
+	_ context.Context, req *connect.Request[tabletv1.AbandonCloneRequest],
+) (*connect.Response[tabletv1.AbandonCloneResponse], error) {
 	err := s.act(0, func() error {
 		if s.clone.GetId() == req.Msg.GetId() && s.clone.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_READY {
 			s.clone.Phase, s.cloneData = tabletv1.ClonePhase_CLONE_PHASE_FAILED.Enum(), nil

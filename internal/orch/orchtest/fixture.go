@@ -20,19 +20,26 @@ type Fixture struct {
 	Agents *discovery.Dialer
 }
 
-// NewUninitialized creates a fixture whose shard has never had a primary. The store is closed when the test ends.
+// NewUninitialized creates a fixture whose shard has never had a primary. The store is closed when
+// the test ends.
 func NewUninitialized(t *testing.T, store topo.Store, aliases ...string) *Fixture {
 	t.Helper()
 	t.Cleanup(func() { store.Close() })
-	s := &Fixture{Topo: topo.New(store).WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil))), Agents: discovery.NewDialer()}
+	s := &Fixture{
+		Topo: topo.New(store).WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil))), Agents: discovery.NewDialer(),
+	}
 	t.Cleanup(s.Agents.Close)
 	s.must(t, s.Topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}))
-	s.must(t, s.Topo.CreateShard(t.Context(), &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("0"), Serving: proto.Bool(true)}))
+	s.must(t,
+		s.Topo.CreateShard(t.Context(), &topov1.Shard{
+			Keyspace: proto.String("shop"), Name: proto.String("0"), Serving: proto.Bool(true),
+		}))
 	s.Model = New(t, s.Topo, "shop", "0", aliases...)
 	return s
 }
 
-// NewFixture creates a fixture whose first tablet is primary in term 1 and has committed one transaction. It is cleaned up when the test ends.
+// NewFixture creates a fixture whose first tablet is primary in term 1 and has committed one
+// transaction. It is cleaned up when the test ends.
 func NewFixture(t *testing.T, aliases ...string) *Fixture {
 	t.Helper()
 	s := NewUninitialized(t, mem.New(), aliases...)
@@ -41,7 +48,8 @@ func NewFixture(t *testing.T, aliases ...string) *Fixture {
 	return s
 }
 
-// InitPrimary makes a tablet the primary of term 1 and commits one transaction on it. It does not change the tablet type.
+// InitPrimary makes a tablet the primary of term 1 and commits one transaction on it. It does not
+// change the tablet type.
 func (s *Fixture) InitPrimary(t *testing.T, alias string) {
 	t.Helper()
 	s.must(t, s.Topo.UpdateShard(t.Context(), "shop", "0", func(rec *topov1.Shard) error {

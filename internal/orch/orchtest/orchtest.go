@@ -1,6 +1,8 @@
-// Package orchtest simulates a shard for tests. Each server is a set of transactions, with an agent that serves the real RPC protocol on a real socket.
+// Package orchtest simulates a shard for tests. Each server is a set of transactions, with an agent
+// that serves the real RPC protocol on a real socket.
 //
-// It models only what reparents depend on: positions, receivers, read_only and terms. It executes no SQL.
+// It models only what reparents depend on: positions, receivers, read_only and terms. It executes
+// no SQL.
 package orchtest
 
 import (
@@ -110,7 +112,8 @@ func New(t *testing.T, tp *topo.Topo, keyspace, shard string, aliases ...string)
 		s.Record = &topov1.Tablet{
 			Alias: &alias, Cell: &cell, Uid: &uid, Keyspace: &keyspace, Shard: &shard,
 			Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: proto.String("127.0.0.1"),
-			MysqlPort: proto.Uint32(10_000 + uid), AgentPort: proto.Uint32(uint32(agentPort)), Flavor: proto.String("mysql"),
+			MysqlPort: proto.Uint32(10_000 + uid), AgentPort: proto.Uint32(uint32(agentPort)),
+			Flavor:       proto.String("mysql"),
 			RegisteredAt: timestamppb.Now(),
 		}
 		s.Record.Leases = s.Record.RegisteredAt
@@ -124,13 +127,17 @@ func New(t *testing.T, tp *topo.Topo, keyspace, shard string, aliases ...string)
 	return w
 }
 
-// SetPrimary makes alias the primary of the given term and points all other servers at it, as a completed reparent would.
+// SetPrimary makes alias the primary of the given term and points all other servers at it, as a
+// completed reparent would.
 func (w *Model) SetPrimary(alias string, term uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for a, s := range w.servers {
 		s.term, s.readOnly, s.source, s.receiver = term, a != alias, alias, true
-		s.settings = settings{isPrimary: a == alias, primaryTerm: term, semiSyncSource: a == alias, semiSyncReplica: a != alias, storedTerm: term, storedPrimary: alias}
+		s.settings = settings{
+			isPrimary: a == alias, primaryTerm: term, semiSyncSource: a == alias, semiSyncReplica: a != alias,
+			storedTerm: term, storedPrimary: alias,
+		}
 		if a == alias {
 			s.source, s.receiver = "", false
 		}
@@ -171,7 +178,8 @@ func (s *Server) Lag() { s.stalledSource = s.source }
 // StopApplying stalls the applier. The receiver keeps running.
 func (s *Server) StopApplying() { s.applierStuck = true }
 
-// LoseRelayLog makes the server lose its unapplied transactions at the next WaitPosition, as a MariaDB restart does.
+// LoseRelayLog makes the server lose its unapplied transactions at the next WaitPosition, as a
+// MariaDB restart does.
 func (s *Server) LoseRelayLog() { s.losesRelayLog = true }
 
 // BreakSQL makes one statement fail.
@@ -180,10 +188,12 @@ func (s *Server) BreakSQL(sql string) { s.broken = sql }
 // Fail makes the named RPC, such as "Promote", return err. A nil err clears the fault.
 func (s *Server) Fail(call string, err error) { s.fail[call] = err }
 
-// SetLeaseGrant sets the remaining time that the agent reports for its lease grant to the current primary.
+// SetLeaseGrant sets the remaining time that the agent reports for its lease grant to the current
+// primary.
 func (s *Server) SetLeaseGrant(d time.Duration) { s.grantLeft = d }
 
-// Hang sets whether future calls of the named RPC, such as "StopReceiver", block until they are canceled.
+// Hang sets whether future calls of the named RPC, such as "StopReceiver", block until they are
+// canceled.
 func (s *Server) Hang(call string, hangs bool) { s.hang[call] = hangs }
 
 // Write commits a transaction on this server, whatever its role, and replicates it.
@@ -192,7 +202,8 @@ func (s *Server) Write() {
 	s.received[s.uuid()] = s.applied[s.uuid()]
 }
 
-// Commit starts a commit that waits for its semi-sync ACK for the given number of status requests. Replicas receive it immediately.
+// Commit starts a commit that waits for its semi-sync ACK for the given number of status requests.
+// Replicas receive it immediately.
 func (s *Server) Commit(polls int) {
 	s.Write()
 	s.pendingPolls = polls
@@ -234,7 +245,8 @@ func (w *Model) settle() {
 // View is the state of a server that tests can inspect.
 type View struct {
 	ReadOnly, Receiver bool
-	// Demoted is the term in which the agent was demoted. It must not become writable again in that term.
+	// Demoted is the term in which the agent was demoted. It must not become writable again in that
+	// term.
 	Demoted uint64
 	Source  string
 	Term    uint64
@@ -261,8 +273,9 @@ func (w *Model) Inspect(alias string) View {
 	defer w.mu.Unlock()
 	s := w.servers[alias]
 	return View{
-		ReadOnly: s.readOnly, Receiver: s.receiver, Demoted: s.demoted, Source: s.source, Term: s.term, Applied: formatGTIDSet(s.applied),
-		Calls: append([]string(nil), s.calls...), SQL: append([]string(nil), s.SQL...),
+		ReadOnly: s.readOnly, Receiver: s.receiver, Demoted: s.demoted, Source: s.source, Term: s.term,
+		Applied: formatGTIDSet(s.applied),
+		Calls:   append([]string(nil), s.calls...), SQL: append([]string(nil), s.SQL...),
 	}
 }
 
@@ -317,7 +330,8 @@ func formatGTIDSet(counts map[string]uint64) string {
 	return text
 }
 
-// muteHandler returns a plain HTTP error, rather than a response from the agent, while the agent is muted.
+// muteHandler returns a plain HTTP error, rather than a response from the agent, while the agent is
+// muted.
 func (s *Server) muteHandler(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.model.mu.Lock()
@@ -354,12 +368,14 @@ func (s *Server) faultInterceptor() connect.UnaryInterceptorFunc {
 	}
 }
 
-// act runs fn under the mutex if the server is alive and the term is not stale. It then propagates replication.
+// act runs fn under the mutex if the server is alive and the term is not stale. It then propagates
+// replication.
 func (s *Server) act(term uint64, fn func() error) error {
 	s.model.mu.Lock()
 	defer s.model.mu.Unlock()
 	if term != 0 && term < s.term {
-		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf("term %d is over, %d is the newest", term, s.term))
+		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf("term %d is over, %d is the newest",
+			term, s.term))
 	}
 	if !s.alive {
 		return connect.NewError(connect.CodeUnavailable, errors.New("the server is dead"))
@@ -373,14 +389,18 @@ func (s *Server) act(term uint64, fn func() error) error {
 
 func (s *Server) status() *tabletv1.FullStatus {
 	st := &tabletv1.FullStatus{
-		Alias: s.Record.Alias, Term: proto.Uint64(s.term), TakenAt: timestamppb.Now(), AgentVersion: proto.String(version.Version),
-		Fenced: proto.Bool(s.fenced), Server: &tabletv1.ServerStatus{Responding: proto.Bool(s.alive), Running: proto.Bool(s.alive)},
+		Alias: s.Record.Alias, Term: proto.Uint64(s.term), TakenAt: timestamppb.Now(),
+		AgentVersion: proto.String(version.Version),
+		Fenced:       proto.Bool(s.fenced), Server: &tabletv1.ServerStatus{
+			Responding: proto.Bool(s.alive), Running: proto.Bool(s.alive),
+		},
 	}
 	s.reportClone(st)
 	if !s.alive {
 		return st
 	}
-	st.Server.Flavor, st.Server.ReadOnly, st.Server.ServerUuid = proto.String("mysql"), proto.Bool(s.readOnly), proto.String(s.uuid())
+	st.Server.Flavor, st.Server.ReadOnly, st.Server.ServerUuid = proto.String("mysql"), proto.Bool(s.readOnly),
+		proto.String(s.uuid())
 	if !s.readOnly {
 		st.Server.CommitBlockedFor = durationpb.New(0)
 	}
@@ -394,21 +414,27 @@ func (s *Server) status() *tabletv1.FullStatus {
 		yes := map[bool]string{true: "Yes", false: "No"}
 		st.Replication.Receiver, st.Replication.Applier = proto.String(yes[s.receiver]), proto.String("Yes")
 		st.Replication.SourceHost, st.Replication.SourcePort = source.Record.Host, source.Record.MysqlPort
-		st.Replication.Received, st.Replication.Applied = proto.String(formatGTIDSet(s.received)), proto.String(formatGTIDSet(s.applied))
+		st.Replication.Received, st.Replication.Applied = proto.String(formatGTIDSet(s.received)),
+			proto.String(formatGTIDSet(s.applied))
 	}
 	s.reportSettings(st)
 	return st
 }
 
 // GetFullStatus implements the service.
-func (s *Server) GetFullStatus(context.Context, *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
+func (s *Server) GetFullStatus(
+	context.Context, *connect.Request[tabletv1.GetFullStatusRequest],
+) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
 	s.model.mu.Lock()
 	defer s.model.mu.Unlock()
 	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: s.status()}), nil
 }
 
 // WatchStatus implements the service.
-func (s *Server) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.WatchStatusRequest], stream *connect.ServerStream[tabletv1.WatchStatusResponse]) error {
+func (s *Server) WatchStatus(
+	ctx context.Context, _ *connect.Request[tabletv1.WatchStatusRequest],
+	stream *connect.ServerStream[tabletv1.WatchStatusResponse],
+) error {
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -431,7 +457,9 @@ func (s *Server) WatchStatus(ctx context.Context, _ *connect.Request[tabletv1.Wa
 }
 
 // Promote implements the service.
-func (s *Server) Promote(_ context.Context, req *connect.Request[tabletv1.PromoteRequest]) (*connect.Response[tabletv1.PromoteResponse], error) {
+func (s *Server) Promote(
+	_ context.Context, req *connect.Request[tabletv1.PromoteRequest],
+) (*connect.Response[tabletv1.PromoteResponse], error) {
 	err := s.act(req.Msg.GetTerm(), func() error {
 		s.source, s.receiver, s.readOnly, s.fenced = "", false, false, false
 		s.settings = settings{isPrimary: true, primaryTerm: req.Msg.GetTerm(), semiSyncSource: req.Msg.GetSemiSync()}
@@ -446,21 +474,27 @@ func (s *Server) Promote(_ context.Context, req *connect.Request[tabletv1.Promot
 }
 
 // Demote implements the service. The agent records the demotion even if its server is dead.
-func (s *Server) Demote(_ context.Context, req *connect.Request[tabletv1.DemoteRequest]) (*connect.Response[tabletv1.DemoteResponse], error) {
+func (s *Server) Demote(
+	_ context.Context, req *connect.Request[tabletv1.DemoteRequest],
+) (*connect.Response[tabletv1.DemoteResponse], error) {
 	resp := &tabletv1.DemoteResponse{}
 	s.model.mu.Lock()
 	s.demoted = max(s.demoted, req.Msg.GetTerm())
 	s.model.mu.Unlock()
 	err := s.act(req.Msg.GetTerm(), func() error {
 		s.readOnly, s.fenced, s.isPrimary = true, true, false
-		resp.Position, resp.IdleSessions = proto.String(formatGTIDSet(s.applied)), &topov1.IdleSessions{Ids: s.IdleSessions}
+		resp.Position, resp.IdleSessions = proto.String(formatGTIDSet(s.applied)), &topov1.IdleSessions{
+			Ids: s.IdleSessions,
+		}
 		return nil
 	})
 	return connect.NewResponse(resp), err
 }
 
 // UndoDemote implements the service.
-func (s *Server) UndoDemote(_ context.Context, req *connect.Request[tabletv1.UndoDemoteRequest]) (*connect.Response[tabletv1.UndoDemoteResponse], error) {
+func (s *Server) UndoDemote(
+	_ context.Context, req *connect.Request[tabletv1.UndoDemoteRequest],
+) (*connect.Response[tabletv1.UndoDemoteResponse], error) {
 	s.model.mu.Lock()
 	s.demoted = 0
 	s.model.mu.Unlock()
@@ -469,7 +503,9 @@ func (s *Server) UndoDemote(_ context.Context, req *connect.Request[tabletv1.Und
 }
 
 // SetSource implements the service.
-func (s *Server) SetSource(_ context.Context, req *connect.Request[tabletv1.SetSourceRequest]) (*connect.Response[tabletv1.SetSourceResponse], error) {
+func (s *Server) SetSource(
+	_ context.Context, req *connect.Request[tabletv1.SetSourceRequest],
+) (*connect.Response[tabletv1.SetSourceResponse], error) {
 	err := s.act(req.Msg.GetTerm(), func() error {
 		s.source, s.receiver, s.readOnly = req.Msg.GetSourceAlias(), true, true
 		s.isPrimary, s.semiSyncSource, s.semiSyncReplica = false, false, req.Msg.GetAcks()
@@ -479,7 +515,9 @@ func (s *Server) SetSource(_ context.Context, req *connect.Request[tabletv1.SetS
 }
 
 // StopReceiver implements the service.
-func (s *Server) StopReceiver(_ context.Context, req *connect.Request[tabletv1.StopReceiverRequest]) (*connect.Response[tabletv1.StopReceiverResponse], error) {
+func (s *Server) StopReceiver(
+	_ context.Context, req *connect.Request[tabletv1.StopReceiverRequest],
+) (*connect.Response[tabletv1.StopReceiverResponse], error) {
 	resp := &tabletv1.StopReceiverResponse{}
 	err := s.act(req.Msg.GetTerm(), func() error {
 		s.receiver = false
@@ -491,13 +529,18 @@ func (s *Server) StopReceiver(_ context.Context, req *connect.Request[tabletv1.S
 }
 
 // StartReceiver implements the service.
-func (s *Server) StartReceiver(_ context.Context, req *connect.Request[tabletv1.StartReceiverRequest]) (*connect.Response[tabletv1.StartReceiverResponse], error) {
+func (s *Server) StartReceiver(
+	_ context.Context, req *connect.Request[tabletv1.StartReceiverRequest],
+) (*connect.Response[tabletv1.StartReceiverResponse], error) {
 	err := s.act(req.Msg.GetTerm(), func() error { s.receiver = s.source != ""; return nil })
 	return connect.NewResponse(&tabletv1.StartReceiverResponse{}), err
 }
 
-// WaitPosition implements the service. It never waits, because simulated replication is instantaneous.
-func (s *Server) WaitPosition(_ context.Context, req *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error) {
+// WaitPosition implements the service. It never waits, because simulated replication is
+// instantaneous.
+func (s *Server) WaitPosition(
+	_ context.Context, req *connect.Request[tabletv1.WaitPositionRequest],
+) (*connect.Response[tabletv1.WaitPositionResponse], error) {
 	resp := &tabletv1.WaitPositionResponse{}
 	err := s.act(0, func() error {
 		if s.losesRelayLog {
@@ -522,10 +565,13 @@ func (s *Server) WaitPosition(_ context.Context, req *connect.Request[tabletv1.W
 }
 
 // ExecuteSql implements the service. It records the statement, or fails if BreakSQL named it.
-func (s *Server) ExecuteSql(_ context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
+func (s *Server) ExecuteSql(
+	_ context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest],
+) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
 	err := s.act(0, func() error {
 		if s.broken != "" && s.broken == req.Msg.GetSql() {
-			return connect.NewError(connect.CodeInvalidArgument, errors.New("1064 (42000): you have an error in your SQL syntax"))
+			return connect.NewError(connect.CodeInvalidArgument,
+				errors.New("1064 (42000): you have an error in your SQL syntax"))
 		}
 		s.SQL = append(s.SQL, req.Msg.GetSql())
 		return nil
@@ -534,7 +580,9 @@ func (s *Server) ExecuteSql(_ context.Context, req *connect.Request[tabletv1.Exe
 }
 
 // StartServer implements the service.
-func (s *Server) StartServer(context.Context, *connect.Request[tabletv1.StartServerRequest]) (*connect.Response[tabletv1.StartServerResponse], error) {
+func (s *Server) StartServer(
+	context.Context, *connect.Request[tabletv1.StartServerRequest],
+) (*connect.Response[tabletv1.StartServerResponse], error) {
 	s.model.mu.Lock()
 	defer s.model.mu.Unlock()
 	s.alive = true
@@ -542,14 +590,17 @@ func (s *Server) StartServer(context.Context, *connect.Request[tabletv1.StartSer
 }
 
 // StopServer implements the service.
-func (s *Server) StopServer(context.Context, *connect.Request[tabletv1.StopServerRequest]) (*connect.Response[tabletv1.StopServerResponse], error) {
+func (s *Server) StopServer(
+	context.Context, *connect.Request[tabletv1.StopServerRequest],
+) (*connect.Response[tabletv1.StopServerResponse], error) {
 	s.model.mu.Lock()
 	defer s.model.mu.Unlock()
 	s.alive = false
 	return connect.NewResponse(&tabletv1.StopServerResponse{}), nil
 }
 
-// parseCounts is the inverse of formatGTIDSet. It also accepts the canonical form, which may be reordered and may have single numbers.
+// parseCounts is the inverse of formatGTIDSet. It also accepts the canonical form, which may be
+// reordered and may have single numbers.
 func parseCounts(text string) (map[string]uint64, error) {
 	counts := make(map[string]uint64)
 	if text == "" {

@@ -13,20 +13,25 @@ import (
 
 // settings holds the agent's state and the server settings other than the replication source.
 type settings struct {
-	// isPrimary is true if the agent considers its server the primary. primaryTerm is the last term that the server started or replicated.
+	// isPrimary is true if the agent considers its server the primary. primaryTerm is the last term
+	// that the server started or replicated.
 	isPrimary   bool
 	primaryTerm uint64
-	// semiSyncSource makes local commits wait for an ACK. semiSyncReplica makes this server send ACKs.
+	// semiSyncSource makes local commits wait for an ACK. semiSyncReplica makes this server send
+	// ACKs.
 	semiSyncSource, semiSyncReplica bool
-	// held is true if the agent keeps the receiver stopped. oldRelease is true if the agent lacks SetSemiSync.
+	// held is true if the agent keeps the receiver stopped. oldRelease is true if the agent lacks
+	// SetSemiSync.
 	held, oldRelease bool
-	// storedTerm and storedPrimary are what the agent once read from the topology. recordPrimary is the primary that the shard record now names, if it differs.
+	// storedTerm and storedPrimary are what the agent once read from the topology. recordPrimary is
+	// the primary that the shard record now names, if it differs.
 	storedTerm    uint64
 	storedPrimary string
 	recordPrimary string
 }
 
-// StoreTerm sets the newest term that the agent has seen and that term's primary, which may be "" if unknown.
+// StoreTerm sets the newest term that the agent has seen and that term's primary, which may be ""
+// if unknown.
 func (s *Server) StoreTerm(term uint64, primary string) {
 	s.term, s.storedTerm, s.storedPrimary = term, term, primary
 }
@@ -40,13 +45,15 @@ func (s *Server) MakeWritable() { s.readOnly = false }
 // MakeReadOnly makes the server read-only without involving its agent.
 func (s *Server) MakeReadOnly() { s.readOnly = true }
 
-// BlockFencing sets whether remote attempts to make the server read-only fail, as they do while writes are stuck.
+// BlockFencing sets whether remote attempts to make the server read-only fail, as they do while
+// writes are stuck.
 func (s *Server) BlockFencing(on bool) { s.blocked = on }
 
 // ActAsPrimary sets whether the agent considers its server the primary.
 func (s *Server) ActAsPrimary(primary bool) { s.isPrimary = primary }
 
-// Replicate sets the replication source and starts the receiver without involving the agent. An empty source stops replication.
+// Replicate sets the replication source and starts the receiver without involving the agent. An
+// empty source stops replication.
 func (s *Server) Replicate(source string) { s.source, s.receiver = source, source != "" }
 
 // RequireAcks sets whether commits on the server wait for a semi-sync ACK.
@@ -66,7 +73,8 @@ func (w *Model) Settings(alias string) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := w.servers[alias]
-	return fmt.Sprintf("read-only %v source %q receiver %v primary %v waits %v acks %v", s.readOnly, s.source, s.receiver, s.isPrimary, s.semiSyncSource, s.semiSyncReplica)
+	return fmt.Sprintf("read-only %v source %q receiver %v primary %v waits %v acks %v",
+		s.readOnly, s.source, s.receiver, s.isPrimary, s.semiSyncSource, s.semiSyncReplica)
 }
 
 // reportSettings adds the settings to the status of a live server.
@@ -86,7 +94,8 @@ func (s *Server) reportSettings(st *tabletv1.FullStatus) {
 		st.AgentVersion = proto.String("0.1.0")
 	}
 	r := st.Replication
-	r.LastIoErrno, r.LastIoError, r.LastSqlErrno, r.Held = proto.Uint32(0), proto.String(""), proto.Uint32(0), proto.Bool(s.held)
+	r.LastIoErrno, r.LastIoError, r.LastSqlErrno, r.Held = proto.Uint32(0), proto.String(""), proto.Uint32(0),
+		proto.Bool(s.held)
 	source := s.model.servers[s.source]
 	var clients uint32
 	for _, other := range s.model.servers {
@@ -95,13 +104,17 @@ func (s *Server) reportSettings(st *tabletv1.FullStatus) {
 		}
 	}
 	st.SemiSync = &tabletv1.SemiSyncStatus{
-		Available: proto.Bool(true), SourceEnabled: proto.Bool(s.semiSyncSource), WaitPoint: proto.String("AFTER_SYNC"), TimeoutMs: proto.Uint64(1 << 62),
-		Clients: &clients, WaitNoReplica: proto.Bool(true), ReplicaEnabled: proto.Bool(s.semiSyncReplica), ReplicaActive: proto.Bool(s.semiSyncReplica && s.receiver && source != nil && source.semiSyncSource),
+		Available: proto.Bool(true), SourceEnabled: proto.Bool(s.semiSyncSource), WaitPoint: proto.String("AFTER_SYNC"),
+		TimeoutMs: proto.Uint64(1 << 62),
+		Clients:   &clients, WaitNoReplica: proto.Bool(true), ReplicaEnabled: proto.Bool(s.semiSyncReplica),
+		ReplicaActive: proto.Bool(s.semiSyncReplica && s.receiver && source != nil && source.semiSyncSource),
 	}
 }
 
 // SetSemiSync implements the service.
-func (s *Server) SetSemiSync(_ context.Context, req *connect.Request[tabletv1.SetSemiSyncRequest]) (*connect.Response[tabletv1.SetSemiSyncResponse], error) {
+func (s *Server) SetSemiSync(
+	_ context.Context, req *connect.Request[tabletv1.SetSemiSyncRequest],
+) (*connect.Response[tabletv1.SetSemiSyncResponse], error) {
 	resp := &tabletv1.SetSemiSyncResponse{}
 	err := s.act(req.Msg.GetTerm(), func() error {
 		if s.oldRelease {
@@ -120,8 +133,11 @@ func (s *Server) SetSemiSync(_ context.Context, req *connect.Request[tabletv1.Se
 	return connect.NewResponse(resp), err
 }
 
-// FenceServer implements the service. It fences another tablet's server regardless of that tablet's agent.
-func (s *Server) FenceServer(_ context.Context, req *connect.Request[tabletv1.FenceServerRequest]) (*connect.Response[tabletv1.FenceServerResponse], error) {
+// FenceServer implements the service. It fences another tablet's server regardless of that tablet's
+// agent.
+func (s *Server) FenceServer(
+	_ context.Context, req *connect.Request[tabletv1.FenceServerRequest],
+) (*connect.Response[tabletv1.FenceServerResponse], error) {
 	resp := new(tabletv1.FenceServerResponse)
 	err := s.act(req.Msg.GetTerm(), func() error {
 		other := s.model.servers[req.Msg.GetAlias()]

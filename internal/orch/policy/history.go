@@ -16,15 +16,19 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// ShardClaim returns the journal claim that each recovery of a shard takes, so that only one runs at a time.
+// ShardClaim returns the journal claim that each recovery of a shard takes, so that only one runs
+// at a time.
 func ShardClaim(keyspace, shard string) string { return topo.RecoveryClaim(keyspace, shard) }
 
-// ParseShardClaim returns the KEYSPACE/SHARD of a claim created by ShardClaim, or false for any other claim.
+// ParseShardClaim returns the KEYSPACE/SHARD of a claim created by ShardClaim, or false for any
+// other claim.
 func ParseShardClaim(claim string) (string, bool) {
 	return strings.CutPrefix(claim, topo.RecoveryClaimPrefix)
 }
 
-// RecoveryClaims returns the claims for a recovery. Most recoveries claim the shard. One that clones data may take hours, so it claims only its tablet's data and does not block other recoveries.
+// RecoveryClaims returns the claims for a recovery. Most recoveries claim the shard. One that
+// clones data may take hours, so it claims only its tablet's data and does not block other
+// recoveries.
 func RecoveryClaims(action analysis.Recovery, keyspace, shard, tablet string) []string {
 	if action.MayClone() {
 		return []string{dataClaimPrefix + tablet}
@@ -37,10 +41,12 @@ const dataClaimPrefix = "data of "
 
 func shardPath(keyspace, shard string) string { return keyspace + "/" + shard }
 
-// MaxHistorySkew is the clock skew that a newly started node allows for, so that it never overestimates the time since a recovery ended.
+// MaxHistorySkew is the clock skew that a newly started node allows for, so that it never
+// overestimates the time since a recovery ended.
 const MaxHistorySkew = MaxSkew
 
-// History is an immutable view of the running and finished recoveries of all shards at one revision of the journal. The caller must track how fresh it is. The zero value is an empty history.
+// History is an immutable view of the running and finished recoveries of all shards at one revision
+// of the journal. The caller must track how fresh it is. The zero value is an empty history.
 type History struct {
 	shards map[string]*shardHistory
 	// copying maps a tablet alias to the workflow that is replacing the tablet's data.
@@ -57,7 +63,8 @@ type recordVersion struct {
 
 // historyEntry is the decoded record of a finished workflow.
 type historyEntry struct {
-	// spec is nil if the workflow is not a recovery, or if a later release wrote a spec that cannot be decoded.
+	// spec is nil if the workflow is not a recovery, or if a later release wrote a spec that cannot
+	// be decoded.
 	spec *orchv1.RecoverySpec
 	// observedEnd is when the workflow ended, on this node's clock.
 	observedEnd time.Time
@@ -70,16 +77,21 @@ type shardHistory struct {
 	vetoed  map[string]time.Time
 }
 
-// DeclinedID returns the journal ID for a declined recovery. The ID is the same for the same shard, action, finding and reason.
+// DeclinedID returns the journal ID for a declined recovery. The ID is the same for the same shard,
+// action, finding and reason.
 func DeclinedID(keyspace, shard string, action analysis.Recovery, finding string, reason recovery.BlockReason) string {
 	h := fnv.New32a()
 	fmt.Fprintf(h, "%s %s %s", shardPath(keyspace, shard), finding, reason) // never fails
 	return fmt.Sprintf("%s.%s-not-begun-%08x", keyspace, strings.ReplaceAll(string(action), "_", "-"), h.Sum32())
 }
 
-// ReadHistory builds the History for a view that was received at the time now. It reuses unchanged entries from before, which may be nil.
+// ReadHistory builds the History for a view that was received at the time now. It reuses unchanged
+// entries from before, which may be nil.
 func ReadHistory(v *topo.WorkflowsView, before *History, now time.Time) *History {
-	b := &History{shards: map[string]*shardHistory{}, copying: map[string]string{}, decoded: make(map[recordVersion]historyEntry, len(v.Finished))}
+	b := &History{
+		shards: map[string]*shardHistory{}, copying: map[string]string{},
+		decoded: make(map[recordVersion]historyEntry, len(v.Finished)),
+	}
 	for claim, id := range v.Claims {
 		if name, ok := ParseShardClaim(claim); ok {
 			b.shard(name).running = id
@@ -97,7 +109,8 @@ func ReadHistory(v *topo.WorkflowsView, before *History, now time.Time) *History
 		s, p := e.spec, b.shard(shardPath(e.spec.GetKeyspace(), e.spec.GetShard()))
 		if w.GetState() == workflowv1.State_STATE_DECLINED {
 			finding := analysis.Finding{Code: analysis.Code(s.GetCause()), Tablet: s.GetTablet()}.Key()
-			if w.GetId() == DeclinedID(s.GetKeyspace(), s.GetShard(), analysis.Recovery(w.GetKind()), finding, recovery.ByHook) {
+			if w.GetId() == DeclinedID(s.GetKeyspace(), s.GetShard(), analysis.Recovery(w.GetKind()), finding,
+				recovery.ByHook) {
 				if p.vetoed == nil {
 					p.vetoed = map[string]time.Time{}
 				}
@@ -105,10 +118,13 @@ func ReadHistory(v *topo.WorkflowsView, before *History, now time.Time) *History
 			}
 			continue
 		}
-		unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive) // empty unless a missing reply caused the failure
+		// Empty unless a missing reply caused the failure.
+		unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive)
 		p.past = append(p.past, recovery.Attempt{
-			Cause: analysis.Code(s.GetCause()), Action: analysis.Recovery(w.GetKind()), Tablet: s.GetTablet(), Term: s.GetTerm(),
-			Order: f.Revision, Ended: w.GetUpdatedAt().AsTime(), ObservedEnd: e.observedEnd, Outcome: outcome(w), Evidence: s.GetStatements(), Unresponsive: unresponsive,
+			Cause: analysis.Code(s.GetCause()), Action: analysis.Recovery(w.GetKind()), Tablet: s.GetTablet(),
+			Term:  s.GetTerm(),
+			Order: f.Revision, Ended: w.GetUpdatedAt().AsTime(), ObservedEnd: e.observedEnd, Outcome: outcome(w),
+			Evidence: s.GetStatements(), Unresponsive: unresponsive,
 		})
 	}
 	return b
@@ -127,7 +143,8 @@ func (b *History) entry(f topo.Finished, before *History, now time.Time) history
 	if !w.GetSpec().MessageIs(e.spec) || w.GetSpec().UnmarshalTo(e.spec) != nil {
 		e.spec = nil
 	}
-	// A record that is new since the previous History has just ended. On the first read, only the writer's timestamp is available.
+	// A record that is new since the previous History has just ended. On the first read, only the
+	// writer's timestamp is available.
 	if latest := w.GetUpdatedAt().AsTime().Add(MaxHistorySkew); before == nil && latest.Before(now) {
 		e.observedEnd = latest
 	}
@@ -142,7 +159,9 @@ func (b *History) shard(name string) *shardHistory {
 	return b.shards[name]
 }
 
-// outcome classifies how a recovery ended. One that timed out without a step error counts as canceled. Something external, such as a topology outage, delayed it, which is no evidence about the shard.
+// outcome classifies how a recovery ended. One that timed out without a step error counts as
+// canceled. Something external, such as a topology outage, delayed it, which is no evidence about
+// the shard.
 func outcome(w *workflowv1.Workflow) recovery.Outcome {
 	switch w.GetState() {
 	case workflowv1.State_STATE_DONE:
@@ -153,7 +172,8 @@ func outcome(w *workflowv1.Workflow) recovery.Outcome {
 	if _, unneeded := workflow.Facts(w.GetFacts()).Text(recovery.FactUnneeded); unneeded {
 		return recovery.Unneeded
 	}
-	if steps := w.GetOperation().GetSteps(); len(steps) > 0 && !slices.ContainsFunc(steps, func(s *workflowv1.Step) bool { return s.GetLastError() != "" }) {
+	if steps := w.GetOperation().GetSteps(); len(steps) > 0 &&
+		!slices.ContainsFunc(steps, func(s *workflowv1.Step) bool { return s.GetLastError() != "" }) {
 		return recovery.Cancelled
 	}
 	return recovery.Failed
@@ -167,10 +187,12 @@ func (b *History) Running(keyspace, shard string) string {
 	return ""
 }
 
-// Copying returns the workflows that are replacing tablet data, by tablet alias. The caller must not modify the map.
+// Copying returns the workflows that are replacing tablet data, by tablet alias. The caller must
+// not modify the map.
 func (b *History) Copying() map[string]string { return b.copying }
 
-// Vetoed returns, by finding key, when this node last saw a hook's veto. The caller must not modify the map.
+// Vetoed returns, by finding key, when this node last saw a hook's veto. The caller must not modify
+// the map.
 func (b *History) Vetoed(keyspace, shard string) map[string]time.Time {
 	if p := b.shards[shardPath(keyspace, shard)]; p != nil {
 		return p.vetoed
@@ -178,7 +200,8 @@ func (b *History) Vetoed(keyspace, shard string) map[string]time.Time {
 	return nil
 }
 
-// Past returns the finished recoveries of a shard and marks those that an operator has acknowledged.
+// Past returns the finished recoveries of a shard and marks those that an operator has
+// acknowledged.
 func (b *History) Past(keyspace, shard string, rec *orchv1.Policy) []recovery.Attempt {
 	p := b.shards[shardPath(keyspace, shard)]
 	if p == nil {
@@ -191,7 +214,8 @@ func (b *History) Past(keyspace, shard string, rec *orchv1.Policy) []recovery.At
 	return out
 }
 
-// Ended returns the outcomes, by action, of the recoveries that have finished since the History before.
+// Ended returns the outcomes, by action, of the recoveries that have finished since the History
+// before.
 func (b *History) Ended(before *History) map[analysis.Recovery][]recovery.Outcome {
 	out := map[analysis.Recovery][]recovery.Outcome{}
 	for name, p := range b.shards {
@@ -208,7 +232,8 @@ func (b *History) Ended(before *History) map[analysis.Recovery][]recovery.Outcom
 	return out
 }
 
-// Changed returns the shards, as KEYSPACE/SHARD, whose running or finished recoveries differ between the two histories.
+// Changed returns the shards, as KEYSPACE/SHARD, whose running or finished recoveries differ
+// between the two histories.
 func (b *History) Changed(before *History) []string {
 	names := map[string]bool{}
 	for _, pair := range [][2]*History{{b, before}, {before, b}} {
@@ -222,16 +247,20 @@ func (b *History) Changed(before *History) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// FromRecord converts the policy record to the form that package recovery uses. An entry without a scope applies to the whole cluster.
+// FromRecord converts the policy record to the form that package recovery uses. An entry without a
+// scope applies to the whole cluster.
 func FromRecord(rec *orchv1.Policy) recovery.Policy {
 	var p recovery.Policy
 	for _, m := range rec.GetModes() {
-		p.Modes = append(p.Modes, recovery.Mode{Scope: scopeFromRecord(m.GetScope()), Observe: m.GetObserve(), By: m.GetBy()})
+		p.Modes = append(p.Modes, recovery.Mode{
+			Scope: scopeFromRecord(m.GetScope()), Observe: m.GetObserve(), By: m.GetBy(),
+		})
 	}
 	for _, w := range rec.GetWindows() {
 		p.Windows = append(p.Windows, recovery.Window{
-			Scope: scopeFromRecord(w.GetScope()), Freeze: w.GetFreeze(), ID: w.GetId(), Owner: w.GetOwner(), Reason: w.GetReason(),
-			Until: w.GetUntil().AsTime(),
+			Scope: scopeFromRecord(w.GetScope()), Freeze: w.GetFreeze(), ID: w.GetId(), Owner: w.GetOwner(),
+			Reason: w.GetReason(),
+			Until:  w.GetUntil().AsTime(),
 		})
 	}
 	return p

@@ -32,7 +32,8 @@ func ended(t *testing.T, kind string, state workflowv1.State, seconds int, spec 
 		t.Fatal(err)
 	}
 	return &workflowv1.Workflow{
-		Id: proto.String("shop.x"), Kind: &kind, State: &state, Spec: packed, CreatedAt: timestamppb.New(at(seconds - 1)), UpdatedAt: timestamppb.New(at(seconds)),
+		Id: proto.String("shop.x"), Kind: &kind, State: &state, Spec: packed,
+		CreatedAt: timestamppb.New(at(seconds - 1)), UpdatedAt: timestamppb.New(at(seconds)),
 		Evidence: &workflowv1.Evidence{Decision: proto.String("it was so")},
 	}
 }
@@ -48,17 +49,20 @@ func inOrder(list ...*workflowv1.Workflow) []topo.Finished {
 
 func spec(shard, cause string) *orchv1.RecoverySpec {
 	return &orchv1.RecoverySpec{
-		Keyspace: proto.String("shop"), Shard: &shard, Term: proto.Uint64(7), Cause: &cause, Tablet: proto.String("a-1"), Statements: []string{"a-2 answers"},
+		Keyspace: proto.String("shop"), Shard: &shard, Term: proto.Uint64(7), Cause: &cause,
+		Tablet: proto.String("a-1"), Statements: []string{"a-2 answers"},
 	}
 }
 
 func TestHistory(t *testing.T) {
-	const done, failed, cancelled, declined = workflowv1.State_STATE_DONE, workflowv1.State_STATE_FAILED, workflowv1.State_STATE_CANCELLED, workflowv1.State_STATE_DECLINED
+	const done, failed, cancelled, declined = workflowv1.State_STATE_DONE, workflowv1.State_STATE_FAILED,
+		workflowv1.State_STATE_CANCELLED, workflowv1.State_STATE_DECLINED
 	unreadable := ended(t, "rejoin", failed, 9, spec("0", "x"))
 	unreadable.Spec.Value = []byte{0xff}
 	v := &topo.WorkflowsView{
 		Claims: map[string]string{
-			policy.ShardClaim("shop", "0"): "shop.now", "tables of shop": "shop.other", policy.RecoveryClaims(analysis.Copy, "shop", "-80", "a-2")[0]: "shop.copy",
+			policy.ShardClaim("shop", "0"): "shop.now", "tables of shop": "shop.other",
+			policy.RecoveryClaims(analysis.Copy, "shop", "-80", "a-2")[0]: "shop.copy",
 		},
 		Finished: inOrder(
 			ended(t, "emergency_reparent", failed, 10, spec("0", "primary_server_dead")),
@@ -80,7 +84,8 @@ func TestHistory(t *testing.T) {
 	if got := b.Copying(); len(got) != 1 || got["a-2"] != "shop.copy" {
 		t.Errorf("Copying() = %v", got)
 	}
-	if got := policy.RecoveryClaims(analysis.SetType, "shop", "0", "a-2"); len(got) != 1 || got[0] != policy.ShardClaim("shop", "0") {
+	if got := policy.RecoveryClaims(analysis.SetType, "shop", "0", "a-2"); len(got) != 1 ||
+		got[0] != policy.ShardClaim("shop", "0") {
 		t.Errorf("a repair claims %v", got)
 	}
 	rec := &orchv1.Policy{Acknowledgements: []*orchv1.Acknowledgement{
@@ -89,7 +94,9 @@ func TestHistory(t *testing.T) {
 	}}
 	past := func(code, action string, seconds int, o recovery.Outcome, acknowledged bool) recovery.Attempt {
 		return recovery.Attempt{
-			Cause: analysis.Code(code), Action: analysis.Recovery(action), Tablet: "a-1", Term: 7, Order: int64(seconds / 10), Ended: at(seconds), ObservedEnd: at(70), Outcome: o, Acknowledged: acknowledged, Evidence: []string{"a-2 answers"},
+			Cause: analysis.Code(code), Action: analysis.Recovery(action), Tablet: "a-1", Term: 7,
+			Order: int64(seconds / 10), Ended: at(seconds), ObservedEnd: at(70), Outcome: o, Acknowledged: acknowledged,
+			Evidence: []string{"a-2 answers"},
 		}
 	}
 	want := []recovery.Attempt{
@@ -108,11 +115,14 @@ func TestHistory(t *testing.T) {
 	}
 }
 
-// TestTimeoutWithoutStepErrorIsNotFailure checks that a recovery that times out without a step error counts as canceled.
+// TestTimeoutWithoutStepErrorIsNotFailure checks that a recovery that times out without a step
+// error counts as canceled.
 func TestTimeoutWithoutStepErrorIsNotFailure(t *testing.T) {
 	for text, want := range map[string]recovery.Outcome{"": recovery.Cancelled, "no response": recovery.Failed} {
 		w := ended(t, "emergency_reparent", workflowv1.State_STATE_FAILED, 10, spec("0", "primary_host_dead"))
-		w.Operation = &workflowv1.Operation{Steps: []*workflowv1.Step{{Name: proto.String("precheck")}, {Name: proto.String("revoke")}}}
+		w.Operation = &workflowv1.Operation{
+			Steps: []*workflowv1.Step{{Name: proto.String("precheck")}, {Name: proto.String("revoke")}},
+		}
 		if text != "" {
 			w.Operation.Steps[1].LastError = &text
 		}
@@ -123,7 +133,8 @@ func TestTimeoutWithoutStepErrorIsNotFailure(t *testing.T) {
 	}
 }
 
-// TestUnneededOutcome checks that an emergency reparent does not count as failed if it stopped because the primary recovered.
+// TestUnneededOutcome checks that an emergency reparent does not count as failed if it stopped
+// because the primary recovered.
 func TestUnneededOutcome(t *testing.T) {
 	w := ended(t, "emergency_reparent", workflowv1.State_STATE_FAILED, 10, spec("0", "primary_host_dead"))
 	w.Facts = workflow.Facts{recovery.FactUnneeded: workflow.Text("a-1 takes writes again")}
@@ -133,7 +144,8 @@ func TestUnneededOutcome(t *testing.T) {
 	}
 }
 
-// TestUnresponsiveReplicasRecorded checks that the history lists the replicas that did not respond to a failed emergency reparent.
+// TestUnresponsiveReplicasRecorded checks that the history lists the replicas that did not respond
+// to a failed emergency reparent.
 func TestUnresponsiveReplicasRecorded(t *testing.T) {
 	w := ended(t, "emergency_reparent", workflowv1.State_STATE_FAILED, 10, spec("0", "primary_host_dead"))
 	w.Facts = workflow.Facts{recovery.FactUnresponsive: workflow.Texts([]string{"a-2"})}
@@ -143,7 +155,8 @@ func TestUnresponsiveReplicasRecorded(t *testing.T) {
 	}
 }
 
-// TestVetoed checks that the history reports the declined recoveries that a hook vetoed, with the time.
+// TestVetoed checks that the history reports the declined recoveries that a hook vetoed, with the
+// time.
 func TestVetoed(t *testing.T) {
 	refused := ended(t, "set_type", workflowv1.State_STATE_DECLINED, 10, spec("0", "type_mismatch"))
 	refused.Id = proto.String(policy.DeclinedID("shop", "0", analysis.SetType, "type_mismatch@a-1", recovery.ByHook))
@@ -158,7 +171,8 @@ func TestVetoed(t *testing.T) {
 	}
 }
 
-// TestHistoryChanges checks that changes are reported per shard and that each outcome is counted once.
+// TestHistoryChanges checks that changes are reported per shard and that each outcome is counted
+// once.
 func TestHistoryChanges(t *testing.T) {
 	first := &topo.WorkflowsView{
 		Claims:   map[string]string{policy.ShardClaim("shop", "0"): "shop.now"},
@@ -175,12 +189,15 @@ func TestHistoryChanges(t *testing.T) {
 	if got := b.Changed(a); !reflect.DeepEqual(got, []string{"shop/0", "shop/80-"}) {
 		t.Errorf("changed: %v", got)
 	}
-	if got := b.Ended(a); !reflect.DeepEqual(got, map[analysis.Recovery][]recovery.Outcome{"set_type": {recovery.Failed}}) {
+	if got := b.Ended(a); !reflect.DeepEqual(got,
+		map[analysis.Recovery][]recovery.Outcome{"set_type": {recovery.Failed}}) {
 		t.Errorf("ended: %v", got)
 	}
 }
 
-// TestEndTimeWithClockSkew checks that end times use the local clock, regardless of the writer's skew. A node that observes the end has the exact time. A node that starts later never overestimates the time since the end.
+// TestEndTimeWithClockSkew checks that end times use the local clock, regardless of the writer's
+// skew. A node that observes the end has the exact time. A node that starts later never
+// overestimates the time since the end.
 func TestEndTimeWithClockSkew(t *testing.T) {
 	const ago = 3 * time.Minute
 	for _, skew := range []time.Duration{-10 * time.Minute, 0, 10 * time.Minute} {
@@ -190,14 +207,17 @@ func TestEndTimeWithClockSkew(t *testing.T) {
 		observedEnd := func(b *policy.History) time.Time { return b.Past("shop", "0", nil)[0].ObservedEnd }
 
 		seen := policy.ReadHistory(with, policy.ReadHistory(&topo.WorkflowsView{}, nil, start.Add(-time.Hour)), start)
-		if later := policy.ReadHistory(with, seen, start.Add(ago)); !observedEnd(seen).Equal(start) || !observedEnd(later).Equal(start) {
-			t.Errorf("skew %s: the observed end is off by %s, and by %s on a later read", skew, observedEnd(seen).Sub(start), observedEnd(later).Sub(start))
+		if later := policy.ReadHistory(with, seen, start.Add(ago)); !observedEnd(seen).Equal(start) ||
+			!observedEnd(later).Equal(start) {
+			t.Errorf("skew %s: the observed end is off by %s, and by %s on a later read",
+				skew, observedEnd(seen).Sub(start), observedEnd(later).Sub(start))
 		}
 		fresh := observedEnd(policy.ReadHistory(with, nil, start.Add(ago)))
 		if fresh.Before(start) || fresh.After(start.Add(ago)) {
 			t.Errorf("skew %s: on a node started %s later, the end is off by %s", skew, ago, fresh.Sub(start))
 		}
-		if old := observedEnd(policy.ReadHistory(with, nil, start.Add(time.Hour))); old.After(start.Add(skew + policy.MaxHistorySkew)) {
+		if old := observedEnd(policy.ReadHistory(with, nil, start.Add(time.Hour))); old.After(
+			start.Add(skew + policy.MaxHistorySkew)) {
 			t.Errorf("skew %s: an hour later, the end is off by %s", skew, old.Sub(start))
 		}
 	}
@@ -214,10 +234,14 @@ func TestShardClaim(t *testing.T) {
 
 func TestFromRecord(t *testing.T) {
 	got := policy.FromRecord(&orchv1.Policy{
-		Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}, {Scope: &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("0")}}},
+		Modes: []*orchv1.Mode{
+			{Observe: proto.Bool(true), By: proto.String("ann")},
+			{Scope: &orchv1.Scope{Keyspace: proto.String("shop"), Shard: proto.String("0")}},
+		},
 		Windows: []*orchv1.Window{{
-			Scope: &orchv1.Scope{Keyspace: proto.String("shop")}, Freeze: proto.Bool(true), Owner: proto.String("bob"), Reason: proto.String("move"),
-			From: timestamppb.New(at(1)), Until: timestamppb.New(at(2)),
+			Scope: &orchv1.Scope{Keyspace: proto.String("shop")}, Freeze: proto.Bool(true), Owner: proto.String("bob"),
+			Reason: proto.String("move"),
+			From:   timestamppb.New(at(1)), Until: timestamppb.New(at(2)),
 		}},
 	})
 	want := recovery.Policy{

@@ -1,6 +1,9 @@
-// Package policy manages the records that determine whether a recovery may start. The policy record holds operator settings: modes, maintenance windows and recovery acknowledgements. A History, built from the workflow journal, holds the running and finished recoveries of each shard.
+// Package policy manages the records that determine whether a recovery may start. The policy record
+// holds operator settings: modes, maintenance windows and recovery acknowledgements. A History,
+// built from the workflow journal, holds the running and finished recoveries of each shard.
 //
-// The package is pure: callers supply the records and the time. It does not check that keyspaces exist. Package recovery applies the policy to findings.
+// The package is pure: callers supply the records and the time. It does not check that keyspaces
+// exist. Package recovery applies the policy to findings.
 package policy
 
 import (
@@ -19,13 +22,17 @@ import (
 )
 
 const (
-	// MaxWindow is the maximum length of a maintenance window, so that a forgotten one cannot disable repairs forever.
+	// MaxWindow is the maximum length of a maintenance window, so that a forgotten one cannot
+	// disable repairs forever.
 	MaxWindow = 30 * 24 * time.Hour
-	// acknowledgementTTL is how long a recovery acknowledgement is kept. It matches the journal's retention of the failures themselves.
+	// acknowledgementTTL is how long a recovery acknowledgement is kept. It matches the journal's
+	// retention of the failures themselves.
 	acknowledgementTTL = 30 * 24 * time.Hour
-	// MaxSkew is the tolerated clock skew between nodes. A window is pruned only after it has ended on every node's clock.
+	// MaxSkew is the tolerated clock skew between nodes. A window is pruned only after it has ended
+	// on every node's clock.
 	MaxSkew = 15 * time.Minute
-	// Text limits in bytes. A thousand windows at these limits are well below the maximum record size.
+	// Text limits in bytes. A thousand windows at these limits are well below the maximum record
+	// size.
 	maxName, maxReason = 64, 256
 )
 
@@ -59,7 +66,8 @@ func sameScope(a, b *orchv1.Scope) bool {
 	return a.GetKeyspace() == b.GetKeyspace() && a.GetShard() == b.GetShard()
 }
 
-// SetMode sets observe or act mode for a scope returned by CheckScope. If observe is nil, the scope inherits the mode of the enclosing scope.
+// SetMode sets observe or act mode for a scope returned by CheckScope. If observe is nil, the scope
+// inherits the mode of the enclosing scope.
 func SetMode(p *orchv1.Policy, scope *orchv1.Scope, observe *bool, by string, now time.Time) error {
 	if err := checkName("operator", by); err != nil {
 		return err
@@ -69,7 +77,8 @@ func SetMode(p *orchv1.Policy, scope *orchv1.Scope, observe *bool, by string, no
 		p.Modes = append(p.Modes, &orchv1.Mode{Scope: scope, Observe: observe, By: &by, At: timestamppb.New(now)})
 	}
 	slices.SortStableFunc(p.Modes, func(a, b *orchv1.Mode) int {
-		return strings.Compare(a.GetScope().GetKeyspace()+"/"+a.GetScope().GetShard(), b.GetScope().GetKeyspace()+"/"+b.GetScope().GetShard())
+		return strings.Compare(a.GetScope().GetKeyspace()+"/"+a.GetScope().GetShard(),
+			b.GetScope().GetKeyspace()+"/"+b.GetScope().GetShard())
 	})
 	Prune(p, now.Add(-MaxSkew))
 	return nil
@@ -78,21 +87,25 @@ func SetMode(p *orchv1.Policy, scope *orchv1.Scope, observe *bool, by string, no
 // windowID matches window IDs, which are short enough to type.
 var windowID = regexp.MustCompile(`^[a-z0-9]{1,16}$`)
 
-// OpenWindow adds a maintenance window that starts now. Its ID must be unused, and its scope must come from CheckScope.
+// OpenWindow adds a maintenance window that starts now. Its ID must be unused, and its scope must
+// come from CheckScope.
 func OpenWindow(p *orchv1.Policy, w *orchv1.Window, now time.Time) error {
 	if err := checkName("owner", w.GetOwner()); err != nil {
 		return err
 	}
 	until := w.GetUntil().AsTime()
 	switch {
-	case !windowID.MatchString(w.GetId()) || slices.ContainsFunc(p.Windows, func(o *orchv1.Window) bool { return o.GetId() == w.GetId() }):
+	case !windowID.MatchString(w.GetId()) || slices.ContainsFunc(p.Windows, func(o *orchv1.Window) bool {
+		return o.GetId() == w.GetId()
+	}):
 		return invalid("window ID %q is already in use or invalid", w.GetId())
 	case strings.TrimSpace(w.GetReason()) == "" || len(w.GetReason()) > maxReason || !utf8.ValidString(w.GetReason()):
 		return invalid("a maintenance window needs a reason of up to %d bytes", maxReason)
 	case w.GetUntil() == nil || !until.After(now):
 		return invalid("a maintenance window needs an end time in the future")
 	case until.Sub(now) > MaxWindow:
-		return invalid("a maintenance window of %s exceeds the limit of %s; start another one when it ends", until.Sub(now).Round(time.Hour), MaxWindow)
+		return invalid("a maintenance window of %s exceeds the limit of %s; start another one when it ends",
+			until.Sub(now).Round(time.Hour), MaxWindow)
 	}
 	Prune(p, now.Add(-MaxSkew))
 	w.From = timestamppb.New(now)
@@ -112,19 +125,28 @@ func CloseWindow(p *orchv1.Policy, id string, now time.Time) (*orchv1.Window, er
 	return w, nil
 }
 
-// Acknowledge records that an operator has reviewed a shard's failed recoveries up to and including the given journal revision.
-func Acknowledge(p *orchv1.Policy, keyspace, shard, by string, revision int64, now time.Time) (*orchv1.Acknowledgement, error) {
+// Acknowledge records that an operator has reviewed a shard's failed recoveries up to and including
+// the given journal revision.
+func Acknowledge(
+	p *orchv1.Policy, keyspace, shard, by string, revision int64, now time.Time,
+) (*orchv1.Acknowledgement, error) {
 	if err := checkName("operator", by); err != nil {
 		return nil, err
 	}
-	p.Acknowledgements = slices.DeleteFunc(p.Acknowledgements, func(c *orchv1.Acknowledgement) bool { return c.GetKeyspace() == keyspace && c.GetShard() == shard })
-	c := &orchv1.Acknowledgement{Keyspace: &keyspace, Shard: &shard, By: &by, At: timestamppb.New(now), Revision: &revision}
+	p.Acknowledgements = slices.DeleteFunc(p.Acknowledgements, func(c *orchv1.Acknowledgement) bool {
+		return c.GetKeyspace() == keyspace && c.GetShard() == shard
+	})
+	c := &orchv1.Acknowledgement{
+		Keyspace: &keyspace, Shard: &shard, By: &by, At: timestamppb.New(now), Revision: &revision,
+	}
 	p.Acknowledgements = append(p.Acknowledgements, c)
 	Prune(p, now.Add(-MaxSkew))
 	return c, nil
 }
 
-// Acknowledged reports whether the failure recorded at the given revision has been acknowledged. The end time, on the writer's clock, is used only for acknowledgements from an older release, which have no revision.
+// Acknowledged reports whether the failure recorded at the given revision has been acknowledged.
+// The end time, on the writer's clock, is used only for acknowledgements from an older release,
+// which have no revision.
 func Acknowledged(p *orchv1.Policy, keyspace, shard string, revision int64, ended time.Time) bool {
 	return slices.ContainsFunc(p.GetAcknowledgements(), func(c *orchv1.Acknowledgement) bool {
 		if c.GetKeyspace() != keyspace || c.GetShard() != shard {
@@ -140,7 +162,9 @@ func Acknowledged(p *orchv1.Policy, keyspace, shard string, revision int64, ende
 // Prune removes expired windows and acknowledgements.
 func Prune(p *orchv1.Policy, now time.Time) {
 	p.Windows = slices.DeleteFunc(p.Windows, func(w *orchv1.Window) bool { return !w.GetUntil().AsTime().After(now) })
-	p.Acknowledgements = slices.DeleteFunc(p.Acknowledgements, func(c *orchv1.Acknowledgement) bool { return now.Sub(c.GetAt().AsTime()) > acknowledgementTTL })
+	p.Acknowledgements = slices.DeleteFunc(p.Acknowledgements, func(c *orchv1.Acknowledgement) bool {
+		return now.Sub(c.GetAt().AsTime()) > acknowledgementTTL
+	})
 }
 
 func checkName(what, name string) error {

@@ -26,8 +26,10 @@ func TestCheckScope(t *testing.T) {
 		scope *orchv1.Scope
 		ok    bool
 	}{
-		{nil, true}, {scope("", ""), true}, {scope("shop", ""), true}, {scope("shop", "-80"), true}, {scope("shop", "0"), true},
-		{scope("", "-80"), false}, {scope("a b", ""), false}, {scope("shop", "80"), false}, {scope("shop", "x-"), false},
+		{nil, true}, {scope("", ""), true}, {scope("shop", ""), true}, {scope("shop", "-80"), true},
+		{scope("shop", "0"), true},
+		{scope("", "-80"), false}, {scope("a b", ""), false}, {scope("shop", "80"), false},
+		{scope("shop", "x-"), false},
 	} {
 		got, err := policy.CheckScope(tt.scope)
 		if (err == nil) != tt.ok {
@@ -36,7 +38,8 @@ func TestCheckScope(t *testing.T) {
 		if err == nil && (got.Keyspace != nil && got.GetKeyspace() == "" || got.Shard != nil && got.GetShard() == "") {
 			t.Errorf("%v: an empty name is kept: %v", tt.scope, got)
 		}
-		if e, ok := errcode.Of(err); err != nil && (!ok || e.Code() != errcode.PolicyInvalid) && !errors.Is(err, topo.ErrInvalid) {
+		if e, ok := errcode.Of(err); err != nil && (!ok || e.Code() != errcode.PolicyInvalid) &&
+			!errors.Is(err, topo.ErrInvalid) {
 			t.Errorf("%v: no code: %v", tt.scope, err)
 		}
 	}
@@ -56,7 +59,8 @@ func TestModes(t *testing.T) {
 	show := func() string {
 		var out []string
 		for _, m := range p.GetModes() {
-			out = append(out, m.GetScope().GetKeyspace()+"/"+m.GetScope().GetShard()+map[bool]string{true: " observe ", false: " act "}[m.GetObserve()]+m.GetBy())
+			out = append(out, m.GetScope().GetKeyspace()+"/"+m.GetScope().GetShard()+
+				map[bool]string{true: " observe ", false: " act "}[m.GetObserve()]+m.GetBy())
 		}
 		return strings.Join(out, ", ")
 	}
@@ -87,7 +91,9 @@ func TestModes(t *testing.T) {
 }
 
 func window(id string, length time.Duration) *orchv1.Window {
-	return &orchv1.Window{Id: &id, Owner: proto.String("ann"), Reason: proto.String("new disks"), Until: timestamppb.New(now.Add(length))}
+	return &orchv1.Window{
+		Id: &id, Owner: proto.String("ann"), Reason: proto.String("new disks"), Until: timestamppb.New(now.Add(length)),
+	}
 }
 
 func TestWindows(t *testing.T) {
@@ -107,7 +113,8 @@ func TestWindows(t *testing.T) {
 		{"already ended", window("m2", -time.Second), "in the future"},
 		{"without an end", with(func(w *orchv1.Window) { w.Until = nil }), "in the future"},
 		{"without a reason", with(func(w *orchv1.Window) { w.Reason = proto.String("  ") }), "needs a reason"},
-		{"reason too long", with(func(w *orchv1.Window) { w.Reason = proto.String(strings.Repeat("x", 257)) }), "up to 256 bytes"},
+		{"reason too long", with(func(w *orchv1.Window) { w.Reason = proto.String(strings.Repeat("x", 257)) }),
+			"up to 256 bytes"},
 		{"without an owner", with(func(w *orchv1.Window) { w.Owner = nil }), "owner"},
 		{"an id in use", window("m1", time.Hour), "in use"},
 		{"invalid id", window("a b", time.Hour), "in use or invalid"},
@@ -130,14 +137,25 @@ func TestWindows(t *testing.T) {
 
 func TestCloseAndPrune(t *testing.T) {
 	p := &orchv1.Policy{
-		Windows: []*orchv1.Window{window("m0", -policy.MaxSkew), window("m1", time.Minute), window("m2", time.Hour), window("m3", -policy.MaxSkew/2)},
+		Windows: []*orchv1.Window{
+			window("m0", -policy.MaxSkew), window("m1", time.Minute), window("m2", time.Hour),
+			window("m3", -policy.MaxSkew/2),
+		},
 		Acknowledgements: []*orchv1.Acknowledgement{
-			{Keyspace: proto.String("shop"), Shard: proto.String("0"), At: timestamppb.New(now.Add(-31 * 24 * time.Hour))},
-			{Keyspace: proto.String("shop"), Shard: proto.String("-80"), At: timestamppb.New(now.Add(-29 * 24 * time.Hour))},
+			{
+				Keyspace: proto.String("shop"), Shard: proto.String("0"),
+				At: timestamppb.New(now.Add(-31 * 24 * time.Hour)),
+			},
+			{
+				Keyspace: proto.String("shop"), Shard: proto.String("-80"),
+				At: timestamppb.New(now.Add(-29 * 24 * time.Hour)),
+			},
 		},
 	}
 	w, err := policy.CloseWindow(p, "m1", now)
-	if err != nil || w.GetId() != "m1" || len(p.Windows) != 2 || p.Windows[0].GetId() != "m2" || p.Windows[1].GetId() != "m3" { // m3 may still be active on another node's clock
+	if err != nil || w.GetId() != "m1" || len(p.Windows) != 2 || p.Windows[0].GetId() != "m2" ||
+		p.Windows[1].GetId() != "m3" {
+		// m3 may still be active on another node's clock.
 		t.Errorf("%v: %v", err, p.Windows)
 	}
 	if len(p.Acknowledgements) != 1 {

@@ -14,17 +14,22 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// ChooseDonor selects the tablet to clone from. A replica is eligible if it replicates from the primary and has no errant transactions. Tablets in the same cell and tablets that serve few reads are preferred, and the primary is the last resort. A requested donor must pass the same checks. The primary's status must be newer than the others'.
+// ChooseDonor selects the tablet to clone from. A replica is eligible if it replicates from the
+// primary and has no errant transactions. Tablets in the same cell and tablets that serve few reads
+// are preferred, and the primary is the last resort. A requested donor must pass the same checks.
+// The primary's status must be newer than the others'.
 func ChooseDonor(s Shard, alias, requested string) (string, error) {
 	if alias == s.Record.GetPrimary() {
-		return "", errcode.New(errcode.RefusedByState, fmt.Sprintf("cannot replace the data of %s: it is the primary of %s", alias, s.Path()))
+		return "", errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("cannot replace the data of %s: it is the primary of %s", alias, s.Path()))
 	}
 	if _, ok := s.Tablets[alias]; !ok {
 		return "", errcode.New(errcode.RefusedByState, fmt.Sprintf("tablet %s is not in shard %s", alias, s.Path()))
 	}
 	if requested != "" {
 		if _, ok := s.Tablets[requested]; !ok || requested == alias {
-			return "", errcode.New(errcode.RefusedByState, fmt.Sprintf("donor %s must be another tablet of shard %s", requested, s.Path()))
+			return "", errcode.New(errcode.RefusedByState, fmt.Sprintf("donor %s must be another tablet of shard %s",
+				requested, s.Path()))
 		}
 		return requested, s.checkDonor(requested, alias)
 	}
@@ -74,7 +79,8 @@ func (s Shard) donorCost(alias, cell string) int {
 // checkDonor returns an error if the tablet alias cannot be the donor for the tablet to.
 func (s Shard) checkDonor(alias, to string) error {
 	t, primary := s.Tablets[alias], s.Tablets[s.Record.GetPrimary()]
-	if typ := t.Record.GetType(); typ == topov1.TabletType_TABLET_TYPE_RESTORE || typ == topov1.TabletType_TABLET_TYPE_BACKUP {
+	if typ := t.Record.GetType(); typ == topov1.TabletType_TABLET_TYPE_RESTORE ||
+		typ == topov1.TabletType_TABLET_TYPE_BACKUP {
 		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s is of type %s", alias, TypeName(typ)))
 	}
 	can := fact.Unknown
@@ -106,26 +112,33 @@ func (s Shard) checkDonor(alias, to string) error {
 	return nil
 }
 
-// CapabilityClone is advertised by agents whose servers can be the donor or the recipient of a clone.
+// CapabilityClone is advertised by agents whose servers can be the donor or the recipient of a
+// clone.
 const CapabilityClone = "clone_1"
 
-// sameSeries rejects a clone across release series. A physical copy is readable only within the series that wrote it.
+// sameSeries rejects a clone across release series. A physical copy is readable only within the
+// series that wrote it.
 func (s Shard) sameSeries(from, to string) error {
 	a, b := s.Tablets[from].version(), s.Tablets[to].version()
 	if a == nil || b == nil {
-		return errcode.New(errcode.EvidenceMissing, fmt.Sprintf("whether the servers of %s and %s run the same release series", from, to))
+		return errcode.New(errcode.EvidenceMissing,
+			fmt.Sprintf("whether the servers of %s and %s run the same release series", from, to))
 	}
 	va, vb := a.Version(), b.Version()
 	if a.Name() != b.Name() || va.Major != vb.Major || va.Minor != vb.Minor {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s (%s) and %s (%s) do not run the same release series", from, a, to, b))
+		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s (%s) and %s (%s) do not run the same release series",
+			from, a, to, b))
 	}
 	return nil
 }
 
-// CheckOutOfService returns an error if a replica cannot be taken out of service for a clone now. That is the case if it is the only one that sends the semi-sync ACKs that commits need. It is also the case if no other semi-sync replica responds, because CheckDiscardData would then fail.
+// CheckOutOfService returns an error if a replica cannot be taken out of service for a clone now.
+// That is the case if it is the only one that sends the semi-sync ACKs that commits need. It is
+// also the case if no other semi-sync replica responds, because CheckDiscardData would then fail.
 func CheckOutOfService(s Shard, alias string) error {
 	primary := s.Tablets[s.Record.GetPrimary()]
-	if !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) && !CommitsWait(s.Keyspace, primary.Status) {
+	if !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) && !CommitsWait(s.Keyspace,
+		primary.Status) {
 		return nil
 	}
 	acks := func(other string) bool { return s.Tablets[other].receiving(primary.Record).IsTrue() }
@@ -136,10 +149,14 @@ func CheckOutOfService(s Shard, alias string) error {
 	if !needed && (len(others) == 0 || slices.ContainsFunc(others, responds)) {
 		return nil
 	}
-	return errcode.New(errcode.RefusedByState, fmt.Sprintf("no other semi-sync replica of %s is available, so commits would block until %s is cloned; repair or add a replica first, or use --force", s.Path(), alias))
+	return errcode.New(errcode.RefusedByState,
+		fmt.Sprintf("no other semi-sync replica of %s is available, so commits would block until %s is cloned; "+
+			"repair or add a replica first, or use --force", s.Path(), alias))
 }
 
-// CommitsWait reports whether commits on a primary may be waiting for semi-sync ACKs, according to its status. Under an unspecified durability policy, semi-sync stays enabled even when too few replicas remain for the policy to enable it.
+// CommitsWait reports whether commits on a primary may be waiting for semi-sync ACKs, according to
+// its status. Under an unspecified durability policy, semi-sync stays enabled even when too few
+// replicas remain for the policy to enable it.
 func CommitsWait(keyspace *topov1.Keyspace, primary *tabletv1.FullStatus) bool {
 	if keyspace.GetDurability() == topov1.Durability_DURABILITY_NONE {
 		return false
@@ -148,10 +165,14 @@ func CommitsWait(keyspace *topov1.Keyspace, primary *tabletv1.FullStatus) bool {
 	return ss == nil || fact.And(truth(ss.Available), truth(ss.SourceEnabled)) != fact.False
 }
 
-// CheckDiscardData returns an error if a tablet's data must not be discarded yet. The tablet may have acknowledged commits that otherwise exist only on the primary. The check passes once another semi-sync replica has them too, or if there is no other such replica. It always fails without the primary's status.
+// CheckDiscardData returns an error if a tablet's data must not be discarded yet. The tablet may
+// have acknowledged commits that otherwise exist only on the primary. The check passes once another
+// semi-sync replica has them too, or if there is no other such replica. It always fails without the
+// primary's status.
 func CheckDiscardData(s Shard, alias string) error {
 	t, primary := s.Tablets[alias], s.Tablets[s.Record.GetPrimary()]
-	if err := require(WritableInTerm(primary.Status, s.Record.GetTerm()), "the primary "+s.Record.GetPrimary()+" is writable in the shard's current term", primary); err != nil {
+	if err := require(WritableInTerm(primary.Status, s.Record.GetTerm()),
+		"the primary "+s.Record.GetPrimary()+" is writable in the shard's current term", primary); err != nil {
 		return err
 	}
 	received := t.receivedFrom(primary)
@@ -169,10 +190,12 @@ func CheckDiscardData(s Shard, alias string) error {
 	if len(others) == 0 {
 		return nil
 	}
-	return errcode.New(errcode.EvidenceMissing, fmt.Sprintf("whether another replica of %s has all transactions that %s has received", s.Path(), alias))
+	return errcode.New(errcode.EvidenceMissing,
+		fmt.Sprintf("whether another replica of %s has all transactions that %s has received", s.Path(), alias))
 }
 
-// receivedFrom returns the transactions that t has received from the primary, excluding errant ones.
+// receivedFrom returns the transactions that t has received from the primary, excluding errant
+// ones.
 func (t Tablet) receivedFrom(primary Tablet) gtid.Position {
 	var received gtid.Position
 	if r := t.Status.GetReplication(); r != nil {

@@ -13,14 +13,17 @@ import (
 
 const far, spare = "zone2-104", "zone1-105"
 
-// cloneShard returns testShard with two more tablets and with cloning enabled on all. Tablet one is the recipient.
+// cloneShard returns testShard with two more tablets and with cloning enabled on all. Tablet one is
+// the recipient.
 func cloneShard(flavor string) recovery.Shard {
 	executed := map[string]map[string]string{
 		"mysql":   {old: uOld + ":1-9", one: uOld + ":1-5", two: uOld + ":1-8"},
 		"mariadb": {old: "0-101-9", one: "0-101-5", two: "0-101-8"},
 	}[flavor]
 	s := testShard(flavor, executed)
-	for alias, typ := range map[string]topov1.TabletType{far: topov1.TabletType_TABLET_TYPE_REPLICA, spare: topov1.TabletType_TABLET_TYPE_SPARE} {
+	for alias, typ := range map[string]topov1.TabletType{
+		far: topov1.TabletType_TABLET_TYPE_REPLICA, spare: topov1.TabletType_TABLET_TYPE_SPARE,
+	} {
 		t := s.Tablets[two]
 		t.Record, t.Status = proto.CloneOf(t.Record), proto.CloneOf(t.Status)
 		t.Record.Alias, t.Record.Cell, t.Record.Type = &alias, proto.String(alias[:5]), typ.Enum()
@@ -70,8 +73,16 @@ func TestChooseDonor(t *testing.T) {
 		{name: "older agent", requested: two, change: func(s recovery.Shard) {
 			s.Tablets[two].Status.Capabilities = &tabletv1.Capabilities{Names: []string{"lease_1"}}
 		}, code: errcode.RefusedByState},
-		{name: "capabilities not reported", requested: two, change: func(s recovery.Shard) { s.Tablets[two].Status.Capabilities = nil }, code: errcode.EvidenceMissing},
-		{name: "position not reported", requested: two, change: func(s recovery.Shard) { s.Tablets[two].Status.Server.Executed = nil }, code: errcode.EvidenceMissing},
+		{
+			name: "capabilities not reported", requested: two, change: func(s recovery.Shard) {
+				s.Tablets[two].Status.Capabilities = nil
+			}, code: errcode.EvidenceMissing,
+		},
+		{
+			name: "position not reported", requested: two, change: func(s recovery.Shard) {
+				s.Tablets[two].Status.Server.Executed = nil
+			}, code: errcode.EvidenceMissing,
+		},
 		{name: "unreachable", requested: two, change: func(s recovery.Shard) {
 			s.Tablets[two] = recovery.Tablet{Record: s.Tablets[two].Record, Unreachable: "no answer"}
 		}, code: errcode.EvidenceMissing},
@@ -110,13 +121,25 @@ func TestCheckDiscardData(t *testing.T) {
 	}{
 		{name: "others have more", flavor: "mysql"},
 		{name: "others have more", flavor: "mariadb"},
-		{name: "it has received more than all others", flavor: "mysql", change: func(s recovery.Shard) { received(s, one, uOld+":1-9") }, want: errcode.EvidenceMissing},
-		{name: "it has received more than all others", flavor: "mariadb", change: func(s recovery.Shard) { received(s, one, "0-101-9") }, want: errcode.EvidenceMissing},
+		{
+			name: "it has received more than all others", flavor: "mysql", change: func(s recovery.Shard) {
+				received(s, one, uOld+":1-9")
+			}, want: errcode.EvidenceMissing,
+		},
+		{
+			name: "it has received more than all others", flavor: "mariadb", change: func(s recovery.Shard) {
+				received(s, one, "0-101-9")
+			}, want: errcode.EvidenceMissing,
+		},
 		{name: "another has received as much", flavor: "mysql", change: func(s recovery.Shard) {
 			received(s, one, uOld+":1-9")
 			received(s, two, uOld+":1-9")
 		}},
-		{name: "errant transactions are ignored", flavor: "mysql", change: func(s recovery.Shard) { received(s, one, uOld+":1-5,"+uOne+":1-3") }},
+		{
+			name: "errant transactions are ignored", flavor: "mysql", change: func(s recovery.Shard) {
+				received(s, one, uOld+":1-5,"+uOne+":1-3")
+			},
+		},
 		{name: "no other semi-sync replica", flavor: "mysql", change: func(s recovery.Shard) {
 			received(s, one, uOld+":1-9")
 			for _, alias := range []string{two, far} {
@@ -127,7 +150,11 @@ func TestCheckDiscardData(t *testing.T) {
 			received(s, one, uOld+":1-9")
 			received(s, spare, uOld+":1-9")
 		}, want: errcode.EvidenceMissing},
-		{name: "the primary is fenced", flavor: "mysql", change: func(s recovery.Shard) { s.Tablets[old].Status.Fenced = proto.Bool(true) }, want: errcode.RefusedByState},
+		{
+			name: "the primary is fenced", flavor: "mysql", change: func(s recovery.Shard) {
+				s.Tablets[old].Status.Fenced = proto.Bool(true)
+			}, want: errcode.RefusedByState,
+		},
 		{name: "the primary is silent", flavor: "mysql", change: func(s recovery.Shard) {
 			s.Tablets[old] = recovery.Tablet{Record: s.Tablets[old].Record}
 		}, want: errcode.EvidenceMissing},

@@ -13,13 +13,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// ReportedPosition is the position that a replica reported after its receiver was stopped. Unreported fields are nil.
+// ReportedPosition is the position that a replica reported after its receiver was stopped.
+// Unreported fields are nil.
 type ReportedPosition struct {
 	Received *string
 	Applied  *string
-	// Required is the position that a restarted replica had received before it lost its relay log, or nil if unknown.
+	// Required is the position that a restarted replica had received before it lost its relay log,
+	// or nil if unknown.
 	Required *string
-	// Incomplete is true if Received is nil because transactions may have been lost. On MariaDB, a nil Received always implies this.
+	// Incomplete is true if Received is nil because transactions may have been lost. On MariaDB, a
+	// nil Received always implies this.
 	Incomplete bool
 	// Err is the error from stopping the receiver. If it is set, the other fields are unknown.
 	Err string
@@ -39,17 +42,22 @@ func (ev Evidence) Responded(alias string) bool {
 	return answered && r.Err == ""
 }
 
-// PlanEmergency selects the replacement for a failed primary without losing an acknowledged transaction. Under semi-sync, every replica that sends ACKs must have stopped its receiver and reported its position, unless the old primary reported its final position. With force, missing reports become notes in the plan, and the best known candidate is selected.
+// PlanEmergency selects the replacement for a failed primary without losing an acknowledged
+// transaction. Under semi-sync, every replica that sends ACKs must have stopped its receiver and
+// reported its position, unless the old primary reported its final position. With force, missing
+// reports become notes in the plan, and the best known candidate is selected.
 func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, error) {
 	if s.Record.GetTerm() == 0 || s.Record.GetPrimary() == "" {
-		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("shard %s has no primary yet; initialize it with \"pelorus shard init\"", s.Path()))
+		return Plan{}, errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("shard %s has no primary yet; initialize it with \"pelorus shard init\"", s.Path()))
 	}
 	if requested != "" {
 		if err := s.checkRequested(requested); err != nil {
 			return Plan{}, err
 		}
 		if requested == s.Record.GetPrimary() {
-			return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("cannot promote %s: it is the primary that is being replaced", requested))
+			return Plan{}, errcode.New(errcode.RefusedByState,
+				fmt.Sprintf("cannot promote %s: it is the primary that is being replaced", requested))
 		}
 	}
 	c := newSelection(s, ev)
@@ -60,7 +68,9 @@ func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, er
 		return Plan{}, err
 	}
 	if !c.demoted.Known() && !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) {
-		c.notes = append(c.notes, fmt.Sprintf("%s could not be fenced and does not use semi-sync, so its unreplicated transactions are lost", s.Record.GetPrimary()))
+		c.notes = append(c.notes,
+			fmt.Sprintf("%s could not be fenced and does not use semi-sync, so its unreplicated transactions are lost",
+				s.Record.GetPrimary()))
 	}
 	p := s.plan(next, c.notes)
 	p.CatchUp, p.PromotionPosition = from, c.all[cmp.Or(from, next)]
@@ -71,9 +81,11 @@ func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, er
 type selection struct {
 	shard   Shard
 	demoted gtid.Position
-	// all holds the combined (received and applied) position of every replica that responded, promotable or not. received and applied hold the two parts.
+	// all holds the combined (received and applied) position of every replica that responded,
+	// promotable or not. received and applied hold the two parts.
 	all, received, applied map[string]gtid.Position
-	// incomplete holds the reason why a replica may have received more than it reports. Such a replica counts as unaccounted for, but may still be promoted.
+	// incomplete holds the reason why a replica may have received more than it reports. Such a
+	// replica counts as unaccounted for, but may still be promoted.
 	incomplete map[string]string
 	// required holds the required position of each incomplete replica, if known.
 	required map[string]gtid.Position
@@ -84,8 +96,10 @@ type selection struct {
 
 func newSelection(s Shard, ev Evidence) *selection {
 	c := &selection{
-		shard: s, all: make(map[string]gtid.Position), received: make(map[string]gtid.Position), applied: make(map[string]gtid.Position),
-		required: make(map[string]gtid.Position), incomplete: make(map[string]string), excluded: make(map[string]string),
+		shard: s, all: make(map[string]gtid.Position), received: make(map[string]gtid.Position),
+		applied:  make(map[string]gtid.Position),
+		required: make(map[string]gtid.Position), incomplete: make(map[string]string),
+		excluded: make(map[string]string),
 	}
 	if primary, ok := s.Tablets[s.Record.GetPrimary()]; ok && ev.Demoted != nil {
 		c.demoted = primary.position(ev.Demoted)
@@ -96,8 +110,10 @@ func newSelection(s Shard, ev Evidence) *selection {
 		}
 		t, r := s.Tablets[alias], ev.Stopped[alias]
 		combined := t.CombinedPosition(r)
-		if applied := t.position(r.Applied); r.Err == "" && !combined.Known() && r.Received == nil && (r.Incomplete || applied.Flavor() == gtid.MariaDB) {
-			combined, c.incomplete[alias], c.required[alias] = applied, "it lost received transactions through a restart or a new data directory", t.position(r.Required)
+		if applied := t.position(r.Applied); r.Err == "" && !combined.Known() && r.Received == nil &&
+			(r.Incomplete || applied.Flavor() == gtid.MariaDB) {
+			combined, c.incomplete[alias], c.required[alias] = applied,
+				"it lost received transactions through a restart or a new data directory", t.position(r.Required)
 		}
 		switch {
 		case r.Err != "":
@@ -107,7 +123,8 @@ func newSelection(s Shard, ev Evidence) *selection {
 		default:
 			c.all[alias], c.received[alias], c.applied[alias] = combined, t.position(r.Received), t.position(r.Applied)
 			if !Promotable(t.Record) {
-				c.excluded[alias] = "its type is " + TypeName(t.Record.GetType()) + " and its promotion rule is " + ruleName(t.Record.GetPromotion())
+				c.excluded[alias] = "its type is " + TypeName(t.Record.GetType()) + " and its promotion rule is " +
+					ruleName(t.Record.GetPromotion())
 			}
 		}
 	}
@@ -122,7 +139,9 @@ func ruleName(p topov1.Promotion) string {
 	return strings.ToLower(strings.TrimPrefix(p.String(), "PROMOTION_"))
 }
 
-// CombinedPosition returns the union of a replica's received and applied positions. After a restart, MariaDB has discarded its relay log and reports an empty received position, so the result is the applied position.
+// CombinedPosition returns the union of a replica's received and applied positions. After a
+// restart, MariaDB has discarded its relay log and reports an empty received position, so the
+// result is the applied position.
 func (t Tablet) CombinedPosition(r ReportedPosition) gtid.Position {
 	applied := t.position(r.Applied)
 	if !applied.Known() {
@@ -142,7 +161,9 @@ func (t Tablet) CombinedPosition(r ReportedPosition) gtid.Position {
 	return both
 }
 
-// unaccountedAckers lists the semi-sync replicas that did not respond or that lost transactions which best may lack. It returns nil if there are fewer than durability.Acks of them. Every commit has that many ACKs, so one of the remaining replicas then has it.
+// unaccountedAckers lists the semi-sync replicas that did not respond or that lost transactions
+// which best may lack. It returns nil if there are fewer than durability.Acks of them. Every commit
+// has that many ACKs, so one of the remaining replicas then has it.
 func (c *selection) unaccountedAckers(best string) []string {
 	s := c.shard
 	if !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) {
@@ -150,7 +171,8 @@ func (c *selection) unaccountedAckers(best string) []string {
 	}
 	var unaccounted []string
 	for _, alias := range durability.Ackers(s.Keyspace, s.records(), s.Record.GetPrimary()) {
-		if _, ok := c.all[alias]; !ok || c.incomplete[alias] != "" && covers(c.all[best], c.required[alias]) != fact.True {
+		if _, ok := c.all[alias]; !ok || c.incomplete[alias] != "" &&
+			covers(c.all[best], c.required[alias]) != fact.True {
 			unaccounted = append(unaccounted, alias+" ("+cmp.Or(c.incomplete[alias], c.excluded[alias])+")")
 		}
 	}
@@ -160,18 +182,22 @@ func (c *selection) unaccountedAckers(best string) []string {
 	return unaccounted
 }
 
-// checkEvidence verifies that no acknowledged transaction can exist only on an unaccounted replica. Either all semi-sync replicas responded, or best contains the old primary's final position.
+// checkEvidence verifies that no acknowledged transaction can exist only on an unaccounted replica.
+// Either all semi-sync replicas responded, or best contains the old primary's final position.
 func (c *selection) checkEvidence(best string, force bool) error {
 	if err := c.checkPromotionPosition(best, force); err != nil {
 		return err
 	}
-	// An empty final position proves nothing about an incomplete replica, because the primary may have lost its data too.
-	if c.demoted.Known() && covers(c.all[best], c.demoted) == fact.True && (c.incomplete[best] == "" || !c.demoted.Empty()) {
+	// An empty final position proves nothing about an incomplete replica, because the primary may
+	// have lost its data too.
+	if c.demoted.Known() && covers(c.all[best], c.demoted) == fact.True &&
+		(c.incomplete[best] == "" || !c.demoted.Empty()) {
 		return nil
 	}
 	// This applies under any durability policy, because more than the latest commits would be lost.
 	if c.incomplete[best] != "" && (c.all[best].Empty() || c.emptied(best)) {
-		if err := c.refuseUnlessForced("whether losing the shard's data is acceptable: "+best+" lost its data and has not fully caught up", force); err != nil {
+		if err := c.refuseUnlessForced("whether losing the shard's data is acceptable: "+best+
+			" lost its data and has not fully caught up", force); err != nil {
 			return err
 		}
 	}
@@ -179,7 +205,8 @@ func (c *selection) checkEvidence(best string, force bool) error {
 	if len(unaccounted) == 0 {
 		return nil
 	}
-	return c.refuseUnlessForced("whether acknowledged transactions exist only on these replicas: "+strings.Join(unaccounted, ", "), force)
+	return c.refuseUnlessForced("whether acknowledged transactions exist only on these replicas: "+
+		strings.Join(unaccounted, ", "), force)
 }
 
 // emptied reports whether a replica is known to have lost its data directory and not yet caught up.
@@ -201,7 +228,8 @@ func (c *selection) responders() []string {
 	return slices.DeleteFunc(c.shard.aliases(), func(alias string) bool { _, ok := c.all[alias]; return !ok })
 }
 
-// dropErrant excludes candidates that have, or may have, errant transactions. With force, uncertain cases are only noted.
+// dropErrant excludes candidates that have, or may have, errant transactions. With force, uncertain
+// cases are only noted.
 func (c *selection) dropErrant(force bool) {
 	for _, alias := range c.responders() {
 		if c.excluded[alias] != "" {
@@ -215,7 +243,8 @@ func (c *selection) dropErrant(force bool) {
 		case possible != "" && !force:
 			c.excluded[alias] = "these transactions may be errant: " + possible
 		case possible != "":
-			c.notes = append(c.notes, "forced although it is not known whether "+alias+" has errant transactions: "+possible)
+			c.notes = append(c.notes,
+				"forced although it is not known whether "+alias+" has errant transactions: "+possible)
 			continue
 		default:
 			continue
@@ -224,7 +253,9 @@ func (c *selection) dropErrant(force bool) {
 	}
 }
 
-// dropTooNew excludes candidates whose version is, or may be, too new for another responding replica to replicate from. With force, uncertain cases are only noted. Replicas that did not respond are ignored, so that a broken one cannot block the failover.
+// dropTooNew excludes candidates whose version is, or may be, too new for another responding
+// replica to replicate from. With force, uncertain cases are only noted. Replicas that did not
+// respond are ignored, so that a broken one cannot block the failover.
 func (c *selection) dropTooNew(force bool) {
 	others := c.responders()
 	for _, alias := range others {
@@ -242,7 +273,10 @@ func (c *selection) dropTooNew(force bool) {
 	}
 }
 
-// errantGTIDs returns the transactions that originated on a replica and that no other responding server has, as a certain set and a possible set. The replica may have written transactions legitimately as an earlier primary. Only servers that have the current term's first transaction are sure to have those, so no others are used for comparison.
+// errantGTIDs returns the transactions that originated on a replica and that no other responding
+// server has, as a certain set and a possible set. The replica may have written transactions
+// legitimately as an earlier primary. Only servers that have the current term's first transaction
+// are sure to have those, so no others are used for comparison.
 func (c *selection) errantGTIDs(alias string) (certain, possible string) {
 	mine := c.all[alias]
 	known, maybe := c.referencePositions(alias)
@@ -265,7 +299,8 @@ func (c *selection) errantGTIDs(alias string) (certain, possible string) {
 	return "", possible
 }
 
-// referencePositions returns the positions of the other servers that have the current term's first transaction (known) and of those that did not report their term (maybe).
+// referencePositions returns the positions of the other servers that have the current term's first
+// transaction (known) and of those that did not report their term (maybe).
 func (c *selection) referencePositions(alias string) (known, maybe []gtid.Position) {
 	add := func(t Tablet, p gtid.Position) {
 		switch c.shard.reachedCurrentTerm(t) {
@@ -296,7 +331,8 @@ func without(p gtid.Position, others ...gtid.Position) (gtid.Position, error) {
 	return p, nil
 }
 
-// originatedOn returns the transactions in rest that originated on the given replica. If the replica did not report its UUID or server ID, all of rest possibly did.
+// originatedOn returns the transactions in rest that originated on the given replica. If the
+// replica did not report its UUID or server ID, all of rest possibly did.
 func (c *selection) originatedOn(alias string, rest gtid.Position, includePossible bool) string {
 	server := c.shard.Tablets[alias].Status.GetServer()
 	if set, ok := rest.Set(); ok {
@@ -354,7 +390,8 @@ func ownOfDomains(domains gtid.Domains, serverID uint32) string {
 	return strings.Join(own, ",")
 }
 
-// choose selects the candidate that has all transactions of the others. If only a non-promotable replica has them all, from is its alias, and the candidate must first catch up from it.
+// choose selects the candidate that has all transactions of the others. If only a non-promotable
+// replica has them all, from is its alias, and the candidate must first catch up from it.
 func (c *selection) choose(requested string, force bool) (next, from string, err error) {
 	best := ""
 	cell := c.shard.Tablets[c.shard.Record.GetPrimary()].Record.GetCell()
@@ -380,33 +417,41 @@ func (c *selection) choose(requested string, force bool) (next, from string, err
 	}
 	if requested != "" && requested != best {
 		if why := c.excluded[requested]; why != "" {
-			return "", "", errcode.New(errcode.RefusedByState, fmt.Sprintf("%s cannot become primary: %s", requested, why))
+			return "", "", errcode.New(errcode.RefusedByState,
+				fmt.Sprintf("%s cannot become primary: %s", requested, why))
 		}
-		return "", "", errcode.New(errcode.RefusedByState, fmt.Sprintf("%s lacks transactions that %s has received; promote %s instead", requested, best, best))
+		return "", "", errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("%s lacks transactions that %s has received; promote %s instead", requested, best, best))
 	}
 	mostAdvanced := best
 	if from = c.catchUpSource(best, force); from != "" {
 		mostAdvanced = from
-		c.notes = append(c.notes, fmt.Sprintf("%s lacks transactions that %s has received and will fetch them before promotion", best, from))
+		c.notes = append(c.notes,
+			fmt.Sprintf("%s lacks transactions that %s has received and will fetch them before promotion", best, from))
 	}
 	if err := c.checkEvidence(mostAdvanced, force); err != nil {
 		return "", "", err
 	}
-	if required := c.required[best]; c.emptied(best) && required.Known() && covers(c.all[mostAdvanced], required) != fact.True { // its agent would keep it fenced
-		if err := c.refuseUnlessForced("where "+best+" can fetch its missing transactions, up to "+required.String(), force); err != nil {
+	if required := c.required[best]; c.emptied(best) && required.Known() && covers(c.all[mostAdvanced],
+		required) != fact.True {
+		// Its agent would keep it fenced.
+		if err := c.refuseUnlessForced("where "+best+" can fetch its missing transactions, up to "+required.String(),
+			force); err != nil {
 			return "", "", err
 		}
 	}
 	return best, from, c.checkComplete(mostAdvanced, force)
 }
 
-// catchUpSource returns the most advanced non-promotable replica that is ahead of best and that best can replicate from, or "" if there is none.
+// catchUpSource returns the most advanced non-promotable replica that is ahead of best and that
+// best can replicate from, or "" if there is none.
 func (c *selection) catchUpSource(best string, force bool) string {
 	furthest, from := c.all[best], ""
 	for _, alias := range c.responders() {
 		p := c.all[alias]
 		certain, possible := c.errantGTIDs(alias)
-		if alias == best || certain != "" || possible != "" && !force || gtid.Compare(p, furthest) != gtid.Ahead || c.shard.maskedErrant(alias, c.responders()) != "" {
+		if alias == best || certain != "" || possible != "" && !force || gtid.Compare(p, furthest) != gtid.Ahead ||
+			c.shard.maskedErrant(alias, c.responders()) != "" {
 			continue
 		}
 		if can, _ := c.shard.versionsCompatible(alias, []string{best}); can == fact.True {
@@ -422,7 +467,9 @@ func (c *selection) hasErrant(alias string) bool {
 	return certain != ""
 }
 
-// prefer reports whether a is a better candidate than b. The more advanced position wins. Ties go, in order, to the requested tablet, one that has not lost its data, one whose applier is not stalled, the better promotion rule, the old primary's cell, and the smaller apply backlog.
+// prefer reports whether a is a better candidate than b. The more advanced position wins. Ties go,
+// in order, to the requested tablet, one that has not lost its data, one whose applier is not
+// stalled, the better promotion rule, the old primary's cell, and the smaller apply backlog.
 func (c *selection) prefer(a, b, requested, cell string) bool {
 	switch gtid.Compare(c.all[a], c.all[b]) {
 	case gtid.Ahead:
@@ -440,7 +487,8 @@ func (c *selection) prefer(a, b, requested, cell string) bool {
 		if x, y := c.shard.Tablets[a].promotionRank(), c.shard.Tablets[b].promotionRank(); x != y {
 			return x < y
 		}
-		if inA, inB := c.shard.Tablets[a].Record.GetCell() == cell, c.shard.Tablets[b].Record.GetCell() == cell; inA != inB {
+		if inA, inB := c.shard.Tablets[a].Record.GetCell() == cell,
+			c.shard.Tablets[b].Record.GetCell() == cell; inA != inB {
 			return inA
 		}
 		return gtid.Compare(c.applied[a], c.applied[b]) == gtid.Ahead
@@ -448,7 +496,8 @@ func (c *selection) prefer(a, b, requested, cell string) bool {
 	return false
 }
 
-// withoutErrant returns a replica's position without its errant transactions, which the new primary does not need.
+// withoutErrant returns a replica's position without its errant transactions, which the new primary
+// does not need.
 func (c *selection) withoutErrant(alias string) gtid.Position {
 	combined := c.all[alias]
 	own, _ := c.errantGTIDs(alias)
@@ -456,7 +505,8 @@ func (c *selection) withoutErrant(alias string) gtid.Position {
 		return combined
 	}
 	if combined.Flavor() == gtid.MariaDB {
-		// A MariaDB position holds only the last transaction of a domain, which here is errant. The received position contains only replicated transactions.
+		// A MariaDB position holds only the last transaction of a domain, which here is errant. The
+		// received position contains only replicated transactions.
 		return c.received[alias]
 	}
 	errant, err := gtid.Parse(gtid.MySQL, own)
@@ -473,10 +523,13 @@ func (c *selection) withoutErrant(alias string) gtid.Position {
 // acknowledges reports whether a client's commit may have succeeded because of this replica's ACK.
 func (c *selection) acknowledges(alias string) bool {
 	s, primary := c.shard, c.shard.Record.GetPrimary()
-	return durability.SemiSync(s.Keyspace, s.records(), primary) && slices.Contains(durability.Ackers(s.Keyspace, s.records(), primary), alias)
+	return durability.SemiSync(s.Keyspace, s.records(), primary) &&
+		slices.Contains(durability.Ackers(s.Keyspace, s.records(), primary), alias)
 }
 
-// checkComplete verifies that best has every transaction that the other replicas have received. This includes replicas with errant transactions, because they may still have acknowledged valid ones.
+// checkComplete verifies that best has every transaction that the other replicas have received.
+// This includes replicas with errant transactions, because they may still have acknowledged valid
+// ones.
 func (c *selection) checkComplete(best string, force bool) error {
 	for _, alias := range c.shard.aliases() {
 		if _, ok := c.all[alias]; !ok || alias == best {
@@ -486,14 +539,16 @@ func (c *selection) checkComplete(best string, force bool) error {
 		if covers(c.all[best], p) == fact.True || c.hasErrant(alias) && !c.acknowledges(alias) {
 			continue
 		}
-		if err := c.refuseUnlessForced(fmt.Sprintf("whether %s has all transactions that %s has received: %s versus %s", best, alias, c.all[best], p), force); err != nil {
+		if err := c.refuseUnlessForced(fmt.Sprintf("whether %s has all transactions that %s has received: %s versus %s",
+			best, alias, c.all[best], p), force); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// covers reports whether a is equal to or ahead of b. For MariaDB, a later GTID in the same domain counts as ahead.
+// covers reports whether a is equal to or ahead of b. For MariaDB, a later GTID in the same domain
+// counts as ahead.
 func covers(a, b gtid.Position) fact.Truth {
 	switch gtid.Compare(a, b) {
 	case gtid.Equal, gtid.Ahead:

@@ -8,9 +8,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// maskedErrant returns an errant GTID of a MariaDB replica that its position no longer shows, because the replica has continued to replicate. Such a replica also lacks the primary's transaction with the same sequence number. The result is "" if there is none or it cannot be determined.
+// maskedErrant returns an errant GTID of a MariaDB replica that its position no longer shows,
+// because the replica has continued to replicate. Such a replica also lacks the primary's
+// transaction with the same sequence number. The result is "" if there is none or it cannot be
+// determined.
 //
-// gtid_binlog_state holds the last GTID from each server. A GTID that originated on the replica is legitimate only if it belongs to an earlier term. A server that has the current term's first transaction has all of those, so only such servers are used for comparison.
+// gtid_binlog_state holds the last GTID from each server. A GTID that originated on the replica is
+// legitimate only if it belongs to an earlier term. A server that has the current term's first
+// transaction has all of those, so only such servers are used for comparison.
 func (s Shard) maskedErrant(alias string, others []string) string {
 	t := s.Tablets[alias]
 	sv := t.Status.GetServer()
@@ -34,12 +39,14 @@ func (s Shard) maskedErrant(alias string, others []string) string {
 	return ""
 }
 
-// lacks reports whether t has reached the current term and is certain not to have the given earlier transaction.
+// lacks reports whether t has reached the current term and is certain not to have the given earlier
+// transaction.
 func (s Shard) lacks(t Tablet, old gtid.Triple) bool {
 	return s.reachedCurrentTerm(t) == fact.True && t.lacksGTID(old)
 }
 
-// lacksGTID reports whether a GTID is in neither the position nor the binlog state of a MariaDB server. It returns false if the state was not reported.
+// lacksGTID reports whether a GTID is in neither the position nor the binlog state of a MariaDB
+// server. It returns false if the state was not reported.
 func (t Tablet) lacksGTID(old gtid.Triple) bool {
 	listed, ok := binlogState(t.Status.GetServer())
 	if !ok {
@@ -51,7 +58,8 @@ func (t Tablet) lacksGTID(old gtid.Triple) bool {
 	})
 }
 
-// reachedCurrentTerm reports whether t has the first transaction of the current term, and therefore all earlier ones.
+// reachedCurrentTerm reports whether t has the first transaction of the current term, and therefore
+// all earlier ones.
 func (s Shard) reachedCurrentTerm(t Tablet) fact.Truth {
 	if t.Status == nil {
 		return fact.Unknown

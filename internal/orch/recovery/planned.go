@@ -12,18 +12,22 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// PlanSwitchover plans a planned reparent from a responding primary to the requested tablet, or to the best replica if requested is empty. The replicas' statuses must have been read before the primary's, so that a transaction that only a replica has is errant and not merely newer.
+// PlanSwitchover plans a planned reparent from a responding primary to the requested tablet, or to
+// the best replica if requested is empty. The replicas' statuses must have been read before the
+// primary's, so that a transaction that only a replica has is errant and not merely newer.
 func PlanSwitchover(s Shard, requested string) (Plan, error) {
 	old := s.Record.GetPrimary()
 	if s.Record.GetTerm() == 0 || old == "" {
-		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("shard %s has no primary yet; initialize it with \"pelorus shard init\"", s.Path()))
+		return Plan{}, errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("shard %s has no primary yet; initialize it with \"pelorus shard init\"", s.Path()))
 	}
 	if err := s.CheckRecordCurrent(); err != nil {
 		return Plan{}, err
 	}
 	primary, ok := s.Tablets[old]
 	if !ok {
-		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("the primary %s of shard %s is not registered; an emergency reparent is needed", old, s.Path()))
+		return Plan{}, errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("the primary %s of shard %s is not registered; an emergency reparent is needed", old, s.Path()))
 	}
 	if err := checkPrimary(s, primary); err != nil {
 		return Plan{}, err
@@ -34,7 +38,8 @@ func PlanSwitchover(s Shard, requested string) (Plan, error) {
 			return Plan{}, err
 		}
 		if requested == old {
-			return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("%s is already the primary of shard %s", requested, s.Path()))
+			return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("%s is already the primary of shard %s",
+				requested, s.Path()))
 		}
 		if err := checkSuccessor(s, requested); err != nil {
 			return Plan{}, err
@@ -50,19 +55,26 @@ func PlanSwitchover(s Shard, requested string) (Plan, error) {
 		p.Notes = append(p.Notes, why+"; the old primary will not replicate until it is upgraded")
 	}
 	if d := s.Tablets[next].delay(); d > 0 {
-		p.Notes = append(p.Notes, fmt.Sprintf("%s has a configured delay of %s and will not catch up in time; set its SOURCE_DELAY to 0 first", next, d))
+		p.Notes = append(p.Notes,
+			fmt.Sprintf(
+				"%s has a configured delay of %s and will not catch up in time; set its SOURCE_DELAY to 0 first",
+				next, d))
 	}
 	return p, checkAckers(s, p)
 }
 
-// checkPrimary verifies that the primary can be demoted. It need not be writable, because a planned reparent can also replace a primary that was left fenced.
+// checkPrimary verifies that the primary can be demoted. It need not be writable, because a planned
+// reparent can also replace a primary that was left fenced.
 func checkPrimary(s Shard, primary Tablet) error {
 	alias := primary.Record.GetAlias()
-	if err := require(primary.Responding(), fmt.Sprintf("the server of the primary %s responds", alias), primary); err != nil {
+	if err := require(primary.Responding(), fmt.Sprintf("the server of the primary %s responds", alias),
+		primary); err != nil {
 		return err
 	}
 	if received := s.pendingPrimaryPosition(); received.Known() && covers(primary.Executed(), received) != fact.True {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("the primary %s has not applied its whole relay log; \"pelorus status\" shows what blocks it", alias))
+		return errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("the primary %s has not applied its whole relay log; \"pelorus status\" shows what blocks it",
+				alias))
 	}
 	term := is(primary.Status.Term, func(v uint64) bool { return v <= s.Record.GetTerm() })
 	return require(term, fmt.Sprintf("%s is primary in term %d", alias, s.Record.GetTerm()), primary)
@@ -74,7 +86,8 @@ func checkSuccessor(s Shard, alias string) error {
 	if err := require(t.Responding(), fmt.Sprintf("the server of %s responds", alias), t); err != nil {
 		return err
 	}
-	if err := require(t.replicating(primary.Record), fmt.Sprintf("%s replicates from the primary, with both threads running", alias), t); err != nil {
+	if err := require(t.replicating(primary.Record),
+		fmt.Sprintf("%s replicates from the primary, with both threads running", alias), t); err != nil {
 		return err
 	}
 	// Ignore the old primary's version, because it may be the last server to be upgraded.
@@ -82,7 +95,8 @@ func checkSuccessor(s Shard, alias string) error {
 		return require(ok, fmt.Sprintf("all other replicas can replicate from %s: %s", alias, why), t)
 	}
 	if masked := s.maskedErrant(alias, []string{s.Record.GetPrimary()}); masked != "" {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has errant transactions masked by later replication: %s", alias, masked))
+		return errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("%s has errant transactions masked by later replication: %s", alias, masked))
 	}
 	mine, theirs := t.Executed(), primary.Executed()
 	switch gtid.Compare(mine, theirs) {
@@ -93,12 +107,16 @@ func checkSuccessor(s Shard, alias string) error {
 	}
 	errant, err := mine.Subtract(theirs)
 	if err != nil {
-		return errcode.New(errcode.EvidenceMissing, fmt.Sprintf("which transactions %s has that the primary lacks (%v)", alias, err))
+		return errcode.New(errcode.EvidenceMissing,
+			fmt.Sprintf("which transactions %s has that the primary lacks (%v)", alias, err))
 	}
 	return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s has errant transactions: %s", alias, errant))
 }
 
-// AheadOfPrimary returns the replicas that have executed transactions from the primary which the primary does not yet report as committed. On MySQL, a replica can apply a transaction while the primary still waits for its ACK. The caller resolves this by refreshing only the primary's status. On MariaDB, the primary's position advances first.
+// AheadOfPrimary returns the replicas that have executed transactions from the primary which the
+// primary does not yet report as committed. On MySQL, a replica can apply a transaction while the
+// primary still waits for its ACK. The caller resolves this by refreshing only the primary's
+// status. On MariaDB, the primary's position advances first.
 func AheadOfPrimary(s Shard) []string {
 	primary := s.Tablets[s.Record.GetPrimary()]
 	theirs, ok := primary.Executed().Set()
@@ -111,14 +129,17 @@ func AheadOfPrimary(s Shard) []string {
 		if !ok || alias == s.Record.GetPrimary() {
 			continue
 		}
-		if slices.ContainsFunc(mine.Subtract(theirs).SIDs(), func(id gtid.SID) bool { return id.HasUUID(primary.Status.GetServer().GetServerUuid()) }) {
+		if slices.ContainsFunc(mine.Subtract(theirs).SIDs(), func(id gtid.SID) bool {
+			return id.HasUUID(primary.Status.GetServer().GetServerUuid())
+		}) {
 			out = append(out, alias)
 		}
 	}
 	return out
 }
 
-// reachable returns the sorted aliases of the tablets whose agents responded, except those in without.
+// reachable returns the sorted aliases of the tablets whose agents responded, except those in
+// without.
 func (s Shard) reachable(without ...string) []string {
 	var out []string
 	for _, alias := range s.aliases() {
@@ -129,7 +150,8 @@ func (s Shard) reachable(without ...string) []string {
 	return out
 }
 
-// bestSuccessor prefers replicas whose applier is not stalled, then the better promotion rule, the primary's cell, the most advanced position and the lowest alias.
+// bestSuccessor prefers replicas whose applier is not stalled, then the better promotion rule, the
+// primary's cell, the most advanced position and the lowest alias.
 func bestSuccessor(s Shard) (string, error) {
 	var best string
 	var reasons []error
@@ -182,20 +204,27 @@ func checkAckers(s Shard, p Plan) error {
 	}
 	available := 0
 	for _, alias := range durability.Ackers(s.Keyspace, s.records(), p.New) {
-		if ok, _ := s.versionsCompatible(p.New, []string{alias}); ok == fact.True && s.Tablets[alias].Responding() == fact.True {
+		if ok, _ := s.versionsCompatible(p.New, []string{alias}); ok == fact.True &&
+			s.Tablets[alias].Responding() == fact.True {
 			available++
 		}
 	}
 	if available < durability.Acks {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("cannot promote %s: no other replica of shard %s is available to acknowledge its commits", p.New, s.Path()))
+		return errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("cannot promote %s: no other replica of shard %s is available to acknowledge its commits",
+				p.New, s.Path()))
 	}
 	return nil
 }
 
-// PlanInitial selects the first primary of a shard: the requested tablet, or the replica with the lowest UID. All servers must respond and be at the same position. With force, only the new primary must respond, and servers that differ stay detached until an operator restores them.
+// PlanInitial selects the first primary of a shard: the requested tablet, or the replica with the
+// lowest UID. All servers must respond and be at the same position. With force, only the new
+// primary must respond, and servers that differ stay detached until an operator restores them.
 func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 	if s.Record.GetTerm() != 0 || s.Record.GetPrimary() != "" {
-		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("shard %s is already initialized: %s is primary in term %d", s.Path(), s.Record.GetPrimary(), s.Record.GetTerm()))
+		return Plan{}, errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("shard %s is already initialized: %s is primary in term %d",
+				s.Path(), s.Record.GetPrimary(), s.Record.GetTerm()))
 	}
 	next := requested
 	if requested != "" {
@@ -204,7 +233,8 @@ func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 		}
 	} else {
 		for _, alias := range s.aliases() {
-			if t := s.Tablets[alias]; t.Record.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA && (next == "" || t.Record.GetUid() < s.Tablets[next].Record.GetUid()) {
+			if t := s.Tablets[alias]; t.Record.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA &&
+				(next == "" || t.Record.GetUid() < s.Tablets[next].Record.GetUid()) {
 				next = alias
 			}
 		}
@@ -218,10 +248,13 @@ func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 	}
 	external, source := s.externalSource(first)
 	if external == fact.Unknown && !force {
-		return Plan{}, require(external, fmt.Sprintf("%s replicates from a server outside shard %s", next, s.Path()), first)
+		return Plan{}, require(external, fmt.Sprintf("%s replicates from a server outside shard %s", next, s.Path()),
+			first)
 	}
 	if external == fact.True && !force {
-		return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("%s replicates from %s, which is outside shard %s, and promotion would end that replication; stop it first, or use --force", next, source, s.Path()))
+		return Plan{}, errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("%s replicates from %s, which is outside shard %s, and promotion would end that replication; "+
+				"stop it first, or use --force", next, source, s.Path()))
 	}
 	p := s.plan(next, nil)
 	for _, t := range s.Tablets { // agents reject terms they have seen, even if the topology lost them
@@ -231,13 +264,15 @@ func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 	return p, err
 }
 
-// externalSource reports whether a tablet replicates from a server outside the shard, and returns that server's address.
+// externalSource reports whether a tablet replicates from a server outside the shard, and returns
+// that server's address.
 func (s Shard) externalSource(t Tablet) (fact.Truth, string) {
 	r := t.Status.GetReplication()
 	if r == nil {
 		return fact.Unknown, ""
 	}
-	if runs := fact.And(truth(r.Configured), is(r.Receiver, func(v string) bool { return v != "No" })); runs != fact.True {
+	if runs := fact.And(truth(r.Configured),
+		is(r.Receiver, func(v string) bool { return v != "No" })); runs != fact.True {
 		return runs, ""
 	}
 	if r.SourceHost == nil || r.SourcePort == nil {
@@ -251,7 +286,8 @@ func (s Shard) externalSource(t Tablet) (fact.Truth, string) {
 	return fact.True, fmt.Sprintf("%s:%d", r.GetSourceHost(), r.GetSourcePort())
 }
 
-// checkEqual compares all servers with the first primary. With force a server that differs is noted and not attached.
+// checkEqual compares all servers with the first primary. With force a server that differs is noted
+// and not attached.
 func checkEqual(s Shard, p *Plan, force bool) error {
 	mine := s.Tablets[p.New].Executed()
 	var attached []string

@@ -12,17 +12,26 @@ import (
 )
 
 const (
-	// emergencyCooldown is the minimum time between emergency reparents for the same cause, unless the shard has fully recovered in between. It is longer than replicas take to attach, so that one overload cannot bring down one primary after another.
+	// emergencyCooldown is the minimum time between emergency reparents for the same cause, unless
+	// the shard has fully recovered in between. It is longer than replicas take to attach, so that
+	// one overload cannot bring down one primary after another.
 	emergencyCooldown = 10 * time.Second
-	// repairCooldown is the equivalent for repairs. It doubles with each consecutive failure, up to maxCooldown.
+	// repairCooldown is the equivalent for repairs. It doubles with each consecutive failure, up to
+	// maxCooldown.
 	repairCooldown, maxCooldown = 30 * time.Second, time.Hour
-	// failureTTL is how long a failed emergency reparent blocks a retry on the same evidence. It is longer than an incident lasts without an operator's attention. The finding may clear and return during that time.
+	// failureTTL is how long a failed emergency reparent blocks a retry on the same evidence. It is
+	// longer than an incident lasts without an operator's attention. The finding may clear and
+	// return during that time.
 	failureTTL = 24 * time.Hour
-	// maxUnresponsiveFailures is the number of consecutive failures after which the return of an unresponsive replica no longer counts as new evidence. A replica might always report status but never manage to stop its receiver. The four cooldowns in between (40 s) are enough for it to restart.
+	// maxUnresponsiveFailures is the number of consecutive failures after which the return of an
+	// unresponsive replica no longer counts as new evidence. A replica might always report status
+	// but never manage to stop its receiver. The four cooldowns in between (40 s) are enough for it
+	// to restart.
 	maxUnresponsiveFailures = 5
 )
 
-// Scope is the target of an operator setting. An empty Keyspace means the whole cluster, and an empty Shard means all shards of the keyspace.
+// Scope is the target of an operator setting. An empty Keyspace means the whole cluster, and an
+// empty Shard means all shards of the keyspace.
 type Scope struct{ Keyspace, Shard string }
 
 func (s Scope) covers(keyspace, shard string) bool {
@@ -55,13 +64,15 @@ type Window struct {
 	// Freeze blocks all recoveries. Without it, a failed primary is still replaced.
 	Freeze            bool
 	ID, Owner, Reason string
-	// Until is the end of the window and is compared with the local clock. A window is active as soon as it is recorded, because its creator's clock may be ahead.
+	// Until is the end of the window and is compared with the local clock. A window is active as
+	// soon as it is recorded, because its creator's clock may be ahead.
 	Until time.Time
 }
 
 // describe describes the window and how to end it.
 func (win Window) describe(what string) string {
-	return fmt.Sprintf("%s is %s until %s by %s: %s (end it with \"pelorus maintenance end %s\")", win.Scope, what, formatTime(win.Until), win.Owner, win.Reason, win.ID)
+	return fmt.Sprintf("%s is %s until %s by %s: %s (end it with \"pelorus maintenance end %s\")",
+		win.Scope, what, formatTime(win.Until), win.Owner, win.Reason, win.ID)
 }
 
 // Policy holds the operator's modes and maintenance windows.
@@ -103,30 +114,35 @@ type Attempt struct {
 	Outcome Outcome
 	// Order sorts recoveries by when they ended. It is the topology revision of the final record.
 	Order int64
-	// Ended is the end time on the writer's clock. It is for display only, because node clocks differ.
+	// Ended is the end time on the writer's clock. It is for display only, because node clocks
+	// differ.
 	Ended time.Time
 	// ObservedEnd is the end time on this node's clock. It is never earlier than the real end.
 	ObservedEnd time.Time
 	// Evidence is the result of Statements when the recovery started.
 	Evidence []string
-	// Unresponsive lists the replicas that did not respond during the recovery, whatever their state when it started.
+	// Unresponsive lists the replicas that did not respond during the recovery, whatever their
+	// state when it started.
 	Unresponsive []string
 	// Acknowledged is true if an operator has reviewed the failure and allowed another attempt.
 	Acknowledged bool
 }
 
-// History holds the policy and the recovery records of one shard. A part that cannot be read is unknown and blocks all recoveries.
+// History holds the policy and the recovery records of one shard. A part that cannot be read is
+// unknown and blocks all recoveries.
 type History struct {
 	Policy fact.Fact[Policy]
 	// Running is the ID of the running recovery, or empty if there is none.
 	Running fact.Fact[string]
-	// Copying maps a tablet alias to the recovery that is replacing its data. These do not block the shard's other recoveries. The map is valid whenever Running is known.
+	// Copying maps a tablet alias to the recovery that is replacing its data. These do not block
+	// the shard's other recoveries. The map is valid whenever Running is known.
 	Copying map[string]string
 	// Past lists the finished recoveries in any order.
 	Past fact.Fact[[]Attempt]
 	// Vetoed maps a finding key to when a veto by the shard owner's hook was last seen.
 	Vetoed map[string]time.Time
-	// Skew is how far this node's clock may be ahead of the others. It is zero on the shard's owner. Other nodes add it so that they never treat a window as ended too early.
+	// Skew is how far this node's clock may be ahead of the others. It is zero on the shard's
+	// owner. Other nodes add it so that they never treat a window as ended too early.
 	Skew time.Duration
 }
 
@@ -135,13 +151,16 @@ type Decision struct {
 	Run bool
 	// Reason explains the decision to the operator.
 	Reason string
-	// Until is when to decide again if nothing else changes. It is zero if only new evidence or an operator can change the decision.
+	// Until is when to decide again if nothing else changes. It is zero if only new evidence or an
+	// operator can change the decision.
 	Until time.Time
-	// BlockedBy is what blocks the recovery. It is NotBlocked if the recovery runs or is only waiting out its grace period.
+	// BlockedBy is what blocks the recovery. It is NotBlocked if the recovery runs or is only
+	// waiting out its grace period.
 	BlockedBy BlockReason
 }
 
-// BlockReason classifies what blocks an otherwise justified recovery. The values are hashed into record IDs and must not change.
+// BlockReason classifies what blocks an otherwise justified recovery. The values are hashed into
+// record IDs and must not change.
 type BlockReason string
 
 // Block reasons.
@@ -157,17 +176,22 @@ const (
 	ByMissingFacts BlockReason = "nobody can tell" // unknown whether the primary has failed
 )
 
-// Persistent reports whether the block comes from operator policy or an earlier recovery, and so does not clear within seconds.
+// Persistent reports whether the block comes from operator policy or an earlier recovery, and so
+// does not clear within seconds.
 func (r BlockReason) Persistent() bool {
 	return r == ByMode || r == ByWindow || r == ByFailure || r == ByCooldown
 }
 
-// Decide returns the policy decision for a finding that has had its current status since the given time. A finding that needs no recovery is rejected first, so it never takes a lock or waits for another recovery.
+// Decide returns the policy decision for a finding that has had its current status since the given
+// time. A finding that needs no recovery is rejected first, so it never takes a lock or waits for
+// another recovery.
 func Decide(f analysis.Finding, since time.Time, w *evidence.Snapshot, l History) Decision {
 	if f.Status != analysis.Repair {
 		return Decision{Reason: f.Reason}
 	}
-	for _, check := range []func(analysis.Finding, time.Time, *evidence.Snapshot, History) (Decision, bool){checkOperatorPolicy, checkRunning, checkHistory} {
+	for _, check := range []func(analysis.Finding, time.Time, *evidence.Snapshot, History) (Decision, bool){
+		checkOperatorPolicy, checkRunning, checkHistory,
+	} {
 		if r, blocked := check(f, since, w, l); blocked {
 			return r
 		}
@@ -185,7 +209,11 @@ func checkOperatorPolicy(f analysis.Finding, _ time.Time, w *evidence.Snapshot, 
 		return Decision{Reason: "cannot read the recovery policy: " + l.Policy.String(), BlockedBy: ByRecords}, true
 	}
 	if m, ok := p.mode(w.Keyspace, w.Shard); ok && m.Observe {
-		return Decision{Reason: fmt.Sprintf("%s is in observe mode (set by %s); enable automatic recovery with \"pelorus orchestrator mode act\"", m.Scope, m.By), BlockedBy: ByMode}, true
+		return Decision{
+			Reason: fmt.Sprintf(
+				"%s is in observe mode (set by %s); enable automatic recovery with \"pelorus orchestrator mode act\"",
+				m.Scope, m.By), BlockedBy: ByMode,
+		}, true
 	}
 	for _, win := range p.Windows {
 		switch {
@@ -224,11 +252,16 @@ func checkRunning(f analysis.Finding, _ time.Time, _ *evidence.Snapshot, l Histo
 	id, known := l.Running.Get()
 	switch {
 	case !known:
-		return Decision{Reason: "cannot determine whether a recovery is running on the shard: " + l.Running.String(), BlockedBy: ByRecords}, true
+		return Decision{
+			Reason:    "cannot determine whether a recovery is running on the shard: " + l.Running.String(),
+			BlockedBy: ByRecords,
+		}, true
 	case id != "":
 		return Decision{Reason: "recovery " + id + " is running on the shard", BlockedBy: ByRunning}, true
 	case f.Action.MayClone() && l.Copying[f.Tablet] != "":
-		return Decision{Reason: "recovery " + l.Copying[f.Tablet] + " is running on the tablet", BlockedBy: ByRunning}, true
+		return Decision{
+			Reason: "recovery " + l.Copying[f.Tablet] + " is running on the tablet", BlockedBy: ByRunning,
+		}, true
 	}
 	return Decision{}, false
 }
@@ -249,8 +282,14 @@ func checkHistory(f analysis.Finding, since time.Time, w *evidence.Snapshot, l H
 	return checkCooldown(f, w, past, term)
 }
 
-// checkFailures blocks an emergency reparent unless there is new evidence since each earlier failure for the same cause. All consecutive failures are compared, because two control nodes with different evidence would otherwise take turns retrying. Failures older than failureTTL are ignored. A response from a replica that was unresponsive during the failed attempt is new evidence, even if the replica had responded just before that attempt.
-func checkFailures(f analysis.Finding, since time.Time, w *evidence.Snapshot, past []Attempt, term uint64) (Decision, bool) {
+// checkFailures blocks an emergency reparent unless there is new evidence since each earlier
+// failure for the same cause. All consecutive failures are compared, because two control nodes with
+// different evidence would otherwise take turns retrying. Failures older than failureTTL are
+// ignored. A response from a replica that was unresponsive during the failed attempt is new
+// evidence, even if the replica had responded just before that attempt.
+func checkFailures(
+	f analysis.Finding, since time.Time, w *evidence.Snapshot, past []Attempt, term uint64,
+) (Decision, bool) {
 	if f.Action != analysis.EmergencyReparent {
 		return Decision{}, false
 	}
@@ -258,13 +297,20 @@ func checkFailures(f analysis.Finding, since time.Time, w *evidence.Snapshot, pa
 	failures := consecutive(past, f, func(p Attempt) bool {
 		return p.Outcome == Failed && !p.Acknowledged && p.Term == term && since.Sub(p.ObservedEnd) <= failureTTL
 	})
-	// A primary that has lost only its agent still accepts writes, and each attempt would fence it temporarily.
+	// A primary that has lost only its agent still accepts writes, and each attempt would fence it
+	// temporarily.
 	mayRetry := len(failures) < maxUnresponsiveFailures && f.Code != analysis.PrimaryAgentDead
 	for _, p := range failures {
 		newEvidence := slices.ContainsFunc(now, func(s string) bool { return !slices.Contains(p.Evidence, s) })
-		replicaReturned := slices.ContainsFunc(p.Unresponsive, func(alias string) bool { return slices.Contains(now, fmt.Sprintf(respondsStatement, alias)) })
+		replicaReturned := slices.ContainsFunc(p.Unresponsive, func(alias string) bool {
+			return slices.Contains(now, fmt.Sprintf(respondsStatement, alias))
+		})
 		if !newEvidence && !(replicaReturned && mayRetry) {
-			return Decision{Reason: fmt.Sprintf("an emergency reparent for the same cause failed at %s and there is no new evidence; an operator must allow another attempt with \"pelorus recovery acknowledge %s/%s\"", formatTime(p.Ended), w.Keyspace, w.Shard), BlockedBy: ByFailure}, true
+			return Decision{
+				Reason: fmt.Sprintf("an emergency reparent for the same cause failed at %s and there is no new "+
+					"evidence; an operator must allow another attempt with \"pelorus recovery acknowledge %s/%s\"",
+					formatTime(p.Ended), w.Keyspace, w.Shard), BlockedBy: ByFailure,
+			}, true
 		}
 	}
 	return Decision{}, false
@@ -281,7 +327,9 @@ func checkCooldown(f analysis.Finding, w *evidence.Snapshot, past []Attempt, ter
 	if f.Action == analysis.EmergencyReparent {
 		cooldown = emergencyCooldown
 	} else {
-		// Successful clones in this term also extend the cooldown, because a clone that helped is not needed again so soon. Clones in earlier terms do not, because a tablet that has been primary since may need a new one.
+		// Successful clones in this term also extend the cooldown, because a clone that helped is
+		// not needed again so soon. Clones in earlier terms do not, because a tablet that has been
+		// primary since may need a new one.
 		for range len(consecutive(past, f, func(p Attempt) bool {
 			return p.Outcome == Failed || f.Action.MayClone() && p.Outcome == Done && p.Term == term
 		})) - 1 {
@@ -289,23 +337,33 @@ func checkCooldown(f analysis.Finding, w *evidence.Snapshot, past []Attempt, ter
 		}
 	}
 	if until := last.ObservedEnd.Add(cooldown); w.Now.Before(until) {
-		return Decision{Reason: fmt.Sprintf("the same recovery %s at %s; the cooldown ends at %s", last.Outcome.verb(), formatTime(last.Ended), formatTime(until)), Until: until, BlockedBy: ByCooldown}, true
+		return Decision{
+			Reason: fmt.Sprintf("the same recovery %s at %s; the cooldown ends at %s",
+				last.Outcome.verb(), formatTime(last.Ended), formatTime(until)), Until: until, BlockedBy: ByCooldown,
+		}, true
 	}
 	return Decision{}, false
 }
 
-// independentFailure reports whether f is a new failure rather than a continuation of the last emergency. The new primary's processes must be confirmed dead, which rules out overload, and all other tablets must have joined its term.
+// independentFailure reports whether f is a new failure rather than a continuation of the last
+// emergency. The new primary's processes must be confirmed dead, which rules out overload, and all
+// other tablets must have joined its term.
 func independentFailure(last Attempt, f analysis.Finding, w *evidence.Snapshot) fact.Truth {
 	certain := f.Code == analysis.PrimaryServerDead || f.Code == analysis.PrimaryProcessesDead
-	joined := []fact.Truth{fact.Of(certain && last.Outcome == Done), fact.Holds(w.Listed), fact.Above(w.Term, last.Term)}
+	joined := []fact.Truth{
+		fact.Of(certain && last.Outcome == Done), fact.Holds(w.Listed), fact.Above(w.Term, last.Term),
+	}
 	for _, t := range w.Tablets {
 		primary := fact.EqualTo(w.Primary, t.Alias)
-		joined = append(joined, fact.Or(primary, fact.And(fact.Holds(t.Status.Server.Responding), fact.Equal(t.Status.PrimaryTerm, w.Term))))
+		joined = append(joined,
+			fact.Or(primary,
+				fact.And(fact.Holds(t.Status.Server.Responding), fact.Equal(t.Status.PrimaryTerm, w.Term))))
 	}
 	return fact.And(joined...)
 }
 
-// sameCause reports whether a past recovery had the same cause as f. For emergency reparents the tablet is ignored, because the next primary failing in the same way is not a new cause.
+// sameCause reports whether a past recovery had the same cause as f. For emergency reparents the
+// tablet is ignored, because the next primary failing in the same way is not a new cause.
 func sameCause(p Attempt, f analysis.Finding) bool {
 	return p.Cause == f.Code && (p.Tablet == f.Tablet || f.Action == analysis.EmergencyReparent)
 }
@@ -321,7 +379,8 @@ func latest(past []Attempt, f analysis.Finding) (Attempt, bool) {
 	return last, found
 }
 
-// consecutive returns the most recent recoveries with f's cause, newest first, up to the first for which counts returns false.
+// consecutive returns the most recent recoveries with f's cause, newest first, up to the first for
+// which counts returns false.
 func consecutive(past []Attempt, f analysis.Finding, counts func(Attempt) bool) []Attempt {
 	matching := slices.DeleteFunc(slices.Clone(past), func(p Attempt) bool { return !sameCause(p, f) })
 	slices.SortFunc(matching, func(a, b Attempt) int { return cmp.Compare(b.Order, a.Order) })
@@ -335,7 +394,9 @@ func consecutive(past []Attempt, f analysis.Finding, counts func(Attempt) bool) 
 // respondsStatement states that a tablet's agent is reachable and its server responds.
 const respondsStatement = "%s answers"
 
-// Statements returns the sorted list of known facts that could let a previously failed recovery succeed: which tablets respond, which are connected to the primary, and which holds the lease. Fewer facts yield fewer statements.
+// Statements returns the sorted list of known facts that could let a previously failed recovery
+// succeed: which tablets respond, which are connected to the primary, and which holds the lease.
+// Fewer facts yield fewer statements.
 //
 // Do not change the wording. Statements are stored in the journal and compared across releases.
 func Statements(w *evidence.Snapshot) []string {
@@ -353,8 +414,10 @@ func Statements(w *evidence.Snapshot) []string {
 		add(fact.Holds(t.Status.Server.Running).Not(), "the server of %s does not run", t.Alias)
 		add(t.LostSource(), "%s has lost its source", t.Alias)
 		add(t.Receiving(), "%s receives from its source", t.Alias)
-		add(fact.Is(t.Own.Agent, func(c evidence.Contact) bool { return c.Reachability == evidence.Reachable }), "the agent of %s is reachable", t.Alias)
-		add(fact.Is(t.Own.Server, func(c evidence.Contact) bool { return c.Reachability == evidence.Refused }), "the server of %s refuses connections", t.Alias)
+		add(fact.Is(t.Own.Agent, func(c evidence.Contact) bool { return c.Reachability == evidence.Reachable }),
+			"the agent of %s is reachable", t.Alias)
+		add(fact.Is(t.Own.Server, func(c evidence.Contact) bool { return c.Reachability == evidence.Refused }),
+			"the server of %s refuses connections", t.Alias)
 	}
 	slices.Sort(out)
 	return out

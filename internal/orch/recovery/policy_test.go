@@ -19,7 +19,8 @@ import (
 func knownHistory(p recovery.Policy, running string, past ...recovery.Attempt) recovery.History {
 	now := et.New("mysql").Now
 	return recovery.History{
-		Policy: fact.Known(p, now, "topology"), Running: fact.Known(running, now, "topology"), Past: fact.Known(past, now, "topology"),
+		Policy: fact.Known(p, now, "topology"), Running: fact.Known(running, now, "topology"),
+		Past: fact.Known(past, now, "topology"),
 	}
 }
 
@@ -27,18 +28,31 @@ func TestDecide(t *testing.T) {
 	const minute = time.Minute
 	s := et.New("mysql")
 	w, now := s.Build(), s.Now
-	emergency := analysis.Finding{Code: analysis.PrimaryServerDead, Tablet: et.Primary, Status: analysis.Repair, Action: analysis.EmergencyReparent}
-	repair := analysis.Finding{Code: analysis.ReplicaStopped, Tablet: et.Near, Status: analysis.Repair, Action: analysis.StartReplication, After: 3 * time.Second}
+	emergency := analysis.Finding{
+		Code: analysis.PrimaryServerDead, Tablet: et.Primary, Status: analysis.Repair,
+		Action: analysis.EmergencyReparent,
+	}
+	repair := analysis.Finding{
+		Code: analysis.ReplicaStopped, Tablet: et.Near, Status: analysis.Repair, Action: analysis.StartReplication,
+		After: 3 * time.Second,
+	}
 	shop, other := recovery.Scope{Keyspace: "shop"}, recovery.Scope{Keyspace: "blog"}
 	shard := recovery.Scope{Keyspace: "shop", Shard: "0"}
 	window := func(scope recovery.Scope, freeze bool, until time.Duration) recovery.Policy {
-		return recovery.Policy{Windows: []recovery.Window{{Scope: scope, Freeze: freeze, Owner: "ann", Reason: "upgrade", Until: now.Add(until)}}}
+		return recovery.Policy{
+			Windows: []recovery.Window{
+				{Scope: scope, Freeze: freeze, Owner: "ann", Reason: "upgrade", Until: now.Add(until)},
+			},
+		}
 	}
 	mode := func(modes ...recovery.Mode) recovery.History { return knownHistory(recovery.Policy{Modes: modes}, "") }
 	// The writer's clock is behind, so Ended must not be used for timing or ordering.
-	past := func(code analysis.Code, tablet string, ago time.Duration, outcome recovery.Outcome, evidence ...string) recovery.Attempt {
+	past := func(
+		code analysis.Code, tablet string, ago time.Duration, outcome recovery.Outcome, evidence ...string,
+	) recovery.Attempt {
 		return recovery.Attempt{
-			Cause: code, Tablet: tablet, Term: et.Term, Order: int64(time.Hour - ago), Ended: now.Add(ago - 10*minute), ObservedEnd: now.Add(-ago), Outcome: outcome, Evidence: evidence,
+			Cause: code, Tablet: tablet, Term: et.Term, Order: int64(time.Hour - ago), Ended: now.Add(ago - 10*minute),
+			ObservedEnd: now.Add(-ago), Outcome: outcome, Evidence: evidence,
 		}
 	}
 	all := recovery.Statements(w)
@@ -50,11 +64,15 @@ func TestDecide(t *testing.T) {
 	succeeded := past(analysis.PrimaryServerDead, et.Primary, 40*minute, recovery.Done)
 	skewed := knownHistory(window(shop, true, -minute), "")
 	skewed.Skew = 2 * minute
-	pastUnknown, policyUnknown, runningUnknown := knownHistory(recovery.Policy{}, ""), knownHistory(recovery.Policy{}, ""), knownHistory(recovery.Policy{}, "")
+	pastUnknown, policyUnknown, runningUnknown := knownHistory(recovery.Policy{}, ""),
+		knownHistory(recovery.Policy{}, ""), knownHistory(recovery.Policy{}, "")
 	policyUnknown.Policy = fact.Missing[recovery.Policy](fact.Unreachable, "no leader")
 	runningUnknown.Running = fact.Missing[string](fact.Unreachable, "no lock")
 	pastUnknown.Past = fact.Missing[[]recovery.Attempt](fact.Unreachable, "no quorum")
-	copies := analysis.Finding{Code: analysis.ReplicaNeedsCopy, Scope: analysis.TabletScope, Tablet: et.Near, Status: analysis.Repair, Action: analysis.Copy}
+	copies := analysis.Finding{
+		Code: analysis.ReplicaNeedsCopy, Scope: analysis.TabletScope, Tablet: et.Near, Status: analysis.Repair,
+		Action: analysis.Copy,
+	}
 	copied := func(term uint64) recovery.History {
 		var all []recovery.Attempt
 		for _, ago := range []time.Duration{40 * time.Second, 3 * minute, 5 * minute} {
@@ -78,18 +96,22 @@ func TestDecide(t *testing.T) {
 		until   time.Duration
 	}{
 		{"not blocked", emergency, 0, knownHistory(recovery.Policy{}, ""), "", 0},
-		{"within the grace period", repair, 2 * time.Second, knownHistory(recovery.Policy{}, ""), "must persist", time.Second},
+		{"within the grace period", repair, 2 * time.Second, knownHistory(recovery.Policy{}, ""),
+			"must persist", time.Second},
 		{"after the grace period", repair, 3 * time.Second, knownHistory(recovery.Policy{}, ""), "", 0},
 		{"nothing is known", emergency, 0, recovery.History{}, "cannot read", 0},
 		{"policy unknown", emergency, 0, policyUnknown, "no leader", 0},
 		{"running recovery unknown", emergency, 0, runningUnknown, "no lock", 0},
 		{"history unknown", emergency, 0, pastUnknown, "no quorum", 0},
-		{"the cluster is observed", emergency, 0, mode(recovery.Mode{Observe: true, By: "ann"}), "the cluster is in observe mode (set by ann)", 0},
+		{"the cluster is observed", emergency, 0, mode(recovery.Mode{Observe: true, By: "ann"}),
+			"the cluster is in observe mode (set by ann)", 0},
 		{"narrower wins", emergency, 0, mode(recovery.Mode{Observe: true}, recovery.Mode{Scope: shop}), "", 0},
-		{"narrowest wins", emergency, 0, mode(recovery.Mode{Scope: shard, Observe: true}, recovery.Mode{Scope: shop}), "shard shop/0 is in observe mode", 0},
+		{"narrowest wins", emergency, 0, mode(recovery.Mode{Scope: shard, Observe: true}, recovery.Mode{Scope: shop}),
+			"shard shop/0 is in observe mode", 0},
 		{"another keyspace is observed", emergency, 0, mode(recovery.Mode{Scope: other, Observe: true}), "", 0},
 		{"frozen", emergency, 0, knownHistory(window(shop, true, minute), ""), "frozen", minute},
-		{"maintenance does not leave a shard without primary", emergency, 0, knownHistory(window(shop, false, minute), ""), "", 0},
+		{"maintenance does not leave a shard without primary", emergency, 0,
+			knownHistory(window(shop, false, minute), ""), "", 0},
 		{"maintenance", repair, minute, knownHistory(window(shard, false, minute), ""), "under maintenance", minute},
 		{"maintenance is over", repair, minute, knownHistory(window(shard, false, 0), ""), "", 0},
 		{"another keyspace is frozen", emergency, 0, knownHistory(window(other, true, minute), ""), "", 0},
@@ -99,24 +121,46 @@ func TestDecide(t *testing.T) {
 		{"another tablet is being copied", copies, minute, copying(et.Far), "", 0},
 		{"repeated clones", copies, minute, copied(et.Term), "the same recovery succeeded at", 80 * time.Second},
 		{"clones in an earlier term", copies, minute, copied(et.Term - 1), "", 0},
-		{"just done", emergency, 0, knownHistory(recovery.Policy{}, "", past(analysis.PrimaryServerDead, "z-9", 4*time.Second, recovery.Done)), "the same recovery succeeded at", 6 * time.Second},
-		{"done a while ago", emergency, 0, knownHistory(recovery.Policy{}, "", past(analysis.PrimaryServerDead, "z-9", 10*time.Second, recovery.Done)), "", 0},
-		{"last attempt was unneeded", emergency, 0, knownHistory(recovery.Policy{}, "", past(analysis.PrimaryServerDead, et.Primary, time.Second, recovery.Unneeded)), "", 0},
-		{"success followed by an unneeded attempt", emergency, 0, knownHistory(recovery.Policy{}, "", past(analysis.PrimaryServerDead, "z-9", 4*time.Second, recovery.Done),
-			past(analysis.PrimaryServerDead, et.Primary, time.Second, recovery.Unneeded)), "the same recovery succeeded at", 6 * time.Second},
-		{"another cause", emergency, 0, knownHistory(recovery.Policy{}, "", past(analysis.PrimaryHostDead, et.Primary, time.Second, recovery.Done)), "", 0},
-		{"another tablet", repair, minute, knownHistory(recovery.Policy{}, "", past(analysis.ReplicaStopped, et.Far, time.Second, recovery.Done)), "", 0},
-		{"repeated repair failures", repair, minute, knownHistory(recovery.Policy{}, "", past(analysis.ReplicaStopped, et.Near, 40*time.Second, recovery.Failed),
-			past(analysis.ReplicaStopped, et.Near, 2*minute, recovery.Failed), past(analysis.ReplicaStopped, et.Near, 3*minute, recovery.Done)), "the same recovery failed at", 20 * time.Second},
+		{"just done", emergency, 0,
+			knownHistory(recovery.Policy{}, "", past(analysis.PrimaryServerDead, "z-9", 4*time.Second, recovery.Done)),
+			"the same recovery succeeded at", 6 * time.Second},
+		{"done a while ago", emergency, 0,
+			knownHistory(recovery.Policy{}, "", past(analysis.PrimaryServerDead, "z-9", 10*time.Second, recovery.Done)),
+			"", 0},
+		{"last attempt was unneeded", emergency, 0,
+			knownHistory(recovery.Policy{}, "",
+				past(analysis.PrimaryServerDead, et.Primary, time.Second, recovery.Unneeded)), "", 0},
+		{"success followed by an unneeded attempt", emergency, 0,
+			knownHistory(recovery.Policy{}, "", past(analysis.PrimaryServerDead, "z-9", 4*time.Second, recovery.Done),
+				past(analysis.PrimaryServerDead, et.Primary, time.Second, recovery.Unneeded)),
+			"the same recovery succeeded at", 6 * time.Second},
+		{"another cause", emergency, 0,
+			knownHistory(recovery.Policy{}, "", past(analysis.PrimaryHostDead, et.Primary, time.Second, recovery.Done)),
+			"", 0},
+		{"another tablet", repair, minute,
+			knownHistory(recovery.Policy{}, "", past(analysis.ReplicaStopped, et.Far, time.Second, recovery.Done)), "",
+			0},
+		{"repeated repair failures", repair, minute,
+			knownHistory(recovery.Policy{}, "", past(analysis.ReplicaStopped, et.Near, 40*time.Second, recovery.Failed),
+				past(analysis.ReplicaStopped, et.Near, 2*minute, recovery.Failed),
+				past(analysis.ReplicaStopped, et.Near, 3*minute, recovery.Done)), "the same recovery failed at",
+			20 * time.Second},
 		{"failed, nothing new", emergency, 0, knownHistory(recovery.Policy{}, "", failed), "an operator", 0},
-		{"failed the day before", emergency, 0, knownHistory(recovery.Policy{}, "", past(analysis.PrimaryServerDead, et.Primary, 25*time.Hour, recovery.Failed, all...)), "", 0},
-		{"failed on this evidence, then on other evidence", emergency, 0, knownHistory(recovery.Policy{}, "", failed, later), "an operator", 0},
-		{"a success resets earlier failures", emergency, 0, knownHistory(recovery.Policy{}, "", failed, succeeded, later), "", 0},
+		{"failed the day before", emergency, 0,
+			knownHistory(recovery.Policy{}, "",
+				past(analysis.PrimaryServerDead, et.Primary, 25*time.Hour, recovery.Failed, all...)), "", 0},
+		{"failed on this evidence, then on other evidence", emergency, 0,
+			knownHistory(recovery.Policy{}, "", failed, later), "an operator", 0},
+		{"a success resets earlier failures", emergency, 0,
+			knownHistory(recovery.Policy{}, "", failed, succeeded, later), "", 0},
 		{"freeze is still active within the clock skew", emergency, 0, skewed, "frozen", -minute},
 		{"failed and acknowledged", emergency, 0, knownHistory(recovery.Policy{}, "", acknowledged), "", 0},
 		{"failed in an earlier term", emergency, 0, knownHistory(recovery.Policy{}, "", earlier), "", 0},
-		{"failed, and another tablet now responds", emergency, 0, knownHistory(recovery.Policy{}, "", past(analysis.PrimaryServerDead, et.Primary, time.Hour, recovery.Failed, all[1:]...)), "", 0},
-		{"no recovery", analysis.Finding{Status: analysis.Observed, Reason: "none exists"}, minute, recovery.History{}, "none exists", 0},
+		{"failed, and another tablet now responds", emergency, 0,
+			knownHistory(recovery.Policy{}, "",
+				past(analysis.PrimaryServerDead, et.Primary, time.Hour, recovery.Failed, all[1:]...)), "", 0},
+		{"no recovery", analysis.Finding{Status: analysis.Observed, Reason: "none exists"}, minute, recovery.History{},
+			"none exists", 0},
 	}
 	for _, tt := range tests {
 		got := recovery.Decide(tt.finding, now.Add(-tt.lasted), w, tt.history)
@@ -130,7 +174,8 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-// TestIndependentFailureSkipsCooldown checks that an emergency reparent skips the cooldown if the shard fully recovered from the previous one.
+// TestIndependentFailureSkipsCooldown checks that an emergency reparent skips the cooldown if the
+// shard fully recovered from the previous one.
 func TestIndependentFailureSkipsCooldown(t *testing.T) {
 	all := func(*et.Shard) {}
 	for _, tt := range []struct {
@@ -143,25 +188,34 @@ func TestIndependentFailureSkipsCooldown(t *testing.T) {
 	}{
 		{"the server died again", analysis.PrimaryServerDead, recovery.Done, et.Term - 1, all, true},
 		{"server and agent died again", analysis.PrimaryProcessesDead, recovery.Done, et.Term - 1, all, true},
-		{"the primary does not report its term", analysis.PrimaryServerDead, recovery.Done, et.Term - 1, func(s *et.Shard) { s.Status(et.Primary).ReignTerm = nil }, true},
+		{"the primary does not report its term", analysis.PrimaryServerDead, recovery.Done, et.Term - 1,
+			func(s *et.Shard) { s.Status(et.Primary).ReignTerm = nil }, true},
 		{"overload may look like a dead host", analysis.PrimaryHostDead, recovery.Done, et.Term - 1, all, false},
 		{"the previous attempt failed", analysis.PrimaryServerDead, recovery.Failed, et.Term - 1, all, false},
 		{"the previous attempt was in this term", analysis.PrimaryServerDead, recovery.Done, et.Term, all, false},
-		{"a replica has not joined", analysis.PrimaryServerDead, recovery.Done, et.Term - 1, func(s *et.Shard) { s.Status(et.Far).ReignTerm = proto.Uint64(et.Term - 1) }, false},
-		{"a replica is down", analysis.PrimaryServerDead, recovery.Done, et.Term - 1, func(s *et.Shard) { s.Status(et.Far).Server.Responding = proto.Bool(false) }, false},
-		{"a replica does not report its term", analysis.PrimaryServerDead, recovery.Done, et.Term - 1, func(s *et.Shard) { s.Status(et.Near).ReignTerm = nil }, false},
+		{"a replica has not joined", analysis.PrimaryServerDead, recovery.Done, et.Term - 1,
+			func(s *et.Shard) { s.Status(et.Far).ReignTerm = proto.Uint64(et.Term - 1) }, false},
+		{"a replica is down", analysis.PrimaryServerDead, recovery.Done, et.Term - 1,
+			func(s *et.Shard) { s.Status(et.Far).Server.Responding = proto.Bool(false) }, false},
+		{"a replica does not report its term", analysis.PrimaryServerDead, recovery.Done, et.Term - 1,
+			func(s *et.Shard) { s.Status(et.Near).ReignTerm = nil }, false},
 	} {
 		s := et.New("mysql")
 		tt.change(s)
-		f := analysis.Finding{Code: tt.code, Tablet: et.Primary, Status: analysis.Repair, Action: analysis.EmergencyReparent}
-		past := recovery.Attempt{Cause: tt.code, Tablet: "z-9", Term: tt.term, ObservedEnd: s.Now.Add(-time.Second), Outcome: tt.outcome}
+		f := analysis.Finding{
+			Code: tt.code, Tablet: et.Primary, Status: analysis.Repair, Action: analysis.EmergencyReparent,
+		}
+		past := recovery.Attempt{
+			Cause: tt.code, Tablet: "z-9", Term: tt.term, ObservedEnd: s.Now.Add(-time.Second), Outcome: tt.outcome,
+		}
 		if got := recovery.Decide(f, s.Now, s.Build(), knownHistory(recovery.Policy{}, "", past)); got.Run != tt.run {
 			t.Errorf("%s: %+v", tt.name, got)
 		}
 	}
 }
 
-// TestRetryWhenReplicaReturns checks that a failed emergency reparent is retried without an operator when a briefly unresponsive replica returns.
+// TestRetryWhenReplicaReturns checks that a failed emergency reparent is retried without an
+// operator when a briefly unresponsive replica returns.
 func TestRetryWhenReplicaReturns(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
@@ -178,17 +232,23 @@ func TestRetryWhenReplicaReturns(t *testing.T) {
 		{"too many failures", 5, time.Minute, proto.Bool(true), recovery.ByFailure},
 	} {
 		s := et.New("mysql")
-		f := analysis.Finding{Code: analysis.PrimaryHostDead, Tablet: et.Primary, Status: analysis.Repair, Action: analysis.EmergencyReparent}
+		f := analysis.Finding{
+			Code: analysis.PrimaryHostDead, Tablet: et.Primary, Status: analysis.Repair,
+			Action: analysis.EmergencyReparent,
+		}
 		failed := recovery.Attempt{
-			Cause: f.Code, Term: et.Term, ObservedEnd: s.Now.Add(-tt.ago), Outcome: recovery.Failed, Evidence: recovery.Statements(s.Build()), Unresponsive: []string{et.Near},
+			Cause: f.Code, Term: et.Term, ObservedEnd: s.Now.Add(-tt.ago), Outcome: recovery.Failed,
+			Evidence: recovery.Statements(s.Build()), Unresponsive: []string{et.Near},
 		}
 		s.Status(et.Near).Server.Responding = tt.responds
-		got := recovery.Decide(f, s.Now, s.Build(), knownHistory(recovery.Policy{}, "", slices.Repeat([]recovery.Attempt{failed}, tt.failures)...))
+		got := recovery.Decide(f, s.Now, s.Build(),
+			knownHistory(recovery.Policy{}, "", slices.Repeat([]recovery.Attempt{failed}, tt.failures)...))
 		if got.BlockedBy != tt.want || got.Run != (tt.want == recovery.NotBlocked) {
 			t.Errorf("%s: %+v", tt.name, got)
 		}
 		f.Code, failed.Cause = analysis.PrimaryAgentDead, analysis.PrimaryAgentDead
-		if got := recovery.Decide(f, s.Now, s.Build(), knownHistory(recovery.Policy{}, "", failed)); got.BlockedBy != recovery.ByFailure {
+		if got := recovery.Decide(f, s.Now, s.Build(),
+			knownHistory(recovery.Policy{}, "", failed)); got.BlockedBy != recovery.ByFailure {
 			t.Errorf("%s, with a serving primary: %+v", tt.name, got)
 		}
 	}
@@ -197,12 +257,18 @@ func TestRetryWhenReplicaReturns(t *testing.T) {
 // TestCooldownIsBounded checks that a repair is eventually retried, however often it has failed.
 func TestCooldownIsBounded(t *testing.T) {
 	s := et.New("mysql")
-	f := analysis.Finding{Code: analysis.ReplicaStopped, Tablet: et.Near, Status: analysis.Repair, Action: analysis.StartReplication}
+	f := analysis.Finding{
+		Code: analysis.ReplicaStopped, Tablet: et.Near, Status: analysis.Repair, Action: analysis.StartReplication,
+	}
 	var past []recovery.Attempt
 	for i := range 100 {
-		past = append(past, recovery.Attempt{Cause: f.Code, Tablet: f.Tablet, Order: int64(-i), ObservedEnd: s.Now.Add(-time.Duration(i) * time.Hour), Outcome: recovery.Failed})
+		past = append(past, recovery.Attempt{
+			Cause: f.Code, Tablet: f.Tablet, Order: int64(-i), ObservedEnd: s.Now.Add(-time.Duration(i) * time.Hour),
+			Outcome: recovery.Failed,
+		})
 	}
-	if got := recovery.Decide(f, s.Now, s.Build(), knownHistory(recovery.Policy{}, "", past...)); got.Run || !got.Until.Equal(s.Now.Add(time.Hour)) {
+	if got := recovery.Decide(f, s.Now, s.Build(), knownHistory(recovery.Policy{}, "", past...)); got.Run ||
+		!got.Until.Equal(s.Now.Add(time.Hour)) {
 		t.Errorf("%+v", got)
 	}
 }

@@ -8,25 +8,34 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// maxPreattachLag is the lag at which a replica would take too long to catch up with a new source. Heartbeats are written every second.
+// maxPreattachLag is the lag at which a replica would take too long to catch up with a new source.
+// Heartbeats are written every second.
 const maxPreattachLag = 3 * time.Second
 
-// CapabilityTemporarySource is advertised by agents that can temporarily replicate from another replica. Older agents stop the applier to change the source. MySQL then waits up to a minute for the rest of a transaction that the still-writable primary has partially sent.
+// CapabilityTemporarySource is advertised by agents that can temporarily replicate from another
+// replica. Older agents stop the applier to change the source. MySQL then waits up to a minute for
+// the rest of a transaction that the still-writable primary has partially sent.
 const CapabilityTemporarySource = "set_source_2"
 
-// ChoosePreattach selects a replica to attach to the next primary before the promotion, so that it can acknowledge the first commit. It returns the first replica, by alias, that will send ACKs, replicates from the current primary without stalling, and supports a temporary source.
+// ChoosePreattach selects a replica to attach to the next primary before the promotion, so that it
+// can acknowledge the first commit. It returns the first replica, by alias, that will send ACKs,
+// replicates from the current primary without stalling, and supports a temporary source.
 //
-// It returns "" if no replica qualifies, one is already attached, or semi-sync is not used. It also returns "" if the next primary is not sending ACKs now, because the current primary could then be left without any.
+// It returns "" if no replica qualifies, one is already attached, or semi-sync is not used. It also
+// returns "" if the next primary is not sending ACKs now, because the current primary could then be
+// left without any.
 func ChoosePreattach(s Shard, next string) string {
 	old, records := s.Record.GetPrimary(), s.records()
 	source, ok := s.Tablets[old]
-	if !ok || !durability.SemiSync(s.Keyspace, records, next) || !slices.Contains(durability.Ackers(s.Keyspace, records, old), next) {
+	if !ok || !durability.SemiSync(s.Keyspace, records, next) ||
+		!slices.Contains(durability.Ackers(s.Keyspace, records, old), next) {
 		return ""
 	}
 	eligible := func(alias string) bool {
 		t := s.Tablets[alias]
 		lag := t.Status.GetLag().GetHeartbeatLag()
-		return t.replicating(source.Record) == fact.True && !t.applierStalled() && lag != nil && lag.AsDuration() < maxPreattachLag
+		return t.replicating(source.Record) == fact.True && !t.applierStalled() && lag != nil &&
+			lag.AsDuration() < maxPreattachLag
 	}
 	if !eligible(next) || !s.Tablets[next].Status.GetSemiSync().GetReplicaActive() {
 		return ""

@@ -1,6 +1,10 @@
-// Package recovery decides whether a recovery may run and which tablet becomes primary. It checks operator policy, cooldowns and running recoveries. It also plans reparents: it verifies that a planned reparent is safe, selects a failover candidate that loses no acknowledged transaction, and selects the first primary of a shard.
+// Package recovery decides whether a recovery may run and which tablet becomes primary. It checks
+// operator policy, cooldowns and running recoveries. It also plans reparents: it verifies that a
+// planned reparent is safe, selects a failover candidate that loses no acknowledged transaction,
+// and selects the first primary of a shard.
 //
-// The package is pure. It takes observations and returns a decision, a plan or an error, and package reparent performs the plan. An unknown fact never counts in favor of acting.
+// The package is pure. It takes observations and returns a decision, a plan or an error, and
+// package reparent performs the plan. An unknown fact never counts in favor of acting.
 package recovery
 
 import (
@@ -40,9 +44,11 @@ type Plan struct {
 	New string
 	// Term is the new primary term.
 	Term uint64
-	// CatchUp is the alias of a non-promotable replica that is ahead of New. New replicates from it before the promotion. It is empty if New has all transactions.
+	// CatchUp is the alias of a non-promotable replica that is ahead of New. New replicates from it
+	// before the promotion. It is empty if New has all transactions.
 	CatchUp string
-	// PromotionPosition is the position that New has after it has caught up, to be stored in the shard record. Only an emergency plan knows it in advance.
+	// PromotionPosition is the position that New has after it has caught up, to be stored in the
+	// shard record. Only an emergency plan knows it in advance.
 	PromotionPosition gtid.Position
 	// SemiSync is true if commits on the new primary must wait for an ACK.
 	SemiSync bool
@@ -92,7 +98,8 @@ func Promotable(rec *topov1.Tablet) bool {
 	return durability.Acknowledges(rec) && rec.GetPromotion() != topov1.Promotion_PROMOTION_MUST_NOT
 }
 
-// promotionRank orders tablets by promotion rule. Among otherwise equal candidates, the lowest rank wins.
+// promotionRank orders tablets by promotion rule. Among otherwise equal candidates, the lowest rank
+// wins.
 func (t Tablet) promotionRank() int {
 	switch t.Record.GetPromotion() {
 	case topov1.Promotion_PROMOTION_PREFER:
@@ -105,7 +112,8 @@ func (t Tablet) promotionRank() int {
 	return 1
 }
 
-// version returns the reported server version, or the one in the tablet record if the agent or server did not respond. It returns nil if the version is unknown.
+// version returns the reported server version, or the one in the tablet record if the agent or
+// server did not respond. It returns nil if the version is unknown.
 func (t Tablet) version() *flavor.Flavor {
 	text, name := t.Status.GetServer().GetVersion(), t.Status.GetServer().GetFlavor()
 	if text == "" && (t.Status == nil || t.Responding() == fact.False) {
@@ -121,7 +129,9 @@ func (t Tablet) version() *flavor.Flavor {
 	return fl
 }
 
-// versionsCompatible reports whether all given replicas can replicate from next, with a reason if not. A replica can if it runs the same or a newer version. The result is unknown if a version is unknown.
+// versionsCompatible reports whether all given replicas can replicate from next, with a reason if
+// not. A replica can if it runs the same or a newer version. The result is unknown if a version is
+// unknown.
 func (s Shard) versionsCompatible(next string, replicas []string) (fact.Truth, string) {
 	source := s.Tablets[next].version()
 	ok, why := fact.True, ""
@@ -142,17 +152,21 @@ func (s Shard) versionsCompatible(next string, replicas []string) (fact.Truth, s
 	return ok, why
 }
 
-// checkRequested returns an error if the topology records alone rule out promoting the requested tablet.
+// checkRequested returns an error if the topology records alone rule out promoting the requested
+// tablet.
 func (s Shard) checkRequested(requested string) error {
 	t, ok := s.Tablets[requested]
 	if !ok {
 		return errcode.New(errcode.RefusedByState, fmt.Sprintf("tablet %s is not in shard %s", requested, s.Path()))
 	}
 	if t.Record.GetPromotion() == topov1.Promotion_PROMOTION_MUST_NOT {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("the promotion rule of tablet %s does not allow it to become primary", requested))
+		return errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("the promotion rule of tablet %s does not allow it to become primary", requested))
 	}
 	if !Promotable(t.Record) {
-		return errcode.New(errcode.RefusedByState, fmt.Sprintf("tablet %s is of type %s; only a replica can become primary", requested, TypeName(t.Record.GetType())))
+		return errcode.New(errcode.RefusedByState,
+			fmt.Sprintf("tablet %s is of type %s; only a replica can become primary",
+				requested, TypeName(t.Record.GetType())))
 	}
 	return nil
 }
@@ -213,7 +227,8 @@ func (t Tablet) writable() fact.Truth {
 	return fact.And(truth(t.Status.Fenced).Not(), truth(t.Status.Server.ReadOnly).Not())
 }
 
-// WritableInTerm reports whether status shows a primary that accepts writes in the given term or a later one.
+// WritableInTerm reports whether status shows a primary that accepts writes in the given term or a
+// later one.
 func WritableInTerm(status *tabletv1.FullStatus, term uint64) fact.Truth {
 	t := Tablet{Status: status}
 	if status == nil {
@@ -222,31 +237,39 @@ func WritableInTerm(status *tabletv1.FullStatus, term uint64) fact.Truth {
 	return fact.And(t.Responding(), t.writable(), is(status.Term, func(v uint64) bool { return v >= term }))
 }
 
-// FactUnneeded is the workflow fact that records why an emergency reparent was no longer needed. That outcome is not a failure and does not block another attempt.
+// FactUnneeded is the workflow fact that records why an emergency reparent was no longer needed.
+// That outcome is not a failure and does not block another attempt.
 const FactUnneeded = "needless"
 
-// FactNotWritable is the workflow fact that records why the new primary had not become writable when a completed reparent stopped waiting for it.
+// FactNotWritable is the workflow fact that records why the new primary had not become writable
+// when a completed reparent stopped waiting for it.
 const FactNotWritable = "unopened"
 
-// FactUnresponsive is the workflow fact that lists the replicas that did not respond to a failed emergency reparent. See Attempt.
+// FactUnresponsive is the workflow fact that lists the replicas that did not respond to a failed
+// emergency reparent. See Attempt.
 const FactUnresponsive = "unheard"
 
-// Serves reports whether status shows a primary that accepts writes in the given term and whose commits complete promptly.
+// Serves reports whether status shows a primary that accepts writes in the given term and whose
+// commits complete promptly.
 func Serves(status *tabletv1.FullStatus, term uint64) fact.Truth {
 	sv := status.GetServer()
 	if sv == nil || sv.CommitBlockedFor == nil {
 		return fact.Unknown
 	}
-	return fact.And(WritableInTerm(status, term), fact.Of(sv.GetCommitBlockedFor().AsDuration() < analysis.MaxHealthyCommitTime))
+	return fact.And(WritableInTerm(status, term),
+		fact.Of(sv.GetCommitBlockedFor().AsDuration() < analysis.MaxHealthyCommitTime))
 }
 
-// maxCandidateLag is the lag above which promoting a replica would exceed the reparent timeout or block clients for a long time.
+// maxCandidateLag is the lag above which promoting a replica would exceed the reparent timeout or
+// block clients for a long time.
 const maxCandidateLag = 30 * time.Second
 
 // delay returns the replica's SOURCE_DELAY, or zero if it was not reported.
 func (t Tablet) delay() time.Duration { return t.Status.GetReplication().GetDelay().AsDuration() }
 
-// applierStalled reports whether a replica is known not to keep up with its relay log: its applier has failed, waits for a lock, has a configured delay, or is far behind. Agents of release 0.1 report neither locks nor delays, but the lag reveals both.
+// applierStalled reports whether a replica is known not to keep up with its relay log: its applier
+// has failed, waits for a lock, has a configured delay, or is far behind. Agents of release 0.1
+// report neither locks nor delays, but the lag reveals both.
 func (t Tablet) applierStalled() bool {
 	if t.Status == nil {
 		return false
@@ -258,7 +281,8 @@ func (t Tablet) applierStalled() bool {
 		}
 	}
 	lag := t.Status.GetLag().GetHeartbeatLag()
-	return t.Status.GetReplication().GetApplierBlocked() || t.delay() > 0 || lag != nil && lag.AsDuration() > maxCandidateLag
+	return t.Status.GetReplication().GetApplierBlocked() || t.delay() > 0 ||
+		lag != nil && lag.AsDuration() > maxCandidateLag
 }
 
 // replicating reports whether both replication threads are running and the source is src.
@@ -269,7 +293,8 @@ func (t Tablet) replicating(src *topov1.Tablet) fact.Truth {
 	return fact.And(t.receiving(src), is(t.Status.Replication.Applier, func(v string) bool { return v == "Yes" }))
 }
 
-// receiving reports whether the receiver is connected to src. Such a replica can send ACKs even if its applier is stopped.
+// receiving reports whether the receiver is connected to src. Such a replica can send ACKs even if
+// its applier is stopped.
 func (t Tablet) receiving(src *topov1.Tablet) fact.Truth {
 	if t.Status == nil || t.Status.Replication == nil {
 		return fact.Unknown
@@ -294,7 +319,8 @@ func is[T any](p *T, pred func(T) bool) fact.Truth {
 	return fact.False
 }
 
-// require returns nil if cond is true, a RefusedByState error if it is false, and an EvidenceMissing error if it is unknown.
+// require returns nil if cond is true, a RefusedByState error if it is false, and an
+// EvidenceMissing error if it is unknown.
 func require(cond fact.Truth, what string, t Tablet) error {
 	switch cond {
 	case fact.True:
@@ -308,7 +334,9 @@ func require(cond fact.Truth, what string, t Tablet) error {
 	return errcode.New(errcode.EvidenceMissing, "whether "+what)
 }
 
-// CheckRecordCurrent returns an error if tablets have stored a later term than the shard record. The topology was then restored from an old backup, and the record's next term has already been used. If more tablets agree with the record, the others are assumed to come from a deleted shard.
+// CheckRecordCurrent returns an error if tablets have stored a later term than the shard record.
+// The topology was then restored from an old backup, and the record's next term has already been
+// used. If more tablets agree with the record, the others are assumed to come from a deleted shard.
 func (s Shard) CheckRecordCurrent() error {
 	var same, later int
 	var newer string
@@ -327,6 +355,8 @@ func (s Shard) CheckRecordCurrent() error {
 	}
 	st := s.Tablets[newer].Status
 	return errcode.New(errcode.RefusedByState, fmt.Sprintf(
-		"the record of shard %s has term %d, but %s reports that %s is primary in term %d; if the topology was restored from an old backup, repair the record first (see \"pelorus orchestrator analyse %s\"), or remove %s if it belongs to a deleted shard",
+		"the record of shard %s has term %d, but %s reports that %s is primary in term %d; if the topology was "+
+			"restored from an old backup, repair the record first (see \"pelorus orchestrator analyse %s\"), or "+
+			"remove %s if it belongs to a deleted shard",
 		s.Path(), s.Record.GetTerm(), newer, st.GetTermPrimary(), st.GetTerm(), s.Path(), newer))
 }

@@ -17,11 +17,14 @@ type Proof uint8
 const (
 	// Unproven means that the tablet may still be primary.
 	Unproven Proof = iota
-	// Fenced means that the agent has fenced its server or knows that it is down. The agent will not make it writable again in this term.
+	// Fenced means that the agent has fenced its server or knows that it is down. The agent will
+	// not make it writable again in this term.
 	Fenced
-	// Dead means that the host refuses connections to both the agent and the server. After a restart, the agent must reacquire the lease before the server becomes writable.
+	// Dead means that the host refuses connections to both the agent and the server. After a
+	// restart, the agent must reacquire the lease before the server becomes writable.
 	Dead
-	// LeaseExpired means that the lease is not held and that all lease grants from other tablets have expired.
+	// LeaseExpired means that the lease is not held and that all lease grants from other tablets
+	// have expired.
 	LeaseExpired
 )
 
@@ -30,16 +33,21 @@ type TermEnd struct {
 	leadership.Termination
 	// Fenced and Dead are set when the proofs of the same names hold.
 	Fenced, Dead bool
-	// UsesLeases is true if the primary's agent is known to hold a lease and to fence its server when it loses it. Agents of release 0.1 do not, so a missing lease proves nothing for them.
+	// UsesLeases is true if the primary's agent is known to hold a lease and to fence its server
+	// when it loses it. Agents of release 0.1 do not, so a missing lease proves nothing for them.
 	UsesLeases bool
-	// AgentGone is true if the agent's port refuses connections, so that the agent cannot fence its server. RemotelyFenced is true if another process has fenced the server over SQL.
+	// AgentGone is true if the agent's port refuses connections, so that the agent cannot fence its
+	// server. RemotelyFenced is true if another process has fenced the server over SQL.
 	AgentGone      fact.Truth
 	RemotelyFenced bool
-	// ServerAlive is true if the server sent a MySQL handshake and does not use semi-sync. Only the agent may have failed, and the server could keep accepting writes after the replicas' receivers are stopped.
+	// ServerAlive is true if the server sent a MySQL handshake and does not use semi-sync. Only the
+	// agent may have failed, and the server could keep accepting writes after the replicas'
+	// receivers are stopped.
 	ServerAlive bool
 }
 
-// Prove returns the proof that the term has ended and the time from which it holds. If there is no proof, why describes what is missing.
+// Prove returns the proof that the term has ended and the time from which it holds. If there is no
+// proof, why describes what is missing.
 func (e TermEnd) Prove() (proof Proof, at time.Time, why string) {
 	switch {
 	case e.Fenced:
@@ -49,23 +57,29 @@ func (e TermEnd) Prove() (proof Proof, at time.Time, why string) {
 	case e.AgentGone == fact.Unknown && !e.RemotelyFenced:
 		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s has not been contacted yet", e.Primary)
 	case e.AgentGone == fact.True && !e.RemotelyFenced:
-		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is down and its server has not been fenced", e.Primary)
+		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is down and its server has not been fenced",
+			e.Primary)
 	case e.ServerAlive && !e.RemotelyFenced:
-		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is unreachable, and its server is running unfenced without semi-sync", e.Primary)
+		return Unproven, time.Time{},
+			fmt.Sprintf("the agent of %s is unreachable, and its server is running unfenced without semi-sync",
+				e.Primary)
 	case !e.UsesLeases && !(e.RemotelyFenced && e.AgentGone == fact.True):
-		return Unproven, time.Time{}, fmt.Sprintf("the agent of %s is not known to use leases and may remain primary without one", e.Primary)
+		return Unproven, time.Time{},
+			fmt.Sprintf("the agent of %s is not known to use leases and may remain primary without one", e.Primary)
 	}
 	at, missing, ok := e.Termination.FencedAt()
 	switch {
 	case ok:
 		return LeaseExpired, at, ""
 	case len(missing) > 0:
-		return Unproven, time.Time{}, fmt.Sprintf("the lease of %s has expired, but %s may confirm its leadership", e.Primary, strings.Join(missing, ", "))
+		return Unproven, time.Time{}, fmt.Sprintf("the lease of %s has expired, but %s may confirm its leadership",
+			e.Primary, strings.Join(missing, ", "))
 	}
 	return Unproven, time.Time{}, fmt.Sprintf("%s may still hold its lease", e.Primary)
 }
 
-// OnlyLeaseRemains reports whether the lease is the only obstacle to a proof. Either the primary's agent is renewing it, or it has not expired yet.
+// OnlyLeaseRemains reports whether the lease is the only obstacle to a proof. Either the primary's
+// agent is renewing it, or it has not expired yet.
 func (e TermEnd) OnlyLeaseRemains() bool {
 	if !e.LeaseGoneAt.IsZero() {
 		return false
@@ -75,16 +89,23 @@ func (e TermEnd) OnlyLeaseRemains() bool {
 	return proof == LeaseExpired
 }
 
-// PartialFenceIsSafe reports whether the primary counts as fenced when remote fencing disconnected its clients but could not set read_only. Under semi-sync it does, because no commit can be acknowledged. On MySQL it also does, because clients cannot reconnect. MariaDB lets them reconnect and accepts their writes.
+// PartialFenceIsSafe reports whether the primary counts as fenced when remote fencing disconnected
+// its clients but could not set read_only. Under semi-sync it does, because no commit can be
+// acknowledged. On MySQL it also does, because clients cannot reconnect. MariaDB lets them
+// reconnect and accepts their writes.
 func (s Shard) PartialFenceIsSafe() bool {
 	primary := s.Record.GetPrimary()
 	return durability.SemiSync(s.Keyspace, s.records(), primary) || s.Tablets[primary].gtidFlavor() == gtid.MySQL
 }
 
-// StragglerGracePeriod is how long to wait for the remaining replicas once the evidence is sufficient without them.
+// StragglerGracePeriod is how long to wait for the remaining replicas once the evidence is
+// sufficient without them.
 const StragglerGracePeriod = 250 * time.Millisecond
 
-// LeaseRevokeDelay is how long to wait for the lease to expire when it is the only obstacle. An unrenewed lease expires within this time. If it is still held, the primary's agent is alive and reaches the topology but is itself unreachable, for example because a firewall blocks inbound connections.
+// LeaseRevokeDelay is how long to wait for the lease to expire when it is the only obstacle. An
+// unrenewed lease expires within this time. If it is still held, the primary's agent is alive and
+// reaches the topology but is itself unreachable, for example because a firewall blocks inbound
+// connections.
 const LeaseRevokeDelay = leadership.LeaseTTL + 1500*time.Millisecond
 
 // Progress is the current state of an attempt to end a primary term.
@@ -96,7 +117,8 @@ type Progress struct {
 	At    time.Time
 	// OnlyLeaseRemains is the result of TermEnd.OnlyLeaseRemains.
 	OnlyLeaseRemains bool
-	// AllReplied is true if the call to every replica has returned or failed. FenceAttempted is true after the first attempt to fence the old primary.
+	// AllReplied is true if the call to every replica has returned or failed. FenceAttempted is
+	// true after the first attempt to fence the old primary.
 	AllReplied, FenceAttempted bool
 }
 
@@ -111,15 +133,18 @@ const (
 	RevokeLease                   // revoke the lease, then keep waiting
 )
 
-// Waiter decides when an emergency reparent has waited long enough for the replicas and the old primary. The zero value is ready to use.
+// Waiter decides when an emergency reparent has waited long enough for the replicas and the old
+// primary. The zero value is ready to use.
 type Waiter struct {
-	// readySince is the time since which the evidence has been continuously sufficient. It is zero while it is not.
+	// readySince is the time since which the evidence has been continuously sufficient. It is zero
+	// while it is not.
 	readySince time.Time
 	// leaseOnlySince is the time since which the lease has been the only obstacle.
 	leaseOnlySince time.Time
 }
 
-// Next returns the action for the current progress. For Wait, until is when to call Next again if no evidence arrives, or zero if only new evidence can change the result.
+// Next returns the action for the current progress. For Wait, until is when to call Next again if
+// no evidence arrives, or zero if only new evidence can change the result.
 func (h *Waiter) Next(k Progress, now time.Time) (next WaitAction, until time.Time) {
 	if k.Refused || !k.OnlyLeaseRemains {
 		h.leaseOnlySince = time.Time{}

@@ -10,14 +10,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 )
 
-// TestTermEndProof checks that a term ends only by fencing, confirmed process death, or expiry of the lease and all grants. Silence alone is never a proof.
+// TestTermEndProof checks that a term ends only by fencing, confirmed process death, or expiry of
+// the lease and all grants. Silence alone is never a proof.
 func TestTermEndProof(t *testing.T) {
 	gone, soon := time.Unix(100, 0), 700*time.Millisecond
 	none := time.Duration(0)
 	expired := func() recovery.TermEnd {
 		return recovery.TermEnd{UsesLeases: true, AgentGone: fact.False, Termination: leadership.Termination{
 			Primary: old, Tablets: []string{old, one, two}, LeaseGoneAt: gone,
-			Revocations: map[string]leadership.Revocation{one: {At: gone, GrantRemaining: &none}, two: {At: gone, GrantRemaining: &soon}},
+			Revocations: map[string]leadership.Revocation{
+				one: {At: gone, GrantRemaining: &none}, two: {At: gone, GrantRemaining: &soon},
+			},
 		}}
 	}
 	with := func(change func(*recovery.TermEnd)) recovery.TermEnd {
@@ -32,21 +35,39 @@ func TestTermEndProof(t *testing.T) {
 		at    time.Time
 		why   string
 	}{
-		{"nothing is known", recovery.TermEnd{Termination: leadership.Termination{Primary: old, Tablets: []string{old, one, two}}}, recovery.Unproven, time.Time{}, "has not been contacted"},
-		{"agent not contacted", with(func(e *recovery.TermEnd) { e.AgentGone = fact.Unknown }), recovery.Unproven, time.Time{}, "has not been contacted"},
+		{"nothing is known", recovery.TermEnd{
+			Termination: leadership.Termination{Primary: old, Tablets: []string{old, one, two}},
+		}, recovery.Unproven, time.Time{}, "has not been contacted"},
+		{"agent not contacted", with(func(e *recovery.TermEnd) { e.AgentGone = fact.Unknown }), recovery.Unproven,
+			time.Time{}, "has not been contacted"},
 		{"its agent fenced it", recovery.TermEnd{Fenced: true}, recovery.Fenced, time.Time{}, ""},
 		{"dead", recovery.TermEnd{Dead: true, AgentGone: fact.True}, recovery.Dead, time.Time{}, ""},
 		{"lease expired", expired(), recovery.LeaseExpired, gone.Add(soon), ""},
-		{"the lease is held", with(func(e *recovery.TermEnd) { e.LeaseGoneAt = time.Time{} }), recovery.Unproven, time.Time{}, "may still hold its lease"},
-		{"a voter may confirm leadership", with(func(e *recovery.TermEnd) { delete(e.Revocations, two) }), recovery.Unproven, time.Time{}, two + " may confirm"},
-		{"a voter did not report its grant", with(func(e *recovery.TermEnd) { e.Revocations[two] = leadership.Revocation{At: gone} }), recovery.Unproven, time.Time{}, two + " may confirm"},
-		{"agent down", with(func(e *recovery.TermEnd) { e.AgentGone = fact.True }), recovery.Unproven, time.Time{}, "has not been fenced"},
-		{"agent down, fenced remotely", with(func(e *recovery.TermEnd) { e.AgentGone, e.RemotelyFenced = fact.True, true }), recovery.LeaseExpired, gone.Add(soon), ""},
-		{"agent silent, server alive", with(func(e *recovery.TermEnd) { e.ServerAlive = true }), recovery.Unproven, time.Time{}, "running unfenced"},
-		{"agent silent, server fenced remotely", with(func(e *recovery.TermEnd) { e.ServerAlive, e.RemotelyFenced = true, true }), recovery.LeaseExpired, gone.Add(soon), ""},
-		{"agent without leases", with(func(e *recovery.TermEnd) { e.UsesLeases = false }), recovery.Unproven, time.Time{}, "may remain primary without one"},
-		{"agent without leases may undo remote fencing", with(func(e *recovery.TermEnd) { e.UsesLeases, e.RemotelyFenced = false, true }), recovery.Unproven, time.Time{}, "may remain primary without one"},
-		{"agent without leases is down, fenced remotely", with(func(e *recovery.TermEnd) { e.UsesLeases, e.RemotelyFenced, e.AgentGone = false, true, fact.True }), recovery.LeaseExpired, gone.Add(soon), ""},
+		{"the lease is held", with(func(e *recovery.TermEnd) { e.LeaseGoneAt = time.Time{} }), recovery.Unproven,
+			time.Time{}, "may still hold its lease"},
+		{"a voter may confirm leadership", with(func(e *recovery.TermEnd) { delete(e.Revocations, two) }),
+			recovery.Unproven, time.Time{}, two + " may confirm"},
+		{"a voter did not report its grant", with(func(e *recovery.TermEnd) {
+			e.Revocations[two] = leadership.Revocation{At: gone}
+		}), recovery.Unproven, time.Time{}, two + " may confirm"},
+		{"agent down", with(func(e *recovery.TermEnd) { e.AgentGone = fact.True }), recovery.Unproven, time.Time{},
+			"has not been fenced"},
+		{"agent down, fenced remotely", with(func(e *recovery.TermEnd) {
+			e.AgentGone, e.RemotelyFenced = fact.True, true
+		}), recovery.LeaseExpired, gone.Add(soon), ""},
+		{"agent silent, server alive", with(func(e *recovery.TermEnd) { e.ServerAlive = true }), recovery.Unproven,
+			time.Time{}, "running unfenced"},
+		{"agent silent, server fenced remotely", with(func(e *recovery.TermEnd) {
+			e.ServerAlive, e.RemotelyFenced = true, true
+		}), recovery.LeaseExpired, gone.Add(soon), ""},
+		{"agent without leases", with(func(e *recovery.TermEnd) { e.UsesLeases = false }), recovery.Unproven,
+			time.Time{}, "may remain primary without one"},
+		{"agent without leases may undo remote fencing", with(func(e *recovery.TermEnd) {
+			e.UsesLeases, e.RemotelyFenced = false, true
+		}), recovery.Unproven, time.Time{}, "may remain primary without one"},
+		{"agent without leases is down, fenced remotely", with(func(e *recovery.TermEnd) {
+			e.UsesLeases, e.RemotelyFenced, e.AgentGone = false, true, fact.True
+		}), recovery.LeaseExpired, gone.Add(soon), ""},
 		{"fenced remotely while the lease is held", with(func(e *recovery.TermEnd) {
 			e.RemotelyFenced, e.LeaseGoneAt = true, time.Time{}
 		}), recovery.Unproven, time.Time{}, "may still hold its lease"},
@@ -63,7 +84,8 @@ func TestTermEndProof(t *testing.T) {
 	}
 }
 
-// TestWaiter feeds the waiter a sequence of states. Late replicas are skipped only after the evidence has been sufficient for the whole grace period.
+// TestWaiter feeds the waiter a sequence of states. Late replicas are skipped only after the
+// evidence has been sufficient for the whole grace period.
 func TestWaiter(t *testing.T) {
 	begin := time.Unix(100, 0)
 	at := func(ms int) time.Time { return begin.Add(time.Duration(ms) * time.Millisecond) }
@@ -79,9 +101,12 @@ func TestWaiter(t *testing.T) {
 	leaseOnly := recovery.Progress{FenceAttempted: true, OnlyLeaseRemains: true}
 	ms := int(recovery.LeaseRevokeDelay.Milliseconds())
 	for name, moments := range map[string][]moment{
-		"all replied":                         {{0, all, recovery.Wait, at(100)}, {100, all, recovery.Proceed, time.Time{}}},
-		"one is late":                         {{200, proven, recovery.Wait, at(450)}, {449, proven, recovery.Wait, at(450)}, {450, proven, recovery.Proceed, time.Time{}}},
-		"one replies within the grace period": {{200, proven, recovery.Wait, at(450)}, {300, all, recovery.Proceed, time.Time{}}},
+		"all replied": {{0, all, recovery.Wait, at(100)},
+			{100, all, recovery.Proceed, time.Time{}}},
+		"one is late": {{200, proven, recovery.Wait, at(450)},
+			{449, proven, recovery.Wait, at(450)}, {450, proven, recovery.Proceed, time.Time{}}},
+		"one replies within the grace period": {{200, proven, recovery.Wait, at(450)},
+			{300, all, recovery.Proceed, time.Time{}}},
 		"the lease is taken again while one is late": {
 			{200, proven, recovery.Wait, at(450)},
 			{300, recovery.Progress{Proof: recovery.Unproven, FenceAttempted: true}, recovery.Wait, time.Time{}},
@@ -91,19 +116,29 @@ func TestWaiter(t *testing.T) {
 		},
 		"a late reply rules out the candidate": {
 			{200, proven, recovery.Wait, at(450)},
-			{300, recovery.Progress{Refused: true, Proof: recovery.LeaseExpired, At: at(100), FenceAttempted: true}, recovery.Wait, time.Time{}},
-			{460, recovery.Progress{Refused: true, Proof: recovery.LeaseExpired, At: at(100), FenceAttempted: true, AllReplied: true}, recovery.Abort, time.Time{}},
+			{300, recovery.Progress{Refused: true, Proof: recovery.LeaseExpired, At: at(100), FenceAttempted: true},
+				recovery.Wait, time.Time{}},
+			{460, recovery.Progress{
+				Refused: true, Proof: recovery.LeaseExpired, At: at(100), FenceAttempted: true, AllReplied: true,
+			}, recovery.Abort, time.Time{}},
 		},
-		"fencing not attempted yet":   {{200, recovery.Progress{Refused: true, AllReplied: true}, recovery.Wait, time.Time{}}},
-		"term ended but no candidate": {{200, recovery.Progress{Refused: true, Proof: recovery.Dead, FenceAttempted: true}, recovery.Wait, time.Time{}}},
+		"fencing not attempted yet": {{200, recovery.Progress{Refused: true, AllReplied: true}, recovery.Wait,
+			time.Time{}}},
+		"term ended but no candidate": {{200, recovery.Progress{
+			Refused: true, Proof: recovery.Dead, FenceAttempted: true,
+		}, recovery.Wait, time.Time{}}},
 		"the lease is renewed": {
-			{200, leaseOnly, recovery.Wait, at(200 + ms)}, {199 + ms, leaseOnly, recovery.Wait, at(200 + ms)}, {200 + ms, leaseOnly, recovery.RevokeLease, time.Time{}},
+			{200, leaseOnly, recovery.Wait, at(200 + ms)}, {199 + ms, leaseOnly, recovery.Wait, at(200 + ms)},
+			{200 + ms, leaseOnly, recovery.RevokeLease, time.Time{}},
 			{300 + ms, leaseOnly, recovery.Wait, at(200 + 2*ms)}, {400 + ms, all, recovery.Proceed, time.Time{}},
 		},
 		"a replica may temporarily confirm leadership": {
-			{200, leaseOnly, recovery.Wait, at(200 + ms)}, {300, recovery.Progress{FenceAttempted: true}, recovery.Wait, time.Time{}}, {400, leaseOnly, recovery.Wait, at(400 + ms)},
+			{200, leaseOnly, recovery.Wait, at(200 + ms)}, {300, recovery.Progress{FenceAttempted: true}, recovery.Wait,
+				time.Time{}}, {400, leaseOnly, recovery.Wait, at(400 + ms)},
 		},
-		"confirmed death needs no wait": {{0, recovery.Progress{Proof: recovery.Dead, AllReplied: true, FenceAttempted: true}, recovery.Proceed, time.Time{}}},
+		"confirmed death needs no wait": {{0, recovery.Progress{
+			Proof: recovery.Dead, AllReplied: true, FenceAttempted: true,
+		}, recovery.Proceed, time.Time{}}},
 	} {
 		var h recovery.Waiter
 		for _, m := range moments {

@@ -74,24 +74,30 @@ func (s *fixture) state(t *testing.T) string {
 		v := s.Inspect(alias)
 		lines := strings.Split(v.Applied, ",")
 		slices.Sort(lines)
-		out = append(out, fmt.Sprintf("%s %s source %s receiving %v at %v", alias, s.typeOf(t, alias), v.Source, v.Receiver, lines))
+		out = append(out, fmt.Sprintf("%s %s source %s receiving %v at %v",
+			alias, s.typeOf(t, alias), v.Source, v.Receiver, lines))
 	}
 	return strings.Join(out, "\n")
 }
 
 // request builds a workflow request. An empty cause simulates an operator's request.
 func request(kind analysis.Recovery, cause analysis.Code, edit func(*orchv1.RecoverySpec)) run.Request {
-	spec := &orchv1.RecoverySpec{Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1), Tablet: proto.String(c)}
+	spec := &orchv1.RecoverySpec{
+		Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1), Tablet: proto.String(c),
+	}
 	if cause != "" {
 		spec.Cause = proto.String(string(cause))
 	}
 	if edit != nil {
 		edit(spec)
 	}
-	return run.Request{ID: "shop.x", Kind: string(kind), Spec: spec, Claims: policy.RecoveryClaims(kind, "shop", "0", c), By: "test"}
+	return run.Request{
+		ID: "shop.x", Kind: string(kind), Spec: spec, Claims: policy.RecoveryClaims(kind, "shop", "0", c), By: "test",
+	}
 }
 
-// TestKilledAnywhere injects control node crashes, step failures and cancellations at each failpoint. The tablet must end up either cloned or unchanged.
+// TestKilledAnywhere injects control node crashes, step failures and cancellations at each
+// failpoint. The tablet must end up either cloned or unchanged.
 func TestKilledAnywhere(t *testing.T) {
 	for _, tt := range []struct {
 		kind  analysis.Recovery
@@ -99,26 +105,30 @@ func TestKilledAnywhere(t *testing.T) {
 		every int
 	}{{analysis.Rejoin, analysis.ErrantTransactions, 1}, {analysis.Copy, "", 5}} {
 		t.Run(string(tt.kind), func(t *testing.T) {
-			workflowtest.Sweep(t, workflowtest.Options{Every: tt.every, Random: 3}, func(t *testing.T) workflowtest.Trial {
-				s := newFixture(t)
-				req := request(tt.kind, tt.cause, nil)
-				return workflowtest.Trial{
-					Topo: s.Topo, State: s.state,
-					Kind: func() run.Kind {
-						for _, k := range rejoin.Kinds(s.deps) {
-							if k.Name() == string(tt.kind) {
-								return k
+			workflowtest.Sweep(t, workflowtest.Options{Every: tt.every, Random: 3},
+				func(t *testing.T) workflowtest.Trial {
+					s := newFixture(t)
+					req := request(tt.kind, tt.cause, nil)
+					return workflowtest.Trial{
+						Topo: s.Topo, State: s.state,
+						Kind: func() run.Kind {
+							for _, k := range rejoin.Kinds(s.deps) {
+								if k.Name() == string(tt.kind) {
+									return k
+								}
 							}
-						}
-						return nil
-					},
-					Start: func(ctx context.Context, r *run.Runner) (string, error) {
-						_, err := r.Begin(ctx, req)
-						return req.ID, err
-					},
-					DryRun: func(ctx context.Context, r *run.Runner) error { _, err := r.DryRun(ctx, req); return err },
-				}
-			})
+							return nil
+						},
+						Start: func(ctx context.Context, r *run.Runner) (string, error) {
+							_, err := r.Begin(ctx, req)
+							return req.ID, err
+						},
+						DryRun: func(ctx context.Context, r *run.Runner) error {
+							_, err := r.DryRun(ctx, req)
+							return err
+						},
+					}
+				})
 		})
 	}
 }
@@ -132,7 +142,10 @@ func (s *fixture) perform(t *testing.T, req run.Request) *workflowv1.Workflow {
 // performWith is like perform, with a failpoint callback.
 func (s *fixture) performWith(t *testing.T, req run.Request, failpoint run.Failpoint) *workflowv1.Workflow {
 	t.Helper()
-	r, err := run.New(run.Config{Topo: s.Topo, Owner: "test", Kinds: rejoin.Kinds(s.deps), PollInterval: 10 * time.Millisecond, Failpoint: failpoint, Log: quiet})
+	r, err := run.New(run.Config{
+		Topo: s.Topo, Owner: "test", Kinds: rejoin.Kinds(s.deps), PollInterval: 10 * time.Millisecond,
+		Failpoint: failpoint, Log: quiet,
+	})
 	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
@@ -142,7 +155,9 @@ func (s *fixture) performWith(t *testing.T, req run.Request, failpoint run.Failp
 	must(t, err)
 	limited, stop := context.WithTimeout(ctx, 30*time.Second)
 	defer stop()
-	w, err := r.Journal().Follow(limited, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+	w, err := r.Journal().Follow(limited, req.ID, func(w *workflowv1.Workflow) bool {
+		return workflow.Next(w).Type == workflow.Nothing
+	})
 	must(t, err)
 	return w
 }
@@ -160,22 +175,42 @@ func TestOutcomes(t *testing.T) {
 		edit    func(*orchv1.RecoverySpec)
 		prepare func(t *testing.T, s *fixture)
 		want    workflowv1.State
-		// copied means that c ends up cloned, and saved that its errant transaction is in a file. wantText must appear in the error.
+		// copied means that c ends up cloned, and saved that its errant transaction is in a file.
+		// wantText must appear in the error.
 		copied, saved bool
 		wantText      string
 	}{
-		"errant transactions": {kind: analysis.Rejoin, cause: analysis.ErrantTransactions, want: done, copied: true, saved: true},
+		"errant transactions": {
+			kind: analysis.Rejoin, cause: analysis.ErrantTransactions, want: done, copied: true, saved: true,
+		},
 		"operator request":    {kind: analysis.Copy, want: done, copied: true, saved: true},
 		"from the primary":    {kind: analysis.Copy, edit: from(a), want: done, copied: true, saved: true},
 		"from itself":         {kind: analysis.Copy, edit: from(c), want: failed, wantText: "must be another tablet"},
 		"the finding is gone": {kind: analysis.Copy, cause: analysis.ReplicaNeedsCopy, want: done},
-		"another term":        {kind: analysis.Copy, edit: func(spec *orchv1.RecoverySpec) { spec.Term = proto.Uint64(9) }, want: failed, wantText: "is now in term 1"},
-		"the primary":         {kind: analysis.Copy, edit: func(spec *orchv1.RecoverySpec) { spec.Tablet = proto.String(a) }, want: failed, wantText: "it is the primary of"},
-		"errant transactions purged": {kind: analysis.Rejoin, cause: analysis.ErrantTransactions, prepare: func(_ *testing.T, s *fixture) { s.Do(c, (*orchtest.Server).Purge) },
-			want: failed, wantText: "no longer have"},
-		"errant transactions purged, forced": {kind: analysis.Copy, edit: force, prepare: func(_ *testing.T, s *fixture) { s.Do(c, (*orchtest.Server).Purge) },
-			want: done, copied: true},
-		"the primary is silent": {kind: analysis.Copy, prepare: func(_ *testing.T, s *fixture) { s.Do(a, (*orchtest.Server).Mute) }, want: failed, wantText: "no donor is available"},
+		"another term": {
+			kind: analysis.Copy, edit: func(spec *orchv1.RecoverySpec) { spec.Term = proto.Uint64(9) }, want: failed,
+			wantText: "is now in term 1",
+		},
+		"the primary": {
+			kind: analysis.Copy, edit: func(spec *orchv1.RecoverySpec) { spec.Tablet = proto.String(a) }, want: failed,
+			wantText: "it is the primary of",
+		},
+		"errant transactions purged": {
+			kind: analysis.Rejoin, cause: analysis.ErrantTransactions, prepare: func(_ *testing.T, s *fixture) {
+				s.Do(c, (*orchtest.Server).Purge)
+			},
+			want: failed, wantText: "no longer have",
+		},
+		"errant transactions purged, forced": {
+			kind: analysis.Copy, edit: force, prepare: func(_ *testing.T, s *fixture) {
+				s.Do(c, (*orchtest.Server).Purge)
+			},
+			want: done, copied: true,
+		},
+		"the primary is silent": {
+			kind: analysis.Copy, prepare: func(_ *testing.T, s *fixture) { s.Do(a, (*orchtest.Server).Mute) },
+			want: failed, wantText: "no donor is available",
+		},
 		"the replica is dead": {kind: analysis.Copy, prepare: func(_ *testing.T, s *fixture) {
 			s.deps.EvidenceTimeout = time.Millisecond
 			s.Do(b, (*orchtest.Server).Kill)
@@ -231,9 +266,12 @@ func (s *fixture) restore(t *testing.T, alias string) {
 	}))
 }
 
-// TestLastAckerStaysInService checks that when two replicas are to be cloned at once, the second stays in service under either durability policy.
+// TestLastAckerStaysInService checks that when two replicas are to be cloned at once, the second
+// stays in service under either durability policy.
 func TestLastAckerStaysInService(t *testing.T) {
-	for _, durability := range []topov1.Durability{topov1.Durability_DURABILITY_UNSPECIFIED, topov1.Durability_DURABILITY_SEMI_SYNC} {
+	for _, durability := range []topov1.Durability{
+		topov1.Durability_DURABILITY_UNSPECIFIED, topov1.Durability_DURABILITY_SEMI_SYNC,
+	} {
 		t.Run(durability.String(), func(t *testing.T) {
 			s := newFixture(t)
 			s.Do(a, func(m *orchtest.Server) { m.RequireAcks(true) })
@@ -249,7 +287,8 @@ func TestLastAckerStaysInService(t *testing.T) {
 				}
 				return nil
 			})
-			if text := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED || !strings.Contains(text, "no other semi-sync replica") {
+			if text := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED ||
+				!strings.Contains(text, "no other semi-sync replica") {
 				t.Errorf("state %s: %s", workflow.StateName(w.GetState()), text)
 			}
 			if typ := s.typeOf(t, c); typ != topov1.TabletType_TABLET_TYPE_REPLICA {
@@ -270,7 +309,8 @@ func (l spyAgents) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
 	return l.Agents.Agent(t)
 }
 
-// TestInstallationWaits makes the other replica miss one poll when the clone is ready. The install step must still succeed on its first attempt.
+// TestInstallationWaits makes the other replica miss one poll when the clone is ready. The install
+// step must still succeed on its first attempt.
 func TestInstallationWaits(t *testing.T) {
 	s := newFixture(t)
 	var silent atomic.Bool
@@ -295,7 +335,8 @@ func TestInstallationWaits(t *testing.T) {
 	}
 }
 
-// TestTabletDeletedDuringClone checks that the workflow terminates if the tablet record is deleted while it runs.
+// TestTabletDeletedDuringClone checks that the workflow terminates if the tablet record is deleted
+// while it runs.
 func TestTabletDeletedDuringClone(t *testing.T) {
 	for step, want := range map[string]workflowv1.State{
 		"set type restore":         workflowv1.State_STATE_FAILED,
@@ -327,7 +368,9 @@ type editingClient struct {
 	edit func(*tabletv1.FullStatus)
 }
 
-func (c editingClient) GetFullStatus(ctx context.Context, req *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
+func (c editingClient) GetFullStatus(
+	ctx context.Context, req *connect.Request[tabletv1.GetFullStatusRequest],
+) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
 	resp, err := c.TabletServiceClient.GetFullStatus(ctx, req)
 	if err == nil {
 		c.edit(resp.Msg.GetStatus())
@@ -348,17 +391,20 @@ func (l editingAgents) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClie
 	return editingClient{l.Agents.Agent(t), l.edit}
 }
 
-// TestStopsWaitingForStuckReplica checks that the workflow waits until the cloned tablet replicates or definitely cannot. It then releases its claim for another clone.
+// TestStopsWaitingForStuckReplica checks that the workflow waits until the cloned tablet replicates
+// or definitely cannot. It then releases its claim for another clone.
 func TestStopsWaitingForStuckReplica(t *testing.T) {
 	for name, tt := range map[string]struct {
 		fault    func(*tabletv1.ReplicationStatus)
 		wantText string
 	}{
 		"binlogs purged on the primary": {func(r *tabletv1.ReplicationStatus) {
-			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("No"), proto.Uint32(1236), proto.String("the source purged required binary logs")
+			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("No"), proto.Uint32(1236),
+				proto.String("the source purged required binary logs")
 		}, "replica_needs_clone"},
 		"primary unreachable from the replica": {func(r *tabletv1.ReplicationStatus) {
-			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003), proto.String("no route")
+			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003),
+				proto.String("no route")
 		}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -366,7 +412,8 @@ func TestStopsWaitingForStuckReplica(t *testing.T) {
 			s.deps.StuckTimeout = 100 * time.Millisecond
 			var polls atomic.Int32
 			s.deps.Agents = editingAgents{s.Agents, func(st *tabletv1.FullStatus) {
-				if st.GetClone().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_DONE || tt.wantText == "" && polls.Add(1) > 8 {
+				if st.GetClone().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_DONE ||
+					tt.wantText == "" && polls.Add(1) > 8 {
 					return
 				}
 				st.Clone.Phase = tabletv1.ClonePhase_CLONE_PHASE_JOINING.Enum()
@@ -374,7 +421,8 @@ func TestStopsWaitingForStuckReplica(t *testing.T) {
 			}}
 			w := s.perform(t, request(analysis.Copy, "", nil))
 			if w.GetState() != workflowv1.State_STATE_DONE || s.typeOf(t, c) != topov1.TabletType_TABLET_TYPE_REPLICA {
-				t.Errorf("state %s, tablet type %s: %s", workflow.StateName(w.GetState()), s.typeOf(t, c), w.GetOperation().GetError())
+				t.Errorf("state %s, tablet type %s: %s", workflow.StateName(w.GetState()), s.typeOf(t, c),
+					w.GetOperation().GetError())
 			}
 			details := ""
 			for _, step := range w.GetOperation().GetSteps() {
@@ -391,7 +439,8 @@ func TestStopsWaitingForStuckReplica(t *testing.T) {
 	}
 }
 
-// TestPrimaryChanges checks that a clone survives a reparent, both before and after it is installed.
+// TestPrimaryChanges checks that a clone survives a reparent, both before and after it is
+// installed.
 func TestPrimaryChanges(t *testing.T) {
 	for _, step := range []string{"save errant transactions", "copy", "install the copy", "wait until it replicates"} {
 		for _, late := range []bool{false, true} {
@@ -399,7 +448,8 @@ func TestPrimaryChanges(t *testing.T) {
 				s := newFixture(t)
 				var changed atomic.Bool
 				w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
-					if at := map[bool]run.At{false: run.BeforeDo, true: run.AfterDo}[late]; p.At != at || p.Step != step || !changed.CompareAndSwap(false, true) {
+					if at := map[bool]run.At{false: run.BeforeDo, true: run.AfterDo}[late]; p.At != at ||
+						p.Step != step || !changed.CompareAndSwap(false, true) {
 						return nil
 					}
 					rec, rev, err := s.Topo.Shard(t.Context(), "shop", "0")

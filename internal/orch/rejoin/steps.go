@@ -31,7 +31,8 @@ const (
 	// factType is the tablet's original type. factDonor is the most recent donor.
 	factType  = "type_before"
 	factDonor = "donor"
-	// factFile, factErrant and factRows describe the saved transactions: the file path, the GTIDs, and the row counts per table.
+	// factFile, factErrant and factRows describe the saved transactions: the file path, the GTIDs,
+	// and the row counts per table.
 	factFile   = "errant_file"
 	factErrant = "errant_transactions"
 	factRows   = "errant_rows"
@@ -74,18 +75,22 @@ func cloneWithID(st *tabletv1.FullStatus, id string) *tabletv1.CloneStatus {
 	return st.GetClone()
 }
 
-// installStarted reports whether this workflow's clone is replacing or has replaced the server's data. From then on the workflow cannot roll back.
+// installStarted reports whether this workflow's clone is replacing or has replaced the server's
+// data. From then on the workflow cannot roll back.
 func (a *attempt) installStarted() bool {
 	switch a.clone().GetPhase() {
-	case tabletv1.ClonePhase_CLONE_PHASE_INSTALLING, tabletv1.ClonePhase_CLONE_PHASE_JOINING, tabletv1.ClonePhase_CLONE_PHASE_DONE:
+	case tabletv1.ClonePhase_CLONE_PHASE_INSTALLING, tabletv1.ClonePhase_CLONE_PHASE_JOINING,
+		tabletv1.ClonePhase_CLONE_PHASE_DONE:
 		return true
 	}
 	return false
 }
 
-// refresh rereads the shard. It fails permanently if the tablet has become primary. Other reparents are tolerated, because a clone may take hours.
+// refresh rereads the shard. It fails permanently if the tablet has become primary. Other reparents
+// are tolerated, because a clone may take hours.
 func (a *attempt) refresh(ctx context.Context) error {
-	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Refresh(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Refresh(ctx, a.spec.GetKeyspace(),
+		a.spec.GetShard())
 	if err != nil {
 		return err
 	}
@@ -99,13 +104,15 @@ func (a *attempt) refresh(ctx context.Context) error {
 	return nil
 }
 
-// check verifies that a donor is available and, unless an operator requested the workflow, that the finding still holds.
+// check verifies that a donor is available and, unless an operator requested the workflow, that the
+// finding still holds.
 func check(ctx context.Context, a *attempt) error {
 	if err := a.refresh(ctx); err != nil {
 		return err
 	}
 	if now := a.shard.Record.GetTerm(); now != a.spec.GetTerm() {
-		return a.permanentf("the recovery was planned in term %d, but %s is now in term %d", a.spec.GetTerm(), a.path(), now)
+		return a.permanentf("the recovery was planned in term %d, but %s is now in term %d",
+			a.spec.GetTerm(), a.path(), now)
 	}
 	if a.spec.GetCause() != "" {
 		all := a.findings()
@@ -138,7 +145,9 @@ func (a *attempt) findings() []analysis.Finding {
 	now := time.Now()
 	reports, records := map[string]evidence.Observation{}, map[string]*topov1.Tablet{}
 	for alias, t := range a.shard.Tablets {
-		reports[alias] = evidence.Observation{Record: t.Record, Status: t.Status, ReceivedAt: now, Unreachable: t.Unreachable, Since: now, TriedAt: now}
+		reports[alias] = evidence.Observation{
+			Record: t.Record, Status: t.Status, ReceivedAt: now, Unreachable: t.Unreachable, Since: now, TriedAt: now,
+		}
 		records[alias] = t.Record
 	}
 	snapshot := evidence.Build(evidence.Input{
@@ -155,7 +164,8 @@ func save(ctx context.Context, a *attempt) error {
 	}
 	var resp *connect.Response[tabletv1.SaveErrantResponse]
 	err := a.work.Act(ctx, a.alias(), "save errant transactions to a file", func(ctx context.Context) (err error) {
-		resp, err = a.shard.Agent(a.alias()).SaveErrant(ctx, connect.NewRequest(&tabletv1.SaveErrantRequest{Term: a.shard.Record.Term}))
+		resp, err = a.shard.Agent(a.alias()).SaveErrant(ctx,
+			connect.NewRequest(&tabletv1.SaveErrantRequest{Term: a.shard.Record.Term}))
 		return err
 	})
 	switch {
@@ -167,7 +177,8 @@ func save(ctx context.Context, a *attempt) error {
 	}
 	if unsaved := resp.Msg.GetUnsaved(); unsaved != "" {
 		if !a.spec.GetForce() {
-			return a.permanentf("cannot save errant transactions: the binlogs of %s no longer have %s; review their effects, then use --force to discard them", a.alias(), unsaved)
+			return a.permanentf("cannot save errant transactions: the binlogs of %s no longer have %s; review their "+
+				"effects, then use --force to discard them", a.alias(), unsaved)
 		}
 		a.work.Note(a.alias(), "forced: discarding these transactions without saving them: "+unsaved)
 	}
@@ -178,7 +189,8 @@ func save(ctx context.Context, a *attempt) error {
 	}
 	rows := make([]string, 0, len(f.GetTables()))
 	for _, t := range f.GetTables() {
-		rows = append(rows, fmt.Sprintf("%s: %d inserted, %d updated, %d deleted", t.GetName(), t.GetInserted(), t.GetUpdated(), t.GetDeleted()))
+		rows = append(rows, fmt.Sprintf("%s: %d inserted, %d updated, %d deleted",
+			t.GetName(), t.GetInserted(), t.GetUpdated(), t.GetDeleted()))
 	}
 	a.work.Note(a.alias(), fmt.Sprintf("saved %d transactions to %s", f.GetTransactions(), f.GetName()))
 	return errors.Join(
@@ -224,7 +236,9 @@ func setRestore(ctx context.Context, a *attempt) error {
 	return a.work.Act(ctx, a.alias(), "set the tablet type to "+recovery.TypeName(restore), a.takeOutOfService)
 }
 
-// takeOutOfService sets the tablet type to RESTORE. It first rechecks that the shard can spare the tablet, because another one may have left service since the precheck. The shard lock serializes these changes.
+// takeOutOfService sets the tablet type to RESTORE. It first rechecks that the shard can spare the
+// tablet, because another one may have left service since the precheck. The shard lock serializes
+// these changes.
 func (a *attempt) takeOutOfService(ctx context.Context) error {
 	lock, err := a.deps.Topo.Lock(ctx, topo.ShardLock(a.spec.GetKeyspace(), a.spec.GetShard()), a.deps.Name, lockTTL)
 	if err != nil {
@@ -233,7 +247,8 @@ func (a *attempt) takeOutOfService(ctx context.Context) error {
 	defer lock.Unlock()
 	ctx, done := lock.Context(ctx)
 	defer done()
-	now, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	now, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(),
+		a.spec.GetShard())
 	if err != nil {
 		return err
 	}
@@ -252,7 +267,8 @@ func (a *attempt) takeOutOfService(ctx context.Context) error {
 	return a.writeType(ctx, topov1.TabletType_TABLET_TYPE_RESTORE, lock.Cmp())
 }
 
-// resetType restores the recorded tablet type. It does nothing if the type has since been changed or the tablet was deleted.
+// resetType restores the recorded tablet type. It does nothing if the type has since been changed
+// or the tablet was deleted.
 func resetType(ctx context.Context, a *attempt) error {
 	before, known := a.work.Facts().Number(factType)
 	if !known {
@@ -269,7 +285,8 @@ func resetType(ctx context.Context, a *attempt) error {
 }
 
 func (a *attempt) putType(ctx context.Context, typ topov1.TabletType) error {
-	return a.work.Act(ctx, a.alias(), "set the tablet type to "+recovery.TypeName(typ), func(ctx context.Context) error { return a.writeType(ctx, typ) })
+	return a.work.Act(ctx, a.alias(), "set the tablet type to "+recovery.TypeName(typ),
+		func(ctx context.Context) error { return a.writeType(ctx, typ) })
 }
 
 func (a *attempt) writeType(ctx context.Context, typ topov1.TabletType, conds ...topo.Cmp) error {
@@ -282,7 +299,8 @@ func (a *attempt) writeType(ctx context.Context, typ topov1.TabletType, conds ..
 	return err
 }
 
-// copyData starts a clone and waits for it to complete. It resumes a clone that another control node started.
+// copyData starts a clone and waits for it to complete. It resumes a clone that another control
+// node started.
 func copyData(ctx context.Context, a *attempt) error {
 	if err := a.refresh(ctx); err != nil {
 		return err
@@ -297,7 +315,8 @@ func copyData(ctx context.Context, a *attempt) error {
 		}
 		id := a.work.ID()
 		err = a.work.Act(ctx, a.alias(), "clone from "+donor, func(ctx context.Context) error {
-			_, err := a.shard.Agent(a.alias()).Clone(ctx, connect.NewRequest(&tabletv1.CloneRequest{Term: a.shard.Record.Term, Id: &id, Donor: &donor}))
+			_, err := a.shard.Agent(a.alias()).Clone(ctx,
+				connect.NewRequest(&tabletv1.CloneRequest{Term: a.shard.Record.Term, Id: &id, Donor: &donor}))
 			return err
 		})
 		if err != nil {
@@ -318,7 +337,8 @@ func copyData(ctx context.Context, a *attempt) error {
 	})
 }
 
-// waitForClone polls the clone status until cond returns true or an error. Failed polls are retried.
+// waitForClone polls the clone status until cond returns true or an error. Failed polls are
+// retried.
 func (a *attempt) waitForClone(ctx context.Context, cond func(*tabletv1.CloneStatus) (bool, error)) error {
 	agent := a.shard.Agent(a.alias())
 	tick := time.NewTicker(pollInterval)
@@ -333,7 +353,8 @@ func (a *attempt) waitForClone(ctx context.Context, cond func(*tabletv1.CloneSta
 			if done || err != nil {
 				return err
 			}
-			last = fmt.Errorf("the clone is in phase %v with %d of about %d bytes copied: %s", st.GetPhase(), st.GetBytes(), st.GetTotalBytes(), st.GetError())
+			last = fmt.Errorf("the clone is in phase %v with %d of about %d bytes copied: %s",
+				st.GetPhase(), st.GetBytes(), st.GetTotalBytes(), st.GetError())
 		}
 		select {
 		case <-ctx.Done():
@@ -345,7 +366,8 @@ func (a *attempt) waitForClone(ctx context.Context, cond func(*tabletv1.CloneSta
 
 // abandon cancels and removes the clone. An unreachable agent cleans up when the next clone starts.
 func abandon(ctx context.Context, a *attempt) error {
-	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(),
+		a.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil // the shard was deleted
 	}
@@ -375,7 +397,8 @@ func install(ctx context.Context, a *attempt) error {
 	if err := a.waitUntilDiscardable(ctx); err != nil {
 		return err
 	}
-	if a.shard.Record.GetTerm() != a.spec.GetTerm() && !a.installStarted() { // the new primary may lack transactions that the old one had
+	if a.shard.Record.GetTerm() != a.spec.GetTerm() && !a.installStarted() {
+		// The new primary may lack transactions that the old one had.
 		if err := save(ctx, a); err != nil {
 			return err
 		}
@@ -385,7 +408,10 @@ func install(ctx context.Context, a *attempt) error {
 		if a.installStarted() {
 			return nil
 		}
-		_, err := a.shard.Agent(a.alias()).InstallClone(ctx, connect.NewRequest(&tabletv1.InstallCloneRequest{Term: a.shard.Record.Term, Id: &id, DiscardErrant: &discard}))
+		_, err := a.shard.Agent(a.alias()).InstallClone(ctx,
+			connect.NewRequest(&tabletv1.InstallCloneRequest{
+				Term: a.shard.Record.Term, Id: &id, DiscardErrant: &discard,
+			}))
 		return err
 	})
 	if err != nil || a.work.Dry() {
@@ -399,7 +425,9 @@ func install(ctx context.Context, a *attempt) error {
 	})
 }
 
-// waitUntilDiscardable polls until the other tablets confirm that this tablet's data can be discarded. It waits up to EvidenceTimeout in case they are restarting. A dry run does not wait, and force skips the check.
+// waitUntilDiscardable polls until the other tablets confirm that this tablet's data can be
+// discarded. It waits up to EvidenceTimeout in case they are restarting. A dry run does not wait,
+// and force skips the check.
 func (a *attempt) waitUntilDiscardable(ctx context.Context) error {
 	timeout := time.NewTimer(a.deps.EvidenceTimeout)
 	defer timeout.Stop()
@@ -432,7 +460,8 @@ func (k kind) installed(ctx context.Context, w *run.Work) fact.Truth {
 	if unneeded, _ := w.Facts().Flag(factUnneeded); unneeded {
 		return fact.True
 	}
-	shard, err := discovery.Refresher{Topo: k.deps.Topo, Agents: k.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: k.deps.Topo, Agents: k.deps.Agents}.Records(ctx, a.spec.GetKeyspace(),
+		a.spec.GetShard())
 	if err != nil {
 		return fact.Unknown
 	}
@@ -453,9 +482,11 @@ func (k kind) installed(ctx context.Context, w *run.Work) fact.Truth {
 	return fact.False
 }
 
-// join waits until the cloned tablet replicates from the current primary. If the tablet definitely cannot, this workflow cannot fix that, so it ends and allows another clone to start.
+// join waits until the cloned tablet replicates from the current primary. If the tablet definitely
+// cannot, this workflow cannot fix that, so it ends and allows another clone to start.
 func join(ctx context.Context, a *attempt) error {
-	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Records(ctx, a.spec.GetKeyspace(),
+		a.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
 		return nil // the shard was deleted
 	}
@@ -493,9 +524,11 @@ func join(ctx context.Context, a *attempt) error {
 	})
 }
 
-// stuckReason returns why the cloned tablet will never replicate from the primary. It returns "" if it still might or if that is unknown.
+// stuckReason returns why the cloned tablet will never replicate from the primary. It returns "" if
+// it still might or if that is unknown.
 func (a *attempt) stuckReason(ctx context.Context) string {
-	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Refresh(ctx, a.spec.GetKeyspace(), a.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: a.deps.Topo, Agents: a.deps.Agents}.Refresh(ctx, a.spec.GetKeyspace(),
+		a.spec.GetShard())
 	if err != nil {
 		return ""
 	}
@@ -516,7 +549,9 @@ func (a *attempt) stuckReason(ctx context.Context) string {
 		switch f.Code {
 		case analysis.ErrantTransactions, analysis.ReplicaDiverged, analysis.ReplicaNeedsCopy, analysis.ReplicaFailing:
 			if f.Status != analysis.Unclear {
-				return fmt.Sprintf("the cloned tablet cannot replicate from the primary (%s: %s); if the orchestrator does not reclone it, run \"pelorus tablet clone %s\"", f.Code, f.Description, a.alias())
+				return fmt.Sprintf("the cloned tablet cannot replicate from the primary (%s: %s); if the "+
+					"orchestrator does not reclone it, run \"pelorus tablet clone %s\"", f.Code,
+					f.Description, a.alias())
 			}
 		}
 	}

@@ -24,7 +24,8 @@ import (
 )
 
 const (
-	// applyTimeout is how long a primary may take to apply the relay log from a source that it should not have.
+	// applyTimeout is how long a primary may take to apply the relay log from a source that it
+	// should not have.
 	applyTimeout = 5 * time.Second
 	// fenceTimeout limits each fencing method, which leaves time for the next one.
 	fenceTimeout = 4 * time.Second
@@ -35,7 +36,8 @@ const (
 	// factTablet is the tablet whose record is changed. factType is its original type.
 	factTablet = "tablet"
 	factType   = "type_before"
-	// factRemotelyFenced is set if the server was made read-only by something other than its own agent.
+	// factRemotelyFenced is set if the server was made read-only by something other than its own
+	// agent.
 	factRemotelyFenced = "fenced_remotely"
 )
 
@@ -45,18 +47,22 @@ var errHeld = errors.New("the receiver may be held stopped by an unfinished repa
 // errFenceFailed indicates that a server could not be fenced.
 var errFenceFailed = errors.New("all methods of fencing the server failed")
 
-// promote promotes the current primary again, which makes it writable and removes its source. If semi-sync is enabled it stays enabled, even if there are currently too few replicas.
+// promote promotes the current primary again, which makes it writable and removes its source. If
+// semi-sync is enabled it stays enabled, even if there are currently too few replicas.
 func promote(ctx context.Context, r *attempt) error {
 	ks, term := r.shard.Keyspace, r.spec.GetTerm()
 	semiSync := r.status().GetSemiSync()
 	waits := durability.SemiSync(ks, r.records(), r.tablet) ||
-		ks.GetDurability() != topov1.Durability_DURABILITY_NONE && (semiSync == nil || semiSync.SourceEnabled == nil || semiSync.GetSourceEnabled())
-	return r.work.Act(ctx, r.tablet, fmt.Sprintf("make it the writable primary of term %d and remove its source", term), func(ctx context.Context) error {
-		_, err := r.shard.Agent(r.tablet).Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{
-			Term: &term, Durability: ks.GetDurability().Enum(), Wait: durationpb.New(applyTimeout), SemiSync: &waits,
-		}))
-		return err
-	})
+		ks.GetDurability() != topov1.Durability_DURABILITY_NONE &&
+			(semiSync == nil || semiSync.SourceEnabled == nil || semiSync.GetSourceEnabled())
+	return r.work.Act(ctx, r.tablet, fmt.Sprintf("make it the writable primary of term %d and remove its source", term),
+		func(ctx context.Context) error {
+			_, err := r.shard.Agent(r.tablet).Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{
+				Term: &term, Durability: ks.GetDurability().Enum(), Wait: durationpb.New(applyTimeout),
+				SemiSync: &waits,
+			}))
+			return err
+		})
 }
 
 // setSource points a tablet at the primary and starts any stopped replication threads.
@@ -67,12 +73,13 @@ func setSource(ctx context.Context, r *attempt) error {
 	term, primary := r.spec.GetTerm(), r.shard.Record.GetPrimary()
 	source := r.shard.Tablets[primary].Record
 	acks := slices.Contains(durability.Ackers(r.shard.Keyspace, r.records(), primary), r.tablet)
-	return r.work.Act(ctx, r.tablet, fmt.Sprintf("replicate from %s (semi-sync ACKs: %v)", primary, acks), func(ctx context.Context) error {
-		_, err := r.shard.Agent(r.tablet).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
-			Term: &term, SourceAlias: &primary, Host: source.Host, Port: source.MysqlPort, Acks: &acks,
-		}))
-		return err
-	})
+	return r.work.Act(ctx, r.tablet, fmt.Sprintf("replicate from %s (semi-sync ACKs: %v)", primary, acks),
+		func(ctx context.Context) error {
+			_, err := r.shard.Agent(r.tablet).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
+				Term: &term, SourceAlias: &primary, Host: source.Host, Port: source.MysqlPort, Acks: &acks,
+			}))
+			return err
+		})
 }
 
 // setSemiSync changes the source or replica semi-sync setting, depending on the finding.
@@ -93,13 +100,17 @@ func setSemiSync(ctx context.Context, r *attempt) error {
 	return r.work.Act(ctx, r.tablet, detail, func(ctx context.Context) error {
 		_, err := r.shard.Agent(r.tablet).SetSemiSync(ctx, connect.NewRequest(req))
 		if connect.CodeOf(err) == connect.CodeUnimplemented {
-			return run.Permanent(fmt.Errorf("the agent of release %s cannot change semi-sync settings; upgrade it or change them manually: %w", r.status().GetAgentVersion(), err))
+			return run.Permanent(
+				fmt.Errorf(
+					"the agent of release %s cannot change semi-sync settings; upgrade it or change them manually: %w",
+					r.status().GetAgentVersion(), err))
 		}
 		return err
 	})
 }
 
-// fence blocks writes on a server that is not the primary. It tries the tablet's own agent, then the other agents, then a direct SQL connection.
+// fence blocks writes on a server that is not the primary. It tries the tablet's own agent, then
+// the other agents, then a direct SQL connection.
 func fence(ctx context.Context, r *attempt) error {
 	term := r.spec.GetTerm()
 	var errs []error
@@ -113,7 +124,8 @@ func fence(ctx context.Context, r *attempt) error {
 		return err == nil
 	}
 	demote := func(ctx context.Context) error {
-		_, err := r.shard.Agent(r.tablet).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{Term: &term, Drain: durationpb.New(0)}))
+		_, err := r.shard.Agent(r.tablet).Demote(ctx,
+			connect.NewRequest(&tabletv1.DemoteRequest{Term: &term, Drain: durationpb.New(0)}))
 		return err
 	}
 	if !r.agentUnreachable() && try(r.tablet, "fence the server", demote) || r.work.Dry() {
@@ -123,7 +135,9 @@ func fence(ctx context.Context, r *attempt) error {
 		if alias == r.tablet {
 			continue
 		}
-		if try(alias, "fence the server of "+r.tablet, func(ctx context.Context) error { return r.fenceBy(ctx, alias) }) {
+		if try(alias, "fence the server of "+r.tablet, func(ctx context.Context) error {
+			return r.fenceBy(ctx, alias)
+		}) {
 			return r.recordRemoteFence(ctx)
 		}
 	}
@@ -138,14 +152,16 @@ func fence(ctx context.Context, r *attempt) error {
 
 // fenceBy asks another tablet's agent to fence the server.
 func (r *attempt) fenceBy(ctx context.Context, alias string) error {
-	resp, err := r.shard.Agent(alias).FenceServer(ctx, connect.NewRequest(&tabletv1.FenceServerRequest{Term: r.spec.Term, Alias: &r.tablet}))
+	resp, err := r.shard.Agent(alias).FenceServer(ctx,
+		connect.NewRequest(&tabletv1.FenceServerRequest{Term: r.spec.Term, Alias: &r.tablet}))
 	if err == nil && !resp.Msg.GetReadOnly() {
 		err = errors.New("clients were disconnected, but commits waiting for a semi-sync ACK prevent setting read_only")
 	}
 	return err
 }
 
-// recordRemoteFence stores in the journal that the server was fenced remotely. The step's completion check cannot learn that from an unreachable agent.
+// recordRemoteFence stores in the journal that the server was fenced remotely. The step's
+// completion check cannot learn that from an unreachable agent.
 func (r *attempt) recordRemoteFence(ctx context.Context) error {
 	r.remotelyFenced = true
 	if err := r.work.Set(factRemotelyFenced, workflow.Flag(true)); err != nil {
@@ -169,22 +185,25 @@ func setType(ctx context.Context, r *attempt) error {
 	if err := r.work.Save(ctx); err != nil {
 		return err
 	}
-	return r.work.Act(ctx, r.tablet, "set the tablet type to "+recovery.TypeName(want), func(ctx context.Context) error { return r.putType(ctx, want) })
+	return r.work.Act(ctx, r.tablet, "set the tablet type to "+recovery.TypeName(want),
+		func(ctx context.Context) error { return r.putType(ctx, want) })
 }
 
-// resetType restores the recorded tablet type. It does nothing if no type was recorded or the tablet was deleted.
+// resetType restores the recorded tablet type. It does nothing if no type was recorded or the
+// tablet was deleted.
 func resetType(ctx context.Context, r *attempt) error {
 	before, known := r.work.Facts().Number(factType)
 	if r.tablet, _ = r.work.Facts().Text(factTablet); !known || r.tablet == "" {
 		return nil
 	}
 	typ := topov1.TabletType(before)
-	return r.work.Act(ctx, r.tablet, "restore the tablet type to "+recovery.TypeName(typ), func(ctx context.Context) error {
-		if err := r.putType(ctx, typ); !errors.Is(err, topo.ErrNotFound) {
-			return err
-		}
-		return nil
-	})
+	return r.work.Act(ctx, r.tablet, "restore the tablet type to "+recovery.TypeName(typ),
+		func(ctx context.Context) error {
+			if err := r.putType(ctx, typ); !errors.Is(err, topo.ErrNotFound) {
+				return err
+			}
+			return nil
+		})
 }
 
 func (r *attempt) putType(ctx context.Context, typ topov1.TabletType) error {
@@ -197,11 +216,14 @@ func (r *attempt) putType(ctx context.Context, typ topov1.TabletType) error {
 	return err
 }
 
-// restoreRecord writes the term and primary that the tablet has stored to the shard record. All other tablets agree on them, so the term was not assigned to a different primary.
+// restoreRecord writes the term and primary that the tablet has stored to the shard record. All
+// other tablets agree on them, so the term was not assigned to a different primary.
 func restoreRecord(ctx context.Context, r *attempt) error {
 	record := proto.Clone(r.shard.Record).(*topov1.Shard)
-	record.Term, record.Primary, record.PrimarySince, record.Switchover = r.status().Term, r.status().TermPrimary, timestamppb.Now(), nil
-	what := fmt.Sprintf("term %d, primary %s, instead of term %d, primary %s", record.GetTerm(), record.GetPrimary(), r.shard.Record.GetTerm(), r.shard.Record.GetPrimary())
+	record.Term, record.Primary, record.PrimarySince, record.Switchover = r.status().Term, r.status().TermPrimary,
+		timestamppb.Now(), nil
+	what := fmt.Sprintf("term %d, primary %s, instead of term %d, primary %s",
+		record.GetTerm(), record.GetPrimary(), r.shard.Record.GetTerm(), r.shard.Record.GetPrimary())
 	return r.work.Act(ctx, r.shard.Path(), what, func(ctx context.Context) error {
 		_, err := r.deps.Topo.PutShard(ctx, record, r.shard.Revision, r.work.Fence()...)
 		return err

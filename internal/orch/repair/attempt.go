@@ -29,7 +29,8 @@ type attempt struct {
 	// tablet is the alias of the tablet being repaired. shard is the most recently read state.
 	tablet string
 	shard  *discovery.Shard
-	// remotelyFenced is true if the server was made read-only by something other than its own agent.
+	// remotelyFenced is true if the server was made read-only by something other than its own
+	// agent.
 	remotelyFenced bool
 }
 
@@ -42,10 +43,12 @@ func (k kind) newAttempt(w *run.Work) (*attempt, error) {
 	return r, nil
 }
 
-// refresh rereads the shard and returns the finding being repaired, or nil if it has cleared. It fails permanently if the term has changed since the repair was planned.
+// refresh rereads the shard and returns the finding being repaired, or nil if it has cleared. It
+// fails permanently if the term has changed since the repair was planned.
 func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 	readAt := time.Now()
-	shard, err := discovery.Refresher{Topo: r.deps.Topo, Agents: r.deps.Agents}.Records(ctx, r.spec.GetKeyspace(), r.spec.GetShard())
+	shard, err := discovery.Refresher{Topo: r.deps.Topo, Agents: r.deps.Agents}.Records(ctx, r.spec.GetKeyspace(),
+		r.spec.GetShard())
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +60,8 @@ func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 	case r.restoresRecord && now > r.spec.GetTerm():
 		return nil, nil
 	case now != r.spec.GetTerm():
-		return nil, run.Permanent(fmt.Errorf("the repair was planned in term %d, but %s is now in term %d", r.spec.GetTerm(), shard.Path(), now))
+		return nil, run.Permanent(fmt.Errorf("the repair was planned in term %d, but %s is now in term %d",
+			r.spec.GetTerm(), shard.Path(), now))
 	}
 	aliases := []string{r.tablet, primary} // primary last, so that newer transactions do not appear errant
 	if r.restoresRecord {
@@ -76,7 +80,10 @@ func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 		polledAt := time.Now()
 		shard.PollOne(ctx, statusTimeout, alias)
 		t := shard.Tablets[alias]
-		reports[alias] = evidence.Observation{Record: t.Record, Status: t.Status, ReceivedAt: time.Now(), Unreachable: t.Unreachable, Since: polledAt, TriedAt: polledAt}
+		reports[alias] = evidence.Observation{
+			Record: t.Record, Status: t.Status, ReceivedAt: time.Now(), Unreachable: t.Unreachable, Since: polledAt,
+			TriedAt: polledAt,
+		}
 	}
 	r.shard = shard
 	snapshot := evidence.Build(evidence.Input{
@@ -86,7 +93,8 @@ func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 	return r.pick(analysis.Analyze(snapshot)), nil
 }
 
-// pick returns the finding named in the spec or, if there is none, the first one that calls for this action.
+// pick returns the finding named in the spec or, if there is none, the first one that calls for
+// this action.
 func (r *attempt) pick(list []analysis.Finding) *analysis.Finding {
 	matching := slices.DeleteFunc(list, func(f analysis.Finding) bool {
 		return f.Tablet != r.tablet || f.Action != r.name || r.code != "" && f.Code != r.code
@@ -116,10 +124,13 @@ func (r *attempt) status() *tabletv1.FullStatus { return r.shard.Tablets[r.table
 // agentUnreachable reports whether the tablet's agent failed to respond.
 func (r *attempt) agentUnreachable() bool { return r.status() == nil }
 
-// errPreempted ends a repair permanently so that a failover can run. Remaining problems are detected again once the shard has a primary.
-var errPreempted = run.Permanent(errors.New("repair aborted: the primary may have failed, and its recovery takes priority"))
+// errPreempted ends a repair permanently so that a failover can run. Remaining problems are
+// detected again once the shard has a primary.
+var errPreempted = run.Permanent(
+	errors.New("repair aborted: the primary may have failed, and its recovery takes priority"))
 
-// whilePrimaryAlive returns a context that is canceled when the primary's agent reports a dead server or stops reporting. The caller must call the returned function.
+// whilePrimaryAlive returns a context that is canceled when the primary's agent reports a dead
+// server or stops reporting. The caller must call the returned function.
 func (r *attempt) whilePrimaryAlive(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	agent := r.shard.Agent(r.shard.Record.GetPrimary())

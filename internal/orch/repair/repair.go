@@ -1,6 +1,9 @@
-// Package repair implements the recovery actions that need neither a new primary nor a clone. Each action is a workflow kind. A repair rereads the servers, confirms the finding with package analysis, acts through the tablet's agent, and completes when the finding has cleared.
+// Package repair implements the recovery actions that need neither a new primary nor a clone. Each
+// action is a workflow kind. A repair rereads the servers, confirms the finding with package
+// analysis, acts through the tablet's agent, and completes when the finding has cleared.
 //
-// A repair never restarts a receiver that a reparent has stopped. It fails if it does not succeed quickly. It fails immediately if the primary goes down, so that it does not delay the failover.
+// A repair never restarts a receiver that a reparent has stopped. It fails if it does not succeed
+// quickly. It fails immediately if the primary goes down, so that it does not delay the failover.
 package repair
 
 import (
@@ -25,7 +28,8 @@ import (
 )
 
 const (
-	// statusTimeout limits a status request, which normally takes milliseconds. It is below the age at which a report becomes stale.
+	// statusTimeout limits a status request, which normally takes milliseconds. It is below the age
+	// at which a report becomes stale.
 	statusTimeout = time.Second
 	// pollInterval is the time between two checks of an action's effect.
 	pollInterval = 100 * time.Millisecond
@@ -41,7 +45,8 @@ type Deps struct {
 	Agents discovery.Agents
 	// Name is the name of this node. Release is the version of its binary.
 	Name, Release string
-	// Fence makes a tablet's server read-only over SQL and reports whether it was writable. It is used when the agent does not respond, and is nil if this node has no suitable account.
+	// Fence makes a tablet's server read-only over SQL and reports whether it was writable. It is
+	// used when the agent does not respond, and is nil if this node has no suitable account.
 	Fence func(ctx context.Context, t *topov1.Tablet) (wasOpen bool, err error)
 }
 
@@ -50,11 +55,13 @@ func Kinds(d Deps) []run.Kind {
 	actions := []action{
 		{
 			name: analysis.FenceTablet, step: "fence", act: fence, timeout: 10 * time.Second, ignoresPrimary: true,
-			changes: "the server stops accepting writes", noRollback: "a server that is not the primary must stay read-only",
+			changes:    "the server stops accepting writes",
+			noRollback: "a server that is not the primary must stay read-only",
 		},
 		{
 			name: analysis.OpenPrimary, step: "open", act: promote, timeout: 10 * time.Second,
-			changes: "the primary accepts writes again", noRollback: "making the primary read-only again would cause an outage",
+			changes:    "the primary accepts writes again",
+			noRollback: "making the primary read-only again would cause an outage",
 		},
 		{
 			name: analysis.DetachPrimary, step: "detach", act: promote, timeout: 10 * time.Second,
@@ -62,7 +69,8 @@ func Kinds(d Deps) []run.Kind {
 		},
 		{
 			name: analysis.SetSemiSync, step: "set semi-sync", act: setSemiSync, timeout: 10 * time.Second,
-			changes: "the server's semi-sync setting matches the durability policy", noRollback: "the previous setting violates the durability policy",
+			changes:    "the server's semi-sync setting matches the durability policy",
+			noRollback: "the previous setting violates the durability policy",
 		},
 		{
 			name: analysis.SetSource, step: "set source", act: setSource, timeout: 20 * time.Second,
@@ -77,8 +85,10 @@ func Kinds(d Deps) []run.Kind {
 			changes: "the tablet's type in the topology",
 		},
 		{
-			name: analysis.RestoreRecord, step: "restore record", act: restoreRecord, timeout: 10 * time.Second, restoresRecord: true,
-			changes: "the shard record has the latest term and primary that the tablets have stored", noRollback: "the previous record named a term that has ended",
+			name: analysis.RestoreRecord, step: "restore record", act: restoreRecord, timeout: 10 * time.Second,
+			restoresRecord: true,
+			changes:        "the shard record has the latest term and primary that the tablets have stored",
+			noRollback:     "the previous record named a term that has ended",
 		},
 	}
 	out := make([]run.Kind, len(actions))
@@ -100,7 +110,8 @@ type action struct {
 	timeout time.Duration
 	// ignoresPrimary is true if the action remains valid when the primary fails.
 	ignoresPrimary bool
-	// restoresRecord is true if the action corrects the term in the shard record. All tablets are then polled, and a newer term counts as success.
+	// restoresRecord is true if the action corrects the term in the shard record. All tablets are
+	// then polled, and a newer term counts as success.
 	restoresRecord bool
 }
 
@@ -116,14 +127,16 @@ func (k kind) Name() string { return string(k.name) }
 // Operation implements run.Kind.
 func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	if name != run.FirstOperation {
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "a repair has no operation "+name)
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+			"a repair has no operation "+name)
 	}
 	spec := new(orchv1.RecoverySpec)
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
 		return run.Operation{}, fmt.Errorf("workflow %s: cannot decode the spec: %w", w.GetId(), err)
 	}
 	if spec.GetKeyspace() == "" || spec.GetShard() == "" || spec.GetTerm() == 0 {
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the spec of a repair must name a keyspace, shard and term")
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
+			"the spec of a repair must name a keyspace, shard and term")
 	}
 	step := run.Step{
 		Step:    workflow.Step{Name: k.step, Changes: k.changes, NoReturn: k.noRollback, Tries: maxAttempts},
@@ -166,7 +179,8 @@ func (k kind) do(ctx context.Context, w *run.Work) error {
 	return r.applyAndVerify(ctx)
 }
 
-// applyAndVerify runs the action and waits for the finding to clear. It keeps waiting after a retryable error, because a restarted replication thread briefly still reports its previous error.
+// applyAndVerify runs the action and waits for the finding to clear. It keeps waiting after a
+// retryable error, because a restarted replication thread briefly still reports its previous error.
 func (r *attempt) applyAndVerify(ctx context.Context) error {
 	if !r.ignoresPrimary && !r.restoresRecord {
 		var release func()
@@ -213,7 +227,9 @@ func (r *attempt) checkCleared(ctx context.Context) error {
 	return fmt.Errorf("the finding persists: %s: %s: %s", f.Code, f.Description, f.Reason)
 }
 
-// done reports whether the finding has cleared. An unreachable tablet counts as not repaired. Reporting a successful repair as failed is harmless, whereas waiting for certainty would block all other recoveries on the shard.
+// done reports whether the finding has cleared. An unreachable tablet counts as not repaired.
+// Reporting a successful repair as failed is harmless, whereas waiting for certainty would block
+// all other recoveries on the shard.
 func (k kind) done(ctx context.Context, w *run.Work) fact.Truth {
 	r, err := k.newAttempt(w)
 	if err != nil {

@@ -78,7 +78,9 @@ func (s *fixture) runner(t *testing.T) *run.Runner {
 // runnerWith is like runner, with a failpoint callback.
 func (s *fixture) runnerWith(t *testing.T, failpoint run.Failpoint) *run.Runner {
 	t.Helper()
-	r, err := run.New(run.Config{Topo: s.Topo, Owner: "test", Kinds: repair.Kinds(s.deps), Failpoint: failpoint, Log: quiet})
+	r, err := run.New(run.Config{
+		Topo: s.Topo, Owner: "test", Kinds: repair.Kinds(s.deps), Failpoint: failpoint, Log: quiet,
+	})
 	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
@@ -95,7 +97,10 @@ func request(action analysis.Recovery, cause analysis.Code, tablet string) run.R
 	if tablet != "" {
 		spec.Tablet = &tablet
 	}
-	return run.Request{ID: "shop.repair", Kind: string(action), Title: "a test", Spec: spec, Claims: []string{"recovery shop/0"}, By: "test"}
+	return run.Request{
+		ID: "shop.repair", Kind: string(action), Title: "a test", Spec: spec,
+		Claims: []string{"recovery shop/0"}, By: "test",
+	}
 }
 
 // perform runs a repair to its end.
@@ -106,7 +111,9 @@ func (s *fixture) perform(t *testing.T, req run.Request) *workflowv1.Workflow {
 	r := s.runner(t)
 	_, err := r.Begin(ctx, req)
 	must(t, err)
-	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool {
+		return workflow.Next(w).Type == workflow.Nothing
+	})
 	must(t, err)
 	return w
 }
@@ -118,7 +125,8 @@ type fault struct {
 	tablet string
 	// inject causes the problem in a healthy shard.
 	inject func(t *testing.T, s *fixture)
-	// adjustWant, if not nil, applies the expected effect of a repair that does not simply undo the fault.
+	// adjustWant, if not nil, applies the expected effect of a repair that does not simply undo the
+	// fault.
 	adjustWant func(s *fixture)
 }
 
@@ -150,16 +158,34 @@ func faults() []fault {
 				})
 			},
 		},
-		{code: analysis.StalePrimary, action: analysis.FenceTablet, tablet: b, inject: server(b, func(s *orchtest.Server) { s.ActAsPrimary(true); s.MakeWritable() })},
-		{code: analysis.ReplicaWritable, action: analysis.FenceTablet, tablet: b, inject: server(b, (*orchtest.Server).MakeWritable)},
-		{code: analysis.PrimaryReadOnly, action: analysis.OpenPrimary, tablet: a, inject: server(a, (*orchtest.Server).MakeReadOnly)},
-		{code: analysis.PrimaryHasSource, action: analysis.DetachPrimary, tablet: a, inject: server(a, func(s *orchtest.Server) { s.Replicate(b) })},
-		{code: analysis.PrimarySemiSyncOff, action: analysis.SetSemiSync, tablet: a, inject: server(a, func(s *orchtest.Server) { s.RequireAcks(false) })},
+		{
+			code: analysis.StalePrimary, action: analysis.FenceTablet, tablet: b,
+			inject: server(b, func(s *orchtest.Server) { s.ActAsPrimary(true); s.MakeWritable() }),
+		},
+		{
+			code: analysis.ReplicaWritable, action: analysis.FenceTablet, tablet: b,
+			inject: server(b, (*orchtest.Server).MakeWritable),
+		},
+		{
+			code: analysis.PrimaryReadOnly, action: analysis.OpenPrimary, tablet: a,
+			inject: server(a, (*orchtest.Server).MakeReadOnly),
+		},
+		{
+			code: analysis.PrimaryHasSource, action: analysis.DetachPrimary, tablet: a,
+			inject: server(a, func(s *orchtest.Server) { s.Replicate(b) }),
+		},
+		{
+			code: analysis.PrimarySemiSyncOff, action: analysis.SetSemiSync, tablet: a,
+			inject: server(a, func(s *orchtest.Server) { s.RequireAcks(false) }),
+		},
 		{
 			code: analysis.PrimarySemiSyncOn, action: analysis.SetSemiSync, tablet: a, inject: disableDurability,
 			adjustWant: func(s *fixture) { s.Do(a, func(s *orchtest.Server) { s.RequireAcks(false) }) },
 		},
-		{code: analysis.ReplicaSemiSyncOff, action: analysis.SetSemiSync, tablet: b, inject: server(b, func(s *orchtest.Server) { s.SendAcks(false) })},
+		{
+			code: analysis.ReplicaSemiSyncOff, action: analysis.SetSemiSync, tablet: b,
+			inject: server(b, func(s *orchtest.Server) { s.SendAcks(false) }),
+		},
 		{
 			code: analysis.ReplicaSemiSyncOn, action: analysis.SetSemiSync, tablet: b,
 			inject:     func(t *testing.T, s *fixture) { s.SetType(t, b, topov1.TabletType_TABLET_TYPE_RDONLY) },
@@ -173,9 +199,18 @@ func faults() []fault {
 			code: analysis.TypeMismatch, action: analysis.SetType, tablet: a,
 			inject: func(t *testing.T, s *fixture) { s.SetType(t, a, topov1.TabletType_TABLET_TYPE_REPLICA) },
 		},
-		{code: analysis.ReplicationNotSet, action: analysis.SetSource, tablet: b, inject: server(b, func(s *orchtest.Server) { s.Replicate("") })},
-		{code: analysis.ReplicaWrongSource, action: analysis.SetSource, tablet: b, inject: server(b, func(s *orchtest.Server) { s.Replicate(c) })},
-		{code: analysis.ReplicaStopped, action: analysis.StartReplication, tablet: c, inject: server(c, (*orchtest.Server).StopReceiving)},
+		{
+			code: analysis.ReplicationNotSet, action: analysis.SetSource, tablet: b,
+			inject: server(b, func(s *orchtest.Server) { s.Replicate("") }),
+		},
+		{
+			code: analysis.ReplicaWrongSource, action: analysis.SetSource, tablet: b,
+			inject: server(b, func(s *orchtest.Server) { s.Replicate(c) }),
+		},
+		{
+			code: analysis.ReplicaStopped, action: analysis.StartReplication, tablet: c,
+			inject: server(c, (*orchtest.Server).StopReceiving),
+		},
 	}
 }
 
@@ -207,7 +242,8 @@ func TestRepairs(t *testing.T) {
 				if got, want := s.state(t), f.want(t, s); got != want {
 					t.Errorf("the shard is\n%s\nwant\n%s", got, want)
 				}
-				if first := w.GetOperation().GetSteps()[0].GetParts()[0]; !strings.Contains(first.GetDetail(), string(f.code)) {
+				if first := w.GetOperation().GetSteps()[0].GetParts()[0]; !strings.Contains(first.GetDetail(),
+					string(f.code)) {
 					t.Errorf("the journal does not name the finding: %v", first)
 				}
 			})
@@ -250,18 +286,31 @@ func TestRefuses(t *testing.T) {
 		also    func(t *testing.T, s *fixture, req *run.Request)
 		why     string
 	}{
-		"the primary's server is dead":       {stopped, func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(a, (*orchtest.Server).Kill) }, "precondition not met: the primary responds"},
-		"the primary is unreachable":         {stopped, func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(a, (*orchtest.Server).Mute) }, "cannot determine whether the primary responds"},
-		"the tablet is unreachable":          {stopped, func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(c, (*orchtest.Server).Mute) }, "unclear"},
-		"the tablet has errant transactions": {stopped, func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(c, (*orchtest.Server).Write) }, "errant_transactions must be resolved first"},
+		"the primary's server is dead": {stopped,
+			func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(a, (*orchtest.Server).Kill) },
+			"precondition not met: the primary responds"},
+		"the primary is unreachable": {stopped,
+			func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(a, (*orchtest.Server).Mute) },
+			"cannot determine whether the primary responds"},
+		"the tablet is unreachable": {stopped,
+			func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(c, (*orchtest.Server).Mute) }, "unclear"},
+		"the tablet has errant transactions": {stopped,
+			func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(c, (*orchtest.Server).Write) },
+			"errant_transactions must be resolved first"},
 		"the term has changed": {stopped, func(t *testing.T, s *fixture, _ *run.Request) {
-			must(t, s.Topo.UpdateShard(t.Context(), "shop", "0", func(rec *topov1.Shard) error { rec.Term = proto.Uint64(2); return nil }))
+			must(t, s.Topo.UpdateShard(t.Context(), "shop", "0", func(rec *topov1.Shard) error {
+				rec.Term = proto.Uint64(2)
+				return nil
+			}))
 		}, "is now in term 2"},
 		"the tablet is gone": {stopped, func(t *testing.T, _ *fixture, req *run.Request) {
 			*req = request(stopped.action, stopped.code, "zone1-999")
 		}, "no longer has tablet zone1-999"},
 		"the receiver is held": {
-			fault{code: analysis.ReplicaWrongSource, action: analysis.SetSource, tablet: b, inject: server(b, func(s *orchtest.Server) { s.Replicate(c); s.HoldReceiver() })},
+			fault{
+				code: analysis.ReplicaWrongSource, action: analysis.SetSource, tablet: b,
+				inject: server(b, func(s *orchtest.Server) { s.Replicate(c); s.HoldReceiver() }),
+			},
 			func(*testing.T, *fixture, *run.Request) {}, "held",
 		},
 	} {
@@ -272,7 +321,8 @@ func TestRefuses(t *testing.T) {
 			tt.also(t, s, &req)
 			before := s.state(t)
 			w := s.perform(t, req)
-			if got := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED || !strings.Contains(got, tt.why) {
+			if got := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED ||
+				!strings.Contains(got, tt.why) {
 				t.Errorf("state %s: %s; want a failure containing %q", workflow.StateName(w.GetState()), got, tt.why)
 			}
 			if after := s.state(t); after != before {
@@ -283,7 +333,8 @@ func TestRefuses(t *testing.T) {
 	}
 }
 
-// TestRestoresOnlyWhatIsCertain checks that the shard record is restored only if all other tablets agree on the latest term. That term's primary may be unreachable.
+// TestRestoresOnlyWhatIsCertain checks that the shard record is restored only if all other tablets
+// agree on the latest term. That term's primary may be unreachable.
 func TestRestoresOnlyWhatIsCertain(t *testing.T) {
 	f := faults()[0]
 	for name, tt := range map[string]struct {
@@ -291,13 +342,18 @@ func TestRestoresOnlyWhatIsCertain(t *testing.T) {
 		term uint64
 		why  string
 	}{
-		"latest primary unreachable":       {server(b, (*orchtest.Server).Mute), 2, ""},
-		"another tablet unreachable":       {server(a, (*orchtest.Server).Mute), 1, a + " term"},
-		"another tablet has a newer term":  {server(a, func(s *orchtest.Server) { s.StoreTerm(3, "") }), 1, "precondition not met"},
-		"latest primary unknown":           {server(c, func(s *orchtest.Server) { s.StoreTerm(3, "") }), 1, "term_primary"},
-		"tablets disagree on the primary":  {server(a, func(s *orchtest.Server) { s.StoreTerm(2, c) }), 1, "precondition not met"},
-		"another tablet has an older term": {server(a, func(s *orchtest.Server) { s.StoreTerm(1, a) }), 1, "precondition not met"},
-		"latest primary unregistered":      {server(c, func(s *orchtest.Server) { s.StoreTerm(2, "zone1-9") }), 1, "precondition not met"},
+		"latest primary unreachable": {server(b, (*orchtest.Server).Mute), 2, ""},
+		"another tablet unreachable": {server(a, (*orchtest.Server).Mute), 1, a + " term"},
+		"another tablet has a newer term": {server(a, func(s *orchtest.Server) { s.StoreTerm(3, "") }), 1,
+			"precondition not met"},
+		"latest primary unknown": {server(c, func(s *orchtest.Server) { s.StoreTerm(3, "") }), 1,
+			"term_primary"},
+		"tablets disagree on the primary": {server(a, func(s *orchtest.Server) { s.StoreTerm(2, c) }), 1,
+			"precondition not met"},
+		"another tablet has an older term": {server(a, func(s *orchtest.Server) { s.StoreTerm(1, a) }), 1,
+			"precondition not met"},
+		"latest primary unregistered": {server(c, func(s *orchtest.Server) { s.StoreTerm(2, "zone1-9") }), 1,
+			"precondition not met"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newFixture(t)
@@ -322,14 +378,18 @@ func TestOlderAgent(t *testing.T) {
 	s := newFixture(t)
 	s.Do(b, func(s *orchtest.Server) { s.SendAcks(false); s.DowngradeAgent() })
 	w := s.perform(t, request(analysis.SetSemiSync, analysis.ReplicaSemiSyncOff, b))
-	if got := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED || !strings.Contains(got, "of release 0.1.0") || !strings.Contains(got, "upgrade it") {
+	if got := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED ||
+		!strings.Contains(got, "of release 0.1.0") || !strings.Contains(got, "upgrade it") {
 		t.Errorf("state %s: %s", workflow.StateName(w.GetState()), got)
 	}
 }
 
-// TestPreemptedByPrimaryFailure checks that a hanging repair ends as soon as the primary dies or becomes unreachable.
+// TestPreemptedByPrimaryFailure checks that a hanging repair ends as soon as the primary dies or
+// becomes unreachable.
 func TestPreemptedByPrimaryFailure(t *testing.T) {
-	for name, lose := range map[string]func(*orchtest.Server){"its server dies": (*orchtest.Server).Kill, "its agent falls silent": (*orchtest.Server).Mute} {
+	for name, lose := range map[string]func(*orchtest.Server){
+		"its server dies": (*orchtest.Server).Kill, "its agent falls silent": (*orchtest.Server).Mute,
+	} {
 		t.Run(name, func(t *testing.T) {
 			s := newFixture(t)
 			s.Do(b, func(s *orchtest.Server) { s.Replicate(c); s.Hang("SetSource", true) })
@@ -340,7 +400,9 @@ func TestPreemptedByPrimaryFailure(t *testing.T) {
 			must(t, err)
 			s.Await(t, b, "SetSource")
 			s.Do(a, lose)
-			w, err := r.Journal().Follow(ctx, "shop.repair", func(w *workflowv1.Workflow) bool { return w.GetOperation().GetBack() })
+			w, err := r.Journal().Follow(ctx, "shop.repair", func(w *workflowv1.Workflow) bool {
+				return w.GetOperation().GetBack()
+			})
 			if err != nil || !strings.Contains(w.GetOperation().GetError(), "primary") {
 				t.Errorf("the repair was not preempted: %v, %v", err, w)
 			}
@@ -351,7 +413,8 @@ func TestPreemptedByPrimaryFailure(t *testing.T) {
 	}
 }
 
-// TestFenceWithoutAgent checks that another agent or the control node fences a server whose own agent is unreachable.
+// TestFenceWithoutAgent checks that another agent or the control node fences a server whose own
+// agent is unreachable.
 func TestFenceWithoutAgent(t *testing.T) {
 	older := func(s *orchtest.Server) { s.Fail("FenceServer", errors.New("unimplemented")) }
 	for name, tt := range map[string]struct {
@@ -405,7 +468,9 @@ func TestKilled(t *testing.T) {
 					Topo: s.Topo,
 					Kind: func() run.Kind {
 						kinds := repair.Kinds(s.deps)
-						return kinds[slices.IndexFunc(kinds, func(k run.Kind) bool { return k.Name() == string(f.action) })]
+						return kinds[slices.IndexFunc(kinds, func(k run.Kind) bool {
+							return k.Name() == string(f.action)
+						})]
 					},
 					Start: func(ctx context.Context, r *run.Runner) (string, error) {
 						_, err := r.Begin(ctx, req)
@@ -422,7 +487,8 @@ func TestKilled(t *testing.T) {
 	}
 }
 
-// TestTabletDeletedDuringCancel checks that a canceled repair terminates, and so releases the shard, even if the tablet record is deleted.
+// TestTabletDeletedDuringCancel checks that a canceled repair terminates, and so releases the
+// shard, even if the tablet record is deleted.
 func TestTabletDeletedDuringCancel(t *testing.T) {
 	i := slices.IndexFunc(faults(), func(f fault) bool { return f.action == analysis.SetType })
 	f, s := faults()[i], newFixture(t)
@@ -446,16 +512,21 @@ func TestTabletDeletedDuringCancel(t *testing.T) {
 	must(t, err)
 	must(t, s.Topo.DeleteTablet(ctx, f.tablet))
 	close(gone)
-	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool {
+		return workflow.Next(w).Type == workflow.Nothing
+	})
 	must(t, err)
 	if w.GetState() != workflowv1.State_STATE_CANCELLED {
 		t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 	}
 }
 
-// TestEveryActionHasKind checks that this package implements every recovery action except reparents and clones.
+// TestEveryActionHasKind checks that this package implements every recovery action except reparents
+// and clones.
 func TestEveryActionHasKind(t *testing.T) {
-	otherPackages := []analysis.Recovery{analysis.NoRecovery, analysis.EmergencyReparent, analysis.PlannedReparent, analysis.Rejoin, analysis.Copy}
+	otherPackages := []analysis.Recovery{
+		analysis.NoRecovery, analysis.EmergencyReparent, analysis.PlannedReparent, analysis.Rejoin, analysis.Copy,
+	}
 	var names []string
 	for _, k := range repair.Kinds(repair.Deps{}) {
 		names = append(names, k.Name())
@@ -467,7 +538,8 @@ func TestEveryActionHasKind(t *testing.T) {
 	}
 }
 
-// TestSpec checks that an incomplete spec is rejected and that repairs take the same lock as reparents.
+// TestSpec checks that an incomplete spec is rejected and that repairs take the same lock as
+// reparents.
 func TestSpec(t *testing.T) {
 	s := newFixture(t)
 	r := s.runner(t)
@@ -485,7 +557,9 @@ func TestSpec(t *testing.T) {
 	for _, k := range repair.Kinds(s.deps) {
 		w, err := workflow.New(workflow.Plan{
 			ID: "shop.repair", Kind: k.Name(), Spec: pack(t, request(analysis.SetType, "", a).Spec),
-			Operation: workflow.Operation{Name: run.FirstOperation, Steps: []workflow.Step{{Name: "step", Changes: "nothing"}}},
+			Operation: workflow.Operation{
+				Name: run.FirstOperation, Steps: []workflow.Step{{Name: "step", Changes: "nothing"}},
+			},
 		}, time.Now())
 		must(t, err)
 		op, err := k.Operation(w, run.FirstOperation, nil)

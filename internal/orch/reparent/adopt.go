@@ -12,15 +12,19 @@ import (
 )
 
 const (
-	// adoptInterval is how often a control node checks for reparents that a release 0.1 node left unfinished.
+	// adoptInterval is how often a control node checks for reparents that a release 0.1 node left
+	// unfinished.
 	adoptInterval = 5 * time.Second
-	// adoptTimeout limits the rollback of one such reparent. Unreachable agents are retried at the next check.
+	// adoptTimeout limits the rollback of one such reparent. Unreachable agents are retried at the
+	// next check.
 	adoptTimeout = 15 * time.Second
-	// adoptLockTimeout limits the wait for the shard lock. If the lock is held, the shard is skipped.
+	// adoptLockTimeout limits the wait for the shard lock. If the lock is held, the shard is
+	// skipped.
 	adoptLockTimeout = 500 * time.Millisecond
 )
 
-// Adopter rolls back reparents that control nodes of release 0.1 left unfinished. Those nodes keep no journal, but write a marker to the topology before they change a shard's servers.
+// Adopter rolls back reparents that control nodes of release 0.1 left unfinished. Those nodes keep
+// no journal, but write a marker to the topology before they change a shard's servers.
 type Adopter struct {
 	Topo   *topo.Topo
 	Agents discovery.Agents
@@ -35,7 +39,8 @@ func (a *Adopter) Run(ctx context.Context) {
 	defer tick.Stop()
 	for {
 		if err := a.Adopt(ctx); err != nil && ctx.Err() == nil {
-			a.Log.LogAttrs(ctx, slog.LevelDebug, "failed to roll back interrupted reparents of an older release", slog.Any("error", err))
+			a.Log.LogAttrs(ctx, slog.LevelDebug, "failed to roll back interrupted reparents of an older release",
+				slog.Any("error", err))
 		}
 		select {
 		case <-ctx.Done():
@@ -45,7 +50,8 @@ func (a *Adopter) Run(ctx context.Context) {
 	}
 }
 
-// Adopt cleans up every marked reparent whose control node is gone. A reparent that is still running holds the shard lock and is skipped.
+// Adopt cleans up every marked reparent whose control node is gone. A reparent that is still
+// running holds the shard lock and is skipped.
 func (a *Adopter) Adopt(ctx context.Context) error {
 	marks, err := a.Topo.Reparents(ctx)
 	if err != nil {
@@ -83,7 +89,8 @@ func (a *Adopter) adopt(ctx context.Context, keyspace, shard string) error {
 	case err != nil:
 		return err
 	case state.Record.GetTerm() == mark.GetTerm():
-		a.Log.Warn("rolling back an interrupted reparent of an older release; the old primary remains", "shard", keyspace+"/"+shard,
+		a.Log.Warn("rolling back an interrupted reparent of an older release; the old primary remains",
+			"shard", keyspace+"/"+shard,
 			"term", mark.GetTerm(), "begun_by", mark.GetOwner(), "begun_at", mark.GetStartedAt().AsTime())
 		var errs []error
 		for alias := range state.Tablets {

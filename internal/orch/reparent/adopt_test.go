@@ -12,7 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestAdopt checks that an older release's interrupted reparent is rolled back once its control node is gone and all agents respond.
+// TestAdopt checks that an older release's interrupted reparent is rolled back once its control
+// node is gone and all agents respond.
 func TestAdopt(t *testing.T) {
 	f := newIdleFixture(t, false)
 	adopter := &reparent.Adopter{Topo: f.topo, Agents: f.deps.Agents, Owner: "test", Log: quiet}

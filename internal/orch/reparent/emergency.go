@@ -24,18 +24,25 @@ import (
 func (j *job) emergencySteps() []run.Step {
 	return []run.Step{
 		{
-			Step: workflow.Step{Name: "precheck", Changes: "nothing: checks the request against the topology records", ReadOnly: true},
-			Do:   j.checkEmergency,
+			Step: workflow.Step{
+				Name: "precheck", Changes: "nothing: checks the request against the topology records", ReadOnly: true,
+			},
+			Do: j.checkEmergency,
 		},
 		{
 			Step: workflow.Step{
 				Name: "revoke", Urgent: true,
-				Changes: "the old primary is fenced or dead and gets no more semi-sync ACKs, the replicas' receivers are stopped, and a candidate is selected",
+				Changes: "the old primary is fenced or dead and gets no more semi-sync ACKs, the replicas' receivers " +
+					"are stopped, and a candidate is selected",
 			},
 			Do: j.revoke, Undo: j.undoRevoke, Timeout: revokeTimeout + callTimeout,
 		},
 		{
-			Step: workflow.Step{Name: "catch up", Changes: "the candidate applies its relay log and fetches any transactions that only a non-promotable replica has", Urgent: true},
+			Step: workflow.Step{
+				Name: "catch up",
+				Changes: "the candidate applies its relay log and fetches any transactions that only a " +
+					"non-promotable replica has", Urgent: true,
+			},
 			Do:   j.catchUp,
 			Undo: j.undoCatchUp,
 		},
@@ -51,7 +58,8 @@ func (j *job) checkEmergency(ctx context.Context, _ *run.Work) error {
 	if err != nil {
 		return err
 	}
-	if shard.Record.GetTerm() == 0 || j.spec.GetNewPrimary() != "" && j.spec.GetNewPrimary() == shard.Record.GetPrimary() {
+	if shard.Record.GetTerm() == 0 || j.spec.GetNewPrimary() != "" &&
+		j.spec.GetNewPrimary() == shard.Record.GetPrimary() {
 		_, err = recovery.PlanEmergency(shard.Shard, recovery.Evidence{}, j.spec.GetNewPrimary(), j.spec.GetForce())
 		return run.Permanent(err)
 	}
@@ -72,9 +80,11 @@ func (j *job) revoke(ctx context.Context, w *run.Work) error {
 	if w.Dry() {
 		return r.dryRun(ctx)
 	}
-	// A workflow resumed after a control node died may be based on outdated evidence. Operator requests skip this check, because an operator may want to replace a healthy primary.
+	// A workflow resumed after a control node died may be based on outdated evidence. Operator
+	// requests skip this check, because an operator may want to replace a healthy primary.
 	if j.spec.GetCause() != "" && recovery.Serves(r.shard.Tablets[r.old].Status, j.spec.GetTerm()).IsTrue() {
-		return errors.Join(run.Permanent(errcode.New(errcode.RefusedByState, r.old+" accepts writes again, so no failover is needed")),
+		return errors.Join(
+			run.Permanent(errcode.New(errcode.RefusedByState, r.old+" accepts writes again, so no failover is needed")),
 			w.Set(recovery.FactUnneeded, workflow.Text(r.old+" accepts writes again")))
 	}
 	plan, proof, err := r.perform(ctx)
@@ -93,7 +103,8 @@ func (j *job) revoke(ctx context.Context, w *run.Work) error {
 	} else {
 		err = w.Set(factLease, workflow.Number(*leaseRevision))
 	}
-	return errors.Join(err, recordPlan(w, plan), r.recordReceived(plan), w.Set(factPromotionPosition, workflow.Text(plan.PromotionPosition.String())))
+	return errors.Join(err, recordPlan(w, plan), r.recordReceived(plan),
+		w.Set(factPromotionPosition, workflow.Text(plan.PromotionPosition.String())))
 }
 
 // recordReceived stores the position that the candidate must apply before it is promoted.
@@ -105,7 +116,8 @@ func (r *revocation) recordReceived(p recovery.Plan) error {
 	return r.w.Set(factReceived, workflow.Text(reported.String()))
 }
 
-// revokeAgain repeats the revocation on a retry and verifies that it selects the same candidate. Another control node may have changed the shard in between.
+// revokeAgain repeats the revocation on a retry and verifies that it selects the same candidate.
+// Another control node may have changed the shard in between.
 func (j *job) revokeAgain(ctx context.Context, w *run.Work) error {
 	if w.Attempt() == 1 {
 		return nil
@@ -122,12 +134,14 @@ func (j *job) revokeAgain(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	if now != before {
-		return errors.Join(fmt.Errorf("%s was selected for promotion, but the best candidate is now %s", before, now), w.Set(factNew, workflow.Text(before)))
+		return errors.Join(fmt.Errorf("%s was selected for promotion, but the best candidate is now %s", before, now),
+			w.Set(factNew, workflow.Text(before)))
 	}
 	return j.catchUp(ctx, w)
 }
 
-// catchUp has the candidate apply its relay log, or fetch missing transactions from a non-promotable replica. It is idempotent.
+// catchUp has the candidate apply its relay log, or fetch missing transactions from a
+// non-promotable replica. It is idempotent.
 func (j *job) catchUp(ctx context.Context, w *run.Work) error {
 	next, shard, err := j.successorAndShard(ctx, w)
 	if err != nil {
@@ -148,7 +162,8 @@ func (j *job) catchUp(ctx context.Context, w *run.Work) error {
 	return recordUnresponsive(w, err, next, from)
 }
 
-// recordUnresponsive returns err. If err is an RPC error, it also records the given replicas as unresponsive.
+// recordUnresponsive returns err. If err is an RPC error, it also records the given replicas as
+// unresponsive.
 func recordUnresponsive(w *run.Work, err error, replicas ...string) error {
 	if _, isRPC := errors.AsType[*connect.Error](err); !isRPC {
 		return err
@@ -156,7 +171,10 @@ func recordUnresponsive(w *run.Work, err error, replicas ...string) error {
 	return errors.Join(err, w.Set(recovery.FactUnresponsive, workflow.Texts(replicas)))
 }
 
-// apply waits for the candidate to apply its relay log before the shard record names it. Gateways then send it reads that must be current, and MariaDB loses its unapplied relay log on restart. After applyTimeout the reparent proceeds anyway, provided that the candidate still has all transactions.
+// apply waits for the candidate to apply its relay log before the shard record names it. Gateways
+// then send it reads that must be current, and MariaDB loses its unapplied relay log on restart.
+// After applyTimeout the reparent proceeds anyway, provided that the candidate still has all
+// transactions.
 func (j *job) apply(ctx context.Context, w *run.Work, shard *discovery.Shard, next string) error {
 	position, known := w.Facts().Text(factReceived)
 	if _, registered := shard.Tablets[next]; !registered || !known {
@@ -170,18 +188,25 @@ func (j *job) apply(ctx context.Context, w *run.Work, shard *discovery.Shard, ne
 			return waitErr
 		}
 		if why := applierStopReason(ctx, shard, next); why != "" {
-			return run.Permanent(fmt.Errorf("%s is the most advanced replica but cannot apply its relay log: %s; repair it (see \"pelorus tablet show %s\"), or promote another with \"pelorus reparent emergency --force --new-primary\" and lose the transactions that only it has", next, why, next))
+			return run.Permanent(
+				fmt.Errorf("%s is the most advanced replica but cannot apply its relay log: %s; repair it (see "+
+					"\"pelorus tablet show %s\"), or promote another with \"pelorus reparent emergency --force "+
+					"--new-primary\" and lose the transactions that only it has", next, why, next))
 		}
-		reported, err := shard.Agent(next).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
+		reported, err := shard.Agent(next).StopReceiver(ctx,
+			connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
 		if err != nil {
 			return errors.Join(waitErr, err)
 		}
 		t := shard.Tablets[next]
 		required := t.CombinedPosition(recovery.ReportedPosition{Received: &position, Applied: &position})
-		switch gtid.Compare(t.CombinedPosition(recovery.ReportedPosition{Received: reported.Msg.Received, Applied: reported.Msg.Applied}), required) {
+		switch gtid.Compare(t.CombinedPosition(recovery.ReportedPosition{
+			Received: reported.Msg.Received, Applied: reported.Msg.Applied,
+		}), required) {
 		case gtid.Equal, gtid.Ahead:
 		default:
-			return run.Permanent(fmt.Errorf("%s no longer has the transactions that it had received: %w", next, waitErr))
+			return run.Permanent(fmt.Errorf("%s no longer has the transactions that it had received: %w",
+				next, waitErr))
 		}
 		w.Note(next, "it is far behind and is promoted before it has applied its whole relay log")
 		return nil
@@ -201,14 +226,16 @@ func applierStopReason(ctx context.Context, shard *discovery.Shard, alias string
 	switch flavor.ApplierFailure(r.GetLastSqlErrno()) {
 	case flavor.NoFailure, flavor.Transient:
 		if resp.Msg.GetStatus().GetServer().GetFlavor() == "mariadb" {
-			return "its applier has stopped, and MariaDB discards the relay log if the applier is started while the receiver is stopped"
+			return "its applier has stopped, and MariaDB discards the relay log if the applier is started while the " +
+				"receiver is stopped"
 		}
 		return ""
 	}
 	return fmt.Sprintf("error %d: %.300s", r.GetLastSqlErrno(), r.GetLastSqlError())
 }
 
-// undoCatchUp points the candidate back at the old primary. If that is dead, the candidate's agent keeps retrying.
+// undoCatchUp points the candidate back at the old primary. If that is dead, the candidate's agent
+// keeps retrying.
 func (j *job) undoCatchUp(ctx context.Context, w *run.Work) error {
 	next, _ := w.Facts().Text(factNew)
 	if _, ok := w.Facts().Text(factCatchUp); !ok {
@@ -241,13 +268,17 @@ func (j *job) undoCatchUp(ctx context.Context, w *run.Work) error {
 	return nil
 }
 
-// fetch makes next replicate from the tablet from until it has everything that tablet received. It then stops the receiver of next again.
+// fetch makes next replicate from the tablet from until it has everything that tablet received. It
+// then stops the receiver of next again.
 func (j *job) fetch(ctx context.Context, shard *discovery.Shard, next, from string) error {
-	reported, err := shard.Agent(from).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
+	reported, err := shard.Agent(from).StopReceiver(ctx,
+		connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
 	if err != nil {
 		return fmt.Errorf("%s: %w", from, err)
 	}
-	combined := shard.Tablets[from].CombinedPosition(recovery.ReportedPosition{Received: reported.Msg.Received, Applied: reported.Msg.Applied})
+	combined := shard.Tablets[from].CombinedPosition(recovery.ReportedPosition{
+		Received: reported.Msg.Received, Applied: reported.Msg.Applied,
+	})
 	if !combined.Known() {
 		return errcode.New(errcode.EvidenceMissing, "which transactions "+from+" has received")
 	}

@@ -82,7 +82,8 @@ func TestEmergencyDeadServer(t *testing.T) {
 	f.wantPrimary(c, 2, a)
 }
 
-// TestEmergencyBusyAgent checks that the most advanced replica is promoted even if its agent missed the first status poll.
+// TestEmergencyBusyAgent checks that the most advanced replica is promoted even if its agent missed
+// the first status poll.
 func TestEmergencyBusyAgent(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(b, (*orchtest.Server).StopReceiving)
@@ -106,7 +107,8 @@ func TestEmergencyNeedsEveryAcknowledger(t *testing.T) {
 	f.Do(c, failRPC("StopReceiver"))
 	w, err := f.perform(reparent.Emergency, nil)
 	wantCode(t, err, errcode.EvidenceMissing)
-	if unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive); !slices.Equal(unresponsive, []string{c}) {
+	if unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive); !slices.Equal(unresponsive,
+		[]string{c}) {
 		t.Errorf("recorded %v as unresponsive, want %s", unresponsive, c)
 	}
 	if v := f.Inspect(b); !v.Receiver || v.Source != a {
@@ -123,7 +125,8 @@ func TestEmergencyNeedsEveryAcknowledger(t *testing.T) {
 	}
 }
 
-// TestEmergencyRecordsUnresponsiveCandidate checks that a candidate that fails after selection is recorded, so that its return counts as new evidence.
+// TestEmergencyRecordsUnresponsiveCandidate checks that a candidate that fails after selection is
+// recorded, so that its return counts as new evidence.
 func TestEmergencyRecordsUnresponsiveCandidate(t *testing.T) {
 	f := newFixture(t, false)
 	f.readOnlyTablet(c)
@@ -132,12 +135,14 @@ func TestEmergencyRecordsUnresponsiveCandidate(t *testing.T) {
 	f.Do(a, (*orchtest.Server).Kill)
 	f.Do(b, failRPC("WaitPosition"))
 	w, err := f.perform(reparent.Emergency, nil)
-	if unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive); err == nil || !slices.Contains(unresponsive, b) {
+	if unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive); err == nil ||
+		!slices.Contains(unresponsive, b) {
 		t.Errorf("recorded %v as unresponsive, want %s: %v", unresponsive, b, err)
 	}
 }
 
-// TestPromotionPositionRecorded checks that the shard record has the promotion position, including transactions fetched from another replica.
+// TestPromotionPositionRecorded checks that the shard record has the promotion position, including
+// transactions fetched from another replica.
 func TestPromotionPositionRecorded(t *testing.T) {
 	f := newFixture(t, false)
 	want := func(term uint64, alias string) {
@@ -146,7 +151,8 @@ func TestPromotionPositionRecorded(t *testing.T) {
 		must(t, err)
 		shard.Poll(t.Context(), discovery.StatusTimeout)
 		has := shard.Tablets[alias].Executed()
-		if got := f.record().GetPromotionPosition(); has.Empty() || got.GetTerm() != term || got.GetPosition() != has.String() {
+		if got := f.record().GetPromotionPosition(); has.Empty() || got.GetTerm() != term ||
+			got.GetPosition() != has.String() {
 			t.Errorf("promotion position = %v, want term %d and %s", got, term, has)
 		}
 	}
@@ -167,7 +173,8 @@ func TestPromotionPositionRecorded(t *testing.T) {
 	want(2, c)
 }
 
-// TestSuccessorDies checks that the workflow does not wait for a new primary that dies during promotion, which would delay the next recovery.
+// TestSuccessorDies checks that the workflow does not wait for a new primary that dies during
+// promotion, which would delay the next recovery.
 func TestSuccessorDies(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, killProcesses)
@@ -178,16 +185,21 @@ func TestSuccessorDies(t *testing.T) {
 	f.Do(b, killProcesses)
 	w, err = f.node.Journal().Follow(t.Context(), w.GetId(), func(*workflowv1.Workflow) bool { return false })
 	must(t, err)
-	if why, _ := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); !strings.Contains(why, "refuse connections") {
+	if why, _ := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); !strings.Contains(why,
+		"refuse connections") {
 		t.Errorf("reason = %q", why)
 	}
 }
 
-// TestEmergencyIgnoresRestoringReplica checks that a replica that is down for a restore neither delays nor fails an emergency reparent.
+// TestEmergencyIgnoresRestoringReplica checks that a replica that is down for a restore neither
+// delays nor fails an emergency reparent.
 func TestEmergencyIgnoresRestoringReplica(t *testing.T) {
 	f := newFixture(t, false)
 	policy := topov1.Durability_DURABILITY_SEMI_SYNC
-	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error { k.Durability = &policy; return nil }))
+	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
+		k.Durability = &policy
+		return nil
+	}))
 	f.retype(c, topov1.TabletType_TABLET_TYPE_RESTORE)
 	f.Do(c, func(s *orchtest.Server) { s.Kill(); s.Hang("StopReceiver", true) })
 	f.Do(a, (*orchtest.Server).Kill)
@@ -196,10 +208,13 @@ func TestEmergencyIgnoresRestoringReplica(t *testing.T) {
 	f.wantPrimary(b, 2, a, c)
 }
 
-// TestEmergencyUnneeded checks that an automatic failover, such as one resumed by another node, does not replace a primary that accepts writes again.
+// TestEmergencyUnneeded checks that an automatic failover, such as one resumed by another node,
+// does not replace a primary that accepts writes again.
 func TestEmergencyUnneeded(t *testing.T) {
 	f := newFixture(t, false)
-	w, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Cause = proto.String(string(analysis.PrimaryServerDead)) })
+	w, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
+		s.Cause = proto.String(string(analysis.PrimaryServerDead))
+	})
 	wantCode(t, err, errcode.RefusedByState)
 	f.wantPrimary(a, 1)
 	if _, ok := w.GetFacts()[recovery.FactUnneeded]; !ok || slices.Contains(f.Inspect(a).Calls, "Demote") {
@@ -207,11 +222,14 @@ func TestEmergencyUnneeded(t *testing.T) {
 	}
 }
 
-// TestEmergencyWithoutAgent checks that a healthy server without an agent is fenced before the replicas stop sending ACKs.
+// TestEmergencyWithoutAgent checks that a healthy server without an agent is fenced before the
+// replicas stop sending ACKs.
 func TestEmergencyWithoutAgent(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, (*orchtest.Server).Close)
-	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Cause = proto.String(string(analysis.PrimaryAgentDead)) })
+	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
+		s.Cause = proto.String(string(analysis.PrimaryAgentDead))
+	})
 	must(t, err)
 	f.wantPrimary(b, 2, a)
 	calls := f.Inspect(b).Calls
@@ -220,7 +238,8 @@ func TestEmergencyWithoutAgent(t *testing.T) {
 	}
 }
 
-// TestRollbackWithSlowTopology checks that the old primary is reinstated even if the topology is slow.
+// TestRollbackWithSlowTopology checks that the old primary is reinstated even if the topology is
+// slow.
 func TestRollbackWithSlowTopology(t *testing.T) {
 	f := newFixture(t, false)
 	f.store.hangLeaseUnblock = true
@@ -233,7 +252,8 @@ func TestRollbackWithSlowTopology(t *testing.T) {
 	}
 }
 
-// TestEmergencyFencesALivePrimary checks that the old primary's final position makes up for an unresponsive semi-sync replica.
+// TestEmergencyFencesALivePrimary checks that the old primary's final position makes up for an
+// unresponsive semi-sync replica.
 func TestEmergencyFencesALivePrimary(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(c, failRPC("StopReceiver"))
@@ -253,7 +273,8 @@ func TestEmergencySkipsErrant(t *testing.T) {
 	f.wantPrimary(c, 2, a)
 }
 
-// TestEmergencySkipsSlowNonAcker checks that the reparent does not wait for a tablet whose position it does not need.
+// TestEmergencySkipsSlowNonAcker checks that the reparent does not wait for a tablet whose position
+// it does not need.
 func TestEmergencySkipsSlowNonAcker(t *testing.T) {
 	f := newIdleFixture(t, false)
 	f.deps.RepointTimeout = 0 // use the production default
@@ -270,7 +291,8 @@ func TestEmergencySkipsSlowNonAcker(t *testing.T) {
 	}
 }
 
-// TestEmergencyDeadHostProcesses checks that the reparent does not wait for the lease if both the server and the agent refuse connections.
+// TestEmergencyDeadHostProcesses checks that the reparent does not wait for the lease if both the
+// server and the agent refuse connections.
 func TestEmergencyDeadHostProcesses(t *testing.T) {
 	f := newFixture(t, false)
 	f.holdLease(a, 1)
@@ -283,7 +305,8 @@ func TestEmergencyDeadHostProcesses(t *testing.T) {
 	}
 }
 
-// TestEmergencyHostPartitioned checks that no time is spent polling a primary whose host does not respond to TCP connections.
+// TestEmergencyHostPartitioned checks that no time is spent polling a primary whose host does not
+// respond to TCP connections.
 func TestEmergencyHostPartitioned(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, func(s *orchtest.Server) { s.Hang("GetFullStatus", true); s.Hang("Demote", true) })
@@ -300,7 +323,8 @@ func TestEmergencyHostPartitioned(t *testing.T) {
 	}
 }
 
-// TestEmergencySilentPrimary checks that a silent primary is replaced only after its lease and all lease grants have expired.
+// TestEmergencySilentPrimary checks that a silent primary is replaced only after its lease and all
+// lease grants have expired.
 func TestEmergencySilentPrimary(t *testing.T) {
 	f := newFixture(t, false)
 	end := f.holdLease(a, 1)
@@ -328,15 +352,21 @@ func TestEmergencySilentPrimary(t *testing.T) {
 func (f *fixture) downgradeAgent(alias string) {
 	f.t.Helper()
 	f.Do(alias, func(s *orchtest.Server) { s.Record.Leases = nil })
-	must(f.t, f.topo.UpdateTablet(f.t.Context(), alias, func(rec *topov1.Tablet) error { rec.Leases = nil; return nil }))
+	must(f.t, f.topo.UpdateTablet(f.t.Context(), alias, func(rec *topov1.Tablet) error {
+		rec.Leases = nil
+		return nil
+	}))
 }
 
-// TestEmergencySilentOlderPrimary checks that replacing a silent primary without lease support requires force.
+// TestEmergencySilentOlderPrimary checks that replacing a silent primary without lease support
+// requires force.
 func TestEmergencySilentOlderPrimary(t *testing.T) {
 	f := newFixture(t, false)
 	f.downgradeAgent(a)
 	f.Do(a, (*orchtest.Server).Mute)
-	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Timeout = durationpb.New(4 * time.Second) })
+	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
+		s.Timeout = durationpb.New(4 * time.Second)
+	})
 	if err == nil {
 		t.Fatal("promoted a replica while the old primary may still be writable")
 	}
@@ -348,7 +378,8 @@ func TestEmergencySilentOlderPrimary(t *testing.T) {
 	f.wantPrimary(b, 2, a)
 }
 
-// TestEmergencyReceiverOfOlderReplica covers a replica whose receiver cannot be stopped. A silent primary may still count it as a voter, unless the replica's agent supports lease grants.
+// TestEmergencyReceiverOfOlderReplica covers a replica whose receiver cannot be stopped. A silent
+// primary may still count it as a voter, unless the replica's agent supports lease grants.
 func TestEmergencyReceiverOfOlderReplica(t *testing.T) {
 	for _, older := range []bool{false, true} {
 		f := newFixture(t, false)
@@ -360,19 +391,25 @@ func TestEmergencyReceiverOfOlderReplica(t *testing.T) {
 			s.Fail("StopReceiver", connect.NewError(connect.CodeUnavailable, errors.New("its server is busy")))
 		})
 		f.Do(a, (*orchtest.Server).Mute)
-		_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Timeout = durationpb.New(6 * time.Second) })
+		_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
+			s.Timeout = durationpb.New(6 * time.Second)
+		})
 		if (err != nil) != older {
 			t.Errorf("an older agent %v: %v", older, err)
 		}
 	}
 }
 
-// TestEmergencySilentAgent covers a paused agent, which has lost its lease but has not fenced its server. The server's handshake reveals this.
+// TestEmergencySilentAgent covers a paused agent, which has lost its lease but has not fenced its
+// server. The server's handshake reveals this.
 func TestEmergencySilentAgent(t *testing.T) {
 	f := newIdleFixture(t, false)
 	f.deps.SendsHandshake = func(context.Context, string) bool { return true }
 	policy := topov1.Durability_DURABILITY_NONE
-	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error { k.Durability = &policy; return nil }))
+	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
+		k.Durability = &policy
+		return nil
+	}))
 	f.startRunner(t)
 	f.Do(a, (*orchtest.Server).Mute)
 	w, err := f.perform(reparent.Emergency, nil)
@@ -383,14 +420,18 @@ func TestEmergencySilentAgent(t *testing.T) {
 	}
 }
 
-// TestEmergencyLateHandshake checks that a server that misses the first probe but returns before the lease expires is also fenced.
+// TestEmergencyLateHandshake checks that a server that misses the first probe but returns before
+// the lease expires is also fenced.
 func TestEmergencyLateHandshake(t *testing.T) {
 	f := newIdleFixture(t, false)
 	var probes atomic.Int32
 	f.deps.SendsHandshake = func(context.Context, string) bool { return probes.Add(1) > 1 }
 	f.deps.Fence = nil
 	policy := topov1.Durability_DURABILITY_NONE
-	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error { k.Durability = &policy; return nil }))
+	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
+		k.Durability = &policy
+		return nil
+	}))
 	f.startRunner(t)
 	end := f.holdLease(a, 1)
 	f.Do(a, (*orchtest.Server).Mute)
@@ -445,7 +486,8 @@ func TestSendsHandshake(t *testing.T) {
 	}
 }
 
-// TestEmergencyIsolatedPrimary checks that the lease of an unreachable agent that keeps renewing it is revoked and cannot be reacquired.
+// TestEmergencyIsolatedPrimary checks that the lease of an unreachable agent that keeps renewing it
+// is revoked and cannot be reacquired.
 func TestEmergencyIsolatedPrimary(t *testing.T) {
 	f := newFixture(t, false)
 	const ttl = time.Second
@@ -469,12 +511,14 @@ func TestEmergencyIsolatedPrimary(t *testing.T) {
 	if !noted(w, a, "revoke its lease") {
 		t.Errorf("the revocation is not noted: %v", w.GetOperation())
 	}
-	if since := f.record().GetPrimarySince().AsTime().Sub(<-lost); since < ttl*8/10 { // it was lost up to a tick earlier
+	if since := f.record().GetPrimarySince().AsTime().Sub(<-lost); since < ttl*8/10 {
+		// It was lost up to a tick earlier.
 		t.Errorf("promoted %v after revoking a lease that is valid for %v", since, ttl)
 	}
 }
 
-// TestEmergencyResumesAfterLeaseRevocation checks that a node waits out a lease that another node revoked before it died. If the reparent fails, the lease can be acquired again.
+// TestEmergencyResumesAfterLeaseRevocation checks that a node waits out a lease that another node
+// revoked before it died. If the reparent fails, the lease can be acquired again.
 func TestEmergencyResumesAfterLeaseRevocation(t *testing.T) {
 	for _, ttl := range []time.Duration{2 * time.Second, time.Minute} {
 		t.Run(ttl.String(), func(t *testing.T) {
@@ -489,7 +533,9 @@ func TestEmergencyResumesAfterLeaseRevocation(t *testing.T) {
 				t.Errorf("want the revoked lease to be blocked, got %v", err)
 			}
 			began := time.Now()
-			_, err = f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Timeout = durationpb.New(3 * time.Second) })
+			_, err = f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
+				s.Timeout = durationpb.New(3 * time.Second)
+			})
 			if ttl == time.Minute {
 				if err == nil {
 					t.Error("promoted a replica while the revoked lease was still valid")
@@ -507,12 +553,15 @@ func TestEmergencyResumesAfterLeaseRevocation(t *testing.T) {
 	}
 }
 
-// TestEmergencyTimesOutWhileLeaseHeld checks that no replica is promoted without force while an unreachable primary holds its lease.
+// TestEmergencyTimesOutWhileLeaseHeld checks that no replica is promoted without force while an
+// unreachable primary holds its lease.
 func TestEmergencyTimesOutWhileLeaseHeld(t *testing.T) {
 	f := newFixture(t, false)
 	f.holdLease(a, 1)
 	f.Do(a, func(s *orchtest.Server) { s.Hang("Demote", true); s.Hang("GetFullStatus", true) })
-	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Timeout = durationpb.New(2 * time.Second) })
+	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
+		s.Timeout = durationpb.New(2 * time.Second)
+	})
 	if err == nil {
 		t.Fatal("want an error")
 	}
@@ -525,7 +574,8 @@ func TestEmergencyTimesOutWhileLeaseHeld(t *testing.T) {
 	}
 }
 
-// TestEmergencyFencesRemotely checks that a server whose agent is dead is fenced remotely, however long ago its lease expired.
+// TestEmergencyFencesRemotely checks that a server whose agent is dead is fenced remotely, however
+// long ago its lease expired.
 func TestEmergencyFencesRemotely(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, (*orchtest.Server).Close)
@@ -538,7 +588,8 @@ func TestEmergencyFencesRemotely(t *testing.T) {
 	}
 }
 
-// TestEmergencyPartialRemoteFence covers remote fencing that disconnects the clients but cannot set read_only. It suffices if clients cannot reconnect or no commit can be acknowledged.
+// TestEmergencyPartialRemoteFence covers remote fencing that disconnects the clients but cannot set
+// read_only. It suffices if clients cannot reconnect or no commit can be acknowledged.
 func TestEmergencyPartialRemoteFence(t *testing.T) {
 	for name, test := range map[string]struct {
 		durability topov1.Durability
@@ -551,8 +602,14 @@ func TestEmergencyPartialRemoteFence(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newIdleFixture(t, false)
-			must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error { k.Durability = &test.durability; return nil }))
-			must(t, f.topo.UpdateTablet(t.Context(), a, func(rec *topov1.Tablet) error { rec.Flavor = &test.flavor; return nil }))
+			must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
+				k.Durability = &test.durability
+				return nil
+			}))
+			must(t, f.topo.UpdateTablet(t.Context(), a, func(rec *topov1.Tablet) error {
+				rec.Flavor = &test.flavor
+				return nil
+			}))
 			f.startRunner(t)
 			f.Do(a, func(s *orchtest.Server) { s.BlockFencing(true); s.Close() })
 			limit := 20 * time.Second
@@ -567,7 +624,8 @@ func TestEmergencyPartialRemoteFence(t *testing.T) {
 	}
 }
 
-// TestEmergencyRollbackUnfences checks that a rollback unfences a previously writable semi-sync primary whose agent is dead.
+// TestEmergencyRollbackUnfences checks that a rollback unfences a previously writable semi-sync
+// primary whose agent is dead.
 func TestEmergencyRollbackUnfences(t *testing.T) {
 	for name, test := range map[string]struct {
 		durability     topov1.Durability
@@ -576,11 +634,18 @@ func TestEmergencyRollbackUnfences(t *testing.T) {
 		// broken is the error detail that a failed FenceServer call returns.
 		broken *tabletv1.FenceServerResponse
 	}{
-		"was writable":                  {want: true, note: "has unfenced the server"},
-		"fencing failed partway":        {readOnly: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(true)}, want: true, note: "has unfenced the server"},
-		"fencing failed, was read-only": {readOnly: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(false)}},
-		"was already read-only":         {readOnly: true},
-		"semi-sync disabled":            {durability: topov1.Durability_DURABILITY_NONE, note: "stays fenced until its agent is restarted"},
+		"was writable": {want: true, note: "has unfenced the server"},
+		"fencing failed partway": {
+			readOnly: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(true)}, want: true,
+			note: "has unfenced the server",
+		},
+		"fencing failed, was read-only": {
+			readOnly: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(false)},
+		},
+		"was already read-only": {readOnly: true},
+		"semi-sync disabled": {
+			durability: topov1.Durability_DURABILITY_NONE, note: "stays fenced until its agent is restarted",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newIdleFixture(t, false)
@@ -610,7 +675,9 @@ func TestEmergencyRollbackUnfences(t *testing.T) {
 					f.Do(by, func(s *orchtest.Server) { s.Fail("FenceServer", boom) })
 				}
 			}
-			w, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Timeout = durationpb.New(2 * time.Second) })
+			w, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
+				s.Timeout = durationpb.New(2 * time.Second)
+			})
 			if err == nil {
 				t.Fatal("it succeeded while the lease was held")
 			}
@@ -621,7 +688,8 @@ func TestEmergencyRollbackUnfences(t *testing.T) {
 	}
 }
 
-// TestEmergencyPrimaryComesBack has the old primary's agent reacquire its lease just before the record swap. The swap must fail and succeed only after a new check.
+// TestEmergencyPrimaryComesBack has the old primary's agent reacquire its lease just before the
+// record swap. The swap must fail and succeed only after a new check.
 func TestEmergencyPrimaryComesBack(t *testing.T) {
 	f := newFixture(t, false)
 	f.holdLease(a, 1)
@@ -642,7 +710,8 @@ func TestEmergencyPrimaryComesBack(t *testing.T) {
 	}
 }
 
-// TestEmergencyCatchesUp checks that the candidate catches up from a more advanced non-promotable replica.
+// TestEmergencyCatchesUp checks that the candidate catches up from a more advanced non-promotable
+// replica.
 func TestEmergencyCatchesUp(t *testing.T) {
 	f := newFixture(t, false)
 	f.readOnlyTablet(c)
@@ -693,7 +762,8 @@ func TestEmergencyRefusedByTheRecords(t *testing.T) {
 	}
 }
 
-// TestEmergencyAppliesRelayLogFirst checks that the candidate gets a bounded time to apply its relay log before the record swap.
+// TestEmergencyAppliesRelayLogFirst checks that the candidate gets a bounded time to apply its
+// relay log before the record swap.
 func TestEmergencyAppliesRelayLogFirst(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(c, (*orchtest.Server).StopReceiving)
@@ -708,7 +778,8 @@ func TestEmergencyAppliesRelayLogFirst(t *testing.T) {
 	}
 }
 
-// TestEmergencyCandidateLosesRelayLog checks that a candidate is not promoted if it loses its relay log during the reparent, as MariaDB does on restart.
+// TestEmergencyCandidateLosesRelayLog checks that a candidate is not promoted if it loses its relay
+// log during the reparent, as MariaDB does on restart.
 func TestEmergencyCandidateLosesRelayLog(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(c, (*orchtest.Server).StopReceiving)

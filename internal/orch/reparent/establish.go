@@ -29,7 +29,9 @@ import (
 )
 
 const (
-	// promoteTimeout limits the wait for the new primary to become writable. Its agent continues on its own afterward. The workflow must end because the orchestrator may need to replace the new primary too.
+	// promoteTimeout limits the wait for the new primary to become writable. Its agent continues on
+	// its own afterward. The workflow must end because the orchestrator may need to replace the new
+	// primary too.
 	promoteTimeout = 15 * time.Second
 	// swapCacheTTL is how long the records read for the swap may be reused by the next step.
 	swapCacheTTL = time.Second
@@ -37,11 +39,13 @@ const (
 	defaultRepointTimeout = 300 * time.Millisecond
 )
 
-// swapStep returns the step that updates the shard record. verify rechecks the previous step's guarantees in case another control node has intervened.
+// swapStep returns the step that updates the shard record. verify rechecks the previous step's
+// guarantees in case another control node has intervened.
 func (j *job) swapStep(verify func(context.Context, *run.Work) error) run.Step {
 	return run.Step{
 		Step: workflow.Step{
-			Name: "swap record", Changes: "the shard's record names the new primary and its term", Urgent: true, Tries: 3,
+			Name: "swap record", Changes: "the shard's record names the new primary and its term",
+			Urgent: true, Tries: 3,
 			NoReturn: "the shard record names the new primary, and agents and gateways already act on it",
 		},
 		Do: func(ctx context.Context, w *run.Work) error {
@@ -54,7 +58,9 @@ func (j *job) swapStep(verify func(context.Context, *run.Work) error) run.Step {
 	}
 }
 
-// swap writes the new term with a compare-and-swap on the shard record. The write also requires that the locks are held and that the old lease was not reacquired after the old term was proven over.
+// swap writes the new term with a compare-and-swap on the shard record. The write also requires
+// that the locks are held and that the old lease was not reacquired after the old term was proven
+// over.
 func (j *job) swap(ctx context.Context, w *run.Work) error {
 	record, revision, err := j.nextRecord(ctx, w)
 	if err != nil {
@@ -70,7 +76,8 @@ func (j *job) swap(ctx context.Context, w *run.Work) error {
 	})
 }
 
-// swapChange returns the swap as a single topology change. It is for callers that fenced the old primary through its agent, and so need no condition on the lease.
+// swapChange returns the swap as a single topology change. It is for callers that fenced the old
+// primary through its agent, and so need no condition on the lease.
 func (j *job) swapChange(ctx context.Context, w *run.Work) (topo.Change, error) {
 	record, revision, err := j.nextRecord(ctx, w)
 	if err != nil {
@@ -80,7 +87,8 @@ func (j *job) swapChange(ctx context.Context, w *run.Work) (topo.Change, error) 
 	return topo.ShardChange(record, revision)
 }
 
-// nextRecord returns the shard record for the new term and the revision at which the old one was read. It caches the records for the next step, during which client writes are buffered.
+// nextRecord returns the shard record for the new term and the revision at which the old one was
+// read. It caches the records for the next step, during which client writes are buffered.
 func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, int64, error) {
 	j.swapCache.Store(nil)
 	next, err := successor(w)
@@ -99,7 +107,8 @@ func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, int64
 		return nil, 0, err
 	}
 	record := proto.Clone(shard.Record).(*topov1.Shard)
-	record.Term, record.Primary, record.PrimarySince, record.Switchover = proto.Uint64(j.newTerm(w)), &next, timestamppb.Now(), sessions
+	record.Term, record.Primary, record.PrimarySince, record.Switchover = proto.Uint64(j.newTerm(w)), &next,
+		timestamppb.Now(), sessions
 	record.PromotionPosition = nil
 	if position, ok := w.Facts().Text(factPromotionPosition); ok {
 		record.PromotionPosition = &topov1.PromotionPosition{Term: record.Term, Position: &position}
@@ -110,7 +119,8 @@ func (j *job) nextRecord(ctx context.Context, w *run.Work) (*topov1.Shard, int64
 	return record, shard.Revision, nil
 }
 
-// newTerm returns the number of the new term. It is the previous term plus one, unless an initial reparent chose another.
+// newTerm returns the number of the new term. It is the previous term plus one, unless an initial
+// reparent chose another.
 func (j *job) newTerm(w *run.Work) uint64 {
 	if term, chosen := w.Facts().Number(factTerm); chosen {
 		return uint64(term)
@@ -122,7 +132,8 @@ func describeTerm(record *topov1.Shard) string {
 	return fmt.Sprintf("term %d, primary %s", record.GetTerm(), record.GetPrimary())
 }
 
-// swapped reports whether the shard record was updated. A later term in the record counts as true, because the new term then started and has already ended.
+// swapped reports whether the shard record was updated. A later term in the record counts as true,
+// because the new term then started and has already ended.
 func (j *job) swapped(ctx context.Context, w *run.Work) fact.Truth {
 	next, err := successor(w)
 	if err != nil {
@@ -142,12 +153,18 @@ func (j *job) swapped(ctx context.Context, w *run.Work) fact.Truth {
 
 func (j *job) establishStep() run.Step {
 	return run.Step{
-		Step: workflow.Step{Name: "establish", Changes: "the new primary accepts writes, and the other tablets replicate from it", Urgent: true},
-		Do:   j.establish,
+		Step: workflow.Step{
+			Name: "establish", Changes: "the new primary accepts writes, and the other tablets replicate from it",
+			Urgent: true,
+		},
+		Do: j.establish,
 	}
 }
 
-// establish applies the new shard record to the servers. It promotes the primary and repoints the replicas concurrently, because under semi-sync the first commit waits for a replica. It returns when the primary is writable, is dead, or has timed out. Agents that are late converge on the record by themselves.
+// establish applies the new shard record to the servers. It promotes the primary and repoints the
+// replicas concurrently, because under semi-sync the first commit waits for a replica. It returns
+// when the primary is writable, is dead, or has timed out. Agents that are late converge on the
+// record by themselves.
 func (j *job) establish(ctx context.Context, w *run.Work) error {
 	next, err := successor(w)
 	if err != nil {
@@ -179,7 +196,8 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 	}
 	err = j.promote(bounded, w, shard, next)
 	if err == nil {
-		// The type change signals gateways to stop buffering. If it fails, the next step retries it.
+		// The type change signals gateways to stop buffering. If it fails, the next step retries
+		// it.
 		_ = j.setType(ctx, w, next, topov1.TabletType_TABLET_TYPE_PRIMARY)
 	}
 	timer := time.AfterFunc(j.RepointTimeout, cancelRepoint)
@@ -190,12 +208,16 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 	}
 	if err != nil {
 		why := cmp.Or(promotionWaitReason(ctx, shard, next), err.Error())
-		return w.Set(recovery.FactNotWritable, workflow.Text(fmt.Sprintf("%s is the primary of term %d but was not yet writable when the reparent ended; its agent continues the promotion (see \"pelorus status\"); cause: %s", next, term, why)))
+		return w.Set(recovery.FactNotWritable,
+			workflow.Text(
+				fmt.Sprintf("%s is the primary of term %d but was not yet writable when the reparent ended; its "+
+					"agent continues the promotion (see \"pelorus status\"); cause: %s", next, term, why)))
 	}
 	return w.Set(recovery.FactNotWritable, nil)
 }
 
-// promotionWaitReason explains why the new primary is still read-only, if its applier is the cause. The error of a timed-out Promote call does not include that.
+// promotionWaitReason explains why the new primary is still read-only, if its applier is the cause.
+// The error of a timed-out Promote call does not include that.
 func promotionWaitReason(ctx context.Context, shard *discovery.Shard, alias string) string {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
@@ -206,7 +228,8 @@ func promotionWaitReason(ctx context.Context, shard *discovery.Shard, alias stri
 	return evidence.PromotionWaitReason(resp.Msg.GetStatus())
 }
 
-// shardAfterSwap returns the shard's records after the swap. It reuses those cached by the swap if they are recent.
+// shardAfterSwap returns the shard's records after the swap. It reuses those cached by the swap if
+// they are recent.
 func (j *job) shardAfterSwap(ctx context.Context) (*discovery.Shard, error) {
 	if last := j.swapCache.Swap(nil); last != nil && time.Since(last.at) < swapCacheTTL {
 		return &last.shard, nil
@@ -227,31 +250,38 @@ func (j *job) replicasToRepoint(w *run.Work, shard *discovery.Shard, next string
 	return out
 }
 
-// promote promotes the new primary and waits until it accepts writes. Its agent may first have to resolve cross-shard transactions.
+// promote promotes the new primary and waits until it accepts writes. Its agent may first have to
+// resolve cross-shard transactions.
 func (j *job) promote(ctx context.Context, w *run.Work, shard *discovery.Shard, next string) error {
 	term := j.newTerm(w)
 	semiSync := durability.SemiSync(shard.Keyspace, records(shard), next)
-	return w.Act(ctx, next, fmt.Sprintf("promote in term %d, semi-sync %v", term, semiSync), func(ctx context.Context) error {
-		agent := shard.Agent(next)
-		if _, complete := w.Facts().Text(factReceived); !complete && j.spec.GetForce() {
-			// The agent would otherwise stay fenced because of transactions lost in a restart. If this call fails, the agent reports why.
-			_, _ = agent.StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: proto.Bool(true)}))
-		}
-		for {
-			resp, err := agent.Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{
-				Term: &term, Durability: shard.Keyspace.GetDurability().Enum(), Wait: durationpb.New(promoteTimeout), SemiSync: &semiSync,
-			}))
-			if err == nil && !resp.Msg.GetOpen() {
-				err = waitWritable(ctx, shard, next, term)
+	return w.Act(ctx, next, fmt.Sprintf("promote in term %d, semi-sync %v", term, semiSync),
+		func(ctx context.Context) error {
+			agent := shard.Agent(next)
+			if _, complete := w.Facts().Text(factReceived); !complete && j.spec.GetForce() {
+				// The agent would otherwise stay fenced because of transactions lost in a restart.
+				// If this call fails, the agent reports why.
+				_, _ = agent.StartServer(ctx,
+					connect.NewRequest(&tabletv1.StartServerRequest{AcceptDataLoss: proto.Bool(true)}))
 			}
-			if errors.Is(err, syscall.ECONNREFUSED) && j.serverRefuses(ctx, shard.Tablets[next].Record) {
-				return fmt.Errorf("the new primary's server and agent refuse connections: %w", err) // waiting would delay the next failover
+			for {
+				resp, err := agent.Promote(ctx, connect.NewRequest(&tabletv1.PromoteRequest{
+					Term: &term, Durability: shard.Keyspace.GetDurability().Enum(),
+					Wait:     durationpb.New(promoteTimeout),
+					SemiSync: &semiSync,
+				}))
+				if err == nil && !resp.Msg.GetOpen() {
+					err = waitWritable(ctx, shard, next, term)
+				}
+				if errors.Is(err, syscall.ECONNREFUSED) && j.serverRefuses(ctx, shard.Tablets[next].Record) {
+					// Waiting would delay the next failover.
+					return fmt.Errorf("the new primary's server and agent refuse connections: %w", err)
+				}
+				if err == nil || connect.CodeOf(err) == connect.CodeFailedPrecondition || !sleep(ctx, retryDelay) {
+					return err
+				}
 			}
-			if err == nil || connect.CodeOf(err) == connect.CodeFailedPrecondition || !sleep(ctx, retryDelay) {
-				return err
-			}
-		}
-	})
+		})
 }
 
 func records(shard *discovery.Shard) map[string]*topov1.Tablet {
@@ -289,13 +319,16 @@ func waitWritable(ctx context.Context, shard *discovery.Shard, alias string, ter
 	return errors.New("the agent closed its status stream before the primary accepted writes")
 }
 
-// repoint points a tablet at the new primary. Errors are ignored, because an unreachable agent applies the shard record when it returns.
+// repoint points a tablet at the new primary. Errors are ignored, because an unreachable agent
+// applies the shard record when it returns.
 func (j *job) repoint(ctx context.Context, w *run.Work, shard *discovery.Shard, alias, next string) {
 	_ = j.setSource(ctx, w, shard, alias, next, j.newTerm(w))
 }
 
 // setSource makes a tablet replicate from another in the given term.
-func (j *job) setSource(ctx context.Context, w *run.Work, shard *discovery.Shard, alias, sourceAlias string, term uint64) error {
+func (j *job) setSource(
+	ctx context.Context, w *run.Work, shard *discovery.Shard, alias, sourceAlias string, term uint64,
+) error {
 	acks := slices.Contains(durability.Ackers(shard.Keyspace, records(shard), sourceAlias), alias)
 	return w.Act(ctx, alias, "replicate from "+sourceAlias, func(ctx context.Context) error {
 		source, ok := shard.Tablets[sourceAlias]
@@ -305,7 +338,8 @@ func (j *job) setSource(ctx context.Context, w *run.Work, shard *discovery.Shard
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 		_, err := shard.Agent(alias).SetSource(ctx, connect.NewRequest(&tabletv1.SetSourceRequest{
-			Term: &term, SourceAlias: &sourceAlias, Host: source.Record.Host, Port: source.Record.MysqlPort, Acks: &acks,
+			Term: &term, SourceAlias: &sourceAlias, Host: source.Record.Host,
+			Port: source.Record.MysqlPort, Acks: &acks,
 		}))
 		return err
 	})
@@ -318,7 +352,9 @@ func (j *job) retypeStep() run.Step {
 	}
 }
 
-// retype updates the types in the tablet records. The new primary comes first, because gateways release buffered statements when they see its type. Gateways identify the primary from the shard record, so a late update is safe.
+// retype updates the types in the tablet records. The new primary comes first, because gateways
+// release buffered statements when they see its type. Gateways identify the primary from the shard
+// record, so a late update is safe.
 func (j *job) retype(ctx context.Context, w *run.Work) error {
 	defer j.releaseSlot()
 	shard, err := j.refresher().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())

@@ -56,7 +56,9 @@ type faultyStore struct {
 
 func (s *faultyStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
 	write := func() (int64, error) { return s.Store.Txn(ctx, cmps, ops) }
-	if s.hangLeaseUnblock && slices.ContainsFunc(ops, func(op topo.Op) bool { return op.Delete && strings.Contains(op.Key, "bars/") }) {
+	if s.hangLeaseUnblock && slices.ContainsFunc(ops, func(op topo.Op) bool {
+		return op.Delete && strings.Contains(op.Key, "bars/")
+	}) {
 		<-ctx.Done()
 		return 0, ctx.Err()
 	}
@@ -75,7 +77,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// newIdleFixture creates a fixture without starting the control node. Unless fresh is set, a is the primary of term 1.
+// newIdleFixture creates a fixture without starting the control node. Unless fresh is set, a is the
+// primary of term 1.
 func newIdleFixture(t *testing.T, fresh bool) *fixture {
 	t.Helper()
 	store := &faultyStore{Store: mem.New()}
@@ -122,12 +125,16 @@ func (f *fixture) startRunner(t *testing.T) {
 func (f *fixture) request(kind string, change func(*orchv1.RecoverySpec)) run.Request {
 	f.t.Helper()
 	spec := &orchv1.RecoverySpec{
-		Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(f.record().GetTerm()), Timeout: durationpb.New(20 * time.Second),
+		Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(f.record().GetTerm()),
+		Timeout: durationpb.New(20 * time.Second),
 	}
 	if change != nil {
 		change(spec)
 	}
-	return run.Request{ID: run.NewID("shop", "test", time.Now()), Kind: kind, Title: "a test", Spec: spec, Claims: []string{"recovery shop/0"}, By: "test"}
+	return run.Request{
+		ID: run.NewID("shop", "test", time.Now()), Kind: kind, Title: "a test", Spec: spec,
+		Claims: []string{"recovery shop/0"}, By: "test",
+	}
 }
 
 func to(alias string) func(*orchv1.RecoverySpec) {
@@ -153,7 +160,9 @@ func (f *fixture) perform(kind string, change func(*orchv1.RecoverySpec)) (*work
 	f.t.Helper()
 	w, err := f.node.Begin(f.t.Context(), f.request(kind, change))
 	must(f.t, err)
-	w, err = f.node.Journal().Follow(f.t.Context(), w.GetId(), func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+	w, err = f.node.Journal().Follow(f.t.Context(), w.GetId(), func(w *workflowv1.Workflow) bool {
+		return workflow.Next(w).Type == workflow.Nothing
+	})
 	must(f.t, err)
 	switch w.GetState() {
 	case workflowv1.State_STATE_DONE:
@@ -183,7 +192,8 @@ func (f *fixture) record() *topov1.Shard {
 	return rec
 }
 
-// wantPrimary checks that the shard record and all servers, except those listed, agree on the primary.
+// wantPrimary checks that the shard record and all servers, except those listed, agree on the
+// primary.
 func (f *fixture) wantPrimary(alias string, term uint64, except ...string) {
 	f.t.Helper()
 	if rec := f.record(); rec.GetPrimary() != alias || rec.GetTerm() != term {

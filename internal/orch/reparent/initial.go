@@ -11,21 +11,27 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// factReplicas lists the tablets to point at the first primary. With force, tablets at a different position are left out.
+// factReplicas lists the tablets to point at the first primary. With force, tablets at a different
+// position are left out.
 const factReplicas = "followers"
 
-// factTerm is the first term, if that is not 1. The agents may have stored terms from a topology that was lost.
+// factTerm is the first term, if that is not 1. The agents may have stored terms from a topology
+// that was lost.
 const factTerm = "term"
 
-// setupTimeout is how long to wait for a complete status from a new agent that is still setting up its server.
+// setupTimeout is how long to wait for a complete status from a new agent that is still setting up
+// its server.
 const setupTimeout = 5 * time.Second
 
 // initialSteps returns the steps that give a shard its first primary.
 func (j *job) initialSteps() []run.Step {
 	return []run.Step{
 		{
-			Step: workflow.Step{Name: "precheck", Changes: "nothing: checks preconditions and selects the first primary", ReadOnly: true},
-			Do:   j.chooseInitial,
+			Step: workflow.Step{
+				Name: "precheck", Changes: "nothing: checks preconditions and selects the first primary",
+				ReadOnly: true,
+			},
+			Do: j.chooseInitial,
 		},
 		j.swapStep(func(context.Context, *run.Work) error { return nil }),
 		j.establishStep(),

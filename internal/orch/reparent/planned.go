@@ -26,11 +26,13 @@ import (
 const drainTimeout = time.Second
 
 const (
-	// pendingCommitTimeout is how long the primary's pending commits may take to complete before the replicas are compared with it.
+	// pendingCommitTimeout is how long the primary's pending commits may take to complete before
+	// the replicas are compared with it.
 	pendingCommitTimeout = 5 * time.Second
 	// preattachTimeout limits attaching a replica to the candidate, which is only an optimization.
 	preattachTimeout = 2 * time.Second
-	// pointBackTimeout limits pointing replicas back at the old primary. It is short because an emergency reparent may be waiting.
+	// pointBackTimeout limits pointing replicas back at the old primary. It is short because an
+	// emergency reparent may be waiting.
 	pointBackTimeout = time.Second
 )
 
@@ -45,20 +47,34 @@ func (j *job) plannedSteps() []run.Step {
 	swap.Write = j.swapChange
 	return []run.Step{
 		{
-			Step: workflow.Step{Name: "precheck", Changes: "nothing: checks preconditions and selects the new primary", ReadOnly: true},
-			Do:   j.choosePlanned,
+			Step: workflow.Step{
+				Name: "precheck", Changes: "nothing: checks preconditions and selects the new primary", ReadOnly: true,
+			},
+			Do: j.choosePlanned,
 		},
 		{
-			Step: workflow.Step{Name: "catch up", Changes: "nothing: waits for the candidate to catch up while the old primary still accepts writes", ReadOnly: true},
-			Do:   j.catchUpBeforeDemote,
+			Step: workflow.Step{
+				Name:     "catch up",
+				Changes:  "nothing: waits for the candidate to catch up while the old primary still accepts writes",
+				ReadOnly: true,
+			},
+			Do: j.catchUpBeforeDemote,
 		},
 		{
-			Step: workflow.Step{Name: "attach replica", Changes: "one replica is attached to the candidate in advance, so that it can acknowledge the new primary's first commit", Urgent: true},
-			Do:   j.preattach, Undo: j.undoPreattach,
+			Step: workflow.Step{
+				Name: "attach replica",
+				Changes: "one replica is attached to the candidate in advance, so that it can acknowledge the new " +
+					"primary's first commit", Urgent: true,
+			},
+			Do: j.preattach, Undo: j.undoPreattach,
 		},
 		{
-			Step: workflow.Step{Name: "demote", Changes: "the old primary stops accepting writes, and the candidate applies all of its transactions", Urgent: true},
-			Do:   j.demote, Undo: j.undoDemote,
+			Step: workflow.Step{
+				Name:    "demote",
+				Changes: "the old primary stops accepting writes, and the candidate applies all of its transactions",
+				Urgent:  true,
+			},
+			Do: j.demote, Undo: j.undoDemote,
 		},
 		swap,
 		j.establishStep(),
@@ -82,7 +98,9 @@ func (j *job) choosePlanned(ctx context.Context, w *run.Work) error {
 	return recordPlan(w, plan)
 }
 
-// waitForPendingCommits waits until the primary has committed the transactions that the replicas already reported, which would otherwise appear errant. On timeout it returns nil and leaves the error to recovery.PlanSwitchover.
+// waitForPendingCommits waits until the primary has committed the transactions that the replicas
+// already reported, which would otherwise appear errant. On timeout it returns nil and leaves the
+// error to recovery.PlanSwitchover.
 func waitForPendingCommits(ctx context.Context, shard *discovery.Shard) error {
 	tick := time.NewTicker(pendingCommitTimeout / 100)
 	defer tick.Stop()
@@ -98,7 +116,8 @@ func waitForPendingCommits(ctx context.Context, shard *discovery.Shard) error {
 	return ctx.Err()
 }
 
-// catchUpBeforeDemote waits until the candidate reaches the old primary's current position. This shortens the time for which writes are buffered.
+// catchUpBeforeDemote waits until the candidate reaches the old primary's current position. This
+// shortens the time for which writes are buffered.
 func (j *job) catchUpBeforeDemote(ctx context.Context, w *run.Work) error {
 	if !w.Dry() && j.spec.GetCause() == "" { // automatic reparents skip the queue; the primary may be fenced
 		j.releaseSlot()
@@ -116,13 +135,16 @@ func (j *job) catchUpBeforeDemote(ctx context.Context, w *run.Work) error {
 		}
 		server := resp.Msg.GetStatus().GetServer()
 		if server.GetExecuted() == "" {
-			return errcode.New(errcode.EvidenceMissing, fmt.Sprintf("which transactions the primary %s has executed", old))
+			return errcode.New(errcode.EvidenceMissing,
+				fmt.Sprintf("which transactions the primary %s has executed", old))
 		}
 		return waitForPosition(ctx, shard, next, server.GetExecuted())
 	})
 }
 
-// preattach points one future semi-sync replica at the candidate in advance, because connecting is the slowest part of a planned reparent. The candidate acknowledges the old primary's commits in the meantime. If no replica can be attached, writes are just buffered for longer.
+// preattach points one future semi-sync replica at the candidate in advance, because connecting is
+// the slowest part of a planned reparent. The candidate acknowledges the old primary's commits in
+// the meantime. If no replica can be attached, writes are just buffered for longer.
 func (j *job) preattach(ctx context.Context, w *run.Work) error {
 	next, shard, err := j.successorAndShard(ctx, w)
 	if err != nil {
@@ -154,11 +176,13 @@ func (j *job) undoPreattach(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	old := shard.Record.GetPrimary()
-	j.pointBack(ctx, w, shard, slices.DeleteFunc(durability.Ackers(shard.Keyspace, records(shard), next), func(alias string) bool { return alias == old }))
+	j.pointBack(ctx, w, shard, slices.DeleteFunc(durability.Ackers(shard.Keyspace, records(shard), next),
+		func(alias string) bool { return alias == old }))
 	return ctx.Err()
 }
 
-// pointBack concurrently points replicas at the old primary. An agent that misses the call reverts by itself after a while.
+// pointBack concurrently points replicas at the old primary. An agent that misses the call reverts
+// by itself after a while.
 func (j *job) pointBack(ctx context.Context, w *run.Work, shard *discovery.Shard, aliases []string) {
 	ctx, cancel := context.WithTimeout(ctx, pointBackTimeout)
 	defer cancel()
@@ -169,7 +193,8 @@ func (j *job) pointBack(ctx context.Context, w *run.Work, shard *discovery.Shard
 	wg.Wait()
 }
 
-// demote fences the old primary and waits for the candidate to reach its final position. It is idempotent.
+// demote fences the old primary and waits for the candidate to reach its final position. It is
+// idempotent.
 func (j *job) demote(ctx context.Context, w *run.Work) error {
 	next, shard, err := j.successorAndShard(ctx, w)
 	if err != nil {
@@ -178,10 +203,11 @@ func (j *job) demote(ctx context.Context, w *run.Work) error {
 	old := shard.Record.GetPrimary()
 	var position string
 	var idle *topov1.IdleSessions
-	err = w.Act(ctx, old, fmt.Sprintf("fence: no more writes in term %d", j.spec.GetTerm()), func(ctx context.Context) (err error) {
-		position, idle, err = j.fenceByAgent(ctx, shard, drainTimeout)
-		return err
-	})
+	err = w.Act(ctx, old, fmt.Sprintf("fence: no more writes in term %d", j.spec.GetTerm()),
+		func(ctx context.Context) (err error) {
+			position, idle, err = j.fenceByAgent(ctx, shard, drainTimeout)
+			return err
+		})
 	if err == nil {
 		err = errors.Join(j.saveIdleSessions(w, idle), w.Set(factPromotionPosition, workflow.Text(position)))
 	}
@@ -193,7 +219,8 @@ func (j *job) demote(ctx context.Context, w *run.Work) error {
 	})
 }
 
-// saveIdleSessions stores the sessions that were idle at the demotion, for inclusion in the next shard record.
+// saveIdleSessions stores the sessions that were idle at the demotion, for inclusion in the next
+// shard record.
 func (j *job) saveIdleSessions(w *run.Work, idle *topov1.IdleSessions) error {
 	if len(idle.GetIds()) == 0 {
 		return w.Set(factIdleSessions, nil)
@@ -218,8 +245,11 @@ func loadIdleSessions(facts workflow.Facts) (*topov1.Switchover, error) {
 	return out, nil
 }
 
-// fenceByAgent asks the old primary's agent to fence its server. It returns the final position and the sessions that were idle.
-func (j *job) fenceByAgent(ctx context.Context, shard *discovery.Shard, drain time.Duration) (position string, idle *topov1.IdleSessions, err error) {
+// fenceByAgent asks the old primary's agent to fence its server. It returns the final position and
+// the sessions that were idle.
+func (j *job) fenceByAgent(
+	ctx context.Context, shard *discovery.Shard, drain time.Duration,
+) (position string, idle *topov1.IdleSessions, err error) {
 	later := j.preattached && j.queue.hasWaiters() // repointing the old primary would slow down queued reparents
 	resp, err := shard.Agent(shard.Record.GetPrimary()).Demote(ctx, connect.NewRequest(&tabletv1.DemoteRequest{
 		Term: j.spec.Term, Drain: durationpb.New(drain), DeferReplication: &later,
@@ -246,7 +276,8 @@ func waitForPosition(ctx context.Context, shard *discovery.Shard, alias, positio
 		return err
 	}
 	if !resp.Msg.GetReached() {
-		return errcode.New(errcode.OperationTimeout, fmt.Sprintf("%s reaching position %.200q", alias, position), left.Round(time.Millisecond))
+		return errcode.New(errcode.OperationTimeout, fmt.Sprintf("%s reaching position %.200q", alias, position),
+			left.Round(time.Millisecond))
 	}
 	return nil
 }

@@ -37,7 +37,8 @@ func TestInitial(t *testing.T) {
 	f.wantPrimary(a, 1)
 }
 
-// TestInitialAfterTopologyLoss checks that the first term is higher than any term that the agents have stored.
+// TestInitialAfterTopologyLoss checks that the first term is higher than any term that the agents
+// have stored.
 func TestInitialAfterTopologyLoss(t *testing.T) {
 	f := newFixture(t, true)
 	f.SetPrimary(b, 4)
@@ -85,14 +86,17 @@ func TestPlanned(t *testing.T) {
 	if did := steps(w); len(did) < len(want) || !slices.Equal(did[:len(want)], want) {
 		t.Errorf("steps = %q", did)
 	}
-	for alias, want := range map[string]topov1.TabletType{a: topov1.TabletType_TABLET_TYPE_REPLICA, b: topov1.TabletType_TABLET_TYPE_PRIMARY} {
+	for alias, want := range map[string]topov1.TabletType{
+		a: topov1.TabletType_TABLET_TYPE_REPLICA, b: topov1.TabletType_TABLET_TYPE_PRIMARY,
+	} {
 		if rec, _, err := f.topo.TabletByAlias(t.Context(), alias); err != nil || rec.GetType() != want {
 			t.Errorf("%s is %v, %v", alias, rec.GetType(), err)
 		}
 	}
 }
 
-// TestPlannedWaitsForCommits checks that transactions still committing on the primary are not treated as errant on the replicas.
+// TestPlannedWaitsForCommits checks that transactions still committing on the primary are not
+// treated as errant on the replicas.
 func TestPlannedWaitsForCommits(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, func(s *orchtest.Server) { s.Commit(3) })
@@ -101,7 +105,8 @@ func TestPlannedWaitsForCommits(t *testing.T) {
 	f.wantPrimary(b, 2)
 }
 
-// TestPlannedRecordsIdleSessions checks that the shard record lists the idle sessions of the previous term only.
+// TestPlannedRecordsIdleSessions checks that the shard record lists the idle sessions of the
+// previous term only.
 func TestPlannedRecordsIdleSessions(t *testing.T) {
 	f := newFixture(t, false)
 	f.Do(a, func(s *orchtest.Server) { s.IdleSessions = []uint32{7, 9} })
@@ -138,7 +143,9 @@ func TestPlannedDryRunTouchesNothing(t *testing.T) {
 	must(t, err)
 	f.wantPrimary(a, 1)
 	did := steps(&workflowv1.Workflow{Operation: &workflowv1.Operation{Steps: list}})
-	for _, want := range []string{"demote " + a, "swap record shop/0", "establish " + b, "establish " + c, "retype " + b} {
+	for _, want := range []string{
+		"demote " + a, "swap record shop/0", "establish " + b, "establish " + c, "retype " + b,
+	} {
 		if !slices.Contains(did, want) {
 			t.Errorf("%q is missing in %q", want, did)
 		}
@@ -165,7 +172,8 @@ func TestPlannedRefusals(t *testing.T) {
 		{"primary unknown", func(f *fixture) { f.Do(a, (*orchtest.Server).Mute) }, b, errcode.EvidenceMissing},
 		{"candidate dead", func(f *fixture) { f.Do(b, (*orchtest.Server).Kill) }, b, errcode.RefusedByState},
 		{"candidate unknown", func(f *fixture) { f.Do(b, (*orchtest.Server).Mute) }, b, errcode.EvidenceMissing},
-		{"candidate stopped", func(f *fixture) { f.Do(b, (*orchtest.Server).StopReceiving) }, b, errcode.RefusedByState},
+		{"candidate stopped", func(f *fixture) { f.Do(b, (*orchtest.Server).StopReceiving) }, b,
+			errcode.RefusedByState},
 		{"candidate errant", func(f *fixture) { f.Do(b, (*orchtest.Server).Write) }, b, errcode.RefusedByState},
 		{"no candidate", func(f *fixture) {
 			f.Do(b, (*orchtest.Server).StopReceiving)
@@ -188,7 +196,8 @@ func TestPlannedRefusals(t *testing.T) {
 	}
 }
 
-// TestRestoredTopology checks that a shard record from an old backup blocks reparents, which would reuse a term.
+// TestRestoredTopology checks that a shard record from an old backup blocks reparents, which would
+// reuse a term.
 func TestRestoredTopology(t *testing.T) {
 	for _, kind := range []string{reparent.Planned, reparent.Emergency} {
 		f := newFixture(t, false)
@@ -237,7 +246,8 @@ func TestPlannedFailureRollsBack(t *testing.T) {
 	}
 }
 
-// TestUncertainSwap checks that a lost topology response or a transient conflict is resolved by rereading the record.
+// TestUncertainSwap checks that a lost topology response or a transient conflict is resolved by
+// rereading the record.
 func TestUncertainSwap(t *testing.T) {
 	lost := errors.New("the answer was lost")
 	for name, fault := range map[string]func(write func() (int64, error)) (int64, error){
@@ -262,7 +272,8 @@ func TestNoRollbackAfterSwap(t *testing.T) {
 	})
 	w, err := f.perform(reparent.Planned, to(b))
 	must(t, err)
-	if why, known := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); !known || !strings.Contains(why, "term 2") || !strings.Contains(why, "boom") {
+	if why, known := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); !known ||
+		!strings.Contains(why, "term 2") || !strings.Contains(why, "boom") {
 		t.Errorf("reason for the read-only primary = %q", why)
 	}
 	if rec := f.record(); rec.GetPrimary() != b || rec.GetTerm() != 2 {
@@ -280,7 +291,8 @@ func TestOneAtATime(t *testing.T) {
 	must(t, err)
 	first, err := f.node.Begin(t.Context(), f.request(reparent.Planned, to(b)))
 	must(t, err)
-	if _, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, nil)); !errcode.Has(err, errcode.WorkflowConflict) {
+	if _, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, nil)); !errcode.Has(err,
+		errcode.WorkflowConflict) {
 		t.Errorf("a second one: %v", err)
 	}
 	if calls := f.Inspect(a).Calls; len(calls) != 0 {
@@ -292,7 +304,8 @@ func TestOneAtATime(t *testing.T) {
 	f.wantPrimary(b, 2)
 }
 
-// TestPlannedWithoutPreattach checks that a planned reparent succeeds if no replica can be attached in advance.
+// TestPlannedWithoutPreattach checks that a planned reparent succeeds if no replica can be attached
+// in advance.
 func TestPlannedWithoutPreattach(t *testing.T) {
 	for name, setup := range map[string]func(*orchtest.Server){
 		"it does not answer": (*orchtest.Server).Mute,
@@ -310,7 +323,8 @@ func TestPlannedWithoutPreattach(t *testing.T) {
 	}
 }
 
-// TestPreattachRollback checks that a rollback points the preattached replica back at the old primary, even if it sends no ACKs to that primary.
+// TestPreattachRollback checks that a rollback points the preattached replica back at the old
+// primary, even if it sends no ACKs to that primary.
 func TestPreattachRollback(t *testing.T) {
 	f := newFixture(t, false)
 	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(rec *topov1.Keyspace) error {

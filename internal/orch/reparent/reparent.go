@@ -1,6 +1,11 @@
-// Package reparent changes the primary of a shard. It provides three workflow kinds: planned_reparent replaces a reachable primary, emergency_reparent replaces a failed one, and initial_reparent promotes the first one.
+// Package reparent changes the primary of a shard. It provides three workflow kinds:
+// planned_reparent replaces a reachable primary, emergency_reparent replaces a failed one, and
+// initial_reparent promotes the first one.
 //
-// Each step rereads the shard with package discovery, gets its decisions from package recovery, and acts through the agents. Updating the shard record is the point of no return. A failure before it is rolled back. After it, the agents complete the reparent by converging on the record. The package does not detect failures, and all of its durable state is in the workflow journal.
+// Each step rereads the shard with package discovery, gets its decisions from package recovery, and
+// acts through the agents. Updating the shard record is the point of no return. A failure before it
+// is rolled back. After it, the agents complete the reparent by converging on the record. The
+// package does not detect failures, and all of its durable state is in the workflow journal.
 package reparent
 
 import (
@@ -32,7 +37,8 @@ const (
 )
 
 const (
-	// DefaultTimeout is the time after which a reparent that has not passed the point of no return is rolled back. MaxTimeout is the longest timeout that a request may set.
+	// DefaultTimeout is the time after which a reparent that has not passed the point of no return
+	// is rolled back. MaxTimeout is the longest timeout that a request may set.
 	DefaultTimeout = 30 * time.Second
 	MaxTimeout     = 10 * time.Minute
 	// lockTTL is how long a shard stays locked when its holder dies.
@@ -47,14 +53,19 @@ const (
 type Deps struct {
 	Topo   *topo.Topo
 	Agents discovery.Agents
-	// Fence makes a tablet's server read-only over SQL when no agent can, and reports whether it was writable. Unfence makes it writable again, unless it has restarted within the duration since. Both are nil if this node has no suitable account.
+	// Fence makes a tablet's server read-only over SQL when no agent can, and reports whether it
+	// was writable. Unfence makes it writable again, unless it has restarted within the duration
+	// since. Both are nil if this node has no suitable account.
 	Fence   func(ctx context.Context, t *topov1.Tablet) (wasOpen bool, err error)
 	Unfence func(ctx context.Context, t *topov1.Tablet, since time.Duration) error
-	// Refused reports whether connections to HOST:PORT are refused. It defaults to the package function of the same name.
+	// Refused reports whether connections to HOST:PORT are refused. It defaults to the package
+	// function of the same name.
 	Refused func(ctx context.Context, addr string) bool
-	// SendsHandshake reports whether the server at HOST:PORT sends a MySQL handshake. It defaults to the package function of the same name.
+	// SendsHandshake reports whether the server at HOST:PORT sends a MySQL handshake. It defaults
+	// to the package function of the same name.
 	SendsHandshake func(ctx context.Context, addr string) bool
-	// RepointTimeout is how long to wait for replicas to be repointed once the primary is writable. The default is 300 ms. Their agents also repoint them on their own.
+	// RepointTimeout is how long to wait for replicas to be repointed once the primary is writable.
+	// The default is 300 ms. Their agents also repoint them on their own.
 	RepointTimeout time.Duration
 }
 
@@ -91,11 +102,13 @@ func (k kind) Name() string { return k.name }
 // Operation implements run.Kind.
 func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	if name != run.FirstOperation {
-		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "a reparent has no operation "+name)
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+			"a reparent has no operation "+name)
 	}
 	spec := new(orchv1.RecoverySpec)
 	if err := w.GetSpec().UnmarshalTo(spec); err != nil {
-		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be decoded")
+		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err,
+			"the spec of "+w.GetId()+" cannot be decoded")
 	}
 	limit := DefaultTimeout
 	if spec.Timeout != nil {
@@ -103,9 +116,11 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	}
 	switch {
 	case spec.GetKeyspace() == "" || spec.GetShard() == "" || spec.Term == nil:
-		return run.Operation{}, errcode.New(errcode.WorkflowInvalid, "the spec of "+w.GetId()+" must name a keyspace, shard and term")
+		return run.Operation{}, errcode.New(errcode.WorkflowInvalid,
+			"the spec of "+w.GetId()+" must name a keyspace, shard and term")
 	case limit <= 0 || limit > MaxTimeout:
-		return run.Operation{}, errcode.New(errcode.BadConfig, fmt.Sprintf("timeout %s is not between 0 and %s", limit, MaxTimeout))
+		return run.Operation{}, errcode.New(errcode.BadConfig, fmt.Sprintf("timeout %s is not between 0 and %s",
+			limit, MaxTimeout))
 	}
 	j := &job{Deps: k.deps, spec: spec, queue: k.queue, releaseSlot: func() {}}
 	steps := k.steps(j)
@@ -113,7 +128,8 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 		steps[i].Do = withCode(steps[i].Do)
 	}
 	return run.Operation{
-		Steps: steps, Locks: []string{topo.ShardLock(spec.GetKeyspace(), spec.GetShard())}, LockTTL: lockTTL, Timeout: limit,
+		Steps: steps, Locks: []string{topo.ShardLock(spec.GetKeyspace(), spec.GetShard())}, LockTTL: lockTTL,
+		Timeout:    limit,
 		CancelHint: "after it finishes, switch back with: pelorus reparent planned " + j.path(),
 	}, nil
 }
@@ -131,16 +147,19 @@ func withCode(do func(context.Context, *run.Work) error) func(context.Context, *
 	}
 }
 
-// job is one reparent of one shard. Its in-memory state is only an optimization, because a node that resumes the workflow creates a new job.
+// job is one reparent of one shard. Its in-memory state is only an optimization, because a node
+// that resumes the workflow creates a new job.
 type job struct {
 	Deps
 	spec *orchv1.RecoverySpec
-	// swapCache holds the records with the new term that the swap is writing. If it is nil, they must be read.
+	// swapCache holds the records with the new term that the swap is writing. If it is nil, they
+	// must be read.
 	swapCache atomic.Pointer[cachedShard]
 	// queue serializes this node's planned reparents. releaseSlot gives up this job's slot in it.
 	queue       plannedQueue
 	releaseSlot func()
-	// preattached is true if a semi-sync replica already replicates from the candidate. It is lost when another node resumes the workflow.
+	// preattached is true if a semi-sync replica already replicates from the candidate. It is lost
+	// when another node resumes the workflow.
 	preattached bool
 }
 
@@ -156,7 +175,8 @@ func (j *job) refresher() discovery.Refresher {
 	return discovery.Refresher{Topo: j.Topo, Agents: j.Agents}
 }
 
-// records reads the shard's records. It fails permanently if the term has changed since the reparent was requested.
+// records reads the shard's records. It fails permanently if the term has changed since the
+// reparent was requested.
 func (j *job) records(ctx context.Context) (*discovery.Shard, error) {
 	shard, err := j.refresher().Records(ctx, j.spec.GetKeyspace(), j.spec.GetShard())
 	if errors.Is(err, topo.ErrNotFound) {
@@ -167,25 +187,32 @@ func (j *job) records(ctx context.Context) (*discovery.Shard, error) {
 	}
 	if term := shard.Record.GetTerm(); term != j.spec.GetTerm() {
 		return nil, run.Permanent(errcode.New(errcode.RefusedByState,
-			fmt.Sprintf("shard %s is now in term %d, but the reparent was requested in term %d", j.path(), term, j.spec.GetTerm())))
+			fmt.Sprintf("shard %s is now in term %d, but the reparent was requested in term %d",
+				j.path(), term, j.spec.GetTerm())))
 	}
 	return shard, nil
 }
 
 // Names of the workflow facts that steps store for later steps.
 const (
-	// factNew is the selected candidate. factCatchUp is the tablet from which it must first catch up.
+	// factNew is the selected candidate. factCatchUp is the tablet from which it must first catch
+	// up.
 	factNew     = "new_primary"
 	factCatchUp = "catch_up_from"
-	// factReceived is the candidate's combined received and applied position. It is absent if unknown.
+	// factReceived is the candidate's combined received and applied position. It is absent if
+	// unknown.
 	factReceived = "received"
-	// factPromotionPosition is the position at which the new term starts. It is absent for an initial reparent.
+	// factPromotionPosition is the position at which the new term starts. It is absent for an
+	// initial reparent.
 	factPromotionPosition = "inherits"
-	// factLease is the revision of the old lease that the record swap requires. It is absent if the swap does not depend on the lease.
+	// factLease is the revision of the old lease that the record swap requires. It is absent if the
+	// swap does not depend on the lease.
 	factLease = "lease_revision"
-	// factIdleSessions is the encoded topov1.HandOver of a planned reparent. It is absent if no idle sessions are known.
+	// factIdleSessions is the encoded topov1.HandOver of a planned reparent. It is absent if no
+	// idle sessions are known.
 	factIdleSessions = "switchover"
-	// factFencedAt is when a writable old primary was fenced remotely, fully or partially. It is absent otherwise.
+	// factFencedAt is when a writable old primary was fenced remotely, fully or partially. It is
+	// absent otherwise.
 	factFencedAt = "closed_at"
 )
 

@@ -31,35 +31,45 @@ import (
 )
 
 const (
-	// revokeTimeout limits the wait for proof that the old term has ended. An unrenewed lease lasts 3 s, etcd takes up to 1 s more to notice, and a lease grant lasts 2 s. The rest is margin for busy hosts.
+	// revokeTimeout limits the wait for proof that the old term has ended. An unrenewed lease lasts
+	// 3 s, etcd takes up to 1 s more to notice, and a lease grant lasts 2 s. The rest is margin for
+	// busy hosts.
 	revokeTimeout = 12 * time.Second
-	// stopReceiverTimeout limits stopping a receiver. That takes up to 6 s if the receiver is logging in to an unresponsive source. The rest is margin.
+	// stopReceiverTimeout limits stopping a receiver. That takes up to 6 s if the receiver is
+	// logging in to an unresponsive source. The rest is margin.
 	stopReceiverTimeout = 9 * time.Second
 	// forcedRevokeTimeout replaces revokeTimeout in a forced reparent.
 	forcedRevokeTimeout = 2 * leadership.LeaseTTL
 	// statusTimeout limits a status request to an agent.
 	statusTimeout = 700 * time.Millisecond
-	// gracefulTimeout limits the graceful demotion of a live primary, and the wait for its replicas to catch up.
+	// gracefulTimeout limits the graceful demotion of a live primary, and the wait for its replicas
+	// to catch up.
 	gracefulTimeout = 3 * time.Second
-	// remoteDrainTimeout is how long running writes may take to finish on a server without an agent before its clients are disconnected.
+	// remoteDrainTimeout is how long running writes may take to finish on a server without an agent
+	// before its clients are disconnected.
 	remoteDrainTimeout = time.Second
-	// dialTimeout is how long a connection to the old primary's agent may take before the agent counts as silent.
+	// dialTimeout is how long a connection to the old primary's agent may take before the agent
+	// counts as silent.
 	dialTimeout = 300 * time.Millisecond
-	// applyTimeout is how long the candidate may apply its relay log before the record swap. Together with revokeTimeout, it stays below DefaultTimeout.
+	// applyTimeout is how long the candidate may apply its relay log before the record swap.
+	// Together with revokeTimeout, it stays below DefaultTimeout.
 	applyTimeout = 15 * time.Second
 	// fenceTimeout limits one fencing attempt.
 	fenceTimeout = 2 * time.Second
-	// leaseBlockTTL is how long a revoked lease cannot be reacquired if no control node lifts the block. The reparent has ended by then.
+	// leaseBlockTTL is how long a revoked lease cannot be reacquired if no control node lifts the
+	// block. The reparent has ended by then.
 	leaseBlockTTL = DefaultTimeout
 )
 
-// revocation is an attempt to end a primary term. Only one goroutine modifies its evidence, and the others send their results through updates.
+// revocation is an attempt to end a primary term. Only one goroutine modifies its evidence, and the
+// others send their results through updates.
 type revocation struct {
 	*job
 	w     *run.Work
 	shard *discovery.Shard
 	old   string
-	// primary is the old primary's record, or nil if it is no longer registered. async is true if its commits need no semi-sync ACK.
+	// primary is the old primary's record, or nil if it is no longer registered. async is true if
+	// its commits need no semi-sync ACK.
 	primary *topov1.Tablet
 	async   bool
 	// replicas lists all tablets except the old primary, in order.
@@ -71,7 +81,8 @@ type revocation struct {
 
 	ev      recovery.Evidence
 	termEnd recovery.TermEnd
-	// leaseRevision is the revision of the lease record when the old primary was found dead, or 0 if there was no lease.
+	// leaseRevision is the revision of the lease record when the old primary was found dead, or 0
+	// if there was no lease.
 	leaseRevision int64
 	// fenceAttempted is true after the first request to the old primary's agent.
 	fenceAttempted bool
@@ -80,11 +91,14 @@ type revocation struct {
 func newRevocation(j *job, w *run.Work, shard *discovery.Shard) *revocation {
 	r := &revocation{
 		job: j, w: w, shard: shard, old: shard.Record.GetPrimary(), updates: make(chan func()),
-		primary: shard.Tablets[shard.Record.GetPrimary()].Record, async: !durability.SemiSync(shard.Keyspace, records(shard), shard.Record.GetPrimary()),
-		ev: recovery.Evidence{Stopped: make(map[string]recovery.ReportedPosition, len(shard.Tablets))},
+		primary: shard.Tablets[shard.Record.GetPrimary()].Record,
+		async:   !durability.SemiSync(shard.Keyspace, records(shard), shard.Record.GetPrimary()),
+		ev:      recovery.Evidence{Stopped: make(map[string]recovery.ReportedPosition, len(shard.Tablets))},
 	}
 	all := slices.Sorted(maps.Keys(shard.Tablets))
-	r.termEnd.Termination = leadership.Termination{Primary: r.old, Tablets: all, Revocations: make(map[string]leadership.Revocation, len(all))}
+	r.termEnd.Termination = leadership.Termination{
+		Primary: r.old, Tablets: all, Revocations: make(map[string]leadership.Revocation, len(all)),
+	}
 	r.replicas = slices.DeleteFunc(slices.Clone(all), func(alias string) bool { return alias == r.old })
 	return r
 }
@@ -99,7 +113,8 @@ const (
 	fenceDetail = "fence the server if it is running"
 )
 
-// dryRun lists the actions without performing them and selects a candidate from the latest statuses.
+// dryRun lists the actions without performing them and selects a candidate from the latest
+// statuses.
 func (r *revocation) dryRun(ctx context.Context) error {
 	if t, ok := r.shard.Tablets[r.old]; ok && t.Status != nil {
 		_ = r.w.Act(ctx, r.old, fenceDetail, nil)
@@ -108,13 +123,18 @@ func (r *revocation) dryRun(ctx context.Context) error {
 		t := r.shard.Tablets[alias]
 		rep := t.Status.GetReplication()
 		if t.Status == nil || rep == nil {
-			r.ev.Stopped[alias] = recovery.ReportedPosition{Err: "it did not report its replication status; " + t.Unreachable}
+			r.ev.Stopped[alias] = recovery.ReportedPosition{
+				Err: "it did not report its replication status; " + t.Unreachable,
+			}
 			continue
 		}
 		_ = r.w.Act(ctx, alias, stopDetail, nil)
 		r.ev.Stopped[alias] = recovery.ReportedPosition{Received: rep.Received, Applied: rep.Applied}
-		if _, unsure := t.Status.GetUnknowns()["replication.required_position"]; unsure || rep.GetRequiredPosition() != "" {
-			r.ev.Stopped[alias] = recovery.ReportedPosition{Applied: rep.Applied, Required: rep.RequiredPosition, Incomplete: true}
+		if _, unsure := t.Status.GetUnknowns()["replication.required_position"]; unsure ||
+			rep.GetRequiredPosition() != "" {
+			r.ev.Stopped[alias] = recovery.ReportedPosition{
+				Applied: rep.Applied, Required: rep.RequiredPosition, Incomplete: true,
+			}
 		}
 	}
 	plan, err := r.decide()
@@ -124,14 +144,17 @@ func (r *revocation) dryRun(ctx context.Context) error {
 	return recordPlan(r.w, plan)
 }
 
-// perform ends the term. It stops all replicas' receivers concurrently. Meanwhile it fences the old primary, or confirms that it is dead or that its lease has expired. It returns as soon as the evidence is sufficient, without waiting for slow tablets.
+// perform ends the term. It stops all replicas' receivers concurrently. Meanwhile it fences the old
+// primary, or confirms that it is dead or that its lease has expired. It returns as soon as the
+// evidence is sufficient, without waiting for slow tablets.
 func (r *revocation) perform(ctx context.Context) (recovery.Plan, recovery.Proof, error) {
 	limit := revokeTimeout
 	if r.spec.GetForce() {
 		limit = forcedRevokeTimeout
 	}
 	bounded, cancel := context.WithTimeout(ctx, limit)
-	// Deleting a primary's record requires force, so the operator has taken responsibility for that server.
+	// Deleting a primary's record requires force, so the operator has taken responsibility for that
+	// server.
 	r.termEnd.UsesLeases = r.primary == nil || r.usesLeases(r.old)
 	switch {
 	case r.shard.Tablets[r.old].Responding() == fact.True:
@@ -179,14 +202,16 @@ func (r *revocation) post(ctx context.Context, update func()) {
 	}
 }
 
-// gather applies updates until the evidence is sufficient. It calls revokeLease if the lease remains the only obstacle for too long.
+// gather applies updates until the evidence is sufficient. It calls revokeLease if the lease
+// remains the only obstacle for too long.
 func (r *revocation) gather(ctx context.Context, revokeLease func()) (recovery.Plan, recovery.Proof, error) {
 	var waiter recovery.Waiter
 	for {
 		plan, refused := r.decide()
 		proof, at, why := r.termEnd.Prove()
 		next, until := waiter.Next(recovery.Progress{
-			Refused: refused != nil, Proof: proof, At: at, OnlyLeaseRemains: r.termEnd.OnlyLeaseRemains(), AllReplied: len(r.ev.Stopped) == len(r.replicas), FenceAttempted: r.fenceAttempted,
+			Refused: refused != nil, Proof: proof, At: at, OnlyLeaseRemains: r.termEnd.OnlyLeaseRemains(),
+			AllReplied: len(r.ev.Stopped) == len(r.replicas), FenceAttempted: r.fenceAttempted,
 		}, time.Now())
 		switch next {
 		case recovery.Wait:
@@ -225,7 +250,8 @@ func (r *revocation) onTimeout(plan recovery.Plan, refused error, why string) (r
 		strconv.FormatUint(r.spec.GetTerm(), 10)+" has ended: "+why)
 }
 
-// demoteGracefully fences a live primary before the receivers are stopped, so that its pending commits are acknowledged and the replicas can catch up.
+// demoteGracefully fences a live primary before the receivers are stopped, so that its pending
+// commits are acknowledged and the replicas can catch up.
 func (r *revocation) demoteGracefully(ctx context.Context) {
 	var position string
 	err := r.w.Act(ctx, r.old, fenceDetail, func(ctx context.Context) (err error) {
@@ -241,7 +267,8 @@ func (r *revocation) demoteGracefully(ctx context.Context) {
 	r.termEnd.Fenced, r.ev.Demoted = true, &position
 }
 
-// fenceAgentless remotely fences a writable server whose agent is dead. It runs while the replicas still send ACKs, so that no client is left with an unknown commit outcome.
+// fenceAgentless remotely fences a writable server whose agent is dead. It runs while the replicas
+// still send ACKs, so that no client is left with an unknown commit outcome.
 func (r *revocation) fenceAgentless(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, gracefulTimeout)
 	defer cancel()
@@ -253,7 +280,8 @@ func (r *revocation) fenceAgentless(ctx context.Context) {
 // stopReceiver stops one replica's receiver.
 func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *string) {
 	var got recovery.ReportedPosition
-	// Assume the longest possible lease grant. Older agents issue none, but the primary keeps its leadership for the same time after it last saw them replicating.
+	// Assume the longest possible lease grant. Older agents issue none, but the primary keeps its
+	// leadership for the same time after it last saw them replicating.
 	grantLeft := leadership.GrantTTL
 	err := r.w.Act(ctx, alias, stopDetail, func(ctx context.Context) error {
 		if demoted != nil {
@@ -263,11 +291,15 @@ func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *st
 		}
 		ctx, cancel := context.WithTimeout(ctx, stopReceiverTimeout)
 		defer cancel()
-		resp, err := r.shard.Agent(alias).StopReceiver(ctx, connect.NewRequest(&tabletv1.StopReceiverRequest{Term: r.spec.Term}))
+		resp, err := r.shard.Agent(alias).StopReceiver(ctx,
+			connect.NewRequest(&tabletv1.StopReceiverRequest{Term: r.spec.Term}))
 		if err != nil {
 			return err
 		}
-		got = recovery.ReportedPosition{Received: resp.Msg.Received, Applied: resp.Msg.Applied, Required: resp.Msg.RequiredPosition, Incomplete: resp.Msg.GetIncomplete()}
+		got = recovery.ReportedPosition{
+			Received: resp.Msg.Received, Applied: resp.Msg.Applied, Required: resp.Msg.RequiredPosition,
+			Incomplete: resp.Msg.GetIncomplete(),
+		}
 		if resp.Msg.ConfirmedFor != nil {
 			grantLeft = resp.Msg.GetConfirmedFor().AsDuration()
 		}
@@ -278,9 +310,11 @@ func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *st
 	}
 	revoked := leadership.Revocation{At: time.Now(), GrantRemaining: &grantLeft}
 	known := r.shard.Tablets[alias]
-	if err == nil && known.Status.GetServer().GetVersion() == "" { // it missed the first poll, and selection needs its version
+	if err == nil && known.Status.GetServer().GetVersion() == "" {
+		// It missed the first poll, and selection needs its version.
 		pollCtx, cancel := context.WithTimeout(ctx, statusTimeout)
-		if resp, err := r.shard.Agent(alias).GetFullStatus(pollCtx, connect.NewRequest(&tabletv1.GetFullStatusRequest{})); err == nil {
+		if resp, err := r.shard.Agent(alias).GetFullStatus(pollCtx,
+			connect.NewRequest(&tabletv1.GetFullStatusRequest{})); err == nil {
 			known.Status, known.Unreachable = resp.Msg.GetStatus(), ""
 		}
 		cancel()
@@ -294,13 +328,18 @@ func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *st
 	})
 }
 
-// usesLeases reports whether a tablet's agent is known to support leases. On a primary, such an agent fences its server when it loses the lease. On a replica, it stops issuing lease grants once it is asked to stop its receiver, even if the stop fails. For an older replica agent, the primary instead relies on seeing that the server still replicates.
+// usesLeases reports whether a tablet's agent is known to support leases. On a primary, such an
+// agent fences its server when it loses the lease. On a replica, it stops issuing lease grants once
+// it is asked to stop its receiver, even if the stop fails. For an older replica agent, the primary
+// instead relies on seeing that the server still replicates.
 func (r *revocation) usesLeases(alias string) bool {
 	t := r.shard.Tablets[alias]
 	return evidence.HoldsLeases(evidence.Observation{Record: t.Record, Status: t.Status})
 }
 
-// requestPersisted reports whether err is the agent's own response that it could not act on its server. Agents of all releases persist the request first and honor it later. They do not make the server writable again in this term, or confirm the primary's leadership.
+// requestPersisted reports whether err is the agent's own response that it could not act on its
+// server. Agents of all releases persist the request first and honor it later. They do not make the
+// server writable again in this term, or confirm the primary's leadership.
 func requestPersisted(err error) bool {
 	code := connect.CodeOf(err)
 	return connect.IsWireError(err) && (code == connect.CodeUnavailable || code == connect.CodeDeadlineExceeded)
@@ -318,7 +357,8 @@ func (r *revocation) watchLease(ctx context.Context) {
 	}
 }
 
-// revokedLeaseValidity returns how long the old primary may still rely on a lease that this or an earlier control node revoked. It retries until the topology responds.
+// revokedLeaseValidity returns how long the old primary may still rely on a lease that this or an
+// earlier control node revoked. It retries until the topology responds.
 func (r *revocation) revokedLeaseValidity(ctx context.Context) time.Duration {
 	for {
 		validFor, err := r.Topo.RevokedLeaseTTL(ctx, r.spec.GetKeyspace(), r.spec.GetShard(), r.spec.GetTerm())
@@ -328,18 +368,23 @@ func (r *revocation) revokedLeaseValidity(ctx context.Context) time.Duration {
 	}
 }
 
-// revokeLease revokes the lease of an unreachable primary that keeps renewing it. The agent fences its server when it notices, and at the latest when the lease would have expired.
+// revokeLease revokes the lease of an unreachable primary that keeps renewing it. The agent fences
+// its server when it notices, and at the latest when the lease would have expired.
 func (r *revocation) revokeLease(ctx context.Context) {
-	_ = r.w.Act(ctx, r.old, "revoke its lease, which it keeps renewing while it is unreachable", func(ctx context.Context) error {
-		blockLease, err := r.Topo.Grant(ctx, leaseBlockTTL)
-		if err != nil {
-			return err
-		}
-		return r.Topo.RevokePrimaryLease(ctx, r.spec.GetKeyspace(), r.spec.GetShard(), r.spec.GetTerm(), blockLease, r.w.Fence()...)
-	})
+	_ = r.w.Act(ctx, r.old, "revoke its lease, which it keeps renewing while it is unreachable",
+		func(ctx context.Context) error {
+			blockLease, err := r.Topo.Grant(ctx, leaseBlockTTL)
+			if err != nil {
+				return err
+			}
+			return r.Topo.RevokePrimaryLease(ctx, r.spec.GetKeyspace(), r.spec.GetShard(), r.spec.GetTerm(), blockLease,
+				r.w.Fence()...)
+		})
 }
 
-// pollStatus fetches the status of all agents. It skips the old primary if its host does not respond to a TCP connection. Waiting for it is unnecessary, because a silent agent without a lease has fenced its server.
+// pollStatus fetches the status of all agents. It skips the old primary if its host does not
+// respond to a TCP connection. Waiting for it is unnecessary, because a silent agent without a
+// lease has fenced its server.
 func (r *revocation) pollStatus(ctx context.Context) {
 	primary, registered := r.shard.Tablets[r.old]
 	silent, update := r.hostKnownDead(), func() {}
@@ -362,12 +407,18 @@ func (r *revocation) pollStatus(ctx context.Context) {
 	r.known.Tablets = maps.Clone(r.shard.Tablets)
 }
 
-// hostKnownDead reports whether the orchestrator has just found the old primary's host unreachable, so that there is no need to wait for probeHost. If the host has returned, fence ends its term. The result is false on a retry, when the finding may be stale. It is also false without semi-sync, where the replicas should first receive the remaining transactions.
+// hostKnownDead reports whether the orchestrator has just found the old primary's host unreachable,
+// so that there is no need to wait for probeHost. If the host has returned, fence ends its term.
+// The result is false on a retry, when the finding may be stale. It is also false without
+// semi-sync, where the replicas should first receive the remaining transactions.
 func (r *revocation) hostKnownDead() bool {
 	return r.primary != nil && !r.async && r.w.Attempt() == 1 && r.spec.GetCause() == string(analysis.PrimaryHostDead)
 }
 
-// probeHost connects to the old primary's agent port and reports whether the host is silent. Without semi-sync it also probes the server. A handshake means that only the agent is silent, and possibly paused, so the server must be fenced remotely. The caller must apply the returned update.
+// probeHost connects to the old primary's agent port and reports whether the host is silent.
+// Without semi-sync it also probes the server. A handshake means that only the agent is silent, and
+// possibly paused, so the server must be fenced remotely. The caller must apply the returned
+// update.
 func (r *revocation) probeHost(ctx context.Context) (silent bool, update func()) {
 	bounded, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -387,7 +438,8 @@ func (r *revocation) probeHost(ctx context.Context) (silent bool, update func())
 	}
 }
 
-// watchHandshake detects an old primary's server that was paused or partitioned during probeHost and returns before the lease expires.
+// watchHandshake detects an old primary's server that was paused or partitioned during probeHost
+// and returns before the lease expires.
 func (r *revocation) watchHandshake(ctx context.Context) {
 	for sleep(ctx, retryDelay) {
 		bounded, cancel := context.WithTimeout(ctx, dialTimeout)
@@ -400,7 +452,8 @@ func (r *revocation) watchHandshake(ctx context.Context) {
 	}
 }
 
-// fence tries to fence the old primary, through its agent or else remotely, until it succeeds or ctx is done.
+// fence tries to fence the old primary, through its agent or else remotely, until it succeeds or
+// ctx is done.
 func (r *revocation) fence(ctx context.Context) {
 	primary, registered := r.shard.Tablets[r.old]
 	if !registered {
@@ -445,7 +498,8 @@ const (
 	processesDown                    // the agent's and the server's ports refuse connections
 )
 
-// fenceOnce makes one attempt through the agent. It also returns the final position if the agent reported one.
+// fenceOnce makes one attempt through the agent. It also returns the final position if the agent
+// reported one.
 func (r *revocation) fenceOnce(ctx context.Context, primary *topov1.Tablet) (fenceResult, *string) {
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
@@ -478,23 +532,32 @@ func address(t *topov1.Tablet, port uint32) string {
 	return net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(port), 10))
 }
 
-// serverDown reports whether the old primary's agent finds its server stopped or starting. A server always starts read-only.
+// serverDown reports whether the old primary's agent finds its server stopped or starting. A server
+// always starts read-only.
 func (r *revocation) serverDown(ctx context.Context) bool {
 	resp, err := r.shard.Agent(r.old).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return false
 	}
 	sv := resp.Msg.GetStatus().GetServer()
-	return sv != nil && sv.Responding != nil && !sv.GetResponding() && (sv.Running != nil && !sv.GetRunning() || sv.GetStarting())
+	return sv != nil && sv.Responding != nil && !sv.GetResponding() &&
+		(sv.Running != nil && !sv.GetRunning() || sv.GetStarting())
 }
 
-// fenceRemotely fences the old primary's server over SQL and reports whether it succeeded. Successive attempts rotate through the replicas' agents and then this node. The agents give running writes drainFor to finish.
-func (r *revocation) fenceRemotely(ctx context.Context, primary *topov1.Tablet, attempt int, drainFor time.Duration) bool {
+// fenceRemotely fences the old primary's server over SQL and reports whether it succeeded.
+// Successive attempts rotate through the replicas' agents and then this node. The agents give
+// running writes drainFor to finish.
+func (r *revocation) fenceRemotely(
+	ctx context.Context, primary *topov1.Tablet, attempt int, drainFor time.Duration,
+) bool {
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
 	if index := attempt % (len(r.replicas) + 1); index < len(r.replicas) {
 		by := r.replicas[index]
-		resp, err := r.shard.Agent(by).FenceServer(ctx, connect.NewRequest(&tabletv1.FenceServerRequest{Term: r.spec.Term, Alias: &r.old, GracePeriod: durationpb.New(drainFor)}))
+		resp, err := r.shard.Agent(by).FenceServer(ctx,
+			connect.NewRequest(&tabletv1.FenceServerRequest{
+				Term: r.spec.Term, Alias: &r.old, GracePeriod: durationpb.New(drainFor),
+			}))
 		if err != nil {
 			r.recordRemoteFence(ctx, wasWritable(err))
 			return false
@@ -518,7 +581,8 @@ func (r *revocation) fenceRemotely(ctx context.Context, primary *topov1.Tablet, 
 	return true
 }
 
-// wasWritable reports whether the server was writable before a failed FenceServer call, which may have disconnected its clients or left it fenced. Older agents do not report this.
+// wasWritable reports whether the server was writable before a failed FenceServer call, which may
+// have disconnected its clients or left it fenced. Older agents do not report this.
 func wasWritable(err error) bool {
 	failed := (*connect.Error)(nil)
 	if !errors.As(err, &failed) {
@@ -534,7 +598,8 @@ func wasWritable(err error) bool {
 	return false
 }
 
-// recordRemoteFence stores in the journal that a writable old primary was fenced remotely, fully or partially. A rollback then unfences it.
+// recordRemoteFence stores in the journal that a writable old primary was fenced remotely, fully or
+// partially. A rollback then unfences it.
 func (r *revocation) recordRemoteFence(ctx context.Context, writable bool) {
 	if !writable {
 		return
@@ -544,7 +609,8 @@ func (r *revocation) recordRemoteFence(ctx context.Context, writable bool) {
 	}
 }
 
-// SendsHandshake reports whether the server at addr sends any data on a new connection. A running MySQL server sends its handshake first, and a paused one sends nothing.
+// SendsHandshake reports whether the server at addr sends any data on a new connection. A running
+// MySQL server sends its handshake first, and a paused one sends nothing.
 func SendsHandshake(ctx context.Context, addr string) bool {
 	c, err := (&net.Dialer{}).DialContext(ctx, "tcp", addr)
 	if err != nil {

@@ -15,16 +15,19 @@ import (
 	"connectrpc.com/connect"
 )
 
-// rollbackTimeout limits the retries against unresponsive agents during a rollback. The shard is then released, because it may need another recovery, and those agents recover by themselves.
+// rollbackTimeout limits the retries against unresponsive agents during a rollback. The shard is
+// then released, because it may need another recovery, and those agents recover by themselves.
 const rollbackTimeout = 5 * time.Second
 
-// maxClockSkew is the tolerated clock difference between the control node that fenced a server and the one that unfences it.
+// maxClockSkew is the tolerated clock difference between the control node that fenced a server and
+// the one that unfences it.
 const maxClockSkew = 5 * time.Second
 
 // undoDemote reinstates the old primary.
 func (j *job) undoDemote(ctx context.Context, w *run.Work) error { return j.rollBack(ctx, w, false) }
 
-// undoRevoke reinstates the old primary and restarts the replicas' receivers. This includes replicas that did not respond to StopReceiver, because only the response may have been lost.
+// undoRevoke reinstates the old primary and restarts the replicas' receivers. This includes
+// replicas that did not respond to StopReceiver, because only the response may have been lost.
 func (j *job) undoRevoke(ctx context.Context, w *run.Work) error { return j.rollBack(ctx, w, true) }
 
 // shardForRollback reads the shard's records. It returns nil if there is nothing left to roll back.
@@ -49,7 +52,9 @@ func (j *job) rollBack(ctx context.Context, w *run.Work, receivers bool) error {
 	var wg sync.WaitGroup
 	wg.Go(func() { // concurrently, so that a slow topology does not delay the agents
 		if err := j.Topo.UnblockLease(bounded, j.spec.GetKeyspace(), j.spec.GetShard(), j.spec.GetTerm()); err != nil {
-			w.Note(shard.Record.GetPrimary(), "could not unblock the lease; if it was revoked, it can be reacquired after "+leaseBlockTTL.String()+": "+err.Error())
+			w.Note(shard.Record.GetPrimary(),
+				"could not unblock the lease; if it was revoked, it can be reacquired after "+leaseBlockTTL.String()+
+					": "+err.Error())
 		}
 	})
 	err = j.rollBackTablets(bounded, w, shard, receivers)
@@ -69,20 +74,25 @@ func (j *job) rollBackTablets(ctx context.Context, w *run.Work, shard *discovery
 			aliases = append(aliases, alias)
 		}
 	}
-	return w.Each(ctx, aliases, run.Quorum{}, "reinstate "+old+" as primary", func(ctx context.Context, alias string) error {
-		for {
-			err := rollBackTablet(ctx, shard, alias)
-			if at, wasFenced := w.Facts().Time(factFencedAt); wasFenced && alias == old && err != nil && !connect.IsWireError(err) {
-				err = j.unfence(ctx, w, shard, at)
+	return w.Each(ctx, aliases, run.Quorum{}, "reinstate "+old+" as primary",
+		func(ctx context.Context, alias string) error {
+			for {
+				err := rollBackTablet(ctx, shard, alias)
+				if at, wasFenced := w.Facts().Time(factFencedAt); wasFenced && alias == old && err != nil &&
+					!connect.IsWireError(err) {
+					err = j.unfence(ctx, w, shard, at)
+				}
+				if err == nil || !sleep(ctx, retryDelay) {
+					return err
+				}
 			}
-			if err == nil || !sleep(ctx, retryDelay) {
-				return err
-			}
-		}
-	})
+		})
 }
 
-// unfence makes the old primary writable again if it was fenced remotely and its agent is still unreachable. Otherwise it would stay read-only until the agent restarts. This is done only under semi-sync: if the call is delayed until after another tablet is promoted, no commit can be acknowledged.
+// unfence makes the old primary writable again if it was fenced remotely and its agent is still
+// unreachable. Otherwise it would stay read-only until the agent restarts. This is done only under
+// semi-sync: if the call is delayed until after another tablet is promoted, no commit can be
+// acknowledged.
 func (j *job) unfence(ctx context.Context, w *run.Work, shard *discovery.Shard, fencedAt time.Time) error {
 	old := shard.Record.GetPrimary()
 	if j.Unfence == nil || !durability.SemiSync(shard.Keyspace, records(shard), old) {
@@ -91,7 +101,8 @@ func (j *job) unfence(ctx context.Context, w *run.Work, shard *discovery.Shard, 
 	}
 	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
 	defer cancel()
-	// Do not unfence a server that has restarted since, because semi-sync may no longer be enabled on it.
+	// Do not unfence a server that has restarted since, because semi-sync may no longer be enabled
+	// on it.
 	if err := j.Unfence(ctx, shard.Tablets[old].Record, max(0, time.Since(fencedAt))+maxClockSkew); err != nil {
 		return err
 	}
@@ -105,9 +116,11 @@ func rollBackTablet(ctx context.Context, shard *discovery.Shard, alias string) e
 	defer cancel()
 	var err error
 	if alias == shard.Record.GetPrimary() {
-		_, err = shard.Agent(alias).UndoDemote(ctx, connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: shard.Record.Term}))
+		_, err = shard.Agent(alias).UndoDemote(ctx,
+			connect.NewRequest(&tabletv1.UndoDemoteRequest{Term: shard.Record.Term}))
 	} else {
-		_, err = shard.Agent(alias).StartReceiver(ctx, connect.NewRequest(&tabletv1.StartReceiverRequest{Term: shard.Record.Term}))
+		_, err = shard.Agent(alias).StartReceiver(ctx,
+			connect.NewRequest(&tabletv1.StartReceiverRequest{Term: shard.Record.Term}))
 	}
 	if connect.CodeOf(err) == connect.CodeFailedPrecondition || err != nil && requestPersisted(err) {
 		return nil // it has a newer term, or persisted the request while its server is down

@@ -12,7 +12,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/workflowtest"
 )
 
-// TestSweep crashes the control node at the failpoints of each kind of reparent, including during rollback. The shard must end up fully reparented or unchanged. The short run tests every third failpoint, and the long run all of them.
+// TestSweep crashes the control node at the failpoints of each kind of reparent, including during
+// rollback. The shard must end up fully reparented or unchanged. The short run tests every third
+// failpoint, and the long run all of them.
 func TestSweep(t *testing.T) {
 	every := 3
 	if testenv.AtLeast(testenv.Long) {
@@ -25,7 +27,8 @@ func TestSweep(t *testing.T) {
 	}{
 		{"planned", reparent.Planned, false, func(*fixture) {}},
 		{"initial", reparent.Initial, true, func(*fixture) {}},
-		{"emergency, the server is dead", reparent.Emergency, false, func(f *fixture) { f.Do(a, (*orchtest.Server).Kill) }},
+		{"emergency, the server is dead", reparent.Emergency, false,
+			func(f *fixture) { f.Do(a, (*orchtest.Server).Kill) }},
 		{"emergency, the primary is alive", reparent.Emergency, false, func(*fixture) {}},
 		{"emergency, catches up", reparent.Emergency, false, func(f *fixture) {
 			f.readOnlyTablet(c)
@@ -35,27 +38,28 @@ func TestSweep(t *testing.T) {
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			workflowtest.Sweep(t, workflowtest.Options{Every: every, Random: 20}, func(t *testing.T) workflowtest.Trial {
-				f := newIdleFixture(t, tt.fresh)
-				tt.setup(f)
-				kinds := map[string]run.Kind{}
-				for _, k := range reparent.Kinds(f.deps) {
-					kinds[k.Name()] = k
-				}
-				return workflowtest.Trial{
-					Topo: f.topo,
-					Kind: func() run.Kind { return kinds[tt.kind] },
-					Start: func(ctx context.Context, r *run.Runner) (string, error) {
-						w, err := r.Begin(ctx, f.request(tt.kind, nil))
-						return w.GetId(), err
-					},
-					DryRun: func(ctx context.Context, r *run.Runner) error {
-						_, err := r.DryRun(ctx, f.request(tt.kind, nil))
-						return err
-					},
-					State: f.state,
-				}
-			})
+			workflowtest.Sweep(t, workflowtest.Options{Every: every, Random: 20},
+				func(t *testing.T) workflowtest.Trial {
+					f := newIdleFixture(t, tt.fresh)
+					tt.setup(f)
+					kinds := map[string]run.Kind{}
+					for _, k := range reparent.Kinds(f.deps) {
+						kinds[k.Name()] = k
+					}
+					return workflowtest.Trial{
+						Topo: f.topo,
+						Kind: func() run.Kind { return kinds[tt.kind] },
+						Start: func(ctx context.Context, r *run.Runner) (string, error) {
+							w, err := r.Begin(ctx, f.request(tt.kind, nil))
+							return w.GetId(), err
+						},
+						DryRun: func(ctx context.Context, r *run.Runner) error {
+							_, err := r.DryRun(ctx, f.request(tt.kind, nil))
+							return err
+						},
+						State: f.state,
+					}
+				})
 		})
 	}
 }
@@ -69,7 +73,8 @@ func (f *fixture) state(t *testing.T) string {
 		v := f.Inspect(alias)
 		tablet, _, err := f.topo.TabletByAlias(t.Context(), alias)
 		must(t, err)
-		text += fmt.Sprintf("\n%s %s: read-only %v, receives %v from %q, demoted %v", alias, tablet.GetType(), v.ReadOnly, v.Receiver, v.Source, v.Demoted)
+		text += fmt.Sprintf("\n%s %s: read-only %v, receives %v from %q, demoted %v",
+			alias, tablet.GetType(), v.ReadOnly, v.Receiver, v.Source, v.Demoted)
 	}
 	return text
 }

@@ -1,6 +1,9 @@
 package parse
 
-// Span is a half-open range [Start, End) of byte offsets in the statement text. Every node has a span, so a statement can be rewritten by editing the original bytes. A span runs from the node's first token to its last. An executable comment (/*!80000 .. */) may open inside a span and close after it.
+// Span is a half-open range [Start, End) of byte offsets in the statement text. Every node has a
+// span, so a statement can be rewritten by editing the original bytes. A span runs from the node's
+// first token to its last. An executable comment (/*!80000 .. */) may open inside a span and close
+// after it.
 type Span struct{ Start, End int }
 
 // Text returns the bytes of src that the span covers. It aliases src.
@@ -60,7 +63,8 @@ type CTE struct {
 	Query   Query
 }
 
-// Query is a query expression: *SelectStmt, *SetOpStmt, *ValuesStmt or *TableStmt. A parenthesized query is a *ParenQuery.
+// Query is a query expression: *SelectStmt, *SetOpStmt, *ValuesStmt or *TableStmt. A parenthesized
+// query is a *ParenQuery.
 type Query interface {
 	Statement
 	query()
@@ -281,9 +285,10 @@ type Variable struct {
 	Name   string // lower case for system variables
 }
 
-// Binary is an operator with two operands. Op is the upper-case SQL spelling: "AND" (also for &&), "OR", "XOR",
-// "=", "<=>", "<>", "<", "<=", ">", ">=", "LIKE", "NOT LIKE", "REGEXP", "NOT REGEXP", "+", "-", "*", "/", "DIV", "MOD"
-// (also for %), "|", "&", "^", "<<", ">>", "||", "->", "->>", ":=", "SOUNDS LIKE", "MEMBER OF".
+// Binary is an operator with two operands. Op is the upper-case SQL spelling: "AND" (also for &&),
+// "OR", "XOR", "=", "<=>", "<>", "<", "<=", ">", ">=", "LIKE", "NOT LIKE", "REGEXP", "NOT REGEXP",
+// "+", "-", "*", "/", "DIV", "MOD" (also for %), "|", "&", "^", "<<", ">>", "||", "->", "->>",
+// ":=", "SOUNDS LIKE", "MEMBER OF".
 type Binary struct {
 	Span
 	Op          string
@@ -322,7 +327,8 @@ type Between struct {
 	Not             bool
 }
 
-// FuncCall is name(args). Keyword arguments that are not expressions (CAST AS, EXTRACT FROM, TRIM, GROUP_CONCAT SEPARATOR, CONVERT USING, ...) are covered by the span but have no node.
+// FuncCall is name(args). Keyword arguments that are not expressions (CAST AS, EXTRACT FROM, TRIM,
+// GROUP_CONCAT SEPARATOR, CONVERT USING, ...) are covered by the span but have no node.
 type FuncCall struct {
 	Span
 	Schema      Ident
@@ -401,7 +407,8 @@ type Match struct {
 	Against Expr
 }
 
-// RawExpr is text that the parser recognized only as balanced tokens. Exprs contains the column references, subqueries and literals found inside it.
+// RawExpr is text that the parser recognized only as balanced tokens. Exprs contains the column
+// references, subqueries and literals found inside it.
 type RawExpr struct {
 	Span
 	Exprs []Expr
@@ -412,16 +419,18 @@ type RawExpr struct {
 // InsertStmt is INSERT or REPLACE.
 type InsertStmt struct {
 	Span
-	Replace       bool
-	Ignore        bool
-	Options       []SelectOption // LOW_PRIORITY, DELAYED, HIGH_PRIORITY, IGNORE
-	Table         TableName
-	Partition     Span
-	Columns       []Ident
-	ColumnsSpan   Span         // with the parentheses; if absent, empty and at the insertion point
-	Rows          []Row        // VALUES form
-	RowsSpan      Span         // from the first ( to the last )
-	Bulk          []Span       // batches of a large literal-only VALUES list (see func Rows); Rows then has only the first row
+	Replace     bool
+	Ignore      bool
+	Options     []SelectOption // LOW_PRIORITY, DELAYED, HIGH_PRIORITY, IGNORE
+	Table       TableName
+	Partition   Span
+	Columns     []Ident
+	ColumnsSpan Span  // with the parentheses; if absent, empty and at the insertion point
+	Rows        []Row // VALUES form
+	RowsSpan    Span  // from the first ( to the last )
+	// Batches of a large literal-only VALUES list (see func Rows); Rows then has only the first
+	// row.
+	Bulk          []Span
 	Set           []Assignment // INSERT ... SET form
 	Query         Query        // INSERT ... SELECT form
 	RowAlias      Ident
@@ -506,13 +515,18 @@ type LoadColumn struct {
 
 // ---- everything else -----------------------------------------------------------------------
 
-// SetStmt is SET with its assignments. SET NAMES / CHARACTER SET / PASSWORD / ROLE / DEFAULT ROLE have Special set.
+// SetStmt is SET with its assignments. SET NAMES / CHARACTER SET / PASSWORD / ROLE / DEFAULT ROLE
+// have Special set.
 type SetStmt struct {
 	Span
-	Items   []SetItem
-	Special string    // "", "NAMES", "CHARACTER SET", "TRANSACTION", "PASSWORD", "ROLE", "DEFAULT ROLE", "RESOURCE GROUP", "STATEMENT"
-	Args    []string  // NAMES: charset[, collation]; TRANSACTION: the characteristics in upper case, Scope in Items[0].Var.Scope
-	Body    Statement // SET STATEMENT ... FOR body
+	Items []SetItem
+	// "", "NAMES", "CHARACTER SET", "TRANSACTION", "PASSWORD", "ROLE", "DEFAULT ROLE", "RESOURCE
+	// GROUP", "STATEMENT".
+	Special string
+	// NAMES: charset[, collation]; TRANSACTION: the characteristics in upper case, Scope in
+	// Items[0].Var.Scope.
+	Args []string
+	Body Statement // SET STATEMENT ... FOR body
 }
 
 // SetItem is one variable = value.
@@ -528,7 +542,9 @@ type UseStmt struct {
 	DB string
 }
 
-// ShowStmt is a SHOW statement. The What field contains the upper-case keywords before the first name or clause, such as "TABLES", "FULL COLUMNS", "CREATE TABLE", "VARIABLES", "WARNINGS", "COUNT(*) WARNINGS", "INDEX", "TABLE STATUS", "VSCHEMA TABLES" or "PELORUS ...".
+// ShowStmt is a SHOW statement. The What field contains the upper-case keywords before the first
+// name or clause, such as "TABLES", "FULL COLUMNS", "CREATE TABLE", "VARIABLES", "WARNINGS",
+// "COUNT(*) WARNINGS", "INDEX", "TABLE STATUS", "VSCHEMA TABLES" or "PELORUS ...".
 type ShowStmt struct {
 	Span
 	What    string
@@ -582,21 +598,28 @@ type LockTablesStmt struct {
 	Tables []TableName
 }
 
-// DDLStmt is CREATE, ALTER, DROP, RENAME or TRUNCATE of any object, or a table maintenance statement.
+// DDLStmt is CREATE, ALTER, DROP, RENAME or TRUNCATE of any object, or a table maintenance
+// statement.
 type DDLStmt struct {
 	Span
-	Verb        string // "CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE", "REPAIR", "CHECK", "CHECKSUM"
-	Object      string // "TABLE", "DATABASE", "INDEX", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "USER", "ROLE", "SEQUENCE", "VSCHEMA", ...
+	// "CREATE", "ALTER", "DROP", "RENAME", "TRUNCATE", "ANALYZE", "OPTIMIZE", "REPAIR", "CHECK",
+	// "CHECKSUM".
+	Verb string
+	// "TABLE", "DATABASE", "INDEX", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "USER",
+	// "ROLE", "SEQUENCE", "VSCHEMA", ...
+	Object      string
 	Temporary   bool
 	IfExists    bool
 	IfNotExists bool
 	OrReplace   bool
-	Name        TableName   // of the procedure, function, trigger, event or package
-	Tables      []TableName // tables, views, sequences, or the database (in Name), named as targets; old and new names for renames
-	Like        TableName   // CREATE TABLE .. LIKE
-	Query       Query       // CREATE TABLE .. SELECT, CREATE VIEW .. AS
-	Columns     []ColumnDef // CREATE TABLE; partially parsed
-	Create      *TableOptions
+	Name        TableName // of the procedure, function, trigger, event or package
+	// Tables, views, sequences, or the database (in Name), named as targets; old and new names for
+	// renames.
+	Tables  []TableName
+	Like    TableName   // CREATE TABLE .. LIKE
+	Query   Query       // CREATE TABLE .. SELECT, CREATE VIEW .. AS
+	Columns []ColumnDef // CREATE TABLE; partially parsed
+	Create  *TableOptions
 }
 
 // ColumnDef is the part of a column definition that routing needs.
@@ -653,7 +676,8 @@ type VSchemaStmt struct {
 	Span
 }
 
-// OtherStmt is any other statement. Only its leading keywords and recognizable table names are recorded.
+// OtherStmt is any other statement. Only its leading keywords and recognizable table names are
+// recorded.
 type OtherStmt struct {
 	Span
 	Words  []string // the first words, upper case, at most three

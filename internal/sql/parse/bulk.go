@@ -1,13 +1,19 @@
 package parse
 
 const (
-	// minBulkInsertSize is the statement size at which the parser stops building a tree for every row of an INSERT. The tree needs about twenty times the memory of the text, or 5 MB at this size.
+	// minBulkInsertSize is the statement size at which the parser stops building a tree for every
+	// row of an INSERT. The tree needs about twenty times the memory of the text, or 5 MB at this
+	// size.
 	minBulkInsertSize = 256 << 10
-	// minBulkBatchSize is the minimum size of a batch of rows. 128 KiB holds several thousand rows, and larger statements are no faster on the server.
+	// minBulkBatchSize is the minimum size of a batch of rows. 128 KiB holds several thousand rows,
+	// and larger statements are no faster on the server.
 	minBulkBatchSize = 128 << 10
 )
 
-// bulkRows skips the rows of a large INSERT ... VALUES and records their batches. The lexer must be positioned after VALUES. It advances past the last row only if there are at least two batches and all values are plain literals. The tokens of the first row are kept so that the statement still parses as an INSERT.
+// bulkRows skips the rows of a large INSERT ... VALUES and records their batches. The lexer must be
+// positioned after VALUES. It advances past the last row only if there are at least two batches and
+// all values are plain literals. The tokens of the first row are kept so that the statement still
+// parses as an INSERT.
 func (p *parser) bulkRows(l *lexer) {
 	m, kept := *l, len(p.toks)
 	var batches []Span
@@ -46,7 +52,8 @@ func (p *parser) bulkRows(l *lexer) {
 	p.toks = p.toks[:kept]
 }
 
-// plainRow reads one row and returns its start offset. ok is false unless all its values are plain literals.
+// plainRow reads one row and returns its start offset. ok is false unless all its values are plain
+// literals.
 func (p *parser) plainRow(l *lexer, keep bool) (from int, ok bool) {
 	from = -1
 	open := len(p.toks)

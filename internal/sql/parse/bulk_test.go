@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// TestBulkRows compares the batches of a large INSERT with the tree that results when bulk parsing is disabled.
+// TestBulkRows compares the batches of a large INSERT with the tree that results when bulk parsing
+// is disabled.
 func TestBulkRows(t *testing.T) {
 	rows := func(row string) string {
 		var b strings.Builder
@@ -52,7 +53,8 @@ func TestBulkRows(t *testing.T) {
 				t.Fatal(p.err)
 			}
 			whole := p.statement().(*InsertStmt)
-			if x.RowsSpan != whole.RowsSpan || x.OnDupSpan != whole.OnDupSpan || !reflect.DeepEqual(x.RowAlias, whole.RowAlias) {
+			if x.RowsSpan != whole.RowsSpan || x.OnDupSpan != whole.OnDupSpan ||
+				!reflect.DeepEqual(x.RowAlias, whole.RowAlias) {
 				t.Errorf("spans %v %v, want %v %v", x.RowsSpan, x.OnDupSpan, whole.RowsSpan, whole.OnDupSpan)
 			}
 			var got []Row
@@ -84,7 +86,8 @@ func texts(src []byte, r Row) string {
 	return b.String()
 }
 
-// TestLargeStatementsUseLittleMemory checks that memory use depends on the number of tokens, not on the statement length.
+// TestLargeStatementsUseLittleMemory checks that memory use depends on the number of tokens, not on
+// the statement length.
 func TestLargeStatementsUseLittleMemory(t *testing.T) {
 	literal := []byte("INSERT INTO t (a) VALUES ('" + strings.Repeat("x", 8<<20) + "')")
 	many := []byte("INSERT INTO t (a, b) VALUES (1, 'y')" + strings.Repeat(", (1, 'y')", 500_000))
@@ -108,8 +111,10 @@ func TestEstimateMemory(t *testing.T) {
 		{"short", "SELECT a FROM t WHERE b = 1", 8 * bytesPerToken, 10 * bytesPerToken},
 		{"one literal", "SELECT '" + strings.Repeat("x", 1<<20) + "'", bytesPerToken, 5 * bytesPerToken},
 		{"many rows", "INSERT INTO t VALUES (1, 'y')" + many, bytesPerToken, 20 * bytesPerToken},
-		{"rows that are not plain", "INSERT INTO t VALUES (1 + 1, 'y')" + many, 500_000 * bytesPerToken, 700_000 * bytesPerToken},
-		{"a list", "SELECT 1 FROM t WHERE a IN (1" + strings.Repeat(",1", 200_000) + ")", 400_000 * bytesPerToken, 401_000 * bytesPerToken},
+		{"rows that are not plain", "INSERT INTO t VALUES (1 + 1, 'y')" + many, 500_000 * bytesPerToken,
+			700_000 * bytesPerToken},
+		{"a list", "SELECT 1 FROM t WHERE a IN (1" + strings.Repeat(",1", 200_000) + ")", 400_000 * bytesPerToken,
+			401_000 * bytesPerToken},
 	} {
 		if got := EstimateMemory([]byte(c.src), Mode{}); got < c.wantMin || got > c.wantMax {
 			t.Errorf("%s: %d bytes, want %d to %d", c.name, got, c.wantMin, c.wantMax)

@@ -105,7 +105,8 @@ func TestCorpusInvariants(t *testing.T) {
 			first, rest, err := Split([]byte(e.src+"; select 1"), mode)
 			if err != nil {
 				t.Errorf("split %s: %v", e.src, err)
-			} else if got := e.src + "; select 1"; !strings.HasSuffix(e.src, "-- end") && !strings.HasSuffix(e.src, "# comment") &&
+			} else if got := e.src + "; select 1"; !strings.HasSuffix(e.src, "-- end") && !strings.HasSuffix(e.src,
+				"# comment") &&
 				!strings.HasSuffix(e.src, " ; ") && !strings.HasSuffix(e.src, ";") && got[rest:] != "select 1" {
 				t.Errorf("split %s: %q, %q", e.src, first.Text([]byte(got)), got[rest:])
 			}
@@ -126,7 +127,8 @@ func children(n Node) []Node {
 	return list
 }
 
-// checkTree checks that spans nest, that siblings come in the order of the source, and that slots agree.
+// checkTree checks that spans nest, that siblings come in the order of the source, and that slots
+// agree.
 func checkTree(t *testing.T, src []byte, mode Mode, n Node) {
 	t.Helper()
 	_, slots, ok := Fingerprint(src, mode, nil)

@@ -69,7 +69,8 @@ func (p *parser) skipBody() {
 	}
 }
 
-// object consumes the keywords through the object type and then parses the rest according to that type.
+// object consumes the keywords through the object type and then parses the rest according to that
+// type.
 func (p *parser) object(d *DDLStmt) {
 	for d.Object == "" {
 		t := p.tok()
@@ -82,7 +83,8 @@ func (p *parser) object(d *DDLStmt) {
 			d.Object = "TABLE"
 		case "SCHEMA", "DATABASE":
 			d.Object = "DATABASE"
-		case "INDEX", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "USER", "ROLE", "SEQUENCE", "SERVER", "TABLESPACE", "PACKAGE", "INSTANCE":
+		case "INDEX", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "USER", "ROLE", "SEQUENCE", "SERVER",
+			"TABLESPACE", "PACKAGE", "INSTANCE":
 			d.Object = t.word
 		case "LOGFILE", "RESOURCE":
 			if p.isAhead(1, "GROUP") {
@@ -334,8 +336,11 @@ func (p *parser) view(d *DDLStmt) {
 }
 
 // otherVerbList lists the leading keywords of statements that are parsed as OtherStmt.
-var otherVerbList = strings.Fields("HANDLER XA FLUSH GRANT REVOKE RESET PURGE CHANGE STOP START BINLOG CACHE CLONE HELP INSTALL UNINSTALL SIGNAL " +
-	"RESIGNAL GET IMPORT SHUTDOWN RESTART BACKUP LOAD LOCK UNLOCK BEGIN IF WHILE LOOP CASE REPEAT FOR DECLARE OPEN CLOSE FETCH RETURN LEAVE ITERATE")
+var otherVerbList = strings.Fields(
+	"HANDLER XA FLUSH GRANT REVOKE RESET PURGE CHANGE STOP START BINLOG CACHE CLONE HELP INSTALL UNINSTALL SIGNAL " +
+		"RESIGNAL GET IMPORT SHUTDOWN RESTART BACKUP LOAD LOCK UNLOCK BEGIN IF WHILE LOOP CASE REPEAT FOR " +
+		"DECLARE OPEN " +
+		"CLOSE FETCH RETURN LEAVE ITERATE")
 
 // other parses an OtherStmt, recording its leading keywords and recognizable table names.
 func (p *parser) other() Statement {
@@ -355,7 +360,8 @@ func (p *parser) other() Statement {
 		s.Tables = []TableName{p.tableName()}
 	}
 	for !compound && p.err == nil && !p.atEnd() && !p.is(";") {
-		seen := (p.is("TABLE") || p.is("TABLES") || p.is("ON")) && nameAt(p.ahead(1)) && !p.isAhead(3, "*") && // not ON db.*
+		// Not ON db.*.
+		seen := (p.is("TABLE") || p.is("TABLES") || p.is("ON")) && nameAt(p.ahead(1)) && !p.isAhead(3, "*") &&
 			!isOneOf(p.ahead(1).word, "FUNCTION", "PACKAGE")
 		p.skipOne()
 		if seen {

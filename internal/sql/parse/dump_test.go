@@ -6,7 +6,8 @@ import (
 	"strings"
 )
 
-// dump formats a tree on one line. It prints node types and non-empty fields, and shows identifiers and literals as text.
+// dump formats a tree on one line. It prints node types and non-empty fields, and shows identifiers
+// and literals as text.
 func dump(src []byte, n any) string {
 	var b strings.Builder
 	d := dumper{src: src, out: &b}
@@ -77,7 +78,8 @@ func (d dumper) node(v reflect.Value) {
 	first := true
 	for i := range v.NumField() {
 		f := v.Type().Field(i)
-		if f.Anonymous || v.Field(i).IsZero() || f.Type == reflect.TypeFor[Ident]() && v.Field(i).Interface().(Ident).Name == "" {
+		if f.Anonymous || v.Field(i).IsZero() || f.Type == reflect.TypeFor[Ident]() &&
+			v.Field(i).Interface().(Ident).Name == "" {
 			continue
 		}
 		if s, ok := v.Field(i).Interface().(Span); ok && s.Start == s.End {

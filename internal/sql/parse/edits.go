@@ -2,7 +2,9 @@ package parse
 
 import "slices"
 
-// Edits collects changes to the text of one statement. The zero value is ready to use. Edits at the same offset are applied in the order they were added, except that insertions precede a replacement. An edit that starts inside a replaced span is dropped.
+// Edits collects changes to the text of one statement. The zero value is ready to use. Edits at the
+// same offset are applied in the order they were added, except that insertions precede a
+// replacement. An edit that starts inside a replaced span is dropped.
 type Edits struct{ list []edit }
 
 // edit replaces a span by parts.
@@ -25,7 +27,8 @@ func (e *Edits) Replace(span Span, text string) {
 // Insert puts text before the byte at pos.
 func (e *Edits) Insert(pos int, text string) { e.Replace(Span{pos, pos}, text) }
 
-// Copy inserts a copy of span at pos, surrounded by the strings before and after. Slots within the span are copied too, so a template repeats them.
+// Copy inserts a copy of span at pos, surrounded by the strings before and after. Slots within the
+// span are copied too, so a template repeats them.
 func (e *Edits) Copy(pos int, before string, span Span, after string) {
 	e.list = append(e.list, edit{Span{pos, pos}, []part{{text: before}, {copy: span}, {text: after}}})
 }

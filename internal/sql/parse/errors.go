@@ -26,7 +26,8 @@ type SyntaxError struct {
 	Reason string // "" for the ordinary case
 }
 
-// Error formats the error like the end of the server's "You have an error in your SQL syntax" message.
+// Error formats the error like the end of the server's "You have an error in your SQL syntax"
+// message.
 func (e *SyntaxError) Error() string {
 	if e.Reason != "" {
 		return fmt.Sprintf("syntax error: %s near '%s' at line %d", e.Reason, e.Near, e.Line)

@@ -47,7 +47,8 @@ func (p *parser) expr(minPower int) Expr {
 	return left
 }
 
-// infix parses the operator and operand after left. It returns nil if no operator binds tightly enough.
+// infix parses the operator and operand after left. It returns nil if no operator binds tightly
+// enough.
 func (p *parser) infix(left Expr, minPower int) Expr {
 	t := p.tok()
 	if t.word == "" {
@@ -166,7 +167,8 @@ func (p *parser) wordInfix(left Expr, minPower int, word string) Expr {
 	return p.predicate(left, start)
 }
 
-// predicate parses [NOT] IN, BETWEEN, LIKE, REGEXP, and SOUNDS LIKE and MEMBER OF; nil if there is none.
+// predicate parses [NOT] IN, BETWEEN, LIKE, REGEXP, and SOUNDS LIKE and MEMBER OF; nil if there is
+// none.
 func (p *parser) predicate(left Expr, start int) Expr {
 	not := p.is("NOT")
 	word := p.tok().word
@@ -259,7 +261,10 @@ func (p *parser) prefix() Expr {
 	return &RawExpr{}
 }
 
-var literalKinds = [...]LitKind{kindInt: LitInt, kindDecimal: LitDecimal, kindFloat: LitFloat, kindHex: LitHex, kindBit: LitBit, kindString: LitString}
+var literalKinds = [...]LitKind{
+	kindInt: LitInt, kindDecimal: LitDecimal, kindFloat: LitFloat, kindHex: LitHex, kindBit: LitBit,
+	kindString: LitString,
+}
 
 // literal consumes a literal token.
 func (p *parser) literal(start int, introducer string) *Literal {
@@ -452,7 +457,8 @@ func (p *parser) wordPrefix(t *token, start int) Expr {
 	return p.plainWord(t, start)
 }
 
-// wordValue parses operands that start with a keyword that can also be an identifier. It returns nil if t is an identifier here.
+// wordValue parses operands that start with a keyword that can also be an identifier. It returns
+// nil if t is an identifier here.
 func (p *parser) wordValue(t *token, start int) Expr {
 	switch t.word {
 	case "DEFAULT":
@@ -476,7 +482,8 @@ func (p *parser) wordValue(t *token, start int) Expr {
 			l.Kind = LitTemporal
 			return l
 		}
-	case "CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "LOCALTIME", "LOCALTIMESTAMP", "UTC_DATE", "UTC_TIME", "UTC_TIMESTAMP",
+	case "CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "LOCALTIME", "LOCALTIMESTAMP", "UTC_DATE", "UTC_TIME",
+		"UTC_TIMESTAMP",
 		"CURRENT_USER":
 		if !p.isAhead(1, "(") {
 			p.next()
@@ -505,7 +512,8 @@ func (p *parser) qualified() Ident {
 // plainWord parses a function call, a literal with an introducer, or a column.
 func (p *parser) plainWord(t *token, start int) Expr {
 	n := p.ahead(1)
-	if n.word == "(" && (t.flags&reserved == 0 || isOneOf(t.word, "LEFT", "RIGHT", "IF", "REPLACE", "INSERT", "MOD", "DATABASE", "SCHEMA",
+	if n.word == "(" && (t.flags&reserved == 0 || isOneOf(t.word, "LEFT", "RIGHT", "IF", "REPLACE", "INSERT", "MOD",
+		"DATABASE", "SCHEMA",
 		"VALUES", "CONVERT", "CURRENT_USER", "JSON_TABLE", "OFFSET")) {
 		p.next()
 		return p.call(start, Ident{}, p.makeIdent(t))
@@ -529,18 +537,24 @@ func (p *parser) plainWord(t *token, start int) Expr {
 	return p.column(start)
 }
 
-// isCharset reports whether name is a MySQL or MariaDB character set. Only then is _name before a string an introducer.
+// isCharset reports whether name is a MySQL or MariaDB character set. Only then is _name before a
+// string an introducer.
 func isCharset(name []byte) bool {
 	switch lower(string(name)) {
-	case "utf8", "utf8mb3", "utf8mb4", "binary", "latin1", "ascii", "ucs2", "utf16", "utf16le", "utf32", "big5", "dec8", "cp850", "hp8",
-		"koi8r", "latin2", "swe7", "ujis", "sjis", "hebrew", "tis620", "euckr", "koi8u", "gb2312", "greek", "cp1250", "gbk", "latin5",
-		"armscii8", "cp866", "keybcs2", "macce", "macroman", "cp852", "latin7", "cp1251", "cp1256", "cp1257", "geostd8", "cp932", "eucjpms", "gb18030":
+	case "utf8", "utf8mb3", "utf8mb4", "binary", "latin1", "ascii", "ucs2", "utf16", "utf16le", "utf32", "big5", "dec8",
+		"cp850", "hp8",
+		"koi8r", "latin2", "swe7", "ujis", "sjis", "hebrew", "tis620", "euckr", "koi8u", "gb2312", "greek", "cp1250",
+		"gbk", "latin5",
+		"armscii8", "cp866", "keybcs2", "macce", "macroman", "cp852", "latin7", "cp1251", "cp1256", "cp1257", "geostd8",
+		"cp932", "eucjpms", "gb18030":
 		return true
 	}
 	return false
 }
 
-// nextValue parses NEXT VALUE FOR s, PREVIOUS VALUE FOR s, and NEXT [n] VALUE[S] for a sequence in the FROM clause. The last form becomes a call to "NEXT VALUES" with the optional argument n. It returns nil for anything else.
+// nextValue parses NEXT VALUE FOR s, PREVIOUS VALUE FOR s, and NEXT [n] VALUE[S] for a sequence in
+// the FROM clause. The last form becomes a call to "NEXT VALUES" with the optional argument n. It
+// returns nil for anything else.
 func (p *parser) nextValue(start int) Expr {
 	word := p.tok().word
 	f := &FuncCall{Name: word + " VALUE FOR", ReservedArg: true}
@@ -622,9 +636,12 @@ func (p *parser) commaIn(i int) bool {
 
 func isUnit(word string) bool {
 	switch word {
-	case "MICROSECOND", "SECOND", "MINUTE", "HOUR", "DAY", "WEEK", "MONTH", "QUARTER", "YEAR", "SECOND_MICROSECOND", "MINUTE_MICROSECOND",
-		"MINUTE_SECOND", "HOUR_MICROSECOND", "HOUR_SECOND", "HOUR_MINUTE", "DAY_MICROSECOND", "DAY_SECOND", "DAY_MINUTE", "DAY_HOUR", "YEAR_MONTH",
-		"SQL_TSI_SECOND", "SQL_TSI_MINUTE", "SQL_TSI_HOUR", "SQL_TSI_DAY", "SQL_TSI_WEEK", "SQL_TSI_MONTH", "SQL_TSI_QUARTER", "SQL_TSI_YEAR":
+	case "MICROSECOND", "SECOND", "MINUTE", "HOUR", "DAY", "WEEK", "MONTH", "QUARTER", "YEAR", "SECOND_MICROSECOND",
+		"MINUTE_MICROSECOND",
+		"MINUTE_SECOND", "HOUR_MICROSECOND", "HOUR_SECOND", "HOUR_MINUTE", "DAY_MICROSECOND", "DAY_SECOND",
+		"DAY_MINUTE", "DAY_HOUR", "YEAR_MONTH",
+		"SQL_TSI_SECOND", "SQL_TSI_MINUTE", "SQL_TSI_HOUR", "SQL_TSI_DAY", "SQL_TSI_WEEK", "SQL_TSI_MONTH",
+		"SQL_TSI_QUARTER", "SQL_TSI_YEAR":
 		return true
 	}
 	return false

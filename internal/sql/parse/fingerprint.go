@@ -6,12 +6,17 @@ import (
 	"math/bits"
 )
 
-// maxSlots limits the number of slots in a fingerprint. Each Slot uses 12 bytes, and statements worth caching have far fewer.
+// maxSlots limits the number of slots in a fingerprint. Each Slot uses 12 bytes, and statements
+// worth caching have far fewer.
 const maxSlots = 4096
 
-// Fingerprint appends the slots of src to slots and returns a digest of all other bytes. The digest is sensitive to whitespace and case. Fingerprint allocates only if slots lacks capacity. It returns false, and no valid digest, if src cannot be tokenized (an unterminated string, a NUL byte), has more than 4096 slots, or exceeds 2 GB.
+// Fingerprint appends the slots of src to slots and returns a digest of all other bytes. The digest
+// is sensitive to whitespace and case. Fingerprint allocates only if slots lacks capacity. It
+// returns false, and no valid digest, if src cannot be tokenized (an unterminated string, a NUL
+// byte), has more than 4096 slots, or exceeds 2 GB.
 //
-// The digest covers numeric signs, introducers (_utf8mb4, N), optimizer hints and versioned comments. A versioned comment that the server would not execute is hashed verbatim.
+// The digest covers numeric signs, introducers (_utf8mb4, N), optimizer hints and versioned
+// comments. A versioned comment that the server would not execute is hashed verbatim.
 func Fingerprint(src []byte, mode Mode, slots []Slot) (Digest, []Slot, bool) {
 	if len(src) > math.MaxInt32 {
 		return Digest{}, slots, false
@@ -24,7 +29,8 @@ func Fingerprint(src []byte, mode Mode, slots []Slot) (Digest, []Slot, bool) {
 	return f.digest(), f.slots, true
 }
 
-// Seeds and multipliers of the two lanes: odd, with about half of their bits set, otherwise arbitrary.
+// Seeds and multipliers of the two lanes: odd, with about half of their bits set, otherwise
+// arbitrary.
 const (
 	seedA = 0x9c6e6877736c46e3
 	seedB = 0xd1b54a32d192ed03
@@ -50,7 +56,8 @@ func (f *fingerprinter) word(w uint64) {
 	f.b = hi ^ lo
 }
 
-// hash adds src[from:to] to the hash. mark identifies the slot that follows. Hashing the length and the mark keeps the sequence of pieces unambiguous.
+// hash adds src[from:to] to the hash. mark identifies the slot that follows. Hashing the length and
+// the mark keeps the sequence of pieces unambiguous.
 func (f *fingerprinter) hash(from, to int, mark uint64) {
 	p := f.src[from:to]
 	n := len(p)
@@ -160,7 +167,8 @@ func (f *fingerprinter) scan(m *Mode) bool {
 	return !code
 }
 
-// scanRareToken handles uncommon tokens for scan. It returns the end of the token, or -1 if the token is invalid.
+// scanRareToken handles uncommon tokens for scan. It returns the end of the token, or -1 if the
+// token is invalid.
 func (f *fingerprinter) scanRareToken(i int, m *Mode, code *bool) int {
 	src := f.src
 	switch class[src[i]] {

@@ -24,9 +24,15 @@ func TestFingerprintSlots(t *testing.T) {
 		{name: "point select", src: "SELECT c FROM sbtest1 WHERE id=50123", slots: "50123"},
 		{name: "sign stays outside", src: "select -5, +6", slots: "5|6"},
 		{name: "names with digits", src: "select a1, 1a, t.1a, t.2, `t`.1b from t1", slots: ""},
-		{name: "numbers", src: "select 1, 1.5, .5, 1., 1e5, 1.e5, 1e+5, 1E-5, 1.5e3", slots: "1|1.5|.5|1.|1e5|1.e5|1e+5|1E-5|1.5e3"},
+		{
+			name: "numbers", src: "select 1, 1.5, .5, 1., 1e5, 1.e5, 1e+5, 1E-5, 1.5e3",
+			slots: "1|1.5|.5|1.|1e5|1.e5|1e+5|1E-5|1.5e3",
+		},
 		{name: "broken exponents", src: "select 1e, 1e+a, 1e5a", slots: "1e5"},
-		{name: "hex and bits", src: "select 0x1F, x'1f', X'', 0b01, b'01', 0X1F, 0xg, 0b2", slots: "0x1F|x'1f'|X''|0b01|b'01'"},
+		{
+			name: "hex and bits", src: "select 0x1F, x'1f', X'', 0b01, b'01', 0X1F, 0xg, 0b2",
+			slots: "0x1F|x'1f'|X''|0b01|b'01'",
+		},
 		{name: "strings", src: `select 'a', "b", 'it''s', 'a\'b', "x""y"`, slots: `'a'|"b"|'it''s'|'a\'b'|"x""y"`},
 		{name: "adjacent", src: "select 'a' 'b' \"c\", 'd'/* x */'e'", slots: `'a' 'b' "c"|'d'/* x */'e'`},
 		{name: "introducers", src: "select N'x', _utf8'y', _latin1 'z'", slots: "'x'|'y'|'z'"},
@@ -74,7 +80,8 @@ func compareWithLexer(t *testing.T, src []byte, mode Mode) {
 		if tok.slot < 0 {
 			continue
 		}
-		if int(tok.slot) >= len(slots) || slots[tok.slot].Start != tok.start || slots[tok.slot].End != tok.end || slots[tok.slot].Escaped != tok.escaped {
+		if int(tok.slot) >= len(slots) || slots[tok.slot].Start != tok.start || slots[tok.slot].End != tok.end ||
+			slots[tok.slot].Escaped != tok.escaped {
 			t.Fatalf("%q: token %q has slot %d of %v", src, src[tok.start:tok.end], tok.slot, slots)
 		}
 	}
@@ -84,8 +91,10 @@ func compareWithLexer(t *testing.T, src []byte, mode Mode) {
 }
 
 func TestFingerprintRejectsInvalidInput(t *testing.T) {
-	for _, src := range []string{"select 'a", "select `a", `select "a`, "select /* a", "select x'1", "a\x00b", "/*!40000 select 1",
-		"select '\\'", "(" + strings.Repeat("1,", maxSlots+1) + ")"} {
+	for _, src := range []string{
+		"select 'a", "select `a", `select "a`, "select /* a", "select x'1", "a\x00b", "/*!40000 select 1",
+		"select '\\'", "(" + strings.Repeat("1,", maxSlots+1) + ")",
+	} {
 		if _, _, ok := Fingerprint([]byte(src), Mode{}, nil); ok {
 			t.Errorf("%.40q has a fingerprint", src)
 		}
@@ -125,7 +134,8 @@ func TestDigestEquality(t *testing.T) {
 	}
 }
 
-// TestDigestQuality checks each 64-bit half for collisions, which would appear long before 128-bit collisions. It also checks that every bit responds to a one-byte change.
+// TestDigestQuality checks each 64-bit half for collisions, which would appear long before 128-bit
+// collisions. It also checks that every bit responds to a one-byte change.
 func TestDigestQuality(t *testing.T) {
 	const n = 200_000 // expected collisions in 64 bits: n*n/2^65, about 1e-9
 	hi, lo := make(map[uint64]bool, n), make(map[uint64]bool, n)
@@ -197,7 +207,8 @@ func BenchmarkFingerprint(b *testing.B) {
 	for _, src := range []string{
 		"SELECT c FROM sbtest1 WHERE id=50123",
 		"SELECT DISTINCT c FROM sbtest1 WHERE id BETWEEN 50123 AND 50222 ORDER BY c",
-		"INSERT INTO sbtest1 (id, k, c, pad) VALUES (0, 5033, '" + strings.Repeat("12345678901-", 10) + "', '" + strings.Repeat("98765432109-", 5) + "')",
+		"INSERT INTO sbtest1 (id, k, c, pad) VALUES (0, 5033, '" + strings.Repeat("12345678901-", 10) + "', '" +
+			strings.Repeat("98765432109-", 5) + "')",
 	} {
 		b.Run(fmt.Sprint(len(src)), func(b *testing.B) {
 			text, slots := []byte(src), make([]Slot, 0, 16)
@@ -228,7 +239,10 @@ func FuzzFingerprint(f *testing.F) {
 }
 
 func fuzzMode(bits uint8) Mode {
-	m := Mode{ANSIQuotes: bits&1 != 0, NoBackslashEscapes: bits&2 != 0, PipesAsConcat: bits&4 != 0, HighNotPrecedence: bits&8 != 0, Version: 90700}
+	m := Mode{
+		ANSIQuotes: bits&1 != 0, NoBackslashEscapes: bits&2 != 0, PipesAsConcat: bits&4 != 0,
+		HighNotPrecedence: bits&8 != 0, Version: 90700,
+	}
 	if bits&16 != 0 {
 		m.MariaDB, m.Version = true, 101119
 	}

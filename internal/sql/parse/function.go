@@ -1,6 +1,7 @@
 package parse
 
-// call parses the arguments and trailing clauses of a function call. The caller has already consumed the name.
+// call parses the arguments and trailing clauses of a function call. The caller has already
+// consumed the name.
 func (p *parser) call(start int, schema, fn Ident) Expr {
 	f := &FuncCall{Schema: schema, NameSpan: fn.Span}
 	f.Name, _ = lookupKeyword([]byte(fn.Name))
@@ -36,7 +37,8 @@ func upperASCII(s string) string {
 	return string(b)
 }
 
-// plainArgs parses [DISTINCT] a, b [ORDER BY ..]. It stops at the first token that it does not recognize.
+// plainArgs parses [DISTINCT] a, b [ORDER BY ..]. It stops at the first token that it does not
+// recognize.
 func (p *parser) plainArgs(f *FuncCall) {
 	switch {
 	case p.is(")"):
@@ -51,7 +53,8 @@ func (p *parser) plainArgs(f *FuncCall) {
 	}
 	for {
 		f.Args = append(f.Args, p.expr(0))
-		if p.is("AS") && nameAt(p.ahead(1)) && (p.isAhead(2, ",") || p.isAhead(2, ")")) { // argument alias of a loadable function
+		if p.is("AS") && nameAt(p.ahead(1)) && (p.isAhead(2, ",") || p.isAhead(2, ")")) {
+			// Argument alias of a loadable function.
 			p.i += 2
 			f.ReservedArg = true
 		}
@@ -62,7 +65,8 @@ func (p *parser) plainArgs(f *FuncCall) {
 	f.OrderBy, _ = p.orderBy()
 }
 
-// keywordArgs parses the arguments of a function that separates them with keywords. It returns false if f is not such a function.
+// keywordArgs parses the arguments of a function that separates them with keywords. It returns
+// false if f is not such a function.
 func (p *parser) keywordArgs(f *FuncCall) bool {
 	switch f.Name {
 	case "CAST", "CONVERT":
@@ -140,7 +144,8 @@ func (p *parser) afterCall(f *FuncCall) {
 		f.OrderBy, _ = p.orderBy()
 		p.expect(")")
 	}
-	if p.is("FROM") && (p.isAhead(1, "FIRST") || p.isAhead(1, "LAST")) && isOneOf(p.ahead(2).word, "OVER", "RESPECT", "IGNORE") {
+	if p.is("FROM") && (p.isAhead(1, "FIRST") || p.isAhead(1, "LAST")) && isOneOf(p.ahead(2).word, "OVER",
+		"RESPECT", "IGNORE") {
 		p.i += 2
 	}
 	if (p.is("RESPECT") || p.is("IGNORE")) && p.isAhead(1, "NULLS") {

@@ -11,7 +11,9 @@ const (
 	reservedMariaDB                       // reserved in MariaDB only
 )
 
-// The keywords that the parser recognizes. A keyword is marked reserved only if treating it as an identifier would make a statement ambiguous. The server reserves more words and reports those errors itself.
+// The keywords that the parser recognizes. A keyword is marked reserved only if treating it as an
+// identifier would make a statement ambiguous. The server reserves more words and reports those
+// errors itself.
 const (
 	wordsReserved = `ALL ALTER ANALYZE AND AS ASC BETWEEN BY CASE CHANGE CHECK COLLATE CONSTRAINT CREATE CROSS DEFAULT DELETE DESC
 DESCRIBE DISTINCT DISTINCTROW DIV DROP DUAL ELSE ENCLOSED ESCAPED EXISTS EXPLAIN FALSE FOR FORCE FOREIGN FROM FULLTEXT
@@ -77,7 +79,8 @@ func makeWords() map[string]wordEntry {
 	return t
 }
 
-// lookupKeyword returns the upper-case spelling of a keyword, or "" if text is not a keyword. It does not allocate.
+// lookupKeyword returns the upper-case spelling of a keyword, or "" if text is not a keyword. It
+// does not allocate.
 func lookupKeyword(text []byte) (string, wordFlags) {
 	var upper [maxWord]byte
 	if len(text) > maxWord {

@@ -11,7 +11,8 @@ import (
 	"unicode"
 )
 
-// TestKeywordTableIsComplete checks that every keyword the parser tests for is in the table. A missing keyword would never match.
+// TestKeywordTableIsComplete checks that every keyword the parser tests for is in the table. A
+// missing keyword would never match.
 func TestKeywordTableIsComplete(t *testing.T) {
 	files, err := filepath.Glob("*.go")
 	if err != nil {
@@ -24,7 +25,9 @@ func TestKeywordTableIsComplete(t *testing.T) {
 			return
 		}
 		w, err := strconv.Unquote(lit.Value)
-		if err != nil || w == "" || strings.IndexFunc(w, func(r rune) bool { return !unicode.IsUpper(r) && r != '_' }) >= 0 {
+		if err != nil || w == "" || strings.IndexFunc(w, func(r rune) bool {
+			return !unicode.IsUpper(r) && r != '_'
+		}) >= 0 {
 			return
 		}
 		found++
@@ -32,8 +35,10 @@ func TestKeywordTableIsComplete(t *testing.T) {
 			t.Errorf("%q is not in the keyword table", w)
 		}
 	}
-	matchers := map[string]bool{"is": true, "isAhead": true, "accept": true, "accept2": true, "expect": true, "oneOf": true, "isOneOf": true,
-		"skipUntil": true, "skipWords": true, "options": true}
+	matchers := map[string]bool{
+		"is": true, "isAhead": true, "accept": true, "accept2": true, "expect": true, "oneOf": true, "isOneOf": true,
+		"skipUntil": true, "skipWords": true, "options": true,
+	}
 	for _, name := range files {
 		if strings.HasSuffix(name, "_test.go") {
 			continue

@@ -69,7 +69,8 @@ func skipDigits(src []byte, i int) int {
 	return i
 }
 
-// skipQuotedName returns the end of the quoted identifier at i, or -1. An embedded quote is doubled, never backslash-escaped.
+// skipQuotedName returns the end of the quoted identifier at i, or -1. An embedded quote is
+// doubled, never backslash-escaped.
 func skipQuotedName(src []byte, i int) int {
 	q := src[i]
 	for i++; i < len(src); i++ {
@@ -85,7 +86,8 @@ func skipQuotedName(src []byte, i int) int {
 	return -1
 }
 
-// skipString returns the end of the quoted string at i, or -1, and whether the string needs unescaping.
+// skipString returns the end of the quoted string at i, or -1, and whether the string needs
+// unescaping.
 func skipString(src []byte, i int, backslash bool) (end int, escaped bool) {
 	q := src[i]
 	for i++; i < len(src); i++ {
@@ -104,7 +106,8 @@ func skipString(src []byte, i int, backslash bool) (end int, escaped bool) {
 	return -1, false
 }
 
-// skipStrings is like skipString but includes adjacent strings, which form one literal. Whitespace and plain comments may separate them.
+// skipStrings is like skipString but includes adjacent strings, which form one literal. Whitespace
+// and plain comments may separate them.
 func skipStrings(src []byte, i int, m *Mode) (end int, escaped bool) {
 	end, escaped = skipString(src, i, !m.NoBackslashEscapes)
 	for end > 0 {
@@ -175,7 +178,8 @@ func comment(src []byte, i int, m *Mode) (end int, what commentKind) {
 	return end, commentBlock
 }
 
-// The oldest supported server versions. They apply to versioned comments when Mode.Version is unknown.
+// The oldest supported server versions. They apply to versioned comments when Mode.Version is
+// unknown.
 const (
 	oldestMySQL   = 80000
 	oldestMariaDB = 100600
@@ -210,7 +214,8 @@ func versioned(src []byte, i, skip int, m *Mode) (int, commentKind) {
 	return len(src), commentUnterminated
 }
 
-// skipBlock returns the end of the block comment whose content starts at i, or -1. nested is the maximum depth of nested comments.
+// skipBlock returns the end of the block comment whose content starts at i, or -1. nested is the
+// maximum depth of nested comments.
 func skipBlock(src []byte, i, nested int) int {
 	depth := 0
 	for ; i+1 < len(src); i++ {
@@ -229,7 +234,9 @@ func skipBlock(src []byte, i, nested int) int {
 	return -1
 }
 
-// number returns the end and the kind of the number at i, which starts with a digit or with a dot and a digit. For an identifier that starts with a digit, such as 1a, it returns the identifier's end and kindIdent.
+// number returns the end and the kind of the number at i, which starts with a digit or with a dot
+// and a digit. For an identifier that starts with a digit, such as 1a, it returns the identifier's
+// end and kindIdent.
 func number(src []byte, i int) (end int, kind tokenKind) {
 	start := i
 	if src[i] == '0' && i+2 < len(src) {
@@ -283,7 +290,8 @@ func exponent(src []byte, i int) int {
 	return -1
 }
 
-// quotedBits returns the end and the kind of the x'..' or b'..' literal at i. The kind is 0 if there is none, and the end is -1 if it is unterminated.
+// quotedBits returns the end and the kind of the x'..' or b'..' literal at i. The kind is 0 if
+// there is none, and the end is -1 if it is unterminated.
 func quotedBits(src []byte, i int) (end int, kind tokenKind) {
 	if i+1 >= len(src) || src[i+1] != '\'' {
 		return i, 0
@@ -325,7 +333,8 @@ func dollarQuoted(src []byte, i int, m *Mode) int {
 	return -1
 }
 
-// skipVariable returns the end of the @name, @'name' or @@ at i, or -1. It also matches the host part of an account name.
+// skipVariable returns the end of the @name, @'name' or @@ at i, or -1. It also matches the host
+// part of an account name.
 func skipVariable(src []byte, i int) int {
 	if i++; i == len(src) {
 		return i
@@ -345,7 +354,8 @@ func skipVariable(src []byte, i int) int {
 	return i
 }
 
-// skipDotted skips the dotted components that directly follow an identifier. In t.1a, 1a is an identifier.
+// skipDotted skips the dotted components that directly follow an identifier. In t.1a, 1a is an
+// identifier.
 func skipDotted(src []byte, i int) int {
 	for i+1 < len(src) && src[i] == '.' && identByte[src[i+1]] {
 		i = skipIdent(src, i+1)
@@ -372,7 +382,8 @@ const (
 	kindPunct
 )
 
-// token is a lexical element. word is the upper-case spelling of a word in the table of words, or of an operator.
+// token is a lexical element. word is the upper-case spelling of a word in the table of words, or
+// of an operator.
 type token struct {
 	start, end int32
 	slot       int32 // -1 if the token is not a slot
@@ -393,7 +404,8 @@ type lexer struct {
 	dotted bool  // the previous token was an identifier directly followed by a dot
 }
 
-// next returns the next token, or a kindEOF token at the end. ok is false if the text cannot be tokenized.
+// next returns the next token, or a kindEOF token at the end. ok is false if the text cannot be
+// tokenized.
 func (l *lexer) next() (t token, ok bool) {
 	if !l.trivia() {
 		return token{kind: kindEOF, start: int32(l.pos), end: int32(l.pos), slot: -1}, false

@@ -1,9 +1,12 @@
 package parse
 
-// bytesPerToken is the memory that one token needs until its statement is planned: 48 bytes for the token, and the rest for the tree and the plan. An IN list of 1.4 million tokens was measured at 480 MiB.
+// bytesPerToken is the memory that one token needs until its statement is planned: 48 bytes for the
+// token, and the rest for the tree and the plan. An IN list of 1.4 million tokens was measured at
+// 480 MiB.
 const bytesPerToken = 350
 
-// EstimateMemory returns an upper estimate of the bytes needed to parse and plan a statement, excluding copies of its text. It scans the statement once and allocates very little.
+// EstimateMemory returns an upper estimate of the bytes needed to parse and plan a statement,
+// excluding copies of its text. It scans the statement once and allocates very little.
 func EstimateMemory(src []byte, mode Mode) int {
 	if len(src) > maxSource {
 		return 0 // Parse refuses it

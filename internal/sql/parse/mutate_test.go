@@ -36,7 +36,8 @@ func collect(t *testing.T, mode Mode) (list []entry, f fragments) {
 	return list, f
 }
 
-// mutate splices a fragment of another statement into src, or deletes, duplicates or replaces a token.
+// mutate splices a fragment of another statement into src, or deletes, duplicates or replaces a
+// token.
 func mutate(rng *rand.Rand, src string, mode Mode, f fragments) string {
 	pick := func(list []string) string { return list[rng.IntN(len(list))] }
 	if rng.IntN(3) > 0 {
@@ -86,7 +87,8 @@ func mutate(rng *rand.Rand, src string, mode Mode, f fragments) string {
 	return string(e.Apply(nil, []byte(src)))
 }
 
-// acceptsMutations checks that Parse accepts every randomly mutated statement that the server accepts.
+// acceptsMutations checks that Parse accepts every randomly mutated statement that the server
+// accepts.
 func acceptsMutations(t *testing.T, conn *sql.Conn, mode Mode) {
 	const seed, count = 1, 4000
 	rng := rand.New(rand.NewPCG(seed, 0))
@@ -111,7 +113,8 @@ func acceptsMutations(t *testing.T, conn *sql.Conn, mode Mode) {
 	}
 }
 
-// parses reports whether the server accepts the syntax of src, even if the objects that it names do not exist.
+// parses reports whether the server accepts the syntax of src, even if the objects that it names do
+// not exist.
 func parses(t *testing.T, conn *sql.Conn, src string) bool {
 	t.Helper()
 	stmt, err := conn.PrepareContext(t.Context(), src)

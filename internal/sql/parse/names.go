@@ -2,10 +2,12 @@ package parse
 
 import "strings"
 
-// maxColumnName is the length in bytes at which the server truncates a column name derived from an expression.
+// maxColumnName is the length in bytes at which the server truncates a column name derived from an
+// expression.
 const maxColumnName = 255
 
-// ColumnName returns the name that the server gives a select item's result column: the alias, the column name, or the expression as written. It returns "" for a star.
+// ColumnName returns the name that the server gives a select item's result column: the alias, the
+// column name, or the expression as written. It returns "" for a star.
 func ColumnName(src []byte, item SelectItem, mode Mode) string {
 	switch {
 	case item.Star:
@@ -33,7 +35,8 @@ func ColumnName(src []byte, item SelectItem, mode Mode) string {
 	return truncateName(string(item.Expr.Range().Text(src)))
 }
 
-// bare strips parentheses and unary plus. The server omits them when naming a column reference, number, string or NULL.
+// bare strips parentheses and unary plus. The server omits them when naming a column reference,
+// number, string or NULL.
 func bare(e Expr) Expr {
 	for {
 		switch outer := e.(type) {
@@ -50,7 +53,8 @@ func bare(e Expr) Expr {
 	}
 }
 
-// stringName returns the column name for a string literal: its value without leading spaces and control characters.
+// stringName returns the column name for a string literal: its value without leading spaces and
+// control characters.
 func stringName(src []byte, lit *Literal, mode Mode) string {
 	l := lexer{src: src, mode: mode, pos: lit.Start}
 	t, ok := l.next()
@@ -79,7 +83,9 @@ func truncateName(s string) string {
 	return s[:n]
 }
 
-// SameExpr reports whether two expressions have the same tokens. It ignores whitespace, comments, the case of keywords and identifiers, and backticks. Literals must be spelled identically. A qualified name differs from an unqualified one.
+// SameExpr reports whether two expressions have the same tokens. It ignores whitespace, comments,
+// the case of keywords and identifiers, and backticks. Literals must be spelled identically. A
+// qualified name differs from an unqualified one.
 func SameExpr(srcA []byte, a Expr, srcB []byte, b Expr) bool {
 	la := lexer{src: a.Range().Text(srcA)}
 	lb := lexer{src: b.Range().Text(srcB)}

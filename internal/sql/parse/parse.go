@@ -1,6 +1,10 @@
-// Package parse parses MySQL and MariaDB statements into a syntax tree in which every node records its source span. It also computes fingerprints, which consist of a digest of the statement without its literals and the positions of those literals.
+// Package parse parses MySQL and MariaDB statements into a syntax tree in which every node records
+// its source span. It also computes fingerprints, which consist of a digest of the statement
+// without its literals and the positions of those literals.
 //
-// The parser is tolerant. It keeps unknown syntax as raw balanced text, provided that it can still identify the tables, columns and values involved. It does not resolve names, check types or format trees. To rewrite a statement, edit its original text at the spans in the tree.
+// The parser is tolerant. It keeps unknown syntax as raw balanced text, provided that it can still
+// identify the tables, columns and values involved. It does not resolve names, check types or
+// format trees. To rewrite a statement, edit its original text at the spans in the tree.
 package parse
 
 import "errors"
@@ -38,5 +42,6 @@ type Slot struct {
 	Escaped    bool // a string with backslashes or doubled quotes or adjacent parts: needs Unquote
 }
 
-// Digest is a 128-bit hash of a statement, excluding the contents of its slots. Two statements with the same digest and Mode differ only in their slots.
+// Digest is a 128-bit hash of a statement, excluding the contents of its slots. Two statements with
+// the same digest and Mode differ only in their slots.
 type Digest struct{ Hi, Lo uint64 }

@@ -62,9 +62,11 @@ func TestModes(t *testing.T) {
 		mode      Mode
 	}{
 		{"do a || b", "DoStmt{Exprs:[Binary{Op:\"OR\" Left:`a` Right:`b`}]}", Mode{}},
-		{"do a || b = c", "DoStmt{Exprs:[Binary{Op:\"=\" Left:Binary{Op:\"||\" Left:`a` Right:`b`} Right:`c`}]}", Mode{PipesAsConcat: true}},
+		{"do a || b = c", "DoStmt{Exprs:[Binary{Op:\"=\" Left:Binary{Op:\"||\" Left:`a` Right:`b`} Right:`c`}]}",
+			Mode{PipesAsConcat: true}},
 		{"do not a = b", "DoStmt{Exprs:[Unary{Op:\"NOT\" Expr:Binary{Op:\"=\" Left:`a` Right:`b`}}]}", Mode{}},
-		{"do not a = b", "DoStmt{Exprs:[Binary{Op:\"=\" Left:Unary{Op:\"NOT\" Expr:`a`} Right:`b`}]}", Mode{HighNotPrecedence: true}},
+		{"do not a = b", "DoStmt{Exprs:[Binary{Op:\"=\" Left:Unary{Op:\"NOT\" Expr:`a`} Right:`b`}]}",
+			Mode{HighNotPrecedence: true}},
 		{`do "a"`, `DoStmt{Exprs:[<"a" 1 #0>]}`, Mode{}},
 		{`do "a"`, "DoStmt{Exprs:[`a`]}", Mode{ANSIQuotes: true}},
 		{`do '\', 'b'`, `DoStmt{Exprs:[<'\' 1 #0>, <'b' 1 #1>]}`, Mode{NoBackslashEscapes: true}},
@@ -137,7 +139,8 @@ func parenthesize(src []byte, e Expr) string {
 		}
 		return fmt.Sprintf("(%s %sIN %s)", parenthesize(src, e.Expr), not[e.Not], strings.Join(list, ", "))
 	case *Between:
-		return fmt.Sprintf("(%s %sBETWEEN %s AND %s)", parenthesize(src, e.Expr), not[e.Not], parenthesize(src, e.Low), parenthesize(src, e.High))
+		return fmt.Sprintf("(%s %sBETWEEN %s AND %s)", parenthesize(src, e.Expr), not[e.Not], parenthesize(src, e.Low),
+			parenthesize(src, e.High))
 	case *Collate:
 		return fmt.Sprintf("(%s COLLATE %s)", parenthesize(src, e.Expr), e.Name)
 	case *Interval:
@@ -172,7 +175,8 @@ func TestDepth(t *testing.T) {
 		"chains in calls":  "select " + strings.Repeat("1"+strings.Repeat("+1", n/4)+"+f(2, ", 4) + "1))))",
 		"unions in unions": "((((select 1" + strings.Repeat(strings.Repeat(" union select 1", n/4)+")", 4),
 		"joins in joins":   "select 1 from ((((t" + strings.Repeat(strings.Repeat(" join t", n/4)+")", 4),
-		"joins on joins":   "select 1 from " + strings.Repeat(strings.Repeat("t join ", n/5)+"(", 4) + "t" + strings.Repeat(")"+strings.Repeat(" on 1", n/5), 4),
+		"joins on joins": "select 1 from " + strings.Repeat(strings.Repeat("t join ", n/5)+"(", 4) + "t" +
+			strings.Repeat(")"+strings.Repeat(" on 1", n/5), 4),
 	} {
 		if _, err := Parse([]byte(src), Mode{MariaDB: true}); !errors.Is(err, ErrSyntax) {
 			t.Errorf("%s: %v", name, err)
@@ -215,7 +219,8 @@ func FuzzParse(f *testing.F) {
 		if sel, ok := stmt.(*SelectStmt); ok {
 			for _, item := range sel.Items {
 				ColumnName([]byte(src), item, mode)
-				if item.Expr != nil && mode == (Mode{Version: mode.Version}) && !SameExpr([]byte(src), item.Expr, []byte(src), item.Expr) {
+				if item.Expr != nil && mode == (Mode{Version: mode.Version}) && !SameExpr([]byte(src), item.Expr,
+					[]byte(src), item.Expr) {
 					t.Fatalf("%q: not the same as itself", src)
 				}
 			}
@@ -237,10 +242,11 @@ func bigInsert(rows int) []byte {
 
 func BenchmarkParse(b *testing.B) {
 	for name, src := range map[string][]byte{
-		"commit":           []byte("COMMIT"),
-		"point":            []byte("SELECT c FROM sbtest1 WHERE id=50123"),
-		"update":           []byte("UPDATE sbtest1 SET k=k+1 WHERE id=50123"),
-		"join":             []byte("select o.id, sum(l.price * l.qty) total from orders o join items l on o.id = l.order_id where o.customer = 5 and o.day >= '2020-01-01' group by o.id order by total desc limit 10"),
+		"commit": []byte("COMMIT"),
+		"point":  []byte("SELECT c FROM sbtest1 WHERE id=50123"),
+		"update": []byte("UPDATE sbtest1 SET k=k+1 WHERE id=50123"),
+		"join": []byte("select o.id, sum(l.price * l.qty) total from orders o join items l on o.id = " +
+			"l.order_id where o.customer = 5 and o.day >= '2020-01-01' group by o.id order by total desc limit 10"),
 		"insert 1000 rows": bigInsert(1000),
 	} {
 		b.Run(name, func(b *testing.B) {

@@ -2,7 +2,9 @@ package parse
 
 import "strings"
 
-// Parse parses one statement with an optional trailing semicolon. Empty or comment-only input yields an *OtherStmt with no Words. Errors have type *SyntaxError and wrap ErrSyntax. The tree keeps no reference to src.
+// Parse parses one statement with an optional trailing semicolon. Empty or comment-only input
+// yields an *OtherStmt with no Words. Errors have type *SyntaxError and wrap ErrSyntax. The tree
+// keeps no reference to src.
 func Parse(src []byte, mode Mode) (Statement, error) {
 	if len(src) > maxSource {
 		return nil, errTooLong
@@ -12,7 +14,8 @@ func Parse(src []byte, mode Mode) (Statement, error) {
 		return nil, p.err
 	}
 	stmt := p.statement()
-	if x, ok := stmt.(*InsertStmt); p.bulk != nil && (!ok || x.Bulk == nil) { // the skipped rows were not INSERT values; reparse
+	if x, ok := stmt.(*InsertStmt); p.bulk != nil && (!ok || x.Bulk == nil) {
+		// The skipped rows were not INSERT values; reparse.
 		p = &parser{src: src, mode: mode}
 		if !p.tokenize(0) {
 			return nil, p.err
@@ -30,14 +33,16 @@ func Parse(src []byte, mode Mode) (Statement, error) {
 	return stmt, nil
 }
 
-// parser consumes the tokens of a statement. After the first error it stays at EOF and every token test fails. Loops therefore terminate, and callers need not check for errors.
+// parser consumes the tokens of a statement. After the first error it stays at EOF and every token
+// test fails. Loops therefore terminate, and callers need not check for errors.
 type parser struct {
 	src   []byte
 	mode  Mode
 	toks  []token
 	i     int
 	depth int
-	// height is an upper bound on the height of the operator trees parsed so far in the innermost chain.
+	// height is an upper bound on the height of the operator trees parsed so far in the innermost
+	// chain.
 	height int
 	onDup  bool // in ON DUPLICATE KEY UPDATE, where VALUES(a) is a function
 	lits   []Literal
@@ -48,10 +53,12 @@ type parser struct {
 	bulkAt  int    // index of the token after VALUES
 }
 
-// maxPreallocTokens limits the number of preallocated tokens, at 48 bytes each. A large statement is often just one long literal.
+// maxPreallocTokens limits the number of preallocated tokens, at 48 bytes each. A large statement
+// is often just one long literal.
 const maxPreallocTokens = 4096
 
-// tokenize reads all tokens starting at offset from and matches parentheses. On failure it sets p.err and returns false.
+// tokenize reads all tokens starting at offset from and matches parentheses. On failure it sets
+// p.err and returns false.
 func (p *parser) tokenize(from int) bool {
 	l := lexer{src: p.src, mode: p.mode, pos: from}
 	p.toks = make([]token, 0, min((len(p.src)-from)/3+8, maxPreallocTokens))
@@ -88,7 +95,8 @@ func (p *parser) tokenize(from int) bool {
 	}
 }
 
-// rowsFollow reports whether t is the VALUES keyword of an INSERT. It disables bulk parsing when it sees any other row source.
+// rowsFollow reports whether t is the VALUES keyword of an INSERT. It disables bulk parsing when it
+// sees any other row source.
 func (p *parser) rowsFollow(t *token) bool {
 	switch {
 	case len(p.toks) == 1:
@@ -112,7 +120,8 @@ func (p *parser) failWith(reason string) {
 	p.i = len(p.toks) - 1
 }
 
-// enter increments the nesting depth and returns false if it exceeds maxDepth. The caller must call leave afterward.
+// enter increments the nesting depth and returns false if it exceeds maxDepth. The caller must call
+// leave afterward.
 func (p *parser) enter() bool {
 	if p.depth++; p.depth > maxDepth {
 		p.failWith("nested more than 500 levels deep")
@@ -123,7 +132,9 @@ func (p *parser) enter() bool {
 
 func (p *parser) leave() { p.depth-- }
 
-// chain accounts for n chained operators, each of which can add a level to the tree, and fails if the tree is too high. outer is the value of p.height that the caller saved before resetting it for this chain.
+// chain accounts for n chained operators, each of which can add a level to the tree, and fails if
+// the tree is too high. outer is the value of p.height that the caller saved before resetting it
+// for this chain.
 func (p *parser) chain(n, outer int) {
 	if p.height += n; p.height > maxChain {
 		p.failWith("too many operations in a row")
@@ -212,7 +223,8 @@ func (p *parser) upper(t *token) string {
 	return strings.ToUpper(string(p.text(t)))
 }
 
-// wordIs reports whether t spells word, which is in upper case and need not be in the keyword table.
+// wordIs reports whether t spells word, which is in upper case and need not be in the keyword
+// table.
 func (p *parser) wordIs(t *token, word string) bool {
 	return t.kind == kindIdent && strings.EqualFold(string(p.text(t)), word)
 }
@@ -263,7 +275,8 @@ func (p *parser) alias(strings bool) Ident {
 	return Ident{}
 }
 
-// startsClause reports whether a non-reserved keyword starts the next clause rather than being an alias.
+// startsClause reports whether a non-reserved keyword starts the next clause rather than being an
+// alias.
 func (p *parser) startsClause(t *token) bool {
 	n := p.ahead(1)
 	switch t.word {
@@ -338,7 +351,8 @@ func (p *parser) skipParens() {
 	p.i = int(t.aux) + 1
 }
 
-// skipUntil skips balanced text up to one of the words, a closing parenthesis, a semicolon or the end.
+// skipUntil skips balanced text up to one of the words, a closing parenthesis, a semicolon or the
+// end.
 func (p *parser) skipUntil(words ...string) {
 	for !p.atEnd() && !p.is(")") && !p.is(";") && !p.oneOf(words...) {
 		if p.is("(") {

@@ -20,7 +20,8 @@ func (p *parser) queryAfterWith(with *With, start int) Query {
 	return q
 }
 
-// setOperations parses operands and the set operators between them; INTERSECT (level 1) binds tighter than the others.
+// setOperations parses operands and the set operators between them; INTERSECT (level 1) binds
+// tighter than the others.
 func (p *parser) setOperations(start, level int) Query {
 	outer, n := p.height, 0
 	p.height = 0
@@ -34,7 +35,8 @@ func (p *parser) setOperations(start, level int) Query {
 	for ; p.err == nil; n++ {
 		op := p.tok().word
 		switch {
-		case op == "MINUS" && (p.isAhead(1, "SELECT") || p.isAhead(1, "(") || p.isAhead(1, "ALL") || p.isAhead(1, "DISTINCT")):
+		case op == "MINUS" && (p.isAhead(1, "SELECT") || p.isAhead(1, "(") || p.isAhead(1, "ALL") ||
+			p.isAhead(1, "DISTINCT")):
 			op = "EXCEPT"
 		case op != "UNION" && op != "EXCEPT" && op != "INTERSECT":
 			return left
@@ -105,7 +107,8 @@ func (p *parser) queryAt(i int) bool {
 	}
 	for j--; j > i; j-- { // the token after each inner ")" must be valid after a query
 		after := int(p.toks[j].aux) + 1
-		if after == 0 || !isOneOf(p.toks[after].word, ")", "UNION", "EXCEPT", "INTERSECT", "MINUS", "ORDER", "LIMIT", "FOR", "LOCK", "INTO",
+		if after == 0 || !isOneOf(p.toks[after].word, ")", "UNION", "EXCEPT", "INTERSECT", "MINUS", "ORDER", "LIMIT",
+			"FOR", "LOCK", "INTO",
 			"OFFSET", "FETCH") {
 			return false
 		}
@@ -133,11 +136,14 @@ func (p *parser) queryTail(q Query, with *With, start int) {
 		if into != nil {
 			q.Into = into
 		}
-		q.With, q.OrderBy, q.OrderBySpan, q.Limit, q.Lock, q.Procedure, q.Span = with, order, orderSpan, limit, lock, procedure, span
+		q.With, q.OrderBy, q.OrderBySpan, q.Limit, q.Lock, q.Procedure, q.Span = with, order, orderSpan, limit, lock,
+			procedure, span
 	case *SetOpStmt:
-		q.With, q.OrderBy, q.OrderBySpan, q.Limit, q.Lock, q.Into, q.Span = with, order, orderSpan, limit, lock, into, span
+		q.With, q.OrderBy, q.OrderBySpan, q.Limit, q.Lock, q.Into, q.Span = with, order, orderSpan, limit,
+			lock, into, span
 	case *ParenQuery:
-		q.With, q.OrderBy, q.OrderBySpan, q.Limit, q.Lock, q.Into, q.Span = with, order, orderSpan, limit, lock, into, span
+		q.With, q.OrderBy, q.OrderBySpan, q.Limit, q.Lock, q.Into, q.Span = with, order, orderSpan, limit,
+			lock, into, span
 	case *ValuesStmt:
 		q.With, q.OrderBy, q.Limit, q.Span = with, order, limit, span
 	case *TableStmt:

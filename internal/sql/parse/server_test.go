@@ -30,7 +30,8 @@ func serverBinary(t *testing.T, env string, places ...string) string {
 	return ""
 }
 
-// startServer runs an empty server on a socket until the test ends, and returns a connection to its database d.
+// startServer runs an empty server on a socket until the test ends, and returns a connection to its
+// database d.
 func startServer(t *testing.T, mariaDB bool) *sql.Conn {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "parse")
@@ -44,7 +45,8 @@ func startServer(t *testing.T, mariaDB bool) *sql.Conn {
 	var install *exec.Cmd
 	if mariaDB {
 		server = serverBinary(t, "PELORUS_MARIADBD", "mariadbd", "/usr/sbin/mariadbd")
-		install = exec.Command("mariadb-install-db", append(common, "--auth-root-authentication-method=normal", "--skip-test-db")...)
+		install = exec.Command("mariadb-install-db",
+			append(common, "--auth-root-authentication-method=normal", "--skip-test-db")...)
 	} else {
 		server = serverBinary(t, "PELORUS_MYSQLD", "/opt/pelorus-mysql/bin/mysqld", "mysqld")
 		install = exec.Command(server, append(common, "--initialize-insecure")...)
@@ -53,8 +55,9 @@ func startServer(t *testing.T, mariaDB bool) *sql.Conn {
 	if out, err := install.CombinedOutput(); err != nil {
 		t.Fatalf("install: %v\n%s", err, out)
 	}
-	cmd := exec.Command(server, append(common, "--socket="+socket, "--skip-networking", "--pid-file="+filepath.Join(dir, "pid"),
-		"--log-error="+filepath.Join(dir, "log"), "--innodb-buffer-pool-size=16M")...)
+	cmd := exec.Command(server,
+		append(common, "--socket="+socket, "--skip-networking", "--pid-file="+filepath.Join(dir, "pid"),
+			"--log-error="+filepath.Join(dir, "log"), "--innodb-buffer-pool-size=16M")...)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +114,8 @@ func TestServers(t *testing.T) {
 	}
 }
 
-// acceptsCorpus prepares every corpus statement on the server. Parse must accept each statement for which the server reports no syntax error.
+// acceptsCorpus prepares every corpus statement on the server. Parse must accept each statement for
+// which the server reports no syntax error.
 func acceptsCorpus(t *testing.T, conn *sql.Conn, mode Mode) {
 	accepted, total := 0, 0
 	for _, m := range []Mode{modeMySQL, modeMariaDB} { // the other flavor's statements, too

@@ -2,7 +2,8 @@ package parse
 
 import "strings"
 
-// sessionStatement parses a session, transaction or server statement. It returns nil for any other statement.
+// sessionStatement parses a session, transaction or server statement. It returns nil for any other
+// statement.
 func (p *parser) sessionStatement(t *token) Statement {
 	start := int(t.start)
 	second := p.ahead(1).word
@@ -367,7 +368,8 @@ func (p *parser) setTransaction(s *SetStmt) {
 	p.expect("TRANSACTION")
 	for {
 		var words []string
-		for p.oneOf("ISOLATION", "LEVEL", "READ", "COMMITTED", "UNCOMMITTED", "REPEATABLE", "SERIALIZABLE", "ONLY", "WRITE") {
+		for p.oneOf("ISOLATION", "LEVEL", "READ", "COMMITTED", "UNCOMMITTED", "REPEATABLE", "SERIALIZABLE",
+			"ONLY", "WRITE") {
 			words = append(words, p.next().word)
 		}
 		if len(words) == 0 {
@@ -423,10 +425,12 @@ func (p *parser) setVariable() Variable {
 	return v
 }
 
-// setValue parses an expression, or a bare keyword such as ON or BINARY that is not a valid identifier elsewhere.
+// setValue parses an expression, or a bare keyword such as ON or BINARY that is not a valid
+// identifier elsewhere.
 func (p *parser) setValue() Expr {
 	t, n := p.tok(), p.ahead(1)
-	bare := t.kind == kindIdent && (t.flags&reserved != 0 || t.word == "BINARY") && !isOneOf(t.word, "NULL", "TRUE", "FALSE", "DEFAULT", "CURRENT_USER")
+	bare := t.kind == kindIdent && (t.flags&reserved != 0 || t.word == "BINARY") && !isOneOf(t.word, "NULL", "TRUE",
+		"FALSE", "DEFAULT", "CURRENT_USER")
 	if bare && (n.kind == kindEOF || isOneOf(n.word, ",", ";", "FOR")) {
 		p.next()
 		return &ColumnRef{Name: p.makeIdent(t), Span: t.span()}

@@ -2,7 +2,8 @@ package parse
 
 import "strings"
 
-// show parses the keywords of a SHOW statement and the clauses common to most forms. It skips unknown syntax.
+// show parses the keywords of a SHOW statement and the clauses common to most forms. It skips
+// unknown syntax.
 func (p *parser) show(start int) Statement {
 	p.next()
 	s := &ShowStmt{}
@@ -54,7 +55,8 @@ func (p *parser) showWords(s *ShowStmt) []string {
 		}
 		words = append(words, p.upper(p.next()))
 		switch {
-		case len(words) == 2 && words[0] == "CREATE" && (p.ahead(0).kind != kindIdent || words[1] != "SPATIAL" && words[1] != "RESOURCE" && words[1] != "PACKAGE" || !p.oneOf("REFERENCE", "GROUP", "BODY")):
+		case len(words) == 2 && words[0] == "CREATE" && (p.ahead(0).kind != kindIdent || words[1] != "SPATIAL" &&
+			words[1] != "RESOURCE" && words[1] != "PACKAGE" || !p.oneOf("REFERENCE", "GROUP", "BODY")):
 			return words
 		case len(words) == 1 && words[0] == "COUNT" && p.is("("):
 			p.skipParens()

@@ -1,8 +1,12 @@
 package parse
 
-// Split finds the first statement of a multi-statement query. It returns the statement's span, without surrounding whitespace or the semicolon, and the offset of the next statement, or len(src) if there is none. It ignores semicolons in strings, comments and compound statement bodies. An empty statement has an empty span.
+// Split finds the first statement of a multi-statement query. It returns the statement's span,
+// without surrounding whitespace or the semicolon, and the offset of the next statement, or
+// len(src) if there is none. It ignores semicolons in strings, comments and compound statement
+// bodies. An empty statement has an empty span.
 //
-// If the text cannot be tokenized, the error wraps ErrSyntax. The span then covers all remaining text, so that the caller can forward it to get the server's error message.
+// If the text cannot be tokenized, the error wraps ErrSyntax. The span then covers all remaining
+// text, so that the caller can forward it to get the server's error message.
 func Split(src []byte, mode Mode) (first Span, rest int, err error) {
 	if len(src) > maxSource {
 		return Span{0, len(src)}, len(src), errTooLong
@@ -116,7 +120,8 @@ func (s *splitter) trackDepth() {
 	}
 }
 
-// opensBlock reports whether IF or REPEAT starts a compound statement, as opposed to a function call with several arguments or IF [NOT] EXISTS name.
+// opensBlock reports whether IF or REPEAT starts a compound statement, as opposed to a function
+// call with several arguments or IF [NOT] EXISTS name.
 func (s *splitter) opensBlock() bool {
 	ahead := s.l
 	next, after := s.t[1], s.t[2]
@@ -131,7 +136,8 @@ func (s *splitter) opensBlock() bool {
 		return true
 	}
 	depth := 1
-	for t := s.t[2]; t.kind != kindEOF && depth > 0 && depth < maxDepth; t, _ = ahead.next() { // Parse rejects deeper nesting anyway
+	for t := s.t[2]; t.kind != kindEOF && depth > 0 && depth < maxDepth; t, _ = ahead.next() {
+		// Parse rejects deeper nesting anyway.
 		switch t.word {
 		case "(":
 			depth++

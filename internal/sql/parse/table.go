@@ -15,7 +15,8 @@ type joinItem struct {
 	kind  string
 }
 
-// tableRef parses a table reference and its joins. A join condition binds to the nearest preceding join that has none.
+// tableRef parses a table reference and its joins. A join condition binds to the nearest preceding
+// join that has none.
 func (p *parser) tableRef() TableExpr {
 	if !p.enter() {
 		return &TableRef{}
@@ -51,11 +52,15 @@ func (p *parser) tableRef() TableExpr {
 // reduce joins the last two items.
 func (p *parser) reduce(stack []joinItem, on Expr, using []Ident) []joinItem {
 	left, right := &stack[len(stack)-2], stack[len(stack)-1]
-	left.table = &JoinExpr{Kind: right.kind, Left: left.table, Right: right.table, On: on, Using: using, Span: p.from(left.table.Range().Start)}
+	left.table = &JoinExpr{
+		Kind: right.kind, Left: left.table, Right: right.table, On: on, Using: using,
+		Span: p.from(left.table.Range().Start),
+	}
 	return stack[:len(stack)-1]
 }
 
-// foldJoins joins the remaining items left-associatively: a JOIN b JOIN c ON x is (a JOIN b) JOIN c ON x.
+// foldJoins joins the remaining items left-associatively: a JOIN b JOIN c ON x is (a JOIN b) JOIN c
+// ON x.
 func foldJoins(stack []joinItem) TableExpr {
 	left := stack[0].table
 	for _, item := range stack[1:] {

@@ -1,7 +1,8 @@
 package parse
 
-// Unquote appends to dst the value of the string slot s of src. Adjacent strings are joined. It expects a slot that
-// Fingerprint returned for the same text and mode; for slots of other kinds it appends their text as written.
+// Unquote appends to dst the value of the string slot s of src. Adjacent strings are joined. It
+// expects a slot that Fingerprint returned for the same text and mode; for slots of other kinds it
+// appends their text as written.
 func Unquote(src []byte, s Slot, mode Mode, dst []byte) []byte {
 	text := src[s.Start:s.End]
 	if s.Kind != SlotString || len(text) < 2 {

@@ -1,6 +1,9 @@
 package parse
 
-// Walk calls f for n and, if f returns true, walks n's children in source order. It visits statements, queries, table references, expressions and assignment columns, including those in subqueries. Nodes are passed as pointers. For SelectItem, OrderItem, Limit and With, only the contents are visited.
+// Walk calls f for n and, if f returns true, walks n's children in source order. It visits
+// statements, queries, table references, expressions and assignment columns, including those in
+// subqueries. Nodes are passed as pointers. For SelectItem, OrderItem, Limit and With, only the
+// contents are visited.
 func Walk(n Node, f func(Node) bool) {
 	if n == nil || !f(n) {
 		return

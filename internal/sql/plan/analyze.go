@@ -7,7 +7,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// maxRelations limits the number of tables in one statement, because the co-location check is quadratic. The server allows 61 tables per join.
+// maxRelations limits the number of tables in one statement, because the co-location check is
+// quadratic. The server allows 61 tables per join.
 const maxRelations = 500
 
 // analysis records the tables of a statement and the equalities between their columns.
@@ -216,7 +217,8 @@ func (a *analysis) join(j *parse.JoinExpr, sc *scope, blk *block) error {
 	return a.where(j.On, sc, on)
 }
 
-// derived analyzes a derived table. If each of its rows comes from a single shard, its vindex columns are exposed to the outer query.
+// derived analyzes a derived table. If each of its rows comes from a single shard, its vindex
+// columns are exposed to the outer query.
 func (a *analysis) derived(q parse.Query, name string, columns []parse.Ident, outer, sc *scope, blk *block) error {
 	x := &relation{name: name, kind: relOpaque}
 	first := len(a.relations)
@@ -245,7 +247,8 @@ func (a *analysis) derived(q parse.Query, name string, columns []parse.Ident, ou
 	return nil
 }
 
-// hasShardSpecificRows reports whether any of the relations has rows that are not present on every shard.
+// hasShardSpecificRows reports whether any of the relations has rows that are not present on every
+// shard.
 func hasShardSpecificRows(relations []*relation) bool {
 	for _, i := range relations {
 		if i.kind != relReference && i.kind != relSystem {
@@ -264,13 +267,15 @@ func hasShardedRelation(b *block) bool {
 	return false
 }
 
-// decomposable reports whether q is a candidate for running on each shard independently and concatenating the results.
+// decomposable reports whether q is a candidate for running on each shard independently and
+// concatenating the results.
 func decomposable(q parse.Query) bool {
 	sel, ok := unparen(q).(*parse.SelectStmt)
 	return ok && sel.Limit == nil && !sel.Rollup && sel.Into == nil && len(sel.Windows) == 0 && !hasWindow(sel)
 }
 
-// isShardLocal reports whether each result row of the SELECT depends on only one shard. That is true if it has no grouping, or groups by the columns of a unique vindex.
+// isShardLocal reports whether each result row of the SELECT depends on only one shard. That is
+// true if it has no grouping, or groups by the columns of a unique vindex.
 func (a *analysis) isShardLocal(in *arm) bool {
 	sel := in.sel
 	if sel.Distinct {
@@ -292,7 +297,8 @@ func (a *analysis) isShardLocal(in *arm) bool {
 	return a.coversVindex(list, in)
 }
 
-// coversVindex reports whether the expressions include all columns of a unique vindex of one of the SELECT's tables.
+// coversVindex reports whether the expressions include all columns of a unique vindex of one of the
+// SELECT's tables.
 func (a *analysis) coversVindex(list []parse.Expr, in *arm) bool {
 	have := map[colKey]bool{}
 	e := in.block.equalities()
@@ -317,7 +323,8 @@ func (a *analysis) coversVindex(list []parse.Expr, in *arm) bool {
 	return false
 }
 
-// export maps the columns of a derived table to the underlying columns. The derived table inherits each vindex whose columns it exposes completely.
+// export maps the columns of a derived table to the underlying columns. The derived table inherits
+// each vindex whose columns it exposes completely.
 func (a *analysis) export(x *relation, in *arm, columns []parse.Ident, db *block) {
 	x.exports = map[string]colKey{}
 	for n, it := range in.sel.Items {
@@ -472,7 +479,8 @@ func (a *analysis) in(x *parse.InExpr, sc *scope, blk *block) {
 	}
 }
 
-// inQuery records col IN (SELECT col2 ...) as the equality col = col2 inside the subquery, if that preserves the subquery's semantics.
+// inQuery records col IN (SELECT col2 ...) as the equality col = col2 inside the subquery, if that
+// preserves the subquery's semantics.
 func (a *analysis) inQuery(x *parse.InExpr, sc *scope, blk *block) error {
 	if err := a.expr(x.Expr, sc, blk); err != nil {
 		return err

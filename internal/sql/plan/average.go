@@ -7,7 +7,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// The server computes with more digits of an AVG than it displays. For the values 1, 0 and 0, AVG(a) is 0.3333 but AVG(a) * 100 is 33.3333. The final query (see Finish) therefore receives each AVG at both precisions, and its results are rounded to the scale that the shards report.
+// The server computes with more digits of an AVG than it displays. For the values 1, 0 and 0,
+// AVG(a) is 0.3333 but AVG(a) * 100 is 33.3333. The final query (see Finish) therefore receives
+// each AVG at both precisions, and its results are rounded to the scale that the shards report.
 
 // withExactAverages appends a full-precision copy of each AVG leaf.
 func withExactAverages(leaves []leaf) []leaf {
@@ -35,17 +37,22 @@ const (
 // arithmetic lists the operators and functions that use a number's value rather than its text.
 var arithmetic = map[string]bool{
 	"+": true, "-": true, "*": true, "/": true, "%": true, "DIV": true, "MOD": true,
-	"ROUND": true, "TRUNCATE": true, "FLOOR": true, "CEIL": true, "CEILING": true, "ABS": true, "SIGN": true, "FORMAT": true,
-	"GREATEST": true, "LEAST": true, "SQRT": true, "POW": true, "POWER": true, "EXP": true, "LN": true, "LOG": true, "LOG2": true, "LOG10": true,
+	"ROUND": true, "TRUNCATE": true, "FLOOR": true, "CEIL": true, "CEILING": true, "ABS": true, "SIGN": true,
+	"FORMAT":   true,
+	"GREATEST": true, "LEAST": true, "SQRT": true, "POW": true, "POWER": true, "EXP": true, "LN": true, "LOG": true,
+	"LOG2": true, "LOG10": true,
 }
 
 // passThroughFuncs lists the functions that return one of their arguments.
 var passThroughFuncs = map[string]bool{"IFNULL": true, "COALESCE": true, "IF": true, "NULLIF": true}
 
 // comparisons lists the comparison operators.
-var comparisons = map[string]bool{"=": true, "<=>": true, "<": true, ">": true, "<=": true, ">=": true, "<>": true, "!=": true}
+var comparisons = map[string]bool{
+	"=": true, "<=>": true, "<": true, ">": true, "<=": true, ">=": true, "<>": true, "!=": true,
+}
 
-// classifyAverages returns the usage of each AVG in e. It also adds edits that round the results of arithmetic on those averages.
+// classifyAverages returns the usage of each AVG in e. It also adds edits that round the results of
+// arithmetic on those averages.
 func (g *grouper) classifyAverages(ed *editor, e parse.Expr) map[parse.Expr]avgUsage {
 	out := map[parse.Expr]avgUsage{}
 	var visit func(e parse.Expr, u avgUsage)
@@ -109,7 +116,8 @@ func (g *grouper) classifyAverages(ed *editor, e parse.Expr) map[parse.Expr]avgU
 	return out
 }
 
-// usesAlias reports whether e refers to a select list alias. Such an expression cannot be added to the shards' select list.
+// usesAlias reports whether e refers to a select list alias. Such an expression cannot be added to
+// the shards' select list.
 func (g *grouper) usesAlias(e parse.Expr) bool {
 	found := false
 	parse.Walk(e, func(n parse.Node) bool {

@@ -76,7 +76,8 @@ func classOf(stmt parse.Statement) Class {
 	return Other
 }
 
-// anyShardPlan sends the statement to any shard of the session's keyspace, or of any keyspace if none is selected.
+// anyShardPlan sends the statement to any shard of the session's keyspace, or of any keyspace if
+// none is selected.
 func (b *builder) anyShardPlan(c Class, reason string) *Plan {
 	ks := b.env.Keyspace
 	if isSystemSchema(ks) {
@@ -92,7 +93,8 @@ func (b *builder) push(c Class, v *routing, rewrite *Text) *Plan {
 	return &Plan{Class: c, Fast: &f, Guards: b.guards, Strategy: "push", Reason: v.reason}
 }
 
-// qualify returns the edits that every shard query needs. They rewrite table names that the server would not resolve as the client wrote them.
+// qualify returns the edits that every shard query needs. They rewrite table names that the server
+// would not resolve as the client wrote them.
 func (b *builder) qualify(stmt parse.Node, relations []*relation) *editor {
 	e := &editor{b: b}
 	renamed := map[string]*relation{}
@@ -133,7 +135,8 @@ func (b *builder) qualify(stmt parse.Node, relations []*relation) *editor {
 	return e
 }
 
-// rewrite compiles the edits for a whole statement. It returns nil if the original text can be sent unchanged.
+// rewrite compiles the edits for a whole statement. It returns nil if the original text can be sent
+// unchanged.
 func (e *editor) rewrite(within parse.Span) *Text {
 	if len(e.edits) == 0 && e.b.subSpan.End == 0 {
 		return nil
@@ -210,7 +213,8 @@ func markLock(o Op, lock bool) {
 	}
 }
 
-// routeQuery determines the shards for a query. Each arm of a multi-shard set operation is checked separately.
+// routeQuery determines the shards for a query. Each arm of a multi-shard set operation is checked
+// separately.
 func (b *builder) routeQuery(a *analysis, q parse.Query) (*routing, error) {
 	sharded, v, err := a.keyspaces()
 	if err != nil {

@@ -6,13 +6,21 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// isStored reports whether f calls a function that is not built into the server. If a built-in is missing from the lists, each use causes an unnecessary connection reset. If a name is listed wrongly, session state set by a stored function of that name leaks to other clients.
+// isStored reports whether f calls a function that is not built into the server. If a built-in is
+// missing from the lists, each use causes an unnecessary connection reset. If a name is listed
+// wrongly, session state set by a stored function of that name leaks to other clients.
 func isStored(f *parse.FuncCall, mode parse.Mode) bool {
-	return f.Schema.Name != "" || !builtin[mode.MariaDB][f.Name] && !strings.Contains(f.Name, " ") // as in NEXT VALUE FOR
+	// As in NEXT VALUE FOR.
+	return f.Schema.Name != "" || !builtin[mode.MariaDB][f.Name] && !strings.Contains(f.Name, " ")
 }
 
-// builtin contains the built-in functions of MariaDB (key true) and MySQL (key false), and the keywords that can precede a parenthesis in an expression. A name qualifies if calling it without arguments does not return error 1305. Functions that only some versions have, and that users are likely to define themselves, are omitted: DISTANCE, TO_DATE, TRUNC and UUID_V7.
-var builtin = map[bool]map[string]bool{false: nameSet(builtinNames + mysqlNames), true: nameSet(builtinNames + mariadbNames)}
+// builtin contains the built-in functions of MariaDB (key true) and MySQL (key false), and the
+// keywords that can precede a parenthesis in an expression. A name qualifies if calling it without
+// arguments does not return error 1305. Functions that only some versions have, and that users are
+// likely to define themselves, are omitted: DISTANCE, TO_DATE, TRUNC and UUID_V7.
+var builtin = map[bool]map[string]bool{
+	false: nameSet(builtinNames + mysqlNames), true: nameSet(builtinNames + mariadbNames),
+}
 
 func nameSet(list string) map[string]bool {
 	names := map[string]bool{}

@@ -18,28 +18,38 @@ func (b *builder) ddl(x *parse.DDLStmt) (*Plan, error) {
 		return nil, err
 	}
 	if !ks.Sharded {
-		return &Plan{Class: DDL, Fast: &Fast{Keyspace: ks.Name, Kind: Unsharded}, Strategy: "push", Reason: "unsharded keyspace"}, nil
+		return &Plan{
+			Class: DDL, Fast: &Fast{Keyspace: ks.Name, Kind: Unsharded}, Strategy: "push", Reason: "unsharded keyspace",
+		}, nil
 	}
 	if x.Query != nil && x.Object == "TABLE" {
-		return nil, errcode.New(errcode.Unsupported, "CREATE TABLE ... SELECT", "create the table, then INSERT ... SELECT")
+		return nil, errcode.New(errcode.Unsupported, "CREATE TABLE ... SELECT",
+			"create the table, then INSERT ... SELECT")
 	}
 	if x.Temporary {
-		return nil, errcode.New(errcode.Unsupported, "CREATE TEMPORARY TABLE", "choose one shard with USE `KEYSPACE:SHARD`, or use an unsharded keyspace")
+		return nil, errcode.New(errcode.Unsupported, "CREATE TEMPORARY TABLE",
+			"choose one shard with USE `KEYSPACE:SHARD`, or use an unsharded keyspace")
 	}
 	text := (&editor{b: b}).compile(b.statementSpan())
 	switch x.Verb {
 	case "CHECKSUM":
-		return nil, errcode.New(errcode.Unsupported, "CHECKSUM TABLE", "each shard has its own checksum, so choose one shard with USE `KEYSPACE:SHARD`")
+		return nil, errcode.New(errcode.Unsupported, "CHECKSUM TABLE",
+			"each shard has its own checksum, so choose one shard with USE `KEYSPACE:SHARD`")
 	case "ANALYZE", "OPTIMIZE", "CHECK", "REPAIR": // result columns: Table, Op, Msg_type, Msg_text
 		var keys []Key
 		for c := range Column(4) {
 			keys = append(keys, Key{Col: c, Weight: NoColumn, Number: -1})
 		}
 		r := &Route{Keyspace: ks.Name, Dest: Dest{Kind: DestAll}, Text: text, Lock: true}
-		return &Plan{Class: DDL, Root: &Dedup{Input: r, Keys: keys}, NoCache: true, Strategy: "scatter", Reason: "each shard reports on its part of the table"}, nil
+		return &Plan{
+			Class: DDL, Root: &Dedup{Input: r, Keys: keys}, NoCache: true, Strategy: "scatter",
+			Reason: "each shard reports on its part of the table",
+		}, nil
 	}
 	op := &Broadcast{Keyspace: ks.Name, Text: text, RetryHint: ddlRetryHint(x)}
-	return &Plan{Class: DDL, Root: op, NoCache: true, Strategy: "write", Reason: "a schema change applies to every shard"}, nil
+	return &Plan{
+		Class: DDL, Root: op, NoCache: true, Strategy: "write", Reason: "a schema change applies to every shard",
+	}, nil
 }
 
 // ddlKeyspace returns the keyspace of a schema change. All tables must be in the same keyspace.
@@ -63,7 +73,8 @@ func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
 			return nil, errcode.New(errcode.NoSuchKeyspace, name)
 		}
 		if to := b.env.VSchema.RoutedTo(name, t.Name.Name); to != "" && x.Object != "DATABASE" {
-			return nil, errcode.New(errcode.Unsupported, x.Verb+" of a table that a routing rule redirects to another keyspace", "refer to it as "+to)
+			return nil, errcode.New(errcode.Unsupported,
+				x.Verb+" of a table that a routing rule redirects to another keyspace", "refer to it as "+to)
 		}
 		names[name] = true
 		b.recordTable(name, t.Name.Name)
@@ -101,7 +112,8 @@ func ddlRetryHint(x *parse.DDLStmt) string {
 	return "fix the cause and run the statement on the shards where it failed: USE `KEYSPACE:SHARD`"
 }
 
-// managed handles statements about databases and accounts, which the cluster manages instead of SQL clients. It returns nil for other statements.
+// managed handles statements about databases and accounts, which the cluster manages instead of SQL
+// clients. It returns nil for other statements.
 func (b *builder) managed(stmt parse.Statement) (*Plan, error) {
 	switch x := stmt.(type) {
 	case *parse.OtherStmt:
@@ -124,7 +136,10 @@ func (b *builder) database(x *parse.DDLStmt, name string) (*Plan, error) {
 	const exists, missing = 1007, 1008
 	found := b.keyspace(name) != nil
 	note := func(code uint16, text string, affected uint64) (*Plan, error) {
-		return &Plan{Class: DDL, Root: &Note{Code: code, Text: text, Affected: affected}, NoCache: true, Strategy: "push", Reason: "handled by the gateway"}, nil
+		return &Plan{
+			Class: DDL, Root: &Note{Code: code, Text: text, Affected: affected}, NoCache: true, Strategy: "push",
+			Reason: "handled by the gateway",
+		}, nil
 	}
 	switch {
 	case x.Verb == "CREATE" && found && x.IfNotExists:

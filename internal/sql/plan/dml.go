@@ -27,7 +27,10 @@ type dmlPlanner struct {
 
 // update plans UPDATE.
 func (b *builder) update(x *parse.UpdateStmt) (*Plan, error) {
-	c := &dmlPlanner{b: b, stmt: x, verb: "UPDATE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan, returns: x.Returning}
+	c := &dmlPlanner{
+		b: b, stmt: x, verb: "UPDATE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan,
+		returns: x.Returning,
+	}
 	if err := c.analyze(x.With, x.Tables); err != nil {
 		return nil, err
 	}
@@ -49,7 +52,10 @@ func (b *builder) update(x *parse.UpdateStmt) (*Plan, error) {
 
 // delete plans DELETE.
 func (b *builder) delete(x *parse.DeleteStmt) (*Plan, error) {
-	c := &dmlPlanner{b: b, stmt: x, verb: "DELETE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan, returns: x.Returning}
+	c := &dmlPlanner{
+		b: b, stmt: x, verb: "DELETE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan,
+		returns: x.Returning,
+	}
 	if err := c.analyze(x.With, x.From); err != nil {
 		return nil, err
 	}
@@ -103,7 +109,8 @@ func (c *dmlPlanner) addTarget(i *relation) {
 	}
 }
 
-// checkVindexUpdate rejects an assignment to a vindex column unless the value stays the same. Owned lookup vindexes are exempt.
+// checkVindexUpdate rejects an assignment to a vindex column unless the value stays the same. Owned
+// lookup vindexes are exempt.
 func (c *dmlPlanner) checkVindexUpdate(i *relation, s parse.Assignment) error {
 	if i == nil || i.kind != relSharded || isSelfAssignment(s) {
 		return nil
@@ -204,7 +211,8 @@ func (c *dmlPlanner) checkMultiShard(r *Route) error {
 		return errcode.New(errcode.CrossShardLimit, c.verb)
 	}
 	if len(c.returns) > 0 {
-		return errcode.New(errcode.Unsupported, c.verb+" ... RETURNING across shards", "filter on the sharding key in the WHERE clause")
+		return errcode.New(errcode.Unsupported, c.verb+" ... RETURNING across shards",
+			"filter on the sharding key in the WHERE clause")
 	}
 	if c.b.env.SafeUpdates && r.Dest.Kind == DestAll && c.where == nil {
 		return errcode.New(errcode.UnsafeUpdate)
@@ -215,7 +223,8 @@ func (c *dmlPlanner) checkMultiShard(r *Route) error {
 // reference plans a change to every copy of a reference table.
 func (c *dmlPlanner) reference(t *relation) (*Plan, error) {
 	if hasShardSpecificRows(without(c.a.relations, t)) {
-		return nil, errcode.New(errcode.Unsupported, c.verb+" of a reference table using a non-reference table", "select the rows first and identify them by key")
+		return nil, errcode.New(errcode.Unsupported, c.verb+" of a reference table using a non-reference table",
+			"select the rows first and identify them by key")
 	}
 	return c.b.writeAllCopies(t, c.stmt, c.a.relations)
 }
@@ -234,7 +243,8 @@ func (c *dmlPlanner) affectedLookups(set []parse.Assignment) ([]vschema.ColumnVi
 		}
 	}
 	if len(out) > 0 && (len(c.sc.relations) != 1 || c.limit != nil || len(c.order) > 0 || len(c.returns) > 0) {
-		return nil, errcode.New(errcode.Unsupported, c.verb+" with joins, LIMIT or RETURNING of a table that owns lookup vindexes",
+		return nil, errcode.New(errcode.Unsupported,
+			c.verb+" with joins, LIMIT or RETURNING of a table that owns lookup vindexes",
 			"identify the rows by key in the WHERE clause")
 	}
 	return out, checkLookupAssignments(set, out)
@@ -262,10 +272,13 @@ func newValue(set []parse.Assignment, column string, ed *editor) *Text {
 	return out
 }
 
-// checkLookupAssignments rejects new values for lookup columns that the preliminary SELECT and the UPDATE could evaluate differently. The lookup rows would then not match the owner rows.
+// checkLookupAssignments rejects new values for lookup columns that the preliminary SELECT and the
+// UPDATE could evaluate differently. The lookup rows would then not match the owner rows.
 func checkLookupAssignments(set []parse.Assignment, lookups []vschema.ColumnVindex) error {
 	for n, s := range set {
-		if !slices.ContainsFunc(lookups, func(cv vschema.ColumnVindex) bool { return cv.Index(s.Column.Name.Name) >= 0 }) {
+		if !slices.ContainsFunc(lookups, func(cv vschema.ColumnVindex) bool {
+			return cv.Index(s.Column.Name.Name) >= 0
+		}) {
 			continue
 		}
 		reason := ""
@@ -287,7 +300,8 @@ func checkLookupAssignments(set []parse.Assignment, lookups []vschema.ColumnVind
 			return reason == ""
 		})
 		if reason != "" {
-			return errcode.New(errcode.Unsupported, reason+" in the new value of "+s.Column.Name.Name+", which has a lookup vindex,",
+			return errcode.New(errcode.Unsupported,
+				reason+" in the new value of "+s.Column.Name.Name+", which has a lookup vindex,",
 				"select the value first and set it as a constant")
 		}
 	}
@@ -295,7 +309,9 @@ func checkLookupAssignments(set []parse.Assignment, lookups []vschema.ColumnVind
 }
 
 // withLookupMaintenance wraps the route in an operator that maintains the lookup rows.
-func (c *dmlPlanner) withLookupMaintenance(r *Route, lookups []vschema.ColumnVindex, set []parse.Assignment, ed *editor) (Op, error) {
+func (c *dmlPlanner) withLookupMaintenance(
+	r *Route, lookups []vschema.ColumnVindex, set []parse.Assignment, ed *editor,
+) (Op, error) {
 	t := c.sc.relations[0]
 	op := &Change{Route: r, Table: t.table, Delete: set == nil}
 	read := &Text{}

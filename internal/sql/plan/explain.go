@@ -5,7 +5,8 @@ import (
 	"strings"
 )
 
-// Explain formats the plan for display, with one line per node and two spaces of indentation per level.
+// Explain formats the plan for display, with one line per node and two spaces of indentation per
+// level.
 func (p *Plan) Explain() string {
 	var s strings.Builder
 	fmt.Fprintf(&s, "%s: %s (%s)\n", p.Class, p.Strategy, p.Reason)
@@ -156,7 +157,10 @@ func (l *Limit) line() string {
 	return out
 }
 
-var aggNames = [...]string{"", "count", "sum", "min", "max", "avg", "bit_and", "bit_or", "bit_xor", "count_distinct", "sum_distinct", "avg_distinct", "concat"}
+var aggNames = [...]string{
+	"", "count", "sum", "min", "max", "avg", "bit_and", "bit_or", "bit_xor", "count_distinct", "sum_distinct",
+	"avg_distinct", "concat",
+}
 
 func (g *Group) line() string {
 	out := "Group"

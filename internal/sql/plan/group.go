@@ -35,7 +35,8 @@ var mergeKinds = map[string]AggKind{
 func (m *merger) grouped() (*Plan, error) {
 	g := &grouper{merger: m}
 	if m.star {
-		return nil, errcode.New(errcode.Unsupported, "SELECT * with grouping across shards", "list the columns explicitly")
+		return nil, errcode.New(errcode.Unsupported, "SELECT * with grouping across shards",
+			"list the columns explicitly")
 	}
 	if g.canMergeDirectly() {
 		return g.directPlan()
@@ -43,7 +44,9 @@ func (m *merger) grouped() (*Plan, error) {
 	return g.finishPlan()
 }
 
-// canMergeDirectly reports whether the gateway can compute the result itself. Each select item must be a bare aggregate or contain none, and ORDER BY may use only select items and grouping expressions.
+// canMergeDirectly reports whether the gateway can compute the result itself. Each select item must
+// be a bare aggregate or contain none, and ORDER BY may use only select items and grouping
+// expressions.
 func (g *grouper) canMergeDirectly() bool {
 	if g.sel.Having != nil || g.sel.Distinct {
 		return false
@@ -126,7 +129,10 @@ func (g *grouper) group(keys []sortKey) (Op, int) {
 	r := g.route()
 	op := &Group{Input: r, Keys: g.keys(keys), Scalar: len(g.sel.GroupBy) == 0}
 	for _, p := range g.aggs {
-		a := Agg{Kind: p.kind, Col: Column(p.item), Weight: g.optional(p.weight), Sum: g.optional(p.sum), Count: g.optional(p.count), Args: g.keys(p.args), Exact: p.exact}
+		a := Agg{
+			Kind: p.kind, Col: Column(p.item), Weight: g.optional(p.weight), Sum: g.optional(p.sum),
+			Count: g.optional(p.count), Args: g.keys(p.args), Exact: p.exact,
+		}
 		if p.item < 0 {
 			a.Col = g.col(p.hidden)
 		}
@@ -169,7 +175,9 @@ func (g *grouper) afterWhere() int {
 	return g.sel.ItemsEnd
 }
 
-// fullScaleSuffix forces the server to return a sum of quotients at full internal precision. Individually rounded partial sums would not add up to the rounded total. The maximum scale of a DECIMAL is 30.
+// fullScaleSuffix forces the server to return a sum of quotients at full internal precision.
+// Individually rounded partial sums would not add up to the rounded total. The maximum scale of a
+// DECIMAL is 30.
 const fullScaleSuffix = " + 0.000000000000000000000000000000"
 
 // aggregate records how to merge the column of a select item, or of a hidden leaf if item < 0.
@@ -230,7 +238,8 @@ func (g *grouper) distinctAgg(f *parse.FuncCall, p pendingAgg) error {
 	return nil
 }
 
-// keyText returns the text for e as a GROUP BY key. It wraps constants, because a bare number would be read as a column position.
+// keyText returns the text for e as a GROUP BY key. It wraps constants, because a bare number would
+// be read as a column position.
 func (g *grouper) keyText(e parse.Expr, t *Text) *Text {
 	if _, constant := g.b.valueOf(e); constant {
 		return wrap("IFNULL(", t, ", NULL)")
@@ -238,7 +247,8 @@ func (g *grouper) keyText(e parse.Expr, t *Text) *Text {
 	return t
 }
 
-// minOf returns an expression for a representative value of a group: a plain column unchanged, or MIN of any other expression. Every server accepts this, however it detects functional dependence.
+// minOf returns an expression for a representative value of a group: a plain column unchanged, or
+// MIN of any other expression. Every server accepts this, however it detects functional dependence.
 func minOf(e parse.Expr, t *Text) *Text {
 	if _, ok := unparenExpr(e).(*parse.ColumnRef); ok {
 		return t
@@ -270,7 +280,8 @@ func (g *grouper) groupKeys() []sortKey {
 // visible reports whether select item n is column n of the shards' rows.
 func (g *grouper) visible(n int) bool { return n < len(g.sel.Items) && !g.star }
 
-// orderKey returns the sort key for a select item or grouping expression, and adds the hidden columns that it needs.
+// orderKey returns the sort key for a select item or grouping expression, and adds the hidden
+// columns that it needs.
 func (g *grouper) orderKey(o parse.OrderItem) sortKey {
 	n := g.b.itemIndex(g.sel, o.Expr)
 	if n < 0 {
@@ -300,7 +311,9 @@ type leaf struct {
 	exact bool // the full-precision copy of an AVG
 }
 
-// finishPlan plans a SELECT with expressions over aggregates in its select list, HAVING or ORDER BY. The gateway merges the aggregates and sends them to a server in a final query that evaluates the rest.
+// finishPlan plans a SELECT with expressions over aggregates in its select list, HAVING or ORDER
+// BY. The gateway merges the aggregates and sends them to a server in a final query that evaluates
+// the rest.
 func (g *grouper) finishPlan() (*Plan, error) {
 	if err := g.checkFinishable(); err != nil {
 		return nil, err
@@ -377,7 +390,8 @@ func (g *grouper) anyOf(e parse.Expr, t *Text) *Text {
 func (g *grouper) checkFinishable() error {
 	for _, o := range g.sel.Options {
 		if o.Name == "SQL_CALC_FOUND_ROWS" {
-			return errcode.New(errcode.Unsupported, "SQL_CALC_FOUND_ROWS with expressions over cross-shard aggregates", "count the rows in a separate statement")
+			return errcode.New(errcode.Unsupported, "SQL_CALC_FOUND_ROWS with expressions over cross-shard aggregates",
+				"count the rows in a separate statement")
 		}
 	}
 	exprs := []parse.Expr{g.sel.Having}
@@ -395,7 +409,8 @@ func (g *grouper) checkFinishable() error {
 	return nil
 }
 
-// leaves collects the expressions that the shards must compute: grouping expressions, aggregates and other columns.
+// leaves collects the expressions that the shards must compute: grouping expressions, aggregates
+// and other columns.
 func (g *grouper) leaves() []leaf {
 	var out []leaf
 	collect := func(e parse.Expr) {
@@ -490,9 +505,11 @@ func (g *grouper) leafKeys(leaves []leaf) []sortKey {
 	return out
 }
 
-// shardText rewrites the shard query to select the leaves, and removes the clauses that the final query applies.
+// shardText rewrites the shard query to select the leaves, and removes the clauses that the final
+// query applies.
 func (g *grouper) shardText(items *Text) {
-	// The select list is about to be replaced, so first expand the GROUP BY keys that refer to it by position or alias.
+	// The select list is about to be replaced, so first expand the GROUP BY keys that refer to it
+	// by position or alias.
 	for _, k := range g.sel.GroupBy {
 		if e := g.b.groupExpr(g.sel, k.Expr); e != unparenExpr(k.Expr) {
 			g.ed.put(k.Expr.Range(), g.keyText(e, g.text(e)).pieces...)
@@ -566,7 +583,8 @@ func (g *grouper) finalText(ed *editor, leaves []leaf) (head, tail *Text) {
 	return head, tail
 }
 
-// inlineAliases replaces aliases in HAVING with their expressions, because the final query filters with WHERE.
+// inlineAliases replaces aliases in HAVING with their expressions, because the final query filters
+// with WHERE.
 func (g *grouper) inlineAliases(ed *editor, having parse.Expr, leaves []leaf) {
 	parse.Walk(having, func(n parse.Node) bool {
 		c, ok := n.(*parse.ColumnRef)

@@ -91,12 +91,14 @@ func (b *builder) insertReference(x *parse.InsertStmt, target *relation) (*Plan,
 		return nil, err
 	}
 	if hasShardSpecificRows(without(a.relations, target)) {
-		return nil, errcode.New(errcode.Unsupported, "INSERT into a reference table from a non-reference table", "select the rows first and insert them as values")
+		return nil, errcode.New(errcode.Unsupported, "INSERT into a reference table from a non-reference table",
+			"select the rows first and insert them as values")
 	}
 	return b.writeAllCopies(target, x, a.relations)
 }
 
-// insertSelectLocal pushes down an INSERT ... SELECT that reads and writes the same shard. ok is false if rows may cross shards.
+// insertSelectLocal pushes down an INSERT ... SELECT that reads and writes the same shard. ok is
+// false if rows may cross shards.
 func (b *builder) insertSelectLocal(x *parse.InsertStmt, target *relation) (p *Plan, ok bool, err error) {
 	if target.table.AutoIncrement != nil || len(ownedLookups(target.table)) > 0 || insertHasQuery(x) {
 		return nil, false, nil
@@ -114,9 +116,11 @@ func (b *builder) insertSelectLocal(x *parse.InsertStmt, target *relation) (p *P
 	if err != nil || v.fast == nil || v.fast.Kind != ByValue || v.keyspace != target.table.Keyspace.Name {
 		return nil, false, nil
 	}
-	// The selected value of the target's primary vindex must be the value that the SELECT is bound to.
+	// The selected value of the target's primary vindex must be the value that the SELECT is bound
+	// to.
 	pv := target.table.ColumnVindexes[0]
-	if v.fast.Vindex == nil || pv.Vindex != vindex.Vindex(v.fast.Vindex) || len(pv.Columns) != 1 || len(x.Columns) == 0 {
+	if v.fast.Vindex == nil || pv.Vindex != vindex.Vindex(v.fast.Vindex) || len(pv.Columns) != 1 ||
+		len(x.Columns) == 0 {
 		return nil, false, nil
 	}
 	n := columnIndex(x.Columns, pv.Columns[0])
@@ -178,7 +182,8 @@ func (b *builder) checkUpsert(x *parse.InsertStmt, t *vschema.Table) error {
 	return nil
 }
 
-// isSelfAssignment reports whether an assignment leaves the column unchanged. The forms are id = id and id = LAST_INSERT_ID(id), which an upsert uses to return the ID of the existing row.
+// isSelfAssignment reports whether an assignment leaves the column unchanged. The forms are id = id
+// and id = LAST_INSERT_ID(id), which an upsert uses to return the ID of the existing row.
 func isSelfAssignment(s parse.Assignment) bool {
 	e := unparenExpr(s.Value)
 	if f, ok := e.(*parse.FuncCall); ok && f.Name == "LAST_INSERT_ID" && f.Schema.Name == "" && len(f.Args) == 1 {
@@ -207,11 +212,13 @@ func (b *builder) insertRows(x *parse.InsertStmt, target *relation) (*Plan, erro
 		return nil, err
 	}
 	if len(ownedLookups(t)) > 0 && (x.Replace || x.Ignore || len(x.OnDuplicate) > 0) {
-		return nil, errcode.New(errcode.Unsupported, "REPLACE, INSERT IGNORE or ON DUPLICATE KEY UPDATE of a table that owns lookup vindexes",
+		return nil, errcode.New(errcode.Unsupported,
+			"REPLACE, INSERT IGNORE or ON DUPLICATE KEY UPDATE of a table that owns lookup vindexes",
 			"use INSERT, and UPDATE or DELETE by key")
 	}
 	if len(x.Returning) > 0 && x.Query != nil {
-		return nil, errcode.New(errcode.Unsupported, "INSERT ... SELECT ... RETURNING", "select the rows first and insert them with VALUES")
+		return nil, errcode.New(errcode.Unsupported, "INSERT ... SELECT ... RETURNING",
+			"select the rows first and insert them with VALUES")
 	}
 	relations, err := b.insertQueries(x, target)
 	if err != nil {
@@ -221,7 +228,9 @@ func (b *builder) insertRows(x *parse.InsertStmt, target *relation) (*Plan, erro
 	if p := b.insertOne(x, target, ed); p != nil {
 		return p, nil
 	}
-	op := &Insert{Table: t, Replace: x.Replace, Ignore: x.Ignore, Upsert: len(x.OnDuplicate) > 0, Returning: len(x.Returning) > 0}
+	op := &Insert{
+		Table: t, Replace: x.Replace, Ignore: x.Ignore, Upsert: len(x.OnDuplicate) > 0, Returning: len(x.Returning) > 0,
+	}
 	if err := b.insertText(op, x, ed); err != nil {
 		return nil, err
 	}
@@ -242,10 +251,15 @@ func (b *builder) insertRows(x *parse.InsertStmt, target *relation) (*Plan, erro
 		}
 		op.Select = p
 	}
-	return &Plan{Class: Write, Root: op, NoCache: len(b.slots) > maxCachedValues || len(b.slots) == 0 || op.Bulk != nil, Strategy: "write", Reason: "each row goes to its shard"}, nil
+	return &Plan{
+		Class: Write, Root: op, NoCache: len(b.slots) > maxCachedValues || len(b.slots) == 0 || op.Bulk != nil,
+		Strategy: "write", Reason: "each row goes to its shard",
+	}, nil
 }
 
-// insertQueries rejects subqueries in values and assignments that need a shard other than the inserted row's. It returns the statement's tables, excluding the source tables of INSERT ... SELECT.
+// insertQueries rejects subqueries in values and assignments that need a shard other than the
+// inserted row's. It returns the statement's tables, excluding the source tables of INSERT ...
+// SELECT.
 func (b *builder) insertQueries(x *parse.InsertStmt, target *relation) ([]*relation, error) {
 	relations := []*relation{target}
 	if !insertHasQuery(x) {
@@ -294,7 +308,8 @@ func hasParams(n parse.Node) bool {
 	return found
 }
 
-// maxCachedValues is the maximum number of literals in an INSERT whose plan is cached. Each adds about 100 bytes to the plan.
+// maxCachedValues is the maximum number of literals in an INSERT whose plan is cached. Each adds
+// about 100 bytes to the plan.
 const maxCachedValues = 256
 
 // insertText splits the statement into head, rows and tail.
@@ -343,7 +358,8 @@ func (b *builder) insertText(op *Insert, x *parse.InsertStmt, ed *editor) error 
 	return nil
 }
 
-// BulkRows returns the rows of one batch from Insert.Bulk. The values are copied and do not refer to slots in src.
+// BulkRows returns the rows of one batch from Insert.Bulk. The values are copied and do not refer
+// to slots in src.
 func BulkRows(src []byte, batch parse.Span, mode parse.Mode) ([][]InsertValue, error) {
 	list, err := parse.Rows(src, batch, mode)
 	if err != nil {
@@ -356,7 +372,8 @@ func BulkRows(src []byte, batch parse.Span, mode parse.Mode) ([][]InsertValue, e
 		for _, e := range r.Values {
 			v := b.insertValue(e)
 			if !v.Default && !v.Known && containsQuery(e) {
-				return nil, errcode.New(errcode.Unsupported, "a subquery in the rows of a very long INSERT", "insert fewer rows at a time")
+				return nil, errcode.New(errcode.Unsupported, "a subquery in the rows of a very long INSERT",
+					"insert fewer rows at a time")
 			}
 			rows[i] = append(rows[i], v)
 		}
@@ -376,7 +393,8 @@ func (b *builder) insertValue(e parse.Expr) InsertValue {
 	return v
 }
 
-// withEdits returns v with the edits inside its expression applied, such as rewritten table names in a subquery.
+// withEdits returns v with the edits inside its expression applied, such as rewritten table names
+// in a subquery.
 func (v InsertValue) withEdits(ed *editor, e parse.Expr) InsertValue {
 	if !v.Default && !v.Known && len(ed.edits) > 0 {
 		v.Text = ed.compile(e.Range())
@@ -397,7 +415,8 @@ func isStandalone(e parse.Expr) bool {
 	return alone
 }
 
-// alwaysMaps reports whether v maps every literal of this kind to a shard, so that a single-row INSERT needs no check.
+// alwaysMaps reports whether v maps every literal of this kind to a shard, so that a single-row
+// INSERT needs no check.
 func alwaysMaps(v vindex.Vindex, lit *parse.Literal) bool {
 	switch v.Type() {
 	case "xxhash", "binary", "binary_md5", "unicode_loose_md5", "unicode_loose_xxhash":
@@ -408,10 +427,12 @@ func alwaysMaps(v vindex.Vindex, lit *parse.Literal) bool {
 	return false
 }
 
-// insertOne plans a single-row INSERT whose shard is a function of one literal or parameter. It returns nil if the INSERT needs the general plan.
+// insertOne plans a single-row INSERT whose shard is a function of one literal or parameter. It
+// returns nil if the INSERT needs the general plan.
 func (b *builder) insertOne(x *parse.InsertStmt, target *relation, ed *editor) *Plan {
 	t := target.table
-	if len(t.ColumnVindexes) == 0 || len(t.ColumnVindexes[0].Columns) != 1 || len(t.ColumnVindexes) > 1 || t.AutoIncrement != nil || target.kind != relSharded || b.env.Unbound {
+	if len(t.ColumnVindexes) == 0 || len(t.ColumnVindexes[0].Columns) != 1 || len(t.ColumnVindexes) > 1 ||
+		t.AutoIncrement != nil || target.kind != relSharded || b.env.Unbound {
 		return nil
 	}
 	f, ok := t.ColumnVindexes[0].Vindex.(vindex.Functional)
@@ -431,11 +452,15 @@ func (b *builder) insertOne(x *parse.InsertStmt, target *relation, ed *editor) *
 	if !ok || v.Const != nil {
 		return nil
 	}
-	fast := &Fast{Keyspace: t.Keyspace.Name, Kind: ByValue, Vindex: f, Value: v, Rewrite: ed.rewrite(b.statementSpan()), Strict: true}
+	fast := &Fast{
+		Keyspace: t.Keyspace.Name, Kind: ByValue, Vindex: f, Value: v,
+		Rewrite: ed.rewrite(b.statementSpan()), Strict: true,
+	}
 	return &Plan{Class: Write, Fast: fast, Guards: b.guards, Strategy: "push", Reason: "one row"}
 }
 
-// keyValue returns the expression that a single-row INSERT supplies for the first primary vindex column, or nil if it cannot be determined.
+// keyValue returns the expression that a single-row INSERT supplies for the first primary vindex
+// column, or nil if it cannot be determined.
 func keyValue(x *parse.InsertStmt, t *vschema.Table) parse.Expr {
 	column := t.ColumnVindexes[0].Columns[0]
 	var e parse.Expr

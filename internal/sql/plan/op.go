@@ -53,7 +53,8 @@ type Route struct {
 	CountOnce bool     // count affected rows once, not per shard (reference tables)
 }
 
-// Column is a column index. A negative index counts from the end of the row, where -1 is the last column. This is needed because the width of * is unknown at planning time.
+// Column is a column index. A negative index counts from the end of the row, where -1 is the last
+// column. This is needed because the width of * is unknown at planning time.
 type Column int
 
 // Key is a column that rows are compared by.
@@ -109,7 +110,8 @@ type Agg struct {
 	Exact  bool   // averages: use the server's internal precision
 }
 
-// Group combines rows with equal Keys from all shards into one row. Without Keys it produces exactly one group, even for empty input.
+// Group combines rows with equal Keys from all shards into one row. Without Keys it produces
+// exactly one group, even for empty input.
 type Group struct {
 	Input  Op
 	Keys   []Key
@@ -137,7 +139,9 @@ type Limit struct {
 	Parameterized bool // Count or Offset is a parameter; the plan gives routing but cannot run
 }
 
-// Finish runs a final query over its input rows on any shard of the keyspace. This lets a server evaluate the parts that the gateway cannot, such as HAVING and expressions over aggregates. The input rows are inlined as the derived table FinishName, with columns c0, c1, ...
+// Finish runs a final query over its input rows on any shard of the keyspace. This lets a server
+// evaluate the parts that the gateway cannot, such as HAVING and expressions over aggregates. The
+// input rows are inlined as the derived table FinishName, with columns c0, c1, ...
 type Finish struct {
 	Input      Op
 	Keyspace   string
@@ -219,7 +223,8 @@ type Owned struct {
 	Columns []string       // owner columns; Change.Read returns their old and, for UPDATE, new values
 }
 
-// Change is an UPDATE or DELETE of a table that owns lookup vindexes. The executor reads and locks the affected rows, updates their lookup rows, and then runs the statement.
+// Change is an UPDATE or DELETE of a table that owns lookup vindexes. The executor reads and locks
+// the affected rows, updates their lookup rows, and then runs the statement.
 type Change struct {
 	Route   *Route
 	Table   *vschema.Table

@@ -8,7 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// load plans LOAD DATA into a table that is stored on one shard. For a sharded table, the session handles LOAD DATA LOCAL itself by reading the file and inserting the rows.
+// load plans LOAD DATA into a table that is stored on one shard. For a sharded table, the session
+// handles LOAD DATA LOCAL itself by reading the file and inserting the rows.
 func (b *builder) load(x *parse.LoadDataStmt) (*Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, "LOAD DATA")
@@ -20,15 +21,21 @@ func (b *builder) load(x *parse.LoadDataStmt) (*Plan, error) {
 	if i.table == nil {
 		return b.anyShardPlan(Write, "system table"), nil
 	}
-	f := &Fast{Keyspace: i.table.Keyspace.Name, Kind: Unsharded, Rewrite: b.qualify(x, []*relation{i}).rewrite(b.statementSpan())}
+	f := &Fast{
+		Keyspace: i.table.Keyspace.Name, Kind: Unsharded,
+		Rewrite: b.qualify(x, []*relation{i}).rewrite(b.statementSpan()),
+	}
 	switch i.kind {
 	case relUnsharded:
 	case relPinned:
 		f.Kind, f.ID = Pinned, i.table.Pinned
 	default:
-		return nil, errcode.New(errcode.Unsupported, "LOAD DATA of a file into a sharded table", "use LOAD DATA LOCAL or INSERT")
+		return nil, errcode.New(errcode.Unsupported, "LOAD DATA of a file into a sharded table",
+			"use LOAD DATA LOCAL or INSERT")
 	}
-	return &Plan{Class: Write, Fast: f, Guards: b.guards, Strategy: "push", Reason: "all rows of the table are on one shard"}, nil
+	return &Plan{
+		Class: Write, Fast: f, Guards: b.guards, Strategy: "push", Reason: "all rows of the table are on one shard",
+	}, nil
 }
 
 // show sends SHOW to one shard of the keyspace that the statement refers to.
@@ -47,7 +54,8 @@ func (b *builder) show(x *parse.ShowStmt) (*Plan, error) {
 	return b.onKeyspace(ks, Show, "every shard returns the same result")
 }
 
-// onKeyspace sends the statement to one shard of keyspace ks. An empty ks means the session's keyspace.
+// onKeyspace sends the statement to one shard of keyspace ks. An empty ks means the session's
+// keyspace.
 func (b *builder) onKeyspace(ks string, c Class, reason string) (*Plan, error) {
 	if ks == "" || isSystemSchema(ks) {
 		return b.anyShardPlan(c, reason), nil
@@ -88,7 +96,8 @@ func (b *builder) explain(x *parse.ExplainStmt) (*Plan, error) {
 	return p, nil
 }
 
-// explainPlan handles EXPLAIN FORMAT=PELORUS by returning the gateway's plan without contacting a server.
+// explainPlan handles EXPLAIN FORMAT=PELORUS by returning the gateway's plan without contacting a
+// server.
 func (b *builder) explainPlan(x *parse.ExplainStmt) (*Plan, error) {
 	sub := &builder{src: b.src, slots: b.slots, env: b.env, subSpan: x.BodySpan}
 	inner, err := sub.statement(x.Stmt)
@@ -99,7 +108,10 @@ func (b *builder) explainPlan(x *parse.ExplainStmt) (*Plan, error) {
 	inner.Tables = b.tableNames()
 	inner.Guards = sub.guards
 	lines := strings.Split(strings.TrimSuffix(inner.Explain(), "\n"), "\n")
-	return &Plan{Class: Show, Root: &Lines{Name: "plan", Text: lines}, NoCache: true, Strategy: "push", Reason: "handled by the gateway"}, nil
+	return &Plan{
+		Class: Show, Root: &Lines{Name: "plan", Text: lines}, NoCache: true, Strategy: "push",
+		Reason: "handled by the gateway",
+	}, nil
 }
 
 // explainAny runs EXPLAIN for a multi-shard statement on one shard.
@@ -111,7 +123,8 @@ func (b *builder) explainAny(x *parse.ExplainStmt) (*Plan, error) {
 		}
 	}
 	if x.Analyze {
-		return nil, errcode.New(errcode.Unsupported, "EXPLAIN ANALYZE across shards", "choose one shard with USE `KEYSPACE:SHARD`")
+		return nil, errcode.New(errcode.Unsupported, "EXPLAIN ANALYZE across shards",
+			"choose one shard with USE `KEYSPACE:SHARD`")
 	}
 	ks := ""
 	for n := range sortedKeys(b.seen) {
@@ -126,8 +139,10 @@ func (b *builder) explainAny(x *parse.ExplainStmt) (*Plan, error) {
 
 // other plans a statement of which only the first words and the tables are known.
 func (b *builder) other(x *parse.OtherStmt) (*Plan, error) {
-	if k := b.keyspace(b.env.Keyspace); k != nil && k.Sharded && len(x.Words) > 0 && slices.Contains(compoundKeywords, x.Words[0]) {
-		return nil, errcode.New(errcode.Unsupported, "a compound statement in a sharded keyspace", "choose one shard with USE `KEYSPACE:SHARD`")
+	if k := b.keyspace(b.env.Keyspace); k != nil && k.Sharded && len(x.Words) > 0 &&
+		slices.Contains(compoundKeywords, x.Words[0]) {
+		return nil, errcode.New(errcode.Unsupported, "a compound statement in a sharded keyspace",
+			"choose one shard with USE `KEYSPACE:SHARD`")
 	}
 	if len(x.Tables) == 0 {
 		return b.anyShardPlan(Other, "no table is named"), nil
@@ -160,21 +175,29 @@ func (b *builder) other(x *parse.OtherStmt) (*Plan, error) {
 	ks := first.table.Keyspace.Name
 	switch first.kind {
 	case relUnsharded:
-		return &Plan{Class: Other, Fast: &Fast{Keyspace: ks, Kind: Unsharded}, Strategy: "push", Reason: "unsharded keyspace"}, nil
+		return &Plan{
+			Class: Other, Fast: &Fast{Keyspace: ks, Kind: Unsharded}, Strategy: "push", Reason: "unsharded keyspace",
+		}, nil
 	case relPinned:
-		return &Plan{Class: Other, Fast: &Fast{Keyspace: ks, Kind: Pinned, ID: first.table.Pinned}, Strategy: "push", Reason: "pinned table"}, nil
+		return &Plan{
+			Class: Other, Fast: &Fast{Keyspace: ks, Kind: Pinned, ID: first.table.Pinned}, Strategy: "push",
+			Reason: "pinned table",
+		}, nil
 	}
-	return nil, errcode.New(errcode.Unsupported, strings.Join(x.Words, " "), "choose one shard with USE `KEYSPACE:SHARD`")
+	return nil, errcode.New(errcode.Unsupported, strings.Join(x.Words, " "),
+		"choose one shard with USE `KEYSPACE:SHARD`")
 }
 
-// compoundKeywords lists the keywords that start a compound statement. The planner does not analyze the nested statements.
+// compoundKeywords lists the keywords that start a compound statement. The planner does not analyze
+// the nested statements.
 var compoundKeywords = []string{"BEGIN", "CASE", "FOR", "IF", "LOOP", "REPEAT", "WHILE"}
 
 // setStatement plans SET STATEMENT ... FOR by planning the inner statement.
 func (b *builder) setStatement(x *parse.SetStmt) (*Plan, error) {
 	inner, err := b.statement(x.Body)
 	if err == nil && inner.Fast == nil {
-		err = errcode.New(errcode.Unsupported, "SET STATEMENT for a multi-shard statement", "set the variables with SET SESSION first")
+		err = errcode.New(errcode.Unsupported, "SET STATEMENT for a multi-shard statement",
+			"set the variables with SET SESSION first")
 	}
 	return inner, err
 }

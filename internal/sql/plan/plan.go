@@ -1,6 +1,9 @@
-// Package plan is the query planner. For a parsed statement, it determines which query each shard runs and how to combine their results into the result that a single server would return. A plan is immutable and printable, and can be cached for statements with the same fingerprint.
+// Package plan is the query planner. For a parsed statement, it determines which query each shard
+// runs and how to combine their results into the result that a single server would return. A plan
+// is immutable and printable, and can be cached for statements with the same fingerprint.
 //
-// The planner does not contact servers or evaluate SQL expressions. It builds shard queries by applying small edits to the client's original text.
+// The planner does not contact servers or evaluate SQL expressions. It builds shard queries by
+// applying small edits to the client's original text.
 package plan
 
 import (
@@ -9,7 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// Env contains the planner's inputs other than the statement. Statements with the same fingerprint can share a plan only if their Envs are equal.
+// Env contains the planner's inputs other than the statement. Statements with the same fingerprint
+// can share a plan only if their Envs are equal.
 type Env struct {
 	VSchema     *vschema.Cluster
 	Keyspace    string // the session's default keyspace; "" when none was chosen
@@ -38,7 +42,8 @@ func (c Class) String() string {
 	return [...]string{"unknown", "read", "write", "ddl", "show", "other"}[min(int(c), 5)]
 }
 
-// Uses is the set of session features that a statement uses. The session consults it to pin connections or substitute values.
+// Uses is the set of session features that a statement uses. The session consults it to pin
+// connections or substitute values.
 type Uses uint16
 
 // Session features.
@@ -73,12 +78,17 @@ type Plan struct {
 	Locks    bool     // takes row locks: needs the primary
 	Uses     Uses
 
-	// These fields matter to cross-shard transactions, whose writes may be replayed during recovery. ReplayUnsafeReason names the construct that could make a replay differ, or is empty. HasNondeterministicValues is true if NondeterministicCalls finds calls in the statement. OrderDependentKeys is true if server-generated keys depend on the row order of a query.
+	// These fields matter to cross-shard transactions, whose writes may be replayed during
+	// recovery. ReplayUnsafeReason names the construct that could make a replay differ, or is
+	// empty. HasNondeterministicValues is true if NondeterministicCalls finds calls in the
+	// statement. OrderDependentKeys is true if server-generated keys depend on the row order of a
+	// query.
 	ReplayUnsafeReason                            string
 	HasNondeterministicValues, OrderDependentKeys bool
 }
 
-// Guard is a slot whose text the plan depends on. A statement with the same fingerprint can reuse the plan only if that slot has the same text.
+// Guard is a slot whose text the plan depends on. A statement with the same fingerprint can reuse
+// the plan only if that slot has the same text.
 type Guard struct {
 	Slot int
 	Text string
@@ -123,7 +133,8 @@ type Fast struct {
 	Rewrite  *Text              // nil to send the original text
 }
 
-// Build plans stmt, which was parsed from src. slots must come from the fingerprint of src. Errors carry errcode codes. The plan keeps no reference to src.
+// Build plans stmt, which was parsed from src. slots must come from the fingerprint of src. Errors
+// carry errcode codes. The plan keeps no reference to src.
 func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan, error) {
 	b := &builder{src: src, slots: slots, env: env}
 	p, err := b.statement(stmt)

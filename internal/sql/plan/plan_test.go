@@ -29,7 +29,8 @@ func testCluster(t testing.TB) *vschema.Cluster {
 		}
 		inputs[name] = in
 	}
-	rules := `{"rules":[{"from_table":"moved","to_tables":["main.log"]},{"from_table":"shop.moved","to_tables":["main.log"]}]}`
+	rules :=
+		`{"rules":[{"from_table":"moved","to_tables":["main.log"]},{"from_table":"shop.moved","to_tables":["main.log"]}]}`
 	c, errs := vschema.NewCluster(inputs, rules, 1)
 	for _, err := range errs {
 		t.Errorf("vschema: %v", err)
@@ -59,7 +60,8 @@ func explain(c *vschema.Cluster, sql string) string {
 	return p.Explain()
 }
 
-// TestGolden plans the statements in the testdata files. Each statement is on a line that starts with "> " and is followed by its expected plan.
+// TestGolden plans the statements in the testdata files. Each statement is on a line that starts
+// with "> " and is followed by its expected plan.
 func TestGolden(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {

@@ -13,7 +13,8 @@ func hasCopies(i *relation) bool {
 	return i.kind == relReference || i.table != nil && len(i.table.ReferencedBy) > 0
 }
 
-// writeAllCopies plans a write to every copy of a table in one transaction. It writes the source first, and then every shard of the copies in other keyspaces.
+// writeAllCopies plans a write to every copy of a table in one transaction. It writes the source
+// first, and then every shard of the copies in other keyspaces.
 func (b *builder) writeAllCopies(target *relation, stmt parse.Node, relations []*relation) (*Plan, error) {
 	original := target.table
 	defer func() { target.table = original }()
@@ -22,20 +23,27 @@ func (b *builder) writeAllCopies(target *relation, stmt parse.Node, relations []
 		source = original.Source
 	}
 	if source.Keyspace.Sharded && !source.Reference {
-		return nil, errcode.New(errcode.Unsupported, "writing the copies of "+source.String()+", which is itself sharded,", "make its source a table of an unsharded keyspace")
+		return nil, errcode.New(errcode.Unsupported,
+			"writing the copies of "+source.String()+", which is itself sharded,",
+			"make its source a table of an unsharded keyspace")
 	}
 	var first *Route
 	for _, tableCopy := range append([]*vschema.Table{source}, source.ReferencedBy...) {
 		target.table = tableCopy
 		b.recordTable(tableCopy.Keyspace.Name, tableCopy.Name)
-		r := &Route{Keyspace: tableCopy.Keyspace.Name, Dest: Dest{Kind: DestAll}, Text: b.qualify(stmt, relations).compile(b.statementSpan()), Write: true, CountOnce: true}
+		r := &Route{
+			Keyspace: tableCopy.Keyspace.Name, Dest: Dest{Kind: DestAll},
+			Text: b.qualify(stmt, relations).compile(b.statementSpan()), Write: true, CountOnce: true,
+		}
 		if first == nil {
 			first = r
 			continue
 		}
 		first.Copies = append(first.Copies, r)
 	}
-	return &Plan{Class: Write, Root: first, Strategy: "write", Reason: "every copy of a reference table must be written"}, nil
+	return &Plan{
+		Class: Write, Root: first, Strategy: "write", Reason: "every copy of a reference table must be written",
+	}, nil
 }
 
 func without(relations []*relation, one *relation) []*relation {

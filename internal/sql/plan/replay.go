@@ -2,20 +2,26 @@ package plan
 
 import "github.com/pelorusdb/pelorus/internal/sql/parse"
 
-// nondeterministicFuncs lists the functions whose result can differ on replay, even with the same rows, session and @@timestamp. The value is true if the function only generates a value, so any server can evaluate it in advance.
+// nondeterministicFuncs lists the functions whose result can differ on replay, even with the same
+// rows, session and @@timestamp. The value is true if the function only generates a value, so any
+// server can evaluate it in advance.
 var nondeterministicFuncs = map[string]bool{
-	"UUID": true, "UUID_SHORT": true, "UUID_V4": true, "UUID_V7": true, "SYS_GUID": true, "RAND": true, "RANDOM_BYTES": true, "SYSDATE": true,
+	"UUID": true, "UUID_SHORT": true, "UUID_V4": true, "UUID_V7": true, "SYS_GUID": true, "RAND": true,
+	"RANDOM_BYTES": true, "SYSDATE": true,
 	"LOAD_FILE": false, "NEXTVAL": false, "LASTVAL": false, "SETVAL": false,
 	"GET_LOCK": false, "RELEASE_LOCK": false, "RELEASE_ALL_LOCKS": false, "IS_FREE_LOCK": false, "IS_USED_LOCK": false,
 }
 
-// isNondeterministic reports whether f is a nondeterministic call. RAND with a seed, such as RAND(3), is deterministic.
+// isNondeterministic reports whether f is a nondeterministic call. RAND with a seed, such as
+// RAND(3), is deterministic.
 func isNondeterministic(f *parse.FuncCall) bool {
 	_, ok := nondeterministicFuncs[f.Name]
 	return ok && f.Schema.Name == "" && (f.Name != "RAND" || len(f.Args) == 0)
 }
 
-// replayUnsafeReason names the construct that could make a replay of the write on the same rows produce a different result. It returns "" if there is none. It cannot detect the effects of triggers or column defaults.
+// replayUnsafeReason names the construct that could make a replay of the write on the same rows
+// produce a different result. It returns "" if there is none. It cannot detect the effects of
+// triggers or column defaults.
 func replayUnsafeReason(stmt parse.Statement) string {
 	found := ""
 	record := func(what string) {
@@ -49,13 +55,16 @@ func replayUnsafeReason(stmt parse.Statement) string {
 	return found
 }
 
-// hasOrderDependentKeys reports whether server-generated keys depend on the order in which a query returns rows.
+// hasOrderDependentKeys reports whether server-generated keys depend on the order in which a query
+// returns rows.
 func hasOrderDependentKeys(stmt parse.Statement) bool {
 	ins, ok := stmt.(*parse.InsertStmt)
 	return ok && ins.Query != nil
 }
 
-// NondeterministicCalls returns the nondeterministic calls in the rows of an INSERT that can be replaced by a precomputed value. Such a call has constant arguments and is evaluated exactly once.
+// NondeterministicCalls returns the nondeterministic calls in the rows of an INSERT that can be
+// replaced by a precomputed value. Such a call has constant arguments and is evaluated exactly
+// once.
 func NondeterministicCalls(stmt parse.Statement) []*parse.FuncCall {
 	ins, ok := stmt.(*parse.InsertStmt)
 	if !ok {

@@ -56,7 +56,8 @@ func TestIsStored(t *testing.T) {
 			if err != nil {
 				t.Fatalf("%s: %v", sql, err)
 			}
-			if got := UsesOf(stmt, mode)&CallsStored != 0; got != (mode.MariaDB && want.mariadb || !mode.MariaDB && want.mysql) {
+			if got := UsesOf(stmt, mode)&CallsStored != 0; got != (mode.MariaDB && want.mariadb ||
+				!mode.MariaDB && want.mysql) {
 				t.Errorf("%s: %v with MariaDB %v", sql, got, mode.MariaDB)
 			}
 		}

@@ -38,7 +38,8 @@ func TestCachedPlan(t *testing.T) {
 		{"select a from orders order by a limit 5", "select a from orders order by a limit 6", false},
 		{"select a from orders where b = 1 order by 1", "select a from orders where b = 2 order by 1", true},
 		{"select a, b from orders order by 1", "select a, b from orders order by 2", false},
-		{"select * from orders o, item i where o.customer_id = 5 and i.customer_id = 5", "select * from orders o, item i where o.customer_id = 6 and i.customer_id = 5", false},
+		{"select * from orders o, item i where o.customer_id = 5 and i.customer_id = 5",
+			"select * from orders o, item i where o.customer_id = 6 and i.customer_id = 5", false},
 		{"select coalesce(sum(a), 0) from orders", "select coalesce(sum(a), 1) from orders", false},
 	} {
 		p, _ := build(t, c.made)
@@ -66,11 +67,16 @@ func TestResolve(t *testing.T) {
 		kind    vindex.ValueKind
 		raw     string
 	}{
-		{"5", vindex.Int, "5"}, {"-5", vindex.Int, "-5"}, {"- 5", vindex.Int, "-5"}, {"18446744073709551615", vindex.Uint, "18446744073709551615"},
-		{"9223372036854775807", vindex.Int, "9223372036854775807"}, {"1.5", vindex.Decimal, "1.5"}, {"1e3", vindex.Float, "1e3"},
-		{"'abc'", vindex.Text, "abc"}, {"'it''s'", vindex.Text, "it's"}, {`'a\'b'`, vindex.Text, "a'b"}, {"''", vindex.Text, ""},
-		{"x'4142'", vindex.HexLiteral, "x'4142'"}, {"0x142", vindex.HexLiteral, "0x142"}, {"b'101'", vindex.BitLiteral, "b'101'"}, {"0b1000000001", vindex.BitLiteral, "0b1000000001"},
-		{"_binary'ab'", vindex.Binary, "ab"}, {"_utf8mb4'ab'", vindex.Text, "ab"}, {"null", vindex.Null, ""}, {"true", vindex.Int, "1"},
+		{"5", vindex.Int, "5"}, {"-5", vindex.Int, "-5"}, {"- 5", vindex.Int, "-5"},
+		{"18446744073709551615", vindex.Uint, "18446744073709551615"},
+		{"9223372036854775807", vindex.Int, "9223372036854775807"}, {"1.5", vindex.Decimal, "1.5"},
+		{"1e3", vindex.Float, "1e3"},
+		{"'abc'", vindex.Text, "abc"}, {"'it''s'", vindex.Text, "it's"}, {`'a\'b'`, vindex.Text, "a'b"},
+		{"''", vindex.Text, ""},
+		{"x'4142'", vindex.HexLiteral, "x'4142'"}, {"0x142", vindex.HexLiteral, "0x142"},
+		{"b'101'", vindex.BitLiteral, "b'101'"}, {"0b1000000001", vindex.BitLiteral, "0b1000000001"},
+		{"_binary'ab'", vindex.Binary, "ab"}, {"_utf8mb4'ab'", vindex.Text, "ab"}, {"null", vindex.Null, ""},
+		{"true", vindex.Int, "1"},
 	} {
 		sql := "select * from orders where customer_id = " + c.literal
 		p, slots := build(t, sql)
@@ -133,13 +139,17 @@ func TestCachedInsert(t *testing.T) {
 		t.Fatalf("plan is\n%s", p.Explain())
 	}
 	v, err := op.Rows[0][0].Value.Resolve([]byte(other), slots, nil)
-	if text := op.Rows[0][1].Text.Append(nil, []byte(other), slots); err != nil || string(v.Raw) != "7" || string(text) != "'x'" {
+	if text := op.Rows[0][1].Text.Append(nil, []byte(other), slots); err != nil || string(v.Raw) != "7" ||
+		string(text) != "'x'" {
 		t.Errorf("id is %q, %v, email %s", v.Raw, err, text)
 	}
 }
 
 func TestResolveAllocatesNothing(t *testing.T) {
-	for _, sql := range []string{"select * from orders where customer_id = 12345", "select * from page where path = '/a/b'", "select * from orders where customer_id = -3"} {
+	for _, sql := range []string{
+		"select * from orders where customer_id = 12345", "select * from page where path = '/a/b'",
+		"select * from orders where customer_id = -3",
+	} {
 		p, slots := build(t, sql)
 		src, v := []byte(sql), &p.Fast.Value
 		if n := testing.AllocsPerRun(100, func() {
@@ -152,12 +162,15 @@ func TestResolveAllocatesNothing(t *testing.T) {
 	}
 }
 
-// FuzzBuild checks that planning and rendering never panic, and that each plan has exactly one of Fast and Root.
+// FuzzBuild checks that planning and rendering never panic, and that each plan has exactly one of
+// Fast and Root.
 func FuzzBuild(f *testing.F) {
 	for _, sql := range []string{
 		"select a, count(*) from orders group by a having count(*) > 2 order by 1 limit 3, 4",
-		"insert into orders (customer_id, a) values (1, 'x'), (2, default)", "update customer set email = 'x' where name in ('a', 'b')",
-		"select * from (select a from orders union all select label from item) x", "delete o from orders o join item i using (customer_id)",
+		"insert into orders (customer_id, a) values (1, 'x'), (2, default)",
+		"update customer set email = 'x' where name in ('a', 'b')",
+		"select * from (select a from orders union all select label from item) x",
+		"delete o from orders o join item i using (customer_id)",
 	} {
 		f.Add(sql)
 	}

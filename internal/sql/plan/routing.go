@@ -20,7 +20,8 @@ type routing struct {
 	reason   string
 }
 
-// route determines the target shards of the statement. It returns an error if the shards cannot run the statement independently.
+// route determines the target shards of the statement. It returns an error if the shards cannot run
+// the statement independently.
 func (a *analysis) route() (*routing, error) {
 	sharded, rest, err := a.keyspaces()
 	if err != nil {
@@ -44,7 +45,8 @@ func (a *analysis) route() (*routing, error) {
 	return v, nil
 }
 
-// keyspaces checks that all tables are in one keyspace and returns the sharded ones. If there are none, it returns the final routing.
+// keyspaces checks that all tables are in one keyspace and returns the sharded ones. If there are
+// none, it returns the final routing.
 func (a *analysis) keyspaces() (sharded []*relation, v *routing, err error) {
 	names := map[string]bool{}
 	var reference, unsharded string
@@ -77,9 +79,13 @@ func (a *analysis) keyspaces() (sharded []*relation, v *routing, err error) {
 	}
 	switch {
 	case unsharded != "":
-		return nil, &routing{keyspace: unsharded, fast: &Fast{Keyspace: unsharded, Kind: Unsharded}, reason: "unsharded keyspace"}, nil
+		return nil, &routing{
+			keyspace: unsharded, fast: &Fast{Keyspace: unsharded, Kind: Unsharded}, reason: "unsharded keyspace",
+		}, nil
 	case reference != "":
-		return nil, &routing{keyspace: reference, fast: &Fast{Keyspace: reference, Kind: AnyShard}, reason: "reference table"}, nil
+		return nil, &routing{
+			keyspace: reference, fast: &Fast{Keyspace: reference, Kind: AnyShard}, reason: "reference table",
+		}, nil
 	}
 	ks := a.b.env.Keyspace
 	if isSystemSchema(ks) {
@@ -103,7 +109,8 @@ func (b *builder) keyspace(name string) *vschema.Keyspace {
 	return b.env.VSchema.Keyspace(name)
 }
 
-// singleDestination returns the destination to which all the tables are bound, or nil if there is none.
+// singleDestination returns the destination to which all the tables are bound, or nil if there is
+// none.
 func (a *analysis) singleDestination(sharded []*relation) *Fast {
 	var first *Fast
 	for _, i := range sharded {
@@ -118,7 +125,8 @@ func (a *analysis) singleDestination(sharded []*relation) *Fast {
 	return first
 }
 
-// boundDestination returns a single-shard destination to which the table is bound, or nil. If want is not nil, the destination must equal it.
+// boundDestination returns a single-shard destination to which the table is bound, or nil. If want
+// is not nil, the destination must equal it.
 func (a *analysis) boundDestination(i *relation, want *Fast) *Fast {
 	if i.kind == relPinned {
 		if want != nil && (want.Kind != Pinned || string(want.ID) != string(i.table.Pinned)) {
@@ -155,7 +163,8 @@ func fastOf(v vindexColumns, i *relation, e *equalities) *Fast {
 	return nil
 }
 
-// sameFast reports whether f and want resolve to the same shard. It adds guards so that this remains true when the plan is reused.
+// sameFast reports whether f and want resolve to the same shard. It adds guards so that this
+// remains true when the plan is reused.
 func (a *analysis) sameFast(f, want *Fast) bool {
 	if f.Kind != want.Kind || f.Vindex != want.Vindex || f.Multi != want.Multi {
 		return false
@@ -185,10 +194,12 @@ func (f *Fast) refs() []ValueRef {
 	return f.Values
 }
 
-// routeColocated checks that joined rows are always on the same shard, and determines the target shards.
+// routeColocated checks that joined rows are always on the same shard, and determines the target
+// shards.
 func (a *analysis) routeColocated(v *routing, sharded []*relation) error {
 	if a.top == nil {
-		return errcode.New(errcode.Unsupported, "a set operation across shards", "run its queries separately, or filter all tables on the same sharding key value")
+		return errcode.New(errcode.Unsupported, "a set operation across shards",
+			"run its queries separately, or filter all tables on the same sharding key value")
 	}
 	var tops []*relation
 	for _, i := range a.top.relations {
@@ -233,7 +244,8 @@ func (a *analysis) routeColocated(v *routing, sharded []*relation) error {
 	return nil
 }
 
-// isColocated reports whether the rows of i are on the same shard as the matching rows of some relation in connected.
+// isColocated reports whether the rows of i are on the same shard as the matching rows of some
+// relation in connected.
 func (a *analysis) isColocated(i *relation, connected []*relation) bool {
 	e := i.block.equalities()
 	for _, c := range connected {
@@ -241,7 +253,8 @@ func (a *analysis) isColocated(i *relation, connected []*relation) bool {
 			return true
 		}
 		// In the other direction, a derived table is co-located if one of its underlying tables is.
-		if c.block.within(i.block) && c.block != i.block && a.b.sameShard(i, c, c.block.equalities()) && i.kind == relDerived {
+		if c.block.within(i.block) && c.block != i.block && a.b.sameShard(i, c, c.block.equalities()) &&
+			i.kind == relDerived {
 			return true
 		}
 	}

@@ -48,7 +48,8 @@ type relation struct {
 	block      *block
 }
 
-// vindexColumns is a unique vindex on columns of a relation. Rows with equal values in these columns are on the same shard.
+// vindexColumns is a unique vindex on columns of a relation. Rows with equal values in these
+// columns are on the same shard.
 type vindexColumns struct {
 	vindex  vindex.Vindex
 	columns []string // lower case
@@ -67,7 +68,9 @@ type constraint struct {
 	in     *parse.InExpr // nil for an equality
 }
 
-// block is a set of relations and the equalities that are true for all their qualifying rows. A parent's equalities apply in its children, but not the reverse. Each subquery and the right side of each LEFT JOIN is a child block.
+// block is a set of relations and the equalities that are true for all their qualifying rows. A
+// parent's equalities apply in its children, but not the reverse. Each subquery and the right side
+// of each LEFT JOIN is a child block.
 type block struct {
 	parent    *block
 	location  string // for error messages
@@ -102,7 +105,8 @@ func (b *builder) table(t parse.TableName) (*vschema.Table, error) {
 	if b.env.VSchema == nil {
 		return nil, errcode.New(errcode.NoKeyspace)
 	}
-	vt, err := b.env.VSchema.FindTableOn(cmp.Or(b.env.TabletType, vschema.Primary), b.env.Keyspace, t.Schema.Name, t.Name.Name)
+	vt, err := b.env.VSchema.FindTableOn(cmp.Or(b.env.TabletType, vschema.Primary), b.env.Keyspace,
+		t.Schema.Name, t.Name.Name)
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +131,8 @@ func isSystemSchema(name string) bool {
 	return false
 }
 
-// system reports whether t is in a system schema, and records its use for access control. It does not record information_schema, whose rows the server already filters by privilege.
+// system reports whether t is in a system schema, and records its use for access control. It does
+// not record information_schema, whose rows the server already filters by privilege.
 func (b *builder) system(t parse.TableName) bool {
 	schema := t.Schema.Name
 	if schema == "" {
@@ -142,7 +147,9 @@ func (b *builder) system(t parse.TableName) bool {
 	return true
 }
 
-// maskingPolicies is a table that exists only with an optional server component. mysqldump queries it and tolerates a missing table, but fails if access is denied. A keyspace has no masking policies, so the planner reports the table as missing.
+// maskingPolicies is a table that exists only with an optional server component. mysqldump queries
+// it and tolerates a missing table, but fails if access is denied. A keyspace has no masking
+// policies, so the planner reports the table as missing.
 const maskingPolicies = "column_masking_policy"
 
 // newRelation creates the relation for one table reference.
@@ -190,7 +197,8 @@ func kindOf(t *vschema.Table) relationKind {
 	return relSharded
 }
 
-// uniqueVindexes returns the unique vindexes of t that need no lookup, with the primary vindex first.
+// uniqueVindexes returns the unique vindexes of t that need no lookup, with the primary vindex
+// first.
 func uniqueVindexes(t *vschema.Table) []vindexColumns {
 	var out []vindexColumns
 	for _, cv := range t.ColumnVindexes {
@@ -210,7 +218,8 @@ func lowerAll(names []string) []string {
 	return out
 }
 
-// find resolves a column. It returns false if the vschema does not determine which table the column belongs to.
+// find resolves a column. It returns false if the vschema does not determine which table the column
+// belongs to.
 func (s *scope) find(c *parse.ColumnRef) (colKey, bool) {
 	for ; s != nil; s = s.parent {
 		if i := s.owner(c); i != nil {
@@ -223,11 +232,13 @@ func (s *scope) find(c *parse.ColumnRef) (colKey, bool) {
 // column returns the key for a column of the relation.
 func (i *relation) column(name string) colKey { return colKey{inst: i, name: strings.ToLower(name)} }
 
-// owner returns the relation that has column c, without searching parent scopes. It returns nil if there is none or it cannot be determined.
+// owner returns the relation that has column c, without searching parent scopes. It returns nil if
+// there is none or it cannot be determined.
 func (s *scope) owner(c *parse.ColumnRef) *relation {
 	if c.Table.Name.Name != "" {
 		for _, i := range s.relations {
-			if i.name == c.Table.Name.Name && (c.Table.Schema.Name == "" || i.schema == "" || i.schema == c.Table.Schema.Name) {
+			if i.name == c.Table.Name.Name &&
+				(c.Table.Schema.Name == "" || i.schema == "" || i.schema == c.Table.Schema.Name) {
 				return i
 			}
 		}
@@ -328,7 +339,8 @@ func (e *equalities) value(k colKey) (ValueRef, bool) {
 	return ValueRef{}, false
 }
 
-// sameShard reports whether matching rows of x and y are always on the same shard, given the equalities e.
+// sameShard reports whether matching rows of x and y are always on the same shard, given the
+// equalities e.
 func (b *builder) sameShard(x, y *relation, e *equalities) bool {
 	if x.kind == relPinned && y.kind == relPinned {
 		return string(x.table.Pinned) == string(y.table.Pinned)

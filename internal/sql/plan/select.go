@@ -21,10 +21,12 @@ type merger struct {
 // selectPlan plans a SELECT over several shards.
 func (b *builder) selectPlan(a *analysis, in *arm, sel *parse.SelectStmt, v *routing, ed *editor) (*Plan, error) {
 	if sel.Into != nil {
-		return nil, errcode.New(errcode.Unsupported, "SELECT ... INTO across shards", "filter on the sharding key in the WHERE clause")
+		return nil, errcode.New(errcode.Unsupported, "SELECT ... INTO across shards",
+			"filter on the sharding key in the WHERE clause")
 	}
 	if sel.Procedure.End > sel.Procedure.Start {
-		return nil, errcode.New(errcode.Unsupported, "SELECT ... PROCEDURE across shards", "run it on one shard: USE `KEYSPACE:SHARD`")
+		return nil, errcode.New(errcode.Unsupported, "SELECT ... PROCEDURE across shards",
+			"run it on one shard: USE `KEYSPACE:SHARD`")
 	}
 	m := &merger{b: b, sel: sel, ed: ed, v: v}
 	for _, it := range sel.Items {
@@ -49,7 +51,8 @@ func (b *builder) selectPlan(a *analysis, in *arm, sel *parse.SelectStmt, v *rou
 // isSingleShard reports whether the destination resolves to at most one shard.
 func (m *merger) isSingleShard() bool {
 	d := m.v.dest
-	return d.Kind == DestPinned || d.Kind == DestOneShard || d.Kind == DestValue && d.Vindex != nil && d.Vindex.Unique() && d.single()
+	return d.Kind == DestPinned || d.Kind == DestOneShard || d.Kind == DestValue && d.Vindex != nil &&
+		d.Vindex.Unique() && d.single()
 }
 
 // single reports whether d has values for all the vindex's columns.
@@ -137,7 +140,8 @@ func (m *merger) addHidden(t *Text) int {
 	return len(m.hidden) - 1
 }
 
-// addHiddenWeight appends a hidden weight string for t. It returns the index among the hidden expressions and the index among the sort keys.
+// addHiddenWeight appends a hidden weight string for t. It returns the index among the hidden
+// expressions and the index among the sort keys.
 func (m *merger) addHiddenWeight(t *Text) (column, number int) {
 	fixed, isFixed := t.fixed()
 	for n, x := range m.hidden {
@@ -167,7 +171,8 @@ func wrap(before string, t *Text, after string) *Text {
 	return out
 }
 
-// col converts a hidden expression's index to a Column. Call it only after all hidden expressions have been added.
+// col converts a hidden expression's index to a Column. Call it only after all hidden expressions
+// have been added.
 func (m *merger) col(n int) Column { return Column(n - len(m.hidden)) }
 
 // sortKey is a key of ORDER BY before the hidden columns are numbered.
@@ -221,7 +226,8 @@ func (m *merger) keys(list []sortKey) []Key {
 	return out
 }
 
-// rows plans a SELECT that needs no cross-shard grouping. shardLocal is true if no group and no set of DISTINCT duplicates spans shards.
+// rows plans a SELECT that needs no cross-shard grouping. shardLocal is true if no group and no set
+// of DISTINCT duplicates spans shards.
 func (m *merger) rows(shardLocal bool) (*Plan, error) {
 	sel, strategy := m.sel, "scatter"
 	dedup := sel.Distinct && !shardLocal
@@ -231,12 +237,14 @@ func (m *merger) rows(shardLocal bool) (*Plan, error) {
 			continue
 		}
 		order = append(order, m.key(o.Expr, o.Desc))
-		// The hidden sort column takes part in the shard's DISTINCT, so a shard can return rows whose visible columns are equal.
+		// The hidden sort column takes part in the shard's DISTINCT, so a shard can return rows
+		// whose visible columns are equal.
 		dedup = dedup || sel.Distinct && m.b.itemIndex(sel, o.Expr) < 0
 	}
 	if dedup {
 		if m.star {
-			return nil, errcode.New(errcode.Unsupported, "SELECT DISTINCT * across shards", "list the columns explicitly")
+			return nil, errcode.New(errcode.Unsupported, "SELECT DISTINCT * across shards",
+				"list the columns explicitly")
 		}
 		for n, it := range sel.Items {
 			distinct = append(distinct, m.completeKey(sortKey{item: n, expr: -1, weight: -1, number: -1}, it.Expr))
@@ -245,7 +253,8 @@ func (m *merger) rows(shardLocal bool) (*Plan, error) {
 	push := m.pushLimit
 	for _, k := range order {
 		if dedup && k.item < 0 {
-			// Rows that differ only in a hidden column are deduplicated later, so the LIMIT cannot be pushed down.
+			// Rows that differ only in a hidden column are deduplicated later, so the LIMIT cannot
+			// be pushed down.
 			push = func(l *parse.Limit, _ int64) { m.ed.replace(l.Span, "") }
 		}
 	}
@@ -276,7 +285,8 @@ func isNullLiteral(e parse.Expr) bool {
 	return ok && lit.Kind == parse.LitNull
 }
 
-// limit plans the LIMIT clause. It calls push with the clause and the number of rows that each shard must return.
+// limit plans the LIMIT clause. It calls push with the clause and the number of rows that each
+// shard must return.
 func (m *merger) limit(push func(*parse.Limit, int64)) (*Limit, error) {
 	l := m.sel.Limit
 	if l == nil {
@@ -307,7 +317,8 @@ func (m *merger) pushLimit(l *parse.Limit, n int64) {
 	}
 }
 
-// readLimit returns the values of a LIMIT clause and adds guards for them. Parameter values are unknown at prepare time, so such a statement is replanned when it is executed.
+// readLimit returns the values of a LIMIT clause and adds guards for them. Parameter values are
+// unknown at prepare time, so such a statement is replanned when it is executed.
 func (b *builder) readLimit(l *parse.Limit) (*Limit, error) {
 	bad := errcode.New(errcode.Unsupported, "this form of LIMIT across shards", "write LIMIT with plain numbers")
 	if l.Raw {

@@ -8,7 +8,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// nextValue plans SELECT NEXT [n] VALUES FROM seq and SELECT NEXT VALUE FOR seq for a vschema sequence. It returns nil for any other statement, including one that uses a native server sequence.
+// nextValue plans SELECT NEXT [n] VALUES FROM seq and SELECT NEXT VALUE FOR seq for a vschema
+// sequence. It returns nil for any other statement, including one that uses a native server
+// sequence.
 func (b *builder) nextValue(q parse.Query) (*Plan, error) {
 	sel, ok := q.(*parse.SelectStmt)
 	if !ok || len(sel.Items) != 1 {
@@ -53,7 +55,8 @@ func (b *builder) nextValue(q parse.Query) (*Plan, error) {
 	}
 	if t.Type != vschema.TypeSequence {
 		if f.Name == "NEXT VALUES" {
-			return nil, errcode.New(errcode.SequenceMissing, t.String(), "the vschema does not declare it as a sequence")
+			return nil, errcode.New(errcode.SequenceMissing, t.String(),
+				"the vschema does not declare it as a sequence")
 		}
 		return nil, nil
 	}

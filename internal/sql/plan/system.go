@@ -8,12 +8,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// schemaColumn returns the column of an information_schema table that contains the database name. It returns "" for server-wide tables.
+// schemaColumn returns the column of an information_schema table that contains the database name.
+// It returns "" for server-wide tables.
 func schemaColumn(table string) string {
 	switch strings.ToUpper(table) {
 	case "SCHEMATA", "SCHEMATA_EXTENSIONS":
 		return "SCHEMA_NAME"
-	case "TABLES", "COLUMNS", "STATISTICS", "VIEWS", "PARTITIONS", "COLUMN_PRIVILEGES", "TABLE_PRIVILEGES", "SCHEMA_PRIVILEGES",
+	case "TABLES", "COLUMNS", "STATISTICS", "VIEWS", "PARTITIONS", "COLUMN_PRIVILEGES", "TABLE_PRIVILEGES",
+		"SCHEMA_PRIVILEGES",
 		"TABLE_CONSTRAINTS", "KEY_COLUMN_USAGE", "TABLES_EXTENSIONS", "COLUMNS_EXTENSIONS", "ST_GEOMETRY_COLUMNS",
 		"VIEW_TABLE_USAGE", "VIEW_ROUTINE_USAGE", "TABLE_STATISTICS", "INDEX_STATISTICS", "PERIODS", "KEY_PERIOD_USAGE":
 		return "TABLE_SCHEMA"
@@ -38,7 +40,9 @@ func schemaColumn(table string) string {
 // systemSchemas lists the system schemas, formatted for an IN list.
 const systemSchemas = "'information_schema', 'mysql', 'performance_schema', 'sys'"
 
-// systemPlan plans an information_schema query, and returns nil for any other query. Each server knows only its own keyspace and has a sidecar database that clients must not see. One server per keyspace therefore returns the rows for that keyspace.
+// systemPlan plans an information_schema query, and returns nil for any other query. Each server
+// knows only its own keyspace and has a sidecar database that clients must not see. One server per
+// keyspace therefore returns the rows for that keyspace.
 func (b *builder) systemPlan(a *analysis, in *arm, q parse.Query) *Plan {
 	var tables []*relation
 	for _, i := range a.relations {
@@ -54,11 +58,16 @@ func (b *builder) systemPlan(a *analysis, in *arm, q parse.Query) *Plan {
 	}
 	if ks := b.onlyKeyspace(tables); ks != "" {
 		b.recordTable(ks, "information_schema")
-		return b.push(Read, &routing{fast: b.anyShard(ks), reason: "the condition names the keyspace"}, b.qualify(q, a.relations).rewrite(b.statementSpan()))
+		return b.push(Read, &routing{fast: b.anyShard(ks), reason: "the condition names the keyspace"},
+			b.qualify(q, a.relations).rewrite(b.statementSpan()))
 	}
 	names := b.keyspaceNames()
-	if sel, ok := unparen(q).(*parse.SelectStmt); ok && in != nil && len(names) > 1 && slices.ContainsFunc(in.block.relations, func(i *relation) bool { return slices.Contains(tables, i) }) {
-		v := &routing{keyspace: names[0], dest: Dest{Kind: DestEachKeyspace, Keyspaces: names}, reason: "each keyspace returns its own metadata"}
+	if sel, ok := unparen(q).(*parse.SelectStmt); ok && in != nil && len(names) > 1 &&
+		slices.ContainsFunc(in.block.relations, func(i *relation) bool { return slices.Contains(tables, i) }) {
+		v := &routing{
+			keyspace: names[0], dest: Dest{Kind: DestEachKeyspace, Keyspaces: names},
+			reason: "each keyspace returns its own metadata",
+		}
 		guards := b.guards
 		p, err := b.selectPlan(a, in, sel, v, b.filterSchemas(a, q, tables, piece{kind: pieceSchemas}))
 		if err == nil {
@@ -76,10 +85,12 @@ func (b *builder) systemPlan(a *analysis, in *arm, q parse.Query) *Plan {
 	}
 	ed := b.filterSchemas(a, q, tables, piece{kind: pieceFixed, fixed: all})
 	b.preserveColumnNames(ed, q)
-	return b.push(Read, &routing{fast: b.anyShard(ks), reason: "one server returns its own metadata"}, ed.rewrite(b.statementSpan()))
+	return b.push(Read, &routing{fast: b.anyShard(ks), reason: "one server returns its own metadata"},
+		ed.rewrite(b.statementSpan()))
 }
 
-// schemaColumn returns the relation's database name column, or "" if it is not an information_schema table with such a column.
+// schemaColumn returns the relation's database name column, or "" if it is not an
+// information_schema table with such a column.
 func (b *builder) schemaColumn(i *relation) string {
 	if i.kind != relSystem || i.ref == nil {
 		return ""
@@ -104,7 +115,8 @@ func (b *builder) keyspaceNames() []string {
 	return out
 }
 
-// onlyKeyspace returns the single keyspace to which the predicates restrict all the tables, or "" if there is none.
+// onlyKeyspace returns the single keyspace to which the predicates restrict all the tables, or ""
+// if there is none.
 func (b *builder) onlyKeyspace(tables []*relation) string {
 	found := ""
 	var slots []int
@@ -114,7 +126,8 @@ func (b *builder) onlyKeyspace(tables []*relation) string {
 			return ""
 		}
 		val, err := v.Resolve(b.src, b.slots, nil)
-		if err != nil || val.Kind != vindex.Text || b.keyspace(string(val.Raw)) == nil || found != "" && found != string(val.Raw) {
+		if err != nil || val.Kind != vindex.Text || b.keyspace(string(val.Raw)) == nil ||
+			found != "" && found != string(val.Raw) {
 			return ""
 		}
 		found = string(val.Raw)
@@ -128,7 +141,8 @@ func (b *builder) onlyKeyspace(tables []*relation) string {
 	return found
 }
 
-// filterSchemas replaces each table with a derived table that is restricted to the databases in list.
+// filterSchemas replaces each table with a derived table that is restricted to the databases in
+// list.
 func (b *builder) filterSchemas(a *analysis, q parse.Query, tables []*relation, list piece) *editor {
 	e := &editor{b: b}
 	for _, i := range tables {
@@ -156,7 +170,9 @@ func (b *builder) filterSchemas(a *analysis, q parse.Query, tables []*relation, 
 	return e
 }
 
-// preserveColumnNames aliases result columns to the names that the client wrote. MariaDB would otherwise use the derived table's spelling. This must be the last edit, so that the aliases are not copied into the text of individual expressions.
+// preserveColumnNames aliases result columns to the names that the client wrote. MariaDB would
+// otherwise use the derived table's spelling. This must be the last edit, so that the aliases are
+// not copied into the text of individual expressions.
 func (b *builder) preserveColumnNames(e *editor, q parse.Query) {
 	sel, ok := unparen(q).(*parse.SelectStmt)
 	if !ok || !b.env.Mode.MariaDB {

@@ -7,7 +7,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Text is an immutable template for a shard query. It consists of fixed text from the planned statement, slots filled from the statement being executed, and at most one list whose values depend on the shard.
+// Text is an immutable template for a shard query. It consists of fixed text from the planned
+// statement, slots filled from the statement being executed, and at most one list whose values
+// depend on the shard.
 type Text struct {
 	pieces []piece
 }
@@ -115,7 +117,9 @@ func (p *piece) appendWeight(dst []byte, f Bindings) []byte {
 	return weightOf(p.texts[0]).Fill(dst, f)
 }
 
-// weightOf returns a WEIGHT_STRING expression that is identical for values that the server considers equal. It trims trailing spaces if the collation ignores them, which it detects by comparing the value with its trimmed form.
+// weightOf returns a WEIGHT_STRING expression that is identical for values that the server
+// considers equal. It trims trailing spaces if the collation ignores them, which it detects by
+// comparing the value with its trimmed form.
 func weightOf(e *Text) *Text {
 	out := wrap("WEIGHT_STRING(IF(", e, " = RTRIM(")
 	out.append(e)
@@ -178,8 +182,8 @@ func (e *editor) put(s parse.Span, with ...piece) {
 	e.edits = append(e.edits, edit{span: s, with: with, order: len(e.edits)})
 }
 
-// compile returns the text of the span of the source with the edits applied. Edits outside the span, and those
-// inside a replaced span, are left out.
+// compile returns the text of the span of the source with the edits applied. Edits outside the
+// span, and those inside a replaced span, are left out.
 func (e *editor) compile(within parse.Span) *Text {
 	edits := append([]edit(nil), e.edits...)
 	sort.SliceStable(edits, func(i, j int) bool {
@@ -207,7 +211,8 @@ func (e *editor) compile(within parse.Span) *Text {
 	return t
 }
 
-// source appends the bytes [from, to) of the planned statement, with a separate piece for each slot.
+// source appends the bytes [from, to) of the planned statement, with a separate piece for each
+// slot.
 func (t *Text) source(b *builder, from, to int) {
 	i := sort.Search(len(b.slots), func(i int) bool { return int(b.slots[i].Start) >= from })
 	for ; i < len(b.slots) && int(b.slots[i].End) <= to; i++ {

@@ -10,7 +10,8 @@ import (
 var aggregates = map[string]bool{
 	"COUNT": true, "SUM": true, "MIN": true, "MAX": true, "AVG": true, "BIT_AND": true, "BIT_OR": true, "BIT_XOR": true,
 	"GROUP_CONCAT": true, "STD": true, "STDDEV": true, "STDDEV_POP": true, "STDDEV_SAMP": true, "VARIANCE": true,
-	"VAR_POP": true, "VAR_SAMP": true, "JSON_ARRAYAGG": true, "JSON_OBJECTAGG": true, "ANY_VALUE": true, "ST_COLLECT": true,
+	"VAR_POP": true, "VAR_SAMP": true, "JSON_ARRAYAGG": true, "JSON_OBJECTAGG": true, "ANY_VALUE": true,
+	"ST_COLLECT": true,
 }
 
 // isAggregate reports whether f is an aggregate call.
@@ -106,12 +107,15 @@ func containsQuery(e parse.Expr) bool {
 // functionUses maps functions to the session features that they use.
 var functionUses = map[string]Uses{
 	"FOUND_ROWS": UsesFoundRows, "ROW_COUNT": UsesRowCount,
-	"GET_LOCK": UsesLocks, "RELEASE_LOCK": UsesLocks, "RELEASE_ALL_LOCKS": UsesLocks, "IS_FREE_LOCK": UsesLocks, "IS_USED_LOCK": UsesLocks,
+	"GET_LOCK": UsesLocks, "RELEASE_LOCK": UsesLocks, "RELEASE_ALL_LOCKS": UsesLocks, "IS_FREE_LOCK": UsesLocks,
+	"IS_USED_LOCK":  UsesLocks,
 	"CONNECTION_ID": UsesConnectionID, "DATABASE": UsesDatabase, "SCHEMA": UsesDatabase,
-	"RAND": UsesNondeterminism, "UUID": UsesNondeterminism, "UUID_SHORT": UsesNondeterminism, "SYSDATE": UsesNondeterminism,
+	"RAND": UsesNondeterminism, "UUID": UsesNondeterminism, "UUID_SHORT": UsesNondeterminism,
+	"SYSDATE": UsesNondeterminism,
 }
 
-// TaintsConnection reports whether the statement may leave session state on its connection, which must then be reset before another session uses it.
+// TaintsConnection reports whether the statement may leave session state on its connection, which
+// must then be reset before another session uses it.
 func (u Uses) TaintsConnection() bool { return u&(CallsStored|SetsUserVars) != 0 }
 
 // UsesOf returns the session features that a statement uses.
@@ -178,7 +182,8 @@ func locks(q parse.Node) bool {
 	return found
 }
 
-// itemExpr resolves an ORDER BY or GROUP BY key. It returns the select item that the key refers to by position or alias, or else the key itself.
+// itemExpr resolves an ORDER BY or GROUP BY key. It returns the select item that the key refers to
+// by position or alias, or else the key itself.
 func (b *builder) itemExpr(sel *parse.SelectStmt, e parse.Expr) parse.Expr {
 	if n := b.itemIndex(sel, e); n >= 0 && sel.Items[n].Expr != nil {
 		return sel.Items[n].Expr
@@ -186,7 +191,8 @@ func (b *builder) itemExpr(sel *parse.SelectStmt, e parse.Expr) parse.Expr {
 	return unparenExpr(e)
 }
 
-// itemIndex returns the index of the select item that an ORDER BY or GROUP BY key refers to or repeats, or -1.
+// itemIndex returns the index of the select item that an ORDER BY or GROUP BY key refers to or
+// repeats, or -1.
 func (b *builder) itemIndex(sel *parse.SelectStmt, e parse.Expr) int {
 	e = unparenExpr(e)
 	if lit, ok := e.(*parse.Literal); ok && lit.Kind == parse.LitInt {
@@ -227,7 +233,8 @@ func (b *builder) groupExpr(sel *parse.SelectStmt, e parse.Expr) parse.Expr {
 	return unparenExpr(e)
 }
 
-// groupItem returns the index of the select item that a GROUP BY key refers to or repeats, or -1. Unlike in ORDER BY, a table column takes precedence over an alias with the same name.
+// groupItem returns the index of the select item that a GROUP BY key refers to or repeats, or -1.
+// Unlike in ORDER BY, a table column takes precedence over an alias with the same name.
 func (b *builder) groupItem(sel *parse.SelectStmt, e parse.Expr) int {
 	c, ok := unparenExpr(e).(*parse.ColumnRef)
 	if !ok || c.Table.Name.Name != "" || !b.hasColumn(sel, c.Name.Name) {
@@ -241,7 +248,8 @@ func (b *builder) groupItem(sel *parse.SelectStmt, e parse.Expr) int {
 	return -1
 }
 
-// hasColumn reports whether a table of the SELECT is known to have the column. It is known if the vschema lists it, or if the statement uses it where aliases are not visible.
+// hasColumn reports whether a table of the SELECT is known to have the column. It is known if the
+// vschema lists it, or if the statement uses it where aliases are not visible.
 func (b *builder) hasColumn(sel *parse.SelectStmt, name string) bool {
 	if sc := b.scopes[sel]; sc != nil {
 		for _, i := range sc.relations {
@@ -270,7 +278,8 @@ func (b *builder) hasColumn(sel *parse.SelectStmt, name string) bool {
 	return found
 }
 
-// same reports whether two expressions are syntactically equal. A qualified column also matches the same column unqualified.
+// same reports whether two expressions are syntactically equal. A qualified column also matches the
+// same column unqualified.
 func (b *builder) same(x, y parse.Expr) bool {
 	x, y = unparenExpr(x), unparenExpr(y)
 	cx, okX := x.(*parse.ColumnRef)

@@ -8,7 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// arms lists the SELECTs of a set operation from left to right. distinct is true if the overall result must be deduplicated. ok is false if the shards cannot run the operation independently.
+// arms lists the SELECTs of a set operation from left to right. distinct is true if the overall
+// result must be deduplicated. ok is false if the shards cannot run the operation independently.
 func arms(q parse.Query) (list []*parse.SelectStmt, distinct, ok bool) {
 	switch x := unparen(q).(type) {
 	case *parse.SelectStmt:
@@ -28,10 +29,12 @@ func arms(q parse.Query) (list []*parse.SelectStmt, distinct, ok bool) {
 	return nil, false, false
 }
 
-// routeSetOperation routes a set operation. The shards can run it independently if that is true of each arm and no arm would return the same rows from several shards.
+// routeSetOperation routes a set operation. The shards can run it independently if that is true of
+// each arm and no arm would return the same rows from several shards.
 func (b *builder) routeSetOperation(a *analysis, q parse.Query) (*routing, error) {
 	list, _, ok := arms(q)
-	refused := errcode.New(errcode.Unsupported, "this set operation across shards", "run its queries separately, or filter all tables on the same sharding key value")
+	refused := errcode.New(errcode.Unsupported, "this set operation across shards",
+		"run its queries separately, or filter all tables on the same sharding key value")
 	if !ok {
 		return nil, refused
 	}
@@ -51,7 +54,10 @@ func (b *builder) routeSetOperation(a *analysis, q parse.Query) (*routing, error
 		if err != nil {
 			return nil, err
 		}
-		out = &routing{keyspace: v.keyspace, dest: Dest{Kind: DestAll}, reason: "each shard runs the set operation on its own rows"}
+		out = &routing{
+			keyspace: v.keyspace, dest: Dest{Kind: DestAll},
+			reason: "each shard runs the set operation on its own rows",
+		}
 	}
 	return out, nil
 }
@@ -77,7 +83,8 @@ func (b *builder) unionPlan(a *analysis, q parse.Query, v *routing, ed *editor) 
 	var orderSpan parse.Span
 	op, ok := unparen(q).(*parse.SetOpStmt)
 	if !ok || list == nil {
-		return nil, errcode.New(errcode.Unsupported, "this query across shards", "write it as one SELECT without outer parentheses")
+		return nil, errcode.New(errcode.Unsupported, "this query across shards",
+			"write it as one SELECT without outer parentheses")
 	}
 	order, orderSpan, limit = op.OrderBy, op.OrderBySpan, op.Limit
 	r := &Route{Keyspace: v.keyspace, Dest: v.dest}
@@ -86,7 +93,8 @@ func (b *builder) unionPlan(a *analysis, q parse.Query, v *routing, ed *editor) 
 		return &Plan{Root: r, Strategy: "push", Reason: v.reason}, nil
 	}
 	if op.With != nil {
-		return nil, errcode.New(errcode.Unsupported, "WITH before an ordered or distinct set operation across shards", "move the WITH clause into the individual queries")
+		return nil, errcode.New(errcode.Unsupported, "WITH before an ordered or distinct set operation across shards",
+			"move the WITH clause into the individual queries")
 	}
 	names, err := b.resultNames(list[0])
 	if err != nil {
@@ -138,7 +146,8 @@ func (b *builder) resultNames(sel *parse.SelectStmt) ([]string, error) {
 	names := make([]string, 0, len(sel.Items))
 	for _, it := range sel.Items {
 		if it.Star {
-			return nil, errcode.New(errcode.Unsupported, "* in an ordered or distinct set operation across shards", "list the columns explicitly")
+			return nil, errcode.New(errcode.Unsupported, "* in an ordered or distinct set operation across shards",
+				"list the columns explicitly")
 		}
 		name := it.Alias.Name
 		if name == "" {
@@ -181,7 +190,8 @@ func (w *wrapper) find(e parse.Expr) (int, error) {
 			return n - 1, nil
 		}
 	}
-	return 0, errcode.New(errcode.Unsupported, "ORDER BY an expression after a set operation across shards", "order by columns of the result")
+	return 0, errcode.New(errcode.Unsupported, "ORDER BY an expression after a set operation across shards",
+		"order by columns of the result")
 }
 
 // text returns SELECT *, weights FROM (inner) ORDER BY ... LIMIT ...

@@ -8,7 +8,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
-// ValueRef locates a value in any statement with the plan's fingerprint. The value is a slot, a parameter, or a constant that is part of the fingerprint, such as NULL or TRUE.
+// ValueRef locates a value in any statement with the plan's fingerprint. The value is a slot, a
+// parameter, or a constant that is part of the fingerprint, such as NULL or TRUE.
 type ValueRef struct {
 	Slot   int           // index of a slot; -1 for none
 	Param  int           // index of a parameter; -1 for none
@@ -21,14 +22,16 @@ type ValueRef struct {
 // ConstRef returns a reference to a constant value.
 func ConstRef(v vindex.Value) ValueRef { return ValueRef{Slot: -1, Param: -1, Const: &v} }
 
-// Resolve returns the value in a statement with the plan's fingerprint. The result may alias src. Resolve does not allocate for plain numbers or for strings without escapes.
+// Resolve returns the value in a statement with the plan's fingerprint. The result may alias src.
+// Resolve does not allocate for plain numbers or for strings without escapes.
 func (v *ValueRef) Resolve(src []byte, slots []parse.Slot, params []vindex.Value) (vindex.Value, error) {
 	switch {
 	case v.Const != nil:
 		return *v.Const, nil
 	case v.Param >= 0:
 		if v.Param >= len(params) {
-			return vindex.Value{}, fmt.Errorf("parameter %d of the statement has no value (%d are bound)", v.Param+1, len(params))
+			return vindex.Value{}, fmt.Errorf("parameter %d of the statement has no value (%d are bound)",
+				v.Param+1, len(params))
 		}
 		return params[v.Param], nil
 	case v.Slot < 0 || v.Slot >= len(slots):
@@ -79,7 +82,8 @@ func (v *ValueRef) number(src []byte, s parse.Slot) vindex.Value {
 	return vindex.Value{Kind: kind, Raw: raw}
 }
 
-// hexBit returns a hexadecimal or bit literal as written. The vindex decides whether it represents bytes or a number.
+// hexBit returns a hexadecimal or bit literal as written. The vindex decides whether it represents
+// bytes or a number.
 func hexBit(raw []byte) vindex.Value {
 	mark := raw[0]
 	if mark == '0' {
@@ -91,7 +95,8 @@ func hexBit(raw []byte) vindex.Value {
 	return vindex.Value{Kind: vindex.HexLiteral, Raw: raw}
 }
 
-// valueOf returns the reference to a constant expression; ok is false when the expression is anything else.
+// valueOf returns the reference to a constant expression; ok is false when the expression is
+// anything else.
 func (b *builder) valueOf(e parse.Expr) (v ValueRef, ok bool) {
 	switch x := e.(type) {
 	case *parse.Paren:
@@ -131,7 +136,8 @@ func (b *builder) valueOf(e parse.Expr) (v ValueRef, ok bool) {
 	return ValueRef{}, false
 }
 
-// inlineIfNoSlot stores a literal's value in the plan if the literal has no slot, which happens when the statement has too many literals.
+// inlineIfNoSlot stores a literal's value in the plan if the literal has no slot, which happens
+// when the statement has too many literals.
 func (b *builder) inlineIfNoSlot(v ValueRef, lit *parse.Literal) ValueRef {
 	if lit.Slot >= 0 && lit.Slot < len(b.slots) {
 		return v
@@ -154,7 +160,8 @@ func (b *builder) inlineIfNoSlot(v ValueRef, lit *parse.Literal) ValueRef {
 	return ConstRef(vindex.Value{Kind: val.Kind, Raw: append([]byte{}, val.Raw...)})
 }
 
-// sameValue reports whether two references are known to be equal in the current statement. guard is true if that depends on the contents of their slots.
+// sameValue reports whether two references are known to be equal in the current statement. guard is
+// true if that depends on the contents of their slots.
 func (b *builder) sameValue(x, y ValueRef) (same, guard bool) {
 	if x.Slot == y.Slot && x.Param == y.Param && x.Const == nil && y.Const == nil {
 		return x.Negate == y.Negate, false
@@ -179,7 +186,8 @@ func (b *builder) guard(s parse.Span) {
 	}
 }
 
-// guardSlot adds a Guard for slot i. It ignores -1, which denotes a value that is already part of the fingerprint.
+// guardSlot adds a Guard for slot i. It ignores -1, which denotes a value that is already part of
+// the fingerprint.
 func (b *builder) guardSlot(i int) {
 	if i < 0 {
 		return

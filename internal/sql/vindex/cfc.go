@@ -5,7 +5,9 @@ import (
 	"fmt"
 )
 
-// cfc is a vindex on one column that concatenates fixed-width components. Each component is hashed separately, so values with a common prefix map to a common key range. A component's hash is truncated to the component's length. Without a hash, the keyspace ID is the value itself.
+// cfc is a vindex on one column that concatenates fixed-width components. Each component is hashed
+// separately, so values with a common prefix map to a common key range. A component's hash is
+// truncated to the component's length. Without a hash, the keyspace ID is the value itself.
 type cfc struct {
 	base
 	add     func(dst, b []byte) []byte // nil: no hash
@@ -54,12 +56,14 @@ func (c *cfc) Map(v Value, scratch []byte) (Dest, error) {
 		return destID(b)
 	}
 	if need := c.offsets[len(c.offsets)-1]; len(b) < need {
-		return Dest{}, fmt.Errorf("value has %d bytes, vindex %s needs at least %d (its last offset)", len(b), c.name, need)
+		return Dest{}, fmt.Errorf("value has %d bytes, vindex %s needs at least %d (its last offset)",
+			len(b), c.name, need)
 	}
 	return destID(c.appendParts(scratch[:0], b))
 }
 
-// appendParts appends the hash of each component of b. It omits an incomplete fixed-width component.
+// appendParts appends the hash of each component of b. It omits an incomplete fixed-width
+// component.
 func (c *cfc) appendParts(dst, b []byte) []byte {
 	from := 0
 	for _, to := range c.offsets {

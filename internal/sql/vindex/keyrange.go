@@ -9,22 +9,27 @@ import (
 	"strings"
 )
 
-// KeyRange is a range of keyspace IDs, compared as byte strings. Start is inclusive and End is exclusive. An empty bound is unbounded, so the zero value is the complete range.
+// KeyRange is a range of keyspace IDs, compared as byte strings. Start is inclusive and End is
+// exclusive. An empty bound is unbounded, so the zero value is the complete range.
 type KeyRange struct {
 	Start, End []byte
 }
 
-// maxBoundBytes limits the length of each bound in a shard name. Keyspace IDs have 8 or 16 bytes, and typical bounds are much shorter.
+// maxBoundBytes limits the length of each bound in a shard name. Keyspace IDs have 8 or 16 bytes,
+// and typical bounds are much shorter.
 const maxBoundBytes = 64
 
-// ParseShardName reads a shard's name: "-80", "80-", "40-80", and "-" or "0" for the whole range. Bounds are whole bytes in hexadecimal.
+// ParseShardName reads a shard's name: "-80", "80-", "40-80", and "-" or "0" for the whole range.
+// Bounds are whole bytes in hexadecimal.
 func ParseShardName(name string) (KeyRange, error) {
 	if name == "0" || name == "-" {
 		return KeyRange{}, nil
 	}
 	from, to, ok := strings.Cut(name, "-")
 	if !ok {
-		return KeyRange{}, fmt.Errorf(`shard name %q: want a range like "-80", "40-80" or "80-", or "0" for an unsharded keyspace`, name)
+		return KeyRange{},
+			fmt.Errorf(`shard name %q: want a range like "-80", "40-80" or "80-", or "0" for an unsharded keyspace`,
+				name)
 	}
 	var r KeyRange
 	var err error
@@ -71,12 +76,14 @@ func (r KeyRange) Contains(id []byte) bool {
 
 // Intersects reports whether the ranges overlap.
 func (r KeyRange) Intersects(o KeyRange) bool {
-	return (len(o.End) == 0 || bytes.Compare(r.Start, o.End) < 0) && (len(r.End) == 0 || bytes.Compare(o.Start, r.End) < 0)
+	return (len(o.End) == 0 || bytes.Compare(r.Start, o.End) < 0) &&
+		(len(r.End) == 0 || bytes.Compare(o.Start, r.End) < 0)
 }
 
 // Covers reports whether r contains all of o.
 func (r KeyRange) Covers(o KeyRange) bool {
-	return bytes.Compare(r.Start, o.Start) <= 0 && (len(r.End) == 0 || len(o.End) > 0 && bytes.Compare(o.End, r.End) <= 0)
+	return bytes.Compare(r.Start, o.Start) <= 0 &&
+		(len(r.End) == 0 || len(o.End) > 0 && bytes.Compare(o.End, r.End) <= 0)
 }
 
 // Equal reports whether r and o are the same range.
@@ -100,7 +107,8 @@ func CompareRanges(a, b KeyRange) int {
 	return bytes.Compare(a.End, b.End)
 }
 
-// CheckPartition checks that the ranges cover every keyspace ID exactly once. The error describes the first gap or overlap.
+// CheckPartition checks that the ranges cover every keyspace ID exactly once. The error describes
+// the first gap or overlap.
 func CheckPartition(ranges []KeyRange) error {
 	if len(ranges) == 0 {
 		return fmt.Errorf("no shards: the whole range is missing")
@@ -127,7 +135,8 @@ func CheckPartition(ranges []KeyRange) error {
 // MaxShards is the maximum number of shards for SplitEven, whose bounds have at most two bytes.
 const MaxShards = 1 << 16
 
-// SplitEven divides the complete range into n ranges of nearly equal width. Bounds have one byte for up to 256 ranges and two bytes otherwise.
+// SplitEven divides the complete range into n ranges of nearly equal width. Bounds have one byte
+// for up to 256 ranges and two bytes otherwise.
 func SplitEven(n int) ([]KeyRange, error) {
 	if n < 1 || n > MaxShards {
 		return nil, fmt.Errorf("cannot split a keyspace into %d shards: want 1 to %d", n, MaxShards)
@@ -150,7 +159,8 @@ func SplitEven(n int) ([]KeyRange, error) {
 	return ranges, nil
 }
 
-// prefixRange returns the range of keyspace IDs that start with prefix. It ends at the next byte string of the same length. An empty prefix yields the complete range.
+// prefixRange returns the range of keyspace IDs that start with prefix. It ends at the next byte
+// string of the same length. An empty prefix yields the complete range.
 func prefixRange(prefix []byte) Dest {
 	end := slices.Clone(prefix)
 	for i := len(end) - 1; i >= 0; i-- {

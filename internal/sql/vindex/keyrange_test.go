@@ -15,8 +15,10 @@ func TestParseShardName(t *testing.T) {
 		}
 	}
 	for name, want := range map[string]string{
-		"": "want a range", "80": "want a range", "8-": "even number", "zz-": "not hexadecimal", "80-40": "below the upper bound",
-		"80-80": "below the upper bound", "1-2-3": "even number", "10-2-3": "not hexadecimal", "--": "not hexadecimal", strings.Repeat("00", 65) + "-": "at most 128",
+		"": "want a range", "80": "want a range", "8-": "even number", "zz-": "not hexadecimal",
+		"80-40": "below the upper bound",
+		"80-80": "below the upper bound", "1-2-3": "even number", "10-2-3": "not hexadecimal", "--": "not hexadecimal",
+		strings.Repeat("00", 65) + "-": "at most 128",
 	} {
 		if _, err := ParseShardName(name); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("ParseShardName(%q): %v, want %q", name, err, want)
@@ -24,7 +26,8 @@ func TestParseShardName(t *testing.T) {
 	}
 }
 
-// TestRangesMatchReference compares Contains, Intersects and Covers with their definitions, for all IDs of up to two bytes from a small alphabet.
+// TestRangesMatchReference compares Contains, Intersects and Covers with their definitions, for all
+// IDs of up to two bytes from a small alphabet.
 func TestRangesMatchReference(t *testing.T) {
 	alphabet := []byte{0x00, 0x40, 0x80, 0xff}
 	ids := [][]byte{{}}
@@ -45,7 +48,8 @@ func TestRangesMatchReference(t *testing.T) {
 	}
 	for _, r := range ranges {
 		for _, o := range ranges {
-			// Every range starts at an element of ids, so two ranges overlap exactly when they share such an element.
+			// Every range starts at an element of ids, so two ranges overlap exactly when they
+			// share such an element.
 			intersects, covers := false, len(r.End) == 0 || len(o.End) > 0 && string(o.End) <= string(r.End)
 			for _, id := range ids {
 				inR := string(id) >= string(r.Start) && (len(r.End) == 0 || string(id) < string(r.End))

@@ -59,7 +59,11 @@ func (l *lookup) Table() *LookupTable { return &l.table }
 type lookupKind struct{ unique, consistent, numbers, folded bool }
 
 func newLookup(b base, p params, kind lookupKind) (Vindex, error) {
-	l := &lookup{base: b, table: LookupTable{Unique: kind.unique, Consistent: kind.consistent, numbers: kind.numbers, folded: kind.folded}}
+	l := &lookup{
+		base: b, table: LookupTable{
+			Unique: kind.unique, Consistent: kind.consistent, numbers: kind.numbers, folded: kind.folded,
+		},
+	}
 	t := &l.table
 	if err := t.setNames(p); err != nil {
 		return nil, err
@@ -71,7 +75,8 @@ func newLookup(b base, p params, kind lookupKind) (Vindex, error) {
 		param string
 		to    *bool
 	}{
-		{"autocommit", &t.Autocommit}, {"multi_shard_autocommit", &t.MultiShardAutocommit}, {"ignore_nulls", &t.IgnoreNulls},
+		{"autocommit", &t.Autocommit}, {"multi_shard_autocommit", &t.MultiShardAutocommit},
+		{"ignore_nulls", &t.IgnoreNulls},
 		{"write_only", &t.WriteOnly}, {"no_verify", &t.NoVerify}, {"batch_lookup", &t.BatchLookup},
 	} {
 		switch v, ok := p[f.param]; {
@@ -114,7 +119,8 @@ func (t *LookupTable) setNames(p params) error {
 	for from := range strings.SplitSeq(p["from"], ",") {
 		from = unquote(strings.TrimSpace(from))
 		if from == "" {
-			return fmt.Errorf("parameter from is %q: want the lookup table's column names, separated by commas", p["from"])
+			return fmt.Errorf("parameter from is %q: want the lookup table's column names, separated by commas",
+				p["from"])
 		}
 		t.FromColumns = append(t.FromColumns, from)
 	}
@@ -131,7 +137,9 @@ func unquote(name string) string {
 	return name
 }
 
-// EncodeID returns the ToColumn value for a keyspace ID. For the lookup_hash types, this is the number that "hash" maps to the ID, or an error if there is none. Other types store the ID's bytes.
+// EncodeID returns the ToColumn value for a keyspace ID. For the lookup_hash types, this is the
+// number that "hash" maps to the ID, or an error if there is none. Other types store the ID's
+// bytes.
 func (t *LookupTable) EncodeID(id []byte) (Value, error) {
 	if !t.numbers {
 		return Value{Kind: Binary, Raw: id}, nil
@@ -155,7 +163,8 @@ func (t *LookupTable) DecodeID(v Value) ([]byte, error) {
 	if !ok {
 		signed, isSigned := asSigned(v.Raw)
 		if !isSigned {
-			return nil, fmt.Errorf("lookup table %s: column %s holds %.64q, want a 64-bit number", t.Name, t.ToColumn, v.Raw)
+			return nil, fmt.Errorf("lookup table %s: column %s holds %.64q, want a 64-bit number",
+				t.Name, t.ToColumn, v.Raw)
 		}
 		n = uint64(signed)
 	}
@@ -164,7 +173,8 @@ func (t *LookupTable) DecodeID(v Value) ([]byte, error) {
 	return id, nil
 }
 
-// FromValue returns the value to store in a from column for v. This is v itself, except that the lookup_unicodeloosemd5_hash types store a numeric hash of its collation key.
+// FromValue returns the value to store in a from column for v. This is v itself, except that the
+// lookup_unicodeloosemd5_hash types store a numeric hash of its collation key.
 func (t *LookupTable) FromValue(v Value) (Value, error) {
 	if !t.folded || v.Kind == Null {
 		return v, nil
@@ -181,12 +191,15 @@ func (t *LookupTable) FromValue(v Value) (Value, error) {
 	return uintValue(binary.BigEndian.Uint64(md5)), nil
 }
 
-// The following methods build SQL with quoted identifiers and "?" placeholders in the documented order. Values are never NULL: the executor either skips a NULL (IgnoreNulls) or rejects it.
+// The following methods build SQL with quoted identifiers and "?" placeholders in the documented
+// order. Values are never NULL: the executor either skips a NULL (IgnoreNulls) or rejects it.
 
-// SelectSQL returns a query that selects (from, to) for n values of the first from column. The parameters are the n values. If lock is true, the query applies ReadLock.
+// SelectSQL returns a query that selects (from, to) for n values of the first from column. The
+// parameters are the n values. If lock is true, the query applies ReadLock.
 func (t *LookupTable) SelectSQL(n int, lock bool) string {
 	var b strings.Builder
-	b.WriteString("select " + quote(t.FromColumns[0]) + ", " + quote(t.ToColumn) + " from " + t.quoted() + " where " + quote(t.FromColumns[0]))
+	b.WriteString("select " + quote(t.FromColumns[0]) + ", " + quote(t.ToColumn) + " from " + t.quoted() + " where " +
+		quote(t.FromColumns[0]))
 	if n == 1 {
 		b.WriteString(" = ?")
 	} else {
@@ -198,7 +211,10 @@ func (t *LookupTable) SelectSQL(n int, lock bool) string {
 	return b.String()
 }
 
-// InsertSQL returns a statement that inserts n rows. The parameters for each row are the from columns followed by the to column. Callers should sort the rows so that transactions lock them in a consistent order. For a non-unique Autocommit table, the statement overwrites an existing row. With ignore, it leaves the row unchanged.
+// InsertSQL returns a statement that inserts n rows. The parameters for each row are the from
+// columns followed by the to column. Callers should sort the rows so that transactions lock them in
+// a consistent order. For a non-unique Autocommit table, the statement overwrites an existing row.
+// With ignore, it leaves the row unchanged.
 func (t *LookupTable) InsertSQL(n int, ignore bool) string {
 	var b strings.Builder
 	b.WriteString("insert ")
@@ -214,7 +230,8 @@ func (t *LookupTable) InsertSQL(n int, ignore bool) string {
 	return b.String()
 }
 
-// DeleteSQL returns a statement that deletes one lookup row. The parameters are the from columns followed by the to column. Do not use it for Autocommit tables.
+// DeleteSQL returns a statement that deletes one lookup row. The parameters are the from columns
+// followed by the to column. Do not use it for Autocommit tables.
 func (t *LookupTable) DeleteSQL() string {
 	return "delete from " + t.quoted() + t.whereFrom() + " and " + quote(t.ToColumn) + " = ?"
 }

@@ -26,7 +26,9 @@ func TestLookupStatements(t *testing.T) {
 		{auto.SelectSQL(1, true), "select `last`, `id` from " + table + " where `last` = ?"},
 		{plain.InsertSQL(2, false), "insert into " + table + " (`last`, `first`, `id`) values (?, ?, ?), (?, ?, ?)"},
 		{plain.InsertSQL(1, true), "insert ignore into " + table + " (`last`, `first`, `id`) values (?, ?, ?)"},
-		{auto.InsertSQL(1, false), "insert into " + table + " (`last`, `first`, `id`) values (?, ?, ?) on duplicate key update `id` = values(`id`)"},
+		{auto.InsertSQL(1, false),
+			"insert into " + table +
+				" (`last`, `first`, `id`) values (?, ?, ?) on duplicate key update `id` = values(`id`)"},
 		{plain.DeleteSQL(), "delete from " + table + " where `last` = ? and `first` = ? and `id` = ?"},
 		{local.DeleteSQL(), "delete from `t` where `a` = ? and `id` = ?"},
 	} {
@@ -50,7 +52,8 @@ func TestLookupColumns(t *testing.T) {
 		{"consistent_lookup_unique", string(id), "Abc"},
 		{"lookup_hash", "1", "Abc"},
 		{"lookup_hash_unique", "1", "Abc"},
-		{"lookup_unicodeloosemd5_hash", "1", "1318992511808049999"}, // 124e00b37fb8134f, the first half of unicode_loose_md5 of abc
+		// 124e00b37fb8134f, the first half of unicode_loose_md5 of abc.
+		{"lookup_unicodeloosemd5_hash", "1", "1318992511808049999"},
 		{"lookup_unicodeloosemd5_hash_unique", "1", "1318992511808049999"},
 	} {
 		table := lookupTable(t, test.typ, one)
@@ -81,7 +84,8 @@ func TestLookupColumns(t *testing.T) {
 		t.Error("text is decoded as a number")
 	}
 	// The column may be a signed BIGINT.
-	if id, err := numbers.DecodeID(Value{Kind: Int, Raw: []byte("-1")}); err != nil || hex.EncodeToString(id) != "355550b2150e2451" {
+	if id, err := numbers.DecodeID(Value{Kind: Int, Raw: []byte("-1")}); err != nil ||
+		hex.EncodeToString(id) != "355550b2150e2451" {
 		t.Errorf("-1 is %x, %v", id, err)
 	}
 	folded := lookupTable(t, "lookup_unicodeloosemd5_hash", one)

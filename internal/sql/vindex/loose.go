@@ -9,10 +9,12 @@ import (
 	"golang.org/x/text/language"
 )
 
-// folder computes the level 1 collation key that the unicode_loose vindexes hash. The key ignores case, accents and width. It also ignores trailing spaces, like MySQL's PAD SPACE collations.
+// folder computes the level 1 collation key that the unicode_loose vindexes hash. The key ignores
+// case, accents and width. It also ignores trailing spaces, like MySQL's PAD SPACE collations.
 type folder struct {
 	free chan *collation // idle pool; each is about 10 KB and not safe for concurrent use
-	// ascii contains the key of each ASCII character. The root collation has no ASCII-only contractions, so the key of an ASCII string is the concatenation of these keys.
+	// ascii contains the key of each ASCII character. The root collation has no ASCII-only
+	// contractions, so the key of an ASCII string is the concatenation of these keys.
 	ascii *[utf8.RuneSelf][]byte
 }
 
@@ -27,7 +29,8 @@ func newCollation() *collation {
 	return &collation{collator: collate.New(language.English, collate.Loose)}
 }
 
-// maxIdleCollations limits the idle memory of one vindex to a few hundred KB. Additional concurrent callers allocate their own collation.
+// maxIdleCollations limits the idle memory of one vindex to a few hundred KB. Additional concurrent
+// callers allocate their own collation.
 const maxIdleCollations = 16
 
 func newFolder() folder {
@@ -41,7 +44,8 @@ func newFolder() folder {
 	return f
 }
 
-// appendKey passes the collation key of text to add, which appends its hash to dst. add must not retain the key.
+// appendKey passes the collation key of text to add, which appends its hash to dst. add must not
+// retain the key.
 func (f folder) appendKey(dst, text []byte, add func(dst, key []byte) []byte) ([]byte, error) {
 	if !utf8.Valid(text) {
 		return nil, fmt.Errorf("value %.64q is not valid UTF-8, which a unicode_loose vindex needs", text)
@@ -76,7 +80,8 @@ func (f folder) get() *collation {
 	}
 }
 
-// maxPooledTextLen is the longest input after which a collation returns to the pool. Its buffers grow by about 10 bytes per input byte.
+// maxPooledTextLen is the longest input after which a collation returns to the pool. Its buffers
+// grow by about 10 bytes per input byte.
 const maxPooledTextLen = 4 << 10
 
 func (f folder) put(c *collation) {

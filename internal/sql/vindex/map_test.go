@@ -124,8 +124,10 @@ func TestNoRows(t *testing.T) {
 		v    Value
 		want bool
 	}{
-		{Value{Int, []byte("-1")}, true}, {Value{Null, nil}, true}, {Value{Int, []byte("1")}, false}, {Value{Text, []byte("1")}, false},
-		{Value{Text, []byte("1abc")}, false}, {Value{Decimal, []byte("1.0")}, false}, {Value{HexLiteral, []byte("0x31")}, false},
+		{Value{Int, []byte("-1")}, true}, {Value{Null, nil}, true}, {Value{Int, []byte("1")}, false},
+		{Value{Text, []byte("1")}, false},
+		{Value{Text, []byte("1abc")}, false}, {Value{Decimal, []byte("1.0")}, false},
+		{Value{HexLiteral, []byte("0x31")}, false},
 	} {
 		d, err := f.Map(test.v, nil)
 		if err != nil || NoRows(d, test.v) != test.want {
@@ -135,7 +137,10 @@ func TestNoRows(t *testing.T) {
 }
 
 func TestMapWithoutScratchAndAliasing(t *testing.T) {
-	for _, typ := range []string{"hash", "numeric", "reverse_bits", "xxhash", "binary", "binary_md5", "unicode_loose_md5", "unicode_loose_xxhash", "null"} {
+	for _, typ := range []string{
+		"hash", "numeric", "reverse_bits", "xxhash", "binary", "binary_md5", "unicode_loose_md5",
+		"unicode_loose_xxhash", "null",
+	} {
 		f := mustNew(t, typ, nil).(Functional)
 		v := Value{Kind: Int, Raw: []byte("12345")}
 		with, err := f.Map(v, make([]byte, 0, 16))
@@ -155,8 +160,11 @@ func TestMapWithoutScratchAndAliasing(t *testing.T) {
 // TestAsUint64MatchesBigInt compares asUint64 with big.Int on boundary values.
 func TestAsUint64MatchesBigInt(t *testing.T) {
 	limit := new(big.Int).Lsh(big.NewInt(1), 64)
-	for _, s := range []string{"0", "9", "18446744073709551609", "18446744073709551615", "18446744073709551616", "18446744073709551620",
-		"28446744073709551615", "184467440737095516150", "30000000000000000000", "000000000000000000000000018446744073709551615"} {
+	for _, s := range []string{
+		"0", "9", "18446744073709551609", "18446744073709551615", "18446744073709551616", "18446744073709551620",
+		"28446744073709551615", "184467440737095516150", "30000000000000000000",
+		"000000000000000000000000018446744073709551615",
+	} {
 		n, _ := new(big.Int).SetString(s, 10)
 		got, ok := asUint64(Value{Kind: Text, Raw: []byte(s)})
 		if wantOK := n.Cmp(limit) < 0; ok != wantOK || ok && strconv.FormatUint(got, 10) != n.String() {
@@ -181,7 +189,8 @@ func TestParams(t *testing.T) {
 		{"cfc", map[string]string{"hash": "md5", "offsets": "[]"}, "want ascending positive numbers"},
 		{"cfc", map[string]string{"offsets": "[1]"}, "only together with the parameter hash"},
 		{"numeric_static_map", nil, "exactly one of the parameters json and json_path"},
-		{"numeric_static_map", map[string]string{"json": "{}", "json_path": "x"}, "exactly one of the parameters json and json_path"},
+		{"numeric_static_map", map[string]string{"json": "{}", "json_path": "x"},
+			"exactly one of the parameters json and json_path"},
 		{"numeric_static_map", map[string]string{"json_path": "x"}, "parameter json_path: reading x: no such file"},
 		{"numeric_static_map", map[string]string{"json": `{"a": 1}`}, "want an unsigned 64-bit number"},
 		{"numeric_static_map", map[string]string{"json": `{"1": -1}`}, "map of numbers"},
@@ -199,31 +208,41 @@ func TestParams(t *testing.T) {
 		{"multicol", map[string]string{"column_count": "2", "column_bytes": "4,5"}, "more than the 8 bytes"},
 		{"multicol", map[string]string{"column_count": "2", "column_bytes": "a"}, "not a number of bytes"},
 		{"multicol", map[string]string{"column_count": "2", "column_bytes": "-1"}, "not a number of bytes"},
-		{"multicol", map[string]string{"column_count": "2", "column_vindex": "hash,hash,hash"}, "names 3 vindexes for 2 columns"},
+		{"multicol", map[string]string{"column_count": "2", "column_vindex": "hash,hash,hash"},
+			"names 3 vindexes for 2 columns"},
 		{"multicol", map[string]string{"column_count": "2", "column_vindex": "nosuch"}, "column 1: vindex v_0"},
-		{"multicol", map[string]string{"column_count": "2", "column_vindex": ",lookup", "table": "t", "from": "a", "to": "b"}, "column 2: lookup is not a functional"},
+		{"multicol", map[string]string{
+			"column_count": "2", "column_vindex": ",lookup", "table": "t", "from": "a", "to": "b",
+		}, "column 2: lookup is not a functional"},
 		{"multicol", map[string]string{"column_count": "2", "json": "{}"}, "parameter json is known neither"},
-		{"multicol", map[string]string{"column_count": "2", "column_vindex": " numeric_static_map ,", "json": "{}"}, ""},
+		{"multicol", map[string]string{"column_count": "2", "column_vindex": " numeric_static_map ,", "json": "{}"},
+			""},
 		{"lookup", map[string]string{"table": "t", "to": "b"}, "parameter from"},
 		{"lookup", map[string]string{"table": ".t", "from": "a", "to": "b"}, "parameter table"},
 		{"lookup", map[string]string{"table": "t", "from": "a"}, "parameter to is missing"},
 		{"lookup", map[string]string{"table": "t", "from": "a", "to": "b", "autocommit": "yes"}, "want true or false"},
-		{"lookup", map[string]string{"table": "t", "from": "a", "to": "b", "read_lock": "some"}, "want exclusive, shared or none"},
-		{"consistent_lookup", map[string]string{"table": "t", "from": "a", "to": "b", "autocommit": "true"}, "has no parameter autocommit"},
+		{"lookup", map[string]string{"table": "t", "from": "a", "to": "b", "read_lock": "some"},
+			"want exclusive, shared or none"},
+		{"consistent_lookup", map[string]string{"table": "t", "from": "a", "to": "b", "autocommit": "true"},
+			"has no parameter autocommit"},
 		{"lookup_unicodeloosemd5_hash", map[string]string{"table": "t", "from": "a,c", "to": "b"}, "takes exactly one"},
 	}
 	for _, test := range tests {
-		_, err := New(test.typ, "v", test.params, Options{ReadFile: func(string) ([]byte, error) { return nil, errors.New("no such file") }})
-		if test.want == "" && err != nil || test.want != "" && (err == nil || !strings.Contains(err.Error(), test.want)) {
+		_, err := New(test.typ, "v", test.params,
+			Options{ReadFile: func(string) ([]byte, error) { return nil, errors.New("no such file") }})
+		if test.want == "" && err != nil ||
+			test.want != "" && (err == nil || !strings.Contains(err.Error(), test.want)) {
 			t.Errorf("%s %v: %v, want %q", test.typ, test.params, err, test.want)
 		}
 	}
-	if _, err := New("region_json", "v", map[string]string{"region_bytes": "1", "region_map": "x"}, Options{}); err == nil || !strings.Contains(err.Error(), "can't be read here") {
+	if _, err := New("region_json", "v", map[string]string{"region_bytes": "1", "region_map": "x"},
+		Options{}); err == nil || !strings.Contains(err.Error(), "can't be read here") {
 		t.Errorf("without ReadFile: %v", err)
 	}
 }
 
-// TestTypes creates a vindex for every name in Types, to check that the list matches the definitions.
+// TestTypes creates a vindex for every name in Types, to check that the list matches the
+// definitions.
 func TestTypes(t *testing.T) {
 	params := map[string]map[string]string{
 		"multicol":            {"column_count": "2"},
@@ -265,7 +284,8 @@ func TestMultiColumn(t *testing.T) {
 	}{
 		{"region_experimental", region, []Value{i("1"), i("1")}, "id 01166b40b44aba4bd6"},
 		{"region_experimental", region, []Value{i("258"), i("1")}, "id 02166b40b44aba4bd6"},
-		{"region_experimental", map[string]string{"region_bytes": "2"}, []Value{i("65538"), i("1")}, "id 0002166b40b44aba4bd6"},
+		{"region_experimental", map[string]string{"region_bytes": "2"}, []Value{i("65538"), i("1")},
+			"id 0002166b40b44aba4bd6"},
 		{"region_experimental", region, []Value{i("1"), i("-1")}, "none"},
 		{"region_experimental", region, []Value{i("-1"), i("1")}, "none"},
 		{"region_experimental", region, []Value{i("1")}, "range 01-02"},
@@ -273,19 +293,28 @@ func TestMultiColumn(t *testing.T) {
 		{"region_experimental", map[string]string{"region_bytes": "2"}, []Value{i("255")}, "range 00ff-0100"},
 		{"region_experimental", region, nil, "none"},
 		{"region_experimental", region, []Value{i("1"), i("1"), i("1")}, "none"},
-		{"region_json", map[string]string{"region_bytes": "1", "region_map": "map.json"}, []Value{i("1"), s("us")}, "id 01166b40b44aba4bd6"},
-		{"region_json", map[string]string{"region_bytes": "2", "region_map": "map.json"}, []Value{i("1"), s("far")}, "id 1170166b40b44aba4bd6"},
-		{"region_json", map[string]string{"region_bytes": "1", "region_map": "map.json"}, []Value{i("1"), s("US")}, "none"},
+		{"region_json", map[string]string{"region_bytes": "1", "region_map": "map.json"}, []Value{i("1"), s("us")},
+			"id 01166b40b44aba4bd6"},
+		{"region_json", map[string]string{"region_bytes": "2", "region_map": "map.json"}, []Value{i("1"), s("far")},
+			"id 1170166b40b44aba4bd6"},
+		{"region_json", map[string]string{"region_bytes": "1", "region_map": "map.json"},
+			[]Value{i("1"), s("US")}, "none"},
 		{"region_json", map[string]string{"region_bytes": "1", "region_map": "map.json"}, []Value{i("1")}, "none"},
-		{"region_json", map[string]string{"region_bytes": "1", "region_map": "map.json"}, []Value{s("x"), s("us")}, "none"},
-		{"multicol", map[string]string{"column_count": "3", "column_vindex": "binary,binary,binary"}, []Value{s("a"), s("bcdef"), s("g")}, "id 610000626364" + "67"},
-		{"multicol", map[string]string{"column_count": "3", "column_vindex": "binary,binary,binary"}, []Value{s("abc"), s("def")}, "range 616263646566-616263646567"},
-		{"multicol", map[string]string{"column_count": "2", "column_vindex": "binary,binary", "column_bytes": ",2"}, []Value{s(""), s("xyz")}, "id 0000000000007879"},
-		{"multicol", map[string]string{"column_count": "2", "column_vindex": "binary"}, []Value{s("\xff\xff\xff\xff")}, "range ffffffff-"},
+		{"region_json", map[string]string{"region_bytes": "1", "region_map": "map.json"},
+			[]Value{s("x"), s("us")}, "none"},
+		{"multicol", map[string]string{"column_count": "3", "column_vindex": "binary,binary,binary"},
+			[]Value{s("a"), s("bcdef"), s("g")}, "id 610000626364" + "67"},
+		{"multicol", map[string]string{"column_count": "3", "column_vindex": "binary,binary,binary"},
+			[]Value{s("abc"), s("def")}, "range 616263646566-616263646567"},
+		{"multicol", map[string]string{"column_count": "2", "column_vindex": "binary,binary", "column_bytes": ",2"},
+			[]Value{s(""), s("xyz")}, "id 0000000000007879"},
+		{"multicol", map[string]string{"column_count": "2", "column_vindex": "binary"}, []Value{s("\xff\xff\xff\xff")},
+			"range ffffffff-"},
 		{"multicol", map[string]string{"column_count": "2", "column_vindex": "binary"}, nil, "range -"},
 		{"multicol", map[string]string{"column_count": "2"}, []Value{i("1"), s("x")}, "none"},
 		{"multicol", map[string]string{"column_count": "1"}, []Value{i("1"), i("1")}, "none"},
-		{"multicol", map[string]string{"column_count": "1", "column_vindex": "unicode_loose_md5"}, []Value{s("\xff")}, "none"},
+		{"multicol", map[string]string{"column_count": "1", "column_vindex": "unicode_loose_md5"},
+			[]Value{s("\xff")}, "none"},
 		{"multicol", map[string]string{"column_count": "1", "column_bytes": "3"}, []Value{i("1")}, "id 166b40"},
 	}
 	for _, test := range tests {
@@ -301,7 +330,8 @@ func TestMultiColumn(t *testing.T) {
 
 func TestCFCShortValue(t *testing.T) {
 	hashed := mustNew(t, "cfc", map[string]string{"hash": "xxhash64", "offsets": "[2,4]"}).(Functional)
-	if _, err := hashed.Map(Value{Kind: Binary, Raw: []byte("abc")}, nil); err == nil || !strings.Contains(err.Error(), "needs at least 4") {
+	if _, err := hashed.Map(Value{Kind: Binary, Raw: []byte("abc")}, nil); err == nil ||
+		!strings.Contains(err.Error(), "needs at least 4") {
 		t.Errorf("a short value: %v", err)
 	}
 }
@@ -327,9 +357,13 @@ func TestLooseConcurrently(t *testing.T) {
 	wg.Wait()
 }
 
-// FuzzLoose checks that collation keys, including those from the ASCII fast path, match package collate.
+// FuzzLoose checks that collation keys, including those from the ASCII fast path, match package
+// collate.
 func FuzzLoose(f *testing.F) {
-	for _, s := range []string{"", "Hello, World!", "l", "l\u00b7", "L \u0387", "a\u0301\u0327", "\x00\x01\x7f", "  x  ", "\u1100\u1161\u11a8", "\U0001F600"} {
+	for _, s := range []string{
+		"", "Hello, World!", "l", "l\u00b7", "L \u0387", "a\u0301\u0327", "\x00\x01\x7f", "  x  ",
+		"\u1100\u1161\u11a8", "\U0001F600",
+	} {
 		f.Add(s)
 	}
 	folder, reference := newFolder(), newCollation()
@@ -346,7 +380,8 @@ func FuzzLoose(f *testing.F) {
 	})
 }
 
-// TestLooseASCIIMatchesCollator covers all pairs of ASCII characters, because a contraction has at least two characters.
+// TestLooseASCIIMatchesCollator covers all pairs of ASCII characters, because a contraction has at
+// least two characters.
 func TestLooseASCIIMatchesCollator(t *testing.T) {
 	folder, reference := newFolder(), newCollation()
 	for a := range byte(utf8.RuneSelf) {
@@ -368,7 +403,10 @@ func FuzzMap(f *testing.F) {
 	f.Add([]byte("e\u0301\u0327\U0001F600\u1100\u1161"), uint8(Text))
 	f.Add(bytes.Repeat([]byte("\u0344"), 600), uint8(Text))
 	var all []Functional
-	for _, typ := range []string{"hash", "numeric", "reverse_bits", "xxhash", "binary", "binary_md5", "unicode_loose_md5", "unicode_loose_xxhash", "null", "cfc"} {
+	for _, typ := range []string{
+		"hash", "numeric", "reverse_bits", "xxhash", "binary", "binary_md5", "unicode_loose_md5",
+		"unicode_loose_xxhash", "null", "cfc",
+	} {
 		all = append(all, mustNew(f, typ, nil).(Functional))
 	}
 	all = append(all, mustNew(f, "cfc", map[string]string{"hash": "md5", "offsets": "[1,3]"}).(Functional))
@@ -389,7 +427,8 @@ func FuzzMap(f *testing.F) {
 
 func FuzzMapJSONLines(f *testing.F) {
 	f.Add(`{"type":"hash","values":[{"type":"INT64","hex":"31"}]}`)
-	f.Add(`{"type":"multicol","params":{"column_count":"2"},"values":[{"type":"INT64","hex":"31"}],"x":[{}]}` + "\n\n[]")
+	f.Add(`{"type":"multicol","params":{"column_count":"2"},"values":[{"type":"INT64","hex":"31"}],"x":[{}]}` +
+		"\n\n[]")
 	f.Add(`{"type":"region_json","params":{"region_bytes":"1","region_map":"map.json"},"values":[]}`)
 	f.Fuzz(func(t *testing.T, in string) {
 		var out bytes.Buffer
@@ -434,7 +473,10 @@ func BenchmarkLoose(b *testing.B) {
 // TestMapAllocatesNothing checks that the fast path does not allocate in the steady state.
 func TestMapAllocatesNothing(t *testing.T) {
 	scratch := make([]byte, 16)
-	for _, typ := range []string{"hash", "numeric", "reverse_bits", "xxhash", "binary", "binary_md5", "unicode_loose_md5", "unicode_loose_xxhash", "null"} {
+	for _, typ := range []string{
+		"hash", "numeric", "reverse_bits", "xxhash", "binary", "binary_md5", "unicode_loose_md5",
+		"unicode_loose_xxhash", "null",
+	} {
 		f := mustNew(t, typ, nil).(Functional)
 		for _, v := range []Value{{Int, []byte("1234567890123")}, {Text, []byte("Someone@Example.com")}} {
 			if n := testing.AllocsPerRun(100, func() { _, _ = f.Map(v, scratch) }); n != 0 {

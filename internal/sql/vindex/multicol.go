@@ -6,7 +6,8 @@ import (
 	"strings"
 )
 
-// multiCol applies a functional vindex to each column. It concatenates the leading bytes of the results into a keyspace ID of at most 8 bytes.
+// multiCol applies a functional vindex to each column. It concatenates the leading bytes of the
+// results into a keyspace ID of at most 8 bytes.
 type multiCol struct {
 	base
 	parts []multiColPart
@@ -32,7 +33,8 @@ func newMultiCol(b base, p params, opts Options) (Vindex, error) {
 	return m, nil
 }
 
-// setBytes reads each column's byte count from column_bytes. It divides the rest of the 8 bytes evenly among the unspecified columns, and gives any remainder to the earlier ones.
+// setBytes reads each column's byte count from column_bytes. It divides the rest of the 8 bytes
+// evenly among the unspecified columns, and gives any remainder to the earlier ones.
 func (m *multiCol) setBytes(p params) error {
 	given := make([]bool, len(m.parts))
 	rest, open := idBytes, len(m.parts)
@@ -68,7 +70,8 @@ func (m *multiCol) setBytes(p params) error {
 	return nil
 }
 
-// setVindexes creates each column's vindex, which defaults to "hash". It passes on the parameters that multicol itself does not use.
+// setVindexes creates each column's vindex, which defaults to "hash". It passes on the parameters
+// that multicol itself does not use.
 func (m *multiCol) setVindexes(p params, opts Options) error {
 	var names []string
 	if list, ok := p["column_vindex"]; ok {
@@ -90,7 +93,8 @@ func (m *multiCol) setVindexes(p params, opts Options) error {
 		}
 		f, ok := v.(Functional)
 		if !ok {
-			return fmt.Errorf("parameter column_vindex, column %d: %s is not a functional vindex over one column", i+1, typ)
+			return fmt.Errorf("parameter column_vindex, column %d: %s is not a functional vindex over one column",
+				i+1, typ)
 		}
 		m.parts[i].vindex = f
 		m.cost += f.Cost()

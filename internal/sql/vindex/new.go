@@ -10,7 +10,8 @@ import (
 
 // Options provides external dependencies for creating a vindex.
 type Options struct {
-	// ReadFile reads a file named by a parameter (json_path, region_map). If it is nil, creating such a vindex fails.
+	// ReadFile reads a file named by a parameter (json_path, region_map). If it is nil, creating
+	// such a vindex fails.
 	ReadFile func(path string) ([]byte, error)
 }
 
@@ -53,7 +54,9 @@ const (
 // definitionOf returns the definition of a type.
 func definitionOf(typ string) (definition, bool) {
 	plain := func(cost int, v func(b base) Vindex) (definition, bool) {
-		return definition{cost: cost, build: func(b base, _ params, _ Options) (Vindex, error) { return v(b), nil }}, true
+		return definition{
+			cost: cost, build: func(b base, _ params, _ Options) (Vindex, error) { return v(b), nil },
+		}, true
 	}
 	switch typ {
 	case "hash":
@@ -78,17 +81,24 @@ func definitionOf(typ string) (definition, bool) {
 	case "null":
 		return plain(costNull, func(b base) Vindex { return &null{b} })
 	case "numeric_static_map":
-		return definition{cost: costHash, params: []string{"json", "json_path", "fallback_type"}, build: newStaticMap}, true
+		return definition{
+			cost: costHash, params: []string{"json", "json_path", "fallback_type"}, build: newStaticMap,
+		}, true
 	case "region_json":
 		return definition{cost: costHash, params: []string{"region_bytes", "region_map"}, build: newRegionJSON}, true
 	case "region_experimental":
-		return definition{cost: costHash, params: []string{"region_bytes"}, build: func(b base, p params, _ Options) (Vindex, error) {
-			return newRegion(b, p)
-		}}, true
+		return definition{
+			cost: costHash, params: []string{"region_bytes"}, build: func(b base, p params, _ Options) (Vindex, error) {
+				return newRegion(b, p)
+			},
+		}, true
 	case "cfc":
-		return definition{cost: costHash, params: []string{"hash", "offsets"}, build: func(b base, p params, _ Options) (Vindex, error) {
-			return newCFC(b, p)
-		}}, true
+		return definition{
+			cost: costHash, params: []string{"hash", "offsets"},
+			build: func(b base, p params, _ Options) (Vindex, error) {
+				return newCFC(b, p)
+			},
+		}, true
 	case "multicol":
 		return definition{anyParams: true, build: newMultiCol}, true
 	}
@@ -127,23 +137,29 @@ func lookupDefinition(typ string) (definition, bool) {
 // Types returns the names of all vindex types, sorted.
 func Types() []string {
 	return []string{
-		"binary", "binary_md5", "cfc", "consistent_lookup", "consistent_lookup_unique", "hash", "lookup", "lookup_hash", "lookup_hash_unique",
-		"lookup_unicodeloosemd5_hash", "lookup_unicodeloosemd5_hash_unique", "lookup_unique", "multicol", "null", "numeric",
-		"numeric_static_map", "region_experimental", "region_json", "reverse_bits", "unicode_loose_md5", "unicode_loose_xxhash", "xxhash",
+		"binary", "binary_md5", "cfc", "consistent_lookup", "consistent_lookup_unique", "hash", "lookup", "lookup_hash",
+		"lookup_hash_unique",
+		"lookup_unicodeloosemd5_hash", "lookup_unicodeloosemd5_hash_unique", "lookup_unique", "multicol",
+		"null", "numeric",
+		"numeric_static_map", "region_experimental", "region_json", "reverse_bits", "unicode_loose_md5",
+		"unicode_loose_xxhash", "xxhash",
 	}
 }
 
-// New creates a vindex of the given type. An error either wraps ErrUnknownType or names the invalid or unknown parameter.
+// New creates a vindex of the given type. An error either wraps ErrUnknownType or names the invalid
+// or unknown parameter.
 func New(typ, name string, ps map[string]string, opts Options) (Vindex, error) {
 	def, ok := definitionOf(typ)
 	if !ok {
-		return nil, fmt.Errorf("vindex %s: type %q: %w; the types are %s", name, typ, ErrUnknownType, strings.Join(Types(), ", "))
+		return nil, fmt.Errorf("vindex %s: type %q: %w; the types are %s",
+			name, typ, ErrUnknownType, strings.Join(Types(), ", "))
 	}
 	p := params(ps)
 	if !def.anyParams {
 		for _, k := range p.names() {
 			if !slices.Contains(def.params, k) {
-				return nil, fmt.Errorf("vindex %s: type %s has no parameter %s; %s", name, typ, k, knownParams(def.params))
+				return nil, fmt.Errorf("vindex %s: type %s has no parameter %s; %s",
+					name, typ, k, knownParams(def.params))
 			}
 		}
 	}

@@ -6,7 +6,9 @@ import (
 	"fmt"
 )
 
-// asUint64 converts v to an unsigned number as Vitess does for its numeric vindexes. It accepts decimal digits with optional surrounding spaces and tabs. It rejects NULL, signs, fractions, exponents and values above 2^64-1.
+// asUint64 converts v to an unsigned number as Vitess does for its numeric vindexes. It accepts
+// decimal digits with optional surrounding spaces and tabs. It rejects NULL, signs, fractions,
+// exponents and values above 2^64-1.
 func asUint64(v Value) (uint64, bool) {
 	if v.Kind == Null {
 		return 0, false
@@ -35,7 +37,8 @@ func asUint64(v Value) (uint64, bool) {
 	return u, true
 }
 
-// asSigned reads the text of a signed integer: an optional sign and digits, nothing else, within 64 bits.
+// asSigned reads the text of a signed integer: an optional sign and digits, nothing else, within 64
+// bits.
 func asSigned(s []byte) (int64, bool) {
 	neg := false
 	if len(s) > 0 && (s[0] == '-' || s[0] == '+') {
@@ -61,8 +64,8 @@ func isBlank(c byte) bool { return c == ' ' || c == '\t' }
 
 var errLiteral = errors.New("not a well-formed literal")
 
-// bytesOf returns the bytes that a byte-wise vindex hashes: the text of a number, the bytes of a string, nothing for NULL,
-// and the decoded bytes of a hexadecimal or bit literal.
+// bytesOf returns the bytes that a byte-wise vindex hashes: the text of a number, the bytes of a
+// string, nothing for NULL, and the decoded bytes of a hexadecimal or bit literal.
 func bytesOf(v Value) ([]byte, error) {
 	switch v.Kind {
 	case Null:
@@ -84,7 +87,8 @@ func bytesOf(v Value) ([]byte, error) {
 	}
 }
 
-// LiteralNumber returns the value of a hexadecimal or bit literal in a numeric context. ok is false if the literal is malformed or exceeds 64 bits.
+// LiteralNumber returns the value of a hexadecimal or bit literal in a numeric context. ok is false
+// if the literal is malformed or exceeds 64 bits.
 func LiteralNumber(v Value) (n uint64, ok bool) {
 	b, err := bytesOf(v)
 	if err != nil || len(b) > idBytes {
@@ -96,7 +100,8 @@ func LiteralNumber(v Value) (n uint64, ok bool) {
 	return n, true
 }
 
-// decodeHex decodes 0xA1 and x'A1'. As in MySQL, the 0x form gets a leading zero if it has an odd number of digits.
+// decodeHex decodes 0xA1 and x'A1'. As in MySQL, the 0x form gets a leading zero if it has an odd
+// number of digits.
 func decodeHex(raw []byte) ([]byte, error) {
 	switch {
 	case len(raw) > 2 && raw[0] == '0' && raw[1] == 'x':
@@ -122,7 +127,8 @@ func decodeDigits(digits []byte) ([]byte, error) {
 // maxBitDigits bounds a bit literal; MySQL's BIT has at most 64.
 const maxBitDigits = 4096
 
-// decodeBits decodes 0b101 and b'101' to the bytes that MySQL stores. Leading zero digits count toward the length.
+// decodeBits decodes 0b101 and b'101' to the bytes that MySQL stores. Leading zero digits count
+// toward the length.
 func decodeBits(raw []byte) ([]byte, error) {
 	var digits []byte
 	switch {

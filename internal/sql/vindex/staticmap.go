@@ -7,7 +7,8 @@ import (
 	"strconv"
 )
 
-// staticMap is a numeric vindex that first translates numbers through a map. A number that is not in the map goes to the fallback vindex, or is used unchanged if there is none.
+// staticMap is a numeric vindex that first translates numbers through a map. A number that is not
+// in the map goes to the fallback vindex, or is used unchanged if there is none.
 type staticMap struct {
 	base
 	mapped   map[uint64]uint64
@@ -82,7 +83,8 @@ func (s *staticMap) Map(v Value, scratch []byte) (Dest, error) {
 	return destID(bigEndian(n, scratch))
 }
 
-// regionJSON prefixes the hash of the first column with a region number, which it looks up by the second column.
+// regionJSON prefixes the hash of the first column with a region number, which it looks up by the
+// second column.
 type regionJSON struct {
 	base
 	des     des64
@@ -145,7 +147,8 @@ func putRegion(dst []byte, region uint64, width int) {
 	binary.BigEndian.PutUint16(dst, uint16(region))
 }
 
-// region ("region_experimental") prefixes the hash of the second column with the number in the first.
+// region ("region_experimental") prefixes the hash of the second column with the number in the
+// first.
 type region struct {
 	base
 	des   des64

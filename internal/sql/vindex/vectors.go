@@ -12,12 +12,17 @@ import (
 	"strings"
 )
 
-// maxVectorLine limits an input line of MapJSONLines. It allows a hex-encoded 64 MiB value plus the other fields.
+// maxVectorLine limits an input line of MapJSONLines. It allows a hex-encoded 64 MiB value plus the
+// other fields.
 const maxVectorLine = 129 << 20
 
-// MapJSONLines reads lines of the form {"type", "params", "values": [{"type", "hex"}]} and writes each one with a result field appended. The result is either "key_range", as "START-END", or "keyspace_id". A keyspace ID is hexadecimal, "(empty)" for the empty ID, or "(none)" if the values map to no shard.
+// MapJSONLines reads lines of the form {"type", "params", "values": [{"type", "hex"}]} and writes
+// each one with a result field appended. The result is either "key_range", as "START-END", or
+// "keyspace_id". A keyspace ID is hexadecimal, "(empty)" for the empty ID, or "(none)" if the
+// values map to no shard.
 //
-// Existing results are replaced and other fields are preserved. A line that cannot be mapped gets an "error" field, and processing continues. MapJSONLines returns an error only if r or w fails.
+// Existing results are replaced and other fields are preserved. A line that cannot be mapped gets
+// an "error" field, and processing continues. MapJSONLines returns an error only if r or w fails.
 func MapJSONLines(r io.Reader, w io.Writer, opts Options) error {
 	m := mapper{opts: opts, cache: map[string]Vindex{}}
 	out := bufio.NewWriter(w)

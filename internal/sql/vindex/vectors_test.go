@@ -14,7 +14,8 @@ func testOptions() Options {
 	return Options{ReadFile: func(path string) ([]byte, error) { return os.ReadFile(filepath.Join("testdata", path)) }}
 }
 
-// TestVectors strips the results from the vector file and checks that MapJSONLines reproduces the file exactly.
+// TestVectors strips the results from the vector file and checks that MapJSONLines reproduces the
+// file exactly.
 func TestVectors(t *testing.T) {
 	want, err := os.ReadFile("testdata/vindex-vectors.jsonl")
 	if err != nil {
@@ -26,7 +27,9 @@ func TestVectors(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		fields = slices.DeleteFunc(fields, func(f field) bool { return f.name == "keyspace_id" || f.name == "key_range" })
+		fields = slices.DeleteFunc(fields, func(f field) bool {
+			return f.name == "keyspace_id" || f.name == "key_range"
+		})
 		inputs.Write(encodeObject(fields))
 		inputs.WriteByte('\n')
 	}

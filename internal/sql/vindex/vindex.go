@@ -1,8 +1,12 @@
-// Package vindex maps column values to keyspace IDs. The results are byte-for-byte compatible with Vitess.
+// Package vindex maps column values to keyspace IDs. The results are byte-for-byte compatible with
+// Vitess.
 //
-// Functional vindexes are pure functions of the value. For lookup vindexes, this package describes the table and builds its SQL statements, and the executor runs them.
+// Functional vindexes are pure functions of the value. For lookup vindexes, this package describes
+// the table and builds its SQL statements, and the executor runs them.
 //
-// The package performs no I/O. Files named by vindex parameters are read through Options.ReadFile. It also does not convert between SQL types, so the planner must decide how to interpret a literal before mapping it.
+// The package performs no I/O. Files named by vindex parameters are read through Options.ReadFile.
+// It also does not convert between SQL types, so the planner must decide how to interpret a literal
+// before mapping it.
 package vindex
 
 import "bytes"
@@ -37,7 +41,8 @@ type Value struct {
 // ValueKind is the kind of a value.
 type ValueKind uint8
 
-// Kinds of values. The names in vindex-vectors.jsonl (INT64, UINT64, VARCHAR, VARBINARY, ...) map to these.
+// Kinds of values. The names in vindex-vectors.jsonl (INT64, UINT64, VARCHAR, VARBINARY, ...) map
+// to these.
 const (
 	Null       ValueKind = iota
 	Int                  // signed 64 bit, decimal text
@@ -50,17 +55,22 @@ const (
 	BitLiteral           // 0b101 or b'101' as written; mapped like HexLiteral
 )
 
-// NoRows reports whether d, the result of mapping v, proves that no row equals v. DestNone alone is not proof. MySQL converts strings, decimals and hexadecimal literals when comparing them with an integer column, so id = '1abc', id = 1.0 and id = 0x31 can match rows although the vindex cannot map them. In that case a read must scatter to all shards, and a write must reject the value.
+// NoRows reports whether d, the result of mapping v, proves that no row equals v. DestNone alone is
+// not proof. MySQL converts strings, decimals and hexadecimal literals when comparing them with an
+// integer column, so id = '1abc', id = 1.0 and id = 0x31 can match rows although the vindex cannot
+// map them. In that case a read must scatter to all shards, and a write must reject the value.
 func NoRows(d Dest, v Value) bool {
 	return d.Kind == DestNone && (v.Kind == Null || v.Kind == Int || v.Kind == Uint)
 }
 
-// IsFractional reports whether v is a number with a decimal point or an exponent. A matching row may store it in another form (4 for 4.0), which a byte-based vindex would map differently.
+// IsFractional reports whether v is a number with a decimal point or an exponent. A matching row
+// may store it in another form (4 for 4.0), which a byte-based vindex would map differently.
 func IsFractional(v Value) bool {
 	return (v.Kind == Decimal || v.Kind == Float) && bytes.ContainsAny(v.Raw, ".eE")
 }
 
-// Vindex is the interface common to all vindexes. A vindex is immutable and safe for concurrent use.
+// Vindex is the interface common to all vindexes. A vindex is immutable and safe for concurrent
+// use.
 type Vindex interface {
 	Name() string      // instance name in the vschema
 	Type() string      // "hash", "xxhash", ...
@@ -72,17 +82,23 @@ type Vindex interface {
 // Functional is a vindex over one column that needs no I/O.
 type Functional interface {
 	Vindex
-	// Map returns the destination for v. It writes the keyspace ID into scratch, which should have room for 16 bytes, and normally allocates only if scratch is too small. The returned ID may alias scratch or v.Raw.
+	// Map returns the destination for v. It writes the keyspace ID into scratch, which should have
+	// room for 16 bytes, and normally allocates only if scratch is too small. The returned ID may
+	// alias scratch or v.Raw.
 	//
-	// A value that no row can have under this vindex yields DestNone; see NoRows for how to interpret it. Examples are text for a numeric vindex, and NULL for most types. Map returns an error only for invalid input, such as invalid UTF-8 for a unicode_loose vindex.
+	// A value that no row can have under this vindex yields DestNone; see NoRows for how to
+	// interpret it. Examples are text for a numeric vindex, and NULL for most types. Map returns an
+	// error only for invalid input, such as invalid UTF-8 for a unicode_loose vindex.
 	Map(v Value, scratch []byte) (Dest, error)
 }
 
-// MultiColumn is a vindex on several columns. If Partial is true, a prefix of the columns maps to a key range.
+// MultiColumn is a vindex on several columns. If Partial is true, a prefix of the columns maps to a
+// key range.
 type MultiColumn interface {
 	Vindex
 	Columns() int
 	Partial() bool // leading columns alone give a key range
-	// MapMulti is like Map for several columns, in vschema order. With fewer values than Columns, it returns DestRange if Partial is true and DestNone otherwise.
+	// MapMulti is like Map for several columns, in vschema order. With fewer values than Columns,
+	// it returns DestRange if Partial is true and DestNone otherwise.
 	MapMulti(vs []Value, scratch []byte) (Dest, error)
 }

@@ -35,7 +35,8 @@ type Alter struct {
 	Table    string // all but CreateVindex and DropVindex
 	Vindex   string // the vindex operations
 	Columns  []string
-	// Define is true if the statement has a USING clause. The vindex is then created, or must already have this definition.
+	// Define is true if the statement has a USING clause. The vindex is then created, or must
+	// already have this definition.
 	Define   bool
 	Type     string
 	Params   map[string]string
@@ -74,7 +75,8 @@ func ParseAlter(sql string) (Alter, error) {
 	return a, nil
 }
 
-// maxAlter limits the statement size. It is large because a parameter can contain a static map as JSON.
+// maxAlter limits the statement size. It is large because a parameter can contain a static map as
+// JSON.
 const maxAlter = 1 << 20
 
 // alterParser is a recursive descent parser. After the first error, all of its methods fail.
@@ -273,7 +275,8 @@ func join(keyspace, name string) string {
 	return keyspace + "." + name
 }
 
-// Apply applies the statement to a JSON vschema and returns the result in canonical form. It validates only the change. Use Check to validate the whole vschema.
+// Apply applies the statement to a JSON vschema and returns the result in canonical form. It
+// validates only the change. Use Check to validate the whole vschema.
 func Apply(text string, a Alter) (string, error) {
 	doc, err := Parse(text)
 	if err != nil {
@@ -314,7 +317,8 @@ func (d *Document) addTable(a Alter) error {
 		if a.Op == AddSequence {
 			return fmt.Errorf("sequence %s belongs in an unsharded keyspace", a.Table)
 		}
-		return fmt.Errorf("table %s needs a vindex in a sharded keyspace: ALTER VSCHEMA ON %s ADD VINDEX name (column)", a.Table, a.Table)
+		return fmt.Errorf("table %s needs a vindex in a sharded keyspace: ALTER VSCHEMA ON %s ADD VINDEX name (column)",
+			a.Table, a.Table)
 	}
 	t := TableDoc{}
 	if a.Op == AddSequence {
@@ -337,7 +341,8 @@ func (d *Document) dropTable(a Alter) error {
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Vindexes)) {
 		if d.Vindexes[name].Owner == a.Table {
-			return fmt.Errorf("table %s owns vindex %s: drop that first (ALTER VSCHEMA ON %s DROP VINDEX %s, then ALTER VSCHEMA DROP VINDEX %s)",
+			return fmt.Errorf("table %s owns vindex %s: drop that first (ALTER VSCHEMA ON %s DROP VINDEX %s, then "+
+				"ALTER VSCHEMA DROP VINDEX %s)",
 				a.Table, name, a.Table, name, name)
 		}
 	}
@@ -355,7 +360,8 @@ func (d *Document) createVindex(a Alter) error {
 // defineVindex adds the vindex. Adding the first vindex marks the keyspace as sharded.
 func (d *Document) defineVindex(a Alter) error {
 	if !slices.Contains(vindex.Types(), a.Type) {
-		return fmt.Errorf("vindex %s: %w %q; the types are %s", a.Vindex, vindex.ErrUnknownType, a.Type, strings.Join(vindex.Types(), ", "))
+		return fmt.Errorf("vindex %s: %w %q; the types are %s",
+			a.Vindex, vindex.ErrUnknownType, a.Type, strings.Join(vindex.Types(), ", "))
 	}
 	if len(d.Vindexes) == 0 {
 		d.Sharded = true
@@ -371,7 +377,8 @@ func (d *Document) dropVindex(name string) error {
 	for _, table := range slices.Sorted(maps.Keys(d.Tables)) {
 		for _, cv := range d.Tables[table].ColumnVindexes {
 			if cv.Name == name {
-				return fmt.Errorf("vindex %s is used by table %s: ALTER VSCHEMA ON %s DROP VINDEX %s first", name, table, table, name)
+				return fmt.Errorf("vindex %s is used by table %s: ALTER VSCHEMA ON %s DROP VINDEX %s first",
+					name, table, table, name)
 			}
 		}
 	}
@@ -408,7 +415,8 @@ func (d *Document) addTableVindex(a Alter) error {
 	return nil
 }
 
-// dropTableVindex removes a vindex from a table. Removing the last one also removes the table from the vschema, because a sharded table needs a vindex.
+// dropTableVindex removes a vindex from a table. Removing the last one also removes the table from
+// the vschema, because a sharded table needs a vindex.
 func (d *Document) dropTableVindex(a Alter) error {
 	t, ok := d.Tables[a.Table]
 	if !ok {
@@ -419,7 +427,8 @@ func (d *Document) dropTableVindex(a Alter) error {
 	case i < 0:
 		return fmt.Errorf("table %s has no vindex %s", a.Table, a.Vindex)
 	case i == 0 && len(t.ColumnVindexes) > 1:
-		return fmt.Errorf("vindex %s is the primary vindex of table %s: drop the other vindexes first", a.Vindex, a.Table)
+		return fmt.Errorf("vindex %s is the primary vindex of table %s: drop the other vindexes first",
+			a.Vindex, a.Table)
 	}
 	if v := d.Vindexes[a.Vindex]; v.Owner == a.Table {
 		v.Owner = "" // the lookup table is no longer maintained

@@ -23,19 +23,29 @@ func TestParseAlter(t *testing.T) {
 		{"alter vschema add sequence main.s", Alter{Op: AddSequence, Keyspace: "main", Table: "s"}},
 		{"alter vschema drop sequence s", Alter{Op: DropSequence, Table: "s"}},
 		{"alter vschema create vindex h using HASH", Alter{Op: CreateVindex, Vindex: "h", Define: true, Type: "hash"}},
-		{"alter vschema create vindex ks.l using lookup with owner=`t`, table=main.l, from='a,b', to=k, ignore_nulls=true",
+		{"alter vschema create vindex ks.l using lookup with owner=`t`, table=main.l, from='a,b', to=k, " +
+			"ignore_nulls=true",
 			Alter{Op: CreateVindex, Keyspace: "ks", Vindex: "l", Define: true, Type: "lookup", Owner: "t",
 				Params: map[string]string{"table": "main.l", "from": "a,b", "to": "k", "ignore_nulls": "true"}}},
 		{"alter vschema drop vindex ks.h", Alter{Op: DropVindex, Keyspace: "ks", Vindex: "h"}},
-		{"alter vschema on t add vindex h (id)", Alter{Op: AddTableVindex, Table: "t", Vindex: "h", Columns: []string{"id"}}},
+		{"alter vschema on t add vindex h (id)", Alter{
+			Op: AddTableVindex, Table: "t", Vindex: "h", Columns: []string{"id"},
+		}},
 		{`alter vschema on ks.t add vindex r(region, id) using region_experimental with region_bytes="1"`,
-			Alter{Op: AddTableVindex, Keyspace: "ks", Table: "t", Vindex: "r", Columns: []string{"region", "id"}, Define: true,
-				Type: "region_experimental", Params: map[string]string{"region_bytes": "1"}}},
+			Alter{
+				Op: AddTableVindex, Keyspace: "ks", Table: "t", Vindex: "r",
+				Columns: []string{"region", "id"}, Define: true,
+				Type: "region_experimental", Params: map[string]string{"region_bytes": "1"},
+			}},
 		{"alter vschema on t drop vindex h", Alter{Op: DropTableVindex, Table: "t", Vindex: "h"}},
-		{"alter vschema on t add auto_increment id using main.s", Alter{Op: AddAutoIncrement, Table: "t", Column: "id", Sequence: "main.s"}},
+		{"alter vschema on t add auto_increment id using main.s",
+			Alter{Op: AddAutoIncrement, Table: "t", Column: "id", Sequence: "main.s"}},
 		{"alter vschema on t drop auto_increment", Alter{Op: DropAutoIncrement, Table: "t"}},
 		{`alter vschema create vindex m using numeric_static_map with json='{"1": 2, "it\'s": "a''b"}'`,
-			Alter{Op: CreateVindex, Vindex: "m", Define: true, Type: "numeric_static_map", Params: map[string]string{"json": `{"1": 2, "it's": "a'b"}`}}},
+			Alter{
+				Op: CreateVindex, Vindex: "m", Define: true, Type: "numeric_static_map",
+				Params: map[string]string{"json": `{"1": 2, "it's": "a'b"}`},
+			}},
 	}
 	for _, test := range tests {
 		got, err := ParseAlter(test.sql)
@@ -60,13 +70,16 @@ func TestParseAlterErrors(t *testing.T) {
 		"alter vschema on t add vindex v()":               `want a column at ")"`,
 		"alter vschema on t add vindex v":                 "want ( at the end",
 		"alter vschema create vindex v using hash with a": "want = at the end",
-		"alter vschema create vindex v using hash with a=1, a=2":                            "parameter a is duplicated",
-		"alter vschema create vindex v using hash with owner=a, OWNER=b":                    "parameter owner is duplicated",
-		"alter vschema on t add auto_increment id":                                          "want USING at the end",
-		"alter vschema add table ``":                                                        "a name is empty",
-		"alter vschema add table " + strings.Repeat("x", 65):                                "more than 64 characters",
-		"alter vschema add table \xff":                                                      "not valid UTF-8",
-		"alter vschema create vindex v using hash with a='" + strings.Repeat("x", maxAlter): "at most 1048576 are accepted",
+		"alter vschema create vindex v using hash with a=1, a=2": "parameter a " +
+			"is duplicated",
+		"alter vschema create vindex v using hash with owner=a, OWNER=b": "parameter owner " +
+			"is duplicated",
+		"alter vschema on t add auto_increment id":           "want USING at the end",
+		"alter vschema add table ``":                         "a name is empty",
+		"alter vschema add table " + strings.Repeat("x", 65): "more than 64 characters",
+		"alter vschema add table \xff":                       "not valid UTF-8",
+		"alter vschema create vindex v using hash with a='" + strings.Repeat("x",
+			maxAlter): "at most 1048576 are accepted",
 	} {
 		if _, err := ParseAlter(sql); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%.80q: %v, want an error with %q", sql, err, want)
@@ -74,7 +87,8 @@ func TestParseAlterErrors(t *testing.T) {
 	}
 }
 
-// TestAlterScript runs the statements of each testdata/*.alter file in order. In the file, each statement is followed by the resulting document or error. Use -rewrite to regenerate the files.
+// TestAlterScript runs the statements of each testdata/*.alter file in order. In the file, each
+// statement is followed by the resulting document or error. Use -rewrite to regenerate the files.
 func TestAlterScript(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.alter")
 	if err != nil || len(files) == 0 {
@@ -117,10 +131,12 @@ func TestAlterScript(t *testing.T) {
 	}
 }
 
-// FuzzParseAlter checks that ParseAlter and Apply never panic, and that the resulting documents round-trip.
+// FuzzParseAlter checks that ParseAlter and Apply never panic, and that the resulting documents
+// round-trip.
 func FuzzParseAlter(f *testing.F) {
 	for _, sql := range []string{
-		"alter vschema add table t", "alter vschema create vindex l using lookup with owner=t, table=main.l, from='a,b'",
+		"alter vschema add table t",
+		"alter vschema create vindex l using lookup with owner=t, table=main.l, from='a,b'",
 		"alter vschema on ks.t add vindex r(region, id) using region_experimental with region_bytes=\"1\"",
 		"alter vschema on t drop auto_increment; -- x", "alter vschema on `a``b` add auto_increment c using d.e",
 	} {

@@ -35,12 +35,15 @@ func (p *Problem) Error() string {
 // Unwrap returns Err.
 func (p *Problem) Unwrap() error { return p.Err }
 
-// NewCluster compiles the vschemas of all keyspaces and the routing rules. It always returns a usable Cluster. Each error is a *Problem that describes an invalid entry, and looking up an affected table returns that error.
+// NewCluster compiles the vschemas of all keyspaces and the routing rules. It always returns a
+// usable Cluster. Each error is a *Problem that describes an invalid entry, and looking up an
+// affected table returns that error.
 func NewCluster(inputs map[string]Input, rules string, version uint64) (*Cluster, []error) {
 	return NewClusterWith(inputs, rules, version, vindex.Options{})
 }
 
-// NewClusterWith is like NewCluster but accepts vindex options, such as a reader for the files that vindex parameters name.
+// NewClusterWith is like NewCluster but accepts vindex options, such as a reader for the files that
+// vindex parameters name.
 func NewClusterWith(inputs map[string]Input, rules string, version uint64, opts vindex.Options) (*Cluster, []error) {
 	b := &builder{
 		cluster: &Cluster{version: version, keyspaces: map[string]*Keyspace{}, global: map[string][]*Table{}},
@@ -82,7 +85,9 @@ func NewClusterWith(inputs map[string]Input, rules string, version uint64, opts 
 	return b.cluster, b.problems
 }
 
-// Check validates text as the new vschema of keyspace, given the current inputs and rules. It returns all problems in that keyspace, and any new problems in other keyspaces or the routing rules. An empty result means that text can be applied.
+// Check validates text as the new vschema of keyspace, given the current inputs and rules. It
+// returns all problems in that keyspace, and any new problems in other keyspaces or the routing
+// rules. An empty result means that text can be applied.
 func Check(inputs map[string]Input, rules, keyspace, text string, opts vindex.Options) []error {
 	known := map[string]bool{}
 	_, before := NewClusterWith(inputs, rules, 0, opts)
@@ -138,7 +143,8 @@ func (b *builder) addKeyspace(name string, in Input) {
 		ranges = append(ranges, r)
 	}
 	slices.SortFunc(k.Shards, func(a, b ShardInfo) int { return vindex.CompareRanges(a.Range, b.Range) })
-	// An unsharded keyspace that is being resharded still has its original shard alongside the new ones.
+	// An unsharded keyspace that is being resharded still has its original shard alongside the new
+	// ones.
 	split := len(ranges) > 0 && !slices.ContainsFunc(ranges, vindex.KeyRange.IsComplete)
 	if strings.TrimSpace(in.JSON) == "" {
 		k.Sharded = split
@@ -153,14 +159,18 @@ func (b *builder) addKeyspace(name string, in Input) {
 	b.docs[name] = doc
 	k.Sharded, k.RequireExplicitRouting, k.ForeignKeyMode = doc.Sharded, doc.RequireExplicitRouting, doc.ForeignKeyMode
 	if split && !k.Sharded {
-		k.broken = b.problem(k, "sharded", fmt.Errorf("is false, but the keyspace has the shards %s", strings.Join(in.Shards, ", ")))
+		k.broken = b.problem(k, "sharded", fmt.Errorf("is false, but the keyspace has the shards %s",
+			strings.Join(in.Shards, ", ")))
 	}
 }
 
 func (b *builder) addTables(k *Keyspace, doc *Document) {
 	for _, name := range slices.Sorted(maps.Keys(doc.Tables)) {
 		td := doc.Tables[name]
-		t := &Table{Keyspace: k, Name: name, Type: td.Type, Reference: td.Type == TypeReference, Authoritative: td.ColumnListAuthoritative}
+		t := &Table{
+			Keyspace: k, Name: name, Type: td.Type, Reference: td.Type == TypeReference,
+			Authoritative: td.ColumnListAuthoritative,
+		}
 		k.tables[name] = t
 		if td.Pinned != "" {
 			id, err := hex.DecodeString(td.Pinned)
@@ -176,11 +186,15 @@ func (b *builder) addTables(k *Keyspace, doc *Document) {
 			b.invalidateTable(t, ".source", errors.New("only a table of type reference has a source"))
 		case !k.Sharded:
 		case t.Type == TypeSequence && td.Pinned == "":
-			b.invalidateTable(t, ".type", errors.New("a sequence belongs in an unsharded keyspace, or must be pinned to a keyspace id"))
+			b.invalidateTable(t, ".type",
+				errors.New("a sequence belongs in an unsharded keyspace, or must be pinned to a keyspace id"))
 		case fixedLocation && hasVindexes:
-			b.invalidateTable(t, ".column_vindexes", errors.New("a reference or pinned table has no vindexes: remove column_vindexes"))
+			b.invalidateTable(t, ".column_vindexes",
+				errors.New("a reference or pinned table has no vindexes: remove column_vindexes"))
 		case !fixedLocation && !hasVindexes:
-			b.invalidateTable(t, ".column_vindexes", errors.New("is missing: a table of a sharded keyspace needs a primary vindex, or type reference, or pinned"))
+			b.invalidateTable(t, ".column_vindexes",
+				errors.New(
+					"is missing: a table of a sharded keyspace needs a primary vindex, or type reference, or pinned"))
 		}
 	}
 }
@@ -194,11 +208,14 @@ func (b *builder) addColumns(t *Table, td TableDoc) {
 		if t.Column(c.Name) != nil {
 			b.invalidateTable(t, path, fmt.Errorf("column %s is duplicated", c.Name))
 		}
-		t.Columns = append(t.Columns, Column{Name: c.Name, Type: c.Type, Collation: c.CollationName, Invisible: c.Invisible})
+		t.Columns = append(t.Columns, Column{
+			Name: c.Name, Type: c.Type, Collation: c.CollationName, Invisible: c.Invisible,
+		})
 	}
 }
 
-// addVindexes creates the vindexes. If one is invalid, addColumnVindexes later invalidates the tables that use it.
+// addVindexes creates the vindexes. If one is invalid, addColumnVindexes later invalidates the
+// tables that use it.
 func (b *builder) addVindexes(k *Keyspace, doc *Document) {
 	for _, name := range slices.Sorted(maps.Keys(doc.Vindexes)) {
 		vd := doc.Vindexes[name]
@@ -218,7 +235,8 @@ func (b *builder) addVindexes(k *Keyspace, doc *Document) {
 	}
 }
 
-// checkOwner checks that the owner's writes will maintain the lookup table. An unused vindex has no effect and may exist before its owner, because ALTER VSCHEMA creates them in separate statements.
+// checkOwner checks that the owner's writes will maintain the lookup table. An unused vindex has no
+// effect and may exist before its owner, because ALTER VSCHEMA creates them in separate statements.
 func checkOwner(doc *Document, name, owner string) error {
 	uses := func(t TableDoc) bool {
 		return slices.ContainsFunc(t.ColumnVindexes, func(cv ColumnVindexDoc) bool { return cv.Name == name })
@@ -233,7 +251,8 @@ func checkOwner(doc *Document, name, owner string) error {
 	return fmt.Errorf("table %s does not use the vindex in its column_vindexes", owner)
 }
 
-// qualified returns the vindex parameters with the lookup table qualified by its keyspace, if the unqualified name can be resolved.
+// qualified returns the vindex parameters with the lookup table qualified by its keyspace, if the
+// unqualified name can be resolved.
 func (b *builder) qualified(k *Keyspace, vd VindexDoc) map[string]string {
 	table, ok := vd.Params["table"]
 	if !ok {
@@ -252,7 +271,8 @@ func (b *builder) qualified(k *Keyspace, vd VindexDoc) map[string]string {
 	return params
 }
 
-// findUnqualified resolves an unqualified table name. It prefers keyspace k, and otherwise requires exactly one match in the other keyspaces.
+// findUnqualified resolves an unqualified table name. It prefers keyspace k, and otherwise requires
+// exactly one match in the other keyspaces.
 func (b *builder) findUnqualified(k *Keyspace, name string) *Table {
 	if t := k.tables[name]; t != nil {
 		return t
@@ -269,7 +289,8 @@ func (b *builder) findUnqualified(k *Keyspace, name string) *Table {
 	return found
 }
 
-// resolve finds a table that a vschema names as table or keyspace.table. A table in an unsharded keyspace need not be declared.
+// resolve finds a table that a vschema names as table or keyspace.table. A table in an unsharded
+// keyspace need not be declared.
 func (b *builder) resolve(k *Keyspace, name string) (*Table, error) {
 	ks, table, err := splitTable(strings.TrimSpace(name))
 	if err != nil {
@@ -322,9 +343,11 @@ func (b *builder) addColumnVindexes(k *Keyspace, doc *Document) {
 func checkPrimary(cv ColumnVindex) error {
 	switch {
 	case !cv.Vindex.Unique():
-		return fmt.Errorf("the primary (first) vindex must be unique, and type %s of %s is not", cv.Vindex.Type(), cv.Name)
+		return fmt.Errorf("the primary (first) vindex must be unique, and type %s of %s is not",
+			cv.Vindex.Type(), cv.Name)
 	case cv.Owned:
-		return fmt.Errorf("the primary (first) vindex %s can't be owned by its table: the lookup row could not be written before the row's shard is known", cv.Name)
+		return fmt.Errorf("the primary (first) vindex %s can't be owned by its table: the lookup row could not be "+
+			"written before the row's shard is known", cv.Name)
 	}
 	return nil
 }
@@ -368,7 +391,8 @@ func (b *builder) columnVindex(t *Table, d ColumnVindexDoc, doc *Document) (Colu
 	return cv, nil
 }
 
-// checkColumns checks that a column vindex has the right number of columns and no duplicates. If the table's column list is authoritative, it must include each of them.
+// checkColumns checks that a column vindex has the right number of columns and no duplicates. If
+// the table's column list is authoritative, it must include each of them.
 func checkColumns(t *Table, cv ColumnVindex) error {
 	want := 1
 	switch v := cv.Vindex.(type) {
@@ -378,7 +402,8 @@ func checkColumns(t *Table, cv ColumnVindex) error {
 		want = len(v.Table().FromColumns)
 	}
 	if len(cv.Columns) != want {
-		return fmt.Errorf("vindex %s of type %s maps %d columns, and %d are given", cv.Name, cv.Vindex.Type(), want, len(cv.Columns))
+		return fmt.Errorf("vindex %s of type %s maps %d columns, and %d are given",
+			cv.Name, cv.Vindex.Type(), want, len(cv.Columns))
 	}
 	for i, c := range cv.Columns {
 		if err := checkName(c); err != nil {
@@ -437,7 +462,8 @@ func (b *builder) addSources(k *Keyspace, doc *Document) {
 		case source.Type == TypeSequence:
 			err = fmt.Errorf("table %s is a sequence", source)
 		case b.sourceOf(source) != "":
-			err = fmt.Errorf("table %s is itself a copy of %s: use that table as the source", source, b.sourceOf(source))
+			err = fmt.Errorf("table %s is itself a copy of %s: use that table as the source",
+				source, b.sourceOf(source))
 		case slices.ContainsFunc(source.ReferencedBy, func(o *Table) bool { return o.Keyspace == k }):
 			err = fmt.Errorf("another table of the keyspace has the source %s already", source)
 		}

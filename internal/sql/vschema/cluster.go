@@ -1,6 +1,9 @@
-// Package vschema models how keyspaces and tables are sharded. It parses and validates vschemas and routing rules, and compiles them into an immutable, indexed Cluster for the planner.
+// Package vschema models how keyspaces and tables are sharded. It parses and validates vschemas and
+// routing rules, and compiles them into an immutable, indexed Cluster for the planner.
 //
-// An invalid or conflicting entry is reported as a Problem with its path and cause. Lookups of the affected table return that error, and other tables continue to work. The package performs no I/O, so it knows only the columns that the vschema lists.
+// An invalid or conflicting entry is reported as a Problem with its path and cause. Lookups of the
+// affected table return that error, and other tables continue to work. The package performs no I/O,
+// so it knows only the columns that the vschema lists.
 package vschema
 
 import (
@@ -17,7 +20,8 @@ const (
 	TypeReference = "reference"
 )
 
-// Cluster is the compiled vschema of all keyspaces. It is immutable. The values that it returns are shared, and callers must not modify them.
+// Cluster is the compiled vschema of all keyspaces. It is immutable. The values that it returns are
+// shared, and callers must not modify them.
 type Cluster struct {
 	version   uint64
 	keyspaces map[string]*Keyspace
@@ -84,7 +88,8 @@ type AutoInc struct {
 	Sequence *Table
 }
 
-// Version returns the version passed to NewCluster. A plan is valid only for the Cluster that it was built with.
+// Version returns the version passed to NewCluster. A plan is valid only for the Cluster that it
+// was built with.
 func (c *Cluster) Version() uint64 { return c.version }
 
 // Keyspace returns the named keyspace, or nil.
@@ -93,7 +98,8 @@ func (c *Cluster) Keyspace(name string) *Keyspace { return c.keyspaces[name] }
 // Keyspaces returns all keyspaces, sorted by name.
 func (c *Cluster) Keyspaces() []*Keyspace { return sortedByName(c.keyspaces) }
 
-// Table returns the named table if the vschema declares it, and nil otherwise. Cluster.FindTable also resolves undeclared tables.
+// Table returns the named table if the vschema declares it, and nil otherwise. Cluster.FindTable
+// also resolves undeclared tables.
 func (k *Keyspace) Table(name string) *Table { return k.tables[name] }
 
 // Tables returns the tables that the vschema declares, sorted by name.
@@ -145,7 +151,8 @@ func (cv *ColumnVindex) Index(column string) int {
 	return slices.IndexFunc(cv.Columns, func(c string) bool { return strings.EqualFold(c, column) })
 }
 
-// Locate returns the index of the shard that contains the keyspace ID, or -1. shards must be sorted by range. Locate does not allocate.
+// Locate returns the index of the shard that contains the keyspace ID, or -1. shards must be sorted
+// by range. Locate does not allocate.
 func Locate(shards []ShardInfo, id []byte) int {
 	lo, hi := 0, len(shards)
 	for lo < hi { // the first shard that starts above id

@@ -151,14 +151,16 @@ func TestShardedOrNot(t *testing.T) {
 	}
 }
 
-// TestDocumentation checks that the examples in docs/reference/vschema.md are valid and that it lists every vindex type.
+// TestDocumentation checks that the examples in docs/reference/vschema.md are valid and that it
+// lists every vindex type.
 func TestDocumentation(t *testing.T) {
 	text, err := os.ReadFile("../../../docs/reference/vschema.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, typ := range vindex.Types() {
-		if !strings.Contains(strings.ReplaceAll(string(text), "`..._unique`", "`lookup_unicodeloosemd5_hash_unique`"), "`"+typ+"`") {
+		if !strings.Contains(strings.ReplaceAll(string(text), "`..._unique`", "`lookup_unicodeloosemd5_hash_unique`"),
+			"`"+typ+"`") {
 			t.Errorf("vindex type %s is not documented", typ)
 		}
 	}
@@ -238,7 +240,8 @@ func TestRoutingRules(t *testing.T) {
 	}
 }
 
-// TestProblems checks that each problem is reported with its path, that looking up the affected table returns the same message, and that other tables still work.
+// TestProblems checks that each problem is reported with its path, that looking up the affected
+// table returns the same message, and that other tables still work.
 func TestProblems(t *testing.T) {
 	sharded := func(tables string) string {
 		return `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "multi": {"type": "multicol", "params": {"column_count": "2"}},
@@ -255,30 +258,55 @@ func TestProblems(t *testing.T) {
 		broken      string // table that must be refused; empty: the whole keyspace
 	}{
 		{"no vindex", sharded(`"t": {}`), "tables.t.column_vindexes: is missing", "t"},
-		{"unknown vindex", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "nosuch"}]}`), "tables.t.column_vindexes[0]: the keyspace has no vindex nosuch", "t"},
-		{"unusable vindex", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "bad"}]}`), "tables.t.column_vindexes[0]: vindex bad is not usable", "t"},
-		{"unusable vindex itself", sharded(`"t": {"pinned": "00"}`), `vindexes.bad: vindex bad: type "nosuch": unknown vindex type`, "-"},
-		{"non-unique primary", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "many"}]}`), "tables.t.column_vindexes[0]: the primary (first) vindex must be unique", "t"},
-		{"no columns", sharded(`"t": {"column_vindexes": [{"name": "hash"}]}`), "tables.t.column_vindexes[0]: column or columns is missing", "t"},
-		{"both", sharded(`"t": {"column_vindexes": [{"column": "a", "columns": ["a"], "name": "hash"}]}`), "give column or columns, not both", "t"},
-		{"too many columns", sharded(`"t": {"column_vindexes": [{"columns": ["a", "b"], "name": "hash"}]}`), "maps 1 columns, and 2 are given", "t"},
-		{"too few columns", sharded(`"t": {"column_vindexes": [{"columns": ["a"], "name": "multi"}]}`), "maps 2 columns, and 1 are given", "t"},
-		{"secondary multi", sharded(`"t": {"column_vindexes": [{"column": "a", "name": "hash"}, {"columns": ["a", "b"], "name": "multi"}]}`), "can only be the primary", "t"},
-		{"column twice", sharded(`"t": {"column_vindexes": [{"columns": ["a", "A"], "name": "multi"}]}`), "column A is duplicated", "t"},
-		{"lookup table in an unknown keyspace", sharded(`"t": {"column_vindexes": [{"column": "a", "name": "hash"}, {"column": "x", "name": "nohome"}]}`), "lookup table nosuch.l: there is no keyspace nosuch", "t"},
-		{"not in the column list", sharded(`"t": {"column_list_authoritative": true, "columns": [{"name": "b"}], "column_vindexes": [{"column": "a", "name": "hash"}]}`), "column a is not in the table's columns", "t"},
-		{"columns twice", sharded(`"t": {"pinned": "00", "columns": [{"name": "b"}, {"name": "B"}]}`), "tables.t.columns[1].name: column B is duplicated", "t"},
-		{"sharded sequence", sharded(`"t": {"type": "sequence"}`), "tables.t.type: a sequence belongs in an unsharded keyspace", "t"},
-		{"no such sequence", sharded(`"t": {"pinned": "00", "auto_increment": {"column": "a", "sequence": "nosuch"}}`), "tables.t.auto_increment: sequence \"nosuch\"", "t"},
-		{"not a sequence", sharded(`"t": {"pinned": "00", "auto_increment": {"column": "a", "sequence": "main.l"}}`), `table main.l is not declared with "type": "sequence"`, "t"},
-		{"reference with vindex", sharded(`"t": {"type": "reference", "column_vindexes": [{"column": "a", "name": "hash"}]}`), "a reference or pinned table has no vindexes", "t"},
-		{"source in the same keyspace", sharded(`"t": {"type": "reference", "source": "ks.good"}`), "table ks.good is in the same keyspace", "t"},
-		{"source without reference", sharded(`"t": {"pinned": "00", "source": "main.l"}`), "only a table of type reference has a source", "t"},
-		{"unsharded with shards", `{"tables": {"t": {}}}`, "sharded: is false, but the keyspace has the shards -80, 80-", ""},
+		{"unknown vindex", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "nosuch"}]}`),
+			"tables.t.column_vindexes[0]: the keyspace has no vindex nosuch", "t"},
+		{"unusable vindex", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "bad"}]}`),
+			"tables.t.column_vindexes[0]: vindex bad is not usable", "t"},
+		{"unusable vindex itself", sharded(`"t": {"pinned": "00"}`),
+			`vindexes.bad: vindex bad: type "nosuch": unknown vindex type`, "-"},
+		{"non-unique primary", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "many"}]}`),
+			"tables.t.column_vindexes[0]: the primary (first) vindex must be unique", "t"},
+		{"no columns", sharded(`"t": {"column_vindexes": [{"name": "hash"}]}`),
+			"tables.t.column_vindexes[0]: column or columns is missing", "t"},
+		{"both", sharded(`"t": {"column_vindexes": [{"column": "a", "columns": ["a"], "name": "hash"}]}`),
+			"give column or columns, not both", "t"},
+		{"too many columns", sharded(`"t": {"column_vindexes": [{"columns": ["a", "b"], "name": "hash"}]}`),
+			"maps 1 columns, and 2 are given", "t"},
+		{"too few columns", sharded(`"t": {"column_vindexes": [{"columns": ["a"], "name": "multi"}]}`),
+			"maps 2 columns, and 1 are given", "t"},
+		{"secondary multi",
+			sharded(
+				`"t": {"column_vindexes": [{"column": "a", "name": "hash"}, {"columns": ["a", "b"], "name": "multi"}]}`), "can only be the primary", "t"},
+		{"column twice", sharded(`"t": {"column_vindexes": [{"columns": ["a", "A"], "name": "multi"}]}`),
+			"column A is duplicated", "t"},
+		{"lookup table in an unknown keyspace",
+			sharded(`"t": {"column_vindexes": [{"column": "a", "name": "hash"}, {"column": "x", "name": "nohome"}]}`),
+			"lookup table nosuch.l: there is no keyspace nosuch", "t"},
+		{"not in the column list",
+			sharded(`"t": {"column_list_authoritative": true, "columns": [{"name": "b"}], "column_vindexes": [{"column": "a", "name": "hash"}]}`), "column a is not in the table's columns", "t"},
+		{"columns twice", sharded(`"t": {"pinned": "00", "columns": [{"name": "b"}, {"name": "B"}]}`),
+			"tables.t.columns[1].name: column B is duplicated", "t"},
+		{"sharded sequence", sharded(`"t": {"type": "sequence"}`),
+			"tables.t.type: a sequence belongs in an unsharded keyspace", "t"},
+		{"no such sequence", sharded(`"t": {"pinned": "00", "auto_increment": {"column": "a", "sequence": "nosuch"}}`),
+			"tables.t.auto_increment: sequence \"nosuch\"", "t"},
+		{"not a sequence", sharded(`"t": {"pinned": "00", "auto_increment": {"column": "a", "sequence": "main.l"}}`),
+			`table main.l is not declared with "type": "sequence"`, "t"},
+		{"reference with vindex",
+			sharded(`"t": {"type": "reference", "column_vindexes": [{"column": "a", "name": "hash"}]}`),
+			"a reference or pinned table has no vindexes", "t"},
+		{"source in the same keyspace", sharded(`"t": {"type": "reference", "source": "ks.good"}`),
+			"table ks.good is in the same keyspace", "t"},
+		{"source without reference", sharded(`"t": {"pinned": "00", "source": "main.l"}`),
+			"only a table of type reference has a source", "t"},
+		{"unsharded with shards", `{"tables": {"t": {}}}`,
+			"sharded: is false, but the keyspace has the shards -80, 80-", ""},
 		{"not JSON", `{"sharded": tru}`, "vschema: sharded: not valid JSON", ""},
-		{"owner missing", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "x", "name": "lost"}]}`),
+		{"owner missing",
+			sharded(`"t": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "x", "name": "lost"}]}`),
 			"vindexes.lost.owner: there is no table nosuch", "t"},
-		{"owner without use", sharded(`"t": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "x", "name": "other"}]}`),
+		{"owner without use",
+			sharded(`"t": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "x", "name": "other"}]}`),
 			"vindexes.other.owner: table u does not use the vindex", "t"},
 	}
 	for _, test := range tests {
@@ -305,7 +333,8 @@ func TestProblems(t *testing.T) {
 			if strings.HasPrefix(words, "vindexes.") {
 				words = "is not usable"
 			}
-			if _, err := c.FindTable("ks", "", table); !errcode.Has(err, errcode.InvalidVSchema) || !strings.Contains(err.Error(), words) {
+			if _, err := c.FindTable("ks", "", table); !errcode.Has(err, errcode.InvalidVSchema) ||
+				!strings.Contains(err.Error(), words) {
 				t.Errorf("FindTable(%s): %v, want an invalid vschema: %s", table, err, test.wantProblem)
 			}
 			if test.broken != "" {
@@ -319,15 +348,18 @@ func TestProblems(t *testing.T) {
 
 func TestRuleProblems(t *testing.T) {
 	tests := []struct{ rules, want, closed string }{
-		{`{"rules": [{"from_table": "a", "to_tables": ["main.x", "main.y"]}]}`, "rules[0]: to_tables of a names 2 tables", "a"},
+		{`{"rules": [{"from_table": "a", "to_tables": ["main.x", "main.y"]}]}`,
+			"rules[0]: to_tables of a names 2 tables", "a"},
 		{`{"rules": [{"from_table": "a", "to_tables": ["x"]}]}`, `"x" is not of the form keyspace.table`, "a"},
 		{`{"rules": [{"from_table": "a", "to_tables": ["nosuch.x"]}]}`, "unknown database 'nosuch'", "a"},
-		{`{"rules": [{"from_table": "a", "to_tables": ["main.x"]}, {"from_table": "a", "to_tables": ["main.y"]}]}`, "rules[1]: there is another rule", "a"},
+		{`{"rules": [{"from_table": "a", "to_tables": ["main.x"]}, {"from_table": "a", "to_tables": ["main.y"]}]}`,
+			"rules[1]: there is another rule", "a"},
 		{`{"rules": [{"from_table": "a@spare", "to_tables": ["main.x"]}]}`, "@spare is not @primary", ""},
 		{`{"rules": [{"from_keyspace": "a", "to_keyspace": "nosuch"}]}`, "there is no keyspace nosuch", ""},
 		{`{"rules": [{"to_tables": ["main.x"]}]}`, "rules[0]: want either from_table or from_keyspace", ""},
 		{`{"rules": [{"from_table": "a", "to_keyspace": "main"}]}`, "rules[0]: a rule for a table has only", ""},
-		{`{"rules": [{"from_keyspace": "shop", "shard": "-80", "to_keyspace": "main"}]}`, "rules[0]: rules for single shards are not supported", ""},
+		{`{"rules": [{"from_keyspace": "shop", "shard": "-80", "to_keyspace": "main"}]}`,
+			"rules[0]: rules for single shards are not supported", ""},
 		{`{"rules": [{"from_keyspace": "a"}]}`, "rules[0]: a rule for a keyspace has only", ""},
 		{`{"rules": 3}`, "rules: want a list", ""},
 	}
@@ -356,9 +388,11 @@ func TestCheck(t *testing.T) {
 		{"shop", shopJSON, nil},
 		{"main", mainJSON, nil},
 		{"new", `{}`, nil},
-		{"main", `{"tables": {"products": {}, "customer_emails": {}}}`, []string{"keyspace shop: tables.customers.auto_increment"}},
+		{"main", `{"tables": {"products": {}, "customer_emails": {}}}`,
+			[]string{"keyspace shop: tables.customers.auto_increment"}},
 		{"shop", `{"sharded": true}`, []string{"routing rules: rules[0]: to_tables of x"}},
-		{"sick", inputs["sick"].JSON, []string{"keyspace sick: tables.t.source"}}, // the keyspace's existing problems are reported too
+		// The keyspace's existing problems are reported too.
+		{"sick", inputs["sick"].JSON, []string{"keyspace sick: tables.t.source"}},
 		{"shop", `{`, []string{"keyspace shop: vschema", "routing rules: rules[0]"}},
 	} {
 		got := Check(inputs, rules, test.keyspace, test.text, vindex.Options{})
@@ -387,7 +421,10 @@ func TestLocateAndShardsFor(t *testing.T) {
 		}
 		shards = append(shards, ShardInfo{Name: name, Range: r})
 	}
-	for id, want := range map[string]int{"": 0, "\x00": 0, "\x3f\xff": 0, "\x40": 1, "\x7f": 1, "\x80": 2, "\xbf": 2, "\xc0": -1, "\xcf\xff": -1, "\xd0": 3, "\xff\xff": 3} {
+	for id, want := range map[string]int{
+		"": 0, "\x00": 0, "\x3f\xff": 0, "\x40": 1, "\x7f": 1, "\x80": 2, "\xbf": 2, "\xc0": -1, "\xcf\xff": -1,
+		"\xd0": 3, "\xff\xff": 3,
+	} {
 		if got := Locate(shards, []byte(id)); got != want {
 			t.Errorf("Locate(%x) = %d, want %d", id, got, want)
 		}

@@ -13,12 +13,13 @@ import (
 
 // Document is a keyspace's vschema as written. Its references are not resolved or validated.
 type Document struct {
-	Sharded                bool                 `json:"sharded"`
-	RequireExplicitRouting bool                 `json:"require_explicit_routing,omitempty"`
-	ForeignKeyMode         string               `json:"foreign_key_mode,omitempty"` // "", unspecified, disallow, unmanaged or managed
-	Vindexes               map[string]VindexDoc `json:"vindexes,omitempty"`
-	Tables                 map[string]TableDoc  `json:"tables,omitempty"`
-	MultiTenantSpec        *MultiTenantDoc      `json:"multi_tenant_spec,omitempty"`
+	Sharded                bool `json:"sharded"`
+	RequireExplicitRouting bool `json:"require_explicit_routing,omitempty"`
+	// "", unspecified, disallow, unmanaged or managed.
+	ForeignKeyMode  string               `json:"foreign_key_mode,omitempty"`
+	Vindexes        map[string]VindexDoc `json:"vindexes,omitempty"`
+	Tables          map[string]TableDoc  `json:"tables,omitempty"`
+	MultiTenantSpec *MultiTenantDoc      `json:"multi_tenant_spec,omitempty"`
 }
 
 // VindexDoc is a vindex of a Document.
@@ -77,7 +78,9 @@ const (
 	maxName     = 64       // characters, as for MySQL identifiers
 )
 
-// Parse parses a JSON vschema. Field names may be in snake_case or camelCase. An error includes the path, such as tables.orders.column_vindexes[0].column, of the first field that is unknown, duplicated or of the wrong type. Empty text is an empty, unsharded vschema.
+// Parse parses a JSON vschema. Field names may be in snake_case or camelCase. An error includes the
+// path, such as tables.orders.column_vindexes[0].column, of the first field that is unknown,
+// duplicated or of the wrong type. Empty text is an empty, unsharded vschema.
 func Parse(text string) (*Document, error) {
 	doc := &Document{}
 	if strings.TrimSpace(text) == "" {
@@ -89,7 +92,8 @@ func Parse(text string) (*Document, error) {
 	return doc, doc.decode(node{raw: json.RawMessage(text)})
 }
 
-// Encode returns the document in its canonical form: snake_case, fields in a fixed order, names sorted, indented by two spaces.
+// Encode returns the document in its canonical form: snake_case, fields in a fixed order, names
+// sorted, indented by two spaces.
 func (d *Document) Encode() string {
 	var buf bytes.Buffer
 	enc := json.NewEncoder(&buf)
@@ -254,7 +258,8 @@ func (n node) entries(each func(name string, n node) error) error {
 	}, func(name string) string { return name })
 }
 
-// members calls each for every member of an object, in order. It rejects two members whose names have the same identity.
+// members calls each for every member of an object, in order. It rejects two members whose names
+// have the same identity.
 func (n node) members(each func(name string, n node) error, identity func(string) string) error {
 	if n.null() {
 		return nil

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// TestDocumentGolden checks the canonical form of a document that uses every field and both spellings, and checks that it round-trips.
+// TestDocumentGolden checks the canonical form of a document that uses every field and both
+// spellings, and checks that it round-trips.
 func TestDocumentGolden(t *testing.T) {
 	in, err := os.ReadFile("testdata/every-field.json")
 	if err != nil {
@@ -46,18 +47,24 @@ func TestParseErrorsIncludePath(t *testing.T) {
 		`{"keyspaces": {}}`:                    "keyspaces: unknown field",
 		`{"foreign_key_mode": "on"}`:           `foreign_key_mode: "on" is not one of unspecified, disallow, unmanaged, managed`,
 		`{"vindexes": {"h": {"typ": "hash"}}}`: "vindexes.h.typ: unknown field",
-		`{"vindexes": {"h": {"params": {"a": 1}}}}`:                              "vindexes.h.params.a: want a string in quotes",
-		`{"tables": {"": {}}}`:                                                   "a name is empty",
-		`{"tables": {"t": {}, "t": {}}}`:                                         "tables.t: is duplicated",
-		`{"tables": {"t": {"type": "view"}}}`:                                    `tables.t.type: "view" is not one of sequence, reference`,
-		`{"tables": {"t": {"pinned": "8"}}}`:                                     `tables.t.pinned: "8" is not a keyspace id in hexadecimal`,
-		`{"tables": {"t": {"column_vindexes": [{}, {"col": "a"}]}}}`:             "tables.t.column_vindexes[1].col: unknown field",
-		`{"tables": {"t": {"column_vindexes": [], "columnVindexes": []}}}`:       "tables.t.columnVindexes: is duplicated",
-		`{"tables": {"t": {"columns": [{"name": "a", "values": ["x", 1]}]}}}`:    "tables.t.columns[0].values: want a list of strings",
-		`{"tables": {"t": {"auto_increment": {"column": "a", "sequenc": "s"}}}}`: "tables.t.auto_increment.sequenc: unknown field",
-		`{"tables": {"t": {"column_vindexes": {"column": "a"}}}}`:                "tables.t.column_vindexes: want a list in brackets",
-		`{"tables": {"` + strings.Repeat("x", 65) + `": {}}}`:                    "more than 64 characters",
-		`{"tables": {"t": {"columns": [{"name": "a"`:                             "not valid JSON",
+		`{"vindexes": {"h": {"params": {"a": 1}}}}`: "vindexes.h.params.a: want a " +
+			"string in quotes",
+		`{"tables": {"": {}}}`:                "a name is empty",
+		`{"tables": {"t": {}, "t": {}}}`:      "tables.t: is duplicated",
+		`{"tables": {"t": {"type": "view"}}}`: `tables.t.type: "view" is not one of sequence, reference`,
+		`{"tables": {"t": {"pinned": "8"}}}`:  `tables.t.pinned: "8" is not a keyspace id in hexadecimal`,
+		`{"tables": {"t": {"column_vindexes": [{}, {"col": "a"}]}}}`: "tables.t.column_vindexes[1].col: " +
+			"unknown field",
+		`{"tables": {"t": {"column_vindexes": [], "columnVindexes": []}}}`: "tables.t.columnVindexes: " +
+			"is duplicated",
+		`{"tables": {"t": {"columns": [{"name": "a", "values": ["x", 1]}]}}}`: "tables.t.columns[0].values: want " +
+			"a list of strings",
+		`{"tables": {"t": {"auto_increment": {"column": "a", "sequenc": "s"}}}}`: "tables.t.auto_increment.sequenc: " +
+			"unknown field",
+		`{"tables": {"t": {"column_vindexes": {"column": "a"}}}}`: "tables.t.column_vindexes: want a " +
+			"list in brackets",
+		`{"tables": {"` + strings.Repeat("x", 65) + `": {}}}`: "more than 64 characters",
+		`{"tables": {"t": {"columns": [{"name": "a"`:          "not valid JSON",
 	} {
 		if _, err := Parse(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want an error with %q", text, err, want)
@@ -100,7 +107,9 @@ func FuzzParse(f *testing.F) {
 		if err != nil || again.Encode() != doc.Encode() {
 			t.Fatalf("canonical form does not read back: %v\n%s", err, doc.Encode())
 		}
-		c, _ := NewCluster(map[string]Input{"a": {JSON: text, Shards: []string{"-80", "80-"}}, "main": {JSON: mainJSON}}, "", 1)
+		c, _ := NewCluster(map[string]Input{
+			"a": {JSON: text, Shards: []string{"-80", "80-"}}, "main": {JSON: mainJSON},
+		}, "", 1)
 		for name := range doc.Tables {
 			if table, err := c.FindTable("a", "", name); (table == nil) == (err == nil) {
 				t.Errorf("FindTable(%q) = %v, %v: want one of the two", name, table, err)

@@ -18,9 +18,14 @@ func (c *Cluster) FindTable(defaultKS, schema, table string) (*Table, error) {
 	return c.FindTableOn(Primary, defaultKS, schema, table)
 }
 
-// FindTableOn resolves a table name for the given tablet type. schema is the qualifier in the statement and defaultKS is the session's keyspace; either may be empty. Routing rules take precedence. A table in an unsharded keyspace need not be declared. If no keyspace is given, exactly one keyspace must declare the table, unless the cluster has only one keyspace.
+// FindTableOn resolves a table name for the given tablet type. schema is the qualifier in the
+// statement and defaultKS is the session's keyspace; either may be empty. Routing rules take
+// precedence. A table in an unsharded keyspace need not be declared. If no keyspace is given,
+// exactly one keyspace must declare the table, unless the cluster has only one keyspace.
 //
-// Errors have the errcode codes NoSuchKeyspace, NoSuchTable, AmbiguousTable, NoKeyspace, TableDisabled (by a routing rule) and InvalidVSchema (the table's declaration or rule is invalid).
+// Errors have the errcode codes NoSuchKeyspace, NoSuchTable, AmbiguousTable, NoKeyspace,
+// TableDisabled (by a routing rule) and InvalidVSchema (the table's declaration or rule is
+// invalid).
 func (c *Cluster) FindTableOn(tabletType, defaultKS, schema, table string) (*Table, error) {
 	ks := schema
 	if ks == "" {
@@ -38,7 +43,8 @@ func (c *Cluster) FindTableOn(tabletType, defaultKS, schema, table string) (*Tab
 	return c.findIn(c.rules.keyspace(tabletType, ks), table)
 }
 
-// RoutedTo returns the table in another keyspace to which a routing rule redirects writes, or "" if there is none.
+// RoutedTo returns the table in another keyspace to which a routing rule redirects writes, or "" if
+// there is none.
 func (c *Cluster) RoutedTo(keyspace, table string) string {
 	if r, ok := c.rules.table(Primary, keyspace, table); ok && r.to != nil && r.to.Keyspace.Name != keyspace {
 		return r.to.String()
@@ -89,7 +95,8 @@ func (c *Cluster) findGlobal(table string) (*Table, error) {
 	}
 }
 
-// commonSource returns the table that is the source of all the other tables in found. It returns nil if there is none, in which case the name is ambiguous.
+// commonSource returns the table that is the source of all the other tables in found. It returns
+// nil if there is none, in which case the name is ambiguous.
 func commonSource(found []*Table) *Table {
 	for _, t := range found {
 		others := 0

@@ -63,7 +63,8 @@ func isWordByte(c byte) bool {
 	return c == '_' || c == '$' || c >= '0' && c <= '9' || c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= 0x80
 }
 
-// quoted reads through the closing quote. It handles doubled quotes and, in strings, backslash escapes.
+// quoted reads through the closing quote. It handles doubled quotes and, in strings, backslash
+// escapes.
 func (l *lexer) quoted(quote byte) (token, error) {
 	t := token{kind: tokString}
 	if quote == '`' {

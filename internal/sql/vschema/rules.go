@@ -15,7 +15,8 @@ type Rules struct {
 	Rules []Rule `json:"rules"`
 }
 
-// Rule redirects queries from one table or keyspace to another. A table rule sets from_table and a keyspace rule sets from_keyspace. Either name may end in @primary, @replica or @rdonly.
+// Rule redirects queries from one table or keyspace to another. A table rule sets from_table and a
+// keyspace rule sets from_keyspace. Either name may end in @primary, @replica or @rdonly.
 type Rule struct {
 	FromTable    string   `json:"from_table,omitempty"`
 	ToTables     []string `json:"to_tables,omitempty"` // one keyspace.table; empty disables the table
@@ -23,7 +24,8 @@ type Rule struct {
 	ToKeyspace   string   `json:"to_keyspace,omitempty"`
 }
 
-// ParseRules parses routing rules in the JSON form {"rules": [...]}. Empty text means no rules. An error includes the path of the invalid field.
+// ParseRules parses routing rules in the JSON form {"rules": [...]}. Empty text means no rules. An
+// error includes the path of the invalid field.
 func ParseRules(text string) (*Rules, error) {
 	rules := &Rules{}
 	if strings.TrimSpace(text) == "" {
@@ -118,7 +120,8 @@ func (r *routes) keyspace(tabletType, ks string) string {
 	return ks
 }
 
-// setRules indexes the rules and returns their problems. Looking up a table with an invalid rule returns that error, because ignoring the rule could send writes to a table that has moved.
+// setRules indexes the rules and returns their problems. Looking up a table with an invalid rule
+// returns that error, because ignoring the rule could send writes to a table that has moved.
 func (c *Cluster) setRules(rules *Rules) []error {
 	c.rules = routes{tables: map[string]route{}, keyspaces: map[string]string{}}
 	var problems []error
@@ -142,7 +145,9 @@ func (c *Cluster) setTableRule(r Rule) error {
 	}
 	switch {
 	case err != nil:
-		to = route{err: errcode.Wrap(errcode.InvalidVSchema, err, keyspaceOf(r.FromTable), "routing rule: "+err.Error())}
+		to = route{
+			err: errcode.Wrap(errcode.InvalidVSchema, err, keyspaceOf(r.FromTable), "routing rule: "+err.Error()),
+		}
 	case len(r.ToTables) == 0:
 		to = route{err: errcode.New(errcode.TableDisabled, r.FromTable)}
 	}
@@ -182,7 +187,8 @@ func checkFrom(from string) error {
 	return nil
 }
 
-// resolveRule resolves the target of a table rule. A disabled table has no target. Rules are not applied transitively.
+// resolveRule resolves the target of a table rule. A disabled table has no target. Rules are not
+// applied transitively.
 func (c *Cluster) resolveRule(r Rule) (route, error) {
 	if err := checkFrom(r.FromTable); err != nil || len(r.ToTables) == 0 {
 		return route{}, err

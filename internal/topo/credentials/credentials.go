@@ -1,4 +1,5 @@
-// Package credentials stores the passwords of the MySQL accounts that Pelorus uses, in a file that only its owner can read. It never prints a password and does not create the accounts.
+// Package credentials stores the passwords of the MySQL accounts that Pelorus uses, in a file that
+// only its owner can read. It never prints a password and does not create the accounts.
 package credentials
 
 import (
@@ -36,11 +37,14 @@ type Credentials struct {
 	Stream Login `yaml:"stream"`
 }
 
-// Generate returns the default accounts with random passwords of 26 letters and digits (130 bits). That is long enough for any password policy and within the 32-character limit for replication passwords.
+// Generate returns the default accounts with random passwords of 26 letters and digits (130 bits).
+// That is long enough for any password policy and within the 32-character limit for replication
+// passwords.
 func Generate() Credentials {
 	login := func(user string) Login { return Login{User: user, Password: rand.Text()} }
 	return Credentials{
-		App: login("pelorus_app"), DBA: login("pelorus_dba"), Repl: login("pelorus_repl"), Stream: login("pelorus_stream"),
+		App: login("pelorus_app"), DBA: login("pelorus_dba"), Repl: login("pelorus_repl"),
+		Stream: login("pelorus_stream"),
 	}
 }
 
@@ -81,7 +85,8 @@ func Load(path string) (Credentials, error) {
 	return c, nil
 }
 
-// Parse parses a credentials file. It rejects unknown fields, because a misspelled field would silently leave a password empty.
+// Parse parses a credentials file. It rejects unknown fields, because a misspelled field would
+// silently leave a password empty.
 func Parse(b []byte) (Credentials, error) {
 	if len(b) > maxFileSize {
 		return Credentials{}, fmt.Errorf("longer than %d bytes", maxFileSize)
@@ -90,7 +95,8 @@ func Parse(b []byte) (Credentials, error) {
 	dec := yaml.NewDecoder(bytes.NewReader(b))
 	dec.KnownFields(true)
 	if err := dec.Decode(&c); err != nil {
-		return Credentials{}, fmt.Errorf("expected the keys app, dba, repl and stream, each with user and password: %w", err)
+		return Credentials{}, fmt.Errorf("expected the keys app, dba, repl and stream, each with user and password: %w",
+			err)
 	}
 	return c, c.Validate()
 }

@@ -37,7 +37,8 @@ func TestSaveAndLoad(t *testing.T) {
 }
 
 func TestParseRejectsInvalidFiles(t *testing.T) {
-	good := "app: {user: a, password: p}\ndba: {user: b, password: p}\nrepl: {user: c, password: p}\nstream: {user: d, password: p}\n"
+	good := "app: {user: a, password: p}\ndba: {user: b, password: p}\nrepl: {user: c, password: p}\nstream: {user: " +
+		"d, password: p}\n"
 	if _, err := credentials.Parse([]byte(good)); err != nil {
 		t.Fatal(err)
 	}

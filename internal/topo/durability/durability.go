@@ -1,4 +1,6 @@
-// Package durability determines which replicas must acknowledge a commit under a keyspace's durability policy. It uses only topology records and does not check whether the replicas are running.
+// Package durability determines which replicas must acknowledge a commit under a keyspace's
+// durability policy. It uses only topology records and does not check whether the replicas are
+// running.
 package durability
 
 import (
@@ -10,7 +12,8 @@ import (
 // Acks is the number of semi-sync ACKs that a commit requires.
 const Acks = 1
 
-// Acknowledges reports whether a tablet's type makes it a semi-sync acker while it is a replica. PRIMARY is included because a former primary's record may still have that type.
+// Acknowledges reports whether a tablet's type makes it a semi-sync acker while it is a replica.
+// PRIMARY is included because a former primary's record may still have that type.
 func Acknowledges(t *topov1.Tablet) bool {
 	switch t.GetType() {
 	case topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_PRIMARY:
@@ -19,7 +22,9 @@ func Acknowledges(t *topov1.Tablet) bool {
 	return false
 }
 
-// Ackers returns the sorted aliases of the tablets that send semi-sync ACKs to the primary. Under cross_cell only tablets outside the primary's cell do, so that losing a cell loses no data. If there are none, it falls back to all eligible tablets.
+// Ackers returns the sorted aliases of the tablets that send semi-sync ACKs to the primary. Under
+// cross_cell only tablets outside the primary's cell do, so that losing a cell loses no data. If
+// there are none, it falls back to all eligible tablets.
 func Ackers(keyspace *topov1.Keyspace, tablets map[string]*topov1.Tablet, primary string) []string {
 	var all, otherCells []string
 	for alias, t := range tablets {
@@ -38,7 +43,9 @@ func Ackers(keyspace *topov1.Keyspace, tablets map[string]*topov1.Tablet, primar
 	return all
 }
 
-// SemiSync reports whether commits on the primary must wait for an ACK under the keyspace's policy. Without an explicit policy it requires at least two ackers, so that losing one does not block all writes.
+// SemiSync reports whether commits on the primary must wait for an ACK under the keyspace's policy.
+// Without an explicit policy it requires at least two ackers, so that losing one does not block all
+// writes.
 func SemiSync(keyspace *topov1.Keyspace, tablets map[string]*topov1.Tablet, primary string) bool {
 	ackers := len(Ackers(keyspace, tablets, primary))
 	switch keyspace.GetDurability() {

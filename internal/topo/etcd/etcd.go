@@ -1,6 +1,8 @@
 // Package etcd implements topo.Store with the etcd v3 API.
 //
-// Reads are linearizable and uncached, and writes are transactions. The store avoids unresponsive members. After any error other than those that package topo defines, the outcome of a write is unknown.
+// Reads are linearizable and uncached, and writes are transactions. The store avoids unresponsive
+// members. After any error other than those that package topo defines, the outcome of a write is
+// unknown.
 package etcd
 
 import (
@@ -28,13 +30,17 @@ import (
 const (
 	// DefaultPrefix is the default prefix of all keys of a cluster.
 	DefaultPrefix = "/pelorus"
-	// listPageSize is the number of keys per list request. 1,000 records of about 200 bytes are well below etcd's message limits.
+	// listPageSize is the number of keys per list request. 1,000 records of about 200 bytes are
+	// well below etcd's message limits.
 	listPageSize = 1000
-	// maxTxnOps is the limit that topo.Store specifies. It is below etcd's default of 128 operations.
+	// maxTxnOps is the limit that topo.Store specifies. It is below etcd's default of 128
+	// operations.
 	maxTxnOps = 100
-	// txnRetryTimeout limits the retry of a transaction whose response was lost. A healthy etcd responds within milliseconds.
+	// txnRetryTimeout limits the retry of a transaction whose response was lost. A healthy etcd
+	// responds within milliseconds.
 	txnRetryTimeout = 2 * time.Second
-	// listAttempts limits how often a list restarts because its revision was compacted between pages.
+	// listAttempts limits how often a list restarts because its revision was compacted between
+	// pages.
 	listAttempts = 3
 )
 
@@ -46,7 +52,8 @@ type Config struct {
 	Prefix string
 	// Username and Password are set only if etcd requires authentication.
 	Username, Password string
-	// CAFile, CertFile and KeyFile enable TLS. CAFile defaults to the system roots. CertFile and KeyFile are the client certificate and its key.
+	// CAFile, CertFile and KeyFile enable TLS. CAFile defaults to the system roots. CertFile and
+	// KeyFile are the client certificate and its key.
 	CAFile, CertFile, KeyFile string
 	// DialTimeout limits the initial connection when a password is used. The default is 5s.
 	DialTimeout time.Duration
@@ -81,7 +88,8 @@ type Store struct {
 	prefix  string
 }
 
-// Open creates a store without waiting for a connection. An unreachable cluster is reported by the first request.
+// Open creates a store without waiting for a connection. An unreachable cluster is reported by the
+// first request.
 func Open(cfg Config) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -106,9 +114,12 @@ func Open(cfg Config) (*Store, error) {
 		Endpoints: cfg.Endpoints, Username: cfg.Username, Password: cfg.Password, TLS: tlsConfig,
 		DialTimeout: timeout, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 3 * time.Second,
 		Logger: ZapLogger(log.With("client", "etcd"), slog.LevelError),
-		// Reconnect within a second after a long outage. gRPC's default backoff grows to two minutes.
+		// Reconnect within a second after a long outage. gRPC's default backoff grows to two
+		// minutes.
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+			Backoff: backoff.Config{
+				BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second,
+			},
 			MinConnectTimeout: 3 * time.Second,
 		})},
 	}
@@ -169,7 +180,9 @@ func (s *Store) Get(ctx context.Context, key string) (topo.KV, error) {
 }
 
 func (s *Store) get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	return withFailover(ctx, s.members, func(ctx context.Context) (*clientv3.GetResponse, error) { return s.client.Get(ctx, key, opts...) })
+	return withFailover(ctx, s.members, func(ctx context.Context) (*clientv3.GetResponse, error) {
+		return s.client.Get(ctx, key, opts...)
+	})
 }
 
 // List implements topo.Store. Long lists are read in pages at a single revision.
@@ -213,7 +226,8 @@ func (s *Store) list(ctx context.Context, prefix string) ([]topo.KV, int64, erro
 // Txn implements topo.Store.
 func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
 	if len(ops) > maxTxnOps || len(cmps) > maxTxnOps {
-		return 0, fmt.Errorf("transaction with %d comparisons and %d operations exceeds the limit of %d: %w", len(cmps), len(ops), maxTxnOps, topo.ErrInvalid)
+		return 0, fmt.Errorf("transaction with %d comparisons and %d operations exceeds the limit of %d: %w",
+			len(cmps), len(ops), maxTxnOps, topo.ErrInvalid)
 	}
 	ifs := make([]clientv3.Cmp, len(cmps))
 	for i, c := range cmps {
@@ -230,7 +244,8 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 	resp, err := s.commit(ctx, ifs, thens)
 	if err != nil && isAmbiguous(err) && ctx.Err() == nil && s.members != nil && appliesAtMostOnce(cmps, ops) {
 		retryCtx, cancel := context.WithTimeout(ctx, txnRetryTimeout)
-		// A failed comparison is inconclusive, because the first attempt may have succeeded. The outcome then remains unknown.
+		// A failed comparison is inconclusive, because the first attempt may have succeeded. The
+		// outcome then remains unknown.
 		if second, err2 := s.commit(retryCtx, ifs, thens); err2 == nil && second.Succeeded {
 			resp, err = second, nil
 		}
@@ -249,7 +264,8 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 	return resp.Header.Revision, nil
 }
 
-// commit sends a transaction once. It waits until ctx is done or the member is found to be unresponsive.
+// commit sends a transaction once. It waits until ctx is done or the member is found to be
+// unresponsive.
 func (s *Store) commit(ctx context.Context, ifs []clientv3.Cmp, thens []clientv3.Op) (*clientv3.TxnResponse, error) {
 	if s.members != nil {
 		defer time.AfterFunc(slowRequestTimeout, s.members.triggerProbe).Stop()
@@ -257,7 +273,9 @@ func (s *Store) commit(ctx context.Context, ifs []clientv3.Cmp, thens []clientv3
 	return s.client.Txn(ctx).If(ifs...).Then(thens...).Commit()
 }
 
-// appliesAtMostOnce reports whether a transaction is safe to resend. That is the case if it modifies a key that it requires to be at a specific revision, because revisions never repeat. Requiring a key to be absent is not enough, since the key may be deleted again.
+// appliesAtMostOnce reports whether a transaction is safe to resend. That is the case if it
+// modifies a key that it requires to be at a specific revision, because revisions never repeat.
+// Requiring a key to be absent is not enough, since the key may be deleted again.
 func appliesAtMostOnce(cmps []topo.Cmp, ops []topo.Op) bool {
 	return slices.ContainsFunc(cmps, func(c topo.Cmp) bool {
 		return c.Revision != 0 && slices.ContainsFunc(ops, func(op topo.Op) bool { return op.Key == c.Key })
@@ -272,9 +290,12 @@ func describe(cmps []topo.Cmp) string {
 	return strings.Join(keys, ", ")
 }
 
-// Watch implements topo.Store. After a lost connection, the client resumes on another member from its last revision. memberMonitor closes connections to stalled members to trigger this. A member without a leader ends the watch, so that callers do not rely on a partitioned minority.
+// Watch implements topo.Store. After a lost connection, the client resumes on another member from
+// its last revision. memberMonitor closes connections to stalled members to trigger this. A member
+// without a leader ends the watch, so that callers do not rely on a partitioned minority.
 func (s *Store) Watch(ctx context.Context, prefix string, revision int64) (<-chan []topo.Event, error) {
-	in := s.client.Watch(clientv3.WithRequireLeader(ctx), s.prefix+prefix, clientv3.WithPrefix(), clientv3.WithRev(revision+1))
+	in := s.client.Watch(clientv3.WithRequireLeader(ctx), s.prefix+prefix, clientv3.WithPrefix(),
+		clientv3.WithRev(revision+1))
 	out := make(chan []topo.Event)
 	go s.forward(ctx, in, out)
 	return out, nil
@@ -327,7 +348,9 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (topo.LeaseID, err
 
 // KeepAlive implements topo.Store.
 func (s *Store) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, error) {
-	resp, err := withFailover(ctx, s.members, func(ctx context.Context) (*etcdserverpb.LeaseKeepAliveResponse, error) { return s.keepAlive(ctx, id) })
+	resp, err := withFailover(ctx, s.members, func(ctx context.Context) (*etcdserverpb.LeaseKeepAliveResponse, error) {
+		return s.keepAlive(ctx, id)
+	})
 	if err != nil {
 		return 0, leaseError(ctx, "keep alive", id, err)
 	}
@@ -337,7 +360,8 @@ func (s *Store) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Duration, 
 	return time.Duration(resp.TTL) * time.Second, nil
 }
 
-// keepAlive sends one renewal on a dedicated stream and waits for a connection until ctx is done. The etcd client's own method retries in a busy loop while etcd is unreachable.
+// keepAlive sends one renewal on a dedicated stream and waits for a connection until ctx is done.
+// The etcd client's own method retries in a busy loop while etcd is unreachable.
 func (s *Store) keepAlive(ctx context.Context, id topo.LeaseID) (*etcdserverpb.LeaseKeepAliveResponse, error) {
 	ctx, cancel := context.WithCancel(ctx) // ends the stream
 	defer cancel()
@@ -385,7 +409,8 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Compact discards history up to and including revision. It is meant for tests, since etcd compacts automatically.
+// Compact discards history up to and including revision. It is meant for tests, since etcd compacts
+// automatically.
 func (s *Store) Compact(ctx context.Context, revision int64) error {
 	if _, err := s.client.Compact(ctx, revision, clientv3.WithCompactPhysical()); err != nil {
 		return fmt.Errorf("etcd compact at %d: %w", revision, err)
@@ -395,7 +420,8 @@ func (s *Store) Compact(ctx context.Context, revision int64) error {
 
 func (s *Store) kv(kv *mvccpb.KeyValue) topo.KV {
 	return topo.KV{
-		Key: strings.TrimPrefix(string(kv.Key), s.prefix), Value: kv.Value, ModRevision: kv.ModRevision, Lease: topo.LeaseID(kv.Lease),
+		Key: strings.TrimPrefix(string(kv.Key), s.prefix), Value: kv.Value, ModRevision: kv.ModRevision,
+		Lease: topo.LeaseID(kv.Lease),
 	}
 }
 

@@ -39,10 +39,12 @@ func TestConfigValidate(t *testing.T) {
 
 func TestZapLogger(t *testing.T) {
 	var buf bytes.Buffer
-	log := etcd.ZapLogger(slog.New(slog.NewTextHandler(&buf, &slog.HandlerOptions{Level: slog.LevelDebug})), slog.LevelWarn)
+	log := etcd.ZapLogger(slog.New(slog.NewTextHandler(&buf, &slog.HandlerOptions{Level: slog.LevelDebug})),
+		slog.LevelWarn)
 	log.Info("too quiet")
 	log.With(zap.String("member", "m1")).Warn("slow disk", zap.Int("took_ms", 120))
-	if got := buf.String(); strings.Contains(got, "quiet") || !strings.Contains(got, "level=WARN") || !strings.Contains(got, "member=m1") || !strings.Contains(got, "took_ms=120") {
+	if got := buf.String(); strings.Contains(got, "quiet") || !strings.Contains(got, "level=WARN") ||
+		!strings.Contains(got, "member=m1") || !strings.Contains(got, "took_ms=120") {
 		t.Errorf("log %q", got)
 	}
 }

@@ -18,19 +18,30 @@ import (
 )
 
 const (
-	// slowRequestTimeout is how long a request waits before its member is suspected to be unresponsive. etcd responds within milliseconds, or tens of them on slow disks. A primary lease renewal has 1s, which leaves time to try another member.
+	// slowRequestTimeout is how long a request waits before its member is suspected to be
+	// unresponsive. etcd responds within milliseconds, or tens of them on slow disks. A primary
+	// lease renewal has 1s, which leaves time to try another member.
 	slowRequestTimeout = 500 * time.Millisecond
-	// probeInterval is the interval between health probes. 1,000 stores and three members cause 1,000 small reads per second. A watch stalls for at most probeInterval plus maxProbeLag.
+	// probeInterval is the interval between health probes. 1,000 stores and three members cause
+	// 1,000 small reads per second. A watch stalls for at most probeInterval plus maxProbeLag.
 	probeInterval = 3 * time.Second
-	// maxProbeLag is how long after the first probe response the other members have to respond. A leader election delays all members equally for a second or two, so it marks none as unresponsive.
+	// maxProbeLag is how long after the first probe response the other members have to respond. A
+	// leader election delays all members equally for a second or two, so it marks none as
+	// unresponsive.
 	maxProbeLag = 1500 * time.Millisecond
 	// probeTimeout limits a round of probes in which no member responds.
 	probeTimeout = 5 * time.Second
 )
 
-// memberMonitor steers a store away from etcd members that accept connections but do not respond, because of a hung disk or a suspended process. The etcd client fails over only when a connection breaks. Its pings detect a suspended process after 13s but never a hung disk: such a member still responds to pings while its watches stall without an error.
+// memberMonitor steers a store away from etcd members that accept connections but do not respond,
+// because of a hung disk or a suspended process. The etcd client fails over only when a connection
+// breaks. Its pings detect a suspended process after 13s but never a hung disk: such a member still
+// responds to pings while its watches stall without an error.
 //
-// The monitor probes each member with a linearizable read on a dedicated connection. If one is unresponsive while another responds, the store's connection to it is closed and blocked until it recovers. The client then resumes each watch on another member from its last revision, and retries the requests that are safe to retry.
+// The monitor probes each member with a linearizable read on a dedicated connection. If one is
+// unresponsive while another responds, the store's connection to it is closed and blocked until it
+// recovers. The client then resumes each watch on another member from its last revision, and
+// retries the requests that are safe to retry.
 type memberMonitor struct {
 	log     *slog.Logger
 	members []*member
@@ -39,7 +50,8 @@ type memberMonitor struct {
 	done    chan struct{}
 
 	mu sync.Mutex
-	// conns holds the store's latest connection to each address. Older ones are closed or will close by themselves.
+	// conns holds the store's latest connection to each address. Older ones are closed or will
+	// close by themselves.
 	conns map[string]net.Conn
 	// unresponsive is the set of addresses of unresponsive members.
 	unresponsive map[string]bool
@@ -49,31 +61,37 @@ type memberMonitor struct {
 type member struct {
 	endpoint string
 	client   *clientv3.Client
-	// addr is the address that the client dials, or empty before the first dial. memberMonitor.mu guards it.
+	// addr is the address that the client dials, or empty before the first dial. memberMonitor.mu
+	// guards it.
 	addr string
 }
 
-// watchMembers starts monitoring the endpoints of cfg and installs the monitor's dialer in cfg. It returns nil for a single endpoint, where failover is impossible.
+// watchMembers starts monitoring the endpoints of cfg and installs the monitor's dialer in cfg. It
+// returns nil for a single endpoint, where failover is impossible.
 func watchMembers(cfg *clientv3.Config, log *slog.Logger) (*memberMonitor, error) {
 	if len(cfg.Endpoints) < 2 {
 		return nil, nil
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	ms := &memberMonitor{
-		log: log, wake: make(chan struct{}, 1), stop: stop, done: make(chan struct{}), conns: map[string]net.Conn{}, unresponsive: map[string]bool{},
+		log: log, wake: make(chan struct{}, 1), stop: stop, done: make(chan struct{}), conns: map[string]net.Conn{},
+		unresponsive: map[string]bool{},
 	}
 	for _, endpoint := range cfg.Endpoints {
 		m := &member{endpoint: endpoint}
 		memberCfg := *cfg
 		memberCfg.Endpoints = []string{endpoint}
-		// Probes need no credentials. An authentication error also proves health, because the member contacts the quorum first.
+		// Probes need no credentials. An authentication error also proves health, because the
+		// member contacts the quorum first.
 		memberCfg.Username, memberCfg.Password = "", ""
-		memberCfg.DialOptions = append([]grpc.DialOption{grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-			ms.mu.Lock()
-			m.addr = addr
-			ms.mu.Unlock()
-			return dial(ctx, addr)
-		})}, cfg.DialOptions...)
+		memberCfg.DialOptions = append([]grpc.DialOption{
+			grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+				ms.mu.Lock()
+				m.addr = addr
+				ms.mu.Unlock()
+				return dial(ctx, addr)
+			}),
+		}, cfg.DialOptions...)
 		var err error
 		if m.client, err = clientv3.New(memberCfg); err != nil {
 			close(ms.done)
@@ -137,7 +155,8 @@ func (ms *memberMonitor) run(ctx context.Context) {
 	}
 }
 
-// probeAll probes all members and marks those that lag behind the first response. If none responds, it marks none.
+// probeAll probes all members and marks those that lag behind the first response. If none responds,
+// it marks none.
 func (ms *memberMonitor) probeAll(ctx context.Context) {
 	var group sync.WaitGroup
 	defer group.Wait()
@@ -181,13 +200,15 @@ func (ms *memberMonitor) probeAll(ctx context.Context) {
 	}
 }
 
-// probe reports whether the member completes a linearizable read, which requires it to reach the quorum and catch up. The key need not exist.
+// probe reports whether the member completes a linearizable read, which requires it to reach the
+// quorum and catch up. The key need not exist.
 func (m *member) probe(ctx context.Context) bool {
 	_, err := m.client.Get(ctx, "pelorus", clientv3.WithCountOnly())
 	return ctx.Err() == nil && (err == nil || !isAmbiguous(err))
 }
 
-// setUnresponsive records a member's health. It closes the store's connection to a member that has become unresponsive.
+// setUnresponsive records a member's health. It closes the store's connection to a member that has
+// become unresponsive.
 func (ms *memberMonitor) setUnresponsive(m *member, unresponsive bool) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
@@ -199,7 +220,8 @@ func (ms *memberMonitor) setUnresponsive(m *member, unresponsive bool) {
 		ms.log.Info("etcd member is responsive again", "endpoint", m.endpoint)
 		return
 	}
-	ms.log.Warn("etcd member is unresponsive, using the other members; check its disk and process", "endpoint", m.endpoint)
+	ms.log.Warn("etcd member is unresponsive, using the other members; check its disk and process",
+		"endpoint", m.endpoint)
 	if conn := ms.conns[m.addr]; conn != nil {
 		conn.Close()
 		delete(ms.conns, m.addr)
@@ -232,7 +254,8 @@ func (ms *memberMonitor) close() {
 	}
 }
 
-// withFailover sends a request and retries it on the next member if it times out. The request must be safe to repeat. The timeout doubles with each attempt, so slow requests eventually complete.
+// withFailover sends a request and retries it on the next member if it times out. The request must
+// be safe to repeat. The timeout doubles with each attempt, so slow requests eventually complete.
 func withFailover[T any](ctx context.Context, ms *memberMonitor, request func(context.Context) (T, error)) (T, error) {
 	if ms == nil {
 		return request(ctx)

@@ -61,14 +61,16 @@ func startMembers(t *testing.T, n int) []*embed.Etcd {
 	return members
 }
 
-// hangDisk simulates a hung disk. The member cannot apply committed entries but still responds to heartbeats and pings.
+// hangDisk simulates a hung disk. The member cannot apply committed entries but still responds to
+// heartbeats and pings.
 func hangDisk(e *embed.Etcd) (resume func()) {
 	tx := e.Server.Backend().BatchTx()
 	tx.LockOutsideApply()
 	return tx.Unlock
 }
 
-// put updates a key that has no other writers. After a lost response it reads the key to find out whether the write was applied.
+// put updates a key that has no other writers. After a lost response it reads the key to find out
+// whether the write was applied.
 func put(ctx context.Context, s *etcd.Store, rev int64, value string) (int64, error) {
 	for first := true; ; first = false {
 		next, err := s.Txn(ctx, []topo.Cmp{{Key: "n", Revision: rev}}, []topo.Op{{Key: "n", Value: []byte(value)}})
@@ -90,7 +92,8 @@ func put(ctx context.Context, s *etcd.Store, rev int64, value string) (int64, er
 	}
 }
 
-// pausableProxy is a TCP proxy that simulates a suspended process. While paused, it accepts connections but forwards nothing.
+// pausableProxy is a TCP proxy that simulates a suspended process. While paused, it accepts
+// connections but forwards nothing.
 type pausableProxy struct {
 	pause sync.RWMutex
 }
@@ -136,7 +139,8 @@ func (g *pausableProxy) forward(from, to net.Conn) {
 	}
 }
 
-// TestHungMember hangs each of three members in turn, which includes the one that serves the watch. Writes and the watch must not stall for long, and each change must be delivered exactly once.
+// TestHungMember hangs each of three members in turn, which includes the one that serves the watch.
+// Writes and the watch must not stall for long, and each change must be delivered exactly once.
 func TestHungMember(t *testing.T) {
 	members := startMembers(t, 3)
 	var direct, proxied []string
@@ -155,7 +159,9 @@ func TestHungMember(t *testing.T) {
 // openStore opens a store with a key prefix unique to the test.
 func openStore(t *testing.T, endpoints []string) *etcd.Store {
 	t.Helper()
-	s, err := etcd.Open(etcd.Config{Endpoints: endpoints, Prefix: "/" + t.Name(), Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	s, err := etcd.Open(etcd.Config{
+		Endpoints: endpoints, Prefix: "/" + t.Name(), Logger: slog.New(slog.NewTextHandler(t.Output(), nil)),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -163,13 +169,16 @@ func openStore(t *testing.T, endpoints []string) *etcd.Store {
 	return s
 }
 
-// testHung writes and watches while each member hangs in turn. If idle is true, the writes use a separate store that excludes the hung member.
+// testHung writes and watches while each member hangs in turn. If idle is true, the writes use a
+// separate store that excludes the hung member.
 func testHung(t *testing.T, endpoints []string, idle bool, hang func(member int) (resume func())) {
 	const (
 		writes = 30
 		// limit bounds the writes and their events while a member hangs.
 		limit = time.Minute
-		// At least one round must finish within fast; a round normally takes about 3s. The etcd client alone needs 13s to abandon a suspended process. It never detects a hung disk, so every third request would take 7s and the watch would not resume.
+		// At least one round must finish within fast; a round normally takes about 3s. The etcd
+		// client alone needs 13s to abandon a suspended process. It never detects a hung disk, so
+		// every third request would take 7s and the watch would not resume.
 		fast = 10 * time.Second
 	)
 	s := openStore(t, endpoints)

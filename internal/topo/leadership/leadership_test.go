@@ -32,17 +32,27 @@ func TestFencedAt(t *testing.T) {
 		at        time.Duration
 		missing   []string
 	}{
-		"lease still held":                     {3, false, map[string]Revocation{"b": revoked(0, 0), "c": revoked(0, 0)}, false, 0, nil},
-		"single tablet":                        {1, true, nil, false, 0, nil},
-		"two, none revoked":                    {2, true, nil, false, 0, []string{"b"}},
-		"two, the other revoked":               {2, true, map[string]Revocation{"b": revoked(0, time.Second)}, true, time.Second, nil},
-		"three, one revoked":                   {3, true, map[string]Revocation{"b": revoked(0, 0)}, false, 0, []string{"c"}},
-		"three, both revoked":                  {3, true, map[string]Revocation{"b": revoked(time.Second, time.Second), "c": revoked(0, 0)}, true, 2 * time.Second, nil},
-		"three, one omits its remaining grant": {3, true, map[string]Revocation{"b": revoked(0, 0), "c": unreported}, false, 0, []string{"c"}},
-		"four, one unreachable":                {4, true, map[string]Revocation{"b": revoked(0, 0), "c": revoked(0, 0)}, true, 0, nil},
-		"five, two unreachable":                {5, true, map[string]Revocation{"b": revoked(0, 0), "c": revoked(0, 0)}, false, 0, []string{"d", "e"}},
+		"lease still held": {3, false,
+			map[string]Revocation{"b": revoked(0, 0), "c": revoked(0, 0)}, false, 0, nil},
+		"single tablet":     {1, true, nil, false, 0, nil},
+		"two, none revoked": {2, true, nil, false, 0, []string{"b"}},
+		"two, the other revoked": {2, true, map[string]Revocation{"b": revoked(0, time.Second)}, true,
+			time.Second, nil},
+		"three, one revoked": {3, true, map[string]Revocation{"b": revoked(0, 0)}, false, 0,
+			[]string{"c"}},
+		"three, both revoked": {3, true, map[string]Revocation{
+			"b": revoked(time.Second, time.Second), "c": revoked(0, 0),
+		}, true, 2 * time.Second, nil},
+		"three, one omits its remaining grant": {3, true, map[string]Revocation{"b": revoked(0, 0), "c": unreported},
+			false, 0, []string{"c"}},
+		"four, one unreachable": {4, true, map[string]Revocation{"b": revoked(0, 0), "c": revoked(0, 0)},
+			true, 0, nil},
+		"five, two unreachable": {5, true, map[string]Revocation{"b": revoked(0, 0), "c": revoked(0, 0)},
+			false, 0, []string{"d", "e"}},
 	} {
-		e := Termination{Primary: "a", Tablets: []string{"a", "b", "c", "d", "e"}[:test.tablets], Revocations: test.revoked}
+		e := Termination{
+			Primary: "a", Tablets: []string{"a", "b", "c", "d", "e"}[:test.tablets], Revocations: test.revoked,
+		}
 		if test.leaseGone {
 			e.LeaseGoneAt = base
 		}

@@ -1,4 +1,5 @@
-// Package mem implements topo.Store in memory, for single-process tests and simulations. It is not durable and must not be used for a real cluster.
+// Package mem implements topo.Store in memory, for single-process tests and simulations. It is not
+// durable and must not be used for a real cluster.
 package mem
 
 import (
@@ -15,7 +16,8 @@ import (
 
 const (
 	maxTxnOps = 100
-	// maxHistory is the number of revisions retained for watchers. Older ones are compacted. 10,000 is ample for tests.
+	// maxHistory is the number of revisions retained for watchers. Older ones are compacted. 10,000
+	// is ample for tests.
 	maxHistory = 10_000
 )
 
@@ -51,7 +53,8 @@ var errClosed = errors.New("the store is closed")
 // New creates an empty store. Like etcd, it starts at revision 1.
 func New() *Store {
 	return &Store{
-		revision: 1, keys: make(map[string]topo.KV), leases: make(map[topo.LeaseID]*lease), changed: make(chan struct{}),
+		revision: 1, keys: make(map[string]topo.KV), leases: make(map[topo.LeaseID]*lease),
+		changed: make(chan struct{}),
 	}
 }
 
@@ -112,7 +115,8 @@ func (s *Store) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64,
 
 func (s *Store) checkOps(cmps []topo.Cmp, ops []topo.Op) error {
 	if len(ops) > maxTxnOps || len(cmps) > maxTxnOps {
-		return fmt.Errorf("transaction with %d comparisons and %d operations exceeds the limit of %d: %w", len(cmps), len(ops), maxTxnOps, topo.ErrInvalid)
+		return fmt.Errorf("transaction with %d comparisons and %d operations exceeds the limit of %d: %w",
+			len(cmps), len(ops), maxTxnOps, topo.ErrInvalid)
 	}
 	seen := make(map[string]bool, len(ops))
 	for _, op := range ops {
@@ -181,7 +185,8 @@ func (s *Store) Watch(ctx context.Context, prefix string, revision int64) (<-cha
 	return out, nil
 }
 
-// serveWatch sends every change after revision until ctx ends, the store is closed, or the watcher falls behind compaction.
+// serveWatch sends every change after revision until ctx ends, the store is closed, or the watcher
+// falls behind compaction.
 func (s *Store) serveWatch(ctx context.Context, prefix string, revision int64, out chan<- []topo.Event) {
 	defer close(out)
 	for {
@@ -205,7 +210,9 @@ func (s *Store) serveWatch(ctx context.Context, prefix string, revision int64, o
 	}
 }
 
-func (s *Store) changesSince(prefix string, revision int64) (batches [][]topo.Event, newest int64, changed <-chan struct{}, ok bool) {
+func (s *Store) changesSince(
+	prefix string, revision int64,
+) (batches [][]topo.Event, newest int64, changed <-chan struct{}, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed || revision < s.compacted {

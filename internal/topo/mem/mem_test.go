@@ -15,7 +15,9 @@ func TestStore(t *testing.T) {
 	topotest.Run(t, func(t *testing.T) topotest.Harness {
 		s := mem.New()
 		t.Cleanup(func() { s.Close() })
-		return topotest.Harness{Store: s, Compact: func(_ context.Context, rev int64) error { s.Compact(rev); return nil }}
+		return topotest.Harness{
+			Store: s, Compact: func(_ context.Context, rev int64) error { s.Compact(rev); return nil },
+		}
 	})
 }
 

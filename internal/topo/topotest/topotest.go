@@ -1,4 +1,5 @@
-// Package topotest is the conformance suite for topo.Store implementations. The typed layer is tested in package topo.
+// Package topotest is the conformance suite for topo.Store implementations. The typed layer is
+// tested in package topo.
 package topotest
 
 import (
@@ -124,7 +125,8 @@ func testTxnAllOrNothing(t *testing.T, ctx context.Context, h Harness) {
 	if a, b := get(t, ctx, h.Store, "a"), get(t, ctx, h.Store, "b"); a.ModRevision != rev || b.ModRevision != rev {
 		t.Fatalf("one transaction, revisions %d and %d, want %d", a.ModRevision, b.ModRevision, rev)
 	}
-	_, err := h.Store.Txn(ctx, []topo.Cmp{{Key: "a", Revision: rev}, {Key: "b"}}, []topo.Op{put("a", "2"), put("c", "2")})
+	_, err := h.Store.Txn(ctx, []topo.Cmp{{Key: "a", Revision: rev}, {Key: "b"}},
+		[]topo.Op{put("a", "2"), put("c", "2")})
 	wantErr(t, err, topo.ErrConflict)
 	if v := get(t, ctx, h.Store, "a").Value; string(v) != "1" {
 		t.Fatalf("a failed transaction changed a to %q", v)
@@ -203,7 +205,8 @@ func testConcurrentIncrements(t *testing.T, ctx context.Context, h Harness) {
 			for done := 0; done < each; {
 				kv, err := h.Store.Get(ctx, "n")
 				if err == nil {
-					_, err = h.Store.Txn(ctx, []topo.Cmp{{Key: "n", Revision: kv.ModRevision}}, []topo.Op{put("n", string(kv.Value)+"x")})
+					_, err = h.Store.Txn(ctx, []topo.Cmp{{Key: "n", Revision: kv.ModRevision}},
+						[]topo.Op{put("n", string(kv.Value)+"x")})
 				}
 				switch {
 				case err == nil:
@@ -390,7 +393,8 @@ func testLeaseKeptAlive(t *testing.T, ctx context.Context, h Harness) {
 func testLeaseRevoked(t *testing.T, ctx context.Context, h Harness) {
 	id, err := h.Store.Grant(ctx, time.Minute)
 	must(t, err)
-	txn(t, ctx, h.Store, nil, topo.Op{Key: "l/a", Value: []byte("1"), Lease: id}, topo.Op{Key: "l/b", Value: []byte("1"), Lease: id})
+	txn(t, ctx, h.Store, nil, topo.Op{Key: "l/a", Value: []byte("1"), Lease: id},
+		topo.Op{Key: "l/b", Value: []byte("1"), Lease: id})
 	// A put without a lease detaches the key from its lease.
 	txn(t, ctx, h.Store, nil, put("l/b", "2"))
 	must(t, h.Store.Revoke(ctx, id))

@@ -12,7 +12,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// combineWithNext tries to commit the next step's Write and the outcomes of both steps in one transaction, and reports whether it succeeded. On false, the transaction did not commit or its result is unknown. The caller then writes the first outcome alone against the same revision, which resolves the ambiguity.
+// combineWithNext tries to commit the next step's Write and the outcomes of both steps in one
+// transaction, and reports whether it succeeded. On false, the transaction did not commit or its
+// result is unknown. The caller then writes the first outcome alone against the same revision,
+// which resolves the ambiguity.
 func (d *driver) combineWithNext(ctx context.Context, run workflow.Run, out workflow.Outcome) (bool, error) {
 	i := run.Step + 1
 	if out.Err != "" || run.Rollback || i >= len(d.op.Steps) || d.op.Steps[i].Write == nil {
@@ -43,7 +46,8 @@ func (d *driver) combineWithNext(ctx context.Context, run workflow.Run, out work
 		err = d.writeBoth(stepCtx, out, second, change)
 	}
 	if err != nil {
-		d.log.LogAttrs(ctx, slog.LevelDebug, "cannot commit step with the previous one; running it separately", slog.String("step", step.Name), obs.Err(err))
+		d.log.LogAttrs(ctx, slog.LevelDebug, "cannot commit step with the previous one; running it separately",
+			slog.String("step", step.Name), obs.Err(err))
 		return false, nil
 	}
 	d.logOutcome(ctx, step, second)

@@ -14,7 +14,8 @@ import (
 
 const combinedKey = "world/record"
 
-// topoStep returns a step that writes a topology key through either Do or Write. Only Do adds to the step log.
+// topoStep returns a step that writes a topology key through either Do or Write. Only Do adds to
+// the step log.
 func topoStep(d *stepLog, store topo.Store, write func(context.Context, *run.Work) (topo.Change, error)) run.Step {
 	op := topo.Op{Key: combinedKey, Value: []byte("new")}
 	s := d.step("swap")
@@ -40,8 +41,13 @@ func TestCombinedWrite(t *testing.T) {
 		write func(context.Context, *run.Work) (topo.Change, error)
 		want  string
 	}{
-		{"together", func(_ context.Context, w *run.Work) (topo.Change, error) { w.Note("it", "noted"); return change, nil }, "[a c]"},
-		{"refused", func(context.Context, *run.Work) (topo.Change, error) { return topo.Change{}, errors.New("not now") }, "[a swap c]"},
+		{"together", func(_ context.Context, w *run.Work) (topo.Change, error) {
+			w.Note("it", "noted")
+			return change, nil
+		}, "[a c]"},
+		{"refused", func(context.Context, *run.Work) (topo.Change, error) {
+			return topo.Change{}, errors.New("not now")
+		}, "[a swap c]"},
 		{"panics", func(context.Context, *run.Work) (topo.Change, error) { panic("a fault") }, "[a swap c]"},
 		{"something has changed", func(context.Context, *run.Work) (topo.Change, error) {
 			return topo.Change{If: []topo.Cmp{{Key: "world/other", Revision: 1 << 40}}, Do: change.Do}, nil
@@ -51,7 +57,8 @@ func TestCombinedWrite(t *testing.T) {
 			store := mem.New()
 			defer store.Close()
 			d := &stepLog{}
-			r, stop := node(t, topo.New(store).WithLogger(quiet), "n1", singleOp(d.step("a"), topoStep(d, store, tt.write), d.step("c")))
+			r, stop := node(t, topo.New(store).WithLogger(quiet), "n1",
+				singleOp(d.step("a"), topoStep(d, store, tt.write), d.step("c")))
 			defer stop()
 			begin(t, r)
 			w := awaitState(t, r, done)
@@ -59,7 +66,8 @@ func TestCombinedWrite(t *testing.T) {
 			if w.GetOperation().GetSteps()[1].GetAttempts() != 1 {
 				t.Errorf("the record is %v", w)
 			}
-			if parts := w.GetOperation().GetSteps()[1].GetParts(); tt.name == "together" && (len(parts) != 1 || parts[0].GetDetail() != "noted") {
+			if parts := w.GetOperation().GetSteps()[1].GetParts(); tt.name == "together" &&
+				(len(parts) != 1 || parts[0].GetDetail() != "noted") {
 				t.Errorf("the step's parts are %v", parts)
 			}
 		})

@@ -70,11 +70,13 @@ func (r *Runner) drive(ctx context.Context, id string) {
 		return // another node owns it or holds one of its locks
 	}
 	if err != nil && ctx.Err() == nil {
-		log.LogAttrs(ctx, slog.LevelWarn, "workflow execution was interrupted; a node will resume it at its next poll", obs.Err(err))
+		log.LogAttrs(ctx, slog.LevelWarn, "workflow execution was interrupted; a node will resume it at its next poll",
+			obs.Err(err))
 	}
 }
 
-// startCancel starts the cancel operation for an accepted cancel request. That operation undoes the completed operations.
+// startCancel starts the cancel operation for an accepted cancel request. That operation undoes the
+// completed operations.
 func (r *Runner) startCancel(ctx context.Context, id string) (*workflowv1.Workflow, error) {
 	return r.journal.change(ctx, id, func(w *workflowv1.Workflow) (workflow.Event, error) {
 		if workflow.Next(w).Type != workflow.ToCancel {
@@ -112,7 +114,8 @@ func (r *Runner) driveOperation(ctx context.Context, at topo.WorkflowEntry, log 
 	return err
 }
 
-// lockStep acquires the step's missing locks in order and releases the step locks it does not need. The returned context is canceled if any of them is lost.
+// lockStep acquires the step's missing locks in order and releases the step locks it does not need.
+// The returned context is canceled if any of them is lost.
 func (d *driver) lockStep(ctx context.Context, step Step) (context.Context, context.CancelFunc, error) {
 	for name, l := range d.stepLocks {
 		if !slices.Contains(step.Locks, name) {
@@ -155,7 +158,8 @@ func (d *driver) unlockSteps() {
 	}
 }
 
-// lock acquires an operation's locks in sorted order to avoid deadlocks. The returned context is canceled if any of them is lost.
+// lock acquires an operation's locks in sorted order to avoid deadlocks. The returned context is
+// canceled if any of them is lost.
 func (r *Runner) lock(ctx context.Context, op Operation) (context.Context, []*topo.Lock, func(), error) {
 	ttl := op.LockTTL
 	if ttl == 0 {
@@ -185,7 +189,8 @@ func (r *Runner) lock(ctx context.Context, op Operation) (context.Context, []*to
 
 // work takes the actions returned by workflow.Next until the operation has nothing more to do.
 func (d *driver) work(ctx context.Context) error {
-	// Another operation, with different steps and locks, may have started while this node waited for the locks.
+	// Another operation, with different steps and locks, may have started while this node waited
+	// for the locks.
 	number := d.entry.Record.GetOperation().GetNumber()
 	ev := workflow.TakeOver{Owner: d.r.cfg.Owner, Token: d.token}
 	if idle, known := d.r.idleTimes.idle(d.entry.Record, time.Now()); known {
@@ -199,11 +204,13 @@ func (d *driver) work(ctx context.Context) error {
 		return err
 	}
 	if before != "" {
-		obs.Event(ctx, d.log, eventTaken, slog.String("from", before), slog.String("state", workflow.StateName(d.entry.Record.GetState())))
+		obs.Event(ctx, d.log, eventTaken, slog.String("from", before),
+			slog.String("state", workflow.StateName(d.entry.Record.GetState())))
 	}
 	for ctx.Err() == nil {
 		next := workflow.Next(d.entry.Record)
-		if d.entry.Record.GetOperation().GetNumber() != number || next.Type != workflow.ToBegin && next.Type != workflow.ToPerform {
+		if d.entry.Record.GetOperation().GetNumber() != number || next.Type != workflow.ToBegin &&
+			next.Type != workflow.ToPerform {
 			d.reportStopped(ctx)
 			return nil
 		}
@@ -223,7 +230,8 @@ func (d *driver) work(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// refresh reloads the record after an operator has changed it and checks that this node still owns it.
+// refresh reloads the record after an operator has changed it and checks that this node still owns
+// it.
 func (d *driver) refresh(ctx context.Context) error {
 	w, rev, err := d.r.cfg.Topo.Workflow(ctx, d.entry.Record.GetId())
 	if errors.Is(err, topo.ErrNotFound) {
@@ -239,7 +247,8 @@ func (d *driver) refresh(ctx context.Context) error {
 	return nil
 }
 
-// begin waits until the next step is due and records it as begun. It returns early if the record changes.
+// begin waits until the next step is due and records it as begun. It returns early if the record
+// changes.
 func (d *driver) begin(ctx context.Context, wait time.Duration) error {
 	timer := time.NewTimer(max(0, wait))
 	defer timer.Stop()
@@ -291,7 +300,9 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	began := time.Now()
 	locked, release, err := d.lockStep(stepCtx, step)
 	if err != nil && ctx.Err() == nil {
-		return d.write(ctx, workflow.Outcome{Run: run, Err: err.Error(), Class: workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL, Took: time.Since(began)})
+		return d.write(ctx, workflow.Outcome{
+			Run: run, Err: err.Error(), Class: workflowv1.ErrorClass_ERROR_CLASS_MAY_HEAL, Took: time.Since(began),
+		})
 	}
 	if err != nil {
 		return context.Cause(ctx)
@@ -323,7 +334,8 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	return d.write(ctx, out)
 }
 
-// stepContext applies the step's timeout and, while a rollback is still possible, the operation's deadline.
+// stepContext applies the step's timeout and, while a rollback is still possible, the operation's
+// deadline.
 func (d *driver) stepContext(ctx context.Context, step Step, run workflow.Run) (context.Context, context.CancelFunc) {
 	var deadlines []time.Time
 	if step.Timeout > 0 {
@@ -344,8 +356,11 @@ func (d *driver) stepContext(ctx context.Context, step Step, run workflow.Run) (
 	}
 }
 
-// await waits for a step's outcome. It cancels the step if the record changes so that this attempt is no longer current.
-func (d *driver) await(result <-chan workflow.Outcome, run workflow.Run, stop context.CancelCauseFunc) workflow.Outcome {
+// await waits for a step's outcome. It cancels the step if the record changes so that this attempt
+// is no longer current.
+func (d *driver) await(
+	result <-chan workflow.Outcome, run workflow.Run, stop context.CancelCauseFunc,
+) workflow.Outcome {
 	for {
 		select {
 		case out := <-result:
@@ -362,7 +377,8 @@ func (d *driver) await(result <-chan workflow.Outcome, run workflow.Run, stop co
 	}
 }
 
-// attempt runs a step's code. A panic becomes a permanent error, because it would recur on the next node.
+// attempt runs a step's code. A panic becomes a permanent error, because it would recur on the next
+// node.
 func (d *driver) attempt(ctx, locked context.Context, step Step, run workflow.Run, work *Work) (out workflow.Outcome) {
 	out.Run = run
 	err := d.call(ctx, step, run, work)
@@ -404,7 +420,8 @@ func (d *driver) checkDone(ctx context.Context, step Step, work *Work) (is fact.
 	defer func() {
 		if p := recover(); p != nil {
 			is = fact.Unknown
-			d.log.Error("completion check of a workflow step panicked", "step", step.Name, "panic", p, "stack", string(debug.Stack()))
+			d.log.Error("completion check of a workflow step panicked", "step", step.Name, "panic", p,
+				"stack", string(debug.Stack()))
 		}
 	}()
 	return step.Done(ctx, work)
@@ -424,12 +441,15 @@ func (d *driver) write(ctx context.Context, ev workflow.Event) error {
 	if err := d.failpoint.hit(point); err != nil {
 		return err
 	}
-	at, err := d.r.journal.write(ctx, d.entry, func(*workflowv1.Workflow) (workflow.Event, error) { return ev, nil }, d.lockCmps...)
+	at, err := d.r.journal.write(ctx, d.entry, func(*workflowv1.Workflow) (workflow.Event, error) { return ev, nil },
+		d.lockCmps...)
 	var refused *errcode.Error
 	if out, ok := ev.(workflow.Outcome); ok && errors.As(err, &refused) && refused.Code() == errcode.WorkflowInvalid {
 		// The step's facts and results do not fit into the record. Record a failure without them.
 		out.Err, out.Class, out.Facts, out.Parts = err.Error(), workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS, nil, nil
-		at, err = d.r.journal.write(ctx, d.entry, func(*workflowv1.Workflow) (workflow.Event, error) { return out, nil }, d.lockCmps...)
+		at, err = d.r.journal.write(ctx, d.entry, func(*workflowv1.Workflow) (workflow.Event, error) {
+			return out, nil
+		}, d.lockCmps...)
 	}
 	if err != nil {
 		return err
@@ -441,7 +461,10 @@ func (d *driver) write(ctx context.Context, ev workflow.Event) error {
 
 // logOutcome logs the outcome of a step.
 func (d *driver) logOutcome(ctx context.Context, step Step, out workflow.Outcome) {
-	attrs := []slog.Attr{slog.String("step", step.Name), slog.Bool("back", out.Run.Rollback), slog.Int("attempt", int(out.Run.Attempt)), slog.Duration("took", out.Took)}
+	attrs := []slog.Attr{
+		slog.String("step", step.Name), slog.Bool("back", out.Run.Rollback), slog.Int("attempt", int(out.Run.Attempt)),
+		slog.Duration("took", out.Took),
+	}
 	if out.Err == "" {
 		obs.Event(ctx, d.log, eventStep, attrs...)
 		return

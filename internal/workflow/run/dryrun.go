@@ -10,7 +10,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// DryRun runs the steps of a new workflow in dry-run mode and returns what each would do to which target. It records nothing and takes no locks. It stops at the first step that fails and returns that error.
+// DryRun runs the steps of a new workflow in dry-run mode and returns what each would do to which
+// target. It records nothing and takes no locks. It stops at the first step that fails and returns
+// that error.
 func (r *Runner) DryRun(ctx context.Context, req Request) ([]*workflowv1.Step, error) {
 	now := time.Now()
 	p, op, err := r.plan(req, now)

@@ -29,13 +29,16 @@ type Point struct {
 	Name string
 }
 
-// Failpoint is called at each Point. Returning an error simulates a crash: the node runs and writes nothing more, and its locks are released as if their leases had expired. It must be safe for concurrent use.
+// Failpoint is called at each Point. Returning an error simulates a crash: the node runs and writes
+// nothing more, and its locks are released as if their leases had expired. It must be safe for
+// concurrent use.
 type Failpoint func(Point) error
 
 // ErrCrashed is returned after a Failpoint has fired.
 var ErrCrashed = errors.New("simulated crash at a failpoint")
 
-// failpointState wraps the Failpoint for one driver. Once it has fired, every later point fails too, even if the step ignores the error.
+// failpointState wraps the Failpoint for one driver. Once it has fired, every later point fails
+// too, even if the step ignores the error.
 type failpointState struct {
 	fn   Failpoint
 	id   string

@@ -9,7 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-// idleTracker measures on the local clock how long each open workflow has been unchanged, because the writer's clock may be skewed. The zero value is ready to use. It is safe for concurrent use.
+// idleTracker measures on the local clock how long each open workflow has been unchanged, because
+// the writer's clock may be skewed. The zero value is ready to use. It is safe for concurrent use.
 type idleTracker struct {
 	mu sync.Mutex
 	// lastPoll is when the last poll started, or zero before the first.
@@ -22,7 +23,8 @@ type idleTracker struct {
 type observedWrite struct {
 	// written is the record's own timestamp, which identifies the write.
 	written time.Time
-	// firstSeen is when this node first saw the write. known is true if the write was recent at that time.
+	// firstSeen is when this node first saw the write. known is true if the write was recent at
+	// that time.
 	firstSeen time.Time
 	known     bool
 }
@@ -53,7 +55,8 @@ func (s *idleTracker) observeCreated(w *workflowv1.Workflow, now time.Time) {
 	s.writes[w.GetId()] = observedWrite{written: w.GetUpdatedAt().AsTime(), firstSeen: now, known: true}
 }
 
-// idle returns a lower bound on how long w has been unchanged. known reports whether the bound is close to the true value. w must have been read after the last poll.
+// idle returns a lower bound on how long w has been unchanged. known reports whether the bound is
+// close to the true value. w must have been read after the last poll.
 func (s *idleTracker) idle(w *workflowv1.Workflow, now time.Time) (d time.Duration, known bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,7 +66,8 @@ func (s *idleTracker) idle(w *workflowv1.Workflow, now time.Time) (d time.Durati
 	return 0, s.polledRecently(now)
 }
 
-// polledRecently reports whether the last poll is so recent that any write it missed must be recent too.
+// polledRecently reports whether the last poll is so recent that any write it missed must be recent
+// too.
 func (s *idleTracker) polledRecently(now time.Time) bool {
 	return !s.lastPoll.IsZero() && now.Sub(s.lastPoll) < workflow.ClockSlack
 }

@@ -28,7 +28,8 @@ func TestIdleTracker(t *testing.T) {
 		want := func(w *workflowv1.Workflow, at, idle time.Duration, known bool) {
 			t.Helper()
 			if d, k := s.idle(w, start.Add(at)); d != idle || k != known {
-				t.Errorf("skew %s, %s at %s: idle for %s (known: %t), want %s (%t)", skew, w.GetId(), at, d, k, idle, known)
+				t.Errorf("skew %s, %s at %s: idle for %s (known: %t), want %s (%t)",
+					skew, w.GetId(), at, d, k, idle, known)
 			}
 		}
 		old := record("old", -time.Hour)

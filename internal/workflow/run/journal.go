@@ -16,12 +16,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Retention limits for finished workflows. A recovery record takes about 5 KB, so a thousand take about 5 MB.
+// Retention limits for finished workflows. A recovery record takes about 5 KB, so a thousand take
+// about 5 MB.
 const (
 	KeepFinished      = 1000
 	KeepFinishedFor   = 30 * 24 * time.Hour
 	KeepFinishedBytes = 32 << 20
-	// DeclineMergeWindow is the period in which a repeated decline updates the previous record instead of creating a new one.
+	// DeclineMergeWindow is the period in which a repeated decline updates the previous record
+	// instead of creating a new one.
 	DeclineMergeWindow = time.Hour
 )
 
@@ -31,7 +33,8 @@ const topoRetryDelay = 100 * time.Millisecond
 // errLocksLost indicates that this node has lost the operation's locks and may no longer write.
 var errLocksLost = errors.New("the operation's locks were lost")
 
-// Journal reads and writes the records of workflows. It is safe for concurrent use and has no state of its own.
+// Journal reads and writes the records of workflows. It is safe for concurrent use and has no state
+// of its own.
 type Journal struct {
 	topo *topo.Topo
 	log  *slog.Logger
@@ -40,7 +43,8 @@ type Journal struct {
 // NewJournal creates a journal stored in the topology.
 func NewJournal(t *topo.Topo, log *slog.Logger) *Journal { return &Journal{topo: t, log: log} }
 
-// Get returns the open workflow with the given ID or, if there is none, the most recently finished one.
+// Get returns the open workflow with the given ID or, if there is none, the most recently finished
+// one.
 func (j *Journal) Get(ctx context.Context, id string) (*workflowv1.Workflow, error) {
 	e, err := j.Entry(ctx, id)
 	return e.Record, err
@@ -99,7 +103,9 @@ func (j *Journal) Entries(ctx context.Context, f Filter) ([]topo.WorkflowEntry, 
 		}
 		entries = append(entries, ended...)
 	}
-	entries = slices.DeleteFunc(entries, func(e topo.WorkflowEntry) bool { return f.Kind != "" && f.Kind != e.Record.GetKind() })
+	entries = slices.DeleteFunc(entries, func(e topo.WorkflowEntry) bool {
+		return f.Kind != "" && f.Kind != e.Record.GetKind()
+	})
 	slices.SortStableFunc(entries, func(a, b topo.WorkflowEntry) int { return b.CreatedAt().Compare(a.CreatedAt()) })
 	return entries, nil
 }
@@ -115,7 +121,8 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 		case errors.As(err, &claimed):
 			return errcode.Wrap(errcode.WorkflowConflict, err, claimed.Claim, claimed.Holder)
 		case errors.Is(err, topo.ErrConflict):
-			if now, readErr := j.Get(ctx, w.GetId()); ambiguous && readErr == nil && now.GetCreatedAt().AsTime().Equal(w.GetCreatedAt().AsTime()) {
+			if now, readErr := j.Get(ctx, w.GetId()); ambiguous && readErr == nil &&
+				now.GetCreatedAt().AsTime().Equal(w.GetCreatedAt().AsTime()) {
 				return nil
 			}
 			if errors.Is(err, topo.ErrExists) {
@@ -125,13 +132,16 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("cannot determine whether workflow %s was created: %w (%w)", w.GetId(), context.Cause(ctx), err)
+			return fmt.Errorf("cannot determine whether workflow %s was created: %w (%w)",
+				w.GetId(), context.Cause(ctx), err)
 		case <-time.After(topoRetryDelay):
 		}
 	}
 }
 
-// Decline records that a workflow was considered but not started. times is the number of declines since the last call, and the plan's evidence gives the reason. If the same ID was declined within DeclineMergeWindow, that record is updated.
+// Decline records that a workflow was considered but not started. times is the number of declines
+// since the last call, and the plan's evidence gives the reason. If the same ID was declined within
+// DeclineMergeWindow, that record is updated.
 func (j *Journal) Decline(ctx context.Context, p workflow.Plan, times uint32) error {
 	now := time.Now()
 	w, err := workflow.Declined(p, times, now)
@@ -144,15 +154,20 @@ func (j *Journal) Decline(ctx context.Context, p workflow.Plan, times uint32) er
 	}
 	if n := len(entries); n > 0 {
 		last := entries[n-1]
-		if merged, ok := workflow.MergeDeclined(last.Record, w); ok && now.Sub(last.Record.GetUpdatedAt().AsTime()) < DeclineMergeWindow {
+		if merged, ok := workflow.MergeDeclined(last.Record, w); ok &&
+			now.Sub(last.Record.GetUpdatedAt().AsTime()) < DeclineMergeWindow {
 			return j.topo.PutFinishedWorkflow(ctx, merged, last.Revision)
 		}
 	}
 	return j.topo.AddFinishedWorkflow(ctx, w)
 }
 
-// Follow calls visit with a workflow's current record and again after each change, until visit returns true, the workflow is final, or ctx is done. It returns the last record seen. Rapid changes are coalesced. An etcd outage only delays the calls.
-func (j *Journal) Follow(ctx context.Context, id string, visit func(*workflowv1.Workflow) bool) (*workflowv1.Workflow, error) {
+// Follow calls visit with a workflow's current record and again after each change, until visit
+// returns true, the workflow is final, or ctx is done. It returns the last record seen. Rapid
+// changes are coalesced. An etcd outage only delays the calls.
+func (j *Journal) Follow(
+	ctx context.Context, id string, visit func(*workflowv1.Workflow) bool,
+) (*workflowv1.Workflow, error) {
 	first, err := j.Get(ctx, id)
 	if err != nil {
 		return nil, err
@@ -172,10 +187,12 @@ func (j *Journal) Follow(ctx context.Context, id string, visit func(*workflowv1.
 			return w, nil
 		}
 	}
-	return last, fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w", id, context.Cause(ctx))
+	return last, fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w",
+		id, context.Cause(ctx))
 }
 
-// finalRecord returns the final record of a formerly open workflow. It retries while etcd is unavailable.
+// finalRecord returns the final record of a formerly open workflow. It retries while etcd is
+// unavailable.
 func (j *Journal) finalRecord(ctx context.Context, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
 	for {
 		entries, err := j.topo.FinishedWorkflow(ctx, w.GetId())
@@ -185,7 +202,8 @@ func (j *Journal) finalRecord(ctx context.Context, w *workflowv1.Workflow) (*wor
 			}
 		}
 		if err == nil {
-			return nil, fmt.Errorf("workflow %s has finished and its record has been pruned: %w", w.GetId(), topo.ErrNotFound)
+			return nil, fmt.Errorf("workflow %s has finished and its record has been pruned: %w",
+				w.GetId(), topo.ErrNotFound)
 		}
 		select {
 		case <-ctx.Done():
@@ -196,14 +214,17 @@ func (j *Journal) finalRecord(ctx context.Context, w *workflowv1.Workflow) (*wor
 }
 
 // change applies an operator's event to the current record.
-func (j *Journal) change(ctx context.Context, id string, event func(*workflowv1.Workflow) (workflow.Event, error)) (*workflowv1.Workflow, error) {
+func (j *Journal) change(
+	ctx context.Context, id string, event func(*workflowv1.Workflow) (workflow.Event, error),
+) (*workflowv1.Workflow, error) {
 	if err := topo.ValidateWorkflowID(id); err != nil {
 		return nil, err
 	}
 	w, rev, err := j.topo.Workflow(ctx, id)
 	if errors.Is(err, topo.ErrNotFound) {
 		if w, err = j.Get(ctx, id); err == nil {
-			return w, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()), "it has already finished")
+			return w, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()),
+				"it has already finished")
 		}
 	}
 	if err != nil {
@@ -213,8 +234,13 @@ func (j *Journal) change(ctx context.Context, id string, event func(*workflowv1.
 	return e.Record, err
 }
 
-// write applies an event and stores the result with a compare-and-swap. After a conflict or a lost response it retries on the current record; the revision check ensures that the event is applied only once. It returns errLocksLost if one of lockCmps fails.
-func (j *Journal) write(ctx context.Context, at topo.WorkflowEntry, event func(*workflowv1.Workflow) (workflow.Event, error), lockCmps ...topo.Cmp) (topo.WorkflowEntry, error) {
+// write applies an event and stores the result with a compare-and-swap. After a conflict or a lost
+// response it retries on the current record; the revision check ensures that the event is applied
+// only once. It returns errLocksLost if one of lockCmps fails.
+func (j *Journal) write(
+	ctx context.Context, at topo.WorkflowEntry, event func(*workflowv1.Workflow) (workflow.Event, error),
+	lockCmps ...topo.Cmp,
+) (topo.WorkflowEntry, error) {
 	for {
 		ev, err := event(at.Record)
 		if err != nil {
@@ -242,11 +268,15 @@ func (j *Journal) write(ctx context.Context, at topo.WorkflowEntry, event func(*
 	}
 }
 
-// resolveFailedWrite reloads the record after a failed write and reports whether the write was committed anyway.
-func (j *Journal) resolveFailedWrite(ctx context.Context, at topo.WorkflowEntry, wanted *workflowv1.Workflow, failure error) (topo.WorkflowEntry, bool, error) {
+// resolveFailedWrite reloads the record after a failed write and reports whether the write was
+// committed anyway.
+func (j *Journal) resolveFailedWrite(
+	ctx context.Context, at topo.WorkflowEntry, wanted *workflowv1.Workflow, failure error,
+) (topo.WorkflowEntry, bool, error) {
 	ambiguous := !errors.Is(failure, topo.ErrConflict)
 	if ambiguous && ctx.Err() == nil {
-		j.log.Warn("workflow record write has an unknown result; retrying", "workflow", at.Record.GetId(), "error", failure)
+		j.log.Warn("workflow record write has an unknown result; retrying", "workflow", at.Record.GetId(),
+			"error", failure)
 	}
 	for {
 		if ambiguous {
@@ -262,7 +292,8 @@ func (j *Journal) resolveFailedWrite(ctx context.Context, at topo.WorkflowEntry,
 				return topo.WorkflowEntry{Record: w}, true, nil
 			}
 			if err == nil {
-				return topo.WorkflowEntry{Record: w}, false, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "it has already finished")
+				return topo.WorkflowEntry{Record: w}, false, errcode.New(errcode.WorkflowRefused, w.GetId(),
+					workflow.StateName(w.GetState()), "it has already finished")
 			}
 		}
 		if err != nil {
@@ -292,7 +323,8 @@ func (j *Journal) Prune(ctx context.Context) error {
 	keep, bytes := 0, 0
 	for _, e := range ended {
 		bytes += e.Bytes
-		if keep == KeepFinished || bytes > KeepFinishedBytes || time.Since(e.Record.GetUpdatedAt().AsTime()) > KeepFinishedFor {
+		if keep == KeepFinished || bytes > KeepFinishedBytes ||
+			time.Since(e.Record.GetUpdatedAt().AsTime()) > KeepFinishedFor {
 			break
 		}
 		keep++

@@ -17,13 +17,15 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// childEndpoint is the environment variable that makes the test binary act as a control node. The node starts a workflow and hangs in its second step.
+// childEndpoint is the environment variable that makes the test binary act as a control node. The
+// node starts a workflow and hangs in its second step.
 const childEndpoint = "PELORUS_TEST_ETCD"
 
 const (
 	// killedTTL is the lock TTL of the killed node.
 	killedTTL = 2 * time.Second
-	// maxTakeOverTime limits the time from the kill to the restart of the step. It is the lock TTL, plus etcd's 500ms lease expiry interval, plus slack for a busy machine.
+	// maxTakeOverTime limits the time from the kill to the restart of the step. It is the lock TTL,
+	// plus etcd's 500ms lease expiry interval, plus slack for a busy machine.
 	maxTakeOverTime = killedTTL + 500*time.Millisecond + 6*time.Second
 )
 

@@ -1,6 +1,9 @@
-// Package run executes workflows. Journal stores their records in the topology. Runner runs their steps, takes over workflows from crashed control nodes, and handles requests to pause, resume or cancel.
+// Package run executes workflows. Journal stores their records in the topology. Runner runs their
+// steps, takes over workflows from crashed control nodes, and handles requests to pause, resume or
+// cancel.
 //
-// Package workflow decides the state transitions, and each Kind implements its own steps. A step runs only after the holder of the operation's locks has recorded it as begun.
+// Package workflow decides the state transitions, and each Kind implements its own steps. A step
+// runs only after the holder of the operation's locks has recorded it as begun.
 package run
 
 import (
@@ -20,7 +23,8 @@ import (
 )
 
 const (
-	// FirstOperation is the default initial operation of a workflow. CancelOperation undoes the completed operations of a kind that has several.
+	// FirstOperation is the default initial operation of a workflow. CancelOperation undoes the
+	// completed operations of a kind that has several.
 	FirstOperation  = "run"
 	CancelOperation = "cancel"
 	// maxLocks leaves room for the record's own comparisons in a transaction limited to 100.
@@ -31,7 +35,10 @@ const (
 type Kind interface {
 	// Name is stored in records and must never change.
 	Name() string
-	// Operation builds the named operation, or returns an error for the requester. It is called when the operation is requested and again by each node that takes over. It must therefore do no I/O, and the step names may depend only on the spec, the arguments, the stage and the facts of earlier operations.
+	// Operation builds the named operation, or returns an error for the requester. It is called
+	// when the operation is requested and again by each node that takes over. It must therefore do
+	// no I/O, and the step names may depend only on the spec, the arguments, the stage and the
+	// facts of earlier operations.
 	Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (Operation, error)
 }
 
@@ -42,28 +49,43 @@ type Operation struct {
 	NextStage  string
 	Cancels    bool
 	CancelHint string
-	// Locks are held while the operation runs, and all of the owner's journal writes are conditional on them. The default is "workflows/ID". They are released when the operation ends, pauses or waits for an operator.
+	// Locks are held while the operation runs, and all of the owner's journal writes are
+	// conditional on them. The default is "workflows/ID". They are released when the operation
+	// ends, pauses or waits for an operator.
 	Locks []string
 	// LockTTL is how long the locks outlive a crashed owner. Zero selects the runner's value.
 	LockTTL time.Duration
-	// Timeout is the time after which the operation rolls back, unless the request overrides it. Zero means no timeout.
+	// Timeout is the time after which the operation rolls back, unless the request overrides it.
+	// Zero means no timeout.
 	Timeout time.Duration
 }
 
-// Step is a step with its implementation. The context passed to its functions is canceled when the locks are lost, the step times out, or an operator pauses or cancels. They must then return promptly. They must also be idempotent, because any node may call them again after an interruption at any point.
+// Step is a step with its implementation. The context passed to its functions is canceled when the
+// locks are lost, the step times out, or an operator pauses or cancels. They must then return
+// promptly. They must also be idempotent, because any node may call them again after an
+// interruption at any point.
 type Step struct {
 	workflow.Step
 	// Timeout limits one attempt. Zero adds no limit.
 	Timeout time.Duration
-	// Locks are held in addition to the operation's locks, for resources that must be locked only briefly. They are acquired before the step runs in either direction and kept while the following steps list them too. Journal writes are not conditional on them, so the step must guard its own changes with comparisons.
+	// Locks are held in addition to the operation's locks, for resources that must be locked only
+	// briefly. They are acquired before the step runs in either direction and kept while the
+	// following steps list them too. Journal writes are not conditional on them, so the step must
+	// guard its own changes with comparisons.
 	Locks []string
-	// Do performs the step. It checks its preconditions first and returns nil only after it has verified the result.
+	// Do performs the step. It checks its preconditions first and returns nil only after it has
+	// verified the result.
 	Do func(ctx context.Context, w *Work) error
 	// Undo restores the state from before Do, even if Do ran only partly or not at all.
 	Undo func(ctx context.Context, w *Work) error
-	// Done checks the actual state and reports whether the step is complete, or Unknown. When it returns True, it must have set the facts that Do would set. It is required for a point of no return. If it is nil, Do is repeated after a takeover.
+	// Done checks the actual state and reports whether the step is complete, or Unknown. When it
+	// returns True, it must have set the facts that Do would set. It is required for a point of no
+	// return. If it is nil, Do is repeated after a takeover.
 	Done func(ctx context.Context, w *Work) fact.Truth
-	// Write is an optional fast path for a step that changes only the topology. It returns the whole effect of Do as one change. If the step directly follows another, the change is committed in the journal write that marks both as done, which saves a round trip. If that fails for any reason, nothing has changed and Do is called as usual.
+	// Write is an optional fast path for a step that changes only the topology. It returns the
+	// whole effect of Do as one change. If the step directly follows another, the change is
+	// committed in the journal write that marks both as done, which saves a round trip. If that
+	// fails for any reason, nothing has changed and Do is called as usual.
 	Write func(ctx context.Context, w *Work) (topo.Change, error)
 }
 
@@ -106,10 +128,12 @@ func (k kinds) operation(w *workflowv1.Workflow, name string, args *anypb.Any) (
 		op.Locks = []string{"workflows/" + w.GetId()}
 	}
 	if op.LockTTL != 0 && op.LockTTL < topo.MinLockTTL {
-		return Operation{}, fmt.Errorf("operation %s of kind %s: lock TTL %s is below the minimum of %s", name, w.GetKind(), op.LockTTL, topo.MinLockTTL)
+		return Operation{}, fmt.Errorf("operation %s of kind %s: lock TTL %s is below the minimum of %s",
+			name, w.GetKind(), op.LockTTL, topo.MinLockTTL)
 	}
 	if len(op.Locks) > maxLocks {
-		return Operation{}, fmt.Errorf("operation %s of kind %s needs %d locks, the limit is %d", name, w.GetKind(), len(op.Locks), maxLocks)
+		return Operation{}, fmt.Errorf("operation %s of kind %s needs %d locks, the limit is %d",
+			name, w.GetKind(), len(op.Locks), maxLocks)
 	}
 	if err := op.validateFuncs(); err != nil {
 		return Operation{}, fmt.Errorf("operation %s of kind %s: %w", name, w.GetKind(), err)
@@ -117,7 +141,8 @@ func (k kinds) operation(w *workflowv1.Workflow, name string, args *anypb.Any) (
 	return op, nil
 }
 
-// currentOperation builds the record's current operation. It fails if the steps differ from the recorded ones.
+// currentOperation builds the record's current operation. It fails if the steps differ from the
+// recorded ones.
 func (k kinds) currentOperation(w *workflowv1.Workflow) (Operation, error) {
 	op, err := k.operation(w, w.GetOperation().GetName(), w.GetOperation().GetArgs())
 	if err != nil {
@@ -156,9 +181,12 @@ func (o Operation) declared() []workflow.Step {
 }
 
 // plan returns the operation declaration to store in the record. A zero limit selects o.Timeout.
-func (o Operation) plan(name string, args *anypb.Any, by string, limit time.Duration, now time.Time) workflow.Operation {
+func (o Operation) plan(
+	name string, args *anypb.Any, by string, limit time.Duration, now time.Time,
+) workflow.Operation {
 	out := workflow.Operation{
-		Name: name, Args: args, Steps: o.declared(), NextStage: o.NextStage, Cancels: o.Cancels, CancelHint: o.CancelHint, By: by,
+		Name: name, Args: args, Steps: o.declared(), NextStage: o.NextStage, Cancels: o.Cancels,
+		CancelHint: o.CancelHint, By: by,
 	}
 	if limit == 0 {
 		limit = o.Timeout

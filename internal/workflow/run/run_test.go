@@ -104,14 +104,17 @@ func newMem(t *testing.T) *topo.Topo {
 	return topo.New(store).WithLogger(quiet)
 }
 
-// node starts a runner; stop shuts it down and waits. The lock TTL is long enough to survive delayed renewals on a busy machine.
+// node starts a runner; stop shuts it down and waits. The lock TTL is long enough to survive
+// delayed renewals on a busy machine.
 func node(t testing.TB, tp *topo.Topo, name string, k run.Kind) (r *run.Runner, stop func()) {
 	t.Helper()
 	return nodeWithTTL(t, tp, name, k, 10*time.Second)
 }
 
 // nodeWithTTL is like node with the given lock TTL.
-func nodeWithTTL(t testing.TB, tp *topo.Topo, name string, k run.Kind, lockTTL time.Duration) (r *run.Runner, stop func()) {
+func nodeWithTTL(
+	t testing.TB, tp *topo.Topo, name string, k run.Kind, lockTTL time.Duration,
+) (r *run.Runner, stop func()) {
 	t.Helper()
 	r, err := run.New(run.Config{Topo: tp, Owner: name, Kinds: []run.Kind{k}, Log: quiet, LockTTL: lockTTL})
 	must(t, err)

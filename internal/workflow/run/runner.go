@@ -21,11 +21,15 @@ import (
 )
 
 const (
-	// DefaultLockTTL is how long an operation stalls after its node crashes before another node can take over.
+	// DefaultLockTTL is how long an operation stalls after its node crashes before another node can
+	// take over.
 	DefaultLockTTL = 3 * time.Second
-	// DefaultPollInterval is how often a node polls for unattended workflows. A released lock also triggers a poll. Each poll makes two topology list calls.
+	// DefaultPollInterval is how often a node polls for unattended workflows. A released lock also
+	// triggers a poll. Each poll makes two topology list calls.
 	DefaultPollInterval = time.Second
-	// DefaultMaxActive limits the recoveries that a node runs concurrently and, separately, its other workflows, which may take days. The excess waits for the next poll. The value is sized to recover from the loss of a host with 500 primaries in one round.
+	// DefaultMaxActive limits the recoveries that a node runs concurrently and, separately, its
+	// other workflows, which may take days. The excess waits for the next poll. The value is sized
+	// to recover from the loss of a host with 500 primaries in one round.
 	DefaultMaxActive = 512
 	// lockWait limits the wait for an operation's locks. The next poll tries again.
 	lockWait = 10 * time.Second
@@ -39,10 +43,15 @@ type Config struct {
 	// Owner names this node in records and locks.
 	Owner string
 	Kinds []Kind
-	// ShouldTakeOver reports whether this node should take over an unattended workflow that has been unchanged for at least idle on the local clock. Nil accepts all. It must accept every workflow that the other nodes leave to this one. Workflows started on this node always run here.
+	// ShouldTakeOver reports whether this node should take over an unattended workflow that has
+	// been unchanged for at least idle on the local clock. Nil accepts all. It must accept every
+	// workflow that the other nodes leave to this one. Workflows started on this node always run
+	// here.
 	ShouldTakeOver func(w *workflowv1.Workflow, idle time.Duration) bool
 	Log            *slog.Logger
-	// Admit is called after a workflow has been validated and before it is recorded; an error rejects it. OnStopped receives a copy of the record when this node has finished an operation or stopped to wait for an operator; it must not block. Both may be nil.
+	// Admit is called after a workflow has been validated and before it is recorded; an error
+	// rejects it. OnStopped receives a copy of the record when this node has finished an operation
+	// or stopped to wait for an operator; it must not block. Both may be nil.
 	Admit     func(context.Context, Request) error
 	OnStopped func(context.Context, *workflowv1.Workflow)
 	// LockTTL, PollInterval and MaxActive use their defaults if they are zero.
@@ -59,7 +68,8 @@ type Runner struct {
 	kinds   kinds
 	journal *Journal
 
-	// pending holds the revisions of the workflows that were pending at the last poll. Only Run uses it.
+	// pending holds the revisions of the workflows that were pending at the last poll. Only Run
+	// uses it.
 	pending   map[string]int64
 	idleTimes idleTracker
 
@@ -70,7 +80,8 @@ type Runner struct {
 	wg     sync.WaitGroup
 }
 
-// task is a workflow that this node is running. rerun requests another pass after the current one. recovery marks a workflow that blocks the other recoveries of its shard.
+// task is a workflow that this node is running. rerun requests another pass after the current one.
+// recovery marks a workflow that blocks the other recoveries of its shard.
 type task struct{ rerun, recovery bool }
 
 // New validates cfg and creates a Runner.
@@ -108,7 +119,9 @@ func New(cfg Config) (*Runner, error) {
 // Journal returns the runner's journal.
 func (r *Runner) Journal() *Journal { return r.journal }
 
-// Run executes workflows until ctx is done. Workflows started through this runner run immediately, and unattended ones are found by polling. When Run returns, no step is running and all locks have been released for other nodes.
+// Run executes workflows until ctx is done. Workflows started through this runner run immediately,
+// and unattended ones are found by polling. When Run returns, no step is running and all locks have
+// been released for other nodes.
 func (r *Runner) Run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -201,7 +214,8 @@ func (r *Runner) canRun(w *workflowv1.Workflow, held map[string]string) bool {
 	return true
 }
 
-// spawn starts running a workflow. If it is already running here, spawn schedules another pass so that no request is missed.
+// spawn starts running a workflow. If it is already running here, spawn schedules another pass so
+// that no request is missed.
 func (r *Runner) spawn(w *workflowv1.Workflow) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -239,9 +253,12 @@ func (r *Runner) spawn(w *workflowv1.Workflow) {
 	})
 }
 
-// isRecovery reports whether a workflow holds a shard's recovery claim, which blocks the shard's other recoveries.
+// isRecovery reports whether a workflow holds a shard's recovery claim, which blocks the shard's
+// other recoveries.
 func isRecovery(w *workflowv1.Workflow) bool {
-	return slices.ContainsFunc(w.GetClaims(), func(c string) bool { return strings.HasPrefix(c, topo.RecoveryClaimPrefix) })
+	return slices.ContainsFunc(w.GetClaims(), func(c string) bool {
+		return strings.HasPrefix(c, topo.RecoveryClaimPrefix)
+	})
 }
 
 // Request describes a workflow to start.
@@ -251,7 +268,8 @@ type Request struct {
 	// Title is a human-readable description.
 	Title string
 	Spec  proto.Message
-	// Claims name the resources that this workflow holds exclusively until it finishes, such as "primary of shop/-80".
+	// Claims name the resources that this workflow holds exclusively until it finishes, such as
+	// "primary of shop/-80".
 	Claims   []string
 	Facts    workflow.Facts
 	Evidence *workflowv1.Evidence
@@ -262,7 +280,9 @@ type Request struct {
 	By string
 	// Timeout is the time after which the operation rolls back. Zero selects the kind's default.
 	Timeout time.Duration
-	// CreateTimeout limits storing the admitted workflow, so that it does not start on stale evidence. Zero leaves only the context's deadline. Precondition, if not nil, is called just before storing, and an error rejects the request.
+	// CreateTimeout limits storing the admitted workflow, so that it does not start on stale
+	// evidence. Zero leaves only the context's deadline. Precondition, if not nil, is called just
+	// before storing, and an error rejects the request.
 	CreateTimeout time.Duration
 	Precondition  func() error
 }
@@ -272,7 +292,9 @@ func (r *Runner) plan(req Request, now time.Time) (workflow.Plan, Operation, err
 	if req.Operation == "" {
 		req.Operation = FirstOperation
 	}
-	p := workflow.Plan{ID: req.ID, Kind: req.Kind, Title: req.Title, Claims: req.Claims, Facts: req.Facts, Evidence: req.Evidence}
+	p := workflow.Plan{
+		ID: req.ID, Kind: req.Kind, Title: req.Title, Claims: req.Claims, Facts: req.Facts, Evidence: req.Evidence,
+	}
 	args, err := pack(req.Args)
 	if err != nil {
 		return p, Operation{}, err
@@ -280,7 +302,8 @@ func (r *Runner) plan(req Request, now time.Time) (workflow.Plan, Operation, err
 	if p.Spec, err = pack(req.Spec); err != nil {
 		return p, Operation{}, err
 	}
-	op, err := r.kinds.operation(&workflowv1.Workflow{Id: &req.ID, Kind: &req.Kind, Spec: p.Spec, Facts: req.Facts}, req.Operation, args)
+	op, err := r.kinds.operation(&workflowv1.Workflow{Id: &req.ID, Kind: &req.Kind, Spec: p.Spec, Facts: req.Facts},
+		req.Operation, args)
 	if err != nil {
 		return p, Operation{}, err
 	}
@@ -299,7 +322,9 @@ func pack(m proto.Message) (*anypb.Any, error) {
 	return a, nil
 }
 
-// Begin records a workflow and returns while it runs in the background. It fails with WorkflowClaimed if another workflow holds one of the claims, and with RecordExists if an open workflow has the same ID.
+// Begin records a workflow and returns while it runs in the background. It fails with
+// WorkflowClaimed if another workflow holds one of the claims, and with RecordExists if an open
+// workflow has the same ID.
 func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, error) {
 	now := time.Now()
 	p, _, err := r.plan(req, now)
@@ -329,26 +354,32 @@ func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, 
 		return nil, err
 	}
 	r.idleTimes.observeCreated(w, now)
-	obs.Event(ctx, r.cfg.Log, eventBegun, slog.String("workflow", w.GetId()), slog.String("kind", w.GetKind()), slog.String("title", w.GetTitle()))
+	obs.Event(ctx, r.cfg.Log, eventBegun, slog.String("workflow", w.GetId()), slog.String("kind", w.GetKind()),
+		slog.String("title", w.GetTitle()))
 	r.spawn(w)
 	return w, nil
 }
 
 // Operate starts the next operation of an idle workflow.
-func (r *Runner) Operate(ctx context.Context, id, name string, args proto.Message, by string, limit time.Duration) (*workflowv1.Workflow, error) {
+func (r *Runner) Operate(
+	ctx context.Context, id, name string, args proto.Message, by string, limit time.Duration,
+) (*workflowv1.Workflow, error) {
 	packed, err := pack(args)
 	if err != nil {
 		return nil, err
 	}
 	return r.change(ctx, id, func(w *workflowv1.Workflow) (workflow.Event, error) {
 		if w.GetState() != workflowv1.State_STATE_RESTING {
-			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()), fmt.Sprintf("cannot start %s until operation %s has finished", name, w.GetOperation().GetName()))
+			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()),
+				fmt.Sprintf("cannot start %s until operation %s has finished", name, w.GetOperation().GetName()))
 		}
 		return r.start(w, name, packed, by, limit)
 	})
 }
 
-func (r *Runner) start(w *workflowv1.Workflow, name string, args *anypb.Any, by string, limit time.Duration) (workflow.Event, error) {
+func (r *Runner) start(
+	w *workflowv1.Workflow, name string, args *anypb.Any, by string, limit time.Duration,
+) (workflow.Event, error) {
 	op, err := r.kinds.operation(w, name, args)
 	if err != nil {
 		return nil, err
@@ -356,11 +387,14 @@ func (r *Runner) start(w *workflowv1.Workflow, name string, args *anypb.Any, by 
 	return workflow.Start{Operation: op.plan(name, args, by, limit, time.Now())}, nil
 }
 
-// Pause prevents further steps from starting once no urgent step is in progress. A recovery cannot be paused, because a forgotten one would block every failover of its shard.
+// Pause prevents further steps from starting once no urgent step is in progress. A recovery cannot
+// be paused, because a forgotten one would block every failover of its shard.
 func (r *Runner) Pause(ctx context.Context, id string) (*workflowv1.Workflow, error) {
 	return r.change(ctx, id, func(w *workflowv1.Workflow) (workflow.Event, error) {
 		if isRecovery(w) {
-			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()), "a recovery cannot be paused because it blocks all other recoveries of the shard; let it finish or cancel it")
+			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()),
+				"a recovery cannot be paused because it blocks all other recoveries of the shard; let it finish "+
+					"or cancel it")
 		}
 		return workflow.Pause{}, nil
 	})
@@ -371,7 +405,9 @@ func (r *Runner) Resume(ctx context.Context, id string) (*workflowv1.Workflow, e
 	return r.change(ctx, id, func(*workflowv1.Workflow) (workflow.Event, error) { return workflow.Resume{}, nil })
 }
 
-// Cancel requests a rollback of the whole workflow. It returns once the request is recorded, without waiting for the rollback. It is idempotent. After the point of no return it fails with WorkflowNoReturn.
+// Cancel requests a rollback of the whole workflow. It returns once the request is recorded,
+// without waiting for the rollback. It is idempotent. After the point of no return it fails with
+// WorkflowNoReturn.
 func (r *Runner) Cancel(ctx context.Context, id string, args proto.Message, by string) (*workflowv1.Workflow, error) {
 	packed, err := pack(args)
 	if err != nil {
@@ -389,7 +425,8 @@ func (r *Runner) Cancel(ctx context.Context, id string, args proto.Message, by s
 				return nil, err
 			}
 		} else if w.GetStage() != "" && !w.GetOperation().GetCancels() {
-			// Accept the request only if the cancel operation can run once the current operation has rolled back.
+			// Accept the request only if the cancel operation can run once the current operation
+			// has rolled back.
 			if _, err := r.kinds.operation(w, CancelOperation, packed); err != nil {
 				return nil, err
 			}
@@ -407,12 +444,14 @@ func (r *Runner) checkSameSteps(w *workflowv1.Workflow, args *anypb.Any) error {
 	name := w.GetOperation().GetName()
 	op, err := r.kinds.operation(w, name, args)
 	if err == nil && !workflow.SameSteps(w.GetOperation(), op.declared()) {
-		err = errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()), "operation "+name+" is in progress, and these options would change its steps")
+		err = errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+			"operation "+name+" is in progress, and these options would change its steps")
 	}
 	return err
 }
 
-// Amend replaces the arguments of the named operation, which must be in progress. Its steps must stay the same.
+// Amend replaces the arguments of the named operation, which must be in progress. Its steps must
+// stay the same.
 func (r *Runner) Amend(ctx context.Context, id, name string, args proto.Message) (*workflowv1.Workflow, error) {
 	packed, err := pack(args)
 	if err != nil {
@@ -420,7 +459,8 @@ func (r *Runner) Amend(ctx context.Context, id, name string, args proto.Message)
 	}
 	return r.change(ctx, id, func(w *workflowv1.Workflow) (workflow.Event, error) {
 		if w.GetOperation().GetName() != name {
-			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()), "operation "+name+" is not in progress")
+			return nil, errcode.New(errcode.WorkflowRefused, id, workflow.StateName(w.GetState()),
+				"operation "+name+" is not in progress")
 		}
 		if err := r.checkSameSteps(w, packed); err != nil {
 			return nil, err
@@ -430,7 +470,9 @@ func (r *Runner) Amend(ctx context.Context, id, name string, args proto.Message)
 }
 
 // change applies an operator's event and runs the workflow if it then has work to do.
-func (r *Runner) change(ctx context.Context, id string, event func(*workflowv1.Workflow) (workflow.Event, error)) (*workflowv1.Workflow, error) {
+func (r *Runner) change(
+	ctx context.Context, id string, event func(*workflowv1.Workflow) (workflow.Event, error),
+) (*workflowv1.Workflow, error) {
 	w, err := r.journal.change(ctx, id, event)
 	if err == nil && workflow.Next(w).Type != workflow.Nothing {
 		r.spawn(w)
@@ -438,7 +480,8 @@ func (r *Runner) change(ctx context.Context, id string, event func(*workflowv1.W
 	return w, err
 }
 
-// NewID generates a workflow ID from a keyspace, a label and the time, such as shop.dead-primary-20261121T150405-123456.
+// NewID generates a workflow ID from a keyspace, a label and the time, such as
+// shop.dead-primary-20261121T150405-123456.
 func NewID(keyspace, label string, now time.Time) string {
 	now = now.UTC()
 	return fmt.Sprintf("%s.%s-%s-%06d", keyspace, label, now.Format("20060102T150405"), now.Nanosecond()/1000)

@@ -31,7 +31,8 @@ func bubble(t *testing.T, fn func(t *testing.T, tp *topo.Topo)) {
 	})
 }
 
-// If a node crashes while holding locks, another takes over exactly when they expire, without waiting for the next poll.
+// If a node crashes while holding locks, another takes over exactly when they expire, without
+// waiting for the next poll.
 func TestTakeOverAfterCrash(t *testing.T) {
 	bubble(t, func(t *testing.T, tp *topo.Topo) {
 		d := &stepLog{}
@@ -43,7 +44,9 @@ func TestTakeOverAfterCrash(t *testing.T) {
 		must(t, err)
 		_, err = tp.Txn(t.Context(), nil, []topo.Op{{Key: "locks/workflows/" + id, Value: []byte("n1"), Lease: lease}})
 		must(t, err)
-		second, err := run.New(run.Config{Topo: tp, Owner: "n2", Kinds: []run.Kind{k}, Log: quiet, PollInterval: time.Hour})
+		second, err := run.New(run.Config{
+			Topo: tp, Owner: "n2", Kinds: []run.Kind{k}, Log: quiet, PollInterval: time.Hour,
+		})
 		must(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
 		stopped := make(chan struct{})
@@ -65,7 +68,8 @@ func settle(d time.Duration) {
 	synctest.Wait()
 }
 
-// A workflow that Admit rejects is not recorded. An admitted one is passed to OnStopped exactly once.
+// A workflow that Admit rejects is not recorded. An admitted one is passed to OnStopped exactly
+// once.
 func TestAdmitAndOnStopped(t *testing.T) {
 	bubble(t, func(t *testing.T, tp *topo.Topo) {
 		d := &stepLog{}
@@ -110,7 +114,9 @@ func TestRetriesAndGivesUp(t *testing.T) {
 			d.add(fmt.Sprint("b@", time.Since(began)))
 			return errors.New("not yet")
 		}
-		r, stop := node(t, tp, "n1", script{run.FirstOperation: {Timeout: 5 * time.Second, Steps: []run.Step{d.step("a"), flaky}}})
+		r, stop := node(t, tp, "n1", script{
+			run.FirstOperation: {Timeout: 5 * time.Second, Steps: []run.Step{d.step("a"), flaky}},
+		})
 		defer stop()
 		began = time.Now()
 		begin(t, r)
@@ -146,7 +152,9 @@ func TestPanicIsPermanentError(t *testing.T) {
 		for _, step := range []run.Step{
 			{Do: func(context.Context, *run.Work) error { panic("a bug") }},
 			{Do: func(ctx context.Context, w *run.Work) error {
-				return w.Each(ctx, []string{"x", "y"}, run.Quorum{}, "act", func(context.Context, string) error { panic("a bug") })
+				return w.Each(ctx, []string{"x", "y"}, run.Quorum{}, "act", func(context.Context, string) error {
+					panic("a bug")
+				})
 			}},
 		} {
 			step.Step = workflow.Step{Name: "b", Changes: "nothing", Tries: 50}
@@ -164,7 +172,8 @@ func TestPanicIsPermanentError(t *testing.T) {
 	})
 }
 
-// A failed irreversible step is not repeated if it took effect, and the operation rolls back if it certainly did not. While the result is unknown, the operation neither advances nor rolls back.
+// A failed irreversible step is not repeated if it took effect, and the operation rolls back if it
+// certainly did not. While the result is unknown, the operation neither advances nor rolls back.
 func TestIrreversibleStepChecksResult(t *testing.T) {
 	tests := []struct {
 		found []fact.Truth // successive results of Done
@@ -224,7 +233,8 @@ func TestUnknownStepsAreNotTakenOver(t *testing.T) {
 	bubble(t, func(t *testing.T, tp *topo.Topo) {
 		d := &stepLog{}
 		begun := make(chan struct{}, 1)
-		later, stop := node(t, tp, "later", singleOp(d.step("a"), d.step("new in this release"), d.blocked("b", begun, nil)))
+		later, stop := node(t, tp, "later",
+			singleOp(d.step("a"), d.step("new in this release"), d.blocked("b", begun, nil)))
 		begin(t, later)
 		<-begun
 		stop()
@@ -272,12 +282,16 @@ func TestShouldTakeOver(t *testing.T) {
 	})
 }
 
-// Workflows above the limit wait for a free slot. Recoveries do not wait behind long-running workflows.
+// Workflows above the limit wait for a free slot. Recoveries do not wait behind long-running
+// workflows.
 func TestMaxActive(t *testing.T) {
 	bubble(t, func(t *testing.T, tp *topo.Topo) {
 		d := &stepLog{}
 		begun, release := make(chan struct{}, 3), make(chan struct{})
-		r, err := run.New(run.Config{Topo: tp, Owner: "n1", Kinds: []run.Kind{singleOp(d.blocked("a", begun, release))}, Log: quiet, MaxActive: 1})
+		r, err := run.New(run.Config{
+			Topo: tp, Owner: "n1", Kinds: []run.Kind{singleOp(d.blocked("a", begun, release))},
+			Log: quiet, MaxActive: 1,
+		})
 		must(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
 		stopped := make(chan struct{})
@@ -291,7 +305,9 @@ func TestMaxActive(t *testing.T) {
 		if w, err := r.Journal().Get(t.Context(), other.GetId()); err != nil || w.GetState() != pending {
 			t.Errorf("the second is %v, %v", w, err)
 		}
-		recovery, err := r.Begin(t.Context(), run.Request{ID: "shop.r", Kind: "script", Claims: []string{topo.RecoveryClaim("shop", "0")}})
+		recovery, err := r.Begin(t.Context(), run.Request{
+			ID: "shop.r", Kind: "script", Claims: []string{topo.RecoveryClaim("shop", "0")},
+		})
 		must(t, err)
 		settle(time.Second)
 		if w, err := r.Journal().Get(t.Context(), recovery.GetId()); err != nil || w.GetState() != running {
@@ -324,7 +340,10 @@ func TestCreateTimeoutAndPrecondition(t *testing.T) {
 	bubble(t, func(t *testing.T, _ *topo.Topo) {
 		store := mem.New()
 		defer store.Close()
-		r, err := run.New(run.Config{Topo: topo.New(outageStore{store, time.Now().Add(8 * time.Second)}).WithLogger(quiet), Owner: "n1", Kinds: []run.Kind{singleOp((&stepLog{}).step("a"))}, Log: quiet})
+		r, err := run.New(run.Config{
+			Topo: topo.New(outageStore{store, time.Now().Add(8 * time.Second)}).WithLogger(quiet), Owner: "n1",
+			Kinds: []run.Kind{singleOp((&stepLog{}).step("a"))}, Log: quiet,
+		})
 		must(t, err)
 		req := run.Request{ID: id, Kind: "script", CreateTimeout: 5 * time.Second}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -354,17 +373,18 @@ func TestEachStopsAtQuorum(t *testing.T) {
 		step.Do = func(ctx context.Context, w *run.Work) error {
 			w.Note("e", "skipped: its agent does not answer")
 			began := time.Now()
-			err := w.Each(ctx, []string{"a", "b", "c", "d"}, run.Quorum{Count: 2, Grace: 500 * time.Millisecond}, "stop", func(ctx context.Context, target string) error {
-				switch target {
-				case "c":
-					return errors.New("refused")
-				case "d": // hangs
-					<-ctx.Done()
-					slow = ctx.Err()
-					return ctx.Err()
-				}
-				return nil
-			})
+			err := w.Each(ctx, []string{"a", "b", "c", "d"}, run.Quorum{Count: 2, Grace: 500 * time.Millisecond},
+				"stop", func(ctx context.Context, target string) error {
+					switch target {
+					case "c":
+						return errors.New("refused")
+					case "d": // hangs
+						<-ctx.Done()
+						slow = ctx.Err()
+						return ctx.Err()
+					}
+					return nil
+				})
 			d.add(fmt.Sprint("after ", time.Since(began)))
 			return err
 		}
@@ -392,17 +412,19 @@ func TestEachFailsWithoutQuorum(t *testing.T) {
 		d := &stepLog{}
 		step := d.step("a")
 		step.Do = func(ctx context.Context, w *run.Work) error {
-			return w.Each(ctx, []string{"a", "b"}, run.Quorum{Count: 2}, "stop", func(_ context.Context, target string) error {
-				if target == "b" {
-					return errors.New("it is gone")
-				}
-				return nil
-			})
+			return w.Each(ctx, []string{"a", "b"}, run.Quorum{Count: 2},
+				"stop", func(_ context.Context, target string) error {
+					if target == "b" {
+						return errors.New("it is gone")
+					}
+					return nil
+				})
 		}
 		r, stop := node(t, tp, "n1", singleOp(step))
 		defer stop()
 		begin(t, r)
-		if w := awaitState(t, r, failed); !strings.Contains(w.GetOperation().GetError(), "1 of 2 targets succeeded, 2 required: b: it is gone") {
+		if w := awaitState(t, r, failed); !strings.Contains(w.GetOperation().GetError(),
+			"1 of 2 targets succeeded, 2 required: b: it is gone") {
 			t.Errorf("the error is %q", w.GetOperation().GetError())
 		}
 	})
@@ -411,9 +433,12 @@ func TestEachFailsWithoutQuorum(t *testing.T) {
 func TestDryRun(t *testing.T) {
 	tp := newMem(t)
 	d := &stepLog{}
-	choose := run.Step{Step: workflow.Step{Name: "choose", Changes: "nothing", ReadOnly: true}, Do: func(_ context.Context, w *run.Work) error {
-		return w.Set("primary", workflow.Text("zone1-102"))
-	}}
+	choose := run.Step{
+		Step: workflow.Step{Name: "choose", Changes: "nothing", ReadOnly: true},
+		Do: func(_ context.Context, w *run.Work) error {
+			return w.Set("primary", workflow.Text("zone1-102"))
+		},
+	}
 	promote := d.step("promote")
 	promote.Do = func(ctx context.Context, w *run.Work) error {
 		alias, known := w.Facts().Text("primary")
@@ -430,7 +455,8 @@ func TestDryRun(t *testing.T) {
 	must(t, err)
 	steps, err := r.DryRun(t.Context(), run.Request{ID: id, Kind: "script"})
 	must(t, err)
-	if len(steps) != 2 || steps[1].GetParts()[0].GetTarget() != "zone1-102" || steps[1].GetParts()[0].GetDetail() != "promote" {
+	if len(steps) != 2 || steps[1].GetParts()[0].GetTarget() != "zone1-102" ||
+		steps[1].GetParts()[0].GetDetail() != "promote" {
 		t.Errorf("steps %v", steps)
 	}
 	steps, err = r.DryRun(t.Context(), run.Request{ID: id, Kind: "script", Operation: "bad"})
@@ -453,22 +479,27 @@ func TestInvalidOperations(t *testing.T) {
 		many[i] = fmt.Sprint("lock", i)
 	}
 	for want, op := range map[string]run.Operation{
-		"has no Undo function":                      {Steps: []run.Step{noUndo}},
-		"needs a Done function":                     {Steps: []run.Step{noCheck}},
-		"has no Do function":                        {Steps: []run.Step{noCode}},
-		"two steps are named":                       {Steps: []run.Step{d.step("a"), d.step("a")}},
-		"91 locks":                                  {Steps: []run.Step{d.step("a")}, Locks: many},
-		"lock TTL 1s":                               {Steps: []run.Step{d.step("a")}, LockTTL: time.Second},
-		"cannot have the next stage \"there\"":      {Steps: []run.Step{d.step("a")}, Cancels: true, NextStage: "there"},
+		"has no Undo function":  {Steps: []run.Step{noUndo}},
+		"needs a Done function": {Steps: []run.Step{noCheck}},
+		"has no Do function":    {Steps: []run.Step{noCode}},
+		"two steps are named":   {Steps: []run.Step{d.step("a"), d.step("a")}},
+		"91 locks":              {Steps: []run.Step{d.step("a")}, Locks: many},
+		"lock TTL 1s":           {Steps: []run.Step{d.step("a")}, LockTTL: time.Second},
+		"cannot have the next stage \"there\"": {
+			Steps: []run.Step{d.step("a")}, Cancels: true, NextStage: "there",
+		},
 		"this control node does not know the steps": {},
 	} {
-		r, err := run.New(run.Config{Topo: tp, Owner: "n1", Log: quiet, Kinds: []run.Kind{script{run.FirstOperation: op}}})
+		r, err := run.New(run.Config{
+			Topo: tp, Owner: "n1", Log: quiet, Kinds: []run.Kind{script{run.FirstOperation: op}},
+		})
 		must(t, err)
 		kind := "script"
 		if op.Steps == nil {
 			kind = "unheard of"
 		}
-		if _, err := r.Begin(t.Context(), run.Request{ID: id, Kind: kind}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := r.Begin(t.Context(), run.Request{ID: id, Kind: kind}); err == nil ||
+			!strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", want, err)
 		}
 	}
@@ -482,7 +513,10 @@ func TestInvalidOperations(t *testing.T) {
 	if _, err := r.Journal().Get(t.Context(), "shop.none"); !errcode.Has(err, errcode.RecordMissing) {
 		t.Errorf("Get of a missing workflow: %v", err)
 	}
-	for _, cfg := range []run.Config{{}, {Topo: tp, Owner: "n", Log: quiet, LockTTL: time.Second}, {Topo: tp, Owner: "n", Log: quiet, Kinds: []run.Kind{script{}, script{}}}} {
+	for _, cfg := range []run.Config{
+		{}, {Topo: tp, Owner: "n", Log: quiet, LockTTL: time.Second},
+		{Topo: tp, Owner: "n", Log: quiet, Kinds: []run.Kind{script{}, script{}}},
+	} {
 		if _, err := run.New(cfg); err == nil {
 			t.Errorf("accepted %+v", cfg)
 		}
@@ -493,16 +527,24 @@ func TestDeclineAndPrune(t *testing.T) {
 	bubble(t, func(t *testing.T, tp *topo.Topo) {
 		j := run.NewJournal(tp, quiet)
 		seen := &workflowv1.Evidence{
-			Problem: proto.String("dead_primary"), Scope: proto.String("shop/-80"), Unknown: []string{"zone1-102: receiver: never reported"},
-			Observations: []*workflowv1.Observation{{Fact: proto.String("server answers"), Value: proto.String("no"), Source: proto.String("zone1-101"), At: timestamppb.Now()}},
-			Decision:     proto.String("no action: the replica's state is unknown"),
+			Problem: proto.String("dead_primary"), Scope: proto.String("shop/-80"),
+			Unknown: []string{"zone1-102: receiver: never reported"},
+			Observations: []*workflowv1.Observation{
+				{
+					Fact: proto.String("server answers"), Value: proto.String("no"), Source: proto.String("zone1-101"),
+					At: timestamppb.Now(),
+				},
+			},
+			Decision: proto.String("no action: the replica's state is unknown"),
 		}
 		must(t, j.Decline(t.Context(), workflow.Plan{ID: "shop.old", Kind: "recovery", Evidence: seen}, 1))
 		settle(run.KeepFinishedFor)
 		const more = 5
 		for i := range run.KeepFinished + more {
 			settle(time.Second)
-			must(t, j.Decline(t.Context(), workflow.Plan{ID: fmt.Sprintf("shop.r%d", i), Kind: "recovery", Evidence: seen}, 1))
+			must(t,
+				j.Decline(t.Context(), workflow.Plan{ID: fmt.Sprintf("shop.r%d", i), Kind: "recovery", Evidence: seen},
+					1))
 		}
 		must(t, j.Prune(t.Context()))
 		list, err := j.List(t.Context(), run.Filter{Kind: "recovery", Finished: true})
@@ -521,13 +563,17 @@ func TestDeclineAndPrune(t *testing.T) {
 	})
 }
 
-// TestRepeatedDeclinesAreMerged checks that declines share one record until DeclineMergeWindow passes without one.
+// TestRepeatedDeclinesAreMerged checks that declines share one record until DeclineMergeWindow
+// passes without one.
 func TestRepeatedDeclinesAreMerged(t *testing.T) {
 	bubble(t, func(t *testing.T, tp *topo.Topo) {
 		j := run.NewJournal(tp, quiet)
 		decline := func(why string, times uint32) {
 			t.Helper()
-			must(t, j.Decline(t.Context(), workflow.Plan{ID: "shop.a", Kind: "recovery", Evidence: &workflowv1.Evidence{Decision: &why}}, times))
+			must(t,
+				j.Decline(t.Context(), workflow.Plan{
+					ID: "shop.a", Kind: "recovery", Evidence: &workflowv1.Evidence{Decision: &why},
+				}, times))
 		}
 		began := time.Now()
 		decline("frozen", 1)
@@ -543,7 +589,8 @@ func TestRepeatedDeclinesAreMerged(t *testing.T) {
 		}
 		settle(run.DeclineMergeWindow)
 		decline("frozen", 1)
-		if list, err = j.List(t.Context(), run.Filter{Finished: true}); err != nil || len(list) != 2 || list[0].GetDeclineCount() != 1 {
+		if list, err = j.List(t.Context(), run.Filter{Finished: true}); err != nil || len(list) != 2 ||
+			list[0].GetDeclineCount() != 1 {
 			t.Errorf("after a while: %v, %v", list, err)
 		}
 	})
@@ -552,13 +599,18 @@ func TestRepeatedDeclinesAreMerged(t *testing.T) {
 // Evidence from a step replaces the initial evidence, even if the step fails.
 func TestExplain(t *testing.T) {
 	bubble(t, func(t *testing.T, tp *topo.Topo) {
-		choose := run.Step{Step: workflow.Step{Name: "choose", Changes: "nothing", ReadOnly: true}, Do: func(_ context.Context, w *run.Work) error {
-			w.Explain(&workflowv1.Evidence{Decision: proto.String("no replica has all transactions")})
-			return run.Permanent(errors.New("no replica can be promoted"))
-		}}
+		choose := run.Step{
+			Step: workflow.Step{Name: "choose", Changes: "nothing", ReadOnly: true},
+			Do: func(_ context.Context, w *run.Work) error {
+				w.Explain(&workflowv1.Evidence{Decision: proto.String("no replica has all transactions")})
+				return run.Permanent(errors.New("no replica can be promoted"))
+			},
+		}
 		r, stop := node(t, tp, "n1", singleOp(choose))
 		defer stop()
-		_, err := r.Begin(t.Context(), run.Request{ID: id, Kind: "script", Evidence: &workflowv1.Evidence{Decision: proto.String("replace it")}})
+		_, err := r.Begin(t.Context(), run.Request{
+			ID: id, Kind: "script", Evidence: &workflowv1.Evidence{Decision: proto.String("replace it")},
+		})
 		must(t, err)
 		if w := awaitState(t, r, failed); w.GetEvidence().GetDecision() != "no replica has all transactions" {
 			t.Errorf("evidence %v", w.GetEvidence())

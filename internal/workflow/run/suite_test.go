@@ -44,7 +44,9 @@ func suite(t *testing.T, sweep workflowtest.Options, open func(t *testing.T) top
 		t.Run(tt.name, func(t *testing.T) { tt.test(t, open(t)) })
 	}
 	t.Run("Sweep", func(t *testing.T) {
-		workflowtest.Sweep(t, sweep, func(t *testing.T) workflowtest.Trial { return swapTrial(t, open(t), func(*run.Step) {}) })
+		workflowtest.Sweep(t, sweep, func(t *testing.T) workflowtest.Trial {
+			return swapTrial(t, open(t), func(*run.Step) {})
+		})
 	})
 }
 
@@ -65,7 +67,9 @@ func TestEtcd(t *testing.T) {
 	defer etcdNode.Stop()
 	var n atomic.Int64
 	suite(t, workflowtest.Options{Every: 6, Random: 5}, func(t *testing.T) topo.Store {
-		store, err := etcd.Open(etcd.Config{Endpoints: []string{cfg.Endpoint()}, Prefix: fmt.Sprintf("/suite%d", n.Add(1)), Logger: quiet})
+		store, err := etcd.Open(etcd.Config{
+			Endpoints: []string{cfg.Endpoint()}, Prefix: fmt.Sprintf("/suite%d", n.Add(1)), Logger: quiet,
+		})
 		must(t, err)
 		t.Cleanup(func() { store.Close() })
 		return store
@@ -83,7 +87,8 @@ func testRunsToCompletion(t *testing.T, store topo.Store) {
 	w = awaitState(t, r, done)
 	t.Logf("three steps finished after %s", time.Since(began).Round(time.Microsecond))
 	wantSteps(t, d, "[a b c]")
-	if w.GetOwner().GetName() != "n1" || len(w.GetHistory()) != 1 || w.GetHistory()[0].GetEnd() != workflowv1.End_END_DONE {
+	if w.GetOwner().GetName() != "n1" || len(w.GetHistory()) != 1 ||
+		w.GetHistory()[0].GetEnd() != workflowv1.End_END_DONE {
 		t.Errorf("the record %v", w)
 	}
 	for _, s := range w.GetOperation().GetSteps() {
@@ -116,7 +121,9 @@ func testClaimsExclude(t *testing.T, store topo.Store) {
 		t.Errorf("the same id: %v", err)
 	}
 	_, err = r.Begin(t.Context(), run.Request{ID: "shop.other", Kind: "script", Claims: []string{"shard shop/80-"}})
-	if !errcode.Has(err, errcode.WorkflowConflict) || err.Error() != "PLR2004: shard shop/80- belongs to workflow shop.w, which is not over: create workflow shop.other: shard shop/80- is claimed by workflow shop.w" {
+	if !errcode.Has(err, errcode.WorkflowConflict) ||
+		err.Error() != "PLR2004: shard shop/80- belongs to workflow shop.w, which is not over: create workflow "+
+			"shop.other: shard shop/80- is claimed by workflow shop.w" {
 		t.Errorf("conflicting claim: %v", err)
 	}
 	close(release)
@@ -137,7 +144,9 @@ func testConcurrentClaims(t *testing.T, store topo.Store) {
 	for i := range 4 {
 		r, _ := node(t, tp, fmt.Sprint("n", i), k)
 		wg.Go(func() {
-			_, err := r.Begin(t.Context(), run.Request{ID: fmt.Sprintf("shop.w%d", i), Kind: "script", Claims: []string{"it"}})
+			_, err := r.Begin(t.Context(), run.Request{
+				ID: fmt.Sprintf("shop.w%d", i), Kind: "script", Claims: []string{"it"},
+			})
 			switch {
 			case err == nil:
 				won.Add(1)
@@ -237,7 +246,8 @@ func testNodeStops(t *testing.T, store topo.Store) {
 	}
 }
 
-// An owner that has lost its lock unnoticed cannot write to the journal, even if its step keeps running.
+// An owner that has lost its lock unnoticed cannot write to the journal, even if its step keeps
+// running.
 func testLockIsLost(t *testing.T, store topo.Store) {
 	d := &stepLog{}
 	tp := topo.New(store).WithLogger(quiet)
@@ -293,7 +303,8 @@ func (f *lossyStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (i
 func testLostResponses(t *testing.T, store topo.Store) {
 	d := &stepLog{}
 	f := &lossyStore{Store: store}
-	r, _ := node(t, topo.New(f).WithLogger(quiet), "n1", singleOp(d.step("a"), d.step("b"), d.step("c"), d.step("d"), d.step("e")))
+	r, _ := node(t, topo.New(f).WithLogger(quiet), "n1",
+		singleOp(d.step("a"), d.step("b"), d.step("c"), d.step("d"), d.step("e")))
 	begin(t, r)
 	w := awaitState(t, r, done)
 	wantSteps(t, d, "[a b c d e]") // each step runs once despite the lost responses
@@ -310,13 +321,17 @@ func testLostResponses(t *testing.T, store topo.Store) {
 	}
 }
 
-// A cancel during the second operation rolls it back and then undoes the first through the kind's cancel operation.
+// A cancel during the second operation rolls it back and then undoes the first through the kind's
+// cancel operation.
 func testOperations(t *testing.T, store topo.Store) {
 	d := &stepLog{}
 	begun := make(chan struct{})
 	k := script{
-		"create":            {NextStage: "created", Steps: []run.Step{d.step("table"), d.step("stream")}},
-		"switch":            {NextStage: "switched", Locks: []string{"shards/shop/-80", "shards/shop/80-"}, Steps: []run.Step{d.step("fence"), d.blocked("reach", begun, nil)}},
+		"create": {NextStage: "created", Steps: []run.Step{d.step("table"), d.step("stream")}},
+		"switch": {
+			NextStage: "switched", Locks: []string{"shards/shop/-80", "shards/shop/80-"},
+			Steps: []run.Step{d.step("fence"), d.blocked("reach", begun, nil)},
+		},
 		run.CancelOperation: {Cancels: true, Steps: []run.Step{d.step("drop")}},
 	}
 	tp := topo.New(store).WithLogger(quiet)
@@ -388,7 +403,8 @@ func testSavedFacts(t *testing.T, store topo.Store) {
 	wantSteps(t, d, "[made 3 before]")
 }
 
-// swapTrial returns a trial whose point of no return is a topology write fenced by the operation's locks.
+// swapTrial returns a trial whose point of no return is a topology write fenced by the operation's
+// locks.
 func swapTrial(t *testing.T, store topo.Store, vary func(swap *run.Step)) workflowtest.Trial {
 	tp := topo.New(store).WithLogger(quiet)
 	get := func(ctx context.Context, key string) (string, error) {
@@ -426,7 +442,10 @@ func swapTrial(t *testing.T, store topo.Store, vary func(swap *run.Step)) workfl
 	swap.NoReturn = "the record names the new one"
 	vary(&swap)
 	k := singleOp(
-		run.Step{Step: step("mark", false), Do: set("world/mark", "here"), Undo: set("world/mark", "absent"), Done: is("world/mark", "here")},
+		run.Step{
+			Step: step("mark", false), Do: set("world/mark", "here"), Undo: set("world/mark", "absent"),
+			Done: is("world/mark", "here"),
+		},
 		run.Step{Step: step("fence", true), Do: set("world/fence", "up"), Undo: set("world/fence", "absent")},
 		swap,
 		run.Step{Step: step("open", true), Do: set("world/fence", "absent")},
@@ -452,7 +471,8 @@ func swapTrial(t *testing.T, store topo.Store, vary func(swap *run.Step)) workfl
 	}
 }
 
-// BenchmarkEtcd measures the journal's overhead for an operation of ten empty steps, from the request until completion is observed. etcd syncs to disk.
+// BenchmarkEtcd measures the journal's overhead for an operation of ten empty steps, from the
+// request until completion is observed. etcd syncs to disk.
 func BenchmarkEtcd(b *testing.B) {
 	cfg := embed.DefaultConfig()
 	cfg.DataDir = filepath.Join(b.TempDir(), "topo")

@@ -16,7 +16,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// Work gives a step access to the workflow's spec and facts, and records the step's results. It is safe for concurrent use until the step returns.
+// Work gives a step access to the workflow's spec and facts, and records the step's results. It is
+// safe for concurrent use until the step returns.
 type Work struct {
 	// record is the workflow as it was when the step began.
 	record *workflowv1.Workflow
@@ -41,7 +42,8 @@ func newWork(record *workflowv1.Workflow) *Work {
 // ID returns the workflow ID.
 func (w *Work) ID() string { return w.record.GetId() }
 
-// Attempt returns the number of this attempt in the current direction, starting at 1. On the first attempt, the same node has held the locks continuously since the previous step.
+// Attempt returns the number of this attempt in the current direction, starting at 1. On the first
+// attempt, the same node has held the locks continuously since the previous step.
 func (w *Work) Attempt() int {
 	if next := workflow.Next(w.record); next.Type == workflow.ToPerform {
 		return int(next.Run.Attempt)
@@ -64,12 +66,15 @@ func (w *Work) Args(m proto.Message) error {
 		return nil
 	}
 	if err := args.UnmarshalTo(m); err != nil {
-		return Permanent(fmt.Errorf("workflow %s: decode arguments of %s: %w", w.ID(), w.record.GetOperation().GetName(), err))
+		return Permanent(fmt.Errorf("workflow %s: decode arguments of %s: %w",
+			w.ID(), w.record.GetOperation().GetName(), err))
 	}
 	return nil
 }
 
-// CancelArgs unmarshals into m the arguments of the running cancel operation, or of a cancel request that is rolling back another operation. It returns false if the workflow is not being canceled.
+// CancelArgs unmarshals into m the arguments of the running cancel operation, or of a cancel
+// request that is rolling back another operation. It returns false if the workflow is not being
+// canceled.
 func (w *Work) CancelArgs(m proto.Message) (bool, error) {
 	if w.record.GetOperation().GetCancels() {
 		return true, w.Args(m)
@@ -84,14 +89,17 @@ func (w *Work) CancelArgs(m proto.Message) (bool, error) {
 	return true, nil
 }
 
-// Facts returns the facts set by this and earlier steps. The caller may modify the map but not its values.
+// Facts returns the facts set by this and earlier steps. The caller may modify the map but not its
+// values.
 func (w *Work) Facts() workflow.Facts {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return maps.Clone(w.facts)
 }
 
-// Set stores a fact for later steps and for Undo; nil deletes it. The fact is persisted when the step returns or is stopped, and lost if the node crashes first. Set facts that Undo depends on in an earlier step, or call Save. Set returns a permanent error if the fact is too large.
+// Set stores a fact for later steps and for Undo; nil deletes it. The fact is persisted when the
+// step returns or is stopped, and lost if the node crashes first. Set facts that Undo depends on in
+// an earlier step, or call Save. Set returns a permanent error if the fact is too large.
 func (w *Work) Set(name string, v *workflowv1.Value) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -116,13 +124,16 @@ func (w *Work) Save(ctx context.Context) error {
 	return w.save(ctx, set)
 }
 
-// Dry reports whether this is a dry run, in which the step must change nothing. Act and Each check this themselves.
+// Dry reports whether this is a dry run, in which the step must change nothing. Act and Each check
+// this themselves.
 func (w *Work) Dry() bool { return w.dry }
 
-// Fence returns comparisons that succeed only while this node holds the operation's locks. A step adds them to its own topology transactions.
+// Fence returns comparisons that succeed only while this node holds the operation's locks. A step
+// adds them to its own topology transactions.
 func (w *Work) Fence() []topo.Cmp { return append([]topo.Cmp(nil), w.fence...) }
 
-// Point declares a failpoint inside a step. The step must return a non-nil result immediately. In production the result is always nil.
+// Point declares a failpoint inside a step. The step must return a non-nil result immediately. In
+// production the result is always nil.
 func (w *Work) Point(name string) error { return w.point(name) }
 
 // Note records a remark about a target without acting on it.
@@ -132,14 +143,17 @@ func (w *Work) Note(target, detail string) {
 	w.parts = append(w.parts, &workflowv1.UpgradeComponent{Target: &target, Detail: &detail})
 }
 
-// Explain replaces the workflow's evidence with a step's newer decision, unknown facts and rejected alternatives. The evidence is persisted when the step returns, even with an error, and is truncated if it is too large.
+// Explain replaces the workflow's evidence with a step's newer decision, unknown facts and rejected
+// alternatives. The evidence is persisted when the step returns, even with an error, and is
+// truncated if it is too large.
 func (w *Work) Explain(e *workflowv1.Evidence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.evidence = proto.Clone(e).(*workflowv1.Evidence)
 }
 
-// Act calls fn to change one target and records the result. A dry run only records the intended action. The returned error is prefixed with the target.
+// Act calls fn to change one target and records the result. A dry run only records the intended
+// action. The returned error is prefixed with the target.
 func (w *Work) Act(ctx context.Context, target, detail string, fn func(ctx context.Context) error) error {
 	part := &workflowv1.UpgradeComponent{Target: &target, Detail: &detail}
 	w.mu.Lock()
@@ -168,8 +182,13 @@ type Quorum struct {
 	Grace time.Duration
 }
 
-// Each acts on all targets concurrently and waits for all calls to return. It fails if the quorum is not reached. Once it is reached, a slow target adds at most Quorum.Grace, provided that fn honors its context.
-func (w *Work) Each(ctx context.Context, targets []string, quorum Quorum, detail string, fn func(ctx context.Context, target string) error) error {
+// Each acts on all targets concurrently and waits for all calls to return. It fails if the quorum
+// is not reached. Once it is reached, a slow target adds at most Quorum.Grace, provided that fn
+// honors its context.
+func (w *Work) Each(
+	ctx context.Context, targets []string, quorum Quorum, detail string,
+	fn func(ctx context.Context, target string) error,
+) error {
 	need := quorum.Count
 	if need <= 0 {
 		need = len(targets)
@@ -205,12 +224,14 @@ func (w *Work) Each(ctx context.Context, targets []string, quorum Quorum, detail
 		}
 	}
 	if succeeded := len(targets) - len(errs); succeeded < need {
-		return fmt.Errorf("%d of %d targets succeeded, %d required: %w", succeeded, len(targets), need, errors.Join(errs...))
+		return fmt.Errorf("%d of %d targets succeeded, %d required: %w",
+			succeeded, len(targets), need, errors.Join(errs...))
 	}
 	return nil
 }
 
-// fillOutcome copies the facts, per-target results and evidence into out. Goroutines that outlive the step cannot modify the copies.
+// fillOutcome copies the facts, per-target results and evidence into out. Goroutines that outlive
+// the step cannot modify the copies.
 func (w *Work) fillOutcome(out *workflow.Outcome) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

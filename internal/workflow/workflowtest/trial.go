@@ -96,7 +96,8 @@ func (p *trialRun) isDead(dead <-chan struct{}) bool {
 	}
 }
 
-// point is the failpoint callback. It counts points and cancels the workflow or crashes the node as the scenario specifies. A crashed node stays down.
+// point is the failpoint callback. It counts points and cancels the workflow or crashes the node as
+// the scenario specifies. A crashed node stays down.
 func (p *trialRun) point(ctx context.Context, n int, dead chan struct{}, point run.Point) error {
 	if p.isDead(dead) {
 		return run.ErrCrashed

@@ -1,4 +1,7 @@
-// Package workflowtest tests that a kind of workflow is crash-safe. It crashes the control node at every failpoint of an operation and of its rollback, lets another node take over, and checks that the operation took effect completely or not at all. Failpoints are derived from the steps, so new steps are covered automatically.
+// Package workflowtest tests that a kind of workflow is crash-safe. It crashes the control node at
+// every failpoint of an operation and of its rollback, lets another node take over, and checks that
+// the operation took effect completely or not at all. Failpoints are derived from the steps, so new
+// steps are covered automatically.
 //
 // The system under test is compared only through the string that Trial.State returns.
 package workflowtest
@@ -33,9 +36,11 @@ type Trial struct {
 	DryRun func(ctx context.Context, r *run.Runner) error
 	// State describes everything that the operation might change. Equal strings mean equal states.
 	State func(t *testing.T) string
-	// AfterCancel is the expected state after a cancel if the operation is not the workflow's first. Empty means the state before Start.
+	// AfterCancel is the expected state after a cancel if the operation is not the workflow's
+	// first. Empty means the state before Start.
 	AfterCancel string
-	// Disturb lists transient faults that can be injected at any point. The environment must recover from them by itself.
+	// Disturb lists transient faults that can be injected at any point. The environment must
+	// recover from them by itself.
 	Disturb []Disturbance
 }
 
@@ -47,11 +52,14 @@ type Disturbance struct {
 
 // Options limit a sweep whose trials are expensive.
 type Options struct {
-	// Every tests only every nth point, starting at a random offset. Zero tests all points. Set PELORUS_SEED to repeat a run.
+	// Every tests only every nth point, starting at a random offset. Zero tests all points. Set
+	// PELORUS_SEED to repeat a run.
 	Every int
-	// Random is the number of trials that combine random crashes with a step failure or a cancel. The default is 50.
+	// Random is the number of trials that combine random crashes with a step failure or a cancel.
+	// The default is 50.
 	Random int
-	// Disturbed is the number of trials with a disturbance at a random point. Zero injects every disturbance at every step boundary.
+	// Disturbed is the number of trials with a disturbance at a random point. Zero injects every
+	// disturbance at every step boundary.
 	Disturbed int
 	// Timeout limits one trial. The default is 30s.
 	Timeout time.Duration
@@ -62,11 +70,13 @@ const (
 	// pollInterval is how often a node polls for the workflow of a crashed node.
 	pollInterval  = 5 * time.Millisecond
 	defaultRandom = 50
-	// maxCrashes limits the crashes in a random trial. One further node must then finish the workflow.
+	// maxCrashes limits the crashes in a random trial. One further node must then finish the
+	// workflow.
 	maxCrashes = 3
 )
 
-// Sweep runs the operation under every supported fault scenario, each as a subtest. open creates a fresh trial.
+// Sweep runs the operation under every supported fault scenario, each as a subtest. open creates a
+// fresh trial.
 func Sweep(t *testing.T, opts Options, open func(t *testing.T) Trial) {
 	s := &sweep{opts: opts, open: open}
 	if s.opts.Every == 0 {
@@ -127,9 +137,11 @@ type sweep struct {
 
 // scenario specifies the faults of one trial.
 type scenario struct {
-	// crashAt lists, for each successive node, the point at which it crashes. Points count from 1 on each node.
+	// crashAt lists, for each successive node, the point at which it crashes. Points count from 1
+	// on each node.
 	crashAt []int
-	// failAt names a step whose Do fails until the failure is recorded. If after is set, it fails after taking effect. If permanent is set, the error is not retryable.
+	// failAt names a step whose Do fails until the failure is recorded. If after is set, it fails
+	// after taking effect. If permanent is set, the error is not retryable.
 	failAt           string
 	after, permanent bool
 	// cancelAt names the step before which the workflow is canceled.
@@ -150,7 +162,8 @@ type outcome struct {
 
 // endState returns the part of the result that crashes must not affect.
 func (o outcome) endState() string {
-	return fmt.Sprint(o.record.GetState(), o.record.GetStage(), o.record.GetOperation().GetName(), o.record.GetOperation().GetBack(), o.after)
+	return fmt.Sprint(o.record.GetState(), o.record.GetStage(), o.record.GetOperation().GetName(),
+		o.record.GetOperation().GetBack(), o.after)
 }
 
 func (s *sweep) dryRun(t *testing.T) {
@@ -180,13 +193,16 @@ func (s *sweep) baseline(t *testing.T) outcome {
 	return out
 }
 
-// crashAtEachPoint repeats a scenario with a crash at each point and expects the reference result. The baseline result is also accepted: if a node crashes before recording a step's failure, its successor may find the step done.
+// crashAtEachPoint repeats a scenario with a crash at each point and expects the reference result.
+// The baseline result is also accepted: if a node crashes before recording a step's failure, its
+// successor may find the step done.
 func (s *sweep) crashAtEachPoint(t *testing.T, w scenario, reference, baseline outcome) {
 	for at := 1 + s.offset; at <= len(reference.points); at += s.opts.Every {
 		w.crashAt = []int{at}
 		out := s.try(t, w)
 		if out.endState() != reference.endState() && out.endState() != baseline.endState() {
-			t.Errorf("crash at %s: ended %s\nin   %s\nbut without the crash %s\nin   %s", formatPoint(reference.points[at-1]), out.record, out.after, reference.record, reference.after)
+			t.Errorf("crash at %s: ended %s\nin   %s\nbut without the crash %s\nin   %s",
+				formatPoint(reference.points[at-1]), out.record, out.after, reference.record, reference.after)
 		}
 	}
 }
@@ -255,7 +271,9 @@ func (s *sweep) disturbed(t *testing.T, baseline outcome) {
 	rnd := newRand(t)
 	first := rnd.IntN(kinds)
 	for i := range s.opts.Disturbed {
-		scenarios = append(scenarios, scenario{disturbAt: 1 + rnd.IntN(len(baseline.points)), disturbance: (first + i) % kinds})
+		scenarios = append(scenarios, scenario{
+			disturbAt: 1 + rnd.IntN(len(baseline.points)), disturbance: (first + i) % kinds,
+		})
 	}
 	if s.opts.Disturbed == 0 {
 		for _, at := range boundaries(baseline.points) {
@@ -265,7 +283,8 @@ func (s *sweep) disturbed(t *testing.T, baseline outcome) {
 		}
 	}
 	for _, w := range scenarios {
-		s.wantAllOrNothing(t, fmt.Sprintf("%s at %s", baseline.disturbances[w.disturbance].Name, formatPoint(baseline.points[w.disturbAt-1])), s.try(t, w), baseline)
+		s.wantAllOrNothing(t, fmt.Sprintf("%s at %s", baseline.disturbances[w.disturbance].Name,
+			formatPoint(baseline.points[w.disturbAt-1])), s.try(t, w), baseline)
 	}
 	t.Logf("%d trials", len(scenarios))
 }
@@ -311,7 +330,10 @@ func (s *sweep) tryIn(t *testing.T, trial Trial, w scenario) outcome {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), s.opts.Timeout)
 	defer cancel()
-	p := &trialRun{t: t, sweep: s, trial: trial, scenario: w, out: outcome{before: trial.State(t), afterCancel: trial.AfterCancel, disturbances: trial.Disturb}}
+	p := &trialRun{
+		t: t, sweep: s, trial: trial, scenario: w,
+		out: outcome{before: trial.State(t), afterCancel: trial.AfterCancel, disturbances: trial.Disturb},
+	}
 	for n := 1; p.out.record == nil; n++ {
 		if n > len(w.crashAt)+1 {
 			t.Fatalf("%+v: the workflow did not finish after %d nodes", w, n-1)
@@ -348,7 +370,8 @@ type recordView struct{ *workflowv1.Workflow }
 // String summarizes the record.
 func (r *recordView) String() string {
 	op := r.GetOperation()
-	return fmt.Sprintf("%s at %q, operation %s, back %v (%s)", workflow.StateName(r.GetState()), r.GetStage(), op.GetName(), op.GetBack(), op.GetError())
+	return fmt.Sprintf("%s at %q, operation %s, back %v (%s)", workflow.StateName(r.GetState()), r.GetStage(),
+		op.GetName(), op.GetBack(), op.GetError())
 }
 
 var errInjected = errors.New("injected fault")

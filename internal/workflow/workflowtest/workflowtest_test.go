@@ -32,7 +32,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
-// fakeCluster simulates three servers: which have the table, whether writes are fenced, and which is primary.
+// fakeCluster simulates three servers: which have the table, whether writes are fenced, and which
+// is primary.
 type fakeCluster struct {
 	mu      sync.Mutex
 	tables  map[string]bool
@@ -49,7 +50,8 @@ func newFakeCluster() *fakeCluster {
 func (s *fakeCluster) String() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return fmt.Sprintf("tables %v fenced %v primary %s opened %v streams %v", slices.Sorted(maps.Keys(s.tables)), s.fenced, s.primary, s.opened, s.streams)
+	return fmt.Sprintf("tables %v fenced %v primary %s opened %v streams %v",
+		slices.Sorted(maps.Keys(s.tables)), s.fenced, s.primary, s.opened, s.streams)
 }
 
 // set applies a change unless ctx is done, like an agent RPC.
@@ -94,9 +96,14 @@ func (mover) Name() string { return "mover" }
 func (m mover) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
 	switch {
 	case name == "create" && w.GetStage() == "":
-		return run.Operation{NextStage: "created", Steps: []run.Step{m.check(), m.createTables(), m.startStreams()}}, nil
+		return run.Operation{
+			NextStage: "created", Steps: []run.Step{m.check(), m.createTables(), m.startStreams()},
+		}, nil
 	case name == "switch" && w.GetStage() == "created":
-		return run.Operation{NextStage: "switched", CancelHint: "switch back first", Locks: []string{"shards/a", "shards/b"}, Steps: m.switching()}, nil
+		return run.Operation{
+			NextStage: "switched", CancelHint: "switch back first", Locks: []string{"shards/a", "shards/b"},
+			Steps: m.switching(),
+		}, nil
 	case name == run.CancelOperation && w.GetStage() == "created":
 		return run.Operation{Cancels: true, Steps: m.cancel()}, nil
 	}
@@ -168,7 +175,9 @@ func (m mover) switching() []run.Step {
 		}),
 	}
 	swap := run.Step{
-		Step: workflow.Step{Name: "swap", Changes: "the target becomes primary", Urgent: true, NoReturn: "writes go to the target"},
+		Step: workflow.Step{
+			Name: "swap", Changes: "the target becomes primary", Urgent: true, NoReturn: "writes go to the target",
+		},
 		Do:   m.cluster.act("record", "swap", func() { m.cluster.primary = "new" }),
 		Done: m.cluster.is(func() bool { return m.cluster.primary == "new" }),
 	}
@@ -187,8 +196,14 @@ func (m mover) switching() []run.Step {
 
 func (m mover) cancel() []run.Step {
 	return []run.Step{
-		{Step: workflow.Step{Name: "stop streams", Changes: "no stream runs"}, Do: m.cluster.act("c", "stop", func() { m.cluster.streams = false })},
-		{Step: workflow.Step{Name: "drop tables", Changes: "the tables are dropped"}, Do: m.cluster.act("all", "drop", func() { clear(m.cluster.tables) })},
+		{
+			Step: workflow.Step{Name: "stop streams", Changes: "no stream runs"},
+			Do:   m.cluster.act("c", "stop", func() { m.cluster.streams = false }),
+		},
+		{
+			Step: workflow.Step{Name: "drop tables", Changes: "the tables are dropped"},
+			Do:   m.cluster.act("all", "drop", func() { clear(m.cluster.tables) }),
+		},
 	}
 }
 
@@ -235,7 +250,10 @@ func trial(t *testing.T, operation, bug string) workflowtest.Trial {
 // create runs the workflow's first operation to completion.
 func create(t *testing.T, tp *topo.Topo, cluster *fakeCluster, req run.Request) {
 	t.Helper()
-	r, err := run.New(run.Config{Topo: tp, Owner: "first", Kinds: []run.Kind{mover{cluster: cluster}}, Log: quiet, PollInterval: time.Millisecond})
+	r, err := run.New(run.Config{
+		Topo: tp, Owner: "first", Kinds: []run.Kind{mover{cluster: cluster}}, Log: quiet,
+		PollInterval: time.Millisecond,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -246,7 +264,9 @@ func create(t *testing.T, tp *topo.Topo, cluster *fakeCluster, req run.Request) 
 	if _, err := r.Begin(ctx, req); err != nil {
 		t.Fatal(err)
 	}
-	w, err := r.Journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+	w, err := r.Journal().Follow(ctx, id, func(w *workflowv1.Workflow) bool {
+		return workflow.Next(w).Type == workflow.Nothing
+	})
 	if err != nil || w.GetStage() != "created" {
 		t.Fatalf("create: %v, %v", w, err)
 	}
@@ -255,12 +275,15 @@ func create(t *testing.T, tp *topo.Topo, cluster *fakeCluster, req run.Request) 
 func TestSweep(t *testing.T) {
 	for _, operation := range []string{"create", "switch", run.CancelOperation} {
 		t.Run(operation, func(t *testing.T) {
-			workflowtest.Sweep(t, workflowtest.Options{}, func(t *testing.T) workflowtest.Trial { return trial(t, operation, "") })
+			workflowtest.Sweep(t, workflowtest.Options{}, func(t *testing.T) workflowtest.Trial {
+				return trial(t, operation, "")
+			})
 		})
 	}
 }
 
-// The sweep must detect broken kinds. It runs in a subprocess because it reports defects as test failures.
+// The sweep must detect broken kinds. It runs in a subprocess because it reports defects as test
+// failures.
 func TestSweepFindsFaults(t *testing.T) {
 	bugs := map[string]string{
 		"undo forgets": "create", // Undo leaves the tables behind
@@ -272,10 +295,13 @@ func TestSweepFindsFaults(t *testing.T) {
 	for bug, operation := range bugs {
 		t.Run(bug, func(t *testing.T) {
 			if os.Getenv(plantedBug) == bug {
-				workflowtest.Sweep(t, workflowtest.Options{}, func(t *testing.T) workflowtest.Trial { return trial(t, operation, bug) })
+				workflowtest.Sweep(t, workflowtest.Options{}, func(t *testing.T) workflowtest.Trial {
+					return trial(t, operation, bug)
+				})
 				return
 			}
-			cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run", "^TestSweepFindsFaults$/^"+strings.ReplaceAll(bug, " ", "_")+"$")
+			cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run",
+				"^TestSweepFindsFaults$/^"+strings.ReplaceAll(bug, " ", "_")+"$")
 			cmd.Env = append(os.Environ(), plantedBug+"="+bug)
 			out, err := cmd.CombinedOutput()
 			var exit *exec.ExitError

@@ -13,7 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// stride is the prime step between the row groups of successive transactions. It avoids repeats and keeps them far apart.
+// stride is the prime step between the row groups of successive transactions. It avoids repeats and
+// keeps them far apart.
 const stride = 7919
 
 // group returns the first ID of the nth group of perTxn rows.
@@ -24,7 +25,9 @@ func (b *fixture) update(n int) string {
 	return fmt.Sprintf("UPDATE sbtest1 SET k = k + 1 WHERE id BETWEEN %d AND %d", b.group(n), b.group(n)+perTxn-1)
 }
 
-// mixed returns the nth transaction of a backlog with equal shares of updates, deletes and inserts. The second half reinserts the rows that the first half deleted, too late for a stream to coalesce the two changes.
+// mixed returns the nth transaction of a backlog with equal shares of updates, deletes and inserts.
+// The second half reinserts the rows that the first half deleted, too late for a stream to coalesce
+// the two changes.
 func (b *fixture) mixed(n int) string {
 	half := b.Changes / perTxn / 2
 	switch {
@@ -58,7 +61,8 @@ func (b *fixture) writeBacklog(ctx context.Context, source *sql.DB, txn func(n i
 	return work.Wait()
 }
 
-// catchUp returns a function that measures how fast resumed streams apply a backlog of small transactions. It then verifies that source and target match.
+// catchUp returns a function that measures how fast resumed streams apply a backlog of small
+// transactions. It then verifies that source and target match.
 func (b *fixture) catchUp(what string, txn func(n int) string) func(context.Context, int, string) error {
 	return func(ctx context.Context, round int, name string) error {
 		if _, err := b.pelorus(ctx, "reshard", "pause", name, "--wait"); err != nil {
@@ -74,10 +78,13 @@ func (b *fixture) catchUp(what string, txn func(n int) string) func(context.Cont
 		}
 		// Write a final marker change to wait for on the targets.
 		mark := time.Now().UnixNano() % 1_000_000_000
-		if _, err := source.ExecContext(ctx, "UPDATE sbtest1 SET k = ? WHERE id BETWEEN 1 AND ?", mark, markerRows); err != nil {
+		if _, err := source.ExecContext(ctx, "UPDATE sbtest1 SET k = ? WHERE id BETWEEN 1 AND ?", mark,
+			markerRows); err != nil {
 			return err
 		}
-		if err := b.withWrites(ctx, round, what, func() error { return b.resume(ctx, round, name, what, mark) }); err != nil {
+		if err := b.withWrites(ctx, round, what, func() error {
+			return b.resume(ctx, round, name, what, mark)
+		}); err != nil {
 			return err
 		}
 		_, err = b.pelorus(ctx, "reshard", "verify", name, "--wait")
@@ -110,7 +117,8 @@ func (b *fixture) await(ctx context.Context, server devcluster.Process, mark int
 	defer tick.Stop()
 	for {
 		var n int
-		if err := target.QueryRowContext(ctx, "SELECT COUNT(*) FROM sbtest1 WHERE id BETWEEN 1 AND ? AND k = ?", markerRows, mark).Scan(&n); err != nil || n > 0 {
+		if err := target.QueryRowContext(ctx, "SELECT COUNT(*) FROM sbtest1 WHERE id BETWEEN 1 AND ? AND k = ?",
+			markerRows, mark).Scan(&n); err != nil || n > 0 {
 			return err
 		}
 		select {

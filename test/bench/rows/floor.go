@@ -14,10 +14,13 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// fileRows is the number of rows loaded per transaction, about what a target receives from one chunk batch of a copy.
+// fileRows is the number of rows loaded per transaction, about what a target receives from one
+// chunk batch of a copy.
 const fileRows = 20_000
 
-// floor measures the minimum cost of a copy on the targets. Each loads its rows from in-memory files and builds the index, with no source reads, routing, replication or concurrent writes. No copy that writes the targets' binlogs can be much faster on the same machine.
+// floor measures the minimum cost of a copy on the targets. Each loads its rows from in-memory
+// files and builds the index, with no source reads, routing, replication or concurrent writes. No
+// copy that writes the targets' binlogs can be much faster on the same machine.
 func (b *fixture) floor(ctx context.Context, round int, _ string) error {
 	dbs, files := make([]*sql.DB, len(b.targets)), make([][][]byte, len(b.targets))
 	for i, t := range b.targets {
@@ -75,7 +78,8 @@ func load(ctx context.Context, db *sql.DB, name string, files [][]byte) error {
 	defer mysql.DeregisterReaderHandler(name)
 	for _, file := range files {
 		mysql.RegisterReaderHandler(name, func() io.Reader { return bytes.NewReader(file) })
-		if err := execAll(ctx, db, "LOAD DATA LOCAL INFILE 'Reader::"+name+"' INTO TABLE peer.sbtest1 CHARACTER SET binary"); err != nil {
+		if err := execAll(ctx, db,
+			"LOAD DATA LOCAL INFILE 'Reader::"+name+"' INTO TABLE peer.sbtest1 CHARACTER SET binary"); err != nil {
 			return err
 		}
 	}

@@ -19,7 +19,8 @@ type Report struct {
 	Samples []Sample  `json:"samples"`
 }
 
-// goal is the minimum value for a measurement, or the maximum if upperBound is set. If relativeTo is set, it applies to the ratio of the two measurements.
+// goal is the minimum value for a measurement, or the maximum if upperBound is set. If relativeTo
+// is set, it applies to the ratio of the two measurements.
 type goal struct {
 	what       string
 	want       float64
@@ -29,7 +30,8 @@ type goal struct {
 
 func goals() []goal {
 	return []goal{
-		{what: Copy, want: 150_000}, {what: Compare, want: 700_000}, {what: CatchUp, want: 50_000}, {what: Mixed, want: 50_000},
+		{what: Copy, want: 150_000}, {what: Compare, want: 700_000}, {what: CatchUp, want: 50_000},
+		{what: Mixed, want: 50_000},
 		{what: Busy, want: 0.7, relativeTo: Idle}, {what: Memory, want: 300, upperBound: true},
 	}
 }
@@ -67,7 +69,9 @@ func median(v []float64) float64 {
 
 // Print writes the result table and whether each goal was met.
 func (r *Report) Print(w io.Writer) {
-	fmt.Fprintf(w, "\n%s\n%s, %d rows of about 200 bytes from one shard to two, a backlog of %d changes in transactions of %d, %d concurrent writes/s (none for the baselines); binlog and commit flushed to disk\n\n",
+	fmt.Fprintf(w,
+		"\n%s\n%s, %d rows of about 200 bytes from one shard to two, a backlog of %d changes in transactions of %d, "+
+			"%d concurrent writes/s (none for the baselines); binlog and commit flushed to disk\n\n",
 		r.Machine, r.Config.Flavor, r.Config.Rows, r.Config.Changes, perTxn, r.Config.Writes)
 	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(tw, "measurement\tper second\tmin-max\tx baseline")
@@ -84,7 +88,8 @@ func (r *Report) Print(w io.Writer) {
 	}
 	_ = tw.Flush()
 	if len(r.rates(Floor)) > 0 {
-		fmt.Fprintf(w, "\nThe copy runs at %.2f times the speed of LOAD DATA on the targets alone.\n", r.ratio(Copy, Floor))
+		fmt.Fprintf(w, "\nThe copy runs at %.2f times the speed of LOAD DATA on the targets alone.\n",
+			r.ratio(Copy, Floor))
 	}
 	fmt.Fprintln(w, "\nGoals")
 	for _, a := range goals() {

@@ -1,4 +1,7 @@
-// Package rows benchmarks moving rows between shards. The same run measures standard tools as baselines: mysqldump piped into mysql and LOAD DATA for the copy, and CHECKSUM TABLE for verification. A write workload runs concurrently, except during the baselines. The package starts its own cluster on loopback and removes it afterward.
+// Package rows benchmarks moving rows between shards. The same run measures standard tools as
+// baselines: mysqldump piped into mysql and LOAD DATA for the copy, and CHECKSUM TABLE for
+// verification. A write workload runs concurrently, except during the baselines. The package starts
+// its own cluster on loopback and removes it afterward.
 //
 // No test depends on the results.
 package rows
@@ -32,7 +35,8 @@ import (
 type Config struct {
 	// Bin is the pelorus binary, Flavor the server flavor, and Dir an empty directory.
 	Bin, Flavor, Dir string
-	// Rows is the number of sysbench-style rows of about 200 bytes. Changes is the size of the catch-up backlog.
+	// Rows is the number of sysbench-style rows of about 200 bytes. Changes is the size of the
+	// catch-up backlog.
 	Rows, Changes, Rounds int
 	// Writes is the number of concurrent writes per second through the gateway. Zero disables them.
 	Writes int
@@ -136,8 +140,9 @@ keyspaces:
 - {name: shop, shards: ["-"], replicas: 0, durability: none, vschema: vschema.json}
 `
 	vschemaJSON = `{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}}, "tables": {"sbtest1": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`
-	tableSQL    = "CREATE TABLE sbtest1 (id INT NOT NULL AUTO_INCREMENT PRIMARY KEY, k INT NOT NULL DEFAULT 0, c CHAR(120) NOT NULL DEFAULT '', pad CHAR(60) NOT NULL DEFAULT '', " + indexSQL + ")"
-	indexSQL    = "KEY k_1 (k)"
+	tableSQL    = "CREATE TABLE sbtest1 (id INT NOT NULL AUTO_INCREMENT PRIMARY KEY, k INT NOT NULL DEFAULT 0, c " +
+		"CHAR(120) NOT NULL DEFAULT '', pad CHAR(60) NOT NULL DEFAULT '', " + indexSQL + ")"
+	indexSQL = "KEY k_1 (k)"
 )
 
 func (b *fixture) start(ctx context.Context) error {
@@ -145,13 +150,16 @@ func (b *fixture) start(ctx context.Context) error {
 	if b.Flavor != "mysql" {
 		log = "innodb_log_file_size"
 	}
-	for path, text := range map[string]string{config: fmt.Sprintf(clusterYAML, b.Flavor, log), filepath.Join(b.Dir, "vschema.json"): vschemaJSON} {
+	for path, text := range map[string]string{
+		config: fmt.Sprintf(clusterYAML, b.Flavor, log), filepath.Join(b.Dir, "vschema.json"): vschemaJSON,
+	} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			return err
 		}
 	}
 	b.up = true
-	if _, err := b.pelorus(ctx, "up", "--dir", b.cluster(), "--config", config, "--gateway-port", "0", "--control-port", "0", "--detach"); err != nil {
+	if _, err := b.pelorus(ctx, "up", "--dir", b.cluster(), "--config", config, "--gateway-port", "0", "--control-port",
+		"0", "--detach"); err != nil {
 		return err
 	}
 	if err := b.findProcesses(ctx); err != nil {
@@ -161,7 +169,8 @@ func (b *fixture) start(ctx context.Context) error {
 	if _, err := b.pelorus(ctx, "schema", "apply", "shop", "--sql", tableSQL); err != nil {
 		return err
 	}
-	if _, err := b.pelorus(ctx, "local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", b.cluster()); err != nil {
+	if _, err := b.pelorus(ctx, "local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir",
+		b.cluster()); err != nil {
 		return err
 	}
 	if err := b.findProcesses(ctx); err != nil {
@@ -233,9 +242,15 @@ func (b *fixture) fill(ctx context.Context) error {
 		begin = "SET STATEMENT max_recursive_iterations = 1000000 FOR "
 	}
 	for from := 0; from < b.Rows; from += step {
-		_, err := db.ExecContext(ctx, begin+fmt.Sprintf("INSERT INTO sbtest1 (id, k, c, pad) WITH RECURSIVE n AS (SELECT %d AS i UNION ALL SELECT i + 1 FROM n WHERE i < %d) "+
-			"SELECT /*+ SET_VAR(cte_max_recursion_depth = 1000000) */ i, CRC32(i) %% 1000000, REPEAT(LPAD(CRC32(i + 1), 10, '0'), 11), REPEAT(LPAD(CRC32(i + 2), 10, '0'), 5) FROM n",
-			from+1, min(from+step, b.Rows)))
+		_, err := db.ExecContext(ctx,
+			begin+
+				fmt.Sprintf(
+					"INSERT INTO sbtest1 (id, k, c, pad) WITH RECURSIVE n AS (SELECT %d AS i UNION ALL SELECT i + 1 "+
+						"FROM n WHERE i < %d) "+
+						"SELECT /*+ SET_VAR(cte_max_recursion_depth = 1000000) */ i, CRC32(i) %% 1000000, "+
+						"REPEAT(LPAD(CRC32(i + "+
+						"1), 10, '0'), 11), REPEAT(LPAD(CRC32(i + 2), 10, '0'), 5) FROM n",
+					from+1, min(from+step, b.Rows)))
 		if err != nil {
 			return fmt.Errorf("generate rows: %w", err)
 		}
@@ -274,7 +289,10 @@ func (b *fixture) round(ctx context.Context, round int) error {
 	for _, s := range []struct {
 		what string
 		do   func(context.Context, int, string) error
-	}{{Compare, b.compare}, {Checksum, b.checksum}, {Floor, b.floor}, {CatchUp, b.catchUp(CatchUp, b.update)}, {Mixed, b.catchUp(Mixed, b.mixed)}} {
+	}{
+		{Compare, b.compare}, {Checksum, b.checksum}, {Floor, b.floor}, {CatchUp, b.catchUp(CatchUp, b.update)},
+		{Mixed, b.catchUp(Mixed, b.mixed)},
+	} {
 		if !b.wants(s.what) {
 			continue
 		}
@@ -294,7 +312,8 @@ func (b *fixture) round(ctx context.Context, round int) error {
 // copy measures the time until all rows are copied and indexed.
 func (b *fixture) copy(ctx context.Context, round int, name string) error {
 	began := time.Now()
-	if _, err := b.pelorus(ctx, "reshard", "create", name, "--source-shards=-", "--target-shards=-80,80-", "--wait"); err != nil {
+	if _, err := b.pelorus(ctx, "reshard", "create", name, "--source-shards=-", "--target-shards=-80,80-",
+		"--wait"); err != nil {
 		return err
 	}
 	b.record(round, Copy, b.Rows, time.Since(began))
@@ -331,7 +350,8 @@ func (b *fixture) dump(ctx context.Context, round int) error {
 	}
 	began := time.Now()
 	login := []string{"--protocol=tcp", "--host=127.0.0.1", "--user=" + b.creds.DBA.User}
-	from := exec.CommandContext(ctx, "mysqldump", append(login, "--port="+strconv.Itoa(b.source.Port), "--single-transaction", "--quick", "--no-tablespaces", "shop", "sbtest1")...)
+	from := exec.CommandContext(ctx, "mysqldump", append(login, "--port="+strconv.Itoa(b.source.Port),
+		"--single-transaction", "--quick", "--no-tablespaces", "shop", "sbtest1")...)
 	to := exec.CommandContext(ctx, "mysql", append(login, "--port="+strconv.Itoa(b.targets[0].Port), "peer")...)
 	var stderr bytes.Buffer
 	from.Stderr, to.Stderr = &stderr, &stderr

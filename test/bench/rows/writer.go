@@ -12,13 +12,16 @@ import (
 )
 
 const (
-	// clients is the number of concurrent writers, so that a slow commit does not delay the next statement.
+	// clients is the number of concurrent writers, so that a slow commit does not delay the next
+	// statement.
 	clients = 8
-	// markerRows is the number of leading rows that the writers skip. They mark the end of a backlog.
+	// markerRows is the number of leading rows that the writers skip. They mark the end of a
+	// backlog.
 	markerRows = 64
 )
 
-// withWrites runs measure while sending Config.Writes statements per second through the gateway, and records the achieved rate.
+// withWrites runs measure while sending Config.Writes statements per second through the gateway,
+// and records the achieved rate.
 func (b *fixture) withWrites(ctx context.Context, round int, what string, measure func() error) error {
 	if b.Writes == 0 {
 		return measure()
@@ -35,7 +38,10 @@ func (b *fixture) withWrites(ctx context.Context, round int, what string, measur
 	var work errgroup.Group
 	for client := range clients {
 		work.Go(func() error {
-			w := writer{db: db, client: client, rows: b.Rows, rand: rand.New(rand.NewPCG(uint64(began.UnixNano()), uint64(client)))}
+			w := writer{
+				db: db, client: client, rows: b.Rows,
+				rand: rand.New(rand.NewPCG(uint64(began.UnixNano()), uint64(client))),
+			}
 			for {
 				select {
 				case <-tick.C:
@@ -60,7 +66,8 @@ func (b *fixture) withWrites(ctx context.Context, round int, what string, measur
 	return nil
 }
 
-// writer is one client. Like sysbench, it updates a random row, then deletes and reinserts another. Clients use disjoint rows.
+// writer is one client. Like sysbench, it updates a random row, then deletes and reinserts another.
+// Clients use disjoint rows.
 type writer struct {
 	db           *sql.DB
 	client, rows int
@@ -91,7 +98,8 @@ func (w *writer) restore(ctx context.Context) error {
 	if w.deleted == 0 {
 		return nil
 	}
-	_, err := w.db.ExecContext(ctx, "INSERT INTO sbtest1 (id, k, c, pad) VALUES (?, ?, ?, ?)", w.deleted, w.rand.IntN(1_000_000), fmt.Sprintf("%0110d", w.rand.Int64()), fmt.Sprintf("%050d", w.rand.Int64()))
+	_, err := w.db.ExecContext(ctx, "INSERT INTO sbtest1 (id, k, c, pad) VALUES (?, ?, ?, ?)", w.deleted,
+		w.rand.IntN(1_000_000), fmt.Sprintf("%0110d", w.rand.Int64()), fmt.Sprintf("%050d", w.rand.Int64()))
 	w.deleted = 0
 	return err
 }

@@ -7,12 +7,15 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 )
 
-// testCLIClients checks the mysql and mariadb clients: batch mode, vertical output, errors, and the queries that they send implicitly.
+// testCLIClients checks the mysql and mariadb clients: batch mode, vertical output, errors, and the
+// queries that they send implicitly.
 func testCLIClients(t *testing.T, c *cluster.Cluster) {
 	// Recent mysql clients accept client commands in batch input only with --commands.
 	t.Run("mysql", func(t *testing.T) { testCLIClient(t, c, mysqlTool(t, "mysql"), "--commands") })
 	t.Run("mariadb", func(t *testing.T) { testCLIClient(t, c, tool(t, "mariadb")) })
-	t.Run("mysql compressed", func(t *testing.T) { testCLIClient(t, c, mysqlTool(t, "mysql"), "--commands", "--compress") })
+	t.Run("mysql compressed", func(t *testing.T) {
+		testCLIClient(t, c, mysqlTool(t, "mysql"), "--commands", "--compress")
+	})
 	t.Run("mariadb compressed", func(t *testing.T) { testCLIClient(t, c, tool(t, "mariadb"), "--compress") })
 }
 
@@ -34,9 +37,11 @@ func testCLIClient(t *testing.T, c *cluster.Cluster, program string, options ...
 		"status",
 		"DELETE FROM item;",
 	}, "\n")
-	out := run(t, c, []byte(input), program, append(append(clientArgs(c.Gateway), options...), "--auto-rehash", "ids")...)
+	out := run(t, c, []byte(input), program,
+		append(append(clientArgs(c.Gateway), options...), "--auto-rehash", "ids")...)
 	for _, want := range []string{
-		"DATABASE()\nids\n", "1\tnaïve 🐬\n4\ttab\\there\n6\tsix\n", "*** 1. row ***", "n: 3\n", "SUM(n)\n0\n", "Tables_in_app (it%)\nitem\n",
+		"DATABASE()\nids\n", "1\tnaïve 🐬\n4\ttab\\there\n6\tsix\n", "*** 1. row ***", "n: 3\n", "SUM(n)\n0\n",
+		"Tables_in_app (it%)\nitem\n",
 		"\nid\tbigint", "\tPRI\t", "\nnote\n", "Current database:\tapp\n",
 	} {
 		if !strings.Contains(out, want) {
@@ -50,7 +55,8 @@ func testCLIClient(t *testing.T, c *cluster.Cluster, program string, options ...
 		}
 	}
 	for query, want := range map[string]string{
-		"SELECT 1 FROM": "ERROR 1064 (42000)", "SELECT * FROM nowhere": "ERROR 1146 (42S02)", "USE no_such_db": "ERROR 1049 (42000)",
+		"SELECT 1 FROM": "ERROR 1064 (42000)", "SELECT * FROM nowhere": "ERROR 1146 (42S02)",
+		"USE no_such_db": "ERROR 1049 (42000)",
 	} {
 		_, errOut, err := try(t, c, nil, program, append(clientArgs(c.Gateway), "--execute", query, "app")...)
 		if err == nil || !strings.Contains(errOut, want) {

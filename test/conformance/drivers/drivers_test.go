@@ -1,6 +1,9 @@
-// Package drivers runs third-party drivers, ORMs, command line clients, dump tools and sysbench against a gateway with a sharded keyspace, on MySQL and MariaDB. These tools represent what applications expect.
+// Package drivers runs third-party drivers, ORMs, command line clients, dump tools and sysbench
+// against a gateway with a sharded keyspace, on MySQL and MariaDB. These tools represent what
+// applications expect.
 //
-// SQL semantics are covered by the planner and executor tests. A test fails if its tool is not installed.
+// SQL semantics are covered by the planner and executor tests. A test fails if its tool is not
+// installed.
 package drivers
 
 import (
@@ -16,13 +19,15 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// scriptTimeout limits one external command on a busy machine. Each takes a few seconds on an idle one.
+// scriptTimeout limits one external command on a busy machine. Each takes a few seconds on an idle
+// one.
 const scriptTimeout = 2 * time.Minute
 
 func TestMySQL(t *testing.T)   { runAll(t, servers.MySQL) }
 func TestMariaDB(t *testing.T) { runAll(t, servers.MariaDB) }
 
-// runAll runs all checks against one cluster, sequentially because they share tables. The two flavors run in parallel.
+// runAll runs all checks against one cluster, sequentially because they share tables. The two
+// flavors run in parallel.
 func runAll(t *testing.T, flavor string) {
 	t.Parallel()
 	config, err := filepath.Abs("testdata/cluster.yaml")
@@ -51,7 +56,8 @@ func clearTables(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
-// script checks one driver. It prints an "ok ..." line for each passed check and exits with an error if a check fails.
+// script checks one driver. It prints an "ok ..." line for each passed check and exits with an
+// error if a check fails.
 type script struct {
 	name         string
 	program      string
@@ -63,13 +69,22 @@ type script struct {
 var scripts = []script{
 	{name: "pymysql", program: "/usr/bin/python3", args: []string{"python/checks.py", "pymysql"}, checks: 7},
 	{name: "mysqlclient", program: "/usr/bin/python3", args: []string{"python/checks.py", "MySQLdb"}, checks: 7},
-	{name: "sqlalchemy-pymysql", program: "/usr/bin/python3", args: []string{"python/alchemy.py", "pymysql"}, checks: 5},
-	{name: "sqlalchemy-mysqlclient", program: "/usr/bin/python3", args: []string{"python/alchemy.py", "mysqldb"}, checks: 5},
+	{
+		name: "sqlalchemy-pymysql", program: "/usr/bin/python3", args: []string{"python/alchemy.py", "pymysql"},
+		checks: 5,
+	},
+	{
+		name: "sqlalchemy-mysqlclient", program: "/usr/bin/python3", args: []string{"python/alchemy.py", "mysqldb"},
+		checks: 5,
+	},
 	{name: "django", program: "/usr/bin/python3", args: []string{"django/checks.py", "app"}, checks: 5},
 	{name: "django-unsharded", program: "/usr/bin/python3", args: []string{"django/checks.py", "ids"}, checks: 5},
 	{name: "php-pdo", program: "php", args: []string{"php/checks.php"}, checks: 16},
 	{name: "perl-dbd", program: "/usr/bin/perl", args: []string{"perl/checks.pl"}, checks: 13},
-	{name: "node-mysql2", program: "node", args: []string{"node/checks.js"}, requiredFile: "node/node_modules/mysql2/package.json", checks: 13},
+	{
+		name: "node-mysql2", program: "node", args: []string{"node/checks.js"},
+		requiredFile: "node/node_modules/mysql2/package.json", checks: 13,
+	},
 }
 
 func (s script) run(t *testing.T, c *cluster.Cluster) {
@@ -106,7 +121,8 @@ func mysqlTool(t *testing.T, name string) string {
 	return tool(t, filepath.Join(filepath.Dir(servers.Binary(t, servers.MySQL)), name))
 }
 
-// run runs a command with the gateway address in its environment and returns its output. stdin may be nil. An error fails the test.
+// run runs a command with the gateway address in its environment and returns its output. stdin may
+// be nil. An error fails the test.
 func run(t *testing.T, c *cluster.Cluster, stdin []byte, program string, args ...string) string {
 	t.Helper()
 	out, errOut, err := try(t, c, stdin, program, args...)
@@ -117,13 +133,16 @@ func run(t *testing.T, c *cluster.Cluster, stdin []byte, program string, args ..
 }
 
 // try is like run but returns the error.
-func try(t *testing.T, c *cluster.Cluster, stdin []byte, program string, args ...string) (out, errOut string, err error) {
+func try(
+	t *testing.T, c *cluster.Cluster, stdin []byte, program string, args ...string,
+) (out, errOut string, err error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), scriptTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
 	host, port := address(c)
-	cmd.Env = append(os.Environ(), "PELORUS_HOST="+host, "PELORUS_PORT="+port, "PELORUS_FLAVOR="+c.Flavor, "PYTHONDONTWRITEBYTECODE=1")
+	cmd.Env = append(os.Environ(), "PELORUS_HOST="+host, "PELORUS_PORT="+port, "PELORUS_FLAVOR="+c.Flavor,
+		"PYTHONDONTWRITEBYTECODE=1")
 	cmd.Stdin = strings.NewReader(string(stdin))
 	var o, e strings.Builder
 	cmd.Stdout, cmd.Stderr = &o, &e
@@ -145,7 +164,8 @@ func clip(s string) string {
 	return s[:maxLen/2] + "\n[...]\n" + s[len(s)-maxLen/2:]
 }
 
-// testRowPlacement verifies an assumption of the other checks: rows 1 and 4 are on different shards.
+// testRowPlacement verifies an assumption of the other checks: rows 1 and 4 are on different
+// shards.
 func testRowPlacement(t *testing.T, c *cluster.Cluster) {
 	db := c.DB("app")
 	if _, err := db.Exec("INSERT INTO item (id, name) VALUES (1, 'low'), (4, 'high')"); err != nil {

@@ -15,7 +15,8 @@ import (
 
 var dumpedTables = []string{"item", "kinds", "note"}
 
-// testDumpAndRestore dumps the sharded keyspace with the tools of both flavors. It loads each dump into a standalone server and into an empty sharded keyspace, and compares all rows.
+// testDumpAndRestore dumps the sharded keyspace with the tools of both flavors. It loads each dump
+// into a standalone server and into an empty sharded keyspace, and compares all rows.
 func testDumpAndRestore(t *testing.T, c *cluster.Cluster) {
 	app := c.DB("app")
 	fill(t, app)
@@ -26,9 +27,11 @@ func testDumpAndRestore(t *testing.T, c *cluster.Cluster) {
 		options          []string
 	}{
 		{"mysqldump", mysqlTool(t, "mysqldump"), mysqlTool(t, "mysql"), nil},
-		{"mysqldump-snapshot", mysqlTool(t, "mysqldump"), mysqlTool(t, "mysql"), []string{"--single-transaction", "--routines", "--events", "--hex-blob"}},
+		{"mysqldump-snapshot", mysqlTool(t, "mysqldump"), mysqlTool(t, "mysql"),
+			[]string{"--single-transaction", "--routines", "--events", "--hex-blob"}},
 		{"mariadb-dump", tool(t, "mariadb-dump"), tool(t, "mariadb"), nil},
-		{"mariadb-dump-snapshot", tool(t, "mariadb-dump"), tool(t, "mariadb"), []string{"--single-transaction", "--complete-insert"}},
+		{"mariadb-dump-snapshot", tool(t, "mariadb-dump"), tool(t, "mariadb"),
+			[]string{"--single-transaction", "--complete-insert"}},
 	} {
 		t.Run(d.name, func(t *testing.T) {
 			out, errOut, err := try(t, c, nil, d.dump, append(clientArgs(c.Gateway), append(d.options, "app")...)...)
@@ -38,7 +41,8 @@ func testDumpAndRestore(t *testing.T, c *cluster.Cluster) {
 			if strings.Contains(out, "GTID_PURGED") {
 				t.Error("the dump contains GTIDs of the shard servers")
 			}
-			// Only MariaDB's client understands the first line of a MariaDB dump, and MySQL's client cannot log in to a MariaDB server.
+			// Only MariaDB's client understands the first line of a MariaDB dump, and MySQL's
+			// client cannot log in to a MariaDB server.
 			load := d.load
 			if c.Flavor == servers.MariaDB {
 				load = tool(t, "mariadb")
@@ -61,7 +65,10 @@ func testDumpAndRestore(t *testing.T, c *cluster.Cluster) {
 // clientArgs returns connection options that the tools of both flavors accept.
 func clientArgs(addr string) []string {
 	host, port, _ := strings.Cut(addr, ":")
-	return []string{"--no-defaults", "--host=" + host, "--port=" + port, "--protocol=tcp", "--user=root", "--default-character-set=utf8mb4"}
+	return []string{
+		"--no-defaults", "--host=" + host, "--port=" + port, "--protocol=tcp", "--user=root",
+		"--default-character-set=utf8mb4",
+	}
 }
 
 // plainDB recreates the database "dumped" on a standalone server and connects to it.
@@ -113,9 +120,12 @@ func fill(t *testing.T, db *sql.DB) {
 		if i%7 == 0 {
 			col = nil
 		}
-		exec("INSERT INTO kinds VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", i, r.Int32()-1<<30, r.Uint64(), fmt.Sprintf("%d.%010d", r.Int64(), r.Int32()), r.NormFloat64(),
-			fmt.Sprintf("20%02d-02-03 04:05:06.%06d", r.IntN(100), r.IntN(1000000)), fmt.Sprintf("-%d:11:12", r.IntN(800)), "2001-02-03",
-			fmt.Sprintf(`{"k": [%d, "ä\\n"]}`, i), bin, col, "tab\there 'quoted' \\ \"double\"\r\n\x00\x1a 日本 🐬 "+strings.Repeat("x", r.IntN(500)))
+		exec("INSERT INTO kinds VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", i, r.Int32()-1<<30, r.Uint64(),
+			fmt.Sprintf("%d.%010d", r.Int64(), r.Int32()), r.NormFloat64(),
+			fmt.Sprintf("20%02d-02-03 04:05:06.%06d", r.IntN(100), r.IntN(1000000)),
+			fmt.Sprintf("-%d:11:12", r.IntN(800)), "2001-02-03",
+			fmt.Sprintf(`{"k": [%d, "ä\\n"]}`, i), bin, col,
+			"tab\there 'quoted' \\ \"double\"\r\n\x00\x1a 日本 🐬 "+strings.Repeat("x", r.IntN(500)))
 	}
 }
 

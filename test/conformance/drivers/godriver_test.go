@@ -109,12 +109,19 @@ func goTypes(t *testing.T, db *sql.DB) {
 		args := []any{id, nil, nil, nil, nil, nil, nil, nil, nil, nil}
 		if id != 2 {
 			want = kindsRow{
-				id, sql.NullInt32{Int32: -1 << 31, Valid: true}, sql.Null[uint64]{V: 1<<64 - 1, Valid: true}, text("-12345678901234567890.0123456789"),
-				sql.NullFloat64{Float64: 1.5e-300, Valid: true}, sql.NullTime{Time: at, Valid: true}, text("-25:01:02"), bin, text("green"), text(unicodeText),
+				id, sql.NullInt32{Int32: -1 << 31, Valid: true}, sql.Null[uint64]{V: 1<<64 - 1, Valid: true},
+				text("-12345678901234567890.0123456789"),
+				sql.NullFloat64{Float64: 1.5e-300, Valid: true}, sql.NullTime{Time: at, Valid: true}, text("-25:01:02"),
+				bin, text("green"), text(unicodeText),
 			}
-			args = []any{id, int32(-1 << 31), uint64(1<<64 - 1), want.dec.String, 1.5e-300, at, want.tm.String, bin, "green", unicodeText}
+			args = []any{
+				id, int32(-1 << 31), uint64(1<<64 - 1), want.dec.String, 1.5e-300, at, want.tm.String, bin,
+				"green", unicodeText,
+			}
 		}
-		if n := execWrite(t, db, "INSERT INTO kinds (id, i, u, dec_, dbl, dt, tm, bin, col, txt) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", args...); n != 1 {
+		if n := execWrite(t, db,
+			"INSERT INTO kinds (id, i, u, dec_, dbl, dt, tm, bin, col, txt) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
+			args...); n != 1 {
 			t.Errorf("%d rows were affected, want 1", n)
 		}
 		var k kindsRow
@@ -242,7 +249,8 @@ func goAffected(t *testing.T, db *sql.DB, found bool) {
 	if n := execWrite(t, db, "UPDATE item SET name = ?", "same"); n != want {
 		t.Errorf("%d rows were affected by an update that changes nothing, want %d", n, want)
 	}
-	if n := execWrite(t, db, "INSERT INTO item (id, name) VALUES (?, 'x') ON DUPLICATE KEY UPDATE name = 'y'", 4); n != 2 {
+	if n := execWrite(t, db, "INSERT INTO item (id, name) VALUES (?, 'x') ON DUPLICATE KEY UPDATE name = 'y'",
+		4); n != 2 {
 		t.Errorf("%d rows were affected by an upsert, want 2", n)
 	}
 	execWrite(t, db, "DELETE FROM item")
@@ -263,7 +271,8 @@ func goPool(t *testing.T, db *sql.DB) {
 	g.SetLimit(8)
 	for i := range 200 {
 		g.Go(func() error {
-			if _, err := db.ExecContext(ctx, "INSERT INTO item (id, name, n) VALUES (?, ?, ?)", i, fmt.Sprint("row ", i), i); err != nil {
+			if _, err := db.ExecContext(ctx, "INSERT INTO item (id, name, n) VALUES (?, ?, ?)", i,
+				fmt.Sprint("row ", i), i); err != nil {
 				return err
 			}
 			var n int
@@ -280,11 +289,13 @@ func goPool(t *testing.T, db *sql.DB) {
 	execWrite(t, db, "DELETE FROM item")
 }
 
-// goKilled checks that a canceled statement leaves nothing behind and that the pool recovers from a killed connection.
+// goKilled checks that a canceled statement leaves nothing behind and that the pool recovers from a
+// killed connection.
 func goKilled(t *testing.T, db *sql.DB) {
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	if _, err := db.ExecContext(ctx, "SELECT SLEEP(30) FROM item RIGHT JOIN (SELECT 1) AS one ON item.id = 1"); err == nil {
+	if _, err := db.ExecContext(ctx,
+		"SELECT SLEEP(30) FROM item RIGHT JOIN (SELECT 1) AS one ON item.id = 1"); err == nil {
 		t.Error("SLEEP(30) succeeded despite the context timeout")
 	}
 	conn, err := db.Conn(t.Context())
@@ -305,7 +316,8 @@ func goKilled(t *testing.T, db *sql.DB) {
 // goMultiStatement sends several statements in one command.
 func goMultiStatement(t *testing.T, c *cluster.Cluster) {
 	db := goOpen(t, c, "app", "?multiStatements=true&interpolateParams=true")
-	rows, err := db.Query("SELECT id FROM item WHERE id = ?; INSERT INTO item (id, name) VALUES (?, 'm'); SELECT name FROM item WHERE id = ?; SELECT COUNT(*) FROM item", 4, 4, 4)
+	rows, err := db.Query("SELECT id FROM item WHERE id = ?; INSERT INTO item (id, name) VALUES (?, 'm'); SELECT "+
+		"name FROM item WHERE id = ?; SELECT COUNT(*) FROM item", 4, 4, 4)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -333,7 +345,9 @@ func goMultiStatement(t *testing.T, c *cluster.Cluster) {
 // goUnsharded uses a keyspace with one shard as an ordinary database: its tables need no vschema.
 func goUnsharded(t *testing.T, c *cluster.Cluster) {
 	db := goOpen(t, c, "ids", "?parseTime=true")
-	execWrite(t, db, "CREATE TABLE plain (id INT AUTO_INCREMENT PRIMARY KEY, parent INT, FOREIGN KEY (parent) REFERENCES plain (id))")
+	execWrite(t, db,
+		"CREATE TABLE plain (id INT AUTO_INCREMENT PRIMARY KEY, parent INT, FOREIGN KEY (parent) REFERENCES "+
+			"plain (id))")
 	res, err := db.Exec("INSERT INTO plain (parent) VALUES (NULL), (1), (2)")
 	if err != nil {
 		t.Fatal(err)
@@ -342,7 +356,9 @@ func goUnsharded(t *testing.T, c *cluster.Cluster) {
 		t.Errorf("the first id is %d (%v), want 1", id, err)
 	}
 	var depth int
-	scan(t, db, &depth, "WITH RECURSIVE up AS (SELECT id, parent FROM plain WHERE id = ? UNION ALL SELECT p.id, p.parent FROM plain p JOIN up ON p.id = up.parent) SELECT COUNT(*) FROM up", 3)
+	scan(t, db, &depth,
+		"WITH RECURSIVE up AS (SELECT id, parent FROM plain WHERE id = ? UNION ALL SELECT p.id, p.parent FROM plain "+
+			"p JOIN up ON p.id = up.parent) SELECT COUNT(*) FROM up", 3)
 	if depth != 3 {
 		t.Errorf("%d ancestors, want 3", depth)
 	}

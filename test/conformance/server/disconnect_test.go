@@ -12,7 +12,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// insertAsync inserts a row in a new session. It returns the connection ID and a channel that receives the client's result.
+// insertAsync inserts a row in a new session. It returns the connection ID and a channel that
+// receives the client's result.
 func insertAsync(t *testing.T, srv *servers.Server) (id uint64, result <-chan error) {
 	t.Helper()
 	app, done := login(t, srv, "pelorus_app", password), make(chan error, 1)
@@ -24,7 +25,8 @@ func insertAsync(t *testing.T, srv *servers.Server) (id uint64, result <-chan er
 	return id, done
 }
 
-// setUpWithoutAckers enables semi-sync on a server without replicas, so that commits wait for an ACK indefinitely.
+// setUpWithoutAckers enables semi-sync on a server without replicas, so that commits wait for an
+// ACK indefinitely.
 func setUpWithoutAckers(t *testing.T, srv *servers.Server) (*session, *flavor.Flavor, *flavor.SemiSync) {
 	t.Helper()
 	dba, f := createAccounts(t, srv)
@@ -36,7 +38,8 @@ func setUpWithoutAckers(t *testing.T, srv *servers.Server) (*session, *flavor.Fl
 
 func formatID(id uint64) string { return strconv.FormatUint(id, 10) }
 
-// TestDisconnectNeverConfirmsUnackedCommit disconnects clients at varying points of their commits, including before the wait for a semi-sync ACK. No client may receive OK.
+// TestDisconnectNeverConfirmsUnackedCommit disconnects clients at varying points of their commits,
+// including before the wait for a semi-sync ACK. No client may receive OK.
 func TestDisconnectNeverConfirmsUnackedCommit(t *testing.T) {
 	const clients, rounds, step = 12, 60, 200 * time.Microsecond
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
@@ -56,9 +59,11 @@ func TestDisconnectNeverConfirmsUnackedCommit(t *testing.T) {
 				}
 			}
 			if ok > 0 {
-				t.Fatalf("round %d: %d of %d clients received OK for a commit without a semi-sync ACK", round, ok, clients)
+				t.Fatalf("round %d: %d of %d clients received OK for a commit without a semi-sync ACK",
+					round, ok, clients)
 			}
-			for _, do := range [][]string{source.DisableSource(), source.EnableSource(1)} { // release the waiting sessions
+			for _, do := range [][]string{source.DisableSource(), source.EnableSource(1)} {
+				// Release the waiting sessions.
 				dba.run(do...)
 			}
 			dba.run(f.AdmitClients()...)
@@ -66,7 +71,8 @@ func TestDisconnectNeverConfirmsUnackedCommit(t *testing.T) {
 	})
 }
 
-// TestKillGroupCommitLeader kills the session that waits for the semi-sync ACK on behalf of a commit group. The other clients must receive no response before the ACK arrives.
+// TestKillGroupCommitLeader kills the session that waits for the semi-sync ACK on behalf of a
+// commit group. The other clients must receive no response before the ACK arrives.
 func TestKillGroupCommitLeader(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		dba, f, _ := setUpWithoutAckers(t, srv)
@@ -112,15 +118,20 @@ func TestKillGroupCommitLeader(t *testing.T) {
 	})
 }
 
-// TestKillInterruptsStatement checks that the flavor's kill statements interrupt both running statements and lock waits.
+// TestKillInterruptsStatement checks that the flavor's kill statements interrupt both running
+// statements and lock waits.
 func TestKillInterruptsStatement(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		_, f := createAccounts(t, srv)
 		dba := root(t, srv)
-		dba.run("CREATE DATABASE my_shop", "CREATE TABLE my_shop.t (id INT PRIMARY KEY, v INT)", "INSERT INTO my_shop.t VALUES (1, 1)")
+		dba.run("CREATE DATABASE my_shop", "CREATE TABLE my_shop.t (id INT PRIMARY KEY, v INT)",
+			"INSERT INTO my_shop.t VALUES (1, 1)")
 		holder := root(t, srv)
 		holder.run("BEGIN", "UPDATE my_shop.t SET v=2", "DO GET_LOCK('held', 1)")
-		for _, q := range []string{"SELECT SLEEP(100)", "UPDATE my_shop.t SET v=3", "SELECT GET_LOCK('held', 100)", "ALTER TABLE my_shop.t ADD w INT", "LOCK TABLES my_shop.t WRITE"} {
+		for _, q := range []string{
+			"SELECT SLEEP(100)", "UPDATE my_shop.t SET v=3", "SELECT GET_LOCK('held', 100)",
+			"ALTER TABLE my_shop.t ADD w INT", "LOCK TABLES my_shop.t WRITE",
+		} {
 			for _, kill := range []func(uint64) string{f.KillQuery, f.Kill} {
 				s, done := root(t, srv), make(chan error, 1)
 				id := uint64(s.conn.ConnectionID())
@@ -129,7 +140,8 @@ func TestKillInterruptsStatement(t *testing.T) {
 					done <- err
 				}()
 				waitFor(t, q+" to run", func() bool {
-					return slices.Contains(dba.column("SELECT INFO FROM information_schema.PROCESSLIST WHERE ID="+formatID(id)), q)
+					return slices.Contains(
+						dba.column("SELECT INFO FROM information_schema.PROCESSLIST WHERE ID="+formatID(id)), q)
 				})
 				dba.run(kill(id))
 				select {

@@ -7,7 +7,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestFenceStuckCommits checks that the flavor's fence sequence makes a server read-only while commits are waiting for a semi-sync ACK. No client may receive OK for those commits.
+// TestFenceStuckCommits checks that the flavor's fence sequence makes a server read-only while
+// commits are waiting for a semi-sync ACK. No client may receive OK for those commits.
 func TestFenceStuckCommits(t *testing.T) {
 	const clients = 5
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {

@@ -20,7 +20,8 @@ var accounts = []flavor.Account{
 	{User: "pelorus_stream", Password: password, Role: flavor.RoleStream},
 }
 
-// createAccounts creates the Pelorus accounts on a new server without writing to the binlog. It returns a DBA session.
+// createAccounts creates the Pelorus accounts on a new server without writing to the binlog. It
+// returns a DBA session.
 func createAccounts(t *testing.T, srv *servers.Server) (*session, *flavor.Flavor) {
 	t.Helper()
 	s := root(t, srv)
@@ -35,7 +36,8 @@ func createAccounts(t *testing.T, srv *servers.Server) (*session, *flavor.Flavor
 	return login(t, srv, "pelorus_dba", password), f
 }
 
-// installSemiSync installs any missing semi-sync plugins and returns the variant that the server uses.
+// installSemiSync installs any missing semi-sync plugins and returns the variant that the server
+// uses.
 func installSemiSync(s *session, f *flavor.Flavor) *flavor.SemiSync {
 	s.t.Helper()
 	for _, st := range f.InstallSemiSync(nil) {
@@ -77,7 +79,9 @@ func replicateFrom(s *session, f *flavor.Flavor, source *servers.Server) {
 	})
 }
 
-// TestReparent takes two servers through replication, semi-sync, fencing, promotion and replication in the opposite direction. It uses only the Pelorus DBA account and statements from package flavor.
+// TestReparent takes two servers through replication, semi-sync, fencing, promotion and replication
+// in the opposite direction. It uses only the Pelorus DBA account and statements from package
+// flavor.
 func TestReparent(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
@@ -94,10 +98,12 @@ func TestReparent(t *testing.T) {
 			replicateFrom(b, f, first)
 			a.run(syncA.EnableSource(1)...)
 			waitFor(t, "an acker is connected", func() bool {
-				return syncA.ParseSemiSync(a.pairs(f.SemiSyncVariablesQuery()), a.pairs(f.SemiSyncStatusQuery())).HasAckers(1).IsTrue()
+				return syncA.ParseSemiSync(a.pairs(f.SemiSyncVariablesQuery()),
+					a.pairs(f.SemiSyncStatusQuery())).HasAckers(1).IsTrue()
 			})
 			checkSemiSync(t, a, b, f, syncA, syncB)
-			a.run("CREATE DATABASE my_shop", "CREATE TABLE my_shop.t (id INT PRIMARY KEY)", "INSERT INTO my_shop.t VALUES (1)")
+			a.run("CREATE DATABASE my_shop", "CREATE TABLE my_shop.t (id INT PRIMARY KEY)",
+				"INSERT INTO my_shop.t VALUES (1)")
 			checkCaughtUp(t, a, b, f)
 			if rows := len(a.column(f.ReplicasQuery())); rows != 1 {
 				t.Errorf("%d replicas are registered", rows)
@@ -140,7 +146,8 @@ func checkSemiSync(t *testing.T, a, b *session, f *flavor.Flavor, syncA, syncB *
 func checkCaughtUp(t *testing.T, source, replica *session, f *flavor.Flavor) {
 	t.Helper()
 	want := position(source, f)
-	if reached, err := f.ParseWaitResult(replica.value(f.WaitPosition(want.String(), 10*time.Second))); err != nil || !reached {
+	if reached, err := f.ParseWaitResult(replica.value(f.WaitPosition(want.String(), 10*time.Second))); err != nil ||
+		!reached {
 		t.Errorf("position %v is not reached: %v", want, err)
 	}
 	got := position(replica, f)
@@ -153,16 +160,19 @@ func checkCaughtUp(t *testing.T, source, replica *session, f *flavor.Flavor) {
 	} else if list, ok := want.Domains(); ok {
 		beyond = gtid.FromDomains(list.Add(gtid.Triple{Domain: list[0].Domain, Server: 99, Seq: list[0].Seq + 5}))
 	}
-	if reached, err := f.ParseWaitResult(replica.value(f.WaitPosition(beyond.String(), 10*time.Millisecond))); err != nil || reached {
+	if reached, err := f.ParseWaitResult(
+		replica.value(f.WaitPosition(beyond.String(), 10*time.Millisecond))); err != nil || reached {
 		t.Errorf("position %v: reached %v, %v", beyond, reached, err)
 	}
 	st := replica.replica(f)
-	if st.AutoPosition == nil || !*st.AutoPosition || st.Applied == nil || st.SourcePort == nil || st.LastIOErrno == nil || *st.LastIOErrno != 0 {
+	if st.AutoPosition == nil || !*st.AutoPosition || st.Applied == nil || st.SourcePort == nil ||
+		st.LastIOErrno == nil || *st.LastIOErrno != 0 {
 		t.Errorf("replica status: %+v", st)
 	}
 }
 
-// fence runs the flavor's fence sequence against a client with an open transaction. The first statement of the sequence may block.
+// fence runs the flavor's fence sequence against a client with an open transaction. The first
+// statement of the sequence may block.
 func fence(t *testing.T, srv *servers.Server, dba *session, f *flavor.Flavor) {
 	t.Helper()
 	app := login(t, srv, "pelorus_app", password)
@@ -173,10 +183,13 @@ func fence(t *testing.T, srv *servers.Server, dba *session, f *flavor.Flavor) {
 	}
 	app.wantError("COMMIT")
 	st := f.ParseState(dba.row(f.StateQuery()))
-	if st.ReadOnly == nil || !*st.ReadOnly || f.Has(flavor.OfflineMode) && !*st.OfflineMode || f.Has(flavor.SuperReadOnly) && !*st.SuperReadOnly {
+	if st.ReadOnly == nil || !*st.ReadOnly || f.Has(flavor.OfflineMode) && !*st.OfflineMode ||
+		f.Has(flavor.SuperReadOnly) && !*st.SuperReadOnly {
 		t.Errorf("after the fence: %+v", st)
 	}
-	waitFor(t, "no session of the application", func() bool { return len(dba.column(f.SessionsQuery([]string{"pelorus_app"}))) == 0 })
+	waitFor(t, "no session of the application", func() bool {
+		return len(dba.column(f.SessionsQuery([]string{"pelorus_app"}))) == 0
+	})
 	dba.run(f.AdmitClients()...)
 	login(t, srv, "pelorus_app", password).wantError("INSERT INTO my_shop.t VALUES (10)")
 	if got := dba.value("SELECT COUNT(*) FROM my_shop.t"); got != "1" {
@@ -188,22 +201,30 @@ func fence(t *testing.T, srv *servers.Server, dba *session, f *flavor.Flavor) {
 func TestGrants(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		dba, f := createAccounts(t, srv)
-		dba.run("CREATE DATABASE my_shop", "CREATE DATABASE myxshop", "CREATE TABLE my_shop.t (id INT PRIMARY KEY)", "SET GLOBAL log_bin_trust_function_creators=ON")
+		dba.run("CREATE DATABASE my_shop", "CREATE DATABASE myxshop", "CREATE TABLE my_shop.t (id INT PRIMARY KEY)",
+			"SET GLOBAL log_bin_trust_function_creators=ON")
 		app := login(t, srv, "pelorus_app", password)
-		app.run("USE my_shop", "INSERT INTO t VALUES (1)", "CREATE TABLE u (a INT)", "ALTER TABLE u ADD b INT", "CREATE INDEX i ON u (b)",
-			"CREATE TEMPORARY TABLE tt (a INT)", "CREATE VIEW v AS SELECT 1", "CREATE PROCEDURE p() SELECT 1", "CREATE TRIGGER tr BEFORE INSERT ON u FOR EACH ROW SET @a=1",
-			"SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE", "INSERT INTO _pelorus.redo VALUES (1)", "DELETE FROM _pelorus.redo",
-			"INSERT INTO _pelorus.decision VALUES (1)", "LOCK TABLES t WRITE", "UNLOCK TABLES", f.TrackGTID(""), f.StatementTimeout(time.Second))
+		app.run("USE my_shop", "INSERT INTO t VALUES (1)", "CREATE TABLE u (a INT)", "ALTER TABLE u ADD b INT",
+			"CREATE INDEX i ON u (b)",
+			"CREATE TEMPORARY TABLE tt (a INT)", "CREATE VIEW v AS SELECT 1", "CREATE PROCEDURE p() SELECT 1",
+			"CREATE TRIGGER tr BEFORE INSERT ON u FOR EACH ROW SET @a=1",
+			"SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE", "INSERT INTO _pelorus.redo VALUES (1)",
+			"DELETE FROM _pelorus.redo",
+			"INSERT INTO _pelorus.decision VALUES (1)", "LOCK TABLES t WRITE", "UNLOCK TABLES", f.TrackGTID(""),
+			f.StatementTimeout(time.Second))
 		for _, q := range []string{
-			"CREATE TABLE myxshop.t (a INT)", "DROP TABLE _pelorus.redo", "CREATE TABLE _pelorus.x (a INT)", "SET SESSION sql_log_bin=0",
-			"SET GLOBAL read_only=ON", "CREATE USER x", "GRANT SELECT ON my_shop.* TO root@localhost", "SELECT * FROM mysql.user", "SHUTDOWN", "FLUSH TABLES",
+			"CREATE TABLE myxshop.t (a INT)", "DROP TABLE _pelorus.redo", "CREATE TABLE _pelorus.x (a INT)",
+			"SET SESSION sql_log_bin=0",
+			"SET GLOBAL read_only=ON", "CREATE USER x", "GRANT SELECT ON my_shop.* TO root@localhost",
+			"SELECT * FROM mysql.user", "SHUTDOWN", "FLUSH TABLES",
 			"SET GLOBAL max_connections=5", f.StopReplication(), "SELECT 1 INTO OUTFILE '/tmp/pelorus-never'",
 		} {
 			app.wantError(q)
 		}
 		for user, queries := range map[string][]string{
-			"pelorus_repl":   {"SELECT * FROM my_shop.t", "CREATE TABLE my_shop.y (a INT)", "SET GLOBAL read_only=OFF"},
-			"pelorus_stream": {"CREATE TABLE myxshop.y (a INT)", "DROP TABLE _pelorus.redo", "SET GLOBAL read_only=OFF", "CREATE USER x"},
+			"pelorus_repl": {"SELECT * FROM my_shop.t", "CREATE TABLE my_shop.y (a INT)", "SET GLOBAL read_only=OFF"},
+			"pelorus_stream": {"CREATE TABLE myxshop.y (a INT)", "DROP TABLE _pelorus.redo", "SET GLOBAL read_only=OFF",
+				"CREATE USER x"},
 		} {
 			s := login(t, srv, user, password)
 			for _, q := range queries {
@@ -211,7 +232,8 @@ func TestGrants(t *testing.T) {
 			}
 		}
 		stream := login(t, srv, "pelorus_stream", password)
-		stream.run("SELECT * FROM my_shop.t", "INSERT INTO my_shop.t VALUES (2)", f.BinlogStatusQuery(), "SELECT * FROM _pelorus.redo")
+		stream.run("SELECT * FROM my_shop.t", "INSERT INTO my_shop.t VALUES (2)", f.BinlogStatusQuery(),
+			"SELECT * FROM _pelorus.redo")
 		for _, g := range dba.column("SHOW GRANTS") {
 			if strings.Contains(g, "SUPER") || strings.Contains(g, "FILE") {
 				t.Errorf("the administrator has %s", g)

@@ -1,4 +1,6 @@
-// Package server checks the assumptions of the pure packages under internal/mysql against real MySQL and MariaDB servers. It covers the statements and grants of mysql/flavor, the set operations of mysql/gtid, and the formatting, aggregation and collations of mysql/value.
+// Package server checks the assumptions of the pure packages under internal/mysql against real
+// MySQL and MariaDB servers. It covers the statements and grants of mysql/flavor, the set
+// operations of mysql/gtid, and the formatting, aggregation and collations of mysql/value.
 //
 // It runs no Pelorus processes.
 package server
@@ -78,7 +80,8 @@ func (s *session) queryAll(q string) (cols []string, rows [][]*string) {
 	return cols, rows
 }
 
-// row returns the first row keyed by column name, omitting NULLs. It returns nil if there are no rows.
+// row returns the first row keyed by column name, omitting NULLs. It returns nil if there are no
+// rows.
 func (s *session) row(q string) map[string]string {
 	s.t.Helper()
 	cols, rows := s.queryAll(q)

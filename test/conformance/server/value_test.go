@@ -33,7 +33,8 @@ func TestValuesAndSets(t *testing.T) {
 	})
 }
 
-// testDoubles compares how Pelorus and the server format random doubles. The last digit may differ by one if both strings represent the same double.
+// testDoubles compares how Pelorus and the server format random doubles. The last digit may differ
+// by one if both strings represent the same double.
 func testDoubles(t *testing.T, s *session) {
 	s.run("CREATE TABLE dd (id INT AUTO_INCREMENT PRIMARY KEY, x DOUBLE)")
 	r := rand.New(rand.NewPCG(seed, 1))
@@ -69,7 +70,8 @@ func testDoubles(t *testing.T, s *session) {
 	}
 }
 
-// testSums merges partial SUM and AVG results, as if from shards, and compares them with the server's result for all rows.
+// testSums merges partial SUM and AVG results, as if from shards, and compares them with the
+// server's result for all rows.
 func testSums(t *testing.T, s *session) {
 	r := rand.New(rand.NewPCG(seed, 2))
 	for i, typ := range []string{"INT", "BIGINT UNSIGNED", "DECIMAL(12,2)", "DECIMAL(65,30)", "DECIMAL(30,0)"} {
@@ -129,10 +131,12 @@ func testOrder(t *testing.T, s *session) {
 		{"DECIMAL(40,10)", 246, func() string { return fmt.Sprintf("%d.%d", r.IntN(41)-20, r.IntN(1000)) }},
 		{"DOUBLE", 5, func() string { return fmt.Sprint(r.NormFloat64() * math.Pow(10, float64(r.IntN(40)-20))) }},
 		{"TIME(6)", 11, func() string {
-			return fmt.Sprintf("'%s%d:%02d:%02d.%06d'", []string{"", "-"}[r.IntN(2)], r.IntN(838), r.IntN(60), r.IntN(60), r.IntN(1000000))
+			return fmt.Sprintf("'%s%d:%02d:%02d.%06d'", []string{"", "-"}[r.IntN(2)], r.IntN(838), r.IntN(60),
+				r.IntN(60), r.IntN(1000000))
 		}},
 		{"DATETIME(6)", 12, func() string {
-			return fmt.Sprintf("'%04d-%02d-%02d %02d:00:00.%06d'", 1000+r.IntN(9000), 1+r.IntN(12), 1+r.IntN(28), r.IntN(24), r.IntN(1000000))
+			return fmt.Sprintf("'%04d-%02d-%02d %02d:00:00.%06d'", 1000+r.IntN(9000), 1+r.IntN(12), 1+r.IntN(28),
+				r.IntN(24), r.IntN(1000000))
 		}},
 		{"VARBINARY(20)", 253, func() string { return fmt.Sprintf("x'%x'", r.IntN(100000)+0x100000) }},
 		{"YEAR", 13, func() string { return strconv.Itoa(1901 + r.IntN(200)) }},
@@ -174,7 +178,8 @@ func testQuoting(t *testing.T, s *session) {
 		if got := s.value("SELECT HEX(" + lit + ")"); got != strings.ToUpper(hex.EncodeToString([]byte(text))) {
 			t.Errorf("mode %q: the literal reads as %s", mode, got)
 		}
-		if got := s.value("SELECT HEX(" + string(value.AppendBytes(nil, all)) + ")"); got != strings.ToUpper(hex.EncodeToString(all)) {
+		if got := s.value("SELECT HEX(" + string(value.AppendBytes(nil, all)) + ")"); got != strings.ToUpper(
+			hex.EncodeToString(all)) {
 			t.Errorf("mode %q: the bytes read as %s", mode, got)
 		}
 	}
@@ -182,10 +187,12 @@ func testQuoting(t *testing.T, s *session) {
 	s.run("CREATE TABLE " + value.Ident("a`b c") + " (x INT)")
 }
 
-// testCollations compares the built-in collation table with the server's. A newer server may have additional collations.
+// testCollations compares the built-in collation table with the server's. A newer server may have
+// additional collations.
 func testCollations(t *testing.T, s *session) {
 	flavor := s.detect().Kind()
-	query := "SELECT id, collation_name, character_set_name, IF(pad_attribute='NO PAD', 1, 0) FROM information_schema.COLLATIONS"
+	query := "SELECT id, collation_name, character_set_name, IF(pad_attribute='NO PAD', 1, 0) FROM " +
+		"information_schema.COLLATIONS"
 	if flavor == gtid.MariaDB {
 		query = "SELECT id, full_collation_name, character_set_name, full_collation_name LIKE '%nopad%' OR id = 63" +
 			" FROM information_schema.COLLATION_CHARACTER_SET_APPLICABILITY"
@@ -234,7 +241,9 @@ func testSets(t *testing.T, s *session) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		row := s.row(fmt.Sprintf("SELECT GTID_SUBTRACT('%s','%s') AS minus, GTID_SUBTRACT('%s','') AS self, GTID_SUBSET('%s','%s') AS subset", a, b, a, a, b))
+		row := s.row(
+			fmt.Sprintf("SELECT GTID_SUBTRACT('%s','%s') AS minus, GTID_SUBTRACT('%s','') AS self, "+
+				"GTID_SUBSET('%s','%s') AS subset", a, b, a, a, b))
 		oneLine := func(s string) string { return strings.ReplaceAll(s, "\n", "") }
 		if got := x.Subtract(y).String(); got != oneLine(row["minus"]) {
 			t.Errorf("%s minus %s: %s, the server returns %s", a, b, got, row["minus"])

@@ -22,7 +22,9 @@ const (
 	clients          = 4
 )
 
-// TestTransfersUnderRandomFaults transfers money between shards through several gateways while servers restart, connections are killed and coordinators are unreachable. All faults derive from one seed. Set PELORUS_SEED to repeat the faults of a run and PELORUS_TIER=long to run longer.
+// TestTransfersUnderRandomFaults transfers money between shards through several gateways while
+// servers restart, connections are killed and coordinators are unreachable. All faults derive from
+// one seed. Set PELORUS_SEED to repeat the faults of a run and PELORUS_TIER=long to run longer.
 func TestTransfersUnderRandomFaults(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	if text := os.Getenv("PELORUS_SEED"); text != "" {
@@ -71,7 +73,8 @@ func (fx *fixture) runBank(seed uint64) {
 			count := logs[0][p.id]
 			switch {
 			case count != logs[1][p.id] || count > 1:
-				fx.t.Errorf("%s was applied %d times on one shard and %d times on the other", p.id, count, logs[1][p.id])
+				fx.t.Errorf("%s was applied %d times on one shard and %d times on the other",
+					p.id, count, logs[1][p.id])
 			case p.err == nil && count == 0:
 				fx.t.Errorf("%s was acknowledged but is missing", p.id)
 			case p.err != nil && !errors.Is(p.err, txn.ErrInDoubt) && count == 1:
@@ -93,11 +96,15 @@ func (fx *fixture) runBank(seed uint64) {
 	}
 }
 
-// runClient runs transfers until ctx is done. It completes the transaction in progress before returning.
+// runClient runs transfers until ctx is done. It completes the transaction in progress before
+// returning.
 func (fx *fixture) runClient(ctx context.Context, number int, g *testGateway, rng *rand.Rand) []clientResult {
 	var out []clientResult
 	for i := 0; ctx.Err() == nil; i++ {
-		tr := transfer{ID: fmt.Sprintf("bank-%d-%d", number, i), From: rng.IntN(accounts), To: rng.IntN(accounts), Amount: 1 + rng.IntN(50), First: rng.IntN(2)}
+		tr := transfer{
+			ID: fmt.Sprintf("bank-%d-%d", number, i), From: rng.IntN(accounts), To: rng.IntN(accounts),
+			Amount: 1 + rng.IntN(50), First: rng.IntN(2),
+		}
 		disconnectStep, roll := "", rng.IntN(40)
 		if roll < len(txn.Steps()) {
 			disconnectStep = txn.Steps()[roll]
@@ -117,7 +124,8 @@ func (fx *fixture) runClient(ctx context.Context, number int, g *testGateway, rn
 	return out
 }
 
-// injectFaults injects random faults until ctx is done and reverts each one. It returns the number of faults of each kind.
+// injectFaults injects random faults until ctx is done and reverts each one. It returns the number
+// of faults of each kind.
 func (fx *fixture) injectFaults(ctx context.Context, rng *rand.Rand) map[string]int {
 	counts := map[string]int{}
 	for sleep(ctx, time.Duration(200+rng.IntN(1500))*time.Millisecond) {

@@ -25,7 +25,8 @@ const bankVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "
 const bankSchema = `CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL);
 CREATE TABLE log (account int NOT NULL, txn varchar(40) NOT NULL, side int NOT NULL, at datetime(6) NOT NULL, PRIMARY KEY (account, txn, side));`
 
-// TestTransfersInFullCluster is like TestTransfersUnderRandomFaults but uses a complete cluster and a standard driver. It sends SIGKILL to gateway and server processes.
+// TestTransfersInFullCluster is like TestTransfersUnderRandomFaults but uses a complete cluster and
+// a standard driver. It sends SIGKILL to gateway and server processes.
 func TestTransfersInFullCluster(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -35,7 +36,8 @@ func TestTransfersInFullCluster(t *testing.T) {
 	}
 }
 
-// customers is the number of bank accounts in a complete cluster. Each starts with a balance of 1000.
+// customers is the number of bank accounts in a complete cluster. Each starts with a balance of
+// 1000.
 const customers = 40
 
 // startBankCluster starts a cluster with a populated bank keyspace.
@@ -65,7 +67,8 @@ keyspaces:
 	return c
 }
 
-// startTransfers starts clients that transfer money until ctx is done, each through one of the gateways. The returned function waits for the clients and returns their results.
+// startTransfers starts clients that transfer money until ctx is done, each through one of the
+// gateways. The returned function waits for the clients and returns their results.
 func startTransfers(ctx context.Context, gateways ...*sql.DB) (collectResults func() [][]clientResult) {
 	var wg sync.WaitGroup
 	results := make([][]clientResult, clients)
@@ -74,7 +77,8 @@ func startTransfers(ctx context.Context, gateways ...*sql.DB) (collectResults fu
 		wg.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
 				id := fmt.Sprintf("%d-%d", i, n)
-				err := execTransfer(gateways[i%len(gateways)], id, rng.IntN(customers), rng.IntN(customers), 1+rng.IntN(50))
+				err := execTransfer(gateways[i%len(gateways)], id, rng.IntN(customers), rng.IntN(customers),
+					1+rng.IntN(50))
 				results[i] = append(results[i], clientResult{id, err})
 				if err != nil {
 					sleep(ctx, 50*time.Millisecond)
@@ -85,7 +89,8 @@ func startTransfers(ctx context.Context, gateways ...*sql.DB) (collectResults fu
 	return func() [][]clientResult { wg.Wait(); return results }
 }
 
-// waitClusterResolved waits until no shard has unresolved transactions. The test fails if that takes longer than recoveryTimeout.
+// waitClusterResolved waits until no shard has unresolved transactions. The test fails if that
+// takes longer than recoveryTimeout.
 func waitClusterResolved(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
 	began := time.Now()
@@ -121,13 +126,15 @@ func runClusterBank(t *testing.T, flavor string) {
 	waitClusterResolved(t, c)
 	audit(t, c.DB("bank"), results, customers*1000)
 	for _, verb := range []string{"show", "retry", "discard"} {
-		if _, err := c.Try("transaction", verb, "bank/-80", "none"); err == nil || !strings.Contains(err.Error(), "no record of this transaction") {
+		if _, err := c.Try("transaction", verb, "bank/-80", "none"); err == nil ||
+			!strings.Contains(err.Error(), "no record of this transaction") {
 			t.Errorf("%s of a nonexistent transaction: %v", verb, err)
 		}
 	}
 }
 
-// pickProcess returns the name of a random running process with the given role. It waits for one, because servers may be restarting.
+// pickProcess returns the name of a random running process with the given role. It waits for one,
+// because servers may be restarting.
 func pickProcess(c *cluster.Cluster, role string, rng *rand.Rand) string {
 	var names []string
 	c.WaitFor("a process of role "+role, func() error {
@@ -145,7 +152,8 @@ func pickProcess(c *cluster.Cluster, role string, rng *rand.Rand) string {
 	return names[rng.IntN(len(names))]
 }
 
-// errInDoubt marks an error returned by COMMIT, after which the transaction may or may not have committed.
+// errInDoubt marks an error returned by COMMIT, after which the transaction may or may not have
+// committed.
 var errInDoubt = errors.New("commit outcome is unknown")
 
 func execTransfer(db *sql.DB, id string, from, to, amount int) error {

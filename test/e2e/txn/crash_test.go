@@ -88,12 +88,13 @@ func (fx *fixture) gatewayFreezes() {
 		id := "frozen-" + step
 		reached, resume, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 		go func() {
-			done <- g.run(fx.t.Context(), transfer{ID: id, From: i, To: i, Amount: 3, First: i % 2}, txn.Hooks{At: func(s string) {
-				if s == step {
-					close(reached)
-					<-resume
-				}
-			}})
+			done <- g.run(fx.t.Context(), transfer{ID: id, From: i, To: i, Amount: 3, First: i % 2},
+				txn.Hooks{At: func(s string) {
+					if s == step {
+						close(reached)
+						<-resume
+					}
+				}})
 		}()
 		select {
 		case <-reached:
@@ -172,7 +173,8 @@ func (fx *fixture) serverDies() {
 	}
 }
 
-// allProcessesDie kills the gateway at each step and then both servers. It kills the participant again during its recovery.
+// allProcessesDie kills the gateway at each step and then both servers. It kills the participant
+// again during its recovery.
 func (fx *fixture) allProcessesDie() {
 	for i, step := range txn.Steps() {
 		id := "all-" + step
@@ -203,7 +205,9 @@ func (fx *fixture) forEachNode(mask int, f func(*node)) {
 	wg.Wait()
 }
 
-// coordinatorUnreachable restarts a participant of a decided transaction while the coordinator is unreachable. The participant accepts writes, but keeps the transaction's rows locked until the coordinator responds.
+// coordinatorUnreachable restarts a participant of a decided transaction while the coordinator is
+// unreachable. The participant accepts writes, but keeps the transaction's rows locked until the
+// coordinator responds.
 func (fx *fixture) coordinatorUnreachable() {
 	coordinator, participant := fx.nodes[0], fx.nodes[1]
 	fx.setUnreachable(coordinator.name, true)
@@ -217,7 +221,8 @@ func (fx *fixture) coordinatorUnreachable() {
 	if err := participant.db.Exec(ctx, "SET innodb_lock_wait_timeout = 1", row+"9"); err != nil {
 		fx.t.Errorf("the server rejects writes to unrelated rows: %v", err)
 	}
-	if err := participant.db.Exec(ctx, "SET innodb_lock_wait_timeout = 1", row+"8"); err == nil || !strings.Contains(err.Error(), "1205") {
+	if err := participant.db.Exec(ctx, "SET innodb_lock_wait_timeout = 1", row+"8"); err == nil ||
+		!strings.Contains(err.Error(), "1205") {
 		fx.t.Errorf("a row of an undecided transaction is not locked: %v", err)
 	}
 	if s := participant.resolver.State(); s.Working != 1 {
@@ -230,7 +235,8 @@ func (fx *fixture) coordinatorUnreachable() {
 	}
 }
 
-// replayFails removes a table that a decided transaction needs. The resolver must keep the redo record and report the failure.
+// replayFails removes a table that a decided transaction needs. The resolver must keep the redo
+// record and report the failure.
 func (fx *fixture) replayFails() {
 	participant := fx.nodes[1]
 	fx.createUnreplayable("lost")
@@ -248,12 +254,14 @@ func (fx *fixture) replayFails() {
 	}
 }
 
-// createUnreplayable creates a transaction that is committed on the coordinator and cannot be replayed on the participant.
+// createUnreplayable creates a transaction that is committed on the coordinator and cannot be
+// replayed on the participant.
 func (fx *fixture) createUnreplayable(id string) {
 	participant := fx.nodes[1]
 	fx.setUnreachable(fx.nodes[0].name, true)
 	fx.crashGatewayAt(transfer{ID: id, From: 0, To: 0, Amount: 1}, "decided")
-	// A running replay locks the table. Restart the server and remove the table, as an incorrect restore would.
+	// A running replay locks the table. Restart the server and remove the table, as an incorrect
+	// restore would.
 	participant.exec("SET GLOBAL innodb_lock_wait_timeout = 1")
 	participant.kill()
 	ctx, cancel := context.WithTimeout(fx.t.Context(), time.Minute)
@@ -263,14 +271,17 @@ func (fx *fixture) createUnreplayable(id string) {
 	participant.exec("RENAME TABLE bank.log TO bank.gone")
 	participant.resolver.Start()
 	fx.setUnreachable(fx.nodes[0].name, false)
-	fx.waitFor("the failure is reported", recoveryTimeout, func() bool { return participant.resolver.State().Failing == 1 })
+	fx.waitFor("the failure is reported", recoveryTimeout, func() bool {
+		return participant.resolver.State().Failing == 1
+	})
 }
 
 // onlyUnresolved returns the participant's only unresolved transaction, as shown to an operator.
 func (fx *fixture) onlyUnresolved() txresolver.Transaction {
 	fx.t.Helper()
 	list, err := fx.nodes[1].resolver.List(fx.t.Context())
-	if err != nil || len(list) != 1 || !list[0].ReplayFailed || list[0].Attempts == 0 || !strings.Contains(list[0].Err.Error(), "1146") {
+	if err != nil || len(list) != 1 || !list[0].ReplayFailed || list[0].Attempts == 0 ||
+		!strings.Contains(list[0].Err.Error(), "1146") {
 		fx.t.Fatalf("%+v (%v), want one transaction lost because of a missing table", list, err)
 	}
 	t, err := fx.nodes[1].resolver.Find(fx.t.Context(), list[0].TxnID)
@@ -280,7 +291,8 @@ func (fx *fixture) onlyUnresolved() txresolver.Transaction {
 	return t
 }
 
-// discardAndApplyManually discards a transaction that cannot be replayed and then runs its statements manually, as an operator would.
+// discardAndApplyManually discards a transaction that cannot be replayed and then runs its
+// statements manually, as an operator would.
 func (fx *fixture) discardAndApplyManually() {
 	participant := fx.nodes[1]
 	fx.createUnreplayable("discarded")
@@ -308,13 +320,16 @@ func (fx *fixture) discardAndApplyManually() {
 	}
 }
 
-// replayOnChangedRows changes a row after a decided transaction loses its connection and before it is replayed. The replay then affects different rows. It must still commit, and a metric must report the mismatch.
+// replayOnChangedRows changes a row after a decided transaction loses its connection and before it
+// is replayed. The replay then affects different rows. It must still commit, and a metric must
+// report the mismatch.
 func (fx *fixture) replayOnChangedRows() {
 	participant := fx.nodes[1]
 	participant.resolver.Stop()
 	fx.crashGatewayAt(transfer{ID: "changed", From: 1, To: 1, Amount: 2}, "decided")
 	fx.waitFor("the transaction's rows are unlocked", recoveryTimeout, func() bool {
-		// innodb_trx is unsuitable here: its cache is never refreshed while it is polled more than ten times per second.
+		// innodb_trx is unsuitable here: its cache is never refreshed while it is polled more than
+		// ten times per second.
 		_, err := participant.queryValue("SELECT id FROM bank.account WHERE id = 1 FOR UPDATE NOWAIT")
 		return err == nil
 	})
@@ -349,7 +364,9 @@ func (n *node) counter(name string) float64 {
 	return 0
 }
 
-// discardWhileCommitting checks that a transaction cannot be discarded while a gateway is committing it. The resolver loop is stopped so that it cannot abort the transaction in a slow run.
+// discardWhileCommitting checks that a transaction cannot be discarded while a gateway is
+// committing it. The resolver loop is stopped so that it cannot abort the transaction in a slow
+// run.
 func (fx *fixture) discardWhileCommitting() {
 	fx.nodes[1].stopResolver()
 	<-fx.nodes[1].done

@@ -14,7 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestTransfersDuringFailover runs transfers through two gateways while the primary of each shard in turn is killed permanently, together with a gateway. The promoted replicas must resolve the transactions in their redo tables.
+// TestTransfersDuringFailover runs transfers through two gateways while the primary of each shard
+// in turn is killed permanently, together with a gateway. The promoted replicas must resolve the
+// transactions in their redo tables.
 func TestTransfersDuringFailover(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -36,7 +38,8 @@ func TestTransfersDuringFailover(t *testing.T) {
 					}
 					return nil
 				})
-				t.Logf("%s: %s died with a gateway, %s became primary after %.1f s", shard, dead, primaryOf(t, c, shard), time.Since(began).Seconds())
+				t.Logf("%s: %s died with a gateway, %s became primary after %.1f s",
+					shard, dead, primaryOf(t, c, shard), time.Since(began).Seconds())
 				c.Pelorus("local", "restart", fmt.Sprintf("gateway-%d", i+1), "--dir", c.Dir)
 			}
 			sleep(ctx, 2*time.Second)

@@ -21,7 +21,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// recoveryTimeout is the time allowed after the last fault for every transaction to commit or roll back on all shards.
+// recoveryTimeout is the time allowed after the last fault for every transaction to commit or roll
+// back on all shards.
 const recoveryTimeout = 30 * time.Second
 
 // app is the MySQL account used by gateways. It gets the privileges that an agent would grant.
@@ -89,8 +90,12 @@ func newFixture(t *testing.T, flavorKind string) *fixture {
 	t.Helper()
 	fx := &fixture{t: t, unreachable: map[string]bool{}}
 	for i, name := range []string{"bank/-80", "bank/80-"} {
-		srv := servers.StartWith(t, flavorKind, servers.Options{Durable: true, ServerID: uint32(i + 1), Extra: []string{"innodb_lock_wait_timeout = 2"}})
-		n := &node{t: t, name: name, srv: srv, db: dba.Open(dba.Config{Network: "unix", Addr: srv.Socket, User: "root"})}
+		srv := servers.StartWith(t, flavorKind, servers.Options{
+			Durable: true, ServerID: uint32(i + 1), Extra: []string{"innodb_lock_wait_timeout = 2"},
+		})
+		n := &node{
+			t: t, name: name, srv: srv, db: dba.Open(dba.Config{Network: "unix", Addr: srv.Socket, User: "root"}),
+		}
 		t.Cleanup(n.db.Close)
 		var err error
 		if n.fl, _, err = flavor.Detect(srv.Version); err != nil {
@@ -111,8 +116,10 @@ func (n *node) setUp() {
 	account := flavor.Account{User: app.User, Password: app.Password, Role: flavor.RoleApp}
 	statements = append(statements, n.fl.CreateAccount(account)...)
 	statements = append(statements, n.fl.Grants(account, "bank")...)
-	statements = append(statements, "CREATE DATABASE bank", "CREATE TABLE bank.account (id int PRIMARY KEY, balance int NOT NULL) ENGINE=InnoDB",
-		"CREATE TABLE bank.log (id int AUTO_INCREMENT PRIMARY KEY, txn varbinary(64) NOT NULL, at datetime(6) NOT NULL) ENGINE=InnoDB")
+	statements = append(statements, "CREATE DATABASE bank",
+		"CREATE TABLE bank.account (id int PRIMARY KEY, balance int NOT NULL) ENGINE=InnoDB",
+		"CREATE TABLE bank.log (id int AUTO_INCREMENT PRIMARY KEY, txn varbinary(64) NOT NULL, at datetime(6) NOT "+
+			"NULL) ENGINE=InnoDB")
 	for i := range accounts {
 		statements = append(statements, fmt.Sprintf("INSERT INTO bank.account VALUES (%d, 1000)", i))
 	}
@@ -124,7 +131,8 @@ func (n *node) startResolver(fx *fixture) {
 	log := slog.New(slog.NewTextHandler(logWriter{n.t}, &slog.HandlerOptions{Level: slog.LevelInfo})).With("on", n.name)
 	n.metrics = prometheus.NewRegistry()
 	n.resolver = txresolver.New(txresolver.Config{
-		Network: "unix", Addr: n.srv.Socket, App: app, Admin: credentials.Login{User: "root"}, Shards: fx, Log: log, Timings: shortTimeouts(), Registerer: n.metrics,
+		Network: "unix", Addr: n.srv.Socket, App: app, Admin: credentials.Login{User: "root"}, Shards: fx, Log: log,
+		Timings: shortTimeouts(), Registerer: n.metrics,
 	})
 	n.resolver.Start()
 	n.runResolver()
@@ -135,7 +143,8 @@ func (n *node) startResolver(fx *fixture) {
 	})
 }
 
-// runResolver scans for unresolved transactions in the background until n.stopResolver is called. It then closes n.done.
+// runResolver scans for unresolved transactions in the background until n.stopResolver is called.
+// It then closes n.done.
 func (n *node) runResolver() {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -159,7 +168,8 @@ func (n *node) exec(statements ...string) {
 	}
 }
 
-// queryValue returns the first value of a query result. It returns "" and an error if the server is down.
+// queryValue returns the first value of a query result. It returns "" and an error if the server is
+// down.
 func (n *node) queryValue(sql string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
@@ -172,7 +182,8 @@ func (n *node) queryValue(sql string) (string, error) {
 
 // killSessions kills all gateway sessions, ignoring those that have already ended.
 func (n *node) killSessions() error {
-	ids, err := n.queryValue("SELECT GROUP_CONCAT(ID) FROM information_schema.PROCESSLIST WHERE USER = '" + app.User + "'")
+	ids, err := n.queryValue("SELECT GROUP_CONCAT(ID) FROM information_schema.PROCESSLIST WHERE USER = '" +
+		app.User + "'")
 	if err != nil {
 		return err
 	}
@@ -218,11 +229,13 @@ func (n *node) kill() {
 // maxStartAttempts limits the attempts to start a server that exits during startup.
 const maxStartAttempts = 3
 
-// restart restarts a primary as its agent would. The server starts fenced and becomes writable once unresolved transactions have reacquired their locks.
+// restart restarts a primary as its agent would. The server starts fenced and becomes writable once
+// unresolved transactions have reacquired their locks.
 func (n *node) restart() {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
-	// MariaDB was once seen to crash during crash recovery after being killed under load. An agent would retry the start.
+	// MariaDB was once seen to crash during crash recovery after being killed under load. An agent
+	// would retry the start.
 	for attempt := 1; ; attempt++ {
 		_, err := n.srv.Start(ctx, mysqld.StartOptions{Role: mysqld.RolePrimary})
 		if err == nil {
@@ -244,7 +257,8 @@ func (n *node) restart() {
 	n.resolver.Start()
 }
 
-// startWritable starts a server with writes enabled. Unlike restart, it does not restore locks first.
+// startWritable starts a server with writes enabled. Unlike restart, it does not restore locks
+// first.
 func (n *node) startWritable(ctx context.Context) {
 	n.t.Helper()
 	if _, err := n.srv.Start(ctx, mysqld.StartOptions{Role: mysqld.RolePrimary, Open: true}); err != nil {
@@ -292,7 +306,8 @@ func (fx *fixture) waitResolved() {
 	begin := time.Now()
 	fx.waitFor("no redo record or commit decision remains", recoveryTimeout, func() bool {
 		for _, n := range fx.nodes {
-			v, err := n.queryValue("SELECT (SELECT COUNT(*) FROM _pelorus.redo) + (SELECT COUNT(*) FROM _pelorus.decision)")
+			v, err := n.queryValue(
+				"SELECT (SELECT COUNT(*) FROM _pelorus.redo) + (SELECT COUNT(*) FROM _pelorus.decision)")
 			if err != nil || v != "0" {
 				return false
 			}
@@ -301,11 +316,13 @@ func (fx *fixture) waitResolved() {
 	})
 	fx.t.Logf("resolved after %v", time.Since(begin).Round(time.Millisecond))
 	for _, n := range fx.nodes {
-		n.exec("SET innodb_lock_wait_timeout = 10", "UPDATE bank.account SET balance = balance + 1", "UPDATE bank.account SET balance = balance - 1")
+		n.exec("SET innodb_lock_wait_timeout = 10", "UPDATE bank.account SET balance = balance + 1",
+			"UPDATE bank.account SET balance = balance - 1")
 	}
 }
 
-// checkAtomic checks that a transaction's row in bank.log exists exactly once on both shards or on neither. It reports whether the transaction committed.
+// checkAtomic checks that a transaction's row in bank.log exists exactly once on both shards or on
+// neither. It reports whether the transaction committed.
 func (fx *fixture) checkAtomic(txn string) (committed bool) {
 	fx.t.Helper()
 	var counts [2]string

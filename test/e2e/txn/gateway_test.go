@@ -32,15 +32,18 @@ func newTestGateway(names, addrs [2]string) *testGateway {
 	g := &testGateway{names: names}
 	for i, addr := range addrs {
 		g.pools[i] = pool.New(pool.Config{
-			Dial: client.Config{Addr: addr, User: app.User, Password: app.Password, Database: "bank", ConnectTimeout: 5 * time.Second},
-			Max:  50, Wait: 5 * time.Second, IdleTimeout: time.Minute, MaxHandles: 10,
+			Dial: client.Config{
+				Addr: addr, User: app.User, Password: app.Password, Database: "bank", ConnectTimeout: 5 * time.Second,
+			},
+			Max: 50, Wait: 5 * time.Second, IdleTimeout: time.Minute, MaxHandles: 10,
 		})
 	}
 	return g
 }
 
 func (fx *fixture) newGateway() *testGateway {
-	g := newTestGateway([2]string{fx.nodes[0].name, fx.nodes[1].name}, [2]string{fx.nodes[0].srv.Addr, fx.nodes[1].srv.Addr})
+	g := newTestGateway([2]string{fx.nodes[0].name, fx.nodes[1].name},
+		[2]string{fx.nodes[0].srv.Addr, fx.nodes[1].srv.Addr})
 	fx.t.Cleanup(g.close)
 	return g
 }
@@ -81,7 +84,8 @@ type transfer struct {
 	First int
 }
 
-// run executes the transfer as a gateway session would: it begins, writes, commits and releases the connections.
+// run executes the transfer as a gateway session would: it begins, writes, commits and releases the
+// connections.
 func (g *testGateway) run(ctx context.Context, tr transfer, hooks txn.Hooks) error {
 	parts := make([]txn.Participant, 0, 2)
 	broken := []*pool.Conn{}
@@ -110,13 +114,18 @@ func (g *testGateway) run(ctx context.Context, tr transfer, hooks txn.Hooks) err
 		if i == 1 {
 			change = fmt.Sprintf("UPDATE account SET balance = balance + %d WHERE id = %d", tr.Amount, tr.To)
 		}
-		for _, sql := range []string{"START TRANSACTION", change, "INSERT INTO log (txn, at) VALUES ('" + tr.ID + "', NOW(6))"} {
+		for _, sql := range []string{
+			"START TRANSACTION", change, "INSERT INTO log (txn, at) VALUES ('" + tr.ID + "', NOW(6))",
+		} {
 			ok, err := conn.Exec(ctx, sql)
 			if err != nil {
 				return err
 			}
 			if sql != "START TRANSACTION" {
-				p.Redo = append(p.Redo, redo.Statement{SQL: []byte(sql), InsertID: ok.InsertID, UnixMicro: time.Now().UnixMicro(), Affected: int64(ok.Affected)})
+				p.Redo = append(p.Redo, redo.Statement{
+					SQL: []byte(sql), InsertID: ok.InsertID, UnixMicro: time.Now().UnixMicro(),
+					Affected: int64(ok.Affected),
+				})
 			}
 		}
 	}
@@ -175,7 +184,8 @@ func (fx *fixture) crashGatewayAt(tr transfer, step string) {
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), crashJobEnv+"="+string(text))
 	out, err := cmd.CombinedOutput()
-	if status, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); !ok || !status.Signaled() || status.Signal() != syscall.SIGKILL {
+	if status, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); !ok || !status.Signaled() ||
+		status.Signal() != syscall.SIGKILL {
 		fx.t.Fatalf("the gateway was not killed at %s: %v\n%s", step, err, out)
 	}
 }

@@ -10,10 +10,13 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// unresponsivePrefix is the name prefix of shards whose servers accept connections but never respond.
+// unresponsivePrefix is the name prefix of shards whose servers accept connections but never
+// respond.
 const unresponsivePrefix = "bank/dark"
 
-// TestUnresponsiveShardsDoNotBlockResolver gives the resolver more work for unresponsive shards than it can process at once. A later transaction between healthy shards must not wait for that work.
+// TestUnresponsiveShardsDoNotBlockResolver gives the resolver more work for unresponsive shards
+// than it can process at once. A later transaction between healthy shards must not wait for that
+// work.
 func TestUnresponsiveShardsDoNotBlockResolver(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -26,7 +29,8 @@ func TestUnresponsiveShardsDoNotBlockResolver(t *testing.T) {
 	}
 }
 
-// startUnresponsiveServer starts the listener for the unresponsive shards. The returned channel is closed on the first connection.
+// startUnresponsiveServer starts the listener for the unresponsive shards. The returned channel is
+// closed on the first connection.
 func (fx *fixture) startUnresponsiveServer() (connected chan struct{}) {
 	fx.t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -61,13 +65,16 @@ func (fx *fixture) startUnresponsiveServer() (connected chan struct{}) {
 	return connected
 }
 
-// unresponsiveParticipants creates old commit decisions that can be purged only after querying unresponsive shards. Querying all of them takes far longer than the healthy transaction is allowed.
+// unresponsiveParticipants creates old commit decisions that can be purged only after querying
+// unresponsive shards. Querying all of them takes far longer than the healthy transaction is
+// allowed.
 func (fx *fixture) unresponsiveParticipants() {
 	connected := fx.startUnresponsiveServer()
 	participant := fx.nodes[1]
 	participant.resolver.Stop()
 	for i := range 20 {
-		participant.exec(redo.InsertDecision(fmt.Sprintf("dark-%d", i), redo.Commit, []string{participant.name, fmt.Sprintf("%s-%d", unresponsivePrefix, i)}))
+		participant.exec(redo.InsertDecision(fmt.Sprintf("dark-%d", i), redo.Commit,
+			[]string{participant.name, fmt.Sprintf("%s-%d", unresponsivePrefix, i)}))
 	}
 	participant.exec("UPDATE _pelorus.decision SET created_at = created_at - INTERVAL 1 MINUTE")
 	participant.resolver.Start()
@@ -80,13 +87,15 @@ func (fx *fixture) unresponsiveParticipants() {
 	participant.exec("DELETE FROM _pelorus.decision")
 }
 
-// unresponsiveAtStartup enables writes on a server that has an unreplayable redo record whose coordinator does not respond. No rows can be locked, so the server must not wait.
+// unresponsiveAtStartup enables writes on a server that has an unreplayable redo record whose
+// coordinator does not respond. No rows can be locked, so the server must not wait.
 func (fx *fixture) unresponsiveAtStartup() {
 	fx.startUnresponsiveServer()
 	participant := fx.nodes[1]
 	participant.resolver.Stop()
 	participant.exec(string(redo.InsertRecord(&redo.Record{
-		TxnID: "0-dark", Participant: participant.name, Coordinator: unresponsivePrefix, Term: 1, ConnID: 1 << 40, Database: "no_such", Key: redo.Key(app.Password),
+		TxnID: "0-dark", Participant: participant.name, Coordinator: unresponsivePrefix, Term: 1, ConnID: 1 << 40,
+		Database: "no_such", Key: redo.Key(app.Password),
 	})))
 	if err := participant.resolver.BeforeOpen(fx.t.Context(), participant.db); err != nil {
 		fx.t.Fatal(err)
@@ -99,22 +108,27 @@ func (fx *fixture) unresponsiveAtStartup() {
 	participant.resolver.Start()
 }
 
-// unresponsiveCoordinators creates transactions with two unresponsive coordinators, more than the resolver reads in one pass.
+// unresponsiveCoordinators creates transactions with two unresponsive coordinators, more than the
+// resolver reads in one pass.
 func (fx *fixture) unresponsiveCoordinators() {
 	connected := fx.startUnresponsiveServer()
 	participant := fx.nodes[1]
 	for i := range 300 {
 		id := fmt.Sprintf("0-dark-%03d", i) // sorts chronologically, like real transaction IDs
 		participant.exec(string(redo.InsertRecord(&redo.Record{
-			TxnID: id, Participant: participant.name, Coordinator: fmt.Sprintf("%s-%d", unresponsivePrefix, i%2), Term: 1, ConnID: 1 << 40, Database: "bank",
-			Statements: []redo.Statement{{SQL: []byte("INSERT INTO log (txn, at) VALUES ('" + id + "', NOW(6))"), Affected: 1}},
+			TxnID: id, Participant: participant.name, Coordinator: fmt.Sprintf("%s-%d", unresponsivePrefix, i%2),
+			Term: 1, ConnID: 1 << 40, Database: "bank",
+			Statements: []redo.Statement{
+				{SQL: []byte("INSERT INTO log (txn, at) VALUES ('" + id + "', NOW(6))"), Affected: 1},
+			},
 		})))
 	}
 	<-connected
 	fx.checkHealthyShardsResolve("beside dark coordinators")
 }
 
-// checkHealthyShardsResolve checks that a transaction between the two healthy shards completes after its gateway dies.
+// checkHealthyShardsResolve checks that a transaction between the two healthy shards completes
+// after its gateway dies.
 func (fx *fixture) checkHealthyShardsResolve(id string) {
 	fx.t.Helper()
 	fx.crashGatewayAt(transfer{ID: id, From: 1, To: 1, Amount: 1}, "decided")

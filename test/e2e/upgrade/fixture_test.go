@@ -49,7 +49,8 @@ const (
 // String returns "old" or "new".
 func (a binaryVersion) String() string { return [...]string{"old", "new"}[a] }
 
-// versionMix assigns a version to each component. Agents are ordered by tablet alias; a smaller cluster ignores the last one. Commands go to the first control node.
+// versionMix assigns a version to each component. Agents are ordered by tablet alias; a smaller
+// cluster ignores the last one. Commands go to the first control node.
 type versionMix struct {
 	controls [2]binaryVersion
 	gateways binaryVersion
@@ -71,7 +72,8 @@ type fixture struct {
 	tablets  []string // aliases, in order
 	controls []string // names, in order
 	known    []string // workflows already seen by newWorkflows
-	// gateways are ordered by name. load runs through one of them, and its history has been checked up to lastCheck.
+	// gateways are ordered by name. load runs through one of them, and its history has been checked
+	// up to lastCheck.
 	gateways  []gatewayConn
 	load      *workload.Workload
 	lastCheck time.Time
@@ -86,7 +88,9 @@ type gatewayConn struct {
 // newFixture starts a cluster with the previous release's own `up` command.
 func newFixture(t *testing.T, binaries [2]string, flavor string, replicas int) *fixture {
 	fx := &fixture{t: t, binaries: binaries, versions: map[string]binaryVersion{}}
-	fx.Cluster = cluster.Start(t, cluster.Options{Flavor: flavor, Config: fmt.Sprintf(config, replicas), Bin: fx.binaries[older]})
+	fx.Cluster = cluster.Start(t, cluster.Options{
+		Flavor: flavor, Config: fmt.Sprintf(config, replicas), Bin: fx.binaries[older],
+	})
 	for _, p := range fx.Processes() {
 		switch p.Role {
 		case devcluster.RoleTablet:
@@ -110,7 +114,8 @@ func newFixture(t *testing.T, binaries [2]string, flavor string, replicas int) *
 func (fx *fixture) open(port int, user, password, database string) *sql.DB {
 	fx.t.Helper()
 	cfg := mysql.NewConfig()
-	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd, cfg.DBName = "tcp", fmt.Sprintf("127.0.0.1:%d", port), user, password, database
+	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd, cfg.DBName = "tcp", fmt.Sprintf("127.0.0.1:%d", port), user,
+		password, database
 	cfg.Logger = &mysql.NopLogger{}
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {
@@ -121,7 +126,10 @@ func (fx *fixture) open(port int, user, password, database string) *sql.DB {
 	return db
 }
 
-// applyMix moves the cluster to another version mix with a rolling restart under load. The primary's agent restarts last, and a gateway restarts only after its clients have moved to the other one. The load then continues for observeDuration. The cluster is healthy throughout, so no workflow may start.
+// applyMix moves the cluster to another version mix with a rolling restart under load. The
+// primary's agent restarts last, and a gateway restarts only after its clients have moved to the
+// other one. The load then continues for observeDuration. The cluster is healthy throughout, so no
+// workflow may start.
 func (fx *fixture) applyMix(m versionMix) {
 	fx.t.Helper()
 	fx.t.Logf("-- %v", m)
@@ -151,13 +159,16 @@ func (fx *fixture) applyMix(m versionMix) {
 	fx.checkClients(0, "during and after the rolling restart")
 }
 
-// checkDoctorAdvice checks that doctor lists the old agents as the next to upgrade and reports the analyses that they cannot support. It applies only if the first control node is new.
+// checkDoctorAdvice checks that doctor lists the old agents as the next to upgrade and reports the
+// analyses that they cannot support. It applies only if the first control node is new.
 func (fx *fixture) checkDoctorAdvice() {
 	fx.t.Helper()
 	if fx.mix.controls[0] == older {
 		return
 	}
-	old := slices.DeleteFunc(slices.Clone(fx.tablets), func(alias string) bool { return fx.versions["tablet-"+alias] == newer })
+	old := slices.DeleteFunc(slices.Clone(fx.tablets), func(alias string) bool {
+		return fx.versions["tablet-"+alias] == newer
+	})
 	fx.WaitFor("advice on the upgrade", func() error {
 		out, _ := fx.Try("doctor", "--json") // with findings it exits nonzero but still prints them
 		var res controlv1.RunDoctorResponse
@@ -238,7 +249,8 @@ func (fx *fixture) tryShard() (*controlv1.ShardStatus, error) {
 	return nil, errors.New("status shows no shard")
 }
 
-// waitHealthy waits until all tablets are healthy and their types agree with the primary in the shard record.
+// waitHealthy waits until all tablets are healthy and their types agree with the primary in the
+// shard record.
 func (fx *fixture) waitHealthy() {
 	fx.t.Helper()
 	fx.WaitFor("a healthy shard", func() error {
@@ -254,7 +266,8 @@ func (fx *fixture) waitHealthy() {
 			if t.GetHealth() != controlv1.Health_HEALTH_OK {
 				return fmt.Errorf("%s is %v: %v", alias, t.GetHealth(), t.GetReasons())
 			}
-			if isPrimary := alias == s.GetShard().GetPrimary(); isPrimary != (typ == topov1.TabletType_TABLET_TYPE_PRIMARY) {
+			if isPrimary := alias == s.GetShard().GetPrimary(); isPrimary !=
+				(typ == topov1.TabletType_TABLET_TYPE_PRIMARY) {
 				return fmt.Errorf("%s has type %v, but the primary is %s", alias, typ, s.GetShard().GetPrimary())
 			}
 		}
@@ -262,7 +275,8 @@ func (fx *fixture) waitHealthy() {
 	})
 }
 
-// workflows returns all workflows as "KIND ID STATE", including declined recoveries and operator requests.
+// workflows returns all workflows as "KIND ID STATE", including declined recoveries and operator
+// requests.
 func (fx *fixture) workflows() []string {
 	fx.t.Helper()
 	var res controlv1.ListWorkflowsResponse
@@ -277,7 +291,8 @@ func (fx *fixture) workflows() []string {
 	return out
 }
 
-// newWorkflows returns the workflows created since the previous call, so that none is missed between checks.
+// newWorkflows returns the workflows created since the previous call, so that none is missed
+// between checks.
 func (fx *fixture) newWorkflows() []string {
 	fx.t.Helper()
 	id := func(w string) string { return strings.Fields(w)[1] }
@@ -297,19 +312,22 @@ func (fx *fixture) waitProgress() {
 	}
 }
 
-// checkClients checks that clients saw no errors or stale reads since the last check. Each client may have up to maxUnknown writes with unknown outcome.
+// checkClients checks that clients saw no errors or stale reads since the last check. Each client
+// may have up to maxUnknown writes with unknown outcome.
 func (fx *fixture) checkClients(maxUnknown int, during string) {
 	fx.t.Helper()
 	fx.waitProgress()
 	now := time.Now()
 	p := fx.load.StatsSince(fx.lastCheck)
 	if fx.lastCheck = now; len(p.Errors)+len(p.Stale) > 0 || p.MaxUnknown > maxUnknown {
-		fx.t.Errorf("%v, %s: %d of unknown outcome, %q, errors %q, stale %q", fx.mix, during, p.Unknown, p.UnknownErrors, p.Errors, p.Stale)
+		fx.t.Errorf("%v, %s: %d of unknown outcome, %q, errors %q, stale %q",
+			fx.mix, during, p.Unknown, p.UnknownErrors, p.Errors, p.Stale)
 	}
 	fx.t.Logf("%s: %d rows, longest gap %.2f s", during, p.Acknowledged, p.Gap.Seconds())
 }
 
-// wantNoWorkflows fails the test for each workflow that was started or declined while the cluster was healthy.
+// wantNoWorkflows fails the test for each workflow that was started or declined while the cluster
+// was healthy.
 func (fx *fixture) wantNoWorkflows(started []string, during string) {
 	fx.t.Helper()
 	for _, w := range started {
@@ -321,9 +339,11 @@ func (fx *fixture) wantNoWorkflows(started []string, during string) {
 	}
 }
 
-// switchPrimary runs a planned reparent to the first tablet, or to the last if the first is already primary. With mixed agents, this crosses versions. No other workflow may start.
+// switchPrimary runs a planned reparent to the first tablet, or to the last if the first is already
+// primary. With mixed agents, this crosses versions. No other workflow may start.
 //
-// If an old component takes part, each client may see one unknown outcome. Proving that an interrupted statement did not run requires a new agent, control node and gateway.
+// If an old component takes part, each client may see one unknown outcome. Proving that an
+// interrupted statement did not run requires a new agent, control node and gateway.
 func (fx *fixture) switchPrimary() {
 	fx.t.Helper()
 	first, next, maxUnknown := fx.shard().GetShard().GetPrimary(), fx.tablets[0], 0
@@ -350,15 +370,19 @@ func (fx *fixture) switchPrimary() {
 		started = slices.Delete(started, requested, requested+1)
 	}
 	fx.wantNoWorkflows(started, "planned reparent to "+next)
-	fx.checkClients(maxUnknown, fmt.Sprintf("planned reparent to %s (%v) in %.2f s", next, fx.versions["tablet-"+next], took.Seconds()))
+	fx.checkClients(maxUnknown, fmt.Sprintf("planned reparent to %s (%v) in %.2f s",
+		next, fx.versions["tablet-"+next], took.Seconds()))
 }
 
-// reparent requests a planned reparent. An old control node sometimes refuses while commits await a semi-sync ACK, because replicas then appear to be ahead of the primary. Only in that case is the request retried, as an operator would. The matched message is that of the previous release.
+// reparent requests a planned reparent. An old control node sometimes refuses while commits await a
+// semi-sync ACK, because replicas then appear to be ahead of the primary. Only in that case is the
+// request retried, as an operator would. The matched message is that of the previous release.
 func (fx *fixture) reparent(next string) {
 	fx.t.Helper()
 	fx.WaitFor("the planned reparent to "+next, func() error {
 		_, err := fx.Try("reparent", "planned", shard, "--new-primary", next)
-		retry := fx.mix.controls[0] == older && err != nil && strings.Contains(err.Error(), "has transactions that the primary lacks")
+		retry := fx.mix.controls[0] == older && err != nil && strings.Contains(err.Error(),
+			"has transactions that the primary lacks")
 		if err != nil && !retry {
 			fx.wantNoWorkflows(fx.newWorkflows(), "a failed planned reparent")
 			fx.t.Fatalf("%v: reparent planned: %v", fx.mix, err)
@@ -367,7 +391,9 @@ func (fx *fixture) reparent(next string) {
 	})
 }
 
-// killPrimary kills the primary's server, optionally after its agent, and waits for an automatic failover. The old primary returns as a replica. No write is in flight at the kill: package fault covers that case, and the previous release cannot rejoin a server with unacknowledged commits.
+// killPrimary kills the primary's server, optionally after its agent, and waits for an automatic
+// failover. The old primary returns as a replica. No write is in flight at the kill: package fault
+// covers that case, and the previous release cannot rejoin a server with unacknowledged commits.
 func (fx *fixture) killPrimary(mode killMode) {
 	fx.t.Helper()
 	first := fx.shard().GetShard().GetPrimary()
@@ -393,10 +419,12 @@ func (fx *fixture) killPrimary(mode killMode) {
 	}
 	fx.waitHealthy()
 	<-time.After(observeDuration()) // allow for delayed repairs of the old primary
-	fx.checkClients(0, fmt.Sprintf("failover from %s (%v) to %s (%v)", first, fx.versions["tablet-"+first], next, fx.versions["tablet-"+next]))
+	fx.checkClients(0, fmt.Sprintf("failover from %s (%v) to %s (%v)",
+		first, fx.versions["tablet-"+first], next, fx.versions["tablet-"+next]))
 	started := fx.newWorkflows()
 	emergency := slices.IndexFunc(started, func(w string) bool {
-		return strings.HasPrefix(w, reparent.Emergency+" ") && strings.HasSuffix(w, workflow.StateName(workflowv1.State_STATE_DONE))
+		return strings.HasPrefix(w, reparent.Emergency+" ") &&
+			strings.HasSuffix(w, workflow.StateName(workflowv1.State_STATE_DONE))
 	})
 	if emergency < 0 {
 		fx.t.Errorf("%v: no emergency reparent was done: %q", fx.mix, started)
@@ -404,7 +432,9 @@ func (fx *fixture) killPrimary(mode killMode) {
 	fx.t.Logf("workflows started: %q", started)
 }
 
-// waitAgentSessionsClosed waits until a server has finished the statements of its dead agent, such as a heartbeat. Each session ends with its statement. Only agents connect through the Unix socket.
+// waitAgentSessionsClosed waits until a server has finished the statements of its dead agent, such
+// as a heartbeat. Each session ends with its statement. Only agents connect through the Unix
+// socket.
 func (fx *fixture) waitAgentSessionsClosed(alias string) {
 	fx.t.Helper()
 	creds, err := credentials.Load(filepath.Join(fx.Dir, "credentials.yaml"))
@@ -412,11 +442,14 @@ func (fx *fixture) waitAgentSessionsClosed(alias string) {
 		fx.t.Fatal(err)
 	}
 	list := fx.Processes()
-	at := slices.IndexFunc(list, func(p devcluster.Process) bool { return p.Role == devcluster.RoleMysqld && p.Tablet == alias })
+	at := slices.IndexFunc(list, func(p devcluster.Process) bool {
+		return p.Role == devcluster.RoleMysqld && p.Tablet == alias
+	})
 	db := fx.open(list[at].Port, creds.DBA.User, creds.DBA.Password, "")
 	fx.WaitFor("the agent sessions on "+alias+" to end", func() error {
 		var n int
-		err := db.QueryRow("SELECT COUNT(*) FROM information_schema.processlist WHERE user = ? AND host = 'localhost'", creds.DBA.User).Scan(&n)
+		err := db.QueryRow("SELECT COUNT(*) FROM information_schema.processlist WHERE user = ? AND host = 'localhost'",
+			creds.DBA.User).Scan(&n)
 		if err == nil && n > 0 {
 			err = fmt.Errorf("%d sessions are open", n)
 		}
@@ -434,7 +467,8 @@ func (fx *fixture) checkHistory() {
 		fx.t.Fatal(err)
 	}
 	if len(v.Lost)+len(v.Unexpected) > 0 {
-		fx.t.Errorf("of %d acknowledged rows %d are lost: %v; %d rows exist although reported as failed", v.Checked, len(v.Lost), v.Lost, len(v.Unexpected))
+		fx.t.Errorf("of %d acknowledged rows %d are lost: %v; %d rows exist although reported as failed",
+			v.Checked, len(v.Lost), v.Lost, len(v.Unexpected))
 	}
 	fx.t.Logf("%d acknowledged rows checked", v.Checked)
 }

@@ -15,7 +15,8 @@ import (
 
 func long() bool { return testenv.AtLeast(testenv.Long) }
 
-// observeDuration returns how long a mix is observed after its last restart. A repair starts once its finding has persisted for 3 s, or 10 s for some findings.
+// observeDuration returns how long a mix is observed after its last restart. A repair starts once
+// its finding has persisted for 3 s, or 10 s for some findings.
 func observeDuration() time.Duration {
 	if long() {
 		return 15 * time.Second
@@ -38,7 +39,8 @@ const (
 	killServerAndAgent
 )
 
-// recommendedOrder upgrades agents, then gateways, then control nodes. The downgrade that follows changes the control nodes last.
+// recommendedOrder upgrades agents, then gateways, then control nodes. The downgrade that follows
+// changes the control nodes last.
 func recommendedOrder() []upgradeStep {
 	const o, n = older, newer
 	return []upgradeStep{
@@ -55,7 +57,8 @@ func recommendedOrder() []upgradeStep {
 	}
 }
 
-// reverseOrder upgrades in the opposite order. The downgrade that follows changes the control nodes first.
+// reverseOrder upgrades in the opposite order. The downgrade that follows changes the control nodes
+// first.
 func reverseOrder() []upgradeStep {
 	const o, n = older, newer
 	return []upgradeStep{
@@ -71,7 +74,8 @@ func reverseOrder() []upgradeStep {
 	}
 }
 
-// pairs returns the pairs of components that interact in a mix, with their versions. Both the first and the last tablet count as primary, because each step includes a planned reparent.
+// pairs returns the pairs of components that interact in a mix, with their versions. Both the first
+// and the last tablet count as primary, because each step includes a planned reparent.
 func (m versionMix) pairs() []string {
 	var out []string
 	add := func(one string, a binaryVersion, other string, b binaryVersion) {
@@ -100,11 +104,15 @@ func (m versionMix) pairs() []string {
 	return out
 }
 
-// TestUpgradeCoversAllVersionPairs checks that the default upgrade path covers every pair of components in every combination of versions. The failover steps must cover all pairs without an old control node.
+// TestUpgradeCoversAllVersionPairs checks that the default upgrade path covers every pair of
+// components in every combination of versions. The failover steps must cover all pairs without an
+// old control node.
 func TestUpgradeCoversAllVersionPairs(t *testing.T) {
 	want := []string{"old control, old peer control", "old control, new peer control", "new control, new peer control"}
-	for _, p := range [][2]string{{"control", "gateway"}, {"control", "primary's agent"}, {"control", "replica's agent"},
-		{"gateway", "primary's agent"}, {"gateway", "replica's agent"}, {"primary's agent", "replica's agent"}} {
+	for _, p := range [][2]string{
+		{"control", "gateway"}, {"control", "primary's agent"}, {"control", "replica's agent"},
+		{"gateway", "primary's agent"}, {"gateway", "replica's agent"}, {"primary's agent", "replica's agent"},
+	} {
 		for _, a := range []binaryVersion{older, newer} {
 			for _, b := range []binaryVersion{older, newer} {
 				want = append(want, fmt.Sprintf("%v %s, %v %s", a, p[0], b, p[1]))
@@ -137,11 +145,14 @@ func TestUpgradeCoversAllVersionPairs(t *testing.T) {
 	}
 }
 
-// TestUpgrade upgrades and downgrades clusters of the previous release in both orders. At each version mix, a healthy shard must be left alone and a planned reparent must work. A dead primary must be replaced if a new control node is the leader.
+// TestUpgrade upgrades and downgrades clusters of the previous release in both orders. At each
+// version mix, a healthy shard must be left alone and a planned reparent must work. A dead primary
+// must be replaced if a new control node is the leader.
 func TestUpgrade(t *testing.T) {
 	binaries := [2]string{older: release.Previous(t).Binary(t), newer: cluster.Binary(t)}
 	var wg sync.WaitGroup
-	// The clusters are mostly idle, so run them all concurrently. t.Parallel would limit them to the number of CPUs.
+	// The clusters are mostly idle, so run them all concurrently. t.Parallel would limit them to
+	// the number of CPUs.
 	runPath := func(name, flavor string, replicas int, steps []upgradeStep) {
 		wg.Go(func() {
 			t.Run(name, func(t *testing.T) {

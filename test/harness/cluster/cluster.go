@@ -1,6 +1,10 @@
-// Package cluster starts a complete cluster for a test with `pelorus up`. The cluster has real servers, one process per role, a temporary directory and its own ports. It is stopped and removed when the test ends. The pelorus binary is built once per test binary, unless PELORUS_BIN names one.
+// Package cluster starts a complete cluster for a test with `pelorus up`. The cluster has real
+// servers, one process per role, a temporary directory and its own ports. It is stopped and removed
+// when the test ends. The pelorus binary is built once per test binary, unless PELORUS_BIN names
+// one.
 //
-// The package uses only the command line, as an operator would. A test that needs a role's internals imports that role's package.
+// The package uses only the command line, as an operator would. A test that needs a role's
+// internals imports that role's package.
 package cluster
 
 import (
@@ -27,7 +31,8 @@ import (
 )
 
 const (
-	// upTimeout limits startup on a busy machine without data directory templates. The design target is 20 s.
+	// upTimeout limits startup on a busy machine without data directory templates. The design
+	// target is 20 s.
 	upTimeout = 3 * time.Minute
 	// commandTimeout limits every other command, and waitTimeout limits WaitFor.
 	commandTimeout = time.Minute
@@ -35,7 +40,8 @@ const (
 	pollInterval   = 50 * time.Millisecond
 )
 
-// Options configures a cluster. The zero value gives the default cluster of `pelorus up`, on MariaDB.
+// Options configures a cluster. The zero value gives the default cluster of `pelorus up`, on
+// MariaDB.
 type Options struct {
 	// Flavor is servers.MySQL or servers.MariaDB (the default).
 	Flavor string
@@ -43,7 +49,8 @@ type Options struct {
 	Config string
 	// Args are additional arguments for `up`, such as "--shards=-".
 	Args []string
-	// Bin is the binary of an earlier release with which to start the cluster. Later commands use the binary built from this tree.
+	// Bin is the binary of an earlier release with which to start the cluster. Later commands use
+	// the binary built from this tree.
 	Bin string
 }
 
@@ -52,7 +59,8 @@ type Cluster struct {
 	t testing.TB
 	// Bin is the pelorus binary, Dir is the cluster directory, and Flavor is the server flavor.
 	Bin, Dir, Flavor string
-	// Gateway and Control are the HOST:PORT addresses of the first gateway and the first control node.
+	// Gateway and Control are the HOST:PORT addresses of the first gateway and the first control
+	// node.
 	Gateway, Control string
 	// UpDuration is how long the last Up took.
 	UpDuration time.Duration
@@ -88,7 +96,8 @@ func (b *builder) build() {
 		b.err = fmt.Errorf("find the module's directory: %w", err)
 		return
 	}
-	// Use one path per checkout, so that all test binaries share the link step and only one file is left behind.
+	// Use one path per checkout, so that all test binaries share the link step and only one file is
+	// left behind.
 	b.path = filepath.Join(strings.TrimSpace(string(root)), "bin", "pelorus-test")
 	cmd := exec.Command("go", "build", "-o", b.path, "./cmd/pelorus")
 	cmd.Dir = strings.TrimSpace(string(root))
@@ -104,7 +113,10 @@ func Start(t testing.TB, o Options) *Cluster {
 		o.Flavor = servers.MariaDB
 	}
 	c := &Cluster{t: t, Bin: Binary(t), Dir: servers.TempDir(t), Flavor: o.Flavor}
-	c.args = []string{"up", "--detach", "--dir", c.Dir, "--flavor", o.Flavor, "--mysqld", servers.Binary(t, o.Flavor), "--gateway-port", "0", "--control-port", "0"}
+	c.args = []string{
+		"up", "--detach", "--dir", c.Dir, "--flavor", o.Flavor, "--mysqld", servers.Binary(t, o.Flavor),
+		"--gateway-port", "0", "--control-port", "0",
+	}
 	if o.Config != "" {
 		file := filepath.Join(t.TempDir(), "cluster.yaml")
 		if err := os.WriteFile(file, []byte(o.Config), 0o600); err != nil {
@@ -133,7 +145,8 @@ func Start(t testing.TB, o Options) *Cluster {
 	return c
 }
 
-// For returns a copy of c bound to a subtest, so that failures end the subtest instead of its parent.
+// For returns a copy of c bound to a subtest, so that failures end the subtest instead of its
+// parent.
 func (c *Cluster) For(t testing.TB) *Cluster {
 	sub := *c
 	sub.t = t
@@ -156,7 +169,8 @@ func (c *Cluster) up(args ...string) {
 	c.discoverAddrs()
 }
 
-// Attach returns the existing cluster in dir. The caller is responsible for starting and stopping it.
+// Attach returns the existing cluster in dir. The caller is responsible for starting and stopping
+// it.
 func Attach(t testing.TB, bin, dir, flavor string) *Cluster {
 	t.Helper()
 	c := &Cluster{t: t, Bin: bin, Dir: dir, Flavor: flavor}
@@ -187,7 +201,8 @@ func (c *Cluster) Down() {
 	}
 }
 
-// Pelorus runs a pelorus command against the cluster and returns its output. An error fails the test.
+// Pelorus runs a pelorus command against the cluster and returns its output. An error fails the
+// test.
 func (c *Cluster) Pelorus(args ...string) string {
 	c.t.Helper()
 	return c.PelorusWithin(commandTimeout, args...)
@@ -248,7 +263,8 @@ func (c *Cluster) Running() map[string]int {
 	return out
 }
 
-// Kill sends SIGKILL to the process with the given name in `local ps`. It waits until all threads have exited, because the process's sockets accept data until then.
+// Kill sends SIGKILL to the process with the given name in `local ps`. It waits until all threads
+// have exited, because the process's sockets accept data until then.
 func (c *Cluster) Kill(name string) {
 	c.t.Helper()
 	pid, ok := c.Running()[name]
@@ -290,7 +306,8 @@ func (c *Cluster) WaitFor(what string, cond func() error) {
 	}
 }
 
-// DB returns a pool of root connections to the gateway. The keyspace may be empty. The pool is closed when the test ends.
+// DB returns a pool of root connections to the gateway. The keyspace may be empty. The pool is
+// closed when the test ends.
 func (c *Cluster) DB(keyspace string) *sql.DB {
 	c.t.Helper()
 	cfg := mysql.NewConfig()
@@ -317,15 +334,18 @@ func (c *Cluster) showLogs() {
 			continue
 		}
 		all := strings.Split(strings.TrimSpace(string(b)), "\n")
-		fmt.Fprintf(c.t.Output(), "tail of %s:\n%s\n", filepath.Base(file), strings.Join(all[max(0, len(all)-lines):], "\n"))
+		fmt.Fprintf(c.t.Output(), "tail of %s:\n%s\n",
+			filepath.Base(file), strings.Join(all[max(0, len(all)-lines):], "\n"))
 	}
 }
 
-// FailpointBinary builds the control node that crashes at a requested failpoint (test/harness/failpoint/control) and returns its path.
+// FailpointBinary builds the control node that crashes at a requested failpoint
+// (test/harness/failpoint/control) and returns its path.
 func FailpointBinary(t testing.TB) string {
 	t.Helper()
 	out := filepath.Join(servers.TempDir(t), "failpoint")
-	if text, err := exec.Command("go", "build", "-o", out, "github.com/pelorusdb/pelorus/test/harness/failpoint/control").CombinedOutput(); err != nil {
+	if text, err := exec.Command("go", "build", "-o", out,
+		"github.com/pelorusdb/pelorus/test/harness/failpoint/control").CombinedOutput(); err != nil {
 		t.Fatalf("build the failpoint binary: %v\n%s", err, text)
 	}
 	return out

@@ -18,7 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestLifecycle starts a cluster of each flavor, runs SQL, kills an agent, stops the cluster and restarts it with its data.
+// TestLifecycle starts a cluster of each flavor, runs SQL, kills an agent, stops the cluster and
+// restarts it with its data.
 func TestLifecycle(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) { testLifecycle(t, flavor) })
@@ -87,7 +88,9 @@ func testLifecycle(t *testing.T, flavor string) {
 
 // TestAddTabletsAndShards extends a running cluster and checks that invalid changes are rejected.
 func TestAddTabletsAndShards(t *testing.T) {
-	c := cluster.Start(t, cluster.Options{Args: []string{"--keyspace", "k", "--shards=-", "--replicas", "1", "--cells", "a,b"}})
+	c := cluster.Start(t, cluster.Options{
+		Args: []string{"--keyspace", "k", "--shards=-", "--replicas", "1", "--cells", "a,b"},
+	})
 	alias := strings.Fields(c.Pelorus("local", "add-tablet", "k/-", "--type", "rdonly", "--cell", "b", "--dir", c.Dir))
 	if got := alias[len(alias)-1]; got != "b-103" {
 		t.Errorf("the new tablet is %s, want b-103", got)
@@ -123,12 +126,14 @@ func TestAddTabletsAndShards(t *testing.T) {
 	}
 }
 
-// TestForeground runs `up` in the foreground. Other commands must work meanwhile, and Ctrl-C must stop all processes.
+// TestForeground runs `up` in the foreground. Other commands must work meanwhile, and Ctrl-C must
+// stop all processes.
 func TestForeground(t *testing.T) {
 	dir := servers.TempDir(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	up := exec.CommandContext(ctx, cluster.Binary(t), "up", "--dir", dir, "--mysqld", servers.Binary(t, servers.MariaDB), "--keyspace", "k", "--shards=-",
+	up := exec.CommandContext(ctx, cluster.Binary(t), "up", "--dir", dir, "--mysqld",
+		servers.Binary(t, servers.MariaDB), "--keyspace", "k", "--shards=-",
 		"--replicas", "0", "--gateway-port", "0", "--control-port", "0")
 	out, err := up.StdoutPipe()
 	if err != nil {

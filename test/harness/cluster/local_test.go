@@ -46,7 +46,8 @@ func listen(t *testing.T, port int) net.Listener {
 	return l
 }
 
-// TestStoppedClusterKeepsPorts checks the ports of stopped processes. Other clusters must not reuse them, errors must name a process that occupies one, and ports that may change are reassigned.
+// TestStoppedClusterKeepsPorts checks the ports of stopped processes. Other clusters must not reuse
+// them, errors must name a process that occupies one, and ports that may change are reassigned.
 func TestStoppedClusterKeepsPorts(t *testing.T) {
 	c := cluster.Start(t, cluster.Options{Args: minimalArgs})
 	ports := map[int]string{}
@@ -75,7 +76,8 @@ func TestStoppedClusterKeepsPorts(t *testing.T) {
 	}
 	taken.Close()
 
-	// The gateway's HTTP port is reassigned automatically and its MySQL port only on request. Neither changes while the gateway runs.
+	// The gateway's HTTP port is reassigned automatically and its MySQL port only on request.
+	// Neither changes while the gateway runs.
 	listen(t, http)
 	_, port, err := net.SplitHostPort(other.Gateway)
 	if err != nil {
@@ -100,7 +102,9 @@ func TestStoppedClusterKeepsPorts(t *testing.T) {
 	wantExit(t, err, 3, "another shape")
 }
 
-// unreservedPort returns a free port above the range that tests reserve and below the ephemeral range, where no other process should take it. A port reserved by the test would be unavailable to pelorus commands too.
+// unreservedPort returns a free port above the range that tests reserve and below the ephemeral
+// range, where no other process should take it. A port reserved by the test would be unavailable to
+// pelorus commands too.
 func unreservedPort(t *testing.T) int {
 	t.Helper()
 	const first, n = 32000, 768
@@ -115,7 +119,8 @@ func unreservedPort(t *testing.T) int {
 	return 0
 }
 
-// TestConcurrentUpWithSamePort starts two clusters concurrently with the same gateway port. One succeeds. The other fails with a hint, and starts once the hint is followed.
+// TestConcurrentUpWithSamePort starts two clusters concurrently with the same gateway port. One
+// succeeds. The other fails with a hint, and starts once the hint is followed.
 func TestConcurrentUpWithSamePort(t *testing.T) {
 	bin, port := cluster.Binary(t), strconv.Itoa(unreservedPort(t))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -132,7 +137,10 @@ func TestConcurrentUpWithSamePort(t *testing.T) {
 			}
 		})
 		wg.Go(func() {
-			args := append([]string{"up", "--detach", "--dir", dirs[i], "--flavor", servers.MariaDB, "--gateway-port", port, "--control-port", "0"}, minimalArgs...)
+			args := append([]string{
+				"up", "--detach", "--dir", dirs[i], "--flavor", servers.MariaDB, "--gateway-port", port,
+				"--control-port", "0",
+			}, minimalArgs...)
 			outs[i], errs[i] = exec.CommandContext(ctx, bin, args...).CombinedOutput()
 		})
 	}
@@ -145,7 +153,10 @@ func TestConcurrentUpWithSamePort(t *testing.T) {
 		t.Fatalf("neither is ready:\n%s\n%s", outs[0], outs[1])
 	}
 	wantExit(t, fmt.Errorf("%w: %s", errs[loser], outs[loser]), 3, "choose another one with --gateway-port")
-	args := append([]string{"up", "--detach", "--dir", dirs[loser], "--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0"}, minimalArgs...)
+	args := append([]string{
+		"up", "--detach", "--dir", dirs[loser], "--flavor", servers.MariaDB, "--gateway-port", "0",
+		"--control-port", "0",
+	}, minimalArgs...)
 	if out, err := exec.CommandContext(ctx, bin, args...).CombinedOutput(); err != nil {
 		t.Errorf("with another port: %v\n%s", err, out)
 	}
@@ -170,13 +181,15 @@ func startUp(t *testing.T, dir string, args ...string) *upProcess {
 	if err := s.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	// This has no effect if the test already waited for the process. A separate cleanup stops the cluster.
+	// This has no effect if the test already waited for the process. A separate cleanup stops the
+	// cluster.
 	t.Cleanup(func() { _ = s.cmd.Process.Kill() })
 	s.out, s.lines = out, bufio.NewScanner(out)
 	return s
 }
 
-// await reads output until a line contains want or the output ends. It reports whether want was found.
+// await reads output until a line contains want or the output ends. It reports whether want was
+// found.
 func (s *upProcess) await(want string) bool {
 	for s.lines.Scan() {
 		s.text.WriteString(s.lines.Text() + "\n")
@@ -187,7 +200,8 @@ func (s *upProcess) await(want string) bool {
 	return false
 }
 
-// TestInterruptedStart interrupts a cluster's first start at successive points, with SIGKILL or Ctrl-C. The final start must complete the work of the earlier ones.
+// TestInterruptedStart interrupts a cluster's first start at successive points, with SIGKILL or
+// Ctrl-C. The final start must complete the work of the earlier ones.
 func TestInterruptedStart(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) { testInterruptedStart(t, flavor) })
@@ -205,7 +219,10 @@ func testInterruptedStart(t *testing.T, flavor string) {
 	if err := os.WriteFile(schema, []byte(text.String()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	args := append([]string{"--flavor", flavor, "--mysqld", servers.Binary(t, flavor), "--gateway-port", "0", "--control-port", "0", "--schema", schema}, minimalArgs...)
+	args := append([]string{
+		"--flavor", flavor, "--mysqld", servers.Binary(t, flavor), "--gateway-port", "0", "--control-port", "0",
+		"--schema", schema,
+	}, minimalArgs...)
 	t.Cleanup(func() {
 		if out, err := exec.Command(bin, "down", "--purge", "--dir", dir).CombinedOutput(); err != nil {
 			t.Errorf("down: %v\n%s", err, out)
@@ -279,7 +296,8 @@ func poll(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-// TestForegroundRestartsProcesses kills processes supervised by a foreground `up`, which must restart them. A `down` from another terminal stops everything.
+// TestForegroundRestartsProcesses kills processes supervised by a foreground `up`, which must
+// restart them. A `down` from another terminal stops everything.
 func TestForegroundRestartsProcesses(t *testing.T) {
 	dir := servers.TempDir(t)
 	t.Cleanup(func() { // in case the test fails
@@ -287,7 +305,8 @@ func TestForegroundRestartsProcesses(t *testing.T) {
 			t.Errorf("down: %v\n%s", err, out)
 		}
 	})
-	s := startUp(t, dir, append([]string{"--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0"}, minimalArgs...)...)
+	s := startUp(t, dir, append([]string{"--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0"},
+		minimalArgs...)...)
 	if !s.await("Ctrl-C") {
 		t.Fatal(s.text.String())
 	}
@@ -327,7 +346,8 @@ func TestForegroundRestartsProcesses(t *testing.T) {
 	}
 }
 
-// TestHangupStopsCluster simulates closing the terminal of `up` by closing its output and sending SIGHUP. It must stop the cluster.
+// TestHangupStopsCluster simulates closing the terminal of `up` by closing its output and sending
+// SIGHUP. It must stop the cluster.
 func TestHangupStopsCluster(t *testing.T) {
 	if signal.Ignored(syscall.SIGHUP) { // under nohup; `up` inherits an ignored signal but not a handler
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
@@ -339,7 +359,8 @@ func TestHangupStopsCluster(t *testing.T) {
 			t.Errorf("down: %v\n%s", err, out)
 		}
 	})
-	s := startUp(t, dir, append([]string{"--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0"}, minimalArgs...)...)
+	s := startUp(t, dir, append([]string{"--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port", "0"},
+		minimalArgs...)...)
 	if !s.await("Ctrl-C") {
 		t.Fatal(s.text.String())
 	}

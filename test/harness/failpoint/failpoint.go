@@ -1,4 +1,5 @@
-// Package failpoint specifies the workflow point at which a test's control node crashes. A trigger is stored in a file that all nodes read. The first node to reach the point removes the file.
+// Package failpoint specifies the workflow point at which a test's control node crashes. A trigger
+// is stored in a file that all nodes read. The first node to reach the point removes the file.
 //
 // The command in the control subdirectory performs the actual kill.
 package failpoint
@@ -46,5 +47,6 @@ func Consume(file string, p run.Point) (t Trigger, fired bool) {
 	if err := json.Unmarshal(b, &t); err != nil {
 		return t, false
 	}
-	return t, strings.Contains(p.Workflow, t.Workflow) && p.Step == t.Step && p.At == t.At && !p.Back && os.Remove(file) == nil
+	return t, strings.Contains(p.Workflow, t.Workflow) && p.Step == t.Step && p.At == t.At && !p.Back &&
+		os.Remove(file) == nil
 }

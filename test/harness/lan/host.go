@@ -29,10 +29,12 @@ type Host struct {
 	lan   *Lan
 	name  string
 	octet byte
-	// initCmd is PID 1 of the host; all other processes die with it. It exits when initStdin is closed.
+	// initCmd is PID 1 of the host; all other processes die with it. It exits when initStdin is
+	// closed.
 	initCmd   *exec.Cmd
 	initStdin io.Closer
-	// net, pids and mounts are the host's namespaces. pidsName identifies the PID namespace and is used to find the host's processes.
+	// net, pids and mounts are the host's namespaces. pidsName identifies the PID namespace and is
+	// used to find the host's processes.
 	net, pids, mounts *os.File
 	pidsName          string
 	tun               *os.File
@@ -45,7 +47,8 @@ func (h *Host) Name() string { return h.name }
 // Addr returns the address at which other hosts reach this one.
 func (h *Host) Addr() netip.Addr { return address(h.octet) }
 
-// initScript mounts the host's /proc, reports readiness, and runs until its standard input is closed. It ignores SIGCHLD so that the kernel reaps orphaned processes.
+// initScript mounts the host's /proc, reports readiness, and runs until its standard input is
+// closed. It ignores SIGCHLD so that the kernel reaps orphaned processes.
 const initScript = "mount -t proc proc /proc && trap '' CHLD && echo up && exec cat > /dev/null"
 
 // Host adds a host.
@@ -90,7 +93,8 @@ func (h *Host) powerOn() error {
 	return nil
 }
 
-// connect assigns the host's address, either on its own TUN device or in the first host's network namespace.
+// connect assigns the host's address, either on its own TUN device or in the first host's network
+// namespace.
 func (h *Host) connect() (err error) {
 	if !h.lan.sharedNetwork {
 		return h.inNetNS(func() (err error) { h.tun, err = openTun(h.Addr()); return err })
@@ -122,7 +126,9 @@ func (h *Host) close() error {
 // startInit starts an init process in new namespaces and waits until it has mounted /proc.
 func startInit() (*exec.Cmd, io.Closer, error) {
 	cmd := exec.Command("sh", "-c", initScript)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS, Setsid: true}
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS, Setsid: true,
+	}
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		return nil, nil, err
@@ -137,7 +143,8 @@ func startInit() (*exec.Cmd, io.Closer, error) {
 		return nil, nil, fmt.Errorf("create namespaces: %w", err)
 	}
 	if line, err := bufio.NewReader(stdout).ReadString('\n'); line != "up\n" {
-		return nil, nil, errors.Join(fmt.Errorf("mount /proc: %w", err), killInit(cmd, stdin), errors.New(stderr.String()))
+		return nil, nil, errors.Join(fmt.Errorf("mount /proc: %w", err), killInit(cmd, stdin),
+			errors.New(stderr.String()))
 	}
 	return cmd, stdin, nil
 }
@@ -161,7 +168,8 @@ func checkSupported() error {
 	return killInit(cmd, stdin)
 }
 
-// PowerOff kills all processes of the host at once, like a power failure. The host cannot be restarted. Further calls do nothing.
+// PowerOff kills all processes of the host at once, like a power failure. The host cannot be
+// restarted. Further calls do nothing.
 func (h *Host) PowerOff() {
 	h.off.Do(func() {
 		if err := h.close(); err != nil {
@@ -185,14 +193,16 @@ func (h *Host) forwardPackets() {
 // receive delivers a packet to the host. The packet is dropped if the write fails.
 func (h *Host) receive(packet []byte) { _, _ = h.tun.Write(packet) }
 
-// inNetNS calls f on a thread in the host's network namespace. Sockets and devices that f creates stay in that namespace.
+// inNetNS calls f on a thread in the host's network namespace. Sockets and devices that f creates
+// stay in that namespace.
 func (h *Host) inNetNS(f func() error) error {
 	errs := make(chan error, 1)
 	go func() { errs <- h.enterNetNS(f) }()
 	return <-errs
 }
 
-// enterNetNS needs a dedicated goroutine. If the thread cannot return to its original namespace, it must exit with that goroutine.
+// enterNetNS needs a dedicated goroutine. If the thread cannot return to its original namespace, it
+// must exit with that goroutine.
 func (h *Host) enterNetNS(f func() error) error {
 	runtime.LockOSThread()
 	originalNS, err := os.Open("/proc/thread-self/ns/net")
@@ -207,7 +217,8 @@ func (h *Host) enterNetNS(f func() error) error {
 	}
 	err = f()
 	if restoreErr := unix.Setns(int(originalNS.Fd()), unix.CLONE_NEWNET); restoreErr != nil {
-		return errors.Join(err, fmt.Errorf("leave the network of %s: %w", h.name, restoreErr)) // still locked, so the thread exits
+		// Still locked, so the thread exits.
+		return errors.Join(err, fmt.Errorf("leave the network of %s: %w", h.name, restoreErr))
 	}
 	runtime.UnlockOSThread()
 	return err
@@ -226,11 +237,13 @@ func (h *Host) Dial(ctx context.Context, addr string) (conn net.Conn, err error)
 	return conn, err
 }
 
-// Start starts a command on this host. cmd.Process is the command itself, not a wrapper. The default working directory is /.
+// Start starts a command on this host. cmd.Process is the command itself, not a wrapper. The
+// default working directory is /.
 func (h *Host) Start(cmd *exec.Cmd) error {
 	errs := make(chan error, 1)
 	go func() {
-		// Never unlock: the thread changes namespaces, so it must exit with this goroutine instead of being reused.
+		// Never unlock: the thread changes namespaces, so it must exit with this goroutine instead
+		// of being reused.
 		runtime.LockOSThread()
 		errs <- h.startInNamespaces(cmd)
 	}()
@@ -302,7 +315,8 @@ func (h *Host) MountDisk(dir string, bytes int64) {
 	h.lan.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
-	if err := h.Run(exec.CommandContext(ctx, "mount", "-t", "tmpfs", "-o", fmt.Sprintf("size=%d", bytes), "disk", dir)); err != nil {
+	if err := h.Run(exec.CommandContext(ctx, "mount", "-t", "tmpfs", "-o", fmt.Sprintf("size=%d", bytes), "disk",
+		dir)); err != nil {
 		h.lan.t.Fatalf("mount a disk on %s: %v", h.name, err)
 	}
 }

@@ -1,8 +1,15 @@
-// Package lan simulates several hosts on one machine. Each host has its own network, PID and mount namespaces. The link between two hosts can drop all packets, add delay or be lossy, separately in each direction.
+// Package lan simulates several hosts on one machine. Each host has its own network, PID and mount
+// namespaces. The link between two hosts can drop all packets, add delay or be lossy, separately in
+// each direction.
 //
-// The test process is the router: each host has a TUN device, and the process forwards packets by destination address. Nothing listens on the machine's own addresses, no firewall rules change, and neither netem nor nftables is needed. A host exists while the pipe to its init process is open. When the test process exits for any reason, the kernel kills the processes of all hosts and removes the devices.
+// The test process is the router: each host has a TUN device, and the process forwards packets by
+// destination address. Nothing listens on the machine's own addresses, no firewall rules change,
+// and neither netem nor nftables is needed. A host exists while the pipe to its init process is
+// open. When the test process exits for any reason, the kernel kills the processes of all hosts and
+// removes the devices.
 //
-// The package is independent of Pelorus. It supports only IPv4, resolves no names, and cannot restart a host.
+// The package is independent of Pelorus. It supports only IPv4, resolves no names, and cannot
+// restart a host.
 package lan
 
 import (
@@ -21,15 +28,18 @@ const (
 	maxHosts = 250
 	// mtu is much larger than on a real network, to reduce the forwarding cost.
 	mtu = 65000
-	// maxQueuedPackets limits the packets in flight on a link with delay. Further packets are dropped, as in a router.
+	// maxQueuedPackets limits the packets in flight on a link with delay. Further packets are
+	// dropped, as in a router.
 	maxQueuedPackets = 1024
 )
 
-// Link configures one direction of the connection between two hosts. The zero value is a healthy link.
+// Link configures one direction of the connection between two hosts. The zero value is a healthy
+// link.
 type Link struct {
 	// Down drops all packets silently.
 	Down bool
-	// BlockedPorts are destination TCP ports whose packets are dropped, as by an inbound firewall. The receiver's outgoing connections still work.
+	// BlockedPorts are destination TCP ports whose packets are dropped, as by an inbound firewall.
+	// The receiver's outgoing connections still work.
 	BlockedPorts []uint16
 	// Delay is the latency added to each packet.
 	Delay time.Duration
@@ -67,7 +77,8 @@ type delayedPacket struct {
 	packet []byte
 }
 
-// New creates an empty network that is removed when the test ends. It skips the test if the user cannot create namespaces.
+// New creates an empty network that is removed when the test ends. It skips the test if the user
+// cannot create namespaces.
 func New(t testing.TB) *Lan {
 	t.Helper()
 	SkipIfUnsupported(t)
@@ -84,7 +95,9 @@ func SkipIfUnsupported(t testing.TB) {
 	}
 }
 
-// NewShared is like New, but all hosts share the first host's network namespace, each with its own address. Packets bypass the test process, whose forwarding would distort timings on a busy machine. Links cannot be configured.
+// NewShared is like New, but all hosts share the first host's network namespace, each with its own
+// address. Packets bypass the test process, whose forwarding would distort timings on a busy
+// machine. Links cannot be configured.
 func NewShared(t testing.TB) *Lan {
 	t.Helper()
 	l := New(t)
@@ -109,7 +122,8 @@ func (l *Lan) Set(from, to *Host, w Link) {
 	if l.sharedNetwork {
 		l.t.Fatalf("cannot configure the link from %s to %s on a shared network", from.name, to.name)
 	}
-	v, loaded := l.links.LoadOrStore(pair{from.octet, to.octet}, &linkState{queue: make(chan delayedPacket, maxQueuedPackets)})
+	v, loaded := l.links.LoadOrStore(pair{from.octet, to.octet},
+		&linkState{queue: make(chan delayedPacket, maxQueuedPackets)})
 	x := v.(*linkState)
 	x.config.Store(&w)
 	if !loaded {
@@ -176,7 +190,8 @@ func (l *Lan) route(from *Host, packet []byte) {
 	}
 	x := v.(*linkState)
 	switch w := x.config.Load(); {
-	case w.Down || w.Loss > 0 && l.randFloat() < w.Loss || len(w.BlockedPorts) > 0 && slices.Contains(w.BlockedPorts, port(packet)):
+	case w.Down || w.Loss > 0 && l.randFloat() < w.Loss || len(w.BlockedPorts) > 0 && slices.Contains(w.BlockedPorts,
+		port(packet)):
 	case w.Delay > 0 || len(x.queue) > 0: // keep the order of queued packets
 		select {
 		case x.queue <- delayedPacket{time.Now().Add(w.Delay), append([]byte(nil), packet...)}:
@@ -213,7 +228,8 @@ func (l *Lan) drain(queue <-chan delayedPacket, to *Host) {
 	}
 }
 
-// destination returns the last octet of a packet's destination. It returns false unless the packet is IPv4 and addressed to this network.
+// destination returns the last octet of a packet's destination. It returns false unless the packet
+// is IPv4 and addressed to this network.
 func destination(packet []byte) (byte, bool) {
 	const header = 20
 	if len(packet) < header || packet[0]>>4 != 4 {

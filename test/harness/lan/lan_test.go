@@ -39,7 +39,8 @@ func serveEcho(t *testing.T, h *Host) {
 	}()
 }
 
-// echo connects to a host's echo server and completes one round trip within limit. It returns the elapsed time.
+// echo connects to a host's echo server and completes one round trip within limit. It returns the
+// elapsed time.
 func echo(from, to *Host, limit time.Duration) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
@@ -113,7 +114,8 @@ func TestLinkFaults(t *testing.T) {
 	l.Set(a, b, Link{Loss: 1})
 	reaches(a, b, false)
 	l.Set(a, b, Link{Loss: 0.2})
-	// The TCP retransmission timeout doubles each time, so five consecutive losses take half a minute.
+	// The TCP retransmission timeout doubles each time, so five consecutive losses take half a
+	// minute.
 	if _, err := echo(a, b, time.Minute); err != nil {
 		t.Errorf("a to b, with packets lost: %v", err)
 	}
@@ -158,7 +160,8 @@ func TestOneWayPartition(t *testing.T) {
 	}
 }
 
-// TestSharedNetwork checks that hosts on a shared network reach each other at their own addresses, even without the first host, and have separate processes.
+// TestSharedNetwork checks that hosts on a shared network reach each other at their own addresses,
+// even without the first host, and have separate processes.
 func TestSharedNetwork(t *testing.T) {
 	l := NewShared(t)
 	a, b, c := l.Host("a"), l.Host("b"), l.Host("c")
@@ -260,7 +263,8 @@ func TestCrash(t *testing.T) {
 			t.Fatal(err)
 		}
 		list, err := h.Processes()
-		for end := time.Now().Add(longTimeout); err == nil && len(list) != 1 && time.Now().Before(end); { // the parent shell may still be exiting
+		for end := time.Now().Add(longTimeout); err == nil && len(list) != 1 && time.Now().Before(end); {
+			// The parent shell may still be exiting.
 			list, err = h.Processes()
 		}
 		if err != nil || len(list) != 1 {

@@ -11,7 +11,8 @@ import (
 
 const tunDevice = "/dev/net/tun"
 
-// openTun creates a TUN device with the given address in the current thread's network namespace. It returns the file that carries the device's packets.
+// openTun creates a TUN device with the given address in the current thread's network namespace. It
+// returns the file that carries the device's packets.
 func openTun(addr netip.Addr) (*os.File, error) {
 	fd, err := unix.Open(tunDevice, unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -20,11 +21,13 @@ func openTun(addr netip.Addr) (*os.File, error) {
 	if err := setUp(fd, addr); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
 	}
-	// NewFile must come after setUp: it registers fd with the poller, and an unnamed TUN device is not pollable.
+	// NewFile must come after setUp: it registers fd with the poller, and an unnamed TUN device is
+	// not pollable.
 	return os.NewFile(uintptr(fd), tunDevice), nil
 }
 
-// setUp names the TUN device, sets its address and MTU, and brings up both it and the loopback device.
+// setUp names the TUN device, sets its address and MTU, and brings up both it and the loopback
+// device.
 func setUp(fd int, addr netip.Addr) error {
 	dev, err := unix.NewIfreq("eth0")
 	if err != nil {
@@ -36,19 +39,24 @@ func setUp(fd int, addr netip.Addr) error {
 	}
 	return configure([]setting{
 		{"lo", "bring up", unix.SIOCSIFFLAGS, setUpFlags},
-		{"eth0", "set the address of", unix.SIOCSIFADDR, func(r *unix.Ifreq) error { return r.SetInet4Addr(addr.AsSlice()) }},
-		{"eth0", "set the netmask of", unix.SIOCSIFNETMASK, func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 0}) }},
+		{"eth0", "set the address of", unix.SIOCSIFADDR,
+			func(r *unix.Ifreq) error { return r.SetInet4Addr(addr.AsSlice()) }},
+		{"eth0", "set the netmask of", unix.SIOCSIFNETMASK,
+			func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 0}) }},
 		{"eth0", "set the MTU of", unix.SIOCSIFMTU, func(r *unix.Ifreq) error { r.SetUint32(mtu); return nil }},
 		{"eth0", "bring up", unix.SIOCSIFFLAGS, setUpFlags},
 	})
 }
 
-// addLoopbackAddr brings up the loopback device of the current network namespace and adds a host's address to it.
+// addLoopbackAddr brings up the loopback device of the current network namespace and adds a host's
+// address to it.
 func addLoopbackAddr(octet byte) error {
 	return configure([]setting{
 		{"lo", "bring up", unix.SIOCSIFFLAGS, setUpFlags},
-		{fmt.Sprintf("lo:%d", octet), "set the address of", unix.SIOCSIFADDR, func(r *unix.Ifreq) error { return r.SetInet4Addr(address(octet).AsSlice()) }},
-		{fmt.Sprintf("lo:%d", octet), "set the netmask of", unix.SIOCSIFNETMASK, func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 255}) }},
+		{fmt.Sprintf("lo:%d", octet), "set the address of", unix.SIOCSIFADDR,
+			func(r *unix.Ifreq) error { return r.SetInet4Addr(address(octet).AsSlice()) }},
+		{fmt.Sprintf("lo:%d", octet), "set the netmask of", unix.SIOCSIFNETMASK,
+			func(r *unix.Ifreq) error { return r.SetInet4Addr([]byte{255, 255, 255, 255}) }},
 	})
 }
 

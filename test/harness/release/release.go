@@ -1,6 +1,9 @@
-// Package release reads the RELEASES file and builds released Pelorus binaries from the Git history, so that tests can mix old and new versions.
+// Package release reads the RELEASES file and builds released Pelorus binaries from the Git
+// history, so that tests can mix old and new versions.
 //
-// It never fetches. If the history is missing, as in a shallow clone, the test is skipped, or fails if PELORUS_HISTORY is "required". One binary per release is cached in bin/, next to the other test binaries.
+// It never fetches. If the history is missing, as in a shallow clone, the test is skipped, or fails
+// if PELORUS_HISTORY is "required". One binary per release is cached in bin/, next to the other
+// test binaries.
 package release
 
 import (
@@ -17,7 +20,8 @@ import (
 
 // Release is a line of RELEASES.
 type Release struct {
-	// Version is MAJOR.MINOR.PATCH, Commit is the 40-digit hash of the released commit, and Date is the release date.
+	// Version is MAJOR.MINOR.PATCH, Commit is the 40-digit hash of the released commit, and Date is
+	// the release date.
 	Version, Commit, Date string
 }
 
@@ -61,7 +65,8 @@ func Previous(t testing.TB) Release {
 	return all[len(all)-1]
 }
 
-// Binary returns the path of the release's pelorus binary. If it is not cached, building it takes about a minute.
+// Binary returns the path of the release's pelorus binary. If it is not cached, building it takes
+// about a minute.
 func (r Release) Binary(t testing.TB) string {
 	t.Helper()
 	r.requireHistory(t)
@@ -92,14 +97,16 @@ func (r Release) requireHistory(t testing.TB) {
 	if err == nil {
 		return
 	}
-	reason := fmt.Sprintf("release %s is not in the history of this clone (run `git fetch --unshallow`): %v", r.Version, err)
+	reason := fmt.Sprintf("release %s is not in the history of this clone (run `git fetch --unshallow`): %v",
+		r.Version, err)
 	if os.Getenv("PELORUS_HISTORY") == "required" {
 		t.Fatal(reason)
 	}
 	t.Skip(reason)
 }
 
-// build builds the release in a temporary directory. It installs the binary atomically, because other tests may be looking for it.
+// build builds the release in a temporary directory. It installs the binary atomically, because
+// other tests may be looking for it.
 func (r Release) build(root, path string) error {
 	tree, err := os.MkdirTemp("", "pelorus-release-")
 	if err != nil {

@@ -11,7 +11,10 @@ import (
 
 func TestParse(t *testing.T) {
 	const commit = "0123456789012345678901234567890123456789"
-	for _, bad := range []string{"", "0.1 " + commit + " 2026-01-02\n", "0.1.0 " + commit[1:] + " 2026-01-02\n", "0.1.0 " + commit + "\n", "0.1.0 " + commit + " 2026-01-02\n\n"} {
+	for _, bad := range []string{
+		"", "0.1 " + commit + " 2026-01-02\n", "0.1.0 " + commit[1:] + " 2026-01-02\n", "0.1.0 " + commit + "\n",
+		"0.1.0 " + commit + " 2026-01-02\n\n",
+	} {
 		if got, err := parse(bad); err == nil {
 			t.Errorf("%q is read as %v", bad, got)
 		}
@@ -23,14 +26,16 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// TestReleases checks that versions increase, that this tree's version is the highest, and that each commit declares the version listed for it.
+// TestReleases checks that versions increase, that this tree's version is the highest, and that
+// each commit declares the version listed for it.
 func TestReleases(t *testing.T) {
 	last := ""
 	for _, r := range All(t) {
 		if sortKey(r.Version) <= sortKey(last) {
 			t.Errorf("release %s comes after %s", r.Version, last)
 		}
-		if own := r.File(t, "internal/version/version.go"); !strings.Contains(own, fmt.Sprintf("const Version = %q", r.Version)) {
+		if own := r.File(t, "internal/version/version.go"); !strings.Contains(own,
+			fmt.Sprintf("const Version = %q", r.Version)) {
 			t.Errorf("the commit of release %s declares a different version:\n%s", r.Version, own)
 		}
 		last = r.Version

@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// OlderBinaries returns the server binaries of other MySQL and MariaDB releases, from the colon-separated list in PELORUS_OLDER_MYSQLD.
+// OlderBinaries returns the server binaries of other MySQL and MariaDB releases, from the
+// colon-separated list in PELORUS_OLDER_MYSQLD.
 func OlderBinaries() []string { return filepath.SplitList(os.Getenv("PELORUS_OLDER_MYSQLD")) }
 
 // FlavorOf returns the flavor of a server binary, based on its file name.
@@ -25,7 +26,8 @@ func FlavorOf(binary string) string {
 	return MySQL
 }
 
-// bootstrapSQL returns the statements that create MariaDB's system database, read from the files of its distribution.
+// bootstrapSQL returns the statements that create MariaDB's system database, read from the files of
+// its distribution.
 func bootstrapSQL(t testing.TB, shareDir string) io.Reader {
 	t.Helper()
 	all := bytes.NewBufferString("CREATE DATABASE IF NOT EXISTS mysql;\nUSE mysql;\nSET @auth_root_socket = NULL;\n")
@@ -43,13 +45,19 @@ func bootstrapSQL(t testing.TB, shareDir string) io.Reader {
 	return all
 }
 
-// StartExternal starts an unmanaged server of MySQL 5.7, MariaDB 10.4 or later. It uses the server's defaults, plus the settings needed for row-based replication. It returns HOST:PORT, where root has all privileges and no password. The server is killed and removed when the test ends.
+// StartExternal starts an unmanaged server of MySQL 5.7, MariaDB 10.4 or later. It uses the
+// server's defaults, plus the settings needed for row-based replication. It returns HOST:PORT,
+// where root has all privileges and no password. The server is killed and removed when the test
+// ends.
 func StartExternal(t testing.TB, binary string) (addr string) {
 	t.Helper()
 	dir, port := TempDir(t), strconv.Itoa(FreePort(t))
 	log, shareDir := filepath.Join(dir, "error.log"), filepath.Join(binary, "../../share/mysql")
 	command := func(ctx context.Context, more ...string) *exec.Cmd {
-		args := []string{"--no-defaults", "--lc-messages-dir=" + shareDir, "--datadir=" + filepath.Join(dir, "data"), "--tmpdir=" + dir, "--log-error=" + log}
+		args := []string{
+			"--no-defaults", "--lc-messages-dir=" + shareDir, "--datadir=" + filepath.Join(dir, "data"),
+			"--tmpdir=" + dir, "--log-error=" + log,
+		}
 		if os.Geteuid() == 0 {
 			args = append(args, "--user=root")
 		}
@@ -64,7 +72,9 @@ func StartExternal(t testing.TB, binary string) (addr string) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
 	defer cancel()
-	initCmd, flavorArgs := command(ctx, "--initialize-insecure"), []string{"--loose-mysqlx=OFF", "--gtid-mode=ON", "--enforce-gtid-consistency=ON"}
+	initCmd, flavorArgs := command(ctx, "--initialize-insecure"), []string{
+		"--loose-mysqlx=OFF", "--gtid-mode=ON", "--enforce-gtid-consistency=ON",
+	}
 	if FlavorOf(binary) == MariaDB {
 		initCmd, flavorArgs = command(ctx, "--bootstrap"), []string{"--binlog-format=ROW"}
 		initCmd.Stdin = bootstrapSQL(t, shareDir)
@@ -75,8 +85,9 @@ func StartExternal(t testing.TB, binary string) (addr string) {
 	if err := initCmd.Run(); err != nil {
 		fail(err)
 	}
-	server := command(t.Context(), append(flavorArgs, "--bind-address=127.0.0.1", "--port="+port, "--socket="+filepath.Join(dir, "socket"),
-		"--server-id=1", "--log-bin=binlog", "--log-bin-trust-function-creators=ON")...)
+	server := command(t.Context(),
+		append(flavorArgs, "--bind-address=127.0.0.1", "--port="+port, "--socket="+filepath.Join(dir, "socket"),
+			"--server-id=1", "--log-bin=binlog", "--log-bin-trust-function-creators=ON")...)
 	if err := server.Start(); err != nil {
 		fail(err)
 	}

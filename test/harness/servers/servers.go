@@ -1,6 +1,9 @@
-// Package servers starts disposable MySQL and MariaDB servers for tests. A server starts in about a second and is stopped and removed when the test ends. Both flavors must be installed, because every feature must work on both.
+// Package servers starts disposable MySQL and MariaDB servers for tests. A server starts in about a
+// second and is stopped and removed when the test ends. Both flavors must be installed, because
+// every feature must work on both.
 //
-// If a server is not installed, the test fails with installation instructions instead of being skipped. A new server has only a root account without a password.
+// If a server is not installed, the test fails with installation instructions instead of being
+// skipped. A new server has only a root account without a password.
 package servers
 
 import (
@@ -24,13 +27,15 @@ const (
 )
 
 const (
-	// startTimeout limits the start of one server, including data directory initialization on a busy machine.
+	// startTimeout limits the start of one server, including data directory initialization on a
+	// busy machine.
 	startTimeout = 2 * time.Minute
 	// Ports are allocated below the kernel's ephemeral range.
 	firstPort, lastPort = 23000, 31999
 )
 
-// Server is a running disposable server. The root user has all privileges and no password, over both the socket and TCP.
+// Server is a running disposable server. The root user has all privileges and no password, over
+// both the socket and TCP.
 type Server struct {
 	*mysqld.Server
 	Flavor string
@@ -114,7 +119,10 @@ func StartWith(t testing.TB, flavor string, o Options) *Server {
 	if _, err := s.Start(ctx, mysqld.StartOptions{Open: true}); err != nil {
 		t.Fatalf("start a %s server: %v", flavor, err)
 	}
-	return &Server{Server: s, Flavor: flavor, Addr: fmt.Sprintf("127.0.0.1:%d", port), Port: port, Socket: s.Socket(), Version: s.Binary().Version}
+	return &Server{
+		Server: s, Flavor: flavor, Addr: fmt.Sprintf("127.0.0.1:%d", port), Port: port, Socket: s.Socket(),
+		Version: s.Binary().Version,
+	}
 }
 
 // Restart starts a stopped or killed server with its existing data.
@@ -129,7 +137,8 @@ CREATE USER IF NOT EXISTS 'root'@'%';
 GRANT ALL PRIVILEGES ON *.* TO 'root'@'%' WITH GRANT OPTION;
 `
 
-// TempDir creates a directory whose path is short enough for Unix sockets. It is removed when the test ends.
+// TempDir creates a directory whose path is short enough for Unix sockets. It is removed when the
+// test ends.
 func TempDir(t testing.TB) string {
 	t.Helper()
 	base := "/tmp"
@@ -148,7 +157,8 @@ func TempDir(t testing.TB) string {
 	return dir
 }
 
-// FreePort returns an unused TCP port on 127.0.0.1. Each process starts its search at a different port. A file lock, held until the test ends, keeps concurrent tests from choosing the same one.
+// FreePort returns an unused TCP port on 127.0.0.1. Each process starts its search at a different
+// port. A file lock, held until the test ends, keeps concurrent tests from choosing the same one.
 func FreePort(t testing.TB) int {
 	t.Helper()
 	const n = lastPort - firstPort + 1

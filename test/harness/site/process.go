@@ -40,7 +40,8 @@ func (c *Cluster) Pid(name string, role Role) int {
 	return 0
 }
 
-// isServer reports whether a command line argument names a server binary. It may not be the first argument if the server was started through a loader.
+// isServer reports whether a command line argument names a server binary. It may not be the first
+// argument if the server was started through a loader.
 func isServer(arg string) bool {
 	base := filepath.Base(arg)
 	return base == "mysqld" || base == "mariadbd"
@@ -62,7 +63,8 @@ func (c *Cluster) Signal(name string, sig syscall.Signal, roles ...Role) {
 	}
 }
 
-// CopyFiles takes a hot backup of a tablet's server with the vendor's tool. It creates dir for the backup and removes it afterward.
+// CopyFiles takes a hot backup of a tablet's server with the vendor's tool. It creates dir for the
+// backup and removes it afterward.
 func (c *Cluster) CopyFiles(alias, dir string) error {
 	defer os.RemoveAll(dir)
 	host := c.Host(alias)
@@ -70,8 +72,10 @@ func (c *Cluster) CopyFiles(alias, dir string) error {
 		_, err := c.Server(alias).Exec("CLONE LOCAL DATA DIRECTORY = '" + dir + "'")
 		return err
 	}
-	cmd := exec.Command("mariadb-backup", "--no-defaults", "--backup", "--target-dir="+dir, "--datadir="+filepath.Join(c.TabletDir(alias), "server", "data"),
-		"--host="+host.Addr().String(), fmt.Sprintf("--port=%d", ServerPort), "--user="+c.creds.DBA.User, "--password="+c.creds.DBA.Password)
+	cmd := exec.Command("mariadb-backup", "--no-defaults", "--backup", "--target-dir="+dir,
+		"--datadir="+filepath.Join(c.TabletDir(alias), "server", "data"),
+		"--host="+host.Addr().String(), fmt.Sprintf("--port=%d", ServerPort), "--user="+c.creds.DBA.User,
+		"--password="+c.creds.DBA.Password)
 	var output bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &output, &output
 	if err := host.Run(cmd); err != nil {

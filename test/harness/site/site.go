@@ -1,6 +1,9 @@
-// Package site starts a test cluster on simulated hosts (see package lan). etcd, each control node, each gateway and each tablet (an agent and its server) get a separate host. Any of them can be partitioned, paused, killed, powered off or run out of disk space.
+// Package site starts a test cluster on simulated hosts (see package lan). etcd, each control node,
+// each gateway and each tablet (an agent and its server) get a separate host. Any of them can be
+// partitioned, paused, killed, powered off or run out of disk space.
 //
-// The package uses only the command line and SQL, as an operator would. The tests choose the faults and the invariants to check.
+// The package uses only the command line and SQL, as an operator would. The tests choose the faults
+// and the invariants to check.
 package site
 
 import (
@@ -39,7 +42,8 @@ const (
 )
 
 const (
-	// startTimeout limits startup on a busy machine, commandTimeout every other command, and waitTimeout each wait for a condition.
+	// startTimeout limits startup on a busy machine, commandTimeout every other command, and
+	// waitTimeout each wait for a condition.
 	startTimeout   = 3 * time.Minute
 	commandTimeout = time.Minute
 	waitTimeout    = 3 * time.Minute
@@ -60,7 +64,8 @@ const (
 // Topo is the name of etcd's host.
 const Topo = "topo"
 
-// Options configures a cluster. The zero value gives one MariaDB shard with a primary and two replicas.
+// Options configures a cluster. The zero value gives one MariaDB shard with a primary and two
+// replicas.
 type Options struct {
 	// Flavor is servers.MySQL or servers.MariaDB (the default).
 	Flavor string
@@ -68,12 +73,14 @@ type Options struct {
 	Shards []string
 	// Replicas is the number of replicas per shard. The default is 2.
 	Replicas int
-	// Cells lists the cell of each tablet in a shard; by default all share one cell. Durability is the keyspace's policy; its default depends on the number of tablets.
+	// Cells lists the cell of each tablet in a shard; by default all share one cell. Durability is
+	// the keyspace's policy; its default depends on the number of tablets.
 	Cells      []string
 	Durability string
 	// Controls and Gateways are the numbers of control nodes and gateways. Both default to 1.
 	Controls, Gateways int
-	// SharedNetwork puts all hosts in one network namespace (see lan.NewShared). That is faster but allows no network faults.
+	// SharedNetwork puts all hosts in one network namespace (see lan.NewShared). That is faster but
+	// allows no network faults.
 	SharedNetwork bool
 	// DiskBytes, if nonzero, gives each tablet a separate disk of this size.
 	DiskBytes int64
@@ -96,7 +103,8 @@ type Cluster struct {
 	tablets map[string][]string // aliases by shard
 }
 
-// Start starts a cluster and waits until every shard responds through the gateways. The cluster stops when the test ends.
+// Start starts a cluster and waits until every shard responds through the gateways. The cluster
+// stops when the test ends.
 func Start(t testing.TB, o Options) *Cluster {
 	t.Helper()
 	if o.Flavor == "" {
@@ -113,7 +121,10 @@ func Start(t testing.TB, o Options) *Cluster {
 	}
 	o.Controls, o.Gateways = max(o.Controls, 1), max(o.Gateways, 1)
 	// Create the directory first so that it outlives the hosts: cleanups run in reverse order.
-	c := &Cluster{t: t, Flavor: o.Flavor, Dir: servers.TempDir(t), options: o, bin: cluster.Binary(t), hosts: map[string]*lan.Host{}, tablets: map[string][]string{}}
+	c := &Cluster{
+		t: t, Flavor: o.Flavor, Dir: servers.TempDir(t), options: o, bin: cluster.Binary(t),
+		hosts: map[string]*lan.Host{}, tablets: map[string][]string{},
+	}
 	if c.Lan = lan.New(t); o.SharedNetwork {
 		c.Lan = lan.NewShared(t)
 	}
@@ -204,7 +215,8 @@ func (c *Cluster) For(t testing.TB) *Cluster {
 // Gateway returns the name of the gateway with zero-based index i.
 func Gateway(i int) string { return fmt.Sprintf("gateway-%d", i+1) }
 
-// Host returns the host with the given name, such as "topo", "control-1", "gateway-1" or a tablet alias.
+// Host returns the host with the given name, such as "topo", "control-1", "gateway-1" or a tablet
+// alias.
 func (c *Cluster) Host(name string) *lan.Host {
 	c.t.Helper()
 	h, ok := c.hosts[name]
@@ -228,7 +240,8 @@ func (c *Cluster) Acknowledges(replica, primary string) bool {
 
 func (c *Cluster) credentialsFile() string { return filepath.Join(c.Dir, "credentials.yaml") }
 
-// TabletDir returns the directory of a tablet's agent and server. If the tablet has a separate disk, access it through Host.Path.
+// TabletDir returns the directory of a tablet's agent and server. If the tablet has a separate
+// disk, access it through Host.Path.
 func (c *Cluster) TabletDir(alias string) string { return filepath.Join(c.Dir, "tablets", alias) }
 
 func (c *Cluster) log(name string) string { return filepath.Join(c.Dir, name+".log") }
@@ -241,15 +254,26 @@ func (c *Cluster) args(name string) []string {
 	role, _, _ := strings.Cut(name, "-")
 	switch role {
 	case "topo":
-		return []string{"topo", "--host=" + ip, "--data-dir=" + filepath.Join(c.Dir, "topo"), fmt.Sprintf("--client-port=%d", topoPort), fmt.Sprintf("--peer-port=%d", topoPeerPort)}
+		return []string{
+			"topo", "--host=" + ip, "--data-dir=" + filepath.Join(c.Dir, "topo"),
+			fmt.Sprintf("--client-port=%d", topoPort), fmt.Sprintf("--peer-port=%d", topoPeerPort),
+		}
 	case "control":
 		return []string{"control", etcd, "--listen=" + at(controlPort), "--name=" + name}
 	case "gateway":
-		return []string{"gateway", etcd, "--listen=" + at(gatewayPort), "--http=" + at(gatewayHTTP), "--cell=" + cell, "--credentials=" + c.credentialsFile()}
+		return []string{
+			"gateway", etcd, "--listen=" + at(gatewayPort), "--http=" + at(gatewayHTTP), "--cell=" + cell,
+			"--credentials=" + c.credentialsFile(),
+		}
 	}
-	args := []string{"tablet", etcd, "--alias=" + name, "--keyspace=" + Keyspace, "--shard=" + c.shardOf(name), "--dir=" + c.TabletDir(name),
-		"--host=" + ip, "--bind=" + ip, fmt.Sprintf("--port=%d", AgentPort), "--server-bind=" + ip, fmt.Sprintf("--server-port=%d", ServerPort),
-		"--server-binary=" + servers.Binary(c.t, c.Flavor), fmt.Sprintf("--buffer-pool-bytes=%d", bufferPool), "--credentials=" + c.credentialsFile()}
+	args := []string{
+		"tablet", etcd, "--alias=" + name, "--keyspace=" + Keyspace, "--shard=" + c.shardOf(name),
+		"--dir=" + c.TabletDir(name),
+		"--host=" + ip, "--bind=" + ip, fmt.Sprintf("--port=%d", AgentPort), "--server-bind=" + ip,
+		fmt.Sprintf("--server-port=%d", ServerPort),
+		"--server-binary=" + servers.Binary(c.t, c.Flavor), fmt.Sprintf("--buffer-pool-bytes=%d", bufferPool),
+		"--credentials=" + c.credentialsFile(),
+	}
 	for _, line := range c.options.ServerOptions {
 		args = append(args, "--server-option="+line)
 	}
@@ -310,7 +334,8 @@ func (c *Cluster) TryAt(control int, args ...string) (string, error) {
 	if g := c.hosts[Gateway(0)]; g != nil {
 		gateway = fmt.Sprintf("%s:%d", g.Addr(), gatewayPort)
 	}
-	cmd.Env = append(os.Environ(), fmt.Sprintf("PELORUS_CONTROL=%s:%d", h.Addr(), controlPort), "PELORUS_GATEWAY="+gateway)
+	cmd.Env = append(os.Environ(), fmt.Sprintf("PELORUS_CONTROL=%s:%d", h.Addr(), controlPort),
+		"PELORUS_GATEWAY="+gateway)
 	var out, errOut bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errOut
 	if err := h.Run(cmd); err != nil {
@@ -396,6 +421,7 @@ func (c *Cluster) showLogs() {
 			continue
 		}
 		all := strings.Split(strings.TrimSpace(string(b)), "\n")
-		fmt.Fprintf(c.t.Output(), "tail of %s:\n%s\n", filepath.Base(file), strings.Join(all[max(0, len(all)-logLines):], "\n"))
+		fmt.Fprintf(c.t.Output(), "tail of %s:\n%s\n",
+			filepath.Base(file), strings.Join(all[max(0, len(all)-logLines):], "\n"))
 	}
 }

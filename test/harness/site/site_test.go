@@ -10,7 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestCluster checks that a multi-host cluster works and that its hosts can be queried, signaled and partitioned.
+// TestCluster checks that a multi-host cluster works and that its hosts can be queried, signaled
+// and partitioned.
 func TestCluster(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -51,7 +52,10 @@ func TestCluster(t *testing.T) {
 				t.Error("control reached an agent across a partition")
 			}
 			c.Lan.ResetLinks()
-			c.WaitFor("control to reach the agent", func() error { _, err := c.Try("tablet", "status", "zone1-101"); return err })
+			c.WaitFor("control to reach the agent", func() error {
+				_, err := c.Try("tablet", "status", "zone1-101")
+				return err
+			})
 		})
 	}
 }

@@ -16,28 +16,35 @@ import (
 // serverTimeout limits connecting to a server and running a simple query.
 const serverTimeout = 10 * time.Second
 
-// DB returns a pool of root connections to the gateway with the given zero-based index. They originate on the gateway's host, so partitions do not affect them. The pool is closed when the test ends.
+// DB returns a pool of root connections to the gateway with the given zero-based index. They
+// originate on the gateway's host, so partitions do not affect them. The pool is closed when the
+// test ends.
 func (c *Cluster) DB(gateway int, database string) *sql.DB {
 	c.t.Helper()
 	return c.pool(c.Host(Gateway(gateway)), gatewayPort, credentials.Login{User: "root"}, database, commandTimeout)
 }
 
-// Server returns a pool of DBA connections to a tablet's server from its own host. Queries must finish within serverTimeout.
+// Server returns a pool of DBA connections to a tablet's server from its own host. Queries must
+// finish within serverTimeout.
 func (c *Cluster) Server(alias string) *sql.DB {
 	c.t.Helper()
 	return c.pool(c.Host(alias), ServerPort, c.creds.DBA, "", serverTimeout)
 }
 
-// AsApplication returns a pool of connections to a tablet's server from its own host, with the account that gateways use. Only the caller's context limits a query.
+// AsApplication returns a pool of connections to a tablet's server from its own host, with the
+// account that gateways use. Only the caller's context limits a query.
 func (c *Cluster) AsApplication(alias string) *sql.DB {
 	c.t.Helper()
 	return c.pool(c.Host(alias), ServerPort, c.creds.App, Keyspace, 0)
 }
 
-func (c *Cluster) pool(host *lan.Host, port int, login credentials.Login, database string, ioTimeout time.Duration) *sql.DB {
+func (c *Cluster) pool(
+	host *lan.Host, port int, login credentials.Login, database string, ioTimeout time.Duration,
+) *sql.DB {
 	c.t.Helper()
 	cfg := mysql.NewConfig()
-	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd, cfg.DBName = "tcp", fmt.Sprintf("%s:%d", host.Addr(), port), login.User, login.Password, database
+	cfg.Net, cfg.Addr, cfg.User, cfg.Passwd, cfg.DBName = "tcp", fmt.Sprintf("%s:%d", host.Addr(), port), login.User,
+		login.Password, database
 	cfg.DialFunc = func(ctx context.Context, _, addr string) (net.Conn, error) { return host.Dial(ctx, addr) }
 	cfg.Timeout, cfg.ReadTimeout, cfg.WriteTimeout = serverTimeout, ioTimeout, ioTimeout
 	cfg.Logger = nopLogger{}

@@ -19,17 +19,20 @@ type Stats struct {
 	Acknowledged int
 	// RolledBack is the number of transactions reported as rolled back and safe to retry.
 	RolledBack int
-	// Unknown is the number of writes with unknown outcome. MaxUnknown is the highest number on one connection.
+	// Unknown is the number of writes with unknown outcome. MaxUnknown is the highest number on one
+	// connection.
 	Unknown, MaxUnknown int
 	// UnknownErrors summarizes the errors for unknown outcomes, in the format of Errors.
 	UnknownErrors []string
-	// Errors summarizes all other errors of writers and readers. It has one line per message, with the number of occurrences and clients.
+	// Errors summarizes all other errors of writers and readers. It has one line per message, with
+	// the number of occurrences and clients.
 	Errors []string
 	// Stale summarizes the reads that missed a row acknowledged before they began.
 	Stale []string
 }
 
-// StatsSince summarizes the history from the given time until now. A write is dated by when its client received the result.
+// StatsSince summarizes the history from the given time until now. A write is dated by when its
+// client received the result.
 func (w *Workload) StatsSince(from time.Time) Stats {
 	if from.Before(w.began) {
 		from = w.began
@@ -114,14 +117,16 @@ func summarize(errs []clientError, from time.Time, include func(clientError) boo
 	slices.SortFunc(list, func(a, b *count) int { return cmp.Or(b.n-a.n, cmp.Compare(a.kind, b.kind)) })
 	var out []string
 	for _, c := range list {
-		out = append(out, fmt.Sprintf("%d times to %d clients, first at %s: %s", c.n, len(c.clients), c.first.Format("15:04:05.000"), c.kind))
+		out = append(out, fmt.Sprintf("%d times to %d clients, first at %s: %s",
+			c.n, len(c.clients), c.first.Format("15:04:05.000"), c.kind))
 	}
 	return out
 }
 
 // CheckResult is the result of comparing the history with the stored rows.
 type CheckResult struct {
-	// Lost rows were acknowledged but are missing. Unexpected rows exist although their write was reported as failed.
+	// Lost rows were acknowledged but are missing. Unexpected rows exist although their write was
+	// reported as failed.
 	Lost, Unexpected []uint64
 	// Torn holds the first row ID of each partially committed transaction with unknown outcome.
 	Torn []uint64
@@ -129,7 +134,8 @@ type CheckResult struct {
 	Checked int
 }
 
-// Check compares the history with the rows in db. It covers the writes that finished before the rows are read.
+// Check compares the history with the rows in db. It covers the writes that finished before the
+// rows are read.
 func (w *Workload) Check(ctx context.Context, db *sql.DB) (CheckResult, error) {
 	var entries []entry
 	for _, c := range w.writers() {

@@ -10,7 +10,9 @@ import (
 )
 
 const (
-	// numTxnClients clients each write a transaction of transactionRows rows every txnInterval. With several groups they use crossShardTxnInterval, because such a transaction costs the servers ten commits and should not dominate the load.
+	// numTxnClients clients each write a transaction of transactionRows rows every txnInterval.
+	// With several groups they use crossShardTxnInterval, because such a transaction costs the
+	// servers ten commits and should not dominate the load.
 	numTxnClients         = 2
 	transactionRows       = 3
 	txnInterval           = 100 * time.Millisecond
@@ -19,7 +21,9 @@ const (
 	txnErrorPrefix = "in a transaction: "
 )
 
-// AddTransactions adds clients that write multi-row transactions, spread over the groups. Before COMMIT, a transaction may be rolled back with a retryable error. After COMMIT, all of its rows or none must exist.
+// AddTransactions adds clients that write multi-row transactions, spread over the groups. Before
+// COMMIT, a transaction may be rolled back with a retryable error. After COMMIT, all of its rows or
+// none must exist.
 func (w *Workload) AddTransactions() {
 	interval := txnInterval
 	if w.groups > 1 {
@@ -61,8 +65,11 @@ func (w *Workload) transaction(ctx context.Context, c *client, conn *sql.Conn) (
 	return ids, nil
 }
 
-// isRolledBack reports whether err guarantees that a retry is safe. That is so if the transaction was rolled back or never began on a server, or if a gateway rejected the statement during shutdown.
+// isRolledBack reports whether err guarantees that a retry is safe. That is so if the transaction
+// was rolled back or never began on a server, or if a gateway rejected the statement during
+// shutdown.
 func isRolledBack(err error) bool {
 	text := err.Error()
-	return strings.Contains(text, "PLR1204") || strings.Contains(text, "PLR1208") || strings.Contains(text, "PLR1425") || strings.HasPrefix(text, txnErrorPrefix) && strings.Contains(text, "PLR1304")
+	return strings.Contains(text, "PLR1204") || strings.Contains(text, "PLR1208") || strings.Contains(text,
+		"PLR1425") || strings.HasPrefix(text, txnErrorPrefix) && strings.Contains(text, "PLR1304")
 }

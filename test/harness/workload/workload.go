@@ -1,6 +1,10 @@
-// Package workload runs SQL clients and checks their history. Writers insert rows at a steady rate and record each outcome, while readers look up the most recently acknowledged rows. The history reveals write downtime, lost acknowledged rows, rows of writes reported as failed, stale reads and each client's errors.
+// Package workload runs SQL clients and checks their history. Writers insert rows at a steady rate
+// and record each outcome, while readers look up the most recently acknowledged rows. The history
+// reveals write downtime, lost acknowledged rows, rows of writes reported as failed, stale reads
+// and each client's errors.
 //
-// The package uses only SQL and is unaware of injected faults. The caller decides how much downtime is acceptable.
+// The package uses only SQL and is unaware of injected faults. The caller decides how much downtime
+// is acceptable.
 package workload
 
 import (
@@ -20,17 +24,20 @@ const (
 	// Connections is the number of writers. Together they insert Rate rows per second.
 	Connections = 8
 	Rate        = 200
-	// writeInterval is the time between the writes of one writer. Writers start staggered, so that gaps are measured to within a few milliseconds.
+	// writeInterval is the time between the writes of one writer. Writers start staggered, so that
+	// gaps are measured to within a few milliseconds.
 	writeInterval = time.Second * Connections / Rate
 	// readInterval is the time between the reads of one reader.
 	readInterval = 20 * time.Millisecond
-	// statementTimeout limits each statement. Exceeding it is an error, because a real client would have given up.
+	// statementTimeout limits each statement. Exceeding it is an error, because a real client would
+	// have given up.
 	statementTimeout = 30 * time.Second
 	// reconnectDelay is the time between two attempts to connect.
 	reconnectDelay = 20 * time.Millisecond
 )
 
-// Table is the table that the workload writes. With a `numeric` vindex on id and equal key ranges, each group of rows maps to one shard.
+// Table is the table that the workload writes. With a `numeric` vindex on id and equal key ranges,
+// each group of rows maps to one shard.
 const Table = "ledger"
 
 // DDL creates the table.
@@ -96,16 +103,19 @@ type clientError struct {
 	at     time.Time
 	client string
 	text   string
-	// expected marks errors that applications must handle: unknown outcomes and rollbacks. They are counted in the client's history.
+	// expected marks errors that applications must handle: unknown outcomes and rollbacks. They are
+	// counted in the client's history.
 	expected bool
 }
 
-// Start starts the writers, spread over the groups, and two readers. The table must exist and be empty. The workload runs until Stop is called or the test ends.
+// Start starts the writers, spread over the groups, and two readers. The table must exist and be
+// empty. The workload runs until Stop is called or the test ends.
 func Start(t testing.TB, db *sql.DB, groups int) *Workload {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
 	w := &Workload{t: t, cancel: cancel, ctx: ctx, began: time.Now(), db: db, groups: groups}
-	// IDs must be unique across workloads, because a write of an earlier workload may still be in flight.
+	// IDs must be unique across workloads, because a write of an earlier workload may still be in
+	// flight.
 	w.next.Store(uint64(w.began.UnixMicro()))
 	t.Cleanup(w.Stop)
 	for i := range w.clients {
@@ -122,18 +132,21 @@ func Start(t testing.TB, db *sql.DB, groups int) *Workload {
 	return w
 }
 
-// AddReader adds a reader with its own pool, for example to another gateway. Its errors are ignored, but its stale reads are recorded.
+// AddReader adds a reader with its own pool, for example to another gateway. Its errors are
+// ignored, but its stale reads are recorded.
 func (w *Workload) AddReader(db *sql.DB, name string) {
 	w.done.Go(func() { w.readLoop(db, name, false) })
 }
 
-// Pause waits for in-flight statements and blocks new ones until resume is called. Readers added by AddReader are not paused.
+// Pause waits for in-flight statements and blocks new ones until resume is called. Readers added by
+// AddReader are not paused.
 func (w *Workload) Pause() (resume func()) {
 	w.dbMu.Lock()
 	return w.dbMu.Unlock
 }
 
-// SwitchDB moves writers and readers to db, as a load balancer does before a gateway is removed. When it returns, no statement uses the previous pool. Readers added by AddReader are not moved.
+// SwitchDB moves writers and readers to db, as a load balancer does before a gateway is removed.
+// When it returns, no statement uses the previous pool. Readers added by AddReader are not moved.
 func (w *Workload) SwitchDB(db *sql.DB) {
 	defer w.Pause()()
 	w.db = db
@@ -170,7 +183,8 @@ func (w *Workload) writeLoop(c *client, name string, interval time.Duration, wri
 // writeFunc performs one write and returns the IDs of its rows and its result.
 type writeFunc func(ctx context.Context, c *client, conn *sql.Conn) (ids []uint64, err error)
 
-// clientConn is a client's connection and the pool it came from. conn is nil initially and after an error.
+// clientConn is a client's connection and the pool it came from. conn is nil initially and after an
+// error.
 type clientConn struct {
 	db   *sql.DB
 	conn *sql.Conn
@@ -270,7 +284,8 @@ func wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// readLoop looks up each writer's most recently acknowledged row, which must be visible. If db is nil, it uses the writers' pool.
+// readLoop looks up each writer's most recently acknowledged row, which must be visible. If db is
+// nil, it uses the writers' pool.
 func (w *Workload) readLoop(db *sql.DB, name string, strict bool) {
 	tick := time.NewTicker(readInterval)
 	defer tick.Stop()
@@ -305,7 +320,9 @@ func (w *Workload) find(db *sql.DB, id uint64, name string) error {
 	if errors.Is(err, sql.ErrNoRows) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.stale = append(w.stale, clientError{at: began, client: name, text: fmt.Sprintf("acknowledged row %d was not found", id)})
+		w.stale = append(w.stale, clientError{
+			at: began, client: name, text: fmt.Sprintf("acknowledged row %d was not found", id),
+		})
 		return nil
 	}
 	return err
@@ -329,10 +346,14 @@ func (c *client) history() []entry {
 func (w *Workload) recordError(name string, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.errors = append(w.errors, clientError{time.Now(), name, strings.ReplaceAll(err.Error(), "\n", " "), isUnknownOutcome(err.Error()) || isRolledBack(err)})
+	w.errors = append(w.errors, clientError{
+		time.Now(), name, strings.ReplaceAll(err.Error(), "\n", " "),
+		isUnknownOutcome(err.Error()) || isRolledBack(err),
+	})
 }
 
-// isUnknownOutcome reports whether an error message means that the write may or may not have taken effect.
+// isUnknownOutcome reports whether an error message means that the write may or may not have taken
+// effect.
 func isUnknownOutcome(text string) bool {
 	return strings.Contains(text, "PLR1202") || strings.Contains(text, "PLR1203")
 }

@@ -42,7 +42,8 @@ func open(t *testing.T, s *servers.Server) *sql.DB {
 	return nil
 }
 
-// TestDetectsAnomalies checks that the workload detects injected anomalies, including a lost row and a row whose write was reported as failed.
+// TestDetectsAnomalies checks that the workload detects injected anomalies, including a lost row
+// and a row whose write was reported as failed.
 func TestDetectsAnomalies(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		db := open(t, s)
@@ -74,7 +75,8 @@ func TestDetectsAnomalies(t *testing.T) {
 		v, err = w.Check(t.Context(), db)
 		// Writes in flight on the killed connections may have committed too.
 		if err != nil || !slices.Equal(v.Lost, lost.ids) || !slices.Contains(v.Unexpected, unexpected.ids[0]) {
-			t.Errorf("check result is %+v, %v; want row %d lost and row %d unexpected", v, err, lost.ids[0], unexpected.ids[0])
+			t.Errorf("check result is %+v, %v; want row %d lost and row %d unexpected",
+				v, err, lost.ids[0], unexpected.ids[0])
 		}
 	})
 }
@@ -86,7 +88,8 @@ func checkGapDetected(t *testing.T, db *sql.DB, w *Workload) {
 	defer unlock()
 	began := time.Now()
 	const hold = 300 * time.Millisecond
-	waitForStats(t, w, func(Stats) bool { return w.StatsSince(began).Gap > hold }) // an in-flight write may have finished after began
+	// An in-flight write may have finished after began.
+	waitForStats(t, w, func(Stats) bool { return w.StatsSince(began).Gap > hold })
 	unlock()
 	if err := w.WaitProgress(5, waitTimeout); err != nil {
 		t.Fatal(err)
@@ -114,7 +117,8 @@ func lock(t *testing.T, db *sql.DB) (unlock func()) {
 	})
 }
 
-// checkStaleReadDetected deletes a writer's last acknowledged row and restores it once a reader has missed it. Writes are blocked meanwhile, so that it remains the last row.
+// checkStaleReadDetected deletes a writer's last acknowledged row and restores it once a reader has
+// missed it. Writes are blocked meanwhile, so that it remains the last row.
 func checkStaleReadDetected(t *testing.T, db *sql.DB, w *Workload) {
 	t.Helper()
 	resume := sync.OnceFunc(w.Pause())
@@ -133,7 +137,8 @@ func checkStaleReadDetected(t *testing.T, db *sql.DB, w *Workload) {
 	}
 }
 
-// checkSwitchDB moves all clients to another pool. They must see no errors and stop using the first pool.
+// checkSwitchDB moves all clients to another pool. They must see no errors and stop using the first
+// pool.
 func checkSwitchDB(t *testing.T, s *servers.Server, db *sql.DB, w *Workload) *sql.DB {
 	t.Helper()
 	began, other := time.Now(), open(t, s)
@@ -155,7 +160,8 @@ func checkSwitchDB(t *testing.T, s *servers.Server, db *sql.DB, w *Workload) *sq
 	return other
 }
 
-// checkErrorsRecorded kills all client connections. The resulting errors must not count as unknown outcomes.
+// checkErrorsRecorded kills all client connections. The resulting errors must not count as unknown
+// outcomes.
 func checkErrorsRecorded(t *testing.T, flavor string, db *sql.DB, w *Workload) {
 	t.Helper()
 	began := time.Now()
@@ -164,7 +170,8 @@ func checkErrorsRecorded(t *testing.T, flavor string, db *sql.DB, w *Workload) {
 		t.Fatal(err)
 	}
 	defer own.Close()
-	rows, err := own.QueryContext(t.Context(), "SELECT id FROM information_schema.processlist WHERE db = 'books' AND id <> CONNECTION_ID()")
+	rows, err := own.QueryContext(t.Context(),
+		"SELECT id FROM information_schema.processlist WHERE db = 'books' AND id <> CONNECTION_ID()")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -181,7 +188,8 @@ func checkErrorsRecorded(t *testing.T, flavor string, db *sql.DB, w *Workload) {
 		t.Fatalf("%d connections: %v", len(ids), rows.Err())
 	}
 	for _, id := range ids {
-		if _, err := own.ExecContext(t.Context(), fmt.Sprintf("KILL %d", id)); err != nil && !strings.Contains(err.Error(), "Unknown thread") {
+		if _, err := own.ExecContext(t.Context(), fmt.Sprintf("KILL %d", id)); err != nil &&
+			!strings.Contains(err.Error(), "Unknown thread") {
 			t.Fatal(err)
 		}
 	}
@@ -231,7 +239,8 @@ func TestLongestGap(t *testing.T) {
 		{"unsorted", at(60, 20, 40, 80), 90, 20},
 		{"ack after the period", at(10, 200), 30, 20},
 	} {
-		if got := longestGap(c.acks, zero, zero.Add(time.Duration(c.until)*time.Millisecond)); got != c.want*time.Millisecond {
+		if got := longestGap(c.acks, zero,
+			zero.Add(time.Duration(c.until)*time.Millisecond)); got != c.want*time.Millisecond {
 			t.Errorf("%s: %v, want %v ms", c.name, got, int(c.want))
 		}
 	}

@@ -1,6 +1,9 @@
-// Package engine is a deterministic discrete-event simulator. It provides an event queue in simulated time, cooperative processes, hosts with independent clocks, and a network that delays, drops and duplicates messages.
+// Package engine is a deterministic discrete-event simulator. It provides an event queue in
+// simulated time, cooperative processes, hosts with independent clocks, and a network that delays,
+// drops and duplicates messages.
 //
-// Only one goroutine runs at a time and all randomness comes from the seed, so a run can be reproduced exactly. The package is not specific to databases.
+// Only one goroutine runs at a time and all randomness comes from the seed, so a run can be
+// reproduced exactly. The package is not specific to databases.
 package engine
 
 import (
@@ -94,7 +97,8 @@ func (w *World) push(a *Actor, at time.Duration, do func()) {
 	heap.Push(&w.queue, e)
 }
 
-// Run processes events until time end, until done returns true, or until Check fails. It then stops all processes.
+// Run processes events until time end, until done returns true, or until Check fails. It then stops
+// all processes.
 func (w *World) Run(end time.Duration, done func() bool) error {
 	defer w.close()
 	for len(w.queue) > 0 && w.now < end && !done() {
@@ -200,7 +204,8 @@ func (a *Actor) Pause(d time.Duration) {
 // Paused reports whether the actor is suspended.
 func (a *Actor) Paused() bool { return a.w.now < a.pausedUntil }
 
-// ResumedAt returns the end time of the last pause, or 0 if the actor has not been paused since it started.
+// ResumedAt returns the end time of the last pause, or 0 if the actor has not been paused since it
+// started.
 func (a *Actor) ResumedAt() time.Duration { return a.pausedUntil }
 
 func (a *Actor) resume() {
@@ -314,7 +319,8 @@ func (p *Proc) wake(n uint64) {
 // DeadlineExceeded reports whether the Call that started this process has timed out.
 func (p *Proc) DeadlineExceeded() bool { return p.w.now >= p.deadline }
 
-// Until polls cond at the given interval until it is true. It returns false if d elapses or the caller's deadline passes first.
+// Until polls cond at the given interval until it is true. It returns false if d elapses or the
+// caller's deadline passes first.
 func (p *Proc) Until(d, interval time.Duration, cond func() bool) bool {
 	end := p.Actor.Host.Uptime(p.w) + d
 	for !cond() {

@@ -164,7 +164,8 @@ func TestSignal(t *testing.T) {
 	n.want(t, "2s woken", "3s not woken", "4s until four")
 }
 
-// TestLivelockIsDetected checks that Run fails instead of hanging when events keep firing without time advancing.
+// TestLivelockIsDetected checks that Run fails instead of hanging when events keep firing without
+// time advancing.
 func TestLivelockIsDetected(t *testing.T) {
 	w := engine.New(1)
 	var again func()

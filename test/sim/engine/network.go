@@ -17,7 +17,8 @@ var (
 type Noise struct {
 	// MinDelay and MaxDelay bound the latency between hosts.
 	MinDelay, MaxDelay time.Duration
-	// Loss, Duplicate and Slow are the probabilities that a message is dropped, delivered twice, or delayed by up to SlowFor.
+	// Loss, Duplicate and Slow are the probabilities that a message is dropped, delivered twice, or
+	// delayed by up to SlowFor.
 	Loss, Duplicate, Slow float64
 	SlowFor               time.Duration
 }
@@ -51,7 +52,8 @@ func (w *World) Delay(from, to *Host) time.Duration {
 	return d
 }
 
-// Send sends a message that runs do on the receiving actor. The message is dropped if the actor is not running when it arrives.
+// Send sends a message that runs do on the receiving actor. The message is dropped if the actor is
+// not running when it arrives.
 func (w *World) Send(from *Host, to *Actor, do func()) {
 	if from != to.Host {
 		if !w.Reaches(from, to.Host) || w.Chance(w.Noise.Loss) {
@@ -64,7 +66,9 @@ func (w *World) Send(from *Host, to *Actor, do func()) {
 	w.push(to, w.now+w.Delay(from, to.Host), do)
 }
 
-// Call simulates an RPC. It runs fn on another actor and waits for the result. fn may run twice, and may have run even if Call returns ErrTimeout. It runs in a new process that inherits the call's deadline.
+// Call simulates an RPC. It runs fn on another actor and waits for the result. fn may run twice,
+// and may have run even if Call returns ErrTimeout. It runs in a new process that inherits the
+// call's deadline.
 func Call[T any](p *Proc, to *Actor, timeout time.Duration, fn func(q *Proc) (T, error)) (T, error) {
 	w, from := p.w, p.Actor
 	var result T

@@ -1,4 +1,6 @@
-// Package keeper executes the actions of package lease. It renews the lease in the topology, requests lease grants from the shard's other tablets, and fences the server when leadership can no longer be confirmed.
+// Package keeper executes the actions of package lease. It renews the lease in the topology,
+// requests lease grants from the shard's other tablets, and fences the server when leadership can
+// no longer be confirmed.
 //
 // Fencing never waits for the topology, for other tablets or for other operations on the server.
 package keeper
@@ -27,11 +29,14 @@ import (
 )
 
 const (
-	// maxTickInterval is the longest time between clock reads. Polling is needed because timers stop while the host is suspended.
+	// maxTickInterval is the longest time between clock reads. Polling is needed because timers
+	// stop while the host is suspended.
 	maxTickInterval = 100 * time.Millisecond
-	// grantRequestTimeout bounds a grant request. A slower response would be too late, given the interval between requests.
+	// grantRequestTimeout bounds a grant request. A slower response would be too late, given the
+	// interval between requests.
 	grantRequestTimeout = time.Second
-	// maxAcquireAttempts limits the attempts to acquire the lease when a record changes concurrently.
+	// maxAcquireAttempts limits the attempts to acquire the lease when a record changes
+	// concurrently.
 	maxAcquireAttempts = 3
 )
 
@@ -42,8 +47,11 @@ type Config struct {
 	Lease time.Duration
 	// Topo is a dedicated topology connection, so that other requests cannot delay a renewal.
 	Topo *topo.Topo
-	// RequestGrant requests a lease grant for a term from another tablet. See lease.Granted for the meaning of inferred. It returns an error if the tablet is unreachable.
-	RequestGrant func(ctx context.Context, alias string, term uint64) (resp *tabletv1.ConfirmLeadershipResponse, inferred bool, err error)
+	// RequestGrant requests a lease grant for a term from another tablet. See lease.Granted for the
+	// meaning of inferred. It returns an error if the tablet is unreachable.
+	RequestGrant func(
+		ctx context.Context, alias string, term uint64,
+	) (resp *tabletv1.ConfirmLeadershipResponse, inferred bool, err error)
 	// Fence fences the server. Calls are serialized.
 	Fence func(ctx context.Context, term uint64, reason string)
 	// Changed is called when the result of Holds may have changed. It must not block.
@@ -79,7 +87,8 @@ type Keeper struct {
 	lapsedAt      time.Time
 	lapseReason   string
 
-	// id is the topology's lease ID. topoUnreachable is true if the last request failed, and refusal is the last reason for denying the lease. Only requestLoop uses these fields.
+	// id is the topology's lease ID. topoUnreachable is true if the last request failed, and
+	// refusal is the last reason for denying the lease. Only requestLoop uses these fields.
 	id              topo.LeaseID
 	topoUnreachable bool
 	refusal         string
@@ -92,11 +101,13 @@ func New(cfg Config) *Keeper {
 	}
 	return &Keeper{
 		cfg: cfg, incarnation: rand.Text(), core: lease.New(cfg.Lease),
-		wake: make(chan struct{}, 1), work: make(chan struct{}, 1), fences: make(chan lease.Fence, 1), changed: make(chan struct{}),
+		wake: make(chan struct{}, 1), work: make(chan struct{}, 1), fences: make(chan lease.Fence, 1),
+		changed: make(chan struct{}),
 	}
 }
 
-// Run maintains the lease until ctx is done. It does not release the lease on exit, because the server remains primary and the next agent takes over.
+// Run maintains the lease until ctx is done. It does not release the lease on exit, because the
+// server remains primary and the next agent takes over.
 func (k *Keeper) Run(ctx context.Context) {
 	var group errgroup.Group
 	group.Go(func() error { k.tickLoop(ctx); return nil })
@@ -105,7 +116,8 @@ func (k *Keeper) Run(ctx context.Context) {
 	_ = group.Wait() // none of them fails
 }
 
-// Campaign designates the tablet as primary in term. writable means that its server already accepts writes in that term. It is idempotent.
+// Campaign designates the tablet as primary in term. writable means that its server already accepts
+// writes in that term. It is idempotent.
 func (k *Keeper) Campaign(term uint64, writable bool) {
 	k.step(lease.Campaign{Term: term, Writable: writable})
 }
@@ -123,7 +135,8 @@ func (k *Keeper) Holds(term uint64) bool {
 	return k.core.Holds(k.cfg.Now(), term)
 }
 
-// Lapsed reports whether leadership in term was confirmed earlier but is not now, so that the server may still be writable.
+// Lapsed reports whether leadership in term was confirmed earlier but is not now, so that the
+// server may still be writable.
 func (k *Keeper) Lapsed(term uint64) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -222,7 +235,8 @@ func (k *Keeper) tickLoop(ctx context.Context) {
 	}
 }
 
-// requestGrant requests a grant from one tablet. At most grantRequestTimeout/lease.RetryInterval requests per tablet are in flight.
+// requestGrant requests a grant from one tablet. At most grantRequestTimeout/lease.RetryInterval
+// requests per tablet are in flight.
 func (k *Keeper) requestGrant(ctx context.Context, term uint64, alias string) {
 	sent := k.cfg.Now()
 	ctx, cancel := context.WithTimeout(ctx, grantRequestTimeout)
@@ -234,7 +248,9 @@ func (k *Keeper) requestGrant(ctx context.Context, term uint64, alias string) {
 	case resp.ConfirmedFor == nil:
 		k.step(lease.Refused{Term: term, Alias: alias, Newer: resp.GetNewerTerm(), Reason: resp.GetRefusal()})
 	default:
-		k.step(lease.Granted{Term: term, Alias: alias, Sent: sent, For: resp.GetConfirmedFor().AsDuration(), Inferred: inferred})
+		k.step(lease.Granted{
+			Term: term, Alias: alias, Sent: sent, For: resp.GetConfirmedFor().AsDuration(), Inferred: inferred,
+		})
 	}
 }
 
@@ -284,7 +300,8 @@ func (k *Keeper) request(ctx context.Context, action lease.Action) {
 			k.step(lease.Renewed{Attempt: a.Attempt, Sent: sent})
 		case errors.Is(err, topo.ErrDeposed):
 			k.step(lease.Denied{Attempt: a.Attempt, Deposed: true, Reason: err.Error()})
-		case errors.Is(err, topo.ErrLeaseRevoked), errors.Is(err, topo.ErrTermNotStarted), errors.Is(err, topo.ErrConflict), errors.Is(err, topo.ErrNotFound):
+		case errors.Is(err, topo.ErrLeaseRevoked), errors.Is(err, topo.ErrTermNotStarted),
+			errors.Is(err, topo.ErrConflict), errors.Is(err, topo.ErrNotFound):
 			if k.refusal != err.Error() {
 				k.cfg.Log.Warn("lease_refused", "term", a.Term, "error", err)
 			}
@@ -314,7 +331,8 @@ func (k *Keeper) request(ctx context.Context, action lease.Action) {
 // markUnreachable records a failed topology request. It logs once per outage.
 func (k *Keeper) markUnreachable(ctx context.Context, attempt uint64, err error) {
 	if !k.topoUnreachable && !errors.Is(ctx.Err(), context.Canceled) {
-		k.cfg.Log.Warn("lease request to the topology failed; requesting lease grants from the shard's other tablets", "error", err)
+		k.cfg.Log.Warn("lease request to the topology failed; requesting lease grants from the shard's other tablets",
+			"error", err)
 	}
 	k.topoUnreachable = true
 	k.step(lease.Failed{Attempt: attempt})
@@ -360,7 +378,8 @@ func (k *Keeper) release(ctx context.Context) {
 	k.id = 0
 }
 
-// Report returns the lease status. For fields that it cannot fill, it adds a reason to unknowns, keyed by field path.
+// Report returns the lease status. For fields that it cannot fill, it adds a reason to unknowns,
+// keyed by field path.
 func (k *Keeper) Report(unknowns map[string]string) *tabletv1.LeaseStatus {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -43,7 +43,8 @@ func (h *hangingStore) Grant(ctx context.Context, ttl time.Duration) (topo.Lease
 	return h.Store.Grant(ctx, ttl)
 }
 
-// TestKeeper runs a keeper with an in-memory topology and a fake clock. It covers acquiring the lease, an outage bridged by grants, fencing when isolated, and recovery.
+// TestKeeper runs a keeper with an in-memory topology and a fake clock. It covers acquiring the
+// lease, an outage bridged by grants, fencing when isolated, and recovery.
 func TestKeeper(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := &hangingStore{Store: mem.New()}
@@ -51,7 +52,11 @@ func TestKeeper(t *testing.T) {
 		tp := topo.New(store)
 		ctx, cancel := context.WithCancel(t.Context())
 		must(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: proto.String("shop")}))
-		must(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(1), Primary: proto.String("zone1-1")}))
+		must(t,
+			tp.CreateShard(ctx, &topov1.Shard{
+				Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(1),
+				Primary: proto.String("zone1-1"),
+			}))
 		base := time.Now()
 		var confirms atomic.Bool
 		var lastGrant atomic.Int64
@@ -66,7 +71,8 @@ func TestKeeper(t *testing.T) {
 					return nil, false, errors.New("peer unreachable")
 				}
 				lastGrant.Store(int64(time.Since(base)))
-				return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)}, false, nil
+				return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)}, false,
+					nil
 			},
 		})
 		done := make(chan struct{})
@@ -74,20 +80,23 @@ func TestKeeper(t *testing.T) {
 		k.SetPeers([]string{"zone1-2", "zone1-3"})
 		k.Campaign(1, false)
 		must(t, k.Await(ctx, 1))
-		if s := k.Report(map[string]string{}); !s.GetHeld() || !s.GetTopologyReachable() || s.GetTerm() != 1 || s.Confirmations != nil {
+		if s := k.Report(map[string]string{}); !s.GetHeld() || !s.GetTopologyReachable() || s.GetTerm() != 1 ||
+			s.Confirmations != nil {
 			t.Errorf("with the lease: %v", s)
 		}
 
 		confirms.Store(true)
 		store.silent.Store(true)
 		wait(30 * time.Second)
-		if s := k.Report(map[string]string{}); !k.Holds(1) || s.GetHeld() || s.GetTopologyReachable() || s.LeadershipLeft == nil || len(s.GetConfirmations().GetList()) != 2 {
+		if s := k.Report(map[string]string{}); !k.Holds(1) || s.GetHeld() || s.GetTopologyReachable() ||
+			s.LeadershipLeft == nil || len(s.GetConfirmations().GetList()) != 2 {
 			t.Errorf("confirmed by others for 30 s: holds %v, %v", k.Holds(1), s)
 		}
 
 		confirms.Store(false)
 		at := <-fenced
-		if left := time.Duration(lastGrant.Load()) + leadership.GrantTTL - at; left <= 0 || left > leadership.GrantTTL/2 {
+		if left := time.Duration(lastGrant.Load()) + leadership.GrantTTL - at; left <= 0 ||
+			left > leadership.GrantTTL/2 {
 			t.Errorf("fenced %v before the last grant expired", left)
 		}
 		if k.Holds(1) || !k.Lapsed(1) || k.Lapsed(2) {

@@ -27,7 +27,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// memberVariable makes the test binary run as an etcd member. Its value holds the name, data directory, client URL, peer URL and initial cluster.
+// memberVariable makes the test binary run as an etcd member. Its value holds the name, data
+// directory, client URL, peer URL and initial cluster.
 const memberVariable = "PELORUS_TEST_MEMBER"
 
 func TestMain(m *testing.M) {
@@ -41,7 +42,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// runMember runs an etcd member. It prints a line when it is ready and returns when stdin is closed.
+// runMember runs an etcd member. It prints a line when it is ready and returns when stdin is
+// closed.
 func runMember(name, dir, clients, peers, cluster string) error {
 	c := embed.NewConfig()
 	c.Name, c.Dir, c.InitialCluster, c.UnsafeNoFsync = name, dir, cluster, true
@@ -54,7 +56,8 @@ func runMember(name, dir, clients, peers, cluster string) error {
 		}
 		*to[0], *to[1] = []url.URL{*u}, []url.URL{*u}
 	}
-	c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(etcd.ZapLogger(slog.New(slog.NewTextHandler(os.Stderr, nil)), slog.LevelError))
+	c.ZapLoggerBuilder = embed.NewZapLoggerBuilder(etcd.ZapLogger(slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		slog.LevelError))
 	e, err := embed.StartEtcd(c)
 	if err != nil {
 		return err
@@ -91,7 +94,8 @@ func startMembers(t *testing.T, n int) []member {
 	for i := range members {
 		m := &members[i]
 		cmd := exec.Command(exe)
-		cmd.Env = append(os.Environ(), fmt.Sprintf("%s=m%d %s %s %s %s", memberVariable, i, t.TempDir(), m.endpoint, peers[i], strings.Join(cluster, ",")))
+		cmd.Env = append(os.Environ(), fmt.Sprintf("%s=m%d %s %s %s %s",
+			memberVariable, i, t.TempDir(), m.endpoint, peers[i], strings.Join(cluster, ",")))
 		cmd.Stderr = t.Output()
 		in, err := cmd.StdinPipe()
 		must(t, err)
@@ -99,7 +103,9 @@ func startMembers(t *testing.T, n int) []member {
 		must(t, err)
 		must(t, cmd.Start())
 		t.Cleanup(func() { in.Close(); _ = cmd.Wait() }) // one of them is killed
-		client, err := clientv3.New(clientv3.Config{Endpoints: []string{m.endpoint}, Logger: etcd.ZapLogger(slog.New(slog.DiscardHandler), slog.LevelError)})
+		client, err := clientv3.New(clientv3.Config{
+			Endpoints: []string{m.endpoint}, Logger: etcd.ZapLogger(slog.New(slog.DiscardHandler), slog.LevelError),
+		})
 		must(t, err)
 		t.Cleanup(func() { client.Close() })
 		m.process, m.client, ready = cmd.Process, client, append(ready, bufio.NewReader(out))
@@ -160,7 +166,8 @@ func (r renewals) waitSince(ctx context.Context, t *testing.T, moment time.Time)
 	}
 }
 
-// TestLeaseSurvivesEtcdLeaderChange moves the etcd leader several times and then kills it. The primary must keep the same lease throughout, and its server must not be fenced.
+// TestLeaseSurvivesEtcdLeaderChange moves the etcd leader several times and then kills it. The
+// primary must keep the same lease throughout, and its server must not be fenced.
 func TestLeaseSurvivesEtcdLeaderChange(t *testing.T) {
 	members := startMembers(t, 3)
 	var endpoints []string
@@ -176,11 +183,16 @@ func TestLeaseSurvivesEtcdLeaderChange(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	must(t, tp.CreateKeyspace(ctx, &topov1.Keyspace{Name: proto.String("shop")}))
-	must(t, tp.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(1), Primary: proto.String("zone1-1")}))
+	must(t,
+		tp.CreateShard(ctx, &topov1.Shard{
+			Keyspace: proto.String("shop"), Name: proto.String("-80"), Term: proto.Uint64(1),
+			Primary: proto.String("zone1-1"),
+		}))
 
 	k := New(Config{
 		// On a busy machine this test may pause for longer than the default lease TTL.
-		Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: 2 * leadership.LeaseTTL, Topo: tp, Changed: func() {}, Log: log,
+		Alias: "zone1-1", Keyspace: "shop", Shard: "-80", Lease: 2 * leadership.LeaseTTL, Topo: tp,
+		Changed: func() {}, Log: log,
 		Fence: func(_ context.Context, _ uint64, why string) { t.Errorf("fenced: %s", why) },
 		RequestGrant: func(context.Context, string, uint64) (*tabletv1.ConfirmLeadershipResponse, bool, error) {
 			return &tabletv1.ConfirmLeadershipResponse{ConfirmedFor: durationpb.New(leadership.GrantTTL)}, false, nil
@@ -217,6 +229,7 @@ func TestLeaseSurvivesEtcdLeaderChange(t *testing.T) {
 	leader(ctx, t, slices.Delete(members, lead, lead+1))
 	elected := time.Now()
 	renewed.waitSince(ctx, t, elected)
-	t.Logf("killed leader %d; a new leader was elected after %s, and the lease was renewed after %s", lead, elected.Sub(killed), time.Since(killed))
+	t.Logf("killed leader %d; a new leader was elected after %s, and the lease was renewed after %s",
+		lead, elected.Sub(killed), time.Since(killed))
 	same("the death of a leader")
 }

@@ -29,9 +29,11 @@ type dumpConn struct {
 	idleTimer   *time.Timer
 	idleTimeout time.Duration
 	timedOut    atomic.Bool
-	// end is where the binlog ended when the connection was opened. The server skips no events after that point. It is queried only if the stream has a hub.
+	// end is where the binlog ended when the connection was opened. The server skips no events
+	// after that point. It is queried only if the stream has a hub.
 	end event.Coordinates
-	// resumed is true if this connection continues an earlier one, so the consumer has already seen the artificial events that start a dump.
+	// resumed is true if this connection continues an earlier one, so the consumer has already seen
+	// the artificial events that start a dump.
 	resumed bool
 }
 
@@ -42,18 +44,23 @@ func openAtGTID(ctx context.Context, conn *client.Conn, cfg Config) (*dumpConn, 
 		flavorKind = gtid.MariaDB
 	}
 	if cfg.From.Flavor() != flavorKind {
-		return nil, fmt.Errorf("cannot use a %v position with a %v server: %w", cfg.From.Flavor(), flavorKind, gtid.ErrFlavorMismatch)
+		return nil, fmt.Errorf("cannot use a %v position with a %v server: %w",
+			cfg.From.Flavor(), flavorKind, gtid.ErrFlavorMismatch)
 	}
 	set, ok := cfg.From.Set()
 	if !ok {
-		state := ", @slave_gtid_strict_mode=1, @slave_gtid_ignore_duplicates=0, @slave_connect_state='" + cfg.From.String() + "'"
-		return startDump(ctx, conn, cfg, state, wire.ComBinlogDump, encodeBinlogDump(conn, event.Coordinates{Offset: firstEventOffset}, cfg.ServerID))
+		state := ", @slave_gtid_strict_mode=1, @slave_gtid_ignore_duplicates=0, @slave_connect_state='" +
+			cfg.From.String() + "'"
+		return startDump(ctx, conn, cfg, state, wire.ComBinlogDump,
+			encodeBinlogDump(conn, event.Coordinates{Offset: firstEventOffset}, cfg.ServerID))
 	}
 	return startDump(ctx, conn, cfg, "", wire.ComBinlogDumpGTID, encodeBinlogDumpGTID(set, cfg.ServerID))
 }
 
 // openAtCoordinates starts a dump at a binlog file and offset, which may be inside a transaction.
-func openAtCoordinates(ctx context.Context, dial func(context.Context) (*client.Conn, error), at event.Coordinates, cfg Config) (*dumpConn, error) {
+func openAtCoordinates(
+	ctx context.Context, dial func(context.Context) (*client.Conn, error), at event.Coordinates, cfg Config,
+) (*dumpConn, error) {
 	if at.Offset > math.MaxUint32 {
 		return nil, fmt.Errorf("binlog offset %d is too large to start a stream at: %w", at.Offset, ErrConnectionLost)
 	}
@@ -70,15 +77,20 @@ func openAtCoordinates(ctx context.Context, dial func(context.Context) (*client.
 	return l, nil
 }
 
-// startDump sets up the session, including the additional variable assignments, and sends the dump command.
-func startDump(ctx context.Context, conn *client.Conn, cfg Config, variables string, command byte, body []byte) (l *dumpConn, err error) {
+// startDump sets up the session, including the additional variable assignments, and sends the dump
+// command.
+func startDump(
+	ctx context.Context, conn *client.Conn, cfg Config, variables string, command byte, body []byte,
+) (l *dumpConn, err error) {
 	if cfg.ServerID == 0 {
 		return nil, errors.New("the binlog reader requires a unique, nonzero server ID")
 	}
 	if cfg.Heartbeat <= 0 {
 		cfg.Heartbeat = defaultHeartbeat
 	}
-	l = &dumpConn{conn: conn, locator: event.NewLocator(), idleTimeout: max(maxMissedHeartbeats*cfg.Heartbeat, minIdleTimeout)}
+	l = &dumpConn{
+		conn: conn, locator: event.NewLocator(), idleTimeout: max(maxMissedHeartbeats*cfg.Heartbeat, minIdleTimeout),
+	}
 	if cfg.Hub != nil {
 		if l.end, err = End(ctx, conn); err != nil {
 			return nil, classify(err)
@@ -98,7 +110,8 @@ func startDump(ctx context.Context, conn *client.Conn, cfg Config, variables str
 	return l, nil
 }
 
-// End returns the current end of the server's binlog. Every change that is visible on the server precedes it.
+// End returns the current end of the server's binlog. Every change that is visible on the server
+// precedes it.
 func End(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
 	fl, _, err := flavor.Detect(conn.ServerVersion())
 	if err != nil {
@@ -106,13 +119,16 @@ func End(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
 	}
 	_, rows, err := conn.QueryAll(ctx, fl.BinlogStatusQuery())
 	if err != nil || len(rows) != 1 {
-		return event.Coordinates{}, fmt.Errorf("query binary log status: %w", cmp.Or(err, errors.New("binary logging is disabled")))
+		return event.Coordinates{}, fmt.Errorf("query binary log status: %w",
+			cmp.Or(err, errors.New("binary logging is disabled")))
 	}
 	at, err := strconv.ParseUint(rows[0][1].String(), 10, 64)
 	return event.Coordinates{File: rows[0][0].String(), Offset: at}, err
 }
 
-// sessionSetupSQL returns the statement that prepares a session for a dump. The server sends checksums only to clients that declare support for them. On MariaDB, capability 4 declares support for all event types.
+// sessionSetupSQL returns the statement that prepares a session for a dump. The server sends
+// checksums only to clients that declare support for them. On MariaDB, capability 4 declares
+// support for all event types.
 func sessionSetupSQL(conn *client.Conn, heartbeat time.Duration) string {
 	period := strconv.FormatInt(heartbeat.Nanoseconds(), 10)
 	sql := "SET SESSION net_write_timeout=" + netWriteTimeout
@@ -125,7 +141,8 @@ func sessionSetupSQL(conn *client.Conn, heartbeat time.Duration) string {
 	return sql
 }
 
-// encodeBinlogDump encodes the body of COM_BINLOG_DUMP: offset (4 bytes), flags (2), server ID (4) and file name. See the MySQL and MariaDB protocol documentation.
+// encodeBinlogDump encodes the body of COM_BINLOG_DUMP: offset (4 bytes), flags (2), server ID (4)
+// and file name. See the MySQL and MariaDB protocol documentation.
 func encodeBinlogDump(conn *client.Conn, at event.Coordinates, id uint32) []byte {
 	const annotate = 2 // MariaDB omits Annotate_rows events by default
 	var flags uint16
@@ -137,7 +154,9 @@ func encodeBinlogDump(conn *client.Conn, at event.Coordinates, id uint32) []byte
 	return append(binary.LittleEndian.AppendUint32(body, id), at.File...)
 }
 
-// encodeBinlogDumpGTID encodes the body of COM_BINLOG_DUMP_GTID: flags (2 bytes), server ID (4), the length of an empty file name (4), offset (8), the length of the GTID set (4) and the set. See the MySQL protocol documentation.
+// encodeBinlogDumpGTID encodes the body of COM_BINLOG_DUMP_GTID: flags (2 bytes), server ID (4),
+// the length of an empty file name (4), offset (8), the length of the GTID set (4) and the set. See
+// the MySQL protocol documentation.
 func encodeBinlogDumpGTID(set gtid.Set, id uint32) []byte {
 	data := set.AppendBinary(nil)
 	body := binary.LittleEndian.AppendUint16(nil, 0)
@@ -168,7 +187,8 @@ func (l *dumpConn) next() ([]byte, event.Origin, error) {
 	}
 }
 
-// upToDate reports whether another connection to the server can start at this one's coordinates and would receive the same events.
+// upToDate reports whether another connection to the server can start at this one's coordinates and
+// would receive the same events.
 func (l *dumpConn) upToDate() bool {
 	at := l.locator.Coordinates()
 	return !at.Before(l.end) && at.Offset <= math.MaxUint32

@@ -1,6 +1,10 @@
-// Package dump streams decoded binlog events from a MySQL or MariaDB server, starting at a GTID position.
+// Package dump streams decoded binlog events from a MySQL or MariaDB server, starting at a GTID
+// position.
 //
-// A stream is never a semi-sync replica and sends no ACKs. It may therefore read transactions that no replica has acknowledged yet and that are lost if the server fails. The package does not retry or store positions. After an error, the caller opens a new connection and resumes after the last complete transaction.
+// A stream is never a semi-sync replica and sends no ACKs. It may therefore read transactions that
+// no replica has acknowledged yet and that are lost if the server fails. The package does not retry
+// or store positions. After an error, the caller opens a new connection and resumes after the last
+// complete transaction.
 package dump
 
 import (
@@ -20,28 +24,35 @@ import (
 
 // Sentinel errors.
 var (
-	// ErrPurged indicates that the server has purged binlogs that the stream needs. The caller must copy the data again or use another server.
+	// ErrPurged indicates that the server has purged binlogs that the stream needs. The caller must
+	// copy the data again or use another server.
 	ErrPurged = errors.New("the server has purged the binary logs needed to resume from the position")
-	// ErrDiverged indicates that the position contains transactions that the server lacks. Either this is the wrong server or those transactions were lost.
+	// ErrDiverged indicates that the position contains transactions that the server lacks. Either
+	// this is the wrong server or those transactions were lost.
 	ErrDiverged = errors.New("the position has transactions that the server lacks")
-	// ErrConnectionLost indicates that the connection broke or timed out. A new stream can resume from the last position.
+	// ErrConnectionLost indicates that the connection broke or timed out. A new stream can resume
+	// from the last position.
 	ErrConnectionLost = errors.New("the replication stream connection was lost")
 )
 
 const (
 	defaultHeartbeat = 5 * time.Second
-	// The connection is considered lost if no event or heartbeat arrives for maxMissedHeartbeats periods, and for at least minIdleTimeout.
+	// The connection is considered lost if no event or heartbeat arrives for maxMissedHeartbeats
+	// periods, and for at least minIdleTimeout.
 	maxMissedHeartbeats = 4
 	minIdleTimeout      = 10 * time.Second
-	// netWriteTimeout is how long, in seconds, the server waits for a slow reader. The server default is 60.
+	// netWriteTimeout is how long, in seconds, the server waits for a slow reader. The server
+	// default is 60.
 	netWriteTimeout = "3600"
 )
 
 // Config configures a Stream.
 type Config struct {
-	// From is the position that the caller already has. An empty position starts at the first binlog. An unknown position is rejected.
+	// From is the position that the caller already has. An empty position starts at the first
+	// binlog. An unknown position is rejected.
 	From gtid.Position
-	// ServerID must be unique among all servers and binlog readers. If two streams have the same ID, the server terminates the older one.
+	// ServerID must be unique among all servers and binlog readers. If two streams have the same
+	// ID, the server terminates the older one.
 	ServerID uint32
 	// Heartbeat is the idle period after which the server sends a heartbeat. The default is 5s.
 	Heartbeat time.Duration
@@ -57,13 +68,15 @@ type Stream struct {
 	decoder *event.Decoder
 	at      event.Coordinates
 
-	// mu is held while waiting for an event. Exactly one of dedicated and shared is set while the stream is open, and neither after Close.
+	// mu is held while waiting for an event. Exactly one of dedicated and shared is set while the
+	// stream is open, and neither after Close.
 	mu        sync.Mutex
 	dedicated *dumpConn
 	shared    *subscription
 }
 
-// Open starts streaming the events after cfg.From. It takes ownership of conn and closes it on failure. The stream ends when ctx is done. The caller must close the stream.
+// Open starts streaming the events after cfg.From. It takes ownership of conn and closes it on
+// failure. The stream ends when ctx is done. The caller must close the stream.
 func Open(ctx context.Context, conn *client.Conn, cfg Config) (*Stream, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	dedicated, err := openAtGTID(ctx, conn, cfg)
@@ -75,7 +88,9 @@ func Open(ctx context.Context, conn *client.Conn, cfg Config) (*Stream, error) {
 	return &Stream{cfg: cfg, ctx: ctx, cancel: cancel, decoder: event.NewDecoder(), dedicated: dedicated}, nil
 }
 
-// Next waits for the next event, which may be a heartbeat and is valid until the next call. Any error closes the stream. The error wraps ErrPurged, ErrDiverged, ErrConnectionLost, or an error from the decoder, the context or the server.
+// Next waits for the next event, which may be a heartbeat and is valid until the next call. Any
+// error closes the stream. The error wraps ErrPurged, ErrDiverged, ErrConnectionLost, or an error
+// from the decoder, the context or the server.
 func (s *Stream) Next() (*event.Event, error) {
 	for {
 		e, err := s.decoder.Next()
@@ -124,7 +139,8 @@ func (s *Stream) read() ([]byte, error) {
 	return p, err
 }
 
-// Coordinates returns the binlog file and offset just after the last event. For an event in a compressed transaction, that is the end of the whole transaction.
+// Coordinates returns the binlog file and offset just after the last event. For an event in a
+// compressed transaction, that is the end of the whole transaction.
 func (s *Stream) Coordinates() event.Coordinates { return s.at }
 
 // Format returns the most recent format description in the stream.

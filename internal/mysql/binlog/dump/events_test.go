@@ -14,7 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// eventSummary summarizes events as short words, with one line per transaction or standalone statement.
+// eventSummary summarizes events as short words, with one line per transaction or standalone
+// statement.
 type eventSummary struct {
 	lines []string
 	rows  int
@@ -54,7 +55,8 @@ func (s *eventSummary) add(e *event.Event) {
 		}
 		// Large rows arrive in separate events. Merge their counts.
 		if s.last == b.Change && strings.HasSuffix(s.lines[len(s.lines)-1], fmt.Sprintf("%s %d; ", b.Change, s.rows)) {
-			s.lines[len(s.lines)-1] = strings.TrimSuffix(s.lines[len(s.lines)-1], fmt.Sprintf("%s %d; ", b.Change, s.rows))
+			s.lines[len(s.lines)-1] = strings.TrimSuffix(s.lines[len(s.lines)-1],
+				fmt.Sprintf("%s %d; ", b.Change, s.rows))
 			n += s.rows
 		}
 		s.rows, s.last = n, b.Change
@@ -114,12 +116,17 @@ func TestTransactions(t *testing.T) {
 		got := &eventSummary{}
 		readUntilEndMarker(t, s.open(t, from, 7), got.add)
 		want := []string{"CREATE; ", "BEGIN; table; insert 3; xid; ", "BEGIN; table; update 2; table; delete 1; xid; ",
-			"XA START; table; insert 1; XA END; prepare g,b; ", "XA COMMIT; ", "BEGIN; text; table; insert 3; xid; ", "BEGIN; text; table; update 6; xid; ",
+			"XA START; table; insert 1; XA END; prepare g,b; ", "XA COMMIT; ", "BEGIN; text; table; insert 3; xid; ",
+			"BEGIN; text; table; update 6; xid; ",
 			"BEGIN; text; table; insert 1; xid; ", "CREATE; ", ""}
 		if maria {
-			want = []string{"CREATE; ", "BEGIN; text; table; insert 3; xid; ", "BEGIN; text; table; update 2; text; table; delete 1; xid; ",
-				"XA g; text; table; insert 1; XA END; prepare g,b; ", "XA COMMIT; ", "BEGIN; text; table; insert 3; xid; ", "BEGIN; text; table; update 6; xid; ",
-				"CREATE; ", ""}
+			want = []string{
+				"CREATE; ", "BEGIN; text; table; insert 3; xid; ",
+				"BEGIN; text; table; update 2; text; table; delete 1; xid; ",
+				"XA g; text; table; insert 1; XA END; prepare g,b; ", "XA COMMIT; ",
+				"BEGIN; text; table; insert 3; xid; ", "BEGIN; text; table; update 6; xid; ",
+				"CREATE; ", "",
+			}
 		}
 		if strings.Join(got.lines, "\n") != strings.Join(want, "\n") {
 			t.Errorf("events:\n%s\nwant:\n%s", strings.Join(got.lines, "\n"), strings.Join(want, "\n"))
@@ -128,7 +135,8 @@ func TestTransactions(t *testing.T) {
 	})
 }
 
-// checkPositions checks that the start position plus the streamed GTIDs equals the server's position.
+// checkPositions checks that the start position plus the streamed GTIDs equals the server's
+// position.
 func checkPositions(t *testing.T, s *source, from gtid.Position, gtids []string) {
 	t.Helper()
 	if s.Flavor == servers.MariaDB {
@@ -152,7 +160,8 @@ func checkPositions(t *testing.T, s *source, from gtid.Position, gtids []string)
 	}
 }
 
-// TestMetadata interleaves columns of all types to check that per-type metadata is assigned to the right columns.
+// TestMetadata interleaves columns of all types to check that per-type metadata is assigned to the
+// right columns.
 func TestMetadata(t *testing.T) {
 	t.Parallel()
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
@@ -178,7 +187,11 @@ func TestMetadata(t *testing.T) {
 			for _, w := range []struct {
 				on   bool
 				word string
-			}{{c.Unsigned, "unsigned"}, {!c.Nullable, "required"}, {c.Invisible, "invisible"}, {c.Charset != "", c.Charset}, {c.Names != nil, fmt.Sprintf("%s", c.Names)}, {c.Geometry != 0, fmt.Sprint("shape ", c.Geometry)}} {
+			}{
+				{c.Unsigned, "unsigned"}, {!c.Nullable, "required"}, {c.Invisible, "invisible"},
+				{c.Charset != "", c.Charset}, {c.Names != nil, fmt.Sprintf("%s", c.Names)},
+				{c.Geometry != 0, fmt.Sprint("shape ", c.Geometry)},
+			} {
 				if w.on {
 					b.WriteString(" " + w.word)
 				}
@@ -212,7 +225,8 @@ u 2 unsigned
 	})
 }
 
-// testCharsets checks the different metadata encoding that is used when most columns share a character set.
+// testCharsets checks the different metadata encoding that is used when most columns share a
+// character set.
 func testCharsets(t *testing.T, s *source) {
 	t.Helper()
 	from := s.position()
@@ -226,7 +240,8 @@ func testCharsets(t *testing.T, s *source) {
 			for _, c := range m.Table.Columns {
 				sets = append(sets, c.Name+c.Charset)
 			}
-			want := "autf8mb4 butf8mb4 g clatin1 dutf8mb4 ebinary futf8mb4 hutf8mb4 iutf8mb4 jucs2 kutf8mb4 lutf8mb4 mutf8mb4 n oucs2"
+			want := "autf8mb4 butf8mb4 g clatin1 dutf8mb4 ebinary futf8mb4 hutf8mb4 iutf8mb4 jucs2 kutf8mb4 lutf8mb4 " +
+				"mutf8mb4 n oucs2"
 			if got := strings.Join(sets, " "); got != want {
 				t.Errorf("character sets %s, want %s", got, want)
 			}
@@ -286,7 +301,8 @@ func TestPartialAndLargeRowImages(t *testing.T) {
 					for _, row := range []*event.Row{r.Before(), r.After()} {
 						for i := 0; row != nil && i < row.Len(); i++ {
 							if row.Has(i) {
-								got = append(got, fmt.Sprintf("%s %s=%x", r.Change, r.Table.Columns[i].Name, row.Raw(i)[:1]))
+								got = append(got,
+									fmt.Sprintf("%s %s=%x", r.Change, r.Table.Columns[i].Name, row.Raw(i)[:1]))
 							}
 						}
 					}
@@ -306,7 +322,8 @@ func TestPartialAndLargeRowImages(t *testing.T) {
 	}
 }
 
-// TestLegacyTemporalFormats decodes the temporal formats that MariaDB uses with mysql56_temporal_format=OFF.
+// TestLegacyTemporalFormats decodes the temporal formats that MariaDB uses with
+// mysql56_temporal_format=OFF.
 func TestLegacyTemporalFormats(t *testing.T) {
 	t.Parallel()
 	s := start(t, servers.MariaDB)
@@ -316,10 +333,14 @@ func TestLegacyTemporalFormats(t *testing.T) {
 	from := s.position()
 	var defs []string
 	for digits := range 7 {
-		defs = append(defs, fmt.Sprintf("t%d TIME(%d), d%d DATETIME(%d), s%d TIMESTAMP(%d) NULL", digits, digits, digits, digits, digits, digits))
+		defs = append(defs, fmt.Sprintf("t%d TIME(%d), d%d DATETIME(%d), s%d TIMESTAMP(%d) NULL",
+			digits, digits, digits, digits, digits, digits))
 	}
 	s.exec("CREATE TABLE t (" + strings.Join(defs, ", ") + ", last INT)")
-	for _, v := range []string{"'-01:02:03.456789', '2024-02-29 13:14:15.987654', '2024-02-29 13:14:15.987654'", "'838:59:59', '0000-00-00', '0000-00-00'", "NULL, '9999-12-31 23:59:59.999999', NULL"} {
+	for _, v := range []string{
+		"'-01:02:03.456789', '2024-02-29 13:14:15.987654', '2024-02-29 13:14:15.987654'",
+		"'838:59:59', '0000-00-00', '0000-00-00'", "NULL, '9999-12-31 23:59:59.999999', NULL",
+	} {
 		s.exec("INSERT INTO t VALUES (" + strings.Repeat(v+", ", 7) + "42)")
 	}
 	want := s.rows("SELECT * FROM t")
@@ -374,7 +395,8 @@ func TestErrors(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				if _, idle := e.Body.(*event.Heartbeat); idle && maria { // MySQL also sends heartbeats while skipping transactions
+				if _, idle := e.Body.(*event.Heartbeat); idle && maria {
+					// MySQL also sends heartbeats while skipping transactions.
 					return errors.New("the stream reached the end of the binlog")
 				}
 			}
@@ -431,7 +453,8 @@ func TestErrors(t *testing.T) {
 				t.Errorf("a position in a GTID gap: %v", err)
 			}
 		}
-		if _, err := dump.Open(t.Context(), s.dial(t), dump.Config{ServerID: 7}); !errors.Is(err, gtid.ErrFlavorMismatch) {
+		if _, err := dump.Open(t.Context(), s.dial(t), dump.Config{ServerID: 7}); !errors.Is(err,
+			gtid.ErrFlavorMismatch) {
 			t.Errorf("an unknown position: %v", err)
 		}
 	})
@@ -444,7 +467,8 @@ func TestIdleTimeout(t *testing.T) {
 		t.Parallel()
 		s := &source{Server: srv, t: t}
 		s.conn = s.dial(t)
-		stream, err := dump.Open(t.Context(), s.dial(t), dump.Config{From: s.position(), ServerID: 7, Heartbeat: time.Second})
+		stream, err := dump.Open(t.Context(), s.dial(t),
+			dump.Config{From: s.position(), ServerID: 7, Heartbeat: time.Second})
 		if err != nil {
 			t.Fatal(err)
 		}

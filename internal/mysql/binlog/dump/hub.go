@@ -13,11 +13,13 @@ import (
 )
 
 const (
-	// defaultBufferSize is how many bytes of recent events a hub buffers, about one second's worth on a busy server.
+	// defaultBufferSize is how many bytes of recent events a hub buffers, about one second's worth
+	// on a busy server.
 	defaultBufferSize = 8 << 20
 	// entryOverhead is the memory that a buffered event uses in addition to its payload.
 	entryOverhead = 64
-	// joinWindowDivisor restricts joining to the newest quarter of the buffer. A stream that joined at the oldest event would immediately fall behind again.
+	// joinWindowDivisor restricts joining to the newest quarter of the buffer. A stream that joined
+	// at the oldest event would immediately fall behind again.
 	joinWindowDivisor = 4
 )
 
@@ -32,11 +34,15 @@ type HubConfig struct {
 	ServerID func() uint32
 	// Heartbeat replaces Config.Heartbeat for streams while they use the shared connection.
 	Heartbeat time.Duration
-	// BufferSize is how many bytes a stream may lag behind the newest event and still use the shared connection. The default is 8 MB.
+	// BufferSize is how many bytes a stream may lag behind the newest event and still use the
+	// shared connection. The default is 8 MB.
 	BufferSize int
 }
 
-// Hub lets all caught-up streams of a server share one connection, so the server reads and sends its binlog only once. A lagging stream transparently switches to a dedicated connection until it catches up, so it never blocks other streams. A hub without subscribers has no connection or goroutine. It is safe for concurrent use.
+// Hub lets all caught-up streams of a server share one connection, so the server reads and sends
+// its binlog only once. A lagging stream transparently switches to a dedicated connection until it
+// catches up, so it never blocks other streams. A hub without subscribers has no connection or
+// goroutine. It is safe for concurrent use.
 type Hub struct {
 	cfg HubConfig
 
@@ -66,7 +72,8 @@ type reader struct {
 	done chan struct{}
 	// changed is closed when any field below changes. It is nil if no subscriber is waiting.
 	changed chan struct{}
-	// entries holds the events between the coordinates base and head. total is the size of all events read, and dropped is the size of those before base.
+	// entries holds the events between the coordinates base and head. total is the size of all
+	// events read, and dropped is the size of those before base.
 	entries        []entry
 	base, head     event.Coordinates
 	total, dropped int
@@ -81,12 +88,14 @@ type reader struct {
 type subscription struct {
 	hub    *Hub
 	reader *reader
-	// at is the end of the last event consumed. heartbeats is the number of the last heartbeat consumed.
+	// at is the end of the last event consumed. heartbeats is the number of the last heartbeat
+	// consumed.
 	at         event.Coordinates
 	heartbeats uint64
 }
 
-// join subscribes to the events after the given coordinates. It returns nil if they are too far behind the newest event.
+// join subscribes to the events after the given coordinates. It returns nil if they are too far
+// behind the newest event.
 func (h *Hub) join(at event.Coordinates) *subscription {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -100,7 +109,8 @@ func (h *Hub) join(at event.Coordinates) *subscription {
 	case at.Before(r.base):
 		return nil
 	default:
-		if i := r.indexAfter(at); i < len(r.entries) && r.total-r.entries[i].total > h.cfg.BufferSize/joinWindowDivisor {
+		if i := r.indexAfter(at); i < len(r.entries) &&
+			r.total-r.entries[i].total > h.cfg.BufferSize/joinWindowDivisor {
 			return nil
 		}
 	}
@@ -128,7 +138,8 @@ func (h *Hub) read(ctx context.Context, r *reader, at event.Coordinates) {
 	r.notify()
 }
 
-// add buffers an event and evicts the oldest ones. An event larger than the buffer is not stored, so each stream reads it on a dedicated connection.
+// add buffers an event and evicts the oldest ones. An event larger than the buffer is not stored,
+// so each stream reads it on a dedicated connection.
 func (h *Hub) add(r *reader, payload []byte, origin event.Origin, end event.Coordinates) {
 	size := len(payload) + entryOverhead
 	if size > h.cfg.BufferSize {
@@ -163,7 +174,8 @@ func (r *reader) indexAfter(at event.Coordinates) int {
 	return sort.Search(len(r.entries), func(i int) bool { return at.Before(r.entries[i].end) })
 }
 
-// next waits for the next event. The caller must not modify the returned bytes. The error is errFellBehind, the reader's error or the context's error.
+// next waits for the next event. The caller must not modify the returned bytes. The error is
+// errFellBehind, the reader's error or the context's error.
 func (t *subscription) next(ctx context.Context) ([]byte, error) {
 	for ctx.Err() == nil {
 		payload, changed, err := t.tryNext()

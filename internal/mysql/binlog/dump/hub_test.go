@@ -73,7 +73,9 @@ func await(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// TestHub checks that hub streams receive the same events as a stream with a dedicated connection. It covers a fast stream, one that stalls repeatedly (also inside transactions), and one that starts late and far behind. Once caught up, they must share a single dump connection.
+// TestHub checks that hub streams receive the same events as a stream with a dedicated connection.
+// It covers a fast stream, one that stalls repeatedly (also inside transactions), and one that
+// starts late and far behind. Once caught up, they must share a single dump connection.
 func TestHub(t *testing.T) {
 	const heartbeat = 20 * time.Millisecond
 	for _, flavor := range servers.Flavors() {
@@ -83,14 +85,18 @@ func TestHub(t *testing.T) {
 			s.exec("CREATE TABLE d.t (id INT PRIMARY KEY, pad LONGTEXT)")
 			var ids, dials atomic.Uint32
 			id := func() uint32 { return 100 + ids.Add(1) }
-			hub := dump.NewHub(dump.HubConfig{ServerID: id, Heartbeat: heartbeat, BufferSize: 64 << 10, Dial: func(ctx context.Context) (*client.Conn, error) {
-				dials.Add(1)
-				return client.Dial(ctx, client.Config{Addr: s.Addr, User: "root"})
-			}})
+			hub := dump.NewHub(dump.HubConfig{
+				ServerID: id, Heartbeat: heartbeat, BufferSize: 64 << 10,
+				Dial: func(ctx context.Context) (*client.Conn, error) {
+					dials.Add(1)
+					return client.Dial(ctx, client.Config{Addr: s.Addr, User: "root"})
+				},
+			})
 			var work sync.WaitGroup
 			t.Cleanup(work.Wait)
 			open := func(from gtid.Position, hub *dump.Hub) *listener {
-				stream, err := dump.Open(t.Context(), s.dial(t), dump.Config{From: from, ServerID: id(), Heartbeat: heartbeat, Hub: hub})
+				stream, err := dump.Open(t.Context(), s.dial(t),
+					dump.Config{From: from, ServerID: id(), Heartbeat: heartbeat, Hub: hub})
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -104,7 +110,9 @@ func TestHub(t *testing.T) {
 			waitCaughtUp := func(readers string) {
 				await(t, "all streams have caught up and "+readers+" dump threads remain", func() bool {
 					end, err := dump.End(t.Context(), s.conn)
-					return err == nil && s.rows("SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'")[0][0].String() == readers &&
+					return err == nil &&
+						s.rows(
+							"SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'")[0][0].String() == readers &&
 						!slices.ContainsFunc(all, func(l *listener) bool {
 							_, idle, err := l.state()
 							if err != nil {
@@ -143,7 +151,8 @@ func TestHub(t *testing.T) {
 			want, _, _ := reference.state()
 			for i, l := range all[1:] {
 				if got, _, _ := l.state(); !slices.Equal(got, want) || len(got) < row {
-					t.Errorf("stream %d received %d events and rows that differ from the %d of the reference stream", i, len(got), len(want))
+					t.Errorf("stream %d received %d events and rows that differ from the %d of the reference stream",
+						i, len(got), len(want))
 				}
 			}
 			if dials.Load() < 6 {
@@ -153,7 +162,10 @@ func TestHub(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, l := range all {
-				await(t, "the stream detects the server crash", func() bool { _, _, err := l.state(); return errors.Is(err, dump.ErrConnectionLost) })
+				await(t, "the stream detects the server crash", func() bool {
+					_, _, err := l.state()
+					return errors.Is(err, dump.ErrConnectionLost)
+				})
 			}
 		})
 	}

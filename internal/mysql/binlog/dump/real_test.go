@@ -34,7 +34,8 @@ func start(t *testing.T, flavor string, extra ...string) *source {
 	t.Helper()
 	s := &source{Server: servers.StartWith(t, flavor, servers.Options{Extra: extra}), t: t}
 	s.conn = s.dial(t)
-	s.exec("SET NAMES utf8mb4, sql_mode='', time_zone='+00:00', character_set_results=NULL, GLOBAL binlog_row_metadata=FULL")
+	s.exec("SET NAMES utf8mb4, sql_mode='', time_zone='+00:00', character_set_results=NULL, GLOBAL " +
+		"binlog_row_metadata=FULL")
 	return s
 }
 
@@ -109,7 +110,8 @@ func (s *source) writeEndMarker() {
 	s.exec("DROP TABLE `end`")
 }
 
-// TestValues writes values of every type. It checks that the streamed text matches the SELECT output and that inserting the generated literals reproduces the values.
+// TestValues writes values of every type. It checks that the streamed text matches the SELECT
+// output and that inserting the generated literals reproduces the values.
 func TestValues(t *testing.T) {
 	all := map[string]*source{}
 	for _, flavor := range servers.Flavors() {
@@ -120,7 +122,9 @@ func TestValues(t *testing.T) {
 		if flavor == servers.MySQL {
 			other = all[servers.MariaDB]
 		}
-		for i, metadata := range []string{"FULL", map[string]string{servers.MySQL: "MINIMAL", servers.MariaDB: "NO_LOG"}[flavor]} {
+		for i, metadata := range []string{
+			"FULL", map[string]string{servers.MySQL: "MINIMAL", servers.MariaDB: "NO_LOG"}[flavor],
+		} {
 			t.Run(flavor+" "+metadata, func(t *testing.T) {
 				s.t, other.t = t, t
 				s.exec("SET GLOBAL binlog_row_metadata=" + metadata)
@@ -203,8 +207,10 @@ func (v *valueChecker) run() {
 // define supplies t with column definitions from information_schema.
 func (v *valueChecker) define(t *event.Table) {
 	defs := []event.Definition{}
-	for _, row := range v.s.rows("SELECT column_name, column_type, character_set_name FROM information_schema.columns WHERE table_schema = '" + t.Database +
-		"' AND table_name = '" + t.Name + "' ORDER BY ordinal_position") {
+	for _, row := range v.s.rows(
+		"SELECT column_name, column_type, character_set_name FROM information_schema.columns WHERE table_schema = '" +
+			t.Database +
+			"' AND table_name = '" + t.Name + "' ORDER BY ordinal_position") {
 		defs = append(defs, event.Definition{Name: row[0].String(), Type: row[1].String(), Charset: row[2].String()})
 	}
 	if err := t.Define(defs); err != nil {
@@ -243,8 +249,10 @@ func (v *valueChecker) compare(tb *table, r *event.Rows, row *event.Row) {
 	if err != nil {
 		t.Errorf("%s, %s: text: %v", tb.def, r.Change, err)
 	}
-	if want := tb.text[id]; row.IsNull(1) != want.IsNull() || string(text) != want.String() && (v.full || !tb.encoded) && (!v.full || !tb.literalOnly) {
-		t.Errorf("%s, %s: text %.100q (%.60x), SELECT returns %.100q (%.60x); raw %.60x", tb.def, r.Change, text, text, want, want, row.Raw(1))
+	if want := tb.text[id]; row.IsNull(1) != want.IsNull() || string(text) != want.String() &&
+		(v.full || !tb.encoded) && (!v.full || !tb.literalOnly) {
+		t.Errorf("%s, %s: text %.100q (%.60x), SELECT returns %.100q (%.60x); raw %.60x",
+			tb.def, r.Change, text, text, want, want, row.Raw(1))
 	}
 	sql, err := row.AppendLiteral(nil, 1)
 	if err != nil {
@@ -257,10 +265,12 @@ func (v *valueChecker) compare(tb *table, r *event.Rows, row *event.Row) {
 	}
 }
 
-// insertCopies inserts the generated literals on the same server and on a server of the other flavor.
+// insertCopies inserts the generated literals on the same server and on a server of the other
+// flavor.
 func (v *valueChecker) insertCopies(tb *table) {
 	generated := strings.Contains(tb.def, "GENERATED")
-	if len(tb.sql) != len(tb.text) || !generated && (tb.seen[event.Update] != len(tb.text) || tb.seen[event.Delete] != len(tb.text)) {
+	if len(tb.sql) != len(tb.text) ||
+		!generated && (tb.seen[event.Update] != len(tb.text) || tb.seen[event.Delete] != len(tb.text)) {
 		v.t.Errorf("%s: received %v rows, want %d", tb.def, tb.seen, len(tb.text))
 	}
 	if generated {

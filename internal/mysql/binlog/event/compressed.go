@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// maxRatio is just above deflate's maximum compression ratio of 1032. Data that declares a larger size is rejected as corrupt before memory is allocated.
+	// maxRatio is just above deflate's maximum compression ratio of 1032. Data that declares a
+	// larger size is rejected as corrupt before memory is allocated.
 	maxRatio = 1040
 	// maxWindow is the zstd window size in bytes at the highest compression level.
 	maxWindow = 128 << 20
@@ -33,7 +34,9 @@ type decompressor struct {
 	txn  transaction
 }
 
-// inflateEvent decompresses the data of a MariaDB compressed event. The format is one byte (0x80 plus the size of the length field), the big-endian uncompressed length, and zlib data. The result is valid until the next call.
+// inflateEvent decompresses the data of a MariaDB compressed event. The format is one byte (0x80
+// plus the size of the length field), the big-endian uncompressed length, and zlib data. The result
+// is valid until the next call.
 func (z *decompressor) inflateEvent(b []byte) ([]byte, error) {
 	c := cursor{p: b}
 	kind := c.u8()
@@ -46,7 +49,8 @@ func (z *decompressor) inflateEvent(b []byte) ([]byte, error) {
 	return z.out, err
 }
 
-// inflate decompresses in and appends the resulting n bytes to dst. If raw is true, the input is deflate data without a zlib wrapper.
+// inflate decompresses in and appends the resulting n bytes to dst. If raw is true, the input is
+// deflate data without a zlib wrapper.
 func (z *decompressor) inflate(dst, in []byte, n uint64, raw bool) ([]byte, error) {
 	if n > maxEventSize || n > uint64(len(in))*maxRatio {
 		return dst, formatErrorf("%d compressed bytes declare an implausible size of %d", len(in), n)
@@ -99,7 +103,8 @@ const (
 	methodNone = 255
 )
 
-// transaction parses a MySQL TRANSACTION_PAYLOAD event: type-length-value fields terminated by type 0, followed by the events.
+// transaction parses a MySQL TRANSACTION_PAYLOAD event: type-length-value fields terminated by type
+// 0, followed by the events.
 func (z *decompressor) transaction(c *cursor, end uint32) (*transaction, error) {
 	method := uint64(methodZstd)
 	for {
@@ -128,7 +133,8 @@ func (z *decompressor) transaction(c *cursor, end uint32) (*transaction, error) 
 	var err error
 	if z.zstd == nil {
 		// With a concurrency of 1, zstd decompresses in the calling goroutine.
-		z.zstd, err = zstd.NewReader(&t.src, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true), zstd.WithDecoderMaxWindow(maxWindow))
+		z.zstd, err = zstd.NewReader(&t.src, zstd.WithDecoderConcurrency(1), zstd.WithDecoderLowmem(true),
+			zstd.WithDecoderMaxWindow(maxWindow))
 	} else {
 		err = z.zstd.Reset(&t.src)
 	}

@@ -41,10 +41,12 @@ const (
 	typeMariaQueryCompressed Type = 165
 )
 
-// isSkippable reports whether events of type t change no data by themselves. INTVAR, RAND and USER_VAR only provide context for the Query that follows.
+// isSkippable reports whether events of type t change no data by themselves. INTVAR, RAND and
+// USER_VAR only provide context for the Query that follows.
 func isSkippable(t Type) bool {
 	switch t {
-	case typeStop, typeIntvar, typeRand, typeUserVar, typeContext, typeViewChange, typeMariaCheckpoint, typeMariaEncryption:
+	case typeStop, typeIntvar, typeRand, typeUserVar, typeContext, typeViewChange, typeMariaCheckpoint,
+		typeMariaEncryption:
 		return true
 	}
 	return false
@@ -65,10 +67,12 @@ type Format struct {
 	Checksums bool
 }
 
-// PreviousGTIDs (PREVIOUS_GTIDS) is the GTID set that a MySQL server logged before the current file.
+// PreviousGTIDs (PREVIOUS_GTIDS) is the GTID set that a MySQL server logged before the current
+// file.
 type PreviousGTIDs struct{ Set gtid.Set }
 
-// GTIDList (GTID_LIST) is a MariaDB server's binlog state at the start of the file: the last GTID of each server in each domain. An artificial event carries the stream's current position instead.
+// GTIDList (GTID_LIST) is a MariaDB server's binlog state at the start of the file: the last GTID
+// of each server in each domain. An artificial event carries the stream's current position instead.
 type GTIDList struct{ List []gtid.Triple }
 
 // XID (XID) is the commit of a transaction.
@@ -86,7 +90,8 @@ type XA struct {
 	Global, Branch []byte
 }
 
-// Heartbeat (HEARTBEAT) is sent when the server is idle or is skipping transactions that the reader already has.
+// Heartbeat (HEARTBEAT) is sent when the server is idle or is skipping transactions that the reader
+// already has.
 type Heartbeat struct {
 	File     string
 	Position uint64
@@ -98,7 +103,8 @@ type Annotation struct{ Text []byte }
 // Unknown is an event that this package does not decode.
 type Unknown struct {
 	Data []byte
-	// Skip is true if the event is safe to ignore. Otherwise it may have changed data, and the consumer must stop.
+	// Skip is true if the event is safe to ignore. Otherwise it may have changed data, and the
+	// consumer must stop.
 	Skip bool
 }
 
@@ -112,7 +118,8 @@ func (*Heartbeat) body()     {}
 func (*Annotation) body()    {}
 func (*Unknown) body()       {}
 
-// readFormat parses a FORMAT_DESCRIPTION event: binlog version (2 bytes), server version (50), timestamp (4), header length (1), one byte per event type, and checksum algorithm (1).
+// readFormat parses a FORMAT_DESCRIPTION event: binlog version (2 bytes), server version (50),
+// timestamp (4), header length (1), one byte per event type, and checksum algorithm (1).
 func (d *Decoder) readFormat(e *Event, c *cursor) error {
 	version := c.u16()
 	server, _, _ := bytes.Cut(c.take(50), []byte{0})

@@ -5,7 +5,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// cursor consumes fields from the front of p. After a read past the end, bad stays set and all reads return zero, so callers check it once at the end. Returned slices alias p.
+// cursor consumes fields from the front of p. After a read past the end, bad stays set and all
+// reads return zero, so callers check it once at the end. Returned slices alias p.
 type cursor struct {
 	p   []byte
 	bad bool

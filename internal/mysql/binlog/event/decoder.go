@@ -1,8 +1,14 @@
-// Package event decodes the payloads of a replication stream into typed binlog events. Row values can be formatted as text or as SQL literals. The package supports MySQL 5.7 to 9.x and MariaDB 10.4 to 11.x. Package binlog/dump provides the connection.
+// Package event decodes the payloads of a replication stream into typed binlog events. Row values
+// can be formatted as text or as SQL literals. The package supports MySQL 5.7 to 9.x and MariaDB
+// 10.4 to 11.x. Package binlog/dump provides the connection.
 //
-// The binlog omits some column metadata. MariaDB logs neither signedness nor character sets unless binlog_row_metadata is FULL, and no server logs the width of a ZEROFILL column. The decoder never guesses these; callers supply them with Table.Define. Character sets are not converted.
+// The binlog omits some column metadata. MariaDB logs neither signedness nor character sets unless
+// binlog_row_metadata is FULL, and no server logs the width of a ZEROFILL column. The decoder never
+// guesses these; callers supply them with Table.Define. Character sets are not converted.
 //
-// The formats follow the documentation of MySQL (dev.mysql.com/doc/dev/mysql-server, namespace mysql::binlog::event) and MariaDB (mariadb.com/kb/en/replication-protocol). Undocumented details were determined by experiment. The tests in binlog/dump verify the decoder against real servers.
+// The formats follow the documentation of MySQL (dev.mysql.com/doc/dev/mysql-server, namespace
+// mysql::binlog::event) and MariaDB (mariadb.com/kb/en/replication-protocol). Undocumented details
+// were determined by experiment. The tests in binlog/dump verify the decoder against real servers.
 package event
 
 import (
@@ -16,20 +22,26 @@ import (
 
 // Sentinel errors.
 var (
-	// ErrFormat is wrapped by every error about a malformed event. Either the stream is corrupt or the server uses a format newer than this package supports.
+	// ErrFormat is wrapped by every error about a malformed event. Either the stream is corrupt or
+	// the server uses a format newer than this package supports.
 	ErrFormat = errors.New("not a readable replication event")
-	// ErrPartial indicates that the server logs partial JSON updates, which cannot be applied without the existing row.
-	ErrPartial = errors.New("the server writes partial JSON updates to its binary log; run SET GLOBAL binlog_row_value_options = '' on it, close existing sessions, and copy the tables again")
-	// ErrUndefined indicates that the stream lacks the metadata needed to decode a column. See Table.Define.
+	// ErrPartial indicates that the server logs partial JSON updates, which cannot be applied
+	// without the existing row.
+	ErrPartial = errors.New("the server writes partial JSON updates to its binary log; run SET GLOBAL " +
+		"binlog_row_value_options = '' on it, close existing sessions, and copy the tables again")
+	// ErrUndefined indicates that the stream lacks the metadata needed to decode a column. See
+	// Table.Define.
 	ErrUndefined = errors.New("the replication stream lacks metadata for the column")
 )
 
 const (
 	headerSize   = 19
 	checksumSize = 4
-	// maxEventSize limits the uncompressed size of an event, in bytes. It allows for the before and after images of a 1 GiB row, the upper limit of max_allowed_packet.
+	// maxEventSize limits the uncompressed size of an event, in bytes. It allows for the before and
+	// after images of a 1 GiB row, the upper limit of max_allowed_packet.
 	maxEventSize = 2<<30 + 1<<20
-	// maxTableMapBytes limits the total size of one statement's table maps. It allows about 60,000 tables of 1 KiB each.
+	// maxTableMapBytes limits the total size of one statement's table maps. It allows about 60,000
+	// tables of 1 KiB each.
 	maxTableMapBytes = 64 << 20
 )
 
@@ -40,22 +52,26 @@ const (
 	flagIgnorable  = 0x80
 )
 
-// Event is a decoded binlog event. The event, its Body and the bytes they reference are valid until the next call to Next or Feed. A *Table remains valid.
+// Event is a decoded binlog event. The event, its Body and the bytes they reference are valid until
+// the next call to Next or Feed. A *Table remains valid.
 type Event struct {
 	Type Type
 	// Time is the Unix time in seconds on the originating server, or 0 for an artificial event.
 	Time uint32
 	// Server is the server ID of the originating server.
 	Server uint32
-	// Size is the size of the event in bytes as received. Inside a compressed transaction it is the decompressed size.
+	// Size is the size of the event in bytes as received. Inside a compressed transaction it is the
+	// decompressed size.
 	Size uint32
-	// End is the low 32 bits of the event's end offset in the binlog file, or 0 if the event is not in a file. Events in a compressed transaction all have the transaction's end offset.
+	// End is the low 32 bits of the event's end offset in the binlog file, or 0 if the event is not
+	// in a file. Events in a compressed transaction all have the transaction's end offset.
 	End   uint32
 	Flags uint16
 	Body  Body
 }
 
-// Artificial reports whether the server generated the event for this stream instead of reading it from a file.
+// Artificial reports whether the server generated the event for this stream instead of reading it
+// from a file.
 func (e *Event) Artificial() bool { return e.Flags&flagArtificial != 0 || e.Time == 0 }
 
 // Body is the type-specific content of an event, such as *Query, *Rows or *Rotate.
@@ -83,10 +99,12 @@ func NewDecoder() *Decoder { return &Decoder{tables: map[uint64]*Table{}} }
 // Format returns the most recent format description, or the zero value if there has been none.
 func (d *Decoder) Format() Format { return d.format }
 
-// Feed supplies one raw event, without the protocol's leading OK byte. The caller must not modify payload until Next has returned nil.
+// Feed supplies one raw event, without the protocol's leading OK byte. The caller must not modify
+// payload until Next has returned nil.
 func (d *Decoder) Feed(payload []byte) { d.pending, d.inner = payload, nil }
 
-// Next returns the next event of the current payload, or nil after the last one. A payload contains one event unless it is a compressed transaction. Decoding cannot continue after an error.
+// Next returns the next event of the current payload, or nil after the last one. A payload contains
+// one event unless it is a compressed transaction. Decoding cannot continue after an error.
 func (d *Decoder) Next() (*Event, error) {
 	if d.inner != nil {
 		raw, err := d.inner.next()
@@ -107,7 +125,8 @@ func (d *Decoder) Next() (*Event, error) {
 	return d.decode(raw, false)
 }
 
-// decode decodes one event. inner is true inside a compressed transaction, where events have no checksums.
+// decode decodes one event. inner is true inside a compressed transaction, where events have no
+// checksums.
 func (d *Decoder) decode(raw []byte, inner bool) (*Event, error) {
 	if len(raw) < headerSize || uint64(len(raw)) > maxEventSize {
 		return nil, formatErrorf("invalid event size %d", len(raw))
@@ -115,7 +134,8 @@ func (d *Decoder) decode(raw []byte, inner bool) (*Event, error) {
 	e := &d.event
 	*e = Event{
 		Time: binary.LittleEndian.Uint32(raw), Type: Type(raw[4]), Server: binary.LittleEndian.Uint32(raw[5:]),
-		Size: binary.LittleEndian.Uint32(raw[9:]), End: binary.LittleEndian.Uint32(raw[13:]), Flags: binary.LittleEndian.Uint16(raw[17:]),
+		Size: binary.LittleEndian.Uint32(raw[9:]), End: binary.LittleEndian.Uint32(raw[13:]),
+		Flags: binary.LittleEndian.Uint16(raw[17:]),
 	}
 	if int64(e.Size) != int64(len(raw)) {
 		return nil, formatErrorf("event of type %d has %d bytes, but its header declares %d", e.Type, len(raw), e.Size)
@@ -139,7 +159,8 @@ func (d *Decoder) decode(raw []byte, inner bool) (*Event, error) {
 	return e, nil
 }
 
-// verifyChecksum verifies the checksum, if present, and returns the bytes between the header and the checksum.
+// verifyChecksum verifies the checksum, if present, and returns the bytes between the header and
+// the checksum.
 func (d *Decoder) verifyChecksum(e *Event, raw []byte) ([]byte, error) {
 	n := len(raw) - checksumSize
 	hasChecksum := d.hasChecksums
@@ -150,12 +171,14 @@ func (d *Decoder) verifyChecksum(e *Event, raw []byte) ([]byte, error) {
 		}
 		return raw[headerSize:], nil
 	case e.Type == typeFormat:
-		// The format description event always has a checksum field. The byte before it indicates whether checksums are enabled.
+		// The format description event always has a checksum field. The byte before it indicates
+		// whether checksums are enabled.
 		if hasChecksum = raw[n-1] == 1; !hasChecksum {
 			return raw[headerSize:n], nil
 		}
 	case !d.formatKnown || e.Type == typeRotate && e.Time == 0:
-		// Before a file's format description, the presence of a checksum depends on what the client requested.
+		// Before a file's format description, the presence of a checksum depends on what the client
+		// requested.
 		if crc32.ChecksumIEEE(raw[:n]) == binary.LittleEndian.Uint32(raw[n:]) {
 			return raw[headerSize:n], nil
 		}
@@ -172,12 +195,14 @@ func (d *Decoder) verifyChecksum(e *Event, raw []byte) ([]byte, error) {
 		sum = crc32.Update(crc32.ChecksumIEEE(head[:]), crc32.IEEETable, raw[headerSize:n])
 	}
 	if want := binary.LittleEndian.Uint32(raw[n:]); sum != want {
-		return nil, formatErrorf("event of type %d ending at offset %d has checksum %08x, expected %08x", e.Type, e.End, sum, want)
+		return nil, formatErrorf("event of type %d ending at offset %d has checksum %08x, expected %08x",
+			e.Type, e.End, sum, want)
 	}
 	return raw[headerSize:n], nil
 }
 
-// readBody sets e.Body. For a compressed transaction it leaves Body nil, and Next returns the contained events instead.
+// readBody sets e.Body. For a compressed transaction it leaves Body nil, and Next returns the
+// contained events instead.
 func (d *Decoder) readBody(e *Event, data []byte, inner bool) (err error) {
 	c := cursor{p: data}
 	switch e.Type {

@@ -16,7 +16,8 @@ type Definition struct {
 	Charset string
 }
 
-// Defined reports whether every column has enough metadata for AppendLiteral. AppendText may need more, such as ENUM and SET member names; see Define.
+// Defined reports whether every column has enough metadata for AppendLiteral. AppendText may need
+// more, such as ENUM and SET member names; see Define.
 func (t *Table) Defined() bool {
 	for i := range t.Columns {
 		c := &t.Columns[i]
@@ -27,18 +28,25 @@ func (t *Table) Defined() bool {
 	return true
 }
 
-// Define supplies column metadata that the binlog omits. With MariaDB's default settings this includes signedness, names and character sets. The binlog never contains ZEROFILL widths, the scale of FLOAT(M,D), the fractional seconds precision of MariaDB's legacy temporal formats, or which BINARY columns are MariaDB UUID, INET6 or INET4.
+// Define supplies column metadata that the binlog omits. With MariaDB's default settings this
+// includes signedness, names and character sets. The binlog never contains ZEROFILL widths, the
+// scale of FLOAT(M,D), the fractional seconds precision of MariaDB's legacy temporal formats, or
+// which BINARY columns are MariaDB UUID, INET6 or INET4.
 //
-// defs must list all columns in table order, as they were when the rows changed. ENUM and SET member names taken from defs are UTF-8. An error means that defs does not match the table map because the table has been altered.
+// defs must list all columns in table order, as they were when the rows changed. ENUM and SET
+// member names taken from defs are UTF-8. An error means that defs does not match the table map
+// because the table has been altered.
 func (t *Table) Define(defs []Definition) error {
 	if len(defs) != len(t.Columns) {
-		return fmt.Errorf("table %s.%s has %d columns in the replication stream but %d in its definition: it was altered after the event was logged",
+		return fmt.Errorf("table %s.%s has %d columns in the replication stream but %d in its definition: it was "+
+			"altered after the event was logged",
 			t.Database, t.Name, len(t.Columns), len(defs))
 	}
 	columns := append([]Column(nil), t.Columns...)
 	for i := range defs {
 		if !columns[i].define(&defs[i]) {
-			return fmt.Errorf("column %d of table %s.%s is now %s %s, which does not match the replication stream (type %d): the table was altered after the event was logged",
+			return fmt.Errorf("column %d of table %s.%s is now %s %s, which does not match the replication stream "+
+				"(type %d): the table was altered after the event was logged",
 				i+1, t.Database, t.Name, defs[i].Name, defs[i].Type, columns[i].code)
 		}
 	}
@@ -68,7 +76,8 @@ func (c *Column) define(d *Definition) bool {
 			c.Names = parseNames(args)
 		}
 	}
-	if digits, err := strconv.Atoi(args); err == nil && digits > 0 && digits <= maxFractionDigits && c.isLegacyTemporal() {
+	if digits, err := strconv.Atoi(args); err == nil && digits > 0 && digits <= maxFractionDigits &&
+		c.isLegacyTemporal() {
 		time, datetime, timestamp := packed.HiresSizes(digits)
 		c.scale = digits
 		switch c.op {
@@ -105,7 +114,9 @@ func (c *Column) defineNumber(typeName, args string, unsigned, zerofill bool) {
 	m, d, fixed := strings.Cut(args, ",")
 	width, err := strconv.Atoi(m)
 	if err != nil {
-		width = map[string]int{"float": 12, "double": 22, "tinyint": 3, "smallint": 5, "mediumint": 8, "int": 10, "bigint": 20}[typeName]
+		width = map[string]int{
+			"float": 12, "double": 22, "tinyint": 3, "smallint": 5, "mediumint": 8, "int": 10, "bigint": 20,
+		}[typeName]
 	}
 	if c.op == opFloat || c.op == opDouble {
 		if n, err := strconv.Atoi(d); err == nil && fixed {
@@ -120,7 +131,8 @@ func (c *Column) defineNumber(typeName, args string, unsigned, zerofill bool) {
 	}
 }
 
-// splitType splits a type such as "decimal(10,2) unsigned" into name, arguments and attributes. The name and attributes are lowercased.
+// splitType splits a type such as "decimal(10,2) unsigned" into name, arguments and attributes. The
+// name and attributes are lowercased.
 func splitType(text string) (typeName, args, attributes string) {
 	typeName, rest, ok := strings.Cut(text, "(")
 	if !ok {
@@ -137,7 +149,9 @@ func splitType(text string) (typeName, args, attributes string) {
 func (c *Column) matchesType(typeName string) bool {
 	switch c.op {
 	case opInt:
-		return map[string]byte{"tinyint": codeTiny, "smallint": codeShort, "mediumint": codeInt24, "int": codeLong, "bigint": codeLongLong}[typeName] == c.code
+		return map[string]byte{
+			"tinyint": codeTiny, "smallint": codeShort, "mediumint": codeInt24, "int": codeLong, "bigint": codeLongLong,
+		}[typeName] == c.code
 	case opFloat:
 		return typeName == "float"
 	case opDouble:
@@ -163,9 +177,11 @@ func (c *Column) matchesType(typeName string) bool {
 	case opJSON:
 		return typeName == "json"
 	case opFixed, opUUID, opINET6, opINET4:
-		return typeName == "char" || typeName == "binary" || typeName == "uuid" && c.size == 16 || typeName == "inet6" && c.size == 16 || typeName == "inet4" && c.size == 4
+		return typeName == "char" || typeName == "binary" || typeName == "uuid" && c.size == 16 ||
+			typeName == "inet6" && c.size == 16 || typeName == "inet4" && c.size == 4
 	case opString, opCompressed:
-		return strings.HasSuffix(typeName, "char") || strings.HasSuffix(typeName, "text") || strings.HasSuffix(typeName, "blob") || typeName == "varbinary" || typeName == "json" ||
+		return strings.HasSuffix(typeName, "char") || strings.HasSuffix(typeName, "text") ||
+			strings.HasSuffix(typeName, "blob") || typeName == "varbinary" || typeName == "json" ||
 			typeName == "vector"
 	}
 	return true

@@ -4,14 +4,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// GTID (GTID, ANONYMOUS_GTID, GTID_TAGGED) starts a MySQL transaction. It is followed by a BEGIN query or by a standalone statement.
+// GTID (GTID, ANONYMOUS_GTID, GTID_TAGGED) starts a MySQL transaction. It is followed by a BEGIN
+// query or by a standalone statement.
 type GTID struct {
 	SID gtid.SID
 	// Number is 0 for an anonymous transaction, which is logged when GTIDs are disabled.
 	Number int64
 	// Committed is the original commit timestamp in Unix microseconds, or 0 before MySQL 8.0.
 	Committed uint64
-	// Length is the size of the transaction in the binlog, including this event, or 0 before MySQL 8.0.
+	// Length is the size of the transaction in the binlog, including this event, or 0 before MySQL
+	// 8.0.
 	Length uint64
 }
 
@@ -21,7 +23,9 @@ type MariaDBGTID struct {
 	// Standalone is true if a single statement follows without a terminating commit.
 	Standalone bool
 	DDL        bool
-	// Prepared is true if the event group ends with an XAPrepare instead of a commit. Completed is true if the next statement commits or rolls back a prepared transaction. In both cases XA identifies the transaction.
+	// Prepared is true if the event group ends with an XAPrepare instead of a commit. Completed is
+	// true if the next statement commits or rolls back a prepared transaction. In both cases XA
+	// identifies the transaction.
 	Prepared, Completed bool
 	XA                  XA
 }
@@ -29,10 +33,13 @@ type MariaDBGTID struct {
 func (*GTID) body()        {}
 func (*MariaDBGTID) body() {}
 
-// hasOriginalCommitTime is the top bit of the 7-byte commit timestamp. If it is set, the transaction originated on another server and the original commit timestamp follows.
+// hasOriginalCommitTime is the top bit of the 7-byte commit timestamp. If it is set, the
+// transaction originated on another server and the original commit timestamp follows.
 const hasOriginalCommitTime = 1 << 55
 
-// readGTID parses a GTID event: flags (1 byte), UUID (16) and transaction number (8). MySQL 5.7 adds the logical clock (1, 8, 8). MySQL 8.0 adds one or two commit timestamps (7 each) and the transaction length. The server versions that follow are ignored.
+// readGTID parses a GTID event: flags (1 byte), UUID (16) and transaction number (8). MySQL 5.7
+// adds the logical clock (1, 8, 8). MySQL 8.0 adds one or two commit timestamps (7 each) and the
+// transaction length. The server versions that follow are ignored.
 func readGTID(c *cursor, anonymous bool) *GTID {
 	b := &GTID{}
 	c.u8()
@@ -67,7 +74,9 @@ const (
 	tagLastKnown = 11
 )
 
-// readTagged parses a tagged GTID event, which uses the "MySQL Serialization Library" format (dev.mysql.com/doc/dev/mysql-server): version, size, the ID of the last non-ignorable field, and the fields, each prefixed by its ID. Integers have variable length; see varint.
+// readTagged parses a tagged GTID event, which uses the "MySQL Serialization Library" format
+// (dev.mysql.com/doc/dev/mysql-server): version, size, the ID of the last non-ignorable field, and
+// the fields, each prefixed by its ID. Integers have variable length; see varint.
 func readTagged(c *cursor) *GTID {
 	b := &GTID{}
 	version, size, last := varint(c), varint(c), varint(c)
@@ -92,14 +101,17 @@ func readTagged(c *cursor) *GTID {
 		case tagLength:
 			b.Length = varint(c)
 		default:
-			// All other known fields are integers. Unknown fields would come last and are not needed.
+			// All other known fields are integers. Unknown fields would come last and are not
+			// needed.
 			varint(c)
 		}
 	}
 	return b
 }
 
-// varint reads a variable-length integer. The number of trailing one bits in the first byte is the number of additional bytes. If that is less than 8, the rest of the first byte holds a zero bit and the low bits of the value.
+// varint reads a variable-length integer. The number of trailing one bits in the first byte is the
+// number of additional bytes. If that is less than 8, the rest of the first byte holds a zero bit
+// and the low bits of the value.
 func varint(c *cursor) uint64 {
 	first := c.u8()
 	n := 0
@@ -124,7 +136,9 @@ const (
 	mariaCompleted   = 0x80
 )
 
-// readMariaGTID parses a MariaDB GTID event: sequence number (8 bytes), domain (4) and flags (1). Depending on the flags, a group commit ID (8) and an XA identifier follow. The remaining data is for parallel replication and is ignored.
+// readMariaGTID parses a MariaDB GTID event: sequence number (8 bytes), domain (4) and flags (1).
+// Depending on the flags, a group commit ID (8) and an XA identifier follow. The remaining data is
+// for parallel replication and is ignored.
 func readMariaGTID(c *cursor, server uint32) *MariaDBGTID {
 	b := &MariaDBGTID{}
 	b.GTID = gtid.Triple{Seq: c.u64(), Domain: c.u32(), Server: server}

@@ -8,11 +8,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// AppendLiteral appends column i as an SQL literal that reproduces the value in an identically defined column on MySQL or MariaDB. The session must use utf8mb4, an empty sql_mode and time_zone '+00:00'. An absent column yields NULL. Errors are as for AppendText.
+// AppendLiteral appends column i as an SQL literal that reproduces the value in an identically
+// defined column on MySQL or MariaDB. The session must use utf8mb4, an empty sql_mode and time_zone
+// '+00:00'. An absent column yields NULL. Errors are as for AppendText.
 //
-// JSON values with MySQL-specific types, such as dates, use executable comments so that MySQL gets the typed value and MariaDB gets the text. ENUM and SET values are written as numbers, so the members must be in the same order on the target.
+// JSON values with MySQL-specific types, such as dates, use executable comments so that MySQL gets
+// the typed value and MariaDB gets the text. ENUM and SET values are written as numbers, so the
+// members must be in the same order on the target.
 //
-// One detail is not preserved. Binary values inside JSON that came from BINARY, TINYBLOB, MEDIUMBLOB or LONGBLOB columns become VARBINARY or BLOB, which changes the "base64:typeN" prefix in the JSON text.
+// One detail is not preserved. Binary values inside JSON that came from BINARY, TINYBLOB,
+// MEDIUMBLOB or LONGBLOB columns become VARBINARY or BLOB, which changes the "base64:typeN" prefix
+// in the JSON text.
 func (r *Row) AppendLiteral(dst []byte, i int) ([]byte, error) {
 	raw := r.Raw(i)
 	if raw == nil {
@@ -32,7 +38,8 @@ func (r *Row) AppendLiteral(dst []byte, i int) ([]byte, error) {
 		return packed.AppendDecimal(dst, raw, c.size, c.scale), nil
 	case opFloat:
 		// Use double precision, because the server parses a double and then rounds it.
-		return strconv.AppendFloat(dst, float64(math.Float32frombits(uint32(packed.LittleEndian(raw)))), 'e', -1, 64), nil
+		return strconv.AppendFloat(dst, float64(math.Float32frombits(uint32(packed.LittleEndian(raw)))),
+			'e', -1, 64), nil
 	case opDouble:
 		return strconv.AppendFloat(dst, math.Float64frombits(packed.LittleEndian(raw)), 'e', -1, 64), nil
 	case opBit:
@@ -53,7 +60,8 @@ func (r *Row) AppendLiteral(dst []byte, i int) ([]byte, error) {
 			return dst, c.undefined(i)
 		}
 		if c.Charset == binaryCharset {
-			// Padded to full length, the value is also valid for a UUID or INET6 column that Define has not identified.
+			// Padded to full length, the value is also valid for a UUID or INET6 column that Define
+			// has not identified.
 			var buf [255]byte
 			return value.AppendBinary(dst, buf[:max(copy(buf[:], raw), min(c.size, len(buf)))]), nil
 		}

@@ -13,9 +13,11 @@ type Coordinates struct {
 	Offset uint64
 }
 
-// Before reports whether m precedes n. Both must come from the same server. Shorter file names sort first, because the numeric suffix can gain a digit.
+// Before reports whether m precedes n. Both must come from the same server. Shorter file names sort
+// first, because the numeric suffix can gain a digit.
 func (m Coordinates) Before(n Coordinates) bool {
-	return cmp.Or(cmp.Compare(len(m.File), len(n.File)), cmp.Compare(m.File, n.File), cmp.Compare(m.Offset, n.Offset)) < 0
+	return cmp.Or(cmp.Compare(len(m.File), len(n.File)), cmp.Compare(m.File, n.File),
+		cmp.Compare(m.Offset, n.Offset)) < 0
 }
 
 // Origin classifies where an event in a stream came from.
@@ -27,11 +29,13 @@ const (
 	OriginBinlog Origin = iota
 	// OriginHeartbeat is a heartbeat.
 	OriginHeartbeat
-	// OriginArtificial is any other event that the server generated for this stream, such as the initial format description.
+	// OriginArtificial is any other event that the server generated for this stream, such as the
+	// initial format description.
 	OriginArtificial
 )
 
-// Locator tracks a stream's binlog coordinates without decoding data events. It is not safe for concurrent use.
+// Locator tracks a stream's binlog coordinates without decoding data events. It is not safe for
+// concurrent use.
 type Locator struct {
 	at      Coordinates
 	decoder *Decoder
@@ -40,15 +44,20 @@ type Locator struct {
 // NewLocator creates a locator for a new stream.
 func NewLocator() *Locator { return &Locator{decoder: NewDecoder()} }
 
-// Coordinates returns the end of the last event, or the zero value until the stream has named a file.
+// Coordinates returns the end of the last event, or the zero value until the stream has named a
+// file.
 func (l *Locator) Coordinates() Coordinates { return l.at }
 
-// Advance moves past one raw event, given in the same form as for Decoder.Feed. Errors wrap ErrFormat.
+// Advance moves past one raw event, given in the same form as for Decoder.Feed. Errors wrap
+// ErrFormat.
 func (l *Locator) Advance(raw []byte) (Origin, error) {
 	if len(raw) < headerSize {
 		return OriginArtificial, formatErrorf("invalid event size %d", len(raw))
 	}
-	e := &Event{Time: binary.LittleEndian.Uint32(raw), Type: Type(raw[4]), End: binary.LittleEndian.Uint32(raw[13:]), Flags: binary.LittleEndian.Uint16(raw[17:])}
+	e := &Event{
+		Time: binary.LittleEndian.Uint32(raw), Type: Type(raw[4]), End: binary.LittleEndian.Uint32(raw[13:]),
+		Flags: binary.LittleEndian.Uint16(raw[17:]),
+	}
 	if e.Type == typeRotate || e.Type == typeFormat || e.Type == typeHeartbeat || e.Type == typeHeartbeat2 {
 		var err error
 		if e, err = l.decoder.decode(raw, false); err != nil {

@@ -7,7 +7,10 @@ import (
 
 // TestCoordinatesBefore checks the ordering, including file numbers that grow past six digits.
 func TestCoordinatesBefore(t *testing.T) {
-	list := []Coordinates{{}, {"binlog.000009", 900}, {"binlog.000010", 4}, {"binlog.000010", 5}, {"binlog.999999", 4}, {"binlog.1000000", 4}}
+	list := []Coordinates{
+		{}, {"binlog.000009", 900}, {"binlog.000010", 4}, {"binlog.000010", 5}, {"binlog.999999", 4},
+		{"binlog.1000000", 4},
+	}
 	for i, a := range list {
 		for k, b := range list {
 			if a.Before(b) != (i < k) {
@@ -17,7 +20,8 @@ func TestCoordinatesBefore(t *testing.T) {
 	}
 }
 
-// TestLocatorAdvance checks offset tracking when the event header omits the end offset or has only its low 32 bits.
+// TestLocatorAdvance checks offset tracking when the event header omits the end offset or has only
+// its low 32 bits.
 func TestLocatorAdvance(t *testing.T) {
 	const large = 1 << 32
 	for name, tt := range map[string]struct {
@@ -41,7 +45,8 @@ func TestLocatorAdvance(t *testing.T) {
 		l := NewLocator()
 		l.at = Coordinates{"binlog.000001", tt.at}
 		if origin, err := l.Advance(raw); err != nil || origin != tt.origin || l.Coordinates().Offset != tt.want {
-			t.Errorf("%s: origin %d at %d (%v), want %d at %d", name, origin, l.Coordinates().Offset, err, tt.origin, tt.want)
+			t.Errorf("%s: origin %d at %d (%v), want %d at %d",
+				name, origin, l.Coordinates().Offset, err, tt.origin, tt.want)
 		}
 	}
 }

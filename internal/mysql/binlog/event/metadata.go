@@ -5,7 +5,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// Optional metadata field types, which are the same in MySQL and MariaDB. See MySQL's Table_map_event class.
+// Optional metadata field types, which are the same in MySQL and MariaDB. See MySQL's
+// Table_map_event class.
 const (
 	metaSignedness     = 1
 	metaDefaultCharset = 2
@@ -23,14 +24,17 @@ const (
 
 const binaryCharset = "binary"
 
-// readMetadata parses the optional metadata of a table map. Each type-length-value field covers the columns that it applies to, in table order. Unknown fields are skipped.
+// readMetadata parses the optional metadata of a table map. Each type-length-value field covers the
+// columns that it applies to, in table order. Unknown fields are skipped.
 func (t *Table) readMetadata(c *cursor) error {
 	for len(c.p) > 0 {
 		kind := c.u8()
 		b := cursor{p: c.lenencBytes()}
 		switch kind {
 		case metaSignedness:
-			t.readBitmap(&b, hasSignednessBit, func(col *Column, set bool) { col.Unsigned, col.signKnown = set && col.op != opYear, true })
+			t.readBitmap(&b, hasSignednessBit, func(col *Column, set bool) {
+				col.Unsigned, col.signKnown = set && col.op != opYear, true
+			})
 		case metaVisibility:
 			t.readBitmap(&b, func(*Column) bool { return true }, func(col *Column, set bool) { col.Invisible = !set })
 		case metaDefaultCharset:
@@ -44,11 +48,17 @@ func (t *Table) readMetadata(c *cursor) error {
 		case metaName:
 			t.each(&b, func(*Column) bool { return true }, func(col *Column) { col.Name = string(b.lenencBytes()) })
 		case metaSetNames:
-			t.each(&b, func(col *Column) bool { return col.op == opSet }, func(col *Column) { col.Names = readNames(&b) })
+			t.each(&b, func(col *Column) bool { return col.op == opSet }, func(col *Column) {
+				col.Names = readNames(&b)
+			})
 		case metaEnumNames:
-			t.each(&b, func(col *Column) bool { return col.op == opEnum }, func(col *Column) { col.Names = readNames(&b) })
+			t.each(&b, func(col *Column) bool { return col.op == opEnum }, func(col *Column) {
+				col.Names = readNames(&b)
+			})
 		case metaGeometry:
-			t.each(&b, func(col *Column) bool { return col.code == codeGeometry }, func(col *Column) { col.Geometry = byte(b.lenenc()) })
+			t.each(&b, func(col *Column) bool { return col.code == codeGeometry }, func(col *Column) {
+				col.Geometry = byte(b.lenenc())
+			})
 		case metaSimpleKey, metaPrefixKey:
 			for len(b.p) > 0 {
 				part := KeyPart{Column: int(min(b.lenenc(), maxColumns))}
@@ -56,7 +66,8 @@ func (t *Table) readMetadata(c *cursor) error {
 					part.Prefix = int(min(b.lenenc(), 1<<16))
 				}
 				if part.Column >= len(t.Columns) {
-					return formatErrorf("primary key of %s.%s references column %d, but the table has %d columns", t.Database, t.Name, part.Column, len(t.Columns))
+					return formatErrorf("primary key of %s.%s references column %d, but the table has %d columns",
+						t.Database, t.Name, part.Column, len(t.Columns))
 				}
 				t.PrimaryKey = append(t.PrimaryKey, part)
 			}
@@ -68,15 +79,18 @@ func (t *Table) readMetadata(c *cursor) error {
 	return nil
 }
 
-// hasSignednessBit reports whether the column appears in the signedness bitmap. YEAR does, although its bit is meaningless.
+// hasSignednessBit reports whether the column appears in the signedness bitmap. YEAR does, although
+// its bit is meaningless.
 func hasSignednessBit(c *Column) bool {
 	return c.op == opInt || c.op == opFloat || c.op == opDouble || c.op == opDecimal || c.op == opYear
 }
 
-// isText reports whether the column has a character set. It excludes ENUM and SET, which have separate metadata fields.
+// isText reports whether the column has a character set. It excludes ENUM and SET, which have
+// separate metadata fields.
 func (c *Column) isText() bool { return c.op == opString || c.op == opFixed || c.op == opCompressed }
 
-// hasCharsetEntry reports whether the column appears in the character set metadata. MariaDB also lists geometry columns there, although they have no character set.
+// hasCharsetEntry reports whether the column appears in the character set metadata. MariaDB also
+// lists geometry columns there, although they have no character set.
 func (t *Table) hasCharsetEntry(c *Column) bool {
 	return c.isText() || t.flavor == gtid.MariaDB && c.code == codeGeometry
 }
@@ -106,7 +120,8 @@ func (t *Table) each(b *cursor, applies func(*Column) bool, read func(*Column)) 
 	}
 }
 
-// defaultCharset parses the default collation and its exceptions, which are indexed by position among the applicable columns.
+// defaultCharset parses the default collation and its exceptions, which are indexed by position
+// among the applicable columns.
 func (t *Table) defaultCharset(b *cursor, applies func(*Column) bool) {
 	defaultID := b.lenenc()
 	other := map[uint64]uint64{}
@@ -125,7 +140,8 @@ func (t *Table) defaultCharset(b *cursor, applies func(*Column) bool) {
 	})
 }
 
-// setCharset sets the column's character set from a collation ID. It remains "" if the collation is unknown.
+// setCharset sets the column's character set from a collation ID. It remains "" if the collation is
+// unknown.
 func (t *Table) setCharset(col *Column, id uint64) {
 	if id >= 1<<16 || col.code == codeGeometry {
 		return

@@ -2,7 +2,8 @@ package event
 
 import "bytes"
 
-// Query (QUERY) is a logged statement: BEGIN, COMMIT, ROLLBACK, SAVEPOINT, XA, DDL, or DML under statement-based logging.
+// Query (QUERY) is a logged statement: BEGIN, COMMIT, ROLLBACK, SAVEPOINT, XA, DDL, or DML under
+// statement-based logging.
 type Query struct {
 	// Database is the session's default database. It may be empty.
 	Database []byte
@@ -12,9 +13,12 @@ type Query struct {
 	// SQLMode is the server's sql_mode bitmask. It is valid only if HasMode is true.
 	SQLMode uint64
 	HasMode bool
-	// Client, Connection and Server are the collation IDs of character_set_client, collation_connection and collation_server, or 0 if unknown. Text is in the character set of Client.
+	// Client, Connection and Server are the collation IDs of character_set_client,
+	// collation_connection and collation_server, or 0 if unknown. Text is in the character set of
+	// Client.
 	Client, Connection, Server uint16
-	// Microseconds is the fractional part of the event's timestamp, or 0 if the statement does not use it.
+	// Microseconds is the fractional part of the event's timestamp, or 0 if the statement does not
+	// use it.
 	Microseconds uint32
 	// TimeZone is the session's time_zone, or nil if the statement does not use it.
 	TimeZone []byte
@@ -22,7 +26,9 @@ type Query struct {
 
 func (*Query) body() {}
 
-// readQuery parses a QUERY event: thread ID (4 bytes), execution time (4), database name length (1), error code (2), status variables length (2), status variables, NUL-terminated database name and statement text.
+// readQuery parses a QUERY event: thread ID (4 bytes), execution time (4), database name length
+// (1), error code (2), status variables length (2), status variables, NUL-terminated database name
+// and statement text.
 func (d *Decoder) readQuery(c *cursor, compressed bool) (*Query, error) {
 	b := &Query{}
 	c.take(8)
@@ -65,7 +71,8 @@ const (
 	varMariaXID      = 129
 )
 
-// readStatusVars parses the status variables. Each starts with a code that implies its length. Like the servers, it stops at the first unknown code; the relevant variables come first.
+// readStatusVars parses the status variables. Each starts with a code that implies its length. Like
+// the servers, it stops at the first unknown code; the relevant variables come first.
 func (b *Query) readStatusVars(c *cursor) {
 	for len(c.p) > 0 && !c.bad {
 		switch c.u8() {

@@ -29,11 +29,14 @@ const tenColumnTable = `CREATE TABLE ten (id BIGINT UNSIGNED PRIMARY KEY, accoun
 func recordedStatements(flavor string) []string {
 	var rows []string
 	for i := range 30 {
-		rows = append(rows, fmt.Sprintf("(%d, %d, 'customer %d', 'customer%d@example.com', %d.%02d, '2024-02-%02d 12:34:%02d', '2024-03-01 01:02:03.%03d', %d, 0, %d.5)",
-			1<<40+i, i*1000, i, i, i*37, i, 1+i%28, i, i, 1+i%3, i))
+		rows = append(rows,
+			fmt.Sprintf("(%d, %d, 'customer %d', 'customer%d@example.com', %d.%02d, '2024-02-%02d 12:34:%02d', "+
+				"'2024-03-01 01:02:03.%03d', %d, 0, %d.5)",
+				1<<40+i, i*1000, i, i, i*37, i, 1+i%28, i, i, 1+i%3, i))
 	}
 	out := []string{
-		"SET time_zone='+00:00', sql_mode='', GLOBAL binlog_row_metadata=FULL", "CREATE DATABASE d CHARACTER SET utf8mb4", "USE d", tenColumnTable,
+		"SET time_zone='+00:00', sql_mode='', GLOBAL binlog_row_metadata=FULL",
+		"CREATE DATABASE d CHARACTER SET utf8mb4", "USE d", tenColumnTable,
 		"INSERT INTO ten VALUES " + strings.Join(rows, ", "),
 		`CREATE TABLE types (id INT PRIMARY KEY, a VARCHAR(300) CHARACTER SET latin1, b BINARY(5), c CHAR(20), d DECIMAL(30,10), f FLOAT, t TIME(3), da DATE, y YEAR, s SET('a','b'), bits BIT(11),
 			g GEOMETRY, j JSON, bl BLOB, u MEDIUMINT UNSIGNED, KEY (u))`,
@@ -43,12 +46,15 @@ func recordedStatements(flavor string) []string {
 		"XA START 'g','b'", "DELETE FROM types", "XA END 'g','b'", "XA PREPARE 'g','b'", "XA ROLLBACK 'g','b'",
 	}
 	if flavor == servers.MariaDB {
-		return append(out, "CREATE TABLE own (id UUID, a INET6, z TEXT COMPRESSED)", "INSERT INTO own VALUES (UUID(), '::1', REPEAT('compressed ', 20))",
-			"SET GLOBAL log_bin_compress=ON, GLOBAL log_bin_compress_min_len=10", "INSERT INTO own VALUES (NULL, NULL, REPEAT('again ', 20))")
+		return append(out, "CREATE TABLE own (id UUID, a INET6, z TEXT COMPRESSED)",
+			"INSERT INTO own VALUES (UUID(), '::1', REPEAT('compressed ', 20))",
+			"SET GLOBAL log_bin_compress=ON, GLOBAL log_bin_compress_min_len=10",
+			"INSERT INTO own VALUES (NULL, NULL, REPEAT('again ', 20))")
 	}
 	return append(out, "INSERT INTO types (id, j) VALUES (3, JSON_ARRAY(CAST('2024-02-29' AS DATE), 1.50, x'00ff'))",
 		"SET gtid_next='AUTOMATIC:tag'", "INSERT INTO types (id) VALUES (4)", "SET gtid_next=AUTOMATIC",
-		"SET binlog_transaction_compression=ON, binlog_rows_query_log_events=ON", "INSERT INTO types (id, a) VALUES (5, REPEAT('compressed ', 20))")
+		"SET binlog_transaction_compression=ON, binlog_rows_query_log_events=ON",
+		"INSERT INTO types (id, a) VALUES (5, REPEAT('compressed ', 20))")
 }
 
 // record runs the statements on a server and writes the resulting events to file, one per line.
@@ -73,11 +79,14 @@ func record(t *testing.T, flavor, file string) {
 		t.Fatal(err)
 	}
 	c = dial()
-	if _, err := c.Exec(t.Context(), "SET @master_binlog_checksum=@@global.binlog_checksum, @source_binlog_checksum=@@global.binlog_checksum, @mariadb_slave_capability=4"); err != nil {
+	if _, err := c.Exec(t.Context(),
+		"SET @master_binlog_checksum=@@global.binlog_checksum, @source_binlog_checksum=@@global.binlog_checksum, "+
+			"@mariadb_slave_capability=4"); err != nil {
 		t.Fatal(err)
 	}
 	// Start at the first event, with flag 1 (stop at the end of the binlog) and server ID 9.
-	p, err := c.Stream(t.Context(), wire.ComBinlogDump, []byte{4, 0, 0, 0, 1, 0, 9, 0, 0, 0}, []byte(logs[len(logs)-1][0].String()))
+	p, err := c.Stream(t.Context(), wire.ComBinlogDump, []byte{4, 0, 0, 0, 1, 0, 9, 0, 0, 0},
+		[]byte(logs[len(logs)-1][0].String()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,7 +156,8 @@ func describe(w *bufio.Writer, e *event.Event) {
 			fmt.Fprintln(w, b.Err())
 		}
 	case *event.Query:
-		fmt.Fprintf(w, "%s: %.60q mode %d charsets %d %d %d zone %s\n", b.Database, b.Text, b.SQLMode, b.Client, b.Connection, b.Server, b.TimeZone)
+		fmt.Fprintf(w, "%s: %.60q mode %d charsets %d %d %d zone %s\n",
+			b.Database, b.Text, b.SQLMode, b.Client, b.Connection, b.Server, b.TimeZone)
 	case *event.Annotation:
 		fmt.Fprintf(w, "text %.60q\n", b.Text)
 	default:
@@ -155,7 +165,8 @@ func describe(w *bufio.Writer, e *event.Event) {
 	}
 }
 
-// TestRecorded decodes streams recorded from real servers and compares the result with golden files.
+// TestRecorded decodes streams recorded from real servers and compares the result with golden
+// files.
 func TestRecorded(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -202,7 +213,8 @@ func TestRecorded(t *testing.T) {
 	}
 }
 
-// TestChecksumDetectsCorruption flips a bit in one byte of an event at a time and expects ErrFormat.
+// TestChecksumDetectsCorruption flips a bit in one byte of an event at a time and expects
+// ErrFormat.
 func TestChecksumDetectsCorruption(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		events := load(t, flavor)
@@ -245,13 +257,20 @@ func TestDefineRejectsAlteredTable(t *testing.T) {
 		}
 	}
 	validDefs := func() []event.Definition {
-		return []event.Definition{{"id", "bigint unsigned", ""}, {"account", "int", ""}, {"name", "varchar(40)", "utf8mb4"}, {"mail", "varchar(80)", "utf8mb4"}, {"price", "decimal(10,2)", ""},
-			{"made", "datetime", ""}, {"changed", "timestamp(3)", ""}, {"state", "enum('new','paid','sent')", "utf8mb4"}, {"gone", "tinyint", ""}, {"score", "double", ""}}
+		return []event.Definition{
+			{"id", "bigint unsigned", ""}, {"account", "int", ""}, {"name", "varchar(40)", "utf8mb4"},
+			{"mail", "varchar(80)", "utf8mb4"}, {"price", "decimal(10,2)", ""},
+			{"made", "datetime", ""}, {"changed", "timestamp(3)", ""},
+			{"state", "enum('new','paid','sent')", "utf8mb4"}, {"gone", "tinyint", ""}, {"score", "double", ""},
+		}
 	}
 	if err := table.Define(validDefs()); err != nil {
 		t.Error(err)
 	}
-	for i, wrong := range map[int]event.Definition{0: {"id", "bigint", ""}, 1: {"account", "bigint", ""}, 2: {"name", "int", ""}, 3: {"email", "varchar(80)", "utf8mb4"}} {
+	for i, wrong := range map[int]event.Definition{
+		0: {"id", "bigint", ""}, 1: {"account", "bigint", ""}, 2: {"name", "int", ""},
+		3: {"email", "varchar(80)", "utf8mb4"},
+	} {
 		defs := validDefs()
 		defs[i] = wrong
 		if err := table.Define(defs); err == nil {
@@ -263,7 +282,8 @@ func TestDefineRejectsAlteredTable(t *testing.T) {
 	}
 }
 
-// frames encodes events as fuzzer input: length (4 bytes), type and body. It disables checksums in the format description so that mutated bytes reach the parsers.
+// frames encodes events as fuzzer input: length (4 bytes), type and body. It disables checksums in
+// the format description so that mutated bytes reach the parsers.
 func frames(payloads ...[]byte) []byte {
 	const header, sum = 19, 4
 	var out []byte
@@ -341,14 +361,17 @@ func formatAllValues(t *testing.T, r *event.Rows, buf []byte) []byte {
 	return buf
 }
 
-// requireSentinelError fails the test unless err is nil or wraps one of the package's sentinel errors.
+// requireSentinelError fails the test unless err is nil or wraps one of the package's sentinel
+// errors.
 func requireSentinelError(t *testing.T, err error) {
-	if err != nil && !errors.Is(err, event.ErrFormat) && !errors.Is(err, event.ErrPartial) && !errors.Is(err, event.ErrUndefined) {
+	if err != nil && !errors.Is(err, event.ErrFormat) && !errors.Is(err, event.ErrPartial) &&
+		!errors.Is(err, event.ErrUndefined) {
 		t.Fatal(err)
 	}
 }
 
-// BenchmarkRows decodes ten-column rows in three modes: locating the values, formatting text and formatting literals.
+// BenchmarkRows decodes ten-column rows in three modes: locating the values, formatting text and
+// formatting literals.
 func BenchmarkRows(b *testing.B) {
 	for _, flavor := range servers.Flavors() {
 		events := load(b, flavor)

@@ -29,7 +29,8 @@ func (c Change) String() string {
 	return "unknown"
 }
 
-// rowsType returns the change type of a rows event, whether it uses the v2 format, and whether it uses MariaDB compression. The change is 0 if t is not a rows event.
+// rowsType returns the change type of a rows event, whether it uses the v2 format, and whether it
+// uses MariaDB compression. The change is 0 if t is not a rows event.
 func rowsType(t Type) (c Change, v2, compressed bool) {
 	switch {
 	case t >= 23 && t <= 25:
@@ -44,7 +45,8 @@ func rowsType(t Type) (c Change, v2, compressed bool) {
 	return 0, false, false
 }
 
-// Rows (all versions of WRITE_ROWS, UPDATE_ROWS and DELETE_ROWS) holds changed rows of one table. Use Next to iterate over them.
+// Rows (all versions of WRITE_ROWS, UPDATE_ROWS and DELETE_ROWS) holds changed rows of one table.
+// Use Next to iterate over them.
 type Rows struct {
 	Table  *Table
 	Change Change
@@ -58,7 +60,9 @@ type Rows struct {
 
 func (*Rows) body() {}
 
-// readRows parses a rows event: table ID (6 bytes), flags (2), column count, column bitmaps of the before and after images, and row data. In v2 the flags are followed by extra data, whose 2-byte length prefix counts itself.
+// readRows parses a rows event: table ID (6 bytes), flags (2), column count, column bitmaps of the
+// before and after images, and row data. In v2 the flags are followed by extra data, whose 2-byte
+// length prefix counts itself.
 func (d *Decoder) readRows(c *cursor, change Change, v2, compressed bool) (Body, error) {
 	id := c.num(6)
 	last := c.u16()&flagStatementEnded != 0
@@ -79,10 +83,14 @@ func (d *Decoder) readRows(c *cursor, change Change, v2, compressed bool) (Body,
 	}
 	n := c.lenenc()
 	if n != uint64(len(t.Columns)) {
-		return nil, formatErrorf("rows event has %d columns, but table %s.%s has %d", n, t.Database, t.Name, len(t.Columns))
+		return nil, formatErrorf("rows event has %d columns, but table %s.%s has %d",
+			n, t.Database, t.Name, len(t.Columns))
 	}
 	r := &d.rows
-	*r = Rows{Table: t, Change: change, Last: last, before: Row{zip: &d.zip, fields: r.before.fields[:0]}, after: Row{zip: &d.zip, fields: r.after.fields[:0]}}
+	*r = Rows{
+		Table: t, Change: change, Last: last, before: Row{zip: &d.zip, fields: r.before.fields[:0]},
+		after: Row{zip: &d.zip, fields: r.after.fields[:0]},
+	}
 	first := c.take((n + 7) / 8)
 	second := first
 	if change == Update {
@@ -106,13 +114,15 @@ func (d *Decoder) readRows(c *cursor, change Change, v2, compressed bool) (Body,
 	return r, nil
 }
 
-// Next advances to the next row. It returns false after the last row or on a decoding error; see Err.
+// Next advances to the next row. It returns false after the last row or on a decoding error; see
+// Err.
 func (r *Rows) Next() bool {
 	if len(r.remaining) == 0 || r.err != nil {
 		return false
 	}
 	if r.Table.unsized {
-		r.err = fmt.Errorf("table %s.%s has temporal columns of unknown precision in MariaDB's legacy format: %w; call Table.Define",
+		r.err = fmt.Errorf("table %s.%s has temporal columns of unknown precision in MariaDB's legacy format: %w; "+
+			"call Table.Define",
 			r.Table.Database, r.Table.Name, ErrUndefined)
 		return false
 	}
@@ -141,7 +151,8 @@ func (r *Rows) split(row *Row) {
 // Err returns the error that stopped Next, if any.
 func (r *Rows) Err() error { return r.err }
 
-// Before returns the before image of the current row, or nil for an insert. It is valid until the next call to Next.
+// Before returns the before image of the current row, or nil for an insert. It is valid until the
+// next call to Next.
 func (r *Rows) Before() *Row {
 	if r.Change == Insert {
 		return nil
@@ -149,7 +160,8 @@ func (r *Rows) Before() *Row {
 	return &r.before
 }
 
-// After returns the after image of the current row, or nil for a delete. It is valid until the next call to Next.
+// After returns the after image of the current row, or nil for a delete. It is valid until the next
+// call to Next.
 func (r *Rows) After() *Row {
 	if r.Change == Delete {
 		return nil
@@ -192,7 +204,8 @@ func (r *Row) reset(t *Table, present []byte) {
 	}
 }
 
-// split locates the values of the row image at the start of p and returns its size. The image starts with a NULL bitmap that has one bit per included column.
+// split locates the values of the row image at the start of p and returns its size. The image
+// starts with a NULL bitmap that has one bit per included column.
 func (r *Row) split(p []byte) (int, bool) {
 	at := (r.numPresent + 7) / 8
 	if at > len(p) {
@@ -234,7 +247,8 @@ func (r *Row) Len() int { return len(r.fields) }
 // Table returns the table that the row belongs to.
 func (r *Row) Table() *Table { return r.table }
 
-// Has reports whether the image includes column i. Columns may be absent unless binlog_row_image is FULL.
+// Has reports whether the image includes column i. Columns may be absent unless binlog_row_image is
+// FULL.
 func (r *Row) Has(i int) bool { return r.fields[i].start != absent }
 
 // IsNull reports whether column i is NULL.

@@ -13,7 +13,9 @@ type TableMap struct{ Table *Table }
 
 func (*TableMap) body() {}
 
-// Table is the table metadata from a table map. While the table map is unchanged, the decoder usually returns the same *Table, including the additions of Define. Callers may therefore use the pointer as a cache key.
+// Table is the table metadata from a table map. While the table map is unchanged, the decoder
+// usually returns the same *Table, including the additions of Define. Callers may therefore use the
+// pointer as a cache key.
 type Table struct {
 	ID             uint64
 	Database, Name string
@@ -23,7 +25,8 @@ type Table struct {
 
 	raw    []byte // body of the table map event
 	flavor gtid.Flavor
-	// unsized is true if the value size of some column is unknown. Rows cannot be decoded until Define is called.
+	// unsized is true if the value size of some column is unknown. Rows cannot be decoded until
+	// Define is called.
 	unsized bool
 }
 
@@ -40,21 +43,28 @@ type Column struct {
 	Name     string
 	Nullable bool
 	Unsigned bool
-	// Charset is the character set of strings, "binary" for byte strings, and "" if it is not known or the column has none.
+	// Charset is the character set of strings, "binary" for byte strings, and "" if it is not known
+	// or the column has none.
 	Charset string
-	// Names lists the members of an ENUM or SET in the column's character set. It is nil if they are unknown.
+	// Names lists the members of an ENUM or SET in the column's character set. It is nil if they
+	// are unknown.
 	Names [][]byte
-	// Invisible is true for a column that SELECT * omits. Only MySQL logs this, and only if binlog_row_metadata is FULL.
+	// Invisible is true for a column that SELECT * omits. Only MySQL logs this, and only if
+	// binlog_row_metadata is FULL.
 	Invisible bool
-	// Geometry is the WKB type code of the column (1 is POINT), or 0 if the type is generic or unknown.
+	// Geometry is the WKB type code of the column (1 is POINT), or 0 if the type is generic or
+	// unknown.
 	Geometry byte
 
 	code      byte
 	op        op
 	signKnown bool // whether Unsigned is known
-	// width is the size in bytes of a fixed-size value. prefix is the size of the length prefix of a variable-size value.
+	// width is the size in bytes of a fixed-size value. prefix is the size of the length prefix of
+	// a variable-size value.
 	width, prefix uint8
-	// For DECIMAL, size and scale are the precision and scale. For other types, size is the maximum length in bytes. For temporal and floating-point types, scale is the number of fractional digits or notFixed.
+	// For DECIMAL, size and scale are the precision and scale. For other types, size is the maximum
+	// length in bytes. For temporal and floating-point types, scale is the number of fractional
+	// digits or notFixed.
 	size, scale int
 	// digits is the display width of a ZEROFILL column, and 0 otherwise.
 	digits int
@@ -137,7 +147,9 @@ func (d *Decoder) clearTables() {
 	d.tableBytes = 0
 }
 
-// readTable parses a TABLE_MAP event: table ID (6 bytes), flags (2), database and table names (length-prefixed and NUL-terminated), column types, type parameters and nullability bitmap. MySQL 8.0 and MariaDB 10.5 add optional metadata.
+// readTable parses a TABLE_MAP event: table ID (6 bytes), flags (2), database and table names
+// (length-prefixed and NUL-terminated), column types, type parameters and nullability bitmap. MySQL
+// 8.0 and MariaDB 10.5 add optional metadata.
 func (d *Decoder) readTable(data []byte) (*TableMap, error) {
 	c := cursor{p: data}
 	id := c.num(6)
@@ -180,7 +192,8 @@ func (d *Decoder) readTable(data []byte) (*TableMap, error) {
 		return nil, err
 	}
 	for i := range t.Columns {
-		// Unlike MySQL, MariaDB allows fractional seconds in the legacy formats, and it does not log their precision.
+		// Unlike MySQL, MariaDB allows fractional seconds in the legacy formats, and it does not
+		// log their precision.
 		t.unsized = t.unsized || t.flavor == gtid.MariaDB && t.Columns[i].isLegacyTemporal()
 	}
 	t.raw = bytes.Clone(data)
@@ -193,7 +206,8 @@ func (c *Column) read(code byte, p *cursor) error {
 	c.code = code
 	switch code {
 	case codeTiny, codeShort, codeInt24, codeLong, codeLongLong:
-		c.op, c.width = opInt, map[byte]uint8{codeTiny: 1, codeShort: 2, codeInt24: 3, codeLong: 4, codeLongLong: 8}[code]
+		c.op, c.width = opInt,
+			map[byte]uint8{codeTiny: 1, codeShort: 2, codeInt24: 3, codeLong: 4, codeLongLong: 8}[code]
 	case codeFloat, codeDouble:
 		c.op, c.width, c.scale = opFloat, p.u8(), notFixed
 		if code == codeDouble {
@@ -254,7 +268,8 @@ func (c *Column) read(code byte, p *cursor) error {
 	return nil
 }
 
-// readString resolves the real type of a STRING column: CHAR, BINARY, ENUM or SET. For CHAR and BINARY, two bits of the length are stored in the type byte.
+// readString resolves the real type of a STRING column: CHAR, BINARY, ENUM or SET. For CHAR and
+// BINARY, two bits of the length are stored in the type byte.
 func (c *Column) readString(p *cursor) error {
 	const lengthBits = 0x30
 	kind, size := p.u8(), int(p.u8())
@@ -288,7 +303,8 @@ func (c *Column) isLegacyTemporal() bool {
 	return c.op == opOldTime || c.op == opOldDateTime || c.op == opOldTimestamp
 }
 
-// Kind returns the kind of the column's values. A string with an unknown character set is treated as text.
+// Kind returns the kind of the column's values. A string with an unknown character set is treated
+// as text.
 func (c *Column) Kind() value.Kind {
 	switch c.op {
 	case opInt:

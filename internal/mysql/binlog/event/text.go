@@ -12,9 +12,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// AppendText appends column i exactly as a text protocol SELECT returns it with time_zone '+00:00' and character_set_results NULL, that is, in the column's character set. It appends nothing for a NULL or absent column.
+// AppendText appends column i exactly as a text protocol SELECT returns it with time_zone '+00:00'
+// and character_set_results NULL, that is, in the column's character set. It appends nothing for a
+// NULL or absent column.
 //
-// The error wraps ErrUndefined if column metadata is missing, or ErrFormat if the value is corrupt. On error dst is returned unchanged.
+// The error wraps ErrUndefined if column metadata is missing, or ErrFormat if the value is corrupt.
+// On error dst is returned unchanged.
 func (r *Row) AppendText(dst []byte, i int) ([]byte, error) {
 	raw := r.Raw(i)
 	if raw == nil {
@@ -68,7 +71,8 @@ func (r *Row) AppendText(dst []byte, i int) ([]byte, error) {
 }
 
 func (c *Column) undefined(i int) error {
-	return fmt.Errorf("column %d %s: %w; call Table.Define, or set binlog_row_metadata = FULL on the server", i+1, c.Name, ErrUndefined)
+	return fmt.Errorf("column %d %s: %w; call Table.Define, or set binlog_row_metadata = FULL on the server",
+		i+1, c.Name, ErrUndefined)
 }
 
 func (c *Column) int(raw []byte) int64 {
@@ -129,7 +133,8 @@ func (c *Column) appendTime(dst, raw []byte) []byte {
 	return packed.AppendOldTimestamp(dst, raw)
 }
 
-// appendNames appends the member names of an ENUM or SET value. ENUM value 0, which the server stores for invalid input, has no name.
+// appendNames appends the member names of an ENUM or SET value. ENUM value 0, which the server
+// stores for invalid input, has no name.
 func (c *Column) appendNames(dst, raw []byte, i int) ([]byte, error) {
 	if c.Names == nil {
 		return dst, c.undefined(i)
@@ -173,7 +178,8 @@ func (c *Column) appendComma(dst []byte) []byte {
 	return append(dst, ',')
 }
 
-// appendAddress appends a MariaDB UUID, INET6 or INET4 value. The binlog omits their trailing zero bytes.
+// appendAddress appends a MariaDB UUID, INET6 or INET4 value. The binlog omits their trailing zero
+// bytes.
 func (c *Column) appendAddress(dst, raw []byte) ([]byte, error) {
 	var mem [16]byte
 	if len(raw) > c.size || c.size > len(mem) {
@@ -196,7 +202,8 @@ func (c *Column) appendAddress(dst, raw []byte) ([]byte, error) {
 	return append(dst, text[:]...), nil
 }
 
-// appendINET6 formats an address as MariaDB does. The longest run of zero groups becomes "::", even if it is a single group. IPv4-compatible and IPv4-mapped addresses end in dotted notation.
+// appendINET6 formats an address as MariaDB does. The longest run of zero groups becomes "::", even
+// if it is a single group. IPv4-compatible and IPv4-mapped addresses end in dotted notation.
 func appendINET6(dst []byte, mem [16]byte) []byte {
 	var groups [8]uint16
 	for i := range groups {
@@ -232,7 +239,10 @@ func appendINET6(dst []byte, mem [16]byte) []byte {
 	return dst
 }
 
-// decompress appends the value of a MariaDB COMPRESSED column. A zero header byte is followed by the uncompressed value. Otherwise the header has bit 0x80 set, bit 0x08 for deflate without a zlib wrapper, and the size of the length field in its low bits. The big-endian length and the compressed data follow. See MariaDB's sql/field_comp.cc.
+// decompress appends the value of a MariaDB COMPRESSED column. A zero header byte is followed by
+// the uncompressed value. Otherwise the header has bit 0x80 set, bit 0x08 for deflate without a
+// zlib wrapper, and the size of the length field in its low bits. The big-endian length and the
+// compressed data follow. See MariaDB's sql/field_comp.cc.
 func (r *Row) decompress(dst, raw []byte) ([]byte, error) {
 	if len(raw) == 0 {
 		return dst, nil

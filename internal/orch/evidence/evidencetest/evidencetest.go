@@ -1,6 +1,8 @@
-// Package evidencetest builds shard snapshots for tests. It provides a healthy shard, as agents of this release would report it, and faults to inject.
+// Package evidencetest builds shard snapshots for tests. It provides a healthy shard, as agents of
+// this release would report it, and faults to inject.
 //
-// It models observations only and does not simulate servers or replication. Each fault produces the observations that the real fault produced in experiments with both flavors.
+// It models observations only and does not simulate servers or replication. Each fault produces the
+// observations that the real fault produced in experiments with both flavors.
 package evidencetest
 
 import (
@@ -17,7 +19,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
-// The tablets of a Shard: the primary, a replica in the same cell, a replica in another cell, and an rdonly tablet.
+// The tablets of a Shard: the primary, a replica in the same cell, a replica in another cell, and
+// an rdonly tablet.
 const (
 	Primary, Near, Far, Reader = "a-1", "a-2", "b-3", "b-4"
 	// Term is the current primary term.
@@ -34,15 +37,19 @@ type Shard struct {
 	Flavor string
 }
 
-// New returns a healthy shard of the given flavor ("mysql" or "mariadb"), as observed by control node c1 at a fixed time.
+// New returns a healthy shard of the given flavor ("mysql" or "mariadb"), as observed by control
+// node c1 at a fixed time.
 func New(flavor string) *Shard {
 	now := time.Unix(1_800_000_000, 0).UTC()
 	s := &Shard{Now: now, Flavor: flavor, Input: evidence.Input{
 		Observer: "c1", Release: "0.2.0", RecordsAt: now,
 		Keyspace: &topov1.Keyspace{Name: proto.String("shop")},
-		Shard:    &topov1.Shard{Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(Term), Primary: proto.String(Primary)},
-		Lease:    fact.Known(evidence.Lease{Holder: Primary, Term: Term}, now, "topology"),
-		Reports:  map[string]evidence.Observation{}, Servers: map[string]fact.Fact[evidence.Contact]{},
+		Shard: &topov1.Shard{
+			Keyspace: proto.String("shop"), Name: proto.String("0"), Term: proto.Uint64(Term),
+			Primary: proto.String(Primary),
+		},
+		Lease:   fact.Known(evidence.Lease{Holder: Primary, Term: Term}, now, "topology"),
+		Reports: map[string]evidence.Observation{}, Servers: map[string]fact.Fact[evidence.Contact]{},
 	}}
 	for i, alias := range Aliases() {
 		s.add(alias, uint32(i+1))
@@ -59,8 +66,10 @@ func (s *Shard) add(alias string, id uint32) {
 		typ = topov1.TabletType_TABLET_TYPE_RDONLY
 	}
 	rec := &topov1.Tablet{
-		Alias: &alias, Cell: proto.String(alias[:1]), Uid: &id, Keyspace: proto.String("shop"), Shard: proto.String("0"), Type: &typ,
-		Host: proto.String("10.0.0." + alias[2:]), MysqlPort: proto.Uint32(3306), Flavor: &s.Flavor, ServerVersion: proto.String(s.version()),
+		Alias: &alias, Cell: proto.String(alias[:1]), Uid: &id, Keyspace: proto.String("shop"),
+		Shard: proto.String("0"), Type: &typ,
+		Host: proto.String("10.0.0." + alias[2:]), MysqlPort: proto.Uint32(3306), Flavor: &s.Flavor,
+		ServerVersion: proto.String(s.version()),
 	}
 	s.Tablets = append(s.Tablets, rec)
 	s.Reports[alias] = evidence.Observation{Record: rec, Status: s.status(alias, id, typ), ReceivedAt: s.Now}
@@ -77,7 +86,8 @@ func (s *Shard) version() string {
 // UUID returns the server UUID of the tablet with the given ID.
 func UUID(id uint32) string { return fmt.Sprintf("00000000-0000-0000-0000-%012d", id) }
 
-// GTIDs returns a position in the shard's flavor. It has n transactions from the primary and the given number of errant transactions from server id.
+// GTIDs returns a position in the shard's flavor. It has n transactions from the primary and the
+// given number of errant transactions from server id.
 func (s *Shard) GTIDs(n int, id uint32, errant int) string {
 	switch {
 	case s.Flavor == "mariadb" && errant > 0:
@@ -95,42 +105,64 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 	at := s.GTIDs(100, 0, 0)
 	st := &tabletv1.FullStatus{
 		Alias: &alias, Keyspace: proto.String("shop"), Shard: proto.String("0"), AgentVersion: proto.String("0.2.0"),
-		Capabilities: &tabletv1.Capabilities{Names: []string{"full_status_1"}}, AgentStartedAt: timestamppb.New(s.Now.Add(-time.Hour)),
-		TakenAt: timestamppb.New(s.Now), TopoType: &typ, OwnType: &typ, Term: proto.Uint64(Term), ReignTerm: proto.Uint64(Term), TermPrimary: proto.String(Primary),
+		Capabilities:   &tabletv1.Capabilities{Names: []string{"full_status_1"}},
+		AgentStartedAt: timestamppb.New(s.Now.Add(-time.Hour)),
+		TakenAt:        timestamppb.New(s.Now), TopoType: &typ, OwnType: &typ, Term: proto.Uint64(Term),
+		ReignTerm: proto.Uint64(Term), TermPrimary: proto.String(Primary),
 		Fenced: proto.Bool(!primary), FenceReason: proto.String(""), PrimaryAlias: proto.String(Primary),
 		Server: &tabletv1.ServerStatus{
-			Running: proto.Bool(true), Pid: proto.Uint32(100 + id), Responding: proto.Bool(true), Starting: proto.Bool(false), Flavor: &s.Flavor, Version: proto.String(s.version()),
-			ServerId: &id, ServerUuid: proto.String(UUID(id)), ReadOnly: proto.Bool(!primary), SuperReadOnly: proto.Bool(!primary), OfflineMode: proto.Bool(false),
-			Executed: &at, Purged: proto.String(""), BinlogPos: &at, ThreadsConnected: proto.Uint32(20), ThreadsRunning: proto.Uint32(2), UptimeSeconds: proto.Uint64(3600),
-			DiskFreeBytes: proto.Uint64(50 << 30), DiskTotalBytes: proto.Uint64(100 << 30), DiskReadOnly: proto.Bool(false), StuckCommits: proto.Uint32(0),
-			LastError: proto.String(""), ProbeDuration: durationpb.New(time.Millisecond), DiskBlockedFor: durationpb.New(0), CommitBlockedFor: durationpb.New(0),
+			Running: proto.Bool(true), Pid: proto.Uint32(100 + id), Responding: proto.Bool(true),
+			Starting: proto.Bool(false), Flavor: &s.Flavor, Version: proto.String(s.version()),
+			ServerId: &id, ServerUuid: proto.String(UUID(id)), ReadOnly: proto.Bool(!primary),
+			SuperReadOnly: proto.Bool(!primary), OfflineMode: proto.Bool(false),
+			Executed: &at, Purged: proto.String(""), BinlogPos: &at, ThreadsConnected: proto.Uint32(20),
+			ThreadsRunning: proto.Uint32(2), UptimeSeconds: proto.Uint64(3600),
+			DiskFreeBytes: proto.Uint64(50 << 30), DiskTotalBytes: proto.Uint64(100 << 30),
+			DiskReadOnly: proto.Bool(false), StuckCommits: proto.Uint32(0),
+			LastError: proto.String(""), ProbeDuration: durationpb.New(time.Millisecond),
+			DiskBlockedFor: durationpb.New(0), CommitBlockedFor: durationpb.New(0),
 		},
 		Replication: &tabletv1.ReplicationStatus{Configured: proto.Bool(false), RequiredPosition: proto.String("")},
 		SemiSync: &tabletv1.SemiSyncStatus{
-			Available: proto.Bool(true), SourceEnabled: proto.Bool(primary), ReplicaEnabled: proto.Bool(!primary && alias != Reader),
-			ReplicaActive: proto.Bool(!primary && alias != Reader), Clients: proto.Uint32(2), WaitPoint: proto.String("AFTER_SYNC"), TimeoutMs: proto.Uint64(1<<32 - 1),
-			NoTx: proto.Uint64(0), YesTx: proto.Uint64(100), WaitNoReplica: proto.Bool(true), AckCount: proto.Uint32(1), WaitingForAck: proto.Bool(false),
+			Available: proto.Bool(true), SourceEnabled: proto.Bool(primary),
+			ReplicaEnabled: proto.Bool(!primary && alias != Reader),
+			ReplicaActive:  proto.Bool(!primary && alias != Reader), Clients: proto.Uint32(2),
+			WaitPoint: proto.String("AFTER_SYNC"), TimeoutMs: proto.Uint64(1<<32 - 1),
+			NoTx: proto.Uint64(0), YesTx: proto.Uint64(100), WaitNoReplica: proto.Bool(true), AckCount: proto.Uint32(1),
+			WaitingForAck: proto.Bool(false),
 		},
-		Redo:  &tabletv1.RedoStatus{Undecided: proto.Uint32(0), Failing: proto.Uint32(0), LastError: proto.String("")},
-		Host:  &tabletv1.HostStatus{BootId: proto.String("boot"), PausedFor: durationpb.New(0)},
-		Lease: &tabletv1.LeaseStatus{TopologyReachable: proto.Bool(true), Held: proto.Bool(primary), Term: proto.Uint64(Term), Left: durationpb.New(3 * time.Second)},
+		Redo: &tabletv1.RedoStatus{Undecided: proto.Uint32(0), Failing: proto.Uint32(0), LastError: proto.String("")},
+		Host: &tabletv1.HostStatus{BootId: proto.String("boot"), PausedFor: durationpb.New(0)},
+		Lease: &tabletv1.LeaseStatus{
+			TopologyReachable: proto.Bool(true), Held: proto.Bool(primary), Term: proto.Uint64(Term),
+			Left: durationpb.New(3 * time.Second),
+		},
 		Peers: &tabletv1.Peers{},
 	}
 	if !primary {
 		st.Replication = &tabletv1.ReplicationStatus{
-			Configured: proto.Bool(true), SourceHost: proto.String("10.0.0.1"), SourcePort: proto.Uint32(3306), SourceUuid: proto.String(UUID(1)),
-			SourceServerId: proto.Uint32(1), Receiver: proto.String("Yes"), Applier: proto.String("Yes"), LastIoErrno: proto.Uint32(0), LastIoError: proto.String(""),
-			LastSqlErrno: proto.Uint32(0), LastSqlError: proto.String(""), Received: &at, Applied: &at, AutoPosition: proto.Bool(true), Heartbeats: proto.Uint64(9),
-			LastHeartbeatAt: timestamppb.New(s.Now), HeartbeatPeriod: durationpb.New(500 * time.Millisecond), SilentFor: durationpb.New(100 * time.Millisecond), Held: proto.Bool(false), RequiredPosition: proto.String(""),
-			Delay: durationpb.New(0), ApplierBlocked: proto.Bool(false),
+			Configured: proto.Bool(true), SourceHost: proto.String("10.0.0.1"), SourcePort: proto.Uint32(3306),
+			SourceUuid:     proto.String(UUID(1)),
+			SourceServerId: proto.Uint32(1), Receiver: proto.String("Yes"), Applier: proto.String("Yes"),
+			LastIoErrno: proto.Uint32(0), LastIoError: proto.String(""),
+			LastSqlErrno: proto.Uint32(0), LastSqlError: proto.String(""), Received: &at, Applied: &at,
+			AutoPosition: proto.Bool(true), Heartbeats: proto.Uint64(9),
+			LastHeartbeatAt: timestamppb.New(s.Now), HeartbeatPeriod: durationpb.New(500 * time.Millisecond),
+			SilentFor: durationpb.New(100 * time.Millisecond), Held: proto.Bool(false),
+			RequiredPosition: proto.String(""),
+			Delay:            durationpb.New(0), ApplierBlocked: proto.Bool(false),
 		}
-		st.Lag = &tabletv1.LagStatus{SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(100 * time.Millisecond)}
+		st.Lag = &tabletv1.LagStatus{
+			SecondsBehind: proto.Uint64(0), HeartbeatLag: durationpb.New(100 * time.Millisecond),
+		}
 	}
 	for _, other := range Aliases() {
 		if other != alias {
 			st.Peers.List = append(st.Peers.List, &tabletv1.Peer{
-				Alias: &other, Agent: tabletv1.Contact_CONTACT_ANSWERS.Enum(), Server: tabletv1.Contact_CONTACT_ANSWERS.Enum(),
-				AgentSince: durationpb.New(time.Minute), ServerSince: durationpb.New(time.Minute), Term: proto.Uint64(Term),
+				Alias: &other, Agent: tabletv1.Contact_CONTACT_ANSWERS.Enum(),
+				Server:     tabletv1.Contact_CONTACT_ANSWERS.Enum(),
+				AgentSince: durationpb.New(time.Minute), ServerSince: durationpb.New(time.Minute),
+				Term: proto.Uint64(Term),
 			})
 		}
 	}

@@ -35,7 +35,8 @@ func (s *Shard) Disconnect(how LossKind, aliases ...string) {
 		r.SilentFor, r.LastHeartbeatAt = durationpb.New(4*time.Second), nil
 		switch how {
 		case LostRefused:
-			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003), proto.String(refusedText)
+			r.Receiver, r.LastIoErrno, r.LastIoError = proto.String("Connecting"), proto.Uint32(2003),
+				proto.String(refusedText)
 		case LostSilent:
 			r.Receiver = proto.String("Connecting")
 		}
@@ -82,7 +83,8 @@ func (s *Shard) Reconnect(aliases ...string) {
 func (s *Shard) LeaveInPreviousTerm(aliases ...string) {
 	for _, alias := range aliases {
 		if st := s.Status(alias); st.Replication != nil {
-			st.ReignTerm, st.Replication.SourcePort, st.Replication.Receiver = proto.Uint64(Term-1), proto.Uint32(1), proto.String("No")
+			st.ReignTerm, st.Replication.SourcePort, st.Replication.Receiver = proto.Uint64(Term-1), proto.Uint32(1),
+				proto.String("No")
 		}
 	}
 }
@@ -95,8 +97,10 @@ func (s *Shard) KillServer(alias string) {
 	st := s.Status(alias)
 	lease := st.Lease
 	st.Server = &tabletv1.ServerStatus{
-		Running: proto.Bool(false), Responding: proto.Bool(false), Starting: proto.Bool(false), DiskFreeBytes: st.Server.DiskFreeBytes, DiskTotalBytes: st.Server.DiskTotalBytes,
-		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor, LastError: proto.String("the server died"),
+		Running: proto.Bool(false), Responding: proto.Bool(false), Starting: proto.Bool(false),
+		DiskFreeBytes: st.Server.DiskFreeBytes, DiskTotalBytes: st.Server.DiskTotalBytes,
+		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor,
+		LastError: proto.String("the server died"),
 	}
 	st.Replication, st.SemiSync, st.Lag, st.Redo, st.ReignTerm, st.Lease = nil, nil, nil, nil, nil, lease
 	s.Servers[alias] = s.contact(evidence.Refused)
@@ -131,7 +135,8 @@ func (s *Shard) KillProcesses(alias string) {
 	s.KillAgent(alias)
 }
 
-// KillHost makes a tablet's host unreachable from all observers. The lease remains held until ExpireLease.
+// KillHost makes a tablet's host unreachable from all observers. The lease remains held until
+// ExpireLease.
 func (s *Shard) KillHost(alias string) {
 	s.Silence(alias)
 	s.setPeerContact(alias, tabletv1.Contact_CONTACT_SILENT)
@@ -143,7 +148,8 @@ func (s *Shard) KillHost(alias string) {
 // ExpireLease expires the primary lease.
 func (s *Shard) ExpireLease() { s.Lease = fact.Known(evidence.Lease{Term: Term}, s.Now, "topology") }
 
-// Overload makes a tablet's server too slow to answer its agent; replicas still get its transactions.
+// Overload makes a tablet's server too slow to answer its agent; replicas still get its
+// transactions.
 func (s *Shard) Overload(alias string) {
 	st := s.Status(alias)
 	s.clearQueriedFields(st)
@@ -151,16 +157,19 @@ func (s *Shard) Overload(alias string) {
 	st.Server.ProbeDuration, st.Server.CommitBlockedFor = durationpb.New(2*time.Second), durationpb.New(8*time.Second)
 }
 
-// clearQueriedFields clears the status fields that an agent cannot obtain while its server does not respond.
+// clearQueriedFields clears the status fields that an agent cannot obtain while its server does not
+// respond.
 func (s *Shard) clearQueriedFields(st *tabletv1.FullStatus) {
 	st.Server = &tabletv1.ServerStatus{
-		Running: st.Server.Running, Pid: st.Server.Pid, Starting: st.Server.Starting, DiskFreeBytes: st.Server.DiskFreeBytes, DiskTotalBytes: st.Server.DiskTotalBytes,
+		Running: st.Server.Running, Pid: st.Server.Pid, Starting: st.Server.Starting,
+		DiskFreeBytes: st.Server.DiskFreeBytes, DiskTotalBytes: st.Server.DiskTotalBytes,
 		DiskReadOnly: st.Server.DiskReadOnly, DiskBlockedFor: st.Server.DiskBlockedFor,
 	}
 	st.Replication, st.SemiSync, st.Lag, st.Redo, st.ReignTerm = nil, nil, nil, nil, nil
 }
 
-// DowngradeAgent simulates an agent of the previous release by clearing the fields that this release added.
+// DowngradeAgent simulates an agent of the previous release by clearing the fields that this
+// release added.
 func (s *Shard) DowngradeAgent(alias string) {
 	st := s.Status(alias)
 	st.AgentVersion = proto.String("0.1.0")

@@ -1,4 +1,5 @@
-// Package embed runs a single-node etcd inside the process, for local clusters and small deployments. Writes are synced to disk, as in etcd's default configuration.
+// Package embed runs a single-node etcd inside the process, for local clusters and small
+// deployments. Writes are synced to disk, as in etcd's default configuration.
 //
 // For a multi-node cluster, run etcd separately and point Pelorus at it.
 package embed
@@ -23,9 +24,11 @@ import (
 )
 
 const (
-	// readyTimeout limits startup. A single node elects itself within about a second and then replays its WAL.
+	// readyTimeout limits startup. A single node elects itself within about a second and then
+	// replays its WAL.
 	readyTimeout = 60 * time.Second
-	// quotaBytes is the backend quota. 30,000 tablet records of 300 bytes need 9 MB, and the rest holds history until compaction.
+	// quotaBytes is the backend quota. 30,000 tablet records of 300 bytes need 9 MB, and the rest
+	// holds history until compaction.
 	quotaBytes = 2 << 30
 )
 
@@ -93,7 +96,8 @@ type Node struct {
 	servers *servers
 }
 
-// servers tracks etcd's gRPC servers so that Stop can terminate open watches. Otherwise etcd would wait for watchers to disconnect, up to its request timeout.
+// servers tracks etcd's gRPC servers so that Stop can terminate open watches. Otherwise etcd would
+// wait for watchers to disconnect, up to its request timeout.
 type servers struct {
 	mu   sync.Mutex
 	grpc []*grpc.Server
@@ -150,7 +154,8 @@ func Start(ctx context.Context, cfg Config, log *slog.Logger) (*Node, error) {
 // Err returns a channel that delivers the node's fatal error.
 func (n *Node) Err() <-chan error { return n.etcd.Err() }
 
-// Stop shuts down the node and waits for it to finish. Clients are disconnected, so the outcome of in-flight writes is unknown.
+// Stop shuts down the node and waits for it to finish. Clients are disconnected, so the outcome of
+// in-flight writes is unknown.
 func (n *Node) Stop() {
 	n.servers.stop()
 	n.etcd.Close()

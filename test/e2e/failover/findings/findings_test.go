@@ -1,4 +1,5 @@
-// Package findings tests the detection rules against real clusters. After a failure, the agents' reports must produce the matching finding and trigger no other recovery.
+// Package findings tests the detection rules against real clusters. After a failure, the agents'
+// reports must produce the matching finding and trigger no other recovery.
 //
 // The tests analyze a shard as a control node does, but run no recovery actions themselves.
 package findings
@@ -59,7 +60,9 @@ func newObserver(t *testing.T, flavor string) *observer {
 	}
 	o := &observer{Cluster: c, t: t, creds: creds}
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	store, err := etcd.Open(etcd.Config{Endpoints: []string{fmt.Sprintf("http://127.0.0.1:%d", o.topoPort())}, Logger: log})
+	store, err := etcd.Open(etcd.Config{
+		Endpoints: []string{fmt.Sprintf("http://127.0.0.1:%d", o.topoPort())}, Logger: log,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,8 +113,10 @@ func (o *observer) gather() (evidence.Input, error) {
 	}
 	now := time.Now()
 	in := evidence.Input{
-		Observer: "control-test", Release: version.Version, Keyspace: view.Record, Shard: view.Shards[shard], RecordsAt: now,
-		Lease: evidence.LeaseOf(lease, now), Reports: map[string]evidence.Observation{}, Servers: map[string]fact.Fact[evidence.Contact]{},
+		Observer: "control-test", Release: version.Version, Keyspace: view.Record, Shard: view.Shards[shard],
+		RecordsAt: now,
+		Lease:     evidence.LeaseOf(lease, now), Reports: map[string]evidence.Observation{},
+		Servers: map[string]fact.Fact[evidence.Contact]{},
 	}
 	for alias, t := range view.Tablets {
 		in.Tablets = append(in.Tablets, t)
@@ -123,7 +128,8 @@ func (o *observer) gather() (evidence.Input, error) {
 // probeServer logs in to a server.
 func (o *observer) probeServer(ctx context.Context, t *topov1.Tablet) fact.Fact[evidence.Contact] {
 	c, err := client.Dial(ctx, client.Config{
-		Addr: fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()), User: o.creds.DBA.User, Password: o.creds.DBA.Password, ConnectTimeout: time.Second,
+		Addr: fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()), User: o.creds.DBA.User,
+		Password: o.creds.DBA.Password, ConnectTimeout: time.Second,
 	})
 	now := time.Now()
 	reachability := evidence.Silent
@@ -149,14 +155,16 @@ func (o *observer) await(what string, ok func(*evidence.Snapshot, []analysis.Fin
 	})
 }
 
-// analyze returns the findings, except those caused by the test machine: low disk space and a host pause within the last minute.
+// analyze returns the findings, except those caused by the test machine: low disk space and a host
+// pause within the last minute.
 func analyze(w *evidence.Snapshot) []analysis.Finding {
 	return slices.DeleteFunc(analysis.Analyze(w), func(f analysis.Finding) bool {
 		return f.Status == analysis.Observed && (f.Code == analysis.DiskLow || f.Code == analysis.HostPaused)
 	})
 }
 
-// checkPeerViews checks the reachability that the other tablets report for a tablet's agent and server.
+// checkPeerViews checks the reachability that the other tablets report for a tablet's agent and
+// server.
 func checkPeerViews(w *evidence.Snapshot, alias string, want evidence.Reachability) error {
 	for _, v := range w.Tablet(alias).Others {
 		if v.Observer == alias {
@@ -165,13 +173,15 @@ func checkPeerViews(w *evidence.Snapshot, alias string, want evidence.Reachabili
 		agent, known := v.Agent.Get()
 		server, serverKnown := v.Server.Get()
 		if !known || !serverKnown || agent.Reachability != want || server.Reachability != want {
-			return fmt.Errorf("%s reports for %s: agent %s, server %s; want both %s", v.Observer, alias, v.Agent, v.Server, want)
+			return fmt.Errorf("%s reports for %s: agent %s, server %s; want both %s",
+				v.Observer, alias, v.Agent, v.Server, want)
 		}
 	}
 	return nil
 }
 
-// actionableCodes returns the findings that would trigger a recovery after persisting for the given time.
+// actionableCodes returns the findings that would trigger a recovery after persisting for the given
+// time.
 func actionableCodes(list []analysis.Finding, elapsed time.Duration) []analysis.Code {
 	var out []analysis.Code
 	for _, f := range list {
@@ -182,7 +192,8 @@ func actionableCodes(list []analysis.Finding, elapsed time.Duration) []analysis.
 	return out
 }
 
-// TestHostDead pauses the primary's processes. No finding may be actionable while the lease is valid. After that, the dead host must be the only actionable finding.
+// TestHostDead pauses the primary's processes. No finding may be actionable while the lease is
+// valid. After that, the dead host must be the only actionable finding.
 func TestHostDead(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) { testHostDead(newObserver(t, flavor)) })
@@ -202,8 +213,10 @@ func testHostDead(o *observer) {
 				return err
 			}
 		}
-		if lease := w.Tablet(primary).Status.Lease; !fact.Holds(lease.Held).IsTrue() || !fact.Holds(lease.TopologyReachable).IsTrue() || !fact.Above(lease.Left, 0).IsTrue() {
-			return fmt.Errorf("lease status of the primary: held %s, topology reachable %s, remaining %s", lease.Held, lease.TopologyReachable, lease.Left)
+		if lease := w.Tablet(primary).Status.Lease; !fact.Holds(lease.Held).IsTrue() ||
+			!fact.Holds(lease.TopologyReachable).IsTrue() || !fact.Above(lease.Left, 0).IsTrue() {
+			return fmt.Errorf("lease status of the primary: held %s, topology reachable %s, remaining %s",
+				lease.Held, lease.TopologyReachable, lease.Left)
 		}
 		if l, known := w.Lease.Get(); !known || l.Holder != primary {
 			return fmt.Errorf("the lease is %s", w.Lease)

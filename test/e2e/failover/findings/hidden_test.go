@@ -23,13 +23,18 @@ import (
 )
 
 const (
-	// sampledFields is the number of status fields that real agents omit together, as an older release would. Long test runs omit each field in turn instead.
+	// sampledFields is the number of status fields that real agents omit together, as an older
+	// release would. Long test runs omit each field in turn instead.
 	sampledFields = 8
-	// observeDuration is how long the cluster is polled while agents omit fields. An actionable finding appears in the first analysis pass, regardless of how long it must persist before a recovery.
+	// observeDuration is how long the cluster is polled while agents omit fields. An actionable
+	// finding appears in the first analysis pass, regardless of how long it must persist before a
+	// recovery.
 	observeDuration = time.Second
 )
 
-// TestMissingStatusFieldsTriggerNoRecovery simulates agents of an older release, which report fewer fields. No omission may trigger a repair in a healthy cluster. Findings that depend on a missing field must be unclear and name the field.
+// TestMissingStatusFieldsTriggerNoRecovery simulates agents of an older release, which report fewer
+// fields. No omission may trigger a repair in a healthy cluster. Findings that depend on a missing
+// field must be unclear and name the field.
 func TestMissingStatusFieldsTriggerNoRecovery(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	if text := os.Getenv("PELORUS_SEED"); text != "" {
@@ -67,7 +72,8 @@ func hiddenFieldSets(t *testing.T, seed uint64) [][]presence.Path {
 	return [][]presence.Path{paths[:sampledFields]}
 }
 
-// waitHealthy waits until there are no findings and all tablets reach each other. It returns the evidence from that moment.
+// waitHealthy waits until there are no findings and all tablets reach each other. It returns the
+// evidence from that moment.
 func (o *observer) waitHealthy() evidence.Input {
 	o.t.Helper()
 	var in evidence.Input
@@ -93,7 +99,8 @@ func (o *observer) waitHealthy() evidence.Input {
 	return in
 }
 
-// checkHiddenInAnalysis removes each field in turn from real status reports and analyzes the result. It does so for all agents, for the primary only, and for the replicas only.
+// checkHiddenInAnalysis removes each field in turn from real status reports and analyzes the
+// result. It does so for all agents, for the primary only, and for the replicas only.
 func (o *observer) checkHiddenInAnalysis(in evidence.Input) {
 	o.t.Helper()
 	named := map[string]bool{} // facts whose absence was noticed
@@ -108,7 +115,9 @@ func (o *observer) checkHiddenInAnalysis(in evidence.Input) {
 				switch {
 				case f.Status != analysis.Unclear:
 					o.t.Errorf("without %s (%v) of %s: %v", name, p, scope, f)
-				case !slices.ContainsFunc(f.UnknownFacts(), func(u analysis.UsedFact) bool { return factInField(u.Name, name) }):
+				case !slices.ContainsFunc(f.UnknownFacts(), func(u analysis.UsedFact) bool {
+					return factInField(u.Name, name)
+				}):
 					o.t.Errorf("without %s (%v) of %s: %v does not name it", name, p, scope, f)
 				default:
 					named[name] = true
@@ -117,7 +126,10 @@ func (o *observer) checkHiddenInAnalysis(in evidence.Input) {
 		}
 	}
 	// No other evidence can replace these fields.
-	for _, name := range []string{"server", "server.responding", "server.read_only", "own_type", "reign_term", "replication", "replication.configured", "server.executed"} {
+	for _, name := range []string{
+		"server", "server.responding", "server.read_only", "own_type", "reign_term", "replication",
+		"replication.configured", "server.executed",
+	} {
 		if !named[name] {
 			o.t.Errorf("nothing is unclear without %s", name)
 		}
@@ -151,12 +163,15 @@ func fieldName(p presence.Path) string {
 	return strings.Join(parts, ".")
 }
 
-// factInField reports whether a fact named in a finding is the given field or one of its subfields. Facts from peer reports are named after the tablet that they describe.
+// factInField reports whether a fact named in a finding is the given field or one of its subfields.
+// Facts from peer reports are named after the tablet that they describe.
 func factInField(fact, field string) bool {
-	return fact == field || strings.HasPrefix(fact, field+".") || strings.HasPrefix(field, "peers") && strings.Contains(fact, "contact of")
+	return fact == field || strings.HasPrefix(fact, field+".") || strings.HasPrefix(field, "peers") &&
+		strings.Contains(fact, "contact of")
 }
 
-// checkHiddenInAgents restarts all agents with the given fields hidden and checks that no repair is triggered.
+// checkHiddenInAgents restarts all agents with the given fields hidden and checks that no repair is
+// triggered.
 func (o *observer) checkHiddenInAgents(hidden []presence.Path) {
 	o.t.Helper()
 	began := time.Now()
@@ -198,7 +213,8 @@ func (o *observer) checkHiddenInAgents(hidden []presence.Path) {
 	o.t.Logf("without %s for %.1f s", name, time.Since(began).Seconds())
 }
 
-// checkRepairsStillRun checks that the control node, which took no action on incomplete evidence, does act on a confirmed finding.
+// checkRepairsStillRun checks that the control node, which took no action on incomplete evidence,
+// does act on a confirmed finding.
 func (o *observer) checkRepairsStillRun() {
 	o.t.Helper()
 	o.restartAgents("")
@@ -246,7 +262,8 @@ func (o *observer) restartAgents(hidden string) {
 	}
 }
 
-// hasField reports whether the field at path p is set. For a repeated field on the path, any element counts.
+// hasField reports whether the field at path p is set. For a repeated field on the path, any
+// element counts.
 func hasField(m protoreflect.Message, p presence.Path) bool {
 	f := m.Descriptor().Fields().ByNumber(p[0])
 	switch {

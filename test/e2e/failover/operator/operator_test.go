@@ -19,7 +19,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// flavors returns the flavors to test. The behavior barely depends on the flavor, so short runs use only one.
+// flavors returns the flavors to test. The behavior barely depends on the flavor, so short runs use
+// only one.
 func flavors() []string {
 	if testenv.AtLeast(testenv.Long) {
 		return servers.Flavors()
@@ -27,7 +28,8 @@ func flavors() []string {
 	return []string{servers.MariaDB}
 }
 
-// operator drives a cluster with one shard and three tablets. Hooks write their payloads to hookDir, one file each because they run concurrently.
+// operator drives a cluster with one shard and three tablets. Hooks write their payloads to
+// hookDir, one file each because they run concurrently.
 type operator struct {
 	t *testing.T
 	*cluster.Cluster
@@ -39,7 +41,8 @@ type operator struct {
 func start(t *testing.T, flavor string) *operator {
 	o := &operator{t: t, hookDir: t.TempDir(), shard: "commerce/-"}
 	hookScript := filepath.Join(t.TempDir(), "note.sh")
-	script := fmt.Sprintf("#!/bin/sh\nset -e\nf=$(mktemp '%s/XXXXXXXX')\ncat > \"$f\"\nmv \"$f\" \"$f.json\"\n", o.hookDir)
+	script := fmt.Sprintf("#!/bin/sh\nset -e\nf=$(mktemp '%s/XXXXXXXX')\ncat > \"$f\"\nmv \"$f\" \"$f.json\"\n",
+		o.hookDir)
 	if err := os.WriteFile(hookScript, []byte(script), 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +124,9 @@ func TestOperator(t *testing.T) {
 				name string
 				run  func(*operator)
 			}{
-				{"healthy", checkHealthyOutput}, {"policy survives restart", checkPolicySurvivesRestart}, {"observe mode", checkObserveMode}, {"repaired", checkRecoveryAfterObserveMode}, {"documented", checkMetricsDocumented},
+				{"healthy", checkHealthyOutput}, {"policy survives restart", checkPolicySurvivesRestart},
+				{"observe mode", checkObserveMode}, {"repaired", checkRecoveryAfterObserveMode},
+				{"documented", checkMetricsDocumented},
 				{"topology restored", checkTopologyRestore},
 			} {
 				if !t.Run(step.name, func(t *testing.T) {
@@ -136,7 +141,8 @@ func TestOperator(t *testing.T) {
 	}
 }
 
-// These findings correctly describe the test machine (a nearly full disk, a one-second pause), so the tests ignore them.
+// These findings correctly describe the test machine (a nearly full disk, a one-second pause), so
+// the tests ignore them.
 const diskLow, hostPaused = "disk_low", "host_paused"
 
 // findingPattern matches the finding codes in the output of `orchestrator analyse`.
@@ -168,7 +174,8 @@ func checkHealthyOutput(o *operator) {
 		o.t.Errorf("the shard: %v", s)
 	}
 	o.waitOutput("top --once", "1 shard  1 ok", o.shard, "2/2")
-	if doc := o.runJSON("top"); doc["status"] == nil || doc["findings"] == nil || doc["policy"] == nil || doc["workflows"] == nil {
+	if doc := o.runJSON("top"); doc["status"] == nil || doc["findings"] == nil || doc["policy"] == nil ||
+		doc["workflows"] == nil {
 		o.t.Errorf("top: %v", doc)
 	}
 	o.waitOutput("doctor", "release  ", "3 agents, 1 control node", "gateways do not register")
@@ -183,10 +190,12 @@ func checkHealthyOutput(o *operator) {
 	o.waitOutput("orchestrator mode", "cluster  act")
 }
 
-// checkPolicySurvivesRestart blocks recoveries and then restarts etcd, the agents, the servers and the control node.
+// checkPolicySurvivesRestart blocks recoveries and then restarts etcd, the agents, the servers and
+// the control node.
 func checkPolicySurvivesRestart(o *operator) {
 	o.Pelorus("orchestrator", "mode", "observe", "commerce")
-	out := o.Pelorus("maintenance", "start", "--keyspace", "commerce", "--shard", "-", "--for", "1h", "--freeze", "--reason", "new disks")
+	out := o.Pelorus("maintenance", "start", "--keyspace", "commerce", "--shard", "-", "--for", "1h", "--freeze",
+		"--reason", "new disks")
 	id := regexp.MustCompile(`m[0-9a-f]{6}`).FindString(out)
 	if id == "" {
 		o.t.Fatalf("no id in %s", out)
@@ -207,22 +216,31 @@ func checkPolicySurvivesRestart(o *operator) {
 	o.waitOutput("top --once", "observe mode: commerce (by ann)", "freeze: "+o.shard)
 	o.Pelorus("maintenance", "end", id)
 	_, _ = o.Try("recovery", "acknowledge", o.shard) // on a busy machine a repair may have failed during startup
-	for _, refused := range []string{"maintenance end " + id, "orchestrator mode observe nothing", "recovery show commerce.none", "recovery acknowledge " + o.shard,
-		"maintenance start commerce --for 1000h --reason x", "orchestrator analyse commerce/80-"} {
+	for _, refused := range []string{
+		"maintenance end " + id, "orchestrator mode observe nothing", "recovery show commerce.none",
+		"recovery acknowledge " + o.shard,
+		"maintenance start commerce --for 1000h --reason x", "orchestrator analyse commerce/80-",
+	} {
 		if out, err := o.Try(strings.Fields(refused)...); err == nil {
 			o.t.Errorf("%s: %s", refused, out)
 		}
 	}
 }
 
-// checkObserveMode stops the primary's server in observe mode. The failure must be detected, explained, sent to hooks and recorded, but not repaired.
+// checkObserveMode stops the primary's server in observe mode. The failure must be detected,
+// explained, sent to hooks and recorded, but not repaired.
 func checkObserveMode(o *operator) {
 	o.Pelorus("tablet", "stop", o.primary, "--force", "--fast")
-	o.waitOutput("orchestrator analyse "+o.shard, "primary_server_dead, the shard", o.primary+" server.running: false ("+o.primary, "does not begin: keyspace commerce is in observe mode (set by ann)")
-	out := o.waitOutput("recovery list commerce --declined", "primary_server_dead", "emergency_reparent", "declined", "observe mode (set by ann)")
+	o.waitOutput("orchestrator analyse "+o.shard, "primary_server_dead, the shard",
+		o.primary+" server.running: false ("+o.primary,
+		"does not begin: keyspace commerce is in observe mode (set by ann)")
+	out := o.waitOutput("recovery list commerce --declined", "primary_server_dead", "emergency_reparent", "declined",
+		"observe mode (set by ann)")
 	id := regexp.MustCompile(`commerce\.emergency\S+`).FindString(out)
-	o.waitOutput("recovery show "+id, "cause       primary_server_dead", "state       declined", "primary_server_dead of "+o.shard, "server.running", o.shard+", term 1")
-	if doc := o.runJSON("recovery", "show", id); doc["recovery"].(map[string]any)["state"] != "STATE_DECLINED" || doc["workflow"] == nil {
+	o.waitOutput("recovery show "+id, "cause       primary_server_dead", "state       declined",
+		"primary_server_dead of "+o.shard, "server.running", o.shard+", term 1")
+	if doc := o.runJSON("recovery", "show", id); doc["recovery"].(map[string]any)["state"] != "STATE_DECLINED" ||
+		doc["workflow"] == nil {
 		o.t.Errorf("%v", doc)
 	}
 	if out := o.Pelorus("recovery", "list", "--run"); strings.Contains(out, "primary_server_dead") {
@@ -230,7 +248,8 @@ func checkObserveMode(o *operator) {
 	}
 	o.WaitFor("the detected hook", func() error {
 		for _, e := range o.hookEvents("detected") {
-			if e["finding"] == "primary_server_dead" && e["shard"] == "-" && e["will"] == false && e["evidence"] != nil {
+			if e["finding"] == "primary_server_dead" && e["shard"] == "-" && e["will"] == false &&
+				e["evidence"] != nil {
 				return nil
 			}
 		}
@@ -241,7 +260,8 @@ func checkObserveMode(o *operator) {
 // checkRecoveryAfterObserveMode leaves observe mode and checks that the recovery runs.
 func checkRecoveryAfterObserveMode(o *operator) {
 	o.Pelorus("orchestrator", "mode", "inherit", "commerce")
-	out := o.waitOutput("recovery list "+o.shard+" --run --since 1h --action emergency_reparent", "primary_server_dead", "done")
+	out := o.waitOutput("recovery list "+o.shard+" --run --since 1h --action emergency_reparent",
+		"primary_server_dead", "done")
 	id := regexp.MustCompile(`commerce\.emergency\S+`).FindString(out)
 	o.waitOutput("recovery show "+id, "state       done", "STEP", "server.running", "by orchestrator on ")
 	list, _ := o.runJSON("recovery", "list", "--run")["recoveries"].([]any)
@@ -250,7 +270,9 @@ func checkRecoveryAfterObserveMode(o *operator) {
 	}
 	for _, moment := range []string{"before", "after"} {
 		o.WaitFor("the hook for moment "+moment, func() error {
-			if got := o.hookEvents(moment); !slices.ContainsFunc(got, func(e map[string]any) bool { return e["workflow"] == id && e["action"] == "emergency_reparent" }) {
+			if got := o.hookEvents(moment); !slices.ContainsFunc(got, func(e map[string]any) bool {
+				return e["workflow"] == id && e["action"] == "emergency_reparent"
+			}) {
 				return fmt.Errorf("hook payloads: %v", got)
 			}
 			return nil
@@ -258,7 +280,8 @@ func checkRecoveryAfterObserveMode(o *operator) {
 	}
 }
 
-// checkMetricsDocumented checks that docs/reference/observability.md lists the metrics and events of all roles.
+// checkMetricsDocumented checks that docs/reference/observability.md lists the metrics and events
+// of all roles.
 func checkMetricsDocumented(o *operator) {
 	doc, err := os.ReadFile("../../../../docs/reference/observability.md")
 	if err != nil {

@@ -17,12 +17,16 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// checkTopologyRestore resets the shard record to its state before the last reparent, as restoring a topology backup would. Only the current primary may serve, clients must see no errors, and no other tablet may be promoted. The record must be repaired once recoveries are allowed.
+// checkTopologyRestore resets the shard record to its state before the last reparent, as restoring
+// a topology backup would. Only the current primary may serve, clients must see no errors, and no
+// other tablet may be promoted. The record must be repaired once recoveries are allowed.
 func checkTopologyRestore(o *operator) {
 	processes := o.Processes()
 	i := slices.IndexFunc(processes, func(p devcluster.Process) bool { return p.Role == devcluster.RoleTopo })
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	store, err := etcd.Open(etcd.Config{Endpoints: []string{fmt.Sprintf("http://127.0.0.1:%d", processes[i].Port)}, Logger: log})
+	store, err := etcd.Open(etcd.Config{
+		Endpoints: []string{fmt.Sprintf("http://127.0.0.1:%d", processes[i].Port)}, Logger: log,
+	})
 	if err != nil {
 		o.t.Fatal(err)
 	}
@@ -35,7 +39,8 @@ func checkTopologyRestore(o *operator) {
 	o.Pelorus("orchestrator", "mode", "observe", "commerce")
 	rewind := func(rec *topov1.Shard) error { rec.Term, rec.Primary = proto.Uint64(1), &o.primary; return nil }
 	leaseKV, leaseErr := tp.Get(ctx, "leases/commerce/-")
-	if err := errors.Join(leaseErr, tp.UpdateShard(ctx, "commerce", "-", rewind), tp.Revoke(ctx, leaseKV.Lease)); err != nil {
+	if err := errors.Join(leaseErr, tp.UpdateShard(ctx, "commerce", "-", rewind),
+		tp.Revoke(ctx, leaseKV.Lease)); err != nil {
 		o.t.Fatal(err)
 	}
 
@@ -53,7 +58,8 @@ func checkTopologyRestore(o *operator) {
 	}
 	o.waitOutput("orchestrator analyse "+o.shard, "record_outdated", "restore_record", "observe mode")
 	for _, kind := range []string{"planned", "emergency"} {
-		if _, err := o.Try("reparent", kind, o.shard); err == nil || !strings.Contains(err.Error(), now.GetPrimary()+" reigns in term 2") {
+		if _, err := o.Try("reparent", kind, o.shard); err == nil ||
+			!strings.Contains(err.Error(), now.GetPrimary()+" reigns in term 2") {
 			o.t.Errorf("reparent %s: %v", kind, err)
 		}
 	}

@@ -19,7 +19,9 @@ import (
 // diskSize is the size of the sparse disk image for one tablet.
 const diskSize = 2 << 30
 
-// TestDiskStalls freezes the primary's filesystem, so that the server and agent keep running but their writes block. Another tablet must be promoted although the agent cannot persist the end of its term. The shard must become healthy when the disk thaws.
+// TestDiskStalls freezes the primary's filesystem, so that the server and agent keep running but
+// their writes block. Another tablet must be promoted although the agent cannot persist the end of
+// its term. The shard must become healthy when the disk thaws.
 func TestDiskStalls(t *testing.T) {
 	withDiskFault(t, func(fx *fixture, d *disk) {
 		before, alias := fx.recoveryIDs(), fx.primary()
@@ -30,7 +32,8 @@ func TestDiskStalls(t *testing.T) {
 	})
 }
 
-// TestDiskTurnsReadOnly aborts the primary's filesystem, as an I/O error would. Another tablet must be promoted whether or not the server crashes, and the findings must name the disk.
+// TestDiskTurnsReadOnly aborts the primary's filesystem, as an I/O error would. Another tablet must
+// be promoted whether or not the server crashes, and the findings must name the disk.
 func TestDiskTurnsReadOnly(t *testing.T) {
 	withDiskFault(t, func(fx *fixture, d *disk) {
 		alias := fx.primary()
@@ -46,7 +49,8 @@ func TestDiskTurnsReadOnly(t *testing.T) {
 		}
 		fx.t.Log(fx.Pelorus("recovery", "list"))
 		fx.WaitFor("a finding about the disk", func() error {
-			if out := fx.Pelorus("orchestrator", "analyse"); !strings.Contains(out, alias+" server.disk_read_only: true") {
+			if out := fx.Pelorus("orchestrator", "analyse"); !strings.Contains(out,
+				alias+" server.disk_read_only: true") {
 				return errors.New(out)
 			}
 			return nil
@@ -54,7 +58,8 @@ func TestDiskTurnsReadOnly(t *testing.T) {
 	})
 }
 
-// withDiskFault injects a fault into the disk of a primary under write load, for each flavor. No acknowledged write may be lost.
+// withDiskFault injects a fault into the disk of a primary under write load, for each flavor. No
+// acknowledged write may be lost.
 func withDiskFault(t *testing.T, inject func(*fixture, *disk)) {
 	if !testenv.AtLeast(testenv.Long) {
 		t.Skip("needs loop devices and a minute per flavor; set PELORUS_TIER=long to run")
@@ -92,7 +97,8 @@ type disk struct {
 	frozen     bool
 }
 
-// mount stops the cluster, moves a tablet's data to a separate filesystem, and restarts the cluster.
+// mount stops the cluster, moves a tablet's data to a separate filesystem, and restarts the
+// cluster.
 func mount(t *testing.T, c *cluster.Cluster, alias string) *disk {
 	t.Helper()
 	d := &disk{t: t, mountPoint: filepath.Join(c.Dir, "tablets", alias)}
@@ -102,11 +108,13 @@ func mount(t *testing.T, c *cluster.Cluster, alias string) *disk {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(f.Truncate(diskSize), f.Close(), os.Rename(d.mountPoint, old), os.Mkdir(d.mountPoint, 0o750)); err != nil {
+	if err := errors.Join(f.Truncate(diskSize), f.Close(), os.Rename(d.mountPoint, old),
+		os.Mkdir(d.mountPoint, 0o750)); err != nil {
 		t.Fatal(err)
 	}
 	d.run("mkfs.ext4", "-q", "-F", image)
-	if out, err := exec.CommandContext(t.Context(), "mount", "-o", "loop,errors=remount-ro", image, d.mountPoint).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(t.Context(), "mount", "-o", "loop,errors=remount-ro", image,
+		d.mountPoint).CombinedOutput(); err != nil {
 		t.Skipf("cannot mount a disk image on this machine: %v: %s", err, out)
 	}
 	t.Cleanup(func() { // before the cluster's directory is removed

@@ -18,7 +18,8 @@ import (
 	"github.com/go-sql-driver/mysql"
 )
 
-// errantTransaction writes a row on a replica that was never primary. The row must be saved to a file and the replica recloned, although its server is killed during the clone.
+// errantTransaction writes a row on a replica that was never primary. The row must be saved to a
+// file and the replica recloned, although its server is killed during the clone.
 func errantTransaction(fx *fixture) {
 	if fx.Flavor == servers.MySQL && !testenv.AtLeast(testenv.Long) {
 		fx.t.Skip("cloning a MySQL server is slow; set PELORUS_TIER=long to run")
@@ -64,7 +65,8 @@ func errantTransaction(fx *fixture) {
 		fx.t.Errorf("the row was not saved: %s", list)
 	}
 	var rows int
-	if err := fx.admin(alias).QueryRowContext(fx.t.Context(), "SELECT COUNT(*) FROM shop.stray").Scan(&rows); err != nil || rows != 0 {
+	if err := fx.admin(alias).QueryRowContext(fx.t.Context(), "SELECT COUNT(*) FROM shop.stray").Scan(
+		&rows); err != nil || rows != 0 {
 		fx.t.Errorf("%d errant rows remain, %v", rows, err)
 	}
 }
@@ -119,7 +121,8 @@ func (fx *fixture) admin(alias string) *sql.DB {
 		fx.t.Fatal(err)
 	}
 	c := mysql.NewConfig()
-	c.User, c.Passwd, c.Net, c.Addr = creds.DBA.User, creds.DBA.Password, "tcp", fmt.Sprintf("%s:%d", rec.GetHost(), rec.GetMysqlPort())
+	c.User, c.Passwd, c.Net, c.Addr = creds.DBA.User, creds.DBA.Password, "tcp", fmt.Sprintf("%s:%d",
+		rec.GetHost(), rec.GetMysqlPort())
 	db, err := sql.Open("mysql", c.FormatDSN())
 	if err != nil {
 		fx.t.Fatal(err)

@@ -1,4 +1,6 @@
-// Package orchestrator tests automatic recovery on real clusters. Any surviving control node must replace a dead primary and record the reason. No recovery may run on a healthy shard or against the operator's policy.
+// Package orchestrator tests automatic recovery on real clusters. Any surviving control node must
+// replace a dead primary and record the reason. No recovery may run on a healthy shard or against
+// the operator's policy.
 //
 // Write downtime is measured in test/fault.
 package orchestrator
@@ -92,7 +94,9 @@ func TestOrchestrator(t *testing.T) {
 func newFixture(t *testing.T, flavor string) *fixture {
 	fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Config: config})}
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	store, err := etcd.Open(etcd.Config{Endpoints: []string{fmt.Sprintf("http://127.0.0.1:%d", fx.process(devcluster.RoleTopo).Port)}, Logger: log})
+	store, err := etcd.Open(etcd.Config{
+		Endpoints: []string{fmt.Sprintf("http://127.0.0.1:%d", fx.process(devcluster.RoleTopo).Port)}, Logger: log,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,7 +133,8 @@ func (fx *fixture) primary() string {
 	return rec.GetPrimary()
 }
 
-// recoveries returns the recoveries in the journal, except the excluded IDs. If states are given, it returns only recoveries in those states.
+// recoveries returns the recoveries in the journal, except the excluded IDs. If states are given,
+// it returns only recoveries in those states.
 func (fx *fixture) recoveries(exclude []string, states ...workflowv1.State) ([]*workflowv1.Workflow, error) {
 	all, err := fx.journal.List(fx.t.Context(), run.Filter{Keyspace: keyspace, Finished: true})
 	return slices.DeleteFunc(all, func(r *workflowv1.Workflow) bool {
@@ -152,7 +157,8 @@ func (fx *fixture) recoveryIDs() []string {
 	return ids
 }
 
-// waitFailover waits until an emergency reparent has replaced the primary and writes have resumed. It checks that the recorded evidence names one of the causes.
+// waitFailover waits until an emergency reparent has replaced the primary and writes have resumed.
+// It checks that the recorded evidence names one of the causes.
 func (fx *fixture) waitFailover(old string, before []string, causes ...string) {
 	fx.t.Helper()
 	var done *workflowv1.Workflow
@@ -170,7 +176,8 @@ func (fx *fixture) waitFailover(old string, before []string, causes ...string) {
 		fx.t.Errorf("%s is still primary", old)
 	}
 	e := done.GetEvidence()
-	if !slices.Contains(causes, e.GetProblem()) || len(e.GetObservations()) == 0 || e.GetDecision() == "" || e.GetScope() != keyspace+"/"+shard {
+	if !slices.Contains(causes, e.GetProblem()) || len(e.GetObservations()) == 0 || e.GetDecision() == "" ||
+		e.GetScope() != keyspace+"/"+shard {
 		fx.t.Errorf("the evidence: %v; want one of %v", e, causes)
 	}
 	if list := fx.Pelorus("workflow", "list", "--all"); !strings.Contains(list, done.GetId()) {
@@ -179,18 +186,21 @@ func (fx *fixture) waitFailover(old string, before []string, causes ...string) {
 	if err := fx.load.WaitProgress(20, time.Minute); err != nil {
 		fx.t.Error(err)
 	}
-	fx.t.Logf("%s for %s took %s", done.GetKind(), e.GetProblem(), done.GetUpdatedAt().AsTime().Sub(done.GetCreatedAt().AsTime()).Round(time.Millisecond))
+	fx.t.Logf("%s for %s took %s", done.GetKind(), e.GetProblem(),
+		done.GetUpdatedAt().AsTime().Sub(done.GetCreatedAt().AsTime()).Round(time.Millisecond))
 }
 
 // waitHealthy waits until all tablets are healthy and no recovery is in progress.
 func (fx *fixture) waitHealthy() {
 	fx.t.Helper()
 	fx.WaitFor("a healthy cluster", func() error {
-		open, err := fx.recoveries(nil, workflowv1.State_STATE_PENDING, workflowv1.State_STATE_RUNNING, workflowv1.State_STATE_UNDOING, workflowv1.State_STATE_WAITING)
+		open, err := fx.recoveries(nil, workflowv1.State_STATE_PENDING, workflowv1.State_STATE_RUNNING,
+			workflowv1.State_STATE_UNDOING, workflowv1.State_STATE_WAITING)
 		if err != nil || len(open) > 0 {
 			return errors.Join(err, fmt.Errorf("in progress: %s", formatWorkflows(open)))
 		}
-		res, err := controlv1connect.NewClusterServiceClient(http.DefaultClient, "http://"+fx.Control).GetStatus(fx.t.Context(), connect.NewRequest(&controlv1.GetStatusRequest{}))
+		res, err := controlv1connect.NewClusterServiceClient(http.DefaultClient, "http://"+fx.Control).GetStatus(
+			fx.t.Context(), connect.NewRequest(&controlv1.GetStatusRequest{}))
 		if err != nil {
 			return err
 		}
@@ -208,7 +218,8 @@ func (fx *fixture) waitHealthy() {
 func formatWorkflows(list []*workflowv1.Workflow) string {
 	var out []string
 	for _, r := range list {
-		out = append(out, fmt.Sprintf("%s %s: %s %s", r.GetId(), workflow.StateName(r.GetState()), r.GetTitle(), r.GetOperation().GetError()))
+		out = append(out, fmt.Sprintf("%s %s: %s %s", r.GetId(), workflow.StateName(r.GetState()), r.GetTitle(),
+			r.GetOperation().GetError()))
 	}
 	return "[" + strings.Join(out, "; ") + "]"
 }
@@ -242,7 +253,8 @@ func observeMode(fx *fixture) {
 	fx.WaitFor("a declined recovery", func() error {
 		list, err := fx.recoveries(before)
 		for _, r := range list {
-			if r.GetState() == workflowv1.State_STATE_DECLINED && strings.HasPrefix(r.GetEvidence().GetDecision(), "the cluster is in observe mode (set by the test)") {
+			if r.GetState() == workflowv1.State_STATE_DECLINED && strings.HasPrefix(r.GetEvidence().GetDecision(),
+				"the cluster is in observe mode (set by the test)") {
 				return err
 			}
 		}
@@ -253,7 +265,9 @@ func observeMode(fx *fixture) {
 		fx.t.Error(err)
 	}
 	list, err := fx.recoveries(before)
-	if list = slices.DeleteFunc(list, func(r *workflowv1.Workflow) bool { return r.GetState() == workflowv1.State_STATE_DECLINED }); err != nil || len(list) > 0 {
+	if list = slices.DeleteFunc(list, func(r *workflowv1.Workflow) bool {
+		return r.GetState() == workflowv1.State_STATE_DECLINED
+	}); err != nil || len(list) > 0 {
 		fx.t.Errorf("started in observe mode: %s, %v", formatWorkflows(list), err)
 	}
 	if now := fx.primary(); now != old {
@@ -263,7 +277,8 @@ func observeMode(fx *fixture) {
 	fx.waitHealthy()
 }
 
-// serverKilled kills the primary's server, and the surviving agent reports it. A small server may restart before its replicas notice, so it is killed repeatedly until the failover.
+// serverKilled kills the primary's server, and the surviving agent reports it. A small server may
+// restart before its replicas notice, so it is killed repeatedly until the failover.
 func serverKilled(fx *fixture) {
 	before, old := fx.recoveryIDs(), fx.primary()
 	fx.Kill("mysqld-" + old)
@@ -282,7 +297,8 @@ func serverKilled(fx *fixture) {
 	fx.waitFailover(old, before, "primary_server_dead")
 }
 
-// processesKilled kills the primary's agent and server together with the control node that owns the shard. The other control node must take over.
+// processesKilled kills the primary's agent and server together with the control node that owns the
+// shard. The other control node must take over.
 func processesKilled(fx *fixture) {
 	fx.waitHealthy()
 	before, old := fx.recoveryIDs(), fx.primary()
@@ -309,7 +325,8 @@ func (fx *fixture) otherControlAddr(name string) string {
 	return ""
 }
 
-// hostPaused pauses the primary's agent and server until another tablet is promoted. After resuming, the tablet must become a replica.
+// hostPaused pauses the primary's agent and server until another tablet is promoted. After
+// resuming, the tablet must become a replica.
 func hostPaused(fx *fixture) {
 	fx.waitHealthy()
 	before, old := fx.recoveryIDs(), fx.primary()

@@ -1,4 +1,5 @@
-// Package rejoin tests that complete clusters restore tablets whose data or GTID history differs from their shard's, even when the processes involved are killed.
+// Package rejoin tests that complete clusters restore tablets whose data or GTID history differs
+// from their shard's, even when the processes involved are killed.
 package rejoin
 
 import (
@@ -34,7 +35,9 @@ type fixture struct {
 
 func start(t *testing.T, flavor string) *fixture {
 	t.Helper()
-	c := cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{"--keyspace", "k", "--shards=-", "--replicas", "2"}})
+	c := cluster.Start(t, cluster.Options{
+		Flavor: flavor, Args: []string{"--keyspace", "k", "--shards=-", "--replicas", "2"},
+	})
 	creds, err := credentials.Load(filepath.Join(c.Dir, "credentials.yaml"))
 	if err != nil {
 		t.Fatal(err)
@@ -47,7 +50,10 @@ func (fx *fixture) server(alias string) *dba.DB {
 	fx.t.Helper()
 	for _, p := range fx.Processes() {
 		if p.Name == "mysqld-"+alias {
-			db := dba.Open(dba.Config{Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: fx.creds.DBA.User, Password: fx.creds.DBA.Password})
+			db := dba.Open(dba.Config{
+				Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: fx.creds.DBA.User,
+				Password: fx.creds.DBA.Password,
+			})
 			fx.t.Cleanup(db.Close)
 			return db
 		}
@@ -96,7 +102,8 @@ func (fx *fixture) workflows(kind string) []*workflowv1.Workflow {
 	return res.GetWorkflows()
 }
 
-// waitRejoined waits until a workflow of the given kind is done and the diverged tablet is a healthy replica with the primary's rows.
+// waitRejoined waits until a workflow of the given kind is done and the diverged tablet is a
+// healthy replica with the primary's rows.
 func (fx *fixture) waitRejoined(kind string) {
 	fx.t.Helper()
 	fx.WaitFor("the end of the "+kind, func() error {
@@ -109,7 +116,9 @@ func (fx *fixture) waitRejoined(kind string) {
 	fx.WaitFor("the tablet to be healthy", func() error {
 		st := fx.status(diverged)
 		r := st.GetReplication()
-		if r.GetReceiver() != "Yes" || r.GetApplier() != "Yes" || st.GetClone().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_DONE || st.GetTopoType() != topov1.TabletType_TABLET_TYPE_REPLICA {
+		if r.GetReceiver() != "Yes" || r.GetApplier() != "Yes" ||
+			st.GetClone().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_DONE ||
+			st.GetTopoType() != topov1.TabletType_TABLET_TYPE_REPLICA {
 			return fmt.Errorf("status: %v", st)
 		}
 		want, err := fx.queryValue(primary, "CHECKSUM TABLE k.t")
@@ -125,12 +134,14 @@ func (fx *fixture) waitRejoined(kind string) {
 	})
 }
 
-// killAtClonePhase kills a process once a clone has reached or passed the given phase. It ignores the clone with previousID.
+// killAtClonePhase kills a process once a clone has reached or passed the given phase. It ignores
+// the clone with previousID.
 func (fx *fixture) killAtClonePhase(process, previousID string, phase tabletv1.ClonePhase) {
 	fx.t.Helper()
 	fx.WaitFor("the clone to reach "+phase.String(), func() error {
 		st := fx.status(diverged).GetClone()
-		if st.GetId() == previousID || st.GetPhase() < phase || st.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED {
+		if st.GetId() == previousID || st.GetPhase() < phase ||
+			st.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED {
 			return fmt.Errorf("clone status: %v", st)
 		}
 		return nil
@@ -138,19 +149,23 @@ func (fx *fixture) killAtClonePhase(process, previousID string, phase tabletv1.C
 	fx.Kill(process)
 }
 
-// TestRejoin rejoins a replica with an errant transaction, and then reclones it after the binlogs it needs are purged. Its agent and the donor's server are killed during the clones.
+// TestRejoin rejoins a replica with an errant transaction, and then reclones it after the binlogs
+// it needs are purged. Its agent and the donor's server are killed during the clones.
 func TestRejoin(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			fx := start(t, flavor)
 			db := fx.DB("k")
-			for _, sql := range []string{workload.DDL, "CREATE TABLE t (id INT PRIMARY KEY, v LONGTEXT)", "INSERT INTO t VALUES (1, 'a')"} {
+			for _, sql := range []string{
+				workload.DDL, "CREATE TABLE t (id INT PRIMARY KEY, v LONGTEXT)", "INSERT INTO t VALUES (1, 'a')",
+			} {
 				if _, err := db.Exec(sql); err != nil {
 					t.Fatal(err)
 				}
 			}
 			for range 5 {
-				if _, err := db.Exec("INSERT INTO t SELECT id + (SELECT MAX(id) FROM t), REPEAT('x', 1000000) FROM t"); err != nil {
+				if _, err := db.Exec(
+					"INSERT INTO t SELECT id + (SELECT MAX(id) FROM t), REPEAT('x', 1000000) FROM t"); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -160,7 +175,8 @@ func TestRejoin(t *testing.T) {
 	}
 }
 
-// rejoinAfterErrantWrite writes on a replica while the primary is under load. The orchestrator must detect that and clone a donor whose data keeps changing.
+// rejoinAfterErrantWrite writes on a replica while the primary is under load. The orchestrator must
+// detect that and clone a donor whose data keeps changing.
 func rejoinAfterErrantWrite(fx *fixture, flavor string) {
 	fx.t.Helper()
 	load := workload.Start(fx.t, fx.DB("k"), 1)
@@ -181,7 +197,8 @@ func rejoinAfterErrantWrite(fx *fixture, flavor string) {
 		}
 	}
 	out := fx.Pelorus("tablet", "errant", diverged, "--json")
-	if err := json.Unmarshal([]byte(out), &list); err != nil || len(list.Files) != 1 || !strings.Contains(out, `"k.t"`) {
+	if err := json.Unmarshal([]byte(out), &list); err != nil || len(list.Files) != 1 ||
+		!strings.Contains(out, `"k.t"`) {
 		fx.t.Fatalf("saved: %s (%v); the workflows were %v", out, err, fx.workflows(kind))
 	}
 	text := fx.Pelorus("tablet", "errant", diverged, list.Files[0].Name)
@@ -190,7 +207,8 @@ func rejoinAfterErrantWrite(fx *fixture, flavor string) {
 	}
 }
 
-// purgeBinlogs purges all but the newest binlog on the primary. It retries, because the server keeps binlogs that are being read or are needed for crash recovery.
+// purgeBinlogs purges all but the newest binlog on the primary. It retries, because the server
+// keeps binlogs that are being read or are needed for crash recovery.
 func (fx *fixture) purgeBinlogs() {
 	fx.t.Helper()
 	db := fx.server(primary)
@@ -208,7 +226,8 @@ func (fx *fixture) purgeBinlogs() {
 	})
 }
 
-// cloneAfterPurgedBinlogs purges binlogs that a replica needs. The orchestrator must detect that and reclone the replica.
+// cloneAfterPurgedBinlogs purges binlogs that a replica needs. The orchestrator must detect that
+// and reclone the replica.
 func cloneAfterPurgedBinlogs(fx *fixture) {
 	fx.t.Helper()
 	fx.Pelorus("tablet", "stop", diverged)

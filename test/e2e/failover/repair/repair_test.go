@@ -56,7 +56,10 @@ func semiSyncPrefixes(fl *flavor.Flavor) (source, replica string) {
 
 // changeSourceSQL returns the statement that sets alias as a server's replication source.
 func (s *shard) changeSourceSQL(alias string) string {
-	return s.fl.ChangeSource(flavor.Source{Host: "127.0.0.1", Port: s.tablets[alias].cfg.ServerPort, User: s.creds.Repl.User, Password: s.creds.Repl.Password})
+	return s.fl.ChangeSource(flavor.Source{
+		Host: "127.0.0.1", Port: s.tablets[alias].cfg.ServerPort, User: s.creds.Repl.User,
+		Password: s.creds.Repl.Password,
+	})
 }
 
 func primaryFaults() []fault {
@@ -65,11 +68,19 @@ func primaryFaults() []fault {
 			inject: func(s *shard) { s.sql(a, s.fl.ReadOnly()...) }},
 		{name: "the primary has a source", code: analysis.PrimaryHasSource, action: analysis.DetachPrimary, tablet: a,
 			inject: func(s *shard) { s.sql(a, s.changeSourceSQL(b)) }},
-		{name: "semi-sync timeout is one second", code: analysis.PrimarySemiSyncOff, action: analysis.SetSemiSync, tablet: a,
-			inject: func(s *shard) { source, _ := semiSyncPrefixes(s.fl); s.sql(a, "SET GLOBAL "+source+"timeout=1000") }},
+		{
+			name: "semi-sync timeout is one second", code: analysis.PrimarySemiSyncOff,
+			action: analysis.SetSemiSync, tablet: a,
+			inject: func(s *shard) {
+				source, _ := semiSyncPrefixes(s.fl)
+				s.sql(a, "SET GLOBAL "+source+"timeout=1000")
+			},
+		},
 		{name: "semi-sync is off", code: analysis.PrimarySemiSyncOff, action: analysis.SetSemiSync, tablet: a,
 			inject: func(s *shard) { source, _ := semiSyncPrefixes(s.fl); s.sql(a, "SET GLOBAL "+source+"enabled=0") }},
-		{name: "semi-sync is on against the policy", code: analysis.PrimarySemiSyncOn, action: analysis.SetSemiSync, tablet: a,
+		{
+			name: "semi-sync is on against the policy", code: analysis.PrimarySemiSyncOn,
+			action: analysis.SetSemiSync, tablet: a,
 			inject: func(s *shard) {
 				s.setDurability(topov1.Durability_DURABILITY_NONE)
 				s.waitFor("the agent to apply the policy", func() error { return s.checkSemiSyncSource("0") })
@@ -80,7 +91,8 @@ func primaryFaults() []fault {
 				s.must(s.checkSemiSyncSource("0"))
 				s.setDurability(topov1.Durability_DURABILITY_SEMI_SYNC)
 				s.waitFor("the agent to apply the policy", func() error { return s.checkSemiSyncSource("1") })
-			}},
+			},
+		},
 	}
 }
 
@@ -100,24 +112,33 @@ func replicaFaults() []fault {
 			after:  func(s *shard) { s.runRepair(s.request(analysis.SetSource, "", b), workflowv1.State_STATE_DONE) }},
 		{name: "a replica has no source", code: analysis.ReplicationNotSet, action: analysis.SetSource, tablet: b,
 			inject: func(s *shard) { s.sql(b, s.fl.StopReplication(), s.fl.ResetReplica()) }},
-		{name: "a replica has the wrong source", code: analysis.ReplicaWrongSource, action: analysis.SetSource, tablet: b,
-			inject: func(s *shard) { s.sql(b, s.fl.StopReplication(), s.changeSourceSQL(c), s.fl.StartReplication()) }},
+		{
+			name: "a replica has the wrong source", code: analysis.ReplicaWrongSource,
+			action: analysis.SetSource, tablet: b,
+			inject: func(s *shard) { s.sql(b, s.fl.StopReplication(), s.changeSourceSQL(c), s.fl.StartReplication()) },
+		},
 		{name: "replication is stopped", code: analysis.ReplicaStopped, action: analysis.StartReplication, tablet: b,
 			inject: func(s *shard) { s.sql(b, s.fl.StopReplication()) }},
 		{name: "the receiver is stopped", code: analysis.ReplicaStopped, action: analysis.StartReplication, tablet: c,
 			inject: func(s *shard) { s.sql(c, s.fl.StopReceiver()) }},
 		{name: "the applier is stopped", code: analysis.ReplicaStopped, action: analysis.StartReplication, tablet: c,
 			inject: func(s *shard) { s.sql(c, strings.Replace(s.fl.StopReceiver(), "IO_THREAD", "SQL_THREAD", 1)) }},
-		{name: "a replica does not acknowledge", code: analysis.ReplicaSemiSyncOff, action: analysis.SetSemiSync, tablet: b,
+		{
+			name: "a replica does not acknowledge", code: analysis.ReplicaSemiSyncOff,
+			action: analysis.SetSemiSync, tablet: b,
 			inject: func(s *shard) {
 				_, replica := semiSyncPrefixes(s.fl)
 				s.sql(b, "SET GLOBAL "+replica+"enabled=0", s.fl.StopReceiver(), s.fl.StartReceiver())
-			}},
-		{name: "an rdonly tablet acknowledges", code: analysis.ReplicaSemiSyncOn, action: analysis.SetSemiSync, tablet: c,
+			},
+		},
+		{
+			name: "an rdonly tablet acknowledges", code: analysis.ReplicaSemiSyncOn,
+			action: analysis.SetSemiSync, tablet: c,
 			inject: func(s *shard) {
 				_, replica := semiSyncPrefixes(s.fl)
 				s.sql(c, "SET GLOBAL "+replica+"enabled=1", s.fl.StopReceiver(), s.fl.StartReceiver())
-			}},
+			},
+		},
 		{name: "a replica has type primary", code: analysis.TypeMismatch, action: analysis.SetType, tablet: b,
 			inject: func(s *shard) { s.must(s.setType(b, topov1.TabletType_TABLET_TYPE_PRIMARY)) }},
 		{name: "the primary has type replica", code: analysis.TypeMismatch, action: analysis.SetType, tablet: a,
@@ -130,15 +151,22 @@ func (s *shard) request(action analysis.Recovery, cause analysis.Code, tablet st
 	s.t.Helper()
 	rec, _, err := s.topo.Shard(s.t.Context(), keyspace, name)
 	s.must(err)
-	spec := &orchv1.RecoverySpec{Keyspace: proto.String(keyspace), Shard: proto.String(name), Term: rec.Term, Tablet: &tablet}
+	spec := &orchv1.RecoverySpec{
+		Keyspace: proto.String(keyspace), Shard: proto.String(name), Term: rec.Term, Tablet: &tablet,
+	}
 	if cause != "" {
 		spec.Cause = proto.String(string(cause))
 	}
-	return run.Request{ID: keyspace + ".repair", Kind: string(action), Title: "a test", Spec: spec, Claims: []string{"recovery " + keyspace + "/" + name}, By: "test"}
+	return run.Request{
+		ID: keyspace + ".repair", Kind: string(action), Title: "a test", Spec: spec,
+		Claims: []string{"recovery " + keyspace + "/" + name}, By: "test",
+	}
 }
 
 // runRepair runs a repair workflow to completion.
-func (s *shard) runRepair(req run.Request, want workflowv1.State, fence ...func(context.Context, *topov1.Tablet) (bool, error)) *workflowv1.Workflow {
+func (s *shard) runRepair(
+	req run.Request, want workflowv1.State, fence ...func(context.Context, *topov1.Tablet) (bool, error),
+) *workflowv1.Workflow {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
@@ -146,14 +174,18 @@ func (s *shard) runRepair(req run.Request, want workflowv1.State, fence ...func(
 	for _, f := range fence {
 		deps.Fence = f
 	}
-	r, err := run.New(run.Config{Topo: s.topo, Owner: "test", Kinds: repair.Kinds(deps), Log: slog.New(slog.DiscardHandler)})
+	r, err := run.New(run.Config{
+		Topo: s.topo, Owner: "test", Kinds: repair.Kinds(deps), Log: slog.New(slog.DiscardHandler),
+	})
 	s.must(err)
 	done := make(chan struct{})
 	go func() { defer close(done); r.Run(ctx) }()
 	defer func() { cancel(); <-done }()
 	_, err = r.Begin(ctx, req)
 	s.must(err)
-	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool {
+		return workflow.Next(w).Type == workflow.Nothing
+	})
 	s.must(err)
 	if w.GetState() != want {
 		s.t.Errorf("%s is %s: %s", req.Kind, workflow.StateName(w.GetState()), w.GetOperation().GetError())
@@ -171,7 +203,9 @@ func TestRepairs(t *testing.T) {
 				t.Run(f.name, func(t *testing.T) { s.forSubtest(t).injectAndRepair(f) })
 			}
 			t.Run("several faults on one tablet", func(t *testing.T) { s.forSubtest(t).repairMultipleFaults() })
-			t.Run("requests that conflict with the tablet's role", func(t *testing.T) { s.forSubtest(t).checkInvalidRequests() })
+			t.Run("requests that conflict with the tablet's role", func(t *testing.T) {
+				s.forSubtest(t).checkInvalidRequests()
+			})
 			t.Run("stale primary", func(t *testing.T) { s.forSubtest(t).repairStalePrimary() })
 			t.Run("a server whose agent is dead", func(t *testing.T) { s.forSubtest(t).fenceWithoutAgent() })
 		})
@@ -190,7 +224,8 @@ func (s *shard) injectAndRepair(f fault) {
 	injectedAt := time.Now()
 	s.waitFor("the finding", func() error {
 		err := s.checkDetected(f)
-		// An agent that was still reconciling after the previous fault may have fixed this one before it was detected.
+		// An agent that was still reconciling after the previous fault may have fixed this one
+		// before it was detected.
 		if err != nil && time.Since(injectedAt) > reinjectDelay {
 			f.inject(s)
 			injectedAt = time.Now()
@@ -219,7 +254,8 @@ func (s *shard) injectAndRepair(f fault) {
 	}
 }
 
-// repairMultipleFaults injects all replica faults at once and repeatedly repairs the finding with the highest priority.
+// repairMultipleFaults injects all replica faults at once and repeatedly repairs the finding with
+// the highest priority.
 func (s *shard) repairMultipleFaults() {
 	_, replica := semiSyncPrefixes(s.fl)
 	s.sql(b, s.fl.StopReplication(), s.fl.ResetReplica(), "SET GLOBAL "+replica+"enabled=0")
@@ -259,26 +295,36 @@ func (s *shard) checkDetected(f fault) error {
 	return fmt.Errorf("the findings are %v", list)
 }
 
-// checkInvalidRequests checks that agents reject semi-sync requests that conflict with their role or lack a term.
+// checkInvalidRequests checks that agents reject semi-sync requests that conflict with their role
+// or lack a term.
 func (s *shard) checkInvalidRequests() {
 	for what, req := range map[string]struct {
 		tablet string
 		req    *tabletv1.SetSemiSyncRequest
 	}{
-		"source side on a replica":    {b, &tabletv1.SetSemiSyncRequest{Term: proto.Uint64(1), Source: proto.Bool(true)}},
-		"replica side on the primary": {a, &tabletv1.SetSemiSyncRequest{Term: proto.Uint64(1), Replica: proto.Bool(true)}},
-		"both sides at once":          {a, &tabletv1.SetSemiSyncRequest{Term: proto.Uint64(1), Source: proto.Bool(true), Replica: proto.Bool(false)}},
-		"no term":                     {a, &tabletv1.SetSemiSyncRequest{Source: proto.Bool(false)}},
+		"source side on a replica": {b, &tabletv1.SetSemiSyncRequest{
+			Term: proto.Uint64(1), Source: proto.Bool(true),
+		}},
+		"replica side on the primary": {a, &tabletv1.SetSemiSyncRequest{
+			Term: proto.Uint64(1), Replica: proto.Bool(true),
+		}},
+		"both sides at once": {a, &tabletv1.SetSemiSyncRequest{
+			Term: proto.Uint64(1), Source: proto.Bool(true), Replica: proto.Bool(false),
+		}},
+		"no term": {a, &tabletv1.SetSemiSyncRequest{Source: proto.Bool(false)}},
 	} {
 		rec, _, err := s.topo.TabletByAlias(s.t.Context(), req.tablet)
 		s.must(err)
-		if _, err := s.dialer.Agent(rec).SetSemiSync(s.t.Context(), connect.NewRequest(req.req)); connect.CodeOf(err) != connect.CodeFailedPrecondition {
+		if _, err := s.dialer.Agent(rec).SetSemiSync(s.t.Context(),
+			connect.NewRequest(req.req)); connect.CodeOf(err) != connect.CodeFailedPrecondition {
 			s.t.Errorf("%s: %v", what, err)
 		}
 	}
 }
 
-// repairStalePrimary partitions the primary from the topology and promotes another tablet. The old primary fences itself when its peers report the new term, but considers itself primary until it is repaired. Once the topology is reachable, it must be a normal replica.
+// repairStalePrimary partitions the primary from the topology and promotes another tablet. The old
+// primary fences itself when its peers report the new term, but considers itself primary until it
+// is repaired. Once the topology is reachable, it must be a normal replica.
 func (s *shard) repairStalePrimary() {
 	s.tablets[a].store.partitioned.Store(true)
 	s.must(s.topo.UpdateShard(s.t.Context(), keyspace, name, func(rec *topov1.Shard) error {
@@ -297,21 +343,25 @@ func (s *shard) repairStalePrimary() {
 	}
 	s.runRepair(s.request(analysis.SetSource, "", a), workflowv1.State_STATE_DONE)
 	s.tablets[a].store.partitioned.Store(false)
-	s.waitFor("the type mismatch to be detected", func() error { return s.checkDetected(fault{code: analysis.TypeMismatch, tablet: a}) })
+	s.waitFor("the type mismatch to be detected", func() error {
+		return s.checkDetected(fault{code: analysis.TypeMismatch, tablet: a})
+	})
 	for _, alias := range []string{a, b} {
 		s.runRepair(s.request(analysis.SetType, analysis.TypeMismatch, alias), workflowv1.State_STATE_DONE)
 	}
 	s.waitFor("a healthy shard", s.checkHealthy)
 }
 
-// fenceWithoutAgent fences a server whose agent is down. Another agent must do it, or the control node itself if all agents are down.
+// fenceWithoutAgent fences a server whose agent is down. Another agent must do it, or the control
+// node itself if all agents are down.
 func (s *shard) fenceWithoutAgent() {
 	s.tablets[c].stop()
 	fencedByControl := false
 	fenceDirectly := func(ctx context.Context, rec *topov1.Tablet) (bool, error) {
 		fencedByControl = true
 		addr := net.JoinHostPort(rec.GetHost(), strconv.FormatUint(uint64(rec.GetMysqlPort()), 10))
-		return fence.Remote(ctx, addr, fence.Account{User: s.creds.DBA.User, Password: s.creds.DBA.Password}, []string{s.creds.App.User}, 0)
+		return fence.Remote(ctx, addr, fence.Account{User: s.creds.DBA.User, Password: s.creds.DBA.Password},
+			[]string{s.creds.App.User}, 0)
 	}
 	for _, allAgentsDown := range []bool{false, true} {
 		if allAgentsDown {
@@ -319,7 +369,8 @@ func (s *shard) fenceWithoutAgent() {
 			s.tablets[b].stop()
 		}
 		s.sql(c, writableSQL(s.fl)...)
-		s.runRepair(s.request(analysis.FenceTablet, analysis.ReplicaWritable, c), workflowv1.State_STATE_DONE, fenceDirectly)
+		s.runRepair(s.request(analysis.FenceTablet, analysis.ReplicaWritable, c), workflowv1.State_STATE_DONE,
+			fenceDirectly)
 		if fencedByControl != allAgentsDown {
 			s.t.Errorf("all agents down: %v, but fenced by the control node: %v", allAgentsDown, fencedByControl)
 		}

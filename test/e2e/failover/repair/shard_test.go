@@ -1,4 +1,6 @@
-// Package repair injects faults into real servers with real agents and checks that the repair workflows fix them. The agents reconcile only once an hour, so that they do not fix the faults themselves.
+// Package repair injects faults into real servers with real agents and checks that the repair
+// workflows fix them. The agents reconcile only once an hour, so that they do not fix the faults
+// themselves.
 //
 // Server crashes are covered by packages fault and reparent.
 package repair
@@ -138,7 +140,10 @@ func (f *partitionableStore) Watch(ctx context.Context, prefix string, revision 
 
 func newShard(t *testing.T, flavorKind string) *shard {
 	t.Helper()
-	s := &shard{t: t, store: mem.New(), creds: credentials.Generate(), dialer: discovery.NewDialer(), tablets: map[string]*tablet{}}
+	s := &shard{
+		t: t, store: mem.New(), creds: credentials.Generate(), dialer: discovery.NewDialer(),
+		tablets: map[string]*tablet{},
+	}
 	s.topo = topo.New(s.store).WithLogger(slog.New(slog.DiscardHandler))
 	t.Cleanup(s.dialer.Close)
 	dir := servers.TempDir(t)
@@ -146,9 +151,11 @@ func newShard(t *testing.T, flavorKind string) *shard {
 	s.must(s.creds.Save(file))
 	for _, alias := range []string{a, b, c} {
 		cfg := agent.DefaultConfig()
-		cfg.Alias, cfg.Keyspace, cfg.Shard, cfg.Dir, cfg.Credentials, cfg.Etcd = alias, keyspace, name, filepath.Join(dir, alias), file, []string{"in memory"}
+		cfg.Alias, cfg.Keyspace, cfg.Shard, cfg.Dir, cfg.Credentials, cfg.Etcd = alias, keyspace, name,
+			filepath.Join(dir, alias), file, []string{"in memory"}
 		cfg.Listen = "127.0.0.1:" + strconv.Itoa(servers.FreePort(t))
-		cfg.ServerBinary, cfg.ServerPort, cfg.BufferPoolBytes = servers.Binary(t, flavorKind), servers.FreePort(t), 32<<20
+		cfg.ServerBinary, cfg.ServerPort, cfg.BufferPoolBytes = servers.Binary(t, flavorKind),
+			servers.FreePort(t), 32<<20
 		if alias == c {
 			cfg.Type = "rdonly"
 		}
@@ -164,9 +171,14 @@ func newShard(t *testing.T, flavorKind string) *shard {
 			}
 		})
 	}
-	s.must(s.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String(keyspace), Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum()}))
-	s.must(s.topo.CreateShard(t.Context(), &topov1.Shard{Keyspace: proto.String(keyspace), Name: proto.String(name), Serving: proto.Bool(true)}))
-	// Wait for the servers before naming a primary: an agent does not initialize an empty server for a term that has already started.
+	s.must(s.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{
+		Name: proto.String(keyspace), Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
+	}))
+	s.must(s.topo.CreateShard(t.Context(), &topov1.Shard{
+		Keyspace: proto.String(keyspace), Name: proto.String(name), Serving: proto.Bool(true),
+	}))
+	// Wait for the servers before naming a primary: an agent does not initialize an empty server
+	// for a term that has already started.
 	for _, alias := range []string{a, b, c} {
 		s.waitFor("the server of "+alias, func() error { return s.checkResponding(alias) })
 	}
@@ -192,7 +204,8 @@ func (s *shard) checkResponding(alias string) error {
 	if err != nil {
 		return err
 	}
-	status, err := s.dialer.Agent(rec).GetFullStatus(s.t.Context(), connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	status, err := s.dialer.Agent(rec).GetFullStatus(s.t.Context(),
+		connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return err
 	}
@@ -224,7 +237,8 @@ func (s *shard) start(tab *tablet) {
 
 func (s *shard) process(tab *tablet) *mysqld.Server {
 	srv, err := mysqld.New(context.Background(), mysqld.Config{
-		Dir: filepath.Join(tab.cfg.Dir, "server"), Binary: tab.cfg.ServerBinary, Port: tab.cfg.ServerPort, Bind: "127.0.0.1", ServerID: 1,
+		Dir: filepath.Join(tab.cfg.Dir, "server"), Binary: tab.cfg.ServerBinary, Port: tab.cfg.ServerPort,
+		Bind: "127.0.0.1", ServerID: 1,
 	})
 	if err != nil {
 		s.t.Fatal(err)
@@ -272,12 +286,15 @@ func (s *shard) sql(alias string, statements ...string) {
 	}
 }
 
-// dial retries until the DBA login succeeds. Fencing a MySQL server aborts all logins in progress, for any account.
+// dial retries until the DBA login succeeds. Fencing a MySQL server aborts all logins in progress,
+// for any account.
 func (s *shard) dial(ctx context.Context, alias string) (conn *client.Conn) {
 	s.t.Helper()
 	addr := "127.0.0.1:" + strconv.Itoa(s.tablets[alias].cfg.ServerPort)
 	s.waitFor("a login at "+alias, func() (err error) {
-		conn, err = client.Dial(ctx, client.Config{Network: "tcp", Addr: addr, User: s.creds.DBA.User, Password: s.creds.DBA.Password})
+		conn, err = client.Dial(ctx, client.Config{
+			Network: "tcp", Addr: addr, User: s.creds.DBA.User, Password: s.creds.DBA.Password,
+		})
 		return err
 	})
 	return conn
@@ -301,7 +318,10 @@ func (s *shard) setType(alias string, typ topov1.TabletType) error {
 
 func (s *shard) setDurability(d topov1.Durability) {
 	s.t.Helper()
-	s.must(s.topo.UpdateKeyspace(s.t.Context(), keyspace, func(rec *topov1.Keyspace) error { rec.Durability = &d; return nil }))
+	s.must(s.topo.UpdateKeyspace(s.t.Context(), keyspace, func(rec *topov1.Keyspace) error {
+		rec.Durability = &d
+		return nil
+	}))
 }
 
 // findings returns the findings that a control node would report, except unclear ones.
@@ -322,7 +342,10 @@ func (s *shard) findings() ([]analysis.Finding, error) {
 	for _, alias := range slices.Sorted(maps.Keys(state.Tablets)) {
 		t := state.Tablets[alias]
 		in.Tablets = append(in.Tablets, t.Record)
-		in.Reports[alias] = evidence.Observation{Record: t.Record, Status: t.Status, ReceivedAt: time.Now(), Unreachable: t.Unreachable, Since: at, TriedAt: at}
+		in.Reports[alias] = evidence.Observation{
+			Record: t.Record, Status: t.Status, ReceivedAt: time.Now(), Unreachable: t.Unreachable,
+			Since: at, TriedAt: at,
+		}
 	}
 	list := analysis.Analyze(evidence.Build(in, time.Now()))
 	return slices.DeleteFunc(list, func(f analysis.Finding) bool { return f.Status == analysis.Unclear }), nil
@@ -350,7 +373,8 @@ func (s *shard) checkHealthy() error {
 	}
 	for alias, t := range state.Tablets {
 		isPrimary := alias == state.Record.GetPrimary()
-		if t.Status.GetServer().GetReadOnly() == isPrimary || !t.Status.GetServer().GetResponding() || !isPrimary && t.Status.GetReplication().GetReceiver() != "Yes" {
+		if t.Status.GetServer().GetReadOnly() == isPrimary || !t.Status.GetServer().GetResponding() ||
+			!isPrimary && t.Status.GetReplication().GetReceiver() != "Yes" {
 			return fmt.Errorf("the state of %s does not match its role: %v", alias, t.Status)
 		}
 		if version := t.Status.GetServer().GetVersion(); s.fl == nil && version != "" {

@@ -21,14 +21,17 @@ import (
 // receiverRetryWait exceeds the delay after which an agent restarts a failed receiver.
 const receiverRetryWait = 13 * time.Second
 
-// TestTabletReturnsWithEmptyDisk restarts tablets under their old aliases with empty disks. An empty tablet must not serve as primary. An empty replica's position counts in a failover only once its required position is known.
+// TestTabletReturnsWithEmptyDisk restarts tablets under their old aliases with empty disks. An
+// empty tablet must not serve as primary. An empty replica's position counts in a failover only
+// once its required position is known.
 func TestTabletReturnsWithEmptyDisk(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
 			cl := start(t, flavor)
 			_, err := cl.schema.CreateKeyspace(t.Context(), connect.NewRequest(&controlv1.CreateKeyspaceRequest{
-				Name: proto.String("shop"), Shards: []string{"0"}, Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
+				Name: proto.String("shop"), Shards: []string{"0"},
+				Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
 			}))
 			must(t, err)
 			cl.initShard()
@@ -47,7 +50,9 @@ func TestTabletReturnsWithEmptyDisk(t *testing.T) {
 				return strings.Contains(err.Error(), b+" (it was restarted or has a new data directory")
 			})
 			cl.startAgent(a)
-			cl.await("the row everywhere", func() bool { return cl.count(b) == "1" && cl.count(c) == "1" && cl.isHealthy(a, 3) })
+			cl.await("the row everywhere", func() bool {
+				return cl.count(b) == "1" && cl.count(c) == "1" && cl.isHealthy(a, 3)
+			})
 			cl.await("the replica to reach its required position", func() bool {
 				r := cl.status(b).GetReplication()
 				return r != nil && r.RequiredPosition != nil && r.GetRequiredPosition() == "" && !r.GetDataLost()
@@ -95,7 +100,9 @@ func TestTabletReturnsWithEmptyDisk(t *testing.T) {
 			cl.killTablet(c)
 			cl.killTablet(a)
 			cl.restartWithEmptyDisk(b) // it may have caught up from the new primary's binlogs
-			cl.await("an empty server", func() bool { return cl.queryValue(b, cl.creds.DBA, "", "SELECT COUNT(*) FROM _pelorus.reign") == "0" })
+			cl.await("an empty server", func() bool {
+				return cl.queryValue(b, cl.creds.DBA, "", "SELECT COUNT(*) FROM _pelorus.reign") == "0"
+			})
 			cl.stopAgent(b)
 			must(t, topo.New(cl.store).UpdateShard(t.Context(), "shop", "0", func(s *topov1.Shard) error {
 				s.Primary, s.Term = proto.String(b), proto.Uint64(s.GetTerm()+1)
@@ -109,7 +116,9 @@ func TestTabletReturnsWithEmptyDisk(t *testing.T) {
 	}
 }
 
-// TestFailoverRejectsHalfRebuiltReplica runs without semi-sync, where a failover may lose the latest commits. It still must not promote a rebuilt replica that has yet to catch up, unless forced.
+// TestFailoverRejectsHalfRebuiltReplica runs without semi-sync, where a failover may lose the
+// latest commits. It still must not promote a rebuilt replica that has yet to catch up, unless
+// forced.
 func TestFailoverRejectsHalfRebuiltReplica(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -124,20 +133,28 @@ func TestFailoverRejectsHalfRebuiltReplica(t *testing.T) {
 			admin, err := cl.dial(t.Context(), a, cl.creds.DBA, "shop")
 			must(t, err)
 			defer admin.Close()
-			for _, sql := range []string{"INSERT INTO t VALUES (1)", "CREATE TABLE big (b LONGBLOB)", "INSERT INTO big VALUES (REPEAT('x', 4000000))", "INSERT INTO t VALUES (2)"} {
+			for _, sql := range []string{
+				"INSERT INTO t VALUES (1)", "CREATE TABLE big (b LONGBLOB)",
+				"INSERT INTO big VALUES (REPEAT('x', 4000000))", "INSERT INTO t VALUES (2)",
+			} {
 				_, err := admin.Exec(t.Context(), sql)
 				must(t, err)
 			}
 			cl.stopAgent(b)
 			// With this limit, the receiver stops at the large row.
-			cl.tablets[b].cfg.ServerOptions = []string{"loose-slave-max-allowed-packet = 1M", "loose-replica-max-allowed-packet = 1M"}
+			cl.tablets[b].cfg.ServerOptions = []string{
+				"loose-slave-max-allowed-packet = 1M", "loose-replica-max-allowed-packet = 1M",
+			}
 			cl.restartWithEmptyDisk(b)
 			cl.await("the first row", func() bool { return cl.count(b) == "1" })
 			cl.killTablet(a)
 			if err := cl.tryEmergency(); err == nil || !strings.Contains(err.Error(), "has not fetched all again") {
 				t.Fatalf("a failover to a replica with %s of 2 rows: %v", cl.count(b), err)
 			}
-			_, err = cl.shards.ReparentEmergency(t.Context(), connect.NewRequest(&controlv1.ReparentEmergencyRequest{Keyspace: proto.String("shop"), Name: proto.String("0"), Force: proto.Bool(true)}))
+			_, err = cl.shards.ReparentEmergency(t.Context(),
+				connect.NewRequest(&controlv1.ReparentEmergencyRequest{
+					Keyspace: proto.String("shop"), Name: proto.String("0"), Force: proto.Bool(true),
+				}))
 			must(t, err)
 			cl.await("a write after force", func() bool { return cl.exec(b, "REPLACE INTO t VALUES (3)") == nil })
 		})

@@ -1,4 +1,5 @@
-// Package reparent initializes and reparents shards of real servers through the control API, as an operator would.
+// Package reparent initializes and reparents shards of real servers through the control API, as an
+// operator would.
 package reparent
 
 import (
@@ -71,14 +72,19 @@ func start(t *testing.T, flavor string) *cluster {
 	watcherDone := make(chan struct{})
 	go func() { defer close(watcherDone); watch.Run(ctx) }()
 	t.Cleanup(func() { cancel(); <-watcherDone })
-	workflows, err := run.New(run.Config{Topo: tp, Owner: "test", Kinds: orch.Kinds(orch.Deps{Topo: tp, Agents: dialer}), Log: log})
+	workflows, err := run.New(run.Config{
+		Topo: tp, Owner: "test", Kinds: orch.Kinds(orch.Deps{Topo: tp, Agents: dialer}), Log: log,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	runnerDone := make(chan struct{})
 	go func() { defer close(runnerDone); workflows.Run(ctx) }()
 	t.Cleanup(func() { cancel(); <-runnerDone })
-	srv := httptest.NewServer(control.New(control.Parts{Topo: tp, Fleet: watch, Agents: dialer, Log: log, Name: "test", Workflows: workflows}).Handler())
+	srv := httptest.NewServer(
+		control.New(control.Parts{
+			Topo: tp, Fleet: watch, Agents: dialer, Log: log, Name: "test", Workflows: workflows,
+		}).Handler())
 	t.Cleanup(srv.Close)
 	cl.shards = controlv1connect.NewShardServiceClient(srv.Client(), srv.URL)
 	cl.cluster = controlv1connect.NewClusterServiceClient(srv.Client(), srv.URL)
@@ -126,7 +132,8 @@ func (cl *cluster) killServer(alias string) {
 	cl.t.Helper()
 	cfg := cl.tablets[alias].cfg
 	srv, err := mysqld.New(context.Background(), mysqld.Config{
-		Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort, Bind: "127.0.0.1", ServerID: 1,
+		Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort,
+		Bind: "127.0.0.1", ServerID: 1,
 	})
 	if err != nil {
 		cl.t.Fatal(err)
@@ -149,7 +156,9 @@ func (cl *cluster) exec(alias, sql string) error {
 	return err
 }
 
-func (cl *cluster) dial(ctx context.Context, alias string, as credentials.Login, database string) (*client.Conn, error) {
+func (cl *cluster) dial(
+	ctx context.Context, alias string, as credentials.Login, database string,
+) (*client.Conn, error) {
 	return client.Dial(ctx, client.Config{
 		Network: "tcp", Addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(cl.tablets[alias].cfg.ServerPort)),
 		User: as.User, Password: as.Password, Database: database,
@@ -161,9 +170,12 @@ func (cl *cluster) count(alias string) string {
 	return cl.queryValue(alias, cl.creds.App, "shop", "SELECT COUNT(*) FROM t")
 }
 
-// agentSessions returns the number of agent sessions on a tablet's server. They use the Unix socket.
+// agentSessions returns the number of agent sessions on a tablet's server. They use the Unix
+// socket.
 func (cl *cluster) agentSessions(alias string) string {
-	return cl.queryValue(alias, cl.creds.DBA, "", "SELECT COUNT(*) FROM information_schema.processlist WHERE host = 'localhost' AND user = '"+cl.creds.DBA.User+"'")
+	return cl.queryValue(alias, cl.creds.DBA, "",
+		"SELECT COUNT(*) FROM information_schema.processlist WHERE host = 'localhost' AND user = '"+
+			cl.creds.DBA.User+"'")
 }
 
 // queryValue returns the single value of a query on a tablet's server, or the error text.
@@ -206,13 +218,15 @@ func (cl *cluster) isHealthy(primary string, n int) bool {
 		return false
 	}
 	s := resp.Msg.GetKeyspaces()[0].GetShards()[0]
-	return s.GetHealth() == controlv1.Health_HEALTH_OK && s.GetShard().GetPrimary() == primary && len(s.GetTablets()) == n
+	return s.GetHealth() == controlv1.Health_HEALTH_OK && s.GetShard().GetPrimary() == primary &&
+		len(s.GetTablets()) == n
 }
 
 func (cl *cluster) report(what string, began time.Time, steps []*controlv1.Step, err error) {
 	cl.t.Helper()
 	for _, s := range steps {
-		cl.t.Logf("  %-14s %-10s %-60s %v %s", s.GetName(), s.GetTarget(), s.GetDetail(), s.GetDuration().AsDuration().Round(time.Millisecond), s.GetError())
+		cl.t.Logf("  %-14s %-10s %-60s %v %s", s.GetName(), s.GetTarget(), s.GetDetail(),
+			s.GetDuration().AsDuration().Round(time.Millisecond), s.GetError())
 	}
 	if err != nil {
 		cl.t.Fatalf("%s: %v", what, err)
@@ -225,7 +239,8 @@ func TestInitAndReparent(t *testing.T) {
 		t.Run(flavor, func(t *testing.T) {
 			cl := start(t, flavor)
 			ctx := t.Context()
-			_, err := cl.schema.CreateKeyspace(ctx, connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
+			_, err := cl.schema.CreateKeyspace(ctx,
+				connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -238,7 +253,9 @@ func TestInitAndReparent(t *testing.T) {
 			// The lost tablet returns as a replica.
 			cl.startAgent(b)
 			cl.await("the return of the lost tablet", func() bool { return cl.isHealthy(c, 3) })
-			cl.await("all rows on all servers", func() bool { return cl.count(a) == "5" && cl.count(b) == "5" && cl.count(c) == "5" })
+			cl.await("all rows on all servers", func() bool {
+				return cl.count(a) == "5" && cl.count(b) == "5" && cl.count(c) == "5"
+			})
 			cl.emergencyWithCatchUp(c, a, b)
 		})
 	}
@@ -251,7 +268,8 @@ func (cl *cluster) initShard() {
 	var steps []*controlv1.Step
 	var last error
 	cl.await("shard initialization", func() bool {
-		resp, err := cl.shards.InitShard(ctx, connect.NewRequest(&controlv1.InitShardRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}))
+		resp, err := cl.shards.InitShard(ctx,
+			connect.NewRequest(&controlv1.InitShardRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}))
 		if last = err; err != nil {
 			return false
 		}
@@ -297,7 +315,8 @@ func (cl *cluster) emergency(lost, to string) {
 	cl.killServer(lost)
 	began := time.Now()
 	resp, err := cl.shards.ReparentEmergency(cl.t.Context(), connect.NewRequest(&controlv1.ReparentEmergencyRequest{
-		Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: &to, Timeout: durationpb.New(20 * time.Second),
+		Keyspace: proto.String("shop"), Name: proto.String("0"), NewPrimary: &to,
+		Timeout: durationpb.New(20 * time.Second),
 	}))
 	var steps []*controlv1.Step
 	if err == nil {
@@ -312,7 +331,8 @@ func (cl *cluster) emergency(lost, to string) {
 	}
 }
 
-// emergencyWithCatchUp kills a primary whose last transaction reached only an rdonly tablet. The new primary must fetch it from that tablet.
+// emergencyWithCatchUp kills a primary whose last transaction reached only an rdonly tablet. The
+// new primary must fetch it from that tablet.
 func (cl *cluster) emergencyWithCatchUp(lost, to, ahead string) {
 	cl.t.Helper()
 	ctx := cl.t.Context()
@@ -326,7 +346,10 @@ func (cl *cluster) emergencyWithCatchUp(lost, to, ahead string) {
 	cl.await("the last row on "+ahead, func() bool { return cl.count(ahead) == "6" })
 	cl.killTablet(lost)
 	<-written
-	resp, err := cl.shards.ReparentEmergency(ctx, connect.NewRequest(&controlv1.ReparentEmergencyRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}))
+	resp, err := cl.shards.ReparentEmergency(ctx,
+		connect.NewRequest(&controlv1.ReparentEmergencyRequest{
+			Keyspace: proto.String("shop"), Name: proto.String("0"),
+		}))
 	if err != nil {
 		cl.t.Fatal(err)
 	}
@@ -336,13 +359,16 @@ func (cl *cluster) emergencyWithCatchUp(lost, to, ahead string) {
 	}
 }
 
-// TestBlockedNewPrimaryIsNotReplaced uses a table lock to keep a new primary from applying a transaction that only it acknowledged. It must not be replaced by a tablet that lacks the transaction.
+// TestBlockedNewPrimaryIsNotReplaced uses a table lock to keep a new primary from applying a
+// transaction that only it acknowledged. It must not be replaced by a tablet that lacks the
+// transaction.
 func TestBlockedNewPrimaryIsNotReplaced(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
 			cl, ctx := start(t, flavor), t.Context()
-			_, err := cl.schema.CreateKeyspace(ctx, connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
+			_, err := cl.schema.CreateKeyspace(ctx,
+				connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -376,20 +402,24 @@ func TestBlockedNewPrimaryIsNotReplaced(t *testing.T) {
 				return err == nil && strings.Contains(resp.Msg.String(), "waits for a lock")
 			})
 			lock.Close()
-			cl.await("the new primary to accept writes", func() bool { return cl.exec(b, "REPLACE INTO t VALUES (3)") == nil })
+			cl.await("the new primary to accept writes", func() bool {
+				return cl.exec(b, "REPLACE INTO t VALUES (3)") == nil
+			})
 			cl.await("all rows", func() bool { return cl.count(b) == "3" && cl.count(c) == "3" })
 		})
 	}
 }
 
-// TestEmptyFormerPrimary kills a new primary before any replica has reached its promotion position. The former primary, which has lost its data, must not replace it.
+// TestEmptyFormerPrimary kills a new primary before any replica has reached its promotion position.
+// The former primary, which has lost its data, must not replace it.
 func TestEmptyFormerPrimary(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
 			cl, ctx := start(t, flavor), t.Context()
 			_, err := cl.schema.CreateKeyspace(ctx, connect.NewRequest(&controlv1.CreateKeyspaceRequest{
-				Name: proto.String("shop"), Shards: []string{"0"}, Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
+				Name: proto.String("shop"), Shards: []string{"0"},
+				Durability: topov1.Durability_DURABILITY_SEMI_SYNC.Enum(),
 			}))
 			if err != nil {
 				t.Fatal(err)
@@ -420,26 +450,34 @@ func TestEmptyFormerPrimary(t *testing.T) {
 			})
 			cl.startAgent(b)
 			cl.await("the row on both", func() bool { return cl.count(b) == "1" && cl.count(a) == "1" })
-			cl.await("the primary to accept writes", func() bool { return cl.exec(b, "REPLACE INTO t VALUES (2)") == nil })
+			cl.await("the primary to accept writes", func() bool {
+				return cl.exec(b, "REPLACE INTO t VALUES (2)") == nil
+			})
 		})
 	}
 }
 
-// TestFormerPrimaryRefetchesOwnTransactions checks that a former primary recovers lost transactions that it originated, although replicas skip events with their own server_id. The tablet is rdonly, because MariaDB exempts semi-sync replicas from that rule.
+// TestFormerPrimaryRefetchesOwnTransactions checks that a former primary recovers lost transactions
+// that it originated, although replicas skip events with their own server_id. The tablet is rdonly,
+// because MariaDB exempts semi-sync replicas from that rule.
 func TestFormerPrimaryRefetchesOwnTransactions(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
 			cl, ctx := start(t, flavor), t.Context()
-			_, err := cl.schema.CreateKeyspace(ctx, connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
+			_, err := cl.schema.CreateKeyspace(ctx,
+				connect.NewRequest(&controlv1.CreateKeyspaceRequest{Name: proto.String("shop"), Shards: []string{"0"}}))
 			must(t, err)
 			cl.initShard()
 			id := func() string { return cl.queryValue(a, cl.creds.DBA, "", "SELECT @@GLOBAL.server_id") }
 			waitRows := func(rows string) {
 				t.Helper()
-				cl.await(rows+" rows on the former primary", func() bool { return cl.count(a) == rows && cl.isHealthy(b, 3) })
+				cl.await(rows+" rows on the former primary", func() bool {
+					return cl.count(a) == rows && cl.isHealthy(b, 3)
+				})
 			}
-			data, old := filepath.Join(cl.tablets[a].cfg.Dir, "server", "data"), filepath.Join(servers.TempDir(t), "old")
+			data, old := filepath.Join(cl.tablets[a].cfg.Dir, "server", "data"),
+				filepath.Join(servers.TempDir(t), "old")
 			cl.killTablet(a)
 			must(t, os.CopyFS(old, os.DirFS(data)))
 			cl.startAgent(a)
@@ -483,7 +521,9 @@ func TestFormerPrimaryRefetchesOwnTransactions(t *testing.T) {
 			})
 			must(t, cl.exec(a, "INSERT INTO t VALUES (5)"))
 			cl.await("all rows", func() bool { return cl.count(b) == "3" && cl.count(c) == "3" })
-			if state := cl.queryValue(b, cl.creds.DBA, "", "SELECT @@GLOBAL.gtid_binlog_pos"); flavor == servers.MariaDB && !strings.HasPrefix(state, "0-"+id()+"-") {
+			if state := cl.queryValue(b, cl.creds.DBA, "",
+				"SELECT @@GLOBAL.gtid_binlog_pos"); flavor == servers.MariaDB && !strings.HasPrefix(state,
+				"0-"+id()+"-") {
 				t.Errorf("server_id is %s, but the last GTID is %s", id(), state)
 			}
 		})
@@ -515,7 +555,10 @@ func (cl *cluster) killTablet(alias string) {
 
 // tryEmergency requests an emergency reparent to the best candidate.
 func (cl *cluster) tryEmergency() error {
-	_, err := cl.shards.ReparentEmergency(cl.t.Context(), connect.NewRequest(&controlv1.ReparentEmergencyRequest{Keyspace: proto.String("shop"), Name: proto.String("0")}))
+	_, err := cl.shards.ReparentEmergency(cl.t.Context(),
+		connect.NewRequest(&controlv1.ReparentEmergencyRequest{
+			Keyspace: proto.String("shop"), Name: proto.String("0"),
+		}))
 	return err
 }
 
@@ -528,7 +571,8 @@ func (cl *cluster) stopReceiver(alias string, term uint64) {
 	if err != nil {
 		cl.t.Fatal(err)
 	}
-	if _, err := dialer.Agent(rec).StopReceiver(cl.t.Context(), connect.NewRequest(&tabletv1.StopReceiverRequest{Term: &term})); err != nil {
+	if _, err := dialer.Agent(rec).StopReceiver(cl.t.Context(),
+		connect.NewRequest(&tabletv1.StopReceiverRequest{Term: &term})); err != nil {
 		cl.t.Fatal(err)
 	}
 }

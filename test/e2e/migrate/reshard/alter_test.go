@@ -17,23 +17,30 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// checkIndexes returns an error unless a shard's copied tables have exactly the secondary indexes that the source had when the copy began.
+// checkIndexes returns an error unless a shard's copied tables have exactly the secondary indexes
+// that the source had when the copy began.
 func (w *workflowEnv) checkIndexes(shard string) error {
-	got, err := w.rows(shard, "SELECT DISTINCT CONCAT(table_name, '.', index_name) FROM information_schema.statistics WHERE table_schema = 'shop' AND index_name <> 'PRIMARY' ORDER BY 1")
+	got, err := w.rows(shard,
+		"SELECT DISTINCT CONCAT(table_name, '.', index_name) FROM information_schema.statistics WHERE table_schema = "+
+			"'shop' AND index_name <> 'PRIMARY' ORDER BY 1")
 	if list := strings.Join(got, " "); err == nil && list != "country.both item.name" {
 		err = fmt.Errorf("the indexes of %s are %q", shard, list)
 	}
 	return err
 }
 
-// TestCancelAfterConcurrentDDL alters one table and drops another during the copy. A cancel with --keep-data must finish and add the originally planned indexes. An unreachable target gets them when its agent returns.
+// TestCancelAfterConcurrentDDL alters one table and drops another during the copy. A cancel with
+// --keep-data must finish and add the originally planned indexes. An unreachable target gets them
+// when its agent returns.
 func TestCancelAfterConcurrentDDL(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, "shop")
-			must(t, w.sql(sourceShard, "ALTER TABLE item ADD KEY name (name)", "ALTER TABLE country ADD name VARCHAR(9), ADD KEY `both` (name, code)"))
+			must(t, w.sql(sourceShard, "ALTER TABLE item ADD KEY name (name)",
+				"ALTER TABLE country ADD name VARCHAR(9), ADD KEY `both` (name, code)"))
 			alter := sync.OnceFunc(func() { // the step may be retried
-				if err := w.sql(sourceShard, "ALTER TABLE item ADD note INT, ADD KEY note (note)", "DROP TABLE country"); err != nil {
+				if err := w.sql(sourceShard, "ALTER TABLE item ADD note INT, ADD KEY note (note)",
+					"DROP TABLE country"); err != nil {
 					t.Error(err)
 				}
 			})
@@ -47,7 +54,8 @@ func TestCancelAfterConcurrentDDL(t *testing.T) {
 				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
 				w.stopAgent(highShard)
 				w.killServer(highShard)
-				_, err = r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{KeepData: proto.Bool(true), ForceUnreachable: proto.Bool(true)}, "a test")
+				_, err = r.Cancel(ctx, workflowID,
+					&reshardv1.CancelArgs{KeepData: proto.Bool(true), ForceUnreachable: proto.Bool(true)}, "a test")
 				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_CANCELLED, err)
 			})
 			must(t, w.checkIndexes(lowShard))

@@ -32,7 +32,8 @@ type feedEvent struct {
 	Before, After            map[string]any
 }
 
-// mirror maintains a copy of item.n from a change feed, as a consumer would. It applies changes only once a cursor follows them.
+// mirror maintains a copy of item.n from a change feed, as a consumer would. It applies changes
+// only once a cursor follows them.
 type mirror struct {
 	fx   *fixture
 	args []string
@@ -58,12 +59,14 @@ func (m *mirror) check(ok func() bool) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !ok() {
-		return fmt.Errorf("the feed %q has %d rows, the statements %q, and last %v", m.args, len(m.rows), m.statements, m.last)
+		return fmt.Errorf("the feed %q has %d rows, the statements %q, and last %v",
+			m.args, len(m.rows), m.statements, m.last)
 	}
 	return nil
 }
 
-// start resumes after the last cursor. The feed may fail once, if the primary dies while a large transaction is being streamed (see docs/guides/change-feed.md).
+// start resumes after the last cursor. The feed may fail once, if the primary dies while a large
+// transaction is being streamed (see docs/guides/change-feed.md).
 func (m *mirror) start() {
 	ctx, cancel := context.WithCancel(m.fx.t.Context())
 	ended := make(chan struct{})
@@ -82,7 +85,8 @@ func (m *mirror) start() {
 	}()
 }
 
-// read runs the command until it exits. It reports whether changes arrived after the last cursor, and why the command exited.
+// read runs the command until it exits. It reports whether changes arrived after the last cursor,
+// and why the command exited.
 func (m *mirror) read(ctx context.Context) (midTransaction bool, exitErr error) {
 	args := append([]string{"changes", "shop", "--control=" + m.fx.Control}, m.args...)
 	if m.cursor != "" {
@@ -112,7 +116,8 @@ func (m *mirror) read(ctx context.Context) (midTransaction bool, exitErr error) 
 	return len(pending) > 0, fmt.Errorf("%v: %s", err, stderr)
 }
 
-// apply applies changes. Each before image must match the current row, which detects missing, duplicate and reordered changes.
+// apply applies changes. Each before image must match the current row, which detects missing,
+// duplicate and reordered changes.
 func (m *mirror) apply(lines []feedEvent) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -155,23 +160,31 @@ func (m *mirror) waitInSync(keys string) {
 			want[id] = n
 		}
 	}
-	m.fx.WaitFor(fmt.Sprint(len(want), " rows from the feed"), func() error { return m.check(func() bool { return len(want) > 0 && maps.Equal(m.rows, want) }) })
+	m.fx.WaitFor(fmt.Sprint(len(want), " rows from the feed"), func() error {
+		return m.check(func() bool { return len(want) > 0 && maps.Equal(m.rows, want) })
+	})
 }
 
-// TestChangeFeed consumes a keyspace's change feed across a multi-part transaction, a planned reparent, a failover, a split and its reversal, and consumer crashes. Each change must arrive exactly once and in order. The table is also altered on the source and the targets, and the streams must apply that DDL.
+// TestChangeFeed consumes a keyspace's change feed across a multi-part transaction, a planned
+// reparent, a failover, a split and its reversal, and consumer crashes. Each change must arrive
+// exactly once and in order. The table is also altered on the source and the targets, and the
+// streams must apply that DDL.
 func TestChangeFeed(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			const rows = 12_000
 			fx := start(t, flavor, 0, "--replicas=2")
 			for wantErr, args := range map[string][]string{
-				"no table items": {"--table=items"}, "no column nn": {"--table=item:nn"}, "the cursor is none": {"--cursor="}, "the key range": {"--key-range=80-40"},
+				"no table items": {"--table=items"}, "no column nn": {"--table=item:nn"},
+				"the cursor is none": {"--cursor="}, "the key range": {"--key-range=80-40"},
 			} {
-				if out, err := fx.Try(append([]string{"changes", "shop"}, args...)...); err == nil || !strings.Contains(err.Error(), wantErr) {
+				if out, err := fx.Try(append([]string{"changes", "shop"}, args...)...); err == nil ||
+					!strings.Contains(err.Error(), wantErr) {
 					t.Errorf("%q: %s (%v)", args, out, err)
 				}
 			}
-			full, filtered, late := fx.startMirror(), fx.startMirror("--table=item:id,n", "--key-range=40-c0"), fx.startMirror("--table=item")
+			full, filtered, late := fx.startMirror(), fx.startMirror("--table=item:id,n", "--key-range=40-c0"),
+				fx.startMirror("--table=item")
 			late.kill()
 			fill(t, fx.db, rows)
 			fx.exec("UPDATE item SET n = n + 1")
@@ -180,7 +193,8 @@ func TestChangeFeed(t *testing.T) {
 			fx.load, fx.model = workload.Start(t, fx.db, 1), startModel(t, fx.db, rows)
 			fx.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", fx.Dir)
 			fx.Pelorus("reshard", "create", "shop.split", "--source-shards=-", "--target-shards=-80,80-", "--wait")
-			const readers = "SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%' AND user = 'pelorus_dba'"
+			const readers = "SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%' " +
+				"AND user = 'pelorus_dba'"
 			fx.WaitFor("one binlog reader shared by the stream and two feeds", func() error {
 				if n := fx.queryTablet(fx.primary("shop/-"), readers); n != "1" {
 					return fmt.Errorf("there are %s", n)
@@ -189,7 +203,8 @@ func TestChangeFeed(t *testing.T) {
 			})
 			fx.Pelorus("schema", "apply", "shop", "--sql", "CREATE INDEX n ON item (n)")
 			fx.waitShowContains("shop.split", "--on-ddl=apply")
-			if out := fx.Pelorus("reshard", "pause", "shop.split", "--dry-run") + fx.Pelorus("reshard", "resume", "shop.split", "--on-ddl=ignore", "--dry-run"); !strings.Contains(out, "to be stopped") {
+			if out := fx.Pelorus("reshard", "pause", "shop.split", "--dry-run") + fx.Pelorus("reshard", "resume",
+				"shop.split", "--on-ddl=ignore", "--dry-run"); !strings.Contains(out, "to be stopped") {
 				t.Errorf("dry run output: %s", out)
 			}
 			fx.waitShowContains("shop.split", "--on-ddl=apply")
@@ -206,7 +221,8 @@ func TestChangeFeed(t *testing.T) {
 			fx.waitShowContains("shop.split", "waits for the same change")
 			execOn(t, fx.DB("shop:80-"), alter)
 			fx.switchTraffic("reverse-traffic", "shop.split")
-			if got := fx.sortedColumn("SELECT DISTINCT index_name FROM information_schema.statistics WHERE table_schema = 'shop' AND table_name = 'item'"); fmt.Sprint(got) != "[PRIMARY n n_2 name]" {
+			if got := fx.sortedColumn("SELECT DISTINCT index_name FROM information_schema.statistics WHERE " +
+				"table_schema = 'shop' AND table_name = 'item'"); fmt.Sprint(got) != "[PRIMARY n n_2 name]" {
 				t.Errorf("the indexes are %q", got)
 			}
 			fx.switchTraffic("switch-traffic", "shop.split")
@@ -217,7 +233,9 @@ func TestChangeFeed(t *testing.T) {
 			full.waitInSync("-")
 			filtered.waitInSync("40-c0")
 			late.waitInSync("-")
-			must(t, filtered.check(func() bool { return slices.Equal(slices.Sorted(maps.Keys(filtered.last.After)), []string{"id", "n"}) }))
+			must(t, filtered.check(func() bool {
+				return slices.Equal(slices.Sorted(maps.Keys(filtered.last.After)), []string{"id", "n"})
+			}))
 			must(t, late.check(func() bool {
 				return len(late.last.After) == 4 && slices.Contains(late.statements, "CREATE INDEX n ON item (n)")
 			}))
@@ -228,11 +246,13 @@ func TestChangeFeed(t *testing.T) {
 // queryTablet reads one value from a tablet's server, bypassing the gateway.
 func (fx *fixture) queryTablet(alias, query string) string {
 	fx.t.Helper()
-	res, err := controlv1connect.NewFleetServiceClient(http.DefaultClient, "http://"+fx.Control).GetTablet(fx.t.Context(), connect.NewRequest(&controlv1.GetTabletRequest{Alias: &alias}))
+	res, err := controlv1connect.NewFleetServiceClient(http.DefaultClient, "http://"+fx.Control).GetTablet(
+		fx.t.Context(), connect.NewRequest(&controlv1.GetTabletRequest{Alias: &alias}))
 	must(fx.t, err)
 	dialer := discovery.NewDialer()
 	defer dialer.Close()
-	rows, err := dialer.Agent(res.Msg.GetTablet().GetTablet()).ExecuteSql(fx.t.Context(), connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: proto.String(query)}))
+	rows, err := dialer.Agent(res.Msg.GetTablet().GetTablet()).ExecuteSql(fx.t.Context(),
+		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: proto.String(query)}))
 	must(fx.t, err)
 	return string(rows.Msg.GetRows()[0].GetValues()[0].GetText())
 }

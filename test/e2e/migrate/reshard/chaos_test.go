@@ -20,7 +20,9 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestChaos runs random reshard commands under load and kills a random agent or server during each. No acknowledged write may be lost and no orphans may remain. PELORUS_SEED repeats a run. Short runs use a few rounds on one flavor.
+// TestChaos runs random reshard commands under load and kills a random agent or server during each.
+// No acknowledged write may be lost and no orphans may remain. PELORUS_SEED repeats a run. Short
+// runs use a few rounds on one flavor.
 func TestChaos(t *testing.T) {
 	seed, err := strconv.ParseUint(os.Getenv("PELORUS_SEED"), 10, 64)
 	if err != nil {
@@ -49,7 +51,8 @@ func TestChaos(t *testing.T) {
 	}
 }
 
-// runRandomStep runs a random command that is valid in the current state and kills a process shortly afterward. The command may succeed or fail.
+// runRandomStep runs a random command that is valid in the current state and kills a process
+// shortly afterward. The command may succeed or fail.
 func (s *crashFixture) runRandomStep(rng *rand.Rand) {
 	w := s.waitIdle()
 	var verbs []string
@@ -68,7 +71,8 @@ func (s *crashFixture) runRandomStep(rng *rand.Rand) {
 	case "switch-traffic", "reverse-traffic":
 		args = append(args, "--no-verify="+strconv.FormatBool(rng.IntN(2) == 0))
 	}
-	all := slices.Sorted(slices.Values(slices.Concat(s.tablets[sourceShard], s.tablets[lowShard], s.tablets[highShard])))
+	all := slices.Sorted(
+		slices.Values(slices.Concat(s.tablets[sourceShard], s.tablets[lowShard], s.tablets[highShard])))
 	victim, after := all[rng.IntN(len(all))], time.Duration(rng.IntN(400))*time.Millisecond
 	release := sync.OnceFunc(s.model.pause()) // unlike the workload, the model cannot handle unknown outcomes
 	defer release()
@@ -87,7 +91,8 @@ func (s *crashFixture) runRandomStep(rng *rand.Rand) {
 		s.Pelorus("local", "restart", victim, "--dir", s.Dir)
 	}
 	w = s.waitIdle()
-	s.t.Logf("%s, and %s dies %v later: %s %s %.100s", args[1], victim, after, workflow.StateName(w.GetState()), w.GetStage(), w.GetOperation().GetError())
+	s.t.Logf("%s, and %s dies %v later: %s %s %.100s", args[1], victim, after, workflow.StateName(w.GetState()),
+		w.GetStage(), w.GetOperation().GetError())
 	s.waitAllUp()
 	must(s.t, s.load.WaitProgress(20, time.Minute))
 	release()

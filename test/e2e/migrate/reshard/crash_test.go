@@ -36,12 +36,14 @@ import (
 )
 
 // The processes that a trial can kill.
-const controller, targetAgent, targetServer, sourceServer = "the controller", "a target's agent", "a target's server", "a source's server"
+const controller, targetAgent, targetServer, sourceServer = "the controller", "a target's agent", "a target's server",
+	"a source's server"
 
 // controlRestartDelay keeps a crashed control node down long enough for the other one to take over.
 const controlRestartDelay = 4 * time.Second
 
-// crashFixture is a keyspace under continuous write load, with two control nodes that run the failpoint binary.
+// crashFixture is a keyspace under continuous write load, with two control nodes that run the
+// failpoint binary.
 type crashFixture struct {
 	*fixture
 	triggerFile string
@@ -49,7 +51,8 @@ type crashFixture struct {
 	// from lists the serving shards, and to the target shards.
 	from, to []string
 	tablets  map[string][]string
-	// initialTopology is the topology before any workflow. maxGap is the longest write downtime while all sources were running.
+	// initialTopology is the topology before any workflow. maxGap is the longest write downtime
+	// while all sources were running.
 	initialTopology string
 	maxGap          time.Duration
 	trials          int
@@ -57,9 +60,14 @@ type crashFixture struct {
 	since time.Time
 }
 
-// TestCrashAtStepBoundaries is like TestSweep, but with real processes, SIGKILL, gateways and clients. At each step boundary of create and cancel, it kills the control node, a target's agent, a target's server and a source's server. For switch-traffic and complete, it kills the control node.
+// TestCrashAtStepBoundaries is like TestSweep, but with real processes, SIGKILL, gateways and
+// clients. At each step boundary of create and cancel, it kills the control node, a target's agent,
+// a target's server and a source's server. For switch-traffic and complete, it kills the control
+// node.
 //
-// Clients may notice only the death of their own server. A cancel must leave no orphans, and all rows must be correct at the end. Short runs pick one flavor, and one boundary and victim per operation, at random.
+// Clients may notice only the death of their own server. A cancel must leave no orphans, and all
+// rows must be correct at the end. Short runs pick one flavor, and one boundary and victim per
+// operation, at random.
 func TestCrashAtStepBoundaries(t *testing.T) {
 	long, flavors := testenv.AtLeast(testenv.Long), servers.Flavors()
 	if !long {
@@ -100,25 +108,29 @@ func TestCrashAtStepBoundaries(t *testing.T) {
 			if long {
 				s.cancelWithPausedTarget(time.Minute)
 			}
-			runTrials(func() { s.create(); s.reachStage(migrate.Switched, "switch-traffic") }, all[:1], func(at failpoint.Trigger, victim string) {
-				s.reachStage(migrate.Running, "reverse-traffic")
-				s.kill(at, victim, func() { s.runVerb("switch-traffic") })
-				s.reachStage(migrate.Switched, "switch-traffic")
-			})
-			runTrials(func() { s.runVerb("complete"); s.checkCompleted() }, all[:1], func(at failpoint.Trigger, victim string) {
-				s.create()
-				s.reachStage(migrate.Switched, "switch-traffic")
-				s.kill(at, victim, func() { s.runVerb("complete") })
-				s.checkCompleted()
-			})
+			runTrials(func() { s.create(); s.reachStage(migrate.Switched, "switch-traffic") },
+				all[:1], func(at failpoint.Trigger, victim string) {
+					s.reachStage(migrate.Running, "reverse-traffic")
+					s.kill(at, victim, func() { s.runVerb("switch-traffic") })
+					s.reachStage(migrate.Switched, "switch-traffic")
+				})
+			runTrials(func() { s.runVerb("complete"); s.checkCompleted() },
+				all[:1], func(at failpoint.Trigger, victim string) {
+					s.create()
+					s.reachStage(migrate.Switched, "switch-traffic")
+					s.kill(at, victim, func() { s.runVerb("complete") })
+					s.checkCompleted()
+				})
 			s.checkHistory()
 			s.model.stopAndCheck()
-			t.Logf("%d kills; longest write gap, excluding kills of a source server: %v", s.trials, s.maxGap.Round(time.Millisecond))
+			t.Logf("%d kills; longest write gap, excluding kills of a source server: %v",
+				s.trials, s.maxGap.Round(time.Millisecond))
 		})
 	}
 }
 
-// boundaries returns triggers for the point before each step of the workflow's last operation, and after its final step.
+// boundaries returns triggers for the point before each step of the workflow's last operation, and
+// after its final step.
 func boundaries(w *workflowv1.Workflow) (out []failpoint.Trigger) {
 	for _, step := range w.GetOperation().GetSteps() {
 		out = append(out, failpoint.Trigger{Workflow: workflowID, Step: step.GetName(), At: run.BeforeDo})
@@ -128,7 +140,10 @@ func boundaries(w *workflowv1.Workflow) (out []failpoint.Trigger) {
 
 func newCrashFixture(t *testing.T, flavor string) *crashFixture {
 	const rows = 2000
-	s := &crashFixture{fixture: start(t, flavor, rows, "--replicas=0"), triggerFile: filepath.Join(t.TempDir(), "order"), from: []string{sourceShard}, to: []string{lowShard, highShard}}
+	s := &crashFixture{
+		fixture: start(t, flavor, rows, "--replicas=0"), triggerFile: filepath.Join(t.TempDir(), "order"),
+		from: []string{sourceShard}, to: []string{lowShard, highShard},
+	}
 	s.Pelorus("local", "add-shards", "shop", lowShard+","+highShard, "--replicas=0", "--dir", s.Dir)
 	s.Kill("control-1")
 	binary, etcd := cluster.FailpointBinary(t), ""
@@ -150,7 +165,8 @@ func newCrashFixture(t *testing.T, flavor string) *crashFixture {
 		nodes.Go(func() {
 			defer log.Close()
 			for t.Context().Err() == nil {
-				cmd := exec.CommandContext(t.Context(), binary, "control", "--etcd="+etcd, "--listen="+addr, "--name="+name, "--order="+s.triggerFile, "--credentials="+filepath.Join(s.Dir, "credentials.yaml"))
+				cmd := exec.CommandContext(t.Context(), binary, "control", "--etcd="+etcd, "--listen="+addr,
+					"--name="+name, "--order="+s.triggerFile, "--credentials="+filepath.Join(s.Dir, "credentials.yaml"))
 				cmd.Stderr, cmd.SysProcAttr = log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 				_ = cmd.Run() // terminated by a signal
 				select {
@@ -165,13 +181,15 @@ func newCrashFixture(t *testing.T, flavor string) *crashFixture {
 	return s
 }
 
-// fetchWorkflow switches to a control node that responds and returns the workflow, or nil if it does not exist.
+// fetchWorkflow switches to a control node that responds and returns the workflow, or nil if it
+// does not exist.
 func (s *crashFixture) fetchWorkflow() (w *workflowv1.Workflow) {
 	s.t.Helper()
 	s.WaitFor("a control node", func() (err error) {
 		for _, s.Control = range s.controls {
 			var res *connect.Response[controlv1.GetWorkflowResponse]
-			res, err = controlv1connect.NewWorkflowServiceClient(http.DefaultClient, "http://"+s.Control).GetWorkflow(s.t.Context(), connect.NewRequest(&controlv1.GetWorkflowRequest{Id: proto.String(workflowID)}))
+			res, err = controlv1connect.NewWorkflowServiceClient(http.DefaultClient, "http://"+s.Control).GetWorkflow(
+				s.t.Context(), connect.NewRequest(&controlv1.GetWorkflowRequest{Id: proto.String(workflowID)}))
 			if err == nil {
 				w = res.Msg.GetWorkflow()
 			}
@@ -196,11 +214,13 @@ func (s *crashFixture) waitIdle() (w *workflowv1.Workflow) {
 	return w
 }
 
-// runVerb runs a reshard command and waits until the operation ends. The control node may crash before it responds.
+// runVerb runs a reshard command and waits until the operation ends. The control node may crash
+// before it responds.
 func (s *crashFixture) runVerb(verb string, args ...string) {
 	s.t.Helper()
 	s.fetchWorkflow()
-	if _, err := s.Try(append([]string{"reshard", verb, workflowID}, args...)...); err != nil && strings.Contains(err.Error(), "PLR") {
+	if _, err := s.Try(append([]string{"reshard", verb, workflowID}, args...)...); err != nil &&
+		strings.Contains(err.Error(), "PLR") {
 		s.t.Fatalf("%s: %v", verb, err)
 	}
 	s.waitIdle()
@@ -239,7 +259,8 @@ func (s *crashFixture) reachStage(stage, verb string) {
 	})
 }
 
-// cancel cancels the workflow, possibly for the second time. The topology, the servers and `workflow doctor` must show the initial state. It drops any tables kept by --keep-data.
+// cancel cancels the workflow, possibly for the second time. The topology, the servers and
+// `workflow doctor` must show the initial state. It drops any tables kept by --keep-data.
 func (s *crashFixture) cancel(keep bool) {
 	s.t.Helper()
 	if s.waitIdle().GetState() != workflowv1.State_STATE_FAILED { // a failed create is already rolled back
@@ -247,12 +268,14 @@ func (s *crashFixture) cancel(keep bool) {
 	}
 	for _, shard := range s.to {
 		const tables = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'shop'"
-		if got, want := s.queryTablet(s.primary("shop/"+shard), tables), map[bool]string{true: "2", false: "0"}[keep]; got != want {
+		if got, want := s.queryTablet(s.primary("shop/"+shard), tables),
+			map[bool]string{true: "2", false: "0"}[keep]; got != want {
 			s.t.Fatalf("%s has %s tables, want %s", shard, got, want)
 		}
 	}
 	if keep {
-		s.Pelorus("schema", "apply", "shop", "--shards="+strings.Join(s.to, ","), "--sql", "DROP TABLE item, "+workload.Table)
+		s.Pelorus("schema", "apply", "shop", "--shards="+strings.Join(s.to, ","), "--sql",
+			"DROP TABLE item, "+workload.Table)
 	}
 	if now := s.topology(); now != s.initialTopology {
 		s.t.Fatalf("the topology is\n%s\nand was\n%s", now, s.initialTopology)
@@ -260,7 +283,8 @@ func (s *crashFixture) cancel(keep bool) {
 	s.checkNoOrphans()
 }
 
-// checkCompleted checks that the workflow is done and the targets serve. They become the sources of the next workflow.
+// checkCompleted checks that the workflow is done and the targets serve. They become the sources of
+// the next workflow.
 func (s *crashFixture) checkCompleted() {
 	s.t.Helper()
 	if w := s.waitIdle(); w.GetState() != workflowv1.State_STATE_DONE || !slices.Equal(s.serving(), s.to) {
@@ -273,7 +297,8 @@ func (s *crashFixture) checkCompleted() {
 func (s *crashFixture) checkNoOrphans() {
 	s.t.Helper()
 	for _, shard := range []string{sourceShard, lowShard, highShard} {
-		const orphanQuery = "SELECT (SELECT COUNT(*) FROM _pelorus.stream) + (SELECT COUNT(*) FROM _pelorus.conflict_key) + (SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_schema = 'shop')"
+		const orphanQuery = "SELECT (SELECT COUNT(*) FROM _pelorus.stream) + (SELECT COUNT(*) FROM " +
+			"_pelorus.conflict_key) + (SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_schema = 'shop')"
 		if n := s.queryTablet(s.primary("shop/"+shard), orphanQuery); n != "0" {
 			s.t.Fatalf("%s still has %s streams, conflict keys and write block triggers", shard, n)
 		}
@@ -291,14 +316,20 @@ func (s *crashFixture) topology() string {
 	return out
 }
 
-// kill kills the victim at a point of the operation that do starts. It waits until all processes are running again.
+// kill kills the victim at a point of the operation that do starts. It waits until all processes
+// are running again.
 func (s *crashFixture) kill(at failpoint.Trigger, victim string, do func()) {
 	s.t.Helper()
 	s.t.Logf("%s dies %s %q", victim, at.At, at.Step)
 	process := func(shard, prefix string) string {
-		return s.tablets[shard][slices.IndexFunc(s.tablets[shard], func(name string) bool { return strings.HasPrefix(name, prefix) })]
+		return s.tablets[shard][slices.IndexFunc(s.tablets[shard], func(name string) bool {
+			return strings.HasPrefix(name, prefix)
+		})]
 	}
-	name := map[string]string{targetAgent: process(s.to[0], "tablet-"), targetServer: process(s.to[0], "mysqld-"), sourceServer: process(s.from[0], "mysqld-")}[victim]
+	name := map[string]string{
+		targetAgent: process(s.to[0], "tablet-"), targetServer: process(s.to[0], "mysqld-"),
+		sourceServer: process(s.from[0], "mysqld-"),
+	}[victim]
 	at.Victim = s.Running()[name]
 	s.checkNoClientErrors()
 	if victim == sourceServer { // unlike the workload, the model cannot handle unknown outcomes
@@ -337,7 +368,8 @@ func (s *crashFixture) waitAllUp() {
 	})
 }
 
-// cancelWithPausedTarget cancels while a target's agent and server are paused for d. The cancel must finish only after they resume.
+// cancelWithPausedTarget cancels while a target's agent and server are paused for d. The cancel
+// must finish only after they resume.
 func (s *crashFixture) cancelWithPausedTarget(d time.Duration) {
 	s.create()
 	pids := s.Running()
@@ -358,17 +390,20 @@ func (s *crashFixture) cancelWithPausedTarget(d time.Duration) {
 	s.checkNoClientErrors()
 }
 
-// checkNoClientErrors checks that every client request succeeded. Otherwise it ends the test immediately, while the log tails still show the cause.
+// checkNoClientErrors checks that every client request succeeded. Otherwise it ends the test
+// immediately, while the log tails still show the cause.
 func (s *crashFixture) checkNoClientErrors() {
 	s.t.Helper()
 	stats := s.load.StatsSince(s.since)
 	s.maxGap = max(s.maxGap, stats.Gap)
 	if len(stats.Errors) > 0 || len(stats.Stale) > 0 || stats.Unknown > 0 {
-		s.t.Fatalf("clients were affected: errors %q, stale %q, unknown outcomes %q", stats.Errors, stats.Stale, stats.UnknownErrors)
+		s.t.Fatalf("clients were affected: errors %q, stale %q, unknown outcomes %q",
+			stats.Errors, stats.Stale, stats.UnknownErrors)
 	}
 }
 
-// restartAgent restarts an agent at least half a second after it was killed. Servers are restarted by their agents.
+// restartAgent restarts an agent at least half a second after it was killed. Servers are restarted
+// by their agents.
 func (s *crashFixture) restartAgent(ctx context.Context, name string) {
 	for dead := false; ctx.Err() == nil; {
 		select {
@@ -376,7 +411,8 @@ func (s *crashFixture) restartAgent(ctx context.Context, name string) {
 		case <-ctx.Done():
 		}
 		if dead {
-			if _, err := cluster.Attach(s.t, s.Bin, s.Dir, s.Flavor).Try("local", "restart", name, "--dir", s.Dir); err != nil {
+			if _, err := cluster.Attach(s.t, s.Bin, s.Dir, s.Flavor).Try("local", "restart", name, "--dir",
+				s.Dir); err != nil {
 				s.t.Error(err)
 			}
 			return

@@ -17,11 +17,18 @@ import (
 	"github.com/go-sql-driver/mysql"
 )
 
-// TestSwitchWithCrossShardTransactions merges two shards and reverses the merge while clients move rows between shards, one transaction per row. Each switch must succeed on the first attempt, and clients may see only retryable errors.
+// TestSwitchWithCrossShardTransactions merges two shards and reverses the merge while clients move
+// rows between shards, one transaction per row. Each switch must succeed on the first attempt, and
+// clients may see only retryable errors.
 func TestSwitchWithCrossShardTransactions(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{"--keyspace=shop", "--shards=-80,80-", "--replicas=1"}})}
+			fx := &fixture{
+				t: t,
+				Cluster: cluster.Start(t, cluster.Options{
+					Flavor: flavor, Args: []string{"--keyspace=shop", "--shards=-80,80-", "--replicas=1"},
+				}),
+			}
 			fx.db = fx.DB("shop")
 			fx.Pelorus("schema", "apply", "shop", "--sql", itemDDL)
 			fx.exec("ALTER VSCHEMA CREATE VINDEX hash USING xxhash", "ALTER VSCHEMA ON item ADD VINDEX hash(id)")

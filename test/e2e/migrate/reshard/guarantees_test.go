@@ -29,7 +29,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// TestReshardGuarantees covers mistakes that other systems have made in their reshard commands. Each subtest starts from the state left by the previous one.
+// TestReshardGuarantees covers mistakes that other systems have made in their reshard commands.
+// Each subtest starts from the state left by the previous one.
 func TestReshardGuarantees(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -39,8 +40,12 @@ func TestReshardGuarantees(t *testing.T) {
 				check func()
 			}{
 				{"objects that cannot be copied exactly", func() { w.rejectsUnsupportedObjects(flavor) }},
-				{"concurrent creates", w.concurrentCreates}, {"cancel keeps existing tables", w.cancelKeepsExistingTables}, {"cancel in the middle of the copy", w.cancelDuringCopy},
-				{"a replica that lags", w.throttlesOnReplicaLag}, {"pause and permanent errors", w.pauseAndStreamErrors}, {"switch with XA transaction and unreachable tablets", w.switchWithObstacles},
+				{"concurrent creates", w.concurrentCreates},
+				{"cancel keeps existing tables", w.cancelKeepsExistingTables},
+				{"cancel in the middle of the copy", w.cancelDuringCopy},
+				{"a replica that lags", w.throttlesOnReplicaLag},
+				{"pause and permanent errors", w.pauseAndStreamErrors},
+				{"switch with XA transaction and unreachable tablets", w.switchWithObstacles},
 			} {
 				if !t.Run(tc.name, func(t *testing.T) { w.t = t; tc.check() }) {
 					break
@@ -62,7 +67,9 @@ func (w *workflowEnv) operate(hook run.Failpoint, name string, args proto.Messag
 			_, err = r.Operate(ctx, workflowID, name, args, "a test", 0)
 		}
 		must(w.t, err)
-		rec, err := r.Journal().Follow(ctx, workflowID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+		rec, err := r.Journal().Follow(ctx, workflowID, func(w *workflowv1.Workflow) bool {
+			return workflow.Next(w).Type == workflow.Nothing
+		})
 		must(w.t, err)
 		reason = rec.GetOperation().GetError()
 	})
@@ -85,7 +92,8 @@ func (w *workflowEnv) wantRows(shard, query, want string) {
 	}
 }
 
-// waitStream waits until the source agent's stream status satisfies ok. The status is nil if there is no stream.
+// waitStream waits until the source agent's stream status satisfies ok. The status is nil if there
+// is no stream.
 func (w *workflowEnv) waitStream(what string, ok func(*tabletv1.StreamStatus) bool) {
 	w.t.Helper()
 	w.await(what, func() error {
@@ -93,7 +101,8 @@ func (w *workflowEnv) waitStream(what string, ok func(*tabletv1.StreamStatus) bo
 		if err != nil {
 			return err
 		}
-		res, err := w.dialer.Agent(p.Tablet).GetFullStatus(context.Background(), connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+		res, err := w.dialer.Agent(p.Tablet).GetFullStatus(context.Background(),
+			connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 		if err != nil {
 			return err
 		}
@@ -104,9 +113,11 @@ func (w *workflowEnv) waitStream(what string, ok func(*tabletv1.StreamStatus) bo
 	})
 }
 
-const listTablesSQL = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() ORDER BY BINARY table_name"
+const listTablesSQL = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() ORDER BY " +
+	"BINARY table_name"
 
-// wantCreateRejected creates a schema object on the given shards and checks that creating the workflow fails with the given reason.
+// wantCreateRejected creates a schema object on the given shards and checks that creating the
+// workflow fails with the given reason.
 func (w *workflowEnv) wantCreateRejected(reason, kind, definition string, on ...string) {
 	for _, shard := range on {
 		must(w.t, w.sql(shard, "CREATE "+kind+" other "+definition))
@@ -114,7 +125,9 @@ func (w *workflowEnv) wantCreateRejected(reason, kind, definition string, on ...
 	w.withRunner(func(ctx context.Context, r *run.Runner) {
 		_, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
 		must(w.t, err)
-		rec, err := r.Journal().Follow(ctx, workflowID, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+		rec, err := r.Journal().Follow(ctx, workflowID, func(w *workflowv1.Workflow) bool {
+			return workflow.Next(w).Type == workflow.Nothing
+		})
 		if rec.GetState() != workflowv1.State_STATE_FAILED || !strings.Contains(rec.String(), reason) {
 			w.t.Errorf("with a %s: %v (%v)", kind, rec, err)
 		}
@@ -135,7 +148,9 @@ func (w *workflowEnv) rejectsUnsupportedObjects(flavor string) {
 	_, err = w.topo.PutVSchema(w.t.Context(), "shop", &topov1.VSchema{Json: &more}, rev)
 	must(w.t, err)
 	must(w.t, w.sql(highShard, "CREATE TABLE other (id INT PRIMARY KEY, e ENUM('?'))"))
-	w.wantCreateRejected(highShard+": PLR1716: refused: table other is there already, with an ENUM", "TABLE", "(id INT PRIMARY KEY, e ENUM('😀'))", sourceShard, lowShard) // the first target's table is accepted
+	// The first target's table is accepted.
+	w.wantCreateRejected(highShard+": PLR1716: refused: table other is there already, with an ENUM", "TABLE",
+		"(id INT PRIMARY KEY, e ENUM('😀'))", sourceShard, lowShard)
 	must(w.t, w.sql(highShard, "DROP TABLE other"))
 	_, rev, err = w.topo.VSchema(w.t.Context(), "shop")
 	must(w.t, err)
@@ -149,10 +164,13 @@ func (w *workflowEnv) concurrentCreates() {
 		var all sync.WaitGroup
 		for _, name := range names {
 			all.Go(func() {
-				if _, err := r.Begin(ctx, w.request(name, []string{sourceShard}, []string{lowShard, highShard})); err != nil {
+				if _, err := r.Begin(ctx,
+					w.request(name, []string{sourceShard}, []string{lowShard, highShard})); err != nil {
 					return
 				}
-				rec, err := r.Journal().Follow(ctx, name, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+				rec, err := r.Journal().Follow(ctx, name, func(w *workflowv1.Workflow) bool {
+					return workflow.Next(w).Type == workflow.Nothing
+				})
 				if err == nil && rec.GetState() == workflowv1.State_STATE_RESTING {
 					won <- name
 				}
@@ -182,16 +200,23 @@ func (w *workflowEnv) cancelKeepsExistingTables() {
 	must(w.t, errors.Join(w.sql(lowShard, "DROP TABLE item"), w.sql(highShard, "DROP TABLE mine")))
 }
 
-// cancelDuringCopy blocks the copy at the last rows of a table and cancels there. One run keeps the copied rows, and the other creates the indexes before copying.
+// cancelDuringCopy blocks the copy at the last rows of a table and cancels there. One run keeps the
+// copied rows, and the other creates the indexes before copying.
 func (w *workflowEnv) cancelDuringCopy() {
-	must(w.t, w.sql(sourceShard, "ALTER TABLE item ADD KEY name (name)", "INSERT INTO item SELECT a.id * 1000 + b.id, 'more' FROM item a, item b WHERE b.id <= 200"))
-	const indexes = "SELECT COUNT(*) FROM information_schema.statistics WHERE table_schema = 'shop' AND index_name = 'name'"
+	must(w.t, w.sql(sourceShard, "ALTER TABLE item ADD KEY name (name)",
+		"INSERT INTO item SELECT a.id * 1000 + b.id, 'more' FROM item a, item b WHERE b.id <= 200"))
+	const indexes = "SELECT COUNT(*) FROM information_schema.statistics WHERE table_schema = 'shop' AND " +
+		"index_name = 'name'"
 	for _, keep := range []bool{true, false} {
 		lockConn, err := w.dial(lowShard, w.creds.DBA)
 		must(w.t, err)
 		defer lockConn.Close()
 		w.withHookedRunner(func(p run.Point) (err error) {
-			for _, sql := range []string{"BEGIN", "INSERT INTO item SELECT 500000 + n, '' FROM (SELECT 1 n UNION SELECT 2 UNION SELECT 3 UNION SELECT 4 UNION SELECT 5 UNION SELECT 6 UNION SELECT 7) s"} {
+			for _, sql := range []string{
+				"BEGIN",
+				"INSERT INTO item SELECT 500000 + n, '' FROM (SELECT 1 n UNION SELECT 2 UNION SELECT 3 UNION SELECT " +
+					"4 UNION SELECT 5 UNION SELECT 6 UNION SELECT 7) s",
+			} {
 				if p.Step == "start" && p.At == run.BeforeDo && err == nil {
 					_, err = lockConn.Exec(context.Background(), sql)
 				}
@@ -202,7 +227,9 @@ func (w *workflowEnv) cancelDuringCopy() {
 			req.Spec.(*reshardv1.ReshardSpec).EarlyIndexes = proto.Bool(!keep)
 			_, err := r.Begin(ctx, req)
 			w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
-			w.waitStream("rows are copied", func(s *tabletv1.StreamStatus) bool { return s.GetTableRows() > 0 && s.GetBytes() > 0 })
+			w.waitStream("rows are copied", func(s *tabletv1.StreamStatus) bool {
+				return s.GetTableRows() > 0 && s.GetBytes() > 0
+			})
 			w.wantRows(highShard, indexes, map[bool]string{true: "0", false: "1"}[keep])
 			_, err = r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{KeepData: &keep}, "a test")
 			w.waitStream("the stream ends", func(s *tabletv1.StreamStatus) bool { return s == nil })
@@ -211,7 +238,8 @@ func (w *workflowEnv) cancelDuringCopy() {
 		if keep {
 			w.wantRows(lowShard, "SELECT COUNT(*) BETWEEN 1 AND 50400 AND MAX(id) <= 500000 FROM item", "1")
 			w.wantRows(lowShard, indexes, "1")
-			must(w.t, errors.Join(w.sql(lowShard, "DROP TABLE item, country"), w.sql(highShard, "DROP TABLE item, country")))
+			must(w.t,
+				errors.Join(w.sql(lowShard, "DROP TABLE item, country"), w.sql(highShard, "DROP TABLE item, country")))
 		}
 	}
 	must(w.t, w.sql(sourceShard, "DELETE FROM item WHERE id > 500", "ALTER TABLE item DROP KEY name"))
@@ -232,7 +260,9 @@ func (w *workflowEnv) pauseAndStreamErrors() {
 	w.stopAgent(highShard)
 	w.killServer(highShard)
 	must(w.t, w.sql(sourceShard, "DELETE FROM item WHERE id > 300"))
-	w.waitStream("a retryable error", func(s *tabletv1.StreamStatus) bool { return s.GetError() != "" && !s.GetErrorPermanent() })
+	w.waitStream("a retryable error", func(s *tabletv1.StreamStatus) bool {
+		return s.GetError() != "" && !s.GetErrorPermanent()
+	})
 	w.startAgent(highShard)
 	w.await("the stream recovers", func() error { return w.checkTargetRowCount("SELECT id FROM item", 300) })
 	must(w.t, w.sql(sourceShard, "ALTER TABLE item COMMENT 'altered'"))
@@ -255,10 +285,13 @@ type laggingAgent struct {
 	tabletv1connect.UnimplementedTabletServiceHandler
 }
 
-func (laggingAgent) GetFullStatus(context.Context, *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
+func (laggingAgent) GetFullStatus(
+	context.Context, *connect.Request[tabletv1.GetFullStatusRequest],
+) (*connect.Response[tabletv1.GetFullStatusResponse], error) {
 	return connect.NewResponse(&tabletv1.GetFullStatusResponse{Status: &tabletv1.FullStatus{
-		Capabilities: &tabletv1.Capabilities{Names: []string{"streams_1"}}, Lag: &tabletv1.LagStatus{HeartbeatLag: durationpb.New(time.Minute)},
-		Replication: &tabletv1.ReplicationStatus{Receiver: proto.String("Yes"), Applier: proto.String("Yes")},
+		Capabilities: &tabletv1.Capabilities{Names: []string{"streams_1"}},
+		Lag:          &tabletv1.LagStatus{HeartbeatLag: durationpb.New(time.Minute)},
+		Replication:  &tabletv1.ReplicationStatus{Receiver: proto.String("Yes"), Applier: proto.String("Yes")},
 	}}), nil
 }
 
@@ -288,7 +321,8 @@ func (w *workflowEnv) throttlesOnReplicaLag() {
 	w.mustOperate(run.CancelOperation, nil)
 }
 
-// checkBacklogThrottled checks that a backlog of old changes is throttled by a lagging replica, but only for a limited time and not during an operation.
+// checkBacklogThrottled checks that a backlog of old changes is throttled by a lagging replica, but
+// only for a limited time and not during an operation.
 func (w *workflowEnv) checkBacklogThrottled(alias string) {
 	const aMinuteAgo = "SET timestamp = UNIX_TIMESTAMP() - 60" // binlog events carry the session timestamp
 	// A restart resets the stream's view of replica lag and its accumulated wait time.
@@ -298,7 +332,9 @@ func (w *workflowEnv) checkBacklogThrottled(alias string) {
 		w.mustOperate(migrate.Resume, nil)
 	}
 	restartStream()
-	must(w.t, w.sql(sourceShard, aMinuteAgo, "INSERT INTO item SELECT a.id * 1000 + b.id, 'more' FROM item a, item b WHERE b.id <= 10"))
+	must(w.t,
+		w.sql(sourceShard, aMinuteAgo,
+			"INSERT INTO item SELECT a.id * 1000 + b.id, 'more' FROM item a, item b WHERE b.id <= 10"))
 	w.waitStream("the backlog is throttled", func(s *tabletv1.StreamStatus) bool {
 		waits := strings.Contains(s.GetWaitsFor(), alias)
 		if waits && !s.GetCopied() {
@@ -306,7 +342,9 @@ func (w *workflowEnv) checkBacklogThrottled(alias string) {
 		}
 		return waits
 	})
-	w.await("the backlog is applied although the replica still lags", func() error { return w.checkTargetRowCount("SELECT id FROM item", 5500) })
+	w.await("the backlog is applied although the replica still lags", func() error {
+		return w.checkTargetRowCount("SELECT id FROM item", 5500)
+	})
 
 	restartStream()
 	writeDuringVerify := sync.OnceValue(func() error {
@@ -319,7 +357,8 @@ func (w *workflowEnv) checkBacklogThrottled(alias string) {
 		})
 		return err
 	})
-	reason := w.operate(func(run.Point) error { _ = writeDuringVerify(); return nil }, migrate.Verify, nil) // its error is checked below
+	// Its error is checked below.
+	reason := w.operate(func(run.Point) error { _ = writeDuringVerify(); return nil }, migrate.Verify, nil)
 	if err := writeDuringVerify(); reason != "" || err != nil {
 		w.t.Errorf("verify error %q; concurrent write: %v", reason, err)
 	}
@@ -336,36 +375,47 @@ func (w *workflowEnv) acceptsWrites(shard string) bool {
 	return err == nil
 }
 
-// switchWithObstacles checks that a prepared XA transaction rolls a switch back, while unreachable tablets do not. The source and targets must never accept writes at the same time. After the switch, cancel is rejected and the removed shard must not reappear.
+// switchWithObstacles checks that a prepared XA transaction rolls a switch back, while unreachable
+// tablets do not. The source and targets must never accept writes at the same time. After the
+// switch, cancel is rejected and the removed shard must not reappear.
 func (w *workflowEnv) switchWithObstacles() {
 	ctx := w.t.Context()
 	must(w.t, w.sql(sourceShard, "CREATE DATABASE elsewhere", "CREATE TABLE elsewhere.t (id INT PRIMARY KEY)"))
 	w.create()
 	const unlogged = "SET sql_log_bin = 0" // or the stream would stall on XA before the switch starts
 	checkSingleWriter := func(p run.Point) error {
-		// Check the source last: during a switch it can only stop accepting writes, and the targets can only start.
+		// Check the source last: during a switch it can only stop accepting writes, and the targets
+		// can only start.
 		if (w.acceptsWrites(lowShard) || w.acceptsWrites(highShard)) && w.acceptsWrites(sourceShard) {
 			w.t.Errorf("source and target both accept writes at %v", p)
 		}
 		return nil
 	}
-	must(w.t, w.sql(sourceShard, unlogged, "XA START 'x'", "INSERT INTO elsewhere.t VALUES (1)", "XA END 'x'", "XA PREPARE 'x'"))
-	if reason := w.operate(checkSingleWriter, migrate.Switch, skipVerify()); !strings.Contains(reason, "XA") || !w.acceptsWrites(sourceShard) {
-		w.t.Fatalf("switch with a prepared transaction returned %q; source accepts writes: %v", reason, w.acceptsWrites(sourceShard))
+	must(w.t, w.sql(sourceShard, unlogged, "XA START 'x'", "INSERT INTO elsewhere.t VALUES (1)", "XA END 'x'",
+		"XA PREPARE 'x'"))
+	if reason := w.operate(checkSingleWriter, migrate.Switch, skipVerify()); !strings.Contains(reason, "XA") ||
+		!w.acceptsWrites(sourceShard) {
+		w.t.Fatalf("switch with a prepared transaction returned %q; source accepts writes: %v",
+			reason, w.acceptsWrites(sourceShard))
 	}
 	must(w.t, w.sql(sourceShard, unlogged, "XA COMMIT 'x'"))
 
 	var absent []string
 	for _, shard := range []string{sourceShard, lowShard} {
-		for _, kind := range []topov1.TabletType{topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_BACKUP, topov1.TabletType_TABLET_TYPE_RESTORE} {
+		for _, kind := range []topov1.TabletType{
+			topov1.TabletType_TABLET_TYPE_REPLICA, topov1.TabletType_TABLET_TYPE_BACKUP,
+			topov1.TabletType_TABLET_TYPE_RESTORE,
+		} {
 			absent = append(absent, w.register(shard, kind, servers.FreePort(w.t)))
 		}
 	}
-	if reason := w.operate(checkSingleWriter, migrate.Switch, &reshardv1.SwitchArgs{}); reason != "" || !w.acceptsWrites(lowShard) {
+	if reason := w.operate(checkSingleWriter, migrate.Switch, &reshardv1.SwitchArgs{}); reason != "" ||
+		!w.acceptsWrites(lowShard) {
 		w.t.Fatalf("switch with unreachable tablets returned %q", reason)
 	}
 	w.withRunner(func(ctx context.Context, r *run.Runner) {
-		if _, err := r.Cancel(ctx, workflowID, nil, "a test"); !errcode.Has(err, errcode.WorkflowNoReturn) || !strings.Contains(err.Error(), "reverse-traffic") {
+		if _, err := r.Cancel(ctx, workflowID, nil, "a test"); !errcode.Has(err, errcode.WorkflowNoReturn) ||
+			!strings.Contains(err.Error(), "reverse-traffic") {
 			w.t.Errorf("cancel after the switch: %v", err)
 		}
 	})
@@ -381,7 +431,8 @@ func (w *workflowEnv) switchWithObstacles() {
 	must(w.t, w.checkTargetRowCount("SELECT id FROM item", 300))
 }
 
-// TestMoveTablesKeepOptions checks the options of movetables cancel and complete that keep routing rules or data.
+// TestMoveTablesKeepOptions checks the options of movetables cancel and complete that keep routing
+// rules or data.
 func TestMoveTablesKeepOptions(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -406,7 +457,9 @@ func TestMoveTablesKeepOptions(t *testing.T) {
 			must(t, w.sql(sourceShard, "DROP TABLE _item_old"))
 			w.mustOperate(migrate.Complete, rename)
 			w.wantRows(sourceShard, listTablesSQL, "_country_old _item_old")
-			w.wantRows(sourceShard, "SELECT COUNT(*) FROM _item_old UNION ALL SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_schema = 'main'", "500 0")
+			w.wantRows(sourceShard,
+				"SELECT COUNT(*) FROM _item_old UNION ALL SELECT COUNT(*) FROM information_schema.triggers WHERE "+
+					"trigger_schema = 'main'", "500 0")
 			if report := w.orphanReport(); report != "" || slices.Contains(strings.Split(rules(), `"`), "main.item") {
 				t.Errorf("the doctor finds %q, and the rules are %s", report, rules())
 			}

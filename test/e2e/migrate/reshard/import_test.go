@@ -21,7 +21,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestImport adopts an externally managed server under write load as a keyspace, without stopping it. It then moves the tables to a sharded keyspace.
+// TestImport adopts an externally managed server under write load as a keyspace, without stopping
+// it. It then moves the tables to a sharded keyspace.
 func TestImport(t *testing.T) {
 	flavors := servers.Flavors()
 	for i, flavor := range append(flavors, flavors...) {
@@ -34,13 +35,17 @@ func TestImport(t *testing.T) {
 	}
 }
 
-// TestImportFromOlderReleases is like TestImport with other server releases, their default settings and the edge case tables.
+// TestImportFromOlderReleases is like TestImport with other server releases, their default settings
+// and the edge case tables.
 func TestImportFromOlderReleases(t *testing.T) {
 	if len(servers.OlderBinaries()) == 0 {
 		t.Skip("no other server releases are configured; list them in PELORUS_OLDER_MYSQLD (see CONTRIBUTING.md)")
 	}
-	// The default max_allowed_packet is too small for the largest rows, and MariaDB 10.5 has no UUID type.
-	tables := slices.DeleteFunc(slices.Clone(edgeCases), func(tc edgeCase) bool { return tc.onlyFlavor == servers.MariaDB || tc.name == "large" })
+	// The default max_allowed_packet is too small for the largest rows, and MariaDB 10.5 has no
+	// UUID type.
+	tables := slices.DeleteFunc(slices.Clone(edgeCases), func(tc edgeCase) bool {
+		return tc.onlyFlavor == servers.MariaDB || tc.name == "large"
+	})
 	for _, binary := range servers.OlderBinaries() {
 		t.Run(filepath.Base(filepath.Dir(filepath.Dir(binary))), func(t *testing.T) {
 			flavor := servers.FlavorOf(binary)
@@ -49,16 +54,22 @@ func TestImportFromOlderReleases(t *testing.T) {
 	}
 }
 
-// TestImportRejectsHashedUniqueKey checks that a target is rejected if its reported version mishandles REPLACE with a hashed unique key, even if the source's version does not.
+// TestImportRejectsHashedUniqueKey checks that a target is rejected if its reported version
+// mishandles REPLACE with a hashed unique key, even if the source's version does not.
 func TestImportRejectsHashedUniqueKey(t *testing.T) {
 	t.Parallel()
 	sourceAddr := servers.Start(t, servers.MariaDB).Addr
-	execOn(t, openExternal(t, sourceAddr, ""), "CREATE DATABASE legacy", "CREATE TABLE legacy.page (id INT PRIMARY KEY, url TEXT UNIQUE)")
-	const config = "{flavor: mariadb, server_options: [version = 10.11.7-MariaDB], keyspaces: [{name: shop, shards: ['-'], replicas: 0, durability: none}]}"
+	execOn(t, openExternal(t, sourceAddr, ""), "CREATE DATABASE legacy",
+		"CREATE TABLE legacy.page (id INT PRIMARY KEY, url TEXT UNIQUE)")
+	const config = "{flavor: mariadb, server_options: [version = 10.11.7-MariaDB], keyspaces: [{name: shop, shards: " +
+		"['-'], replicas: 0, durability: none}]}"
 	fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Config: config})}
 	fx.Pelorus("keyspace", "create", "legacy", "--shards=-", "--durability=none")
 	fx.adopt(sourceAddr, "legacy", "zone1-9001")
-	fx.WaitFor("the source to become primary", func() error { _, err := fx.Try("shard", "init", "legacy/-"); return err })
+	fx.WaitFor("the source to become primary", func() error {
+		_, err := fx.Try("shard", "init", "legacy/-")
+		return err
+	})
 	out, err := fx.Try("movetables", "create", "shop.import", "--source=legacy", "--all-tables", "--wait")
 	if err == nil || !strings.Contains(out+err.Error(), "key url of table page") {
 		t.Fatalf("the import was not rejected because of the key: %s (%v)", out, err)
@@ -69,18 +80,28 @@ func TestImportRejectsHashedUniqueKey(t *testing.T) {
 	}
 }
 
-// runImport creates a database with the given additional tables on an external server and moves it to a cluster. It switches traffic, reverses it and switches again. Each switch verifies all rows.
+// runImport creates a database with the given additional tables on an external server and moves it
+// to a cluster. It switches traffic, reverses it and switches again. Each switch verifies all rows.
 func runImport(t *testing.T, sourceAddr, flavor string, tableCases []edgeCase) {
 	const rows = 50
 	direct := openExternal(t, sourceAddr, "")
-	for _, s := range []string{"CREATE DATABASE shopping CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci", "CREATE TABLE shopping.item (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, name VARCHAR(50) NOT NULL, n INT NOT NULL, pad VARCHAR(200) NOT NULL, KEY name (name))"} {
+	for _, s := range []string{
+		"CREATE DATABASE shopping CHARACTER SET utf8mb4 COLLATE utf8mb4_unicode_ci",
+		"CREATE TABLE shopping.item (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, name VARCHAR(50) NOT NULL, n INT NOT " +
+			"NULL, pad VARCHAR(200) NOT NULL, KEY name (name))",
+	} {
 		execOn(t, direct, s)
 	}
 	direct = openExternal(t, sourceAddr, "shopping")
 	fill(t, direct, seedRows)
 	m := startModel(t, direct, seedRows)
 
-	fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{"--keyspace=shop", "--shards=-80,80-", "--replicas=0"}})}
+	fx := &fixture{
+		t: t,
+		Cluster: cluster.Start(t, cluster.Options{
+			Flavor: flavor, Args: []string{"--keyspace=shop", "--shards=-80,80-", "--replicas=0"},
+		}),
+	}
 	fx.db = fx.DB("shop")
 	fx.exec("ALTER VSCHEMA CREATE VINDEX hash USING xxhash", "ALTER VSCHEMA ON item ADD VINDEX hash(id)")
 	for _, tc := range tableCases {
@@ -102,7 +123,9 @@ func runImport(t *testing.T, sourceAddr, flavor string, tableCases []edgeCase) {
 	})
 	fx.Pelorus("shard", "init", "legacy/-")
 	legacy := fx.DB("legacy")
-	fx.WaitFor("the keyspace at the gateway", func() error { return legacy.QueryRow("SELECT 1 FROM item LIMIT 1").Scan(new(int)) })
+	fx.WaitFor("the keyspace at the gateway", func() error {
+		return legacy.QueryRow("SELECT 1 FROM item LIMIT 1").Scan(new(int))
+	})
 
 	// From now on the application connects through the gateway.
 	m.switchDB(legacy)
@@ -129,7 +152,10 @@ func runImport(t *testing.T, sourceAddr, flavor string, tableCases []edgeCase) {
 func collations(t *testing.T, db *sql.DB, table string) string {
 	t.Helper()
 	var all sql.NullString
-	must(t, db.QueryRow("SELECT GROUP_CONCAT(collation_name ORDER BY ordinal_position) FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name = '"+table+"'").Scan(&all))
+	must(t,
+		db.QueryRow(
+			"SELECT GROUP_CONCAT(collation_name ORDER BY ordinal_position) FROM information_schema.columns WHERE "+
+				"table_schema = DATABASE() AND table_name = '"+table+"'").Scan(&all))
 	return strings.ReplaceAll(all.String, "utf8_", "utf8mb3_")
 }
 
@@ -160,7 +186,8 @@ func execOn(t *testing.T, db *sql.DB, statements ...string) {
 	}
 }
 
-// adopt adds an external server as an operator would: it creates the DBA account and starts an agent.
+// adopt adds an external server as an operator would: it creates the DBA account and starts an
+// agent.
 func (fx *fixture) adopt(addr, keyspace, alias string) {
 	fx.t.Helper()
 	file := filepath.Join(fx.Dir, "credentials.yaml")
@@ -181,7 +208,8 @@ func (fx *fixture) adopt(addr, keyspace, alias string) {
 	if err != nil {
 		fx.t.Fatal(err)
 	}
-	cmd := exec.Command(fx.Bin, "tablet", "--alias="+alias, "--keyspace="+keyspace, "--shard=-", "--adopt="+addr, "--dir="+filepath.Join(fx.t.TempDir(), "agent"),
+	cmd := exec.Command(fx.Bin, "tablet", "--alias="+alias, "--keyspace="+keyspace, "--shard=-", "--adopt="+addr,
+		"--dir="+filepath.Join(fx.t.TempDir(), "agent"),
 		"--etcd="+etcd, "--credentials="+file, "--port="+strconv.Itoa(servers.FreePort(fx.t)))
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

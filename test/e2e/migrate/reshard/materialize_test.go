@@ -10,7 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestMaterialize materializes sums and counts of a sharded table under write load into another keyspace. They must stay correct until the workflow is canceled.
+// TestMaterialize materializes sums and counts of a sharded table under write load into another
+// keyspace. They must stay correct until the workflow is canceled.
 func TestMaterialize(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -21,13 +22,17 @@ keyspaces:
   - {name: reports, shards: ["0"], replicas: 0}
 `})}
 			fx.db = fx.DB("shop")
-			fx.Pelorus("schema", "apply", "shop", "--sql", itemDDL+"; ALTER TABLE item ADD UNIQUE (name, id)") // a second unique key forces UPDATE instead of REPLACE
+			// A second unique key forces UPDATE instead of REPLACE.
+			fx.Pelorus("schema", "apply", "shop", "--sql", itemDDL+"; ALTER TABLE item ADD UNIQUE (name, id)")
 			fx.exec("ALTER VSCHEMA CREATE VINDEX hash USING xxhash", "ALTER VSCHEMA ON item ADD VINDEX hash(id)")
 			fill(t, fx.db, seedRows)
 			m := startModel(t, fx.db, seedRows)
-			const query = "SELECT LEFT(name, 6) AS kind, COUNT(*) AS how_many, SUM(n) AS total, COUNT(NULLIF(n, 0)) AS touched FROM item WHERE id % 10 < 5 GROUP BY kind"
-			fx.Pelorus("materialize", "create", "reports.kinds", "--source=shop", "--query="+query, "--into=kinds", "--wait")
-			fx.Pelorus("materialize", "create", "reports.names", "--source=shop", "--query=SELECT id, UPPER(name) AS name FROM item WHERE n > 1", "--into=names", "--wait")
+			const query = "SELECT LEFT(name, 6) AS kind, COUNT(*) AS how_many, SUM(n) AS total, COUNT(NULLIF(n, 0)) " +
+				"AS touched FROM item WHERE id % 10 < 5 GROUP BY kind"
+			fx.Pelorus("materialize", "create", "reports.kinds", "--source=shop", "--query="+query,
+				"--into=kinds", "--wait")
+			fx.Pelorus("materialize", "create", "reports.names", "--source=shop",
+				"--query=SELECT id, UPPER(name) AS name FROM item WHERE n > 1", "--into=names", "--wait")
 			m.stopAndCheck()
 			reports := fx.DB("reports")
 			waitEqual := func(source, result string) {
@@ -40,7 +45,9 @@ keyspaces:
 					return nil
 				})
 			}
-			waitEqual("SELECT CONCAT_WS(' ', LEFT(name, 6), COUNT(*), SUM(n), COUNT(NULLIF(n, 0))) FROM item WHERE id % 10 < 5 GROUP BY LEFT(name, 6)", "SELECT CONCAT_WS(' ', kind, how_many, total, touched) FROM kinds")
+			waitEqual("SELECT CONCAT_WS(' ', LEFT(name, 6), COUNT(*), SUM(n), COUNT(NULLIF(n, 0))) FROM item WHERE "+
+				"id % 10 < 5 GROUP BY LEFT(name, 6)",
+				"SELECT CONCAT_WS(' ', kind, how_many, total, touched) FROM kinds")
 			waitEqual("SELECT CONCAT(id, UPPER(name)) FROM item WHERE n > 1", "SELECT CONCAT(id, name) FROM names")
 			fx.Pelorus("materialize", "verify", "reports.kinds", "--wait")
 			fx.Pelorus("materialize", "cancel", "reports.kinds", "--keep-data", "--wait")

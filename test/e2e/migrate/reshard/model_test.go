@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// numWriters writers each modify their own rows every writeInterval, for a total of 200 rows per second.
+	// numWriters writers each modify their own rows every writeInterval, for a total of 200 rows
+	// per second.
 	numWriters    = 4
 	writeInterval = time.Second * numWriters / 200
 	// statementTimeout limits each statement. Exceeding it is an error.
@@ -22,9 +23,11 @@ const (
 )
 
 // itemDDL creates a table with rows of about 200 bytes.
-const itemDDL = "CREATE TABLE item (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, name VARCHAR(50) NOT NULL, n INT NOT NULL, pad VARCHAR(200) NOT NULL, KEY name (name))"
+const itemDDL = "CREATE TABLE item (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, name VARCHAR(50) NOT NULL, n INT NOT " +
+	"NULL, pad VARCHAR(200) NOT NULL, KEY name (name))"
 
-// model inserts, updates and deletes rows of the table item and tracks their expected values. It uses autocommit statements, so none may fail.
+// model inserts, updates and deletes rows of the table item and tracks their expected values. It
+// uses autocommit statements, so none may fail.
 type model struct {
 	t           testing.TB
 	db          *sql.DB
@@ -145,7 +148,8 @@ func (m *model) expected(id uint64) int {
 	return deleted
 }
 
-// exec runs a statement to completion even if the model is stopping, because its outcome would otherwise be unknown.
+// exec runs a statement to completion even if the model is stopping, because its outcome would
+// otherwise be unknown.
 func (m *model) exec(id uint64, statement string, n int) {
 	m.pauseMu.RLock()
 	defer m.pauseMu.RUnlock()
@@ -161,7 +165,8 @@ func (m *model) exec(id uint64, statement string, n int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err != nil {
-		m.errors = append(m.errors, fmt.Sprintf("%s (%d), at %s: %v", statement, id, time.Now().Format(time.TimeOnly), err))
+		m.errors = append(m.errors,
+			fmt.Sprintf("%s (%d), at %s: %v", statement, id, time.Now().Format(time.TimeOnly), err))
 		return
 	}
 	m.rows[id] = n
@@ -181,7 +186,8 @@ func (m *model) compare() {
 			m.t.Errorf("client error: %s", e)
 		}
 	}
-	rows, err := m.db.Query("SELECT id, n, CASE WHEN id < ? AND n = 0 THEN name = CONCAT('item ', id) AND LENGTH(pad) = 150 ELSE 1 END FROM item", m.initialRows)
+	rows, err := m.db.Query("SELECT id, n, CASE WHEN id < ? AND n = 0 THEN name = CONCAT('item ', id) AND "+
+		"LENGTH(pad) = 150 ELSE 1 END FROM item", m.initialRows)
 	if err != nil {
 		m.t.Fatal(err)
 	}

@@ -29,13 +29,15 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// otherWorkflowsVSchema has tables for materialized queries and a table with a write-only lookup vindex.
+// otherWorkflowsVSchema has tables for materialized queries and a table with a write-only lookup
+// vindex.
 const otherWorkflowsVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "xxhash"},
 	"by_name": {"type": "consistent_lookup", "owner": "parcel", "params": {"table": "shop.parcel_name", "from": "name", "to": "keyspace_id", "write_only": "true"}}}, "tables": {
 	"names": {"column_vindexes": [{"column": "id", "name": "hash"}]}, "later": {"column_vindexes": [{"column": "id", "name": "hash"}]},
 	"parcel": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "name", "name": "by_name"}]}, "parcel_name": {"column_vindexes": [{"column": "name", "name": "hash"}]}}}`
 
-// TestSweepOtherWorkflows is like TestSweep for materialize, verify and backfill. Short runs pick one flavor at random.
+// TestSweepOtherWorkflows is like TestSweep for materialize, verify and backfill. Short runs pick
+// one flavor at random.
 func TestSweepOtherWorkflows(t *testing.T) {
 	flavors := servers.Flavors()
 	if !testenv.AtLeast(testenv.Long) {
@@ -46,8 +48,13 @@ func TestSweepOtherWorkflows(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, mainKeyspace)
 			w.resetVSchema()
 			deps := migrate.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream}
-			compiled := func(ctx context.Context) (*vschema.Cluster, error) { return control.CompileVSchemas(ctx, w.topo) }
-			sweep := func(name string, prepare func(), start func(context.Context, *run.Runner) error, state func() (string, error)) {
+			compiled := func(ctx context.Context) (*vschema.Cluster, error) {
+				return control.CompileVSchemas(ctx, w.topo)
+			}
+			sweep := func(
+				name string, prepare func(), start func(context.Context, *run.Runner) error,
+				state func() (string, error),
+			) {
 				t.Run(name, func(t *testing.T) {
 					workflowtest.Sweep(t, sweepOptions(), func(t *testing.T) workflowtest.Trial {
 						w.t = t
@@ -55,7 +62,9 @@ func TestSweepOtherWorkflows(t *testing.T) {
 						prepare()
 						return workflowtest.Trial{
 							Topo: w.topo, Kind: w.kind, Disturb: w.disturbances(),
-							Start: func(ctx context.Context, r *run.Runner) (string, error) { return workflowID, start(ctx, r) },
+							Start: func(ctx context.Context, r *run.Runner) (string, error) {
+								return workflowID, start(ctx, r)
+							},
 							State: func(*testing.T) (text string) {
 								w.pendingRestarts.Wait()
 								w.await("the state settles", func() (err error) { text, err = state(); return err })
@@ -72,11 +81,13 @@ func TestSweepOtherWorkflows(t *testing.T) {
 
 			w.kindOverride = materialize.Kinds(deps)[0]
 			t.Run("priority", func(t *testing.T) { w.t = t; w.checkCopyPriority() })
-			sweep("materialize", func() { w.cancelIfActive(workflowID) }, begin(materializeRequest(workflowID, "names", 0)), w.materializeState)
+			sweep("materialize", func() { w.cancelIfActive(workflowID) },
+				begin(materializeRequest(workflowID, "names", 0)), w.materializeState)
 			sweep("materialize cancel", func() {
 				w.cancelIfActive(workflowID)
 				w.withRunner(func(ctx context.Context, r *run.Runner) {
-					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, begin(materializeRequest(workflowID, "names", 0))(ctx, r))
+					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING,
+						begin(materializeRequest(workflowID, "names", 0))(ctx, r))
 				})
 			}, func(ctx context.Context, r *run.Runner) error {
 				_, err := r.Cancel(ctx, workflowID, nil, "a test")
@@ -84,29 +95,44 @@ func TestSweepOtherWorkflows(t *testing.T) {
 			}, w.materializeState)
 			w.cancelIfActive(workflowID)
 
-			for _, shard := range []string{lowShard, highShard} { // each row is on both shards, so one copy is misplaced
+			for _, shard := range []string{lowShard, highShard} {
+				// Each row is on both shards, so one copy is misplaced.
 				must(t, w.sql(shard, "CREATE TABLE parcel (id BIGINT PRIMARY KEY, name VARCHAR(50) NOT NULL)",
-					"CREATE TABLE parcel_name (name VARCHAR(50) NOT NULL, keyspace_id VARBINARY(128) NOT NULL, PRIMARY KEY (name, keyspace_id))",
-					"INSERT INTO parcel WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < 300) SELECT i, CONCAT('parcel ', i) FROM n"))
+					"CREATE TABLE parcel_name (name VARCHAR(50) NOT NULL, keyspace_id VARBINARY(128) NOT NULL, "+
+						"PRIMARY KEY (name, keyspace_id))",
+					"INSERT INTO parcel WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < "+
+						"300) SELECT i, CONCAT('parcel ', i) FROM n"))
 			}
 			w.kindOverride = verify.Kinds(verify.Deps{Topo: w.topo, Login: w.creds.Stream, VSchema: compiled})[0]
 			sweep("verify", func() { w.deleteWorkflowRecord() },
-				begin(run.Request{ID: workflowID, Kind: verify.Kind, Title: "test", By: "a test", Spec: &reshardv1.VerifySpec{Keyspace: proto.String("shop")}}), w.verifyState)
+				begin(run.Request{
+					ID: workflowID, Kind: verify.Kind, Title: "test", By: "a test",
+					Spec: &reshardv1.VerifySpec{Keyspace: proto.String("shop")},
+				}), w.verifyState)
 
 			w.kindOverride = backfill.Kinds(backfill.Deps{Deps: deps, VSchema: compiled})[0]
 			sweep("backfill", func() {
 				w.resetVSchema()
 				w.await("the lookup table is empty", func() error {
-					return errors.Join(w.sql(lowShard, "TRUNCATE parcel_name"), w.sql(highShard, "TRUNCATE parcel_name"))
+					return errors.Join(w.sql(lowShard, "TRUNCATE parcel_name"),
+						w.sql(highShard, "TRUNCATE parcel_name"))
 				})
-			}, begin(run.Request{ID: workflowID, Kind: backfill.Kind, Title: "test", By: "a test", Spec: &reshardv1.BackfillSpec{Keyspace: proto.String("shop"), Vindex: proto.String("by_name")}}), w.backfillState)
+			}, begin(run.Request{
+				ID: workflowID, Kind: backfill.Kind, Title: "test", By: "a test",
+				Spec: &reshardv1.BackfillSpec{Keyspace: proto.String("shop"), Vindex: proto.String("by_name")},
+			}), w.backfillState)
 
 			t.Run("a feed ends when its shard stops serving without a cutover", func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 				defer cancel()
-				err := changefeed.Deps{Migrate: deps, Agent: w.dialer.Changes}.Watch(ctx, &controlv1.WatchChangesRequest{Keyspace: proto.String(mainKeyspace)}, func(*controlv1.WatchChangesResponse) error {
-					return w.topo.UpdateShard(ctx, mainKeyspace, sourceShard, func(s *topov1.Shard) error { s.Serving = proto.Bool(false); return nil })
-				})
+				err := changefeed.Deps{Migrate: deps, Agent: w.dialer.Changes}.Watch(ctx,
+					&controlv1.WatchChangesRequest{Keyspace: proto.String(mainKeyspace)},
+					func(*controlv1.WatchChangesResponse) error {
+						return w.topo.UpdateShard(ctx, mainKeyspace, sourceShard, func(s *topov1.Shard) error {
+							s.Serving = proto.Bool(false)
+							return nil
+						})
+					})
 				if !strings.Contains(err.Error(), "serves no more") {
 					t.Error(err)
 				}
@@ -125,8 +151,9 @@ func (w *workflowEnv) resetVSchema() {
 // materializeRequest returns a request to materialize the item names into a table.
 func materializeRequest(name, into string, priority int32) run.Request {
 	return run.Request{ID: name, Kind: materialize.Kind, Title: "test", By: "a test", Spec: &reshardv1.MaterializeSpec{
-		Source: proto.String(mainKeyspace), Target: proto.String("shop"), SourceShards: []string{sourceShard}, TargetShards: []string{lowShard, highShard},
-		Query: proto.String("SELECT id, UPPER(name) AS name FROM item"), Into: &into, Priority: &priority,
+		Source: proto.String(mainKeyspace), Target: proto.String("shop"), SourceShards: []string{sourceShard},
+		TargetShards: []string{lowShard, highShard},
+		Query:        proto.String("SELECT id, UPPER(name) AS name FROM item"), Into: &into, Priority: &priority,
 	}}
 }
 
@@ -154,10 +181,14 @@ func (w *workflowEnv) targetRows(query string) ([]string, error) {
 	return append(a, b...), errors.Join(err, otherErr)
 }
 
-// materializeState describes the objects of a materialized query. It returns an error until all rows are copied or the workflow is gone.
+// materializeState describes the objects of a materialized query. It returns an error until all
+// rows are copied or the workflow is gone.
 func (w *workflowEnv) materializeState() (string, error) {
-	objects, err := w.targetRows("SELECT table_name FROM information_schema.tables WHERE table_schema = 'shop' UNION ALL SELECT CONCAT(COUNT(*), ' triggers') FROM information_schema.triggers " +
-		"WHERE trigger_schema = 'shop' UNION ALL SELECT CONCAT(COUNT(*), ' streams') FROM _pelorus.stream ORDER BY 1")
+	objects, err := w.targetRows(
+		"SELECT table_name FROM information_schema.tables WHERE table_schema = 'shop' UNION ALL SELECT " +
+			"CONCAT(COUNT(*), ' triggers') FROM information_schema.triggers " +
+			"WHERE trigger_schema = 'shop' UNION ALL SELECT CONCAT(COUNT(*), ' streams') FROM " +
+			"_pelorus.stream ORDER BY 1")
 	if _, otherErr := w.rows(sourceShard, "SELECT 1"); err != nil || otherErr != nil {
 		return "", errors.Join(err, otherErr)
 	}
@@ -168,7 +199,8 @@ func (w *workflowEnv) materializeState() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return fmt.Sprint(m.GetState(), objects), w.checkTargetRowCount("SELECT id FROM names WHERE name = CONCAT('ITEM ', id)", 500)
+	return fmt.Sprint(m.GetState(), objects),
+		w.checkTargetRowCount("SELECT id FROM names WHERE name = CONCAT('ITEM ', id)", 500)
 }
 
 // checkTargetRowCount returns an error unless a query yields n rows across both shards of shop.
@@ -180,7 +212,8 @@ func (w *workflowEnv) checkTargetRowCount(query string, n int) error {
 	return err
 }
 
-// verifyState describes the verify workflow. If it is done, it must have counted each misplaced row once, however often it was resumed.
+// verifyState describes the verify workflow. If it is done, it must have counted each misplaced row
+// once, however often it was resumed.
 func (w *workflowEnv) verifyState() (string, error) {
 	rec, _, err := w.topo.Workflow(context.Background(), workflowID)
 	if err != nil || rec.GetState() != workflowv1.State_STATE_DONE {
@@ -192,7 +225,8 @@ func (w *workflowEnv) verifyState() (string, error) {
 	return "compared", nil
 }
 
-// backfillState describes whether the lookup vindex is active. An active vindex must cover all rows.
+// backfillState describes whether the lookup vindex is active. An active vindex must cover all
+// rows.
 func (w *workflowEnv) backfillState() (string, error) {
 	rec, _, err := w.topo.VSchema(context.Background(), "shop")
 	if err != nil || strings.Contains(rec.GetJson(), "write_only") {
@@ -201,7 +235,8 @@ func (w *workflowEnv) backfillState() (string, error) {
 	return "used", w.checkTargetRowCount("SELECT name FROM parcel_name", 300)
 }
 
-// checkCopyPriority checks that a copy waits for a higher-priority copy on the same shards and resumes when that one ends.
+// checkCopyPriority checks that a copy waits for a higher-priority copy on the same shards and
+// resumes when that one ends.
 func (w *workflowEnv) checkCopyPriority() {
 	const first, second = "shop.first", "shop.second"
 	lockConn, err := w.dial(lowShard, w.creds.DBA)
@@ -210,12 +245,15 @@ func (w *workflowEnv) checkCopyPriority() {
 	w.withHookedRunner(func(p run.Point) (err error) {
 		if p.Workflow == first && p.Step == "start" && p.At == run.BeforeDo {
 			if _, err = lockConn.Exec(context.Background(), "BEGIN"); err == nil {
-				_, _, err = lockConn.QueryAll(context.Background(), "SELECT 1 FROM _pelorus.stream WHERE id = '"+first+"#1/-' FOR UPDATE")
+				_, _, err = lockConn.QueryAll(context.Background(),
+					"SELECT 1 FROM _pelorus.stream WHERE id = '"+first+"#1/-' FOR UPDATE")
 			}
 		}
 		return err
 	}, func(ctx context.Context, r *run.Runner) {
-		for _, req := range []run.Request{materializeRequest(first, "names", 1), materializeRequest(second, "later", 0)} {
+		for _, req := range []run.Request{
+			materializeRequest(first, "names", 1), materializeRequest(second, "later", 0),
+		} {
 			_, err := r.Begin(ctx, req)
 			w.waitIdle(ctx, r, req.ID, workflowv1.State_STATE_RESTING, err)
 		}

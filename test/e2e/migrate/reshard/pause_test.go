@@ -17,7 +17,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// pausingStore simulates a paused control node. Once armed, it blocks the next read of a shard record and lets the node's locks expire.
+// pausingStore simulates a paused control node. Once armed, it blocks the next read of a shard
+// record and lets the node's locks expire.
 type pausingStore struct {
 	topo.Store
 	armed, paused        atomic.Bool
@@ -40,7 +41,9 @@ func (s *pausingStore) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Dur
 	return s.Store.KeepAlive(ctx, id)
 }
 
-// TestPausedControlDoesNotUnblockWrites pauses a control node while it blocks writes on the sources. A second node takes over and blocks them. The first node must not unblock them when it resumes.
+// TestPausedControlDoesNotUnblockWrites pauses a control node while it blocks writes on the
+// sources. A second node takes over and blocks them. The first node must not unblock them when it
+// resumes.
 func TestPausedControlDoesNotUnblockWrites(t *testing.T) {
 	for i, source := range []string{"shop", mainKeyspace} {
 		flavor := servers.Flavors()[i%len(servers.Flavors())]
@@ -51,7 +54,8 @@ func TestPausedControlDoesNotUnblockWrites(t *testing.T) {
 			tp := topo.New(store).WithLogger(slog.New(slog.DiscardHandler))
 			startRunner := func(owner string, tp *topo.Topo, hook func(run.Point) error) (r *run.Runner, end func()) {
 				r, err := run.New(run.Config{
-					Topo: tp, Owner: owner, Kinds: []run.Kind{w.kindOn(tp)}, Log: slog.New(slog.DiscardHandler), LockTTL: topo.MinLockTTL, PollInterval: 50 * time.Millisecond, Failpoint: hook,
+					Topo: tp, Owner: owner, Kinds: []run.Kind{w.kindOn(tp)}, Log: slog.New(slog.DiscardHandler),
+					LockTTL: topo.MinLockTTL, PollInterval: 50 * time.Millisecond, Failpoint: hook,
 				})
 				must(t, err)
 				ctx, cancel := context.WithCancel(t.Context())
@@ -79,7 +83,8 @@ func TestPausedControlDoesNotUnblockWrites(t *testing.T) {
 			}
 			waitForCheck := sync.OnceFunc(func() { close(blocked); <-checked })
 			second, endSecond := startRunner("second", w.topo, func(p run.Point) error {
-				if p.Step == "close" && p.At == run.AfterDo && !acceptsWrites() { // failed attempts also reach this point
+				if p.Step == "close" && p.At == run.AfterDo && !acceptsWrites() {
+					// Failed attempts also reach this point.
 					waitForCheck()
 				}
 				return nil

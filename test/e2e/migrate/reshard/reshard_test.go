@@ -1,4 +1,5 @@
-// Package reshard tests resharding and related workflows on real clusters. A workload reads and writes through the gateway, and the final rows are compared with its history.
+// Package reshard tests resharding and related workflows on real clusters. A workload reads and
+// writes through the gateway, and the final rows are compared with its history.
 package reshard
 
 import (
@@ -34,7 +35,9 @@ type fixture struct {
 
 func start(t *testing.T, flavor string, rows int, args ...string) *fixture {
 	t.Helper()
-	return startWith(t, rows, cluster.Options{Flavor: flavor, Args: append([]string{"--keyspace=shop", "--shards=-"}, args...)})
+	return startWith(t, rows, cluster.Options{
+		Flavor: flavor, Args: append([]string{"--keyspace=shop", "--shards=-"}, args...),
+	})
 }
 
 // startWith is like start for any cluster that has a keyspace named shop.
@@ -43,7 +46,8 @@ func startWith(t *testing.T, rows int, o cluster.Options) *fixture {
 	fx := &fixture{t: t, rows: rows, Cluster: cluster.Start(t, o)}
 	fx.db = fx.DB("shop")
 	fx.Pelorus("schema", "apply", "shop", "--sql", workload.DDL+"; "+itemDDL)
-	fx.exec("ALTER VSCHEMA CREATE VINDEX numeric USING numeric", "ALTER VSCHEMA ON "+workload.Table+" ADD VINDEX numeric(id)",
+	fx.exec("ALTER VSCHEMA CREATE VINDEX numeric USING numeric",
+		"ALTER VSCHEMA ON "+workload.Table+" ADD VINDEX numeric(id)",
 		"ALTER VSCHEMA CREATE VINDEX hash USING xxhash", "ALTER VSCHEMA ON item ADD VINDEX hash(id)")
 	fx.WaitFor("the tables at the gateway", func() error {
 		_, err := fx.db.Exec("DELETE FROM item WHERE id = 1")
@@ -92,7 +96,8 @@ func (fx *fixture) switchTrafficWith(command, verb, name string) {
 	fx.writeGaps = append(fx.writeGaps, stats.Gap)
 	fx.t.Logf("%s: writes paused for %v, %d acknowledged", verb, stats.Gap.Round(time.Millisecond), stats.Acknowledged)
 	if len(stats.Errors) > 0 || len(stats.Stale) > 0 || stats.Unknown > 0 {
-		fx.t.Errorf("%s affected clients: errors %q, stale %q, unknown outcomes %q", verb, stats.Errors, stats.Stale, stats.UnknownErrors)
+		fx.t.Errorf("%s affected clients: errors %q, stale %q, unknown outcomes %q",
+			verb, stats.Errors, stats.Stale, stats.UnknownErrors)
 	}
 }
 
@@ -104,7 +109,8 @@ func (fx *fixture) checkHistory() {
 		fx.t.Fatal(err)
 	}
 	if len(v.Lost)+len(v.Unexpected)+len(v.Torn) > 0 {
-		fx.t.Errorf("of %d rows: lost %v, present although reported as failed %v, torn %v", v.Checked, v.Lost, v.Unexpected, v.Torn)
+		fx.t.Errorf("of %d rows: lost %v, present although reported as failed %v, torn %v",
+			v.Checked, v.Lost, v.Unexpected, v.Torn)
 	}
 }
 
@@ -120,7 +126,9 @@ func (fx *fixture) serving() []string {
 	return out
 }
 
-// TestSplitAndMerge splits one shard into two, reverses traffic and switches again. It then reshards to four, two and finally one shard. Clients must see no errors. Long runs use 2,000,000 rows.
+// TestSplitAndMerge splits one shard into two, reverses traffic and switches again. It then
+// reshards to four, two and finally one shard. Clients must see no errors. Long runs use 2,000,000
+// rows.
 func TestSplitAndMerge(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -132,7 +140,8 @@ func TestSplitAndMerge(t *testing.T) {
 			fx.Pelorus("local", "add-shards", "shop", "-80,80-", args[0], "--dir", fx.Dir)
 			fx.load = workload.Start(t, fx.db, 1)
 			fx.model = startModel(t, fx.db, rows)
-			fx.reshard("shop.split", []string{"-"}, []string{"-80", "80-"}, "switch-traffic", "reverse-traffic", "switch-traffic")
+			fx.reshard("shop.split", []string{"-"}, []string{"-80", "80-"}, "switch-traffic", "reverse-traffic",
+				"switch-traffic")
 			fx.Pelorus("local", "add-shards", "shop", "-40,40-80,80-c0,c0-", "--replicas=0", "--dir", fx.Dir)
 			fx.reshard("shop.more", []string{"-80", "80-"}, []string{"-40", "40-80", "80-c0", "c0-"}, "switch-traffic")
 			fx.reshard("shop.less", []string{"-40", "40-80", "80-c0", "c0-"}, []string{"-80", "80-"}, "switch-traffic")
@@ -140,7 +149,8 @@ func TestSplitAndMerge(t *testing.T) {
 			fx.checkHistory()
 			fx.model.stopAndCheck()
 			slices.Sort(fx.writeGaps)
-			t.Logf("write downtime: median %v, worst %v", fx.writeGaps[len(fx.writeGaps)/2].Round(time.Millisecond), fx.writeGaps[len(fx.writeGaps)-1].Round(time.Millisecond))
+			t.Logf("write downtime: median %v, worst %v", fx.writeGaps[len(fx.writeGaps)/2].Round(time.Millisecond),
+				fx.writeGaps[len(fx.writeGaps)-1].Round(time.Millisecond))
 			fx.WaitFor("no orphans", func() error { _, err := fx.Try("workflow", "doctor"); return err })
 		})
 	}
@@ -150,7 +160,8 @@ func TestSplitAndMerge(t *testing.T) {
 func (fx *fixture) reshard(name string, from, to []string, verbs ...string) {
 	fx.t.Helper()
 	began := time.Now()
-	fx.PelorusWithin(moveTimeout, "reshard", "create", name, "--source-shards="+strings.Join(from, ","), "--target-shards="+strings.Join(to, ","), "--wait")
+	fx.PelorusWithin(moveTimeout, "reshard", "create", name, "--source-shards="+strings.Join(from, ","),
+		"--target-shards="+strings.Join(to, ","), "--wait")
 	fx.t.Logf("%s: %d rows copied in %v", name, fx.rows, time.Since(began).Round(time.Millisecond))
 	for _, verb := range verbs {
 		fx.switchTraffic(verb, name)

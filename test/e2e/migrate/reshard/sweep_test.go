@@ -52,7 +52,8 @@ const (
 	waitTimeout = time.Minute
 )
 
-// workflowEnv consists of three real servers and their agents: one source and two targets. The targets are either non-serving shards of the same keyspace or serving shards of another.
+// workflowEnv consists of three real servers and their agents: one source and two targets. The
+// targets are either non-serving shards of the same keyspace or serving shards of another.
 type workflowEnv struct {
 	t      *testing.T
 	source string // keyspace of the source shard
@@ -63,7 +64,8 @@ type workflowEnv struct {
 	agents map[string]*testAgent
 	// pendingRestarts tracks stopped agents that are about to restart.
 	pendingRestarts sync.WaitGroup
-	// initialState is the state before any workflow. tablesKept is true if a cancel left copied tables for the operator to drop.
+	// initialState is the state before any workflow. tablesKept is true if a cancel left copied
+	// tables for the operator to drop.
 	initialState string
 	tablesKept   bool
 	// kindOverride is the workflow kind under test, if it is neither reshard nor movetables.
@@ -79,23 +81,35 @@ type testAgent struct {
 
 func newWorkflowEnv(t *testing.T, flavor, source string) *workflowEnv {
 	t.Helper()
-	w := &workflowEnv{t: t, source: source, store: mem.New(), creds: credentials.Generate(), dialer: discovery.NewDialer(), agents: map[string]*testAgent{}}
+	w := &workflowEnv{
+		t: t, source: source, store: mem.New(), creds: credentials.Generate(), dialer: discovery.NewDialer(),
+		agents: map[string]*testAgent{},
+	}
 	t.Cleanup(func() { w.store.Close() })
 	t.Cleanup(w.dialer.Close)
 	w.topo = topo.New(w.store).WithLogger(slog.New(slog.DiscardHandler))
 	ctx := t.Context()
 	for _, k := range slices.Compact([]string{"shop", source}) {
-		must(t, w.topo.CreateKeyspace(ctx, &topov1.Keyspace{Name: &k, Durability: topov1.Durability_DURABILITY_NONE.Enum()}))
+		must(t,
+			w.topo.CreateKeyspace(ctx, &topov1.Keyspace{
+				Name: &k, Durability: topov1.Durability_DURABILITY_NONE.Enum(),
+			}))
 	}
-	_, err := w.topo.PutVSchema(ctx, "shop", &topov1.VSchema{Json: proto.String(`{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}}, "tables": {
-		"item": {"column_vindexes": [{"column": "id", "name": "hash"}]}, "country": {"type": "reference"}}}`)}, 0)
+	_, err := w.topo.PutVSchema(ctx, "shop", &topov1.VSchema{
+		Json: proto.String(`{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}}, "tables": {
+		"item": {"column_vindexes": [{"column": "id", "name": "hash"}]}, "country": {"type": "reference"}}}`),
+	}, 0)
 	must(t, err)
 	dir := servers.TempDir(t)
 	file := filepath.Join(dir, "credentials.yaml")
 	must(t, w.creds.Save(file))
 	for i, shard := range []string{sourceShard, lowShard, highShard} {
 		alias := fmt.Sprintf("zone1-%d01", i+1)
-		must(t, w.topo.CreateShard(ctx, &topov1.Shard{Keyspace: proto.String(w.keyspace(shard)), Name: &shard, Serving: proto.Bool(shard == sourceShard || source != "shop"), Term: proto.Uint64(0)}))
+		must(t,
+			w.topo.CreateShard(ctx, &topov1.Shard{
+				Keyspace: proto.String(w.keyspace(shard)), Name: &shard,
+				Serving: proto.Bool(shard == sourceShard || source != "shop"), Term: proto.Uint64(0),
+			}))
 		cfg := agent.DefaultConfig()
 		cfg.Alias, cfg.Keyspace, cfg.Shard, cfg.Dir = alias, w.keyspace(shard), shard, filepath.Join(dir, alias)
 		cfg.Credentials, cfg.Etcd = file, []string{"in memory"}
@@ -118,9 +132,13 @@ func newWorkflowEnv(t *testing.T, flavor, source string) *workflowEnv {
 		}))
 	}
 	w.await("the server is writable", func() error {
-		return w.sql(sourceShard, "CREATE TABLE IF NOT EXISTS item (id BIGINT PRIMARY KEY, name VARCHAR(50))", "CREATE TABLE IF NOT EXISTS country (code CHAR(2) PRIMARY KEY)")
+		return w.sql(sourceShard, "CREATE TABLE IF NOT EXISTS item (id BIGINT PRIMARY KEY, name VARCHAR(50))",
+			"CREATE TABLE IF NOT EXISTS country (code CHAR(2) PRIMARY KEY)")
 	})
-	must(t, w.sql(sourceShard, "INSERT INTO country VALUES ('de'), ('nz')", "INSERT INTO item WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < 500) SELECT i, CONCAT('item ', i) FROM n"))
+	must(t,
+		w.sql(sourceShard, "INSERT INTO country VALUES ('de'), ('nz')",
+			"INSERT INTO item WITH RECURSIVE n AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM n WHERE i < 500) SELECT "+
+				"i, CONCAT('item ', i) FROM n"))
 	w.initialState = w.state(t)
 	return w
 }
@@ -165,7 +183,10 @@ func (w *workflowEnv) stopAgent(shard string) {
 
 func (w *workflowEnv) killServer(shard string) {
 	cfg := w.agents[shard].cfg
-	srv, err := mysqld.New(context.Background(), mysqld.Config{Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort, Bind: "127.0.0.1", ServerID: 1})
+	srv, err := mysqld.New(context.Background(), mysqld.Config{
+		Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort,
+		Bind: "127.0.0.1", ServerID: 1,
+	})
 	if err == nil {
 		err = srv.Kill()
 	}
@@ -177,7 +198,8 @@ func (w *workflowEnv) killServer(shard string) {
 // dial opens a session on a shard's server.
 func (w *workflowEnv) dial(shard string, as credentials.Login) (*client.Conn, error) {
 	return client.Dial(context.Background(), client.Config{
-		Addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(w.agents[shard].cfg.ServerPort)), User: as.User, Password: as.Password, Database: w.keyspace(shard),
+		Addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(w.agents[shard].cfg.ServerPort)), User: as.User,
+		Password: as.Password, Database: w.keyspace(shard),
 	})
 }
 
@@ -251,7 +273,8 @@ func (w *workflowEnv) describeState() (string, error) {
 	case err != nil:
 		return "", err
 	default:
-		fmt.Fprintf(&out, "%v from %d shards to %d, pending cleanup %v\n", m.GetState(), len(m.GetSources()), len(m.GetTargets()), m.GetPendingCleanups())
+		fmt.Fprintf(&out, "%v from %d shards to %d, pending cleanup %v\n",
+			m.GetState(), len(m.GetSources()), len(m.GetTargets()), m.GetPendingCleanups())
 		if m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_RUNNING {
 			if err := w.checkCopied(m); err != nil {
 				return "", err
@@ -263,7 +286,8 @@ func (w *workflowEnv) describeState() (string, error) {
 		if err != nil {
 			return "", err
 		}
-		if _, err := w.dialer.Agent(p.Tablet).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{})); err != nil {
+		if _, err := w.dialer.Agent(p.Tablet).GetFullStatus(ctx,
+			connect.NewRequest(&tabletv1.GetFullStatusRequest{})); err != nil {
 			return "", err // the agent is still restarting
 		}
 		app, err := w.dial(shard, w.creds.App)
@@ -273,15 +297,20 @@ func (w *workflowEnv) describeState() (string, error) {
 		}
 		accessible := err != nil && strings.Contains(err.Error(), "nothing")
 		if accessible != p.Shard.GetServing() {
-			return "", fmt.Errorf("%s is serving: %v, but accepts applications: %v (%w)", shard, p.Shard.GetServing(), accessible, err)
+			return "", fmt.Errorf("%s is serving: %v, but accepts applications: %v (%w)",
+				shard, p.Shard.GetServing(), accessible, err)
 		}
-		tables, err := w.rows(shard, "SELECT table_name FROM information_schema.tables WHERE table_schema = '"+w.keyspace(shard)+"' ORDER BY 1")
+		tables, err := w.rows(shard,
+			"SELECT table_name FROM information_schema.tables WHERE table_schema = '"+w.keyspace(shard)+"' ORDER BY 1")
 		if err != nil {
 			return "", err
 		}
 		fmt.Fprintf(&out, "%s: serves %v;", shard, accessible)
 		for _, table := range tables {
-			sum, err := w.rows(shard, "SELECT CONCAT(COUNT(*), ' ', COALESCE(SUM(CRC32(CONCAT_WS(',', "+map[string]string{"item": "id, name", "country": "code"}[strings.Trim(strings.TrimSuffix(table, "_old"), "_")]+"))), 0)) FROM "+table)
+			sum, err := w.rows(shard,
+				"SELECT CONCAT(COUNT(*), ' ', COALESCE(SUM(CRC32(CONCAT_WS(',', "+map[string]string{
+					"item": "id, name", "country": "code",
+				}[strings.Trim(strings.TrimSuffix(table, "_old"), "_")]+"))), 0)) FROM "+table)
 			if err != nil {
 				return "", err
 			}
@@ -351,9 +380,12 @@ func (w *workflowEnv) kindOn(tp *topo.Topo) run.Kind {
 	if w.source == "shop" {
 		return reshard.Kinds(deps)[0]
 	}
-	return movetables.Kinds(movetables.Deps{Deps: deps, Trusted: []string{w.creds.Stream.User, w.creds.DBA.User}, VSchema: func(ctx context.Context) (*vschema.Cluster, error) {
-		return control.CompileVSchemas(ctx, tp)
-	}})[0]
+	return movetables.Kinds(movetables.Deps{
+		Deps: deps, Trusted: []string{w.creds.Stream.User, w.creds.DBA.User},
+		VSchema: func(ctx context.Context) (*vschema.Cluster, error) {
+			return control.CompileVSchemas(ctx, tp)
+		},
+	})[0]
 }
 
 // withRunner calls f with a workflow runner that has no injected faults.
@@ -365,7 +397,10 @@ func (w *workflowEnv) withRunner(f func(ctx context.Context, r *run.Runner)) {
 // withHookedRunner is like withRunner, but the runner calls hook at each failpoint.
 func (w *workflowEnv) withHookedRunner(hook run.Failpoint, f func(ctx context.Context, r *run.Runner)) {
 	w.t.Helper()
-	r, err := run.New(run.Config{Topo: w.topo, Owner: "calm", Kinds: []run.Kind{w.kind()}, PollInterval: 50 * time.Millisecond, Log: slog.New(slog.DiscardHandler), Failpoint: hook})
+	r, err := run.New(run.Config{
+		Topo: w.topo, Owner: "calm", Kinds: []run.Kind{w.kind()}, PollInterval: 50 * time.Millisecond,
+		Log: slog.New(slog.DiscardHandler), Failpoint: hook,
+	})
 	must(w.t, err)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*waitTimeout)
 	done := make(chan struct{})
@@ -379,19 +414,28 @@ func (w *workflowEnv) withHookedRunner(hook run.Failpoint, f func(ctx context.Co
 func (w *workflowEnv) waitIdle(ctx context.Context, r *run.Runner, name string, want workflowv1.State, err error) {
 	w.t.Helper()
 	must(w.t, err)
-	rec, err := r.Journal().Follow(ctx, name, func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+	rec, err := r.Journal().Follow(ctx, name, func(w *workflowv1.Workflow) bool {
+		return workflow.Next(w).Type == workflow.Nothing
+	})
 	if err != nil || rec.GetState() != want {
-		w.t.Fatalf("%s, %s: %v, want %v: %v %s %s", name, rec.GetOperation().GetName(), rec.GetState(), want, err, rec.GetOperation().GetError(), rec.GetWaitingFor())
+		w.t.Fatalf("%s, %s: %v, want %v: %v %s %s", name, rec.GetOperation().GetName(), rec.GetState(), want, err,
+			rec.GetOperation().GetError(), rec.GetWaitingFor())
 	}
 }
 
 func (w *workflowEnv) request(name string, from, to []string) run.Request {
 	if w.source != "shop" {
-		return run.Request{ID: name, Kind: movetables.Kind, Title: "test", By: "a test", Spec: &reshardv1.MoveTablesSpec{
-			Source: proto.String(w.keyspace(from[0])), Target: proto.String(w.keyspace(to[0])), SourceShards: from, TargetShards: to,
-		}}
+		return run.Request{
+			ID: name, Kind: movetables.Kind, Title: "test", By: "a test", Spec: &reshardv1.MoveTablesSpec{
+				Source: proto.String(w.keyspace(from[0])), Target: proto.String(w.keyspace(to[0])), SourceShards: from,
+				TargetShards: to,
+			},
+		}
 	}
-	return run.Request{ID: name, Kind: reshard.Kind, Title: "test", By: "a test", Spec: &reshardv1.ReshardSpec{Keyspace: proto.String("shop"), SourceShards: from, TargetShards: to}}
+	return run.Request{
+		ID: name, Kind: reshard.Kind, Title: "test", By: "a test",
+		Spec: &reshardv1.ReshardSpec{Keyspace: proto.String("shop"), SourceShards: from, TargetShards: to},
+	}
 }
 
 // skipVerify returns switch arguments that skip verification, for tests that do not cover it.
@@ -436,7 +480,9 @@ func (w *workflowEnv) reset() {
 			if _, err := r.Operate(ctx, "shop.merge", migrate.Switch, &reshardv1.SwitchArgs{}, "", 0); err != nil {
 				return err
 			}
-			rec, err := r.Journal().Follow(ctx, "shop.merge", func(w *workflowv1.Workflow) bool { return workflow.Next(w).Type == workflow.Nothing })
+			rec, err := r.Journal().Follow(ctx, "shop.merge", func(w *workflowv1.Workflow) bool {
+				return workflow.Next(w).Type == workflow.Nothing
+			})
 			if err == nil && rec.GetStage() != migrate.Switched {
 				err = errors.New(rec.GetOperation().GetError())
 			}
@@ -475,11 +521,14 @@ func (w *workflowEnv) switchOver() {
 	})
 }
 
-// disturbances returns the server and agent faults for a sweep. The affected processes restart automatically.
+// disturbances returns the server and agent faults for a sweep. The affected processes restart
+// automatically.
 func (w *workflowEnv) disturbances() []workflowtest.Disturbance {
 	var out []workflowtest.Disturbance
 	for _, shard := range []string{sourceShard, highShard} {
-		out = append(out, workflowtest.Disturbance{Name: "the server of " + shard + " is killed", Do: func() { w.killServer(shard) }},
+		out = append(out, workflowtest.Disturbance{
+			Name: "the server of " + shard + " is killed", Do: func() { w.killServer(shard) },
+		},
 			workflowtest.Disturbance{Name: "the agent of " + shard + " is down", Do: func() {
 				w.stopAgent(shard)
 				w.pendingRestarts.Add(1)
@@ -492,7 +541,10 @@ func (w *workflowEnv) disturbances() []workflowtest.Disturbance {
 	return out
 }
 
-// TestSweep injects control node crashes, step failures and cancellations into each operation and its rollback. Each operation must take effect completely or not at all, including on the servers, and must be repeatable afterward. Short runs sample the failpoints, and long runs try all of them.
+// TestSweep injects control node crashes, step failures and cancellations into each operation and
+// its rollback. Each operation must take effect completely or not at all, including on the servers,
+// and must be repeatable afterward. Short runs sample the failpoints, and long runs try all of
+// them.
 func TestSweep(t *testing.T) {
 	operations := []string{"create", "cancel", "switch", "reverse", "complete"}
 	if testenv.AtLeast(testenv.Long) {
@@ -501,7 +553,8 @@ func TestSweep(t *testing.T) {
 	sweep(t, "shop", operations...)
 }
 
-// TestSweepTables is like TestSweep for movetables. Short runs cover the operations that differ most from resharding.
+// TestSweepTables is like TestSweep for movetables. Short runs cover the operations that differ
+// most from resharding.
 func TestSweepTables(t *testing.T) {
 	if testenv.AtLeast(testenv.Long) {
 		sweep(t, mainKeyspace, "create", "cancel", "switch", "reverse", "complete", "rename")
@@ -510,7 +563,8 @@ func TestSweepTables(t *testing.T) {
 	sweep(t, mainKeyspace, "cancel", "switch")
 }
 
-// sweepOptions samples the failpoints of each operation. Long runs use all of them, and every fault at every step boundary.
+// sweepOptions samples the failpoints of each operation. Long runs use all of them, and every fault
+// at every step boundary.
 func sweepOptions() workflowtest.Options {
 	if testenv.AtLeast(testenv.Long) {
 		return workflowtest.Options{Timeout: 2 * waitTimeout}
@@ -557,16 +611,22 @@ func sweep(t *testing.T, source string, operations ...string) {
 					_, err := r.Cancel(ctx, workflowID, nil, "a test")
 					return workflowID, err
 				}, dry(run.CancelOperation, nil)},
-				{"keep", func() { w.create(); w.tablesKept = true }, func(ctx context.Context, r *run.Runner) (string, error) {
-					_, err := r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{KeepData: proto.Bool(true)}, "a test")
-					return workflowID, err
-				}, dry(run.CancelOperation, &reshardv1.CancelArgs{KeepData: proto.Bool(true)})},
-				{"switch", w.create, operate(migrate.Switch, &reshardv1.SwitchArgs{}), dry(migrate.Switch, &reshardv1.SwitchArgs{})},
-				{"reverse", func() { w.create(); w.switchOver() }, operate(migrate.Reverse, skipVerify()), dry(migrate.Reverse, skipVerify())},
-				{"complete", func() { w.create(); w.switchOver() }, operate(migrate.Complete, nil), dry(migrate.Complete, nil)},
-				{"rename", func() { w.create(); w.switchOver() }, operate(migrate.Complete, rename), dry(migrate.Complete, rename)},
+				{"keep", func() { w.create(); w.tablesKept = true },
+					func(ctx context.Context, r *run.Runner) (string, error) {
+						_, err := r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{KeepData: proto.Bool(true)}, "a test")
+						return workflowID, err
+					}, dry(run.CancelOperation, &reshardv1.CancelArgs{KeepData: proto.Bool(true)})},
+				{"switch", w.create, operate(migrate.Switch, &reshardv1.SwitchArgs{}),
+					dry(migrate.Switch, &reshardv1.SwitchArgs{})},
+				{"reverse", func() { w.create(); w.switchOver() }, operate(migrate.Reverse, skipVerify()),
+					dry(migrate.Reverse, skipVerify())},
+				{"complete", func() { w.create(); w.switchOver() }, operate(migrate.Complete, nil),
+					dry(migrate.Complete, nil)},
+				{"rename", func() { w.create(); w.switchOver() }, operate(migrate.Complete, rename),
+					dry(migrate.Complete, rename)},
 			} {
-				if !slices.Contains(operations, op.name) || !testenv.AtLeast(testenv.Long) && (int(seed%2)+i)%len(flavors) != nth {
+				if !slices.Contains(operations, op.name) || !testenv.AtLeast(testenv.Long) &&
+					(int(seed%2)+i)%len(flavors) != nth {
 					continue
 				}
 				t.Run(op.name, func(t *testing.T) {
@@ -574,7 +634,10 @@ func sweep(t *testing.T, source string, operations ...string) {
 						w.t = t
 						w.reset()
 						op.prepare()
-						trial := workflowtest.Trial{Topo: w.topo, Kind: w.kind, Start: op.start, DryRun: op.dry, State: w.state, Disturb: w.disturbances()}
+						trial := workflowtest.Trial{
+							Topo: w.topo, Kind: w.kind, Start: op.start, DryRun: op.dry, State: w.state,
+							Disturb: w.disturbances(),
+						}
 						if op.name == "switch" {
 							trial.AfterCancel = w.initialState
 						}

@@ -9,7 +9,9 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 )
 
-// TestUnalignedKeyRanges reshards three shards into five with no common boundary, reverses traffic and switches again. It then moves the tables to a keyspace that is sharded by a different vindex. Clients must see no errors.
+// TestUnalignedKeyRanges reshards three shards into five with no common boundary, reverses traffic
+// and switches again. It then moves the tables to a keyspace that is sharded by a different vindex.
+// Clients must see no errors.
 func TestUnalignedKeyRanges(t *testing.T) {
 	three, five := []string{"-55", "55-aa", "aa-"}, []string{"-33", "33-66", "66-99", "99-cc", "cc-"}
 	const config = `

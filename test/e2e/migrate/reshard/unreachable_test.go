@@ -27,7 +27,8 @@ import (
 // orphanReport returns the findings of `workflow doctor` as text.
 func (w *workflowEnv) orphanReport() string {
 	w.t.Helper()
-	found, unknown, err := orphans.Find(context.Background(), migrate.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream})
+	found, unknown, err := orphans.Find(context.Background(),
+		migrate.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream})
 	must(w.t, err)
 	var out []string
 	for _, f := range found {
@@ -36,7 +37,9 @@ func (w *workflowEnv) orphanReport() string {
 	return strings.Join(append(out, unknown...), "\n")
 }
 
-// TestCancelWithUnreachableTarget checks that a cancel waits for an unreachable target until the operator forces it. The target's agent performs the pending cleanup when it returns. Until then, the same workflow cannot be created again.
+// TestCancelWithUnreachableTarget checks that a cancel waits for an unreachable target until the
+// operator forces it. The target's agent performs the pending cleanup when it returns. Until then,
+// the same workflow cannot be created again.
 func TestCancelWithUnreachableTarget(t *testing.T) {
 	for _, source := range []string{"shop", mainKeyspace} {
 		for _, flavor := range servers.Flavors() {
@@ -60,11 +63,15 @@ func TestCancelWithUnreachableTarget(t *testing.T) {
 						}
 						return errors.New("not reported yet")
 					})
-					_, err = r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{ForceUnreachable: proto.Bool(true)}, "a test")
+					_, err = r.Cancel(ctx, workflowID, &reshardv1.CancelArgs{ForceUnreachable: proto.Bool(true)},
+						"a test")
 					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_CANCELLED, err)
-					rec, err := r.Begin(ctx, w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
+					rec, err := r.Begin(ctx,
+						w.request(workflowID, []string{sourceShard}, []string{lowShard, highShard}))
 					if err == nil {
-						rec, err = r.Journal().Follow(ctx, workflowID, func(w *workflowv1.Workflow) bool { return w.GetState() == workflowv1.State_STATE_FAILED })
+						rec, err = r.Journal().Follow(ctx, workflowID, func(w *workflowv1.Workflow) bool {
+							return w.GetState() == workflowv1.State_STATE_FAILED
+						})
 					}
 					if err != nil || rec.GetState() != workflowv1.State_STATE_FAILED {
 						t.Errorf("the workflow was created again: %v, %v", rec, err)
@@ -86,7 +93,8 @@ func TestCancelWithUnreachableTarget(t *testing.T) {
 				w.create()
 				w.switchOver()
 				w.withRunner(func(ctx context.Context, r *run.Runner) {
-					_, err := r.Operate(ctx, workflowID, migrate.Complete, &reshardv1.CompleteArgs{RemoveShards: proto.Bool(source == "shop")}, "", 0)
+					_, err := r.Operate(ctx, workflowID, migrate.Complete,
+						&reshardv1.CompleteArgs{RemoveShards: proto.Bool(source == "shop")}, "", 0)
 					w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_DONE, err)
 				})
 				if report := w.orphanReport(); report != "" {
@@ -115,7 +123,8 @@ func (w *workflowEnv) checkShardRemoved(shard string) {
 	}
 }
 
-// TestSourceLostAfterCutover kills the source after the targets have started serving. The switch must wait until the operator gives up reverse replication. The workflow can then be completed.
+// TestSourceLostAfterCutover kills the source after the targets have started serving. The switch
+// must wait until the operator gives up reverse replication. The workflow can then be completed.
 func TestSourceLostAfterCutover(t *testing.T) {
 	for i, flavor := range servers.Flavors() {
 		source := []string{"shop", mainKeyspace}[i%2]
@@ -129,27 +138,35 @@ func TestSourceLostAfterCutover(t *testing.T) {
 				}
 				return nil
 			}, func(ctx context.Context, r *run.Runner) {
-				service := control.ReshardService{Migrate: migrate.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream}, Workflows: r}
+				service := control.ReshardService{
+					Migrate: migrate.Deps{Topo: w.topo, Agents: w.dialer, Login: w.creds.Stream}, Workflows: r,
+				}
 				switchTraffic := func(args *reshardv1.SwitchArgs) error {
-					_, err := service.SwitchTraffic(ctx, connect.NewRequest(&controlv1.SwitchTrafficRequest{Id: proto.String(workflowID), Args: args}))
+					_, err := service.SwitchTraffic(ctx,
+						connect.NewRequest(&controlv1.SwitchTrafficRequest{Id: proto.String(workflowID), Args: args}))
 					return err
 				}
 				must(t, switchTraffic(skipVerify()))
 				w.await("the switch suggests forcing it", func() error {
 					rec, _, err := w.topo.Workflow(ctx, workflowID)
-					if steps := rec.GetOperation().GetSteps(); err == nil && !strings.Contains(steps[len(steps)-1].GetLastError(), "--force-unreachable") {
+					if steps := rec.GetOperation().GetSteps(); err == nil &&
+						!strings.Contains(steps[len(steps)-1].GetLastError(), "--force-unreachable") {
 						err = errors.New("not reported yet")
 					}
 					return err
 				})
-				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, switchTraffic(&reshardv1.SwitchArgs{ForceUnreachable: proto.Bool(true)}))
+				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING,
+					switchTraffic(&reshardv1.SwitchArgs{ForceUnreachable: proto.Bool(true)}))
 				_, err := r.Operate(ctx, workflowID, migrate.Reverse, skipVerify(), "", 0)
 				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
 				rec, _, err := w.topo.Workflow(ctx, workflowID)
-				if err != nil || rec.GetStage() != migrate.Switched || !strings.Contains(rec.GetOperation().GetError(), "no way back") {
-					t.Errorf("stage after the attempt to reverse traffic is %s: %s (%v)", rec.GetStage(), rec.GetOperation().GetError(), err)
+				if err != nil || rec.GetStage() != migrate.Switched ||
+					!strings.Contains(rec.GetOperation().GetError(), "no way back") {
+					t.Errorf("stage after the attempt to reverse traffic is %s: %s (%v)",
+						rec.GetStage(), rec.GetOperation().GetError(), err)
 				}
-				_, err = r.Operate(ctx, workflowID, migrate.Complete, &reshardv1.CompleteArgs{ForceUnreachable: proto.Bool(true)}, "", 0)
+				_, err = r.Operate(ctx, workflowID, migrate.Complete,
+					&reshardv1.CompleteArgs{ForceUnreachable: proto.Bool(true)}, "", 0)
 				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_DONE, err)
 			})
 			w.startAgent(sourceShard)
@@ -163,14 +180,16 @@ func TestSourceLostAfterCutover(t *testing.T) {
 	}
 }
 
-// TestCancelAfterReads cancels after read traffic was switched. No reads may go to the targets afterward, and --keep-data must leave usable tables.
+// TestCancelAfterReads cancels after read traffic was switched. No reads may go to the targets
+// afterward, and --keep-data must leave usable tables.
 func TestCancelAfterReads(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, "shop")
 			w.create()
 			w.withRunner(func(ctx context.Context, r *run.Runner) {
-				_, err := r.Operate(ctx, workflowID, migrate.Switch, &reshardv1.SwitchArgs{Types: []string{"replica", "rdonly"}}, "", 0)
+				_, err := r.Operate(ctx, workflowID, migrate.Switch,
+					&reshardv1.SwitchArgs{Types: []string{"replica", "rdonly"}}, "", 0)
 				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
 				rec, _, err := w.topo.Shard(ctx, "shop", lowShard)
 				if err != nil || !rec.GetReads().GetReplica() || rec.GetServing() {
@@ -203,7 +222,8 @@ func TestCancelAfterReads(t *testing.T) {
 	}
 }
 
-// TestWritesResumeAfterControlDies kills the only control node while writes are blocked for a cutover. The tablets must detect the abandoned workflow and accept writes again.
+// TestWritesResumeAfterControlDies kills the only control node while writes are blocked for a
+// cutover. The tablets must detect the abandoned workflow and accept writes again.
 func TestWritesResumeAfterControlDies(t *testing.T) {
 	for _, source := range []string{"shop", mainKeyspace} {
 		for _, flavor := range servers.Flavors() {
@@ -211,13 +231,16 @@ func TestWritesResumeAfterControlDies(t *testing.T) {
 				w := newWorkflowEnv(t, flavor, source)
 				w.create()
 				blocked := make(chan struct{})
-				r, err := run.New(run.Config{Topo: w.topo, Owner: "crashing", Kinds: []run.Kind{w.kind()}, Log: slog.New(slog.DiscardHandler), Failpoint: func(p run.Point) error {
-					if p.Step != "close" || p.At != run.AfterDo {
-						return nil
-					}
-					close(blocked)
-					return run.ErrCrashed
-				}})
+				r, err := run.New(run.Config{
+					Topo: w.topo, Owner: "crashing", Kinds: []run.Kind{w.kind()}, Log: slog.New(slog.DiscardHandler),
+					Failpoint: func(p run.Point) error {
+						if p.Step != "close" || p.At != run.AfterDo {
+							return nil
+						}
+						close(blocked)
+						return run.ErrCrashed
+					},
+				})
 				must(t, err)
 				ctx, cancel := context.WithCancel(t.Context())
 				done := make(chan struct{})

@@ -1,4 +1,5 @@
-// Package verify corrupts rows in real clusters under write load. It checks that `pelorus verify` reports exactly those rows.
+// Package verify corrupts rows in real clusters under write load. It checks that `pelorus verify`
+// reports exactly those rows.
 package verify
 
 import (
@@ -38,7 +39,8 @@ func start(t *testing.T, flavorKind string) *fixture {
 		t.Fatal(err)
 	}
 	fx := &fixture{Cluster: c, t: t, creds: creds, db: c.DB("commerce")}
-	fx.Pelorus("schema", "apply", "commerce", "--sql", "CREATE TABLE item (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, name VARCHAR(50) NOT NULL, n INT NOT NULL)")
+	fx.Pelorus("schema", "apply", "commerce", "--sql",
+		"CREATE TABLE item (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, name VARCHAR(50) NOT NULL, n INT NOT NULL)")
 	fx.exec("ALTER VSCHEMA CREATE VINDEX hash USING hash", "ALTER VSCHEMA ON item ADD VINDEX hash(id)")
 	for from := 1; from <= rows; from += 1000 {
 		var values []string
@@ -97,7 +99,10 @@ func (fx *fixture) corrupt(alias string, statements ...string) {
 		if p.Name != "mysqld-"+alias {
 			continue
 		}
-		db := dba.Open(dba.Config{Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: fx.creds.DBA.User, Password: fx.creds.DBA.Password})
+		db := dba.Open(dba.Config{
+			Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: fx.creds.DBA.User,
+			Password: fx.creds.DBA.Password,
+		})
 		defer db.Close()
 		version, err := db.Query(fx.t.Context(), "SELECT VERSION()")
 		if err != nil {
@@ -120,7 +125,8 @@ func (fx *fixture) corrupt(alias string, statements ...string) {
 	fx.t.Fatalf("no server of %s", alias)
 }
 
-// TestVerify checks that correct data passes under write load, and that each wrong row is reported with the kind of difference.
+// TestVerify checks that correct data passes under write load, and that each wrong row is reported
+// with the kind of difference.
 func TestVerify(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
@@ -131,13 +137,18 @@ func TestVerify(t *testing.T) {
 				t.Fatalf("verify failed on correct data: %v\n%s", err, out)
 			}
 			periodicID := strings.Fields(fx.Pelorus("verify", "commerce", "--every=100ms"))[1]
-			// Each shard's first tablet is its primary. The vindex decides which IDs are on this shard, so the statements pick any matching row.
-			fx.corrupt("zone1-102", "UPDATE item SET name = 'wrong' WHERE id > 19900 ORDER BY id LIMIT 1", "DELETE FROM item WHERE id > 19900 AND name <> 'wrong' ORDER BY id LIMIT 1",
+			// Each shard's first tablet is its primary. The vindex decides which IDs are on this
+			// shard, so the statements pick any matching row.
+			fx.corrupt("zone1-102", "UPDATE item SET name = 'wrong' WHERE id > 19900 ORDER BY id LIMIT 1",
+				"DELETE FROM item WHERE id > 19900 AND name <> 'wrong' ORDER BY id LIMIT 1",
 				"INSERT INTO item VALUES (1000001, 'nobody wrote this', 0)")
-			// Insert the same rows on a primary and its replica, so that they agree but are both wrong.
+			// Insert the same rows on a primary and its replica, so that they agree but are both
+			// wrong.
 			for _, alias := range []string{"zone1-201", "zone1-202"} {
-				fx.corrupt(alias, "INSERT INTO item SELECT 1000002, 'on both shards', 0", "INSERT INTO item SELECT 1000003, 'on both shards', 0",
-					"INSERT INTO item SELECT 1000004, 'on both shards', 0", "INSERT INTO item SELECT 1000005, 'on both shards', 0")
+				fx.corrupt(alias, "INSERT INTO item SELECT 1000002, 'on both shards', 0",
+					"INSERT INTO item SELECT 1000003, 'on both shards', 0",
+					"INSERT INTO item SELECT 1000004, 'on both shards', 0",
+					"INSERT INTO item SELECT 1000005, 'on both shards', 0")
 			}
 			fx.WaitFor("the periodic verification to end with a finding", func() error {
 				out := fx.Pelorus("workflow", "show", periodicID)
@@ -150,20 +161,24 @@ func TestVerify(t *testing.T) {
 			if err == nil {
 				t.Fatalf("wrong rows were not found:\n%s", out)
 			}
-			for _, want := range []string{"is different", "is missing", "(1000001) is extra", "belongs on another shard"} {
+			for _, want := range []string{
+				"is different", "is missing", "(1000001) is extra", "belongs on another shard",
+			} {
 				if n := strings.Count(out, want); n == 0 || n > 1 && want != "belongs on another shard" {
 					t.Errorf("%q appears %d times", want, n)
 				}
 			}
 			t.Log(out)
-			if out, err = fx.Try("verify", "commerce/80-", "--tables", "gone", "--wait"); err == nil || !strings.Contains(out+err.Error(), "gone") {
+			if out, err = fx.Try("verify", "commerce/80-", "--tables", "gone", "--wait"); err == nil ||
+				!strings.Contains(out+err.Error(), "gone") {
 				t.Errorf("verify of a nonexistent table: %v\n%s", err, out)
 			}
 		})
 	}
 }
 
-// TestVerifyResumesAfterControlCrash checks that a verification survives a crash of its control node and counts no row twice.
+// TestVerifyResumesAfterControlCrash checks that a verification survives a crash of its control
+// node and counts no row twice.
 func TestVerifyResumesAfterControlCrash(t *testing.T) {
 	fx := start(t, servers.MariaDB)
 	fx.corrupt("zone1-102", "DELETE FROM item ORDER BY id LIMIT 1")

@@ -1,6 +1,10 @@
-// Command control is a test-only control node that crashes with SIGKILL at a chosen point of a workflow. It takes the arguments of `pelorus control` and --order=FILE, where FILE holds a failpoint.Trigger.
+// Command control is a test-only control node that crashes with SIGKILL at a chosen point of a
+// workflow. It takes the arguments of `pelorus control` and --order=FILE, where FILE holds a
+// failpoint.Trigger.
 //
-// On reaching that point, the node removes the file and kills itself or the process named in the trigger. If several nodes share the file, only the first one fires. Without the file it behaves as a normal control node.
+// On reaching that point, the node removes the file and kills itself or the process named in the
+// trigger. If several nodes share the file, only the first one fires. Without the file it behaves
+// as a normal control node.
 package main
 
 import (

@@ -2,7 +2,10 @@ package packed
 
 import "encoding/binary"
 
-// A DECIMAL stores its integer and fractional parts separately, as big-endian 4-byte words of nine digits each. Remaining digits use as few bytes as possible. They come first in the integer part and last in the fractional part. The top bit is set for non-negative numbers, and all bits are inverted for negative numbers. See MySQL's decimal2bin.
+// A DECIMAL stores its integer and fractional parts separately, as big-endian 4-byte words of nine
+// digits each. Remaining digits use as few bytes as possible. They come first in the integer part
+// and last in the fractional part. The top bit is set for non-negative numbers, and all bits are
+// inverted for negative numbers. See MySQL's decimal2bin.
 
 // MaxDecimal is the maximum precision of a DECIMAL.
 const MaxDecimal = 65
@@ -12,12 +15,14 @@ const digitsPerWord = 9
 // decimalBytes maps the number of digits in a partial word to its size in bytes.
 const decimalBytes = "\x00\x01\x01\x02\x02\x03\x03\x04\x04"
 
-// DecimalSize returns the encoded size of an integer or fractional part with the given number of digits.
+// DecimalSize returns the encoded size of an integer or fractional part with the given number of
+// digits.
 func DecimalSize(digits int) int {
 	return digits/digitsPerWord*4 + int(decimalBytes[digits%digitsPerWord])
 }
 
-// AppendDecimal appends a DECIMAL without leading zeros and with all fractional digits. len(raw) must be the sum of DecimalSize for both parts, and precision must not exceed MaxDecimal.
+// AppendDecimal appends a DECIMAL without leading zeros and with all fractional digits. len(raw)
+// must be the sum of DecimalSize for both parts, and precision must not exceed MaxDecimal.
 func AppendDecimal(dst, raw []byte, precision, scale int) []byte {
 	var buf [MaxDecimal]byte // large enough for any valid precision
 	b := buf[:copy(buf[:], raw)]
@@ -48,7 +53,8 @@ func AppendDecimal(dst, raw []byte, precision, scale int) []byte {
 	return dst
 }
 
-// appendWord decodes a word with the given number of digits from the front of b. A leading word is not zero-padded.
+// appendWord decodes a word with the given number of digits from the front of b. A leading word is
+// not zero-padded.
 func appendWord(dst, b []byte, digits int, leading bool) (text, rest []byte) {
 	size := int(decimalBytes[digits%digitsPerWord])
 	n := 0

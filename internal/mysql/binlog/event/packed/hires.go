@@ -1,15 +1,19 @@
 package packed
 
-// MariaDB supported fractional seconds before MySQL did, in its own "hires" formats. Tables created before 10.1 or with mysql56_temporal_format=OFF still use them. A value is a big-endian count of the column's smallest unit. The sizes and constants were determined by experiment.
+// MariaDB supported fractional seconds before MySQL did, in its own "hires" formats. Tables created
+// before 10.1 or with mysql56_temporal_format=OFF still use them. A value is a big-endian count of
+// the column's smallest unit. The sizes and constants were determined by experiment.
 
-// Encoded sizes in bytes, indexed by fractional seconds precision. Precision 0 uses the pre-5.6 formats.
+// Encoded sizes in bytes, indexed by fractional seconds precision. Precision 0 uses the pre-5.6
+// formats.
 const (
 	hiresTime     = "\x03\x04\x04\x05\x05\x05\x06"
 	hiresDateTime = "\x08\x06\x06\x07\x07\x07\x08"
 	hiresSeconds  = "\x00\x01\x01\x02\x02\x03\x03"
 )
 
-// HiresSizes returns the sizes in bytes of hires TIME, DATETIME and TIMESTAMP values with 1 to 6 fractional digits.
+// HiresSizes returns the sizes in bytes of hires TIME, DATETIME and TIMESTAMP values with 1 to 6
+// fractional digits.
 func HiresSizes(digits int) (time, datetime, timestamp int) {
 	return int(hiresTime[digits]), int(hiresDateTime[digits]), 4 + int(hiresSeconds[digits])
 }
@@ -30,7 +34,8 @@ func (m *temporal) setSeconds(n int64, digits int) int64 {
 	return n / u
 }
 
-// AppendHiresTime appends the text of a hires TIME, which is stored as an offset from the smallest TIME.
+// AppendHiresTime appends the text of a hires TIME, which is stored as an offset from the smallest
+// TIME.
 func AppendHiresTime(dst, raw []byte, digits int) []byte {
 	const zero = 3020400 // 838:59:59 plus one, in seconds
 	var m temporal
@@ -43,7 +48,8 @@ func AppendHiresTime(dst, raw []byte, digits int) []byte {
 	return m.appendClock(dst, digits)
 }
 
-// AppendHiresDateTime appends the text of a hires DATETIME, which is encoded with 13 months per year and 32 days per month.
+// AppendHiresDateTime appends the text of a hires DATETIME, which is encoded with 13 months per
+// year and 32 days per month.
 func AppendHiresDateTime(dst, raw []byte, digits int) []byte {
 	var m temporal
 	s := int(m.setSeconds(int64(BigEndian(raw)&(1<<63-1)), digits))

@@ -8,7 +8,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// MySQL's binary JSON consists of a type byte and a value. Objects and arrays start with their member count and size in bytes. Objects then list the offset and length of each key. Each member has an entry with its type and either its offset or a small inlined value. The keys and values follow. Offsets are relative to the start of the container. Counts, sizes and offsets take 2 bytes in the small format and 4 in the large one. See MySQL's sql/json_binary.h.
+// MySQL's binary JSON consists of a type byte and a value. Objects and arrays start with their
+// member count and size in bytes. Objects then list the offset and length of each key. Each member
+// has an entry with its type and either its offset or a small inlined value. The keys and values
+// follow. Offsets are relative to the start of the container. Counts, sizes and offsets take 2
+// bytes in the small format and 4 in the large one. See MySQL's sql/json_binary.h.
 
 // Types of JSON values.
 const (
@@ -51,15 +55,18 @@ const maxDepth = 128
 // jsonWriter writes a value as JSON or as SQL.
 type jsonWriter struct {
 	dst []byte
-	// budget is the number of bytes that may still be visited. Valid input visits each byte once, but corrupt offsets could reference the same bytes repeatedly.
+	// budget is the number of bytes that may still be visited. Valid input visits each byte once,
+	// but corrupt offsets could reference the same bytes repeatedly.
 	budget int
 	depth  int
 	bad    bool
-	// typed is true if some value would lose its type in JSON text: a date, decimal, binary string or small unsigned integer.
+	// typed is true if some value would lose its type in JSON text: a date, decimal, binary string
+	// or small unsigned integer.
 	typed bool
 }
 
-// AppendJSON appends binary JSON as the text that the server prints. ok is false if the value is corrupt.
+// AppendJSON appends binary JSON as the text that the server prints. ok is false if the value is
+// corrupt.
 func AppendJSON(dst, raw []byte) (out []byte, ok bool) {
 	w := writeJSON(dst, raw)
 	if w.bad {
@@ -78,7 +85,9 @@ func writeJSON(dst, raw []byte) *jsonWriter {
 	return w
 }
 
-// AppendJSONLiteral appends binary JSON as a string literal if that preserves all types. Otherwise it appends two executable comments: a type-preserving expression for MySQL and the text for MariaDB. ok is false if the value is corrupt.
+// AppendJSONLiteral appends binary JSON as a string literal if that preserves all types. Otherwise
+// it appends two executable comments: a type-preserving expression for MySQL and the text for
+// MariaDB. ok is false if the value is corrupt.
 func AppendJSONLiteral(dst, raw []byte) (out []byte, ok bool) {
 	text := writeJSON(nil, raw)
 	if text.bad {
@@ -211,7 +220,10 @@ func (w *jsonWriter) separate(i int) {
 
 // scalar appends a literal or a number.
 func (w *jsonWriter) scalar(kind byte, p []byte) {
-	sizes := map[byte]int{jsonLiteral: 1, jsonInt16: 2, jsonUint16: 2, jsonInt32: 4, jsonUint32: 4, jsonInt64: 8, jsonUint64: 8, jsonDouble: 8}
+	sizes := map[byte]int{
+		jsonLiteral: 1, jsonInt16: 2, jsonUint16: 2, jsonInt32: 4, jsonUint32: 4, jsonInt64: 8, jsonUint64: 8,
+		jsonDouble: 8,
+	}
 	size, known := sizes[kind]
 	if !known || len(p) < size {
 		w.bad = true
@@ -249,7 +261,8 @@ func appendJSONDouble(dst []byte, v float64) []byte {
 	return append(dst, ".0"...)
 }
 
-// text reads a string with a varint length prefix: seven bits per byte, least significant first, with the top bit as continuation flag.
+// text reads a string with a varint length prefix: seven bits per byte, least significant first,
+// with the top bit as continuation flag.
 func (w *jsonWriter) text(p []byte) []byte {
 	n := uint64(0)
 	for i := range min(len(p), 5) {
@@ -419,7 +432,8 @@ func (o *opaque) appendSQL(dst []byte) []byte {
 	case codeDateTime, codeTimestamp:
 		return append(o.appendTime(append(dst, "CAST('"...)), "' AS DATETIME(6))"...)
 	}
-	// A binary literal has type VARBINARY. Other types must come from a column, and JSON_TABLE is the only way to get a typed column without a table.
+	// A binary literal has type VARBINARY. Other types must come from a column, and JSON_TABLE is
+	// the only way to get a typed column without a table.
 	const column = "(SELECT c FROM JSON_TABLE('["
 	switch o.code {
 	case codeBit:

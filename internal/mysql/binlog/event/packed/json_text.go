@@ -14,7 +14,9 @@ const (
 	maxScale = 30
 )
 
-// AppendJSONText is like AppendJSONLiteral, but takes JSON text as printed by MySQL. The only type that can be recovered from text is DECIMAL, for numbers in a form that no DOUBLE has. Parsing these as plain JSON would change them.
+// AppendJSONText is like AppendJSONLiteral, but takes JSON text as printed by MySQL. The only type
+// that can be recovered from text is DECIMAL, for numbers in a form that no DOUBLE has. Parsing
+// these as plain JSON would change them.
 func AppendJSONText(dst, text []byte) []byte {
 	if !hasDecimal(text) {
 		return AppendQuoted(dst, text, "utf8mb4")
@@ -52,11 +54,13 @@ func hasDecimal(text []byte) bool {
 	return false
 }
 
-// isDecimal reports whether number must come from a DECIMAL, because no integer or DOUBLE is printed that way.
+// isDecimal reports whether number must come from a DECIMAL, because no integer or DOUBLE is
+// printed that way.
 func isDecimal(number []byte) bool {
 	whole, fraction, point := bytes.Cut(number, []byte{'.'})
 	digits := len(bytes.TrimPrefix(whole, []byte{'-'}))
-	if !point && digits <= maxSafeIntDigits || bytes.IndexByte(number, 'e') >= 0 || digits+len(fraction) > MaxDecimal || len(fraction) > maxScale {
+	if !point && digits <= maxSafeIntDigits || bytes.IndexByte(number, 'e') >= 0 || digits+len(fraction) > MaxDecimal ||
+		len(fraction) > maxScale {
 		return false
 	}
 	if !point {
@@ -69,7 +73,8 @@ func isDecimal(number []byte) bool {
 	return err == nil && !bytes.Equal(appendJSONDouble(buf[:0], v), number)
 }
 
-// appendJSONTokens appends the next value from d as an SQL expression that preserves the types of its members.
+// appendJSONTokens appends the next value from d as an SQL expression that preserves the types of
+// its members.
 func appendJSONTokens(dst []byte, d *json.Decoder) ([]byte, error) {
 	token, err := d.Token()
 	if err != nil {

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestJSONText checks that a number is written as DECIMAL only if no integer or DOUBLE prints that way. Package move/applier tests this against real servers.
+// TestJSONText checks that a number is written as DECIMAL only if no integer or DOUBLE prints that
+// way. Package move/applier tests this against real servers.
 func TestJSONText(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"a": [1, -2.5, "19.90, \"", 1e30, true, null]}`: ``,

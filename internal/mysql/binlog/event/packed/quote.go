@@ -6,7 +6,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 )
 
-// AppendQuoted appends a literal for a string in the given character set. The session must use utf8mb4 and an empty sql_mode.
+// AppendQuoted appends a literal for a string in the given character set. The session must use
+// utf8mb4 and an empty sql_mode.
 func AppendQuoted(dst, s []byte, charset string) []byte {
 	switch charset {
 	case "utf8mb4", "utf8mb3": // utf8mb3 is a subset, and its name varies between releases
@@ -33,7 +34,8 @@ func isASCII(s []byte) bool {
 	return true
 }
 
-// appendInComment appends a string literal that is safe inside an executable comment. It uses quotes if isCommentSafe allows that, and hexadecimal otherwise.
+// appendInComment appends a string literal that is safe inside an executable comment. It uses
+// quotes if isCommentSafe allows that, and hexadecimal otherwise.
 func appendInComment(dst, s []byte, charset string) []byte {
 	if isCommentSafe(s) {
 		return append(append(append(dst, '\''), s...), '\'')
@@ -41,7 +43,8 @@ func appendInComment(dst, s []byte, charset string) []byte {
 	return value.AppendBytes(append(append(append(dst, '_'), charset...), ' '), s)
 }
 
-// isCommentSafe reports whether s is printable ASCII that needs no escaping and cannot terminate a comment.
+// isCommentSafe reports whether s is printable ASCII that needs no escaping and cannot terminate a
+// comment.
 func isCommentSafe(s []byte) bool {
 	for _, b := range s {
 		if b < ' ' || b > '~' || b == '\'' || b == '\\' || b == '*' {

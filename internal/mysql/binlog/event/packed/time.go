@@ -1,9 +1,14 @@
-// Package packed decodes the binary encodings of temporal types, DECIMAL and MySQL JSON in row events. It produces the text that the server would print, and SQL literals that reproduce the values. Package binlog/event handles column metadata.
+// Package packed decodes the binary encodings of temporal types, DECIMAL and MySQL JSON in row
+// events. It produces the text that the server would print, and SQL literals that reproduce the
+// values. Package binlog/event handles column metadata.
 package packed
 
 import "encoding/binary"
 
-// The temporal formats are those of MySQL's my_time library. Since 5.6, values are big-endian integers followed by as many fractional bytes as the column's precision needs. Older versions pack the fields as decimal digits. Callers must ensure that raw has the correct size for the type.
+// The temporal formats are those of MySQL's my_time library. Since 5.6, values are big-endian
+// integers followed by as many fractional bytes as the column's precision needs. Older versions
+// pack the fields as decimal digits. Callers must ensure that raw has the correct size for the
+// type.
 
 const maxFractionDigits = 6 // fractional seconds precision
 
@@ -122,7 +127,8 @@ func (m *temporal) appendClock(dst []byte, digits int) []byte {
 	if m.hour > 99 {
 		dst = appendNumber(dst, m.hour/100, 0)
 	}
-	dst = append(dst, digit(m.hour/10), digit(m.hour), ':', digit(m.minute/10), digit(m.minute), ':', digit(m.sec/10), digit(m.sec))
+	dst = append(dst, digit(m.hour/10), digit(m.hour), ':', digit(m.minute/10), digit(m.minute), ':',
+		digit(m.sec/10), digit(m.sec))
 	if digits == 0 {
 		return dst
 	}
@@ -145,7 +151,8 @@ func (m *temporal) setClock(n uint64) {
 	m.hour, m.minute, m.sec = int(n>>12), int(n>>6&63), int(n&63)
 }
 
-// fraction converts fractional seconds, stored with two digits of precision per byte, to microseconds.
+// fraction converts fractional seconds, stored with two digits of precision per byte, to
+// microseconds.
 func fraction(b []byte) int {
 	n := int(BigEndian(b))
 	for i := len(b); i < 3; i++ {
@@ -163,7 +170,8 @@ func dateTimeOf(raw []byte) (m temporal) {
 	return m
 }
 
-// timeOf decodes a TIME. The fraction is in the low bytes, and the value is biased by half its range so that negative times sort first.
+// timeOf decodes a TIME. The fraction is in the low bytes, and the value is biased by half its
+// range so that negative times sort first.
 func timeOf(raw []byte) (m temporal) {
 	bits := 8 * (len(raw) - 3)
 	n := int64(BigEndian(raw)) - 1<<(23+bits)
@@ -188,7 +196,8 @@ func timestampOf(secs uint64, micros int) (m temporal) {
 	return m
 }
 
-// setUnix sets the UTC date and time. The calculation starts each year in March so that the leap day comes last.
+// setUnix sets the UTC date and time. The calculation starts each year in March so that the leap
+// day comes last.
 func (m *temporal) setUnix(secs uint64) {
 	const (
 		day      = 86400
@@ -230,5 +239,8 @@ func oldTimeOf(raw []byte) (m temporal) {
 func oldDateTimeOf(raw []byte) temporal {
 	n := LittleEndian(raw)
 	date, clock := int(n/1000000%100000000), int(n%1000000)
-	return temporal{year: date / 10000, month: date / 100 % 100, day: date % 100, hour: clock / 10000, minute: clock / 100 % 100, sec: clock % 100}
+	return temporal{
+		year: date / 10000, month: date / 100 % 100, day: date % 100, hour: clock / 10000, minute: clock / 100 % 100,
+		sec: clock % 100,
+	}
 }
