@@ -40,6 +40,10 @@ const (
 	pollInterval   = 50 * time.Millisecond
 )
 
+// LongLease is the default primary lease in tests. It is long enough that a primary on an
+// overloaded machine does not fence itself.
+const LongLease = 20 * time.Second
+
 // Options configures a cluster. The zero value gives the default cluster of `pelorus up`, on
 // MariaDB.
 type Options struct {
@@ -52,6 +56,11 @@ type Options struct {
 	// Bin is the binary of an earlier release with which to start the cluster. Later commands use
 	// the binary built from this tree.
 	Bin string
+	// ShortLease gives agents the production lease (leadership.LeaseTTL) instead of LongLease. Set
+	// it if the test waits for a lease to expire: when it pauses etcd, or expects a failover after
+	// it kills or pauses the primary's agent. Restarts, planned reparents and failovers after the
+	// death of only the server do not wait for the lease.
+	ShortLease bool
 }
 
 // Cluster is a running cluster.
@@ -65,7 +74,8 @@ type Cluster struct {
 	// UpDuration is how long the last Up took.
 	UpDuration time.Duration
 
-	args []string
+	args       []string
+	shortLease bool
 }
 
 // builder builds the pelorus binary once.
@@ -112,7 +122,7 @@ func Start(t testing.TB, o Options) *Cluster {
 	if o.Flavor == "" {
 		o.Flavor = servers.MariaDB
 	}
-	c := &Cluster{t: t, Bin: Binary(t), Dir: servers.TempDir(t), Flavor: o.Flavor}
+	c := &Cluster{t: t, Bin: Binary(t), Dir: servers.TempDir(t), Flavor: o.Flavor, shortLease: o.ShortLease}
 	c.args = []string{
 		"up", "--detach", "--dir", c.Dir, "--flavor", o.Flavor, "--mysqld", servers.Binary(t, o.Flavor),
 		"--gateway-port", "0", "--control-port", "0",
@@ -227,6 +237,10 @@ func (c *Cluster) command(limit time.Duration, args ...string) (string, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, c.Bin, args...)
 	cmd.Env = append(os.Environ(), "PELORUS_CONTROL="+c.Control, "PELORUS_GATEWAY="+c.Gateway)
+	if !c.shortLease {
+		// Agents inherit the environment of the command that starts or restarts them.
+		cmd.Env = append(cmd.Env, "PELORUS_TABLET_LEASE="+LongLease.String())
+	}
 	var out, errOut bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errOut
 	if err := cmd.Run(); err != nil {
