@@ -18,6 +18,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -38,10 +40,10 @@ const (
 
 // Table is the table that the workload writes. With a `numeric` vindex on id and equal key ranges,
 // each group of rows maps to one shard.
-const Table = "ledger"
+const Table = "workload"
 
 // DDL creates the table.
-const DDL = "CREATE TABLE " + Table + " (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, told BIGINT NOT NULL)"
+const DDL = "CREATE TABLE " + Table + " (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, written_at BIGINT NOT NULL)"
 
 // outcome is the result of a write as reported to its client.
 type outcome int
@@ -122,7 +124,7 @@ func Start(t testing.TB, db *sql.DB, groups int) *Workload {
 		c := &client{group: i % groups}
 		w.clients[i] = c
 		w.done.Go(func() {
-			wait(w.ctx, time.Duration(i)*writeInterval/Connections)
+			_ = retry.Sleep(w.ctx, time.Duration(i)*writeInterval/Connections)
 			w.writeLoop(c, fmt.Sprintf("client %d", i), writeInterval, w.insertOne)
 		})
 	}
@@ -242,7 +244,7 @@ type executor interface {
 }
 
 func insert(ctx context.Context, on executor, id uint64) error {
-	res, err := on.ExecContext(ctx, "INSERT INTO "+Table+" (id, told) VALUES (?, ?)", id, time.Now().UnixMicro())
+	res, err := on.ExecContext(ctx, "INSERT INTO "+Table+" (id, written_at) VALUES (?, ?)", id, time.Now().UnixMicro())
 	if err != nil {
 		return err
 	}
@@ -263,7 +265,7 @@ func (w *Workload) connect(db *sql.DB, name string) *sql.Conn {
 	if w.ctx.Err() == nil {
 		w.recordError(name, fmt.Errorf("connect: %w", err))
 	}
-	wait(w.ctx, reconnectDelay)
+	_ = retry.Sleep(w.ctx, reconnectDelay)
 	return nil
 }
 
@@ -272,15 +274,6 @@ func discard(conn *sql.Conn) {
 	if conn != nil {
 		_ = conn.Raw(func(any) error { return errDiscard }) // marks the connection as bad
 		_ = conn.Close()
-	}
-}
-
-func wait(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
 	}
 }
 
@@ -365,9 +358,7 @@ func (w *Workload) WaitProgress(n int, limit time.Duration) error {
 		want[g] += n
 	}
 	deadline := time.Now().Add(limit)
-	tick := time.NewTicker(writeInterval)
-	defer tick.Stop()
-	for {
+	return retry.Poll(context.Background(), writeInterval, func() (bool, error) {
 		behind := ""
 		for g, have := range w.ackedByGroup() {
 			if have < want[g] {
@@ -375,13 +366,14 @@ func (w *Workload) WaitProgress(n int, limit time.Duration) error {
 			}
 		}
 		if behind == "" {
-			return nil
+			return true, nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%s after %v; errors so far: %v", behind, limit, w.StatsSince(time.Time{}).Errors)
+			return false, fmt.Errorf("%s after %v; errors so far: %v",
+				behind, limit, w.StatsSince(time.Time{}).Errors)
 		}
-		<-tick.C
-	}
+		return false, nil
+	})
 }
 
 // ackedByGroup returns the number of acknowledged rows in each group.

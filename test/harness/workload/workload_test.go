@@ -20,7 +20,7 @@ func open(t *testing.T, s *servers.Server) *sql.DB {
 	t.Helper()
 	cfg := mysql.NewConfig()
 	cfg.Net, cfg.Addr, cfg.User = "tcp", s.Addr, "root"
-	for _, name := range []string{"", "books"} {
+	for _, name := range []string{"", "shop"} {
 		cfg.DBName = name
 		connector, err := mysql.NewConnector(cfg)
 		if err != nil {
@@ -28,7 +28,7 @@ func open(t *testing.T, s *servers.Server) *sql.DB {
 		}
 		db := sql.OpenDB(connector)
 		t.Cleanup(func() { db.Close() })
-		q := "CREATE DATABASE IF NOT EXISTS books"
+		q := "CREATE DATABASE IF NOT EXISTS shop"
 		if name != "" {
 			q = strings.Replace(DDL, "TABLE", "TABLE IF NOT EXISTS", 1)
 		}
@@ -132,7 +132,7 @@ func checkStaleReadDetected(t *testing.T, db *sql.DB, w *Workload) {
 	resume()
 	waitForStats(t, w, func(p Stats) bool { return len(p.Stale) > 0 })
 	unlock()
-	if _, err := db.Exec("INSERT INTO "+Table+" (id, told) VALUES (?, 0)", id); err != nil {
+	if _, err := db.Exec("INSERT INTO "+Table+" (id, written_at) VALUES (?, 0)", id); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -171,7 +171,7 @@ func checkErrorsRecorded(t *testing.T, flavor string, db *sql.DB, w *Workload) {
 	}
 	defer own.Close()
 	rows, err := own.QueryContext(t.Context(),
-		"SELECT id FROM information_schema.processlist WHERE db = 'books' AND id <> CONNECTION_ID()")
+		"SELECT id FROM information_schema.processlist WHERE db = 'shop' AND id <> CONNECTION_ID()")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,5 +1,5 @@
 // Command control is a test-only control node that crashes with SIGKILL at a chosen point of a
-// workflow. It takes the arguments of `pelorus control` and --order=FILE, where FILE holds a
+// workflow. It takes the arguments of `pelorus control` and --trigger=FILE, where FILE holds a
 // failpoint.Trigger.
 //
 // On reaching that point, the node removes the file and kills itself or the process named in the
@@ -39,7 +39,7 @@ func serve(args []string) error {
 	flags.StringVar(&cfg.Listen, "listen", cfg.Listen, "HOST:PORT")
 	flags.StringVar(&cfg.Name, "name", cfg.Name, "name of this control node")
 	flags.StringVar(&cfg.CredentialsFile, "credentials", "", "file with the MySQL account credentials")
-	file := flags.String("order", "", "file that specifies the workflow point at which to crash")
+	file := flags.String("trigger", "", "file that specifies the workflow point at which to crash")
 	if err := flags.Parse(args[1:]); err != nil {
 		return err
 	}
