@@ -86,8 +86,9 @@ lint: ## run gofmt, vet, staticcheck and the protobuf checks
 	@scripts/breaking.sh
 
 .PHONY: generate
-generate: ## regenerate the Go code for proto/
+generate: ## regenerate the protobuf code and the reference pages
 	$(TOOL) buf generate
+	PELORUS_TIER=unit go test ./internal/cli ./internal/errcode ./internal/orch/analysis -rewrite
 
 .PHONY: clean
 clean: ## stop the demo cluster (its data is kept) and remove bin/

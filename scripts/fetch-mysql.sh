@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
-# fetch-mysql.sh: a current MySQL (server, clients, and MySQL Router to measure against) in a folder of its own, because
-# Debian's stable releases carry MariaDB only. The packages of Debian's development release are unpacked, not installed:
-# their libraries, the C library included, lie beside the programs and are loaded from there, so nothing of the system changes.
+# Usage: fetch-mysql.sh [--print-prefix]
 #
-#   fetch-mysql.sh                 makes PREFIX/bin/{mysqld,mysql,mysqladmin,mysqldump,mysqlbinlog,mysqlrouter}; does nothing if they work
-#   fetch-mysql.sh --print-prefix  says where that is or would be
+# Provides a current MySQL server, its clients and MySQL Router in PREFIX/bin. Debian stable ships
+# only MariaDB, so the script unpacks the packages of Debian unstable together with their libraries.
+# It installs no system package, and does nothing if the server in PREFIX already works.
 #
-# PREFIX is $PELORUS_MYSQL_PREFIX, or /opt/pelorus-mysql, or ~/.cache/pelorus/mysql when /opt may not be written.
-# Downloads about 70 MB, keeps about 370 MB. Needs apt-get and dpkg-deb, and root only where PREFIX needs it.
+# PREFIX is $PELORUS_MYSQL_PREFIX, else /opt/pelorus-mysql if that is writable, else
+# ~/.cache/pelorus/mysql. The download is about 70 MB and the result about 370 MB.
 set -euo pipefail
 fail() { echo "fetch-mysql: $*" >&2; exit 1; }
 
@@ -33,11 +32,11 @@ triplet=$(case $architecture in amd64) echo x86_64-linux-gnu ;; arm64) echo aarc
 keyring=/usr/share/keyrings/debian-archive-keyring.gpg
 [ -r $keyring ] || fail "$keyring is missing: install debian-archive-keyring"
 
-# The mirror that this machine already uses, if it is a Debian one.
+# Use this host's Debian mirror if it has one.
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 2>/dev/null | grep -E '/debian/?$' | head -n 1 || true)
 mirror=${mirror:-http://deb.debian.org/debian/}
 
-# A private apt: own sources, lists and cache, and an empty status file so that it fetches every library.
+# Run apt with separate sources, lists and cache. The empty status file makes it fetch all libraries.
 mkdir -p "$prefix"
 private=$(mktemp -d "$prefix/.fetch.XXXXXX")
 trap 'rm -rf "$private"' EXIT
@@ -55,33 +54,33 @@ private_apt install --download-only --no-install-recommends libc6 mysql-server-c
 
 for package in "$private"/cache/archives/*.deb; do
   case ${package##*/} in
-  perl* | libperl*) ;; # wanted by a few scripts that are not used here
+  perl* | libperl*) ;; # needed only by scripts that Pelorus does not use
   *) dpkg-deb --extract "$package" "$private/root" ;;
   esac
 done
-[ ! -e "$prefix/bin" ] || [ -d "$prefix/root" ] || fail "$prefix/bin is there and is not this script's: choose another folder"
+[ ! -e "$prefix/bin" ] || [ -d "$prefix/root" ] || fail "$prefix/bin was not created by this script; set PELORUS_MYSQL_PREFIX"
 rm -rf "$prefix/root" "$prefix/bin"
 mv "$private/root" "$prefix/root"
 mkdir "$prefix/bin"
 
-# Each program gets a starter that runs it with the unpacked loader and libraries.
+# Each program gets a wrapper that runs it with the unpacked loader and libraries.
 libraries=$prefix/root/usr/lib/$triplet
 loader=$(find "$prefix/root/usr/lib" -name 'ld-linux-*.so.*' | head -n 1)
 [ -n "$loader" ] || fail "the unpacked C library has no loader"
 path=$libraries:$prefix/root/usr/lib/mysql/private:$prefix/root/usr/lib/mysql-router
-starter() { # starter NAME OPTIONS: the server's compiled-in paths lead elsewhere, so it is told the right ones
+wrapper() { # wrapper NAME OPTIONS: OPTIONS override the compiled-in paths
   local program
   program=$(find "$prefix/root/usr/sbin" "$prefix/root/usr/bin" -name "$1" | head -n 1)
   [ -n "$program" ] || fail "the packages have no $1"
-  cat >"$prefix/bin/$1" <<STARTER
+  cat >"$prefix/bin/$1" <<WRAPPER
 #!/bin/sh
-# Which option file to read is only understood as the first argument, so it stays first.
+# MySQL accepts the option file only as the first argument.
 first=
 case "\$1" in --no-defaults | --defaults-file=* | --defaults-extra-file=*) first=\$1; shift ;; esac
 exec "$loader" --library-path "$path" "$program" \$first $2 "\$@"
-STARTER
+WRAPPER
   chmod 755 "$prefix/bin/$1"
 }
-starter mysqld "--basedir=$prefix/root/usr --lc-messages-dir=$prefix/root/usr/share/mysql --secure-file-priv= --mysqlx=OFF"
-for name in mysql mysqladmin mysqldump mysqlbinlog mysqlrouter; do starter "$name" ""; done
+wrapper mysqld "--basedir=$prefix/root/usr --lc-messages-dir=$prefix/root/usr/share/mysql --secure-file-priv= --mysqlx=OFF"
+for name in mysql mysqladmin mysqldump mysqlbinlog mysqlrouter; do wrapper "$name" ""; done
 works || fail "the unpacked server does not start: $("$prefix/bin/mysqld" --no-defaults --version 2>&1 | head -n 3)"

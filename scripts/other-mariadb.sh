@@ -1,6 +1,8 @@
 #!/bin/sh
-# other-mariadb.sh SUITE DIR: unpacks the MariaDB server of another release of Debian (bullseye has 10.5, trixie 11.8) into DIR, with the libraries that it was built for, and
-# prints its program. Nothing is installed. It is for PELORUS_OLDER_MYSQLD: see CONTRIBUTING.md.
+# Usage: other-mariadb.sh SUITE DIR
+#
+# Unpacks the MariaDB server of another Debian release (bullseye: 10.5, trixie: 11.8) and its
+# libraries into DIR. Prints the server's path, for use in PELORUS_OLDER_MYSQLD.
 set -eu
 [ $# -eq 2 ] || { echo "usage: $0 SUITE DIR" >&2; exit 2; }
 mkdir -p "$2/apt/lists/partial" "$2/apt/archives/partial" "$2/apt/none" "$2/bin" "$2/share"

@@ -1,21 +1,23 @@
 #!/usr/bin/env bash
-# setup.sh server | bench | all: installs from Debian's (or Ubuntu's) archive what this machine lacks, and nothing else.
-#   server  a database server, if there is none: enough for `pelorus up` and `make demo`
-#   bench   server, and what `make bench` drives
-#   all     both server families and the foreign clients, drivers and ORMs that the tests run
-# Go itself is expected to be there. Pelorus starts its own servers: the package's own service is not started.
+# Usage: setup.sh server|bench|all
+#
+# Installs missing packages from the Debian or Ubuntu archive. Go must already be installed.
+#   server  MariaDB, unless a server is installed; enough for "pelorus up" and "make demo"
+#   bench   also MySQL, MySQL Router and sysbench
+#   all     both flavors, and the clients, drivers and ORMs that the tests run
+# An ordinary user needs sudo only for apt-get.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 what=${1:-all}
 
-# Perl, PHP and Python of the distribution: a version manager's shim in PATH has not the distribution's modules.
+# Use the distribution's interpreters. Those of a version manager do not see its modules.
 has() { PATH=/usr/local/sbin:/usr/sbin:/sbin:$PATH command -v "$1" >/dev/null 2>&1; }
 python_has() { [ -x /usr/bin/python3 ] && /usr/bin/python3 -c "import $1" >/dev/null 2>&1; }
 perl_has() { [ -x /usr/bin/perl ] && /usr/bin/perl -M"$1" -e 1 >/dev/null 2>&1; }
 php_has() { has php && php -m 2>/dev/null | grep -qix "$1"; }
 
 missing=()
-need() { # need PACKAGE CHECK...: notes the package when the check fails
+need() { # need PACKAGE CHECK...: records the package if the check fails
   local package=$1
   shift
   "$@" || missing+=("$package")
@@ -23,10 +25,14 @@ need() { # need PACKAGE CHECK...: notes the package when the check fails
 
 need_server() {
   need mariadb-server has mariadbd
-  need mariadb-backup has mariadb-backup # copies of a replica's data
+  need mariadb-backup has mariadb-backup # used to clone replicas
 }
 need_all() {
   need_server
+  need gcc has gcc # the race detector needs cgo
+  need libc6-dev test -e /usr/include/stdlib.h
+  need git has git
+  need debian-archive-keyring test -r /usr/share/keyrings/debian-archive-keyring.gpg
   need mariadb-client has mariadb
   need sysbench has sysbench
   need php-cli has php
@@ -50,29 +56,34 @@ esac
 
 as_root() {
   if [ "$(id -u)" = 0 ]; then "$@"; elif has sudo; then sudo "$@"; else
-    echo "setup: not root and no sudo here; as root: $*" >&2
+    echo "setup: sudo is not installed; run this command as root: $*" >&2
     exit 1
   fi
 }
 
-# policy-rc.d is Debian's own way to say that a package must not start its service when it is installed.
+may_run_as_root() { [ "$(id -u)" = 0 ] || { has sudo && sudo -l "$@" >/dev/null; }; }
+
+# Pelorus starts its own servers. policy-rc.d keeps a package from starting its system service.
 policy=/usr/sbin/policy-rc.d
 install_missing() {
   if ! has apt-get; then
-    echo "setup: missing: ${missing[*]}; this script installs with apt only, so please install them yourself" >&2
+    echo "setup: apt-get is not available; install these packages manually: ${missing[*]}" >&2
     exit 1
   fi
   echo "setup: installing ${missing[*]}"
-  if [ ! -e $policy ]; then
+  if [ ! -e $policy ] && may_run_as_root tee $policy; then
     trap 'as_root rm -f $policy' EXIT
     printf '#!/bin/sh\nexit 101\n' | as_root tee $policy >/dev/null
     as_root chmod 755 $policy
+  elif [ ! -e $policy ] && [[ ${missing[*]} == *mariadb-server* ]]; then
+    echo "setup: the package may start the system's MariaDB service, which Pelorus does not use"
   fi
-  local install=(env DEBIAN_FRONTEND=noninteractive apt-get -qq -y -o Dpkg::Use-Pty=0 install --no-install-recommends "${missing[@]}")
-  # The lists that are there usually do; fetching them again costs half a minute.
-  if ! as_root "${install[@]}" >/dev/null 2>&1; then
+  local install=(apt-get -qq -y -o Dpkg::Use-Pty=0 install --no-install-recommends "${missing[@]}")
+  if may_run_as_root env; then install=(env DEBIAN_FRONTEND=noninteractive "${install[@]}"); fi
+  # Updating the package lists is slow, so try the existing lists first.
+  if ! as_root "${install[@]}" </dev/null >/dev/null 2>&1; then
     as_root apt-get -qq update
-    as_root "${install[@]}" >/dev/null
+    as_root "${install[@]}" </dev/null >/dev/null
   fi
 }
 

@@ -31,6 +31,9 @@ type Config struct {
 	PoolWait time.Duration
 	// PoolIdle is how long an idle pooled connection stays open.
 	PoolIdle time.Duration
+	// TCPOnly makes the gateway use TCP even for servers on its own host, which it otherwise
+	// reaches through their Unix sockets.
+	TCPOnly bool
 	// MaxPacket limits the size of a command or row in bytes, like max_allowed_packet.
 	MaxPacket int
 	// MergeRows and MergeBytes limit the results that a multi-shard statement may keep in memory.

@@ -35,6 +35,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -68,7 +69,7 @@ func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *sl
 		cfg: cfg, log: log, creds: creds, topo: t, reg: prometheus.NewRegistry(),
 		accounts: accounts{loaded: make(chan struct{})},
 		memory:   budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
-		buffer:   route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes), evictions: newEvictionCounter(),
+		buffer:   route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes),
 	}
 }
 
@@ -83,7 +84,7 @@ type gateway struct {
 	shared    *session.Shared
 	memory    *budget.Budget       // for large statements
 	buffer    *route.BufferLimiter // statements buffered during a failover
-	evictions *prometheus.CounterVec
+	evictions evictionCounts
 	conns     atomic.Int64
 	ready     atomic.Bool
 	draining  atomic.Bool // shutdown has started
@@ -160,6 +161,9 @@ func (g *gateway) drain(sessions *sync.WaitGroup, disconnect func()) {
 
 // newPool creates the connection pool for one database on one server.
 func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
+	if g.cfg.TCPOnly {
+		socket = ""
+	}
 	return pool.New(pool.Config{
 		Dial: client.Config{
 			Addr: addr, Socket: socket, User: g.creds.App.User, Password: g.creds.App.Password, Database: db,
@@ -318,7 +322,7 @@ func (g *gateway) accept(ctx context.Context, lis net.Listener, serve func(net.C
 			var ne net.Error
 			if errors.As(err, &ne) || isTooManyFiles(err) {
 				g.log.Warn("cannot accept client connection", "error", err)
-				if !sleep(ctx, 50*time.Millisecond) {
+				if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 					return nil
 				}
 				continue
@@ -349,15 +353,4 @@ func rejectConn(nc net.Conn, err error) {
 	_ = c.WritePacket(wire.AppendErr(nil, mysqlError(err)))
 	_ = c.Flush()
 	_ = nc.Close()
-}
-
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -111,7 +111,7 @@ func (f *file) selectors(visit func(pkg, name string, at token.Pos)) {
 	local := map[string]string{} // name in this file → import path
 	for _, s := range f.ast.Imports {
 		path := strings.Trim(s.Path.Value, `"`)
-		name := path[strings.LastIndex(path, "/")+1:]
+		name := filepath.Base(strings.TrimSuffix(path, "/v2"))
 		if s.Name != nil {
 			name = s.Name.Name
 		}

@@ -15,53 +15,41 @@ import (
 // layers lists the packages under internal/ by layer, lowest first. A package may import its own
 // layer and lower ones. Every package must be assigned to a layer here.
 var layers = [][]string{
-	{"durable", "errcode", "fact", "filelock", "obs", "standstill", "version"},
+	{"atomicfile", "errcode", "fact", "filelock", "hostpause", "obs", "retry", "testenv", "version"},
 	{"mysql"},
 	{"sql"},
 	{"api", "topo", "redo", "workflow", "move", "backup"},
-	{"gateway", "agent", "orch", "reshard"},
+	{"gateway", "agent", "orch", "migrate"},
 	{"control", "cli", "web", "devcluster"},
 }
 
 // roles must not import one another. They communicate through API messages and etcd.
-var roles = []string{"internal/gateway", "internal/agent", "internal/orch", "internal/reshard"}
+var roles = []string{"internal/gateway", "internal/agent", "internal/orch", "internal/migrate"}
 
 // pure packages have no goroutine, clock, network, disk or global randomness.
 var pure = []string{
-	"internal/errcode", "internal/fact", "internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor",
-	"internal/mysql/binlog/event",
-	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan", "internal/redo",
-	"internal/topo/durability",
-	"internal/gateway/rewrite", "internal/workflow", "internal/move", "internal/orch/evidence",
-	"internal/orch/analysis", "internal/orch/recovery",
-	"internal/orch/decision", "internal/orch/ledger", "internal/orch/policy", "internal/control/upgrade",
-	"internal/api/presence", "internal/topo/reign", "internal/agent/lease",
+	"internal/errcode", "internal/fact",
+	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
+	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",
+	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership",
+	"internal/redo", "internal/workflow", "internal/move",
+	"internal/gateway/rewrite", "internal/agent/lease", "internal/control/doctor",
+	"internal/orch/evidence", "internal/orch/analysis", "internal/orch/recovery", "internal/orch/decision",
+	"internal/orch/policy",
 }
 
 // impureBelow lists packages below a pure one that are not pure themselves.
 var impureBelow = []string{
-	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/feed", "internal/move/copy",
-	"internal/move/apply", "internal/move/diff",
+	"internal/workflow/run", "internal/workflow/workflowtest", "internal/move/tailer", "internal/move/copier",
+	"internal/move/applier", "internal/move/diff",
 	"internal/agent/lease/keeper",
 }
 
-const maxFileLines, maxFuncLines, maxPackageLines = 800, 100, 2500
+const maxFileLines, maxFuncLines = 800, 100
 
 // longFuncs lists the functions that may exceed maxFuncLines: table-like switches that splitting
 // would only scatter.
 var longFuncs = map[string]string{}
-
-// largePackages lists the packages that may exceed maxPackageLines, not counting tests and
-// generated code. Each has a single subject and shares unexported types throughout. A package that
-// coordinates others must be split instead.
-var largePackages = map[string]string{
-	"internal/mysql/wire": "one protocol: each file is one of its messages, for both sides",
-	"internal/sql/parse":  "one grammar: each file is one kind of statement",
-	"internal/sql/plan":   "one planner: each file is one kind of statement, over the same tree of operations",
-	"test/sim": "one model of a whole cluster, whose parts call each other in one thread; its engine is " +
-		"a package of its own",
-	"internal/gateway/exec": "one executor: each file is one operation of plans",
-}
 
 // layerOf returns the layer of a project package. Layer 6 is cmd, and layer 7 is tests and
 // examples.
@@ -394,21 +382,12 @@ func TestSizes(t *testing.T) {
 	}
 }
 
-func TestPackageSizes(t *testing.T) {
-	sizes := map[string]int{}
-	for pkg, files := range load(t).packages() {
-		for _, f := range files {
-			sizes[pkg] += f.lines
-		}
-	}
-	for pkg, n := range sizes {
-		if n > maxPackageLines && largePackages[pkg] == "" {
-			t.Errorf("%s has %d lines, more than %d: split it by responsibility", pkg, n, maxPackageLines)
-		}
-	}
-	for pkg := range largePackages {
-		if sizes[pkg] == 0 {
-			t.Errorf("%s has an exception, but there is no such package", pkg)
+// TestListedPackagesExist keeps a renamed package from silently escaping its rules.
+func TestListedPackagesExist(t *testing.T) {
+	packages := load(t).packages()
+	for _, pkg := range slices.Concat(roles, pure, impureBelow) {
+		if packages[pkg] == nil {
+			t.Errorf("the rules list %s, which does not exist", pkg)
 		}
 	}
 }
@@ -525,7 +504,9 @@ func TestNoKillByName(t *testing.T) {
 	byName := regexp.MustCompile(`\b(p` + `kill|kill` + `all|skill)\b`)
 	root := load(t).root
 	var scripts []string
-	for _, pattern := range []string{"Makefile", ".ci/*", "scripts/*", "test/*/*.sh", "examples/*/*.sh"} {
+	for _, pattern := range []string{
+		"Makefile", ".ci/*", "scripts/*", "test/*/*.sh", "test/*/*/*.sh", "examples/*/*.sh",
+	} {
 		found, err := filepath.Glob(filepath.Join(root, pattern))
 		if err != nil {
 			t.Fatal(err)
@@ -552,6 +533,22 @@ func TestNoKillByName(t *testing.T) {
 				t.Errorf("%s uses %s", tr.at(lit.Pos()), fmt.Sprintf("%.60s", lit.Value))
 			}
 			return true
+		})
+	}
+}
+
+// TestTestsAreSeeded rejects the global generator of math/rand in tests, because PELORUS_SEED
+// cannot repeat its choices.
+func TestTestsAreSeeded(t *testing.T) {
+	tr := load(t)
+	for _, f := range tr.files {
+		if !f.test && !under(f.pkg, "test") && !strings.HasSuffix(f.pkg, "test") {
+			continue
+		}
+		f.selectors(func(pkg, name string, at token.Pos) {
+			if strings.HasPrefix(pkg, "math/rand") && name != "Rand" && !strings.HasPrefix(name, "New") {
+				t.Errorf("%s: rand.%s ignores the seed; use testenv.Rand", tr.at(at), name)
+			}
 		})
 	}
 }

@@ -91,8 +91,9 @@ type fixture struct {
 // error.
 func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, error) {
 	b := &fixture{bin: bin, dir: filepath.Join(dir, "cluster"), targets: map[string]*target{}}
+	b.env = []string{"PELORUS_GATEWAY_TCP_ONLY=true"} // the same transport as Router
 	if cfg.profile != "" {
-		b.env = []string{"PELORUS_GATEWAY_PROFILING=true"}
+		b.env = append(b.env, "PELORUS_GATEWAY_PROFILING=true")
 	}
 	config := filepath.Join(dir, "cluster.yaml")
 	for path, text := range map[string]string{

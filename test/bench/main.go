@@ -62,7 +62,7 @@ type config struct {
 	moved rows.Config
 	// MaxOtherCPU is the percentage of CPU that unrelated processes may use before a measurement is
 	// repeated.
-	MaxOtherCPU float64 `json:"calm_percent"`
+	MaxOtherCPU float64 `json:"max_other_cpu_percent"`
 	pelorus     string
 	router      string
 	out         string
@@ -139,7 +139,7 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	fs.StringVar(&ms, "modes", strings.Join(modes(), ","), "comma-separated protocols: text, prepared")
 	fs.StringVar(&targets, "targets", strings.Join(targetNames(), ","), "comma-separated targets to measure")
 	fs.IntVar(&c.Rows, "rows", 100_000, "number of rows in the sysbench table")
-	fs.Float64Var(&c.MaxOtherCPU, "calm", 100,
+	fs.Float64Var(&c.MaxOtherCPU, "max-other-cpu", 100,
 		"repeat a measurement, up to 10 times, if other processes used more than this percentage of CPU")
 	fs.StringVar(&what, "what", whatGateway+","+whatRows,
 		"comma-separated benchmarks: gateway (query overhead), rows (resharding throughput)")

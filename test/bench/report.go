@@ -20,7 +20,7 @@ type report struct {
 	RouterVersion string       `json:"router,omitempty"`
 	Config        *config      `json:"config"`
 	Rows          []row        `json:"summary"`
-	Goals         []goalResult `json:"promises,omitempty"`
+	Goals         []goalResult `json:"goals,omitempty"`
 	RSS           []memory     `json:"memory"`
 	Samples       []sample     `json:"samples"`
 }
@@ -59,7 +59,7 @@ type goalResult struct {
 	Threads int     `json:"threads"`
 	Want    float64 `json:"want"`
 	Got     float64 `json:"got"`
-	Met     bool    `json:"held"`
+	Met     bool    `json:"met"`
 }
 
 // summarize computes the summary rows and goal results from the samples.
@@ -147,7 +147,7 @@ func (r *report) print(w io.Writer) {
 		"\n%s\nserver %s, no replicas, no semi-sync, binlog and commit flushed to disk; %d rows in one table\n",
 		r.Machine, r.Server, r.Config.Rows)
 	if r.RouterVersion != "" {
-		fmt.Fprintf(w, "router %s, TLS off on both sides\n", r.RouterVersion)
+		fmt.Fprintf(w, "router %s, TLS off on both sides; both proxies reach the server over TCP\n", r.RouterVersion)
 	} else if r.Config.Flavor == flavorMariaDB {
 		fmt.Fprintln(w, "MySQL Router does not support MariaDB: comparing with direct connections only")
 	}

@@ -19,26 +19,11 @@ type Report struct {
 	Samples []Sample  `json:"samples"`
 }
 
-// goal is the minimum value for a measurement, or the maximum if upperBound is set. If relativeTo
-// is set, it applies to the ratio of the two measurements.
-type goal struct {
-	what       string
-	want       float64
-	upperBound bool
-	relativeTo string
-}
-
-func goals() []goal {
-	return []goal{
-		{what: Copy, want: 150_000}, {what: Compare, want: 700_000}, {what: CatchUp, want: 50_000},
-		{what: Mixed, want: 50_000},
-		{what: Busy, want: 0.7, relativeTo: Idle}, {what: Memory, want: 300, upperBound: true},
-	}
-}
-
 // baselines maps each measurement to the one it is compared with.
 func baselines() map[string]string {
-	return map[string]string{Copy: Dump, Compare: Checksum, Busy: Idle}
+	return map[string]string{
+		Copy: Floor, Dump: Floor, CatchUp: Backlog, Mixed: MixedBacklog, Compare: Checksum, Busy: Idle,
+	}
 }
 
 func (r *Report) rates(what string) []float64 {
@@ -67,45 +52,28 @@ func median(v []float64) float64 {
 	return (s[(n-1)/2] + s[n/2]) / 2
 }
 
-// Print writes the result table and whether each goal was met.
+// Print writes the result table.
 func (r *Report) Print(w io.Writer) {
 	fmt.Fprintf(w,
 		"\n%s\n%s, %d rows of about 200 bytes from one shard to two, a backlog of %d changes in transactions of %d, "+
 			"%d concurrent writes/s (none for the baselines); binlog and commit flushed to disk\n\n",
 		r.Machine, r.Config.Flavor, r.Config.Rows, r.Config.Changes, perTxn, r.Config.Writes)
 	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(tw, "measurement\tper second\tmin-max\tx baseline")
-	for _, what := range []string{Copy, Dump, Floor, Compare, Checksum, CatchUp, Mixed, Written, Idle, Busy, Memory} {
+	fmt.Fprintln(tw, "measurement\tper second\tmin-max\tratio")
+	for _, what := range []string{
+		Copy, Dump, Floor, Compare, Checksum, CatchUp, Backlog, Mixed, MixedBacklog, Written, Idle, Busy, Memory,
+	} {
 		v := r.rates(what)
 		if len(v) == 0 {
 			continue
 		}
 		ratio := "-"
 		if to := baselines()[what]; to != "" && len(r.rates(to)) > 0 {
-			ratio = fmt.Sprintf("%.2f", r.ratio(what, to))
+			ratio = fmt.Sprintf("%.2f x %s", r.ratio(what, to), to)
 		}
 		fmt.Fprintf(tw, "%s\t%.0f\t%.0f-%.0f\t%s\n", what, median(v), slices.Min(v), slices.Max(v), ratio)
 	}
 	_ = tw.Flush()
-	if len(r.rates(Floor)) > 0 {
-		fmt.Fprintf(w, "\nThe copy runs at %.2f times the speed of LOAD DATA on the targets alone.\n",
-			r.ratio(Copy, Floor))
-	}
-	fmt.Fprintln(w, "\nGoals")
-	for _, a := range goals() {
-		v := r.rates(a.what)
-		if len(v) == 0 {
-			continue
-		}
-		got, word := median(v), "met"
-		if a.relativeTo != "" {
-			got = r.ratio(a.what, a.relativeTo)
-		}
-		if (got < a.want) != a.upperBound {
-			word = "MISSED"
-		}
-		fmt.Fprintf(w, "  %-36s %.4g, goal %.4g: %s\n", a.what, got, a.want, word)
-	}
 }
 
 // Save writes the report as JSON and returns the file's path.

@@ -57,17 +57,20 @@ type Sample struct {
 const (
 	Copy     = "copy"
 	Dump     = "mysqldump | mysql"
-	Floor    = "LOAD DATA by the targets alone"
+	Floor    = "LOAD DATA"
 	Compare  = "verify"
 	Checksum = "CHECKSUM TABLE"
 	CatchUp  = "catch up with updates"
-	Mixed    = "catch up with all three"
-	Idle     = "point selects, idle"
-	Busy     = "point selects while rows are copied"
+	Mixed    = "catch up with mixed DML"
+	// Backlog and MixedBacklog are the rates at which the source committed the two backlogs.
+	Backlog      = "source commits updates"
+	MixedBacklog = "source commits mixed DML"
+	Idle         = "source reads when idle"
+	Busy         = "source reads during copy"
 	// Written is the write rate achieved during a measurement. Its minimum is the relevant value.
-	Written = "writes meanwhile"
+	Written = "concurrent writes"
 	// Memory is the peak resident memory of the source's agent, in MB.
-	Memory = "agent's memory, MB"
+	Memory = "agent memory (MB)"
 )
 
 const (
