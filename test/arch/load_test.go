@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -31,12 +32,25 @@ type tree struct {
 	files []file
 }
 
-// load parses all Go files of the project. A few hundred files take a fraction of a second.
+// load returns all Go files of the project. All tests share the result and must not modify it.
 func load(t *testing.T) *tree {
 	t.Helper()
-	root, err := filepath.Abs("../..")
+	tr, err := parseOnce()
 	if err != nil {
 		t.Fatal(err)
+	}
+	if len(tr.files) < 20 {
+		t.Fatalf("only %d Go files found under %s: the rules would pass vacuously", len(tr.files), tr.root)
+	}
+	return tr
+}
+
+var parseOnce = sync.OnceValues(parse)
+
+func parse() (*tree, error) {
+	root, err := filepath.Abs("../..")
+	if err != nil {
+		return nil, err
 	}
 	tr := &tree{root: root, fset: token.NewFileSet()}
 	err = filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
@@ -56,13 +70,7 @@ func load(t *testing.T) *tree {
 		}
 		return tr.add(path)
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(tr.files) < 20 {
-		t.Fatalf("only %d Go files found under %s: the rules would pass vacuously", len(tr.files), root)
-	}
-	return tr
+	return tr, err
 }
 
 func (tr *tree) add(path string) error {

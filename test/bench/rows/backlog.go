@@ -73,9 +73,11 @@ func (b *fixture) catchUp(what string, txn func(n int) string) func(context.Cont
 			return err
 		}
 		defer source.Close()
+		began := time.Now()
 		if err := b.writeBacklog(ctx, source, txn); err != nil {
 			return err
 		}
+		b.record(round, baselines()[what], b.Changes, time.Since(began))
 		// Write a final marker change to wait for on the targets.
 		mark := time.Now().UnixNano() % 1_000_000_000
 		if _, err := source.ExecContext(ctx, "UPDATE sbtest1 SET k = ? WHERE id BETWEEN 1 AND ?", mark,
