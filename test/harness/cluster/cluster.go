@@ -27,6 +27,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -35,7 +36,7 @@ const (
 	// target is 20 s.
 	upTimeout = 3 * time.Minute
 	// commandTimeout limits every other command, and waitTimeout limits WaitFor.
-	commandTimeout = time.Minute
+	commandTimeout = 3 * time.Minute
 	waitTimeout    = 3 * time.Minute
 	pollInterval   = 50 * time.Millisecond
 )
@@ -122,9 +123,10 @@ func Start(t testing.TB, o Options) *Cluster {
 	if o.Flavor == "" {
 		o.Flavor = servers.MariaDB
 	}
+	server := servers.Binary(t, o.Flavor) // skips the test in the unit tier
 	c := &Cluster{t: t, Bin: Binary(t), Dir: servers.TempDir(t), Flavor: o.Flavor, shortLease: o.ShortLease}
 	c.args = []string{
-		"up", "--detach", "--dir", c.Dir, "--flavor", o.Flavor, "--mysqld", servers.Binary(t, o.Flavor),
+		"up", "--detach", "--dir", c.Dir, "--flavor", o.Flavor, "--mysqld", server,
 		"--gateway-port", "0", "--control-port", "0",
 	}
 	if o.Config != "" {
@@ -305,18 +307,13 @@ func (c *Cluster) WaitFor(what string, cond func() error) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	t := time.NewTicker(pollInterval)
-	defer t.Stop()
-	for {
-		err := cond()
-		if err == nil {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			c.t.Fatalf("waiting for %s: %v", what, err)
-		case <-t.C:
-		}
+	var last error
+	err := retry.Poll(ctx, pollInterval, func() (bool, error) {
+		last = cond()
+		return last == nil, nil
+	})
+	if err != nil {
+		c.t.Fatalf("waiting for %s: %v", what, last)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -114,7 +115,7 @@ func TestAddTabletsAndShards(t *testing.T) {
 	}{
 		{3, []string{"up", "--detach", "--dir", c.Dir, "--keyspace", "other", "--shards=-"}},
 		{3, []string{"local", "add-shards", "k", "80-", "--dir", c.Dir}},
-		{2, []string{"local", "restart", "nobody", "--dir", c.Dir}},
+		{2, []string{"local", "restart", "unknown", "--dir", c.Dir}},
 		{2, []string{"local", "add-tablet", "nothing/-", "--dir", c.Dir}},
 		{3, []string{"keyspace", "delete", "k"}},
 	} {
@@ -129,6 +130,7 @@ func TestAddTabletsAndShards(t *testing.T) {
 // TestForeground runs `up` in the foreground. Other commands must work meanwhile, and Ctrl-C must
 // stop all processes.
 func TestForeground(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
 	dir := servers.TempDir(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
@@ -143,7 +145,7 @@ func TestForeground(t *testing.T) {
 		t.Fatal(err)
 	}
 	lines := bufio.NewScanner(out)
-	for lines.Scan() && !strings.HasPrefix(lines.Text(), "Ctrl-C") {
+	for lines.Scan() && !strings.Contains(lines.Text(), "Ctrl-C") {
 		t.Log(lines.Text())
 	}
 	restart := exec.CommandContext(ctx, cluster.Binary(t), "local", "restart", "gateway-1", "--dir", dir)

@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -49,6 +50,7 @@ func listen(t *testing.T, port int) net.Listener {
 // TestStoppedClusterKeepsPorts checks the ports of stopped processes. Other clusters must not reuse
 // them, errors must name a process that occupies one, and ports that may change are reassigned.
 func TestStoppedClusterKeepsPorts(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	c := cluster.Start(t, cluster.Options{Args: minimalArgs})
 	ports := map[int]string{}
 	var agent, gateway, http int
@@ -97,9 +99,9 @@ func TestStoppedClusterKeepsPorts(t *testing.T) {
 	_, err = c.Try("up", "--detach", "--dir", c.Dir, "--gateway-port", strconv.Itoa(gateway))
 	wantExit(t, err, 3, "pelorus down")
 	_, err = c.Try("up", "--detach", "--dir", c.Dir, "--flavor", servers.MySQL)
-	wantExit(t, err, 3, "has servers of the flavor mariadb")
+	wantExit(t, err, 3, "uses mariadb")
 	_, err = c.Try("up", "--detach", "--dir", c.Dir, "--cells", "a,b")
-	wantExit(t, err, 3, "another shape")
+	wantExit(t, err, 3, "a different layout")
 }
 
 // unreservedPort returns a free port above the range that tests reserve and below the ephemeral
@@ -122,6 +124,7 @@ func unreservedPort(t *testing.T) int {
 // TestConcurrentUpWithSamePort starts two clusters concurrently with the same gateway port. One
 // succeeds. The other fails with a hint, and starts once the hint is followed.
 func TestConcurrentUpWithSamePort(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	bin, port := cluster.Binary(t), strconv.Itoa(unreservedPort(t))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
@@ -152,7 +155,7 @@ func TestConcurrentUpWithSamePort(t *testing.T) {
 	if errs[1-loser] != nil {
 		t.Fatalf("neither is ready:\n%s\n%s", outs[0], outs[1])
 	}
-	wantExit(t, fmt.Errorf("%w: %s", errs[loser], outs[loser]), 3, "choose another one with --gateway-port")
+	wantExit(t, fmt.Errorf("%w: %s", errs[loser], outs[loser]), 3, "choose another with --gateway-port")
 	args := append([]string{
 		"up", "--detach", "--dir", dirs[loser], "--flavor", servers.MariaDB, "--gateway-port", "0",
 		"--control-port", "0",
@@ -203,6 +206,7 @@ func (s *upProcess) await(want string) bool {
 // TestInterruptedStart interrupts a cluster's first start at successive points, with SIGKILL or
 // Ctrl-C. The final start must complete the work of the earlier ones.
 func TestInterruptedStart(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) { testInterruptedStart(t, flavor) })
 	}
@@ -299,6 +303,7 @@ func poll(t *testing.T, what string, cond func() bool) {
 // TestForegroundRestartsProcesses kills processes supervised by a foreground `up`, which must
 // restart them. A `down` from another terminal stops everything.
 func TestForegroundRestartsProcesses(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	dir := servers.TempDir(t)
 	t.Cleanup(func() { // in case the test fails
 		if out, err := exec.Command(cluster.Binary(t), "down", "--dir", dir).CombinedOutput(); err != nil {
@@ -336,7 +341,7 @@ func TestForegroundRestartsProcesses(t *testing.T) {
 	if err := s.cmd.Wait(); err != nil {
 		t.Errorf("up after a down: %v", err)
 	}
-	for _, want := range append([]string{"another command has ended the cluster"}, dead...) {
+	for _, want := range append([]string{"the cluster was stopped by another command"}, dead...) {
 		if !strings.Contains(s.text.String(), want) {
 			t.Errorf("output of up does not contain %q:\n%s", want, s.text.String())
 		}
@@ -349,6 +354,7 @@ func TestForegroundRestartsProcesses(t *testing.T) {
 // TestHangupStopsCluster simulates closing the terminal of `up` by closing its output and sending
 // SIGHUP. It must stop the cluster.
 func TestHangupStopsCluster(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	if signal.Ignored(syscall.SIGHUP) { // under nohup; `up` inherits an ignored signal but not a handler
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 		defer signal.Ignore(syscall.SIGHUP)

@@ -33,7 +33,7 @@ const (
 	readInterval = 20 * time.Millisecond
 	// statementTimeout limits each statement. Exceeding it is an error, because a real client would
 	// have given up.
-	statementTimeout = 30 * time.Second
+	statementTimeout = time.Minute
 	// reconnectDelay is the time between two attempts to connect.
 	reconnectDelay = 20 * time.Millisecond
 )

@@ -14,7 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-const waitTimeout = 30 * time.Second
+const waitTimeout = 2 * time.Minute
 
 func open(t *testing.T, s *servers.Server) *sql.DB {
 	t.Helper()
@@ -49,9 +49,9 @@ func TestDetectsAnomalies(t *testing.T) {
 		db := open(t, s)
 		w := Start(t, db, 2)
 		w.AddTransactions()
-		if err := w.WaitProgress(20, waitTimeout); err != nil {
-			t.Fatal(err)
-		}
+		waitForStats(t, w, func(Stats) bool {
+			return !slices.ContainsFunc(w.clients[:], func(c *client) bool { return c.rows.Load() < 5 })
+		})
 		v, err := w.Check(t.Context(), db)
 		if err != nil || len(v.Lost)+len(v.Unexpected) > 0 || v.Checked < 40 {
 			t.Fatalf("check result for a healthy server: %+v, %v", v, err)

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/repair"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -219,7 +220,9 @@ func (s *shard) forSubtest(t *testing.T) *shard {
 	return &sub
 }
 
-func (s *shard) injectAndRepair(f fault) {
+// tryRepair injects a fault and runs its repair. It returns an error if the workflow did not report
+// the fault, which also happens if the agent fixed it first.
+func (s *shard) tryRepair(f fault) error {
 	f.inject(s)
 	injectedAt := time.Now()
 	s.waitFor("the finding", func() error {
@@ -235,9 +238,14 @@ func (s *shard) injectAndRepair(f fault) {
 	w := s.runRepair(s.request(f.action, f.code, f.tablet), workflowv1.State_STATE_DONE)
 	step := w.GetOperation().GetSteps()[0]
 	if parts := step.GetParts(); len(parts) < 2 || !strings.HasPrefix(parts[0].GetDetail(), string(f.code)) {
-		s.t.Errorf("the repair reports: %v", parts)
+		return fmt.Errorf("the repair reports: %v", parts)
 	}
 	s.t.Logf("repaired in %.2f s: %v", step.GetTook().AsDuration().Seconds(), step.GetParts())
+	return nil
+}
+
+func (s *shard) injectAndRepair(f fault) {
+	s.waitFor("the workflow to repair the fault", func() error { return s.tryRepair(f) })
 	if f.after != nil {
 		f.after(s)
 	}
@@ -257,6 +265,7 @@ func (s *shard) injectAndRepair(f fault) {
 // repairMultipleFaults injects all replica faults at once and repeatedly repairs the finding with
 // the highest priority.
 func (s *shard) repairMultipleFaults() {
+	testenv.Require(s.t, testenv.Full)
 	_, replica := semiSyncPrefixes(s.fl)
 	s.sql(b, s.fl.StopReplication(), s.fl.ResetReplica(), "SET GLOBAL "+replica+"enabled=0")
 	s.sql(b, writableSQL(s.fl)...)
@@ -326,6 +335,7 @@ func (s *shard) checkInvalidRequests() {
 // primary fences itself when its peers report the new term, but considers itself primary until it
 // is repaired. Once the topology is reachable, it must be a normal replica.
 func (s *shard) repairStalePrimary() {
+	testenv.Require(s.t, testenv.Full)
 	s.tablets[a].store.partitioned.Store(true)
 	s.must(s.topo.UpdateShard(s.t.Context(), keyspace, name, func(rec *topov1.Shard) error {
 		rec.Term, rec.Primary = proto.Uint64(2), proto.String(b)

@@ -31,6 +31,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/version"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"connectrpc.com/connect"
@@ -151,6 +152,7 @@ func newShard(t *testing.T, flavorKind string) *shard {
 	s.must(s.creds.Save(file))
 	for _, alias := range []string{a, b, c} {
 		cfg := agent.DefaultConfig()
+		cfg.Lease = cluster.LongLease
 		cfg.Alias, cfg.Keyspace, cfg.Shard, cfg.Dir, cfg.Credentials, cfg.Etcd = alias, keyspace, name,
 			filepath.Join(dir, alias), file, []string{"in memory"}
 		cfg.Listen = "127.0.0.1:" + strconv.Itoa(servers.FreePort(t))
@@ -189,7 +191,8 @@ func newShard(t *testing.T, flavorKind string) *shard {
 	s.must(s.setType(a, topov1.TabletType_TABLET_TYPE_PRIMARY))
 	s.waitFor("a healthy shard", s.checkHealthy)
 	// From now on the agents reconcile only in response to events.
-	for _, tab := range s.tablets {
+	for _, alias := range []string{a, b, c} {
+		tab := s.tablets[alias]
 		tab.stop()
 		tab.cfg.ReconcileInterval = time.Hour
 		s.start(tab)
@@ -324,7 +327,7 @@ func (s *shard) setDurability(d topov1.Durability) {
 	}))
 }
 
-// findings returns the findings that a control node would report, except unclear ones.
+// findings returns the findings that a control node would report, except unknown ones.
 func (s *shard) findings() ([]analysis.Finding, error) {
 	at := time.Now()
 	state, err := discovery.Refresher{Topo: s.topo, Agents: s.dialer}.Refresh(s.t.Context(), keyspace, name)
@@ -348,7 +351,7 @@ func (s *shard) findings() ([]analysis.Finding, error) {
 		}
 	}
 	list := analysis.Analyze(evidence.Build(in, time.Now()))
-	return slices.DeleteFunc(list, func(f analysis.Finding) bool { return f.Status == analysis.Unclear }), nil
+	return slices.DeleteFunc(list, func(f analysis.Finding) bool { return f.Status == analysis.Unknown }), nil
 }
 
 // checkHealthy returns an error if the shard has a repairable problem.

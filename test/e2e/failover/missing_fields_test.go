@@ -1,11 +1,9 @@
-package findings
+package failover
 
 import (
 	"fmt"
-	"math/rand/v2"
-	"os"
+	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -19,62 +17,46 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/testenv"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 const (
 	// sampledFields is the number of status fields that real agents omit together, as an older
 	// release would. Long test runs omit each field in turn instead.
 	sampledFields = 8
-	// observeDuration is how long the cluster is polled while agents omit fields. An actionable
-	// finding appears in the first analysis pass, regardless of how long it must persist before a
-	// recovery.
-	observeDuration = time.Second
+	// analysisPasses is how often the shard is analyzed while agents omit fields. An actionable
+	// finding appears in the first pass, regardless of how long it must persist before a recovery.
+	analysisPasses = 20
 )
 
-// TestMissingStatusFieldsTriggerNoRecovery simulates agents of an older release, which report fewer
+// missingStatusFields simulates agents of an older release, which report fewer
 // fields. No omission may trigger a repair in a healthy cluster. Findings that depend on a missing
-// field must be unclear and name the field.
-func TestMissingStatusFieldsTriggerNoRecovery(t *testing.T) {
-	seed := uint64(time.Now().UnixNano())
-	if text := os.Getenv("PELORUS_SEED"); text != "" {
-		var err error
-		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
-			t.Fatal(err)
-		}
+// field must be unknown and name the field.
+func missingStatusFields(fx *fixture) {
+	o := newObserver(fx)
+	o.checkHiddenInAnalysis(o.waitNoFindings())
+	before := o.recoveryIDs()
+	for _, hidden := range hiddenFieldSets(o.t) {
+		o.checkHiddenInAgents(hidden)
 	}
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			o := newObserver(t, flavor)
-			in := o.waitHealthy()
-			o.checkHiddenInAnalysis(in)
-			before := o.Pelorus("workflow", "list", "--all", "--json")
-			for _, hidden := range hiddenFieldSets(t, seed) {
-				o.checkHiddenInAgents(hidden)
-			}
-			if after := o.Pelorus("workflow", "list", "--all", "--json"); after != before {
-				t.Errorf("a control node considered or started a recovery:\n%s", after)
-			}
-			o.checkRepairsStillRun()
-		})
+	if list, err := o.recoveries(before); err != nil || len(list) > 0 {
+		o.t.Errorf("a control node declined or started a recovery: %s, %v", formatWorkflows(list), err)
 	}
+	o.checkRepairsStillRun()
 }
 
 // hiddenFieldSets returns the sets of fields for agents to omit, one set per restart.
-func hiddenFieldSets(t *testing.T, seed uint64) [][]presence.Path {
+func hiddenFieldSets(t *testing.T) [][]presence.Path {
 	paths := presence.Paths(&tabletv1.FullStatus{})
 	if testenv.AtLeast(testenv.Long) {
 		return slices.Collect(slices.Chunk(paths, 1))
 	}
-	t.Logf("PELORUS_SEED=%d", seed)
-	rng := rand.New(rand.NewPCG(seed, 0))
-	rng.Shuffle(len(paths), func(i, j int) { paths[i], paths[j] = paths[j], paths[i] })
+	testenv.Rand(t).Shuffle(len(paths), func(i, j int) { paths[i], paths[j] = paths[j], paths[i] })
 	return [][]presence.Path{paths[:sampledFields]}
 }
 
-// waitHealthy waits until there are no findings and all tablets reach each other. It returns the
+// waitNoFindings waits until there are no findings and all tablets reach each other. It returns the
 // evidence from that moment.
-func (o *observer) waitHealthy() evidence.Input {
+func (o *observer) waitNoFindings() evidence.Input {
 	o.t.Helper()
 	var in evidence.Input
 	o.WaitFor("a healthy shard", func() (err error) {
@@ -113,7 +95,7 @@ func (o *observer) checkHiddenInAnalysis(in evidence.Input) {
 		} {
 			for _, f := range analyze(evidence.Build(withoutField(in, p, hides), in.RecordsAt)) {
 				switch {
-				case f.Status != analysis.Unclear:
+				case f.Status != analysis.Unknown:
 					o.t.Errorf("without %s (%v) of %s: %v", name, p, scope, f)
 				case !slices.ContainsFunc(f.UnknownFacts(), func(u analysis.UsedFact) bool {
 					return factInField(u.Name, name)
@@ -131,10 +113,10 @@ func (o *observer) checkHiddenInAnalysis(in evidence.Input) {
 		"replication.configured", "server.executed",
 	} {
 		if !named[name] {
-			o.t.Errorf("nothing is unclear without %s", name)
+			o.t.Errorf("nothing is unknown without %s", name)
 		}
 	}
-	o.t.Logf("%d of %d fields make something unclear", len(named), len(presence.Paths(&tabletv1.FullStatus{})))
+	o.t.Logf("%d of %d fields make something unknown", len(named), len(presence.Paths(&tabletv1.FullStatus{})))
 }
 
 // withoutField returns a copy of in with a field removed from the selected tablets' reports.
@@ -194,7 +176,7 @@ func (o *observer) checkHiddenInAgents(hidden []presence.Path) {
 		}
 		return o.nothingToRepair(in)
 	})
-	end := time.Now().Add(observeDuration)
+	left := analysisPasses
 	o.WaitFor("the end of the observation period", func() error {
 		in, err := o.gather()
 		if err == nil {
@@ -204,8 +186,8 @@ func (o *observer) checkHiddenInAgents(hidden []presence.Path) {
 			o.t.Errorf("without %s: %v", name, err)
 			return nil
 		}
-		if left := time.Until(end); left > 0 {
-			return fmt.Errorf("%v left", left)
+		if left--; left > 0 {
+			return fmt.Errorf("%d passes left", left)
 		}
 		return nil
 	})
@@ -218,7 +200,7 @@ func (o *observer) checkHiddenInAgents(hidden []presence.Path) {
 func (o *observer) checkRepairsStillRun() {
 	o.t.Helper()
 	o.restartAgents("")
-	in := o.waitHealthy()
+	in := o.waitNoFindings()
 	alias := in.Shard.GetPrimary()
 	setType := func(typ topov1.TabletType) error {
 		return o.topo.UpdateTablet(o.t.Context(), alias, func(rec *topov1.Tablet) error { rec.Type = &typ; return nil })
@@ -244,7 +226,7 @@ func (o *observer) checkRepairsStillRun() {
 // nothingToRepair returns an error if any finding calls for a repair, including a blocked one.
 func (o *observer) nothingToRepair(in evidence.Input) error {
 	for _, f := range analyze(evidence.Build(in, in.RecordsAt)) {
-		if f.Status == analysis.Repair || f.Status == analysis.Deferred {
+		if f.Status == analysis.Repair || f.Status == analysis.Suppressed {
 			return fmt.Errorf("unexpected finding: %v", f)
 		}
 	}
@@ -255,7 +237,7 @@ func (o *observer) nothingToRepair(in evidence.Input) error {
 func (o *observer) restartAgents(hidden string) {
 	o.t.Helper()
 	o.t.Setenv("PELORUS_TABLET_HIDE_STATUS_FIELDS", hidden)
-	for name := range o.Running() {
+	for _, name := range slices.Sorted(maps.Keys(o.Running())) {
 		if strings.HasPrefix(name, "tablet-") {
 			o.Pelorus("local", "restart", name, "--dir", o.Dir)
 		}

@@ -1,4 +1,4 @@
-package orchestrator
+package failover
 
 import (
 	"errors"
@@ -8,12 +8,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
-	"github.com/pelorusdb/pelorus/test/harness/workload"
 )
 
 // diskSize is the size of the sparse disk image for one tablet.
@@ -44,9 +41,7 @@ func TestDiskTurnsReadOnly(t *testing.T) {
 			}
 			return nil
 		})
-		if err := fx.load.WaitProgress(20, time.Minute); err != nil {
-			fx.t.Error(err)
-		}
+		fx.waitWrites(20)
 		fx.t.Log(fx.Pelorus("recovery", "list"))
 		fx.WaitFor("a finding about the disk", func() error {
 			if out := fx.Pelorus("orchestrator", "analyse"); !strings.Contains(out,
@@ -61,33 +56,22 @@ func TestDiskTurnsReadOnly(t *testing.T) {
 // withDiskFault injects a fault into the disk of a primary under write load, for each flavor. No
 // acknowledged write may be lost.
 func withDiskFault(t *testing.T, inject func(*fixture, *disk)) {
-	if !testenv.AtLeast(testenv.Long) {
-		t.Skip("needs loop devices and a minute per flavor; set PELORUS_TIER=long to run")
+	testenv.Require(t, testenv.Long)
+	if os.Geteuid() != 0 {
+		t.Skip("needs root to mount a disk image")
 	}
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			fx := newFixture(t, flavor)
-			fx.load.Stop() // while the cluster is down
-			alias := fx.primary()
-			d := mount(t, fx.Cluster, alias)
+	forEachFlavor(t, options{controls: 2, shortLease: true}, func(fx *fixture) {
+		alias := fx.primary()
+		d := mount(fx.t, fx.Cluster, alias)
+		fx.waitHealthy()
+		if fx.primary() != alias { // the other tablets started first and failed over
+			fx.Pelorus("reparent", "planned", keyspace+"/"+shard, "--new-primary", alias)
 			fx.waitHealthy()
-			if fx.primary() != alias { // the other tablets started first and failed over
-				fx.Pelorus("reparent", "planned", keyspace+"/"+shard, "--new-primary", alias)
-				fx.waitHealthy()
-			}
-			fx.load = workload.Start(t, fx.db, 2)
-			if err := fx.load.WaitProgress(20, time.Minute); err != nil {
-				t.Fatal(err)
-			}
-			inject(fx, d)
-			fx.load.Stop()
-			v, err := fx.load.Check(t.Context(), fx.db)
-			if err != nil || len(v.Lost) > 0 || len(v.Unexpected) > 0 {
-				t.Errorf("history check: %+v, %v", v, err)
-			}
-			t.Logf("%d rows checked", v.Checked)
-		})
-	}
+		}
+		fx.startWorkload()
+		inject(fx, d)
+		fx.checkHistory()
+	})
 }
 
 // disk is a loop-mounted filesystem for one tablet.

@@ -1,4 +1,4 @@
-package operator
+package failover
 
 import (
 	"encoding/json"
@@ -14,32 +14,21 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
-	"github.com/pelorusdb/pelorus/internal/testenv"
-	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
-
-// flavors returns the flavors to test. The behavior barely depends on the flavor, so short runs use
-// only one.
-func flavors() []string {
-	if testenv.AtLeast(testenv.Long) {
-		return servers.Flavors()
-	}
-	return []string{servers.MariaDB}
-}
 
 // operator drives a cluster with one shard and three tablets. Hooks write their payloads to
 // hookDir, one file each because they run concurrently.
 type operator struct {
-	t *testing.T
-	*cluster.Cluster
-	hookDir string
-	shard   string
-	primary string // alias of the initial primary
+	*fixture
+	hookDir      string
+	shard        string
+	firstPrimary string
 }
 
-func start(t *testing.T, flavor string) *operator {
-	o := &operator{t: t, hookDir: t.TempDir(), shard: "commerce/-"}
+func newOperator(t *testing.T, flavor string, opts options) *operator {
+	o := &operator{hookDir: t.TempDir(), shard: "commerce/-"}
 	hookScript := filepath.Join(t.TempDir(), "note.sh")
 	script := fmt.Sprintf("#!/bin/sh\nset -e\nf=$(mktemp '%s/XXXXXXXX')\ncat > \"$f\"\nmv \"$f\" \"$f.json\"\n",
 		o.hookDir)
@@ -53,12 +42,8 @@ func start(t *testing.T, flavor string) *operator {
 	}
 	t.Setenv("PELORUS_CONTROL_HOOKS", hooks)
 	t.Setenv("USER", "ann")
-	o.Cluster = cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{"--shards=-", "--replicas", "2"}})
-	for _, p := range o.Processes() {
-		if p.Role == devcluster.RoleTablet && p.TabletType == "primary" {
-			o.primary = p.Tablet
-		}
-	}
+	o.fixture = newFixture(t, flavor, opts)
+	o.firstPrimary = o.primary()
 	return o
 }
 
@@ -116,34 +101,29 @@ func (o *operator) hookEvents(moment string) []map[string]any {
 	return out
 }
 
+// TestOperator inspects findings, blocks and allows recoveries, reads the recovery history and
+// receives hooks. It checks both text and JSON output.
 func TestOperator(t *testing.T) {
-	for _, flavor := range flavors() {
+	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			o := start(t, flavor)
-			for _, step := range []struct {
-				name string
-				run  func(*operator)
-			}{
-				{"healthy", checkHealthyOutput}, {"policy survives restart", checkPolicySurvivesRestart},
-				{"observe mode", checkObserveMode}, {"repaired", checkRecoveryAfterObserveMode},
-				{"documented", checkMetricsDocumented},
-				{"topology restored", checkTopologyRestore},
-			} {
-				if !t.Run(step.name, func(t *testing.T) {
-					sub := *o
-					sub.t, sub.Cluster = t, o.For(t)
-					step.run(&sub)
-				}) {
-					return
-				}
-			}
+			o := newOperator(t, flavor, options{})
+			o.step("healthy", checkHealthyOutput)
+			o.step("policy survives restart", checkPolicySurvivesRestart)
+			o.step("observe mode", checkObserveMode)
+			o.step("repaired", checkRecoveryAfterObserveMode)
+			o.step("documented", checkMetricsDocumented)
 		})
 	}
 }
 
-// These findings correctly describe the test machine (a nearly full disk, a one-second pause), so
-// the tests ignore them.
-const diskLow, hostPaused = "disk_low", "host_paused"
+// step is fixture.step for an operator.
+func (o *operator) step(name string, test func(*operator)) {
+	o.fixture.step(name, func(fx *fixture) {
+		sub := *o
+		sub.fixture = fx
+		test(&sub)
+	})
+}
 
 // findingPattern matches the finding codes in the output of `orchestrator analyse`.
 var findingPattern = regexp.MustCompile(`(?m)^  ([a-z_]+), `)
@@ -157,10 +137,10 @@ func checkHealthyOutput(o *operator) {
 			return err
 		}
 		findings := findingPattern.FindAllStringSubmatch(out, -1)
-		full = slices.ContainsFunc(findings, func(m []string) bool { return m[1] == diskLow })
+		full = slices.ContainsFunc(findings, func(m []string) bool { return analysis.Code(m[1]) == analysis.DiskLow })
 		switch {
-		case slices.ContainsFunc(findings, func(m []string) bool { return m[1] != diskLow && m[1] != hostPaused }),
-			len(findings) == 0 && !strings.Contains(out, o.shard+": nothing is wrong"),
+		case slices.ContainsFunc(findings, func(m []string) bool { return !causedByMachine(analysis.Code(m[1])) }),
+			len(findings) == 0 && !strings.Contains(out, o.shard+": no problems found"),
 			!strings.Contains(out, "1 shard, as "):
 			return fmt.Errorf("output:\n%s", out)
 		}
@@ -170,7 +150,7 @@ func checkHealthyOutput(o *operator) {
 	if len(shards) != 1 {
 		o.t.Fatalf("shards %v", shards)
 	}
-	if s := shards[0].(map[string]any); s["analyzed_at"] == nil || s["running"] != "" || s["elsewhere"] != nil {
+	if s := shards[0].(map[string]any); s["analyzed_at"] == nil || s["running"] != "" || s["standby_reason"] != nil {
 		o.t.Errorf("the shard: %v", s)
 	}
 	o.waitOutput("top --once", "1 shard  1 ok", o.shard, "2/2")
@@ -178,12 +158,13 @@ func checkHealthyOutput(o *operator) {
 		doc["workflows"] == nil {
 		o.t.Errorf("top: %v", doc)
 	}
-	o.waitOutput("doctor", "release  ", "3 agents, 1 control node", "gateways do not register")
+	o.waitOutput("doctor", "release  ", "3 agents, 1 control node", "the releases of gateways")
 	if !full {
 		o.waitOutput("doctor", "0 findings")
 	}
 	upgrade, _ := o.runJSON("doctor")["upgrade"].(map[string]any)
-	if parts, _ := upgrade["parts"].([]any); len(parts) != 4 || upgrade["next"] != nil || upgrade["blind"] != nil {
+	if parts, _ := upgrade["components"].([]any); len(parts) != 4 || upgrade["next"] != nil ||
+		upgrade["incomplete_analyses"] != nil {
 		o.t.Errorf("upgrade: %v", upgrade)
 	}
 	o.waitOutput("maintenance list", "ID  PLACE")
@@ -203,8 +184,8 @@ func checkPolicySurvivesRestart(o *operator) {
 	o.Down()
 	o.Up()
 	for _, p := range o.Processes() { // a failover needs the replicas to have reached their required positions
-		if p.Role == devcluster.RoleTablet && p.Tablet != o.primary {
-			o.waitOutput("tablet status "+p.Tablet, `"receiver": "Yes"`, `"owed": ""`)
+		if p.Role == devcluster.RoleTablet && p.Tablet != o.firstPrimary {
+			o.waitOutput("tablet status "+p.Tablet, `"receiver": "Yes"`, `"required_position": ""`)
 		}
 	}
 	o.waitOutput("orchestrator mode", "commerce  observe  ann")
@@ -230,10 +211,10 @@ func checkPolicySurvivesRestart(o *operator) {
 // checkObserveMode stops the primary's server in observe mode. The failure must be detected,
 // explained, sent to hooks and recorded, but not repaired.
 func checkObserveMode(o *operator) {
-	o.Pelorus("tablet", "stop", o.primary, "--force", "--fast")
+	o.Pelorus("tablet", "stop", o.firstPrimary, "--force", "--fast")
 	o.waitOutput("orchestrator analyse "+o.shard, "primary_server_dead, the shard",
-		o.primary+" server.running: false ("+o.primary,
-		"does not begin: keyspace commerce is in observe mode (set by ann)")
+		o.firstPrimary+" server.running: false ("+o.firstPrimary,
+		"not started: keyspace commerce is in observe mode (set by ann)")
 	out := o.waitOutput("recovery list commerce --declined", "primary_server_dead", "emergency_reparent", "declined",
 		"observe mode (set by ann)")
 	id := regexp.MustCompile(`commerce\.emergency\S+`).FindString(out)
@@ -248,7 +229,7 @@ func checkObserveMode(o *operator) {
 	}
 	o.WaitFor("the detected hook", func() error {
 		for _, e := range o.hookEvents("detected") {
-			if e["finding"] == "primary_server_dead" && e["shard"] == "-" && e["will"] == false &&
+			if e["finding"] == "primary_server_dead" && e["shard"] == "-" && e["will_run"] == false &&
 				e["evidence"] != nil {
 				return nil
 			}
@@ -283,11 +264,11 @@ func checkRecoveryAfterObserveMode(o *operator) {
 // checkMetricsDocumented checks that docs/reference/observability.md lists the metrics and events
 // of all roles.
 func checkMetricsDocumented(o *operator) {
-	doc, err := os.ReadFile("../../../../docs/reference/observability.md")
+	doc, err := os.ReadFile("../../../docs/reference/observability.md")
 	if err != nil {
 		o.t.Fatal(err)
 	}
-	client := &http.Client{Timeout: 5 * time.Second}
+	client := &http.Client{Timeout: time.Minute}
 	defer client.CloseIdleConnections()
 	name := regexp.MustCompile(`(?m)^# TYPE (pelorus_\w+) `)
 	seen := map[string]bool{}

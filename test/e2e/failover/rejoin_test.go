@@ -1,95 +1,24 @@
-// Package rejoin tests that complete clusters restore tablets whose data or GTID history differs
-// from their shard's, even when the processes involved are killed.
-package rejoin
+package failover
 
 import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 
-	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
-	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/test/harness/cluster"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
-	"github.com/pelorusdb/pelorus/test/harness/workload"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 const primary, donor, diverged = "zone1-101", "zone1-102", "zone1-103"
-
-// fixture is a cluster with one shard and two replicas, and the credentials for its servers.
-type fixture struct {
-	*cluster.Cluster
-	t     *testing.T
-	creds credentials.Credentials
-}
-
-func start(t *testing.T, flavor string) *fixture {
-	t.Helper()
-	c := cluster.Start(t, cluster.Options{
-		Flavor: flavor, Args: []string{"--keyspace", "k", "--shards=-", "--replicas", "2"},
-	})
-	creds, err := credentials.Load(filepath.Join(c.Dir, "credentials.yaml"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	return &fixture{c, t, creds}
-}
-
-// server connects to a tablet's server with the DBA account.
-func (fx *fixture) server(alias string) *dba.DB {
-	fx.t.Helper()
-	for _, p := range fx.Processes() {
-		if p.Name == "mysqld-"+alias {
-			db := dba.Open(dba.Config{
-				Network: "tcp", Addr: fmt.Sprintf("127.0.0.1:%d", p.Port), User: fx.creds.DBA.User,
-				Password: fx.creds.DBA.Password,
-			})
-			fx.t.Cleanup(db.Close)
-			return db
-		}
-	}
-	fx.t.Fatalf("no server of %s", alias)
-	return nil
-}
-
-func (fx *fixture) exec(alias string, statements ...string) {
-	fx.t.Helper()
-	ctx, cancel := context.WithTimeout(fx.t.Context(), time.Minute)
-	defer cancel()
-	err := fx.server(alias).Session(ctx, func(c *dba.Conn) error { return c.Exec(ctx, statements...) })
-	if err != nil {
-		fx.t.Fatalf("%s: %v", alias, err)
-	}
-}
-
-func (fx *fixture) queryValue(alias, query string) (string, error) {
-	ctx, cancel := context.WithTimeout(fx.t.Context(), 10*time.Second)
-	defer cancel()
-	r, err := fx.server(alias).Query(ctx, query)
-	if err != nil {
-		return "", err
-	}
-	return r.Text(0, len(r.Columns)-1), nil
-}
-
-func (fx *fixture) status(alias string) *tabletv1.FullStatus {
-	out, err := fx.Try("tablet", "status", alias, "--json")
-	st := &tabletv1.FullStatus{}
-	if err != nil || protojson.Unmarshal([]byte(out), st) != nil {
-		return nil
-	}
-	return st
-}
 
 // workflows returns the workflows of a kind, newest first.
 func (fx *fixture) workflows(kind string) []*workflowv1.Workflow {
@@ -121,12 +50,12 @@ func (fx *fixture) waitRejoined(kind string) {
 			st.GetTopoType() != topov1.TabletType_TABLET_TYPE_REPLICA {
 			return fmt.Errorf("status: %v", st)
 		}
-		want, err := fx.queryValue(primary, "CHECKSUM TABLE k.t")
+		want, err := fx.queryValue(primary, "CHECKSUM TABLE commerce.t")
 		if err != nil {
 			return err
 		}
 		for _, alias := range []string{donor, diverged} {
-			if got, err := fx.queryValue(alias, "CHECKSUM TABLE k.t"); err != nil || got != want {
+			if got, err := fx.queryValue(alias, "CHECKSUM TABLE commerce.t"); err != nil || got != want {
 				return fmt.Errorf("the checksum on %s is %s (%v), on the primary %s", alias, got, err, want)
 			}
 		}
@@ -152,40 +81,31 @@ func (fx *fixture) killAtClonePhase(process, previousID string, phase tabletv1.C
 // TestRejoin rejoins a replica with an errant transaction, and then reclones it after the binlogs
 // it needs are purged. Its agent and the donor's server are killed during the clones.
 func TestRejoin(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			fx := start(t, flavor)
-			db := fx.DB("k")
-			for _, sql := range []string{
-				workload.DDL, "CREATE TABLE t (id INT PRIMARY KEY, v LONGTEXT)", "INSERT INTO t VALUES (1, 'a')",
-			} {
-				if _, err := db.Exec(sql); err != nil {
-					t.Fatal(err)
-				}
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, options{}, func(fx *fixture) {
+		statements := []string{"CREATE TABLE t (id INT PRIMARY KEY, v LONGTEXT)", "INSERT INTO t VALUES (1, 'a')"}
+		const doubleRows = "INSERT INTO t SELECT id + (SELECT MAX(id) FROM t), REPEAT('x', 1000000) FROM t"
+		for _, sql := range append(statements, slices.Repeat([]string{doubleRows}, 5)...) {
+			if _, err := fx.db.Exec(sql); err != nil {
+				fx.t.Fatal(err)
 			}
-			for range 5 {
-				if _, err := db.Exec(
-					"INSERT INTO t SELECT id + (SELECT MAX(id) FROM t), REPEAT('x', 1000000) FROM t"); err != nil {
-					t.Fatal(err)
-				}
-			}
-			rejoinAfterErrantWrite(fx, flavor)
-			cloneAfterPurgedBinlogs(fx)
+		}
+		fx.WaitFor("the table on "+diverged, func() error {
+			_, err := fx.queryValue(diverged, "SELECT COUNT(*) FROM commerce.t")
+			return err
 		})
-	}
+		rejoinAfterErrantWrite(fx)
+		cloneAfterPurgedBinlogs(fx)
+	})
 }
 
 // rejoinAfterErrantWrite writes on a replica while the primary is under load. The orchestrator must
 // detect that and clone a donor whose data keeps changing.
-func rejoinAfterErrantWrite(fx *fixture, flavor string) {
+func rejoinAfterErrantWrite(fx *fixture) {
 	fx.t.Helper()
-	load := workload.Start(fx.t, fx.DB("k"), 1)
-	defer load.Stop()
-	statements := []string{"INSERT INTO k.t VALUES (99, 'mine')"}
-	if flavor == servers.MySQL {
-		statements = []string{"SET GLOBAL super_read_only = OFF", statements[0], "SET GLOBAL super_read_only = ON"}
-	}
-	fx.exec(diverged, statements...)
+	fx.startWorkload()
+	defer fx.load.Stop()
+	fx.execErrant(diverged, "INSERT INTO commerce.t VALUES (99, 'mine')")
 	const kind = "rejoin"
 	fx.killAtClonePhase("tablet-"+diverged, "", tabletv1.ClonePhase_CLONE_PHASE_RECEIVING)
 	fx.Up()
@@ -198,11 +118,11 @@ func rejoinAfterErrantWrite(fx *fixture, flavor string) {
 	}
 	out := fx.Pelorus("tablet", "errant", diverged, "--json")
 	if err := json.Unmarshal([]byte(out), &list); err != nil || len(list.Files) != 1 ||
-		!strings.Contains(out, `"k.t"`) {
+		!strings.Contains(out, `"commerce.t"`) {
 		fx.t.Fatalf("saved: %s (%v); the workflows were %v", out, err, fx.workflows(kind))
 	}
 	text := fx.Pelorus("tablet", "errant", diverged, list.Files[0].Name)
-	if strings.Count(text, "### INSERT INTO `k`.`t`") != 1 || !strings.Contains(text, "@2='mine'") {
+	if strings.Count(text, "### INSERT INTO `commerce`.`t`") != 1 || !strings.Contains(text, "@2='mine'") {
 		fx.t.Errorf("the file does not contain exactly the errant row:\n%s", text)
 	}
 }
@@ -213,7 +133,7 @@ func (fx *fixture) purgeBinlogs() {
 	fx.t.Helper()
 	db := fx.server(primary)
 	fx.WaitFor("the primary to have one binary log", func() error {
-		ctx, cancel := context.WithTimeout(fx.t.Context(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(fx.t.Context(), time.Minute)
 		defer cancel()
 		r, err := db.Query(ctx, "SHOW BINARY LOGS")
 		if err != nil || len(r.Rows) == 1 {
@@ -231,12 +151,12 @@ func (fx *fixture) purgeBinlogs() {
 func cloneAfterPurgedBinlogs(fx *fixture) {
 	fx.t.Helper()
 	fx.Pelorus("tablet", "stop", diverged)
-	if _, err := fx.DB("k").Exec("INSERT INTO t VALUES (200, 'missed')"); err != nil {
+	if _, err := fx.db.Exec("INSERT INTO t VALUES (200, 'missed')"); err != nil {
 		fx.t.Fatal(err)
 	}
 	fx.exec(primary, "FLUSH BINARY LOGS")
 	fx.WaitFor("the other replica to catch up", func() error {
-		n, err := fx.queryValue(donor, "SELECT COUNT(*) FROM k.t WHERE id = 200")
+		n, err := fx.queryValue(donor, "SELECT COUNT(*) FROM commerce.t WHERE id = 200")
 		if err != nil || n != "1" {
 			return fmt.Errorf("%s rows, %v", n, err)
 		}

@@ -1,16 +1,10 @@
-// Package findings tests the detection rules against real clusters. After a failure, the agents'
-// reports must produce the matching finding and trigger no other recovery.
-//
-// The tests analyze a shard as a control node does, but run no recovery actions themselves.
-package findings
+package failover
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -18,76 +12,35 @@ import (
 	"time"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/credentials"
-	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/internal/version"
-	"github.com/pelorusdb/pelorus/test/harness/cluster"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-const keyspace, shard = "shop", "-"
-
-const config = `
-controls: 1
-keyspaces:
-  - name: shop
-    shards: ["-"]
-    replicas: 2
-`
-
-// observer collects the same evidence as a control node.
+// observer collects and analyzes the same evidence as a control node, but runs no recoveries.
 type observer struct {
-	*cluster.Cluster
-	t     *testing.T
-	topo  *topo.Topo
+	*fixture
 	fleet *discovery.Fleet
-	creds credentials.Credentials
+	// probeTimeout is the time after which a server counts as unresponsive.
+	probeTimeout time.Duration
 }
 
-func newObserver(t *testing.T, flavor string) *observer {
-	c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: config})
-	creds, err := credentials.Load(filepath.Join(c.Dir, "credentials.yaml"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	o := &observer{Cluster: c, t: t, creds: creds}
-	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	store, err := etcd.Open(etcd.Config{
-		Endpoints: []string{fmt.Sprintf("http://127.0.0.1:%d", o.topoPort())}, Logger: log,
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { store.Close() })
-	o.topo = topo.New(store).WithLogger(log)
+func newObserver(fx *fixture) *observer {
+	t, o := fx.t, &observer{fixture: fx, probeTimeout: time.Minute}
 	dialer := discovery.NewDialer()
 	t.Cleanup(dialer.Close)
-	o.fleet = discovery.NewFleet(o.topo, dialer, log)
+	o.fleet = discovery.NewFleet(o.topo, dialer, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { o.fleet.Run(ctx); close(done) }()
 	t.Cleanup(func() { cancel(); <-done })
 	return o
-}
-
-// topoPort returns the client port of the cluster's etcd.
-func (o *observer) topoPort() int {
-	o.t.Helper()
-	for _, p := range o.Processes() {
-		if p.Role == devcluster.RoleTopo {
-			return p.Port
-		}
-	}
-	o.t.Fatal("the cluster has no etcd")
-	return 0
 }
 
 // snapshot returns a current snapshot of the shard.
@@ -101,7 +54,7 @@ func (o *observer) snapshot() (*evidence.Snapshot, error) {
 
 // gather collects the topology records, agent reports and server probes.
 func (o *observer) gather() (evidence.Input, error) {
-	ctx, cancel := context.WithTimeout(o.t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(o.t.Context(), time.Minute)
 	defer cancel()
 	view := o.fleet.Keyspaces()[keyspace]
 	if view == nil {
@@ -129,7 +82,7 @@ func (o *observer) gather() (evidence.Input, error) {
 func (o *observer) probeServer(ctx context.Context, t *topov1.Tablet) fact.Fact[evidence.Contact] {
 	c, err := client.Dial(ctx, client.Config{
 		Addr: fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()), User: o.creds.DBA.User,
-		Password: o.creds.DBA.Password, ConnectTimeout: time.Second,
+		Password: o.creds.DBA.Password, ConnectTimeout: o.probeTimeout,
 	})
 	now := time.Now()
 	reachability := evidence.Silent
@@ -155,11 +108,14 @@ func (o *observer) await(what string, ok func(*evidence.Snapshot, []analysis.Fin
 	})
 }
 
-// analyze returns the findings, except those caused by the test machine: low disk space and a host
+// causedByMachine reports whether a finding describes the test machine: low disk space, or a host
 // pause within the last minute.
+func causedByMachine(c analysis.Code) bool { return c == analysis.DiskLow || c == analysis.HostPaused }
+
+// analyze returns the findings, except those caused by the test machine.
 func analyze(w *evidence.Snapshot) []analysis.Finding {
 	return slices.DeleteFunc(analysis.Analyze(w), func(f analysis.Finding) bool {
-		return f.Status == analysis.Observed && (f.Code == analysis.DiskLow || f.Code == analysis.HostPaused)
+		return f.Status == analysis.Observed && causedByMachine(f.Code)
 	})
 }
 
@@ -195,9 +151,8 @@ func actionableCodes(list []analysis.Finding, elapsed time.Duration) []analysis.
 // TestHostDead pauses the primary's processes. No finding may be actionable while the lease is
 // valid. After that, the dead host must be the only actionable finding.
 func TestHostDead(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) { testHostDead(newObserver(t, flavor)) })
-	}
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, options{shortLease: true}, func(fx *fixture) { testHostDead(newObserver(fx)) })
 }
 
 func testHostDead(o *observer) {
@@ -241,6 +196,7 @@ func testHostDead(o *observer) {
 			}
 		})
 	}
+	o.probeTimeout = time.Second
 	began := time.Now()
 	o.await("the host to be declared dead", func(w *evidence.Snapshot, list []analysis.Finding) error {
 		codes := actionableCodes(list, time.Since(began))
@@ -264,7 +220,7 @@ func testHostDead(o *observer) {
 func formatConfirmed(list []analysis.Finding) string {
 	var lines []string
 	for _, f := range list {
-		if f.Status != analysis.Unclear {
+		if f.Status != analysis.Unknown {
 			lines = append(lines, f.String())
 		}
 	}

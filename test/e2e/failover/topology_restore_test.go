@@ -1,43 +1,47 @@
-package operator
+package failover
 
 import (
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
-	"slices"
 	"strings"
+	"testing"
 	"time"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/devcluster"
-	"github.com/pelorusdb/pelorus/internal/topo"
-	"github.com/pelorusdb/pelorus/internal/topo/etcd"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"google.golang.org/protobuf/proto"
 )
+
+// TestTopologyRestore runs checkTopologyRestore after a failover.
+func TestTopologyRestore(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			if flavor == servers.MySQL { // the repair does not depend on the flavor
+				testenv.Require(t, testenv.Long)
+			}
+			o := newOperator(t, flavor, options{shortLease: true})
+			o.waitHealthy()
+			o.Pelorus("tablet", "stop", o.firstPrimary, "--force", "--fast")
+			o.waitOutput("recovery list "+o.shard+" --run --action emergency_reparent", "done")
+			checkTopologyRestore(o)
+		})
+	}
+}
 
 // checkTopologyRestore resets the shard record to its state before the last reparent, as restoring
 // a topology backup would. Only the current primary may serve, clients must see no errors, and no
 // other tablet may be promoted. The record must be repaired once recoveries are allowed.
 func checkTopologyRestore(o *operator) {
-	processes := o.Processes()
-	i := slices.IndexFunc(processes, func(p devcluster.Process) bool { return p.Role == devcluster.RoleTopo })
-	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	store, err := etcd.Open(etcd.Config{
-		Endpoints: []string{fmt.Sprintf("http://127.0.0.1:%d", processes[i].Port)}, Logger: log,
-	})
-	if err != nil {
-		o.t.Fatal(err)
-	}
-	defer store.Close()
-	ctx, tp := o.t.Context(), topo.New(store).WithLogger(log)
+	ctx, tp := o.t.Context(), o.topo
 	now, _, err := tp.Shard(ctx, "commerce", "-")
-	if err != nil || now.GetTerm() != 2 || now.GetPrimary() == o.primary {
+	if err != nil || now.GetTerm() != 2 || now.GetPrimary() == o.firstPrimary {
 		o.t.Fatalf("the shard is %v, %v", now, err)
 	}
 	o.Pelorus("orchestrator", "mode", "observe", "commerce")
-	rewind := func(rec *topov1.Shard) error { rec.Term, rec.Primary = proto.Uint64(1), &o.primary; return nil }
+	rewind := func(rec *topov1.Shard) error { rec.Term, rec.Primary = proto.Uint64(1), &o.firstPrimary; return nil }
 	leaseKV, leaseErr := tp.Get(ctx, "leases/commerce/-")
 	if err := errors.Join(leaseErr, tp.UpdateShard(ctx, "commerce", "-", rewind),
 		tp.Revoke(ctx, leaseKV.Lease)); err != nil {
@@ -59,7 +63,7 @@ func checkTopologyRestore(o *operator) {
 	o.waitOutput("orchestrator analyse "+o.shard, "record_outdated", "restore_record", "observe mode")
 	for _, kind := range []string{"planned", "emergency"} {
 		if _, err := o.Try("reparent", kind, o.shard); err == nil ||
-			!strings.Contains(err.Error(), now.GetPrimary()+" reigns in term 2") {
+			!strings.Contains(err.Error(), now.GetPrimary()+" is primary in term 2") {
 			o.t.Errorf("reparent %s: %v", kind, err)
 		}
 	}
