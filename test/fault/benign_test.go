@@ -2,12 +2,12 @@ package fault
 
 import (
 	"context"
-	"encoding/json"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
 	"github.com/pelorusdb/pelorus/test/harness/site"
@@ -37,17 +37,22 @@ const (
 	slowDelay, slowLoss = 10 * time.Millisecond, 0.005
 )
 
+// listRecoveries returns the recoveries started on the first shard, newest first.
+func (s *siteFixture) listRecoveries() []*controlv1.Recovery {
+	s.t.Helper()
+	var list controlv1.ListRecoveriesResponse
+	if err := s.runJSON(&list, "recovery", "list", site.Keyspace+"/"+s.shard(), "--run"); err != nil {
+		s.t.Fatalf("list recoveries: %v", err)
+	}
+	return list.GetRecoveries()
+}
+
 // recoveries returns the IDs of all recoveries started on the first shard.
 func (s *siteFixture) recoveries() []string {
 	s.t.Helper()
-	var list struct{ Recoveries []struct{ ID string } }
-	out := s.Pelorus("recovery", "list", site.Keyspace+"/"+s.shard(), "--run", "--json")
-	if err := json.Unmarshal([]byte(out), &list); err != nil {
-		s.t.Fatalf("read the list of recoveries: %v\n%s", err, out)
-	}
 	var names []string
-	for _, r := range list.Recoveries {
-		names = append(names, r.ID)
+	for _, r := range s.listRecoveries() {
+		names = append(names, r.GetId())
 	}
 	return names
 }
@@ -201,10 +206,12 @@ func (s *siteFixture) replica(primary string) string {
 }
 
 // afterBenignDuration returns a function that calls restore once benignFaultDuration has elapsed.
+// Writes must still succeed at that point.
 func (s *siteFixture) afterBenignDuration(restore func()) func() {
 	timer := time.NewTimer(benignFaultDuration())
 	return func() {
 		<-timer.C
+		s.waitWrites()
 		restore()
 	}
 }

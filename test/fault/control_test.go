@@ -19,6 +19,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // failpointTimeout limits the wait for a control node to crash after the primary is killed. It is
@@ -76,14 +78,14 @@ func emergencySteps(t testing.TB) []string {
 // of the reparent. It then kills the primary's processes.
 func (s *siteFixture) crashControlAt(step string, at run.At) (restore func()) {
 	s.t.Helper()
-	file := filepath.Join(s.t.TempDir(), "order")
+	file := filepath.Join(s.t.TempDir(), "trigger")
 	for i := range controls {
-		s.restart(controlNode(i), func(name string) { s.StartBinary(name, s.failpointBinary(), "--order="+file) })
+		s.restart(controlNode(i), func(name string) { s.StartBinary(name, s.failpointBinary(), "--trigger="+file) })
 	}
 	s.waitControlsReady()
 	// Let the locks and registrations of the two replaced nodes expire, so that only one crash is
 	// measured.
-	pause(s.t.Context(), 2*orch.RegistrationTTL)
+	_ = retry.Sleep(s.t.Context(), 2*orch.RegistrationTTL)
 	trigger := failpoint.Trigger{Workflow: "." + strings.ReplaceAll(reparent.Emergency, "_", "-"), Step: step, At: at}
 	if err := trigger.Arm(file); err != nil {
 		s.t.Fatal(err)

@@ -17,6 +17,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // detectionFaults run only in long tests and have no strict downtime target. Each must produce the
@@ -29,7 +31,7 @@ var detectionFaults = []fault{
 	{name: "primary_locked", inject: lockPrimary, wantNoRecovery: true, target: "fault duration", maxRounds: 1},
 	{name: "server_paused", inject: pauseServer, wantNoRecovery: true, target: "fault duration", maxRounds: 1},
 	{name: "replica_lags", inject: lagReplica, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
-	{name: "replica_connection_denied", inject: denyReplicaLogin, wantNoDowntime: true, maxRounds: 1},
+	{name: "replica_login_denied", inject: denyReplicaLogin, wantNoDowntime: true, maxRounds: 1},
 	{name: "replica_diverges", inject: divergeReplica, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
 	{name: "replica_fails", inject: breakReplica, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
 	{
@@ -55,7 +57,7 @@ func (s *siteFixture) runJSON(response proto.Message, args ...string) error {
 	return protojson.Unmarshal([]byte(out), response)
 }
 
-// waitFindings waits until a control node reports each finding with a status other than unclear.
+// waitFindings waits until a control node reports each finding with a status other than unknown.
 func (s *siteFixture) waitFindings(codes ...analysis.Code) {
 	s.t.Helper()
 	for _, code := range codes {
@@ -169,8 +171,8 @@ func divergeReplica(s *siteFixture) (restore func()) {
 // breakReplica renames a table on a replica before the primary writes to it.
 func breakReplica(s *siteFixture) (restore func()) {
 	const table = site.Keyspace + ".heavy"
-	return s.breakApplier(analysis.ReplicaFailing, "RENAME TABLE "+table+" TO "+table+"_away",
-		"RENAME TABLE "+table+"_away TO "+table)
+	return s.breakApplier(analysis.ReplicaFailing, "RENAME TABLE "+table+" TO "+table+"_renamed",
+		"RENAME TABLE "+table+"_renamed TO "+table)
 }
 
 // breakApplier modifies a replica so that it cannot apply row 1 << 40 of the table heavy. It then
@@ -199,7 +201,7 @@ func killDuringBackup(s *siteFixture) (restore func()) { return s.losePrimaryDur
 func reparentAndKillDuringBackup(s *siteFixture) (restore func()) {
 	return s.losePrimaryDuringBackup(func() {
 		plannedReparent(s)
-		pause(s.t.Context(), 2*time.Second) // let the other tablets switch sources
+		_ = retry.Sleep(s.t.Context(), 2*time.Second) // let the other tablets switch sources
 	})
 }
 
@@ -217,7 +219,7 @@ func (s *siteFixture) losePrimaryDuringBackup(before func()) (restore func()) {
 	before()
 	primary := s.Primary(s.shard())
 	s.lock(primary) // locked until it is killed
-	pause(s.t.Context(), 500*time.Millisecond)
+	_ = retry.Sleep(s.t.Context(), 500*time.Millisecond)
 	start := killAgentAndServer(s)
 	s.WaitFor("a primary that is not locked", func() error {
 		now, err := s.PrimaryTerm(s.shard())

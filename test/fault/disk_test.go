@@ -1,17 +1,16 @@
 package fault
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"math"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/site"
 
@@ -46,9 +45,7 @@ var diskErrors = []string{"is full", "No space left on device", "disk full"}
 
 // TestFullDisk runs the part of the fault table that requires a separate disk for each tablet.
 func TestFullDisk(t *testing.T) {
-	if !long() {
-		t.Skip("needs six servers with separate disks; set PELORUS_TIER=long to run")
-	}
+	testenv.Require(t, testenv.Long)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			runFaults(t, site.Options{Flavor: flavor, Controls: controls, Gateways: 2, DiskBytes: diskBytes},
@@ -140,17 +137,10 @@ func (s *siteFixture) waitNotWritable(alias string) {
 // lastReparentCause returns the finding code and title of the most recent recovery by reparent.
 func (s *siteFixture) lastReparentCause() (code, title string) {
 	s.t.Helper()
-	type recovery struct{ Cause, Cure, Title string }
-	var list struct {
-		Recoveries []recovery
+	for _, r := range s.listRecoveries() {
+		if strings.HasSuffix(r.GetAction(), "_reparent") {
+			return r.GetCause(), r.GetTitle()
+		}
 	}
-	out := s.Pelorus("recovery", "list", site.Keyspace+"/"+s.shard(), "--run", "--json")
-	if err := json.Unmarshal([]byte(out), &list); err != nil {
-		s.t.Fatalf("read the list of recoveries: %v\n%s", err, out)
-	}
-	i := slices.IndexFunc(list.Recoveries, func(r recovery) bool { return strings.HasSuffix(r.Cure, "_reparent") })
-	if i < 0 {
-		return "nothing", ""
-	}
-	return list.Recoveries[i].Cause, list.Recoveries[i].Title
+	return "nothing", ""
 }

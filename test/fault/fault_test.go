@@ -30,29 +30,47 @@ import (
 // long reports whether long tests are enabled (`make test-long`).
 func long() bool { return testenv.AtLeast(testenv.Long) }
 
-// TestSequentialFaults injects all faults into one cluster per flavor, so that each fault also
-// encounters the state left by earlier ones.
-func TestSequentialFaults(t *testing.T) {
+// TestClientFaults checks that a gateway withstands hostile, stalled and idle clients.
+func TestClientFaults(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	runScenarios(t, cluster.Options{}, []scenario{
+		{"hostile", hostileClients},
+		{"unread", exhaustPool},
+		{"idle", manyIdleClients},
+	})
+}
+
+// TestProcessFaults kills and pauses each kind of process. It uses a short lease, because the
+// outages must outlast the lease.
+func TestProcessFaults(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	runScenarios(t, cluster.Options{ShortLease: true}, []scenario{
+		{"agents", killAgents},
+		{"control", killControl},
+		{"etcd", killEtcd},
+		{"lease without etcd", leaseWithoutEtcd},
+		{"gateway", killGateway},
+		{"planned", plannedUnderLoad},
+		{"emergency", emergencyUnderLoad},
+		{"paused", failoverFromPausedPrimary},
+	})
+}
+
+// scenario is a subtest that injects a fault and checks the result.
+type scenario struct {
+	name string
+	run  func(*fixture)
+}
+
+// runScenarios runs all scenarios on one cluster per flavor, so that each also encounters the state
+// left by earlier ones.
+func runScenarios(t *testing.T, o cluster.Options, scenarios []scenario) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			w := newFixture(t, flavor)
-			for _, fault := range []struct {
-				name string
-				run  func(*fixture)
-			}{
-				{"hostile", hostileClients},
-				{"unread", exhaustPool},
-				{"idle", manyIdleClients},
-				{"agents", killAgents},
-				{"control", killControl},
-				{"etcd", killEtcd},
-				{"lease without etcd", leaseWithoutEtcd},
-				{"gateway", killGateway},
-				{"planned", plannedUnderLoad},
-				{"emergency", emergencyUnderLoad},
-				{"suspended", failoverFromPausedPrimary},
-			} {
-				t.Run(fault.name, func(t *testing.T) { fault.run(w.forSubtest(t)) })
+			o.Flavor, o.Config = flavor, clusterConfig
+			w := newFixture(t, o)
+			for _, s := range scenarios {
+				t.Run(s.name, func(t *testing.T) { s.run(w.forSubtest(t)) })
 			}
 		})
 	}
@@ -84,9 +102,9 @@ keyspaces:
     replicas: 2
 `
 
-func newFixture(t *testing.T, flavor string) *fixture {
-	c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: clusterConfig})
-	t.Logf("%s: ready after %.1f s", flavor, c.UpDuration.Seconds())
+func newFixture(t *testing.T, o cluster.Options) *fixture {
+	c := cluster.Start(t, o)
+	t.Logf("%s: ready after %.1f s", o.Flavor, c.UpDuration.Seconds())
 	creds, err := credentials.Load(filepath.Join(c.Dir, "credentials.yaml"))
 	if err != nil {
 		t.Fatal(err)

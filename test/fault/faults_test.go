@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
 	"github.com/pelorusdb/pelorus/test/harness/site"
 )
@@ -50,7 +51,10 @@ var faults = []fault{
 	{name: "planned", inject: plannedReparent, wantNewPrimary: true, target: "0.1 s, 0.4 s"},
 	{name: "agent_killed", inject: killAgent, wantNoDowntime: true},
 	{name: "agent_dead", inject: agentDead, wantNewPrimary: true, wantNoDowntime: true, long: true, maxRounds: 2},
-	{name: "unheard", inject: partitionFromControl, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 2},
+	{
+		name: "partitioned_from_control", inject: partitionFromControl, wantNoRecovery: true,
+		wantNoDowntime: true, maxRounds: 2,
+	},
 	{name: "backup", inject: lockForBackup, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
 	{name: "hot_backup", inject: hotBackup, wantNoRecovery: true, wantNoDowntime: true, long: true, maxRounds: 2},
 	{name: "fresh_control", inject: restartControls, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 2},
@@ -218,6 +222,7 @@ func (s *siteFixture) startOutage(names ...string) (restore func()) {
 	timer := time.NewTimer(outageDuration())
 	return func() {
 		<-timer.C
+		s.waitWrites()
 		for _, name := range names {
 			s.StartRole(name)
 		}
@@ -247,7 +252,7 @@ const (
 // startDirectWriter writes to a server until check is called.
 func (s *siteFixture) startDirectWriter(alias string) *directWriter {
 	s.t.Helper()
-	if _, err := s.db.Exec("DELETE FROM witness"); err != nil {
+	if _, err := s.db.Exec("DELETE FROM direct_write"); err != nil {
 		s.t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(s.t.Context())
@@ -256,14 +261,22 @@ func (s *siteFixture) startDirectWriter(alias string) *directWriter {
 	for i := range uint64(directWriterConns) {
 		w.done.Go(func() {
 			for id := i << 32; ctx.Err() == nil; id++ {
-				if _, err := db.ExecContext(ctx, "INSERT INTO witness (id) VALUES (?)", id); err == nil {
+				if _, err := db.ExecContext(ctx, "INSERT INTO direct_write (id) VALUES (?)", id); err == nil {
 					w.recordAck(id)
 				}
-				pause(ctx, directWriteInterval)
+				_ = retry.Sleep(ctx, directWriteInterval)
 			}
 		})
 	}
 	s.t.Cleanup(w.stop)
+	s.WaitFor("a direct write to "+alias, func() error {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if len(w.acked) == 0 {
+			return errors.New("none has been acknowledged")
+		}
+		return nil
+	})
 	return w
 }
 
@@ -282,13 +295,10 @@ func (w *directWriter) stop() {
 func (w *directWriter) check() {
 	w.s.t.Helper()
 	w.stop()
-	if len(w.acked) == 0 {
-		w.s.t.Error("no direct write to the primary was acknowledged, even before the fault")
-	}
 	lost := 0
 	for _, id := range w.acked {
 		var n int
-		if err := w.s.db.QueryRow("SELECT COUNT(*) FROM witness WHERE id = ?", id).Scan(&n); err != nil {
+		if err := w.s.db.QueryRow("SELECT COUNT(*) FROM direct_write WHERE id = ?", id).Scan(&n); err != nil {
 			w.s.t.Fatal(err)
 		}
 		if n == 0 {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/go-sql-driver/mysql"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -159,7 +161,7 @@ func (l *load) work(ctx context.Context, worker int) {
 		}
 		if conn, err = db.Conn(ctx); err == nil {
 			l.reconnects.Add(1)
-		} else if !pause(ctx, 10*time.Millisecond) {
+		} else if retry.Sleep(ctx, 10*time.Millisecond) != nil {
 			return
 		}
 	}
@@ -175,18 +177,6 @@ func (l *load) tolerates(err error) bool {
 type txnError struct{ error }
 
 func (e *txnError) Unwrap() error { return e.error }
-
-// pause waits for d. It returns false if ctx is done first.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
 
 // timed runs one statement and records its duration.
 func (l *load) timed(what string, f func() error) error {

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -37,6 +38,7 @@ func wantFailure(t *testing.T, c *cluster.Cluster, code int, want string, args .
 
 // TestLocalClusterMisuse checks that a local cluster survives common operator mistakes.
 func TestLocalClusterMisuse(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	c := startMinimalCluster(t)
 	before := c.Running()
 
@@ -139,6 +141,7 @@ func testStalePIDs(t *testing.T, c *cluster.Cluster) {
 // TestParentKilled kills a foreground `pelorus up`. The cluster must keep running, and `down` must
 // still stop it.
 func TestParentKilled(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	bin, dir := cluster.Binary(t), servers.TempDir(t)
 	up := exec.Command(bin, "up", "--dir", dir, "--flavor", servers.MariaDB, "--gateway-port", "0", "--control-port",
 		"0", "--keyspace", "k", "--shards=-", "--replicas", "0")
@@ -191,7 +194,7 @@ func TestWrongInput(t *testing.T) {
 		{"up", "--mysqld", "/nowhere", "--dir", servers.TempDir(t)},
 		{"up", "--bin", "gateway=/nowhere"},
 		{"down", "nonsense"},
-		append([]string{"local", "restart", "nobody"}, dir...),
+		append([]string{"local", "restart", "missing"}, dir...),
 		append([]string{"local", "add-shards", "nothing", "-80"}, dir...),
 		append([]string{"local", "add-shards", "k", "zz"}, dir...),
 		append([]string{"local", "add-tablet", "k/-", "--type", "king"}, dir...),
@@ -210,7 +213,7 @@ func TestWrongInput(t *testing.T) {
 		{"shard", "show", "k/80-"},
 		{"shard", "show", "///"},
 		{"shard", "delete", "k/-"},
-		{"tablet", "show", "nobody"},
+		{"tablet", "show", "missing"},
 		{"tablet", "status", "zone1-999"},
 		{"tablet", "set-type", "zone1-101", "king"},
 		{"tablet", "delete", "zone1-999"},

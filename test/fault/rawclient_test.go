@@ -11,7 +11,7 @@ import (
 )
 
 // responseTimeout limits each wait of a hostile client. The gateway's handshake timeout is 10 s.
-const responseTimeout = 20 * time.Second
+const responseTimeout = 2 * time.Minute
 
 // rawClient sends arbitrary bytes. It does not use the project's protocol code, which could share a
 // bug with the gateway.
@@ -102,6 +102,7 @@ func (c *rawClient) command(code byte, arg string) error {
 const (
 	comQuit    = 0x01
 	comQuery   = 0x03
+	comPing    = 0x0e
 	comPrepare = 0x16
 	comExecute = 0x17
 )

@@ -110,7 +110,7 @@ func (w *fixture) waitRejoinedOrFenced(alias, primary string) (rejoined bool) {
 			return nil
 		}
 		status := w.Pelorus("tablet", "status", alias, "--json")
-		if !strings.Contains(status, "has transactions that") || !strings.Contains(status, "save them if they matter") {
+		if !strings.Contains(status, "has errant transactions") || !strings.Contains(status, "save them if needed") {
 			return err
 		}
 		var readOnly, offline bool
@@ -173,7 +173,7 @@ func emergencyUnderLoad(w *fixture) {
 	}
 	w.t.Logf("%s died with unacknowledged transactions and stays fenced", old)
 	w.WaitFor("status to report the errant transactions", func() error {
-		if status := w.Pelorus("status"); !strings.Contains(status, "save them if they matter") {
+		if status := w.Pelorus("status"); !strings.Contains(status, "save them if needed") {
 			return fmt.Errorf("status output:\n%s", status)
 		}
 		return nil

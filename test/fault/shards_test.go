@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/site"
 
@@ -13,9 +14,7 @@ import (
 // TestShards runs the part of the fault table that needs several shards. It reparents all of them
 // at once.
 func TestShards(t *testing.T) {
-	if !long() {
-		t.Skip("needs twelve servers; set PELORUS_TIER=long to run")
-	}
+	testenv.Require(t, testenv.Long)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			runFaults(t, site.Options{

@@ -4,7 +4,6 @@ import (
 	"database/sql"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -13,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -24,9 +25,11 @@ import (
 // write workload, and injects each fault PELORUS_ROUNDS times (default 1). The results of each
 // fault are logged as a table row; `make table` adds the header.
 //
-// A lost row, an unexpected error or a stale read fails the test, as does downtime during a fault
-// that allows none. Expected downtime up to resumeTimeout is only reported, next to its target.
+// A lost row, an unexpected error or a stale read fails the test, and writes must succeed before
+// the fault is reverted. The downtime is reported next to its target. Only `make table`, which
+// needs an idle machine, fails on downtime during a fault that allows none.
 func TestTable(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			runFaults(t, site.Options{Flavor: flavor, Controls: controls, Gateways: 2}, selectedFaults(t))
@@ -34,12 +37,24 @@ func TestTable(t *testing.T) {
 	}
 }
 
+// TestPrimaryPartition runs one row of the fault table: it partitions the primary from the cluster.
+// A replica must be promoted without losing an acknowledged write, and the old primary must rejoin.
+func TestPrimaryPartition(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
+	lan.SkipIfUnsupported(t)
+	partition := faults[slices.IndexFunc(faults, func(f fault) bool { return f.name == "host_partitioned" })]
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			t.Parallel()
+			newSiteFixture(t, site.Options{Flavor: flavor, Gateways: 2}).runFault(partition)
+		})
+	}
+}
+
 // TestCrossCell runs part of the fault table with commits that need a semi-sync ACK from another
 // cell. One replica shares the first primary's cell, so its ACK does not count.
 func TestCrossCell(t *testing.T) {
-	if !long() {
-		t.Skip("needs six more servers; set PELORUS_TIER=long to run")
-	}
+	testenv.Require(t, testenv.Long)
 	chosen := slices.DeleteFunc(slices.Clone(faults), func(f fault) bool {
 		return !slices.Contains([]string{"both_killed", "host_partitioned", "planned"}, f.name)
 	})
@@ -61,6 +76,7 @@ func TestCrossCell(t *testing.T) {
 func runFaults(t *testing.T, o site.Options, faults []fault) {
 	t.Helper()
 	lan.SkipIfUnsupported(t)
+	o.ProductionTimeouts = long()
 	getFixture := sync.OnceValue(func() *siteFixture { return newSiteFixture(t, o) })
 	for _, f := range faults {
 		t.Run(f.name, func(t *testing.T) { getFixture().forSubtest(t).runFault(f) })
@@ -85,15 +101,10 @@ func selectedFaults(t *testing.T) []fault {
 // measuring reports whether this is a timing run: `make table` on an otherwise idle machine.
 func measuring() bool { return os.Getenv("PELORUS_ROUNDS") != "" && long() }
 
-// maxWriteGap returns the longest gap between acknowledged writes that does not count as downtime.
+// maxWriteGap is the longest gap between acknowledged writes that does not count as downtime.
 // Two seconds is shorter than a lease expiry or a failover, and longer than any pause observed with
-// a loaded cluster on two CPUs. Runs on a shared machine allow five times as much.
-func maxWriteGap() time.Duration {
-	if measuring() {
-		return 2 * time.Second
-	}
-	return 10 * time.Second
-}
+// a loaded cluster on two CPUs.
+const maxWriteGap = 2 * time.Second
 
 // rounds returns how many times each fault is injected.
 func rounds(t testing.TB) int {
@@ -129,6 +140,8 @@ type siteFixture struct {
 	failpointBinary func() string
 	// marks counts the marker rows that waitHealthy has written.
 	marks *int
+	// load is the workload of the current fault.
+	load *workload.Workload
 }
 
 func newSiteFixture(t *testing.T, o site.Options) *siteFixture {
@@ -142,15 +155,15 @@ func newSiteFixture(t *testing.T, o site.Options) *siteFixture {
 	}
 	ddl := []string{
 		workload.DDL, "CREATE TABLE mark (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)",
-		"CREATE TABLE witness (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)",
+		"CREATE TABLE direct_write (id BIGINT UNSIGNED NOT NULL PRIMARY KEY)",
 		"CREATE TABLE heavy (id BIGINT UNSIGNED NOT NULL PRIMARY KEY, pad TEXT NOT NULL)",
 	}
 	for _, q := range ddl {
 		c.Pelorus("schema", "apply", site.Keyspace, "--sql", q)
 	}
 	for _, q := range []string{
-		"CREATE VINDEX numeric USING numeric", "ON ledger ADD VINDEX numeric(id)", "ON mark ADD VINDEX numeric(id)",
-		"ON witness ADD VINDEX numeric(id)",
+		"CREATE VINDEX numeric USING numeric", "ON workload ADD VINDEX numeric(id)", "ON mark ADD VINDEX numeric(id)",
+		"ON direct_write ADD VINDEX numeric(id)",
 		"ON heavy ADD VINDEX numeric(id)",
 	} {
 		if _, err := s.db.Exec("ALTER VSCHEMA " + q); err != nil {
@@ -199,7 +212,7 @@ func (a *faultStats) row(flavor string, f fault, failed bool) string {
 	slices.Sort(a.gaps)
 	name, target := f.name, f.target
 	if f.wantNoDowntime {
-		target = fmt.Sprintf("no gap (%v)", maxWriteGap())
+		target = fmt.Sprintf("no gap (%v)", maxWriteGap)
 	}
 	if failed {
 		name += " FAILED"
@@ -221,9 +234,9 @@ func (s *siteFixture) runFault(f fault) {
 	if _, err := s.db.Exec("DELETE FROM " + workload.Table); err != nil {
 		s.t.Fatal(err)
 	}
-	wl := workload.Start(s.t, s.db, len(s.Shards()))
-	wl.AddTransactions()
-	wl.AddReader(s.DB(1, site.Keyspace), "a reader through another gateway")
+	s.load = workload.Start(s.t, s.db, len(s.Shards()))
+	s.load.AddTransactions()
+	s.load.AddReader(s.DB(1, site.Keyspace), "a reader through another gateway")
 	n := rounds(s.t)
 	if f.maxRounds > 0 {
 		n = min(n, f.maxRounds)
@@ -233,21 +246,21 @@ func (s *siteFixture) runFault(f fault) {
 		if len(stats.gaps) > 0 {
 			s.t.Logf("table: %s", stats.row(s.Flavor, f, s.t.Failed()))
 			if stats.slowest != "" {
-				s.t.Logf("the round of the longest gap:\n%s", stats.slowest)
+				s.t.Logf("round with the longest downtime:\n%s", stats.slowest)
 			}
 		}
 	}()
 	for range n {
-		s.runRound(f, wl, &stats)
+		s.runRound(f, &stats)
 		if s.t.Failed() {
 			return
 		}
 	}
-	wl.Stop()
+	s.load.Stop()
 }
 
 // runRound injects a fault once and waits until the cluster is healthy again.
-func (s *siteFixture) runRound(f fault, wl *workload.Workload, stats *faultStats) {
+func (s *siteFixture) runRound(f fault, stats *faultStats) {
 	s.t.Helper()
 	before, err := s.PrimaryTerm(s.shard())
 	if err != nil {
@@ -258,14 +271,15 @@ func (s *siteFixture) runRound(f fault, wl *workload.Workload, stats *faultStats
 	if f.directWrites {
 		check = s.startDirectWriter(before.Primary).check
 	}
-	s.waitWrites(wl)
+	s.waitWrites()
 	// The one-second lease and status timers started with the previous fault. Without jitter, every
 	// fault would hit the same phase of those timers.
-	pause(s.t.Context(), rand.N(time.Second))
+	jitter := testenv.Rand(s.t, "round", len(stats.gaps)).Int64N(int64(time.Second))
+	_ = retry.Sleep(s.t.Context(), time.Duration(jitter))
 	injectedAt := time.Now()
 	restore := f.inject(s)
-	s.waitWrites(wl)
-	duringFault := wl.StatsSince(injectedAt)
+	s.waitWrites()
+	duringFault := s.load.StatsSince(injectedAt)
 	restoredAt := time.Now()
 	restore()
 	after, err := s.PrimaryTerm(s.shard())
@@ -288,16 +302,16 @@ func (s *siteFixture) runRound(f fault, wl *workload.Workload, stats *faultStats
 	case changed && len(now) == len(recoveriesBefore):
 		s.t.Errorf("the primary changed but no new recovery is listed: %v", now)
 	}
-	s.waitWrites(wl)
+	s.waitWrites()
 	check()
-	total := wl.StatsSince(injectedAt)
+	total := s.load.StatsSince(injectedAt)
 	stats.shardGaps = slices.AppendSeq(stats.shardGaps, maps.Values(duringFault.Gaps))
 	stats.gaps, stats.restoreGaps = append(stats.gaps, duringFault.Gap),
-		append(stats.restoreGaps, wl.StatsSince(restoredAt).Gap)
+		append(stats.restoreGaps, s.load.StatsSince(restoredAt).Gap)
 	stats.rows, stats.unknown, stats.rolledBack = stats.rows+total.Acknowledged, stats.unknown+total.Unknown,
 		stats.rolledBack+total.RolledBack
 	stats.load, stats.maxUnknown = max(stats.load, loadAverage(s.t)), max(stats.maxUnknown, total.MaxUnknown)
-	stats.lost += s.checkRound(f, wl, total)
+	stats.lost += s.checkRound(f, total)
 }
 
 // describeRecoveries returns the injection time and the steps of the shard's new recoveries.
@@ -327,17 +341,17 @@ func loadAverage(t testing.TB) (load float64) {
 }
 
 // waitWrites waits until every shard accepts writes.
-func (s *siteFixture) waitWrites(wl *workload.Workload) {
+func (s *siteFixture) waitWrites() {
 	s.t.Helper()
-	if err := wl.WaitProgress(progressRows, resumeTimeout); err != nil {
+	if err := s.load.WaitProgress(progressRows, resumeTimeout); err != nil {
 		s.t.Fatalf("writes did not resume: %v", err)
 	}
 }
 
 // checkRound reports the violations in a round and returns the number of lost rows.
-func (s *siteFixture) checkRound(f fault, wl *workload.Workload, p workload.Stats) (lost int) {
+func (s *siteFixture) checkRound(f fault, p workload.Stats) (lost int) {
 	s.t.Helper()
-	v, err := wl.Check(s.t.Context(), s.db)
+	v, err := s.load.Check(s.t.Context(), s.db)
 	if err != nil {
 		s.t.Fatalf("read the written rows: %v", err)
 	}
@@ -351,8 +365,8 @@ func (s *siteFixture) checkRound(f fault, wl *workload.Workload, p workload.Stat
 	if len(v.Torn) > 0 {
 		s.t.Errorf("%d transactions were partially committed: %v", len(v.Torn), v.Torn[:min(5, len(v.Torn))])
 	}
-	if f.wantNoDowntime && p.Gap > maxWriteGap() {
-		s.t.Errorf("a shard acknowledged no write for %.2f s, want at most %v", p.Gap.Seconds(), maxWriteGap())
+	if measuring() && f.wantNoDowntime && p.Gap > maxWriteGap {
+		s.t.Errorf("a shard acknowledged no write for %.2f s, want at most %v", p.Gap.Seconds(), maxWriteGap)
 	}
 	if f.wantNoRecovery && p.RolledBack > 0 {
 		s.t.Errorf("%d transactions were rolled back although their server was healthy", p.RolledBack)

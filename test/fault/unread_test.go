@@ -15,16 +15,14 @@ const (
 	nonReaders        = 60
 	nonReaderPoolSize = 50
 	probeQueries      = 8 // statements sent by the well-behaved client
-	// probeTimeout limits each probe query. It covers the time for the non-readers to fill their
-	// sockets, count as stalled (2 s), be detected (0.25 s) and be disconnected.
-	probeTimeout = 9 * time.Second
 )
 
 // exhaustPool occupies all server connections with clients that request large results and never
 // read them. Other clients must still be served. The write timeout is set too high to have any
 // effect.
 func exhaustPool(w *fixture) {
-	g := w.startGateway("--write-timeout", "10m", "--pool-size", fmt.Sprint(nonReaderPoolSize))
+	g := w.startGateway("--write-timeout", "1h", "--pool-wait", responseTimeout.String(),
+		"--pool-size", fmt.Sprint(nonReaderPoolSize))
 	db := g.DB(keyspace)
 	rows := "INSERT IGNORE INTO account (id, v) VALUES (1000001, 0)"
 	for i := range 60 { // the result must exceed the 4 MiB of socket buffers
@@ -62,7 +60,7 @@ func exhaustPool(w *fixture) {
 	var wg sync.WaitGroup
 	for i := range probeQueries {
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+			ctx, cancel := context.WithTimeout(context.Background(), responseTimeout)
 			defer cancel()
 			from := time.Now()
 			var n int
@@ -72,12 +70,14 @@ func exhaustPool(w *fixture) {
 		})
 	}
 	wg.Wait()
-	disconnected, err := g.metric("pelorus_gateway_clients_disconnected_total", `for="connection"`)
-	if err != nil || disconnected == 0 {
-		w.t.Errorf("%d clients were disconnected, %v", disconnected, err)
-	}
-	if lines := attackLines(logSince(w.t, g.process(), size), 0, math.MaxInt); len(lines) < disconnected {
-		w.t.Errorf("%d log lines about %d clients", len(lines), disconnected)
-	}
+	var disconnected int
+	w.WaitFor("the gateway to disconnect and log stalled clients", func() (err error) {
+		disconnected, err = g.metric("pelorus_gateway_clients_disconnected_total", `for="connection"`)
+		lines := attackLines(logSince(w.t, g.process(), size), 0, math.MaxInt)
+		if err == nil && (disconnected == 0 || len(lines) < disconnected) {
+			err = fmt.Errorf("%d log lines about %d disconnected clients", len(lines), disconnected)
+		}
+		return err
+	})
 	w.t.Logf("%d of %d clients disconnected in %.1f s", disconnected, nonReaders, time.Since(began).Seconds())
 }

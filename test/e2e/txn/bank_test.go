@@ -5,41 +5,37 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 const (
-	bankDuration     = 9 * time.Second
-	longBankDuration = 3 * time.Minute
-	clients          = 4
+	clients = 4
+	// progressCommits is the number of commits that shows that transfers succeed.
+	progressCommits = 20
 )
 
+// faultCount returns the number of random faults to inject.
+func faultCount() int {
+	if testenv.AtLeast(testenv.Long) {
+		return 120
+	}
+	return 8
+}
+
 // TestTransfersUnderRandomFaults transfers money between shards through several gateways while
-// servers restart, connections are killed and coordinators are unreachable. All faults derive from
-// one seed. Set PELORUS_SEED to repeat the faults of a run and PELORUS_TIER=long to run longer.
+// servers restart, connections are killed and coordinators are unreachable.
 func TestTransfersUnderRandomFaults(t *testing.T) {
-	seed := uint64(time.Now().UnixNano())
-	if text := os.Getenv("PELORUS_SEED"); text != "" {
-		var err error
-		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			t.Parallel()
-			t.Logf("PELORUS_SEED=%d", seed)
-			newFixture(t, flavor).runBank(seed)
-		})
-	}
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		newFixture(t, flavor, takeoverTimings()).runBank()
+	})
 }
 
 // clientResult is the outcome that a gateway reported for a transaction.
@@ -48,21 +44,21 @@ type clientResult struct {
 	err error
 }
 
-func (fx *fixture) runBank(seed uint64) {
-	limit := bankDuration
-	if testenv.AtLeast(testenv.Long) {
-		limit = longBankDuration
-	}
-	ctx, cancel := context.WithTimeout(fx.t.Context(), limit)
-	defer cancel()
+func (fx *fixture) runBank() {
 	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(fx.t.Context())
+	defer cancel()
+	var commits atomic.Int64
 	results := make([][]clientResult, clients)
 	for i := range clients {
 		g := fx.newGateway()
-		rng := rand.New(rand.NewPCG(seed, uint64(i)))
-		wg.Go(func() { results[i] = fx.runClient(ctx, i, g, rng) })
+		rng := testenv.Rand(fx.t, "client", i)
+		wg.Go(func() { results[i] = fx.runClient(ctx, i, g, rng, &commits) })
 	}
-	faults := fx.injectFaults(ctx, rand.New(rand.NewPCG(seed, 1000)))
+	fx.waitFor("transfers commit", func() bool { return commits.Load() >= progressCommits })
+	faults := fx.injectFaults(ctx, testenv.Rand(fx.t, "faults"))
+	cancel()
 	wg.Wait()
 	fx.waitResolved()
 	fx.checkBalance()
@@ -91,14 +87,13 @@ func (fx *fixture) runBank(seed uint64) {
 		}
 	}
 	fx.t.Logf("%d committed, %d failed, %d with unknown outcome; faults: %v", acked, failed, unknown, faults)
-	if acked == 0 {
-		fx.t.Error("no transaction was committed, so the test is inconclusive")
-	}
 }
 
 // runClient runs transfers until ctx is done. It completes the transaction in progress before
 // returning.
-func (fx *fixture) runClient(ctx context.Context, number int, g *testGateway, rng *rand.Rand) []clientResult {
+func (fx *fixture) runClient(
+	ctx context.Context, number int, g *testGateway, rng *rand.Rand, commits *atomic.Int64,
+) []clientResult {
 	var out []clientResult
 	for i := 0; ctx.Err() == nil; i++ {
 		tr := transfer{
@@ -109,7 +104,7 @@ func (fx *fixture) runClient(ctx context.Context, number int, g *testGateway, rn
 		if roll < len(txn.Steps()) {
 			disconnectStep = txn.Steps()[roll]
 		}
-		txnCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), recoveryTimeout)
+		txnCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), waitTimeout)
 		err := g.run(txnCtx, tr, txn.Hooks{At: func(step string) {
 			if step == disconnectStep {
 				g.disconnect() // simulates a gateway crash; the commit continues and gets errors
@@ -118,23 +113,26 @@ func (fx *fixture) runClient(ctx context.Context, number int, g *testGateway, rn
 		cancel()
 		out = append(out, clientResult{tr.ID, err})
 		if err != nil {
-			sleep(ctx, 20*time.Millisecond)
+			_ = retry.Sleep(ctx, 20*time.Millisecond)
+		} else {
+			commits.Add(1)
 		}
 	}
 	return out
 }
 
-// injectFaults injects random faults until ctx is done and reverts each one. It returns the number
+// injectFaults injects random faults and reverts each one. It returns the number
 // of faults of each kind.
 func (fx *fixture) injectFaults(ctx context.Context, rng *rand.Rand) map[string]int {
 	counts := map[string]int{}
-	for sleep(ctx, time.Duration(200+rng.IntN(1500))*time.Millisecond) {
+	for range faultCount() {
+		_ = retry.Sleep(ctx, time.Duration(200+rng.IntN(1500))*time.Millisecond)
 		n := fx.nodes[rng.IntN(2)]
 		switch k := rng.IntN(10); {
 		case k < 4:
 			counts["server killed"]++
 			n.kill()
-			sleep(ctx, time.Duration(rng.IntN(500))*time.Millisecond)
+			_ = retry.Sleep(ctx, time.Duration(rng.IntN(500))*time.Millisecond)
 			n.restart()
 		case k < 5:
 			counts["both servers killed"]++
@@ -146,21 +144,9 @@ func (fx *fixture) injectFaults(ctx context.Context, rng *rand.Rand) map[string]
 		default:
 			counts["shard unreachable"]++
 			fx.setUnreachable(n.name, true)
-			sleep(ctx, time.Duration(rng.IntN(1500))*time.Millisecond)
+			_ = retry.Sleep(ctx, time.Duration(rng.IntN(1500))*time.Millisecond)
 			fx.setUnreachable(n.name, false)
 		}
 	}
 	return counts
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
 }

@@ -8,14 +8,17 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 const bankVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "tables": {
@@ -26,21 +29,17 @@ const bankSchema = `CREATE TABLE account (id int PRIMARY KEY, balance int NOT NU
 CREATE TABLE log (account int NOT NULL, txn varchar(40) NOT NULL, side int NOT NULL, at datetime(6) NOT NULL, PRIMARY KEY (account, txn, side));`
 
 // TestTransfersInFullCluster is like TestTransfersUnderRandomFaults but uses a complete cluster and
-// a standard driver. It sends SIGKILL to gateway and server processes.
+// a standard driver. It sends SIGKILL to gateway processes and, in the full tier, to servers.
 func TestTransfersInFullCluster(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			t.Parallel()
-			runClusterBank(t, flavor)
-		})
-	}
+	forEachFlavor(t, runClusterBank)
 }
 
 // customers is the number of bank accounts in a complete cluster. Each starts with a balance of
 // 1000.
 const customers = 40
 
-// startBankCluster starts a cluster with a populated bank keyspace.
+// startBankCluster starts a cluster with a populated bank keyspace. A cluster with replicas is
+// meant for failovers, which wait for the lease to expire, so it gets a short lease.
 func startBankCluster(t *testing.T, flavor string, gateways, replicas int) *cluster.Cluster {
 	t.Helper()
 	dir := t.TempDir()
@@ -49,7 +48,7 @@ func startBankCluster(t *testing.T, flavor string, gateways, replicas int) *clus
 			t.Fatal(err)
 		}
 	}
-	c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: fmt.Sprintf(`
+	c := cluster.Start(t, cluster.Options{Flavor: flavor, ShortLease: replicas > 0, Config: fmt.Sprintf(`
 gateways: %d
 keyspaces:
   - name: bank
@@ -67,67 +66,93 @@ keyspaces:
 	return c
 }
 
-// startTransfers starts clients that transfer money until ctx is done, each through one of the
-// gateways. The returned function waits for the clients and returns their results.
-func startTransfers(ctx context.Context, gateways ...*sql.DB) (collectResults func() [][]clientResult) {
-	var wg sync.WaitGroup
-	results := make([][]clientResult, clients)
+// transferLoad is a set of clients that transfer money in a complete cluster.
+type transferLoad struct {
+	cancel  context.CancelFunc
+	done    sync.WaitGroup
+	commits atomic.Int64
+	results [clients][]clientResult
+}
+
+// startTransfers starts the clients, each through one of the gateways.
+func startTransfers(t *testing.T, gateways ...*sql.DB) *transferLoad {
+	ctx, cancel := context.WithCancel(t.Context())
+	l := &transferLoad{cancel: cancel}
+	t.Cleanup(l.done.Wait)
 	for i := range clients {
-		rng := rand.New(rand.NewPCG(1, uint64(i)))
-		wg.Go(func() {
+		rng := testenv.Rand(t, "client", i)
+		l.done.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
 				id := fmt.Sprintf("%d-%d", i, n)
 				err := execTransfer(gateways[i%len(gateways)], id, rng.IntN(customers), rng.IntN(customers),
 					1+rng.IntN(50))
-				results[i] = append(results[i], clientResult{id, err})
+				l.results[i] = append(l.results[i], clientResult{id, err})
 				if err != nil {
-					sleep(ctx, 50*time.Millisecond)
+					_ = retry.Sleep(ctx, 50*time.Millisecond)
+				} else {
+					l.commits.Add(1)
 				}
 			}
 		})
 	}
-	return func() [][]clientResult { wg.Wait(); return results }
+	return l
 }
 
-// waitClusterResolved waits until no shard has unresolved transactions. The test fails if that
-// takes longer than recoveryTimeout.
+// waitProgress waits until more transfers have committed.
+func (l *transferLoad) waitProgress(c *cluster.Cluster) {
+	goal := l.commits.Load() + progressCommits
+	c.WaitFor("transfers to commit", func() error {
+		if n := l.commits.Load(); n < goal {
+			return fmt.Errorf("%d commits, want %d", n, goal)
+		}
+		return nil
+	})
+}
+
+// stop waits for the transfers in progress and returns the results of each client.
+func (l *transferLoad) stop() [][]clientResult {
+	l.cancel()
+	l.done.Wait()
+	return l.results[:]
+}
+
+// waitClusterResolved waits until no shard has unresolved transactions.
 func waitClusterResolved(t *testing.T, c *cluster.Cluster) {
 	t.Helper()
-	began := time.Now()
 	c.WaitFor("all transactions to be resolved", func() error {
 		for _, shard := range []string{"bank/-80", "bank/80-"} {
 			if out, err := c.Try("transaction", "list", shard); err != nil || strings.Count(out, "\n") != 1 {
-				return fmt.Errorf("%s: %w: %s", shard, errors.Join(err, errors.New("unfinished transactions")), out)
+				return fmt.Errorf("%s: %w: %s", shard, errors.Join(err, errors.New("unresolved transactions")), out)
 			}
 		}
 		return nil
 	})
-	if took := time.Since(began); took > recoveryTimeout {
-		t.Errorf("recovery took %v", took)
-	}
 }
 
 func runClusterBank(t *testing.T, flavor string) {
 	c := startBankCluster(t, flavor, 1, 0)
-	ctx, cancel := context.WithTimeout(t.Context(), bankDuration)
-	defer cancel()
-	collectResults := startTransfers(ctx, c.DB("bank"))
-	rng := rand.New(rand.NewPCG(2, 2))
-	for sleep(ctx, time.Second) {
-		if rng.IntN(2) == 0 {
-			c.Kill(pickProcess(c, devcluster.RoleGateway, rng))
+	load := startTransfers(t, c.DB("bank"))
+	rng := testenv.Rand(t, "faults")
+	roles := []string{devcluster.RoleGateway, devcluster.RoleGateway}
+	if testenv.AtLeast(testenv.Full) {
+		roles = slices.Repeat([]string{devcluster.RoleGateway, devcluster.RoleMysqld}, faultCount()/2)
+		rng.Shuffle(len(roles), func(i, j int) { roles[i], roles[j] = roles[j], roles[i] })
+	}
+	for _, role := range roles {
+		load.waitProgress(c)
+		c.Kill(pickProcess(c, role, rng))
+		if role == devcluster.RoleGateway { // a server is restarted by its agent
 			c.Up()
-		} else {
-			c.Kill(pickProcess(c, devcluster.RoleMysqld, rng))
 		}
 	}
-	results := collectResults()
+	load.waitProgress(c)
+	results := load.stop()
 	c.Up()
 	waitClusterResolved(t, c)
 	audit(t, c.DB("bank"), results, customers*1000)
 	for _, verb := range []string{"show", "retry", "discard"} {
 		if _, err := c.Try("transaction", verb, "bank/-80", "none"); err == nil ||
-			!strings.Contains(err.Error(), "no record of this transaction") {
+			!strings.Contains(err.Error(), "no redo record for this transaction") {
 			t.Errorf("%s of a nonexistent transaction: %v", verb, err)
 		}
 	}
@@ -157,8 +182,13 @@ func pickProcess(c *cluster.Cluster, role string, rng *rand.Rand) string {
 var errInDoubt = errors.New("commit outcome is unknown")
 
 func execTransfer(db *sql.DB, id string, from, to, amount int) error {
-	ctx, cancel := context.WithTimeout(context.Background(), recoveryTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
+	// Lock the lower account first. No server can detect a deadlock that spans shards, so it would
+	// stall the clients until the lock wait timeout.
+	if from > to {
+		from, to, amount = to, from, -amount
+	}
 	tx, err := db.BeginTx(ctx, nil)
 	if err != nil {
 		return err

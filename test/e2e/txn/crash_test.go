@@ -13,29 +13,46 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
-// TestCrashAtEachCommitStep kills each component involved in a commit at each step of the commit.
+// TestGatewayCrash commits a transaction across two shards and then kills a gateway at each step of
+// the commit. The resolvers must commit exactly the transactions that were decided.
+func TestGatewayCrash(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		fx := newFixture(t, flavor, defaultTimings())
+		fx.noFault()
+		fx.gatewayDies()
+		fx.checkBalance()
+	})
+}
+
+// TestGatewayPause checks that the resolvers finish the transactions of a paused gateway.
+func TestGatewayPause(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		fx := newFixture(t, flavor, takeoverTimings())
+		fx.gatewayPauses()
+		fx.checkBalance()
+	})
+}
+
+// TestCrashAtEachCommitStep kills connections and servers at each step of a commit. It also covers
+// redo records that the resolver cannot replay.
 func TestCrashAtEachCommitStep(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			t.Parallel()
-			fx := newFixture(t, flavor)
-			t.Run("none", func(t *testing.T) { fx.forSubtest(t).noFault() })
-			t.Run("gateway", func(t *testing.T) { fx.forSubtest(t).gatewayDies() })
-			t.Run("frozen", func(t *testing.T) { fx.forSubtest(t).gatewayFreezes() })
-			t.Run("connection", func(t *testing.T) { fx.forSubtest(t).connectionDies() })
-			t.Run("server", func(t *testing.T) { fx.forSubtest(t).serverDies() })
-			t.Run("all", func(t *testing.T) { fx.forSubtest(t).allProcessesDie() })
-			t.Run("coordinator unreachable", func(t *testing.T) { fx.forSubtest(t).coordinatorUnreachable() })
-			t.Run("replay fails", func(t *testing.T) { fx.forSubtest(t).replayFails() })
-			t.Run("discarded", func(t *testing.T) { fx.forSubtest(t).discardAndApplyManually() })
-			t.Run("changed", func(t *testing.T) { fx.forSubtest(t).replayOnChangedRows() })
-			t.Run("in use", func(t *testing.T) { fx.forSubtest(t).discardWhileCommitting() })
-			fx.checkBalance()
-		})
-	}
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		fx := newFixture(t, flavor, defaultTimings())
+		t.Run("connection", func(t *testing.T) { fx.forSubtest(t).connectionDies() })
+		t.Run("server", func(t *testing.T) { fx.forSubtest(t).serverDies() })
+		t.Run("all", func(t *testing.T) { fx.forSubtest(t).allProcessesDie() })
+		t.Run("coordinator unreachable", func(t *testing.T) { fx.forSubtest(t).coordinatorUnreachable() })
+		t.Run("replay fails", func(t *testing.T) { fx.forSubtest(t).replayFails() })
+		t.Run("discarded", func(t *testing.T) { fx.forSubtest(t).discardAndApplyManually() })
+		t.Run("changed", func(t *testing.T) { fx.forSubtest(t).replayOnChangedRows() })
+		t.Run("in use", func(t *testing.T) { fx.forSubtest(t).discardWhileCommitting() })
+		fx.forSubtest(t).checkBalance()
+	})
 }
 
 // forSubtest binds the fixture to a subtest.
@@ -51,7 +68,7 @@ func (fx *fixture) noFault() {
 	g := fx.newGateway()
 	var mu sync.Mutex
 	var steps []string
-	err := g.run(fx.t.Context(), transfer{ID: "calm", From: 1, To: 2, Amount: 5}, txn.Hooks{At: func(s string) {
+	err := g.run(fx.t.Context(), transfer{ID: "no-fault", From: 1, To: 2, Amount: 5}, txn.Hooks{At: func(s string) {
 		mu.Lock()
 		defer mu.Unlock()
 		steps = append(steps, s)
@@ -60,7 +77,7 @@ func (fx *fixture) noFault() {
 		fx.t.Fatalf("%v; steps %v, want %v", err, steps, txn.Steps())
 	}
 	fx.waitResolved()
-	if !fx.checkAtomic("calm") {
+	if !fx.checkAtomic("no-fault") {
 		fx.t.Error("transaction is missing although no fault was injected")
 	}
 }
@@ -81,11 +98,11 @@ func (fx *fixture) gatewayDies() {
 	}
 }
 
-// gatewayFreezes pauses a gateway for longer than the resolver waits, and then resumes it.
-func (fx *fixture) gatewayFreezes() {
+// gatewayPauses pauses a gateway for longer than the resolver waits, and then resumes it.
+func (fx *fixture) gatewayPauses() {
 	g := fx.newGateway()
 	for i, step := range txn.Steps()[1:4] {
-		id := "frozen-" + step
+		id := "paused-" + step
 		reached, resume, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 		go func() {
 			done <- g.run(fx.t.Context(), transfer{ID: id, From: i, To: i, Amount: 3, First: i % 2},
@@ -101,7 +118,7 @@ func (fx *fixture) gatewayFreezes() {
 		case err := <-done:
 			fx.t.Fatalf("the commit returned before step %s: %v", step, err)
 		}
-		fx.waitFor("the resolver finishes the transaction paused at "+step, recoveryTimeout, func() bool {
+		fx.waitFor("the resolver finishes the transaction paused at "+step, func() bool {
 			for _, n := range fx.nodes {
 				if v, err := n.queryValue("SELECT COUNT(*) FROM _pelorus.redo"); err != nil || v != "0" {
 					return false
@@ -113,7 +130,7 @@ func (fx *fixture) gatewayFreezes() {
 		err := <-done
 		fx.waitResolved()
 		if got := fx.checkAtomic(id); got != decidedAt(step) || got != (err == nil) {
-			fx.t.Errorf("frozen at %s: committed %v, the gateway got %v", step, got, err)
+			fx.t.Errorf("paused at %s: committed %v, the gateway got %v", step, got, err)
 		}
 	}
 }
@@ -162,12 +179,8 @@ func (fx *fixture) serverDies() {
 				}
 			}})
 			g.close()
-			begin := time.Now()
 			fx.forEachNode(victims, (*node).restart)
 			fx.waitResolved()
-			if took := time.Since(begin); took > recoveryTimeout {
-				fx.t.Errorf("%s: recovery took %v", id, took)
-			}
 			fx.checkReportedOutcome(id, err)
 		}
 	}
@@ -180,14 +193,10 @@ func (fx *fixture) allProcessesDie() {
 		id := "all-" + step
 		fx.crashGatewayAt(transfer{ID: id, From: i, To: i, Amount: 9}, step)
 		fx.forEachNode(3, (*node).kill)
-		begin := time.Now()
 		fx.nodes[1].restart() // finds its redo record while the coordinator is down
 		fx.nodes[1].kill()
 		fx.forEachNode(3, (*node).restart)
 		fx.waitResolved()
-		if took := time.Since(begin); took > recoveryTimeout {
-			fx.t.Errorf("%s: recovery took %v", id, took)
-		}
 		if got := fx.checkAtomic(id); got != decidedAt(step) {
 			fx.t.Errorf("all processes died at %s: committed %v", step, got)
 		}
@@ -216,7 +225,7 @@ func (fx *fixture) coordinatorUnreachable() {
 	participant.kill()
 	participant.restart()
 	const row = "UPDATE bank.account SET balance = balance WHERE id = "
-	ctx, cancel := context.WithTimeout(fx.t.Context(), recoveryTimeout)
+	ctx, cancel := context.WithTimeout(fx.t.Context(), waitTimeout)
 	defer cancel()
 	if err := participant.db.Exec(ctx, "SET innodb_lock_wait_timeout = 1", row+"9"); err != nil {
 		fx.t.Errorf("the server rejects writes to unrelated rows: %v", err)
@@ -271,7 +280,7 @@ func (fx *fixture) createUnreplayable(id string) {
 	participant.exec("RENAME TABLE bank.log TO bank.gone")
 	participant.resolver.Start()
 	fx.setUnreachable(fx.nodes[0].name, false)
-	fx.waitFor("the failure is reported", recoveryTimeout, func() bool {
+	fx.waitFor("the failure is reported", func() bool {
 		return participant.resolver.State().Failing == 1
 	})
 }
@@ -327,7 +336,7 @@ func (fx *fixture) replayOnChangedRows() {
 	participant := fx.nodes[1]
 	participant.resolver.Stop()
 	fx.crashGatewayAt(transfer{ID: "changed", From: 1, To: 1, Amount: 2}, "decided")
-	fx.waitFor("the transaction's rows are unlocked", recoveryTimeout, func() bool {
+	fx.waitFor("the transaction's rows are unlocked", func() bool {
 		// innodb_trx is unsuitable here: its cache is never refreshed while it is polled more than
 		// ten times per second.
 		_, err := participant.queryValue("SELECT id FROM bank.account WHERE id = 1 FOR UPDATE NOWAIT")

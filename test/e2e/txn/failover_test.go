@@ -1,7 +1,6 @@
 package txn
 
 import (
-	"context"
 	"database/sql"
 	"fmt"
 	"testing"
@@ -10,45 +9,40 @@ import (
 	"github.com/go-sql-driver/mysql"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestTransfersDuringFailover runs transfers through two gateways while the primary of each shard
 // in turn is killed permanently, together with a gateway. The promoted replicas must resolve the
 // transactions in their redo tables.
 func TestTransfersDuringFailover(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			t.Parallel()
-			c := startBankCluster(t, flavor, 2, 2)
-			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-			defer cancel()
-			collectResults := startTransfers(ctx, c.DB("bank"), openSecondGateway(t, c))
-			for i, shard := range []string{"-80", "80-"} {
-				sleep(ctx, 2*time.Second)
-				dead := primaryOf(t, c, shard)
-				for _, name := range []string{fmt.Sprintf("gateway-%d", i+1), "tablet-" + dead, "mysqld-" + dead} {
-					c.Kill(name)
-				}
-				began := time.Now()
-				c.WaitFor("a new primary of "+shard, func() error {
-					if primaryOf(t, c, shard) == dead {
-						return fmt.Errorf("%s is still primary", dead)
-					}
-					return nil
-				})
-				t.Logf("%s: %s died with a gateway, %s became primary after %.1f s",
-					shard, dead, primaryOf(t, c, shard), time.Since(began).Seconds())
-				c.Pelorus("local", "restart", fmt.Sprintf("gateway-%d", i+1), "--dir", c.Dir)
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		c := startBankCluster(t, flavor, 2, 2)
+		load := startTransfers(t, c.DB("bank"), openSecondGateway(t, c))
+		for i, shard := range []string{"-80", "80-"} {
+			load.waitProgress(c)
+			dead := primaryOf(t, c, shard)
+			for _, name := range []string{fmt.Sprintf("gateway-%d", i+1), "tablet-" + dead, "mysqld-" + dead} {
+				c.Kill(name)
 			}
-			sleep(ctx, 2*time.Second)
-			cancel()
-			results := collectResults()
-			waitClusterResolved(t, c)
-			audit(t, c.DB("bank"), results, customers*1000)
-		})
-	}
+			began := time.Now()
+			c.WaitFor("a new primary of "+shard, func() error {
+				if primaryOf(t, c, shard) == dead {
+					return fmt.Errorf("%s is still primary", dead)
+				}
+				return nil
+			})
+			t.Logf("%s: %s died with a gateway, %s became primary after %.1f s",
+				shard, dead, primaryOf(t, c, shard), time.Since(began).Seconds())
+			c.Pelorus("local", "restart", fmt.Sprintf("gateway-%d", i+1), "--dir", c.Dir)
+		}
+		load.waitProgress(c)
+		results := load.stop()
+		waitClusterResolved(t, c)
+		audit(t, c.DB("bank"), results, customers*1000)
+	})
 }
 
 // primaryOf returns the alias of a shard's primary.

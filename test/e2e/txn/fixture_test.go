@@ -21,9 +21,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// recoveryTimeout is the time allowed after the last fault for every transaction to commit or roll
-// back on all shards.
-const recoveryTimeout = 30 * time.Second
+// waitTimeout limits each wait and each statement. It only guards against hangs.
+const waitTimeout = 2 * time.Minute
 
 // app is the MySQL account used by gateways. It gets the privileges that an agent would grant.
 var app = credentials.Login{User: "pelorus_app", Password: "p'w"}
@@ -79,14 +78,33 @@ func (fx *fixture) setUnreachable(shard string, unreachable bool) {
 	fx.unreachable[shard] = unreachable
 }
 
-func shortTimeouts() txresolver.Timings {
+// forEachFlavor runs f as a parallel subtest for each flavor.
+func forEachFlavor(t *testing.T, f func(t *testing.T, flavor string)) {
+	for _, kind := range servers.Flavors() {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			f(t, kind)
+		})
+	}
+}
+
+// defaultTimings makes a resolver purge decisions quickly. The resolver does not mistake a gateway
+// on a busy machine for a paused one.
+func defaultTimings() txresolver.Timings {
 	t := txresolver.DefaultTimings()
 	t.Collect, t.KeepCommit, t.KeepAbort = 200*time.Millisecond, time.Second, time.Second
+	t.Grace, t.KillAfter = 10*time.Second, time.Hour
+	return t
+}
+
+// takeoverTimings also makes a resolver take over the transactions of a paused gateway quickly.
+func takeoverTimings() txresolver.Timings {
+	t := defaultTimings()
 	t.Grace, t.KillAfter = 500*time.Millisecond, 2*time.Second
 	return t
 }
 
-func newFixture(t *testing.T, flavorKind string) *fixture {
+func newFixture(t *testing.T, flavorKind string, timings txresolver.Timings) *fixture {
 	t.Helper()
 	fx := &fixture{t: t, unreachable: map[string]bool{}}
 	for i, name := range []string{"bank/-80", "bank/80-"} {
@@ -105,7 +123,7 @@ func newFixture(t *testing.T, flavorKind string) *fixture {
 		fx.nodes[i] = n
 	}
 	for _, n := range fx.nodes {
-		n.startResolver(fx)
+		n.startResolver(fx, timings)
 	}
 	return fx
 }
@@ -127,12 +145,12 @@ func (n *node) setUp() {
 }
 
 // startResolver creates and starts the resolver of a writable server.
-func (n *node) startResolver(fx *fixture) {
+func (n *node) startResolver(fx *fixture, timings txresolver.Timings) {
 	log := slog.New(slog.NewTextHandler(logWriter{n.t}, &slog.HandlerOptions{Level: slog.LevelInfo})).With("on", n.name)
 	n.metrics = prometheus.NewRegistry()
 	n.resolver = txresolver.New(txresolver.Config{
 		Network: "unix", Addr: n.srv.Socket, App: app, Admin: credentials.Login{User: "root"}, Shards: fx, Log: log,
-		Timings: shortTimeouts(), Registerer: n.metrics,
+		Timings: timings, Registerer: n.metrics,
 	})
 	n.resolver.Start()
 	n.runResolver()
@@ -161,7 +179,7 @@ func (w logWriter) Write(p []byte) (int, error) {
 
 func (n *node) exec(statements ...string) {
 	n.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), recoveryTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	if err := n.db.Exec(ctx, statements...); err != nil {
 		n.t.Fatalf("%s: %v", n.name, err)
@@ -171,7 +189,7 @@ func (n *node) exec(statements ...string) {
 // queryValue returns the first value of a query result. It returns "" and an error if the server is
 // down.
 func (n *node) queryValue(sql string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	r, err := n.db.Query(ctx, sql)
 	if err != nil {
@@ -187,7 +205,7 @@ func (n *node) killSessions() error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	for _, id := range strings.FieldsFunc(ids, func(r rune) bool { return r == ',' }) {
 		if err := n.db.Exec(ctx, "KILL "+id); err != nil && dba.Errno(err) == 0 {
@@ -200,7 +218,7 @@ func (n *node) killSessions() error {
 // logCounts returns the number of rows in bank.log for each transaction.
 func (n *node) logCounts() map[string]int {
 	n.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), recoveryTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
 	out := map[string]int{}
 	err := n.db.Session(ctx, func(c *dba.Conn) error {
@@ -267,17 +285,17 @@ func (n *node) startWritable(ctx context.Context) {
 	n.db.Reset()
 }
 
-// waitFor polls until cond holds and fails the test after limit.
-func (fx *fixture) waitFor(what string, limit time.Duration, cond func() bool) {
+// waitFor polls until cond holds and fails the test after waitTimeout.
+func (fx *fixture) waitFor(what string, cond func() bool) {
 	fx.t.Helper()
-	deadline := time.NewTimer(limit)
+	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for !cond() {
 		select {
 		case <-deadline.C:
-			fx.t.Fatalf("condition not met within %v: %s\n%s", limit, what, fx.describe())
+			fx.t.Fatalf("condition not met within %v: %s\n%s", waitTimeout, what, fx.describe())
 		case <-tick.C:
 		}
 	}
@@ -304,7 +322,7 @@ func (fx *fixture) describe() string {
 func (fx *fixture) waitResolved() {
 	fx.t.Helper()
 	begin := time.Now()
-	fx.waitFor("no redo record or commit decision remains", recoveryTimeout, func() bool {
+	fx.waitFor("no redo record or commit decision remains", func() bool {
 		for _, n := range fx.nodes {
 			v, err := n.queryValue(
 				"SELECT (SELECT COUNT(*) FROM _pelorus.redo) + (SELECT COUNT(*) FROM _pelorus.decision)")
@@ -316,7 +334,7 @@ func (fx *fixture) waitResolved() {
 	})
 	fx.t.Logf("resolved after %v", time.Since(begin).Round(time.Millisecond))
 	for _, n := range fx.nodes {
-		n.exec("SET innodb_lock_wait_timeout = 10", "UPDATE bank.account SET balance = balance + 1",
+		n.exec("SET innodb_lock_wait_timeout = 60", "UPDATE bank.account SET balance = balance + 1",
 			"UPDATE bank.account SET balance = balance - 1")
 	}
 }

@@ -33,9 +33,9 @@ func newTestGateway(names, addrs [2]string) *testGateway {
 	for i, addr := range addrs {
 		g.pools[i] = pool.New(pool.Config{
 			Dial: client.Config{
-				Addr: addr, User: app.User, Password: app.Password, Database: "bank", ConnectTimeout: 5 * time.Second,
+				Addr: addr, User: app.User, Password: app.Password, Database: "bank", ConnectTimeout: waitTimeout,
 			},
-			Max: 50, Wait: 5 * time.Second, IdleTimeout: time.Minute, MaxHandles: 10,
+			Max: 50, Wait: waitTimeout, IdleTimeout: time.Minute, MaxHandles: 10,
 		})
 	}
 	return g

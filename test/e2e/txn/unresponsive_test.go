@@ -1,32 +1,35 @@
 package txn
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/redo"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // unresponsivePrefix is the name prefix of shards whose servers accept connections but never
 // respond.
-const unresponsivePrefix = "bank/dark"
+const unresponsivePrefix = "bank/unresponsive"
 
 // TestUnresponsiveShardsDoNotBlockResolver gives the resolver more work for unresponsive shards
 // than it can process at once. A later transaction between healthy shards must not wait for that
 // work.
 func TestUnresponsiveShardsDoNotBlockResolver(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			t.Parallel()
-			fx := newFixture(t, flavor)
-			t.Run("participants", func(t *testing.T) { fx.forSubtest(t).unresponsiveParticipants() })
-			t.Run("startup", func(t *testing.T) { fx.forSubtest(t).unresponsiveAtStartup() })
-			t.Run("coordinators", func(t *testing.T) { fx.forSubtest(t).unresponsiveCoordinators() })
-		})
-	}
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		// With these timeouts, a resolver that waits for an unresponsive shard never finishes.
+		timings := defaultTimings()
+		timings.RemoteTimeout, timings.OpenTimeout = time.Hour, time.Hour
+		fx := newFixture(t, flavor, timings)
+		t.Run("participants", func(t *testing.T) { fx.forSubtest(t).unresponsiveParticipants() })
+		t.Run("startup", func(t *testing.T) { fx.forSubtest(t).unresponsiveAtStartup() })
+		t.Run("coordinators", func(t *testing.T) { newFixture(t, flavor, defaultTimings()).unresponsiveCoordinators() })
+	})
 }
 
 // startUnresponsiveServer starts the listener for the unresponsive shards. The returned channel is
@@ -66,24 +69,23 @@ func (fx *fixture) startUnresponsiveServer() (connected chan struct{}) {
 }
 
 // unresponsiveParticipants creates old commit decisions that can be purged only after querying
-// unresponsive shards. Querying all of them takes far longer than the healthy transaction is
-// allowed.
+// unresponsive shards.
 func (fx *fixture) unresponsiveParticipants() {
 	connected := fx.startUnresponsiveServer()
 	participant := fx.nodes[1]
 	participant.resolver.Stop()
 	for i := range 20 {
-		participant.exec(redo.InsertDecision(fmt.Sprintf("dark-%d", i), redo.Commit,
+		participant.exec(redo.InsertDecision(fmt.Sprintf("unresponsive-%d", i), redo.Commit,
 			[]string{participant.name, fmt.Sprintf("%s-%d", unresponsivePrefix, i)}))
 	}
 	participant.exec("UPDATE _pelorus.decision SET created_at = created_at - INTERVAL 1 MINUTE")
 	participant.resolver.Start()
 	select {
 	case <-connected:
-	case <-fx.t.Context().Done():
+	case <-time.After(waitTimeout):
 		fx.t.Fatal("the resolver did not query the participants of old decisions")
 	}
-	fx.checkHealthyShardsResolve("beside dark participants")
+	fx.checkHealthyShardsResolve("beside unresponsive participants")
 	participant.exec("DELETE FROM _pelorus.decision")
 }
 
@@ -94,13 +96,16 @@ func (fx *fixture) unresponsiveAtStartup() {
 	participant := fx.nodes[1]
 	participant.resolver.Stop()
 	participant.exec(string(redo.InsertRecord(&redo.Record{
-		TxnID: "0-dark", Participant: participant.name, Coordinator: unresponsivePrefix, Term: 1, ConnID: 1 << 40,
+		TxnID: "0-unresponsive", Participant: participant.name, Coordinator: unresponsivePrefix, Term: 1,
+		ConnID:   1 << 40,
 		Database: "no_such", Key: redo.Key(app.Password),
 	})))
-	if err := participant.resolver.BeforeOpen(fx.t.Context(), participant.db); err != nil {
+	ctx, cancel := context.WithTimeout(fx.t.Context(), waitTimeout)
+	defer cancel()
+	if err := participant.resolver.BeforeOpen(ctx, participant.db); err != nil {
 		fx.t.Fatal(err)
 	}
-	if s := participant.resolver.State(); s.Working != 1 {
+	if s := participant.resolver.State(); s.Working != 1 || ctx.Err() != nil {
 		fx.t.Errorf("%+v: the server stayed fenced until the coordinator had been queried", s)
 	}
 	participant.resolver.Stop()
@@ -114,7 +119,7 @@ func (fx *fixture) unresponsiveCoordinators() {
 	connected := fx.startUnresponsiveServer()
 	participant := fx.nodes[1]
 	for i := range 300 {
-		id := fmt.Sprintf("0-dark-%03d", i) // sorts chronologically, like real transaction IDs
+		id := fmt.Sprintf("0-unresponsive-%03d", i) // sorts chronologically, like real transaction IDs
 		participant.exec(string(redo.InsertRecord(&redo.Record{
 			TxnID: id, Participant: participant.name, Coordinator: fmt.Sprintf("%s-%d", unresponsivePrefix, i%2),
 			Term: 1, ConnID: 1 << 40, Database: "bank",
@@ -124,7 +129,7 @@ func (fx *fixture) unresponsiveCoordinators() {
 		})))
 	}
 	<-connected
-	fx.checkHealthyShardsResolve("beside dark coordinators")
+	fx.checkHealthyShardsResolve("beside unresponsive coordinators")
 }
 
 // checkHealthyShardsResolve checks that a transaction between the two healthy shards completes
@@ -132,7 +137,7 @@ func (fx *fixture) unresponsiveCoordinators() {
 func (fx *fixture) checkHealthyShardsResolve(id string) {
 	fx.t.Helper()
 	fx.crashGatewayAt(transfer{ID: id, From: 1, To: 1, Amount: 1}, "decided")
-	fx.waitFor("a transaction between healthy shards is resolved", recoveryTimeout, func() bool {
+	fx.waitFor("a transaction between healthy shards is resolved", func() bool {
 		n, err := fx.nodes[1].queryValue("SELECT COUNT(*) FROM bank.log WHERE txn = '" + id + "'")
 		return err == nil && strings.TrimSpace(n) == "1"
 	})

@@ -20,9 +20,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/release"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 )
 
@@ -42,7 +44,7 @@ keyspaces:
 type binaryVersion int
 
 const (
-	older binaryVersion = iota // the previous release
+	older binaryVersion = iota // a release from RELEASES
 	newer                      // this tree
 )
 
@@ -66,6 +68,7 @@ func (m versionMix) String() string {
 type fixture struct {
 	t *testing.T
 	*cluster.Cluster
+	old      release.Release
 	binaries [2]string
 	versions map[string]binaryVersion // by process name
 	mix      versionMix
@@ -85,11 +88,13 @@ type gatewayConn struct {
 	db   *sql.DB
 }
 
-// newFixture starts a cluster with the previous release's own `up` command.
-func newFixture(t *testing.T, binaries [2]string, flavor string, replicas int) *fixture {
-	fx := &fixture{t: t, binaries: binaries, versions: map[string]binaryVersion{}}
+// newFixture starts a cluster with the old release's own `up` command.
+func newFixture(t *testing.T, old release.Release, flavor string, replicas int) *fixture {
+	binaries := [2]string{older: old.Binary(t), newer: cluster.Binary(t)}
+	fx := &fixture{t: t, old: old, binaries: binaries, versions: map[string]binaryVersion{}}
 	fx.Cluster = cluster.Start(t, cluster.Options{
 		Flavor: flavor, Config: fmt.Sprintf(config, replicas), Bin: fx.binaries[older],
+		ShortLease: true, // do not override the lease that runPaths sets
 	})
 	for _, p := range fx.Processes() {
 		switch p.Role {
@@ -108,6 +113,12 @@ func newFixture(t *testing.T, binaries [2]string, flavor string, replicas int) *
 	fx.waitProgress()
 	fx.newWorkflows()
 	return fx
+}
+
+// isFirstRelease reports whether v is release 0.1.0. That release has no leases, no workflows and
+// no automatic recovery, and its agents report fewer status fields.
+func (fx *fixture) isFirstRelease(v binaryVersion) bool {
+	return v == older && fx.old.Version == "0.1.0"
 }
 
 // open returns a connection pool to a gateway or server. It is closed when the test ends.
@@ -148,10 +159,9 @@ func (fx *fixture) applyMix(m versionMix) {
 		fx.restartWith(p, *fx.wantedVersion(m, p))
 	}
 	fx.mix = m
-	timer := time.NewTimer(observeDuration())
 	fx.waitHealthy()
 	fx.checkDoctorAdvice()
-	<-timer.C
+	<-time.After(observeDuration())
 	fx.wantNoWorkflows(fx.newWorkflows(), "during and after the rolling restart")
 	if now := fx.shard().GetShard(); now.GetTerm() != before.GetTerm() || now.GetPrimary() != before.GetPrimary() {
 		fx.t.Errorf("%v: the shard was %v and is %v", fx.mix, before, now)
@@ -175,18 +185,23 @@ func (fx *fixture) checkDoctorAdvice() {
 		if err := protojson.Unmarshal([]byte(out), &res); err != nil {
 			return fmt.Errorf("doctor --json: %w", err)
 		}
-		var next, blind []string
+		var next, limited []string
 		for _, step := range res.GetUpgrade().GetNext() {
 			if step.GetKind() == doctor.KindAgent {
 				next = append(next, step.GetNames()...)
 			}
 		}
 		for _, analysis := range res.GetUpgrade().GetIncompleteAnalyses() {
-			blind = append(blind, analysis.GetTablets()...)
+			limited = append(limited, analysis.GetTablets()...)
 		}
 		slices.Sort(next)
-		slices.Sort(blind)
-		if !slices.Equal(next, old) || !slices.Equal(slices.Compact(blind), old) {
+		slices.Sort(limited)
+		// Only old agents may lack facts that an analysis needs. Agents of 0.1.0 always do.
+		limitedOK := !slices.ContainsFunc(limited, func(alias string) bool { return !slices.Contains(old, alias) })
+		if fx.isFirstRelease(older) {
+			limitedOK = slices.Equal(slices.Compact(limited), old)
+		}
+		if !slices.Equal(next, old) || !limitedOK {
 			return fmt.Errorf("%v: the agents of %v are old, but doctor reports: %v", fx.mix, old, res.GetUpgrade())
 		}
 		return nil
@@ -342,15 +357,15 @@ func (fx *fixture) wantNoWorkflows(started []string, during string) {
 // switchPrimary runs a planned reparent to the first tablet, or to the last if the first is already
 // primary. With mixed agents, this crosses versions. No other workflow may start.
 //
-// If an old component takes part, each client may see one unknown outcome. Proving that an
-// interrupted statement did not run requires a new agent, control node and gateway.
+// If a 0.1.0 component takes part, each client may see one unknown outcome. Proving that an
+// interrupted statement did not run requires a later agent, control node and gateway.
 func (fx *fixture) switchPrimary() {
 	fx.t.Helper()
 	first, next, maxUnknown := fx.shard().GetShard().GetPrimary(), fx.tablets[0], 0
 	if first == next {
 		next = fx.tablets[len(fx.tablets)-1]
 	}
-	if fx.versions["tablet-"+first] == older || fx.mix.controls[0] == older || fx.mix.gateways == older {
+	if fx.isFirstRelease(min(fx.versions["tablet-"+first], fx.mix.controls[0], fx.mix.gateways)) {
 		maxUnknown = 1
 	}
 	began := time.Now()
@@ -366,7 +381,7 @@ func (fx *fixture) switchPrimary() {
 	fx.waitHealthy()
 	started := fx.newWorkflows()
 	requested := slices.IndexFunc(started, func(w string) bool { return strings.HasPrefix(w, reparent.Planned+" ") })
-	if fx.mix.controls[0] == newer && requested >= 0 { // the previous release records no workflow
+	if !fx.isFirstRelease(fx.mix.controls[0]) && requested >= 0 {
 		started = slices.Delete(started, requested, requested+1)
 	}
 	fx.wantNoWorkflows(started, "planned reparent to "+next)
@@ -374,14 +389,14 @@ func (fx *fixture) switchPrimary() {
 		next, fx.versions["tablet-"+next], took.Seconds()))
 }
 
-// reparent requests a planned reparent. An old control node sometimes refuses while commits await a
-// semi-sync ACK, because replicas then appear to be ahead of the primary. Only in that case is the
-// request retried, as an operator would. The matched message is that of the previous release.
+// reparent requests a planned reparent. A 0.1.0 control node sometimes refuses while commits await
+// a semi-sync ACK, because replicas then appear to be ahead of the primary. Only in that case is
+// the request retried, as an operator would. The matched message is that of 0.1.0.
 func (fx *fixture) reparent(next string) {
 	fx.t.Helper()
 	fx.WaitFor("the planned reparent to "+next, func() error {
 		_, err := fx.Try("reparent", "planned", shard, "--new-primary", next)
-		retry := fx.mix.controls[0] == older && err != nil && strings.Contains(err.Error(),
+		retry := fx.isFirstRelease(fx.mix.controls[0]) && err != nil && strings.Contains(err.Error(),
 			"has transactions that the primary lacks")
 		if err != nil && !retry {
 			fx.wantNoWorkflows(fx.newWorkflows(), "a failed planned reparent")
@@ -393,7 +408,7 @@ func (fx *fixture) reparent(next string) {
 
 // killPrimary kills the primary's server, optionally after its agent, and waits for an automatic
 // failover. The old primary returns as a replica. No write is in flight at the kill: package fault
-// covers that case, and the previous release cannot rejoin a server with unacknowledged commits.
+// covers that case, and 0.1.0 cannot rejoin a server with unacknowledged commits.
 func (fx *fixture) killPrimary(mode killMode) {
 	fx.t.Helper()
 	first := fx.shard().GetShard().GetPrimary()
@@ -418,18 +433,22 @@ func (fx *fixture) killPrimary(mode killMode) {
 		fx.Pelorus("local", "restart", "tablet-"+first, "--dir", fx.Dir)
 	}
 	fx.waitHealthy()
-	<-time.After(observeDuration()) // allow for delayed repairs of the old primary
+	if testenv.AtLeast(testenv.Full) {
+		<-time.After(observeDuration()) // allow for delayed repairs of the old primary
+	}
 	fx.checkClients(0, fmt.Sprintf("failover from %s (%v) to %s (%v)",
 		first, fx.versions["tablet-"+first], next, fx.versions["tablet-"+next]))
-	started := fx.newWorkflows()
-	emergency := slices.IndexFunc(started, func(w string) bool {
-		return strings.HasPrefix(w, reparent.Emergency+" ") &&
-			strings.HasSuffix(w, workflow.StateName(workflowv1.State_STATE_DONE))
+	fx.WaitFor("the emergency reparent to finish", func() error {
+		all := fx.workflows()
+		for _, w := range all {
+			if !slices.Contains(fx.known, w) && strings.HasPrefix(w, reparent.Emergency+" ") &&
+				strings.HasSuffix(w, workflow.StateName(workflowv1.State_STATE_DONE)) {
+				return nil
+			}
+		}
+		return fmt.Errorf("%v: the workflows are %q", fx.mix, all)
 	})
-	if emergency < 0 {
-		fx.t.Errorf("%v: no emergency reparent was done: %q", fx.mix, started)
-	}
-	fx.t.Logf("workflows started: %q", started)
+	fx.t.Logf("workflows started: %q", fx.newWorkflows())
 }
 
 // waitAgentSessionsClosed waits until a server has finished the statements of its dead agent, such

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/testenv"
-	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/release"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -24,7 +23,8 @@ func observeDuration() time.Duration {
 	return 5 * time.Second
 }
 
-// upgradeStep is one version mix on an upgrade path, and the failure to inject there.
+// upgradeStep is one version mix on an upgrade path, and the failure to inject there. The failure
+// is omitted if no control node in the mix supports automatic failover.
 type upgradeStep struct {
 	versionMix
 	kill killMode
@@ -39,12 +39,22 @@ const (
 	killServerAndAgent
 )
 
+// shortPath upgrades the control nodes and gateways, then the agents, and ends with a failover. Its
+// first mix is the only one that is supported with a skew of two minor releases.
+func shortPath() []upgradeStep {
+	const o, n = older, newer
+	return []upgradeStep{
+		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{o, o, o}}, killNone},
+		{versionMix{[2]binaryVersion{n, n}, n, [3]binaryVersion{n, n, n}}, killServerAndAgent},
+	}
+}
+
 // recommendedOrder upgrades agents, then gateways, then control nodes. The downgrade that follows
 // changes the control nodes last.
 func recommendedOrder() []upgradeStep {
 	const o, n = older, newer
 	return []upgradeStep{
-		{versionMix{[2]binaryVersion{o, o}, o, [3]binaryVersion{n, o, o}}, killNone},
+		{versionMix{[2]binaryVersion{o, o}, o, [3]binaryVersion{n, o, o}}, killServerAndAgent},
 		{versionMix{[2]binaryVersion{o, o}, o, [3]binaryVersion{n, n, n}}, killNone},
 		{versionMix{[2]binaryVersion{o, o}, n, [3]binaryVersion{n, n, n}}, killNone},
 		{versionMix{[2]binaryVersion{o, n}, n, [3]binaryVersion{n, n, n}}, killServerAndAgent},
@@ -145,45 +155,78 @@ func TestUpgradeCoversAllVersionPairs(t *testing.T) {
 	}
 }
 
-// TestUpgrade upgrades and downgrades clusters of the previous release in both orders. At each
-// version mix, a healthy shard must be left alone and a planned reparent must work. A dead primary
-// must be replaced if a new control node is the leader.
-func TestUpgrade(t *testing.T) {
-	binaries := [2]string{older: release.Previous(t).Binary(t), newer: cluster.Binary(t)}
-	var wg sync.WaitGroup
-	// The clusters are mostly idle, so run them all concurrently. t.Parallel would limit them to
-	// the number of CPUs.
-	runPath := func(name, flavor string, replicas int, steps []upgradeStep) {
-		wg.Go(func() {
-			t.Run(name, func(t *testing.T) {
-				fx := newFixture(t, binaries, flavor, replicas)
-				for _, s := range steps {
-					fx.applyMix(s.versionMix)
-					fx.switchPrimary()
-					if long() {
-						fx.switchPrimary()
-					}
-					if s.kill != killNone {
-						fx.killPrimary(s.kill)
-					}
-				}
-				fx.checkHistory()
-			})
-		})
+// TestShortUpgrade runs the short upgrade path on both flavors.
+func TestShortUpgrade(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
+	var paths []upgradePath
+	for _, flavor := range servers.Flavors() {
+		paths = append(paths, upgradePath{name: flavor, flavor: flavor, replicas: 2, steps: shortPath()})
 	}
+	runPaths(t, paths)
+}
+
+// TestUpgradeAndDowngrade upgrades and downgrades clusters in both orders.
+func TestUpgradeAndDowngrade(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	var paths []upgradePath
 	for _, flavor := range servers.Flavors() {
 		steps := recommendedOrder()
 		if long() {
 			steps = append(steps, reverseOrder()...)
 		}
-		runPath(flavor, flavor, 2, steps)
+		paths = append(paths, upgradePath{name: flavor, flavor: flavor, replicas: 2, steps: steps})
 	}
-	if !long() { // a small cluster without failures and, unlike the others, without semi-sync
-		steps := reverseOrder()
-		for i := range steps {
-			steps[i].kill = killNone
+	// This cluster is too small for semi-sync, so it gets no failovers.
+	steps := reverseOrder()
+	for i := range steps {
+		steps[i].kill = killNone
+	}
+	runPaths(t, append(paths, upgradePath{name: "reverse", flavor: servers.MariaDB, replicas: 1, steps: steps}))
+}
+
+// upgradePath describes a cluster and the version mixes that it passes through.
+type upgradePath struct {
+	name, flavor string
+	replicas     int
+	steps        []upgradeStep
+}
+
+// runPaths runs all paths for each supported release.
+func runPaths(t *testing.T, paths []upgradePath) {
+	// Clients must see no errors on a busy machine. The lease is long enough to prevent fencing,
+	// but shorter than cluster.LongLease because each failover waits for it to expire. Gateways
+	// buffer statements during that wait.
+	t.Setenv("PELORUS_TABLET_LEASE", "10s")
+	t.Setenv("PELORUS_GATEWAY_BUFFER_TIMEOUT", "1m")
+	t.Setenv("PELORUS_GATEWAY_WAIT_PRIMARY", "1m") // the same setting in 0.1.0
+	for _, old := range release.Supported(t) {
+		t.Run(old.Version, func(t *testing.T) {
+			old.Binary(t) // build it once, before the clusters start
+			// The clusters are mostly idle, so run them all concurrently. t.Parallel would limit
+			// them to the number of CPUs.
+			var wg sync.WaitGroup
+			for _, p := range paths {
+				wg.Go(func() { t.Run(p.name, func(t *testing.T) { p.run(t, old) }) })
+			}
+			wg.Wait()
+		})
+	}
+}
+
+// run starts a cluster of the old release and applies the steps. At each version mix, no recovery
+// may start on the healthy shard, and a planned reparent must work.
+func (p upgradePath) run(t *testing.T, old release.Release) {
+	fx := newFixture(t, old, p.flavor, p.replicas)
+	for _, s := range p.steps {
+		fx.applyMix(s.versionMix)
+		fx.switchPrimary()
+		if long() {
+			fx.switchPrimary()
 		}
-		runPath("reverse", servers.MariaDB, 1, steps)
+		canFailOver := !fx.isFirstRelease(s.controls[0]) || !fx.isFirstRelease(s.controls[1])
+		if s.kill != killNone && canFailOver {
+			fx.killPrimary(s.kill)
+		}
 	}
-	wg.Wait()
+	fx.checkHistory()
 }

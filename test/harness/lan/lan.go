@@ -21,6 +21,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 const (
@@ -82,7 +84,7 @@ type delayedPacket struct {
 func New(t testing.TB) *Lan {
 	t.Helper()
 	SkipIfUnsupported(t)
-	l := &Lan{t: t, stop: make(chan struct{}), rng: rand.New(rand.NewPCG(1, 2))}
+	l := &Lan{t: t, stop: make(chan struct{}), rng: testenv.Rand(t, "packet loss")}
 	t.Cleanup(l.close)
 	return l
 }

@@ -53,21 +53,21 @@ func echo(from, to *Host, limit time.Duration) (time.Duration, error) {
 	if err := c.SetDeadline(began.Add(limit)); err != nil {
 		return 0, err
 	}
-	if _, err := c.Write([]byte("word")); err != nil {
+	if _, err := c.Write([]byte("ping")); err != nil {
 		return 0, err
 	}
 	buf := make([]byte, 4)
 	if _, err := io.ReadFull(c, buf); err != nil {
 		return 0, err
 	}
-	if string(buf) != "word" {
+	if string(buf) != "ping" {
 		return 0, fmt.Errorf("unexpected echo %q", buf)
 	}
 	return time.Since(began), nil
 }
 
 const (
-	longTimeout  = 10 * time.Second
+	longTimeout  = time.Minute
 	shortTimeout = 300 * time.Millisecond
 )
 
@@ -108,7 +108,7 @@ func TestLinkFaults(t *testing.T) {
 
 	const slow = 50 * time.Millisecond
 	l.Set(a, b, Link{Delay: slow})
-	if took := reaches(b, a, true); took < slow { // responses use the slow link
+	if took := reaches(b, a, true); took < slow { // a lower bound, which load cannot violate
 		t.Errorf("a response over a slow link took only %v", took)
 	}
 	l.Set(a, b, Link{Loss: 1})
@@ -116,7 +116,7 @@ func TestLinkFaults(t *testing.T) {
 	l.Set(a, b, Link{Loss: 0.2})
 	// The TCP retransmission timeout doubles each time, so five consecutive losses take half a
 	// minute.
-	if _, err := echo(a, b, time.Minute); err != nil {
+	if _, err := echo(a, b, 5*time.Minute); err != nil {
 		t.Errorf("a to b, with packets lost: %v", err)
 	}
 }
@@ -144,7 +144,7 @@ func TestOneWayPartition(t *testing.T) {
 		from, to net.PacketConn
 		want     bool
 	}{{atA, atB, false}, {atB, atA, true}} {
-		if _, err := x.from.WriteTo([]byte("word"), x.to.LocalAddr()); err != nil {
+		if _, err := x.from.WriteTo([]byte("ping"), x.to.LocalAddr()); err != nil {
 			t.Fatal(err)
 		}
 		limit := longTimeout
@@ -225,7 +225,7 @@ func TestHost(t *testing.T) {
 		list, err = h.Processes()
 		return err == nil && len(list) == 1 && strings.Join(list[0].Args, " ") == "sleep 1000"
 	}
-	for limit := time.After(10 * time.Second); !sleeping(); {
+	for limit := time.After(longTimeout); !sleeping(); {
 		select {
 		case <-limit:
 			t.Fatalf("the host's processes are %v", list)

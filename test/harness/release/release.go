@@ -58,11 +58,12 @@ func All(t testing.TB) []Release {
 	return all
 }
 
-// Previous returns the latest release, from which this tree must support upgrades.
-func Previous(t testing.TB) Release {
+// Supported returns the last two releases, oldest first. This tree must work in a cluster with
+// either of them, because agents may lag by two minor releases.
+func Supported(t testing.TB) []Release {
 	t.Helper()
 	all := All(t)
-	return all[len(all)-1]
+	return all[max(0, len(all)-2):]
 }
 
 // Binary returns the path of the release's pelorus binary. If it is not cached, building it takes
@@ -75,7 +76,7 @@ func (r Release) Binary(t testing.TB) string {
 		return path
 	}
 	if err := r.build(moduleRoot(t), path); err != nil {
-		t.Fatal(err)
+		t.Fatalf("build release %s: %v", r.Version, err)
 	}
 	return path
 }
@@ -105,55 +106,66 @@ func (r Release) requireHistory(t testing.TB) {
 	t.Skip(reason)
 }
 
-// build builds the release in a temporary directory. It installs the binary atomically, because
-// other tests may be looking for it.
+// build builds the release. It installs the binary atomically, because other tests may be looking
+// for it.
 func (r Release) build(root, path string) error {
-	tree, err := os.MkdirTemp("", "pelorus-release-")
+	source, err := r.unpack(root)
 	if err != nil {
-		return fmt.Errorf("build release %s: %w", r.Version, err)
+		return fmt.Errorf("unpack the source: %w", err)
 	}
-	defer os.RemoveAll(tree)
-	tar, err := git(root, "archive", r.Commit)
+	tmp, err := tempDirBeside(path)
 	if err != nil {
 		return err
 	}
-	unpack := exec.Command("tar", "-x", "-C", tree)
-	unpack.Stdin = bytes.NewReader(tar)
-	if out, err := unpack.CombinedOutput(); err != nil {
-		return fmt.Errorf("unpack release %s: %w\n%s", r.Version, err, out)
-	}
-	binary := filepath.Join(tree, "pelorus")
+	defer os.RemoveAll(tmp)
+	binary := filepath.Join(tmp, "pelorus")
 	cmd := exec.Command("go", "build", "-buildvcs=false", "-o", binary, "./cmd/pelorus")
-	cmd.Dir = tree
+	cmd.Dir = source
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("build release %s: %w\n%s", r.Version, err, out)
+		return fmt.Errorf("go build in %s: %w\n%s", source, err, out)
 	}
-	return installBinary(binary, path)
+	return os.Rename(binary, path)
 }
 
-// installBinary copies a binary to path atomically.
-func installBinary(binary, path string) error {
-	b, err := os.ReadFile(binary)
+// unpack returns a directory in the user's cache that contains the release's source. The path is
+// the same for all runs and checkouts, because it is part of the keys of Go's build cache. Building
+// with -trimpath instead would compile all dependencies a second time.
+func (r Release) unpack(root string) (string, error) {
+	cache, err := os.UserCacheDir()
 	if err != nil {
-		return fmt.Errorf("install release binary: %w", err)
+		return "", err
 	}
+	source := filepath.Join(cache, "pelorus", "releases", r.Commit)
+	if _, err := os.Stat(source); err == nil {
+		return source, nil
+	}
+	archive, err := git(root, "archive", r.Commit)
+	if err != nil {
+		return "", err
+	}
+	tmp, err := tempDirBeside(source)
+	if err != nil {
+		return "", err
+	}
+	defer os.RemoveAll(tmp) // no effect after a successful rename
+	tar := exec.Command("tar", "-x", "-C", tmp)
+	tar.Stdin = bytes.NewReader(archive)
+	if out, err := tar.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("tar: %w\n%s", err, out)
+	}
+	// A concurrent test may have unpacked the same commit.
+	if err := os.Rename(tmp, source); err != nil && !errors.Is(err, os.ErrExist) {
+		return "", err
+	}
+	return source, nil
+}
+
+// tempDirBeside creates a temporary directory on the same file system as path.
+func tempDirBeside(path string) (string, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return fmt.Errorf("install release binary: %w", err)
+		return "", err
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), "release-*")
-	if err != nil {
-		return fmt.Errorf("install release binary: %w", err)
-	}
-	defer os.Remove(f.Name()) // no effect after a successful rename
-	_, err = f.Write(b)
-	err = errors.Join(err, f.Chmod(0o755), f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		return fmt.Errorf("install release binary: %w", err)
-	}
-	return nil
+	return os.MkdirTemp(filepath.Dir(path), ".release-")
 }
 
 func git(root string, args ...string) ([]byte, error) {

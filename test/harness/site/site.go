@@ -21,6 +21,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
@@ -48,6 +49,10 @@ const (
 	commandTimeout = time.Minute
 	waitTimeout    = 3 * time.Minute
 	pollInterval   = 50 * time.Millisecond
+	// extendedLease and extendedBufferTimeout apply unless Options.ProductionTimeouts is set. A
+	// failover may have to wait until the lease expires.
+	extendedLease         = 10 * time.Second
+	extendedBufferTimeout = time.Minute
 	// bufferPool is each server's buffer pool size. A dozen servers must fit on a small machine.
 	bufferPool = 64 << 20
 	// logLines is the number of lines shown from each log file when a test fails.
@@ -86,6 +91,9 @@ type Options struct {
 	DiskBytes int64
 	// ServerOptions are additional lines for each server's option file.
 	ServerOptions []string
+	// ProductionTimeouts keeps the default primary lease and gateway buffer timeout. Otherwise both
+	// are extended, so that a busy machine causes no fencing and no client errors.
+	ProductionTimeouts bool
 }
 
 // Cluster is a running cluster.
@@ -304,6 +312,10 @@ func (c *Cluster) StartBinary(name, binary string, extraArgs ...string) {
 	}
 	defer logFile.Close()
 	cmd := exec.Command(binary, append(c.args(name), extraArgs...)...) // dies with its host
+	if !c.options.ProductionTimeouts {
+		cmd.Env = append(os.Environ(), "PELORUS_TABLET_LEASE="+extendedLease.String(),
+			"PELORUS_GATEWAY_BUFFER_TIMEOUT="+extendedBufferTimeout.String())
+	}
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	if err := c.Host(name).Start(cmd); err != nil {
 		c.t.Fatalf("start %s: %v", name, err)
@@ -398,15 +410,12 @@ func (c *Cluster) wait(limit time.Duration, what string, cond func() error) {
 // poll calls cond until it returns nil. After limit it returns the last error.
 func poll(limit time.Duration, cond func() error) error {
 	deadline := time.Now().Add(limit)
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	for {
-		err := cond()
-		if err == nil || time.Now().After(deadline) {
-			return err
+	return retry.Poll(context.Background(), pollInterval, func() (bool, error) {
+		if err := cond(); err == nil || time.Now().After(deadline) {
+			return true, err
 		}
-		<-tick.C
-	}
+		return false, nil
+	})
 }
 
 // showLogs writes the tail of each log file to the output of a failed test.

@@ -6,6 +6,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -13,6 +14,7 @@ import (
 // TestCluster checks that a multi-host cluster works and that its hosts can be queried, signaled
 // and partitioned.
 func TestCluster(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			c := Start(t, Options{Flavor: flavor, Replicas: 1})

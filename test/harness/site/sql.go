@@ -14,7 +14,7 @@ import (
 )
 
 // serverTimeout limits connecting to a server and running a simple query.
-const serverTimeout = 10 * time.Second
+const serverTimeout = time.Minute
 
 // DB returns a pool of root connections to the gateway with the given zero-based index. They
 // originate on the gateway's host, so partitions do not affect them. The pool is closed when the
