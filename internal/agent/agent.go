@@ -35,6 +35,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -299,7 +300,7 @@ func (a *Agent) detectNewTablet(ctx context.Context) {
 			lastLogged = err.Error()
 			a.log.Warn("failed to read the tablet record; retrying", "error", err)
 		}
-		if !sleep(ctx, registerRetryDelay) {
+		if retry.Sleep(ctx, registerRetryDelay) != nil {
 			return
 		}
 	}
@@ -323,7 +324,7 @@ func (a *Agent) register(ctx context.Context, l net.Listener) {
 			}
 			for err = a.provisioner.FillVersion(ctx, rec); err != nil; err = a.provisioner.FillVersion(ctx, rec) {
 				a.log.Warn("failed to read the adopted server's version; retrying", "error", err)
-				if !sleep(ctx, registerRetryDelay) {
+				if retry.Sleep(ctx, registerRetryDelay) != nil {
 					return
 				}
 			}
@@ -333,7 +334,7 @@ func (a *Agent) register(ctx context.Context, l net.Listener) {
 			lastLogged = err.Error()
 			a.log.Warn("failed to register the tablet; retrying", "error", err)
 		}
-		if !sleep(ctx, registerRetryDelay) {
+		if retry.Sleep(ctx, registerRetryDelay) != nil {
 			return
 		}
 	}
@@ -458,16 +459,6 @@ func (a *Agent) runUnlessReceiverHeld(ctx context.Context, f func(context.Contex
 		return err
 	}
 	return f(ctx, rp)
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }
 
 // database returns the name of the keyspace's database on the server.

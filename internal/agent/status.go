@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/version"
 )
@@ -64,7 +65,7 @@ func (a *Agent) watchServer(ctx context.Context) {
 	for ctx.Err() == nil {
 		p, err := a.srv.Find()
 		if err != nil || p.Wait(ctx) != nil {
-			sleep(ctx, processPollInterval)
+			_ = retry.Sleep(ctx, processPollInterval)
 			continue
 		}
 		select {

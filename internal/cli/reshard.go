@@ -15,6 +15,7 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -293,28 +294,27 @@ func (a *opsCommands) awaitCopy(cmd *cobra.Command, id string) error {
 func (a *opsCommands) watchStreams(
 	cmd *cobra.Command, id string, isDone func(*controlv1.GetReshardResponse) (bool, error),
 ) error {
-	tick := time.NewTicker(streamPollInterval)
-	defer tick.Stop()
 	view := liveView{w: a.Err}
-	for {
+	var result error
+	ctxErr := retry.Poll(cmd.Context(), streamPollInterval, func() (bool, error) {
 		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard,
 			&controlv1.GetReshardRequest{Id: &id})
 		switch {
 		case err == nil:
 			view.show(streamLines(res.GetStreams()), streamProgressKey(res.GetStreams()))
 			if done, err := isDone(res); done || err != nil {
-				return err
+				result = err
+				return true, nil
 			}
 		case cmd.Context().Err() == nil:
 			view.show([]string{FormatError(err)}, err.Error())
 		}
-		select {
-		case <-tick.C:
-		case <-cmd.Context().Done():
-			return fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w",
-				id, cmd.Context().Err())
-		}
+		return false, nil
+	})
+	if ctxErr != nil {
+		return fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w", id, ctxErr)
 	}
+	return result
 }
 
 func (a *opsCommands) reshardShow() *cobra.Command {
@@ -450,10 +450,8 @@ func (a *opsCommands) verifyMigration(cmd *cobra.Command, id string, opts operat
 				return err
 			}
 		}
-		select {
-		case <-time.After(every):
-		case <-cmd.Context().Done():
-			return cmd.Context().Err()
+		if err := retry.Sleep(cmd.Context(), every); err != nil {
+			return err
 		}
 	}
 }

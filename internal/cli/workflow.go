@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/migrate/verify"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
@@ -250,10 +251,7 @@ func (a *opsCommands) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workf
 			continue
 		}
 		fmt.Fprintln(a.Err, FormatError(err))
-		select {
-		case <-ctx.Done():
-		case <-time.After(pollRetryDelay):
-		}
+		_ = retry.Sleep(ctx, pollRetryDelay) // the loop checks ctx
 	}
 }
 

@@ -19,6 +19,8 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // serverTimeout limits starting and stopping a server. Crash recovery may take minutes.
@@ -333,12 +335,13 @@ func (s *Server) checkReplicaRemovable(ctx context.Context, rec *topov1.Tablet) 
 		return err
 	}
 	seen.PollOne(ctx, probeTimeout, seen.Record.GetPrimary())
-	ticker := time.NewTicker(100 * time.Millisecond)
-	defer ticker.Stop()
-	for end := time.Now().Add(catchUpTimeout); ; <-ticker.C {
+	end := time.Now().Add(catchUpTimeout)
+	// The condition checks ctx, so that a canceled call also reports why the replica is needed.
+	return retry.Poll(context.WithoutCancel(ctx), 100*time.Millisecond, func() (bool, error) {
 		seen.PollReplicas(ctx, probeTimeout)
 		if err := seen.CheckRemovable(rec.GetAlias()); err == nil || time.Now().After(end) || ctx.Err() != nil {
-			return err
+			return true, err
 		}
-	}
+		return false, nil
+	})
 }

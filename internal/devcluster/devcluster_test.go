@@ -23,6 +23,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
@@ -189,7 +190,7 @@ func TestProcesses(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
 	var running pidMap
-	err = pollUntil(ctx, procPollInterval, func() (bool, error) {
+	err = retry.Poll(ctx, procPollInterval, func() (bool, error) {
 		running, err = d.findProcesses()
 		return len(running) == 2 && strings.Contains(d.tail(ctl), "ready"), err
 	})

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -72,7 +73,7 @@ func (st *starter) initShard(ctx context.Context, api *controlClient, keyspace, 
 	wait, cancel := context.WithTimeout(ctx, initTimeout)
 	defer cancel()
 	var last error
-	err := pollUntil(wait, 4*requestPollInterval, func() (bool, error) {
+	err := retry.Poll(wait, 4*requestPollInterval, func() (bool, error) {
 		_, last = api.shards.InitShard(wait, connect.NewRequest(req))
 		code := connect.CodeOf(last)
 		if last == nil || code == connect.CodeFailedPrecondition || code == connect.CodeUnavailable ||
@@ -102,7 +103,7 @@ func (s *state) firstTablet(keyspace, shard string) string {
 func (st *starter) awaitPrimary(ctx context.Context, keyspace, shard string) error {
 	wait, cancel := context.WithTimeout(ctx, primaryTimeout)
 	defer cancel()
-	err := pollUntil(wait, 2*requestPollInterval, func() (bool, error) {
+	err := retry.Poll(wait, 2*requestPollInterval, func() (bool, error) {
 		for _, p := range st.d.state.byRole(RoleTablet) {
 			if p.Keyspace != keyspace || p.Shard != shard {
 				continue

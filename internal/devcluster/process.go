@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // tagVariable is the environment variable that marks each started process, with the value
@@ -191,7 +192,7 @@ func (d *directory) stop(ctx context.Context, name string, pid int, grace time.D
 			return err
 		}
 		wait, cancel := context.WithTimeout(ctx, s.time)
-		err := pollUntil(wait, procPollInterval, func() (bool, error) { return !p.Alive(), nil })
+		err := retry.Poll(wait, procPollInterval, func() (bool, error) { return !p.Alive(), nil })
 		cancel()
 		if err == nil {
 			return nil
@@ -201,24 +202,6 @@ func (d *directory) stop(ctx context.Context, name string, pid int, grace time.D
 		}
 	}
 	return fmt.Errorf("%s (pid %d) did not exit after SIGKILL", name, pid)
-}
-
-// pollUntil calls cond immediately and then at each interval, until it returns true or an error, or
-// ctx is done.
-func pollUntil(ctx context.Context, interval time.Duration, cond func() (bool, error)) error {
-	t := time.NewTicker(interval)
-	defer t.Stop()
-	for {
-		ok, err := cond()
-		if ok || err != nil {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-t.C:
-		}
-	}
 }
 
 // tail returns the end of a process's log, for reporting an unexpected exit.

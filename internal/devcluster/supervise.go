@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -23,7 +25,7 @@ const (
 func (c *Cluster) Supervise(ctx context.Context, report func(text string)) {
 	w := supervisor{backoffs: map[string]*restartBackoff{}, report: report}
 	// The condition never returns an error: a failed check is retried at the next interval.
-	_ = pollUntil(ctx, superviseInterval, func() (bool, error) {
+	_ = retry.Poll(ctx, superviseInterval, func() (bool, error) {
 		d, err := readDir(c.Dir)
 		if err != nil {
 			return errors.Is(err, ErrNoCluster), nil
@@ -48,6 +50,7 @@ type supervisor struct {
 // restartBackoff tracks the restart delay of one process.
 type restartBackoff struct {
 	down      bool
+	exits     int // since the last stable run
 	delay     time.Duration
 	restartAt time.Time // earliest next start
 	startedAt time.Time // most recent start
@@ -58,10 +61,11 @@ func (p *restartBackoff) markExited(now time.Time) bool {
 	if p.down {
 		return false
 	}
-	p.delay = min(max(minRestartDelay, 2*p.delay), maxRestartDelay)
 	if now.Sub(p.startedAt) >= stableUptime {
-		p.delay = minRestartDelay
+		p.exits = 0
 	}
+	p.exits++
+	p.delay = retry.Backoff{Min: minRestartDelay, Max: maxRestartDelay}.Delay(p.exits)
 	p.down, p.restartAt = true, now.Add(p.delay)
 	return true
 }

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -239,7 +241,7 @@ func (st *starter) await(
 	for _, p := range all {
 		g.Go(func() error {
 			var last error
-			err := pollUntil(ctx, requestPollInterval, func() (bool, error) {
+			err := retry.Poll(ctx, requestPollInterval, func() (bool, error) {
 				if st.hasExited(p.Name) {
 					return false, fmt.Errorf("%s exited during startup; last lines of %s:\n%s",
 						p.Name, st.d.log(p), st.d.tail(p))

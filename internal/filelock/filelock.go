@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // ErrHeld means that another process holds the lock.
@@ -49,19 +51,16 @@ func TryAcquire(path string, mode fs.FileMode) (*Lock, error) {
 // Acquire is like TryAcquire but waits for the lock. If ctx is done first, the error wraps both
 // ErrHeld and ctx.Err().
 func Acquire(ctx context.Context, path string, mode fs.FileMode) (*Lock, error) {
-	tick := time.NewTicker(retryInterval)
-	defer tick.Stop()
-	for {
-		l, err := TryAcquire(path, mode)
-		if !errors.Is(err, ErrHeld) {
-			return l, err
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return nil, errors.Join(err, ctx.Err())
-		}
+	var l *Lock
+	var err error
+	ctxErr := retry.Poll(ctx, retryInterval, func() (bool, error) {
+		l, err = TryAcquire(path, mode)
+		return !errors.Is(err, ErrHeld), nil
+	})
+	if ctxErr != nil {
+		return nil, errors.Join(err, ctxErr)
 	}
+	return l, err
 }
 
 // Unlock releases the lock and closes the file. Closing alone is not enough, because a child

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -20,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -84,15 +86,15 @@ func limitHeap(bytes int, log *slog.Logger) {
 
 // evictionLoop disconnects stalled clients that block other clients. It runs until ctx is done.
 func (g *gateway) evictionLoop(ctx context.Context) {
-	for sleep(ctx, evictionInterval) {
+	for retry.Sleep(ctx, evictionInterval) == nil {
 		all := g.shared.Clients
 		for _, p := range g.targets.Pools() {
 			if n := p.Stats().Waiting; n > 0 {
-				g.evictions.WithLabelValues("connection").Add(float64(evictStalled(all, p, n)))
+				g.evictions.forConnection.Add(int64(evictStalled(all, p, n)))
 			}
 		}
 		if n := g.memory.Stats().Waiting; n > 0 {
-			g.evictions.WithLabelValues("memory").Add(float64(evictStalled(all, nil, n)))
+			g.evictions.forMemory.Add(int64(evictStalled(all, nil, n)))
 		}
 	}
 }
@@ -128,46 +130,65 @@ func evictStalled(all *clients.Registry, p *pool.Pool, limit int) int {
 	return len(found)
 }
 
-// newEvictionCounter creates the counter of stalled clients that were disconnected.
-func newEvictionCounter() *prometheus.CounterVec {
-	return prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "pelorus_gateway_clients_disconnected_total",
-		Help: "Stalled clients disconnected because they held a resource that other clients were waiting for.",
-	}, []string{"for"})
+// evictionCounts counts the stalled clients that were disconnected, by the resource that they held.
+type evictionCounts struct {
+	forConnection, forMemory atomic.Int64
 }
 
-// memoryCollector exports the metrics of the memory budget and the failover buffer.
+// memoryCollector exports the metrics of the memory budget, the failover buffer and evictions.
 type memoryCollector struct {
-	memory *budget.Budget
-	buffer *route.BufferLimiter
+	memory    *budget.Budget
+	buffer    *route.BufferLimiter
+	evictions *evictionCounts
+}
+
+// aliasedMetric is a metric that is also exported under its deprecated name from release 0.1.0.
+type aliasedMetric struct {
+	current, deprecated *prometheus.Desc
+}
+
+func newAliasedMetric(name, deprecatedName, help string, labels ...string) aliasedMetric {
+	return aliasedMetric{
+		current:    prometheus.NewDesc(name, help, labels, nil),
+		deprecated: prometheus.NewDesc(deprecatedName, "Deprecated: use "+name+".", labels, nil),
+	}
+}
+
+func (m aliasedMetric) collect(ch chan<- prometheus.Metric, kind prometheus.ValueType, v float64, labels ...string) {
+	ch <- prometheus.MustNewConstMetric(m.current, kind, v, labels...)
+	ch <- prometheus.MustNewConstMetric(m.deprecated, kind, v, labels...)
 }
 
 var (
 	memoryBytesDesc = prometheus.NewDesc("pelorus_gateway_memory_bytes", "Memory for large statements.",
 		[]string{"state"}, nil)
-	memoryReservationsDesc = prometheus.NewDesc("pelorus_gateway_memory_reservations_total",
-		"Memory reservations that were not granted immediately.", []string{"result"}, nil)
-	bufferedDesc = prometheus.NewDesc("pelorus_gateway_buffered_statements",
-		"Statements buffered while waiting for a primary.", nil, nil)
-	bufferRejectedDesc = prometheus.NewDesc("pelorus_gateway_buffer_rejected_total",
-		"Statements rejected because the failover buffer was full.", nil, nil)
+	reservationsMetric = newAliasedMetric(
+		"pelorus_gateway_memory_reservations_total", "pelorus_gateway_memory_claims_total",
+		"Memory reservations that were not granted immediately.", "result")
+	bufferedMetric = newAliasedMetric(
+		"pelorus_gateway_buffered_statements", "pelorus_gateway_held_statements",
+		"Statements buffered while waiting for a primary.")
+	bufferRejectedMetric = newAliasedMetric(
+		"pelorus_gateway_buffer_rejected_total", "pelorus_gateway_held_refused_total",
+		"Statements rejected because the failover buffer was full.")
+	evictionsMetric = newAliasedMetric(
+		"pelorus_gateway_clients_disconnected_total", "pelorus_gateway_clients_cut_total",
+		"Stalled clients disconnected because they held a resource that other clients were waiting for.", "for")
 )
 
 // Describe implements prometheus.Collector.
-func (c memoryCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{memoryBytesDesc, memoryReservationsDesc, bufferedDesc, bufferRejectedDesc} {
-		ch <- d
-	}
-}
+func (c memoryCollector) Describe(ch chan<- *prometheus.Desc) { prometheus.DescribeByCollect(c, ch) }
 
 // Collect implements prometheus.Collector.
 func (c memoryCollector) Collect(ch chan<- prometheus.Metric) {
 	st := c.memory.Stats()
 	ch <- prometheus.MustNewConstMetric(memoryBytesDesc, prometheus.GaugeValue, float64(st.Limit), "limit")
 	ch <- prometheus.MustNewConstMetric(memoryBytesDesc, prometheus.GaugeValue, float64(st.Used), "used")
-	ch <- prometheus.MustNewConstMetric(memoryReservationsDesc, prometheus.CounterValue, float64(st.Waits), "waited")
-	ch <- prometheus.MustNewConstMetric(memoryReservationsDesc, prometheus.CounterValue, float64(st.Refused), "refused")
+	reservationsMetric.collect(ch, prometheus.CounterValue, float64(st.Waits), "waited")
+	reservationsMetric.collect(ch, prometheus.CounterValue, float64(st.Refused), "refused")
 	buffered, _, refused := c.buffer.Stats()
-	ch <- prometheus.MustNewConstMetric(bufferedDesc, prometheus.GaugeValue, float64(buffered))
-	ch <- prometheus.MustNewConstMetric(bufferRejectedDesc, prometheus.CounterValue, float64(refused))
+	bufferedMetric.collect(ch, prometheus.GaugeValue, float64(buffered))
+	bufferRejectedMetric.collect(ch, prometheus.CounterValue, float64(refused))
+	evictionsMetric.collect(ch, prometheus.CounterValue, float64(c.evictions.forConnection.Load()), "connection")
+	evictionsMetric.collect(ch, prometheus.CounterValue, float64(c.evictions.forMemory.Load()), "memory")
 }

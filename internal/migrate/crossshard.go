@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // commitPollInterval is how often in-flight cross-shard commits are polled.
@@ -31,7 +32,7 @@ func WaitForCrossShardCommits(ctx context.Context, conn *client.Conn, timeout ti
 		if err != nil || len(rows) == 0 {
 			return err
 		}
-		if time.Now().After(deadline) || !sleep(ctx, commitPollInterval) {
+		if time.Now().After(deadline) || retry.Sleep(ctx, commitPollInterval) != nil {
 			return fmt.Errorf("%d cross-shard transactions are still committing, including %s; `pelorus transaction "+
 				"list` shows those that are stuck", len(rows), rows[0][0])
 		}

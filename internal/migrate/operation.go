@@ -15,6 +15,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -169,7 +171,7 @@ func (j *Job) switchReadsStep(types []topov1.TabletType, toTargets bool) run.Ste
 			return w.Act(ctx, j.ID, "switch read traffic", func(ctx context.Context) error {
 				_, err := j.Topo.Txn(ctx, append(change.If, w.Fence()...), change.Do)
 				if err == nil && !toTargets {
-					sleep(ctx, routingPropagationDelay)
+					_ = retry.Sleep(ctx, routingPropagationDelay)
 				}
 				return err
 			})

@@ -18,6 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -176,17 +178,6 @@ func (j *Job) withSessions(ctx context.Context, w *run.Work, do func(*Sessions, 
 	return do(s, ctx)
 }
 
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // Await polls ok until it returns nil or a permanent error. If ctx is done first, it returns the
 // last error.
 func Await(ctx context.Context, ok func() error) error {
@@ -195,7 +186,7 @@ func Await(ctx context.Context, ok func() error) error {
 		if err == nil || run.IsPermanent(err) {
 			return err
 		}
-		if !sleep(ctx, 10*pollInterval) {
+		if retry.Sleep(ctx, 10*pollInterval) != nil {
 			return errors.Join(err, ctx.Err())
 		}
 	}

@@ -18,6 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -131,7 +133,7 @@ func (s *Sessions) waitCaughtUpUsing(ctx context.Context, from []*client.Conn) e
 		return err
 	}
 	for i, c := range s.Targets {
-		g.Go(func() error { return WaitForStreams(ctx, c, s.Movement, s.sourcesOf[i], positions) })
+		g.Go(func() error { return waitForStreams(ctx, c, s.Movement, s.sourcesOf[i], positions) })
 	}
 	return g.Wait()
 }
@@ -146,8 +148,8 @@ func ParsePosition(text string) (gtid.Position, error) {
 	return gtid.Parse(flavorKind, text)
 }
 
-// WaitForStreams waits until the streams into a target reach the given source positions.
-func WaitForStreams(
+// waitForStreams waits until the streams into a target reach the given source positions.
+func waitForStreams(
 	ctx context.Context, conn *client.Conn, m *reshardv1.Movement, sources []int, want []gtid.Position,
 ) error {
 	for _, source := range sources {
@@ -167,11 +169,9 @@ func WaitForStreams(
 			if c := gtid.Compare(at, want[source]); c == gtid.Equal || c == gtid.Ahead {
 				break
 			}
-			select {
-			case <-time.After(streamPollInterval):
-			case <-ctx.Done():
+			if err := retry.Sleep(ctx, streamPollInterval); err != nil {
 				return fmt.Errorf("stream %s is at %.200q and has not reached %.200q: %w",
-					id, at, want[source], ctx.Err())
+					id, at, want[source], err)
 			}
 		}
 	}

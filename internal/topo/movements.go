@@ -88,7 +88,7 @@ func (t *Topo) CreateMovement(ctx context.Context, rec *reshardv1.Movement, sinc
 func (t *Topo) UpdateMovement(
 	ctx context.Context, workflow string, fn func(*reshardv1.Movement) (bool, error), conds ...Cmp,
 ) error {
-	return retry(ctx, "workflow "+workflow+"'s movement record", func() error {
+	return retryOnConflict(ctx, "workflow "+workflow+"'s movement record", func() error {
 		rec, rev, err := t.Movement(ctx, workflow)
 		if err != nil {
 			return err
@@ -114,7 +114,7 @@ func (t *Topo) DeleteMovement(ctx context.Context, workflow string, rev int64, c
 // RemovePendingCleanup removes a shard's pending cleanup from a movement record. It deletes the
 // record if none remains.
 func (t *Topo) RemovePendingCleanup(ctx context.Context, workflow, keyspace, shard string) error {
-	return retry(ctx, "workflow "+workflow+"'s pending cleanups", func() error {
+	return retryOnConflict(ctx, "workflow "+workflow+"'s pending cleanups", func() error {
 		rec, rev, err := t.Movement(ctx, workflow)
 		if errors.Is(err, ErrNotFound) {
 			return nil

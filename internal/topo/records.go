@@ -8,8 +8,9 @@ import (
 	"slices"
 	"strings"
 
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"google.golang.org/protobuf/proto"
+
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
 var (
@@ -79,7 +80,7 @@ func (t *Topo) PutKeyspace(ctx context.Context, rec *topov1.Keyspace, rev int64)
 // UpdateKeyspace applies fn to a keyspace record and writes it, retrying on conflict. An error from
 // fn aborts the update.
 func (t *Topo) UpdateKeyspace(ctx context.Context, name string, fn func(*topov1.Keyspace) error) error {
-	return retry(ctx, "keyspace "+name, func() error {
+	return retryOnConflict(ctx, "keyspace "+name, func() error {
 		rec, rev, err := t.Keyspace(ctx, name)
 		if err != nil {
 			return err
@@ -98,7 +99,7 @@ func (t *Topo) UpdateKeyspace(ctx context.Context, name string, fn func(*topov1.
 // CreateShard rewrites the keyspace's name key, so no shard can be created between the check and
 // the deletion.
 func (t *Topo) DeleteKeyspace(ctx context.Context, name string) error {
-	return retry(ctx, "keyspace "+name, func() error {
+	return retryOnConflict(ctx, "keyspace "+name, func() error {
 		nameKV, err := t.Get(ctx, nameKey(name))
 		if err != nil {
 			return fmt.Errorf("delete keyspace %s: %w", name, err)
@@ -176,7 +177,7 @@ func (t *Topo) CreateShard(ctx context.Context, rec *topov1.Shard) error {
 	if err != nil {
 		return err
 	}
-	return retry(ctx, "shard "+ks+"/"+shard, func() error {
+	return retryOnConflict(ctx, "shard "+ks+"/"+shard, func() error {
 		nameKV, err := t.Get(ctx, nameKey(ks))
 		if err != nil {
 			return fmt.Errorf("create shard %s/%s: read keyspace: %w", ks, shard, err)
@@ -229,7 +230,7 @@ func (t *Topo) PutShard(ctx context.Context, rec *topov1.Shard, rev int64, conds
 // UpdateShard applies fn to a shard record and writes it, retrying on conflict. An error from fn
 // aborts the update.
 func (t *Topo) UpdateShard(ctx context.Context, keyspace, shard string, fn func(*topov1.Shard) error) error {
-	return retry(ctx, "shard "+keyspace+"/"+shard, func() error {
+	return retryOnConflict(ctx, "shard "+keyspace+"/"+shard, func() error {
 		rec, rev, err := t.Shard(ctx, keyspace, shard)
 		if err != nil {
 			return err

@@ -5,8 +5,9 @@ import (
 	"errors"
 	"fmt"
 
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"google.golang.org/protobuf/proto"
+
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
 // Tablets returns the tablets of a shard, sorted by alias. An empty shard selects the whole
@@ -96,7 +97,7 @@ func (t *Topo) PutTablet(ctx context.Context, rec *topov1.Tablet, rev int64, con
 // UpdateTablet applies fn to a tablet record and writes it, retrying on conflict. An error from fn
 // aborts the update.
 func (t *Topo) UpdateTablet(ctx context.Context, alias string, fn func(*topov1.Tablet) error) error {
-	return retry(ctx, "tablet "+alias, func() error {
+	return retryOnConflict(ctx, "tablet "+alias, func() error {
 		rec, rev, err := t.TabletByAlias(ctx, alias)
 		if err != nil {
 			return err
@@ -121,7 +122,7 @@ func (t *Topo) RegisterTablet(ctx context.Context, rec *topov1.Tablet, stopped b
 		return nil, err
 	}
 	var stored *topov1.Tablet
-	err := retry(ctx, "tablet "+rec.GetAlias(), func() error {
+	err := retryOnConflict(ctx, "tablet "+rec.GetAlias(), func() error {
 		old, rev, err := t.TabletByAlias(ctx, rec.GetAlias())
 		if errors.Is(err, ErrNotFound) {
 			if stopped {
@@ -160,7 +161,7 @@ func (t *Topo) RegisterTablet(ctx context.Context, rec *topov1.Tablet, stopped b
 
 // DeleteTablet unconditionally deletes a tablet's record and locator.
 func (t *Topo) DeleteTablet(ctx context.Context, alias string) error {
-	return retry(ctx, "tablet "+alias, func() error {
+	return retryOnConflict(ctx, "tablet "+alias, func() error {
 		rec, rev, err := t.TabletByAlias(ctx, alias)
 		if err != nil {
 			return err

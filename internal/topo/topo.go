@@ -94,8 +94,9 @@ func (t *Topo) remove(ctx context.Context, what, key string, rev int64) error {
 	return nil
 }
 
-// retry repeats a read-modify-write while it returns ErrConflict, up to maxAttempts times.
-func retry(ctx context.Context, what string, attempt func() error) error {
+// retryOnConflict repeats a read-modify-write while it returns ErrConflict, up to maxAttempts
+// times.
+func retryOnConflict(ctx context.Context, what string, attempt func() error) error {
 	for range maxAttempts {
 		err := attempt()
 		if !errors.Is(err, ErrConflict) {

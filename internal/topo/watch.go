@@ -10,8 +10,10 @@ import (
 	"strings"
 	"time"
 
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"google.golang.org/protobuf/proto"
+
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // KeyspaceView is an immutable snapshot of a keyspace at one revision. It may be shared and must
@@ -75,16 +77,12 @@ func (t *Topo) watchPrefix(ctx context.Context, prefix string) <-chan snapshot {
 	go func() {
 		defer close(out)
 		f := prefixWatcher{topo: t, prefix: prefix, out: out}
-		delay := minRelistDelay
-		for ctx.Err() == nil {
+		backoff := retry.Backoff{Min: minRelistDelay, Max: maxRelistDelay}
+		for attempt := 1; ctx.Err() == nil; attempt++ {
 			if f.run(ctx) {
-				delay = minRelistDelay
+				attempt = 1
 			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(delay):
-			}
-			delay = min(2*delay, maxRelistDelay)
+			_ = retry.Sleep(ctx, backoff.Delay(attempt)) // the loop checks ctx
 		}
 	}()
 	return out

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -74,24 +75,16 @@ func (c *Cloner) waitForCloneEnd(
 ) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	tick := time.NewTicker(cancelPollInterval)
-	defer tick.Stop()
-	for {
+	return retry.Poll(ctx, cancelPollInterval, func() (bool, error) {
 		res, err := c.cfg.DB.Query(ctx, receivingThreads)
 		if err != nil || len(res.Rows) == 0 {
-			return err
+			return true, err
 		}
 		if onRunning != nil {
-			if err := onRunning(ctx); err != nil {
-				return err
-			}
+			return false, onRunning(ctx)
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-		}
-	}
+		return false, nil
+	})
 }
 
 // killQueries runs KILL QUERY for each thread ID that the threads query returns.

@@ -18,6 +18,7 @@ import (
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/hostpause"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -159,7 +160,7 @@ func (m *HostMonitor) WatchClock(ctx context.Context, resumed func()) {
 
 func (m *HostMonitor) watchClock(ctx context.Context, read func() hostpause.Reading, resumed func()) {
 	last := read()
-	for sleep(ctx, clockCheckInterval) {
+	for retry.Sleep(ctx, clockCheckInterval) == nil {
 		now := read()
 		suspended := now.PausedSince(last)
 		if m.recordTick(now.Now.Sub(last.Now)+suspended, now.Now); suspended > minPause {
@@ -174,7 +175,7 @@ func (m *HostMonitor) watchClock(ctx context.Context, read func() hostpause.Read
 // blocked write is abandoned.
 func (m *HostMonitor) WatchDisk(ctx context.Context, dir string, log *slog.Logger) {
 	path, failing := filepath.Join(dir, "disk.probe"), false
-	for sleep(ctx, diskProbeInterval) {
+	for retry.Sleep(ctx, diskProbeInterval) == nil {
 		done := m.track(&m.disk)
 		written := make(chan error, 1)
 		go func() { written <- writeFlushed(path) }()
@@ -212,14 +213,4 @@ func writeFlushed(path string) error {
 		return fmt.Errorf("probe the disk: %w", err)
 	}
 	return nil
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }

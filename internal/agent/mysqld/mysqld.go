@@ -23,7 +23,6 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"time"
 )
 
 // Server flavor names.
@@ -222,22 +221,4 @@ func logExcerpt(end []byte, n int) []byte {
 		begin = max(0, crash-n*2/3)
 	}
 	return end[begin:min(begin+n, len(end))]
-}
-
-// waitUntil calls cond immediately and then every step, until it returns true or an error or ctx is
-// done.
-func waitUntil(ctx context.Context, step time.Duration, cond func() (bool, error)) error {
-	t := time.NewTicker(step)
-	defer t.Stop()
-	for {
-		ok, err := cond()
-		if ok || err != nil {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-t.C:
-		}
-	}
 }

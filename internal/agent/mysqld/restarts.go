@@ -3,6 +3,8 @@ package mysqld
 import (
 	"errors"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -20,7 +22,7 @@ const (
 
 // RestartBackoff delays the restarts of a server that crashes repeatedly.
 type RestartBackoff struct {
-	delay     time.Duration
+	attempts  int
 	next      time.Time
 	since     time.Time
 	lastError string
@@ -52,10 +54,11 @@ func (r *RestartBackoff) Due(now time.Time, replaceable bool) bool {
 // RecordAttempt records a start attempt and schedules the next one.
 func (r *RestartBackoff) RecordAttempt(now time.Time) {
 	if !r.since.IsZero() && now.Sub(r.since) > backoffResetUptime {
-		r.delay = 0
+		r.attempts = 0
 	}
-	r.delay = min(max(2*r.delay, minRestartDelay), maxRestartDelay)
-	r.next, r.since = now.Add(r.delay), now
+	r.attempts++
+	backoff := retry.Backoff{Min: minRestartDelay, Max: maxRestartDelay}
+	r.next, r.since = now.Add(backoff.Delay(r.attempts)), now
 }
 
 // RecordResult records the result of the last attempt. err is nil if the server started.

@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"syscall"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -109,7 +111,7 @@ func (s *Server) startArgs(o StartOptions) []string {
 
 // waitResponding waits until the server responds on its socket, the process exits or ctx is done.
 func (s *Server) waitResponding(ctx context.Context, p Process) error {
-	err := waitUntil(ctx, pollInterval, func() (bool, error) {
+	err := retry.Poll(ctx, pollInterval, func() (bool, error) {
 		if !p.Alive() {
 			return false, fmt.Errorf("the server exited during startup; its error log ends with: %s", s.LogTail(1200))
 		}
@@ -168,7 +170,7 @@ func (s *Server) Stop(ctx context.Context) (killed bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if waitUntil(ctx, pollInterval, func() (bool, error) { return !p.Alive(), nil }) != nil {
+	if retry.Poll(ctx, pollInterval, func() (bool, error) { return !p.Alive(), nil }) != nil {
 		err = s.kill(p)
 	}
 	last := s.killed.Load()
@@ -197,7 +199,7 @@ func (s *Server) kill(p Process) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), killTimeout)
 	defer cancel()
-	if err := waitUntil(ctx, pollInterval, func() (bool, error) { return !p.Alive(), nil }); err != nil {
+	if err := retry.Poll(ctx, pollInterval, func() (bool, error) { return !p.Alive(), nil }); err != nil {
 		return fmt.Errorf("server process %d did not exit after SIGKILL: %w", p.Pid, err)
 	}
 	return nil

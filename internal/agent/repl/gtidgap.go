@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // gapApplyTimeout is how long the applier gets, after the receiver stops, to apply everything
@@ -77,7 +78,7 @@ func (r *Repl) refetchGap(ctx context.Context, source flavor.Source) (changed bo
 			return true, r.db.Exec(ctx, r.fl.StartReceiver())
 		}
 		if all.Equal(gap) {
-			r.log.Warn("transactions_fetched_again", "left_out", gap.String())
+			r.log.Warn("transactions_fetched_again", "skipped", gap.String())
 			if err = r.stopAfterApply(ctx); err == nil {
 				err = r.db.Exec(ctx, r.fl.ChangeSource(source), r.fl.StartReplication())
 			}
@@ -86,7 +87,7 @@ func (r *Repl) refetchGap(ctx context.Context, source flavor.Source) (changed bo
 			}
 			return true, nil
 		}
-		if sleep(waitCtx, pollInterval) != nil {
+		if retry.Sleep(waitCtx, pollInterval) != nil {
 			return true, r.db.Exec(ctx, r.fl.StartReceiver())
 		}
 	}

@@ -59,7 +59,7 @@ func (r *Repl) rollBackPartial(ctx context.Context) error {
 		case readAll:
 			return nil
 		}
-		if err := sleep(ctx, pollInterval); err != nil {
+		if err := sleepOrTimeout(ctx, pollInterval); err != nil {
 			return fmt.Errorf("wait for the applier to finish: %w", err)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -399,7 +400,7 @@ func (r *Repl) drain(ctx context.Context, limit time.Duration) error {
 				still[session] = now
 			}
 		}
-		if open = still; len(open) == 0 || sleep(ctx, trxPollInterval) != nil {
+		if open = still; len(open) == 0 || retry.Sleep(ctx, trxPollInterval) != nil {
 			return nil
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -68,19 +69,19 @@ type lostSource struct {
 // idleBackoff spaces out reconnects to a source that stays silent.
 type idleBackoff struct {
 	received string
-	delay    time.Duration
+	attempts int
 	next     time.Time
 }
 
 // record records a reconnect at the given received position and schedules the next. The delay
 // doubles while the position does not advance.
 func (p *idleBackoff) record(received string, now time.Time) {
-	if received != p.received || p.delay == 0 {
-		p.delay = minIdleBackoff
-	} else {
-		p.delay = min(2*p.delay, maxIdleBackoff)
+	if received != p.received {
+		p.attempts = 0
 	}
-	p.received, p.next = received, now.Add(p.delay)
+	p.attempts++
+	backoff := retry.Backoff{Min: minIdleBackoff, Max: maxIdleBackoff}
+	p.received, p.next = received, now.Add(backoff.Delay(p.attempts))
 }
 
 // NewReconnector creates a Reconnector. It does nothing until Run is called.
@@ -139,7 +140,7 @@ func (c *Reconnector) Run(ctx context.Context) {
 				backoff.record(s.received, time.Now())
 			}
 			if done || !s.silent {
-				_ = sleep(ctx, minReconnectInterval) // the loop checks ctx next
+				_ = retry.Sleep(ctx, minReconnectInterval) // the loop checks ctx next
 				select {
 				case <-c.lost: // drop a report from before the reconnect
 				default:
@@ -153,7 +154,8 @@ func (c *Reconnector) Run(ctx context.Context) {
 func (c *Reconnector) waitReachable(ctx context.Context, addr string) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeWindow)
 	defer cancel()
-	for delay := minProbeDelay; ; delay = min(2*delay, maxProbeDelay) {
+	backoff := retry.Backoff{Min: minProbeDelay, Max: maxProbeDelay}
+	for attempt := 1; ; attempt++ {
 		probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 		conn, err := client.Dial(probeCtx, client.Config{
 			Addr: addr, User: c.dba.User, Password: c.dba.Password, ConnectTimeout: probeTimeout,
@@ -163,7 +165,7 @@ func (c *Reconnector) waitReachable(ctx context.Context, addr string) bool {
 			_ = conn.Close() // only the login matters
 			return true
 		}
-		if sleep(ctx, delay) != nil {
+		if retry.Sleep(ctx, backoff.Delay(attempt)) != nil {
 			return false
 		}
 	}
@@ -200,5 +202,5 @@ func (r *Repl) Reconnect(ctx context.Context, addr string, silent bool) (changed
 	if err := r.reconnect(ctx); err != nil || !silent {
 		return true, err
 	}
-	return true, sleep(ctx, receiverStartDelay)
+	return true, sleepOrTimeout(ctx, receiverStartDelay)
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -109,8 +110,8 @@ type Repl struct {
 	idVerifiedStart atomic.Uint64
 
 	mu              sync.Mutex
-	ackRetryDelay   time.Duration // backoff of restoreAcks
-	ackRetryAt      time.Time     // next attempt; zero while ACKs are being sent
+	ackRetries      int       // consecutive retries by restoreAcks
+	ackRetryAt      time.Time // next attempt; zero while ACKs are being sent
 	threadRetriedAt time.Time
 	lastGap         gtid.Set  // the GTID gap at the last check
 	demotedAt       time.Time // when demotedTerm ended
@@ -490,7 +491,8 @@ func (r *Repl) checkHistory(ctx context.Context, current string, src Source) err
 	defer source.Close()
 	ctx, cancel := context.WithTimeout(ctx, historyCheckTimeout)
 	defer cancel()
-	for delay := minSourcePollDelay; ; delay = min(2*delay, maxSourcePollDelay) {
+	backoff := retry.Backoff{Min: minSourcePollDelay, Max: maxSourcePollDelay}
+	for attempt := 1; ; attempt++ {
 		missingGTIDs, err := r.missingOnSource(ctx, localPos, source)
 		if err != nil {
 			return fmt.Errorf("compare the server's history with that of its new source: %w", err)
@@ -501,7 +503,7 @@ func (r *Repl) checkHistory(ctx context.Context, current string, src Source) err
 		// Stop before the deadline can interrupt a query, so that the error names the missing
 		// transactions.
 		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*remoteQueryBudget ||
-			sleep(ctx, delay) != nil {
+			retry.Sleep(ctx, backoff.Delay(attempt)) != nil {
 			return r.missingOnSourceError(ctx, source, addr, localPos, missingGTIDs)
 		}
 	}
@@ -581,7 +583,7 @@ func (r *Repl) waitApplied(ctx context.Context, timeout <-chan time.Time) error 
 				text(rs.Received), text(rs.Applied), ErrTimeout)
 		default:
 		}
-		if err := sleep(ctx, pollInterval); err != nil {
+		if err := sleepOrTimeout(ctx, pollInterval); err != nil {
 			return fmt.Errorf("received %s, applied %s: %w", text(rs.Received), text(rs.Applied), err)
 		}
 	}
@@ -719,16 +721,12 @@ func num(p *uint32) uint32 {
 	return *p
 }
 
-// sleep waits for d. It returns ErrTimeout if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("%w: %w", ErrTimeout, ctx.Err())
+// sleepOrTimeout waits for d. It returns ErrTimeout if ctx is done first.
+func sleepOrTimeout(ctx context.Context, d time.Duration) error {
+	if err := retry.Sleep(ctx, d); err != nil {
+		return fmt.Errorf("%w: %w", ErrTimeout, err)
 	}
+	return nil
 }
 
 // WithoutSuperReadOnly runs f with super_read_only off, so that the DBA account can write, and then

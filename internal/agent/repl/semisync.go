@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // SemiSyncReader reads the semi-sync settings of a server. The zero value is ready, and safe for
@@ -106,7 +107,7 @@ func (r *Repl) awaitAcker(ctx context.Context, plugin *flavor.SemiSync) error {
 		if err != nil || has || time.Now().After(end) {
 			return err
 		}
-		if err := sleep(ctx, pollInterval); err != nil {
+		if err := sleepOrTimeout(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -252,18 +253,18 @@ func (r *Repl) ackRetryDue(active bool) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
+	backoff := retry.Backoff{Min: minAckRetryDelay, Max: maxAckRetryDelay}
 	switch {
 	case active:
-		r.ackRetryDelay, r.ackRetryAt = minAckRetryDelay, time.Time{}
+		r.ackRetries, r.ackRetryAt = 0, time.Time{}
 		return false
 	case r.ackRetryAt.IsZero(): // seen for the first time: it may be connecting
-		r.ackRetryDelay = max(r.ackRetryDelay, minAckRetryDelay)
-		r.ackRetryAt = now.Add(r.ackRetryDelay)
+		r.ackRetryAt = now.Add(backoff.Delay(r.ackRetries + 1))
 		return false
 	case now.Before(r.ackRetryAt):
 		return false
 	}
-	r.ackRetryDelay = min(2*r.ackRetryDelay, maxAckRetryDelay)
-	r.ackRetryAt = now.Add(r.ackRetryDelay)
+	r.ackRetries++
+	r.ackRetryAt = now.Add(backoff.Delay(r.ackRetries + 1))
 	return true
 }

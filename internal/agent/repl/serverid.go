@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // A replica silently skips transactions that carry its own server_id. A former primary may lack
@@ -133,7 +134,7 @@ func (r *Repl) mayLackOwnTransactions(
 			return false, false, err
 		}
 		if begun = last >= src.Term || src.Term == 1; begun || time.Now().After(end) ||
-			sleep(ctx, minSourcePollDelay) != nil {
+			retry.Sleep(ctx, minSourcePollDelay) != nil {
 			break
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -58,7 +59,7 @@ func (m *Streamer) cleanupLoop(ctx context.Context) {
 // tablet is primary. It runs until ctx is done. It is separate from cleanupLoop because a build can
 // take hours, and blocked tables cannot wait that long.
 func (m *Streamer) indexBuildLoop(ctx context.Context) {
-	for lastMsg := ""; sleep(ctx, cleanupInterval) == nil; {
+	for lastMsg := ""; retry.Sleep(ctx, cleanupInterval) == nil; {
 		if m.cfg.IsPrimary() {
 			lastMsg = m.logIfChanged(ctx, lastMsg, m.buildPendingIndexes(ctx))
 		}
@@ -74,7 +75,7 @@ func (m *Streamer) buildPendingIndexes(ctx context.Context) error {
 	buildCtx, stop := context.WithCancel(ctx)
 	defer stop()
 	go func() {
-		for sleep(buildCtx, pollInterval) == nil {
+		for retry.Sleep(buildCtx, pollInterval) == nil {
 			if m.cfg.InPlannedReparent() { // an index build blocks SET read_only
 				stop()
 			}
@@ -370,7 +371,7 @@ func (m *Streamer) runPendingCleanup(
 		return err
 	}
 	m.cfg.Log.Info("pending_cleanup_done", "workflow", mv.GetWorkflow(), "dropped", drop, "emptied", empty,
-		"indexed", d.GetIndex(), "spared", reason)
+		"indexed", d.GetIndex(), "kept_reason", reason)
 	return nil
 }
 

@@ -28,6 +28,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 func cmpText(a, b string) int { return strings.Compare(a, b) }
@@ -209,7 +211,7 @@ func (s *stream) waitForOtherSources(ctx context.Context, target *client.Conn, s
 				break
 			}
 			s.status.setWaitingFor("the copy from shard " + s.movement.GetSources()[source].GetShard())
-			if err := sleep(ctx, otherSourcesPollInterval); err != nil {
+			if err := retry.Sleep(ctx, otherSourcesPollInterval); err != nil {
 				return err
 			}
 		}

@@ -31,6 +31,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -224,9 +226,9 @@ func isPermanent(err error) bool {
 
 // run runs the stream until ctx is done, restarting it with backoff after errors.
 func (s *stream) run(ctx context.Context) {
-	log := s.cfg.Log.With("workflow", s.movement.GetWorkflow(), "leg", s.movement.GetGeneration())
+	log := s.cfg.Log.With("workflow", s.movement.GetWorkflow(), "generation", s.movement.GetGeneration())
 	log.Info("stream_started", "targets", len(s.movement.GetTargets()))
-	delay := minRetryDelay
+	backoff, failures := retry.Backoff{Min: minRetryDelay, Max: maxRetryDelay}, 0
 	for {
 		start := time.Now()
 		err := s.runOnce(ctx)
@@ -242,21 +244,18 @@ func (s *stream) run(ctx context.Context) {
 			s.rolledBack = append(s.rolledBack, rolledBack.Ranges...)
 		}
 		if time.Since(start) > maxRetryDelay {
-			delay = minRetryDelay
+			backoff.Min, failures = minRetryDelay, 0
 		}
 		if s.status.setError(err) {
 			log.LogAttrs(ctx, slog.LevelWarn, "stream_stalled", slog.Bool("error_permanent", isPermanent(err)),
 				obs.Err(err))
 		}
+		failures++
+		delay := backoff.Delay(failures)
 		if isPermanent(err) {
 			delay = permanentErrorDelay
+			backoff.Min = maxRetryDelay // retry slowly until the stream recovers
 		}
-		timer := time.NewTimer(delay)
-		select {
-		case <-ctx.Done():
-			timer.Stop()
-		case <-timer.C:
-		}
-		delay = min(2*delay, maxRetryDelay)
+		_ = retry.Sleep(ctx, delay) // the loop checks ctx
 	}
 }

@@ -19,6 +19,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 
 	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -50,8 +52,11 @@ type throttler struct {
 // statementCount returns the number of statements that the source server has executed.
 func (p *throttler) statementCount(ctx context.Context) (uint64, error) {
 	_, rows, err := p.conn.QueryAll(ctx, "SHOW GLOBAL STATUS LIKE 'Questions'")
-	if err != nil || len(rows) != 1 {
+	if err != nil {
 		return 0, fmt.Errorf("read statement count of the source: %w", err)
+	}
+	if len(rows) != 1 {
+		return 0, fmt.Errorf("read statement count of the source: got %d status rows, want 1", len(rows))
 	}
 	return strconv.ParseUint(rows[0][1].String(), 10, 64)
 }
@@ -90,7 +95,7 @@ func (p *throttler) throttleCopy(ctx context.Context, waitIdle func()) error {
 	}
 	pause = max(pause, p.sourceLoad.RecordWork(elapsed, n))
 	// Statements delayed by the copy now arrive in a burst. Exclude them from the measured rate.
-	if err := sleep(ctx, drainDelay); err != nil {
+	if err := retry.Sleep(ctx, drainDelay); err != nil {
 		return err
 	}
 	if _, _, err := p.sample(ctx); err != nil {
@@ -100,24 +105,13 @@ func (p *throttler) throttleCopy(ctx context.Context, waitIdle func()) error {
 		p.status.setWaitingFor("other load on the source")
 		defer p.status.setWaitingFor("")
 	}
-	if err := sleep(ctx, pause); err != nil {
+	if err := retry.Sleep(ctx, pause); err != nil {
 		return err
 	}
 	if elapsed, n, err = p.sample(ctx); err == nil {
 		p.sourceLoad.RecordPause(elapsed, n)
 	}
 	return err
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // waitForHigherPriority waits while a workflow with a higher priority copies from or to one of this
@@ -131,7 +125,7 @@ func (p *throttler) waitForHigherPriority(ctx context.Context, _ func()) error {
 			return ctx.Err()
 		}
 		p.status.setWaitingFor("the copy of " + other + ", which has a higher priority")
-		if err := sleep(ctx, throttleDelay); err != nil {
+		if err := retry.Sleep(ctx, throttleDelay); err != nil {
 			return err
 		}
 	}
@@ -202,7 +196,7 @@ func (p *throttler) waitForReplicas(ctx context.Context, mayWait func() bool) er
 		}
 		waited = true
 		p.status.setWaitingFor(fmt.Sprintf("the replica %s, which is %s behind", alias, lag.Round(time.Second)))
-		if err := sleep(ctx, throttleDelay); err != nil {
+		if err := retry.Sleep(ctx, throttleDelay); err != nil {
 			return err
 		}
 	}

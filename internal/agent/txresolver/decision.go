@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // errUndecided means that the coordinator's transaction is in the middle of its commit.
@@ -132,7 +133,7 @@ func killCoordinatorConn(ctx context.Context, c *client.Conn, h *header) error {
 		if len(rows) == 0 {
 			return nil
 		}
-		if !sleep(ctx, killPollInterval) {
+		if retry.Sleep(ctx, killPollInterval) != nil {
 			return fmt.Errorf("wait for the coordinator's connection to close: %w", ctx.Err())
 		}
 	}
@@ -141,15 +142,3 @@ func killCoordinatorConn(ctx context.Context, c *client.Conn, h *header) error {
 // killPollInterval is the interval between checks for a killed connection, which normally exits
 // within milliseconds.
 const killPollInterval = 10 * time.Millisecond
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
-}

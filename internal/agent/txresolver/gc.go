@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // gcBatchSize limits the decisions examined in one pass.
@@ -22,7 +23,7 @@ type oldDecision struct {
 // gcLoop deletes old decisions while the server is the writable primary, until ctx is done. It runs
 // separately so that polling for redo records never waits for other shards.
 func (r *Resolver) gcLoop(ctx context.Context) {
-	for sleep(ctx, r.cfg.Timings.Collect) {
+	for retry.Sleep(ctx, r.cfg.Timings.Collect) == nil {
 		if !r.isOpen() {
 			continue
 		}

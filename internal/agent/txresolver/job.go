@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -208,7 +209,8 @@ func (j *job) lock(ctx context.Context) (*client.Conn, []redo.Statement, error) 
 			err = errors.Join(err, kill(ctx, c, j.header.connID))
 		}
 		_ = c.Close() // nothing was done on it
-		if !j.opening || !errors.Is(err, errBusy) || time.Now().After(limit) || !sleep(ctx, busyRetryDelay) {
+		if !j.opening || !errors.Is(err, errBusy) || time.Now().After(limit) ||
+			retry.Sleep(ctx, busyRetryDelay) != nil {
 			return nil, nil, err
 		}
 	}
@@ -344,7 +346,7 @@ func (j *job) waitForDecision(ctx context.Context) (redo.Decision, error) {
 				"attempt", attempt, "error", err)
 		}
 		j.r.metrics.failed()
-		if !sleep(ctx, retryDelay(attempt)) {
+		if retry.Sleep(ctx, retryDelay(attempt)) != nil {
 			return "", ctx.Err()
 		}
 	}

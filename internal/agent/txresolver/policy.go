@@ -1,6 +1,10 @@
 package txresolver
 
-import "time"
+import (
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
 
 // action is how the resolver handles a redo record.
 type action int
@@ -36,7 +40,7 @@ const (
 
 // retryDelay returns the backoff after the given number of attempts.
 func retryDelay(attempts int) time.Duration {
-	return min(minRetryDelay<<min(attempts-1, 10), maxRetryDelay)
+	return retry.Backoff{Min: minRetryDelay, Max: maxRetryDelay}.Delay(attempts)
 }
 
 // canDeleteDecision reports whether every participant except the first, the coordinator, has

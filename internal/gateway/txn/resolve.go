@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -38,12 +39,10 @@ func (c *Committer) resolve(ctx context.Context, id string, parts []Participant)
 	for {
 		decision, err := resolveOnce(ctx, id, coordinator, participantNames(parts))
 		if err == nil {
-			c.log.Info("resolved in-doubt commit", "txn", id, "shard", coordinator.name(), "verdict", decision)
+			c.log.Info("resolved in-doubt commit", "txn", id, "shard", coordinator.name(), "decision", decision)
 			return decision, nil
 		}
-		select {
-		case <-time.After(resolveRetryDelay):
-		case <-ctx.Done():
+		if retry.Sleep(ctx, resolveRetryDelay) != nil {
 			return "", fmt.Errorf("resolve in-doubt commit: %w", err)
 		}
 	}

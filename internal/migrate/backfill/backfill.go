@@ -25,6 +25,8 @@ import (
 
 	"google.golang.org/protobuf/types/known/anypb"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // Kind is the name of the workflow kind.
@@ -90,8 +92,10 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 			Do: j.fill,
 		},
 		{
-			Step: workflow.Step{Name: "use", Changes: "enables the vindex for query routing", Tries: maxAttempts},
-			Do:   j.setWriteOnly(false), Undo: j.setWriteOnly(true),
+			Step: workflow.Step{
+				Name: "enable vindex", Changes: "enables the vindex for query routing", Tries: maxAttempts,
+			},
+			Do: j.setWriteOnly(false), Undo: j.setWriteOnly(true),
 		},
 	}}, nil
 }
@@ -168,17 +172,6 @@ func (j *job) servingPrimaries(ctx context.Context, keyspace string) ([]*migrate
 	return j.Primaries(ctx, keyspace, names, true)
 }
 
-func pause(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
 // waitForOldTransactions waits for the transactions that may have been planned before gateways
 // loaded the vindex. Their writes create no lookup rows.
 func (j *job) waitForOldTransactions(ctx context.Context, w *run.Work) error {
@@ -186,7 +179,7 @@ func (j *job) waitForOldTransactions(ctx context.Context, w *run.Work) error {
 	if err != nil || w.Dry() {
 		return err
 	}
-	if err := pause(ctx, vschemaPropagationDelay); err != nil {
+	if err := retry.Sleep(ctx, vschemaPropagationDelay); err != nil {
 		return err
 	}
 	for _, p := range list {
@@ -210,7 +203,7 @@ func (j *job) waitForOldTransactions(ctx context.Context, w *run.Work) error {
 			if rows[0][0] == "0" {
 				break
 			}
-			if err := pause(ctx, pollInterval); err != nil {
+			if err := retry.Sleep(ctx, pollInterval); err != nil {
 				return fmt.Errorf("%s transactions on %s have been open since %s: %w", rows[0][0], p.Path(), since, err)
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -144,7 +145,7 @@ func (f *filler) fillRows(ctx context.Context, rows []ownerRow) ([]ownerRow, err
 					"row (%s) of %s or its lookup row is still locked; end the transaction that holds the lock: %w",
 					rows[0].key, f.owner, err)
 		}
-		if err := pause(ctx, lockRetryDelay); err != nil {
+		if err := retry.Sleep(ctx, lockRetryDelay); err != nil {
 			return nil, err
 		}
 	}

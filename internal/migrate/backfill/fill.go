@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -103,7 +104,7 @@ func (j *job) fill(ctx context.Context, w *run.Work) error {
 		if err := j.fillAll(ctx, w); !errors.Is(err, errPrimaryChanged) {
 			return err
 		}
-		if err := pause(ctx, pollInterval); err != nil {
+		if err := retry.Sleep(ctx, pollInterval); err != nil {
 			return err
 		}
 	}
@@ -202,7 +203,7 @@ func (f *filler) run(ctx context.Context, p *migrate.Primary) (err error) {
 		if err := f.saveCheckpoint(ctx, p.Shard.GetName(), cp); err != nil {
 			return err
 		}
-		if err := pause(ctx, time.Duration(pauseRatio*float64(time.Since(start)))); err != nil {
+		if err := retry.Sleep(ctx, time.Duration(pauseRatio*float64(time.Since(start)))); err != nil {
 			return err
 		}
 	}

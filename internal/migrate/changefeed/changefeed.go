@@ -27,6 +27,8 @@ import (
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -250,9 +252,7 @@ func (w *watch) readWithRetry(
 			return connect.NewError(connect.CodeUnavailable,
 				fmt.Errorf("read changes of %s: %w; retry from the last cursor", path, err))
 		}
-		select {
-		case <-time.After(retryDelay):
-		case <-ctx.Done():
+		if retry.Sleep(ctx, retryDelay) != nil {
 			return context.Cause(ctx)
 		}
 	}

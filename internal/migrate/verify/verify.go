@@ -26,6 +26,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // Kind is the name of the workflow kind.
@@ -99,12 +101,8 @@ func (j *job) compare(ctx context.Context, w *run.Work) error {
 		if err := errors.Join(w.Set(FactRounds, workflow.Number(rounds+1)), w.Save(ctx)); err != nil {
 			return err
 		}
-		timer := time.NewTimer(every)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-			return ctx.Err()
+		if err := retry.Sleep(ctx, every); err != nil {
+			return err
 		}
 		// Reset the counts of the previous round.
 		if err := errors.Join(w.Set(FactRows, nil), w.Set(FactUnverified, nil), w.Set(FactSkipped, nil)); err != nil {

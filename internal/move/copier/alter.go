@@ -21,6 +21,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // OnDDL is the policy for a statement that alters or truncates a single copied table. Any other
@@ -330,10 +332,8 @@ func (c *copier) waitAtBarrier(
 		if c.OnWait != nil {
 			c.OnWait(fmt.Sprintf("the same DDL on table %s in stream %s", table, others[0]))
 		}
-		select {
-		case <-time.After(barrierPollInterval):
-		case <-ctx.Done():
-			return false, ctx.Err()
+		if err := retry.Sleep(ctx, barrierPollInterval); err != nil {
+			return false, err
 		}
 	}
 	return false, nil

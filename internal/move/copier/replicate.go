@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -59,10 +60,8 @@ const coalesceDelay = 20 * time.Millisecond
 // replicate reads the available binlog transactions and queues them for the targets.
 func (c *copier) replicate(ctx context.Context) error {
 	if delay := time.Until(c.nextReadAt); delay > 0 {
-		select {
-		case <-time.After(delay):
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := retry.Sleep(ctx, delay); err != nil {
+			return err
 		}
 	}
 	txns, err := c.tailer.Next(ctx)

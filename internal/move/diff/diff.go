@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -135,20 +136,11 @@ func (p *Pair) compareChunk(ctx context.Context, t *move.Table, c chunk, onFirst
 		if err != nil || source == target {
 			return Progress{Rows: source.rows}, err
 		}
-		if err := pause(ctx); err != nil {
+		if err := retry.Sleep(ctx, recheckDelay); err != nil {
 			return Progress{}, err
 		}
 	}
 	return p.compareByChecksumOnly(ctx, t, c.Range)
-}
-
-func pause(ctx context.Context) error {
-	select {
-	case <-time.After(recheckDelay):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }
 
 // compareByChecksumOnly handles a chunk whose checksums never matched and whose rows have no key or

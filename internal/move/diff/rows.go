@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // Between two passes, up to maxWatchedRows rows are read every watchInterval for at most
@@ -40,7 +41,7 @@ func (p *Pair) compareRows(ctx context.Context, t *move.Table, r move.Range) (ou
 	q := &rowComparison{Pair: p, table: t, keys: map[string]move.Key{}, suspects: map[string]suspect{}}
 	for n := 0; n < maxPasses && (n == 0 || q.hasUndecided()); n++ {
 		if n > 0 {
-			if err := pause(ctx); err != nil {
+			if err := retry.Sleep(ctx, recheckDelay); err != nil {
 				return Progress{}, err
 			}
 		}

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -248,10 +249,8 @@ func (tl *Tailer[T]) Next(ctx context.Context) ([]Txn[T], error) {
 		if out := tl.takeCommitted(); len(out) > 0 {
 			return out, nil
 		}
-		select {
-		case <-time.After(commitPollInterval):
-		case <-ctx.Done():
-			return nil, ctx.Err()
+		if err := retry.Sleep(ctx, commitPollInterval); err != nil {
+			return nil, err
 		}
 	}
 }

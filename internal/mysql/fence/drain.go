@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -57,10 +59,8 @@ func (s Server) Drain(ctx context.Context, c Conn) ([]uint32, error) {
 			now.After(end) && (polls >= minDrainPolls || now.After(end.Add(2*drainTimeout))) {
 			return slices.Sorted(maps.Keys(idle)), nil
 		}
-		select {
-		case <-time.After(drainPollInterval):
-		case <-ctx.Done():
-			return nil, fmt.Errorf("wait for in-flight statements: %w", ctx.Err())
+		if err := retry.Sleep(ctx, drainPollInterval); err != nil {
+			return nil, fmt.Errorf("wait for in-flight statements: %w", err)
 		}
 	}
 }

@@ -30,6 +30,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 
 	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -95,16 +97,11 @@ func (d *Dialer) Close() {
 	d.bulk.CloseIdleConnections()
 }
 
-// AgentDialer returns clients for tablet agents.
-type AgentDialer interface {
-	Agent(tablet *topov1.Tablet) tabletv1connect.TabletServiceClient
-}
-
 // Fleet caches the latest records and status of all tablets. Create it with NewFleet and start it
 // with Run. The other methods may be called at any time.
 type Fleet struct {
 	topo   *topo.Topo
-	agents AgentDialer
+	agents Agents
 	log    *slog.Logger
 	// Notify, if set before Run, is called after a keyspace's records change (with an empty shard)
 	// and after a significant status change in a shard. It must not block.
@@ -129,7 +126,7 @@ type report struct {
 }
 
 // NewFleet creates an empty Fleet.
-func NewFleet(t *topo.Topo, agents AgentDialer, log *slog.Logger) *Fleet {
+func NewFleet(t *topo.Topo, agents Agents, log *slog.Logger) *Fleet {
 	return &Fleet{
 		topo: t, agents: agents, log: log,
 		keyspaces: make(map[string]*topo.KeyspaceView), reports: make(map[string]report), listed: make(chan struct{}),
@@ -191,21 +188,18 @@ func sameAgent(a, b *topov1.Tablet) bool {
 // watchAgent reads an agent's status stream and reconnects with backoff until ctx is done.
 func (f *Fleet) watchAgent(ctx context.Context, t *topov1.Tablet) {
 	defer f.forget(t.GetAlias())
-	delay := minRetryDelay
-	for ctx.Err() == nil {
+	backoff := retry.Backoff{Min: minRetryDelay, Max: maxRetryDelay}
+	for attempt := 1; ctx.Err() == nil; attempt++ {
 		received, err := f.readStream(ctx, t)
 		if ctx.Err() != nil {
 			return
 		}
 		f.markUnreachable(t, err)
 		if received {
-			delay = minRetryDelay
+			attempt = 1
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(delay + rand.N(delay/2)): // jitter spreads out reconnects
-		}
-		delay = min(2*delay, maxRetryDelay)
+		delay := backoff.Delay(attempt)
+		_ = retry.Sleep(ctx, delay+rand.N(delay/2)) // jitter spreads out reconnects
 	}
 }
 

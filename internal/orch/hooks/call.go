@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/version"
 )
 
@@ -28,6 +29,7 @@ const (
 	// A failed webhook is retried after 1, 2 and 4 seconds.
 	maxAttempts       = 4
 	initialRetryDelay = time.Second
+	maxRetryDelay     = 4 * time.Second
 	// maxOutputBytes limits how much of a command's output or an HTTP response is read.
 	maxOutputBytes = 4096
 	// outputWaitDelay limits the wait for output after a command has exited. Its children may keep
@@ -54,16 +56,15 @@ func (c *caller) deliver(ctx context.Context, e Event) error {
 	if c.URL != "" {
 		limit = maxAttempts
 	}
-	for n, delay := 1, initialRetryDelay; ; n, delay = n+1, 2*delay {
+	backoff := retry.Backoff{Min: initialRetryDelay, Max: maxRetryDelay}
+	for n := 1; ; n++ {
 		err := c.attemptWithTimeout(ctx, e)
 		permanent, veto := new(permanentError), new(vetoError)
 		if err == nil || n == limit || errors.As(err, &permanent) || errors.As(err, &veto) {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, backoff.Delay(n)) != nil {
 			return fmt.Errorf("canceled before retry: %w", err)
-		case <-time.After(delay):
 		}
 	}
 }

@@ -22,12 +22,14 @@ import (
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // Names of workflow facts in the journal.
 const (
 	// factUnneeded is set if the finding has cleared, so that the remaining steps are skipped.
-	factUnneeded = "needless"
+	factUnneeded = "unneeded"
 	// factType is the tablet's original type. factDonor is the most recent donor.
 	factType  = "type_before"
 	factDonor = "donor"
@@ -341,27 +343,27 @@ func copyData(ctx context.Context, a *attempt) error {
 // retried.
 func (a *attempt) waitForClone(ctx context.Context, cond func(*tabletv1.CloneStatus) (bool, error)) error {
 	agent := a.shard.Agent(a.alias())
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	for {
+	var last error
+	ctxErr := retry.Poll(ctx, pollInterval, func() (bool, error) {
 		pollCtx, cancel := context.WithTimeout(ctx, discovery.StatusTimeout)
-		resp, last := agent.GetFullStatus(pollCtx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+		resp, err := agent.GetFullStatus(pollCtx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 		cancel()
-		if last == nil {
+		if last = err; err == nil {
 			st := cloneWithID(resp.Msg.GetStatus(), a.work.ID())
 			done, err := cond(st)
 			if done || err != nil {
-				return err
+				last = err
+				return true, nil
 			}
 			last = fmt.Errorf("the clone is in phase %v with %d of about %d bytes copied: %s",
 				st.GetPhase(), st.GetBytes(), st.GetTotalBytes(), st.GetError())
 		}
-		select {
-		case <-ctx.Done():
-			return errors.Join(ctx.Err(), last)
-		case <-tick.C:
-		}
+		return false, nil
+	})
+	if ctxErr != nil {
+		return errors.Join(ctxErr, last)
 	}
+	return last
 }
 
 // abandon cancels and removes the clone. An unreachable agent cleans up when the next clone starts.
@@ -548,7 +550,7 @@ func (a *attempt) stuckReason(ctx context.Context) string {
 	for _, f := range asReplica.findings() {
 		switch f.Code {
 		case analysis.ErrantTransactions, analysis.ReplicaDiverged, analysis.ReplicaNeedsCopy, analysis.ReplicaFailing:
-			if f.Status != analysis.Unclear {
+			if f.Status != analysis.Unknown {
 				return fmt.Sprintf("the cloned tablet cannot replicate from the primary (%s: %s); if the "+
 					"orchestrator does not reclone it, run \"pelorus tablet clone %s\"", f.Code,
 					f.Description, a.alias())

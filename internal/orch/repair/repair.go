@@ -25,6 +25,8 @@ import (
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -168,7 +170,7 @@ func (k kind) do(ctx context.Context, w *run.Work) error {
 	case f == nil:
 		w.Note(r.tablet, "the finding has cleared; nothing to do")
 		return nil
-	case f.Status != analysis.Repair && !(f.Status == analysis.Unclear && k.ignoresPrimary && r.agentUnreachable()):
+	case f.Status != analysis.Repair && !(f.Status == analysis.Unknown && k.ignoresPrimary && r.agentUnreachable()):
 		return fmt.Errorf("%s: %s: %s", f.Code, f.Status, f.Reason)
 	}
 	r.code = f.Code
@@ -191,19 +193,15 @@ func (r *attempt) applyAndVerify(ctx context.Context) error {
 	if actErr != nil && (ctx.Err() != nil || isPermanent(actErr)) {
 		return errors.Join(cause(ctx), actErr)
 	}
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
-	for {
-		last := r.checkCleared(ctx)
-		if last == nil || run.IsPermanent(last) {
-			return last
-		}
-		select {
-		case <-ctx.Done():
-			return errors.Join(cause(ctx), actErr, last)
-		case <-tick.C:
-		}
+	var last error
+	ctxErr := retry.Poll(ctx, pollInterval, func() (bool, error) {
+		last = r.checkCleared(ctx)
+		return last == nil || run.IsPermanent(last), nil
+	})
+	if ctxErr != nil {
+		return errors.Join(cause(ctx), actErr, last)
 	}
+	return last
 }
 
 // isPermanent reports whether err means that the action was rejected and will have no effect.

@@ -26,6 +26,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -277,7 +279,8 @@ func (j *job) promote(ctx context.Context, w *run.Work, shard *discovery.Shard, 
 					// Waiting would delay the next failover.
 					return fmt.Errorf("the new primary's server and agent refuse connections: %w", err)
 				}
-				if err == nil || connect.CodeOf(err) == connect.CodeFailedPrecondition || !sleep(ctx, retryDelay) {
+				if err == nil || connect.CodeOf(err) == connect.CodeFailedPrecondition ||
+					retry.Sleep(ctx, retryDelay) != nil {
 					return err
 				}
 			}

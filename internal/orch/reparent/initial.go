@@ -7,13 +7,14 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
 // factReplicas lists the tablets to point at the first primary. With force, tablets at a different
 // position are left out.
-const factReplicas = "followers"
+const factReplicas = "replicas"
 
 // factTerm is the first term, if that is not 1. The agents may have stored terms from a topology
 // that was lost.
@@ -48,7 +49,7 @@ func (j *job) chooseInitial(ctx context.Context, w *run.Work) error {
 	for end := time.Now().Add(setupTimeout); ; {
 		shard.Poll(ctx, discovery.StatusTimeout)
 		plan, err = recovery.PlanInitial(shard.Shard, j.spec.GetNewPrimary(), j.spec.GetForce())
-		if !errcode.Has(err, errcode.EvidenceMissing) || time.Now().After(end) || !sleep(ctx, retryDelay) {
+		if !errcode.Has(err, errcode.EvidenceMissing) || time.Now().After(end) || retry.Sleep(ctx, retryDelay) != nil {
 			break
 		}
 	}

@@ -204,16 +204,16 @@ const (
 	factReceived = "received"
 	// factPromotionPosition is the position at which the new term starts. It is absent for an
 	// initial reparent.
-	factPromotionPosition = "inherits"
+	factPromotionPosition = "promotion_position"
 	// factLease is the revision of the old lease that the record swap requires. It is absent if the
 	// swap does not depend on the lease.
 	factLease = "lease_revision"
 	// factIdleSessions is the encoded topov1.HandOver of a planned reparent. It is absent if no
 	// idle sessions are known.
-	factIdleSessions = "switchover"
+	factIdleSessions = "idle_sessions"
 	// factFencedAt is when a writable old primary was fenced remotely, fully or partially. It is
 	// absent otherwise.
-	factFencedAt = "closed_at"
+	factFencedAt = "fenced_at"
 )
 
 // recordPlan stores the selected candidate and the plan's notes in the journal.
@@ -244,16 +244,4 @@ func (j *job) successorAndShard(ctx context.Context, w *run.Work) (next string, 
 	}
 	shard, err = j.records(ctx)
 	return next, shard, err
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -28,6 +28,8 @@ import (
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 const (
@@ -362,7 +364,7 @@ func (r *revocation) watchLease(ctx context.Context) {
 func (r *revocation) revokedLeaseValidity(ctx context.Context) time.Duration {
 	for {
 		validFor, err := r.Topo.RevokedLeaseTTL(ctx, r.spec.GetKeyspace(), r.spec.GetShard(), r.spec.GetTerm())
-		if err == nil || !sleep(ctx, retryDelay) {
+		if err == nil || retry.Sleep(ctx, retryDelay) != nil {
 			return validFor
 		}
 	}
@@ -441,7 +443,7 @@ func (r *revocation) probeHost(ctx context.Context) (silent bool, update func())
 // watchHandshake detects an old primary's server that was paused or partitioned during probeHost
 // and returns before the lease expires.
 func (r *revocation) watchHandshake(ctx context.Context) {
-	for sleep(ctx, retryDelay) {
+	for retry.Sleep(ctx, retryDelay) == nil {
 		bounded, cancel := context.WithTimeout(ctx, dialTimeout)
 		alive := r.SendsHandshake(bounded, address(r.primary, r.primary.GetMysqlPort()))
 		cancel()
@@ -481,7 +483,7 @@ func (r *revocation) fence(ctx context.Context) {
 				r.termEnd.Dead, r.leaseRevision = true, revision
 			}
 		})
-		if result == fenced || result == processesDown || !sleep(ctx, retryDelay) {
+		if result == fenced || result == processesDown || retry.Sleep(ctx, retryDelay) != nil {
 			return
 		}
 	}

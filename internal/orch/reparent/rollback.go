@@ -13,6 +13,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // rollbackTimeout limits the retries against unresponsive agents during a rollback. The shard is
@@ -82,7 +84,7 @@ func (j *job) rollBackTablets(ctx context.Context, w *run.Work, shard *discovery
 					!connect.IsWireError(err) {
 					err = j.unfence(ctx, w, shard, at)
 				}
-				if err == nil || !sleep(ctx, retryDelay) {
+				if err == nil || retry.Sleep(ctx, retryDelay) != nil {
 					return err
 				}
 			}

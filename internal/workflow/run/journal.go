@@ -14,6 +14,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // Retention limits for finished workflows. A recovery record takes about 5 KB, so a thousand take
@@ -130,11 +132,9 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 			}
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, topoRetryDelay) != nil {
 			return fmt.Errorf("cannot determine whether workflow %s was created: %w (%w)",
 				w.GetId(), context.Cause(ctx), err)
-		case <-time.After(topoRetryDelay):
 		}
 	}
 }
@@ -205,10 +205,8 @@ func (j *Journal) finalRecord(ctx context.Context, w *workflowv1.Workflow) (*wor
 			return nil, fmt.Errorf("workflow %s has finished and its record has been pruned: %w",
 				w.GetId(), topo.ErrNotFound)
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, topoRetryDelay) != nil {
 			return nil, fmt.Errorf("%w (%w)", context.Cause(ctx), err)
-		case <-time.After(topoRetryDelay):
 		}
 	}
 }
@@ -280,10 +278,8 @@ func (j *Journal) resolveFailedWrite(
 	}
 	for {
 		if ambiguous {
-			select {
-			case <-ctx.Done():
+			if retry.Sleep(ctx, topoRetryDelay) != nil {
 				return at, false, fmt.Errorf("%w (%w)", context.Cause(ctx), failure)
-			case <-time.After(topoRetryDelay):
 			}
 		}
 		w, rev, err := j.topo.Workflow(ctx, at.Record.GetId())
@@ -332,6 +328,6 @@ func (j *Journal) Prune(ctx context.Context) error {
 	if keep == len(ended) {
 		return nil
 	}
-	j.log.Info("pruning old workflows", "forgotten", len(ended)-keep, "kept", keep)
+	j.log.Info("pruning old workflows", "pruned", len(ended)-keep, "kept", keep)
 	return j.topo.DeleteFinishedWorkflows(ctx, ended[keep:])
 }

@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // OlderBinaries returns the server binaries of other MySQL and MariaDB releases, from the
@@ -99,10 +101,8 @@ func StartExternal(t testing.TB, binary string) (addr string) {
 			c.Close()
 			return addr
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			fail(err)
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }
