@@ -53,7 +53,7 @@ func (j *Job) completeSteps() []run.Step {
 	}
 	return append(steps, run.Step{
 		Step: workflow.Step{
-			Name: "forget", Changes: "removes the streams and their positions",
+			Name: "remove movement", Changes: "removes the streams and their positions",
 			NoReturn: "the old shards lack the writes made since reverse replication stopped",
 		},
 		Do: j.removeStreamsAndMovement, Done: j.movementRemoved,
@@ -167,7 +167,7 @@ func (j *Job) cancelSteps(keepData bool) []run.Step {
 		})
 	}
 	return append(steps, run.Step{
-		Step: workflow.Step{Name: "forget", Changes: "removes the movement from the topology"},
+		Step: workflow.Step{Name: "remove movement", Changes: "removes the movement from the topology"},
 		Do:   j.finishMovement,
 	})
 }

@@ -232,9 +232,9 @@ func rowTextsByKey(rows []move.Row) map[string]string {
 	return out
 }
 
-// ResolveConflicts recopies all rows with conflict keys to a target. Writes on the sources must be
+// resolveConflicts recopies all rows with conflict keys to a target. Writes on the sources must be
 // stopped and the streams caught up. It calls open only if there are conflict keys.
-func ResolveConflicts(
+func resolveConflicts(
 	ctx context.Context, conn *client.Conn, m *reshardv1.Movement, at int,
 	open func(context.Context) (*Sessions, error),
 ) error {

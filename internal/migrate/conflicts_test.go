@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"google.golang.org/protobuf/proto"
@@ -117,8 +118,9 @@ const (
 )
 
 // TestResolveConflicts checks that ReduceConflicts clears the conflict keys of correct rows and
-// recopies the others. ResolveConflicts must fix the rest after writes have stopped.
+// recopies the others. resolveConflicts must fix the rest after writes have stopped.
 func TestResolveConflicts(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	const rows = 12_000 // more than a cutover allows or one statement updates
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -163,13 +165,13 @@ func TestResolveConflicts(t *testing.T) {
 			b.catchUpWithConflicts(all + " WHERE u <= 4")
 			b.run(to, "UPDATE shop.item SET u = -1 WHERE u = 1", "UPDATE shop.item SET u = 1 WHERE u = 2",
 				"UPDATE shop.item SET u = 2 WHERE u = -1", "DELETE FROM shop.item WHERE u = 3")
-			if err := ResolveConflicts(t.Context(), to, b.Movement, 0, func(context.Context) (*Sessions, error) {
+			if err := resolveConflicts(t.Context(), to, b.Movement, 0, func(context.Context) (*Sessions, error) {
 				return b.Sessions, nil
 			}); err != nil {
 				t.Fatal(err)
 			}
 			if got := b.read(b.reader, checksumQuery); got != want {
-				t.Errorf("after ResolveConflicts the target has %s, want %s", got, want)
+				t.Errorf("after resolveConflicts the target has %s, want %s", got, want)
 			}
 		})
 	}

@@ -29,7 +29,7 @@ import (
 
 // factCreated and factPreexisting, followed by a target shard name, list the tables that the
 // workflow created there and those that already existed and were empty.
-const factCreated, factPreexisting = "made ", "found "
+const factCreated, factPreexisting = "created ", "preexisting "
 
 // createSteps returns the steps that start moving rows.
 func (j *Job) createSteps() []run.Step {
@@ -42,10 +42,10 @@ func (j *Job) createSteps() []run.Step {
 		},
 		{
 			Step: workflow.Step{
-				Name: "announce", Changes: "registers the movement in the topology, with its streams stopped",
+				Name: "register movement", Changes: "registers the movement in the topology, with its streams stopped",
 				Tries: maxStepAttempts,
 			},
-			Do: j.announce, Undo: j.finishMovement,
+			Do: j.registerMovement, Undo: j.finishMovement,
 		},
 		{
 			Step: workflow.Step{
@@ -78,9 +78,9 @@ func (j *Job) check(ctx context.Context, _ *run.Work) error {
 	return j.checkDDLPolicy(ctx, m, m.GetOnDdl())
 }
 
-// announce stores the movement in the topology before any stream exists, so that its streams never
-// look orphaned.
-func (j *Job) announce(ctx context.Context, w *run.Work) error {
+// registerMovement stores the movement in the topology before any stream exists, so that its
+// streams never look orphaned.
+func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 	m, err := j.Switcher.Plan(ctx)
 	if err != nil {
 		return err
@@ -259,7 +259,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 					return fmt.Errorf("create table %s: %w", name, err)
 				}
 				// The server chooses which keys to hash, and it may be older than the source.
-				if err := CheckHashedKeys(ctx, conn, m.GetTargets()[at].GetDatabase(), []string{name}); err != nil {
+				if err := checkHashedKeys(ctx, conn, m.GetTargets()[at].GetDatabase(), []string{name}); err != nil {
 					return err
 				}
 			}

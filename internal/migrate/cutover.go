@@ -22,13 +22,13 @@ import (
 // Keys of the facts that a cutover records. Keys that end in a space are followed by a shard name.
 const (
 	// factGeneration is the stream generation before the cutover.
-	factGeneration = "leg"
+	factGeneration = "generation"
 	// factEnd is the final position of a source after writes stopped. factStart is the position of
 	// a target before it took its first write.
 	factEnd, factStart = "end ", "start "
 	// factReverseAbandoned records that the operator gave up on reverse replication to the
 	// previously serving shards.
-	factReverseAbandoned = "no way back"
+	factReverseAbandoned = "reverse_abandoned"
 )
 
 const (
@@ -76,8 +76,9 @@ func (j *Job) cutoverSteps() []run.Step {
 		},
 		run.Step{
 			Step: workflow.Step{
-				Name: "close", Changes: "stops writes on the serving shards; gateways buffer statements", Urgent: true,
-				Tries: stopWritesAttempts,
+				Name: "stop writes", Changes: "stops writes on the serving shards; gateways buffer statements",
+				Urgent: true,
+				Tries:  stopWritesAttempts,
 			},
 			Do: j.stopWrites, Undo: j.undoStopWrites, Locks: locks,
 			Timeout: stopWritesTimeout + time.Duration(len(locks))*PerShardTimeout,
@@ -91,14 +92,17 @@ func (j *Job) cutoverSteps() []run.Step {
 		},
 		run.Step{
 			Step: workflow.Step{
-				Name: "swap", Changes: "switches traffic to the new shards in one topology transaction", Urgent: true,
+				Name: "switch writes", Changes: "switches traffic to the new shards in one topology transaction",
+				Urgent:   true,
 				NoReturn: "applications already write to the new shards; reverse traffic instead",
 			},
-			Do: j.swap, Done: j.swapped, Write: j.swapChange, Locks: locks,
+			Do: j.switchWrites, Done: j.writesSwitched, Write: j.cutoverChange, Locks: locks,
 		},
 		run.Step{
-			Step: workflow.Step{Name: "open", Changes: "enables application writes on the new shards", Urgent: true},
-			Do:   j.waitWritable,
+			Step: workflow.Step{
+				Name: "allow writes", Changes: "enables application writes on the new shards", Urgent: true,
+			},
+			Do: j.waitWritable,
 		},
 		run.Step{
 			Step: workflow.Step{
@@ -200,10 +204,10 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 	}
 	return j.Each(ctx, w, m.GetTargets(), "apply the remaining changes",
 		func(ctx context.Context, at int, p *Primary, conn *client.Conn) error {
-			if err := WaitForStreams(ctx, conn, m, into[at], ends); err != nil {
+			if err := waitForStreams(ctx, conn, m, into[at], ends); err != nil {
 				return err
 			}
-			if err := ResolveConflicts(ctx, conn, m, at, func(ctx context.Context) (*Sessions, error) {
+			if err := resolveConflicts(ctx, conn, m, at, func(ctx context.Context) (*Sessions, error) {
 				return j.openSessions(ctx, m, false)
 			}); err != nil {
 				return err
@@ -216,8 +220,8 @@ func (j *Job) catchUp(ctx context.Context, w *run.Work) error {
 		})
 }
 
-// swap commits the cutover in the topology.
-func (j *Job) swap(ctx context.Context, w *run.Work) error {
+// switchWrites commits the cutover in the topology.
+func (j *Job) switchWrites(ctx context.Context, w *run.Work) error {
 	if !w.Dry() && (w.Attempt() > 1 || !j.writesStopped()) { // writes may have been resumed in the meantime
 		if err := j.stopWrites(ctx, w); err != nil {
 			return err
@@ -226,7 +230,7 @@ func (j *Job) swap(ctx context.Context, w *run.Work) error {
 			return err
 		}
 	}
-	change, err := j.swapChange(ctx, w)
+	change, err := j.cutoverChange(ctx, w)
 	if err != nil {
 		return err
 	}
@@ -236,8 +240,9 @@ func (j *Job) swap(ctx context.Context, w *run.Work) error {
 	})
 }
 
-// swapChange returns one topology transaction that changes the routing and reverses the movement.
-func (j *Job) swapChange(ctx context.Context, w *run.Work) (topo.Change, error) {
+// cutoverChange returns one topology transaction that changes the routing and reverses the
+// movement.
+func (j *Job) cutoverChange(ctx context.Context, w *run.Work) (topo.Change, error) {
 	m, rev, err := j.Movement(ctx)
 	switch {
 	case err != nil:
@@ -261,8 +266,8 @@ func (j *Job) swapChange(ctx context.Context, w *run.Work) (topo.Change, error) 
 	return out, err
 }
 
-// swapped reports whether the cutover has been committed.
-func (j *Job) swapped(ctx context.Context, w *run.Work) fact.Truth {
+// writesSwitched reports whether the cutover has been committed.
+func (j *Job) writesSwitched(ctx context.Context, w *run.Work) fact.Truth {
 	m, _, err := j.Movement(ctx)
 	before, known := w.Facts().Number(factGeneration)
 	if err != nil || m == nil || !known {

@@ -155,14 +155,14 @@ func shardPath(keyspace, shard string) string { return keyspace + "/" + shard }
 // on its server.
 type Action func(ctx context.Context, at int, p *Primary, conn *client.Conn) error
 
-// UnreachableError indicates that a shard has no reachable primary.
-type UnreachableError struct{ error }
+// unreachableError indicates that a shard has no reachable primary.
+type unreachableError struct{ error }
 
 // Unwrap returns the reason.
-func (e *UnreachableError) Unwrap() error { return e.error }
+func (e *unreachableError) Unwrap() error { return e.error }
 
 // Each runs fn on the primaries of the given shards concurrently. An unreachable primary causes an
-// UnreachableError.
+// unreachableError.
 func (j *Job) Each(ctx context.Context, w *run.Work, shards []*reshardv1.MovementEnd, detail string, fn Action) error {
 	return w.Each(ctx, ShardNames(shards), run.Quorum{}, detail, func(ctx context.Context, shard string) error {
 		at := slices.IndexFunc(shards, func(e *reshardv1.MovementEnd) bool { return e.GetShard() == shard })
@@ -179,20 +179,20 @@ func (j *Job) onPrimary(
 	case errcode.Has(err, errcode.RecordMissing):
 		return err
 	case errcode.Has(err, errcode.NoPrimary), errors.Is(err, topo.ErrNotFound):
-		return &UnreachableError{err}
+		return &unreachableError{err}
 	case err != nil:
 		return err
 	}
 	conn, err := Dial(ctx, p.Tablet, j.Login)
 	if err != nil {
-		return &UnreachableError{fmt.Errorf("connect to the server of %s: %w", p.Tablet.GetAlias(), err)}
+		return &unreachableError{fmt.Errorf("connect to the server of %s: %w", p.Tablet.GetAlias(), err)}
 	}
 	defer conn.Close()
 	return fn(p, conn)
 }
 
 // factUnreachable lists the shards that were unreachable during a cleanup step.
-const factUnreachable = "owed"
+const factUnreachable = "unreachable"
 
 // Cleanup is like Each for actions that remove objects. With --force-unreachable it skips
 // unreachable shards, and finishMovement records a pending cleanup for their agents. It ignores
@@ -216,7 +216,7 @@ func (j *Job) Cleanup(
 	err = w.Each(ctx, ShardNames(remaining), run.Quorum{}, detail, func(ctx context.Context, shard string) error {
 		at := indexes[shard]
 		err := j.onPrimary(ctx, shards[at], func(p *Primary, conn *client.Conn) error { return fn(ctx, at, p, conn) })
-		_, unreachable := errors.AsType[*UnreachableError](err)
+		_, unreachable := errors.AsType[*unreachableError](err)
 		switch {
 		case errcode.Has(err, errcode.RecordMissing):
 			return nil

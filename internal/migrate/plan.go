@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize"
+
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -160,8 +162,8 @@ func checkDiskSpace(used uint64, factor float64, free []*uint64) error {
 		return nil
 	}
 	return run.Permanent(errcode.New(errcode.RefusedByState,
-		fmt.Sprintf("not enough disk space: the rows use %d MB on the source shards, so the target shards need %d "+
-			"MB, but they have %d MB free", used>>20, needed>>20, sum>>20)))
+		fmt.Sprintf("not enough disk space: the rows use %s on the source shards, so the target shards need %s, "+
+			"but they have %s free", humanize.IBytes(used), humanize.IBytes(needed), humanize.IBytes(sum))))
 }
 
 // VSchemaDocument returns the uncompiled vschema of a keyspace, or an empty one if it has none.
@@ -296,10 +298,14 @@ func (j *Job) checkVindexesUnchanged(ctx context.Context, m *reshardv1.Movement)
 				if err == nil && proto.Equal(current, side.planned) {
 					continue
 				}
+				cause := ""
+				if err != nil {
+					cause = fmt.Sprintf(" (%v)", err)
+				}
 				return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-					"the vschema of %s has changed since %s started, and rows of table %s now belong elsewhere; "+
-						"restore the vindex, or cancel and recreate the workflow (%v)", side.keyspace, j.ID,
-					t.Name, err)))
+					"the vschema of %s has changed since %s started, and rows of table %s now belong elsewhere%s; "+
+						"restore the vindex, or cancel and recreate the workflow",
+					side.keyspace, j.ID, t.Name, cause)))
 			}
 		}
 		return nil

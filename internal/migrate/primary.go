@@ -56,9 +56,9 @@ func FindPrimary(ctx context.Context, t *topo.Topo, keyspace, shard string) (*Pr
 	return &Primary{Shard: rec, Tablet: tablet, Revision: rev}, nil
 }
 
-// ErrReadOnly indicates that a primary is read-only. It may have been demoted, in which case its
+// errReadOnly indicates that a primary is read-only. It may have been demoted, in which case its
 // position is stale.
-var ErrReadOnly = errors.New("the primary is read-only")
+var errReadOnly = errors.New("the primary is read-only")
 
 // ServerState returns the flavor and state of a server.
 func ServerState(ctx context.Context, conn *client.Conn) (*flavor.Flavor, flavor.State, error) {
@@ -80,14 +80,14 @@ func ServerState(ctx context.Context, conn *client.Conn) (*flavor.Flavor, flavor
 }
 
 // ExecutedPosition returns the executed GTID position of a server. If requireWritable is true, it
-// returns ErrReadOnly for a read-only server.
+// returns errReadOnly for a read-only server.
 func ExecutedPosition(ctx context.Context, conn *client.Conn, requireWritable bool) (gtid.Position, error) {
 	fl, st, err := ServerState(ctx, conn)
 	switch {
 	case err != nil:
 		return gtid.Position{}, err
 	case requireWritable && st.ReadOnly != nil && *st.ReadOnly:
-		return gtid.Position{}, ErrReadOnly
+		return gtid.Position{}, errReadOnly
 	case st.Executed == nil:
 		return gtid.Position{}, errcode.New(errcode.EvidenceMissing, "which GTID position the server has executed")
 	}

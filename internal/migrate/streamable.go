@@ -102,7 +102,7 @@ func CheckStreamable(ctx context.Context, conn *client.Conn, database string, ta
 		"table_schema = "+schemaLiteral+tableFilterSQL("table_name", tables)); err != nil {
 		return err
 	}
-	if err := CheckHashedKeys(ctx, conn, database, tables); err != nil {
+	if err := checkHashedKeys(ctx, conn, database, tables); err != nil {
 		return err
 	}
 	if err := checkSequenceDefaults(ctx, conn,
@@ -193,10 +193,10 @@ func checkPeriodKeys(ctx context.Context, conn *client.Conn, database, where str
 	return nil
 }
 
-// CheckHashedKeys rejects tables with a hashed unique key on MariaDB versions whose REPLACE
+// checkHashedKeys rejects tables with a hashed unique key on MariaDB versions whose REPLACE
 // mishandles such keys. It checks the whole database if tables is empty. Sources must pass too,
 // because reverse replication writes to them.
-func CheckHashedKeys(ctx context.Context, conn *client.Conn, database string, tables []string) error {
+func checkHashedKeys(ctx context.Context, conn *client.Conn, database string, tables []string) error {
 	fl, _, err := flavor.Detect(conn.ServerVersion())
 	if err != nil || !fl.IsMariaDB() || fl.Has(flavor.ReplacesHashed) {
 		return err

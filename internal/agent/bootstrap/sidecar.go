@@ -93,7 +93,7 @@ func SidecarTables() []Table {
 			},
 		},
 		{ // conflict keys: rows that several streams wrote inconsistently
-			Name: "doubt", Primary: []string{"stream", "id"},
+			Name: "conflict_key", Primary: []string{"stream", "id"},
 			Columns: []Column{
 				{"stream", "varbinary(190) NOT NULL"}, {"id", "binary(32) NOT NULL"},
 				{"old", "tinyint NOT NULL DEFAULT 0"}, {"what", "longblob NOT NULL"},

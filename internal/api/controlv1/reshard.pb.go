@@ -769,8 +769,8 @@ func (x *FindOrphansResponse) GetUnknown() []string {
 // Orphan is an orphan: an object that no workflow owns any longer.
 type Orphan struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// kind is "movement", "debt" (pending cleanup), "stream", "blocked_table" (write block), "door"
-	// (account lock), "kept_tables" or "routing_rule".
+	// kind is "movement", "pending_cleanup", "stream", "blocked_table" (write block), "account_lock",
+	// "kept_tables" or "routing_rule".
 	Kind *string `protobuf:"bytes,1,opt,name=kind" json:"kind,omitempty"`
 	// location is KEYSPACE/SHARD, or the topology.
 	Location    *string `protobuf:"bytes,2,opt,name=location" json:"location,omitempty"`

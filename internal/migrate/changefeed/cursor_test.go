@@ -2,13 +2,13 @@ package changefeed
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -20,8 +20,8 @@ func TestSuccessors(t *testing.T) {
 		{"-"}, {"-80", "80-"}, {"-55", "55-aa", "aa-"}, {"-33", "33-66", "66-99", "99-cc", "cc-"},
 		{"-40", "40-c0", "c0-"},
 	}
-	for seed := range uint64(300) {
-		random := rand.New(rand.NewPCG(seed, 0))
+	for round := range 300 {
+		random := testenv.Rand(t, round)
 		var history [][]*changev1.ShardPosition
 		for last := -1; len(history) < 5; {
 			last = (last + 1 + random.IntN(len(layouts)-1)) % len(layouts)
@@ -34,7 +34,7 @@ func TestSuccessors(t *testing.T) {
 			}
 			history = append(history, shards)
 		}
-		keys, _ := vindex.ParseShardName([]string{"-", "60-90"}[seed%2])
+		keys, _ := vindex.ParseShardName([]string{"-", "60-90"}[round%2])
 		c := &cursor{Cursor: &changev1.Cursor{KeyRange: proto.String(keys.Name())}}
 		for _, s := range history[0] {
 			if keyRangeOf(s).Intersects(keys) {
@@ -74,7 +74,7 @@ func TestSuccessors(t *testing.T) {
 		}
 		for key, periods := range read {
 			if keys.Contains([]byte{byte(key)}) && fmt.Sprint(periods) != "[0 1 2 3 4]" {
-				t.Fatalf("seed %d: key %02x was read in periods %v", seed, key, periods)
+				t.Fatalf("round %d: key %02x was read in periods %v", round, key, periods)
 			}
 		}
 	}

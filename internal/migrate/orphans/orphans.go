@@ -32,10 +32,10 @@ import (
 const (
 	// Movement is a movement without a workflow. PendingCleanup is work left to an agent. Stream is
 	// a stream without a movement.
-	Movement, PendingCleanup, Stream = "movement", "debt", "stream"
+	Movement, PendingCleanup, Stream = "movement", "pending_cleanup", "stream"
 	// BlockedTable is a table with a stale write block. AccountLock is a serving shard whose
 	// application account is locked, or a non-serving shard whose account is unlocked.
-	BlockedTable, AccountLock = "blocked_table", "door"
+	BlockedTable, AccountLock = "blocked_table", "account_lock"
 	// KeptTables are tables that no application query can reach and that no workflow owns.
 	KeptTables = "kept_tables"
 	// Rule is a routing rule that points to a missing table.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -19,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -167,17 +167,17 @@ func TestExactlyOnce(t *testing.T) {
 			defer stop()
 			var wg sync.WaitGroup
 			defer wg.Wait()
-			for range 3 {
-				c := dial(t, b.source)
+			for writer := range 3 {
+				c, rnd := dial(t, b.source), testenv.Rand(t, "writer", writer)
 				wg.Go(func() {
 					for ctx.Err() == nil {
-						id, u := rand.IntN(300), rand.IntN(300)
+						id, u := rnd.IntN(300), rnd.IntN(300)
 						_, err := c.Exec(t.Context(), []string{
-							fmt.Sprintf("REPLACE INTO shop.item VALUES (%d, %d, 'né %d')", id, u, rand.IntN(1000)),
+							fmt.Sprintf("REPLACE INTO shop.item VALUES (%d, %d, 'né %d')", id, u, rnd.IntN(1000)),
 							fmt.Sprintf("UPDATE IGNORE shop.item SET u = %d WHERE id = %d", u, id),
 							fmt.Sprintf("DELETE FROM shop.item WHERE u = %d", u),
 							fmt.Sprintf("UPDATE IGNORE shop.item SET id = %d WHERE u = %d", id, u),
-						}[rand.IntN(4)])
+						}[rnd.IntN(4)])
 						if err != nil && !isContention(err) {
 							t.Errorf("write: %v", err)
 							return
@@ -197,7 +197,7 @@ func TestExactlyOnce(t *testing.T) {
 					}
 					break
 				}
-				left := 20 + rand.IntN(60)
+				left := 20 + testenv.Rand(t, "kill", epoch).IntN(60)
 				err := b.stream(t.Context(), conn, epoch, func() gtid.Position {
 					if left--; left == 0 {
 						if err := b.target.Kill(); err != nil {
@@ -293,6 +293,7 @@ func TestSuperseded(t *testing.T) {
 
 // TestPing checks that idle sessions stay alive while a write takes longer than wait_timeout.
 func TestPing(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	s := servers.Start(t, servers.MariaDB)
 	to, extraConn, other := dial(t, s), dial(t, s), dial(t, s)
 	run(t, to, "CREATE DATABASE shop", "CREATE TABLE shop.item (id INT PRIMARY KEY)", "CREATE DATABASE _pelorus",

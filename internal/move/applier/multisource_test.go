@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -93,8 +94,6 @@ func (s *sources) randomChange(r *rand.Rand) {
 // each other's unique values and change the case of their keys. Only rows with a conflict key may
 // be wrong afterward, and recopying them must fix all differences.
 func TestSeveralSources(t *testing.T) {
-	seed := uint64(rand.Uint32())
-	t.Logf("seed %d", seed)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			to := dial(t, servers.Start(t, flavor))
@@ -107,7 +106,7 @@ func TestSeveralSources(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			r := rand.New(rand.NewPCG(seed, 0))
+			r := testenv.Rand(t)
 			wrong, recopied := 0, 0
 			for round := range 100 {
 				s := &sources{table: tables[0].MultiSource([]string{"owner"}), rows: map[string]item{}}

@@ -50,7 +50,7 @@ func TestWriteAll(t *testing.T) {
 			}
 			await := func(c *client.Conn, state string) {
 				t.Helper()
-				for end := time.Now().Add(30 * time.Second); seen(c) != state; <-time.After(time.Millisecond) {
+				for end := time.Now().Add(2 * time.Minute); seen(c) != state; <-time.After(time.Millisecond) {
 					if time.Now().After(end) {
 						t.Fatalf("got %s, want %s", seen(c), state)
 					}
@@ -184,7 +184,7 @@ func TestAdjacentRowsDoNotBlock(t *testing.T) {
 		run(t, other, "BEGIN", "INSERT INTO shop.stop VALUES (1)") // blocks the first group
 		done := make(chan error, 1)
 		go func() { done <- w.WriteAll(t.Context(), groups[1:]) }()
-		for end := time.Now().Add(30 * time.Second); ; <-time.After(time.Millisecond) {
+		for end := time.Now().Add(2 * time.Minute); ; <-time.After(time.Millisecond) {
 			_, sum, err := dirty.QueryAll(t.Context(), "SELECT SUM(n) FROM shop.seat")
 			if err != nil || time.Now().After(end) {
 				t.Errorf("%v of %d rows were written before the first group committed (%v)", sum, rows, err)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strconv"
 	"strings"
 	"sync"
@@ -20,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -144,12 +144,12 @@ func (b *fixture) position() gtid.Position {
 
 // write changes both tables until ctx ends.
 func (b *fixture) write(ctx context.Context, wg *sync.WaitGroup) {
-	for range 3 {
-		c := b.dial(b.source)
+	for writer := range 3 {
+		c, rnd := b.dial(b.source), testenv.Rand(b.t, "writer", writer)
 		b.run(c, "USE shop")
 		wg.Go(func() {
 			for ctx.Err() == nil {
-				id, u := 1+rand.IntN(initialRows+100), 1+rand.IntN(initialRows+100)
+				id, u := 1+rnd.IntN(initialRows+100), 1+rnd.IntN(initialRows+100)
 				for _, q := range []string{
 					fmt.Sprintf("REPLACE INTO item (id, u, name) VALUES (%d, %d, 'new')", id, u),
 					fmt.Sprintf("UPDATE IGNORE item SET u = %d, price = 0.1 WHERE id = %d", u, id),
@@ -157,7 +157,7 @@ func (b *fixture) write(ctx context.Context, wg *sync.WaitGroup) {
 					fmt.Sprintf("UPDATE IGNORE item SET id = %d WHERE id = %d", id, u),
 					fmt.Sprintf("UPDATE IGNORE word SET word = 'WÖRD %d' WHERE word = 'wörd %d'", id, id),
 					fmt.Sprintf("REPLACE INTO word VALUES ('wörd %d', 42, NULL)", id),
-				}[rand.IntN(6):][:1] {
+				}[rnd.IntN(6):][:1] {
 					if _, err := c.Exec(b.t.Context(), q); err != nil && !strings.Contains(err.Error(), "1213") {
 						b.t.Errorf("%s: %v", q, err)
 						return
@@ -258,6 +258,7 @@ func TestSplit(t *testing.T) {
 // TestPreparedXAInOtherDatabase checks that the copier can resume between XA PREPARE and XA COMMIT
 // of a transaction in another database. A prepared transaction on a copied table must stop it.
 func TestPreparedXAInOtherDatabase(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
 			b := newFixture(t, flavorKind)
@@ -356,6 +357,7 @@ func TestAlterStopsCopy(t *testing.T) {
 // TestManyTargetsShareBinlogReader checks that the source's binlog is read once regardless of the
 // number of targets. Two servers host 64 key ranges.
 func TestManyTargetsShareBinlogReader(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	const targets = 64
 	b := newFixture(t, servers.MariaDB)
 	ranges, err := vindex.SplitEven(targets)
@@ -406,6 +408,7 @@ func TestManyTargetsShareBinlogReader(t *testing.T) {
 // TestLargeTransactions checks that transactions too large for memory are applied atomically,
 // during and after the copy phase.
 func TestLargeTransactions(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
 			b := newFixture(t, flavorKind)

@@ -3,16 +3,15 @@ package copier_test
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -43,7 +42,7 @@ var editCases = []struct {
 }
 
 // ballast makes its transaction large enough to count as a backlog.
-const ballast = "UPDATE ballast SET v = REPEAT(RAND(), 20000)"
+const ballast = "UPDATE ballast SET v = REPEAT(LEFT(SHA2(v, 256), 19), 20000)"
 
 // catchUp replicates all source changes and returns the number of UPDATE statements used.
 func (b *fixture) catchUp(epoch uint64) (updates int, tables []*move.Table) {
@@ -66,9 +65,7 @@ func (b *fixture) catchUp(epoch uint64) (updates int, tables []*move.Table) {
 func TestEdits(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
-			seed := uint64(time.Now().UnixNano())
-			t.Logf("seed %d", seed)
-			rnd, b, epoch := rand.New(rand.NewPCG(seed, 0)), newFixture(t, flavor), uint64(1)
+			rnd, b, epoch := testenv.Rand(t), newFixture(t, flavor), uint64(1)
 			var columns []string
 			for i, c := range editCases {
 				columns = append(columns, fmt.Sprintf("c%d %s", i, c.definition))

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"golang.org/x/sync/errgroup"
@@ -24,6 +25,7 @@ import (
 // stream may hold locks on one target while it waits for the other stream on the second target. No
 // server could detect that deadlock, and one stream would fail after innodb_lock_wait_timeout.
 func TestLargeTransactionsDoNotDeadlockAcrossTargets(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	b := newFixture(t, servers.MariaDB)
 	const each, definition = 60_000, "item (id BIGINT PRIMARY KEY, owner INT, u INT UNIQUE, n INT)"
 	for i, s := range b.targets {
@@ -102,6 +104,7 @@ func TestLargeTransactionsDoNotDeadlockAcrossTargets(t *testing.T) {
 // TestMergeKeepsPagesFull checks that rows interleaved with those of another source leave InnoDB
 // pages more than half full, with both LOAD DATA and statements.
 func TestMergeKeepsPagesFull(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		b := &fixture{t: t, source: s}
 		b.from = b.dial(s)

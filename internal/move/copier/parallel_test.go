@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"strings"
 	"sync"
@@ -16,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -117,6 +117,7 @@ func (b *fixture) queryString(c *client.Conn, query string) string {
 // TestManyTables checks that tables of all sizes are copied several at a time and each row once,
 // even if a chunk is truncated because its rows are large.
 func TestManyTables(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	b := newFixture(t, servers.MariaDB)
 	sizes, all := []int{0, 1, 255, 256, 257, 512, 9000, 0, 3}, 0
 	for len(sizes) < 60 {
@@ -147,10 +148,11 @@ func TestManyTables(t *testing.T) {
 // TestBacklog applies a backlog of transfers in parallel. The total balance on the target must be
 // correct at all times, including after interruptions.
 func TestBacklog(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			const accounts, transfers = 5000, 4000
-			b := newFixture(t, flavor)
+			b, rnd := newFixture(t, flavor), testenv.Rand(t)
 			b.runOnBoth("CREATE DATABASE wide", "CREATE TABLE wide.account (id INT PRIMARY KEY, money INT)",
 				"CREATE TABLE wide.seat (id INT PRIMARY KEY, u INT UNIQUE)")
 			b.run(b.from, fmt.Sprintf("INSERT INTO wide.account SELECT id, 0 FROM shop.item WHERE id <= %d", accounts))
@@ -171,12 +173,12 @@ func TestBacklog(t *testing.T) {
 			})
 			for epoch := uint64(2); epoch < 5; epoch++ {
 				for range transfers / 3 {
-					from, to := 1+rand.IntN(accounts/2), accounts-rand.IntN(20)
+					from, to := 1+rnd.IntN(accounts/2), accounts-rnd.IntN(20)
 					b.run(b.from, "BEGIN",
 						fmt.Sprintf(
 							"UPDATE wide.account SET money = money + IF(id = %d, 9, -1) WHERE id = %[1]d OR id "+
 								"BETWEEN %d AND %d", to, from, from+8),
-						fmt.Sprintf("REPLACE INTO wide.seat VALUES (%d, %d)", rand.IntN(300), rand.IntN(300)), "COMMIT")
+						fmt.Sprintf("REPLACE INTO wide.seat VALUES (%d, %d)", rnd.IntN(300), rnd.IntN(300)), "COMMIT")
 				}
 				b.copyWide(epoch, func(p copier.Progress) bool { return p.Changes > transfers })
 			}
@@ -240,6 +242,7 @@ func TestChunkBoundaries(t *testing.T) {
 // TestResumeAfterScanOrderChange checks that no row is missed if the key order changes during a
 // copy.
 func TestResumeAfterScanOrderChange(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	b := newFixture(t, servers.MariaDB)
 	b.runOnBoth("CREATE DATABASE wide", "CREATE TABLE wide.a (k INT, n INT, PRIMARY KEY (k, n))")
 	b.run(b.from, "INSERT INTO wide.a SELECT 1, id FROM shop.item")
@@ -256,6 +259,7 @@ func TestResumeAfterScanOrderChange(t *testing.T) {
 // TestDiverged checks that a source is rejected if it lacks transactions that the target received
 // from a previous primary. It also covers a GTID set of 100 KB.
 func TestDiverged(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	b := newFixture(t, servers.MySQL)
 	var old []string
 	for i := range 2500 {

@@ -2,13 +2,12 @@ package copier_test
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -16,6 +15,7 @@ import (
 // unique values, including values that are equal only under the collation. Whenever the copier is
 // interrupted, the target must match a past state of the source.
 func TestUniqueBacklog(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	definitions := []string{
 		"id INT PRIMARY KEY, u INT UNIQUE, w VARCHAR(20) UNIQUE, n INT",
 		"id INT, u INT, w VARCHAR(20) PRIMARY KEY, n INT",
@@ -25,9 +25,7 @@ func TestUniqueBacklog(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			const values, transactions = 3000, 150
-			seed := uint64(time.Now().UnixNano())
-			t.Logf("seed %d", seed)
-			rnd, b := rand.New(rand.NewPCG(seed, 0)), newFixture(t, flavor)
+			rnd, b := testenv.Rand(t), newFixture(t, flavor)
 			definitions := definitions
 			if flavor == servers.MariaDB {
 				definitions = append(slices.Clone(definitions),
@@ -108,6 +106,7 @@ func columnsOf(table string) string {
 // TestUpsertedValues checks that values arrive unchanged in a table with a second unique key, and
 // that the target sets no column itself.
 func TestUpsertedValues(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	type column struct {
 		definition string
 		values     []string

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -49,6 +50,7 @@ func TestFolds(t *testing.T) {
 // TestColumnBoundaries checks that the hash depends on which column holds a byte, even for the
 // separator byte.
 func TestColumnBoundaries(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	const left, right = "'x\x1fy', 'z'", "'x', 'y\x1fz'"
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {

@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/applier"
@@ -17,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -251,6 +250,7 @@ var keys = []struct {
 
 // TestKeys checks that a scan visits each row once, for all key types and chunk sizes.
 func TestKeys(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	const n = 300
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
@@ -353,6 +353,7 @@ func TestKeysMatchBinlog(t *testing.T) {
 // TestUnusualTables checks that tables without a key are compared as a whole, that invisible
 // indexes are not used, and that a missing table is an error.
 func TestUnusualTables(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
 			w := newFixture(t, flavorKind)
@@ -386,9 +387,7 @@ func TestUnusualTables(t *testing.T) {
 func TestBatches(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
-			seed := uint64(time.Now().UnixNano())
-			t.Logf("seed %d", seed)
-			rnd := rand.New(rand.NewPCG(seed, 0))
+			rnd := testenv.Rand(t)
 			w := newFixture(t, flavorKind)
 			w.runOnBoth("CREATE TABLE r (a INT, b VARCHAR(9) CHARACTER SET latin1, u INT UNIQUE, txt TEXT, twice INT "+
 				"AS (u * 2), PRIMARY KEY (a, b))",

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -79,6 +80,7 @@ func setOf(n int) string {
 // checks that the server examines few other rows to find, read, checksum or delete them. Otherwise
 // the copy time would be quadratic in the number of rows with the same key prefix.
 func TestScanOrder(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) { checkAllScans(t, s.Addr, s.Flavor) })
 	for _, binary := range servers.OlderBinaries() { // skip version-specific types
 		t.Run(binary, func(t *testing.T) { checkAllScans(t, servers.StartExternal(t, binary), "") })

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -27,6 +28,7 @@ func (b hookedSession) QueryAll(ctx context.Context, sql string) ([]wire.Column,
 // TestHotRows checks that rows that change on every read are verified if the target replicates
 // them, and unverified otherwise. A differing row next to them must be found in both cases.
 func TestHotRows(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newFixture(t, flavor)

@@ -2,9 +2,10 @@ package diff
 
 import (
 	"math"
-	"math/rand/v2"
 	"testing"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // TestChunkSizer checks that chunks of an idle table grow to the time limit. On a busy table few
@@ -25,7 +26,7 @@ func TestChunkSizer(t *testing.T) {
 		{"all rows change constantly", time.Microsecond, 1, initialChunkRows, initialChunkRows, 1},
 	} {
 		const chunks = 1000
-		rnd := rand.New(rand.NewPCG(1, 2))
+		rnd := testenv.Rand(t, c.name)
 		var s chunkSizer
 		rows, reread := 0, 0
 		for range chunks {

@@ -2,9 +2,10 @@ package throttle
 
 import (
 	"math"
-	"math/rand/v2"
 	"testing"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // simulate runs a copy against a workload with the given loaded and baseline rates. It returns the
@@ -71,7 +72,7 @@ func TestThrottlerDetectsNewLoad(t *testing.T) {
 // it down, even though short pauses sometimes measure a higher rate.
 func TestThrottlerIgnoresNoise(t *testing.T) {
 	const batch, perSecond = 300 * time.Millisecond, 200
-	rnd := rand.New(rand.NewPCG(1, 2))
+	rnd := testenv.Rand(t)
 	arrivals := func(d time.Duration) (n uint64) {
 		for at := rnd.ExpFloat64(); at < perSecond*d.Seconds(); at += rnd.ExpFloat64() {
 			n++

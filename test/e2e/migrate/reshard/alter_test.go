@@ -11,6 +11,7 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/migrate/orphans"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
@@ -33,6 +34,7 @@ func (w *workflowEnv) checkIndexes(shard string) error {
 // --keep-data must finish and add the originally planned indexes. An unreachable target gets them
 // when its agent returns.
 func TestCancelAfterConcurrentDDL(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, "shop")

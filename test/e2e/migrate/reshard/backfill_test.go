@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -85,7 +86,7 @@ func TestBackfill(t *testing.T) {
 				}
 			}
 			if out, err := fx.Try("backfill", "shop.by_name", "--wait"); err == nil ||
-				!strings.Contains(out+err.Error(), "used already") {
+				!strings.Contains(out+err.Error(), "already used for reads") {
 				t.Errorf("an active vindex was backfilled again: %s (%v)", out, err)
 			}
 		})
@@ -95,6 +96,7 @@ func TestBackfill(t *testing.T) {
 // TestBackfillWithConcurrentChanges changes primary keys, deletes rows and reparents a shard during
 // a backfill. Afterward, the lookup table must have an entry for each remaining row and no others.
 func TestBackfillWithConcurrentChanges(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			const rows = 20_000

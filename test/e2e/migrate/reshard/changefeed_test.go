@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
 
@@ -75,7 +76,7 @@ func (m *mirror) start() {
 	go func() {
 		defer close(ended)
 		midTransaction, err := m.read(ctx)
-		if ctx.Err() == nil && midTransaction && strings.Contains(err.Error(), "ask again from the last cursor") {
+		if ctx.Err() == nil && midTransaction && strings.Contains(err.Error(), "retry from the last cursor") {
 			m.fx.t.Logf("the feed %q was interrupted inside a transaction; resuming", m.args)
 			_, err = m.read(ctx)
 		}
@@ -170,13 +171,14 @@ func (m *mirror) waitInSync(keys string) {
 // exactly once and in order. The table is also altered on the source and the targets, and the
 // streams must apply that DDL.
 func TestChangeFeed(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			const rows = 12_000
 			fx := start(t, flavor, 0, "--replicas=2")
 			for wantErr, args := range map[string][]string{
 				"no table items": {"--table=items"}, "no column nn": {"--table=item:nn"},
-				"the cursor is none": {"--cursor="}, "the key range": {"--key-range=80-40"},
+				"malformed cursor": {"--cursor="}, "parse key range": {"--key-range=80-40"},
 			} {
 				if out, err := fx.Try(append([]string{"changes", "shop"}, args...)...); err == nil ||
 					!strings.Contains(err.Error(), wantErr) {
@@ -204,13 +206,13 @@ func TestChangeFeed(t *testing.T) {
 			fx.Pelorus("schema", "apply", "shop", "--sql", "CREATE INDEX n ON item (n)")
 			fx.waitShowContains("shop.split", "--on-ddl=apply")
 			if out := fx.Pelorus("reshard", "pause", "shop.split", "--dry-run") + fx.Pelorus("reshard", "resume",
-				"shop.split", "--on-ddl=ignore", "--dry-run"); !strings.Contains(out, "to be stopped") {
+				"shop.split", "--on-ddl=ignore", "--dry-run"); !strings.Contains(out, "stop the streams") {
 				t.Errorf("dry run output: %s", out)
 			}
 			fx.waitShowContains("shop.split", "--on-ddl=apply")
 			fx.Pelorus("reshard", "resume", "shop.split", "--on-ddl=apply", "--wait")
 			fx.Pelorus("reparent", "planned", "shop/-")
-			fx.waitShowContains("shop.split", "follows")
+			fx.waitShowContains("shop.split", "replicating")
 			fx.switchTraffic("switch-traffic", "shop.split")
 			full.kill()
 			full.start()
@@ -218,7 +220,7 @@ func TestChangeFeed(t *testing.T) {
 			// The old shard replicates from two shards. It is altered once, after both of them are.
 			const alter = "ALTER TABLE item ADD KEY (n, name), MODIFY name VARCHAR(300) NOT NULL"
 			execOn(t, fx.DB("shop:-80"), alter)
-			fx.waitShowContains("shop.split", "waits for the same change")
+			fx.waitShowContains("shop.split", "waiting for the same DDL")
 			execOn(t, fx.DB("shop:80-"), alter)
 			fx.switchTraffic("reverse-traffic", "shop.split")
 			if got := fx.sortedColumn("SELECT DISTINCT index_name FROM information_schema.statistics WHERE " +

@@ -3,7 +3,6 @@ package reshard
 import (
 	"errors"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,25 +16,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestChaos runs random reshard commands under load and kills a random agent or server during each.
-// No acknowledged write may be lost and no orphans may remain. PELORUS_SEED repeats a run. Short
-// runs use a few rounds on one flavor.
+// No acknowledged write may be lost and no orphans may remain. The full
+// tier uses a few rounds on one flavor.
 func TestChaos(t *testing.T) {
-	seed, err := strconv.ParseUint(os.Getenv("PELORUS_SEED"), 10, 64)
-	if err != nil {
-		seed = rand.Uint64()
+	testenv.Require(t, testenv.Full)
+	rounds := 3
+	if testenv.AtLeast(testenv.Long) {
+		rounds = 40
 	}
-	t.Logf("PELORUS_SEED=%d", seed)
-	flavors, rounds := servers.Flavors(), 40
-	if !testenv.AtLeast(testenv.Long) {
-		flavors, rounds = flavors[seed%uint64(len(flavors)):][:1], 3
-	}
-	for _, flavor := range flavors {
+	for _, flavor := range sampleFlavors(t) {
 		t.Run(flavor, func(t *testing.T) {
-			s, rng := newCrashFixture(t, flavor), rand.New(rand.NewPCG(seed, 0))
+			s, rng := newCrashFixture(t, flavor), testenv.Rand(t)
 			for range rounds {
 				s.runRandomStep(rng)
 			}

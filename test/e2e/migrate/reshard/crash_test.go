@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -15,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -66,16 +66,14 @@ type crashFixture struct {
 // node.
 //
 // Clients may notice only the death of their own server. A cancel must leave no orphans, and all
-// rows must be correct at the end. Short runs pick one flavor, and one boundary and victim per
+// rows must be correct at the end. The full tier picks one flavor, and one boundary and victim per
 // operation, at random.
 func TestCrashAtStepBoundaries(t *testing.T) {
-	long, flavors := testenv.AtLeast(testenv.Long), servers.Flavors()
-	if !long {
-		flavors = flavors[rand.IntN(len(flavors)):][:1]
-	}
-	for _, flavor := range flavors {
+	testenv.Require(t, testenv.Full)
+	long := testenv.AtLeast(testenv.Long)
+	for _, flavor := range sampleFlavors(t) {
 		t.Run(flavor, func(t *testing.T) {
-			s := newCrashFixture(t, flavor)
+			s, random := newCrashFixture(t, flavor), testenv.Rand(t)
 			all := []string{controller, targetAgent, targetServer, sourceServer}
 			runTrials := func(baseline func(), victims []string, trial func(at failpoint.Trigger, victim string)) {
 				baseline()
@@ -86,7 +84,7 @@ func TestCrashAtStepBoundaries(t *testing.T) {
 					}
 				}
 				if !long {
-					trials = trials[rand.IntN(len(trials)):][:1]
+					trials = trials[random.IntN(len(trials)):][:1]
 				}
 				for _, try := range trials {
 					try()
@@ -166,7 +164,8 @@ func newCrashFixture(t *testing.T, flavor string) *crashFixture {
 			defer log.Close()
 			for t.Context().Err() == nil {
 				cmd := exec.CommandContext(t.Context(), binary, "control", "--etcd="+etcd, "--listen="+addr,
-					"--name="+name, "--order="+s.triggerFile, "--credentials="+filepath.Join(s.Dir, "credentials.yaml"))
+					"--name="+name, "--trigger="+s.triggerFile,
+					"--credentials="+filepath.Join(s.Dir, "credentials.yaml"))
 				cmd.Stderr, cmd.SysProcAttr = log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 				_ = cmd.Run() // terminated by a signal
 				select {
@@ -177,6 +176,7 @@ func newCrashFixture(t *testing.T, flavor string) *crashFixture {
 		})
 	}
 	s.load, s.model = workload.Start(t, s.db, 1), startModel(t, s.db, rows)
+	s.fetchWorkflow()
 	s.initialTopology, s.since = s.topology(), time.Now()
 	return s
 }
@@ -238,7 +238,7 @@ func (s *crashFixture) create() {
 		s.t.Fatalf("the workflow cannot be created again: %v", s.waitIdle())
 	}
 	s.WaitFor("all rows", func() error {
-		if out := s.Pelorus("reshard", "show", workflowID); strings.Count(out, "follows, ") != len(s.from) {
+		if out := s.Pelorus("reshard", "show", workflowID); strings.Count(out, "replicating, ") != len(s.from) {
 			return errors.New(out)
 		}
 		return nil
@@ -266,21 +266,7 @@ func (s *crashFixture) cancel(keep bool) {
 	if s.waitIdle().GetState() != workflowv1.State_STATE_FAILED { // a failed create is already rolled back
 		s.runVerb("cancel", "--keep-data="+strconv.FormatBool(keep))
 	}
-	for _, shard := range s.to {
-		const tables = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'shop'"
-		if got, want := s.queryTablet(s.primary("shop/"+shard), tables),
-			map[bool]string{true: "2", false: "0"}[keep]; got != want {
-			s.t.Fatalf("%s has %s tables, want %s", shard, got, want)
-		}
-	}
-	if keep {
-		s.Pelorus("schema", "apply", "shop", "--shards="+strings.Join(s.to, ","), "--sql",
-			"DROP TABLE item, "+workload.Table)
-	}
-	if now := s.topology(); now != s.initialTopology {
-		s.t.Fatalf("the topology is\n%s\nand was\n%s", now, s.initialTopology)
-	}
-	s.checkNoOrphans()
+	s.checkCanceled(s.to, keep, s.initialTopology)
 }
 
 // checkCompleted checks that the workflow is done and the targets serve. They become the sources of
@@ -292,28 +278,6 @@ func (s *crashFixture) checkCompleted() {
 	}
 	s.from, s.to = s.to, s.from
 	s.checkNoOrphans()
-}
-
-func (s *crashFixture) checkNoOrphans() {
-	s.t.Helper()
-	for _, shard := range []string{sourceShard, lowShard, highShard} {
-		const orphanQuery = "SELECT (SELECT COUNT(*) FROM _pelorus.stream) + (SELECT COUNT(*) FROM " +
-			"_pelorus.conflict_key) + (SELECT COUNT(*) FROM information_schema.triggers WHERE trigger_schema = 'shop')"
-		if n := s.queryTablet(s.primary("shop/"+shard), orphanQuery); n != "0" {
-			s.t.Fatalf("%s still has %s streams, conflict keys and write block triggers", shard, n)
-		}
-	}
-	s.WaitFor("the doctor finds nothing", func() error { _, err := s.Try("workflow", "doctor"); return err })
-}
-
-// topology returns the vschema, the shards and their primaries as text.
-func (s *crashFixture) topology() string {
-	s.fetchWorkflow()
-	out := s.Pelorus("vschema", "show", "shop")
-	for line := range strings.Lines(s.Pelorus("shard", "list")) {
-		out += strings.Join(strings.Fields(line)[:3], " ") + "\n"
-	}
-	return out
 }
 
 // kill kills the victim at a point of the operation that do starts. It waits until all processes
@@ -380,11 +344,11 @@ func (s *crashFixture) cancelWithPausedTarget(d time.Duration) {
 			}
 		}
 	}
-	began := time.Now()
+	var resumed atomic.Bool
 	signal(syscall.SIGSTOP)
-	time.AfterFunc(d, func() { signal(syscall.SIGCONT) })
+	time.AfterFunc(d, func() { resumed.Store(true); signal(syscall.SIGCONT) })
 	s.cancel(false)
-	if time.Since(began) < d {
+	if !resumed.Load() {
 		s.t.Error("the cancel finished while the target was paused")
 	}
 	s.checkNoClientErrors()

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
@@ -21,6 +21,7 @@ import (
 // rows between shards, one transaction per row. Each switch must succeed on the first attempt, and
 // clients may see only retryable errors.
 func TestSwitchWithCrossShardTransactions(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			fx := &fixture{
@@ -115,7 +116,7 @@ func totalStats(movers []*rowMover) moveStats {
 }
 
 func newRowMover(t *testing.T, db *sql.DB, offset, step int) *rowMover {
-	m := &rowMover{db: db, offset: uint64(offset), step: uint64(step), random: rand.New(rand.NewPCG(uint64(offset), 0))}
+	m := &rowMover{db: db, offset: uint64(offset), step: uint64(step), random: testenv.Rand(t, offset)}
 	for range 20 {
 		id := m.unusedID()
 		if _, err := db.Exec("INSERT INTO item VALUES (?, 'moving', 0, '')", id); err != nil {
@@ -160,7 +161,7 @@ func (m *rowMover) run(ctx context.Context) {
 
 // move changes a row's key in one transaction. The transaction finishes even if the test ends.
 func (m *rowMover) move(from, to uint64) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), statementTimeout)
 	defer cancel()
 	tx, err := m.db.BeginTx(ctx, nil)
 	if err != nil {

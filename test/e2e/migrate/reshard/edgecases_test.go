@@ -10,6 +10,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -104,6 +105,7 @@ var edgeCases = []edgeCase{
 // TestCopyEdgeCaseTables copies the edge case tables, replicates changes to them and verifies the
 // result.
 func TestCopyEdgeCaseTables(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	const rows = 50
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -32,6 +33,7 @@ import (
 // TestReshardGuarantees covers mistakes that other systems have made in their reshard commands.
 // Each subtest starts from the state left by the previous one.
 func TestReshardGuarantees(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, "shop")
@@ -138,9 +140,9 @@ func (w *workflowEnv) wantCreateRejected(reason, kind, definition string, on ...
 }
 
 func (w *workflowEnv) rejectsUnsupportedObjects(flavor string) {
-	w.wantCreateRejected("would lack it: view other", "VIEW", "AS SELECT 1", sourceShard)
+	w.wantCreateRejected("not copied to the target shards: view other", "VIEW", "AS SELECT 1", sourceShard)
 	if flavor == servers.MariaDB {
-		w.wantCreateRejected("would lack it: sequence other", "SEQUENCE", "", sourceShard)
+		w.wantCreateRejected("not copied to the target shards: sequence other", "SEQUENCE", "", sourceShard)
 	}
 	doc, rev, err := w.topo.VSchema(w.t.Context(), "shop")
 	must(w.t, err)
@@ -149,7 +151,7 @@ func (w *workflowEnv) rejectsUnsupportedObjects(flavor string) {
 	must(w.t, err)
 	must(w.t, w.sql(highShard, "CREATE TABLE other (id INT PRIMARY KEY, e ENUM('?'))"))
 	// The first target's table is accepted.
-	w.wantCreateRejected(highShard+": PLR1716: refused: table other is there already, with an ENUM", "TABLE",
+	w.wantCreateRejected(highShard+": PLR1716: refused: table other already exists with different ENUM", "TABLE",
 		"(id INT PRIMARY KEY, e ENUM('😀'))", sourceShard, lowShard)
 	must(w.t, w.sql(highShard, "DROP TABLE other"))
 	_, rev, err = w.topo.VSchema(w.t.Context(), "shop")
@@ -434,6 +436,7 @@ func (w *workflowEnv) switchWithObstacles() {
 // TestMoveTablesKeepOptions checks the options of movetables cancel and complete that keep routing
 // rules or data.
 func TestMoveTablesKeepOptions(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, mainKeyspace)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/go-sql-driver/mysql"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -31,13 +32,19 @@ func TestImport(t *testing.T) {
 			from = flavors[len(flavors)*2-1-i]
 			name = from + "_to_" + flavor
 		}
-		t.Run(name, func(t *testing.T) { runImport(t, servers.Start(t, from).Addr, flavor, nil) })
+		t.Run(name, func(t *testing.T) {
+			if from != flavor {
+				testenv.Require(t, testenv.Full)
+			}
+			runImport(t, servers.Start(t, from).Addr, flavor, nil)
+		})
 	}
 }
 
 // TestImportFromOlderReleases is like TestImport with other server releases, their default settings
 // and the edge case tables.
 func TestImportFromOlderReleases(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	if len(servers.OlderBinaries()) == 0 {
 		t.Skip("no other server releases are configured; list them in PELORUS_OLDER_MYSQLD (see CONTRIBUTING.md)")
 	}
@@ -57,6 +64,7 @@ func TestImportFromOlderReleases(t *testing.T) {
 // TestImportRejectsHashedUniqueKey checks that a target is rejected if its reported version
 // mishandles REPLACE with a hashed unique key, even if the source's version does not.
 func TestImportRejectsHashedUniqueKey(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	t.Parallel()
 	sourceAddr := servers.Start(t, servers.MariaDB).Addr
 	execOn(t, openExternal(t, sourceAddr, ""), "CREATE DATABASE legacy",
@@ -210,7 +218,8 @@ func (fx *fixture) adopt(addr, keyspace, alias string) {
 	}
 	cmd := exec.Command(fx.Bin, "tablet", "--alias="+alias, "--keyspace="+keyspace, "--shard=-", "--adopt="+addr,
 		"--dir="+filepath.Join(fx.t.TempDir(), "agent"),
-		"--etcd="+etcd, "--credentials="+file, "--port="+strconv.Itoa(servers.FreePort(fx.t)))
+		"--lease="+cluster.LongLease.String(), "--etcd="+etcd, "--credentials="+file,
+		"--port="+strconv.Itoa(servers.FreePort(fx.t)))
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {

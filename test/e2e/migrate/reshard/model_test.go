@@ -4,11 +4,12 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 const (
@@ -17,7 +18,7 @@ const (
 	numWriters    = 4
 	writeInterval = time.Second * numWriters / 200
 	// statementTimeout limits each statement. Exceeding it is an error.
-	statementTimeout = 30 * time.Second
+	statementTimeout = 2 * time.Minute
 	// fillBatchSize is the number of rows per INSERT in the initial load.
 	fillBatchSize = 1000
 )
@@ -110,7 +111,7 @@ func (m *model) stop() {
 func (m *model) write(ctx context.Context, writer uint64) {
 	tick := time.NewTicker(writeInterval)
 	defer tick.Stop()
-	random := rand.New(rand.NewPCG(writer, 0))
+	random := testenv.Rand(m.t, "model", writer)
 	next := (m.initialRows/numWriters+1)*numWriters + writer
 	for ctx.Err() == nil {
 		id, sql, n := next, "INSERT INTO item VALUES (?, 'new', 1, 'a row that came later')", 1

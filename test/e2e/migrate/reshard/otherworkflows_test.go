@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -24,7 +23,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/internal/workflow/workflowtest"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -36,14 +34,11 @@ const otherWorkflowsVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "
 	"names": {"column_vindexes": [{"column": "id", "name": "hash"}]}, "later": {"column_vindexes": [{"column": "id", "name": "hash"}]},
 	"parcel": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "name", "name": "by_name"}]}, "parcel_name": {"column_vindexes": [{"column": "name", "name": "hash"}]}}}`
 
-// TestSweepOtherWorkflows is like TestSweep for materialize, verify and backfill. Short runs pick
-// one flavor at random.
+// TestSweepOtherWorkflows is like TestSweep for materialize, verify and backfill. The full tier
+// picks one flavor at random.
 func TestSweepOtherWorkflows(t *testing.T) {
-	flavors := servers.Flavors()
-	if !testenv.AtLeast(testenv.Long) {
-		flavors = flavors[time.Now().UnixNano()%int64(len(flavors)):][:1]
-	}
-	for _, flavor := range flavors {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range sampleFlavors(t) {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, mainKeyspace)
 			w.resetVSchema()
@@ -133,7 +128,7 @@ func TestSweepOtherWorkflows(t *testing.T) {
 							return nil
 						})
 					})
-				if !strings.Contains(err.Error(), "serves no more") {
+				if !strings.Contains(err.Error(), "no longer serving") {
 					t.Error(err)
 				}
 			})

@@ -12,6 +12,7 @@ import (
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -45,6 +46,7 @@ func (s *pausingStore) KeepAlive(ctx context.Context, id topo.LeaseID) (time.Dur
 // sources. A second node takes over and blocks them. The first node must not unblock them when it
 // resumes.
 func TestPausedControlDoesNotUnblockWrites(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for i, source := range []string{"shop", mainKeyspace} {
 		flavor := servers.Flavors()[i%len(servers.Flavors())]
 		t.Run(flavor+" "+source, func(t *testing.T) {
@@ -64,7 +66,7 @@ func TestPausedControlDoesNotUnblockWrites(t *testing.T) {
 				return r, func() { cancel(); <-done }
 			}
 			first, end := startRunner("first", tp, func(p run.Point) error {
-				if p.Step == "close" && p.At == run.BeforeDo {
+				if p.Step == "stop writes" && p.At == run.BeforeDo {
 					store.armed.Store(true)
 				}
 				return nil
@@ -83,7 +85,7 @@ func TestPausedControlDoesNotUnblockWrites(t *testing.T) {
 			}
 			waitForCheck := sync.OnceFunc(func() { close(blocked); <-checked })
 			second, endSecond := startRunner("second", w.topo, func(p run.Point) error {
-				if p.Step == "close" && p.At == run.AfterDo && !acceptsWrites() {
+				if p.Step == "stop writes" && p.At == run.AfterDo && !acceptsWrites() {
 					// Failed attempts also reach this point.
 					waitForCheck()
 				}

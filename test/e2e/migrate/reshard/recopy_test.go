@@ -11,6 +11,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -23,6 +24,7 @@ import (
 // TestRecopyBeforeSwitch corrupts rows on the targets. Verification must find them, and a switch
 // must recopy them first.
 func TestRecopyBeforeSwitch(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, "shop")
@@ -54,7 +56,7 @@ func TestRecopyBeforeSwitch(t *testing.T) {
 				must(t,
 					w.sql(shard, "DELETE FROM item ORDER BY id LIMIT 1",
 						"UPDATE item SET name = 'wrong' ORDER BY id DESC LIMIT 1",
-						"INSERT INTO item VALUES (-5, 'nobody has it')", "DELETE FROM country"))
+						"INSERT INTO item VALUES (-5, 'not on the source')", "DELETE FROM country"))
 			}
 			w.withRunner(func(ctx context.Context, r *run.Runner) {
 				if n, evidence := verify(ctx, r); n < 6 { // the added row is on both targets and may count once
@@ -91,6 +93,7 @@ func TestRecopyBeforeSwitch(t *testing.T) {
 // common target is stalled. The stream then delivers stale changes, which must be corrected before
 // the cutover.
 func TestMergeWithStaleStream(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, "shop")
@@ -177,6 +180,7 @@ func (w *workflowEnv) moveRowAndReturn(attempt int, key, highName, lowName strin
 // report the row as equal, and it must be correct after a switch. A trigger simulates a stream with
 // a backlog, which may leave that column untouched.
 func TestRecopyHotRow(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, "shop")

@@ -33,6 +33,15 @@ type fixture struct {
 	writeGaps []time.Duration
 }
 
+// sampleFlavors returns all flavors in the long tier, and otherwise one that the seed selects.
+func sampleFlavors(t *testing.T) []string {
+	flavors := servers.Flavors()
+	if testenv.AtLeast(testenv.Long) {
+		return flavors
+	}
+	return []string{flavors[testenv.Rand(t, "flavor").IntN(len(flavors))]}
+}
+
 func start(t *testing.T, flavor string, rows int, args ...string) *fixture {
 	t.Helper()
 	return startWith(t, rows, cluster.Options{
@@ -127,9 +136,10 @@ func (fx *fixture) serving() []string {
 }
 
 // TestSplitAndMerge splits one shard into two, reverses traffic and switches again. It then
-// reshards to four, two and finally one shard. Clients must see no errors. Long runs use 2,000,000
-// rows.
+// reshards to four, two and finally one shard. Clients must see no errors. The long tier uses
+// 2,000,000 rows.
 func TestSplitAndMerge(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			rows, args := seedRows, []string{"--replicas=1"}
@@ -167,7 +177,5 @@ func (fx *fixture) reshard(name string, from, to []string, verbs ...string) {
 		fx.switchTraffic(verb, name)
 	}
 	fx.Pelorus("reshard", "complete", name, "--wait")
-	if got := fx.serving(); !slices.Equal(got, to) {
-		fx.t.Errorf("%q serve, want %q", got, to)
-	}
+	fx.checkServing(to...)
 }

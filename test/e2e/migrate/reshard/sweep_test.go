@@ -37,6 +37,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/internal/workflow/workflowtest"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"connectrpc.com/connect"
@@ -115,6 +116,7 @@ func newWorkflowEnv(t *testing.T, flavor, source string) *workflowEnv {
 		cfg.Credentials, cfg.Etcd = file, []string{"in memory"}
 		cfg.Listen = net.JoinHostPort("127.0.0.1", strconv.Itoa(servers.FreePort(t)))
 		cfg.ServerBinary, cfg.ServerPort, cfg.BufferPoolBytes = servers.Binary(t, flavor), servers.FreePort(t), 32<<20
+		cfg.Lease = cluster.LongLease
 		w.agents[shard] = &testAgent{cfg: cfg}
 		w.startAgent(shard)
 		t.Cleanup(func() { w.stopAgent(shard); w.killServer(shard) })
@@ -398,8 +400,8 @@ func (w *workflowEnv) withRunner(f func(ctx context.Context, r *run.Runner)) {
 func (w *workflowEnv) withHookedRunner(hook run.Failpoint, f func(ctx context.Context, r *run.Runner)) {
 	w.t.Helper()
 	r, err := run.New(run.Config{
-		Topo: w.topo, Owner: "calm", Kinds: []run.Kind{w.kind()}, PollInterval: 50 * time.Millisecond,
-		Log: slog.New(slog.DiscardHandler), Failpoint: hook,
+		Topo: w.topo, Owner: "test", Kinds: []run.Kind{w.kind()}, PollInterval: 50 * time.Millisecond,
+		Log: slog.New(slog.DiscardHandler), Failpoint: hook, LockTTL: cluster.LongLease,
 	})
 	must(w.t, err)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*waitTimeout)
@@ -543,9 +545,10 @@ func (w *workflowEnv) disturbances() []workflowtest.Disturbance {
 
 // TestSweep injects control node crashes, step failures and cancellations into each operation and
 // its rollback. Each operation must take effect completely or not at all, including on the servers,
-// and must be repeatable afterward. Short runs sample the failpoints, and long runs try all of
-// them.
+// and must be repeatable afterward. The full tier samples the failpoints, and the long tier tries
+// all of them.
 func TestSweep(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	operations := []string{"create", "cancel", "switch", "reverse", "complete"}
 	if testenv.AtLeast(testenv.Long) {
 		operations = append(operations, "keep", "rename")
@@ -553,9 +556,10 @@ func TestSweep(t *testing.T) {
 	sweep(t, "shop", operations...)
 }
 
-// TestSweepTables is like TestSweep for movetables. Short runs cover the operations that differ
+// TestSweepTables is like TestSweep for movetables. The full tier covers the operations that differ
 // most from resharding.
 func TestSweepTables(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	if testenv.AtLeast(testenv.Long) {
 		sweep(t, mainKeyspace, "create", "cancel", "switch", "reverse", "complete", "rename")
 		return
@@ -563,8 +567,8 @@ func TestSweepTables(t *testing.T) {
 	sweep(t, mainKeyspace, "cancel", "switch")
 }
 
-// sweepOptions samples the failpoints of each operation. Long runs use all of them, and every fault
-// at every step boundary.
+// sweepOptions samples the failpoints of each operation. The long tier uses all of them, and every
+// fault at every step boundary.
 func sweepOptions() workflowtest.Options {
 	if testenv.AtLeast(testenv.Long) {
 		return workflowtest.Options{Timeout: 2 * waitTimeout}
@@ -589,8 +593,9 @@ func sweep(t *testing.T, source string, operations ...string) {
 		}
 	}
 	rename := &reshardv1.CompleteArgs{KeepData: proto.Bool(true), RenameTables: proto.Bool(true)}
-	// Short runs test each operation on one randomly chosen flavor.
-	flavors, seed := servers.Flavors(), time.Now().UnixNano()
+	// The full tier tests each operation on one randomly chosen flavor.
+	flavors := servers.Flavors()
+	offset := testenv.Rand(t, "flavor").IntN(len(flavors))
 	for nth, flavor := range flavors {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, source)
@@ -626,7 +631,7 @@ func sweep(t *testing.T, source string, operations ...string) {
 					dry(migrate.Complete, rename)},
 			} {
 				if !slices.Contains(operations, op.name) || !testenv.AtLeast(testenv.Long) &&
-					(int(seed%2)+i)%len(flavors) != nth {
+					(offset+i)%len(flavors) != nth {
 					continue
 				}
 				t.Run(op.name, func(t *testing.T) {

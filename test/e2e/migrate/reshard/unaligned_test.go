@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/harness/workload"
@@ -13,6 +14,7 @@ import (
 // and switches again. It then moves the tables to a keyspace that is sharded by a different vindex.
 // Clients must see no errors.
 func TestUnalignedKeyRanges(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	three, five := []string{"-55", "55-aa", "aa-"}, []string{"-33", "33-66", "66-99", "99-cc", "cc-"}
 	const config = `
 keyspaces:

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/control"
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/migrate/orphans"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -41,6 +42,7 @@ func (w *workflowEnv) orphanReport() string {
 // operator forces it. The target's agent performs the pending cleanup when it returns. Until then,
 // the same workflow cannot be created again.
 func TestCancelWithUnreachableTarget(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, source := range []string{"shop", mainKeyspace} {
 		for _, flavor := range servers.Flavors() {
 			t.Run(flavor+" "+source, func(t *testing.T) {
@@ -77,7 +79,7 @@ func TestCancelWithUnreachableTarget(t *testing.T) {
 						t.Errorf("the workflow was created again: %v, %v", rec, err)
 					}
 				})
-				if report := w.orphanReport(); !strings.Contains(report, "shop/80- debt") {
+				if report := w.orphanReport(); !strings.Contains(report, "shop/80- pending_cleanup") {
 					t.Errorf("the doctor finds %q", report)
 				}
 				w.startAgent(highShard)
@@ -126,6 +128,7 @@ func (w *workflowEnv) checkShardRemoved(shard string) {
 // TestSourceLostAfterCutover kills the source after the targets have started serving. The switch
 // must wait until the operator gives up reverse replication. The workflow can then be completed.
 func TestSourceLostAfterCutover(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for i, flavor := range servers.Flavors() {
 		source := []string{"shop", mainKeyspace}[i%2]
 		t.Run(flavor+" "+source, func(t *testing.T) {
@@ -161,7 +164,7 @@ func TestSourceLostAfterCutover(t *testing.T) {
 				w.waitIdle(ctx, r, workflowID, workflowv1.State_STATE_RESTING, err)
 				rec, _, err := w.topo.Workflow(ctx, workflowID)
 				if err != nil || rec.GetStage() != migrate.Switched ||
-					!strings.Contains(rec.GetOperation().GetError(), "no way back") {
+					!strings.Contains(rec.GetOperation().GetError(), "reverse replication was abandoned") {
 					t.Errorf("stage after the attempt to reverse traffic is %s: %s (%v)",
 						rec.GetStage(), rec.GetOperation().GetError(), err)
 				}
@@ -183,6 +186,7 @@ func TestSourceLostAfterCutover(t *testing.T) {
 // TestCancelAfterReads cancels after read traffic was switched. No reads may go to the targets
 // afterward, and --keep-data must leave usable tables.
 func TestCancelAfterReads(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			w := newWorkflowEnv(t, flavor, "shop")
@@ -225,6 +229,7 @@ func TestCancelAfterReads(t *testing.T) {
 // TestWritesResumeAfterControlDies kills the only control node while writes are blocked for a
 // cutover. The tablets must detect the abandoned workflow and accept writes again.
 func TestWritesResumeAfterControlDies(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, source := range []string{"shop", mainKeyspace} {
 		for _, flavor := range servers.Flavors() {
 			t.Run(flavor+" "+source, func(t *testing.T) {
@@ -234,7 +239,7 @@ func TestWritesResumeAfterControlDies(t *testing.T) {
 				r, err := run.New(run.Config{
 					Topo: w.topo, Owner: "crashing", Kinds: []run.Kind{w.kind()}, Log: slog.New(slog.DiscardHandler),
 					Failpoint: func(p run.Point) error {
-						if p.Step != "close" || p.At != run.AfterDo {
+						if p.Step != "stop writes" || p.At != run.AfterDo {
 							return nil
 						}
 						close(blocked)

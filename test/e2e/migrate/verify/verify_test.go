@@ -5,17 +5,18 @@ package verify
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -133,7 +134,7 @@ func TestVerify(t *testing.T) {
 			fx := start(t, flavorKind)
 			defer fx.startWriters()()
 			out, err := fx.Try("verify", "commerce", "--wait")
-			if err != nil || !strings.Contains(out, "all are as they should be") {
+			if err != nil || !strings.Contains(out, "all are correct") {
 				t.Fatalf("verify failed on correct data: %v\n%s", err, out)
 			}
 			periodicID := strings.Fields(fx.Pelorus("verify", "commerce", "--every=100ms"))[1]
@@ -141,7 +142,7 @@ func TestVerify(t *testing.T) {
 			// shard, so the statements pick any matching row.
 			fx.corrupt("zone1-102", "UPDATE item SET name = 'wrong' WHERE id > 19900 ORDER BY id LIMIT 1",
 				"DELETE FROM item WHERE id > 19900 AND name <> 'wrong' ORDER BY id LIMIT 1",
-				"INSERT INTO item VALUES (1000001, 'nobody wrote this', 0)")
+				"INSERT INTO item VALUES (1000001, 'only on the replica', 0)")
 			// Insert the same rows on a primary and its replica, so that they agree but are both
 			// wrong.
 			for _, alias := range []string{"zone1-201", "zone1-202"} {
@@ -180,17 +181,21 @@ func TestVerify(t *testing.T) {
 // TestVerifyResumesAfterControlCrash checks that a verification survives a crash of its control
 // node and counts no row twice.
 func TestVerifyResumesAfterControlCrash(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	fx := start(t, servers.MariaDB)
 	fx.corrupt("zone1-102", "DELETE FROM item ORDER BY id LIMIT 1")
 	out := fx.Pelorus("verify", "commerce")
 	id := strings.Fields(out)[1]
 	fx.Kill("control-1")
 	fx.Up()
-	deadline := time.Now().Add(time.Minute)
-	for !strings.Contains(out, "rows were compared") && time.Now().Before(deadline) {
-		out, _ = fx.Try("workflow", "show", id, "--wait") // the node may still be starting
-	}
-	if !strings.Contains(out, "1 are not as they should be") {
+	fx.WaitFor("the verification to end", func() (err error) {
+		// The command also fails when it reports a difference, so only its output matters.
+		if out, err = fx.Try("workflow", "show", id, "--wait"); !strings.Contains(out, "rows were compared") {
+			return errors.Join(fmt.Errorf("output: %s", out), err)
+		}
+		return nil
+	})
+	if !strings.Contains(out, "and 1 differ or are misplaced") {
 		t.Errorf("after the death of the control node:\n%s", out)
 	}
 }
