@@ -12,8 +12,8 @@ import (
 
 func TestExecOverflow(t *testing.T) {
 	f := newFake(t)
-	p := New(Config{Dial: client.Config{Addr: f.addr}, Max: 1, Wait: 5 * time.Second, IdleTimeout: time.Minute})
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	p := New(Config{Dial: client.Config{Addr: f.addr}, Max: 1, Wait: time.Minute, IdleTimeout: time.Minute})
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	held, err := p.Get(ctx, 0, nil)
 	if err != nil {

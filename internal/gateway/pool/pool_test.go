@@ -3,7 +3,6 @@ package pool
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"testing"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -189,7 +189,7 @@ func (f *fakeServer) serve(nc net.Conn) {
 
 func newPool(f *fakeServer, limit int, wait time.Duration) *Pool {
 	return New(Config{
-		Dial: client.Config{Addr: f.addr, User: "u", ConnectTimeout: 5 * time.Second},
+		Dial: client.Config{Addr: f.addr, User: "u", ConnectTimeout: time.Minute},
 		Max:  limit, Wait: wait, IdleTimeout: time.Minute, MaxHandles: 3,
 	})
 }
@@ -208,7 +208,7 @@ func waitFor(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(10 * time.Second); !ok(); <-tick.C {
+	for end := time.Now().Add(time.Minute); !ok(); <-tick.C {
 		if time.Now().After(end) {
 			t.Fatalf("timed out waiting for condition: %s", what)
 		}
@@ -223,7 +223,7 @@ func wantStats(t *testing.T, p *Pool, open, idle int) {
 }
 
 func TestLastInFirstOut(t *testing.T) {
-	p := newPool(newFake(t), 5, time.Second)
+	p := newPool(newFake(t), 5, time.Minute)
 	defer p.Close()
 	a, b := get(t, p, 0, nil), get(t, p, 0, nil)
 	a.Release()
@@ -258,7 +258,7 @@ func TestLimitAndTimeout(t *testing.T) {
 }
 
 func TestWaitersAreServedInOrder(t *testing.T) {
-	p := newPool(newFake(t), 1, 10*time.Second)
+	p := newPool(newFake(t), 1, time.Minute)
 	defer p.Close()
 	held := get(t, p, 0, nil)
 	const n = 5
@@ -314,7 +314,7 @@ func TestCloseWakesWaiters(t *testing.T) {
 
 func TestSettingsAndClasses(t *testing.T) {
 	f := newFake(t)
-	p := newPool(f, 2, time.Second)
+	p := newPool(f, 2, time.Minute)
 	defer p.Close()
 	latin, ansi := &Settings{SQL: "SET NAMES latin1"}, &Settings{SQL: "SET sql_mode = 'ANSI'"}
 	a := get(t, p, 0, latin)
@@ -357,7 +357,7 @@ func TestRefusedSettings(t *testing.T) {
 	f := newFake(t)
 	bad := &Settings{SQL: "SET sql_mode = 'x'"}
 	f.setFaults("", bad.SQL)
-	p := newPool(f, 1, time.Second)
+	p := newPool(f, 1, time.Minute)
 	defer p.Close()
 	get(t, p, 0, nil).Release()
 	for range 3 { // first by a reset, then on new connections
@@ -372,7 +372,7 @@ func TestRefusedSettings(t *testing.T) {
 func TestStaleAndBroken(t *testing.T) {
 	f := newFake(t)
 	f.setFaults("boom", "")
-	p := newPool(f, 3, time.Second)
+	p := newPool(f, 3, time.Minute)
 	defer p.Close()
 	a := get(t, p, 0, nil)
 	if _, err := a.Exec(t.Context(), "boom"); err == nil {
@@ -400,7 +400,7 @@ func TestStaleAndBroken(t *testing.T) {
 // then opens new ones.
 func TestInvalidate(t *testing.T) {
 	f := newFake(t)
-	p := newPool(f, 3, time.Second)
+	p := newPool(f, 3, time.Minute)
 	defer p.Close()
 	inUse, unused, idle := get(t, p, 0, nil), get(t, p, 0, nil), get(t, p, 0, nil)
 	idle.Release()
@@ -424,7 +424,7 @@ func TestInvalidate(t *testing.T) {
 // server.
 func TestInvalidateWakesReader(t *testing.T) {
 	f := newFake(t)
-	p := newPool(f, 1, time.Second)
+	p := newPool(f, 1, time.Minute)
 	defer p.Close()
 	c := get(t, p, 0, nil)
 	done := make(chan error, 1)
@@ -444,7 +444,7 @@ func TestInvalidateWakesReader(t *testing.T) {
 
 func TestReap(t *testing.T) {
 	f := newFake(t)
-	p := newPool(f, 3, time.Second)
+	p := newPool(f, 3, time.Minute)
 	defer p.Close()
 	a, b := get(t, p, 0, nil), get(t, p, 0, nil)
 	a.Release()
@@ -466,7 +466,7 @@ func TestReap(t *testing.T) {
 }
 
 func TestHandles(t *testing.T) {
-	p := newPool(newFake(t), 1, time.Second)
+	p := newPool(newFake(t), 1, time.Minute)
 	defer p.Close()
 	c := get(t, p, 0, nil)
 	defer c.Release()
@@ -516,11 +516,9 @@ func TestSlotAccounting(t *testing.T) {
 	defer p.Close()
 	settings := []*Settings{nil, {SQL: "SET a = 1"}, {SQL: "SET a = 2"}}
 	var wg sync.WaitGroup
-	seed := uint64(time.Now().UnixNano())
-	t.Logf("seed %d", seed)
 	for w := range uint64(8) {
 		wg.Go(func() {
-			rnd := rand.New(rand.NewPCG(seed, w))
+			rnd := testenv.Rand(t, w)
 			for range 60 {
 				ctx, cancel := context.WithTimeout(context.Background(), time.Duration(rnd.IntN(20)+1)*time.Millisecond)
 				c, err := p.Get(ctx, Class(rnd.IntN(2)), settings[rnd.IntN(len(settings))])

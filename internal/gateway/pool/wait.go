@@ -62,6 +62,10 @@ func (p *Pool) await(ctx context.Context, w *waiter, ch chan grant) (grant, erro
 	case <-timer.C:
 	case <-ctx.Done():
 	}
+	// Read the state before leaving the queue: the prober clears it when it finds the queue empty.
+	p.mu.Lock()
+	full := p.full
+	p.mu.Unlock()
 	if g, ok := p.removeWaiter(ch); !ok {
 		// A grant arrived concurrently. Return its connection or slot to the pool.
 		w.isProber = w.isProber || g.probe
@@ -80,7 +84,7 @@ func (p *Pool) await(ctx context.Context, w *waiter, ch chan grant) (grant, erro
 		return grant{}, nil
 	}
 	p.timeouts.Add(1)
-	return grant{}, p.timeoutError(w)
+	return grant{}, p.timeoutError(w, full)
 }
 
 // removeWaiter removes ch from the queue. If ch was already dequeued, it returns the grant sent to
@@ -98,11 +102,9 @@ func (p *Pool) removeWaiter(ch chan grant) (grant, bool) {
 	return <-ch, false // the zero grant if the pool was closed
 }
 
-// timeoutError returns the error for a waiter that timed out.
-func (p *Pool) timeoutError(w *waiter) error {
-	p.mu.Lock()
-	full := p.full
-	p.mu.Unlock()
+// timeoutError returns the error for a waiter that timed out. full means that the server was at its
+// connection limit.
+func (p *Pool) timeoutError(w *waiter, full bool) error {
 	if !full {
 		return fmt.Errorf("%w: %d of %d connections to %s were busy for %s",
 			ErrExhausted, p.cfg.Max, p.cfg.Max, p.Addr(), p.cfg.Wait)

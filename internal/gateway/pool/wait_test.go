@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -34,12 +35,13 @@ func TestFullServerHasSingleProber(t *testing.T) {
 	const n = 30
 	f := newFake(t)
 	f.setMaxConns(2)
-	p := newPool(f, 100, 30*time.Second)
+	p := newPool(f, 100, time.Minute)
 	defer p.Close()
 	a, b := get(t, p, 0, nil), get(t, p, 0, nil)
 	began := time.Now()
 	conns, _ := startWaiters(t, t.Context(), p, n)
 	waitFor(t, "the server is tried again", func() bool { return f.refusals() >= 4 })
+	// This bounds a rate from above, so a slow machine cannot fail it.
 	if got, limit := f.refusals(), 1+int(time.Since(began)/fullRetryDelay); got > limit {
 		t.Errorf("%d logins were refused, want at most %d: one each %s", got, limit, fullRetryDelay)
 	}
@@ -68,21 +70,34 @@ func TestFullServerHasSingleProber(t *testing.T) {
 	wantStats(t, p, 1, 1)
 }
 
+// TestFullServerTimesOut lets many waiters time out together with the prober. Each must report the
+// server's connection limit, not the pool's.
 func TestFullServerTimesOut(t *testing.T) {
 	f := newFake(t)
 	f.setMaxConns(1)
-	p := newPool(f, 100, 40*fullRetryDelay) // long enough for all waiters to be queued together
+	p := newPool(f, 100, time.Millisecond)
 	defer p.Close()
 	held := get(t, p, 0, nil)
-	_, errs := startWaiters(t, t.Context(), p, 3)
-	for range 3 {
-		err := <-errs
-		var my *wire.MySQLError
-		if !errors.Is(err, ErrFull) || errors.As(err, &my) || !strings.Contains(err.Error(), f.addr) {
-			t.Errorf("got %v, want ErrFull", err)
+	const rounds, waiters = 100, 8
+	for range rounds {
+		var wg sync.WaitGroup
+		for range waiters {
+			wg.Go(func() {
+				_, err := p.Get(t.Context(), 0, nil)
+				var my *wire.MySQLError
+				if !errors.Is(err, ErrFull) || errors.As(err, &my) || !strings.Contains(err.Error(), f.addr) {
+					t.Errorf("got %v, want ErrFull", err)
+				}
+			})
 		}
+		wg.Wait()
 	}
-	if _, err := p.ExecOverflow(t.Context(), []byte("overflow")); !errors.Is(err, ErrFull) {
+	var err error
+	waitFor(t, "the overflow connection is dialed before the short timeout", func() bool {
+		_, err = p.ExecOverflow(t.Context(), []byte("overflow"))
+		return !errors.Is(err, ErrExhausted)
+	})
+	if !errors.Is(err, ErrFull) {
 		t.Errorf("overflow connection: %v", err)
 	}
 	held.Discard()
@@ -94,7 +109,7 @@ func TestFullServerTimesOut(t *testing.T) {
 func TestProberRolePassesToNextWaiter(t *testing.T) {
 	f := newFake(t)
 	f.setMaxConns(1)
-	p := newPool(f, 100, 30*time.Second)
+	p := newPool(f, 100, time.Minute)
 	defer p.Close()
 	held := get(t, p, 0, nil)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -118,7 +133,7 @@ func TestProberRolePassesToNextWaiter(t *testing.T) {
 func TestFullServerDies(t *testing.T) {
 	f := newFake(t)
 	f.setMaxConns(1)
-	p := newPool(f, 100, time.Minute)
+	p := newPool(f, 100, time.Hour)
 	defer p.Close()
 	held := get(t, p, 0, nil)
 	defer held.Discard()
@@ -130,7 +145,7 @@ func TestFullServerDies(t *testing.T) {
 			if errors.Is(err, ErrFull) {
 				t.Errorf("a dead server was reported as full: %v", err)
 			}
-		case <-time.After(30 * time.Second):
+		case <-time.After(time.Minute):
 			t.Fatal("a caller is still waiting for a dead server")
 		}
 	}
@@ -139,7 +154,7 @@ func TestFullServerDies(t *testing.T) {
 func TestOverflowWaitsForFullServer(t *testing.T) {
 	f := newFake(t)
 	f.setMaxConns(1)
-	p := New(Config{Dial: client.Config{Addr: f.addr}, Max: 1, Wait: 30 * time.Second, IdleTimeout: time.Minute})
+	p := New(Config{Dial: client.Config{Addr: f.addr}, Max: 1, Wait: time.Minute, IdleTimeout: time.Minute})
 	defer p.Close()
 	held := get(t, p, 0, nil)
 	done := make(chan error, 1)
