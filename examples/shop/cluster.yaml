@@ -1,5 +1,5 @@
-# The sample shop: customers, their orders and items live together on the shard of the customer; products are on every shard;
-# sequences, which give out ids, are in an unsharded keyspace.
+# The sample shop. Orders and items are stored on their customer's shard. Every shard has a copy of
+# the products. The sequences that generate IDs are in an unsharded keyspace.
 gateways: 1
 controls: 1
 cells: [zone1]

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // shardedBulk runs INSERT statements that are too large to parse into a single syntax tree. Each
@@ -38,6 +40,9 @@ func (b *fixture) shardedBulk(t *testing.T) {
 
 	ok(insert("INSERT", good), fmt.Sprintf("affected %d id 0 warnings 0", rows+1))
 	expect(t, c, sum, all)
+	if !testenv.AtLeast(testenv.Full) {
+		return // the full tier adds failures, transactions and sequences
+	}
 	ok(insert("INSERT IGNORE", "(888888888, 0)"), fmt.Sprintf(`"Records: %d  Duplicates: %d  Warnings: %d"`,
 		rows+1, rows, rows))
 	empty()

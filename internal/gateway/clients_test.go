@@ -8,38 +8,37 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestClients covers SHOW PROCESSLIST, KILL and client timeouts. The pool size is 1, so it is easy
 // to make a statement wait for a connection.
 func TestClients(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			b := newFixtureWith(t, flavor, func(c *Config) {
-				c.PoolSize, c.PoolWait, c.WaitPrimary, c.QueryTimeout = 1, time.Minute, time.Minute, time.Second
-			})
-			c := b.dial(t, "shop")
-			mustExec(t, c, "CREATE TABLE sbtest1 (id bigint NOT NULL PRIMARY KEY, v int NOT NULL)")
-			mustExec(t, c, "INSERT INTO sbtest1 VALUES (1,1),(4,4)")
-			for _, s := range []struct {
-				name string
-				f    func(*testing.T)
-			}{
-				{"kill while waiting for a connection", b.killWaiting}, {"kill while waiting for a lock", b.killLocked},
-				{"kill without a primary", b.killWithoutPrimary},
-				{"kill while the primary is unreachable", b.killBuffered},
-				{"processlist", b.processlist}, {"wait_timeout", b.waitTimeout}, {"query timeout", b.queryTimeout},
-			} {
-				t.Run(s.name, s.f)
-			}
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixtureWith(t, flavor, func(c *Config) {
+			c.PoolSize, c.PoolWait, c.WaitPrimary = 1, time.Hour, time.Hour
 		})
-	}
+		c := b.dial(t, "shop")
+		mustExec(t, c, "CREATE TABLE sbtest1 (id bigint NOT NULL PRIMARY KEY, v int NOT NULL)")
+		mustExec(t, c, "INSERT INTO sbtest1 VALUES (1,1),(4,4)")
+		for _, s := range []struct {
+			name string
+			f    func(*testing.T)
+		}{
+			{"kill while waiting for a connection", b.killWaiting}, {"kill while waiting for a lock", b.killLocked},
+			{"kill without a primary", b.killWithoutPrimary},
+			{"kill while the primary is unreachable", b.killBuffered},
+			{"processlist", b.processlist}, {"wait_timeout", b.waitTimeout},
+		} {
+			t.Run(s.name, s.f)
+		}
+	})
 }
 
-// killTimeout bounds the waits in these tests. A statement that is not interrupted would wait for a
-// minute.
-const killTimeout = 20 * time.Second
+// killTimeout bounds the waits in these tests. A statement that is not interrupted would wait for
+// an hour, or fail with a lock wait timeout.
+const killTimeout = time.Minute
 
 // waitForStatement waits until the client is running a statement that contains text.
 func (b *fixture) waitForStatement(t *testing.T, c *client.Conn, text string) {
@@ -182,19 +181,23 @@ func (b *fixture) killBuffered(t *testing.T) {
 func (b *fixture) processlist(t *testing.T) {
 	idle, busy, c := b.dial(t, ""), b.dial(t, "shop"), b.dial(t, "main")
 	done := make(chan string, 1)
-	go func() { done <- runLine(busy, "SELECT SLEEP(0.9), 'busy'") }()
+	const blocked = "SELECT 'busy' FROM sbtest1 WHERE id = 1 FOR UPDATE"
+	release := b.holdLock(t, "shop", "UPDATE sbtest1 SET v = 9 WHERE id = 1")
+	go func() { done <- runLine(busy, blocked) }()
 	b.waitForStatement(t, busy, "busy")
 	got := runLine(c, "SHOW PROCESSLIST")
 	for _, want := range []string{
 		fmt.Sprintf(`"%d"|"root"|"127.0.0.1"|NULL|"Sleep"|`, idle.ConnectionID()),
 		fmt.Sprintf(`"%d"|"root"|"127.0.0.1"|"shop"|"Query"|`, busy.ConnectionID()),
-		`|"executing"|"SELECT SLEEP(0.9), 'busy'"`,
-		fmt.Sprintf(`"%d"|"root"|"127.0.0.1"|"main"|"Query"|"0"|"executing"|"SHOW PROCESSLIST"`, c.ConnectionID()),
+		`|"executing"|"` + blocked + `"`,
+		fmt.Sprintf(`"%d"|"root"|"127.0.0.1"|"main"|"Query"|`, c.ConnectionID()),
+		`|"executing"|"SHOW PROCESSLIST"`,
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%s is not in:\n%s", want, got)
 		}
 	}
+	release()
 	<-done
 }
 
@@ -206,15 +209,15 @@ func (b *fixture) namedLocks(t *testing.T) {
 	expect(t, c, "SELECT IS_FREE_LOCK('l')", "0")
 	expect(t, other, "SELECT IS_FREE_LOCK('l'), IS_FREE_LOCK('other')", "0|1")
 	result := make(chan string, 1)
-	go func() { result <- runLine(other, "SELECT GET_LOCK('l', 30)") }()
-	b.waitForStatement(t, other, "GET_LOCK('l', 30)")
+	go func() { result <- runLine(other, "SELECT GET_LOCK('l', 60)") }()
+	b.waitForStatement(t, other, "GET_LOCK('l', 60)")
 	expect(t, c, "SELECT RELEASE_LOCK('l')", "1")
 	_ = c.Close()
 	if got := <-result; !strings.Contains(got, `"1"`) {
 		t.Errorf("the second session: %s", got)
 	}
 	_ = other.Close()
-	expect(t, third, "SELECT GET_LOCK('l', 30)", "1")
+	expect(t, third, "SELECT GET_LOCK('l', 60)", "1")
 	if got := runLine(third, "SELECT GET_LOCK('m', 0), v FROM sbtest1 WHERE id = 4"); !strings.HasPrefix(got,
 		"error 1235") {
 		t.Errorf("GET_LOCK in a query routed to another server: %s", got)
@@ -225,9 +228,10 @@ func (b *fixture) namedLocks(t *testing.T) {
 func (b *fixture) waitTimeout(t *testing.T) {
 	c := b.dial(t, "shop")
 	expect(t, c, "SELECT @@wait_timeout", "28800")
+	mustExec(t, c, "SET SESSION wait_timeout = 3600")
+	expect(t, c, "SELECT @@wait_timeout", "3600")
+	expect(t, c, "SHOW VARIABLES LIKE 'wait_timeout'", "wait_timeout|3600")
 	mustExec(t, c, "SET SESSION wait_timeout = 1")
-	expect(t, c, "SELECT @@wait_timeout", "1")
-	expect(t, c, "SHOW VARIABLES LIKE 'wait_timeout'", "wait_timeout|1")
 	closed := make(chan error, 1)
 	go func() {
 		_, err := c.Wire().ReadPacket()
@@ -243,6 +247,15 @@ func (b *fixture) waitTimeout(t *testing.T) {
 	}
 }
 
+// TestQueryTimeout has its own gateway, so that the short timeout cannot affect other tests.
+func TestQueryTimeout(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		newFixtureWith(t, flavor, func(c *Config) { c.PoolSize, c.QueryTimeout = 1, time.Second }).queryTimeout(t)
+	})
+}
+
+// queryTimeout uses locking reads for its checks, because the timeout does not apply to them.
 func (b *fixture) queryTimeout(t *testing.T) {
 	c := b.dial(t, "main")
 	mustExec(t, c, "CREATE TABLE many (n int)")
@@ -253,14 +266,14 @@ func (b *fixture) queryTimeout(t *testing.T) {
 		if got := runLine(c, q); !strings.Contains(got, "error 3024") {
 			t.Errorf("%s: %s", q, got)
 		}
-		expect(t, c, "SELECT 1", "1")
+		expect(t, c, "SELECT COUNT(*) FROM many FOR UPDATE", "301")
 	}
 	mustExec(t, c, "BEGIN")
 	mustExec(t, c, "INSERT INTO many VALUES (2)")
 	if got := runLine(c, long); !strings.Contains(got, "error 3024") {
 		t.Errorf("in a transaction: %s", got)
 	}
-	expect(t, c, "SELECT COUNT(*) FROM many WHERE n = 2", "1") // the transaction is still open
+	expect(t, c, "SELECT COUNT(*) FROM many WHERE n = 2 FOR UPDATE", "1") // the transaction is still open
 	mustExec(t, c, "ROLLBACK")
 	// The timeout does not apply to writes.
 	mustExec(t, c, "DO SLEEP(0)")

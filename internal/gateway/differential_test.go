@@ -18,9 +18,10 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// TestDifferential runs the scripts in testdata/twin directly on a server and through the gateway.
-// The responses must match in rows, column names, errors, affected rows, insert IDs, warning counts
-// and the status flags that clients depend on. Each line is a statement or starts with a directive:
+// TestDifferential runs the scripts in testdata/differential directly on a server and through the
+// gateway. The responses must match in rows, column names, errors, affected rows, insert IDs,
+// warning counts and the status flags that clients depend on. Each line is a statement or starts
+// with a directive:
 //
 //	#            a comment
 //	@mysql       MySQL only; @mariadb: MariaDB only
@@ -30,22 +31,20 @@ import (
 //	@exec SQL    run as a prepared statement without parameters
 //	@bag SQL     ignore the row order
 //
-// The scripts in testdata/twin use the unsharded keyspace main. Those in testdata/twin/sharded use
-// shop, which has two shards.
+// The scripts in testdata/differential use the unsharded keyspace main. Those in
+// testdata/differential/sharded use shop, which has two shards.
 func TestDifferential(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			b := newFixture(t, flavor)
-			// Database main on the second server is unused and can be the reference. shop needs a
-			// dedicated reference server.
-			b.runScripts(t, "testdata/twin/*.sql", b.servers[1].Addr, "main")
-			dedicated := servers.Start(t, flavor)
-			d := connect(t, dedicated.Addr, "")
-			mustExec(t, d, "CREATE DATABASE shop")
-			mustExec(t, d, "CREATE DATABASE main")
-			b.runScripts(t, "testdata/twin/sharded/*.sql", dedicated.Addr, "shop")
-		})
-	}
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixture(t, flavor)
+		// Database main on the second server is unused and can be the reference. shop needs a
+		// dedicated reference server.
+		b.runScripts(t, "testdata/differential/*.sql", b.servers[1].Addr, "main")
+		dedicated := servers.Start(t, flavor)
+		d := connect(t, dedicated.Addr, "")
+		mustExec(t, d, "CREATE DATABASE shop")
+		mustExec(t, d, "CREATE DATABASE main")
+		b.runScripts(t, "testdata/differential/sharded/*.sql", dedicated.Addr, "shop")
+	})
 }
 
 // runScripts runs the scripts that match pattern in database db, on the server at addr and through
@@ -173,7 +172,7 @@ const comparedStatusFlags = wire.StatusInTrans | wire.StatusAutocommit | wire.St
 
 // runLine sends one script line and returns the full response as text.
 func runLine(c *client.Conn, line string) string {
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	verb, rest, _ := strings.Cut(line, " ")
 	plain := func(err error) string {

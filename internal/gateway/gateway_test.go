@@ -15,6 +15,7 @@ import (
 	_ "github.com/go-sql-driver/mysql"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
@@ -48,6 +49,18 @@ const shopVSchema = `{"sharded": true,
 const mainVSchema = `{"sharded": false, "tables": {"customer_seq": {"type": "sequence"}, "currency": {}}}`
 
 func ptr[T any](v T) *T { return &v }
+
+// forEachFlavor runs f as a parallel subtest for each flavor.
+func forEachFlavor(t *testing.T, f func(t *testing.T, flavor string)) {
+	t.Helper()
+	testenv.Require(t, testenv.Gate)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			t.Parallel()
+			f(t, flavor)
+		})
+	}
+}
 
 func newFixture(t *testing.T, flavor string) *fixture {
 	t.Helper()
@@ -151,6 +164,16 @@ func (b *fixture) direct(t *testing.T, i int, db string) *sql.DB {
 	return d
 }
 
+// holdLock runs a locking statement in a transaction directly on the first server. The returned
+// function rolls the transaction back.
+func (b *fixture) holdLock(t *testing.T, db, statement string) (release func()) {
+	t.Helper()
+	c := connect(t, b.servers[0].Addr, db)
+	mustExec(t, c, "BEGIN")
+	mustExec(t, c, statement)
+	return func() { mustExec(t, c, "ROLLBACK") }
+}
+
 // open connects through the gateway.
 func (b *fixture) open(t *testing.T, keyspace, params string) *sql.DB {
 	t.Helper()
@@ -165,7 +188,7 @@ func (b *fixture) open(t *testing.T, keyspace, params string) *sql.DB {
 func (b *fixture) waitReady(t *testing.T) {
 	t.Helper()
 	d := b.open(t, "shop", "")
-	deadline := time.Now().Add(20 * time.Second)
+	deadline := time.Now().Add(time.Minute)
 	for {
 		err := d.Ping()
 		if err == nil {
@@ -248,16 +271,14 @@ func TestReapInterval(t *testing.T) {
 }
 
 func TestGateway(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			b := newFixture(t, flavor)
-			t.Run("unsharded", b.testUnsharded)
-			t.Run("sharded", b.testSharded)
-			t.Run("atomic", b.testAtomic)
-			t.Run("session", b.testSession)
-			t.Run("replay safety", b.testReplaySafety)
-		})
-	}
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixture(t, flavor)
+		t.Run("unsharded", b.testUnsharded)
+		t.Run("sharded", b.testSharded)
+		t.Run("atomic", b.testAtomic)
+		t.Run("session", b.testSession)
+		t.Run("replay safety", b.testReplaySafety)
+	})
 }
 
 func (b *fixture) testUnsharded(t *testing.T) {

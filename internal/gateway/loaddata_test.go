@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // loadCases lists input files and their LOAD DATA options. Each row starts with a number, the
@@ -49,68 +48,66 @@ var loadCases = []struct{ name, options, file string }{
 // TestLoadData loads each file directly into a table on one server, and through the gateway into a
 // table with two shards. It then compares the rows.
 func TestLoadData(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			b := newFixture(t, flavor)
-			const ddl = "CREATE TABLE %s (id bigint NOT NULL PRIMARY KEY, v varchar(20), n decimal(10,2) NOT NULL " +
-				"DEFAULT 7, w varchar(5) DEFAULT 'w', x int DEFAULT 3, y int) CHARACTER SET utf8mb4"
-			plain := b.dialWithLocalFile(t, b.servers[0].Addr, "main")
-			for i := range b.servers {
-				mustExec(t, b.dialWithLocalFile(t, b.servers[i].Addr, ""), "SET GLOBAL local_infile = 1")
-			}
-			mustExec(t, plain, fmt.Sprintf(ddl, "plain"))
-			gw := b.dialWithLocalFile(t, b.addr, "shop")
-			mustExec(t, gw, fmt.Sprintf(ddl, "sbtest1"))
-			for _, c := range loadCases {
-				t.Run(c.name, func(t *testing.T) {
-					mustExec(t, plain, "DELETE FROM plain")
-					mustExec(t, gw, "DELETE FROM sbtest1")
-					b.file = c.file
-					mustExec(t, plain, loadSQL("plain", c.options))
-					mustExec(t, gw, loadSQL("sbtest1", c.options))
-					want, got := dumpTable(t, plain, "plain"), dumpTable(t, gw, "sbtest1")
-					if got != want {
-						t.Errorf("server rows:\n%sgateway rows:\n%s", want, got)
-					}
-				})
-			}
-			t.Run("many rows", func(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixture(t, flavor)
+		const ddl = "CREATE TABLE %s (id bigint NOT NULL PRIMARY KEY, v varchar(20), n decimal(10,2) NOT NULL " +
+			"DEFAULT 7, w varchar(5) DEFAULT 'w', x int DEFAULT 3, y int) CHARACTER SET utf8mb4"
+		plain := b.dialWithLocalFile(t, b.servers[0].Addr, "main")
+		for i := range b.servers {
+			mustExec(t, b.dialWithLocalFile(t, b.servers[i].Addr, ""), "SET GLOBAL local_infile = 1")
+		}
+		mustExec(t, plain, fmt.Sprintf(ddl, "plain"))
+		gw := b.dialWithLocalFile(t, b.addr, "shop")
+		mustExec(t, gw, fmt.Sprintf(ddl, "sbtest1"))
+		for _, c := range loadCases {
+			t.Run(c.name, func(t *testing.T) {
+				mustExec(t, plain, "DELETE FROM plain")
 				mustExec(t, gw, "DELETE FROM sbtest1")
-				var file bytes.Buffer
-				for i := range 5000 {
-					fmt.Fprintf(&file, "%d\tv%d\t%d\n", i, i, i%10)
-				}
-				b.file = file.String()
-				mustExec(t, gw, loadSQL("sbtest1", ""))
-				if got := runLine(gw, "SELECT COUNT(*), SUM(n) FROM sbtest1"); !strings.Contains(got,
-					"\"5000\"|\"22500.00\"") {
-					t.Error(got)
+				b.file = c.file
+				mustExec(t, plain, loadSQL("plain", c.options))
+				mustExec(t, gw, loadSQL("sbtest1", c.options))
+				want, got := dumpTable(t, plain, "plain"), dumpTable(t, gw, "sbtest1")
+				if got != want {
+					t.Errorf("server rows:\n%sgateway rows:\n%s", want, got)
 				}
 			})
-			t.Run("in a transaction", func(t *testing.T) {
-				mustExec(t, gw, "DELETE FROM sbtest1")
-				b.file = "1\ta\t1\n2\tb\t2\n3\tc\t3\n"
-				mustExec(t, gw, "BEGIN")
-				mustExec(t, gw, loadSQL("sbtest1", ""))
-				mustExec(t, gw, "ROLLBACK")
-				if got := dumpTable(t, gw, "sbtest1"); got != "" {
-					t.Errorf("rows remain after rollback:\n%s", got)
-				}
-			})
-			t.Run("a failed load leaves the connection usable", func(t *testing.T) {
-				for _, q := range []string{
-					loadSQL("nosuch", ""), loadSQL("sbtest1", "(nosuch)"),
-					loadSQL("sbtest1", "FIELDS TERMINATED BY '' ENCLOSED BY ''"),
-					loadSQL("sbtest1", "") + "; SELECT 1",
-				} {
-					if got := runLine(gw, q); !strings.HasPrefix(got, "error ") {
-						t.Errorf("%s: %s", q, got)
-					}
-					mustExec(t, gw, "SELECT 1")
-				}
-			})
+		}
+		t.Run("many rows", func(t *testing.T) {
+			mustExec(t, gw, "DELETE FROM sbtest1")
+			var file bytes.Buffer
+			for i := range 5000 {
+				fmt.Fprintf(&file, "%d\tv%d\t%d\n", i, i, i%10)
+			}
+			b.file = file.String()
+			mustExec(t, gw, loadSQL("sbtest1", ""))
+			if got := runLine(gw, "SELECT COUNT(*), SUM(n) FROM sbtest1"); !strings.Contains(got,
+				"\"5000\"|\"22500.00\"") {
+				t.Error(got)
+			}
 		})
-	}
+		t.Run("in a transaction", func(t *testing.T) {
+			mustExec(t, gw, "DELETE FROM sbtest1")
+			b.file = "1\ta\t1\n2\tb\t2\n3\tc\t3\n"
+			mustExec(t, gw, "BEGIN")
+			mustExec(t, gw, loadSQL("sbtest1", ""))
+			mustExec(t, gw, "ROLLBACK")
+			if got := dumpTable(t, gw, "sbtest1"); got != "" {
+				t.Errorf("rows remain after rollback:\n%s", got)
+			}
+		})
+		t.Run("a failed load leaves the connection usable", func(t *testing.T) {
+			for _, q := range []string{
+				loadSQL("nosuch", ""), loadSQL("sbtest1", "(nosuch)"),
+				loadSQL("sbtest1", "FIELDS TERMINATED BY '' ENCLOSED BY ''"),
+				loadSQL("sbtest1", "") + "; SELECT 1",
+			} {
+				if got := runLine(gw, q); !strings.HasPrefix(got, "error ") {
+					t.Errorf("%s: %s", q, got)
+				}
+				mustExec(t, gw, "SELECT 1")
+			}
+		})
+	})
 }
 
 func loadSQL(table, options string) string {

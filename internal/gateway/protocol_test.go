@@ -14,19 +14,17 @@ import (
 // TestProtocol sends the same packets directly to a server and through the gateway, and compares
 // the responses byte by byte.
 func TestProtocol(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			b := newFixture(t, flavor)
-			for _, deprecate := range []bool{false, true} {
-				name := map[bool]string{false: "eof", true: "deprecated eof"}[deprecate]
-				t.Run("cursors "+name, func(t *testing.T) { b.cursors(t, deprecate) })
-				t.Run("commands "+name, func(t *testing.T) { b.commands(t, deprecate) })
-				t.Run("statements "+name, func(t *testing.T) { b.statements(t, deprecate) })
-			}
-			t.Run("sharded cursors", b.shardedCursors)
-			t.Run("cursors and pool", b.cursorsAndPool)
-		})
-	}
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixture(t, flavor)
+		for _, deprecate := range []bool{false, true} {
+			name := map[bool]string{false: "eof", true: "deprecated eof"}[deprecate]
+			t.Run("cursors "+name, func(t *testing.T) { b.cursors(t, deprecate) })
+			t.Run("commands "+name, func(t *testing.T) { b.commands(t, deprecate) })
+			t.Run("statements "+name, func(t *testing.T) { b.statements(t, deprecate) })
+		}
+		t.Run("sharded cursors", b.shardedCursors)
+		t.Run("cursors and pool", b.cursorsAndPool)
+	})
 }
 
 // protocolPair holds a direct connection to a server and a connection to the gateway in front of an

@@ -10,7 +10,7 @@ import (
 // waitRedoPurged waits until no server has any redo records or commit decisions left.
 func (b *fixture) waitRedoPurged(t *testing.T) {
 	t.Helper()
-	limit := time.NewTimer(10 * time.Second)
+	limit := time.NewTimer(time.Minute)
 	defer limit.Stop()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()

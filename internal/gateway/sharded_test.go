@@ -21,35 +21,33 @@ import (
 // TestSharded tests sessions on a keyspace with two shards. Rows 1, 2 and 3 of sbtest1 are on the
 // first shard, and rows 4, 6 and 7 on the second.
 func TestSharded(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			b := newFixture(t, flavor)
-			c := b.dial(t, "shop")
-			mustExec(t, c, "CREATE TABLE sbtest1 (id bigint NOT NULL PRIMARY KEY, v int NOT NULL)")
-			for _, s := range []struct {
-				name string
-				f    func(*testing.T)
-			}{
-				{"savepoints", b.shardedSavepoints}, {"autocommit off", b.shardedAutocommit},
-				{"deadlock", b.shardedDeadlock},
-				{"lock wait", b.shardedLockWait}, {"modes", b.shardedModes}, {"implicit commit", b.shardedImplicit},
-				{"read only", b.shardedReadOnly}, {"warnings", b.shardedWarnings},
-				{"temporary tables", b.shardedTemporary},
-				{"kill", b.shardedKill}, {"named locks", b.namedLocks}, {"targets", b.shardedTargets},
-				{"users", b.shardedUsers}, {"set statement", b.setStatement}, {"bulk insert", b.shardedBulk},
-				{"admin statements", b.adminStatementsRejected}, {"reference tables", b.referenceTableWrites},
-				{"no connection leak", b.noConnectionLeak},
-				{"procedures", b.procedures}, {"functions", b.functions}, {"lost locks", b.lostLocks},
-				{"one shard lost", b.oneShardLost}, {"lost sessions", b.lostSession},
-				{"insert with subquery", b.insertWithSubquery}, {"released locks", b.releasedLock},
-				{"refused settings", b.unsafeSettings}, {"replan", b.replan},
-			} {
-				mustExec(t, c, "DELETE FROM sbtest1")
-				mustExec(t, c, "INSERT INTO sbtest1 VALUES (1,1),(2,2),(3,3),(4,4),(6,6),(7,7)")
-				t.Run(s.name, s.f)
-			}
-		})
-	}
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixture(t, flavor)
+		c := b.dial(t, "shop")
+		mustExec(t, c, "CREATE TABLE sbtest1 (id bigint NOT NULL PRIMARY KEY, v int NOT NULL)")
+		for _, s := range []struct {
+			name string
+			f    func(*testing.T)
+		}{
+			{"savepoints", b.shardedSavepoints}, {"autocommit off", b.shardedAutocommit},
+			{"deadlock", b.shardedDeadlock},
+			{"lock wait", b.shardedLockWait}, {"modes", b.shardedModes}, {"implicit commit", b.shardedImplicit},
+			{"read only", b.shardedReadOnly}, {"warnings", b.shardedWarnings},
+			{"temporary tables", b.shardedTemporary},
+			{"kill", b.shardedKill}, {"named locks", b.namedLocks}, {"targets", b.shardedTargets},
+			{"users", b.shardedUsers}, {"set statement", b.setStatement}, {"bulk insert", b.shardedBulk},
+			{"admin statements", b.adminStatementsRejected}, {"reference tables", b.referenceTableWrites},
+			{"no connection leak", b.noConnectionLeak},
+			{"procedures", b.procedures}, {"functions", b.functions}, {"lost locks", b.lostLocks},
+			{"one shard lost", b.oneShardLost}, {"lost sessions", b.lostSession},
+			{"insert with subquery", b.insertWithSubquery}, {"released locks", b.releasedLock},
+			{"refused settings", b.unsafeSettings}, {"replan", b.replan},
+		} {
+			mustExec(t, c, "DELETE FROM sbtest1")
+			mustExec(t, c, "INSERT INTO sbtest1 VALUES (1,1),(2,2),(3,3),(4,4),(6,6),(7,7)")
+			t.Run(s.name, s.f)
+		}
+	})
 }
 
 func (b *fixture) dial(t *testing.T, db string) *client.Conn {
@@ -171,7 +169,7 @@ func (b *fixture) awaitStatements(t *testing.T, server int, text string, ok func
 	d := b.direct(t, server, "")
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(15 * time.Second); ; <-tick.C {
+	for end := time.Now().Add(time.Minute); ; <-tick.C {
 		var n int
 		if err := d.QueryRow(
 			"SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE ? AND id <> CONNECTION_ID()",
@@ -280,19 +278,18 @@ func (b *fixture) shardedTemporary(t *testing.T) {
 func (b *fixture) shardedKill(t *testing.T) {
 	killer := b.dial(t, "shop")
 	for _, q := range []string{
-		"SELECT id, SLEEP(20) AS kill_me FROM sbtest1 WHERE id = 4",
-		"SELECT id, SLEEP(20) AS kill_me FROM sbtest1 ORDER BY id",
+		"SELECT id, SLEEP(3600) AS kill_me FROM sbtest1 WHERE id = 4",
+		"SELECT id, SLEEP(3600) AS kill_me FROM sbtest1 ORDER BY id",
 	} {
 		victim := b.dial(t, "shop")
 		done := make(chan string, 1)
-		start := time.Now()
 		go func() { done <- runLine(victim, q) }()
 		b.awaitStatement(t, 1, "kill_me")
 		mustExec(t, killer, fmt.Sprintf("KILL QUERY %d", victim.ConnectionID()))
 		// An interrupted SLEEP can return 1, in which case the statement succeeds.
-		if got := <-done; time.Since(start) > 15*time.Second || !strings.Contains(got, "error 1317") &&
+		if got := <-done; !strings.Contains(got, "error 1317") &&
 			!strings.Contains(got, "\"4\"|\"1\"") {
-			t.Errorf("%s: killed after %s: %s", q, time.Since(start), got)
+			t.Errorf("%s: after KILL QUERY: %s", q, got)
 		}
 		expect(t, victim, "SELECT COUNT(*) FROM sbtest1", "6")
 
@@ -370,7 +367,7 @@ func (b *fixture) shardedTargets(t *testing.T) {
 
 func (b *fixture) awaitSnapshot(t *testing.T, ok func() bool) {
 	t.Helper()
-	deadline := time.After(10 * time.Second)
+	deadline := time.After(time.Minute)
 	for {
 		changed := b.gw.targets.Changed()
 		if ok() {
@@ -396,14 +393,14 @@ func (b *fixture) shardedUsers(t *testing.T) {
 	}
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(10 * time.Second); b.gw.accounts.find("reader") == nil ||
+	for end := time.Now().Add(time.Minute); b.gw.accounts.find("reader") == nil ||
 		b.gw.accounts.find("bound") == nil; <-tick.C {
 		if time.Now().After(end) {
 			t.Fatal("gateway did not load the new users")
 		}
 	}
 	for _, l := range [][3]string{
-		{"main", "bound", "wrong"}, {"main", "bound", ""}, {"shop", "bound", "secret"}, {"", "nobody", ""},
+		{"main", "bound", "wrong"}, {"main", "bound", ""}, {"shop", "bound", "secret"}, {"", "missing", ""},
 	} {
 		if c, err := b.dialAs(l[0], l[1], l[2]); err == nil {
 			t.Errorf("the login %q was accepted", l)

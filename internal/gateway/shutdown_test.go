@@ -10,79 +10,74 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // testTimeout is how long a test waits for an expected event.
-const testTimeout = 30 * time.Second
+const testTimeout = time.Minute
 
 // TestShutdownDrainsClients checks that a gateway that is shutting down rejects new clients and
 // lets existing clients finish their statements and transactions.
 func TestShutdownDrainsClients(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			b := newFixtureWith(t, flavor, func(c *Config) { c.DrainTime = testTimeout })
-			d := b.open(t, "main", "")
-			run(t, d, "CREATE TABLE t (id INT PRIMARY KEY)")
-			idle, busy, inTxn := b.dial(t, "main"), b.dial(t, "main"), b.dial(t, "main")
-			mustExec(t, inTxn, "BEGIN")
-			mustExec(t, inTxn, "INSERT INTO t VALUES (1)")
-			slow := make(chan error, 1)
-			go func() {
-				_, err := busy.Exec(context.Background(), "INSERT INTO t SELECT 2 FROM (SELECT SLEEP(5)) s")
-				slow <- err
-			}()
-			b.waitFor(t, "the slow statement on its server", func() bool {
-				return rows(t, b.direct(t, 0, ""),
-					"SELECT COUNT(*) FROM information_schema.processlist WHERE info LIKE 'INSERT INTO t SELECT%'") ==
-					"1\n"
-			})
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixtureWith(t, flavor, func(c *Config) { c.DrainTime = time.Hour })
+		d := b.open(t, "main", "")
+		run(t, d, "CREATE TABLE t (id INT PRIMARY KEY)")
+		idle, busy, inTxn := b.dial(t, "main"), b.dial(t, "main"), b.dial(t, "main")
+		mustExec(t, inTxn, "BEGIN")
+		mustExec(t, inTxn, "INSERT INTO t VALUES (1)")
+		release := b.holdLock(t, "main", "INSERT INTO t VALUES (2)")
+		slow := make(chan error, 1)
+		go func() {
+			_, err := busy.Exec(context.Background(), "INSERT INTO t SELECT 2")
+			slow <- err
+		}()
+		b.awaitStatement(t, 0, "INSERT INTO t SELECT")
 
-			b.stop()
-			expectShutdownNotice(t, idle)
-			if err := <-slow; err != nil {
-				t.Errorf("in-flight statement: %v", err)
-			}
-			expectShutdownError(t, busy)
-			if late, err := b.dialAs("main", "root", ""); err == nil {
-				t.Error("a new client was accepted during shutdown")
-				_ = late.Close()
-			}
-			mustExec(t, inTxn, "INSERT INTO t VALUES (3)")
-			mustExec(t, inTxn, "COMMIT")
-			expectShutdownNotice(t, inTxn)
-			b.waitStopped(t)
-			if got := rows(t, b.direct(t, 0, "main"), "SELECT id FROM t ORDER BY id"); got != "1\n2\n3\n" {
-				t.Errorf("the rows are %q", got)
-			}
-		})
-	}
+		b.stop()
+		expectShutdownNotice(t, idle)
+		release()
+		if err := <-slow; err != nil {
+			t.Errorf("in-flight statement: %v", err)
+		}
+		expectShutdownError(t, busy)
+		if late, err := b.dialAs("main", "root", ""); err == nil {
+			t.Error("a new client was accepted during shutdown")
+			_ = late.Close()
+		}
+		mustExec(t, inTxn, "INSERT INTO t VALUES (3)")
+		mustExec(t, inTxn, "COMMIT")
+		expectShutdownNotice(t, inTxn)
+		b.waitStopped(t)
+		if got := rows(t, b.direct(t, 0, "main"), "SELECT id FROM t ORDER BY id"); got != "1\n2\n3\n" {
+			t.Errorf("the rows are %q", got)
+		}
+	})
 }
 
 // TestShutdownDisconnectsAfterDrainTime checks that a client that exceeds the drain time is
 // disconnected and its transaction is rolled back.
 func TestShutdownDisconnectsAfterDrainTime(t *testing.T) {
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
-			b := newFixtureWith(t, flavor, func(c *Config) { c.DrainTime = 50 * time.Millisecond })
-			d := b.open(t, "main", "")
-			run(t, d, "CREATE TABLE t (id INT PRIMARY KEY)")
-			inTxn := b.dial(t, "main")
-			mustExec(t, inTxn, "BEGIN")
-			mustExec(t, inTxn, "INSERT INTO t VALUES (1)")
-			b.stop()
-			b.waitStopped(t)
-			if _, err := inTxn.Exec(t.Context(), "COMMIT"); err == nil {
-				t.Error("COMMIT succeeded after the gateway stopped")
-			}
-			b.waitFor(t, "the end of the transaction", func() bool {
-				return rows(t, b.direct(t, 0, ""), "SELECT COUNT(*) FROM information_schema.innodb_trx") == "0\n"
-			})
-			if got := rows(t, b.direct(t, 0, "main"), "SELECT id FROM t"); got != "" {
-				t.Errorf("the rows are %q", got)
-			}
+	testenv.Require(t, testenv.Full)
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixtureWith(t, flavor, func(c *Config) { c.DrainTime = 50 * time.Millisecond })
+		d := b.open(t, "main", "")
+		run(t, d, "CREATE TABLE t (id INT PRIMARY KEY)")
+		inTxn := b.dial(t, "main")
+		mustExec(t, inTxn, "BEGIN")
+		mustExec(t, inTxn, "INSERT INTO t VALUES (1)")
+		b.stop()
+		b.waitStopped(t)
+		if _, err := inTxn.Exec(t.Context(), "COMMIT"); err == nil {
+			t.Error("COMMIT succeeded after the gateway stopped")
+		}
+		b.waitFor(t, "the end of the transaction", func() bool {
+			return rows(t, b.direct(t, 0, ""), "SELECT COUNT(*) FROM information_schema.innodb_trx") == "0\n"
 		})
-	}
+		if got := rows(t, b.direct(t, 0, "main"), "SELECT id FROM t"); got != "" {
+			t.Errorf("the rows are %q", got)
+		}
+	})
 }
 
 // waitFor waits until cond returns true.

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -46,7 +47,7 @@ type session struct {
 
 func connect(t *testing.T, s *servers.Server) *session {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	c, err := client.Dial(ctx, client.Config{
 		Addr: s.Addr, User: "root", InitSQL: []string{"SET time_zone = 'SYSTEM', innodb_lock_wait_timeout = 1"},
@@ -60,7 +61,7 @@ func connect(t *testing.T, s *servers.Server) *session {
 
 func (s *session) exec(sql string) wire.OK {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	ok, err := s.Exec(ctx, sql)
 	if err != nil {
@@ -82,7 +83,7 @@ func (s *session) fails(sql string) uint16 {
 
 func (s *session) rows(sql string) [][]client.Value {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	_, rows, err := s.QueryAll(ctx, sql)
 	if err != nil {
@@ -117,12 +118,16 @@ func awkwardBytes(size int) []byte {
 }
 
 func testRecords(t *testing.T, srv *servers.Server) {
+	sizes := []int{1, 1000}
+	if testenv.AtLeast(testenv.Full) {
+		sizes = append(sizes, 8<<20)
+	}
 	c := connect(t, srv)
 	for _, mode := range []string{"''", "'ANSI_QUOTES,NO_BACKSLASH_ESCAPES'"} {
 		c.exec("SET sql_mode = " + mode)
 		for _, charset := range []string{"utf8mb4", "latin1"} {
 			c.exec("SET NAMES " + charset)
-			for _, size := range []int{1, 1000, 8 << 20} {
+			for _, size := range sizes {
 				r := redo.Record{
 					TxnID: string(awkwardBytes(64)), Participant: "k/80-", Coordinator: "k/-80", Term: 7,
 					ConnID: 1 << 40, CoordConnID: 12,

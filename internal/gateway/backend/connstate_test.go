@@ -123,7 +123,7 @@ func (f *fakeServer) setLocks(locks ...string) {
 func newTwoShardBackend(t *testing.T, f *fakeServer) (*Backend, *Statement, []*discovery.Shard) {
 	t.Helper()
 	servers := pool.New(pool.Config{
-		Dial: client.Config{Addr: f.lis.Addr().String(), User: "u", ConnectTimeout: 5 * time.Second}, Max: 9,
+		Dial: client.Config{Addr: f.lis.Addr().String(), User: "u", ConnectTimeout: time.Minute}, Max: 9,
 	})
 	t.Cleanup(servers.Close)
 	ks := &discovery.Keyspace{Name: "k"}
@@ -320,7 +320,7 @@ func TestKillWithoutServer(t *testing.T) {
 		if err == nil {
 			t.Error("killed statement succeeded")
 		}
-	case <-time.After(20 * time.Second):
+	case <-time.After(time.Minute):
 		t.Error("session is still waiting for an unreachable server")
 	}
 }

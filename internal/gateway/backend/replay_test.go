@@ -46,7 +46,7 @@ func TestCoordinatorFirst(t *testing.T) {
 			if len(seen) != n || err == nil && parts[0].shard.Name != c.first {
 				t.Errorf("first %s of %v, want %s", parts[0].shard.Name, seen, c.first)
 			}
-			if err != nil && !strings.Contains(err.Error(), "k/b (LIMIT) and on k/c (RAND())") {
+			if err != nil && !strings.Contains(err.Error(), "k/b (LIMIT) and k/c (RAND())") {
 				t.Errorf("error does not name the shards and reasons: %v", err)
 			}
 		})

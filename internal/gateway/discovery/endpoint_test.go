@@ -21,7 +21,7 @@ func TestReadOnlyPrimaryIsRejected(t *testing.T) {
 		}
 		defer admin.Close()
 		p := pool.New(pool.Config{
-			Dial: client.Config{Addr: s.Addr, User: "root"}, Max: 10, Wait: time.Second, IdleTimeout: time.Minute,
+			Dial: client.Config{Addr: s.Addr, User: "root"}, Max: 10, Wait: time.Minute, IdleTimeout: time.Minute,
 		})
 		defer p.Close()
 		newest := new(atomic.Uint64)

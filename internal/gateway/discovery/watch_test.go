@@ -92,7 +92,7 @@ func (x *fixture) must(err error) {
 // await waits for a snapshot that satisfies ok.
 func (x *fixture) await(what string, ok func(*Snapshot) bool) *Snapshot {
 	x.t.Helper()
-	deadline := time.After(10 * time.Second)
+	deadline := time.After(time.Minute)
 	for {
 		changed := x.w.Changed()
 		if s := x.w.Current(); ok(s) {

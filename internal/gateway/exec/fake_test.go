@@ -355,7 +355,7 @@ func TestBroadcast(t *testing.T) {
 	}
 	delete(f.queryErr, "40-80")
 	_, err := execute(f, ddl)
-	want := "done on shards 40-80, but failed on -40 (table 'x' already exists); 80- (table 'x' already " +
+	want := "succeeded on shards 40-80, but failed on -40 (table 'x' already exists); 80- (table 'x' already " +
 		"exists); repeat it"
 	if !errcode.Has(err, errcode.PartialDDL) || !strings.Contains(err.Error(), want) || errors.Is(err, exists) {
 		t.Errorf("DDL succeeded on one shard, got error %v", err)

@@ -2,7 +2,6 @@ package exec_test
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -46,7 +46,7 @@ func load(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 			}
 		}
 	}
-	rng := rand.New(rand.NewPCG(7, 11))
+	rng := testenv.Rand(t)
 	texts := []string{"'apple'", "'Apple'", "'banana'", "'cherry '", "'cherry'", "NULL", "'zebra'", "'a'", "'B'", "''"}
 	var orders, items []string
 	for i := range 300 {
@@ -236,10 +236,9 @@ func TestResultsMatchSingleServer(t *testing.T) {
 	})
 }
 
-// randomQueries generates queries from a fixed seed.
+// randomQueries compares the results of random queries.
 func randomQueries(t *testing.T, f *serverSession, oracleConn *client.Conn) {
-	const seed = 20260101
-	rng := rand.New(rand.NewPCG(seed, 1))
+	rng := testenv.Rand(t)
 	pick := func(list []string) string { return list[rng.IntN(len(list))] }
 	wheres := []string{
 		"", " WHERE b > 0", " WHERE a = 'apple'", " WHERE c IS NULL OR d < 1", " WHERE customer_id IN (1, 5, 9, 30)",
@@ -272,9 +271,6 @@ func randomQueries(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 			continue // unsupported; see the "enum order" subtest
 		}
 		expectSame(t, f, oracleConn, sql)
-	}
-	if t.Failed() {
-		t.Logf("seed %d", seed)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -21,6 +22,7 @@ type lastWrite struct {
 // TestShutdownErrorsAreInDoubt shuts a server down under write load. If a write failed but its row
 // exists after the restart, its error must be classified as in doubt.
 func TestShutdownErrorsAreInDoubt(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

@@ -33,7 +33,7 @@ import (
 )
 
 // testTimeout bounds the waits in these tests.
-const testTimeout = 20 * time.Second
+const testTimeout = time.Minute
 
 // noPasswords accepts every login.
 type noPasswords struct{}

@@ -21,7 +21,7 @@ func (s *Session) isLocal(stmt parse.Statement) bool {
 		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt:
 		return true
 	case *parse.ShowStmt:
-		return ShowKind(st) == "VARIABLES" || IsLocalShow(st)
+		return showKind(st) == "VARIABLES" || isLocalShow(st)
 	case *parse.ExplainStmt:
 		return st.Format == "PELORUS"
 	case *parse.OtherStmt:
@@ -148,7 +148,7 @@ func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql [
 		return s.fail(errcode.New(errcode.SyntaxError, err.Error()))
 	}
 	if s.isLocal(stmt) {
-		return s.sendTextResult(more, SingleColumnResult("plan", "answered by the gateway"))
+		return s.sendTextResult(more, singleColumnResult("plan", "answered by the gateway"))
 	}
 	p, err := plan.Build(body, slots, stmt, s.env(snap))
 	if err != nil {
@@ -158,7 +158,7 @@ func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql [
 	if p.Fast != nil {
 		to, _ = s.back.Route.Find(snap, p.Fast, body, slots, nil) // on error, show the plan without a shard
 	}
-	return s.sendTextResult(more, PlanResult(p, to))
+	return s.sendTextResult(more, planResult(p, to))
 }
 
 // alterVSchema runs ALTER VSCHEMA.

@@ -119,7 +119,7 @@ func (s *Session) pinnedShard(
 
 // queryPinned sets the user variables on c, runs the statement and reads the variables back.
 func (s *Session) queryPinned(
-	ctx context.Context, c *pool.Conn, u *rewrite.Result, sql []byte, out *RowWriter,
+	ctx context.Context, c *pool.Conn, u *rewrite.Result, sql []byte, out *rowWriter,
 ) (ok wire.OK, err error) {
 	c.Dirty = c.Dirty || len(u.Assigns) > 0
 	if set := s.setUserVarsSQL(u); set != "" {

@@ -7,10 +7,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// ResponseWriter encodes the responses that the gateway generates itself: OK and ERR packets, local
+// responseWriter encodes the responses that the gateway generates itself: OK and ERR packets, local
 // result sets, and rows merged from several shards. It supports the text and binary protocols.
 // Forwarded responses bypass it. It is not safe for concurrent use.
-type ResponseWriter struct {
+type responseWriter struct {
 	// Conn is the client connection and Caps its negotiated capabilities. COM_CHANGE_USER may
 	// change both.
 	Conn *wire.Conn
@@ -25,7 +25,7 @@ type ResponseWriter struct {
 }
 
 // Packet writes one packet and flushes the connection.
-func (c *ResponseWriter) Packet(payload []byte) error {
+func (c *responseWriter) Packet(payload []byte) error {
 	if err := c.Conn.WritePacket(payload); err != nil {
 		return err
 	}
@@ -33,7 +33,7 @@ func (c *ResponseWriter) Packet(payload []byte) error {
 }
 
 // OK writes an OK packet, adding the session's status flags. It does not flush if more is set.
-func (c *ResponseWriter) OK(ok wire.OK, more bool) error {
+func (c *responseWriter) OK(ok wire.OK, more bool) error {
 	ok.Status |= c.Status(more)
 	c.buf = wire.AppendOK(c.buf[:0], ok, c.Caps, false)
 	if more {
@@ -44,13 +44,13 @@ func (c *ResponseWriter) OK(ok wire.OK, more bool) error {
 
 // EOF sends an EOF packet, or the equivalent OK packet with CLIENT_DEPRECATE_EOF. It terminates
 // rows and is also the response to COM_SET_OPTION.
-func (c *ResponseWriter) EOF() error {
+func (c *responseWriter) EOF() error {
 	c.encodeEOF(wire.OK{}, false)
 	return c.Packet(c.buf)
 }
 
 // encodeEOF encodes the EOF or equivalent OK packet into c.buf, with the warning count of ok.
-func (c *ResponseWriter) encodeEOF(ok wire.OK, more bool) {
+func (c *responseWriter) encodeEOF(ok wire.OK, more bool) {
 	st := c.Status(more)
 	if c.Caps&wire.ClientDeprecateEOF != 0 {
 		c.buf = wire.AppendOK(c.buf[:0], wire.OK{Status: st, Warnings: ok.Warnings}, c.Caps, true)
@@ -60,13 +60,13 @@ func (c *ResponseWriter) encodeEOF(ok wire.OK, more bool) {
 }
 
 // Err queues an ERR packet.
-func (c *ResponseWriter) Err(my *wire.MySQLError) error {
+func (c *responseWriter) Err(my *wire.MySQLError) error {
 	c.buf = wire.AppendErr(c.buf[:0], my)
 	return c.Conn.WritePacket(c.buf)
 }
 
 // Prepared sends the response to COM_STMT_PREPARE.
-func (c *ResponseWriter) Prepared(id uint32, params, cols []wire.Column) error {
+func (c *responseWriter) Prepared(id uint32, params, cols []wire.Column) error {
 	c.buf = wire.AppendPrepared(c.buf[:0], wire.Prepared{ID: id, Columns: len(cols), Params: len(params)}, c.Caps)
 	if err := c.Conn.WritePacket(c.buf); err != nil {
 		return err
@@ -83,7 +83,7 @@ func (c *ResponseWriter) Prepared(id uint32, params, cols []wire.Column) error {
 }
 
 // columns queues column definitions, followed by EOF if the client expects it.
-func (c *ResponseWriter) columns(cols []wire.Column, more bool) error {
+func (c *responseWriter) columns(cols []wire.Column, more bool) error {
 	for i := range cols {
 		c.buf = wire.AppendColumn(c.buf[:0], &cols[i], c.Caps)
 		if err := c.Conn.WritePacket(c.buf); err != nil {
@@ -99,13 +99,13 @@ func (c *ResponseWriter) columns(cols []wire.Column, more bool) error {
 
 // Rows starts a response that may contain rows. binary selects the binary protocol of
 // COM_STMT_EXECUTE. more is true if another statement's response follows.
-func (c *ResponseWriter) Rows(binary, more bool) *RowWriter {
-	return &RowWriter{c: c, binary: binary, more: more}
+func (c *responseWriter) Rows(binary, more bool) *rowWriter {
+	return &rowWriter{c: c, binary: binary, more: more}
 }
 
-// RowWriter streams a result set to the client. It implements exec.Sink.
-type RowWriter struct {
-	c       *ResponseWriter
+// rowWriter streams a result set to the client. It implements exec.Sink.
+type rowWriter struct {
+	c       *responseWriter
 	binary  bool
 	more    bool
 	cols    []wire.Column
@@ -114,13 +114,13 @@ type RowWriter struct {
 }
 
 // Started reports whether any part of the result has been written.
-func (r *RowWriter) Started() bool { return r.started }
+func (r *rowWriter) Started() bool { return r.started }
 
 // Count returns how many rows were sent.
-func (r *RowWriter) Count() uint64 { return r.n }
+func (r *rowWriter) Count() uint64 { return r.n }
 
 // Columns begins the result.
-func (r *RowWriter) Columns(cols []wire.Column) error {
+func (r *rowWriter) Columns(cols []wire.Column) error {
 	if r.started {
 		return nil
 	}
@@ -137,7 +137,7 @@ func (r *RowWriter) Columns(cols []wire.Column) error {
 }
 
 // Row sends one row; nil values are NULL.
-func (r *RowWriter) Row(values [][]byte) error {
+func (r *rowWriter) Row(values [][]byte) error {
 	r.n++
 	if r.binary {
 		var err error
@@ -151,7 +151,7 @@ func (r *RowWriter) Row(values [][]byte) error {
 }
 
 // RawRow sends one row that is encoded as text already.
-func (r *RowWriter) RawRow(row []byte) error {
+func (r *rowWriter) RawRow(row []byte) error {
 	if r.binary {
 		values, err := wire.ParseTextRow(row, make([][]byte, len(r.cols)))
 		if err != nil {
@@ -164,7 +164,7 @@ func (r *RowWriter) RawRow(row []byte) error {
 }
 
 // NextResult ends a result that is not the statement's last.
-func (r *RowWriter) NextResult(ok wire.OK) error {
+func (r *rowWriter) NextResult(ok wire.OK) error {
 	if r.started {
 		r.started, r.n = false, 0
 		return r.Finish(ok, true)
@@ -174,7 +174,7 @@ func (r *RowWriter) NextResult(ok wire.OK) error {
 }
 
 // write writes a packet. An error means that the client has disconnected or stopped reading.
-func (r *RowWriter) write(packet []byte) error {
+func (r *rowWriter) write(packet []byte) error {
 	err := r.c.Conn.WritePacket(packet)
 	if err != nil {
 		r.c.OnDisconnect()
@@ -183,7 +183,7 @@ func (r *RowWriter) write(packet []byte) error {
 }
 
 // Finish ends the result set with the warning count of ok. It does not flush if more is set.
-func (r *RowWriter) Finish(ok wire.OK, more bool) error {
+func (r *rowWriter) Finish(ok wire.OK, more bool) error {
 	c := r.c
 	c.encodeEOF(ok, more)
 	if more {
@@ -192,8 +192,8 @@ func (r *RowWriter) Finish(ok wire.OK, more bool) error {
 	return c.Packet(c.buf)
 }
 
-// ToMySQLError converts any error into a MySQL protocol error.
-func ToMySQLError(err error) *wire.MySQLError {
+// toMySQLError converts any error into a MySQL protocol error.
+func toMySQLError(err error) *wire.MySQLError {
 	e, coded := errcode.Of(err)
 	var my *wire.MySQLError
 	if errors.As(err, &my) && (!coded || !errors.Is(e, my)) {
@@ -204,8 +204,8 @@ func ToMySQLError(err error) *wire.MySQLError {
 	return &wire.MySQLError{Errno: e.Errno(), State: e.State(), Message: e.Error()}
 }
 
-// TextResult sends a small result set generated by the gateway.
-func (c *ResponseWriter) TextResult(t *TextResult, binary, more bool) error {
+// textResult sends a small result set generated by the gateway.
+func (c *responseWriter) textResult(t *textResult, binary, more bool) error {
 	out := c.Rows(binary, more)
 	cols := make([]wire.Column, len(t.Names))
 	for i, n := range t.Names {

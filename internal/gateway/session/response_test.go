@@ -12,7 +12,7 @@ import (
 
 // capturePackets runs f on a writer with the given capabilities and returns the written packets in
 // hexadecimal. Long packets are shown as "column".
-func capturePackets(t *testing.T, caps wire.Capability, f func(*ResponseWriter) error) string {
+func capturePackets(t *testing.T, caps wire.Capability, f func(*responseWriter) error) string {
 	t.Helper()
 	near, far := net.Pipe()
 	sent := make(chan []byte)
@@ -20,7 +20,7 @@ func capturePackets(t *testing.T, caps wire.Capability, f func(*ResponseWriter) 
 		b, _ := io.ReadAll(far) // read until the pipe closes
 		sent <- b
 	}()
-	c := &ResponseWriter{
+	c := &responseWriter{
 		Conn: wire.NewConn(near, 0), Caps: caps | wire.ClientProtocol41, OnDisconnect: func() {},
 		Status: func(more bool) uint16 {
 			if more {
@@ -57,8 +57,8 @@ func capturePackets(t *testing.T, caps wire.Capability, f func(*ResponseWriter) 
 
 func TestResponsePackets(t *testing.T) {
 	cols := []wire.Column{{Name: "a", Charset: 63, Type: wire.TypeLongLong}}
-	rows := func(binary, more bool) func(*ResponseWriter) error {
-		return func(c *ResponseWriter) error {
+	rows := func(binary, more bool) func(*responseWriter) error {
+		return func(c *responseWriter) error {
 			r := c.Rows(binary, more)
 			err := errors.Join(r.Columns(cols), r.Row([][]byte{[]byte("7")}), r.RawRow([]byte("\x0212")),
 				r.Row([][]byte{nil}))
@@ -71,14 +71,14 @@ func TestResponsePackets(t *testing.T) {
 	for _, c := range []struct {
 		what string
 		caps wire.Capability
-		do   func(*ResponseWriter) error
+		do   func(*responseWriter) error
 		want string
 	}{
-		{"ok", 0, func(c *ResponseWriter) error { return c.OK(wire.OK{Affected: 2, InsertID: 5}, false) },
+		{"ok", 0, func(c *responseWriter) error { return c.OK(wire.OK{Affected: 2, InsertID: 5}, false) },
 			"00020502000000 "},
-		{"ok, and more follows", 0, func(c *ResponseWriter) error { return c.OK(wire.OK{}, true) }, "0000000a000000 "},
-		{"eof", 0, func(c *ResponseWriter) error { return c.EOF() }, "fe00000200 "},
-		{"ok instead of eof", wire.ClientDeprecateEOF, func(c *ResponseWriter) error { return c.EOF() },
+		{"ok, and more follows", 0, func(c *responseWriter) error { return c.OK(wire.OK{}, true) }, "0000000a000000 "},
+		{"eof", 0, func(c *responseWriter) error { return c.EOF() }, "fe00000200 "},
+		{"ok instead of eof", wire.ClientDeprecateEOF, func(c *responseWriter) error { return c.EOF() },
 			"fe000002000000 "},
 		{"text rows", 0, rows(false, false), "01 column fe00000200 0137 023132 fb fe01000200 "},
 		{"text rows without EOF", wire.ClientDeprecateEOF, rows(false, false),
@@ -86,9 +86,9 @@ func TestResponsePackets(t *testing.T) {
 		{"text rows, and more follows", 0, rows(false, true), "01 column fe00000a00 0137 023132 fb fe01000a00 "},
 		{"binary rows", wire.ClientDeprecateEOF, rows(true, false),
 			"01 column 00000700000000000000 00000c00000000000000 0004 fe000002000100 "},
-		{"prepared", 0, func(c *ResponseWriter) error { return c.Prepared(3, nil, cols) },
+		{"prepared", 0, func(c *responseWriter) error { return c.Prepared(3, nil, cols) },
 			"000300000001000000000000 column fe00000200 "},
-		{"two results", wire.ClientDeprecateEOF, func(c *ResponseWriter) error {
+		{"two results", wire.ClientDeprecateEOF, func(c *responseWriter) error {
 			r := c.Rows(false, false)
 			return errors.Join(r.Columns(cols), r.NextResult(wire.OK{}), r.NextResult(wire.OK{Affected: 1}),
 				r.Columns(cols), r.Finish(wire.OK{}, false))
@@ -105,7 +105,7 @@ func TestRowWriterReportsDisconnect(t *testing.T) {
 	near, far := net.Pipe()
 	_ = far.Close()
 	gone := 0
-	c := &ResponseWriter{
+	c := &responseWriter{
 		Conn: wire.NewConn(near, 0), Caps: wire.ClientProtocol41, Status: func(bool) uint16 { return 0 },
 		OnDisconnect: func() { gone++ },
 	}

@@ -73,7 +73,7 @@ type Admin interface {
 // those documented as safe for concurrent use, such as Kill, TimeOut and Drain.
 type Session struct {
 	shared *Shared
-	resp   ResponseWriter
+	resp   responseWriter
 	client *clients.Client
 	login  *wire.Login
 	id     uint32
@@ -153,7 +153,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 		shared: sh, id: id, host: host, log: log, ctx: ctx, login: login,
 		back: backend.New(ctx, sh.Backend, id, sh.Scopes.Intern(route.Scope{})),
 	}
-	s.resp = ResponseWriter{Conn: wc2, Caps: login.Caps, Status: s.status, OnDisconnect: s.back.Abandon}
+	s.resp = responseWriter{Conn: wc2, Caps: login.Caps, Status: s.status, OnDisconnect: s.back.Abandon}
 	s.client = sh.Clients.Add(id, s)
 	s.prepared, s.cursors = prepared.NewSet(sh.Prepared, &s.back.Memory), prepared.NewCursors(s.back)
 	s.vars = variables.New(sh.Variables, s, s.back, s.client)
@@ -330,7 +330,7 @@ func (s *Session) nextCommand() (payload, raw []byte, err error) {
 		return payload, raw, err
 	}
 	// A client that sent nothing gets the error unsolicited, as MySQL does on wait_timeout.
-	if s.resp.Err(ToMySQLError(errcode.New(errcode.GatewayShutdown))) == nil {
+	if s.resp.Err(toMySQLError(errcode.New(errcode.GatewayShutdown))) == nil {
 		_ = s.resp.Conn.Flush() // the client may have disconnected
 	}
 	return nil, nil, errQuit
@@ -472,7 +472,7 @@ func (s *Session) flushErr(err error) error {
 // command do not run.
 func (s *Session) sendErr(err error) error {
 	s.failed = true
-	my := s.withKillReason(ToMySQLError(err))
+	my := s.withKillReason(toMySQLError(err))
 	s.warnings = append(s.warnings[:0], backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message})
 	s.rowCount = -1
 	s.shared.Errors.Inc()
@@ -485,7 +485,7 @@ func (s *Session) withKillReason(my *wire.MySQLError) *wire.MySQLError {
 	const interrupted = 1317
 	if my.Errno == interrupted {
 		if reason := s.back.Interrupted(); reason != nil {
-			return ToMySQLError(reason)
+			return toMySQLError(reason)
 		}
 	}
 	return my

@@ -11,10 +11,10 @@ import (
 
 // show handles the SHOW statements that describe the cluster or session rather than one server.
 func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
-	if ShowKind(st) == "VARIABLES" {
+	if showKind(st) == "VARIABLES" {
 		return s.showVariables(snap, st, sql, more)
 	}
-	return s.sendTextResult(more, LocalShow(st, &ShowContext{
+	return s.sendTextResult(more, localShow(st, &showContext{
 		Snapshot: snap, Keyspace: s.back.Route.Scope.Keyspace, User: s.login.User, Warnings: s.warnings,
 		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
 		Clients: func() []clients.Info {
@@ -44,7 +44,7 @@ func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt, sq
 		return s.fail(err)
 	}
 	out := s.resp.Rows(s.binary, more)
-	sink := &ShowVariablesSink{
+	sink := &showVariablesSink{
 		Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket,
 	}
 	if _, err := s.runPlan(s.back.Statement(snap), p, sql, slots, sink); err != nil {

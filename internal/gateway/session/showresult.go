@@ -17,23 +17,23 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// TextResult is a result set in which all columns are text.
-type TextResult struct {
+// textResult is a result set in which all columns are text.
+type textResult struct {
 	Names []string
-	Rows  [][]TextValue
+	Rows  [][]textValue
 }
 
-// TextValue is one value in a TextResult.
-type TextValue struct {
+// textValue is one value in a textResult.
+type textValue struct {
 	Text string
 	Null bool
 }
 
-// newTextResult creates a TextResult without NULL values.
-func newTextResult(names []string, rows ...[]string) *TextResult {
-	t := &TextResult{Names: names}
+// newTextResult creates a textResult without NULL values.
+func newTextResult(names []string, rows ...[]string) *textResult {
+	t := &textResult{Names: names}
 	for _, r := range rows {
-		cells := make([]TextValue, len(r))
+		cells := make([]textValue, len(r))
 		for i, v := range r {
 			cells[i].Text = v
 		}
@@ -42,18 +42,18 @@ func newTextResult(names []string, rows ...[]string) *TextResult {
 	return t
 }
 
-// SingleColumnResult creates a result with one column and one row per value.
-func SingleColumnResult(name string, values ...string) *TextResult {
-	t := &TextResult{Names: []string{name}}
+// singleColumnResult creates a result with one column and one row per value.
+func singleColumnResult(name string, values ...string) *textResult {
+	t := &textResult{Names: []string{name}}
 	for _, v := range values {
-		t.Rows = append(t.Rows, []TextValue{{Text: v}})
+		t.Rows = append(t.Rows, []textValue{{Text: v}})
 	}
 	return t
 }
 
-// PlanResult formats a statement's plan. If to is not nil, it adds the single shard that the
+// planResult formats a statement's plan. If to is not nil, it adds the single shard that the
 // statement is routed to.
-func PlanResult(p *plan.Plan, to *discovery.Shard) *TextResult {
+func planResult(p *plan.Plan, to *discovery.Shard) *textResult {
 	lines := strings.Split(strings.TrimRight(p.Explain(), "\n"), "\n")
 	if to != nil {
 		where := to.Keyspace.Name + "/" + to.Name
@@ -62,12 +62,12 @@ func PlanResult(p *plan.Plan, to *discovery.Shard) *TextResult {
 		}
 		lines = append(lines, "to "+where)
 	}
-	return SingleColumnResult("plan", lines...)
+	return singleColumnResult("plan", lines...)
 }
 
-// ShowContext is the input for SHOW statements that describe the whole cluster, which the gateway
+// showContext is the input for SHOW statements that describe the whole cluster, which the gateway
 // answers without querying a server. Clients, Pools and Plans are called only when needed.
-type ShowContext struct {
+type showContext struct {
 	Snapshot *discovery.Snapshot
 	Keyspace string // current keyspace; "" if none
 	User     string
@@ -78,32 +78,32 @@ type ShowContext struct {
 	Plans    func() int                   // number of cached plans
 }
 
-// ShowKind returns the keywords of a SHOW statement in upper case, separated by single spaces.
-func ShowKind(st *parse.ShowStmt) string {
+// showKind returns the keywords of a SHOW statement in upper case, separated by single spaces.
+func showKind(st *parse.ShowStmt) string {
 	return strings.ToUpper(strings.Join(strings.Fields(st.What), " "))
 }
 
-// IsLocalShow reports whether LocalShow handles st.
-func IsLocalShow(st *parse.ShowStmt) bool {
-	_, ok := showHandlers[ShowKind(st)]
-	return ok || isReplicationShow(ShowKind(st))
+// isLocalShow reports whether localShow handles st.
+func isLocalShow(st *parse.ShowStmt) bool {
+	_, ok := showHandlers[showKind(st)]
+	return ok || isReplicationShow(showKind(st))
 }
 
-// showHandlers maps the result of ShowKind to its handler. It is read-only.
-var showHandlers = map[string]func(st *parse.ShowStmt, f *ShowContext) *TextResult{
+// showHandlers maps the result of showKind to its handler. It is read-only.
+var showHandlers = map[string]func(st *parse.ShowStmt, f *showContext) *textResult{
 	"DATABASES": showDatabases, "SCHEMAS": showDatabases, "KEYSPACES": showDatabases,
-	"WARNINGS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showWarnings(f.Warnings) },
-	"ERRORS":   func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showWarnings(onlyErrors(f.Warnings)) },
-	"COUNT(*) WARNINGS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
-		return SingleColumnResult("@@session.warning_count", strconv.Itoa(len(f.Warnings)))
+	"WARNINGS": func(_ *parse.ShowStmt, f *showContext) *textResult { return showWarnings(f.Warnings) },
+	"ERRORS":   func(_ *parse.ShowStmt, f *showContext) *textResult { return showWarnings(onlyErrors(f.Warnings)) },
+	"COUNT(*) WARNINGS": func(_ *parse.ShowStmt, f *showContext) *textResult {
+		return singleColumnResult("@@session.warning_count", strconv.Itoa(len(f.Warnings)))
 	},
-	"COUNT(*) ERRORS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
-		return SingleColumnResult("@@session.error_count", strconv.Itoa(len(onlyErrors(f.Warnings))))
+	"COUNT(*) ERRORS": func(_ *parse.ShowStmt, f *showContext) *textResult {
+		return singleColumnResult("@@session.error_count", strconv.Itoa(len(onlyErrors(f.Warnings))))
 	},
-	"PROCESSLIST": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+	"PROCESSLIST": func(_ *parse.ShowStmt, f *showContext) *textResult {
 		return showProcesslist(f.Clients(), 100)
 	},
-	"FULL PROCESSLIST":  func(_ *parse.ShowStmt, f *ShowContext) *TextResult { return showProcesslist(f.Clients(), 0) },
+	"FULL PROCESSLIST":  func(_ *parse.ShowStmt, f *showContext) *textResult { return showProcesslist(f.Clients(), 0) },
 	"GRANTS":            showGrants,
 	"VSCHEMA TABLES":    showVSchemaTables,
 	"VSCHEMA VINDEXES":  showVindexes,
@@ -111,8 +111,8 @@ var showHandlers = map[string]func(st *parse.ShowStmt, f *ShowContext) *TextResu
 	"PELORUS SHARDS":    showShards,
 	"PELORUS TABLETS":   showTablets,
 	"PELORUS POOLS":     showPools,
-	"PELORUS PLANS": func(_ *parse.ShowStmt, f *ShowContext) *TextResult {
-		return SingleColumnResult("Plans", strconv.Itoa(f.Plans()))
+	"PELORUS PLANS": func(_ *parse.ShowStmt, f *showContext) *textResult {
+		return singleColumnResult("Plans", strconv.Itoa(f.Plans()))
 	},
 }
 
@@ -127,15 +127,15 @@ func isReplicationShow(what string) bool {
 	return false
 }
 
-// LocalShow returns the result of a statement for which IsLocalShow is true.
-func LocalShow(st *parse.ShowStmt, f *ShowContext) *TextResult {
-	if show := showHandlers[ShowKind(st)]; show != nil {
+// localShow returns the result of a statement for which isLocalShow is true.
+func localShow(st *parse.ShowStmt, f *showContext) *textResult {
+	if show := showHandlers[showKind(st)]; show != nil {
 		return show(st, f)
 	}
 	return newTextResult([]string{"File", "Position", "Binlog_Do_DB", "Binlog_Ignore_DB"})
 }
 
-func showDatabases(st *parse.ShowStmt, f *ShowContext) *TextResult {
+func showDatabases(st *parse.ShowStmt, f *showContext) *textResult {
 	hidden := func(keyspace string) bool { return f.Visible != nil && !f.Visible(keyspace) }
 	names := append(slices.DeleteFunc(f.Snapshot.Names(), hidden), "information_schema", "performance_schema",
 		"mysql", "sys")
@@ -145,23 +145,23 @@ func showDatabases(st *parse.ShowStmt, f *ShowContext) *TextResult {
 		title += " (" + st.Like + ")"
 		names = slices.DeleteFunc(names, func(n string) bool { return !matchLike(n, st.Like) })
 	}
-	return SingleColumnResult(title, names...)
+	return singleColumnResult(title, names...)
 }
 
 func onlyErrors(ws []backend.Warning) []backend.Warning {
 	return slices.DeleteFunc(slices.Clone(ws), func(w backend.Warning) bool { return w.Level != "Error" })
 }
 
-func showWarnings(ws []backend.Warning) *TextResult {
+func showWarnings(ws []backend.Warning) *textResult {
 	t := newTextResult([]string{"Level", "Code", "Message"})
 	for _, w := range ws {
-		t.Rows = append(t.Rows, []TextValue{{Text: w.Level}, {Text: strconv.Itoa(int(w.Code))}, {Text: w.Text}})
+		t.Rows = append(t.Rows, []textValue{{Text: w.Level}, {Text: strconv.Itoa(int(w.Code))}, {Text: w.Text}})
 	}
 	return t
 }
 
 // showProcesslist truncates statement text to length characters; 0 means no limit.
-func showProcesslist(list []clients.Info, length int) *TextResult {
+func showProcesslist(list []clients.Info, length int) *textResult {
 	t := newTextResult([]string{"Id", "User", "Host", "db", "Command", "Time", "State", "Info"})
 	for _, c := range list {
 		state, text := "", []rune(strings.ToValidUTF8(c.Text, "?"))
@@ -171,7 +171,7 @@ func showProcesslist(list []clients.Info, length int) *TextResult {
 		if c.Command != "Sleep" {
 			state = "executing"
 		}
-		t.Rows = append(t.Rows, []TextValue{
+		t.Rows = append(t.Rows, []textValue{
 			{Text: strconv.FormatUint(uint64(c.ID), 10)}, {Text: c.User}, {Text: c.Host},
 			{Text: c.Keyspace, Null: c.Keyspace == ""}, {Text: c.Command},
 			{Text: strconv.Itoa(int(c.Time.Seconds()))}, {Text: state}, {Text: string(text), Null: len(text) == 0},
@@ -180,21 +180,21 @@ func showProcesslist(list []clients.Info, length int) *TextResult {
 	return t
 }
 
-func showGrants(_ *parse.ShowStmt, f *ShowContext) *TextResult {
-	return SingleColumnResult("Grants for "+f.User+"@%", "GRANT ALL PRIVILEGES ON *.* TO "+rewrite.Ident(f.User)+"@`%`")
+func showGrants(_ *parse.ShowStmt, f *showContext) *textResult {
+	return singleColumnResult("Grants for "+f.User+"@%", "GRANT ALL PRIVILEGES ON *.* TO "+rewrite.Ident(f.User)+"@`%`")
 }
 
-func showVSchemaTables(_ *parse.ShowStmt, f *ShowContext) *TextResult {
-	t := SingleColumnResult("Tables")
+func showVSchemaTables(_ *parse.ShowStmt, f *showContext) *textResult {
+	t := singleColumnResult("Tables")
 	if ks := f.Snapshot.VSchema.Keyspace(f.Keyspace); ks != nil {
 		for _, x := range ks.Tables() {
-			t.Rows = append(t.Rows, []TextValue{{Text: x.Name}})
+			t.Rows = append(t.Rows, []textValue{{Text: x.Name}})
 		}
 	}
 	return t
 }
 
-func showVindexes(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+func showVindexes(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
 	if ks := f.Snapshot.VSchema.Keyspace(f.Keyspace); ks != nil {
 		for _, t := range ks.Tables() {
@@ -208,7 +208,7 @@ func showVindexes(_ *parse.ShowStmt, f *ShowContext) *TextResult {
 	return newTextResult([]string{"Table", "Columns", "Name", "Type"}, rows...)
 }
 
-func showKeyspaces(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+func showKeyspaces(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
 	for _, n := range f.Snapshot.Names() {
 		rows = append(rows, []string{n, strconv.Itoa(len(f.Snapshot.Keyspaces[n].Shards))})
@@ -225,7 +225,7 @@ func servingShards(snap *discovery.Snapshot) []*discovery.Shard {
 	return all
 }
 
-func showShards(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+func showShards(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
 	for _, sh := range servingShards(f.Snapshot) {
 		primary := cmp.Or(sh.Primary, &discovery.Endpoint{})
@@ -237,7 +237,7 @@ func showShards(_ *parse.ShowStmt, f *ShowContext) *TextResult {
 	return newTextResult([]string{"Keyspace", "Shard", "Term", "Primary", "Address", "Replicas"}, rows...)
 }
 
-func showTablets(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+func showTablets(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
 	for _, sh := range servingShards(f.Snapshot) {
 		if sh.Primary != nil {
@@ -250,7 +250,7 @@ func showTablets(_ *parse.ShowStmt, f *ShowContext) *TextResult {
 	return newTextResult([]string{"Alias", "Keyspace", "Shard", "Type", "Address"}, rows...)
 }
 
-func showPools(_ *parse.ShowStmt, f *ShowContext) *TextResult {
+func showPools(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
 	stats := f.Pools()
 	for _, n := range slices.Sorted(maps.Keys(stats)) {

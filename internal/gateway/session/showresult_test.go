@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-func testShowContext() *ShowContext {
+func testShowContext() *showContext {
 	shop, main := &discovery.Keyspace{Name: "shop"}, &discovery.Keyspace{Name: "main"}
 	shop.Shards = []*discovery.Shard{
 		{Keyspace: shop, Name: "-80", Term: 3, Primary: &discovery.Endpoint{Alias: "z1-100", Addr: "h:1"}},
@@ -25,7 +25,7 @@ func testShowContext() *ShowContext {
 	main.Shards = []*discovery.Shard{
 		{Keyspace: main, Name: "0", Term: 1, Primary: &discovery.Endpoint{Alias: "z1-300", Addr: "h:3"}},
 	}
-	return &ShowContext{
+	return &showContext{
 		Snapshot: &discovery.Snapshot{Keyspaces: map[string]*discovery.Keyspace{"shop": shop, "main": main}},
 		Keyspace: "shop", User: "ann",
 		Warnings: []backend.Warning{{Level: "Note", Code: 1051, Text: "n"}, {Level: "Error", Code: 1062, Text: "e"}},
@@ -47,7 +47,7 @@ func testShowContext() *ShowContext {
 }
 
 // formatTextResult formats a result as lines of values separated by "|".
-func formatTextResult(t *TextResult) string {
+func formatTextResult(t *textResult) string {
 	lines := []string{strings.Join(t.Names, "|")}
 	for _, r := range t.Rows {
 		var cells []string
@@ -89,8 +89,8 @@ func TestLocalShow(t *testing.T) {
 			t.Fatalf("%s: %v", sql, err)
 		}
 		got, st := "not known", stmt.(*parse.ShowStmt)
-		if IsLocalShow(st) {
-			got = formatTextResult(LocalShow(st, testShowContext()))
+		if isLocalShow(st) {
+			got = formatTextResult(localShow(st, testShowContext()))
 		}
 		if got != want {
 			t.Errorf("%s:\n%s\nwant\n%s", sql, got, want)
@@ -114,7 +114,7 @@ func (k *recordingSink) Row(values [][]byte) error {
 
 func TestShowVariablesSink(t *testing.T) {
 	k := &recordingSink{}
-	v := &ShowVariablesSink{Sink: k, Version: "9.7.4-pelorus", WaitTimeout: time.Minute}
+	v := &showVariablesSink{Sink: k, Version: "9.7.4-pelorus", WaitTimeout: time.Minute}
 	for _, row := range [][2]string{
 		{"version", "9.7.4"}, {"read_only", "ON"}, {"gtid_executed", "x:1"}, {"wait_timeout", "28800"},
 		{"sql_mode", "ANSI"},

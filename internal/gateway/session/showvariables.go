@@ -9,9 +9,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
-// ShowVariablesSink forwards a server's SHOW VARIABLES rows to another sink. It replaces values
+// showVariablesSink forwards a server's SHOW VARIABLES rows to another sink. It replaces values
 // that describe that server rather than the cluster.
-type ShowVariablesSink struct {
+type showVariablesSink struct {
 	exec.Sink
 	Version     string        // as announced to clients
 	WaitTimeout time.Duration // the session's idle timeout
@@ -19,7 +19,7 @@ type ShowVariablesSink struct {
 }
 
 // Row forwards one variable, overriding its value if necessary.
-func (v *ShowVariablesSink) Row(values [][]byte) error {
+func (v *showVariablesSink) Row(values [][]byte) error {
 	if len(values) == 2 {
 		name := string(values[0])
 		if text, ok := v.override(name); ok {
@@ -32,7 +32,7 @@ func (v *ShowVariablesSink) Row(values [][]byte) error {
 	return v.Sink.Row(values)
 }
 
-func (v *ShowVariablesSink) override(name string) (string, bool) {
+func (v *showVariablesSink) override(name string) (string, bool) {
 	switch name {
 	case "gtid_mode", "read_only", "super_read_only", "offline_mode":
 		return "OFF", true
@@ -51,7 +51,7 @@ func (v *ShowVariablesSink) override(name string) (string, bool) {
 }
 
 // RawRow decodes a row and passes it to Row.
-func (v *ShowVariablesSink) RawRow(row []byte) error {
+func (v *showVariablesSink) RawRow(row []byte) error {
 	values, err := wire.ParseTextRow(row, nil)
 	if err != nil {
 		return err

@@ -124,7 +124,7 @@ func newFakes(t *testing.T, faults map[string]map[string]fault) (parts []Partici
 			}
 		})
 		p := pool.New(pool.Config{
-			Dial: client.Config{Addr: lis.Addr().String()}, Max: 1, Wait: time.Second, IdleTimeout: time.Minute,
+			Dial: client.Config{Addr: lis.Addr().String()}, Max: 1, Wait: time.Minute, IdleTimeout: time.Minute,
 		})
 		conn, err := p.Get(t.Context(), 0, nil)
 		if err != nil {

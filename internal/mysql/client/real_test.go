@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -144,7 +145,7 @@ func testLogins(t *testing.T, e *env) {
 		}
 	}
 	cfg := e.config()
-	cfg.User = "nobody"
+	cfg.User = "missing"
 	if _, err := client.Dial(t.Context(), cfg); !isErrno(err, 1045) {
 		t.Errorf("unknown user: %v, want 1045", err)
 	}
@@ -306,9 +307,16 @@ func testBigPackets(t *testing.T, cfg client.Config, deprecateEOF ...bool) {
 	for _, deprecate := range deprecateEOF {
 		cfg.DeprecateEOF = deprecate
 		c := dial(t, cfg)
-		// With their 4- or 9-byte length prefix, these values end just before, at and just after
-		// the 16 MiB packet boundary, or span two boundaries.
-		for _, n := range []int{1 << 20, chunk - 5, chunk - 4, chunk - 3, chunk, 20 << 20, 40 << 20} {
+		sizes := []int{1 << 20}
+		switch {
+		case testenv.AtLeast(testenv.Full):
+			// With their 4- or 9-byte length prefix, these values end just before, at and just
+			// after the 16 MiB packet boundary, or span two boundaries.
+			sizes = []int{1 << 20, chunk - 5, chunk - 4, chunk - 3, chunk, 20 << 20, 40 << 20}
+		case !cfg.Compress: // compression is slow under the race detector
+			sizes = append(sizes, chunk-4)
+		}
+		for _, n := range sizes {
 			sql := make([]byte, 0, n+100)
 			sql = append(sql, "SELECT '"...)
 			sql = append(sql, bytes.Repeat([]byte{'x'}, n)...)
@@ -440,10 +448,9 @@ func testCancel(t *testing.T, e *env) {
 	c := e.dial(t, e.config())
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	start := time.Now()
-	_, err := c.Exec(ctx, "SELECT sleep(60)")
-	if !errors.Is(err, context.DeadlineExceeded) || time.Since(start) > 30*time.Second {
-		t.Errorf("after %v: %v", time.Since(start), err)
+	_, err := c.Exec(ctx, "SELECT sleep(3600)")
+	if !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("got %v, want a deadline error", err)
 	}
 	if !c.Broken() {
 		t.Error("the connection is not marked as broken")

@@ -68,7 +68,7 @@ func startServer(t *testing.T, cfg *wire.ServerConfig) *fakeServer {
 		go func() { wg.Wait(); close(done) }()
 		select {
 		case <-done:
-		case <-time.After(20 * time.Second):
+		case <-time.After(time.Minute):
 			t.Error("timed out waiting for the server's connections to close")
 		}
 	})
@@ -183,7 +183,7 @@ func testConfig(t *testing.T, maria bool) *wire.ServerConfig {
 	}
 	cfg := &wire.ServerConfig{
 		Version: "8.4.0-test", Caps: mysqlCaps | wire.ClientQueryAttributes, Charset: 45, TLS: testCert(t), RSAKey: key,
-		AllowCleartextOverUnix: true, Auth: testAccounts(), HandshakeTimeout: 10 * time.Second,
+		AllowCleartextOverUnix: true, Auth: testAccounts(), HandshakeTimeout: time.Minute,
 	}
 	if maria {
 		cfg.Version = "5.5.5-10.11.0-MariaDB-test"
@@ -285,11 +285,11 @@ func TestRefusedLogins(t *testing.T) {
 		}
 		return err
 	}
-	if err := tryLogin(func(c *client.Config) { c.User = "nobody" }); !isErrno(err, 1045) ||
-		!strings.Contains(err.Error(), "'nobody'@'127.0.0.1' (using password: YES)") {
+	if err := tryLogin(func(c *client.Config) { c.User = "missing" }); !isErrno(err, 1045) ||
+		!strings.Contains(err.Error(), "'missing'@'127.0.0.1' (using password: YES)") {
 		t.Errorf("unknown user: %v", err)
 	}
-	if err := tryLogin(func(c *client.Config) { c.User, c.Password = "nobody", "" }); !isErrno(err, 1045) ||
+	if err := tryLogin(func(c *client.Config) { c.User, c.Password = "missing", "" }); !isErrno(err, 1045) ||
 		!strings.Contains(err.Error(), "password: NO") {
 		t.Errorf("unknown user without password: %v", err)
 	}
@@ -349,7 +349,7 @@ func TestMalformedHandshake(t *testing.T) {
 			if _, err := nc.Write(data); err != nil {
 				t.Fatal(err)
 			}
-			if err := nc.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+			if err := nc.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 				t.Fatal(err)
 			}
 			buf := make([]byte, 4096)
@@ -369,7 +369,8 @@ func TestMalformedHandshake(t *testing.T) {
 		return c.Close()
 	}
 	var err error
-	for range 20 { // on a busy machine, valid logins can also exceed the short timeout
+	// On a busy machine, valid logins can also exceed the short timeout.
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); {
 		if err = login(); err == nil {
 			return
 		}
@@ -411,7 +412,7 @@ func TestCommandLineClients(t *testing.T) {
 			{"mariadb tls compressed", maria, append(tcp, "--ssl", "--compress"), "ed25519"},
 		} {
 			for _, user := range strings.Fields(tt.users) {
-				ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				args := append(append([]string{}, tt.args...), "-u"+user, "-p"+secret, "-e", "DO 1", "shop")
 				out, err := osexec.CommandContext(ctx, tt.bin, args...).CombinedOutput()
 				cancel()

@@ -9,6 +9,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 func unhex(t testing.TB, s string) []byte {
@@ -549,7 +551,7 @@ func FuzzCommands(f *testing.F) {
 
 // TestShortestFloats checks that formatted doubles round-trip through the binary protocol.
 func TestShortestFloats(t *testing.T) {
-	r := rand.New(rand.NewPCG(1, 2))
+	r := rand.New(rand.NewPCG(testenv.Seed(), 0))
 	c := &Column{Type: TypeDouble, Decimals: notFixed}
 	for range 2000 {
 		v := math.Float64frombits(r.Uint64())

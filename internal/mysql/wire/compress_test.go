@@ -4,9 +4,10 @@ import (
 	"bytes"
 	"errors"
 	"io"
-	"math/rand/v2"
 	"net"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // framed returns a pair of connections that use the compressed protocol.
@@ -19,7 +20,7 @@ func framed(t testing.TB, transport string) (a, b *Conn) {
 // TestCompressedPackets round-trips packets of various sizes and compressibility.
 func TestCompressedPackets(t *testing.T) {
 	noise := make([]byte, 3*maxFrame+11)
-	r := rand.New(rand.NewPCG(7, 7))
+	r := testenv.Rand(t)
 	for i := range noise {
 		noise[i] = byte(r.Uint32())
 	}
@@ -29,7 +30,9 @@ func TestCompressedPackets(t *testing.T) {
 	} {
 		packets = append(packets, noise[:n], bytes.Repeat([]byte("all the same "), n/13+1)[:n])
 	}
-	packets = append(packets, bytes.Repeat([]byte{'x'}, maxChunk), bytes.Repeat([]byte{'y'}, maxChunk+5))
+	if testenv.AtLeast(testenv.Full) {
+		packets = append(packets, bytes.Repeat([]byte{'x'}, maxChunk), bytes.Repeat([]byte{'y'}, maxChunk+5))
+	}
 	for transport := range transports {
 		t.Run(transport, func(t *testing.T) {
 			a, b := framed(t, transport)

@@ -351,7 +351,7 @@ func waitFor(t *testing.T, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
-	timeout := time.After(10 * time.Second)
+	timeout := time.After(time.Minute)
 	for !ok() {
 		select {
 		case <-tick.C:
@@ -382,35 +382,53 @@ func TestWriteTimeout(t *testing.T) {
 	}
 }
 
-// TestSlowReaderIsNotTimedOut checks that the write timeout applies only to a peer that makes no
-// progress.
-func TestSlowReaderIsNotTimedOut(t *testing.T) {
-	a, b := pair(t, "tcp")
-	const limit = time.Second // generous, because a busy machine can pause the reader
-	a.SetWriteTimeout(limit)
-	const total = 64 << 20
-	wait := start(t, func() error { return a.WriteRaw(make([]byte, total)) })
-	begin := time.Now()
-	tick := time.NewTicker(limit / 10)
-	defer tick.Stop()
-	for got := 0; got < total; {
-		if time.Since(begin) < 2*limit {
-			<-tick.C
-		}
-		for range 16 {
-			p, err := b.Fill()
-			if err != nil {
-				t.Fatal(err)
-			}
-			got += len(p)
-			b.Discard(len(p))
-			if got == total {
-				break
-			}
-		}
+// deadlineRecorder records the write deadlines of a connection.
+type deadlineRecorder struct {
+	net.Conn
+	deadlines []time.Time
+}
+
+func (r *deadlineRecorder) SetWriteDeadline(at time.Time) error {
+	r.deadlines = append(r.deadlines, at)
+	return r.Conn.SetWriteDeadline(at)
+}
+
+// TestProgressExtendsWriteDeadline checks that the write timeout applies only to a peer that makes
+// no progress. Whenever a slow peer reads, the blocked writer must set a later deadline.
+func TestProgressExtendsWriteDeadline(t *testing.T) {
+	near, far := tcpPair(t)
+	// Small socket buffers make the writer block after each step.
+	if err := errors.Join(
+		near.(*net.TCPConn).SetWriteBuffer(128<<10), far.(*net.TCPConn).SetReadBuffer(128<<10)); err != nil {
+		t.Fatal(err)
 	}
+	w := NewConn(near, 0)
+	recorder := &deadlineRecorder{Conn: near}
+	w.nc = recorder // set after NewConn, which uses raw I/O only for an unwrapped socket
+	w.SetWriteTimeout(time.Hour)
+	const total, step, pauses = 8 << 20, 1 << 20, 3
+	wait := start(t, func() error { return w.WriteRaw(make([]byte, total)) })
+	left := int64(total)
+	read := func(n int64) {
+		t.Helper()
+		if _, err := io.CopyN(io.Discard, far, n); err != nil {
+			t.Fatal(err)
+		}
+		left -= n
+	}
+	var last int64
+	for range pauses {
+		eventually(t, "the writer did not block again", func() bool { return w.stalled.Load() > last })
+		last = w.stalled.Load()
+		read(step)
+	}
+	read(left)
 	wait()
-	if err := a.WriteRaw([]byte{1}); err != nil {
+	d := recorder.deadlines
+	if len(d) <= pauses || !d[len(d)-2].After(d[0]) || !d[len(d)-1].IsZero() {
+		t.Errorf("deadlines are %v, want them extended and finally cleared", d)
+	}
+	if err := w.WriteRaw([]byte{1}); err != nil {
 		t.Errorf("the next write: %v", err)
 	}
 }

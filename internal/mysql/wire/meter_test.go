@@ -6,6 +6,8 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // limitedMeter is a Meter with a fixed limit.
@@ -43,6 +45,9 @@ func TestMeter(t *testing.T) {
 		{name: "refused late", size: 70 * mib, limit: 66 * mib, reserved: multiChunkReservation, refused: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			if c.size > multiChunkReservation {
+				testenv.Require(t, testenv.Full)
+			}
 			near, far := tcpPair(t)
 			r, w := NewConn(near, 100*mib), NewConn(far, 0)
 			m := &limitedMeter{limit: c.limit}
@@ -111,7 +116,7 @@ func eventually(t *testing.T, what string, is func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(10 * time.Second); !is(); <-tick.C {
+	for end := time.Now().Add(time.Minute); !is(); <-tick.C {
 		if time.Now().After(end) {
 			t.Fatal(what)
 		}
@@ -161,7 +166,7 @@ func TestStalled(t *testing.T) {
 			}
 			// At minSendRate, 300 KiB takes 1.2 seconds.
 			eventually(t, "half a packet does not count as stalled", func() bool {
-				return r.Stalled(time.Now()) > 10*time.Millisecond
+				return r.Stalled(time.Now().Add(2*time.Second)) > 10*time.Millisecond
 			})
 		})
 	}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // responseBuilder builds the bytes of a response packet by packet.
@@ -229,7 +231,7 @@ func feed(s *Scanner, p []byte, size func() int) (n int, done bool, err error) {
 }
 
 func TestScannerOnRandomResponses(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testenv.Seed()
 	for i := range uint64(3000) {
 		r := rand.New(rand.NewPCG(seed, i))
 		a := randomResponse(r)
@@ -529,7 +531,7 @@ func (w *walker) prepare() bool {
 // FuzzScanner compares Scanner with referenceScan on arbitrary input and piece sizes.
 func FuzzScanner(f *testing.F) {
 	for i := range uint64(40) {
-		a := randomResponse(rand.New(rand.NewPCG(1, i)))
+		a := randomResponse(rand.New(rand.NewPCG(testenv.Seed(), i)))
 		f.Add(a.buf, uint8(a.kind), a.caps.Has(ClientDeprecateEOF), a.caps.Has(MariaDBCacheMetadata), uint8(i))
 	}
 	f.Fuzz(func(t *testing.T, data []byte, kind uint8, deprecate, cached bool, piece uint8) {

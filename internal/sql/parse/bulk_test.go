@@ -6,6 +6,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // TestBulkRows compares the batches of a large INSERT with the tree that results when bulk parsing
@@ -36,6 +38,9 @@ func TestBulkRows(t *testing.T) {
 		{"another statement", "SELECT * FROM t WHERE (a, b) IN (VALUES ", "1", ")", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			if c.name != "plain" && c.name != "a variable" {
+				testenv.Require(t, testenv.Full)
+			}
 			src := []byte(c.before + rows(c.row) + c.after)
 			stmt, err := Parse(src, Mode{})
 			x, ok := stmt.(*InsertStmt)

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/go-sql-driver/mysql"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // fragments contains the text of corpus nodes, grouped by the kind of node that they can replace.
@@ -90,8 +92,8 @@ func mutate(rng *rand.Rand, src string, mode Mode, f fragments) string {
 // acceptsMutations checks that Parse accepts every randomly mutated statement that the server
 // accepts.
 func acceptsMutations(t *testing.T, conn *sql.Conn, mode Mode) {
-	const seed, count = 1, 4000
-	rng := rand.New(rand.NewPCG(seed, 0))
+	const count = 4000
+	rng := testenv.Rand(t)
 	list, f := collect(t, mode)
 	valid := 0
 	for range count {
@@ -104,7 +106,7 @@ func acceptsMutations(t *testing.T, conn *sql.Conn, mode Mode) {
 			continue
 		}
 		if valid++; err != nil {
-			t.Errorf("seed %d: %s\n%v", seed, src, err)
+			t.Errorf("%s\n%v", src, err)
 		}
 	}
 	t.Logf("%d of %d statements are valid", valid, count)

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 func TestSyntaxErrors(t *testing.T) {
@@ -178,9 +180,14 @@ func TestDepth(t *testing.T) {
 		"joins on joins": "select 1 from " + strings.Repeat(strings.Repeat("t join ", n/5)+"(", 4) + "t" +
 			strings.Repeat(")"+strings.Repeat(" on 1", n/5), 4),
 	} {
-		if _, err := Parse([]byte(src), Mode{MariaDB: true}); !errors.Is(err, ErrSyntax) {
-			t.Errorf("%s: %v", name, err)
-		}
+		t.Run(name, func(t *testing.T) {
+			if name != "parentheses" && name != "chain" {
+				testenv.Require(t, testenv.Full)
+			}
+			if _, err := Parse([]byte(src), Mode{MariaDB: true}); !errors.Is(err, ErrSyntax) {
+				t.Errorf("got %v, want a syntax error", err)
+			}
+		})
 	}
 	for _, src := range []string{"select " + strings.Repeat("(", 200) + "1" + strings.Repeat(")", 200),
 		"select * from t where a=1" + strings.Repeat(" or a=1", 20_000),

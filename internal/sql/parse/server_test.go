@@ -1,95 +1,23 @@
 package parse
 
 import (
-	"context"
 	"database/sql"
 	"errors"
-	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/go-sql-driver/mysql"
+
+	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-// serverBinary locates a server binary and fails the test if there is none.
-func serverBinary(t *testing.T, env string, places ...string) string {
-	t.Helper()
-	if p := os.Getenv(env); p != "" {
-		places = []string{p}
-	}
-	for _, p := range places {
-		if found, err := exec.LookPath(p); err == nil {
-			return found
-		}
-	}
-	t.Fatalf("no server at %s: run `make setup`, or set %s", strings.Join(places, ", "), env)
-	return ""
-}
-
-// startServer runs an empty server on a socket until the test ends, and returns a connection to its
-// database d.
-func startServer(t *testing.T, mariaDB bool) *sql.Conn {
-	t.Helper()
-	dir, err := os.MkdirTemp("", "parse")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { os.RemoveAll(dir) })
-	data, socket := filepath.Join(dir, "data"), filepath.Join(dir, "s")
-	common := []string{"--no-defaults", "--datadir=" + data, "--user=root"}
-	var server string
-	var install *exec.Cmd
-	if mariaDB {
-		server = serverBinary(t, "PELORUS_MARIADBD", "mariadbd", "/usr/sbin/mariadbd")
-		install = exec.Command("mariadb-install-db",
-			append(common, "--auth-root-authentication-method=normal", "--skip-test-db")...)
-	} else {
-		server = serverBinary(t, "PELORUS_MYSQLD", "/opt/pelorus-mysql/bin/mysqld", "mysqld")
-		install = exec.Command(server, append(common, "--initialize-insecure")...)
-		common = append(common, "--mysqlx=OFF")
-	}
-	if out, err := install.CombinedOutput(); err != nil {
-		t.Fatalf("install: %v\n%s", err, out)
-	}
-	cmd := exec.Command(server,
-		append(common, "--socket="+socket, "--skip-networking", "--pid-file="+filepath.Join(dir, "pid"),
-			"--log-error="+filepath.Join(dir, "log"), "--innodb-buffer-pool-size=16M")...)
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	})
-	return connect(t, socket, filepath.Join(dir, "log"))
-}
-
-func connect(t *testing.T, socket, log string) *sql.Conn {
+// connect creates the database d on the server and returns a connection to it.
+func connect(t *testing.T, socket string) *sql.Conn {
 	t.Helper()
 	db, err := sql.Open("mysql", "root@unix("+socket+")/")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { db.Close() })
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		if err = db.PingContext(ctx); err == nil {
-			break
-		}
-		select {
-		case <-ctx.Done():
-			text, _ := os.ReadFile(log)
-			t.Fatalf("server is not responding: %v\n%s", err, text)
-		case <-tick.C:
-		}
-	}
 	conn, err := db.Conn(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -104,14 +32,16 @@ func connect(t *testing.T, socket, log string) *sql.Conn {
 
 // TestServers compares the package with real servers of both flavors.
 func TestServers(t *testing.T) {
-	for _, mode := range []Mode{modeMySQL, modeMariaDB} {
-		t.Run(fmt.Sprintf("mariadb=%v", mode.MariaDB), func(t *testing.T) {
-			conn := startServer(t, mode.MariaDB)
-			t.Run("corpus", func(t *testing.T) { acceptsCorpus(t, conn, mode) })
-			t.Run("mutations", func(t *testing.T) { acceptsMutations(t, conn, mode) })
-			t.Run("names", func(t *testing.T) { columnNames(t, conn, mode) })
-		})
-	}
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+		mode := modeMySQL
+		if s.Flavor == servers.MariaDB {
+			mode = modeMariaDB
+		}
+		conn := connect(t, s.Socket)
+		t.Run("corpus", func(t *testing.T) { acceptsCorpus(t, conn, mode) })
+		t.Run("mutations", func(t *testing.T) { acceptsMutations(t, conn, mode) })
+		t.Run("names", func(t *testing.T) { columnNames(t, conn, mode) })
+	})
 }
 
 // acceptsCorpus prepares every corpus statement on the server. Parse must accept each statement for

@@ -5,10 +5,10 @@ import (
 	"database/sql"
 	"encoding/hex"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -95,7 +95,7 @@ func plainDB(t *testing.T, s *servers.Server) *sql.DB {
 // fill inserts deterministic rows with all column types through the gateway.
 func fill(t *testing.T, db *sql.DB) {
 	t.Helper()
-	r := rand.New(rand.NewPCG(1, 2))
+	r := testenv.Rand(t)
 	exec := func(q string, args ...any) {
 		t.Helper()
 		if _, err := db.Exec(q, args...); err != nil {

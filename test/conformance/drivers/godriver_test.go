@@ -296,7 +296,7 @@ func goKilled(t *testing.T, db *sql.DB) {
 	defer cancel()
 	if _, err := db.ExecContext(ctx,
 		"SELECT SLEEP(30) FROM item RIGHT JOIN (SELECT 1) AS one ON item.id = 1"); err == nil {
-		t.Error("SLEEP(30) succeeded despite the context timeout")
+		t.Error("SLEEP succeeded despite the context timeout")
 	}
 	conn, err := db.Conn(t.Context())
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 )
 
@@ -28,7 +29,7 @@ func sysbench(t *testing.T, c *cluster.Cluster) {
 			"--mysql-db=app", "--tables=2", fmt.Sprint("--table-size=", sysbenchRows),
 			fmt.Sprint("--threads=", threads),
 			fmt.Sprint("--events=", sysbenchEvents), fmt.Sprint("--time=", sysbenchSeconds), "--rand-type=uniform",
-			"--db-ps-mode="+mode, command)
+			fmt.Sprint("--rand-seed=", 1+testenv.Rand(t).IntN(1<<30)), "--db-ps-mode="+mode, command)
 	}
 	bench(t, "oltp_read_write", "disable", "prepare", 2)
 	var n, minID, maxID int
@@ -46,6 +47,9 @@ func sysbench(t *testing.T, c *cluster.Cluster) {
 	} {
 		for _, mode := range []string{"disable", "auto"} {
 			t.Run(workload+"-"+mode, func(t *testing.T) {
+				if workload != "oltp_read_write" {
+					testenv.Require(t, testenv.Full)
+				}
 				checkQueriesRan(t, bench(t, workload, mode, "run", sysbenchThreads))
 			})
 		}

@@ -146,7 +146,7 @@ func checkSemiSync(t *testing.T, a, b *session, f *flavor.Flavor, syncA, syncB *
 func checkCaughtUp(t *testing.T, source, replica *session, f *flavor.Flavor) {
 	t.Helper()
 	want := position(source, f)
-	if reached, err := f.ParseWaitResult(replica.value(f.WaitPosition(want.String(), 10*time.Second))); err != nil ||
+	if reached, err := f.ParseWaitResult(replica.value(f.WaitPosition(want.String(), time.Minute))); err != nil ||
 		!reached {
 		t.Errorf("position %v is not reached: %v", want, err)
 	}
@@ -211,7 +211,7 @@ func TestGrants(t *testing.T) {
 			"SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE", "INSERT INTO _pelorus.redo VALUES (1)",
 			"DELETE FROM _pelorus.redo",
 			"INSERT INTO _pelorus.decision VALUES (1)", "LOCK TABLES t WRITE", "UNLOCK TABLES", f.TrackGTID(""),
-			f.StatementTimeout(time.Second))
+			f.StatementTimeout(time.Minute))
 		for _, q := range []string{
 			"CREATE TABLE myxshop.t (a INT)", "DROP TABLE _pelorus.redo", "CREATE TABLE _pelorus.x (a INT)",
 			"SET SESSION sql_log_bin=0",

@@ -4,7 +4,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"strings"
@@ -12,11 +11,9 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
-
-// seed determines the random values in these tests. Change it to test other values.
-const seed = 20260102
 
 func TestValuesAndSets(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
@@ -37,7 +34,7 @@ func TestValuesAndSets(t *testing.T) {
 // by one if both strings represent the same double.
 func testDoubles(t *testing.T, s *session) {
 	s.run("CREATE TABLE dd (id INT AUTO_INCREMENT PRIMARY KEY, x DOUBLE)")
-	r := rand.New(rand.NewPCG(seed, 1))
+	r := testenv.Rand(t)
 	var nums []float64
 	for i := range 3000 {
 		switch i % 3 {
@@ -73,7 +70,7 @@ func testDoubles(t *testing.T, s *session) {
 // testSums merges partial SUM and AVG results, as if from shards, and compares them with the
 // server's result for all rows.
 func testSums(t *testing.T, s *session) {
-	r := rand.New(rand.NewPCG(seed, 2))
+	r := testenv.Rand(t)
 	for i, typ := range []string{"INT", "BIGINT UNSIGNED", "DECIMAL(12,2)", "DECIMAL(65,30)", "DECIMAL(30,0)"} {
 		table := fmt.Sprintf("s%d", i)
 		s.run("CREATE TABLE " + table + " (part INT, x " + typ + ")")
@@ -121,7 +118,7 @@ func decimals(text string) int {
 
 // testOrder compares how Pelorus and the server sort random values.
 func testOrder(t *testing.T, s *session) {
-	r := rand.New(rand.NewPCG(seed, 3))
+	r := testenv.Rand(t)
 	for i, c := range []struct {
 		typ      string
 		code     byte
@@ -215,7 +212,7 @@ func testCollations(t *testing.T, s *session) {
 
 // testSets compares GTID set operations with GTID_SUBTRACT and GTID_SUBSET.
 func testSets(t *testing.T, s *session) {
-	r := rand.New(rand.NewPCG(seed, 4))
+	r := testenv.Rand(t)
 	generate := func() string {
 		var parts []string
 		for range r.IntN(4) {

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -462,6 +463,7 @@ func TestErrors(t *testing.T) {
 
 // TestIdleTimeout suspends a server without closing its connections.
 func TestIdleTimeout(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	t.Parallel()
 	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
 		t.Parallel()

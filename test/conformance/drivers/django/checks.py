@@ -1,4 +1,4 @@
-"""Django through the gateway: migrations, the ORM, introspection. The argument is the keyspace."""
+"""Tests Django migrations, ORM and introspection through the gateway. Usage: checks.py KEYSPACE"""
 
 import datetime
 import decimal
@@ -128,7 +128,7 @@ def transactions():
 
 def end():
     Customer.objects.all().delete()
-    equal("all orders are gone with their customers", Order.objects.count(), 0)
+    equal("orders after the cascading delete", Order.objects.count(), 0)
     call_command("migrate", "shop", "zero", verbosity=0)
     with connection.cursor() as cursor:
         equal("tables", {"shop_customer", "shop_order"} & set(connection.introspection.table_names(cursor)), set())

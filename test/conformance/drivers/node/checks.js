@@ -1,4 +1,4 @@
-// mysql2 through the gateway: text statements (query) and prepared ones (execute), a pool, streamed rows.
+// Tests mysql2 through the gateway: text and prepared statements, pooling and row streaming.
 'use strict';
 
 const assert = require('node:assert/strict');
@@ -89,7 +89,7 @@ async function big(db, how) {
   const blob = Buffer.alloc(5 << 20, Buffer.from("\0\xff'\\\"\n", 'latin1'));
   await change(db, how, 'INSERT INTO kinds (id, bin) VALUES (?, ?)', [HIGH, blob]);
   const [[got]] = await rows(db, how, 'SELECT bin FROM kinds WHERE id = ?', [HIGH]);
-  assert.ok(blob.equals(got), '5 MB came back as something else');
+  assert.ok(blob.equals(got), 'the 5 MB value changed in the round trip');
   await change(db, how, 'DELETE FROM kinds');
   console.log('ok big', how);
 }

@@ -1,4 +1,4 @@
-# DBD::mysql through the gateway, with the server's prepared statements and with the driver's own.
+# Tests DBD::mysql through the gateway, with server-side and emulated prepared statements.
 use strict;
 use warnings;
 use utf8;
@@ -6,7 +6,7 @@ use DBI;
 
 $| = 1;
 
-use constant { LOW => 1, HIGH => 4 };    # by the vindex hash, row 1 lies on shard -80 and row 4 on 80-
+use constant { LOW => 1, HIGH => 4 };    # row 1 hashes to shard -80 and row 4 to shard 80-
 my $faces = "naïve – 日本 🐬🧭";
 binmode STDERR, ':encoding(UTF-8)';
 
@@ -46,7 +46,7 @@ sub types {
     for my $id (LOW, HIGH) {
         my @values = ($id, -2147483648, '18446744073709551615', '-12345678901234567890.0123456789', '0.5', '2024-02-29 23:59:58.123456',
             '-25:01:02', '1999-12-31', '{"a": 1}', $bytes, 'green', $faces);
-        # The driver sends every prepared parameter as a blob, which MySQL does not take for JSON.
+        # The driver sends every prepared parameter as a blob, which MySQL rejects for JSON columns.
         my $s = $db->prepare('INSERT INTO kinds VALUES (' . join(', ', map { $_ == 8 ? 'CONVERT(? USING utf8mb4)' : '?' } 0 .. $#values) . ')');
         for my $i (0 .. $#values) {
             $s->bind_param($i + 1, $values[$i], $i == 9 ? DBI::SQL_BLOB : DBI::SQL_VARCHAR);
@@ -66,18 +66,18 @@ sub transactions {
     $db->do('DELETE FROM item');
     for my $ids ([ LOW, 2 ], [ LOW, HIGH ]) {
         $db->begin_work;
-        equal('rows of an insert', $db->do("INSERT INTO item (id, name) VALUES (?, 'a'), (?, 'b')", undef, @$ids), 2);
+        equal('inserted rows', $db->do("INSERT INTO item (id, name) VALUES (?, 'a'), (?, 'b')", undef, @$ids), 2);
         $db->rollback;
         equal('after rollback', rows($db, 'SELECT COUNT(*) FROM item'), [ [0] ]);
         $db->begin_work;
         $db->do("INSERT INTO item (id, name) VALUES (?, 'kept')", undef, $_) for @$ids;
         $db->do('SAVEPOINT s');
-        equal('rows of an update', $db->do("UPDATE item SET name = 'lost'"), 2);
+        equal('updated rows', $db->do("UPDATE item SET name = 'lost'"), 2);
         $db->do('ROLLBACK TO SAVEPOINT s');
         $db->do('RELEASE SAVEPOINT s');
         $db->commit;
         equal('after commit', rows($db, 'SELECT id, name FROM item ORDER BY id'), [ map { [ $_, 'kept' ] } @$ids ]);
-        equal('rows of a delete', $db->do('DELETE FROM item'), 2);
+        equal('deleted rows', $db->do('DELETE FROM item'), 2);
     }
     print "ok transactions\n";
 }
@@ -100,10 +100,10 @@ sub ids {
     my ($db) = @_;
     $db->do('INSERT INTO note (txt) VALUES (?)', undef, 'first');
     my $first = $db->last_insert_id(undef, undef, 'note', 'id');
-    equal('the row of the last insert id', rows($db, 'SELECT txt FROM note WHERE id = ?', $first), [ ['first'] ]);
+    equal('row at the last insert ID', rows($db, 'SELECT txt FROM note WHERE id = ?', $first), [ ['first'] ]);
     equal('LAST_INSERT_ID()', rows($db, 'SELECT LAST_INSERT_ID()'), [ [$first] ]);
-    equal('rows of an insert', $db->do('INSERT INTO note (txt) VALUES ' . join(', ', ('(?)') x 20), undef, 1 .. 20), 20);
-    equal('rows of a delete', $db->do('DELETE FROM note'), 21);
+    equal('inserted rows', $db->do('INSERT INTO note (txt) VALUES ' . join(', ', ('(?)') x 20), undef, 1 .. 20), 20);
+    equal('deleted rows', $db->do('DELETE FROM note'), 21);
     print "ok ids\n";
 }
 
@@ -115,7 +115,7 @@ sub big {
     $s->bind_param(2, $blob, DBI::SQL_BLOB);
     $s->execute;
     my $got = rows($db, 'SELECT bin FROM kinds WHERE id = ?', HIGH)->[0][0];
-    die "5 MB came back as something else\n" unless $got eq $blob;
+    die "the 5 MB value changed in the round trip\n" unless $got eq $blob;
     $db->do('DELETE FROM kinds');
     print "ok big\n";
 }
@@ -137,12 +137,12 @@ for my $server_side (0, 1) {
     errors($db, $server_side);
     ids($db);
     big($db);
-    streaming($db) unless $server_side;    # the driver itself mixes up its commands then
+    streaming($db) unless $server_side;    # the driver cannot stream prepared statements
     my $one = rows($db, 'SELECT CONNECTION_ID()')->[0][0];
     $db->disconnect;
     my $other = connect_to('app', $server_side);
-    die "the connection is the old one\n" if rows($other, 'SELECT CONNECTION_ID()')->[0][0] == $one;
-    die "no answer to a ping\n" unless $other->ping;
+    die "the new connection has the old connection ID\n" if rows($other, 'SELECT CONNECTION_ID()')->[0][0] == $one;
+    die "ping failed\n" unless $other->ping;
     $other->disconnect;
     print "ok reconnect\n";
 }

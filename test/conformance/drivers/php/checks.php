@@ -1,5 +1,6 @@
 <?php
-// PDO (mysqlnd) through the gateway, with the server's prepared statements and with PDO's own; cursors by mysqli.
+// Tests PDO (mysqlnd) through the gateway, with server-side and emulated prepared statements.
+// Cursors are tested with mysqli.
 
 const LOW = 1;   // on shard -80
 const HIGH = 4;  // on shard 80-
@@ -72,7 +73,7 @@ function transactions(PDO $db): void
     change($db, 'DELETE FROM item');
     foreach ([[LOW, 2], [LOW, HIGH]] as $ids) {
         $db->beginTransaction();
-        equal('rows of an insert', change($db, "INSERT INTO item (id, name) VALUES (?, 'a'), (?, 'b')", $ids), 2);
+        equal('inserted rows', change($db, "INSERT INTO item (id, name) VALUES (?, 'a'), (?, 'b')", $ids), 2);
         $db->rollBack();
         equal('after rollback', rows($db, 'SELECT COUNT(*) FROM item'), [[0]]);
         $db->beginTransaction();
@@ -80,12 +81,12 @@ function transactions(PDO $db): void
             change($db, "INSERT INTO item (id, name) VALUES (?, 'kept')", [$id]);
         }
         $db->exec('SAVEPOINT s');
-        equal('rows of an update', change($db, "UPDATE item SET name = 'lost'"), 2);
+        equal('updated rows', change($db, "UPDATE item SET name = 'lost'"), 2);
         $db->exec('ROLLBACK TO SAVEPOINT s');
         $db->exec('RELEASE SAVEPOINT s');
         $db->commit();
         equal('after commit', rows($db, 'SELECT id, name FROM item ORDER BY id'), [[$ids[0], 'kept'], [$ids[1], 'kept']]);
-        equal('rows of a delete', change($db, 'DELETE FROM item'), 2);
+        equal('deleted rows', change($db, 'DELETE FROM item'), 2);
     }
     echo "ok transactions\n";
 }
@@ -112,10 +113,10 @@ function ids(PDO $db): void
 {
     change($db, 'INSERT INTO note (txt) VALUES (?)', ['first']);
     $first = $db->lastInsertId();
-    equal('the row of the last insert id', rows($db, 'SELECT txt FROM note WHERE id = ?', [$first]), [['first']]);
+    equal('row at the last insert ID', rows($db, 'SELECT txt FROM note WHERE id = ?', [$first]), [['first']]);
     equal('LAST_INSERT_ID()', strval(rows($db, 'SELECT LAST_INSERT_ID()')[0][0]), $first);
-    equal('rows of an insert', change($db, 'INSERT INTO note (txt) VALUES ' . implode(', ', array_fill(0, 20, '(?)')), range(1, 20)), 20);
-    equal('rows of a delete', change($db, 'DELETE FROM note'), 21);
+    equal('inserted rows', change($db, 'INSERT INTO note (txt) VALUES ' . implode(', ', array_fill(0, 20, '(?)')), range(1, 20)), 20);
+    equal('deleted rows', change($db, 'DELETE FROM note'), 21);
     echo "ok ids\n";
 }
 
@@ -142,7 +143,7 @@ function results(PDO $db): void
     $s->fetch();
     $s->closeCursor();
     $db->setAttribute(PDO::MYSQL_ATTR_USE_BUFFERED_QUERY, true);
-    equal('after a result that was left', rows($db, 'SELECT COUNT(*) FROM item'), [[2000]]);
+    equal('after an unread result', rows($db, 'SELECT COUNT(*) FROM item'), [[2000]]);
     change($db, 'DELETE FROM item');
     echo "ok results\n";
 }
@@ -150,14 +151,14 @@ function results(PDO $db): void
 function many(PDO $db): void
 {
     $s = $db->query("SELECT id FROM item WHERE id = 4; INSERT INTO item (id, name) VALUES (4, 'm'); SELECT name FROM item WHERE id = 4");
-    equal('the first of three', $s->fetchAll(), []);
-    equal('the second of three', [$s->nextRowset(), $s->rowCount()], [true, 1]);
-    equal('the third of three', [$s->nextRowset(), $s->fetchAll(), $s->nextRowset()], [true, [['m']], false]);
+    equal('first result', $s->fetchAll(), []);
+    equal('second result', [$s->nextRowset(), $s->rowCount()], [true, 1]);
+    equal('third result', [$s->nextRowset(), $s->fetchAll(), $s->nextRowset()], [true, [['m']], false]);
     change($db, 'DELETE FROM item');
     echo "ok many\n";
 }
 
-// cursors reads by mysqli with a cursor on the server: rows of one shard, then of both, which come without one.
+// cursors requests server-side cursors. A cross-shard query returns its rows without a cursor.
 function cursors(): void
 {
     mysqli_report(MYSQLI_REPORT_ERROR | MYSQLI_REPORT_STRICT);

@@ -1,4 +1,7 @@
-"""SQLAlchemy through the gateway: Core and ORM, reflection, transactions with savepoints. The argument is the DB-API driver."""
+"""Tests SQLAlchemy Core, ORM, reflection and savepoints through the gateway.
+
+Usage: alchemy.py pymysql|mysqldb
+"""
 
 import datetime
 import decimal
@@ -61,7 +64,7 @@ def core(engine):
     item = Item.__table__
     with engine.begin() as db:
         db.execute(item.delete())
-        equal("rows of an insert", db.execute(item.insert(), [{"id": i, "name": f"n{i % 3}", "n": i} for i in range(1, 31)]).rowcount, 30)
+        equal("inserted rows", db.execute(item.insert(), [{"id": i, "name": f"n{i % 3}", "n": i} for i in range(1, 31)]).rowcount, 30)
         equal("found rows", db.execute(item.update().where(item.c.id == 4).values(n=4)).rowcount, 1)
         got = db.execute(sa.select(item.c.name, sa.func.count(), sa.func.sum(item.c.n)).group_by(item.c.name).order_by(item.c.name)).all()
         equal("groups", got, [("n0", 10, 165), ("n1", 10, 145), ("n2", 10, 155)])
@@ -105,7 +108,7 @@ def isolation(engine):
         with engine.connect().execution_options(isolation_level=level) as db:
             equal("select at " + level, db.execute(sa.text("SELECT COUNT(*) FROM item")).scalar(), 0)
     with engine.connect() as db:
-        equal("isolation of a new user", db.get_isolation_level(), "REPEATABLE READ")
+        equal("isolation level after pool checkout", db.get_isolation_level(), "REPEATABLE READ")
     print("ok isolation")
 
 

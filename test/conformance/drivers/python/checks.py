@@ -1,4 +1,4 @@
-"""What a DB-API driver must see through the gateway. The driver is the argument: pymysql or MySQLdb."""
+"""Tests a DB-API driver through the gateway. Usage: checks.py pymysql|MySQLdb"""
 
 import datetime
 import decimal
@@ -7,7 +7,7 @@ import json
 import os
 import sys
 
-# By the vindex hash, row 1 lies on shard -80 and row 4 on shard 80-.
+# Row 1 hashes to shard -80 and row 4 to shard 80-.
 LOW, HIGH = 1, 4
 FACES = "naïve – 日本 🐬🧭"
 
@@ -70,18 +70,18 @@ def transactions(driver, db):
     change(db, "DELETE FROM item")
     db.commit()
     for ids in ((LOW, 2), (LOW, HIGH)):
-        equal("rows of an insert", change(db, "INSERT INTO item (id, name) VALUES (%s, 'a'), (%s, 'b')", ids), 2)
+        equal("inserted rows", change(db, "INSERT INTO item (id, name) VALUES (%s, 'a'), (%s, 'b')", ids), 2)
         db.rollback()
         equal("after rollback", rows(db, "SELECT COUNT(*) FROM item"), [(0,)])
         for key in ids:
             change(db, "INSERT INTO item (id, name) VALUES (%s, 'kept')", (key,))
         change(db, "SAVEPOINT s")
-        equal("rows of an update", change(db, "UPDATE item SET name = 'lost'"), 2)
+        equal("updated rows", change(db, "UPDATE item SET name = 'lost'"), 2)
         change(db, "ROLLBACK TO SAVEPOINT s")
         change(db, "RELEASE SAVEPOINT s")
         db.commit()
         equal("after commit", rows(db, "SELECT id, name FROM item ORDER BY id"), [(ids[0], "kept"), (ids[1], "kept")])
-        equal("rows of a delete", change(db, "DELETE FROM item"), 2)
+        equal("deleted rows", change(db, "DELETE FROM item"), 2)
         db.commit()
     print("ok transactions")
 
@@ -108,10 +108,10 @@ def ids(driver, db):
     with db.cursor() as c:
         c.execute("INSERT INTO note (txt) VALUES ('first')")
         first = c.lastrowid
-        equal("the row of the last insert id", rows(db, "SELECT txt FROM note WHERE id = %s", (first,)), [("first",)])
+        equal("row at the last insert ID", rows(db, "SELECT txt FROM note WHERE id = %s", (first,)), [("first",)])
         equal("LAST_INSERT_ID()", rows(db, "SELECT LAST_INSERT_ID()"), [(first,)])
         c.executemany("INSERT INTO note (txt) VALUES (%s)", [(f"n{i}",) for i in range(50)])
-        equal("rows of executemany", c.rowcount, 50)
+        equal("rows inserted by executemany", c.rowcount, 50)
     equal("notes", rows(db, "SELECT COUNT(*), COUNT(DISTINCT id) FROM note"), [(51, 51)])
     change(db, "DELETE FROM note")
     db.commit()

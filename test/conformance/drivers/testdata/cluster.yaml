@@ -1,4 +1,4 @@
-# app is sharded and has the tables of the checks; copy is sharded by the same vschema and empty; ids gives out ids.
+# ids holds the sequences. app holds the test tables. copy is an empty target for restoring dumps.
 keyspaces:
   - name: ids
     shards: ["-"]

@@ -1,4 +1,4 @@
-# What a shard alone would answer wrongly, and what a kept plan must not take over from another statement.
+# Queries that need cross-shard evaluation, and literals that a cached plan must not reuse.
 CREATE TABLE orders (customer_id bigint NOT NULL, id int, a int, b int, PRIMARY KEY (customer_id, id))
 INSERT INTO orders (customer_id, id, a) VALUES (6, 1, 1)
 INSERT INTO orders (customer_id, id, a) VALUES (2.0, 1, 2)
@@ -32,7 +32,7 @@ INSERT INTO orders (customer_id, id, a) VALUES (1, 50, (SELECT v FROM sbtest1 WH
 @exec INSERT INTO orders (customer_id, id, a) VALUES (2, 51, (SELECT v FROM sbtest1 WHERE id = 2))
 SELECT customer_id, a FROM orders WHERE id >= 50 ORDER BY 1
 DELETE FROM orders WHERE id >= 50
-# AVG inside an expression; groups; order of kept plans.
+# AVG inside an expression, GROUP BY, and ORDER BY with cached plans.
 INSERT INTO orders VALUES (1, 1, 1, 5), (2, 1, 0, 4), (4, 1, 0, 3), (6, 1, 2, -2), (7, 1, 2, -1)
 SELECT AVG(a) * 100, AVG(a) FROM orders WHERE customer_id < 6
 SELECT AVG(DISTINCT a) * 100, AVG(a) + AVG(b) FROM orders
@@ -70,7 +70,7 @@ INSERT INTO orders (customer_id, id) VALUES (1, 20), (7, 20) ON DUPLICATE KEY UP
 SELECT customer_id, id, a FROM orders WHERE id >= 20 ORDER BY customer_id, id
 DROP TABLE country, sbtest1
 DROP TABLE orders
-# What a row that exists already makes of a generated id.
+# Generated IDs when the row already exists.
 CREATE TABLE main.customer_seq (id bigint PRIMARY KEY, next_id bigint, cache bigint)
 INSERT INTO main.customer_seq VALUES (0, 1, 100)
 CREATE TABLE customer (id bigint PRIMARY KEY AUTO_INCREMENT, name varchar(20) UNIQUE, n int)
@@ -85,7 +85,7 @@ REPLACE INTO customer (id, name, n) VALUES (1, 'a', 5)
 SELECT * FROM customer
 DROP TABLE customer
 DROP TABLE main.customer_seq
-# Types whose order is not that of their text.
+# Types that do not sort like their text representation.
 @mariadb CREATE TABLE sbtest1 (id bigint PRIMARY KEY, u uuid, i inet6)
 @mariadb INSERT INTO sbtest1 VALUES (1, '10000000-0000-1000-8000-000000000001', '::1'), (2, '00000000-0000-1000-8000-000000000009', '1::'), (4, '20000000-0000-1000-8000-000000000000', '::ffff:1.2.3.4'), (6, '00000000-0000-2000-8000-000000000000', 'a::')
 @mariadb INSERT INTO sbtest1 VALUES (3, 'ffffffff-0000-4000-8000-000000000001', 'ff::'), (7, '00000000-0000-4000-8000-000000000002', '::2'), (5, '01890000-0000-7000-8000-000000000000', NULL), (8, '01880000-0000-7000-9000-ffffffffffff', '10::')

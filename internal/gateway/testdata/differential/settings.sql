@@ -60,7 +60,7 @@ SET autocommit = ON
 SET @@session.autocommit = 0
 SET SESSION autocommit = DEFAULT
 SELECT @@autocommit
-SET max_execution_time = 1000
+SET max_execution_time = 100000
 SET wait_timeout = 100, net_write_timeout = 200
 SELECT @@wait_timeout, @@net_write_timeout
 SET LOCAL wait_timeout = DEFAULT
@@ -91,7 +91,7 @@ PREPARE bad FROM 'SELECT FROM'
 PREPARE q FROM 'SELECT 2 AS two'
 EXECUTE q
 @mariadb EXECUTE IMMEDIATE 'SELECT 3 AS three'
-@mariadb SET STATEMENT max_statement_time = 10 FOR SELECT 1
+@mariadb SET STATEMENT max_statement_time = 100 FOR SELECT 1
 KILL 4294967000
 KILL QUERY 4294967000
 @loose SHOW PROCESSLIST
@@ -110,7 +110,7 @@ EXPLAIN SELECT * FROM st WHERE id = 1
 SHOW TABLES
 SHOW FULL TABLES
 DROP TABLE st
-# What a dump begins with that was made in the character set binary.
+# The preamble of a dump taken with the binary character set.
 SET NAMES binary
 SET @saved_cs_client = @@character_set_client
 SET character_set_client = utf8mb4

@@ -1,4 +1,4 @@
-# What a text does the first time it does each time, and what it leaves behind is what a server leaves.
+# A statement has the same result and side effects when its plan comes from the cache.
 CREATE TABLE one (id int PRIMARY KEY AUTO_INCREMENT, n int, v varchar(5))
 CREATE TABLE two (id int PRIMARY KEY AUTO_INCREMENT, pid bigint)
 INSERT INTO one (n) VALUES (1); INSERT INTO two (id) VALUES (7); INSERT INTO two (pid) VALUES (LAST_INSERT_ID())
@@ -13,7 +13,7 @@ SELECT LAST_INSERT_ID()
 INSERT IGNORE INTO one (id, v) VALUES (5, 'too long')
 SHOW WARNINGS
 SELECT LAST_INSERT_ID()
-# DDL ends the transaction, whoever has used the same text before.
+# DDL commits the transaction, even if another session cached its plan.
 @conn b
 BEGIN
 INSERT INTO two (pid) VALUES (1)
@@ -28,7 +28,7 @@ TRUNCATE one
 INSERT INTO two (pid) VALUES (4)
 ROLLBACK
 SELECT pid FROM two ORDER BY id
-# A temporary table is its session's, whoever has made one by the same text before.
+# A temporary table is private to its session, even if another session cached the plan.
 @conn b
 CREATE TEMPORARY TABLE one (a int)
 @conn c
@@ -39,7 +39,7 @@ INSERT INTO one (n) VALUES (5)
 SELECT n FROM one
 @conn c
 SELECT * FROM one
-# A text that prepares or executes others.
+# PREPARE and EXECUTE.
 PREPARE s FROM 'EXECUTE s'
 EXECUTE s
 PREPARE s FROM 'PREPARE s FROM ''SELECT 1'''

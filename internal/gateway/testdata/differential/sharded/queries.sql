@@ -1,4 +1,4 @@
-# Queries over two shards, and such that need no table.
+# Queries over two shards, and queries without a table.
 CREATE TABLE orders (id int PRIMARY KEY, customer_id bigint, note varchar(20), price decimal(10,2), f double, d date, KEY (customer_id))
 CREATE TABLE customer (id bigint PRIMARY KEY, name varchar(20))
 CREATE TABLE country (code char(2) PRIMARY KEY, title varchar(20))

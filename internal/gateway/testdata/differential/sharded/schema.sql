@@ -1,4 +1,4 @@
-# What information_schema says of several keyspaces.
+# information_schema queries across keyspaces.
 CREATE TABLE orders (id int PRIMARY KEY, customer_id bigint NOT NULL, KEY byCustomer (customer_id))
 CREATE TABLE country (code char(2) PRIMARY KEY, title varchar(20) NOT NULL DEFAULT 'x')
 CREATE TABLE main.plain (id int PRIMARY KEY, n int)

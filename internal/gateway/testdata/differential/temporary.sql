@@ -1,4 +1,4 @@
-# Temporary tables, views and routines belong to the session's own server.
+# Temporary tables, views and routines.
 CREATE TEMPORARY TABLE tmp (id int PRIMARY KEY AUTO_INCREMENT, v varchar(10))
 INSERT INTO tmp (v) VALUES ('a'), ('b')
 SELECT LAST_INSERT_ID()
@@ -76,8 +76,8 @@ DROP PROCEDURE temps
 DROP PROCEDURE sets
 DROP PROCEDURE signals
 DROP PROCEDURE IF EXISTS signals
-SELECT GET_LOCK('twin', 0), IS_USED_LOCK('twin') IS NOT NULL
-SELECT RELEASE_LOCK('twin'), RELEASE_LOCK('twin')
+SELECT GET_LOCK('lock1', 0), IS_USED_LOCK('lock1') IS NOT NULL
+SELECT RELEASE_LOCK('lock1'), RELEASE_LOCK('lock1')
 BEGIN
 HANDLER base OPEN
 HANDLER base READ FIRST

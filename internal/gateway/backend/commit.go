@@ -1,0 +1,167 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+)
+
+// Commit commits the open transaction, if there is one.
+func (b *Backend) Commit() error {
+	t := &b.Tx
+	var writers []*ShardSession
+	for _, p := range t.shardSessions {
+		if p.mayBeInTxn() && p.wrote {
+			writers = append(writers, p)
+		}
+	}
+	if len(writers) > 0 {
+		if err := b.checkRowLocks(); err != nil {
+			return err
+		}
+	}
+	if len(writers) > 1 && t.Mode == txn.Atomic {
+		return b.commitAtomic(writers)
+	}
+	b.commitReaders(false)
+	for i, p := range writers {
+		// A server that is being fenced closes idle connections. Check for that first, because a
+		// COMMIT sent on a closed connection would have an unknown outcome.
+		if err := p.Conn.Wire().CheckIdle(); err != nil {
+			return b.commitUnsent(p, i, len(writers), err)
+		}
+		if _, err := p.Conn.Exec(b.ctx, "COMMIT"); err != nil {
+			return b.commitFailed(p, i, len(writers), err)
+		}
+		p.clearTxn()
+	}
+	b.commitReaders(true)
+	b.finishTxn()
+	return nil
+}
+
+// commitReaders commits on shards without writes. Errors there do not fail the transaction. It is
+// called before the writes are committed, and again afterwards with locks set, for shards that hold
+// row locks that the writes may depend on.
+func (b *Backend) commitReaders(locks bool) {
+	for _, p := range b.Tx.shardSessions {
+		if p.mayBeInTxn() && !p.wrote && (locks || !p.rowLocks) {
+			if _, err := p.Conn.Exec(b.ctx, "COMMIT"); err != nil {
+				p.Conn.Dirty = true
+			}
+			p.clearTxn()
+		}
+	}
+}
+
+// commitUnsent rolls back and returns the client error when writer i of n lost its connection
+// before COMMIT was sent.
+func (b *Backend) commitUnsent(p *ShardSession, i, n int, err error) error {
+	b.Drop(p)
+	b.Rollback()
+	if i > 0 {
+		return errcode.Wrap(errcode.PartialWrite, err, i, n)
+	}
+	return errcode.Wrap(errcode.TxnRolledBack, err, "the server at "+p.server.Addr()+" closed the connection")
+}
+
+// reasonWritesRejected is the rollback reason during a planned reparent or a cutover of the
+// transaction's tables.
+const reasonWritesRejected = "its server no longer accepts writes"
+
+// commitFailed rolls back and returns the client error after COMMIT failed on writer i of n.
+func (b *Backend) commitFailed(p *ShardSession, i, n int, err error) error {
+	var my *wire.MySQLError
+	refused := errors.As(err, &my)
+	writeRejected := refused && route.IsReadOnly(my) // the transaction is still open on the server
+	undecided := route.IsCommitInDoubt(err)
+	if refused && !writeRejected && !undecided {
+		p.clearTxn()
+	} else {
+		b.Drop(p)
+	}
+	b.Rollback()
+	switch {
+	case i > 0:
+		return errcode.Wrap(errcode.PartialWrite, err, i, n)
+	case undecided && !b.WriteNotAppliedOn(p, err):
+		return errcode.New(errcode.OutcomeUnknown, err.Error())
+	case undecided || writeRejected:
+		return errcode.Wrap(errcode.TxnRolledBack, err, reasonWritesRejected)
+	default:
+		return err
+	}
+}
+
+// commitAtomic commits atomically on several shards.
+func (b *Backend) commitAtomic(writers []*ShardSession) error {
+	if b.Tx.redoBytes > b.cfg.MaxRedoBytes {
+		n := b.Tx.redoBytes
+		b.Rollback()
+		return errcode.New(errcode.RedoTooLarge, n, b.cfg.MaxRedoBytes)
+	}
+	b.commitReaders(false)
+	if err := coordinatorFirst(writers); err != nil {
+		b.Rollback()
+		return err
+	}
+	list := make([]txn.Participant, len(writers))
+	for i, p := range writers {
+		list[i] = txn.Participant{
+			Keyspace: p.shard.Keyspace.Name, Shard: p.shard.Name, Term: p.shard.Term,
+			Conn: p.Conn, Database: p.shard.Keyspace.DBName, Redo: p.redo,
+		}
+		if p.redoSettings != nil {
+			list[i].Settings = p.redoSettings.SQL
+		}
+	}
+	coordinator := writers[0].shard
+	list[0].Primary = func(ctx context.Context) (*pool.Pool, error) {
+		ep, err := b.Route.Primary(ctx, coordinator)
+		if err != nil {
+			return nil, err
+		}
+		return ep.Pool, nil
+	}
+	broken, err := b.cfg.Committer.Commit(b.ctx, list)
+	for _, c := range broken {
+		for _, p := range slices.Clone(b.Tx.shardSessions) {
+			if p.Conn == c {
+				b.Drop(p)
+			}
+		}
+	}
+	if err == nil {
+		for _, p := range writers {
+			p.clearTxn()
+		}
+		b.commitReaders(true)
+		b.finishTxn()
+		return nil
+	}
+	clientTxn := b.Tx.implicit == 0 // the caller retries single-statement transactions
+	b.Rollback()
+	if errors.Is(err, txn.ErrInDoubt) && !b.WriteNotAppliedOn(writers[0], err) {
+		return errcode.New(errcode.OutcomeUnknown, err.Error())
+	}
+	my, ok := errors.AsType[*wire.MySQLError](err)
+	if clientTxn && ok && route.IsReadOnly(my) {
+		b.Route.WaitBeforeRetry(b.WaitContext()) // otherwise the client's immediate retry would also be rejected
+	}
+	if _, coded := errcode.Of(err); coded {
+		return err
+	}
+	switch {
+	case !ok:
+		return errcode.Wrap(errcode.TxnRolledBack, err, "lost the connection to a server before the commit was decided")
+	case route.IsReadOnly(my) || route.IsUnreachable(my):
+		return errcode.Wrap(errcode.TxnRolledBack, err, "one of its servers no longer accepts writes")
+	}
+	return err
+}

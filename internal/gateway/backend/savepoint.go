@@ -1,0 +1,74 @@
+package backend
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/redo"
+)
+
+// maxSavepoints limits the savepoints per transaction, because all of them are sent to each shard
+// that joins later.
+const maxSavepoints = 1000
+
+// Savepoint runs SAVEPOINT on every shard of the transaction.
+func (b *Backend) Savepoint(name string) error {
+	if !b.Tx.Open() && b.Tx.Autocommit {
+		return nil // as in MySQL, a savepoint outside a transaction is a no-op
+	}
+	if len(b.Tx.savepoints) >= maxSavepoints {
+		return errcode.New(errcode.StatementLimit, "savepoints", maxSavepoints)
+	}
+	q := rewrite.Ident(name)
+	for _, p := range b.Tx.shardSessions {
+		if p.mayBeInTxn() {
+			if _, err := p.Conn.Exec(b.ctx, "SAVEPOINT "+q); err != nil {
+				return err
+			}
+			p.appendRedo(redo.Statement{SQL: []byte("SAVEPOINT " + q)})
+		}
+	}
+	b.Tx.savepoints = append(slices.DeleteFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) }),
+		q)
+	return nil
+}
+
+// RollbackTo runs ROLLBACK TO on every shard of the transaction.
+func (b *Backend) RollbackTo(name string) error {
+	i, err := b.onSavepoint("ROLLBACK TO ", name)
+	if err == nil {
+		b.Tx.savepoints = b.Tx.savepoints[:i+1]
+	}
+	return err
+}
+
+// ReleaseSavepoint runs RELEASE SAVEPOINT on every shard of the transaction.
+func (b *Backend) ReleaseSavepoint(name string) error {
+	i, err := b.onSavepoint("RELEASE SAVEPOINT ", name)
+	if err == nil {
+		b.Tx.savepoints = b.Tx.savepoints[:i]
+	}
+	return err
+}
+
+// onSavepoint runs a savepoint statement on every shard of the transaction and returns the
+// savepoint's index.
+func (b *Backend) onSavepoint(verb, name string) (int, error) {
+	q := rewrite.Ident(name)
+	i := slices.IndexFunc(b.Tx.savepoints, func(o string) bool { return strings.EqualFold(o, q) })
+	if i < 0 {
+		return 0, errcode.New(errcode.NoSuchSavepoint, name)
+	}
+	for _, p := range b.Tx.shardSessions {
+		if !p.mayBeInTxn() {
+			continue
+		}
+		if _, err := p.Conn.Exec(b.ctx, verb+q); err != nil {
+			return 0, err
+		}
+		p.appendRedo(redo.Statement{SQL: []byte(verb + q)})
+	}
+	return i, nil
+}
