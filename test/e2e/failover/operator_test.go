@@ -167,7 +167,7 @@ func checkHealthyOutput(o *operator) {
 		upgrade["incomplete_analyses"] != nil {
 		o.t.Errorf("upgrade: %v", upgrade)
 	}
-	o.waitOutput("maintenance list", "ID  PLACE")
+	o.waitOutput("maintenance list", "ID  SCOPE")
 	o.waitOutput("orchestrator mode", "cluster  act")
 }
 
