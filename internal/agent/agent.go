@@ -115,7 +115,7 @@ type Agent struct {
 	// grantedDB is the database on which the accounts have been granted privileges.
 	grantedDB string
 	// reconciled is the desired state applied by the last successful reconcile pass.
-	reconciled DesiredState
+	reconciled desiredState
 	view       *topo.ShardView
 	keyspace   *topov1.Keyspace
 	// latestShard is the shard record that was fetched when a request carried a newer term than
@@ -131,7 +131,7 @@ type Agent struct {
 	down    bool
 	primary string
 	// tempSource is the source that the server replicates from instead of the primary, or nil.
-	tempSource *TempSource
+	tempSource *tempSource
 	// ready is true if the server has the role that the topology assigns to it.
 	ready     bool
 	lastError string
@@ -396,7 +396,7 @@ func (a *Agent) isReconciled() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.ready && a.view != nil && a.view.Tablets[a.cfg.Alias].GetType() == a.ownType &&
-		a.reconciled == ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State()).WithTempSource(
+		a.reconciled == computeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State()).WithTempSource(
 			a.tempSource, time.Now())
 }
 

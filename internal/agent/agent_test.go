@@ -19,6 +19,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -354,6 +355,7 @@ func checkStopStart(s *shard, m, primary *member) {
 // It must become writable with all received transactions or not at all. MariaDB discards the relay
 // log at a restart, and no other server may have those transactions.
 func TestRestartedBeforeApplied(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
@@ -434,6 +436,7 @@ func TestRestartedBeforeApplied(t *testing.T) {
 // a table lock, that the former primary does not advise a rebuild, and that the shard recovers once
 // the lock is released.
 func TestPromotionBlockedByTableLock(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()

@@ -92,6 +92,7 @@ func (s *shard) add(i int) *member {
 	cfg.Dir, cfg.Credentials, cfg.Etcd = filepath.Join(s.dir, cfg.Alias), s.credentials, []string{"in memory"}
 	cfg.Listen = "127.0.0.1:" + strconv.Itoa(servers.FreePort(t))
 	cfg.ServerBinary, cfg.ServerPort, cfg.BufferPoolBytes = s.binary, servers.FreePort(t), 32<<20
+	cfg.Lease = time.Minute // a busy machine must not cost the primary its lease
 	m := &member{t: t, cfg: cfg, store: s.store}
 	m.client = tabletv1connect.NewTabletServiceClient(http.DefaultClient, "http://"+cfg.Listen)
 	s.tablets = append(s.tablets, m)
@@ -170,7 +171,7 @@ func (s *shard) setPrimary(term uint64, primary string) {
 }
 
 func (m *member) status() *tabletv1.FullStatus {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	r, err := m.client.GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
@@ -193,9 +194,9 @@ func (m *member) wait(what string, cond func(*tabletv1.FullStatus) bool) *tablet
 // takes a minute on a busy machine.
 const waitTimeout = 3 * time.Minute
 
-// eventually reports whether the status satisfies cond within 30 seconds.
+// eventually reports whether the status satisfies cond within a minute.
 func (m *member) eventually(cond func(*tabletv1.FullStatus) bool) bool {
-	_, ok := m.watch(cond, 30*time.Second)
+	_, ok := m.watch(cond, time.Minute)
 	return ok
 }
 
@@ -228,7 +229,7 @@ func replicating(from *member, acks bool) func(*tabletv1.FullStatus) bool {
 
 // app connects to the tablet's server as gateways do.
 func (s *shard) app(m *member, database string) (*client.Conn, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	return client.Dial(ctx, client.Config{
 		Network: "tcp", Addr: net.JoinHostPort("127.0.0.1", strconv.Itoa(m.cfg.ServerPort)), User: s.creds.App.User,
@@ -243,7 +244,7 @@ func (s *shard) mustExec(m *member, statements ...string) {
 		s.t.Fatal(err)
 	}
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	for _, sql := range statements {
 		if _, err := c.Exec(ctx, sql); err != nil {

@@ -11,57 +11,57 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
-// Role is the role that the agent must give its server.
-type Role int
+// serverRole is the role that the agent must give its server.
+type serverRole int
 
 // The server roles.
 const (
-	// RoleUnknown leaves the server untouched, because the shard record has not been read or is
+	// roleUnknown leaves the server untouched, because the shard record has not been read or is
 	// older than a term the agent has seen.
-	RoleUnknown Role = iota
-	// RoleFenced keeps the server fenced, because it has no source to replicate from.
-	RoleFenced
-	// RolePrimary makes the server the writable primary.
-	RolePrimary
-	// RoleReplica makes the server a read-only replica.
-	RoleReplica
+	roleUnknown serverRole = iota
+	// roleFenced keeps the server fenced, because it has no source to replicate from.
+	roleFenced
+	// rolePrimary makes the server the writable primary.
+	rolePrimary
+	// roleReplica makes the server a read-only replica.
+	roleReplica
 )
 
-// DesiredState is a server's role together with its settings.
-type DesiredState struct {
-	Role   Role
+// desiredState is a server's role together with its settings.
+type desiredState struct {
+	Role   serverRole
 	Reason string
 	Term   uint64
 	// Primary is the alias of the shard's primary.
 	Primary string
-	// Host and Port are the replication source. They apply to RoleReplica.
+	// Host and Port are the replication source. They apply to roleReplica.
 	Host string
 	Port uint32
-	// Acks is true if the server sends semi-sync ACKs. It applies to RoleReplica.
+	// Acks is true if the server sends semi-sync ACKs. It applies to roleReplica.
 	Acks bool
 	// SemiSync is true if commits must wait for an ACK. DurabilityNone is true if the keyspace's
-	// policy disables semi-sync altogether. Both apply to RolePrimary.
+	// policy disables semi-sync altogether. Both apply to rolePrimary.
 	SemiSync, DurabilityNone bool
 	// LockAppAccount is true if the shard is not serving, so that applications must be locked out.
-	// It applies to RolePrimary.
+	// It applies to rolePrimary.
 	LockAppAccount bool
-	// TemporarySource is true if the source is not the shard's primary. It applies to RoleReplica.
+	// TemporarySource is true if the source is not the shard's primary. It applies to roleReplica.
 	TemporarySource bool
 }
 
-// ComputeDesiredState derives a tablet's desired state from the topology and the agent's persistent
+// computeDesiredState derives a tablet's desired state from the topology and the agent's persistent
 // state. It is a pure function.
-func ComputeDesiredState(
+func computeDesiredState(
 	alias string, view *topo.ShardView, keyspace *topov1.Keyspace, s statefile.State,
-) DesiredState {
+) desiredState {
 	if view == nil {
-		return DesiredState{Role: RoleUnknown, Reason: "the topology has not been read yet"}
+		return desiredState{Role: roleUnknown, Reason: "the topology has not been read yet"}
 	}
 	shard := view.Shard
 	if shard.GetTerm() == 0 || shard.GetPrimary() == "" {
-		return DesiredState{Role: RoleFenced, Reason: "the shard has no primary yet", Term: s.Term}
+		return desiredState{Role: roleFenced, Reason: "the shard has no primary yet", Term: s.Term}
 	}
-	d := DesiredState{Term: shard.GetTerm(), Primary: shard.GetPrimary()}
+	d := desiredState{Term: shard.GetTerm(), Primary: shard.GetPrimary()}
 	if d.Term < s.Term {
 		d.Reason = fmt.Sprintf("the shard record is in term %d, but this tablet has already seen term %d",
 			d.Term, s.Term)
@@ -69,27 +69,27 @@ func ComputeDesiredState(
 	}
 	if d.Primary == alias {
 		if s.Demoted(d.Term) {
-			d.Role, d.Reason = RoleFenced, fmt.Sprintf("the primary of term %d was demoted", d.Term)
+			d.Role, d.Reason = roleFenced, fmt.Sprintf("the primary of term %d was demoted", d.Term)
 			return d
 		}
-		d.Role, d.SemiSync = RolePrimary, durability.SemiSync(keyspace, view.Tablets, alias)
+		d.Role, d.SemiSync = rolePrimary, durability.SemiSync(keyspace, view.Tablets, alias)
 		d.DurabilityNone, d.LockAppAccount = keyspace.GetDurability() == topov1.Durability_DURABILITY_NONE,
-			IsNonServing(shard)
+			isNonServing(shard)
 		return d
 	}
 	source, ok := view.Tablets[d.Primary]
 	if !ok || source.GetHost() == "" || source.GetMysqlPort() == 0 {
-		d.Role, d.Reason = RoleFenced, fmt.Sprintf("the primary %s has no complete record in the topology", d.Primary)
+		d.Role, d.Reason = roleFenced, fmt.Sprintf("the primary %s has no complete record in the topology", d.Primary)
 		return d
 	}
-	d.Role, d.Host, d.Port = RoleReplica, source.GetHost(), source.GetMysqlPort()
+	d.Role, d.Host, d.Port = roleReplica, source.GetHost(), source.GetMysqlPort()
 	d.Acks = slices.Contains(durability.Ackers(keyspace, view.Tablets, d.Primary), alias)
 	return d
 }
 
-// TempSource is a source that a replica uses instead of the shard's primary during a reparent. It
+// tempSource is a source that a replica uses instead of the shard's primary during a reparent. It
 // either has transactions that the replica lacks or is about to become primary.
-type TempSource struct {
+type tempSource struct {
 	// Until is the expiry time, which guards against a crash of the requesting control node.
 	Until  time.Time
 	Term   uint64
@@ -101,8 +101,8 @@ type TempSource struct {
 
 // WithTempSource returns d with its source replaced. It returns d unchanged unless d is a replica
 // and source is unexpired, belongs to the same term and is not the primary.
-func (d DesiredState) WithTempSource(source *TempSource, now time.Time) DesiredState {
-	if source == nil || d.Role != RoleReplica || source.Term != d.Term || source.Source == d.Primary ||
+func (d desiredState) WithTempSource(source *tempSource, now time.Time) desiredState {
+	if source == nil || d.Role != roleReplica || source.Term != d.Term || source.Source == d.Primary ||
 		now.After(source.Until) {
 		return d
 	}
@@ -110,15 +110,15 @@ func (d DesiredState) WithTempSource(source *TempSource, now time.Time) DesiredS
 	return d
 }
 
-// IsNonServing reports whether a shard is not serving. Records from old releases lack the field and
+// isNonServing reports whether a shard is not serving. Records from old releases lack the field and
 // count as serving.
-func IsNonServing(shard *topov1.Shard) bool {
+func isNonServing(shard *topov1.Shard) bool {
 	return shard != nil && shard.Serving != nil && !shard.GetServing()
 }
 
 // Describe returns a human-readable explanation of the desired state.
-func (d DesiredState) Describe() string {
-	if d.Role == RolePrimary {
+func (d desiredState) Describe() string {
+	if d.Role == rolePrimary {
 		return "it is the designated primary"
 	}
 	return d.Reason

@@ -1,4 +1,4 @@
-package agent_test
+package agent
 
 import (
 	"testing"
@@ -6,7 +6,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/pelorusdb/pelorus/internal/agent"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -38,34 +37,34 @@ func TestComputeDesiredState(t *testing.T) {
 		alias string
 		view  *topo.ShardView
 		state statefile.State
-		want  agent.DesiredState
+		want  desiredState
 	}{
-		{"nothing is known", "z-1", nil, statefile.State{}, agent.DesiredState{Role: agent.RoleUnknown}},
+		{"nothing is known", "z-1", nil, statefile.State{}, desiredState{Role: roleUnknown}},
 		{"no shard record", "z-1", newShardView(0, "", one), statefile.State{},
-			agent.DesiredState{Role: agent.RoleFenced}},
+			desiredState{Role: roleFenced}},
 		{"the primary", "z-1", all, statefile.State{},
-			agent.DesiredState{Role: agent.RolePrimary, Term: 5, Primary: "z-1", SemiSync: true}},
+			desiredState{Role: rolePrimary, Term: 5, Primary: "z-1", SemiSync: true}},
 		{"the primary, demoted", "z-1", all, statefile.State{Term: 5, DemotedTerm: 5},
-			agent.DesiredState{Role: agent.RoleFenced, Term: 5, Primary: "z-1"}},
+			desiredState{Role: roleFenced, Term: 5, Primary: "z-1"}},
 		{"the primary, demoted in an older term", "z-1", all, statefile.State{Term: 5, DemotedTerm: 4},
-			agent.DesiredState{Role: agent.RolePrimary, Term: 5, Primary: "z-1", SemiSync: true}},
+			desiredState{Role: rolePrimary, Term: 5, Primary: "z-1", SemiSync: true}},
 		{"the shard record is older than the persisted term", "z-1", all, statefile.State{Term: 6},
-			agent.DesiredState{Role: agent.RoleUnknown, Term: 5, Primary: "z-1"}},
-		{"a replica", "z-2", all, statefile.State{Term: 5}, agent.DesiredState{
-			Role: agent.RoleReplica, Term: 5, Primary: "z-1", Host: "127.0.0.1", Port: 1, Acks: true,
+			desiredState{Role: roleUnknown, Term: 5, Primary: "z-1"}},
+		{"a replica", "z-2", all, statefile.State{Term: 5}, desiredState{
+			Role: roleReplica, Term: 5, Primary: "z-1", Host: "127.0.0.1", Port: 1, Acks: true,
 		}},
 		{"a former primary acknowledges too", "z-1", newShardView(6, "z-2", one, two),
 			statefile.State{Term: 5, DemotedTerm: 5},
-			agent.DesiredState{
-				Role: agent.RoleReplica, Term: 6, Primary: "z-2", Host: "127.0.0.1", Port: 2, Acks: true,
+			desiredState{
+				Role: roleReplica, Term: 6, Primary: "z-2", Host: "127.0.0.1", Port: 2, Acks: true,
 			}},
 		{"rdonly does not acknowledge", "z-9", newShardView(6, "z-2", two, newTabletRecord("z-9", rdonly, 9)),
 			statefile.State{},
-			agent.DesiredState{Role: agent.RoleReplica, Term: 6, Primary: "z-2", Host: "127.0.0.1", Port: 2}},
+			desiredState{Role: roleReplica, Term: 6, Primary: "z-2", Host: "127.0.0.1", Port: 2}},
 		{"the primary has no record", "z-1", newShardView(6, "z-8", one), statefile.State{},
-			agent.DesiredState{Role: agent.RoleFenced, Term: 6, Primary: "z-8"}},
+			desiredState{Role: roleFenced, Term: 6, Primary: "z-8"}},
 	} {
-		got := agent.ComputeDesiredState(c.alias, c.view, nil, c.state)
+		got := computeDesiredState(c.alias, c.view, nil, c.state)
 		got.Reason = ""
 		if got != c.want {
 			t.Errorf("%s: got %+v, want %+v", c.name, got, c.want)
@@ -76,20 +75,20 @@ func TestComputeDesiredState(t *testing.T) {
 // TestWithTempSource verifies that a temporary source applies only to a replica, and only in the
 // term in which it was set.
 func TestWithTempSource(t *testing.T) {
-	asReplica := agent.DesiredState{Role: agent.RoleReplica, Term: 5, Primary: "z-1", Host: "h", Port: 1, Acks: true}
-	redirected := agent.DesiredState{
-		Role: agent.RoleReplica, Term: 5, Primary: "z-1", Host: "h", Port: 3, TemporarySource: true,
+	asReplica := desiredState{Role: roleReplica, Term: 5, Primary: "z-1", Host: "h", Port: 1, Acks: true}
+	redirected := desiredState{
+		Role: roleReplica, Term: 5, Primary: "z-1", Host: "h", Port: 3, TemporarySource: true,
 	}
 	now := time.Now()
-	asPrimary := agent.DesiredState{Role: agent.RolePrimary, Term: 5, Primary: "z-2"}
-	temp := func(term uint64, source string) *agent.TempSource {
-		return &agent.TempSource{Until: now, Term: term, Source: source, Host: "h", Port: 3}
+	asPrimary := desiredState{Role: rolePrimary, Term: 5, Primary: "z-2"}
+	temp := func(term uint64, source string) *tempSource {
+		return &tempSource{Until: now, Term: term, Source: source, Host: "h", Port: 3}
 	}
 	for _, c := range []struct {
 		name string
-		d    agent.DesiredState
-		temp *agent.TempSource
-		want agent.DesiredState
+		d    desiredState
+		temp *tempSource
+		want desiredState
 	}{
 		{"none", asReplica, nil, asReplica},
 		{"of this term", asReplica, temp(5, "z-3"), redirected},

@@ -71,7 +71,7 @@ func peerTablets(alias string, view *topo.ShardView) map[string]*topov1.Tablet {
 // ensureLeadership waits briefly for this tablet to hold the lease, and fences the server if it
 // does not. If the lease has lapsed, it also fences before waiting, because the attempt made at the
 // lapse may have failed.
-func (a *Agent) ensureLeadership(ctx context.Context, rp *repl.Repl, d DesiredState) error {
+func (a *Agent) ensureLeadership(ctx context.Context, rp *repl.Repl, d desiredState) error {
 	if a.lease.Holds(d.Term) {
 		return nil
 	}
@@ -270,9 +270,9 @@ func (a *Agent) shouldLockAppAccount(term uint64) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.latestShard.GetTerm() >= term && viewTerm(a.view) < term {
-		return IsNonServing(a.latestShard)
+		return isNonServing(a.latestShard)
 	}
-	return a.view != nil && IsNonServing(a.view.Shard)
+	return a.view != nil && isNonServing(a.view.Shard)
 }
 
 // resumeAfterAbandonedReparent undoes a demotion, a receiver hold or a revocation if no reparent is

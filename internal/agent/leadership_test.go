@@ -74,7 +74,7 @@ func startPartitionableShard(t *testing.T, flavor string) (*shard, *partitionabl
 		"INSERT INTO t VALUES ()")
 	store := &partitionableStore{Store: s.store}
 	a.kill()
-	a.store = store
+	a.store, a.cfg.Lease = store, leadership.LeaseTTL
 	a.start()
 	a.wait("the new agent to hold the lease", holdsLease)
 	return s, store
@@ -123,6 +123,7 @@ func (s *shard) write(m *member) *writer {
 
 // TestLeadership takes a primary through the failures that can affect its lease.
 func TestLeadership(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
@@ -197,7 +198,7 @@ func checkAgentOutage(s *shard) {
 	a := s.tablets[0]
 	w := s.write(a)
 	a.kill()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	for rec := range s.topo.WatchLease(ctx, "shop", "-80") {
 		if rec == nil {

@@ -70,7 +70,7 @@ func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) err
 	a.resumeAfterAbandonedReparent(ctx)
 	a.mu.Lock()
 	state := a.stateFile.State()
-	d := ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, state).WithTempSource(a.tempSource, time.Now())
+	d := computeDesiredState(a.cfg.Alias, a.view, a.keyspace, state).WithTempSource(a.tempSource, time.Now())
 	stopped, primaryID := state.Stopped || a.down, statefile.PrimaryID(a.cfg.Keyspace, a.cfg.Shard, d.Primary)
 	a.primary = d.Primary
 	a.mu.Unlock()
@@ -81,10 +81,10 @@ func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) err
 		a.setReady(false)
 		return a.stateFile.TryRecordTerm(d.Term, primaryID)
 	}
-	if d.Role == RoleFenced && a.demoting.Load() > 0 {
+	if d.Role == roleFenced && a.demoting.Load() > 0 {
 		return nil
 	}
-	if d.Primary != a.cfg.Alias && d.Role != RoleUnknown {
+	if d.Primary != a.cfg.Alias && d.Role != roleUnknown {
 		a.lease.Resign()
 	}
 	persisted := make(chan error, 1) // persist concurrently so the disk does not delay the role change
@@ -99,7 +99,7 @@ func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) err
 }
 
 // applyDesiredState starts and bootstraps the server if necessary, and applies its role.
-func (a *Agent) applyDesiredState(ctx context.Context, d DesiredState, r *mysqld.RestartBackoff) error {
+func (a *Agent) applyDesiredState(ctx context.Context, d desiredState, r *mysqld.RestartBackoff) error {
 	if err := a.advanceClone(ctx, d); err != nil {
 		return err
 	}
@@ -122,7 +122,7 @@ func (a *Agent) applyDesiredState(ctx context.Context, d DesiredState, r *mysqld
 // ensureServer starts the server if it is not running. The role must be known first, because it
 // determines how MariaDB performs crash recovery and whether a missing data directory may be
 // initialized.
-func (a *Agent) ensureServer(ctx context.Context, d DesiredState, r *mysqld.RestartBackoff) error {
+func (a *Agent) ensureServer(ctx context.Context, d desiredState, r *mysqld.RestartBackoff) error {
 	if a.srv == nil {
 		return nil
 	}
@@ -133,10 +133,10 @@ func (a *Agent) ensureServer(ctx context.Context, d DesiredState, r *mysqld.Rest
 		}
 		return err
 	}
-	if d.Role == RoleUnknown {
+	if d.Role == roleUnknown {
 		return fmt.Errorf("the server is down and stays down until its role is known: %s", d.Reason)
 	}
-	if !r.Due(time.Now(), d.Role == RolePrimary && d.SemiSync) {
+	if !r.Due(time.Now(), d.Role == rolePrimary && d.SemiSync) {
 		err := fmt.Errorf("the server is down; the next start attempt is at %s", r.Next().Format(time.TimeOnly))
 		if why := r.LastError(); why != "" {
 			err = fmt.Errorf("%w; the last start failed: %s", err, why)
@@ -146,13 +146,13 @@ func (a *Agent) ensureServer(ctx context.Context, d DesiredState, r *mysqld.Rest
 	return a.startServer(ctx, d, r)
 }
 
-func (a *Agent) startServer(ctx context.Context, d DesiredState, r *mysqld.RestartBackoff) error {
+func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.RestartBackoff) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	begin := time.Now()
 	r.RecordAttempt(begin)
 	role := mysqld.RoleReplica
-	if d.Role == RolePrimary || (d.Role == RoleFenced && d.Primary == a.cfg.Alias) {
+	if d.Role == rolePrimary || (d.Role == roleFenced && d.Primary == a.cfg.Alias) {
 		role = mysqld.RolePrimary
 	}
 	upgraded, err := a.srv.RefreshBinary(ctx)
@@ -213,7 +213,7 @@ func (a *Agent) publishServerVersion(ctx context.Context) {
 // afterward. It fails for a primary, because an empty server must not serve in place of the one
 // that was elected. A replica may have sent semi-sync ACKs before it lost its data, so the loss is
 // persisted first.
-func (a *Agent) initDataDir(ctx context.Context, d DesiredState, role mysqld.Role) error {
+func (a *Agent) initDataDir(ctx context.Context, d desiredState, role mysqld.Role) error {
 	if a.srv.Initialized() {
 		return nil
 	}
@@ -285,15 +285,15 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 }
 
 // converge applies the desired role. It does not touch a server that already has that role.
-func (a *Agent) converge(ctx context.Context, d DesiredState) error {
+func (a *Agent) converge(ctx context.Context, d desiredState) error {
 	rp, err := a.currentRepl()
 	if err != nil {
 		return err
 	}
 	switch d.Role {
-	case RoleUnknown:
+	case roleUnknown:
 		return fmt.Errorf("leaving the server's role unchanged: %s", d.Reason)
-	case RoleFenced:
+	case roleFenced:
 		if a.srv == nil && d.Primary == "" {
 			// An adopted server may be serving applications. Leave it as it is until the shard has
 			// a primary, and after the shard is deleted.
@@ -310,15 +310,15 @@ func (a *Agent) converge(ctx context.Context, d DesiredState) error {
 		}
 		a.setReady(false)
 		return nil
-	case RoleReplica:
+	case roleReplica:
 		return a.ensureReplica(ctx, rp, d)
-	case RolePrimary:
+	case rolePrimary:
 		return a.ensurePrimary(ctx, rp, d)
 	}
 	return fmt.Errorf("unknown role %d", d.Role)
 }
 
-func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d DesiredState) error {
+func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d desiredState) error {
 	if rp.ReplicationDeferred(d.Term) {
 		return nil
 	}
@@ -364,7 +364,7 @@ func (a *Agent) markReplica(primary string) {
 
 // ensurePrimary makes the server the writable primary of its term. It completes or repeats the
 // promotion unless the server is already primary, as it is after an agent restart.
-func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d DesiredState) error {
+func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState) error {
 	open, err := rp.IsPrimary(ctx, d.Term)
 	if err != nil {
 		return err
@@ -422,7 +422,7 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d DesiredState
 }
 
 // promote makes the server a primary but leaves it fenced.
-func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d DesiredState) (position string, err error) {
+func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d desiredState) (position string, err error) {
 	if err := a.rejoin.BeforePromote(ctx, rp, d.Term); err != nil {
 		// On failure, transactions that were received again are saved too.
 		a.log.Warn("promotion_state_not_recorded", "term", d.Term, "error", err)
@@ -434,7 +434,7 @@ func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d DesiredState) (pos
 
 // enableWrites takes over unfinished cross-shard transactions and then opens the server to
 // application writes.
-func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d DesiredState) error {
+func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d desiredState) error {
 	if err := a.stateFile.RecordTerm(d.Term, ""); err != nil { // the term may not be on disk yet
 		return err
 	}
@@ -466,7 +466,7 @@ func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d DesiredState)
 
 // updateResolver starts the cross-shard transaction resolver. If the application account is locked
 // there are no such transactions, so it stops the resolver instead.
-func (a *Agent) updateResolver(d DesiredState) {
+func (a *Agent) updateResolver(d desiredState) {
 	if d.LockAppAccount {
 		a.redo.Stop()
 	} else {
@@ -478,7 +478,7 @@ func (a *Agent) demoted(term uint64) bool {
 	return a.stateFile.State().Demoted(term)
 }
 
-func (a *Agent) setTempSource(source *TempSource) {
+func (a *Agent) setTempSource(source *tempSource) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.tempSource = source

@@ -94,7 +94,7 @@ func (s *shard) addCoordinator(flavorKind string) *client.Conn {
 // participant's commit. It records a commit decision if decided is true.
 func (s *shard) prepareTransaction(m *member, coordinator *client.Conn, id int, decided bool) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	c, err := s.app(m, "shop")
 	if err != nil {
@@ -135,7 +135,7 @@ func (s *shard) checkRecovered(m *member, decided, undecided int) {
 			return err
 		}
 		defer c.Close()
-		ctx, cancel := context.WithTimeout(s.t.Context(), 20*time.Second)
+		ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 		defer cancel()
 		if _, err := c.Exec(ctx, "SET innodb_lock_wait_timeout = 1"); err != nil {
 			return err

@@ -41,9 +41,9 @@ func (t rejoinAdapter) PeerClient(p *topov1.Tablet) tabletv1connect.TabletServic
 func (t rejoinAdapter) ReplicationSource() (rejoin.Primary, error) {
 	a := t.agent
 	a.mu.Lock()
-	d := ComputeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State())
+	d := computeDesiredState(a.cfg.Alias, a.view, a.keyspace, a.stateFile.State())
 	a.mu.Unlock()
-	if d.Role != RoleReplica {
+	if d.Role != roleReplica {
 		return rejoin.Primary{}, fmt.Errorf("the tablet has no primary to replicate from: %s", d.Describe())
 	}
 	return rejoin.Primary{Alias: d.Primary, Host: d.Host, Port: d.Port, Term: d.Term}, nil
@@ -51,10 +51,10 @@ func (t rejoinAdapter) ReplicationSource() (rejoin.Primary, error) {
 
 // advanceClone continues a pending replacement of the server's data. The new data may come from a
 // different server, so cached server state is discarded.
-func (a *Agent) advanceClone(ctx context.Context, d DesiredState) error {
+func (a *Agent) advanceClone(ctx context.Context, d desiredState) error {
 	ctx, cancel := context.WithTimeout(ctx, cloneInstallTimeout)
 	defer cancel()
-	changed, err := a.rejoin.AdvanceClone(ctx, d.Role == RolePrimary)
+	changed, err := a.rejoin.AdvanceClone(ctx, d.Role == rolePrimary)
 	if changed {
 		a.resetServerCache()
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -165,6 +166,7 @@ func TestErrantReplica(t *testing.T) {
 // and the install is recorded, and then writes an errant row. On MariaDB, replication also
 // continues past that row. The restarted agent must find the row, save it and finish the install.
 func TestErrantWriteDuringCloneInstall(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")

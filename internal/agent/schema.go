@@ -16,9 +16,9 @@ import (
 // maxSchemaTables limits the tables in one response.
 const maxSchemaTables = 5000
 
-// DescribeSchema describes the base tables and views of a database that are named in only, or all
+// describeSchema describes the base tables and views of a database that are named in only, or all
 // of them if only is empty. It fails if there are more than 5,000.
-func DescribeSchema(ctx context.Context, c *dba.Conn, database string, only []string) ([]*tabletv1.TableSchema, error) {
+func describeSchema(ctx context.Context, c *dba.Conn, database string, only []string) ([]*tabletv1.TableSchema, error) {
 	tables, err := listTables(ctx, c, database, only)
 	if err != nil {
 		return nil, err

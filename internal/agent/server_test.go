@@ -25,6 +25,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -46,6 +47,7 @@ func exec(ctx context.Context, c *client.Conn, sql string) error {
 // default accounts cannot log in, the sidecar schema is repaired, and an agent restart does not
 // disturb replication.
 func TestManagedServer(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			s := startShard(t, flavor, 2)
@@ -183,7 +185,7 @@ func checkPrimaryDataLoss(s *shard, p *member) {
 		s.t.Fatal(err)
 	}
 	p.wait("the refusal to reinitialize", func(st *tabletv1.FullStatus) bool {
-		return !st.GetServer().GetRunning() && strings.Contains(st.GetServer().GetLastError(), "is gone")
+		return !st.GetServer().GetRunning() && strings.Contains(st.GetServer().GetLastError(), "is missing; restore it")
 	})
 	if server.Initialized() {
 		s.t.Error("the primary's data directory was reinitialized")
@@ -312,7 +314,7 @@ func checkHTTPEndpoints(s *shard, m *member) {
 // server's state as unknown.
 func checkHungServer(s *shard, m *member) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
 	stream, err := m.client.WatchStatus(ctx, connect.NewRequest(&tabletv1.WatchStatusRequest{}))
 	if err != nil {

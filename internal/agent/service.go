@@ -264,7 +264,7 @@ func (s *service) Promote(
 	ctx context.Context, req *connect.Request[tabletv1.PromoteRequest],
 ) (*connect.Response[tabletv1.PromoteResponse], error) {
 	a := s.agent
-	d := DesiredState{Role: RolePrimary, Term: req.Msg.GetTerm(), Primary: a.cfg.Alias, SemiSync: req.Msg.GetSemiSync()}
+	d := desiredState{Role: rolePrimary, Term: req.Msg.GetTerm(), Primary: a.cfg.Alias, SemiSync: req.Msg.GetSemiSync()}
 	if d.Term == 0 {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a promotion requires a term"))
 	}
@@ -284,7 +284,7 @@ func (s *service) Promote(
 // ensurePromoted makes the server the primary of a term, unless the reconcile loop has already done
 // so.
 func (a *Agent) ensurePromoted(
-	ctx context.Context, rp *repl.Repl, d DesiredState, wait time.Duration,
+	ctx context.Context, rp *repl.Repl, d desiredState, wait time.Duration,
 ) (*tabletv1.PromoteResponse, error) {
 	if a.demoted(d.Term) {
 		return nil, fmt.Errorf("the primary of term %d was demoted: %w", d.Term, repl.ErrRefused)
@@ -379,8 +379,8 @@ func (s *service) UndoDemote(
 		return nil, internalError(err)
 	}
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) error {
-		d := ComputeDesiredState(a.cfg.Alias, view, keyspace, statefile.State{})
-		if d.Role != RolePrimary {
+		d := computeDesiredState(a.cfg.Alias, view, keyspace, statefile.State{})
+		if d.Role != rolePrimary {
 			return fmt.Errorf("this tablet is not the shard's primary: %s: %w", d.Reason, repl.ErrRefused)
 		}
 		err := a.ensurePrimary(ctx, rp, d)
@@ -420,7 +420,7 @@ func (s *service) SetSource(
 		}); err != nil {
 			return internalError(err)
 		}
-		a.setTempSource(&TempSource{
+		a.setTempSource(&tempSource{
 			Until: time.Now().Add(tempSourceTTL), Term: term, Source: req.Msg.GetSourceAlias(), Host: source.Host,
 			Port: source.Port, Acks: source.Acks,
 		})
@@ -576,7 +576,7 @@ func (s *service) GetSchema(
 	database := s.agent.database()
 	out := &tabletv1.GetSchemaResponse{Database: &database}
 	err := s.agent.db.Session(ctx, func(c *dba.Conn) (err error) {
-		out.Tables, err = DescribeSchema(ctx, c, database, req.Msg.GetTables())
+		out.Tables, err = describeSchema(ctx, c, database, req.Msg.GetTables())
 		return err
 	})
 	if err != nil {

@@ -48,7 +48,7 @@ func (a *Agent) reportStreams(s *tabletv1.FullStatus) {
 	if closed, known := a.accountLock.Locked(); known {
 		s.AppAccountLocked = &closed
 	} else {
-		s.Unknowns["closed"] = "the agent has not checked whether the application account is locked"
+		s.Unknowns["app_account_locked"] = "the agent has not checked whether the application account is locked"
 	}
 	s.Streams = a.streamer.Report()
 }

@@ -281,7 +281,7 @@ func TestRemovedTabletDoesNotRegister(t *testing.T) {
 		go func() { defer close(done); a.register(t.Context(), l) }()
 		first := <-logged
 		if _, _, err := a.topo.TabletByAlias(t.Context(), a.cfg.Alias); errors.Is(err, topo.ErrNotFound) != stopped ||
-			strings.Contains(first, "told to stay down") != stopped {
+			strings.Contains(first, "a stopped tablet is not registered") != stopped {
 			t.Errorf("stopped: %v, its record: %v, its log: %s", stopped, err, first)
 		}
 		if err := a.topo.CreateShard(t.Context(),
@@ -317,7 +317,7 @@ func TestStopOnFullDisk(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "a restarted agent would start it again") {
 		t.Errorf("the failure was not reported: %v", err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if err := running.Wait(ctx); err != nil {
 		t.Errorf("the server was not asked to shut down: %v", err)

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -23,6 +24,7 @@ import (
 // binlog is compared with a primary, so it reuses the commit's GTID. The commit must still be saved
 // to a file.
 func TestTruncatedCommitSavedAfterRepromotion(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	s, a := startShardWithPrimary(t, servers.MariaDB, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 	b, c := s.tablets[1], s.tablets[2]
 	for _, m := range []*member{b, c} {
@@ -74,6 +76,7 @@ func TestTruncatedCommitSavedAfterRepromotion(t *testing.T) {
 // TestStalledBinlogComparisonDoesNotBlockOperations verifies that operations on a replica proceed
 // while a read of its preserved binlog copies hangs.
 func TestStalledBinlogComparisonDoesNotBlockOperations(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	s := startShard(t, servers.MariaDB, 2)
 	a, b := s.tablets[0], s.tablets[1]
 	s.setPrimary(1, a.cfg.Alias)

@@ -71,7 +71,7 @@ func (a *tokenBucket) take(now time.Time) bool {
 // into record IDs and must not change.
 const (
 	reasonPrecondition recovery.BlockReason = "not given"         // the precondition is false or unknown
-	reasonDeferred     recovery.BlockReason = "held back"         // another finding takes priority
+	reasonSuppressed   recovery.BlockReason = "suppressed"        // another finding takes priority
 	reasonStartFailed  recovery.BlockReason = "not begun"         // the write failed or a claim is taken
 	notDeclined        recovery.BlockReason = recovery.NotBlocked // started or about to start
 )
@@ -167,8 +167,8 @@ func (w *watcher) reason(in decision.Input, d decision.Decided, now time.Time) (
 		return d.Decision.BlockedBy, d.Decision.Reason
 	case d.Status == analysis.Unconfirmed:
 		return reasonPrecondition, d.Decision.Reason
-	case d.Status == analysis.Deferred:
-		return reasonDeferred, d.Decision.Reason
+	case d.Status == analysis.Suppressed:
+		return reasonSuppressed, d.Decision.Reason
 	}
 	return notDeclined, ""
 }
@@ -212,7 +212,7 @@ func (w *watcher) trackRefusal(
 	if !r.active {
 		r.times++
 		w.orch.metrics.declined.WithLabelValues(string(f.Action)).Inc()
-		if f.Status == analysis.Unclear { // other findings were logged on detection
+		if f.Status == analysis.Unknown { // other findings were logged on detection
 			obs.Warn(ctx, w.log, eventFinding, findingAttrs(f)...)
 		}
 	}

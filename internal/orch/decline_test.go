@@ -13,6 +13,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -127,6 +128,7 @@ var declineCases = map[string]struct {
 // TestDeclineReasons checks that each reason for declining is recorded in the journal once, with an
 // occurrence count.
 func TestDeclineReasons(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
 	for name, tt := range declineCases {
 		t.Run(name, func(t *testing.T) {
 			runFixture(t, func(b *fixture) {
@@ -196,6 +198,7 @@ func TestFlappingFindingHasOneRecord(t *testing.T) {
 // TestPersistentDeclineIsRefreshed checks that the record of a persistent condition is updated
 // periodically.
 func TestPersistentDeclineIsRefreshed(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	runFixture(t, func(b *fixture) {
 		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
 		b.change(killPrimary)
@@ -230,8 +233,8 @@ func TestFailedDeclineWriteIsRetried(t *testing.T) {
 // primary's health is unknown.
 func TestLogged(t *testing.T) {
 	type line struct {
-		Event, Why, Verdict string
-		Evidence            struct {
+		Event, Reason, Status string
+		Evidence              struct {
 			Problem      string
 			Observations []struct{ Fact, Value string }
 		}
@@ -252,7 +255,7 @@ func TestLogged(t *testing.T) {
 		b.change(killPrimary)
 		b.advance(time.Second)
 		if l := find(b, "recovery_started"); len(l) != 1 || l[0].Evidence.Problem != "primary_server_dead" ||
-			len(l[0].Evidence.Observations) == 0 || l[0].Why == "" {
+			len(l[0].Evidence.Observations) == 0 || l[0].Reason == "" {
 			t.Errorf("started: %+v", l)
 		}
 	})
@@ -260,9 +263,9 @@ func TestLogged(t *testing.T) {
 		b.change(silent)
 		b.advance(15 * time.Second)
 		l := find(b, "finding")
-		l = slices.DeleteFunc(l, func(l line) bool { return l.Verdict != "unclear" })
-		if len(l) != 1 || !strings.Contains(l[0].Why, "missing facts") {
-			t.Errorf("unclear: %+v", l)
+		l = slices.DeleteFunc(l, func(l line) bool { return l.Status != "unknown" })
+		if len(l) != 1 || !strings.Contains(l[0].Reason, "missing facts") {
+			t.Errorf("unknown: %+v", l)
 		}
 	})
 }

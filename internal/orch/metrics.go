@@ -24,10 +24,10 @@ func newMetrics(l *Orchestrator) *metrics {
 	return &metrics{
 		orch: l,
 		findings: prometheus.NewDesc("pelorus_orchestrator_findings",
-			"Current findings in all shards, by code and status.", []string{"code", "verdict"}, nil),
+			"Current findings in all shards, by code and status.", []string{"code", "status"}, nil),
 		shards: prometheus.NewDesc("pelorus_orchestrator_shards",
-			"Shards watched by this node, by whether it owns them.", []string{"acts"}, nil),
-		started: counter("recoveries_begun_total", "Recoveries started by this node.", "action"),
+			"Shards watched by this node, by whether it owns them.", []string{"owned"}, nil),
+		started: counter("recoveries_started_total", "Recoveries started by this node.", "action"),
 		declined: counter("recoveries_declined_total",
 			"Recoveries that this node declined and recorded in the journal.", "action"),
 		ended: counter("recoveries_ended_total", "Recoveries that have ended on any node since this node started.",

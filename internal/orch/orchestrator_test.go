@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -359,6 +360,7 @@ func TestOldAgent(t *testing.T) {
 // TestUnconfirmedFindingRecordedOnce checks that a persistent finding that is not repaired is
 // recorded once, after a delay.
 func TestUnconfirmedFindingRecordedOnce(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	runFixture(t, func(b *fixture) {
 		b.change(func(s *et.Shard) {
 			s.KillHost(et.Primary)
@@ -421,9 +423,11 @@ func TestMetrics(t *testing.T) {
 			names = append(names, f.GetName())
 		}
 		want := []string{
-			"pelorus_orchestrator_findings", "pelorus_orchestrator_recoveries_started_total",
+			"pelorus_orchestrator_findings",
 			"pelorus_orchestrator_recoveries_declined_total",
-			"pelorus_orchestrator_recoveries_ended_total", "pelorus_orchestrator_shards",
+			"pelorus_orchestrator_recoveries_ended_total",
+			"pelorus_orchestrator_recoveries_started_total",
+			"pelorus_orchestrator_shards",
 			"pelorus_orchestrator_step_seconds",
 		}
 		if !slices.Equal(names, want) {

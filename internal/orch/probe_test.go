@@ -53,7 +53,7 @@ func TestProber(t *testing.T) {
 		}},
 		"no address": {&topov1.Tablet{}, func(err error) bool { return errors.Is(err, orch.ErrNoAddress) }},
 	} {
-		limit := 20 * time.Second
+		limit := time.Minute
 		if name == "no handshake" {
 			limit = 300 * time.Millisecond
 		}

@@ -64,7 +64,7 @@ func (w *watcher) startRecovery(ctx context.Context, wg *sync.WaitGroup, in deci
 		attrs := []slog.Attr{
 			slog.String("workflow", req.ID), slog.String("action", req.Kind),
 			slog.String("cause", req.Evidence.GetProblem()), slog.String("tablet", a.Start.Tablet),
-			slog.String("why", req.Evidence.GetDecision()), slog.Any("evidence", hooks.Evidence(req.Evidence)),
+			slog.String("reason", req.Evidence.GetDecision()), slog.Any("evidence", hooks.Evidence(req.Evidence)),
 		}
 		if err != nil {
 			if ctx.Err() == nil {
@@ -174,7 +174,7 @@ func (w *watcher) evidence(d decision.Decided, all []decision.Decided, decided s
 		e.Observations = append(e.Observations, o)
 	}
 	for _, other := range all {
-		if other.Key() == d.Key() || other.Action == analysis.NoRecovery || other.Status == analysis.Unclear {
+		if other.Key() == d.Key() || other.Action == analysis.NoRecovery || other.Status == analysis.Unknown {
 			continue
 		}
 		e.Alternatives = append(e.Alternatives, &workflowv1.Alternative{

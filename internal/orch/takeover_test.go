@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -84,6 +85,7 @@ func (b *fixture) startPeers(partitioned bool) (owner, other *peerNode, stop fun
 // TestPartitionedOwner checks that the other node recovers the shard if the owner is partitioned,
 // and that only the owner does otherwise.
 func TestPartitionedOwner(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
 	for name, partitioned := range map[string]bool{"partitioned": true, "healthy": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -202,7 +202,7 @@ func (w *watcher) gather(now time.Time) decision.Input {
 	notOwner, takeoverDelay := l.cfg.Ownership.CheckOwner(w.name)
 	history := l.cache.shardHistory(w.keyspace, w.shard, w.resumed, now)
 	if notOwner != "" {
-		history.Skew = policy.MaxHistorySkew
+		history.Skew = policy.MaxSkew
 	}
 	return decision.Input{
 		Evidence: in, History: history, NotOwnerReason: notOwner, TakeoverDelay: takeoverDelay, Starting: starting,
@@ -216,7 +216,7 @@ func (w *watcher) reportFindings(ctx context.Context, in decision.Input, finding
 	owned := in.NotOwnerReason == ""
 	current := make(map[string]string, len(findings))
 	for _, d := range findings {
-		if d.Status == analysis.Unclear {
+		if d.Status == analysis.Unknown {
 			continue
 		}
 		key, summary := d.Key(), d.Status.String()+": "+d.Decision.Reason
@@ -247,8 +247,8 @@ func (w *watcher) reportFindings(ctx context.Context, in decision.Input, finding
 
 func findingAttrs(d decision.Decided) []slog.Attr {
 	return []slog.Attr{
-		slog.String("code", string(d.Code)), slog.String("tablet", d.Tablet), slog.String("says", d.Description),
-		slog.String("verdict", d.Status.String()), slog.String("action", string(d.Action)),
-		slog.String("why", d.Decision.Reason),
+		slog.String("code", string(d.Code)), slog.String("tablet", d.Tablet), slog.String("description", d.Description),
+		slog.String("status", d.Status.String()), slog.String("action", string(d.Action)),
+		slog.String("reason", d.Decision.Reason),
 	}
 }

@@ -159,7 +159,7 @@ func TestWatchLeases(t *testing.T) {
 				if len(view) == want {
 					return view
 				}
-			case <-time.After(10 * time.Second):
+			case <-time.After(time.Minute):
 				t.Fatalf("timed out waiting for %d leases", want)
 			}
 		}

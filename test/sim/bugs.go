@@ -24,7 +24,7 @@ const (
 	// have revoked.
 	bugIgnoresTerm Bug = "ignores-term"
 	// bugPromotesLeastAdvanced promotes the least advanced candidate.
-	bugPromotesLeastAdvanced Bug = "promotes-less"
+	bugPromotesLeastAdvanced Bug = "promotes-least-advanced"
 	// bugUnknownIsFalse treats fields that an agent does not report as zero.
 	bugUnknownIsFalse Bug = "unknown-is-false"
 	// bugFencesLate fences the old primary only after the new one has become writable.
@@ -40,20 +40,20 @@ const (
 	bugStopsApplierToo Bug = "stops-applier-too"
 	// bugClockIgnoresPause stops the agent's clock during a host pause, so that the tablet remains
 	// primary afterward.
-	bugClockIgnoresPause Bug = "sleeps-through"
+	bugClockIgnoresPause Bug = "clock-ignores-pause"
 	// bugServesWithoutLease makes a primary writable, and keeps it so, without confirming its
 	// leadership.
-	bugServesWithoutLease Bug = "no-proof"
+	bugServesWithoutLease Bug = "serves-without-lease"
 	// bugPromotesUnapplied promotes a replica before it has applied its relay log.
 	bugPromotesUnapplied Bug = "promotes-unapplied"
 	// bugUnblocksBeforeDisconnect unblocks semi-sync waiters while their clients are still
 	// connected.
-	bugUnblocksBeforeDisconnect Bug = "releases-before-cutting"
+	bugUnblocksBeforeDisconnect Bug = "unblocks-before-disconnect"
 	// bugWritableAtStart starts servers without a fence.
-	bugWritableAtStart Bug = "opens-at-start"
+	bugWritableAtStart Bug = "writable-at-start"
 	// bugPerRecoveryLock gives each recovery its own lock and no claim, so that two control nodes
 	// can act on the shard concurrently.
-	bugPerRecoveryLock Bug = "locks-apart"
+	bugPerRecoveryLock Bug = "per-recovery-lock"
 	// bugOmitsPromotionPosition leaves the promotion position out of the shard record, so that a
 	// later failover trusts the former primary's reported position.
 	bugOmitsPromotionPosition Bug = "omits-promotion-position"

@@ -198,7 +198,7 @@ func (n *node) recoveryHistory() recovery.History {
 func (n *node) findings() []string {
 	var out []string
 	for _, d := range n.lastFindings {
-		if d.Status != analysis.Unclear {
+		if d.Status != analysis.Unknown {
 			out = append(out, d.Key()+": "+d.Decision.Reason)
 		}
 	}

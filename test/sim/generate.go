@@ -127,7 +127,7 @@ func (d *generator) enableOwnership() {
 	if d.r.IntN(4) == 0 {
 		return
 	}
-	f := Fault{At: d.between(0, warmup+faultWindow), Kind: "deaf", Targets: []string{"owner"}}
+	f := Fault{At: d.between(0, warmup+faultWindow), Kind: "partition-from-tablets", Targets: []string{"owner"}}
 	if d.r.IntN(3) == 0 {
 		f.For = d.between(maxFaultDuration/2, longOutage)
 	}
@@ -183,7 +183,7 @@ var (
 	allFaultKinds = []string{
 		"kill-server", "kill-agent", "kill-both", "pause-server", "pause-agent", "pause-host", "isolate", "unwatched",
 		"partition", "split", "cut",
-		"etcd-away", "kill-node", "pause-node", "disk-full", "slow-applier", "planned",
+		"etcd-outage", "kill-node", "pause-node", "disk-full", "slow-applier", "planned",
 	}
 	primaryFaultKinds = []string{
 		"kill-server", "kill-both", "kill-both", "pause-host", "pause-server", "isolate", "isolate", "unwatched",
@@ -192,12 +192,12 @@ var (
 	correlatedFaultKinds = []string{
 		"slow-applier", "slow-applier", "split", "split", "cut", "isolate", "unwatched", "unwatched", "partition",
 		"kill-server", "kill-agent", "pause-host", "pause-server",
-		"pause-node", "kill-node", "etcd-away",
+		"pause-node", "kill-node", "etcd-outage",
 	}
 	failoverFaultKinds = []string{
 		"kill-node", "pause-node", "kill-server", "kill-both", "kill-agent", "pause-host", "pause-server",
 		"pause-agent", "isolate", "unwatched", "split", "partition",
-		"slow-applier", "etcd-away", "planned",
+		"slow-applier", "etcd-outage", "planned",
 	}
 )
 
@@ -206,7 +206,7 @@ func (d *generator) add(on string, at, duration time.Duration, kind, tablet stri
 	f := Fault{On: on, At: at, For: duration, Kind: kind}
 	all := append(d.names(), "etcd")
 	switch kind {
-	case "etcd-away":
+	case "etcd-outage":
 	case "cut":
 		f.Targets = []string{d.pick(all...), d.pick(all...)}
 	case "kill-node", "pause-node":

@@ -323,7 +323,7 @@ func (d *driver) swap() error {
 	}
 	next := proto.CloneOf(rec)
 	next.Term, next.Primary = proto.Uint64(d.term()+1), proto.String(d.candidate().alias)
-	if position, ok := d.text("inherits"); ok && !d.n.w.bug(bugOmitsPromotionPosition) {
+	if position, ok := d.text("promotion_position"); ok && !d.n.w.bug(bugOmitsPromotionPosition) {
 		next.PromotionPosition = &topov1.PromotionPosition{Term: next.Term, Position: &position}
 	}
 	_, err = d.topo.PutShard(ctx, next, rev, conds...)
@@ -466,7 +466,7 @@ func (d *driver) demote() error {
 	if err != nil {
 		return err
 	}
-	d.facts["inherits"] = workflow.Text(at.String())
+	d.facts["promotion_position"] = workflow.Text(at.String())
 	return d.waitForPosition(d.candidate(), at.String())
 }
 

@@ -280,7 +280,7 @@ func (r *revocation) awaitDecision() error {
 
 func (r *revocation) recordDecision(plan recovery.Plan, proof recovery.Proof) {
 	r.recordPlan(plan)
-	r.facts["inherits"] = workflow.Text(plan.PromotionPosition.String())
+	r.facts["promotion_position"] = workflow.Text(plan.PromotionPosition.String())
 	r.facts["received"], r.facts["lease revision"] = nil, nil
 	if has := r.seen.Tablets[plan.New].CombinedPosition(r.ev.Stopped[plan.New]); has.Known() {
 		r.facts["received"] = workflow.Text(has.String())

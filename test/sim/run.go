@@ -83,7 +83,7 @@ func (w *world) inject(f Fault) {
 	w.log("FAULT %v", f)
 	w.checker.recordFault(nil, f.For)
 	switch f.Kind {
-	case "etcd-away":
+	case "etcd-outage":
 		w.etcd.startOutage(f.For)
 	case "cut":
 		w.blockLinkFor(f.Targets[0], f.Targets[1], f.For)
@@ -105,7 +105,7 @@ func (w *world) inject(f Fault) {
 			w.blockLinkFor(f.Targets[0], name, f.For)
 			w.blockLinkFor(name, f.Targets[0], f.For)
 		}
-	case "deaf":
+	case "partition-from-tablets":
 		w.partitionFromTablets(f)
 	case "kill-node", "pause-node":
 		i := slices.IndexFunc(w.nodes, func(n *node) bool { return n.Name == f.Targets[0] })
@@ -308,7 +308,7 @@ func Shrink(s Script) Script {
 // minNodes returns the minimum number of control nodes for the script. A node that is partitioned
 // from all tablets needs a second one to take over.
 func (s Script) minNodes() int {
-	if slices.ContainsFunc(s.Faults, func(f Fault) bool { return f.Kind == "deaf" }) {
+	if slices.ContainsFunc(s.Faults, func(f Fault) bool { return f.Kind == "partition-from-tablets" }) {
 		return min(s.Nodes, 2)
 	}
 	return 1

@@ -73,7 +73,7 @@ func (s Script) String() string {
 			"%v\nnetwork %s\n",
 		s.Seed, s.Flavor, s.Durability, s.Tablets, s.Nodes, s.Gateways, s.StepEvery, s.Skew, s.Drift, s.Network)
 	if s.ShardOwnership {
-		fmt.Fprintln(&b, "shares true")
+		fmt.Fprintln(&b, "ownership true")
 	}
 	for _, h := range s.Hidden {
 		fmt.Fprintf(&b, "hidden %s\n", h)
@@ -124,7 +124,7 @@ func (s *Script) set(words []string) (err error) {
 		s.Nodes, err = strconv.Atoi(value)
 	case "gateways":
 		s.Gateways, err = strconv.Atoi(value)
-	case "shares":
+	case "ownership":
 		s.ShardOwnership, err = strconv.ParseBool(value)
 	case "step":
 		s.StepEvery, err = time.ParseDuration(value)

@@ -29,15 +29,15 @@ import (
 )
 
 var (
-	seed      = flag.Uint64("seed", 0, "TestScript: run this seed and print its log")
+	seed      = flag.Uint64("seed", testenv.Seed(), "TestScript: run this seed and print its log")
 	script    = flag.String("script", "", "TestScript: run the script in this file and print its log")
 	injectBug = flag.String("bug", "", "TestScript, TestSeeds: inject this bug")
-	first     = flag.Uint64("first", 1, "TestSeeds: the first seed")
-	count     = flag.Uint64("count", 0, "TestSeeds: number of seeds (default 2,000, or 100,000 with PELORUS_TIER=long)")
+	first     = flag.Uint64("first", testenv.Seed(), "TestSeeds: the first seed (default PELORUS_SEED)")
+	count     = flag.Uint64("count", 0, "TestSeeds: number of seeds (the default depends on PELORUS_TIER)")
 )
 
-// Number of seeds in a normal test run and with PELORUS_TIER=long.
-const shortSeeds, longSeeds = 2_000, 100_000
+// Number of seeds in each tier.
+const gateSeeds, fullSeeds, longSeeds = 300, 2_000, 100_000
 
 // gcPercent is the GOGC value while seeds run. The live heap is small, so the default of 100 would
 // spend a third of the time on garbage collection.
@@ -49,8 +49,10 @@ func seeds() uint64 {
 		return *count
 	case testenv.AtLeast(testenv.Long):
 		return longSeeds
+	case testenv.AtLeast(testenv.Full):
+		return fullSeeds
 	}
-	return shortSeeds
+	return gateSeeds
 }
 
 // maxFailures is the number of failing seeds to shrink and print before stopping.
@@ -84,6 +86,7 @@ func runConcurrently(bug sim.Bug, n uint64, visit func(sim.Script, sim.Report) b
 
 // TestSeeds runs randomly generated scripts and prints a minimized script for each failure.
 func TestSeeds(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
 	recoveries, writes, failed := map[analysis.Recovery]int{}, 0, 0
 	began := time.Now()
 	ran := runConcurrently(sim.Bug(*injectBug), seeds(), func(s sim.Script, r sim.Report) bool {
@@ -99,22 +102,26 @@ func TestSeeds(t *testing.T) {
 	})
 	t.Logf("%d seeds in %v, %d acknowledged writes, recoveries %v",
 		ran, time.Since(began).Round(time.Second), writes, recoveries)
-	if failed > 0 || ran < shortSeeds {
+	if failed > 0 || ran < gateSeeds {
 		return
 	}
 	// Check that the seeds exercise each kind of recovery.
+	minRecoveries := 1
+	if ran >= fullSeeds {
+		minRecoveries = 5
+	}
 	for _, c := range []analysis.Recovery{
 		analysis.EmergencyReparent, analysis.PlannedReparent, analysis.Rejoin, analysis.SetSource,
 	} {
-		if recoveries[c] < 5 {
+		if recoveries[c] < minRecoveries {
 			t.Errorf("%s started only %d times; the seeds do not exercise it enough", c, recoveries[c])
 		}
 	}
 }
 
-// found reports whether the run violated a safety invariant, as opposed to merely failing to
-// recover.
-func found(r sim.Report) bool {
+// violatesSafety reports whether the run violated a safety invariant, as opposed to merely failing
+// to recover.
+func violatesSafety(r sim.Report) bool {
 	var v *sim.Violation
 	return errors.As(r.Err, &v) && v.Invariant != sim.NeverHealthy
 }
@@ -126,14 +133,12 @@ const maxSeedsPerBug = 4_000
 // TestSeedsFindBugs checks that random scripts, and not only the handwritten ones, detect the
 // injected bugs.
 func TestSeedsFindBugs(t *testing.T) {
-	if !testenv.AtLeast(testenv.Long) {
-		t.Skip("takes minutes; set PELORUS_TIER=long to run it")
-	}
+	testenv.Require(t, testenv.Long)
 	for _, b := range sim.Bugs() {
 		t.Run(string(b), func(t *testing.T) {
 			var violation error
 			ran := runConcurrently(b, maxSeedsPerBug, func(_ sim.Script, r sim.Report) bool {
-				if found(r) {
+				if violatesSafety(r) {
 					violation = r.Err
 				}
 				return violation == nil
@@ -155,7 +160,7 @@ func report(t *testing.T, s sim.Script) {
 		s.Seed, r.Err, small, strings.Join(r.Log, "\n"))
 }
 
-// TestScript replays one run: -seed N or -script FILE.
+// TestScript replays one run: -seed N or -script FILE. The default is PELORUS_SEED.
 func TestScript(t *testing.T) {
 	var s sim.Script
 	switch {
@@ -167,10 +172,8 @@ func TestScript(t *testing.T) {
 		if s, err = sim.Parse(string(text)); err != nil {
 			t.Fatal(err)
 		}
-	case *seed != 0:
-		s = sim.Generate(*seed, sim.Bug(*injectBug))
 	default:
-		t.Skip("requires -seed N or -script FILE")
+		s = sim.Generate(*seed, sim.Bug(*injectBug))
 	}
 	s.Verbose = true
 	r := sim.Run(s)
@@ -183,8 +186,9 @@ func TestScript(t *testing.T) {
 // TestRunIsDeterministic checks that a script produces the same run after a round trip through its
 // text form.
 func TestRunIsDeterministic(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
 	for i := range uint64(20) {
-		s := sim.Generate(i, "")
+		s := sim.Generate(testenv.Seed()+i, "")
 		s.Verbose = true
 		again, err := sim.Parse(s.String())
 		if err != nil {
@@ -192,14 +196,14 @@ func TestRunIsDeterministic(t *testing.T) {
 		}
 		again.Verbose = true
 		if a, b := sim.Run(s), sim.Run(again); !slices.Equal(a.Log, b.Log) || a.Took != b.Took || a.Writes != b.Writes {
-			t.Errorf("seed %d is not deterministic:\n%v", i, s)
+			t.Errorf("seed %d is not deterministic:\n%v", s.Seed, s)
 		}
 	}
 }
 
 func TestParse(t *testing.T) {
 	for i := range uint64(300) {
-		s := sim.Generate(i, "ignores-term")
+		s := sim.Generate(testenv.Seed()+i, "ignores-term")
 		if got, err := sim.Parse("# a comment\n\n" + s.String()); err != nil || got.String() != s.String() {
 			t.Fatalf("%v was read as %v: %v", s, got, err)
 		}
@@ -276,7 +280,7 @@ func TestInjectedBugsAreDetected(t *testing.T) {
 				t.Errorf("without the bug: %v", r.Err)
 			}
 			s.Bug = b
-			if r := sim.Run(s); !found(r) {
+			if r := sim.Run(s); !violatesSafety(r) {
 				t.Errorf("the bug was not detected: %v", r.Err)
 			}
 		})
@@ -285,7 +289,7 @@ func TestInjectedBugsAreDetected(t *testing.T) {
 
 // TestRegressions replays the scripts of bugs that have been fixed.
 func TestRegressions(t *testing.T) {
-	paths, err := filepath.Glob("testdata/found/*.txt")
+	paths, err := filepath.Glob("testdata/regressions/*.txt")
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("%d scripts: %v", len(paths), err)
 	}
@@ -303,7 +307,7 @@ func TestRegressions(t *testing.T) {
 // though the shard's owner cannot reach any tablet.
 func TestFailoverWithPartitionedOwner(t *testing.T) {
 	for _, nodes := range []int{2, 3} {
-		s := load(t, "testdata/deaf-owner.txt")
+		s := load(t, "testdata/partitioned-owner.txt")
 		s.Nodes, s.Verbose = nodes, true
 		if r := sim.Run(s); r.Err != nil || r.Recoveries[analysis.EmergencyReparent] != 1 {
 			t.Errorf("%d nodes: %v, recoveries %v\n%s", nodes, r.Err, r.Recoveries, strings.Join(r.Log, "\n"))
@@ -314,8 +318,8 @@ func TestFailoverWithPartitionedOwner(t *testing.T) {
 // TestShrink checks that Shrink removes irrelevant faults and settings, and that the result still
 // fails.
 func TestShrink(t *testing.T) {
-	s := load(t, "testdata/bugs/opens-at-start.txt")
-	s.Bug = "opens-at-start"
+	s := load(t, "testdata/bugs/writable-at-start.txt")
+	s.Bug = "writable-at-start"
 	s.Network, s.Nodes = "rough", 2
 	s.Faults = append(s.Faults, sim.Fault{
 		At: 9 * time.Second, Kind: "kill-agent", Targets: []string{"a-3"}, For: time.Second,

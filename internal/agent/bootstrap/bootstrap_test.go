@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -12,6 +13,7 @@ import (
 // TestInitialSetupResumes verifies that an initial setup interrupted at any step is resumed until
 // root is secured.
 func TestInitialSetupResumes(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		ctx, creds := t.Context(), credentials.Generate()
 		db := dba.Open(dba.Config{Network: "unix", Addr: s.Socket, User: creds.DBA.User, Password: creds.DBA.Password})

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -15,6 +16,7 @@ import (
 // restarts or the clone is abandoned. KILL can hang the recipient, so it must be used there only if
 // the donor is down.
 func TestCancelMySQLClone(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	start := func(id uint32) (*servers.Server, *dba.DB) {

@@ -351,7 +351,7 @@ func TestStalledDisk(t *testing.T) {
 	}
 	written := make(chan error, 1)
 	go func() { written <- c.Install("x", false) }()
-	for deadline := time.Now().Add(30 * time.Second); c.writeMu.TryLock(); runtime.Gosched() {
+	for deadline := time.Now().Add(time.Minute); c.writeMu.TryLock(); runtime.Gosched() {
 		c.writeMu.Unlock()
 		if time.Now().After(deadline) {
 			t.Fatal("the write did not start")
@@ -364,7 +364,7 @@ func TestStalledDisk(t *testing.T) {
 		if s.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY || c.Pending() {
 			t.Errorf("the change is visible before it is persisted: %v", s)
 		}
-	case <-time.After(30 * time.Second):
+	case <-time.After(time.Minute):
 		t.Error("the status waits for the disk")
 	}
 	r, err := os.Open(blocked)

@@ -193,7 +193,7 @@ func (c *Cloner) correctPosition(ctx context.Context, fl *flavor.Flavor) error {
 	if err != nil {
 		return err
 	}
-	c.cfg.Log.Info("clone_position_corrected", "id", r.ID, "said", r.Position, "is", position)
+	c.cfg.Log.Info("clone_position_corrected", "id", r.ID, "reported", r.Position, "actual", position)
 	return c.updateRecord(func(r *record) { r.Position, r.State = position, state })
 }
 

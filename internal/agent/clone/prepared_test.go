@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -106,6 +107,7 @@ func waitingReplica(t *testing.T) *servers.Server {
 // TestPreparedOnDonor clones a replica that has prepared transactions. The clone must start,
 // contain only the committed data and report the right position.
 func TestPreparedOnDonor(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	replica := waitingReplica(t)
 	r := root(t, replica.Addr)
 	waitFor(t, "transactions that wait for their turn", func() bool {

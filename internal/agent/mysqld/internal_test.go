@@ -131,8 +131,10 @@ func TestStartArgs(t *testing.T) {
 
 func TestParseVersion(t *testing.T) {
 	for out, want := range map[string]string{
-		"/usr/sbin/mysqld  Ver 8.0.36-0ubuntu0.22.04.1 for Linux on x86_64 ((Ubuntu))":        "8.0.36-0ubuntu0.22.04.1",
-		"mariadbd  Ver 10.11.19-MariaDB-0+deb12u1 for debian-linux-gnu on x86_64 (Debian 12)": "10.11.19-MariaDB-0+deb12u1",
+		"/usr/sbin/mysqld  Ver 8.0.36-0ubuntu0.22.04.1 for Linux on x86_64 ((Ubuntu))": "" +
+			"8.0.36-0ubuntu0.22.04.1",
+		"mariadbd  Ver 10.11.19-MariaDB-0+deb12u1 for debian-linux-gnu on x86_64 (Debian 12)": "" +
+			"10.11.19-MariaDB-0+deb12u1",
 		"some program Ver unknown": "", "": "",
 	} {
 		if got := parseVersion(out); got != want {

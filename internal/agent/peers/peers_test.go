@@ -124,7 +124,7 @@ func await(t *testing.T, p *Peers, what string, ok func(map[string]*tabletv1.Pee
 	t.Helper()
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
-	late := time.After(20 * time.Second)
+	late := time.After(time.Minute)
 	for {
 		seen := map[string]*tabletv1.Peer{}
 		for _, peer := range p.Report(map[string]string{}).GetList() {

@@ -130,7 +130,7 @@ func (r *Rejoin) Close() {
 func (r *Rejoin) Report(s *tabletv1.FullStatus) {
 	saved, err := r.store.Summary()
 	if err != nil {
-		s.Unknowns["extra"] = err.Error()
+		s.Unknowns["errant"] = err.Error()
 	} else {
 		s.Errant = &tabletv1.ErrantStatus{Files: proto.Uint32(uint32(saved.Files))}
 		if saved.Files > 0 {

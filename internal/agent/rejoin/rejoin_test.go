@@ -57,7 +57,7 @@ func TestReport(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &tabletv1.FullStatus{Unknowns: map[string]string{}}
-	if r.Report(s); s.Errant != nil || s.Unknowns["extra"] == "" {
+	if r.Report(s); s.Errant != nil || s.Unknowns["errant"] == "" {
 		t.Errorf("an unreadable directory is reported as %v", s.Errant)
 	}
 }

@@ -3,11 +3,14 @@ package repl_test
 import (
 	"context"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // TestDemoteAlwaysDisconnectsClients verifies that clients are disconnected even if the caller
 // cancels after read_only is set, or if the server was already read-only.
 func TestDemoteAlwaysDisconnectsClients(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		s := newPrimary(t, flavor, false)
 		before := s.app(t)

@@ -5,12 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestGTIDGapIsRefetched verifies that a MySQL replica refetches the transactions it skipped while
 // it had its source's server_id.
 func TestGTIDGapIsRefetched(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	p := newPrimary(t, servers.MySQL, false)
 	r := newTestServer(t, servers.MySQL, 2, p.creds)
 	ctx := t.Context()

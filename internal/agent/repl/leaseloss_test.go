@@ -11,11 +11,13 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // TestSemiSyncResumesAfterLeaseLoss verifies that a primary that regains its lease gets ACKs again,
 // whether or not the fence completed.
 func TestSemiSyncResumesAfterLeaseLoss(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		p, ctx := newPrimary(t, flavor, true), t.Context()
 		r := newTestServer(t, flavor, 2, p.creds)
@@ -60,6 +62,7 @@ func TestSemiSyncResumesAfterLeaseLoss(t *testing.T) {
 // TestConcurrentFences verifies that concurrent fences do not undo each other, and that no commit
 // succeeds for clients that reconnect immediately.
 func TestConcurrentFences(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		s := newPrimary(t, flavor, true)
 		results := startBlockedCommits(t, s, 3)

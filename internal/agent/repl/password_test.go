@@ -6,11 +6,13 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
 // TestNewPassword verifies that a replica picks up a changed replication password.
 func TestNewPassword(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		p := newPrimary(t, flavorKind, false)
 		r := newTestServer(t, flavorKind, 2, p.creds)

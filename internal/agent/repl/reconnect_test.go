@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"google.golang.org/protobuf/proto"
@@ -61,6 +62,7 @@ func (proxy *tcpProxy) close() {
 // TestReconnector verifies that a receiver with a one-minute retry interval reconnects as soon as
 // its source returns, and keeps its received position.
 func TestReconnector(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavorKind string) {
 		p := newPrimary(t, flavorKind, false)
 		r := newTestServer(t, flavorKind, 2, p.creds)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -19,6 +20,7 @@ func (d *fakeIdentity) Renumber() (uint32, error) { d.renumbered++; return 1000 
 // from a source that has not begun its term. It waits instead if the current server_id is needed to
 // identify its own writes.
 func TestSourceWithoutTermMarker(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		p, r := newPrimaryAndReplica(t, flavor)
 		ctx, ids, query := t.Context(), new(fakeIdentity), "SELECT @@GLOBAL."+positionVariable(flavor)

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -76,6 +77,7 @@ func replicateViaDroppingProxy(t *testing.T, r, p *testServer, writes int64) *dr
 
 // TestSilentInLogin verifies that a receiver can be stopped if its source goes silent during login.
 func TestSilentInLogin(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		p := newPrimary(t, flavor, false)
 		r := newTestServer(t, flavor, 2, p.creds)
@@ -95,6 +97,7 @@ func TestSilentInLogin(t *testing.T) {
 // TestSilentInTransaction verifies that a replica can be promoted if its source goes silent
 // mid-transaction, and that the partial transaction leaves no rows or locks.
 func TestSilentInTransaction(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		checkPromoteWithPartialTransaction(t, flavor,
 			"INSERT INTO shop.wide WITH RECURSIVE s AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM s WHERE n < 800) "+
@@ -106,6 +109,7 @@ func TestSilentInTransaction(t *testing.T) {
 // TestSilentAtBeginning is like TestSilentInTransaction, but only the GTID event has arrived, which
 // MySQL has not yet assigned to a worker.
 func TestSilentAtBeginning(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	checkPromoteWithPartialTransaction(t, servers.MySQL,
 		"CREATE TABLE shop.late (id INT /* "+strings.Repeat("x", 4<<20)+" */ PRIMARY KEY)",
 		"SELECT 1 FROM performance_schema.replication_applier_status_by_coordinator WHERE PROCESSING_TRANSACTION <> ''")

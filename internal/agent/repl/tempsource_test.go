@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -24,6 +25,7 @@ func newPrimaryAndReplica(t *testing.T, flavor string) (p, r *testServer) {
 // TestTemporarySource verifies that a replica does not switch to a temporary source that is
 // unreachable, or if it would lose received transactions.
 func TestTemporarySource(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		_, r := newPrimaryAndReplica(t, flavor)
 		ctx := t.Context()
@@ -49,6 +51,7 @@ func TestTemporarySource(t *testing.T) {
 // that is still waiting for an ACK on the primary. The replica must be allowed to replicate from
 // the primary, because it has to send that ACK.
 func TestReplicaAheadOfUnacknowledgedCommit(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
 		p := newPrimary(t, flavor, true)
 		ctx := t.Context()

@@ -45,7 +45,7 @@ func TestRevokeDuringStalledWrite(t *testing.T) {
 	go func() { seen <- m.Update(func(st *State) { st.Term = 4 }) }()
 	<-stalled
 	go func() { ended <- m.Revoke(func(st *State) { st.DemotedTerm = 3 }) }()
-	for deadline := time.Now().Add(30 * time.Second); !m.State().Demoted(3); runtime.Gosched() {
+	for deadline := time.Now().Add(time.Minute); !m.State().Demoted(3); runtime.Gosched() {
 		if time.Now().After(deadline) {
 			t.Fatal("the demotion did not take effect while the disk was stalled")
 		}

@@ -77,7 +77,7 @@ type rule struct {
 	// the description. It does not affect the recovery.
 	detail     func(*analyzer, *evidence.Tablet) fact.Truth
 	detailText string
-	// blocks lists the findings whose recovery is deferred unless this rule is known to be false.
+	// blocks lists the findings whose recovery is suppressed unless this rule is known to be false.
 	blocks []Code
 }
 
@@ -86,10 +86,10 @@ type Status uint8
 
 // Finding statuses.
 const (
-	Unclear     Status = iota // the condition is unknown
+	Unknown     Status = iota // the condition is unknown
 	Observed                  // true, but the rule has no recovery action
 	Unconfirmed               // true, but the precondition is false or unknown
-	Deferred                  // true, but another finding must be resolved or ruled out first
+	Suppressed                // true, but another finding must be resolved or ruled out first
 	Repair                    // true, and the recovery action applies
 )
 
@@ -100,12 +100,12 @@ func (v Status) String() string {
 		return "observed"
 	case Unconfirmed:
 		return "unconfirmed"
-	case Deferred:
-		return "held back"
+	case Suppressed:
+		return "suppressed"
 	case Repair:
 		return "repair"
 	}
-	return "unclear"
+	return "unknown"
 }
 
 // UsedFact is a fact that a rule read.
@@ -215,7 +215,7 @@ func (s *analyzer) finding(i int, r rule, c ruleResult, states [][]ruleResult) F
 	f.Facts, s.trace = s.trace.used, nil
 	switch {
 	case c.state == fact.Unknown:
-		f.Status, f.Reason = Unclear, "missing facts: "+f.missingFacts()
+		f.Status, f.Reason = Unknown, "missing facts: "+f.missingFacts()
 	case r.action == NoRecovery:
 		f.Status, f.Reason = Observed, r.advice
 	case precondition == fact.False:
@@ -225,7 +225,7 @@ func (s *analyzer) finding(i int, r rule, c ruleResult, states [][]ruleResult) F
 	default:
 		f.Status, f.Reason = Repair, "all recovery preconditions are met"
 		if by := s.blockedBy(r.code, c.tablet, states); by != "" {
-			f.Status, f.Reason = Deferred, by
+			f.Status, f.Reason = Suppressed, by
 		}
 	}
 	if r.detail != nil && c.state == fact.True {

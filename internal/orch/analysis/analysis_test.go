@@ -44,7 +44,7 @@ func checkRule(t *testing.T, flavor string, e example) {
 		}
 		return
 	}
-	if !ok || (info.Action == analysis.NoRecovery) != (f.Status == analysis.Observed) || f.Status == analysis.Unclear ||
+	if !ok || (info.Action == analysis.NoRecovery) != (f.Status == analysis.Observed) || f.Status == analysis.Unknown ||
 		f.Status == analysis.Unconfirmed {
 		t.Errorf("positive: found %v, %v", ok, f)
 	}
@@ -55,13 +55,13 @@ func checkRule(t *testing.T, flavor string, e example) {
 		t.Errorf("negative: %v", f)
 	}
 	s := et.New(flavor)
-	e.unclear(s)
+	e.unknown(s)
 	i := slices.IndexFunc(analysis.Analyze(s.Build()), func(f analysis.Finding) bool {
-		return f.Code == e.code && f.Status == analysis.Unclear && len(f.UnknownFacts()) > 0 &&
+		return f.Code == e.code && f.Status == analysis.Unknown && len(f.UnknownFacts()) > 0 &&
 			strings.Contains(f.Reason, "missing")
 	})
 	if i < 0 {
-		t.Errorf("unknown: no unclear finding in %v", analysis.Analyze(s.Build()))
+		t.Errorf("unknown: no unknown finding in %v", analysis.Analyze(s.Build()))
 	}
 	if e.unconfirmed == nil {
 		return
@@ -186,7 +186,7 @@ func TestEveryRuleHasExamples(t *testing.T) {
 		}
 		codes[a.Code] = true
 		e := seen[a.Code]
-		if e.yes == nil || e.no == nil || e.unclear == nil {
+		if e.yes == nil || e.no == nil || e.unknown == nil {
 			t.Errorf("%s lacks an example of true, false or unknown", a.Code)
 		}
 		if strings.HasPrefix(a.Reason, "only if") != (e.unconfirmed != nil) {
@@ -218,13 +218,13 @@ func TestHealthy(t *testing.T) {
 			s.DowngradeAgent(alias)
 		}
 		for _, f := range analysis.Analyze(s.Build()) {
-			if f.Status != analysis.Unclear {
+			if f.Status != analysis.Unknown {
 				t.Errorf("%s, older agents: %v", flavor, f)
 			}
 		}
 		s.Reports = nil
 		for _, f := range analysis.Analyze(s.Build()) {
-			if f.Status != analysis.Unclear {
+			if f.Status != analysis.Unknown {
 				t.Errorf("%s, nothing reported: %v", flavor, f)
 			}
 		}
@@ -283,16 +283,16 @@ func priorityCases() []priorityCase {
 		}, map[analysis.Code]analysis.Status{analysis.PrimaryServerDead: analysis.Unconfirmed}},
 		{"errant transactions take priority over stopped threads", all(errant, stopped),
 			map[analysis.Code]analysis.Status{
-				analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaStopped: analysis.Deferred,
+				analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaStopped: analysis.Suppressed,
 			}},
 		{"errant transactions take priority over recloning",
 			all(errant, func(s testShard) { applierStops(s, et.Near, 1205) }, purged),
 			map[analysis.Code]analysis.Status{
-				analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaFailingForNow: analysis.Deferred,
+				analysis.ErrantTransactions: analysis.Repair, analysis.ReplicaTransientError: analysis.Suppressed,
 			}},
 		{"errant transactions are unknown", all(stopped, func(s testShard) { s.Status(et.Near).Server.Executed = nil }),
 			map[analysis.Code]analysis.Status{
-				analysis.ErrantTransactions: analysis.Unclear, analysis.ReplicaStopped: analysis.Deferred,
+				analysis.ErrantTransactions: analysis.Unknown, analysis.ReplicaStopped: analysis.Suppressed,
 			}},
 		{"two tablets are repaired independently", all(errant, func(s testShard) { receiverStops(s, et.Far, 0, "") }),
 			map[analysis.Code]analysis.Status{

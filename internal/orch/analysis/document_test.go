@@ -17,7 +17,7 @@ const head = `# Findings
 This page lists the problems that the orchestrator detects in a shard, the recovery action for each, and the facts
 that each rule reads.
 
-A rule's condition is true, false or *unclear*. Only a true condition can start a recovery. If an older agent does not
+A rule's condition is true, false or *unknown*. Only a true condition can start a recovery. If an older agent does not
 report a fact, a rule may be disabled, but the missing fact never causes a recovery.
 
 Findings are listed and repaired in priority order. Until a primary failure is ruled out, the orchestrator defers the

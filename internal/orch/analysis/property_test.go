@@ -4,12 +4,10 @@ import (
 	"flag"
 	"fmt"
 	"reflect"
-	"runtime"
 	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/api/presence"
@@ -87,12 +85,12 @@ func compare(full, hidden []analysis.Finding) string {
 		case h.Status == analysis.Repair &&
 			(f.Status != analysis.Repair || f.Action != h.Action || f.Tablet != h.Tablet):
 			return fmt.Sprintf("hiding facts caused a recovery: %v; with all facts: %v", h, f)
-		case h.Status != analysis.Unclear && (!ok || f.Status == analysis.Unclear):
+		case h.Status != analysis.Unknown && (!ok || f.Status == analysis.Unknown):
 			return fmt.Sprintf("hiding facts caused a finding: %v; with all facts: %v", h, f)
 		}
 	}
 	for _, f := range full {
-		if f.Status != analysis.Unclear && !inHidden[key(f)] {
+		if f.Status != analysis.Unknown && !inHidden[key(f)] {
 			return fmt.Sprintf("hiding facts turned a true condition false: %v", f)
 		}
 	}
@@ -226,17 +224,14 @@ func hide(t *rapid.T, s *et.Shard, fields []presence.Path) *evidence.Snapshot {
 	return w
 }
 
-// coverage counts how often each rule was detected and repaired across parallel subtests.
+// coverage counts how often each rule was detected and repaired.
 type coverage struct {
-	mu                sync.Mutex
 	reached, repaired map[analysis.Code]int
 }
 
 func (cov *coverage) count(fs []analysis.Finding) {
-	cov.mu.Lock()
-	defer cov.mu.Unlock()
 	for _, f := range fs {
-		if f.Status != analysis.Unclear {
+		if f.Status != analysis.Unknown {
 			cov.reached[f.Code]++
 		}
 		if f.Status == analysis.Repair {
@@ -248,23 +243,16 @@ func (cov *coverage) count(fs []analysis.Finding) {
 // TestHidingFactsNeverCreatesARecovery checks the package's central invariant: with fewer facts,
 // the analysis chooses the same recovery or none.
 func TestHidingFactsNeverCreatesARecovery(t *testing.T) {
-	workers := runtime.GOMAXPROCS(0)
+	testenv.Require(t, testenv.Gate)
 	if f := flag.Lookup("rapid.checks"); f.Value.String() == f.DefValue {
-		if err := f.Value.Set(strconv.Itoa(checks() / workers)); err != nil {
+		if err := f.Value.Set(strconv.Itoa(checks())); err != nil {
 			t.Fatal(err)
 		}
 		defer func() { _ = f.Value.Set(f.DefValue) }()
 	}
 	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent))
 	cov := &coverage{reached: map[analysis.Code]int{}, repaired: map[analysis.Code]int{}}
-	t.Run("workers", func(t *testing.T) {
-		for i := range workers {
-			t.Run(strconv.Itoa(i), func(t *testing.T) {
-				t.Parallel()
-				checkMonotonicity(t, cov)
-			})
-		}
-	})
+	checkMonotonicity(t, cov)
 	minHits := checks() / 5000 // the rarest rules match about 14 times per 5,000 snapshots
 	for _, a := range analysis.Rules() {
 		if cov.reached[a.Code] < minHits || a.Action != analysis.NoRecovery && cov.repaired[a.Code] < minHits {
@@ -294,6 +282,7 @@ func checkMonotonicity(t *testing.T, cov *coverage) {
 // TestEachFieldHidden hides each status field in turn, on one tablet and on all, in every example
 // scenario.
 func TestEachFieldHidden(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	fields := presence.Paths(&tabletv1.FullStatus{})
 	all := faults()
 	for _, name := range evidence.Aliases(all) {

@@ -13,56 +13,56 @@ import (
 
 // Finding codes.
 const (
-	NoPrimary               Code = "no_primary"
-	PrimaryUnregistered     Code = "primary_unregistered"
-	RecordOutdated          Code = "record_outdated"
-	PrimaryServerDead       Code = "primary_server_dead"
-	PrimaryProcessesDead    Code = "primary_processes_dead"
-	PrimaryHostDead         Code = "primary_host_dead"
-	PrimaryIsolated         Code = "primary_isolated"
-	PrimaryLostEarly        Code = "primary_lost_early"
-	PrimaryDiskStalled      Code = "primary_disk_stalled"
-	StalePrimary            Code = "stale_primary"
-	TwoPrimaries            Code = "two_primaries"
-	ReplicaWritable         Code = "replica_writable"
-	PrimaryDiskFull         Code = "primary_disk_full"
-	PrimaryCutFromTopology  Code = "primary_partitioned_from_topology"
-	PrimaryAgentDead        Code = "primary_agent_dead"
-	PrimaryUnreachable      Code = "primary_unreachable"
-	PrimaryUnresponsive     Code = "primary_unresponsive"
-	PrimarySemiSyncStarved  Code = "primary_semi_sync_starved"
-	PrimaryAcksLost         Code = "primary_acks_lost"
-	PrimaryCannotCommit     Code = "primary_cannot_commit"
-	PrimaryReadOnly         Code = "primary_read_only"
-	PrimaryFenced           Code = "primary_fenced"
-	PrimaryIncomplete       Code = "primary_incomplete"
-	PrimaryHasSource        Code = "primary_has_source"
-	PrimarySemiSyncOff      Code = "primary_semi_sync_off"
-	PrimarySemiSyncOn       Code = "primary_semi_sync_on"
-	TypeMismatch            Code = "type_mismatch"
-	ErrantTransactions      Code = "errant_transactions"
-	ReplicaDiverged         Code = "replica_diverged"
-	ReplicaNeedsCopy        Code = "replica_needs_clone"
-	ReplicationNotSet       Code = "replication_not_configured"
-	ReplicaWrongSource      Code = "replica_wrong_source"
-	ReplicaStopped          Code = "replica_stopped"
-	ReplicaFailingForNow    Code = "replica_transient_error"
-	ReplicaFailing          Code = "replica_failing"
-	ReplicaTurnedAway       Code = "replica_connection_denied"
-	ReplicaNotConnected     Code = "replica_not_connected"
-	ReplicaSemiSyncOff      Code = "replica_semi_sync_off"
-	ReplicaSemiSyncOn       Code = "replica_semi_sync_on"
-	ReplicaLagging          Code = "replica_lagging"
-	ReplicaServerDown       Code = "replica_server_down"
-	TabletAgentGone         Code = "tablet_agent_gone"
-	ObserversDisagree       Code = "observers_disagree"
-	DiskLow                 Code = "disk_low"
-	UnsupportedVersion      Code = "unsupported_version"
-	VersionCannotFollow     Code = "replica_version_too_old"
-	AgentVersionUnsupported Code = "agent_version_unsupported"
-	ClockSkew               Code = "clock_skew"
-	LeaseAnomaly            Code = "lease_anomaly"
-	HostPaused              Code = "host_paused"
+	NoPrimary                      Code = "no_primary"
+	PrimaryUnregistered            Code = "primary_unregistered"
+	RecordOutdated                 Code = "record_outdated"
+	PrimaryServerDead              Code = "primary_server_dead"
+	PrimaryProcessesDead           Code = "primary_processes_dead"
+	PrimaryHostDead                Code = "primary_host_dead"
+	PrimaryIsolated                Code = "primary_isolated"
+	PrimaryLostEarly               Code = "primary_lost_early"
+	PrimaryDiskStalled             Code = "primary_disk_stalled"
+	StalePrimary                   Code = "stale_primary"
+	TwoPrimaries                   Code = "two_primaries"
+	ReplicaWritable                Code = "replica_writable"
+	PrimaryDiskFull                Code = "primary_disk_full"
+	PrimaryPartitionedFromTopology Code = "primary_partitioned_from_topology"
+	PrimaryAgentDead               Code = "primary_agent_dead"
+	PrimaryUnreachable             Code = "primary_unreachable"
+	PrimaryUnresponsive            Code = "primary_unresponsive"
+	PrimarySemiSyncStarved         Code = "primary_semi_sync_starved"
+	PrimaryAcksLost                Code = "primary_acks_lost"
+	PrimaryCannotCommit            Code = "primary_cannot_commit"
+	PrimaryReadOnly                Code = "primary_read_only"
+	PrimaryFenced                  Code = "primary_fenced"
+	PrimaryIncomplete              Code = "primary_incomplete"
+	PrimaryHasSource               Code = "primary_has_source"
+	PrimarySemiSyncOff             Code = "primary_semi_sync_off"
+	PrimarySemiSyncOn              Code = "primary_semi_sync_on"
+	TypeMismatch                   Code = "type_mismatch"
+	ErrantTransactions             Code = "errant_transactions"
+	ReplicaDiverged                Code = "replica_diverged"
+	ReplicaNeedsClone              Code = "replica_needs_clone"
+	ReplicationNotSet              Code = "replication_not_configured"
+	ReplicaWrongSource             Code = "replica_wrong_source"
+	ReplicaStopped                 Code = "replica_stopped"
+	ReplicaTransientError          Code = "replica_transient_error"
+	ReplicaFailing                 Code = "replica_failing"
+	ReplicaConnectionDenied        Code = "replica_connection_denied"
+	ReplicaNotConnected            Code = "replica_not_connected"
+	ReplicaSemiSyncOff             Code = "replica_semi_sync_off"
+	ReplicaSemiSyncOn              Code = "replica_semi_sync_on"
+	ReplicaLagging                 Code = "replica_lagging"
+	ReplicaServerDown              Code = "replica_server_down"
+	TabletAgentGone                Code = "tablet_agent_gone"
+	ObserversDisagree              Code = "observers_disagree"
+	DiskLow                        Code = "disk_low"
+	UnsupportedVersion             Code = "unsupported_version"
+	ReplicaVersionTooOld           Code = "replica_version_too_old"
+	AgentVersionUnsupported        Code = "agent_version_unsupported"
+	ClockSkew                      Code = "clock_skew"
+	LeaseAnomaly                   Code = "lease_anomaly"
+	HostPaused                     Code = "host_paused"
 )
 
 // LowOnDisk reports whether free space is below 2% of the disk, or below both 10% and lowDiskBytes.
@@ -111,10 +111,11 @@ const (
 // a failover changes all of them.
 func deferredByFailover() []Code {
 	return []Code{
-		PrimaryDiskFull, PrimaryCutFromTopology, PrimaryAcksLost, PrimaryReadOnly, PrimaryHasSource, PrimarySemiSyncOff,
+		PrimaryDiskFull, PrimaryPartitionedFromTopology, PrimaryAcksLost, PrimaryReadOnly, PrimaryHasSource,
+		PrimarySemiSyncOff,
 		PrimarySemiSyncOn,
-		ErrantTransactions, ReplicaNeedsCopy, ReplicationNotSet, ReplicaWrongSource, ReplicaStopped,
-		ReplicaFailingForNow,
+		ErrantTransactions, ReplicaNeedsClone, ReplicationNotSet, ReplicaWrongSource, ReplicaStopped,
+		ReplicaTransientError,
 		ReplicaSemiSyncOff, ReplicaSemiSyncOn,
 	}
 }
@@ -334,7 +335,7 @@ func degradedPrimaryRules() []rule {
 				"primary's commits still complete",
 		},
 		{
-			code:        PrimaryCutFromTopology,
+			code:        PrimaryPartitionedFromTopology,
 			description: "the primary's agent cannot reach the topology, has lost its lease and has fenced its server",
 			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
 				return fact.And(s.hasPrimary(), s.agent(p, evidence.Reachable), s.fenced(p),

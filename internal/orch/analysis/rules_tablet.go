@@ -22,7 +22,7 @@ const (
 // gtidRules returns the rules for replicas that have errant transactions, have diverged, or need
 // purged transactions.
 func gtidRules() []rule {
-	attach := []Code{ReplicaNeedsCopy, ReplicationNotSet, ReplicaWrongSource, ReplicaStopped, ReplicaFailingForNow}
+	attach := []Code{ReplicaNeedsClone, ReplicationNotSet, ReplicaWrongSource, ReplicaStopped, ReplicaTransientError}
 	return []rule{
 		{
 			code: ErrantTransactions, scope: TabletScope,
@@ -46,10 +46,10 @@ func gtidRules() []rule {
 			},
 			advice: "if an errant transaction is the cause, the recovery for errant_transactions repairs it; " +
 				"otherwise investigate, then reclone the replica with \"pelorus tablet clone\"",
-			blocks: []Code{ReplicaNeedsCopy, ReplicaStopped, ReplicaFailingForNow},
+			blocks: []Code{ReplicaNeedsClone, ReplicaStopped, ReplicaTransientError},
 		},
 		{
-			code: ReplicaNeedsCopy, scope: TabletScope,
+			code: ReplicaNeedsClone, scope: TabletScope,
 			description: "the primary has purged binlogs that the replica needs",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.shouldReplicate(t), s.receiver(t, "No"), s.receiverFails(t, flavor.Purged))
@@ -98,7 +98,7 @@ func replicationRules() []rule {
 			preconditionText: primaryReadyText,
 		},
 		{
-			code: ReplicaFailingForNow, scope: TabletScope,
+			code: ReplicaTransientError, scope: TabletScope,
 			description: "replication stopped with a transient error, such as a lock wait timeout",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.shouldReplicate(t),
@@ -119,7 +119,8 @@ func replicationRules() []rule {
 			advice: "check last_io_error and last_sql_error in \"pelorus tablet status\"",
 		},
 		{
-			code: ReplicaTurnedAway, scope: TabletScope, description: "the primary rejects the replica's connection",
+			code: ReplicaConnectionDenied, scope: TabletScope,
+			description: "the primary rejects the replica's connection",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.shouldReplicate(t), s.receiver(t, "Yes").Not(), s.receiverFails(t, flavor.Denied))
 			},
@@ -234,7 +235,7 @@ func versionRules() []rule {
 			advice: "upgrade the server",
 		},
 		{
-			code: VersionCannotFollow, scope: TabletScope,
+			code: ReplicaVersionTooOld, scope: TabletScope,
 			description: "the replica runs an older server version than the primary, so replication may fail",
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				use(s, t.Alias, "server.version", t.Status.Server.Version)

@@ -70,13 +70,13 @@ func all(fs ...func(testShard)) func(testShard) {
 	}
 }
 
-// example holds scenarios in which a rule is true (yes), false (no) and unknown (unclear). If the
+// example holds scenarios in which a rule is true (yes), false (no) and unknown. If the
 // rule has a recovery precondition, unconfirmed is a scenario in which the rule is true but the
 // precondition is not.
 type example struct {
 	code             analysis.Code
 	tablet           string
-	yes, no, unclear func(testShard)
+	yes, no, unknown func(testShard)
 	unconfirmed      func(testShard)
 	// only restricts the example to one flavor. For the other flavor, the rule must be false even
 	// in the yes scenario.
@@ -108,29 +108,29 @@ func failedPrimaryExamples() []example {
 	return []example{
 		{
 			code: analysis.NoPrimary, yes: func(s testShard) { s.Input.Shard.Term, s.Input.Shard.Primary = nil, nil },
-			no: healthy, unclear: topologyDown,
+			no: healthy, unknown: topologyDown,
 		},
 		{
 			code: analysis.PrimaryUnregistered, tablet: "z-9", yes: func(s testShard) {
 				s.Input.Shard.Primary = proto.String("z-9")
-			}, no: healthy, unclear: topologyDown,
+			}, no: healthy, unknown: topologyDown,
 		},
 		{
 			code: analysis.RecordOutdated, tablet: et.Far, yes: outdatedRecord, no: healthy,
-			unclear: func(s testShard) { outdatedRecord(s); s.Status(et.Far).Term = nil },
+			unknown: func(s testShard) { outdatedRecord(s); s.Status(et.Far).Term = nil },
 			// A later term exists.
 			unconfirmed: func(s testShard) { outdatedRecord(s); s.Status(et.Near).Term = proto.Uint64(et.Term + 1) },
 		},
 		{
 			code: analysis.PrimaryServerDead, tablet: et.Primary,
 			yes: func(s testShard) { s.KillServer(et.Primary) }, no: func(s testShard) { s.Overload(et.Primary) },
-			unclear:     func(s testShard) { s.KillServer(et.Primary); s.Status(et.Primary).Server.Responding = nil },
+			unknown:     func(s testShard) { s.KillServer(et.Primary); s.Status(et.Primary).Server.Responding = nil },
 			unconfirmed: func(s testShard) { s.KillServer(et.Primary); s.Reconnect(et.Replicas()...) },
 		},
 		{
 			code: analysis.PrimaryProcessesDead, tablet: et.Primary,
 			yes: func(s testShard) { s.KillProcesses(et.Primary) }, no: func(s testShard) { s.KillAgent(et.Primary) },
-			unclear: func(s testShard) {
+			unknown: func(s testShard) {
 				s.KillProcesses(et.Primary)
 				delete(s.Servers, et.Primary)
 				s.Disconnect(et.LostSilent, et.Replicas()...)
@@ -144,7 +144,7 @@ func failedPrimaryExamples() []example {
 			code: analysis.PrimaryHostDead, tablet: et.Primary,
 			yes:         func(s testShard) { s.KillHost(et.Primary); s.ExpireLease() },
 			no:          func(s testShard) { s.Silence(et.Primary); s.ExpireLease() },
-			unclear:     func(s testShard) { s.KillHost(et.Primary); s.ExpireLease(); delete(s.Servers, et.Primary) },
+			unknown:     func(s testShard) { s.KillHost(et.Primary); s.ExpireLease(); delete(s.Servers, et.Primary) },
 			unconfirmed: func(s testShard) { s.KillHost(et.Primary) },
 		},
 		{
@@ -159,7 +159,7 @@ func failedPrimaryExamples() []example {
 				s.LeaveInPreviousTerm(et.Replicas()...)
 				s.Status(et.Near).ReignTerm = proto.Uint64(0)
 			},
-			unclear: func(s testShard) {
+			unknown: func(s testShard) {
 				s.KillProcesses(et.Primary)
 				s.LeaveInPreviousTerm(et.Replicas()...)
 				s.Status(et.Near).ReignTerm = nil
@@ -172,18 +172,18 @@ func failedPrimaryExamples() []example {
 				s.KillHost(et.Primary)
 				s.Reconnect(et.Near)
 			},
-			unclear:     func(s testShard) { s.KillHost(et.Primary); s.Lease = fact.Fact[evidence.Lease]{} },
+			unknown:     func(s testShard) { s.KillHost(et.Primary); s.Lease = fact.Fact[evidence.Lease]{} },
 			unconfirmed: func(s testShard) { s.KillHost(et.Primary); s.Keyspace.Durability = none.Enum() },
 		},
 		{
 			code: analysis.PrimaryDiskStalled, tablet: et.Primary,
 			yes: blocked(seconds(16), seconds(16), et.Primary), no: blocked(seconds(0), seconds(16), et.Primary),
-			unclear:     blocked(nil, seconds(16), et.Primary),
+			unknown:     blocked(nil, seconds(16), et.Primary),
 			unconfirmed: blocked(seconds(16), seconds(16), et.Aliases()...),
 		},
 		{
 			code: analysis.PrimaryDiskStalled, tablet: et.Primary,
-			yes: fullAndStuck(seconds(4)), no: fullAndStuck(seconds(2)), unclear: fullAndStuck(nil),
+			yes: fullAndStuck(seconds(4)), no: fullAndStuck(seconds(2)), unknown: fullAndStuck(nil),
 			unconfirmed: func(s testShard) {
 				fullAndStuck(seconds(4))(s)
 				for _, a := range et.Replicas() {
@@ -194,12 +194,12 @@ func failedPrimaryExamples() []example {
 		{
 			code: analysis.PrimaryUnreachable, tablet: et.Primary,
 			yes: func(s testShard) { s.Silence(et.Primary) }, no: func(s testShard) { s.KillHost(et.Primary) },
-			unclear: func(s testShard) { s.Silence(et.Primary); delete(s.Servers, et.Primary) },
+			unknown: func(s testShard) { s.Silence(et.Primary); delete(s.Servers, et.Primary) },
 		},
 		{
 			code: analysis.PrimaryUnresponsive, tablet: et.Primary,
 			yes: func(s testShard) { s.Overload(et.Primary) }, no: func(s testShard) { s.KillServer(et.Primary) },
-			unclear: func(s testShard) { s.Overload(et.Primary); s.Status(et.Primary).Server.Running = nil },
+			unknown: func(s testShard) { s.Overload(et.Primary); s.Status(et.Primary).Server.Running = nil },
 		},
 	}
 }
@@ -213,13 +213,13 @@ func splitBrainExamples() []example {
 				actsAsPrimary(s)
 				s.Status(et.Near).Term = proto.Uint64(et.Term + 1)
 			},
-			unclear: func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Term = nil },
+			unknown: func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Term = nil },
 		},
 		{
 			code: analysis.TwoPrimaries, tablet: et.Primary,
 			yes:     func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Server.ReadOnly = proto.Bool(false) },
 			no:      actsAsPrimary,
-			unclear: func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Server.ReadOnly = nil },
+			unknown: func(s testShard) { actsAsPrimary(s); s.Status(et.Near).Server.ReadOnly = nil },
 		},
 		{
 			code: analysis.ReplicaWritable, tablet: et.Near,
@@ -228,7 +228,7 @@ func splitBrainExamples() []example {
 				s.Status(et.Near).Server.ReadOnly = proto.Bool(false)
 				s.Record(et.Near).Type = topov1.TabletType_TABLET_TYPE_RESTORE.Enum()
 			},
-			unclear: func(s testShard) { s.Status(et.Near).Server.ReadOnly = nil },
+			unknown: func(s testShard) { s.Status(et.Near).Server.ReadOnly = nil },
 			unconfirmed: func(s testShard) {
 				s.Status(et.Near).Server.ReadOnly, s.Status(et.Near).ReignTerm = proto.Bool(false), nil
 			},
@@ -256,7 +256,7 @@ func degradedPrimaryExamples() []example {
 	return []example{
 		{
 			code: analysis.PrimaryDiskFull, tablet: et.Primary,
-			yes: full, no: healthy, unclear: func(s testShard) { s.Status(et.Primary).Server.DiskFreeBytes = nil },
+			yes: full, no: healthy, unknown: func(s testShard) { s.Status(et.Primary).Server.DiskFreeBytes = nil },
 			unconfirmed: func(s testShard) {
 				for _, a := range et.Aliases() {
 					s.Status(a).Server.DiskFreeBytes = proto.Uint64(1 << 20)
@@ -265,12 +265,12 @@ func degradedPrimaryExamples() []example {
 		},
 		{
 			code: analysis.PrimaryDiskFull, tablet: et.Primary,
-			yes: full, no: healthy, unclear: func(s testShard) { s.Status(et.Primary).Server.DiskFreeBytes = nil },
+			yes: full, no: healthy, unknown: func(s testShard) { s.Status(et.Primary).Server.DiskFreeBytes = nil },
 			unconfirmed: fullAndStuck(seconds(2)),
 		},
 		{
-			code: analysis.PrimaryCutFromTopology, tablet: et.Primary,
-			yes: partitioned, no: fenced, unclear: func(s testShard) {
+			code: analysis.PrimaryPartitionedFromTopology, tablet: et.Primary,
+			yes: partitioned, no: fenced, unknown: func(s testShard) {
 				partitioned(s)
 				s.Status(et.Primary).Fenced = nil
 			},
@@ -281,7 +281,7 @@ func degradedPrimaryExamples() []example {
 				s.KillProcesses(et.Primary)
 			},
 			unconfirmed: func(s testShard) { s.KillAgent(et.Primary) },
-			unclear: func(s testShard) {
+			unknown: func(s testShard) {
 				s.KillAgent(et.Primary)
 				delete(s.Servers, et.Primary)
 				for _, a := range et.Replicas() {
@@ -292,7 +292,7 @@ func degradedPrimaryExamples() []example {
 		{
 			code: analysis.PrimarySemiSyncStarved, tablet: et.Primary,
 			yes: stuck, no: func(s testShard) { stuck(s); s.Status(et.Primary).SemiSync.Clients = proto.Uint32(1) },
-			unclear: func(s testShard) { stuck(s); s.Status(et.Primary).SemiSync.Clients = nil },
+			unknown: func(s testShard) { stuck(s); s.Status(et.Primary).SemiSync.Clients = nil },
 		},
 		{ // the server still counts disconnected replicas
 			code: analysis.PrimarySemiSyncStarved, tablet: et.Primary,
@@ -300,7 +300,7 @@ func degradedPrimaryExamples() []example {
 				counted(s)
 				s.Disconnect(et.LostQuiet, et.Near)
 			},
-			unclear: func(s testShard) {
+			unknown: func(s testShard) {
 				counted(s)
 				s.Disconnect(et.LostQuiet, et.Near)
 				s.Status(et.Far).Replication = nil
@@ -311,19 +311,19 @@ func degradedPrimaryExamples() []example {
 			yes: all(counted, waits), no: all(counted, waits, func(s testShard) {
 				s.Status(et.Primary).Server.BinlogPos = proto.String(s.GTIDs(1000, 0, 0))
 			}),
-			unclear: all(counted, waits, func(s testShard) { s.Status(et.Primary).Server.BinlogPos = nil }),
+			unknown: all(counted, waits, func(s testShard) { s.Status(et.Primary).Server.BinlogPos = nil }),
 		},
 		{ // commits that are slow for another reason
 			code: analysis.PrimaryAcksLost, tablet: et.Primary, only: "mariadb",
 			yes: all(counted, waits), no: all(counted, waits, func(s testShard) {
 				s.Status(et.Primary).SemiSync.WaitingForAck = proto.Bool(false)
 			}),
-			unclear: all(counted, waits, func(s testShard) { s.Status(et.Primary).SemiSync.WaitingForAck = nil }),
+			unknown: all(counted, waits, func(s testShard) { s.Status(et.Primary).SemiSync.WaitingForAck = nil }),
 		},
 		{
 			code: analysis.PrimaryCannotCommit, tablet: et.Primary,
 			yes: waits, no: func(s testShard) { waits(s); s.Status(et.Primary).SemiSync.Clients = proto.Uint32(0) },
-			unclear: func(s testShard) { s.Status(et.Primary).Server.CommitBlockedFor = nil },
+			unknown: func(s testShard) { s.Status(et.Primary).Server.CommitBlockedFor = nil },
 		},
 	}
 }
@@ -338,7 +338,7 @@ func misconfiguredPrimaryExamples() []example {
 	return []example{
 		{
 			code: analysis.PrimaryReadOnly, tablet: et.Primary,
-			yes: readOnly, no: all(readOnly, fenced), unclear: func(s testShard) {
+			yes: readOnly, no: all(readOnly, fenced), unknown: func(s testShard) {
 				readOnly(s)
 				s.Status(et.Primary).Fenced = nil
 			},
@@ -346,35 +346,35 @@ func misconfiguredPrimaryExamples() []example {
 		},
 		{
 			code: analysis.PrimaryFenced, tablet: et.Primary,
-			yes: fenced, no: readOnly, unclear: func(s testShard) { s.Status(et.Primary).Fenced = nil },
+			yes: fenced, no: readOnly, unknown: func(s testShard) { s.Status(et.Primary).Fenced = nil },
 		},
 		{
 			code: analysis.PrimaryIncomplete, tablet: et.Primary,
-			yes: all(fenced, missingReceived), no: fenced, unclear: func(s testShard) {
+			yes: all(fenced, missingReceived), no: fenced, unknown: func(s testShard) {
 				fenced(s)
 				s.Status(et.Primary).Replication.RequiredPosition = nil
 			}, unconfirmed: all(fenced, missingReceived, noPolicy),
 		},
 		{
 			code: analysis.PrimaryHasSource, tablet: et.Primary,
-			yes: hasSource, no: healthy, unclear: func(s testShard) { s.Status(et.Primary).Replication = nil },
+			yes: hasSource, no: healthy, unknown: func(s testShard) { s.Status(et.Primary).Replication = nil },
 			unconfirmed: all(hasSource, termNotStarted),
 		},
 		{
 			code: analysis.PrimarySemiSyncOff, tablet: et.Primary,
-			yes: lossy, no: all(lossy, noPolicy), unclear: func(s testShard) {
+			yes: lossy, no: all(lossy, noPolicy), unknown: func(s testShard) {
 				s.Status(et.Primary).SemiSync.WaitNoReplica = nil
 			}, unconfirmed: all(lossy, actsAsReplica),
 		},
 		{
 			code: analysis.PrimarySemiSyncOn, tablet: et.Primary,
-			yes: noPolicy, no: healthy, unclear: func(s testShard) { noPolicy(s); s.Status(et.Primary).SemiSync = nil },
+			yes: noPolicy, no: healthy, unknown: func(s testShard) { noPolicy(s); s.Status(et.Primary).SemiSync = nil },
 			unconfirmed: all(noPolicy, actsAsReplica),
 		},
 		{
 			code: analysis.TypeMismatch, tablet: et.Primary,
 			yes: func(s testShard) { s.Record(et.Primary).Type = typeReplica.Enum() }, no: healthy,
-			unclear:     func(s testShard) { s.Status(et.Primary).OwnType = nil },
+			unknown:     func(s testShard) { s.Status(et.Primary).OwnType = nil },
 			unconfirmed: actsAsReplica,
 		},
 	}
@@ -392,53 +392,53 @@ func replicaExamples() []example {
 	return []example{
 		{
 			code: analysis.ErrantTransactions, tablet: et.Near,
-			yes: errant, no: healthy, unclear: all(errant, termNotStarted),
+			yes: errant, no: healthy, unknown: all(errant, termNotStarted),
 			unconfirmed: func(s testShard) { errant(s); s.Record(et.Near).Type = typeDrained.Enum() },
 		},
 		{
 			code: analysis.ReplicaDiverged, tablet: et.Near,
 			yes: func(s testShard) { applierStops(s, et.Near, 1950) }, no: purged,
-			unclear: func(s testShard) {
+			unknown: func(s testShard) {
 				applierStops(s, et.Near, 1950)
 				s.Status(et.Near).Replication.LastSqlErrno = nil
 			},
 		},
 		{
-			code: analysis.ReplicaNeedsCopy, tablet: et.Near,
+			code: analysis.ReplicaNeedsClone, tablet: et.Near,
 			yes: purged, no: func(s testShard) { receiverStops(s, et.Near, 1236, "the slave has diverged") },
-			unclear:     func(s testShard) { purged(s); s.Status(et.Near).Replication.LastIoError = nil },
+			unknown:     func(s testShard) { purged(s); s.Status(et.Near).Replication.LastIoError = nil },
 			unconfirmed: all(purged, errant),
 		},
 		{
 			code: analysis.ReplicationNotSet, tablet: et.Near,
-			yes: unset, no: healthy, unclear: func(s testShard) { s.Status(et.Near).Replication.Configured = nil },
+			yes: unset, no: healthy, unknown: func(s testShard) { s.Status(et.Near).Replication.Configured = nil },
 			unconfirmed: all(unset, errant),
 		},
 		{
 			code: analysis.ReplicaWrongSource, tablet: et.Near,
-			yes: wrongSource, no: all(wrongSource, unset), unclear: func(s testShard) {
+			yes: wrongSource, no: all(wrongSource, unset), unknown: func(s testShard) {
 				s.Status(et.Near).Replication.SourceHost = nil
 			}, unconfirmed: all(wrongSource, errant),
 		},
 		{
 			code: analysis.ReplicaStopped, tablet: et.Near,
 			yes: stopped, no: func(s testShard) { stopped(s); s.Status(et.Near).Replication.Held = proto.Bool(true) },
-			unclear:     func(s testShard) { stopped(s); s.Status(et.Near).Replication.Held = nil },
+			unknown:     func(s testShard) { stopped(s); s.Status(et.Near).Replication.Held = nil },
 			unconfirmed: all(stopped, termNotStarted),
 		},
 		{
-			code: analysis.ReplicaFailingForNow, tablet: et.Near,
+			code: analysis.ReplicaTransientError, tablet: et.Near,
 			yes: transient, no: func(s testShard) { applierStops(s, et.Near, 1950) },
-			unclear:     func(s testShard) { transient(s); s.Status(et.Near).Replication.Applier = nil },
+			unknown:     func(s testShard) { transient(s); s.Status(et.Near).Replication.Applier = nil },
 			unconfirmed: all(transient, termNotStarted),
 		},
 		{
-			code: analysis.ReplicaFailingForNow, tablet: et.Near,
+			code: analysis.ReplicaTransientError, tablet: et.Near,
 			yes: func(s testShard) {
 				receiverStops(s, et.Near, 13117, "Fatal error: Failed to run 'after_read_event' hook")
 			},
 			no: func(s testShard) { receiverStops(s, et.Near, 13117, "Fatal error: something else") },
-			unclear: func(s testShard) {
+			unknown: func(s testShard) {
 				receiverStops(s, et.Near, 13117, "")
 				s.Status(et.Near).Replication.LastIoError = nil
 			},
@@ -450,19 +450,19 @@ func replicaExamples() []example {
 		{
 			code: analysis.ReplicaFailing, tablet: et.Near,
 			yes: func(s testShard) { applierStops(s, et.Near, 1146) }, no: transient,
-			unclear: func(s testShard) {
+			unknown: func(s testShard) {
 				applierStops(s, et.Near, 1146)
 				s.Status(et.Near).Replication.LastSqlErrno = nil
 			},
 		},
 		{
-			code: analysis.ReplicaTurnedAway, tablet: et.Near,
+			code: analysis.ReplicaConnectionDenied, tablet: et.Near,
 			yes: func(s testShard) {
 				receiverStops(s, et.Near, 1045, "Access denied")
 				s.Status(et.Near).Replication.Receiver = proto.String("Connecting")
 			},
 			no: func(s testShard) { s.Disconnect(et.LostSilent, et.Near) },
-			unclear: func(s testShard) {
+			unknown: func(s testShard) {
 				receiverStops(s, et.Near, 1045, "Access denied")
 				s.Status(et.Near).Replication.Receiver = nil
 			},
@@ -472,7 +472,7 @@ func replicaExamples() []example {
 			yes: func(s testShard) { s.Disconnect(et.LostQuiet, et.Near) }, no: func(s testShard) {
 				s.KillServer(et.Primary)
 			},
-			unclear: func(s testShard) { s.Status(et.Near).Replication.SilentFor = nil },
+			unknown: func(s testShard) { s.Status(et.Near).Replication.SilentFor = nil },
 		},
 		{
 			code: analysis.ReplicaSemiSyncOff, tablet: et.Near,
@@ -480,7 +480,7 @@ func replicaExamples() []example {
 				silentAcker(s)
 				s.Status(et.Near).Replication.Receiver = proto.String("Connecting")
 			},
-			unclear:     func(s testShard) { s.Status(et.Near).SemiSync.ReplicaActive = nil },
+			unknown:     func(s testShard) { s.Status(et.Near).SemiSync.ReplicaActive = nil },
 			unconfirmed: all(silentAcker, termNotStarted),
 		},
 		{
@@ -489,22 +489,22 @@ func replicaExamples() []example {
 			no: all(silentAcker, func(s testShard) {
 				s.Status(et.Primary).SemiSync.SourceEnabled = proto.Bool(false)
 			}),
-			unclear:     all(silentAcker, func(s testShard) { s.Status(et.Primary).SemiSync.SourceEnabled = nil }),
+			unknown:     all(silentAcker, func(s testShard) { s.Status(et.Primary).SemiSync.SourceEnabled = nil }),
 			unconfirmed: all(silentAcker, termNotStarted),
 		},
 		{
 			code: analysis.ReplicaSemiSyncOn, tablet: et.Near,
 			yes: func(s testShard) { s.Keyspace.Durability = cross.Enum() }, no: healthy,
-			unclear:     func(s testShard) { s.Keyspace.Durability = cross.Enum(); s.Status(et.Near).SemiSync = nil },
+			unknown:     func(s testShard) { s.Keyspace.Durability = cross.Enum(); s.Status(et.Near).SemiSync = nil },
 			unconfirmed: func(s testShard) { s.Keyspace.Durability = cross.Enum(); termNotStarted(s) },
 		},
 		{
 			code: analysis.ReplicaLagging, tablet: et.Near,
-			yes: lags, no: healthy, unclear: func(s testShard) { s.Status(et.Near).Lag = nil },
+			yes: lags, no: healthy, unknown: func(s testShard) { s.Status(et.Near).Lag = nil },
 		},
 		{
 			code: analysis.ReplicaServerDown, tablet: et.Near,
-			yes: func(s testShard) { s.KillServer(et.Near) }, no: healthy, unclear: func(s testShard) {
+			yes: func(s testShard) { s.KillServer(et.Near) }, no: healthy, unknown: func(s testShard) {
 				s.Status(et.Near).Server.Responding = nil
 			},
 		},
@@ -519,7 +519,7 @@ func otherExamples() []example {
 	return []example{
 		{
 			code: analysis.TabletAgentGone, tablet: et.Near,
-			yes: func(s testShard) { s.KillAgent(et.Near) }, no: healthy, unclear: func(s testShard) {
+			yes: func(s testShard) { s.KillAgent(et.Near) }, no: healthy, unknown: func(s testShard) {
 				s.Reports[et.Near] = evidence.Observation{}
 			},
 		},
@@ -532,35 +532,35 @@ func otherExamples() []example {
 					}
 				}
 			},
-			no: healthy, unclear: func(s testShard) { s.Status(et.Near).Peers = nil },
+			no: healthy, unknown: func(s testShard) { s.Status(et.Near).Peers = nil },
 		},
 		{
 			code: analysis.DiskLow, tablet: et.Near,
 			yes: func(s testShard) { s.Status(et.Near).Server.DiskFreeBytes = proto.Uint64(5 << 30) }, no: healthy,
-			unclear: func(s testShard) { s.Status(et.Near).Server.DiskTotalBytes = nil },
+			unknown: func(s testShard) { s.Status(et.Near).Server.DiskTotalBytes = nil },
 		},
 		{
 			code: analysis.UnsupportedVersion, tablet: et.Near,
-			yes: version("5.6.51"), no: healthy, unclear: func(s testShard) { s.Status(et.Near).Server.Version = nil },
+			yes: version("5.6.51"), no: healthy, unknown: func(s testShard) { s.Status(et.Near).Server.Version = nil },
 		},
 		{
-			code: analysis.VersionCannotFollow, tablet: et.Near,
+			code: analysis.ReplicaVersionTooOld, tablet: et.Near,
 			yes: func(s testShard) {
 				older := map[string]string{"mysql": "8.4.1", "mariadb": "10.6.1-MariaDB"}[s.Flavor]
 				s.Status(et.Near).Server.Version = &older
 			},
-			no: healthy, unclear: func(s testShard) { s.Status(et.Primary).Server.Version = nil },
+			no: healthy, unknown: func(s testShard) { s.Status(et.Primary).Server.Version = nil },
 		},
 		{
 			code: analysis.AgentVersionUnsupported, tablet: et.Near,
-			yes: agent("1.0.0"), no: agent("0.0.9"), unclear: func(s testShard) {
+			yes: agent("1.0.0"), no: agent("0.0.9"), unknown: func(s testShard) {
 				s.Status(et.Near).AgentVersion = nil
 			},
 		},
 		{
 			code: analysis.ClockSkew, tablet: et.Near,
 			yes: func(s testShard) { s.Status(et.Near).TakenAt = timestamppb.New(s.Now.Add(time.Minute)) }, no: healthy,
-			unclear: func(s testShard) { s.Status(et.Near).TakenAt = nil },
+			unknown: func(s testShard) { s.Status(et.Near).TakenAt = nil },
 		},
 		{
 			code: analysis.LeaseAnomaly, tablet: et.Primary,
@@ -568,12 +568,12 @@ func otherExamples() []example {
 				s.Lease = fact.Known(evidence.Lease{Holder: et.Near, Term: et.Term}, s.Now, "topology")
 			},
 			no:      func(s testShard) { s.ExpireLease() },
-			unclear: func(s testShard) { s.Lease = fact.Fact[evidence.Lease]{} },
+			unknown: func(s testShard) { s.Lease = fact.Fact[evidence.Lease]{} },
 		},
 		{
 			code: analysis.HostPaused, tablet: et.Near,
 			yes: func(s testShard) { s.Status(et.Near).Host.PausedFor = seconds(20) }, no: healthy,
-			unclear: func(s testShard) { s.Status(et.Near).Host.PausedFor = nil },
+			unknown: func(s testShard) { s.Status(et.Near).Host.PausedFor = nil },
 		},
 	}
 }

@@ -200,7 +200,7 @@ func (n *State) decide(s State, f analysis.Finding, w *evidence.Snapshot, in Inp
 	return d
 }
 
-// flagUnknownPrimaryHealth flags the first unclear emergency finding if there is no evidence that
+// flagUnknownPrimaryHealth flags the first unknown emergency finding if there is no evidence that
 // the primary is serving. This shows the operator which missing facts prevent a failover. Nothing
 // is flagged for a serving primary, even if older agents omit some facts.
 func flagUnknownPrimaryHealth(ds []Decided, w *evidence.Snapshot) {
@@ -211,7 +211,7 @@ func flagUnknownPrimaryHealth(ds []Decided, w *evidence.Snapshot) {
 	}
 	serves := fact.Or(fact.Holds(t.Status.Server.Responding), fact.Is(t.Own.Server, isReachable))
 	explained := func(d Decided) bool {
-		return d.Status != analysis.Unclear &&
+		return d.Status != analysis.Unknown &&
 			(d.Action == analysis.EmergencyReparent || d.Code == analysis.PrimaryUnreachable)
 	}
 	if serves.IsTrue() || slices.ContainsFunc(ds, explained) {
@@ -365,9 +365,9 @@ func (n *State) selectPolls(s State, ds []Decided, w *evidence.Snapshot) []strin
 // next returns when to step again if no new input arrives.
 func (n *State) next(ds []Decided) time.Time {
 	pause := IdleInterval
-	// Stepping more often does not resolve unclear findings, such as those caused by facts that
+	// Stepping more often does not resolve unknown findings, such as those caused by facts that
 	// older agents never report.
-	if slices.ContainsFunc(ds, func(d Decided) bool { return d.Status != analysis.Unclear }) {
+	if slices.ContainsFunc(ds, func(d Decided) bool { return d.Status != analysis.Unknown }) {
 		pause = AlertInterval
 	}
 	next := n.last.Add(pause)

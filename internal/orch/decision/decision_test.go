@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -431,6 +432,7 @@ func TestNext(t *testing.T) {
 // TestHidingFactsNeverStartsRecovery injects a sequence of faults. A node with fewer facts must
 // never start a recovery that a node with all facts would not consider justified at that time.
 func TestHidingFactsNeverStartsRecovery(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
 	faults := []func(*et.Shard){
 		func(s *et.Shard) { s.KillServer(et.Primary) }, func(s *et.Shard) { s.KillAgent(et.Primary) },
 		func(s *et.Shard) { s.KillHost(et.Primary) }, (*et.Shard).ExpireLease,

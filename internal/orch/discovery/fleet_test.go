@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 
@@ -25,7 +26,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // eventually waits until ok returns true.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -39,6 +40,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 }
 
 func TestFleetTracksTablets(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	store := mem.New()
 	defer store.Close()
@@ -130,16 +132,9 @@ func TestKeyspaceRecreated(t *testing.T) {
 func singleTabletFleet(t *testing.T) (*orchtest.Model, *discovery.Fleet, *topov1.Tablet) {
 	t.Helper()
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
-	store := mem.New()
-	t.Cleanup(func() { store.Close() })
-	tp := topo.New(store).WithLogger(log)
-	if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
-		t.Fatal(err)
-	}
-	w := orchtest.New(t, tp, "shop", "0", "zone1-101")
-	dialer := discovery.NewDialer()
-	t.Cleanup(dialer.Close)
-	f := discovery.NewFleet(tp, dialer, log)
+	shard := orchtest.NewUninitialized(t, mem.New(), "zone1-101")
+	w, tp := shard.Model, shard.Topo
+	f := discovery.NewFleet(tp, shard.Agents, log)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); f.Run(ctx) }()
@@ -154,36 +149,41 @@ func singleTabletFleet(t *testing.T) (*orchtest.Model, *discovery.Fleet, *topov1
 
 // TestPoll checks that Poll updates the status immediately, unless the agent's stream is down.
 func TestPoll(t *testing.T) {
-	w, f, rec := singleTabletFleet(t)
-	f.Poll(t.Context(), rec)
-	eventually(t, "a report", func() bool { return f.Observe(rec).Status != nil })
-	before := f.Observe(rec).Status.GetTakenAt().AsTime()
-	f.Poll(t.Context(), rec)
-	if now := f.Observe(rec).Status.GetTakenAt().AsTime(); !now.After(before) {
-		t.Errorf("status after Poll is not newer than %s: %s", before, now)
-	}
-	w.Do("zone1-101", (*orchtest.Server).Mute)
-	eventually(t, "the agent to be unreachable", func() bool { return f.Observe(rec).Unreachable != "" })
-	f.Poll(t.Context(), rec)
-	if f.Observe(rec).Unreachable == "" {
-		t.Error("Poll marked an unresponsive agent as reachable")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w, f, rec := singleTabletFleet(t)
+		f.Poll(t.Context(), rec)
+		eventually(t, "a report", func() bool { return f.Observe(rec).Status != nil })
+		before := f.Observe(rec).Status.GetTakenAt().AsTime()
+		<-time.After(time.Millisecond) // less than the interval of the status stream
+		f.Poll(t.Context(), rec)
+		if now := f.Observe(rec).Status.GetTakenAt().AsTime(); !now.After(before) {
+			t.Errorf("status after Poll is not newer than %s: %s", before, now)
+		}
+		w.Do("zone1-101", (*orchtest.Server).Mute)
+		eventually(t, "the agent to be unreachable", func() bool { return f.Observe(rec).Unreachable != "" })
+		f.Poll(t.Context(), rec)
+		if f.Observe(rec).Unreachable == "" {
+			t.Error("Poll marked an unresponsive agent as reachable")
+		}
+	})
 }
 
 // TestRefused checks that a refused connection is distinguished from silence. Only a refusal is
 // evidence that the process is dead.
 func TestRefused(t *testing.T) {
-	w, f, rec := singleTabletFleet(t)
-	eventually(t, "a report", func() bool { return f.Observe(rec).Status != nil })
-	w.Do("zone1-101", (*orchtest.Server).Mute)
-	eventually(t, "the agent to be unreachable", func() bool { return f.Observe(rec).Unreachable != "" })
-	since := f.Observe(rec).Since
-	if o := f.Observe(rec); o.Refused || o.TriedAt.IsZero() || since.IsZero() {
-		t.Errorf("want unreachable but not refused after the agent closed its streams, got %+v", o)
-	}
-	w.Do("zone1-101", (*orchtest.Server).Close)
-	eventually(t, "the connection to be refused", func() bool { return f.Observe(rec).Refused })
-	if o := f.Observe(rec); !o.Since.Equal(since) || !o.TriedAt.After(since) {
-		t.Errorf("want unreachable since %s, got %+v", since, o)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		w, f, rec := singleTabletFleet(t)
+		eventually(t, "a report", func() bool { return f.Observe(rec).Status != nil })
+		w.Do("zone1-101", (*orchtest.Server).Mute)
+		eventually(t, "the agent to be unreachable", func() bool { return f.Observe(rec).Unreachable != "" })
+		since := f.Observe(rec).Since
+		if o := f.Observe(rec); o.Refused || o.TriedAt.IsZero() || since.IsZero() {
+			t.Errorf("want unreachable but not refused after the agent closed its streams, got %+v", o)
+		}
+		w.Do("zone1-101", (*orchtest.Server).Close)
+		eventually(t, "the connection to be refused", func() bool { return f.Observe(rec).Refused })
+		if o := f.Observe(rec); !o.Since.Equal(since) || !o.TriedAt.After(since) {
+			t.Errorf("want unreachable since %s, got %+v", since, o)
+		}
+	})
 }

@@ -41,7 +41,7 @@ const (
 func (s Reachability) String() string {
 	switch s {
 	case Reachable:
-		return "answers"
+		return "reachable"
 	case Refused:
 		return "refused"
 	case Silent:

@@ -129,7 +129,7 @@ func TestPromotionWaitReason(t *testing.T) {
 		{"the flavor is not reported", func(s *tabletv1.FullStatus) { s.Server.Flavor = nil }, "fenced: why"},
 	} {
 		got := evidence.TabletHealth(observation("a-1", func(s *tabletv1.FullStatus) {
-			s.Fenced, s.FenceReason, s.Server.ReadOnly, s.Server.Flavor = proto.Bool(true), proto.String("why"),
+			s.Fenced, s.FenceReason, s.Server.ReadOnly, s.Server.Flavor = proto.Bool(true), proto.String("reason"),
 				proto.Bool(true), proto.String("mariadb")
 			s.Replication = &tabletv1.ReplicationStatus{
 				Receiver: proto.String("No"), Applier: proto.String("Yes"), Received: proto.String("0-1-9"),

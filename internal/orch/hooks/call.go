@@ -122,12 +122,15 @@ func (c *caller) execute(ctx context.Context, e Event, body []byte) error {
 	return nil
 }
 
-// limitedBuffer keeps the first maxOutputBytes written to it and discards the rest.
-type limitedBuffer struct{ bytes.Buffer }
+// limitedBuffer keeps the first maxOutputBytes written to it and discards the rest. It must not
+// embed bytes.Buffer, because io.Copy would then call ReadFrom and bypass the limit.
+type limitedBuffer struct{ buf bytes.Buffer }
+
+func (h *limitedBuffer) String() string { return h.buf.String() }
 
 func (h *limitedBuffer) Write(p []byte) (int, error) {
-	if room := maxOutputBytes - h.Len(); room > 0 {
-		h.Buffer.Write(p[:min(room, len(p))])
+	if room := maxOutputBytes - h.buf.Len(); room > 0 {
+		h.buf.Write(p[:min(room, len(p))])
 	}
 	return len(p), nil
 }

@@ -34,13 +34,13 @@ type Event struct {
 	// Finding is a code from docs/reference/findings.md. Description explains it, and Status and
 	// Reason give the result of the analysis. They are empty if an operator requested the recovery.
 	Finding     string `json:"finding,omitempty"`
-	Description string `json:"says,omitempty"`
-	Status      string `json:"verdict,omitempty"`
-	Reason      string `json:"why,omitempty"`
+	Description string `json:"description,omitempty"`
+	Status      string `json:"status,omitempty"`
+	Reason      string `json:"reason,omitempty"`
 	// Action is the recovery action, which is also the workflow kind. For a Detected event, WillRun
 	// is true if the recovery starts now.
 	Action  string `json:"action,omitempty"`
-	WillRun *bool  `json:"will,omitempty"`
+	WillRun *bool  `json:"will_run,omitempty"`
 	// Workflow is the ID accepted by `pelorus recovery show`. State and Error describe the outcome.
 	Workflow string `json:"workflow,omitempty"`
 	Title    string `json:"title,omitempty"`
@@ -83,8 +83,8 @@ func outcomeEvent(w *workflowv1.Workflow) (Event, bool) {
 	}
 	e.Workflow, e.Action, e.Title, e.By = w.GetId(), w.GetKind(), w.GetTitle(), w.GetCreatedBy()
 	e.State, e.Error = workflow.StateName(w.GetState()), w.GetOperation().GetError()
-	if why, unopened := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); unopened && e.Error == "" {
-		e.Error = why
+	if reason, ok := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); ok && e.Error == "" {
+		e.Error = reason
 	}
 	if w.GetWaitingFor() != "" {
 		e.Error = w.GetWaitingFor()
@@ -133,8 +133,8 @@ func (e Event) environment() []string {
 	for _, v := range []struct{ name, value string }{
 		{"ID", e.ID}, {"MOMENT", string(e.Moment)}, {"NODE", e.Node}, {"KEYSPACE", e.Keyspace}, {"SHARD", e.Shard},
 		{"TABLET", e.Tablet},
-		{"TERM", fmt.Sprint(e.Term)}, {"FINDING", e.Finding}, {"VERDICT", e.Status}, {"WHY", e.Reason},
-		{"CURE", e.Action}, {"WORKFLOW", e.Workflow},
+		{"TERM", fmt.Sprint(e.Term)}, {"FINDING", e.Finding}, {"STATUS", e.Status}, {"REASON", e.Reason},
+		{"ACTION", e.Action}, {"WORKFLOW", e.Workflow},
 		{"STATE", e.State}, {"ERROR", e.Error}, {"BY", e.By},
 	} {
 		value := strings.ToValidUTF8(strings.ReplaceAll(v.value, "\x00", ""), "")

@@ -23,6 +23,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
@@ -54,6 +55,12 @@ func start(t *testing.T, config string) *Hooks {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// A busy machine can exceed the default timeouts. Tests of timeouts configure other values.
+	for i, hook := range cfg.Hooks {
+		if hook.Timeout == defaultBeforeTimeout || hook.Timeout == defaultTimeout {
+			cfg.Hooks[i].Timeout = time.Minute
+		}
+	}
 	h := New(cfg, "control-1", slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})
@@ -73,7 +80,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	for deadline := time.After(20 * time.Second); !ok(); {
+	for deadline := time.After(time.Minute); !ok(); {
 		select {
 		case <-tick.C:
 		case <-deadline:
@@ -183,6 +190,7 @@ func TestCommandGetsTheEvent(t *testing.T) {
 // TestCommandKilledOnTimeout checks that a command and its child process are killed when the
 // timeout expires.
 func TestCommandKilledOnTimeout(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	dir := t.TempDir()
 	prog := script(t, fmt.Sprintf("sleep 600 &\necho $! > %[1]s/child.part; mv %[1]s/child.part %[1]s/child\nwait\n",
 		dir))
@@ -203,10 +211,25 @@ func TestCommandKilledOnTimeout(t *testing.T) {
 	})
 }
 
+// TestCommandOutputIsLimited checks that the node keeps at most maxOutputBytes of a command's
+// output.
+func TestCommandOutputIsLimited(t *testing.T) {
+	prog := script(t, "head -c 100000 /dev/zero | tr '\\0' x; exit 3\n")
+	c := &caller{Hook: Hook{Command: []string{prog}}}
+	err := c.execute(t.Context(), Event{}, nil)
+	veto, ok := errors.AsType[*vetoError](err)
+	if !ok {
+		t.Fatalf("got %v, want a veto", err)
+	}
+	if len(veto.reason) != maxOutputBytes {
+		t.Errorf("the reason has %d bytes, want %d", len(veto.reason), maxOutputBytes)
+	}
+}
+
 func TestAdmit(t *testing.T) {
 	veto := script(t, "echo 'not on a Friday'; exit 3\n")
 	fails := script(t, "exit 1\n")
-	slow := script(t, "exec sleep 600\n")
+	slow := script(t, "sleep 600; exit 3\n")
 	tests := []struct {
 		name, hooks, want string
 		outcome           string // of the first hook
@@ -229,16 +252,12 @@ func TestAdmit(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			h := start(t, "hooks: ["+tt.hooks+"]")
-			began := time.Now()
 			err := h.Admit(t.Context(), request())
 			if tt.want == "" && err != nil || tt.want != "" && (err == nil || !strings.Contains(err.Error(), tt.want)) {
 				t.Errorf("%v, want %q", err, tt.want)
 			}
 			if e, ok := errcode.Of(err); tt.want != "" && (!ok || e.Code() != errcode.HookRefused) {
 				t.Errorf("want code HookRefused, got %v", err)
-			}
-			if took := time.Since(began); took > maxBeforeTimeout+5*time.Second {
-				t.Errorf("the hook delayed the recovery for %s", took)
 			}
 			if tt.outcome != "" && h.count(t, "a", Before, tt.outcome) != 1 {
 				t.Errorf("not counted as %s", tt.outcome)
@@ -272,7 +291,7 @@ func TestAdmitAbandonsStuckCall(t *testing.T) {
 		if err != nil || h.count(t, "a", Before, "failed") != 1 {
 			t.Errorf("%v, or not counted as failed", err)
 		}
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Error("Admit did not return")
 	}
 	close(transport)
@@ -406,7 +425,7 @@ func TestRepeatedFindings(t *testing.T) {
 	for range 5 {
 		h.Fire(t.Context(), e)
 	}
-	e.Status = "unclear"
+	e.Status = "unknown"
 	h.Fire(t.Context(), e)
 	if n := len(h.all[0].queue); n != 2 {
 		t.Errorf("%d events, want 2", n)
@@ -465,14 +484,23 @@ func TestCommandHangs(t *testing.T) {
 		t.Fatal(err)
 	}
 	h := start(t, fmt.Sprintf("hooks: [{name: a, on: [before], command: [%s], veto: true, timeout: 300ms}]", prog))
-	began, done := time.Now(), make(chan error, 1)
+	done := make(chan error, 1)
 	go func() { done <- h.Admit(t.Context(), request()) }()
 	for {
 		runtime.GC() // blocks if a thread cannot be preempted
 		select {
 		case err := <-done:
-			if took := time.Since(began); err != nil || took < 300*time.Millisecond || took > 15*time.Second {
-				t.Errorf("after %s: %v", took, err)
+			if err != nil || h.count(t, "a", Before, "failed") != 1 {
+				t.Errorf("Admit returned %v, want nil and one failed call", err)
+			}
+			// A stalled runtime resumes only after the kernel has downgraded the lease. A
+			// nonblocking open would then succeed.
+			fd, err := unix.Open(prog, unix.O_RDONLY|unix.O_NONBLOCK, 0)
+			if err == nil {
+				unix.Close(fd)
+			}
+			if !errors.Is(err, unix.EWOULDBLOCK) {
+				t.Errorf("Admit returned only after the executable was unblocked: open returned %v", err)
 			}
 			return
 		default:

@@ -1,23 +1,32 @@
 package orchtest
 
 import (
+	"context"
+	"fmt"
 	"io"
 	"log/slog"
+	"net"
+	"net/http"
+	"syscall"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 
+	"connectrpc.com/connect"
+	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
 )
 
-// Fixture is the shard shop/0 with its own in-memory topology and a dialer for its agents.
+// Fixture is the shard shop/0 with its own in-memory topology and agents. It uses no
+// sockets, so it works with testing/synctest.
 type Fixture struct {
 	*Model
 	Topo   *topo.Topo
-	Agents *discovery.Dialer
+	Agents discovery.Agents
 }
 
 // NewUninitialized creates a fixture whose shard has never had a primary. The store is closed when
@@ -25,16 +34,16 @@ type Fixture struct {
 func NewUninitialized(t *testing.T, store topo.Store, aliases ...string) *Fixture {
 	t.Helper()
 	t.Cleanup(func() { store.Close() })
+	agents := newNetwork(t)
 	s := &Fixture{
-		Topo: topo.New(store).WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil))), Agents: discovery.NewDialer(),
+		Topo: topo.New(store).WithLogger(slog.New(slog.NewTextHandler(io.Discard, nil))), Agents: agents,
 	}
-	t.Cleanup(s.Agents.Close)
 	s.must(t, s.Topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}))
 	s.must(t,
 		s.Topo.CreateShard(t.Context(), &topov1.Shard{
 			Keyspace: proto.String("shop"), Name: proto.String("0"), Serving: proto.Bool(true),
 		}))
-	s.Model = New(t, s.Topo, "shop", "0", aliases...)
+	s.Model = newModel(t, s.Topo, "shop", "0", aliases, agents.listen)
 	return s
 }
 
@@ -71,4 +80,42 @@ func (s *Fixture) must(t *testing.T, err error) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// network connects clients to agents in memory.
+type network struct {
+	client *http.Client
+	// listeners is indexed by address. It is complete before the first connection.
+	listeners map[string]*bufconn.Listener
+}
+
+func newNetwork(t *testing.T) *network {
+	n := &network{listeners: map[string]*bufconn.Listener{}}
+	transport := &http.Transport{DialContext: n.dial, Protocols: new(http.Protocols)}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	t.Cleanup(transport.CloseIdleConnections)
+	n.client = &http.Client{Transport: transport}
+	return n
+}
+
+func (n *network) listen() (net.Listener, int) {
+	const firstPort, bufferBytes = 20_000, 32 << 10
+	l, port := bufconn.Listen(bufferBytes), firstPort+len(n.listeners)
+	n.listeners[fmt.Sprint("127.0.0.1:", port)] = l
+	return l, port
+}
+
+func (n *network) dial(ctx context.Context, _, addr string) (net.Conn, error) {
+	if l := n.listeners[addr]; l != nil {
+		if c, err := l.DialContext(ctx); err == nil || ctx.Err() != nil {
+			return c, err
+		}
+	}
+	return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+}
+
+// Agent implements discovery.Agents.
+func (n *network) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
+	return tabletv1connect.NewTabletServiceClient(n.client, fmt.Sprintf("http://%s:%d", t.GetHost(), t.GetAgentPort()),
+		connect.WithAcceptCompression("gzip", nil, nil))
 }

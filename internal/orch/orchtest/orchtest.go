@@ -1,5 +1,5 @@
 // Package orchtest simulates a shard for tests. Each server is a set of transactions, with an agent
-// that serves the real RPC protocol on a real socket.
+// that serves the real RPC protocol, on a TCP port or on an in-memory connection.
 //
 // It models only what reparents depend on: positions, receivers, read_only and terms. It executes
 // no SQL.
@@ -12,7 +12,6 @@ import (
 	"maps"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"strconv"
 	"strings"
 	"sync"
@@ -42,9 +41,10 @@ type Model struct {
 // Server is a simulated server and its agent. The Model's mutex protects its fields.
 type Server struct {
 	tabletv1connect.UnimplementedTabletServiceHandler
-	model  *Model
-	http   *httptest.Server
-	Record *topov1.Tablet
+	model    *Model
+	http     *http.Server
+	listener net.Listener
+	Record   *topov1.Tablet
 
 	alive         bool
 	mute          bool // the agent does not respond
@@ -80,7 +80,21 @@ type Server struct {
 }
 
 // New creates a shard of read-only replicas without a source and registers them in the topology.
+// Their agents listen on TCP ports.
 func New(t *testing.T, tp *topo.Topo, keyspace, shard string, aliases ...string) *Model {
+	t.Helper()
+	return newModel(t, tp, keyspace, shard, aliases, func() (net.Listener, int) {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return l, l.Addr().(*net.TCPAddr).Port
+	})
+}
+
+func newModel(
+	t *testing.T, tp *topo.Topo, keyspace, shard string, aliases []string, listen func() (l net.Listener, port int),
+) *Model {
 	t.Helper()
 	w := &Model{Keyspace: keyspace, Shard: shard, servers: make(map[string]*Server)}
 	for _, alias := range aliases {
@@ -95,20 +109,14 @@ func New(t *testing.T, tp *topo.Topo, keyspace, shard string, aliases ...string)
 		}
 		mux := http.NewServeMux()
 		mux.Handle(tabletv1connect.NewTabletServiceHandler(s, connect.WithInterceptors(s.faultInterceptor())))
-		s.http = httptest.NewUnstartedServer(s.muteHandler(mux))
-		s.http.Config.Protocols = new(http.Protocols)
-		s.http.Config.Protocols.SetHTTP1(true)
-		s.http.Config.Protocols.SetUnencryptedHTTP2(true)
-		s.http.Start()
-		t.Cleanup(func() { s.http.CloseClientConnections(); s.http.Close() })
-		_, port, err := net.SplitHostPort(s.http.Listener.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		agentPort, err := strconv.ParseUint(port, 10, 16)
-		if err != nil {
-			t.Fatal(err)
-		}
+		s.http = &http.Server{Handler: s.muteHandler(mux), Protocols: new(http.Protocols)}
+		s.http.Protocols.SetHTTP1(true)
+		s.http.Protocols.SetUnencryptedHTTP2(true)
+		var agentPort int
+		s.listener, agentPort = listen()
+		var serving sync.WaitGroup
+		serving.Go(func() { _ = s.http.Serve(s.listener) }) // returns when Close is called
+		t.Cleanup(func() { s.Close(); serving.Wait() })
 		s.Record = &topov1.Tablet{
 			Alias: &alias, Cell: &cell, Uid: &uid, Keyspace: &keyspace, Shard: &shard,
 			Type: topov1.TabletType_TABLET_TYPE_REPLICA.Enum(), Host: proto.String("127.0.0.1"),
@@ -161,7 +169,7 @@ func (s *Server) Kill() { s.alive = false }
 func (s *Server) Mute() { s.mute = true }
 
 // Close stops the agent permanently, so that connections to it are refused.
-func (s *Server) Close() { _ = s.http.Listener.Close(); s.http.CloseClientConnections() }
+func (s *Server) Close() { _, _ = s.listener.Close(), s.http.Close() }
 
 // Unmute reverses Mute.
 func (s *Server) Unmute() { s.mute = false }

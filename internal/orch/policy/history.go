@@ -41,10 +41,6 @@ const dataClaimPrefix = "data of "
 
 func shardPath(keyspace, shard string) string { return keyspace + "/" + shard }
 
-// MaxHistorySkew is the clock skew that a newly started node allows for, so that it never
-// overestimates the time since a recovery ended.
-const MaxHistorySkew = MaxSkew
-
 // History is an immutable view of the running and finished recoveries of all shards at one revision
 // of the journal. The caller must track how fresh it is. The zero value is an empty history.
 type History struct {
@@ -145,7 +141,7 @@ func (b *History) entry(f topo.Finished, before *History, now time.Time) history
 	}
 	// A record that is new since the previous History has just ended. On the first read, only the
 	// writer's timestamp is available.
-	if latest := w.GetUpdatedAt().AsTime().Add(MaxHistorySkew); before == nil && latest.Before(now) {
+	if latest := w.GetUpdatedAt().AsTime().Add(MaxSkew); before == nil && latest.Before(now) {
 		e.observedEnd = latest
 	}
 	b.decoded[at] = e

@@ -217,7 +217,7 @@ func TestEndTimeWithClockSkew(t *testing.T) {
 			t.Errorf("skew %s: on a node started %s later, the end is off by %s", skew, ago, fresh.Sub(start))
 		}
 		if old := observedEnd(policy.ReadHistory(with, nil, start.Add(time.Hour))); old.After(
-			start.Add(skew + policy.MaxHistorySkew)) {
+			start.Add(skew + policy.MaxSkew)) {
 			t.Errorf("skew %s: an hour later, the end is off by %s", skew, old.Sub(start))
 		}
 	}

@@ -29,7 +29,8 @@ const (
 	// retention of the failures themselves.
 	acknowledgementTTL = 30 * 24 * time.Hour
 	// MaxSkew is the tolerated clock skew between nodes. A window is pruned only after it has ended
-	// on every node's clock.
+	// on every node's clock. A newly started node also allows for this skew, so that it never
+	// overestimates the time since a recovery ended.
 	MaxSkew = 15 * time.Minute
 	// Text limits in bytes. A thousand windows at these limits are well below the maximum record
 	// size.

@@ -173,7 +173,7 @@ const (
 	ByRunning      BlockReason = "another recovery"
 	ByRecords      BlockReason = "records unknown"
 	ByHook         BlockReason = "hook"
-	ByMissingFacts BlockReason = "nobody can tell" // unknown whether the primary has failed
+	ByMissingFacts BlockReason = "missing facts" // unknown whether the primary has failed
 )
 
 // Persistent reports whether the block comes from operator policy or an earlier recovery, and so

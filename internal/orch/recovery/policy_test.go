@@ -70,13 +70,13 @@ func TestDecide(t *testing.T) {
 	runningUnknown.Running = fact.Missing[string](fact.Unreachable, "no lock")
 	pastUnknown.Past = fact.Missing[[]recovery.Attempt](fact.Unreachable, "no quorum")
 	copies := analysis.Finding{
-		Code: analysis.ReplicaNeedsCopy, Scope: analysis.TabletScope, Tablet: et.Near, Status: analysis.Repair,
+		Code: analysis.ReplicaNeedsClone, Scope: analysis.TabletScope, Tablet: et.Near, Status: analysis.Repair,
 		Action: analysis.Copy,
 	}
 	copied := func(term uint64) recovery.History {
 		var all []recovery.Attempt
 		for _, ago := range []time.Duration{40 * time.Second, 3 * minute, 5 * minute} {
-			p := past(analysis.ReplicaNeedsCopy, et.Near, ago, recovery.Done)
+			p := past(analysis.ReplicaNeedsClone, et.Near, ago, recovery.Done)
 			p.Term = term
 			all = append(all, p)
 		}

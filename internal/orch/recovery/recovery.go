@@ -239,15 +239,15 @@ func WritableInTerm(status *tabletv1.FullStatus, term uint64) fact.Truth {
 
 // FactUnneeded is the workflow fact that records why an emergency reparent was no longer needed.
 // That outcome is not a failure and does not block another attempt.
-const FactUnneeded = "needless"
+const FactUnneeded = "unneeded"
 
 // FactNotWritable is the workflow fact that records why the new primary had not become writable
 // when a completed reparent stopped waiting for it.
-const FactNotWritable = "unopened"
+const FactNotWritable = "not_writable"
 
 // FactUnresponsive is the workflow fact that lists the replicas that did not respond to a failed
 // emergency reparent. See Attempt.
-const FactUnresponsive = "unheard"
+const FactUnresponsive = "unresponsive"
 
 // Serves reports whether status shows a primary that accepts writes in the given term and whose
 // commits complete promptly.

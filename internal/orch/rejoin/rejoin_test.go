@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
@@ -22,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/orch/rejoin"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -99,13 +101,14 @@ func request(kind analysis.Recovery, cause analysis.Code, edit func(*orchv1.Reco
 // TestKilledAnywhere injects control node crashes, step failures and cancellations at each
 // failpoint. The tablet must end up either cloned or unchanged.
 func TestKilledAnywhere(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	for _, tt := range []struct {
 		kind  analysis.Recovery
 		cause analysis.Code
 		every int
 	}{{analysis.Rejoin, analysis.ErrantTransactions, 1}, {analysis.Copy, "", 5}} {
 		t.Run(string(tt.kind), func(t *testing.T) {
-			workflowtest.Sweep(t, workflowtest.Options{Every: tt.every, Random: 3},
+			workflowtest.Sweep(t, workflowtest.Options{Every: tt.every, Random: 3, Synctest: true},
 				func(t *testing.T) workflowtest.Trial {
 					s := newFixture(t)
 					req := request(tt.kind, tt.cause, nil)
@@ -186,7 +189,7 @@ func TestOutcomes(t *testing.T) {
 		"operator request":    {kind: analysis.Copy, want: done, copied: true, saved: true},
 		"from the primary":    {kind: analysis.Copy, edit: from(a), want: done, copied: true, saved: true},
 		"from itself":         {kind: analysis.Copy, edit: from(c), want: failed, wantText: "must be another tablet"},
-		"the finding is gone": {kind: analysis.Copy, cause: analysis.ReplicaNeedsCopy, want: done},
+		"the finding is gone": {kind: analysis.Copy, cause: analysis.ReplicaNeedsClone, want: done},
 		"another term": {
 			kind: analysis.Copy, edit: func(spec *orchv1.RecoverySpec) { spec.Term = proto.Uint64(9) }, want: failed,
 			wantText: "is now in term 1",
@@ -232,27 +235,29 @@ func TestOutcomes(t *testing.T) {
 		}, want: failed, saved: true, wantText: "no such call"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newFixture(t)
-			if tt.prepare != nil {
-				tt.prepare(t, s)
-			}
-			w := s.perform(t, request(tt.kind, tt.cause, tt.edit))
-			text := w.GetOperation().GetError()
-			if w.GetState() != tt.want || !strings.Contains(text, tt.wantText) {
-				t.Fatalf("state %s: %s", workflow.StateName(w.GetState()), text)
-			}
-			if copied := !strings.Contains(s.Inspect(c).Applied, own[:36]); copied != tt.copied {
-				t.Errorf("cloned: %v, at %s", copied, s.Inspect(c).Applied)
-			}
-			if saved := slices.Contains(s.Saved(c), own); saved != tt.saved && tt.want == done {
-				t.Errorf("saved: %v", s.Saved(c))
-			}
-			if typ := s.typeOf(t, c); typ != topov1.TabletType_TABLET_TYPE_REPLICA {
-				t.Errorf("final type = %s", typ)
-			}
-			if path, _ := workflow.Facts(w.GetFacts()).Text("errant_file"); (path == "/file") != tt.saved {
-				t.Errorf("file in the journal = %q", path)
-			}
+			synctest.Test(t, func(t *testing.T) {
+				s := newFixture(t)
+				if tt.prepare != nil {
+					tt.prepare(t, s)
+				}
+				w := s.perform(t, request(tt.kind, tt.cause, tt.edit))
+				text := w.GetOperation().GetError()
+				if w.GetState() != tt.want || !strings.Contains(text, tt.wantText) {
+					t.Fatalf("state %s: %s", workflow.StateName(w.GetState()), text)
+				}
+				if copied := !strings.Contains(s.Inspect(c).Applied, own[:36]); copied != tt.copied {
+					t.Errorf("cloned: %v, at %s", copied, s.Inspect(c).Applied)
+				}
+				if saved := slices.Contains(s.Saved(c), own); saved != tt.saved && tt.want == done {
+					t.Errorf("saved: %v", s.Saved(c))
+				}
+				if typ := s.typeOf(t, c); typ != topov1.TabletType_TABLET_TYPE_REPLICA {
+					t.Errorf("final type = %s", typ)
+				}
+				if path, _ := workflow.Facts(w.GetFacts()).Text("errant_file"); (path == "/file") != tt.saved {
+					t.Errorf("file in the journal = %q", path)
+				}
+			})
 		})
 	}
 }
@@ -273,27 +278,29 @@ func TestLastAckerStaysInService(t *testing.T) {
 		topov1.Durability_DURABILITY_UNSPECIFIED, topov1.Durability_DURABILITY_SEMI_SYNC,
 	} {
 		t.Run(durability.String(), func(t *testing.T) {
-			s := newFixture(t)
-			s.Do(a, func(m *orchtest.Server) { m.RequireAcks(true) })
-			ks, rev, err := s.Topo.Keyspace(t.Context(), "shop")
-			must(t, err)
-			ks.Durability = &durability
-			_, err = s.Topo.PutKeyspace(t.Context(), ks, rev)
-			must(t, err)
-			var once atomic.Bool
-			w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
-				if p.At == run.AfterDo && p.Step == "save errant transactions" && once.CompareAndSwap(false, true) {
-					s.restore(t, b)
+			synctest.Test(t, func(t *testing.T) {
+				s := newFixture(t)
+				s.Do(a, func(m *orchtest.Server) { m.RequireAcks(true) })
+				ks, rev, err := s.Topo.Keyspace(t.Context(), "shop")
+				must(t, err)
+				ks.Durability = &durability
+				_, err = s.Topo.PutKeyspace(t.Context(), ks, rev)
+				must(t, err)
+				var once atomic.Bool
+				w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
+					if p.At == run.AfterDo && p.Step == "save errant transactions" && once.CompareAndSwap(false, true) {
+						s.restore(t, b)
+					}
+					return nil
+				})
+				if text := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED ||
+					!strings.Contains(text, "no other semi-sync replica") {
+					t.Errorf("state %s: %s", workflow.StateName(w.GetState()), text)
 				}
-				return nil
+				if typ := s.typeOf(t, c); typ != topov1.TabletType_TABLET_TYPE_REPLICA {
+					t.Errorf("final type = %s", typ)
+				}
 			})
-			if text := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED ||
-				!strings.Contains(text, "no other semi-sync replica") {
-				t.Errorf("state %s: %s", workflow.StateName(w.GetState()), text)
-			}
-			if typ := s.typeOf(t, c); typ != topov1.TabletType_TABLET_TYPE_REPLICA {
-				t.Errorf("final type = %s", typ)
-			}
 		})
 	}
 }
@@ -312,27 +319,29 @@ func (l spyAgents) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
 // TestInstallationWaits makes the other replica miss one poll when the clone is ready. The install
 // step must still succeed on its first attempt.
 func TestInstallationWaits(t *testing.T) {
-	s := newFixture(t)
-	var silent atomic.Bool
-	s.deps.Agents = spyAgents{s.Agents, func(alias string) {
-		if alias == a && silent.CompareAndSwap(true, false) {
-			s.Do(b, (*orchtest.Server).Unmute)
+	synctest.Test(t, func(t *testing.T) {
+		s := newFixture(t)
+		var silent atomic.Bool
+		s.deps.Agents = spyAgents{s.Agents, func(alias string) {
+			if alias == a && silent.CompareAndSwap(true, false) {
+				s.Do(b, (*orchtest.Server).Unmute)
+			}
+		}}
+		var attempts atomic.Int32
+		w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
+			if p.At == run.BeforeDo && p.Step == "install the copy" && attempts.Add(1) == 1 {
+				s.Do(b, (*orchtest.Server).Mute)
+				silent.Store(true)
+			}
+			return nil
+		})
+		if w.GetState() != workflowv1.State_STATE_DONE {
+			t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 		}
-	}}
-	var attempts atomic.Int32
-	w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
-		if p.At == run.BeforeDo && p.Step == "install the copy" && attempts.Add(1) == 1 {
-			s.Do(b, (*orchtest.Server).Mute)
-			silent.Store(true)
+		if n := attempts.Load(); n != 1 || silent.Load() {
+			t.Errorf("%d attempts to install the copy, the other replica is silent: %v", n, silent.Load())
 		}
-		return nil
 	})
-	if w.GetState() != workflowv1.State_STATE_DONE {
-		t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
-	}
-	if n := attempts.Load(); n != 1 || silent.Load() {
-		t.Errorf("%d attempts to install the copy, the other replica is silent: %v", n, silent.Load())
-	}
 }
 
 // TestTabletDeletedDuringClone checks that the workflow terminates if the tablet record is deleted
@@ -345,19 +354,21 @@ func TestTabletDeletedDuringClone(t *testing.T) {
 		"reset type":               workflowv1.State_STATE_DONE,
 	} {
 		t.Run(step, func(t *testing.T) {
-			s := newFixture(t)
-			var deleted atomic.Bool
-			w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
-				if p.At == run.BeforeDo && p.Step == step && !p.Back && deleted.CompareAndSwap(false, true) {
-					if err := s.Topo.DeleteTablet(t.Context(), c); err != nil {
-						t.Error(err)
+			synctest.Test(t, func(t *testing.T) {
+				s := newFixture(t)
+				var deleted atomic.Bool
+				w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
+					if p.At == run.BeforeDo && p.Step == step && !p.Back && deleted.CompareAndSwap(false, true) {
+						if err := s.Topo.DeleteTablet(t.Context(), c); err != nil {
+							t.Error(err)
+						}
 					}
+					return nil
+				})
+				if w.GetState() != want {
+					t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 				}
-				return nil
 			})
-			if w.GetState() != want {
-				t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
-			}
 		})
 	}
 }
@@ -408,33 +419,36 @@ func TestStopsWaitingForStuckReplica(t *testing.T) {
 		}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newFixture(t)
-			s.deps.StuckTimeout = 100 * time.Millisecond
-			var polls atomic.Int32
-			s.deps.Agents = editingAgents{s.Agents, func(st *tabletv1.FullStatus) {
-				if st.GetClone().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_DONE ||
-					tt.wantText == "" && polls.Add(1) > 8 {
-					return
+			synctest.Test(t, func(t *testing.T) {
+				s := newFixture(t)
+				s.deps.StuckTimeout = 100 * time.Millisecond
+				var polls atomic.Int32
+				s.deps.Agents = editingAgents{s.Agents, func(st *tabletv1.FullStatus) {
+					if st.GetClone().GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_DONE ||
+						tt.wantText == "" && polls.Add(1) > 8 {
+						return
+					}
+					st.Clone.Phase = tabletv1.ClonePhase_CLONE_PHASE_JOINING.Enum()
+					tt.fault(st.GetReplication())
+				}}
+				w := s.perform(t, request(analysis.Copy, "", nil))
+				if w.GetState() != workflowv1.State_STATE_DONE ||
+					s.typeOf(t, c) != topov1.TabletType_TABLET_TYPE_REPLICA {
+					t.Errorf("state %s, tablet type %s: %s", workflow.StateName(w.GetState()), s.typeOf(t, c),
+						w.GetOperation().GetError())
 				}
-				st.Clone.Phase = tabletv1.ClonePhase_CLONE_PHASE_JOINING.Enum()
-				tt.fault(st.GetReplication())
-			}}
-			w := s.perform(t, request(analysis.Copy, "", nil))
-			if w.GetState() != workflowv1.State_STATE_DONE || s.typeOf(t, c) != topov1.TabletType_TABLET_TYPE_REPLICA {
-				t.Errorf("state %s, tablet type %s: %s", workflow.StateName(w.GetState()), s.typeOf(t, c),
-					w.GetOperation().GetError())
-			}
-			details := ""
-			for _, step := range w.GetOperation().GetSteps() {
-				for _, p := range step.GetParts() {
-					if step.GetName() == "wait until it replicates" {
-						details += p.GetDetail()
+				details := ""
+				for _, step := range w.GetOperation().GetSteps() {
+					for _, p := range step.GetParts() {
+						if step.GetName() == "wait until it replicates" {
+							details += p.GetDetail()
+						}
 					}
 				}
-			}
-			if !strings.Contains(details, tt.wantText) || (details == "") != (tt.wantText == "") {
-				t.Errorf("step details = %q", details)
-			}
+				if !strings.Contains(details, tt.wantText) || (details == "") != (tt.wantText == "") {
+					t.Errorf("step details = %q", details)
+				}
+			})
 		})
 	}
 }
@@ -445,30 +459,32 @@ func TestPrimaryChanges(t *testing.T) {
 	for _, step := range []string{"save errant transactions", "copy", "install the copy", "wait until it replicates"} {
 		for _, late := range []bool{false, true} {
 			t.Run(fmt.Sprint(step, late), func(t *testing.T) {
-				s := newFixture(t)
-				var changed atomic.Bool
-				w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
-					if at := map[bool]run.At{false: run.BeforeDo, true: run.AfterDo}[late]; p.At != at ||
-						p.Step != step || !changed.CompareAndSwap(false, true) {
+				synctest.Test(t, func(t *testing.T) {
+					s := newFixture(t)
+					var changed atomic.Bool
+					w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
+						if at := map[bool]run.At{false: run.BeforeDo, true: run.AfterDo}[late]; p.At != at ||
+							p.Step != step || !changed.CompareAndSwap(false, true) {
+							return nil
+						}
+						rec, rev, err := s.Topo.Shard(t.Context(), "shop", "0")
+						if err == nil {
+							rec.Term, rec.Primary = proto.Uint64(2), proto.String(b)
+							_, err = s.Topo.PutShard(t.Context(), rec, rev)
+						}
+						if err != nil {
+							t.Error(err)
+						}
+						s.SetPrimary(b, 2)
+						if late {
+							return errors.New("the node has died")
+						}
 						return nil
+					})
+					if w.GetState() != workflowv1.State_STATE_DONE {
+						t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 					}
-					rec, rev, err := s.Topo.Shard(t.Context(), "shop", "0")
-					if err == nil {
-						rec.Term, rec.Primary = proto.Uint64(2), proto.String(b)
-						_, err = s.Topo.PutShard(t.Context(), rec, rev)
-					}
-					if err != nil {
-						t.Error(err)
-					}
-					s.SetPrimary(b, 2)
-					if late {
-						return errors.New("the node has died")
-					}
-					return nil
 				})
-				if w.GetState() != workflowv1.State_STATE_DONE {
-					t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
-				}
 			})
 		}
 	}

@@ -549,7 +549,7 @@ func (a *attempt) stuckReason(ctx context.Context) string {
 	asReplica.shard = shard
 	for _, f := range asReplica.findings() {
 		switch f.Code {
-		case analysis.ErrantTransactions, analysis.ReplicaDiverged, analysis.ReplicaNeedsCopy, analysis.ReplicaFailing:
+		case analysis.ErrantTransactions, analysis.ReplicaDiverged, analysis.ReplicaNeedsClone, analysis.ReplicaFailing:
 			if f.Status != analysis.Unknown {
 				return fmt.Sprintf("the cloned tablet cannot replicate from the primary (%s: %s); if the "+
 					"orchestrator does not reclone it, run \"pelorus tablet clone %s\"", f.Code,

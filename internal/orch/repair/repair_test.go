@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
@@ -229,23 +230,25 @@ func TestRepairs(t *testing.T) {
 	for _, f := range faults() {
 		for _, named := range []bool{true, false} {
 			t.Run(fmt.Sprintf("%s of %s, named %v", f.code, f.tablet, named), func(t *testing.T) {
-				s := newFixture(t)
-				f.inject(t, s)
-				req := request(f.action, f.code, f.tablet)
-				if !named {
-					req = request(f.action, "", f.tablet)
-				}
-				w := s.perform(t, req)
-				if w.GetState() != workflowv1.State_STATE_DONE {
-					t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
-				}
-				if got, want := s.state(t), f.want(t, s); got != want {
-					t.Errorf("the shard is\n%s\nwant\n%s", got, want)
-				}
-				if first := w.GetOperation().GetSteps()[0].GetParts()[0]; !strings.Contains(first.GetDetail(),
-					string(f.code)) {
-					t.Errorf("the journal does not name the finding: %v", first)
-				}
+				synctest.Test(t, func(t *testing.T) {
+					s := newFixture(t)
+					f.inject(t, s)
+					req := request(f.action, f.code, f.tablet)
+					if !named {
+						req = request(f.action, "", f.tablet)
+					}
+					w := s.perform(t, req)
+					if w.GetState() != workflowv1.State_STATE_DONE {
+						t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
+					}
+					if got, want := s.state(t), f.want(t, s); got != want {
+						t.Errorf("the shard is\n%s\nwant\n%s", got, want)
+					}
+					if first := w.GetOperation().GetSteps()[0].GetParts()[0]; !strings.Contains(first.GetDetail(),
+						string(f.code)) {
+						t.Errorf("the journal does not name the finding: %v", first)
+					}
+				})
 			})
 		}
 	}
@@ -253,17 +256,19 @@ func TestRepairs(t *testing.T) {
 
 // TestNothingToDo checks that a repair changes no server if its finding has cleared.
 func TestNothingToDo(t *testing.T) {
-	for _, f := range faults() {
-		s := newFixture(t)
-		before := s.state(t)
-		if w := s.perform(t, request(f.action, f.code, f.tablet)); w.GetState() != workflowv1.State_STATE_DONE {
-			t.Errorf("%s: state %s: %s", f.code, workflow.StateName(w.GetState()), w.GetOperation().GetError())
+	synctest.Test(t, func(t *testing.T) {
+		for _, f := range faults() {
+			s := newFixture(t)
+			before := s.state(t)
+			if w := s.perform(t, request(f.action, f.code, f.tablet)); w.GetState() != workflowv1.State_STATE_DONE {
+				t.Errorf("%s: state %s: %s", f.code, workflow.StateName(w.GetState()), w.GetOperation().GetError())
+			}
+			if after := s.state(t); after != before {
+				t.Errorf("%s: a healthy shard was changed:\n%s", f.code, after)
+			}
+			s.untouched(t)
 		}
-		if after := s.state(t); after != before {
-			t.Errorf("%s: a healthy shard was changed:\n%s", f.code, after)
-		}
-		s.untouched(t)
-	}
+	})
 }
 
 // untouched checks that the agents received only status requests.
@@ -293,7 +298,7 @@ func TestRefuses(t *testing.T) {
 			func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(a, (*orchtest.Server).Mute) },
 			"cannot determine whether the primary responds"},
 		"the tablet is unreachable": {stopped,
-			func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(c, (*orchtest.Server).Mute) }, "unclear"},
+			func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(c, (*orchtest.Server).Mute) }, "unknown"},
 		"the tablet has errant transactions": {stopped,
 			func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(c, (*orchtest.Server).Write) },
 			"errant_transactions must be resolved first"},
@@ -315,20 +320,23 @@ func TestRefuses(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newFixture(t)
-			req := request(tt.problem.action, tt.problem.code, tt.problem.tablet)
-			tt.problem.inject(t, s)
-			tt.also(t, s, &req)
-			before := s.state(t)
-			w := s.perform(t, req)
-			if got := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED ||
-				!strings.Contains(got, tt.why) {
-				t.Errorf("state %s: %s; want a failure containing %q", workflow.StateName(w.GetState()), got, tt.why)
-			}
-			if after := s.state(t); after != before {
-				t.Errorf("it was changed from\n%s\nto\n%s", before, after)
-			}
-			s.untouched(t)
+			synctest.Test(t, func(t *testing.T) {
+				s := newFixture(t)
+				req := request(tt.problem.action, tt.problem.code, tt.problem.tablet)
+				tt.problem.inject(t, s)
+				tt.also(t, s, &req)
+				before := s.state(t)
+				w := s.perform(t, req)
+				if got := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED ||
+					!strings.Contains(got, tt.why) {
+					t.Errorf("state %s: %s; want a failure containing %q",
+						workflow.StateName(w.GetState()), got, tt.why)
+				}
+				if after := s.state(t); after != before {
+					t.Errorf("it was changed from\n%s\nto\n%s", before, after)
+				}
+				s.untouched(t)
+			})
 		})
 	}
 }
@@ -356,32 +364,36 @@ func TestRestoresOnlyWhatIsCertain(t *testing.T) {
 			"precondition not met"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newFixture(t)
-			f.inject(t, s)
-			tt.also(t, s)
-			w := s.perform(t, request(f.action, f.code, f.tablet))
-			if got := w.GetOperation().GetError(); !strings.Contains(got, tt.why) || (got == "") != (tt.why == "") {
-				t.Errorf("it ended with %q, want %q", got, tt.why)
-			}
-			rec, _, err := s.Topo.Shard(t.Context(), "shop", "0")
-			must(t, err)
-			if rec.GetTerm() != tt.term {
-				t.Errorf("record term = %d, want %d", rec.GetTerm(), tt.term)
-			}
-			s.untouched(t)
+			synctest.Test(t, func(t *testing.T) {
+				s := newFixture(t)
+				f.inject(t, s)
+				tt.also(t, s)
+				w := s.perform(t, request(f.action, f.code, f.tablet))
+				if got := w.GetOperation().GetError(); !strings.Contains(got, tt.why) || (got == "") != (tt.why == "") {
+					t.Errorf("it ended with %q, want %q", got, tt.why)
+				}
+				rec, _, err := s.Topo.Shard(t.Context(), "shop", "0")
+				must(t, err)
+				if rec.GetTerm() != tt.term {
+					t.Errorf("record term = %d, want %d", rec.GetTerm(), tt.term)
+				}
+				s.untouched(t)
+			})
 		})
 	}
 }
 
 // TestOlderAgent checks that the error for an unsupported RPC names the agent's release.
 func TestOlderAgent(t *testing.T) {
-	s := newFixture(t)
-	s.Do(b, func(s *orchtest.Server) { s.SendAcks(false); s.DowngradeAgent() })
-	w := s.perform(t, request(analysis.SetSemiSync, analysis.ReplicaSemiSyncOff, b))
-	if got := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED ||
-		!strings.Contains(got, "of release 0.1.0") || !strings.Contains(got, "upgrade it") {
-		t.Errorf("state %s: %s", workflow.StateName(w.GetState()), got)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		s := newFixture(t)
+		s.Do(b, func(s *orchtest.Server) { s.SendAcks(false); s.DowngradeAgent() })
+		w := s.perform(t, request(analysis.SetSemiSync, analysis.ReplicaSemiSyncOff, b))
+		if got := w.GetOperation().GetError(); w.GetState() != workflowv1.State_STATE_FAILED ||
+			!strings.Contains(got, "of release 0.1.0") || !strings.Contains(got, "upgrade it") {
+			t.Errorf("state %s: %s", workflow.StateName(w.GetState()), got)
+		}
+	})
 }
 
 // TestPreemptedByPrimaryFailure checks that a hanging repair ends as soon as the primary dies or
@@ -391,24 +403,26 @@ func TestPreemptedByPrimaryFailure(t *testing.T) {
 		"its server dies": (*orchtest.Server).Kill, "its agent falls silent": (*orchtest.Server).Mute,
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newFixture(t)
-			s.Do(b, func(s *orchtest.Server) { s.Replicate(c); s.Hang("SetSource", true) })
-			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-			defer cancel()
-			r := s.runner(t)
-			_, err := r.Begin(ctx, request(analysis.SetSource, analysis.ReplicaWrongSource, b))
-			must(t, err)
-			s.Await(t, b, "SetSource")
-			s.Do(a, lose)
-			w, err := r.Journal().Follow(ctx, "shop.repair", func(w *workflowv1.Workflow) bool {
-				return w.GetOperation().GetBack()
+			synctest.Test(t, func(t *testing.T) {
+				s := newFixture(t)
+				s.Do(b, func(s *orchtest.Server) { s.Replicate(c); s.Hang("SetSource", true) })
+				ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+				defer cancel()
+				r := s.runner(t)
+				_, err := r.Begin(ctx, request(analysis.SetSource, analysis.ReplicaWrongSource, b))
+				must(t, err)
+				s.Await(t, b, "SetSource")
+				s.Do(a, lose)
+				w, err := r.Journal().Follow(ctx, "shop.repair", func(w *workflowv1.Workflow) bool {
+					return w.GetOperation().GetBack()
+				})
+				if err != nil || !strings.Contains(w.GetOperation().GetError(), "primary") {
+					t.Errorf("the repair was not preempted: %v, %v", err, w)
+				}
+				if w.GetOperation().GetErrorClass() != workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS {
+					t.Errorf("want a permanent error, got %v", w)
+				}
 			})
-			if err != nil || !strings.Contains(w.GetOperation().GetError(), "primary") {
-				t.Errorf("the repair was not preempted: %v, %v", err, w)
-			}
-			if w.GetOperation().GetErrorClass() != workflowv1.ErrorClass_ERROR_CLASS_NEVER_HEALS {
-				t.Errorf("want a permanent error, got %v", w)
-			}
 		})
 	}
 }
@@ -427,25 +441,27 @@ func TestFenceWithoutAgent(t *testing.T) {
 		"no method available": {older, false, workflowv1.State_STATE_FAILED},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newFixture(t)
-			s.Do(b, func(s *orchtest.Server) { s.MakeWritable(); s.Mute() })
-			if tt.peers != nil {
-				s.Do(a, tt.peers)
-				s.Do(c, tt.peers)
-			}
-			if tt.here {
-				s.deps.Fence = func(_ context.Context, rec *topov1.Tablet) (bool, error) {
-					s.Do(rec.GetAlias(), (*orchtest.Server).MakeReadOnly)
-					return true, nil
+			synctest.Test(t, func(t *testing.T) {
+				s := newFixture(t)
+				s.Do(b, func(s *orchtest.Server) { s.MakeWritable(); s.Mute() })
+				if tt.peers != nil {
+					s.Do(a, tt.peers)
+					s.Do(c, tt.peers)
 				}
-			}
-			w := s.perform(t, request(analysis.FenceTablet, analysis.ReplicaWritable, b))
-			if w.GetState() != tt.state {
-				t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
-			}
-			if readOnly := s.Inspect(b).ReadOnly; readOnly != (tt.state == workflowv1.State_STATE_DONE) {
-				t.Errorf("read-only %v, state %s", readOnly, workflow.StateName(w.GetState()))
-			}
+				if tt.here {
+					s.deps.Fence = func(_ context.Context, rec *topov1.Tablet) (bool, error) {
+						s.Do(rec.GetAlias(), (*orchtest.Server).MakeReadOnly)
+						return true, nil
+					}
+				}
+				w := s.perform(t, request(analysis.FenceTablet, analysis.ReplicaWritable, b))
+				if w.GetState() != tt.state {
+					t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
+				}
+				if readOnly := s.Inspect(b).ReadOnly; readOnly != (tt.state == workflowv1.State_STATE_DONE) {
+					t.Errorf("read-only %v, state %s", readOnly, workflow.StateName(w.GetState()))
+				}
+			})
 		})
 	}
 }
@@ -460,29 +476,30 @@ func TestKilled(t *testing.T) {
 		tried[f.action] = true
 		t.Run(string(f.action), func(t *testing.T) {
 			t.Parallel()
-			workflowtest.Sweep(t, workflowtest.Options{Random: 5}, func(t *testing.T) workflowtest.Trial {
-				s := newFixture(t)
-				f.inject(t, s)
-				req := request(f.action, f.code, f.tablet)
-				return workflowtest.Trial{
-					Topo: s.Topo,
-					Kind: func() run.Kind {
-						kinds := repair.Kinds(s.deps)
-						return kinds[slices.IndexFunc(kinds, func(k run.Kind) bool {
-							return k.Name() == string(f.action)
-						})]
-					},
-					Start: func(ctx context.Context, r *run.Runner) (string, error) {
-						_, err := r.Begin(ctx, req)
-						return req.ID, err
-					},
-					DryRun: func(ctx context.Context, r *run.Runner) error {
-						_, err := r.DryRun(ctx, req)
-						return err
-					},
-					State: s.state,
-				}
-			})
+			workflowtest.Sweep(t, workflowtest.Options{Random: 5, Synctest: true},
+				func(t *testing.T) workflowtest.Trial {
+					s := newFixture(t)
+					f.inject(t, s)
+					req := request(f.action, f.code, f.tablet)
+					return workflowtest.Trial{
+						Topo: s.Topo,
+						Kind: func() run.Kind {
+							kinds := repair.Kinds(s.deps)
+							return kinds[slices.IndexFunc(kinds, func(k run.Kind) bool {
+								return k.Name() == string(f.action)
+							})]
+						},
+						Start: func(ctx context.Context, r *run.Runner) (string, error) {
+							_, err := r.Begin(ctx, req)
+							return req.ID, err
+						},
+						DryRun: func(ctx context.Context, r *run.Runner) error {
+							_, err := r.DryRun(ctx, req)
+							return err
+						},
+						State: s.state,
+					}
+				})
 		})
 	}
 }
@@ -490,35 +507,37 @@ func TestKilled(t *testing.T) {
 // TestTabletDeletedDuringCancel checks that a canceled repair terminates, and so releases the
 // shard, even if the tablet record is deleted.
 func TestTabletDeletedDuringCancel(t *testing.T) {
-	i := slices.IndexFunc(faults(), func(f fault) bool { return f.action == analysis.SetType })
-	f, s := faults()[i], newFixture(t)
-	f.inject(t, s)
-	req := request(f.action, f.code, f.tablet)
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
-	reached := make(chan struct{})
-	gone := make(chan struct{})
-	r := s.runnerWith(t, func(p run.Point) error {
-		if p.At == run.AfterDo && !p.Back {
-			close(reached)
-			<-gone
+	synctest.Test(t, func(t *testing.T) {
+		i := slices.IndexFunc(faults(), func(f fault) bool { return f.action == analysis.SetType })
+		f, s := faults()[i], newFixture(t)
+		f.inject(t, s)
+		req := request(f.action, f.code, f.tablet)
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		reached := make(chan struct{})
+		gone := make(chan struct{})
+		r := s.runnerWith(t, func(p run.Point) error {
+			if p.At == run.AfterDo && !p.Back {
+				close(reached)
+				<-gone
+			}
+			return nil
+		})
+		_, err := r.Begin(ctx, req)
+		must(t, err)
+		<-reached
+		_, err = r.Cancel(ctx, req.ID, nil, "operator")
+		must(t, err)
+		must(t, s.Topo.DeleteTablet(ctx, f.tablet))
+		close(gone)
+		w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool {
+			return workflow.Next(w).Type == workflow.Nothing
+		})
+		must(t, err)
+		if w.GetState() != workflowv1.State_STATE_CANCELLED {
+			t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 		}
-		return nil
 	})
-	_, err := r.Begin(ctx, req)
-	must(t, err)
-	<-reached
-	_, err = r.Cancel(ctx, req.ID, nil, "operator")
-	must(t, err)
-	must(t, s.Topo.DeleteTablet(ctx, f.tablet))
-	close(gone)
-	w, err := r.Journal().Follow(ctx, req.ID, func(w *workflowv1.Workflow) bool {
-		return workflow.Next(w).Type == workflow.Nothing
-	})
-	must(t, err)
-	if w.GetState() != workflowv1.State_STATE_CANCELLED {
-		t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
-	}
 }
 
 // TestEveryActionHasKind checks that this package implements every recovery action except reparents
@@ -541,35 +560,37 @@ func TestEveryActionHasKind(t *testing.T) {
 // TestSpec checks that an incomplete spec is rejected and that repairs take the same lock as
 // reparents.
 func TestSpec(t *testing.T) {
-	s := newFixture(t)
-	r := s.runner(t)
-	for _, unset := range []func(*orchv1.RecoverySpec){
-		func(spec *orchv1.RecoverySpec) { spec.Term = nil },
-		func(spec *orchv1.RecoverySpec) { spec.Shard = nil },
-		func(spec *orchv1.RecoverySpec) { spec.Keyspace = nil },
-	} {
-		req := request(analysis.SetType, "", a)
-		unset(req.Spec.(*orchv1.RecoverySpec))
-		if _, err := r.Begin(t.Context(), req); !errcode.Has(err, errcode.WorkflowInvalid) {
-			t.Errorf("%v: %v", req.Spec, err)
+	synctest.Test(t, func(t *testing.T) {
+		s := newFixture(t)
+		r := s.runner(t)
+		for _, unset := range []func(*orchv1.RecoverySpec){
+			func(spec *orchv1.RecoverySpec) { spec.Term = nil },
+			func(spec *orchv1.RecoverySpec) { spec.Shard = nil },
+			func(spec *orchv1.RecoverySpec) { spec.Keyspace = nil },
+		} {
+			req := request(analysis.SetType, "", a)
+			unset(req.Spec.(*orchv1.RecoverySpec))
+			if _, err := r.Begin(t.Context(), req); !errcode.Has(err, errcode.WorkflowInvalid) {
+				t.Errorf("%v: %v", req.Spec, err)
+			}
 		}
-	}
-	for _, k := range repair.Kinds(s.deps) {
-		w, err := workflow.New(workflow.Plan{
-			ID: "shop.repair", Kind: k.Name(), Spec: pack(t, request(analysis.SetType, "", a).Spec),
-			Operation: workflow.Operation{
-				Name: run.FirstOperation, Steps: []workflow.Step{{Name: "step", Changes: "nothing"}},
-			},
-		}, time.Now())
-		must(t, err)
-		op, err := k.Operation(w, run.FirstOperation, nil)
-		if err != nil || !slices.Equal(op.Locks, []string{topo.ShardLock("shop", "0")}) {
-			t.Errorf("%s holds %v, %v", k.Name(), op.Locks, err)
+		for _, k := range repair.Kinds(s.deps) {
+			w, err := workflow.New(workflow.Plan{
+				ID: "shop.repair", Kind: k.Name(), Spec: pack(t, request(analysis.SetType, "", a).Spec),
+				Operation: workflow.Operation{
+					Name: run.FirstOperation, Steps: []workflow.Step{{Name: "step", Changes: "nothing"}},
+				},
+			}, time.Now())
+			must(t, err)
+			op, err := k.Operation(w, run.FirstOperation, nil)
+			if err != nil || !slices.Equal(op.Locks, []string{topo.ShardLock("shop", "0")}) {
+				t.Errorf("%s holds %v, %v", k.Name(), op.Locks, err)
+			}
+			if _, err := k.Operation(w, run.CancelOperation, nil); !errcode.Has(err, errcode.WorkflowRefused) {
+				t.Errorf("%s has a second operation: %v", k.Name(), err)
+			}
 		}
-		if _, err := k.Operation(w, run.CancelOperation, nil); !errcode.Has(err, errcode.WorkflowRefused) {
-			t.Errorf("%s has a second operation: %v", k.Name(), err)
-		}
-	}
+	})
 }
 
 func pack(t *testing.T, m proto.Message) *anypb.Any {

@@ -91,7 +91,7 @@ func (a *Adopter) adopt(ctx context.Context, keyspace, shard string) error {
 	case state.Record.GetTerm() == mark.GetTerm():
 		a.Log.Warn("rolling back an interrupted reparent of an older release; the old primary remains",
 			"shard", keyspace+"/"+shard,
-			"term", mark.GetTerm(), "begun_by", mark.GetOwner(), "begun_at", mark.GetStartedAt().AsTime())
+			"term", mark.GetTerm(), "started_by", mark.GetOwner(), "started_at", mark.GetStartedAt().AsTime())
 		var errs []error
 		for alias := range state.Tablets {
 			errs = append(errs, rollBackTablet(work, state, alias))

@@ -1,19 +1,15 @@
 package reparent_test
 
 import (
-	"context"
 	"errors"
-	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -27,7 +23,6 @@ import (
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/durationpb"
 )
 
 // failRPC makes an RPC fail with an error that implies nothing about the server.
@@ -65,731 +60,374 @@ func noted(w *workflowv1.Workflow, target, text string) bool {
 }
 
 func TestEmergencyDeadServer(t *testing.T) {
-	f := newFixture(t, false)
-	f.holdLease(a, 1) // its agent is still running
-	// c has received more than b.
-	f.Do(b, (*orchtest.Server).StopReceiving)
-	f.Do(a, (*orchtest.Server).Write)
-	f.Do(a, (*orchtest.Server).Kill)
-	_, err := f.perform(reparent.Emergency, to(b))
-	wantCode(t, err, errcode.RefusedByState)
-	began := time.Now()
-	_, err = f.perform(reparent.Emergency, nil)
-	must(t, err)
-	if took := time.Since(began); took > 10*time.Second {
-		t.Errorf("took %v although the server was confirmed dead", took)
-	}
-	f.wantPrimary(c, 2, a)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.holdLease(a, 1) // its agent is still running
+		// c has received more than b.
+		f.Do(b, (*orchtest.Server).StopReceiving)
+		f.Do(a, (*orchtest.Server).Write)
+		f.Do(a, (*orchtest.Server).Kill)
+		_, err := f.perform(reparent.Emergency, to(b))
+		wantCode(t, err, errcode.RefusedByState)
+		began := time.Now()
+		_, err = f.perform(reparent.Emergency, nil)
+		must(t, err)
+		if took := time.Since(began); took > 10*time.Second {
+			t.Errorf("took %v although the server was confirmed dead", took)
+		}
+		f.wantPrimary(c, 2, a)
+	})
 }
 
 // TestEmergencyBusyAgent checks that the most advanced replica is promoted even if its agent missed
 // the first status poll.
 func TestEmergencyBusyAgent(t *testing.T) {
-	f := newFixture(t, false)
-	f.Do(b, (*orchtest.Server).StopReceiving)
-	f.Do(a, (*orchtest.Server).Write)
-	f.Do(a, (*orchtest.Server).Kill)
-	f.Do(c, func(s *orchtest.Server) { s.Hang("GetFullStatus", true) })
-	var asked sync.WaitGroup
-	asked.Go(func() {
-		f.Await(t, c, "GetFullStatus")
-		f.Do(c, func(s *orchtest.Server) { s.Hang("GetFullStatus", false) })
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.Do(b, (*orchtest.Server).StopReceiving)
+		f.Do(a, (*orchtest.Server).Write)
+		f.Do(a, (*orchtest.Server).Kill)
+		f.Do(c, func(s *orchtest.Server) { s.Hang("GetFullStatus", true) })
+		var asked sync.WaitGroup
+		asked.Go(func() {
+			f.Await(t, c, "GetFullStatus")
+			f.Do(c, func(s *orchtest.Server) { s.Hang("GetFullStatus", false) })
+		})
+		_, err := f.perform(reparent.Emergency, nil)
+		asked.Wait()
+		must(t, err)
+		f.wantPrimary(c, 2, a)
 	})
-	_, err := f.perform(reparent.Emergency, nil)
-	asked.Wait()
-	must(t, err)
-	f.wantPrimary(c, 2, a)
 }
 
 func TestEmergencyNeedsEveryAcknowledger(t *testing.T) {
-	f := newFixture(t, false)
-	f.Do(a, (*orchtest.Server).Kill)
-	f.Do(c, failRPC("StopReceiver"))
-	w, err := f.perform(reparent.Emergency, nil)
-	wantCode(t, err, errcode.EvidenceMissing)
-	if unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive); !slices.Equal(unresponsive,
-		[]string{c}) {
-		t.Errorf("recorded %v as unresponsive, want %s", unresponsive, c)
-	}
-	if v := f.Inspect(b); !v.Receiver || v.Source != a {
-		t.Errorf("a refused emergency reparent left a receiver stopped: %+v", v)
-	}
-	if v := f.Inspect(a); v.Demoted != 0 {
-		t.Errorf("a refused emergency reparent left the primary demoted: %+v", v)
-	}
-	w, err = f.perform(reparent.Emergency, force)
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if !noted(w, b, c) {
-		t.Errorf("force is not noted: %v", w.GetOperation())
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.Do(a, (*orchtest.Server).Kill)
+		f.Do(c, failRPC("StopReceiver"))
+		w, err := f.perform(reparent.Emergency, nil)
+		wantCode(t, err, errcode.EvidenceMissing)
+		if unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive); !slices.Equal(unresponsive,
+			[]string{c}) {
+			t.Errorf("recorded %v as unresponsive, want %s", unresponsive, c)
+		}
+		if v := f.Inspect(b); !v.Receiver || v.Source != a {
+			t.Errorf("a refused emergency reparent left a receiver stopped: %+v", v)
+		}
+		if v := f.Inspect(a); v.Demoted != 0 {
+			t.Errorf("a refused emergency reparent left the primary demoted: %+v", v)
+		}
+		w, err = f.perform(reparent.Emergency, force)
+		must(t, err)
+		f.wantPrimary(b, 2, a)
+		if !noted(w, b, c) {
+			t.Errorf("force is not noted: %v", w.GetOperation())
+		}
+	})
 }
 
 // TestEmergencyRecordsUnresponsiveCandidate checks that a candidate that fails after selection is
 // recorded, so that its return counts as new evidence.
 func TestEmergencyRecordsUnresponsiveCandidate(t *testing.T) {
-	f := newFixture(t, false)
-	f.readOnlyTablet(c)
-	f.Do(b, (*orchtest.Server).StopReceiving)
-	f.Do(a, (*orchtest.Server).Write)
-	f.Do(a, (*orchtest.Server).Kill)
-	f.Do(b, failRPC("WaitPosition"))
-	w, err := f.perform(reparent.Emergency, nil)
-	if unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive); err == nil ||
-		!slices.Contains(unresponsive, b) {
-		t.Errorf("recorded %v as unresponsive, want %s: %v", unresponsive, b, err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.readOnlyTablet(c)
+		f.Do(b, (*orchtest.Server).StopReceiving)
+		f.Do(a, (*orchtest.Server).Write)
+		f.Do(a, (*orchtest.Server).Kill)
+		f.Do(b, failRPC("WaitPosition"))
+		w, err := f.perform(reparent.Emergency, nil)
+		if unresponsive, _ := workflow.Facts(w.GetFacts()).Texts(recovery.FactUnresponsive); err == nil ||
+			!slices.Contains(unresponsive, b) {
+			t.Errorf("recorded %v as unresponsive, want %s: %v", unresponsive, b, err)
+		}
+	})
 }
 
 // TestPromotionPositionRecorded checks that the shard record has the promotion position, including
 // transactions fetched from another replica.
 func TestPromotionPositionRecorded(t *testing.T) {
-	f := newFixture(t, false)
-	want := func(term uint64, alias string) {
-		t.Helper()
-		shard, err := discovery.Refresher{Topo: f.topo, Agents: f.deps.Agents}.Records(t.Context(), "shop", "0")
-		must(t, err)
-		shard.Poll(t.Context(), discovery.StatusTimeout)
-		has := shard.Tablets[alias].Executed()
-		if got := f.record().GetPromotionPosition(); has.Empty() || got.GetTerm() != term ||
-			got.GetPosition() != has.String() {
-			t.Errorf("promotion position = %v, want term %d and %s", got, term, has)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		want := func(term uint64, alias string) {
+			t.Helper()
+			shard, err := discovery.Refresher{Topo: f.topo, Agents: f.deps.Agents}.Records(t.Context(), "shop", "0")
+			must(t, err)
+			shard.Poll(t.Context(), discovery.StatusTimeout)
+			has := shard.Tablets[alias].Executed()
+			if got := f.record().GetPromotionPosition(); has.Empty() || got.GetTerm() != term ||
+				got.GetPosition() != has.String() {
+				t.Errorf("promotion position = %v, want term %d and %s", got, term, has)
+			}
 		}
-	}
-	f.Do(a, (*orchtest.Server).Write)
-	f.Do(a, func(s *orchtest.Server) { s.Fail("SetSource", errors.New("keep the final position")) })
-	_, err := f.perform(reparent.Planned, to(b))
-	must(t, err)
-	want(2, a)
+		f.Do(a, (*orchtest.Server).Write)
+		f.Do(a, func(s *orchtest.Server) { s.Fail("SetSource", errors.New("keep the final position")) })
+		_, err := f.perform(reparent.Planned, to(b))
+		must(t, err)
+		want(2, a)
 
-	f = newFixture(t, false)
-	f.readOnlyTablet(c)
-	f.Do(b, (*orchtest.Server).StopReceiving)
-	f.Do(a, (*orchtest.Server).Write)
-	f.Do(a, (*orchtest.Server).Kill)
-	f.Do(c, func(s *orchtest.Server) { s.Fail("SetSource", errors.New("keep the final position")) })
-	_, err = f.perform(reparent.Emergency, nil)
-	must(t, err)
-	want(2, c)
+		f = newFixture(t, false)
+		f.readOnlyTablet(c)
+		f.Do(b, (*orchtest.Server).StopReceiving)
+		f.Do(a, (*orchtest.Server).Write)
+		f.Do(a, (*orchtest.Server).Kill)
+		f.Do(c, func(s *orchtest.Server) { s.Fail("SetSource", errors.New("keep the final position")) })
+		_, err = f.perform(reparent.Emergency, nil)
+		must(t, err)
+		want(2, c)
+	})
 }
 
 // TestSuccessorDies checks that the workflow does not wait for a new primary that dies during
 // promotion, which would delay the next recovery.
 func TestSuccessorDies(t *testing.T) {
-	f := newFixture(t, false)
-	f.Do(a, killProcesses)
-	f.Do(b, func(s *orchtest.Server) { s.Hang("Promote", true) })
-	w, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, to(b)))
-	must(t, err)
-	f.Await(t, b, "Promote")
-	f.Do(b, killProcesses)
-	w, err = f.node.Journal().Follow(t.Context(), w.GetId(), func(*workflowv1.Workflow) bool { return false })
-	must(t, err)
-	if why, _ := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); !strings.Contains(why,
-		"refuse connections") {
-		t.Errorf("reason = %q", why)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.Do(a, killProcesses)
+		f.Do(b, func(s *orchtest.Server) { s.Hang("Promote", true) })
+		w, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, to(b)))
+		must(t, err)
+		f.Await(t, b, "Promote")
+		f.Do(b, killProcesses)
+		w, err = f.node.Journal().Follow(t.Context(), w.GetId(), func(*workflowv1.Workflow) bool { return false })
+		must(t, err)
+		if why, _ := workflow.Facts(w.GetFacts()).Text(recovery.FactNotWritable); !strings.Contains(why,
+			"refuse connections") {
+			t.Errorf("reason = %q", why)
+		}
+	})
 }
 
 // TestEmergencyIgnoresRestoringReplica checks that a replica that is down for a restore neither
 // delays nor fails an emergency reparent.
 func TestEmergencyIgnoresRestoringReplica(t *testing.T) {
-	f := newFixture(t, false)
-	policy := topov1.Durability_DURABILITY_SEMI_SYNC
-	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
-		k.Durability = &policy
-		return nil
-	}))
-	f.retype(c, topov1.TabletType_TABLET_TYPE_RESTORE)
-	f.Do(c, func(s *orchtest.Server) { s.Kill(); s.Hang("StopReceiver", true) })
-	f.Do(a, (*orchtest.Server).Kill)
-	_, err := f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(b, 2, a, c)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		policy := topov1.Durability_DURABILITY_SEMI_SYNC
+		must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
+			k.Durability = &policy
+			return nil
+		}))
+		f.retype(c, topov1.TabletType_TABLET_TYPE_RESTORE)
+		f.Do(c, func(s *orchtest.Server) { s.Kill(); s.Hang("StopReceiver", true) })
+		f.Do(a, (*orchtest.Server).Kill)
+		_, err := f.perform(reparent.Emergency, nil)
+		must(t, err)
+		f.wantPrimary(b, 2, a, c)
+	})
 }
 
 // TestEmergencyUnneeded checks that an automatic failover, such as one resumed by another node,
 // does not replace a primary that accepts writes again.
 func TestEmergencyUnneeded(t *testing.T) {
-	f := newFixture(t, false)
-	w, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
-		s.Cause = proto.String(string(analysis.PrimaryServerDead))
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		w, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
+			s.Cause = proto.String(string(analysis.PrimaryServerDead))
+		})
+		wantCode(t, err, errcode.RefusedByState)
+		f.wantPrimary(a, 1)
+		if _, ok := w.GetFacts()[recovery.FactUnneeded]; !ok || slices.Contains(f.Inspect(a).Calls, "Demote") {
+			t.Errorf("calls to the primary: %v, workflow facts: %v", f.Inspect(a).Calls, w.GetFacts())
+		}
 	})
-	wantCode(t, err, errcode.RefusedByState)
-	f.wantPrimary(a, 1)
-	if _, ok := w.GetFacts()[recovery.FactUnneeded]; !ok || slices.Contains(f.Inspect(a).Calls, "Demote") {
-		t.Errorf("calls to the primary: %v, workflow facts: %v", f.Inspect(a).Calls, w.GetFacts())
-	}
 }
 
 // TestEmergencyWithoutAgent checks that a healthy server without an agent is fenced before the
 // replicas stop sending ACKs.
 func TestEmergencyWithoutAgent(t *testing.T) {
-	f := newFixture(t, false)
-	f.Do(a, (*orchtest.Server).Close)
-	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
-		s.Cause = proto.String(string(analysis.PrimaryAgentDead))
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.Do(a, (*orchtest.Server).Close)
+		_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
+			s.Cause = proto.String(string(analysis.PrimaryAgentDead))
+		})
+		must(t, err)
+		f.wantPrimary(b, 2, a)
+		calls := f.Inspect(b).Calls
+		if fenced := slices.Index(calls, "FenceServer"); fenced < 0 || fenced > slices.Index(calls, "StopReceiver") {
+			t.Errorf("the calls were %v", calls)
+		}
 	})
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	calls := f.Inspect(b).Calls
-	if fenced := slices.Index(calls, "FenceServer"); fenced < 0 || fenced > slices.Index(calls, "StopReceiver") {
-		t.Errorf("the calls were %v", calls)
-	}
 }
 
 // TestRollbackWithSlowTopology checks that the old primary is reinstated even if the topology is
 // slow.
 func TestRollbackWithSlowTopology(t *testing.T) {
-	f := newFixture(t, false)
-	f.store.hangLeaseUnblock = true
-	f.Do(a, (*orchtest.Server).Kill)
-	f.Do(c, failRPC("StopReceiver"))
-	_, err := f.perform(reparent.Emergency, nil)
-	wantCode(t, err, errcode.EvidenceMissing)
-	if v := f.Inspect(a); v.Demoted != 0 || !f.Inspect(b).Receiver {
-		t.Errorf("the primary is left as %+v, a replica as %+v", v, f.Inspect(b))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.store.hangLeaseUnblock = true
+		f.Do(a, (*orchtest.Server).Kill)
+		f.Do(c, failRPC("StopReceiver"))
+		_, err := f.perform(reparent.Emergency, nil)
+		wantCode(t, err, errcode.EvidenceMissing)
+		if v := f.Inspect(a); v.Demoted != 0 || !f.Inspect(b).Receiver {
+			t.Errorf("the primary is left as %+v, a replica as %+v", v, f.Inspect(b))
+		}
+	})
 }
 
 // TestEmergencyFencesALivePrimary checks that the old primary's final position makes up for an
 // unresponsive semi-sync replica.
 func TestEmergencyFencesALivePrimary(t *testing.T) {
-	f := newFixture(t, false)
-	f.Do(c, failRPC("StopReceiver"))
-	_, err := f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(b, 2)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.Do(c, failRPC("StopReceiver"))
+		_, err := f.perform(reparent.Emergency, nil)
+		must(t, err)
+		f.wantPrimary(b, 2)
+	})
 }
 
 func TestEmergencySkipsErrant(t *testing.T) {
-	f := newFixture(t, false)
-	f.Do(b, (*orchtest.Server).Write)
-	f.Do(a, (*orchtest.Server).Kill)
-	_, err := f.perform(reparent.Emergency, to(b))
-	wantCode(t, err, errcode.RefusedByState)
-	_, err = f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(c, 2, a)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.Do(b, (*orchtest.Server).Write)
+		f.Do(a, (*orchtest.Server).Kill)
+		_, err := f.perform(reparent.Emergency, to(b))
+		wantCode(t, err, errcode.RefusedByState)
+		_, err = f.perform(reparent.Emergency, nil)
+		must(t, err)
+		f.wantPrimary(c, 2, a)
+	})
 }
 
 // TestEmergencySkipsSlowNonAcker checks that the reparent does not wait for a tablet whose position
 // it does not need.
 func TestEmergencySkipsSlowNonAcker(t *testing.T) {
-	f := newIdleFixture(t, false)
-	f.deps.RepointTimeout = 0 // use the production default
-	f.startRunner(t)
-	f.readOnlyTablet(c)
-	f.Do(c, func(s *orchtest.Server) { s.Hang("StopReceiver", true); s.Hang("SetSource", true) })
-	f.Do(a, (*orchtest.Server).Kill)
-	began := time.Now()
-	_, err := f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(b, 2, a, c)
-	if took := time.Since(began); took > 8*time.Second {
-		t.Errorf("took %v because of a slow tablet", took)
-	}
-}
-
-// TestEmergencyDeadHostProcesses checks that the reparent does not wait for the lease if both the
-// server and the agent refuse connections.
-func TestEmergencyDeadHostProcesses(t *testing.T) {
-	f := newFixture(t, false)
-	f.holdLease(a, 1)
-	f.Do(a, killProcesses)
-	w, err := f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if !noted(w, a, "refuse connections") {
-		t.Errorf("the dead primary is not noted: %v", w.GetOperation())
-	}
-}
-
-// TestEmergencyHostPartitioned checks that no time is spent polling a primary whose host does not
-// respond to TCP connections.
-func TestEmergencyHostPartitioned(t *testing.T) {
-	f := newFixture(t, false)
-	f.Do(a, func(s *orchtest.Server) { s.Hang("GetFullStatus", true); s.Hang("Demote", true) })
-	rec, _, err := f.topo.Tablet(t.Context(), "shop", "0", a)
-	must(t, err)
-	for _, port := range []uint32{rec.GetAgentPort(), rec.GetMysqlPort()} {
-		f.partitioned[net.JoinHostPort(rec.GetHost(), strconv.FormatUint(uint64(port), 10))] = true
-	}
-	_, err = f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if calls := f.Inspect(a).Calls; slices.Contains(calls, "GetFullStatus") {
-		t.Errorf("an unreachable host was polled: %v", calls)
-	}
-}
-
-// TestEmergencySilentPrimary checks that a silent primary is replaced only after its lease and all
-// lease grants have expired.
-func TestEmergencySilentPrimary(t *testing.T) {
-	f := newFixture(t, false)
-	end := f.holdLease(a, 1)
-	f.Do(a, (*orchtest.Server).Mute)
-	f.Do(b, func(s *orchtest.Server) { s.SetLeaseGrant(time.Second) })
-	began := time.Now()
-	w, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, nil))
-	must(t, err)
-	f.Await(t, b, "StopReceiver")
-	f.Await(t, c, "StopReceiver")
-	f.Await(t, b, "FenceServer") // remote fencing alone is no proof
-	if rec := f.record(); rec.GetTerm() != 1 {
-		t.Errorf("the record was changed while the lease was held: %v", rec)
-	}
-	end()
-	w, err = f.node.Journal().Follow(t.Context(), w.GetId(), func(*workflowv1.Workflow) bool { return false })
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if since := f.record().GetPrimarySince().AsTime().Sub(began); since < time.Second {
-		t.Errorf("promoted after %v, before a one-second lease grant expired: %v", since, w.GetOperation())
-	}
-}
-
-// downgradeAgent simulates an agent of release 0.1, which supports neither leases nor lease grants.
-func (f *fixture) downgradeAgent(alias string) {
-	f.t.Helper()
-	f.Do(alias, func(s *orchtest.Server) { s.Record.Leases = nil })
-	must(f.t, f.topo.UpdateTablet(f.t.Context(), alias, func(rec *topov1.Tablet) error {
-		rec.Leases = nil
-		return nil
-	}))
-}
-
-// TestEmergencySilentOlderPrimary checks that replacing a silent primary without lease support
-// requires force.
-func TestEmergencySilentOlderPrimary(t *testing.T) {
-	f := newFixture(t, false)
-	f.downgradeAgent(a)
-	f.Do(a, (*orchtest.Server).Mute)
-	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
-		s.Timeout = durationpb.New(4 * time.Second)
-	})
-	if err == nil {
-		t.Fatal("promoted a replica while the old primary may still be writable")
-	}
-	if rec := f.record(); rec.GetTerm() != 1 {
-		t.Errorf("the record was changed: %v", rec)
-	}
-	_, err = f.perform(reparent.Emergency, force)
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-}
-
-// TestEmergencyReceiverOfOlderReplica covers a replica whose receiver cannot be stopped. A silent
-// primary may still count it as a voter, unless the replica's agent supports lease grants.
-func TestEmergencyReceiverOfOlderReplica(t *testing.T) {
-	for _, older := range []bool{false, true} {
-		f := newFixture(t, false)
+	synctest.Test(t, func(t *testing.T) {
+		f := newIdleFixture(t, false)
+		f.deps.RepointTimeout = 0 // use the production default
+		f.startRunner(t)
 		f.readOnlyTablet(c)
-		if older {
-			f.downgradeAgent(c)
+		f.Do(c, func(s *orchtest.Server) { s.Hang("StopReceiver", true); s.Hang("SetSource", true) })
+		f.Do(a, (*orchtest.Server).Kill)
+		began := time.Now()
+		_, err := f.perform(reparent.Emergency, nil)
+		must(t, err)
+		f.wantPrimary(b, 2, a, c)
+		if took := time.Since(began); took > 8*time.Second {
+			t.Errorf("took %v because of a slow tablet", took)
 		}
-		f.Do(c, func(s *orchtest.Server) {
-			s.Fail("StopReceiver", connect.NewError(connect.CodeUnavailable, errors.New("its server is busy")))
-		})
-		f.Do(a, (*orchtest.Server).Mute)
-		_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
-			s.Timeout = durationpb.New(6 * time.Second)
-		})
-		if (err != nil) != older {
-			t.Errorf("an older agent %v: %v", older, err)
-		}
-	}
-}
-
-// TestEmergencySilentAgent covers a paused agent, which has lost its lease but has not fenced its
-// server. The server's handshake reveals this.
-func TestEmergencySilentAgent(t *testing.T) {
-	f := newIdleFixture(t, false)
-	f.deps.SendsHandshake = func(context.Context, string) bool { return true }
-	policy := topov1.Durability_DURABILITY_NONE
-	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
-		k.Durability = &policy
-		return nil
-	}))
-	f.startRunner(t)
-	f.Do(a, (*orchtest.Server).Mute)
-	w, err := f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if !f.Inspect(a).ReadOnly || !noted(w, a, "has fenced its server") {
-		t.Errorf("the old primary is %+v: %v", f.Inspect(a), w.GetOperation())
-	}
-}
-
-// TestEmergencyLateHandshake checks that a server that misses the first probe but returns before
-// the lease expires is also fenced.
-func TestEmergencyLateHandshake(t *testing.T) {
-	f := newIdleFixture(t, false)
-	var probes atomic.Int32
-	f.deps.SendsHandshake = func(context.Context, string) bool { return probes.Add(1) > 1 }
-	f.deps.Fence = nil
-	policy := topov1.Durability_DURABILITY_NONE
-	must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
-		k.Durability = &policy
-		return nil
-	}))
-	f.startRunner(t)
-	end := f.holdLease(a, 1)
-	f.Do(a, (*orchtest.Server).Mute)
-	f.Do(b, failRPC("FenceServer"))
-	f.Do(c, failRPC("FenceServer"))
-	w, err := f.node.Begin(t.Context(), f.request(reparent.Emergency, nil))
-	must(t, err)
-	for range 3 {
-		f.Await(t, b, "FenceServer")
-	}
-	end()
-	for range 3 {
-		f.Await(t, b, "FenceServer")
-	}
-	f.Do(b, func(s *orchtest.Server) { s.Fail("FenceServer", nil) })
-	w, err = f.node.Journal().Follow(t.Context(), w.GetId(), func(*workflowv1.Workflow) bool { return false })
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if !noted(w, a, "has fenced its server") {
-		t.Errorf("promoted a replica without fencing the old primary: %v", w.GetOperation())
-	}
-}
-
-// TestSendsHandshake checks that only a server that sends data counts as alive.
-func TestSendsHandshake(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
-	defer l.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	if reparent.SendsHandshake(ctx, l.Addr().String()) {
-		t.Error("got true for a paused server")
-	}
-	go func() {
-		for {
-			c, err := l.Accept()
-			if err != nil {
-				return
-			}
-			_, _ = c.Write([]byte{10})
-			c.Close()
-		}
-	}()
-	ctx, cancel = context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
-	if !reparent.SendsHandshake(ctx, l.Addr().String()) {
-		t.Error("got false for a running server")
-	}
-	l.Close()
-	if reparent.SendsHandshake(ctx, l.Addr().String()) {
-		t.Error("got true for a closed port")
-	}
-}
-
-// TestEmergencyIsolatedPrimary checks that the lease of an unreachable agent that keeps renewing it
-// is revoked and cannot be reacquired.
-func TestEmergencyIsolatedPrimary(t *testing.T) {
-	f := newFixture(t, false)
-	const ttl = time.Second
-	id, err := f.acquire(a, 1, ttl)
-	must(t, err)
-	lost := make(chan time.Time, 1)
-	go func() {
-		tick := time.NewTicker(100 * time.Millisecond)
-		defer tick.Stop()
-		for range tick.C {
-			if _, err := f.topo.KeepAlive(context.Background(), id); err != nil {
-				lost <- time.Now()
-				return
-			}
-		}
-	}()
-	f.Do(a, (*orchtest.Server).Mute)
-	w, err := f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if !noted(w, a, "revoke its lease") {
-		t.Errorf("the revocation is not noted: %v", w.GetOperation())
-	}
-	if since := f.record().GetPrimarySince().AsTime().Sub(<-lost); since < ttl*8/10 {
-		// It was lost up to a tick earlier.
-		t.Errorf("promoted %v after revoking a lease that is valid for %v", since, ttl)
-	}
-}
-
-// TestEmergencyResumesAfterLeaseRevocation checks that a node waits out a lease that another node
-// revoked before it died. If the reparent fails, the lease can be acquired again.
-func TestEmergencyResumesAfterLeaseRevocation(t *testing.T) {
-	for _, ttl := range []time.Duration{2 * time.Second, time.Minute} {
-		t.Run(ttl.String(), func(t *testing.T) {
-			f := newFixture(t, false)
-			_, err := f.acquire(a, 1, ttl)
-			must(t, err)
-			f.Do(a, (*orchtest.Server).Mute)
-			blockLease, err := f.topo.Grant(t.Context(), time.Minute)
-			must(t, err)
-			must(t, f.topo.RevokePrimaryLease(context.WithoutCancel(t.Context()), "shop", "0", 1, blockLease))
-			if _, err = f.acquire(a, 1, ttl); !errors.Is(err, topo.ErrLeaseRevoked) {
-				t.Errorf("want the revoked lease to be blocked, got %v", err)
-			}
-			began := time.Now()
-			_, err = f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
-				s.Timeout = durationpb.New(3 * time.Second)
-			})
-			if ttl == time.Minute {
-				if err == nil {
-					t.Error("promoted a replica while the revoked lease was still valid")
-				}
-				_, err = f.acquire(a, 1, ttl)
-				must(t, err)
-				return
-			}
-			must(t, err)
-			f.wantPrimary(b, 2, a)
-			if since := f.record().GetPrimarySince().AsTime().Sub(began); since < ttl {
-				t.Errorf("promoted after %v, but the lease was valid for %v", since, ttl)
-			}
-		})
-	}
-}
-
-// TestEmergencyTimesOutWhileLeaseHeld checks that no replica is promoted without force while an
-// unreachable primary holds its lease.
-func TestEmergencyTimesOutWhileLeaseHeld(t *testing.T) {
-	f := newFixture(t, false)
-	f.holdLease(a, 1)
-	f.Do(a, func(s *orchtest.Server) { s.Hang("Demote", true); s.Hang("GetFullStatus", true) })
-	_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
-		s.Timeout = durationpb.New(2 * time.Second)
 	})
-	if err == nil {
-		t.Fatal("want an error")
-	}
-	f.wantPrimary(a, 1, a) // its server was fenced remotely
-	w, err := f.perform(reparent.Emergency, force)
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if !noted(w, b, "may not be over") {
-		t.Errorf("force is not noted: %v", w.GetOperation())
-	}
-}
-
-// TestEmergencyFencesRemotely checks that a server whose agent is dead is fenced remotely, however
-// long ago its lease expired.
-func TestEmergencyFencesRemotely(t *testing.T) {
-	f := newFixture(t, false)
-	f.Do(a, (*orchtest.Server).Close)
-	f.Do(b, failRPC("FenceServer"))
-	w, err := f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if !f.Inspect(a).ReadOnly || !noted(w, a, "the agent of "+c+" has fenced its server") {
-		t.Errorf("the old primary is %+v: %v", f.Inspect(a), w.GetOperation())
-	}
-}
-
-// TestEmergencyPartialRemoteFence covers remote fencing that disconnects the clients but cannot set
-// read_only. It suffices if clients cannot reconnect or no commit can be acknowledged.
-func TestEmergencyPartialRemoteFence(t *testing.T) {
-	for name, test := range map[string]struct {
-		durability topov1.Durability
-		flavor     string
-		fenced     bool
-	}{
-		"MySQL rejects new clients":    {durability: topov1.Durability_DURABILITY_NONE, flavor: "mysql", fenced: true},
-		"MariaDB takes writes again":   {durability: topov1.Durability_DURABILITY_NONE, flavor: "mariadb"},
-		"commits get no semi-sync ACK": {flavor: "mariadb", fenced: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := newIdleFixture(t, false)
-			must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
-				k.Durability = &test.durability
-				return nil
-			}))
-			must(t, f.topo.UpdateTablet(t.Context(), a, func(rec *topov1.Tablet) error {
-				rec.Flavor = &test.flavor
-				return nil
-			}))
-			f.startRunner(t)
-			f.Do(a, func(s *orchtest.Server) { s.BlockFencing(true); s.Close() })
-			limit := 20 * time.Second
-			if !test.fenced {
-				limit = 2 * time.Second // expected to time out
-			}
-			w, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Timeout = durationpb.New(limit) })
-			if (err == nil) != test.fenced || noted(w, a, "has fenced its server") != test.fenced {
-				t.Errorf("error %v: %v", err, w.GetOperation())
-			}
-		})
-	}
-}
-
-// TestEmergencyRollbackUnfences checks that a rollback unfences a previously writable semi-sync
-// primary whose agent is dead.
-func TestEmergencyRollbackUnfences(t *testing.T) {
-	for name, test := range map[string]struct {
-		durability     topov1.Durability
-		readOnly, want bool
-		note           string
-		// broken is the error detail that a failed FenceServer call returns.
-		broken *tabletv1.FenceServerResponse
-	}{
-		"was writable": {want: true, note: "has unfenced the server"},
-		"fencing failed partway": {
-			readOnly: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(true)}, want: true,
-			note: "has unfenced the server",
-		},
-		"fencing failed, was read-only": {
-			readOnly: true, broken: &tabletv1.FenceServerResponse{WasOpen: proto.Bool(false)},
-		},
-		"was already read-only": {readOnly: true},
-		"semi-sync disabled": {
-			durability: topov1.Durability_DURABILITY_NONE, note: "stays fenced until its agent is restarted",
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := newIdleFixture(t, false)
-			f.deps.Unfence = func(_ context.Context, tablet *topov1.Tablet, since time.Duration) error {
-				if tablet.GetAlias() != a || since <= 0 || since > time.Minute {
-					t.Errorf("unexpected Unfence of %s, fenced %v ago", tablet.GetAlias(), since)
-				}
-				f.Do(a, (*orchtest.Server).MakeWritable)
-				return nil
-			}
-			must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
-				k.Durability = &test.durability
-				return nil
-			}))
-			f.startRunner(t)
-			f.holdLease(a, 1) // never released
-			f.Do(a, (*orchtest.Server).Close)
-			if test.readOnly {
-				f.Do(a, (*orchtest.Server).MakeReadOnly)
-			}
-			if test.broken != nil {
-				detail, err := connect.NewErrorDetail(test.broken)
-				must(t, err)
-				boom := connect.NewError(connect.CodeUnavailable, errors.New("boom"))
-				boom.AddDetail(detail)
-				for _, by := range []string{b, c} {
-					f.Do(by, func(s *orchtest.Server) { s.Fail("FenceServer", boom) })
-				}
-			}
-			w, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
-				s.Timeout = durationpb.New(2 * time.Second)
-			})
-			if err == nil {
-				t.Fatal("it succeeded while the lease was held")
-			}
-			if writable := !f.Inspect(a).ReadOnly; writable != test.want || test.note != "" && !noted(w, a, test.note) {
-				t.Errorf("writable %v: %v", writable, w.GetOperation())
-			}
-		})
-	}
 }
 
 // TestEmergencyPrimaryComesBack has the old primary's agent reacquire its lease just before the
 // record swap. The swap must fail and succeed only after a new check.
 func TestEmergencyPrimaryComesBack(t *testing.T) {
-	f := newFixture(t, false)
-	f.holdLease(a, 1)
-	f.Do(a, killProcesses)
-	f.store.onRecord = func(write func() (int64, error)) (int64, error) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
 		f.holdLease(a, 1)
-		rev, err := write()
-		if !errors.Is(err, topo.ErrConflict) {
-			t.Errorf("the record was changed although the lease had been taken: %v", err)
+		f.Do(a, killProcesses)
+		f.store.onRecord = func(write func() (int64, error)) (int64, error) {
+			f.holdLease(a, 1)
+			rev, err := write()
+			if !errors.Is(err, topo.ErrConflict) {
+				t.Errorf("the record was changed although the lease had been taken: %v", err)
+			}
+			return rev, err
 		}
-		return rev, err
-	}
-	w, err := f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if got := w.GetOperation().GetSteps()[3]; got.GetAttempts() != 2 {
-		t.Errorf("the record was written in %d attempts", got.GetAttempts())
-	}
+		w, err := f.perform(reparent.Emergency, nil)
+		must(t, err)
+		f.wantPrimary(b, 2, a)
+		if got := w.GetOperation().GetSteps()[3]; got.GetAttempts() != 2 {
+			t.Errorf("the record was written in %d attempts", got.GetAttempts())
+		}
+	})
 }
 
 // TestEmergencyCatchesUp checks that the candidate catches up from a more advanced non-promotable
 // replica.
 func TestEmergencyCatchesUp(t *testing.T) {
-	f := newFixture(t, false)
-	f.readOnlyTablet(c)
-	f.Do(b, (*orchtest.Server).StopReceiving)
-	f.Do(a, (*orchtest.Server).Write)
-	want := f.Inspect(a).Applied
-	f.Do(a, (*orchtest.Server).Kill)
-	w, err := f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if got := f.Inspect(b).Applied; !strings.Contains(got, want) {
-		t.Errorf("the new primary has %s, and %s had %s", got, c, want)
-	}
-	if !slices.Contains(steps(w), "catch up "+b) {
-		t.Errorf("steps %q", steps(w))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.readOnlyTablet(c)
+		f.Do(b, (*orchtest.Server).StopReceiving)
+		f.Do(a, (*orchtest.Server).Write)
+		want := f.Inspect(a).Applied
+		f.Do(a, (*orchtest.Server).Kill)
+		w, err := f.perform(reparent.Emergency, nil)
+		must(t, err)
+		f.wantPrimary(b, 2, a)
+		if got := f.Inspect(b).Applied; !strings.Contains(got, want) {
+			t.Errorf("the new primary has %s, and %s had %s", got, c, want)
+		}
+		if !slices.Contains(steps(w), "catch up "+b) {
+			t.Errorf("steps %q", steps(w))
+		}
+	})
 }
 
 func TestEmergencyDryRun(t *testing.T) {
-	f := newFixture(t, false)
-	f.Do(a, (*orchtest.Server).Kill)
-	list, err := f.node.DryRun(t.Context(), f.request(reparent.Emergency, nil))
-	must(t, err)
-	did := steps(&workflowv1.Workflow{Operation: &workflowv1.Operation{Steps: list}})
-	for _, want := range []string{"revoke " + a, "revoke " + b, "revoke " + c, "swap record shop/0", "establish " + b} {
-		if !slices.Contains(did, want) {
-			t.Errorf("%q is missing in %q", want, did)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.Do(a, (*orchtest.Server).Kill)
+		list, err := f.node.DryRun(t.Context(), f.request(reparent.Emergency, nil))
+		must(t, err)
+		did := steps(&workflowv1.Workflow{Operation: &workflowv1.Operation{Steps: list}})
+		for _, want := range []string{
+			"revoke " + a, "revoke " + b, "revoke " + c, "swap record shop/0", "establish " + b,
+		} {
+			if !slices.Contains(did, want) {
+				t.Errorf("%q is missing in %q", want, did)
+			}
 		}
-	}
-	for _, s := range []string{a, b, c} {
-		if calls := f.Inspect(s).Calls; len(calls) != 1 || calls[0] != "GetFullStatus" {
-			t.Errorf("a dry run called %v of %s", calls, s)
+		for _, s := range []string{a, b, c} {
+			if calls := f.Inspect(s).Calls; len(calls) != 1 || calls[0] != "GetFullStatus" {
+				t.Errorf("a dry run called %v of %s", calls, s)
+			}
 		}
-	}
+	})
 }
 
 func TestEmergencyRefusedByTheRecords(t *testing.T) {
-	f := newFixture(t, false)
-	_, err := f.perform(reparent.Emergency, to(a))
-	wantCode(t, err, errcode.RefusedByState)
-	fresh := newFixture(t, true)
-	_, err = fresh.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Term = proto.Uint64(0) })
-	wantCode(t, err, errcode.RefusedByState)
-	for _, s := range []string{a, b, c} {
-		if calls := f.Inspect(s).Calls; len(calls) != 0 {
-			t.Errorf("it called %v of %s", calls, s)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		_, err := f.perform(reparent.Emergency, to(a))
+		wantCode(t, err, errcode.RefusedByState)
+		fresh := newFixture(t, true)
+		_, err = fresh.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) { s.Term = proto.Uint64(0) })
+		wantCode(t, err, errcode.RefusedByState)
+		for _, s := range []string{a, b, c} {
+			if calls := f.Inspect(s).Calls; len(calls) != 0 {
+				t.Errorf("it called %v of %s", calls, s)
+			}
 		}
-	}
+	})
 }
 
 // TestEmergencyAppliesRelayLogFirst checks that the candidate gets a bounded time to apply its
 // relay log before the record swap.
 func TestEmergencyAppliesRelayLogFirst(t *testing.T) {
-	f := newFixture(t, false)
-	f.Do(c, (*orchtest.Server).StopReceiving)
-	f.Do(b, (*orchtest.Server).StopApplying)
-	f.Do(a, (*orchtest.Server).Write)
-	f.Do(a, (*orchtest.Server).Kill)
-	w, err := f.perform(reparent.Emergency, nil)
-	must(t, err)
-	f.wantPrimary(b, 2, a)
-	if !noted(w, b, "apply the relay log") || !noted(w, b, "far behind") {
-		t.Errorf("the reparent did not wait for the relay log: %v", w.GetOperation())
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.Do(c, (*orchtest.Server).StopReceiving)
+		f.Do(b, (*orchtest.Server).StopApplying)
+		f.Do(a, (*orchtest.Server).Write)
+		f.Do(a, (*orchtest.Server).Kill)
+		w, err := f.perform(reparent.Emergency, nil)
+		must(t, err)
+		f.wantPrimary(b, 2, a)
+		if !noted(w, b, "apply the relay log") || !noted(w, b, "far behind") {
+			t.Errorf("the reparent did not wait for the relay log: %v", w.GetOperation())
+		}
+	})
 }
 
 // TestEmergencyCandidateLosesRelayLog checks that a candidate is not promoted if it loses its relay
 // log during the reparent, as MariaDB does on restart.
 func TestEmergencyCandidateLosesRelayLog(t *testing.T) {
-	f := newFixture(t, false)
-	f.Do(c, (*orchtest.Server).StopReceiving)
-	f.Do(b, (*orchtest.Server).StopApplying)
-	f.Do(a, (*orchtest.Server).Write)
-	f.Do(a, (*orchtest.Server).Kill)
-	f.Do(b, (*orchtest.Server).LoseRelayLog)
-	_, err := f.perform(reparent.Emergency, nil)
-	if err == nil || !strings.Contains(err.Error(), "no longer has") {
-		t.Errorf("want an error for the lost relay log, got %v", err)
-	}
-	f.wantPrimary(a, 1, a, c)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, false)
+		f.Do(c, (*orchtest.Server).StopReceiving)
+		f.Do(b, (*orchtest.Server).StopApplying)
+		f.Do(a, (*orchtest.Server).Write)
+		f.Do(a, (*orchtest.Server).Kill)
+		f.Do(b, (*orchtest.Server).LoseRelayLog)
+		_, err := f.perform(reparent.Emergency, nil)
+		if err == nil || !strings.Contains(err.Error(), "no longer has") {
+			t.Errorf("want an error for the lost relay log, got %v", err)
+		}
+		f.wantPrimary(a, 1, a, c)
+	})
 }

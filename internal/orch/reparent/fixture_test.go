@@ -93,6 +93,7 @@ func newIdleFixture(t *testing.T, fresh bool) *fixture {
 			<-ctx.Done()
 			return false
 		},
+		SendsHandshake: func(context.Context, string) bool { return false },
 		RepointTimeout: time.Minute, // simulated agents do not repoint themselves
 	}
 	if !fresh {
@@ -131,6 +132,7 @@ func (f *fixture) request(kind string, change func(*orchv1.RecoverySpec)) run.Re
 	if change != nil {
 		change(spec)
 	}
+	<-time.After(time.Millisecond) // IDs derive from the time, so the virtual clock must advance
 	return run.Request{
 		ID: run.NewID("shop", "test", time.Now()), Kind: kind, Title: "a test", Spec: spec,
 		Claims: []string{"recovery shop/0"}, By: "test",

@@ -13,12 +13,16 @@ import (
 )
 
 // TestSweep crashes the control node at the failpoints of each kind of reparent, including during
-// rollback. The shard must end up fully reparented or unchanged. The short run tests every third
-// failpoint, and the long run all of them.
+// rollback. The shard must end up fully reparented or unchanged. The gate tests a sample of the
+// failpoints, the full tier every third one, and the long tier all of them.
 func TestSweep(t *testing.T) {
-	every := 3
+	testenv.Require(t, testenv.Gate)
+	opts := workflowtest.Options{Every: 20, Random: 3, Synctest: true}
+	if testenv.AtLeast(testenv.Full) {
+		opts.Every, opts.Random = 3, 20
+	}
 	if testenv.AtLeast(testenv.Long) {
-		every = 1
+		opts.Every = 1
 	}
 	for _, tt := range []struct {
 		name, kind string
@@ -38,7 +42,7 @@ func TestSweep(t *testing.T) {
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			workflowtest.Sweep(t, workflowtest.Options{Every: every, Random: 20},
+			workflowtest.Sweep(t, opts,
 				func(t *testing.T) workflowtest.Trial {
 					f := newIdleFixture(t, tt.fresh)
 					tt.setup(f)

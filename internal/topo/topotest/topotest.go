@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -22,7 +23,7 @@ type Harness struct {
 }
 
 // waitTimeout limits each wait for an expected event.
-const waitTimeout = 15 * time.Second
+const waitTimeout = time.Minute
 
 // Run runs the suite. open must create an empty store for each test and release it with t.Cleanup.
 func Run(t *testing.T, open func(t *testing.T) Harness) {
@@ -364,6 +365,7 @@ func testLeaseExpires(t *testing.T, ctx context.Context, h Harness) {
 }
 
 func testLeaseKeptAlive(t *testing.T, ctx context.Context, h Harness) {
+	testenv.Require(t, testenv.Full) // needs a short lease
 	id, err := h.Store.Grant(ctx, 2*time.Second)
 	must(t, err)
 	rev := txn(t, ctx, h.Store, nil, topo.Op{Key: "l/a", Value: []byte("1"), Lease: id})

@@ -462,7 +462,8 @@ func (d *driver) write(ctx context.Context, ev workflow.Event) error {
 // logOutcome logs the outcome of a step.
 func (d *driver) logOutcome(ctx context.Context, step Step, out workflow.Outcome) {
 	attrs := []slog.Attr{
-		slog.String("step", step.Name), slog.Bool("back", out.Run.Rollback), slog.Int("attempt", int(out.Run.Attempt)),
+		slog.String("step", step.Name), slog.Bool("rollback", out.Run.Rollback),
+		slog.Int("attempt", int(out.Run.Attempt)),
 		slog.Duration("took", out.Took),
 	}
 	if out.Err == "" {

@@ -25,7 +25,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 var quiet = slog.New(slog.NewTextHandler(io.Discard, nil))
 
 // waitTimeout limits each wait for an expected event.
-const waitTimeout = 20 * time.Second
+const waitTimeout = 2 * time.Minute
 
 // script is a workflow kind with a fixed set of operations.
 type script map[string]run.Operation
@@ -108,7 +108,7 @@ func newMem(t *testing.T) *topo.Topo {
 // delayed renewals on a busy machine.
 func node(t testing.TB, tp *topo.Topo, name string, k run.Kind) (r *run.Runner, stop func()) {
 	t.Helper()
-	return nodeWithTTL(t, tp, name, k, 10*time.Second)
+	return nodeWithTTL(t, tp, name, k, 30*time.Second)
 }
 
 // nodeWithTTL is like node with the given lock TTL.

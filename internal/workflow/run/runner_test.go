@@ -330,7 +330,7 @@ type outageStore struct {
 
 func (a outageStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
 	if time.Now().Before(a.until) {
-		return 0, errLocksLost
+		return 0, errConnectionLost
 	}
 	return a.Store.Txn(ctx, cmps, ops)
 }

@@ -13,6 +13,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
@@ -51,7 +52,7 @@ func suite(t *testing.T, sweep workflowtest.Options, open func(t *testing.T) top
 }
 
 func TestMem(t *testing.T) {
-	suite(t, workflowtest.Options{}, func(t *testing.T) topo.Store {
+	suite(t, workflowtest.Options{Synctest: true}, func(t *testing.T) topo.Store {
 		store := mem.New()
 		t.Cleanup(func() { store.Close() })
 		return store
@@ -59,6 +60,7 @@ func TestMem(t *testing.T) {
 }
 
 func TestEtcd(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
 	cfg := embed.DefaultConfig()
 	cfg.DataDir = filepath.Join(t.TempDir(), "topo")
 	cfg.ClientPort, cfg.PeerPort = servers.FreePort(t), servers.FreePort(t)
@@ -122,7 +124,7 @@ func testClaimsExclude(t *testing.T, store topo.Store) {
 	}
 	_, err = r.Begin(t.Context(), run.Request{ID: "shop.other", Kind: "script", Claims: []string{"shard shop/80-"}})
 	if !errcode.Has(err, errcode.WorkflowConflict) ||
-		err.Error() != "PLR2004: shard shop/80- belongs to workflow shop.w, which is not over: create workflow "+
+		err.Error() != "PLR2004: shard shop/80- belongs to workflow shop.w, which has not finished: create workflow "+
 			"shop.other: shard shop/80- is claimed by workflow shop.w" {
 		t.Errorf("conflicting claim: %v", err)
 	}
@@ -282,7 +284,7 @@ type lossyStore struct {
 	n atomic.Int64
 }
 
-var errLocksLost = errors.New("the connection was lost")
+var errConnectionLost = errors.New("the connection was lost")
 
 func (f *lossyStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
 	if len(cmps) < 2 {
@@ -290,12 +292,12 @@ func (f *lossyStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (i
 	}
 	switch f.n.Add(1) % 3 {
 	case 1:
-		return 0, errLocksLost
+		return 0, errConnectionLost
 	case 2:
 		if _, err := f.Store.Txn(ctx, cmps, ops); err != nil {
 			return 0, err
 		}
-		return 0, errLocksLost
+		return 0, errConnectionLost
 	}
 	return f.Store.Txn(ctx, cmps, ops)
 }

@@ -112,6 +112,9 @@ func (p *trialRun) point(ctx context.Context, n int, dead chan struct{}, point r
 	}
 	p.passed++
 	crash := n <= len(p.scenario.crashAt) && p.scenario.crashAt[n-1] == p.passed
+	if crash {
+		p.out.crashes++
+	}
 	disturb := n == 1 && p.scenario.disturbAt == p.passed
 	p.mu.Unlock()
 	if disturb {

@@ -12,14 +12,13 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"math/rand/v2"
-	"os"
-	"strconv"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -52,8 +51,8 @@ type Disturbance struct {
 
 // Options limit a sweep whose trials are expensive.
 type Options struct {
-	// Every tests only every nth point, starting at a random offset. Zero tests all points. Set
-	// PELORUS_SEED to repeat a run.
+	// Every tests only every nth point, starting at a random offset. Each scenario is tested with
+	// at least one crash, even if it has fewer than n points. Zero tests all points.
 	Every int
 	// Random is the number of trials that combine random crashes with a step failure or a cancel.
 	// The default is 50.
@@ -61,15 +60,20 @@ type Options struct {
 	// Disturbed is the number of trials with a disturbance at a random point. Zero injects every
 	// disturbance at every step boundary.
 	Disturbed int
-	// Timeout limits one trial. The default is 30s.
+	// Timeout limits one trial. The default is two minutes.
 	Timeout time.Duration
+	// Synctest runs each trial on the virtual clock of testing/synctest. The trial must not use
+	// sockets or other processes.
+	Synctest bool
 }
 
 const (
-	defaultTimeout = 30 * time.Second
+	defaultTimeout = 2 * time.Minute
 	// pollInterval is how often a node polls for the workflow of a crashed node.
 	pollInterval  = 5 * time.Millisecond
 	defaultRandom = 50
+	// lockTTL is long enough that a busy machine does not cause a takeover.
+	lockTTL = 30 * time.Second
 	// maxCrashes limits the crashes in a random trial. One further node must then finish the
 	// workflow.
 	maxCrashes = 3
@@ -82,20 +86,19 @@ func Sweep(t *testing.T, opts Options, open func(t *testing.T) Trial) {
 	if s.opts.Every == 0 {
 		s.opts.Every = 1
 	}
-	if s.opts.Every > 1 {
-		s.offset = randomOffset(t, s.opts.Every)
-	}
 	if s.opts.Random == 0 {
 		s.opts.Random = defaultRandom
 	}
 	if s.opts.Timeout == 0 {
 		s.opts.Timeout = defaultTimeout
 	}
-	t.Run("dry run", s.dryRun)
 	var baseline outcome
 	t.Run("baseline", func(t *testing.T) { baseline = s.baseline(t) })
 	if baseline.record == nil {
-		return
+		t.Fatal(`the sweep needs the result of its "baseline" subtest, which failed or did not run`)
+	}
+	if baseline.hasDryRun {
+		t.Run("dry run", func(t *testing.T) { s.withTrial(t, s.dryRun) })
 	}
 	t.Run("crash", func(t *testing.T) { s.crashAtEachPoint(t, scenario{}, baseline, baseline) })
 	irreversible := false
@@ -106,31 +109,14 @@ func Sweep(t *testing.T, opts Options, open func(t *testing.T) Trial) {
 		t.Run("canceled at "+name, func(t *testing.T) { s.cancelAtStep(t, name, baseline) })
 	}
 	t.Run("random", func(t *testing.T) { s.random(t, baseline) })
-	t.Run("disturbed", func(t *testing.T) { s.disturbed(t, baseline) })
-}
-
-// randomOffset returns how many of the first n points to skip.
-func randomOffset(t *testing.T, n int) int { return newRand(t).IntN(n) }
-
-// newRand returns a generator seeded from PELORUS_SEED or the clock, and logs the seed.
-func newRand(t *testing.T) *rand.Rand {
-	t.Helper()
-	seed := uint64(time.Now().UnixNano())
-	if text := os.Getenv("PELORUS_SEED"); text != "" {
-		var err error
-		if seed, err = strconv.ParseUint(text, 10, 64); err != nil {
-			t.Fatal(err)
-		}
+	if len(baseline.disturbances) > 0 {
+		t.Run("disturbed", func(t *testing.T) { s.disturbed(t, baseline) })
 	}
-	t.Logf("PELORUS_SEED=%d", seed)
-	return rand.New(rand.NewPCG(seed, 0))
 }
 
 type sweep struct {
 	opts Options
-	// offset is the number of points skipped before the first tested one.
-	offset int
-	open   func(t *testing.T) Trial
+	open func(t *testing.T) Trial
 	// operation is the name of the operation under test.
 	operation string
 }
@@ -157,7 +143,9 @@ type outcome struct {
 	before, after string
 	afterCancel   string
 	cancelErr     error
+	crashes       int // nodes that crashed
 	disturbances  []Disturbance
+	hasDryRun     bool
 }
 
 // endState returns the part of the result that crashes must not affect.
@@ -166,11 +154,7 @@ func (o outcome) endState() string {
 		o.record.GetOperation().GetBack(), o.after)
 }
 
-func (s *sweep) dryRun(t *testing.T) {
-	trial := s.open(t)
-	if trial.DryRun == nil {
-		return
-	}
+func (s *sweep) dryRun(t *testing.T, trial Trial) {
 	r := s.runner(t, trial, trial.Kind(), "dry", nil)
 	before := trial.State(t)
 	ctx, cancel := context.WithTimeout(t.Context(), s.opts.Timeout)
@@ -197,13 +181,30 @@ func (s *sweep) baseline(t *testing.T) outcome {
 // The baseline result is also accepted: if a node crashes before recording a step's failure, its
 // successor may find the step done.
 func (s *sweep) crashAtEachPoint(t *testing.T, w scenario, reference, baseline outcome) {
-	for at := 1 + s.offset; at <= len(reference.points); at += s.opts.Every {
+	if len(reference.points) == 0 {
+		t.Fatalf("%+v: the operation passed no failpoint", w)
+	}
+	crashAt := func(at int) int {
 		w.crashAt = []int{at}
 		out := s.try(t, w)
 		if out.endState() != reference.endState() && out.endState() != baseline.endState() {
 			t.Errorf("crash at %s: ended %s\nin   %s\nbut without the crash %s\nin   %s",
 				formatPoint(reference.points[at-1]), out.record, out.after, reference.record, reference.after)
 		}
+		return out.crashes
+	}
+	offset := testenv.Rand(t).IntN(min(s.opts.Every, len(reference.points)))
+	crashes := 0
+	for at := 1 + offset; at <= len(reference.points); at += s.opts.Every {
+		crashes += crashAt(at)
+	}
+	if crashes == 0 {
+		// Retries vary the number of points, so a trial can finish before the chosen point. Every
+		// trial reaches the first point.
+		crashes = crashAt(1)
+	}
+	if crashes == 0 {
+		t.Errorf("%+v: no trial crashed a node", w)
 	}
 }
 
@@ -242,11 +243,11 @@ func (s *sweep) done(out outcome) bool {
 	return op.GetName() == s.operation && op.GetEndedAt() != nil && !op.GetBack()
 }
 
-// random combines several faults per trial. Each trial uses its index as the seed.
+// random combines several faults per trial.
 func (s *sweep) random(t *testing.T, baseline outcome) {
 	steps := baseline.record.GetOperation().GetSteps()
-	for seed := range s.opts.Random {
-		rnd := rand.New(rand.NewPCG(uint64(seed), 0))
+	for i := range s.opts.Random {
+		rnd := testenv.Rand(t, i)
 		w := scenario{permanent: rnd.IntN(4) > 0, after: rnd.IntN(2) == 0}
 		for range 1 + rnd.IntN(maxCrashes) {
 			w.crashAt = append(w.crashAt, 1+rnd.IntN(len(baseline.points)))
@@ -257,18 +258,15 @@ func (s *sweep) random(t *testing.T, baseline outcome) {
 		if rnd.IntN(3) == 0 {
 			w.cancelAt = steps[rnd.IntN(len(steps))].GetName()
 		}
-		s.wantAllOrNothing(t, fmt.Sprintf("seed %d, %+v", seed, w), s.try(t, w), baseline)
+		s.wantAllOrNothing(t, fmt.Sprintf("trial %d, %+v", i, w), s.try(t, w), baseline)
 	}
 }
 
 // disturbed injects the trial's disturbances at points of the operation.
 func (s *sweep) disturbed(t *testing.T, baseline outcome) {
 	kinds := len(baseline.disturbances)
-	if kinds == 0 {
-		return
-	}
 	var scenarios []scenario
-	rnd := newRand(t)
+	rnd := testenv.Rand(t)
 	first := rnd.IntN(kinds)
 	for i := range s.opts.Disturbed {
 		scenarios = append(scenarios, scenario{
@@ -321,9 +319,20 @@ func (s *sweep) wantAllOrNothing(t *testing.T, what string, out, baseline outcom
 }
 
 // try runs one scenario in a fresh environment.
-func (s *sweep) try(t *testing.T, w scenario) outcome {
+func (s *sweep) try(t *testing.T, w scenario) (out outcome) {
 	t.Helper()
-	return s.tryIn(t, s.open(t), w)
+	s.withTrial(t, func(t *testing.T, trial Trial) { out = s.tryIn(t, trial, w) })
+	return out
+}
+
+// withTrial calls f with a fresh trial.
+func (s *sweep) withTrial(t *testing.T, f func(*testing.T, Trial)) {
+	t.Helper()
+	if s.opts.Synctest {
+		synctest.Test(t, func(t *testing.T) { f(t, s.open(t)) })
+		return
+	}
+	f(t, s.open(t))
 }
 
 func (s *sweep) tryIn(t *testing.T, trial Trial, w scenario) outcome {
@@ -332,7 +341,10 @@ func (s *sweep) tryIn(t *testing.T, trial Trial, w scenario) outcome {
 	defer cancel()
 	p := &trialRun{
 		t: t, sweep: s, trial: trial, scenario: w,
-		out: outcome{before: trial.State(t), afterCancel: trial.AfterCancel, disturbances: trial.Disturb},
+		out: outcome{
+			before: trial.State(t), afterCancel: trial.AfterCancel, disturbances: trial.Disturb,
+			hasDryRun: trial.DryRun != nil,
+		},
 	}
 	for n := 1; p.out.record == nil; n++ {
 		if n > len(w.crashAt)+1 {
@@ -348,7 +360,7 @@ func (s *sweep) runner(t *testing.T, trial Trial, kind run.Kind, name string, fa
 	t.Helper()
 	r, err := run.New(run.Config{
 		Topo: trial.Topo, Owner: name, Kinds: []run.Kind{kind}, PollInterval: pollInterval, Failpoint: failpoint,
-		Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
+		LockTTL: lockTTL, Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -7,8 +7,10 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"math"
 	"os"
 	"os/exec"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -275,10 +277,25 @@ func create(t *testing.T, tp *topo.Topo, cluster *fakeCluster, req run.Request) 
 func TestSweep(t *testing.T) {
 	for _, operation := range []string{"create", "switch", run.CancelOperation} {
 		t.Run(operation, func(t *testing.T) {
-			workflowtest.Sweep(t, workflowtest.Options{}, func(t *testing.T) workflowtest.Trial {
+			workflowtest.Sweep(t, workflowtest.Options{Synctest: true}, func(t *testing.T) workflowtest.Trial {
 				return trial(t, operation, "")
 			})
 		})
+	}
+}
+
+// A scenario that has fewer points than Options.Every must still be tested with a crash.
+func TestSparseSweepTriesEveryScenario(t *testing.T) {
+	trials := map[string]int{}
+	workflowtest.Sweep(t, workflowtest.Options{Every: math.MaxInt32, Random: 1}, func(t *testing.T) workflowtest.Trial {
+		trials[path.Base(t.Name())]++
+		return trial(t, "switch", "")
+	})
+	// Each "fails at" subtest begins with two trials that have no crash.
+	for name, want := range map[string]int{"crash": 1, "fails_at_fence": 3, "fails_at_swap": 3, "fails_at_open": 3} {
+		if trials[name] < want {
+			t.Errorf("%s ran %d trials, want at least %d", name, trials[name], want)
+		}
 	}
 }
 
@@ -295,7 +312,7 @@ func TestSweepFindsFaults(t *testing.T) {
 	for bug, operation := range bugs {
 		t.Run(bug, func(t *testing.T) {
 			if os.Getenv(plantedBug) == bug {
-				workflowtest.Sweep(t, workflowtest.Options{}, func(t *testing.T) workflowtest.Trial {
+				workflowtest.Sweep(t, workflowtest.Options{Synctest: true}, func(t *testing.T) workflowtest.Trial {
 					return trial(t, operation, bug)
 				})
 				return

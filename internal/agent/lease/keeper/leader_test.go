@@ -21,6 +21,7 @@ import (
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
@@ -169,6 +170,7 @@ func (r renewals) waitSince(ctx context.Context, t *testing.T, moment time.Time)
 // TestLeaseSurvivesEtcdLeaderChange moves the etcd leader several times and then kills it. The
 // primary must keep the same lease throughout, and its server must not be fenced.
 func TestLeaseSurvivesEtcdLeaderChange(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	members := startMembers(t, 3)
 	var endpoints []string
 	for _, m := range members {
