@@ -18,13 +18,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func (a *opsCommands) changesCommand() *cobra.Command {
+func (a *app) changesCommand() *cobra.Command {
 	var tables []string
 	var cursor, keys string
 	cmd := &cobra.Command{
 		Use: "changes KEYSPACE", Short: "Stream a keyspace's row changes as JSON (change data capture)",
 		Example: "  pelorus changes commerce --table orders --table customer:id,email",
-		GroupID: GroupCluster, Args: ExactArgs("KEYSPACE"),
+		GroupID: groupCluster, Args: exactArgs("KEYSPACE"),
 		Long: "Stream a keyspace's committed row changes, one JSON object per line.\n\nThe feed runs until it is " +
 			"interrupted and continues across failovers and reshards.\n\nCursor lines appear between transactions. " +
 			"To resume, pass the last cursor you\nprocessed to --cursor. Changes printed after that cursor are " +
@@ -40,8 +40,8 @@ func (a *opsCommands) changesCommand() *cobra.Command {
 					Name: &name, Columns: strings.FieldsFunc(columns, func(r rune) bool { return r == ',' }),
 				})
 			}
-			a.Authorize(req.Header())
-			stream, err := a.Control().Reshards.WatchChanges(cmd.Context(), req)
+			a.authorize(req.Header())
+			stream, err := a.control().Reshards.WatchChanges(cmd.Context(), req)
 			for err == nil && stream.Receive() {
 				err = printChanges(a.Out, stream.Msg())
 			}

@@ -28,6 +28,14 @@ func run(t *testing.T, in string, args ...string) (code int, out, errOut string)
 	return code, o.String(), e.String()
 }
 
+// runAgainst runs a command against a control node and returns its exit code and output.
+func runAgainst(ctx context.Context, t *testing.T, control string, args ...string) (code int, out, errOut string) {
+	t.Helper()
+	var o, e bytes.Buffer
+	code = Run(ctx, append([]string{"--control", control}, args...), nil, &o, &e)
+	return code, o.String(), e.String()
+}
+
 func TestUsageErrors(t *testing.T) {
 	for _, args := range [][]string{
 		{"nonsense"}, {"keyspace", "nonsense"}, {"keyspace", "show"}, {"status", "extra"}, {"up", "--nonsense"},
@@ -42,8 +50,8 @@ func TestUsageErrors(t *testing.T) {
 		{"topo", "--client-port", "0"}, {"vindex", "map", "--file", "/does/not/exist"},
 	} {
 		code, out, errOut := run(t, "", args...)
-		if code != ExitUsage || out != "" {
-			t.Errorf("%v: exit code %d, output %q, want %d and none", args, code, out, ExitUsage)
+		if code != exitUsage || out != "" {
+			t.Errorf("%v: exit code %d, output %q, want %d and none", args, code, out, exitUsage)
 		}
 		if !strings.HasPrefix(errOut, "pelorus: ") {
 			t.Errorf("%v: unexpected error output %q", args, errOut)
@@ -66,7 +74,7 @@ func TestEveryCommandHasHelp(t *testing.T) {
 			walk(s)
 		}
 	}
-	walk((&App{new(Console)}).root())
+	walk(newRoot())
 	if n < 50 {
 		t.Errorf("only %d commands", n)
 	}
@@ -86,7 +94,7 @@ func TestReadCommandsSupportJSON(t *testing.T) {
 			walk(s)
 		}
 	}
-	walk((&App{new(Console)}).root())
+	walk(newRoot())
 }
 
 func TestEscapeKeyRanges(t *testing.T) {
@@ -161,25 +169,25 @@ func TestClient(t *testing.T) {
 	}
 
 	code, _, errOut = run(t, "", "--control", addr, "keyspace", "delete", "commerce")
-	if code != ExitRefused || errOut != "pelorus: keyspace commerce still has shards\n" {
+	if code != exitRefused || errOut != "pelorus: keyspace commerce still has shards\n" {
 		t.Errorf("exit code %d, %q", code, errOut)
 	}
 
 	srv.Close()
 	code, _, errOut = run(t, "", "--control", addr, "keyspace", "list")
-	if code != ExitFailed || !strings.Contains(errOut, "cannot reach the control node") {
+	if code != exitFailed || !strings.Contains(errOut, "cannot reach the control node") {
 		t.Errorf("without control: exit code %d, %q", code, errOut)
 	}
 }
 
 func TestFromEnvironment(t *testing.T) {
-	cmd := (&App{new(Console)}).topoCommand()
+	cmd := new(app).topoCommand()
 	env := map[string]string{"PELORUS_TOPO_CLIENT_PORT": "17001", "PELORUS_TOPO_DATA_DIR": "/from/env"}
 	if err := cmd.ParseFlags([]string{"--data-dir", "/from/flag"}); err != nil {
 		t.Fatal(err)
 	}
 	lookup := func(k string) (string, bool) { v, ok := env[k]; return v, ok }
-	if err := fromEnvironment(cmd.Flags(), "topo", lookup); err != nil {
+	if err := fromEnvironment(cmd, "topo", lookup); err != nil {
 		t.Fatal(err)
 	}
 	if port, _ := cmd.Flags().GetInt("client-port"); port != 17001 {
@@ -189,7 +197,7 @@ func TestFromEnvironment(t *testing.T) {
 		t.Errorf("a flag must win over the environment: %s", dir)
 	}
 	env["PELORUS_TOPO_PEER_PORT"] = "many"
-	if err := fromEnvironment(cmd.Flags(), "topo", lookup); ExitCode(err) != ExitUsage {
+	if err := fromEnvironment(cmd, "topo", lookup); exitCode(err) != exitUsage {
 		t.Errorf("a wrong value in the environment: %v", err)
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 )
 
-// ControlClient bundles the service clients of the control API.
-type ControlClient struct {
+// controlClient bundles the service clients of the control API.
+type controlClient struct {
 	Cluster   controlv1connect.ClusterServiceClient
 	Keyspaces controlv1connect.KeyspaceServiceClient
 	Shards    controlv1connect.ShardServiceClient
@@ -25,20 +25,20 @@ type ControlClient struct {
 	Reshards controlv1connect.ReshardServiceClient
 }
 
-// Control returns a client for the control API.
-func (c *Console) Control() *ControlClient {
-	base := c.ControlAddr
+// control returns a client for the control API.
+func (a *app) control() *controlClient {
+	base := a.ControlAddr
 	if !strings.Contains(base, "://") {
 		base = "http://" + base
 	}
 	opt := connect.WithInterceptors(connect.UnaryInterceptorFunc(func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
-			c.Authorize(req.Header())
+			a.authorize(req.Header())
 			return next(ctx, req)
 		}
 	}))
 	h := http.DefaultClient
-	return &ControlClient{
+	return &controlClient{
 		Cluster:      controlv1connect.NewClusterServiceClient(h, base, opt),
 		Keyspaces:    controlv1connect.NewKeyspaceServiceClient(h, base, opt),
 		Shards:       controlv1connect.NewShardServiceClient(h, base, opt),
@@ -50,21 +50,21 @@ func (c *Console) Control() *ControlClient {
 	}
 }
 
-// Authorize adds the API token, if any, to a request. Only streaming calls need to call it; an
+// authorize adds the API token, if any, to a request. Only streaming calls need to call it; an
 // interceptor handles unary calls.
-func (c *Console) Authorize(h http.Header) {
-	if token := cmp.Or(c.Token, EnvOr("PELORUS_TOKEN", "")); token != "" {
+func (a *app) authorize(h http.Header) {
+	if token := cmp.Or(a.Token, envOr("PELORUS_TOKEN", "")); token != "" {
 		// Not the flag's default, which --help would print.
 		h.Set("Authorization", "Bearer "+token)
 	}
 }
 
-// Call sends one request to the control API with the command's timeout.
-func Call[Req, Res any](
-	ctx context.Context, c *Console, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error),
+// call sends one request to the control API with the command's timeout.
+func call[Req, Res any](
+	ctx context.Context, a *app, f func(context.Context, *connect.Request[Req]) (*connect.Response[Res], error),
 	req *Req,
 ) (*Res, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, a.Timeout)
 	defer cancel()
 	res, err := f(ctx, connect.NewRequest(req))
 	if err != nil {

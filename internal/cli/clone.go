@@ -12,39 +12,40 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-func (a *App) tabletClone() *cobra.Command {
+func (a *app) tabletClone() *cobra.Command {
 	var from string
 	var force bool
 	cmd := &cobra.Command{
 		Use: "clone ALIAS", Short: "Replace a tablet's data with a clone of another tablet",
 		Example: "  pelorus tablet clone zone1-103 --from zone1-102",
-		Args:    ExactArgs("ALIAS"),
+		Args:    exactArgs("ALIAS"),
 		Long: "Replace a tablet's data with a clone of another tablet in the same shard.\n\nErrant transactions, " +
 			"which exist only on this tablet, are saved to a file first\n(see `pelorus tablet errant`). The old data " +
 			"is kept until the cloned server is\nreplicating, so the disk needs room for both copies.\n\nThe command " +
 			"returns immediately, and the clone runs as a background workflow.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.CloneTabletRequest{
-				Alias: &args[0], Donor: FlagIfSet(cmd, "from", from), Force: &force, By: proto.String(CurrentUser()),
+				Alias: &args[0], Donor: flagIfSet(cmd, "from", from), Force: &force, By: proto.String(currentUser()),
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.CloneTablet, req)
+			res, err := call(cmd.Context(), a, a.control().Fleet.CloneTablet, req)
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "clone workflow %s started; follow it with `pelorus workflow show %[1]s --wait`",
+			return a.printOutcome(res, "clone workflow %s started; follow it with `pelorus workflow show %[1]s --wait`",
 				res.GetWorkflow().GetId())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&from, "from", "",
 		"alias of the donor tablet (default: a replica in the same cell; the primary only as a last resort)")
 	cmd.Flags().BoolVar(&force, "force", false, "clone even if errant transactions cannot be saved (they will be lost)")
 	return cmd
 }
 
-func (a *App) tabletErrant() *cobra.Command {
+func (a *app) tabletErrant() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "errant ALIAS [NAME]", Short: "List or print a tablet's saved errant transactions", Args: aliasAndName,
+		Aliases: []string{"extra"},
 		Long: "List or print a tablet's saved errant transactions.\n\nErrant transactions exist on a tablet but not " +
 			"on its primary. Pelorus saves them to\na file before it removes them from the server. Without NAME, " +
 			"this command lists\nthose files. With NAME, it prints one file: the binlog events as " +
@@ -53,13 +54,13 @@ func (a *App) tabletErrant() *cobra.Command {
 			if len(args) == 2 {
 				return a.printErrantFile(cmd, args[0], args[1])
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.ListErrant,
+			res, err := call(cmd.Context(), a, a.control().Fleet.ListErrant,
 				&controlv1.ListErrantRequest{Alias: &args[0]})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			var rows [][]string
 			for _, f := range res.GetFiles() {
@@ -68,17 +69,17 @@ func (a *App) tabletErrant() *cobra.Command {
 					formatErrantTables(f), f.GetPath(), f.GetReason(),
 				})
 			}
-			return a.Table([]string{"NAME", "SAVED", "TRANSACTIONS", "ROWS", "PATH", "REASON"}, rows)
+			return a.printTable([]string{"NAME", "SAVED", "TRANSACTIONS", "ROWS", "PATH", "REASON"}, rows)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
 // aliasAndName validates the arguments ALIAS [NAME].
 func aliasAndName(cmd *cobra.Command, args []string) error {
 	if len(args) < 1 || len(args) > 2 {
-		return Usagef("%s takes ALIAS and an optional NAME, got %d arguments", cmd.CommandPath(), len(args))
+		return usagef("%s takes ALIAS and an optional NAME, got %d arguments", cmd.CommandPath(), len(args))
 	}
 	return nil
 }
@@ -93,10 +94,10 @@ func formatErrantTables(f *tabletv1.ErrantFile) string {
 }
 
 // printErrantFile fetches a file of errant transactions in chunks and prints it.
-func (a *App) printErrantFile(cmd *cobra.Command, alias, name string) error {
+func (a *app) printErrantFile(cmd *cobra.Command, alias, name string) error {
 	var offset uint64
 	for {
-		res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.ReadErrant,
+		res, err := call(cmd.Context(), a, a.control().Fleet.ReadErrant,
 			&controlv1.ReadErrantRequest{Alias: &alias, Name: &name, Offset: &offset})
 		if err != nil {
 			return err

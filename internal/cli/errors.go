@@ -11,57 +11,57 @@ import (
 
 // Exit codes. Scripts depend on these values.
 const (
-	ExitOK      = 0
-	ExitFailed  = 1
-	ExitUsage   = 2
-	ExitRefused = 3 // refused because of the cluster's state
-	ExitTimeout = 4
+	exitOK      = 0
+	exitFailed  = 1
+	exitUsage   = 2
+	exitRefused = 3 // refused because of the cluster's state
+	exitTimeout = 4
 )
 
-// CodedError is an error with an exit code.
-type CodedError struct {
+// codedError is an error with an exit code.
+type codedError struct {
 	Code int
 	Err  error
 }
 
-func (e *CodedError) Error() string { return e.Err.Error() }
-func (e *CodedError) Unwrap() error { return e.Err }
+func (e *codedError) Error() string { return e.Err.Error() }
+func (e *codedError) Unwrap() error { return e.Err }
 
-// Usagef returns a usage error.
-func Usagef(format string, args ...any) error {
-	return &CodedError{Code: ExitUsage, Err: fmt.Errorf(format, args...)}
+// usagef returns a usage error.
+func usagef(format string, args ...any) error {
+	return &codedError{Code: exitUsage, Err: fmt.Errorf(format, args...)}
 }
 
-// ExitCode returns the process exit code for err.
-func ExitCode(err error) int {
-	var coded *CodedError
+// exitCode returns the process exit code for err.
+func exitCode(err error) int {
+	var coded *codedError
 	switch {
 	case err == nil:
-		return ExitOK
+		return exitOK
 	case errors.As(err, &coded):
 		return coded.Code
 	case errors.Is(err, context.DeadlineExceeded):
-		return ExitTimeout
+		return exitTimeout
 	}
 	var remote *connect.Error
 	if !errors.As(err, &remote) {
-		return ExitFailed
+		return exitFailed
 	}
 	switch remote.Code() {
 	case connect.CodeInvalidArgument:
-		return ExitUsage
+		return exitUsage
 	case connect.CodeFailedPrecondition, connect.CodeAborted, connect.CodeAlreadyExists, connect.CodeNotFound:
-		return ExitRefused
+		return exitRefused
 	case connect.CodeDeadlineExceeded:
-		return ExitTimeout
+		return exitTimeout
 	default:
-		return ExitFailed
+		return exitFailed
 	}
 }
 
-// FormatError formats err for the user. The cause is on the first line, followed by any details
+// formatError formats err for the user. The cause is on the first line, followed by any details
 // from the server.
-func FormatError(err error) string {
+func formatError(err error) string {
 	var remote *connect.Error
 	if errors.As(err, &remote) && err == error(remote) {
 		text := remote.Message()

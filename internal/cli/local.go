@@ -26,13 +26,14 @@ const defaultDir = "./pelorus-data"
 // command's context.
 const localStopTimeout = 2 * time.Minute
 
-func (a *App) localCommand() *cobra.Command {
+func (a *app) localCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "local", Short: "Manage a local cluster for development and testing", GroupID: groupLocal, RunE: HelpOnly,
+		Use: "local", Short: "Manage a local cluster for development and testing", GroupID: groupLocal, RunE: helpOnly,
 		Long: "Manage a local cluster for development and testing.\n\nThe cluster uses real MySQL or MariaDB servers " +
 			"and runs each Pelorus role as a\nseparate process. All data and logs are kept in one directory (--dir).",
 	}
-	cmd.AddCommand(a.upCommand(), a.downCommand(), a.psCommand(), a.addShardsCommand(), a.addTabletCommand(),
+	cmd.AddCommand(a.upCommand("pelorus local up"), a.downCommand("pelorus local down"), a.psCommand(),
+		a.addShardsCommand(), a.addTabletCommand(),
 		a.restartCommand())
 	return cmd
 }
@@ -45,14 +46,14 @@ type upFlags struct {
 	detach                                                 bool
 }
 
-func (a *App) upCommand() *cobra.Command {
+func (a *app) upCommand(path string) *cobra.Command {
 	var f upFlags
 	cmd := &cobra.Command{
 		Use: "up", Short: "Start a local cluster",
-		Example: "  pelorus up\n" +
-			"  pelorus up --detach --flavor mariadb --replicas 1\n" +
-			"  pelorus up --config examples/shop/cluster.yaml",
-		Args: NoArgs,
+		Example: "  " + path + "\n" +
+			"  " + path + " --detach --flavor mariadb --replicas 1\n" +
+			"  " + path + " --config examples/shop/cluster.yaml",
+		Args: noArgs,
 		Long: "Start a complete cluster on this machine.\n\nThe default cluster has the keyspace commerce with " +
 			"shards -80 and 80- (one primary\nand two replicas each), one control node, one gateway and an embedded " +
 			"etcd. All\nprocesses listen on 127.0.0.1 only. Log in as root with no password. If --dir\nalready " +
@@ -67,7 +68,7 @@ func (a *App) upCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o, err := f.options(cmd)
 			if err != nil {
-				return &CodedError{Code: ExitUsage, Err: err}
+				return &codedError{Code: exitUsage, Err: err}
 			}
 			return a.up(cmd.Context(), o, f.detach)
 		},
@@ -210,7 +211,7 @@ func (f *upFlags) applySpec(changed func(string) bool, o *devcluster.Options) er
 	return nil
 }
 
-func (a *App) up(ctx context.Context, o devcluster.Options, detach bool) error {
+func (a *app) up(ctx context.Context, o devcluster.Options, detach bool) error {
 	// The reader of stdout may exit first. Catch SIGPIPE so that this process survives to shut the
 	// cluster down cleanly.
 	pipe := make(chan os.Signal, 1)
@@ -239,7 +240,7 @@ func (a *App) up(ctx context.Context, o devcluster.Options, detach bool) error {
 
 // printCluster prints how to connect to the cluster and manage it. Every command in the output can
 // be pasted into a shell.
-func (a *App) printCluster(c *devcluster.Cluster) {
+func (a *app) printCluster(c *devcluster.Cluster) {
 	host, port, _ := strings.Cut(c.Gateway, ":")
 	keyspace, _, _ := strings.Cut(c.Shards[len(c.Shards)-1], "/")
 	control, dir := "", ""
@@ -250,8 +251,8 @@ func (a *App) printCluster(c *devcluster.Cluster) {
 		dir = " --dir " + c.Dir
 	}
 	fmt.Fprintf(a.Out, "\nReady after %.1f s: %s (%s), %s (%s, %s)\n\n",
-		c.Took.Seconds(), Pluralize(len(c.Shards), "shard"), strings.Join(c.Shards, ", "),
-		Pluralize(c.Servers, "server"), c.Flavor, c.Mysqld)
+		c.Took.Seconds(), pluralize(len(c.Shards), "shard"), strings.Join(c.Shards, ", "),
+		pluralize(c.Servers, "server"), c.Flavor, c.Mysqld)
 	for _, line := range [][2]string{
 		{"SQL", fmt.Sprintf("mysql -h %s -P %s -u root %s", host, port, keyspace)},
 		{"", fmt.Sprintf("%s sql --gateway %s --keyspace %s", a.Name, c.Gateway, keyspace)},
@@ -266,13 +267,13 @@ func (a *App) printCluster(c *devcluster.Cluster) {
 	}
 }
 
-func (a *App) downCommand() *cobra.Command {
+func (a *app) downCommand(path string) *cobra.Command {
 	var o devcluster.DownOptions
 	cmd := &cobra.Command{
 		Use: "down", Short: "Stop the local cluster",
-		Example: "  pelorus down\n" +
-			"  pelorus down --purge",
-		Args: NoArgs,
+		Example: "  " + path + "\n" +
+			"  " + path + " --purge",
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			err := devcluster.Down(cmd.Context(), o, a.Out)
 			if errors.Is(err, devcluster.ErrNoCluster) {
@@ -287,17 +288,17 @@ func (a *App) downCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *App) psCommand() *cobra.Command {
+func (a *app) psCommand() *cobra.Command {
 	var dir string
 	cmd := &cobra.Command{
-		Use: "ps", Short: "List the processes of the local cluster", Args: NoArgs,
+		Use: "ps", Short: "List the processes of the local cluster", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			list, err := devcluster.List(cmd.Context(), dir)
 			if err != nil {
 				return localError(err)
 			}
 			if a.JSON {
-				return a.PrintJSON(list)
+				return a.printJSON(list)
 			}
 			var rows [][]string
 			dead := 0
@@ -312,7 +313,9 @@ func (a *App) psCommand() *cobra.Command {
 					p.Name, pid, p.Role, p.Cell, p.Keyspace, p.Shard, p.Tablet, p.TabletType, strconv.Itoa(p.Port),
 				})
 			}
-			if err := a.Table([]string{"NAME", "PID", "ROLE", "CELL", "KEYSPACE", "SHARD", "TABLET", "TYPE", "PORT"},
+			if err := a.printTable([]string{
+				"NAME", "PID", "ROLE", "CELL", "KEYSPACE", "SHARD", "TABLET", "TYPE", "PORT",
+			},
 				rows); err != nil {
 				return err
 			}
@@ -325,23 +328,23 @@ func (a *App) psCommand() *cobra.Command {
 			return nil
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
 	return cmd
 }
 
-func (a *App) addShardsCommand() *cobra.Command {
+func (a *app) addShardsCommand() *cobra.Command {
 	var dir string
 	var replicas int
 	cmd := &cobra.Command{
 		Use: "add-shards KEYSPACE RANGES", Short: "Add shards and their tablets as targets for a reshard",
-		Args:    ExactArgs("KEYSPACE", "RANGES"),
+		Args:    exactArgs("KEYSPACE", "RANGES"),
 		Example: "  pelorus local add-shards commerce -40,40-80",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			names := strings.Split(args[1], ",")
 			for _, name := range names {
 				if _, err := vindex.ParseShardName(name); err != nil {
-					return &CodedError{Code: ExitUsage, Err: err}
+					return &codedError{Code: exitUsage, Err: err}
 				}
 			}
 			return localError(devcluster.AddShards(cmd.Context(), dir, args[0], names, replicas, a.Out))
@@ -352,19 +355,19 @@ func (a *App) addShardsCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *App) addTabletCommand() *cobra.Command {
+func (a *app) addTabletCommand() *cobra.Command {
 	var dir, typ, cell string
 	cmd := &cobra.Command{
 		Use: "add-tablet KEYSPACE/SHARD", Short: "Add a tablet to a shard",
 		Example: "  pelorus local add-tablet commerce/-80 --type rdonly",
-		Args:    ExactArgs("KEYSPACE/SHARD"),
+		Args:    exactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := SplitShard(args[0])
+			keyspace, shard, err := splitShard(args[0])
 			if err != nil {
 				return err
 			}
 			if !slices.Contains([]string{"replica", "rdonly", "spare", "drained"}, typ) {
-				return Usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", typ)
+				return usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", typ)
 			}
 			alias, err := devcluster.AddTablet(cmd.Context(), dir, keyspace, shard, typ, cell, a.Out)
 			if err != nil {
@@ -380,12 +383,13 @@ func (a *App) addTabletCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *App) restartCommand() *cobra.Command {
+func (a *app) restartCommand() *cobra.Command {
 	var dir, bin string
 	cmd := &cobra.Command{
 		Use: "restart NAME", Short: "Restart one process of the local cluster",
+		Long:    "Restart one process of the local cluster. `pelorus local ps` lists the names.",
 		Example: "  pelorus local restart gateway-1",
-		Args:    ExactArgs("NAME"),
+		Args:    exactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return localError(devcluster.Restart(cmd.Context(), dir, args[0], bin, a.Out))
 		},
@@ -402,9 +406,9 @@ func localError(err error) error {
 		return nil
 	case errors.Is(err, devcluster.ErrBusy), errors.Is(err, devcluster.ErrConfigMismatch),
 		errors.Is(err, devcluster.ErrNoCluster), errors.Is(err, devcluster.ErrPortTaken):
-		return &CodedError{Code: ExitRefused, Err: err}
+		return &codedError{Code: exitRefused, Err: err}
 	case errors.Is(err, devcluster.ErrNotFound), errors.Is(err, devcluster.ErrWrongServer):
-		return &CodedError{Code: ExitUsage, Err: err}
+		return &codedError{Code: exitUsage, Err: err}
 	}
 	return err
 }
@@ -422,13 +426,13 @@ func executablePath(path string) (string, error) {
 }
 
 // readFile reads the file named by a flag. The path "-" means standard input.
-func (a *App) readFile(path string) (string, error) {
+func (a *app) readFile(path string) (string, error) {
 	const limit = 64 << 20
 	in := a.In
 	if path != "-" {
 		f, err := os.Open(path)
 		if err != nil {
-			return "", &CodedError{Code: ExitUsage, Err: err}
+			return "", &codedError{Code: exitUsage, Err: err}
 		}
 		defer f.Close()
 		in = f
@@ -438,7 +442,7 @@ func (a *App) readFile(path string) (string, error) {
 		return "", fmt.Errorf("read %s: %w", path, err)
 	}
 	if len(b) > limit {
-		return "", Usagef("%s is larger than %d bytes", path, limit)
+		return "", usagef("%s is larger than %d bytes", path, limit)
 	}
 	return string(b), nil
 }

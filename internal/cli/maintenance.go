@@ -12,16 +12,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/orchv1"
 )
 
-func (a *opsCommands) maintenanceCommand() *cobra.Command {
+func (a *app) maintenanceCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "maintenance", Short: "Manage maintenance windows, which suspend automatic repairs", GroupID: GroupCluster,
-		RunE: HelpOnly,
+		Use: "maintenance", Short: "Manage maintenance windows, which suspend automatic repairs", GroupID: groupCluster,
+		RunE: helpOnly,
 	}
 	cmd.AddCommand(a.maintenanceStart(), a.maintenanceEnd(), a.maintenanceList())
 	return cmd
 }
 
-func (a *opsCommands) maintenanceStart() *cobra.Command {
+func (a *app) maintenanceStart() *cobra.Command {
 	var where scopeFlags
 	var until, reason, owner string
 	var duration time.Duration
@@ -42,32 +42,32 @@ func (a *opsCommands) maintenanceStart() *cobra.Command {
 			req := &controlv1.StartMaintenanceRequest{Scope: scope, Freeze: &freeze, Owner: &owner, Reason: &reason}
 			switch {
 			case (until == "") == (duration == 0):
-				return Usagef("exactly one of --for and --until is required")
+				return usagef("exactly one of --for and --until is required")
 			case duration != 0:
 				req.Duration = durationpb.New(duration)
 			default:
 				at, err := time.Parse(time.RFC3339, until)
 				if err != nil {
-					return Usagef("invalid --until %q: expected a time such as 2026-11-21T15:04:05Z", until)
+					return usagef("invalid --until %q: expected a time such as 2026-11-21T15:04:05Z", until)
 				}
 				req.Until = timestamppb.New(at)
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.StartMaintenance, req)
+			res, err := call(cmd.Context(), a, a.control().Orchestrator.StartMaintenance, req)
 			if err != nil {
 				return err
 			}
 			w := res.GetWindow()
-			return a.PrintOutcome(res, "%s of %s is active until %s; end it early with `pelorus maintenance end %s`",
-				windowKind(w), formatScope(w.GetScope()), FormatTime(w.GetUntil()), w.GetId())
+			return a.printOutcome(res, "%s of %s is active until %s; end it early with `pelorus maintenance end %s`",
+				windowKind(w), formatScope(w.GetScope()), formatTime(w.GetUntil()), w.GetId())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	where.register(cmd)
 	cmd.Flags().DurationVar(&duration, "for", 0, "duration of the window, such as 2h")
 	cmd.Flags().StringVar(&until, "until", "", "end time of the window, such as 2026-11-21T15:04:05Z")
 	cmd.Flags().BoolVar(&freeze, "freeze", false,
 		"also suspend automatic failover (a shard whose primary dies stays unavailable for writes)")
-	cmd.Flags().StringVar(&owner, "owner", CurrentUser(), "operator to contact about the window")
+	cmd.Flags().StringVar(&owner, "owner", currentUser(), "operator to contact about the window")
 	cmd.Flags().StringVar(&reason, "reason", "", "reason for the window (required)")
 	return cmd
 }
@@ -79,47 +79,47 @@ func windowKind(w *orchv1.Window) string {
 	return "maintenance"
 }
 
-func (a *opsCommands) maintenanceEnd() *cobra.Command {
+func (a *app) maintenanceEnd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "end ID", Short: "End a maintenance window or freeze early",
 		Example: "  pelorus maintenance end m3f9a1c",
-		Args:    ExactArgs("ID"),
+		Args:    exactArgs("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.EndMaintenanceRequest{Id: &args[0], By: proto.String(CurrentUser())}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.EndMaintenance, req)
+			req := &controlv1.EndMaintenanceRequest{Id: &args[0], By: proto.String(currentUser())}
+			res, err := call(cmd.Context(), a, a.control().Orchestrator.EndMaintenance, req)
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "%s of %s has ended",
+			return a.printOutcome(res, "%s of %s has ended",
 				windowKind(res.GetWindow()), formatScope(res.GetWindow().GetScope()))
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *opsCommands) maintenanceList() *cobra.Command {
+func (a *app) maintenanceList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List active maintenance windows and freezes", Args: NoArgs,
+		Use: "list", Short: "List active maintenance windows and freezes", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.GetPolicy,
+			res, err := call(cmd.Context(), a, a.control().Orchestrator.GetPolicy,
 				&controlv1.GetPolicyRequest{})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(&controlv1.GetPolicyResponse{Windows: res.GetWindows()})
+				return a.printProto(&controlv1.GetPolicyResponse{Windows: res.GetWindows()})
 			}
 			var rows [][]string
 			for _, w := range res.GetWindows() {
 				rows = append(rows, []string{
-					w.GetId(), formatScope(w.GetScope()), windowKind(w), FormatTime(w.GetFrom()),
-					FormatTime(w.GetUntil()), w.GetOwner(), w.GetReason(),
+					w.GetId(), formatScope(w.GetScope()), windowKind(w), formatTime(w.GetFrom()),
+					formatTime(w.GetUntil()), w.GetOwner(), w.GetReason(),
 				})
 			}
-			return a.Table([]string{"ID", "SCOPE", "TYPE", "FROM", "UNTIL", "OWNER", "REASON"}, rows)
+			return a.printTable([]string{"ID", "SCOPE", "TYPE", "FROM", "UNTIL", "OWNER", "REASON"}, rows)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }

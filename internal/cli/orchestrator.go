@@ -26,15 +26,15 @@ func (p *scopeFlags) scope(args []string) (*orchv1.Scope, error) {
 	keyspace, shard := p.keyspace, p.shard
 	if len(args) > 0 {
 		if keyspace != "" || shard != "" {
-			return nil, Usagef("argument %s cannot be combined with --keyspace or --shard", args[0])
+			return nil, usagef("argument %s cannot be combined with --keyspace or --shard", args[0])
 		}
 		keyspace, shard, _ = strings.Cut(args[0], "/")
 		if keyspace == "" || strings.HasSuffix(args[0], "/") {
-			return nil, Usagef("invalid scope %q: expected KEYSPACE or KEYSPACE/SHARD", args[0])
+			return nil, usagef("invalid scope %q: expected KEYSPACE or KEYSPACE/SHARD", args[0])
 		}
 	}
 	if keyspace == "" && shard != "" {
-		return nil, Usagef("--shard requires --keyspace")
+		return nil, usagef("--shard requires --keyspace")
 	}
 	s := new(orchv1.Scope)
 	if keyspace != "" {
@@ -61,23 +61,23 @@ func formatScope(s *orchv1.Scope) string {
 func atMostOne(name string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 {
-			return Usagef("%s takes at most one argument, %s; see `%s --help`",
+			return usagef("%s takes at most one argument, %s; see `%s --help`",
 				cmd.CommandPath(), name, cmd.CommandPath())
 		}
 		return nil
 	}
 }
 
-func (a *opsCommands) orchestratorCommand() *cobra.Command {
+func (a *app) orchestratorCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "orchestrator", Short: "Inspect failure detection and control automatic recovery", GroupID: GroupCluster,
-		RunE: HelpOnly,
+		Use: "orchestrator", Short: "Inspect failure detection and control automatic recovery", GroupID: groupCluster,
+		RunE: helpOnly,
 	}
 	cmd.AddCommand(a.orchestratorMode(), a.orchestratorAnalyze())
 	return cmd
 }
 
-func (a *opsCommands) orchestratorMode() *cobra.Command {
+func (a *app) orchestratorMode() *cobra.Command {
 	var where scopeFlags
 	cmd := &cobra.Command{
 		Use:   "mode [observe|act|inherit] [KEYSPACE[/SHARD]]",
@@ -92,7 +92,7 @@ func (a *opsCommands) orchestratorMode() *cobra.Command {
 			"every mode.",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 2 {
-				return Usagef("%s takes at most a mode and a scope; see `%s --help`",
+				return usagef("%s takes at most a mode and a scope; see `%s --help`",
 					cmd.CommandPath(), cmd.CommandPath())
 			}
 			return nil
@@ -100,7 +100,7 @@ func (a *opsCommands) orchestratorMode() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				if where != (scopeFlags{}) {
-					return Usagef("--keyspace and --shard require a mode; omit them to list all settings")
+					return usagef("--keyspace and --shard require a mode; omit them to list all settings")
 				}
 				return a.showModes(cmd)
 			}
@@ -108,7 +108,7 @@ func (a *opsCommands) orchestratorMode() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			req := &controlv1.SetModeRequest{Scope: scope, By: proto.String(CurrentUser())}
+			req := &controlv1.SetModeRequest{Scope: scope, By: proto.String(currentUser())}
 			switch args[0] {
 			case "observe":
 				req.Observe = proto.Bool(true)
@@ -116,38 +116,38 @@ func (a *opsCommands) orchestratorMode() *cobra.Command {
 				req.Observe = proto.Bool(false)
 			case "inherit":
 			default:
-				return Usagef("invalid mode %q: must be observe, act or inherit", args[0])
+				return usagef("invalid mode %q: must be observe, act or inherit", args[0])
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.SetMode, req)
+			res, err := call(cmd.Context(), a, a.control().Orchestrator.SetMode, req)
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "%s: %s", formatScope(scope), args[0])
+			return a.printOutcome(res, "%s: %s", formatScope(scope), args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	where.register(cmd)
 	return cmd
 }
 
-func (a *opsCommands) showModes(cmd *cobra.Command) error {
-	res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.GetPolicy, &controlv1.GetPolicyRequest{})
+func (a *app) showModes(cmd *cobra.Command) error {
+	res, err := call(cmd.Context(), a, a.control().Orchestrator.GetPolicy, &controlv1.GetPolicyRequest{})
 	if err != nil {
 		return err
 	}
 	if a.JSON {
-		return a.PrintProto(&controlv1.GetPolicyResponse{Modes: res.GetModes()})
+		return a.printProto(&controlv1.GetPolicyResponse{Modes: res.GetModes()})
 	}
 	rows := [][]string{{"cluster", "act", "", ""}}
 	for _, m := range res.GetModes() {
-		row := []string{formatScope(m.GetScope()), formatMode(m), m.GetBy(), FormatTime(m.GetAt())}
+		row := []string{formatScope(m.GetScope()), formatMode(m), m.GetBy(), formatTime(m.GetAt())}
 		if row[0] == "cluster" {
 			rows[0] = row
 			continue
 		}
 		rows = append(rows, row)
 	}
-	return a.Table([]string{"SCOPE", "MODE", "BY", "SINCE"}, rows)
+	return a.printTable([]string{"SCOPE", "MODE", "BY", "SINCE"}, rows)
 }
 
 func formatMode(m *orchv1.Mode) string {
@@ -160,14 +160,14 @@ func formatMode(m *orchv1.Mode) string {
 	return "act"
 }
 
-func (a *opsCommands) orchestratorAnalyze() *cobra.Command {
+func (a *app) orchestratorAnalyze() *cobra.Command {
 	var where scopeFlags
 	var all bool
 	cmd := &cobra.Command{
 		Use: "analyse [KEYSPACE[/SHARD]]", Aliases: []string{"analyze"},
 		Short: "Show current findings with their evidence and recovery actions",
 		Long: "Show each shard's current findings, the facts behind them, and whether a recovery\nwill start.\n\nA " +
-			"finding is unclear if facts needed to confirm it are missing. The orchestrator\ndoes not act on unclear " +
+			"finding is unknown if facts needed to confirm it are missing. The orchestrator\ndoes not act on unknown " +
 			"findings. They are summarized last, grouped by the missing\nfacts; use --all to show them in full.",
 		Args: atMostOne("KEYSPACE[/SHARD]"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -176,23 +176,23 @@ func (a *opsCommands) orchestratorAnalyze() *cobra.Command {
 				return err
 			}
 			req := &controlv1.ListFindingsRequest{Keyspace: scope.Keyspace, Shard: scope.Shard}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.ListFindings, req)
+			res, err := call(cmd.Context(), a, a.control().Orchestrator.ListFindings, req)
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			return a.printFindings(res, all)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	where.register(cmd)
-	cmd.Flags().BoolVar(&all, "all", false, "show unclear findings in full, including their missing facts")
+	cmd.Flags().BoolVar(&all, "all", false, "show unknown findings in full, including their missing facts")
 	return cmd
 }
 
-func (a *opsCommands) printFindings(res *controlv1.ListFindingsResponse, all bool) error {
+func (a *app) printFindings(res *controlv1.ListFindingsResponse, all bool) error {
 	for i, s := range res.GetShards() {
 		if i > 0 {
 			fmt.Fprintln(a.Out)
@@ -204,23 +204,23 @@ func (a *opsCommands) printFindings(res *controlv1.ListFindingsResponse, all boo
 		if s.GetRunning() != "" {
 			fmt.Fprintf(a.Out, "  in progress: %s\n", s.GetRunning())
 		}
-		unclear := map[string][]string{}
+		unknown := map[string][]string{}
 		for _, f := range s.GetFindings() {
 			if f.GetStatus() == controlv1.FindingStatus_FINDING_STATUS_UNKNOWN && !all {
 				key := describeMissingFacts(f)
-				unclear[key] = append(unclear[key], f.GetCode())
+				unknown[key] = append(unknown[key], f.GetCode())
 				continue
 			}
 			if err := a.printFinding(f); err != nil {
 				return err
 			}
 		}
-		for _, key := range slices.Sorted(maps.Keys(unclear)) {
-			fmt.Fprintf(a.Out, "\n  unclear, no action taken: %s\n    %s\n",
-				key, strings.Join(slices.Compact(unclear[key]), ", "))
+		for _, key := range slices.Sorted(maps.Keys(unknown)) {
+			fmt.Fprintf(a.Out, "\n  unknown, no action taken: %s\n    %s\n",
+				key, strings.Join(slices.Compact(unknown[key]), ", "))
 		}
 	}
-	_, err := fmt.Fprintf(a.Out, "\n%s, as seen by %s\n", Pluralize(len(res.GetShards()), "shard"), res.GetNode())
+	_, err := fmt.Fprintf(a.Out, "\n%s, as seen by %s\n", pluralize(len(res.GetShards()), "shard"), res.GetNode())
 	return err
 }
 
@@ -248,31 +248,32 @@ func summarizeFindings(s *controlv1.ShardFindings) string {
 	if s.GetAnalyzedAt() == nil {
 		return "not analyzed yet"
 	}
-	certain, unclear := 0, 0
+	certain, unknown := 0, 0
 	for _, f := range s.GetFindings() {
 		if f.GetStatus() == controlv1.FindingStatus_FINDING_STATUS_UNKNOWN {
-			unclear++
+			unknown++
 		} else {
 			certain++
 		}
 	}
 	switch {
-	case certain == 0 && unclear == 0:
+	case certain == 0 && unknown == 0:
 		return "no problems found"
-	case unclear == 0:
-		return Pluralize(certain, "finding")
+	case unknown == 0:
+		return pluralize(certain, "finding")
 	}
-	return fmt.Sprintf("%s, plus %d unclear", Pluralize(certain, "finding"), unclear)
+	return fmt.Sprintf("%s, plus %d unknown", pluralize(certain, "finding"), unknown)
 }
 
 // printFinding prints a finding and the facts it is based on, missing facts first.
-func (a *opsCommands) printFinding(f *controlv1.ShardFinding) error {
+func (a *app) printFinding(f *controlv1.ShardFinding) error {
 	about := f.GetTablet()
 	if about == "" {
 		about = "the shard"
 	}
 	fmt.Fprintf(a.Out, "\n  %s, %s: %s\n", f.GetCode(), about, f.GetDescription())
-	fmt.Fprintf(a.Out, "    %s: %s\n", strings.ReplaceAll(FormatEnum(f.GetStatus().String(), "VERDICT_"), "_", " "),
+	fmt.Fprintf(a.Out, "    %s: %s\n",
+		strings.ReplaceAll(formatEnum(f.GetStatus().String(), "FINDING_STATUS_"), "_", " "),
 		f.GetReason())
 	switch {
 	case f.GetAction() == "":

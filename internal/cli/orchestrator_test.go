@@ -54,7 +54,7 @@ func sampleRecoveries() []*controlv1.Recovery {
 			Shard: proto.String("-80"), Cause: proto.String("primary_server_dead"),
 			Term: proto.Uint64(7), State: workflowv1.State_STATE_FAILED.Enum(), BeganAt: timestamppb.New(noon),
 			EndedAt: timestamppb.New(noon.Add(1500 * time.Millisecond)),
-			Reason:  proto.String("no replica answers"), CreatedBy: proto.String("orchestrator on c1"),
+			Reason:  proto.String("no reachable replica"), CreatedBy: proto.String("orchestrator on c1"),
 			Node: proto.String("c1"), Acknowledged: proto.Bool(true),
 		},
 	}
@@ -71,7 +71,7 @@ func (f *fakeOrchestrator) GetRecovery(
 ) (*connect.Response[controlv1.GetRecoveryResponse], error) {
 	w := sampleWorkflow(workflowv1.State_STATE_FAILED, workflowv1.StepState_STEP_STATE_DONE)
 	return respond(f, r.Msg, &controlv1.GetRecoveryResponse{
-		Recovery: sampleRecoveries()[1], Workflow: w, Statements: []string{"zone1-102 answers"},
+		Recovery: sampleRecoveries()[1], Workflow: w, Statements: []string{"zone1-102 is reachable"},
 	})
 }
 
@@ -89,14 +89,14 @@ func (f *fakeOrchestrator) ListFindings(
 ) (*connect.Response[controlv1.ListFindingsResponse], error) {
 	s := &controlv1.ShardFindings{
 		Keyspace: proto.String("shop"), Shard: proto.String("-80"), AnalyzedAt: timestamppb.New(noon),
-		StandbyReason: proto.String("c2 acts on it"), Running: proto.String("shop.set-type-1"),
+		StandbyReason: proto.String("owned by c2"), Running: proto.String("shop.set-type-1"),
 		Findings: []*controlv1.ShardFinding{
 			{
 				Code:        proto.String("primary_server_dead"),
-				Description: proto.String("the primary's server is dead, its agent says so"),
+				Description: proto.String("the agent reports that its server is not running"),
 				Status:      controlv1.FindingStatus_FINDING_STATUS_SUPPRESSED.Enum(),
-				Reason:      proto.String("something comes first"),
-				Action:      proto.String("emergency_reparent"), BlockedReason: proto.String("something comes first"),
+				Reason:      proto.String("a failover is running"),
+				Action:      proto.String("emergency_reparent"), BlockedReason: proto.String("a failover is running"),
 				Starts: proto.Bool(false),
 				Facts: []*controlv1.UsedFact{
 					{
@@ -111,14 +111,14 @@ func (f *fakeOrchestrator) ListFindings(
 			},
 			{
 				Code: proto.String("type_mismatch"), Tablet: proto.String("zone1-103"),
-				Description: proto.String("its type is another"),
-				Status:      controlv1.FindingStatus_FINDING_STATUS_REPAIR.Enum(), Reason: proto.String("all is known"),
+				Description: proto.String("the type is incorrect"),
+				Status:      controlv1.FindingStatus_FINDING_STATUS_REPAIR.Enum(), Reason: proto.String("confirmed"),
 				Action: proto.String("set_type"), BlockedReason: proto.String("shard shop/-80 is frozen"),
 				Starts: proto.Bool(false),
 			},
 			{
 				Code: proto.String("stale_primary"), Tablet: proto.String("zone1-103"),
-				Description: proto.String("it is of an older term"),
+				Description: proto.String("the primary term is old"),
 				Status:      controlv1.FindingStatus_FINDING_STATUS_UNKNOWN.Enum(),
 				Reason:      proto.String("facts are missing: zone1-103 fenced"), Facts: []*controlv1.UsedFact{
 					{
@@ -192,7 +192,7 @@ func TestOrchestratorOutput(t *testing.T) {
 		{"recovery list", `
 RECOVERY                   SHARD     CAUSE                ACTION                TABLET     STATE                 STARTED                 TOOK  REASON
 shop.rejoin-2              shop/-80  errant_transactions  rejoin              zone1-101  declined              2026-11-21T12:00:00Z  -     keyspace shop is in observe mode (set by ann) (3 times, last seen 2026-11-21T13:00:00Z)
-shop.emergency-reparent-1  shop/-80  primary_server_dead  emergency_reparent  -          failed, acknowledged  2026-11-21T12:00:00Z  1.5s  no replica answers
+shop.emergency-reparent-1  shop/-80  primary_server_dead  emergency_reparent  -          failed, acknowledged  2026-11-21T12:00:00Z  1.5s  no reachable replica
 `},
 		{"recovery show shop.emergency-reparent-1", `
 recovery    shop.emergency-reparent-1
@@ -201,7 +201,7 @@ shard       shop/-80, term 7
 cause       primary_server_dead
 action      emergency_reparent
 state       failed; acknowledged
-reason      no replica answers
+reason      no reachable replica
 started     2026-11-21T12:00:00Z by orchestrator on c1
 took        1.5s
 node        c1
@@ -224,21 +224,21 @@ shop     observe  ann  2026-11-21T12:00:00Z
 `},
 		{"orchestrator mode observe shop/-80", "\nshop/-80: observe\n"},
 		{"orchestrator analyse shop", `
-shop/-80: 2 findings, plus 1 unclear
-  this node only observes: c2 acts on it
+shop/-80: 2 findings, plus 1 unknown
+  this node only observes: owned by c2
   in progress: shop.set-type-1
 
-  primary_server_dead, the shard: the primary's server is dead, its agent says so
-    held back: something comes first
+  primary_server_dead, the shard: the agent reports that its server is not running
+    suppressed: a failover is running
     emergency_reparent not started
       zone1-102 replication.silent_for: unknown: never reported (zone1-102)
       zone1-101 server.running: false (zone1-101 at 12:00:00.000)
 
-  type_mismatch, zone1-103: its type is another
-    repair: all is known
+  type_mismatch, zone1-103: the type is incorrect
+    repair: confirmed
     set_type not started: shard shop/-80 is frozen
 
-  unclear, no action taken: facts about zone1-103 are missing (unreachable: connection refused)
+  unknown, no action taken: facts about zone1-103 are missing (unreachable: connection refused)
     stale_primary
 
 shop/80-: no problems found
@@ -254,11 +254,11 @@ m1  shop   freeze  2026-11-21T12:00:00Z  2026-11-21T13:00:00Z  ann    new disks
 		{"maintenance end m1", "\nfreeze of shop has ended\n"},
 	}
 	for _, tt := range tests {
-		code, out, errOut := runOps(t.Context(), t, addr, strings.Fields(tt.args)...)
+		code, out, errOut := runAgainst(t.Context(), t, addr, strings.Fields(tt.args)...)
 		if d := cmp.Diff(squeeze(tt.want), squeeze("\n"+out)); code != 0 || d != "" {
 			t.Errorf("%s: exit code %d, %s\n%s", tt.args, code, errOut, d)
 		}
-		code, out, _ = runOps(t.Context(), t, addr, append(strings.Fields(tt.args), "--json")...)
+		code, out, _ = runAgainst(t.Context(), t, addr, append(strings.Fields(tt.args), "--json")...)
 		var doc map[string]any
 		if err := json.Unmarshal([]byte(out), &doc); code != 0 || err != nil {
 			t.Errorf("%s --json: exit code %d, %v in %s", tt.args, code, err, out)
@@ -317,7 +317,7 @@ func TestOrchestratorRequests(t *testing.T) {
 	}
 	for _, tt := range tests {
 		f := new(fakeOrchestrator)
-		if code, _, errOut := runOps(t.Context(), t, serve(t, f), strings.Fields(tt.args)...); code != 0 {
+		if code, _, errOut := runAgainst(t.Context(), t, serve(t, f), strings.Fields(tt.args)...); code != 0 {
 			t.Errorf("%s: exit code %d, %s", tt.args, code, errOut)
 		}
 		if !proto.Equal(f.lastRequest, tt.want) {
@@ -336,8 +336,8 @@ func TestOrchestratorUsageErrors(t *testing.T) {
 		"maintenance start --until soon", "maintenance end",
 	} {
 		f := new(fakeOrchestrator)
-		code, out, errOut := runOps(t.Context(), t, serve(t, f), strings.Fields(args)...)
-		if code != ExitUsage || out != "" || f.lastRequest != nil {
+		code, out, errOut := runAgainst(t.Context(), t, serve(t, f), strings.Fields(args)...)
+		if code != exitUsage || out != "" || f.lastRequest != nil {
 			t.Errorf("%s: exit code %d, output %q, error output %q", args, code, out, errOut)
 		}
 	}

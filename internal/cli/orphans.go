@@ -12,17 +12,17 @@ import (
 // errOrphansFound gives `workflow doctor` a nonzero exit code for scripts.
 var errOrphansFound = errors.New("orphaned objects were found, or some shards could not be checked")
 
-func (a *opsCommands) workflowDoctor() *cobra.Command {
+func (a *app) workflowDoctor() *cobra.Command {
 	var fix bool
 	cmd := &cobra.Command{
 		Use: "doctor", Short: "Find orphaned streams, tables and write blocks left by workflows",
 		Example: "  pelorus workflow doctor --fix",
-		Args:    NoArgs,
+		Args:    noArgs,
 		Long: "Find orphaned streams, tables and write blocks left by workflows.\n\nThe command checks the " +
 			"topology and the servers of every shard, and shows how to\nremove each orphan. The exit code is 1 if " +
 			"any orphan remains or a shard could not\nbe checked.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.FindOrphans,
+			res, err := call(cmd.Context(), a, a.control().Reshards.FindOrphans,
 				&controlv1.FindOrphansRequest{Remove: &fix})
 			if err != nil {
 				return err
@@ -42,11 +42,11 @@ func (a *opsCommands) workflowDoctor() *cobra.Command {
 			}
 			switch {
 			case a.JSON:
-				err = a.PrintProto(res)
+				err = a.printProto(res)
 			case len(rows) == 0 && !remaining:
 				fmt.Fprintln(a.Out, "no orphans found")
 			case len(rows) > 0:
-				err = a.Table([]string{"LOCATION", "KIND", "OBJECT", "ACTION"}, rows)
+				err = a.printTable([]string{"LOCATION", "KIND", "OBJECT", "ACTION"}, rows)
 			}
 			if !a.JSON {
 				for _, u := range res.GetUnknown() {
@@ -59,40 +59,40 @@ func (a *opsCommands) workflowDoctor() *cobra.Command {
 			return err
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&fix, "fix", false, "remove the orphans that can be removed without data loss")
 	return cmd
 }
 
-func (a *opsCommands) streamCommand() *cobra.Command {
+func (a *app) streamCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "stream", Short: "Inspect the streams that replicate rows between shards", GroupID: GroupCluster,
-		RunE: HelpOnly,
+		Use: "stream", Short: "Inspect the streams that replicate rows between shards", GroupID: groupCluster,
+		RunE: helpOnly,
 	}
 	cmd.AddCommand(a.streamList(), a.streamShow())
 	return cmd
 }
 
-func (a *opsCommands) streamList() *cobra.Command {
+func (a *app) streamList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List the streams of all workflows", Args: NoArgs,
+		Use: "list", Short: "List the streams of all workflows", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ListStreams,
+			res, err := call(cmd.Context(), a, a.control().Reshards.ListStreams,
 				&controlv1.ListStreamsRequest{})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			var rows [][]string
 			for _, s := range res.GetStreams() {
 				rows = append(rows, []string{s.GetWorkflow(), s.GetSource().GetShard(), streamState(s)})
 			}
-			return a.Table([]string{"WORKFLOW", "FROM", "STATE"}, rows)
+			return a.printTable([]string{"WORKFLOW", "FROM", "STATE"}, rows)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
@@ -103,18 +103,18 @@ func streamState(s *controlv1.WorkflowStream) string {
 	return formatStream(s.GetSource())
 }
 
-func (a *opsCommands) streamShow() *cobra.Command {
+func (a *app) streamShow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show KEYSPACE.NAME", Short: "Show a workflow's streams and the position of each target",
-		Args: ExactArgs("KEYSPACE.NAME"),
+		Args: exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ListStreams,
+			res, err := call(cmd.Context(), a, a.control().Reshards.ListStreams,
 				&controlv1.ListStreamsRequest{Workflow: &args[0]})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			for _, s := range res.GetStreams() {
 				fmt.Fprintf(a.Out, "from %s (%s): %s\n", s.GetSource().GetShard(), s.GetSource().GetTablet(),
@@ -133,6 +133,6 @@ func (a *opsCommands) streamShow() *cobra.Command {
 			return nil
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }

@@ -15,16 +15,16 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-func (a *opsCommands) recoveryCommand() *cobra.Command {
+func (a *app) recoveryCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "recovery", Short: "Inspect and acknowledge failovers, reparents and repairs", GroupID: GroupCluster,
-		RunE: HelpOnly,
+		Use: "recovery", Short: "Inspect and acknowledge failovers, reparents and repairs", GroupID: groupCluster,
+		RunE: helpOnly,
 	}
 	cmd.AddCommand(a.recoveryList(), a.recoveryShow(), a.recoveryAllow())
 	return cmd
 }
 
-func (a *opsCommands) recoveryList() *cobra.Command {
+func (a *app) recoveryList() *cobra.Command {
 	var where scopeFlags
 	var action, since string
 	var run, declined bool
@@ -37,30 +37,30 @@ func (a *opsCommands) recoveryList() *cobra.Command {
 				return err
 			}
 			req := &controlv1.ListRecoveriesRequest{
-				Keyspace: scope.Keyspace, Shard: scope.Shard, Action: FlagIfSet(cmd, "action", action),
+				Keyspace: scope.Keyspace, Shard: scope.Shard, Action: flagIfSet(cmd, "action", action),
 			}
 			if req.Since, err = parseSince(since, time.Now()); err != nil {
 				return err
 			}
 			switch {
 			case run && declined:
-				return Usagef("--run and --declined are mutually exclusive; omit both to list all recoveries")
+				return usagef("--run and --declined are mutually exclusive; omit both to list all recoveries")
 			case run:
 				req.Outcome = controlv1.RecoveryOutcome_RECOVERY_OUTCOME_RUN.Enum()
 			case declined:
 				req.Outcome = controlv1.RecoveryOutcome_RECOVERY_OUTCOME_DECLINED.Enum()
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.ListRecoveries, req)
+			res, err := call(cmd.Context(), a, a.control().Orchestrator.ListRecoveries, req)
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			return a.recoveryTable(res.GetRecoveries())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	where.register(cmd)
 	cmd.Flags().StringVar(&action, "action", "", "list only recoveries with this action, such as emergency_reparent")
 	cmd.Flags().StringVar(&since, "since", "",
@@ -70,7 +70,7 @@ func (a *opsCommands) recoveryList() *cobra.Command {
 	return cmd
 }
 
-func (a *opsCommands) recoveryTable(list []*controlv1.Recovery) error {
+func (a *app) recoveryTable(list []*controlv1.Recovery) error {
 	var rows [][]string
 	for _, r := range list {
 		state := workflow.StateName(r.GetState())
@@ -79,10 +79,12 @@ func (a *opsCommands) recoveryTable(list []*controlv1.Recovery) error {
 		}
 		rows = append(rows, []string{
 			r.GetId(), r.GetKeyspace() + "/" + r.GetShard(), r.GetCause(), r.GetAction(), r.GetTablet(), state,
-			FormatTime(r.GetBeganAt()), recoveryDuration(r), recoveryReason(r),
+			formatTime(r.GetBeganAt()), recoveryDuration(r), recoveryReason(r),
 		})
 	}
-	return a.Table([]string{"RECOVERY", "SHARD", "CAUSE", "ACTION", "TABLET", "STATE", "STARTED", "TOOK", "REASON"},
+	return a.printTable([]string{
+		"RECOVERY", "SHARD", "CAUSE", "ACTION", "TABLET", "STATE", "STARTED", "TOOK", "REASON",
+	},
 		rows)
 }
 
@@ -92,8 +94,8 @@ func recoveryReason(r *controlv1.Recovery) string {
 	if r.GetState() != workflowv1.State_STATE_DECLINED || !r.GetEndedAt().AsTime().After(r.GetBeganAt().AsTime()) {
 		return r.GetReason()
 	}
-	return fmt.Sprintf("%s (%s, last seen %s)", r.GetReason(), Pluralize(int(r.GetDeclineCount()), "time"),
-		FormatTime(r.GetEndedAt()))
+	return fmt.Sprintf("%s (%s, last seen %s)", r.GetReason(), pluralize(int(r.GetDeclineCount()), "time"),
+		formatTime(r.GetEndedAt()))
 }
 
 // recoveryDuration formats the duration of a recovery. It returns "" if the recovery is still
@@ -103,31 +105,31 @@ func recoveryDuration(r *controlv1.Recovery) string {
 		!r.GetEndedAt().AsTime().After(r.GetBeganAt().AsTime()) {
 		return ""
 	}
-	return FormatDuration(durationpb.New(r.GetEndedAt().AsTime().Sub(r.GetBeganAt().AsTime())))
+	return formatDuration(durationpb.New(r.GetEndedAt().AsTime().Sub(r.GetBeganAt().AsTime())))
 }
 
-func (a *opsCommands) recoveryShow() *cobra.Command {
+func (a *app) recoveryShow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show ID", Short: "Show a recovery's evidence, decision, rejected alternatives and steps",
-		Args: ExactArgs("ID"),
+		Args: exactArgs("ID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.GetRecovery,
+			res, err := call(cmd.Context(), a, a.control().Orchestrator.GetRecovery,
 				&controlv1.GetRecoveryRequest{Id: &args[0]})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			return a.printRecovery(res)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
 // printRecovery prints a recovery's summary, its evidence and its steps.
-func (a *opsCommands) printRecovery(res *controlv1.GetRecoveryResponse) error {
+func (a *app) printRecovery(res *controlv1.GetRecoveryResponse) error {
 	r, w := res.GetRecovery(), res.GetWorkflow()
 	state := workflow.StateName(r.GetState())
 	if r.GetAcknowledged() {
@@ -141,7 +143,7 @@ func (a *opsCommands) printRecovery(res *controlv1.GetRecoveryResponse) error {
 	a.printField("action", r.GetAction())
 	a.printField("state", state)
 	a.printField("reason", recoveryReason(r))
-	a.printField("started", timeAndActor(FormatTime(r.GetBeganAt()), r.GetCreatedBy()))
+	a.printField("started", timeAndActor(formatTime(r.GetBeganAt()), r.GetCreatedBy()))
 	a.printField("took", recoveryDuration(r))
 	a.printField("node", r.GetNode())
 	if err := a.printEvidence(w.GetEvidence()); err != nil {
@@ -152,28 +154,29 @@ func (a *opsCommands) printRecovery(res *controlv1.GetRecoveryResponse) error {
 		return nil
 	}
 	fmt.Fprintln(a.Out)
-	return a.Table([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "CHANGES", "ERROR"}, rows)
+	return a.printTable([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "CHANGES", "ERROR"}, rows)
 }
 
 // printField prints a name and its value, or nothing if the value is empty.
-func (a *opsCommands) printField(name, value string) {
+func (a *app) printField(name, value string) {
 	if value != "" {
 		fmt.Fprintf(a.Out, "%-12s%s\n", name, value)
 	}
 }
 
-func (a *opsCommands) recoveryAllow() *cobra.Command {
+func (a *app) recoveryAllow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "acknowledge ID|KEYSPACE/SHARD", Short: "Acknowledge a failed recovery so that the next one can start",
+		Aliases: []string{"allow"},
 		Example: "  pelorus recovery acknowledge commerce/-80",
-		Args:    ExactArgs("ID|KEYSPACE/SHARD"),
+		Args:    exactArgs("ID|KEYSPACE/SHARD"),
 		Long: "Acknowledge a failed recovery so that the next one can start.\n\nAfter an emergency reparent " +
 			"fails, the orchestrator does not retry for the same\ncause until there is new evidence or an operator " +
 			"acknowledges the failure. This\ncommand acknowledges all of the shard's failed recoveries so far.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.AcknowledgeRecoveryRequest{By: proto.String(CurrentUser())}
+			req := &controlv1.AcknowledgeRecoveryRequest{By: proto.String(currentUser())}
 			if strings.Contains(args[0], "/") {
-				keyspace, shard, err := SplitShard(args[0])
+				keyspace, shard, err := splitShard(args[0])
 				if err != nil {
 					return err
 				}
@@ -181,16 +184,16 @@ func (a *opsCommands) recoveryAllow() *cobra.Command {
 			} else {
 				req.Id = &args[0]
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Orchestrator.AcknowledgeRecovery, req)
+			res, err := call(cmd.Context(), a, a.control().Orchestrator.AcknowledgeRecovery, req)
 			if err != nil {
 				return err
 			}
 			c := res.GetAcknowledgement()
-			return a.PrintOutcome(res, "recoveries of %s/%s are allowed again; acknowledged %s",
-				c.GetKeyspace(), c.GetShard(), Pluralize(len(res.GetRecoveries()), "failure"))
+			return a.printOutcome(res, "recoveries of %s/%s are allowed again; acknowledged %s",
+				c.GetKeyspace(), c.GetShard(), pluralize(len(res.GetRecoveries()), "failure"))
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
@@ -204,7 +207,7 @@ func parseSince(text string, now time.Time) (*timestamppb.Timestamp, error) {
 	}
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil {
-		return nil, Usagef("invalid time %q: expected a time such as 2026-11-21T15:04:05Z or a duration such as 2h",
+		return nil, usagef("invalid time %q: expected a time such as 2026-11-21T15:04:05Z or a duration such as 2h",
 			text)
 	}
 	return timestamppb.New(at), nil

@@ -19,9 +19,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-func (a *opsCommands) reshardCommand() *cobra.Command {
+func (a *app) reshardCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "reshard", Short: "Split or merge shards online", GroupID: GroupCluster, RunE: HelpOnly,
+		Use: "reshard", Short: "Split or merge shards online", GroupID: groupCluster, RunE: helpOnly,
 		Long: "Split or merge shards while the application keeps running. The target shards must\ncover the same key " +
 			"range as the source shards.\n\nA reshard has three steps:\n  1. create          Copy the rows to the " +
 			"target shards and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to " +
@@ -31,13 +31,13 @@ func (a *opsCommands) reshardCommand() *cobra.Command {
 			"KEYSPACE.NAME, with a NAME of your choice.\nSee docs/guides/resharding.md for a walkthrough.",
 	}
 	cmd.AddCommand(a.reshardCreate())
-	cmd.AddCommand(a.migrationCommands()...)
+	cmd.AddCommand(a.migrationCommands(reshardHelp)...)
 	return cmd
 }
 
-func (a *opsCommands) moveTablesCommand() *cobra.Command {
+func (a *app) moveTablesCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "movetables", Short: "Move tables to another keyspace online", GroupID: GroupCluster, RunE: HelpOnly,
+		Use: "movetables", Short: "Move tables to another keyspace online", GroupID: groupCluster, RunE: helpOnly,
 		Long: "Move tables to another keyspace while the application keeps running. The two\nkeyspaces may be " +
 			"sharded differently.\n\nA move has three steps:\n  1. create          Copy the tables to the target " +
 			"keyspace and keep replicating changes.\n  2. switch-traffic  Verify the copy and route queries to the " +
@@ -49,24 +49,26 @@ func (a *opsCommands) moveTablesCommand() *cobra.Command {
 			"docs/guides/resharding.md for a walkthrough.",
 	}
 	cmd.AddCommand(a.moveTablesCreate())
-	cmd.AddCommand(a.migrationCommands()...)
+	cmd.AddCommand(a.migrationCommands(moveTablesHelp)...)
 	return cmd
 }
 
-func (a *opsCommands) materializeCommand() *cobra.Command {
+func (a *app) materializeCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "materialize", Short: "Maintain a materialized view of a table in another keyspace", GroupID: GroupCluster,
-		RunE: HelpOnly,
+		Use: "materialize", Short: "Maintain a materialized view of a table in another keyspace", GroupID: groupCluster,
+		RunE: helpOnly,
 		Long: "Keep a table continuously in sync with the result of a query on another keyspace.\n\nThe query reads " +
 			"one table. It can select columns and expressions, or compute COUNT\nand SUM with GROUP BY.\n\n`cancel` " +
 			"stops the workflow and drops the table. With --keep-data, the table is kept\nbut no longer updated.",
 	}
-	cmd.AddCommand(a.materializeCreate(), a.reshardShow(), a.reshardPause(), a.reshardResume(), a.reshardVerify(),
-		a.reshardCancel())
+	h := materializeHelp
+	cmd.AddCommand(a.materializeCreate(), a.migrationShow(), a.migrationPause(h), a.migrationResume(h),
+		a.migrationVerify(h),
+		a.migrationCancel(h))
 	return cmd
 }
 
-func (a *opsCommands) materializeCreate() *cobra.Command {
+func (a *app) materializeCreate() *cobra.Command {
 	var source, query, into string
 	var copyOpts copyFlags
 	var opts operationFlags
@@ -75,23 +77,23 @@ func (a *opsCommands) materializeCreate() *cobra.Command {
 		Short: "Create a materialized table in KEYSPACE and keep it in sync",
 		Example: "  pelorus materialize create reports.totals --source commerce --into order_count \\\n" +
 			"    --query 'SELECT customer_id, COUNT(*) AS n FROM orders GROUP BY customer_id'",
-		Args: ExactArgs("KEYSPACE.NAME"),
+		Args: exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if source == "" || query == "" || into == "" {
-				return Usagef("--source, --query and --into are required")
+				return usagef("--source, --query and --into are required")
 			}
 			req := &controlv1.CreateMaterializeRequest{
 				Id: &args[0], Source: &source, Query: &query, Into: &into, DryRun: &opts.dryRun,
-				By: proto.String(CurrentUser()), NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority,
+				By: proto.String(currentUser()), NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMaterialize, req)
+			res, err := call(cmd.Context(), a, a.control().Reshards.CreateMaterialize, req)
 			if err != nil {
 				return err
 			}
 			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&source, "source", "", "keyspace that the query reads from (required)")
 	cmd.Flags().StringVar(&query, "query", "",
 		"SELECT statement on one source table, optionally with GROUP BY (required)")
@@ -101,11 +103,51 @@ func (a *opsCommands) materializeCreate() *cobra.Command {
 	return cmd
 }
 
+// migrationHelp adapts the help of the shared subcommands to reshard, movetables or materialize.
+type migrationHelp struct {
+	command, exampleID string
+	source, target     string
+	cancel             string   // summary of the cancel command
+	unusedFlags        []string // shared flags that do not apply to this kind of workflow
+}
+
+var (
+	reshardHelp = migrationHelp{
+		command: "reshard", exampleID: "commerce.split", source: "source shards", target: "target shards",
+		cancel:      "Roll back the workflow and remove the copied data from the target shards",
+		unusedFlags: []string{"keep-routing-rules"},
+	}
+	moveTablesHelp = migrationHelp{
+		command: "movetables", exampleID: "sales.move", source: "source keyspace", target: "target keyspace",
+		cancel:      "Roll back the workflow and remove the copied data from the target keyspace",
+		unusedFlags: []string{"remove-shards"},
+	}
+	materializeHelp = migrationHelp{
+		command: "materialize", exampleID: "reports.totals", source: "source table", target: "materialized table",
+		cancel:      "Stop the workflow and drop the materialized table",
+		unusedFlags: []string{"keep-routing-rules"},
+	}
+)
+
+func (h migrationHelp) example(subcommand string, flags ...string) string {
+	return "  " + strings.Join(append([]string{"pelorus", h.command, subcommand, h.exampleID}, flags...), " ")
+}
+
+// hideFlags omits the unused flags from the help. The command still accepts them.
+func (h migrationHelp) hideFlags(cmd *cobra.Command) {
+	for _, name := range h.unusedFlags {
+		if f := cmd.Flags().Lookup(name); f != nil {
+			f.Hidden = true
+		}
+	}
+}
+
 // migrationCommands returns the subcommands shared by reshard and movetables.
-func (a *opsCommands) migrationCommands() []*cobra.Command {
+func (a *app) migrationCommands(h migrationHelp) []*cobra.Command {
 	return []*cobra.Command{
-		a.reshardShow(), a.reshardPause(), a.reshardResume(), a.reshardVerify(), a.reshardSwitch(), a.reshardReverse(),
-		a.reshardComplete(), a.reshardCancel(),
+		a.migrationShow(), a.migrationPause(h), a.migrationResume(h), a.migrationVerify(h), a.migrationSwitch(h),
+		a.migrationReverse(h),
+		a.migrationComplete(h), a.migrationCancel(h),
 	}
 }
 
@@ -119,29 +161,29 @@ func (w *operationFlags) register(cmd *cobra.Command, waitHelp string) {
 
 // reportOperation reports on a submitted operation. It prints the steps of a dry run, waits for the
 // result with --wait, and otherwise confirms that the operation has started.
-func (a *opsCommands) reportOperation(
+func (a *app) reportOperation(
 	cmd *cobra.Command, opts operationFlags, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step,
 	activity string,
 ) error {
 	switch {
 	case opts.dryRun && a.JSON:
-		return a.PrintProto(res)
+		return a.printProto(res)
 	case opts.dryRun:
 		var rows [][]string
 		for _, s := range steps {
 			rows = append(rows, []string{s.GetName(), s.GetTarget(), s.GetDetail()})
 		}
-		err := a.Table([]string{"STEP", "TARGET", "DETAIL"}, rows)
+		err := a.printTable([]string{"STEP", "TARGET", "DETAIL"}, rows)
 		fmt.Fprintln(a.Out, "\nnothing was changed")
 		return err
 	case opts.wait:
 		return a.waitAndPrint(cmd, w, w.GetOperation().GetCancels())
 	}
-	return a.PrintOutcome(res, "workflow %s %s; check progress with `pelorus %s show %[1]s`",
+	return a.printOutcome(res, "workflow %s %s; check progress with `pelorus %s show %[1]s`",
 		w.GetId(), activity, w.GetKind())
 }
 
-func (a *opsCommands) reshardCreate() *cobra.Command {
+func (a *app) reshardCreate() *cobra.Command {
 	var sources, targets []string
 	var copyOpts copyFlags
 	var opts operationFlags
@@ -149,25 +191,25 @@ func (a *opsCommands) reshardCreate() *cobra.Command {
 		Use:     "create KEYSPACE.NAME --source-shards A,B --target-shards C,D",
 		Short:   "Start copying rows from the source shards to the target shards",
 		Example: "  pelorus reshard create commerce.split --source-shards=-80 --target-shards=-40,40-80",
-		Args:    ExactArgs("KEYSPACE.NAME"),
+		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(sources) == 0 || len(targets) == 0 {
-				return Usagef("--source-shards and --target-shards are required")
+				return usagef("--source-shards and --target-shards are required")
 			}
 			req := &controlv1.CreateReshardRequest{
 				Id: &args[0], SourceShards: sources, TargetShards: targets, DryRun: &opts.dryRun,
-				By:           proto.String(CurrentUser()),
-				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority,
+				By:           proto.String(currentUser()),
+				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
 				OnDdl: copyOpts.onDDL.value,
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CreateReshard, req)
+			res, err := call(cmd.Context(), a, a.control().Reshards.CreateReshard, req)
 			if err != nil {
 				return err
 			}
 			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringSliceVar(&sources, "source-shards", nil, "comma-separated serving shards to copy from (required)")
 	cmd.Flags().StringSliceVar(&targets, "target-shards", nil,
 		"comma-separated non-serving shards to copy to, covering the same key range (required)")
@@ -177,7 +219,7 @@ func (a *opsCommands) reshardCreate() *cobra.Command {
 }
 
 // reportCopy reports that a copy has started or, with --wait, waits until it is complete.
-func (a *opsCommands) reportCopy(
+func (a *app) reportCopy(
 	cmd *cobra.Command, opts operationFlags, res proto.Message, w *workflowv1.Workflow, steps []*controlv1.Step,
 ) error {
 	if !opts.wait || opts.dryRun {
@@ -189,7 +231,7 @@ func (a *opsCommands) reportCopy(
 	return a.awaitCopy(cmd, w.GetId())
 }
 
-func (a *opsCommands) moveTablesCreate() *cobra.Command {
+func (a *app) moveTablesCreate() *cobra.Command {
 	var source string
 	var tables []string
 	var all bool
@@ -199,27 +241,27 @@ func (a *opsCommands) moveTablesCreate() *cobra.Command {
 		Use:     "create KEYSPACE.NAME --source KEYSPACE --tables A,B|--all-tables",
 		Short:   "Start copying tables from the source keyspace into KEYSPACE",
 		Example: "  pelorus movetables create sales.move --source commerce --tables orders,order_item",
-		Args:    ExactArgs("KEYSPACE.NAME"),
+		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case source == "":
-				return Usagef("--source is required")
+				return usagef("--source is required")
 			case (len(tables) > 0) == all:
-				return Usagef("exactly one of --tables and --all-tables is required")
+				return usagef("exactly one of --tables and --all-tables is required")
 			}
 			req := &controlv1.CreateMoveTablesRequest{
-				Id: &args[0], Source: &source, Tables: tables, DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
-				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.fullSpeed, Priority: &copyOpts.priority,
+				Id: &args[0], Source: &source, Tables: tables, DryRun: &opts.dryRun, By: proto.String(currentUser()),
+				EarlyIndexes: &copyOpts.earlyIndexes, NoThrottle: &copyOpts.noThrottle, Priority: &copyOpts.priority,
 				OnDdl: copyOpts.onDDL.value,
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CreateMoveTables, req)
+			res, err := call(cmd.Context(), a, a.control().Reshards.CreateMoveTables, req)
 			if err != nil {
 				return err
 			}
 			return a.reportCopy(cmd, opts, res, res.GetWorkflow(), res.GetSteps())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&source, "source", "", "keyspace to move the tables from (required)")
 	cmd.Flags().StringSliceVar(&tables, "tables", nil, "comma-separated tables to move")
 	cmd.Flags().BoolVar(&all, "all-tables", false, "move all tables of the source keyspace except sequence tables")
@@ -230,13 +272,13 @@ func (a *opsCommands) moveTablesCreate() *cobra.Command {
 
 // copyFlags holds the flags that control the copy phase.
 type copyFlags struct {
-	earlyIndexes, fullSpeed bool
-	priority                int32
-	onDDL                   onDDL
+	earlyIndexes, noThrottle bool
+	priority                 int32
+	onDDL                    onDDL
 }
 
 func (c *copyFlags) registerThrottling(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&c.fullSpeed, "no-throttle", false,
+	cmd.Flags().BoolVar(&c.noThrottle, "no-throttle", false,
 		"disable throttling (the copy may slow down application queries)")
 	cmd.Flags().Int32Var(&c.priority, "priority", 0,
 		"priority of the copy; lower-priority copies that use one of the same shards wait for it")
@@ -276,7 +318,7 @@ func (o *onDDL) Set(word string) error {
 const streamPollInterval = 250 * time.Millisecond
 
 // awaitCopy displays progress until the copy phase is complete.
-func (a *opsCommands) awaitCopy(cmd *cobra.Command, id string) error {
+func (a *app) awaitCopy(cmd *cobra.Command, id string) error {
 	return a.watchStreams(cmd, id, func(res *controlv1.GetReshardResponse) (bool, error) {
 		if workflow.Final(res.GetWorkflow().GetState()) {
 			return false, errors.New("the workflow is " + workflow.StateName(res.GetWorkflow().GetState()))
@@ -291,13 +333,13 @@ func (a *opsCommands) awaitCopy(cmd *cobra.Command, id string) error {
 }
 
 // watchStreams displays a workflow's streams until isDone returns true or an error.
-func (a *opsCommands) watchStreams(
+func (a *app) watchStreams(
 	cmd *cobra.Command, id string, isDone func(*controlv1.GetReshardResponse) (bool, error),
 ) error {
 	view := liveView{w: a.Err}
 	var result error
 	ctxErr := retry.Poll(cmd.Context(), streamPollInterval, func() (bool, error) {
-		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard,
+		res, err := call(cmd.Context(), a, a.control().Reshards.GetReshard,
 			&controlv1.GetReshardRequest{Id: &id})
 		switch {
 		case err == nil:
@@ -307,7 +349,7 @@ func (a *opsCommands) watchStreams(
 				return true, nil
 			}
 		case cmd.Context().Err() == nil:
-			view.show([]string{FormatError(err)}, err.Error())
+			view.show([]string{formatError(err)}, err.Error())
 		}
 		return false, nil
 	})
@@ -317,24 +359,24 @@ func (a *opsCommands) watchStreams(
 	return result
 }
 
-func (a *opsCommands) reshardShow() *cobra.Command {
+func (a *app) migrationShow() *cobra.Command {
 	var watch bool
 	cmd := &cobra.Command{
 		Use: "show KEYSPACE.NAME", Short: "Show the progress of a workflow and its streams",
-		Args: ExactArgs("KEYSPACE.NAME"),
+		Args: exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if watch {
 				return a.watchStreams(cmd, args[0], func(res *controlv1.GetReshardResponse) (bool, error) {
 					return workflow.Final(res.GetWorkflow().GetState()), nil
 				})
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard,
+			res, err := call(cmd.Context(), a, a.control().Reshards.GetReshard,
 				&controlv1.GetReshardRequest{Id: &args[0]})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			if err := a.printWorkflow(res.GetWorkflow()); err != nil {
 				return err
@@ -357,20 +399,20 @@ func (a *opsCommands) reshardShow() *cobra.Command {
 			return nil
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&watch, "watch", false, "refresh the stream progress until the workflow finishes")
 	return cmd
 }
 
-func (a *opsCommands) reshardPause() *cobra.Command {
+func (a *app) migrationPause(h migrationHelp) *cobra.Command {
 	var opts operationFlags
 	cmd := &cobra.Command{
 		Use: "pause KEYSPACE.NAME", Short: "Pause the streams, or the running operation at its next safe point",
-		Example: "  pelorus reshard pause commerce.split",
-		Args:    ExactArgs("KEYSPACE.NAME"),
+		Example: h.example("pause"),
+		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.PauseReshard,
-				&controlv1.PauseReshardRequest{Id: &args[0], DryRun: &opts.dryRun, By: proto.String(CurrentUser())})
+			res, err := call(cmd.Context(), a, a.control().Reshards.PauseReshard,
+				&controlv1.PauseReshardRequest{Id: &args[0], DryRun: &opts.dryRun, By: proto.String(currentUser())})
 			if err != nil {
 				return err
 			}
@@ -384,46 +426,47 @@ func (a *opsCommands) reshardPause() *cobra.Command {
 			return outcomeError(w, false)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	opts.register(cmd, "wait until the workflow is paused")
 	return cmd
 }
 
-func (a *opsCommands) reshardResume() *cobra.Command {
+func (a *app) migrationResume(h migrationHelp) *cobra.Command {
 	var policy onDDL
 	var opts operationFlags
 	cmd := &cobra.Command{
 		Use: "resume KEYSPACE.NAME", Short: "Resume a workflow that is paused or waiting for an operator",
-		Example: "  pelorus reshard resume commerce.split",
-		Args:    ExactArgs("KEYSPACE.NAME"),
+		Example: h.example("resume"),
+		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.ResumeReshardRequest{
-				Id: &args[0], DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
+				Id: &args[0], DryRun: &opts.dryRun, By: proto.String(currentUser()),
 				Args: &reshardv1.ResumeArgs{OnDdl: policy.value},
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ResumeReshard, req)
+			res, err := call(cmd.Context(), a, a.control().Reshards.ResumeReshard, req)
 			if err != nil {
 				return err
 			}
 			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is resuming")
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().Var(&policy, "on-ddl",
 		"change the action taken when a source table is altered; also applies to the DDL that stopped a stream")
 	opts.register(cmd, "wait until the streams are running or the resumed operation has finished")
 	return cmd
 }
 
-func (a *opsCommands) reshardVerify() *cobra.Command {
+func (a *app) migrationVerify(h migrationHelp) *cobra.Command {
 	var opts operationFlags
 	var every time.Duration
 	cmd := &cobra.Command{
-		Use: "verify KEYSPACE.NAME", Short: "Compare all rows between source and target",
-		Args: ExactArgs("KEYSPACE.NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.verifyMigration(cmd, args[0], opts, every) },
+		Use: "verify KEYSPACE.NAME", Short: "Compare all rows between source and target (like VDiff in Vitess)",
+		Example: h.example("verify", "--wait"),
+		Args:    exactArgs("KEYSPACE.NAME"),
+		RunE:    func(cmd *cobra.Command, args []string) error { return a.verifyMigration(cmd, args[0], opts, every) },
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	opts.register(cmd, "wait until the comparison has finished")
 	cmd.Flags().DurationVar(&every, "every", 0,
 		"repeat the comparison after this interval until rows differ or the workflow finishes (implies --wait)")
@@ -432,12 +475,12 @@ func (a *opsCommands) reshardVerify() *cobra.Command {
 
 // verifyMigration compares the source and target of a migration, repeatedly if every is positive.
 // The workflow is idle between rounds, so traffic can still be switched.
-func (a *opsCommands) verifyMigration(cmd *cobra.Command, id string, opts operationFlags, every time.Duration) error {
+func (a *app) verifyMigration(cmd *cobra.Command, id string, opts operationFlags, every time.Duration) error {
 	if every <= 0 || opts.dryRun {
 		return a.verifyOnce(cmd, id, opts)
 	}
 	for round := 0; ; round++ {
-		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.GetReshard,
+		res, err := call(cmd.Context(), a, a.control().Reshards.GetReshard,
 			&controlv1.GetReshardRequest{Id: &id})
 		if err != nil {
 			return err
@@ -446,7 +489,7 @@ func (a *opsCommands) verifyMigration(cmd *cobra.Command, id string, opts operat
 		case round > 0 && workflow.Final(state):
 			return nil
 		case round == 0 || state == workflowv1.State_STATE_RESTING:
-			if err := a.verifyRound(cmd, id); err != nil && (round == 0 || ExitCode(err) != ExitRefused) {
+			if err := a.verifyRound(cmd, id); err != nil && (round == 0 || exitCode(err) != exitRefused) {
 				return err
 			}
 		}
@@ -458,9 +501,9 @@ func (a *opsCommands) verifyMigration(cmd *cobra.Command, id string, opts operat
 
 // verifyRound runs one round of a repeated comparison. Rows that changed too fast to compare are
 // not an error, because a later round may cover them.
-func (a *opsCommands) verifyRound(cmd *cobra.Command, id string) error {
-	res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard,
-		&controlv1.VerifyReshardRequest{Id: &id, By: proto.String(CurrentUser())})
+func (a *app) verifyRound(cmd *cobra.Command, id string) error {
+	res, err := call(cmd.Context(), a, a.control().Reshards.VerifyReshard,
+		&controlv1.VerifyReshardRequest{Id: &id, By: proto.String(currentUser())})
 	if err != nil {
 		return err
 	}
@@ -476,9 +519,9 @@ func (a *opsCommands) verifyRound(cmd *cobra.Command, id string) error {
 	return outcomeError(w, false)
 }
 
-func (a *opsCommands) verifyOnce(cmd *cobra.Command, id string, opts operationFlags) error {
-	res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.VerifyReshard,
-		&controlv1.VerifyReshardRequest{Id: &id, DryRun: &opts.dryRun, By: proto.String(CurrentUser())})
+func (a *app) verifyOnce(cmd *cobra.Command, id string, opts operationFlags) error {
+	res, err := call(cmd.Context(), a, a.control().Reshards.VerifyReshard,
+		&controlv1.VerifyReshardRequest{Id: &id, DryRun: &opts.dryRun, By: proto.String(currentUser())})
 	if err != nil {
 		return err
 	}
@@ -493,7 +536,7 @@ func switchFlags(cmd *cobra.Command, opts *operationFlags) func() *reshardv1.Swi
 	cmd.Flags().StringSliceVar(&types, "tablet-types", nil,
 		"comma-separated tablet types to switch: primary, replica, rdonly (default: all)")
 	cmd.Flags().DurationVar(&lag, "max-lag", migrate.DefaultLag,
-		"maximum time the streams may take to catch up before writes are buffered for the cutover")
+		"do not start the cutover unless the streams catch up within this time")
 	cmd.Flags().BoolVar(&unverified, "no-verify", false,
 		"skip the row comparison before the switch (differences go undetected)")
 	cmd.Flags().BoolVar(&force, "force-unreachable", false,
@@ -502,110 +545,115 @@ func switchFlags(cmd *cobra.Command, opts *operationFlags) func() *reshardv1.Swi
 	return func() *reshardv1.SwitchArgs {
 		return &reshardv1.SwitchArgs{
 			Types: types, MaxLag: durationpb.New(lag), Unverified: &unverified,
-			ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force),
+			ForceUnreachable: flagIfSet(cmd, "force-unreachable", force),
 		}
 	}
 }
 
-func (a *opsCommands) reshardSwitch() *cobra.Command {
+func (a *app) migrationSwitch(h migrationHelp) *cobra.Command {
 	var opts operationFlags
 	cmd := &cobra.Command{
 		Use:   "switch-traffic KEYSPACE.NAME",
-		Short: "Switch reads and writes from the source shards to the target shards",
-		Example: "  pelorus reshard switch-traffic commerce.split --tablet-types replica,rdonly --wait\n" +
-			"  pelorus reshard switch-traffic commerce.split --wait",
-		Args: ExactArgs("KEYSPACE.NAME"),
+		Short: "Switch reads and writes from the " + h.source + " to the " + h.target,
+		Long: "Switch reads and writes from the " + h.source + " to the " + h.target + ".\n\n" +
+			"During the cutover of writes, the source rejects writes and gateways buffer them until\n" +
+			"the target has caught up. Reverse replication then keeps the source up to date, so that\n" +
+			"`reverse-traffic` can switch back. To switch reads first, use --tablet-types.",
+		Example: h.example("switch-traffic", "--tablet-types replica,rdonly --wait") + "\n" +
+			h.example("switch-traffic", "--wait"),
+		Args: exactArgs("KEYSPACE.NAME"),
 	}
 	args := switchFlags(cmd, &opts)
 	cmd.RunE = func(cmd *cobra.Command, names []string) error {
 		req := &controlv1.SwitchTrafficRequest{
-			Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
+			Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(currentUser()),
 		}
-		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.SwitchTraffic, req)
+		res, err := call(cmd.Context(), a, a.control().Reshards.SwitchTraffic, req)
 		if err != nil {
 			return err
 		}
 		return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(),
-			"is switching traffic to the target shards")
+			"is switching traffic to the "+h.target)
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *opsCommands) reshardReverse() *cobra.Command {
+func (a *app) migrationReverse(h migrationHelp) *cobra.Command {
 	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "reverse-traffic KEYSPACE.NAME", Short: "Switch reads and writes back to the source shards",
-		Example: "  pelorus reshard reverse-traffic commerce.split --wait",
-		Args:    ExactArgs("KEYSPACE.NAME"),
+		Use: "reverse-traffic KEYSPACE.NAME", Short: "Switch reads and writes back to the " + h.source,
+		Example: h.example("reverse-traffic", "--wait"),
+		Args:    exactArgs("KEYSPACE.NAME"),
 	}
 	args := switchFlags(cmd, &opts)
 	cmd.RunE = func(cmd *cobra.Command, names []string) error {
 		req := &controlv1.ReverseTrafficRequest{
-			Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
+			Id: &names[0], Args: args(), DryRun: &opts.dryRun, By: proto.String(currentUser()),
 		}
-		res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.ReverseTraffic, req)
+		res, err := call(cmd.Context(), a, a.control().Reshards.ReverseTraffic, req)
 		if err != nil {
 			return err
 		}
 		return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(),
-			"is switching traffic back to the source shards")
+			"is switching traffic back to the "+h.source)
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *opsCommands) reshardComplete() *cobra.Command {
+func (a *app) migrationComplete(h migrationHelp) *cobra.Command {
 	var opts operationFlags
 	var keep, rename, remove, force, rules bool
 	cmd := &cobra.Command{
 		Use: "complete KEYSPACE.NAME", Short: "Make the switch permanent and drop the source tables (irreversible)",
-		Example: "  pelorus reshard complete commerce.split --wait",
-		Args:    ExactArgs("KEYSPACE.NAME"),
+		Example: h.example("complete", "--wait"),
+		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.CompleteReshardRequest{Id: &args[0], Args: &reshardv1.CompleteArgs{
-				KeepData: FlagIfSet(cmd, "keep-data", keep), RemoveShards: FlagIfSet(cmd, "remove-shards", remove),
-				ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force),
-				KeepRoutingRules: FlagIfSet(cmd, "keep-routing-rules", rules),
-			}, DryRun: &opts.dryRun, By: proto.String(CurrentUser())}
+				KeepData: flagIfSet(cmd, "keep-data", keep), RemoveShards: flagIfSet(cmd, "remove-shards", remove),
+				ForceUnreachable: flagIfSet(cmd, "force-unreachable", force),
+				KeepRoutingRules: flagIfSet(cmd, "keep-routing-rules", rules),
+			}, DryRun: &opts.dryRun, By: proto.String(currentUser())}
 			if rename {
 				req.Args.KeepData, req.Args.RenameTables = &rename, &rename
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CompleteReshard, req)
+			res, err := call(cmd.Context(), a, a.control().Reshards.CompleteReshard, req)
 			if err != nil {
 				return err
 			}
 			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is completing")
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the source tables instead of dropping them")
 	cmd.Flags().BoolVar(&rename, "rename-tables", false,
 		"rename the source tables to _NAME_old instead of dropping them")
 	cmd.Flags().BoolVar(&remove, "remove-shards", false,
-		"stop the source shards' servers and remove the shards from the topology (reshard only)")
+		"stop the source shards' servers and remove the shards from the topology")
 	cmd.Flags().BoolVar(&force, "force-unreachable", false,
 		"skip unreachable shards; their agents finish the cleanup when they return")
 	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false,
-		"keep routing queries that name the source keyspace to the target (movetables only; default with --keep-data)")
+		"keep routing queries that name the source keyspace to the target (default with --keep-data)")
+	h.hideFlags(cmd)
 	opts.register(cmd, "wait until the workflow is complete")
 	return cmd
 }
 
-func (a *opsCommands) reshardCancel() *cobra.Command {
+func (a *app) migrationCancel(h migrationHelp) *cobra.Command {
 	var opts operationFlags
 	var keep, force, rules bool
 	cmd := &cobra.Command{
-		Use: "cancel KEYSPACE.NAME", Short: "Roll back the workflow and remove the copied data from the targets",
-		Example: "  pelorus reshard cancel commerce.split --wait",
-		Args:    ExactArgs("KEYSPACE.NAME"),
+		Use: "cancel KEYSPACE.NAME", Short: h.cancel,
+		Example: h.example("cancel", "--wait"),
+		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.CancelReshardRequest{Id: &args[0], Args: &reshardv1.CancelArgs{
-				KeepData:         FlagIfSet(cmd, "keep-data", keep),
-				ForceUnreachable: FlagIfSet(cmd, "force-unreachable", force),
-				KeepRoutingRules: FlagIfSet(cmd, "keep-routing-rules", rules),
-			}, DryRun: &opts.dryRun, By: proto.String(CurrentUser())}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.CancelReshard, req)
+				KeepData:         flagIfSet(cmd, "keep-data", keep),
+				ForceUnreachable: flagIfSet(cmd, "force-unreachable", force),
+				KeepRoutingRules: flagIfSet(cmd, "keep-routing-rules", rules),
+			}, DryRun: &opts.dryRun, By: proto.String(currentUser())}
+			res, err := call(cmd.Context(), a, a.control().Reshards.CancelReshard, req)
 			if err != nil {
 				return err
 			}
@@ -615,12 +663,13 @@ func (a *opsCommands) reshardCancel() *cobra.Command {
 			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is rolling back")
 		},
 	}
-	a.JSONFlag(cmd)
-	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the copied tables on the targets")
+	a.jsonFlag(cmd)
+	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the copied data in the "+h.target)
 	cmd.Flags().BoolVar(&force, "force-unreachable", false,
 		"skip unreachable shards; their agents finish the cleanup when they return")
 	cmd.Flags().BoolVar(&rules, "keep-routing-rules", false,
-		"keep the rules that route the tables to the source keyspace (movetables only)")
+		"keep the rules that route the tables to the source keyspace")
+	h.hideFlags(cmd)
 	opts.register(cmd, "wait until the rollback has finished")
 	return cmd
 }

@@ -69,15 +69,15 @@ func TestWaitExitCodes(t *testing.T) {
 		then *workflowv1.Workflow
 		code int
 	}{
-		{"pause", paused, 0}, {"pause", undoing, 0}, {"pause", idle, 0}, {"pause", differs, ExitFailed},
-		{"resume", idle, 0}, {"resume", differs, ExitFailed}, {"resume", paused, ExitRefused},
-		{"verify", idle, 0}, {"verify", differs, ExitFailed}, {"verify", paused, ExitRefused},
+		{"pause", paused, 0}, {"pause", undoing, 0}, {"pause", idle, 0}, {"pause", differs, exitFailed},
+		{"resume", idle, 0}, {"resume", differs, exitFailed}, {"resume", paused, exitRefused},
+		{"verify", idle, 0}, {"verify", differs, exitFailed}, {"verify", paused, exitRefused},
 	} {
 		mux := http.NewServeMux()
 		mux.Handle(controlv1connect.NewReshardServiceHandler(&fakeReshards{record: running}))
 		mux.Handle(controlv1connect.NewWorkflowServiceHandler(&fakeWorkflows{records: []*workflowv1.Workflow{tt.then}}))
 		srv := httptest.NewServer(mux)
-		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", tt.verb,
+		code, out, errOut := runAgainst(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", tt.verb,
 			"shop.move", "--wait")
 		srv.Close()
 		if code != tt.code || !strings.Contains(out, "shop.move") {
@@ -92,7 +92,7 @@ func TestWaitExitCodes(t *testing.T) {
 func TestVerifyEvery(t *testing.T) {
 	const idle, runs = workflowv1.State_STATE_RESTING, workflowv1.State_STATE_RUNNING
 	for found, want := range map[string][2]int{
-		"": {0, 3}, migrate.FactUnverified: {0, 3}, migrate.FactWrong: {ExitFailed, 1},
+		"": {0, 3}, migrate.FactUnverified: {0, 3}, migrate.FactWrong: {exitFailed, 1},
 	} {
 		then := sampleWorkflow(idle, workflowv1.StepState_STEP_STATE_DONE)
 		if found != "" {
@@ -108,7 +108,7 @@ func TestVerifyEvery(t *testing.T) {
 		mux.Handle(controlv1connect.NewReshardServiceHandler(fake))
 		mux.Handle(controlv1connect.NewWorkflowServiceHandler(&fakeWorkflows{records: []*workflowv1.Workflow{then}}))
 		srv := httptest.NewServer(mux)
-		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", "verify",
+		code, out, errOut := runAgainst(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", "verify",
 			"shop.move", "--every=1ms")
 		srv.Close()
 		if got := [2]int{code, fake.verified}; got != want {
@@ -131,7 +131,7 @@ func TestStreamLines(t *testing.T) {
 			},
 		},
 	}), "\n")
-	const want = `-80  [############............]  50 %  500 of about 1000 rows (2.5 MB), 50/s, about 10s left
+	const want = `-80  [############............]  50 %  500 of about 1000 rows (2.4 MiB), 50/s, about 10s left
      [######..................]  25 %  100 of about 400 in table item
 80-  replicating, 7 changes so far`
 	if got != want {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,14 +13,15 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/pelorusdb/pelorus/internal/obs"
+	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd/embed"
 )
 
 // roleCommand builds the command for a server role. Each flag can also be set with the environment
 // variable PELORUS_ROLE_FLAG. run must return when ctx is canceled; the cancellation error is not
 // treated as a failure.
-func (a *App) roleCommand(
-	role, short string, flags func(*pflag.FlagSet), validate func() error,
+func (a *app) roleCommand(
+	role, short, example string, flags func(*pflag.FlagSet), validate func() error,
 	run func(context.Context, *slog.Logger) error,
 ) *cobra.Command {
 	logs := obs.DefaultLogConfig()
@@ -30,18 +32,19 @@ func (a *App) roleCommand(
 			".\n\nThe process runs until it receives SIGTERM or SIGINT.\n\nEvery flag can also be set with an " +
 			"environment variable. For example, --log-level\ncorresponds to " + envName(role, "log-level") +
 			". Flags take precedence.",
+		Example: example,
 		GroupID: groupRoles,
-		Args:    NoArgs,
+		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := fromEnvironment(cmd.Flags(), role, os.LookupEnv); err != nil {
+			if err := fromEnvironment(cmd, role, os.LookupEnv); err != nil {
 				return err
 			}
 			if err := validate(); err != nil {
-				return &CodedError{Code: ExitUsage, Err: err}
+				return &codedError{Code: exitUsage, Err: err}
 			}
 			log, err := obs.NewLogger(a.Err, logs, slog.String("role", role))
 			if err != nil {
-				return &CodedError{Code: ExitUsage, Err: err}
+				return &codedError{Code: exitUsage, Err: err}
 			}
 			ctx := cmd.Context()
 			if err := run(ctx, log); err != nil && !(ctx.Err() != nil && errors.Is(err, ctx.Err())) {
@@ -61,17 +64,30 @@ func envName(role, flag string) string {
 }
 
 // fromEnvironment reads from the environment every flag that was not set on the command line.
-func fromEnvironment(flags *pflag.FlagSet, role string, lookup func(string) (string, bool)) error {
+// The variable for a flag's former name has the lowest precedence.
+func fromEnvironment(cmd *cobra.Command, role string, lookup func(string) (string, bool)) error {
 	var errs []error
-	flags.VisitAll(func(f *pflag.Flag) {
-		if v, ok := lookup(envName(role, f.Name)); ok && !f.Changed {
-			if err := flags.Set(f.Name, v); err != nil {
-				errs = append(errs, fmt.Errorf("%s: %w", envName(role, f.Name), err))
+	cmd.Flags().VisitAll(func(f *pflag.Flag) {
+		if f.Changed || isDeprecatedFlag(f.Name) {
+			return
+		}
+		variable := envName(role, f.Name)
+		value, ok := lookup(variable)
+		if former, renamed := formerFlagNames[f.Name]; renamed && !ok {
+			variable = envName(role, former)
+			if value, ok = lookup(variable); ok {
+				warnDeprecated(cmd, variable, envName(role, f.Name))
 			}
+		}
+		if !ok {
+			return
+		}
+		if err := cmd.Flags().Set(f.Name, value); err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", variable, err))
 		}
 	})
 	if len(errs) > 0 {
-		return &CodedError{Code: ExitUsage, Err: errors.Join(errs...)}
+		return &codedError{Code: exitUsage, Err: errors.Join(errs...)}
 	}
 	return nil
 }
@@ -79,12 +95,13 @@ func fromEnvironment(flags *pflag.FlagSet, role string, lookup func(string) (str
 // etcdFlags adds the flags shared by all roles that read the topology.
 func etcdFlags(f *pflag.FlagSet, endpoints *[]string, prefix *string) {
 	f.StringSliceVar(endpoints, "etcd", *endpoints, "comma-separated etcd endpoints, such as http://127.0.0.1:15379")
-	f.StringVar(prefix, "etcd-prefix", *prefix, "etcd key prefix of this cluster")
+	f.StringVar(prefix, "etcd-prefix", cmp.Or(*prefix, etcd.DefaultPrefix), "etcd key prefix of this cluster")
 }
 
-func (a *App) topoCommand() *cobra.Command {
+func (a *app) topoCommand() *cobra.Command {
 	cfg := embed.DefaultConfig()
 	return a.roleCommand("topo", "Run a single-node embedded etcd for a local or small cluster",
+		"  pelorus topo --data-dir /var/lib/pelorus/topo",
 		func(f *pflag.FlagSet) {
 			f.StringVar(&cfg.DataDir, "data-dir", cfg.DataDir, "etcd data directory")
 			f.StringVar(&cfg.Host, "host", cfg.Host, "address to listen on")

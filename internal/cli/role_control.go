@@ -10,9 +10,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/control"
 )
 
-func (a *App) controlCommand() *cobra.Command {
+func (a *app) controlCommand() *cobra.Command {
 	cfg := control.DefaultConfig()
-	return a.roleCommand("control", "Run a control node (admin API, orchestrator and web UI)", func(f *pflag.FlagSet) {
+	const short = "Run a control node (admin API, orchestrator and web UI)"
+	const example = "  pelorus control --listen 10.0.0.5:15000 --token-file /etc/pelorus/token \\\n" +
+		"    --etcd http://etcd1:2379 --credentials /etc/pelorus/credentials.yaml"
+	return a.roleCommand("control", short, example, func(f *pflag.FlagSet) {
 		f.StringVar(&cfg.Listen, "listen", cfg.Listen,
 			"HOST:PORT to serve the API (gRPC, Connect, JSON) and the web UI on")
 		f.StringVar(&cfg.Name, "name", cfg.Name,

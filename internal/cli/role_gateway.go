@@ -10,9 +10,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway"
 )
 
-func (a *App) gatewayCommand() *cobra.Command {
+func (a *app) gatewayCommand() *cobra.Command {
 	cfg := gateway.DefaultConfig()
-	return a.roleCommand("gateway", "Run a gateway, the MySQL endpoint for applications", func(f *pflag.FlagSet) {
+	const short = "Run a gateway, the MySQL endpoint for applications"
+	const example = "  pelorus gateway --listen 0.0.0.0:15306 --cell zone1 --memory 4GiB \\\n" +
+		"    --etcd http://etcd1:2379 --credentials /etc/pelorus/credentials.yaml"
+	cmd := a.roleCommand("gateway", short, example, func(f *pflag.FlagSet) {
 		f.StringVar(&cfg.Listen, "listen", cfg.Listen, "HOST:PORT to accept MySQL connections on")
 		f.StringVar(&cfg.HTTP, "http", cfg.HTTP, "HOST:PORT to serve /metrics and /healthz on")
 		f.StringVar(&cfg.Cell, "cell", cfg.Cell, "cell that this gateway runs in")
@@ -24,21 +27,23 @@ func (a *App) gatewayCommand() *cobra.Command {
 		f.IntVar(&cfg.MaxConnections, "max-connections", cfg.MaxConnections, "maximum number of client connections")
 		f.IntVar(&cfg.PoolSize, "pool-size", cfg.PoolSize,
 			"maximum connections to each MySQL server; keep the total of all gateways below its max_connections")
+		f.BoolVar(&cfg.TCPOnly, "tcp-only", cfg.TCPOnly,
+			"connect to MySQL servers on this host over TCP instead of their Unix sockets")
 		f.DurationVar(&cfg.PoolWait, "pool-wait", cfg.PoolWait,
 			"maximum time a statement waits for a pooled connection")
 		f.DurationVar(&cfg.PoolIdle, "pool-idle", cfg.PoolIdle,
 			"close pooled connections that have been idle for this long")
-		f.IntVar(&cfg.MaxPacket, "max-packet", cfg.MaxPacket, "maximum size of a command or row, in bytes")
+		f.Var(newSizeValue(&cfg.MaxPacket), "max-packet", "maximum size of a command or row, like max_allowed_packet")
 		f.IntVar(&cfg.MergeRows, "merge-rows", cfg.MergeRows,
 			"maximum number of rows that a cross-shard statement may hold in memory")
-		f.IntVar(&cfg.MergeBytes, "merge-bytes", cfg.MergeBytes,
-			"maximum bytes of row data that a cross-shard statement may hold in memory")
-		f.IntVar(&cfg.Memory, "memory", cfg.Memory,
-			"soft memory limit in bytes, of which large statements may use half (default: half of system memory)")
+		f.Var(newSizeValue(&cfg.MergeBytes), "merge-bytes",
+			"maximum size of the row data that a cross-shard statement may hold in memory")
+		f.Var(newSizeValue(&cfg.Memory), "memory",
+			"soft memory limit, of which large statements may use half (default: half of system memory)")
 		f.IntVar(&cfg.BufferStatements, "buffer-statements", cfg.BufferStatements,
 			"maximum number of statements buffered while waiting for a primary")
-		f.IntVar(&cfg.BufferBytes, "buffer-bytes", cfg.BufferBytes,
-			"maximum total bytes of statements buffered while waiting for a primary")
+		f.Var(newSizeValue(&cfg.BufferBytes), "buffer-bytes",
+			"maximum total size of the statements buffered while waiting for a primary")
 		f.DurationVar(&cfg.WaitPrimary, "buffer-timeout", cfg.WaitPrimary,
 			"maximum time to buffer a statement while its shard has no primary")
 		f.DurationVar(&cfg.IdleTimeout, "idle-timeout", cfg.IdleTimeout,
@@ -58,4 +63,6 @@ func (a *App) gatewayCommand() *cobra.Command {
 	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
 		return gateway.Run(ctx, cfg, log)
 	})
+	cmd.Long += "\n\n" + sizeHelp
+	return cmd
 }

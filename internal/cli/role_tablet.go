@@ -13,7 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent"
 )
 
-func (a *App) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*pflag.FlagSet) {
+func (a *app) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*pflag.FlagSet) {
 	return func(f *pflag.FlagSet) {
 		f.StringVar(&cfg.Alias, "alias", cfg.Alias, "tablet alias in the form CELL-NUMBER, such as zone1-101")
 		f.StringVar(&cfg.Keyspace, "keyspace", cfg.Keyspace, "keyspace that the tablet belongs to")
@@ -30,8 +30,8 @@ func (a *App) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 			"absolute path of the mysqld or mariadbd binary")
 		f.IntVar(&cfg.ServerPort, "server-port", cfg.ServerPort, "port that the MySQL server listens on")
 		f.StringVar(&cfg.ServerBind, "server-bind", cfg.ServerBind, "address that the MySQL server listens on")
-		f.Int64Var(&cfg.BufferPoolBytes, "buffer-pool-bytes", cfg.BufferPoolBytes,
-			"size of the InnoDB buffer pool, in bytes")
+		f.Var(newSizeValue(&cfg.BufferPoolBytes), "buffer-pool-bytes",
+			"size of the InnoDB buffer pool")
 		f.BoolVar(&cfg.PerformanceSchema, "performance-schema", cfg.PerformanceSchema,
 			"enable the Performance Schema on the MySQL server")
 		f.StringArrayVar(&cfg.ServerOptions, "server-option", cfg.ServerOptions,
@@ -50,17 +50,20 @@ func (a *App) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 			"interval between reconciliations of the server with its desired state (changes also trigger one)")
 		f.StringVar(&cfg.HideStatusFields, "hide-status-fields", cfg.HideStatusFields,
 			"for testing: status field numbers to omit, such as 11,12.4, to simulate an older release")
-		f.Uint64Var(&cfg.MinFreeBytes, "min-free-bytes", cfg.MinFreeBytes,
-			"report the tablet as unhealthy when free disk space falls below this many bytes")
+		f.Var(newSizeValue(&cfg.MinFreeBytes), "min-free-bytes",
+			"report the tablet as unhealthy when free disk space falls below this size")
 	}
 }
 
 // tabletRole builds `pelorus tablet`. Given an alias, the command runs an agent. It is also the
 // parent of the tablet management commands.
-func (a *App) tabletRole() *cobra.Command {
+func (a *app) tabletRole() *cobra.Command {
 	cfg := agent.DefaultConfig()
 	bind, port := "127.0.0.1", 15100
-	cmd := a.roleCommand("tablet", "Run a tablet agent (with --alias), or manage tablets",
+	const example = "  pelorus tablet --alias zone1-101 --keyspace commerce --shard=-80 \\\n" +
+		"    --dir /var/lib/pelorus/zone1-101 --server-binary /usr/sbin/mysqld --buffer-pool-bytes 8GiB \\\n" +
+		"    --etcd http://etcd1:2379 --credentials /etc/pelorus/credentials.yaml"
+	cmd := a.roleCommand("tablet", "Run a tablet agent (with --alias), or manage tablets", example,
 		a.tabletRoleFlags(&cfg, &bind, &port),
 		func() error {
 			cfg.Listen = net.JoinHostPort(bind, strconv.Itoa(port))
@@ -69,10 +72,11 @@ func (a *App) tabletRole() *cobra.Command {
 		func(ctx context.Context, log *slog.Logger) error {
 			return agent.Run(ctx, cfg, log)
 		})
+	cmd.Long += "\n\n" + sizeHelp
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !cmd.Flags().Changed("alias") && os.Getenv(envName("tablet", "alias")) == "" {
-			return HelpOnly(cmd, args)
+			return helpOnly(cmd, args)
 		}
 		return run(cmd, args)
 	}

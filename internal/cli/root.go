@@ -17,9 +17,6 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// App holds the state of one invocation.
-type App struct{ *Console }
-
 // Main runs the command line and returns the exit code. SIGINT, SIGTERM and SIGHUP (unless ignored,
 // as under nohup) cancel the command's context. A second signal terminates the process.
 func Main(args []string, in io.Reader, out, errOut io.Writer) int {
@@ -35,7 +32,7 @@ func Main(args []string, in io.Reader, out, errOut io.Writer) int {
 
 // Run is like Main but does not handle signals.
 func Run(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer) int {
-	a := &App{&Console{Name: os.Args[0], In: in, Out: out, Err: errOut}}
+	a := &app{Name: os.Args[0], In: in, Out: out, Err: errOut}
 	root := a.root()
 	root.SetArgs(escapeKeyRanges(args))
 	root.SetIn(in)
@@ -43,19 +40,20 @@ func Run(ctx context.Context, args []string, in io.Reader, out, errOut io.Writer
 	root.SetErr(errOut)
 	err := root.ExecuteContext(ctx)
 	if err != nil {
-		fmt.Fprintln(errOut, FormatError(err))
+		fmt.Fprintln(errOut, formatError(err))
 	}
-	return ExitCode(err)
+	return exitCode(err)
 }
 
 // Command groups in the help output.
 const (
-	groupLocal = "local"
-	groupSQL   = "sql"
-	groupRoles = "roles"
+	groupLocal   = "local"
+	groupCluster = "cluster"
+	groupSQL     = "sql"
+	groupRoles   = "roles"
 )
 
-func (a *App) root() *cobra.Command {
+func (a *app) root() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "pelorus",
 		Short: "Run many MySQL or MariaDB servers as one sharded database",
@@ -68,33 +66,38 @@ func (a *App) root() *cobra.Command {
 		Args:          cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return Usagef("unknown command %q; see `pelorus help`", args[0])
+				return usagef("unknown command %q; see `pelorus help`", args[0])
 			}
 			return cmd.Help()
 		},
 	}
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return Usagef("%v; see `%s --help`", err, cmd.CommandPath())
+		return usagef("%v; see `%s --help`", err, cmd.CommandPath())
 	})
 	root.CompletionOptions.HiddenDefaultCmd = true
 	root.AddGroup(&cobra.Group{ID: groupLocal, Title: "Local cluster:"},
-		&cobra.Group{ID: GroupCluster, Title: "Cluster management:"},
+		&cobra.Group{ID: groupCluster, Title: "Cluster management:"},
 		&cobra.Group{ID: groupSQL, Title: "SQL:"}, &cobra.Group{ID: groupRoles, Title: "Server roles:"})
 	flags := root.PersistentFlags()
-	flags.StringVar(&a.ControlAddr, "control", EnvOr("PELORUS_CONTROL", "127.0.0.1:15000"),
+	flags.StringVar(&a.ControlAddr, "control", envOr("PELORUS_CONTROL", "127.0.0.1:15000"),
 		"HOST:PORT of a control node (env PELORUS_CONTROL)")
 	flags.StringVar(&a.Token, "token", "", "authentication token for the control API (env PELORUS_TOKEN)")
-	flags.DurationVar(&a.Timeout, "timeout", DefaultTimeout,
+	flags.DurationVar(&a.Timeout, "timeout", defaultTimeout,
 		"maximum time to wait for a response from the control node")
-	up, down := a.upCommand(), a.downCommand() // shortcuts for `local up` and `local down`
+	// These are shortcuts for `local up` and `local down`.
+	up, down := a.upCommand("pelorus up"), a.downCommand("pelorus down")
 	up.GroupID, down.GroupID = groupLocal, groupLocal
 	root.AddCommand(up, down, a.localCommand())
 	root.AddCommand(a.statusCommand(), a.doctorCommand(), a.keyspaceCommand(), a.shardCommand(), a.tabletCommand(),
 		a.transactionCommand(), a.vschemaCommand(),
 		a.routingRulesCommand(), a.schemaCommand(), a.reparentCommand(), a.userCommand())
-	root.AddCommand(OpsCommands(a.Console)...)
+	root.AddCommand(a.workflowCommand(), a.recoveryCommand(), a.orchestratorCommand(), a.maintenanceCommand(),
+		a.topCommand(), a.verifyCommand())
+	root.AddCommand(a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(),
+		a.backfillCommand(), a.changesCommand())
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
 	root.AddCommand(a.versionCommand())
+	addDeprecatedFlags(root)
 	return root
 }

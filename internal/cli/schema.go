@@ -12,15 +12,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 )
 
-func (a *App) vschemaCommand() *cobra.Command {
+func (a *app) vschemaCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "vschema", Short: "Manage vschemas, which define how tables are sharded", GroupID: GroupCluster,
-		RunE: HelpOnly,
+		Use: "vschema", Short: "Manage vschemas, which define how tables are sharded", GroupID: groupCluster,
+		RunE: helpOnly,
 	}
 	show := &cobra.Command{
-		Use: "show KEYSPACE", Short: "Print a keyspace's vschema", Args: ExactArgs("KEYSPACE"),
+		Use: "show KEYSPACE", Short: "Print a keyspace's vschema", Args: exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetVSchema,
+			res, err := call(cmd.Context(), a, a.control().Keyspaces.GetVSchema,
 				&controlv1.GetVSchemaRequest{Keyspace: &args[0]})
 			if err != nil {
 				return err
@@ -29,48 +29,48 @@ func (a *App) vschemaCommand() *cobra.Command {
 			return err
 		},
 	}
-	a.JSONFlag(show) // the output is always JSON
+	a.jsonFlag(show) // the output is always JSON
 	var file string
 	var dryRun bool
 	apply := &cobra.Command{
 		Use: "apply KEYSPACE", Short: "Validate and replace a keyspace's vschema",
 		Example: "  pelorus vschema apply commerce --file vschema.json",
-		Args:    ExactArgs("KEYSPACE"),
+		Args:    exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if file == "" {
-				return Usagef("--file is required (use - for standard input)")
+				return usagef("--file is required (use - for standard input)")
 			}
 			doc, err := a.readFile(file)
 			if err != nil {
 				return err
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.ApplyVSchema,
+			res, err := call(cmd.Context(), a, a.control().Keyspaces.ApplyVSchema,
 				&controlv1.ApplyVSchemaRequest{Keyspace: &args[0], Json: &doc, DryRun: &dryRun})
 			if err != nil {
 				return err
 			}
 			if dryRun {
-				return a.PrintOutcome(res, "the vschema is valid; nothing was changed")
+				return a.printOutcome(res, "the vschema is valid; nothing was changed")
 			}
-			return a.PrintOutcome(res, "vschema of %s applied", args[0])
+			return a.printOutcome(res, "vschema of %s applied", args[0])
 		},
 	}
-	a.JSONFlag(apply)
+	a.jsonFlag(apply)
 	apply.Flags().StringVar(&file, "file", "", "vschema JSON file, or - for standard input (required)")
 	apply.Flags().BoolVar(&dryRun, "dry-run", false, "validate the vschema without applying it")
 	cmd.AddCommand(show, apply)
 	return cmd
 }
 
-func (a *App) routingRulesCommand() *cobra.Command {
+func (a *app) routingRulesCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "routing-rules", Short: "Manage routing rules, which map table names to keyspaces", GroupID: GroupCluster,
-		RunE: HelpOnly,
+		Use: "routing-rules", Short: "Manage routing rules, which map table names to keyspaces", GroupID: groupCluster,
+		RunE: helpOnly,
 	}
 	show := &cobra.Command{
-		Use: "show", Short: "Print the routing rules", Args: NoArgs,
+		Use: "show", Short: "Print the routing rules", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.GetRoutingRules,
+			res, err := call(cmd.Context(), a, a.control().Cluster.GetRoutingRules,
 				&controlv1.GetRoutingRulesRequest{})
 			if err != nil {
 				return err
@@ -79,62 +79,62 @@ func (a *App) routingRulesCommand() *cobra.Command {
 			return err
 		},
 	}
-	a.JSONFlag(show) // the output is always JSON
+	a.jsonFlag(show) // the output is always JSON
 	var file string
 	var dryRun bool
 	apply := &cobra.Command{
 		Use: "apply", Short: "Validate and replace the routing rules",
 		Example: "  pelorus routing-rules apply --file rules.json",
-		Args:    NoArgs,
+		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if file == "" {
-				return Usagef("--file is required (use - for standard input)")
+				return usagef("--file is required (use - for standard input)")
 			}
 			doc, err := a.readFile(file)
 			if err != nil {
 				return err
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.ApplyRoutingRules,
+			res, err := call(cmd.Context(), a, a.control().Cluster.ApplyRoutingRules,
 				&controlv1.ApplyRoutingRulesRequest{Json: &doc, DryRun: &dryRun})
 			if err != nil {
 				return err
 			}
 			if dryRun {
-				return a.PrintOutcome(res, "the routing rules are valid; nothing was changed")
+				return a.printOutcome(res, "the routing rules are valid; nothing was changed")
 			}
-			return a.PrintOutcome(res, "routing rules applied")
+			return a.printOutcome(res, "routing rules applied")
 		},
 	}
-	a.JSONFlag(apply)
+	a.jsonFlag(apply)
 	apply.Flags().StringVar(&file, "file", "", "routing rules JSON file, or - for standard input (required)")
 	apply.Flags().BoolVar(&dryRun, "dry-run", false, "validate the rules without applying them")
 	cmd.AddCommand(show, apply)
 	return cmd
 }
 
-func (a *App) schemaCommand() *cobra.Command {
+func (a *app) schemaCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "schema", Short: "Show and change table definitions", GroupID: GroupCluster, RunE: HelpOnly,
+		Use: "schema", Short: "Show and change table definitions", GroupID: groupCluster, RunE: helpOnly,
 	}
 	cmd.AddCommand(a.schemaShow(), a.schemaApply())
 	return cmd
 }
 
-func (a *App) schemaShow() *cobra.Command {
+func (a *app) schemaShow() *cobra.Command {
 	var shard string
 	var tables []string
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE", Short: "Print the CREATE statements of a keyspace's tables", Args: ExactArgs("KEYSPACE"),
+		Use: "show KEYSPACE", Short: "Print the CREATE statements of a keyspace's tables", Args: exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.GetSchemaRequest{
-				Keyspace: &args[0], Shard: FlagIfSet(cmd, "shard", shard), Tables: tables,
+				Keyspace: &args[0], Shard: flagIfSet(cmd, "shard", shard), Tables: tables,
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.GetSchema, req)
+			res, err := call(cmd.Context(), a, a.control().Keyspaces.GetSchema, req)
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			if len(res.GetTables()) == 0 {
 				fmt.Fprintf(a.Err, "keyspace %s has no %s\n", args[0], cmp.Or(strings.Join(tables, ", "), "tables"))
@@ -145,13 +145,13 @@ func (a *App) schemaShow() *cobra.Command {
 			return nil
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&shard, "shard", "", "shard to read the schema from (default: the first shard)")
 	cmd.Flags().StringSliceVar(&tables, "tables", nil, "comma-separated tables to show (default: all)")
 	return cmd
 }
 
-func (a *App) schemaApply() *cobra.Command {
+func (a *app) schemaApply() *cobra.Command {
 	var sql, file string
 	var shards []string
 	var dryRun bool
@@ -162,7 +162,7 @@ func (a *App) schemaApply() *cobra.Command {
 			"in parallel. The change is not atomic: each shard stops at its first error. The output\n" +
 			"shows how far each shard got; use --shards to retry on those that failed.",
 		Example: "  pelorus schema apply commerce --sql 'ALTER TABLE customer ADD phone VARCHAR(20)'",
-		Args:    ExactArgs("KEYSPACE"),
+		Args:    exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			text, err := a.readStatements(sql, file)
 			if err != nil {
@@ -171,13 +171,13 @@ func (a *App) schemaApply() *cobra.Command {
 			if !cmd.Flags().Changed("timeout") {
 				a.Timeout = schemaApplyTimeout
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.ApplySchema,
+			res, err := call(cmd.Context(), a, a.control().Keyspaces.ApplySchema,
 				&controlv1.ApplySchemaRequest{Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				err = a.PrintProto(res)
+				err = a.printProto(res)
 			} else {
 				err = a.printSchemaResults(res)
 			}
@@ -188,11 +188,11 @@ func (a *App) schemaApply() *cobra.Command {
 			return err
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&sql, "sql", "", "SQL statements to run, separated by semicolons")
 	cmd.Flags().StringVar(&file, "file", "", "file of SQL statements to run, or - for standard input")
 	cmd.Flags().StringSliceVar(&shards, "shards", nil,
-		"comma-separated shards to change (default: all except those fed by a reshard stream)")
+		"comma-separated shards to change (default: all except those that a reshard is replicating to)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the statements without running them")
 	return cmd
 }
@@ -202,19 +202,19 @@ func (a *App) schemaApply() *cobra.Command {
 const schemaApplyTimeout = 7 * 24 * time.Hour
 
 // readStatements returns the SQL from --sql or --file. Exactly one of them must be set.
-func (a *App) readStatements(sql, file string) (string, error) {
+func (a *app) readStatements(sql, file string) (string, error) {
 	switch {
 	case sql != "" && file != "":
-		return "", Usagef("--sql and --file are mutually exclusive")
+		return "", usagef("--sql and --file are mutually exclusive")
 	case sql != "":
 		return sql, nil
 	case file != "":
 		return a.readFile(file)
 	}
-	return "", Usagef("either --sql or --file is required")
+	return "", usagef("either --sql or --file is required")
 }
 
-func (a *App) printSchemaResults(res *controlv1.ApplySchemaResponse) error {
+func (a *app) printSchemaResults(res *controlv1.ApplySchemaResponse) error {
 	for _, s := range res.GetStatements() {
 		fmt.Fprintf(a.Out, "%s;\n", s)
 	}
@@ -225,30 +225,30 @@ func (a *App) printSchemaResults(res *controlv1.ApplySchemaResponse) error {
 			r.GetDuration().AsDuration().Round(time.Millisecond).String(), r.GetError(),
 		})
 	}
-	return a.Table([]string{"SHARD", "TABLET", "DONE", "TOOK", "ERROR"}, rows)
+	return a.printTable([]string{"SHARD", "TABLET", "DONE", "TOOK", "ERROR"}, rows)
 }
 
-func (a *App) userCommand() *cobra.Command {
+func (a *app) userCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "user", Short: "Manage the users that can log in to gateways", GroupID: GroupCluster, RunE: HelpOnly,
+		Use: "user", Short: "Manage the users that can log in to gateways", GroupID: groupCluster, RunE: helpOnly,
 	}
 	cmd.AddCommand(a.userSet(), a.userList(), a.userDelete())
 	return cmd
 }
 
-func (a *App) userSet() *cobra.Command {
+func (a *app) userSet() *cobra.Command {
 	var keyspaces []string
 	var passwordFile string
 	var readOnly, noPassword bool
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or update a user",
 		Example: "  pelorus user set app --password-file app.pw --keyspaces commerce",
-		Args:    ExactArgs("NAME"),
+		Args:    exactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &controlv1.SetUserRequest{Name: &args[0], ReadOnly: FlagIfSet(cmd, "read-only", readOnly)}
+			req := &controlv1.SetUserRequest{Name: &args[0], ReadOnly: flagIfSet(cmd, "read-only", readOnly)}
 			if cmd.Flags().Changed("keyspaces") {
 				if strings.Join(keyspaces, "") == "" {
-					return Usagef("--keyspaces must not be empty: list the keyspaces, or use '*' for all")
+					return usagef("--keyspaces must not be empty: list the keyspaces, or use '*' for all")
 				}
 				if slices.Equal(keyspaces, []string{"*"}) {
 					keyspaces = nil
@@ -265,19 +265,19 @@ func (a *App) userSet() *cobra.Command {
 				}
 				password := strings.TrimRight(text, "\r\n")
 				if password == "" {
-					return Usagef("password file %s is empty; use --no-password to remove the user's password",
+					return usagef("password file %s is empty; use --no-password to remove the user's password",
 						passwordFile)
 				}
 				req.Password = &password
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Users.SetUser, req)
+			res, err := call(cmd.Context(), a, a.control().Users.SetUser, req)
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "user %s saved", args[0])
+			return a.printOutcome(res, "user %s saved", args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&passwordFile, "password-file", "",
 		"file containing the password, or - for standard input (keeps the password out of the process list)")
 	cmd.Flags().StringSliceVar(&keyspaces, "keyspaces", nil,
@@ -287,16 +287,16 @@ func (a *App) userSet() *cobra.Command {
 	return cmd
 }
 
-func (a *App) userList() *cobra.Command {
+func (a *app) userList() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List users", Args: NoArgs,
+		Use: "list", Short: "List users", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Users.ListUsers, &controlv1.ListUsersRequest{})
+			res, err := call(cmd.Context(), a, a.control().Users.ListUsers, &controlv1.ListUsersRequest{})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			var rows [][]string
 			for _, u := range res.GetUsers() {
@@ -308,27 +308,27 @@ func (a *App) userList() *cobra.Command {
 					u.GetName(), fmt.Sprint(u.GetHasPassword()), keyspaces, fmt.Sprint(u.GetReadOnly()),
 				})
 			}
-			return a.Table([]string{"USER", "PASSWORD", "KEYSPACES", "READ ONLY"}, rows)
+			return a.printTable([]string{"USER", "PASSWORD", "KEYSPACES", "READ ONLY"}, rows)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *App) userDelete() *cobra.Command {
+func (a *app) userDelete() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "delete NAME", Short: "Delete a user",
 		Example: "  pelorus user delete app",
-		Args:    ExactArgs("NAME"),
+		Args:    exactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Users.DeleteUser,
+			res, err := call(cmd.Context(), a, a.control().Users.DeleteUser,
 				&controlv1.DeleteUserRequest{Name: &args[0]})
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "user %s deleted", args[0])
+			return a.printOutcome(res, "user %s deleted", args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }

@@ -15,13 +15,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-func (a *App) shardCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "shard", Short: "Manage shards", GroupID: GroupCluster, RunE: HelpOnly}
+func (a *app) shardCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "shard", Short: "Manage shards", GroupID: groupCluster, RunE: helpOnly}
 	cmd.AddCommand(a.shardCreate(), a.shardList(), a.shardShow(), a.shardSet(), a.shardDelete(), a.shardInit())
 	return cmd
 }
 
-func (a *App) shardTable(list []*topov1.Shard) error {
+func (a *app) shardTable(list []*topov1.Shard) error {
 	var rows [][]string
 	for _, s := range list {
 		serving := "unknown"
@@ -30,77 +30,77 @@ func (a *App) shardTable(list []*topov1.Shard) error {
 		}
 		rows = append(rows, []string{
 			s.GetKeyspace() + "/" + s.GetName(), serving, s.GetPrimary(), strconv.FormatUint(s.GetTerm(), 10),
-			FormatTime(s.GetPrimarySince()),
+			formatTime(s.GetPrimarySince()),
 		})
 	}
-	return a.Table([]string{"SHARD", "SERVING", "PRIMARY", "TERM", "SINCE"}, rows)
+	return a.printTable([]string{"SHARD", "SERVING", "PRIMARY", "TERM", "SINCE"}, rows)
 }
 
-func (a *App) shardCreate() *cobra.Command {
+func (a *app) shardCreate() *cobra.Command {
 	var serving, ifNotExists bool
 	cmd := &cobra.Command{
 		Use: "create KEYSPACE/SHARD", Short: "Create a shard",
 		Example: "  pelorus shard create commerce/-40",
-		Args:    ExactArgs("KEYSPACE/SHARD"),
+		Args:    exactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := SplitShard(args[0])
+			keyspace, shard, err := splitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.CreateShardRequest{
-				Keyspace: &keyspace, Name: &shard, Serving: FlagIfSet(cmd, "serving", serving),
+				Keyspace: &keyspace, Name: &shard, Serving: flagIfSet(cmd, "serving", serving),
 				IfNotExists: &ifNotExists,
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.CreateShard, req)
+			res, err := call(cmd.Context(), a, a.control().Shards.CreateShard, req)
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "shard %s created", args[0])
+			return a.printOutcome(res, "shard %s created", args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&serving, "serving", true,
 		"route queries to this shard; if not given, it serves unless its key range overlaps a serving shard")
 	cmd.Flags().BoolVar(&ifNotExists, "if-not-exists", false, "succeed if the shard already exists")
 	return cmd
 }
 
-func (a *App) shardList() *cobra.Command {
+func (a *app) shardList() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
-		Use: "list", Short: "List shards", Args: NoArgs,
+		Use: "list", Short: "List shards", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ListShards,
-				&controlv1.ListShardsRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
+			res, err := call(cmd.Context(), a, a.control().Shards.ListShards,
+				&controlv1.ListShardsRequest{Keyspace: flagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			return a.shardTable(res.GetShards())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&keyspace, "keyspace", "", "list only the shards of this keyspace")
 	return cmd
 }
 
-func (a *App) shardShow() *cobra.Command {
+func (a *app) shardShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show KEYSPACE/SHARD", Short: "Show a shard and its tablets", Args: ExactArgs("KEYSPACE/SHARD"),
+		Use: "show KEYSPACE/SHARD", Short: "Show a shard and its tablets", Args: exactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := SplitShard(args[0])
+			keyspace, shard, err := splitShard(args[0])
 			if err != nil {
 				return err
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.GetShard,
+			res, err := call(cmd.Context(), a, a.control().Shards.GetShard,
 				&controlv1.GetShardRequest{Keyspace: &keyspace, Name: &shard})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			if err := a.shardTable([]*topov1.Shard{res.GetShard()}); err != nil {
 				return err
@@ -109,40 +109,40 @@ func (a *App) shardShow() *cobra.Command {
 			var rows [][]string
 			for _, t := range res.GetTablets() {
 				rows = append(rows, []string{
-					t.GetAlias(), FormatTabletType(t.GetType()), fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()),
+					t.GetAlias(), formatTabletType(t.GetType()), fmt.Sprintf("%s:%d", t.GetHost(), t.GetMysqlPort()),
 					t.GetServerVersion(),
 				})
 			}
-			return a.Table([]string{"TABLET", "TYPE", "SERVER", "VERSION"}, rows)
+			return a.printTable([]string{"TABLET", "TYPE", "SERVER", "VERSION"}, rows)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *App) shardSet() *cobra.Command {
+func (a *app) shardSet() *cobra.Command {
 	var serving, force bool
 	cmd := &cobra.Command{
 		Use: "set KEYSPACE/SHARD", Short: "Change whether a shard is serving",
 		Example: "  pelorus shard set commerce/-80 --serving=true",
-		Args:    ExactArgs("KEYSPACE/SHARD"),
+		Args:    exactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := SplitShard(args[0])
+			keyspace, shard, err := splitShard(args[0])
 			if err != nil {
 				return err
 			}
 			if !cmd.Flags().Changed("serving") {
-				return Usagef("nothing to change: specify --serving")
+				return usagef("nothing to change: specify --serving")
 			}
 			req := &controlv1.UpdateShardRequest{Keyspace: &keyspace, Name: &shard, Serving: &serving, Force: &force}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.UpdateShard, req)
+			res, err := call(cmd.Context(), a, a.control().Shards.UpdateShard, req)
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "shard %s updated", args[0])
+			return a.printOutcome(res, "shard %s updated", args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&serving, "serving", true, "route queries to this shard (use --serving=false to stop)")
 	cmd.Flags().BoolVar(&force, "force", false,
 		"proceed even if a key range is left without a serving shard (its queries will fail) or a workflow is "+
@@ -150,60 +150,60 @@ func (a *App) shardSet() *cobra.Command {
 	return cmd
 }
 
-func (a *App) shardDelete() *cobra.Command {
+func (a *app) shardDelete() *cobra.Command {
 	var recursive, force bool
 	cmd := &cobra.Command{
 		Use: "delete KEYSPACE/SHARD", Short: "Delete a shard from the topology, keeping its servers and data",
 		Example: "  pelorus shard delete commerce/-80 --recursive",
-		Args:    ExactArgs("KEYSPACE/SHARD"),
+		Args:    exactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := SplitShard(args[0])
+			keyspace, shard, err := splitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.DeleteShardRequest{
 				Keyspace: &keyspace, Name: &shard, Recursive: &recursive, Force: &force,
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.DeleteShard, req)
+			res, err := call(cmd.Context(), a, a.control().Shards.DeleteShard, req)
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "shard %s deleted", args[0])
+			return a.printOutcome(res, "shard %s deleted", args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&recursive, "recursive", false, "also delete the records of the shard's tablets")
 	cmd.Flags().BoolVar(&force, "force", false, "delete the shard even if it is serving (its queries will fail)")
 	return cmd
 }
 
-func (a *App) shardInit() *cobra.Command {
+func (a *app) shardInit() *cobra.Command {
 	var primary string
 	var dryRun, force bool
 	cmd := &cobra.Command{
 		Use: "init KEYSPACE/SHARD", Short: "Elect the first primary of a new shard",
 		Example: "  pelorus shard init commerce/-80 --primary zone1-101",
-		Args:    ExactArgs("KEYSPACE/SHARD"),
+		Args:    exactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := SplitShard(args[0])
+			keyspace, shard, err := splitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.InitShardRequest{
-				Keyspace: &keyspace, Name: &shard, Primary: FlagIfSet(cmd, "primary", primary), DryRun: &dryRun,
+				Keyspace: &keyspace, Name: &shard, Primary: flagIfSet(cmd, "primary", primary), DryRun: &dryRun,
 				Force: &force, Timeout: durationpb.New(a.operationTimeout()),
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.InitShard, req)
+			res, err := call(cmd.Context(), a, a.control().Shards.InitShard, req)
 			if err != nil {
 				return noteUnknownOutcome(err, args[0], dryRun)
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			return a.printSteps(dryRun, res.GetShard(), res.GetSteps())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&primary, "primary", "",
 		"alias of the tablet to promote (default: the replica with the lowest alias)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without making changes")
@@ -212,15 +212,15 @@ func (a *App) shardInit() *cobra.Command {
 	return cmd
 }
 
-func (a *App) reparentCommand() *cobra.Command {
+func (a *app) reparentCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "reparent", Short: "Change the primary of a shard", GroupID: GroupCluster, RunE: HelpOnly,
+		Use: "reparent", Short: "Change the primary of a shard", GroupID: groupCluster, RunE: helpOnly,
 	}
 	cmd.AddCommand(a.reparentPlanned(), a.reparentEmergency())
 	return cmd
 }
 
-func (a *App) reparentPlanned() *cobra.Command {
+func (a *app) reparentPlanned() *cobra.Command {
 	var primary string
 	var dryRun bool
 	cmd := &cobra.Command{
@@ -234,34 +234,34 @@ func (a *App) reparentPlanned() *cobra.Command {
 			"If the primary is dead or unreachable, use `pelorus reparent emergency`.",
 		Example: "  pelorus reparent planned commerce/-80 --dry-run\n" +
 			"  pelorus reparent planned commerce/-80 --new-primary zone1-102",
-		Args: ExactArgs("KEYSPACE/SHARD"),
+		Args: exactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := SplitShard(args[0])
+			keyspace, shard, err := splitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.ReparentPlannedRequest{
-				Keyspace: &keyspace, Name: &shard, NewPrimary: FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun,
+				Keyspace: &keyspace, Name: &shard, NewPrimary: flagIfSet(cmd, "new-primary", primary), DryRun: &dryRun,
 				Timeout: durationpb.New(a.operationTimeout()),
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ReparentPlanned, req)
+			res, err := call(cmd.Context(), a, a.control().Shards.ReparentPlanned, req)
 			if err != nil {
 				return noteUnknownOutcome(err, args[0], dryRun)
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			return a.printSteps(dryRun, res.GetShard(), res.GetSteps())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&primary, "new-primary", "",
 		"alias of the tablet to promote (default: the best candidate among the replicas)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without making changes")
 	return cmd
 }
 
-func (a *App) reparentEmergency() *cobra.Command {
+func (a *app) reparentEmergency() *cobra.Command {
 	var primary string
 	var dryRun, force bool
 	cmd := &cobra.Command{
@@ -273,27 +273,27 @@ func (a *App) reparentEmergency() *cobra.Command {
 			"is healthy, use `pelorus reparent planned`.",
 		Example: "  pelorus reparent emergency commerce/-80 --dry-run\n" +
 			"  pelorus reparent emergency commerce/-80",
-		Args: ExactArgs("KEYSPACE/SHARD"),
+		Args: exactArgs("KEYSPACE/SHARD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := SplitShard(args[0])
+			keyspace, shard, err := splitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.ReparentEmergencyRequest{
-				Keyspace: &keyspace, Name: &shard, NewPrimary: FlagIfSet(cmd, "new-primary", primary), DryRun: &dryRun,
+				Keyspace: &keyspace, Name: &shard, NewPrimary: flagIfSet(cmd, "new-primary", primary), DryRun: &dryRun,
 				Force: &force, Timeout: durationpb.New(a.operationTimeout()),
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ReparentEmergency, req)
+			res, err := call(cmd.Context(), a, a.control().Shards.ReparentEmergency, req)
 			if err != nil {
 				return noteUnknownOutcome(err, args[0], dryRun)
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			return a.printSteps(dryRun, res.GetShard(), res.GetSteps())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&primary, "new-primary", "",
 		"alias of the tablet to promote (default: the most advanced replica)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without making changes")
@@ -303,7 +303,7 @@ func (a *App) reparentEmergency() *cobra.Command {
 
 // operationTimeout returns the server-side timeout for an operation. It is slightly shorter than
 // the command's timeout, so that the control node can still report which step timed out.
-func (a *App) operationTimeout() time.Duration { return a.Timeout - a.Timeout/10 }
+func (a *app) operationTimeout() time.Duration { return a.Timeout - a.Timeout/10 }
 
 // noteUnknownOutcome adds a note to err that the operation may still be running. It returns err
 // unchanged if the control node responded or the request never reached it.
@@ -316,7 +316,7 @@ func noteUnknownOutcome(err error, shard string, dryRun bool) error {
 }
 
 // printSteps prints the steps that an operation performed or, in a dry run, would perform.
-func (a *App) printSteps(dryRun bool, shard *topov1.Shard, steps []*controlv1.Step) error {
+func (a *app) printSteps(dryRun bool, shard *topov1.Shard, steps []*controlv1.Step) error {
 	var rows [][]string
 	for _, s := range steps {
 		took, result := "", "ok"
@@ -331,7 +331,7 @@ func (a *App) printSteps(dryRun bool, shard *topov1.Shard, steps []*controlv1.St
 		}
 		rows = append(rows, []string{s.GetName(), s.GetTarget(), s.GetDetail(), took, result})
 	}
-	if err := a.Table([]string{"STEP", "TARGET", "DETAIL", "TOOK", "RESULT"}, rows); err != nil {
+	if err := a.printTable([]string{"STEP", "TARGET", "DETAIL", "TOOK", "RESULT"}, rows); err != nil {
 		return err
 	}
 	if dryRun {

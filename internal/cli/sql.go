@@ -27,18 +27,20 @@ const (
 	maxStatementBytes = 64 << 20
 )
 
+var errStatementTooLong = usagef("statement exceeds %d bytes", maxStatementBytes)
+
 // gatewayFlags holds the flags for connecting to a gateway.
 type gatewayFlags struct{ addr, user, passwordFile, keyspace string }
 
 func (g *gatewayFlags) add(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&g.addr, "gateway", EnvOr("PELORUS_GATEWAY", "127.0.0.1:15306"),
+	cmd.Flags().StringVar(&g.addr, "gateway", envOr("PELORUS_GATEWAY", "127.0.0.1:15306"),
 		"HOST:PORT of a gateway (env PELORUS_GATEWAY)")
 	cmd.Flags().StringVar(&g.user, "user", "root", "user name to log in with")
 	cmd.Flags().StringVar(&g.passwordFile, "password-file", "", "file containing the password")
 	cmd.Flags().StringVar(&g.keyspace, "keyspace", "", "default keyspace, or KEYSPACE:SHARD to target a single shard")
 }
 
-func (a *App) dial(ctx context.Context, g *gatewayFlags) (*client.Conn, error) {
+func (a *app) dial(ctx context.Context, g *gatewayFlags) (*client.Conn, error) {
 	cfg := client.Config{Addr: g.addr, User: g.user, Database: g.keyspace, MultiStatements: true, DeprecateEOF: true}
 	if g.passwordFile != "" {
 		text, err := a.readFile(g.passwordFile)
@@ -54,15 +56,22 @@ func (a *App) dial(ctx context.Context, g *gatewayFlags) (*client.Conn, error) {
 	return conn, nil
 }
 
-func (a *App) sqlCommand() *cobra.Command {
+func (a *app) sqlCommand() *cobra.Command {
 	var g gatewayFlags
 	var text string
 	cmd := &cobra.Command{
 		Use: "sql", Short: "Run SQL statements through a gateway",
-		Example: "  pelorus sql --keyspace commerce -e 'SELECT COUNT(*) FROM customer'",
-		GroupID: groupSQL, Args: NoArgs,
+		Example: "  pelorus sql --keyspace commerce\n" +
+			"  pelorus sql --keyspace commerce -e 'SELECT COUNT(*) FROM customer'",
+		GroupID: groupSQL, Args: noArgs,
 		Long: "Run SQL statements through a gateway.\n\nStatements are taken from --execute or, without it, from " +
-			"standard input. On standard\ninput, a semicolon at the end of a line sends the statement.",
+			"standard input. On standard\ninput, a semicolon at the end of a line sends the statement.\n\n" +
+			"On a terminal, the arrow keys edit the line and recall earlier statements, and Ctrl-R\n" +
+			"searches them. At the prompt, Ctrl-C discards the statement and Ctrl-D exits. While a\n" +
+			"statement is running, Ctrl-C closes the connection and exits.\n\n" +
+			"The last 1000 statements are saved in ~/.pelorus_history, except those that contain\n" +
+			"PASSWORD or IDENTIFIED. Set PELORUS_HISTFILE to use another file, or to /dev/null to\n" +
+			"save nothing.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			conn, err := a.dial(cmd.Context(), &g)
 			if err != nil {
@@ -72,21 +81,24 @@ func (a *App) sqlCommand() *cobra.Command {
 			if text != "" {
 				return a.query(cmd.Context(), conn, text)
 			}
+			if a.canEditLines() {
+				return a.runEditor(cmd.Context(), conn)
+			}
 			return a.runSession(cmd.Context(), conn)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	g.add(cmd)
 	cmd.Flags().StringVarP(&text, "execute", "e", "", "run these statements and exit")
 	return cmd
 }
 
-func (a *App) explainCommand() *cobra.Command {
+func (a *app) explainCommand() *cobra.Command {
 	var g gatewayFlags
 	cmd := &cobra.Command{
 		Use: "explain SQL", Short: "Show the gateway's query plan for a statement",
 		Example: "  pelorus explain --keyspace commerce 'SELECT * FROM customer WHERE id = 42'",
-		GroupID: groupSQL, Args: ExactArgs("SQL"),
+		GroupID: groupSQL, Args: exactArgs("SQL"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			conn, err := a.dial(cmd.Context(), &g)
 			if err != nil {
@@ -104,31 +116,31 @@ func (a *App) explainCommand() *cobra.Command {
 				}
 			}
 			if a.JSON {
-				return a.PrintJSON(map[string]any{"statement": args[0], "plan": lines})
+				return a.printJSON(map[string]any{"statement": args[0], "plan": lines})
 			}
 			_, err = fmt.Fprintln(a.Out, strings.Join(lines, "\n"))
 			return err
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	g.add(cmd)
 	return cmd
 }
 
-// runSession runs the statements on standard input in order. In an interactive session, it
-// continues after a statement fails.
-func (a *App) runSession(ctx context.Context, conn *client.Conn) error {
+// runSession runs the statements on standard input in order, without line editing. In an
+// interactive session, it continues after a statement fails.
+func (a *app) runSession(ctx context.Context, conn *client.Conn) error {
 	terminal := isInteractive(a.In)
 	in := bufio.NewReaderSize(a.In, 64<<10)
 	var statement strings.Builder
 	for {
 		if terminal {
-			fmt.Fprint(a.Out, map[bool]string{true: "pelorus> ", false: "      -> "}[statement.Len() == 0])
+			fmt.Fprint(a.Out, sqlPrompt(statement.Len() == 0))
 		}
 		line, err := in.ReadString('\n')
 		statement.WriteString(line)
 		if statement.Len() > maxStatementBytes {
-			return Usagef("statement exceeds %d bytes", maxStatementBytes)
+			return errStatementTooLong
 		}
 		last := errors.Is(err, io.EOF)
 		if err != nil && !last {
@@ -142,7 +154,7 @@ func (a *App) runSession(ctx context.Context, conn *client.Conn) error {
 					if !terminal || conn.Broken() {
 						return err
 					}
-					fmt.Fprintln(a.Err, FormatError(err))
+					fmt.Fprintln(a.Err, formatError(err))
 				}
 			}
 		}
@@ -171,7 +183,7 @@ type sqlResult struct {
 }
 
 // query sends each statement in text unchanged and prints all results.
-func (a *App) query(ctx context.Context, conn *client.Conn, text string) error {
+func (a *app) query(ctx context.Context, conn *client.Conn, text string) error {
 	var results []sqlResult
 	for rest := []byte(text); len(rest) > 0; {
 		// On a syntax error, Split returns the remaining text whole. Send it anyway, because the
@@ -195,12 +207,12 @@ func (a *App) query(ctx context.Context, conn *client.Conn, text string) error {
 		}
 	}
 	if a.JSON {
-		return a.PrintJSON(results)
+		return a.printJSON(results)
 	}
 	return nil
 }
 
-func (a *App) printResults(rows *client.Rows, all *[]sqlResult) error {
+func (a *app) printResults(rows *client.Rows, all *[]sqlResult) error {
 	for {
 		r, err := readResult(rows)
 		if err != nil {
@@ -256,14 +268,14 @@ func formatValue(v []byte, c wire.Column) string {
 	return string(v)
 }
 
-func (a *App) printResult(r sqlResult) error {
+func (a *app) printResult(r sqlResult) error {
 	if len(r.Columns) == 0 {
-		line := Pluralize(int(*r.AffectedRows), "row") + " affected"
+		line := pluralize(int(*r.AffectedRows), "row") + " affected"
 		if r.LastInsertID != 0 {
 			line += fmt.Sprintf(", last insert id %d", r.LastInsertID)
 		}
 		if r.Warnings != 0 {
-			line += ", " + Pluralize(int(r.Warnings), "warning")
+			line += ", " + pluralize(int(r.Warnings), "warning")
 		}
 		_, err := fmt.Fprintln(a.Out, line)
 		return err
@@ -278,18 +290,18 @@ func (a *App) printResult(r sqlResult) error {
 			rows[i] = append(rows[i], cell)
 		}
 	}
-	if err := a.Table(r.Columns, rows); err != nil {
+	if err := a.printTable(r.Columns, rows); err != nil {
 		return err
 	}
-	_, err := fmt.Fprintf(a.Out, "(%s)\n\n", Pluralize(len(rows), "row"))
+	_, err := fmt.Fprintf(a.Out, "(%s)\n\n", pluralize(len(rows), "row"))
 	return err
 }
 
-func (a *App) vindexCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "vindex", Short: "Evaluate vindexes offline", GroupID: groupSQL, RunE: HelpOnly}
+func (a *app) vindexCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "vindex", Short: "Evaluate vindexes offline", GroupID: groupSQL, RunE: helpOnly}
 	var file string
 	mapping := &cobra.Command{
-		Use: "map", Short: "Map column values to keyspace IDs", Args: NoArgs,
+		Use: "map", Short: "Map column values to keyspace IDs", Args: noArgs,
 		Long: `Map column values to keyspace IDs. No cluster is needed.
 
 The input has one JSON object per line:
@@ -303,7 +315,7 @@ that no shard can hold the values, and "(empty)" is the empty keyspace ID.`,
 			if file != "" && file != "-" {
 				f, err := os.Open(file)
 				if err != nil {
-					return &CodedError{Code: ExitUsage, Err: err}
+					return &codedError{Code: exitUsage, Err: err}
 				}
 				defer f.Close()
 				in, base = f, filepath.Dir(file)

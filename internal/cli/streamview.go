@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
@@ -63,7 +65,7 @@ func formatCopyProgress(st *tabletv1.StreamStatus) string {
 	total := max(st.GetTotalRows(), st.GetRows())
 	out := progressBar(copyPercent(st)) + fmt.Sprintf("  %d of about %d rows", st.GetRows(), total)
 	if st.Bytes != nil {
-		out += fmt.Sprintf(" (%.1f MB)", float64(st.GetBytes())/1e6)
+		out += " (" + humanize.IBytes(st.GetBytes()) + ")"
 	}
 	if rate := st.GetRowsPerSecond(); rate >= 1 {
 		left := time.Duration(float64(total-st.GetRows()) / rate * float64(time.Second))

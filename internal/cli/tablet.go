@@ -15,50 +15,50 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-func (a *App) tabletCommand() *cobra.Command {
+func (a *app) tabletCommand() *cobra.Command {
 	cmd := a.tabletRole()
 	cmd.AddCommand(a.tabletList(), a.tabletShow(), a.tabletStatus(), a.tabletSetType(), a.tabletStart(), a.tabletStop(),
 		a.tabletDelete(), a.tabletClone(), a.tabletErrant())
 	return cmd
 }
 
-func (a *App) tabletList() *cobra.Command {
+func (a *app) tabletList() *cobra.Command {
 	var keyspace, shard, cell string
 	cmd := &cobra.Command{
-		Use: "list", Short: "List tablets with their health and replication lag", Args: NoArgs,
+		Use: "list", Short: "List tablets with their health and replication lag", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			req := &controlv1.ListTabletsRequest{
-				Keyspace: FlagIfSet(cmd, "keyspace", keyspace), Shard: FlagIfSet(cmd, "shard", shard),
-				Cell: FlagIfSet(cmd, "cell", cell),
+				Keyspace: flagIfSet(cmd, "keyspace", keyspace), Shard: flagIfSet(cmd, "shard", shard),
+				Cell: flagIfSet(cmd, "cell", cell),
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.ListTablets, req)
+			res, err := call(cmd.Context(), a, a.control().Fleet.ListTablets, req)
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			return a.tabletTable(res.GetTablets())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&keyspace, "keyspace", "", "list only the tablets of this keyspace")
 	cmd.Flags().StringVar(&shard, "shard", "", "list only the tablets of this shard (requires --keyspace)")
 	cmd.Flags().StringVar(&cell, "cell", "", "list only the tablets in this cell")
 	return cmd
 }
 
-func (a *App) tabletTable(list []*controlv1.TabletStatus) error {
+func (a *app) tabletTable(list []*controlv1.TabletStatus) error {
 	var rows [][]string
 	for _, t := range list {
 		rec := t.GetTablet()
 		rows = append(rows, []string{
-			rec.GetAlias(), rec.GetKeyspace() + "/" + rec.GetShard(), FormatTabletType(rec.GetType()),
+			rec.GetAlias(), rec.GetKeyspace() + "/" + rec.GetShard(), formatTabletType(rec.GetType()),
 			fmt.Sprintf("%s:%d", rec.GetHost(), rec.GetMysqlPort()),
-			FormatEnum(t.GetHealth().String(), "HEALTH_"), formatLag(t), strings.Join(tabletRemarks(t), "; "),
+			formatEnum(t.GetHealth().String(), "HEALTH_"), formatLag(t), strings.Join(tabletRemarks(t), "; "),
 		})
 	}
-	return a.Table([]string{"TABLET", "SHARD", "TYPE", "SERVER", "HEALTH", "LAG", "REMARKS"}, rows)
+	return a.printTable([]string{"TABLET", "SHARD", "TYPE", "SERVER", "HEALTH", "LAG", "REMARKS"}, rows)
 }
 
 // formatLag formats a replica's lag. An unknown lag is shown as "unknown", never as zero.
@@ -85,85 +85,85 @@ func tabletRemarks(t *controlv1.TabletStatus) []string {
 	return remarks
 }
 
-func (a *App) tabletShow() *cobra.Command {
+func (a *app) tabletShow() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "show ALIAS", Short: "Show a tablet's record and last reported status", Args: ExactArgs("ALIAS"),
+		Use: "show ALIAS", Short: "Show a tablet's record and last reported status", Args: exactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.GetTablet,
+			res, err := call(cmd.Context(), a, a.control().Fleet.GetTablet,
 				&controlv1.GetTabletRequest{Alias: &args[0]})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res.GetTablet())
+				return a.printProto(res.GetTablet())
 			}
 			return a.tabletTable([]*controlv1.TabletStatus{res.GetTablet()})
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *App) tabletStatus() *cobra.Command {
+func (a *app) tabletStatus() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status ALIAS", Short: "Fetch a tablet's full status from its agent (unknown fields are omitted)",
-		Args: ExactArgs("ALIAS"),
+		Args: exactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.GetTabletStatus,
+			res, err := call(cmd.Context(), a, a.control().Fleet.GetTabletStatus,
 				&controlv1.GetTabletStatusRequest{Alias: &args[0]})
 			if err != nil {
 				return err
 			}
-			return a.PrintProto(res.GetStatus())
+			return a.printProto(res.GetStatus())
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *App) tabletSetType() *cobra.Command {
+func (a *app) tabletSetType() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set-type ALIAS TYPE", Short: "Change a tablet's type to replica, rdonly, spare or drained",
 		Example: "  pelorus tablet set-type zone1-103 rdonly",
-		Args:    ExactArgs("ALIAS", "TYPE"),
+		Args:    exactArgs("ALIAS", "TYPE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			v, ok := topov1.TabletType_value["TABLET_TYPE_"+strings.ToUpper(args[1])]
 			if !ok || v == 0 {
-				return Usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", args[1])
+				return usagef("invalid tablet type %q: must be replica, rdonly, spare or drained", args[1])
 			}
 			if topov1.TabletType(v) == topov1.TabletType_TABLET_TYPE_PRIMARY {
-				return Usagef(
+				return usagef(
 					"cannot set the type to primary; use `pelorus reparent planned KEYSPACE/SHARD --new-primary %s`",
 					args[0])
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.SetTabletType,
+			res, err := call(cmd.Context(), a, a.control().Fleet.SetTabletType,
 				&controlv1.SetTabletTypeRequest{Alias: &args[0], Type: topov1.TabletType(v).Enum()})
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "tablet %s is now %s", args[0], args[1])
+			return a.printOutcome(res, "tablet %s is now %s", args[0], args[1])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *App) tabletStart() *cobra.Command {
+func (a *app) tabletStart() *cobra.Command {
 	var lose bool
 	cmd := &cobra.Command{
 		Use: "start ALIAS", Short: "Start a tablet's MySQL server",
 		Example: "  pelorus tablet start zone1-103",
-		Args:    ExactArgs("ALIAS"),
+		Args:    exactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.StartTablet,
+			res, err := call(cmd.Context(), a, a.control().Fleet.StartTablet,
 				&controlv1.StartTabletRequest{Alias: &args[0], AcceptDataLoss: &lose})
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "server of tablet %s is running", args[0])
+			return a.printOutcome(res, "server of tablet %s is running", args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&lose, "accept-data-loss", false,
 		"allow this tablet to become primary even though it lost unapplied relay log transactions (acknowledged "+
 			"writes may be lost)")
@@ -174,30 +174,30 @@ func (a *App) tabletStart() *cobra.Command {
 // operation and then gives the server five minutes to shut down.
 const tabletStopTimeout = 7 * time.Minute
 
-func (a *App) tabletStop() *cobra.Command {
+func (a *app) tabletStop() *cobra.Command {
 	var fast, force bool
 	cmd := &cobra.Command{
 		Use: "stop ALIAS", Short: "Stop a tablet's MySQL server, leaving its agent running",
 		Example: "  pelorus tablet stop zone1-103",
-		Args:    ExactArgs("ALIAS"),
+		Args:    exactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("timeout") {
 				a.Timeout = tabletStopTimeout
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.StopTablet,
+			res, err := call(cmd.Context(), a, a.control().Fleet.StopTablet,
 				&controlv1.StopTabletRequest{Alias: &args[0], Fast: &fast, Force: &force})
 			if err != nil {
 				return err
 			}
 			if res.GetKilled() {
-				return a.PrintOutcome(res,
+				return a.printOutcome(res,
 					"server of tablet %s did not shut down in time and was killed; crash recovery at the next start "+
 						"may take minutes", args[0])
 			}
-			return a.PrintOutcome(res, "server of tablet %s stopped", args[0])
+			return a.printOutcome(res, "server of tablet %s stopped", args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&fast, "fast", false,
 		"kill the server if it has not shut down after 10s (normally 5m, or 30s for a primary)")
 	cmd.Flags().BoolVar(&force, "force", false,
@@ -205,39 +205,39 @@ func (a *App) tabletStop() *cobra.Command {
 	return cmd
 }
 
-func (a *App) tabletDelete() *cobra.Command {
+func (a *app) tabletDelete() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use: "delete ALIAS", Short: "Delete a tablet from the topology, keeping its server and data",
 		Example: "  pelorus tablet delete zone1-103",
-		Args:    ExactArgs("ALIAS"),
+		Args:    exactArgs("ALIAS"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Fleet.DeleteTablet,
+			res, err := call(cmd.Context(), a, a.control().Fleet.DeleteTablet,
 				&controlv1.DeleteTabletRequest{Alias: &args[0], Force: &force})
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "tablet %s deleted", args[0])
+			return a.printOutcome(res, "tablet %s deleted", args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&force, "force", false,
 		"delete the tablet even if it is the primary or may hold the only copy of some commits (they may be lost)")
 	return cmd
 }
 
-func (a *App) statusCommand() *cobra.Command {
+func (a *app) statusCommand() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show the health of all shards and tablets", GroupID: GroupCluster, Args: NoArgs,
+		Use: "status", Short: "Show the health of all shards and tablets", GroupID: groupCluster, Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.GetStatus,
-				&controlv1.GetStatusRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
+			res, err := call(cmd.Context(), a, a.control().Cluster.GetStatus,
+				&controlv1.GetStatusRequest{Keyspace: flagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			var shards [][]string
 			var tablets []*controlv1.TabletStatus
@@ -245,7 +245,7 @@ func (a *App) statusCommand() *cobra.Command {
 				for _, s := range k.GetShards() {
 					rec := s.GetShard()
 					shards = append(shards, []string{
-						k.GetName() + "/" + s.GetName(), FormatEnum(s.GetHealth().String(), "HEALTH_"),
+						k.GetName() + "/" + s.GetName(), formatEnum(s.GetHealth().String(), "HEALTH_"),
 						rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), strings.Join(s.GetReasons(), "; "),
 					})
 					tablets = append(tablets, s.GetTablets()...)
@@ -254,14 +254,14 @@ func (a *App) statusCommand() *cobra.Command {
 					shards = append(shards, []string{k.GetName(), "", "", "", "no shards"})
 				}
 			}
-			if err := a.Table([]string{"SHARD", "HEALTH", "PRIMARY", "TERM", "REMARKS"}, shards); err != nil {
+			if err := a.printTable([]string{"SHARD", "HEALTH", "PRIMARY", "TERM", "REMARKS"}, shards); err != nil {
 				return err
 			}
 			fmt.Fprintln(a.Out)
 			return a.tabletTable(tablets)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&keyspace, "keyspace", "", "show only this keyspace")
 	return cmd
 }
@@ -269,21 +269,21 @@ func (a *App) statusCommand() *cobra.Command {
 // errUnhealthy makes `doctor` exit with code 1 when a finding has error severity.
 var errUnhealthy = errors.New("doctor found errors")
 
-func (a *App) doctorCommand() *cobra.Command {
+func (a *app) doctorCommand() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
-		Use: "doctor", Short: "Check the cluster for problems and suggest fixes", GroupID: GroupCluster, Args: NoArgs,
+		Use: "doctor", Short: "Check the cluster for problems and suggest fixes", GroupID: groupCluster, Args: noArgs,
 		Long: "Check the cluster for current and impending problems, and suggest a fix for each.\n\nThe report also " +
 			"lists the Pelorus releases in use and what to upgrade next.\nThe exit code is 1 if any finding has the " +
 			"severity \"error\".",
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Cluster.RunDoctor,
-				&controlv1.RunDoctorRequest{Keyspace: FlagIfSet(cmd, "keyspace", keyspace)})
+			res, err := call(cmd.Context(), a, a.control().Cluster.RunDoctor,
+				&controlv1.RunDoctorRequest{Keyspace: flagIfSet(cmd, "keyspace", keyspace)})
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				err = a.PrintProto(res)
+				err = a.printProto(res)
 			} else {
 				err = a.printDoctorReport(res)
 			}
@@ -295,27 +295,27 @@ func (a *App) doctorCommand() *cobra.Command {
 			return err
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&keyspace, "keyspace", "", "check only this keyspace")
 	return cmd
 }
 
-func (a *App) printDoctorReport(res *controlv1.RunDoctorResponse) error {
+func (a *app) printDoctorReport(res *controlv1.RunDoctorResponse) error {
 	for _, group := range groupFindings(res.GetFindings()) {
 		f := group[0]
 		var scopes []string
 		for _, each := range group {
 			scopes = append(scopes, each.GetScope())
 		}
-		fmt.Fprintf(a.Out, "%-8s %s: %s\n", FormatEnum(f.GetSeverity().String(), "SEVERITY_"), abbreviateList(scopes),
+		fmt.Fprintf(a.Out, "%-8s %s: %s\n", formatEnum(f.GetSeverity().String(), "SEVERITY_"), abbreviateList(scopes),
 			f.GetMessage())
 		if f.GetCure() != "" {
 			fmt.Fprintf(a.Out, "         %s\n", f.GetCure())
 		}
 	}
 	a.printUpgradePlan(res.GetUpgrade())
-	_, err := fmt.Fprintf(a.Out, "checked %s and %s: %s\n", Pluralize(int(res.GetShardsChecked()), "shard"),
-		Pluralize(int(res.GetTabletsChecked()), "tablet"), Pluralize(len(res.GetFindings()), "finding"))
+	_, err := fmt.Fprintf(a.Out, "checked %s and %s: %s\n", pluralize(int(res.GetShardsChecked()), "shard"),
+		pluralize(int(res.GetTabletsChecked()), "tablet"), pluralize(len(res.GetFindings()), "finding"))
 	return err
 }
 
@@ -350,7 +350,7 @@ func abbreviateList(names []string) string {
 
 // printUpgradePlan prints the releases in use, the next upgrade steps, and the analyses that are
 // limited until the upgrade is complete.
-func (a *App) printUpgradePlan(u *controlv1.Upgrade) {
+func (a *app) printUpgradePlan(u *controlv1.Upgrade) {
 	if u == nil {
 		fmt.Fprintln(a.Out,
 			"unknown  next upgrade step: this control node runs an older release that does not report it")
@@ -371,7 +371,7 @@ func (a *App) printUpgradePlan(u *controlv1.Upgrade) {
 			if kind == "control" {
 				word = "control node"
 			}
-			parts = append(parts, Pluralize(releases[release][kind], word))
+			parts = append(parts, pluralize(releases[release][kind], word))
 		}
 		fmt.Fprintf(a.Out, "release  %s: %s\n", release, strings.Join(parts, ", "))
 	}
@@ -390,7 +390,7 @@ func (a *App) printUpgradePlan(u *controlv1.Upgrade) {
 
 // printLimitedAnalyses prints the analyses that lack input, grouped by the missing facts and the
 // tablets that omit them.
-func (a *App) printLimitedAnalyses(list []*controlv1.IncompleteAnalysis) {
+func (a *app) printLimitedAnalyses(list []*controlv1.IncompleteAnalysis) {
 	var order []*controlv1.IncompleteAnalysis
 	codes := map[string][]string{}
 	missingKey := func(b *controlv1.IncompleteAnalysis) string {

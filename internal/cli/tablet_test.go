@@ -41,7 +41,7 @@ func TestDoctorGroupsIdenticalFindings(t *testing.T) {
 		"checked 0 shards and 0 tablets: 101 findings", "",
 	}, "\n")
 	var out bytes.Buffer
-	a := &App{Console: &Console{Out: &out}}
+	a := &app{Out: &out}
 	if err := a.printDoctorReport(res); err != nil || out.String() != want {
 		t.Errorf("%v\n%s\nwant\n%s", err, out.String(), want)
 	}

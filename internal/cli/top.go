@@ -26,12 +26,12 @@ const (
 	cursorHome, eraseLine, eraseBelow = "\x1b[H", "\x1b[K", "\x1b[J"
 )
 
-func (a *opsCommands) topCommand() *cobra.Command {
+func (a *app) topCommand() *cobra.Command {
 	var where scopeFlags
 	var interval time.Duration
 	var once, plain bool
 	cmd := &cobra.Command{
-		Use: "top [KEYSPACE[/SHARD]]", Short: "Monitor shards, findings and recoveries live", GroupID: GroupCluster,
+		Use: "top [KEYSPACE[/SHARD]]", Short: "Monitor shards, findings and recoveries live", GroupID: groupCluster,
 		Args: atMostOne("KEYSPACE[/SHARD]"),
 		Long: "Monitor shards, findings and recoveries until interrupted.\n\nOn a terminal the display fills the " +
 			"screen and refreshes in place. When the output\nis a file or a pipe, each refresh is " +
@@ -43,16 +43,16 @@ func (a *opsCommands) topCommand() *cobra.Command {
 				return err
 			}
 			if interval < minTopInterval {
-				return Usagef("--interval %s is below the minimum of %s", interval, minTopInterval)
+				return usagef("--interval %s is below the minimum of %s", interval, minTopInterval)
 			}
-			t := &topRunner{opsCommands: a, scope: scope}
+			t := &topRunner{app: a, scope: scope}
 			if once || a.JSON {
 				return t.once(cmd.Context())
 			}
 			return t.run(cmd.Context(), interval, !plain && isTerminal(a.Out))
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	where.register(cmd)
 	cmd.Flags().DurationVar(&interval, "interval", time.Second, "refresh interval")
 	cmd.Flags().BoolVar(&once, "once", false, "print one snapshot and exit")
@@ -81,7 +81,7 @@ func terminalSize(w io.Writer) (columns, lines int) {
 
 // topRunner holds the state of `pelorus top`.
 type topRunner struct {
-	*opsCommands
+	*app
 	scope *orchv1.Scope
 	last  *topSnapshot
 }
@@ -100,7 +100,7 @@ func (t *topRunner) once(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return t.PrintJSON(doc)
+	return t.printJSON(doc)
 }
 
 // run refreshes the display until ctx is canceled. If a poll fails, it shows the error and keeps
@@ -137,10 +137,10 @@ func (t *topRunner) show(s *topSnapshot, failure error, screen bool) error {
 	var lines []string
 	switch {
 	case failure != nil && t.last != nil && screen:
-		lines = append([]string{FormatError(failure) + "; showing data from " + t.last.at.UTC().Format(time.TimeOnly)},
+		lines = append([]string{formatError(failure) + "; showing data from " + t.last.at.UTC().Format(time.TimeOnly)},
 			t.last.lines(nil)...)
 	case failure != nil:
-		lines = []string{FormatError(failure)}
+		lines = []string{formatError(failure)}
 	default:
 		lines = s.lines(t.last)
 	}
@@ -150,7 +150,7 @@ func (t *topRunner) show(s *topSnapshot, failure error, screen bool) error {
 	}
 	columns, rows := terminalSize(t.Out)
 	if len(lines) > rows {
-		lines = append(lines[:rows-1], fmt.Sprintf("... and %s more", Pluralize(len(lines)-rows+1, "line")))
+		lines = append(lines[:rows-1], fmt.Sprintf("... and %s more", pluralize(len(lines)-rows+1, "line")))
 	}
 	var b strings.Builder
 	b.WriteString(cursorHome)
@@ -180,29 +180,29 @@ func truncateLine(line string, columns int) string {
 // poll fetches a snapshot from the control node. Only the status is required; an older control node
 // may not provide the rest.
 func (t *topRunner) poll(ctx context.Context) (*topSnapshot, error) {
-	c := t.Control()
+	c := t.control()
 	s := &topSnapshot{scope: t.scope, at: time.Now()}
 	var err error
-	if s.status, err = Call(ctx, t.Console, c.Cluster.GetStatus,
+	if s.status, err = call(ctx, t.app, c.Cluster.GetStatus,
 		&controlv1.GetStatusRequest{Keyspace: t.scope.Keyspace}); err != nil {
 		return nil, err
 	}
 	var errs [3]error
 	var wg sync.WaitGroup // in parallel: without etcd quorum, each call times out
 	wg.Go(func() {
-		s.findings, errs[0] = Call(ctx, t.Console, c.Orchestrator.ListFindings,
+		s.findings, errs[0] = call(ctx, t.app, c.Orchestrator.ListFindings,
 			&controlv1.ListFindingsRequest{Keyspace: t.scope.Keyspace, Shard: t.scope.Shard})
 	})
 	wg.Go(func() {
-		s.policy, errs[1] = Call(ctx, t.Console, c.Orchestrator.GetPolicy, &controlv1.GetPolicyRequest{})
+		s.policy, errs[1] = call(ctx, t.app, c.Orchestrator.GetPolicy, &controlv1.GetPolicyRequest{})
 	})
 	wg.Go(func() {
-		s.workflows, errs[2] = Call(ctx, t.Console, c.Workflows.ListWorkflows,
+		s.workflows, errs[2] = call(ctx, t.app, c.Workflows.ListWorkflows,
 			&controlv1.ListWorkflowsRequest{Keyspace: t.scope.Keyspace})
 	})
 	wg.Wait()
 	if err := cmp.Or(errs[:]...); err != nil { // the errors share one cause
-		s.missing = FormatError(err)
+		s.missing = formatError(err)
 	}
 	return s, nil
 }

@@ -91,12 +91,12 @@ observe mode: shop (by ann)
 freeze: shop until 2026-11-21T13:00:00Z (ann: new disks)
 
 SHARD HEALTH PRIMARY TERM REPLICAS LAG COMMITS/S THREADS FINDINGS RECOVERY
-shop/-80 degraded zone1-101 7 2/2 2.0s 200 3 2 + 1 unclear shop.set-type-1
+shop/-80 degraded zone1-101 7 2/2 2.0s 200 3 2 + 1 unknown shop.set-type-1
 shop/80- unknown - 0 1/1 unknown - unknown 0 -
 
 SHARD TABLET FINDING DESCRIPTION NEXT
-shop/-80 - primary_server_dead the primary's server is dead, its agent says so something comes first
-shop/-80 zone1-103 type_mismatch its type is another shard shop/-80 is frozen
+shop/-80 - primary_server_dead the agent reports that its server is not running a failover is running
+shop/-80 zone1-103 type_mismatch the type is incorrect shard shop/-80 is frozen
 
 WORKFLOW KIND STATE AGE REASON
 shop.move reshard waiting for an operator 1m30s the disk is full`
@@ -120,7 +120,7 @@ shop.move reshard waiting for an operator 1m30s the disk is full`
 // unreachable.
 func TestTopScreen(t *testing.T) {
 	var out bytes.Buffer
-	top := &topRunner{opsCommands: &opsCommands{&Console{Out: &out}}, last: sampleSnapshot(noon, "mariadb", "0-1-1")}
+	top := &topRunner{app: &app{Out: &out}, last: sampleSnapshot(noon, "mariadb", "0-1-1")}
 	long := sampleSnapshot(noon, "mariadb", "0-1-1")
 	for i := range 60 {
 		w := proto.Clone(long.workflows.Workflows[0]).(*workflowv1.Workflow)
@@ -180,11 +180,11 @@ func TestTopCommand(t *testing.T) {
 	defer srv.Close()
 	addr := strings.TrimPrefix(srv.URL, "http://")
 
-	code, out, errOut := runOps(ctx, t, addr, "top", "--once", "shop/-80")
+	code, out, errOut := runAgainst(ctx, t, addr, "top", "--once", "shop/-80")
 	if code != 0 || !strings.Contains(out, "shop/-80  degraded  zone1-101") || strings.Contains(out, "80-  unknown") {
 		t.Errorf("exit code %d, %s\n%s", code, errOut, out)
 	}
-	code, out, _ = runOps(ctx, t, addr, "top", "--json")
+	code, out, _ = runAgainst(ctx, t, addr, "top", "--json")
 	var doc map[string]map[string]any
 	if err := json.Unmarshal([]byte(out), &doc); code != 0 || err != nil || doc["status"]["keyspaces"] == nil ||
 		doc["findings"]["node"] != "c1" || doc["policy"]["windows"] == nil {
@@ -195,12 +195,12 @@ func TestTopCommand(t *testing.T) {
 			cancel() // simulate Ctrl-C
 		}
 	}
-	code, out, errOut = runOps(ctx, t, addr, "top", "--interval", "100ms")
+	code, out, errOut = runAgainst(ctx, t, addr, "top", "--interval", "100ms")
 	if code != 0 || strings.Count(out, "SHARD") != 4 || !strings.Contains(squeeze(out), "2.0s 100 3") ||
 		strings.Contains(out, "\x1b") {
 		t.Errorf("exit code %d, %s\n%s", code, errOut, out)
 	}
-	if code, _, _ := runOps(t.Context(), t, addr, "top", "--interval", "1ms"); code != ExitUsage {
+	if code, _, _ := runAgainst(t.Context(), t, addr, "top", "--interval", "1ms"); code != exitUsage {
 		t.Errorf("exit code %d of an interval that is too short", code)
 	}
 }

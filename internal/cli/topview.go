@@ -68,13 +68,13 @@ func (s *topSnapshot) headline() string {
 	for _, sh := range shards {
 		counts[sh.GetHealth()]++
 	}
-	line := fmt.Sprintf("pelorus %s  %s", s.at.UTC().Format(time.DateTime), Pluralize(len(shards), "shard"))
+	line := fmt.Sprintf("pelorus %s  %s", s.at.UTC().Format(time.DateTime), pluralize(len(shards), "shard"))
 	for _, h := range []controlv1.Health{
 		controlv1.Health_HEALTH_OK, controlv1.Health_HEALTH_DEGRADED, controlv1.Health_HEALTH_DOWN,
 		controlv1.Health_HEALTH_UNKNOWN,
 	} {
 		if counts[h] > 0 {
-			line += fmt.Sprintf("  %d %s", counts[h], FormatHealth(h))
+			line += fmt.Sprintf("  %d %s", counts[h], formatHealth(h))
 		}
 	}
 	if node := s.findings.GetNode(); node != "" {
@@ -93,7 +93,7 @@ func (s *topSnapshot) policyLines() []string {
 	}
 	for _, w := range s.policy.GetWindows() {
 		out = append(out, fmt.Sprintf("%s: %s until %s (%s: %s)",
-			windowKind(w), formatScope(w.GetScope()), FormatTime(w.GetUntil()), w.GetOwner(), w.GetReason()))
+			windowKind(w), formatScope(w.GetScope()), formatTime(w.GetUntil()), w.GetOwner(), w.GetReason()))
 	}
 	return out
 }
@@ -118,7 +118,7 @@ func (s *topSnapshot) row(sh *controlv1.ShardStatus, before *topSnapshot) []stri
 	}
 	found, inProgress := s.findingsSummary(sh)
 	return []string{
-		sh.GetKeyspace() + "/" + sh.GetName(), FormatHealth(sh.GetHealth()), rec.GetPrimary(),
+		sh.GetKeyspace() + "/" + sh.GetName(), formatHealth(sh.GetHealth()), rec.GetPrimary(),
 		fmt.Sprint(rec.GetTerm()), fmt.Sprintf("%d/%d", healthy, all),
 		largestLag(sh), commitRate(sh, primary, before), threads, found, inProgress,
 	}
@@ -211,8 +211,8 @@ func (s *topSnapshot) findingsSummary(sh *controlv1.ShardStatus) (findings, inPr
 				return f.GetStatus() == controlv1.FindingStatus_FINDING_STATUS_UNKNOWN
 			})
 			findings = fmt.Sprint(len(confirmed))
-			if unclear := len(f.GetFindings()) - len(confirmed); unclear > 0 {
-				findings += fmt.Sprintf(" + %d unclear", unclear)
+			if unknown := len(f.GetFindings()) - len(confirmed); unknown > 0 {
+				findings += fmt.Sprintf(" + %d unknown", unknown)
 			}
 			return findings, f.GetRunning()
 		}
@@ -261,7 +261,7 @@ func (s *topSnapshot) workflowLines() []string {
 // tableLines formats rows in aligned columns and returns the lines.
 func tableLines(head []string, rows [][]string) []string {
 	var b bytes.Buffer
-	_ = (&Console{Out: &b}).Table(head, rows) // writes to a buffer cannot fail
+	_ = (&app{Out: &b}).printTable(head, rows) // writes to a buffer cannot fail
 	return strings.Split(strings.TrimRight(b.String(), "\n"), "\n")
 }
 
@@ -274,7 +274,7 @@ func (s *topSnapshot) document() (map[string]json.RawMessage, error) {
 		if !m.ProtoReflect().IsValid() {
 			continue
 		}
-		b, err := ProtoJSON(m)
+		b, err := protoJSON(m)
 		if err != nil {
 			return nil, err
 		}

@@ -12,10 +12,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 )
 
-func (a *App) transactionCommand() *cobra.Command {
+func (a *app) transactionCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "transaction", Short: "Inspect and resolve unfinished cross-shard transactions", GroupID: GroupCluster,
-		RunE: HelpOnly,
+		Use: "transaction", Short: "Inspect and resolve unfinished cross-shard transactions", GroupID: groupCluster,
+		RunE: helpOnly,
 	}
 	cmd.AddCommand(a.transactionList(), a.transactionShow(), a.transactionRetry(), a.transactionDiscard())
 	return cmd
@@ -23,26 +23,26 @@ func (a *App) transactionCommand() *cobra.Command {
 
 // transactions fetches a shard's unresolved transactions, or only txnID if it is set. With --json
 // it prints the response instead of returning it.
-func (a *App) transactions(cmd *cobra.Command, path string, txnID *string) ([]*tabletv1.Transaction, error) {
-	keyspace, shard, err := SplitShard(path)
+func (a *app) transactions(cmd *cobra.Command, path string, txnID *string) ([]*tabletv1.Transaction, error) {
+	keyspace, shard, err := splitShard(path)
 	if err != nil {
 		return nil, err
 	}
-	res, err := Call(cmd.Context(), a.Console, a.Control().Shards.ListTransactions,
+	res, err := call(cmd.Context(), a, a.control().Shards.ListTransactions,
 		&controlv1.ListTransactionsRequest{Keyspace: &keyspace, Shard: &shard, TxnId: txnID})
 	if err != nil || a.JSON {
 		if err == nil {
-			err = a.PrintProto(res)
+			err = a.printProto(res)
 		}
 		return nil, err
 	}
 	return res.GetTransactions(), nil
 }
 
-func (a *App) transactionList() *cobra.Command {
+func (a *app) transactionList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list KEYSPACE/SHARD", Short: "List the unresolved cross-shard transactions on a shard",
-		Args: ExactArgs("KEYSPACE/SHARD"),
+		Args: exactArgs("KEYSPACE/SHARD"),
 		Long: "List the unresolved cross-shard transactions on a shard.\n\nStates:\n  open      A gateway is " +
 			"committing the transaction.\n  working   Recovery is in progress or is waiting for the coordinator " +
 			"shard.\n  retrying  Recovery failed and will be retried automatically.\n  failing   The transaction " +
@@ -57,25 +57,25 @@ func (a *App) transactionList() *cobra.Command {
 			for _, t := range list {
 				rows = append(rows, transactionRow(t))
 			}
-			return a.Table([]string{"TRANSACTION", "COORDINATOR", "AGE", "STATE", "ATTEMPTS", "ERROR"}, rows)
+			return a.printTable([]string{"TRANSACTION", "COORDINATOR", "AGE", "STATE", "ATTEMPTS", "ERROR"}, rows)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
 func transactionRow(t *tabletv1.Transaction) []string {
 	return []string{
 		t.GetTxnId(), t.GetCoordinator(), t.GetAge().AsDuration().Round(100 * time.Millisecond).String(),
-		FormatEnum(t.GetState().String(), "TRANSACTION_STATE_"), strconv.FormatUint(uint64(t.GetAttempts()), 10),
+		formatEnum(t.GetState().String(), "TRANSACTION_STATE_"), strconv.FormatUint(uint64(t.GetAttempts()), 10),
 		t.GetError(),
 	}
 }
 
-func (a *App) transactionShow() *cobra.Command {
+func (a *app) transactionShow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show KEYSPACE/SHARD TRANSACTION", Short: "Show a transaction's pending statements on a shard",
-		Args: ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
+		Args: exactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			list, err := a.transactions(cmd, args[0], &args[1])
 			if err != nil || a.JSON {
@@ -95,58 +95,58 @@ func (a *App) transactionShow() *cobra.Command {
 			return nil
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *App) transactionRetry() *cobra.Command {
+func (a *app) transactionRetry() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "retry KEYSPACE/SHARD TRANSACTION", Short: "Retry the recovery of a transaction immediately",
 		Example: "  pelorus transaction retry commerce/-80 $TXN_ID",
-		Args:    ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
+		Args:    exactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := SplitShard(args[0])
+			keyspace, shard, err := splitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.RetryTransactionRequest{Keyspace: &keyspace, Shard: &shard, TxnId: &args[1]}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.RetryTransaction, req)
+			res, err := call(cmd.Context(), a, a.control().Shards.RetryTransaction, req)
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res, "retrying transaction %s; see `pelorus transaction list %s`", args[1], args[0])
+			return a.printOutcome(res, "retrying transaction %s; see `pelorus transaction list %s`", args[1], args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *App) transactionDiscard() *cobra.Command {
+func (a *app) transactionDiscard() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "discard KEYSPACE/SHARD TRANSACTION",
 		Short: "Discard a transaction's changes on one shard (may lose data)",
 		Example: "  pelorus transaction show commerce/-80 $TXN_ID\n" +
 			"  pelorus transaction discard commerce/-80 $TXN_ID",
-		Args: ExactArgs("KEYSPACE/SHARD", "TRANSACTION"),
+		Args: exactArgs("KEYSPACE/SHARD", "TRANSACTION"),
 		Long: "Discard a transaction's changes on one shard.\n\nWarning: the transaction may already be committed on " +
 			"other shards. In that case it\nstays partially applied and this shard's changes are lost. Their " +
 			"statements remain\nonly in the agent's log, as txn_discarded_statement events.\n\nReview the " +
 			"transaction with `pelorus transaction show` first.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			keyspace, shard, err := SplitShard(args[0])
+			keyspace, shard, err := splitShard(args[0])
 			if err != nil {
 				return err
 			}
 			req := &controlv1.DiscardTransactionRequest{Keyspace: &keyspace, Shard: &shard, TxnId: &args[1]}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Shards.DiscardTransaction, req)
+			res, err := call(cmd.Context(), a, a.control().Shards.DiscardTransaction, req)
 			if err != nil {
 				return err
 			}
-			return a.PrintOutcome(res,
+			return a.printOutcome(res,
 				"transaction %s discarded on %s; its statements are in the log of the primary's agent",
 				args[1], args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }

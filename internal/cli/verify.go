@@ -16,7 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
-func (a *opsCommands) verifyCommand() *cobra.Command {
+func (a *app) verifyCommand() *cobra.Command {
 	var tables []string
 	var wait bool
 	var every time.Duration
@@ -24,8 +24,8 @@ func (a *opsCommands) verifyCommand() *cobra.Command {
 		Use:     "verify KEYSPACE[/SHARD]|KEYSPACE.NAME",
 		Short:   "Check that replicas match their primary and rows are on the correct shard",
 		Example: "  pelorus verify commerce --wait",
-		GroupID: GroupCluster,
-		Args:    ExactArgs("KEYSPACE[/SHARD]"),
+		GroupID: groupCluster,
+		Args:    exactArgs("KEYSPACE[/SHARD]"),
 		Long: "Check that replicas match their primary and that rows are on the correct shard.\n\nThe check runs " +
 			"online and changes no data. The servers checksum each table in chunks,\nand rows are compared only " +
 			"where the checksums differ.\n\nWithout --wait the command returns immediately. The check runs as a " +
@@ -37,19 +37,19 @@ func (a *opsCommands) verifyCommand() *cobra.Command {
 				return a.verifyMigration(cmd, args[0], operationFlags{wait: wait}, every)
 			}
 			keyspace, shard, hasShard := strings.Cut(args[0], "/")
-			req := &controlv1.VerifyRequest{Keyspace: &keyspace, Tables: tables, By: proto.String(CurrentUser())}
+			req := &controlv1.VerifyRequest{Keyspace: &keyspace, Tables: tables, By: proto.String(currentUser())}
 			if hasShard {
 				req.Shard = &shard
 			}
 			if every > 0 {
 				req.Every = durationpb.New(every)
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Keyspaces.Verify, req)
+			res, err := call(cmd.Context(), a, a.control().Keyspaces.Verify, req)
 			if err != nil {
 				return err
 			}
 			if !wait {
-				return a.PrintOutcome(res,
+				return a.printOutcome(res,
 					"verification workflow %s started; follow it with `pelorus workflow show %[1]s --wait`",
 					res.GetWorkflow().GetId())
 			}
@@ -60,7 +60,7 @@ func (a *opsCommands) verifyCommand() *cobra.Command {
 			return a.printVerified(w)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringSliceVar(&tables, "tables", nil, "comma-separated tables to check (default: all)")
 	cmd.Flags().BoolVar(&wait, "wait", false,
 		"wait until the check has finished, and exit with a nonzero code if rows differ")
@@ -71,10 +71,10 @@ func (a *opsCommands) verifyCommand() *cobra.Command {
 
 // printVerified prints the result of a verification. It returns an error if rows differ or the
 // verification is incomplete.
-func (a *opsCommands) printVerified(w *workflowv1.Workflow) error {
+func (a *app) printVerified(w *workflowv1.Workflow) error {
 	var err error
 	if a.JSON {
-		err = a.PrintProto(&controlv1.GetWorkflowResponse{Workflow: w})
+		err = a.printProto(&controlv1.GetWorkflowResponse{Workflow: w})
 	} else {
 		err = a.printEvidence(w.GetEvidence())
 	}
@@ -97,12 +97,12 @@ func (a *opsCommands) printVerified(w *workflowv1.Workflow) error {
 	return err
 }
 
-func (a *opsCommands) backfillCommand() *cobra.Command {
+func (a *app) backfillCommand() *cobra.Command {
 	var opts operationFlags
 	cmd := &cobra.Command{
 		Use: "backfill KEYSPACE.VINDEX", Short: "Populate a new lookup vindex from existing rows and enable it",
 		Example: "  pelorus backfill commerce.customer_email --wait",
-		GroupID: GroupCluster, Args: ExactArgs("KEYSPACE.VINDEX"),
+		GroupID: groupCluster, Args: exactArgs("KEYSPACE.VINDEX"),
 		Long: "Populate a new lookup vindex from existing rows and enable it for queries.\n\nFirst add the vindex to " +
 			"the vschema with an owner and the write_only parameter, so\nthat gateways maintain its lookup table for " +
 			"new writes. This command then adds the\nexisting rows while the application keeps running. When it " +
@@ -110,17 +110,17 @@ func (a *opsCommands) backfillCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			keyspace, vindex, ok := strings.Cut(args[0], ".")
 			if !ok {
-				return Usagef("specify the vindex as KEYSPACE.VINDEX")
+				return usagef("specify the vindex as KEYSPACE.VINDEX")
 			}
 			req := &controlv1.BackfillLookupRequest{
-				Keyspace: &keyspace, Vindex: &vindex, DryRun: &opts.dryRun, By: proto.String(CurrentUser()),
+				Keyspace: &keyspace, Vindex: &vindex, DryRun: &opts.dryRun, By: proto.String(currentUser()),
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Reshards.BackfillLookup, req)
+			res, err := call(cmd.Context(), a, a.control().Reshards.BackfillLookup, req)
 			if err != nil {
 				return err
 			}
 			if !opts.wait && !opts.dryRun {
-				return a.PrintOutcome(res,
+				return a.printOutcome(res,
 					"backfill workflow %s started; follow it with `pelorus workflow show %[1]s --wait`",
 					res.GetWorkflow().GetId())
 			}
@@ -128,7 +128,7 @@ func (a *opsCommands) backfillCommand() *cobra.Command {
 				"is populating the lookup table")
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	opts.register(cmd, "wait until the vindex is enabled")
 	return cmd
 }

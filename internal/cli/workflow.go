@@ -25,43 +25,43 @@ const (
 	pollRetryDelay  = time.Second
 )
 
-func (a *opsCommands) workflowCommand() *cobra.Command {
+func (a *app) workflowCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "workflow", Short: "Inspect and control multi-step background operations", GroupID: GroupCluster,
-		RunE: HelpOnly,
+		Use: "workflow", Short: "Inspect and control multi-step background operations", GroupID: groupCluster,
+		RunE: helpOnly,
 	}
 	cmd.AddCommand(a.workflowList(), a.workflowShow(), a.workflowPause(), a.workflowResume(), a.workflowCancel(),
 		a.workflowDoctor())
 	return cmd
 }
 
-func (a *opsCommands) workflowList() *cobra.Command {
+func (a *app) workflowList() *cobra.Command {
 	var keyspace, kind string
 	var all bool
 	cmd := &cobra.Command{
-		Use: "list", Short: "List workflows, newest first", Args: NoArgs,
+		Use: "list", Short: "List workflows, newest first", Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			req := &controlv1.ListWorkflowsRequest{
-				Keyspace: FlagIfSet(cmd, "keyspace", keyspace), Kind: FlagIfSet(cmd, "kind", kind), Finished: &all,
+				Keyspace: flagIfSet(cmd, "keyspace", keyspace), Kind: flagIfSet(cmd, "kind", kind), Finished: &all,
 			}
-			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.ListWorkflows, req)
+			res, err := call(cmd.Context(), a, a.control().Workflows.ListWorkflows, req)
 			if err != nil {
 				return err
 			}
 			if a.JSON {
-				return a.PrintProto(res)
+				return a.printProto(res)
 			}
 			var rows [][]string
 			for _, w := range res.GetWorkflows() {
 				rows = append(rows, []string{
 					w.GetId(), w.GetKind(), workflow.StateName(w.GetState()), w.GetStage(), w.GetOperation().GetName(),
-					FormatTime(w.GetCreatedAt()), workflowReason(w),
+					formatTime(w.GetCreatedAt()), workflowReason(w),
 				})
 			}
-			return a.Table([]string{"WORKFLOW", "KIND", "STATE", "STAGE", "OPERATION", "CREATED", "REASON"}, rows)
+			return a.printTable([]string{"WORKFLOW", "KIND", "STATE", "STAGE", "OPERATION", "CREATED", "REASON"}, rows)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&keyspace, "keyspace", "", "list only the workflows of this keyspace")
 	cmd.Flags().StringVar(&kind, "kind", "", "list only workflows of this kind, such as planned_reparent")
 	cmd.Flags().BoolVar(&all, "all", false, "include finished workflows")
@@ -79,13 +79,13 @@ func workflowReason(w *workflowv1.Workflow) string {
 	return w.GetOperation().GetError()
 }
 
-func (a *opsCommands) workflowShow() *cobra.Command {
+func (a *app) workflowShow() *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "show KEYSPACE.NAME", Short: "Show a workflow's state, steps and evidence",
-		Args: ExactArgs("KEYSPACE.NAME"),
+		Args: exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.GetWorkflow,
+			res, err := call(cmd.Context(), a, a.control().Workflows.GetWorkflow,
 				&controlv1.GetWorkflowRequest{Id: &args[0]})
 			if err != nil {
 				return err
@@ -97,46 +97,46 @@ func (a *opsCommands) workflowShow() *cobra.Command {
 				}
 			}
 			if a.JSON {
-				return a.PrintProto(&controlv1.GetWorkflowResponse{Workflow: w})
+				return a.printProto(&controlv1.GetWorkflowResponse{Workflow: w})
 			}
 			return a.printWorkflow(w)
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the workflow finishes, becomes idle or needs an operator")
 	return cmd
 }
 
-func (a *opsCommands) workflowPause() *cobra.Command {
+func (a *app) workflowPause() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "pause KEYSPACE.NAME", Short: "Pause a workflow at its next safe point",
 		Example: "  pelorus workflow pause commerce.split",
-		Args:    ExactArgs("KEYSPACE.NAME"),
+		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.PauseWorkflow,
+			res, err := call(cmd.Context(), a, a.control().Workflows.PauseWorkflow,
 				&controlv1.PauseWorkflowRequest{Id: &args[0]})
 			if err != nil {
 				return err
 			}
 			if res.GetWorkflow().GetState() == workflowv1.State_STATE_PAUSED {
-				return a.PrintOutcome(res, "workflow %s is paused; resume it with `pelorus workflow resume %s`",
+				return a.printOutcome(res, "workflow %s is paused; resume it with `pelorus workflow resume %s`",
 					args[0], args[0])
 			}
-			return a.PrintOutcome(res, "workflow %s will pause at its next safe point", args[0])
+			return a.printOutcome(res, "workflow %s will pause at its next safe point", args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	return cmd
 }
 
-func (a *opsCommands) workflowResume() *cobra.Command {
+func (a *app) workflowResume() *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "resume KEYSPACE.NAME", Short: "Resume a paused or waiting workflow, or retry its current step now",
 		Example: "  pelorus workflow resume commerce.split",
-		Args:    ExactArgs("KEYSPACE.NAME"),
+		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.ResumeWorkflow,
+			res, err := call(cmd.Context(), a, a.control().Workflows.ResumeWorkflow,
 				&controlv1.ResumeWorkflowRequest{Id: &args[0]})
 			if err != nil {
 				return err
@@ -144,23 +144,23 @@ func (a *opsCommands) workflowResume() *cobra.Command {
 			if wait {
 				return a.waitAndPrint(cmd, res.GetWorkflow(), false)
 			}
-			return a.PrintOutcome(res, "workflow %s resumed", args[0])
+			return a.printOutcome(res, "workflow %s resumed", args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the workflow finishes, becomes idle or needs an operator")
 	return cmd
 }
 
-func (a *opsCommands) workflowCancel() *cobra.Command {
+func (a *app) workflowCancel() *cobra.Command {
 	var wait bool
 	cmd := &cobra.Command{
 		Use: "cancel KEYSPACE.NAME", Short: "Cancel a workflow and roll back its changes",
 		Example: "  pelorus workflow cancel commerce.split --wait",
-		Args:    ExactArgs("KEYSPACE.NAME"),
+		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			by := CurrentUser()
-			res, err := Call(cmd.Context(), a.Console, a.Control().Workflows.CancelWorkflow,
+			by := currentUser()
+			res, err := call(cmd.Context(), a, a.control().Workflows.CancelWorkflow,
 				&controlv1.CancelWorkflowRequest{Id: &args[0], By: &by})
 			if err != nil {
 				return err
@@ -169,21 +169,21 @@ func (a *opsCommands) workflowCancel() *cobra.Command {
 				return a.waitAndPrint(cmd, res.GetWorkflow(), true)
 			}
 			if workflow.Final(res.GetWorkflow().GetState()) {
-				return a.PrintOutcome(res, "workflow %s is %s",
+				return a.printOutcome(res, "workflow %s is %s",
 					args[0], workflow.StateName(res.GetWorkflow().GetState()))
 			}
-			return a.PrintOutcome(res, "workflow %s is rolling back; follow it with `pelorus workflow show %s --wait`",
+			return a.printOutcome(res, "workflow %s is rolling back; follow it with `pelorus workflow show %s --wait`",
 				args[0], args[0])
 		},
 	}
-	a.JSONFlag(cmd)
+	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the rollback has finished")
 	return cmd
 }
 
 // waitAndPrint is like followAndPrint but returns an error if the requested operation did not
 // succeed.
-func (a *opsCommands) waitAndPrint(cmd *cobra.Command, w *workflowv1.Workflow, cancel bool) error {
+func (a *app) waitAndPrint(cmd *cobra.Command, w *workflowv1.Workflow, cancel bool) error {
 	w, err := a.followAndPrint(cmd, w)
 	if err != nil {
 		return err
@@ -192,13 +192,13 @@ func (a *opsCommands) waitAndPrint(cmd *cobra.Command, w *workflowv1.Workflow, c
 }
 
 // followAndPrint waits until the workflow has no runnable step, then prints and returns it.
-func (a *opsCommands) followAndPrint(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
+func (a *app) followAndPrint(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
 	w, err := a.follow(cmd, w)
 	if err != nil {
 		return nil, err
 	}
 	if a.JSON {
-		return w, a.PrintProto(&controlv1.GetWorkflowResponse{Workflow: w})
+		return w, a.printProto(&controlv1.GetWorkflowResponse{Workflow: w})
 	}
 	return w, a.printWorkflow(w)
 }
@@ -208,8 +208,8 @@ func (a *opsCommands) followAndPrint(cmd *cobra.Command, w *workflowv1.Workflow)
 func outcomeError(w *workflowv1.Workflow, cancel bool) error {
 	switch s := w.GetState(); {
 	case s == workflowv1.State_STATE_WAITING, s == workflowv1.State_STATE_PAUSED:
-		return &CodedError{
-			Code: ExitRefused,
+		return &codedError{
+			Code: exitRefused,
 			Err:  fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateName(s), workflowReason(w)),
 		}
 	case !cancel && w.GetOperation().GetBack(), s == workflowv1.State_STATE_FAILED && !cancel:
@@ -222,7 +222,7 @@ func outcomeError(w *workflowv1.Workflow, cancel bool) error {
 // follow waits until the workflow has no runnable step and prints progress to stderr. It retries
 // while the control node is unreachable. It returns early on an interrupt or after an explicit
 // --timeout; the workflow continues in both cases.
-func (a *opsCommands) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
+func (a *app) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
 	ctx := cmd.Context()
 	if cmd.Flags().Changed("timeout") {
 		var cancel context.CancelFunc
@@ -241,7 +241,7 @@ func (a *opsCommands) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workf
 		req := &controlv1.GetWorkflowRequest{
 			Id: w.Id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(longPollTimeout),
 		}
-		res, err := Call(ctx, a.Console, a.Control().Workflows.GetWorkflow, req)
+		res, err := call(ctx, a, a.control().Workflows.GetWorkflow, req)
 		switch {
 		case ctx.Err() != nil:
 			return w, fmt.Errorf("stopped waiting for workflow %s, which continues in the background: %w",
@@ -250,7 +250,7 @@ func (a *opsCommands) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workf
 			w = res.GetWorkflow()
 			continue
 		}
-		fmt.Fprintln(a.Err, FormatError(err))
+		fmt.Fprintln(a.Err, formatError(err))
 		_ = retry.Sleep(ctx, pollRetryDelay) // the loop checks ctx
 	}
 }
@@ -274,7 +274,7 @@ func progressLine(w *workflowv1.Workflow) string {
 }
 
 // printWorkflow prints a workflow in human-readable form.
-func (a *opsCommands) printWorkflow(w *workflowv1.Workflow) error {
+func (a *app) printWorkflow(w *workflowv1.Workflow) error {
 	op := w.GetOperation()
 	a.printField("workflow", w.GetId())
 	a.printField("kind", w.GetKind())
@@ -285,14 +285,14 @@ func (a *opsCommands) printWorkflow(w *workflowv1.Workflow) error {
 	a.printField("reason", workflowReason(w))
 	a.printField("claims", strings.Join(w.GetClaims(), ", "))
 	a.printField("owner", w.GetOwner().GetName())
-	a.printField("created", timeAndActor(FormatTime(w.GetCreatedAt()), w.GetCreatedBy()))
-	a.printField("updated", FormatTime(w.GetUpdatedAt()))
+	a.printField("created", timeAndActor(formatTime(w.GetCreatedAt()), w.GetCreatedBy()))
+	a.printField("updated", formatTime(w.GetUpdatedAt()))
 	if step, why, past := workflow.PastPointOfNoReturn(w); past && !workflow.Final(w.GetState()) {
 		a.printField("no rollback", fmt.Sprintf("%s: %s", step, why))
 	}
 	if rows := stepRows(op.GetSteps()); len(rows) > 0 {
 		fmt.Fprintln(a.Out)
-		if err := a.Table([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "CHANGES", "ERROR"}, rows); err != nil {
+		if err := a.printTable([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "CHANGES", "ERROR"}, rows); err != nil {
 			return err
 		}
 	}
@@ -315,12 +315,12 @@ func stepRows(steps []*workflowv1.Step) [][]string {
 			failure = s.GetLastError()
 		}
 		rows = append(rows, []string{
-			s.GetName(), FormatEnum(s.GetState().String(), "STEP_STATE_"),
-			strconv.FormatUint(uint64(s.GetAttempts()), 10), FormatDuration(s.GetTook()), s.GetChanges(), failure,
+			s.GetName(), formatEnum(s.GetState().String(), "STEP_STATE_"),
+			strconv.FormatUint(uint64(s.GetAttempts()), 10), formatDuration(s.GetTook()), s.GetChanges(), failure,
 		})
 		for _, p := range s.GetParts() {
 			rows = append(rows, []string{
-				"  " + p.GetTarget(), "", "", FormatDuration(p.GetTook()), p.GetDetail(), p.GetError(),
+				"  " + p.GetTarget(), "", "", formatDuration(p.GetTook()), p.GetDetail(), p.GetError(),
 			})
 		}
 	}
@@ -328,20 +328,20 @@ func stepRows(steps []*workflowv1.Step) [][]string {
 }
 
 // printEvidence prints the evidence on which a recovery decision was based.
-func (a *opsCommands) printEvidence(e *workflowv1.Evidence) error {
+func (a *app) printEvidence(e *workflowv1.Evidence) error {
 	if e == nil {
 		return nil
 	}
 	fmt.Fprintf(a.Out, "\n%s of %s: %s\n", e.GetProblem(), e.GetScope(), e.GetDecision())
 	var rows [][]string
 	for _, o := range e.GetObservations() {
-		rows = append(rows, []string{o.GetFact(), o.GetValue(), o.GetSource(), FormatTimeOfDay(o.GetAt())})
+		rows = append(rows, []string{o.GetFact(), o.GetValue(), o.GetSource(), formatTimeOfDay(o.GetAt())})
 	}
 	for _, u := range e.GetUnknown() {
 		rows = append(rows, []string{u, "unknown", "", ""})
 	}
 	if len(rows) > 0 {
-		if err := a.Table([]string{"FACT", "VALUE", "SOURCE", "AT"}, rows); err != nil {
+		if err := a.printTable([]string{"FACT", "VALUE", "SOURCE", "AT"}, rows); err != nil {
 			return err
 		}
 	}

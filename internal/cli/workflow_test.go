@@ -122,18 +122,18 @@ func TestWorkflowCommands(t *testing.T) {
 		{"cancel shop.move", []*workflowv1.Workflow{cancelled}, 0, []string{"workflow shop.move is cancelled"}, ""},
 		{"cancel shop.move --wait", []*workflowv1.Workflow{running, cancelled}, 0, []string{"state       cancelled"},
 			"shop.move: running, step 1 of 1, copy: tables on the targets\nshop.move: cancelled\n"},
-		{"cancel shop.move --wait", []*workflowv1.Workflow{running, waiting}, ExitRefused, []string{"the disk is full"},
+		{"cancel shop.move --wait", []*workflowv1.Workflow{running, waiting}, exitRefused, []string{"the disk is full"},
 			"shop.move: running, step 1 of 1, copy: tables on the targets\nshop.move: waiting for an " +
 				"operator\npelorus: workflow shop.move is waiting for an operator: the disk is full. Fix that, " +
 				"then resume\n"},
-		{"show", nil, ExitUsage, nil,
+		{"show", nil, exitUsage, nil,
 			"pelorus: pelorus workflow show requires KEYSPACE.NAME; see `pelorus workflow show --help`\n"},
 	}
 	for _, tt := range tests {
 		mux := http.NewServeMux()
 		mux.Handle(controlv1connect.NewWorkflowServiceHandler(&fakeWorkflows{records: tt.records}))
 		srv := httptest.NewServer(mux)
-		code, out, errOut := runOps(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"),
+		code, out, errOut := runAgainst(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"),
 			append([]string{"workflow"}, strings.Fields(tt.args)...)...)
 		srv.Close()
 		if code != tt.code || errOut != tt.err {

@@ -269,6 +269,7 @@ func TestRefusedDeletionChangesNothing(t *testing.T) {
 }
 
 func TestReparentsOverTheAPI(t *testing.T) {
+	t.Parallel()
 	a := newAPI(t, "")
 	w := withShard(t, a)
 	planned := &controlv1.ReparentPlannedRequest{
@@ -307,6 +308,7 @@ func TestReparentsOverTheAPI(t *testing.T) {
 }
 
 func TestTablets(t *testing.T) {
+	t.Parallel()
 	a := newAPI(t, "")
 	w := withShard(t, a)
 	setType := func(alias string, to topov1.TabletType) *controlv1.SetTabletTypeRequest {
@@ -360,7 +362,7 @@ func TestTablets(t *testing.T) {
 // await polls until ok returns true. The control node sees changes after a short delay.
 func await(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
@@ -374,6 +376,7 @@ func await(t *testing.T, what string, ok func() bool) {
 }
 
 func TestStatusDoctorAndVersion(t *testing.T) {
+	t.Parallel()
 	a := newAPI(t, "")
 	w := withShard(t, a)
 	shard := func() *controlv1.ShardStatus {

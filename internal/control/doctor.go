@@ -66,7 +66,7 @@ func (s clusterService) RunDoctor(
 
 // checkVSchemas compiles all vschemas as a gateway would and adds a finding for each problem.
 func (s *Server) checkVSchemas(ctx context.Context, f *doctor.Findings) error {
-	inputs, err := VSchemaInputs(ctx, s.Topo)
+	inputs, err := vschemaInputs(ctx, s.Topo)
 	if err != nil {
 		return err
 	}

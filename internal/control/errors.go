@@ -12,13 +12,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// APIError attaches the API status code to err and keeps its full text.
-func APIError(err error) error {
+// apiError attaches the API status code to err and keeps its full text.
+func apiError(err error) error {
 	var coded *connect.Error
 	if errors.As(err, &coded) && err == error(coded) {
 		return err
 	}
-	out := connect.NewError(APICode(err), err)
+	out := connect.NewError(apiCode(err), err)
 	if coded != nil {
 		for _, d := range coded.Details() {
 			out.AddDetail(d)
@@ -27,8 +27,8 @@ func APIError(err error) error {
 	return out
 }
 
-// APICode returns the API status code for err, or CodeUnknown if it has none.
-func APICode(err error) connect.Code {
+// apiCode returns the API status code for err, or CodeUnknown if it has none.
+func apiCode(err error) connect.Code {
 	if e, ok := errcode.Of(err); ok {
 		if info, known := errcode.Lookup(e.Code()); known {
 			return connect.Code(info.RPC)

@@ -95,7 +95,7 @@ func findingStatusToProto(v analysis.Status) controlv1.FindingStatus {
 		return controlv1.FindingStatus_FINDING_STATUS_OBSERVED
 	case analysis.Unconfirmed:
 		return controlv1.FindingStatus_FINDING_STATUS_UNCONFIRMED
-	case analysis.Deferred:
+	case analysis.Suppressed:
 		return controlv1.FindingStatus_FINDING_STATUS_SUPPRESSED
 	case analysis.Repair:
 		return controlv1.FindingStatus_FINDING_STATUS_REPAIR

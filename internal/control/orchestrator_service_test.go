@@ -114,14 +114,14 @@ func (b *orchFixture) put(t *testing.T, id, shard string, state workflowv1.State
 		CreatedBy: proto.String("orchestrator on c1"),
 		Spec: packSpec(t, &orchv1.RecoverySpec{
 			Keyspace: proto.String("shop"), Shard: &shard, Term: proto.Uint64(7),
-			Cause: proto.String("primary_server_dead"), Statements: []string{"zone1-102 answers"},
+			Cause: proto.String("primary_server_dead"), Statements: []string{"zone1-102 is reachable"},
 		}),
 		CreatedAt: timestamppb.New(b.now.Add(began)), UpdatedAt: timestamppb.New(b.now.Add(ended)),
 		Owner:    &workflowv1.Owner{Name: proto.String("c2")},
 		Evidence: &workflowv1.Evidence{Decision: proto.String("frozen by ann")},
 	}
 	if state == workflowv1.State_STATE_FAILED {
-		w.Operation = &workflowv1.Operation{Error: proto.String("no replica answers")}
+		w.Operation = &workflowv1.Operation{Error: proto.String("no reachable replica")}
 	}
 	if state == workflowv1.State_STATE_DONE {
 		w.Facts = workflow.Facts{recovery.FactNotWritable: workflow.Text("it is not open")}
@@ -197,7 +197,7 @@ func TestListRecoveries(t *testing.T) {
 		r.Acknowledged != nil {
 		t.Errorf("declined: %v", r)
 	}
-	if r := byID["shop.b"]; r.GetReason() != "no replica answers" || r.Acknowledged == nil || r.GetAcknowledged() ||
+	if r := byID["shop.b"]; r.GetReason() != "no reachable replica" || r.Acknowledged == nil || r.GetAcknowledged() ||
 		r.GetNode() != "c2" {
 		t.Errorf("failed: %v", r)
 	}
@@ -310,7 +310,7 @@ func TestListFindings(t *testing.T) {
 	decided := decision.Decided{
 		Finding: analysis.Finding{
 			Code: "primary_server_dead", Scope: analysis.ShardScope, Tablet: "zone1-101", Description: "it is dead",
-			Status: analysis.Repair, Reason: "all is known", Action: analysis.EmergencyReparent,
+			Status: analysis.Repair, Reason: "confirmed", Action: analysis.EmergencyReparent,
 			Facts: []analysis.UsedFact{
 				{
 					Subject: "zone1-101", Name: "server.running", Text: "false (zone1-101 at ...)", Known: true,

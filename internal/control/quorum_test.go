@@ -68,6 +68,7 @@ func TestWithoutQuorum(t *testing.T) {
 			Topo: tp, Fleet: watch, Agents: dialer, Log: log, Name: "test", Workflows: runner,
 		}).Handler()
 		<-watch.Listed()
+		synctest.Wait() // until the fleet has read the keyspaces too
 		store.lost.Store(true)
 		for procedure, want := range map[string]string{
 			"ClusterService/RunDoctor": "topology_unreachable", "OrchestratorService/GetPolicy": "PLR1701",

@@ -186,7 +186,7 @@ func withSteps(err error, performed []*controlv1.Step) error {
 	if err == nil {
 		return nil
 	}
-	out := connect.NewError(APICode(err), err)
+	out := connect.NewError(apiCode(err), err)
 	for _, step := range performed {
 		if d, detailErr := connect.NewErrorDetail(step); detailErr == nil {
 			out.AddDetail(d)

@@ -94,7 +94,7 @@ func (s ReshardService) WatchChanges(
 	log.InfoContext(ctx, "change_feed_begun")
 	err := changefeed.Deps{Migrate: s.Migrate, Agent: s.Changes}.Watch(ctx, req.Msg, out.Send)
 	log.InfoContext(ctx, "change_feed_ended", obs.Err(err))
-	return APIError(err)
+	return apiError(err)
 }
 
 // CreateMoveTables implements the API.

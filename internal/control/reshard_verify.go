@@ -17,9 +17,9 @@ import (
 	"connectrpc.com/connect"
 )
 
-// StartVerify starts a workflow that compares the tables of a keyspace's replicas with their
+// startVerify starts a workflow that compares the tables of a keyspace's replicas with their
 // primaries.
-func StartVerify(
+func startVerify(
 	ctx context.Context, t *topo.Topo, workflows *run.Runner, m *controlv1.VerifyRequest,
 ) (*controlv1.VerifyResponse, error) {
 	spec := &reshardv1.VerifySpec{Keyspace: m.Keyspace, Tables: m.GetTables(), Every: m.GetEvery()}

@@ -172,7 +172,7 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 			}
 			code := "ok"
 			if err != nil {
-				err = APIError(err)
+				err = apiError(err)
 				code = connect.CodeOf(err).String()
 			}
 			s.calls.WithLabelValues(procedure, code).Observe(time.Since(began).Seconds())

@@ -15,7 +15,7 @@ func (s keyspaceService) Verify(
 	if _, err := s.keyspace(ctx, req.Msg.GetKeyspace()); err != nil {
 		return nil, err
 	}
-	res, err := StartVerify(ctx, s.Topo, s.Workflows, req.Msg)
+	res, err := startVerify(ctx, s.Topo, s.Workflows, req.Msg)
 	if err != nil {
 		return nil, err
 	}

@@ -50,7 +50,7 @@ func (s keyspaceService) ApplyVSchema(
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
 	text := doc.Encode()
-	before, err := VSchemaInputs(ctx, s.Topo)
+	before, err := vschemaInputs(ctx, s.Topo)
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +63,7 @@ func (s keyspaceService) ApplyVSchema(
 		after[name] = in
 	}
 	after[m.GetKeyspace()] = vschema.Input{JSON: text, Shards: before[m.GetKeyspace()].Shards}
-	if err := CheckVSchemaChange(before, after, rules.GetJson(), rules.GetJson(),
+	if err := checkVSchemaChange(before, after, rules.GetJson(), rules.GetJson(),
 		"keyspace "+m.GetKeyspace()+":"); err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
@@ -124,11 +124,11 @@ func (s clusterService) ApplyRoutingRules(
 			fmt.Sprintf("workflow %s is moving table %s and manages its routing rules; leave them unchanged until it "+
 				"finishes (see `pelorus routing-rules show`)", owner, table))
 	}
-	inputs, err := VSchemaInputs(ctx, s.Topo)
+	inputs, err := vschemaInputs(ctx, s.Topo)
 	if err != nil {
 		return nil, err
 	}
-	if err := CheckVSchemaChange(inputs, inputs, old.GetJson(), text, "routing rules"); err != nil {
+	if err := checkVSchemaChange(inputs, inputs, old.GetJson(), text, "routing rules"); err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
 	if !m.GetDryRun() {

@@ -9,8 +9,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// VSchemaInputs reads the vschema and the serving shards of every keyspace.
-func VSchemaInputs(ctx context.Context, tp *topo.Topo) (map[string]vschema.Input, error) {
+// vschemaInputs reads the vschema and the serving shards of every keyspace.
+func vschemaInputs(ctx context.Context, tp *topo.Topo) (map[string]vschema.Input, error) {
 	names, err := tp.Keyspaces(ctx)
 	if err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func VSchemaInputs(ctx context.Context, tp *topo.Topo) (map[string]vschema.Input
 // CompileVSchemas compiles the current vschemas. Invalid parts of the result carry their own
 // errors.
 func CompileVSchemas(ctx context.Context, tp *topo.Topo) (*vschema.Cluster, error) {
-	in, err := VSchemaInputs(ctx, tp)
+	in, err := vschemaInputs(ctx, tp)
 	if err != nil {
 		return nil, err
 	}
@@ -51,10 +51,10 @@ func CompileVSchemas(ctx context.Context, tp *topo.Topo) (*vschema.Cluster, erro
 	return out, nil
 }
 
-// CheckVSchemaChange compiles the vschemas before and after a change. It returns all problems in
+// checkVSchemaChange compiles the vschemas before and after a change. It returns all problems in
 // the changed part, whose messages start with changedPrefix, and any new problems elsewhere.
 // Existing problems elsewhere are ignored so that they cannot block a repair.
-func CheckVSchemaChange(before, after map[string]vschema.Input, rulesBefore, rulesAfter, changedPrefix string) error {
+func checkVSchemaChange(before, after map[string]vschema.Input, rulesBefore, rulesAfter, changedPrefix string) error {
 	known := make(map[string]bool)
 	_, problems := vschema.NewCluster(before, rulesBefore, 0)
 	for _, p := range problems {

@@ -100,7 +100,7 @@ func LoadConfig(path string) (Config, error) {
 	if err != nil {
 		return Config{}, fmt.Errorf("read the cluster's configuration: %w", err)
 	}
-	spec, err := ParseConfig(b)
+	spec, err := parseConfig(b)
 	if err != nil {
 		return Config{}, fmt.Errorf("%s: %w", path, err)
 	}
@@ -121,8 +121,8 @@ func LoadConfig(path string) (Config, error) {
 	return spec, nil
 }
 
-// ParseConfig parses and validates a YAML config.
-func ParseConfig(b []byte) (Config, error) {
+// parseConfig parses and validates a YAML config.
+func parseConfig(b []byte) (Config, error) {
 	spec := DefaultConfig()
 	keyspaces := spec.Keyspaces
 	spec.Keyspaces = nil
@@ -202,9 +202,9 @@ func (k KeyspaceConfig) validate() error {
 	return checkRanges(k.Name, k.Shards)
 }
 
-// SameLayout reports whether two configs have the same cells, keyspaces, shards and process counts.
+// sameLayout reports whether two configs have the same cells, keyspaces, shards and process counts.
 // It ignores the flavor, because auto can resolve to either.
-func SameLayout(a, b Config) bool {
+func sameLayout(a, b Config) bool {
 	if !slices.Equal(a.Cells, b.Cells) || a.Gateways != b.Gateways || a.Controls != b.Controls {
 		return false
 	}
@@ -219,14 +219,14 @@ func SameLayout(a, b Config) bool {
 func (c *Config) CheckFiles() error {
 	for _, k := range c.Keyspaces {
 		if k.Schema != "" {
-			if _, err := ReadSchemaFile(k.Schema); err != nil {
+			if _, err := readSchemaFile(k.Schema); err != nil {
 				return fmt.Errorf("schema of keyspace %s: %w", k.Name, err)
 			}
 		}
 		if k.VSchema == "" {
 			continue
 		}
-		doc, err := ReadSchemaFile(k.VSchema)
+		doc, err := readSchemaFile(k.VSchema)
 		if err != nil {
 			return fmt.Errorf("vschema of keyspace %s: %w", k.Name, err)
 		}
@@ -266,8 +266,8 @@ func (k KeyspaceConfig) DurabilityValue() (topov1.Durability, error) {
 	return topov1.Durability(v), nil
 }
 
-// ReadSchemaFile reads a schema or vschema file.
-func ReadSchemaFile(path string) (string, error) {
+// readSchemaFile reads a schema or vschema file.
+func readSchemaFile(path string) (string, error) {
 	st, err := os.Stat(path)
 	if err != nil {
 		return "", err

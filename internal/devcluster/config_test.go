@@ -8,7 +8,7 @@ import (
 )
 
 func TestParseConfig(t *testing.T) {
-	spec, err := ParseConfig([]byte(`
+	spec, err := parseConfig([]byte(`
 flavor: mariadb
 cells: [a, b]
 gateways: 2
@@ -57,7 +57,7 @@ func TestParseConfigRejectsInvalid(t *testing.T) {
 		{"server_options: [\"a=1\\nb=2\"]", "must be a single line"},
 		{"- a list", "not a valid configuration"},
 	} {
-		if _, err := ParseConfig([]byte(c.text)); err == nil || !strings.Contains(err.Error(), c.want) {
+		if _, err := parseConfig([]byte(c.text)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: error %v, want one with %q", c.text, err, c.want)
 		}
 	}
@@ -66,7 +66,7 @@ func TestParseConfigRejectsInvalid(t *testing.T) {
 func FuzzParse(f *testing.F) {
 	f.Add([]byte("keyspaces: [{name: k, shards: [\"-80\", \"80-\"]}]"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if spec, err := ParseConfig(b); err == nil {
+		if spec, err := parseConfig(b); err == nil {
 			if err := spec.Validate(); err != nil {
 				t.Errorf("parsed config fails validation: %v", err)
 			}

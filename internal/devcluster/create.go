@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
@@ -135,8 +136,8 @@ func (d *directory) checkUnused() error {
 func checkSpace(dir string, free uint64, tablets int) error {
 	if need := uint64(topoBytes + tablets*tabletBytes); free < need {
 		return fmt.Errorf(
-			"%s has %d MB free, but %d servers need at least %d MB; choose another --dir or fewer --replicas",
-			dir, free>>20, tablets, need>>20)
+			"%s has %s free, but %d servers need at least %s; choose another --dir or fewer --replicas",
+			dir, humanize.IBytes(free), tablets, humanize.IBytes(need))
 	}
 	return nil
 }

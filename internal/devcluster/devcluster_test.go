@@ -187,7 +187,7 @@ func TestProcesses(t *testing.T) {
 		}
 		done = append(done, ch)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	var running pidMap
 	err = retry.Poll(ctx, procPollInterval, func() (bool, error) {
@@ -208,7 +208,7 @@ func TestProcesses(t *testing.T) {
 	if identify(running["gateway-1"], d.path) != "gateway-1" {
 		t.Fatal("a process was killed under a different name")
 	}
-	if err := d.stop(ctx, "gateway-1", running["gateway-1"], 10*time.Second); err != nil {
+	if err := d.stop(ctx, "gateway-1", running["gateway-1"], time.Minute); err != nil {
 		t.Error(err)
 	}
 	if err := d.stop(ctx, "control-1", running["control-1"], 100*time.Millisecond); err != nil {
@@ -246,7 +246,7 @@ func TestStartFailureShowsTheLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	never := func(context.Context, *process) error { return errors.New("not yet") }
-	err = st.await(t.Context(), 30*time.Second, []*process{p}, "it answers", never)
+	err = st.await(t.Context(), 2*time.Minute, []*process{p}, "it is ready", never)
 	if err == nil || !strings.Contains(err.Error(), "the disk is full") {
 		t.Errorf("got error %v, want an immediate failure that includes the log", err)
 	}
@@ -429,7 +429,7 @@ func TestAdaptServerOptions(t *testing.T) {
 		spec := DefaultConfig()
 		if c.yaml != "" {
 			var err error
-			if spec, err = ParseConfig([]byte(c.yaml)); err != nil {
+			if spec, err = parseConfig([]byte(c.yaml)); err != nil {
 				t.Fatal(err)
 			}
 		}

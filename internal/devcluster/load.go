@@ -136,7 +136,7 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 			}
 		}
 		if k.VSchema != "" {
-			doc, err := ReadSchemaFile(k.VSchema)
+			doc, err := readSchemaFile(k.VSchema)
 			if err != nil {
 				return fmt.Errorf("vschema of keyspace %s: %w", k.Name, err)
 			}
@@ -157,7 +157,7 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 // interrupted start can resume. The first statement after resuming may have run before, so an
 // "already applied" error counts as success for it.
 func (st *starter) loadSchema(ctx context.Context, api *controlClient, k KeyspaceConfig) error {
-	text, err := ReadSchemaFile(k.Schema)
+	text, err := readSchemaFile(k.Schema)
 	if err != nil {
 		return err
 	}

@@ -227,7 +227,7 @@ func splitAlias(alias string) (cell string, uid int) {
 // adapt updates the settings of an existing cluster that may change: binaries and the ports of
 // stopped processes. All other options must match the cluster.
 func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running pidMap) error {
-	if o.Spec != nil && !SameLayout(*o.Spec, s.Spec) || len(o.Cells) > 0 && !slices.Equal(o.Cells, s.Spec.Cells) {
+	if o.Spec != nil && !sameLayout(*o.Spec, s.Spec) || len(o.Cells) > 0 && !slices.Equal(o.Cells, s.Spec.Cells) {
 		return fmt.Errorf("%s contains a cluster with a different layout (see `pelorus local ps`); start it without "+
 			"layout options, extend it with `pelorus local add-shards`, or delete it with `pelorus down --purge`: %w",
 			o.Dir, ErrConfigMismatch)

@@ -36,8 +36,9 @@ type Source func(ctx context.Context) (Cluster, error)
 // Page serves the status page.
 func Page(source Source) http.Handler {
 	page := template.Must(template.New("status").Funcs(template.FuncMap{
-		"health": formatHealth, "type": formatTabletType, "lag": lag, "term": term, "age": age, "found": shardFindings,
-		"verdict": formatFindingStatus, "place": formatScope, "next": nextAction,
+		"health": formatHealth, "type": formatTabletType, "lag": lag, "term": term, "age": age,
+		"findings": shardFindings,
+		"status":   formatFindingStatus, "scope": formatScope, "next": nextAction,
 	}).Parse(statusHTML))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
@@ -74,7 +75,7 @@ func shardFindings(v view, s *controlv1.ShardStatus) *controlv1.ShardFindings {
 }
 
 func formatFindingStatus(f *controlv1.ShardFinding) string {
-	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(f.GetStatus().String(), "VERDICT_")), "_", " ")
+	return strings.ReplaceAll(strings.ToLower(strings.TrimPrefix(f.GetStatus().String(), "FINDING_STATUS_")), "_", " ")
 }
 
 // nextAction describes the recovery that starts for a finding, or why none does.

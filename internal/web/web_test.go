@@ -75,7 +75,7 @@ func TestPage(t *testing.T) {
 	for _, want := range []string{
 		"observe mode: keyspace shop (by ann)", "freeze: keyspace shop until 2026-11-21 12:00:00 UTC (eve: disks)",
 		"in progress: shop.fence-tablet-1",
-		"<td>primary_server_dead</td><td></td><td>it is &lt;dead&gt;</td>", ">held back</td><td>it must wait</td>",
+		"<td>primary_server_dead</td><td></td><td>it is &lt;dead&gt;</td>", ">suppressed</td><td>it must wait</td>",
 		"<td>set_type is starting</td>", "term unknown",
 	} {
 		if !strings.Contains(body, want) {

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
@@ -116,17 +118,17 @@ func (f *Findings) CheckShard(shard *controlv1.ShardStatus) {
 }
 
 // AddOrchestratorFindings adds the confirmed findings that have a recovery action, and notes
-// whether that action will start. It adds an unclear finding only if the primary may be dead.
+// whether that action will start. It adds an unknown finding only if the primary may be dead.
 func (f *Findings) AddOrchestratorFindings(shard string, list []decision.Decided) {
 	for _, d := range list {
-		if d.Status == analysis.Unclear && d.Decision.BlockedBy != recovery.ByMissingFacts ||
+		if d.Status == analysis.Unknown && d.Decision.BlockedBy != recovery.ByMissingFacts ||
 			d.Action == analysis.NoRecovery {
 			continue
 		}
 		severity, scope := Warning, shard
 		if d.Scope == analysis.TabletScope {
 			scope = d.Tablet
-		} else if d.Action == analysis.EmergencyReparent && d.Status != analysis.Unclear {
+		} else if d.Action == analysis.EmergencyReparent && d.Status != analysis.Unknown {
 			severity = Failure
 		}
 		action := fmt.Sprintf("%s starts automatically", d.Action)
@@ -161,8 +163,9 @@ func (f *Findings) CheckTablet(t *controlv1.TabletStatus) {
 		analysis.LowOnDisk(server.GetDiskFreeBytes(), server.GetDiskTotalBytes()) {
 		free := float64(server.GetDiskFreeBytes())
 		f.Add(Warning, string(analysis.DiskLow), alias,
-			fmt.Sprintf("only %.1f%% of the disk is free (%.1f GiB)", 100*free/float64(server.GetDiskTotalBytes()),
-				free/(1<<30)), "free up disk space: a server with a full disk cannot commit")
+			fmt.Sprintf("only %.1f%% of the disk is free (%s)", 100*free/float64(server.GetDiskTotalBytes()),
+				humanize.IBytes(server.GetDiskFreeBytes())),
+			"free up disk space: a server with a full disk cannot commit")
 	}
 	if taken, received := st.GetTakenAt(), t.GetReceivedAt(); taken != nil && received != nil &&
 		analysis.ClockSkewed(taken.AsTime(), received.AsTime()) {

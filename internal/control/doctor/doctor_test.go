@@ -49,19 +49,19 @@ func TestHiddenFields(t *testing.T) {
 	}
 }
 
-// TestUnclearFindings checks that an unclear finding is reported only if the primary may be dead.
-func TestUnclearFindings(t *testing.T) {
+// TestUnknownFindings checks that an unknown finding is reported only if the primary may be dead.
+func TestUnknownFindings(t *testing.T) {
 	f := new(doctor.Findings)
-	unclear := decision.Decided{
+	unknown := decision.Decided{
 		Finding:  analysis.Finding{Code: analysis.PrimaryServerDead, Action: analysis.EmergencyReparent},
 		Decision: recovery.Decision{Reason: "facts are missing"},
 	}
-	f.AddOrchestratorFindings("shop/0", []decision.Decided{unclear})
+	f.AddOrchestratorFindings("shop/0", []decision.Decided{unknown})
 	if len(f.List) != 0 {
 		t.Errorf("findings for a serving primary: %v", f.List)
 	}
-	unclear.Decision.BlockedBy = recovery.ByMissingFacts
-	f.AddOrchestratorFindings("shop/0", []decision.Decided{unclear})
+	unknown.Decision.BlockedBy = recovery.ByMissingFacts
+	f.AddOrchestratorFindings("shop/0", []decision.Decided{unknown})
 	if len(f.List) != 1 || f.List[0].GetSeverity() != doctor.Warning ||
 		!strings.Contains(f.List[0].GetCure(), "emergency_reparent not started: facts are missing") {
 		t.Errorf("findings for a primary that may be dead: %v", f.List)

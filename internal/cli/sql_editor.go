@@ -1,0 +1,112 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/peterh/liner"
+	"golang.org/x/sys/unix"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+)
+
+// sqlPrompt returns the prompt for the first line of a statement or for a continuation line.
+func sqlPrompt(firstLine bool) string {
+	if firstLine {
+		return "pelorus> "
+	}
+	return "      -> "
+}
+
+// canEditLines reports whether liner can be used. It needs the process's own standard input and
+// output, on a terminal that has cursor control and a known width.
+func (a *app) canEditLines() bool {
+	if a.In != os.Stdin || a.Out != os.Stdout || !isTerminal(os.Stdin) || !liner.TerminalSupported() {
+		return false
+	}
+	size, err := unix.IoctlGetWinsize(unix.Stdout, unix.TIOCGWINSZ)
+	return err == nil && size.Col > 0
+}
+
+// runEditor runs an interactive session with line editing and history.
+func (a *app) runEditor(ctx context.Context, conn *client.Conn) error {
+	editor := liner.NewLiner()
+	defer editor.Close() // restores the terminal
+	editor.SetCtrlCAborts(true)
+	editor.SetMultiLineMode(true)
+	// Without a completer, liner drops tabs, which would change pasted statements.
+	editor.SetWordCompleter(func(line string, pos int) (string, []string, string) {
+		runes := []rune(line)
+		return string(runes[:pos]), []string{"\t"}, string(runes[pos:])
+	})
+	history := &historyFile{path: historyPath(), warnings: a.Err}
+	for _, entry := range history.load() {
+		editor.AppendHistory(entry)
+	}
+	for {
+		statement, err := editStatement(ctx, editor)
+		switch {
+		case errors.Is(err, liner.ErrPromptAborted):
+			continue
+		case errors.Is(err, io.EOF):
+			fmt.Fprintln(a.Out)
+			return nil
+		case err != nil:
+			return err
+		}
+		if entry := historyEntry(statement); entry != "" {
+			editor.AppendHistory(entry)
+			history.add(entry)
+		}
+		if err := a.query(ctx, conn, statement); err != nil {
+			if conn.Broken() {
+				return err
+			}
+			fmt.Fprintln(a.Err, formatError(err))
+		}
+	}
+}
+
+// editStatement reads lines until one ends with a semicolon. Ctrl-C and Ctrl-D discard an
+// unfinished statement, which might be a DELETE that still lacks its WHERE clause.
+func editStatement(ctx context.Context, editor *liner.State) (string, error) {
+	var lines strings.Builder
+	for statement := ""; ; {
+		line, err := editLine(ctx, editor, sqlPrompt(statement == ""))
+		if err != nil {
+			return "", fmt.Errorf("read statements: %w", err)
+		}
+		lines.WriteString(line + "\n")
+		if lines.Len() > maxStatementBytes {
+			return "", errStatementTooLong
+		}
+		if statement = strings.TrimSpace(lines.String()); strings.HasSuffix(statement, ";") {
+			return statement, nil
+		}
+	}
+}
+
+// editLine reads one line. A prompt cannot be interrupted, so when a signal cancels ctx, its
+// goroutine remains until the process exits.
+func editLine(ctx context.Context, editor *liner.State, prompt string) (string, error) {
+	if err := ctx.Err(); err != nil {
+		return "", err
+	}
+	var line string
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		line, err = editor.Prompt(prompt)
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return line, err
+	case <-ctx.Done():
+		return "", context.Cause(ctx)
+	}
+}
