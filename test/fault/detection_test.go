@@ -143,7 +143,7 @@ func denyReplicaLogin(s *siteFixture) (restore func()) {
 	fl := s.flavor(primary)
 	s.execWithoutBinlog(primary, "ALTER USER pelorus_repl ACCOUNT LOCK")
 	s.execWithoutBinlog(s.replica(primary), fl.StopReceiver(), fl.StartReceiver())
-	s.waitFindings(analysis.ReplicaTurnedAway)
+	s.waitFindings(analysis.ReplicaConnectionDenied)
 	return func() { s.execWithoutBinlog(primary, "ALTER USER pelorus_repl ACCOUNT UNLOCK") }
 }
 

@@ -66,13 +66,7 @@ func (s *siteFixture) fillPrimaryDisk(left uint64) (restore func()) {
 	if err := fillDisk(ballast, left); err != nil {
 		s.t.Fatal(err)
 	}
-	s.WaitFor("the primary with the full disk to be replaced", func() error {
-		now, err := s.PrimaryTerm(s.shard())
-		if err == nil && now.Primary == before.Primary {
-			err = fmt.Errorf("%s is primary in term %d", now.Primary, now.Term)
-		}
-		return err
-	})
+	s.waitReplaced(before.Primary)
 	s.waitNotWritable(before.Primary)
 	// The full disk may crash the server before the orchestrator reacts.
 	if cause, title := s.lastReparentCause(); !strings.HasPrefix(cause, "primary_disk_") &&

@@ -106,14 +106,20 @@ func agentDead(s *siteFixture) (restore func()) {
 	alias := s.Primary(s.shard())
 	restore = killAgent(s)
 	s.waitFindings(analysis.PrimaryAgentDead)
-	s.WaitFor("a primary with an agent", func() error {
+	s.waitReplaced(alias)
+	return restore
+}
+
+// waitReplaced waits until a tablet other than alias is primary.
+func (s *siteFixture) waitReplaced(alias string) {
+	s.t.Helper()
+	s.WaitFor("a new primary", func() error {
 		now, err := s.PrimaryTerm(s.shard())
 		if err == nil && now.Primary == alias {
 			err = fmt.Errorf("%s is still primary", alias)
 		}
 		return err
 	})
-	return restore
 }
 
 func killServer(s *siteFixture) (restore func()) {

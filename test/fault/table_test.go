@@ -37,8 +37,9 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// TestPrimaryPartition runs one row of the fault table: it partitions the primary from the cluster.
-// A replica must be promoted without losing an acknowledged write, and the old primary must rejoin.
+// TestPrimaryPartition partitions the primary from the cluster. A replica must be promoted without
+// lost writes or stale reads. TestTable also ends the partition and waits for the old primary to
+// rejoin.
 func TestPrimaryPartition(t *testing.T) {
 	testenv.Require(t, testenv.Gate)
 	lan.SkipIfUnsupported(t)
@@ -46,7 +47,16 @@ func TestPrimaryPartition(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()
-			newSiteFixture(t, site.Options{Flavor: flavor, Gateways: 2}).runFault(partition)
+			s := newSiteFixture(t, site.Options{Flavor: flavor, Gateways: 2})
+			old, began := s.Primary(s.shard()), time.Now()
+			s.startWorkload()
+			direct := s.startDirectWriter(old)
+			s.waitWrites()
+			partition.inject(s)
+			s.waitReplaced(old)
+			s.waitWrites()
+			direct.check()
+			s.checkRound(partition, s.load.StatsSince(began))
 		})
 	}
 }
@@ -228,8 +238,8 @@ func (a *faultStats) row(flavor string, f fault, failed bool) string {
 		time.Since(a.began).Seconds()/float64(n), a.load)
 }
 
-// runFault runs all rounds of a fault.
-func (s *siteFixture) runFault(f fault) {
+// startWorkload empties the workload table and starts writers, transactions and readers.
+func (s *siteFixture) startWorkload() {
 	s.t.Helper()
 	if _, err := s.db.Exec("DELETE FROM " + workload.Table); err != nil {
 		s.t.Fatal(err)
@@ -237,6 +247,12 @@ func (s *siteFixture) runFault(f fault) {
 	s.load = workload.Start(s.t, s.db, len(s.Shards()))
 	s.load.AddTransactions()
 	s.load.AddReader(s.DB(1, site.Keyspace), "a reader through another gateway")
+}
+
+// runFault runs all rounds of a fault.
+func (s *siteFixture) runFault(f fault) {
+	s.t.Helper()
+	s.startWorkload()
 	n := rounds(s.t)
 	if f.maxRounds > 0 {
 		n = min(n, f.maxRounds)

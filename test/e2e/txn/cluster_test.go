@@ -38,8 +38,7 @@ func TestTransfersInFullCluster(t *testing.T) {
 // 1000.
 const customers = 40
 
-// startBankCluster starts a cluster with a populated bank keyspace. A cluster with replicas is
-// meant for failovers, which wait for the lease to expire, so it gets a short lease.
+// startBankCluster starts a cluster with a populated bank keyspace.
 func startBankCluster(t *testing.T, flavor string, gateways, replicas int) *cluster.Cluster {
 	t.Helper()
 	dir := t.TempDir()
@@ -48,7 +47,7 @@ func startBankCluster(t *testing.T, flavor string, gateways, replicas int) *clus
 			t.Fatal(err)
 		}
 	}
-	c := cluster.Start(t, cluster.Options{Flavor: flavor, ShortLease: replicas > 0, Config: fmt.Sprintf(`
+	c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: fmt.Sprintf(`
 gateways: %d
 keyspaces:
   - name: bank
@@ -135,7 +134,7 @@ func runClusterBank(t *testing.T, flavor string) {
 	rng := testenv.Rand(t, "faults")
 	roles := []string{devcluster.RoleGateway, devcluster.RoleGateway}
 	if testenv.AtLeast(testenv.Full) {
-		roles = slices.Repeat([]string{devcluster.RoleGateway, devcluster.RoleMysqld}, faultCount()/2)
+		roles = slices.Repeat([]string{devcluster.RoleGateway, devcluster.RoleMysqld}, 4)
 		rng.Shuffle(len(roles), func(i, j int) { roles[i], roles[j] = roles[j], roles[i] })
 	}
 	for _, role := range roles {

@@ -94,7 +94,6 @@ func newFixture(t *testing.T, old release.Release, flavor string, replicas int) 
 	fx := &fixture{t: t, old: old, binaries: binaries, versions: map[string]binaryVersion{}}
 	fx.Cluster = cluster.Start(t, cluster.Options{
 		Flavor: flavor, Config: fmt.Sprintf(config, replicas), Bin: fx.binaries[older],
-		ShortLease: true, // do not override the lease that runPaths sets
 	})
 	for _, p := range fx.Processes() {
 		switch p.Role {

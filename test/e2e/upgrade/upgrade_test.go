@@ -39,8 +39,8 @@ const (
 	killServerAndAgent
 )
 
-// shortPath upgrades the control nodes and gateways, then the agents, and ends with a failover. Its
-// first mix is the only one that is supported with a skew of two minor releases.
+// shortPath upgrades the control nodes and gateways, then the agents, and ends with a failover.
+// Both mixes are supported even if the old release is two minor releases behind.
 func shortPath() []upgradeStep {
 	const o, n = older, newer
 	return []upgradeStep{
@@ -193,10 +193,7 @@ type upgradePath struct {
 
 // runPaths runs all paths for each supported release.
 func runPaths(t *testing.T, paths []upgradePath) {
-	// Clients must see no errors on a busy machine. The lease is long enough to prevent fencing,
-	// but shorter than cluster.LongLease because each failover waits for it to expire. Gateways
-	// buffer statements during that wait.
-	t.Setenv("PELORUS_TABLET_LEASE", "10s")
+	// Clients must see no errors, even if a reparent is slow on a busy machine.
 	t.Setenv("PELORUS_GATEWAY_BUFFER_TIMEOUT", "1m")
 	t.Setenv("PELORUS_GATEWAY_WAIT_PRIMARY", "1m") // the same setting in 0.1.0
 	for _, old := range release.Supported(t) {
