@@ -105,15 +105,13 @@ func TestSeeds(t *testing.T) {
 	if failed > 0 || ran < gateSeeds {
 		return
 	}
-	// Check that the seeds exercise each kind of recovery.
-	minRecoveries := 1
-	if ran >= fullSeeds {
-		minRecoveries = 5
-	}
-	for _, c := range []analysis.Recovery{
-		analysis.EmergencyReparent, analysis.PlannedReparent, analysis.Rejoin, analysis.SetSource,
+	// Check that the seeds exercise each kind of recovery. Some start in fewer than 2% of the
+	// seeds, so their minimum grows with the number of seeds and is zero in the gate.
+	rare := int(ran / fullSeeds)
+	for c, want := range map[analysis.Recovery]int{
+		analysis.EmergencyReparent: 5, analysis.Rejoin: 5, analysis.SetSource: 5 * rare, analysis.PlannedReparent: rare,
 	} {
-		if recoveries[c] < minRecoveries {
+		if recoveries[c] < want {
 			t.Errorf("%s started only %d times; the seeds do not exercise it enough", c, recoveries[c])
 		}
 	}
@@ -306,7 +304,12 @@ func TestRegressions(t *testing.T) {
 // TestFailoverWithPartitionedOwner checks that a primary that is down for minutes is replaced, even
 // though the shard's owner cannot reach any tablet.
 func TestFailoverWithPartitionedOwner(t *testing.T) {
-	for _, nodes := range []int{2, 3} {
+	testenv.Require(t, testenv.Gate)
+	sizes := []int{2}
+	if testenv.AtLeast(testenv.Full) {
+		sizes = append(sizes, 3)
+	}
+	for _, nodes := range sizes {
 		s := load(t, "testdata/partitioned-owner.txt")
 		s.Nodes, s.Verbose = nodes, true
 		if r := sim.Run(s); r.Err != nil || r.Recoveries[analysis.EmergencyReparent] != 1 {

@@ -78,7 +78,7 @@ type shardHistory struct {
 func DeclinedID(keyspace, shard string, action analysis.Recovery, finding string, reason recovery.BlockReason) string {
 	h := fnv.New32a()
 	fmt.Fprintf(h, "%s %s %s", shardPath(keyspace, shard), finding, reason) // never fails
-	return fmt.Sprintf("%s.%s-not-begun-%08x", keyspace, strings.ReplaceAll(string(action), "_", "-"), h.Sum32())
+	return fmt.Sprintf("%s.%s-declined-%08x", keyspace, strings.ReplaceAll(string(action), "_", "-"), h.Sum32())
 }
 
 // ReadHistory builds the History for a view that was received at the time now. It reuses unchanged
