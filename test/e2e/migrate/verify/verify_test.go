@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -63,6 +64,17 @@ func (fx *fixture) exec(statements ...string) {
 			fx.t.Fatalf("%s: %v", s, err)
 		}
 	}
+}
+
+// startVerify starts a verification of the keyspace and returns its workflow ID.
+func (fx *fixture) startVerify(args ...string) string {
+	fx.t.Helper()
+	out := fx.Pelorus(append([]string{"verify", "commerce"}, args...)...)
+	id := regexp.MustCompile(`commerce\.[\w-]+`).FindString(out)
+	if id == "" {
+		fx.t.Fatalf("verify printed no workflow ID: %s", out)
+	}
+	return id
 }
 
 // startWriters changes rows until the test ends or stop is called.
@@ -137,7 +149,7 @@ func TestVerify(t *testing.T) {
 			if err != nil || !strings.Contains(out, "all are correct") {
 				t.Fatalf("verify failed on correct data: %v\n%s", err, out)
 			}
-			periodicID := strings.Fields(fx.Pelorus("verify", "commerce", "--every=100ms"))[1]
+			periodicID := fx.startVerify("--every=100ms")
 			// Each shard's first tablet is its primary. The vindex decides which IDs are on this
 			// shard, so the statements pick any matching row.
 			fx.corrupt("zone1-102", "UPDATE item SET name = 'wrong' WHERE id > 19900 ORDER BY id LIMIT 1",
@@ -184,10 +196,10 @@ func TestVerifyResumesAfterControlCrash(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	fx := start(t, servers.MariaDB)
 	fx.corrupt("zone1-102", "DELETE FROM item ORDER BY id LIMIT 1")
-	out := fx.Pelorus("verify", "commerce")
-	id := strings.Fields(out)[1]
+	id := fx.startVerify()
 	fx.Kill("control-1")
 	fx.Up()
+	var out string
 	fx.WaitFor("the verification to end", func() (err error) {
 		// The command also fails when it reports a difference, so only its output matters.
 		if out, err = fx.Try("workflow", "show", id, "--wait"); !strings.Contains(out, "rows were compared") {
