@@ -351,7 +351,7 @@ func (s *service) FenceServer(
 	if err != nil && !errors.Is(err, fence.ErrBlocked) {
 		return nil, fenceError(err, open)
 	}
-	a.log.Warn("server_fenced_from_outside", "server_of", alias, "term", term, "read_only", err == nil)
+	a.log.Warn("server_fenced_remotely", "server_of", alias, "term", term, "read_only", err == nil)
 	return connect.NewResponse(&tabletv1.FenceServerResponse{ReadOnly: proto.Bool(err == nil), WasOpen: &open}), nil
 }
 

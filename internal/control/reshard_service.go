@@ -205,16 +205,16 @@ func (s ReshardService) migrationWorkflow(ctx context.Context, id string) (*work
 
 // operate starts an operation or, in a dry run, returns its steps.
 func (s ReshardService) operate(
-	ctx context.Context, id, name string, args proto.Message, dry bool, by string,
+	ctx context.Context, id, opName string, args proto.Message, dry bool, by string,
 ) (*workflowv1.Workflow, []*controlv1.Step, error) {
 	if _, err := s.migrationWorkflow(ctx, id); err != nil {
 		return nil, nil, err
 	}
 	if dry {
-		list, err := s.Workflows.DryOperate(ctx, id, name, args)
+		list, err := s.Workflows.DryOperate(ctx, id, opName, args)
 		return nil, s.Steps(list), err
 	}
-	w, err := s.Workflows.Operate(ctx, id, name, args, by, 0)
+	w, err := s.Workflows.Operate(ctx, id, opName, args, by, 0)
 	return w, nil, err
 }
 
@@ -264,10 +264,10 @@ func (s ReshardService) ResumeReshard(
 }
 
 // dryRunSteps returns the dry-run result for pausing or resuming the current operation.
-func dryRunSteps(w *workflowv1.Workflow, name, effect string) []*controlv1.Step {
+func dryRunSteps(w *workflowv1.Workflow, opName, effect string) []*controlv1.Step {
 	return []*controlv1.Step{
 		{
-			Name: &name, Target: w.Id,
+			Name: &opName, Target: w.Id,
 			Detail: proto.String(fmt.Sprintf("the workflow is %s; its operation %q %s, unless it has finished",
 				workflow.StateName(w.GetState()), w.GetOperation().GetName(), effect)),
 		},
@@ -284,7 +284,7 @@ func (s ReshardService) VerifyReshard(
 
 // switchTraffic starts a traffic switch in either direction. If that switch is already running, a
 // repeated request can only enable ForceUnreachable.
-func (s ReshardService) switchTraffic(ctx context.Context, name string, m interface {
+func (s ReshardService) switchTraffic(ctx context.Context, opName string, m interface {
 	GetId() string
 	GetArgs() *reshardv1.SwitchArgs
 	GetDryRun() bool
@@ -294,21 +294,21 @@ func (s ReshardService) switchTraffic(ctx context.Context, name string, m interf
 	if err != nil {
 		return nil, nil, err
 	}
-	if !inOperation(w, name) || m.GetDryRun() || !m.GetArgs().GetForceUnreachable() {
-		return s.operate(ctx, m.GetId(), name, m.GetArgs(), m.GetDryRun(), m.GetBy())
+	if !inOperation(w, opName) || m.GetDryRun() || !m.GetArgs().GetForceUnreachable() {
+		return s.operate(ctx, m.GetId(), opName, m.GetArgs(), m.GetDryRun(), m.GetBy())
 	}
 	args := new(reshardv1.SwitchArgs)
 	if err := mergeArgs(args, w.GetOperation().GetArgs(),
 		&reshardv1.SwitchArgs{ForceUnreachable: proto.Bool(true)}); err != nil {
 		return nil, nil, err
 	}
-	w, err = s.Workflows.Amend(ctx, m.GetId(), name, args)
+	w, err = s.Workflows.Amend(ctx, m.GetId(), opName, args)
 	return w, nil, err
 }
 
 // inOperation reports whether the named operation is in progress.
-func inOperation(w *workflowv1.Workflow, name string) bool {
-	return w.GetOperation().GetName() == name && !isIdle(w) && !workflow.Final(w.GetState())
+func inOperation(w *workflowv1.Workflow, opName string) bool {
+	return w.GetOperation().GetName() == opName && !isIdle(w) && !workflow.Final(w.GetState())
 }
 
 // SwitchTraffic implements the API.

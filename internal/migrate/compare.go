@@ -48,7 +48,7 @@ const (
 )
 
 func (j *Job) verifyStep(recopy bool) run.Step {
-	changes := "nothing: compares all rows on the sources and targets"
+	changes := "compares all rows on the sources and targets"
 	if recopy {
 		changes = "compares all rows and recopies those that differ"
 	}

@@ -39,7 +39,7 @@ func (j *Job) completeSteps() []run.Step {
 	if j.Completing.GetRenameTables() {
 		steps = append(slices.Insert(steps, 1, run.Step{
 			Step: workflow.Step{
-				Name: "check names", Changes: "nothing: checks that the tables on the old shards can be renamed",
+				Name: "check names", Changes: "checks that the tables on the old shards can be renamed",
 				ReadOnly: true, Tries: maxStepAttempts,
 			},
 			Do: j.checkRetiredNames,

@@ -36,7 +36,7 @@ func (j *Job) createSteps() []run.Step {
 	return []run.Step{
 		{
 			Step: workflow.Step{
-				Name: "check", Changes: "nothing: checks that the tables can be moved", ReadOnly: true, Tries: 2,
+				Name: "check", Changes: "checks that the tables can be moved", ReadOnly: true, Tries: 2,
 			},
 			Do: j.check,
 		},
@@ -215,14 +215,14 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 	for i, t := range tables {
 		onTarget[i] = t.WithName("", m.GetTables()[tableIndex(m, t)].GetInto())
 	}
-	created := map[string][]string{}
+	toCreate := map[string][]string{}
 	for _, e := range m.GetTargets() {
-		if created[e.GetShard()], err = j.missingTables(ctx, w, e, from, tables, onTarget); err != nil {
+		if toCreate[e.GetShard()], err = j.missingTables(ctx, w, e, from, tables, onTarget); err != nil {
 			return err
 		}
 	}
 	if w.Dry() {
-		for shard, list := range created {
+		for shard, list := range toCreate {
 			w.Note(shard, fmt.Sprintf("create %d tables", len(list)))
 		}
 		return nil
@@ -254,7 +254,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 			if _, refused := errors.AsType[*wire.MySQLError](err); err != nil && !refused {
 				return err
 			}
-			for _, name := range created[p.Shard.GetName()] {
+			for _, name := range toCreate[p.Shard.GetName()] {
 				if _, err := conn.Exec(ctx, definitions[name]); err != nil {
 					return fmt.Errorf("create table %s: %w", name, err)
 				}

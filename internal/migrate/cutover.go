@@ -52,7 +52,7 @@ const (
 func (j *Job) precheckStep() run.Step {
 	return run.Step{
 		Step: workflow.Step{
-			Name: "precheck", Changes: "nothing: checks that the copy is complete and waits for low stream lag",
+			Name: "precheck", Changes: "checks that the copy is complete and waits for low stream lag",
 			ReadOnly: true, Tries: 2,
 		},
 		Do: j.precheck,

@@ -85,7 +85,7 @@ func (j *Job) resumeSteps(args *reshardv1.ResumeArgs) []run.Step {
 	return []run.Step{
 		{
 			Step: workflow.Step{
-				Name: "check", Changes: "nothing: checks that the streams support the DDL policy",
+				Name: "check", Changes: "checks that the streams support the DDL policy",
 				ReadOnly: true, Tries: 2,
 			}, Do: check,
 		}, start,

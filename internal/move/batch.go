@@ -50,7 +50,7 @@ func (t *Table) WritableColumns() []int { return t.writable }
 // buildRow encodes a row. literal appends the literal for the column at a given index in the table.
 // edited is the column bitmap of the row's edit.
 func (t *Table) buildRow(
-	buf []byte, edited uint64, literal func(dst []byte, n, at int) ([]byte, error),
+	buf []byte, edited uint64, appendLiteral func(dst []byte, n, at int) ([]byte, error),
 ) (Row, []byte, error) {
 	var spans [8][2]int
 	tracked := t.trackedCount()
@@ -62,7 +62,7 @@ func (t *Table) buildRow(
 		}
 		begin := len(buf)
 		var err error
-		if buf, err = literal(buf, n, at); err != nil {
+		if buf, err = appendLiteral(buf, n, at); err != nil {
 			return Row{}, buf, err
 		}
 		if edited&(1<<at) != 0 {
@@ -100,10 +100,10 @@ func (t *Table) trackedColumn(k int) int {
 
 // newRow creates a row from its text and its tracked literals.
 func (t *Table) newRow(text string, literals Key) Row {
-	key, shardKey := len(t.key), len(t.key)+len(t.shardKey)
+	keyEnd, shardKeyEnd := len(t.key), len(t.key)+len(t.shardKey)
 	return Row{
-		text: text, key: literals[:key:key], shardKey: literals[key:shardKey:shardKey],
-		unique: literals[shardKey:len(literals):len(literals)],
+		text: text, key: literals[:keyEnd:keyEnd], shardKey: literals[keyEnd:shardKeyEnd:shardKeyEnd],
+		unique: literals[shardKeyEnd:len(literals):len(literals)],
 	}
 }
 

@@ -72,7 +72,7 @@ func (a *tokenBucket) take(now time.Time) bool {
 const (
 	reasonPrecondition recovery.BlockReason = "not given"         // the precondition is false or unknown
 	reasonSuppressed   recovery.BlockReason = "suppressed"        // another finding takes priority
-	reasonStartFailed  recovery.BlockReason = "not begun"         // the write failed or a claim is taken
+	reasonStartFailed  recovery.BlockReason = "start failed"      // the write failed or a claim is taken
 	notDeclined        recovery.BlockReason = recovery.NotBlocked // started or about to start
 )
 

@@ -172,20 +172,20 @@ func truncateParts(in []*workflowv1.UpgradeComponent) []*workflowv1.UpgradeCompo
 // restoreOrder puts the shortened results back into their original start order. It requires that
 // none was dropped.
 func restoreOrder(in, short []*workflowv1.UpgradeComponent) []*workflowv1.UpgradeComponent {
-	failed, succeeded := 0, 0
+	nextFailed, nextSucceeded := 0, 0
 	for _, p := range in {
 		if p.Error != nil {
-			succeeded++
+			nextSucceeded++
 		}
 	}
 	out := make([]*workflowv1.UpgradeComponent, len(in))
 	for i, p := range in {
 		if p.Error != nil {
-			out[i] = short[failed]
-			failed++
+			out[i] = short[nextFailed]
+			nextFailed++
 		} else {
-			out[i] = short[succeeded]
-			succeeded++
+			out[i] = short[nextSucceeded]
+			nextSucceeded++
 		}
 	}
 	return out

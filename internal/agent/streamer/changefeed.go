@@ -56,10 +56,10 @@ func (m *Streamer) ReadChanges(
 			fmt.Errorf("this tablet has reached its limit of %d open change feeds", maxFeeds))
 	}
 	err := m.readChanges(ctx, req.Msg, out.Send)
-	if rolledBack, ok := errors.AsType[*tailer.RollbackError](err); ok {
+	if rollbackErr, ok := errors.AsType[*tailer.RollbackError](err); ok {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		m.rolledBack = slices.Concat(m.rolledBack[max(0, len(m.rolledBack)-maxRolledBackRanges):], rolledBack.Ranges)
+		m.rolledBack = slices.Concat(m.rolledBack[max(0, len(m.rolledBack)-maxRolledBackRanges):], rollbackErr.Ranges)
 	}
 	if isPermanent(err) || errors.Is(err, cdc.ErrFilter) || errors.Is(err, event.ErrUndefined) {
 		return connect.NewError(connect.CodeFailedPrecondition, err)

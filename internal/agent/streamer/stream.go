@@ -114,9 +114,9 @@ var ddlPolicies = map[reshardv1.OnDdl]copier.OnDDL{
 // target to cfg. It reports whether the target allows LOAD DATA LOCAL. The caller must close the
 // sessions, even after an error.
 func (s *stream) connectTarget(
-	ctx context.Context, cfg *copier.Config, target, sessions int,
+	ctx context.Context, cfg *copier.Config, targetIndex, sessions int,
 ) (useLoadData bool, err error) {
-	to := s.movement.GetTargets()[target]
+	to := s.movement.GetTargets()[targetIndex]
 	into, err := move.StreamsInto(s.movement)
 	if err != nil {
 		return false, err
@@ -128,7 +128,7 @@ func (s *stream) connectTarget(
 		Stream: move.StreamID(s.movement, s.source), SkipConflictKeys: grouped,
 		Dial: func(ctx context.Context) (*client.Conn, error) { return s.dial(ctx, to) },
 	}
-	for _, other := range into[target] {
+	for _, other := range into[targetIndex] {
 		if other != s.source {
 			t.OtherStreams = append(t.OtherStreams, move.StreamID(s.movement, other))
 		}
@@ -149,7 +149,7 @@ func (s *stream) connectTarget(
 		return false, err
 	}
 	cfg.Epoch = max(cfg.Epoch, epoch+1)
-	for !grouped && 1+len(t.ExtraConns) < sessions/len(into[target]) {
+	for !grouped && 1+len(t.ExtraConns) < sessions/len(into[targetIndex]) {
 		// Sessions that update the same groups would contend.
 		extraConn, err := s.dial(ctx, to)
 		if err != nil {

@@ -93,7 +93,7 @@ const (
 	// The agents of the source primaries copy rows and replicate changes.
 	MovementState_MOVEMENT_STATE_RUNNING MovementState = 2
 	// The workflow has ended, and agents have yet to perform the pending cleanup listed in
-	// Movement.debts.
+	// Movement.pending_cleanups.
 	MovementState_MOVEMENT_STATE_CLEANUP_PENDING MovementState = 3
 )
 

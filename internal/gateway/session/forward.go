@@ -284,12 +284,12 @@ func (s *Session) patchKillError(response []byte) []byte {
 	if my == nil {
 		return response
 	}
-	reason := s.withKillReason(my)
-	if reason == my {
+	patched := s.withKillReason(my)
+	if patched == my {
 		return response
 	}
-	s.warnings = append(s.warnings[:0], backend.Warning{Level: "Error", Code: reason.Errno, Text: reason.Message})
-	packet := wire.AppendErr(nil, reason)
+	s.warnings = append(s.warnings[:0], backend.Warning{Level: "Error", Code: patched.Errno, Text: patched.Message})
+	packet := wire.AppendErr(nil, patched)
 	n := len(packet)
 	at := len(response) - s.scan.LastPacket
 	return slices.Concat(response[:at], []byte{byte(n), byte(n >> 8), byte(n >> 16), response[at+3]}, packet)

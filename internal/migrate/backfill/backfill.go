@@ -73,13 +73,13 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	return run.Operation{Steps: []run.Step{
 		{
 			Step: workflow.Step{
-				Name: "check", Changes: "nothing: checks that the vindex can be backfilled", ReadOnly: true, Tries: 2,
+				Name: "check", Changes: "checks that the vindex can be backfilled", ReadOnly: true, Tries: 2,
 			},
 			Do: func(ctx context.Context, _ *run.Work) error { _, err := j.resolveVindex(ctx); return err },
 		},
 		{
 			Step: workflow.Step{
-				Name: "wait", Changes: "nothing: waits for transactions that started before the vindex existed",
+				Name: "wait", Changes: "waits for transactions that started before the vindex existed",
 				ReadOnly: true, Tries: maxAttempts,
 			},
 			Do: j.waitForOldTransactions,

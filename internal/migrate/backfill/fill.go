@@ -243,11 +243,11 @@ func (f *filler) open(ctx context.Context, p *migrate.Primary) (err error) {
 		return err
 	}
 	for _, s := range keyspace.Shards {
-		shard, err := migrate.FindPrimary(ctx, f.job.Topo, keyspace.Name, s.Name)
+		shardPrimary, err := migrate.FindPrimary(ctx, f.job.Topo, keyspace.Name, s.Name)
 		if err != nil {
 			return err
 		}
-		to, err := f.dial(ctx, shard)
+		to, err := f.dial(ctx, shardPrimary)
 		if err != nil {
 			return err
 		}

@@ -346,12 +346,12 @@ func blockTable(ctx context.Context, conn *client.Conn, database, name string, t
 	if err := lockTable(ctx, conn, database, name); err != nil {
 		return err
 	}
-	unblock := move.UnblockWritesSQL(database, name)
+	unblockSQL := move.UnblockWritesSQL(database, name)
 	for i, sql := range move.BlockWritesSQL(database, name, trusted...) {
 		_, err := conn.Exec(ctx, sql)
 		if mysqlErr, ok := errors.AsType[*wire.MySQLError](err); ok && mysqlErr.Errno == errTriggerExists {
 			// Recreate the trigger to reset its age, because agents remove old write blocks.
-			if _, err = conn.Exec(ctx, unblock[i]); err == nil {
+			if _, err = conn.Exec(ctx, unblockSQL[i]); err == nil {
 				_, err = conn.Exec(ctx, sql)
 			}
 		}

@@ -78,7 +78,7 @@ func (j *job) Extend(operation string, steps []run.Step) []run.Step {
 	return append(append([]run.Step{{
 		Step: workflow.Step{
 			Name: "check transactions",
-			Changes: "nothing: checks that no transaction on another shard needs a commit decision from " +
+			Changes: "checks that no transaction on another shard needs a commit decision from " +
 				"the old shards",
 			ReadOnly: true, Tries: 3,
 		},

@@ -76,7 +76,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 	j := &job{Deps: k.Deps, spec: spec}
 	return run.Operation{Steps: []run.Step{{
 		Step: workflow.Step{
-			Name: "compare", Changes: "nothing: reads the tables of " + spec.GetKeyspace(), ReadOnly: true,
+			Name: "compare", Changes: "reads the tables of " + spec.GetKeyspace(), ReadOnly: true,
 			Tries: maxAttempts,
 		},
 		Do: j.compare,

@@ -218,13 +218,13 @@ func (c *copier) alterTarget(ctx context.Context, a *ddlEvent, at int, before, a
 	}
 	defer conn.Close()
 	if progress.Pending == nil {
-		original, err := definitionDigest(ctx, conn, table)
+		digestBefore, err := definitionDigest(ctx, conn, table)
 		if err != nil {
 			return err
 		}
 		progress.Pending = &PendingDDL{
 			Table: table.Name, Position: digest(before),
-			Statement: digest(strings.Join(strings.Fields(stripComments(a.text)), " ")), Before: original,
+			Statement: digest(strings.Join(strings.Fields(stripComments(a.text)), " ")), Before: digestBefore,
 		}
 		if err := c.saveProgress(ctx, at, before, progress); err != nil {
 			return err
@@ -307,9 +307,9 @@ func (s DDLState) peerState(other DDLState, shared func(table string) bool) barr
 // waitAtBarrier waits until the other streams into a target reach this stream's pending statement.
 // It reports whether one of them has already applied it.
 func (c *copier) waitAtBarrier(
-	ctx context.Context, conn *client.Conn, others []string, s DDLState,
+	ctx context.Context, conn *client.Conn, others []string, local DDLState,
 ) (done bool, err error) {
-	table := s.Pending.Table
+	table := local.Pending.Table
 	shared := func(name string) bool {
 		return slices.ContainsFunc(c.Tables, func(t Table) bool { return t.Name == name && !t.SingleSource })
 	}
@@ -318,7 +318,7 @@ func (c *copier) waitAtBarrier(
 		if err != nil {
 			return false, err
 		}
-		switch s.peerState(other.DDLState, shared) {
+		switch local.peerState(other.DDLState, shared) {
 		case pastBarrier:
 			return true, nil
 		case divergedDDL:
@@ -350,21 +350,21 @@ func (c *copier) execDDL(ctx context.Context, conn *client.Conn, stream string, 
 	}
 	// Bits 8 to 17 and 28 are MySQL 5.7 modes that later versions reject.
 	const removed = 0x3ff<<8 | 1<<28
-	original := a.query.Session
+	sourceSession := a.query.Session
 	// The server parses a double and may truncate it.
-	settings := fmt.Sprintf("SET timestamp = %d.%06d3", a.at.Unix(), original.Microseconds)
+	settings := fmt.Sprintf("SET timestamp = %d.%06d3", a.at.Unix(), sourceSession.Microseconds)
 	if !conn.IsMariaDB() {
-		original.SQLMode &^= removed
+		sourceSession.SQLMode &^= removed
 	}
-	if original.HasMode {
-		settings += fmt.Sprintf(", sql_mode = %d", original.SQLMode)
+	if sourceSession.HasMode {
+		settings += fmt.Sprintf(", sql_mode = %d", sourceSession.SQLMode)
 	}
-	if original.TimeZone != nil {
-		settings += ", time_zone = " + value.String(string(original.TimeZone))
+	if sourceSession.TimeZone != nil {
+		settings += ", time_zone = " + value.String(string(sourceSession.TimeZone))
 	}
-	if original.Client != 0 {
+	if sourceSession.Client != 0 {
 		settings += fmt.Sprintf(", character_set_client = %d, collation_connection = %d",
-			original.Client, original.Connection)
+			sourceSession.Client, sourceSession.Connection)
 	}
 	if _, err := conn.Exec(ctx, settings); err != nil {
 		return err

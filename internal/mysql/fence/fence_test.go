@@ -256,8 +256,8 @@ func TestFailedFenceCancelsPendingStatement(t *testing.T) {
 				if left := len(tt.server.settingReadOnly) > 0; left != tt.pending {
 					t.Errorf("read_only statement pending: %v, after %v", left, tt.server.executed)
 				}
-				if wantText := err == nil ||
-					strings.Contains(err.Error(), "the server is read-only"); wantText != tt.server.readOnly {
+				if reportsReadOnly := err == nil ||
+					strings.Contains(err.Error(), "the server is read-only"); reportsReadOnly != tt.server.readOnly {
 					t.Errorf("read-only is %v, but the error is %v", tt.server.readOnly, err)
 				}
 			})

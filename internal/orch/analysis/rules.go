@@ -66,8 +66,8 @@ const (
 )
 
 // LowOnDisk reports whether free space is below 2% of the disk, or below both 10% and lowDiskBytes.
-func LowOnDisk(async, total uint64) bool {
-	return async < total/50 || async < total/10 && async < lowDiskBytes
+func LowOnDisk(free, total uint64) bool {
+	return free < total/50 || free < total/10 && free < lowDiskBytes
 }
 
 // lowDiskBytes is roughly what a busy server writes in a few hours, which gives the operator time

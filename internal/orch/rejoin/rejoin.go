@@ -111,7 +111,7 @@ func (k kind) steps() []run.Step {
 		{
 			Step: workflow.Step{
 				Name: "check", ReadOnly: true,
-				Changes: "nothing: checks that a clone is needed and that a donor is available", Tries: maxAttempts,
+				Changes: "checks that a clone is needed and that a donor is available", Tries: maxAttempts,
 			},
 			Timeout: shortTimeout, Do: k.do(check),
 		},

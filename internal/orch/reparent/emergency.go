@@ -25,7 +25,7 @@ func (j *job) emergencySteps() []run.Step {
 	return []run.Step{
 		{
 			Step: workflow.Step{
-				Name: "precheck", Changes: "nothing: checks the request against the topology records", ReadOnly: true,
+				Name: "precheck", Changes: "checks the request against the topology records", ReadOnly: true,
 			},
 			Do: j.checkEmergency,
 		},
@@ -193,7 +193,7 @@ func (j *job) apply(ctx context.Context, w *run.Work, shard *discovery.Shard, ne
 					"\"pelorus tablet show %s\"), or promote another with \"pelorus reparent emergency --force "+
 					"--new-primary\" and lose the transactions that only it has", next, why, next))
 		}
-		reported, err := shard.Agent(next).StopReceiver(ctx,
+		resp, err := shard.Agent(next).StopReceiver(ctx,
 			connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
 		if err != nil {
 			return errors.Join(waitErr, err)
@@ -201,7 +201,7 @@ func (j *job) apply(ctx context.Context, w *run.Work, shard *discovery.Shard, ne
 		t := shard.Tablets[next]
 		required := t.CombinedPosition(recovery.ReportedPosition{Received: &position, Applied: &position})
 		switch gtid.Compare(t.CombinedPosition(recovery.ReportedPosition{
-			Received: reported.Msg.Received, Applied: reported.Msg.Applied,
+			Received: resp.Msg.Received, Applied: resp.Msg.Applied,
 		}), required) {
 		case gtid.Equal, gtid.Ahead:
 		default:
@@ -271,13 +271,13 @@ func (j *job) undoCatchUp(ctx context.Context, w *run.Work) error {
 // fetch makes next replicate from the tablet from until it has everything that tablet received. It
 // then stops the receiver of next again.
 func (j *job) fetch(ctx context.Context, shard *discovery.Shard, next, from string) error {
-	reported, err := shard.Agent(from).StopReceiver(ctx,
+	resp, err := shard.Agent(from).StopReceiver(ctx,
 		connect.NewRequest(&tabletv1.StopReceiverRequest{Term: j.spec.Term}))
 	if err != nil {
 		return fmt.Errorf("%s: %w", from, err)
 	}
 	combined := shard.Tablets[from].CombinedPosition(recovery.ReportedPosition{
-		Received: reported.Msg.Received, Applied: reported.Msg.Applied,
+		Received: resp.Msg.Received, Applied: resp.Msg.Applied,
 	})
 	if !combined.Known() {
 		return errcode.New(errcode.EvidenceMissing, "which transactions "+from+" has received")

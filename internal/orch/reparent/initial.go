@@ -29,7 +29,7 @@ func (j *job) initialSteps() []run.Step {
 	return []run.Step{
 		{
 			Step: workflow.Step{
-				Name: "precheck", Changes: "nothing: checks preconditions and selects the first primary",
+				Name: "precheck", Changes: "checks preconditions and selects the first primary",
 				ReadOnly: true,
 			},
 			Do: j.chooseInitial,

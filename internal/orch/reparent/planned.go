@@ -48,14 +48,14 @@ func (j *job) plannedSteps() []run.Step {
 	return []run.Step{
 		{
 			Step: workflow.Step{
-				Name: "precheck", Changes: "nothing: checks preconditions and selects the new primary", ReadOnly: true,
+				Name: "precheck", Changes: "checks preconditions and selects the new primary", ReadOnly: true,
 			},
 			Do: j.choosePlanned,
 		},
 		{
 			Step: workflow.Step{
 				Name:     "catch up",
-				Changes:  "nothing: waits for the candidate to catch up while the old primary still accepts writes",
+				Changes:  "waits for the candidate to catch up while the old primary still accepts writes",
 				ReadOnly: true,
 			},
 			Do: j.catchUpBeforeDemote,

@@ -49,7 +49,8 @@ type Alter struct {
 //
 //	ALTER VSCHEMA ADD TABLE t | DROP TABLE t | ADD SEQUENCE s | DROP SEQUENCE s
 //	ALTER VSCHEMA CREATE VINDEX v USING type [WITH param = value, ...] | DROP VINDEX v
-//	ALTER VSCHEMA ON t ADD VINDEX v (column, ...) [USING type [WITH param = value, ...]] | ON t DROP VINDEX v
+//	ALTER VSCHEMA ON t ADD VINDEX v (column, ...) [USING type [WITH param = value, ...]]
+//	ALTER VSCHEMA ON t DROP VINDEX v
 //	ALTER VSCHEMA ON t ADD AUTO_INCREMENT column USING sequence | ON t DROP AUTO_INCREMENT
 //
 // where t, s and v may be qualified by a keyspace. The parameter owner is the vindex's owner.

@@ -22,12 +22,12 @@ import (
 
 // Audit log events.
 const (
-	eventBegun  obs.EventName = "workflow_begun"
-	eventTaken  obs.EventName = "workflow_taken_over"
-	eventStep   obs.EventName = "workflow_step"
-	eventEnded  obs.EventName = "workflow_operation_ended"
-	eventPaused obs.EventName = "workflow_paused"
-	eventWaits  obs.EventName = "workflow_needs_operator"
+	eventStarted obs.EventName = "workflow_started"
+	eventTaken   obs.EventName = "workflow_taken_over"
+	eventStep    obs.EventName = "workflow_step"
+	eventEnded   obs.EventName = "workflow_operation_ended"
+	eventPaused  obs.EventName = "workflow_paused"
+	eventWaits   obs.EventName = "workflow_needs_operator"
 )
 
 // doneCheckTimeout limits the check of whether a failed irreversible step took effect.

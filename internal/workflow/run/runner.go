@@ -354,7 +354,7 @@ func (r *Runner) Begin(ctx context.Context, req Request) (*workflowv1.Workflow, 
 		return nil, err
 	}
 	r.idleTimes.observeCreated(w, now)
-	obs.Event(ctx, r.cfg.Log, eventBegun, slog.String("workflow", w.GetId()), slog.String("kind", w.GetKind()),
+	obs.Event(ctx, r.cfg.Log, eventStarted, slog.String("workflow", w.GetId()), slog.String("kind", w.GetKind()),
 		slog.String("title", w.GetTitle()))
 	r.spawn(w)
 	return w, nil

@@ -296,7 +296,7 @@ func (k *Keeper) request(ctx context.Context, action lease.Action) {
 		case err == nil:
 			k.markReachable()
 			k.refusal = ""
-			k.cfg.Log.Info("lease_taken", "term", a.Term)
+			k.cfg.Log.Info("lease_acquired", "term", a.Term)
 			k.step(lease.Renewed{Attempt: a.Attempt, Sent: sent})
 		case errors.Is(err, topo.ErrDeposed):
 			k.step(lease.Denied{Attempt: a.Attempt, Deposed: true, Reason: err.Error()})

@@ -112,7 +112,8 @@ func TestHub(t *testing.T) {
 					end, err := dump.End(t.Context(), s.conn)
 					return err == nil &&
 						s.rows(
-							"SELECT COUNT(*) FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'")[0][0].String() == readers &&
+							"SELECT COUNT(*) FROM information_schema.processlist " +
+								"WHERE command LIKE 'Binlog Dump%'")[0][0].String() == readers &&
 						!slices.ContainsFunc(all, func(l *listener) bool {
 							_, idle, err := l.state()
 							if err != nil {
