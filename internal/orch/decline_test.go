@@ -128,7 +128,7 @@ var declineCases = map[string]struct {
 // TestDeclineReasons checks that each reason for declining is recorded in the journal once, with an
 // occurrence count.
 func TestDeclineReasons(t *testing.T) {
-	testenv.Require(t, testenv.Gate)
+	testenv.Require(t, testenv.Full)
 	for name, tt := range declineCases {
 		t.Run(name, func(t *testing.T) {
 			runFixture(t, func(b *fixture) {
@@ -213,6 +213,7 @@ func TestPersistentDeclineIsRefreshed(t *testing.T) {
 
 // TestFailedDeclineWriteIsRetried checks that a failed write of a declined recovery is retried.
 func TestFailedDeclineWriteIsRetried(t *testing.T) {
+	testenv.Require(t, testenv.Full)
 	runFixture(t, func(b *fixture) {
 		b.setPolicy(&orchv1.Policy{Modes: []*orchv1.Mode{{Observe: proto.Bool(true), By: proto.String("ann")}}})
 		b.locked(func() { b.failWrites = true })

@@ -85,7 +85,7 @@ func (b *fixture) startPeers(partitioned bool) (owner, other *peerNode, stop fun
 // TestPartitionedOwner checks that the other node recovers the shard if the owner is partitioned,
 // and that only the owner does otherwise.
 func TestPartitionedOwner(t *testing.T) {
-	testenv.Require(t, testenv.Gate)
+	testenv.Require(t, testenv.Full)
 	for name, partitioned := range map[string]bool{"partitioned": true, "healthy": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
