@@ -292,7 +292,7 @@ func (a *app) printWorkflow(w *workflowv1.Workflow) error {
 	}
 	if rows := stepRows(op.GetSteps()); len(rows) > 0 {
 		fmt.Fprintln(a.Out)
-		if err := a.printTable([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "CHANGES", "ERROR"}, rows); err != nil {
+		if err := a.printTable([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "DESCRIPTION", "ERROR"}, rows); err != nil {
 			return err
 		}
 	}

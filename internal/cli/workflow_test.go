@@ -67,7 +67,7 @@ func sampleWorkflow(state workflowv1.State, step workflowv1.StepState) *workflow
 			Name: proto.String("create"), Number: proto.Uint32(1), Steps: []*workflowv1.Step{{
 				Name: proto.String("copy"), Changes: proto.String("tables on the targets"), State: step.Enum(),
 				Attempts: proto.Uint32(1), Took: durationpb.New(1500 * time.Millisecond),
-				Parts: []*workflowv1.UpgradeComponent{
+				Parts: []*workflowv1.Part{
 					{
 						Target: proto.String("zone1-101"), Detail: proto.String("create t"),
 						Took: durationpb.New(time.Second),

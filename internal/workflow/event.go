@@ -65,7 +65,7 @@ type Outcome struct {
 	Took     time.Duration
 	// Facts are merged into the record's facts. A nil value deletes a fact.
 	Facts Facts
-	Parts []*workflowv1.UpgradeComponent
+	Parts []*workflowv1.Part
 	// Evidence, if not nil, replaces the record's evidence.
 	Evidence *workflowv1.Evidence
 }

@@ -148,10 +148,10 @@ func truncateEvidence(e *workflowv1.Evidence) *workflowv1.Evidence {
 }
 
 // truncateParts shortens per-target results and limits their number, keeping failures first.
-func truncateParts(in []*workflowv1.UpgradeComponent) []*workflowv1.UpgradeComponent {
-	var failed, succeeded []*workflowv1.UpgradeComponent
+func truncateParts(in []*workflowv1.Part) []*workflowv1.Part {
+	var failed, succeeded []*workflowv1.Part
 	for _, p := range in {
-		q := &workflowv1.UpgradeComponent{Target: proto.String(clip(p.GetTarget(), maxName)), Took: p.GetTook()}
+		q := &workflowv1.Part{Target: proto.String(clip(p.GetTarget(), maxName)), Took: p.GetTook()}
 		if p.GetDetail() != "" {
 			q.Detail = proto.String(clip(p.GetDetail(), maxText/2))
 		}
@@ -171,14 +171,14 @@ func truncateParts(in []*workflowv1.UpgradeComponent) []*workflowv1.UpgradeCompo
 
 // restoreOrder puts the shortened results back into their original start order. It requires that
 // none was dropped.
-func restoreOrder(in, short []*workflowv1.UpgradeComponent) []*workflowv1.UpgradeComponent {
+func restoreOrder(in, short []*workflowv1.Part) []*workflowv1.Part {
 	nextFailed, nextSucceeded := 0, 0
 	for _, p := range in {
 		if p.Error != nil {
 			nextSucceeded++
 		}
 	}
-	out := make([]*workflowv1.UpgradeComponent, len(in))
+	out := make([]*workflowv1.Part, len(in))
 	for i, p := range in {
 		if p.Error != nil {
 			out[i] = short[nextFailed]

@@ -242,9 +242,9 @@ func TestLargestRecordFits(t *testing.T) {
 		t.Fatal(err)
 	}
 	w = apply(t, w, take(1))
-	var parts []*workflowv1.UpgradeComponent
+	var parts []*workflowv1.Part
 	for range 40 {
-		parts = append(parts, &workflowv1.UpgradeComponent{Target: &long, Detail: &long, Error: &long})
+		parts = append(parts, &workflowv1.Part{Target: &long, Detail: &long, Error: &long})
 	}
 	facts := workflow.Facts{"gtid": workflow.Data(make([]byte, workflow.MaxFactBytes-100))}
 	for i := range workflow.MaxSteps {
@@ -282,15 +282,15 @@ func TestLargestRecordFits(t *testing.T) {
 // If there are too many per-target results, failures are kept first. Otherwise all are kept in
 // order.
 func TestPartsAreTruncated(t *testing.T) {
-	part := func(i int, failed bool) *workflowv1.UpgradeComponent {
-		p := &workflowv1.UpgradeComponent{Target: proto.String(fmt.Sprint("t", i))}
+	part := func(i int, failed bool) *workflowv1.Part {
+		p := &workflowv1.Part{Target: proto.String(fmt.Sprint("t", i))}
 		if failed {
 			p.Error = proto.String("gone\nfor good")
 		}
 		return p
 	}
 	for _, n := range []int{5, 30} {
-		var in []*workflowv1.UpgradeComponent
+		var in []*workflowv1.Part
 		for i := range n {
 			in = append(in, part(i, i%5 == 4))
 		}

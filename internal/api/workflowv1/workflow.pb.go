@@ -748,7 +748,7 @@ type Step struct {
 	// retry_at is the time of the next attempt. It is absent unless a retry is scheduled.
 	RetryAt *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=retry_at,json=retryAt" json:"retry_at,omitempty"`
 	// parts lists the actions of the last attempt on individual targets.
-	Parts         []*UpgradeComponent `protobuf:"bytes,16,rep,name=parts" json:"parts,omitempty"`
+	Parts         []*Part `protobuf:"bytes,16,rep,name=parts" json:"parts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -888,15 +888,15 @@ func (x *Step) GetRetryAt() *timestamppb.Timestamp {
 	return nil
 }
 
-func (x *Step) GetParts() []*UpgradeComponent {
+func (x *Step) GetParts() []*Part {
 	if x != nil {
 		return x.Parts
 	}
 	return nil
 }
 
-// UpgradeComponent is one action of a step on one target, such as a tablet.
-type UpgradeComponent struct {
+// Part is one action of a step on one target, such as a tablet.
+type Part struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Target *string                `protobuf:"bytes,1,opt,name=target" json:"target,omitempty"`
 	Detail *string                `protobuf:"bytes,2,opt,name=detail" json:"detail,omitempty"`
@@ -907,20 +907,20 @@ type UpgradeComponent struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *UpgradeComponent) Reset() {
-	*x = UpgradeComponent{}
+func (x *Part) Reset() {
+	*x = Part{}
 	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *UpgradeComponent) String() string {
+func (x *Part) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*UpgradeComponent) ProtoMessage() {}
+func (*Part) ProtoMessage() {}
 
-func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
+func (x *Part) ProtoReflect() protoreflect.Message {
 	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -932,33 +932,33 @@ func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use UpgradeComponent.ProtoReflect.Descriptor instead.
-func (*UpgradeComponent) Descriptor() ([]byte, []int) {
+// Deprecated: Use Part.ProtoReflect.Descriptor instead.
+func (*Part) Descriptor() ([]byte, []int) {
 	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{4}
 }
 
-func (x *UpgradeComponent) GetTarget() string {
+func (x *Part) GetTarget() string {
 	if x != nil && x.Target != nil {
 		return *x.Target
 	}
 	return ""
 }
 
-func (x *UpgradeComponent) GetDetail() string {
+func (x *Part) GetDetail() string {
 	if x != nil && x.Detail != nil {
 		return *x.Detail
 	}
 	return ""
 }
 
-func (x *UpgradeComponent) GetTook() *durationpb.Duration {
+func (x *Part) GetTook() *durationpb.Duration {
 	if x != nil {
 		return x.Took
 	}
 	return nil
 }
 
-func (x *UpgradeComponent) GetError() string {
+func (x *Part) GetError() string {
 	if x != nil && x.Error != nil {
 		return *x.Error
 	}
@@ -1586,7 +1586,7 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\n" +
 	"give_up_at\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\bgiveUpAt\x12\x17\n" +
 	"\away_out\x18\r \x01(\tR\x06wayOut\x12\x0e\n" +
-	"\x02by\x18\x0e \x01(\tR\x02by\"\xd9\x04\n" +
+	"\x02by\x18\x0e \x01(\tR\x02by\"\xcd\x04\n" +
 	"\x04Step\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\achanges\x18\x02 \x01(\tR\achanges\x12\x1b\n" +
@@ -1605,9 +1605,9 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"last_error\x18\r \x01(\tR\tlastError\x12@\n" +
 	"\verror_class\x18\x0e \x01(\x0e2\x1f.pelorus.workflow.v1.ErrorClassR\n" +
 	"errorClass\x125\n" +
-	"\bretry_at\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\aretryAt\x12;\n" +
-	"\x05parts\x18\x10 \x03(\v2%.pelorus.workflow.v1.UpgradeComponentR\x05parts\"\x87\x01\n" +
-	"\x10UpgradeComponent\x12\x16\n" +
+	"\bretry_at\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\aretryAt\x12/\n" +
+	"\x05parts\x18\x10 \x03(\v2\x19.pelorus.workflow.v1.PartR\x05parts\"{\n" +
+	"\x04Part\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12-\n" +
 	"\x04took\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x04took\x12\x14\n" +
@@ -1704,7 +1704,7 @@ var file_pelorus_workflow_v1_workflow_proto_goTypes = []any{
 	(*Cancelling)(nil),            // 5: pelorus.workflow.v1.Cancelling
 	(*Operation)(nil),             // 6: pelorus.workflow.v1.Operation
 	(*Step)(nil),                  // 7: pelorus.workflow.v1.Step
-	(*UpgradeComponent)(nil),      // 8: pelorus.workflow.v1.UpgradeComponent
+	(*Part)(nil),                  // 8: pelorus.workflow.v1.Part
 	(*Ended)(nil),                 // 9: pelorus.workflow.v1.Ended
 	(*Owner)(nil),                 // 10: pelorus.workflow.v1.Owner
 	(*Value)(nil),                 // 11: pelorus.workflow.v1.Value
@@ -1741,8 +1741,8 @@ var file_pelorus_workflow_v1_workflow_proto_depIdxs = []int32{
 	19, // 20: pelorus.workflow.v1.Step.took:type_name -> google.protobuf.Duration
 	2,  // 21: pelorus.workflow.v1.Step.error_class:type_name -> pelorus.workflow.v1.ErrorClass
 	18, // 22: pelorus.workflow.v1.Step.retry_at:type_name -> google.protobuf.Timestamp
-	8,  // 23: pelorus.workflow.v1.Step.parts:type_name -> pelorus.workflow.v1.UpgradeComponent
-	19, // 24: pelorus.workflow.v1.UpgradeComponent.took:type_name -> google.protobuf.Duration
+	8,  // 23: pelorus.workflow.v1.Step.parts:type_name -> pelorus.workflow.v1.Part
+	19, // 24: pelorus.workflow.v1.Part.took:type_name -> google.protobuf.Duration
 	3,  // 25: pelorus.workflow.v1.Ended.end:type_name -> pelorus.workflow.v1.End
 	18, // 26: pelorus.workflow.v1.Ended.began_at:type_name -> google.protobuf.Timestamp
 	18, // 27: pelorus.workflow.v1.Ended.ended_at:type_name -> google.protobuf.Timestamp

@@ -50,7 +50,7 @@ func (f *fixture) retype(alias string, to topov1.TabletType) {
 // noted reports whether a step recorded a detail containing text for target.
 func noted(w *workflowv1.Workflow, target, text string) bool {
 	for _, s := range w.GetOperation().GetSteps() {
-		if slices.ContainsFunc(s.GetParts(), func(p *workflowv1.UpgradeComponent) bool {
+		if slices.ContainsFunc(s.GetParts(), func(p *workflowv1.Part) bool {
 			return p.GetTarget() == target && strings.Contains(p.GetDetail(), text)
 		}) {
 			return true

@@ -29,7 +29,7 @@ type Work struct {
 	mu       sync.Mutex
 	facts    workflow.Facts // the record's facts merged with set
 	set      workflow.Facts
-	parts    []*workflowv1.UpgradeComponent
+	parts    []*workflowv1.Part
 	evidence *workflowv1.Evidence
 }
 
@@ -140,7 +140,7 @@ func (w *Work) Point(name string) error { return w.point(name) }
 func (w *Work) Note(target, detail string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.parts = append(w.parts, &workflowv1.UpgradeComponent{Target: &target, Detail: &detail})
+	w.parts = append(w.parts, &workflowv1.Part{Target: &target, Detail: &detail})
 }
 
 // Explain replaces the workflow's evidence with a step's newer decision, unknown facts and rejected
@@ -155,7 +155,7 @@ func (w *Work) Explain(e *workflowv1.Evidence) {
 // Act calls fn to change one target and records the result. A dry run only records the intended
 // action. The returned error is prefixed with the target.
 func (w *Work) Act(ctx context.Context, target, detail string, fn func(ctx context.Context) error) error {
-	part := &workflowv1.UpgradeComponent{Target: &target, Detail: &detail}
+	part := &workflowv1.Part{Target: &target, Detail: &detail}
 	w.mu.Lock()
 	w.parts = append(w.parts, part)
 	w.mu.Unlock()
@@ -236,8 +236,8 @@ func (w *Work) fillOutcome(out *workflow.Outcome) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	out.Facts, out.Evidence = maps.Clone(w.set), w.evidence
-	out.Parts = make([]*workflowv1.UpgradeComponent, len(w.parts))
+	out.Parts = make([]*workflowv1.Part, len(w.parts))
 	for i, p := range w.parts {
-		out.Parts[i] = proto.Clone(p).(*workflowv1.UpgradeComponent)
+		out.Parts[i] = proto.Clone(p).(*workflowv1.Part)
 	}
 }
