@@ -85,12 +85,13 @@ pure='^./internal/orch/(analysis|decision)$'
 # These packages saturate the machine or need short leases, so they run one at a time.
 exclusive='^./test/(fault|sim|e2e/upgrade|e2e/txn)$'
 case $tier in
-unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(e2e|fault|conformance))' <<<"$packages") ;;
+unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(e2e|fault|conformance))' <<<"$packages") ||
+  fail "the selected packages have no unit tests" ;;
 gate) exclusive='^./test/fault$' ;;
 long) exclusive='^./(test|examples)/' pure=$none ;;
 esac
 
-run internal '^./(internal|cmd)/' "$pure" -p "$parallel" -race
+run internal . "^./(test|examples)/|$pure" -p "$parallel" -race
 run pure "$pure" "$none" -p "$parallel"
 # The race detector distorts allocations, so tests that measure memory run again without it.
 run memory '^./internal/(gateway/session|mysql/wire|orch)$' "$none" -run '^TestFootprint'

@@ -3,6 +3,7 @@ package cli
 import (
 	"io"
 	"os"
+	"os/user"
 	"time"
 )
 
@@ -32,5 +33,10 @@ func envOr(name, fallback string) string {
 	return fallback
 }
 
-// currentUser returns the user name from the environment. It is recorded with operator actions.
-func currentUser() string { return envOr("USER", "unknown") }
+// currentUser returns $USER, or else the account name. It is recorded with operator actions.
+func currentUser() string {
+	if u, err := user.Current(); err == nil {
+		return envOr("USER", u.Username)
+	}
+	return envOr("USER", "unknown")
+}

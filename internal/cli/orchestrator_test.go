@@ -206,13 +206,13 @@ started     2026-11-21T12:00:00Z by orchestrator on c1
 took        1.5s
 node        c1
 
-dead_primary of shop/-80: replaced
-FACT                       VALUE    SOURCE     AT
-receiver                   stopped  zone1-102  15:00:00.000
-zone1-103: never reported  unknown  -          -
+shop/-80: replaced (dead_primary)
+FACT      SOURCE     AT            VALUE
+receiver  zone1-102  15:00:00.000  stopped
+unknown: zone1-103: never reported
 rejected alternative: waiting: both replicas agree
 
-STEP         STATE  ATTEMPTS  TOOK  CHANGES               ERROR
+STEP         STATE  ATTEMPTS  TOOK  DESCRIPTION           ERROR
 copy         done   1         1.5s  tables on the targets  -
   zone1-101  -      -         1s    create t              -
 `},

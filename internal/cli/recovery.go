@@ -154,7 +154,7 @@ func (a *app) printRecovery(res *controlv1.GetRecoveryResponse) error {
 		return nil
 	}
 	fmt.Fprintln(a.Out)
-	return a.printTable([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "CHANGES", "ERROR"}, rows)
+	return a.printTable([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "DESCRIPTION", "ERROR"}, rows)
 }
 
 // printField prints a name and its value, or nothing if the value is empty.

@@ -6,7 +6,10 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 
 	"github.com/peterh/liner"
 	"golang.org/x/sys/unix"
@@ -71,7 +74,7 @@ func (a *app) runEditor(ctx context.Context, conn *client.Conn) error {
 	}
 }
 
-// editStatement reads lines until one ends with a semicolon. Ctrl-C and Ctrl-D discard an
+// editStatement reads lines until the statement is complete. Ctrl-C and Ctrl-D discard an
 // unfinished statement, which might be a DELETE that still lacks its WHERE clause.
 func editStatement(ctx context.Context, editor *liner.State) (string, error) {
 	var lines strings.Builder
@@ -84,11 +87,33 @@ func editStatement(ctx context.Context, editor *liner.State) (string, error) {
 		if lines.Len() > maxStatementBytes {
 			return "", errStatementTooLong
 		}
-		if statement = strings.TrimSpace(lines.String()); strings.HasSuffix(statement, ";") {
-			return statement, nil
+		statement = strings.TrimSpace(lines.String())
+		if end := statementEnd(statement); end > 0 {
+			return statement[:end], nil
 		}
 	}
 }
+
+// statementEnd returns the offset after the semicolon that ends text, or 0 if the last statement is
+// unfinished. It ignores semicolons in strings, comments and compound statements. A line comment
+// may follow the semicolon.
+func statementEnd(text string) int {
+	for src, at := []byte(text), 0; at < len(src); {
+		first, next, err := parse.Split(src[at:], parse.Mode{})
+		semicolon := strings.IndexByte(text[at+first.End:at+next], ';')
+		if err != nil || semicolon < 0 {
+			break
+		}
+		if lineComment.MatchString(text[at+next:]) {
+			return at + first.End + semicolon + 1
+		}
+		at += next
+	}
+	return 0
+}
+
+// lineComment matches empty text or a single line comment.
+var lineComment = regexp.MustCompile(`^(#.*|--( .*)?)?$`)
 
 // editLine reads one line. A prompt cannot be interrupted, so when a signal cancels ctx, its
 // goroutine remains until the process exits.

@@ -267,7 +267,8 @@ func progressLine(w *workflowv1.Workflow) string {
 	if s.GetFailures() > 0 {
 		line += fmt.Sprintf(" (attempt %d; %s)", s.GetAttempts(), s.GetLastError())
 	}
-	if n, ok := workflow.Facts(w.GetFacts()).Number(verify.FactRows); ok {
+	if n, ok := workflow.Facts(w.GetFacts()).Number(verify.FactRows); ok &&
+		(s.GetName() == "verify" || s.GetName() == "compare") {
 		line += fmt.Sprintf("; %d rows so far", n)
 	}
 	return line
@@ -288,11 +289,12 @@ func (a *app) printWorkflow(w *workflowv1.Workflow) error {
 	a.printField("created", timeAndActor(formatTime(w.GetCreatedAt()), w.GetCreatedBy()))
 	a.printField("updated", formatTime(w.GetUpdatedAt()))
 	if step, why, past := workflow.PastPointOfNoReturn(w); past && !workflow.Final(w.GetState()) {
-		a.printField("no rollback", fmt.Sprintf("%s: %s", step, why))
+		a.printField("rollback", fmt.Sprintf("impossible after step %q: %s", step, why))
 	}
 	if rows := stepRows(op.GetSteps()); len(rows) > 0 {
 		fmt.Fprintln(a.Out)
-		if err := a.printTable([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "DESCRIPTION", "ERROR"}, rows); err != nil {
+		if err := a.printTable([]string{"STEP", "STATE", "ATTEMPTS", "TOOK", "DESCRIPTION", "ERROR"},
+			rows); err != nil {
 			return err
 		}
 	}
@@ -332,18 +334,18 @@ func (a *app) printEvidence(e *workflowv1.Evidence) error {
 	if e == nil {
 		return nil
 	}
-	fmt.Fprintf(a.Out, "\n%s of %s: %s\n", e.GetProblem(), e.GetScope(), e.GetDecision())
+	fmt.Fprintf(a.Out, "\n%s: %s (%s)\n", e.GetScope(), e.GetDecision(), e.GetProblem())
 	var rows [][]string
 	for _, o := range e.GetObservations() {
-		rows = append(rows, []string{o.GetFact(), o.GetValue(), o.GetSource(), formatTimeOfDay(o.GetAt())})
-	}
-	for _, u := range e.GetUnknown() {
-		rows = append(rows, []string{u, "unknown", "", ""})
+		rows = append(rows, []string{o.GetFact(), o.GetSource(), formatTimeOfDay(o.GetAt()), o.GetValue()})
 	}
 	if len(rows) > 0 {
-		if err := a.printTable([]string{"FACT", "VALUE", "SOURCE", "AT"}, rows); err != nil {
+		if err := a.printTable([]string{"FACT", "SOURCE", "AT", "VALUE"}, rows); err != nil {
 			return err
 		}
+	}
+	for _, u := range e.GetUnknown() {
+		fmt.Fprintf(a.Out, "unknown: %s\n", u)
 	}
 	for _, alt := range e.GetAlternatives() {
 		fmt.Fprintf(a.Out, "rejected alternative: %s: %s\n", alt.GetWhat(), alt.GetWhyNot())

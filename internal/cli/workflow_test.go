@@ -110,8 +110,8 @@ func TestWorkflowCommands(t *testing.T) {
 		{"show shop.move", []*workflowv1.Workflow{done}, 0, []string{
 			"state       done", "created     2026-11-21", "by ann",
 			"copy         done   1         1.5s  tables on the targets", "  zone1-101  -      -         1s    create t",
-			"dead_primary of shop/-80: replaced", "receiver                   stopped  zone1-102  15:00:00.000",
-			"zone1-103: never reported  unknown", "rejected alternative: waiting: both replicas agree",
+			"shop/-80: replaced (dead_primary)", "receiver  zone1-102  15:00:00.000  stopped",
+			"unknown: zone1-103: never reported", "rejected alternative: waiting: both replicas agree",
 		}, ""},
 		{"show shop.move --wait", []*workflowv1.Workflow{running, nil, running, done}, 0, []string{"state       done"},
 			"shop.move: running, step 1 of 1, copy: tables on the targets\npelorus: gone for a " +

@@ -43,12 +43,13 @@ func (s fleetService) CloneTablet(
 		title += " from " + m.GetDonor()
 	}
 	w, err := s.Workflows.Begin(ctx, run.Request{
-		ID: run.NewID(rec.GetKeyspace(), string(analysis.Copy), time.Now()), Kind: string(analysis.Copy), Title: title,
+		ID:   run.NewID(rec.GetKeyspace(), string(analysis.Clone), time.Now()),
+		Kind: string(analysis.Clone), Title: title,
 		Spec: &orchv1.RecoverySpec{
 			Keyspace: rec.Keyspace, Shard: rec.Shard, Term: shard.Term, Tablet: m.Alias, Source: m.Donor,
 			Force: m.Force,
 		},
-		Claims: policy.RecoveryClaims(analysis.Copy, rec.GetKeyspace(), rec.GetShard(), m.GetAlias()), By: m.GetBy(),
+		Claims: policy.RecoveryClaims(analysis.Clone, rec.GetKeyspace(), rec.GetShard(), m.GetAlias()), By: m.GetBy(),
 	})
 	if err != nil {
 		return nil, err

@@ -37,7 +37,7 @@ func nameErrors() []Info {
 		{Code: NoSuchShard, Errno: 1049, State: "42000", RPC: NotFound,
 			Text: "keyspace '%s' has no shard '%s'", Args: []string{"keyspace", "shard"},
 			Cause: "The shard was named in USE or in a command, and is not in the topology; it may have " +
-				"been resharded.",
+				"been resharded. Gateways know only serving shards.",
 			Hint: "List the shards with \"pelorus shard list KEYSPACE\"."},
 		{Code: InvalidVSchema, Errno: 1105, State: "HY000", RPC: InvalidArgument,
 			Text: "the vschema of keyspace '%s' is invalid: %s", Args: []string{"keyspace", "detail"},

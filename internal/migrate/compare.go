@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
+
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -311,7 +313,8 @@ func (c *comparison) result(id string) *workflowv1.Evidence {
 			Fact: proto.String("table " + f.Table), Value: &f.Row,
 		})
 	}
-	summary := fmt.Sprintf("%d rows were compared, and source and target are the same", c.Rows)
+	summary := fmt.Sprintf("%s compared, and source and target are the same",
+		english.Plural(int(c.Rows), "row was", "rows were"))
 	if c.Unverified > 0 {
 		e.Problem = proto.String("not_all_compared")
 		summary = fmt.Sprintf("%d rows were checked, and no difference was found", c.Rows)

@@ -126,7 +126,7 @@ func (j *Job) registerMovement(ctx context.Context, w *run.Work) error {
 		}
 		return nil // created by an earlier attempt, since names are unique
 	}
-	return w.Act(ctx, j.ID, fmt.Sprintf("move %d tables from %d shards to %d",
+	return w.Act(ctx, j.ID, fmt.Sprintf("register the movement (tables: %d, source shards: %d, target shards: %d)",
 		len(m.GetTables()), len(m.GetSources()), len(m.GetTargets())), func(ctx context.Context) error {
 		return j.Topo.CreateMovement(ctx, m, since, w.Fence()...)
 	})

@@ -49,15 +49,17 @@ func (w *world) steps(action analysis.Recovery) []step {
 	}
 	swap := step{
 		Step: workflow.Step{
-			Name: "swap record", Changes: "the shard's record", Urgent: true, Tries: 3,
+			Name: "update shard record", Changes: "the shard's record", Urgent: true, Tries: 3,
 			NoReturn: "the new primary term has started",
 		},
 		do: (*driver).swapRevoked, done: (*driver).swapped,
 	}
 	establish := step{
-		Step: workflow.Step{Name: "establish", Changes: "the servers' roles", Urgent: true}, do: (*driver).establish,
+		Step: workflow.Step{Name: "promote", Changes: "the servers' roles", Urgent: true}, do: (*driver).establish,
 	}
-	retype := step{Step: workflow.Step{Name: "retype", Changes: "the tablets' types"}, do: (*driver).updateTabletTypes}
+	retype := step{
+		Step: workflow.Step{Name: "set tablet types", Changes: "the tablets' types"}, do: (*driver).updateTabletTypes,
+	}
 	switch action {
 	case analysis.EmergencyReparent:
 		if w.bug(bugFencesLate) {
@@ -489,7 +491,7 @@ func (d *driver) repair() error {
 			err = t.agent.command(q, d.term(), func(s *server) error { return s.fence(q, fenceTimeout, true) })
 		case analysis.SetSource, analysis.StartReplication:
 			err = t.agent.setSourceCall(q, d.term(), primary, acks)
-		case analysis.Rejoin, analysis.Copy:
+		case analysis.Rejoin, analysis.Clone:
 			err = t.agent.rejoinCall(q, d.term(), primary)
 		default:
 			t.agent.wake.Fire() // the agent's reconcile loop handles it

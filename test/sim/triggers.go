@@ -19,8 +19,9 @@ const (
 var triggers = []string{
 	stepStart("precheck"), stepStart("revoke"), stepStart("revoke"), stepEnd("revoke"), stepEnd("revoke"),
 	stepStart("catch up"), stepEnd("catch up"), stepStart("demote"), stepStart("demote"),
-	stepEnd("demote"), stepStart("swap record"), stepEnd("swap record"), stepEnd("swap record"), stepStart("establish"),
-	stepEnd("establish"), stepStart("repair"), stepEnd("repair"),
+	stepEnd("demote"), stepStart("update shard record"), stepEnd("update shard record"), stepEnd("update shard record"),
+	stepStart("promote"),
+	stepEnd("promote"), stepStart("repair"), stepEnd("repair"),
 	leaseExpired, leaseExpired, serverFenced, serverUnfenced,
 }
 

@@ -84,6 +84,8 @@ func read(r io.Reader) (map[testID]result, error) {
 			record(skipped)
 		case e.Action == "pass" && !hasSubtests[e.testID]:
 			record(passed)
+		case e.Action == "pass" && results[e.testID].outcome != failed:
+			delete(results, e.testID) // an earlier run skipped the test; now its subtests decide
 		}
 	}
 	return results, nil

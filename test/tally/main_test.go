@@ -19,6 +19,7 @@ func TestReport(t *testing.T) {
 			"1 more tests belong to a higher tier\n1 passed, 0 failed, 0 skipped", true,
 		},
 		{"skipped in one of two runs", "pass|A,skip|A", "1 passed, 0 failed, 0 skipped", true},
+		{"parent failed in one of two runs", "fail|A,pass|A/x,pass|A", "0 passed, 1 failed, 0 skipped", false},
 		{"failed in one of two runs", "fail|A,fail,pass|A,pass", "0 passed, 1 failed, 0 skipped", false},
 		{"only the parent failed", "pass|A/x,fail|A,pass|B,fail", "1 passed, 1 failed, 0 skipped", false},
 		{"package crashed", "pass|A,fail", "1 passed, 1 failed, 0 skipped", false},

@@ -372,7 +372,7 @@ func (r *Repl) withReceived(ctx context.Context, position string) (string, error
 		own, err = own.Union(received)
 	}
 	if err != nil {
-		return "", fmt.Errorf("merge the received position: %w", err)
+		return "", fmt.Errorf("compute the union of the executed and received GTID sets: %w", err)
 	}
 	return own.String(), nil
 }

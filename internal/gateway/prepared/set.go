@@ -136,7 +136,7 @@ func (s *Set) HoldsLong() bool { return s.long.Reserved() > 0 }
 func (s *Set) AddNamed(name, text string, mode parse.Mode) error {
 	stmt, err := parse.Parse([]byte(text), mode)
 	if err != nil {
-		return errcode.New(errcode.SyntaxError, err.Error())
+		return errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
 	}
 	if err := CheckNotNested(stmt); err != nil {
 		return err

@@ -145,7 +145,7 @@ func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql [
 	_, slots, _ := parse.Fingerprint(body, s.back.Mode, nil)
 	stmt, err := parse.Parse(body, s.back.Mode)
 	if err != nil {
-		return s.fail(errcode.New(errcode.SyntaxError, err.Error()))
+		return s.fail(errcode.New(errcode.SyntaxError, parse.ErrorDetail(err)))
 	}
 	if s.isLocal(stmt) {
 		return s.sendTextResult(more, singleColumnResult("plan", "answered by the gateway"))

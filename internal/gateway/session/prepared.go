@@ -47,7 +47,7 @@ func (s *Session) prepareOnce(payload []byte) error {
 	}
 	stmt, err := parse.Parse(sql, s.back.Mode)
 	if err != nil {
-		return s.fail(errcode.New(errcode.SyntaxError, err.Error()))
+		return s.fail(errcode.New(errcode.SyntaxError, parse.ErrorDetail(err)))
 	}
 	st := prepared.New(sql, slots, s.back.Route.Scope, s.back.Mode)
 	if s.isLocal(stmt) {

@@ -225,7 +225,7 @@ func (s *Session) runUnparsed(
 	}
 	ks := snap.Keyspaces[s.back.Route.Scope.Keyspace]
 	if ks == nil || (len(ks.Shards) != 1 && s.back.Route.Scope.Shard == "") || s.restricted || s.readOnly {
-		return s.fail(errcode.New(errcode.SyntaxError, err.Error()))
+		return s.fail(errcode.New(errcode.SyntaxError, parse.ErrorDetail(err)))
 	}
 	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, NoCache: true}
 	sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)

@@ -38,7 +38,7 @@ const (
 	NoRecovery        Recovery = ""
 	EmergencyReparent Recovery = "emergency_reparent" // replace a failed primary
 	PlannedReparent   Recovery = "planned_reparent"   // replace a reachable primary
-	OpenPrimary       Recovery = "open_primary"       // make the primary writable
+	SetWritable       Recovery = "set_writable"       // make the primary writable
 	DetachPrimary     Recovery = "detach_primary"     // remove the primary's replication source
 	FenceTablet       Recovery = "fence_tablet"       // block writes on a non-primary
 	SetSource         Recovery = "set_source"         // point a replica at the primary
@@ -47,12 +47,12 @@ const (
 	SetType           Recovery = "set_type"           // correct a tablet's type in the topology
 	RestoreRecord     Recovery = "restore_record"     // update an outdated shard record to the latest term
 	Rejoin            Recovery = "rejoin"             // save errant transactions, then rewind or reclone
-	Copy              Recovery = "copy"               // reclone a replica without errant transactions
+	Clone             Recovery = "clone"              // reclone a replica without errant transactions
 )
 
 // MayClone reports whether the action may clone a server's data. Such an action can take a long
 // time but affects only one tablet.
-func (r Recovery) MayClone() bool { return r == Rejoin || r == Copy }
+func (r Recovery) MayClone() bool { return r == Rejoin || r == Clone }
 
 // rule detects one kind of problem.
 type rule struct {

@@ -403,7 +403,7 @@ func misconfiguredPrimaryRules() []rule {
 			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
 				return fact.And(s.hasPrimary(), s.responding(p), s.readOnly(p), s.fenced(p).Not())
 			},
-			action: OpenPrimary, after: gracePeriod,
+			action: SetWritable, after: gracePeriod,
 			precondition: agrees, preconditionText: agreesText,
 		},
 		{

@@ -54,7 +54,7 @@ func gtidRules() []rule {
 			when: func(s *analyzer, t *evidence.Tablet) fact.Truth {
 				return fact.And(s.shouldReplicate(t), s.receiver(t, "No"), s.receiverFails(t, flavor.Purged))
 			},
-			action: Copy, after: longGracePeriod, precondition: (*analyzer).canReplicate,
+			action: Clone, after: longGracePeriod, precondition: (*analyzer).canReplicate,
 			preconditionText: canReplicateText,
 		},
 	}

@@ -207,10 +207,12 @@ func (s *Summary) replica(status *tabletv1.FullStatus) {
 		s.add(Unknown, "the replication threads are not reported")
 	}
 	if rep.Receiver != nil && rep.GetReceiver() != "Yes" {
-		s.add(Degraded, "the receiver is %q%s", rep.GetReceiver(), detail(rep.GetLastIoError()))
+		s.add(Degraded, "the replication receiver is not running (Replica_IO_Running: %s)%s",
+			rep.GetReceiver(), detail(rep.GetLastIoError()))
 	}
 	if rep.Applier != nil && rep.GetApplier() != "Yes" {
-		s.add(Degraded, "the applier is %q%s", rep.GetApplier(), detail(rep.GetLastSqlError()))
+		s.add(Degraded, "the replication applier is not running (Replica_SQL_Running: %s)%s",
+			rep.GetApplier(), detail(rep.GetLastSqlError()))
 	}
 	lag, ok := Lag(status)
 	switch {

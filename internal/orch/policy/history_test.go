@@ -62,7 +62,7 @@ func TestHistory(t *testing.T) {
 	v := &topo.WorkflowsView{
 		Claims: map[string]string{
 			policy.ShardClaim("shop", "0"): "shop.now", "tables of shop": "shop.other",
-			policy.RecoveryClaims(analysis.Copy, "shop", "-80", "a-2")[0]: "shop.copy",
+			policy.RecoveryClaims(analysis.Clone, "shop", "-80", "a-2")[0]: "shop.copy",
 		},
 		Finished: inOrder(
 			ended(t, "emergency_reparent", failed, 10, spec("0", "primary_server_dead")),

@@ -71,7 +71,7 @@ func TestDecide(t *testing.T) {
 	pastUnknown.Past = fact.Missing[[]recovery.Attempt](fact.Unreachable, "no quorum")
 	copies := analysis.Finding{
 		Code: analysis.ReplicaNeedsClone, Scope: analysis.TabletScope, Tablet: et.Near, Status: analysis.Repair,
-		Action: analysis.Copy,
+		Action: analysis.Clone,
 	}
 	copied := func(term uint64) recovery.History {
 		var all []recovery.Attempt

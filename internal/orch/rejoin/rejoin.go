@@ -1,7 +1,7 @@
 // Package rejoin rebuilds a tablet that can no longer replicate from its primary. It saves the
 // tablet's errant transactions to a file, replaces its data with a clone of another tablet, and
 // waits for replication to resume. There are two workflow kinds: rejoin, for a server with errant
-// transactions such as a former primary, and copy, for a replica that needs purged binlogs.
+// transactions such as a former primary, and clone, for a replica that needs purged binlogs.
 //
 // Unsaved transactions are discarded only if an operator forces it. A tablet keeps its data until
 // the primary and another replica have everything that it received. A primary's data is never
@@ -70,11 +70,11 @@ type Deps struct {
 	StuckTimeout time.Duration
 }
 
-// Kinds returns the rejoin and copy workflow kinds.
+// Kinds returns the rejoin and clone workflow kinds.
 func Kinds(d Deps) []run.Kind {
 	d.EvidenceTimeout, d.StuckTimeout = cmp.Or(d.EvidenceTimeout, defaultEvidenceTimeout),
 		cmp.Or(d.StuckTimeout, defaultStuckTimeout)
-	return []run.Kind{kind{d, analysis.Rejoin}, kind{d, analysis.Copy}}
+	return []run.Kind{kind{d, analysis.Rejoin}, kind{d, analysis.Clone}}
 }
 
 // kind implements both workflow kinds, which differ only in the finding that triggers them.
@@ -132,14 +132,14 @@ func (k kind) steps() []run.Step {
 		},
 		{
 			Step: workflow.Step{
-				Name: "copy", Changes: "the donor's data is cloned alongside the tablet's current data",
+				Name: "clone", Changes: "the donor's data is cloned alongside the tablet's current data",
 				Tries: maxCopyAttempts,
 			},
 			Timeout: copyTimeout, Do: k.do(copyData), Undo: k.do(abandon),
 		},
 		{
 			Step: workflow.Step{
-				Name:     "install the copy",
+				Name:     "install clone",
 				Changes:  "the server restarts on the clone, and its old data is kept as a backup",
 				NoReturn: "the old data does not match the shard", Tries: maxAttempts,
 			},

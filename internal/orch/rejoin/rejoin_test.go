@@ -106,7 +106,7 @@ func TestKilledAnywhere(t *testing.T) {
 		kind  analysis.Recovery
 		cause analysis.Code
 		every int
-	}{{analysis.Rejoin, analysis.ErrantTransactions, 1}, {analysis.Copy, "", 5}} {
+	}{{analysis.Rejoin, analysis.ErrantTransactions, 1}, {analysis.Clone, "", 5}} {
 		t.Run(string(tt.kind), func(t *testing.T) {
 			workflowtest.Sweep(t, workflowtest.Options{Every: tt.every, Random: 3, Synctest: true},
 				func(t *testing.T) workflowtest.Trial {
@@ -186,16 +186,16 @@ func TestOutcomes(t *testing.T) {
 		"errant transactions": {
 			kind: analysis.Rejoin, cause: analysis.ErrantTransactions, want: done, copied: true, saved: true,
 		},
-		"operator request":    {kind: analysis.Copy, want: done, copied: true, saved: true},
-		"from the primary":    {kind: analysis.Copy, edit: from(a), want: done, copied: true, saved: true},
-		"from itself":         {kind: analysis.Copy, edit: from(c), want: failed, wantText: "must be another tablet"},
-		"the finding is gone": {kind: analysis.Copy, cause: analysis.ReplicaNeedsClone, want: done},
+		"operator request":    {kind: analysis.Clone, want: done, copied: true, saved: true},
+		"from the primary":    {kind: analysis.Clone, edit: from(a), want: done, copied: true, saved: true},
+		"from itself":         {kind: analysis.Clone, edit: from(c), want: failed, wantText: "must be another tablet"},
+		"the finding is gone": {kind: analysis.Clone, cause: analysis.ReplicaNeedsClone, want: done},
 		"another term": {
-			kind: analysis.Copy, edit: func(spec *orchv1.RecoverySpec) { spec.Term = proto.Uint64(9) }, want: failed,
+			kind: analysis.Clone, edit: func(spec *orchv1.RecoverySpec) { spec.Term = proto.Uint64(9) }, want: failed,
 			wantText: "is now in term 1",
 		},
 		"the primary": {
-			kind: analysis.Copy, edit: func(spec *orchv1.RecoverySpec) { spec.Tablet = proto.String(a) }, want: failed,
+			kind: analysis.Clone, edit: func(spec *orchv1.RecoverySpec) { spec.Tablet = proto.String(a) }, want: failed,
 			wantText: "it is the primary of",
 		},
 		"errant transactions purged": {
@@ -205,32 +205,32 @@ func TestOutcomes(t *testing.T) {
 			want: failed, wantText: "no longer have",
 		},
 		"errant transactions purged, forced": {
-			kind: analysis.Copy, edit: force, prepare: func(_ *testing.T, s *fixture) {
+			kind: analysis.Clone, edit: force, prepare: func(_ *testing.T, s *fixture) {
 				s.Do(c, (*orchtest.Server).Purge)
 			},
 			want: done, copied: true,
 		},
 		"the primary is silent": {
-			kind: analysis.Copy, prepare: func(_ *testing.T, s *fixture) { s.Do(a, (*orchtest.Server).Mute) },
+			kind: analysis.Clone, prepare: func(_ *testing.T, s *fixture) { s.Do(a, (*orchtest.Server).Mute) },
 			want: failed, wantText: "no donor is available",
 		},
-		"the replica is dead": {kind: analysis.Copy, prepare: func(_ *testing.T, s *fixture) {
+		"the replica is dead": {kind: analysis.Clone, prepare: func(_ *testing.T, s *fixture) {
 			s.deps.EvidenceTimeout = time.Millisecond
 			s.Do(b, (*orchtest.Server).Kill)
 		}, want: failed, wantText: "no other semi-sync replica"},
-		"last acker with semi-sync on": {kind: analysis.Copy, prepare: func(t *testing.T, s *fixture) {
+		"last acker with semi-sync on": {kind: analysis.Clone, prepare: func(t *testing.T, s *fixture) {
 			s.Do(a, func(m *orchtest.Server) { m.RequireAcks(true) })
 			s.restore(t, b)
 		}, want: failed, wantText: "no other semi-sync replica"},
-		"last acker with semi-sync off": {kind: analysis.Copy, prepare: func(t *testing.T, s *fixture) {
+		"last acker with semi-sync off": {kind: analysis.Clone, prepare: func(t *testing.T, s *fixture) {
 			s.Do(a, func(m *orchtest.Server) { m.RequireAcks(false) })
 			s.restore(t, b)
 		}, want: done, copied: true, saved: true},
-		"the primary is fenced": {kind: analysis.Copy, prepare: func(_ *testing.T, s *fixture) {
+		"the primary is fenced": {kind: analysis.Clone, prepare: func(_ *testing.T, s *fixture) {
 			s.deps.EvidenceTimeout = time.Millisecond
 			s.Do(a, (*orchtest.Server).Fence)
 		}, want: failed, saved: true, wantText: "is writable in the shard's current term"},
-		"the agent is older": {kind: analysis.Copy, prepare: func(_ *testing.T, s *fixture) {
+		"the agent is older": {kind: analysis.Clone, prepare: func(_ *testing.T, s *fixture) {
 			s.Do(c, func(m *orchtest.Server) { m.Fail("Clone", fmt.Errorf("no such call")) })
 		}, want: failed, saved: true, wantText: "no such call"},
 	} {
@@ -287,7 +287,7 @@ func TestLastAckerStaysInService(t *testing.T) {
 				_, err = s.Topo.PutKeyspace(t.Context(), ks, rev)
 				must(t, err)
 				var once atomic.Bool
-				w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
+				w := s.performWith(t, request(analysis.Clone, "", nil), func(p run.Point) error {
 					if p.At == run.AfterDo && p.Step == "save errant transactions" && once.CompareAndSwap(false, true) {
 						s.restore(t, b)
 					}
@@ -328,8 +328,8 @@ func TestInstallationWaits(t *testing.T) {
 			}
 		}}
 		var attempts atomic.Int32
-		w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
-			if p.At == run.BeforeDo && p.Step == "install the copy" && attempts.Add(1) == 1 {
+		w := s.performWith(t, request(analysis.Clone, "", nil), func(p run.Point) error {
+			if p.At == run.BeforeDo && p.Step == "install clone" && attempts.Add(1) == 1 {
 				s.Do(b, (*orchtest.Server).Mute)
 				silent.Store(true)
 			}
@@ -339,7 +339,7 @@ func TestInstallationWaits(t *testing.T) {
 			t.Errorf("state %s: %s", workflow.StateName(w.GetState()), w.GetOperation().GetError())
 		}
 		if n := attempts.Load(); n != 1 || silent.Load() {
-			t.Errorf("%d attempts to install the copy, the other replica is silent: %v", n, silent.Load())
+			t.Errorf("%d attempts to install clone, the other replica is silent: %v", n, silent.Load())
 		}
 	})
 }
@@ -349,7 +349,7 @@ func TestInstallationWaits(t *testing.T) {
 func TestTabletDeletedDuringClone(t *testing.T) {
 	for step, want := range map[string]workflowv1.State{
 		"set type restore":         workflowv1.State_STATE_FAILED,
-		"copy":                     workflowv1.State_STATE_FAILED,
+		"clone":                    workflowv1.State_STATE_FAILED,
 		"wait until it replicates": workflowv1.State_STATE_DONE,
 		"reset type":               workflowv1.State_STATE_DONE,
 	} {
@@ -357,7 +357,7 @@ func TestTabletDeletedDuringClone(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newFixture(t)
 				var deleted atomic.Bool
-				w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
+				w := s.performWith(t, request(analysis.Clone, "", nil), func(p run.Point) error {
 					if p.At == run.BeforeDo && p.Step == step && !p.Back && deleted.CompareAndSwap(false, true) {
 						if err := s.Topo.DeleteTablet(t.Context(), c); err != nil {
 							t.Error(err)
@@ -431,7 +431,7 @@ func TestStopsWaitingForStuckReplica(t *testing.T) {
 					st.Clone.Phase = tabletv1.ClonePhase_CLONE_PHASE_JOINING.Enum()
 					tt.fault(st.GetReplication())
 				}}
-				w := s.perform(t, request(analysis.Copy, "", nil))
+				w := s.perform(t, request(analysis.Clone, "", nil))
 				if w.GetState() != workflowv1.State_STATE_DONE ||
 					s.typeOf(t, c) != topov1.TabletType_TABLET_TYPE_REPLICA {
 					t.Errorf("state %s, tablet type %s: %s", workflow.StateName(w.GetState()), s.typeOf(t, c),
@@ -456,13 +456,13 @@ func TestStopsWaitingForStuckReplica(t *testing.T) {
 // TestPrimaryChanges checks that a clone survives a reparent, both before and after it is
 // installed.
 func TestPrimaryChanges(t *testing.T) {
-	for _, step := range []string{"save errant transactions", "copy", "install the copy", "wait until it replicates"} {
+	for _, step := range []string{"save errant transactions", "clone", "install clone", "wait until it replicates"} {
 		for _, late := range []bool{false, true} {
 			t.Run(fmt.Sprint(step, late), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					s := newFixture(t)
 					var changed atomic.Bool
-					w := s.performWith(t, request(analysis.Copy, "", nil), func(p run.Point) error {
+					w := s.performWith(t, request(analysis.Clone, "", nil), func(p run.Point) error {
 						if at := map[bool]run.At{false: run.BeforeDo, true: run.AfterDo}[late]; p.At != at ||
 							p.Step != step || !changed.CompareAndSwap(false, true) {
 							return nil

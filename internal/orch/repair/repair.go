@@ -61,7 +61,7 @@ func Kinds(d Deps) []run.Kind {
 			noRollback: "a server that is not the primary must stay read-only",
 		},
 		{
-			name: analysis.OpenPrimary, step: "open", act: promote, timeout: 10 * time.Second,
+			name: analysis.SetWritable, step: "open", act: promote, timeout: 10 * time.Second,
 			changes:    "the primary accepts writes again",
 			noRollback: "making the primary read-only again would cause an outage",
 		},

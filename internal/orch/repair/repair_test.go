@@ -168,7 +168,7 @@ func faults() []fault {
 			inject: server(b, (*orchtest.Server).MakeWritable),
 		},
 		{
-			code: analysis.PrimaryReadOnly, action: analysis.OpenPrimary, tablet: a,
+			code: analysis.PrimaryReadOnly, action: analysis.SetWritable, tablet: a,
 			inject: server(a, (*orchtest.Server).MakeReadOnly),
 		},
 		{
@@ -544,7 +544,7 @@ func TestTabletDeletedDuringCancel(t *testing.T) {
 // and clones.
 func TestEveryActionHasKind(t *testing.T) {
 	otherPackages := []analysis.Recovery{
-		analysis.NoRecovery, analysis.EmergencyReparent, analysis.PlannedReparent, analysis.Rejoin, analysis.Copy,
+		analysis.NoRecovery, analysis.EmergencyReparent, analysis.PlannedReparent, analysis.Rejoin, analysis.Clone,
 	}
 	var names []string
 	for _, k := range repair.Kinds(repair.Deps{}) {

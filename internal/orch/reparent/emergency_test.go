@@ -366,7 +366,7 @@ func TestEmergencyDryRun(t *testing.T) {
 		must(t, err)
 		did := steps(&workflowv1.Workflow{Operation: &workflowv1.Operation{Steps: list}})
 		for _, want := range []string{
-			"revoke " + a, "revoke " + b, "revoke " + c, "swap record shop/0", "establish " + b,
+			"revoke " + a, "revoke " + b, "revoke " + c, "update shard record shop/0", "promote " + b,
 		} {
 			if !slices.Contains(did, want) {
 				t.Errorf("%q is missing in %q", want, did)

@@ -46,7 +46,7 @@ const (
 func (j *job) swapStep(verify func(context.Context, *run.Work) error) run.Step {
 	return run.Step{
 		Step: workflow.Step{
-			Name: "swap record", Changes: "the shard's record names the new primary and its term",
+			Name: "update shard record", Changes: "the shard's record names the new primary and its term",
 			Urgent: true, Tries: 3,
 			NoReturn: "the shard record names the new primary, and agents and gateways already act on it",
 		},
@@ -156,7 +156,7 @@ func (j *job) swapped(ctx context.Context, w *run.Work) fact.Truth {
 func (j *job) establishStep() run.Step {
 	return run.Step{
 		Step: workflow.Step{
-			Name: "establish", Changes: "the new primary accepts writes, and the other tablets replicate from it",
+			Name: "promote", Changes: "the new primary accepts writes, and the other tablets replicate from it",
 			Urgent: true,
 		},
 		Do: j.establish,
@@ -350,8 +350,10 @@ func (j *job) setSource(
 
 func (j *job) retypeStep() run.Step {
 	return run.Step{
-		Step: workflow.Step{Name: "retype", Changes: "the tablet types in the topology match the new primary"},
-		Do:   j.retype,
+		Step: workflow.Step{
+			Name: "set tablet types", Changes: "the tablet types in the topology match the new primary",
+		},
+		Do: j.retype,
 	}
 }
 

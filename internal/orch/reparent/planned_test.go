@@ -92,7 +92,9 @@ func TestPlanned(t *testing.T) {
 		w, err := f.perform(reparent.Planned, nil)
 		must(t, err)
 		f.wantPrimary(b, 4) // the same cell
-		want := []string{"catch up " + b, "attach replica " + c, "demote " + a, "demote " + b, "swap record shop/0"}
+		want := []string{
+			"catch up " + b, "attach replica " + c, "demote " + a, "demote " + b, "update shard record shop/0",
+		}
 		if did := steps(w); len(did) < len(want) || !slices.Equal(did[:len(want)], want) {
 			t.Errorf("steps = %q", did)
 		}
@@ -162,7 +164,7 @@ func TestPlannedDryRunTouchesNothing(t *testing.T) {
 		f.wantPrimary(a, 1)
 		did := steps(&workflowv1.Workflow{Operation: &workflowv1.Operation{Steps: list}})
 		for _, want := range []string{
-			"demote " + a, "swap record shop/0", "establish " + b, "establish " + c, "retype " + b,
+			"demote " + a, "update shard record shop/0", "promote " + b, "promote " + c, "set tablet types " + b,
 		} {
 			if !slices.Contains(did, want) {
 				t.Errorf("%q is missing in %q", want, did)

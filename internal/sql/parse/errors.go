@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"math"
+	"strings"
 )
 
 // Limits of one statement.
@@ -49,4 +50,10 @@ func syntaxError(src []byte, pos int) *SyntaxError {
 		near = near[:n]
 	}
 	return &SyntaxError{Pos: pos, Line: 1 + bytes.Count(src[:pos], []byte{'\n'}), Near: string(near)}
+}
+
+// ErrorDetail returns the text of err without the leading "syntax error", for callers that add
+// their own prefix.
+func ErrorDetail(err error) string {
+	return strings.TrimLeft(strings.TrimPrefix(err.Error(), "syntax error"), ": ")
 }

@@ -57,8 +57,8 @@ type Options struct {
 	// Random is the number of trials that combine random crashes with a step failure or a cancel.
 	// The default is 50.
 	Random int
-	// Disturbed is the number of trials with a disturbance at a random point. Zero injects every
-	// disturbance at every step boundary.
+	// Disturbed is the number of trials with a transient fault from Trial.Disturb, such as a
+	// failover, at a random point. Zero injects every disturbance at every step boundary.
 	Disturbed int
 	// Timeout limits one trial. The default is two minutes.
 	Timeout time.Duration

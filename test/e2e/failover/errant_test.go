@@ -33,11 +33,11 @@ func TestRejoinSurvivesServerKill(t *testing.T) {
 			fx := newFixture(t, flavor, options{controls: 2})
 			fx.startWorkload()
 			alias, id := fx.injectErrantRow()
-			fx.waitWorkflow(id, func(r *workflowv1.Workflow) bool { return !stepStartTime(r, "copy").IsZero() })
+			fx.waitWorkflow(id, func(r *workflowv1.Workflow) bool { return !stepStartTime(r, "clone").IsZero() })
 			killed := time.Now()
 			fx.Kill("mysqld-" + alias)
 			r := fx.checkErrantRowRemoved(alias, id)
-			if !stepStartTime(r, "install the copy").After(killed) {
+			if !stepStartTime(r, "install clone").After(killed) {
 				t.Error("the clone finished before the server was killed")
 			}
 			fx.checkHistory()

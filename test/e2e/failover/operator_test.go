@@ -219,7 +219,7 @@ func checkObserveMode(o *operator) {
 		"observe mode (set by ann)")
 	id := regexp.MustCompile(`commerce\.emergency\S+`).FindString(out)
 	o.waitOutput("recovery show "+id, "cause       primary_server_dead", "state       declined",
-		"primary_server_dead of "+o.shard, "server.running", o.shard+", term 1")
+		"(primary_server_dead)", "server.running", o.shard+", term 1")
 	if doc := o.runJSON("recovery", "show", id); doc["recovery"].(map[string]any)["state"] != "STATE_DECLINED" ||
 		doc["workflow"] == nil {
 		o.t.Errorf("%v", doc)

@@ -167,14 +167,14 @@ func cloneAfterPurgedBinlogs(fx *fixture) {
 	if previousID == "" {
 		fx.t.Fatal("the tablet does not report the ID of its last clone")
 	}
-	before := len(fx.workflows("copy"))
+	before := len(fx.workflows("clone"))
 	fx.Pelorus("tablet", "start", diverged)
 	fx.WaitFor("the orchestrator to start a clone", func() error {
-		if list := fx.workflows("copy"); len(list) == before {
+		if list := fx.workflows("clone"); len(list) == before {
 			return fmt.Errorf("no workflow; the tablet: %v", fx.status(diverged).GetReplication())
 		}
 		return nil
 	})
 	fx.killAtClonePhase("mysqld-"+donor, previousID, tabletv1.ClonePhase_CLONE_PHASE_RECEIVING)
-	fx.waitRejoined("copy")
+	fx.waitRejoined("clone")
 }

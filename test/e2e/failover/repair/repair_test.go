@@ -65,7 +65,7 @@ func (s *shard) changeSourceSQL(alias string) string {
 
 func primaryFaults() []fault {
 	return []fault{
-		{name: "the primary is read-only", code: analysis.PrimaryReadOnly, action: analysis.OpenPrimary, tablet: a,
+		{name: "the primary is read-only", code: analysis.PrimaryReadOnly, action: analysis.SetWritable, tablet: a,
 			inject: func(s *shard) { s.sql(a, s.fl.ReadOnly()...) }},
 		{name: "the primary has a source", code: analysis.PrimaryHasSource, action: analysis.DetachPrimary, tablet: a,
 			inject: func(s *shard) { s.sql(a, s.changeSourceSQL(b)) }},
