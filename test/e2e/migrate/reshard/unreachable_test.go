@@ -235,27 +235,25 @@ func TestWritesResumeAfterControlDies(t *testing.T) {
 			t.Run(flavor+" "+source, func(t *testing.T) {
 				w := newWorkflowEnv(t, flavor, source)
 				w.create()
-				blocked := make(chan struct{})
+				ctx, crash := context.WithCancel(t.Context())
+				defer crash()
 				r, err := run.New(run.Config{
 					Topo: w.topo, Owner: "crashing", Kinds: []run.Kind{w.kind()}, Log: slog.New(slog.DiscardHandler),
 					Failpoint: func(p run.Point) error {
 						if p.Step != "stop writes" || p.At != run.AfterDo {
 							return nil
 						}
-						close(blocked)
+						crash() // a runner that stayed alive would resume the workflow
 						return run.ErrCrashed
 					},
 				})
 				must(t, err)
-				ctx, cancel := context.WithCancel(t.Context())
 				done := make(chan struct{})
 				go func() { defer close(done); r.Run(ctx) }()
-				_, err = r.Operate(ctx, workflowID, migrate.Switch, skipVerify(), "", 0)
+				_, err = r.Operate(t.Context(), workflowID, migrate.Switch, skipVerify(), "", 0)
 				must(t, err)
-				<-blocked
-				began := time.Now()
-				cancel()
 				<-done
+				began := time.Now()
 				write := func() error {
 					c, err := w.dial(sourceShard, w.creds.App)
 					if err != nil {
