@@ -14,7 +14,7 @@ import (
 
 func (a *app) tabletClone() *cobra.Command {
 	var from string
-	var force bool
+	var force, wait bool
 	cmd := &cobra.Command{
 		Use: "clone ALIAS", Short: "Replace a tablet's data with a clone of another tablet",
 		Example: "  pelorus tablet clone zone1-103 --from zone1-102",
@@ -22,7 +22,7 @@ func (a *app) tabletClone() *cobra.Command {
 		Long: "Replace a tablet's data with a clone of another tablet in the same shard.\n\nErrant transactions, " +
 			"which exist only on this tablet, are saved to a file first\n(see `pelorus tablet errant`). The old data " +
 			"is kept until the cloned server is\nreplicating, so the disk needs room for both copies.\n\nThe command " +
-			"returns immediately, and the clone runs as a background workflow.",
+			"returns once the copy has started. It continues as a background workflow.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.CloneTabletRequest{
 				Alias: &args[0], Donor: flagIfSet(cmd, "from", from), Force: &force, By: proto.String(currentUser()),
@@ -31,13 +31,16 @@ func (a *app) tabletClone() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printOutcome(res, "clone workflow %s started; follow it with `pelorus workflow show %[1]s --wait`",
-				res.GetWorkflow().GetId())
+			if wait {
+				return a.waitAndPrint(cmd, res.GetWorkflow(), false)
+			}
+			return a.reportStarted(cmd, res, res.GetWorkflow(), "clone")
 		},
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&from, "from", "",
 		"alias of the donor tablet (default: a replica in the same cell; the primary only as a last resort)")
+	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the tablet replicates again")
 	cmd.Flags().BoolVar(&force, "force", false, "clone even if errant transactions cannot be saved (they will be lost)")
 	return cmd
 }

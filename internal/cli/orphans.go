@@ -20,7 +20,8 @@ func (a *app) workflowDoctor() *cobra.Command {
 		Args:    noArgs,
 		Long: "Find orphaned streams, tables and write blocks left by workflows.\n\nThe command checks the " +
 			"topology and the servers of every shard, and shows how to\nremove each orphan. The exit code is 1 if " +
-			"any orphan remains or a shard could not\nbe checked.",
+			"any orphan remains or a shard could not\nbe checked. Tables kept with --keep-data are listed but do not " +
+			"count as orphans.",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := call(cmd.Context(), a, a.control().Reshards.FindOrphans,
 				&controlv1.FindOrphansRequest{Remove: &fix})
@@ -37,7 +38,7 @@ func (a *app) workflowDoctor() *cobra.Command {
 				case l.GetError() != "":
 					action = "not removed: " + l.GetError()
 				}
-				remaining = remaining || !l.GetRemoved()
+				remaining = remaining || !l.GetRemoved() && !l.GetKept()
 				rows = append(rows, []string{l.GetLocation(), l.GetKind(), l.GetDescription(), action})
 			}
 			switch {
@@ -98,7 +99,10 @@ func (a *app) streamList() *cobra.Command {
 
 func streamState(s *controlv1.WorkflowStream) string {
 	if s.GetStopped() {
-		return "stopped"
+		return "paused"
+	}
+	if c := s.GetSource().GetCondition(); c.GetCritical() {
+		return formatStream(s.GetSource()) + "; " + c.GetHint()
 	}
 	return formatStream(s.GetSource())
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
@@ -177,10 +178,10 @@ func (a *app) reportOperation(
 		fmt.Fprintln(a.Out, "\nnothing was changed")
 		return err
 	case opts.wait:
-		return a.waitAndPrint(cmd, w, w.GetOperation().GetCancels())
+		return a.waitAndPrint(cmd, w, isCanceling(w))
 	}
-	return a.printOutcome(res, "workflow %s %s; check progress with `pelorus %s show %[1]s`",
-		w.GetId(), activity, w.GetKind())
+	return a.reportAccepted(cmd, res, w, fmt.Sprintf("workflow %s %s; check progress with `pelorus %s show %[1]s`",
+		w.GetId(), activity, w.GetKind()))
 }
 
 func (a *app) reshardCreate() *cobra.Command {
@@ -323,6 +324,9 @@ func (a *app) awaitCopy(cmd *cobra.Command, id string) error {
 		if workflow.Final(res.GetWorkflow().GetState()) {
 			return false, errors.New("the workflow is " + workflow.StateName(res.GetWorkflow().GetState()))
 		}
+		if res.GetWorkflow().GetCondition().GetCritical() {
+			return false, conditionError(res.GetWorkflow())
+		}
 		for _, s := range res.GetStreams() {
 			if !s.GetStatus().GetCopied() || s.GetStatus().GetError() != "" {
 				return false, nil
@@ -338,8 +342,10 @@ func (a *app) watchStreams(
 ) error {
 	view := liveView{w: a.Err}
 	var result error
-	ctxErr := retry.Poll(cmd.Context(), streamPollInterval, func() (bool, error) {
-		res, err := call(cmd.Context(), a, a.control().Reshards.GetReshard,
+	ctx, cancel := a.waitContext(cmd)
+	defer cancel()
+	ctxErr := retry.Poll(ctx, streamPollInterval, func() (bool, error) {
+		res, err := call(ctx, a, a.control().Reshards.GetReshard,
 			&controlv1.GetReshardRequest{Id: &id})
 		switch {
 		case err == nil:
@@ -348,7 +354,10 @@ func (a *app) watchStreams(
 				result = err
 				return true, nil
 			}
-		case cmd.Context().Err() == nil:
+		case exitCode(err) == exitRefused, exitCode(err) == exitUsage:
+			result = err
+			return true, nil
+		case ctx.Err() == nil:
 			view.show([]string{formatError(err)}, err.Error())
 		}
 		return false, nil
@@ -435,7 +444,7 @@ func (a *app) migrationResume(h migrationHelp) *cobra.Command {
 	var policy onDDL
 	var opts operationFlags
 	cmd := &cobra.Command{
-		Use: "resume KEYSPACE.NAME", Short: "Resume a workflow that is paused or waiting for an operator",
+		Use: "resume KEYSPACE.NAME", Short: "Resume a paused or waiting workflow, or retry its failed streams",
 		Example: h.example("resume"),
 		Args:    exactArgs("KEYSPACE.NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -447,13 +456,13 @@ func (a *app) migrationResume(h migrationHelp) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is resuming")
+			return a.reportResume(cmd, opts, res)
 		},
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().Var(&policy, "on-ddl",
 		"change the action taken when a source table is altered; also applies to the DDL that stopped a stream")
-	opts.register(cmd, "wait until the streams are running or the resumed operation has finished")
+	opts.register(cmd, "wait until the resumed operation has finished")
 	return cmd
 }
 
@@ -488,8 +497,11 @@ func (a *app) verifyMigration(cmd *cobra.Command, id string, opts operationFlags
 		switch state := res.GetWorkflow().GetState(); {
 		case round > 0 && workflow.Final(state):
 			return nil
+		case res.GetWorkflow().GetCondition().GetCritical():
+			return conditionError(res.GetWorkflow())
 		case round == 0 || state == workflowv1.State_STATE_RESTING:
-			if err := a.verifyRound(cmd, id); err != nil && (round == 0 || exitCode(err) != exitRefused) {
+			if err := a.verifyRound(cmd, id); err != nil &&
+				(round == 0 || connect.CodeOf(err) != connect.CodeFailedPrecondition) {
 				return err
 			}
 		}
@@ -659,6 +671,9 @@ func (a *app) migrationCancel(h migrationHelp) *cobra.Command {
 			}
 			if opts.wait && !opts.dryRun {
 				return a.waitAndPrint(cmd, res.GetWorkflow(), true)
+			}
+			if state := res.GetWorkflow().GetState(); workflow.Final(state) {
+				return a.printOutcome(res, "workflow %s is %s", args[0], workflow.StateName(state))
 			}
 			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "is rolling back")
 		},

@@ -87,6 +87,29 @@ func TestWaitExitCodes(t *testing.T) {
 	}
 }
 
+// A refusal has the same exit code with and without --wait.
+func TestRefusalExitCode(t *testing.T) {
+	running := sampleWorkflow(workflowv1.State_STATE_RUNNING, workflowv1.StepState_STEP_STATE_BEGUN)
+	refused := sampleWorkflow(workflowv1.State_STATE_RESTING, workflowv1.StepState_STEP_STATE_PENDING)
+	refused.Operation.Back, refused.Operation.Error = proto.Bool(true), proto.String("PLR1716: refused: not now")
+	for _, verb := range []string{"pause", "resume", "verify"} {
+		for _, wait := range []string{"--wait=true", "--wait=false"} {
+			mux := http.NewServeMux()
+			mux.Handle(controlv1connect.NewReshardServiceHandler(&fakeReshards{record: running}))
+			mux.Handle(controlv1connect.NewWorkflowServiceHandler(&fakeWorkflows{
+				records: []*workflowv1.Workflow{running, refused},
+			}))
+			srv := httptest.NewServer(mux)
+			code, _, errOut := runAgainst(t.Context(), t, strings.TrimPrefix(srv.URL, "http://"), "reshard", verb,
+				"shop.move", wait)
+			srv.Close()
+			if code != exitRefused || !strings.Contains(errOut, "not now") {
+				t.Errorf("%s %s: exit code %d: %s", verb, wait, code, errOut)
+			}
+		}
+	}
+}
+
 // TestVerifyEvery checks that --every compares whenever the workflow is idle, until it finishes or
 // rows differ.
 func TestVerifyEvery(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 )
 
 const (
@@ -42,10 +43,16 @@ func streamLines(streams []*controlv1.ShardStream) []string {
 func formatStream(s *controlv1.ShardStream) string {
 	st := s.GetStatus()
 	switch {
+	case s.GetCondition().GetState() == workflow.Paused:
+		return workflow.Paused
 	case s.GetError() != "":
 		return "unknown: " + s.GetError()
+	case st.GetErrorPermanent():
+		return "failed: " + st.GetError()
 	case st.GetError() != "":
 		return "stalled: " + st.GetError()
+	case s.GetCondition().GetState() == workflow.Stalled:
+		return "stalled: waiting for " + st.GetWaitsFor()
 	case st == nil || st.Copied == nil:
 		return "starting"
 	case st.GetCopied() && st.GetWaitsFor() != "":

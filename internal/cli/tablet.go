@@ -239,6 +239,9 @@ func (a *app) statusCommand() *cobra.Command {
 			if a.JSON {
 				return a.printProto(res)
 			}
+			if f := res.GetTopology(); f != nil {
+				fmt.Fprintf(a.Out, "%s\n\n", describeSuspension(f))
+			}
 			var shards [][]string
 			var tablets []*controlv1.TabletStatus
 			for _, k := range res.GetKeyspaces() {
@@ -258,7 +261,10 @@ func (a *app) statusCommand() *cobra.Command {
 				return err
 			}
 			fmt.Fprintln(a.Out)
-			return a.tabletTable(tablets)
+			if err := a.tabletTable(tablets); err != nil {
+				return err
+			}
+			return a.printWorkflowConditions(res)
 		},
 	}
 	a.jsonFlag(cmd)

@@ -28,7 +28,8 @@ func (a *app) verifyCommand() *cobra.Command {
 		Args:    exactArgs("KEYSPACE[/SHARD]"),
 		Long: "Check that replicas match their primary and that rows are on the correct shard.\n\nThe check runs " +
 			"online and changes no data. The servers checksum each table in chunks,\nand rows are compared only " +
-			"where the checksums differ.\n\nWithout --wait the command returns immediately. The check runs as a " +
+			"where the checksums differ.\n\nWithout --wait the command returns once the check has started. " +
+			"It runs as a " +
 			"background\nworkflow that survives the failure of a control node.\n\nGiven the KEYSPACE.NAME of a " +
 			"workflow that moves rows, the command compares its\nsource and target, like `pelorus reshard verify`. " +
 			"See docs/guides/verify.md for details.",
@@ -49,9 +50,7 @@ func (a *app) verifyCommand() *cobra.Command {
 				return err
 			}
 			if !wait {
-				return a.printOutcome(res,
-					"verification workflow %s started; follow it with `pelorus workflow show %[1]s --wait`",
-					res.GetWorkflow().GetId())
+				return a.reportStarted(cmd, res, res.GetWorkflow(), "verification")
 			}
 			w, err := a.follow(cmd, res.GetWorkflow())
 			if err != nil {
@@ -79,8 +78,7 @@ func (a *app) printVerified(w *workflowv1.Workflow) error {
 		err = a.printEvidence(w.GetEvidence())
 	}
 	if w.GetState() != workflowv1.State_STATE_DONE {
-		return errors.Join(err,
-			fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateName(w.GetState()), workflowReason(w)))
+		return errors.Join(err, outcomeError(w, false))
 	}
 	facts := workflow.Facts(w.GetFacts())
 	if n, _ := facts.Number(verify.FactWrong); n > 0 {
@@ -120,9 +118,7 @@ func (a *app) backfillCommand() *cobra.Command {
 				return err
 			}
 			if !opts.wait && !opts.dryRun {
-				return a.printOutcome(res,
-					"backfill workflow %s started; follow it with `pelorus workflow show %[1]s --wait`",
-					res.GetWorkflow().GetId())
+				return a.reportStarted(cmd, res, res.GetWorkflow(), "backfill")
 			}
 			return a.reportOperation(cmd, opts, res, res.GetWorkflow(), res.GetSteps(),
 				"is populating the lookup table")

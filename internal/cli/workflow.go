@@ -54,7 +54,7 @@ func (a *app) workflowList() *cobra.Command {
 			var rows [][]string
 			for _, w := range res.GetWorkflows() {
 				rows = append(rows, []string{
-					w.GetId(), w.GetKind(), workflow.StateName(w.GetState()), w.GetStage(), w.GetOperation().GetName(),
+					w.GetId(), w.GetKind(), workflowState(w), w.GetStage(), w.GetOperation().GetName(),
 					formatTime(w.GetCreatedAt()), workflowReason(w),
 				})
 			}
@@ -68,9 +68,19 @@ func (a *app) workflowList() *cobra.Command {
 	return cmd
 }
 
+// workflowState returns a workflow's condition or, if it has none, its lifecycle state.
+func workflowState(w *workflowv1.Workflow) string {
+	if c := w.GetCondition(); c != nil && w.GetState() != workflowv1.State_STATE_WAITING {
+		return c.GetState()
+	}
+	return workflow.StateName(w.GetState())
+}
+
 // workflowReason returns the reason why a workflow is waiting, was declined or has failed.
 func workflowReason(w *workflowv1.Workflow) string {
 	switch {
+	case w.GetCondition() != nil:
+		return formatCondition(w.GetCondition())
 	case w.GetWaitingFor() != "":
 		return w.GetWaitingFor()
 	case w.GetState() == workflowv1.State_STATE_DECLINED:
@@ -142,9 +152,9 @@ func (a *app) workflowResume() *cobra.Command {
 				return err
 			}
 			if wait {
-				return a.waitAndPrint(cmd, res.GetWorkflow(), false)
+				return a.waitAndPrint(cmd, res.GetWorkflow(), isCanceling(res.GetWorkflow()))
 			}
-			return a.printOutcome(res, "workflow %s resumed", args[0])
+			return a.reportAccepted(cmd, res, res.GetWorkflow(), "workflow "+args[0]+" resumed")
 		},
 	}
 	a.jsonFlag(cmd)
@@ -203,32 +213,20 @@ func (a *app) followAndPrint(cmd *cobra.Command, w *workflowv1.Workflow) (*workf
 	return w, a.printWorkflow(w)
 }
 
-// outcomeError returns an error if the workflow's operation, or its cancellation if cancel is set,
-// did not succeed.
-func outcomeError(w *workflowv1.Workflow, cancel bool) error {
-	switch s := w.GetState(); {
-	case s == workflowv1.State_STATE_WAITING, s == workflowv1.State_STATE_PAUSED:
-		return &codedError{
-			Code: exitRefused,
-			Err:  fmt.Errorf("workflow %s is %s: %s", w.GetId(), workflow.StateName(s), workflowReason(w)),
-		}
-	case !cancel && w.GetOperation().GetBack(), s == workflowv1.State_STATE_FAILED && !cancel:
-		return fmt.Errorf("workflow %s: %s was rolled back: %s",
-			w.GetId(), w.GetOperation().GetName(), workflowReason(w))
+// waitContext returns the context for a wait, which only an explicit --timeout limits.
+func (a *app) waitContext(cmd *cobra.Command) (context.Context, context.CancelFunc) {
+	if cmd.Flags().Changed("timeout") {
+		return context.WithTimeout(cmd.Context(), a.Timeout)
 	}
-	return nil
+	return context.WithCancel(cmd.Context())
 }
 
 // follow waits until the workflow has no runnable step and prints progress to stderr. It retries
 // while the control node is unreachable. It returns early on an interrupt or after an explicit
 // --timeout; the workflow continues in both cases.
 func (a *app) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Workflow, error) {
-	ctx := cmd.Context()
-	if cmd.Flags().Changed("timeout") {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, a.Timeout)
-		defer cancel()
-	}
+	ctx, cancel := a.waitContext(cmd)
+	defer cancel()
 	lastLine := ""
 	for {
 		if line := progressLine(w); line != lastLine {
@@ -249,6 +247,8 @@ func (a *app) follow(cmd *cobra.Command, w *workflowv1.Workflow) (*workflowv1.Wo
 		case err == nil:
 			w = res.GetWorkflow()
 			continue
+		case exitCode(err) == exitRefused:
+			return w, err
 		}
 		fmt.Fprintln(a.Err, formatError(err))
 		_ = retry.Sleep(ctx, pollRetryDelay) // the loop checks ctx
@@ -280,7 +280,7 @@ func (a *app) printWorkflow(w *workflowv1.Workflow) error {
 	a.printField("workflow", w.GetId())
 	a.printField("kind", w.GetKind())
 	a.printField("title", w.GetTitle())
-	a.printField("state", workflow.StateName(w.GetState()))
+	a.printField("state", workflowState(w))
 	a.printField("stage", w.GetStage())
 	a.printField("operation", op.GetName())
 	a.printField("reason", workflowReason(w))
@@ -313,12 +313,13 @@ func stepRows(steps []*workflowv1.Step) [][]string {
 	var rows [][]string
 	for _, s := range steps {
 		failure := ""
-		if s.GetFailures() > 0 {
+		if s.GetFailures() > 0 || s.GetFailed() {
 			failure = s.GetLastError()
 		}
 		rows = append(rows, []string{
-			s.GetName(), formatEnum(s.GetState().String(), "STEP_STATE_"),
-			strconv.FormatUint(uint64(s.GetAttempts()), 10), formatDuration(s.GetTook()), s.GetChanges(), failure,
+			s.GetName(), stepState(s),
+			strconv.FormatUint(uint64(max(s.GetAttempts(), s.GetForwardAttempts())), 10), formatDuration(s.GetTook()),
+			s.GetChanges(), failure,
 		})
 		for _, p := range s.GetParts() {
 			rows = append(rows, []string{
@@ -327,6 +328,19 @@ func stepRows(steps []*workflowv1.Step) [][]string {
 		}
 	}
 	return rows
+}
+
+// stepState describes a step. The journal resets a step to pending when it has been rolled back.
+func stepState(s *workflowv1.Step) string {
+	pending := s.GetState() == workflowv1.StepState_STEP_STATE_PENDING
+	switch {
+	case pending && s.GetFailed(), s.GetState() == workflowv1.StepState_STEP_STATE_BEGUN && s.GetFailures() >= max(1,
+		s.GetAttempts()):
+		return "failed"
+	case pending && s.GetForwardAttempts() > 0:
+		return "undone"
+	}
+	return formatEnum(s.GetState().String(), "STEP_STATE_")
 }
 
 // printEvidence prints the evidence on which a recovery decision was based.

@@ -32,14 +32,13 @@ func (s clusterService) GetStatus(
 	if err != nil {
 		return nil, err
 	}
+	s.addWorkflowStatus(ctx, req.Msg.GetKeyspace(), resp)
 	return connect.NewResponse(resp), nil
 }
 
 func (s *Server) status(ctx context.Context, only string) (*controlv1.GetStatusResponse, error) {
-	select {
-	case <-s.Fleet.Listed():
-	case <-ctx.Done():
-		return nil, errcode.Wrap(errcode.TopoUnreachable, ctx.Err())
+	if err := s.awaitListed(ctx); err != nil {
+		return nil, err
 	}
 	resp := &controlv1.GetStatusResponse{
 		ControlVersion: proto.String(version.Version), TakenAt: timestamppb.New(time.Now()),
@@ -55,7 +54,8 @@ func (s *Server) status(ctx context.Context, only string) (*controlv1.GetStatusR
 			resp.Keyspaces = append(resp.Keyspaces, s.keyspaceStatus(views[name]))
 		}
 	}
-	if only != "" && len(resp.Keyspaces) == 0 {
+	s.addSuspension(resp)
+	if only != "" && len(resp.Keyspaces) == 0 && resp.Topology == nil {
 		return nil, errcode.New(errcode.RecordMissing, "keyspace", only)
 	}
 	return resp, nil

@@ -12,7 +12,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/version"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -29,7 +31,9 @@ func (s clusterService) RunDoctor(
 		return nil, err
 	}
 	f := new(doctor.Findings)
-	if _, err := s.Topo.Keyspaces(topoCtx); err != nil {
+	if status.Topology != nil {
+		ctx, f.List = lineage.Bypass(topoCtx), append(f.List, status.Topology)
+	} else if _, err := s.Topo.Keyspaces(topoCtx); err != nil {
 		ctx = topoCtx // do not wait for etcd again in later reads
 		f.Add(doctor.Failure, "topology_unreachable", "cluster", errcode.Wrap(errcode.TopoUnreachable, err).Error(),
 			"restore etcd; until then, gateways keep serving from their cached topology")
@@ -37,7 +41,7 @@ func (s clusterService) RunDoctor(
 		return nil, err
 	}
 	resp := &controlv1.RunDoctorResponse{TabletsChecked: proto.Uint32(0), ShardsChecked: proto.Uint32(0)}
-	if len(status.GetKeyspaces()) == 0 {
+	if len(status.GetKeyspaces()) == 0 && status.Topology == nil {
 		f.Add(doctor.Info, "no_keyspace", "cluster", "the cluster has no keyspaces",
 			"create one: pelorus keyspace create NAME --shards ...")
 	}
@@ -56,6 +60,7 @@ func (s clusterService) RunDoctor(
 			}
 		}
 	}
+	f.CheckWorkflows(s.listWorkflows(topoCtx, run.Filter{Keyspace: req.Msg.GetKeyspace()}))
 	resp.Upgrade = s.checkReleases(ctx, f, status)
 	slices.SortStableFunc(f.List, func(a, b *controlv1.Finding) int {
 		return int(b.GetSeverity()) - int(a.GetSeverity())

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
@@ -37,6 +38,15 @@ func (s shardService) InitShard(
 	rec, err := s.shardRecord(ctx, m.GetKeyspace(), m.GetName())
 	if err != nil {
 		return nil, err
+	}
+	if s.topologyPhase() == lineage.Lost {
+		known, err := s.Rebuilder.InitShard(ctx, m.GetKeyspace(), m.GetName(), m.GetPrimary(), m.GetDryRun())
+		if err != nil {
+			return nil, err
+		}
+		if known != nil {
+			rec = known
+		}
 	}
 	if p := rec.GetPrimary(); rec.GetTerm() > 0 && (m.GetPrimary() == "" || m.GetPrimary() == p) {
 		return connect.NewResponse(&controlv1.InitShardResponse{Shard: rec}), nil
@@ -200,7 +210,7 @@ func withSteps(err error, performed []*controlv1.Step) error {
 func apiSteps(in []*workflowv1.Step) []*controlv1.Step {
 	var out []*controlv1.Step
 	for _, step := range in {
-		if step.GetAttempts() == 0 && len(step.GetParts()) == 0 {
+		if step.GetAttempts()+step.GetForwardAttempts() == 0 && len(step.GetParts()) == 0 {
 			continue // never reached
 		}
 		for _, p := range step.GetParts() {

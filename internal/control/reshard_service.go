@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1/changev1connect"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -400,6 +401,7 @@ func (s ReshardService) GetReshard(
 	if err != nil {
 		return nil, err
 	}
+	w.Condition = workflow.StepCondition(w, true, time.Now())
 	out := &controlv1.GetReshardResponse{Workflow: w}
 	m, _, err := s.Migrate.Topo.Movement(ctx, w.GetId())
 	if errors.Is(err, topo.ErrNotFound) || err == nil && workflow.Final(w.GetState()) &&
@@ -409,29 +411,7 @@ func (s ReshardService) GetReshard(
 	if err != nil {
 		return nil, err
 	}
-	out.Movement = m
-	if m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING {
-		for _, e := range m.GetSources() {
-			out.Streams = append(out.Streams, s.sourceStream(ctx, m, e))
-		}
-	}
+	out.Movement, out.Streams = m, sourceStreams(ctx, s.Migrate, m)[0]
+	addStreamConditions(w, out.GetStreams())
 	return connect.NewResponse(out), nil
-}
-
-// sourceStream returns the stream status reported by a source shard's primary, or the reason why it
-// is unavailable.
-func (s ReshardService) sourceStream(
-	ctx context.Context, m *reshardv1.Movement, e *reshardv1.MovementEnd,
-) *controlv1.ShardStream {
-	out := &controlv1.ShardStream{Shard: proto.String(e.GetKeyspace() + "/" + e.GetShard())}
-	p, err := migrate.FindPrimary(ctx, s.Migrate.Topo, e.GetKeyspace(), e.GetShard())
-	if err != nil {
-		out.Error = proto.String(err.Error())
-		return out
-	}
-	out.Tablet = p.Tablet.Alias
-	if out.Status, err = migrate.StreamStatus(ctx, s.Migrate.Agents.Agent(p.Tablet), m); err != nil {
-		out.Error = proto.String(err.Error())
-	}
-	return out
 }

@@ -11,13 +11,15 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/archive"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
+	"github.com/pelorusdb/pelorus/internal/topo/rebuild"
 	"github.com/pelorusdb/pelorus/internal/web"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
@@ -50,6 +52,9 @@ type Parts struct {
 	Workflows *run.Runner
 	// Streams is the MySQL account used by streams.
 	Streams credentials.Login
+	// Guard is the store of Topo. It and Rebuilder are either both set or both nil.
+	Guard     *lineage.Guard
+	Rebuilder *rebuild.Rebuilder
 	// Hooks and Orchestrator may be nil.
 	Hooks        *hooks.Hooks
 	Orchestrator *orch.Orchestrator
@@ -76,7 +81,7 @@ func New(parts Parts) *Server {
 			Buckets: []float64{0.001, 0.01, 0.1, 1, 10, 100},
 		}, []string{"procedure", "code"}),
 	}
-	s.registry.MustRegister(s.calls, newShardCollector(s))
+	s.registry.MustRegister(s.calls, s.suspendedGauge(), newShardCollector(s), newWorkflowCollector(s))
 	if s.Hooks != nil {
 		s.registry.MustRegister(s.Hooks.Collector())
 	}
@@ -90,7 +95,7 @@ func New(parts Parts) *Server {
 func (s *Server) Handler() http.Handler {
 	mux := obs.NewMux(s.registry, s.ready)
 	opts := []connect.HandlerOption{
-		connect.WithInterceptors(s.interceptor()), connect.WithReadMaxBytes(maxRequestBytes),
+		connect.WithInterceptors(s.interceptor(), s.suspensionInterceptor()), connect.WithReadMaxBytes(maxRequestBytes),
 	}
 	mount := func(path string, h http.Handler) { mux.Handle(path, s.requireToken(h)) }
 	mount(controlv1connect.NewClusterServiceHandler(clusterService{s}, opts...))
@@ -101,9 +106,13 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewWorkflowServiceHandler(workflowService{s}, opts...))
 	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestratorService(), opts...))
 	mount(controlv1connect.NewReshardServiceHandler(ReshardService{
-		Migrate: migrate.Deps{Topo: s.Topo, Agents: s.Agents, Login: s.Streams}, Workflows: s.Workflows,
+		Migrate: s.migrateDeps(), Workflows: s.Workflows,
 		Steps: apiSteps, Changes: s.Agents.Changes, Log: s.Log,
 	}, opts...))
+	if s.Rebuilder != nil {
+		mount(controlv1connect.NewTopologyServiceHandler(topologyService{s},
+			connect.WithHandlerOptions(opts...), connect.WithReadMaxBytes(archive.MaxBytes)))
+	}
 	mount("GET /{$}", web.Page(s.pageData))
 	return mux
 }
@@ -122,6 +131,9 @@ func (s *Server) orchestratorService() OrchestratorService {
 
 // ready returns nil if the node has loaded the topology and can currently reach etcd.
 func (s *Server) ready(ctx context.Context) error {
+	if s.topologyPhase() != lineage.Active {
+		return nil // operators must be able to reach the node through a load balancer to import
+	}
 	select {
 	case <-s.Fleet.Listed():
 	default:

@@ -34,7 +34,7 @@ func (s ReshardService) ListStreams(
 		}
 		for i, e := range m.GetSources() {
 			stream := &controlv1.WorkflowStream{
-				Workflow: m.Workflow, Source: s.sourceStream(ctx, m, e),
+				Workflow: m.Workflow, Source: sourceStream(ctx, s.Migrate, m, e),
 				Stopped: proto.Bool(m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING),
 			}
 			if selected {
@@ -93,7 +93,7 @@ func (s ReshardService) FindOrphans(
 	}
 	out := &controlv1.FindOrphansResponse{Unknown: unknown}
 	for _, l := range found {
-		msg := &controlv1.Orphan{Kind: &l.Kind, Location: &l.Where, Description: &l.What, Hint: &l.Hint}
+		msg := &controlv1.Orphan{Kind: &l.Kind, Location: &l.Where, Description: &l.What, Hint: &l.Hint, Kept: &l.Kept}
 		if req.Msg.GetRemove() && l.Remove != nil {
 			err := l.Remove(ctx)
 			if msg.Removed = proto.Bool(err == nil); err != nil {

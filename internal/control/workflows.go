@@ -6,9 +6,11 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 )
 
 // maxLongPoll limits how long GetWorkflow waits for a change, because proxies drop calls that are
@@ -23,14 +25,11 @@ func (s workflowService) ListWorkflows(
 	ctx context.Context, req *connect.Request[controlv1.ListWorkflowsRequest],
 ) (*connect.Response[controlv1.ListWorkflowsResponse], error) {
 	m := req.Msg
-	list, err := s.Workflows.Journal().List(ctx, run.Filter{
+	list, err := s.listWorkflows(ctx, run.Filter{
 		Keyspace: m.GetKeyspace(), Kind: m.GetKind(), Finished: m.GetFinished(),
 	})
 	if err != nil {
 		return nil, err
-	}
-	for _, w := range list {
-		trimForList(w)
 	}
 	return connect.NewResponse(&controlv1.ListWorkflowsResponse{Workflows: list}), nil
 }
@@ -54,7 +53,7 @@ func (s workflowService) GetWorkflow(
 		if err != nil {
 			return nil, err
 		}
-		return connect.NewResponse(&controlv1.GetWorkflowResponse{Workflow: w}), nil
+		return respond(&controlv1.GetWorkflowResponse{Workflow: w}, setConditions(ctx, s.migrateDeps(), w))
 	}
 	waitCtx, cancel := context.WithTimeout(ctx, min(m.GetWait().AsDuration(), maxLongPoll))
 	defer cancel()
@@ -64,6 +63,12 @@ func (s workflowService) GetWorkflow(
 	})
 	if err != nil && (w == nil || ctx.Err() != nil || waitCtx.Err() == nil) {
 		return nil, err
+	}
+	if workflow.Next(w).Type == workflow.Nothing { // the caller's last poll
+		w = proto.CloneOf(w) // the watch owns the record
+		if err := setConditions(ctx, s.migrateDeps(), w); err != nil {
+			return nil, err
+		}
 	}
 	return connect.NewResponse(&controlv1.GetWorkflowResponse{Workflow: w}), nil
 }

@@ -36,6 +36,10 @@ const (
 	factEqual = "equal_in_generation"
 )
 
+// ProblemRowsDiffer and ProblemNotAllCompared are the values of Evidence.Problem for a comparison
+// that did not find all rows equal.
+const ProblemRowsDiffer, ProblemNotAllCompared = "rows_differ", "not_all_compared"
+
 const (
 	// maxListedDifferences limits how many differing rows are listed individually.
 	maxListedDifferences = 50
@@ -56,7 +60,7 @@ func (j *Job) verifyStep(recopy bool) run.Step {
 	}
 	return run.Step{
 		Step: workflow.Step{Name: "verify", Changes: changes, ReadOnly: true, Tries: maxStepAttempts},
-		Do:   func(ctx context.Context, w *run.Work) error { return j.verify(ctx, w, recopy) },
+		Do:   j.whileStreaming(func(ctx context.Context, w *run.Work) error { return j.verify(ctx, w, recopy) }),
 	}
 }
 
@@ -114,8 +118,7 @@ func (j *Job) verify(ctx context.Context, w *run.Work, recopy bool) error {
 		return err
 	}
 	standalone := !recopy // not part of a cutover
-	if materialized := func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" }; slices.ContainsFunc(
-		m.GetTables(), materialized) {
+	if move.Materializes(m) {
 		recopy = true // materialize has no cutover that would recopy them
 	}
 	current, _, err := j.Topo.Workflow(ctx, w.ID())
@@ -316,11 +319,11 @@ func (c *comparison) result(id string) *workflowv1.Evidence {
 	summary := fmt.Sprintf("%s compared, and source and target are the same",
 		english.Plural(int(c.Rows), "row was", "rows were"))
 	if c.Unverified > 0 {
-		e.Problem = proto.String("not_all_compared")
+		e.Problem = proto.String(ProblemNotAllCompared)
 		summary = fmt.Sprintf("%d rows were checked, and no difference was found", c.Rows)
 	}
 	if c.Wrong > 0 {
-		e.Problem = proto.String("rows_differ")
+		e.Problem = proto.String(ProblemRowsDiffer)
 		summary = fmt.Sprintf("%d rows were compared, and %d differ", c.Rows, c.Wrong)
 	}
 	if c.Unverified > 0 {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 	"unicode/utf8"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
@@ -144,6 +145,10 @@ func (j *Job) movementRemoved(ctx context.Context, _ *run.Work) fact.Truth {
 	return fact.Of(m == nil || m.GetState() == reshardv1.MovementState_MOVEMENT_STATE_CLEANUP_PENDING)
 }
 
+// indexBuildTimeout is the progress timeout for building the indexes of one table, which is a
+// single statement.
+const indexBuildTimeout = 6 * time.Hour
+
 // cancelSteps returns the steps that undo createSteps. The movement record goes last, so that
 // everything else can still be found.
 func (j *Job) cancelSteps(keepData bool) []run.Step {
@@ -156,7 +161,7 @@ func (j *Job) cancelSteps(keepData bool) []run.Step {
 			Step: workflow.Step{
 				Name: "build indexes", Changes: "builds the missing indexes of the tables kept on the targets",
 			},
-			Do: j.buildDeferredIndexes,
+			Do: j.buildDeferredIndexes, ProgressTimeout: indexBuildTimeout,
 		})
 	} else {
 		steps = append(steps, run.Step{
@@ -210,6 +215,7 @@ func (j *Job) buildDeferredIndexes(ctx context.Context, w *run.Work) error {
 				plan = append(plan, more...)
 			}
 			for _, alter := range plan {
+				w.Progress()
 				err := ddl.BuildIndexes(ctx, j.ID, conn, []string{alter})
 				_, refused := errors.AsType[*wire.MySQLError](err)
 				if refused && w.Attempt() >= maxStepAttempts {

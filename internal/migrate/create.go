@@ -255,6 +255,7 @@ func (j *Job) createTables(ctx context.Context, w *run.Work) error {
 				return err
 			}
 			for _, name := range toCreate[p.Shard.GetName()] {
+				w.Progress()
 				if _, err := conn.Exec(ctx, definitions[name]); err != nil {
 					return fmt.Errorf("create table %s: %w", name, err)
 				}

@@ -55,13 +55,14 @@ func (j *Job) precheckStep() run.Step {
 			Name: "precheck", Changes: "checks that the copy is complete and waits for low stream lag",
 			ReadOnly: true, Tries: 2,
 		},
-		Do: j.precheck,
+		Do: j.whileStreaming(j.precheck), ProgressTimeout: ProgressTimeout + j.maxLag(),
 	}
 }
 
 // cutoverSteps returns the steps that switch write traffic.
 func (j *Job) cutoverSteps() []run.Step {
 	locks := j.Switcher.Locks()
+	stopTimeout := stopWritesTimeout + time.Duration(len(locks))*PerShardTimeout
 	steps := []run.Step{j.precheckStep()}
 	if !j.Switching.GetUnverified() {
 		steps = append(steps, j.verifyStep(true))
@@ -72,7 +73,7 @@ func (j *Job) cutoverSteps() []run.Step {
 				Name: "reduce lag", Changes: "recopies rows with conflict keys and waits for the streams to catch up",
 				ReadOnly: true, Tries: maxStepAttempts,
 			},
-			Do: j.reduceLag,
+			Do: j.whileStreaming(j.reduceLag), ProgressTimeout: ProgressTimeout + j.maxLag(),
 		},
 		run.Step{
 			Step: workflow.Step{
@@ -81,7 +82,7 @@ func (j *Job) cutoverSteps() []run.Step {
 				Tries:  stopWritesAttempts,
 			},
 			Do: j.stopWrites, Undo: j.undoStopWrites, Locks: locks,
-			Timeout: stopWritesTimeout + time.Duration(len(locks))*PerShardTimeout,
+			Timeout: stopTimeout,
 		},
 		run.Step{
 			Step: workflow.Step{
@@ -97,6 +98,7 @@ func (j *Job) cutoverSteps() []run.Step {
 				NoReturn: "applications already write to the new shards; reverse traffic instead",
 			},
 			Do: j.switchWrites, Done: j.writesSwitched, Write: j.cutoverChange, Locks: locks,
+			Timeout: 2 * (stopTimeout + finalCatchUpTimeout), // it may have to repeat both steps
 		},
 		run.Step{
 			Step: workflow.Step{
@@ -317,7 +319,7 @@ func (j *Job) reverseStreams(ctx context.Context, w *run.Work) error {
 		if err != nil {
 			return err
 		}
-		progress = copier.SuccessorProgress(revision)
+		progress = copier.SuccessorProgress(j.Topo.Epoch() + revision)
 	}
 	if err := j.insertStreams(ctx, w, m, starts, progress); err != nil {
 		return j.abandonReverseReplication(ctx, w, err)

@@ -56,18 +56,25 @@ func (j *Job) resumeSteps(args *reshardv1.ResumeArgs) []run.Step {
 			Name: "start streams", Changes: "resumes copying and replication from the saved position",
 			Tries: maxStepAttempts,
 		},
-		Do: j.startStreams, Undo: j.stopStreams,
+		Undo: j.stopStreams,
 	}
-	if args.GetOnDdl() == reshardv1.OnDdl_ON_DDL_UNSPECIFIED {
-		return []run.Step{start}
+	setsPolicy, detail := args.GetOnDdl() != reshardv1.OnDdl_ON_DDL_UNSPECIFIED, "start the streams"
+	if setsPolicy {
+		detail += " with " + args.GetOnDdl().String()
 	}
 	start.Do = func(ctx context.Context, w *run.Work) error {
-		return w.Act(ctx, j.ID, "start the streams with "+args.GetOnDdl().String(), func(ctx context.Context) error {
+		return w.Act(ctx, j.ID, detail, func(ctx context.Context) error {
 			return j.Topo.UpdateMovement(ctx, j.ID, func(m *reshardv1.Movement) (bool, error) {
-				m.State, m.OnDdl = reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum(), args.OnDdl
+				m.State, m.Resumes = reshardv1.MovementState_MOVEMENT_STATE_RUNNING.Enum(), new(m.GetResumes()+1)
+				if setsPolicy {
+					m.OnDdl = args.OnDdl
+				}
 				return true, nil
 			}, w.Fence()...)
 		})
+	}
+	if !setsPolicy {
+		return []run.Step{start}
 	}
 	check := func(ctx context.Context, w *run.Work) error {
 		m, err := j.movementOrPlan(ctx, w)

@@ -51,8 +51,29 @@ func parseTabletTypes(names []string) ([]topov1.TabletType, error) {
 	return out, nil
 }
 
+// ProgressTimeout is the default for run.Step.ProgressTimeout in workflows that move or compare
+// rows. It is twice the server's default row lock timeout, rounded up.
+const ProgressTimeout = 2 * time.Minute
+
+// WithProgressTimeouts sets ProgressTimeout on the steps that have no progress timeout of their
+// own, and returns steps.
+func WithProgressTimeouts(steps []run.Step) []run.Step {
+	for i := range steps {
+		if steps[i].ProgressTimeout == 0 {
+			steps[i].ProgressTimeout = ProgressTimeout
+		}
+	}
+	return steps
+}
+
 // Operation builds an operation of a workflow.
 func (j *Job) Operation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
+	op, err := j.buildOperation(w, name, args)
+	op.Steps = WithProgressTimeouts(op.Steps)
+	return op, err
+}
+
+func (j *Job) buildOperation(w *workflowv1.Workflow, name string, args *anypb.Any) (run.Operation, error) {
 	refuse := func(reason string) (run.Operation, error) {
 		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(),
 			workflow.StateName(w.GetState()), reason)

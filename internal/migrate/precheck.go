@@ -43,25 +43,14 @@ func (j *Job) precheck(ctx context.Context, w *run.Work) error {
 	if err := w.Set(factGeneration, workflow.Number(int64(m.GetGeneration()))); err != nil {
 		return err
 	}
-	if abandoned, _ := w.Facts().Flag(factReverseAbandoned); abandoned {
-		return run.Permanent(errcode.New(errcode.RefusedByState,
-			"cannot switch traffic: reverse replication was abandoned with --force-unreachable, so the other shards "+
-				"lack recent writes; run `complete` if the targets are serving, or `cancel` otherwise"))
-	}
-	if m.GetState() != reshardv1.MovementState_MOVEMENT_STATE_RUNNING && !w.Dry() {
-		return run.Permanent(errcode.New(errcode.RefusedByState,
-			"the workflow's streams are stopped; run `resume` first"))
-	}
 	if err := j.Switcher.Precheck(ctx, w, m); err != nil {
 		return err
 	}
 	if err := j.checkVindexesUnchanged(ctx, m); err != nil {
 		return err
 	}
-	for _, e := range m.GetSources() {
-		if err := j.checkStreamHealthy(ctx, m, e); err != nil {
-			return err
-		}
+	if err := j.checkStreams(ctx, m); err != nil {
+		return err
 	}
 	if err := j.checkCopyComplete(ctx, w, m); err != nil {
 		return err
@@ -81,28 +70,9 @@ func (j *Job) reduceLag(ctx context.Context, w *run.Work) error {
 	return j.waitCaughtUp(ctx, w, j.maxLag())
 }
 
-// checkStreamHealthy returns an error if the stream from a source is stalled.
-func (j *Job) checkStreamHealthy(ctx context.Context, m *reshardv1.Movement, e *reshardv1.MovementEnd) error {
-	p, err := FindPrimary(ctx, j.Topo, e.GetKeyspace(), e.GetShard())
-	if err != nil {
-		return err
-	}
-	s, err := StreamStatus(ctx, j.Agents.Agent(p.Tablet), m)
-	switch {
-	case err != nil:
-		return fmt.Errorf("read status of the stream from %s: %w", p.Path(), err)
-	case s.GetError() == "":
-		return nil
-	}
-	err = errcode.New(errcode.RefusedByState, fmt.Sprintf("the stream from %s is stalled: %s", p.Path(), s.GetError()))
-	if s.GetErrorPermanent() {
-		return run.Permanent(err)
-	}
-	return err
-}
-
 // StreamStatus returns the status of a movement's stream from the agent of a source primary. The
-// status is empty if the stream has not started.
+// status is empty if the stream has not started, or if the agent has yet to act on the latest
+// resume.
 func StreamStatus(ctx context.Context, agent interface {
 	GetFullStatus(
 		context.Context, *connect.Request[tabletv1.GetFullStatusRequest],
@@ -115,7 +85,8 @@ func StreamStatus(ctx context.Context, agent interface {
 		return nil, err
 	}
 	for _, s := range resp.Msg.GetStatus().GetStreams().GetList() {
-		if s.GetWorkflow() == m.GetWorkflow() && s.GetGeneration() == m.GetGeneration() {
+		if s.GetWorkflow() == m.GetWorkflow() && s.GetGeneration() == m.GetGeneration() &&
+			(s.Resumes == nil || s.GetResumes() >= m.GetResumes()) {
 			return s, nil
 		}
 	}
@@ -159,7 +130,8 @@ func (j *Job) waitCaughtUp(ctx context.Context, w *run.Work, timeout time.Durati
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		if err := s.WaitCaughtUp(ctx); err != nil {
-			return fmt.Errorf("the streams are more than %s behind: %w", timeout, err)
+			return errcode.Wrap(errcode.RefusedByState, err,
+				fmt.Sprintf("the streams did not catch up within %s", timeout))
 		}
 		return nil
 	})

@@ -101,7 +101,8 @@ func (s *Sessions) recopyRow(
 			}
 		}
 		defer func() {
-			ctx := context.WithoutCancel(ctx)
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), CatchUpTimeout)
+			defer cancel()
 			_, rollbackErr := c.Exec(ctx, "ROLLBACK") // read-only transaction
 			_, resetErr := c.Exec(ctx, "SET SESSION wait_timeout = DEFAULT")
 			err = errors.Join(err, rollbackErr, resetErr)

@@ -196,3 +196,8 @@ func (t *Table) PlacementFromProto(spec *reshardv1.Placement) (*Placement, error
 	}
 	return t.Placement(v, spec.GetColumns())
 }
+
+// Materializes reports whether a movement feeds the staging table of a materialized query.
+func Materializes(m *reshardv1.Movement) bool {
+	return slices.ContainsFunc(m.GetTables(), func(t *reshardv1.MovedTable) bool { return t.GetInto() != "" })
+}

@@ -119,3 +119,16 @@ func RetireTableSQL(database, table string) string {
 func ProbeTableSQL(database, table string) string {
 	return "DO (SELECT 1 FROM " + value.Ident(database) + "." + value.Ident(table) + " LIMIT 0)"
 }
+
+// Values of StreamStatus.Remedy, which tells what can resolve a permanent stream error.
+const (
+	// RemedyApplyDDL means that the stream can run a DDL statement on the targets.
+	RemedyApplyDDL = "apply_ddl"
+	// RemedySkipDDL means that the operator must alter the targets, and the stream can then skip
+	// the statement.
+	RemedySkipDDL = "skip_ddl"
+	// RemedyFixServer means that the stream continues once a server stops rejecting its statements.
+	RemedyFixServer = "fix_server"
+	// RemedyNone means that the stream cannot continue.
+	RemedyNone = "none"
+)

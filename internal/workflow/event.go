@@ -228,6 +228,8 @@ func (e Pause) apply(m *machine) error {
 		m.w.Pausing = proto.Bool(true)
 		m.maybePause()
 	case workflowv1.State_STATE_PAUSED:
+	case workflowv1.State_STATE_RESTING:
+		return m.refuseIdle("pause")
 	default:
 		return m.refuse("there is nothing to pause")
 	}
@@ -245,6 +247,8 @@ func (e Resume) apply(m *machine) error {
 	case workflowv1.State_STATE_PAUSED, workflowv1.State_STATE_WAITING:
 		m.op.GiveUpAt = nil // the operator now decides how long to wait
 		m.resume()
+	case workflowv1.State_STATE_RESTING:
+		return m.refuseIdle("resume")
 	default:
 		return m.refuse("there is nothing to resume")
 	}
@@ -317,6 +321,7 @@ func (e Start) apply(m *machine) error {
 		return err
 	}
 	m.w.Operation, m.w.State, m.w.Pausing = op, workflowv1.State_STATE_PENDING.Enum(), nil
+	m.w.Evidence = nil // it describes an earlier operation
 	if op.GetCancels() {
 		m.w.Cancelling = nil
 	} else if m.w.GetCancelling() != nil {

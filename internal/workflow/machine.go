@@ -186,7 +186,7 @@ func (m *machine) succeeded(s *workflowv1.Step) {
 
 // failed handles a step failure by retrying, rolling back or waiting for an operator.
 func (m *machine) failed(s *workflowv1.Step, e Outcome) {
-	s.Failures = proto.Uint32(s.GetFailures() + 1)
+	s.Failures, s.FailedAt = proto.Uint32(s.GetFailures()+1), timestamppb.New(m.now)
 	s.LastError, s.ErrorClass = proto.String(clip(e.Err, maxError)), e.Class.Enum()
 	forward := !m.op.GetBack()
 	if forward && s.NoReturn != nil {
@@ -262,12 +262,15 @@ func (m *machine) resume() {
 
 // startRollback reverses the operation. An empty reason means that an operator requested it.
 func (m *machine) startRollback(reason string, class workflowv1.ErrorClass) {
+	if i, ok := m.current(); ok && reason != "" {
+		m.op.Steps[i].Failed = proto.Bool(true)
+	}
 	m.op.Back = proto.Bool(true)
 	if reason != "" {
 		m.op.Error, m.op.ErrorClass = proto.String(clip(reason, maxError)), class.Enum()
 	}
 	for _, s := range m.op.GetSteps() {
-		s.Attempts, s.Failures, s.RetryAt = nil, nil, nil
+		s.ForwardAttempts, s.Attempts, s.Failures, s.RetryAt = s.Attempts, nil, nil, nil
 	}
 	if m.w.GetState() != workflowv1.State_STATE_PAUSED {
 		m.w.State = workflowv1.State_STATE_UNDOING.Enum()
@@ -375,6 +378,12 @@ func (m *machine) finish() {
 // refuse returns the error for a request that the current state does not allow.
 func (m *machine) refuse(why string) error {
 	return errcode.New(errcode.WorkflowRefused, m.w.GetId(), StateName(m.w.GetState()), why)
+}
+
+// refuseIdle returns the error for a request to pause or resume an idle workflow.
+func (m *machine) refuseIdle(verb string) error {
+	return m.refuse(fmt.Sprintf("there is nothing to %s; for its streams, run `pelorus %s %[1]s %[3]s`",
+		verb, m.w.GetKind(), m.w.GetId()))
 }
 
 func addTook(s *workflowv1.Step, took time.Duration) {

@@ -55,6 +55,9 @@ func (s *Server) optionLines(uid int) []string {
 		fmt.Sprintf("max-connections = %d", orDefault(int64(c.MaxConnections), defaultMaxConnections)),
 		fmt.Sprintf("innodb-buffer-pool-size = %d", orDefault(c.BufferPoolBytes, defaultBufferPool)),
 		"performance-schema = " + onOff(c.PerformanceSchema),
+		// Lets a cutover find the transactions that write to a table without the Performance
+		// Schema.
+		"innodb-status-output-locks = ON",
 		"default-storage-engine = InnoDB",
 		// Enough for commits of ordinary size; newer releases of MySQL would take 64 MB.
 		"innodb-log-buffer-size = 16777216",
@@ -81,12 +84,14 @@ func (s *Server) optionLines(uid int) []string {
 	}
 	redo := orDefault(c.RedoLogBytes, defaultRedoLog)
 	if s.Binary().FlavorName == FlavorMariaDB {
-		// In GTID mode the relay log is discarded at a restart anyway, and relay-log-recovery
-		// ensures that no stale files interfere. Stopping a semi-sync receiver connects to the
+		// With relay-log-recovery the server ignores its old relay log files but keeps them. The
+		// agent scans them after a restart, and small files hold less that was already applied.
+		// Stopping a semi-sync receiver connects to the
 		// source to kill its dump thread, which by default takes over two seconds if the source is
 		// unresponsive. Since 11.4, a server without replicas does not purge binlogs by default,
 		// and most servers in a shard have none.
-		l = append(l, "relay-log-recovery = ON", "gtid-domain-id = 0", "loose-feedback = OFF",
+		l = append(l, "relay-log-recovery = ON", "max-relay-log-size = 64M", "gtid-domain-id = 0",
+			"loose-feedback = OFF",
 			"loose-rpl-semi-sync-slave-kill-conn-timeout = 1", "loose-slave-connections-needed-for-purge = 0")
 	} else {
 		// Disable the change buffer, as MySQL 8.4 and MariaDB do. It adds 10% CPU time to updates

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 
 	"google.golang.org/protobuf/proto"
@@ -17,11 +18,26 @@ import (
 // after firstRateDelay.
 const rateWindow, firstRateDelay = 5 * time.Second, 500 * time.Millisecond
 
+// slowWrite is the duration after which a write in flight is reported.
+const slowWrite = 5 * time.Second
+
 // streamStatus holds the status that a stream reports.
 type streamStatus struct {
 	mu       sync.Mutex
 	progress copier.Progress
-	err      error
+	// reported is true once progress is set. established and resumes are described in
+	// tabletv1.StreamStatus.
+	reported, established bool
+	resumes               uint32
+	// err is the latest error since the stream last advanced, and failingSince the time of the
+	// first. remedy is set if err is permanent. rejections counts consecutive rejections by a
+	// server.
+	err          error
+	failingSince time.Time
+	remedy       string
+	rejections   int
+	// writes holds the start times of the writes in flight, by target.
+	writes map[string]time.Time
 	// sizes holds the estimated row count of each table.
 	sizes      map[string]uint64
 	waitingFor string
@@ -40,21 +56,97 @@ func (t *streamStatus) start(sizes map[string]uint64) {
 	t.sizes, t.windowStart, t.rate, t.pastFirstWindow, t.waitingFor = sizes, time.Time{}, 0, false, ""
 }
 
-// setError records why the stream is stalled and reports whether the error differs from the
-// previous one.
-func (t *streamStatus) setError(err error) bool {
+// setError records why the stream is stalled. It reports whether the error differs from the
+// previous one and whether it is permanent.
+func (t *streamStatus) setError(err error, remedy string) (changed, permanent bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	changed := t.err == nil || t.err.Error() != err.Error()
-	t.err = err
-	return changed
+	if t.err == nil {
+		t.failingSince, t.rejections = time.Now(), 0
+	}
+	if t.rejections++; remedy != move.RemedyFixServer {
+		t.rejections = 0
+	} else if t.rejections < rejectionsUntilPermanent {
+		remedy = ""
+	}
+	changed = t.err == nil || t.err.Error() != err.Error() || t.remedy != remedy
+	t.err, t.remedy, t.established = err, remedy, false
+	return changed, remedy != ""
+}
+
+// setCaughtUp records that the stream has applied its backlog. An idle source causes no other
+// progress that would clear an error.
+func (t *streamStatus) setCaughtUp(p copier.Progress) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.progress, t.err, t.reported, t.established = p, nil, true, true
+}
+
+// acceptResume records the movement's resume count. It returns false if the count is new and the
+// stream is failing, in which case the caller must replace the stream. A healthy stream keeps
+// running, because a restart would abort its index builds.
+func (t *streamStatus) acceptResume(resumes uint32) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if resumes != t.resumes && t.err != nil {
+		return false
+	}
+	t.resumes = resumes
+	return true
+}
+
+// copying reports whether the copy phase is known to be incomplete.
+func (t *streamStatus) copying() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.reported && !t.progress.Done
+}
+
+// beginWrite records that a write to a target is in flight until done is called.
+func (t *streamStatus) beginWrite(target string) (done func()) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.writes == nil {
+		t.writes = map[string]time.Time{}
+	}
+	t.writes[target] = time.Now()
+	return func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		delete(t.writes, target)
+	}
+}
+
+// reportStall adds the current error or the slowest write to out. The caller must hold mu.
+func (t *streamStatus) reportStall(out *tabletv1.StreamStatus) {
+	out.ErrorPermanent = proto.Bool(t.err != nil && t.remedy != "")
+	if out.GetErrorPermanent() {
+		out.Remedy = &t.remedy
+	}
+	if t.err != nil {
+		out.Error, out.StalledFor = proto.String(describe(t.err)), durationpb.New(time.Since(t.failingSince))
+		return
+	}
+	if t.progress.Copied && !t.progress.Done {
+		return // some index builds block writes until they finish
+	}
+	for target, began := range t.writes {
+		if d := time.Since(began); d >= max(slowWrite, out.GetStalledFor().AsDuration()) {
+			out.WaitsFor, out.StalledFor = proto.String("a write to "+target), durationpb.New(d)
+		}
+	}
 }
 
 // setProgress records the progress of the stream and updates the rate.
 func (t *streamStatus) setProgress(p copier.Progress) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.progress, t.err = p, nil
+	// A run that is about to fail at the same statement again first saves its unchanged position.
+	if t.err != nil && (p.Batches != t.progress.Batches || p.Position.String() != t.progress.Position.String()) {
+		t.err = nil
+	}
+	t.established = t.established || t.reported && p.Rows > t.progress.Rows
+	t.progress, t.reported = p, true
 	now := time.Now()
 	elapsed := now.Sub(t.windowStart)
 	switch {
@@ -93,14 +185,12 @@ func (t *streamStatus) report(m *reshardv1.Movement) *tabletv1.StreamStatus {
 	p := t.progress
 	out := &tabletv1.StreamStatus{
 		Workflow: m.Workflow, Generation: m.Generation, Copied: &p.Done, Rows: &p.Rows, Bytes: &p.Bytes,
-		Changes: &p.Changes, ErrorPermanent: proto.Bool(isPermanent(t.err)),
-	}
-	if t.err != nil {
-		out.Error = proto.String(t.err.Error())
+		Changes: &p.Changes, Resumes: &t.resumes, Established: &t.established,
 	}
 	if t.waitingFor != "" {
 		out.WaitsFor = &t.waitingFor
 	}
+	t.reportStall(out)
 	if !p.Done && t.sizes != nil {
 		var total uint64
 		for n := range maps.Values(t.sizes) {

@@ -55,8 +55,8 @@ func (s *stream) runOnce(ctx context.Context) error {
 	cfg := copier.Config{
 		Dial: s.dialSource, Readers: sessionCount(), ServerID: s.serverID, Hub: s.hub, RolledBack: s.rolledBack,
 		TargetDatabase: s.movement.GetTargets()[0].GetDatabase(), CheckAllowed: s.checkRunning,
-		OnProgress: s.status.setProgress,
-		OnDDL:      ddlPolicies[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), OnWait: s.status.setWaitingFor,
+		OnProgress: s.status.setProgress, OnCaughtUp: s.status.setCaughtUp,
+		OnDDL: ddlPolicies[s.movement.GetOnDdl()], Owner: s.movement.GetWorkflow(), OnWait: s.status.setWaitingFor,
 		PostCopy: func(ctx context.Context) error { return s.buildDeferredIndexes(ctx, source) },
 	}
 	throttler := &throttler{stream: s, conn: source}
@@ -83,6 +83,11 @@ func (s *stream) runOnce(ctx context.Context) error {
 			return fmt.Errorf("connect to target %s/%s: %w", to.GetKeyspace(), to.GetShard(), err)
 		}
 		useLoadData = useLoadData && localInfile
+	}
+	s.mixedFlavors = source.IsMariaDB() != cfg.Targets[0].Conn.IsMariaDB()
+	cfg.OnWrite = func(i int) func() {
+		to := s.movement.GetTargets()[targetIndexes[i]]
+		return s.status.beginWrite(to.GetKeyspace() + "/" + to.GetShard())
 	}
 	schemaConn, database := source, s.movement.GetSources()[s.source].GetDatabase()
 	if cfg.OnDDL != copier.StopAtDDL {
@@ -121,9 +126,7 @@ func (s *stream) connectTarget(
 	if err != nil {
 		return false, err
 	}
-	grouped := slices.ContainsFunc(s.movement.GetTables(), func(t *reshardv1.MovedTable) bool {
-		return t.GetInto() != ""
-	})
+	grouped := move.Materializes(s.movement)
 	t := copier.Target{
 		Stream: move.StreamID(s.movement, s.source), SkipConflictKeys: grouped,
 		Dial: func(ctx context.Context) (*client.Conn, error) { return s.dial(ctx, to) },
@@ -270,6 +273,9 @@ func (s *stream) loadTables(
 		return nil, nil
 	}
 	list, err := diff.Tables(ctx, schemaConn, schemaDB, names)
+	if errors.Is(err, diff.ErrNoTable) && schemaConn == conn {
+		return nil, fmt.Errorf("%w: %w", errSourceTable, err)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -318,6 +324,7 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 	if err != nil {
 		return nil, err
 	}
+	s.dialed.LoadOrStore(to.GetShard(), t.GetAlias())
 	// If this host disappears, the target must not hold the session's locks for hours. copier.Run
 	// pings idle sessions before the timeout expires.
 	session := append(applier.SessionSQL(), "SET SESSION wait_timeout = 60")

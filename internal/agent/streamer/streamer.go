@@ -24,7 +24,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/copier"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
-	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -152,7 +151,8 @@ func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*re
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for id, s := range m.streams {
-		if wanted[id] == nil || !sameMovement(wanted[id].movement, s.movement) {
+		if wanted[id] == nil || !sameMovement(wanted[id].movement, s.movement) ||
+			!s.status.acceptResume(wanted[id].movement.GetResumes()) {
 			s.stop()
 			delete(m.streams, id)
 		}
@@ -161,7 +161,7 @@ func (m *Streamer) reconcile(ctx context.Context, wg *sync.WaitGroup, list []*re
 		if m.streams[id] != nil {
 			continue
 		}
-		s.serverID = m.nextReaderID()
+		s.serverID, s.status.resumes = m.nextReaderID(), s.movement.GetResumes()
 		streamCtx, stop := context.WithCancel(ctx)
 		s.stop, m.streams[id] = stop, s
 		wg.Go(func() { s.run(streamCtx) })
@@ -207,22 +207,16 @@ type stream struct {
 	// rolledBack lists the events that the stream skips because their source transaction rolled
 	// them back.
 	rolledBack []tailer.RolledBackRange
+	// mixedFlavors is true if the source and the targets run different flavors.
+	mixedFlavors bool
+	// dialed maps each target shard to the alias of the tablet that the current run connected to.
+	dialed sync.Map
 
 	status streamStatus
 }
 
 // errStopped indicates that the stream is no longer marked as running in the topology.
 var errStopped = errors.New("the stream was stopped")
-
-// permanentErrors lists the errors that a retry cannot fix.
-var permanentErrors = []error{
-	copier.ErrAltered, copier.ErrNoKey, copier.ErrUnroutable, move.ErrRowMismatch, tailer.ErrPrepared,
-	tailer.ErrUnknownSavepoint, dump.ErrPurged, dump.ErrDiverged, event.ErrPartial, event.ErrFormat,
-}
-
-func isPermanent(err error) bool {
-	return slices.ContainsFunc(permanentErrors, func(e error) bool { return errors.Is(err, e) })
-}
 
 // run runs the stream until ctx is done, restarting it with backoff after errors.
 func (s *stream) run(ctx context.Context) {
@@ -231,7 +225,7 @@ func (s *stream) run(ctx context.Context) {
 	backoff, failures := retry.Backoff{Min: minRetryDelay, Max: maxRetryDelay}, 0
 	for {
 		start := time.Now()
-		err := s.runOnce(ctx)
+		err := s.runUntilReparent(ctx)
 		if ctx.Err() != nil {
 			log.Info("stream_ended")
 			return
@@ -246,13 +240,14 @@ func (s *stream) run(ctx context.Context) {
 		if time.Since(start) > maxRetryDelay {
 			backoff.Min, failures = minRetryDelay, 0
 		}
-		if s.status.setError(err) {
-			log.LogAttrs(ctx, slog.LevelWarn, "stream_stalled", slog.Bool("error_permanent", isPermanent(err)),
+		remedy := s.remedy(err)
+		if changed, permanent := s.status.setError(err, remedy); changed {
+			log.LogAttrs(ctx, slog.LevelWarn, "stream_stalled", slog.Bool("error_permanent", permanent),
 				obs.Err(err))
 		}
 		failures++
 		delay := backoff.Delay(failures)
-		if isPermanent(err) {
+		if remedy != "" && remedy != move.RemedyFixServer {
 			delay = permanentErrorDelay
 			backoff.Min = maxRetryDelay // retry slowly until the stream recovers
 		}

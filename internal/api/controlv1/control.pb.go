@@ -195,8 +195,15 @@ type GetStatusResponse struct {
 	ControlVersion *string                `protobuf:"bytes,1,opt,name=control_version,json=controlVersion" json:"control_version,omitempty"`
 	TakenAt        *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=taken_at,json=takenAt" json:"taken_at,omitempty"`
 	Keyspaces      []*KeyspaceStatus      `protobuf:"bytes,3,rep,name=keyspaces" json:"keyspaces,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// topology is present while the topology is suspended because etcd lost data. keyspaces then
+	// holds what this node knew before the loss.
+	Topology *Finding `protobuf:"bytes,10,opt,name=topology" json:"topology,omitempty"`
+	// workflows lists the workflows that have a condition, without their steps and facts.
+	Workflows []*workflowv1.Workflow `protobuf:"bytes,11,rep,name=workflows" json:"workflows,omitempty"`
+	// workflows_unknown explains why the workflows could not be checked.
+	WorkflowsUnknown *string `protobuf:"bytes,12,opt,name=workflows_unknown,json=workflowsUnknown" json:"workflows_unknown,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *GetStatusResponse) Reset() {
@@ -248,6 +255,27 @@ func (x *GetStatusResponse) GetKeyspaces() []*KeyspaceStatus {
 		return x.Keyspaces
 	}
 	return nil
+}
+
+func (x *GetStatusResponse) GetTopology() *Finding {
+	if x != nil {
+		return x.Topology
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetWorkflows() []*workflowv1.Workflow {
+	if x != nil {
+		return x.Workflows
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetWorkflowsUnknown() string {
+	if x != nil && x.WorkflowsUnknown != nil {
+		return *x.WorkflowsUnknown
+	}
+	return ""
 }
 
 // KeyspaceStatus is a keyspace and its shards, ordered by key range. The keyspace record is absent
@@ -327,8 +355,11 @@ type ShardStatus struct {
 	Shard    *topov1.Shard          `protobuf:"bytes,3,opt,name=shard" json:"shard,omitempty"`
 	Tablets  []*TabletStatus        `protobuf:"bytes,4,rep,name=tablets" json:"tablets,omitempty"`
 	Health   *Health                `protobuf:"varint,5,opt,name=health,enum=pelorus.control.v1.Health" json:"health,omitempty"`
-	// reasons explains why health is not OK.
-	Reasons       []string `protobuf:"bytes,6,rep,name=reasons" json:"reasons,omitempty"`
+	// reasons explains why health is not OK. If the shard is down, the cause comes first.
+	Reasons []string `protobuf:"bytes,6,rep,name=reasons" json:"reasons,omitempty"`
+	// advice describes the state of the recovery and the operator's choices. It is set only if the
+	// shard is down.
+	Advice        *string `protobuf:"bytes,7,opt,name=advice" json:"advice,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -403,6 +434,13 @@ func (x *ShardStatus) GetReasons() []string {
 		return x.Reasons
 	}
 	return nil
+}
+
+func (x *ShardStatus) GetAdvice() string {
+	if x != nil && x.Advice != nil {
+		return *x.Advice
+	}
+	return ""
 }
 
 // TabletStatus is a tablet's record and its agent's latest report.
@@ -2288,8 +2326,10 @@ func (x *ListShardsRequest) GetKeyspace() string {
 }
 
 type ListShardsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shards        []*topov1.Shard        `protobuf:"bytes,1,rep,name=shards" json:"shards,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Shards []*topov1.Shard        `protobuf:"bytes,1,rep,name=shards" json:"shards,omitempty"`
+	// statuses holds the health of each shard, without its record and tablets.
+	Statuses      []*ShardStatus `protobuf:"bytes,2,rep,name=statuses" json:"statuses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2327,6 +2367,13 @@ func (*ListShardsResponse) Descriptor() ([]byte, []int) {
 func (x *ListShardsResponse) GetShards() []*topov1.Shard {
 	if x != nil {
 		return x.Shards
+	}
+	return nil
+}
+
+func (x *ListShardsResponse) GetStatuses() []*ShardStatus {
+	if x != nil {
+		return x.Statuses
 	}
 	return nil
 }
@@ -2384,9 +2431,13 @@ func (x *GetShardRequest) GetName() string {
 }
 
 type GetShardResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shard         *topov1.Shard          `protobuf:"bytes,1,opt,name=shard" json:"shard,omitempty"`
-	Tablets       []*topov1.Tablet       `protobuf:"bytes,2,rep,name=tablets" json:"tablets,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Shard   *topov1.Shard          `protobuf:"bytes,1,opt,name=shard" json:"shard,omitempty"`
+	Tablets []*topov1.Tablet       `protobuf:"bytes,2,rep,name=tablets" json:"tablets,omitempty"`
+	// health, reasons and advice have the same meaning as in ShardStatus.
+	Health        *Health  `protobuf:"varint,3,opt,name=health,enum=pelorus.control.v1.Health" json:"health,omitempty"`
+	Reasons       []string `protobuf:"bytes,4,rep,name=reasons" json:"reasons,omitempty"`
+	Advice        *string  `protobuf:"bytes,5,opt,name=advice" json:"advice,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2433,6 +2484,27 @@ func (x *GetShardResponse) GetTablets() []*topov1.Tablet {
 		return x.Tablets
 	}
 	return nil
+}
+
+func (x *GetShardResponse) GetHealth() Health {
+	if x != nil && x.Health != nil {
+		return *x.Health
+	}
+	return Health_HEALTH_UNSPECIFIED
+}
+
+func (x *GetShardResponse) GetReasons() []string {
+	if x != nil {
+		return x.Reasons
+	}
+	return nil
+}
+
+func (x *GetShardResponse) GetAdvice() string {
+	if x != nil && x.Advice != nil {
+		return *x.Advice
+	}
+	return ""
 }
 
 type UpdateShardRequest struct {
@@ -3008,9 +3080,11 @@ type ReparentPlannedRequest struct {
 	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	Name     *string                `protobuf:"bytes,2,opt,name=name" json:"name,omitempty"`
 	// new_primary is the alias of the tablet to promote; absent means the best candidate.
-	NewPrimary    *string              `protobuf:"bytes,3,opt,name=new_primary,json=newPrimary" json:"new_primary,omitempty"`
-	Timeout       *durationpb.Duration `protobuf:"bytes,4,opt,name=timeout" json:"timeout,omitempty"`
-	DryRun        *bool                `protobuf:"varint,5,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	NewPrimary *string              `protobuf:"bytes,3,opt,name=new_primary,json=newPrimary" json:"new_primary,omitempty"`
+	Timeout    *durationpb.Duration `protobuf:"bytes,4,opt,name=timeout" json:"timeout,omitempty"`
+	DryRun     *bool                `protobuf:"varint,5,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	// force allows the promotion of a replica whose data may differ or is far out of date.
+	Force         *bool `protobuf:"varint,6,opt,name=force" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3076,6 +3150,13 @@ func (x *ReparentPlannedRequest) GetTimeout() *durationpb.Duration {
 func (x *ReparentPlannedRequest) GetDryRun() bool {
 	if x != nil && x.DryRun != nil {
 		return *x.DryRun
+	}
+	return false
+}
+
+func (x *ReparentPlannedRequest) GetForce() bool {
+	if x != nil && x.Force != nil {
+		return *x.Force
 	}
 	return false
 }
@@ -3943,6 +4024,112 @@ func (x *SetTabletTypeResponse) GetTablet() *topov1.Tablet {
 	return nil
 }
 
+type UpdateTabletRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Alias *string                `protobuf:"bytes,1,opt,name=alias" json:"alias,omitempty"`
+	// promotion is the new promotion rule; absent means unchanged.
+	Promotion *topov1.Promotion `protobuf:"varint,2,opt,name=promotion,enum=pelorus.topo.v1.Promotion" json:"promotion,omitempty"`
+	// clear_divergence declares that the tablet's data matches the rest of its shard.
+	ClearDivergence *bool `protobuf:"varint,3,opt,name=clear_divergence,json=clearDivergence" json:"clear_divergence,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *UpdateTabletRequest) Reset() {
+	*x = UpdateTabletRequest{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateTabletRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateTabletRequest) ProtoMessage() {}
+
+func (x *UpdateTabletRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateTabletRequest.ProtoReflect.Descriptor instead.
+func (*UpdateTabletRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{67}
+}
+
+func (x *UpdateTabletRequest) GetAlias() string {
+	if x != nil && x.Alias != nil {
+		return *x.Alias
+	}
+	return ""
+}
+
+func (x *UpdateTabletRequest) GetPromotion() topov1.Promotion {
+	if x != nil && x.Promotion != nil {
+		return *x.Promotion
+	}
+	return topov1.Promotion(0)
+}
+
+func (x *UpdateTabletRequest) GetClearDivergence() bool {
+	if x != nil && x.ClearDivergence != nil {
+		return *x.ClearDivergence
+	}
+	return false
+}
+
+type UpdateTabletResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tablet        *topov1.Tablet         `protobuf:"bytes,1,opt,name=tablet" json:"tablet,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateTabletResponse) Reset() {
+	*x = UpdateTabletResponse{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateTabletResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateTabletResponse) ProtoMessage() {}
+
+func (x *UpdateTabletResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateTabletResponse.ProtoReflect.Descriptor instead.
+func (*UpdateTabletResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{68}
+}
+
+func (x *UpdateTabletResponse) GetTablet() *topov1.Tablet {
+	if x != nil {
+		return x.Tablet
+	}
+	return nil
+}
+
 type StartTabletRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Alias *string                `protobuf:"bytes,1,opt,name=alias" json:"alias,omitempty"`
@@ -3955,7 +4142,7 @@ type StartTabletRequest struct {
 
 func (x *StartTabletRequest) Reset() {
 	*x = StartTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3967,7 +4154,7 @@ func (x *StartTabletRequest) String() string {
 func (*StartTabletRequest) ProtoMessage() {}
 
 func (x *StartTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3980,7 +4167,7 @@ func (x *StartTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartTabletRequest.ProtoReflect.Descriptor instead.
 func (*StartTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{67}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *StartTabletRequest) GetAlias() string {
@@ -4005,7 +4192,7 @@ type StartTabletResponse struct {
 
 func (x *StartTabletResponse) Reset() {
 	*x = StartTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4017,7 +4204,7 @@ func (x *StartTabletResponse) String() string {
 func (*StartTabletResponse) ProtoMessage() {}
 
 func (x *StartTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4030,7 +4217,7 @@ func (x *StartTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartTabletResponse.ProtoReflect.Descriptor instead.
 func (*StartTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{68}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{70}
 }
 
 type StopTabletRequest struct {
@@ -4046,7 +4233,7 @@ type StopTabletRequest struct {
 
 func (x *StopTabletRequest) Reset() {
 	*x = StopTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4058,7 +4245,7 @@ func (x *StopTabletRequest) String() string {
 func (*StopTabletRequest) ProtoMessage() {}
 
 func (x *StopTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4071,7 +4258,7 @@ func (x *StopTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopTabletRequest.ProtoReflect.Descriptor instead.
 func (*StopTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{69}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *StopTabletRequest) GetAlias() string {
@@ -4106,7 +4293,7 @@ type StopTabletResponse struct {
 
 func (x *StopTabletResponse) Reset() {
 	*x = StopTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4118,7 +4305,7 @@ func (x *StopTabletResponse) String() string {
 func (*StopTabletResponse) ProtoMessage() {}
 
 func (x *StopTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4131,7 +4318,7 @@ func (x *StopTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopTabletResponse.ProtoReflect.Descriptor instead.
 func (*StopTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{70}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *StopTabletResponse) GetKilled() bool {
@@ -4152,7 +4339,7 @@ type DeleteTabletRequest struct {
 
 func (x *DeleteTabletRequest) Reset() {
 	*x = DeleteTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4164,7 +4351,7 @@ func (x *DeleteTabletRequest) String() string {
 func (*DeleteTabletRequest) ProtoMessage() {}
 
 func (x *DeleteTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4177,7 +4364,7 @@ func (x *DeleteTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTabletRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{71}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DeleteTabletRequest) GetAlias() string {
@@ -4202,7 +4389,7 @@ type DeleteTabletResponse struct {
 
 func (x *DeleteTabletResponse) Reset() {
 	*x = DeleteTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4214,7 +4401,7 @@ func (x *DeleteTabletResponse) String() string {
 func (*DeleteTabletResponse) ProtoMessage() {}
 
 func (x *DeleteTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4227,7 +4414,7 @@ func (x *DeleteTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTabletResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{72}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{74}
 }
 
 type SetUserRequest struct {
@@ -4246,7 +4433,7 @@ type SetUserRequest struct {
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4258,7 +4445,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4271,7 +4458,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{73}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -4311,7 +4498,7 @@ type KeyspaceList struct {
 
 func (x *KeyspaceList) Reset() {
 	*x = KeyspaceList{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4323,7 +4510,7 @@ func (x *KeyspaceList) String() string {
 func (*KeyspaceList) ProtoMessage() {}
 
 func (x *KeyspaceList) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4336,7 +4523,7 @@ func (x *KeyspaceList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceList.ProtoReflect.Descriptor instead.
 func (*KeyspaceList) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{74}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *KeyspaceList) GetNames() []string {
@@ -4355,7 +4542,7 @@ type SetUserResponse struct {
 
 func (x *SetUserResponse) Reset() {
 	*x = SetUserResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4367,7 +4554,7 @@ func (x *SetUserResponse) String() string {
 func (*SetUserResponse) ProtoMessage() {}
 
 func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4380,7 +4567,7 @@ func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserResponse.ProtoReflect.Descriptor instead.
 func (*SetUserResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{75}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SetUserResponse) GetUser() *UserInfo {
@@ -4403,7 +4590,7 @@ type UserInfo struct {
 
 func (x *UserInfo) Reset() {
 	*x = UserInfo{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4415,7 +4602,7 @@ func (x *UserInfo) String() string {
 func (*UserInfo) ProtoMessage() {}
 
 func (x *UserInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4428,7 +4615,7 @@ func (x *UserInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInfo.ProtoReflect.Descriptor instead.
 func (*UserInfo) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{76}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *UserInfo) GetName() string {
@@ -4467,7 +4654,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4479,7 +4666,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4492,7 +4679,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{77}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{79}
 }
 
 type ListUsersResponse struct {
@@ -4504,7 +4691,7 @@ type ListUsersResponse struct {
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4516,7 +4703,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4529,7 +4716,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{78}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ListUsersResponse) GetUsers() []*UserInfo {
@@ -4548,7 +4735,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4560,7 +4747,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4573,7 +4760,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{79}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -4591,7 +4778,7 @@ type DeleteUserResponse struct {
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4603,7 +4790,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4616,7 +4803,7 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{80}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{82}
 }
 
 type ListWorkflowsRequest struct {
@@ -4632,7 +4819,7 @@ type ListWorkflowsRequest struct {
 
 func (x *ListWorkflowsRequest) Reset() {
 	*x = ListWorkflowsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4644,7 +4831,7 @@ func (x *ListWorkflowsRequest) String() string {
 func (*ListWorkflowsRequest) ProtoMessage() {}
 
 func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4657,7 +4844,7 @@ func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{81}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListWorkflowsRequest) GetKeyspace() string {
@@ -4690,7 +4877,7 @@ type ListWorkflowsResponse struct {
 
 func (x *ListWorkflowsResponse) Reset() {
 	*x = ListWorkflowsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4702,7 +4889,7 @@ func (x *ListWorkflowsResponse) String() string {
 func (*ListWorkflowsResponse) ProtoMessage() {}
 
 func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4715,7 +4902,7 @@ func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{82}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ListWorkflowsResponse) GetWorkflows() []*workflowv1.Workflow {
@@ -4738,7 +4925,7 @@ type GetWorkflowRequest struct {
 
 func (x *GetWorkflowRequest) Reset() {
 	*x = GetWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4750,7 +4937,7 @@ func (x *GetWorkflowRequest) String() string {
 func (*GetWorkflowRequest) ProtoMessage() {}
 
 func (x *GetWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4763,7 +4950,7 @@ func (x *GetWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*GetWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{83}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *GetWorkflowRequest) GetId() string {
@@ -4796,7 +4983,7 @@ type GetWorkflowResponse struct {
 
 func (x *GetWorkflowResponse) Reset() {
 	*x = GetWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4808,7 +4995,7 @@ func (x *GetWorkflowResponse) String() string {
 func (*GetWorkflowResponse) ProtoMessage() {}
 
 func (x *GetWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4821,7 +5008,7 @@ func (x *GetWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*GetWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{84}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *GetWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -4840,7 +5027,7 @@ type PauseWorkflowRequest struct {
 
 func (x *PauseWorkflowRequest) Reset() {
 	*x = PauseWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4852,7 +5039,7 @@ func (x *PauseWorkflowRequest) String() string {
 func (*PauseWorkflowRequest) ProtoMessage() {}
 
 func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4865,7 +5052,7 @@ func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{85}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *PauseWorkflowRequest) GetId() string {
@@ -4884,7 +5071,7 @@ type PauseWorkflowResponse struct {
 
 func (x *PauseWorkflowResponse) Reset() {
 	*x = PauseWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4896,7 +5083,7 @@ func (x *PauseWorkflowResponse) String() string {
 func (*PauseWorkflowResponse) ProtoMessage() {}
 
 func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4909,7 +5096,7 @@ func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{86}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *PauseWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -4928,7 +5115,7 @@ type ResumeWorkflowRequest struct {
 
 func (x *ResumeWorkflowRequest) Reset() {
 	*x = ResumeWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4940,7 +5127,7 @@ func (x *ResumeWorkflowRequest) String() string {
 func (*ResumeWorkflowRequest) ProtoMessage() {}
 
 func (x *ResumeWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4953,7 +5140,7 @@ func (x *ResumeWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*ResumeWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{87}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ResumeWorkflowRequest) GetId() string {
@@ -4972,7 +5159,7 @@ type ResumeWorkflowResponse struct {
 
 func (x *ResumeWorkflowResponse) Reset() {
 	*x = ResumeWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4984,7 +5171,7 @@ func (x *ResumeWorkflowResponse) String() string {
 func (*ResumeWorkflowResponse) ProtoMessage() {}
 
 func (x *ResumeWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4997,7 +5184,7 @@ func (x *ResumeWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*ResumeWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{88}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ResumeWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5018,7 +5205,7 @@ type CancelWorkflowRequest struct {
 
 func (x *CancelWorkflowRequest) Reset() {
 	*x = CancelWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5030,7 +5217,7 @@ func (x *CancelWorkflowRequest) String() string {
 func (*CancelWorkflowRequest) ProtoMessage() {}
 
 func (x *CancelWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5043,7 +5230,7 @@ func (x *CancelWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*CancelWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{89}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *CancelWorkflowRequest) GetId() string {
@@ -5069,7 +5256,7 @@ type CancelWorkflowResponse struct {
 
 func (x *CancelWorkflowResponse) Reset() {
 	*x = CancelWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5081,7 +5268,7 @@ func (x *CancelWorkflowResponse) String() string {
 func (*CancelWorkflowResponse) ProtoMessage() {}
 
 func (x *CancelWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5094,7 +5281,7 @@ func (x *CancelWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*CancelWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{90}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *CancelWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5124,7 +5311,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5136,7 +5323,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5149,7 +5336,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{91}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Upgrade) GetNewest() string {
@@ -5204,7 +5391,7 @@ type UpgradeComponent struct {
 
 func (x *UpgradeComponent) Reset() {
 	*x = UpgradeComponent{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5216,7 +5403,7 @@ func (x *UpgradeComponent) String() string {
 func (*UpgradeComponent) ProtoMessage() {}
 
 func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5229,7 +5416,7 @@ func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeComponent.ProtoReflect.Descriptor instead.
 func (*UpgradeComponent) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{92}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *UpgradeComponent) GetKind() string {
@@ -5269,7 +5456,7 @@ type Capabilities struct {
 
 func (x *Capabilities) Reset() {
 	*x = Capabilities{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5281,7 +5468,7 @@ func (x *Capabilities) String() string {
 func (*Capabilities) ProtoMessage() {}
 
 func (x *Capabilities) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5294,7 +5481,7 @@ func (x *Capabilities) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Capabilities.ProtoReflect.Descriptor instead.
 func (*Capabilities) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{93}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Capabilities) GetNames() []string {
@@ -5317,7 +5504,7 @@ type UpgradeStep struct {
 
 func (x *UpgradeStep) Reset() {
 	*x = UpgradeStep{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5329,7 +5516,7 @@ func (x *UpgradeStep) String() string {
 func (*UpgradeStep) ProtoMessage() {}
 
 func (x *UpgradeStep) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5342,7 +5529,7 @@ func (x *UpgradeStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeStep.ProtoReflect.Descriptor instead.
 func (*UpgradeStep) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{94}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *UpgradeStep) GetKind() string {
@@ -5379,7 +5566,7 @@ type IncompleteAnalysis struct {
 
 func (x *IncompleteAnalysis) Reset() {
 	*x = IncompleteAnalysis{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5391,7 +5578,7 @@ func (x *IncompleteAnalysis) String() string {
 func (*IncompleteAnalysis) ProtoMessage() {}
 
 func (x *IncompleteAnalysis) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5404,7 +5591,7 @@ func (x *IncompleteAnalysis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IncompleteAnalysis.ProtoReflect.Descriptor instead.
 func (*IncompleteAnalysis) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{95}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *IncompleteAnalysis) GetCode() string {
@@ -5443,7 +5630,7 @@ type CloneTabletRequest struct {
 
 func (x *CloneTabletRequest) Reset() {
 	*x = CloneTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5455,7 +5642,7 @@ func (x *CloneTabletRequest) String() string {
 func (*CloneTabletRequest) ProtoMessage() {}
 
 func (x *CloneTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5468,7 +5655,7 @@ func (x *CloneTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneTabletRequest.ProtoReflect.Descriptor instead.
 func (*CloneTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{96}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *CloneTabletRequest) GetAlias() string {
@@ -5508,7 +5695,7 @@ type CloneTabletResponse struct {
 
 func (x *CloneTabletResponse) Reset() {
 	*x = CloneTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5520,7 +5707,7 @@ func (x *CloneTabletResponse) String() string {
 func (*CloneTabletResponse) ProtoMessage() {}
 
 func (x *CloneTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5533,7 +5720,7 @@ func (x *CloneTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneTabletResponse.ProtoReflect.Descriptor instead.
 func (*CloneTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{97}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *CloneTabletResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5552,7 +5739,7 @@ type ListErrantRequest struct {
 
 func (x *ListErrantRequest) Reset() {
 	*x = ListErrantRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5564,7 +5751,7 @@ func (x *ListErrantRequest) String() string {
 func (*ListErrantRequest) ProtoMessage() {}
 
 func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5577,7 +5764,7 @@ func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantRequest.ProtoReflect.Descriptor instead.
 func (*ListErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{98}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ListErrantRequest) GetAlias() string {
@@ -5596,7 +5783,7 @@ type ListErrantResponse struct {
 
 func (x *ListErrantResponse) Reset() {
 	*x = ListErrantResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5608,7 +5795,7 @@ func (x *ListErrantResponse) String() string {
 func (*ListErrantResponse) ProtoMessage() {}
 
 func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5621,7 +5808,7 @@ func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantResponse.ProtoReflect.Descriptor instead.
 func (*ListErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{99}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ListErrantResponse) GetFiles() []*tabletv1.ErrantFile {
@@ -5643,7 +5830,7 @@ type ReadErrantRequest struct {
 
 func (x *ReadErrantRequest) Reset() {
 	*x = ReadErrantRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5655,7 +5842,7 @@ func (x *ReadErrantRequest) String() string {
 func (*ReadErrantRequest) ProtoMessage() {}
 
 func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5668,7 +5855,7 @@ func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantRequest.ProtoReflect.Descriptor instead.
 func (*ReadErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{100}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ReadErrantRequest) GetAlias() string {
@@ -5702,7 +5889,7 @@ type ReadErrantResponse struct {
 
 func (x *ReadErrantResponse) Reset() {
 	*x = ReadErrantResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5714,7 +5901,7 @@ func (x *ReadErrantResponse) String() string {
 func (*ReadErrantResponse) ProtoMessage() {}
 
 func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5727,7 +5914,7 @@ func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantResponse.ProtoReflect.Descriptor instead.
 func (*ReadErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{101}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ReadErrantResponse) GetData() []byte {
@@ -5743,24 +5930,29 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\n" +
 	" pelorus/control/v1/control.proto\x12\x12pelorus.control.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\x1apelorus/topo/v1/topo.proto\x1a\"pelorus/workflow/v1/workflow.proto\".\n" +
 	"\x10GetStatusRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xb5\x01\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xd8\x02\n" +
 	"\x11GetStatusResponse\x12'\n" +
 	"\x0fcontrol_version\x18\x01 \x01(\tR\x0econtrolVersion\x125\n" +
 	"\btaken_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\atakenAt\x12@\n" +
-	"\tkeyspaces\x18\x03 \x03(\v2\".pelorus.control.v1.KeyspaceStatusR\tkeyspaces\"\xb5\x01\n" +
+	"\tkeyspaces\x18\x03 \x03(\v2\".pelorus.control.v1.KeyspaceStatusR\tkeyspaces\x127\n" +
+	"\btopology\x18\n" +
+	" \x01(\v2\x1b.pelorus.control.v1.FindingR\btopology\x12;\n" +
+	"\tworkflows\x18\v \x03(\v2\x1d.pelorus.workflow.v1.WorkflowR\tworkflows\x12+\n" +
+	"\x11workflows_unknown\x18\f \x01(\tR\x10workflowsUnknown\"\xb5\x01\n" +
 	"\x0eKeyspaceStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
 	"\bkeyspace\x18\x02 \x01(\v2\x19.pelorus.topo.v1.KeyspaceR\bkeyspace\x127\n" +
 	"\x06shards\x18\x03 \x03(\v2\x1f.pelorus.control.v1.ShardStatusR\x06shards\x12\x1f\n" +
 	"\vhas_vschema\x18\x04 \x01(\bR\n" +
-	"hasVschema\"\xf5\x01\n" +
+	"hasVschema\"\x8d\x02\n" +
 	"\vShardStatus\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12,\n" +
 	"\x05shard\x18\x03 \x01(\v2\x16.pelorus.topo.v1.ShardR\x05shard\x12:\n" +
 	"\atablets\x18\x04 \x03(\v2 .pelorus.control.v1.TabletStatusR\atablets\x122\n" +
 	"\x06health\x18\x05 \x01(\x0e2\x1a.pelorus.control.v1.HealthR\x06health\x12\x18\n" +
-	"\areasons\x18\x06 \x03(\tR\areasons\"\xb9\x02\n" +
+	"\areasons\x18\x06 \x03(\tR\areasons\x12\x16\n" +
+	"\x06advice\x18\a \x01(\tR\x06advice\"\xb9\x02\n" +
 	"\fTabletStatus\x12/\n" +
 	"\x06tablet\x18\x01 \x01(\v2\x17.pelorus.topo.v1.TabletR\x06tablet\x125\n" +
 	"\x06status\x18\x02 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\x12;\n" +
@@ -5886,15 +6078,19 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x13CreateShardResponse\x12,\n" +
 	"\x05shard\x18\x01 \x01(\v2\x16.pelorus.topo.v1.ShardR\x05shard\"/\n" +
 	"\x11ListShardsRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"D\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\x81\x01\n" +
 	"\x12ListShardsResponse\x12.\n" +
-	"\x06shards\x18\x01 \x03(\v2\x16.pelorus.topo.v1.ShardR\x06shards\"A\n" +
+	"\x06shards\x18\x01 \x03(\v2\x16.pelorus.topo.v1.ShardR\x06shards\x12;\n" +
+	"\bstatuses\x18\x02 \x03(\v2\x1f.pelorus.control.v1.ShardStatusR\bstatuses\"A\n" +
 	"\x0fGetShardRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"s\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xd9\x01\n" +
 	"\x10GetShardResponse\x12,\n" +
 	"\x05shard\x18\x01 \x01(\v2\x16.pelorus.topo.v1.ShardR\x05shard\x121\n" +
-	"\atablets\x18\x02 \x03(\v2\x17.pelorus.topo.v1.TabletR\atablets\"t\n" +
+	"\atablets\x18\x02 \x03(\v2\x17.pelorus.topo.v1.TabletR\atablets\x122\n" +
+	"\x06health\x18\x03 \x01(\x0e2\x1a.pelorus.control.v1.HealthR\x06health\x12\x18\n" +
+	"\areasons\x18\x04 \x03(\tR\areasons\x12\x16\n" +
+	"\x06advice\x18\x05 \x01(\tR\x06advice\"t\n" +
 	"\x12UpdateShardRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -5933,14 +6129,15 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x02by\x18\x04 \x01(\tR\x02by\x12/\n" +
 	"\x05every\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x05every\"K\n" +
 	"\x0eVerifyResponse\x129\n" +
-	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"\xb7\x01\n" +
+	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\"\xcd\x01\n" +
 	"\x16ReparentPlannedRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1f\n" +
 	"\vnew_primary\x18\x03 \x01(\tR\n" +
 	"newPrimary\x123\n" +
 	"\atimeout\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\atimeout\x12\x17\n" +
-	"\adry_run\x18\x05 \x01(\bR\x06dryRun\"w\n" +
+	"\adry_run\x18\x05 \x01(\bR\x06dryRun\x12\x14\n" +
+	"\x05force\x18\x06 \x01(\bR\x05force\"w\n" +
 	"\x17ReparentPlannedResponse\x12,\n" +
 	"\x05shard\x18\x01 \x01(\v2\x16.pelorus.topo.v1.ShardR\x05shard\x12.\n" +
 	"\x05steps\x18\x02 \x03(\v2\x18.pelorus.control.v1.StepR\x05steps\"\xcf\x01\n" +
@@ -5989,6 +6186,12 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12/\n" +
 	"\x04type\x18\x02 \x01(\x0e2\x1b.pelorus.topo.v1.TabletTypeR\x04type\"H\n" +
 	"\x15SetTabletTypeResponse\x12/\n" +
+	"\x06tablet\x18\x01 \x01(\v2\x17.pelorus.topo.v1.TabletR\x06tablet\"\x90\x01\n" +
+	"\x13UpdateTabletRequest\x12\x14\n" +
+	"\x05alias\x18\x01 \x01(\tR\x05alias\x128\n" +
+	"\tpromotion\x18\x02 \x01(\x0e2\x1a.pelorus.topo.v1.PromotionR\tpromotion\x12)\n" +
+	"\x10clear_divergence\x18\x03 \x01(\bR\x0fclearDivergence\"G\n" +
+	"\x14UpdateTabletResponse\x12/\n" +
 	"\x06tablet\x18\x01 \x01(\v2\x17.pelorus.topo.v1.TabletR\x06tablet\"T\n" +
 	"\x12StartTabletRequest\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12(\n" +
@@ -6131,12 +6334,13 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x11ReparentEmergency\x12,.pelorus.control.v1.ReparentEmergencyRequest\x1a-.pelorus.control.v1.ReparentEmergencyResponse\x12m\n" +
 	"\x10ListTransactions\x12+.pelorus.control.v1.ListTransactionsRequest\x1a,.pelorus.control.v1.ListTransactionsResponse\x12m\n" +
 	"\x10RetryTransaction\x12+.pelorus.control.v1.RetryTransactionRequest\x1a,.pelorus.control.v1.RetryTransactionResponse\x12s\n" +
-	"\x12DiscardTransaction\x12-.pelorus.control.v1.DiscardTransactionRequest\x1a..pelorus.control.v1.DiscardTransactionResponse2\xd4\a\n" +
+	"\x12DiscardTransaction\x12-.pelorus.control.v1.DiscardTransactionRequest\x1a..pelorus.control.v1.DiscardTransactionResponse2\xb7\b\n" +
 	"\fFleetService\x12^\n" +
 	"\vListTablets\x12&.pelorus.control.v1.ListTabletsRequest\x1a'.pelorus.control.v1.ListTabletsResponse\x12X\n" +
 	"\tGetTablet\x12$.pelorus.control.v1.GetTabletRequest\x1a%.pelorus.control.v1.GetTabletResponse\x12j\n" +
 	"\x0fGetTabletStatus\x12*.pelorus.control.v1.GetTabletStatusRequest\x1a+.pelorus.control.v1.GetTabletStatusResponse\x12d\n" +
-	"\rSetTabletType\x12(.pelorus.control.v1.SetTabletTypeRequest\x1a).pelorus.control.v1.SetTabletTypeResponse\x12^\n" +
+	"\rSetTabletType\x12(.pelorus.control.v1.SetTabletTypeRequest\x1a).pelorus.control.v1.SetTabletTypeResponse\x12a\n" +
+	"\fUpdateTablet\x12'.pelorus.control.v1.UpdateTabletRequest\x1a(.pelorus.control.v1.UpdateTabletResponse\x12^\n" +
 	"\vStartTablet\x12&.pelorus.control.v1.StartTabletRequest\x1a'.pelorus.control.v1.StartTabletResponse\x12[\n" +
 	"\n" +
 	"StopTablet\x12%.pelorus.control.v1.StopTabletRequest\x1a&.pelorus.control.v1.StopTabletResponse\x12a\n" +
@@ -6171,7 +6375,7 @@ func file_pelorus_control_v1_control_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_control_v1_control_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_control_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 102)
+var file_pelorus_control_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
 var file_pelorus_control_v1_control_proto_goTypes = []any{
 	(Health)(0),                        // 0: pelorus.control.v1.Health
 	(Severity)(0),                      // 1: pelorus.control.v1.Severity
@@ -6242,215 +6446,226 @@ var file_pelorus_control_v1_control_proto_goTypes = []any{
 	(*GetTabletStatusResponse)(nil),    // 66: pelorus.control.v1.GetTabletStatusResponse
 	(*SetTabletTypeRequest)(nil),       // 67: pelorus.control.v1.SetTabletTypeRequest
 	(*SetTabletTypeResponse)(nil),      // 68: pelorus.control.v1.SetTabletTypeResponse
-	(*StartTabletRequest)(nil),         // 69: pelorus.control.v1.StartTabletRequest
-	(*StartTabletResponse)(nil),        // 70: pelorus.control.v1.StartTabletResponse
-	(*StopTabletRequest)(nil),          // 71: pelorus.control.v1.StopTabletRequest
-	(*StopTabletResponse)(nil),         // 72: pelorus.control.v1.StopTabletResponse
-	(*DeleteTabletRequest)(nil),        // 73: pelorus.control.v1.DeleteTabletRequest
-	(*DeleteTabletResponse)(nil),       // 74: pelorus.control.v1.DeleteTabletResponse
-	(*SetUserRequest)(nil),             // 75: pelorus.control.v1.SetUserRequest
-	(*KeyspaceList)(nil),               // 76: pelorus.control.v1.KeyspaceList
-	(*SetUserResponse)(nil),            // 77: pelorus.control.v1.SetUserResponse
-	(*UserInfo)(nil),                   // 78: pelorus.control.v1.UserInfo
-	(*ListUsersRequest)(nil),           // 79: pelorus.control.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),          // 80: pelorus.control.v1.ListUsersResponse
-	(*DeleteUserRequest)(nil),          // 81: pelorus.control.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),         // 82: pelorus.control.v1.DeleteUserResponse
-	(*ListWorkflowsRequest)(nil),       // 83: pelorus.control.v1.ListWorkflowsRequest
-	(*ListWorkflowsResponse)(nil),      // 84: pelorus.control.v1.ListWorkflowsResponse
-	(*GetWorkflowRequest)(nil),         // 85: pelorus.control.v1.GetWorkflowRequest
-	(*GetWorkflowResponse)(nil),        // 86: pelorus.control.v1.GetWorkflowResponse
-	(*PauseWorkflowRequest)(nil),       // 87: pelorus.control.v1.PauseWorkflowRequest
-	(*PauseWorkflowResponse)(nil),      // 88: pelorus.control.v1.PauseWorkflowResponse
-	(*ResumeWorkflowRequest)(nil),      // 89: pelorus.control.v1.ResumeWorkflowRequest
-	(*ResumeWorkflowResponse)(nil),     // 90: pelorus.control.v1.ResumeWorkflowResponse
-	(*CancelWorkflowRequest)(nil),      // 91: pelorus.control.v1.CancelWorkflowRequest
-	(*CancelWorkflowResponse)(nil),     // 92: pelorus.control.v1.CancelWorkflowResponse
-	(*Upgrade)(nil),                    // 93: pelorus.control.v1.Upgrade
-	(*UpgradeComponent)(nil),           // 94: pelorus.control.v1.UpgradeComponent
-	(*Capabilities)(nil),               // 95: pelorus.control.v1.Capabilities
-	(*UpgradeStep)(nil),                // 96: pelorus.control.v1.UpgradeStep
-	(*IncompleteAnalysis)(nil),         // 97: pelorus.control.v1.IncompleteAnalysis
-	(*CloneTabletRequest)(nil),         // 98: pelorus.control.v1.CloneTabletRequest
-	(*CloneTabletResponse)(nil),        // 99: pelorus.control.v1.CloneTabletResponse
-	(*ListErrantRequest)(nil),          // 100: pelorus.control.v1.ListErrantRequest
-	(*ListErrantResponse)(nil),         // 101: pelorus.control.v1.ListErrantResponse
-	(*ReadErrantRequest)(nil),          // 102: pelorus.control.v1.ReadErrantRequest
-	(*ReadErrantResponse)(nil),         // 103: pelorus.control.v1.ReadErrantResponse
-	(*timestamppb.Timestamp)(nil),      // 104: google.protobuf.Timestamp
-	(*topov1.Keyspace)(nil),            // 105: pelorus.topo.v1.Keyspace
-	(*topov1.Shard)(nil),               // 106: pelorus.topo.v1.Shard
-	(*topov1.Tablet)(nil),              // 107: pelorus.topo.v1.Tablet
-	(*tabletv1.FullStatus)(nil),        // 108: pelorus.tablet.v1.FullStatus
-	(topov1.Durability)(0),             // 109: pelorus.topo.v1.Durability
-	(*tabletv1.TableSchema)(nil),       // 110: pelorus.tablet.v1.TableSchema
-	(*durationpb.Duration)(nil),        // 111: google.protobuf.Duration
-	(*workflowv1.Workflow)(nil),        // 112: pelorus.workflow.v1.Workflow
-	(*tabletv1.Transaction)(nil),       // 113: pelorus.tablet.v1.Transaction
-	(topov1.TabletType)(0),             // 114: pelorus.topo.v1.TabletType
-	(*tabletv1.ErrantFile)(nil),        // 115: pelorus.tablet.v1.ErrantFile
+	(*UpdateTabletRequest)(nil),        // 69: pelorus.control.v1.UpdateTabletRequest
+	(*UpdateTabletResponse)(nil),       // 70: pelorus.control.v1.UpdateTabletResponse
+	(*StartTabletRequest)(nil),         // 71: pelorus.control.v1.StartTabletRequest
+	(*StartTabletResponse)(nil),        // 72: pelorus.control.v1.StartTabletResponse
+	(*StopTabletRequest)(nil),          // 73: pelorus.control.v1.StopTabletRequest
+	(*StopTabletResponse)(nil),         // 74: pelorus.control.v1.StopTabletResponse
+	(*DeleteTabletRequest)(nil),        // 75: pelorus.control.v1.DeleteTabletRequest
+	(*DeleteTabletResponse)(nil),       // 76: pelorus.control.v1.DeleteTabletResponse
+	(*SetUserRequest)(nil),             // 77: pelorus.control.v1.SetUserRequest
+	(*KeyspaceList)(nil),               // 78: pelorus.control.v1.KeyspaceList
+	(*SetUserResponse)(nil),            // 79: pelorus.control.v1.SetUserResponse
+	(*UserInfo)(nil),                   // 80: pelorus.control.v1.UserInfo
+	(*ListUsersRequest)(nil),           // 81: pelorus.control.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),          // 82: pelorus.control.v1.ListUsersResponse
+	(*DeleteUserRequest)(nil),          // 83: pelorus.control.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),         // 84: pelorus.control.v1.DeleteUserResponse
+	(*ListWorkflowsRequest)(nil),       // 85: pelorus.control.v1.ListWorkflowsRequest
+	(*ListWorkflowsResponse)(nil),      // 86: pelorus.control.v1.ListWorkflowsResponse
+	(*GetWorkflowRequest)(nil),         // 87: pelorus.control.v1.GetWorkflowRequest
+	(*GetWorkflowResponse)(nil),        // 88: pelorus.control.v1.GetWorkflowResponse
+	(*PauseWorkflowRequest)(nil),       // 89: pelorus.control.v1.PauseWorkflowRequest
+	(*PauseWorkflowResponse)(nil),      // 90: pelorus.control.v1.PauseWorkflowResponse
+	(*ResumeWorkflowRequest)(nil),      // 91: pelorus.control.v1.ResumeWorkflowRequest
+	(*ResumeWorkflowResponse)(nil),     // 92: pelorus.control.v1.ResumeWorkflowResponse
+	(*CancelWorkflowRequest)(nil),      // 93: pelorus.control.v1.CancelWorkflowRequest
+	(*CancelWorkflowResponse)(nil),     // 94: pelorus.control.v1.CancelWorkflowResponse
+	(*Upgrade)(nil),                    // 95: pelorus.control.v1.Upgrade
+	(*UpgradeComponent)(nil),           // 96: pelorus.control.v1.UpgradeComponent
+	(*Capabilities)(nil),               // 97: pelorus.control.v1.Capabilities
+	(*UpgradeStep)(nil),                // 98: pelorus.control.v1.UpgradeStep
+	(*IncompleteAnalysis)(nil),         // 99: pelorus.control.v1.IncompleteAnalysis
+	(*CloneTabletRequest)(nil),         // 100: pelorus.control.v1.CloneTabletRequest
+	(*CloneTabletResponse)(nil),        // 101: pelorus.control.v1.CloneTabletResponse
+	(*ListErrantRequest)(nil),          // 102: pelorus.control.v1.ListErrantRequest
+	(*ListErrantResponse)(nil),         // 103: pelorus.control.v1.ListErrantResponse
+	(*ReadErrantRequest)(nil),          // 104: pelorus.control.v1.ReadErrantRequest
+	(*ReadErrantResponse)(nil),         // 105: pelorus.control.v1.ReadErrantResponse
+	(*timestamppb.Timestamp)(nil),      // 106: google.protobuf.Timestamp
+	(*workflowv1.Workflow)(nil),        // 107: pelorus.workflow.v1.Workflow
+	(*topov1.Keyspace)(nil),            // 108: pelorus.topo.v1.Keyspace
+	(*topov1.Shard)(nil),               // 109: pelorus.topo.v1.Shard
+	(*topov1.Tablet)(nil),              // 110: pelorus.topo.v1.Tablet
+	(*tabletv1.FullStatus)(nil),        // 111: pelorus.tablet.v1.FullStatus
+	(topov1.Durability)(0),             // 112: pelorus.topo.v1.Durability
+	(*tabletv1.TableSchema)(nil),       // 113: pelorus.tablet.v1.TableSchema
+	(*durationpb.Duration)(nil),        // 114: google.protobuf.Duration
+	(*tabletv1.Transaction)(nil),       // 115: pelorus.tablet.v1.Transaction
+	(topov1.TabletType)(0),             // 116: pelorus.topo.v1.TabletType
+	(topov1.Promotion)(0),              // 117: pelorus.topo.v1.Promotion
+	(*tabletv1.ErrantFile)(nil),        // 118: pelorus.tablet.v1.ErrantFile
 }
 var file_pelorus_control_v1_control_proto_depIdxs = []int32{
-	104, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
+	106, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
 	4,   // 1: pelorus.control.v1.GetStatusResponse.keyspaces:type_name -> pelorus.control.v1.KeyspaceStatus
-	105, // 2: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	5,   // 3: pelorus.control.v1.KeyspaceStatus.shards:type_name -> pelorus.control.v1.ShardStatus
-	106, // 4: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
-	6,   // 5: pelorus.control.v1.ShardStatus.tablets:type_name -> pelorus.control.v1.TabletStatus
-	0,   // 6: pelorus.control.v1.ShardStatus.health:type_name -> pelorus.control.v1.Health
-	107, // 7: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
-	108, // 8: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
-	104, // 9: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
-	0,   // 10: pelorus.control.v1.TabletStatus.health:type_name -> pelorus.control.v1.Health
-	9,   // 11: pelorus.control.v1.RunDoctorResponse.findings:type_name -> pelorus.control.v1.Finding
-	93,  // 12: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
-	1,   // 13: pelorus.control.v1.Finding.severity:type_name -> pelorus.control.v1.Severity
-	12,  // 14: pelorus.control.v1.GetVersionResponse.components:type_name -> pelorus.control.v1.ComponentVersion
-	109, // 15: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	105, // 16: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	106, // 17: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	105, // 18: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
-	105, // 19: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	106, // 20: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	109, // 21: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	105, // 22: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	104, // 23: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
-	110, // 24: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	35,  // 25: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
-	111, // 26: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
-	106, // 27: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	106, // 28: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
-	106, // 29: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	107, // 30: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
-	106, // 31: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	104, // 32: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
-	111, // 33: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
-	111, // 34: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
-	106, // 35: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	46,  // 36: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
-	111, // 37: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
-	112, // 38: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	111, // 39: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
-	106, // 40: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
-	46,  // 41: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
-	111, // 42: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
-	106, // 43: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
-	46,  // 44: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
-	113, // 45: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	6,   // 46: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
-	6,   // 47: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
-	108, // 48: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
-	114, // 49: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
-	107, // 50: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	76,  // 51: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
-	78,  // 52: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
-	78,  // 53: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
-	112, // 54: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
-	104, // 55: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
-	111, // 56: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
-	112, // 57: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	112, // 58: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	112, // 59: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	112, // 60: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	94,  // 61: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
-	96,  // 62: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
-	97,  // 63: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
-	95,  // 64: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
-	112, // 65: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	115, // 66: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	2,   // 67: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
-	7,   // 68: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
-	10,  // 69: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
-	13,  // 70: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
-	15,  // 71: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
-	17,  // 72: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
-	19,  // 73: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
-	21,  // 74: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
-	23,  // 75: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
-	25,  // 76: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
-	27,  // 77: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
-	29,  // 78: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
-	31,  // 79: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
-	33,  // 80: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
-	49,  // 81: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
-	36,  // 82: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
-	38,  // 83: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
-	40,  // 84: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
-	42,  // 85: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
-	44,  // 86: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
-	47,  // 87: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
-	51,  // 88: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
-	53,  // 89: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
-	55,  // 90: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
-	57,  // 91: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
-	59,  // 92: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
-	61,  // 93: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
-	63,  // 94: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
-	65,  // 95: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
-	67,  // 96: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
-	69,  // 97: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
-	71,  // 98: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
-	73,  // 99: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
-	98,  // 100: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
-	100, // 101: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
-	102, // 102: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
-	75,  // 103: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
-	79,  // 104: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
-	81,  // 105: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
-	83,  // 106: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
-	85,  // 107: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
-	87,  // 108: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
-	89,  // 109: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
-	91,  // 110: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
-	3,   // 111: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
-	8,   // 112: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
-	11,  // 113: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
-	14,  // 114: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
-	16,  // 115: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
-	18,  // 116: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
-	20,  // 117: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
-	22,  // 118: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
-	24,  // 119: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
-	26,  // 120: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
-	28,  // 121: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
-	30,  // 122: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
-	32,  // 123: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
-	34,  // 124: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
-	50,  // 125: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
-	37,  // 126: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
-	39,  // 127: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
-	41,  // 128: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
-	43,  // 129: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
-	45,  // 130: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
-	48,  // 131: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
-	52,  // 132: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
-	54,  // 133: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
-	56,  // 134: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
-	58,  // 135: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
-	60,  // 136: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
-	62,  // 137: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
-	64,  // 138: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
-	66,  // 139: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
-	68,  // 140: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
-	70,  // 141: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
-	72,  // 142: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
-	74,  // 143: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
-	99,  // 144: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
-	101, // 145: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
-	103, // 146: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
-	77,  // 147: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
-	80,  // 148: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
-	82,  // 149: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
-	84,  // 150: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
-	86,  // 151: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
-	88,  // 152: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
-	90,  // 153: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
-	92,  // 154: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
-	111, // [111:155] is the sub-list for method output_type
-	67,  // [67:111] is the sub-list for method input_type
-	67,  // [67:67] is the sub-list for extension type_name
-	67,  // [67:67] is the sub-list for extension extendee
-	0,   // [0:67] is the sub-list for field type_name
+	9,   // 2: pelorus.control.v1.GetStatusResponse.topology:type_name -> pelorus.control.v1.Finding
+	107, // 3: pelorus.control.v1.GetStatusResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	108, // 4: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	5,   // 5: pelorus.control.v1.KeyspaceStatus.shards:type_name -> pelorus.control.v1.ShardStatus
+	109, // 6: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
+	6,   // 7: pelorus.control.v1.ShardStatus.tablets:type_name -> pelorus.control.v1.TabletStatus
+	0,   // 8: pelorus.control.v1.ShardStatus.health:type_name -> pelorus.control.v1.Health
+	110, // 9: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
+	111, // 10: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
+	106, // 11: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
+	0,   // 12: pelorus.control.v1.TabletStatus.health:type_name -> pelorus.control.v1.Health
+	9,   // 13: pelorus.control.v1.RunDoctorResponse.findings:type_name -> pelorus.control.v1.Finding
+	95,  // 14: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
+	1,   // 15: pelorus.control.v1.Finding.severity:type_name -> pelorus.control.v1.Severity
+	12,  // 16: pelorus.control.v1.GetVersionResponse.components:type_name -> pelorus.control.v1.ComponentVersion
+	112, // 17: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	108, // 18: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	109, // 19: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	108, // 20: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
+	108, // 21: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	109, // 22: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	112, // 23: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	108, // 24: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	106, // 25: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
+	113, // 26: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	35,  // 27: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
+	114, // 28: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
+	109, // 29: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	109, // 30: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
+	5,   // 31: pelorus.control.v1.ListShardsResponse.statuses:type_name -> pelorus.control.v1.ShardStatus
+	109, // 32: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	110, // 33: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
+	0,   // 34: pelorus.control.v1.GetShardResponse.health:type_name -> pelorus.control.v1.Health
+	109, // 35: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	106, // 36: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
+	114, // 37: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
+	114, // 38: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
+	109, // 39: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	46,  // 40: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
+	114, // 41: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
+	107, // 42: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	114, // 43: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
+	109, // 44: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
+	46,  // 45: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
+	114, // 46: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
+	109, // 47: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
+	46,  // 48: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
+	115, // 49: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
+	6,   // 50: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
+	6,   // 51: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
+	111, // 52: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
+	116, // 53: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
+	110, // 54: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	117, // 55: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
+	110, // 56: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	78,  // 57: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
+	80,  // 58: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
+	80,  // 59: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
+	107, // 60: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	106, // 61: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
+	114, // 62: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
+	107, // 63: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	107, // 64: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	107, // 65: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	107, // 66: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	96,  // 67: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
+	98,  // 68: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
+	99,  // 69: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
+	97,  // 70: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
+	107, // 71: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	118, // 72: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	2,   // 73: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
+	7,   // 74: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
+	10,  // 75: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
+	13,  // 76: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
+	15,  // 77: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
+	17,  // 78: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
+	19,  // 79: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
+	21,  // 80: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
+	23,  // 81: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
+	25,  // 82: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
+	27,  // 83: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
+	29,  // 84: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
+	31,  // 85: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
+	33,  // 86: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
+	49,  // 87: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
+	36,  // 88: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
+	38,  // 89: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
+	40,  // 90: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
+	42,  // 91: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
+	44,  // 92: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
+	47,  // 93: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
+	51,  // 94: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
+	53,  // 95: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
+	55,  // 96: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
+	57,  // 97: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
+	59,  // 98: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
+	61,  // 99: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
+	63,  // 100: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
+	65,  // 101: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
+	67,  // 102: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
+	69,  // 103: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
+	71,  // 104: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
+	73,  // 105: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
+	75,  // 106: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
+	100, // 107: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
+	102, // 108: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
+	104, // 109: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
+	77,  // 110: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
+	81,  // 111: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
+	83,  // 112: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
+	85,  // 113: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
+	87,  // 114: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
+	89,  // 115: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
+	91,  // 116: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
+	93,  // 117: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
+	3,   // 118: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
+	8,   // 119: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
+	11,  // 120: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
+	14,  // 121: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
+	16,  // 122: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
+	18,  // 123: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
+	20,  // 124: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
+	22,  // 125: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
+	24,  // 126: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
+	26,  // 127: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
+	28,  // 128: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
+	30,  // 129: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
+	32,  // 130: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
+	34,  // 131: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
+	50,  // 132: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
+	37,  // 133: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
+	39,  // 134: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
+	41,  // 135: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
+	43,  // 136: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
+	45,  // 137: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
+	48,  // 138: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
+	52,  // 139: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
+	54,  // 140: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
+	56,  // 141: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
+	58,  // 142: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
+	60,  // 143: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
+	62,  // 144: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
+	64,  // 145: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
+	66,  // 146: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
+	68,  // 147: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
+	70,  // 148: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
+	72,  // 149: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
+	74,  // 150: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
+	76,  // 151: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
+	101, // 152: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
+	103, // 153: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
+	105, // 154: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
+	79,  // 155: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
+	82,  // 156: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
+	84,  // 157: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
+	86,  // 158: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
+	88,  // 159: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
+	90,  // 160: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
+	92,  // 161: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
+	94,  // 162: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
+	118, // [118:163] is the sub-list for method output_type
+	73,  // [73:118] is the sub-list for method input_type
+	73,  // [73:73] is the sub-list for extension type_name
+	73,  // [73:73] is the sub-list for extension extendee
+	0,   // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_control_proto_init() }
@@ -6464,7 +6679,7 @@ func file_pelorus_control_v1_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_control_proto_rawDesc), len(file_pelorus_control_v1_control_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   102,
+			NumMessages:   104,
 			NumExtensions: 0,
 			NumServices:   6,
 		},

@@ -779,7 +779,9 @@ type Orphan struct {
 	Hint    *string `protobuf:"bytes,4,opt,name=hint" json:"hint,omitempty"`
 	Removed *bool   `protobuf:"varint,5,opt,name=removed" json:"removed,omitempty"`
 	// error explains why it could not be removed.
-	Error         *string `protobuf:"bytes,6,opt,name=error" json:"error,omitempty"`
+	Error *string `protobuf:"bytes,6,opt,name=error" json:"error,omitempty"`
+	// kept is true for data that an operator may have kept on purpose. It needs no action.
+	Kept          *bool `protobuf:"varint,7,opt,name=kept" json:"kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -854,6 +856,13 @@ func (x *Orphan) GetError() string {
 		return *x.Error
 	}
 	return ""
+}
+
+func (x *Orphan) GetKept() bool {
+	if x != nil && x.Kept != nil {
+		return *x.Kept
+	}
+	return false
 }
 
 type CreateReshardRequest struct {
@@ -1293,8 +1302,10 @@ type ShardStream struct {
 	Shard  *string `protobuf:"bytes,1,opt,name=shard" json:"shard,omitempty"`
 	Tablet *string `protobuf:"bytes,2,opt,name=tablet" json:"tablet,omitempty"`
 	// status is absent if unknown. In that case error holds the reason.
-	Status        *tabletv1.StreamStatus `protobuf:"bytes,3,opt,name=status" json:"status,omitempty"`
-	Error         *string                `protobuf:"bytes,4,opt,name=error" json:"error,omitempty"`
+	Status *tabletv1.StreamStatus `protobuf:"bytes,3,opt,name=status" json:"status,omitempty"`
+	Error  *string                `protobuf:"bytes,4,opt,name=error" json:"error,omitempty"`
+	// condition is absent if nothing is wrong.
+	Condition     *workflowv1.Condition `protobuf:"bytes,5,opt,name=condition" json:"condition,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1355,6 +1366,13 @@ func (x *ShardStream) GetError() string {
 		return *x.Error
 	}
 	return ""
+}
+
+func (x *ShardStream) GetCondition() *workflowv1.Condition {
+	if x != nil {
+		return x.Condition
+	}
+	return nil
 }
 
 type PauseReshardRequest struct {
@@ -2234,14 +2252,15 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x06remove\x18\x01 \x01(\bR\x06remove\"e\n" +
 	"\x13FindOrphansResponse\x124\n" +
 	"\aorphans\x18\x01 \x03(\v2\x1a.pelorus.control.v1.OrphanR\aorphans\x12\x18\n" +
-	"\aunknown\x18\x02 \x03(\tR\aunknown\"\x9e\x01\n" +
+	"\aunknown\x18\x02 \x03(\tR\aunknown\"\xb2\x01\n" +
 	"\x06Orphan\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x1a\n" +
 	"\blocation\x18\x02 \x01(\tR\blocation\x12 \n" +
 	"\vdescription\x18\x03 \x01(\tR\vdescription\x12\x12\n" +
 	"\x04hint\x18\x04 \x01(\tR\x04hint\x12\x18\n" +
 	"\aremoved\x18\x05 \x01(\bR\aremoved\x12\x14\n" +
-	"\x05error\x18\x06 \x01(\tR\x05error\"\xad\x02\n" +
+	"\x05error\x18\x06 \x01(\tR\x05error\x12\x12\n" +
+	"\x04kept\x18\a \x01(\bR\x04kept\"\xad\x02\n" +
 	"\x14CreateReshardRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12#\n" +
 	"\rsource_shards\x18\x02 \x03(\tR\fsourceShards\x12#\n" +
@@ -2275,12 +2294,13 @@ const file_pelorus_control_v1_reshard_proto_rawDesc = "" +
 	"\x12GetReshardResponse\x129\n" +
 	"\bworkflow\x18\x01 \x01(\v2\x1d.pelorus.workflow.v1.WorkflowR\bworkflow\x128\n" +
 	"\bmovement\x18\x02 \x01(\v2\x1c.pelorus.reshard.v1.MovementR\bmovement\x129\n" +
-	"\astreams\x18\x03 \x03(\v2\x1f.pelorus.control.v1.ShardStreamR\astreams\"\x8a\x01\n" +
+	"\astreams\x18\x03 \x03(\v2\x1f.pelorus.control.v1.ShardStreamR\astreams\"\xc8\x01\n" +
 	"\vShardStream\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\tR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x02 \x01(\tR\x06tablet\x127\n" +
 	"\x06status\x18\x03 \x01(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x06status\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"N\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\x12<\n" +
+	"\tcondition\x18\x05 \x01(\v2\x1e.pelorus.workflow.v1.ConditionR\tcondition\"N\n" +
 	"\x13PauseReshardRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x0e\n" +
 	"\x02by\x18\x02 \x01(\tR\x02by\x12\x17\n" +
@@ -2408,10 +2428,11 @@ var file_pelorus_control_v1_reshard_proto_goTypes = []any{
 	(reshardv1.OnDdl)(0),              // 38: pelorus.reshard.v1.OnDdl
 	(*reshardv1.Movement)(nil),        // 39: pelorus.reshard.v1.Movement
 	(*tabletv1.StreamStatus)(nil),     // 40: pelorus.tablet.v1.StreamStatus
-	(*reshardv1.ResumeArgs)(nil),      // 41: pelorus.reshard.v1.ResumeArgs
-	(*reshardv1.SwitchArgs)(nil),      // 42: pelorus.reshard.v1.SwitchArgs
-	(*reshardv1.CompleteArgs)(nil),    // 43: pelorus.reshard.v1.CompleteArgs
-	(*reshardv1.CancelArgs)(nil),      // 44: pelorus.reshard.v1.CancelArgs
+	(*workflowv1.Condition)(nil),      // 41: pelorus.workflow.v1.Condition
+	(*reshardv1.ResumeArgs)(nil),      // 42: pelorus.reshard.v1.ResumeArgs
+	(*reshardv1.SwitchArgs)(nil),      // 43: pelorus.reshard.v1.SwitchArgs
+	(*reshardv1.CompleteArgs)(nil),    // 44: pelorus.reshard.v1.CompleteArgs
+	(*reshardv1.CancelArgs)(nil),      // 45: pelorus.reshard.v1.CancelArgs
 }
 var file_pelorus_control_v1_reshard_proto_depIdxs = []int32{
 	34, // 0: pelorus.control.v1.WatchChangesRequest.tables:type_name -> pelorus.change.v1.TableFilter
@@ -2434,60 +2455,61 @@ var file_pelorus_control_v1_reshard_proto_depIdxs = []int32{
 	39, // 17: pelorus.control.v1.GetReshardResponse.movement:type_name -> pelorus.reshard.v1.Movement
 	19, // 18: pelorus.control.v1.GetReshardResponse.streams:type_name -> pelorus.control.v1.ShardStream
 	40, // 19: pelorus.control.v1.ShardStream.status:type_name -> pelorus.tablet.v1.StreamStatus
-	36, // 20: pelorus.control.v1.PauseReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 21: pelorus.control.v1.PauseReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	41, // 22: pelorus.control.v1.ResumeReshardRequest.args:type_name -> pelorus.reshard.v1.ResumeArgs
-	36, // 23: pelorus.control.v1.ResumeReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 24: pelorus.control.v1.ResumeReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	36, // 25: pelorus.control.v1.VerifyReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 26: pelorus.control.v1.VerifyReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	42, // 27: pelorus.control.v1.SwitchTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
-	36, // 28: pelorus.control.v1.SwitchTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 29: pelorus.control.v1.SwitchTrafficResponse.steps:type_name -> pelorus.control.v1.Step
-	42, // 30: pelorus.control.v1.ReverseTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
-	36, // 31: pelorus.control.v1.ReverseTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 32: pelorus.control.v1.ReverseTrafficResponse.steps:type_name -> pelorus.control.v1.Step
-	43, // 33: pelorus.control.v1.CompleteReshardRequest.args:type_name -> pelorus.reshard.v1.CompleteArgs
-	36, // 34: pelorus.control.v1.CompleteReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 35: pelorus.control.v1.CompleteReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	44, // 36: pelorus.control.v1.CancelReshardRequest.args:type_name -> pelorus.reshard.v1.CancelArgs
-	36, // 37: pelorus.control.v1.CancelReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	37, // 38: pelorus.control.v1.CancelReshardResponse.steps:type_name -> pelorus.control.v1.Step
-	13, // 39: pelorus.control.v1.ReshardService.CreateReshard:input_type -> pelorus.control.v1.CreateReshardRequest
-	15, // 40: pelorus.control.v1.ReshardService.CreateMoveTables:input_type -> pelorus.control.v1.CreateMoveTablesRequest
-	17, // 41: pelorus.control.v1.ReshardService.GetReshard:input_type -> pelorus.control.v1.GetReshardRequest
-	20, // 42: pelorus.control.v1.ReshardService.PauseReshard:input_type -> pelorus.control.v1.PauseReshardRequest
-	22, // 43: pelorus.control.v1.ReshardService.ResumeReshard:input_type -> pelorus.control.v1.ResumeReshardRequest
-	24, // 44: pelorus.control.v1.ReshardService.VerifyReshard:input_type -> pelorus.control.v1.VerifyReshardRequest
-	26, // 45: pelorus.control.v1.ReshardService.SwitchTraffic:input_type -> pelorus.control.v1.SwitchTrafficRequest
-	28, // 46: pelorus.control.v1.ReshardService.ReverseTraffic:input_type -> pelorus.control.v1.ReverseTrafficRequest
-	30, // 47: pelorus.control.v1.ReshardService.CompleteReshard:input_type -> pelorus.control.v1.CompleteReshardRequest
-	32, // 48: pelorus.control.v1.ReshardService.CancelReshard:input_type -> pelorus.control.v1.CancelReshardRequest
-	2,  // 49: pelorus.control.v1.ReshardService.CreateMaterialize:input_type -> pelorus.control.v1.CreateMaterializeRequest
-	4,  // 50: pelorus.control.v1.ReshardService.BackfillLookup:input_type -> pelorus.control.v1.BackfillLookupRequest
-	6,  // 51: pelorus.control.v1.ReshardService.ListStreams:input_type -> pelorus.control.v1.ListStreamsRequest
-	10, // 52: pelorus.control.v1.ReshardService.FindOrphans:input_type -> pelorus.control.v1.FindOrphansRequest
-	0,  // 53: pelorus.control.v1.ReshardService.WatchChanges:input_type -> pelorus.control.v1.WatchChangesRequest
-	14, // 54: pelorus.control.v1.ReshardService.CreateReshard:output_type -> pelorus.control.v1.CreateReshardResponse
-	16, // 55: pelorus.control.v1.ReshardService.CreateMoveTables:output_type -> pelorus.control.v1.CreateMoveTablesResponse
-	18, // 56: pelorus.control.v1.ReshardService.GetReshard:output_type -> pelorus.control.v1.GetReshardResponse
-	21, // 57: pelorus.control.v1.ReshardService.PauseReshard:output_type -> pelorus.control.v1.PauseReshardResponse
-	23, // 58: pelorus.control.v1.ReshardService.ResumeReshard:output_type -> pelorus.control.v1.ResumeReshardResponse
-	25, // 59: pelorus.control.v1.ReshardService.VerifyReshard:output_type -> pelorus.control.v1.VerifyReshardResponse
-	27, // 60: pelorus.control.v1.ReshardService.SwitchTraffic:output_type -> pelorus.control.v1.SwitchTrafficResponse
-	29, // 61: pelorus.control.v1.ReshardService.ReverseTraffic:output_type -> pelorus.control.v1.ReverseTrafficResponse
-	31, // 62: pelorus.control.v1.ReshardService.CompleteReshard:output_type -> pelorus.control.v1.CompleteReshardResponse
-	33, // 63: pelorus.control.v1.ReshardService.CancelReshard:output_type -> pelorus.control.v1.CancelReshardResponse
-	3,  // 64: pelorus.control.v1.ReshardService.CreateMaterialize:output_type -> pelorus.control.v1.CreateMaterializeResponse
-	5,  // 65: pelorus.control.v1.ReshardService.BackfillLookup:output_type -> pelorus.control.v1.BackfillLookupResponse
-	7,  // 66: pelorus.control.v1.ReshardService.ListStreams:output_type -> pelorus.control.v1.ListStreamsResponse
-	11, // 67: pelorus.control.v1.ReshardService.FindOrphans:output_type -> pelorus.control.v1.FindOrphansResponse
-	1,  // 68: pelorus.control.v1.ReshardService.WatchChanges:output_type -> pelorus.control.v1.WatchChangesResponse
-	54, // [54:69] is the sub-list for method output_type
-	39, // [39:54] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	41, // 20: pelorus.control.v1.ShardStream.condition:type_name -> pelorus.workflow.v1.Condition
+	36, // 21: pelorus.control.v1.PauseReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 22: pelorus.control.v1.PauseReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	42, // 23: pelorus.control.v1.ResumeReshardRequest.args:type_name -> pelorus.reshard.v1.ResumeArgs
+	36, // 24: pelorus.control.v1.ResumeReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 25: pelorus.control.v1.ResumeReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	36, // 26: pelorus.control.v1.VerifyReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 27: pelorus.control.v1.VerifyReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	43, // 28: pelorus.control.v1.SwitchTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
+	36, // 29: pelorus.control.v1.SwitchTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 30: pelorus.control.v1.SwitchTrafficResponse.steps:type_name -> pelorus.control.v1.Step
+	43, // 31: pelorus.control.v1.ReverseTrafficRequest.args:type_name -> pelorus.reshard.v1.SwitchArgs
+	36, // 32: pelorus.control.v1.ReverseTrafficResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 33: pelorus.control.v1.ReverseTrafficResponse.steps:type_name -> pelorus.control.v1.Step
+	44, // 34: pelorus.control.v1.CompleteReshardRequest.args:type_name -> pelorus.reshard.v1.CompleteArgs
+	36, // 35: pelorus.control.v1.CompleteReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 36: pelorus.control.v1.CompleteReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	45, // 37: pelorus.control.v1.CancelReshardRequest.args:type_name -> pelorus.reshard.v1.CancelArgs
+	36, // 38: pelorus.control.v1.CancelReshardResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	37, // 39: pelorus.control.v1.CancelReshardResponse.steps:type_name -> pelorus.control.v1.Step
+	13, // 40: pelorus.control.v1.ReshardService.CreateReshard:input_type -> pelorus.control.v1.CreateReshardRequest
+	15, // 41: pelorus.control.v1.ReshardService.CreateMoveTables:input_type -> pelorus.control.v1.CreateMoveTablesRequest
+	17, // 42: pelorus.control.v1.ReshardService.GetReshard:input_type -> pelorus.control.v1.GetReshardRequest
+	20, // 43: pelorus.control.v1.ReshardService.PauseReshard:input_type -> pelorus.control.v1.PauseReshardRequest
+	22, // 44: pelorus.control.v1.ReshardService.ResumeReshard:input_type -> pelorus.control.v1.ResumeReshardRequest
+	24, // 45: pelorus.control.v1.ReshardService.VerifyReshard:input_type -> pelorus.control.v1.VerifyReshardRequest
+	26, // 46: pelorus.control.v1.ReshardService.SwitchTraffic:input_type -> pelorus.control.v1.SwitchTrafficRequest
+	28, // 47: pelorus.control.v1.ReshardService.ReverseTraffic:input_type -> pelorus.control.v1.ReverseTrafficRequest
+	30, // 48: pelorus.control.v1.ReshardService.CompleteReshard:input_type -> pelorus.control.v1.CompleteReshardRequest
+	32, // 49: pelorus.control.v1.ReshardService.CancelReshard:input_type -> pelorus.control.v1.CancelReshardRequest
+	2,  // 50: pelorus.control.v1.ReshardService.CreateMaterialize:input_type -> pelorus.control.v1.CreateMaterializeRequest
+	4,  // 51: pelorus.control.v1.ReshardService.BackfillLookup:input_type -> pelorus.control.v1.BackfillLookupRequest
+	6,  // 52: pelorus.control.v1.ReshardService.ListStreams:input_type -> pelorus.control.v1.ListStreamsRequest
+	10, // 53: pelorus.control.v1.ReshardService.FindOrphans:input_type -> pelorus.control.v1.FindOrphansRequest
+	0,  // 54: pelorus.control.v1.ReshardService.WatchChanges:input_type -> pelorus.control.v1.WatchChangesRequest
+	14, // 55: pelorus.control.v1.ReshardService.CreateReshard:output_type -> pelorus.control.v1.CreateReshardResponse
+	16, // 56: pelorus.control.v1.ReshardService.CreateMoveTables:output_type -> pelorus.control.v1.CreateMoveTablesResponse
+	18, // 57: pelorus.control.v1.ReshardService.GetReshard:output_type -> pelorus.control.v1.GetReshardResponse
+	21, // 58: pelorus.control.v1.ReshardService.PauseReshard:output_type -> pelorus.control.v1.PauseReshardResponse
+	23, // 59: pelorus.control.v1.ReshardService.ResumeReshard:output_type -> pelorus.control.v1.ResumeReshardResponse
+	25, // 60: pelorus.control.v1.ReshardService.VerifyReshard:output_type -> pelorus.control.v1.VerifyReshardResponse
+	27, // 61: pelorus.control.v1.ReshardService.SwitchTraffic:output_type -> pelorus.control.v1.SwitchTrafficResponse
+	29, // 62: pelorus.control.v1.ReshardService.ReverseTraffic:output_type -> pelorus.control.v1.ReverseTrafficResponse
+	31, // 63: pelorus.control.v1.ReshardService.CompleteReshard:output_type -> pelorus.control.v1.CompleteReshardResponse
+	33, // 64: pelorus.control.v1.ReshardService.CancelReshard:output_type -> pelorus.control.v1.CancelReshardResponse
+	3,  // 65: pelorus.control.v1.ReshardService.CreateMaterialize:output_type -> pelorus.control.v1.CreateMaterializeResponse
+	5,  // 66: pelorus.control.v1.ReshardService.BackfillLookup:output_type -> pelorus.control.v1.BackfillLookupResponse
+	7,  // 67: pelorus.control.v1.ReshardService.ListStreams:output_type -> pelorus.control.v1.ListStreamsResponse
+	11, // 68: pelorus.control.v1.ReshardService.FindOrphans:output_type -> pelorus.control.v1.FindOrphansResponse
+	1,  // 69: pelorus.control.v1.ReshardService.WatchChanges:output_type -> pelorus.control.v1.WatchChangesResponse
+	55, // [55:70] is the sub-list for method output_type
+	40, // [40:55] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_reshard_proto_init() }

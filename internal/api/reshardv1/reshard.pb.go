@@ -873,9 +873,12 @@ type Movement struct {
 	Tables          []*MovedTable     `protobuf:"bytes,6,rep,name=tables" json:"tables,omitempty"`
 	PendingCleanups []*PendingCleanup `protobuf:"bytes,7,rep,name=pending_cleanups,json=pendingCleanups" json:"pending_cleanups,omitempty"`
 	// no_throttle, on_ddl and priority are initialized from the spec.
-	NoThrottle    *bool  `protobuf:"varint,8,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
-	OnDdl         *OnDdl `protobuf:"varint,9,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
-	Priority      *int32 `protobuf:"varint,10,opt,name=priority" json:"priority,omitempty"`
+	NoThrottle *bool  `protobuf:"varint,8,opt,name=no_throttle,json=noThrottle" json:"no_throttle,omitempty"`
+	OnDdl      *OnDdl `protobuf:"varint,9,opt,name=on_ddl,json=onDdl,enum=pelorus.reshard.v1.OnDdl" json:"on_ddl,omitempty"`
+	Priority   *int32 `protobuf:"varint,10,opt,name=priority" json:"priority,omitempty"`
+	// resumes counts the operator's resume requests. When it changes, agents retry failing streams
+	// immediately.
+	Resumes       *uint32 `protobuf:"varint,11,opt,name=resumes" json:"resumes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -976,6 +979,13 @@ func (x *Movement) GetOnDdl() OnDdl {
 func (x *Movement) GetPriority() int32 {
 	if x != nil && x.Priority != nil {
 		return *x.Priority
+	}
+	return 0
+}
+
+func (x *Movement) GetResumes() uint32 {
+	if x != nil && x.Resumes != nil {
+		return *x.Resumes
 	}
 	return 0
 }
@@ -1359,7 +1369,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +
 	"\x11force_unreachable\x18\x02 \x01(\bR\x10forceUnreachable\x12,\n" +
-	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\xeb\x03\n" +
+	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\x85\x04\n" +
 	"\bMovement\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
 	"\x05state\x18\x02 \x01(\x0e2!.pelorus.reshard.v1.MovementStateR\x05state\x12\x1e\n" +
@@ -1374,7 +1384,8 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"noThrottle\x120\n" +
 	"\x06on_ddl\x18\t \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
 	"\bpriority\x18\n" +
-	" \x01(\x05R\bpriority\"\x82\x01\n" +
+	" \x01(\x05R\bpriority\x12\x18\n" +
+	"\aresumes\x18\v \x01(\rR\aresumes\"\x82\x01\n" +
 	"\vMovementEnd\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x1a\n" +

@@ -211,6 +211,66 @@ func (Contact) EnumDescriptor() ([]byte, []int) {
 	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{2}
 }
 
+// Stall is the way in which a running server has made no progress for the hang timeout.
+type Stall int32
+
+const (
+	Stall_STALL_UNSPECIFIED Stall = 0
+	// The server makes progress, is not running, or has not been stalled for long enough.
+	Stall_STALL_NONE Stall = 1
+	// The server answers nothing.
+	Stall_STALL_HUNG Stall = 2
+	// Writes to the server's disk do not complete.
+	Stall_STALL_DISK Stall = 3
+	// The server answers but cannot commit. It waits for neither a lock nor a semi-sync ACK.
+	Stall_STALL_COMMIT Stall = 4
+)
+
+// Enum value maps for Stall.
+var (
+	Stall_name = map[int32]string{
+		0: "STALL_UNSPECIFIED",
+		1: "STALL_NONE",
+		2: "STALL_HUNG",
+		3: "STALL_DISK",
+		4: "STALL_COMMIT",
+	}
+	Stall_value = map[string]int32{
+		"STALL_UNSPECIFIED": 0,
+		"STALL_NONE":        1,
+		"STALL_HUNG":        2,
+		"STALL_DISK":        3,
+		"STALL_COMMIT":      4,
+	}
+)
+
+func (x Stall) Enum() *Stall {
+	p := new(Stall)
+	*p = x
+	return p
+}
+
+func (x Stall) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Stall) Descriptor() protoreflect.EnumDescriptor {
+	return file_pelorus_tablet_v1_tablet_proto_enumTypes[3].Descriptor()
+}
+
+func (Stall) Type() protoreflect.EnumType {
+	return &file_pelorus_tablet_v1_tablet_proto_enumTypes[3]
+}
+
+func (x Stall) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Stall.Descriptor instead.
+func (Stall) EnumDescriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{3}
+}
+
 type ListTransactionsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// txn_id selects one transaction and includes its statements.
@@ -776,11 +836,17 @@ type FullStatus struct {
 	Streams          *StreamsStatus `protobuf:"bytes,25,opt,name=streams" json:"streams,omitempty"`
 	// term_primary is the primary that the shard record named for term. The agent keeps this value
 	// even if the record is later restored to an older state.
-	TermPrimary   *string       `protobuf:"bytes,26,opt,name=term_primary,json=termPrimary" json:"term_primary,omitempty"`
-	Clone         *CloneStatus  `protobuf:"bytes,50,opt,name=clone" json:"clone,omitempty"`
-	Errant        *ErrantStatus `protobuf:"bytes,51,opt,name=errant" json:"errant,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	TermPrimary *string        `protobuf:"bytes,26,opt,name=term_primary,json=termPrimary" json:"term_primary,omitempty"`
+	Clone       *CloneStatus   `protobuf:"bytes,50,opt,name=clone" json:"clone,omitempty"`
+	Errant      *ErrantStatus  `protobuf:"bytes,51,opt,name=errant" json:"errant,omitempty"`
+	Fitness     *FitnessStatus `protobuf:"bytes,65,opt,name=fitness" json:"fitness,omitempty"`
+	// events_error is the reason why scheduled events do not run as they should, or empty.
+	EventsError *string `protobuf:"bytes,66,opt,name=events_error,json=eventsError" json:"events_error,omitempty"`
+	// writes_suspended is true if the primary is fenced because no replica can acknowledge its commits
+	// until one has been cloned.
+	WritesSuspended *bool `protobuf:"varint,70,opt,name=writes_suspended,json=writesSuspended" json:"writes_suspended,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *FullStatus) Reset() {
@@ -1009,6 +1075,184 @@ func (x *FullStatus) GetErrant() *ErrantStatus {
 	return nil
 }
 
+func (x *FullStatus) GetFitness() *FitnessStatus {
+	if x != nil {
+		return x.Fitness
+	}
+	return nil
+}
+
+func (x *FullStatus) GetEventsError() string {
+	if x != nil && x.EventsError != nil {
+		return *x.EventsError
+	}
+	return ""
+}
+
+func (x *FullStatus) GetWritesSuspended() bool {
+	if x != nil && x.WritesSuspended != nil {
+		return *x.WritesSuspended
+	}
+	return false
+}
+
+// FitnessStatus holds the known reasons why a server's data may differ from the rest of its shard.
+type FitnessStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// settings lists the settings in effect that make replication skip or alter changes, as
+	// NAME=VALUE separated by "; ". It is empty if there are none.
+	Settings *string `protobuf:"bytes,1,opt,name=settings" json:"settings,omitempty"`
+	// divergence is the reason why the data may already differ, or empty. It persists until the data
+	// is replaced or SetDivergence clears it.
+	Divergence *string `protobuf:"bytes,2,opt,name=divergence" json:"divergence,omitempty"`
+	// acks_withheld is true if the agent has disabled semi-sync ACKs because this replica cannot be
+	// promoted and another one sends them.
+	AcksWithheld  *bool `protobuf:"varint,3,opt,name=acks_withheld,json=acksWithheld" json:"acks_withheld,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FitnessStatus) Reset() {
+	*x = FitnessStatus{}
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FitnessStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FitnessStatus) ProtoMessage() {}
+
+func (x *FitnessStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FitnessStatus.ProtoReflect.Descriptor instead.
+func (*FitnessStatus) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *FitnessStatus) GetSettings() string {
+	if x != nil && x.Settings != nil {
+		return *x.Settings
+	}
+	return ""
+}
+
+func (x *FitnessStatus) GetDivergence() string {
+	if x != nil && x.Divergence != nil {
+		return *x.Divergence
+	}
+	return ""
+}
+
+func (x *FitnessStatus) GetAcksWithheld() bool {
+	if x != nil && x.AcksWithheld != nil {
+		return *x.AcksWithheld
+	}
+	return false
+}
+
+type SetDivergenceRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// reason is why the data differs. An empty reason clears the record.
+	Reason *string `protobuf:"bytes,1,opt,name=reason" json:"reason,omitempty"`
+	// older_than restricts clearing to a record whose cause was last observed at least this long ago.
+	OlderThan     *durationpb.Duration `protobuf:"bytes,2,opt,name=older_than,json=olderThan" json:"older_than,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetDivergenceRequest) Reset() {
+	*x = SetDivergenceRequest{}
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetDivergenceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetDivergenceRequest) ProtoMessage() {}
+
+func (x *SetDivergenceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetDivergenceRequest.ProtoReflect.Descriptor instead.
+func (*SetDivergenceRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *SetDivergenceRequest) GetReason() string {
+	if x != nil && x.Reason != nil {
+		return *x.Reason
+	}
+	return ""
+}
+
+func (x *SetDivergenceRequest) GetOlderThan() *durationpb.Duration {
+	if x != nil {
+		return x.OlderThan
+	}
+	return nil
+}
+
+type SetDivergenceResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetDivergenceResponse) Reset() {
+	*x = SetDivergenceResponse{}
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetDivergenceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetDivergenceResponse) ProtoMessage() {}
+
+func (x *SetDivergenceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetDivergenceResponse.ProtoReflect.Descriptor instead.
+func (*SetDivergenceResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{14}
+}
+
 // StreamsStatus lists the row streams that this agent runs to other shards. Only a primary runs
 // streams.
 type StreamsStatus struct {
@@ -1020,7 +1264,7 @@ type StreamsStatus struct {
 
 func (x *StreamsStatus) Reset() {
 	*x = StreamsStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[12]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1032,7 +1276,7 @@ func (x *StreamsStatus) String() string {
 func (*StreamsStatus) ProtoMessage() {}
 
 func (x *StreamsStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[12]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1045,7 +1289,7 @@ func (x *StreamsStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamsStatus.ProtoReflect.Descriptor instead.
 func (*StreamsStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *StreamsStatus) GetList() []*StreamStatus {
@@ -1088,14 +1332,24 @@ type StreamStatus struct {
 	// runs at full speed.
 	WaitsFor *string `protobuf:"bytes,15,opt,name=waits_for,json=waitsFor" json:"waits_for,omitempty"`
 	// bytes is the size of the copied rows as sent by the server.
-	Bytes         *uint64 `protobuf:"varint,16,opt,name=bytes" json:"bytes,omitempty"`
+	Bytes *uint64 `protobuf:"varint,16,opt,name=bytes" json:"bytes,omitempty"`
+	// remedy tells what can resolve a permanent error: "apply_ddl", "skip_ddl", "fix_server" or
+	// "none".
+	Remedy *string `protobuf:"bytes,17,opt,name=remedy" json:"remedy,omitempty"`
+	// stalled_for is how long the stream has been failing, or waiting for a server's response.
+	StalledFor *durationpb.Duration `protobuf:"bytes,18,opt,name=stalled_for,json=stalledFor" json:"stalled_for,omitempty"`
+	// resumes is the latest Movement.resumes that the agent has acted on.
+	Resumes *uint32 `protobuf:"varint,19,opt,name=resumes" json:"resumes,omitempty"`
+	// established is true if, since its start or last error, the stream has copied rows or applied
+	// its whole backlog.
+	Established   *bool `protobuf:"varint,20,opt,name=established" json:"established,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StreamStatus) Reset() {
 	*x = StreamStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[13]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1107,7 +1361,7 @@ func (x *StreamStatus) String() string {
 func (*StreamStatus) ProtoMessage() {}
 
 func (x *StreamStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[13]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1120,7 +1374,7 @@ func (x *StreamStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamStatus.ProtoReflect.Descriptor instead.
 func (*StreamStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StreamStatus) GetWorkflow() string {
@@ -1235,6 +1489,34 @@ func (x *StreamStatus) GetBytes() uint64 {
 	return 0
 }
 
+func (x *StreamStatus) GetRemedy() string {
+	if x != nil && x.Remedy != nil {
+		return *x.Remedy
+	}
+	return ""
+}
+
+func (x *StreamStatus) GetStalledFor() *durationpb.Duration {
+	if x != nil {
+		return x.StalledFor
+	}
+	return nil
+}
+
+func (x *StreamStatus) GetResumes() uint32 {
+	if x != nil && x.Resumes != nil {
+		return *x.Resumes
+	}
+	return 0
+}
+
+func (x *StreamStatus) GetEstablished() bool {
+	if x != nil && x.Established != nil {
+		return *x.Established
+	}
+	return false
+}
+
 // CloneStatus describes the current or most recent clone. It is absent if there has never been one.
 type CloneStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1254,7 +1536,7 @@ type CloneStatus struct {
 
 func (x *CloneStatus) Reset() {
 	*x = CloneStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[14]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1266,7 +1548,7 @@ func (x *CloneStatus) String() string {
 func (*CloneStatus) ProtoMessage() {}
 
 func (x *CloneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[14]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1279,7 +1561,7 @@ func (x *CloneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneStatus.ProtoReflect.Descriptor instead.
 func (*CloneStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CloneStatus) GetId() string {
@@ -1343,7 +1625,7 @@ type ErrantStatus struct {
 
 func (x *ErrantStatus) Reset() {
 	*x = ErrantStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[15]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1355,7 +1637,7 @@ func (x *ErrantStatus) String() string {
 func (*ErrantStatus) ProtoMessage() {}
 
 func (x *ErrantStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[15]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1368,7 +1650,7 @@ func (x *ErrantStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantStatus.ProtoReflect.Descriptor instead.
 func (*ErrantStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ErrantStatus) GetFiles() uint32 {
@@ -1401,7 +1683,7 @@ type HostStatus struct {
 
 func (x *HostStatus) Reset() {
 	*x = HostStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[16]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1413,7 +1695,7 @@ func (x *HostStatus) String() string {
 func (*HostStatus) ProtoMessage() {}
 
 func (x *HostStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[16]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1426,7 +1708,7 @@ func (x *HostStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatus.ProtoReflect.Descriptor instead.
 func (*HostStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *HostStatus) GetBootId() string {
@@ -1485,7 +1767,7 @@ type LeaseStatus struct {
 
 func (x *LeaseStatus) Reset() {
 	*x = LeaseStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[17]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1497,7 +1779,7 @@ func (x *LeaseStatus) String() string {
 func (*LeaseStatus) ProtoMessage() {}
 
 func (x *LeaseStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[17]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1510,7 +1792,7 @@ func (x *LeaseStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseStatus.ProtoReflect.Descriptor instead.
 func (*LeaseStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *LeaseStatus) GetTopologyReachable() bool {
@@ -1599,7 +1881,7 @@ type Confirmations struct {
 
 func (x *Confirmations) Reset() {
 	*x = Confirmations{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1611,7 +1893,7 @@ func (x *Confirmations) String() string {
 func (*Confirmations) ProtoMessage() {}
 
 func (x *Confirmations) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1624,7 +1906,7 @@ func (x *Confirmations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirmations.ProtoReflect.Descriptor instead.
 func (*Confirmations) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Confirmations) GetList() []*Confirmation {
@@ -1648,7 +1930,7 @@ type Confirmation struct {
 
 func (x *Confirmation) Reset() {
 	*x = Confirmation{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1660,7 +1942,7 @@ func (x *Confirmation) String() string {
 func (*Confirmation) ProtoMessage() {}
 
 func (x *Confirmation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1673,7 +1955,7 @@ func (x *Confirmation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirmation.ProtoReflect.Descriptor instead.
 func (*Confirmation) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Confirmation) GetAlias() string {
@@ -1706,7 +1988,7 @@ type Peers struct {
 
 func (x *Peers) Reset() {
 	*x = Peers{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1718,7 +2000,7 @@ func (x *Peers) String() string {
 func (*Peers) ProtoMessage() {}
 
 func (x *Peers) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1731,7 +2013,7 @@ func (x *Peers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peers.ProtoReflect.Descriptor instead.
 func (*Peers) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Peers) GetList() []*Peer {
@@ -1759,7 +2041,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1771,7 +2053,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1784,7 +2066,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Peer) GetAlias() string {
@@ -1838,7 +2120,7 @@ type Capabilities struct {
 
 func (x *Capabilities) Reset() {
 	*x = Capabilities{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1850,7 +2132,7 @@ func (x *Capabilities) String() string {
 func (*Capabilities) ProtoMessage() {}
 
 func (x *Capabilities) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1863,7 +2145,7 @@ func (x *Capabilities) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Capabilities.ProtoReflect.Descriptor instead.
 func (*Capabilities) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Capabilities) GetNames() []string {
@@ -1911,14 +2193,16 @@ type ServerStatus struct {
 	// binlog_state is @@gtid_binlog_state on MariaDB: the last GTID of each server that ever wrote to
 	// this history. A position holds only the newest GTID, which does not reveal what an earlier
 	// primary wrote.
-	BinlogState   *string `protobuf:"bytes,40,opt,name=binlog_state,json=binlogState" json:"binlog_state,omitempty"`
+	BinlogState *string `protobuf:"bytes,40,opt,name=binlog_state,json=binlogState" json:"binlog_state,omitempty"`
+	// stall is the verdict of the agent's watchdog. Agents with the capability watchdog_1 report it.
+	Stall         *Stall `protobuf:"varint,55,opt,name=stall,enum=pelorus.tablet.v1.Stall" json:"stall,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1930,7 +2214,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1943,7 +2227,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ServerStatus) GetRunning() bool {
@@ -2128,6 +2412,13 @@ func (x *ServerStatus) GetBinlogState() string {
 	return ""
 }
 
+func (x *ServerStatus) GetStall() Stall {
+	if x != nil && x.Stall != nil {
+		return *x.Stall
+	}
+	return Stall_STALL_UNSPECIFIED
+}
+
 type ReplicationStatus struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Configured     *bool                  `protobuf:"varint,1,opt,name=configured" json:"configured,omitempty"`
@@ -2173,7 +2464,7 @@ type ReplicationStatus struct {
 
 func (x *ReplicationStatus) Reset() {
 	*x = ReplicationStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2185,7 +2476,7 @@ func (x *ReplicationStatus) String() string {
 func (*ReplicationStatus) ProtoMessage() {}
 
 func (x *ReplicationStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2198,7 +2489,7 @@ func (x *ReplicationStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicationStatus.ProtoReflect.Descriptor instead.
 func (*ReplicationStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReplicationStatus) GetConfigured() bool {
@@ -2387,7 +2678,7 @@ type SemiSyncStatus struct {
 
 func (x *SemiSyncStatus) Reset() {
 	*x = SemiSyncStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2399,7 +2690,7 @@ func (x *SemiSyncStatus) String() string {
 func (*SemiSyncStatus) ProtoMessage() {}
 
 func (x *SemiSyncStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2412,7 +2703,7 @@ func (x *SemiSyncStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SemiSyncStatus.ProtoReflect.Descriptor instead.
 func (*SemiSyncStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SemiSyncStatus) GetAvailable() bool {
@@ -2511,7 +2802,7 @@ type LagStatus struct {
 
 func (x *LagStatus) Reset() {
 	*x = LagStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2523,7 +2814,7 @@ func (x *LagStatus) String() string {
 func (*LagStatus) ProtoMessage() {}
 
 func (x *LagStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2536,7 +2827,7 @@ func (x *LagStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LagStatus.ProtoReflect.Descriptor instead.
 func (*LagStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *LagStatus) GetSecondsBehind() uint64 {
@@ -2569,7 +2860,7 @@ type RedoStatus struct {
 
 func (x *RedoStatus) Reset() {
 	*x = RedoStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2872,7 @@ func (x *RedoStatus) String() string {
 func (*RedoStatus) ProtoMessage() {}
 
 func (x *RedoStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2885,7 @@ func (x *RedoStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedoStatus.ProtoReflect.Descriptor instead.
 func (*RedoStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RedoStatus) GetUndecided() uint32 {
@@ -2636,7 +2927,7 @@ type StartServerRequest struct {
 
 func (x *StartServerRequest) Reset() {
 	*x = StartServerRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2648,7 +2939,7 @@ func (x *StartServerRequest) String() string {
 func (*StartServerRequest) ProtoMessage() {}
 
 func (x *StartServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2661,7 +2952,7 @@ func (x *StartServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartServerRequest.ProtoReflect.Descriptor instead.
 func (*StartServerRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *StartServerRequest) GetAcceptDataLoss() bool {
@@ -2679,7 +2970,7 @@ type StartServerResponse struct {
 
 func (x *StartServerResponse) Reset() {
 	*x = StartServerResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2691,7 +2982,7 @@ func (x *StartServerResponse) String() string {
 func (*StartServerResponse) ProtoMessage() {}
 
 func (x *StartServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2704,7 +2995,7 @@ func (x *StartServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartServerResponse.ProtoReflect.Descriptor instead.
 func (*StartServerResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{32}
 }
 
 type StopServerRequest struct {
@@ -2721,7 +3012,7 @@ type StopServerRequest struct {
 
 func (x *StopServerRequest) Reset() {
 	*x = StopServerRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2733,7 +3024,7 @@ func (x *StopServerRequest) String() string {
 func (*StopServerRequest) ProtoMessage() {}
 
 func (x *StopServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2746,7 +3037,7 @@ func (x *StopServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopServerRequest.ProtoReflect.Descriptor instead.
 func (*StopServerRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StopServerRequest) GetFast() bool {
@@ -2774,7 +3065,7 @@ type StopServerResponse struct {
 
 func (x *StopServerResponse) Reset() {
 	*x = StopServerResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2786,7 +3077,7 @@ func (x *StopServerResponse) String() string {
 func (*StopServerResponse) ProtoMessage() {}
 
 func (x *StopServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2799,7 +3090,7 @@ func (x *StopServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopServerResponse.ProtoReflect.Descriptor instead.
 func (*StopServerResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *StopServerResponse) GetKilled() bool {
@@ -2823,7 +3114,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2835,7 +3126,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2848,7 +3139,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{32}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PromoteRequest) GetTerm() uint64 {
@@ -2893,7 +3184,7 @@ type PromoteResponse struct {
 
 func (x *PromoteResponse) Reset() {
 	*x = PromoteResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2905,7 +3196,7 @@ func (x *PromoteResponse) String() string {
 func (*PromoteResponse) ProtoMessage() {}
 
 func (x *PromoteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2918,7 +3209,7 @@ func (x *PromoteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteResponse.ProtoReflect.Descriptor instead.
 func (*PromoteResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{33}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PromoteResponse) GetPosition() string {
@@ -2949,7 +3240,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2961,7 +3252,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2974,7 +3265,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{34}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DemoteRequest) GetTerm() uint64 {
@@ -3011,7 +3302,7 @@ type DemoteResponse struct {
 
 func (x *DemoteResponse) Reset() {
 	*x = DemoteResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3023,7 +3314,7 @@ func (x *DemoteResponse) String() string {
 func (*DemoteResponse) ProtoMessage() {}
 
 func (x *DemoteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3036,7 +3327,7 @@ func (x *DemoteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteResponse.ProtoReflect.Descriptor instead.
 func (*DemoteResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{35}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DemoteResponse) GetPosition() string {
@@ -3069,7 +3360,7 @@ type UndoDemoteRequest struct {
 
 func (x *UndoDemoteRequest) Reset() {
 	*x = UndoDemoteRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3081,7 +3372,7 @@ func (x *UndoDemoteRequest) String() string {
 func (*UndoDemoteRequest) ProtoMessage() {}
 
 func (x *UndoDemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3094,7 +3385,7 @@ func (x *UndoDemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoDemoteRequest.ProtoReflect.Descriptor instead.
 func (*UndoDemoteRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{36}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *UndoDemoteRequest) GetTerm() uint64 {
@@ -3112,7 +3403,7 @@ type UndoDemoteResponse struct {
 
 func (x *UndoDemoteResponse) Reset() {
 	*x = UndoDemoteResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3124,7 +3415,7 @@ func (x *UndoDemoteResponse) String() string {
 func (*UndoDemoteResponse) ProtoMessage() {}
 
 func (x *UndoDemoteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3137,7 +3428,7 @@ func (x *UndoDemoteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoDemoteResponse.ProtoReflect.Descriptor instead.
 func (*UndoDemoteResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{37}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{40}
 }
 
 type SetSourceRequest struct {
@@ -3154,7 +3445,7 @@ type SetSourceRequest struct {
 
 func (x *SetSourceRequest) Reset() {
 	*x = SetSourceRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3457,7 @@ func (x *SetSourceRequest) String() string {
 func (*SetSourceRequest) ProtoMessage() {}
 
 func (x *SetSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3470,7 @@ func (x *SetSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSourceRequest.ProtoReflect.Descriptor instead.
 func (*SetSourceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{38}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SetSourceRequest) GetTerm() uint64 {
@@ -3225,7 +3516,7 @@ type SetSourceResponse struct {
 
 func (x *SetSourceResponse) Reset() {
 	*x = SetSourceResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3237,7 +3528,7 @@ func (x *SetSourceResponse) String() string {
 func (*SetSourceResponse) ProtoMessage() {}
 
 func (x *SetSourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3250,7 +3541,7 @@ func (x *SetSourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSourceResponse.ProtoReflect.Descriptor instead.
 func (*SetSourceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{39}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{42}
 }
 
 type StopReceiverRequest struct {
@@ -3262,7 +3553,7 @@ type StopReceiverRequest struct {
 
 func (x *StopReceiverRequest) Reset() {
 	*x = StopReceiverRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3274,7 +3565,7 @@ func (x *StopReceiverRequest) String() string {
 func (*StopReceiverRequest) ProtoMessage() {}
 
 func (x *StopReceiverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3287,7 +3578,7 @@ func (x *StopReceiverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopReceiverRequest.ProtoReflect.Descriptor instead.
 func (*StopReceiverRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{40}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *StopReceiverRequest) GetTerm() uint64 {
@@ -3311,14 +3602,19 @@ type StopReceiverResponse struct {
 	Incomplete *bool `protobuf:"varint,4,opt,name=incomplete" json:"incomplete,omitempty"`
 	// confirmed_for is the remaining time of this tablet's earlier lease grant for the term that this
 	// call revokes, or zero if there is none. The tablet gives no further grants for that term.
-	ConfirmedFor  *durationpb.Duration `protobuf:"bytes,40,opt,name=confirmed_for,json=confirmedFor" json:"confirmed_for,omitempty"`
+	ConfirmedFor *durationpb.Duration `protobuf:"bytes,40,opt,name=confirmed_for,json=confirmedFor" json:"confirmed_for,omitempty"`
+	// fitness is read after the receiver has stopped.
+	Fitness *FitnessStatus `protobuf:"bytes,65,opt,name=fitness" json:"fitness,omitempty"`
+	// acknowledged contains every transaction that this replica has acknowledged. It is present only
+	// while the replica withholds its ACKs.
+	Acknowledged  *string `protobuf:"bytes,66,opt,name=acknowledged" json:"acknowledged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StopReceiverResponse) Reset() {
 	*x = StopReceiverResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3330,7 +3626,7 @@ func (x *StopReceiverResponse) String() string {
 func (*StopReceiverResponse) ProtoMessage() {}
 
 func (x *StopReceiverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3343,7 +3639,7 @@ func (x *StopReceiverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopReceiverResponse.ProtoReflect.Descriptor instead.
 func (*StopReceiverResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{41}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *StopReceiverResponse) GetReceived() string {
@@ -3381,6 +3677,20 @@ func (x *StopReceiverResponse) GetConfirmedFor() *durationpb.Duration {
 	return nil
 }
 
+func (x *StopReceiverResponse) GetFitness() *FitnessStatus {
+	if x != nil {
+		return x.Fitness
+	}
+	return nil
+}
+
+func (x *StopReceiverResponse) GetAcknowledged() string {
+	if x != nil && x.Acknowledged != nil {
+		return *x.Acknowledged
+	}
+	return ""
+}
+
 type StartReceiverRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Term          *uint64                `protobuf:"varint,1,opt,name=term" json:"term,omitempty"`
@@ -3390,7 +3700,7 @@ type StartReceiverRequest struct {
 
 func (x *StartReceiverRequest) Reset() {
 	*x = StartReceiverRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3402,7 +3712,7 @@ func (x *StartReceiverRequest) String() string {
 func (*StartReceiverRequest) ProtoMessage() {}
 
 func (x *StartReceiverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3415,7 +3725,7 @@ func (x *StartReceiverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartReceiverRequest.ProtoReflect.Descriptor instead.
 func (*StartReceiverRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{42}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *StartReceiverRequest) GetTerm() uint64 {
@@ -3433,7 +3743,7 @@ type StartReceiverResponse struct {
 
 func (x *StartReceiverResponse) Reset() {
 	*x = StartReceiverResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3445,7 +3755,7 @@ func (x *StartReceiverResponse) String() string {
 func (*StartReceiverResponse) ProtoMessage() {}
 
 func (x *StartReceiverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3458,7 +3768,7 @@ func (x *StartReceiverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartReceiverResponse.ProtoReflect.Descriptor instead.
 func (*StartReceiverResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{43}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{46}
 }
 
 type ConfirmLeadershipRequest struct {
@@ -3472,7 +3782,7 @@ type ConfirmLeadershipRequest struct {
 
 func (x *ConfirmLeadershipRequest) Reset() {
 	*x = ConfirmLeadershipRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3484,7 +3794,7 @@ func (x *ConfirmLeadershipRequest) String() string {
 func (*ConfirmLeadershipRequest) ProtoMessage() {}
 
 func (x *ConfirmLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3497,7 +3807,7 @@ func (x *ConfirmLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{44}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ConfirmLeadershipRequest) GetAlias() string {
@@ -3529,7 +3839,7 @@ type ConfirmLeadershipResponse struct {
 
 func (x *ConfirmLeadershipResponse) Reset() {
 	*x = ConfirmLeadershipResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3541,7 +3851,7 @@ func (x *ConfirmLeadershipResponse) String() string {
 func (*ConfirmLeadershipResponse) ProtoMessage() {}
 
 func (x *ConfirmLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3554,7 +3864,7 @@ func (x *ConfirmLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{45}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ConfirmLeadershipResponse) GetConfirmedFor() *durationpb.Duration {
@@ -3592,7 +3902,7 @@ type FenceServerRequest struct {
 
 func (x *FenceServerRequest) Reset() {
 	*x = FenceServerRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3604,7 +3914,7 @@ func (x *FenceServerRequest) String() string {
 func (*FenceServerRequest) ProtoMessage() {}
 
 func (x *FenceServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3617,7 +3927,7 @@ func (x *FenceServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceServerRequest.ProtoReflect.Descriptor instead.
 func (*FenceServerRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{46}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *FenceServerRequest) GetTerm() uint64 {
@@ -3656,7 +3966,7 @@ type FenceServerResponse struct {
 
 func (x *FenceServerResponse) Reset() {
 	*x = FenceServerResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3668,7 +3978,7 @@ func (x *FenceServerResponse) String() string {
 func (*FenceServerResponse) ProtoMessage() {}
 
 func (x *FenceServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3681,7 +3991,7 @@ func (x *FenceServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceServerResponse.ProtoReflect.Descriptor instead.
 func (*FenceServerResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{47}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *FenceServerResponse) GetReadOnly() bool {
@@ -3713,7 +4023,7 @@ type SetSemiSyncRequest struct {
 
 func (x *SetSemiSyncRequest) Reset() {
 	*x = SetSemiSyncRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3725,7 +4035,7 @@ func (x *SetSemiSyncRequest) String() string {
 func (*SetSemiSyncRequest) ProtoMessage() {}
 
 func (x *SetSemiSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3738,7 +4048,7 @@ func (x *SetSemiSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSemiSyncRequest.ProtoReflect.Descriptor instead.
 func (*SetSemiSyncRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{48}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SetSemiSyncRequest) GetTerm() uint64 {
@@ -3772,7 +4082,7 @@ type SetSemiSyncResponse struct {
 
 func (x *SetSemiSyncResponse) Reset() {
 	*x = SetSemiSyncResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3784,7 +4094,7 @@ func (x *SetSemiSyncResponse) String() string {
 func (*SetSemiSyncResponse) ProtoMessage() {}
 
 func (x *SetSemiSyncResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3797,7 +4107,7 @@ func (x *SetSemiSyncResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSemiSyncResponse.ProtoReflect.Descriptor instead.
 func (*SetSemiSyncResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{49}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SetSemiSyncResponse) GetChanged() bool {
@@ -3817,7 +4127,7 @@ type WaitPositionRequest struct {
 
 func (x *WaitPositionRequest) Reset() {
 	*x = WaitPositionRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3829,7 +4139,7 @@ func (x *WaitPositionRequest) String() string {
 func (*WaitPositionRequest) ProtoMessage() {}
 
 func (x *WaitPositionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3842,7 +4152,7 @@ func (x *WaitPositionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitPositionRequest.ProtoReflect.Descriptor instead.
 func (*WaitPositionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{50}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *WaitPositionRequest) GetPosition() string {
@@ -3869,7 +4179,7 @@ type WaitPositionResponse struct {
 
 func (x *WaitPositionResponse) Reset() {
 	*x = WaitPositionResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3881,7 +4191,7 @@ func (x *WaitPositionResponse) String() string {
 func (*WaitPositionResponse) ProtoMessage() {}
 
 func (x *WaitPositionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3894,7 +4204,7 @@ func (x *WaitPositionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitPositionResponse.ProtoReflect.Descriptor instead.
 func (*WaitPositionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{51}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *WaitPositionResponse) GetReached() bool {
@@ -3924,7 +4234,7 @@ type ExecuteSqlRequest struct {
 
 func (x *ExecuteSqlRequest) Reset() {
 	*x = ExecuteSqlRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3936,7 +4246,7 @@ func (x *ExecuteSqlRequest) String() string {
 func (*ExecuteSqlRequest) ProtoMessage() {}
 
 func (x *ExecuteSqlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3949,7 +4259,7 @@ func (x *ExecuteSqlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteSqlRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteSqlRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{52}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ExecuteSqlRequest) GetSql() string {
@@ -3993,7 +4303,7 @@ type ExecuteSqlResponse struct {
 
 func (x *ExecuteSqlResponse) Reset() {
 	*x = ExecuteSqlResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4005,7 +4315,7 @@ func (x *ExecuteSqlResponse) String() string {
 func (*ExecuteSqlResponse) ProtoMessage() {}
 
 func (x *ExecuteSqlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4018,7 +4328,7 @@ func (x *ExecuteSqlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteSqlResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteSqlResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{53}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ExecuteSqlResponse) GetColumns() []*Column {
@@ -4068,7 +4378,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4080,7 +4390,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4093,7 +4403,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{54}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Column) GetName() string {
@@ -4133,7 +4443,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4145,7 +4455,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4158,7 +4468,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{55}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Row) GetValues() []*Value {
@@ -4178,7 +4488,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4190,7 +4500,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4203,7 +4513,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{56}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Value) GetText() []byte {
@@ -4222,7 +4532,7 @@ type GetSchemaRequest struct {
 
 func (x *GetSchemaRequest) Reset() {
 	*x = GetSchemaRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4234,7 +4544,7 @@ func (x *GetSchemaRequest) String() string {
 func (*GetSchemaRequest) ProtoMessage() {}
 
 func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4247,7 +4557,7 @@ func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{57}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GetSchemaRequest) GetTables() []string {
@@ -4267,7 +4577,7 @@ type GetSchemaResponse struct {
 
 func (x *GetSchemaResponse) Reset() {
 	*x = GetSchemaResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4279,7 +4589,7 @@ func (x *GetSchemaResponse) String() string {
 func (*GetSchemaResponse) ProtoMessage() {}
 
 func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4292,7 +4602,7 @@ func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*GetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{58}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetSchemaResponse) GetDatabase() string {
@@ -4323,7 +4633,7 @@ type TableSchema struct {
 
 func (x *TableSchema) Reset() {
 	*x = TableSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4335,7 +4645,7 @@ func (x *TableSchema) String() string {
 func (*TableSchema) ProtoMessage() {}
 
 func (x *TableSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4348,7 +4658,7 @@ func (x *TableSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableSchema.ProtoReflect.Descriptor instead.
 func (*TableSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{59}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *TableSchema) GetName() string {
@@ -4408,7 +4718,7 @@ type ColumnSchema struct {
 
 func (x *ColumnSchema) Reset() {
 	*x = ColumnSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4420,7 +4730,7 @@ func (x *ColumnSchema) String() string {
 func (*ColumnSchema) ProtoMessage() {}
 
 func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4433,7 +4743,7 @@ func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ColumnSchema.ProtoReflect.Descriptor instead.
 func (*ColumnSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{60}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ColumnSchema) GetName() string {
@@ -4495,7 +4805,7 @@ type SaveErrantRequest struct {
 
 func (x *SaveErrantRequest) Reset() {
 	*x = SaveErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4507,7 +4817,7 @@ func (x *SaveErrantRequest) String() string {
 func (*SaveErrantRequest) ProtoMessage() {}
 
 func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4520,7 +4830,7 @@ func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantRequest.ProtoReflect.Descriptor instead.
 func (*SaveErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{61}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SaveErrantRequest) GetTerm() uint64 {
@@ -4548,7 +4858,7 @@ type SaveErrantResponse struct {
 
 func (x *SaveErrantResponse) Reset() {
 	*x = SaveErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4560,7 +4870,7 @@ func (x *SaveErrantResponse) String() string {
 func (*SaveErrantResponse) ProtoMessage() {}
 
 func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4573,7 +4883,7 @@ func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantResponse.ProtoReflect.Descriptor instead.
 func (*SaveErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{62}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SaveErrantResponse) GetPosition() string {
@@ -4633,7 +4943,7 @@ type ErrantFile struct {
 
 func (x *ErrantFile) Reset() {
 	*x = ErrantFile{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4645,7 +4955,7 @@ func (x *ErrantFile) String() string {
 func (*ErrantFile) ProtoMessage() {}
 
 func (x *ErrantFile) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4658,7 +4968,7 @@ func (x *ErrantFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantFile.ProtoReflect.Descriptor instead.
 func (*ErrantFile) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{63}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ErrantFile) GetName() string {
@@ -4737,7 +5047,7 @@ type ErrantTable struct {
 
 func (x *ErrantTable) Reset() {
 	*x = ErrantTable{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4749,7 +5059,7 @@ func (x *ErrantTable) String() string {
 func (*ErrantTable) ProtoMessage() {}
 
 func (x *ErrantTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4762,7 +5072,7 @@ func (x *ErrantTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantTable.ProtoReflect.Descriptor instead.
 func (*ErrantTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{64}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ErrantTable) GetName() string {
@@ -4801,7 +5111,7 @@ type ListErrantRequest struct {
 
 func (x *ListErrantRequest) Reset() {
 	*x = ListErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4813,7 +5123,7 @@ func (x *ListErrantRequest) String() string {
 func (*ListErrantRequest) ProtoMessage() {}
 
 func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4826,7 +5136,7 @@ func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantRequest.ProtoReflect.Descriptor instead.
 func (*ListErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{65}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
 }
 
 type ListErrantResponse struct {
@@ -4838,7 +5148,7 @@ type ListErrantResponse struct {
 
 func (x *ListErrantResponse) Reset() {
 	*x = ListErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4850,7 +5160,7 @@ func (x *ListErrantResponse) String() string {
 func (*ListErrantResponse) ProtoMessage() {}
 
 func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4863,7 +5173,7 @@ func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantResponse.ProtoReflect.Descriptor instead.
 func (*ListErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{66}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListErrantResponse) GetFiles() []*ErrantFile {
@@ -4884,7 +5194,7 @@ type ReadErrantRequest struct {
 
 func (x *ReadErrantRequest) Reset() {
 	*x = ReadErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4896,7 +5206,7 @@ func (x *ReadErrantRequest) String() string {
 func (*ReadErrantRequest) ProtoMessage() {}
 
 func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4909,7 +5219,7 @@ func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantRequest.ProtoReflect.Descriptor instead.
 func (*ReadErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{67}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ReadErrantRequest) GetName() string {
@@ -4936,7 +5246,7 @@ type ReadErrantResponse struct {
 
 func (x *ReadErrantResponse) Reset() {
 	*x = ReadErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4948,7 +5258,7 @@ func (x *ReadErrantResponse) String() string {
 func (*ReadErrantResponse) ProtoMessage() {}
 
 func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4961,7 +5271,7 @@ func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantResponse.ProtoReflect.Descriptor instead.
 func (*ReadErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ReadErrantResponse) GetData() []byte {
@@ -4984,7 +5294,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4996,7 +5306,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5009,7 +5319,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *CloneRequest) GetTerm() uint64 {
@@ -5042,7 +5352,7 @@ type CloneResponse struct {
 
 func (x *CloneResponse) Reset() {
 	*x = CloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5054,7 +5364,7 @@ func (x *CloneResponse) String() string {
 func (*CloneResponse) ProtoMessage() {}
 
 func (x *CloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5067,7 +5377,7 @@ func (x *CloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneResponse.ProtoReflect.Descriptor instead.
 func (*CloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *CloneResponse) GetClone() *CloneStatus {
@@ -5090,7 +5400,7 @@ type InstallCloneRequest struct {
 
 func (x *InstallCloneRequest) Reset() {
 	*x = InstallCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5102,7 +5412,7 @@ func (x *InstallCloneRequest) String() string {
 func (*InstallCloneRequest) ProtoMessage() {}
 
 func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5115,7 +5425,7 @@ func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneRequest.ProtoReflect.Descriptor instead.
 func (*InstallCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *InstallCloneRequest) GetTerm() uint64 {
@@ -5148,7 +5458,7 @@ type InstallCloneResponse struct {
 
 func (x *InstallCloneResponse) Reset() {
 	*x = InstallCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5160,7 +5470,7 @@ func (x *InstallCloneResponse) String() string {
 func (*InstallCloneResponse) ProtoMessage() {}
 
 func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5173,7 +5483,7 @@ func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneResponse.ProtoReflect.Descriptor instead.
 func (*InstallCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *InstallCloneResponse) GetClone() *CloneStatus {
@@ -5192,7 +5502,7 @@ type AbandonCloneRequest struct {
 
 func (x *AbandonCloneRequest) Reset() {
 	*x = AbandonCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5204,7 +5514,7 @@ func (x *AbandonCloneRequest) String() string {
 func (*AbandonCloneRequest) ProtoMessage() {}
 
 func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5217,7 +5527,7 @@ func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneRequest.ProtoReflect.Descriptor instead.
 func (*AbandonCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *AbandonCloneRequest) GetId() string {
@@ -5235,7 +5545,7 @@ type AbandonCloneResponse struct {
 
 func (x *AbandonCloneResponse) Reset() {
 	*x = AbandonCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5247,7 +5557,7 @@ func (x *AbandonCloneResponse) String() string {
 func (*AbandonCloneResponse) ProtoMessage() {}
 
 func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5260,7 +5570,7 @@ func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneResponse.ProtoReflect.Descriptor instead.
 func (*AbandonCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{77}
 }
 
 type SendDataRequest struct {
@@ -5273,7 +5583,7 @@ type SendDataRequest struct {
 
 func (x *SendDataRequest) Reset() {
 	*x = SendDataRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5285,7 +5595,7 @@ func (x *SendDataRequest) String() string {
 func (*SendDataRequest) ProtoMessage() {}
 
 func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5298,7 +5608,7 @@ func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataRequest.ProtoReflect.Descriptor instead.
 func (*SendDataRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SendDataRequest) GetFor() string {
@@ -5320,7 +5630,7 @@ type SendDataResponse struct {
 
 func (x *SendDataResponse) Reset() {
 	*x = SendDataResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5332,7 +5642,7 @@ func (x *SendDataResponse) String() string {
 func (*SendDataResponse) ProtoMessage() {}
 
 func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5345,7 +5655,7 @@ func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataResponse.ProtoReflect.Descriptor instead.
 func (*SendDataResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SendDataResponse) GetData() []byte {
@@ -5394,8 +5704,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x14\n" +
 	"\x12WatchStatusRequest\"L\n" +
 	"\x13WatchStatusResponse\x125\n" +
-	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\xff\n" +
-	"\n" +
+	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x89\f\n" +
 	"\n" +
 	"FullStatus\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x1a\n" +
@@ -5427,12 +5736,26 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\astreams\x18\x19 \x01(\v2 .pelorus.tablet.v1.StreamsStatusR\astreams\x12!\n" +
 	"\fterm_primary\x18\x1a \x01(\tR\vtermPrimary\x124\n" +
 	"\x05clone\x182 \x01(\v2\x1e.pelorus.tablet.v1.CloneStatusR\x05clone\x127\n" +
-	"\x06errant\x183 \x01(\v2\x1f.pelorus.tablet.v1.ErrantStatusR\x06errant\x1a;\n" +
+	"\x06errant\x183 \x01(\v2\x1f.pelorus.tablet.v1.ErrantStatusR\x06errant\x12:\n" +
+	"\afitness\x18A \x01(\v2 .pelorus.tablet.v1.FitnessStatusR\afitness\x12!\n" +
+	"\fevents_error\x18B \x01(\tR\veventsError\x12)\n" +
+	"\x10writes_suspended\x18F \x01(\bR\x0fwritesSuspended\x1a;\n" +
 	"\rUnknownsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"D\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"p\n" +
+	"\rFitnessStatus\x12\x1a\n" +
+	"\bsettings\x18\x01 \x01(\tR\bsettings\x12\x1e\n" +
+	"\n" +
+	"divergence\x18\x02 \x01(\tR\n" +
+	"divergence\x12#\n" +
+	"\racks_withheld\x18\x03 \x01(\bR\facksWithheld\"h\n" +
+	"\x14SetDivergenceRequest\x12\x16\n" +
+	"\x06reason\x18\x01 \x01(\tR\x06reason\x128\n" +
+	"\n" +
+	"older_than\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\tolderThan\"\x17\n" +
+	"\x15SetDivergenceResponse\"D\n" +
 	"\rStreamsStatus\x123\n" +
-	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xf1\x03\n" +
+	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\x81\x05\n" +
 	"\fStreamStatus\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1e\n" +
 	"\n" +
@@ -5454,7 +5777,12 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x0frows_per_second\x18\r \x01(\x01R\rrowsPerSecond\x12\x1a\n" +
 	"\bindexing\x18\x0e \x01(\bR\bindexing\x12\x1b\n" +
 	"\twaits_for\x18\x0f \x01(\tR\bwaitsFor\x12\x14\n" +
-	"\x05bytes\x18\x10 \x01(\x04R\x05bytes\"\xf0\x01\n" +
+	"\x05bytes\x18\x10 \x01(\x04R\x05bytes\x12\x16\n" +
+	"\x06remedy\x18\x11 \x01(\tR\x06remedy\x12:\n" +
+	"\vstalled_for\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\n" +
+	"stalledFor\x12\x18\n" +
+	"\aresumes\x18\x13 \x01(\rR\aresumes\x12 \n" +
+	"\vestablished\x18\x14 \x01(\bR\vestablished\"\xf0\x01\n" +
 	"\vCloneStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05donor\x18\x02 \x01(\tR\x05donor\x123\n" +
@@ -5503,7 +5831,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\fserver_since\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\vserverSince\x12\x12\n" +
 	"\x04term\x18\x06 \x01(\x04R\x04term\"$\n" +
 	"\fCapabilities\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"\xcd\a\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"\xfd\a\n" +
 	"\fServerStatus\x12\x18\n" +
 	"\arunning\x18\x01 \x01(\bR\arunning\x12\x10\n" +
 	"\x03pid\x18\x02 \x01(\rR\x03pid\x12\x1e\n" +
@@ -5536,7 +5864,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x0edisk_read_only\x18\x17 \x01(\bR\fdiskReadOnly\x12C\n" +
 	"\x10disk_blocked_for\x18\x18 \x01(\v2\x19.google.protobuf.DurationR\x0ediskBlockedFor\x12G\n" +
 	"\x12commit_blocked_for\x18\x19 \x01(\v2\x19.google.protobuf.DurationR\x10commitBlockedFor\x12!\n" +
-	"\fbinlog_state\x18( \x01(\tR\vbinlogState\"\x85\a\n" +
+	"\fbinlog_state\x18( \x01(\tR\vbinlogState\x12.\n" +
+	"\x05stall\x187 \x01(\x0e2\x18.pelorus.tablet.v1.StallR\x05stall\"\x85\a\n" +
 	"\x11ReplicationStatus\x12\x1e\n" +
 	"\n" +
 	"configured\x18\x01 \x01(\bR\n" +
@@ -5634,7 +5963,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x04acks\x18\x05 \x01(\bR\x04acks\"\x13\n" +
 	"\x11SetSourceResponse\")\n" +
 	"\x13StopReceiverRequest\x12\x12\n" +
-	"\x04term\x18\x01 \x01(\x04R\x04term\"\xd9\x01\n" +
+	"\x04term\x18\x01 \x01(\x04R\x04term\"\xb9\x02\n" +
 	"\x14StopReceiverResponse\x12\x1a\n" +
 	"\breceived\x18\x01 \x01(\tR\breceived\x12\x18\n" +
 	"\aapplied\x18\x02 \x01(\tR\aapplied\x12+\n" +
@@ -5642,7 +5971,9 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\n" +
 	"incomplete\x18\x04 \x01(\bR\n" +
 	"incomplete\x12>\n" +
-	"\rconfirmed_for\x18( \x01(\v2\x19.google.protobuf.DurationR\fconfirmedFor\"*\n" +
+	"\rconfirmed_for\x18( \x01(\v2\x19.google.protobuf.DurationR\fconfirmedFor\x12:\n" +
+	"\afitness\x18A \x01(\v2 .pelorus.tablet.v1.FitnessStatusR\afitness\x12\"\n" +
+	"\facknowledged\x18B \x01(\tR\facknowledged\"*\n" +
 	"\x14StartReceiverRequest\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\"\x17\n" +
 	"\x15StartReceiverResponse\"D\n" +
@@ -5788,7 +6119,16 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x13CONTACT_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fCONTACT_ANSWERS\x10\x01\x12\x13\n" +
 	"\x0fCONTACT_REFUSED\x10\x02\x12\x12\n" +
-	"\x0eCONTACT_SILENT\x10\x032\xa8\x13\n" +
+	"\x0eCONTACT_SILENT\x10\x03*`\n" +
+	"\x05Stall\x12\x15\n" +
+	"\x11STALL_UNSPECIFIED\x10\x00\x12\x0e\n" +
+	"\n" +
+	"STALL_NONE\x10\x01\x12\x0e\n" +
+	"\n" +
+	"STALL_HUNG\x10\x02\x12\x0e\n" +
+	"\n" +
+	"STALL_DISK\x10\x03\x12\x10\n" +
+	"\fSTALL_COMMIT\x10\x042\x8c\x14\n" +
 	"\rTabletService\x12b\n" +
 	"\rGetFullStatus\x12'.pelorus.tablet.v1.GetFullStatusRequest\x1a(.pelorus.tablet.v1.GetFullStatusResponse\x12^\n" +
 	"\vWatchStatus\x12%.pelorus.tablet.v1.WatchStatusRequest\x1a&.pelorus.tablet.v1.WatchStatusResponse0\x01\x12\\\n" +
@@ -5821,7 +6161,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x05Clone\x12\x1f.pelorus.tablet.v1.CloneRequest\x1a .pelorus.tablet.v1.CloneResponse\x12_\n" +
 	"\fInstallClone\x12&.pelorus.tablet.v1.InstallCloneRequest\x1a'.pelorus.tablet.v1.InstallCloneResponse\x12_\n" +
 	"\fAbandonClone\x12&.pelorus.tablet.v1.AbandonCloneRequest\x1a'.pelorus.tablet.v1.AbandonCloneResponse\x12U\n" +
-	"\bSendData\x12\".pelorus.tablet.v1.SendDataRequest\x1a#.pelorus.tablet.v1.SendDataResponse0\x01B=Z;github.com/pelorusdb/pelorus/internal/api/tabletv1;tabletv1b\beditionsp\xe8\a"
+	"\bSendData\x12\".pelorus.tablet.v1.SendDataRequest\x1a#.pelorus.tablet.v1.SendDataResponse0\x01\x12b\n" +
+	"\rSetDivergence\x12'.pelorus.tablet.v1.SetDivergenceRequest\x1a(.pelorus.tablet.v1.SetDivergenceResponseB=Z;github.com/pelorusdb/pelorus/internal/api/tabletv1;tabletv1b\beditionsp\xe8\a"
 
 var (
 	file_pelorus_tablet_v1_tablet_proto_rawDescOnce sync.Once
@@ -5835,222 +6176,233 @@ func file_pelorus_tablet_v1_tablet_proto_rawDescGZIP() []byte {
 	return file_pelorus_tablet_v1_tablet_proto_rawDescData
 }
 
-var file_pelorus_tablet_v1_tablet_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 78)
+var file_pelorus_tablet_v1_tablet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
+var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
 var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(TransactionState)(0),              // 0: pelorus.tablet.v1.TransactionState
 	(ClonePhase)(0),                    // 1: pelorus.tablet.v1.ClonePhase
 	(Contact)(0),                       // 2: pelorus.tablet.v1.Contact
-	(*ListTransactionsRequest)(nil),    // 3: pelorus.tablet.v1.ListTransactionsRequest
-	(*ListTransactionsResponse)(nil),   // 4: pelorus.tablet.v1.ListTransactionsResponse
-	(*Transaction)(nil),                // 5: pelorus.tablet.v1.Transaction
-	(*RetryTransactionRequest)(nil),    // 6: pelorus.tablet.v1.RetryTransactionRequest
-	(*RetryTransactionResponse)(nil),   // 7: pelorus.tablet.v1.RetryTransactionResponse
-	(*DiscardTransactionRequest)(nil),  // 8: pelorus.tablet.v1.DiscardTransactionRequest
-	(*DiscardTransactionResponse)(nil), // 9: pelorus.tablet.v1.DiscardTransactionResponse
-	(*GetFullStatusRequest)(nil),       // 10: pelorus.tablet.v1.GetFullStatusRequest
-	(*GetFullStatusResponse)(nil),      // 11: pelorus.tablet.v1.GetFullStatusResponse
-	(*WatchStatusRequest)(nil),         // 12: pelorus.tablet.v1.WatchStatusRequest
-	(*WatchStatusResponse)(nil),        // 13: pelorus.tablet.v1.WatchStatusResponse
-	(*FullStatus)(nil),                 // 14: pelorus.tablet.v1.FullStatus
-	(*StreamsStatus)(nil),              // 15: pelorus.tablet.v1.StreamsStatus
-	(*StreamStatus)(nil),               // 16: pelorus.tablet.v1.StreamStatus
-	(*CloneStatus)(nil),                // 17: pelorus.tablet.v1.CloneStatus
-	(*ErrantStatus)(nil),               // 18: pelorus.tablet.v1.ErrantStatus
-	(*HostStatus)(nil),                 // 19: pelorus.tablet.v1.HostStatus
-	(*LeaseStatus)(nil),                // 20: pelorus.tablet.v1.LeaseStatus
-	(*Confirmations)(nil),              // 21: pelorus.tablet.v1.Confirmations
-	(*Confirmation)(nil),               // 22: pelorus.tablet.v1.Confirmation
-	(*Peers)(nil),                      // 23: pelorus.tablet.v1.Peers
-	(*Peer)(nil),                       // 24: pelorus.tablet.v1.Peer
-	(*Capabilities)(nil),               // 25: pelorus.tablet.v1.Capabilities
-	(*ServerStatus)(nil),               // 26: pelorus.tablet.v1.ServerStatus
-	(*ReplicationStatus)(nil),          // 27: pelorus.tablet.v1.ReplicationStatus
-	(*SemiSyncStatus)(nil),             // 28: pelorus.tablet.v1.SemiSyncStatus
-	(*LagStatus)(nil),                  // 29: pelorus.tablet.v1.LagStatus
-	(*RedoStatus)(nil),                 // 30: pelorus.tablet.v1.RedoStatus
-	(*StartServerRequest)(nil),         // 31: pelorus.tablet.v1.StartServerRequest
-	(*StartServerResponse)(nil),        // 32: pelorus.tablet.v1.StartServerResponse
-	(*StopServerRequest)(nil),          // 33: pelorus.tablet.v1.StopServerRequest
-	(*StopServerResponse)(nil),         // 34: pelorus.tablet.v1.StopServerResponse
-	(*PromoteRequest)(nil),             // 35: pelorus.tablet.v1.PromoteRequest
-	(*PromoteResponse)(nil),            // 36: pelorus.tablet.v1.PromoteResponse
-	(*DemoteRequest)(nil),              // 37: pelorus.tablet.v1.DemoteRequest
-	(*DemoteResponse)(nil),             // 38: pelorus.tablet.v1.DemoteResponse
-	(*UndoDemoteRequest)(nil),          // 39: pelorus.tablet.v1.UndoDemoteRequest
-	(*UndoDemoteResponse)(nil),         // 40: pelorus.tablet.v1.UndoDemoteResponse
-	(*SetSourceRequest)(nil),           // 41: pelorus.tablet.v1.SetSourceRequest
-	(*SetSourceResponse)(nil),          // 42: pelorus.tablet.v1.SetSourceResponse
-	(*StopReceiverRequest)(nil),        // 43: pelorus.tablet.v1.StopReceiverRequest
-	(*StopReceiverResponse)(nil),       // 44: pelorus.tablet.v1.StopReceiverResponse
-	(*StartReceiverRequest)(nil),       // 45: pelorus.tablet.v1.StartReceiverRequest
-	(*StartReceiverResponse)(nil),      // 46: pelorus.tablet.v1.StartReceiverResponse
-	(*ConfirmLeadershipRequest)(nil),   // 47: pelorus.tablet.v1.ConfirmLeadershipRequest
-	(*ConfirmLeadershipResponse)(nil),  // 48: pelorus.tablet.v1.ConfirmLeadershipResponse
-	(*FenceServerRequest)(nil),         // 49: pelorus.tablet.v1.FenceServerRequest
-	(*FenceServerResponse)(nil),        // 50: pelorus.tablet.v1.FenceServerResponse
-	(*SetSemiSyncRequest)(nil),         // 51: pelorus.tablet.v1.SetSemiSyncRequest
-	(*SetSemiSyncResponse)(nil),        // 52: pelorus.tablet.v1.SetSemiSyncResponse
-	(*WaitPositionRequest)(nil),        // 53: pelorus.tablet.v1.WaitPositionRequest
-	(*WaitPositionResponse)(nil),       // 54: pelorus.tablet.v1.WaitPositionResponse
-	(*ExecuteSqlRequest)(nil),          // 55: pelorus.tablet.v1.ExecuteSqlRequest
-	(*ExecuteSqlResponse)(nil),         // 56: pelorus.tablet.v1.ExecuteSqlResponse
-	(*Column)(nil),                     // 57: pelorus.tablet.v1.Column
-	(*Row)(nil),                        // 58: pelorus.tablet.v1.Row
-	(*Value)(nil),                      // 59: pelorus.tablet.v1.Value
-	(*GetSchemaRequest)(nil),           // 60: pelorus.tablet.v1.GetSchemaRequest
-	(*GetSchemaResponse)(nil),          // 61: pelorus.tablet.v1.GetSchemaResponse
-	(*TableSchema)(nil),                // 62: pelorus.tablet.v1.TableSchema
-	(*ColumnSchema)(nil),               // 63: pelorus.tablet.v1.ColumnSchema
-	(*SaveErrantRequest)(nil),          // 64: pelorus.tablet.v1.SaveErrantRequest
-	(*SaveErrantResponse)(nil),         // 65: pelorus.tablet.v1.SaveErrantResponse
-	(*ErrantFile)(nil),                 // 66: pelorus.tablet.v1.ErrantFile
-	(*ErrantTable)(nil),                // 67: pelorus.tablet.v1.ErrantTable
-	(*ListErrantRequest)(nil),          // 68: pelorus.tablet.v1.ListErrantRequest
-	(*ListErrantResponse)(nil),         // 69: pelorus.tablet.v1.ListErrantResponse
-	(*ReadErrantRequest)(nil),          // 70: pelorus.tablet.v1.ReadErrantRequest
-	(*ReadErrantResponse)(nil),         // 71: pelorus.tablet.v1.ReadErrantResponse
-	(*CloneRequest)(nil),               // 72: pelorus.tablet.v1.CloneRequest
-	(*CloneResponse)(nil),              // 73: pelorus.tablet.v1.CloneResponse
-	(*InstallCloneRequest)(nil),        // 74: pelorus.tablet.v1.InstallCloneRequest
-	(*InstallCloneResponse)(nil),       // 75: pelorus.tablet.v1.InstallCloneResponse
-	(*AbandonCloneRequest)(nil),        // 76: pelorus.tablet.v1.AbandonCloneRequest
-	(*AbandonCloneResponse)(nil),       // 77: pelorus.tablet.v1.AbandonCloneResponse
-	(*SendDataRequest)(nil),            // 78: pelorus.tablet.v1.SendDataRequest
-	(*SendDataResponse)(nil),           // 79: pelorus.tablet.v1.SendDataResponse
-	nil,                                // 80: pelorus.tablet.v1.FullStatus.UnknownsEntry
-	(*durationpb.Duration)(nil),        // 81: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 82: google.protobuf.Timestamp
-	(topov1.TabletType)(0),             // 83: pelorus.topo.v1.TabletType
-	(topov1.Durability)(0),             // 84: pelorus.topo.v1.Durability
-	(*topov1.IdleSessions)(nil),        // 85: pelorus.topo.v1.IdleSessions
+	(Stall)(0),                         // 3: pelorus.tablet.v1.Stall
+	(*ListTransactionsRequest)(nil),    // 4: pelorus.tablet.v1.ListTransactionsRequest
+	(*ListTransactionsResponse)(nil),   // 5: pelorus.tablet.v1.ListTransactionsResponse
+	(*Transaction)(nil),                // 6: pelorus.tablet.v1.Transaction
+	(*RetryTransactionRequest)(nil),    // 7: pelorus.tablet.v1.RetryTransactionRequest
+	(*RetryTransactionResponse)(nil),   // 8: pelorus.tablet.v1.RetryTransactionResponse
+	(*DiscardTransactionRequest)(nil),  // 9: pelorus.tablet.v1.DiscardTransactionRequest
+	(*DiscardTransactionResponse)(nil), // 10: pelorus.tablet.v1.DiscardTransactionResponse
+	(*GetFullStatusRequest)(nil),       // 11: pelorus.tablet.v1.GetFullStatusRequest
+	(*GetFullStatusResponse)(nil),      // 12: pelorus.tablet.v1.GetFullStatusResponse
+	(*WatchStatusRequest)(nil),         // 13: pelorus.tablet.v1.WatchStatusRequest
+	(*WatchStatusResponse)(nil),        // 14: pelorus.tablet.v1.WatchStatusResponse
+	(*FullStatus)(nil),                 // 15: pelorus.tablet.v1.FullStatus
+	(*FitnessStatus)(nil),              // 16: pelorus.tablet.v1.FitnessStatus
+	(*SetDivergenceRequest)(nil),       // 17: pelorus.tablet.v1.SetDivergenceRequest
+	(*SetDivergenceResponse)(nil),      // 18: pelorus.tablet.v1.SetDivergenceResponse
+	(*StreamsStatus)(nil),              // 19: pelorus.tablet.v1.StreamsStatus
+	(*StreamStatus)(nil),               // 20: pelorus.tablet.v1.StreamStatus
+	(*CloneStatus)(nil),                // 21: pelorus.tablet.v1.CloneStatus
+	(*ErrantStatus)(nil),               // 22: pelorus.tablet.v1.ErrantStatus
+	(*HostStatus)(nil),                 // 23: pelorus.tablet.v1.HostStatus
+	(*LeaseStatus)(nil),                // 24: pelorus.tablet.v1.LeaseStatus
+	(*Confirmations)(nil),              // 25: pelorus.tablet.v1.Confirmations
+	(*Confirmation)(nil),               // 26: pelorus.tablet.v1.Confirmation
+	(*Peers)(nil),                      // 27: pelorus.tablet.v1.Peers
+	(*Peer)(nil),                       // 28: pelorus.tablet.v1.Peer
+	(*Capabilities)(nil),               // 29: pelorus.tablet.v1.Capabilities
+	(*ServerStatus)(nil),               // 30: pelorus.tablet.v1.ServerStatus
+	(*ReplicationStatus)(nil),          // 31: pelorus.tablet.v1.ReplicationStatus
+	(*SemiSyncStatus)(nil),             // 32: pelorus.tablet.v1.SemiSyncStatus
+	(*LagStatus)(nil),                  // 33: pelorus.tablet.v1.LagStatus
+	(*RedoStatus)(nil),                 // 34: pelorus.tablet.v1.RedoStatus
+	(*StartServerRequest)(nil),         // 35: pelorus.tablet.v1.StartServerRequest
+	(*StartServerResponse)(nil),        // 36: pelorus.tablet.v1.StartServerResponse
+	(*StopServerRequest)(nil),          // 37: pelorus.tablet.v1.StopServerRequest
+	(*StopServerResponse)(nil),         // 38: pelorus.tablet.v1.StopServerResponse
+	(*PromoteRequest)(nil),             // 39: pelorus.tablet.v1.PromoteRequest
+	(*PromoteResponse)(nil),            // 40: pelorus.tablet.v1.PromoteResponse
+	(*DemoteRequest)(nil),              // 41: pelorus.tablet.v1.DemoteRequest
+	(*DemoteResponse)(nil),             // 42: pelorus.tablet.v1.DemoteResponse
+	(*UndoDemoteRequest)(nil),          // 43: pelorus.tablet.v1.UndoDemoteRequest
+	(*UndoDemoteResponse)(nil),         // 44: pelorus.tablet.v1.UndoDemoteResponse
+	(*SetSourceRequest)(nil),           // 45: pelorus.tablet.v1.SetSourceRequest
+	(*SetSourceResponse)(nil),          // 46: pelorus.tablet.v1.SetSourceResponse
+	(*StopReceiverRequest)(nil),        // 47: pelorus.tablet.v1.StopReceiverRequest
+	(*StopReceiverResponse)(nil),       // 48: pelorus.tablet.v1.StopReceiverResponse
+	(*StartReceiverRequest)(nil),       // 49: pelorus.tablet.v1.StartReceiverRequest
+	(*StartReceiverResponse)(nil),      // 50: pelorus.tablet.v1.StartReceiverResponse
+	(*ConfirmLeadershipRequest)(nil),   // 51: pelorus.tablet.v1.ConfirmLeadershipRequest
+	(*ConfirmLeadershipResponse)(nil),  // 52: pelorus.tablet.v1.ConfirmLeadershipResponse
+	(*FenceServerRequest)(nil),         // 53: pelorus.tablet.v1.FenceServerRequest
+	(*FenceServerResponse)(nil),        // 54: pelorus.tablet.v1.FenceServerResponse
+	(*SetSemiSyncRequest)(nil),         // 55: pelorus.tablet.v1.SetSemiSyncRequest
+	(*SetSemiSyncResponse)(nil),        // 56: pelorus.tablet.v1.SetSemiSyncResponse
+	(*WaitPositionRequest)(nil),        // 57: pelorus.tablet.v1.WaitPositionRequest
+	(*WaitPositionResponse)(nil),       // 58: pelorus.tablet.v1.WaitPositionResponse
+	(*ExecuteSqlRequest)(nil),          // 59: pelorus.tablet.v1.ExecuteSqlRequest
+	(*ExecuteSqlResponse)(nil),         // 60: pelorus.tablet.v1.ExecuteSqlResponse
+	(*Column)(nil),                     // 61: pelorus.tablet.v1.Column
+	(*Row)(nil),                        // 62: pelorus.tablet.v1.Row
+	(*Value)(nil),                      // 63: pelorus.tablet.v1.Value
+	(*GetSchemaRequest)(nil),           // 64: pelorus.tablet.v1.GetSchemaRequest
+	(*GetSchemaResponse)(nil),          // 65: pelorus.tablet.v1.GetSchemaResponse
+	(*TableSchema)(nil),                // 66: pelorus.tablet.v1.TableSchema
+	(*ColumnSchema)(nil),               // 67: pelorus.tablet.v1.ColumnSchema
+	(*SaveErrantRequest)(nil),          // 68: pelorus.tablet.v1.SaveErrantRequest
+	(*SaveErrantResponse)(nil),         // 69: pelorus.tablet.v1.SaveErrantResponse
+	(*ErrantFile)(nil),                 // 70: pelorus.tablet.v1.ErrantFile
+	(*ErrantTable)(nil),                // 71: pelorus.tablet.v1.ErrantTable
+	(*ListErrantRequest)(nil),          // 72: pelorus.tablet.v1.ListErrantRequest
+	(*ListErrantResponse)(nil),         // 73: pelorus.tablet.v1.ListErrantResponse
+	(*ReadErrantRequest)(nil),          // 74: pelorus.tablet.v1.ReadErrantRequest
+	(*ReadErrantResponse)(nil),         // 75: pelorus.tablet.v1.ReadErrantResponse
+	(*CloneRequest)(nil),               // 76: pelorus.tablet.v1.CloneRequest
+	(*CloneResponse)(nil),              // 77: pelorus.tablet.v1.CloneResponse
+	(*InstallCloneRequest)(nil),        // 78: pelorus.tablet.v1.InstallCloneRequest
+	(*InstallCloneResponse)(nil),       // 79: pelorus.tablet.v1.InstallCloneResponse
+	(*AbandonCloneRequest)(nil),        // 80: pelorus.tablet.v1.AbandonCloneRequest
+	(*AbandonCloneResponse)(nil),       // 81: pelorus.tablet.v1.AbandonCloneResponse
+	(*SendDataRequest)(nil),            // 82: pelorus.tablet.v1.SendDataRequest
+	(*SendDataResponse)(nil),           // 83: pelorus.tablet.v1.SendDataResponse
+	nil,                                // 84: pelorus.tablet.v1.FullStatus.UnknownsEntry
+	(*durationpb.Duration)(nil),        // 85: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 86: google.protobuf.Timestamp
+	(topov1.TabletType)(0),             // 87: pelorus.topo.v1.TabletType
+	(topov1.Durability)(0),             // 88: pelorus.topo.v1.Durability
+	(*topov1.IdleSessions)(nil),        // 89: pelorus.topo.v1.IdleSessions
 }
 var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
-	5,  // 0: pelorus.tablet.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	81, // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
-	0,  // 2: pelorus.tablet.v1.Transaction.state:type_name -> pelorus.tablet.v1.TransactionState
-	14, // 3: pelorus.tablet.v1.GetFullStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
-	14, // 4: pelorus.tablet.v1.WatchStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
-	25, // 5: pelorus.tablet.v1.FullStatus.capabilities:type_name -> pelorus.tablet.v1.Capabilities
-	82, // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
-	82, // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
-	83, // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
-	83, // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
-	26, // 10: pelorus.tablet.v1.FullStatus.server:type_name -> pelorus.tablet.v1.ServerStatus
-	27, // 11: pelorus.tablet.v1.FullStatus.replication:type_name -> pelorus.tablet.v1.ReplicationStatus
-	28, // 12: pelorus.tablet.v1.FullStatus.semi_sync:type_name -> pelorus.tablet.v1.SemiSyncStatus
-	80, // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
-	29, // 14: pelorus.tablet.v1.FullStatus.lag:type_name -> pelorus.tablet.v1.LagStatus
-	30, // 15: pelorus.tablet.v1.FullStatus.redo:type_name -> pelorus.tablet.v1.RedoStatus
-	19, // 16: pelorus.tablet.v1.FullStatus.host:type_name -> pelorus.tablet.v1.HostStatus
-	20, // 17: pelorus.tablet.v1.FullStatus.lease:type_name -> pelorus.tablet.v1.LeaseStatus
-	23, // 18: pelorus.tablet.v1.FullStatus.peers:type_name -> pelorus.tablet.v1.Peers
-	15, // 19: pelorus.tablet.v1.FullStatus.streams:type_name -> pelorus.tablet.v1.StreamsStatus
-	17, // 20: pelorus.tablet.v1.FullStatus.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	18, // 21: pelorus.tablet.v1.FullStatus.errant:type_name -> pelorus.tablet.v1.ErrantStatus
-	16, // 22: pelorus.tablet.v1.StreamsStatus.list:type_name -> pelorus.tablet.v1.StreamStatus
-	81, // 23: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
-	1,  // 24: pelorus.tablet.v1.CloneStatus.phase:type_name -> pelorus.tablet.v1.ClonePhase
-	82, // 25: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
-	81, // 26: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
-	82, // 27: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
-	81, // 28: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
-	81, // 29: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
-	21, // 30: pelorus.tablet.v1.LeaseStatus.confirmations:type_name -> pelorus.tablet.v1.Confirmations
-	81, // 31: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
-	82, // 32: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
-	22, // 33: pelorus.tablet.v1.Confirmations.list:type_name -> pelorus.tablet.v1.Confirmation
-	81, // 34: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
-	24, // 35: pelorus.tablet.v1.Peers.list:type_name -> pelorus.tablet.v1.Peer
-	2,  // 36: pelorus.tablet.v1.Peer.agent:type_name -> pelorus.tablet.v1.Contact
-	2,  // 37: pelorus.tablet.v1.Peer.server:type_name -> pelorus.tablet.v1.Contact
-	81, // 38: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
-	81, // 39: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
-	81, // 40: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
-	81, // 41: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
-	81, // 42: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
-	82, // 43: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
-	81, // 44: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
-	81, // 45: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
-	81, // 46: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
-	81, // 47: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
-	82, // 48: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
-	84, // 49: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
-	81, // 50: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
-	81, // 51: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
-	85, // 52: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
-	81, // 53: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
-	81, // 54: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
-	81, // 55: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
-	81, // 56: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
-	57, // 57: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
-	58, // 58: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
-	59, // 59: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
-	62, // 60: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	63, // 61: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
-	66, // 62: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
-	82, // 63: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
-	67, // 64: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
-	66, // 65: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	17, // 66: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	17, // 67: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	10, // 68: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
-	12, // 69: pelorus.tablet.v1.TabletService.WatchStatus:input_type -> pelorus.tablet.v1.WatchStatusRequest
-	31, // 70: pelorus.tablet.v1.TabletService.StartServer:input_type -> pelorus.tablet.v1.StartServerRequest
-	33, // 71: pelorus.tablet.v1.TabletService.StopServer:input_type -> pelorus.tablet.v1.StopServerRequest
-	35, // 72: pelorus.tablet.v1.TabletService.Promote:input_type -> pelorus.tablet.v1.PromoteRequest
-	37, // 73: pelorus.tablet.v1.TabletService.Demote:input_type -> pelorus.tablet.v1.DemoteRequest
-	39, // 74: pelorus.tablet.v1.TabletService.UndoDemote:input_type -> pelorus.tablet.v1.UndoDemoteRequest
-	41, // 75: pelorus.tablet.v1.TabletService.SetSource:input_type -> pelorus.tablet.v1.SetSourceRequest
-	43, // 76: pelorus.tablet.v1.TabletService.StopReceiver:input_type -> pelorus.tablet.v1.StopReceiverRequest
-	45, // 77: pelorus.tablet.v1.TabletService.StartReceiver:input_type -> pelorus.tablet.v1.StartReceiverRequest
-	47, // 78: pelorus.tablet.v1.TabletService.ConfirmLeadership:input_type -> pelorus.tablet.v1.ConfirmLeadershipRequest
-	49, // 79: pelorus.tablet.v1.TabletService.FenceServer:input_type -> pelorus.tablet.v1.FenceServerRequest
-	51, // 80: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
-	53, // 81: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
-	55, // 82: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
-	60, // 83: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
-	3,  // 84: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
-	6,  // 85: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
-	8,  // 86: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
-	64, // 87: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
-	68, // 88: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
-	70, // 89: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
-	72, // 90: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
-	74, // 91: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
-	76, // 92: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
-	78, // 93: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
-	11, // 94: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
-	13, // 95: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
-	32, // 96: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
-	34, // 97: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
-	36, // 98: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
-	38, // 99: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
-	40, // 100: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
-	42, // 101: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
-	44, // 102: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
-	46, // 103: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
-	48, // 104: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
-	50, // 105: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
-	52, // 106: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
-	54, // 107: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
-	56, // 108: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
-	61, // 109: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
-	4,  // 110: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
-	7,  // 111: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
-	9,  // 112: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
-	65, // 113: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
-	69, // 114: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
-	71, // 115: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
-	73, // 116: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
-	75, // 117: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
-	77, // 118: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
-	79, // 119: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
-	94, // [94:120] is the sub-list for method output_type
-	68, // [68:94] is the sub-list for method input_type
-	68, // [68:68] is the sub-list for extension type_name
-	68, // [68:68] is the sub-list for extension extendee
-	0,  // [0:68] is the sub-list for field type_name
+	6,   // 0: pelorus.tablet.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
+	85,  // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
+	0,   // 2: pelorus.tablet.v1.Transaction.state:type_name -> pelorus.tablet.v1.TransactionState
+	15,  // 3: pelorus.tablet.v1.GetFullStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
+	15,  // 4: pelorus.tablet.v1.WatchStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
+	29,  // 5: pelorus.tablet.v1.FullStatus.capabilities:type_name -> pelorus.tablet.v1.Capabilities
+	86,  // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
+	86,  // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
+	87,  // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
+	87,  // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
+	30,  // 10: pelorus.tablet.v1.FullStatus.server:type_name -> pelorus.tablet.v1.ServerStatus
+	31,  // 11: pelorus.tablet.v1.FullStatus.replication:type_name -> pelorus.tablet.v1.ReplicationStatus
+	32,  // 12: pelorus.tablet.v1.FullStatus.semi_sync:type_name -> pelorus.tablet.v1.SemiSyncStatus
+	84,  // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
+	33,  // 14: pelorus.tablet.v1.FullStatus.lag:type_name -> pelorus.tablet.v1.LagStatus
+	34,  // 15: pelorus.tablet.v1.FullStatus.redo:type_name -> pelorus.tablet.v1.RedoStatus
+	23,  // 16: pelorus.tablet.v1.FullStatus.host:type_name -> pelorus.tablet.v1.HostStatus
+	24,  // 17: pelorus.tablet.v1.FullStatus.lease:type_name -> pelorus.tablet.v1.LeaseStatus
+	27,  // 18: pelorus.tablet.v1.FullStatus.peers:type_name -> pelorus.tablet.v1.Peers
+	19,  // 19: pelorus.tablet.v1.FullStatus.streams:type_name -> pelorus.tablet.v1.StreamsStatus
+	21,  // 20: pelorus.tablet.v1.FullStatus.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	22,  // 21: pelorus.tablet.v1.FullStatus.errant:type_name -> pelorus.tablet.v1.ErrantStatus
+	16,  // 22: pelorus.tablet.v1.FullStatus.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
+	85,  // 23: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
+	20,  // 24: pelorus.tablet.v1.StreamsStatus.list:type_name -> pelorus.tablet.v1.StreamStatus
+	85,  // 25: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
+	85,  // 26: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
+	1,   // 27: pelorus.tablet.v1.CloneStatus.phase:type_name -> pelorus.tablet.v1.ClonePhase
+	86,  // 28: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
+	85,  // 29: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
+	86,  // 30: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
+	85,  // 31: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
+	85,  // 32: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
+	25,  // 33: pelorus.tablet.v1.LeaseStatus.confirmations:type_name -> pelorus.tablet.v1.Confirmations
+	85,  // 34: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
+	86,  // 35: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
+	26,  // 36: pelorus.tablet.v1.Confirmations.list:type_name -> pelorus.tablet.v1.Confirmation
+	85,  // 37: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
+	28,  // 38: pelorus.tablet.v1.Peers.list:type_name -> pelorus.tablet.v1.Peer
+	2,   // 39: pelorus.tablet.v1.Peer.agent:type_name -> pelorus.tablet.v1.Contact
+	2,   // 40: pelorus.tablet.v1.Peer.server:type_name -> pelorus.tablet.v1.Contact
+	85,  // 41: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
+	85,  // 42: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
+	85,  // 43: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
+	85,  // 44: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
+	85,  // 45: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
+	3,   // 46: pelorus.tablet.v1.ServerStatus.stall:type_name -> pelorus.tablet.v1.Stall
+	86,  // 47: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
+	85,  // 48: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
+	85,  // 49: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
+	85,  // 50: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
+	85,  // 51: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
+	86,  // 52: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
+	88,  // 53: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
+	85,  // 54: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
+	85,  // 55: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
+	89,  // 56: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
+	85,  // 57: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
+	16,  // 58: pelorus.tablet.v1.StopReceiverResponse.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
+	85,  // 59: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
+	85,  // 60: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
+	85,  // 61: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
+	61,  // 62: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
+	62,  // 63: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
+	63,  // 64: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
+	66,  // 65: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	67,  // 66: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
+	70,  // 67: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
+	86,  // 68: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
+	71,  // 69: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
+	70,  // 70: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	21,  // 71: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	21,  // 72: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	11,  // 73: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
+	13,  // 74: pelorus.tablet.v1.TabletService.WatchStatus:input_type -> pelorus.tablet.v1.WatchStatusRequest
+	35,  // 75: pelorus.tablet.v1.TabletService.StartServer:input_type -> pelorus.tablet.v1.StartServerRequest
+	37,  // 76: pelorus.tablet.v1.TabletService.StopServer:input_type -> pelorus.tablet.v1.StopServerRequest
+	39,  // 77: pelorus.tablet.v1.TabletService.Promote:input_type -> pelorus.tablet.v1.PromoteRequest
+	41,  // 78: pelorus.tablet.v1.TabletService.Demote:input_type -> pelorus.tablet.v1.DemoteRequest
+	43,  // 79: pelorus.tablet.v1.TabletService.UndoDemote:input_type -> pelorus.tablet.v1.UndoDemoteRequest
+	45,  // 80: pelorus.tablet.v1.TabletService.SetSource:input_type -> pelorus.tablet.v1.SetSourceRequest
+	47,  // 81: pelorus.tablet.v1.TabletService.StopReceiver:input_type -> pelorus.tablet.v1.StopReceiverRequest
+	49,  // 82: pelorus.tablet.v1.TabletService.StartReceiver:input_type -> pelorus.tablet.v1.StartReceiverRequest
+	51,  // 83: pelorus.tablet.v1.TabletService.ConfirmLeadership:input_type -> pelorus.tablet.v1.ConfirmLeadershipRequest
+	53,  // 84: pelorus.tablet.v1.TabletService.FenceServer:input_type -> pelorus.tablet.v1.FenceServerRequest
+	55,  // 85: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
+	57,  // 86: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
+	59,  // 87: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
+	64,  // 88: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
+	4,   // 89: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
+	7,   // 90: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
+	9,   // 91: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
+	68,  // 92: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
+	72,  // 93: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
+	74,  // 94: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
+	76,  // 95: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
+	78,  // 96: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
+	80,  // 97: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
+	82,  // 98: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
+	17,  // 99: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
+	12,  // 100: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
+	14,  // 101: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
+	36,  // 102: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
+	38,  // 103: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
+	40,  // 104: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
+	42,  // 105: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
+	44,  // 106: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
+	46,  // 107: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
+	48,  // 108: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
+	50,  // 109: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
+	52,  // 110: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
+	54,  // 111: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
+	56,  // 112: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
+	58,  // 113: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
+	60,  // 114: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
+	65,  // 115: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
+	5,   // 116: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
+	8,   // 117: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
+	10,  // 118: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
+	69,  // 119: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
+	73,  // 120: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
+	75,  // 121: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
+	77,  // 122: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
+	79,  // 123: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
+	81,  // 124: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
+	83,  // 125: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
+	18,  // 126: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
+	100, // [100:127] is the sub-list for method output_type
+	73,  // [73:100] is the sub-list for method input_type
+	73,  // [73:73] is the sub-list for extension type_name
+	73,  // [73:73] is the sub-list for extension extendee
+	0,   // [0:73] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_tablet_proto_init() }
@@ -6063,8 +6415,8 @@ func file_pelorus_tablet_v1_tablet_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_tablet_v1_tablet_proto_rawDesc), len(file_pelorus_tablet_v1_tablet_proto_rawDesc)),
-			NumEnums:      3,
-			NumMessages:   78,
+			NumEnums:      4,
+			NumMessages:   81,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -320,7 +320,10 @@ type Workflow struct {
 	DroppedFacts []string `protobuf:"bytes,19,rep,name=dropped_facts,json=droppedFacts" json:"dropped_facts,omitempty"`
 	// decline_count counts how often the workflow was declined between created_at and updated_at. Repeats
 	// share one record. It is set only in STATE_DECLINED.
-	DeclineCount  *uint32 `protobuf:"varint,20,opt,name=decline_count,json=declineCount" json:"decline_count,omitempty"`
+	DeclineCount *uint32 `protobuf:"varint,20,opt,name=decline_count,json=declineCount" json:"decline_count,omitempty"`
+	// condition explains why the workflow makes no progress. It is absent if nothing is wrong. The
+	// control API computes it for each response; it is never stored.
+	Condition     *Condition `protobuf:"bytes,21,opt,name=condition" json:"condition,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -495,6 +498,85 @@ func (x *Workflow) GetDeclineCount() uint32 {
 	return 0
 }
 
+func (x *Workflow) GetCondition() *Condition {
+	if x != nil {
+		return x.Condition
+	}
+	return nil
+}
+
+// Condition describes a workflow or stream that makes no progress.
+type Condition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// state is "failed" (needs an operator), "stalled" (still retrying), "paused" or "unknown".
+	State *string `protobuf:"bytes,1,opt,name=state" json:"state,omitempty"`
+	Cause *string `protobuf:"bytes,2,opt,name=cause" json:"cause,omitempty"`
+	// hint lists the operator's choices.
+	Hint *string `protobuf:"bytes,3,opt,name=hint" json:"hint,omitempty"`
+	// critical is true if the state is "failed", or if a stall is unlikely to end by itself.
+	Critical      *bool `protobuf:"varint,4,opt,name=critical" json:"critical,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Condition) Reset() {
+	*x = Condition{}
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Condition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Condition) ProtoMessage() {}
+
+func (x *Condition) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Condition.ProtoReflect.Descriptor instead.
+func (*Condition) Descriptor() ([]byte, []int) {
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Condition) GetState() string {
+	if x != nil && x.State != nil {
+		return *x.State
+	}
+	return ""
+}
+
+func (x *Condition) GetCause() string {
+	if x != nil && x.Cause != nil {
+		return *x.Cause
+	}
+	return ""
+}
+
+func (x *Condition) GetHint() string {
+	if x != nil && x.Hint != nil {
+		return *x.Hint
+	}
+	return ""
+}
+
+func (x *Condition) GetCritical() bool {
+	if x != nil && x.Critical != nil {
+		return *x.Critical
+	}
+	return false
+}
+
 // Cancelling is an accepted cancel request.
 type Cancelling struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -508,7 +590,7 @@ type Cancelling struct {
 
 func (x *Cancelling) Reset() {
 	*x = Cancelling{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -520,7 +602,7 @@ func (x *Cancelling) String() string {
 func (*Cancelling) ProtoMessage() {}
 
 func (x *Cancelling) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[1]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -533,7 +615,7 @@ func (x *Cancelling) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancelling.ProtoReflect.Descriptor instead.
 func (*Cancelling) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Cancelling) GetBy() string {
@@ -590,7 +672,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -602,7 +684,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[2]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -615,7 +697,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Operation) GetName() string {
@@ -748,14 +830,20 @@ type Step struct {
 	// retry_at is the time of the next attempt. It is absent unless a retry is scheduled.
 	RetryAt *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=retry_at,json=retryAt" json:"retry_at,omitempty"`
 	// parts lists the actions of the last attempt on individual targets.
-	Parts         []*Part `protobuf:"bytes,16,rep,name=parts" json:"parts,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Parts []*Part `protobuf:"bytes,16,rep,name=parts" json:"parts,omitempty"`
+	// failed_at is when the most recent failed attempt ended.
+	FailedAt *timestamppb.Timestamp `protobuf:"bytes,17,opt,name=failed_at,json=failedAt" json:"failed_at,omitempty"`
+	// failed is true for the step whose error or timeout caused the rollback.
+	Failed *bool `protobuf:"varint,18,opt,name=failed" json:"failed,omitempty"`
+	// forward_attempts is the value that attempts had when the rollback started.
+	ForwardAttempts *uint32 `protobuf:"varint,19,opt,name=forward_attempts,json=forwardAttempts" json:"forward_attempts,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +855,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[3]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +868,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Step) GetName() string {
@@ -895,6 +983,27 @@ func (x *Step) GetParts() []*Part {
 	return nil
 }
 
+func (x *Step) GetFailedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.FailedAt
+	}
+	return nil
+}
+
+func (x *Step) GetFailed() bool {
+	if x != nil && x.Failed != nil {
+		return *x.Failed
+	}
+	return false
+}
+
+func (x *Step) GetForwardAttempts() uint32 {
+	if x != nil && x.ForwardAttempts != nil {
+		return *x.ForwardAttempts
+	}
+	return 0
+}
+
 // Part is one action of a step on one target, such as a tablet.
 type Part struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -909,7 +1018,7 @@ type Part struct {
 
 func (x *Part) Reset() {
 	*x = Part{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -921,7 +1030,7 @@ func (x *Part) String() string {
 func (*Part) ProtoMessage() {}
 
 func (x *Part) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[4]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -934,7 +1043,7 @@ func (x *Part) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Part.ProtoReflect.Descriptor instead.
 func (*Part) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Part) GetTarget() string {
@@ -980,7 +1089,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -992,7 +1101,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[5]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1005,7 +1114,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Ended) GetName() string {
@@ -1066,7 +1175,7 @@ type Owner struct {
 
 func (x *Owner) Reset() {
 	*x = Owner{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1078,7 +1187,7 @@ func (x *Owner) String() string {
 func (*Owner) ProtoMessage() {}
 
 func (x *Owner) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[6]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1091,7 +1200,7 @@ func (x *Owner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Owner.ProtoReflect.Descriptor instead.
 func (*Owner) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Owner) GetName() string {
@@ -1140,7 +1249,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1152,7 +1261,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[7]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1165,7 +1274,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Value) GetKind() isValue_Kind {
@@ -1279,7 +1388,7 @@ type TextList struct {
 
 func (x *TextList) Reset() {
 	*x = TextList{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1291,7 +1400,7 @@ func (x *TextList) String() string {
 func (*TextList) ProtoMessage() {}
 
 func (x *TextList) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[8]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1304,7 +1413,7 @@ func (x *TextList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TextList.ProtoReflect.Descriptor instead.
 func (*TextList) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TextList) GetValues() []string {
@@ -1334,7 +1443,7 @@ type Evidence struct {
 
 func (x *Evidence) Reset() {
 	*x = Evidence{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1346,7 +1455,7 @@ func (x *Evidence) String() string {
 func (*Evidence) ProtoMessage() {}
 
 func (x *Evidence) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[9]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1359,7 +1468,7 @@ func (x *Evidence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Evidence.ProtoReflect.Descriptor instead.
 func (*Evidence) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Evidence) GetProblem() string {
@@ -1418,7 +1527,7 @@ type Observation struct {
 
 func (x *Observation) Reset() {
 	*x = Observation{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1430,7 +1539,7 @@ func (x *Observation) String() string {
 func (*Observation) ProtoMessage() {}
 
 func (x *Observation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[10]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1443,7 +1552,7 @@ func (x *Observation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Observation.ProtoReflect.Descriptor instead.
 func (*Observation) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Observation) GetFact() string {
@@ -1485,7 +1594,7 @@ type Alternative struct {
 
 func (x *Alternative) Reset() {
 	*x = Alternative{}
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1497,7 +1606,7 @@ func (x *Alternative) String() string {
 func (*Alternative) ProtoMessage() {}
 
 func (x *Alternative) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[11]
+	mi := &file_pelorus_workflow_v1_workflow_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1510,7 +1619,7 @@ func (x *Alternative) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alternative.ProtoReflect.Descriptor instead.
 func (*Alternative) Descriptor() ([]byte, []int) {
-	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_workflow_v1_workflow_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Alternative) GetWhat() string {
@@ -1531,7 +1640,7 @@ var File_pelorus_workflow_v1_workflow_proto protoreflect.FileDescriptor
 
 const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\n" +
-	"\"pelorus/workflow/v1/workflow.proto\x12\x13pelorus.workflow.v1\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xa0\a\n" +
+	"\"pelorus/workflow/v1/workflow.proto\x12\x13pelorus.workflow.v1\x1a\x19google/protobuf/any.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xde\a\n" +
 	"\bWorkflow\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x14\n" +
@@ -1559,11 +1668,17 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"cancelling\x18\x12 \x01(\v2\x1f.pelorus.workflow.v1.CancellingR\n" +
 	"cancelling\x12#\n" +
 	"\rdropped_facts\x18\x13 \x03(\tR\fdroppedFacts\x12#\n" +
-	"\rdecline_count\x18\x14 \x01(\rR\fdeclineCount\x1aT\n" +
+	"\rdecline_count\x18\x14 \x01(\rR\fdeclineCount\x12<\n" +
+	"\tcondition\x18\x15 \x01(\v2\x1e.pelorus.workflow.v1.ConditionR\tcondition\x1aT\n" +
 	"\n" +
 	"FactsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
-	"\x05value\x18\x02 \x01(\v2\x1a.pelorus.workflow.v1.ValueR\x05value:\x028\x01\"r\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.pelorus.workflow.v1.ValueR\x05value:\x028\x01\"g\n" +
+	"\tCondition\x12\x14\n" +
+	"\x05state\x18\x01 \x01(\tR\x05state\x12\x14\n" +
+	"\x05cause\x18\x02 \x01(\tR\x05cause\x12\x12\n" +
+	"\x04hint\x18\x03 \x01(\tR\x04hint\x12\x1a\n" +
+	"\bcritical\x18\x04 \x01(\bR\bcritical\"r\n" +
 	"\n" +
 	"Cancelling\x12\x0e\n" +
 	"\x02by\x18\x01 \x01(\tR\x02by\x12*\n" +
@@ -1586,7 +1701,7 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\n" +
 	"give_up_at\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\bgiveUpAt\x12\x17\n" +
 	"\away_out\x18\r \x01(\tR\x06wayOut\x12\x0e\n" +
-	"\x02by\x18\x0e \x01(\tR\x02by\"\xcd\x04\n" +
+	"\x02by\x18\x0e \x01(\tR\x02by\"\xc9\x05\n" +
 	"\x04Step\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\achanges\x18\x02 \x01(\tR\achanges\x12\x1b\n" +
@@ -1606,7 +1721,10 @@ const file_pelorus_workflow_v1_workflow_proto_rawDesc = "" +
 	"\verror_class\x18\x0e \x01(\x0e2\x1f.pelorus.workflow.v1.ErrorClassR\n" +
 	"errorClass\x125\n" +
 	"\bretry_at\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\aretryAt\x12/\n" +
-	"\x05parts\x18\x10 \x03(\v2\x19.pelorus.workflow.v1.PartR\x05parts\"{\n" +
+	"\x05parts\x18\x10 \x03(\v2\x19.pelorus.workflow.v1.PartR\x05parts\x127\n" +
+	"\tfailed_at\x18\x11 \x01(\v2\x1a.google.protobuf.TimestampR\bfailedAt\x12\x16\n" +
+	"\x06failed\x18\x12 \x01(\bR\x06failed\x12)\n" +
+	"\x10forward_attempts\x18\x13 \x01(\rR\x0fforwardAttempts\"{\n" +
 	"\x04Part\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12-\n" +
@@ -1694,70 +1812,73 @@ func file_pelorus_workflow_v1_workflow_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_workflow_v1_workflow_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pelorus_workflow_v1_workflow_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_pelorus_workflow_v1_workflow_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_pelorus_workflow_v1_workflow_proto_goTypes = []any{
 	(State)(0),                    // 0: pelorus.workflow.v1.State
 	(StepState)(0),                // 1: pelorus.workflow.v1.StepState
 	(ErrorClass)(0),               // 2: pelorus.workflow.v1.ErrorClass
 	(End)(0),                      // 3: pelorus.workflow.v1.End
 	(*Workflow)(nil),              // 4: pelorus.workflow.v1.Workflow
-	(*Cancelling)(nil),            // 5: pelorus.workflow.v1.Cancelling
-	(*Operation)(nil),             // 6: pelorus.workflow.v1.Operation
-	(*Step)(nil),                  // 7: pelorus.workflow.v1.Step
-	(*Part)(nil),                  // 8: pelorus.workflow.v1.Part
-	(*Ended)(nil),                 // 9: pelorus.workflow.v1.Ended
-	(*Owner)(nil),                 // 10: pelorus.workflow.v1.Owner
-	(*Value)(nil),                 // 11: pelorus.workflow.v1.Value
-	(*TextList)(nil),              // 12: pelorus.workflow.v1.TextList
-	(*Evidence)(nil),              // 13: pelorus.workflow.v1.Evidence
-	(*Observation)(nil),           // 14: pelorus.workflow.v1.Observation
-	(*Alternative)(nil),           // 15: pelorus.workflow.v1.Alternative
-	nil,                           // 16: pelorus.workflow.v1.Workflow.FactsEntry
-	(*anypb.Any)(nil),             // 17: google.protobuf.Any
-	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 19: google.protobuf.Duration
+	(*Condition)(nil),             // 5: pelorus.workflow.v1.Condition
+	(*Cancelling)(nil),            // 6: pelorus.workflow.v1.Cancelling
+	(*Operation)(nil),             // 7: pelorus.workflow.v1.Operation
+	(*Step)(nil),                  // 8: pelorus.workflow.v1.Step
+	(*Part)(nil),                  // 9: pelorus.workflow.v1.Part
+	(*Ended)(nil),                 // 10: pelorus.workflow.v1.Ended
+	(*Owner)(nil),                 // 11: pelorus.workflow.v1.Owner
+	(*Value)(nil),                 // 12: pelorus.workflow.v1.Value
+	(*TextList)(nil),              // 13: pelorus.workflow.v1.TextList
+	(*Evidence)(nil),              // 14: pelorus.workflow.v1.Evidence
+	(*Observation)(nil),           // 15: pelorus.workflow.v1.Observation
+	(*Alternative)(nil),           // 16: pelorus.workflow.v1.Alternative
+	nil,                           // 17: pelorus.workflow.v1.Workflow.FactsEntry
+	(*anypb.Any)(nil),             // 18: google.protobuf.Any
+	(*timestamppb.Timestamp)(nil), // 19: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
 }
 var file_pelorus_workflow_v1_workflow_proto_depIdxs = []int32{
-	17, // 0: pelorus.workflow.v1.Workflow.spec:type_name -> google.protobuf.Any
+	18, // 0: pelorus.workflow.v1.Workflow.spec:type_name -> google.protobuf.Any
 	0,  // 1: pelorus.workflow.v1.Workflow.state:type_name -> pelorus.workflow.v1.State
-	6,  // 2: pelorus.workflow.v1.Workflow.operation:type_name -> pelorus.workflow.v1.Operation
-	16, // 3: pelorus.workflow.v1.Workflow.facts:type_name -> pelorus.workflow.v1.Workflow.FactsEntry
-	9,  // 4: pelorus.workflow.v1.Workflow.history:type_name -> pelorus.workflow.v1.Ended
-	10, // 5: pelorus.workflow.v1.Workflow.owner:type_name -> pelorus.workflow.v1.Owner
-	18, // 6: pelorus.workflow.v1.Workflow.created_at:type_name -> google.protobuf.Timestamp
-	18, // 7: pelorus.workflow.v1.Workflow.updated_at:type_name -> google.protobuf.Timestamp
-	13, // 8: pelorus.workflow.v1.Workflow.evidence:type_name -> pelorus.workflow.v1.Evidence
-	5,  // 9: pelorus.workflow.v1.Workflow.cancelling:type_name -> pelorus.workflow.v1.Cancelling
-	18, // 10: pelorus.workflow.v1.Cancelling.at:type_name -> google.protobuf.Timestamp
-	17, // 11: pelorus.workflow.v1.Cancelling.args:type_name -> google.protobuf.Any
-	17, // 12: pelorus.workflow.v1.Operation.args:type_name -> google.protobuf.Any
-	2,  // 13: pelorus.workflow.v1.Operation.error_class:type_name -> pelorus.workflow.v1.ErrorClass
-	7,  // 14: pelorus.workflow.v1.Operation.steps:type_name -> pelorus.workflow.v1.Step
-	18, // 15: pelorus.workflow.v1.Operation.began_at:type_name -> google.protobuf.Timestamp
-	18, // 16: pelorus.workflow.v1.Operation.ended_at:type_name -> google.protobuf.Timestamp
-	18, // 17: pelorus.workflow.v1.Operation.give_up_at:type_name -> google.protobuf.Timestamp
-	1,  // 18: pelorus.workflow.v1.Step.state:type_name -> pelorus.workflow.v1.StepState
-	18, // 19: pelorus.workflow.v1.Step.began_at:type_name -> google.protobuf.Timestamp
-	19, // 20: pelorus.workflow.v1.Step.took:type_name -> google.protobuf.Duration
-	2,  // 21: pelorus.workflow.v1.Step.error_class:type_name -> pelorus.workflow.v1.ErrorClass
-	18, // 22: pelorus.workflow.v1.Step.retry_at:type_name -> google.protobuf.Timestamp
-	8,  // 23: pelorus.workflow.v1.Step.parts:type_name -> pelorus.workflow.v1.Part
-	19, // 24: pelorus.workflow.v1.Part.took:type_name -> google.protobuf.Duration
-	3,  // 25: pelorus.workflow.v1.Ended.end:type_name -> pelorus.workflow.v1.End
-	18, // 26: pelorus.workflow.v1.Ended.began_at:type_name -> google.protobuf.Timestamp
-	18, // 27: pelorus.workflow.v1.Ended.ended_at:type_name -> google.protobuf.Timestamp
-	18, // 28: pelorus.workflow.v1.Owner.since:type_name -> google.protobuf.Timestamp
-	12, // 29: pelorus.workflow.v1.Value.texts:type_name -> pelorus.workflow.v1.TextList
-	18, // 30: pelorus.workflow.v1.Value.time:type_name -> google.protobuf.Timestamp
-	14, // 31: pelorus.workflow.v1.Evidence.observations:type_name -> pelorus.workflow.v1.Observation
-	15, // 32: pelorus.workflow.v1.Evidence.alternatives:type_name -> pelorus.workflow.v1.Alternative
-	18, // 33: pelorus.workflow.v1.Observation.at:type_name -> google.protobuf.Timestamp
-	11, // 34: pelorus.workflow.v1.Workflow.FactsEntry.value:type_name -> pelorus.workflow.v1.Value
-	35, // [35:35] is the sub-list for method output_type
-	35, // [35:35] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	7,  // 2: pelorus.workflow.v1.Workflow.operation:type_name -> pelorus.workflow.v1.Operation
+	17, // 3: pelorus.workflow.v1.Workflow.facts:type_name -> pelorus.workflow.v1.Workflow.FactsEntry
+	10, // 4: pelorus.workflow.v1.Workflow.history:type_name -> pelorus.workflow.v1.Ended
+	11, // 5: pelorus.workflow.v1.Workflow.owner:type_name -> pelorus.workflow.v1.Owner
+	19, // 6: pelorus.workflow.v1.Workflow.created_at:type_name -> google.protobuf.Timestamp
+	19, // 7: pelorus.workflow.v1.Workflow.updated_at:type_name -> google.protobuf.Timestamp
+	14, // 8: pelorus.workflow.v1.Workflow.evidence:type_name -> pelorus.workflow.v1.Evidence
+	6,  // 9: pelorus.workflow.v1.Workflow.cancelling:type_name -> pelorus.workflow.v1.Cancelling
+	5,  // 10: pelorus.workflow.v1.Workflow.condition:type_name -> pelorus.workflow.v1.Condition
+	19, // 11: pelorus.workflow.v1.Cancelling.at:type_name -> google.protobuf.Timestamp
+	18, // 12: pelorus.workflow.v1.Cancelling.args:type_name -> google.protobuf.Any
+	18, // 13: pelorus.workflow.v1.Operation.args:type_name -> google.protobuf.Any
+	2,  // 14: pelorus.workflow.v1.Operation.error_class:type_name -> pelorus.workflow.v1.ErrorClass
+	8,  // 15: pelorus.workflow.v1.Operation.steps:type_name -> pelorus.workflow.v1.Step
+	19, // 16: pelorus.workflow.v1.Operation.began_at:type_name -> google.protobuf.Timestamp
+	19, // 17: pelorus.workflow.v1.Operation.ended_at:type_name -> google.protobuf.Timestamp
+	19, // 18: pelorus.workflow.v1.Operation.give_up_at:type_name -> google.protobuf.Timestamp
+	1,  // 19: pelorus.workflow.v1.Step.state:type_name -> pelorus.workflow.v1.StepState
+	19, // 20: pelorus.workflow.v1.Step.began_at:type_name -> google.protobuf.Timestamp
+	20, // 21: pelorus.workflow.v1.Step.took:type_name -> google.protobuf.Duration
+	2,  // 22: pelorus.workflow.v1.Step.error_class:type_name -> pelorus.workflow.v1.ErrorClass
+	19, // 23: pelorus.workflow.v1.Step.retry_at:type_name -> google.protobuf.Timestamp
+	9,  // 24: pelorus.workflow.v1.Step.parts:type_name -> pelorus.workflow.v1.Part
+	19, // 25: pelorus.workflow.v1.Step.failed_at:type_name -> google.protobuf.Timestamp
+	20, // 26: pelorus.workflow.v1.Part.took:type_name -> google.protobuf.Duration
+	3,  // 27: pelorus.workflow.v1.Ended.end:type_name -> pelorus.workflow.v1.End
+	19, // 28: pelorus.workflow.v1.Ended.began_at:type_name -> google.protobuf.Timestamp
+	19, // 29: pelorus.workflow.v1.Ended.ended_at:type_name -> google.protobuf.Timestamp
+	19, // 30: pelorus.workflow.v1.Owner.since:type_name -> google.protobuf.Timestamp
+	13, // 31: pelorus.workflow.v1.Value.texts:type_name -> pelorus.workflow.v1.TextList
+	19, // 32: pelorus.workflow.v1.Value.time:type_name -> google.protobuf.Timestamp
+	15, // 33: pelorus.workflow.v1.Evidence.observations:type_name -> pelorus.workflow.v1.Observation
+	16, // 34: pelorus.workflow.v1.Evidence.alternatives:type_name -> pelorus.workflow.v1.Alternative
+	19, // 35: pelorus.workflow.v1.Observation.at:type_name -> google.protobuf.Timestamp
+	12, // 36: pelorus.workflow.v1.Workflow.FactsEntry.value:type_name -> pelorus.workflow.v1.Value
+	37, // [37:37] is the sub-list for method output_type
+	37, // [37:37] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_workflow_v1_workflow_proto_init() }
@@ -1765,7 +1886,7 @@ func file_pelorus_workflow_v1_workflow_proto_init() {
 	if File_pelorus_workflow_v1_workflow_proto != nil {
 		return
 	}
-	file_pelorus_workflow_v1_workflow_proto_msgTypes[7].OneofWrappers = []any{
+	file_pelorus_workflow_v1_workflow_proto_msgTypes[8].OneofWrappers = []any{
 		(*Value_Text)(nil),
 		(*Value_Number)(nil),
 		(*Value_Flag)(nil),
@@ -1779,7 +1900,7 @@ func file_pelorus_workflow_v1_workflow_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_workflow_v1_workflow_proto_rawDesc), len(file_pelorus_workflow_v1_workflow_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

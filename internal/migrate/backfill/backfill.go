@@ -41,7 +41,8 @@ const (
 	// factSince, followed by a shard name, is the key of the server time after which all new
 	// transactions maintain the vindex.
 	factSince = "since "
-	writeOnly = "write_only"
+	// WriteOnly is the vindex parameter that a successful backfill removes.
+	WriteOnly = "write_only"
 )
 
 // Deps holds the dependencies of the workflow.
@@ -70,7 +71,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 		return run.Operation{}, errcode.Wrap(errcode.WorkflowInvalid, err, "the spec of "+w.GetId()+" cannot be read")
 	}
 	j := &job{Deps: k.Deps, spec: spec}
-	return run.Operation{Steps: []run.Step{
+	return run.Operation{Steps: migrate.WithProgressTimeouts([]run.Step{
 		{
 			Step: workflow.Step{
 				Name: "check", Changes: "checks that the vindex can be backfilled", ReadOnly: true, Tries: 2,
@@ -97,7 +98,31 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 			},
 			Do: j.setWriteOnly(false), Undo: j.setWriteOnly(true),
 		},
-	}}, nil
+	})}, nil
+}
+
+// Unresolved returns the failed backfills that left their vindex unusable, each with its condition
+// set. history holds the backfills of one keyspace, newest first, and doc is its vschema. A failure
+// is resolved by a later backfill, or by removing or enabling the vindex.
+func Unresolved(history []*workflowv1.Workflow, doc *vschema.Document) []*workflowv1.Workflow {
+	var out []*workflowv1.Workflow
+	seen := map[string]bool{}
+	for _, w := range history {
+		spec := new(reshardv1.BackfillSpec)
+		if w.GetSpec().UnmarshalTo(spec) != nil || seen[spec.GetVindex()] {
+			continue
+		}
+		seen[spec.GetVindex()] = true
+		if w.GetState() == workflowv1.State_STATE_FAILED && doc.Vindexes[spec.GetVindex()].Params[WriteOnly] == "true" {
+			w.Condition = workflow.NewCondition(workflow.Failed,
+				"the backfill has failed: "+w.GetOperation().GetError(),
+				fmt.Sprintf(
+					"fix the cause and run `pelorus backfill %s.%s` again, or remove the vindex from the vschema",
+					spec.GetKeyspace(), spec.GetVindex()))
+			out = append(out, w)
+		}
+	}
+	return out
 }
 
 type job struct {
@@ -235,11 +260,11 @@ func (j *job) setWriteOnly(enabled bool) func(context.Context, *run.Work) error 
 		if !ok {
 			return refused("vindex %s was removed from the vschema", j.spec.GetVindex())
 		}
-		if (v.Params[writeOnly] == "true") == enabled {
+		if (v.Params[WriteOnly] == "true") == enabled {
 			return nil
 		}
-		if delete(v.Params, writeOnly); enabled {
-			v.Params[writeOnly] = "true"
+		if delete(v.Params, WriteOnly); enabled {
+			v.Params[WriteOnly] = "true"
 		}
 		text := doc.Encode()
 		return w.Act(ctx, j.spec.GetKeyspace(), fmt.Sprintf("set write_only of vindex %s to %v",

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/diff"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -30,6 +31,8 @@ const (
 	chunkRows, pauseRatio = 500, 0.5
 	// checkpointInterval is how often the checkpoint is saved.
 	checkpointInterval = 5 * time.Second
+	// maxRejections is the attempt from which a schema or data error ends the backfill.
+	maxRejections = 3
 	// maxPasses limits the number of scans of one shard.
 	maxPasses = 10
 	// factCheckpoint, followed by a shard name, is the key of that shard's checkpoint.
@@ -101,7 +104,11 @@ type filler struct {
 // fill scans the owner table until every row has its lookup row. It resumes after a reparent.
 func (j *job) fill(ctx context.Context, w *run.Work) error {
 	for {
-		if err := j.fillAll(ctx, w); !errors.Is(err, errPrimaryChanged) {
+		err := j.fillAll(ctx, w)
+		if (applier.IsRejection(err) || errors.Is(err, diff.ErrNoTable)) && w.Attempt() >= maxRejections {
+			return refused("%v", err)
+		}
+		if !errors.Is(err, errPrimaryChanged) {
 			return err
 		}
 		if err := retry.Sleep(ctx, pollInterval); err != nil {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -17,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/move/applier"
 	"github.com/pelorusdb/pelorus/internal/move/tailer"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -283,28 +281,10 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 
 // blockTables blocks writes to tables on one server.
 func (j *job) blockTables(ctx context.Context, p *migrate.Primary, database string, names []string) error {
-	return j.eachTableWithDrain(ctx, p, database,
-		names, func(ctx context.Context, conn *client.Conn, name string) error {
-			return blockTable(ctx, conn, database, name, j.deps.Trusted)
-		})
-}
-
-// eachTableWithDrain is like eachTable for actions that need an exclusive lock. After drainTimeout
-// it kills the sessions that may be blocking them.
-func (j *job) eachTableWithDrain(
-	ctx context.Context, p *migrate.Primary, database string, names []string,
-	fn func(ctx context.Context, conn *client.Conn, name string) error,
-) error {
-	done := make(chan error, 1)
-	go func() { done <- j.eachTable(ctx, p, names, fn) }()
-	timer := time.NewTimer(drainTimeout)
-	defer timer.Stop()
-	select {
-	case err := <-done:
-		return err
-	case <-timer.C:
-	}
-	return errors.Join(j.killBlockers(ctx, p, database, names), <-done)
+	d := &drain{job: j, primary: p, database: database, tables: names}
+	return d.explain(d.run(ctx, func(ctx context.Context, conn *client.Conn, name string) error {
+		return blockTable(ctx, conn, database, name, j.deps.Trusted)
+	}))
 }
 
 // eachTable calls fn for tables of a server concurrently, each in its own session.
@@ -362,43 +342,6 @@ func blockTable(ctx context.Context, conn *client.Conn, database, name string, t
 	return nil
 }
 
-// killBlockers kills sessions whose transaction is older than drainTimeout and that are idle or
-// using one of the tables.
-func (j *job) killBlockers(ctx context.Context, p *migrate.Primary, database string, names []string) error {
-	conn, err := migrate.Dial(ctx, p.Tablet, j.Login)
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	fl, _, err := flavor.Detect(conn.ServerVersion())
-	if err != nil {
-		return err
-	}
-	trusted := make([]string, len(j.deps.Trusted))
-	for i, t := range j.deps.Trusted {
-		trusted[i] = value.String(t)
-	}
-	rows, err := j.AdminQuery(ctx, p,
-		"SELECT p.id, p.command, COALESCE(p.info, '') FROM information_schema.innodb_trx t JOIN "+
-			"information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE p.db = "+value.String(database)+
-			" AND p.user NOT IN ("+
-			strings.Join(trusted, ", ")+
-			", 'system user', 'event_scheduler') AND t.trx_started <= CONVERT_TZ(NOW(), @@SESSION.time_zone, "+
-			"'SYSTEM') - INTERVAL "+fmt.Sprint(int(drainTimeout.Seconds()))+" SECOND")
-	for _, r := range rows {
-		if r[1] != "Sleep" && !slices.ContainsFunc(names, func(n string) bool { return move.Mentions(r[2], n) }) {
-			continue
-		}
-		id, err := strconv.ParseUint(r[0], 10, 64)
-		if err != nil {
-			return fmt.Errorf("parse connection ID: %w", err)
-		}
-		_, killErr := j.AdminQuery(ctx, p, fl.Kill(id))
-		_ = killErr // already ended, or else the table lock will fail and report it
-	}
-	return err
-}
-
 // ResumeWrites implements migrate.TrafficSwitcher. Its timeout grows with the number of tables.
 func (j *job) ResumeWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx),
@@ -450,5 +393,6 @@ func (j *job) unblockTables(
 	if !urgent {
 		return j.eachTable(ctx, p, blocked, unblock)
 	}
-	return j.eachTableWithDrain(ctx, p, database, blocked, unblock)
+	d := &drain{job: j, primary: p, database: database, tables: blocked, killSuspects: true}
+	return d.run(ctx, unblock)
 }

@@ -57,6 +57,8 @@ type Orphan struct {
 	Where, What string
 	// Hint explains how the object gets removed.
 	Hint string
+	// Kept is true for data that an operator may have kept on purpose.
+	Kept bool
 	// Remove rechecks the object and removes it. It is nil if removal is automatic or requires the
 	// operator.
 	Remove func(ctx context.Context) error
@@ -321,7 +323,8 @@ func (f *finder) checkKeptTables(ctx context.Context, p *migrate.Primary, conn *
 		return nil
 	}
 	f.add(Orphan{
-		Kind: KeptTables, Where: p.Path(), What: fmt.Sprintf("the shard is not serving but has tables %.300s",
+		Kind: KeptTables, Kept: true, Where: p.Path(),
+		What: fmt.Sprintf("the shard is not serving but has tables %.300s",
 			strings.Join(names, ", ")),
 		Hint: "they were kept by --keep-data or created manually; if they are not needed, drop them or remove the " +
 			"shard with `pelorus shard delete`",
@@ -375,7 +378,7 @@ func (f *finder) checkRoutingRules(ctx context.Context, keyspaces []string) erro
 		}
 		if at, name, _ := strings.Cut(from, "."); !used[from] && slices.Contains(f.tables[at], name) {
 			f.add(Orphan{
-				Kind: KeptTables, Where: at,
+				Kind: KeptTables, Kept: true, Where: at,
 				What: fmt.Sprintf("table %s exists, but a routing rule sends its queries to %s", name, to),
 				Hint: "it was kept by --keep-data or left by a deleted workflow; if it is not needed, drop it on the " +
 					"primaries, but keep the rule, because current data is in the other table",

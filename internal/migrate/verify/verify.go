@@ -36,6 +36,8 @@ const Kind = "verify"
 const (
 	// maxAttempts is high enough to outlast a server outage of several minutes.
 	maxAttempts = 20
+	// progressTimeout is long because a table without a key is read in one statement.
+	progressTimeout = 10 * time.Minute
 	// checkpointInterval is how often the checkpoint is saved.
 	checkpointInterval = 5 * time.Second
 	// maxListedFindings limits the findings that are stored with their row keys. Further findings
@@ -79,7 +81,7 @@ func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.
 			Name: "compare", Changes: "reads the tables of " + spec.GetKeyspace(), ReadOnly: true,
 			Tries: maxAttempts,
 		},
-		Do: j.compare,
+		Do: j.compare, ProgressTimeout: progressTimeout + spec.GetEvery().AsDuration(),
 	}}}, nil
 }
 

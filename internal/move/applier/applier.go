@@ -45,6 +45,9 @@ const (
 // ErrSuperseded indicates that the stream has a new owner or was removed.
 var ErrSuperseded = errors.New("the stream has a new owner or was removed")
 
+// ErrNoStream indicates that a target has no record of the stream. It wraps ErrSuperseded.
+var ErrNoStream = fmt.Errorf("%w: its row in %s is missing", ErrSuperseded, move.StreamTable)
+
 // SessionSQL returns the statements that initialize a write session. The session accepts any row
 // that the source accepted, in any order.
 //
@@ -81,7 +84,7 @@ type Writer struct {
 	after            func(time.Duration) <-chan time.Time
 }
 
-// CurrentEpoch returns the epoch of a stream's owner. It returns ErrSuperseded if the stream does
+// CurrentEpoch returns the epoch of a stream's owner. It returns ErrNoStream if the stream does
 // not exist.
 func CurrentEpoch(ctx context.Context, conn *client.Conn, id string) (uint64, error) {
 	_, rows, err := conn.QueryAll(ctx, move.ReadStreamSQL(id))
@@ -89,7 +92,7 @@ func CurrentEpoch(ctx context.Context, conn *client.Conn, id string) (uint64, er
 		return 0, fmt.Errorf("read epoch of stream %s: %w", id, err)
 	}
 	if len(rows) != 1 {
-		return 0, fmt.Errorf("read epoch of stream %s: %w", id, ErrSuperseded)
+		return 0, fmt.Errorf("read epoch of stream %s: %w", id, ErrNoStream)
 	}
 	return strconv.ParseUint(rows[0][0].String(), 10, 64)
 }

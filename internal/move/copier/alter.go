@@ -46,6 +46,16 @@ const (
 // again with the new table definitions.
 var ErrRestart = errors.New("DDL statement was applied to the targets")
 
+// DDLError is an ErrAltered that another DDL policy can resolve. IgnoreDDL resolves it after the
+// operator has altered the targets. If CanApply is true, so does ApplyDDL.
+type DDLError struct {
+	error
+	CanApply bool
+}
+
+// Unwrap returns the cause.
+func (e *DDLError) Unwrap() error { return e.error }
+
 // barrierPollInterval is how often a stream checks whether the other sources have reached the same
 // DDL statement.
 const barrierPollInterval = 100 * time.Millisecond
@@ -90,7 +100,8 @@ func (a *ddlEvent) Error() string { return fmt.Sprintf("%.200s", a.text) }
 func (a *ddlEvent) Unwrap() error { return ErrAltered }
 
 // applyDDLPolicy handles a statement that checkStatement rejected with stopErr. It returns nil to
-// skip the statement, a *ddlEvent to apply it, or stopErr, with a hint where there is one.
+// skip the statement, a *ddlEvent to apply it, or stopErr, wrapped in a *DDLError if another policy
+// can resolve it.
 func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, stopErr error) error {
 	// These sql_mode bits are the same in MySQL and MariaDB.
 	const ansiQuotes, noBackslashEscapes = 1 << 2, 1 << 20
@@ -117,10 +128,10 @@ func (c *copier) applyDDLPolicy(txn *tailer.Txn[[]Change], q tailer.Statement, s
 		return len(t.OtherStreams) > 0
 	})
 	if reason := unsupportedReason(q.Text, mode, c.Tables[at].ShardingColumns, merges); reason != "" {
-		return fmt.Errorf("%w (it cannot be applied to the targets because it %s)", stopErr, reason)
+		return &DDLError{error: fmt.Errorf("%w (it cannot be applied to the targets because it %s)", stopErr, reason)}
 	}
 	if c.OnDDL == StopAtDDL {
-		return fmt.Errorf("%w (use `resume --on-ddl=apply` to run it on the targets)", stopErr)
+		return &DDLError{error: stopErr, CanApply: true}
 	}
 	return &ddlEvent{
 		id: txn.ID, at: txn.Time, query: q, table: at,
@@ -322,9 +333,9 @@ func (c *copier) waitAtBarrier(
 		case pastBarrier:
 			return true, nil
 		case divergedDDL:
-			return false,
-				fmt.Errorf("%w: stream %s has different DDL statements, or the same ones in a different order; alter "+
-					"the targets manually, then run `resume --on-ddl=ignore`", ErrAltered, others[0])
+			return false, &DDLError{error: fmt.Errorf(
+				"%w: stream %s has different DDL statements, or the same ones in a different order",
+				ErrAltered, others[0])}
 		case atBarrier:
 			others = others[1:]
 			continue

@@ -119,6 +119,12 @@ type Config struct {
 	// OnProgress, if set, is called after each chunk batch and each batch of changes. An error
 	// stops the copier.
 	OnProgress func(Progress) error
+	// OnCaughtUp, if set, is called once, when the copy phase is complete and the targets have
+	// applied the backlog.
+	OnCaughtUp func(Progress)
+	// OnWrite, if set, is called before each write to a target, and its result afterward. Calls for
+	// different targets are concurrent.
+	OnWrite func(target int) (done func())
 }
 
 // Progress describes the progress of a stream.
@@ -186,6 +192,9 @@ type copier struct {
 // applier.
 func Run(ctx context.Context, cfg Config) error {
 	c := &copier{Config: cfg}
+	if c.OnWrite == nil {
+		c.OnWrite = func(int) func() { return func() {} }
+	}
 	for _, t := range cfg.Tables {
 		if !t.Copyable() {
 			return fmt.Errorf("%s: %w", t, ErrNoKey)
@@ -246,6 +255,9 @@ func Run(ctx context.Context, cfg Config) error {
 		err := c.copyAll(ctx, at)
 		if err == nil {
 			err = c.finishCopy(ctx)
+		}
+		if err == nil && c.OnCaughtUp != nil {
+			err = c.reportCaughtUp(ctx)
 		}
 		for err == nil {
 			err = c.replicate(ctx)
@@ -356,7 +368,9 @@ func (c *copier) currentTable() (int, error) {
 // reached and sets c.progress to that of the least advanced target.
 func (c *copier) acquireStreams(ctx context.Context, source *client.Conn) (from gtid.Position, err error) {
 	for i, t := range c.Targets {
+		done := c.OnWrite(i)
 		w, position, progress, err := applier.Acquire(ctx, t.Conn, t.Stream, c.Epoch)
+		done()
 		if err != nil {
 			return from, err
 		}

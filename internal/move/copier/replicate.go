@@ -52,6 +52,18 @@ func (c *copier) finishCopy(ctx context.Context) error {
 	return c.send(ctx, c.newBatches(), next)
 }
 
+// reportCaughtUp applies the backlog and then calls Config.OnCaughtUp.
+func (c *copier) reportCaughtUp(ctx context.Context) error {
+	if err := c.catchUp(ctx); err != nil {
+		return err
+	}
+	if err := c.waitWritten(ctx); err != nil {
+		return err
+	}
+	c.OnCaughtUp(c.progress)
+	return nil
+}
+
 // coalesceDelay is the minimum delay between a small set of changes and the next read. Each write
 // job costs a durable commit on every target, even one that receives no rows. One job per
 // transaction, at 200 small transactions per second, used 20% of two CPUs.

@@ -110,7 +110,7 @@ func (r *Router) findTable(t *event.Table) (int, error) {
 		}
 		if at >= 0 {
 			if err := r.tables[at].Define(t); err != nil {
-				return 0, fmt.Errorf("%w: %w", ErrAltered, err)
+				return 0, &DDLError{error: fmt.Errorf("%w: %w", ErrAltered, err), CanApply: true}
 			}
 		}
 		if len(r.tableIndexes) > 10_000 { // each DDL statement creates new table maps

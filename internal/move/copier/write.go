@@ -138,7 +138,10 @@ func (c *copier) writeLoop(ctx context.Context, at int, w *applier.Writer) error
 	for {
 		select {
 		case job := <-c.queues[at]:
-			if err := job.write(ctx, at, w); err != nil {
+			done := c.OnWrite(at)
+			err := job.write(ctx, at, w)
+			done()
+			if err != nil {
 				return err
 			}
 			// The last target to finish reports progress. Reports stay in order, because this

@@ -156,6 +156,7 @@ func (d *driver) unlockSteps() {
 	for _, l := range d.stepLocks {
 		l.Unlock()
 	}
+	clear(d.stepLocks)
 }
 
 // lock acquires an operation's locks in sorted order to avoid deadlocks. The returned context is
@@ -250,6 +251,8 @@ func (d *driver) refresh(ctx context.Context) error {
 // begin waits until the next step is due and records it as begun. It returns early if the record
 // changes.
 func (d *driver) begin(ctx context.Context, wait time.Duration) error {
+	// The step may be failing because a primary is dead, and the failover needs the shard lock.
+	d.unlockSteps()
 	timer := time.NewTimer(max(0, wait))
 	defer timer.Stop()
 	for {
@@ -310,6 +313,7 @@ func (d *driver) perform(ctx context.Context, run workflow.Run) error {
 	defer release()
 	stoppable, stop := context.WithCancelCause(locked)
 	defer stop(nil)
+	defer work.watchProgress(step.ProgressTimeout, workflow.CurrentStep(at.Record).GetFailures(), stop)()
 	result := make(chan workflow.Outcome, 1)
 	go func() { result <- d.attempt(stoppable, ctx, step, run, work) }()
 	out := d.await(result, run, stop)
@@ -384,6 +388,9 @@ func (d *driver) attempt(ctx, locked context.Context, step Step, run workflow.Ru
 	err := d.call(ctx, step, run, work)
 	if err == nil {
 		return out
+	}
+	if cause := context.Cause(ctx); errors.Is(cause, errNoProgress) && !errors.Is(err, cause) {
+		err = fmt.Errorf("%w: %w", cause, err)
 	}
 	out.Err, out.Class = err.Error(), classOf(err)
 	if !run.Rollback && step.NoReturn != "" && locked.Err() == nil {

@@ -23,6 +23,11 @@ func (r *Runner) DryRun(ctx context.Context, req Request) ([]*workflowv1.Step, e
 	if err != nil {
 		return nil, err
 	}
+	if !isRecovery(w) { // the claims of recoveries come and go within seconds
+		if err := r.journal.checkAvailable(ctx, w); err != nil {
+			return nil, err
+		}
+	}
 	return dryRun(ctx, w, op)
 }
 

@@ -1,6 +1,7 @@
 package run
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -128,7 +129,7 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 				return nil
 			}
 			if errors.Is(err, topo.ErrExists) {
-				return errcode.Wrap(errcode.RecordExists, err, "workflow", w.GetId())
+				return nameTaken(w.GetId())
 			}
 			return err
 		}
@@ -137,6 +138,24 @@ func (j *Journal) create(ctx context.Context, w *workflowv1.Workflow) error {
 				w.GetId(), context.Cause(ctx), err)
 		}
 	}
+}
+
+func nameTaken(id string) error {
+	return fmt.Errorf("%w; choose another name, or see `pelorus workflow show %s`",
+		errcode.New(errcode.RecordExists, "workflow", id), id)
+}
+
+// checkAvailable returns the error that create would return for a name or claim that is in use.
+func (j *Journal) checkAvailable(ctx context.Context, w *workflowv1.Workflow) error {
+	if _, _, err := j.topo.Workflow(ctx, w.GetId()); !errors.Is(err, topo.ErrNotFound) {
+		return cmp.Or(err, nameTaken(w.GetId()))
+	}
+	for _, claim := range w.GetClaims() {
+		if holder, err := j.topo.ClaimHolder(ctx, claim); err != nil || holder != "" {
+			return cmp.Or(err, errcode.New(errcode.WorkflowConflict, claim, holder))
+		}
+	}
+	return nil
 }
 
 // Decline records that a workflow was considered but not started. times is the number of declines

@@ -68,10 +68,13 @@ type Step struct {
 	workflow.Step
 	// Timeout limits one attempt. Zero adds no limit.
 	Timeout time.Duration
+	// ProgressTimeout fails an attempt that does not call Work.Progress for this long. It doubles
+	// after each failure. Zero adds no limit.
+	ProgressTimeout time.Duration
 	// Locks are held in addition to the operation's locks, for resources that must be locked only
 	// briefly. They are acquired before the step runs in either direction and kept while the
-	// following steps list them too. Journal writes are not conditional on them, so the step must
-	// guard its own changes with comparisons.
+	// following steps list them too, except between the attempts of a failing step. Journal writes
+	// are not conditional on them, so the step must guard its own changes with comparisons.
 	Locks []string
 	// Do performs the step. It checks its preconditions first and returns nil only after it has
 	// verified the result.

@@ -424,7 +424,7 @@ func TestEachFailsWithoutQuorum(t *testing.T) {
 		defer stop()
 		begin(t, r)
 		if w := awaitState(t, r, failed); !strings.Contains(w.GetOperation().GetError(),
-			"1 of 2 targets succeeded, 2 required: b: it is gone") {
+			"b: it is gone") {
 			t.Errorf("the error is %q", w.GetOperation().GetError())
 		}
 	})

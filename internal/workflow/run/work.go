@@ -25,6 +25,8 @@ type Work struct {
 	dry    bool
 	point  func(name string) error
 	save   func(ctx context.Context, facts workflow.Facts) error
+	// progress is nil if the step has no ProgressTimeout.
+	progress func()
 
 	mu       sync.Mutex
 	facts    workflow.Facts // the record's facts merged with set
@@ -115,6 +117,7 @@ func (w *Work) Set(name string, v *workflowv1.Value) error {
 
 // Save persists the facts set so far, so that they survive a crash. It costs one topology write.
 func (w *Work) Save(ctx context.Context) error {
+	w.Progress()
 	w.mu.Lock()
 	set := maps.Clone(w.set)
 	w.mu.Unlock()
@@ -171,6 +174,7 @@ func (w *Work) Act(ctx context.Context, target, detail string, fn func(ctx conte
 		part.Error = proto.String(err.Error())
 		return fmt.Errorf("%s: %w", target, err)
 	}
+	w.Progress()
 	return nil
 }
 
@@ -222,6 +226,9 @@ func (w *Work) Each(
 		case <-grace:
 			cancel()
 		}
+	}
+	if quorum.Count <= 0 {
+		return errors.Join(errs...)
 	}
 	if succeeded := len(targets) - len(errs); succeeded < need {
 		return fmt.Errorf("%d of %d targets succeeded, %d required: %w",

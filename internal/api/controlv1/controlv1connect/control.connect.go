@@ -136,6 +136,9 @@ const (
 	// FleetServiceSetTabletTypeProcedure is the fully-qualified name of the FleetService's
 	// SetTabletType RPC.
 	FleetServiceSetTabletTypeProcedure = "/pelorus.control.v1.FleetService/SetTabletType"
+	// FleetServiceUpdateTabletProcedure is the fully-qualified name of the FleetService's UpdateTablet
+	// RPC.
+	FleetServiceUpdateTabletProcedure = "/pelorus.control.v1.FleetService/UpdateTablet"
 	// FleetServiceStartTabletProcedure is the fully-qualified name of the FleetService's StartTablet
 	// RPC.
 	FleetServiceStartTabletProcedure = "/pelorus.control.v1.FleetService/StartTablet"
@@ -1027,6 +1030,8 @@ type FleetServiceClient interface {
 	// GetTabletStatus fetches the full status directly from the agent.
 	GetTabletStatus(context.Context, *connect.Request[controlv1.GetTabletStatusRequest]) (*connect.Response[controlv1.GetTabletStatusResponse], error)
 	SetTabletType(context.Context, *connect.Request[controlv1.SetTabletTypeRequest]) (*connect.Response[controlv1.SetTabletTypeResponse], error)
+	// UpdateTablet changes a tablet's promotion rule or clears its divergence record.
+	UpdateTablet(context.Context, *connect.Request[controlv1.UpdateTabletRequest]) (*connect.Response[controlv1.UpdateTabletResponse], error)
 	// StartTablet starts the tablet's server and StopTablet stops it. The agent keeps running.
 	StartTablet(context.Context, *connect.Request[controlv1.StartTabletRequest]) (*connect.Response[controlv1.StartTabletResponse], error)
 	StopTablet(context.Context, *connect.Request[controlv1.StopTabletRequest]) (*connect.Response[controlv1.StopTabletResponse], error)
@@ -1076,6 +1081,12 @@ func NewFleetServiceClient(httpClient connect.HTTPClient, baseURL string, opts .
 			connect.WithSchema(fleetServiceMethods.ByName("SetTabletType")),
 			connect.WithClientOptions(opts...),
 		),
+		updateTablet: connect.NewClient[controlv1.UpdateTabletRequest, controlv1.UpdateTabletResponse](
+			httpClient,
+			baseURL+FleetServiceUpdateTabletProcedure,
+			connect.WithSchema(fleetServiceMethods.ByName("UpdateTablet")),
+			connect.WithClientOptions(opts...),
+		),
 		startTablet: connect.NewClient[controlv1.StartTabletRequest, controlv1.StartTabletResponse](
 			httpClient,
 			baseURL+FleetServiceStartTabletProcedure,
@@ -1121,6 +1132,7 @@ type fleetServiceClient struct {
 	getTablet       *connect.Client[controlv1.GetTabletRequest, controlv1.GetTabletResponse]
 	getTabletStatus *connect.Client[controlv1.GetTabletStatusRequest, controlv1.GetTabletStatusResponse]
 	setTabletType   *connect.Client[controlv1.SetTabletTypeRequest, controlv1.SetTabletTypeResponse]
+	updateTablet    *connect.Client[controlv1.UpdateTabletRequest, controlv1.UpdateTabletResponse]
 	startTablet     *connect.Client[controlv1.StartTabletRequest, controlv1.StartTabletResponse]
 	stopTablet      *connect.Client[controlv1.StopTabletRequest, controlv1.StopTabletResponse]
 	deleteTablet    *connect.Client[controlv1.DeleteTabletRequest, controlv1.DeleteTabletResponse]
@@ -1147,6 +1159,11 @@ func (c *fleetServiceClient) GetTabletStatus(ctx context.Context, req *connect.R
 // SetTabletType calls pelorus.control.v1.FleetService.SetTabletType.
 func (c *fleetServiceClient) SetTabletType(ctx context.Context, req *connect.Request[controlv1.SetTabletTypeRequest]) (*connect.Response[controlv1.SetTabletTypeResponse], error) {
 	return c.setTabletType.CallUnary(ctx, req)
+}
+
+// UpdateTablet calls pelorus.control.v1.FleetService.UpdateTablet.
+func (c *fleetServiceClient) UpdateTablet(ctx context.Context, req *connect.Request[controlv1.UpdateTabletRequest]) (*connect.Response[controlv1.UpdateTabletResponse], error) {
+	return c.updateTablet.CallUnary(ctx, req)
 }
 
 // StartTablet calls pelorus.control.v1.FleetService.StartTablet.
@@ -1186,6 +1203,8 @@ type FleetServiceHandler interface {
 	// GetTabletStatus fetches the full status directly from the agent.
 	GetTabletStatus(context.Context, *connect.Request[controlv1.GetTabletStatusRequest]) (*connect.Response[controlv1.GetTabletStatusResponse], error)
 	SetTabletType(context.Context, *connect.Request[controlv1.SetTabletTypeRequest]) (*connect.Response[controlv1.SetTabletTypeResponse], error)
+	// UpdateTablet changes a tablet's promotion rule or clears its divergence record.
+	UpdateTablet(context.Context, *connect.Request[controlv1.UpdateTabletRequest]) (*connect.Response[controlv1.UpdateTabletResponse], error)
 	// StartTablet starts the tablet's server and StopTablet stops it. The agent keeps running.
 	StartTablet(context.Context, *connect.Request[controlv1.StartTabletRequest]) (*connect.Response[controlv1.StartTabletResponse], error)
 	StopTablet(context.Context, *connect.Request[controlv1.StopTabletRequest]) (*connect.Response[controlv1.StopTabletResponse], error)
@@ -1229,6 +1248,12 @@ func NewFleetServiceHandler(svc FleetServiceHandler, opts ...connect.HandlerOpti
 		FleetServiceSetTabletTypeProcedure,
 		svc.SetTabletType,
 		connect.WithSchema(fleetServiceMethods.ByName("SetTabletType")),
+		connect.WithHandlerOptions(opts...),
+	)
+	fleetServiceUpdateTabletHandler := connect.NewUnaryHandler(
+		FleetServiceUpdateTabletProcedure,
+		svc.UpdateTablet,
+		connect.WithSchema(fleetServiceMethods.ByName("UpdateTablet")),
 		connect.WithHandlerOptions(opts...),
 	)
 	fleetServiceStartTabletHandler := connect.NewUnaryHandler(
@@ -1277,6 +1302,8 @@ func NewFleetServiceHandler(svc FleetServiceHandler, opts ...connect.HandlerOpti
 			fleetServiceGetTabletStatusHandler.ServeHTTP(w, r)
 		case FleetServiceSetTabletTypeProcedure:
 			fleetServiceSetTabletTypeHandler.ServeHTTP(w, r)
+		case FleetServiceUpdateTabletProcedure:
+			fleetServiceUpdateTabletHandler.ServeHTTP(w, r)
 		case FleetServiceStartTabletProcedure:
 			fleetServiceStartTabletHandler.ServeHTTP(w, r)
 		case FleetServiceStopTabletProcedure:
@@ -1312,6 +1339,10 @@ func (UnimplementedFleetServiceHandler) GetTabletStatus(context.Context, *connec
 
 func (UnimplementedFleetServiceHandler) SetTabletType(context.Context, *connect.Request[controlv1.SetTabletTypeRequest]) (*connect.Response[controlv1.SetTabletTypeResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.FleetService.SetTabletType is not implemented"))
+}
+
+func (UnimplementedFleetServiceHandler) UpdateTablet(context.Context, *connect.Request[controlv1.UpdateTabletRequest]) (*connect.Response[controlv1.UpdateTabletResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.FleetService.UpdateTablet is not implemented"))
 }
 
 func (UnimplementedFleetServiceHandler) StartTablet(context.Context, *connect.Request[controlv1.StartTabletRequest]) (*connect.Response[controlv1.StartTabletResponse], error) {

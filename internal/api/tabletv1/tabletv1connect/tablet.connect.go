@@ -108,6 +108,9 @@ const (
 	TabletServiceAbandonCloneProcedure = "/pelorus.tablet.v1.TabletService/AbandonClone"
 	// TabletServiceSendDataProcedure is the fully-qualified name of the TabletService's SendData RPC.
 	TabletServiceSendDataProcedure = "/pelorus.tablet.v1.TabletService/SendData"
+	// TabletServiceSetDivergenceProcedure is the fully-qualified name of the TabletService's
+	// SetDivergence RPC.
+	TabletServiceSetDivergenceProcedure = "/pelorus.tablet.v1.TabletService/SetDivergence"
 )
 
 // TabletServiceClient is a client for the pelorus.tablet.v1.TabletService service.
@@ -179,6 +182,9 @@ type TabletServiceClient interface {
 	// SendData streams a physical backup of the running server, to one recipient at a time. It is
 	// used only for MariaDB; MySQL uses its clone plugin.
 	SendData(context.Context, *connect.Request[tabletv1.SendDataRequest]) (*connect.ServerStreamForClient[tabletv1.SendDataResponse], error)
+	// SetDivergence records or clears FitnessStatus.divergence. Clearing fails while a setting that
+	// causes divergence is in effect. It requires the capability fitness_1.
+	SetDivergence(context.Context, *connect.Request[tabletv1.SetDivergenceRequest]) (*connect.Response[tabletv1.SetDivergenceResponse], error)
 }
 
 // NewTabletServiceClient constructs a client for the pelorus.tablet.v1.TabletService service. By
@@ -348,6 +354,12 @@ func NewTabletServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(tabletServiceMethods.ByName("SendData")),
 			connect.WithClientOptions(opts...),
 		),
+		setDivergence: connect.NewClient[tabletv1.SetDivergenceRequest, tabletv1.SetDivergenceResponse](
+			httpClient,
+			baseURL+TabletServiceSetDivergenceProcedure,
+			connect.WithSchema(tabletServiceMethods.ByName("SetDivergence")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -379,6 +391,7 @@ type tabletServiceClient struct {
 	installClone       *connect.Client[tabletv1.InstallCloneRequest, tabletv1.InstallCloneResponse]
 	abandonClone       *connect.Client[tabletv1.AbandonCloneRequest, tabletv1.AbandonCloneResponse]
 	sendData           *connect.Client[tabletv1.SendDataRequest, tabletv1.SendDataResponse]
+	setDivergence      *connect.Client[tabletv1.SetDivergenceRequest, tabletv1.SetDivergenceResponse]
 }
 
 // GetFullStatus calls pelorus.tablet.v1.TabletService.GetFullStatus.
@@ -511,6 +524,11 @@ func (c *tabletServiceClient) SendData(ctx context.Context, req *connect.Request
 	return c.sendData.CallServerStream(ctx, req)
 }
 
+// SetDivergence calls pelorus.tablet.v1.TabletService.SetDivergence.
+func (c *tabletServiceClient) SetDivergence(ctx context.Context, req *connect.Request[tabletv1.SetDivergenceRequest]) (*connect.Response[tabletv1.SetDivergenceResponse], error) {
+	return c.setDivergence.CallUnary(ctx, req)
+}
+
 // TabletServiceHandler is an implementation of the pelorus.tablet.v1.TabletService service.
 type TabletServiceHandler interface {
 	GetFullStatus(context.Context, *connect.Request[tabletv1.GetFullStatusRequest]) (*connect.Response[tabletv1.GetFullStatusResponse], error)
@@ -580,6 +598,9 @@ type TabletServiceHandler interface {
 	// SendData streams a physical backup of the running server, to one recipient at a time. It is
 	// used only for MariaDB; MySQL uses its clone plugin.
 	SendData(context.Context, *connect.Request[tabletv1.SendDataRequest], *connect.ServerStream[tabletv1.SendDataResponse]) error
+	// SetDivergence records or clears FitnessStatus.divergence. Clearing fails while a setting that
+	// causes divergence is in effect. It requires the capability fitness_1.
+	SetDivergence(context.Context, *connect.Request[tabletv1.SetDivergenceRequest]) (*connect.Response[tabletv1.SetDivergenceResponse], error)
 }
 
 // NewTabletServiceHandler builds an HTTP handler from the service implementation. It returns the
@@ -745,6 +766,12 @@ func NewTabletServiceHandler(svc TabletServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(tabletServiceMethods.ByName("SendData")),
 		connect.WithHandlerOptions(opts...),
 	)
+	tabletServiceSetDivergenceHandler := connect.NewUnaryHandler(
+		TabletServiceSetDivergenceProcedure,
+		svc.SetDivergence,
+		connect.WithSchema(tabletServiceMethods.ByName("SetDivergence")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/pelorus.tablet.v1.TabletService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case TabletServiceGetFullStatusProcedure:
@@ -799,6 +826,8 @@ func NewTabletServiceHandler(svc TabletServiceHandler, opts ...connect.HandlerOp
 			tabletServiceAbandonCloneHandler.ServeHTTP(w, r)
 		case TabletServiceSendDataProcedure:
 			tabletServiceSendDataHandler.ServeHTTP(w, r)
+		case TabletServiceSetDivergenceProcedure:
+			tabletServiceSetDivergenceHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -910,4 +939,8 @@ func (UnimplementedTabletServiceHandler) AbandonClone(context.Context, *connect.
 
 func (UnimplementedTabletServiceHandler) SendData(context.Context, *connect.Request[tabletv1.SendDataRequest], *connect.ServerStream[tabletv1.SendDataResponse]) error {
 	return connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.TabletService.SendData is not implemented"))
+}
+
+func (UnimplementedTabletServiceHandler) SetDivergence(context.Context, *connect.Request[tabletv1.SetDivergenceRequest]) (*connect.Response[tabletv1.SetDivergenceResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.TabletService.SetDivergence is not implemented"))
 }

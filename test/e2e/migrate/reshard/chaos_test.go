@@ -72,7 +72,15 @@ func (s *crashFixture) runRandomStep(rng *rand.Rand) {
 	defer release()
 	process, err := mysqld.ProcessOf(s.Running()[victim])
 	must(s.t, err)
-	s.Pelorus(args...)
+	var command sync.WaitGroup
+	defer command.Wait()
+	command.Go(func() { _, _ = s.Try(args...) }) // the kill may make it fail
+	s.WaitFor("the start of the operation", func() error {
+		if s.fetchWorkflow().GetUpdatedAt().AsTime().Equal(w.GetUpdatedAt().AsTime()) {
+			return errors.New("the workflow is unchanged")
+		}
+		return nil
+	})
 	<-time.After(after)
 	must(s.t, syscall.Kill(process.Pid, syscall.SIGKILL))
 	s.WaitFor("the exit of "+victim, func() error {
@@ -84,6 +92,7 @@ func (s *crashFixture) runRandomStep(rng *rand.Rand) {
 	if strings.HasPrefix(victim, "tablet-") {
 		s.Pelorus("local", "restart", victim, "--dir", s.Dir)
 	}
+	command.Wait()
 	w = s.waitIdle()
 	s.t.Logf("%s, and %s dies %v later: %s %s %.100s", args[1], victim, after, workflow.StateName(w.GetState()),
 		w.GetStage(), w.GetOperation().GetError())

@@ -220,7 +220,7 @@ func (s *crashFixture) runVerb(verb string, args ...string) {
 	s.t.Helper()
 	s.fetchWorkflow()
 	if _, err := s.Try(append([]string{"reshard", verb, workflowID}, args...)...); err != nil &&
-		strings.Contains(err.Error(), "PLR") {
+		strings.HasPrefix(err.Error(), "exit status 3: pelorus: PLR") { // a rollback is expected, a rejection is not
 		s.t.Fatalf("%s: %v", verb, err)
 	}
 	s.waitIdle()

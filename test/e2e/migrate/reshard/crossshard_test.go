@@ -84,7 +84,7 @@ func TestSwitchWithCrossShardTransactions(t *testing.T) {
 				t.Errorf("%d rows, want %d (%v): %v\nwant %v", len(got), len(want), err, got, want)
 			}
 			if _, err := fx.Try("workflow", "doctor"); err != nil {
-				fx.WaitFor("no orphans", func() error { _, err := fx.Try("workflow", "doctor"); return err })
+				fx.WaitFor("no orphans", fx.noOrphans)
 			}
 		})
 	}

@@ -100,7 +100,7 @@ func (fx *fixture) checkNoOrphans() {
 			fx.t.Fatalf("%s still has %s streams, conflict keys and write block triggers", shard, n)
 		}
 	}
-	fx.WaitFor("the doctor finds nothing", func() error { _, err := fx.Try("workflow", "doctor"); return err })
+	fx.WaitFor("the doctor finds nothing", fx.noOrphans)
 }
 
 // topology returns the vschema, the shards and their primaries as text.

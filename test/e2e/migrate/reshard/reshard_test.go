@@ -4,6 +4,7 @@ package reshard
 
 import (
 	"database/sql"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -161,7 +162,7 @@ func TestSplitAndMerge(t *testing.T) {
 			slices.Sort(fx.writeGaps)
 			t.Logf("write downtime: median %v, worst %v", fx.writeGaps[len(fx.writeGaps)/2].Round(time.Millisecond),
 				fx.writeGaps[len(fx.writeGaps)-1].Round(time.Millisecond))
-			fx.WaitFor("no orphans", func() error { _, err := fx.Try("workflow", "doctor"); return err })
+			fx.WaitFor("no orphans", fx.noOrphans)
 		})
 	}
 }
@@ -178,4 +179,13 @@ func (fx *fixture) reshard(name string, from, to []string, verbs ...string) {
 	}
 	fx.Pelorus("reshard", "complete", name, "--wait")
 	fx.checkServing(to...)
+}
+
+// noOrphans returns an error if `workflow doctor` lists anything, including kept tables.
+func (fx *fixture) noOrphans() error {
+	out, err := fx.Try("workflow", "doctor")
+	if err == nil && !strings.Contains(out, "no orphans found") {
+		return errors.New(out)
+	}
+	return err
 }

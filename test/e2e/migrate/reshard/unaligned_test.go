@@ -44,7 +44,7 @@ keyspaces:
 			}
 			fx.checkHistory()
 			fx.model.stopAndCheck()
-			fx.WaitFor("no orphans", func() error { _, err := fx.Try("workflow", "doctor"); return err })
+			fx.WaitFor("no orphans", fx.noOrphans)
 		})
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"net/http"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -14,8 +15,12 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"connectrpc.com/connect"
+
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -196,7 +201,13 @@ func TestVerifyResumesAfterControlCrash(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	fx := start(t, servers.MariaDB)
 	fx.corrupt("zone1-102", "DELETE FROM item ORDER BY id LIMIT 1")
-	id := fx.startVerify()
+	// The CLI would wait, and the verification could finish before the kill.
+	res, err := controlv1connect.NewKeyspaceServiceClient(http.DefaultClient, "http://"+fx.Control).Verify(
+		t.Context(), connect.NewRequest(&controlv1.VerifyRequest{Keyspace: new("commerce")}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	id := res.Msg.GetWorkflow().GetId()
 	fx.Kill("control-1")
 	fx.Up()
 	var out string

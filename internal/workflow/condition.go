@@ -1,0 +1,109 @@
+package workflow
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+)
+
+// Values of Condition.State.
+const (
+	// Failed means that there will be no progress until an operator acts.
+	Failed = "failed"
+	// Stalled means that there is no progress, but Pelorus keeps trying.
+	Stalled = "stalled"
+	// Paused means that an operator stopped the streams.
+	Paused = "paused"
+	// Unknown means that the progress cannot be determined.
+	Unknown = "unknown"
+)
+
+const (
+	// StalledAfter is how long work may fail or wait before it is reported. It exceeds the duration
+	// of a failover. The report becomes critical after CriticalAfter.
+	StalledAfter, CriticalAfter = 30 * time.Second, 5 * time.Minute
+	// A step is also reported after stalledFailures failures, and is critical after
+	// criticalFailures.
+	stalledFailures, criticalFailures = 3, 10
+	// recoveredAfter is how long a retry without checkpoints must run to count as successful.
+	recoveredAfter = 10 * time.Minute
+)
+
+// NewCondition returns a condition. Only Failed is critical by default.
+func NewCondition(state, cause, hint string) *workflowv1.Condition {
+	return &workflowv1.Condition{State: &state, Cause: &cause, Hint: &hint, Critical: new(state == Failed)}
+}
+
+// Worse returns the more serious of two conditions, or a if they rank equally. Either may be nil.
+func Worse(a, b *workflowv1.Condition) *workflowv1.Condition {
+	rank := func(c *workflowv1.Condition) int {
+		return slices.Index([]string{Paused, Unknown, Stalled, Failed}, c.GetState())
+	}
+	if rank(b) > rank(a) || b.GetCritical() && !a.GetCritical() {
+		return b
+	}
+	return a
+}
+
+// CurrentStep returns the running or next step of the current operation, or nil if none is left.
+func CurrentStep(w *workflowv1.Workflow) *workflowv1.Step {
+	m := &machine{w: w, op: w.GetOperation()}
+	if i, ok := m.current(); ok {
+		return m.op.GetSteps()[i]
+	}
+	return nil
+}
+
+// StepCondition explains why the current operation makes no progress. It returns nil if the
+// operation is progressing, paused or over. attended reports whether a control node is running it.
+func StepCondition(w *workflowv1.Workflow, attended bool, now time.Time) *workflowv1.Condition {
+	stalled := func(critical bool, cause, hint string) *workflowv1.Condition {
+		if _, _, past := PastPointOfNoReturn(w); !past && !w.GetOperation().GetBack() {
+			hint += ", or run `pelorus workflow cancel " + w.GetId() + "`"
+		}
+		c := NewCondition(Stalled, cause, hint)
+		c.Critical = &critical
+		return c
+	}
+	s := CurrentStep(w)
+	step := fmt.Sprintf("step %q", s.GetName())
+	if w.GetOperation().GetBack() {
+		step = "the rollback of " + step
+	}
+	unchanged, running := now.Sub(w.GetUpdatedAt().AsTime()), now.Sub(s.GetBeganAt().AsTime())
+	overdue := s.GetBeganAt() != nil && running >= StalledAfter
+	switch {
+	case w.GetState() == workflowv1.State_STATE_WAITING:
+		c := stalled(true, step+" failed: "+s.GetLastError(),
+			"fix the cause and run `pelorus workflow resume "+w.GetId()+"`")
+		c.State = new(Failed)
+		return c
+	case s == nil || Next(w).Type == Nothing:
+		return nil
+	case (!attended || Next(w).Type == ToTakeOver) && unchanged >= StalledAfter:
+		return stalled(s.GetUrgent() || unchanged >= CriticalAfter,
+			fmt.Sprintf("no control node has run %s for %s", step, unchanged.Round(time.Second)),
+			"check whether another workflow holds its locks and whether a control node knows its steps")
+	case isFailing(w, s, now) && (overdue || s.GetFailures() >= stalledFailures):
+		return stalled(s.GetUrgent() && overdue || !s.GetUrgent() && s.GetFailures() >= criticalFailures,
+			fmt.Sprintf("%s is being retried (failures: %d): %s", step, s.GetFailures(), s.GetLastError()),
+			"fix the cause")
+	case s.GetUrgent() && overdue:
+		return stalled(true, fmt.Sprintf("%s blocks writes and has run for %s", step, running.Round(time.Second)),
+			"check the servers with `pelorus status`")
+	}
+	return nil
+}
+
+// isFailing reports whether a step has failed and shown no sign of recovery since.
+func isFailing(w *workflowv1.Workflow, s *workflowv1.Step, now time.Time) bool {
+	if s.GetFailures() == 0 || s.GetRetryAt() != nil {
+		return s.GetFailures() > 0
+	}
+	// A write that is later than the start of the retry is a checkpoint.
+	failedAt := s.GetFailedAt().AsTime()
+	return s.GetFailedAt() != nil && now.Sub(failedAt) < recoveredAfter &&
+		w.GetUpdatedAt().AsTime().Sub(failedAt) < retryDelay(s)+ClockSlack
+}
