@@ -52,8 +52,6 @@ const (
 	minFreeBytes = 256 << 20
 	// maxStarts is the number of failed server starts after which a clone is rolled back.
 	maxStarts = 3
-	// measureInterval is how often the size of an incoming clone is measured.
-	measureInterval = time.Second
 	// stopTimeout bounds a clean shutdown before the server is killed.
 	stopTimeout = 30 * time.Second
 )
@@ -438,10 +436,11 @@ func (c *Cloner) checkDiskSpace(donor string, total uint64) error {
 func (c *Cloner) receive(ctx context.Context, rec record, src Source) {
 	begin := time.Now()
 	c.cfg.Log.Info("clone_started", "id", rec.ID, "donor", rec.Donor, "bytes", rec.Total)
-	measureCtx, end := context.WithCancel(ctx)
-	defer end()
-	go c.measure(measureCtx, rec.Dir)
-	at, err := c.fetch(ctx, rec, src)
+	var at backupPosition
+	err := whileProgressing(ctx, c.siblingPath(rec.Dir), c.setBytes, func(ctx context.Context) (err error) {
+		at, err = c.fetch(ctx, rec, src)
+		return err
+	})
 	if err == nil && len(at.position)+len(at.state) > maxPositionBytes {
 		err = fmt.Errorf("the donor's GTID position is too long (%d bytes)", len(at.position)+len(at.state))
 	}
@@ -477,28 +476,9 @@ func (c *Cloner) fetch(ctx context.Context, rec record, src Source) (backupPosit
 // its position in its data.
 type backupPosition struct{ position, state string }
 
-// measure periodically records the size of the incoming clone.
-func (c *Cloner) measure(ctx context.Context, dir string) {
-	ticker := time.NewTicker(measureInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
-		var sum uint64
-		// Files are created and removed concurrently, so ignore errors.
-		_ = filepath.WalkDir(c.siblingPath(dir), func(_ string, d fs.DirEntry, err error) error {
-			if err == nil && d.Type().IsRegular() {
-				if info, err := d.Info(); err == nil {
-					sum += uint64(info.Size())
-				}
-			}
-			return nil
-		})
-		c.mu.Lock()
-		c.bytes = sum
-		c.mu.Unlock()
-	}
+// setBytes records the size of the incoming clone.
+func (c *Cloner) setBytes(n uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.bytes = n
 }

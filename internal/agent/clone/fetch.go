@@ -53,6 +53,15 @@ func (c *Cloner) queryDonor(ctx context.Context, src Source, query string) (stri
 	return res.Text(0, 0), nil
 }
 
+// execOnDonor runs a statement on the donor's server.
+func (c *Cloner) execOnDonor(ctx context.Context, src Source, statement string) error {
+	db := c.dial(src.addr())
+	defer db.Close()
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	return db.Exec(ctx, statement)
+}
+
 // sizeOf asks a donor for the size of its tables, in bytes.
 func (c *Cloner) sizeOf(ctx context.Context, src Source) (uint64, error) {
 	text, err := c.queryDonor(ctx, src, c.cfg.Server.Binary().Flavor.TablespacesQuery())
@@ -114,6 +123,9 @@ func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) error {
 	if err := c.cancelServerClone(ctx); err != nil {
 		return err
 	}
+	// By default, a donor that loses its recipient waits five minutes for it and rejects other
+	// clones meanwhile. Servers before 8.0.24 lack the variable, so an error is ignored.
+	_ = c.execOnDonor(ctx, src, "SET GLOBAL clone_donor_timeout_after_network_failure=0")
 	err := c.cfg.DB.Session(ctx, func(conn *dba.Conn) error {
 		return conn.Exec(ctx, "SET GLOBAL clone_valid_donor_list="+value.String(src.addr()),
 			"CLONE INSTANCE FROM "+value.String(c.cfg.User)+"@"+value.String(src.Host)+":"+
@@ -254,11 +266,16 @@ func (d *Donor) Send(ctx context.Context, to io.Writer) error {
 		return fmt.Errorf("write the backup option file: %w", err)
 	}
 	output := &tailBuffer{}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	cmd := exec.CommandContext(ctx, tool, "--defaults-file="+options, "--backup", "--stream=xbstream",
 		"--target-dir="+filepath.Join(tmp, "backup"))
-	cmd.Stdout, cmd.Stderr = to, output
+	cmd.Stdout = watchedWriter{
+		to, func() { cancel(fmt.Errorf("the recipient made %w for %s", errStalled, sendTimeout)) },
+	}
+	cmd.Stderr = output
 	if err := cmd.Run(); err != nil || !strings.Contains(output.String(), backupSuccessMarker) {
-		return fmt.Errorf("back up the server: %w: %s", err, output)
+		return fmt.Errorf("back up the server: %w: %s", errors.Join(context.Cause(ctx), err), output)
 	}
 	return nil
 }

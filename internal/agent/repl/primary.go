@@ -173,6 +173,12 @@ func (r *Repl) quiesce(ctx context.Context, timeout <-chan time.Time) (configure
 	if err != nil || !configured {
 		return configured, err
 	}
+	if _, done := r.relayRecoveryState(); !done {
+		if err := r.recoverRelayLog(ctx, timeout); err != nil {
+			return true, err
+		}
+		return r.quiesce(ctx, timeout)
+	}
 	if stored, _ := r.requiredPosition(); stored != "" && r.startDiscardsRelayLog(rs) {
 		return true,
 			fmt.Errorf("cannot promote this tablet: its applier has stopped, and restarting it makes MariaDB discard "+
@@ -464,6 +470,13 @@ func (r *Repl) unblockSemiSyncWaiters(ctx context.Context, c fence.Conn) error {
 	plugin, st, err := r.semiSync(ctx)
 	if err != nil || plugin == nil || !isTrue(st.SourceEnabled) {
 		return nil // the cause is different or unknown; the fence keeps waiting
+	}
+	// offline_mode spares administrators, who must not receive OK either. On MariaDB, the fence has
+	// already killed their sessions.
+	if r.fl.Has(flavor.OfflineMode) {
+		if err := killSessions(ctx, c, r.fl.StatesQuery(), r.fl.IsStuckCommit); err != nil {
+			return fmt.Errorf("disconnect the sessions whose commits are blocked: %w", err)
+		}
 	}
 	r.log.Warn("commits_released",
 		"reason", "commits without a semi-sync ACK were blocking read_only; their clients were disconnected")

@@ -104,9 +104,32 @@ func abort(ctx context.Context, c *client.Conn, h *header) (redo.Decision, error
 
 // barrier waits until every commit that is visible on the server has received its semi-sync ACK.
 func barrier(ctx context.Context, c *client.Conn) error {
+	if err := checkNotBlocked(ctx, c); err != nil {
+		return err
+	}
 	for _, sql := range redo.Barrier("barrier-" + rand.Text()) {
 		if _, err := c.Exec(ctx, sql); err != nil {
 			return fmt.Errorf("wait for earlier commits: %w", err)
+		}
+	}
+	return nil
+}
+
+// checkNotBlocked fails if a commit of the connection's account has been blocked for 2 s. A barrier
+// would block too, and would keep its server connection after the timeout. Repeated attempts would
+// exhaust max_connections, so that no replica could connect to end the wait.
+func checkNotBlocked(ctx context.Context, c *client.Conn) error {
+	fl, _, err := flavor.Detect(c.ServerVersion())
+	if err != nil {
+		return err
+	}
+	rows, err := query(ctx, c, fl.StatesQuery()+" WHERE TIME >= 2 AND INFO = 'COMMIT'")
+	if err != nil {
+		return fmt.Errorf("check for blocked commits: %w", err)
+	}
+	for _, row := range rows {
+		if fl.IsStuckCommit(row[1]) {
+			return fmt.Errorf("commits on the server are blocked (connection %s: %s)", row[0], row[1])
 		}
 	}
 	return nil

@@ -14,11 +14,35 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
+// ErrDonorBusy means that the donor is serving another clone. Both flavors serve one at a time.
+var ErrDonorBusy = errors.New("the donor is serving another clone")
+
 // ChooseDonor selects the tablet to clone from. A replica is eligible if it replicates from the
 // primary and has no errant transactions. Tablets in the same cell and tablets that serve few reads
 // are preferred, and the primary is the last resort. A requested donor must pass the same checks.
 // The primary's status must be newer than the others'.
+//
+// If the best donor is busy, ChooseDonor returns it together with an error that wraps ErrDonorBusy.
 func ChooseDonor(s Shard, alias, requested string) (string, error) {
+	donor, err := s.bestDonor(alias, requested)
+	if other := s.recipientOf(donor, alias); err == nil && other != "" {
+		err = fmt.Errorf("%w: %s is sending its data to %s", ErrDonorBusy, donor, other)
+	}
+	return donor, err
+}
+
+// recipientOf returns a tablet other than except that is receiving a clone from donor, or "".
+func (s Shard) recipientOf(donor, except string) string {
+	for _, alias := range s.aliases() {
+		c := s.Tablets[alias].Status.GetClone()
+		if alias != except && c.GetDonor() == donor && c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_RECEIVING {
+			return alias
+		}
+	}
+	return ""
+}
+
+func (s Shard) bestDonor(alias, requested string) (string, error) {
 	if alias == s.Record.GetPrimary() {
 		return "", errcode.New(errcode.RefusedByState,
 			fmt.Sprintf("cannot replace the data of %s: it is the primary of %s", alias, s.Path()))
@@ -64,6 +88,9 @@ func (s Shard) donorCost(alias, cell string) int {
 	case topov1.TabletType_TABLET_TYPE_RDONLY:
 		cost = 1
 	}
+	if s.recipientOf(alias, "") != "" {
+		cost += 3
+	}
 	if t.GetCell() != cell {
 		cost += 4
 	}
@@ -98,6 +125,9 @@ func (s Shard) checkDonor(alias, to string) error {
 	}
 	if alias == s.Record.GetPrimary() {
 		return nil
+	}
+	if u := t.diverged(nil); u.known() {
+		return errcode.New(errcode.RefusedByState, fmt.Sprintf("%s cannot be a donor: %s", alias, u.cause))
 	}
 	if err := require(t.replicating(primary.Record), alias+" replicates from the primary", t); err != nil {
 		return err
@@ -135,6 +165,7 @@ func (s Shard) sameSeries(from, to string) error {
 // CheckOutOfService returns an error if a replica cannot be taken out of service for a clone now.
 // That is the case if it is the only one that sends the semi-sync ACKs that commits need. It is
 // also the case if no other semi-sync replica responds, because CheckDiscardData would then fail.
+// That second condition does not apply while commits are blocked: the clone is what unblocks them.
 func CheckOutOfService(s Shard, alias string) error {
 	primary := s.Tablets[s.Record.GetPrimary()]
 	if !durability.SemiSync(s.Keyspace, s.records(), s.Record.GetPrimary()) && !CommitsWait(s.Keyspace,
@@ -146,7 +177,7 @@ func CheckOutOfService(s Shard, alias string) error {
 	others := slices.DeleteFunc(slices.Clone(ackers), func(other string) bool { return other == alias })
 	needed := slices.Contains(ackers, alias) && acks(alias) && !slices.ContainsFunc(others, acks)
 	responds := func(other string) bool { return s.Tablets[other].Responding().IsTrue() }
-	if !needed && (len(others) == 0 || slices.ContainsFunc(others, responds)) {
+	if !needed && (len(others) == 0 || slices.ContainsFunc(others, responds) || s.starved()) {
 		return nil
 	}
 	return errcode.New(errcode.RefusedByState,
@@ -169,7 +200,14 @@ func CommitsWait(keyspace *topov1.Keyspace, primary *tabletv1.FullStatus) bool {
 // have acknowledged commits that otherwise exist only on the primary. The check passes once another
 // semi-sync replica has them too, or if there is no other such replica. It always fails without the
 // primary's status.
+//
+// It also passes if the primary has suspended writes, because no other replica can then confirm
+// anything. The tablet keeps its old data until it replicates, and its restore record prevents a
+// failover to a server that lacks those commits.
 func CheckDiscardData(s Shard, alias string) error {
+	if s.suspended() {
+		return nil
+	}
 	t, primary := s.Tablets[alias], s.Tablets[s.Record.GetPrimary()]
 	if err := require(WritableInTerm(primary.Status, s.Record.GetTerm()),
 		"the primary "+s.Record.GetPrimary()+" is writable in the shard's current term", primary); err != nil {
@@ -184,6 +222,11 @@ func CheckDiscardData(s Shard, alias string) error {
 	for _, other := range others {
 		o := s.Tablets[other]
 		if covers(o.receivedFrom(primary), received).IsTrue() || covers(o.Executed(), received).IsTrue() {
+			return nil
+		}
+		// On MariaDB, received can include errant transactions, which no other replica will ever
+		// have.
+		if fact.And(o.receiving(primary.Record), covers(o.receivedFrom(primary), primary.Executed())).IsTrue() {
 			return nil
 		}
 	}

@@ -51,6 +51,9 @@ const (
 	// that period.
 	defaultStuckTimeout = 30 * time.Second
 	stuckChecks         = 6
+	// unreachableTimeout is how long a step waits for an agent that does not respond. The agent
+	// itself fails a clone that makes no progress.
+	unreachableTimeout = time.Minute
 	// maxCopyAttempts limits the clone attempts. Each one selects a donor again.
 	maxCopyAttempts = 5
 	maxAttempts     = 3

@@ -135,7 +135,7 @@ func check(ctx context.Context, a *attempt) error {
 		}
 	}
 	donor, err := recovery.ChooseDonor(a.shard.Shard, a.alias(), a.spec.GetSource())
-	if err != nil {
+	if err != nil && !errors.Is(err, recovery.ErrDonorBusy) {
 		return err
 	}
 	a.work.Note(donor, "available as a donor")
@@ -266,7 +266,14 @@ func (a *attempt) takeOutOfService(ctx context.Context) error {
 			return err
 		}
 	}
-	return a.writeType(ctx, topov1.TabletType_TABLET_TYPE_RESTORE, lock.Cmp())
+	before, _ := a.work.Facts().Number(factType)
+	if !a.spec.GetForce() && (now.Record.GetTerm() != a.shard.Record.GetTerm() ||
+		!now.Tablets[now.Record.GetPrimary()].Executed().Known()) {
+		return fmt.Errorf("cannot take %s out of service: the position of the primary %s is not known",
+			a.alias(), now.Record.GetPrimary())
+	}
+	restore := recovery.NewRestore(now.Shard, topov1.TabletType(before))
+	return a.writeType(ctx, topov1.TabletType_TABLET_TYPE_RESTORE, restore, lock.Cmp())
 }
 
 // resetType restores the recorded tablet type. It does nothing if the type has since been changed
@@ -288,15 +295,17 @@ func resetType(ctx context.Context, a *attempt) error {
 
 func (a *attempt) putType(ctx context.Context, typ topov1.TabletType) error {
 	return a.work.Act(ctx, a.alias(), "set the tablet type to "+recovery.TypeName(typ),
-		func(ctx context.Context) error { return a.writeType(ctx, typ) })
+		func(ctx context.Context) error { return a.writeType(ctx, typ, nil) })
 }
 
-func (a *attempt) writeType(ctx context.Context, typ topov1.TabletType, conds ...topo.Cmp) error {
+func (a *attempt) writeType(
+	ctx context.Context, typ topov1.TabletType, restore *topov1.Restore, conds ...topo.Cmp,
+) error {
 	rec, rev, err := a.deps.Topo.Tablet(ctx, a.spec.GetKeyspace(), a.spec.GetShard(), a.alias())
 	if err != nil || rec.GetType() == typ {
 		return err
 	}
-	rec.Type = &typ
+	rec.Type, rec.Restore = &typ, restore
 	_, err = a.deps.Topo.PutTablet(ctx, rec, rev, append(a.work.Fence(), conds...)...)
 	return err
 }
@@ -308,7 +317,7 @@ func copyData(ctx context.Context, a *attempt) error {
 		return err
 	}
 	if c := a.clone(); c == nil || c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED {
-		donor, err := recovery.ChooseDonor(a.shard.Shard, a.alias(), a.spec.GetSource())
+		donor, err := a.waitForDonor(ctx)
 		if err != nil {
 			return err
 		}
@@ -339,16 +348,45 @@ func copyData(ctx context.Context, a *attempt) error {
 	})
 }
 
+// waitForDonor selects a donor and waits until it serves no other clone. The wait ends, because
+// that clone either completes or fails for lack of progress.
+func (a *attempt) waitForDonor(ctx context.Context) (string, error) {
+	for first := true; ; first = false {
+		donor, err := recovery.ChooseDonor(a.shard.Shard, a.alias(), a.spec.GetSource())
+		switch {
+		case !errors.Is(err, recovery.ErrDonorBusy):
+			return donor, err
+		case a.work.Dry():
+			return donor, nil
+		case first:
+			a.work.Note(a.alias(), "waiting: "+err.Error())
+		}
+		if cause := retry.Sleep(ctx, 2*pollInterval); cause != nil {
+			return "", errors.Join(cause, err)
+		}
+		if err := a.refresh(ctx); err != nil {
+			return "", err
+		}
+	}
+}
+
 // waitForClone polls the clone status until cond returns true or an error. Failed polls are
-// retried.
+// retried for unreachableTimeout.
 func (a *attempt) waitForClone(ctx context.Context, cond func(*tabletv1.CloneStatus) (bool, error)) error {
 	agent := a.shard.Agent(a.alias())
 	var last error
+	responded := time.Now()
 	ctxErr := retry.Poll(ctx, pollInterval, func() (bool, error) {
 		pollCtx, cancel := context.WithTimeout(ctx, discovery.StatusTimeout)
 		resp, err := agent.GetFullStatus(pollCtx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 		cancel()
+		if err != nil && time.Since(responded) > unreachableTimeout {
+			last = fmt.Errorf("the agent of %s has not responded for %s; restart it: %w",
+				a.alias(), unreachableTimeout, err)
+			return true, nil
+		}
 		if last = err; err == nil {
+			responded = time.Now()
 			st := cloneWithID(resp.Msg.GetStatus(), a.work.ID())
 			done, err := cond(st)
 			if done || err != nil {

@@ -43,11 +43,27 @@ func Ackers(keyspace *topov1.Keyspace, tablets map[string]*topov1.Tablet, primar
 	return all
 }
 
+// Restoring reports whether a tablet is out of service for a clone and will send ACKs afterward.
+func Restoring(t *topov1.Tablet) bool {
+	return t.GetType() == topov1.TabletType_TABLET_TYPE_RESTORE &&
+		Acknowledges(&topov1.Tablet{Type: t.GetRestore().GetPreviousType().Enum()})
+}
+
+// CountRestoring returns the number of tablets other than the primary for which Restoring is true.
+func CountRestoring(tablets map[string]*topov1.Tablet, primary string) (n int) {
+	for alias, t := range tablets {
+		if alias != primary && Restoring(t) {
+			n++
+		}
+	}
+	return n
+}
+
 // SemiSync reports whether commits on the primary must wait for an ACK under the keyspace's policy.
 // Without an explicit policy it requires at least two ackers, so that losing one does not block all
-// writes.
+// writes. Replicas that are being cloned count, so that a repair never weakens durability.
 func SemiSync(keyspace *topov1.Keyspace, tablets map[string]*topov1.Tablet, primary string) bool {
-	ackers := len(Ackers(keyspace, tablets, primary))
+	ackers := len(Ackers(keyspace, tablets, primary)) + CountRestoring(tablets, primary)
 	switch keyspace.GetDurability() {
 	case topov1.Durability_DURABILITY_NONE:
 		return false
