@@ -22,6 +22,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/events"
+	"github.com/pelorusdb/pelorus/internal/agent/fitness"
 	"github.com/pelorusdb/pelorus/internal/agent/health"
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
 	"github.com/pelorusdb/pelorus/internal/agent/lease/keeper"
@@ -29,9 +31,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/peers"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/agent/rewind"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	"github.com/pelorusdb/pelorus/internal/agent/streamer"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
+	"github.com/pelorusdb/pelorus/internal/agent/watchdog"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -39,6 +43,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
 
 const (
@@ -64,7 +69,10 @@ type Agent struct {
 	creds credentials.Credentials
 	log   *slog.Logger
 	topo  *topo.Topo
+	guard *lineage.Guard
 	deps  Deps
+
+	termCheck termCheck
 
 	// srv is nil for an adopted server.
 	srv *mysqld.Server
@@ -84,6 +92,8 @@ type Agent struct {
 	lease  *keeper.Keeper
 	peers  *peers.Peers
 	rejoin *rejoin.Rejoin
+	// rewinder is nil for an adopted server. It is guarded by op.
+	rewinder *rewind.Rewinder
 	// fenceDB is a connection pool reserved for fencing after the lease lapses, so other work
 	// cannot delay the fence.
 	fenceDB     *dba.DB
@@ -96,6 +106,9 @@ type Agent struct {
 	registry    *prometheus.Registry
 	started     time.Time
 	hostMonitor *health.HostMonitor
+	fitness     *fitness.Monitor
+	events      *events.Manager
+	watchdog    *watchdog.Watchdog
 	// hidden lists the status fields that are omitted from responses.
 	hidden []presence.Path
 
@@ -104,6 +117,10 @@ type Agent struct {
 	// demoting counts the Demote calls in progress. Demote drains clients gracefully, so the
 	// reconcile loop does not fence the server while the count is positive.
 	demoting atomic.Int32
+	// suspendedTerm is the term in which this primary has suspended writes for a clone, or 0.
+	suspendedTerm atomic.Uint64
+	// killedInTerm is the last term in which a demotion killed the server, or 0.
+	killedInTerm atomic.Uint64
 	// setupCheckedAt is when the server's setup was last verified. It is guarded by op.
 	setupCheckedAt time.Time
 
@@ -132,6 +149,7 @@ type Agent struct {
 	primary string
 	// tempSource is the source that the server replicates from instead of the primary, or nil.
 	tempSource *tempSource
+	withheld   withheldAcks
 	// ready is true if the server has the role that the topology assigns to it.
 	ready     bool
 	lastError string
@@ -166,13 +184,13 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 		return err
 	}
 	defer a.rejoin.Close()
+	a.rewinder = a.newRewinder()
 	deps, closeStores, err := openStores(cfg, log, deps)
 	if err != nil {
 		return err
 	}
 	defer closeStores()
-	a.topo = topo.New(deps.Store).WithLogger(log)
-	a.lease = a.newKeeper(topo.New(deps.LeaseStore).WithLogger(log))
+	runGuards := a.guardTopology(deps, log)
 	a.redo = a.newResolver()
 	defer a.redo.Close()
 	a.streamer = a.newStreamer()
@@ -183,19 +201,24 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return a.serve(ctx, listener) })
 	group.Go(func() error { a.detectNewTablet(ctx); a.register(ctx, listener); return nil })
+	group.Go(func() error { runGuards(ctx, listener); return nil })
 	group.Go(func() error { a.watchTopology(ctx); return nil })
 	group.Go(func() error { a.lease.Run(ctx); return nil })
 	group.Go(func() error { a.peers.Run(ctx); return nil })
 	group.Go(func() error { a.reconcileLoop(ctx); return nil })
 	group.Go(func() error { a.statusLoop(ctx); return nil })
 	group.Go(func() error { a.heartbeatLoop(ctx); return nil })
+	group.Go(func() error { a.ackLoop(ctx); return nil })
+	group.Go(func() error { a.events.Run(ctx); return nil })
 	group.Go(func() error { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate); return nil })
+	group.Go(func() error { a.watchdog.Run(ctx); return nil })
 	group.Go(func() error { a.redo.Run(ctx); return nil })
 	group.Go(func() error { a.rejoin.Run(ctx); return nil })
 	group.Go(func() error { a.reconnector.Run(ctx); return nil })
 	group.Go(func() error { a.streamer.Run(ctx); return nil })
 	if a.srv != nil {
 		group.Go(func() error { a.hostMonitor.WatchDisk(ctx, a.cfg.Dir, a.log); return nil })
+		group.Go(func() error { a.restartHungServer(ctx); return nil })
 		group.Go(func() error { a.watchServer(ctx); return nil })
 	}
 	err = group.Wait()
@@ -280,6 +303,8 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		bootstrap.NewAccountLock(a.db, creds.App.User)
 	a.reconnector = repl.NewReconnector(creds.DBA, a.runUnlessReceiverHeld, a.log)
 	a.reader = health.NewReader(a.db, dir, creds.App.User)
+	a.watchdog = a.newWatchdog(dbConfig)
+	a.fitness, a.events = a.newFitness(), a.newEvents()
 	a.metrics = health.NewMetrics(a.registry, cfg.Alias, cfg.Keyspace, cfg.Shard)
 	return a, nil
 }
@@ -354,7 +379,7 @@ func (a *Agent) tabletRecord(l net.Listener) (*topov1.Tablet, error) {
 		Host: &a.cfg.Host, MysqlPort: proto.Uint32(uint32(a.cfg.ServerPort)),
 		AgentPort: proto.Uint32(uint32(l.Addr().(*net.TCPAddr).Port)), RegisteredAt: timestamppb.Now(),
 	}
-	rec.Leases = rec.RegisteredAt
+	rec.Leases, rec.LeaseSeconds = rec.RegisteredAt, proto.Uint32(uint32(a.cfg.Lease/time.Second))
 	if a.srv != nil {
 		rec.Flavor, rec.ServerVersion = proto.String(a.srv.Binary().FlavorName), proto.String(a.srv.Binary().Version)
 		rec.MysqlSocket = proto.String(a.srv.Socket())
@@ -411,6 +436,9 @@ func (a *Agent) updateShardView(ctx context.Context, view *topo.ShardView) {
 		}
 	}
 	a.mu.Lock()
+	if a.view == nil {
+		a.termCheck.update(func() { a.termCheck.resumed = viewTerm(view) })
+	}
 	a.view = view
 	a.mu.Unlock()
 	others := peerTablets(a.cfg.Alias, view)

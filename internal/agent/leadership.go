@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,7 +58,8 @@ var errLeadershipUnconfirmed = errors.New("cannot confirm leadership")
 func (a *Agent) newKeeper(t *topo.Topo) *keeper.Keeper {
 	return keeper.New(keeper.Config{
 		Alias: a.cfg.Alias, Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Lease: a.cfg.Lease,
-		Topo: t, RequestGrant: a.requestLeaseGrant, Fence: a.onLeaseLapse, Changed: a.triggerReconcile, Log: a.log,
+		CheckTerm: a.checkTermCurrent,
+		Topo:      t, RequestGrant: a.requestLeaseGrant, Fence: a.onLeaseLapse, Changed: a.triggerReconcile, Log: a.log,
 	})
 }
 
@@ -88,7 +90,7 @@ func (a *Agent) ensureLeadership(ctx context.Context, rp *repl.Repl, d desiredSt
 		return nil
 	}
 	err = fmt.Errorf("%w in term %d by the lease or by a quorum of the shard's tablets: %w",
-		errLeadershipUnconfirmed, d.Term, err)
+		errLeadershipUnconfirmed, d.Term, cmp.Or(a.termCheck.lastRefusal(), err))
 	a.setFence(err.Error())
 	a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
 	err = errors.Join(err, a.fenceNow(ctx, rp))
@@ -184,25 +186,11 @@ func (s *service) ConfirmLeadership(
 // lease instead, so that a live agent with a failed disk does not block the failover. A restarted
 // agent must reacquire the lease before it enables writes.
 func (a *Agent) persistDemotion(ctx context.Context, term uint64) error {
-	written := make(chan error, 1)
-	go func() {
-		written <- a.stateFile.Revoke(func(st *statefile.State) { st.DemotedTerm = max(term, st.DemotedTerm) })
-	}()
-	timer := time.NewTimer(persistTimeout)
-	defer timer.Stop()
-	reason := fmt.Sprintf("the primary of term %d was demoted, but the agent could not write the demotion to disk",
-		term)
-	select {
-	case err := <-written:
-		if err == nil {
-			return nil
-		}
-		reason += ": " + err.Error() // for example, a full disk
-	case <-timer.C:
-		reason += " within " + persistTimeout.String()
-	case <-ctx.Done():
-		return ctx.Err()
+	err := a.writeDemotion(ctx, term)
+	if err == nil || ctx.Err() != nil {
+		return err
 	}
+	reason := err.Error()
 	a.setFence(reason)
 	a.setReady(false)
 	rp, err := a.currentRepl()
@@ -220,6 +208,26 @@ func (a *Agent) persistDemotion(ctx context.Context, term uint64) error {
 	a.lease.Resign()
 	a.log.Error("leadership_released", "term", term, "reason", reason, "next", "check the disk of this host")
 	return errors.New(reason)
+}
+
+// writeDemotion puts a demotion into effect and waits up to persistTimeout until it is on disk.
+func (a *Agent) writeDemotion(ctx context.Context, term uint64) error {
+	written := make(chan error, 1)
+	go func() {
+		written <- a.stateFile.Revoke(func(st *statefile.State) { st.DemotedTerm = max(term, st.DemotedTerm) })
+	}()
+	const failed = "the primary of term %d was demoted, but the agent could not write the demotion to disk"
+	select {
+	case err := <-written:
+		if err != nil { // for example, a full disk
+			return fmt.Errorf(failed+": %w", term, err)
+		}
+		return nil
+	case <-time.After(persistTimeout):
+		return fmt.Errorf(failed+" within %v", term, persistTimeout)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // viewTerm returns the term in the shard record, or 0 if the record has not been read.

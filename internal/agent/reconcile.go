@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
 
 const (
@@ -44,6 +45,9 @@ func (a *Agent) reconcileLoop(ctx context.Context) {
 
 // recordReconcileResult stores the latest error for the status and logs it when it changes.
 func (a *Agent) recordReconcileResult(ctx context.Context, err error) {
+	if a.awaitsRebuild() {
+		err = fmt.Errorf("the server has no role yet: %w", lineage.ErrSuspended)
+	}
 	text := ""
 	if err != nil {
 		text = err.Error()
@@ -89,7 +93,7 @@ func (a *Agent) reconcileOnce(ctx context.Context, r *mysqld.RestartBackoff) err
 	}
 	persisted := make(chan error, 1) // persist concurrently so the disk does not delay the role change
 	go func() { persisted <- a.stateFile.TryRecordTerm(d.Term, primaryID) }()
-	err = a.applyDesiredState(ctx, d, r)
+	err = errors.Join(a.fitness.Flush(), a.applyDesiredState(ctx, d, r))
 	if err = errors.Join(err, <-persisted); err == nil {
 		a.mu.Lock()
 		a.reconciled = d
@@ -126,21 +130,38 @@ func (a *Agent) ensureServer(ctx context.Context, d desiredState, r *mysqld.Rest
 	if a.srv == nil {
 		return nil
 	}
+	if a.srv.Dying() {
+		return errors.New("the server was killed but has not exited; check for a stalled disk or a frozen cgroup")
+	}
 	// If the process exists but does not respond yet, the first query reports that.
 	if running, err := r.Running(a.srv); running {
 		if err == nil && a.srv.ShuttingDown() { // a start was requested during the shutdown
 			err = errors.New("the server is still shutting down; it will be restarted after it exits")
+		}
+		if cause := a.checkRelayLog(d, true); cause != nil { // a full disk must not block role changes
+			a.log.Warn("failed to record the host's boot ID", "error", cause)
 		}
 		return err
 	}
 	if d.Role == roleUnknown {
 		return fmt.Errorf("the server is down and stays down until its role is known: %s", d.Reason)
 	}
-	if !r.Due(time.Now(), d.Role == rolePrimary && d.SemiSync) {
+	if d.Primary == a.cfg.Alias && a.killedInTerm.Load() == d.Term && a.demoted(d.Term) {
+		// Crash recovery as a primary would commit transactions that the next primary lacks.
+		return errors.New("the stalled server was killed and stays down until the reparent ends")
+	}
+	due := r.Due(time.Now(), d.Role == rolePrimary && d.SemiSync)
+	if err := a.awaitFailover(ctx, d); err != nil {
+		return err
+	}
+	if !due {
 		err := fmt.Errorf("the server is down; the next start attempt is at %s", r.Next().Format(time.TimeOnly))
 		if why := r.LastError(); why != "" {
 			err = fmt.Errorf("%w; the last start failed: %s", err, why)
 		}
+		return err
+	}
+	if err := a.trimBinlog(ctx, d); err != nil {
 		return err
 	}
 	return a.startServer(ctx, d, r)
@@ -157,7 +178,13 @@ func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.Resta
 	}
 	upgraded, err := a.srv.RefreshBinary(ctx)
 	if err == nil {
+		err = a.rewinder.Disarm()
+	}
+	if err == nil {
 		err = a.initDataDir(ctx, d, role)
+	}
+	if err == nil {
+		err = a.checkRelayLog(d, false)
 	}
 	if err != nil {
 		r.RecordResult(err)
@@ -186,6 +213,7 @@ func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.Resta
 	}
 	a.db.Reset()
 	a.accountLock.Invalidate()
+	a.fitness.Invalidate()
 	if started {
 		a.log.Info("server_started", "took", time.Since(begin).Round(time.Millisecond),
 			"version", a.srv.Binary().Version)
@@ -270,12 +298,17 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := a.rejoin.Started(ctx, fl); err != nil {
+	if a.rewinder != nil {
+		if err := a.rewinder.Verify(ctx); err != nil {
+			return err
+		}
+	}
+	if err := errors.Join(a.fitness.Load(), a.rejoin.Started(ctx, fl)); err != nil {
 		return err
 	}
 	rp := repl.New(a.db, fl, a.creds, a.log).WithAdopted(a.srv == nil).WithPositionStore(a.stateFile)
 	if a.srv != nil {
-		rp.WithIdentity(a.srv)
+		rp.WithIdentity(a.srv).WithRelayLogFiles(a.srv)
 	}
 	a.mu.Lock()
 	a.repl, a.grantedDB = rp, database
@@ -326,11 +359,14 @@ func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d desiredState
 		return err
 	}
 	a.markReplica(d.Primary)
+	if err := a.rewindDeposed(ctx, d); err != nil {
+		return err
+	}
 	source := repl.Source{
 		Host: d.Host, Port: d.Port, Term: d.Term, Acks: d.Acks, HoldReceiver: a.stateFile.State().ReceiverHeld(d.Term),
 		Temporary: d.TemporarySource,
 	}
-	changed, err := rp.ReplicateFrom(ctx, source)
+	changed, err := a.replicateFrom(ctx, rp, source)
 	if err = errors.Join(err, rp.UpdateRequiredPosition(ctx, source)); err != nil {
 		return err
 	}
@@ -342,6 +378,11 @@ func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d desiredState
 	if _, err := a.accountLock.Set(ctx, rp.Flavor(), false); err != nil {
 		// Replicas accept reads even in a non-serving shard.
 		return err
+	}
+	if a.rewinder != nil {
+		if err := a.rewinder.Disarm(); err != nil {
+			return err
+		}
 	}
 	return a.rejoin.OnReplica(ctx, rp)
 }
@@ -386,6 +427,9 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState
 	if err := a.ensureLeadership(ctx, rp, d); err != nil {
 		return err
 	}
+	if suspended, err := a.reconcileSuspension(ctx, rp, d, open); suspended || err != nil {
+		return err
+	}
 	if !open {
 		a.setFence(fmt.Sprintf("promotion for term %d is in progress", d.Term))
 		if _, err := a.promote(ctx, rp, d); err != nil {
@@ -394,7 +438,7 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState
 		if err := a.enableWrites(ctx, rp, d); err != nil {
 			return err
 		}
-	} else if changed, err := a.accountLock.Set(ctx, rp.Flavor(), d.LockAppAccount); err != nil {
+	} else if changed, err := a.lockApplications(ctx, rp, d.LockAppAccount); err != nil {
 		return err
 	} else if changed {
 		a.log.Info("applications_admitted", "admitted", !d.LockAppAccount, "term", d.Term)
@@ -407,6 +451,7 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState
 		a.triggerReconcile() // finish in the next pass so callers are not delayed
 		return nil
 	}
+	a.armRewind(ctx, d.Term) // an older agent may have promoted the server
 	a.rejoin.OnPrimary(d.Term)
 	if err := rp.ResetSource(ctx); err != nil {
 		return err
@@ -438,6 +483,7 @@ func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d desiredState)
 	if err := a.stateFile.RecordTerm(d.Term, ""); err != nil { // the term may not be on disk yet
 		return err
 	}
+	a.armRewind(ctx, d.Term)
 	if err := a.redo.BeforeOpen(ctx, a.db); err != nil {
 		return fmt.Errorf("recover cross-shard transactions before enabling writes: %w", err)
 	}
@@ -491,14 +537,14 @@ func (a *Agent) markDemoted(term uint64) {
 	a.setOwnType(topov1.TabletType_TABLET_TYPE_SPARE)
 }
 
-// serverDown reports whether the server process is stopped or still starting. In both cases the
+// serverDown reports whether the server process is stopped, killed or starting. In all cases the
 // server comes up fenced.
 func (a *Agent) serverDown() bool {
 	if a.srv == nil {
 		return false // the process of an adopted server is not tracked
 	}
 	_, err := a.srv.Find()
-	return errors.Is(err, mysqld.ErrNotRunning) || a.hostMonitor.Starting()
+	return errors.Is(err, mysqld.ErrNotRunning) || a.hostMonitor.Starting() || a.srv.Dying()
 }
 
 func (a *Agent) setReady(ready bool) {

@@ -18,6 +18,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
 
 const (
@@ -47,6 +48,9 @@ func (s *service) runOperation(
 	ctx context.Context, term *uint64, f func(ctx context.Context, rp *repl.Repl) error,
 ) error {
 	a := s.agent
+	if a.serverHung() {
+		return connect.NewError(connect.CodeUnavailable, errServerHung)
+	}
 	ctx, cancel := context.WithTimeout(ctx, operationTimeout)
 	defer cancel()
 	end, err := a.lockOperation(ctx)
@@ -172,6 +176,9 @@ func (s *service) StartServer(
 		last, next := a.hub.Last()
 		if last.GetServer().GetResponding() {
 			return connect.NewResponse(&tabletv1.StartServerResponse{}), nil
+		}
+		if a.awaitsRebuild() {
+			return nil, connect.NewError(connect.CodeFailedPrecondition, lineage.ErrSuspended)
 		}
 		select {
 		case <-next:
@@ -324,6 +331,10 @@ func (s *service) Demote(
 	ctx context.Context, req *connect.Request[tabletv1.DemoteRequest],
 ) (*connect.Response[tabletv1.DemoteResponse], error) {
 	a, term := s.agent, req.Msg.GetTerm()
+	// checkTerm would wait for the disk, which may be what is stalled.
+	if a.needsForcedDemotion() && term >= a.stateFile.State().Term && a.validateTerm(ctx, term) == nil {
+		return nil, a.demoteStalled(ctx, term)
+	}
 	if err := s.checkTerm(ctx, term); err != nil {
 		return nil, err
 	}
@@ -341,6 +352,7 @@ func (s *service) Demote(
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
 		a.markDemoted(term)
 		a.redo.Stop()
+		a.awaitEventWrites(ctx)
 		if out, err = rp.Demote(ctx, req.Msg.GetDrain().AsDuration()); err != nil {
 			return err
 		}
@@ -428,7 +440,12 @@ func (s *service) SetSource(
 		if rp.ReplicationDeferred(term) { // the reconcile loop sets the source shortly
 			return nil
 		}
-		_, err := rp.ReplicateFrom(ctx, source)
+		if err := a.rewindDeposed(ctx, desiredState{
+			Term: term, Primary: req.Msg.GetSourceAlias(), Host: source.Host, Port: source.Port,
+		}); err != nil {
+			return err
+		}
+		_, err := a.replicateFrom(ctx, rp, source)
 		if err != nil && source.Temporary && !held { // fall back to the current primary
 			a.setTempSource(nil)
 		}
@@ -452,8 +469,11 @@ func (s *service) StopReceiver(
 		return nil, internalError(err)
 	}
 	var out repl.Progress
+	var fit *tabletv1.FitnessStatus
 	err := s.runOperation(ctx, &term, func(ctx context.Context, rp *repl.Repl) (err error) {
-		out, err = rp.StopReceiver(ctx)
+		if out, err = rp.StopReceiver(ctx); err == nil {
+			fit, err = a.checkFitness(ctx)
+		}
 		return err
 	})
 	if err != nil {
@@ -461,7 +481,7 @@ func (s *service) StopReceiver(
 	}
 	return connect.NewResponse(&tabletv1.StopReceiverResponse{
 		Received: out.Received, Applied: out.Applied, RequiredPosition: out.Required, Incomplete: &out.Incomplete,
-		ConfirmedFor: durationpb.New(a.grantRemaining()),
+		ConfirmedFor: durationpb.New(a.grantRemaining()), Fitness: fit, Acknowledged: a.ackState().acknowledged,
 	}), nil
 }
 
@@ -502,6 +522,7 @@ func (s *service) SetSemiSync(
 			return fmt.Errorf("cannot set replica-side semi-sync: this tablet is primary in term %d: %w",
 				term, repl.ErrRefused)
 		case req.Msg.Replica != nil:
+			a.resumeAcks()
 			changed, err = rp.SetAcks(ctx, req.Msg.GetReplica())
 		}
 		return err

@@ -19,6 +19,7 @@ type controlClient struct {
 	Fleet     controlv1connect.FleetServiceClient
 	Users     controlv1connect.UserServiceClient
 	Workflows controlv1connect.WorkflowServiceClient
+	Topology  controlv1connect.TopologyServiceClient
 	// Orchestrator covers findings, recoveries and recovery policy.
 	Orchestrator controlv1connect.OrchestratorServiceClient
 	// Reshards covers the workflows that move rows between shards.
@@ -46,6 +47,7 @@ func (a *app) control() *controlClient {
 		Users:        controlv1connect.NewUserServiceClient(h, base, opt),
 		Workflows:    controlv1connect.NewWorkflowServiceClient(h, base, opt),
 		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base, opt),
+		Topology:     controlv1connect.NewTopologyServiceClient(h, base, opt),
 		Reshards:     controlv1connect.NewReshardServiceClient(h, base, opt),
 	}
 }

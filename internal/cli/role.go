@@ -100,7 +100,7 @@ func etcdFlags(f *pflag.FlagSet, endpoints *[]string, prefix *string) {
 
 func (a *app) topoCommand() *cobra.Command {
 	cfg := embed.DefaultConfig()
-	return a.roleCommand("topo", "Run a single-node embedded etcd for a local or small cluster",
+	cmd := a.roleCommand("topo", "Run a single-node embedded etcd, or export and import the topology",
 		"  pelorus topo --data-dir /var/lib/pelorus/topo",
 		func(f *pflag.FlagSet) {
 			f.StringVar(&cfg.DataDir, "data-dir", cfg.DataDir, "etcd data directory")
@@ -110,4 +110,6 @@ func (a *app) topoCommand() *cobra.Command {
 		}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
 			return embed.Run(ctx, cfg, log)
 		})
+	cmd.AddCommand(a.topoExportCommand(), a.topoImportCommand(), a.topoResumeCommand())
+	return cmd
 }

@@ -17,7 +17,8 @@ import (
 
 func (a *app) tabletCommand() *cobra.Command {
 	cmd := a.tabletRole()
-	cmd.AddCommand(a.tabletList(), a.tabletShow(), a.tabletStatus(), a.tabletSetType(), a.tabletStart(), a.tabletStop(),
+	cmd.AddCommand(a.tabletList(), a.tabletShow(), a.tabletStatus(), a.tabletSet(), a.tabletSetType(),
+		a.tabletStart(), a.tabletStop(),
 		a.tabletDelete(), a.tabletClone(), a.tabletErrant())
 	return cmd
 }

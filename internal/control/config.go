@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -114,7 +115,8 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 		return fmt.Errorf("control: %w", err)
 	}
 	defer store.Close()
-	tp := topo.New(store).WithLogger(log)
+	guard := lineage.NewGuard(store, lineage.Config{AssignID: true, Log: log})
+	tp := topo.New(guard).WithLogger(log)
 	var hookConfig hooks.Config
 	if cfg.HooksFile != "" {
 		if hookConfig, err = hooks.Load(cfg.HooksFile); err != nil {
@@ -149,13 +151,16 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
+	rebuilder := newRebuilder(guard, dialer, name, log)
+	wg.Go(func() { guard.Run(ctx) })
+	wg.Go(func() { rebuilder.Run(ctx) })
 	wg.Go(func() { o.run(ctx) })
 	adopter := &reparent.Adopter{Topo: tp, Agents: dialer, Owner: name, Log: log}
 	wg.Go(func() { adopter.Run(ctx) })
 	srv := New(Parts{
 		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Token: token, Name: name, Workflows: o.workflows,
 		Hooks: o.hooks, Orchestrator: o.loop,
-		Streams: creds.Stream,
+		Streams: creds.Stream, Guard: guard, Rebuilder: rebuilder,
 	})
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)
 	if err := obs.Serve(ctx, ln, srv.Handler()); err != nil {

@@ -30,6 +30,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
@@ -67,10 +68,11 @@ func newOrchestrator(
 	if !cfg.Observe {
 		rec.Capabilities.Names = []string{orch.CapabilityOrchestrator}
 	}
+	rec.Capabilities.Names = append(rec.Capabilities.Names, lineage.Capability)
 	o.member = orch.NewMember(tp, rec, log)
 	var err error
 	o.workflows, err = run.New(run.Config{
-		Topo: tp, Owner: n.name, Kinds: workflowKinds(n, tp, dialer), ShouldTakeOver: o.shouldTakeOver,
+		Topo: tp, Owner: n.name, Kinds: workflowKinds(n, tp, dialer, o.fleet), ShouldTakeOver: o.shouldTakeOver,
 		Admit: o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
 	})
 	if err != nil {
@@ -90,12 +92,14 @@ func newOrchestrator(
 }
 
 // workflowKinds returns the kinds of workflow that this node can run.
-func workflowKinds(n node, tp *topo.Topo, dialer *discovery.Dialer) []run.Kind {
+func workflowKinds(n node, tp *topo.Topo, dialer *discovery.Dialer, fleet *discovery.Fleet) []run.Kind {
 	compiled := func(ctx context.Context) (*vschema.Cluster, error) { return CompileVSchemas(ctx, tp) }
 	migrateDeps := migrate.Deps{Topo: tp, Agents: dialer, Login: n.accounts.Stream}
 	return slices.Concat(
 		repair.Kinds(repair.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version, Fence: n.fence()}),
-		reparent.Kinds(reparent.Deps{Topo: tp, Agents: dialer, Fence: n.fence(), Unfence: n.reopen()}),
+		reparent.Kinds(reparent.Deps{
+			Topo: tp, Agents: dialer, Fence: n.fence(), Unfence: n.reopen(), SettledPosition: fleet.SettledPosition,
+		}),
 		rejoin.Kinds(rejoin.Deps{Topo: tp, Agents: dialer, Name: n.name, Release: version.Version}),
 		reshard.Kinds(migrateDeps),
 		materialize.Kinds(migrateDeps),
@@ -103,7 +107,7 @@ func workflowKinds(n node, tp *topo.Topo, dialer *discovery.Dialer) []run.Kind {
 			Deps: migrateDeps, Trusted: []string{n.accounts.Stream.User, n.accounts.DBA.User}, VSchema: compiled,
 		}),
 		backfill.Kinds(backfill.Deps{Deps: migrateDeps, VSchema: compiled}),
-		verify.Kinds(verify.Deps{Topo: tp, Login: n.accounts.Stream, VSchema: compiled}),
+		verify.Kinds(verify.Deps{Topo: tp, Agent: dialer.Agent, Login: n.accounts.Stream, VSchema: compiled}),
 	)
 }
 

@@ -72,7 +72,7 @@ func (s shardService) ReparentPlanned(
 	}
 	rec, steps, err := s.reparent(ctx, rec, reparentRequest{
 		kind: reparent.Planned, primary: m.GetNewPrimary(), timeout: m.GetTimeout(), dryRun: m.GetDryRun(),
-		title: "planned reparent of %s",
+		title: "planned reparent of %s", force: m.GetForce(),
 	})
 	if err != nil {
 		return nil, err

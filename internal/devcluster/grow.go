@@ -158,6 +158,7 @@ func Restart(ctx context.Context, dir, name, bin string, w io.Writer) error {
 		if roleOf(name) == RoleMysqld {
 			return st.restartServer(ctx, name, bin)
 		}
+		st.restarting = true
 		p := st.d.state.byName(name)
 		if p == nil {
 			return fmt.Errorf("process %q: %w; `pelorus local ps` lists the names", name, ErrNotFound)

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
 
 const (
@@ -59,6 +60,8 @@ type starter struct {
 
 	// wasStopped is true if no process of the cluster was running initially.
 	wasStopped bool
+	// restarting is true if a single process is being restarted.
+	restarting bool
 
 	mu       sync.Mutex
 	children []child
@@ -266,11 +269,18 @@ func (st *starter) await(
 // awaitServers waits until the servers of the given tablets respond. It starts stopped servers
 // explicitly, because an agent does not restart a server that `down` has stopped.
 func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
+	var suspended sync.Once
 	return st.await(ctx, serversStartTimeout, tablets, "the MySQL server is ready",
 		func(ctx context.Context, p *process) error {
 			s, err := agentStatus(ctx, p)
 			if err != nil {
 				return err
+			}
+			if why := s.GetServer().GetLastError(); strings.Contains(why, lineage.ErrSuspended.Error()) {
+				suspended.Do(func() { st.logf("%s: %s", p.Tablet, why) })
+				if st.restarting {
+					return nil // the rebuild may be waiting for the next agent to be restarted
+				}
 			}
 			if srv := s.GetServer(); srv != nil && srv.Running != nil && !srv.GetRunning() {
 				if err := startServer(ctx, p); err != nil {

@@ -39,6 +39,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
 
 // Run serves clients until ctx is done. It then waits up to Config.DrainTime for running statements
@@ -60,7 +61,13 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	}
 	defer store.Close()
 	limitHeap(cfg.memory(), log)
-	g := newGateway(cfg, creds, topo.New(store).WithLogger(log), log)
+	guard := lineage.NewGuard(store, lineage.Config{Log: log})
+	guardCtx, stopGuard := context.WithCancel(context.WithoutCancel(ctx)) // it runs while clients drain
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer stopGuard()
+	wg.Go(func() { guard.Run(guardCtx) })
+	g := newGateway(cfg, creds, topo.New(guard).WithLogger(log), log)
 	return g.run(ctx)
 }
 
@@ -171,6 +178,7 @@ func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 			Attrs: map[string]string{"program_name": "pelorus-gateway"},
 		},
 		Max: g.cfg.PoolSize, Wait: g.cfg.PoolWait, IdleTimeout: g.cfg.PoolIdle, MaxHandles: 50,
+		StallTimeout: g.cfg.StallTimeout, Log: g.log,
 	})
 }
 

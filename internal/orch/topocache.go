@@ -37,6 +37,8 @@ type topoCache struct {
 	leases  map[string]*topov1.Lease
 	policy  *orchv1.Policy
 	history *policy.History
+	// epoch is the topology epoch of history.
+	epoch int64
 }
 
 func newTopoCache(t *topo.Topo) *topoCache { return &topoCache{topo: t} }
@@ -122,6 +124,9 @@ func (t *topoCache) setLeases(leases map[string]*topov1.Lease) cacheUpdate {
 func (t *topoCache) setHistory(view *topo.WorkflowsView) cacheUpdate {
 	t.mu.Lock()
 	before := t.history
+	if view.Epoch != t.epoch { // a rebuild rewrites old recoveries, which must not look recent
+		before, t.epoch = nil, view.Epoch
+	}
 	t.mu.Unlock()
 	history := policy.ReadHistory(view, before, time.Now())
 	t.mu.Lock()

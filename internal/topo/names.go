@@ -266,30 +266,19 @@ func reparentKey(keyspace, shard string) string {
 	return reparentsPrefix + keyspace + "/" + shard
 }
 
-// keyKind identifies the type of record stored at a key under a keyspace.
-type keyKind uint8
-
-const (
-	kindOther keyKind = iota
-	kindKeyspace
-	kindVSchema
-	kindShard
-	kindTablet
-)
-
 // parseKeyspaceKey parses a key under keyspaces/. shard and alias are empty if they do not apply to
 // the kind.
-func parseKeyspaceKey(key string) (kind keyKind, keyspace, shard, alias string) {
+func parseKeyspaceKey(key string) (kind Class, keyspace, shard, alias string) {
 	parts := strings.Split(strings.TrimPrefix(key, keyspacesPrefix), "/")
 	switch {
 	case len(parts) == 2 && parts[1] == "record":
-		return kindKeyspace, parts[0], "", ""
+		return ClassKeyspace, parts[0], "", ""
 	case len(parts) == 2 && parts[1] == "vschema":
-		return kindVSchema, parts[0], "", ""
+		return ClassVSchema, parts[0], "", ""
 	case len(parts) == 4 && parts[1] == "shards" && parts[3] == "record":
-		return kindShard, parts[0], parts[2], ""
+		return ClassShard, parts[0], parts[2], ""
 	case len(parts) == 5 && parts[1] == "shards" && parts[3] == "tablets":
-		return kindTablet, parts[0], parts[2], parts[4]
+		return ClassTablet, parts[0], parts[2], parts[4]
 	}
-	return kindOther, "", "", ""
+	return ClassOther, "", "", ""
 }

@@ -129,6 +129,8 @@ type WorkflowsView struct {
 	// Claims maps each claim to the ID of the workflow that holds it.
 	Claims   map[string]string
 	Revision int64
+	// Epoch is described at Topo.Epoch.
+	Epoch int64
 }
 
 // Finished is a finished workflow in a view. Successive views share the Record pointer while the
@@ -146,6 +148,7 @@ func (t *Topo) WatchWorkflows(ctx context.Context) <-chan *WorkflowsView {
 	records := newDecoder[workflowv1.Workflow](t.log)
 	return views(ctx, t.watchPrefix(ctx, workflowsPrefix), func(s snapshot) (*WorkflowsView, bool) {
 		v := &WorkflowsView{Open: map[string]*workflowv1.Workflow{}, Claims: map[string]string{}, Revision: s.revision}
+		v.Epoch = s.epoch
 		for _, key := range slices.Sorted(maps.Keys(s.kvs)) {
 			kv := s.kvs[key]
 			if claim, ok := strings.CutPrefix(key, claimsPrefix); ok {

@@ -128,7 +128,7 @@ func (t *Topo) Shards(ctx context.Context, keyspace string) ([]*topov1.Shard, er
 	}
 	shards, err := decodeAll[topov1.Shard](kvs, func(key string) bool {
 		kind, _, _, _ := parseKeyspaceKey(key)
-		return kind == kindShard
+		return kind == ClassShard
 	})
 	if err != nil {
 		return nil, fmt.Errorf("list shards of %s: %w", keyspace, err)

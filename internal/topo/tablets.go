@@ -26,7 +26,7 @@ func (t *Topo) Tablets(ctx context.Context, keyspace, shard string) ([]*topov1.T
 	}
 	tablets, err := decodeAll[topov1.Tablet](kvs, func(key string) bool {
 		kind, _, _, _ := parseKeyspaceKey(key)
-		return kind == kindTablet
+		return kind == ClassTablet
 	})
 	if err != nil {
 		return nil, fmt.Errorf("list tablets: %w", err)

@@ -30,6 +30,8 @@ type KeyspaceView struct {
 	// Tablets holds the tablets of all shards, keyed by alias.
 	Tablets  map[string]*topov1.Tablet
 	Revision int64
+	// Epoch is described at Topo.Epoch.
+	Epoch int64
 }
 
 // ShardView is an immutable snapshot of a shard at one revision.
@@ -56,9 +58,9 @@ const (
 	// Watchers recover quickly from a brief failure without flooding the store during an outage.
 	minRelistDelay = 50 * time.Millisecond
 	maxRelistDelay = 2 * time.Second
-	// resyncInterval is how often a healthy watch relists, with up to 50% jitter. A store restored
-	// from an older snapshot sends no events until it reaches the watched revision again, which may
-	// take days. A thousand watchers cause about five lists per second.
+	// resyncInterval is how often a healthy watch relists, with up to 50% jitter. It limits the
+	// effect of a restore that package lineage did not detect. A thousand watchers cause about five
+	// lists per second.
 	resyncInterval = 3 * time.Minute
 )
 
@@ -67,6 +69,7 @@ const (
 type snapshot struct {
 	kvs      map[string]KV
 	revision int64
+	epoch    int64
 }
 
 // watchPrefix sends a snapshot of a prefix initially and after each change, and closes the channel
@@ -96,6 +99,7 @@ type prefixWatcher struct {
 	// state is nil before the first list. Once it has been sent, it is copied on write.
 	state    map[string]KV
 	revision int64
+	epoch    int64
 	shared   bool
 	pending  bool
 }
@@ -103,10 +107,17 @@ type prefixWatcher struct {
 // run lists the prefix and sends snapshots until the watch is lost. It reports whether the watch
 // was established.
 func (f *prefixWatcher) run(ctx context.Context) bool {
+	epoch := f.topo.Epoch()
 	kvs, rev, err := f.topo.List(ctx, f.prefix)
 	if err != nil {
 		f.logFailure(ctx, "topology list failed; keeping the previous view", err)
 		return false
+	}
+	if epoch != f.topo.Epoch() {
+		return true // the list may belong to either epoch
+	}
+	if epoch != f.epoch {
+		f.epoch, f.state = epoch, nil
 	}
 	f.replace(kvs, rev)
 	// Send the snapshot first, because starting the watch may block for the length of an outage.
@@ -136,7 +147,7 @@ func (f *prefixWatcher) run(ctx context.Context) bool {
 				return err == nil
 			}
 			f.apply(batch)
-		case out <- snapshot{kvs: f.state, revision: f.revision}:
+		case out <- snapshot{kvs: f.state, revision: f.revision, epoch: f.epoch}:
 			f.pending, f.shared = false, true
 		}
 	}
@@ -148,7 +159,7 @@ func (f *prefixWatcher) flush(ctx context.Context) {
 		return
 	}
 	select {
-	case f.out <- snapshot{kvs: f.state, revision: f.revision}:
+	case f.out <- snapshot{kvs: f.state, revision: f.revision, epoch: f.epoch}:
 		f.pending, f.shared = false, true
 	case <-ctx.Done():
 	case <-time.After(minRelistDelay):
@@ -302,18 +313,18 @@ func (t *Topo) WatchKeyspace(ctx context.Context, keyspace string) <-chan *Keysp
 	tablets := newDecoder[topov1.Tablet](t.log)
 	return views(ctx, t.watchPrefix(ctx, keyspacePrefix(keyspace)), func(s snapshot) (*KeyspaceView, bool) {
 		v := &KeyspaceView{
-			Name: keyspace, Revision: s.revision,
+			Name: keyspace, Revision: s.revision, Epoch: s.epoch,
 			Shards: make(map[string]*topov1.Shard), Tablets: make(map[string]*topov1.Tablet),
 		}
 		for key, kv := range s.kvs {
 			switch kind, _, shard, alias := parseKeyspaceKey(key); kind {
-			case kindKeyspace:
+			case ClassKeyspace:
 				v.Record = records.get(kv)
-			case kindVSchema:
+			case ClassVSchema:
 				v.VSchema, v.VSchemaRevision = vschemas.get(kv).GetJson(), kv.ModRevision
-			case kindShard:
+			case ClassShard:
 				putNotNil(v.Shards, shard, shards.get(kv))
-			case kindTablet:
+			case ClassTablet:
 				putNotNil(v.Tablets, alias, tablets.get(kv))
 			}
 		}
@@ -345,9 +356,9 @@ func (t *Topo) WatchShard(ctx context.Context, keyspace, shard string) <-chan *S
 		v := &ShardView{Revision: s.revision, Tablets: make(map[string]*topov1.Tablet)}
 		for key, kv := range s.kvs {
 			switch kind, _, _, alias := parseKeyspaceKey(key); kind {
-			case kindShard:
+			case ClassShard:
 				v.Shard, v.ShardRevision = shards.get(kv), kv.ModRevision
-			case kindTablet:
+			case ClassTablet:
 				putNotNil(v.Tablets, alias, tablets.get(kv))
 			}
 		}

@@ -234,18 +234,28 @@ const deleteBatchSize = 50
 // DeleteFinishedWorkflows deletes finished workflow records that are unchanged since they were
 // read. Concurrent deletion is not an error.
 func (t *Topo) DeleteFinishedWorkflows(ctx context.Context, entries []WorkflowEntry) error {
-	for len(entries) > 0 {
-		n := min(len(entries), deleteBatchSize)
-		var cmps []Cmp
-		var ops []Op
-		for _, e := range entries[:n] {
-			cmps = append(cmps, Cmp{Key: e.key, Revision: e.Revision})
-			ops = append(ops, Op{Key: e.key, Delete: true})
+	for batch := range slices.Chunk(entries, deleteBatchSize) {
+		if err := t.deleteUnchanged(ctx, batch); err != nil {
+			return fmt.Errorf("delete %d finished workflows: %w", len(batch), err)
 		}
-		if _, err := t.Txn(ctx, cmps, ops); err != nil && !errors.Is(err, ErrConflict) {
-			return fmt.Errorf("delete %d finished workflows: %w", n, err)
-		}
-		entries = entries[n:]
+	}
+	return nil
+}
+
+// deleteUnchanged deletes the entries in one transaction. After a conflict it splits the batch to
+// isolate the entries that have changed.
+func (t *Topo) deleteUnchanged(ctx context.Context, batch []WorkflowEntry) error {
+	var cmps []Cmp
+	var ops []Op
+	for _, e := range batch {
+		cmps = append(cmps, Cmp{Key: e.key, Revision: e.Revision})
+		ops = append(ops, Op{Key: e.key, Delete: true})
+	}
+	if _, err := t.Txn(ctx, cmps, ops); !errors.Is(err, ErrConflict) {
+		return err
+	}
+	if half := len(batch) / 2; half > 0 {
+		return errors.Join(t.deleteUnchanged(ctx, batch[:half]), t.deleteUnchanged(ctx, batch[half:]))
 	}
 	return nil
 }

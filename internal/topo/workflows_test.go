@@ -10,6 +10,7 @@ import (
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/mem"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -171,5 +172,22 @@ func TestHeldLocks(t *testing.T) {
 	l.Unlock()
 	if held, err = tp.HeldLocks(t.Context()); err != nil || len(held) != 0 {
 		t.Errorf("held %v, %v", held, err)
+	}
+}
+
+func TestDeleteFinishedWorkflowsSkipsOnlyChangedEntries(t *testing.T) {
+	ctx, tp := t.Context(), topo.New(mem.New())
+	for _, id := range []string{"k.a", "k.b", "k.c"} {
+		if err := tp.AddFinishedWorkflow(ctx, &workflowv1.Workflow{Id: &id}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	all, err := tp.FinishedWorkflows(ctx, "")
+	if err := errors.Join(err, tp.PutFinishedWorkflow(ctx, all[1].Record, all[1].Revision),
+		tp.DeleteFinishedWorkflows(ctx, all)); err != nil {
+		t.Fatal(err)
+	}
+	if left, err := tp.FinishedWorkflows(ctx, ""); len(left) != 1 || left[0].Record.GetId() != "k.b" {
+		t.Errorf("got %v, %v; want only k.b", left, err)
 	}
 }

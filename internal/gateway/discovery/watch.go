@@ -157,9 +157,26 @@ func (w *Watcher) updateKeyspace(ctx context.Context, ks string, view *topo.Keys
 	if ctx.Err() != nil {
 		return false
 	}
+	w.forgetReplacedTerms(w.views[ks], view)
 	w.views[ks] = view
 	w.rebuild()
 	return true
+}
+
+// forgetReplacedTerms accepts a lower term for a shard that was recreated, or whose topology an
+// operator rebuilt without the tablets of the newer term.
+func (w *Watcher) forgetReplacedTerms(before, view *topo.KeyspaceView) {
+	for name, rec := range view.Shards {
+		key := view.Name + "/" + name
+		seen := w.terms[key]
+		if before == nil || seen == nil || rec.GetTerm() >= seen.term.Load() {
+			continue
+		}
+		if view.Epoch != before.Epoch ||
+			rec.GetCreatedAt().AsTime().After(before.Shards[name].GetCreatedAt().AsTime()) {
+			delete(w.terms, key)
+		}
+	}
 }
 
 func (w *Watcher) removeKeyspace(ks string) {

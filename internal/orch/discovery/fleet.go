@@ -110,7 +110,9 @@ type Fleet struct {
 	mu        sync.Mutex
 	keyspaces map[string]*topo.KeyspaceView
 	reports   map[string]report
-	// listed is closed after the keyspace list is first read.
+	// names lists the keyspaces. It is nil until they are first read.
+	names []string
+	// listed is closed once all of them have a view.
 	listed     chan struct{}
 	listedOnce sync.Once
 }
@@ -123,6 +125,7 @@ type report struct {
 	// refused, since and triedAt describe the reconnection attempts.
 	refused        bool
 	since, triedAt time.Time
+	positions      positionHistory
 }
 
 // NewFleet creates an empty Fleet.
@@ -144,11 +147,21 @@ func (f *Fleet) Run(ctx context.Context) {
 				watchers.start(ctx, name, func(ctx context.Context) { f.watchKeyspace(ctx, name) })
 			}
 		}
+		f.mu.Lock()
+		f.names = names
+		f.checkListed()
+		f.mu.Unlock()
+	}
+}
+
+// checkListed closes listed once every keyspace has a view. The caller must hold f.mu.
+func (f *Fleet) checkListed() {
+	if f.names != nil && !slices.ContainsFunc(f.names, func(name string) bool { return f.keyspaces[name] == nil }) {
 		f.listedOnce.Do(func() { close(f.listed) })
 	}
 }
 
-// Listed returns a channel that is closed after the topology is first read.
+// Listed returns a channel that is closed after all keyspaces have first been read.
 func (f *Fleet) Listed() <-chan struct{} { return f.listed }
 
 // watchKeyspace maintains the view of a keyspace and a status stream to each of its tablets.
@@ -158,6 +171,7 @@ func (f *Fleet) watchKeyspace(ctx context.Context, name string) {
 	for view := range f.topo.WatchKeyspace(ctx, name) {
 		f.mu.Lock()
 		f.keyspaces[name] = view
+		f.checkListed()
 		f.mu.Unlock()
 		f.notify(name, "")
 		streams.stopOthers(func(alias string) bool { return view.Tablets[alias] != nil })
@@ -231,7 +245,9 @@ func (f *Fleet) readStream(ctx context.Context, t *topov1.Tablet) (received bool
 func (f *Fleet) recordStatus(t *topov1.Tablet, status *tabletv1.FullStatus) {
 	f.mu.Lock()
 	before := f.reports[t.GetAlias()]
-	f.reports[t.GetAlias()] = report{status: status, at: time.Now()}
+	f.reports[t.GetAlias()] = report{
+		status: status, at: time.Now(), positions: before.positions.with(status, time.Now()),
+	}
 	f.mu.Unlock()
 	if before.unreachable != "" || evidence.SignificantChange(before.status, status) {
 		f.notify(t.GetKeyspace(), t.GetShard())

@@ -187,3 +187,28 @@ func TestRefused(t *testing.T) {
 		}
 	})
 }
+
+// slowKeyspaces delays the reads of a keyspace's records.
+type slowKeyspaces struct{ topo.Store }
+
+func (s slowKeyspaces) List(ctx context.Context, prefix string) ([]topo.KV, int64, error) {
+	if prefix != topo.NamesRange {
+		<-time.After(time.Second)
+	}
+	return s.Store.List(ctx, prefix)
+}
+
+func TestListedWaitsForKeyspaces(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tp := topo.New(slowKeyspaces{mem.New()})
+		if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
+			t.Fatal(err)
+		}
+		f := discovery.NewFleet(tp, nil, slog.New(slog.DiscardHandler))
+		go f.Run(t.Context())
+		<-f.Listed()
+		if f.Keyspaces()["shop"] == nil {
+			t.Error("the keyspace is not loaded")
+		}
+	})
+}

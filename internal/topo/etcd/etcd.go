@@ -18,13 +18,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/topo"
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+
+	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
 const (
@@ -84,8 +85,9 @@ func (c Config) Validate() error {
 type Store struct {
 	client *clientv3.Client
 	// members is nil with a single endpoint.
-	members *memberMonitor
-	prefix  string
+	members     *memberMonitor
+	prefix      string
+	connections *connectionCounter
 }
 
 // Open creates a store without waiting for a connection. An unreachable cluster is reported by the
@@ -127,12 +129,14 @@ func Open(cfg Config) (*Store, error) {
 	if err != nil {
 		return nil, fmt.Errorf("etcd: %w", err)
 	}
+	connections := new(connectionCounter)
+	config.DialOptions = append(config.DialOptions, grpc.WithStatsHandler(connections))
 	client, err := clientv3.New(config)
 	if err != nil {
 		members.close()
 		return nil, fmt.Errorf("etcd at %s: %w", strings.Join(cfg.Endpoints, ","), err)
 	}
-	return &Store{client: client, members: members, prefix: prefix + "/"}, nil
+	return &Store{client: client, members: members, prefix: prefix + "/", connections: connections}, nil
 }
 
 // tls returns the TLS configuration, or nil if no endpoint or file requires TLS.

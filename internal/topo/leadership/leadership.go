@@ -91,3 +91,10 @@ func (e Termination) FencedAt() (at time.Time, missing []string, ok bool) {
 	}
 	return at, nil, true
 }
+
+// MaxLeaseTTL is the longest lease that an agent accepts.
+const MaxLeaseTTL = time.Minute
+
+// HangTimeout returns how long a server may make no progress before it counts as hung. It exceeds
+// the lease, which is the pause that the operator tolerates from a whole host.
+func HangTimeout(lease time.Duration) time.Duration { return lease + 3*time.Second }

@@ -52,6 +52,9 @@ type Config struct {
 	RequestGrant func(
 		ctx context.Context, alias string, term uint64,
 	) (resp *tabletv1.ConfirmLeadershipResponse, inferred bool, err error)
+	// CheckTerm, if set, is called before each attempt to acquire the lease. An error denies that
+	// attempt. The function must bound its own duration.
+	CheckTerm func(ctx context.Context, term uint64) error
 	// Fence fences the server. Calls are serialized.
 	Fence func(ctx context.Context, term uint64, reason string)
 	// Changed is called when the result of Holds may have changed. It must not block.
@@ -286,6 +289,12 @@ func (k *Keeper) requestLoop(ctx context.Context) {
 }
 
 func (k *Keeper) request(ctx context.Context, action lease.Action) {
+	if a, ok := action.(lease.Acquire); ok && k.cfg.CheckTerm != nil {
+		if err := k.cfg.CheckTerm(ctx, a.Term); err != nil {
+			k.step(lease.Denied{Attempt: a.Attempt, Reason: err.Error()})
+			return
+		}
+	}
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.Lease/3)
 	defer cancel()
 	sent := k.cfg.Now()

@@ -1,0 +1,161 @@
+package topo
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+)
+
+// MetaPrefix holds the keys that describe the store itself; see package lineage. It sorts before
+// all records, so a client that deletes the keys in order removes these first.
+const MetaPrefix = "_meta/"
+
+// Class is the type of record stored at a key. It serves code that copies records in encoded form.
+type Class uint8
+
+// The record classes.
+const (
+	// ClassOther is any other durable record, including those of later releases.
+	ClassOther Class = iota
+	// ClassTransient is valid only in the store that it was written to, such as a lease or a lock.
+	ClassTransient
+	// ClassIndex is derived from another record; see IndexOps.
+	ClassIndex
+	ClassKeyspace
+	ClassVSchema
+	ClassShard
+	ClassTablet
+	ClassUser
+	ClassRoutingRules
+	ClassPolicy
+	ClassMovement
+	ClassOpenWorkflow
+	ClassFinishedWorkflow
+)
+
+var classPrefixes = []struct {
+	prefix string
+	class  Class
+}{
+	{MetaPrefix, ClassTransient}, {locksPrefix, ClassTransient}, {leasesPrefix, ClassTransient},
+	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient}, {reparentsPrefix, ClassTransient},
+	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex},
+	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},
+	{movementsPrefix, ClassMovement}, {openPrefix, ClassOpenWorkflow}, {finishedPrefix, ClassFinishedWorkflow},
+}
+
+// Classify returns the class of the record at key.
+func Classify(key string) Class {
+	if strings.HasPrefix(key, keyspacesPrefix) {
+		class, _, _, _ := parseKeyspaceKey(key)
+		return class
+	}
+	for _, p := range classPrefixes {
+		if strings.HasPrefix(key, p.prefix) {
+			return p.class
+		}
+	}
+	return ClassOther
+}
+
+// Prefixes of the key ranges that are copied or cleared as a whole.
+const (
+	NamesRange        = namesPrefix
+	KeyspacesRange    = keyspacesPrefix
+	UsersRange        = usersPrefix
+	RoutingRulesRange = routingRulesKey
+	PolicyRange       = policyKey
+	MovementsRange    = movementsPrefix
+	LocksRange        = locksPrefix
+	ReparentsRange    = reparentsPrefix
+)
+
+// KeyspaceRange returns the prefix of a keyspace's record, vschema, shards and tablets.
+func KeyspaceRange(keyspace string) string { return keyspacePrefix(keyspace) }
+
+// KeyspaceKey returns the key of a keyspace record.
+func KeyspaceKey(keyspace string) string { return keyspaceKey(keyspace) }
+
+// ShardKey returns the key of a shard record.
+func ShardKey(keyspace, shard string) string { return shardKey(keyspace, shard) }
+
+// TabletKey returns the key of a tablet record.
+func TabletKey(keyspace, shard, alias string) string { return tabletKey(keyspace, shard, alias) }
+
+// OpenWorkflowKey returns the key of an unfinished workflow.
+func OpenWorkflowKey(id string) string { return openKey(id) }
+
+// FinishedWorkflowKey returns the key that a workflow has once it is finished.
+func FinishedWorkflowKey(w *workflowv1.Workflow) string {
+	return finishedKey(w.GetId(), w.GetCreatedAt().AsTime())
+}
+
+// IndexOps returns the writes of the index entries that must exist together with a record: a
+// keyspace's name, a tablet's locator or an open workflow's claims.
+func IndexOps(key string, value []byte) ([]Op, error) {
+	_, keyspace, shard, alias := parseKeyspaceKey(key)
+	switch Classify(key) {
+	case ClassKeyspace:
+		return []Op{{Key: nameKey(keyspace), Value: []byte{}}}, nil
+	case ClassTablet:
+		op, err := encode(locatorKey(alias), &topov1.TabletLocator{Keyspace: &keyspace, Shard: &shard})
+		return []Op{op}, err
+	case ClassOpenWorkflow:
+		w := new(workflowv1.Workflow)
+		if err := proto.Unmarshal(value, w); err != nil {
+			return nil, fmt.Errorf("the record at %s cannot be decoded: %w", key, err)
+		}
+		var ops []Op
+		for _, claim := range w.GetClaims() {
+			ops = append(ops, Op{Key: claimKey(claim), Value: []byte(w.GetId())})
+		}
+		return ops, nil
+	default:
+		return nil, nil
+	}
+}
+
+// Position is a point in the history of a cluster's topology. Revisions can repeat after etcd has
+// lost data, so they are comparable only within an epoch.
+type Position struct {
+	Epoch    int64 `json:"epoch"`
+	Revision int64 `json:"revision"`
+}
+
+// After reports whether p is later than q.
+func (p Position) After(q Position) bool {
+	return p.Epoch > q.Epoch || p.Epoch == q.Epoch && p.Revision > q.Revision
+}
+
+// Epoch returns the time of the last rebuild of the topology in Unix microseconds. It is 0 if there
+// was none or the Store does not track rebuilds. Epoch plus revision increases across rebuilds,
+// because etcd commits less than once per microsecond.
+func (t *Topo) Epoch() int64 {
+	if s, ok := t.Store.(interface{ Epoch() int64 }); ok {
+		return s.Epoch()
+	}
+	return 0
+}
+
+// Range holds the encoded records with a common key prefix, as of one position.
+type Range struct {
+	At      Position          `json:"at"`
+	Records map[string][]byte `json:"records"`
+}
+
+// WatchRange sends the records with a prefix initially and after each change until ctx ends. The
+// receiver owns the map but must not modify the values.
+func (t *Topo) WatchRange(ctx context.Context, prefix string) <-chan Range {
+	return views(ctx, t.watchPrefix(ctx, prefix), func(s snapshot) (Range, bool) {
+		r := Range{At: Position{Epoch: s.epoch, Revision: s.revision}, Records: make(map[string][]byte, len(s.kvs))}
+		for key, kv := range s.kvs {
+			r.Records[key] = kv.Value
+		}
+		return r, true
+	})
+}

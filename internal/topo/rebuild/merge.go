@@ -1,0 +1,231 @@
+package rebuild
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/archive"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
+	"github.com/pelorusdb/pelorus/internal/topo/mirror"
+)
+
+// sources holds everything that a suspended store contains.
+type sources struct {
+	header lineage.Header
+	// stored holds all keys of the store.
+	stored map[string]topo.KV
+	// archive is nil unless one was imported.
+	archive *archive.Archive
+	// copies holds the uploads since the last change of State, by tablet alias.
+	copies map[string]mirror.Copy
+}
+
+// cluster returns the ID of the cluster to rebuild. For an empty store, the tablets decide.
+func (s *sources) cluster() string {
+	if s.archive != nil {
+		return s.archive.Cluster
+	}
+	best, votes := s.header.Cluster, map[string]int{}
+	for _, alias := range slices.Sorted(maps.Keys(s.copies)) {
+		if id := s.copies[alias].Seen.Cluster; id != "" && s.header.Phase == lineage.Lost {
+			if votes[id]++; votes[id] > votes[best] {
+				best = id
+			}
+		}
+	}
+	return best
+}
+
+// base returns the position up to which the records are known to be complete.
+func (s *sources) base() topo.Position {
+	switch {
+	case s.archive != nil:
+		return s.archive.At
+	case s.header.Phase == lineage.Restored:
+		// The store's revision proves nothing, because any client can advance it.
+		return topo.Position{Epoch: s.header.Epoch, Revision: s.header.Latest.Revision}
+	}
+	return topo.Position{}
+}
+
+// sharesRevisions reports whether a position can be compared with the store's revisions.
+func (s *sources) sharesRevisions(at topo.Position) bool {
+	return s.archive == nil && s.header.Phase == lineage.Restored && at.Epoch == s.header.Epoch
+}
+
+// Plan is the outcome of comparing a suspended store with the tablets.
+type Plan struct {
+	// Corrections describes the changes to the restored or imported records.
+	Corrections []string
+	// Unproven lists why the records may still be out of date. Only an operator can overrule them.
+	Unproven []string
+
+	src *sources
+	// records holds the durable records to publish, without index entries. ModRevision is the
+	// record's revision in its source, or 0 if the plan has changed it.
+	records map[string]topo.KV
+	// mirrored is the set of ranges of which some tablet has a copy.
+	mirrored map[string]bool
+	// names lists the keyspaces according to the newest copy that is ahead of the base.
+	names []string
+	// leaseTTL is the longest lease of a primary that did not respond.
+	leaseTTL time.Duration
+	err      error
+}
+
+// merge starts from the archive or the store, and replaces each range of which a tablet has a newer
+// copy. It does no I/O.
+func merge(src *sources) *Plan {
+	p := &Plan{src: src, records: map[string]topo.KV{}, mirrored: map[string]bool{}}
+	for key, kv := range src.stored {
+		if kv.Lease == 0 && (src.archive == nil || topo.Classify(key) == topo.ClassTablet) {
+			p.records[key] = kv
+		}
+	}
+	if src.archive != nil {
+		for _, r := range src.archive.Records {
+			p.records[r.Key] = topo.KV{Key: r.Key, Value: r.Value, ModRevision: r.Revision}
+		}
+	}
+	newest := p.newestRanges()
+	for key := range newest[topo.NamesRange].Records {
+		p.names = append(p.names, strings.TrimPrefix(key, topo.NamesRange))
+	}
+	delete(newest, topo.NamesRange)
+	for _, prefix := range slices.Sorted(maps.Keys(newest)) {
+		p.replaceRange(prefix, newest[prefix])
+	}
+	maps.DeleteFunc(p.records, func(key string, _ topo.KV) bool {
+		return topo.Classify(key) == topo.ClassTransient || topo.Classify(key) == topo.ClassIndex
+	})
+	p.applyRegistrations()
+	return p
+}
+
+// newestRanges returns the newest copy of each range, among those that are ahead of the base.
+func (p *Plan) newestRanges() map[string]topo.Range {
+	newest, cluster := map[string]topo.Range{}, p.src.cluster()
+	for _, c := range p.src.copies {
+		if c.Seen.Cluster != cluster {
+			continue
+		}
+		diverged := p.src.sharesRevisions(c.Seen.At) && !p.src.header.Contains(c.Seen.Stamp)
+		for prefix, r := range c.Ranges {
+			// Never drop a whole keyspace on the evidence of a copy. The deletion may be the very
+			// accident that the operator is recovering from.
+			if name, ok := strings.CutPrefix(prefix, topo.KeyspacesRange); ok &&
+				r.Records[topo.KeyspaceKey(strings.TrimSuffix(name, "/"))] == nil {
+				continue
+			}
+			p.mirrored[prefix] = true
+			if (diverged || r.At.After(p.src.base())) && r.At.After(newest[prefix].At) {
+				newest[prefix] = r
+			}
+		}
+	}
+	return newest
+}
+
+func (p *Plan) replaceRange(prefix string, r topo.Range) {
+	keys := slices.AppendSeq(slices.Collect(maps.Keys(r.Records)), maps.Keys(p.records))
+	keys = slices.DeleteFunc(keys, func(key string) bool { return !mirror.Covers(prefix, key) })
+	slices.Sort(keys)
+	for _, key := range slices.Compact(keys) {
+		old, had := p.records[key]
+		value, has := r.Records[key]
+		if had && (has && bytes.Equal(old.Value, value) || p.supersedes(old, r.At)) {
+			continue
+		}
+		verb := "taken from the tablets"
+		if p.records[key] = (topo.KV{Key: key, Value: value}); !has {
+			verb = "removed, because it was deleted later"
+			delete(p.records, key)
+		}
+		if topo.Classify(key) != topo.ClassTablet {
+			p.correct("%s: %s", strings.TrimSuffix(key, "/record"), verb)
+		}
+	}
+}
+
+// supersedes reports whether a record of the store was written after a copy was taken.
+func (p *Plan) supersedes(kv topo.KV, copied topo.Position) bool {
+	switch class := topo.Classify(kv.Key); {
+	case p.src.archive != nil:
+		return false
+	case kv.ModRevision > p.src.header.StateRevision:
+		// During a suspension, an operator can replace these two. Recreated keyspaces and shards
+		// only stand in for the real ones.
+		return p.src.header.Phase == lineage.Lost && (class == topo.ClassUser || class == topo.ClassVSchema)
+	}
+	return p.src.sharesRevisions(copied) && kv.ModRevision > copied.Revision
+}
+
+// applyRegistrations adds the tablets that registered during the suspension. An agent knows its
+// addresses best, but control nodes own the type and the promotion rule.
+func (p *Plan) applyRegistrations() {
+	known := map[string]string{}
+	for key, t := range decodeAll[topov1.Tablet](p, topo.ClassTablet) {
+		if p.src.stored[key].ModRevision <= p.src.header.StateRevision {
+			known[t.GetAlias()] = key
+		}
+	}
+	for key, kv := range p.src.stored {
+		if topo.Classify(key) != topo.ClassTablet || kv.ModRevision <= p.src.header.StateRevision {
+			continue
+		}
+		t := decode[topov1.Tablet](p, kv)
+		delete(p.records, known[t.GetAlias()]) // it has moved to another shard
+		if old, ok := p.records[key]; ok {
+			merged := decode[topov1.Tablet](p, old)
+			t.Type, t.Promotion = nil, nil
+			proto.Merge(merged, t)
+			t = merged
+		}
+		p.put(key, t)
+	}
+}
+
+func (p *Plan) correct(format string, args ...any) {
+	p.Corrections = append(p.Corrections, fmt.Sprintf(format, args...))
+}
+
+// put encodes a record. Like decode, it stores a failure in p.err.
+func (p *Plan) put(key string, rec proto.Message) {
+	value, err := proto.MarshalOptions{Deterministic: true}.Marshal(rec)
+	if err != nil {
+		p.err = fmt.Errorf("encode %s: %w", key, err)
+	}
+	p.records[key] = topo.KV{Key: key, Value: value}
+}
+
+type message[M any] interface {
+	*M
+	proto.Message
+}
+
+func decode[M any, P message[M]](p *Plan, kv topo.KV) *M {
+	rec := new(M)
+	if err := proto.Unmarshal(kv.Value, P(rec)); err != nil {
+		p.err = fmt.Errorf("the record at %s cannot be decoded: %w", kv.Key, err)
+	}
+	return rec
+}
+
+// decodeAll returns the plan's records of one class, by key.
+func decodeAll[M any, P message[M]](p *Plan, class topo.Class) map[string]*M {
+	out := map[string]*M{}
+	for key, kv := range p.records {
+		if topo.Classify(key) == class {
+			out[key] = decode[M, P](p, kv)
+		}
+	}
+	return out
+}

@@ -1,0 +1,152 @@
+package rebuild
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/archive"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
+	"github.com/pelorusdb/pelorus/internal/topo/mem"
+)
+
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func errorOf(_ int64, err error) error { return err }
+
+func export(t *testing.T, store topo.Store) (data []byte, contents string) {
+	t.Helper()
+	a, err := archive.Export(t.Context(), store)
+	must(t, err)
+	data, err = a.Encode()
+	must(t, err)
+	var text strings.Builder
+	for _, r := range a.Records {
+		fmt.Fprintf(&text, "%s=%s\n", r.Key, r.Value)
+	}
+	return data, text.String()
+}
+
+func newRebuilder(store topo.Store, status *tabletv1.FullStatus) *Rebuilder {
+	log := slog.New(slog.DiscardHandler)
+	return New(Config{
+		Guard: lineage.NewGuard(store, lineage.Config{AssignID: true, Log: log}), Log: log,
+		Status: func(context.Context, *topov1.Tablet) (*tabletv1.FullStatus, error) { return status, nil },
+	})
+}
+
+// failingStore fails all transactions after the first few.
+type failingStore struct {
+	topo.Store
+	left int
+}
+
+func (s *failingStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) (int64, error) {
+	if s.left--; s.left < 0 {
+		return 0, errors.New("interrupted")
+	}
+	return s.Store.Txn(ctx, cmps, ops)
+}
+
+// TestInterruptedImport interrupts an import before each of its transactions and repeats it.
+func TestInterruptedImport(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, source := t.Context(), topo.New(mem.New())
+		must(t, source.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("k")}),
+			errorOf(source.PutVSchema(ctx, "k", &topov1.VSchema{Json: new(strings.Repeat(" ", batchBytes))}, 0)))
+		for i := range 150 {
+			must(t, errorOf(source.PutUser(ctx, &topov1.User{Name: new(fmt.Sprint("user", i))}, 0)))
+		}
+		data, want := export(t, source)
+		for n, finished := 0, false; !finished; n++ {
+			store := mem.New()
+			_, err := newRebuilder(&failingStore{store, n}, nil).Import(ctx, data, false)
+			finished = err == nil
+			if a, err := archive.Export(ctx, store); !finished && err == nil && len(a.Records) > 0 {
+				t.Fatalf("a partial import is in use after %d transactions", n)
+			}
+			_, err = newRebuilder(store, nil).Import(ctx, data, false)
+			must(t, err)
+			if _, got := export(t, store); got != want {
+				t.Fatalf("the records differ after an interruption at transaction %d", n)
+			}
+		}
+	})
+}
+
+// TestImportWithoutCopies imports old journals into a cluster whose agents report only terms.
+func TestImportWithoutCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, source, target := t.Context(), topo.New(mem.New()), topo.New(mem.New())
+		must(t, source.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("k")}),
+			source.CreateShard(ctx, &topov1.Shard{
+				Keyspace: new("k"), Name: new("0"), Term: new(uint64(1)), Primary: new("z-1"),
+			}),
+			source.CreateTablet(ctx, &topov1.Tablet{
+				Alias: new("z-2"), Cell: new("z"), Uid: new(uint32(2)), Keyspace: new("k"), Shard: new("0"),
+			}),
+			source.CreateMovement(ctx, &reshardv1.Movement{Workflow: new("k.move")}, 0))
+		for _, id := range []string{"k.clone", "k.move"} {
+			must(t, errorOf(source.CreateWorkflow(ctx, &workflowv1.Workflow{
+				Id: &id, Claims: []string{id}, State: workflowv1.State_STATE_RUNNING.Enum(),
+				Owner: &workflowv1.Owner{Token: new(int64(1000))},
+			})))
+		}
+		data, _ := export(t, source)
+		r := newRebuilder(target, &tabletv1.FullStatus{
+			Alias: new("z-2"), Term: new(uint64(4)), TermPrimary: new("z-2"),
+		})
+		p, err := r.Import(ctx, data, false)
+		must(t, err)
+		if _, _, err := target.Shard(ctx, "k", "0"); len(p.Unproven) != 1 || !errors.Is(err, topo.ErrNotFound) {
+			t.Fatalf("unproven: %q; reading the shard: %v", p.Unproven, err)
+		}
+		_, err = r.Resume(ctx, true, false)
+		must(t, err)
+		if rec, _, err := target.Shard(ctx, "k", "0"); rec.GetTerm() != 4 || rec.GetPrimary() != "z-2" {
+			t.Errorf("the shard is %v, %v", rec, err)
+		}
+		if open, err := target.OpenWorkflows(ctx, ""); len(open) != 1 || open[0].Record.GetOwner().GetToken() != 0 ||
+			open[0].Record.GetState() != workflowv1.State_STATE_PAUSED {
+			t.Errorf("the open workflows are %v, %v", open, err)
+		}
+		for claim, want := range map[string]string{"k.clone": "", "k.move": "k.move"} {
+			if got, err := target.ClaimHolder(ctx, claim); err != nil || got != want {
+				t.Errorf("claim %s is held by %q, %v", claim, got, err)
+			}
+		}
+	})
+}
+
+func TestTermProven(t *testing.T) {
+	rec := &topov1.Shard{Primary: new("a"), Term: new(uint64(2)), Serving: new(true)}
+	leading := &tabletv1.FullStatus{Lease: &tabletv1.LeaseStatus{Term: rec.Term, LeadershipLeft: durationpb.New(1)}}
+	for _, c := range []struct {
+		silent  string
+		primary *tabletv1.FullStatus
+		want    bool
+	}{
+		{"", nil, true}, {"a", nil, true}, {"b", leading, true},
+		{"b", &tabletv1.FullStatus{}, false}, {"a b", nil, false}, {"a b c", nil, false},
+	} {
+		if got := termProven(rec, 3, strings.Fields(c.silent), c.primary); got != c.want {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+}
