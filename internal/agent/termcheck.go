@@ -67,7 +67,7 @@ func (a *Agent) checkTermCurrent(ctx context.Context, term uint64) (err error) {
 	if view == nil || a.guard.Checkpoint().Cluster == "" || a.lease.Holds(term) || !restarted && !a.lease.Lapsed(term) {
 		return nil
 	}
-	statuses := a.peerStatuses(ctx, view)
+	statuses := a.peerTerms(ctx, view)
 	for alias, s := range statuses {
 		if s.GetTerm() > term && s.GetTermPrimary() != "" {
 			return fmt.Errorf("%s reports that %s is primary in the newer term %d",
@@ -100,9 +100,9 @@ func missingTermVoters(
 	})
 }
 
-// peerStatuses returns the latest status of each peer that responds in time. It reads the status
+// peerTerms returns the latest status of each peer that responds in time. It reads the status
 // stream, which does not wait for the peer's server.
-func (a *Agent) peerStatuses(ctx context.Context, view *topo.ShardView) map[string]*tabletv1.FullStatus {
+func (a *Agent) peerTerms(ctx context.Context, view *topo.ShardView) map[string]*tabletv1.FullStatus {
 	ctx, cancel := context.WithTimeout(ctx, peerTermTimeout)
 	defer cancel()
 	var mu sync.Mutex
