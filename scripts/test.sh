@@ -15,6 +15,7 @@ declare -A areas=(
   [agent]="./internal/agent/..."
   [failover]="./internal/orch/... ./test/e2e/failover/..."
   [fault]="./test/fault"
+  [chaos]="./test/chaos"
   [sim]="./test/sim/..."
   [migrate]="./internal/move/... ./internal/migrate/... ./test/e2e/migrate/..."
   [upgrade]="./test/e2e/upgrade"
@@ -83,9 +84,9 @@ none='^$'
 # would only slow them down.
 pure='^./internal/orch/(analysis|decision)$'
 # These packages saturate the machine or need short leases, so they run one at a time.
-exclusive='^./test/(fault|sim|e2e/upgrade|e2e/txn)$'
+exclusive='^./test/(chaos|fault|sim|e2e/upgrade|e2e/txn)$'
 case $tier in
-unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(e2e|fault|conformance))' <<<"$packages") ||
+unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(chaos|e2e|fault|conformance))' <<<"$packages") ||
   fail "the selected packages have no unit tests" ;;
 gate) exclusive='^./test/fault$' ;;
 long) exclusive='^./(test|examples)/' pure=$none ;;

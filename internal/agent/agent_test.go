@@ -3,8 +3,9 @@ package agent
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -112,8 +113,7 @@ func unexplainedFields(st *tabletv1.FullStatus) []string {
 
 // TestFailover kills a primary that has an unacknowledged commit and promotes a replica. The client
 // must not see that commit succeed, and no acknowledged commit may be lost. The former primary must
-// not expose the errant row: MariaDB truncates its binlog and rejoins, while MySQL stays fenced and
-// reports the GTID. Both save the transaction to a file.
+// roll the transaction back, save it to a file and rejoin without a clone.
 func TestFailover(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
@@ -126,36 +126,18 @@ func TestFailover(t *testing.T) {
 				m.wait("the acknowledged row", func(*tabletv1.FullStatus) bool { return s.count(m) == "1" })
 			}
 			a.start()
-			if flavor == servers.MariaDB {
-				a.wait("the former primary to join", replicating(b, true))
-				if n := s.count(a); n != "1" {
-					t.Errorf("the former primary has %s rows", n)
-				}
-				a.wait("the truncated transactions to be saved", func(st *tabletv1.FullStatus) bool {
-					return st.GetErrant().GetFiles() == 1
-				})
-				r, err := a.client.ListErrant(t.Context(), connect.NewRequest(&tabletv1.ListErrantRequest{}))
-				if err != nil || len(r.Msg.GetFiles()) != 1 {
-					t.Fatalf("the files: %v, %v", r, err)
-				}
-				checkSavedInsert(a, r.Msg.GetFiles()[0], "2")
-				return
+			a.wait("the former primary to join", replicating(b, true))
+			if n := s.count(a); n != "1" {
+				t.Errorf("the former primary has %s rows", n)
 			}
-			a.wait("the former primary to report its errant transactions", func(st *tabletv1.FullStatus) bool {
-				return strings.Contains(st.GetServer().GetLastError(),
-					"transactions that 127.0.0.1:"+strconv.Itoa(b.cfg.ServerPort)+" lacks")
+			a.wait("the truncated transactions to be saved", func(st *tabletv1.FullStatus) bool {
+				return st.GetErrant().GetFiles() == 1
 			})
-			if st := a.status(); !st.GetServer().GetOfflineMode() || !st.GetServer().GetSuperReadOnly() {
-				t.Errorf("the former primary is not fenced: %v", st.GetServer())
+			r, err := a.client.ListErrant(t.Context(), connect.NewRequest(&tabletv1.ListErrantRequest{}))
+			if err != nil || len(r.Msg.GetFiles()) != 1 {
+				t.Fatalf("the files: %v, %v", r, err)
 			}
-			checkSavedInsert(a, a.saveErrant(2).GetFile(), "2")
-			if st := a.clone(2, "rejoin", c); st.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_READY {
-				t.Fatalf("clone status: %v", st)
-			}
-			if err := a.install(2, "rejoin"); err != nil {
-				t.Fatal(err)
-			}
-			a.waitJoined(b, true)
+			checkSavedInsert(a, r.Msg.GetFiles()[0], "2")
 			s.waitSameRows(b, a, c)
 		})
 	}
@@ -352,12 +334,13 @@ func checkStopStart(s *shard, m, primary *member) {
 }
 
 // TestRestartedBeforeApplied restarts the promotion candidate before it has applied its relay log.
-// It must become writable with all received transactions or not at all. MariaDB discards the relay
-// log at a restart, and no other server may have those transactions.
+// It must become writable with all received transactions or, if the relay log is lost, not at all.
+// No other server may have those transactions.
 func TestRestartedBeforeApplied(t *testing.T) {
 	testenv.Require(t, testenv.Full)
-	for _, flavor := range servers.Flavors() {
-		t.Run(flavor, func(t *testing.T) {
+	for _, name := range append(servers.Flavors(), servers.MariaDB+" without relay log") {
+		t.Run(name, func(t *testing.T) {
+			flavor, lost := strings.CutSuffix(name, " without relay log")
 			s, a := startShardWithPrimary(t, flavor, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1)")
 			b := s.tablets[1]
 			b.wait("the first row", func(*tabletv1.FullStatus) bool { return s.count(b) == "1" })
@@ -391,14 +374,18 @@ func TestRestartedBeforeApplied(t *testing.T) {
 				t.Fatal(err)
 			}
 			a.kill()
+			b.kill()
 			if err := errors.Join(a.server().Kill(), b.server().Kill()); err != nil {
 				t.Fatal(err)
 			}
-			b.wait("its server to be back", func(st *tabletv1.FullStatus) bool {
-				return st.GetServer().GetResponding()
-			})
+			if lost {
+				if err := os.Remove(filepath.Join(b.server().DataDir(), "relay.index")); err != nil {
+					t.Fatal(err)
+				}
+			}
 			s.setPrimary(2, b.cfg.Alias)
-			if flavor != servers.MariaDB {
+			b.start()
+			if !lost {
 				b.wait("it to open", writable)
 				if n := s.count(b); n != "2" {
 					t.Errorf("it opened with %s rows", n)

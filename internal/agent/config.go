@@ -73,6 +73,8 @@ type Config struct {
 	// Lease is the TTL of the primary's lease. The agent fences the server before the lease
 	// expires.
 	Lease time.Duration
+	// KeepHungServer keeps the agent from restarting a hung server. A failover still kills it.
+	KeepHungServer bool
 	// MinFreeBytes is the free disk space below which the agent reports itself unhealthy.
 	MinFreeBytes uint64
 	// HideStatusFields lists status fields to omit, by field number, such as "11,12.4". Tests use
@@ -132,7 +134,7 @@ func (c *Config) Validate() error {
 		"status interval %v is not between 50ms and 500ms", c.StatusInterval)
 	bad(c.ReconcileInterval < 100*time.Millisecond || c.ReconcileInterval > time.Hour,
 		"reconcile interval %v is not between 100ms and 1h", c.ReconcileInterval)
-	bad(c.Lease < topo.MinLockTTL || c.Lease > time.Minute || c.Lease%time.Second != 0,
+	bad(c.Lease < topo.MinLockTTL || c.Lease > leadership.MaxLeaseTTL || c.Lease%time.Second != 0,
 		"lease %v is not a whole number of seconds between 2s and 1m", c.Lease)
 	return errors.Join(errs...)
 }

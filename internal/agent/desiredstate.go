@@ -42,6 +42,9 @@ type desiredState struct {
 	// SemiSync is true if commits must wait for an ACK. DurabilityNone is true if the keyspace's
 	// policy disables semi-sync altogether. Both apply to rolePrimary.
 	SemiSync, DurabilityNone bool
+	// Cloning is true if a replica that commits may depend on is being cloned. It applies to
+	// rolePrimary.
+	Cloning bool
 	// LockAppAccount is true if the shard is not serving, so that applications must be locked out.
 	// It applies to rolePrimary.
 	LockAppAccount bool
@@ -75,6 +78,7 @@ func computeDesiredState(
 		d.Role, d.SemiSync = rolePrimary, durability.SemiSync(keyspace, view.Tablets, alias)
 		d.DurabilityNone, d.LockAppAccount = keyspace.GetDurability() == topov1.Durability_DURABILITY_NONE,
 			isNonServing(shard)
+		d.Cloning = !d.DurabilityNone && durability.CountRestoring(view.Tablets, alias) > 0
 		return d
 	}
 	source, ok := view.Tablets[d.Primary]

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/health"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/agent/suspend"
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -90,11 +91,19 @@ func (a *Agent) visibleStatus(s *tabletv1.FullStatus) *tabletv1.FullStatus {
 // readStatus reads the whole status now.
 func (a *Agent) readStatus(ctx context.Context) *tabletv1.FullStatus {
 	s := a.agentStatus()
+	if a.serverHung() {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, hungReadTimeout)
+		defer cancel()
+	}
 	a.reader.Read(ctx, s)
+	a.reportFitness(ctx, s)
+	s.Server.Stall = a.stall().Enum() // the read may have taken seconds
 	if s.Replication != nil {
 		st := a.stateFile.State()
 		s.Replication.Held = proto.Bool(st.ReceiverHeld(st.Term))
-		repl.ReportRequiredPosition(a.stateFile, s)
+		rp, _ := a.currentRepl() // nil until the server has been set up
+		repl.ReportRequiredPosition(a.stateFile, rp, s)
 		a.reconnector.Observe(s.Replication)
 	}
 	if s.Redo != nil {
@@ -117,10 +126,12 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	s.Peers = a.peers.Report(s.Unknowns)
 	a.rejoin.Report(s)
 	a.reportStreams(s)
+	s.EventsError = new(a.events.Problem())
 	a.mu.Lock()
 	a.reportLeaseGrants(s.Lease)
 	known := a.stateFile.State()
 	s.Term = &known.Term
+	s.WritesSuspended = proto.Bool(a.fenceReason == suspend.Reason)
 	if s.TermPrimary = known.PrimaryOf(a.cfg.Keyspace, a.cfg.Shard); s.TermPrimary == nil {
 		s.Unknowns["term_primary"] = "the shard record has not been read since this term began"
 	}
@@ -148,10 +159,13 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	if s.PrimaryAlias == nil {
 		s.Unknowns["primary_alias"] = "the topology has not been read, or the shard has no primary"
 	}
+	if s.Server.Stall = a.stall().Enum(); a.serverHung() {
+		s.Server.Responding = proto.Bool(false)
+	}
 	if a.srv == nil {
 		s.Unknowns["server.running"], s.Unknowns["server.pid"] = "the server was adopted", "the server was adopted"
 	} else if p, err := a.srv.Find(); err == nil {
-		s.Server.Running, s.Server.Pid = proto.Bool(true), proto.Uint32(uint32(p.Pid))
+		s.Server.Running, s.Server.Pid = proto.Bool(!a.srv.Dying()), proto.Uint32(uint32(p.Pid))
 	} else {
 		s.Server.Running, s.Server.Responding = proto.Bool(false), proto.Bool(false)
 		s.Unknowns["server.pid"] = err.Error()
@@ -190,7 +204,7 @@ func (a *Agent) heartbeatLoop(ctx context.Context) {
 		}
 		done := a.hostMonitor.BeginCommit()
 		err := a.reader.WriteHeartbeat(ctx, uid, a.cfg.Alias, term)
-		done()
+		done(err)
 		close(ended)
 		if (err != nil) != failing && ctx.Err() == nil {
 			failing = err != nil

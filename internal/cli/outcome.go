@@ -172,7 +172,8 @@ func (a *app) reportResume(cmd *cobra.Command, opts operationFlags, res *control
 		if c := w.GetCondition(); c != nil {
 			// An older agent may still report the error from before the resume.
 			current := !slices.ContainsFunc(now.GetStreams(), func(s *controlv1.ShardStream) bool {
-				return s.GetStatus().GetErrorPermanent() && s.GetStatus().Resumes == nil
+				st := s.GetStatus()
+				return st.GetErrorPermanent() && st.Resumes == nil
 			})
 			if over || c.GetCritical() && current {
 				return true, conditionError(w)

@@ -46,6 +46,8 @@ func (a *app) gatewayCommand() *cobra.Command {
 			"maximum total size of the statements buffered while waiting for a primary")
 		f.DurationVar(&cfg.WaitPrimary, "buffer-timeout", cfg.WaitPrimary,
 			"maximum time to buffer a statement while its shard has no primary")
+		f.DurationVar(&cfg.StallTimeout, "stall-timeout", cfg.StallTimeout,
+			"fail statements on a server that has been silent or has completed no commit for this long (0 disables)")
 		f.DurationVar(&cfg.IdleTimeout, "idle-timeout", cfg.IdleTimeout,
 			"disconnect clients that are idle for this long; sessions can override it with SET wait_timeout "+
 				"(0 disables)")

@@ -42,6 +42,8 @@ func (a *app) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 			"database name of the keyspace (default: taken from the keyspace record)")
 		f.DurationVar(&cfg.Lease, "lease", cfg.Lease,
 			"primary lease duration; a primary that cannot renew its lease in this time fences itself")
+		f.BoolVar(&cfg.KeepHungServer, "keep-hung-server", cfg.KeepHungServer,
+			"do not restart a hung server, for example to debug it; a failover still kills it")
 		f.DurationVar(&cfg.HeartbeatInterval, "heartbeat-interval", cfg.HeartbeatInterval,
 			"interval between heartbeat writes on a primary")
 		f.DurationVar(&cfg.StatusInterval, "status-interval", cfg.StatusInterval,

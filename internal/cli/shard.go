@@ -222,7 +222,7 @@ func (a *app) reparentCommand() *cobra.Command {
 
 func (a *app) reparentPlanned() *cobra.Command {
 	var primary string
-	var dryRun bool
+	var dryRun, force bool
 	cmd := &cobra.Command{
 		Use:   "planned KEYSPACE/SHARD",
 		Short: "Switch over from a healthy primary to a replica (open transactions may fail)",
@@ -242,7 +242,7 @@ func (a *app) reparentPlanned() *cobra.Command {
 			}
 			req := &controlv1.ReparentPlannedRequest{
 				Keyspace: &keyspace, Name: &shard, NewPrimary: flagIfSet(cmd, "new-primary", primary), DryRun: &dryRun,
-				Timeout: durationpb.New(a.operationTimeout()),
+				Force: &force, Timeout: durationpb.New(a.operationTimeout()),
 			}
 			res, err := call(cmd.Context(), a, a.control().Shards.ReparentPlanned, req)
 			if err != nil {
@@ -257,6 +257,8 @@ func (a *app) reparentPlanned() *cobra.Command {
 	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&primary, "new-primary", "",
 		"alias of the tablet to promote (default: the best candidate among the replicas)")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"allow the promotion of a replica whose data may differ or is far behind")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without making changes")
 	return cmd
 }
@@ -297,7 +299,8 @@ func (a *app) reparentEmergency() *cobra.Command {
 	cmd.Flags().StringVar(&primary, "new-primary", "",
 		"alias of the tablet to promote (default: the most advanced replica)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the steps without making changes")
-	cmd.Flags().BoolVar(&force, "force", false, "fail over even if acknowledged transactions may be lost")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"fail over even if acknowledged transactions may be lost or the new primary's data may differ")
 	return cmd
 }
 

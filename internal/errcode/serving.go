@@ -11,6 +11,7 @@ const (
 	ServerLost         Code = 1310 // address
 	NotReady           Code = 1312
 	ServerFull         Code = 1313 // address
+	ServerStalled      Code = 1314 // cause
 )
 
 func servingErrors() []Info {
@@ -55,5 +56,10 @@ func servingErrors() []Info {
 				"out before the gateway could open a connection.",
 			Hint: "Run SHOW PROCESSLIST on the server to see which clients are connected. Keep the sum of all " +
 				"gateways' pool sizes below max_connections, or raise max_connections."},
+		{Code: ServerStalled, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
+			Text: "the shard is unavailable and the statement had no effect: %s", Args: []string{"cause"},
+			Cause: "The server has not responded, or has completed no commit, for the gateway's --stall-timeout. " +
+				"While only commits are blocked, reads still work.",
+			Hint: "Retry later. \"pelorus status\" shows the cause and the state of the recovery."},
 	}
 }

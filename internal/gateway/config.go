@@ -44,6 +44,9 @@ type Config struct {
 	Memory int
 	// WaitPrimary is how long statements are buffered while a shard has no primary.
 	WaitPrimary time.Duration
+	// StallTimeout is how long a server may be silent or complete no commit before its statements
+	// fail. It is at least 2 s, or 0 to wait indefinitely.
+	StallTimeout time.Duration
 	// BufferStatements and BufferBytes limit the number of buffered statements and the total size
 	// of their SQL text.
 	BufferStatements, BufferBytes int
@@ -73,7 +76,7 @@ func DefaultConfig() Config {
 		MaxConnections: 10_000, PoolSize: 300, PoolWait: 10 * time.Second, PoolIdle: time.Minute,
 		MaxPacket: 64 << 20, MergeRows: 1_000_000, MergeBytes: 256 << 20,
 		WaitPrimary: 10 * time.Second, BufferStatements: 5000, BufferBytes: 64 << 20, WriteTimeout: time.Minute,
-		IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second,
+		IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second, StallTimeout: 10 * time.Second,
 	}
 }
 
@@ -112,6 +115,9 @@ func (c *Config) Validate() error {
 		if d.v < 0 {
 			return errcode.New(errcode.BadConfig, fmt.Sprintf("%s is %s, want 0 or more", d.name, d.v))
 		}
+	}
+	if c.StallTimeout != 0 && c.StallTimeout < 2*time.Second { // the process list shows whole seconds
+		return errcode.New(errcode.BadConfig, fmt.Sprintf("stall-timeout is %s, want 0 or at least 2s", c.StallTimeout))
 	}
 	if len(c.Etcd) == 0 {
 		return errcode.New(errcode.BadConfig, "no etcd endpoint is configured")

@@ -98,18 +98,25 @@ var (
 		[]string{"server", "state"}, nil)
 	poolEventsDesc = prometheus.NewDesc("pelorus_gateway_pool_events_total", "Connection pool events per server.",
 		[]string{"server", "event"}, nil)
+	stalledDesc = prometheus.NewDesc("pelorus_gateway_server_stalled",
+		"1 while the gateway rejects writes because the server is hung or cannot commit.", []string{"server"}, nil)
 )
 
 // Describe implements prometheus.Collector.
 func (c poolCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- poolConnsDesc
 	ch <- poolEventsDesc
+	ch <- stalledDesc
 }
 
 // Collect implements prometheus.Collector.
 func (c poolCollector) Collect(ch chan<- prometheus.Metric) {
 	for server, p := range c.g.targets.Pools() {
-		st := p.Stats()
+		st, stalled := p.Stats(), 0.0
+		if p.Stalled() != nil {
+			stalled = 1
+		}
+		ch <- prometheus.MustNewConstMetric(stalledDesc, prometheus.GaugeValue, stalled, server)
 		for state, v := range map[string]int{"open": st.Open, "idle": st.Idle, "waiting": st.Waiting} {
 			ch <- prometheus.MustNewConstMetric(poolConnsDesc, prometheus.GaugeValue, float64(v), server, state)
 		}

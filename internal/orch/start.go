@@ -21,9 +21,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
 	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
+	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 )
 
@@ -152,6 +154,11 @@ func (w *watcher) spec(in decision.Input, f analysis.Finding, statements []strin
 	}
 	if f.Tablet != "" {
 		s.Tablet = &f.Tablet
+	}
+	for _, t := range in.Evidence.Tablets {
+		if f.Action == analysis.EmergencyReparent && t.GetAlias() == f.Tablet {
+			s.Timeout = durationpb.New(reparent.EmergencyTimeout(t))
+		}
 	}
 	return s
 }

@@ -98,7 +98,7 @@ func (w *fixture) replicationCheck(alias, primary string) func() error {
 }
 
 // waitRejoinedOrFenced waits until a former primary replicates again, or is fenced and reports
-// errant transactions. MySQL commits unacknowledged transactions during crash recovery, and they
+// errant transactions. A server that cannot be rewound keeps its unacknowledged commits, and they
 // must not be discarded silently. The result reports whether the server replicates.
 func (w *fixture) waitRejoinedOrFenced(alias, primary string) (rejoined bool) {
 	w.t.Helper()

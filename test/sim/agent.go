@@ -3,6 +3,7 @@ package sim
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
@@ -23,6 +24,7 @@ const (
 	serverStartDuration = 700 * time.Millisecond
 	selfFenceTimeout    = time.Second
 	queryTimeout        = 500 * time.Millisecond
+	threadRetryInterval = 10 * time.Second
 	drainTime           = 100 * time.Millisecond
 	// reconcileTimeout is how long an agent waits for a paused server. It acts as soon as the
 	// server resumes.
@@ -43,6 +45,10 @@ var (
 // persistentState is the agent state that survives a restart.
 type persistentState struct {
 	term, demoted, heldPlus1, revoked uint64
+	// armed is the term in which the server has been primary since it last started, or 0.
+	armed    uint64
+	required requiredPosition
+	clone    cloneRecord
 }
 
 func (m persistentState) isDemoted(term uint64) bool { return m.demoted != 0 && m.demoted >= term }
@@ -86,6 +92,11 @@ type agent struct {
 	revocations int
 	revokedAt   time.Duration
 	peers       map[*tablet]peerReachability
+	transfer    *engine.Proc // of an incoming clone
+	// suspendedTerm and killedInTerm are the terms in which the agent suspended writes and killed
+	// its hung server.
+	suspendedTerm, killedInTerm             uint64
+	silentFor, crashSeenAt, nextThreadRetry time.Duration
 }
 
 // peerReachability is an agent's view of another tablet's agent and server.
@@ -103,6 +114,9 @@ func (a *agent) start() {
 	disk := a.disk
 	*a = agent{Actor: a.Actor, w: a.w, tab: a.tab, disk: disk}
 	a.Start()
+	if a.disk.clone.phase == cloneReceiving {
+		a.disk.clone.fail(errors.New("the agent restarted during the clone"))
+	}
 	a.startedAt = a.w.Now()
 	a.core = a.w.newLeaseMachine(a)
 	a.voter = lease.NewVoter(a.boot())
@@ -336,8 +350,14 @@ func (a *agent) reconcile(p *engine.Proc) error {
 		a.disk.term = max(a.disk.term, term)
 	}
 	isPrimary := primary == a.tab.alias
+	if err := a.advanceClone(p, isPrimary); err != nil {
+		return err
+	}
 	if err := a.ensureServer(p, isPrimary, staleView); err != nil || staleView {
 		return err
+	}
+	if c := &a.disk.clone; c.phase == cloneInstalling && c.data == nil {
+		c.phase = cloneJoining
 	}
 	switch {
 	case !isPrimary:
@@ -350,31 +370,15 @@ func (a *agent) reconcile(p *engine.Proc) error {
 	return a.becomePrimary(p, term)
 }
 
-func (a *agent) ensureServer(p *engine.Proc, primary, staleView bool) error {
-	s := a.server()
-	if s.Up() {
-		if !s.waitResponsive(p, reconcileTimeout) {
-			return errServerTimeout
-		}
-		return nil
-	}
-	if staleView || a.w.Now() < a.nextStart || a.w.Now() < a.tab.brokenUntil {
-		return errDown
-	}
-	a.nextStart = a.w.Now() + restartDelay
-	p.Sleep(serverStartDuration)
-	if !s.Up() {
-		s.start(primary)
-	}
-	return nil
-}
-
 // becomePrimary makes the server the writable primary of the term.
 func (a *agent) becomePrimary(p *engine.Proc, term uint64) error {
 	s := a.server()
 	open := !s.readOnly && !s.offline && s.source == nil && s.lastTerm() == term
 	a.step(lease.Campaign{Term: term, Writable: open})
 	if err := a.requireLease(p, term); err != nil {
+		return err
+	}
+	if suspended, err := a.reconcileSuspension(p, term, open); suspended {
 		return err
 	}
 	if !open {
@@ -388,6 +392,7 @@ func (a *agent) becomePrimary(p *engine.Proc, term uint64) error {
 	}
 	a.setFence("")
 	a.ownType = topov1.TabletType_TABLET_TYPE_PRIMARY
+	a.disk.armed = term
 	if open && a.semiSync() && !s.semiSyncSource && s.clients() >= durability.Acks {
 		s.semiSyncSource = true
 	}
@@ -425,6 +430,9 @@ func (a *agent) promote(p *engine.Proc, term uint64, semiSync bool) error {
 	}
 	if s.source != nil {
 		s.stopReceiver()
+		if s.applierErrno != 0 {
+			return fmt.Errorf("the applier has failed: %w", errRejected)
+		}
 		if !s.applier {
 			s.startApplier()
 		}
@@ -436,8 +444,12 @@ func (a *agent) promote(p *engine.Proc, term uint64, semiSync bool) error {
 		if !s.waitResponsive(p, queryTimeout) {
 			return errServerTimeout
 		}
+		if unmet := a.unmetPosition(); semiSync && unmet != nil && *unmet != "" {
+			return fmt.Errorf("the server has lost transactions: %w", errRejected)
+		}
 		s.resetReplica()
 	}
+	a.disk.required, a.disk.armed = requiredPosition{}, term
 	if s.lastTerm() < term {
 		s.semiSyncSource, s.semiSyncReplica = false, false
 		s.commitTo(s.appendLocal(0, term))
@@ -470,15 +482,34 @@ func (a *agent) unfence(p *engine.Proc, term uint64) error {
 // becomeReplica turns the server into a read-only replica of src, as package repl does.
 func (a *agent) becomeReplica(p *engine.Proc, v *snapshot, src *tablet, term uint64) error {
 	a.ownType = topov1.TabletType_TABLET_TYPE_REPLICA
+	if typ := a.w.record(v, a.tab.alias).GetType(); typ != topov1.TabletType_TABLET_TYPE_PRIMARY {
+		a.ownType = typ
+	}
 	a.setFence("the shard's primary is " + src.alias)
 	acks := false
 	for _, alias := range durability.Ackers(v.keyspace, a.w.records(v), src.alias) {
 		acks = acks || alias == a.tab.alias
 	}
-	return a.replicate(p, src, acks, a.disk.receiverHeld(term))
+	held := a.disk.receiverHeld(term)
+	err := a.replicate(p, src, acks, held)
+	s := a.server()
+	if !held && s.usable() {
+		a.updateRequiredPosition(p, src)
+	}
+	if err != nil {
+		return err
+	}
+	a.disk.armed = 0
+	if c := &a.disk.clone; c.phase == cloneJoining && s.receiver.stream != nil && s.applier {
+		c.phase = cloneDone
+	}
+	return nil
 }
 
 func (a *agent) replicate(p *engine.Proc, src *tablet, acks, held bool) error {
+	if err := a.killIfRewindable(p, a.disk.term); err != nil {
+		return err
+	}
 	s := a.server()
 	if !s.fenced() {
 		if err := s.fence(p, 10*time.Second, true); err != nil {
@@ -488,6 +519,9 @@ func (a *agent) replicate(p *engine.Proc, src *tablet, acks, held bool) error {
 	s.semiSyncSource = false
 	toggled := s.semiSyncReplica != acks
 	s.semiSyncReplica = acks
+	if err := s.recoverRelayLog(p); err != nil {
+		return err
+	}
 	if s.source != src {
 		if err := a.attach(p, src); err != nil {
 			return err
@@ -499,10 +533,16 @@ func (a *agent) replicate(p *engine.Proc, src *tablet, acks, held bool) error {
 	if toggled && s.receiver.running && !held {
 		s.stopReceiver()
 	}
-	if !held {
+	failed := !s.receiver.running && s.receiver.errno != 0
+	if !held && (!failed || a.w.Now() >= a.nextThreadRetry) {
+		if failed {
+			a.nextThreadRetry = a.w.Now() + threadRetryInterval
+		}
 		s.startReceiver()
 	}
-	s.startApplier()
+	if s.applierErrno == 0 {
+		s.startApplier()
+	}
 	s.offline = false
 	return nil
 }
@@ -512,9 +552,13 @@ func (a *agent) attach(p *engine.Proc, src *tablet) error {
 	s := a.server()
 	if s.source != nil {
 		s.stopReceiver()
-		if s.applier {
+		if s.applier && s.mariadb {
 			p.Until(10*time.Second, 20*time.Millisecond, func() bool { return !s.usable() || s.allApplied() })
 		}
+	}
+	mine := s.executed()
+	if s.applier {
+		mine = s.receivedPosition()
 	}
 	errant := true
 	for range 10 {
@@ -524,7 +568,7 @@ func (a *agent) attach(p *engine.Proc, src *tablet) error {
 		if err != nil {
 			return err
 		}
-		diff, err := s.executed().Subtract(sourcePos)
+		diff, err := mine.Subtract(sourcePos)
 		if errant = err != nil || !diff.Empty(); !errant {
 			break
 		}
@@ -536,7 +580,14 @@ func (a *agent) attach(p *engine.Proc, src *tablet) error {
 	if errant {
 		return fmt.Errorf("the server has errant transactions: %w", errRejected)
 	}
-	s.stopReplication()
+	if s.mariadb && !s.allApplied() && a.disk.required.stored == "" {
+		a.disk.required = requiredPosition{unknownPosition + s.receivedText(), a.disk.term}
+	}
+	// A replica would skip missing transactions that carry its own server ID.
+	if s.mariadb && slices.ContainsFunc(lacking(s.binlog, slices.Concat(src.server.binlog, src.server.relay)),
+		func(t *txn) bool { return t.server == s.id }) {
+		s.renumber()
+	}
 	s.setSource(src)
 	return nil
 }

@@ -57,6 +57,11 @@ const (
 	// bugOmitsPromotionPosition leaves the promotion position out of the shard record, so that a
 	// later failover trusts the former primary's reported position.
 	bugOmitsPromotionPosition Bug = "omits-promotion-position"
+	// bugOmitsRestoreRecord takes a tablet out of service without a restore record, so that it no
+	// longer counts toward the durability policy.
+	bugOmitsRestoreRecord Bug = "omits-restore-record"
+	// bugNeverSuspends leaves a primary's commits blocked while a clone waits for them.
+	bugNeverSuspends Bug = "never-suspends"
 )
 
 // Bugs returns all injectable bugs.
@@ -66,9 +71,12 @@ func Bugs() []Bug {
 		bugForgetsReceiver, bugAckWithoutData,
 		bugStopsApplierToo, bugClockIgnoresPause, bugServesWithoutLease, bugPromotesUnapplied,
 		bugUnblocksBeforeDisconnect, bugWritableAtStart, bugPerRecoveryLock,
-		bugOmitsPromotionPosition,
+		bugOmitsPromotionPosition, bugOmitsRestoreRecord, bugNeverSuspends,
 	}
 }
+
+// BreaksLiveness reports whether the bug keeps a shard from recovering. The others break safety.
+func (b Bug) BreaksLiveness() bool { return b == bugNeverSuspends }
 
 // pausingClock wraps the lease state machine with a clock that does not advance while the process
 // is paused.

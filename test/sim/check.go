@@ -17,8 +17,6 @@ const (
 	agentResumeGrace, found = 150 * time.Millisecond, reconcileInterval + 2*agentResumeGrace
 	// recoveryWindow is how long after a fault a recovery for it may still start.
 	recoveryWindow = 40 * time.Second
-	// healthyWithin is how long after the last fault the shard may take to become healthy.
-	healthyWithin = 90 * time.Second
 )
 
 // Violation describes a violated invariant.
@@ -34,11 +32,12 @@ func (v *Violation) Error() string { return v.Invariant + ": " + v.Detail }
 
 // The invariants.
 const (
-	TwoPrimaries     = "two servers accept and acknowledge writes"
-	LostWrite        = "an acknowledged write is lost"
-	SpuriousRecovery = "a recovery starts without a fault"
-	StaleRead        = "a strong read is stale"
-	NeverHealthy     = "the shard does not become healthy"
+	TwoPrimaries      = "two servers accept and acknowledge writes"
+	LostWrite         = "an acknowledged write is lost"
+	UnreplicatedWrite = "a write is acknowledged before a replica has it"
+	SpuriousRecovery  = "a recovery starts without a fault"
+	StaleRead         = "a strong read is stale"
+	NeverHealthy      = "the shard does not become healthy"
 )
 
 // writeHistory records the writes that were acknowledged to clients. It is outside the simulated
@@ -55,17 +54,23 @@ func (l *writeHistory) next() int {
 }
 
 // recordAck records that a server returned OK to a connected client.
-func (l *writeHistory) recordAck(_ *server, write int) {
-	if write != 0 {
-		l.acked = append(l.acked, write)
+func (j *checker) recordAck(s *server, t *txn) {
+	j.w.history.acked = append(j.w.history.acked, t.write)
+	if j.w.spec.semiSync() && !t.replicated {
+		j.fail(UnreplicatedWrite, "write %d, by %v", t.write, s)
 	}
 }
 
 // firstMissingWrite returns the first of writes that is not in the binlog, or 0 if all are.
 func firstMissingWrite(log []*txn, writes []int) int {
-	have := make(map[int]bool, len(log))
+	if len(writes) == 0 {
+		return 0
+	}
+	have := make([]bool, slices.Max(writes)+1)
 	for _, t := range log {
-		have[t.write] = true
+		if t.write < len(have) {
+			have[t.write] = true
+		}
 	}
 	for _, id := range writes {
 		if !have[id] {
@@ -81,11 +86,11 @@ type checker struct {
 	violation *Violation
 	// faultUntil holds the end time of the last fault on each tablet. The nil key covers the whole
 	// cluster.
-	faultUntil  map[*tablet]time.Duration
-	unfenceable map[*tablet]unfenceableState
-	opened      map[uint64]*tablet
-	wroteAt     time.Duration
-	recoveries  map[analysis.Recovery]int
+	faultUntil        map[*tablet]time.Duration
+	unfenceable       map[*tablet]unfenceableState
+	opened            map[uint64]*tablet
+	openedAt, wroteAt time.Duration
+	recoveries        map[analysis.Recovery]int
 }
 
 func newChecker(w *world) *checker {
@@ -116,7 +121,7 @@ func (j *checker) checkSinglePrimary() {
 	for _, t := range j.w.tablets {
 		s := t.server
 		j.trackUnfenceable(t)
-		if j.w.spec.Durability == "none" && j.exempt(t) {
+		if !j.w.spec.semiSync() && j.exempt(t) {
 			continue
 		}
 		if !s.Paused() && s.acceptsWrites() && s.canCommit() {
@@ -180,9 +185,9 @@ func (j *checker) checkNewPrimary(t *tablet) {
 	if j.opened[term] == t {
 		return
 	}
-	j.opened[term] = t
+	j.opened[term], j.openedAt = t, j.w.Now()
 	j.w.log("%s becomes writable in term %d", t.alias, term)
-	if j.w.spec.Durability == "none" {
+	if !j.w.spec.semiSync() {
 		return // without semi-sync, a failover may lose writes
 	}
 	if id := firstMissingWrite(t.server.binlog, j.w.history.acked); id != 0 {
@@ -193,7 +198,7 @@ func (j *checker) checkNewPrimary(t *tablet) {
 // checkRead checks that a strong read sees the first acked writes, which were acknowledged before
 // it started.
 func (j *checker) checkRead(g *gateway, t *tablet, log []*txn, acked int) {
-	if j.w.spec.Durability == "none" || j.exempt(t) {
+	if !j.w.spec.semiSync() || j.exempt(t) {
 		return // a client partitioned with an unfenceable server may read stale data
 	}
 	if id := firstMissingWrite(log, j.w.history.acked[:acked]); id != 0 {
@@ -219,7 +224,7 @@ func (j *checker) checkRecoveryStart(n *node, d decision.Decided) {
 	}
 	switch d.Action {
 	case analysis.EmergencyReparent, analysis.PlannedReparent:
-		if !recent(j.w.tablet(d.Tablet)) {
+		if t := j.w.tablet(d.Tablet); !recent(t) && t.agent.requiredBound() == "" {
 			j.fail(SpuriousRecovery, "%s starts %s of %s for %s, but the tablet had no fault",
 				n.Name, d.Action, d.Tablet, d.Code)
 		}
@@ -229,39 +234,4 @@ func (j *checker) checkRecoveryStart(n *node, d decision.Decided) {
 				n.Name, d.Action, d.Code, d.Tablet)
 		}
 	}
-}
-
-// unhealthyReason describes why the shard is unhealthy, or returns "" if it is healthy.
-func (j *checker) unhealthyReason(since time.Duration) string {
-	v := j.w.etcd.snapshot()
-	p := j.w.tablet(v.shard.GetPrimary())
-	switch {
-	case !p.server.acceptsWrites() || !p.server.canCommit() || p.server.lastTerm() != v.shard.GetTerm():
-		return fmt.Sprintf("the primary of term %d is %v, %v", v.shard.GetTerm(), p.server, p.agent)
-	case j.wroteAt <= since:
-		return "no write has succeeded"
-	case len(v.open) > 0:
-		return "workflow " + v.open[0].Record.GetId() + " is open"
-	}
-	for _, t := range j.w.tabletsExcept(p) {
-		s := t.server
-		d := p.server.dumps[s]
-		if j.needsOperator(t) {
-			continue
-		}
-		if !s.fenced() || s.source != p || d == nil || !s.receiver.connectedVia(p.server, d) || !s.applier ||
-			len(p.server.binlog)-len(s.binlog) > 5 {
-			return fmt.Sprintf("%v applies %v, sent %v, %v", s, s.applier, d, t.agent)
-		}
-	}
-	return ""
-}
-
-// needsOperator reports whether a control node has found that a replica needs manual intervention.
-func (j *checker) needsOperator(t *tablet) bool {
-	return slices.ContainsFunc(j.w.nodes, func(n *node) bool {
-		return n.Up() && slices.ContainsFunc(n.lastFindings, func(d decision.Decided) bool {
-			return d.Code == analysis.ReplicaDiverged && d.Status == analysis.Observed && d.Tablet == t.alias
-		})
-	})
 }

@@ -34,6 +34,7 @@ type etcd struct {
 	leases      map[topo.LeaseID]*grant
 	watchers    []*watcher
 	cached      *snapshot
+	workflows   map[string]topo.WorkflowEntry
 }
 
 type grant struct {
@@ -46,6 +47,7 @@ type snapshot struct {
 	rev      int64
 	keyspace *topov1.Keyspace
 	shard    *topov1.Shard
+	shardRev int64
 	tablets  []*topov1.Tablet
 	lease    *topov1.Lease
 	open     []topo.WorkflowEntry
@@ -65,6 +67,7 @@ type watcher struct {
 
 func newEtcd(w *world) *etcd {
 	e := &etcd{w: w, kvs: map[string]topo.KV{}, leases: map[topo.LeaseID]*grant{}}
+	e.workflows = map[string]topo.WorkflowEntry{}
 	e.actor = w.Actor("etcd", w.host("etcd"))
 	e.actor.Start()
 	e.expire()
@@ -185,18 +188,18 @@ func (e *etcd) snapshot() *snapshot {
 		case key == "keyspaces/"+keyspaceName+"/record":
 			s.keyspace = decode[topov1.Keyspace](kv)
 		case key == "keyspaces/"+keyspaceName+"/shards/"+shardName+"/record":
-			s.shard = decode[topov1.Shard](kv)
+			s.shard, s.shardRev = decode[topov1.Shard](kv), kv.ModRevision
 		case strings.HasPrefix(key, "keyspaces/") && strings.Contains(key, "/tablets/"):
 			s.tablets = append(s.tablets, decode[topov1.Tablet](kv))
 		case strings.HasPrefix(key, "leases/"):
 			s.lease = decode[topov1.Lease](kv)
 		case strings.HasPrefix(key, "workflows/open/"):
 			s.open = append(s.open, topo.WorkflowEntry{
-				Record: decode[workflowv1.Workflow](kv), Revision: kv.ModRevision,
+				Record: e.workflow(kv), Revision: kv.ModRevision,
 			})
 		case strings.HasPrefix(key, "workflows/finished/"):
 			s.finished = append(s.finished, topo.Finished{
-				Record: decode[workflowv1.Workflow](kv), Revision: kv.ModRevision,
+				Record: e.workflow(kv), Revision: kv.ModRevision,
 			})
 		case strings.HasPrefix(key, "workflows/claims/"):
 			s.claims[strings.TrimPrefix(key, "workflows/claims/")] = string(kv.Value)
@@ -206,6 +209,14 @@ func (e *etcd) snapshot() *snapshot {
 	}
 	e.cached = s
 	return s
+}
+
+// workflow decodes a workflow record, once for each of its revisions.
+func (e *etcd) workflow(kv topo.KV) *workflowv1.Workflow {
+	if e.workflows[kv.Key].Revision != kv.ModRevision {
+		e.workflows[kv.Key] = topo.WorkflowEntry{Record: decode[workflowv1.Workflow](kv), Revision: kv.ModRevision}
+	}
+	return e.workflows[kv.Key].Record
 }
 
 func (e *etcd) list(prefix string) []topo.KV {

@@ -8,7 +8,9 @@ import (
 
 const (
 	statementTimeout = 3 * time.Second
-	writers          = 2
+	// busyPeriod is when clients slow down, which keeps long runs cheap.
+	busyPeriod = 40 * time.Second
+	writers    = 2
 )
 
 // gateway models a gateway that sends its clients' writes and strong reads to the last known
@@ -45,6 +47,9 @@ func newGateway(w *world, name string) *gateway {
 func (g *gateway) client(p *engine.Proc, statement func(*engine.Proc, *tablet, uint64)) {
 	for {
 		p.Sleep(g.w.Between(20*time.Millisecond, 120*time.Millisecond))
+		if g.w.Now() > busyPeriod {
+			p.Sleep(g.w.Between(0, time.Second))
+		}
 		if g.view != nil {
 			statement(p, g.w.tablet(g.view.shard.GetPrimary()), g.view.shard.GetTerm())
 		}

@@ -26,11 +26,11 @@ func Generate(seed uint64, bug Bug) Script {
 	d := generator{r: r}
 	s := Script{
 		Seed: seed, Flavor: d.pick(mysql, mariadb),
-		Durability: d.pick("semi_sync", "semi_sync", "semi_sync", "cross_cell", "none", "none"),
+		Durability: d.pick("semi_sync", "semi_sync", "default", "cross_cell", "none", "none"),
 		Tablets:    3, Nodes: 1 + r.IntN(2), Gateways: 1 + r.IntN(2),
 		StepEvery: d.between(100*time.Millisecond, 400*time.Millisecond),
 		Skew:      time.Duration(r.IntN(3)) * 400 * time.Millisecond, Drift: float64(r.IntN(3)) * 0.005,
-		Network: d.pick("calm", "calm", "rough", "bad"), Bug: bug,
+		Network: d.pick("calm", "calm", "rough", "bad"), Bug: bug, RewindFails: r.IntN(2) == 0,
 	}
 	if r.IntN(5) == 0 {
 		s.Tablets = 2 + r.IntN(4)
@@ -42,11 +42,17 @@ func Generate(seed uint64, bug Bug) Script {
 		}
 	}
 	d.Script = s
-	switch r.IntN(4) {
+	switch r.IntN(6) {
 	case 0:
 		d.independentFaults()
 	case 1:
 		d.correlatedFaults()
+	case 2:
+		d.successiveFailovers()
+		d.faultsDuringClone()
+	case 3:
+		d.breakReplicas()
+		d.faultsDuringClone()
 	default:
 		d.faultsDuringFailover()
 	}
@@ -116,6 +122,49 @@ func (d *generator) faultsDuringFailover() {
 		}
 		d.add(d.pick(triggers...), at, duration, d.pick(failoverFaultKinds...),
 			d.pick("primary", "primary", "chosen", "chosen", "other"))
+	}
+}
+
+// successiveFailovers fails up to four primaries in turn, without waiting for their recovery. Most
+// have unacknowledged commits, because they lose their replicas just before.
+func (d *generator) successiveFailovers() {
+	at := warmup
+	for range 2 + d.r.IntN(3) {
+		if d.r.IntN(4) > 0 {
+			d.add("", at, 400*time.Millisecond, "partition-from-tablets", "primary")
+		}
+		d.add("", at+300*time.Millisecond, d.between(time.Second, maxFaultDuration/2), d.pick(crashKinds...), "primary")
+		at += d.between(time.Second, maxFaultDuration)
+	}
+}
+
+// breakReplicas makes most replicas need a clone, for errant transactions or for purged binlogs.
+// The primary sometimes fails before the clones begin.
+func (d *generator) breakReplicas() {
+	for i := 1; i < d.Tablets; i++ {
+		at := d.between(warmup, warmup+2*time.Second)
+		switch kind := d.pick("errant-detach", "errant-detach", "errant-write", "purge", "slow-applier"); kind {
+		case "purge":
+			d.add("", at, 2*time.Second, "kill-server", d.alias(i))
+			d.add("", at+time.Second, 0, kind, "primary")
+		case "slow-applier":
+			d.add("", at, d.between(time.Second, maxFaultDuration), kind, d.alias(i))
+		default:
+			d.add("", at, 0, kind, d.alias(i))
+		}
+	}
+	if d.r.IntN(3) == 0 {
+		d.failPrimary(d.between(warmup, warmup+faultWindow))
+	}
+}
+
+// faultsDuringClone adds up to three faults at or shortly after the step boundaries of a clone.
+func (d *generator) faultsDuringClone() {
+	for range d.r.IntN(4) {
+		at := time.Duration(d.r.IntN(2)) * d.between(0, 3*time.Second)
+		d.add(d.pick(cloneTriggers...), at, d.between(100*time.Millisecond, maxFaultDuration),
+			d.pick(d.pick(crashKinds...), d.pick(failoverFaultKinds...)),
+			d.pick("primary", "primary", "cloned", "other"))
 	}
 }
 
@@ -197,9 +246,12 @@ var (
 	failoverFaultKinds = []string{
 		"kill-node", "pause-node", "kill-server", "kill-both", "kill-agent", "pause-host", "pause-server",
 		"pause-agent", "isolate", "unwatched", "split", "partition",
-		"slow-applier", "etcd-outage", "planned",
+		"slow-applier", "etcd-outage", "planned", "power-loss",
 	}
 )
+
+// crashKinds lists the faults that take a server away.
+var crashKinds = []string{"kill-server", "kill-server", "kill-both", "power-loss", "pause-host", "isolate"}
 
 // add appends a fault. tablet is its target if the kind applies to tablets.
 func (d *generator) add(on string, at, duration time.Duration, kind, tablet string) {

@@ -61,6 +61,8 @@ func (w *world) steps(action analysis.Recovery) []step {
 		Step: workflow.Step{Name: "set tablet types", Changes: "the tablets' types"}, do: (*driver).updateTabletTypes,
 	}
 	switch action {
+	case analysis.Rejoin, analysis.Clone:
+		return rejoinSteps()
 	case analysis.EmergencyReparent:
 		if w.bug(bugFencesLate) {
 			return []step{
@@ -109,11 +111,24 @@ func (d *driver) term() uint64 { return d.spec.GetTerm() }
 // shard reads the shard record. It returns a permanent error if the term has changed since the
 // recovery started.
 func (d *driver) shard() (*topov1.Shard, int64, error) {
-	rec, rev, err := d.topo.Shard(ctx, keyspaceName, shardName)
-	if err == nil && rec.GetTerm() != d.term() {
-		err = permanentError{fmt.Errorf("the shard is in term %d", rec.GetTerm())}
+	v, err := d.readRecords()
+	if err != nil {
+		return nil, 0, err
 	}
-	return rec, rev, err
+	if v.shard.GetTerm() != d.term() {
+		err = permanentError{fmt.Errorf("the shard is in term %d", v.shard.GetTerm())}
+	}
+	return v.shard, v.shardRev, err
+}
+
+// readRecords reads the shard's records from the topology.
+func (d *driver) readRecords() (*snapshot, error) {
+	e := d.n.w.etcd
+	v, err := callEtcd(&client{e, d.p}, func() (*snapshot, error) { return e.snapshot(), nil })
+	if err == nil {
+		d.records = v
+	}
+	return v, err
 }
 
 // runConcurrently runs fn concurrently for each tablet and waits for all calls to finish.
@@ -138,9 +153,10 @@ func (d *driver) statuses(rec *topov1.Shard) recovery.Shard {
 	primary := d.n.w.tablet(rec.GetPrimary())
 	for _, group := range [][]*tablet{d.n.w.tabletsExcept(primary), {primary}} {
 		runConcurrently(d.p, group, func(q *engine.Proc, t *tablet) {
-			got := recovery.Tablet{Record: d.n.w.record(d.n.view, t.alias)}
+			got := recovery.Tablet{Record: d.n.w.record(d.records, t.alias)}
 			st, err := engine.Call(q, t.agent.Actor, statusTimeout, func(r *engine.Proc) (*tabletv1.FullStatus, error) {
-				if t.agent.view == nil || t.server.Up() && !t.server.waitResponsive(r, queryTimeout) {
+				if t.agent.view == nil || t.server.Up() && t.agent.stall() != tabletv1.Stall_STALL_HUNG &&
+					!t.server.waitResponsive(r, queryTimeout) {
 					return nil, errServerTimeout
 				}
 				return t.agent.status(), nil
@@ -376,18 +392,16 @@ func (d *driver) establish() error {
 }
 
 func (d *driver) updateTabletTypes() error {
-	rec, _, err := d.topo.Shard(ctx, keyspaceName, shardName)
+	v, err := d.readRecords()
 	if err != nil {
 		return err
 	}
 	for _, t := range d.n.w.tablets {
-		want := topov1.TabletType_TABLET_TYPE_REPLICA
-		if t.alias == rec.GetPrimary() {
-			want = topov1.TabletType_TABLET_TYPE_PRIMARY
-		}
-		if d.n.w.record(d.n.view, t.alias).GetType() == want {
+		primary := t.alias == v.shard.GetPrimary()
+		if primary == (d.n.w.record(v, t.alias).GetType() == topov1.TabletType_TABLET_TYPE_PRIMARY) {
 			continue
 		}
+		want := wantedType(primary)
 		if err := d.topo.UpdateTablet(ctx, t.alias, func(rec *topov1.Tablet) error {
 			rec.Type = &want
 			return nil
@@ -433,7 +447,7 @@ func (d *driver) plan() error {
 	if err != nil {
 		return err
 	}
-	plan, err := recovery.PlanSwitchover(d.statuses(rec), "")
+	plan, err := recovery.PlanSwitchover(d.statuses(rec), "", false)
 	if err != nil {
 		return permanentError{err}
 	}
@@ -472,7 +486,8 @@ func (d *driver) demote() error {
 	return d.waitForPosition(d.candidate(), at.String())
 }
 
-// repair implements all recoveries other than reparents, through the agent of the affected tablet.
+// repair implements all recoveries other than reparents and clones, through the agent of the
+// affected tablet.
 func (d *driver) repair() error {
 	rec, _, err := d.shard()
 	if err != nil {
@@ -491,19 +506,13 @@ func (d *driver) repair() error {
 			err = t.agent.command(q, d.term(), func(s *server) error { return s.fence(q, fenceTimeout, true) })
 		case analysis.SetSource, analysis.StartReplication:
 			err = t.agent.setSourceCall(q, d.term(), primary, acks)
-		case analysis.Rejoin, analysis.Clone:
-			err = t.agent.rejoinCall(q, d.term(), primary)
 		default:
 			t.agent.wake.Fire() // the agent's reconcile loop handles it
 		}
 		return struct{}{}, err
 	})
 	if err == nil && analysis.Recovery(d.rec.GetKind()) == analysis.SetType {
-		want := topov1.TabletType_TABLET_TYPE_REPLICA
-		if t == primary {
-			want = topov1.TabletType_TABLET_TYPE_PRIMARY
-		}
-		err = d.topo.UpdateTablet(ctx, t.alias, func(rec *topov1.Tablet) error { rec.Type = &want; return nil })
+		err = d.updateTabletTypes()
 	}
 	return err
 }

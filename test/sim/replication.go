@@ -4,7 +4,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 )
 
@@ -16,7 +15,14 @@ const (
 	reconnectDelay = time.Second
 )
 
-var errDiverged = errors.New("not in the source's binlog")
+// Errors that stop a receiver. flavor.ReceiverFailure classifies them by their text.
+var (
+	errDiverged = errors.New("the replica's position is not in the master's binlog")
+	errPurged   = errors.New("the source has purged the required binary logs")
+)
+
+// errnoOutOfOrder stops a MariaDB applier at a sequence number that is already in use.
+const errnoOutOfOrder = 1950
 
 // dump models the source's dump thread for one connected receiver.
 type dump struct {
@@ -97,9 +103,15 @@ func (s *server) startApplier() {
 	s.apply()
 }
 
-func (s *server) dropRelay() {
-	s.relay = nil
-	s.received = s.executed()
+func (s *server) dropRelay() { s.relay = nil }
+
+// recoverRelayLog waits briefly for a restarted MariaDB replica to replay its relay log.
+func (s *server) recoverRelayLog(p *engine.Proc) error {
+	if s.replaying && !p.Until(time.Second, 50*time.Millisecond, func() bool { return s.allApplied() || !s.applier }) {
+		return errServerTimeout
+	}
+	s.replaying = false
+	return nil
 }
 
 // stopReplication stops both threads.
@@ -111,18 +123,24 @@ func (s *server) stopReplication() {
 	}
 }
 
-// setSource changes the replication source. Both threads must be stopped.
+// setSource changes the replication source. The relay log survives only on MySQL, and only if the
+// applier is running.
 func (s *server) setSource(t *tablet) {
-	if s.mariadb {
+	s.stopReceiver()
+	if s.mariadb || !s.applier {
+		s.applier = false
 		s.dropRelay()
 	}
-	s.source = t
+	if s.source == nil {
+		s.stray = nil
+	}
+	s.source, s.applierErrno = t, 0
 }
 
 // resetReplica stops replication and removes the source configuration.
 func (s *server) resetReplica() {
 	s.stopReplication()
-	s.source, s.relay = nil, nil
+	s.source, s.relay, s.applierErrno = nil, nil, 0
 }
 
 // receive is the main loop of the receiver.
@@ -134,17 +152,14 @@ func (s *server) receive(p *engine.Proc) {
 		case err == nil:
 			s.receiver.stream, s.receiver.from, s.receiver.lastEventAt = d, src, s.w.Now()
 			s.receiver.errno, s.receiver.text = 0, ""
-			d.live = true
-			if s.mariadb {
-				s.received = s.receivedUpTo()
-			}
+			d.live, s.sourceID = true, src.id
 			src.sendBinlog()
 			s.listen(p, src, d)
 			s.disconnect()
 			p.Sleep(50 * time.Millisecond)
 			continue
-		case errors.Is(err, errDiverged):
-			s.receiver.errno, s.receiver.text = 1236, "the replica's position is not in the master's binlog"
+		case errors.Is(err, errDiverged), errors.Is(err, errPurged):
+			s.receiver.errno, s.receiver.text = 1236, err.Error()
 			s.receiver.running = false
 			return
 		case errors.Is(err, engine.ErrRefused):
@@ -154,15 +169,6 @@ func (s *server) receive(p *engine.Proc) {
 		}
 		p.Sleep(reconnectDelay)
 	}
-}
-
-// receivedUpTo returns the position at which a MariaDB receiver resumes, which is the end of its
-// relay log.
-func (s *server) receivedUpTo() gtid.Position {
-	if n := len(s.relay); n > 0 {
-		return gtid.FromDomains(gtid.Domains{}.Add(s.relay[n-1].triple()))
-	}
-	return s.executed()
 }
 
 // listen blocks until the connection breaks or times out. Instead of simulating each heartbeat, it
@@ -199,6 +205,11 @@ func (s *server) connect(r *server) (*dump, error) {
 	for _, t := range r.relay {
 		have[t] = true
 	}
+	for _, t := range r.stray {
+		if !s.has(t) {
+			delete(have, t)
+		}
+	}
 	d := &dump{semi: r.semiSyncReplica}
 	for d.next < len(s.binlog) && have[s.binlog[d.next]] {
 		delete(have, s.binlog[d.next])
@@ -206,6 +217,9 @@ func (s *server) connect(r *server) (*dump, error) {
 	}
 	if s.mariadb && len(have) > 0 {
 		return nil, errDiverged
+	}
+	if d.next < s.purged {
+		return nil, errPurged
 	}
 	d.got = d.next
 	s.dumps[r] = d
@@ -245,9 +259,7 @@ func (r *server) receiveBatch(s *server, d *dump, batch []*txn, upTo int) {
 		if !r.has(t) {
 			r.relay = append(r.relay, t)
 		}
-		if r.mariadb {
-			r.received = gtid.FromDomains(gtid.Domains{}.Add(t.triple()))
-		}
+		t.replicated = true
 	}
 	r.apply()
 	if !d.semi {
@@ -282,6 +294,10 @@ func (s *server) apply() {
 	s.After(s.applyEvery, func() {
 		s.applying = false
 		if !s.applier || len(s.relay) == 0 {
+			return
+		}
+		if s.mariadb && s.relay[0].seq < s.nextSeq() {
+			s.applier, s.applierErrno = false, errnoOutOfOrder
 			return
 		}
 		s.binlog = append(s.binlog, s.relay[0])

@@ -56,6 +56,10 @@ func (d *driver) revoke() error {
 		driver: d, seen: d.statuses(rec), old: d.n.w.tablet(rec.GetPrimary()),
 		ev: recovery.Evidence{Stopped: map[string]recovery.ReportedPosition{}},
 	}
+	if recovery.Serves(r.seen.Tablets[r.old.alias].Status, d.term()).IsTrue() {
+		d.facts[recovery.FactUnneeded] = workflow.Text("the primary accepts writes again")
+		return permanentError{errors.New("no failover is needed")}
+	}
 	r.termination.UsesLeases, r.termination.Termination = true, leadership.Termination{
 		Primary: r.old.alias, Revocations: map[string]leadership.Revocation{},
 	}
@@ -120,8 +124,10 @@ func (r *revocation) stop(p *engine.Proc, t *tablet, ignoreFailure bool) {
 		return t.agent.stopReceiverCall(q, r.term())
 	})
 	if err == nil {
-		got, grantRemaining = recovery.ReportedPosition{Received: has.received, Applied: &has.applied},
-			has.grantRemaining
+		got = recovery.ReportedPosition{
+			Received: has.received, Applied: &has.applied, Required: has.required, Incomplete: has.received == nil,
+		}
+		grantRemaining = has.grantRemaining
 	} else {
 		got.Err = err.Error()
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 )
@@ -50,6 +51,12 @@ func (a *agent) demoteCall(p *engine.Proc, term uint64) (gtid.Position, error) {
 	}
 	a.noteRevocation()
 	a.disk.demoted = max(a.disk.demoted, term)
+	if a.stall() == tabletv1.Stall_STALL_HUNG {
+		a.killedInTerm = term
+		a.setFence("the primary was demoted")
+		a.server().crash()
+		return at, errDown
+	}
 	err := a.command(p, term, func(s *server) error {
 		a.setFence("the primary was demoted")
 		if !s.fenced() {
@@ -58,16 +65,12 @@ func (a *agent) demoteCall(p *engine.Proc, term uint64) (gtid.Position, error) {
 				return err
 			}
 		}
-		at = s.executed()
-		if text := s.receivedText(); s.source != nil && text != nil {
-			// The promotion had not finished applying the relay log.
-			received, err := gtid.Parse(a.w.flavor(), *text)
-			if err == nil {
-				at, err = at.Union(received)
-			}
-			return err
+		at = s.receivedPosition() // the promotion may not have applied the relay log
+		required, err := gtid.Parse(a.w.flavor(), a.requiredBound())
+		if err == nil {
+			at, err = at.Union(required)
 		}
-		return nil
+		return err
 	})
 	return at, err
 }
@@ -121,7 +124,8 @@ func (a *agent) setSourceCall(p *engine.Proc, term uint64, src *tablet, acks boo
 
 // progress is a replica's response after its receiver was stopped.
 type progress struct {
-	received       *string // nil if the server does not know
+	received       *string // nil if the server may have lost transactions
+	required       *string
 	applied        string
 	grantRemaining time.Duration
 }
@@ -138,9 +142,9 @@ func (a *agent) stopReceiverCall(p *engine.Proc, term uint64) (progress, error) 
 		if s.stopReceiver(); a.w.bug(bugStopsApplierToo) {
 			s.stopReplication()
 		}
-		out = progress{received: s.receivedText(), applied: s.position()}
-		if s.source == nil {
-			out.received = &out.applied
+		out = progress{required: a.unmetPosition(), applied: s.position()}
+		if out.required != nil && *out.required == "" {
+			out.received = new(s.receivedText())
 		}
 		return nil
 	})
@@ -155,7 +159,9 @@ func (a *agent) startReceiverCall(p *engine.Proc, term uint64) error {
 	}
 	a.disk.heldPlus1 = 0
 	return a.command(p, term, func(s *server) error {
-		s.startReceiver()
+		if !s.replaying {
+			s.startReceiver()
+		}
 		return nil
 	})
 }
@@ -190,28 +196,4 @@ func (a *agent) fenceServerCall(p *engine.Proc, term uint64, t *tablet) (readOnl
 		return false, nil
 	}
 	return err == nil, err
-}
-
-// rejoinCall replaces the data of a server that has errant transactions with a clone of the
-// primary.
-func (a *agent) rejoinCall(p *engine.Proc, term uint64, src *tablet) error {
-	return a.command(p, term, func(s *server) error {
-		if v := a.view; v == nil || v.shard.GetPrimary() == a.tab.alias || v.shard.GetTerm() != term {
-			return errRejected
-		}
-		if err := s.fence(p, time.Second, true); err != nil {
-			return err
-		}
-		log, err := engine.Call(p, src.server.Actor, 2*time.Second, func(*engine.Proc) ([]*txn, error) {
-			return append([]*txn(nil), src.server.binlog[:src.server.visible]...), nil
-		})
-		if err != nil || !s.waitResponsive(p, queryTimeout) {
-			return errServerTimeout
-		}
-		s.resetReplica()
-		s.crash()
-		s.binlog, s.visible, s.cachedLen, s.cachedSet = log, len(log), 0, gtid.Set{}
-		s.start(false)
-		return nil
-	})
 }

@@ -8,6 +8,7 @@ import (
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 
@@ -24,6 +25,10 @@ type Report struct {
 	Took   time.Duration
 	// Recoveries counts the recoveries that control nodes started, by kind.
 	Recoveries map[analysis.Recovery]int
+	// Rewinds counts the trimmed MySQL binlogs. RecoveryTime is how long the run lasted after its
+	// last fault.
+	Rewinds      int
+	RecoveryTime time.Duration
 	// Log is set only if the script is Verbose.
 	Log []string
 }
@@ -39,10 +44,6 @@ func Run(s Script) Report {
 			w.waiting = append(w.waiting, f)
 		}
 	}
-	timeout := healthyWithin
-	if len(s.Hidden) > 0 {
-		timeout /= 4 // a recovery may wait forever for a hidden field
-	}
 	healthy := false
 	var poll func()
 	poll = func() {
@@ -50,9 +51,12 @@ func Run(s Script) Report {
 		w.After(250*time.Millisecond, poll)
 	}
 	poll()
-	err := w.Run(maxRunDuration, func() bool { return healthy || w.Now() > w.faultsEnd+timeout })
-	if err == nil && !healthy && len(s.Hidden) == 0 {
+	err := w.Run(maxRunDuration, func() bool { return healthy || w.Now() > w.faultsEnd+healthyWithin })
+	if err == nil && !healthy && !w.checker.dataLost() {
 		w.checker.fail(NeverHealthy, "after %v: %s", healthyWithin, w.checker.unhealthyReason(w.faultsEnd))
+		for _, t := range w.tablets {
+			w.log("%v, %v", t.server, t.agent)
+		}
 		for _, n := range w.nodes {
 			for _, line := range n.findings() {
 				w.log("%s: %s", n.Name, line)
@@ -60,13 +64,16 @@ func Run(s Script) Report {
 		}
 		err = w.checker.violation
 	}
-	if err == nil && s.Durability != "none" && healthy {
+	if err == nil && s.semiSync() && healthy {
 		p := w.tablet(w.etcd.snapshot().shard.GetPrimary())
 		if id := firstMissingWrite(p.server.binlog, w.history.acked); id != 0 {
 			err = &Violation{LostWrite, fmt.Sprintf("write %d, at the end, by %v", id, p.server)}
 		}
 	}
-	return Report{Err: err, Writes: len(w.history.acked), Recoveries: w.checker.recoveries, Took: w.Now(), Log: w.lines}
+	return Report{
+		Err: err, Writes: len(w.history.acked), Recoveries: w.checker.recoveries, Took: w.Now(), Log: w.lines,
+		Rewinds: w.rewinds, RecoveryTime: w.Now() - w.faultsEnd,
+	}
 }
 
 // maxRunDuration exceeds the length of any run, since fault durations and recovery time are
@@ -119,10 +126,13 @@ func (w *world) inject(f Fault) {
 	}
 }
 
-// partitionFromTablets partitions a control node from all tablets but not from etcd. The partition
+// partitionFromTablets partitions a host from all other tablets but not from etcd. The partition
 // is permanent if the fault has no duration. It does not justify a recovery on any tablet.
 func (w *world) partitionFromTablets(f Fault) {
 	for _, t := range w.tablets {
+		if t.alias == f.Targets[0] {
+			continue
+		}
 		w.Block(f.Targets[0], t.alias)
 		w.Block(t.alias, f.Targets[0])
 		if f.For > 0 {
@@ -193,6 +203,15 @@ func (w *world) injectTabletFault(t *tablet, f Fault) {
 	case "kill-both":
 		killServer()
 		killAgent()
+	case "power-loss":
+		killServer()
+		killAgent()
+		t.rebooted, t.lostRelay = true, append(t.lostRelay, t.server.relay...)
+		t.server.dropRelay()
+	case "errant-write", "errant-detach":
+		w.writeOnReplica(t.server, f.Kind == "errant-detach")
+	case "purge":
+		w.purgeBinlogs(t.server)
 	case "pause-server":
 		t.server.Pause(f.For)
 	case "pause-agent":
@@ -210,6 +229,42 @@ func (w *world) injectTabletFault(t *tablet, f Fault) {
 	default:
 		panic("no such fault: " + f.Kind)
 	}
+}
+
+// writeOnReplica commits an operator's transaction on a replica. With detach, the operator also
+// removes the source once the relay log is applied. The operator does not interfere with a
+// reparent.
+func (w *world) writeOnReplica(s *server, detach bool) {
+	v := w.etcd.snapshot()
+	if !s.usable() || s.source == nil || s.lastTerm() != v.shard.GetTerm() ||
+		v.claims[policy.ShardClaim(keyspaceName, shardName)] != "" {
+		return
+	}
+	if detach {
+		if s.applierErrno != 0 {
+			return
+		}
+		s.binlog = append(s.binlog, s.relay...)
+		s.resetReplica()
+	}
+	s.commitTo(s.appendLocal(0, 0))
+	s.stray = append(s.stray, s.binlog[s.visible-1])
+}
+
+// purgeBinlogs purges the binlogs of a semi-sync primary up to its last acknowledged write, except
+// for those that it is sending. None of these transactions can become errant.
+func (w *world) purgeBinlogs(s *server) {
+	if !s.acceptsWrites() || !w.spec.semiSync() || len(w.history.acked) == 0 {
+		return
+	}
+	last := w.history.acked[len(w.history.acked)-1]
+	n := slices.IndexFunc(s.binlog, func(t *txn) bool { return t.write == last })
+	for r, d := range s.dumps {
+		if r.Up() {
+			n = min(n, d.got)
+		}
+	}
+	s.purged = max(s.purged, n)
 }
 
 // diskFullAbortDelay is how long MariaDB lets writes wait on a full disk before it crashes.
@@ -264,7 +319,7 @@ func (w *world) requestPlannedReparent(Fault) {
 		w.recoveries++
 		rec, err := workflow.New(workflow.Plan{
 			ID: fmt.Sprintf("%s.asked-%d", keyspaceName, w.recoveries), Kind: string(analysis.PlannedReparent),
-			Spec: spec, Claims: w.claims(),
+			Spec: spec, Claims: w.claims(analysis.PlannedReparent, ""),
 			Operation: workflow.Operation{
 				Name: operation, Steps: steps, By: "operator", Deadline: n.wall().Add(workflowTimeout),
 			},
@@ -308,7 +363,7 @@ func Shrink(s Script) Script {
 // minNodes returns the minimum number of control nodes for the script. A node that is partitioned
 // from all tablets needs a second one to take over.
 func (s Script) minNodes() int {
-	if slices.ContainsFunc(s.Faults, func(f Fault) bool { return f.Kind == "partition-from-tablets" }) {
+	if slices.ContainsFunc(s.Faults, func(f Fault) bool { return f.Kind == "partition-from-tablets" && f.For == 0 }) {
 		return min(s.Nodes, 2)
 	}
 	return 1

@@ -18,11 +18,13 @@ import (
 type Script struct {
 	Seed                     uint64
 	Flavor                   string // mysql or mariadb
-	Durability               string // none, semi_sync or cross_cell
+	Durability               string // none, semi_sync, cross_cell or default
 	Tablets, Nodes, Gateways int
 	// ShardOwnership makes control nodes defer to the shard's owner, as in production. Otherwise
 	// all nodes act concurrently, which can also happen briefly in production.
 	ShardOwnership bool
+	// RewindFails leaves a former MySQL primary with its unacknowledged transactions, as DDL would.
+	RewindFails bool
 	// StepEvery is the minimum interval between a control node's analysis passes.
 	StepEvery time.Duration
 	// Skew is the maximum clock offset. Drift is the maximum clock rate error (0.01 is 1%).
@@ -75,6 +77,9 @@ func (s Script) String() string {
 	if s.ShardOwnership {
 		fmt.Fprintln(&b, "ownership true")
 	}
+	if s.RewindFails {
+		fmt.Fprintln(&b, "rewind-fails true")
+	}
 	for _, h := range s.Hidden {
 		fmt.Fprintf(&b, "hidden %s\n", h)
 	}
@@ -126,6 +131,8 @@ func (s *Script) set(words []string) (err error) {
 		s.Gateways, err = strconv.Atoi(value)
 	case "ownership":
 		s.ShardOwnership, err = strconv.ParseBool(value)
+	case "rewind-fails":
+		s.RewindFails, err = strconv.ParseBool(value)
 	case "step":
 		s.StepEvery, err = time.ParseDuration(value)
 	case "skew":
@@ -173,6 +180,11 @@ func parseFault(words []string) (f Fault, err error) {
 	}
 	f.Targets = rest
 	return f, nil
+}
+
+// semiSync reports whether a replica must have each acknowledged write.
+func (s Script) semiSync() bool {
+	return s.Durability != "none" && (s.Durability != "default" || s.Tablets > 2)
 }
 
 // noise returns the delay, loss and duplication settings of the script's network.

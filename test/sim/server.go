@@ -3,13 +3,12 @@ package sim
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
-
-	"google.golang.org/protobuf/proto"
 )
 
 // Errors that a server returns for a statement.
@@ -21,7 +20,7 @@ var (
 	errBlocked    = errors.New("setting read_only is blocked by unacknowledged commits")
 )
 
-// txn is a transaction in a binlog. It is immutable and shared by all servers that have it.
+// txn is a transaction in a binlog. It is shared by all servers that have it.
 type txn struct {
 	// server and seq form the GTID. The sequence is global on MariaDB and per server on MySQL.
 	server uint32
@@ -32,7 +31,11 @@ type txn struct {
 	term  uint64
 	// at is when it was written.
 	at time.Duration
+	// replicated is set when a replica receives it. Only the checker reads it.
+	replicated bool
 }
+
+func (t *txn) byOperator() bool { return t.write == 0 && t.term == 0 }
 
 // session is an application connection.
 type session struct{ killed bool }
@@ -52,12 +55,17 @@ type server struct {
 	w       *world
 	tab     *tablet
 	mariadb bool
+	// id is the server ID, from which the UUID is derived.
+	id uint32
 
 	// Only binlog[:visible] is committed in the storage engine and visible to reads.
 	binlog  []*txn
 	visible int
-	// relay holds the transactions that are received but not yet applied. MySQL keeps them across a
-	// restart.
+	// purged is the number of transactions that are no longer in the binlog files.
+	purged int
+	// stray lists an operator's writes, which a MariaDB replica's gtid_slave_pos does not include.
+	stray []*txn
+	// relay holds the transactions that are received but not yet applied.
 	relay []*txn
 	// source is the configured replication source.
 	source *tablet
@@ -67,7 +75,8 @@ type server struct {
 	semiSyncSource, semiSyncReplica bool
 	receiver                        receiver
 	applier                         bool
-	received                        gtid.Position // MariaDB: received position since startup
+	applierErrno                    uint32
+	sourceID                        uint32 // of the last source that the receiver connected to
 	dumps                           map[*server]*dump
 	waiting                         []commit
 	blocking                        int // pending statements that set read_only
@@ -77,14 +86,14 @@ type server struct {
 	stuck                           []commit // MariaDB on a full disk: writes that hang
 	applyEvery                      time.Duration
 	startedAt                       time.Duration
-	applying                        bool
+	applying, replaying             bool
 	writableTerm                    uint64
 	cachedLen                       int
 	cachedSet                       gtid.Set
 }
 
 func newServer(w *world, t *tablet) *server {
-	s := &server{Actor: w.Actor("server "+t.alias, t.host), w: w, tab: t, mariadb: w.spec.Flavor == mariadb}
+	s := &server{Actor: w.Actor("server "+t.alias, t.host), w: w, tab: t, id: t.id, mariadb: w.spec.Flavor == mariadb}
 	s.start(false)
 	return s
 }
@@ -95,14 +104,15 @@ func (s *server) start(primary bool) {
 	if !s.mariadb || primary {
 		s.visible = len(s.binlog) // crash recovery commits the whole binlog
 	} else {
-		s.binlog = s.binlog[:s.visible] // truncate transactions that the engine had not committed
-		s.cachedLen = 0
+		s.truncate(s.visible) // the engine had not committed the rest
 	}
 	s.readOnly, s.offline = true, !s.mariadb
 	s.semiSyncSource, s.semiSyncReplica = false, false
 	s.receiver, s.applier, s.applying = receiver{}, false, false
-	if s.mariadb {
-		s.relay, s.received = nil, gtid.Position{}
+	s.applierErrno = 0
+	if s.mariadb && s.source != nil { // the agent replays the relay log before it does anything else
+		s.applier, s.replaying = true, true
+		s.apply()
 	}
 	s.dumps = map[*server]*dump{}
 	s.waiting, s.stuck, s.sessions, s.blocking = nil, nil, nil, 0
@@ -113,11 +123,27 @@ func (s *server) start(primary bool) {
 	}
 }
 
+// truncate keeps the first n transactions, all of them committed.
+func (s *server) truncate(n int) {
+	s.binlog, s.visible, s.cachedLen, s.cachedSet = s.binlog[:n:n], n, 0, gtid.Set{}
+}
+
+// renumber gives the server an identity that no server has had.
+func (s *server) renumber() { s.id += uint32(len(s.w.tablets)) }
+
+// ackWait returns how long the oldest commit has been waiting for an ACK.
+func (s *server) ackWait() time.Duration {
+	if len(s.waiting) == 0 {
+		return 0
+	}
+	return s.w.Now() - s.binlog[s.waiting[0].at-1].at
+}
+
 // crash kills the process. Waiting clients get no response.
 func (s *server) crash() {
 	if s.Up() {
 		s.Kill()
-		for s.mariadb && s.visible > 0 && s.unflushed(s.binlog[s.visible-1]) {
+		for s.mariadb && s.visible > s.purged && s.unflushed(s.binlog[s.visible-1]) {
 			s.visible--
 		}
 		s.waiting, s.sessions = nil, nil
@@ -132,18 +158,22 @@ const flushInterval = time.Second
 // unflushed reports whether a write that this server committed as primary would revert to the
 // prepared state after a crash.
 func (s *server) unflushed(t *txn) bool {
-	return t.server == s.tab.id && t.write != 0 && s.w.Now()-t.at < flushInterval
+	return t.server == s.id && t.write != 0 && s.w.Now()-t.at < flushInterval
 }
 
 // usable reports whether the server responds to statements.
 func (s *server) usable() bool { return s.Up() && !s.Paused() }
 
 // executed returns the server's executed GTID position.
-func (s *server) executed() gtid.Position {
+func (s *server) executed() gtid.Position { return s.at(s.executedLen()) }
+
+// executedLen returns the number of executed transactions. MariaDB counts commits that wait for an
+// ACK.
+func (s *server) executedLen() int {
 	if s.mariadb {
-		return s.at(len(s.binlog))
+		return len(s.binlog)
 	}
-	return s.at(s.visible)
+	return s.visible
 }
 
 // written returns the position of the whole binlog, including commits that wait for an ACK. On
@@ -183,20 +213,25 @@ func uuid(id uint32) string { return fmt.Sprintf("00000000-0000-0000-0000-%012x"
 // position returns the executed position as text.
 func (s *server) position() string { return s.executed().String() }
 
-// receivedText returns the received position as text, or nil if it is unknown, as on MariaDB after
-// a restart.
-func (s *server) receivedText() *string {
+func (s *server) receivedText() string { return s.receivedPosition().String() }
+
+// receivedPosition returns the position at which the receiver resumes.
+func (s *server) receivedPosition() gtid.Position {
 	if s.mariadb {
-		if !s.received.Known() {
-			return nil
+		if n := len(s.relay); n > 0 {
+			return gtid.FromDomains(gtid.Domains{s.relay[n-1].triple()})
 		}
-		return proto.String(s.received.String())
+		n := len(s.binlog)
+		for s.source != nil && slices.Contains(s.stray, s.binlog[n-1]) {
+			n--
+		}
+		return s.at(n)
 	}
 	set, _ := s.executed().Set()
 	for _, t := range s.relay {
 		set = set.Add(sid(t.server), int64(t.seq))
 	}
-	return proto.String(gtid.FromSet(set).String())
+	return gtid.FromSet(set)
 }
 
 // lastTerm returns the latest primary term recorded in the visible transactions.
@@ -212,7 +247,7 @@ func (s *server) lastTerm() uint64 {
 // nextSeq returns the sequence number of the server's next local transaction.
 func (s *server) nextSeq() uint64 {
 	for i := len(s.binlog) - 1; i >= 0; i-- {
-		if s.mariadb || s.binlog[i].server == s.tab.id {
+		if s.mariadb || s.binlog[i].server == s.id {
 			return s.binlog[i].seq + 1
 		}
 	}
@@ -221,7 +256,7 @@ func (s *server) nextSeq() uint64 {
 
 // appendLocal appends a local transaction to the binlog and sends it to the replicas.
 func (s *server) appendLocal(write int, term uint64) int {
-	s.binlog = append(s.binlog, &txn{server: s.tab.id, seq: s.nextSeq(), write: write, term: term, at: s.w.Now()})
+	s.binlog = append(s.binlog, &txn{server: s.id, seq: s.nextSeq(), write: write, term: term, at: s.w.Now()})
 	s.sendBinlog()
 	return len(s.binlog)
 }
@@ -255,7 +290,7 @@ func (s *server) write(conn *session, id int, reply func(error)) {
 		if !s.semiSyncSource {
 			s.commitTo(at)
 			s.noTx++
-			s.w.history.recordAck(s, id)
+			s.w.checker.recordAck(s, s.binlog[at-1])
 			reply(nil)
 			return
 		}
@@ -290,7 +325,7 @@ func (s *server) release(c commit, err error) {
 		err = errConnKilled
 	}
 	if err == nil {
-		s.w.history.recordAck(s, s.binlog[c.at-1].write)
+		s.w.checker.recordAck(s, s.binlog[c.at-1])
 	}
 	c.reply(err)
 }

@@ -18,6 +18,7 @@ import (
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
+	"github.com/pelorusdb/pelorus/internal/orch/rejoin"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -88,9 +89,10 @@ func runConcurrently(bug sim.Bug, n uint64, visit func(sim.Script, sim.Report) b
 func TestSeeds(t *testing.T) {
 	testenv.Require(t, testenv.Gate)
 	recoveries, writes, failed := map[analysis.Recovery]int{}, 0, 0
+	rewinds, slowest := 0, time.Duration(0)
 	began := time.Now()
 	ran := runConcurrently(sim.Bug(*injectBug), seeds(), func(s sim.Script, r sim.Report) bool {
-		writes += r.Writes
+		writes, rewinds, slowest = writes+r.Writes, rewinds+r.Rewinds, max(slowest, r.RecoveryTime)
 		for c, n := range r.Recoveries {
 			recoveries[c] += n
 		}
@@ -102,14 +104,19 @@ func TestSeeds(t *testing.T) {
 	})
 	t.Logf("%d seeds in %v, %d acknowledged writes, recoveries %v",
 		ran, time.Since(began).Round(time.Second), writes, recoveries)
+	t.Logf("%d rewinds; the slowest shard was healthy %v after its last fault", rewinds, slowest.Round(time.Second))
 	if failed > 0 || ran < gateSeeds {
 		return
 	}
 	// Check that the seeds exercise each kind of recovery. Some start in fewer than 2% of the
 	// seeds, so their minimum grows with the number of seeds and is zero in the gate.
 	rare := int(ran / fullSeeds)
+	if rewinds < 5*rare {
+		t.Errorf("only %d rewinds; the seeds do not exercise them enough", rewinds)
+	}
 	for c, want := range map[analysis.Recovery]int{
 		analysis.EmergencyReparent: 5, analysis.Rejoin: 5, analysis.SetSource: 5 * rare, analysis.PlannedReparent: rare,
+		analysis.Clone: 5 * rare,
 	} {
 		if recoveries[c] < want {
 			t.Errorf("%s started only %d times; the seeds do not exercise it enough", c, recoveries[c])
@@ -117,11 +124,10 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
-// violatesSafety reports whether the run violated a safety invariant, as opposed to merely failing
-// to recover.
-func violatesSafety(r sim.Report) bool {
+// detects reports whether the run violated the kind of invariant that the bug breaks.
+func detects(r sim.Report, b sim.Bug) bool {
 	var v *sim.Violation
-	return errors.As(r.Err, &v) && v.Invariant != sim.NeverHealthy
+	return errors.As(r.Err, &v) && (v.Invariant == sim.NeverHealthy) == b.BreaksLiveness()
 }
 
 // maxSeedsPerBug is the number of seeds within which each injected bug must be detected. It is
@@ -136,7 +142,7 @@ func TestSeedsFindBugs(t *testing.T) {
 		t.Run(string(b), func(t *testing.T) {
 			var violation error
 			ran := runConcurrently(b, maxSeedsPerBug, func(_ sim.Script, r sim.Report) bool {
-				if violatesSafety(r) {
+				if detects(r, b) {
 					violation = r.Err
 				}
 				return violation == nil
@@ -221,10 +227,11 @@ func TestParse(t *testing.T) {
 	}
 }
 
-// TestStepsMatchRealReparents checks that the simulator runs the same steps as package reparent.
-func TestStepsMatchRealReparents(t *testing.T) {
+// TestStepsMatchRealWorkflows checks that the simulator runs the same steps as the packages
+// reparent and rejoin.
+func TestStepsMatchRealWorkflows(t *testing.T) {
 	spec, err := anypb.New(&orchv1.RecoverySpec{
-		Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1),
+		Keyspace: proto.String("shop"), Shard: proto.String("0"), Term: proto.Uint64(1), Tablet: new("b-2"),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -232,7 +239,7 @@ func TestStepsMatchRealReparents(t *testing.T) {
 	describe := func(s workflow.Step) string {
 		return fmt.Sprintf("%s: read-only %v, no return %v, urgent %v", s.Name, s.ReadOnly, s.NoReturn != "", s.Urgent)
 	}
-	for _, k := range reparent.Kinds(reparent.Deps{}) {
+	for _, k := range append(reparent.Kinds(reparent.Deps{}), rejoin.Kinds(rejoin.Deps{})...) {
 		if k.Name() == reparent.Initial {
 			continue // simulated shards start with a primary
 		}
@@ -267,8 +274,8 @@ func load(t *testing.T, path string) sim.Script {
 	return s
 }
 
-// TestInjectedBugsAreDetected checks that each bug's script passes without the bug and violates a
-// safety invariant with it.
+// TestInjectedBugsAreDetected checks that each bug's script passes without the bug and violates an
+// invariant with it.
 func TestInjectedBugsAreDetected(t *testing.T) {
 	for _, b := range sim.Bugs() {
 		t.Run(string(b), func(t *testing.T) {
@@ -278,7 +285,7 @@ func TestInjectedBugsAreDetected(t *testing.T) {
 				t.Errorf("without the bug: %v", r.Err)
 			}
 			s.Bug = b
-			if r := sim.Run(s); !violatesSafety(r) {
+			if r := sim.Run(s); !detects(r, b) {
 				t.Errorf("the bug was not detected: %v", r.Err)
 			}
 		})

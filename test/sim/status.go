@@ -11,6 +11,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
 
@@ -70,6 +71,7 @@ func (a *agent) probePeer(p *engine.Proc, t *tablet) {
 // report sends the status to the control nodes twice per second.
 func (a *agent) report(p *engine.Proc) {
 	for {
+		a.watchServer()
 		if a.view != nil {
 			a.sendStatus(a.status())
 		}
@@ -81,7 +83,9 @@ func (a *agent) report(p *engine.Proc) {
 // an older agent.
 func (a *agent) sendStatus(st *tabletv1.FullStatus) {
 	for _, path := range a.tab.hidden {
-		presence.Hide(st, path)
+		if a.w.Now() < a.w.faultsEnd+upgradeDelay {
+			presence.Hide(st, path)
+		}
 	}
 	for _, n := range a.w.nodes {
 		if a.w.Linked(a.Host, n.Host) {
@@ -94,8 +98,11 @@ func (a *agent) status() *tabletv1.FullStatus {
 	s, wall := a.server(), a.Host.Wall(a.w.World)
 	st := &tabletv1.FullStatus{
 		Alias: &a.tab.alias, Keyspace: proto.String(keyspaceName), Shard: proto.String(shardName),
-		AgentVersion:   proto.String(release),
-		Capabilities:   &tabletv1.Capabilities{Names: []string{"full_status_1", recovery.CapabilityTemporarySource}},
+		AgentVersion: proto.String(release),
+		Capabilities: &tabletv1.Capabilities{Names: []string{
+			"full_status_1", recovery.CapabilityTemporarySource, recovery.CapabilityClone, evidence.CapabilityWatchdog,
+		}},
+		Clone: a.disk.clone.status(), WritesSuspended: new(a.suspendedTerm == a.view.shard.GetTerm()),
 		TakenAt:        timestamppb.New(wall),
 		AgentStartedAt: timestamppb.New(wall.Add(a.startedAt - a.w.Now())), Term: proto.Uint64(a.disk.term),
 		Fenced: a.fenced, FenceReason: &a.fenceReason,
@@ -104,7 +111,7 @@ func (a *agent) status() *tabletv1.FullStatus {
 			Running: proto.Bool(s.Up()), Responding: proto.Bool(s.usable()), Starting: proto.Bool(false),
 			DiskFreeBytes: proto.Uint64(50 * gigabyte), DiskTotalBytes: proto.Uint64(100 * gigabyte),
 			DiskReadOnly:   proto.Bool(false),
-			DiskBlockedFor: durationpb.New(0), CommitBlockedFor: durationpb.New(0),
+			DiskBlockedFor: durationpb.New(0), CommitBlockedFor: durationpb.New(s.ackWait()), Stall: a.stall().Enum(),
 		},
 		Host:  &tabletv1.HostStatus{BootId: proto.String("boot")},
 		Lease: a.leaseStatus(),
@@ -137,7 +144,7 @@ func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 	name, version := string(a.w.spec.Flavor), a.w.version()
 	st.ReignTerm = proto.Uint64(s.lastTerm())
 	st.Server.Flavor, st.Server.Version = &name, &version
-	st.Server.ServerId, st.Server.ServerUuid = &a.tab.id, proto.String(uuid(a.tab.id))
+	st.Server.ServerId, st.Server.ServerUuid = new(s.id), proto.String(uuid(s.id))
 	st.Server.ReadOnly, st.Server.SuperReadOnly, st.Server.OfflineMode = proto.Bool(s.readOnly), proto.Bool(s.readOnly),
 		proto.Bool(s.offline)
 	st.Server.Executed, st.Server.Purged = proto.String(s.position()), proto.String("")
@@ -152,8 +159,12 @@ func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 		Clients: proto.Uint32(uint32(s.clients())), WaitPoint: proto.String("AFTER_SYNC"),
 		TimeoutMs: proto.Uint64(flavor.MinAckTimeoutMS),
 		NoTx:      &s.noTx, YesTx: &s.yesTx, WaitNoReplica: proto.Bool(true),
+		WaitingForAck: new(s.ackWait() >= time.Second),
 	}
-	st.Replication = &tabletv1.ReplicationStatus{Configured: proto.Bool(s.source != nil)}
+	st.Replication = &tabletv1.ReplicationStatus{
+		Configured: proto.Bool(s.source != nil), RequiredPosition: a.unmetPosition(),
+	}
+	st.Fitness = &tabletv1.FitnessStatus{Settings: new(""), Divergence: new("")}
 	if s.source == nil {
 		return
 	}
@@ -164,9 +175,10 @@ func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 	}
 	st.Replication = &tabletv1.ReplicationStatus{
 		Configured: proto.Bool(true), SourceHost: &s.source.alias, SourcePort: proto.Uint32(mysqlPort),
-		SourceServerId: &s.source.id,
-		Receiver:       proto.String(r.state()), Applier: &applier, LastIoErrno: &r.errno, LastIoError: &r.text,
-		LastSqlErrno: proto.Uint32(0), LastSqlError: proto.String(""), Received: s.receivedText(),
+		SourceServerId: new(s.sourceID), SourceUuid: new(uuid(s.sourceID)),
+		RequiredPosition: st.Replication.RequiredPosition, Delay: durationpb.New(0),
+		Receiver: proto.String(r.state()), Applier: &applier, LastIoErrno: &r.errno, LastIoError: &r.text,
+		LastSqlErrno: new(s.applierErrno), LastSqlError: proto.String(""), Received: new(s.receivedText()),
 		Applied:      proto.String(s.position()),
 		AutoPosition: proto.Bool(true), HeartbeatPeriod: durationpb.New(heartbeat),
 		SilentFor: durationpb.New(a.w.Now() - r.lastEventAt),
@@ -178,8 +190,10 @@ func (a *agent) addServerStatus(s *server, st *tabletv1.FullStatus) {
 // binlogState returns the last GTID of each server in the binlog.
 func (s *server) binlogState() string {
 	last := map[uint32]uint64{}
-	for _, t := range s.binlog {
-		last[t.server] = t.seq
+	for i, t := range s.binlog {
+		if i+1 == len(s.binlog) || s.binlog[i+1].server != t.server {
+			last[t.server] = t.seq
+		}
 	}
 	var out []string
 	for id, seq := range last {
@@ -192,8 +206,9 @@ func (s *server) binlogState() string {
 // clients returns the number of connected semi-sync replicas.
 func (s *server) clients() int {
 	n := 0
-	for _, d := range s.dumps {
-		if d.semi {
+	for r, d := range s.dumps {
+		closed := r.receiver.stream != d && d.live && s.w.Linked(s.Host, r.Host)
+		if d.semi && r.Up() && !closed {
 			n++
 		}
 	}

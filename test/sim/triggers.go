@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -9,10 +10,17 @@ import (
 
 // Events that can trigger a fault, in addition to the start and end of each step.
 const (
-	leaseExpired   = "lease-ends"    // etcd deletes the primary lease
-	serverFenced   = "server-closes" // a server is made read-only
-	serverUnfenced = "server-opens"  // a primary becomes writable
+	leaseExpired    = "lease-ends"       // etcd deletes the primary lease
+	serverFenced    = "server-closes"    // a server is made read-only
+	serverUnfenced  = "server-opens"     // a primary becomes writable
+	writesSuspended = "writes-suspended" // a primary suspends writes to donate a clone
 )
+
+// cloneTriggers lists the events of a clone that Generate chooses from.
+var cloneTriggers = []string{
+	stepEnd("check"), stepStart("set type restore"), stepStart("clone"), stepStart("clone"), stepEnd("clone"),
+	stepEnd("clone"), stepEnd("install clone"), stepEnd("reset type"), writesSuspended,
+}
 
 // triggers lists the events that Generate chooses from. Steps that end or start a primary term are
 // repeated to give them more weight.
@@ -45,6 +53,7 @@ func (w *world) trigger(name string) {
 //   - primary: the primary in the shard record
 //   - chosen: the most recently selected candidate
 //   - other: a tablet that is neither of these
+//   - cloned: the tablet of the most recently started clone workflow
 //   - acting: the control node that ran the last step
 //   - owner: the control node that owns the shard
 func (w *world) resolve(f Fault) Fault {
@@ -61,6 +70,8 @@ func (w *world) resolve(f Fault) Fault {
 			}
 		case "other":
 			f.Targets[i] = w.other(primary, w.chosen)
+		case "cloned":
+			f.Targets[i] = cmp.Or(w.cloned, w.other(primary, ""))
 		case "acting":
 			f.Targets[i] = w.acting
 		case "owner":

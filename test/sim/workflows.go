@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/decision"
+	"github.com/pelorusdb/pelorus/internal/orch/policy"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/test/sim/engine"
@@ -62,13 +63,17 @@ func (n *node) begin(p *engine.Proc, b *decision.StartRequest) {
 	for _, s := range n.w.steps(b.Action) {
 		steps = append(steps, s.Step)
 	}
+	op := workflow.Operation{Name: operation, Steps: steps, By: n.Name}
+	if b.Action.MayClone() {
+		n.w.cloned = b.Tablet
+	} else {
+		op.Deadline = n.wall().Add(workflowTimeout)
+	}
 	n.w.recoveries++
 	rec, err := workflow.New(workflow.Plan{
 		ID:   fmt.Sprintf("%s.%s-%d", keyspaceName, strings.ReplaceAll(string(b.Action), "_", "-"), n.w.recoveries),
 		Kind: string(b.Action), Title: string(b.Code), Spec: packed,
-		Claims: n.w.claims(), Operation: workflow.Operation{
-			Name: operation, Steps: steps, By: n.Name, Deadline: n.wall().Add(workflowTimeout),
-		},
+		Claims: n.w.claims(b.Action, b.Tablet), Operation: op,
 	}, n.wall())
 	if err != nil {
 		panic(err)
@@ -82,19 +87,22 @@ func (n *node) begin(p *engine.Proc, b *decision.StartRequest) {
 }
 
 // lockOf returns the key of the lock that a node holds while it runs a workflow.
-func (w *world) lockOf(id string) string {
+func (w *world) lockOf(rec *workflowv1.Workflow) string {
+	if analysis.Recovery(rec.GetKind()).MayClone() {
+		return "locks/tablets/" + specOf(rec).GetTablet()
+	}
 	if w.bug(bugPerRecoveryLock) {
-		return lockKey + "/" + id
+		return lockKey + "/" + rec.GetId()
 	}
 	return lockKey
 }
 
 // claims returns the claims that limit a shard to one recovery at a time.
-func (w *world) claims() []string {
+func (w *world) claims(action analysis.Recovery, tablet string) []string {
 	if w.bug(bugPerRecoveryLock) {
 		return nil
 	}
-	return []string{"recovery " + keyspaceName + "/" + shardName}
+	return policy.RecoveryClaims(action, keyspaceName, shardName, tablet)
 }
 
 // run polls for open workflows that need a driver.
@@ -105,7 +113,7 @@ func (n *node) run(*engine.Proc) {
 				for _, e := range n.view.open {
 					if id := e.Record.GetId(); n.shouldRun(e) {
 						n.busy[id] = true
-						n.Spawn(func(p *engine.Proc) { n.drive(p, id); delete(n.busy, id) })
+						n.Spawn(func(p *engine.Proc) { n.drive(p, id, n.w.lockOf(e.Record)); delete(n.busy, id) })
 					}
 				}
 			}
@@ -115,7 +123,7 @@ func (n *node) run(*engine.Proc) {
 	})
 }
 
-// driver runs one workflow while holding the shard lock.
+// driver runs one workflow while holding its lock.
 type driver struct {
 	n     *node
 	p     *engine.Proc
@@ -127,22 +135,30 @@ type driver struct {
 	spec  *orchv1.RecoverySpec
 	facts workflow.Facts
 	steps []step
+	// records is the result of the last readRecords.
+	records *snapshot
 	// attempt is the attempt number of the current step.
 	attempt uint32
 }
 
-// drive acquires the lock and runs the workflow until it has no more work or the lock is lost.
-func (n *node) drive(p *engine.Proc, id string) {
-	t := n.w.topology(p)
+// tryLock makes one attempt to acquire a lock, and returns its lease and fencing token.
+func (n *node) tryLock(t *topo.Topo, key string) (topo.LeaseID, int64, error) {
 	lease, err := t.Grant(ctx, lockTTL)
 	if err != nil {
-		return
+		return 0, 0, err
 	}
-	sent := n.wall()
-	lock := n.w.lockOf(id)
-	token, err := t.Txn(ctx, []topo.Cmp{{Key: lock}}, []topo.Op{{Key: lock, Value: []byte(n.Name), Lease: lease}})
+	token, err := t.Txn(ctx, []topo.Cmp{{Key: key}}, []topo.Op{{Key: key, Value: []byte(n.Name), Lease: lease}})
 	if err != nil {
-		_ = t.Revoke(ctx, lease)
+		_ = t.Revoke(ctx, lease) // on failure the lease expires
+	}
+	return lease, token, err
+}
+
+// drive acquires the lock and runs the workflow until it has no more work or the lock is lost.
+func (n *node) drive(p *engine.Proc, id, lock string) {
+	t, sent := n.w.topology(p), n.wall()
+	lease, token, err := n.tryLock(t, lock)
+	if err != nil {
 		return
 	}
 	d := &driver{n: n, token: token, held: []topo.Cmp{{Key: lock, Revision: token}}}

@@ -1,6 +1,6 @@
 // Package sim is a deterministic failover simulator. It runs models of servers, agents, control
 // nodes, gateways and etcd through a random script of faults in simulated time, and checks
-// invariants that are independent of the decision logic.
+// invariants that are independent of the decision logic. Every run must end with a healthy shard.
 //
 // Decisions are made by the production code: orch/decision and its dependencies, candidate
 // selection in orch/recovery, the state machines in agent/lease and workflow, topo/leadership, and
@@ -56,6 +56,7 @@ type world struct {
 	history    *writeHistory
 	checker    *checker
 	recoveries int
+	rewinds    int
 	lines      []string
 	// waiting holds the faults whose triggers have not fired. faultsEnd is when all started faults
 	// will have ended.
@@ -64,6 +65,8 @@ type world struct {
 	// chosen is the most recently selected candidate. acting is the control node that ran the last
 	// step.
 	chosen, acting string
+	// cloned is the tablet of the most recently started clone workflow.
+	cloned string
 }
 
 // tablet is a server with its agent.
@@ -77,6 +80,12 @@ type tablet struct {
 	hidden []presence.Path
 	// brokenUntil is the earliest time at which the server can be restarted.
 	brokenUntil time.Duration
+	// rebooted is true from a power loss until the agent notices it. lostRelay is the part of the
+	// relay log that was lost.
+	rebooted  bool
+	lostRelay []*txn
+	// donating is true while the tablet serves a clone.
+	donating bool
 }
 
 func newWorld(spec Script) *world {
@@ -149,7 +158,7 @@ func (w *world) writeInitialRecords() {
 func (w *world) initPrimary(first *tablet) {
 	s := first.server
 	s.binlog = []*txn{{server: first.id, seq: 1, term: 1}}
-	s.visible, s.readOnly, s.offline, s.semiSyncSource, s.writableTerm = 1, false, false, w.spec.Durability != "none", 1
+	s.visible, s.readOnly, s.offline, s.semiSyncSource, s.writableTerm = 1, false, false, w.spec.semiSync(), 1
 	first.agent.disk.term = 1
 	for _, t := range w.tabletsExcept(first) {
 		t.agent.disk.term = 1

@@ -143,7 +143,7 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 	if fl.DetectSemiSync(r.Pairs()) == nil {
 		return "semi-sync is not installed", nil
 	}
-	return "", nil
+	return p.missingSchedulerProcedure(ctx, fl)
 }
 
 // canLogIn returns false only if the server rejects the account's password.
@@ -220,6 +220,7 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 			// Accounts are local to each server, and MariaDB would write their passwords to the
 			// binlog in plain text.
 			statements = append(statements, fl.NoBinlog())
+			statements = append(statements, p.createSchedulerProcedure(fl)...)
 			for _, acc := range p.accounts() {
 				if p.adopted && acc.Role == flavor.RoleDBA {
 					continue // created by the operator with all privileges

@@ -31,7 +31,7 @@ const (
 // write decodes the transactions into a new file and syncs it to disk.
 func (l Binlogs) write(ctx context.Context, found Found, path string) (*decodeStats, error) {
 	args := []string{"--no-defaults", "--verbose"}
-	if found.set.Empty() {
+	if len(found.segments) > 0 {
 		for i, p := range found.segments {
 			raw := fmt.Sprintf("%s.raw%d", path, i)
 			defer os.Remove(raw)

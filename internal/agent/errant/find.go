@@ -68,10 +68,12 @@ type Found struct {
 
 	set      gtid.Set  // MySQL: errant GTIDs that are not purged
 	files    []string  // MySQL: binlogs that may contain them
-	segments []segment // MariaDB
+	purged   gtid.Set  // MySQL: errant GTIDs that are not in the binlogs
+	trimmed  gtid.Set  // MySQL: those of them that a rewind has saved
+	segments []segment // byte ranges of the transactions; used instead of files
 }
 
-// segment is the selection of transactions from one MariaDB binlog.
+// segment is the selection of transactions from one binlog.
 type segment struct {
 	file string
 	head int64 // end offset of the format description
@@ -79,7 +81,7 @@ type segment struct {
 }
 
 // Empty reports whether there are no errant transactions.
-func (f Found) Empty() bool { return f.Unsaved == "" && f.Saveable() == "" }
+func (f Found) Empty() bool { return f.String() == "" }
 
 // Saveable returns the GTIDs that can be saved, as a MySQL GTID set or a list of MariaDB GTIDs.
 func (f Found) Saveable() string {
@@ -102,7 +104,8 @@ func (f Found) mariaDBGTIDs() []string {
 
 // String returns all errant GTIDs, including the purged ones.
 func (f Found) String() string {
-	return strings.Trim(f.Saveable()+","+f.Unsaved, ",")
+	parts := []string{f.Saveable(), f.trimmed.String(), f.Unsaved}
+	return strings.Join(slices.DeleteFunc(parts, func(part string) bool { return part == "" }), ",")
 }
 
 // Find returns the server's errant transactions. The primary's position must have been read after
@@ -117,7 +120,7 @@ func (l Binlogs) Find(local Server, primary Primary) (Found, error) {
 	}
 	purged, _ := local.Purged.Set()
 	gone := diff.Set().Intersect(purged)
-	found := Found{Unsaved: gone.String(), set: diff.Set().Subtract(gone)}
+	found := Found{Unsaved: gone.String(), purged: gone, set: diff.Set().Subtract(gone)}
 	if found.set.Empty() {
 		return found, nil
 	}
@@ -166,7 +169,8 @@ func (l Binlogs) FindStopped(ctx context.Context, primary Primary) (Found, error
 		if err != nil {
 			return found, err
 		}
-		found.Unsaved = head.Before.Subtract(has).String()
+		found.purged = head.Before.Subtract(has)
+		found.Unsaved = found.purged.String()
 	}
 	if found.set, err = l.gtidsNotIn(ctx, has, files); err != nil {
 		return found, fmt.Errorf("compare the server's binary logs with its primary: %w", err)

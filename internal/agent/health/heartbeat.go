@@ -92,3 +92,38 @@ func closedWithin(ctx context.Context, c <-chan struct{}, limit time.Duration) b
 	}
 	return false
 }
+
+// HeartbeatStuck reports whether a fault in the server keeps the heartbeat from committing. It is
+// false if the cause is a lock, a missing semi-sync ACK or a full disk, which have their own
+// remedies. failing is Writes.CommitFailing. The process list is read through db.
+func (r *Reader) HeartbeatStuck(ctx context.Context, db *dba.DB, failing bool) (bool, error) {
+	list, err := db.Query(ctx, "SHOW PROCESSLIST")
+	if err != nil {
+		return false, fmt.Errorf("find the heartbeat session: %w", err)
+	}
+	r.mu.Lock()
+	fl := r.fl
+	r.mu.Unlock()
+	if fl == nil || list.Truncated || r.diskFull.Load() {
+		return false, nil
+	}
+	stuck := failing
+	for i := range list.Rows {
+		session := list.Map(i)
+		if fl.AwaitsAck(session["State"]) {
+			return false, nil
+		}
+		stuck = stuck || strings.HasPrefix(session["Info"], heartbeatPrefix) && fl.IsStuckCommit(session["State"])
+	}
+	return stuck, nil
+}
+
+// fullDiskBytes is the free space below which a full disk may be what blocks commits.
+const fullDiskBytes = 32 << 20
+
+// isStorageError reports whether the server failed to write its binlog or its data.
+func isStorageError(err error) bool {
+	const errorOnWrite, engineError, errorDuringCommit, binlogImpossible = 1026, 1030, 1180, 1598
+	n := dba.Errno(err)
+	return n == errorOnWrite || n == engineError || n == errorDuringCommit || n == binlogImpossible
+}

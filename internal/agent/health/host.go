@@ -55,6 +55,8 @@ type HostMonitor struct {
 // writeProbe tracks a periodic write. Its state is unknown until the first attempt.
 type writeProbe struct {
 	tried bool
+	// failing is true if the last write failed and still counts as running.
+	failing bool
 	// since is when the running write started, or zero if none is running.
 	since time.Time
 }
@@ -68,8 +70,44 @@ func NewHostMonitor() *HostMonitor {
 	return m
 }
 
-// BeginCommit records the start of a heartbeat commit. Call done when the commit returns.
-func (m *HostMonitor) BeginCommit() (done func()) { return m.track(&m.commit) }
+// BootID returns the host's boot ID, or "" if it cannot be read.
+func (m *HostMonitor) BootID() string { return m.bootID }
+
+// BeginCommit records the start of a heartbeat commit. Call done with its result. Consecutive
+// commits that fail with storage errors count as one blocked commit.
+func (m *HostMonitor) BeginCommit() (done func(error)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.commit.failing {
+		m.commit = writeProbe{tried: true, since: time.Now()}
+	}
+	return func(err error) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if m.commit.failing = isStorageError(err); !m.commit.failing {
+			m.commit.since = time.Time{}
+		}
+	}
+}
+
+// Writes is the state of the agent's periodic writes.
+type Writes struct {
+	// Disk and Commit are how long the disk probe and the heartbeat have been blocked, or zero.
+	Disk, Commit time.Duration
+	// Heartbeats is true while heartbeats are written. CommitFailing is true if the last one failed
+	// with a storage error.
+	Heartbeats, CommitFailing bool
+}
+
+// Writes returns the state of the disk probe and the heartbeat at the time now.
+func (m *HostMonitor) Writes(now time.Time) Writes {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return Writes{
+		Disk: m.disk.blockedFor(now).AsDuration(), Commit: m.commit.blockedFor(now).AsDuration(),
+		Heartbeats: m.commit.tried, CommitFailing: m.commit.failing,
+	}
+}
 
 // ResetCommit marks the commit state as unknown because heartbeats are no longer written.
 func (m *HostMonitor) ResetCommit() { m.reset(&m.commit) }

@@ -11,6 +11,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,6 +36,8 @@ type Reader struct {
 	app string
 	// settings reads the semi-sync settings.
 	settings repl.SemiSyncReader
+	// diskFull is true if the last read found less than fullDiskBytes free.
+	diskFull atomic.Bool
 
 	mu sync.Mutex
 	fl *flavor.Flavor
@@ -113,6 +116,7 @@ func (r *Reader) disk(g *statusBuilder) {
 		return
 	}
 	g.out.Server.DiskFreeBytes = proto.Uint64(fs.Bavail * uint64(fs.Bsize))
+	r.diskFull.Store(g.out.Server.GetDiskFreeBytes() < fullDiskBytes)
 	g.out.Server.DiskTotalBytes = proto.Uint64(fs.Blocks * uint64(fs.Bsize))
 	// The disk probe may have detected it.
 	g.out.Server.DiskReadOnly = proto.Bool(fs.Flags&unix.ST_RDONLY != 0 || g.out.Server.GetDiskReadOnly())

@@ -108,6 +108,8 @@ type Server struct {
 	binary atomic.Pointer[Binary]
 	// found is the process that was found last; nil before the first.
 	found atomic.Pointer[Process]
+	// aborted is the last process that Abort signaled successfully, or nil.
+	aborted atomic.Pointer[Process]
 	// terminated is the last process that was sent SIGTERM, and killed is the last that was sent
 	// SIGKILL. Both are initially nil.
 	terminated, killed atomic.Pointer[Process]

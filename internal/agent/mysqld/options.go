@@ -3,6 +3,8 @@ package mysqld
 import (
 	"fmt"
 	"os"
+	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -102,8 +104,14 @@ func (s *Server) optionLines(uid int) []string {
 		}
 	}
 	l = append(l, fmt.Sprintf("%s = %d", f.Option("innodb_redo_log_capacity"), redo))
-	return append(l, c.Extra...)
+	// The agent starts the event scheduler once the server is primary. Only DISABLED overrides
+	// this.
+	l = append(l, "event-scheduler = OFF")
+	return append(l, slices.DeleteFunc(slices.Clone(c.Extra), startsScheduler.MatchString)...)
 }
+
+// startsScheduler matches an option line that starts the event scheduler with the server.
+var startsScheduler = regexp.MustCompile(`(?i)^\s*(loose[-_])?event[-_]scheduler\s*(=\s*["']?(on|1|true)["']?)?\s*$`)
 
 func (s *Server) writeOptions() error {
 	text := strings.Join(s.optionLines(os.Geteuid()), "\n") + "\n"

@@ -23,8 +23,8 @@ const (
 )
 
 // Role is the role that a server will have after it starts. It determines how MariaDB performs
-// crash recovery. A replica truncates from its binlog the transactions that the engine had not
-// committed, because they were never acknowledged. A primary must keep them.
+// crash recovery. A former primary that starts as a replica truncates from its binlog the
+// transactions that the engine had not committed. A primary must keep them.
 type Role int
 
 // Roles of a starting server.
@@ -103,7 +103,9 @@ func (s *Server) startArgs(o StartOptions) []string {
 		return nil
 	}
 	var args []string
-	for _, option := range s.Binary().Flavor.FencedStart(o.Role == RoleReplica) {
+	// A server that was already a replica may have acknowledged its last commits and purged them
+	// from its relay log, so it must not truncate them.
+	for _, option := range s.Binary().Flavor.FencedStart(o.Role == RoleReplica && !s.IsMariaDBReplica()) {
 		args = append(args, "--"+option)
 	}
 	return args
@@ -187,6 +189,28 @@ func (s *Server) Kill() error {
 		return err
 	}
 	return s.kill(p)
+}
+
+// Abort sends SIGKILL to the server, if it is running, without waiting for the process to exit.
+func (s *Server) Abort() error {
+	p, err := s.Find()
+	if errors.Is(err, ErrNotRunning) {
+		return nil
+	}
+	if err == nil {
+		err = signal(p, syscall.SIGKILL)
+	}
+	if err == nil {
+		s.aborted.Store(&p)
+	}
+	return err
+}
+
+// Dying reports whether the process still exists after Abort. A stalled disk or the cgroup v1
+// freezer can delay its exit indefinitely, but it executes no more server code.
+func (s *Server) Dying() bool {
+	p := s.aborted.Load()
+	return p != nil && p.Alive()
 }
 
 func (s *Server) kill(p Process) error {

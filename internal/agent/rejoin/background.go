@@ -193,6 +193,9 @@ func (r *Rejoin) saveTruncated(
 		})
 		if f != nil {
 			r.logSaved(f)
+			if r.cfg.OnTruncated != nil {
+				r.cfg.OnTruncated(f.GetGtids())
+			}
 		}
 		if err != nil {
 			return err

@@ -71,7 +71,10 @@ type Config struct {
 	Tablet Tablet
 	// BeforeSwap is passed to clone.Config.
 	BeforeSwap func() error
-	Log        *slog.Logger
+	// OnTruncated is called with the GTIDs that MariaDB truncated and the primary lacks. It may be
+	// nil.
+	OnTruncated func(gtids string)
+	Log         *slog.Logger
 }
 
 // Rejoin serves the RPCs for errant transactions and clones. The agent calls PreserveBinlogs,
@@ -228,13 +231,16 @@ func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history errant.Prim
 		return err
 	}
 	found, err := logs.FindStopped(ctx, history)
+	if err == nil {
+		found, _, err = r.store.ResolveTrimmed(found)
+	}
 	if err != nil {
 		return err
 	}
 	if found.Unsaved != "" {
 		return purgedError(found.Unsaved)
 	}
-	if found.Empty() {
+	if found.Saveable() == "" {
 		return nil
 	}
 	f, err := r.store.Save(ctx, logs, found, errant.Cause{Term: p.Term, Reason: errantReason(p)})
@@ -242,6 +248,29 @@ func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history errant.Prim
 		r.logSaved(f)
 	}
 	return err
+}
+
+// SaveTrimmed saves transactions that a rewind is about to remove from the binlog.
+func (r *Rejoin) SaveTrimmed(ctx context.Context, found errant.Found, term uint64) error {
+	logs, err := r.decoder()
+	if err != nil {
+		return err
+	}
+	r.saveMu.Lock()
+	defer r.saveMu.Unlock()
+	f, err := r.store.Save(ctx, logs, found, errant.Cause{Term: term, Reason: errant.TrimmedReason})
+	if err == nil {
+		r.logSaved(f)
+	}
+	return err
+}
+
+// PrimaryExecuted returns gtid_executed of a MySQL primary. It fails until the primary has applied
+// its relay log and begun its term.
+func (r *Rejoin) PrimaryExecuted(ctx context.Context, p Primary) (gtid.Set, error) {
+	history, err := r.primaryHistory(ctx, p)
+	set, _ := history.Executed.Set()
+	return set, err
 }
 
 // errantReason returns the reason recorded for transactions that primary p lacks.
@@ -378,6 +407,8 @@ type comparison struct {
 	primary errant.Primary
 	found   errant.Found
 	logs    errant.Binlogs
+	// trimmed is the file in which a failed rewind saved errant transactions, or nil.
+	trimmed *tabletv1.ErrantFile
 }
 
 // compare finds the local server's errant transactions. It reads the local position and binlog end
@@ -395,7 +426,10 @@ func (r *Rejoin) compare(ctx context.Context, p Primary) (c comparison, err erro
 	if c.primary, err = r.primaryHistory(ctx, p); err != nil {
 		return c, err
 	}
-	c.found, err = c.logs.Find(c.local, c.primary)
+	if c.found, err = c.logs.Find(c.local, c.primary); err != nil {
+		return c, err
+	}
+	c.found, c.trimmed, err = r.store.ResolveTrimmed(c.found)
 	return c, err
 }
 

@@ -66,7 +66,7 @@ func (r *Rejoin) SaveErrant(
 	}
 	out := &tabletv1.SaveErrantResponse{
 		Position: proto.String(c.local.Executed.String()), PrimaryPosition: proto.String(c.primary.Executed.String()),
-		Errant: proto.String(c.found.String()),
+		Errant: proto.String(c.found.String()), File: c.trimmed,
 	}
 	if c.found.Unsaved != "" {
 		out.Unsaved = &c.found.Unsaved
@@ -193,7 +193,7 @@ func (r *Rejoin) checkErrantSaved(ctx context.Context, p Primary) error {
 	if c.found.Unsaved != "" {
 		return failedPrecondition(purgedError(c.found.Unsaved))
 	}
-	if c.found.Empty() {
+	if c.found.Saveable() == "" {
 		return nil
 	}
 	saved, err := r.store.Has(c.found.Saveable())

@@ -95,10 +95,11 @@ func (r *Repl) disconnectAfterReadOnly(ctx context.Context, c fence.Conn) error 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), disconnectTimeout)
 	defer cancel()
 	if err := c.Exec(ctx, r.fl.DisconnectClients(r.apps)...); err == nil {
-		return nil
+		return fence.StopPrivilegedEvents(ctx, c, r.fl)
 	}
-	return wrap("disconnect clients",
-		r.session(ctx, func(c fence.Conn) error { return c.Exec(ctx, r.fl.DisconnectClients(r.apps)...) }))
+	return wrap("disconnect clients", r.session(ctx, func(c fence.Conn) error {
+		return errors.Join(c.Exec(ctx, r.fl.DisconnectClients(r.apps)...), fence.StopPrivilegedEvents(ctx, c, r.fl))
+	}))
 }
 
 // uptime returns the server's uptime in whole seconds.

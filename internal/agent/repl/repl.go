@@ -8,6 +8,7 @@
 package repl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -105,6 +106,8 @@ type Repl struct {
 	settings         SemiSyncReader
 	positions        PositionStore // nil: nothing is persisted
 	identity         Identity      // nil: server_id is never changed
+	relayFiles       RelayLogFiles // nil: no relay log recovery
+	relayRecovery    atomic.Pointer[relayRecovery]
 	// idVerifiedStart is one more than the value of Identity.Starts when the server_id was last
 	// verified to be safe.
 	idVerifiedStart atomic.Uint64
@@ -209,6 +212,9 @@ func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err
 			return changed, err
 		}
 		toggled = isTrue(link.acks)
+	}
+	if err := r.recoverBeforeConnecting(ctx, src); err != nil {
+		return changed, err
 	}
 	if err := r.ensureSafeServerID(ctx, src); err != nil {
 		return changed, err
@@ -590,7 +596,7 @@ func (r *Repl) waitApplied(ctx context.Context, timeout <-chan time.Time) error 
 }
 
 // allApplied reports whether all received transactions are applied. A restarted MariaDB replica has
-// no received position and no relay log, so it has nothing left to apply.
+// no received position, and nothing left to apply after relay log recovery.
 func (r *Repl) allApplied(rs flavor.ReplicaStatus) (bool, error) {
 	if rs.Received == nil && r.fl.IsMariaDB() {
 		return true, nil
@@ -621,7 +627,10 @@ func (r *Repl) IsReplicating(ctx context.Context) (bool, error) {
 
 // StopReceiver stops the receiver, leaves the applier running and returns the replica's positions.
 func (r *Repl) StopReceiver(ctx context.Context) (Progress, error) {
-	rs, configured, err := r.status(ctx)
+	if err := r.recoverBeforeReporting(ctx); err != nil {
+		return Progress{}, err
+	}
+	rs, configured, err := r.defaultChannel(ctx)
 	if err != nil {
 		return Progress{}, err
 	}
@@ -647,7 +656,7 @@ func (r *Repl) StopReceiver(ctx context.Context) (Progress, error) {
 }
 
 func (r *Repl) progress(ctx context.Context) (Progress, error) {
-	rs, configured, err := r.status(ctx)
+	rs, configured, err := r.defaultChannel(ctx)
 	if err != nil {
 		return Progress{}, err
 	}
@@ -658,6 +667,7 @@ func (r *Repl) progress(ctx context.Context) (Progress, error) {
 	if !configured {
 		return Progress{Received: st.Executed, Applied: st.Executed}, nil
 	}
+	rs.Received = cmp.Or(rs.Received, r.receivedAfterRestart(text(rs.Applier), rs.Applied))
 	return Progress{Received: Received(r.fl, rs, st), Applied: st.Executed}, nil
 }
 
@@ -685,7 +695,10 @@ func Received(fl *flavor.Flavor, rs flavor.ReplicaStatus, st flavor.State) *stri
 
 // StartReceiver starts the receiver, if there is a source.
 func (r *Repl) StartReceiver(ctx context.Context) error {
-	rs, configured, err := r.status(ctx)
+	if _, done := r.relayRecoveryState(); !done {
+		return nil // ReplicateFrom starts it after the recovery
+	}
+	rs, configured, err := r.defaultChannel(ctx)
 	if err != nil || !configured || text(rs.Receiver) != "No" || r.startDiscardsRelayLog(rs) || !r.serverIDVerified() {
 		// ReplicateFrom starts it after checking the source.
 		return err

@@ -1,6 +1,7 @@
 package repl
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -11,11 +12,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
 
-// A MariaDB replica discards its relay log when it restarts, and when one replication thread is
-// started while both are stopped. It may have sent semi-sync ACKs for the unapplied transactions
-// and held their only copy. The agent therefore persists the received position as the required
-// position until the replica reaches it again. A replica of either flavor that starts with an empty
-// data directory has lost all its transactions.
+// A MariaDB replica discards its relay log when one replication thread is started while both are
+// stopped, as they are after a restart (see relaylog.go). It may have sent semi-sync ACKs for the
+// unapplied transactions and held their only copy. The agent therefore persists the received
+// position as the required position until the replica reaches it again. A replica of either flavor
+// that starts with an empty data directory has lost all its transactions.
 
 // PositionStore persists the required position across restarts of the agent, the server and the
 // host.
@@ -27,7 +28,8 @@ type PositionStore interface {
 	// DataLost reports whether the required position results from the loss of the whole data
 	// directory.
 	DataLost() bool
-	// ServerStartTime returns the recorded start time of an adopted server, or "" if there is none.
+	// ServerStartTime returns the mark of the last server start whose relay log is accounted for,
+	// or "" if there is none.
 	ServerStartTime() string
 	SetServerStartTime(at string) error
 }
@@ -86,11 +88,14 @@ func UnmetPosition(stored string, current Progress) *string {
 	return &bound
 }
 
-// ReportRequiredPosition adds the server's unmet required position to a status.
-func ReportRequiredPosition(store PositionStore, s *tabletv1.FullStatus) {
+// ReportRequiredPosition adds the server's unmet required position to a status. r may be nil.
+func ReportRequiredPosition(store PositionStore, r *Repl, s *tabletv1.FullStatus) {
 	stored, _ := store.RequiredPosition()
 	s.Replication.DataLost = new(store.DataLost())
 	current := Progress{Received: s.Replication.Received, Applied: s.Replication.Applied}
+	if current.Received == nil && r != nil {
+		current.Received = r.receivedAfterRestart(s.Replication.GetApplier(), current.Applied)
+	}
 	if s.Replication.Configured != nil && !s.Replication.GetConfigured() {
 		current = Progress{Received: s.Server.Executed, Applied: s.Server.Executed}
 	}
@@ -159,6 +164,7 @@ func (r *Repl) persistReceived(rs flavor.ReplicaStatus, keepsRelayLog, held bool
 	if r.fl.Has(flavor.KeepsRelayLog) || stored == "" && keepsRelayLog || stored != "" && held {
 		return nil
 	}
+	rs.Received = cmp.Or(rs.Received, r.receivedAfterRestart(text(rs.Applier), rs.Applied))
 	bound, resumed := strings.CutPrefix(stored, unknownMarker)
 	switch {
 	case stored == unknownMarker, rs.Received == nil && (stored == "" || resumed): // it was restarted
@@ -198,7 +204,7 @@ func (r *Repl) detectRestart(ctx context.Context, rs flavor.ReplicaStatus) error
 // left that position unknown, it uses the primary's current position as an upper bound.
 func (r *Repl) UpdateRequiredPosition(ctx context.Context, src Source) error {
 	stored, term := r.requiredPosition()
-	if stored == "" || src.HoldReceiver {
+	if _, recovered := r.relayRecoveryState(); stored == "" || src.HoldReceiver || !recovered {
 		return nil
 	}
 	// The marker of a later term follows all surviving transactions of earlier terms.

@@ -21,8 +21,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/filelock"
 )
 
-// State is the agent's persistent state. Except for the required position, ServerStartTime and
-// Stopped, each field applies to one term and is obsolete once a newer term exists.
+// State is the agent's persistent state. A demotion, a receiver hold and a revocation each apply to
+// one term and are obsolete once a newer term exists.
 type State struct {
 	// Term is the newest term that the agent has seen.
 	Term uint64 `json:"term"`
@@ -45,7 +45,12 @@ type State struct {
 	// It is cleared with that position.
 	DataLost bool `json:"emptied,omitempty"`
 	// ServerStartTime is the last observed start time of an adopted server, by the server's clock.
+	// For a managed MariaDB server it identifies the last process whose relay log was recovered.
 	ServerStartTime string `json:"start,omitempty"`
+	// BootID identifies the boot of the host in which the server last ran. RelayLogSynced is true
+	// if it ran with sync_relay_log=1.
+	BootID         string `json:"boot_id,omitempty"`
+	RelayLogSynced bool   `json:"relay_log_synced,omitempty"`
 	// Stopped is true if the server was asked to stay down.
 	Stopped bool `json:"stopped,omitempty"`
 }

@@ -636,7 +636,11 @@ type Tablet struct {
 	Promotion *Promotion `protobuf:"varint,14,opt,name=promotion,enum=pelorus.topo.v1.Promotion" json:"promotion,omitempty"`
 	// leases equals registered_at if the registered agent holds a lease while its tablet is primary.
 	// Older agents hold no lease and update only registered_at.
-	Leases        *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=leases" json:"leases,omitempty"`
+	Leases *timestamppb.Timestamp `protobuf:"bytes,15,opt,name=leases" json:"leases,omitempty"`
+	// restore is set by the workflow that clones the tablet. It is ignored unless type is RESTORE.
+	Restore *Restore `protobuf:"bytes,30,opt,name=restore" json:"restore,omitempty"`
+	// lease_seconds is the agent's --lease. It sizes the timeouts of a failover and proves nothing.
+	LeaseSeconds  *uint32 `protobuf:"varint,25,opt,name=lease_seconds,json=leaseSeconds" json:"lease_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -774,6 +778,20 @@ func (x *Tablet) GetLeases() *timestamppb.Timestamp {
 		return x.Leases
 	}
 	return nil
+}
+
+func (x *Tablet) GetRestore() *Restore {
+	if x != nil {
+		return x.Restore
+	}
+	return nil
+}
+
+func (x *Tablet) GetLeaseSeconds() uint32 {
+	if x != nil && x.LeaseSeconds != nil {
+		return *x.LeaseSeconds
+	}
+	return 0
 }
 
 // TabletLocator maps a tablet alias to the location of its record.
@@ -1215,6 +1233,70 @@ func (x *Lease) GetAcquiredAt() *timestamppb.Timestamp {
 	return nil
 }
 
+// Restore describes a tablet that is out of service while its data is replaced.
+type Restore struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// previous_type is the type that the tablet gets back afterward.
+	PreviousType *TabletType `protobuf:"varint,1,opt,name=previous_type,json=previousType,enum=pelorus.topo.v1.TabletType" json:"previous_type,omitempty"`
+	// position is the GTID position of the primary of term when the tablet left service. It includes
+	// every commit that only this tablet acknowledged. Both are absent if it sent no ACKs.
+	Term          *uint64 `protobuf:"varint,2,opt,name=term" json:"term,omitempty"`
+	Position      *string `protobuf:"bytes,3,opt,name=position" json:"position,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Restore) Reset() {
+	*x = Restore{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Restore) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Restore) ProtoMessage() {}
+
+func (x *Restore) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Restore.ProtoReflect.Descriptor instead.
+func (*Restore) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *Restore) GetPreviousType() TabletType {
+	if x != nil && x.PreviousType != nil {
+		return *x.PreviousType
+	}
+	return TabletType_TABLET_TYPE_UNSPECIFIED
+}
+
+func (x *Restore) GetTerm() uint64 {
+	if x != nil && x.Term != nil {
+		return *x.Term
+	}
+	return 0
+}
+
+func (x *Restore) GetPosition() string {
+	if x != nil && x.Position != nil {
+		return *x.Position
+	}
+	return ""
+}
+
 var File_pelorus_topo_v1_topo_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
@@ -1254,7 +1336,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x121\n" +
 	"\x04idle\x18\x02 \x01(\v2\x1d.pelorus.topo.v1.IdleSessionsR\x04idle\" \n" +
 	"\fIdleSessions\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\rR\x03ids\"\x8a\x04\n" +
+	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xe3\x04\n" +
 	"\x06Tablet\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\tR\x04cell\x12\x10\n" +
@@ -1273,7 +1355,9 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\rregistered_at\x18\f \x01(\v2\x1a.google.protobuf.TimestampR\fregisteredAt\x12!\n" +
 	"\fmysql_socket\x18\r \x01(\tR\vmysqlSocket\x128\n" +
 	"\tpromotion\x18\x0e \x01(\x0e2\x1a.pelorus.topo.v1.PromotionR\tpromotion\x122\n" +
-	"\x06leases\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\x06leases\"A\n" +
+	"\x06leases\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\x06leases\x122\n" +
+	"\arestore\x18\x1e \x01(\v2\x18.pelorus.topo.v1.RestoreR\arestore\x12#\n" +
+	"\rlease_seconds\x18\x19 \x01(\rR\fleaseSeconds\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\"X\n" +
@@ -1306,7 +1390,11 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\tR\vincarnation\x12;\n" +
 	"\vacquired_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\n" +
-	"acquiredAt*\xd4\x01\n" +
+	"acquiredAt\"{\n" +
+	"\aRestore\x12@\n" +
+	"\rprevious_type\x18\x01 \x01(\x0e2\x1b.pelorus.topo.v1.TabletTypeR\fpreviousType\x12\x12\n" +
+	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1a\n" +
+	"\bposition\x18\x03 \x01(\tR\bposition*\xd4\x01\n" +
 	"\n" +
 	"TabletType\x12\x1b\n" +
 	"\x17TABLET_TYPE_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -1343,7 +1431,7 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -1362,29 +1450,32 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(*Cell)(nil),                  // 14: pelorus.topo.v1.Cell
 	(*Reparent)(nil),              // 15: pelorus.topo.v1.Reparent
 	(*Lease)(nil),                 // 16: pelorus.topo.v1.Lease
-	(*timestamppb.Timestamp)(nil), // 17: google.protobuf.Timestamp
+	(*Restore)(nil),               // 17: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	17, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	17, // 2: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	17, // 3: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	18, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	18, // 2: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	18, // 3: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
 	7,  // 4: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
 	6,  // 5: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
 	5,  // 6: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
 	8,  // 7: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
 	0,  // 8: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	17, // 9: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	18, // 9: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
 	2,  // 10: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	17, // 11: pelorus.topo.v1.Tablet.leases:type_name -> google.protobuf.Timestamp
-	17, // 12: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	17, // 13: pelorus.topo.v1.Reparent.started_at:type_name -> google.protobuf.Timestamp
-	17, // 14: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	18, // 11: pelorus.topo.v1.Tablet.leases:type_name -> google.protobuf.Timestamp
+	17, // 12: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	18, // 13: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	18, // 14: pelorus.topo.v1.Reparent.started_at:type_name -> google.protobuf.Timestamp
+	18, // 15: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 16: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -1398,7 +1489,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

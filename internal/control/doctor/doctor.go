@@ -8,6 +8,7 @@ package doctor
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -117,12 +118,12 @@ func (f *Findings) CheckShard(shard *controlv1.ShardStatus) {
 	}
 }
 
-// AddOrchestratorFindings adds the confirmed findings that have a recovery action, and notes
-// whether that action will start. It adds an unknown finding only if the primary may be dead.
+// AddOrchestratorFindings adds the confirmed findings, each with its advice or the state of its
+// recovery. It adds an unknown finding only if the primary may be dead.
 func (f *Findings) AddOrchestratorFindings(shard string, list []decision.Decided) {
 	for _, d := range list {
 		if d.Status == analysis.Unknown && d.Decision.BlockedBy != recovery.ByMissingFacts ||
-			d.Action == analysis.NoRecovery {
+			hasOwnCheck(d.Code) {
 			continue
 		}
 		severity, scope := Warning, shard
@@ -132,12 +133,21 @@ func (f *Findings) AddOrchestratorFindings(shard string, list []decision.Decided
 			severity = Failure
 		}
 		action := fmt.Sprintf("%s starts automatically", d.Action)
-		if !d.Decision.Run {
+		if d.Action == analysis.NoRecovery {
+			action = d.Reason
+		} else if !d.Decision.Run {
 			action = fmt.Sprintf("%s not started: %s", d.Action, d.Decision.Reason)
 		}
 		f.Add(severity, string(d.Code), scope, d.Description,
 			action+"; for the evidence, run: pelorus orchestrator analyse "+shard)
 	}
+}
+
+// hasOwnCheck reports whether another check of this package reports the same problem.
+func hasOwnCheck(code analysis.Code) bool {
+	return slices.Contains([]analysis.Code{
+		analysis.NoPrimary, analysis.DiskLow, analysis.ClockSkew, analysis.AgentVersionUnsupported,
+	}, code)
 }
 
 // CheckTablet checks a tablet's health, free disk space and clock.

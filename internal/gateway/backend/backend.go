@@ -312,8 +312,8 @@ func (b *Backend) Endpoint(sh *discovery.Shard, write bool) (*discovery.Endpoint
 }
 
 // Get returns a connection to ep with the session's settings, for use by one statement.
-func (b *Backend) Get(ep *discovery.Endpoint) (*pool.Conn, error) {
-	return ep.Get(b.WaitContext(), b.Class, b.Settings)
+func (b *Backend) Get(ep *discovery.Endpoint, write bool) (*pool.Conn, error) {
+	return ep.GetFor(b.WaitContext(), b.Class, b.Settings, write)
 }
 
 // BufferIfUnreachable buffers the statement after Get failed with err, and returns the endpoint to
@@ -344,10 +344,13 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 	if reason := b.Interrupted(); reason != nil {
 		return reason
 	}
+	if stall := pool.StallCause(err); stall != nil {
+		return errcode.Wrap(errcode.ServerStalled, stall)
+	}
 	if errors.Is(err, pool.ErrFull) {
 		return errcode.Wrap(errcode.ServerFull, err, ep.Alias+" ("+ep.Addr+")")
 	}
-	if _, ok := errors.AsType[*wire.MySQLError](err); ok && !route.IsAccountLocked(err) {
+	if _, ok := errors.AsType[*wire.MySQLError](err); ok && !route.IsUnreachable(err) {
 		return err
 	}
 	if errors.Is(err, pool.ErrExhausted) {
@@ -378,7 +381,7 @@ func (b *Backend) WithPooledConn(f func(context.Context, *pool.Conn) error) erro
 	if err != nil {
 		return b.orInterrupted(err)
 	}
-	c, _, err := b.getBuffered(b.WaitContext(), sh, ep)
+	c, _, err := b.getBuffered(b.WaitContext(), sh, ep, false)
 	if err != nil {
 		return err
 	}

@@ -21,6 +21,13 @@ func (b *Backend) Commit() error {
 			writers = append(writers, p)
 		}
 	}
+	for _, p := range writers {
+		if err := p.server.AdmitWrite(b.ctx); err != nil {
+			b.Rollback()
+			return errcode.Wrap(errcode.TxnRolledBack, err, "shard "+p.shard.Keyspace.Name+"/"+p.shard.Name+" is down")
+		}
+		p.Conn.SetWriting(true)
+	}
 	if len(writers) > 0 {
 		if err := b.checkRowLocks(); err != nil {
 			return err

@@ -24,7 +24,7 @@ func (b *Backend) Describe(sh *discovery.Shard, text *pool.Statement) (params, c
 	}
 	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
-		c, err := b.Get(ep)
+		c, err := b.Get(ep, false)
 		if err != nil {
 			if next, ok := b.BufferIfUnreachable(b.WaitContext(), &buffering, sh, ep, err); ok {
 				ep = next

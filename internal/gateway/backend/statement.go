@@ -157,7 +157,7 @@ func (r *Statement) queryAutocommit(
 	b := r.b
 	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
-		c, err := ep.Get(waitCtx, b.Class, b.Settings)
+		c, err := ep.GetFor(waitCtx, b.Class, b.Settings, q.Write)
 		if err != nil {
 			if next, ok := b.BufferIfUnreachable(waitCtx, &buffering, sh, ep, err); ok {
 				ep = next
@@ -183,9 +183,9 @@ func (r *Statement) queryAutocommit(
 		b.track(c, false)
 		c.Discard()
 		if q.Write && !b.Route.WriteNotApplied(waitCtx, sh, c, err) {
-			return nil, errcode.New(errcode.OutcomeUnknownClose)
+			return nil, errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
 		}
-		if ctx.Err() != nil || b.Interrupted() != nil {
+		if ctx.Err() != nil || b.Interrupted() != nil || pool.StallCause(err) != nil {
 			return nil, errcode.Wrap(errcode.ServerLost, err, ep.Addr)
 		}
 		if attempt == 0 {
@@ -215,7 +215,7 @@ func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.
 		if isConnBroken(err) {
 			c.Discard()
 			if _, coded := errcode.Of(err); write && !coded {
-				err = errcode.New(errcode.OutcomeUnknownClose)
+				err = errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
 			}
 		}
 		b.releaseFailed(c, r.plan)
@@ -253,7 +253,7 @@ func (r *Statement) WithConn(
 		if err != nil {
 			return wire.OK{}, b.orInterrupted(err)
 		}
-		c, _, err := b.getBuffered(b.WaitContext(), sh, ep)
+		c, _, err := b.getBuffered(b.WaitContext(), sh, ep, q.Write)
 		if err != nil {
 			return wire.OK{}, err
 		}
@@ -301,7 +301,7 @@ func (r *Statement) handleTxnError(p *ShardSession, err error, sent bool) error 
 	defer r.b.txMu.Unlock()
 	if unknown {
 		r.b.Drop(p)
-		r.b.abortErr = errcode.New(errcode.OutcomeUnknownClose)
+		r.b.abortErr = errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
 		return r.b.abortErr
 	}
 	unreachable := isMy && route.IsUnreachable(my) // the server is closing this connection
@@ -421,7 +421,7 @@ func (r *Statement) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Qu
 	if err != nil {
 		return nil, r.b.orInterrupted(err)
 	}
-	c, _, err := r.b.getBufferedWith(waitCtx, sh, ep, nil)
+	c, _, err := r.b.getBufferedWith(waitCtx, sh, ep, nil, q.Write)
 	if err != nil {
 		return nil, err
 	}

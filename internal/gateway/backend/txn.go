@@ -199,13 +199,19 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 	p := t.find(sh)
 	b.txMu.Unlock()
 	if p != nil {
+		if write {
+			if err := p.server.AdmitWrite(ctx); err != nil {
+				return nil, b.orInterrupted(errcode.Wrap(errcode.ServerStalled, err))
+			}
+		}
+		p.Conn.SetWriting(write)
 		return p, nil
 	}
 	ep, err := b.Route.Endpoint(ctx, sh, write)
 	if err != nil {
 		return nil, b.orInterrupted(err)
 	}
-	c, ep, err := b.getBuffered(ctx, sh, ep)
+	c, ep, err := b.getBuffered(ctx, sh, ep, write)
 	if err != nil {
 		return nil, err
 	}
@@ -223,17 +229,17 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 // getBuffered returns a connection to the shard and the endpoint it belongs to. During a reparent
 // it waits for the new primary. This is safe because nothing has run on the shard yet.
 func (b *Backend) getBuffered(
-	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint,
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
-	return b.getBufferedWith(ctx, sh, ep, b.Settings)
+	return b.getBufferedWith(ctx, sh, ep, b.Settings, write)
 }
 
 func (b *Backend) getBufferedWith(
-	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, settings *pool.Settings,
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, settings *pool.Settings, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
 	var buffering route.BufferState
 	for {
-		c, err := ep.Get(ctx, b.Class, settings)
+		c, err := ep.GetFor(ctx, b.Class, settings, write)
 		if err == nil {
 			return c, ep, nil
 		}

@@ -79,6 +79,28 @@ func (e *Endpoint) Get(ctx context.Context, class pool.Class, settings *pool.Set
 	return c, nil
 }
 
+// GetFor is like Get for a statement that may write. It fails with a *pool.StallError if the
+// statement writes and the server's commits are blocked.
+func (e *Endpoint) GetFor(
+	ctx context.Context, class pool.Class, settings *pool.Settings, write bool,
+) (*pool.Conn, error) {
+	if write && e.checkTerm() == nil {
+		if err := e.Pool.AdmitWrite(ctx); err != nil {
+			return nil, err
+		}
+	}
+	c, err := e.Get(ctx, class, settings)
+	if err != nil {
+		return nil, err
+	}
+	if err := e.Pool.Stalled(); write && err != nil { // Get may have waited
+		c.Release()
+		return nil, err
+	}
+	c.SetWriting(write)
+	return c, nil
+}
+
 func (e *Endpoint) checkTerm() error {
 	if e.latestTerm == nil || e.latestTerm.Load() <= e.term {
 		return nil

@@ -2,9 +2,11 @@ package exec
 
 import (
 	"context"
+	"errors"
 	"math"
 	"strconv"
 	"sync"
+	"sync/atomic"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -30,6 +32,9 @@ type sequenceRange struct {
 	mu        sync.Mutex
 	layout    uint64 // topology layout version at reservation time
 	next, end int64  // [next, end) is available
+	// outage is the latest reservation that timed out waiting for the sequence's shard. Statements
+	// that were queued behind it fail too, instead of each waiting in turn.
+	outage atomic.Pointer[error]
 }
 
 // NewSequences returns an empty cache of ranges.
@@ -50,19 +55,35 @@ func (q *Sequences) Next(ctx context.Context, s Session, layout uint64, seq *vsc
 		q.ranges[seq.String()] = r
 	}
 	q.mu.Unlock()
+	before := r.outage.Load()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.layout < layout {
 		r.layout, r.end = layout, r.next
 	}
 	if r.end-r.next < n {
+		if outage := r.outage.Load(); outage != before {
+			return 0, *outage
+		}
 		if err := r.reserve(ctx, s, seq, n); err != nil {
+			if isOutage(err) && ctx.Err() == nil {
+				outage := errcode.New(errcode.ServerStalled, "sequence "+seq.String()+" has no serving primary")
+				r.outage.Store(&outage)
+			}
 			return 0, err
 		}
 	}
 	first := r.next
 	r.next += n
 	return first, nil
+}
+
+// isOutage reports whether failover buffering timed out. NoPrimary with a cause means that the
+// shard was replaced.
+func isOutage(err error) bool {
+	cause, ok := errcode.Of(errors.Unwrap(err))
+	return ok &&
+		(cause.Code() == errcode.ServerUnreachable || cause.Code() == errcode.NoPrimary && cause.Unwrap() == nil)
 }
 
 // maxReserveAttempts limits the attempts to reserve a range when other gateways update the sequence

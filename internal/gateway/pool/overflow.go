@@ -20,7 +20,8 @@ const overflowRetryDelay = maxOverflowConns * fullRetryDelay
 // overflowSet holds the connections for ExecOverflow.
 type overflowSet struct {
 	slots chan struct{}
-	idle  []overflowConn // most recently used last; guarded by Pool.mu
+	idle  []overflowConn          // most recently used last; guarded by Pool.mu
+	busy  map[*client.Conn]*usage // guarded by Pool.mu
 }
 
 type overflowConn struct {
@@ -30,7 +31,7 @@ type overflowConn struct {
 
 // ExecOverflow runs one autocommit statement on a connection outside the pool limit. It is for
 // callers that already hold a pooled connection, which could deadlock if they all waited for a
-// second one.
+// second one. The statement counts as a write, so it is not sent to a stalled server.
 func (p *Pool) ExecOverflow(ctx context.Context, sql []byte) (wire.OK, error) {
 	timer := time.NewTimer(p.cfg.Wait)
 	defer timer.Stop()
@@ -43,10 +44,16 @@ func (p *Pool) ExecOverflow(ctx context.Context, sql []byte) (wire.OK, error) {
 	case <-ctx.Done():
 		return wire.OK{}, ctx.Err()
 	}
+	if err := p.Stalled(); err != nil {
+		return wire.OK{}, err
+	}
 	c, err := p.getOverflow(ctx, timer.C)
 	if err != nil {
 		return wire.OK{}, err
 	}
+	p.mu.Lock()
+	p.overflow.busy[c] = new(usage)
+	p.mu.Unlock()
 	rows, err := c.QueryBytes(ctx, sql)
 	var ok wire.OK
 	if err == nil {
@@ -65,8 +72,7 @@ func (p *Pool) getOverflow(ctx context.Context, timeout <-chan time.Time) (*clie
 		if c != nil || err != nil {
 			return c, err
 		}
-		p.dials.Add(1)
-		c, err = client.Dial(ctx, p.cfg.Dial)
+		c, err = p.login(ctx, p.cfg.Dial)
 		if err == nil {
 			return c, nil
 		}
@@ -109,6 +115,7 @@ func (p *Pool) idleOverflow() (*client.Conn, error) {
 
 func (p *Pool) putOverflow(c *client.Conn) {
 	p.mu.Lock()
+	delete(p.overflow.busy, c)
 	keep := !p.closed && !c.Broken()
 	if keep {
 		p.overflow.idle = append(p.overflow.idle, overflowConn{c, time.Now()})

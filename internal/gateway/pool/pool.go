@@ -6,14 +6,15 @@
 // database) can change. Get prefers an idle connection that matches both. Otherwise it opens a new
 // connection if the pool is below its limit, or reconfigures an idle one.
 //
-// The pool itself sends statements only to apply settings, to kill a statement and to check
-// read_only.
+// The pool itself sends statements only to apply settings, to kill a statement, to check
+// read_only and to detect a stalled server.
 package pool
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -70,6 +71,11 @@ type Config struct {
 	IdleTimeout time.Duration
 	// MaxHandles is how many prepared statements are kept on each connection.
 	MaxHandles int
+	// StallTimeout is how long the server may be silent or complete no commit before statements
+	// fail with a *StallError. 0 disables the check.
+	StallTimeout time.Duration
+	// Log is required if StallTimeout is set.
+	Log *slog.Logger
 }
 
 // Stats is a snapshot of a pool's counters.
@@ -107,16 +113,27 @@ type Pool struct {
 	killSlots chan struct{} // limits the additional connections used for KILL
 	overflow  overflowSet
 
+	logins  map[*usage]context.CancelFunc // logins in progress; guarded by mu
+	alive   bool                          // work has completed since the last watchdog tick; guarded by mu
+	closing chan struct{}                 // closed by Close
+	stall   atomic.Pointer[stallState]    // nil while the server makes progress
+
 	dials, waits, timeouts, refused, resets, stale atomic.Uint64
 }
 
 // New creates a pool. Connections are opened on demand.
 func New(cfg Config) *Pool {
-	return &Pool{
+	p := &Pool{
 		cfg: cfg, recordKey: redo.Key(cfg.Dial.Password), all: map[*Conn]struct{}{},
 		killSlots: make(chan struct{}, maxKillConns),
-		overflow:  overflowSet{slots: make(chan struct{}, maxOverflowConns)},
+		overflow:  overflowSet{slots: make(chan struct{}, maxOverflowConns), busy: map[*client.Conn]*usage{}},
+		logins:    map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
 	}
+	if timeout := cfg.StallTimeout; timeout > 0 {
+		w := &watchdog{pool: p, detector: stallDetector{tick: min(timeout/10, time.Second), timeout: timeout}}
+		go w.run()
+	}
+	return p
 }
 
 // maxKillConns is the number of connections beyond the pool limit that may be open at once to send
@@ -138,6 +155,7 @@ type Conn struct {
 	db       string
 	idleAt   time.Time
 	handles  handles
+	usage    usage
 	// Dirty means that the session state may differ from the settings, so the connection is reset
 	// before reuse.
 	Dirty bool
@@ -150,7 +168,7 @@ type Conn struct {
 	KillHard    atomic.Bool
 	writable    bool        // read_only was off when checked on this connection
 	discarded   bool        // closed, and its slot released
-	invalidated atomic.Bool // opened during a primary term that has ended
+	invalidated atomic.Bool // aborted, or opened during a primary term that has ended
 }
 
 // Class returns the connection's class.
@@ -316,8 +334,7 @@ func (p *Pool) dial(ctx context.Context, class Class, settings *Settings) (*Conn
 	cfg.DeprecateEOF = class&DeprecateEOF != 0
 	cfg.SessionTrack = class&SessionTrack != 0
 	cfg.FoundRows = class&FoundRows != 0
-	p.dials.Add(1)
-	cc, err := client.Dial(ctx, cfg)
+	cc, err := p.login(ctx, cfg)
 	if err != nil {
 		p.releaseSlot()
 		return nil, fmt.Errorf("connect to server %s: %w", p.Addr(), err)
@@ -348,7 +365,8 @@ func (p *Pool) Put(c *Conn) {
 	}
 	c.KillHard.Store(false)
 	p.mu.Lock()
-	if p.closed {
+	c.usage.held, p.alive = 0, true
+	if p.closed || c.invalidated.Load() {
 		p.mu.Unlock()
 		c.Discard()
 		return
@@ -435,6 +453,7 @@ func (p *Pool) Invalidate() {
 	}
 	p.mu.Unlock()
 	p.DropIdle()
+	p.setStall(nil) // writes that wait in AdmitWrite move to the new primary
 	for _, c := range conns {
 		_ = c.CloseWrite() // it may be closed already
 	}
@@ -449,6 +468,9 @@ func (p *Pool) Invalidate() {
 // when they are released.
 func (p *Pool) Close() {
 	p.mu.Lock()
+	if !p.closed {
+		close(p.closing)
+	}
 	p.closed = true
 	ws := p.waiters
 	p.waiters = nil

@@ -105,7 +105,8 @@ func IsUnreachable(err error) bool {
 	if errors.As(err, &my) {
 		return my.Errno == errnoOfflineMode || IsDisconnect(my) || IsAccountLocked(err)
 	}
-	return !errors.Is(err, pool.ErrExhausted) && !errors.Is(err, pool.ErrFull) && !errors.Is(err, context.Canceled)
+	return !errors.Is(err, pool.ErrExhausted) && !errors.Is(err, pool.ErrFull) && !errors.Is(err, context.Canceled) &&
+		pool.StallCause(err) == nil
 }
 
 // Buffer blocks after ep rejected a statement until a retry may succeed, and returns the endpoint
@@ -206,7 +207,7 @@ func (r *Router) currentShard(sh *discovery.Shard) *discovery.Shard {
 // retry. The failed attempt must not have sent anything to the client or left changes on a server.
 // It waits until deadline at most.
 func (r *Router) BufferPlan(ctx context.Context, deadline time.Time, err error) bool {
-	if !isTransient(err) || !r.Limiter.acquire(r.Bytes) {
+	if !isTransient(err) || pool.StallCause(err) != nil || !r.Limiter.acquire(r.Bytes) {
 		return false
 	}
 	defer r.Limiter.release(r.Bytes)

@@ -275,7 +275,7 @@ func (r *Router) Endpoint(ctx context.Context, sh *discovery.Shard, write bool) 
 	}
 	n := len(sh.Replicas)
 	for i := range n {
-		if e := sh.Replicas[(int(r.ReplicaSeed)+i)%n]; e.Type == r.Scope.Type {
+		if e := sh.Replicas[(int(r.ReplicaSeed)+i)%n]; e.Type == r.Scope.Type && e.Pool.Hung() == nil {
 			return e, nil
 		}
 	}

@@ -55,7 +55,7 @@ func (s *Session) runAutocommit(
 ) error {
 	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
-		c, err := s.back.Get(ep)
+		c, err := s.back.Get(ep, write)
 		if err == nil {
 			c.KillHard.Store(write && s.shared.MariaDB)
 			if err = f(c); err == nil {
@@ -92,7 +92,7 @@ func (s *Session) retryTarget(
 	}
 	c.Discard()
 	write = write && lost.Sent && (lost.NoRetry || !s.back.WriteNotApplied(sh, c, lost.Err))
-	if write || s.back.Interrupted() != nil {
+	if write || s.back.Interrupted() != nil || pool.StallCause(lost) != nil {
 		return nil, s.reportConnLost(ep.Addr, lost, write)
 	}
 	if attempt == 0 {
@@ -114,7 +114,7 @@ func (s *Session) reportConnLost(addr string, lost *backend.ConnLostError, write
 	if !write {
 		return s.fail(errcode.Wrap(errcode.ServerLost, lost.Err, addr))
 	}
-	if err := s.fail(errcode.New(errcode.OutcomeUnknownClose)); err != nil {
+	if err := s.fail(errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(lost))); err != nil {
 		return err
 	}
 	return fmt.Errorf("outcome of a write is unknown: %w", lost)

@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
@@ -199,6 +200,9 @@ func toMySQLError(err error) *wire.MySQLError {
 	if errors.As(err, &my) && (!coded || !errors.Is(e, my)) {
 		// A gateway error takes precedence over the server error it wraps.
 		return my
+	}
+	if stall := pool.StallCause(err); stall != nil && !coded { // an aborted client write has a code
+		err = errcode.Wrap(errcode.ServerStalled, stall)
 	}
 	e = errcode.Force(err)
 	return &wire.MySQLError{Errno: e.Errno(), State: e.State(), Message: e.Error()}

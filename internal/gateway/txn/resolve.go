@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -42,7 +43,7 @@ func (c *Committer) resolve(ctx context.Context, id string, parts []Participant)
 			c.log.Info("resolved in-doubt commit", "txn", id, "shard", coordinator.name(), "decision", decision)
 			return decision, nil
 		}
-		if retry.Sleep(ctx, resolveRetryDelay) != nil {
+		if pool.StallCause(err) != nil || retry.Sleep(ctx, resolveRetryDelay) != nil {
 			return "", fmt.Errorf("resolve in-doubt commit: %w", err)
 		}
 	}

@@ -69,6 +69,8 @@ type checkpoint struct {
 	// findings holds encoded findings, and skipped the reasons for skipped work.
 	findings, skipped []string
 	saved             time.Time
+	// skips counts the calls to skip in this attempt, including those that are not listed.
+	skips int
 }
 
 // unitCursor is the progress within the current unit.
@@ -178,6 +180,7 @@ func (c *checkpoint) record(ctx context.Context, after move.Key, rows, unverifie
 
 // skip records why something could not be compared.
 func (c *checkpoint) skip(scope string, cause error) {
+	c.skips++
 	line := fmt.Sprintf("%s: %v", scope, cause)
 	if len(c.skipped) < maxListedFindings && !slices.Contains(c.skipped, truncate(line)) {
 		c.skipped = append(c.skipped, truncate(line))

@@ -34,6 +34,7 @@ var errNotCaughtUp = errors.New("the replica did not catch up with its primary")
 // shardCheck verifies one shard.
 type shardCheck struct {
 	*job
+	work       *run.Work
 	checkpoint *checkpoint
 	shard      *topov1.Shard
 	keyspace   *vschema.Keyspace
@@ -41,6 +42,8 @@ type shardCheck struct {
 	primary *client.Conn
 	fl      *flavor.Flavor
 	tables  []*move.Table
+	// differs is true once a difference has been found on the current replica.
+	differs bool
 }
 
 func (v *shardCheck) path() string { return v.shard.GetKeyspace() + "/" + v.shard.GetName() }
@@ -83,7 +86,7 @@ func (v *shardCheck) run(ctx context.Context) error {
 		if t.GetAlias() == v.shard.GetPrimary() {
 			err = v.checkPlacement(ctx, t.GetAlias())
 		} else {
-			err = v.compareReplica(ctx, t)
+			err = v.verifyReplica(ctx, t)
 		}
 		if err != nil {
 			return err
@@ -120,6 +123,7 @@ func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error
 		err := pair.Compare(ctx, table, after, func(p diff.Progress) error {
 			var wrong []finding
 			for _, d := range p.Differences {
+				v.markDiverged(ctx, t, d.Table.Name)
 				row := "(" + d.Row.Printable() + ") is " + string(d.Kind)
 				if d.Row == nil {
 					row = "the table is " + string(d.Kind)

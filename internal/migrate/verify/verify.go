@@ -16,6 +16,7 @@ import (
 	"time"
 
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -48,6 +49,9 @@ const (
 // Deps holds the dependencies of the workflow.
 type Deps struct {
 	Topo *topo.Topo
+	// Agent returns a client for a tablet's agent. If it is nil, divergence records are not
+	// updated.
+	Agent func(*topov1.Tablet) tabletv1connect.TabletServiceClient
 	// Login is the account for copies and streams.
 	Login credentials.Login
 	// VSchema compiles the current vschema of all keyspaces.
@@ -140,7 +144,7 @@ func (j *job) runRound(ctx context.Context, w *run.Work) error {
 				"compare each replica with the primary and check for misplaced rows")
 			continue
 		}
-		v := shardCheck{job: j, checkpoint: b, shard: s, keyspace: cluster.Keyspace(j.spec.GetKeyspace())}
+		v := shardCheck{job: j, work: w, checkpoint: b, shard: s, keyspace: cluster.Keyspace(j.spec.GetKeyspace())}
 		if err := v.run(ctx); err != nil {
 			w.Explain(b.result(j.spec.GetKeyspace())) // report partial results
 			return errors.Join(err, b.setFacts())

@@ -125,7 +125,7 @@ func (s Server) runSteps(ctx context.Context, c1, c2 Conn) error {
 	if err := s.disconnectNewClients(ctx, free); err != nil {
 		return fmt.Errorf("the server is read-only: %w", err)
 	}
-	return nil
+	return StopPrivilegedEvents(ctx, free, s.Flavor)
 }
 
 // disconnectNewClients disconnects clients that logged in during the fence, on servers without

@@ -91,6 +91,9 @@ func (c session) Exec(ctx context.Context, statements ...string) error {
 
 // States shows one blocked commit as the group commit leader, preferring the administrator's.
 func (c session) States(_ context.Context, query string) (map[string]string, error) {
+	if strings.Contains(query, "event_scheduler") {
+		return nil, nil
+	}
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
 	out := map[string]string{}

@@ -37,6 +37,8 @@ type Conn struct {
 	writeErr     error        // first write error; all later writes fail
 	stalled      atomic.Int64 // when the peer stalled, in Unix nanoseconds; 0 if not stalled
 
+	aborted atomic.Pointer[error] // the cause passed to Abort
+
 	first [64]byte // read buffer of an idle connection without raw I/O
 }
 
@@ -94,6 +96,24 @@ func (c *Conn) Stalled(now time.Time) time.Duration {
 // Close closes the socket. The buffers are left to the collector, since another
 // goroutine may still be using them.
 func (c *Conn) Close() error { return c.nc.Close() }
+
+// Abort closes the connection. Pending and later reads and writes fail with cause. It may be called
+// while another goroutine reads or writes.
+func (c *Conn) Abort(cause error) {
+	c.aborted.CompareAndSwap(nil, &cause)
+	_ = c.nc.Close() // it may be closed already
+}
+
+// ioError replaces a non-nil err with the cause passed to Abort, if there is one.
+func (c *Conn) ioError(err error) error {
+	if err == nil {
+		return nil
+	}
+	if cause := c.aborted.Load(); cause != nil {
+		return *cause
+	}
+	return err
+}
 
 // CloseWrite shuts down the sending side of the connection. An in-flight response can still be
 // read. It may be called while another goroutine reads or writes. A connection that does not
@@ -172,7 +192,7 @@ func (c *Conn) Fill() ([]byte, error) {
 
 func (c *Conn) fill() error {
 	if c.in == nil {
-		return c.fillFirst()
+		return c.ioError(c.fillFirst())
 	}
 	switch {
 	case c.r == c.w:
@@ -232,7 +252,8 @@ func (c *Conn) fillFirst() error {
 // read reads once into dst, which must not be empty.
 func (c *Conn) read(dst []byte) (int, error) {
 	if c.raw.usable() {
-		return c.raw.read(dst)
+		n, err := c.raw.read(dst)
+		return n, c.ioError(err)
 	}
 	for {
 		n, err := c.nc.Read(dst)
@@ -240,7 +261,7 @@ func (c *Conn) read(dst []byte) (int, error) {
 			return n, nil
 		}
 		if err != nil {
-			return 0, err
+			return 0, c.ioError(err)
 		}
 	}
 }
@@ -334,6 +355,7 @@ func (c *Conn) write(a, b []byte) error {
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			err = fmt.Errorf("%w (for %v): %w", ErrWriteTimeout, c.writeTimeout, err)
 		}
+		err = c.ioError(err)
 		c.writeErr = err
 	}
 	return err

@@ -77,6 +77,8 @@ type rule struct {
 	// the description. It does not affect the recovery.
 	detail     func(*analyzer, *evidence.Tablet) fact.Truth
 	detailText string
+	// cause, if not nil, returns the reported cause of a true condition, for the description.
+	cause func(*evidence.Tablet) string
 	// blocks lists the findings whose recovery is suppressed unless this rule is known to be false.
 	blocks []Code
 }
@@ -227,6 +229,9 @@ func (s *analyzer) finding(i int, r rule, c ruleResult, states [][]ruleResult) F
 		if by := s.blockedBy(r.code, c.tablet, states); by != "" {
 			f.Status, f.Reason = Suppressed, by
 		}
+	}
+	if r.cause != nil && c.state == fact.True {
+		f.Description += ": " + r.cause(c.tablet)
 	}
 	if r.detail != nil && c.state == fact.True {
 		s.trace = &trace{used: slices.Clone(f.Facts)}

@@ -235,6 +235,15 @@ func (s *analyzer) promotable(t *evidence.Tablet) fact.Truth {
 // stuckInPreviousTerm reports whether t is still in the previous primary term, has not been pointed
 // at the current primary, and cannot reach that primary's server.
 func (s *analyzer) stuckInPreviousTerm(t *evidence.Tablet) fact.Truth {
+	unreachable := s.cannotReachPrimary(t)
+	before := fact.Both(use(s, t.Alias, "reign_term", t.Status.PrimaryTerm), s.term(), func(own, now uint64) bool {
+		return own > 0 && own+1 == now
+	})
+	return fact.And(s.responding(t), s.replicatesFromPrimary(t).Not(), before, unreachable)
+}
+
+// cannotReachPrimary reports whether the agent of t fails to reach the primary's server.
+func (s *analyzer) cannotReachPrimary(t *evidence.Tablet) fact.Truth {
 	unreachable := fact.Unknown
 	for _, v := range s.primary.Others {
 		if v.Observer == t.Alias {
@@ -244,10 +253,7 @@ func (s *analyzer) stuckInPreviousTerm(t *evidence.Tablet) fact.Truth {
 				})
 		}
 	}
-	before := fact.Both(use(s, t.Alias, "reign_term", t.Status.PrimaryTerm), s.term(), func(own, now uint64) bool {
-		return own > 0 && own+1 == now
-	})
-	return fact.And(s.responding(t), s.replicatesFromPrimary(t).Not(), before, unreachable)
+	return unreachable
 }
 
 // everyAcker reports whether the predicate holds for every tablet that may send semi-sync ACKs,
@@ -379,7 +385,8 @@ func (s *analyzer) mustWait() fact.Truth {
 	if fact.Holds(use(s, shard, "tablets", s.snapshot.Listed)).IsTrue() {
 		var ackers []fact.Truth
 		for _, t := range s.snapshot.Tablets {
-			ackers = append(ackers, s.acker(t))
+			restoring := fact.And(s.isPrimary(t).Not(), fact.Holds(use(s, t.Alias, "restoring", t.Restoring)))
+			ackers = append(ackers, fact.Or(s.acker(t), restoring))
 		}
 		one, two = fact.AtLeast(durability.Acks, ackers...), fact.AtLeast(2*durability.Acks, ackers...)
 	}

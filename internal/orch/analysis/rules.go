@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
@@ -21,6 +22,8 @@ const (
 	PrimaryHostDead                Code = "primary_host_dead"
 	PrimaryIsolated                Code = "primary_isolated"
 	PrimaryLostEarly               Code = "primary_lost_early"
+	PrimaryHung                    Code = "primary_hung"
+	PrimaryCommitStalled           Code = "primary_commit_stalled"
 	PrimaryDiskStalled             Code = "primary_disk_stalled"
 	StalePrimary                   Code = "stale_primary"
 	TwoPrimaries                   Code = "two_primaries"
@@ -53,6 +56,9 @@ const (
 	ReplicaSemiSyncOff             Code = "replica_semi_sync_off"
 	ReplicaSemiSyncOn              Code = "replica_semi_sync_on"
 	ReplicaLagging                 Code = "replica_lagging"
+	ReplicaDelayed                 Code = "replica_delayed"
+	TabletUnfit                    Code = "tablet_unfit"
+	EventsFailing                  Code = "events_failing"
 	ReplicaServerDown              Code = "replica_server_down"
 	TabletAgentGone                Code = "tablet_agent_gone"
 	ObserversDisagree              Code = "observers_disagree"
@@ -87,7 +93,7 @@ const (
 	// is full.
 	minCandidateFreeBytes = 8 * fullDiskBytes
 	// diskStallThreshold is how long a small synced write must block before the disk counts as
-	// stalled. Disks that were merely overloaded have been seen to take several seconds.
+	// stalled, if the agent has no watchdog. Overloaded disks have been seen to take seconds.
 	diskStallThreshold = 15 * time.Second
 	// fullDiskStallThreshold is the equivalent for commits on a full disk. It is shorter because
 	// overload is not the cause there.
@@ -122,8 +128,10 @@ func deferredByFailover() []Code {
 
 // rules lists all rules, highest priority first. It is never modified.
 var rules = slices.Concat(
-	failedPrimaryRules(), unresponsivePrimaryRules(), splitBrainRules(), degradedPrimaryRules(),
-	misconfiguredPrimaryRules(), gtidRules(), replicationRules(), replicaServerRules(), agentAndDiskRules(),
+	failedPrimaryRules(), stalledPrimaryRules(),
+	unresponsivePrimaryRules(), splitBrainRules(), degradedPrimaryRules(),
+	misconfiguredPrimaryRules(), gtidRules(), replicationRules(), replicaServerRules(), fitnessRules(),
+	agentAndDiskRules(),
 	versionRules(), timingRules())
 
 // failedPrimaryRules returns the rules for a primary that is missing, dead or unreachable from its
@@ -230,25 +238,9 @@ func failedPrimaryRules() []rule {
 }
 
 // unresponsivePrimaryRules returns the rules for a primary that is running but does not respond to
-// this node or does not complete commits.
+// this node or to its agent.
 func unresponsivePrimaryRules() []rule {
 	return []rule{
-		{
-			code: PrimaryDiskStalled,
-			description: "the primary's disk is stalled: commits are blocked, and either the agent's test writes are " +
-				"blocked too or the disk is full",
-			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
-				sv := p.Status.Server
-				commit := use(s, p.Alias, "server.commit_blocked_for", sv.CommitBlockedFor)
-				return fact.Or(
-					fact.And(fact.Above(use(s, p.Alias, "server.disk_blocked_for", sv.DiskBlockedFor),
-						diskStallThreshold), fact.Above(commit, diskStallThreshold)),
-					fact.And(s.hasPrimary(), s.diskFull(p), fact.Above(commit, fullDiskStallThreshold)))
-			},
-			action:           EmergencyReparent,
-			precondition:     func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.some(s.hasHealthyDisk) },
-			preconditionText: "at least one replica has a healthy disk",
-		},
 		{
 			code: PrimaryUnreachable,
 			description: "this control node cannot reach the primary, but replicas still receive its transactions or " +
@@ -263,10 +255,11 @@ func unresponsivePrimaryRules() []rule {
 			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
 				sv := p.Status.Server
 				return fact.And(s.responding(p).Not(), fact.Holds(use(s, p.Alias, "server.running", sv.Running)),
-					fact.Holds(use(s, p.Alias, "server.starting", sv.Starting)).Not())
+					fact.Holds(use(s, p.Alias, "server.starting", sv.Starting)).Not(),
+					s.stalled(p, tabletv1.Stall_STALL_HUNG).Not())
 			},
 			advice: "the server may be overloaded, and a failover would only move the load to another server; check " +
-				"its workload",
+				"its workload; if it stops making progress, it is replaced under primary_hung",
 		},
 	}
 }

@@ -152,7 +152,7 @@ func replicaServerRules() []rule {
 					// The replica can be active only if semi-sync is enabled on the primary.
 					fact.Holds(use(s, p.Alias, "semi_sync.source_enabled", p.Status.SemiSync.SourceEnabled)))
 				return fact.And(s.hasPrimary(), s.acker(t), s.semiSync(), s.replicatesFromPrimary(t),
-					s.receiver(t, "Yes"),
+					s.receiver(t, "Yes"), s.withholdsAcks(t).Not(),
 					fact.Or(fact.Holds(use(s, t.Alias, "semi_sync.replica_enabled", ss.ReplicaEnabled)).Not(), idle))
 			},
 			action: SetSemiSync, after: gracePeriod, precondition: primaryReady, preconditionText: primaryReadyText,

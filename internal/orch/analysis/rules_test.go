@@ -84,7 +84,8 @@ type example struct {
 }
 
 func examples() []example {
-	return slices.Concat(failedPrimaryExamples(), splitBrainExamples(), degradedPrimaryExamples(),
+	return slices.Concat(failedPrimaryExamples(), stalledPrimaryExamples(),
+		splitBrainExamples(), degradedPrimaryExamples(),
 		misconfiguredPrimaryExamples(), replicaExamples(), otherExamples())
 }
 
@@ -503,6 +504,21 @@ func replicaExamples() []example {
 			yes: lags, no: healthy, unknown: func(s testShard) { s.Status(et.Near).Lag = nil },
 		},
 		{
+			code: analysis.TabletUnfit, tablet: et.Near, no: healthy,
+			yes:     func(s testShard) { s.Status(et.Near).Fitness.Settings = new("replicate_do_db=a") },
+			unknown: func(s testShard) { s.Status(et.Near).Fitness = nil },
+		},
+		{
+			code: analysis.ReplicaDelayed, tablet: et.Near, no: healthy,
+			yes:     func(s testShard) { s.Status(et.Near).Replication.Delay = durationpb.New(time.Hour) },
+			unknown: func(s testShard) { s.Status(et.Near).Replication.Delay = nil },
+		},
+		{
+			code: analysis.EventsFailing, tablet: et.Primary, no: healthy,
+			yes:     func(s testShard) { s.Status(et.Primary).EventsError = new("access denied") },
+			unknown: func(s testShard) { s.Status(et.Primary).EventsError = nil },
+		},
+		{
 			code: analysis.ReplicaServerDown, tablet: et.Near,
 			yes: func(s testShard) { s.KillServer(et.Near) }, no: healthy, unknown: func(s testShard) {
 				s.Status(et.Near).Server.Responding = nil
@@ -574,6 +590,44 @@ func otherExamples() []example {
 			code: analysis.HostPaused, tablet: et.Near,
 			yes: func(s testShard) { s.Status(et.Near).Host.PausedFor = seconds(20) }, no: healthy,
 			unknown: func(s testShard) { s.Status(et.Near).Host.PausedFor = nil },
+		},
+	}
+}
+
+func stalledPrimaryExamples() []example {
+	verdict := func(v tabletv1.Stall) func(testShard) {
+		return func(s testShard) {
+			st := s.Status(et.Primary)
+			st.Capabilities.Names = append(st.Capabilities.Names, evidence.CapabilityWatchdog)
+			st.Server.Stall, st.Server.DiskBlockedFor, st.Server.CommitBlockedFor = &v, seconds(20), seconds(20)
+		}
+	}
+	slow, unknown := verdict(tabletv1.Stall_STALL_NONE), verdict(tabletv1.Stall_STALL_UNSPECIFIED)
+	hung, disk := verdict(tabletv1.Stall_STALL_HUNG), verdict(tabletv1.Stall_STALL_DISK)
+	commit := verdict(tabletv1.Stall_STALL_COMMIT)
+	silent := func(s testShard) { s.Overload(et.Primary) }
+	lost := func(s testShard) { s.Disconnect(et.LostSilent, et.Replicas()...) }
+	adopted := func(s testShard) { s.Status(et.Primary).Server.Running = nil }
+	noCandidate := func(s testShard) { s.KillServer(et.Near); s.KillServer(et.Far) }
+	return []example{
+		{
+			code: analysis.PrimaryHung, tablet: et.Primary, yes: all(silent, lost, hung), no: all(silent, lost, slow),
+			unknown: all(silent, lost, unknown), unconfirmed: all(silent, hung),
+		},
+		{
+			code: analysis.PrimaryHung, tablet: et.Primary, no: all(silent, lost), unknown: all(silent, unknown),
+			yes: all(silent, lost, hung, adopted, func(s testShard) {
+				s.LeaveInPreviousTerm(et.Replicas()...)
+			}),
+			unconfirmed: all(silent, lost, hung, adopted, func(s testShard) { s.Reconnect(et.Near) }),
+		},
+		{
+			code: analysis.PrimaryDiskStalled, tablet: et.Primary, yes: disk, no: slow, unknown: unknown,
+			unconfirmed: all(disk, noCandidate),
+		},
+		{
+			code: analysis.PrimaryCommitStalled, tablet: et.Primary, yes: commit, no: slow, unknown: unknown,
+			unconfirmed: all(commit, noCandidate),
 		},
 	}
 }

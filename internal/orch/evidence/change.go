@@ -23,6 +23,7 @@ type significantFields struct {
 	ioErrno, sqlErrno                               uint32
 	pid                                             uint32
 	term, primaryTerm                               uint64
+	stall                                           tabletv1.Stall
 	leaseHeld                                       bool
 }
 
@@ -34,6 +35,7 @@ func significantFieldsOf(m *tabletv1.FullStatus) significantFields {
 		configured: r.GetConfigured(), held: r.GetHeld(), receiver: r.GetReceiver(), applier: r.GetApplier(),
 		ioErrno: r.GetLastIoErrno(), sqlErrno: r.GetLastSqlErrno(), pid: s.GetPid(), term: m.GetTerm(),
 		primaryTerm: m.GetReignTerm(),
+		stall:       s.GetStall(),
 		leaseHeld:   m.GetLease().GetHeld(),
 	}
 }

@@ -16,6 +16,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/topo/durability"
 )
 
 const (
@@ -153,6 +154,8 @@ type Tablet struct {
 	RecordVersion fact.Fact[string]
 	RecordFlavor  fact.Fact[string]
 	Promotion     fact.Fact[topov1.Promotion]
+	// Restoring is true for a semi-sync replica that is out of service for a clone.
+	Restoring fact.Fact[bool]
 	// Own is this observer's view. Others holds the views of the other tablets' agents, sorted by
 	// alias.
 	Own    View
@@ -240,6 +243,7 @@ func buildTablet(in Input, rec *reader, t *topov1.Tablet, now time.Time) *Tablet
 		Alias: alias, Cell: field(rec, "", t.Cell), Type: enum(rec, "", t.Type), Host: field(rec, "", t.Host),
 		Port:          field(rec, "", t.MysqlPort),
 		RecordVersion: field(rec, "", t.ServerVersion), RecordFlavor: field(rec, "", t.Flavor),
+		Restoring: fact.Map(enum(rec, "", t.Type), func(topov1.TabletType) bool { return durability.Restoring(t) }),
 		// An unset promotion rule means neutral, not unknown.
 		Promotion: fact.Map(rec.always(true), func(bool) topov1.Promotion { return t.GetPromotion() }),
 		Own: View{

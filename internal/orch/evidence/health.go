@@ -117,6 +117,7 @@ func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 	} else {
 		s.replica(o.Status)
 	}
+	s.fitness(o, shard.GetPrimary())
 	if n := o.Status.GetRedo().GetUndecided(); n > 0 {
 		s.add(Degraded, "%d cross-shard transactions are waiting for a commit decision", n)
 	}

@@ -39,6 +39,8 @@ type Status struct {
 	Peers                  []Peer
 	Clone                  Clone
 	ErrantFiles            fact.Fact[uint32]
+	Fitness                Fitness
+	EventsError            fact.Fact[string]
 	NewestErrantFile       fact.Fact[string]
 }
 
@@ -61,6 +63,7 @@ type Server struct {
 	LastError                        fact.Fact[string]
 	ProbeDuration                    fact.Fact[time.Duration]
 	DiskBlockedFor, CommitBlockedFor fact.Fact[time.Duration]
+	Stall                            fact.Fact[tabletv1.Stall]
 }
 
 // Replication mirrors ReplicationStatus with one fact per field.
@@ -244,6 +247,7 @@ func readStatus(r *reader, msg *tabletv1.FullStatus) Status {
 		Undecided: field(r, "redo.undecided", redo.Undecided), Failing: field(r, "redo.failing", redo.Failing),
 		OldestAt: timestamp(r, "redo.oldest_at", redo.OldestAt), LastError: field(r, "redo.last_error", redo.LastError),
 	}
+	s.Fitness, s.EventsError = readFitness(r, orEmpty(m.Fitness)), field(r, "events_error", m.EventsError)
 	s.Lease = readLease(r, orEmpty(m.Lease))
 	clone := orEmpty(m.Clone)
 	s.Clone = Clone{
@@ -287,6 +291,7 @@ func readServer(r *reader, m *tabletv1.ServerStatus) Server {
 		ProbeDuration:    duration(r, "server.probe_duration", m.ProbeDuration),
 		DiskBlockedFor:   duration(r, "server.disk_blocked_for", m.DiskBlockedFor),
 		CommitBlockedFor: duration(r, "server.commit_blocked_for", m.CommitBlockedFor),
+		Stall:            enum(r, "server.stall", m.Stall),
 	}
 }
 

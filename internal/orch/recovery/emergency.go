@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
@@ -24,6 +25,10 @@ type ReportedPosition struct {
 	// Incomplete is true if Received is nil because transactions may have been lost. On MariaDB, a
 	// nil Received always implies this.
 	Incomplete bool
+	// Fitness was read after the receiver stopped.
+	Fitness *tabletv1.FitnessStatus
+	// Acknowledged contains all transactions that the replica acknowledged, if it withheld ACKs.
+	Acknowledged *string
 	// Err is the error from stopping the receiver. If it is set, the other fields are unknown.
 	Err string
 }
@@ -34,6 +39,9 @@ type Evidence struct {
 	Stopped map[string]ReportedPosition
 	// Demoted is the final position of the old primary if it could be fenced; nil if it could not.
 	Demoted *string
+	// Settled is a position that the old primary had at least evidence.MaxLag before its last known
+	// write, or nil if unknown.
+	Settled *string
 }
 
 // Responded reports whether a replica has confirmed that its receiver is stopped.
@@ -63,7 +71,11 @@ func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, er
 	c := newSelection(s, ev)
 	c.dropErrant(force)
 	c.dropTooNew(force)
+	c.dropUnfit(requested, force)
 	next, from, err := c.choose(requested, force)
+	if err == nil {
+		err = c.checkRecent(cmp.Or(from, next), force)
+	}
 	if err != nil {
 		return Plan{}, err
 	}
@@ -72,15 +84,16 @@ func PlanEmergency(s Shard, ev Evidence, requested string, force bool) (Plan, er
 			fmt.Sprintf("%s could not be fenced and does not use semi-sync, so its unreplicated transactions are lost",
 				s.Record.GetPrimary()))
 	}
-	p := s.plan(next, c.notes)
+	p := s.plan(next, append(c.notes, c.unfit(next).forcedNotes(next)...))
 	p.CatchUp, p.PromotionPosition = from, c.all[cmp.Or(from, next)]
 	return p, nil
 }
 
 // selection compares the candidates for promotion.
 type selection struct {
-	shard   Shard
-	demoted gtid.Position
+	shard    Shard
+	evidence Evidence
+	demoted  gtid.Position
 	// all holds the combined (received and applied) position of every replica that responded,
 	// promotable or not. received and applied hold the two parts.
 	all, received, applied map[string]gtid.Position
@@ -96,7 +109,7 @@ type selection struct {
 
 func newSelection(s Shard, ev Evidence) *selection {
 	c := &selection{
-		shard: s, all: make(map[string]gtid.Position), received: make(map[string]gtid.Position),
+		shard: s, evidence: ev, all: make(map[string]gtid.Position), received: make(map[string]gtid.Position),
 		applied:  make(map[string]gtid.Position),
 		required: make(map[string]gtid.Position), incomplete: make(map[string]string),
 		excluded: make(map[string]string),
@@ -186,6 +199,9 @@ func (c *selection) unaccountedAckers(best string) []string {
 // Either all semi-sync replicas responded, or best contains the old primary's final position.
 func (c *selection) checkEvidence(best string, force bool) error {
 	if err := c.checkPromotionPosition(best, force); err != nil {
+		return err
+	}
+	if err := c.checkRestorePositions(best, force); err != nil {
 		return err
 	}
 	// An empty final position proves nothing about an incomplete replica, because the primary may
@@ -289,7 +305,8 @@ func (c *selection) errantGTIDs(alias string) (certain, possible string) {
 		if err != nil {
 			return "", c.originatedOn(alias, rest, true)
 		}
-		return c.originatedOn(alias, least, false), c.originatedOn(alias, rest, true)
+		return cmp.Or(c.originatedOn(alias, least, false), c.foreignGTIDs(alias, least)),
+			c.originatedOn(alias, rest, true)
 	}
 	for _, p := range maybe {
 		if rest, err := without(mine, p); err == nil && possible == "" {
@@ -451,7 +468,7 @@ func (c *selection) catchUpSource(best string, force bool) string {
 		p := c.all[alias]
 		certain, possible := c.errantGTIDs(alias)
 		if alias == best || certain != "" || possible != "" && !force || gtid.Compare(p, furthest) != gtid.Ahead ||
-			c.shard.maskedErrant(alias, c.responders()) != "" {
+			c.shard.maskedErrant(alias, c.responders()) != "" || c.unfit(alias).known() {
 			continue
 		}
 		if can, _ := c.shard.versionsCompatible(alias, []string{best}); can == fact.True {
@@ -537,6 +554,12 @@ func (c *selection) checkComplete(best string, force bool) error {
 		}
 		p := c.withoutErrant(alias)
 		if covers(c.all[best], p) == fact.True || c.hasErrant(alias) && !c.acknowledges(alias) {
+			continue
+		}
+		if c.unfit(alias).known() {
+			if err := c.checkUnfitAhead(best, alias, force); err != nil {
+				return err
+			}
 			continue
 		}
 		if err := c.refuseUnlessForced(fmt.Sprintf("whether %s has all transactions that %s has received: %s versus %s",

@@ -180,7 +180,7 @@ func TestPrimaryStillApplyingRelayLog(t *testing.T) {
 		if plan, err := recovery.PlanEmergency(s, ev, "", false); !errcode.Has(err, errcode.RefusedByState) {
 			t.Errorf("%s: emergency: %+v, %v", flavor, plan, err)
 		}
-		if plan, err := recovery.PlanSwitchover(s, ""); !errcode.Has(err, errcode.RefusedByState) ||
+		if plan, err := recovery.PlanSwitchover(s, "", false); !errcode.Has(err, errcode.RefusedByState) ||
 			!strings.Contains(err.Error(), "has not applied") {
 			t.Errorf("%s: planned: %+v, %v", flavor, plan, err)
 		}

@@ -70,7 +70,7 @@ func TestMaskedErrant(t *testing.T) {
 				tt.want != "" && (err != nil || plan.New != tt.want || plan.CatchUp != "") {
 				t.Errorf("emergency: %+v, %v, want %q", plan, err, tt.want)
 			}
-			if _, err := recovery.PlanSwitchover(s, one); (err == nil) != tt.planned ||
+			if _, err := recovery.PlanSwitchover(s, one, false); (err == nil) != tt.planned ||
 				err != nil && !strings.Contains(err.Error(), "masked by later replication: 0-102-8") {
 				t.Errorf("planned: %v, want %v", err, tt.planned)
 			}

@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -14,8 +15,9 @@ import (
 
 // PlanSwitchover plans a planned reparent from a responding primary to the requested tablet, or to
 // the best replica if requested is empty. The replicas' statuses must have been read before the
-// primary's, so that a transaction that only a replica has is errant and not merely newer.
-func PlanSwitchover(s Shard, requested string) (Plan, error) {
+// primary's, so that a transaction that only a replica has is errant and not merely newer. An unfit
+// replica is selected only with force, and only on request or as the last resort.
+func PlanSwitchover(s Shard, requested string, force bool) (Plan, error) {
 	old := s.Record.GetPrimary()
 	if s.Record.GetTerm() == 0 || old == "" {
 		return Plan{}, errcode.New(errcode.RefusedByState,
@@ -41,16 +43,19 @@ func PlanSwitchover(s Shard, requested string) (Plan, error) {
 			return Plan{}, errcode.New(errcode.RefusedByState, fmt.Sprintf("%s is already the primary of shard %s",
 				requested, s.Path()))
 		}
+		if u := cmp.Or(s.Tablets[next].unfit(), s.Tablets[next].lagging()); u.known() && !force {
+			return Plan{}, u.refusal(next)
+		}
 		if err := checkSuccessor(s, requested); err != nil {
 			return Plan{}, err
 		}
 	} else {
 		var err error
-		if next, err = bestSuccessor(s); err != nil {
+		if next, err = bestSuccessor(s, force); err != nil {
 			return Plan{}, err
 		}
 	}
-	p := s.plan(next, nil)
+	p := s.plan(next, s.Tablets[next].diverged(nil).forcedNotes(next))
 	if ok, why := s.versionsCompatible(next, []string{old}); ok != fact.True {
 		p.Notes = append(p.Notes, why+"; the old primary will not replicate until it is upgraded")
 	}
@@ -150,15 +155,19 @@ func (s Shard) reachable(without ...string) []string {
 	return out
 }
 
-// bestSuccessor prefers replicas whose applier is not stalled, then the better promotion rule, the
-// primary's cell, the most advanced position and the lowest alias.
-func bestSuccessor(s Shard) (string, error) {
+// bestSuccessor prefers fit replicas, then those whose applier is not stalled, then the better
+// promotion rule, the primary's cell, the most advanced position and the lowest alias.
+func bestSuccessor(s Shard, force bool) (string, error) {
 	var best string
 	var reasons []error
 	cell := s.Tablets[s.Record.GetPrimary()].Record.GetCell()
 	for _, alias := range s.aliases() {
 		t := s.Tablets[alias]
 		if alias == s.Record.GetPrimary() || !Promotable(t.Record) {
+			continue
+		}
+		if u := t.unfit(); u.known() && !force {
+			reasons = append(reasons, fmt.Errorf("%s: %s", alias, u))
 			continue
 		}
 		if err := checkSuccessor(s, alias); err != nil {
@@ -177,6 +186,9 @@ func bestSuccessor(s Shard) (string, error) {
 
 // better reports whether a is strictly better than b. Both must be eligible for promotion.
 func better(a, b Tablet, cell string) bool {
+	if x, y := a.unfit().known(), b.unfit().known(); x != y {
+		return y
+	}
 	if x, y := a.applierStalled(), b.applierStalled(); x != y {
 		return y
 	}
@@ -190,7 +202,7 @@ func better(a, b Tablet, cell string) bool {
 }
 
 func noCandidate(s Shard, reasons []error) error {
-	detail := "it has no replica"
+	detail := "it has no replica whose type and promotion rule allow promotion"
 	if len(reasons) > 0 {
 		detail = errors.Join(reasons...).Error()
 	}
@@ -217,9 +229,9 @@ func checkAckers(s Shard, p Plan) error {
 	return nil
 }
 
-// PlanInitial selects the first primary of a shard: the requested tablet, or the replica with the
-// lowest UID. All servers must respond and be at the same position. With force, only the new
-// primary must respond, and servers that differ stay detached until an operator restores them.
+// PlanInitial selects the first primary of a shard: the requested tablet, or the best
+// promotable replica. All servers must respond and be at the same position. With force, only the
+// new primary must respond, and servers that differ stay detached until an operator restores them.
 func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 	if s.Record.GetTerm() != 0 || s.Record.GetPrimary() != "" {
 		return Plan{}, errcode.New(errcode.RefusedByState,
@@ -234,7 +246,7 @@ func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 	} else {
 		for _, alias := range s.aliases() {
 			if t := s.Tablets[alias]; t.Record.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA &&
-				(next == "" || t.Record.GetUid() < s.Tablets[next].Record.GetUid()) {
+				Promotable(t.Record) && (next == "" || betterFirst(t, s.Tablets[next])) {
 				next = alias
 			}
 		}
@@ -243,6 +255,9 @@ func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 		return Plan{}, noCandidate(s, nil)
 	}
 	first := s.Tablets[next]
+	if u := first.unfit(); u.known() && !force {
+		return Plan{}, u.refusal(next)
+	}
 	if err := require(first.Responding(), fmt.Sprintf("the server of %s responds", next), first); err != nil {
 		return Plan{}, err
 	}
@@ -256,12 +271,22 @@ func PlanInitial(s Shard, requested string, force bool) (Plan, error) {
 			fmt.Sprintf("%s replicates from %s, which is outside shard %s, and promotion would end that replication; "+
 				"stop it first, or use --force", next, source, s.Path()))
 	}
-	p := s.plan(next, nil)
+	p := s.plan(next, s.Tablets[next].diverged(nil).forcedNotes(next))
 	for _, t := range s.Tablets { // agents reject terms they have seen, even if the topology lost them
 		p.Term = max(p.Term, t.Status.GetTerm()+1)
 	}
 	err := checkEqual(s, &p, force)
 	return p, err
+}
+
+// betterFirst reports whether a is a better first primary than b: by fitness, promotion rule and
+// UID.
+func betterFirst(a, b Tablet) bool {
+	if x, y := a.unfit().known(), b.unfit().known(); x != y {
+		return y
+	}
+	return cmp.Or(cmp.Compare(a.promotionRank(), b.promotionRank()),
+		cmp.Compare(a.Record.GetUid(), b.Record.GetUid())) < 0
 }
 
 // externalSource reports whether a tablet replicates from a server outside the shard, and returns

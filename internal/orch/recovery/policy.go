@@ -323,10 +323,15 @@ func checkCooldown(f analysis.Finding, w *evidence.Snapshot, past []Attempt, ter
 	if !ok || last.Acknowledged || independentFailure(last, f, w).IsTrue() {
 		return Decision{}, false
 	}
+	// A tablet may need a new clone after each reparent, and a reparent may be why the last one
+	// failed.
+	if f.Action.MayClone() && last.Term < term {
+		return Decision{}, false
+	}
 	cooldown := repairCooldown
 	if f.Action == analysis.EmergencyReparent {
 		cooldown = emergencyCooldown
-	} else {
+	} else if !primaryLacksAcks(w) { // do not back off from a repair that the shard's writes wait for
 		// Successful clones in this term also extend the cooldown, because a clone that helped is
 		// not needed again so soon. Clones in earlier terms do not, because a tablet that has been
 		// primary since may need a new one.
@@ -343,6 +348,16 @@ func checkCooldown(f analysis.Finding, w *evidence.Snapshot, past []Attempt, ter
 		}, true
 	}
 	return Decision{}, false
+}
+
+// primaryLacksAcks reports whether the primary's commits are known to wait for a semi-sync replica.
+func primaryLacksAcks(w *evidence.Snapshot) bool {
+	p := w.Tablet(w.Primary.OrElse(""))
+	if p == nil {
+		return false
+	}
+	ss := p.Status.SemiSync
+	return fact.Or(fact.Holds(ss.Awaited), fact.And(fact.Holds(ss.SourceEnabled), fact.EqualTo(ss.Clients, 0))).IsTrue()
 }
 
 // independentFailure reports whether f is a new failure rather than a continuation of the last
@@ -412,6 +427,7 @@ func Statements(w *evidence.Snapshot) []string {
 	for _, t := range w.Tablets {
 		add(fact.Holds(t.Status.Server.Responding), respondsStatement, t.Alias)
 		add(fact.Holds(t.Status.Server.Running).Not(), "the server of %s does not run", t.Alias)
+		add(fitStatement(t), "%s is fit for promotion", t.Alias)
 		add(t.LostSource(), "%s has lost its source", t.Alias)
 		add(t.Receiving(), "%s receives from its source", t.Alias)
 		add(fact.Is(t.Own.Agent, func(c evidence.Contact) bool { return c.Reachability == evidence.Reachable }),

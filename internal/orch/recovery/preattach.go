@@ -35,7 +35,7 @@ func ChoosePreattach(s Shard, next string) string {
 		t := s.Tablets[alias]
 		lag := t.Status.GetLag().GetHeartbeatLag()
 		return t.replicating(source.Record) == fact.True && !t.applierStalled() && lag != nil &&
-			lag.AsDuration() < maxPreattachLag
+			lag.AsDuration() < maxPreattachLag && !t.unfit().known()
 	}
 	if !eligible(next) || !s.Tablets[next].Status.GetSemiSync().GetReplicaActive() {
 		return ""

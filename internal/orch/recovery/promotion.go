@@ -80,6 +80,12 @@ func (c *selection) hasPromotionPosition(alias string, required gtid.Position) b
 	}) {
 		return true
 	}
+	return c.contains(alias, required)
+}
+
+// contains reports whether a replica has received all transactions of a position.
+func (c *selection) contains(alias string, required gtid.Position) bool {
+	t, mine := c.shard.Tablets[alias], c.all[alias]
 	// A MariaDB server may have passed the sequence number with different transactions, such as the
 	// last ones of its own term as primary.
 	lasts, _ := required.Domains()

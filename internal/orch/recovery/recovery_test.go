@@ -88,37 +88,37 @@ func TestOnlyReplicasArePromoted(t *testing.T) {
 	if _, err := recovery.PlanEmergency(s, ev, one, true); !errcode.Has(err, errcode.RefusedByState) {
 		t.Errorf("emergency, requested: %v", err)
 	}
-	if _, err := recovery.PlanSwitchover(s, ""); !errcode.Has(err, errcode.NoCandidate) {
+	if _, err := recovery.PlanSwitchover(s, "", false); !errcode.Has(err, errcode.NoCandidate) {
 		t.Errorf("planned: %v", err)
 	}
 }
 
 func TestPlannedOnMariaDB(t *testing.T) {
 	s := testShard("mariadb", map[string]string{old: "0-101-9", one: "0-101-9", two: "0-101-8"})
-	if plan, err := recovery.PlanSwitchover(s, ""); err != nil || plan.New != one {
+	if plan, err := recovery.PlanSwitchover(s, "", false); err != nil || plan.New != one {
 		t.Errorf("got %+v, %v", plan, err)
 	}
 	s = testShard("mariadb", map[string]string{old: "0-101-9", one: "0-102-9", two: "0-101-8"})
-	if _, err := recovery.PlanSwitchover(s, one); !errcode.Has(err, errcode.RefusedByState) &&
+	if _, err := recovery.PlanSwitchover(s, one, false); !errcode.Has(err, errcode.RefusedByState) &&
 		!errcode.Has(err, errcode.EvidenceMissing) {
 		t.Errorf("a diverged candidate: %v", err)
 	}
 }
 
-// TestPlannedSkipsDelayedReplica checks that a delayed replica is selected only on request, and
+// TestPlannedSkipsDelayedReplica checks that a delayed replica is selected only with force, and
 // then with a warning.
 func TestPlannedSkipsDelayedReplica(t *testing.T) {
 	s := testShard("mysql", map[string]string{old: uOld + ":1-9", one: uOld + ":1-9", two: uOld + ":1-9"})
 	s.Tablets[one].Status.Replication.Delay = durationpb.New(time.Hour)
-	if plan, err := recovery.PlanSwitchover(s, ""); err != nil || plan.New != two || len(plan.Notes) != 0 {
+	if plan, err := recovery.PlanSwitchover(s, "", false); err != nil || plan.New != two || len(plan.Notes) != 0 {
 		t.Errorf("no tablet requested: %+v, %v", plan, err)
 	}
 	older := testShard("mysql", map[string]string{old: uOld + ":1-9", one: uOld + ":1-9", two: uOld + ":1-9"})
 	older.Tablets[one].Status.Lag = &tabletv1.LagStatus{HeartbeatLag: durationpb.New(time.Hour)}
-	if plan, err := recovery.PlanSwitchover(older, ""); err != nil || plan.New != two {
+	if plan, err := recovery.PlanSwitchover(older, "", false); err != nil || plan.New != two {
 		t.Errorf("an hour of lag without a reported delay: %+v, %v", plan, err)
 	}
-	plan, err := recovery.PlanSwitchover(s, one)
+	plan, err := recovery.PlanSwitchover(s, one, true)
 	if err != nil || plan.New != one ||
 		!strings.Contains(strings.Join(plan.Notes, "\n"), "configured delay of 1h0m0s") {
 		t.Errorf("delayed replica requested: %+v, %v", plan, err)
@@ -166,10 +166,10 @@ func TestHidingFactsNeverMakesAPlan(t *testing.T) {
 			}
 		}
 		requested := rapid.SampledFrom([]string{one, two}).Draw(t, "asked")
-		if _, err := recovery.PlanSwitchover(hidden, requested); err != nil {
+		if _, err := recovery.PlanSwitchover(hidden, requested, false); err != nil {
 			return
 		}
-		if _, err := recovery.PlanSwitchover(full, requested); err != nil {
+		if _, err := recovery.PlanSwitchover(full, requested, false); err != nil {
 			t.Fatalf("%s is promotable with facts hidden but not with all facts: %v", requested, err)
 		}
 	})
@@ -338,7 +338,7 @@ func TestVersions(t *testing.T) {
 		for alias, v := range map[string]string{old: tt.old, one: tt.one, two: tt.two} {
 			s.Tablets[alias].Status.Server.Version = &v
 		}
-		plan, err := recovery.PlanSwitchover(s, "")
+		plan, err := recovery.PlanSwitchover(s, "", false)
 		if plan.New != tt.planned || (err != nil) != (tt.planned == "") {
 			t.Errorf("%s: planned %+v, %v", tt.name, plan, err)
 		}
@@ -388,7 +388,7 @@ func TestDeadReplicaDoesNotBlockReparent(t *testing.T) {
 	s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
 	s.Tablets[two].Record.ServerVersion = proto.String("8.4.3")
 	s.Tablets[two].Status.Server = &tabletv1.ServerStatus{Responding: proto.Bool(false)}
-	if plan, err := recovery.PlanSwitchover(s, ""); err != nil || plan.New != one {
+	if plan, err := recovery.PlanSwitchover(s, "", false); err != nil || plan.New != one {
 		t.Errorf("planned: %+v, %v", plan, err)
 	}
 	ev := recovery.Evidence{
@@ -416,7 +416,7 @@ func TestPromotionRules(t *testing.T) {
 	for _, tt := range tests {
 		s := testShard("mysql", map[string]string{old: at, one: at, two: at})
 		s.Tablets[one].Record.Promotion, s.Tablets[two].Record.Promotion = tt.one.Enum(), tt.two.Enum()
-		if plan, err := recovery.PlanSwitchover(s, ""); plan.New != tt.want || (err != nil) != (tt.want == "") {
+		if plan, err := recovery.PlanSwitchover(s, "", false); plan.New != tt.want || (err != nil) != (tt.want == "") {
 			t.Errorf("%+v: planned %+v, %v", tt, plan, err)
 		}
 		ev := recovery.Evidence{
@@ -426,7 +426,8 @@ func TestPromotionRules(t *testing.T) {
 			(err != nil) != (tt.want == "") {
 			t.Errorf("%+v: emergency %+v, %v", tt, plan, err)
 		}
-		if _, err := recovery.PlanSwitchover(s, one); (err != nil) != (tt.one == topov1.Promotion_PROMOTION_MUST_NOT) {
+		if _, err := recovery.PlanSwitchover(s, one,
+			false); (err != nil) != (tt.one == topov1.Promotion_PROMOTION_MUST_NOT) {
 			t.Errorf("%+v: requested: %v", tt, err)
 		}
 	}

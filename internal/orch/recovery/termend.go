@@ -102,11 +102,19 @@ func (s Shard) PartialFenceIsSafe() bool {
 // sufficient without them.
 const StragglerGracePeriod = 250 * time.Millisecond
 
-// LeaseRevokeDelay is how long to wait for the lease to expire when it is the only obstacle. An
-// unrenewed lease expires within this time. If it is still held, the primary's agent is alive and
-// reaches the topology but is itself unreachable, for example because a firewall blocks inbound
-// connections.
-const LeaseRevokeDelay = leadership.LeaseTTL + 1500*time.Millisecond
+// LeaseRevokeDelay returns how long to wait for a lease of the given TTL to expire when it is the
+// only obstacle. By then an unrenewed lease has expired or is visibly running out. Otherwise the
+// primary's agent is alive and reaches the topology but is itself unreachable, for example because
+// a firewall blocks inbound connections.
+func LeaseRevokeDelay(lease time.Duration) time.Duration {
+	return max(lease, leadership.LeaseTTL)/2 + 3*time.Second
+}
+
+// LeaseAllowance returns how much longer than with the default lease it can take to end the term of
+// a primary. The failover waits for LeaseRevokeDelay and then for one whole lease.
+func LeaseAllowance(lease time.Duration) time.Duration {
+	return max(0, lease-leadership.LeaseTTL) * 3 / 2
+}
 
 // Progress is the current state of an attempt to end a primary term.
 type Progress struct {
@@ -136,6 +144,8 @@ const (
 // Waiter decides when an emergency reparent has waited long enough for the replicas and the old
 // primary. The zero value is ready to use.
 type Waiter struct {
+	// Lease is the TTL of the primary's lease. Zero means the default.
+	Lease time.Duration
 	// readySince is the time since which the evidence has been continuously sufficient. It is zero
 	// while it is not.
 	readySince time.Time
@@ -156,7 +166,7 @@ func (h *Waiter) Next(k Progress, now time.Time) (next WaitAction, until time.Ti
 		return Abort, time.Time{}
 	case !h.leaseOnlySince.IsZero():
 		h.readySince = time.Time{}
-		if until = h.leaseOnlySince.Add(LeaseRevokeDelay); now.Before(until) {
+		if until = h.leaseOnlySince.Add(LeaseRevokeDelay(h.Lease)); now.Before(until) {
 			return Wait, until
 		}
 		h.leaseOnlySince = now // retry later if the revocation fails

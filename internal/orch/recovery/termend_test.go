@@ -99,7 +99,7 @@ func TestWaiter(t *testing.T) {
 	all := proven
 	all.AllReplied = true
 	leaseOnly := recovery.Progress{FenceAttempted: true, OnlyLeaseRemains: true}
-	ms := int(recovery.LeaseRevokeDelay.Milliseconds())
+	ms := int(recovery.LeaseRevokeDelay(0).Milliseconds())
 	for name, moments := range map[string][]moment{
 		"all replied": {{0, all, recovery.Wait, at(100)},
 			{100, all, recovery.Proceed, time.Time{}}},

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -14,14 +13,12 @@ import (
 	"github.com/pelorusdb/pelorus/internal/fact"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
-	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
 	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
 
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
@@ -117,7 +114,7 @@ func check(ctx context.Context, a *attempt) error {
 			a.spec.GetTerm(), a.path(), now)
 	}
 	if a.spec.GetCause() != "" {
-		all := a.findings()
+		all := a.observer().Findings(a.shard.Shard, a.alias())
 		i := slices.IndexFunc(all, func(f analysis.Finding) bool { return f.Code == analysis.Code(a.spec.GetCause()) })
 		if i < 0 {
 			a.work.Note(a.alias(), "the finding has cleared; nothing to do")
@@ -142,21 +139,8 @@ func check(ctx context.Context, a *attempt) error {
 	return nil
 }
 
-// findings analyzes the shard and returns the findings for the tablet.
-func (a *attempt) findings() []analysis.Finding {
-	now := time.Now()
-	reports, records := map[string]evidence.Observation{}, map[string]*topov1.Tablet{}
-	for alias, t := range a.shard.Tablets {
-		reports[alias] = evidence.Observation{
-			Record: t.Record, Status: t.Status, ReceivedAt: now, Unreachable: t.Unreachable, Since: now, TriedAt: now,
-		}
-		records[alias] = t.Record
-	}
-	snapshot := evidence.Build(evidence.Input{
-		Observer: a.deps.Name, Release: a.deps.Release, Keyspace: a.shard.Keyspace, Shard: a.shard.Record,
-		Tablets: slices.Collect(maps.Values(records)), RecordsAt: now, Reports: reports,
-	}, now)
-	return slices.DeleteFunc(analysis.Analyze(snapshot), func(f analysis.Finding) bool { return f.Tablet != a.alias() })
+func (a *attempt) observer() recovery.Observer {
+	return recovery.Observer{Name: a.deps.Name, Release: a.deps.Release, Now: time.Now()}
 }
 
 // save writes the tablet's errant transactions to a file on its host.
@@ -572,28 +556,5 @@ func (a *attempt) stuckReason(ctx context.Context) string {
 	if err != nil {
 		return ""
 	}
-	t, ok := shard.Tablets[a.alias()]
-	switch {
-	case !ok:
-		return "the tablet is no longer in the shard"
-	case shard.Record.GetPrimary() == a.alias():
-		return "the tablet is now the primary"
-	}
-	// Analyze it as a replica, because the replication rules ignore RESTORE tablets.
-	t.Record = proto.CloneOf(t.Record)
-	t.Record.Type = topov1.TabletType_TABLET_TYPE_REPLICA.Enum()
-	shard.Tablets[a.alias()] = t
-	asReplica := *a
-	asReplica.shard = shard
-	for _, f := range asReplica.findings() {
-		switch f.Code {
-		case analysis.ErrantTransactions, analysis.ReplicaDiverged, analysis.ReplicaNeedsClone, analysis.ReplicaFailing:
-			if f.Status != analysis.Unknown {
-				return fmt.Sprintf("the cloned tablet cannot replicate from the primary (%s: %s); if the "+
-					"orchestrator does not reclone it, run \"pelorus tablet clone %s\"", f.Code,
-					f.Description, a.alias())
-			}
-		}
-	}
-	return ""
+	return a.observer().StuckReason(shard.Shard, a.alias())
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
@@ -35,7 +36,8 @@ func (j *job) emergencySteps() []run.Step {
 				Changes: "the old primary is fenced or dead and gets no more semi-sync ACKs, the replicas' receivers " +
 					"are stopped, and a candidate is selected",
 			},
-			Do: j.revoke, Undo: j.undoRevoke, Timeout: revokeTimeout + callTimeout,
+			Do: j.revoke, Undo: j.undoRevoke,
+			Timeout: revokeTimeout + recovery.LeaseAllowance(leadership.MaxLeaseTTL) + callTimeout,
 		},
 		{
 			Step: workflow.Step{
@@ -149,7 +151,9 @@ func (j *job) catchUp(ctx context.Context, w *run.Work) error {
 	}
 	from, ok := w.Facts().Text(factCatchUp)
 	if !ok {
-		return recordUnresponsive(w, j.apply(ctx, w, shard, next), next)
+		return unlessStalled(ctx, shard, []string{next}, func(ctx context.Context) error {
+			return recordUnresponsive(w, j.apply(ctx, w, shard, next), next)
+		})
 	}
 	if _, registered := shard.Tablets[from]; !registered {
 		return run.Permanent(fmt.Errorf("tablet %s is no longer registered, but %s needs its transactions", from, next))

@@ -41,6 +41,9 @@ const (
 	defaultRepointTimeout = 300 * time.Millisecond
 )
 
+// errLeftToAgent ends the wait for a slow replica. It is not a failure.
+var errLeftToAgent = errors.New("its agent completes the change of source in the background")
+
 // swapStep returns the step that updates the shard record. verify rechecks the previous step's
 // guarantees in case another control node has intervened.
 func (j *job) swapStep(verify func(context.Context, *run.Work) error) run.Step {
@@ -190,19 +193,21 @@ func (j *job) establish(ctx context.Context, w *run.Work) error {
 	}
 	bounded, cancel := context.WithTimeout(ctx, promoteTimeout)
 	defer cancel()
-	repointCtx, cancelRepoint := context.WithCancel(bounded)
-	defer cancelRepoint()
+	repointCtx, cancelRepoint := context.WithCancelCause(bounded)
+	defer cancelRepoint(nil)
 	var wg sync.WaitGroup
 	for _, alias := range j.replicasToRepoint(w, shard, next) {
 		wg.Go(func() { j.repoint(repointCtx, w, shard, alias, next) })
 	}
-	err = j.promote(bounded, w, shard, next)
+	err = unlessStalled(bounded, shard, []string{next}, func(ctx context.Context) error {
+		return j.promote(ctx, w, shard, next)
+	})
 	if err == nil {
 		// The type change signals gateways to stop buffering. If it fails, the next step retries
 		// it.
 		_ = j.setType(ctx, w, next, topov1.TabletType_TABLET_TYPE_PRIMARY)
 	}
-	timer := time.AfterFunc(j.RepointTimeout, cancelRepoint)
+	timer := time.AfterFunc(j.RepointTimeout, func() { cancelRepoint(errLeftToAgent) })
 	wg.Wait()
 	timer.Stop()
 	if err != nil && ctx.Err() != nil {
@@ -344,6 +349,10 @@ func (j *job) setSource(
 			Term: &term, SourceAlias: &sourceAlias, Host: source.Record.Host,
 			Port: source.Record.MysqlPort, Acks: &acks,
 		}))
+		if err != nil && errors.Is(context.Cause(ctx), errLeftToAgent) {
+			w.Note(alias, errLeftToAgent.Error())
+			return nil
+		}
 		return err
 	})
 }

@@ -91,7 +91,7 @@ func (j *job) choosePlanned(ctx context.Context, w *run.Work) error {
 	if err := waitForPendingCommits(ctx, shard); err != nil {
 		return err
 	}
-	plan, err := recovery.PlanSwitchover(shard.Shard, j.spec.GetNewPrimary())
+	plan, err := recovery.PlanSwitchover(shard.Shard, j.spec.GetNewPrimary(), j.spec.GetForce())
 	if err != nil {
 		return run.Permanent(err)
 	}
@@ -128,7 +128,7 @@ func (j *job) catchUpBeforeDemote(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	old := shard.Record.GetPrimary()
-	return w.Act(ctx, next, "catch up with "+old+" while it still accepts writes", func(ctx context.Context) error {
+	catchUp := func(ctx context.Context) error {
 		resp, err := shard.Agent(old).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 		if err != nil {
 			return err
@@ -139,6 +139,9 @@ func (j *job) catchUpBeforeDemote(ctx context.Context, w *run.Work) error {
 				fmt.Sprintf("which transactions the primary %s has executed", old))
 		}
 		return waitForPosition(ctx, shard, next, server.GetExecuted())
+	}
+	return w.Act(ctx, next, "catch up with "+old+" while it still accepts writes", func(ctx context.Context) error {
+		return unlessStalled(ctx, shard, []string{old, next}, catchUp)
 	})
 }
 
@@ -153,6 +156,10 @@ func (j *job) preattach(ctx context.Context, w *run.Work) error {
 	bounded, cancel := context.WithTimeout(ctx, preattachTimeout)
 	defer cancel()
 	shard.Poll(bounded, preattachTimeout/3)
+	// The candidate may have become unfit while it was catching up.
+	if err := recovery.CheckFit(shard.Shard, next); err != nil && !j.spec.GetForce() {
+		return run.Permanent(err)
+	}
 	alias := recovery.ChoosePreattach(shard.Shard, next)
 	if alias == "" {
 		return ctx.Err()
@@ -204,9 +211,11 @@ func (j *job) demote(ctx context.Context, w *run.Work) error {
 	var position string
 	var idle *topov1.IdleSessions
 	err = w.Act(ctx, old, fmt.Sprintf("fence: no more writes in term %d", j.spec.GetTerm()),
-		func(ctx context.Context) (err error) {
-			position, idle, err = j.fenceByAgent(ctx, shard, drainTimeout)
-			return err
+		func(ctx context.Context) error {
+			return unlessStalled(ctx, shard, []string{old}, func(ctx context.Context) (err error) {
+				position, idle, err = j.fenceByAgent(ctx, shard, drainTimeout)
+				return err
+			})
 		})
 	if err == nil {
 		err = errors.Join(j.saveIdleSessions(w, idle), w.Set(factPromotionPosition, workflow.Text(position)))
@@ -215,7 +224,9 @@ func (j *job) demote(ctx context.Context, w *run.Work) error {
 		return err
 	}
 	return w.Act(ctx, next, "reach the final position of "+old, func(ctx context.Context) error {
-		return waitForPosition(ctx, shard, next, position)
+		return unlessStalled(ctx, shard, []string{old, next}, func(ctx context.Context) error {
+			return waitForPosition(ctx, shard, next, position)
+		})
 	})
 }
 

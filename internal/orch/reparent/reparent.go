@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 
@@ -49,6 +50,18 @@ const (
 	retryDelay = 100 * time.Millisecond
 )
 
+// EmergencyTimeout returns the timeout for an automatic failover from primary. It exceeds
+// DefaultTimeout if the primary's agent uses a long lease.
+func EmergencyTimeout(primary *topov1.Tablet) time.Duration {
+	return DefaultTimeout + recovery.LeaseAllowance(leaseOf(primary))
+}
+
+// leaseOf returns the lease TTL that timeouts must allow for. It is at least the default, which
+// also applies to agents that do not publish theirs.
+func leaseOf(t *topov1.Tablet) time.Duration {
+	return min(max(time.Duration(t.GetLeaseSeconds())*time.Second, leadership.LeaseTTL), leadership.MaxLeaseTTL)
+}
+
 // Deps holds the dependencies of the reparent workflows.
 type Deps struct {
 	Topo   *topo.Topo
@@ -67,6 +80,8 @@ type Deps struct {
 	// RepointTimeout is how long to wait for replicas to be repointed once the primary is writable.
 	// The default is 300 ms. Their agents also repoint them on their own.
 	RepointTimeout time.Duration
+	// SettledPosition, if not nil, supplies recovery.Evidence.Settled for the primary of a term.
+	SettledPosition func(alias string, term uint64) *string
 }
 
 // Kinds returns the reparent workflow kinds.

@@ -35,13 +35,13 @@ import (
 const (
 	// revokeTimeout limits the wait for proof that the old term has ended. An unrenewed lease lasts
 	// 3 s, etcd takes up to 1 s more to notice, and a lease grant lasts 2 s. The rest is margin for
-	// busy hosts.
+	// busy hosts. A longer lease adds recovery.LeaseAllowance.
 	revokeTimeout = 12 * time.Second
 	// stopReceiverTimeout limits stopping a receiver. That takes up to 6 s if the receiver is
 	// logging in to an unresponsive source. The rest is margin.
 	stopReceiverTimeout = 9 * time.Second
-	// forcedRevokeTimeout replaces revokeTimeout in a forced reparent.
-	forcedRevokeTimeout = 2 * leadership.LeaseTTL
+	// forcedRevokeMargin plus the lease TTL replaces revokeTimeout in a forced reparent.
+	forcedRevokeMargin = 3 * time.Second
 	// statusTimeout limits a status request to an agent.
 	statusTimeout = 700 * time.Millisecond
 	// gracefulTimeout limits the graceful demotion of a live primary, and the wait for its replicas
@@ -58,9 +58,6 @@ const (
 	applyTimeout = 15 * time.Second
 	// fenceTimeout limits one fencing attempt.
 	fenceTimeout = 2 * time.Second
-	// leaseBlockTTL is how long a revoked lease cannot be reacquired if no control node lifts the
-	// block. The reparent has ended by then.
-	leaseBlockTTL = DefaultTimeout
 )
 
 // revocation is an attempt to end a primary term. Only one goroutine modifies its evidence, and the
@@ -96,6 +93,9 @@ func newRevocation(j *job, w *run.Work, shard *discovery.Shard) *revocation {
 		primary: shard.Tablets[shard.Record.GetPrimary()].Record,
 		async:   !durability.SemiSync(shard.Keyspace, records(shard), shard.Record.GetPrimary()),
 		ev:      recovery.Evidence{Stopped: make(map[string]recovery.ReportedPosition, len(shard.Tablets))},
+	}
+	if j.SettledPosition != nil {
+		r.ev.Settled = j.SettledPosition(r.old, shard.Record.GetTerm())
 	}
 	all := slices.Sorted(maps.Keys(shard.Tablets))
 	r.termEnd.Termination = leadership.Termination{
@@ -150,15 +150,16 @@ func (r *revocation) dryRun(ctx context.Context) error {
 // primary, or confirms that it is dead or that its lease has expired. It returns as soon as the
 // evidence is sufficient, without waiting for slow tablets.
 func (r *revocation) perform(ctx context.Context) (recovery.Plan, recovery.Proof, error) {
-	limit := revokeTimeout
+	limit := revokeTimeout + recovery.LeaseAllowance(leaseOf(r.primary))
 	if r.spec.GetForce() {
-		limit = forcedRevokeTimeout
+		limit = leaseOf(r.primary) + forcedRevokeMargin
 	}
 	bounded, cancel := context.WithTimeout(ctx, limit)
 	// Deleting a primary's record requires force, so the operator has taken responsibility for that
 	// server.
 	r.termEnd.UsesLeases = r.primary == nil || r.usesLeases(r.old)
 	switch {
+	case evidence.StallReason(r.shard.Tablets[r.old].Status) != "": // its commits cannot finish
 	case r.shard.Tablets[r.old].Responding() == fact.True:
 		r.demoteGracefully(bounded)
 	case r.spec.GetCause() == string(analysis.PrimaryAgentDead):
@@ -207,7 +208,7 @@ func (r *revocation) post(ctx context.Context, update func()) {
 // gather applies updates until the evidence is sufficient. It calls revokeLease if the lease
 // remains the only obstacle for too long.
 func (r *revocation) gather(ctx context.Context, revokeLease func()) (recovery.Plan, recovery.Proof, error) {
-	var waiter recovery.Waiter
+	waiter := recovery.Waiter{Lease: leaseOf(r.primary)}
 	for {
 		plan, refused := r.decide()
 		proof, at, why := r.termEnd.Prove()
@@ -300,7 +301,7 @@ func (r *revocation) stopReceiver(ctx context.Context, alias string, demoted *st
 		}
 		got = recovery.ReportedPosition{
 			Received: resp.Msg.Received, Applied: resp.Msg.Applied, Required: resp.Msg.RequiredPosition,
-			Incomplete: resp.Msg.GetIncomplete(),
+			Incomplete: resp.Msg.GetIncomplete(), Fitness: resp.Msg.GetFitness(), Acknowledged: resp.Msg.Acknowledged,
 		}
 		if resp.Msg.ConfirmedFor != nil {
 			grantLeft = resp.Msg.GetConfirmedFor().AsDuration()
@@ -375,7 +376,8 @@ func (r *revocation) revokedLeaseValidity(ctx context.Context) time.Duration {
 func (r *revocation) revokeLease(ctx context.Context) {
 	_ = r.w.Act(ctx, r.old, "revoke its lease, which it keeps renewing while it is unreachable",
 		func(ctx context.Context) error {
-			blockLease, err := r.Topo.Grant(ctx, leaseBlockTTL)
+			// The block expires after the reparent, in case no control node lifts it.
+			blockLease, err := r.Topo.Grant(ctx, EmergencyTimeout(r.primary))
 			if err != nil {
 				return err
 			}
@@ -479,6 +481,8 @@ func (r *revocation) fence(ctx context.Context) {
 			switch result {
 			case fenced:
 				r.termEnd.Fenced, r.ev.Demoted = true, position
+			case downUnpersisted:
+				r.termEnd.ServerAlive = false
 			case processesDown:
 				r.termEnd.Dead, r.leaseRevision = true, revision
 			}
@@ -493,11 +497,12 @@ func (r *revocation) fence(ctx context.Context) {
 type fenceResult uint8
 
 const (
-	agentSilent   fenceResult = iota // the agent does not respond
-	fencePending                     // the agent accepted the demotion but has not fenced the server yet
-	fenced                           // the server is fenced or down, and stays read-only in this term
-	agentDown                        // the agent's port refuses connections
-	processesDown                    // the agent's and the server's ports refuse connections
+	agentSilent     fenceResult = iota // the agent does not respond
+	fencePending                       // the agent accepted the demotion but has not fenced the server yet
+	fenced                             // the server is fenced or down, and stays read-only in this term
+	downUnpersisted                    // the server is down, but a restarted agent could resume the term
+	agentDown                          // the agent's port refuses connections
+	processesDown                      // the agent's and the server's ports refuse connections
 )
 
 // fenceOnce makes one attempt through the agent. It also returns the final position if the agent
@@ -515,6 +520,8 @@ func (r *revocation) fenceOnce(ctx context.Context, primary *topov1.Tablet) (fen
 	case requestPersisted(err):
 		r.w.Note(r.old, "its server is down, and its agent will not make it writable again in this term")
 		return fenced, nil
+	case connect.IsWireError(err) && r.serverDown(ctx):
+		return downUnpersisted, nil
 	case !errors.Is(err, syscall.ECONNREFUSED):
 		return agentSilent, nil
 	case r.serverRefuses(ctx, primary):

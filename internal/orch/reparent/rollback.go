@@ -55,8 +55,8 @@ func (j *job) rollBack(ctx context.Context, w *run.Work, receivers bool) error {
 	wg.Go(func() { // concurrently, so that a slow topology does not delay the agents
 		if err := j.Topo.UnblockLease(bounded, j.spec.GetKeyspace(), j.spec.GetShard(), j.spec.GetTerm()); err != nil {
 			w.Note(shard.Record.GetPrimary(),
-				"could not unblock the lease; if it was revoked, it can be reacquired after "+leaseBlockTTL.String()+
-					": "+err.Error())
+				"could not unblock the lease; if it was revoked, it can be reacquired after "+
+					EmergencyTimeout(shard.Tablets[shard.Record.GetPrimary()].Record).String()+": "+err.Error())
 		}
 	})
 	err = j.rollBackTablets(bounded, w, shard, receivers)

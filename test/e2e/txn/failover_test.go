@@ -1,15 +1,13 @@
 package txn
 
 import (
-	"database/sql"
 	"fmt"
 	"testing"
 	"time"
 
-	"github.com/go-sql-driver/mysql"
-
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 )
 
@@ -19,10 +17,10 @@ import (
 func TestTransfersDuringFailover(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, func(t *testing.T, flavor string) {
-		c := startBankCluster(t, flavor, 2, 2)
-		load := startTransfers(t, c.DB("bank"), openSecondGateway(t, c))
+		c := bank.StartCluster(t, bank.Options{Flavor: flavor, Gateways: 2, Replicas: 2})
+		load := bank.StartLoad(t, bank.Gateways(t, c)...)
 		for i, shard := range []string{"-80", "80-"} {
-			load.waitProgress(c)
+			load.WaitProgress(c)
 			dead := primaryOf(t, c, shard)
 			for _, name := range []string{fmt.Sprintf("gateway-%d", i+1), "tablet-" + dead, "mysqld-" + dead} {
 				c.Kill(name)
@@ -38,10 +36,9 @@ func TestTransfersDuringFailover(t *testing.T) {
 				shard, dead, primaryOf(t, c, shard), time.Since(began).Seconds())
 			c.Pelorus("local", "restart", fmt.Sprintf("gateway-%d", i+1), "--dir", c.Dir)
 		}
-		load.waitProgress(c)
-		results := load.stop()
-		waitClusterResolved(t, c)
-		audit(t, c.DB("bank"), results, customers*1000)
+		load.WaitProgress(c)
+		load.Stop()
+		load.Audit(t, c)
 	})
 }
 
@@ -55,25 +52,4 @@ func primaryOf(t *testing.T, c *cluster.Cluster, shard string) string {
 	}
 	t.Fatalf("%s has no primary", shard)
 	return ""
-}
-
-// openSecondGateway returns a connection pool for the second gateway.
-func openSecondGateway(t *testing.T, c *cluster.Cluster) *sql.DB {
-	t.Helper()
-	for _, p := range c.Processes() {
-		if p.Name != "gateway-2" {
-			continue
-		}
-		cfg := mysql.NewConfig()
-		cfg.Net, cfg.Addr, cfg.User, cfg.DBName = "tcp", fmt.Sprintf("127.0.0.1:%d", p.Port), "root", "bank"
-		connector, err := mysql.NewConnector(cfg)
-		if err != nil {
-			t.Fatal(err)
-		}
-		db := sql.OpenDB(connector)
-		t.Cleanup(func() { db.Close() })
-		return db
-	}
-	t.Fatal("there is no second gateway")
-	return nil
 }

@@ -120,7 +120,7 @@ func (s *starvation) waitRecovered(replicas ...string) {
 	s.t.Helper()
 	db := s.DB("bank")
 	s.WaitFor("a write", func() error {
-		_, err := db.Exec("REPLACE INTO log VALUES (4, 'probe', 0, NOW(6)), (4, 'probe', 1, NOW(6))")
+		_, err := db.Exec("REPLACE INTO log VALUES (4, 'probe', 0, 0, NOW(6)), (4, 'probe', 1, 0, NOW(6))")
 		return err
 	})
 	bank.WaitResolved(s.Cluster)
@@ -177,7 +177,7 @@ func (s *starvation) requireRefusedWrite() {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
-	if _, err := s.DB("bank").ExecContext(ctx, "INSERT INTO log VALUES (4, 'refused', 0, NOW(6))"); err == nil ||
+	if _, err := s.DB("bank").ExecContext(ctx, "INSERT INTO log VALUES (4, 'refused', 0, 0, NOW(6))"); err == nil ||
 		ctx.Err() != nil {
 		s.t.Errorf("a write without a semi-sync replica returned %v, want an error from the gateway", err)
 	}

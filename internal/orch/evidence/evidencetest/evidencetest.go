@@ -121,6 +121,7 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 			DiskReadOnly: proto.Bool(false), StuckCommits: proto.Uint32(0),
 			LastError: proto.String(""), ProbeDuration: durationpb.New(time.Millisecond),
 			DiskBlockedFor: durationpb.New(0), CommitBlockedFor: durationpb.New(0),
+			Stall: tabletv1.Stall_STALL_NONE.Enum(),
 		},
 		Replication: &tabletv1.ReplicationStatus{Configured: proto.Bool(false), RequiredPosition: proto.String("")},
 		SemiSync: &tabletv1.SemiSyncStatus{
@@ -137,7 +138,9 @@ func (s *Shard) status(alias string, id uint32, typ topov1.TabletType) *tabletv1
 			TopologyReachable: proto.Bool(true), Held: proto.Bool(primary), Term: proto.Uint64(Term),
 			Left: durationpb.New(3 * time.Second),
 		},
-		Peers: &tabletv1.Peers{},
+		Peers:       &tabletv1.Peers{},
+		Fitness:     &tabletv1.FitnessStatus{Settings: new(""), Divergence: new(""), AcksWithheld: new(false)},
+		EventsError: new(""),
 	}
 	if !primary {
 		st.Replication = &tabletv1.ReplicationStatus{

@@ -1,0 +1,68 @@
+package agent
+
+import (
+	"context"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/events"
+	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+)
+
+// eventWriteTimeout is how long a role change waits for a write of the event manager. A write that
+// takes longer is waiting for its semi-sync ACK, like any other commit in flight.
+const eventWriteTimeout = 2 * time.Second
+
+// newEvents creates the manager of scheduled events.
+func (a *Agent) newEvents() *events.Manager {
+	admin := a.db
+	if a.srv != nil && !a.srv.Binary().Flavor.IsMariaDB() {
+		// Only root may name other definers. Bootstrap gave it the DBA password. The manager uses
+		// only dedicated sessions, so the pool needs no Close.
+		admin = dba.Open(a.db.As("root", a.creds.DBA.Password))
+	}
+	return events.New(events.Config{DB: a.db, Admin: admin, Mode: a.eventsMode, Log: a.log})
+}
+
+// eventsMode derives the mode of the event scheduler from the tablet's role.
+func (a *Agent) eventsMode() (events.Mode, *flavor.Flavor) {
+	last, _ := a.hub.Last()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch {
+	case a.repl == nil || !a.roleKnown || !last.GetServer().GetResponding():
+		return events.Ignore, nil
+	case a.fenceReason != "":
+		return events.Stop, a.repl.Flavor()
+	case a.ownType != topov1.TabletType_TABLET_TYPE_PRIMARY || a.view == nil:
+		return events.Ignore, nil
+	case isNonServing(a.view.Shard):
+		return events.Stop, a.repl.Flavor()
+	case a.srv == nil && a.view.Shard.GetTerm() == 1: // adoption must not start dormant events
+		return events.Inherit, a.repl.Flavor()
+	}
+	return events.Run, a.repl.Flavor()
+}
+
+// awaitEventWrites waits for the event manager's last write after the tablet has lost its role.
+func (a *Agent) awaitEventWrites(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, eventWriteTimeout)
+	defer cancel()
+	if err := a.events.Wait(ctx); err != nil {
+		a.log.Warn("continuing with a write in flight", "error", err)
+	}
+}
+
+// lockApplications locks or unlocks the application account of a writable primary. Events write on
+// behalf of applications, so they stop before the lock is reported to a cutover.
+func (a *Agent) lockApplications(ctx context.Context, rp *repl.Repl, lock bool) (changed bool, err error) {
+	if locked, known := a.accountLock.Locked(); lock && (!known || !locked) {
+		a.awaitEventWrites(ctx)
+		if err := a.events.Stop(ctx, rp.Flavor()); err != nil {
+			return false, err
+		}
+	}
+	return a.accountLock.Set(ctx, rp.Flavor(), lock)
+}

@@ -1,0 +1,143 @@
+package events
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
+// status is the status of an event, as a clause of ALTER EVENT.
+type status string
+
+const (
+	unknown  status = ""
+	enabled  status = "ENABLE"
+	disabled status = "DISABLE"
+	// replicaSide is the status that an applier gives to every event that it creates or alters.
+	replicaSide status = "REPLICA"
+)
+
+// name identifies an event. Event names are case-insensitive.
+type name struct{ database, event string }
+
+func newName(database, event string) name { return name{database, strings.ToLower(event)} }
+
+// The records are rows of the sidecar table meta, which replicas of every release have.
+const (
+	recordTable = flavor.Sidecar + ".meta"
+	keyPrefix   = "event:"
+)
+
+// key returns the name of the event's record, which is limited to 64 bytes.
+func (n name) key() string {
+	return fmt.Sprintf("%s%x", keyPrefix, sha256.Sum224([]byte(n.database+"\x00"+n.event)))
+}
+
+// event is a row of information_schema.EVENTS.
+type event struct {
+	name name
+	// quoted is the qualified name as SQL.
+	quoted string
+	status status
+	// altered is LAST_ALTERED in Unix seconds, which is the same on the primary and its replicas.
+	altered string
+	// settled is true if that second is over, so that any further ALTER EVENT changes altered.
+	settled bool
+	// ALTER EVENT overwrites these attributes with the session's.
+	definer, charset, collation string
+}
+
+// record returns the value of the record that gives this version of the event the status s.
+func (e event) record(s status) string { return string(s) + " " + e.altered }
+
+// recorded returns the status in a record, and whether it applies to this version of the event.
+func (e event) recorded(record string) (s status, current bool) {
+	for _, s := range []status{enabled, disabled, replicaSide} {
+		if strings.HasPrefix(record, string(s)+" ") {
+			return s, record == e.record(s)
+		}
+	}
+	return unknown, false
+}
+
+// alter returns the statement that sets the event's status and keeps its definer.
+func (e event) alter(s status) string {
+	definer := value.Ident(e.definer)
+	if at := strings.LastIndexByte(e.definer, '@'); at >= 0 {
+		definer = value.Ident(e.definer[:at])
+		if host := e.definer[at+1:]; host != "" { // a MariaDB role has no host
+			definer += "@" + value.Ident(host)
+		}
+	}
+	return "ALTER DEFINER = " + definer + " EVENT " + e.quoted + " " + string(s)
+}
+
+// readEvents lists the events of all databases that match an optional WHERE clause.
+func readEvents(ctx context.Context, db *dba.DB, where string) ([]event, error) {
+	res, err := db.Query(ctx, "SELECT EVENT_SCHEMA, EVENT_NAME, STATUS, FLOOR(UNIX_TIMESTAMP(LAST_ALTERED)),"+
+		" ABS(UNIX_TIMESTAMP() - UNIX_TIMESTAMP(LAST_ALTERED)) > 1, DEFINER, CHARACTER_SET_CLIENT,"+
+		" COLLATION_CONNECTION FROM information_schema.EVENTS"+where)
+	if err != nil {
+		return nil, fmt.Errorf("list events: %w", err)
+	}
+	if res.Truncated {
+		return nil, fmt.Errorf("list events: the server has more than the supported %d", dba.MaxRows)
+	}
+	out := make([]event, len(res.Rows))
+	for i := range out {
+		out[i] = event{
+			name: newName(res.Text(i, 0), res.Text(i, 1)), status: replicaSide,
+			quoted:  value.Ident(res.Text(i, 0)) + "." + value.Ident(res.Text(i, 1)),
+			altered: res.Text(i, 3), settled: res.Text(i, 4) == "1",
+			definer: res.Text(i, 5), charset: res.Text(i, 6), collation: res.Text(i, 7),
+		}
+		switch res.Text(i, 2) {
+		case "ENABLED":
+			out[i].status = enabled
+		case "DISABLED":
+			out[i].status = disabled
+		}
+	}
+	return out, nil
+}
+
+// readRecords returns all records by key.
+func readRecords(ctx context.Context, db *dba.DB) (map[string]string, error) {
+	res, err := db.Query(ctx, "SELECT name, value FROM "+recordTable+" WHERE name LIKE '"+keyPrefix+"%'")
+	if err != nil {
+		return nil, fmt.Errorf("read the recorded status of events: %w", err)
+	}
+	return res.Pairs(), nil
+}
+
+// recordUpdates returns the statements that make the records match the events.
+func recordUpdates(events []event, records map[string]string) (statements []string) {
+	var rows, obsolete []string
+	exists := make(map[string]bool, len(events))
+	for _, e := range events {
+		key := e.name.key()
+		exists[key] = true
+		if e.settled && e.status != unknown && records[key] != e.record(e.status) {
+			rows = append(rows, "("+value.String(key)+", "+value.String(e.record(e.status))+")")
+		}
+	}
+	for key := range records {
+		if !exists[key] {
+			obsolete = append(obsolete, value.String(key))
+		}
+	}
+	if len(rows) > 0 {
+		statements = append(statements, "REPLACE INTO "+recordTable+" (name, value) VALUES "+strings.Join(rows, ", "))
+	}
+	// A renamed event needs its old record until it has a new one.
+	if len(obsolete) > 0 && !slices.ContainsFunc(events, func(e event) bool { return !e.settled }) {
+		statements = append(statements, "DELETE FROM "+recordTable+" WHERE name IN ("+strings.Join(obsolete, ", ")+")")
+	}
+	return statements
+}

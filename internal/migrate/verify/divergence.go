@@ -1,0 +1,53 @@
+package verify
+
+import (
+	"context"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+)
+
+// agentTimeout bounds a request to update a divergence record.
+const agentTimeout = 10 * time.Second
+
+// verifyReplica compares a replica with the primary and updates its divergence record. A difference
+// makes the replica unfit for promotion. Only a complete, uninterrupted comparison clears the
+// record.
+func (v *shardCheck) verifyReplica(ctx context.Context, t *topov1.Tablet) error {
+	c, begin := v.checkpoint, time.Now()
+	complete := len(v.spec.GetTables()) == 0 && !c.passed(v.path()+" "+t.GetAlias())
+	unverified, skips := c.unverified, c.skips
+	v.differs = false
+	err := v.compareReplica(ctx, t)
+	if err == nil && complete && !v.differs && c.unverified == unverified && c.skips == skips {
+		v.setDivergence(ctx, t, &tabletv1.SetDivergenceRequest{OlderThan: durationpb.New(time.Since(begin))})
+	}
+	return err
+}
+
+// markDiverged records the first difference of a replica with its agent.
+func (v *shardCheck) markDiverged(ctx context.Context, t *topov1.Tablet, table string) {
+	if !v.differs {
+		v.differs = true
+		v.setDivergence(ctx, t, &tabletv1.SetDivergenceRequest{
+			Reason: new("verify found that its table " + table + " differs from that of " + v.shard.GetPrimary()),
+		})
+	}
+}
+
+// setDivergence notes a failure in the workflow, because the comparison itself remains valid.
+func (v *shardCheck) setDivergence(ctx context.Context, t *topov1.Tablet, req *tabletv1.SetDivergenceRequest) {
+	if v.Agent == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
+	defer cancel()
+	_, err := v.Agent(t).SetDivergence(ctx, connect.NewRequest(req))
+	if err != nil && (v.differs || connect.CodeOf(err) != connect.CodeUnimplemented) {
+		v.work.Note(t.GetAlias(), "its divergence record was not updated: "+err.Error())
+	}
+}

@@ -1,0 +1,21 @@
+package evidence
+
+import tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+
+// CapabilityWatchdog marks agents that report server.stall.
+const CapabilityWatchdog = "watchdog_1"
+
+// StallReason describes how a tablet's server is stalled. It returns "" if the agent reports no
+// stall.
+func StallReason(status *tabletv1.FullStatus) string {
+	switch status.GetServer().GetStall() {
+	case tabletv1.Stall_STALL_HUNG:
+		return "its server is hung"
+	case tabletv1.Stall_STALL_DISK:
+		return "its disk is stalled"
+	case tabletv1.Stall_STALL_COMMIT:
+		return "its server cannot commit"
+	default:
+		return ""
+	}
+}
