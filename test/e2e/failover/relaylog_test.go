@@ -1,12 +1,11 @@
 package failover
 
 import (
-	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
@@ -16,13 +15,15 @@ func TestTwoOfThreeReturn(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	forEachFlavor(t, options{shortLease: true}, func(fx *fixture) {
 		fx.step("the replica returns after a refused failover", func(fx *fixture) {
-			before := fx.recoveryIDs()
 			_, holder, other := fx.killWithRowsInRelayLog("refused")
 			fx.Pelorus("local", "restart", other, "--dir", fx.Dir)
 			fx.WaitFor("a refused failover", func() error {
-				list, err := fx.recoveries(before, workflowv1.State_STATE_FAILED)
-				if len(list) == 0 {
-					return errors.Join(err, errors.New("none has failed"))
+				_, err := fx.Try("reparent", "emergency", keyspace+"/"+shard)
+				if err == nil {
+					fx.t.Fatal("the failover succeeded without the acknowledged rows")
+				}
+				if strings.Contains(err.Error(), holder) {
+					return nil
 				}
 				return err
 			})
