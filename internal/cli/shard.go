@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"strconv"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -21,7 +22,13 @@ func (a *app) shardCommand() *cobra.Command {
 	return cmd
 }
 
-func (a *app) shardTable(list []*topov1.Shard) error {
+func (a *app) shardTable(list []*topov1.Shard, statuses ...*controlv1.ShardStatus) error {
+	health := map[string]string{} // an older control node reports none
+	for _, s := range statuses {
+		if s.Health != nil {
+			health[s.GetKeyspace()+"/"+s.GetName()] = formatHealth(s.GetHealth())
+		}
+	}
 	var rows [][]string
 	for _, s := range list {
 		serving := "unknown"
@@ -33,7 +40,36 @@ func (a *app) shardTable(list []*topov1.Shard) error {
 			formatTime(s.GetPrimarySince()),
 		})
 	}
-	return a.printTable([]string{"SHARD", "SERVING", "PRIMARY", "TERM", "SINCE"}, rows)
+	header := []string{"SHARD", "SERVING", "PRIMARY", "TERM", "SINCE"}
+	if len(health) > 0 {
+		header = append(header, "HEALTH")
+		for i, row := range rows {
+			rows[i] = append(row, health[row[0]])
+		}
+	}
+	if err := a.printTable(header, rows); err != nil {
+		return err
+	}
+	a.printOutages(statuses)
+	return nil
+}
+
+// printOutages prints the cause and the advice for each shard that is down.
+func (a *app) printOutages(statuses []*controlv1.ShardStatus) {
+	for _, s := range statuses {
+		if s.GetAdvice() != "" && len(s.GetReasons()) > 0 {
+			fmt.Fprintf(a.Out, "\nShard %s/%s is down: %s.\n  %s\n", s.GetKeyspace(), s.GetName(), s.GetReasons()[0],
+				s.GetAdvice())
+		}
+	}
+}
+
+// shardRemarks returns the reasons for a shard's health, or only the cause of an outage.
+func shardRemarks(s *controlv1.ShardStatus) string {
+	if s.GetAdvice() != "" && len(s.GetReasons()) > 0 {
+		return s.GetReasons()[0]
+	}
+	return strings.Join(s.GetReasons(), "; ")
 }
 
 func (a *app) shardCreate() *cobra.Command {
@@ -78,7 +114,7 @@ func (a *app) shardList() *cobra.Command {
 			if a.JSON {
 				return a.printProto(res)
 			}
-			return a.shardTable(res.GetShards())
+			return a.shardTable(res.GetShards(), res.GetStatuses()...)
 		},
 	}
 	a.jsonFlag(cmd)
@@ -102,7 +138,9 @@ func (a *app) shardShow() *cobra.Command {
 			if a.JSON {
 				return a.printProto(res)
 			}
-			if err := a.shardTable([]*topov1.Shard{res.GetShard()}); err != nil {
+			if err := a.shardTable([]*topov1.Shard{res.GetShard()}, &controlv1.ShardStatus{
+				Keyspace: &keyspace, Name: &shard, Health: res.Health, Reasons: res.Reasons, Advice: res.Advice,
+			}); err != nil {
 				return err
 			}
 			fmt.Fprintln(a.Out)

@@ -250,7 +250,7 @@ func (a *app) statusCommand() *cobra.Command {
 					rec := s.GetShard()
 					shards = append(shards, []string{
 						k.GetName() + "/" + s.GetName(), formatEnum(s.GetHealth().String(), "HEALTH_"),
-						rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), strings.Join(s.GetReasons(), "; "),
+						rec.GetPrimary(), fmt.Sprint(rec.GetTerm()), shardRemarks(s),
 					})
 					tablets = append(tablets, s.GetTablets()...)
 				}
@@ -265,6 +265,9 @@ func (a *app) statusCommand() *cobra.Command {
 			if err := a.tabletTable(tablets); err != nil {
 				return err
 			}
+			for _, k := range res.GetKeyspaces() {
+				a.printOutages(k.GetShards())
+			}
 			return a.printWorkflowConditions(res)
 		},
 	}
@@ -273,8 +276,8 @@ func (a *app) statusCommand() *cobra.Command {
 	return cmd
 }
 
-// errUnhealthy makes `doctor` exit with code 1 when a finding has error severity.
-var errUnhealthy = errors.New("doctor found errors")
+// errUnhealthy makes `doctor` exit with code 1 when a finding is critical.
+var errUnhealthy = errors.New("doctor found critical problems")
 
 func (a *app) doctorCommand() *cobra.Command {
 	var keyspace string
@@ -282,7 +285,7 @@ func (a *app) doctorCommand() *cobra.Command {
 		Use: "doctor", Short: "Check the cluster for problems and suggest fixes", GroupID: groupCluster, Args: noArgs,
 		Long: "Check the cluster for current and impending problems, and suggest a fix for each.\n\nThe report also " +
 			"lists the Pelorus releases in use and what to upgrade next.\nThe exit code is 1 if any finding has the " +
-			"severity \"error\".",
+			"severity \"critical\" (SEVERITY_ERROR in JSON).",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := call(cmd.Context(), a, a.control().Cluster.RunDoctor,
 				&controlv1.RunDoctorRequest{Keyspace: flagIfSet(cmd, "keyspace", keyspace)})
@@ -314,8 +317,11 @@ func (a *app) printDoctorReport(res *controlv1.RunDoctorResponse) error {
 		for _, each := range group {
 			scopes = append(scopes, each.GetScope())
 		}
-		fmt.Fprintf(a.Out, "%-8s %s: %s\n", formatEnum(f.GetSeverity().String(), "SEVERITY_"), abbreviateList(scopes),
-			f.GetMessage())
+		severity := formatEnum(f.GetSeverity().String(), "SEVERITY_")
+		if f.GetSeverity() == controlv1.Severity_SEVERITY_ERROR {
+			severity = "critical"
+		}
+		fmt.Fprintf(a.Out, "%-8s %s: %s\n", severity, abbreviateList(scopes), f.GetMessage())
 		if f.GetCure() != "" {
 			fmt.Fprintf(a.Out, "         %s\n", f.GetCure())
 		}

@@ -9,7 +9,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/web"
@@ -51,7 +50,7 @@ func (s *Server) status(ctx context.Context, only string) (*controlv1.GetStatusR
 	slices.Sort(names)
 	for _, name := range names {
 		if only == "" || only == name {
-			resp.Keyspaces = append(resp.Keyspaces, s.keyspaceStatus(views[name]))
+			resp.Keyspaces = append(resp.Keyspaces, s.keyspaceStatus(ctx, views[name]))
 		}
 	}
 	s.addSuspension(resp)
@@ -59,14 +58,6 @@ func (s *Server) status(ctx context.Context, only string) (*controlv1.GetStatusR
 		return nil, errcode.New(errcode.RecordMissing, "keyspace", only)
 	}
 	return resp, nil
-}
-
-func (s *Server) keyspaceStatus(v *topo.KeyspaceView) *controlv1.KeyspaceStatus {
-	out := &controlv1.KeyspaceStatus{Name: &v.Name, Keyspace: v.Record, HasVschema: proto.Bool(v.VSchema != "")}
-	for _, name := range shardNames(v) {
-		out.Shards = append(out.Shards, s.shardStatus(v, name))
-	}
-	return out
 }
 
 // shardNames returns the shards that have a record or a registered tablet, in key range order.
@@ -82,24 +73,6 @@ func shardNames(v *topo.KeyspaceView) []string {
 	}
 	slices.SortFunc(names, topo.CompareShards)
 	return names
-}
-
-func (s *Server) shardStatus(v *topo.KeyspaceView, name string) *controlv1.ShardStatus {
-	rec := v.Shards[name]
-	out := &controlv1.ShardStatus{Keyspace: &v.Name, Name: &name, Shard: rec}
-	observed := make(map[string]evidence.Observation)
-	for alias, t := range v.Tablets {
-		if t.GetShard() == name {
-			observed[alias] = s.Fleet.Observe(t)
-			out.Tablets = append(out.Tablets, s.tabletStatus(t, rec))
-		}
-	}
-	slices.SortFunc(out.Tablets, func(a, b *controlv1.TabletStatus) int {
-		return strings.Compare(a.GetTablet().GetAlias(), b.GetTablet().GetAlias())
-	})
-	sum := evidence.ShardHealth(rec, v.Record, observed, time.Now())
-	out.Health, out.Reasons = healthToProto(sum.Health), sum.Reasons
-	return out
 }
 
 // pageData collects the data for the web page.

@@ -160,7 +160,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	srv := New(Parts{
 		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Token: token, Name: name, Workflows: o.workflows,
 		Hooks: o.hooks, Orchestrator: o.loop,
-		Streams: creds.Stream, Guard: guard, Rebuilder: rebuilder,
+		Streams: creds.Stream, DBA: creds.DBA, Guard: guard, Rebuilder: rebuilder,
 	})
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)
 	if err := obs.Serve(ctx, ln, srv.Handler()); err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/decision"
+	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/topo"
 
 	"connectrpc.com/connect"
@@ -63,6 +64,9 @@ func findingToProto(d decision.Decided) *controlv1.ShardFinding {
 		Code: proto.String(string(d.Code)), Description: &d.Description, Status: findingStatusToProto(d.Status).Enum(),
 		Reason: &d.Reason, Since: timestampOrNil(d.Since),
 		Starts: &d.Decision.Run, BlockedReason: &d.Decision.Reason, Until: timestampOrNil(d.Decision.Until),
+	}
+	if d.Status == analysis.Unknown && d.Decision.BlockedBy != recovery.ByMissingFacts {
+		out.Description = proto.String("cannot determine whether " + d.Description)
 	}
 	if d.Scope == analysis.TabletScope && d.Tablet != "" {
 		out.Tablet = &d.Tablet

@@ -1,8 +1,9 @@
 package control
 
 import (
-	"time"
+	"context"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -10,13 +11,15 @@ import (
 
 // shardCollector counts shards and tablets by health at each scrape.
 type shardCollector struct {
-	server          *Server
-	shards, tablets *prometheus.Desc
+	server                *Server
+	shards, tablets, down *prometheus.Desc
 }
 
 func newShardCollector(s *Server) *shardCollector {
 	return &shardCollector{
 		server: s,
+		down: prometheus.NewDesc("pelorus_control_shard_down", "1 if a serving shard is known to take no writes.",
+			[]string{"keyspace", "shard"}, nil),
 		shards: prometheus.NewDesc("pelorus_control_shards", "Number of shards by keyspace and health.",
 			[]string{"keyspace", "health"}, nil),
 		tablets: prometheus.NewDesc("pelorus_control_tablets", "Number of tablets by keyspace and health.",
@@ -28,29 +31,32 @@ func newShardCollector(s *Server) *shardCollector {
 func (c *shardCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.shards
 	ch <- c.tablets
+	ch <- c.down
 }
 
 // Collect implements prometheus.Collector.
 func (c *shardCollector) Collect(ch chan<- prometheus.Metric) {
-	now := time.Now()
 	healths := []evidence.Health{evidence.OK, evidence.Degraded, evidence.Down, evidence.Unknown}
 	for name, view := range c.server.Fleet.Keyspaces() {
-		shards, tablets := map[evidence.Health]int{}, map[evidence.Health]int{}
-		observed := make(map[string]map[string]evidence.Observation)
-		for alias, t := range view.Tablets {
-			o := c.server.Fleet.Observe(t)
-			if observed[t.GetShard()] == nil {
-				observed[t.GetShard()] = make(map[string]evidence.Observation)
+		shards, tablets := map[controlv1.Health]int{}, map[controlv1.Health]int{}
+		for _, shard := range c.server.keyspaceStatus(context.Background(), view).GetShards() {
+			for _, t := range shard.GetTablets() {
+				tablets[t.GetHealth()]++
 			}
-			observed[t.GetShard()][alias] = o
-			tablets[evidence.TabletHealth(o, view.Shards[t.GetShard()], now).Health]++
-		}
-		for shard, rec := range view.Shards {
-			shards[evidence.ShardHealth(rec, view.Record, observed[shard], now).Health]++
+			if shard.GetShard() == nil {
+				continue
+			}
+			shards[shard.GetHealth()]++
+			down := 0.0
+			if shard.GetShard().GetServing() && shard.GetHealth() == controlv1.Health_HEALTH_DOWN {
+				down = 1
+			}
+			ch <- prometheus.MustNewConstMetric(c.down, prometheus.GaugeValue, down, name, shard.GetName())
 		}
 		for _, h := range healths {
-			ch <- prometheus.MustNewConstMetric(c.shards, prometheus.GaugeValue, float64(shards[h]), name, h.String())
-			ch <- prometheus.MustNewConstMetric(c.tablets, prometheus.GaugeValue, float64(tablets[h]), name, h.String())
+			k := *healthToProto(h)
+			ch <- prometheus.MustNewConstMetric(c.shards, prometheus.GaugeValue, float64(shards[k]), name, h.String())
+			ch <- prometheus.MustNewConstMetric(c.tablets, prometheus.GaugeValue, float64(tablets[k]), name, h.String())
 		}
 	}
 }

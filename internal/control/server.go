@@ -52,6 +52,8 @@ type Parts struct {
 	Workflows *run.Runner
 	// Streams is the MySQL account used by streams.
 	Streams credentials.Login
+	// DBA is the MySQL account used to inspect a primary whose agent is down.
+	DBA credentials.Login
 	// Guard is the store of Topo. It and Rebuilder are either both set or both nil.
 	Guard     *lineage.Guard
 	Rebuilder *rebuild.Rebuilder

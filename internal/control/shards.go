@@ -110,6 +110,12 @@ func (s shardService) ListShards(
 			return nil, err
 		}
 		resp.Shards = append(resp.Shards, shards...)
+		if view := s.Fleet.Keyspaces()[name]; view != nil {
+			for _, status := range s.keyspaceStatus(ctx, view).GetShards() {
+				status.Shard, status.Tablets = nil, nil
+				resp.Statuses = append(resp.Statuses, status)
+			}
+		}
 	}
 	return connect.NewResponse(resp), nil
 }
@@ -141,7 +147,12 @@ func (s shardService) GetShard(
 	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.GetShardResponse{Shard: rec, Tablets: tablets}), nil
+	resp := &controlv1.GetShardResponse{Shard: rec, Tablets: tablets}
+	if view := s.Fleet.Keyspaces()[req.Msg.GetKeyspace()]; view != nil {
+		status := s.shardStatus(ctx, view, req.Msg.GetName())
+		resp.Health, resp.Reasons, resp.Advice = status.Health, status.Reasons, status.Advice
+	}
+	return connect.NewResponse(resp), nil
 }
 
 // UpdateShard implements the API.

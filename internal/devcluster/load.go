@@ -202,6 +202,35 @@ var alreadyAppliedErrors = regexp.MustCompile(
 
 func alreadyApplied(text string) bool { return alreadyAppliedErrors.MatchString(text) }
 
+// healthyTimeout is how long `up` waits for replicas to connect and report.
+const healthyTimeout = 15 * time.Second
+
+// awaitHealthy waits until the control node reports every serving shard as ok. A shard that needs a
+// longer repair is logged and does not fail the start.
+func (st *starter) awaitHealthy(ctx context.Context, api *controlClient) {
+	ctx, cancel := context.WithTimeout(ctx, healthyTimeout)
+	defer cancel()
+	var unhealthy []string
+	err := retry.Poll(ctx, requestPollInterval, func() (bool, error) {
+		res, err := api.cluster.GetStatus(ctx, connect.NewRequest(&controlv1.GetStatusRequest{}))
+		if err != nil {
+			return false, err
+		}
+		unhealthy = nil
+		for _, k := range res.Msg.GetKeyspaces() {
+			for _, s := range k.GetShards() {
+				if s.GetShard().GetServing() && s.GetHealth() != controlv1.Health_HEALTH_OK {
+					unhealthy = append(unhealthy, k.GetName()+"/"+s.GetName())
+				}
+			}
+		}
+		return len(unhealthy) == 0, nil
+	})
+	if err != nil && len(unhealthy) > 0 {
+		st.logf("not yet healthy: %s; see `pelorus status`", strings.Join(unhealthy, ", "))
+	}
+}
+
 // awaitShards waits until every serving shard responds through every gateway.
 func (st *starter) awaitShards(ctx context.Context) error {
 	var names []string

@@ -175,6 +175,7 @@ func (st *starter) up(ctx context.Context, o Options) error {
 		return err
 	}
 	st.logf("all shards are reachable through the gateway")
+	st.awaitHealthy(ctx, api)
 	return nil
 }
 

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"html/template"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -37,8 +38,8 @@ type Source func(ctx context.Context) (Cluster, error)
 func Page(source Source) http.Handler {
 	page := template.Must(template.New("status").Funcs(template.FuncMap{
 		"health": formatHealth, "type": formatTabletType, "lag": lag, "term": term, "age": age,
-		"findings": shardFindings,
-		"status":   formatFindingStatus, "scope": formatScope, "next": nextAction,
+		"findings": shardFindings, "confirmed": confirmedFindings,
+		"status": formatFindingStatus, "scope": formatScope, "next": nextAction,
 	}).Parse(statusHTML))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
@@ -72,6 +73,13 @@ func shardFindings(v view, s *controlv1.ShardStatus) *controlv1.ShardFindings {
 		}
 	}
 	return nil
+}
+
+// confirmedFindings omits the findings that could not be evaluated, which are not faults.
+func confirmedFindings(s *controlv1.ShardFindings) []*controlv1.ShardFinding {
+	return slices.DeleteFunc(slices.Clone(s.GetFindings()), func(f *controlv1.ShardFinding) bool {
+		return f.GetStatus() == controlv1.FindingStatus_FINDING_STATUS_UNKNOWN
+	})
 }
 
 func formatFindingStatus(f *controlv1.ShardFinding) string {

@@ -70,6 +70,14 @@ func page(c Cluster, err error) (int, string) {
 	return w.Code, w.Body.String()
 }
 
+func TestUnknownFindingIsNotShown(t *testing.T) {
+	c := cluster()
+	c.Findings.Shards[0].Findings[0].Status = controlv1.FindingStatus_FINDING_STATUS_UNKNOWN.Enum()
+	if _, body := page(c, nil); strings.Contains(body, "primary_server_dead") || !strings.Contains(body, "set_type") {
+		t.Error(body)
+	}
+}
+
 func TestPage(t *testing.T) {
 	code, body := page(cluster(), nil)
 	for _, want := range []string{

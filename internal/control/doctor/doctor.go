@@ -99,11 +99,12 @@ func (f *Findings) CheckShard(shard *controlv1.ShardStatus) {
 		f.Add(Failure, "shard_without_primary", scope, "the shard has no primary yet",
 			"elect the first primary: pelorus shard init "+scope)
 	case shard.GetHealth() == controlv1.Health_HEALTH_DOWN:
-		f.Add(Failure, "shard_down", scope, strings.Join(shard.GetReasons(), "; "),
-			"see the tablet findings below; to replace a dead primary, run: pelorus reparent emergency "+scope)
+		cause := shard.GetReasons()[:min(1, len(shard.GetReasons()))]
+		f.Add(Failure, "shard_down", scope, "the shard is down and takes no writes: "+strings.Join(cause, ""),
+			shard.GetAdvice())
 	case shard.GetHealth() == controlv1.Health_HEALTH_UNKNOWN:
 		f.Add(Warning, "shard_unknown", scope, strings.Join(shard.GetReasons(), "; "),
-			"restart the primary's agent; this does not affect its MySQL server")
+			"this control node cannot tell whether the shard takes writes; check the primary's host and the network")
 	}
 	replicas := 0
 	for _, t := range shard.GetTablets() {
@@ -129,14 +130,15 @@ func (f *Findings) AddOrchestratorFindings(shard string, list []decision.Decided
 		severity, scope := Warning, shard
 		if d.Scope == analysis.TabletScope {
 			scope = d.Tablet
-		} else if d.Action == analysis.EmergencyReparent && d.Status != analysis.Unknown {
+		} else if d.Action == analysis.EmergencyReparent && d.Status != analysis.Unknown &&
+			d.Code != analysis.PrimaryAgentDead { // its server still takes writes
 			severity = Failure
 		}
 		action := fmt.Sprintf("%s starts automatically", d.Action)
 		if d.Action == analysis.NoRecovery {
 			action = d.Reason
 		} else if !d.Decision.Run {
-			action = fmt.Sprintf("%s not started: %s", d.Action, d.Decision.Reason)
+			action = fmt.Sprintf("%s not started: %s", d.Action, blockedReason(d))
 		}
 		f.Add(severity, string(d.Code), scope, d.Description,
 			action+"; for the evidence, run: pelorus orchestrator analyse "+shard)
@@ -155,8 +157,11 @@ func (f *Findings) CheckTablet(t *controlv1.TabletStatus) {
 	alias := t.GetTablet().GetAlias()
 	switch t.GetHealth() {
 	case controlv1.Health_HEALTH_DOWN:
-		f.Add(Failure, "tablet_down", alias, strings.Join(t.GetReasons(), "; "),
-			"check the server's error log, then start it: pelorus tablet start "+alias)
+		hint := "check the server's error log, then start it: pelorus tablet start " + alias
+		if server := t.GetStatus().GetServer(); server.GetRunning() || server.GetResponding() {
+			hint = "for details, run: pelorus tablet status " + alias
+		}
+		f.Add(Failure, "tablet_down", alias, strings.Join(t.GetReasons(), "; "), hint)
 	case controlv1.Health_HEALTH_DEGRADED:
 		f.Add(Warning, "tablet_degraded", alias, strings.Join(t.GetReasons(), "; "),
 			"for details, run: pelorus tablet status "+alias)

@@ -34,6 +34,9 @@ func DirtiesConn(p *plan.Plan) bool {
 func (p *ShardSession) noteLocking(pl *plan.Plan, locks bool) {
 	p.rowLocks = p.rowLocks || locks || pl != nil && (pl.Locks || pl.Class == plan.Other)
 	p.Conn.Dirty = p.Conn.Dirty || DirtiesConn(pl)
+	if pl != nil && pl.Locks { // it may wait for the rows of a blocked commit
+		p.Conn.SetWriting(true)
+	}
 }
 
 // NoteLocking records the possible locks and side effects of a statement that is about to run on p.

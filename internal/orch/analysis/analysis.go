@@ -9,6 +9,7 @@
 package analysis
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -68,7 +69,7 @@ type rule struct {
 	action Recovery
 	advice string
 	// precondition, if not nil, must also hold before the recovery may run. preconditionText
-	// describes it.
+	// describes it. Each of its conjuncts uses require to explain its own failure.
 	precondition     func(*analyzer, *evidence.Tablet) fact.Truth
 	preconditionText string
 	// after is how long both conditions must have held.
@@ -138,6 +139,8 @@ type Finding struct {
 	Description string
 	Status      Status
 	Reason      string
+	// Undetermined is true if the finding is unconfirmed only because facts are missing.
+	Undetermined bool
 	// Action is the rule's recovery action. It is set even if the action must not run now. After is
 	// how long the finding must persist before the action runs.
 	Action Recovery
@@ -212,8 +215,10 @@ func (s *analyzer) finding(i int, r rule, c ruleResult, states [][]ruleResult) F
 	r.when(s, c.tablet)
 	precondition := fact.True
 	if r.precondition != nil && c.state == fact.True {
+		s.trace.unmet = ""
 		precondition = r.precondition(s, c.tablet)
 	}
+	unmet := cmp.Or(s.trace.unmet, "it requires that "+r.preconditionText)
 	f.Facts, s.trace = s.trace.used, nil
 	switch {
 	case c.state == fact.Unknown:
@@ -221,8 +226,9 @@ func (s *analyzer) finding(i int, r rule, c ruleResult, states [][]ruleResult) F
 	case r.action == NoRecovery:
 		f.Status, f.Reason = Observed, r.advice
 	case precondition == fact.False:
-		f.Status, f.Reason = Unconfirmed, "recovery precondition not met: "+r.preconditionText
+		f.Status, f.Reason = Unconfirmed, "recovery precondition not met: "+unmet
 	case precondition == fact.Unknown:
+		f.Undetermined = true
 		f.Status, f.Reason = Unconfirmed, "cannot determine whether "+r.preconditionText+"; missing: "+f.missingFacts()
 	default:
 		f.Status, f.Reason = Repair, "all recovery preconditions are met"

@@ -68,6 +68,19 @@ func checkRule(t *testing.T, flavor string, e example) {
 	}
 	if f, ok := analyze(e.unconfirmed); !ok || f.Status != analysis.Unconfirmed || f.Action != info.Action {
 		t.Errorf("unconfirmed: found %v, %v", ok, f)
+	} else if strings.Contains(f.Reason, "it requires that") {
+		t.Errorf("the reason does not name the condition that failed: %s", f.Reason)
+	}
+}
+
+func TestReasonNamesTheFailedCondition(t *testing.T) {
+	s := et.New("mysql")
+	st := s.Status(et.Near)
+	st.Replication.Configured, st.Server.Executed = new(false), new(s.GTIDs(1, 2, 1))
+	findings := analysis.Analyze(s.Build())
+	want := "recovery precondition not met: " + et.Near + " has errant transactions: " + et.UUID(2) + ":1"
+	if !slices.ContainsFunc(findings, func(f analysis.Finding) bool { return f.Reason == want }) {
+		t.Errorf("no reason is %q: %v", want, findings)
 	}
 }
 

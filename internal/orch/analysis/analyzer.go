@@ -30,7 +30,10 @@ type analyzer struct {
 const typicalFactCount = 16
 
 // trace lists the facts that a rule read, without duplicates.
-type trace struct{ used []UsedFact }
+type trace struct {
+	used  []UsedFact
+	unmet string // see require
+}
 
 func newAnalyzer(w *evidence.Snapshot) *analyzer {
 	s := &analyzer{snapshot: w, primary: &evidence.Tablet{}, errantCache: map[string]fact.Fact[string]{}}
@@ -127,17 +130,20 @@ func (s *analyzer) knowsLatestTerm(t *evidence.Tablet) fact.Truth {
 	for _, o := range s.snapshot.Tablets {
 		wasPrimary := fact.EqualTo(s.termPrimary(t), o.Alias)
 		registered = append(registered, wasPrimary)
-		all = append(all,
-			fact.Or(wasPrimary,
-				fact.And(fact.Equal(s.termPrimary(o), s.termPrimary(t)), fact.Equal(s.agentTerm(o), s.agentTerm(t)))))
+		agrees := fact.And(fact.Equal(s.termPrimary(o), s.termPrimary(t)), fact.Equal(s.agentTerm(o), s.agentTerm(t)))
+		all = append(all, s.require(fact.Or(wasPrimary, agrees), "%s reports term %v with primary %v",
+			o.Alias, shown(o.Status.Term), shown(o.Status.TermPrimary)))
 	}
-	return fact.And(append(all, fact.Or(registered...))...)
+	return fact.And(fact.And(all...), s.require(fact.Or(registered...),
+		"the primary of that term, %v, is not registered", shown(t.Status.TermPrimary)))
 }
 
 // agentIsCurrentPrimary reports whether the agent of t is in the shard's term and considers its
 // server the primary.
 func (s *analyzer) agentIsCurrentPrimary(t *evidence.Tablet) fact.Truth {
-	return fact.And(s.believesPrimary(t), fact.Equal(s.agentTerm(t), s.term()))
+	return fact.And(
+		s.require(s.believesPrimary(t), "the agent of %s acts as %s", t.Alias, shownType(t.Status.OwnType)),
+		s.requireTerm(fact.Equal(s.agentTerm(t), s.term()), t))
 }
 
 // agent reports whether the reachability of t's agent from this node is one of states.
@@ -435,14 +441,18 @@ func (s *analyzer) traceFlavor(t *evidence.Tablet) {
 
 // canReplicate reports whether the primary is ready and t has no errant transactions.
 func (s *analyzer) canReplicate(t *evidence.Tablet) fact.Truth {
-	return fact.And(s.primaryReady(), fact.EqualTo(s.errant(t), ""))
+	return fact.And(s.primaryReady(),
+		s.require(fact.EqualTo(s.errant(t), ""), "%s has errant transactions: %v", t.Alias, shown(s.errant(t))))
 }
 
 // primaryReady reports whether the primary responds and has recorded the shard's current term in
 // the sidecar database.
 func (s *analyzer) primaryReady() fact.Truth {
 	p := s.primary
-	return fact.And(s.responding(p), fact.Equal(use(s, p.Alias, "reign_term", p.Status.PrimaryTerm), s.term()))
+	return fact.And(s.require(s.responding(p), "the primary %s does not respond", p.Alias),
+		s.require(fact.Equal(use(s, p.Alias, "reign_term", p.Status.PrimaryTerm), s.term()),
+			"the server of the primary %s is in term %v, but the shard is in term %v",
+			p.Alias, shown(p.Status.PrimaryTerm), shown(s.snapshot.Term)))
 }
 
 func (s *analyzer) receiver(t *evidence.Tablet, state string) fact.Truth {

@@ -176,7 +176,7 @@ func failedPrimaryRules() []rule {
 			},
 			action: EmergencyReparent, blocks: deferredByFailover(),
 			precondition: func(s *analyzer, p *evidence.Tablet) fact.Truth {
-				return fact.And(termNotOlder(s, p), s.some(s.lostSource))
+				return fact.And(s.requireTerm(termNotOlder(s, p), p), s.requireWitnesses(s.some(s.lostSource)))
 			},
 			preconditionText: "the primary's agent has seen the current term and at least one replica has lost its " +
 				"connection to the primary",
@@ -191,7 +191,7 @@ func failedPrimaryRules() []rule {
 			},
 			action: EmergencyReparent, blocks: deferredByFailover(),
 			precondition: func(s *analyzer, _ *evidence.Tablet) fact.Truth {
-				return s.majorityOfAckers(s.lostSource)
+				return s.requireWitnesses(s.majorityOfAckers(s.lostSource))
 			},
 			preconditionText: "a majority of the semi-sync replicas have also lost their connection to the primary",
 		},
@@ -202,7 +202,7 @@ func failedPrimaryRules() []rule {
 				return fact.And(s.unreachable(p), s.majority(s.lostSource))
 			},
 			action: EmergencyReparent, blocks: deferredByFailover(),
-			precondition:     func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.primaryHoldsLease().Not() },
+			precondition:     func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.requireLeaseExpired() },
 			preconditionText: "the primary's lease has expired",
 		},
 		{
@@ -213,7 +213,7 @@ func failedPrimaryRules() []rule {
 				return fact.And(s.unreachable(p), s.every(s.lostSource), s.primaryHoldsLease())
 			},
 			action: EmergencyReparent, blocks: deferredByFailover(), after: longGracePeriod,
-			precondition:     func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.semiSync() },
+			precondition:     func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.requireSemiSync() },
 			preconditionText: "commits require a semi-sync ACK",
 		},
 		{
@@ -228,8 +228,8 @@ func failedPrimaryRules() []rule {
 			},
 			action: EmergencyReparent, after: gracePeriod,
 			precondition: func(s *analyzer, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.semiSync(),
-					fact.Or(fact.And(s.serverDown(p), termNotOlder(s, p)), s.primaryHoldsLease().Not()))
+				return fact.And(s.requireSemiSync(),
+					fact.Or(fact.And(s.serverDown(p), termNotOlder(s, p)), s.requireLeaseExpired()))
 			},
 			preconditionText: "commits require a semi-sync ACK, and either the primary's agent reports that its " +
 				"server is down or the lease has expired",
@@ -299,7 +299,8 @@ func splitBrainRules() []rule {
 			// A newly adopted server may still serve its previous clients, so it is not fenced. Its
 			// agent reports why it does not replicate.
 			precondition: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				return fact.Above(use(s, t.Alias, "reign_term", t.Status.PrimaryTerm), 0)
+				return s.require(fact.Above(use(s, t.Alias, "reign_term", t.Status.PrimaryTerm), 0),
+					"%s has not been part of any primary term, so it may still serve other clients", t.Alias)
 			},
 			preconditionText: "the server has taken part in a primary term of this shard",
 		},
@@ -319,10 +320,12 @@ func degradedPrimaryRules() []rule {
 			// planned reparent would time out waiting for it. The agent also needs some free space
 			// to persist the demotion.
 			precondition: func(s *analyzer, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.some(s.hasHealthyDisk),
-					fact.Above(use(s, p.Alias, "server.disk_free_bytes", p.Status.Server.DiskFreeBytes), 0),
-					fact.Above(use(s, p.Alias, "server.commit_blocked_for", p.Status.Server.CommitBlockedFor),
-						MaxHealthyCommitTime).Not())
+				sv := p.Status.Server
+				return fact.And(s.requireDisk(s.some(s.hasHealthyDisk)),
+					s.require(fact.Above(use(s, p.Alias, "server.disk_free_bytes", sv.DiskFreeBytes), 0),
+						"the primary has 0 bytes free, too little for a planned reparent"),
+					s.require(fact.Above(use(s, p.Alias, "server.commit_blocked_for", sv.CommitBlockedFor),
+						MaxHealthyCommitTime).Not(), "the primary's commits take more than %v", MaxHealthyCommitTime))
 			},
 			preconditionText: "a replica has enough free disk space, the primary has some space left, and the " +
 				"primary's commits still complete",
@@ -346,8 +349,10 @@ func degradedPrimaryRules() []rule {
 			// The server must be fenced remotely, which a planned reparent cannot do.
 			action: EmergencyReparent, after: agentRestartTimeout,
 			precondition: func(s *analyzer, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.primaryHoldsLease().Not(), s.agentSeen(p, evidence.Reachable).Not(),
-					s.some(s.promotable))
+				return fact.And(s.requireLeaseExpired(),
+					s.require(s.agentSeen(p, evidence.Reachable).Not(), "a peer still reaches the agent of %s",
+						p.Alias),
+					s.requireOfReplicas(s.some(s.promotable), "no promotable replica is connected", s.receiverState))
 			}, preconditionText: "the primary's lease has expired, no observer can reach its agent, and a promotable " +
 				"replica is connected to it",
 		},
@@ -416,7 +421,7 @@ func misconfiguredPrimaryRules() []rule {
 					fact.Is(required, func(position string) bool { return position != "" }))
 			},
 			action: EmergencyReparent, after: longGracePeriod,
-			precondition: func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.semiSync() },
+			precondition: func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.requireSemiSync() },
 			preconditionText: "commits require a semi-sync ACK, which ensures that another tablet has the missing " +
 				"transactions",
 		},
@@ -463,7 +468,11 @@ func misconfiguredPrimaryRules() []rule {
 				recorded := s.typeIn(t, topov1.TabletType_TABLET_TYPE_PRIMARY)
 				agreed := fact.Or(fact.And(p, believes), fact.And(p.Not(), believes.Not()))
 				concerned := fact.Or(fact.And(p, recorded.Not()), fact.And(p.Not(), recorded))
-				return fact.And(agreed, concerned, fact.Equal(s.agentTerm(t), s.term()))
+				return fact.And(
+					s.require(agreed, "the agent acts as %s, but the shard's primary is %s",
+						shownType(t.Status.OwnType), s.primary.Alias),
+					s.require(concerned, "the agent has yet to apply the recorded type %s", shownType(t.Type)),
+					s.requireTerm(fact.Equal(s.agentTerm(t), s.term()), t))
 			},
 			preconditionText: "the agent is in the shard's current term and agrees with the shard record, while the " +
 				"tablet record does not",

@@ -21,8 +21,8 @@ func stalledPrimaryRules() []rule {
 				// An agent that sees the process cannot be misled by the network, so one witness is
 				// enough.
 				managed := fact.Holds(use(s, p.Alias, "server.running", p.Status.Server.Running))
-				return fact.Or(fact.And(managed, s.anyAcker(s.missesPrimary)), s.everyAcker(s.missesPrimary),
-					s.majorityOfAckers(s.lostSource))
+				return s.requireWitnesses(fact.Or(fact.And(managed, s.anyAcker(s.missesPrimary)),
+					s.everyAcker(s.missesPrimary), s.majorityOfAckers(s.lostSource)))
 			},
 			preconditionText: "a promotable replica gets no response from the primary either (a majority, for an " +
 				"adopted server)",
@@ -41,8 +41,10 @@ func stalledPrimaryRules() []rule {
 						fact.Above(commit, diskStallThreshold)),
 					fact.And(s.hasPrimary(), s.diskFull(p), fact.Above(commit, fullDiskStallThreshold)))
 			},
-			action:           EmergencyReparent,
-			precondition:     func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.anyAcker(s.hasHealthyDisk) },
+			action: EmergencyReparent,
+			precondition: func(s *analyzer, _ *evidence.Tablet) fact.Truth {
+				return s.requireDisk(s.anyAcker(s.hasHealthyDisk))
+			},
 			preconditionText: "at least one replica has a healthy disk",
 		},
 		{
@@ -53,8 +55,10 @@ func stalledPrimaryRules() []rule {
 				commit := use(s, p.Alias, "server.commit_blocked_for", p.Status.Server.CommitBlockedFor)
 				return fact.And(fact.Above(commit, MaxHealthyCommitTime), s.stalled(p, tabletv1.Stall_STALL_COMMIT))
 			},
-			action:           EmergencyReparent,
-			precondition:     func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.anyAcker(s.responding) },
+			action: EmergencyReparent,
+			precondition: func(s *analyzer, _ *evidence.Tablet) fact.Truth {
+				return s.requireOfReplicas(s.anyAcker(s.responding), "no promotable replica responds", s.receiverState)
+			},
 			preconditionText: "a promotable replica responds",
 		},
 	}

@@ -32,7 +32,8 @@ func gtidRules() []rule {
 			},
 			action: Rejoin, after: gracePeriod, blocks: attach,
 			precondition: func(s *analyzer, t *evidence.Tablet) fact.Truth {
-				return fact.And(s.primaryReady(), s.shouldReplicate(t))
+				return fact.And(s.primaryReady(),
+					s.require(s.shouldReplicate(t), "%s is out of service with type %s", t.Alias, shownType(t.Type)))
 			},
 			preconditionText: primaryReadyText + ", and this tablet should replicate from it",
 		},

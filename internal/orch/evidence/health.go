@@ -2,7 +2,6 @@ package evidence
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
@@ -25,10 +24,10 @@ type Health int
 
 // Health values. They are not ordered by severity.
 const (
-	Unknown  Health = iota // no recent report
+	Unknown  Health = iota // the observer cannot tell
 	OK                     // healthy
 	Degraded               // serving, but with a problem
-	Down                   // not serving
+	Down                   // not serving; a shard takes no writes
 )
 
 // String returns the name used in text and JSON output.
@@ -65,10 +64,29 @@ func (o Observation) Stale(now time.Time) bool {
 	return o.Status == nil || now.Sub(o.ReceivedAt) > MaxAge
 }
 
+// absence explains why there is no current report. It returns "" if there is one.
+func (o Observation) absence(now time.Time) string {
+	switch {
+	case o.Refused && o.Unreachable != "":
+		return "its agent is not running"
+	case !o.Stale(now):
+		return ""
+	case o.Unreachable != "":
+		return "its agent is unreachable: " + o.Unreachable
+	case o.Status == nil:
+		return "its agent has not reported yet"
+	}
+	return "its agent has stopped reporting"
+}
+
+const slowText = "the server did not answer its agent in time"
+
 // Summary is a health value with the reasons for it.
 type Summary struct {
 	Health  Health
 	Reasons []string
+	// Outage classifies why a primary or shard is down.
+	Outage Outage
 }
 
 func (s *Summary) add(h Health, format string, args ...any) {
@@ -95,24 +113,37 @@ func rank(h Health) int {
 // be the primary.
 func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 	s := Summary{Health: OK}
-	if o.Stale(now) {
-		why := o.Unreachable
-		if why == "" {
-			why = "no report yet"
-		}
-		s.add(Unknown, "agent: %s", why)
+	if why := o.absence(now); why != "" {
+		s.add(Unknown, "%s", why)
 		return s
 	}
 	server := o.Status.GetServer()
+	isPrimary := shard.GetTerm() > 0 && o.Record.GetAlias() == shard.GetPrimary()
+	if isPrimary {
+		if outage, why := reportedOutage(o.Status, shard); outage != NoOutage {
+			return down(outage, why)
+		}
+	}
+	if why := StallReason(o.Status); why != "" {
+		return down(NoOutage, why)
+	}
 	switch truth(server, func(v *tabletv1.ServerStatus) *bool { return v.Responding }) {
 	case fact.Unknown:
-		s.add(Unknown, "the server's liveness is not reported")
+		if _, slow := o.Status.GetUnknowns()["server"]; slow {
+			s.add(Degraded, slowText)
+		} else {
+			s.add(Unknown, "the server's liveness is not reported")
+		}
 		return s
 	case fact.False:
-		s.add(Down, "the server does not respond%s", detail(server.GetLastError()))
+		if isPrimary { // reportedOutage has ruled out a dead server
+			s.add(Degraded, slowText+"%s", detail(server.GetLastError()))
+		} else {
+			s.add(Down, "the server does not respond%s", detail(server.GetLastError()))
+		}
 		return s
 	}
-	if shard.GetTerm() > 0 && o.Record.GetAlias() == shard.GetPrimary() {
+	if isPrimary {
 		s.primary(o.Status)
 	} else {
 		s.replica(o.Status)
@@ -133,24 +164,15 @@ func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 
 func (s *Summary) primary(status *tabletv1.FullStatus) {
 	server := status.GetServer()
-	if why := PromotionWaitReason(status); why != "" {
-		s.add(Down, "%s", why)
-		return
-	}
-	if status.GetFenced() {
-		s.add(Down, "the primary is fenced%s", detail(status.GetFenceReason()))
-		return
-	}
-	switch truth(server, func(v *tabletv1.ServerStatus) *bool { return v.ReadOnly }) {
-	case fact.True:
-		s.add(Down, "the primary is read-only%s", detail(server.GetLastError()))
-	case fact.Unknown:
+	if server.ReadOnly == nil {
 		s.add(Unknown, "the primary's read_only setting is not reported")
 	}
+	// The process list counts whole seconds, so a busy server often shows a commit as stuck.
+	slow := server.CommitBlockedFor == nil || server.GetCommitBlockedFor().AsDuration() >= time.Second
 	if server.StuckCommits == nil {
 		s.add(Unknown, "the number of commits waiting for a semi-sync ACK is not reported")
-	} else if n := server.GetStuckCommits(); n > 0 {
-		s.add(Degraded, "%d commits are waiting for a semi-sync ACK", n)
+	} else if n := server.GetStuckCommits(); n > 0 && slow {
+		s.add(Degraded, "%d commits have been waiting for more than a second", n)
 	}
 	switch truth(status.GetReplication(), func(v *tabletv1.ReplicationStatus) *bool { return v.Configured }) {
 	case fact.True:
@@ -237,34 +259,40 @@ func Lag(status *tabletv1.FullStatus) (time.Duration, bool) {
 	return 0, false
 }
 
-// ShardHealth summarizes the health of a shard. The shard is down if it has no serving primary, and
-// degraded if any other tablet is unhealthy.
-func ShardHealth(rec *topov1.Shard, keyspace *topov1.Keyspace, tablets map[string]Observation, now time.Time) Summary {
-	s := Summary{Health: OK}
+// ShardHealth summarizes the health of a shard. The shard is down if it is known to take no writes,
+// and the cause is then the first reason. It is degraded if any tablet is unhealthy. probe is used
+// only if the primary's agent does not report a responding server.
+func ShardHealth(
+	rec *topov1.Shard, keyspace *topov1.Keyspace, tablets map[string]Observation, probe Probe, now time.Time,
+) Summary {
 	if rec.GetTerm() == 0 || rec.GetPrimary() == "" {
-		s.add(Down, "the shard has no primary yet")
-		return s
+		return down(Uninitialized, "the shard has no primary yet")
 	}
 	primary, ok := tablets[rec.GetPrimary()]
 	if !ok {
-		s.add(Down, "the primary %s is not registered", rec.GetPrimary())
-		return s
-	}
-	p := TabletHealth(primary, rec, now)
-	for _, reason := range p.Reasons {
-		s.add(p.Health, "%s: %s", rec.GetPrimary(), reason)
+		return down(PrimaryFailed, "the primary "+rec.GetPrimary()+" is not registered")
 	}
 	records := make(map[string]*topov1.Tablet, len(tablets))
 	for alias, o := range tablets {
 		records[alias] = o.Record
+	}
+	semiSync := durability.SemiSync(keyspace, records, rec.GetPrimary())
+	s := TabletHealth(primary, rec, now)
+	if s.Health != Down && !primary.Responding(now) {
+		s = askWitnesses(rec, tablets, now).judge(s, primary, probe, semiSync, now)
+	}
+	for i, reason := range s.Reasons {
+		s.Reasons[i] = rec.GetPrimary() + ": " + reason
+	}
+	for _, alias := range Aliases(tablets) {
 		if alias == rec.GetPrimary() {
 			continue
 		}
-		for _, reason := range TabletHealth(o, rec, now).Reasons {
+		for _, reason := range TabletHealth(tablets[alias], rec, now).Reasons {
 			s.add(Degraded, "%s: %s", alias, reason)
 		}
 	}
-	if durability.SemiSync(keyspace, records, rec.GetPrimary()) && !primary.Stale(now) {
+	if semiSync && s.Health != Down && primary.Responding(now) {
 		semi := primary.Status.GetSemiSync()
 		switch has := truth(semi, func(v *tabletv1.SemiSyncStatus) *bool { return v.Available }); {
 		case has == fact.False:
@@ -272,10 +300,9 @@ func ShardHealth(rec *topov1.Shard, keyspace *topov1.Keyspace, tablets map[strin
 		case semi == nil || semi.Clients == nil:
 			s.add(Unknown, "%s: the number of semi-sync replicas is not reported", rec.GetPrimary())
 		case semi.GetClients() < durability.Acks:
-			s.add(Degraded, "commits are blocked because no semi-sync replica is connected")
+			s.add(Degraded, "no semi-sync replica is connected")
 		}
 	}
-	slices.Sort(s.Reasons)
 	return s
 }
 

@@ -190,7 +190,8 @@ func TestShardHealth(t *testing.T) {
 	for _, tt := range tests {
 		tablets := healthy()
 		tt.change(tablets)
-		if got := evidence.ShardHealth(tt.rec, &topov1.Keyspace{}, tablets, now); got.Health != tt.want {
+		if got := evidence.ShardHealth(tt.rec, &topov1.Keyspace{}, tablets, evidence.Probe{},
+			now); got.Health != tt.want {
 			t.Errorf("%s: %s, %v", tt.name, got.Health, got.Reasons)
 		}
 	}

@@ -120,7 +120,7 @@ func ReadHistory(v *topo.WorkflowsView, before *History, now time.Time) *History
 			Cause: analysis.Code(s.GetCause()), Action: analysis.Recovery(w.GetKind()), Tablet: s.GetTablet(),
 			Term:  s.GetTerm(),
 			Order: f.Revision, Ended: w.GetUpdatedAt().AsTime(), ObservedEnd: e.observedEnd, Outcome: outcome(w),
-			Evidence: s.GetStatements(), Unresponsive: unresponsive,
+			Evidence: s.GetStatements(), Unresponsive: unresponsive, Error: w.GetOperation().GetError(),
 		})
 	}
 	return b

@@ -112,6 +112,8 @@ type Attempt struct {
 	// Term is the shard's term when the recovery started.
 	Term    uint64
 	Outcome Outcome
+	// Error is why the recovery failed. It is for display only.
+	Error string
 	// Order sorts recoveries by when they ended. It is the topology revision of the final record.
 	Order int64
 	// Ended is the end time on the writer's clock. It is for display only, because node clocks

@@ -34,10 +34,11 @@ func (c *selection) checkRestorePositions(best string, force bool) error {
 	}
 	for _, alias := range s.aliases() {
 		t := s.Tablets[alias]
-		if !durability.Restoring(t.Record) || t.Record.GetRestore().GetTerm() != s.Record.GetTerm() {
+		restore := t.Record.GetRestore()
+		if restore == nil || !durability.Restoring(t.Record) || restore.GetTerm() != s.Record.GetTerm() {
 			continue
 		}
-		required := t.position(t.Record.GetRestore().Position)
+		required := t.position(restore.Position)
 		if !required.Known() || c.contains(best, required) {
 			continue
 		}

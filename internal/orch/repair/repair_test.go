@@ -293,7 +293,7 @@ func TestRefuses(t *testing.T) {
 	}{
 		"the primary's server is dead": {stopped,
 			func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(a, (*orchtest.Server).Kill) },
-			"precondition not met: the primary responds"},
+			"precondition not met: the primary " + a + " does not respond"},
 		"the primary is unreachable": {stopped,
 			func(_ *testing.T, s *fixture, _ *run.Request) { s.Do(a, (*orchtest.Server).Mute) },
 			"cannot determine whether the primary responds"},

@@ -1,0 +1,2 @@
+// Package outage tests what operators and clients see while a shard takes no writes.
+package outage
