@@ -504,6 +504,7 @@ func TestDemoteDeadServer(t *testing.T) {
 	if err := a.stateFile.Update(func(st *statefile.State) { st.Term = 4 }); err != nil {
 		t.Fatal(err)
 	}
+	a.watchdog = a.newWatchdog(dba.Config{})
 	s := &service{agent: a}
 	for _, demoted := range []bool{true, false} {
 		var err error

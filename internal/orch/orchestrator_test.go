@@ -105,9 +105,9 @@ func TestPollsReplicas(t *testing.T) {
 	})
 }
 
-// TestFailedEmergencyIsNotRetried checks that a failed emergency reparent is not retried without
-// new evidence, even by a newly started node.
-func TestFailedEmergencyIsNotRetried(t *testing.T) {
+// TestFailedEmergencyBacksOff checks that a failed emergency reparent is not retried at once
+// without new evidence, even by a newly started node.
+func TestFailedEmergencyBacksOff(t *testing.T) {
 	runFixture(t, func(b *fixture) {
 		b.setNotOwner("another node acts")
 		b.change(killPrimary)
@@ -115,14 +115,14 @@ func TestFailedEmergencyIsNotRetried(t *testing.T) {
 		b.setNotOwner("")
 		id := b.wantOne("emergency_reparent", time.Second)
 		b.end(id, workflowv1.State_STATE_FAILED)
-		b.wantNone(time.Minute)
+		b.wantNone(12 * time.Second)
 		if len(b.declined()) != 1 || !strings.Contains(b.declined()[0].GetEvidence().GetDecision(),
-			"an operator must allow another attempt") {
+			"unless an operator allows it earlier") {
 			t.Fatalf("declined records: %+v", b.declined())
 		}
 		b.kill()
 		b.start()
-		b.wantNone(2 * time.Minute)
+		b.wantNone(15 * time.Second)
 		if list := b.declined(); len(list) != 1 || list[0].GetDeclineCount() != 2 {
 			t.Errorf("want one record with count 2 after a restart, got %+v", list)
 		}

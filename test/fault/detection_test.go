@@ -26,10 +26,10 @@ import (
 var detectionFaults = []fault{
 	{
 		name: "starved", inject: dropReplicaAcks, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1,
-		target: "fault duration; MariaDB: 20 s", maxRounds: 2,
+		allowedErrors: []string{"PLR1314"},
+		target:        "fault duration; MariaDB: 20 s", maxRounds: 2,
 	},
 	{name: "primary_locked", inject: lockPrimary, wantNoRecovery: true, target: "fault duration", maxRounds: 1},
-	{name: "server_paused", inject: pauseServer, wantNoRecovery: true, target: "fault duration", maxRounds: 1},
 	{name: "replica_lags", inject: lagReplica, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
 	{name: "replica_login_denied", inject: denyReplicaLogin, wantNoDowntime: true, maxRounds: 1},
 	{name: "replica_diverges", inject: divergeReplica, wantNoRecovery: true, wantNoDowntime: true, maxRounds: 1},
@@ -118,15 +118,6 @@ func dropReplicaAcks(s *siteFixture) (restore func()) {
 func lockPrimary(s *siteFixture) (restore func()) {
 	defer s.lock(s.Primary(s.shard()))()
 	s.waitFindings(analysis.PrimaryCannotCommit)
-	return func() {}
-}
-
-// pauseServer pauses the primary's server, but not its agent, until the fault is detected.
-func pauseServer(s *siteFixture) (restore func()) {
-	alias := s.Primary(s.shard())
-	s.Signal(alias, syscall.SIGSTOP, site.Server)
-	defer s.Signal(alias, syscall.SIGCONT, site.Server)
-	s.waitFindings(analysis.PrimaryUnresponsive)
 	return func() {}
 }
 

@@ -70,6 +70,10 @@ var faults = []fault{
 		target: "4 s, 6 s",
 	},
 	{
+		name: "server_hung", inject: hangServer, wantNewPrimary: true, directWrites: true, maxUnknown: 1,
+		target: "3 times host_partitioned",
+	},
+	{
 		name: "server_killed", inject: killServer, wantNewPrimary: true, allowSamePrimary: true, maxUnknown: 1,
 		target: "1.0 s, 3 s",
 	},
@@ -124,6 +128,14 @@ func (s *siteFixture) waitReplaced(alias string) {
 
 func killServer(s *siteFixture) (restore func()) {
 	s.Signal(s.Primary(s.shard()), syscall.SIGKILL, site.Server)
+	return func() {}
+}
+
+// hangServer pauses the primary's server but not its agent, which kills it during the failover.
+func hangServer(s *siteFixture) (restore func()) {
+	alias := s.Primary(s.shard())
+	s.Signal(alias, syscall.SIGSTOP, site.Server)
+	s.waitReplaced(alias)
 	return func() {}
 }
 

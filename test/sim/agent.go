@@ -501,7 +501,7 @@ func (a *agent) becomeReplica(p *engine.Proc, v *snapshot, src *tablet, term uin
 	}
 	a.disk.armed = 0
 	if c := &a.disk.clone; c.phase == cloneJoining && s.receiver.stream != nil && s.applier {
-		c.phase = cloneDone
+		c.phase, c.inherited = cloneDone, 0
 	}
 	return nil
 }

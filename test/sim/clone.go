@@ -38,6 +38,8 @@ type cloneRecord struct {
 	phase       tabletv1.ClonePhase
 	// data holds the copy until it replaces the server's data.
 	data []*txn
+	// inherited is the number of transactions in an installed clone that has never replicated.
+	inherited int
 }
 
 func (c *cloneRecord) fail(err error) { c.phase, c.failure, c.data = cloneFailed, err.Error(), nil }
@@ -74,7 +76,8 @@ func (a *agent) primaryHistory(p *engine.Proc) ([]*txn, error) {
 // saveErrant fails unless the server's errant transactions can be saved.
 func (a *agent) saveErrant(p *engine.Proc) error {
 	history, err := a.primaryHistory(p)
-	if s := a.server(); err == nil && len(lacking(history, s.binlog[:s.purged])) > 0 {
+	if s := a.server(); err == nil &&
+		len(lacking(history, s.binlog[min(a.disk.clone.inherited, s.purged):s.purged])) > 0 {
 		return errUnsaved
 	}
 	return err
@@ -100,7 +103,7 @@ func (a *agent) cloneCall(term uint64, id string, donor *tablet) error {
 		return errRejected
 	}
 	a.abandonCloneCall(c.id)
-	*c = cloneRecord{id: id, donor: donor, phase: cloneReceiving}
+	*c = cloneRecord{id: id, donor: donor, phase: cloneReceiving, inherited: c.inherited}
 	a.transfer = a.Spawn(func(p *engine.Proc) {
 		if err := a.copyFrom(p, donor); err != nil {
 			c.fail(err)
@@ -190,7 +193,7 @@ func (a *agent) advanceClone(p *engine.Proc, primary bool) error {
 		return err
 	}
 	a.disk.required, a.disk.armed = requiredPosition{unknownPosition, a.disk.term}, 0
-	s.binlog, s.purged, c.data = c.data, len(c.data), nil
+	s.binlog, s.purged, c.inherited, c.data = c.data, len(c.data), len(c.data), nil
 	s.truncate(len(s.binlog))
 	s.source, s.relay, s.stray = nil, nil, nil
 	if !s.mariadb {

@@ -127,7 +127,8 @@ func (w *world) inject(f Fault) {
 }
 
 // partitionFromTablets partitions a host from all other tablets but not from etcd. The partition
-// is permanent if the fault has no duration. It does not justify a recovery on any tablet.
+// is permanent if the fault has no duration and no tablet is cloned. It does not justify a recovery
+// on any tablet.
 func (w *world) partitionFromTablets(f Fault) {
 	for _, t := range w.tablets {
 		if t.alias == f.Targets[0] {
@@ -135,9 +136,17 @@ func (w *world) partitionFromTablets(f Fault) {
 		}
 		w.Block(f.Targets[0], t.alias)
 		w.Block(t.alias, f.Targets[0])
+		heal := func() { w.Unblock(f.Targets[0], t.alias); w.Unblock(t.alias, f.Targets[0]) }
 		if f.For > 0 {
-			w.After(f.For, func() { w.Unblock(f.Targets[0], t.alias); w.Unblock(t.alias, f.Targets[0]) })
+			w.After(f.For, heal)
+			continue
 		}
+		w.After(healthyWithin/2, func() {
+			if w.cloned != "" { // a node that reaches only etcd can hold on to a clone that it has resumed
+				heal()
+				w.extendFaultPeriod(w.Now())
+			}
+		})
 	}
 }
 

@@ -107,6 +107,9 @@ type record struct {
 	Position string `json:"position,omitempty"`
 	State    string `json:"state,omitempty"`
 	Error    string `json:"error,omitempty"`
+	// Inherited describes the transactions that came with the installed clone, until the server
+	// replicates. It is a MySQL GTID set or a MariaDB binlog state.
+	Inherited string `json:"inherited,omitempty"`
 	// Discard allows the old data to be replaced without calling Config.Release.
 	Discard bool `json:"discard,omitempty"`
 	// Starts counts the failed attempts to start the server on the clone.
@@ -335,7 +338,7 @@ func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 	now := time.Now().UTC()
 	next := record{
 		ID: id, Donor: src.Alias, Phase: receiving, Dir: cloneDirPrefix + now.Format("20060102T150405.000000"),
-		StartedAt: now, Total: total,
+		StartedAt: now, Total: total, Inherited: c.current().Inherited,
 	}
 	if err := c.writeRecord(next); err != nil {
 		return err
@@ -351,6 +354,10 @@ func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 	}()
 	return nil
 }
+
+// Inherited returns the transactions of an installed clone that has never replicated, as a MySQL
+// GTID set or a MariaDB binlog state. It returns "" for any other data.
+func (c *Cloner) Inherited() string { return c.current().Inherited }
 
 func (c *Cloner) hasID(id string) bool { return c.current().ID == id }
 

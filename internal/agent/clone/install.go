@@ -211,7 +211,15 @@ func (c *Cloner) Adopt(ctx context.Context, fl *flavor.Flavor) error {
 	if err := c.cfg.DB.Exec(ctx, fl.InitFromClone(c.current().Position, c.current().State)...); err != nil {
 		return fmt.Errorf("set the server's position after the clone: %w", err)
 	}
-	return c.updateRecord(func(r *record) { r.Phase, r.Error = joining, "" })
+	inherited := c.current().State
+	if !fl.IsMariaDB() {
+		res, err := c.cfg.DB.Query(ctx, "SELECT @@GLOBAL.gtid_executed")
+		if err != nil {
+			return fmt.Errorf("read the clone's position: %w", err)
+		}
+		inherited = res.Text(0, 0)
+	}
+	return c.updateRecord(func(r *record) { r.Phase, r.Error, r.Inherited = joining, "", inherited })
 }
 
 // Joining reports whether the server runs on a clone and has not been seen replicating yet.
@@ -234,7 +242,7 @@ func (c *Cloner) Joined() error {
 			return fmt.Errorf("rename the server's old data for deletion: %w", err)
 		}
 	}
-	if err := c.updateRecord(func(r *record) { r.Phase = done }); err != nil {
+	if err := c.updateRecord(func(r *record) { r.Phase, r.Inherited = done, "" }); err != nil {
 		return err
 	}
 	c.cfg.Log.Info("clone_done", "id", c.current().ID)

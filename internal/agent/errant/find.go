@@ -44,6 +44,22 @@ type Primary struct {
 	State    []gtid.Triple
 }
 
+// With returns p extended by transactions that need not be saved, given as a MySQL GTID set or a
+// MariaDB binlog state. It ignores invalid text.
+//
+// A clone can contain transactions that a failover discards before the clone replicates. It has no
+// binlogs to save them from, but its donor does.
+func (p Primary) With(gtids string) Primary {
+	if set, isMySQL := p.Executed.Set(); isMySQL {
+		if more, err := gtid.ParseSet(gtids); err == nil {
+			p.Executed = gtid.FromSet(set.Union(more))
+		}
+	} else if more, err := gtid.ParseTriples(gtids); err == nil {
+		p.State = slices.Concat(p.State, more)
+	}
+	return p
+}
+
 // has reports whether a MariaDB transaction is in the primary's history. It relies on each server
 // assigning increasing sequence numbers.
 func (p Primary) has(t gtid.Triple) bool {

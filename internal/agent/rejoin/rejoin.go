@@ -230,7 +230,7 @@ func (r *Rejoin) saveStopped(ctx context.Context, p Primary, history errant.Prim
 	if err := r.saveTruncated(ctx, r.pending(), p, logs, history); err != nil {
 		return err
 	}
-	found, err := logs.FindStopped(ctx, history)
+	found, err := logs.FindStopped(ctx, history.With(r.clones.Inherited()))
 	if err == nil {
 		found, _, err = r.store.ResolveTrimmed(found)
 	}
@@ -426,7 +426,7 @@ func (r *Rejoin) compare(ctx context.Context, p Primary) (c comparison, err erro
 	if c.primary, err = r.primaryHistory(ctx, p); err != nil {
 		return c, err
 	}
-	if c.found, err = c.logs.Find(c.local, c.primary); err != nil {
+	if c.found, err = c.logs.Find(c.local, c.primary.With(r.clones.Inherited())); err != nil {
 		return c, err
 	}
 	c.found, c.trimmed, err = r.store.ResolveTrimmed(c.found)

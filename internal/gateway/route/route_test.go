@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -22,7 +23,9 @@ func snapshot() *discovery.Snapshot {
 			Primary: &discovery.Endpoint{Alias: "z1-100", Type: "primary"},
 		},
 		{Keyspace: shop, Name: "80-", Range: vindex.KeyRange{Start: []byte{0x80}}, Replicas: []*discovery.Endpoint{
-			{Alias: "z1-201", Type: "replica"}, {Alias: "z1-202", Type: "replica"}, {Alias: "z1-203", Type: "rdonly"},
+			{Pool: new(pool.Pool), Alias: "z1-201", Type: "replica"}, {
+				Pool: new(pool.Pool), Alias: "z1-202", Type: "replica",
+			}, {Pool: new(pool.Pool), Alias: "z1-203", Type: "rdonly"},
 		}},
 	}
 	main.Shards = []*discovery.Shard{{Keyspace: main, Name: "0"}}

@@ -430,6 +430,7 @@ func (s *analyzer) traceErrant(t *evidence.Tablet) {
 		use(s, t.Alias, "reign_term", t.Status.PrimaryTerm)
 		s.replicatesFromPrimary(t)
 		s.receiverFails(t)
+		s.applierFails(t)
 	case "mysql":
 		use(s, p.Alias, "server.server_uuid", p.Status.Server.ServerUUID)
 	}
@@ -476,6 +477,11 @@ func (s *analyzer) receiverFails(t *evidence.Tablet, kinds ...flavor.Failure) fa
 func (s *analyzer) applierFails(t *evidence.Tablet, kinds ...flavor.Failure) fact.Truth {
 	use(s, t.Alias, "replication.last_sql_errno", t.Status.Replication.LastSQLErrno)
 	return fact.Is(t.ApplierFailure(), func(f flavor.Failure) bool { return slices.Contains(kinds, f) })
+}
+
+// applierBroken reports whether the applier of t has stopped with an error that a retry cannot fix.
+func (s *analyzer) applierBroken(t *evidence.Tablet) fact.Truth {
+	return fact.And(s.configured(t), s.applier(t, "No"), s.applierFails(t, flavor.Diverged, flavor.OtherFailure))
 }
 
 // diskFull reports whether the disk of t is full.

@@ -413,17 +413,20 @@ func misconfiguredPrimaryRules() []rule {
 		},
 		{
 			code: PrimaryIncomplete,
-			description: "the primary remains fenced because a restart lost relay log transactions that it had " +
-				"received but not applied",
+			description: "the primary remains fenced because it cannot apply transactions that it had received: " +
+				"a restart lost its relay log, or its applier has failed",
 			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
 				required := use(s, p.Alias, "replication.required_position", p.Status.Replication.RequiredPosition)
 				return fact.And(s.hasPrimary(), s.responding(p), s.fenced(p),
-					fact.Is(required, func(position string) bool { return position != "" }))
+					fact.Or(fact.Is(required, func(position string) bool { return position != "" }),
+						s.applierBroken(p)))
 			},
 			action: EmergencyReparent, after: longGracePeriod,
-			precondition: func(s *analyzer, _ *evidence.Tablet) fact.Truth { return s.requireSemiSync() },
-			preconditionText: "commits require a semi-sync ACK, which ensures that another tablet has the missing " +
-				"transactions",
+			precondition: func(s *analyzer, p *evidence.Tablet) fact.Truth {
+				return fact.Or(s.requireSemiSync(), s.applierBroken(p))
+			},
+			preconditionText: "the applier has failed, or commits require a semi-sync ACK, which ensures that " +
+				"another tablet has the missing transactions",
 		},
 		{
 			code: PrimaryHasSource, description: "the primary has a replication source configured",

@@ -267,13 +267,16 @@ func TestOneAtATime(t *testing.T) {
 		Cause: first.Code, Action: first.Action, Tablet: first.Tablet, Term: et.Term, Ended: n.shard.Now,
 		ObservedEnd: n.shard.Now, Outcome: recovery.Failed, Evidence: first.Statements,
 	}}, n.shard.Now, "topology")
-	if b, at := n.run(time.Minute); b != nil {
+	if b, at := n.run(14 * time.Second); b != nil {
 		t.Errorf("after a failure without new evidence: %+v after %s", b, at)
 	}
 	n.shard.KillAgent(et.Far)
 	n.shard.KillAgent(et.Reader)
-	if b, at := n.run(time.Minute); b != nil {
+	if b, at := n.run(14 * time.Second); b != nil {
 		t.Errorf("less is known than before: %+v after %s", b, at)
+	}
+	if b, _ := n.run(5 * time.Second); b == nil {
+		t.Error("the failover was not repeated after the retry delay")
 	}
 }
 

@@ -162,7 +162,8 @@ func (t *Tablet) Errant(primary *Tablet, term fact.Fact[uint64]) fact.Fact[strin
 	}
 	return fact.Match(primary.Status.Server.BinlogState,
 		func(state string) fact.Fact[string] {
-			rejected := fact.And(t.ReplicatesFrom(primary), fact.EqualTo(t.ReceiverFailure(), flavor.Diverged))
+			rejected := fact.And(t.ReplicatesFrom(primary), fact.Or(fact.EqualTo(t.ReceiverFailure(), flavor.Diverged),
+				fact.EqualTo(t.ReceiverFailure(), flavor.Purged), fact.EqualTo(t.ApplierFailure(), flavor.Diverged)))
 			return missingFromBinlogState(last, state, mine, fact.Or(fact.Equal(t.Status.PrimaryTerm, term), rejected))
 		},
 		func(reason fact.Reason, why string) fact.Fact[string] {
@@ -196,7 +197,7 @@ func (t *Tablet) lastGTIDsByServer(position gtid.Position, exclude uint32) []gti
 // If the state has no entry for an originating server, it may just be incomplete, so the result is
 // unknown unless foreign is true. The caller sets foreign if the replica already has the first
 // transaction of the current term, after which only the primary originates transactions. It also
-// sets it if the primary has rejected the replica as diverged.
+// sets it if replication from the primary has stopped for good, so that only a clone can help.
 func missingFromBinlogState(
 	mine []gtid.Triple, state string, from fact.Fact[gtid.Position], foreign fact.Truth,
 ) fact.Fact[string] {

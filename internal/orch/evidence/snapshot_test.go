@@ -83,7 +83,7 @@ func TestEveryFieldIsAFact(t *testing.T) {
 		presence.Hide(hidden, p)
 		lost := all - facts(hidden)
 		switch {
-		case p.String() == "15" || p.String() == "5.1": // the unknowns map; an empty name list is still known
+		case p.String() == "15": // the unknowns map
 		case p.String() == "24" || strings.HasPrefix(p.String(), "25"):
 			// Closed and streams are used only by migrations.
 		case lost == 0:

@@ -23,6 +23,7 @@ type Status struct {
 	TopoType, OwnType      fact.Fact[topov1.TabletType]
 	Term, PrimaryTerm      fact.Fact[uint64]
 	Fenced                 fact.Fact[bool]
+	WritesSuspended        fact.Fact[bool]
 	FenceReason            fact.Fact[string]
 	PrimaryAlias           fact.Fact[string]
 	TermPrimary            fact.Fact[string]
@@ -228,8 +229,10 @@ func readStatus(r *reader, msg *tabletv1.FullStatus) Status {
 		OwnType: enum(r, "own_type", m.OwnType),
 		Term:    field(r, "term", m.Term), PrimaryTerm: field(r, "reign_term", m.ReignTerm),
 		TermPrimary: field(r, "term_primary", m.TermPrimary), Fenced: field(r, "fenced", m.Fenced),
-		FenceReason: field(r, "fence_reason", m.FenceReason), PrimaryAlias: field(r, "primary_alias", m.PrimaryAlias),
-		Server: readServer(r, orEmpty(m.Server)), Replication: readReplication(r, orEmpty(m.Replication)),
+		WritesSuspended: field(r, "writes_suspended", m.WritesSuspended),
+		FenceReason:     field(r, "fence_reason", m.FenceReason),
+		PrimaryAlias:    field(r, "primary_alias", m.PrimaryAlias),
+		Server:          readServer(r, orEmpty(m.Server)), Replication: readReplication(r, orEmpty(m.Replication)),
 		SemiSync:      readSemiSync(r, orEmpty(m.SemiSync)),
 		SecondsBehind: field(r, "lag.seconds_behind", orEmpty(m.Lag).SecondsBehind),
 		HeartbeatLag:  duration(r, "lag.heartbeat_lag", orEmpty(m.Lag).HeartbeatLag),
@@ -238,7 +241,7 @@ func readStatus(r *reader, msg *tabletv1.FullStatus) Status {
 		PausedUntil:   timestamp(r, "host.paused_until", orEmpty(m.Host).PausedUntil),
 	}
 	var names *[]string
-	if m.Capabilities != nil {
+	if len(m.GetCapabilities().GetNames()) > 0 { // every release has some
 		names = &m.Capabilities.Names
 	}
 	s.Capabilities = field(r, "capabilities", names)

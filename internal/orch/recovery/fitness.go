@@ -10,6 +10,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
@@ -87,6 +88,13 @@ func (c *selection) unfit(alias string) unfitness {
 	}
 	if u := t.delayed(); u.known() && covers(c.applied[alias], c.all[alias]) != fact.True {
 		return u
+	}
+	r := t.Status.GetReplication()
+	if f := flavor.ApplierFailure(r.GetLastSqlErrno()); r.GetApplier() == "No" && f == flavor.Diverged {
+		return unfitness{
+			fmt.Sprintf("its applier stopped with error %d", r.GetLastSqlErrno()),
+			fmt.Sprintf("run \"pelorus tablet clone %s\"", alias),
+		}
 	}
 	return unfitness{}
 }

@@ -19,6 +19,10 @@ const (
 	// repairCooldown is the equivalent for repairs. It doubles with each consecutive failure, up to
 	// maxCooldown.
 	repairCooldown, maxCooldown = 30 * time.Second, time.Hour
+	// minRetryDelay and maxRetryDelay bound the backoff before a failed emergency reparent is
+	// repeated without new evidence. The evidence does not capture every transient cause of a
+	// failure.
+	minRetryDelay, maxRetryDelay = 30 * time.Second, 4 * time.Minute
 	// failureTTL is how long a failed emergency reparent blocks a retry on the same evidence. It is
 	// longer than an incident lasts without an operator's attention. The finding may clear and
 	// return during that time.
@@ -284,7 +288,7 @@ func checkHistory(f analysis.Finding, since time.Time, w *evidence.Snapshot, l H
 	return checkCooldown(f, w, past, term)
 }
 
-// checkFailures blocks an emergency reparent unless there is new evidence since each earlier
+// checkFailures delays an emergency reparent unless there is new evidence since each earlier
 // failure for the same cause. All consecutive failures are compared, because two control nodes with
 // different evidence would otherwise take turns retrying. Failures older than failureTTL are
 // ignored. A response from a replica that was unresponsive during the failed attempt is new
@@ -302,6 +306,16 @@ func checkFailures(
 	// A primary that has lost only its agent still accepts writes, and each attempt would fence it
 	// temporarily.
 	mayRetry := len(failures) < maxUnresponsiveFailures && f.Code != analysis.PrimaryAgentDead
+	var until time.Time
+	next := "an operator must allow another attempt"
+	if len(failures) > 0 && f.Code != analysis.PrimaryAgentDead {
+		until = failures[0].ObservedEnd.Add(min(minRetryDelay<<min(len(failures)-1, maxUnresponsiveFailures),
+			maxRetryDelay))
+		if !w.Now.Before(until) {
+			return Decision{}, false
+		}
+		next = "the next attempt is at " + formatTime(until) + ", unless an operator allows it earlier"
+	}
 	for _, p := range failures {
 		newEvidence := slices.ContainsFunc(now, func(s string) bool { return !slices.Contains(p.Evidence, s) })
 		replicaReturned := slices.ContainsFunc(p.Unresponsive, func(alias string) bool {
@@ -310,8 +324,8 @@ func checkFailures(
 		if !newEvidence && !(replicaReturned && mayRetry) {
 			return Decision{
 				Reason: fmt.Sprintf("an emergency reparent for the same cause failed at %s and there is no new "+
-					"evidence; an operator must allow another attempt with \"pelorus recovery acknowledge %s/%s\"",
-					formatTime(p.Ended), w.Keyspace, w.Shard), BlockedBy: ByFailure,
+					"evidence; %s with \"pelorus recovery acknowledge %s/%s\"",
+					formatTime(p.Ended), next, w.Keyspace, w.Shard), Until: until, BlockedBy: ByFailure,
 			}, true
 		}
 	}
@@ -359,7 +373,8 @@ func primaryLacksAcks(w *evidence.Snapshot) bool {
 		return false
 	}
 	ss := p.Status.SemiSync
-	return fact.Or(fact.Holds(ss.Awaited), fact.And(fact.Holds(ss.SourceEnabled), fact.EqualTo(ss.Clients, 0))).IsTrue()
+	return fact.Or(fact.Holds(p.Status.WritesSuspended), fact.Holds(ss.Awaited),
+		fact.And(fact.Holds(ss.SourceEnabled), fact.EqualTo(ss.Clients, 0))).IsTrue()
 }
 
 // independentFailure reports whether f is a new failure rather than a continuation of the last

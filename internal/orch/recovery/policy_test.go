@@ -56,12 +56,12 @@ func TestDecide(t *testing.T) {
 		}
 	}
 	all := recovery.Statements(w)
-	failed := past(analysis.PrimaryServerDead, et.Primary, time.Hour, recovery.Failed, all...)
+	failed := past(analysis.PrimaryServerDead, et.Primary, 20*time.Second, recovery.Failed, all...)
 	acknowledged, earlier := failed, failed
 	acknowledged.Acknowledged, earlier.Term = true, et.Term-1
 	// A later attempt failed on different evidence, optionally after a success in between.
-	later := past(analysis.PrimaryServerDead, et.Primary, 30*minute, recovery.Failed, all[1:]...)
-	succeeded := past(analysis.PrimaryServerDead, et.Primary, 40*minute, recovery.Done)
+	later := past(analysis.PrimaryServerDead, et.Primary, 15*time.Second, recovery.Failed, all[1:]...)
+	succeeded := past(analysis.PrimaryServerDead, et.Primary, 18*time.Second, recovery.Done)
 	skewed := knownHistory(window(shop, true, -minute), "")
 	skewed.Skew = 2 * minute
 	pastUnknown, policyUnknown, runningUnknown := knownHistory(recovery.Policy{}, ""),
@@ -145,12 +145,13 @@ func TestDecide(t *testing.T) {
 				past(analysis.ReplicaStopped, et.Near, 2*minute, recovery.Failed),
 				past(analysis.ReplicaStopped, et.Near, 3*minute, recovery.Done)), "the same recovery failed at",
 			20 * time.Second},
-		{"failed, nothing new", emergency, 0, knownHistory(recovery.Policy{}, "", failed), "an operator", 0},
-		{"failed the day before", emergency, 0,
+		{"failed, nothing new", emergency, 0, knownHistory(recovery.Policy{}, "", failed), "an operator",
+			10 * time.Second},
+		{"failed, and the retry delay has passed", emergency, 0,
 			knownHistory(recovery.Policy{}, "",
-				past(analysis.PrimaryServerDead, et.Primary, 25*time.Hour, recovery.Failed, all...)), "", 0},
+				past(analysis.PrimaryServerDead, et.Primary, 30*time.Second, recovery.Failed, all...)), "", 0},
 		{"failed on this evidence, then on other evidence", emergency, 0,
-			knownHistory(recovery.Policy{}, "", failed, later), "an operator", 0},
+			knownHistory(recovery.Policy{}, "", failed, later), "an operator", 45 * time.Second},
 		{"a success resets earlier failures", emergency, 0,
 			knownHistory(recovery.Policy{}, "", failed, succeeded, later), "", 0},
 		{"freeze is still active within the clock skew", emergency, 0, skewed, "frozen", -minute},
@@ -158,7 +159,7 @@ func TestDecide(t *testing.T) {
 		{"failed in an earlier term", emergency, 0, knownHistory(recovery.Policy{}, "", earlier), "", 0},
 		{"failed, and another tablet now responds", emergency, 0,
 			knownHistory(recovery.Policy{}, "",
-				past(analysis.PrimaryServerDead, et.Primary, time.Hour, recovery.Failed, all[1:]...)), "", 0},
+				past(analysis.PrimaryServerDead, et.Primary, 20*time.Second, recovery.Failed, all[1:]...)), "", 0},
 		{"no recovery", analysis.Finding{Status: analysis.Observed, Reason: "none exists"}, minute, recovery.History{},
 			"none exists", 0},
 	}
@@ -224,10 +225,10 @@ func TestRetryWhenReplicaReturns(t *testing.T) {
 		responds *bool
 		want     recovery.BlockReason
 	}{
-		{"replica responds again", 1, time.Minute, proto.Bool(true), recovery.NotBlocked},
+		{"replica responds again", 1, 20 * time.Second, proto.Bool(true), recovery.NotBlocked},
 		{"within the cooldown", 1, time.Second, proto.Bool(true), recovery.ByCooldown},
-		{"replica still down", 1, time.Minute, proto.Bool(false), recovery.ByFailure},
-		{"replica state unknown", 1, time.Minute, nil, recovery.ByFailure},
+		{"replica still down", 1, 20 * time.Second, proto.Bool(false), recovery.ByFailure},
+		{"replica state unknown", 1, 20 * time.Second, nil, recovery.ByFailure},
 		{"for the fourth time", 4, time.Minute, proto.Bool(true), recovery.NotBlocked},
 		{"too many failures", 5, time.Minute, proto.Bool(true), recovery.ByFailure},
 	} {

@@ -56,7 +56,7 @@ func TestDiskTurnsReadOnly(t *testing.T) {
 // withDiskFault injects a fault into the disk of a primary under write load, for each flavor. No
 // acknowledged write may be lost.
 func withDiskFault(t *testing.T, inject func(*fixture, *disk)) {
-	testenv.Require(t, testenv.Long)
+	testenv.Require(t, testenv.Full)
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to mount a disk image")
 	}

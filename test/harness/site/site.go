@@ -314,7 +314,8 @@ func (c *Cluster) StartBinary(name, binary string, extraArgs ...string) {
 	cmd := exec.Command(binary, append(c.args(name), extraArgs...)...) // dies with its host
 	if !c.options.ProductionTimeouts {
 		cmd.Env = append(os.Environ(), "PELORUS_TABLET_LEASE="+extendedLease.String(),
-			"PELORUS_GATEWAY_BUFFER_TIMEOUT="+extendedBufferTimeout.String())
+			"PELORUS_GATEWAY_BUFFER_TIMEOUT="+extendedBufferTimeout.String(),
+			"PELORUS_GATEWAY_STALL_TIMEOUT="+extendedBufferTimeout.String())
 	}
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	if err := c.Host(name).Start(cmd); err != nil {
