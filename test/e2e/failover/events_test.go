@@ -117,6 +117,8 @@ func TestScheduledEvents(t *testing.T) {
 			fx.execAsRoot(first, "USE "+keyspace, "SET sql_mode = ''", "ALTER EVENT off ENABLE",
 				"ALTER EVENT app DISABLE",
 				"ALTER EVENT slow RENAME TO renamed", tickEvent(root, "fresh", ""), tickEvent(root, "never", "DISABLE"))
+			// An execution that began before the first ALTER can write the old status back.
+			fx.execAsRoot(first, "ALTER EVENT "+keyspace+".app DISABLE")
 			capture(fx)
 			fx.Kill("mysqld-" + first)
 			check(fx, second, "off", "fresh", "slow", "café")
