@@ -84,6 +84,8 @@ type Agent struct {
 	op chan struct{}
 	// died signals that the server process has just exited.
 	died chan struct{}
+	// opened signals that the server has just become the writable primary.
+	opened chan struct{}
 	// wake triggers an immediate reconcile pass.
 	wake chan struct{}
 	// newTablet receives the result for isNewTablet and is then closed.
@@ -271,6 +273,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		cfg: cfg, creds: creds, log: log.With("tablet", cfg.Alias), deps: deps, stateFile: stateFile,
 		started: time.Now(),
 		op:      make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1),
+		opened:    make(chan struct{}, 1),
 		newTablet: make(chan bool, 1),
 		hub:       health.NewHub(), registry: prometheus.NewRegistry(), hostMonitor: health.NewHostMonitor(),
 		hidden: hidden,

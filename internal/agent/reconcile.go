@@ -443,8 +443,7 @@ func (a *Agent) ensurePrimary(ctx context.Context, rp *repl.Repl, d desiredState
 	} else if changed {
 		a.log.Info("applications_admitted", "admitted", !d.LockAppAccount, "term", d.Term)
 	}
-	a.setFence("")
-	a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
+	a.markWritable()
 	a.updateResolver(d)
 	a.setReady(true)
 	if !open {
@@ -545,6 +544,19 @@ func (a *Agent) serverDown() bool {
 	}
 	_, err := a.srv.Find()
 	return errors.Is(err, mysqld.ErrNotRunning) || a.hostMonitor.Starting() || a.srv.Dying()
+}
+
+// markWritable records that the server is the writable primary.
+func (a *Agent) markWritable() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.fenceReason != "" {
+		select {
+		case a.opened <- struct{}{}:
+		default:
+		}
+	}
+	a.fenceReason, a.ownType, a.roleKnown = "", topov1.TabletType_TABLET_TYPE_PRIMARY, true
 }
 
 func (a *Agent) setReady(ready bool) {

@@ -319,8 +319,7 @@ func (a *Agent) ensurePromoted(
 		a.log.Warn("the new primary is not writable yet; the agent will keep retrying", "term", d.Term, "error", err)
 		return &tabletv1.PromoteResponse{Position: &position}, nil
 	}
-	a.setFence("")
-	a.setOwnType(topov1.TabletType_TABLET_TYPE_PRIMARY)
+	a.markWritable()
 	a.updateResolver(d)
 	return &tabletv1.PromoteResponse{Position: &position, Open: proto.Bool(true)}, nil
 }

@@ -55,6 +55,7 @@ func (a *Agent) statusLoop(ctx context.Context) {
 		case <-ctx.Done():
 		case <-a.died:
 			publish(a.agentStatus())
+		case <-a.opened: // the shard is reported as down until this status arrives
 		case <-ticker.C:
 		}
 	}
@@ -122,6 +123,9 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 		TakenAt: timestamppb.Now(), Unknowns: map[string]string{}, Server: &tabletv1.ServerStatus{},
 	}
 	a.hostMonitor.Fill(s, a.srv != nil, time.Now())
+	if s.Server.CommitBlockedFor == nil {
+		s.Unknowns["server.commit_blocked_for"] = "the agent is not writing heartbeats"
+	}
 	s.Lease = a.lease.Report(s.Unknowns)
 	s.Peers = a.peers.Report(s.Unknowns)
 	a.rejoin.Report(s)

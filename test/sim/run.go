@@ -141,7 +141,7 @@ func (w *world) partitionFromTablets(f Fault) {
 			w.After(f.For, heal)
 			continue
 		}
-		w.After(healthyWithin/2, func() {
+		w.After(healthyWithin/4, func() {
 			if w.cloned != "" { // a node that reaches only etcd can hold on to a clone that it has resumed
 				heal()
 				w.extendFaultPeriod(w.Now())

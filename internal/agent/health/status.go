@@ -188,7 +188,9 @@ func (r *Reader) replication(ctx context.Context, g *statusBuilder, st flavor.St
 		g.out.Unknowns["replication.last_heartbeat_at"] = "no heartbeat received yet; a source sends heartbeats " +
 			"only when idle"
 	}
-	p.SilentFor = r.idle.idleTime(p, rs.ReadPosition, time.Now())
+	if p.SilentFor = r.idle.idleTime(p, rs.ReadPosition, time.Now()); p.SilentFor == nil {
+		g.out.Unknowns["replication.silent_for"] = "the receiver has not been observed for long enough"
+	}
 }
 
 // heartbeatsReceived fills in the receiver's heartbeat fields. MySQL reports the time of the last

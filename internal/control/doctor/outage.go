@@ -71,7 +71,8 @@ func recoveryState(
 		return "Recovery " + id + " is running."
 	}
 	relevant := slices.DeleteFunc(slices.Clone(findings), func(d decision.Decided) bool {
-		return d.Action == analysis.NoRecovery || d.Scope == analysis.TabletScope && !needsReplica ||
+		return d.Action == analysis.NoRecovery || d.Action == analysis.DetachPrimary ||
+			d.Scope == analysis.TabletScope && !needsReplica ||
 			d.Status == analysis.Unknown && d.Decision.BlockedBy != recovery.ByMissingFacts
 	})
 	if len(relevant) == 0 {

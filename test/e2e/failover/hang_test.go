@@ -37,12 +37,12 @@ func TestHungServer(t *testing.T) {
 			old := fx.primary()
 			fx.pauseServer(old)
 			fx.WaitFor("a write", func() error {
+				if fx.primary() == old {
+					return fmt.Errorf("%s is still primary", old)
+				}
 				_, err := fx.db.Exec("CREATE TABLE IF NOT EXISTS after_hang (id INT PRIMARY KEY)")
 				return err
 			})
-			if fx.primary() == old {
-				fx.t.Errorf("%s is still primary", old)
-			}
 		})
 	})
 }
