@@ -122,7 +122,13 @@ func (f *Findings) CheckShard(shard *controlv1.ShardStatus) {
 // AddOrchestratorFindings adds the confirmed findings, each with its advice or the state of its
 // recovery. It adds an unknown finding only if the primary may be dead.
 func (f *Findings) AddOrchestratorFindings(shard string, list []decision.Decided) {
+	down := slices.ContainsFunc(f.List, func(c *controlv1.Finding) bool {
+		return c.GetCode() == "shard_down" && c.GetScope() == shard
+	})
 	for _, d := range list {
+		if down && d.Action == analysis.EmergencyReparent && d.Status != analysis.Repair {
+			continue // shard_down already says why no failover runs
+		}
 		if d.Status == analysis.Unknown && d.Decision.BlockedBy != recovery.ByMissingFacts ||
 			hasOwnCheck(d.Code) {
 			continue

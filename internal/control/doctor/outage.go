@@ -106,6 +106,11 @@ func blockedReason(d decision.Decided) string {
 		}
 		subjects = append(subjects, u.Subject)
 	}
+	if d.Action == analysis.EmergencyReparent { // a failed primary is not expected to report
+		if subjects = slices.DeleteFunc(subjects, func(s string) bool { return s == d.Tablet }); len(subjects) == 0 {
+			return "the failure of the primary is not confirmed yet"
+		}
+	}
 	slices.Sort(subjects)
 	return "it cannot be shown to be safe without a report from " + strings.Join(slices.Compact(subjects), ", ")
 }

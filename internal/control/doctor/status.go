@@ -67,7 +67,12 @@ func presenceOf(s *tabletv1.FullStatus, path string) fieldPresence {
 			m = m.Get(f).Message()
 			continue
 		}
-		if notApplicable(s, path) {
+		// Most fields come from the server, so no agent can report them while it does not respond.
+		_, silent := s.GetUnknowns()["server"]
+		if server := s.GetServer(); server != nil && server.Responding != nil {
+			silent = !server.GetResponding()
+		}
+		if silent || notApplicable(s, path) {
 			return explained
 		}
 		// A reason given for a message applies to all of its fields.

@@ -130,6 +130,9 @@ func TestNamedLockShard(t *testing.T) {
 
 func TestEndpoint(t *testing.T) {
 	shards := snapshot().Keyspaces["shop"].Shards
+	for _, e := range shards[1].Replicas {
+		e.Pool = pool.New(pool.Config{})
+	}
 	for _, c := range []struct {
 		what   string
 		typ    string

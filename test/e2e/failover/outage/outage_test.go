@@ -137,6 +137,9 @@ func (fx *fixture) waitDown(pattern string) {
 	if err == nil || !strings.Contains(err.Error(), "exit status 1") {
 		fx.t.Errorf("doctor: %v", err)
 	}
+	if strings.Contains(doctor, "upgrade these agents") {
+		fx.t.Error("doctor blames the agents' release for missing facts")
+	}
 	fx.t.Log(doctor)
 	for _, r := range []struct{ got, want string }{
 		{doctor, "critical app/-: the shard is down"},
