@@ -476,6 +476,7 @@ func TestDemoteDownServer(t *testing.T) {
 	a := &Agent{
 		cfg: Config{Alias: "zone1-101"}, srv: srv, ownType: topov1.TabletType_TABLET_TYPE_PRIMARY, roleKnown: true,
 	}
+	a.watchdog = a.newWatchdog(dba.Config{})
 	if a.stateFile, err = statefile.Open(t.TempDir()); err != nil {
 		t.Fatal(err)
 	}

@@ -171,8 +171,8 @@ func (a *app) recoveryAllow() *cobra.Command {
 		Example: "  pelorus recovery acknowledge commerce/-80",
 		Args:    exactArgs("ID|KEYSPACE/SHARD"),
 		Long: "Acknowledge a failed recovery so that the next one can start.\n\nAfter an emergency reparent " +
-			"fails, the orchestrator does not retry for the same\ncause until there is new evidence or an operator " +
-			"acknowledges the failure. This\ncommand acknowledges all of the shard's failed recoveries so far.",
+			"fails, the orchestrator waits up to 4 minutes for\nnew evidence before it retries, or a day if the " +
+			"primary still accepts writes.\nThis command ends that wait for all of the shard's failed recoveries.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.AcknowledgeRecoveryRequest{By: proto.String(currentUser())}
 			if strings.Contains(args[0], "/") {

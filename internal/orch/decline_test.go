@@ -80,7 +80,7 @@ var declineCases = map[string]struct {
 		b.advance(time.Second)
 		b.setNotOwner("")
 		b.end(b.wantOne("emergency_reparent", time.Second), workflowv1.State_STATE_FAILED)
-	}, "primary_server_dead", "an operator must allow another attempt", true, false},
+	}, "primary_server_dead", "there is no new evidence", true, false},
 	"another recovery is running": {func(b *fixture) { startOtherRecovery(b); b.change(stopped) }, "replica_stopped",
 		"recovery shop.other-1 is running on the shard", false, true},
 	"hook veto": {func(b *fixture) {

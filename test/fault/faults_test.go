@@ -131,14 +131,6 @@ func killServer(s *siteFixture) (restore func()) {
 	return func() {}
 }
 
-// hangServer pauses the primary's server but not its agent, which kills it during the failover.
-func hangServer(s *siteFixture) (restore func()) {
-	alias := s.Primary(s.shard())
-	s.Signal(alias, syscall.SIGSTOP, site.Server)
-	s.waitReplaced(alias)
-	return func() {}
-}
-
 func killAgentAndServer(s *siteFixture) (restore func()) {
 	alias := s.Primary(s.shard())
 	s.Signal(alias, syscall.SIGKILL, site.Agent, site.Server)
@@ -148,15 +140,22 @@ func killAgentAndServer(s *siteFixture) (restore func()) {
 // killSuccessor promotes a replica with a planned reparent and kills it before the other tablets
 // replicate from it.
 func killSuccessor(s *siteFixture) (restore func()) {
+	defer s.Lan.ResetLinks()
+	s.promoteUnreachable()
+	return killAgentAndServer(s)
+}
+
+// promoteUnreachable promotes a replica whose server the other tablets cannot reach, and returns
+// its alias. The caller must reset the links.
+func (s *siteFixture) promoteUnreachable() string {
 	next := s.replica(s.Primary(s.shard()))
 	for _, alias := range s.Tablets(s.shard()) {
 		if alias != next {
 			s.Lan.Set(s.Host(alias), s.Host(next), lan.Link{BlockedPorts: []uint16{site.ServerPort}})
 		}
 	}
-	defer s.Lan.ResetLinks()
 	s.Pelorus("reparent", "planned", site.Keyspace+"/"+s.shard(), "--new-primary", next)
-	return killAgentAndServer(s)
+	return next
 }
 
 // stopGateway stops the workload's gateway with SIGTERM and restarts it. No write may have an

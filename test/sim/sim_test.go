@@ -308,6 +308,25 @@ func TestRegressions(t *testing.T) {
 	}
 }
 
+// TestAllReplicasNeedClone checks that a shard whose commits wait for the recipients of its clones
+// recovers, and that it does so only because the primary suspends writes.
+func TestAllReplicasNeedClone(t *testing.T) {
+	testenv.Require(t, testenv.Gate)
+	for _, path := range []string{"bugs/never-suspends.txt", "two-failovers.txt"} {
+		for _, flavor := range []string{"mysql", "mariadb"} {
+			s := load(t, "testdata/"+path)
+			s.Flavor, s.Verbose = flavor, true
+			if r := sim.Run(s); r.Err != nil || r.Recoveries[analysis.Rejoin] != 2 {
+				t.Errorf("%s, %s: %v, recoveries %v\n%s", path, flavor, r.Err, r.Recoveries, strings.Join(r.Log, "\n"))
+			}
+			s.Bug = "never-suspends"
+			if r := sim.Run(s); !detects(r, s.Bug) {
+				t.Errorf("%s, %s, without suspension: %v\n%s", path, flavor, r.Err, strings.Join(r.Log, "\n"))
+			}
+		}
+	}
+}
+
 // TestFailoverWithPartitionedOwner checks that a primary that is down for minutes is replaced, even
 // though the shard's owner cannot reach any tablet.
 func TestFailoverWithPartitionedOwner(t *testing.T) {

@@ -29,7 +29,7 @@ A recovery starts only if policy allows it:
 - The shard is not under maintenance. A failed primary is replaced even during maintenance.
 - No other recovery is running on the shard.
 - The cooldown since the last recovery for the same cause has passed.
-- After a failed emergency reparent, another one for the same cause needs new evidence or an operator's acknowledgement.
+- After a failed emergency reparent, another one for the same cause waits up to 4 minutes for new evidence.
 
 Unqualified fact names refer to the shard or to the affected tablet. This file is generated from the rules in
 ` + "`internal/orch/analysis` (`go test ./internal/orch/analysis -rewrite`)" + `.

@@ -29,6 +29,20 @@ func TestDiskStalls(t *testing.T) {
 	})
 }
 
+// TestCommitsStall blocks the primary's commits while the agent's disk probe succeeds and the
+// server answers reads.
+func TestCommitsStall(t *testing.T) {
+	withDiskFault(t, func(fx *fixture, d *disk) {
+		before, alias := fx.recoveryIDs(), fx.primary()
+		// Move the probe to another file system.
+		d.run("ln", "-sf", filepath.Join(fx.Dir, "disk.probe"), filepath.Join(d.mountPoint, "disk.probe"))
+		d.freeze()
+		fx.waitFailover(alias, before, "primary_commit_stalled")
+		d.thaw()
+		fx.waitHealthy()
+	})
+}
+
 // TestDiskTurnsReadOnly aborts the primary's filesystem, as an I/O error would. Another tablet must
 // be promoted whether or not the server crashes, and the findings must name the disk.
 func TestDiskTurnsReadOnly(t *testing.T) {

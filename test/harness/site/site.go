@@ -23,6 +23,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/lan"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -302,6 +303,20 @@ func (c *Cluster) shardOf(alias string) string {
 
 // StartRole starts a host's role, which must not be running.
 func (c *Cluster) StartRole(name string) { c.StartBinary(name, c.bin) }
+
+// StartAdopting starts a tablet's agent so that it adopts the running server instead of managing
+// it.
+func (c *Cluster) StartAdopting(alias string) {
+	c.StartBinary(alias, c.bin, fmt.Sprintf("--adopt=%s:%d", c.Host(alias).Addr(), ServerPort))
+}
+
+// Lease returns the TTL of the agents' leases.
+func (c *Cluster) Lease() time.Duration {
+	if c.options.ProductionTimeouts {
+		return leadership.LeaseTTL
+	}
+	return extendedLease
+}
 
 // StartBinary is like StartRole with a different binary and additional arguments.
 func (c *Cluster) StartBinary(name, binary string, extraArgs ...string) {
