@@ -167,7 +167,9 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 		s.Server.Responding = proto.Bool(false)
 	}
 	if a.srv == nil {
-		s.Unknowns["server.running"], s.Unknowns["server.pid"] = "the server was adopted", "the server was adopted"
+		for _, f := range []string{"server.running", "server.pid", "server.starting", "server.disk_blocked_for"} {
+			s.Unknowns[f] = "the server was adopted"
+		}
 	} else if p, err := a.srv.Find(); err == nil {
 		s.Server.Running, s.Server.Pid = proto.Bool(!a.srv.Dying()), proto.Uint32(uint32(p.Pid))
 	} else {

@@ -69,6 +69,9 @@ func (s *Server) shardOf(ctx context.Context, known map[string]*topov1.Shard, t 
 	rec, _, err := s.Topo.Shard(ctx, t.GetKeyspace(), t.GetShard())
 	if err != nil {
 		rec = nil
+		if view := s.Fleet.Keyspaces()[t.GetKeyspace()]; view != nil { // etcd may have lost the record
+			rec = view.Shards[t.GetShard()]
+		}
 	}
 	known[path] = rec
 	return rec

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strconv"
 	"sync"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
@@ -21,7 +22,12 @@ type AccountLock struct {
 	mu     sync.Mutex
 	known  bool
 	locked bool
+	// checkedAt is when the server last confirmed locked.
+	checkedAt time.Time
 }
+
+// recheckInterval is how long an account that was locked outside Pelorus can go unnoticed.
+const recheckInterval = 3 * time.Second
 
 // NewAccountLock returns an AccountLock for the given application user.
 func NewAccountLock(db *dba.DB, user string) *AccountLock { return &AccountLock{db: db, user: user} }
@@ -44,8 +50,10 @@ func (l *AccountLock) Locked() (locked, known bool) {
 // Set locks or unlocks the account and reports whether its state changed. Locking also kills the
 // account's sessions.
 func (l *AccountLock) Set(ctx context.Context, fl *flavor.Flavor, locked bool) (changed bool, err error) {
-	current, known := l.Locked()
-	if known && current == locked {
+	l.mu.Lock()
+	current := l.known && l.locked == locked && (locked || time.Since(l.checkedAt) < recheckInterval)
+	l.mu.Unlock()
+	if current {
 		return false, nil
 	}
 	account := flavor.Account{User: l.user}
@@ -61,7 +69,7 @@ func (l *AccountLock) Set(ctx context.Context, fl *flavor.Flavor, locked bool) (
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.known, l.locked = true, locked
+	l.known, l.locked, l.checkedAt = true, locked, time.Now()
 	return changed, nil
 }
 

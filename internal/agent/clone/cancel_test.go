@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 
@@ -92,7 +93,10 @@ func TestCancelMySQLClone(t *testing.T) {
 	must(c.Abandon("x"))
 
 	c = begin("1")
-	must(donor.Kill())
+	process, err := donor.Find()
+	must(err)
+	must(syscall.Kill(process.Pid, syscall.SIGSTOP))
+	defer func() { must(donor.Kill()) }()
 	must(c.Abandon("x"))
-	ended(c, "without a donor", true)
+	ended(c, "with a hung donor", true)
 }

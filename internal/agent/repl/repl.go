@@ -220,6 +220,9 @@ func (r *Repl) ReplicateFrom(ctx context.Context, src Source) (changed bool, err
 		return changed, err
 	}
 	reconfigured, err := r.connect(ctx, src, toggled)
+	if r.hasBrokenMetadata(err) && !src.HoldReceiver && !src.Temporary {
+		reconfigured, err = r.resetMetadata(ctx, src, err)
+	}
 	if err != nil {
 		return changed, err
 	}
@@ -402,7 +405,7 @@ func (r *Repl) allowThreadRetry() bool {
 // adds its own writes to its replication position.
 func (r *Repl) prepareSourceChange(ctx context.Context, rs flavor.ReplicaStatus, configured bool, src Source) error {
 	if !configured {
-		if err := r.checkExecuted(ctx, src); err != nil {
+		if err := errors.Join(r.checkExecuted(ctx, src), r.checkNoGlobalLock(ctx)); err != nil {
 			return err
 		}
 		if err := r.db.Exec(ctx, r.fl.BecomeReplica()...); err != nil {

@@ -27,6 +27,9 @@ func choices(shard *controlv1.ShardStatus, outage evidence.Outage) string {
 	name, primary := shard.GetKeyspace()+"/"+shard.GetName(), shard.GetShard().GetPrimary()
 	failover := fmt.Sprintf("run \"pelorus reparent emergency %s\"; if that is refused, --force fails over anyway "+
 		"but can lose acknowledged commits.", name)
+	if len(shard.GetTablets()) == 1 {
+		failover = "restart its server. The shard has no replica to fail over to."
+	}
 	switch outage {
 	case evidence.Uninitialized:
 		return fmt.Sprintf("Elect the first primary with \"pelorus shard init %s\".", name)
@@ -42,7 +45,7 @@ func choices(shard *controlv1.ShardStatus, outage evidence.Outage) string {
 	case evidence.Promoting:
 		return fmt.Sprintf("Wait for %s to apply its relay log; it may have the only copy of some commits.", primary)
 	case evidence.NotWritable:
-		return fmt.Sprintf("The agent of %s enables writes once the cause is resolved. To replace the primary, %s",
+		return fmt.Sprintf("The agent of %s enables writes once the cause is resolved. Otherwise, %s",
 			primary, failover)
 	}
 	missing := []string{primary}

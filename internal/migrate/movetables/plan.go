@@ -167,7 +167,7 @@ func (j *job) tables(
 	defer conn.Close()
 	list, err := diff.Tables(ctx, conn, database, j.spec.GetTables())
 	if errors.Is(err, diff.ErrNoTable) {
-		return nil, run.Permanent(errcode.Wrap(errcode.RefusedByState, err, err.Error()))
+		return nil, run.Permanent(errcode.Wrap(errcode.RefusedByState, err))
 	}
 	if err != nil {
 		return nil, err

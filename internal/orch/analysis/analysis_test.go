@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
 
@@ -285,6 +286,13 @@ func priorityCases() []priorityCase {
 			s.Status(et.Near).Replication.SourceHost = proto.String("10.0.0.9")
 			s.KillServer(et.Primary)
 		}), map[analysis.Code]analysis.Status{analysis.PrimaryServerDead: analysis.Repair}},
+		{"an asynchronous primary is starting with its agent", func(s testShard) {
+			s.KillServer(et.Primary)
+			s.Keyspace.Durability = topov1.Durability_DURABILITY_NONE.Enum()
+			st := s.Status(et.Primary)
+			st.Server.Running, st.Server.Starting, st.AgentStartedAt = proto.Bool(true), proto.Bool(true),
+				st.GetTakenAt()
+		}, map[analysis.Code]analysis.Status{analysis.PrimaryServerDead: analysis.Unconfirmed}},
 		{"server-down report predates the promotion", func(s testShard) {
 			s.KillServer(et.Primary) // reported before the agent saw its new term
 			s.Status(et.Primary).Term = proto.Uint64(et.Term - 1)

@@ -176,10 +176,12 @@ func failedPrimaryRules() []rule {
 			},
 			action: EmergencyReparent, blocks: deferredByFailover(),
 			precondition: func(s *analyzer, p *evidence.Tablet) fact.Truth {
-				return fact.And(s.requireTerm(termNotOlder(s, p), p), s.requireWitnesses(s.some(s.lostSource)))
+				return fact.And(s.requireTerm(termNotOlder(s, p), p), s.requireWitnesses(s.some(s.lostSource)),
+					s.require(fact.Or(s.semiSync(), s.firstStart(p).Not()),
+						"%s is starting, and a failover without semi-sync could lose transactions", p.Alias))
 			},
 			preconditionText: "the primary's agent has seen the current term and at least one replica has lost its " +
-				"connection to the primary",
+				"connection to the primary; without semi-sync, a newly started tablet first gets a minute to start",
 			// A server aborts when it cannot write, so report a failed disk as the likely cause.
 			detail: (*analyzer).diskUnwritable, detailText: diskUnwritableText,
 		},
@@ -487,6 +489,16 @@ func misconfiguredPrimaryRules() []rule {
 // is outdated.
 func termNotNewer(s *analyzer, t *evidence.Tablet) fact.Truth {
 	return fact.Or(fact.Less(s.agentTerm(t), s.term()), fact.Equal(s.agentTerm(t), s.term()))
+}
+
+// firstStart reports whether the server of t is starting within a minute of its agent, as it does
+// when a whole cluster is restarted.
+func (s *analyzer) firstStart(t *evidence.Tablet) fact.Truth {
+	return fact.And(fact.Holds(use(s, t.Alias, "server.running", t.Status.Server.Running)),
+		fact.Holds(use(s, t.Alias, "server.starting", t.Status.Server.Starting)),
+		fact.Both(use(s, t.Alias, "agent_started_at", t.Status.AgentStartedAt),
+			use(s, t.Alias, "taken_at", t.Status.TakenAt),
+			func(started, now time.Time) bool { return now.Sub(started) < time.Minute }))
 }
 
 // termNotOlder reports whether the agent has seen the shard record's term. An earlier status may

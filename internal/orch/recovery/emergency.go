@@ -549,7 +549,7 @@ func (c *selection) acknowledges(alias string) bool {
 // ones.
 func (c *selection) checkComplete(best string, force bool) error {
 	for _, alias := range c.shard.aliases() {
-		if _, ok := c.all[alias]; !ok || alias == best {
+		if _, ok := c.all[alias]; !ok || alias == best || c.leftBehind(alias, best) {
 			continue
 		}
 		p := c.withoutErrant(alias)
@@ -568,6 +568,17 @@ func (c *selection) checkComplete(best string, force bool) error {
 		}
 	}
 	return nil
+}
+
+// leftBehind reports whether a tablet has no source and never joined the current term, which best
+// has. Whatever only that tablet has is errant, such as the last commits of a former primary.
+func (c *selection) leftBehind(alias, best string) bool {
+	s, t := c.shard, c.shard.Tablets[alias]
+	r := t.Status.GetReplication()
+	// The status may predate the revocation. It is still valid if the position has not moved since.
+	return r != nil && gtid.Compare(t.Executed(), c.all[alias]) == gtid.Equal &&
+		fact.And(truth(r.Configured).Not(), s.reachedCurrentTerm(t).Not(),
+			s.reachedCurrentTerm(s.Tablets[best])).IsTrue()
 }
 
 // covers reports whether a is equal to or ahead of b. For MariaDB, a later GTID in the same domain

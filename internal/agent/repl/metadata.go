@@ -1,0 +1,54 @@
+package repl
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+)
+
+// hasBrokenMetadata reports whether err means that MySQL could not load its replication metadata. A
+// crash during RESET REPLICA or a source change leaves metadata that names a deleted relay log.
+func (r *Repl) hasBrokenMetadata(err error) bool {
+	const errNotConfigured, errConnectionMetadata, errApplierMetadata = 1794, 1871, 1872
+	errno := dba.Errno(err)
+	return !r.fl.IsMariaDB() &&
+		(errno == errNotConfigured || errno == errConnectionMetadata || errno == errApplierMetadata)
+}
+
+// resetMetadata discards the replication metadata and the relay log, and connects to the primary
+// src. The primary must have begun its term, so that it has every acknowledged transaction of that
+// log.
+func (r *Repl) resetMetadata(ctx context.Context, src Source, cause error) (changed bool, err error) {
+	source, addr := r.dialSource(src)
+	defer source.Close()
+	queryCtx, cancel := context.WithTimeout(ctx, sourcePositionTimeout)
+	defer cancel()
+	if term, err := (&Repl{db: source, fl: r.fl}).lastTermMarker(queryCtx); err != nil || term < src.Term {
+		return false, fmt.Errorf("%w; replication is reset once %s has begun term %d", cause, addr, src.Term)
+	}
+	if err := r.setRequiredPosition(unknownMarker); err != nil {
+		return false, err
+	}
+	r.log.Warn("replication_reset", "reason", cause.Error())
+	if err := r.db.Exec(ctx, r.fl.StopReplication(), r.fl.ResetReplica()); err != nil {
+		return true, fmt.Errorf("reset the replication metadata: %w", err)
+	}
+	return r.connect(ctx, src, false)
+}
+
+// checkNoGlobalLock fails while a global read lock would block MariaDB from storing its replication
+// position. That statement would wait with a mutex that every replication status query needs.
+func (r *Repl) checkNoGlobalLock(ctx context.Context) error {
+	if !r.fl.IsMariaDB() {
+		return nil
+	}
+	const errLockWaitTimeout = 1205
+	_, err := r.db.Query(ctx, "SELECT 1 FROM "+flavor.Sidecar+".reign LIMIT 0 FOR UPDATE NOWAIT")
+	if dba.Errno(err) == errLockWaitTimeout {
+		return fmt.Errorf("cannot start replication while a session holds a global read lock; end that session: %w",
+			ErrRefused)
+	}
+	return nil // any other problem shows in the next statement
+}
