@@ -43,6 +43,7 @@ func newBareAgent(t *testing.T) (*Agent, *service, *partitionableStore) {
 		log: slog.New(slog.NewTextHandler(io.Discard, nil)), topo: topo.New(topoStore),
 		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), voter: lease.NewVoter(keeper.Boottime()),
 	}
+	a.watchdog = a.newWatchdog(dba.Config{})
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -108,6 +109,7 @@ var termRules = map[string]termRule{
 	"RetryTransaction":   termIndependent, // acts only on the primary, which consults the coordinator
 	"DiscardTransaction": termIndependent, // likewise, at the operator's request
 	"AbandonClone":       termIndependent, // affects only a clone that is not installed
+	"SetDivergence":      termIndependent, // describes the data, whichever tablet is primary
 }
 
 // TestEveryRPCHasTermRule verifies that every RPC with a term rejects stale and nonexistent terms

@@ -118,8 +118,8 @@ func hangInReparent(s *siteFixture) (restore func()) {
 	})
 	restore = s.stopServer(old)
 	unlock()
-	if err := <-failed; err == nil || !strings.Contains(err.Error(), "hung") {
-		s.t.Errorf("the planned reparent ended with %v, want an error about the hang", err)
+	if err := <-failed; err == nil || !strings.Contains(err.Error(), old) {
+		s.t.Errorf("the planned reparent ended with %v, want an error that names %s", err, old)
 	}
 	s.waitReplaced(old)
 	return restore

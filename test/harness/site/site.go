@@ -307,7 +307,7 @@ func (c *Cluster) StartRole(name string) { c.StartBinary(name, c.bin) }
 // StartAdopting starts a tablet's agent so that it adopts the running server instead of managing
 // it.
 func (c *Cluster) StartAdopting(alias string) {
-	c.StartBinary(alias, c.bin, fmt.Sprintf("--adopt=%s:%d", c.Host(alias).Addr(), ServerPort))
+	c.StartBinary(alias, c.bin, "--mysqld=", fmt.Sprintf("--adopt=%s:%d", c.Host(alias).Addr(), ServerPort))
 }
 
 // Lease returns the TTL of the agents' leases.
