@@ -7,7 +7,9 @@
 package plan
 
 import (
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -16,13 +18,20 @@ import (
 // can share a plan only if their Envs are equal.
 type Env struct {
 	VSchema     *vschema.Cluster
-	Keyspace    string // the session's default keyspace; "" when none was chosen
+	Catalog     *catalog.Catalog // table definitions; nil if unknown
+	Conversion  shardkey.Session // settings that affect how key values are converted
+	Keyspace    string           // the session's default keyspace; "" when none was chosen
 	Mode        parse.Mode
 	SafeUpdates bool   // sql_safe_updates
 	ForcedShard string // the shard from USE ks:shard; receives every statement
 	Replica     bool   // reads go to replicas
 	TabletType  string // selects the routing rules; empty means vschema.Primary
 	Unbound     bool   // do not route by constants, because a vindex cannot map one of them
+}
+
+// Key returns one of t's column vindexes, bound to the types of its columns.
+func (e Env) Key(t *vschema.Table, cv *vschema.ColumnVindex) *shardkey.Key {
+	return shardkey.New(e.Catalog, t, cv, e.Conversion)
 }
 
 // Class is a category of statements that a session handles in the same way.

@@ -1,0 +1,153 @@
+package catalog
+
+import (
+	"slices"
+	"strings"
+)
+
+// Table is a base table, a view or a MariaDB sequence.
+type Table struct {
+	Name        string
+	Columns     []Column // in table order, including invisible ones; empty for an invalid view
+	Indexes     []Index  // the primary key first, then in the order that the server reports
+	ForeignKeys []ForeignKey
+	Triggers    []Trigger // in execution order for each timing and event
+	View        *View     // nil unless this is a view
+	Engine      string    // "InnoDB", "MyISAM", ...; empty for a view
+	Collation   string    // default for new columns
+	Sequence    bool      // MariaDB sequence
+	Versioned   bool      // MariaDB system-versioned table
+	Rows        int64     // rough estimate, summed over the shards; 0 may mean unknown
+	Drift       *Drift    // nil if all shards agree
+}
+
+// Column is a column of a table or view. Expressions are SQL text in UTF-8 for the default
+// sql_mode.
+type Column struct {
+	Name string
+	Type
+	Nullable      bool
+	Default       string // such as 'a', 5 or CURRENT_TIMESTAMP(6); empty if NULL or absent
+	DefaultIsExpr bool   // Default is evaluated for each row and is not a literal
+	OnUpdate      string // such as CURRENT_TIMESTAMP(6); empty if absent
+	AutoIncrement bool
+	Generated     string // expression of a generated column; empty for other columns
+	Stored        bool   // a generated column is STORED and not VIRTUAL
+	Invisible     bool   // omitted from * and from an INSERT without a column list
+}
+
+// Index is an index of a table.
+type Index struct {
+	Name   string // "PRIMARY" for the primary key
+	Unique bool
+	Type   string // "BTREE", "HASH", "FULLTEXT" or "SPATIAL"
+	Parts  []IndexPart
+}
+
+// IndexPart is a column or an expression in an index.
+type IndexPart struct {
+	Column     string // empty for an expression
+	Prefix     int    // length of the indexed prefix in characters; 0 for the whole value
+	Expression string
+}
+
+// ForeignKey is a foreign key, listed on the child table.
+type ForeignKey struct {
+	Name               string
+	Columns            []string
+	ParentDatabase     string // empty if the parent is in the same database
+	ParentTable        string
+	ParentColumns      []string
+	OnUpdate, OnDelete string // "RESTRICT", "NO ACTION", "CASCADE", "SET NULL" or "SET DEFAULT"
+}
+
+// View holds the properties that only views have.
+type View struct {
+	// Definition is the query as the server prints it, in UTF-8 for the default sql_mode. It has no
+	// *, and qualifies names with Database.DBName. Table.Columns has the view's column names, which
+	// may differ from the aliases in the query. Definition is empty if the server hides it.
+	Definition  string
+	Definer     string // user@host
+	Invoker     bool   // SQL SECURITY INVOKER
+	Updatable   bool
+	CheckOption string // "NONE", "LOCAL" or "CASCADED"
+	Collation   string // collation_connection at creation; applies to the literals in Definition
+}
+
+// Trigger is a trigger of a table.
+type Trigger struct {
+	Name    string
+	Timing  string // "BEFORE" or "AFTER"
+	Event   string // "INSERT", "UPDATE" or "DELETE"
+	Body    string // the statement after FOR EACH ROW
+	SQLMode string // sql_mode under which Body is parsed and run
+	Definer string
+}
+
+// Kinds of routines. MariaDB also has "PACKAGE" and "PACKAGE BODY".
+const (
+	Function  = "FUNCTION"
+	Procedure = "PROCEDURE"
+)
+
+// Routine is a stored function or procedure.
+type Routine struct {
+	Name          string
+	Kind          string
+	Params        []Param
+	Returns       Type   // functions only
+	Body          string // empty if the server hides it; callers must then assume any behavior
+	SQLMode       string // sql_mode under which Body is parsed and run
+	Definer       string
+	Invoker       bool   // SQL SECURITY INVOKER
+	Deterministic bool   // as declared; the server does not check it
+	DataAccess    string // as declared, such as "READS SQL DATA"; the server does not check it
+	Drift         *Drift // nil if all shards agree
+}
+
+// Param is a parameter of a routine.
+type Param struct {
+	Name string
+	Mode string // "IN", "OUT" or "INOUT"
+	Type
+}
+
+// ColumnIndex returns the position of the named column, ignoring case, or -1.
+func (t *Table) ColumnIndex(name string) int {
+	if t == nil {
+		return -1
+	}
+	for i := range t.Columns {
+		if strings.EqualFold(t.Columns[i].Name, name) {
+			return i
+		}
+	}
+	return -1
+}
+
+// Column returns the named column, ignoring case, or nil.
+func (t *Table) Column(name string) *Column {
+	if i := t.ColumnIndex(name); i >= 0 {
+		return &t.Columns[i]
+	}
+	return nil
+}
+
+// PrimaryKey returns the primary key, or nil.
+func (t *Table) PrimaryKey() *Index {
+	if t == nil || len(t.Indexes) == 0 || t.Indexes[0].Name != "PRIMARY" {
+		return nil
+	}
+	return &t.Indexes[0]
+}
+
+// AutoIncrement returns the AUTO_INCREMENT column, or nil.
+func (t *Table) AutoIncrement() *Column {
+	if t == nil {
+		return nil
+	}
+	if i := slices.IndexFunc(t.Columns, func(c Column) bool { return c.AutoIncrement }); i >= 0 {
+		return &t.Columns[i]
+	}
+	return nil
+}
