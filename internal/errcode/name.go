@@ -13,6 +13,8 @@ const (
 	NoSuchSavepoint   Code = 1113 // savepoint
 	NoPrimaryVindex   Code = 1114 // keyspace, table
 	TableDisabled     Code = 1116 // table
+	SchemaDrift       Code = 1130 // object, difference
+	SchemaUnavailable Code = 1131 // keyspace
 )
 
 func nameErrors() []Info {
@@ -65,5 +67,18 @@ func nameErrors() []Info {
 			Cause: "The table's routing rule has no target. This happens while a table is being moved or is about to " +
 				"be dropped.",
 			Hint: "Check \"pelorus routing-rules show\". Use the table's new keyspace, or remove the rule."},
+		{Code: SchemaDrift, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
+			Text: "the shards disagree about %s: %s; finish or revert the schema change with USE `KEYSPACE:SHARD` " +
+				"(see SHOW PELORUS DRIFT)",
+			Args: []string{"object", "difference"},
+			Cause: "The statement depends on a definition that differs between shards. A schema change is still " +
+				"running, has failed on some shards, or was applied to only some of them.",
+			Hint: "Wait for a running change. Otherwise apply the missing statement to the shards that lack it. " +
+				"Statements that do not use the difference keep working."},
+		{Code: SchemaUnavailable, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
+			Text: "cannot read the schema of keyspace %s", Args: []string{"keyspace"},
+			Cause: "No server of the keyspace has responded since the gateway started. The gateway needs the " +
+				"column types to route statements in a sharded keyspace.",
+			Hint: "Check \"pelorus status\", and retry when a server is up."},
 	}
 }

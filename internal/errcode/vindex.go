@@ -14,6 +14,7 @@ const (
 	VindexNotConstant   Code = 1611 // column
 	LookupTable         Code = 1612 // table
 	SequenceCount       Code = 1615
+	KeyConversion       Code = 1630 // value, column, type, next step
 )
 
 func vindexErrors() []Info {
@@ -70,5 +71,11 @@ func vindexErrors() []Info {
 			Text: "NEXT %d VALUES: the number must be from 1 to %d", Args: []string{"number", "limit"},
 			Cause: "The number of values requested from a sequence must be positive and within the limit.",
 			Hint:  "Request fewer values."},
+		{Code: KeyConversion, Errno: 1235, State: "42000", RPC: Unimplemented,
+			Text: "cannot determine how the value %s is stored in vindex column '%s' of type %s; %s",
+			Args: []string{"value", "column", "type", "next step"},
+			Cause: "A row's shard depends on the value that the server stores. The gateway does not implement " +
+				"this conversion, or the result differs between servers.",
+			Hint: "Write the value as SELECT returns it."},
 	}
 }

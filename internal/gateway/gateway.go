@@ -30,6 +30,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
@@ -87,6 +88,7 @@ type gateway struct {
 	topo      *topo.Topo
 	reg       *prometheus.Registry
 	targets   *discovery.Watcher
+	schemas   *schematrack.Tracker
 	accounts  accounts
 	shared    *session.Shared
 	memory    *budget.Budget       // for large statements
@@ -113,6 +115,9 @@ func (g *gateway) run(ctx context.Context) error {
 	})
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })
+	g.schemas = schematrack.New(g.targets, g.topo, g.log)
+	g.reg.MustRegister(g.schemas)
+	wg.Go(func() { g.schemas.Run(workCtx) })
 	wg.Go(func() { g.accounts.watch(workCtx, g.topo) })
 	stopHTTP, err := g.serveHTTP()
 	if err != nil {
@@ -235,7 +240,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			Merge: exec.Limits{MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes}, MaxRedoBytes: 24 << 20,
 			Memory: g.memory, BufferLimiter: g.buffer, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
 		},
-		Targets: g.targets, Plans: plans, Scopes: route.NewScopes(),
+		Targets: g.targets, Schemas: g.schemas, Plans: plans, Scopes: route.NewScopes(),
 		Prepared: &prepared.Config{
 			Table: prepared.NewTable(), Max: 16_382, MaxLong: g.cfg.MaxPacket, MariaDB: mariaDB,
 		},

@@ -16,6 +16,7 @@ import (
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -150,6 +151,7 @@ type Snapshot struct {
 	Version   uint64
 	Keyspaces map[string]*Keyspace
 	VSchema   *vschema.Cluster
+	Catalog   *catalog.Catalog // see Watcher.SetCatalog
 	// Layout is incremented when the set of serving shards or the routing rules change. Plans built
 	// for an earlier layout are invalid.
 	Layout uint64

@@ -3,6 +3,7 @@ package discovery
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -78,7 +80,23 @@ func NewWatcher(t *topo.Topo, cfg Config) *Watcher {
 // Current returns the newest snapshot. It never blocks and never returns nil.
 func (w *Watcher) Current() *Snapshot { return w.cur.Load() }
 
-// Changed returns a channel that is closed when the next snapshot is published.
+// SetCatalog publishes the current topology with a new catalog, under a new Snapshot.Version.
+func (w *Watcher) SetCatalog(c *catalog.Catalog) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.version++
+	updated := func(s Snapshot) *Snapshot {
+		s.Version, s.Catalog, s.byTabletType = w.version, c, maps.Clone(s.byTabletType)
+		return &s
+	}
+	next := updated(*w.Current())
+	for name, view := range next.byTabletType {
+		next.byTabletType[name] = updated(*view)
+	}
+	w.cur.Store(next)
+}
+
+// Changed returns a channel that is closed when the next topology change is published.
 func (w *Watcher) Changed() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -229,6 +247,7 @@ func (w *Watcher) reap(now time.Time) {
 func (w *Watcher) rebuild() {
 	w.version++
 	snap := &Snapshot{Version: w.version, Keyspaces: make(map[string]*Keyspace, len(w.views))}
+	snap.Catalog = w.Current().Catalog
 	used := map[string]bool{}
 	var superseded []*pool.Pool
 	w.inputs = make(map[string]vschema.Input, len(w.views))

@@ -9,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 )
 
 // Key identifies a plan within one snapshot of the topology.
@@ -16,6 +17,7 @@ type Key struct {
 	Fingerprint parse.Digest
 	Scope       *route.Scope // interned
 	Mode        parse.Mode
+	Conversion  shardkey.Session
 }
 
 // Entry is a cached plan, or a parsed statement without literals that the session handles itself
@@ -30,8 +32,8 @@ const (
 	cachePerShard = 2048 // 16 x 2,048 plans of about 2 KB: 64 MB at the very most
 )
 
-// Cache holds plans by fingerprint. It is invalidated when the topology or a vschema changes. It is
-// safe for concurrent use.
+// Cache holds plans by fingerprint. It is invalidated when the topology or the catalog changes. It
+// is safe for concurrent use.
 type Cache struct {
 	shards [cacheShards]cacheShard
 }

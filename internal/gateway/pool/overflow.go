@@ -140,3 +140,14 @@ func (p *Pool) reapOverflow(since time.Time) {
 		_ = c.Close() // the connection is being discarded
 	}
 }
+
+// DialUnpooled opens a connection that the caller owns and that does not count against the pool
+// limit. It runs initSQL after login.
+func (p *Pool) DialUnpooled(ctx context.Context, initSQL string) (*client.Conn, error) {
+	if err := p.Hung(); err != nil {
+		return nil, err
+	}
+	cfg := p.cfg.Dial
+	cfg.InitSQL = []string{initSQL}
+	return client.Dial(ctx, cfg)
+}

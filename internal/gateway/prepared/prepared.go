@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -28,8 +29,9 @@ type Statement struct {
 	Params int             // number of parameters
 	// Plan is the fast-path plan, valid for snapshot Version. If it is nil, the statement is
 	// executed as text.
-	Plan    *plan.Plan
-	Version uint64
+	Plan       *plan.Plan
+	Version    uint64
+	Conversion shardkey.Session // with which Plan was built
 
 	types   []wire.ParamType // from the last EXECUTE that included types
 	long    [][]byte         // COM_STMT_SEND_LONG_DATA since the last EXECUTE; nil if none

@@ -274,6 +274,7 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	if !s.registerCursor() && release {
 		s.releaseConn(c)
 	}
+	s.publishDDL(!s.scan.IsErr)
 	return s.resp.Conn.WriteRaw(response)
 }
 

@@ -147,7 +147,7 @@ func (s *Session) insertBatchOnce(sql []byte) (wire.OK, error) {
 	if err != nil {
 		return wire.OK{}, err
 	}
-	p, err := plan.Build(sql, slots, stmt, s.env(snap))
+	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
 	if err != nil {
 		return wire.OK{}, err
 	}

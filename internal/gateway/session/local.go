@@ -9,7 +9,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // isLocal reports whether the session handles stmt itself instead of passing it to the planner.
@@ -150,7 +149,7 @@ func (s *Session) explain(snap *discovery.Snapshot, st *parse.ExplainStmt, sql [
 	if s.isLocal(stmt) {
 		return s.sendTextResult(more, singleColumnResult("plan", "answered by the gateway"))
 	}
-	p, err := plan.Build(body, slots, stmt, s.env(snap))
+	p, err := s.buildPlan(body, slots, stmt, s.env(snap))
 	if err != nil {
 		return s.fail(err)
 	}

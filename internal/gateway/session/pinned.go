@@ -174,7 +174,7 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 	if err != nil {
 		return err
 	}
-	p, err := plan.Build(sql, slots, stmt, s.env(snap))
+	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
 	if err != nil {
 		return err
 	}

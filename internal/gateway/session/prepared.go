@@ -61,7 +61,7 @@ func (s *Session) prepareOnce(payload []byte) error {
 	if u.SQL != nil {
 		text = u.SQL
 	}
-	p, err := plan.Build(sql, slots, stmt, s.env(snap))
+	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
 	if err == nil {
 		err = s.authorize(p)
 	}
@@ -69,7 +69,7 @@ func (s *Session) prepareOnce(payload []byte) error {
 		return s.fail(err)
 	}
 	if u.SQL == nil && !needsPinnedConn(u, p) && p.Fast != nil && p.Fast.Rewrite == nil && p.Class != plan.DDL {
-		st.Plan, st.Version = p, snap.Version
+		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
 	}
 	if p.Class == plan.DDL {
 		return s.registerPrepared(st, nil, nil)
@@ -186,16 +186,16 @@ func (s *Session) preparedPlan(snap *discovery.Snapshot, st *prepared.Statement)
 	if st.Plan == nil || st.Scope != s.back.Route.Scope || st.Mode != s.back.Mode {
 		return nil
 	}
-	if st.Version != snap.Version {
+	if st.Version != snap.Version || st.Conversion != s.vars.Conversion() {
 		stmt, err := parse.Parse(st.SQL, st.Mode)
 		if err != nil {
 			return nil
 		}
-		p, err := plan.Build(st.SQL, st.Slots, stmt, s.env(snap))
-		if err != nil || p.Fast == nil || p.Fast.Rewrite != nil {
+		p, err := s.buildPlan(st.SQL, st.Slots, stmt, s.env(snap))
+		if err != nil || p.Fast == nil || p.Fast.Rewrite != nil || s.authorize(p) != nil {
 			return nil
 		}
-		st.Plan, st.Version = p, snap.Version
+		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
 	}
 	if s.back.NeedsPreEvaluation(st.Plan) {
 		return nil

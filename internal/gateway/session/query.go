@@ -83,7 +83,9 @@ func (s *Session) queryOnce(sql, raw []byte, more bool) error {
 	if !ok {
 		return s.planAndRun(snap, sql, raw, nil, nil, more)
 	}
-	key := plancache.Key{Fingerprint: fingerprint, Scope: s.back.Route.Scope, Mode: s.back.Mode}
+	key := plancache.Key{
+		Fingerprint: fingerprint, Scope: s.back.Route.Scope, Mode: s.back.Mode, Conversion: s.vars.Conversion(),
+	}
 	e := s.shared.Plans.Get(key, snap.Version)
 	if e == nil || e.Plan != nil && (!e.Plan.MatchesGuards(sql, slots) || s.back.NeedsPreEvaluation(e.Plan)) {
 		return s.planAndRun(snap, sql, raw, slots, &key, more)
@@ -180,7 +182,7 @@ func (s *Session) planAndRun(
 	if err := variables.CheckStatementSet(stmt); err != nil {
 		return s.fail(err)
 	}
-	p, err := plan.Build(sql, slots, stmt, s.env(snap))
+	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
 	if err != nil {
 		return s.fail(err)
 	}
@@ -205,6 +207,8 @@ func (s *Session) planAndRun(
 		}
 		s.back.ReserveConn()
 	}
+	s.ddl = s.schemaChange(stmt, p)
+	defer s.publishDDL(false)
 	if needsPinnedConn(sub, p) {
 		return s.runPinned(snap, p, stmt, sub, sql, slots, more)
 	}
@@ -242,6 +246,7 @@ func (s *Session) runUnparsed(
 func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 	return plan.Env{
 		VSchema: snap.VSchema, Keyspace: s.back.Route.Scope.Keyspace, Mode: s.back.Mode,
+		Catalog: snap.Catalog, Conversion: s.vars.Conversion(),
 		ForcedShard: s.back.Route.Scope.Shard,
 		Replica:     s.back.Route.Scope.Type != "" && s.back.Route.Scope.Type != "primary",
 		TabletType:  s.back.Route.Scope.Type,
@@ -268,6 +273,7 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 		r = s.back.Statement(current)
 		ok, err = s.runClientPlan(r, p, sql, slots, out)
 	}
+	s.publishDDL(err == nil)
 	if reason := s.back.Interrupted(); err == nil && reason != nil && !p.Writes() { // a completed write is not undone
 		err = reason
 	}
@@ -349,7 +355,7 @@ func (s *Session) runPlan(
 	}
 	env := s.env(r.Snapshot())
 	env.Unbound = true
-	if p, err = plan.Build(sql, slots, stmt, env); err != nil {
+	if p, err = s.buildPlan(sql, slots, stmt, env); err != nil {
 		return wire.OK{}, err
 	}
 	return r.Run(p, sql, slots, sink)

@@ -28,9 +28,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
 )
 
 // Limits holds the per-session limits.
@@ -43,6 +45,7 @@ type Limits struct {
 // Shared is the state shared by all sessions of a gateway. All fields are safe for concurrent use.
 type Shared struct {
 	Targets   *discovery.Watcher
+	Schemas   *schematrack.Tracker // if nil, statements are planned without a catalog
 	Backend   *backend.Config
 	Plans     *plancache.Cache
 	Scopes    *route.Scopes
@@ -98,7 +101,8 @@ type Session struct {
 	foundRows    uint64
 	warnings     []backend.Warning
 
-	fastShard *discovery.Shard // the shard of the current fast-path statement
+	fastShard *discovery.Shard     // the shard of the current fast-path statement
+	ddl       *schemanotify.Change // of the running statement; see publishDDL
 	killed    atomic.Bool
 	drain     clients.DrainState
 

@@ -6,7 +6,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // show handles the SHOW statements that describe the cluster or session rather than one server.
@@ -39,7 +38,7 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte,
 // showVariables returns one server's variables, overriding those that the gateway defines.
 func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
 	_, slots, _ := parse.Fingerprint(sql, s.back.Mode, nil)
-	p, err := plan.Build(sql, slots, st, s.env(snap))
+	p, err := s.buildPlan(sql, slots, st, s.env(snap))
 	if err != nil {
 		return s.fail(err)
 	}

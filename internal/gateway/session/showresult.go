@@ -110,6 +110,7 @@ var showHandlers = map[string]func(st *parse.ShowStmt, f *showContext) *textResu
 	"PELORUS KEYSPACES": showKeyspaces,
 	"PELORUS SHARDS":    showShards,
 	"PELORUS TABLETS":   showTablets,
+	"PELORUS DRIFT":     showDrift,
 	"PELORUS POOLS":     showPools,
 	"PELORUS PLANS": func(_ *parse.ShowStmt, f *showContext) *textResult {
 		return singleColumnResult("Plans", strconv.Itoa(f.Plans()))

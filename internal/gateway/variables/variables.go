@@ -42,13 +42,14 @@ type Session interface {
 // Variables holds one session's variables. Only the session's goroutine may use it. System
 // variables are mirrored in the settings of the session's backend.
 type Variables struct {
-	cfg     *Config
-	session Session
-	back    *backend.Backend
-	client  *clients.Client
-	system  SystemVars
-	user    map[string]string // lower-case name to SQL literal
-	bytes   budget.Retained   // memory used by user variables
+	cfg        *Config
+	session    Session
+	back       *backend.Backend
+	client     *clients.Client
+	system     SystemVars
+	conversion conversion
+	user       map[string]string // lower-case name to SQL literal
+	bytes      budget.Retained   // memory used by user variables
 }
 
 // unreservedBytes is the size that a session's user variables may reach before they count against

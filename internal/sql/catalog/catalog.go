@@ -64,6 +64,7 @@ type Database struct {
 	DBName    string // name on the servers; view definitions and routine bodies use it as a qualifier
 	Charset   string // default for new tables
 	Collation string
+	UTC       bool // the default time zone is UTC
 	FoldNames bool // table names are case-insensitive (lower_case_table_names is not 0)
 }
 
@@ -76,7 +77,7 @@ type Shard struct {
 }
 
 // Keyspace is the combined schema of a keyspace's shards. If the shards define an object
-// differently, it holds the most common definition, with Drift set.
+// differently, it holds one of the definitions, with Drift set.
 type Keyspace struct {
 	Name string
 	Database

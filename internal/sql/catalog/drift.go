@@ -1,16 +1,210 @@
 package catalog
 
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
 // Drift describes how the shards of a keyspace disagree about one object.
 type Drift struct {
-	Kind string // "table", "view", "function" or "procedure"
-	Name string
+	Kind   string // "table", "view", "function" or "procedure"
+	Name   string
+	Detail string // one difference and the shards that have it, for messages
+
+	// The following fields tell which statements depend on the difference. None is set if the
+	// shards differ only in non-unique indexes.
+	Whole    bool     // the object is missing on a shard, or its query or body differs
+	Shape    bool     // the columns differ in number, order, type or visibility
+	Columns  []string // columns that are missing on a shard or differ in type
+	Inserts  bool     // defaults or nullability differ
+	Writes   bool     // unique keys, foreign keys, triggers, ON UPDATE clauses or engines differ
+	Variants []*Table // the definitions that differ from the one in the Keyspace
 }
 
 // Merge combines the schemas of a keyspace's shards. There must be at least one.
 func Merge(name string, shards ...*Shard) *Keyspace {
-	k := &Keyspace{Name: name, Database: shards[0].Database, tables: shards[0].Tables, routines: map[string]*Routine{}}
-	for _, r := range shards[0].Routines {
-		k.routines[routineKey(r.Kind, r.Name)] = r
+	k := &Keyspace{
+		Name: name, Database: shards[0].Database,
+		tables: make(map[string]*Table, len(shards[0].Tables)), routines: map[string]*Routine{},
 	}
+	routines := map[string][]*Routine{}
+	for i, s := range shards {
+		for table := range s.Tables {
+			if key := k.fold(table); k.tables[key] == nil {
+				k.tables[key] = k.mergeTable(table, shards)
+			}
+		}
+		for _, r := range s.Routines {
+			key := routineKey(r.Kind, r.Name)
+			if routines[key] == nil {
+				routines[key] = make([]*Routine, len(shards))
+			}
+			routines[key][i] = r
+		}
+	}
+	for key, copies := range routines {
+		k.routines[key] = k.mergeRoutine(copies, shards)
+	}
+	slices.SortFunc(k.drifts, func(a, b *Drift) int {
+		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name))
+	})
 	return k
+}
+
+// mergeTable chooses the definition with the most columns. A statement for a single shard can then
+// use a column that only some shards have.
+func (k *Keyspace) mergeTable(name string, shards []*Shard) *Table {
+	if len(shards) == 1 {
+		return shards[0].Tables[name]
+	}
+	var merged Table
+	var base *Shard
+	var rows int64
+	for _, s := range shards {
+		if t := s.Tables[name]; t != nil {
+			rows += t.Rows
+			if base == nil || len(t.Columns) > len(merged.Columns) {
+				merged, base = *t, s
+			}
+		}
+	}
+	merged.Rows = rows
+	d := Drift{Kind: "table", Name: name}
+	if merged.View != nil {
+		d.Kind = "view"
+	}
+	var first string
+	var differing []string
+	for _, s := range shards {
+		t := s.Tables[name]
+		if s == base || t != nil && t.SameDefinition(&merged) {
+			continue
+		}
+		what := d.compare(&merged, t)
+		if what == "" {
+			continue
+		}
+		if first = cmp.Or(first, what); what == first {
+			differing = append(differing, s.Name)
+		}
+		if t != nil && !slices.ContainsFunc(d.Variants, t.SameDefinition) {
+			d.Variants = append(d.Variants, t)
+		}
+	}
+	if first != "" {
+		d.Detail = describe(first, differing, base.Name)
+		merged.Drift = new(d)
+		k.drifts = append(k.drifts, merged.Drift)
+	}
+	return &merged
+}
+
+func describe(what string, differing []string, base string) string {
+	return fmt.Sprintf("%s on shard %s, compared with shard %s", what, strings.Join(differing, ", "), base)
+}
+
+// SameDefinition reports whether t and o are equal apart from Rows and Drift.
+func (t *Table) SameDefinition(o *Table) bool {
+	a, b := *t, *o
+	a.Rows, a.Drift = b.Rows, b.Drift
+	return reflect.DeepEqual(&a, &b)
+}
+
+// compare records how t differs from base. It returns the first difference, or "" if none matters.
+func (d *Drift) compare(base, t *Table) (first string) {
+	note := func(flag *bool, differs bool, what string) {
+		if differs {
+			*flag, first = true, cmp.Or(first, what)
+		}
+	}
+	if note(&d.Whole, t == nil, "it is missing"); t == nil {
+		return first
+	}
+	note(&d.Whole, (t.View == nil) != (base.View == nil) ||
+		t.View != nil && t.View.Definition != base.View.Definition, "the definition differs")
+	for _, c := range slices.Concat(base.Columns, t.Columns) {
+		a, b, differs := base.Column(c.Name), t.Column(c.Name), false
+		note(&differs, b == nil, "column "+c.Name+" is missing")
+		note(&differs, a == nil, "column "+c.Name+" is added")
+		if !differs {
+			note(&differs, !sameType(a.Type, b.Type),
+				"column "+c.Name+" is "+b.Definition()+" instead of "+a.Definition())
+			note(&differs, a.Generated != b.Generated, "the expression of column "+c.Name+" differs")
+			note(&d.Inserts, a.Default != b.Default || a.Nullable != b.Nullable || a.AutoIncrement != b.AutoIncrement,
+				"the default or nullability of column "+c.Name+" differs")
+			note(&d.Writes, a.OnUpdate != b.OnUpdate, "ON UPDATE of column "+c.Name+" differs")
+		}
+		if differs && !slices.Contains(d.Columns, c.Name) {
+			d.Columns, d.Shape = append(d.Columns, c.Name), true
+		}
+	}
+	note(&d.Shape, !slices.EqualFunc(base.Columns, t.Columns, func(a, b Column) bool {
+		return strings.EqualFold(a.Name, b.Name) && a.Invisible == b.Invisible
+	}), "the order or visibility of the columns differs")
+	note(&d.Writes, !slices.Equal(indexSet(base, true), indexSet(t, true)), "the unique keys differ")
+	note(&d.Writes, !slices.Equal(foreignKeySet(base), foreignKeySet(t)), "the foreign keys differ")
+	note(&d.Writes, !slices.EqualFunc(base.Triggers, t.Triggers, func(a, b Trigger) bool {
+		return a.Timing == b.Timing && a.Event == b.Event && a.Body == b.Body
+	}), "the triggers differ")
+	note(&d.Writes, base.Engine != t.Engine || base.Versioned != t.Versioned, "the engine or versioning differs")
+	note(new(bool), !slices.Equal(indexSet(base, false), indexSet(t, false)), "the non-unique indexes differ")
+	return first
+}
+
+// sameType ignores display widths, which depend on the server version.
+func sameType(a, b Type) bool {
+	if (a.Kind == value.KindInt || a.Kind == value.KindUint || a.Kind == value.KindYear) && !a.Zerofill {
+		a.Length = b.Length
+	}
+	a.SQL = b.SQL
+	return reflect.DeepEqual(a, b)
+}
+
+// indexSet and foreignKeySet omit names, because generated names depend on a table's history.
+func indexSet(t *Table, unique bool) []string {
+	var out []string
+	for _, index := range t.Indexes {
+		if index.Unique == unique {
+			out = append(out, fmt.Sprint(index.Type, index.Parts))
+		}
+	}
+	slices.Sort(out)
+	return slices.Compact(out)
+}
+
+func foreignKeySet(t *Table) []string {
+	var out []string
+	for _, key := range t.ForeignKeys {
+		key.Name = ""
+		out = append(out, strings.ReplaceAll(fmt.Sprint(key), "NO ACTION", "RESTRICT"))
+	}
+	slices.Sort(out)
+	return slices.Compact(out)
+}
+
+// mergeRoutine combines the copies of a routine, which has one entry per shard.
+func (k *Keyspace) mergeRoutine(copies []*Routine, shards []*Shard) *Routine {
+	at := slices.IndexFunc(copies, func(r *Routine) bool { return r != nil })
+	merged := *copies[at]
+	var differing []string
+	for i, r := range copies {
+		if r == nil || r.Body != merged.Body && r.Body != "" && merged.Body != "" ||
+			!sameType(r.Returns, merged.Returns) || !slices.EqualFunc(r.Params, merged.Params,
+			func(a, b Param) bool { return a.Name == b.Name && a.Mode == b.Mode && sameType(a.Type, b.Type) }) {
+			differing = append(differing, shards[i].Name)
+		}
+	}
+	if differing != nil {
+		merged.Drift = &Drift{
+			Kind: strings.ToLower(merged.Kind), Name: merged.Name, Whole: true,
+			Detail: describe("it is missing or differs", differing, shards[at].Name),
+		}
+		k.drifts = append(k.drifts, merged.Drift)
+	}
+	return &merged
 }

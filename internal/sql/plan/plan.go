@@ -156,6 +156,9 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(stmt)) > 0
 	}
 	p.Tables = b.tableNames()
+	if err := checkDrift(p, stmt, env); err != nil {
+		return nil, err
+	}
 	p.NoCache = p.NoCache || b.needsParamValues
 	if p.Fast == nil && p.Guards == nil && !p.NoCache {
 		p.Guards = b.guards

@@ -8,7 +8,13 @@ import (
 )
 
 // Session holds the session settings that affect conversions. The zero value means the defaults.
-type Session struct{}
+type Session struct {
+	Charset  string // of literals and parameters, in lower case; empty for utf8mb4
+	TimeZone string // time_zone; empty for the server's default
+	// OtherRounding is true if sql_mode has TIME_TRUNCATE_FRACTIONAL or TIME_ROUND_FRACTIONAL.
+	OtherRounding bool
+	EmptyIsNull   bool // sql_mode has EMPTY_STRING_IS_NULL
+}
 
 // Key is a vindex together with the types of the columns that it maps. It is immutable.
 type Key struct{ vindex vindex.Vindex }

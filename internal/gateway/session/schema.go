@@ -1,0 +1,156 @@
+package session
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
+)
+
+const (
+	// catalogTimeout limits how long a statement waits for the first load of a keyspace.
+	catalogTimeout = 30 * time.Second
+	catalogRetry   = 250 * time.Millisecond
+)
+
+// buildPlan is plan.Build with an up-to-date catalog. It waits for keyspaces that are not loaded
+// yet, and has the servers checked for schema changes if the outcome could depend on one.
+func (s *Session) buildPlan(sql []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
+	p, err := plan.Build(sql, slots, stmt, env)
+	if s.shared.Schemas == nil || env.ForcedShard != "" {
+		return p, err
+	}
+	keyspaces, mismatch := catalogUse(sql, p, env)
+	for _, name := range keyspaces {
+		if env.Catalog.Keyspace(name) != nil {
+			continue
+		}
+		if err := s.loadKeyspace(name, p != nil && env.VSchema.Keyspace(name).Sharded); err != nil {
+			return nil, err
+		}
+	}
+	switch {
+	case err != nil || mismatch:
+		s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Mismatch, keyspaces)
+	case p.Fast == nil && p.Class != plan.DDL:
+		s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Precaution, keyspaces)
+	}
+	if current := s.shared.Targets.Current().Catalog; current != env.Catalog {
+		env.Catalog = current
+		return plan.Build(sql, slots, stmt, env)
+	}
+	return p, err
+}
+
+// catalogUse returns the keyspaces whose schemas a statement may depend on. p is nil if planning
+// failed. mismatch is true if the plan uses a sharded table that the catalog lacks.
+func catalogUse(sql []byte, p *plan.Plan, env plan.Env) (keyspaces []string, mismatch bool) {
+	if p == nil {
+		for _, k := range env.VSchema.Keyspaces() {
+			if env.Keyspace == "" || env.Keyspace == k.Name || bytes.Contains(sql, []byte(k.Name)) {
+				keyspaces = append(keyspaces, k.Name)
+			}
+		}
+		return keyspaces, false
+	}
+	if p.Uses&plan.CallsStored != 0 && env.VSchema.Keyspace(env.Keyspace) != nil {
+		keyspaces = append(keyspaces, env.Keyspace)
+	}
+	for _, qualified := range p.Tables {
+		name, table, _ := strings.Cut(qualified, ".")
+		k := env.VSchema.Keyspace(name)
+		if k == nil {
+			continue
+		}
+		mismatch = mismatch || k.Sharded && p.Class != plan.DDL && env.Catalog.Table(name, table) == nil
+		if !slices.Contains(keyspaces, name) {
+			keyspaces = append(keyspaces, name)
+		}
+	}
+	return keyspaces, mismatch
+}
+
+// loadKeyspace waits for the first load of a keyspace. If its servers are down and the schema is
+// required, it retries for as long as a statement would wait for a primary.
+func (s *Session) loadKeyspace(name string, required bool) error {
+	ctx := s.back.WaitContext()
+	retries, cancel := context.WithTimeout(ctx, s.shared.Backend.WaitPrimary)
+	defer cancel()
+	for {
+		err := s.shared.Schemas.Load(ctx, name, catalogTimeout)
+		if reason := s.back.Interrupted(); reason != nil || err == nil || !required {
+			return reason
+		}
+		if retry.Sleep(retries, catalogRetry) != nil {
+			// The cause is kept as text, because a server's error is not a response to the
+			// statement.
+			return errcode.Wrap(errcode.SchemaUnavailable, errors.New(err.Error()), name)
+		}
+	}
+}
+
+// schemaChange describes what a statement may change in the catalog, or returns nil.
+func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *schemanotify.Change {
+	if p.Class == plan.Read || p.Class == plan.Write || s.shared.Schemas == nil || s.authorize(p) != nil {
+		return nil
+	}
+	var ddl *parse.DDLStmt
+	parse.Walk(stmt, func(n parse.Node) bool { // it may be inside SET STATEMENT
+		if d, ok := n.(*parse.DDLStmt); ok {
+			ddl = d
+		}
+		return ddl == nil
+	})
+	if ddl == nil || ddl.Temporary || ddl.Object == "EVENT" ||
+		!slices.Contains([]string{"CREATE", "ALTER", "DROP", "RENAME", "ANALYZE"}, ddl.Verb) {
+		return nil
+	}
+	scope := s.back.Route.Scope
+	c := &schemanotify.Change{Keyspace: scope.Keyspace, Shard: scope.Shard, Verb: ddl.Verb, Object: ddl.Object}
+	if len(p.Tables) > 0 {
+		c.Keyspace, _, _ = strings.Cut(p.Tables[0], ".")
+	}
+	for _, t := range append(slices.Clone(ddl.Tables), ddl.Name) {
+		if t.Name.Name == "" {
+			continue
+		}
+		c.Names = append(c.Names, strings.Clone(t.Name.Name))
+		if ddl.Object != "DATABASE" {
+			c.Keyspace = cmp.Or(t.Schema.Name, scope.Keyspace, c.Keyspace)
+		}
+	}
+	return c
+}
+
+// publishDDL updates the catalogs of all gateways if the running statement is DDL. It must be
+// called before the client receives the end of the response. Further calls do nothing.
+func (s *Session) publishDDL(succeeded bool) {
+	if c := s.ddl; c != nil {
+		s.ddl, c.Succeeded = nil, succeeded
+		s.shared.Schemas.Changed(s.ctx, *c)
+	}
+}
+
+// showDrift lists the objects that differ between shards.
+func showDrift(_ *parse.ShowStmt, f *showContext) *textResult {
+	var rows [][]string
+	for _, k := range f.Snapshot.Catalog.Keyspaces() {
+		if f.Visible != nil && !f.Visible(k.Name) {
+			continue
+		}
+		for _, d := range k.Drifts() {
+			rows = append(rows, []string{k.Name, d.Kind, d.Name, d.Detail})
+		}
+	}
+	return newTextResult([]string{"Keyspace", "Type", "Name", "Difference"}, rows...)
+}

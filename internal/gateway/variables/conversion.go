@@ -1,0 +1,49 @@
+package variables
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
+)
+
+// conversion caches the result of Conversion for one set of system variables.
+type conversion struct {
+	settings *pool.Settings
+	session  shardkey.Session
+}
+
+// Conversion returns the settings that affect how a server converts key values. It allocates only
+// after a system variable has changed.
+func (v *Variables) Conversion() shardkey.Session {
+	if v.conversion.settings != v.back.Settings {
+		v.conversion = conversion{v.back.Settings, v.system.conversion()}
+	}
+	return v.conversion.session
+}
+
+func (v *SystemVars) conversion() shardkey.Session {
+	unquote := func(sql string) string {
+		if _, quoted, ok := strings.Cut(strings.ReplaceAll(sql, `"`, "'"), "'"); ok {
+			sql, _, _ = strings.Cut(quoted, "'")
+		}
+		return strings.ToLower(sql)
+	}
+	names, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(v.names, "NAMES "), "CHARACTER SET "), " ")
+	names = cmp.Or(unquote(names), "utf8mb4")
+	mode := v.Value("sql_mode")
+	s := shardkey.Session{
+		Charset: cmp.Or(unquote(v.Value("character_set_client")), names), TimeZone: unquote(v.Value("time_zone")),
+		OtherRounding: strings.Contains(mode, "_FRACTIONAL"),
+		EmptyIsNull:   strings.Contains(mode, "EMPTY_STRING_IS_NULL"),
+	}
+	connection, _, _ := strings.Cut(unquote(v.Value("collation_connection")), "_")
+	connection = cmp.Or(connection, unquote(v.Value("character_set_connection")), names)
+	if connection != s.Charset && !(strings.HasPrefix(connection, "utf8") && strings.HasPrefix(s.Charset, "utf8")) {
+		s.Charset += " to " + connection // not a character set, so only ASCII is converted
+	} else if s.Charset = connection; connection == "utf8mb4" || connection == "default" {
+		s.Charset = ""
+	}
+	return s
+}

@@ -1,0 +1,160 @@
+// Package infoschema reads the schema of one database from information_schema. It builds the
+// queries and decodes their rows. The caller provides the connection.
+package infoschema
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// Reader reads one database.
+type Reader struct {
+	DBName string
+	// Query runs a query in a utf8mb4 session without NO_BACKSLASH_ESCAPES, and calls row for each
+	// row. NULL is passed as "".
+	Query func(sql string, row func([]string)) error
+}
+
+// scan selects columns from an information_schema table. Rows passed to row have all the columns.
+func (r Reader) scan(columns, table, where string, row func([]string)) error {
+	width := strings.Count(columns, ",") + 1
+	err := r.Query("SELECT "+columns+" FROM information_schema."+table+" WHERE "+where, func(fields []string) {
+		row(append(fields, make([]string, max(0, width-len(fields)))...))
+	})
+	if err != nil {
+		return fmt.Errorf("read information_schema.%s for database %s: %w", table, r.DBName, err)
+	}
+	return nil
+}
+
+// where restricts a query to the database and, unless names is nil, to the given objects.
+func (r Reader) where(schemaColumn, nameColumn string, names []string) string {
+	out := schemaColumn + " = " + value.String(r.DBName)
+	if names == nil {
+		return out
+	}
+	quoted := make([]string, len(names))
+	for i, name := range names {
+		quoted[i] = value.String(name)
+	}
+	return out + " AND " + nameColumn + " IN (" + strings.Join(quoted, ", ") + ")"
+}
+
+// Shard reads the whole schema. See Tables for tables that the server cannot open.
+func (r Reader) Shard(name string) (*catalog.Shard, error) {
+	s := &catalog.Shard{Name: name}
+	var version string
+	err := r.scan("VERSION(), DEFAULT_CHARACTER_SET_NAME, DEFAULT_COLLATION_NAME, @@lower_case_table_names, "+
+		"UNIX_TIMESTAMP(20200101) = 1577836800 AND UNIX_TIMESTAMP(20200701) = 1593561600",
+		"SCHEMATA", r.where("SCHEMA_NAME", "", nil), func(f []string) {
+			version = f[0]
+			s.Database = catalog.Database{
+				DBName: r.DBName, Charset: f[1], Collation: f[2], FoldNames: f[3] != "0", UTC: f[4] == "1",
+			}
+		})
+	if err != nil {
+		return nil, err
+	}
+	if version == "" {
+		return nil, fmt.Errorf("database %s does not exist", r.DBName)
+	}
+	if s.Flavor, _, err = flavor.Detect(version); err != nil {
+		return nil, err
+	}
+	if s.Tables, err = r.Tables(s.Flavor, nil); err != nil {
+		return nil, err
+	}
+	s.Routines, err = r.Routines()
+	return s, err
+}
+
+// CreationTimes returns the Unix time at which each table was created, or 0 if the server has none.
+func (r Reader) CreationTimes() (map[string]int64, error) {
+	return r.numbers("UNIX_TIMESTAMP(CREATE_TIME)", nil)
+}
+
+// RowEstimates returns the estimated number of rows of the named tables, or of all if names is nil.
+// On MySQL, the session should set information_schema_stats_expiry to 0. The server otherwise
+// caches the statistics for all clients.
+func (r Reader) RowEstimates(names []string) (map[string]int64, error) {
+	return r.numbers("TABLE_ROWS", names)
+}
+
+func (r Reader) numbers(column string, names []string) (map[string]int64, error) {
+	out := map[string]int64{}
+	return out, r.scan("TABLE_NAME, "+column, "TABLES", r.where("TABLE_SCHEMA", "TABLE_NAME", names),
+		func(f []string) { out[f[0]] = int64(number(f[1])) })
+}
+
+func number(text string) int {
+	n, _ := strconv.Atoi(text) // NULL counts as 0
+	return n
+}
+
+// Routines reads all stored routines, sorted by kind and name.
+func (r Reader) Routines() ([]*catalog.Routine, error) {
+	var out []*catalog.Routine
+	byName := map[[2]string]*catalog.Routine{}
+	err := r.scan("ROUTINE_TYPE, ROUTINE_NAME, ROUTINE_DEFINITION, SQL_MODE, DEFINER, SECURITY_TYPE, "+
+		"IS_DETERMINISTIC, SQL_DATA_ACCESS", "ROUTINES", r.where("ROUTINE_SCHEMA", "", nil)+" ORDER BY 1, 2",
+		func(f []string) {
+			routine := &catalog.Routine{
+				Kind: f[0], Name: f[1], Body: f[2], SQLMode: f[3], Definer: f[4], Invoker: f[5] == "INVOKER",
+				Deterministic: f[6] == "YES", DataAccess: f[7],
+			}
+			out, byName[[2]string(f)] = append(out, routine), routine
+		})
+	if err != nil || out == nil {
+		return nil, err
+	}
+	return out, r.scan("ROUTINE_TYPE, SPECIFIC_NAME, ORDINAL_POSITION, PARAMETER_NAME, PARAMETER_MODE, "+
+		"DTD_IDENTIFIER, COLLATION_NAME", "PARAMETERS", r.where("SPECIFIC_SCHEMA", "", nil)+" ORDER BY 3",
+		func(f []string) {
+			switch routine, typ := byName[[2]string(f)], catalog.ParseType(f[5], f[6]); {
+			case routine == nil:
+			case f[2] == "0":
+				routine.Returns = typ
+			default:
+				routine.Params = append(routine.Params, catalog.Param{Name: f[3], Mode: f[4], Type: typ})
+			}
+		})
+}
+
+// Tables reads the named tables and views, or all if names is nil. It omits those that do not exist
+// and leaves Rows at 0. A table that the server cannot open, such as a locked one, has no columns.
+func (r Reader) Tables(f *flavor.Flavor, names []string) (map[string]*catalog.Table, error) {
+	l := tableReader{Reader: r, names: names, mariaDB: f.IsMariaDB(), tables: map[string]*catalog.Table{}}
+	var views, tables bool
+	err := r.scan("TABLE_NAME, TABLE_TYPE, ENGINE, TABLE_COLLATION", "TABLES",
+		r.where("TABLE_SCHEMA", "TABLE_NAME", names), func(f []string) {
+			if names != nil && !slices.Contains(names, f[0]) {
+				return // MariaDB matches a list of names without regard to case
+			}
+			t := &catalog.Table{
+				Name: f[0], Engine: f[2], Collation: f[3],
+				Sequence: f[1] == "SEQUENCE", Versioned: f[1] == "SYSTEM VERSIONED",
+			}
+			if f[1] == "VIEW" {
+				t.View = &catalog.View{}
+			}
+			l.tables[t.Name], views, tables = t, views || t.View != nil, tables || t.View == nil
+		})
+	for _, step := range []struct {
+		needed bool
+		read   func() error
+	}{
+		{views || tables, l.columns}, {views, l.views}, {tables, l.indexes}, {tables, l.foreignKeys},
+		{tables, l.triggers},
+	} {
+		if err == nil && step.needed {
+			err = step.read()
+		}
+	}
+	return l.tables, err
+}

@@ -1,0 +1,157 @@
+package infoschema
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// tableReader fills in the details of a set of tables.
+type tableReader struct {
+	Reader
+	names   []string
+	mariaDB bool
+	tables  map[string]*catalog.Table
+}
+
+// each is like scan for rows that belong to one of the tables. suffix follows the WHERE condition.
+func (l *tableReader) each(columns, from, suffix string, row func(*catalog.Table, []string)) error {
+	schema, name := "TABLE_SCHEMA", "TABLE_NAME"
+	switch from {
+	case "TRIGGERS":
+		schema, name = "EVENT_OBJECT_SCHEMA", "EVENT_OBJECT_TABLE"
+	case "REFERENTIAL_CONSTRAINTS":
+		schema = "CONSTRAINT_SCHEMA"
+	}
+	return l.scan(name+", "+columns, from, l.where(schema, name, l.names)+" "+suffix, func(f []string) {
+		if t := l.tables[f[0]]; t != nil {
+			row(t, f[1:])
+		}
+	})
+}
+
+// maxPosition exceeds the number of columns in any table or index.
+const maxPosition = 1 << 13
+
+// place stores v at a 1-based position. Sorting on the server would be slower, and can exceed its
+// sort buffer.
+func place[T any](list []T, position string, v T) []T {
+	at := min(max(number(position), 1), maxPosition)
+	list = append(list, make([]T, max(0, at-len(list)))...)
+	list[at-1] = v
+	return list
+}
+
+func (l *tableReader) columns() error {
+	err := l.each("ORDINAL_POSITION, COLUMN_NAME, COLUMN_TYPE, COLLATION_NAME, IS_NULLABLE, EXTRA, "+
+		"GENERATION_EXPRESSION, COLUMN_DEFAULT IS NULL, COLUMN_DEFAULT", "COLUMNS", "",
+		func(t *catalog.Table, f []string) {
+			extra := strings.ToUpper(f[5])
+			c := catalog.Column{
+				Name: f[1], Type: catalog.ParseType(f[2], f[3]), Nullable: f[4] == "YES", Generated: l.expression(f[6]),
+				AutoIncrement: strings.Contains(extra, "AUTO_INCREMENT"), Stored: strings.Contains(extra, "STORED"),
+				Invisible: strings.Contains(extra, "INVISIBLE"),
+			}
+			if _, rest, ok := strings.Cut(extra, "ON UPDATE "); ok {
+				c.OnUpdate = rest[:strings.IndexAny(rest+" ", ", ")]
+			}
+			if f[7] == "0" {
+				c.Default, c.DefaultIsExpr = l.defaultOf(c.Kind, f[8], extra)
+			}
+			t.Columns = place(t.Columns, f[0], c)
+		})
+	for _, t := range l.tables { // hidden columns leave gaps
+		t.Columns = slices.DeleteFunc(t.Columns, func(c catalog.Column) bool { return c.SQL == "" })
+	}
+	return err
+}
+
+// defaultOf converts COLUMN_DEFAULT to SQL. MariaDB reports SQL already. MySQL reports the bare
+// value of a literal, and marks expressions in EXTRA.
+func (l *tableReader) defaultOf(kind value.Kind, text, extra string) (sql string, isExpr bool) {
+	switch {
+	case l.mariaDB && text == "NULL":
+		return "", false
+	case l.mariaDB:
+		quoted := strings.HasPrefix(strings.TrimLeft(text, "bx"), "'") && strings.HasSuffix(text, "'")
+		numeric := strings.Trim(text, "0123456789.e+-") == ""
+		return text, !quoted && !numeric
+	case strings.Contains(extra, "DEFAULT_GENERATED"),
+		kind == value.KindDateTime && strings.HasPrefix(text, "CURRENT_TIMESTAMP"):
+		return l.expression(text), true
+	case kind == value.KindBytes && text == "0x":
+		return "''", false
+	case kind.Numeric(), kind == value.KindBit, kind == value.KindBytes && strings.HasPrefix(text, "0x"):
+		return text, false
+	}
+	return value.String(text), false
+}
+
+// expression removes the extra level of backslash escapes that MySQL adds to expressions.
+func (l *tableReader) expression(text string) string {
+	if l.mariaDB || !strings.Contains(text, `\'`) {
+		return text
+	}
+	return strings.NewReplacer(`\\`, `\`, `\'`, `'`).Replace(text)
+}
+
+func (l *tableReader) views() error {
+	return l.each("VIEW_DEFINITION, DEFINER, SECURITY_TYPE, IS_UPDATABLE, CHECK_OPTION, COLLATION_CONNECTION",
+		"VIEWS", "", func(t *catalog.Table, f []string) {
+			t.View = &catalog.View{
+				Definition: f[0], Definer: f[1], Invoker: f[2] == "INVOKER", Updatable: f[3] == "YES",
+				CheckOption: f[4], Collation: f[5],
+			}
+		})
+}
+
+func (l *tableReader) indexes() error {
+	return l.each("INDEX_NAME, NON_UNIQUE, INDEX_TYPE, SEQ_IN_INDEX, COLUMN_NAME, SUB_PART /*!80013 , EXPRESSION */",
+		"STATISTICS", "", func(t *catalog.Table, f []string) {
+			at := slices.IndexFunc(t.Indexes, func(index catalog.Index) bool { return index.Name == f[0] })
+			if at < 0 {
+				if at = len(t.Indexes); f[0] == "PRIMARY" {
+					at = 0
+				}
+				t.Indexes = slices.Insert(t.Indexes, at, catalog.Index{Name: f[0], Unique: f[1] == "0", Type: f[2]})
+			}
+			part := catalog.IndexPart{Column: f[4], Prefix: number(f[5]), Expression: l.expression(f[6])}
+			t.Indexes[at].Parts = place(t.Indexes[at].Parts, f[3], part)
+		})
+}
+
+func (l *tableReader) foreignKeys() error {
+	found := false
+	err := l.each("CONSTRAINT_NAME, UPDATE_RULE, DELETE_RULE", "REFERENTIAL_CONSTRAINTS", "ORDER BY 2",
+		func(t *catalog.Table, f []string) {
+			t.ForeignKeys = append(t.ForeignKeys, catalog.ForeignKey{Name: f[0], OnUpdate: f[1], OnDelete: f[2]})
+			found = true
+		})
+	if err != nil || !found {
+		return err
+	}
+	return l.each("CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, "+
+		"REFERENCED_COLUMN_NAME", "KEY_COLUMN_USAGE", "AND REFERENCED_TABLE_NAME IS NOT NULL",
+		func(t *catalog.Table, f []string) {
+			at := slices.IndexFunc(t.ForeignKeys, func(key catalog.ForeignKey) bool { return key.Name == f[0] })
+			if at < 0 {
+				return
+			}
+			key := &t.ForeignKeys[at]
+			key.Columns, key.ParentColumns = place(key.Columns, f[1], f[2]), place(key.ParentColumns, f[1], f[5])
+			if key.ParentTable = f[4]; f[3] != l.DBName {
+				key.ParentDatabase = f[3]
+			}
+		})
+}
+
+func (l *tableReader) triggers() error {
+	return l.each("TRIGGER_NAME, ACTION_TIMING, EVENT_MANIPULATION, ACTION_STATEMENT, SQL_MODE, DEFINER", "TRIGGERS",
+		"ORDER BY ACTION_TIMING = 'AFTER', CONCAT(EVENT_MANIPULATION), ACTION_ORDER",
+		func(t *catalog.Table, f []string) {
+			t.Triggers = append(t.Triggers,
+				catalog.Trigger{Name: f[0], Timing: f[1], Event: f[2], Body: f[3], SQLMode: f[4], Definer: f[5]})
+		})
+}
