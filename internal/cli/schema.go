@@ -2,7 +2,10 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -10,6 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 func (a *app) vschemaCommand() *cobra.Command {
@@ -44,11 +49,27 @@ func (a *app) vschemaCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			var warnings []string
+			// The control node cannot read local files. If Import fails, it reports the same
+			// problem.
+			imported, err := vschema.Import(doc, vindex.Options{ReadFile: vindexFileReader(filepath.Dir(file))})
+			if err == nil {
+				doc, warnings = imported.Encode(), imported.Warnings
+			} else if _, unreadable := errors.AsType[*fs.PathError](err); unreadable {
+				return err
+			}
+			for _, w := range warnings {
+				fmt.Fprintln(a.Err, "warning:", w)
+			}
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.ApplyVSchema,
 				&controlv1.ApplyVSchemaRequest{Keyspace: &args[0], Json: &doc, DryRun: &dryRun})
 			if err != nil {
 				return err
 			}
+			for _, w := range res.GetWarnings() {
+				fmt.Fprintln(a.Err, "warning:", w)
+			}
+			res.Warnings = append(warnings, res.GetWarnings()...)
 			if dryRun {
 				return a.printOutcome(res, "the vschema is valid; nothing was changed")
 			}

@@ -62,6 +62,7 @@ func (s clusterService) RunDoctor(
 	}
 	f.CheckWorkflows(s.listWorkflows(topoCtx, run.Filter{Keyspace: req.Msg.GetKeyspace()}))
 	resp.Upgrade = s.checkReleases(ctx, f, status)
+	s.checkSchemas(ctx, f, status)
 	slices.SortStableFunc(f.List, func(a, b *controlv1.Finding) int {
 		return int(b.GetSeverity()) - int(a.GetSeverity())
 	})

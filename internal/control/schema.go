@@ -140,6 +140,7 @@ func (s keyspaceService) ApplySchema(
 		})
 	}
 	wg.Wait()
+	s.announceSchemaChange(ctx, m.GetKeyspace())
 	for _, r := range resp.Results {
 		if r.Error != nil {
 			resp.Complete = proto.Bool(false)

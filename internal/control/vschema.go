@@ -10,6 +10,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/migrate/movetables"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 
@@ -45,7 +46,7 @@ func (s keyspaceService) ApplyVSchema(
 	if _, err := s.keyspace(ctx, m.GetKeyspace()); err != nil {
 		return nil, err
 	}
-	doc, err := vschema.Parse(m.GetJson())
+	doc, err := vschema.Import(m.GetJson(), vindex.Options{})
 	if err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
@@ -63,8 +64,9 @@ func (s keyspaceService) ApplyVSchema(
 		after[name] = in
 	}
 	after[m.GetKeyspace()] = vschema.Input{JSON: text, Shards: before[m.GetKeyspace()].Shards}
-	if err := checkVSchemaChange(before, after, rules.GetJson(), rules.GetJson(),
-		"keyspace "+m.GetKeyspace()+":"); err != nil {
+	warnings, err := checkVSchemaChange(before, after, rules.GetJson(), rules.GetJson(),
+		"keyspace "+m.GetKeyspace()+":")
+	if err != nil {
 		return nil, errcode.Wrap(errcode.InvalidVSchema, err, m.GetKeyspace())
 	}
 	_, rev, err := s.Topo.VSchema(ctx, m.GetKeyspace())
@@ -81,7 +83,9 @@ func (s keyspaceService) ApplyVSchema(
 			return nil, err
 		}
 	}
-	return connect.NewResponse(&controlv1.ApplyVSchemaResponse{Json: &text, Revision: &rev}), nil
+	return connect.NewResponse(&controlv1.ApplyVSchemaResponse{
+		Json: &text, Revision: &rev, Warnings: append(doc.Warnings, warnings...),
+	}), nil
 }
 
 // GetRoutingRules implements the API.
@@ -128,7 +132,7 @@ func (s clusterService) ApplyRoutingRules(
 	if err != nil {
 		return nil, err
 	}
-	if err := checkVSchemaChange(inputs, inputs, old.GetJson(), text, "routing rules"); err != nil {
+	if _, err := checkVSchemaChange(inputs, inputs, old.GetJson(), text, "routing rules"); err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
 	if !m.GetDryRun() {

@@ -8,6 +8,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -55,7 +57,11 @@ func (t *Table) Placement(v vindex.Vindex, columns []string) (*Placement, error)
 		return nil, fmt.Errorf("resolve sharding columns: %w", err)
 	}
 	p := &Placement{Projection: *projection}
-	switch v := v.(type) {
+	types := make([]catalog.Type, len(columns))
+	for i, at := range p.columns {
+		types[i] = catalog.ParseType(t.Columns[at].Type, t.Columns[at].Collation)
+	}
+	switch v := shardkey.ForRows(v, types).(type) {
 	case vindex.MultiColumn:
 		p.multi = v
 	case vindex.Functional:

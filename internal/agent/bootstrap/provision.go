@@ -143,6 +143,9 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 	if fl.DetectSemiSync(r.Pairs()) == nil {
 		return "semi-sync is not installed", nil
 	}
+	if missing, err := p.missingBodiesProcedure(ctx); missing != "" || err != nil {
+		return missing, err
+	}
 	return p.missingSchedulerProcedure(ctx, fl)
 }
 
@@ -228,7 +231,7 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 				statements = append(statements, fl.CreateAccount(acc)...)
 				statements = append(statements, fl.Grants(acc, database)...)
 			}
-			if err := c.Exec(ctx, statements...); err != nil {
+			if err := c.Exec(ctx, append(statements, p.createBodiesProcedure(database)...)...); err != nil {
 				return fmt.Errorf("set up accounts and sidecar: %w", err)
 			}
 			if fl.DetectSemiSync(vars.Pairs()) != nil {

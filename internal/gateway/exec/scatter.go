@@ -3,6 +3,7 @@ package exec
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -33,7 +34,7 @@ func (r *run) openRoute(ctx context.Context, route *plan.Route, numericKeys uint
 	if c.cur, err = c.await(0); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	c.cols = c.cur.Columns()
+	c.cols = slices.Clone(c.cur.Columns()) // they outlive the first shard's connection
 	return c, nil
 }
 
@@ -97,7 +98,9 @@ func (c *concatStream) Next() bool {
 			c.cur = nil
 			return false
 		}
-		c.cur, c.err = c.await(c.next)
+		if c.cur, c.err = c.await(c.next); c.err == nil {
+			c.err = sameShape(c.cols, c.cur.Columns())
+		}
 	}
 	return false
 }
@@ -148,6 +151,11 @@ func (r *run) openAll(ctx context.Context, targets []target, lock bool) ([]Rows,
 	}
 	if err := g.Wait(); err != nil {
 		return nil, errors.Join(err, closeAll(rows))
+	}
+	for _, other := range rows {
+		if err := sameShape(rows[0].Columns(), other.Columns()); err != nil {
+			return nil, errors.Join(err, closeAll(rows))
+		}
 	}
 	return rows, nil
 }

@@ -5,6 +5,7 @@ package prepared
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -122,7 +123,9 @@ func (st *Statement) Values(ex *wire.Execute) ([]vindex.Value, error) {
 		}
 		from := len(st.texts)
 		var err error
-		if st.texts, err = p.AppendText(st.texts); err != nil {
+		if f, ok := p.Float(); ok && p.Type == wire.TypeFloat { // its usual text has only six digits
+			st.texts = strconv.AppendFloat(st.texts, f, 'f', -1, 64)
+		} else if st.texts, err = p.AppendText(st.texts); err != nil {
 			return nil, err
 		}
 		st.values = append(st.values, paramValue(p, st.texts[from:len(st.texts):len(st.texts)]))
@@ -141,7 +144,7 @@ func paramValue(p *wire.Param, text []byte) vindex.Value {
 		}
 		return vindex.Value{Kind: vindex.Int, Raw: text}
 	case wire.TypeFloat, wire.TypeDouble:
-		if isInteger(text) {
+		if isInteger(text) && len(text) <= 15 { // longer ones equal several integers
 			return vindex.Value{Kind: vindex.Int, Raw: text} // some drivers send all numbers, even IDs, as doubles
 		}
 		return vindex.Value{Kind: vindex.Float, Raw: text}

@@ -18,6 +18,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -93,6 +96,7 @@ type filler struct {
 	conn       *server
 	// lookupShards holds a session on each shard of the lookup table, in the keyspace's shard
 	// order.
+	lookupKey    vindex.Vindex // of the lookup table; nil if it is unsharded
 	lookupShards []*server
 	database     string
 	rows         int64
@@ -260,6 +264,32 @@ func (f *filler) open(ctx context.Context, p *migrate.Primary) (err error) {
 		}
 		f.lookupShards = append(f.lookupShards, to)
 	}
+	return f.bindLookupKey(ctx)
+}
+
+// bindLookupKey binds the lookup table's own vindex to its column type, as a gateway does.
+func (f *filler) bindLookupKey(ctx context.Context) error {
+	primary := f.table.Primary()
+	if primary == nil || len(f.lookupShards) == 0 {
+		return nil
+	}
+	r := infoschema.Reader{DBName: f.database, Query: func(sql string, row func([]string)) error {
+		_, rows, err := f.lookupShards[0].QueryAll(ctx, sql)
+		for _, values := range rows {
+			fields := make([]string, len(values))
+			for i, v := range values {
+				fields[i] = string(v)
+			}
+			row(fields)
+		}
+		return err
+	}}
+	shard, err := r.Shard("")
+	if err != nil {
+		return err
+	}
+	c := catalog.New(0, catalog.Merge(f.table.Keyspace.Name, shard))
+	f.lookupKey = shardkey.New(c, f.table, primary, shardkey.Session{}).Writer()
 	return nil
 }
 
@@ -330,7 +360,7 @@ func (f *filler) lookupShard(v vindex.Value) (int, error) {
 	if !f.table.Keyspace.Sharded || primaryVindex == nil {
 		return 0, nil
 	}
-	functional, ok := primaryVindex.Vindex.(vindex.Functional)
+	functional, ok := f.lookupKey.(vindex.Functional)
 	if !ok {
 		return 0, fmt.Errorf("lookup table %s must not be sharded by another lookup vindex", f.table)
 	}

@@ -1,7 +1,17 @@
 // Package shardkey converts values to the type of a vindex column before the vindex maps them.
+//
+// A row's keyspace ID is that of its canonical key: the stored value as SELECT returns it in
+// utf8mb4 and UTC, without ZEROFILL padding and without trailing spaces that the collation ignores.
+// Gateways predict the canonical key from literals and parameters. Resharding and verification
+// compute it from stored rows. If a prediction is not certain, a read goes to all shards and a
+// write is refused.
 package shardkey
 
 import (
+	"bytes"
+	"slices"
+	"strings"
+
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -10,34 +20,215 @@ import (
 // Session holds the session settings that affect conversions. The zero value means the defaults.
 type Session struct {
 	Charset  string // of literals and parameters, in lower case; empty for utf8mb4
-	TimeZone string // time_zone; empty for the server's default
+	TimeZone string // time_zone in lower case; empty for the server's default
 	// OtherRounding is true if sql_mode has TIME_TRUNCATE_FRACTIONAL or TIME_ROUND_FRACTIONAL.
 	OtherRounding bool
 	EmptyIsNull   bool // sql_mode has EMPTY_STRING_IS_NULL
 }
 
 // Key is a vindex together with the types of the columns that it maps. It is immutable.
-type Key struct{ vindex vindex.Vindex }
-
-// New returns the key for one of t's column vindexes.
-func New(_ *catalog.Catalog, _ *vschema.Table, cv *vschema.ColumnVindex, _ Session) *Key {
-	return &Key{cv.Vindex}
+type Key struct {
+	vindex   vindex.Vindex
+	keyspace string
+	columns  []column
+	exact    bool
 }
 
-// Exact reports whether values that the columns compare as equal have the same keyspace ID.
-func (k *Key) Exact() bool { return true }
+// New returns the key for one of t's column vindexes. A column that the catalog lacks is not
+// converted.
+func New(c *catalog.Catalog, t *vschema.Table, cv *vschema.ColumnVindex, s Session) *Key {
+	k := &Key{vindex: cv.Vindex, keyspace: t.Keyspace.Name, exact: true}
+	keyspace := c.Keyspace(t.Keyspace.Name)
+	table := keyspace.Table(t.Name)
+	for i, name := range cv.Columns {
+		col := column{name: name, input: vindex.InputOf(cv.Vindex, i), session: s}
+		if declared := t.Column(name); declared != nil {
+			col.exactSpelling = strings.EqualFold(declared.Collation, "binary")
+		}
+		if def := table.Column(name); def != nil {
+			col.bind(&def.Type, keyspace.Flavor.IsMariaDB(), keyspace.UTC)
+			col.variants = variants(col, table.Drift, keyspace.UTC)
+		}
+		if lookup, ok := cv.Vindex.(vindex.Lookup); ok && col.input == vindex.InputBytes && cv.Lookup != nil {
+			from := c.Table(cv.Lookup.Keyspace.Name, cv.Lookup.Name).Column(lookup.Table().FromColumns[i])
+			col.exact = from == nil || col.foundIn(&from.Type)
+		} else {
+			col.exact = col.hashesExactly() &&
+				!slices.ContainsFunc(col.variants, func(v column) bool { return !v.hashesExactly() })
+		}
+		k.columns, k.exact = append(k.columns, col), k.exact && col.exact
+	}
+	return k
+}
 
-// Reader returns the vindex to use for the condition column = value.
-func (k *Key) Reader() vindex.Vindex { return k.vindex }
+// variants returns the column as the other shards define it, if they differ.
+func variants(col column, d *catalog.Drift, utc bool) (out []column) {
+	if d == nil {
+		return nil
+	}
+	for _, t := range d.Variants {
+		if def := t.Column(col.name); def != nil && def.Definition() != col.Definition() {
+			other := col
+			other.bind(&def.Type, col.mariaDB, utc)
+			out = append(out, other)
+		}
+	}
+	return out
+}
 
-// Writer returns the vindex to use for a value that is assigned to the column.
-func (k *Key) Writer() vindex.Vindex { return k.vindex }
+// ForRows returns a vindex that maps stored rows, which must have been read in UTF-8 and UTC. types
+// has one entry per column.
+func ForRows(v vindex.Vindex, types []catalog.Type) vindex.Vindex {
+	k := &Key{vindex: v, columns: make([]column, max(len(types), 1))}
+	for i := range types {
+		k.columns[i].input = vindex.InputOf(v, i)
+		k.columns[i].bind(&types[i], false, true)
+	}
+	return k.wrap(storedRow)
+}
 
-// Stored returns v as the key's i-th column would store it.
-func (k *Key) Stored(_ int, v vindex.Value) (vindex.Value, error) { return v, nil }
+// Exact reports whether values that the columns compare as equal have the same keyspace ID. It is
+// false if a vindex hashes the bytes of a case-insensitive column, for example.
+func (k *Key) Exact() bool { return k.exact }
 
-// Accepts reports whether values of the given type can be passed to Reader for the i-th column.
-func (k *Key) Accepts(_ int, _ *catalog.Type) bool { return true }
+// Reader returns the vindex to use for the condition column = value. It yields DestNone only if no
+// row can match, and an unbounded DestRange if matching rows may be on any shard. It never fails.
+// For a lookup vindex, it returns a *Lookup.
+func (k *Key) Reader() vindex.Vindex { return k.wrap(comparison) }
 
-// Colocated reports whether rows whose key columns compare as equal have the same keyspace ID.
-func Colocated(a, b *Key) bool { return a.vindex == b.vindex }
+// Writer returns the vindex to use for a value that is assigned to the column. It fails with
+// errcode.KeyConversion if the stored value is not certain. A lookup vindex is returned as it is.
+func (k *Key) Writer() vindex.Vindex { return k.wrap(assignment) }
+
+// Stored returns v as the key's i-th column would store it, in the session's character set and time
+// zone. It assumes a non-strict sql_mode, because a strict server rejects the value on any shard.
+// The result may alias v.
+func (k *Key) Stored(i int, v vindex.Value) (vindex.Value, error) {
+	stored, ok := k.columns[i].convert(v, assignment, nil)
+	if !ok {
+		return v, k.columns[i].refusal(v)
+	}
+	return stored, nil
+}
+
+// Accepts reports whether values read from a column of type t can be passed to Reader, to find the
+// rows whose i-th key column equals that column.
+func (k *Key) Accepts(i int, t *catalog.Type) bool {
+	c := &k.columns[i]
+	return c.exact && (c.Type == nil || t != nil && c.comparesLike(t, false))
+}
+
+// Colocated reports whether rows whose key columns compare as equal are on the same shard.
+func Colocated(a, b *Key) bool {
+	if a.keyspace != b.keyspace || !vindex.Equivalent(a.vindex, b.vindex) || !a.vindex.Unique() ||
+		!a.exact || !b.exact {
+		return false
+	}
+	return slices.EqualFunc(a.columns, b.columns, func(x, y column) bool {
+		return x.Type == nil || y.Type == nil || x.comparesLike(y.Type, true)
+	})
+}
+
+// use is the role of a value in a statement.
+type use uint8
+
+const (
+	comparison use = iota
+	assignment
+	storedRow
+)
+
+func (k *Key) wrap(u use) vindex.Vindex {
+	switch v := k.vindex.(type) {
+	case vindex.MultiColumn:
+		return &multi{v, k.columns, u}
+	case vindex.Functional:
+		return &single{v, &k.columns[0], u}
+	case vindex.Lookup:
+		if u == comparison {
+			return &Lookup{v, &k.columns[0]}
+		}
+	}
+	return k.vindex
+}
+
+// Lookup is a lookup vindex whose first column has a known type.
+type Lookup struct {
+	vindex.Lookup
+	column *column
+}
+
+// Probe returns the value to search for in the lookup table, for the condition column = v. ok is
+// false if the table cannot answer the condition, so that all shards must be queried.
+func (l *Lookup) Probe(v vindex.Value) (_ vindex.Value, ok bool) {
+	v, ok = l.column.convert(v, comparison, nil)
+	return v, ok && l.column.exact
+}
+
+// idRoom is the part of a scratch buffer that is left for the keyspace ID. The rest holds the
+// converted value.
+const idRoom = 16
+
+type single struct {
+	vindex.Functional
+	column *column
+	use    use
+}
+
+func (s *single) Map(v vindex.Value, scratch []byte) (vindex.Dest, error) {
+	var buf []byte
+	if cap(scratch) > idRoom {
+		scratch, buf = scratch[:0:idRoom], scratch[idRoom:idRoom]
+	}
+	key, ok := s.column.key(v, s.use, buf)
+	if !ok {
+		return s.column.uncertain(v, s.use)
+	}
+	d, err := s.Functional.Map(key, scratch)
+	if s.use == comparison && (err != nil || d.Kind == vindex.DestNone && !vindex.NoRows(d, key)) {
+		return vindex.Dest{Kind: vindex.DestRange}, nil
+	}
+	return d, err
+}
+
+type multi struct {
+	vindex.MultiColumn
+	columns []column
+	use     use
+}
+
+func (m *multi) MapMulti(vs []vindex.Value, scratch []byte) (vindex.Dest, error) {
+	keys := slices.Clone(vs)
+	for i := range min(len(vs), len(m.columns)) {
+		var ok bool
+		if keys[i], ok = m.columns[i].key(vs[i], m.use, nil); !ok {
+			return m.columns[i].uncertain(vs[i], m.use)
+		}
+	}
+	d, err := m.MultiColumn.MapMulti(keys, scratch)
+	if m.use == comparison && (err != nil || d.Kind == vindex.DestNone) {
+		return vindex.Dest{Kind: vindex.DestRange}, nil
+	}
+	return d, err
+}
+
+// key returns the canonical key of the rows that v matches or creates. ok is false if there is no
+// single such key. The result may alias v or buf.
+func (c *column) key(v vindex.Value, u use, buf []byte) (key vindex.Value, ok bool) {
+	if u == comparison && !c.exact {
+		return v, false
+	}
+	key, ok = c.convertAndNormalize(v, u, buf)
+	for i := range c.variants {
+		other, same := c.variants[i].convertAndNormalize(v, u, nil)
+		ok = ok && same && bytes.Equal(key.Raw, other.Raw)
+	}
+	return key, ok
+}
+
+func (c *column) uncertain(v vindex.Value, u use) (vindex.Dest, error) {
+	if u == comparison {
+		return vindex.Dest{Kind: vindex.DestRange}, nil
+	}
+	return vindex.Dest{}, c.refusal(v)
+}

@@ -176,3 +176,20 @@ func knownParams(names []string) string {
 	}
 	return "it has " + strings.Join(slices.Sorted(slices.Values(names)), ", ")
 }
+
+// UnknownParams returns the sorted names of the parameters that New would reject as unknown. It
+// returns nil for an unknown type.
+func UnknownParams(typ string, ps map[string]string) []string {
+	def, ok := definitionOf(typ)
+	if !ok {
+		return nil
+	}
+	p, used := params(ps), map[string]bool{}
+	if p.only(typ, used); def.anyParams {
+		used["column_count"], used["column_bytes"], used["column_vindex"] = true, true, true
+		for part := range strings.SplitSeq(p["column_vindex"], ",") {
+			p.only(strings.TrimSpace(part), used)
+		}
+	}
+	return slices.DeleteFunc(p.names(), func(name string) bool { return used[name] })
+}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"strconv"
+	"strings"
 )
 
 // staticMap is a numeric vindex that first translates numbers through a map. A number that is not
@@ -101,9 +102,11 @@ func newRegionJSON(b base, p params, opts Options) (Vindex, error) {
 	if !ok {
 		return nil, fmt.Errorf("parameter region_map is missing: want the path of a JSON file {\"name\": number}")
 	}
-	data, err := opts.read("region_map", path)
-	if err != nil {
-		return nil, err
+	data := []byte(path)
+	if !strings.HasPrefix(path, "{") { // otherwise it is the content of the file
+		if data, err = opts.read("region_map", path); err != nil {
+			return nil, err
+		}
 	}
 	r := &regionJSON{base: b, bytes: n}
 	if err := json.Unmarshal(data, &r.regions); err != nil {

@@ -5,8 +5,7 @@
 // the table and builds its SQL statements, and the executor runs them.
 //
 // The package performs no I/O. Files named by vindex parameters are read through Options.ReadFile.
-// It also does not convert between SQL types, so the planner must decide how to interpret a literal
-// before mapping it.
+// It also does not convert between SQL types, which is the task of package shardkey.
 package vindex
 
 import "bytes"

@@ -300,16 +300,22 @@ func (b *builder) resolve(k *Keyspace, name string) (*Table, error) {
 		if t := b.findUnqualified(k, table); t != nil {
 			return t, nil
 		}
-		return nil, fmt.Errorf("no keyspace, or more than one, declares a table %s: write it as keyspace.table", table)
+		return nil, unresolvedError{
+			fmt.Errorf("no keyspace, or more than one, declares a table %s: write it as keyspace.table", table),
+		}
 	}
 	target := b.cluster.keyspaces[ks]
 	switch {
 	case target == nil:
-		return nil, fmt.Errorf("there is no keyspace %s", ks)
+		return nil, unresolvedError{
+			fmt.Errorf("there is no keyspace %s", ks),
+		}
 	case target.tables[table] != nil:
 		return target.tables[table], nil
 	case target.Sharded:
-		return nil, fmt.Errorf("keyspace %s is sharded and declares no table %s", ks, table)
+		return nil, unresolvedError{
+			fmt.Errorf("keyspace %s is sharded and declares no table %s", ks, table),
+		}
 	}
 	return &Table{Keyspace: target, Name: table}, nil
 }
@@ -434,7 +440,9 @@ func (b *builder) addSequences(k *Keyspace, doc *Document) {
 		case err != nil:
 			err = fmt.Errorf("sequence %q: %w", d.Sequence, err)
 		case seq.Type != TypeSequence:
-			err = fmt.Errorf(`table %s is not declared with "type": "sequence"`, seq)
+			err = unresolvedError{
+				fmt.Errorf(`table %s is not declared with "type": "sequence"`, seq),
+			}
 		case seq.broken != nil:
 			err = fmt.Errorf("the definition of sequence %s is invalid", seq)
 		case t.Authoritative && t.Column(d.Column) == nil:

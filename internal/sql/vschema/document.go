@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
 // Document is a keyspace's vschema as written. Its references are not resolved or validated.
@@ -20,6 +22,8 @@ type Document struct {
 	Vindexes        map[string]VindexDoc `json:"vindexes,omitempty"`
 	Tables          map[string]TableDoc  `json:"tables,omitempty"`
 	MultiTenantSpec *MultiTenantDoc      `json:"multi_tenant_spec,omitempty"`
+	// Warnings describes the parts of the text that were left out, each with its path.
+	Warnings []string `json:"-"`
 }
 
 // VindexDoc is a vindex of a Document.
@@ -79,8 +83,9 @@ const (
 )
 
 // Parse parses a JSON vschema. Field names may be in snake_case or camelCase. An error includes the
-// path, such as tables.orders.column_vindexes[0].column, of the first field that is unknown,
-// duplicated or of the wrong type. Empty text is an empty, unsharded vschema.
+// path, such as tables.orders.column_vindexes[0].column, of the first field that is
+// duplicated or of the wrong type. Enums may be names or numbers. Unknown fields and vindex
+// parameters are left out with a warning. Empty text is an empty, unsharded vschema.
 func Parse(text string) (*Document, error) {
 	doc := &Document{}
 	if strings.TrimSpace(text) == "" {
@@ -89,7 +94,7 @@ func Parse(text string) (*Document, error) {
 	if len(text) > maxDocument {
 		return nil, fmt.Errorf("the vschema has %d bytes, at most %d are accepted", len(text), maxDocument)
 	}
-	return doc, doc.decode(node{raw: json.RawMessage(text)})
+	return doc, doc.decode(node{raw: json.RawMessage(text), warnings: &doc.Warnings})
 }
 
 // Encode returns the document in its canonical form: snake_case, fields in a fixed order, names
@@ -110,12 +115,19 @@ func (d *Document) decode(n node) error {
 		"sharded":                  func(n node) error { return n.value(&d.Sharded, "true or false") },
 		"require_explicit_routing": func(n node) error { return n.value(&d.RequireExplicitRouting, "true or false") },
 		"foreign_key_mode": func(n node) error {
+			if n.numbered(&d.ForeignKeyMode, foreignKeyModes) {
+				return nil
+			}
 			return n.oneOf(&d.ForeignKeyMode, "", "unspecified", "disallow", "unmanaged", "managed")
 		},
 		"vindexes": func(n node) error {
 			return n.entries(func(name string, n node) error {
 				var v VindexDoc
 				err := v.decode(n)
+				for _, param := range vindex.UnknownParams(v.Type, v.Params) {
+					n.child("params."+param, nil).warnf("vindex type %s has no such parameter; it is ignored", v.Type)
+					delete(v.Params, param)
+				}
 				put(&d.Vindexes, name, v)
 				return err
 			})
@@ -132,7 +144,9 @@ func (d *Document) decode(n node) error {
 			d.MultiTenantSpec = &MultiTenantDoc{}
 			return n.object(map[string]func(node) error{
 				"tenant_id_column_name": func(n node) error { return n.text(&d.MultiTenantSpec.TenantIDColumnName) },
-				"tenant_id_column_type": func(n node) error { return n.text(&d.MultiTenantSpec.TenantIDColumnType) },
+				"tenant_id_column_type": func(n node) error {
+					return n.columnType(&d.MultiTenantSpec.TenantIDColumnType)
+				},
 			})
 		},
 	})
@@ -203,12 +217,12 @@ func (c *ColumnVindexDoc) decode(n node) error {
 func (c *ColumnDoc) decode(n node) error {
 	return n.object(map[string]func(node) error{
 		"name":           func(n node) error { return n.text(&c.Name) },
-		"type":           func(n node) error { return n.text(&c.Type) },
+		"type":           func(n node) error { return n.columnType(&c.Type) },
 		"invisible":      func(n node) error { return n.value(&c.Invisible, "true or false") },
 		"default":        func(n node) error { return n.text(&c.Default) },
 		"collation_name": func(n node) error { return n.text(&c.CollationName) },
-		"size":           func(n node) error { return n.value(&c.Size, "a number") },
-		"scale":          func(n node) error { return n.value(&c.Scale, "a number") },
+		"size":           func(n node) error { return n.integer(&c.Size) },
+		"scale":          func(n node) error { return n.integer(&c.Scale) },
 		"nullable":       func(n node) error { return n.value(&c.Nullable, "true or false") },
 		"values":         func(n node) error { return n.texts(&c.Values) },
 	})
@@ -216,8 +230,9 @@ func (c *ColumnDoc) decode(n node) error {
 
 // node is a JSON value and its path. A JSON null leaves the target at its zero value.
 type node struct {
-	path string
-	raw  json.RawMessage
+	path     string
+	raw      json.RawMessage
+	warnings *[]string // if nil, an unknown field is an error
 }
 
 func (n node) errorf(format string, args ...any) error {
@@ -234,17 +249,22 @@ func (n node) child(name string, raw json.RawMessage) node {
 	if n.path != "" {
 		name = n.path + "." + name
 	}
-	return node{path: name, raw: raw}
+	return node{path: name, raw: raw, warnings: n.warnings}
 }
 
-// object decodes a JSON object with the given fields. Any other field is an error.
+// object decodes a JSON object with the given fields.
 func (n node) object(fields map[string]func(node) error) error {
 	return n.members(func(name string, n node) error {
 		decode, ok := fields[snake(name)]
-		if !ok {
+		switch {
+		case !ok && n.warnings == nil:
 			return n.errorf("unknown field")
+		case !ok:
+			n.warnf("unknown field; it is ignored")
+		case !n.null():
+			return decode(n)
 		}
-		return decode(n)
+		return nil
 	}, snake)
 }
 
@@ -310,7 +330,7 @@ func (n node) items(each func(n node) error) error {
 		return err
 	}
 	for i, raw := range raws {
-		if err := each(node{path: n.path + "[" + strconv.Itoa(i) + "]", raw: raw}); err != nil {
+		if err := each(node{path: n.path + "[" + strconv.Itoa(i) + "]", raw: raw, warnings: n.warnings}); err != nil {
 			return err
 		}
 	}

@@ -1,0 +1,37 @@
+package bootstrap
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+)
+
+// createBodiesProcedure returns the statements that let gateways read the bodies of the database's
+// routines. The accounts must exist.
+func (p *Provisioner) createBodiesProcedure(database string) []string {
+	definer := value.String(p.creds.DBA.User) + "@'%'"
+	if p.adopted {
+		definer = "CURRENT_USER"
+	}
+	return []string{
+		"DROP PROCEDURE IF EXISTS " + infoschema.BodiesProcedure,
+		"CREATE DEFINER = " + definer + " PROCEDURE " + infoschema.BodiesProcedure + "() READS SQL DATA " +
+			infoschema.BodiesQuery(database),
+		"GRANT EXECUTE ON PROCEDURE " + infoschema.BodiesProcedure + " TO " + value.String(p.creds.App.User) + "@'%'",
+	}
+}
+
+// missingBodiesProcedure is the part of Missing that checks infoschema.BodiesProcedure.
+func (p *Provisioner) missingBodiesProcedure(ctx context.Context) (string, error) {
+	r, err := p.db.Query(ctx, "SELECT 1 FROM mysql.procs_priv WHERE user = "+value.String(p.creds.App.User)+
+		" AND CONCAT(db, '.', routine_name) = "+value.String(infoschema.BodiesProcedure))
+	if err != nil {
+		return "", fmt.Errorf("check the procedure %s: %w", infoschema.BodiesProcedure, err)
+	}
+	if len(r.Rows) == 0 {
+		return "the procedure " + infoschema.BodiesProcedure + " is missing", nil
+	}
+	return "", nil
+}

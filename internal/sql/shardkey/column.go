@@ -1,0 +1,144 @@
+package shardkey
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+)
+
+// column converts values for one column of a vindex.
+type column struct {
+	*catalog.Type // nil if unknown
+	name          string
+	input         vindex.Input
+	session       Session
+	mariaDB       bool
+	trims         bool // trailing spaces are not part of the canonical key
+	offset        int  // of the session's time zone, in seconds east of UTC
+	offsetKnown   bool
+	// exactSpelling is the user's promise that a key is always written with the same bytes.
+	exactSpelling bool
+	exact         bool
+	variants      []column // other shards' definitions
+}
+
+func (c *column) bind(t *catalog.Type, mariaDB, serverUTC bool) {
+	c.Type, c.mariaDB, c.trims = t, mariaDB, t.Base == "char" || t.PadSpace()
+	c.offset, c.offsetKnown = zoneOffset(c.session.TimeZone, serverUTC)
+}
+
+// convert returns the value that the column stores for v, or the only stored value that can equal
+// v. The result is in the session's character set and time zone, and may alias v or buf.
+func (c *column) convert(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok bool) {
+	switch {
+	case v.Kind == vindex.Null || u == storedRow:
+		return v, true
+	case c.Type == nil:
+		return v, u == assignment || !vindex.IsFractional(v)
+	case c.session.EmptyIsNull && v.Kind == vindex.Text && len(v.Raw) == 0:
+		return vindex.Value{}, true
+	}
+	switch c.Kind {
+	case value.KindInt, value.KindUint:
+		return c.toInteger(v, u, buf)
+	case value.KindDecimal:
+		return c.toDecimal(v, u, buf)
+	case value.KindFloat, value.KindDouble:
+		return c.toFloat(v, buf)
+	case value.KindBit:
+		return c.toBits(v, u, buf)
+	case value.KindYear:
+		return toYear(v, buf)
+	case value.KindDate, value.KindDateTime:
+		return c.toDateTime(v, u, buf)
+	case value.KindTime:
+		return c.toTime(v, u, buf)
+	case value.KindString, value.KindBytes:
+		return c.toString(v, u, buf)
+	case value.KindEnum, value.KindSet:
+		return c.toMembers(v, u, buf)
+	}
+	return c.toAddress(v, buf)
+}
+
+// convertAndNormalize returns the canonical key for the result of convert.
+func (c *column) convertAndNormalize(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok bool) {
+	if v, ok = c.convert(v, u, buf); !ok || c.Type == nil || v.Kind == vindex.Null {
+		return v, ok
+	}
+	switch {
+	case c.Kind.Numeric():
+		return c.normalizeNumber(v), true
+	case c.Kind == value.KindString:
+		return c.normalizeString(v, u)
+	case c.Base == "timestamp":
+		return c.toUTC(v)
+	case c.Kind == value.KindBit && c.input == vindex.InputNumber:
+		n, ok := vindex.LiteralNumber(v)
+		return vindex.Value{Kind: vindex.Uint, Raw: strconv.AppendUint(nil, n, 10)}, ok
+	}
+	return v, true
+}
+
+func (c *column) refusal(v vindex.Value) error {
+	next := "write the value as SELECT would return it"
+	switch {
+	case len(c.variants) > 0:
+		next = "give the column the same type on all shards (see SHOW PELORUS DRIFT)"
+	case c.Base == "timestamp" && !c.offsetKnown:
+		next = "set time_zone to an offset such as '+00:00'"
+	case c.Collation != "" && !isASCII(v.Raw):
+		next = "send valid text with SET NAMES utf8mb4"
+	case c.Kind == value.KindJSON || c.Kind == value.KindGeometry || c.Kind == value.KindVector:
+		next = "use a column of another type for the vindex"
+	}
+	return errcode.New(errcode.KeyConversion, fmt.Sprintf("%.64q", v.Raw), c.name, c.SQL, next)
+}
+
+// isBinary reports whether strings of type t are equal only if their characters are, apart from
+// trailing spaces.
+func isBinary(t *catalog.Type) bool {
+	return t.Collation == "" || strings.HasSuffix(t.Collation, "_bin")
+}
+
+func isExactNumber(t *catalog.Type) bool {
+	return t.Kind == value.KindInt || t.Kind == value.KindUint || t.Kind == value.KindDecimal
+}
+
+// hashesExactly reports whether equal values of the column have the same keyspace ID.
+func (c *column) hashesExactly() bool {
+	return c.Type == nil || c.Kind != value.KindString || c.input != vindex.InputBytes || isBinary(c.Type) ||
+		c.exactSpelling
+}
+
+// foundIn reports whether searching a lookup column of type t finds all equal values of c.
+func (c *column) foundIn(t *catalog.Type) bool {
+	return c.Type == nil || c.Kind != value.KindString || c.exactSpelling || t.Collation == c.Collation ||
+		isBinary(c.Type) && (t.PadSpace() || !c.PadSpace())
+}
+
+// comparesLike reports whether comparing the column with one of type t matches only values that
+// convert to the same key. If unconverted is set, they must have the same key without a conversion.
+func (c *column) comparesLike(t *catalog.Type, unconverted bool) bool {
+	switch {
+	case isExactNumber(c.Type) && isExactNumber(t):
+		return !unconverted || c.input == vindex.InputNumber || c.Scale == t.Scale
+	case c.Kind != t.Kind:
+		return false
+	case c.Kind == value.KindString:
+		return c.Collation == t.Collation ||
+			c.input != vindex.InputBytes || isBinary(c.Type) && isBinary(t) && c.PadSpace() == t.PadSpace()
+	case c.Kind == value.KindBytes:
+		return true
+	case c.Kind == value.KindDateTime || c.Kind == value.KindTime:
+		return c.Base == t.Base && (!unconverted || c.Scale == t.Scale)
+	case c.Kind == value.KindFloat || c.Kind == value.KindBit: // their text does not compare like their value
+		return unconverted && c.SQL == t.SQL
+	}
+	return c.Definition() == t.Definition()
+}

@@ -1,0 +1,271 @@
+package shardkey
+
+import (
+	"bytes"
+	"math"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"golang.org/x/text/encoding/charmap"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+)
+
+func isASCII(text []byte) bool {
+	return !slices.ContainsFunc(text, func(b byte) bool { return b >= utf8.RuneSelf })
+}
+
+func isUTF8(charset string) bool {
+	return charset == "" || charset == "utf8mb4" || charset == "utf8mb3" || charset == "utf8"
+}
+
+// singleByte returns the table of a character set that has one byte per character, or nil.
+func singleByte(charset string) *charmap.Charmap {
+	switch charset {
+	case "latin1":
+		return charmap.Windows1252
+	case "latin2":
+		return charmap.ISO8859_2
+	case "latin5":
+		return charmap.ISO8859_9
+	case "latin7":
+		return charmap.ISO8859_13
+	case "cp1250":
+		return charmap.Windows1250
+	case "cp1251":
+		return charmap.Windows1251
+	case "cp1257":
+		return charmap.Windows1257
+	case "cp850":
+		return charmap.CodePage850
+	case "cp852":
+		return charmap.CodePage852
+	case "koi8r":
+		return charmap.KOI8R
+	}
+	return nil
+}
+
+// latin1Extras are the characters for the bytes that MySQL's latin1 defines and Windows-1252 does
+// not.
+const latin1Extras = "\u0081\u008d\u008f\u0090\u009d"
+
+// encodes reports whether a character set has r. It assumes so for those without a table here.
+func encodes(charset string, r rune) bool {
+	switch charset {
+	case "ascii":
+		return r < utf8.RuneSelf
+	case "utf8mb3", "utf8", "ucs2":
+		return r <= 0xffff
+	}
+	if table := singleByte(charset); table != nil {
+		_, ok := table.EncodeRune(r)
+		return ok || charset == "latin1" && strings.ContainsRune(latin1Extras, r)
+	}
+	return true
+}
+
+// charsetOf returns the character set in which a text column interprets v.
+func (c *column) charsetOf(v vindex.Value) string {
+	if v.Kind == vindex.Binary || c.session.Charset == "binary" {
+		return c.Charset
+	}
+	return c.session.Charset
+}
+
+// toUTF8 decodes text. ok is false if it is invalid or the character set has no table here.
+func toUTF8(text []byte, charset string) (out []byte, ok bool) {
+	table := singleByte(charset)
+	switch {
+	case isUTF8(charset):
+		return text, utf8.Valid(text) &&
+			(charset == "" || !bytes.ContainsFunc(text, func(r rune) bool { return !encodes(charset, r) }))
+	case table == nil || isASCII(text):
+		return text, isASCII(text) && !slices.Contains([]string{"ucs2", "utf16", "utf16le", "utf32", "swe7"}, charset)
+	}
+	for _, b := range text {
+		r := table.DecodeByte(b)
+		if r == utf8.RuneError {
+			if r = rune(b); charset != "latin1" {
+				return nil, false
+			}
+		}
+		out = utf8.AppendRune(out, r)
+	}
+	return out, true
+}
+
+func (c *column) toString(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok bool) {
+	switch {
+	case isHexOrBits(v):
+		raw, err := v.Bytes()
+		if v = (vindex.Value{Kind: vindex.Binary, Raw: raw}); err != nil {
+			return v, false
+		}
+	case !isString(v):
+		if v, ok = c.numberAsString(v, u, buf); !ok {
+			return v, false
+		}
+	}
+	if c.Kind == value.KindBytes {
+		if v.Kind == vindex.Text && strings.Contains(c.session.Charset, " ") && !isASCII(v.Raw) {
+			return v, false // the server transcodes the literal first
+		}
+		v.Kind = vindex.Binary
+	}
+	if u == comparison {
+		return v, true
+	}
+	switch c.Base {
+	case "binary", "varbinary":
+		if v.Raw = v.Raw[:min(len(v.Raw), c.Length)]; c.Base == "binary" && len(v.Raw) < c.Length {
+			v.Raw = append(append(buf, v.Raw...), make([]byte, c.Length-len(v.Raw))...)
+		}
+	case "char", "varchar":
+		if v.Raw, ok = truncate(v.Raw, c.charsetOf(v), c.Length); c.Base == "char" {
+			v.Raw = bytes.TrimRight(v.Raw, " ")
+		}
+		return v, ok
+	case "tinytext", "tinyblob":
+		return v, len(v.Raw) <= math.MaxUint8
+	case "text", "blob":
+		return v, len(v.Raw) <= math.MaxUint16
+	}
+	return v, true
+}
+
+// truncate keeps the first n characters of text.
+func truncate(text []byte, charset string, n int) (_ []byte, ok bool) {
+	switch {
+	case len(text) <= n:
+		return text, true
+	case !isUTF8(charset):
+		return text[:n], singleByte(charset) != nil || isASCII(text)
+	}
+	end := 0
+	for range n {
+		_, size := utf8.DecodeRune(text[end:])
+		end += size
+	}
+	return text[:end], true
+}
+
+func (c *column) numberAsString(v vindex.Value, u use, buf []byte) (vindex.Value, bool) {
+	n, _, ok := c.numberOf(v)
+	if !ok {
+		return v, false
+	}
+	if u == comparison {
+		// 2 equals '2', '02' and '2x'. A vindex on numbers maps the first two alike and rejects the
+		// third.
+		return vindex.Value{Kind: vindex.Text, Raw: n.format(buf, 0)},
+			c.input == vindex.InputNumber && n.fits(0) && n.width() <= doubleDigits
+	}
+	text := n.format(buf, len(n.fraction))
+	if v.Kind == vindex.Float { // the server may round it or use an exponent
+		ok = len(text) <= min(c.Length, doubleDigits) && !bytes.Contains(text, []byte(".000"))
+	}
+	return vindex.Value{Kind: vindex.Text, Raw: text}, ok && (!n.negative || text[0] == '-' || v.Kind == vindex.Int)
+}
+
+func (c *column) normalizeString(v vindex.Value, u use) (vindex.Value, bool) {
+	text, ok := v.Raw, true
+	if u != storedRow {
+		text, ok = toUTF8(text, c.charsetOf(v))
+	}
+	if u != storedRow && c.Charset != "utf8mb4" && !isASCII(text) &&
+		bytes.ContainsFunc(text, func(r rune) bool { return !encodes(c.Charset, r) }) {
+		text = bytes.Map(func(r rune) rune {
+			if encodes(c.Charset, r) {
+				return r
+			}
+			return '?'
+		}, text)
+	}
+	if trimmed := bytes.TrimRight(text, " "); c.trims && len(trimmed) < len(text) {
+		// Vitess and release 0.2.0 hashed the spaces too, so a read also looks for their rows.
+		text, ok = trimmed, ok && (u != comparison || c.input != vindex.InputBytes)
+	}
+	return vindex.Value{Kind: vindex.Text, Raw: text}, ok
+}
+
+// toMembers converts names or a number to the declared spelling of an ENUM or SET value.
+func (c *column) toMembers(v vindex.Value, u use, buf []byte) (vindex.Value, bool) {
+	var n uint64 // 1-based position in an ENUM, or bit mask of a SET
+	switch {
+	case v.Kind == vindex.Int || v.Kind == vindex.Uint:
+		var err error
+		if n, err = strconv.ParseUint(string(v.Raw), 10, 64); err != nil {
+			return v, false
+		}
+	case !isString(v) || !isUTF8(c.charsetOf(v)) && !isASCII(v.Raw):
+		return v, false
+	case c.Kind == value.KindEnum:
+		at := c.member(bytes.TrimRight(v.Raw, " "))
+		if digits, rest := cutDigits(v.Raw); at < 0 && u == assignment && len(rest) == 0 && len(digits) < 6 {
+			at = atoi(digits) - 1
+		} else if at < 0 {
+			return v, false
+		}
+		n = uint64(at + 1)
+	case len(v.Raw) > 0:
+		for _, name := range bytes.Split(v.Raw, []byte(",")) {
+			at := c.member(name)
+			if at < 0 {
+				return v, false
+			}
+			n |= 1 << at
+		}
+	}
+	for i, name := range c.Values {
+		if c.Kind == value.KindEnum && n == uint64(i+1) || c.Kind == value.KindSet && n&(1<<i) != 0 {
+			if len(buf) > 0 {
+				buf = append(buf, ',')
+			}
+			buf = append(buf, name...)
+		}
+	}
+	return vindex.Value{Kind: vindex.Text, Raw: buf}, true
+}
+
+// member returns the position of an ENUM or SET member, or -1 if only the collation could tell.
+func (c *column) member(name []byte) int {
+	folds := strings.HasSuffix(c.Collation, "_ci") && isASCII(name)
+	return slices.IndexFunc(c.Values, func(m string) bool {
+		return m == string(name) || folds && strings.EqualFold(m, string(name))
+	})
+}
+
+// toAddress handles the text forms of MariaDB's UUID, INET4 and INET6 types.
+func (c *column) toAddress(v vindex.Value, buf []byte) (vindex.Value, bool) {
+	if v.Kind != vindex.Text || c.session.Charset == "binary" {
+		return v, false
+	}
+	if c.Base != "uuid" {
+		// The server abbreviates a single group of zeros and prints some addresses with an IPv4
+		// suffix.
+		addr, err := netip.ParseAddr(string(v.Raw))
+		v.Raw = addr.AppendTo(buf)
+		plain := !slices.Contains(strings.Split(string(v.Raw), ":"), "0") || bytes.Contains(v.Raw, []byte("::"))
+		compatible := bytes.HasPrefix(v.Raw, []byte("::")) && bytes.Count(v.Raw, []byte(":")) == 3 && !addr.Is4In6()
+		return v, err == nil &&
+			(c.Base == "inet4" && addr.Is4() || c.Base == "inet6" && addr.Is6() && plain && !compatible)
+	}
+	const uuidLength = 36
+	for _, b := range v.Raw {
+		if b == '-' {
+			continue
+		}
+		if n := len(buf); n == 8 || n == 13 || n == 18 || n == 23 {
+			buf = append(buf, '-')
+		}
+		if buf = append(buf, b|0x20); strings.IndexByte("0123456789abcdefABCDEF", b) < 0 {
+			return v, false
+		}
+	}
+	return vindex.Value{Kind: vindex.Text, Raw: buf}, len(buf) == uuidLength
+}
