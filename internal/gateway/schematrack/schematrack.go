@@ -181,9 +181,9 @@ const (
 // Check looks for unannounced changes in the given keyspaces and publishes them. It skips shards
 // that are down, slow or over their rate limit.
 func (t *Tracker) Check(ctx context.Context, u Urgency, keyspaces []string) {
-	maxDebt, patience := precautionDebt, 250*time.Millisecond
+	maxBacklog, timeout := precautionBacklog, 250*time.Millisecond
 	if u == Mismatch {
-		maxDebt, patience = mismatchDebt, 3*time.Second
+		maxBacklog, timeout = mismatchBacklog, 3*time.Second
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -195,14 +195,14 @@ func (t *Tracker) Check(ctx context.Context, u Urgency, keyspaces []string) {
 		}
 		defer t.merge(k)
 		for _, s := range k.shards {
-			slow := s.started > s.finished && time.Since(s.startedAt) > patience
-			if s.err == nil && !slow && time.Until(s.debtUntil) < maxDebt {
+			slow := s.started > s.finished && time.Since(s.startedAt) > timeout
+			if s.err == nil && !slow && time.Until(s.backlogUntil) < maxBacklog {
 				s.pending.check = true
 				rounds[s] = s.request()
 			}
 		}
 	}
-	t.await(ctx, patience, func() bool {
+	t.await(ctx, timeout, func() bool {
 		for s, round := range rounds {
 			if s.finished < round {
 				return false

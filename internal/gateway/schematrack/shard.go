@@ -16,15 +16,15 @@ const (
 	// primaryRetry is how often a shard that is read from a replica tries its primary again.
 	primaryRetry = 5 * time.Second
 
-	// A check for unannounced changes adds costFactor times its duration to the shard's debt, which
+	// A check for unannounced changes adds costFactor times its duration to the shard's backlog, which
 	// shrinks in real time. Checks thus use at most a tenth of one server connection. Less urgent
-	// checks stop at a lower debt, so they cannot starve the others.
+	// checks stop at a lower backlog, so they cannot starve the others.
 	costFactor     = 10
 	minCost        = 5 * time.Millisecond
-	precautionDebt = time.Second
-	mismatchDebt   = 15 * time.Second
-	pollDebt       = 20 * time.Second
-	debtLimit      = time.Minute
+	precautionBacklog = time.Second
+	mismatchBacklog   = 15 * time.Second
+	pollBacklog       = 20 * time.Second
+	backlogLimit      = time.Minute
 )
 
 // shard is the state of one shard under one primary. Its goroutine works in numbered rounds, each
@@ -37,7 +37,7 @@ type shard struct {
 	pending           work
 	started, finished uint64
 	startedAt         time.Time
-	debtUntil         time.Time
+	backlogUntil         time.Time
 	schema            *catalog.Shard
 	err               error // of the last round
 }
@@ -82,7 +82,7 @@ func (t *Tracker) track(ctx context.Context, k *keyspace, s *shard) {
 func (t *Tracker) round(ctx context.Context, k *keyspace, s *shard, src *source, poll bool) {
 	t.mu.Lock()
 	w, target := s.pending, s.target
-	w.poll = poll && time.Until(s.debtUntil) < pollDebt
+	w.poll = poll && time.Until(s.backlogUntil) < pollBacklog
 	s.pending, s.started, s.startedAt = work{}, s.started+1, time.Now()
 	t.mu.Unlock()
 
@@ -97,8 +97,8 @@ func (t *Tracker) round(ctx context.Context, k *keyspace, s *shard, src *source,
 		t.log.Info("cannot read the schema of a shard", "keyspace", k.name, "shard", target.Name, "error", err)
 	}
 	if (w.check || w.poll) && err == nil && s.err == nil {
-		debt := max(time.Until(s.debtUntil), 0) + costFactor*max(time.Since(s.startedAt), minCost)
-		s.debtUntil = time.Now().Add(min(debt, debtLimit))
+		backlog := max(time.Until(s.backlogUntil), 0) + costFactor*max(time.Since(s.startedAt), minCost)
+		s.backlogUntil = time.Now().Add(min(backlog, backlogLimit))
 	}
 	s.schema, s.err, s.finished = schema, err, s.started
 	if k.reloading == 0 {

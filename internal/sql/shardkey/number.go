@@ -280,7 +280,7 @@ func (c *column) toBits(v vindex.Value, u use, buf []byte) (vindex.Value, bool) 
 	case v.Kind == vindex.Int || v.Kind == vindex.Uint:
 		parsed, err := strconv.ParseUint(string(v.Raw), 10, 64)
 		n, ok = parsed, err == nil
-	case u == assignment && (isString(v) || isHexOrBits(v)), v.Kind == vindex.BitLiteral:
+	case u == assignment && (v.Kind == vindex.Binary || isHexOrBits(v)), v.Kind == vindex.BitLiteral:
 		n, ok = vindex.LiteralNumber(v)
 	}
 	if c.Length < 64 {

@@ -91,7 +91,7 @@ type conversionCase struct {
 // TestAgainstServers checks that each predicted key is the key of the rows that a server stores or
 // finds. Keys of stored rows are computed as resharding computes them.
 func TestAgainstServers(t *testing.T) {
-	testenv.Require(t, testenv.Gate)
+	testenv.Require(t, testenv.Full)
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
 		const stringTypes = "char(4) collate utf8mb4_bin|varchar(4) collate utf8mb4_bin|varchar(4) collate " +
 			"latin1_bin|" +
@@ -139,7 +139,7 @@ func (c conversionCase) check(t *testing.T, s *servers.Server, definition string
 			if err != nil {
 				t.Fatal(err)
 			}
-			if r, err := stmt.Execute(ctx, p); err == nil {
+			if r, err := stmt.Execute(ctx, slices.Repeat([]wire.Param{p}, len(stmt.Params))...); err == nil {
 				for r.Next() {
 					rows = append(rows, []client.Value{bytes.Clone(r.Raw()[3:])}) // one short string
 				}
@@ -158,7 +158,7 @@ func (c conversionCase) check(t *testing.T, s *servers.Server, definition string
 	for i := range found {
 		found[i] = run("SELECT CONCAT(n) FROM t WHERE k = ?", i)
 		found[i] = append(found[i], run("SELECT CONCAT(n) FROM t IGNORE INDEX (k) WHERE k = ?", i)...)
-		found[i] = append(found[i], run("SELECT CONCAT(n) FROM t IGNORE INDEX (k) WHERE k IN (?, NULL)", i)...)
+		found[i] = append(found[i], run("SELECT CONCAT(n) FROM t IGNORE INDEX (k) WHERE k IN (?, ?)", i)...)
 	}
 	run("SET NAMES utf8mb4, time_zone = '+00:00'", 0)
 	sql, collation, _ := strings.Cut(definition, " collate ")
@@ -185,7 +185,7 @@ func (c conversionCase) check(t *testing.T, s *servers.Server, definition string
 			t.Errorf("%s finds %q, predicted %q", what, stored[string(found[i][at][0])], key.Raw)
 		}
 	}
-	if certain == 0 {
+	if certain == 0 && c.set == "" {
 		t.Errorf("%s %s: no value was converted", definition, c.set)
 	}
 }

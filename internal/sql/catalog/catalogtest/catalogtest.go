@@ -47,7 +47,7 @@ func Shard(version, database string, definitions ...string) *catalog.Shard {
 
 // Table builds a table or view. A leading CREATE TABLE is optional, and the default type is bigint.
 //
-//	t (id bigint primary key auto_increment, s varchar(9) collate utf8mb4_bin not null, unique (s(3)))
+//	t (id bigint primary key auto_increment, s varchar(9) collate utf8mb4_bin, unique (s(3)))
 //	v (n bigint) as select count(*) from t
 func Table(definition string) *catalog.Table {
 	head, rest, _ := strings.Cut(definition, "(")

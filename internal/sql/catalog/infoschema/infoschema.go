@@ -97,16 +97,6 @@ func number(text string) int {
 	return n
 }
 
-// BodiesProcedure names the procedure that runs BodiesQuery with the administrator's privileges. A
-// server shows a routine's body only to its definer and to accounts with global privileges.
-const BodiesProcedure = flavor.Sidecar + ".routine_bodies"
-
-// BodiesQuery returns the body of BodiesProcedure for a database.
-func BodiesQuery(database string) string {
-	return "SELECT ROUTINE_TYPE, ROUTINE_NAME, ROUTINE_DEFINITION FROM information_schema.ROUTINES " +
-		"WHERE ROUTINE_SCHEMA = _utf8mb4 " + string(value.AppendBytes(nil, []byte(database)))
-}
-
 // Routines reads all stored routines, sorted by kind and name.
 func (r Reader) Routines() ([]*catalog.Routine, error) {
 	var out []*catalog.Routine
@@ -123,14 +113,7 @@ func (r Reader) Routines() ([]*catalog.Routine, error) {
 	if err != nil || out == nil {
 		return nil, err
 	}
-	if slices.ContainsFunc(out, func(routine *catalog.Routine) bool { return routine.Body == "" }) {
-		// An agent of an older release has not created the procedure. The bodies then stay empty.
-		_ = r.Query("CALL "+BodiesProcedure+"()", func(f []string) {
-			if len(f) == 3 && byName[[2]string(f)] != nil {
-				byName[[2]string(f)].Body = f[2]
-			}
-		})
-	}
+	r.completeBodies(byName)
 	return out, r.scan("ROUTINE_TYPE, SPECIFIC_NAME, ORDINAL_POSITION, PARAMETER_NAME, PARAMETER_MODE, "+
 		"DTD_IDENTIFIER, COLLATION_NAME", "PARAMETERS", r.where("SPECIFIC_SCHEMA", "", nil)+" ORDER BY 3",
 		func(f []string) {

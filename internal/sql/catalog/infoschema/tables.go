@@ -4,6 +4,9 @@ import (
 	"slices"
 	"strings"
 
+"golang.org/x/text/encoding/charmap"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
@@ -89,9 +92,17 @@ func (l *tableReader) defaultOf(kind value.Kind, text, extra string) (sql string
 	return value.String(text), false
 }
 
-// expression removes the extra level of backslash escapes that MySQL adds to expressions.
+
+// expression undoes MySQL's encoding of an expression. The server adds a level of backslash escapes,
+// and returns each byte of a multibyte character as a character of its own.
 func (l *tableReader) expression(text string) string {
-	if l.mariaDB || !strings.Contains(text, `\'`) {
+	if l.mariaDB || text == "" {
+		return text
+	}
+	if raw, err := charmap.ISO8859_1.NewEncoder().String(text); err == nil && utf8.ValidString(raw) {
+		text = raw
+	}
+	if !strings.Contains(text, `\'`) {
 		return text
 	}
 	return strings.NewReplacer(`\\`, `\`, `\'`, `'`).Replace(text)
@@ -112,8 +123,9 @@ func (l *tableReader) indexes() error {
 		"STATISTICS", "", func(t *catalog.Table, f []string) {
 			at := slices.IndexFunc(t.Indexes, func(index catalog.Index) bool { return index.Name == f[0] })
 			if at < 0 {
-				if at = len(t.Indexes); f[0] == "PRIMARY" {
-					at = 0
+				at = len(t.Indexes)
+				for at > 0 && (f[0] == "PRIMARY" || f[1] == "0" && !t.Indexes[at-1].Unique) {
+					at--
 				}
 				t.Indexes = slices.Insert(t.Indexes, at, catalog.Index{Name: f[0], Unique: f[1] == "0", Type: f[2]})
 			}
@@ -147,11 +159,21 @@ func (l *tableReader) foreignKeys() error {
 		})
 }
 
+// triggers leaves out the triggers with which a cutover blocks writes. They are not part of the
+// application's schema, and would appear as drift while they are created.
 func (l *tableReader) triggers() error {
-	return l.each("TRIGGER_NAME, ACTION_TIMING, EVENT_MANIPULATION, ACTION_STATEMENT, SQL_MODE, DEFINER", "TRIGGERS",
+	err := l.each("TRIGGER_NAME, ACTION_TIMING, EVENT_MANIPULATION, ACTION_STATEMENT, SQL_MODE, DEFINER", "TRIGGERS",
 		"ORDER BY ACTION_TIMING = 'AFTER', CONCAT(EVENT_MANIPULATION), ACTION_ORDER",
 		func(t *catalog.Table, f []string) {
+			if !strings.HasPrefix(f[0], flavor.Sidecar) {
 			t.Triggers = append(t.Triggers,
 				catalog.Trigger{Name: f[0], Timing: f[1], Event: f[2], Body: f[3], SQLMode: f[4], Definer: f[5]})
+			}
 		})
+	for _, t := range l.tables {
+		for i, trigger := range t.Triggers {
+			t.Triggers[i].Body = l.originalBody(trigger.Body, l.showCreate("TRIGGER", trigger.Name))
+		}
+	}
+	return err
 }

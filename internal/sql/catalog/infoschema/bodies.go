@@ -1,0 +1,71 @@
+package infoschema
+
+import (
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// BodiesProcedure names a procedure that reads routines with the administrator's privileges. A server
+// shows a routine's body only to its definer and to accounts with global privileges. Given a kind and
+// a name, the procedure runs SHOW CREATE. Given empty strings, it lists the bodies of all routines.
+const BodiesProcedure = flavor.Sidecar + ".routine_bodies"
+
+// BodiesDefinition returns the parameter list and body of BodiesProcedure for a database.
+func BodiesDefinition(database string) string {
+	text := func(s string) string { return "_utf8mb4 " + string(value.AppendBytes(nil, []byte(s))) }
+	return "(kind varchar(16), wanted varchar(64) CHARSET utf8mb4) READS SQL DATA IF kind = '' THEN " +
+		"SELECT ROUTINE_TYPE, ROUTINE_NAME, ROUTINE_DEFINITION FROM information_schema.ROUTINES " +
+		"WHERE ROUTINE_SCHEMA = " + text(database) + "; ELSE " +
+		"SET @pelorus_show = CONCAT('SHOW CREATE ', IF(kind = 'FUNCTION', 'FUNCTION ', 'PROCEDURE '), " +
+		text(value.Ident(database)) + ", '.`', REPLACE(wanted, '`', '``'), '`'); " +
+		"PREPARE pelorus_show FROM @pelorus_show; EXECUTE pelorus_show; DEALLOCATE PREPARE pelorus_show; END IF"
+}
+
+// completeBodies reads hidden bodies and restores their string literals. routines is keyed by kind and
+// name.
+func (r Reader) completeBodies(routines map[[2]string]*catalog.Routine) {
+	var hidden map[[2]string]string
+	for key, routine := range routines {
+		show := r.showCreate(routine.Kind, routine.Name)
+		if routine.Body == "" {
+			if hidden == nil {
+				hidden = map[[2]string]string{}
+				// An agent of an older release has not created the procedure. The bodies then stay empty.
+				_ = r.Query("CALL "+BodiesProcedure+"('', '')", func(f []string) {
+					if len(f) == 3 {
+						hidden[[2]string(f)] = f[2]
+					}
+				})
+			}
+			routine.Body = hidden[key]
+			show = "CALL " + BodiesProcedure + "(" + value.String(routine.Kind) + ", " + value.String(routine.Name) + ")"
+		}
+		routine.Body = r.originalBody(routine.Body, show)
+	}
+}
+
+func (r Reader) showCreate(kind, name string) string {
+	return "SHOW CREATE " + kind + " " + value.Ident(r.DBName) + "." + value.Ident(name)
+}
+
+// originalBody returns a body as it was written. information_schema removes the escapes and
+// introducers from string literals, so such a body is taken from the end of the result of show.
+func (r Reader) originalBody(body, show string) string {
+	quote := strings.IndexAny(body, `'"`)
+	if quote < 0 {
+		return body
+	}
+	head, original := strings.TrimSpace(body[:quote]), body
+	_ = r.Query(show, func(f []string) { // the object may have been dropped meanwhile
+		if len(f) < 3 || len(f[2]) < len(body) {
+			return
+		}
+		if at := strings.LastIndex(f[2][:len(f[2])-len(body)+len(head)], head); at >= 0 {
+			original = f[2][at:]
+		}
+	})
+	return original
+}
