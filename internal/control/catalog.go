@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -63,8 +64,12 @@ func (s *Server) readCatalog(ctx context.Context, keyspace string, only ...strin
 func (s *Server) queryPages(ctx context.Context, p shardPrimary, sql string, row func([]string)) error {
 	const pageRows = 10_000
 	for offset := 0; ; offset += pageRows {
+		page := sql
+		if strings.HasPrefix(sql, "SELECT") {
+			page += fmt.Sprintf(" LIMIT %d, %d", offset, pageRows)
+		}
 		resp, err := s.Agents.Agent(p.tablet).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{
-			Sql: new(fmt.Sprintf("%s LIMIT %d, %d", sql, offset, pageRows)), MaxRows: new(uint32(pageRows)),
+			Sql: &page, MaxRows: new(uint32(pageRows)),
 		}))
 		if err != nil {
 			return err
@@ -79,7 +84,7 @@ func (s *Server) queryPages(ctx context.Context, p shardPrimary, sql string, row
 		if resp.Msg.GetTruncated() {
 			return errors.New("the agent truncated the result")
 		}
-		if len(resp.Msg.GetRows()) < pageRows {
+		if len(resp.Msg.GetRows()) < pageRows || page == sql {
 			return nil
 		}
 	}

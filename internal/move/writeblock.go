@@ -8,11 +8,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
 
 // WriteBlockPrefix is the name prefix of write block triggers. A write block rejects application
 // writes to one table while the server's other tables keep serving.
-const WriteBlockPrefix = "pelorus_closed_"
+const WriteBlockPrefix = infoschema.WriteBlockPrefix
 
 // BypassWriteBlockSQL lets a session write to blocked tables. It is used to complete transactions
 // that were prepared before the block.

@@ -17,8 +17,8 @@ func (p *Provisioner) createBodiesProcedure(database string) []string {
 	}
 	return []string{
 		"DROP PROCEDURE IF EXISTS " + infoschema.BodiesProcedure,
-		"CREATE DEFINER = " + definer + " PROCEDURE " + infoschema.BodiesProcedure + "() READS SQL DATA " +
-			infoschema.BodiesQuery(database),
+		"CREATE DEFINER = " + definer + " PROCEDURE " + infoschema.BodiesProcedure +
+			infoschema.BodiesDefinition(database),
 		"GRANT EXECUTE ON PROCEDURE " + infoschema.BodiesProcedure + " TO " + value.String(p.creds.App.User) + "@'%'",
 	}
 }

@@ -16,11 +16,11 @@ const (
 	// primaryRetry is how often a shard that is read from a replica tries its primary again.
 	primaryRetry = 5 * time.Second
 
-	// A check for unannounced changes adds costFactor times its duration to the shard's backlog, which
-	// shrinks in real time. Checks thus use at most a tenth of one server connection. Less urgent
-	// checks stop at a lower backlog, so they cannot starve the others.
-	costFactor     = 10
-	minCost        = 5 * time.Millisecond
+	// A check for unannounced changes adds costFactor times its duration to the shard's backlog,
+	// which shrinks in real time. Checks thus use at most a tenth of one server connection. Less
+	// urgent checks stop at a lower backlog, so they cannot starve the others.
+	costFactor        = 10
+	minCost           = 5 * time.Millisecond
 	precautionBacklog = time.Second
 	mismatchBacklog   = 15 * time.Second
 	pollBacklog       = 20 * time.Second
@@ -37,7 +37,7 @@ type shard struct {
 	pending           work
 	started, finished uint64
 	startedAt         time.Time
-	backlogUntil         time.Time
+	backlogUntil      time.Time
 	schema            *catalog.Shard
 	err               error // of the last round
 }

@@ -8,9 +8,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
-// BodiesProcedure names a procedure that reads routines with the administrator's privileges. A server
-// shows a routine's body only to its definer and to accounts with global privileges. Given a kind and
-// a name, the procedure runs SHOW CREATE. Given empty strings, it lists the bodies of all routines.
+// BodiesProcedure names a procedure that reads routines with the administrator's privileges. A
+// server shows a routine's body only to its definer and to accounts with global privileges. Given a
+// kind and a name, the procedure runs SHOW CREATE. Given empty strings, it lists the bodies of all
+// routines.
 const BodiesProcedure = flavor.Sidecar + ".routine_bodies"
 
 // BodiesDefinition returns the parameter list and body of BodiesProcedure for a database.
@@ -24,8 +25,8 @@ func BodiesDefinition(database string) string {
 		"PREPARE pelorus_show FROM @pelorus_show; EXECUTE pelorus_show; DEALLOCATE PREPARE pelorus_show; END IF"
 }
 
-// completeBodies reads hidden bodies and restores their string literals. routines is keyed by kind and
-// name.
+// completeBodies reads hidden bodies and restores their string literals. routines is keyed by kind
+// and name.
 func (r Reader) completeBodies(routines map[[2]string]*catalog.Routine) {
 	var hidden map[[2]string]string
 	for key, routine := range routines {
@@ -33,7 +34,8 @@ func (r Reader) completeBodies(routines map[[2]string]*catalog.Routine) {
 		if routine.Body == "" {
 			if hidden == nil {
 				hidden = map[[2]string]string{}
-				// An agent of an older release has not created the procedure. The bodies then stay empty.
+				// An agent of an older release has not created the procedure. The bodies then stay
+				// empty.
 				_ = r.Query("CALL "+BodiesProcedure+"('', '')", func(f []string) {
 					if len(f) == 3 {
 						hidden[[2]string(f)] = f[2]
@@ -41,7 +43,8 @@ func (r Reader) completeBodies(routines map[[2]string]*catalog.Routine) {
 				})
 			}
 			routine.Body = hidden[key]
-			show = "CALL " + BodiesProcedure + "(" + value.String(routine.Kind) + ", " + value.String(routine.Name) + ")"
+			show = "CALL " + BodiesProcedure + "(" + value.String(routine.Kind) + ", " +
+				value.String(routine.Name) + ")"
 		}
 		routine.Body = r.originalBody(routine.Body, show)
 	}

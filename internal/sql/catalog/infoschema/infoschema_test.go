@@ -7,7 +7,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
-// FuzzShard answers every query with the same row. TestCatalog in package gateway uses real servers.
+// FuzzShard answers every query with the same row. TestCatalog in package gateway uses real
+// servers.
 func FuzzShard(f *testing.F) {
 	f.Add("t|1|a|enum('a')|x'|YES|on update x|\\'|0|'", true)
 	f.Add("t|VIEW|'", false)

@@ -3,10 +3,10 @@ package infoschema
 import (
 	"slices"
 	"strings"
+	"unicode/utf8"
 
-"golang.org/x/text/encoding/charmap"
+	"golang.org/x/text/encoding/charmap"
 
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
@@ -92,9 +92,8 @@ func (l *tableReader) defaultOf(kind value.Kind, text, extra string) (sql string
 	return value.String(text), false
 }
 
-
-// expression undoes MySQL's encoding of an expression. The server adds a level of backslash escapes,
-// and returns each byte of a multibyte character as a character of its own.
+// expression undoes MySQL's encoding of an expression. The server adds a level of backslash
+// escapes, and returns each byte of a multibyte character as a character of its own.
 func (l *tableReader) expression(text string) string {
 	if l.mariaDB || text == "" {
 		return text
@@ -159,15 +158,18 @@ func (l *tableReader) foreignKeys() error {
 		})
 }
 
-// triggers leaves out the triggers with which a cutover blocks writes. They are not part of the
+// WriteBlockPrefix starts the names of the triggers with which a cutover blocks writes.
+const WriteBlockPrefix = "pelorus_closed_"
+
+// triggers leaves out those with WriteBlockPrefix. They are not part of the
 // application's schema, and would appear as drift while they are created.
 func (l *tableReader) triggers() error {
 	err := l.each("TRIGGER_NAME, ACTION_TIMING, EVENT_MANIPULATION, ACTION_STATEMENT, SQL_MODE, DEFINER", "TRIGGERS",
 		"ORDER BY ACTION_TIMING = 'AFTER', CONCAT(EVENT_MANIPULATION), ACTION_ORDER",
 		func(t *catalog.Table, f []string) {
-			if !strings.HasPrefix(f[0], flavor.Sidecar) {
-			t.Triggers = append(t.Triggers,
-				catalog.Trigger{Name: f[0], Timing: f[1], Event: f[2], Body: f[3], SQLMode: f[4], Definer: f[5]})
+			if !strings.HasPrefix(f[0], WriteBlockPrefix) {
+				t.Triggers = append(t.Triggers,
+					catalog.Trigger{Name: f[0], Timing: f[1], Event: f[2], Body: f[3], SQLMode: f[4], Definer: f[5]})
 			}
 		})
 	for _, t := range l.tables {
