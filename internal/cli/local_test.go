@@ -60,7 +60,7 @@ func TestLocalCommandsRejectInvalidInput(t *testing.T) {
 		{exitUsage, "zz", []string{"up", "--shards", "zz"}},
 		{exitUsage, "no such file", []string{"up", "--schema", "/nowhere"}},
 		{exitUsage, "is a directory", []string{"up", "--vschema", base}},
-		{exitUsage, "vschema of keyspace commerce", []string{"up", "--vschema", file("bad.json", `{"shraded": true}`)}},
+		{exitUsage, "vschema of keyspace commerce", []string{"up", "--vschema", file("bad.json", `{"sharded": 3}`)}},
 		{exitUsage, "cannot be combined", []string{"up", "--config", plain, "--keyspace", "k"}},
 		{exitUsage, "no such file", []string{"up", "--config", "/nowhere"}},
 		{exitUsage, "no such file", []string{"up", "--config", ""}},

@@ -140,9 +140,13 @@ func (st *starter) load(ctx context.Context, api *controlClient) error {
 			if err != nil {
 				return fmt.Errorf("vschema of keyspace %s: %w", k.Name, err)
 			}
-			if _, err := api.keyspaces.ApplyVSchema(ctx,
-				connect.NewRequest(&controlv1.ApplyVSchemaRequest{Keyspace: &k.Name, Json: &doc})); err != nil {
+			resp, err := api.keyspaces.ApplyVSchema(ctx,
+				connect.NewRequest(&controlv1.ApplyVSchemaRequest{Keyspace: &k.Name, Json: &doc}))
+			if err != nil {
 				return fmt.Errorf("apply vschema %s to keyspace %s: %w", k.VSchema, k.Name, err)
+			}
+			for _, w := range resp.Msg.GetWarnings() {
+				st.logf("warning: vschema of %s: %s", k.Name, w)
 			}
 		}
 		s.Loaded, s.Loading = append(s.Loaded, k.Name), nil

@@ -213,6 +213,10 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 	if err != nil {
 		return fmt.Errorf("check the semi-sync plugin: %w", err)
 	}
+	users, err := db.Query(ctx, "SELECT user, host FROM mysql.user WHERE host = '%'")
+	if err != nil {
+		return fmt.Errorf("check accounts: %w", err)
+	}
 	return db.Session(ctx, func(c *dba.Conn) error {
 		return repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
 			var statements []string
@@ -228,7 +232,11 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 				if p.adopted && acc.Role == flavor.RoleDBA {
 					continue // created by the operator with all privileges
 				}
-				statements = append(statements, fl.CreateAccount(acc)...)
+				create := fl.CreateAccount(acc)
+				if users.Pairs()[acc.User] != "" {
+					create = create[1:] // MySQL rejects CREATE USER IF NOT EXISTS for the definer of a view or routine
+				}
+				statements = append(statements, create...)
 				statements = append(statements, fl.Grants(acc, database)...)
 			}
 			if err := c.Exec(ctx, append(statements, p.createBodiesProcedure(database)...)...); err != nil {
