@@ -15,7 +15,7 @@ func TestDrift(t *testing.T) {
 		"t (a int(11), b int)":       nil,
 		"u (a int, b int)":           {Whole: true},
 		"t (a int, b int, c int)":    {Shape: true, Columns: []string{"c"}},
-		"t (a int, b int unsigned)":  {Shape: true, Columns: []string{"b"}},
+		"t (a int, b int unsigned)":  {Columns: []string{"b"}},
 		"t (b int, a int)":           {Shape: true},
 		"t (a int, b int default 1)": {Inserts: true},
 		"t (a int, b int unique)":    {Writes: true},

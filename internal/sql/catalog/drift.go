@@ -19,7 +19,7 @@ type Drift struct {
 	// The following fields tell which statements depend on the difference. None is set if the
 	// shards differ only in non-unique indexes.
 	Whole    bool     // the object is missing on a shard, or its query or body differs
-	Shape    bool     // the columns differ in number, order, type or visibility
+	Shape    bool     // the columns differ in number, order or visibility
 	Columns  []string // columns that are missing on a shard or differ in type
 	Inserts  bool     // defaults or nullability differ
 	Writes   bool     // unique keys, foreign keys, triggers, ON UPDATE clauses or engines differ
@@ -140,7 +140,7 @@ func (d *Drift) compare(base, t *Table) (first string) {
 			note(&d.Writes, a.OnUpdate != b.OnUpdate, "ON UPDATE of column "+c.Name+" differs")
 		}
 		if differs && !slices.Contains(d.Columns, c.Name) {
-			d.Columns, d.Shape = append(d.Columns, c.Name), true
+			d.Columns = append(d.Columns, c.Name)
 		}
 	}
 	note(&d.Shape, !slices.EqualFunc(base.Columns, t.Columns, func(a, b Column) bool {

@@ -32,7 +32,9 @@ func checkDrift(p *Plan, stmt parse.Statement, env Env) error {
 			continue
 		}
 		d := t.Drift
-		named := slices.ContainsFunc(d.Columns, func(c string) bool { return use.columns[strings.ToLower(c)] })
+		named := slices.ContainsFunc(d.Columns, func(c string) bool {
+			return use.star || use.positional || use.columns[strings.ToLower(c)]
+		})
 		if d.Shape && use.positional || !oneShard &&
 			(d.Whole || named || d.Shape && use.star || d.Writes && p.Class == Write || d.Inserts && use.defaults) {
 			return errcode.New(errcode.SchemaDrift, d.Kind+" "+name, d.Detail)
