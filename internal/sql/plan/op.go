@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -63,6 +64,8 @@ type Key struct {
 	Weight Column // column with the server's weight string of Col; NoColumn when there is none
 	Number int    // sort key index for Bindings.NumericKeys, or -1
 	Desc   bool
+	Name   string        // the expression, for EXPLAIN
+	Type   *catalog.Type // nil unless the key is a table column
 }
 
 // NoColumn denotes an absent column.
@@ -102,6 +105,7 @@ const (
 // Agg merges one column of a Group.
 type Agg struct {
 	Kind   AggKind
+	Name   string // the call, for EXPLAIN
 	Col    Column
 	Weight Column // AggMin, AggMax: weight string of Col
 	Sum    Column // AggAvg: partial sum; AggSum: a more precise Col, or NoColumn

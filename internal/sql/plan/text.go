@@ -26,6 +26,8 @@ const (
 	pieceRoundStart                  // opens a ROUND call to the scale reported by the shards
 	pieceRoundEnd                    // closes the ROUND call
 	pieceFlavor                      // alternative texts for MySQL and MariaDB
+	pieceTable                       // the name of a temporary table of a Gather
+	pieceFilter                      // the condition of a Probe
 )
 
 type piece struct {
@@ -39,12 +41,14 @@ type piece struct {
 type Bindings struct {
 	Src           []byte
 	Slots         []parse.Slot
-	List          []int  // indexes of the list's members to write; nil writes all
-	Keyspace      string // the keyspace that the shard reports; "" if hidden from the client
-	SystemSchemas bool   // the shard also reports the system schemas
-	NumericKeys   uint64 // if bit n is set, hidden sort key n is rendered as expr+0
-	Scale         []int  // scale of each rounded number; -1 if it is not a DECIMAL
-	MariaDB       bool   // the target server is MariaDB
+	List          []int    // indexes of the list's members to write; nil writes all
+	Keyspace      string   // the keyspace that the shard reports; "" if hidden from the client
+	SystemSchemas bool     // the shard also reports the system schemas
+	NumericKeys   uint64   // if bit n is set, hidden sort key n is rendered as expr+0
+	Scale         []int    // scale of each rounded number; -1 if it is not a DECIMAL
+	MariaDB       bool     // the target server is MariaDB
+	Tables        []string // quoted names of the temporary tables of a Gather
+	Filter        []byte   // condition built from Probes; empty means TRUE
 }
 
 // Append renders the template for a statement with the plan's fingerprint and appends it to dst.
@@ -61,6 +65,12 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 			dst = append(dst, p.fixed...)
 		case pieceSlot:
 			dst = append(dst, f.Src[f.Slots[p.slot].Start:f.Slots[p.slot].End]...)
+		case pieceTable:
+			dst = append(dst, f.Tables[p.slot]...)
+		case pieceFilter:
+			if dst = append(dst, f.Filter...); len(f.Filter) == 0 {
+				dst = append(dst, "TRUE"...)
+			}
 		case pieceList:
 			dst = p.appendList(dst, f)
 		case pieceSchemas:
@@ -138,6 +148,10 @@ func (t *Text) String() string {
 			out = append(out, p.fixed...)
 		case pieceSlot:
 			out = append(out, '?')
+		case pieceTable:
+			out = append(out, tableLabel(p.slot)...)
+		case pieceFilter:
+			out = append(out, "::probe"...)
 		case pieceList:
 			out = append(out, "::list"...)
 		case pieceSchemas:

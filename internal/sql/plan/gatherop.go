@@ -1,0 +1,107 @@
+package plan
+
+import (
+	"strconv"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Gather copies rows into temporary tables on one server, which then runs Final. Texts refer to the
+// tables through Bindings.Tables, and each text opens a table at most once.
+type Gather struct {
+	Keyspace string         // the server belongs to any shard of this keyspace
+	Tables   []*GatherTable // in loading order
+	Final    *Text          // returns no rows if it is DO or has INTO
+	// Session is true if Final needs the session's own connection, because it uses the session's
+	// temporary tables, user variables or named locks, or calls a stored function.
+	Session   bool
+	CalcFound bool     // Final has SQL_CALC_FOUND_ROWS
+	Origins   []Origin // one per result column; nil if the columns are not known
+}
+
+// Origin holds the names that a single server reports for a result column that comes straight from
+// a table or view. It is zero for other columns.
+type Origin struct{ Keyspace, Table, OrgTable, OrgName string }
+
+// GatherTable is a temporary table of a Gather.
+type GatherTable struct {
+	Label   string // aliases of the tables that it replaces, for messages
+	Input   *Route // returns one value per column, as written by transferText
+	Columns []GatherColumn
+	Like    string // replaces Columns: a query without rows, for CREATE TEMPORARY TABLE ... AS
+	// Indexes are definitions for CREATE TABLE. A primary key makes the server scan the rows in the
+	// order of the original table. ONLY_FULL_GROUP_BY needs the unique keys.
+	Indexes []string
+	Probes  []Probe // optional ways to fetch fewer rows, the most promising first
+}
+
+// GatherColumn is a column of a GatherTable.
+type GatherColumn struct {
+	Name       string
+	Type       catalog.Type
+	Nullable   bool
+	Attributes string // rest of the definition, such as " DEFAULT 5 INVISIBLE"
+}
+
+// Probe restricts a route to the rows that can match values that were fetched earlier. The executor
+// passes the condition "Column Operator (values)" in Bindings.Filter. It may apply any subset of a
+// table's probes, joined by AND, and may split the values of one of them into batches. If there are
+// no values, no row matches.
+type Probe struct {
+	// Values is a query over earlier temporary tables. It returns one column of distinct values
+	// without NULL, as written by transferText. A LIMIT clause can be appended.
+	Values   *Text
+	After    []int          // the tables that Values reads
+	Type     catalog.Type   // of the values: an integer, DECIMAL, DATE, DATETIME or string type
+	Column   string         // qualified and quoted for the route's query
+	Operator string         // "IN"; or ">=" or "<=", for which there is at most one value
+	Indexed  bool           // an index starts with Column; otherwise each batch scans the table
+	Rows     int64          // estimated size of Column's table; 0 if unknown
+	Vindex   vindex.Vindex  // maps a value to its shard, if Dest is DestAll; may be nil
+	Lookup   *vschema.Table // the table behind a lookup vindex
+}
+
+// Join is an equijoin on integer columns in the gateway. It reads Left, fetches the matching rows
+// of Right in batches and pairs them through a hash table. It preserves the order of Left.
+type Join struct {
+	Left                Op
+	Right               *Route
+	LeftKeys, RightKeys []int // never ZEROFILL, so equal values have equal text; NULL matches nothing
+	Probe               Probe // for the first key; Values and After are unset
+	Outer               bool  // LEFT JOIN
+	Columns             []JoinColumn
+	// Fallback returns the same rows. It runs instead if the inputs do not fit in memory. It is nil
+	// for a Join that is the Left of another.
+	Fallback *Gather
+}
+
+// JoinColumn is a result column of a Join.
+type JoinColumn struct {
+	Right bool
+	Index int
+	Name  string
+}
+
+// Inputs implements Op.
+func (g *Gather) Inputs() []Op {
+	out := make([]Op, len(g.Tables))
+	for i, t := range g.Tables {
+		out[i] = t
+	}
+	return out
+}
+
+// Inputs implements Op.
+func (t *GatherTable) Inputs() []Op { return []Op{t.Input} }
+
+// Inputs implements Op.
+func (j *Join) Inputs() []Op { return []Op{j.Left, j.Right} }
+
+func (g *Gather) line() string      { return "Gather" }
+func (t *GatherTable) line() string { return "Table" }
+func (j *Join) line() string        { return "Join" }
+
+// tableLabel names the n-th temporary table of a Gather in EXPLAIN.
+func tableLabel(n int) string { return "$" + strconv.Itoa(n+1) }
