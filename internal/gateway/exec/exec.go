@@ -115,10 +115,12 @@ type Input struct {
 // run is the state of one plan execution.
 type run struct {
 	in        Input
+	env       *plan.Env
 	s         Session
 	mem       memTracker
 	found     uint64 // row count before LIMIT, if calcFound is set
 	calcFound bool
+	measured  map[plan.Op]*measurement // nil unless the plan is being profiled
 }
 
 // Run executes a plan. For a statement that returns rows, the OK contains only status, warnings and
@@ -126,7 +128,7 @@ type run struct {
 func Run(ctx context.Context, p *plan.Plan, in Input, s Session, sink Sink) (wire.OK, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := &run{in: in, s: s, mem: memTracker{limits: s.Limits()}}
+	r := &run{in: in, env: &p.Env, s: s, mem: memTracker{limits: s.Limits()}}
 	ok, err := r.execRoot(ctx, p, sink)
 	if f, is := s.(FoundRows); is && err == nil && r.calcFound {
 		f.SetFoundRows(r.found)
@@ -147,6 +149,8 @@ func (r *run) execRoot(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, e
 		return r.change(ctx, x)
 	case *plan.Broadcast:
 		return r.broadcast(ctx, x)
+	case *plan.Profile:
+		return r.profile(ctx, x.Plan, sink)
 	case *plan.Lines:
 		return sendLines(x, sink)
 	case *plan.Note:
@@ -215,11 +219,14 @@ type stream interface {
 	Close() error
 }
 
-// open starts an operator that returns rows.
-func (r *run) open(ctx context.Context, op plan.Op) (stream, error) {
+func (r *run) openOperator(ctx context.Context, op plan.Op) (stream, error) {
 	switch x := op.(type) {
 	case *plan.Route:
 		return r.openRoute(ctx, x, 0)
+	case *plan.Gather:
+		return r.openGather(ctx, x)
+	case *plan.Join:
+		return r.openJoin(ctx, x)
 	case *plan.Merge:
 		return r.openMerge(ctx, x)
 	case *plan.Dedup:
@@ -236,10 +243,10 @@ func (r *run) open(ctx context.Context, op plan.Op) (stream, error) {
 		if err != nil {
 			return nil, err
 		}
-		l := &limitStream{stream: in, skip: x.Offset, left: x.Count}
-		if x.CalcFound {
+		l := &limitStream{stream: in, skip: x.Offset, left: x.Count, drain: x.CalcFound}
+		if x.CalcFound || x.Offset > 0 { // FOUND_ROWS() includes the rows that OFFSET skips
 			l.found = &r.found
-			r.calcFound = true
+			r.found, r.calcFound = 0, true
 		}
 		return l, nil
 	case *plan.Strip:

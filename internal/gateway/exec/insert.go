@@ -291,10 +291,10 @@ func (n *inserter) keyspaceIDs(ctx context.Context) ([][]byte, error) {
 			if err != nil {
 				return nil, err
 			}
-			groups[i] = append(groups[i], n.storedValue(p.Vindex, c, v))
+			groups[i] = append(groups[i], v)
 		}
 	}
-	dests, err := n.run.mapValues(ctx, p.Vindex, p.Lookup, groups, true)
+	dests, err := n.run.mapValues(ctx, n.run.env.Key(t, &p).Writer(), p.Lookup, groups, true)
 	if err != nil {
 		return nil, err
 	}
@@ -311,17 +311,13 @@ func (n *inserter) keyspaceIDs(ctx context.Context) ([][]byte, error) {
 	return ids, n.verifySecondaryVindexes(ctx, ids)
 }
 
-// mapStoredValue handles a value that the primary vindex cannot map as written. It maps the value
-// that an integer column would store instead.
+// mapStoredValue maps the key of one row, or explains why it has no keyspace ID.
 func (n *inserter) mapStoredValue(values []vindex.Value) (vindex.Dest, error) {
 	p := n.op.Table.ColumnVindexes[0]
 	if values[0].Kind == vindex.Null {
 		return vindex.Dest{}, errcode.New(errcode.VindexColumnNull, p.Columns[0])
 	}
-	d, err := mapFunctional(p.Vindex, values)
-	if stored, ok := toStoredInteger(values[0]); ok && len(values) == 1 && d.Kind != vindex.DestID {
-		d, err = mapFunctional(p.Vindex, []vindex.Value{stored})
-	}
+	d, err := mapFunctional(n.run.env.Key(n.op.Table, &p).Writer(), values)
 	switch {
 	case err != nil && !p.Vindex.NeedsLookup():
 		return d, errcode.Wrap(errcode.VindexValue, err, formatValues(values), p.Name)
@@ -345,9 +341,9 @@ func (n *inserter) verifySecondaryVindexes(_ context.Context, ids [][]byte) erro
 				if err != nil {
 					return err
 				}
-				vs = append(vs, n.storedValue(cv.Vindex, c, v))
+				vs = append(vs, v)
 			}
-			d, err := mapFunctional(cv.Vindex, vs)
+			d, err := mapFunctional(n.run.env.Key(n.op.Table, &cv).Writer(), vs)
 			if err != nil || d.Kind != vindex.DestID || string(d.ID) != string(ids[i]) {
 				return errcode.New(errcode.VindexValue, formatValues(vs), cv.Name)
 			}
@@ -446,14 +442,18 @@ func (n *inserter) insertLookups(ctx context.Context, cv *vschema.ColumnVindex, 
 		return nil
 	}
 	rows := make([]lookupRow, 0, len(n.rows))
+	key := n.run.env.Key(n.op.Table, cv)
 	for i := range n.rows {
 		row := lookupRow{id: ids[i]}
-		for _, c := range cv.Columns {
+		for at, c := range cv.Columns {
 			v, err := n.value(i, c)
 			if errcode.Has(err, errcode.VindexColumnMissing) && lk.Table().IgnoreNulls {
 				v, err = vindex.Value{Kind: vindex.Null}, nil
 			}
 			if err != nil {
+				return err
+			}
+			if v, err = key.Stored(at, v); err != nil {
 				return err
 			}
 			row.values = append(row.values, v)

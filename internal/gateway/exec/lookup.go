@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -33,8 +34,12 @@ func (r *run) readLookup(
 		if g[0].Kind == vindex.Null {
 			continue
 		}
-		from, err := t.FromValue(g[0])
-		if err != nil { // invalid for the table, but a server may coerce it: scatter
+		probe, ok := g[0], true
+		if typed, is := lk.(*shardkey.Lookup); is {
+			probe, ok = typed.Probe(probe)
+		}
+		from, err := t.FromValue(probe)
+		if err != nil || !ok { // invalid for the table, but a server may coerce it: scatter
 			out[i] = []vindex.Dest{{Kind: vindex.DestRange}}
 			continue
 		}
@@ -43,7 +48,7 @@ func (r *run) readLookup(
 			continue
 		}
 		wanted[string(from.Raw)] = &entry{groups: []int{i}}
-		shards, err := r.lookupShards(table, from)
+		shards, err := r.lookupShards(table, from, (*shardkey.Key).Reader)
 		if err != nil {
 			return err
 		}
@@ -100,14 +105,16 @@ func sortedShards[V any](m map[ShardRef]V) []ShardRef {
 }
 
 // lookupShards returns the shards of a lookup table that store the given value of its first column.
-func (r *run) lookupShards(table *vschema.Table, from vindex.Value) ([]ShardRef, error) {
+func (r *run) lookupShards(
+	table *vschema.Table, from vindex.Value, use func(*shardkey.Key) vindex.Vindex,
+) ([]ShardRef, error) {
 	shards, err := r.s.Shards(table.Keyspace.Name)
 	if err != nil {
 		return nil, err
 	}
 	var at []int
 	if p := table.Primary(); table.Keyspace.Sharded && p != nil {
-		d, err := mapFunctional(p.Vindex, []vindex.Value{from})
+		d, err := mapFunctional(use(r.env.Key(table, p)), []vindex.Value{from})
 		if err != nil {
 			return nil, errcode.Wrap(errcode.VindexValue, err, formatValues([]vindex.Value{from}), p.Name)
 		}
@@ -167,6 +174,9 @@ func (r *run) literal(dst []byte, v vindex.Value) []byte {
 		return append(dst, v.Raw...)
 	case vindex.Binary:
 		return value.AppendBytes(dst, v.Raw)
+	}
+	if v.UTF8 {
+		dst = append(dst, "_utf8mb4"...)
 	}
 	return value.AppendString(dst, string(v.Raw), r.s.Mode().NoBackslashEscapes)
 }
@@ -228,7 +238,7 @@ func (c *lookupWriter) insert(ctx context.Context, rows []lookupRow) error {
 		if !ok {
 			continue
 		}
-		shards, err := c.run.lookupShards(c.table, params[0])
+		shards, err := c.run.lookupShards(c.table, params[0], (*shardkey.Key).Writer)
 		if err != nil {
 			return err
 		}
@@ -280,7 +290,7 @@ func (c *lookupWriter) delete(ctx context.Context, rows []lookupRow) error {
 		if !ok {
 			continue
 		}
-		shards, err := c.run.lookupShards(c.table, params[0])
+		shards, err := c.run.lookupShards(c.table, params[0], (*shardkey.Key).Reader)
 		if err != nil {
 			return err
 		}

@@ -2,9 +2,6 @@ package exec
 
 import (
 	"context"
-	"math"
-	"strconv"
-	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -67,60 +64,4 @@ func (n *inserter) queryValues(ctx context.Context, sql []byte) ([]vindex.Value,
 		}
 	}
 	return out, closeWithError(rows, rows.Err())
-}
-
-// storedValue returns v as the column will store it, for use by a vindex. A number with a fraction
-// or exponent becomes an integer, unless the column is known to hold text. A row inserted with 2.0
-// can thus be found with 2.
-func (n *inserter) storedValue(vx vindex.Vindex, column string, v vindex.Value) vindex.Value {
-	if !vindex.IsFractional(v) || strings.HasPrefix(vx.Type(), "unicode_loose") {
-		return v
-	}
-	c := n.op.Table.Column(column)
-	if c == nil || !strings.HasSuffix(c.Type, "CHAR") && !strings.HasSuffix(c.Type, "TEXT") {
-		if stored, ok := toStoredInteger(v); ok {
-			return stored
-		}
-	}
-	return v
-}
-
-// toStoredInteger returns the value that an integer column stores for the non-integer value v. ok
-// is false if there is no such conversion.
-func toStoredInteger(v vindex.Value) (out vindex.Value, ok bool) {
-	text := string(v.Raw)
-	switch v.Kind {
-	case vindex.Decimal: // rounded half away from zero
-		whole, fraction, _ := strings.Cut(strings.TrimLeft(text, "+-"), ".")
-		n, err := strconv.ParseUint("0"+whole, 10, 63)
-		if err != nil {
-			return v, false
-		}
-		if fraction != "" && fraction[0] >= '5' {
-			n++
-		}
-		if n > math.MaxInt64 {
-			return v, false
-		}
-		return integer(int64(n), strings.HasPrefix(text, "-")), true
-	case vindex.Float:
-		f, err := strconv.ParseFloat(text, 64)
-		f = math.RoundToEven(f)
-		const exact = 1 << 53 // larger integers are not all representable as floats
-		if err != nil || math.Abs(f) > exact {
-			return v, false
-		}
-		return integer(int64(math.Abs(f)), f < 0), true
-	case vindex.HexLiteral, vindex.BitLiteral:
-		n, ok := vindex.LiteralNumber(v)
-		return vindex.Value{Kind: vindex.Uint, Raw: strconv.AppendUint(nil, n, 10)}, ok
-	}
-	return v, false
-}
-
-func integer(n int64, negative bool) vindex.Value {
-	if negative {
-		n = -n
-	}
-	return vindex.Value{Kind: vindex.Int, Raw: strconv.AppendInt(nil, n, 10)}
 }

@@ -114,7 +114,7 @@ func (r *run) diffLookups(c *plan.Change, cols []wire.Column, row [][]byte, remo
 	for i := range row {
 		values[i] = columnValue(&cols[i], row[i])
 	}
-	d, err := mapFunctional(c.Table.ColumnVindexes[0].Vindex, values[:c.KeyCols])
+	d, err := mapFunctional(r.env.Key(c.Table, c.Table.Primary()).Writer(), values[:c.KeyCols])
 	if err != nil {
 		return errcode.Wrap(errcode.VindexValue, err, formatValues(values[:c.KeyCols]), c.Table.ColumnVindexes[0].Name)
 	}

@@ -435,7 +435,7 @@ func (b *builder) insertOne(x *parse.InsertStmt, target *relation, ed *editor) *
 		t.AutoIncrement != nil || target.kind != relSharded || b.env.Unbound {
 		return nil
 	}
-	f, ok := t.ColumnVindexes[0].Vindex.(vindex.Functional)
+	f, ok := b.env.Key(t, t.Primary()).Writer().(vindex.Functional)
 	if !ok || f.NeedsLookup() {
 		return nil
 	}

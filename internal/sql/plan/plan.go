@@ -86,6 +86,7 @@ type Plan struct {
 	Reason   string   // short explanation of Strategy
 	Locks    bool     // takes row locks: needs the primary
 	Uses     Uses
+	Env      Env // for converting keys during execution; zero when Fast is set
 
 	// These fields matter to cross-shard transactions, whose writes may be replayed during
 	// recovery. ReplayUnsafeReason names the construct that could make a replay differ, or is
@@ -156,6 +157,9 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(stmt)) > 0
 	}
 	p.Tables = b.tableNames()
+	if p.Fast == nil {
+		p.Env = env
+	}
 	if err := checkDrift(p, stmt, env); err != nil {
 		return nil, err
 	}

@@ -17,6 +17,7 @@ type ValueRef struct {
 	Binary bool          // a string with the introducer _binary
 	Const  *vindex.Value // neither slot nor parameter
 	mode   parse.Mode
+	utf8   bool // see vindex.Value.UTF8
 }
 
 // ConstRef returns a reference to a constant value.
@@ -42,16 +43,24 @@ func (v *ValueRef) Resolve(src []byte, slots []parse.Slot, params []vindex.Value
 	case parse.SlotNumber:
 		return v.number(src, s), nil
 	case parse.SlotHexBit:
-		return hexBit(src[s.Start:s.End]), nil
+		literal := hexBit(src[s.Start:s.End])
+		if !v.Binary && !v.utf8 {
+			return literal, nil
+		}
+		raw, err := literal.Bytes() // with an introducer, it is a string and never a number
+		if v.Binary {
+			return vindex.Value{Kind: vindex.Binary, Raw: raw}, err
+		}
+		return vindex.Value{Kind: vindex.Text, UTF8: true, Raw: raw}, err
 	case parse.SlotString:
 		kind := vindex.Text
 		if v.Binary {
 			kind = vindex.Binary
 		}
 		if s.Escaped || src[s.Start] != '\'' && src[s.Start] != '"' {
-			return vindex.Value{Kind: kind, Raw: parse.Unquote(src, s, v.mode, nil)}, nil
+			return vindex.Value{Kind: kind, UTF8: v.utf8, Raw: parse.Unquote(src, s, v.mode, nil)}, nil
 		}
-		return vindex.Value{Kind: kind, Raw: src[s.Start+1 : s.End-1]}, nil
+		return vindex.Value{Kind: kind, UTF8: v.utf8, Raw: src[s.Start+1 : s.End-1]}, nil
 	}
 	return vindex.Value{}, fmt.Errorf("literal %d of the statement is not a value", v.Slot+1)
 }
@@ -126,6 +135,7 @@ func (b *builder) valueOf(e parse.Expr) (v ValueRef, ok bool) {
 		ref := ValueRef{Slot: x.Slot, Param: -1, mode: b.env.Mode}
 		switch strings.ToLower(x.Introducer) {
 		case "", "utf8mb4", "utf8", "utf8mb3", "ascii", "n":
+			ref.utf8 = x.Introducer != "" && (b.env.Conversion.Charset != "" || x.Kind != parse.LitString)
 		case "binary":
 			ref.Binary = true
 		default:
@@ -157,7 +167,7 @@ func (b *builder) inlineIfNoSlot(v ValueRef, lit *parse.Literal) ValueRef {
 	if err != nil {
 		return v
 	}
-	return ConstRef(vindex.Value{Kind: val.Kind, Raw: append([]byte{}, val.Raw...)})
+	return ConstRef(vindex.Value{Kind: val.Kind, UTF8: val.UTF8, Raw: append([]byte{}, val.Raw...)})
 }
 
 // sameValue reports whether two references are known to be equal in the current statement. guard is

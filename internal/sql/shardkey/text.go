@@ -71,6 +71,9 @@ func encodes(charset string, r rune) bool {
 
 // charsetOf returns the character set in which a text column interprets v.
 func (c *column) charsetOf(v vindex.Value) string {
+	if v.UTF8 {
+		return "utf8mb4"
+	}
 	if v.Kind == vindex.Binary || c.session.Charset == "binary" {
 		return c.Charset
 	}
@@ -229,7 +232,7 @@ func (c *column) toMembers(v vindex.Value, u use, buf []byte) (vindex.Value, boo
 			buf = append(buf, name...)
 		}
 	}
-	return vindex.Value{Kind: vindex.Text, Raw: buf}, true
+	return vindex.Value{Kind: vindex.Text, UTF8: !isASCII(buf), Raw: buf}, true
 }
 
 // member returns the position of an ENUM or SET member, or -1 if only the collation could tell.

@@ -34,6 +34,7 @@ const (
 // Value is a column value passed to a vindex. It consists of a kind and the unquoted text or bytes.
 type Value struct {
 	Kind ValueKind
+	UTF8 bool   // Text is in UTF-8 even if the session uses another character set
 	Raw  []byte // decimal text for numbers, the bytes themselves for strings
 }
 
