@@ -38,6 +38,12 @@ func (a *app) gatewayCommand() *cobra.Command {
 			"maximum number of rows that a cross-shard statement may hold in memory")
 		f.Var(newSizeValue(&cfg.MergeBytes), "merge-bytes",
 			"maximum size of the row data that a cross-shard statement may hold in memory")
+		f.IntVar(&cfg.GatherRows, "gather-rows", cfg.GatherRows,
+			"maximum number of rows that a cross-shard statement may copy into temporary tables")
+		f.Var(newSizeValue(&cfg.GatherBytes), "gather-bytes",
+			"maximum size of the row data that a cross-shard statement may copy into temporary tables")
+		f.IntVar(&cfg.GatherConcurrency, "gather-concurrency", cfg.GatherConcurrency,
+			"maximum number of statements outside transactions that use such temporary tables at once")
 		f.Var(newSizeValue(&cfg.Memory), "memory",
 			"soft memory limit, of which large statements may use half (default: half of system memory)")
 		f.IntVar(&cfg.BufferStatements, "buffer-statements", cfg.BufferStatements,

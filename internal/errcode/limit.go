@@ -9,6 +9,9 @@ const (
 	MemoryLimit    Code = 1506 // bytes
 	WriteRowLimit  Code = 1507 // rows, limit
 	ClientStalled  Code = 1509 // duration, what
+	GatherLimit    Code = 1520 // limit, unit, flag
+	GatherBusy     Code = 1521 // limit
+	GatherValue    Code = 1522
 )
 
 func limitErrors() []Info {
@@ -39,6 +42,21 @@ func limitErrors() []Info {
 			Cause: "The rows of a cross-shard INSERT ... SELECT and of lookup vindex updates pass through the " +
 				"gateway, up to a limit.",
 			Hint: "Split the statement by key, or raise the limit."},
+		{Code: GatherLimit, Errno: 1104, State: "42000", RPC: ResourceExhausted,
+			Text: "the statement gathers more than %d %s from the shards (%s)", Args: []string{"limit", "unit", "flag"},
+			Cause: "No shard can answer the query alone, so the gateway copies the rows that it needs to one " +
+				"server, up to a limit.",
+			Hint: "Add filters, join on the sharding key, or raise the limit. EXPLAIN FORMAT=PELORUS shows what " +
+				"is copied."},
+		{Code: GatherBusy, Errno: 1041, State: "HY000", RPC: ResourceExhausted, Retry: true,
+			Text: "%d other statements are already gathering rows from the shards", Args: []string{"limit"},
+			Cause: "The statement waited longer than --pool-wait for its turn.",
+			Hint:  "Retry, lower the concurrency, or raise --gather-concurrency."},
+		{Code: GatherValue, Errno: 1235, State: "42000", RPC: FailedPrecondition,
+			Text: "cannot copy a value between shards without changing it",
+			Cause: "The column's type has just changed, two shards have the same value of a unique key, or a " +
+				"JSON document contains a value taken from a BLOB or BIT column.",
+			Hint: "Retry after a schema change. Otherwise correct the rows, or query one shard."},
 		{Code: ClientStalled, Errno: 1161, State: "08S01", RPC: DeadlineExceeded, Closes: true,
 			Text: "the client stalled for %v while other sessions waited for %s",
 			Args: []string{"duration", "a connection or memory"},

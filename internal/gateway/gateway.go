@@ -26,6 +26,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
@@ -238,6 +239,10 @@ func (g *gateway) initShared(ctx context.Context) error {
 		Backend: &backend.Config{
 			Targets: g.targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(g.log, txn.Hooks{}),
 			Merge: exec.Limits{MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes}, MaxRedoBytes: 24 << 20,
+			Gather: gather.NewManager(gather.Limits{
+				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: g.cfg.GatherConcurrency,
+				Wait: g.cfg.PoolWait,
+			}, g.reg),
 			Memory: g.memory, BufferLimiter: g.buffer, WaitPrimary: g.cfg.WaitPrimary, MariaDB: mariaDB, Log: g.log,
 		},
 		Targets: g.targets, Schemas: g.schemas, Plans: plans, Scopes: route.NewScopes(),

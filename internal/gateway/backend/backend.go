@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
@@ -33,7 +34,8 @@ type Config struct {
 	Sequences     *exec.Sequences
 	Committer     *txn.Committer
 	Merge         exec.Limits // memory limits for a multi-shard statement
-	MaxRedoBytes  int         // limit on one transaction's redo statements
+	Gather        *gather.Manager
+	MaxRedoBytes  int // limit on one transaction's redo statements
 	Memory        *budget.Budget
 	BufferLimiter *route.BufferLimiter // failover buffer; nil means unlimited
 	WaitPrimary   time.Duration        // how long a statement is buffered without a primary

@@ -16,6 +16,9 @@ import (
 func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.Sink) (wire.OK, error) {
 	ctx := r.b.ctx
 	r.plan = p
+	if s, ok := sink.(interface{ Binary() bool }); ok {
+		r.binary = s.Binary()
+	}
 	if p.Fast == nil {
 		return exec.Run(ctx, p, exec.Input{Src: sql, Slots: slots}, r, sink)
 	}

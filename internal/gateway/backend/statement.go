@@ -25,6 +25,8 @@ type Statement struct {
 	b    *Backend
 	snap *discovery.Snapshot
 	plan *plan.Plan
+	// binary is true if the client gets the rows in the binary protocol.
+	binary bool
 	// locks describes how the statement uses named locks.
 	locks rewrite.Locks
 	// InsertID is the new value of LAST_INSERT_ID(), or 0 if it is unchanged.
@@ -122,7 +124,7 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 	p.noteLocking(r.plan, q.Lock)
 	b.track(p.Conn, true)
 	began := time.Now()
-	rows, err := p.Conn.QueryBytes(ctx, q.SQL)
+	rows, err := r.read(ctx, p.Conn, q.SQL)
 	if err != nil {
 		b.track(p.Conn, false)
 		return nil, r.handleTxnError(p, err, q.Write)
@@ -168,7 +170,7 @@ func (r *Statement) queryAutocommit(
 		c.KillHard.Store(q.Write && b.cfg.MariaDB)
 		c.Dirty = c.Dirty || DirtiesConn(r.plan)
 		b.track(c, true)
-		rows, err := c.QueryBytes(ctx, q.SQL)
+		rows, err := r.read(ctx, c, q.SQL)
 		if err == nil {
 			return &shardRows{
 				Rows: rows, b: b, conn: c, done: func(err error) error {

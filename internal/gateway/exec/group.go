@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -78,7 +79,7 @@ func (r *run) openWithEnumOrder(ctx context.Context, op plan.Op, order []plan.Ke
 	if !ok {
 		return r.open(ctx, op)
 	}
-	in, err := r.openRoute(ctx, route, 0)
+	in, err := r.open(ctx, route)
 	if err != nil || len(order) == 0 {
 		return in, err
 	}
@@ -92,7 +93,11 @@ func (r *run) openWithEnumOrder(ctx context.Context, op plan.Op, order []plan.Ke
 	if err := in.Close(); err != nil {
 		return nil, err
 	}
-	return r.openRoute(ctx, route, numericKeys)
+	began := time.Now()
+	if in, err = r.openRoute(ctx, route, numericKeys); err != nil {
+		return nil, err
+	}
+	return r.timed(route, began, in), nil
 }
 
 // grouping collects the groups of one statement.

@@ -4,6 +4,7 @@ import (
 	"container/heap"
 	"context"
 	"sort"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -24,6 +25,7 @@ type mergeStream struct {
 // openMerge queries all shards and prepares the merge.
 func (r *run) openMerge(ctx context.Context, m *plan.Merge) (stream, error) {
 	var numericKeys uint64
+	began := time.Now()
 	for {
 		targets, err := r.targets(ctx, m.Input, numericKeys)
 		if err != nil {
@@ -35,7 +37,8 @@ func (r *run) openMerge(ctx context.Context, m *plan.Merge) (stream, error) {
 		}
 		keys, need, err := comparers(m.Keys, rows[0].Columns(), false)
 		if err == nil && need == numericKeys {
-			return &mergeStream{rows: rows, keys: keys}, nil
+			r.measure(m.Input, measurement{queries: len(targets)})
+			return r.timed(m.Input, began, &mergeStream{rows: rows, keys: keys}), nil
 		}
 		if cerr := closeAll(rows); err == nil {
 			err = cerr
@@ -154,7 +157,12 @@ func (r *run) openSort(ctx context.Context, s *plan.Sort) (stream, error) {
 // is a Group, ENUM and SET sort keys are fetched as numbers.
 func (r *run) openSortInput(ctx context.Context, op plan.Op, keys []plan.Key) (stream, error) {
 	if g, ok := op.(*plan.Group); ok {
-		return r.openGroupFor(ctx, g, keys)
+		began := time.Now()
+		in, err := r.openGroupFor(ctx, g, keys)
+		if err != nil {
+			return nil, err
+		}
+		return r.timed(g, began, in), nil
 	}
 	in, err := r.open(ctx, op)
 	if err != nil {
@@ -168,5 +176,7 @@ func (r *run) openSortInput(ctx context.Context, op plan.Op, keys []plan.Key) (s
 		}
 		b.rows = append(b.rows, row)
 	}
-	return b, closeWithError(in, in.Err())
+	err = closeWithError(in, in.Err())
+	b.ok = in.OK()
+	return b, err
 }

@@ -19,8 +19,9 @@ var ErrNeedsScatter = errors.New("the value may be on any shard")
 
 // target is a statement for one shard.
 type target struct {
-	shard ShardRef
-	sql   []byte
+	shard    ShardRef
+	sql      []byte
+	bindings plan.Bindings // from which sql was rendered, for a route
 }
 
 // targets returns the shards of a route with the SQL for each. It always returns at least one: if
@@ -48,7 +49,7 @@ func (r *run) targets(ctx context.Context, route *plan.Route, numericKeys uint64
 			if route.Split && lists != nil {
 				f.List = lists[i]
 			}
-			t.sql = route.Text.Fill(nil, f)
+			t.sql, t.bindings = route.Text.Fill(nil, f), f
 		}
 		out = append(out, t)
 	}
@@ -75,7 +76,7 @@ func (r *run) keyspaceTargets(route *plan.Route, numericKeys uint64) ([]target, 
 				continue
 			}
 		}
-		out = append(out, target{shard: ShardRef{ks, shards[0].Name}, sql: route.Text.Fill(nil, f)})
+		out = append(out, target{shard: ShardRef{ks, shards[0].Name}, sql: route.Text.Fill(nil, f), bindings: f})
 	}
 	if len(out) == 0 {
 		return nil, failed

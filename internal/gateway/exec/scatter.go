@@ -26,7 +26,12 @@ func (r *run) openRoute(ctx context.Context, route *plan.Route, numericKeys uint
 	if err != nil {
 		return nil, err
 	}
-	c := &concatStream{run: r, lock: route.Lock, targets: targets, opened: make([]*pendingQuery, len(targets))}
+	r.measure(route, measurement{queries: len(targets)})
+	return r.openTargets(ctx, targets, route.Lock)
+}
+
+func (r *run) openTargets(ctx context.Context, targets []target, lock bool) (_ stream, err error) {
+	c := &concatStream{run: r, lock: lock, targets: targets, opened: make([]*pendingQuery, len(targets))}
 	c.ctx, c.cancel = context.WithCancel(ctx)
 	for i := range min(len(targets), maxParallel) {
 		c.start(i)

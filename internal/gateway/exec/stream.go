@@ -11,7 +11,8 @@ import (
 type limitStream struct {
 	stream
 	skip, left int64   // left < 0: no limit
-	found      *uint64 // counts all rows of the input, if set
+	found      *uint64 // counts the rows read from the input, if set
+	drain      bool    // the rows after the limit are counted too
 }
 
 // nextInput advances to the next input row and counts it.
@@ -30,7 +31,7 @@ func (l *limitStream) Next() bool {
 		}
 	}
 	if l.left == 0 {
-		for l.found != nil && l.nextInput() {
+		for l.drain && l.nextInput() {
 		}
 		return false
 	}

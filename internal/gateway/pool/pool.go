@@ -112,6 +112,7 @@ type Pool struct {
 	closed    bool
 	killSlots chan struct{} // limits the additional connections used for KILL
 	overflow  overflowSet
+	scratch   atomic.Pointer[Pool] // nil until Scratch is called
 
 	logins  map[*usage]context.CancelFunc // logins in progress; guarded by mu
 	alive   bool                          // work has completed since the last watchdog tick; guarded by mu
@@ -268,7 +269,7 @@ func (p *Pool) take(ctx context.Context, w *waiter, class Class, settings *Setti
 			p.mu.Unlock()
 			return c, nil
 		}
-		if p.open < p.cfg.Max && (!p.full || w.probeDue) {
+		if p.hasRoom() && (!p.full || w.probeDue) {
 			p.open++
 			p.mu.Unlock()
 			return nil, nil
@@ -431,6 +432,9 @@ func (p *Pool) Reap(now time.Time) {
 		c.Discard()
 	}
 	p.reapOverflow(now.Add(-p.cfg.IdleTimeout))
+	if s := p.scratch.Load(); s != nil {
+		s.Reap(now)
+	}
 }
 
 // DropIdle closes all idle connections, for example after the server at the address has changed.
@@ -445,6 +449,9 @@ const invalidateGracePeriod = 200 * time.Millisecond
 // not know yet. The pool remains usable. Nothing more can be sent on the old connections, and
 // pending reads fail after invalidateGracePeriod.
 func (p *Pool) Invalidate() {
+	if s := p.scratch.Load(); s != nil {
+		s.Invalidate()
+	}
 	p.mu.Lock()
 	conns := make([]*Conn, 0, len(p.all))
 	for c := range p.all {
@@ -477,6 +484,9 @@ func (p *Pool) Close() {
 	p.mu.Unlock()
 	for _, ch := range ws {
 		close(ch)
+	}
+	if s := p.scratch.Load(); s != nil {
+		s.Close()
 	}
 	p.DropIdle()
 }

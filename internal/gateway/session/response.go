@@ -117,6 +117,9 @@ type rowWriter struct {
 // Started reports whether any part of the result has been written.
 func (r *rowWriter) Started() bool { return r.started }
 
+// Binary reports whether the rows are sent in the binary protocol.
+func (r *rowWriter) Binary() bool { return r.binary }
+
 // Count returns how many rows were sent.
 func (r *rowWriter) Count() uint64 { return r.n }
 

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +24,11 @@ type Rows struct {
 	inRows bool   // the current result has unread rows
 	out    uint16 // status flags to add to the end of the result, see wire.AfterOutParams
 	closed bool
+
+	// For QueryExactFloats: the statement to close, the columns to decode with, and the text row.
+	stmt    *Stmt
+	exact   []wire.Column
+	encoded []byte
 }
 
 // Query runs a statement and reads the header of the first result. If the response starts with an
@@ -160,9 +166,14 @@ func (r *Rows) Next() bool {
 		r.endResult(p)
 		return false
 	}
-	if r.binary {
+	switch {
+	case r.exact != nil:
+		r.values, r.text, err = wire.ParseBinaryRow(p, r.exact, r.values, r.text[:0])
+		r.encoded = wire.AppendTextRow(r.encoded[:0], r.values)
+		p = r.encoded
+	case r.binary:
 		r.values, r.text, err = wire.ParseBinaryRow(p, r.cols, r.values, r.text[:0])
-	} else {
+	default:
 		_, err = wire.ParseTextRow(p, r.values)
 	}
 	if err != nil {
@@ -200,6 +211,9 @@ func (r *Rows) NextResult() bool {
 // Close discards the rest of the response and returns the error that ended it, if any.
 func (r *Rows) Close() error {
 	for r.NextResult() {
+	}
+	if s := r.stmt; s != nil {
+		r.stmt, r.err = nil, cmp.Or(r.err, s.Close(context.WithoutCancel(r.k.ctx)))
 	}
 	return r.err
 }

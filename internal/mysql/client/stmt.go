@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
@@ -73,6 +74,27 @@ func (k *call) columns(n int) ([]wire.Column, error) {
 // Execute runs the statement. As with Query, row values are returned as text.
 func (s *Stmt) Execute(ctx context.Context, params ...wire.Param) (*Rows, error) {
 	return s.execute(ctx, 0, params)
+}
+
+// QueryExactFloats is like QueryBytes for a query with one result, but FLOAT values have all their
+// digits instead of six. It prepares the query, which costs a round trip. The rows must be closed.
+func (c *Conn) QueryExactFloats(ctx context.Context, sql []byte) (*Rows, error) {
+	s, err := c.Prepare(ctx, string(sql))
+	if err != nil {
+		return nil, err
+	}
+	r, err := s.Execute(ctx)
+	if err != nil {
+		_ = s.Close(context.WithoutCancel(ctx)) // fails only on a broken connection
+		return nil, err
+	}
+	r.stmt, r.exact = s, slices.Clone(r.cols)
+	for i := range r.exact {
+		if r.exact[i].Type == wire.TypeFloat {
+			r.exact[i].Decimals = wire.AllDigits
+		}
+	}
+	return r, nil
 }
 
 // OpenCursor runs the statement with a read-only cursor. Use Fetch to read the rows. The returned

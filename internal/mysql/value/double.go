@@ -20,7 +20,7 @@ func AppendDouble(dst []byte, v float64, decimals int) []byte {
 		return append(dst, "NULL"...)
 	}
 	if decimals < notFixed {
-		return strconv.AppendFloat(dst, v, 'f', decimals, 64)
+		return appendFixed(dst, v, decimals)
 	}
 	if a := math.Abs(v); a >= 1e-14 && a < 1e15 { // the common case
 		return strconv.AppendFloat(dst, v, 'f', -1, 64)
@@ -42,6 +42,23 @@ func AppendDouble(dst []byte, v float64, decimals int) []byte {
 	}
 	dst = append(append(dst, mant...), 'e')
 	return strconv.AppendInt(dst, int64(exp), 10)
+}
+
+// appendFixed pads the shortest form with zeros, as servers do, instead of printing more digits of
+// the binary value.
+func appendFixed(dst []byte, v float64, decimals int) []byte {
+	out := strconv.AppendFloat(dst, v, 'f', -1, 64)
+	_, fraction, hasPoint := bytes.Cut(out[len(dst):], []byte{'.'})
+	if len(fraction) > decimals {
+		return strconv.AppendFloat(dst, v, 'f', decimals, 64)
+	}
+	if !hasPoint && decimals > 0 {
+		out = append(out, '.')
+	}
+	for range decimals - len(fraction) {
+		out = append(out, '0')
+	}
+	return out
 }
 
 // AppendFloat is like AppendDouble for single precision, which the server prints with six

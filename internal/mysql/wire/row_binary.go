@@ -43,6 +43,9 @@ func bitmapLen(n, offset int) int { return (n + offset + 7) / 8 }
 // rowBitOffset is the bit offset of a row's NULL bitmap. A parameter bitmap has offset 0.
 const rowBitOffset = 2
 
+// AllDigits, as the Decimals of a FLOAT column, makes ParseBinaryRow print its values exactly.
+const AllDigits = 0xff
+
 // ParseBinaryRow parses a binary protocol row and returns its values as the server would send them
 // in the text protocol; nil is NULL. It reuses values if that has enough capacity. Converted values
 // are appended to text, which is returned for reuse with the next row.
@@ -163,7 +166,7 @@ func appendFloatText(dst []byte, c *Column, v float64, bits int) []byte {
 		return appendFixed(dst, v, int(c.Decimals))
 	}
 	prec := -1
-	if bits == 32 {
+	if bits == 32 && c.Decimals != AllDigits {
 		prec = 5
 	}
 	var mem [32]byte
@@ -220,7 +223,7 @@ func appendShortest(dst, e []byte) []byte {
 	const maxPoint = 15
 	point := exp + 1 // digits before the decimal point
 	switch {
-	case point > maxPoint || point < -maxPoint+1:
+	case point > maxPoint && point >= len(digits) || point < -maxPoint+1:
 		dst = append(dst, digits[0])
 		if len(digits) > 1 {
 			dst = append(append(dst, '.'), digits[1:]...)

@@ -43,6 +43,7 @@ type GatherColumn struct {
 	Type       catalog.Type
 	Nullable   bool
 	Attributes string // rest of the definition, such as " DEFAULT 5 INVISIBLE"
+	Origin     Origin // OrgTable and OrgName on the shards of Input; zero for an expression
 }
 
 // Probe restricts a route to the rows that can match values that were fetched earlier. The executor

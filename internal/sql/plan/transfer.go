@@ -1,19 +1,19 @@
 package plan
 
 import (
-	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"strings"
+
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 )
 
-// transferText returns the select item that reads e, of type t, without loss for a temporary table.
+// transferText returns the select item that reads e, of type t, without loss. See exact.Select.
 func transferText(e *Text, t *catalog.Type) *Text {
-	switch {
-	case t.Kind == value.KindFloat: // the text of a FLOAT has only six digits
-		return wrap("CAST(", e, " AS DOUBLE)")
-	case t.Kind == value.KindString: // avoids the conversion to character_set_results
-		return wrap("CAST(", e, " AS BINARY)")
-	case t.Kind == value.KindEnum, t.Kind == value.KindSet, t.Kind == value.KindBit:
-		return wrap("CAST(", e, " AS UNSIGNED)")
+	const marker = "\x00"
+	parts := strings.Split(exact.Select(marker, t), marker)
+	out := FixedText(parts[0])
+	for _, part := range parts[1:] {
+		out.append(wrap("", e, part))
 	}
-	return e
+	return out
 }

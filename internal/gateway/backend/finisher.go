@@ -1,0 +1,244 @@
+package backend
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+var _ exec.Gatherer = (*Statement)(nil)
+
+// HoldsConns reports whether the session keeps its connections after the statement's queries.
+func (r *Statement) HoldsConns() bool {
+	r.b.txMu.Lock()
+	defer r.b.txMu.Unlock()
+	return r.b.Tx.Active()
+}
+
+// Interrupted is Backend.Interrupted.
+func (r *Statement) Interrupted() error { return r.b.Interrupted() }
+
+// Catalog returns the table definitions of the statement's snapshot.
+func (r *Statement) Catalog() *catalog.Catalog { return r.snap.Catalog }
+
+// finisher implements exec.Finisher.
+type finisher struct {
+	r     *Statement
+	conn  *pool.Conn
+	owner *ShardSession // set if conn is the session's own connection
+	space *gather.Workspace
+	quota *gather.Quota
+}
+
+// Finisher returns a connection for temporary tables. It is a scratch connection outside the
+// transaction, unless the final query depends on one of the session's own connections.
+func (r *Statement) Finisher(ctx context.Context, keyspace string, session bool) (_ exec.Finisher, err error) {
+	b, f := r.b, &finisher{r: r}
+	waitCtx, end := b.waitContextWithin(ctx)
+	defer end()
+	if f.quota, err = b.cfg.Gather.Admit(waitCtx, len(b.Tx.shardSessions) > 0); err != nil {
+		return nil, b.orInterrupted(err)
+	}
+	if err := f.connect(waitCtx, keyspace, session); err != nil {
+		f.quota.Release()
+		return nil, err
+	}
+	f.space = gather.NewWorkspace(f.conn.Conn, f.conn.SettingsSQL(), f.owner != nil)
+	return f, nil
+}
+
+func (f *finisher) connect(ctx context.Context, keyspace string, session bool) error {
+	r, b := f.r, f.r.b
+	shards, err := r.finisherShards(keyspace)
+	if err != nil {
+		return err
+	}
+	if sh := r.sessionShard(shards); session && sh != nil {
+		if f.owner, err = b.ShardSession(ctx, sh, false); err != nil {
+			return err
+		}
+		if err := b.BeginOn(b.ctx, f.owner); err != nil {
+			return r.handleTxnError(f.owner, err, false)
+		}
+		f.conn = f.owner.Conn
+		return nil
+	}
+	for _, sh := range shards { // the inputs may not need a shard that is down
+		if f.conn, err = r.scratchConn(ctx, sh); err == nil || ctx.Err() != nil {
+			break
+		}
+	}
+	return err
+}
+
+// finisherShards returns the shards of a keyspace in rotating order, with those last that have no
+// working primary.
+func (r *Statement) finisherShards(keyspace string) ([]*discovery.Shard, error) {
+	ks := r.snap.Keyspaces[keyspace]
+	if ks == nil || len(ks.Shards) == 0 {
+		sh, err := r.b.Route.AnyShard(r.snap)
+		return []*discovery.Shard{sh}, err
+	}
+	var up, down []*discovery.Shard
+	first := r.b.cfg.Gather.Pick(len(ks.Shards))
+	for i := range ks.Shards {
+		if sh := ks.Shards[(first+i)%len(ks.Shards)]; sh.Primary != nil && sh.Primary.Pool.Stalled() == nil {
+			up = append(up, sh)
+		} else {
+			down = append(down, sh)
+		}
+	}
+	const maxAttempts = 3
+	return append(up, down...)[:min(len(ks.Shards), maxAttempts)], nil
+}
+
+// sessionShard returns the shard on whose session connection the final query must run, or nil. The
+// query may read the session's temporary tables, or call a function inside its transaction.
+func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
+	for _, p := range r.b.Tx.shardSessions {
+		if p.tempTables && p.shard.Keyspace.Name == shards[0].Keyspace.Name {
+			return p.shard
+		}
+	}
+	readOnly := strings.Contains(r.b.Tx.begin, "READ ONLY") // it could not create the tables
+	if r.b.Tx.Active() && !readOnly && r.plan != nil && r.plan.Uses&plan.CallsStored != 0 {
+		return shards[0]
+	}
+	return nil
+}
+
+// scratchConn returns a tracked connection from the scratch pool of one of the shard's servers.
+func (r *Statement) scratchConn(ctx context.Context, sh *discovery.Shard) (*pool.Conn, error) {
+	b := r.b
+	ep, err := b.Route.Endpoint(ctx, sh, false)
+	if err != nil {
+		return nil, b.orInterrupted(err)
+	}
+	c, err := ep.Pool.Scratch().Get(ctx, b.Class, b.Settings)
+	if err != nil {
+		return nil, b.ConnectError(ep, err)
+	}
+	b.track(c, true)
+	return c, nil
+}
+
+func (f *finisher) Workspace() *gather.Workspace { return f.space }
+func (f *finisher) Quota() *gather.Quota         { return f.quota }
+
+func (f *finisher) Final(
+	ctx context.Context, sql []byte, rename func(string) string, found *uint64,
+) (exec.Rows, error) {
+	r, b, c := f.r, f.r.b, f.conn
+	if err := b.Interrupted(); err != nil {
+		return nil, err
+	}
+	if c.Dirty = c.Dirty || DirtiesConn(r.plan); f.owner != nil {
+		b.track(c, true)
+	}
+	rows, err := r.read(ctx, c, sql)
+	if err != nil {
+		return nil, err
+	}
+	return &shardRows{Rows: rows, b: b, conn: c, done: func(err error) error {
+		if err != nil {
+			return err
+		}
+		if rows.OK().Warnings > 0 {
+			from := len(r.Warnings)
+			r.Warnings = b.Warnings(c, r.Warnings)
+			for i := from; i < len(r.Warnings); i++ {
+				r.Warnings[i].Text = rename(r.Warnings[i].Text)
+			}
+		}
+		if found != nil {
+			*found, err = readFoundRows(ctx, c.Conn)
+		}
+		return err
+	}}, nil
+}
+
+func readFoundRows(ctx context.Context, c *client.Conn) (uint64, error) {
+	_, rows, err := c.QueryAll(ctx, "SELECT FOUND_ROWS() LIMIT 1")
+	if err != nil || len(rows) != 1 {
+		return 0, cmp.Or(err, wire.ErrMalformed)
+	}
+	text, err := exact.Scalar(rows[0][0])
+	if err != nil {
+		return 0, err
+	}
+	return strconv.ParseUint(string(text), 10, 64)
+}
+
+func (f *finisher) Close(err error) error {
+	b, c := f.r.b, f.conn
+	defer f.quota.Release()
+	lost := c.Broken() || f.space.Lost()
+	clean := f.space.Close(b.ctx)
+	b.track(c, false)
+	switch {
+	case f.owner != nil && !clean:
+		return f.r.handleTxnError(f.owner, fmt.Errorf("drop temporary tables: %v", cmp.Or(err, wire.ErrMalformed)),
+			false)
+	case f.owner != nil:
+		if b.noteFailure(f.owner, nil); err != nil && !isConnBroken(err) { // loading may have begun a transaction
+			err = f.r.handleTxnError(f.owner, err, false)
+		}
+	case clean:
+		c.Release()
+	default:
+		c.Discard()
+	}
+	if err == nil {
+		return nil
+	}
+	if lost && pool.StallCause(err) == nil && !DirtiesConn(f.r.plan) { // nothing has changed, so a retry is safe
+		err = errcode.Wrap(errcode.ServerUnreachable, err, c.Pool().Addr())
+	}
+	return b.orInterrupted(err)
+}
+
+// ColumnTypes returns the exact types of a query's columns. See gather.Describe.
+func (r *Statement) ColumnTypes(ctx context.Context, ref exec.ShardRef, query []byte) ([]gather.Column, error) {
+	b := r.b
+	sh, err := r.shard(ref)
+	if err != nil {
+		return nil, err
+	}
+	if p := b.Tx.find(sh); p != nil && (p.tempTables || p.tableLocks) { // no other connection can open the tables
+		columns, err := gather.Describe(ctx, p.Conn.Conn, query)
+		if err != nil {
+			return nil, r.handleTxnError(p, err, false)
+		}
+		b.noteFailure(p, nil) // with autocommit off, a transaction may have begun
+		return columns, nil
+	}
+	key := fmt.Appendf(nil, "%d %q %v %s", r.snap.Catalog.Version(), ref.Keyspace, b.Settings, query)
+	return b.cfg.Gather.Types(key, func() ([]gather.Column, error) {
+		c, err := r.scratchConn(b.WaitContext(), sh)
+		if err != nil {
+			return nil, err
+		}
+		defer b.release(c)
+		c.Dirty = true
+		columns, err := gather.DescribeUnlocked(ctx, c.Conn, c.SettingsSQL(), query)
+		if err != nil && (isConnBroken(err) || route.IsUnreachable(err)) {
+			c.Discard()
+			err = errcode.Wrap(errcode.ServerUnreachable, err, c.Pool().Addr())
+		}
+		return columns, err
+	})
+}

@@ -1,0 +1,28 @@
+package backend
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// read sends a statement on c. The text of a FLOAT has only six digits, so a query whose client
+// expects binary rows is read in binary if it may return one.
+func (r *Statement) read(ctx context.Context, c *pool.Conn, sql []byte) (*client.Rows, error) {
+	if r.binary && r.plan != nil && r.plan.Class == plan.Read && slices.ContainsFunc(r.plan.Tables, r.hasFloat) {
+		return c.QueryExactFloats(ctx, sql)
+	}
+	return c.QueryBytes(ctx, sql)
+}
+
+func (r *Statement) hasFloat(table string) bool {
+	keyspace, name, _ := strings.Cut(table, ".")
+	t := r.snap.Catalog.Table(keyspace, name)
+	return t != nil && slices.ContainsFunc(t.Columns, func(c catalog.Column) bool { return c.Kind == value.KindFloat })
+}

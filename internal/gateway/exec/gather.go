@@ -1,0 +1,356 @@
+package exec
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// Gatherer is implemented by sessions that can run a plan.Gather or a plan.Join.
+type Gatherer interface {
+	// Finisher returns a connection to a server of the keyspace for temporary tables. See
+	// plan.Gather.Session for session.
+	Finisher(ctx context.Context, keyspace string, session bool) (Finisher, error)
+	// ColumnTypes is gather.Describe on a shard.
+	ColumnTypes(ctx context.Context, sh ShardRef, query []byte) ([]gather.Column, error)
+	// HoldsConns reports whether queries run on connections that the session must keep. Otherwise a
+	// query can be abandoned by canceling its context, which closes its connection.
+	HoldsConns() bool
+	// Interrupted returns the reason why the statement was killed, or nil.
+	Interrupted() error
+	Catalog() *catalog.Catalog
+}
+
+// Finisher is the connection on which a Gather loads its tables and runs its final query.
+type Finisher interface {
+	Workspace() *gather.Workspace
+	Quota() *gather.Quota
+	// Final runs the client's query. rename is applied to its warnings. If found is not nil,
+	// closing the rows stores FOUND_ROWS() in it.
+	Final(ctx context.Context, sql []byte, rename func(string) string, found *uint64) (Rows, error)
+	// Close drops the tables and releases the connection. It returns the error to report for err.
+	Close(err error) error
+}
+
+// tablePrefix starts the name of every temporary table.
+const tablePrefix = "_pelorus_g"
+
+// gathering is the state of one Gather.
+type gathering struct {
+	*run
+	op       *plan.Gather
+	session  Gatherer
+	finisher Finisher
+	names    []string                          // quoted
+	loaded   map[[sha256.Size]byte]loadedTable // by definition and queries
+	warnings uint16                            // of the inputs
+}
+
+type loadedTable struct {
+	table       *gather.Table
+	rows, bytes int64
+}
+
+func (r *run) gatherer() (Gatherer, error) {
+	if s, ok := r.s.(Gatherer); ok {
+		return s, nil
+	}
+	return nil, errcode.New(errcode.InternalFault, "the session cannot gather rows")
+}
+
+// openGather loads the tables and starts the final query.
+func (r *run) openGather(ctx context.Context, op *plan.Gather) (stream, error) {
+	g, err := r.loadTables(ctx, op)
+	if err != nil {
+		return nil, err
+	}
+	return g.final(ctx, g.fill(op.Final))
+}
+
+// loadTables creates and fills all tables. On success, the caller must call final or close.
+func (r *run) loadTables(ctx context.Context, op *plan.Gather) (_ *gathering, err error) {
+	g := &gathering{run: r, op: op, loaded: map[[sha256.Size]byte]loadedTable{}}
+	if g.session, err = r.gatherer(); err != nil {
+		return nil, err
+	}
+	for i := range op.Tables {
+		g.names = append(g.names, value.Ident(tableName(i)))
+	}
+	if g.finisher, err = g.session.Finisher(ctx, op.Keyspace, op.Session); err != nil {
+		return nil, err
+	}
+	for i := range op.Tables {
+		if err := g.loadTable(ctx, i); err != nil {
+			return nil, g.close(err)
+		}
+	}
+	if err := g.finisher.Workspace().Ready(ctx); err != nil {
+		return nil, g.close(err)
+	}
+	return g, nil
+}
+
+func tableName(i int) string { return tablePrefix + strconv.Itoa(i+1) + "_" }
+
+func (g *gathering) fill(t *plan.Text) []byte {
+	return t.Fill(nil, plan.Bindings{Src: g.in.Src, Slots: g.in.Slots, Tables: g.names})
+}
+
+// rename replaces the names of temporary tables in a server's message.
+func (g *gathering) rename(text string) string {
+	for i, t := range g.op.Tables {
+		text = strings.ReplaceAll(text, tableName(i), t.Label)
+	}
+	return text
+}
+
+func (g *gathering) close(err error) error {
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok {
+		my.Message = g.rename(my.Message)
+	}
+	return g.finisher.Close(err)
+}
+
+// loadTable creates table i and streams its rows into it.
+func (g *gathering) loadTable(ctx context.Context, i int) error {
+	began, op := time.Now(), g.op.Tables[i]
+	keys, err := g.readProbes(ctx, op)
+	if err != nil {
+		return err
+	}
+	sources, err := g.sources(ctx, op.Input, keys)
+	if err != nil {
+		return err
+	}
+	table := &gather.Table{Name: tableName(i), Indexes: op.Indexes}
+	if table.Columns, err = g.columns(ctx, op, sources[0].shard); err != nil {
+		return err
+	}
+	identity := sha256.New()
+	fmt.Fprint(identity, table.Shape())
+	for _, s := range sources {
+		for j, sql := range s.queries {
+			if op.Like != "" {
+				s.queries[j] = fmt.Appendf(nil, "SELECT %s FROM (%s\n) AS _pelorus_in%s",
+					selectList(table.Columns), sql, noLimit)
+			}
+			fmt.Fprintf(identity, "%v%d:%s", s.shard, len(sql), sql)
+		}
+	}
+	id := [sha256.Size]byte(identity.Sum(nil))
+	done, ok := g.loaded[id]
+	if !ok {
+		done, err = g.stream(ctx, op.Input, sources, table)
+		g.loaded[id] = done
+	} else if err = g.finisher.Quota().Add(done.rows, done.bytes); err == nil {
+		err = g.finisher.Workspace().Copy(ctx, table, done.table, done.rows)
+	}
+	if err == nil && g.finisher.Workspace().Shared() { // the next input needs the session's settings
+		err = g.finisher.Workspace().Ready(ctx)
+	}
+	g.measure(op, measurement{rows: done.rows, bytes: done.bytes, time: time.Since(began)})
+	return err
+}
+
+// noLimit overrides the session's sql_select_limit.
+const noLimit = " LIMIT 9223372036854775807"
+
+// selectList returns the select items that read the columns without loss.
+func selectList(columns []gather.Column) string {
+	items := make([]string, len(columns))
+	for i := range columns {
+		items[i] = exact.Select(value.Ident(columns[i].Name), &columns[i].Type)
+	}
+	return strings.Join(items, ", ")
+}
+
+// columns returns the definitions of a table's columns. It asks sh for those that the plan lacks.
+func (g *gathering) columns(ctx context.Context, op *plan.GatherTable, sh ShardRef) ([]gather.Column, error) {
+	if op.Like != "" {
+		return g.session.ColumnTypes(ctx, sh, []byte(op.Like))
+	}
+	out := make([]gather.Column, len(op.Columns))
+	for i, c := range op.Columns {
+		out[i] = gather.Column{Name: c.Name, Type: c.Type, Nullable: c.Nullable, Attributes: c.Attributes}
+		if c.Origin.OrgTable == "" || !gather.Incomplete(&c.Type, g.s.MariaDB()) {
+			continue
+		}
+		full, err := g.session.ColumnTypes(ctx, sh,
+			fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0",
+				value.Ident(c.Origin.OrgName), value.Ident(c.Origin.OrgTable)))
+		if err != nil {
+			return nil, err
+		}
+		out[i].Type, out[i].JSONText = full[0].Type, full[0].JSONText
+	}
+	return out, nil
+}
+
+// stream copies the rows of all sources into table.
+func (g *gathering) stream(
+	ctx context.Context, route *plan.Route, sources []source, table *gather.Table,
+) (loadedTable, error) {
+	space, quota := g.finisher.Workspace(), g.finisher.Quota()
+	writers, largest := make([]*gather.Writer, len(sources)), make([]int, len(sources))
+	for i := range writers {
+		writers[i] = space.Writer(table, i, len(sources))
+	}
+	var size atomic.Int64
+	add := func(i int, row [][]byte) error {
+		if len(row) < len(table.Columns) {
+			return errcode.New(errcode.InternalFault, "a shard returned fewer columns than the plan needs")
+		}
+		n := gather.Size(row)
+		if size.Add(int64(n)); n > largest[i]+unreservedBytes && g.mem.limits.Reserve != nil {
+			if err := g.mem.limits.Reserve(n - largest[i]); err != nil {
+				return err
+			}
+			largest[i] = n
+		}
+		if err := quota.Add(1, int64(n)); err != nil {
+			return err
+		}
+		return writers[i].Add(ctx, row)
+	}
+	var got fetched
+	var err error
+	if space.Shared() { // the connection cannot load rows while it is sending them
+		var rows [][][]byte
+		got, rows, err = g.fetchAll(ctx, route, sources, &g.mem)
+		for i := 0; err == nil && i < len(rows); i++ {
+			err = add(0, rows[i])
+		}
+	} else {
+		got, err = g.fetch(ctx, route, sources, add)
+	}
+	for i := 0; err == nil && i < len(writers); i++ {
+		err = writers[i].Close(ctx, got.rows)
+	}
+	g.warnings += got.ok.Warnings
+	return loadedTable{table, got.rows, size.Load()}, err
+}
+
+// final starts the final query. Closing the stream ends the gathering.
+func (g *gathering) final(ctx context.Context, sql []byte) (stream, error) {
+	var found *uint64
+	if g.op.CalcFound || mayHaveOffset(sql) { // FOUND_ROWS() includes the rows that OFFSET skips
+		found, g.calcFound = &g.found, true
+	}
+	rows, err := g.finisher.Final(ctx, sql, g.rename, found)
+	if err != nil {
+		return nil, g.close(err)
+	}
+	cols := slices.Clone(rows.Columns())
+	for i := range cols {
+		var origin plan.Origin
+		if len(g.op.Origins) == len(cols) {
+			origin = g.op.Origins[i]
+		}
+		g.restoreOrigin(&cols[i], origin)
+	}
+	return &gatherStream{stream: rows, g: g, cols: cols}, nil
+}
+
+func mayHaveOffset(sql []byte) bool {
+	sql = bytes.ToUpper(sql)
+	limit := bytes.LastIndex(sql, []byte("LIMIT"))
+	return bytes.Contains(sql, []byte("OFFSET")) || limit >= 0 && bytes.IndexByte(sql[limit:], ',') >= 0
+}
+
+// restoreOrigin makes a result column describe the original table instead of a temporary one.
+func (g *gathering) restoreOrigin(c *wire.Column, o plan.Origin) {
+	if o == (plan.Origin{}) {
+		c.Table, c.OrgTable = g.rename(c.Table), g.rename(c.OrgTable)
+		return
+	}
+	table := g.session.Catalog().Table(o.Keyspace, o.OrgTable)
+	if def := table.Column(o.OrgName); def != nil && table.View == nil {
+		c.Flags = c.Flags&^definitionFlags | flagsOf(table, def, g.s.MariaDB())
+	}
+	c.Schema, c.Table, c.OrgTable, c.OrgName = o.Keyspace, o.Table, o.OrgTable, o.OrgName
+}
+
+const (
+	flagPartOfKey = 0x4000
+	// definitionFlags describe the keys and defaults of a table, which a temporary copy lacks.
+	definitionFlags = wire.FlagPrimaryKey | wire.FlagUniqueKey | wire.FlagMultipleKey | flagPartOfKey |
+		wire.FlagAutoIncrement | wire.FlagNoDefault | wire.FlagTimestamp | wire.FlagOnUpdateNow
+)
+
+// flagsOf returns the definitionFlags that a server reports for a column.
+func flagsOf(t *catalog.Table, c *catalog.Column, mariaDB bool) (flags uint16) {
+	for _, index := range t.Indexes {
+		at := slices.IndexFunc(index.Parts, func(p catalog.IndexPart) bool { return p.Column == c.Name })
+		switch {
+		case at < 0:
+			continue
+		case index.Name == "PRIMARY":
+			flags |= wire.FlagPrimaryKey
+		case index.Unique && len(index.Parts) == 1:
+			flags |= wire.FlagUniqueKey
+		case at == 0:
+			flags |= wire.FlagMultipleKey
+		}
+		flags |= flagPartOfKey
+	}
+	if c.AutoIncrement {
+		flags |= wire.FlagAutoIncrement
+	} else if !c.Nullable && c.Default == "" && c.Generated == "" {
+		flags |= wire.FlagNoDefault
+	}
+	if c.Base == "timestamp" || mariaDB && c.Base == "datetime" {
+		if c.OnUpdate != "" {
+			flags |= wire.FlagOnUpdateNow | wire.FlagTimestamp
+		} else if c.DefaultIsExpr {
+			flags |= wire.FlagTimestamp
+		}
+	}
+	return flags
+}
+
+// gatherStream is the result of the final query.
+type gatherStream struct {
+	stream
+	g      *gathering
+	cols   []wire.Column
+	closed bool
+	err    error
+}
+
+func (s *gatherStream) Columns() []wire.Column { return s.cols }
+
+func (s *gatherStream) Err() error {
+	if err := s.stream.Err(); err != nil {
+		return cmp.Or(s.Close(), err)
+	}
+	return nil
+}
+
+func (s *gatherStream) OK() wire.OK {
+	ok := s.stream.OK()
+	ok.Warnings += s.g.warnings
+	return ok
+}
+
+func (s *gatherStream) Close() error {
+	if !s.closed {
+		s.closed, s.err = true, s.g.close(s.stream.Close())
+	}
+	return s.err
+}

@@ -1,0 +1,157 @@
+package gather
+
+import (
+	"context"
+	"crypto/sha256"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+)
+
+// Limits bounds the work of gathering.
+type Limits struct {
+	Rows, Bytes int           // loaded by one statement, over all its tables
+	Concurrency int           // statements that gather at once
+	Wait        time.Duration // how long a statement waits for its turn
+}
+
+// Manager holds what all statements of a gateway share: the limits, the cached column types and
+// the metrics. It is safe for concurrent use.
+type Manager struct {
+	limits Limits
+	slots  chan struct{}
+	turn   atomic.Uint32
+
+	running              prometheus.Gauge
+	rows, bytes, refused prometheus.Counter
+	seconds              prometheus.Histogram
+
+	mu      sync.Mutex
+	types   map[[sha256.Size]byte][]Column
+	columns int // in types
+}
+
+// NewManager creates a Manager and registers its metrics.
+func NewManager(limits Limits, reg prometheus.Registerer) *Manager {
+	m := &Manager{
+		limits: limits, slots: make(chan struct{}, limits.Concurrency), types: map[[sha256.Size]byte][]Column{},
+		running: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "pelorus_gateway_gather_running", Help: "Statements that are gathering rows now.",
+		}),
+		rows: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pelorus_gateway_gather_rows_total", Help: "Rows loaded into temporary tables.",
+		}),
+		bytes: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pelorus_gateway_gather_bytes_total", Help: "Bytes of values loaded into temporary tables.",
+		}),
+		refused: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pelorus_gateway_gather_refused_total", Help: "Statements that exceeded a gather limit.",
+		}),
+		seconds: prometheus.NewHistogram(prometheus.HistogramOpts{
+			Name: "pelorus_gateway_gather_seconds", Help: "Duration of statements that gathered rows.",
+			Buckets: prometheus.ExponentialBuckets(0.001, 4, 9),
+		}),
+	}
+	reg.MustRegister(m.running, m.rows, m.bytes, m.refused, m.seconds)
+	return m
+}
+
+// Pick returns a number below n, in rotation. It spreads workspaces over servers.
+func (m *Manager) Pick(n int) int { return int(m.turn.Add(1) % uint32(n)) }
+
+// Quota counts what one statement has gathered. It is safe for concurrent use.
+type Quota struct {
+	m           *Manager
+	began       time.Time
+	hasSlot     bool
+	rows, bytes atomic.Int64
+}
+
+// Admit waits for a statement's turn, or fails with errcode.GatherBusy. A statement whose session
+// holds connections does not wait, because running statements may need those connections or wait
+// for their locks. The pool size bounds the number of such sessions.
+func (m *Manager) Admit(ctx context.Context, holdsConns bool) (*Quota, error) {
+	if !holdsConns {
+		if err := m.acquire(ctx); err != nil {
+			return nil, err
+		}
+	}
+	m.running.Inc()
+	return &Quota{m: m, began: time.Now(), hasSlot: !holdsConns}, nil
+}
+
+func (m *Manager) acquire(ctx context.Context) error {
+	select {
+	case m.slots <- struct{}{}:
+		return nil
+	default:
+	}
+	select {
+	case m.slots <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-time.After(m.limits.Wait):
+		m.refused.Inc()
+		return errcode.New(errcode.GatherBusy, m.limits.Concurrency)
+	}
+}
+
+// Add counts rows and their bytes. It fails with errcode.GatherLimit.
+func (q *Quota) Add(rows, bytes int64) error {
+	rows, bytes = q.rows.Add(rows), q.bytes.Add(bytes)
+	switch l := &q.m.limits; {
+	case rows > int64(l.Rows):
+		return errcode.New(errcode.GatherLimit, l.Rows, "rows", "--gather-rows")
+	case bytes > int64(l.Bytes):
+		return errcode.New(errcode.GatherLimit, l.Bytes, "bytes", "--gather-bytes")
+	}
+	return nil
+}
+
+// Release ends the statement's turn. It must be called once.
+func (q *Quota) Release() {
+	m := q.m
+	if q.hasSlot {
+		<-m.slots
+	}
+	if q.Add(0, 0) != nil {
+		m.refused.Inc()
+	}
+	m.running.Dec()
+	m.rows.Add(float64(q.rows.Load()))
+	m.bytes.Add(float64(q.bytes.Load()))
+	m.seconds.Observe(time.Since(q.began).Seconds())
+}
+
+// maxCachedColumns limits the type cache to about 10 MB. A full cache is cleared.
+const maxCachedColumns = 40_000
+
+// Types returns the cached result of describe. key must include everything that the types depend
+// on. The caller may modify the returned slice.
+func (m *Manager) Types(key []byte, describe func() ([]Column, error)) ([]Column, error) {
+	sum := sha256.Sum256(key)
+	m.mu.Lock()
+	columns, ok := m.types[sum]
+	m.mu.Unlock()
+	if ok {
+		return slices.Clone(columns), nil
+	}
+	columns, err := describe()
+	if err != nil {
+		return nil, err
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.columns += len(columns); m.columns > maxCachedColumns {
+		clear(m.types)
+		m.columns = len(columns)
+	}
+	m.types[sum] = slices.Clone(columns)
+	return columns, nil
+}

@@ -1,0 +1,150 @@
+// Package exact moves column values between servers without changing them.
+//
+// The text protocol loses information. It rounds FLOAT to six digits, converts strings to
+// character_set_results, prints TIMESTAMP in a time zone that may repeat an hour, and drops the
+// types of JSON scalars. Select returns an expression whose result has none of these losses under
+// any session settings. AppendStored and AppendLiteral turn that result back into SQL.
+package exact
+
+import (
+	"bytes"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// StoreSettings is the list of assignments for SET that the output of AppendStored requires.
+const StoreSettings = "NAMES utf8mb4, sql_mode = 'ALLOW_INVALID_DATES', time_zone = '+00:00'"
+
+// Select returns the expression that encodes a column of type t. The result is NULL if and only if
+// the column is NULL. The expression may name the column more than once.
+func Select(column string, t *catalog.Type) string {
+	switch t.Kind {
+	case value.KindFloat, value.KindDouble:
+		return "CAST(" + column + " AS DOUBLE)"
+	case value.KindEnum, value.KindSet, value.KindBit:
+		return "(" + column + " | 0)"
+	case value.KindString:
+		return "CONVERT(" + column + " USING binary)"
+	case value.KindJSON:
+		return selectJSON(column)
+	case value.KindNull: // MariaDB's UUID, INET4 and INET6
+		return "CAST(" + column + " AS BINARY)"
+	}
+	if t.Base == "timestamp" { // MariaDB returns NULL for a zero timestamp that is not in a table
+		return "COALESCE(UNIX_TIMESTAMP(" + column + "), 0 * LENGTH(" + column + "))"
+	}
+	return column
+}
+
+// IsBytes reports whether Select returns the stored bytes of the type's values.
+func IsBytes(t *catalog.Type) bool {
+	switch t.Kind {
+	case value.KindString, value.KindBytes, value.KindGeometry, value.KindVector, value.KindNull:
+		return true
+	}
+	return false
+}
+
+// AppendStored appends an expression that stores v, a result of Select, in a column of type t. The
+// session must have StoreSettings. A nil v is NULL. It fails if v is malformed or is a JSON
+// document with a scalar that SQL cannot construct.
+func AppendStored(dst, v []byte, t *catalog.Type) ([]byte, error) {
+	switch {
+	case v == nil:
+		return append(dst, "NULL"...), nil
+	case IsBytes(t):
+		return value.AppendBinary(dst, v), nil
+	case t.Kind == value.KindJSON:
+		return appendJSON(dst, v)
+	}
+	v, err := Scalar(v)
+	if err != nil {
+		return nil, err
+	}
+	switch t.Kind {
+	case value.KindFloat, value.KindDouble:
+		return appendDouble(dst, v), nil
+	case value.KindDate, value.KindDateTime, value.KindTime:
+		if t.Base == "timestamp" {
+			return appendUTC(dst, v)
+		}
+		return value.AppendString(dst, v, true), nil
+	}
+	return append(dst, v...), nil
+}
+
+// AppendLiteral is like AppendStored, but the expression is valid under any session settings. It
+// can be assigned to or compared with a column of type t. A string has t's character set and adopts
+// the column's collation. An ENUM or SET is a number. A TIMESTAMP is in the session's time zone, so
+// it is ambiguous in the hour that repeats when daylight saving time ends.
+func AppendLiteral(dst, v []byte, t *catalog.Type) ([]byte, error) {
+	switch {
+	case v == nil:
+	case t.Kind == value.KindString && t.Charset != "":
+		return value.AppendBytes(append(dst, "_"+t.Charset+" "...), v), nil
+	case IsBytes(t):
+		return value.AppendBytes(append(dst, "_binary "...), v), nil
+	case t.Base == "timestamp":
+		v, err := Scalar(v)
+		if err != nil {
+			return nil, err
+		}
+		if !isZero(v) {
+			return fmt.Appendf(dst, "FROM_UNIXTIME(%s)", v), nil
+		}
+	}
+	return AppendStored(dst, v, t)
+}
+
+// Comparable reports whether the literal for v is certain to equal the stored value. Depending on
+// sql_mode, a server rejects a comparison with a zero or invalid date.
+func Comparable(v []byte, t *catalog.Type) bool {
+	if v == nil || t.Kind != value.KindDate && t.Kind != value.KindDateTime {
+		return true
+	}
+	day, err := time.Parse(time.DateOnly, string(v[:min(len(v), len(time.DateOnly))]))
+	return err == nil && day.Year() > 0
+}
+
+// Scalar returns the ASCII text of a number, date or time from Select. A server may have converted
+// it to a wide character_set_results. It fails if v has any other characters.
+func Scalar(v []byte) ([]byte, error) {
+	for _, c := range v {
+		switch {
+		case c >= '0' && c <= ':', c == '-', c == '.', c == ' ', c == 'e', c == '+':
+		case c == 0:
+			return Scalar(bytes.ReplaceAll(v, []byte{0}, nil))
+		default:
+			return nil, fmt.Errorf("%.40q is not a number, date or time", v)
+		}
+	}
+	return v, nil
+}
+
+func isZero(number []byte) bool { return len(bytes.Trim(number, "0.")) == 0 }
+
+// appendDouble adds an exponent if there is none, so that the server does not read a DECIMAL.
+func appendDouble(dst, v []byte) []byte {
+	if dst = append(dst, v...); bytes.IndexByte(v, 'e') < 0 {
+		dst = append(dst, "e0"...)
+	}
+	return dst
+}
+
+// appendUTC converts seconds since the epoch to a quoted time. 0 is the zero timestamp.
+func appendUTC(dst, v []byte) ([]byte, error) {
+	if isZero(v) {
+		return append(dst, "'0000-00-00 00:00:00'"...), nil
+	}
+	whole, _, _ := bytes.Cut(v, []byte{'.'})
+	seconds, err := strconv.ParseInt(string(whole), 10, 64)
+	if err != nil {
+		return nil, fmt.Errorf("read a timestamp: %w", err)
+	}
+	dst = time.Unix(seconds, 0).UTC().AppendFormat(append(dst, '\''), time.DateTime)
+	return append(append(dst, v[len(whole):]...), '\''), nil
+}

@@ -1,0 +1,168 @@
+package exact
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
+// MySQL's JSON has scalars that its text form cannot express: DECIMAL, dates, times, binary strings
+// and small unsigned integers. Its parser may also change the last digit of a double. No function
+// returns the binary form. So the encoding is a JSON object with the types of these scalars, a
+// semicolon, and the document's text. The object's keys number the values of the document as
+// JSON_EXTRACT finds them: the root, all array elements, then all object members.
+
+// maxJSONDepth is MySQL's limit on the nesting of a document.
+const maxJSONDepth = 100
+
+func selectJSON(column string) string {
+	return "CONCAT(CONVERT(COALESCE((SELECT JSON_OBJECTAGG(_pelorus_n, CONVERT(JSON_TYPE(_pelorus_v) USING ascii)) " +
+		"FROM JSON_TABLE(JSON_EXTRACT(JSON_ARRAY(" + column + "), '$**[*]', '$**.*'), '$[*]' " +
+		"COLUMNS (_pelorus_n FOR ORDINALITY, _pelorus_v JSON PATH '$')) AS _pelorus_j " +
+		"WHERE JSON_TYPE(_pelorus_v) NOT IN ('OBJECT', 'ARRAY', 'STRING', 'INTEGER', 'BOOLEAN', 'NULL')), " +
+		"JSON_OBJECT()) USING binary), x'3b', CONVERT(" + column + " USING binary))"
+}
+
+// PlainJSON returns the text of an encoded JSON document, and whether parsing that text gives the
+// same document.
+func PlainJSON(v []byte) (text []byte, ok bool) { return bytes.CutPrefix(v, []byte("{};")) }
+
+// jsonNode is a value in a document.
+type jsonNode struct {
+	token    json.Token // the scalar, or the opening delimiter
+	key      string     // set for a member of an object
+	children []*jsonNode
+	sqlType  string // JSON_TYPE, if the text does not imply it
+}
+
+func appendJSON(dst, v []byte) ([]byte, error) {
+	if text, ok := PlainJSON(v); ok {
+		return append(appendUTF8(append(dst, "CAST("...), text), " AS JSON)"...), nil
+	}
+	head, text, _ := bytes.Cut(v, []byte{';'})
+	var types map[int]string
+	if err := json.Unmarshal(head, &types); err != nil {
+		return nil, fmt.Errorf("read the types of a JSON document: %w", err)
+	}
+	d := json.NewDecoder(bytes.NewReader(text))
+	d.UseNumber()
+	root, err := readJSON(d, 0)
+	if err != nil {
+		return nil, fmt.Errorf("read a JSON document: %w", err)
+	}
+	for i, n := range root.contents('{', root.contents('[', []*jsonNode{root})) {
+		n.sqlType = types[i+1]
+	}
+	dst, err = root.appendSQL(append(dst, "CAST("...))
+	return append(dst, " AS JSON)"...), err
+}
+
+func readJSON(d *json.Decoder, depth int) (*jsonNode, error) {
+	if depth > maxJSONDepth {
+		return nil, errors.New("the nesting is too deep")
+	}
+	token, err := d.Token()
+	n := &jsonNode{token: token}
+	if _, container := token.(json.Delim); err != nil || !container {
+		return n, err
+	}
+	for d.More() {
+		var key json.Token
+		if token == json.Delim('{') {
+			if key, err = d.Token(); err != nil {
+				return nil, err
+			}
+		}
+		child, err := readJSON(d, depth+1)
+		if err != nil {
+			return nil, err
+		}
+		child.key, _ = key.(string)
+		n.children = append(n.children, child)
+	}
+	_, err = d.Token()
+	return n, err
+}
+
+// contents appends the children of all containers of one kind, visiting the containers in preorder.
+func (n *jsonNode) contents(kind json.Delim, out []*jsonNode) []*jsonNode {
+	if n.token == kind {
+		out = append(out, n.children...)
+	}
+	for _, c := range n.children {
+		out = c.contents(kind, out)
+	}
+	return out
+}
+
+func (n *jsonNode) appendSQL(dst []byte) (_ []byte, err error) {
+	switch x := n.token.(type) {
+	case nil:
+		return append(dst, "NULL"...), nil
+	case bool:
+		return fmt.Append(dst, x), nil
+	case json.Number:
+		return appendJSONNumber(dst, string(x), n.sqlType), nil
+	case string:
+		return appendJSONString(dst, x, n.sqlType)
+	}
+	object := n.token == json.Delim('{')
+	if object {
+		dst = append(dst, "JSON_OBJECT("...)
+	} else {
+		dst = append(dst, "JSON_ARRAY("...)
+	}
+	for i, c := range n.children {
+		if i > 0 {
+			dst = append(dst, ',')
+		}
+		if object {
+			dst = append(appendUTF8(dst, []byte(c.key)), ',')
+		}
+		if dst, err = c.appendSQL(dst); err != nil {
+			return nil, err
+		}
+	}
+	return append(dst, ')'), nil
+}
+
+func appendJSONNumber(dst []byte, text, sqlType string) []byte {
+	switch {
+	case sqlType == "DOUBLE":
+		return appendDouble(dst, []byte(text))
+	case sqlType == "DECIMAL" && strings.Contains(text, "."):
+		return append(dst, text...)
+	case sqlType == "DECIMAL":
+		return append(dst, "CAST("+text+" AS DECIMAL(65))"...)
+	case sqlType == "UNSIGNED INTEGER":
+		return append(dst, "CAST("+text+" AS UNSIGNED)"...)
+	}
+	return append(dst, "CAST("+text+" AS SIGNED)"...)
+}
+
+func appendJSONString(dst []byte, text, sqlType string) ([]byte, error) {
+	switch sqlType {
+	case "":
+		return appendUTF8(dst, []byte(text)), nil
+	case "DATE":
+		return append(appendUTF8(append(dst, "CAST("...), []byte(text)), " AS DATE)"...), nil
+	case "TIME":
+		return append(appendUTF8(append(dst, "CAST("...), []byte(text)), " AS TIME(6))"...), nil
+	case "DATETIME", "TIMESTAMP":
+		return append(appendUTF8(append(dst, "CAST("...), []byte(text)), " AS DATETIME(6))"...), nil
+	}
+	// An opaque value includes its column type. Only VARBINARY, type 15, has a literal.
+	encoded, ok := strings.CutPrefix(text, "base64:type15:")
+	raw, err := base64.StdEncoding.DecodeString(encoded)
+	if !ok || err != nil {
+		return nil, fmt.Errorf("a JSON document contains the %s value %.30q, which has no SQL literal", sqlType, text)
+	}
+	return value.AppendBytes(append(dst, "_binary "...), raw), nil
+}
+
+func appendUTF8(dst, text []byte) []byte { return value.AppendBytes(append(dst, "_utf8mb4 "...), text) }

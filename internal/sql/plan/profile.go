@@ -1,0 +1,34 @@
+package plan
+
+import "strings"
+
+// Profile runs a query, discards its rows and returns the plan with measurements. It implements
+// EXPLAIN ANALYZE FORMAT=PELORUS.
+type Profile struct{ Plan *Plan }
+
+// Inputs implements Op.
+func (*Profile) Inputs() []Op { return nil }
+
+func (*Profile) line() string { return "Profile" }
+
+// Annotate returns one indented line per operator, followed by the result of measured. An empty
+// result means that the operator did not run.
+func Annotate(root Op, measured func(Op) string) []string {
+	var lines []string
+	var visit func(o Op, depth int)
+	visit = func(o Op, depth int) {
+		note := measured(o)
+		if note == "" {
+			note = "never executed"
+		}
+		lines = append(lines, strings.Repeat("  ", depth)+o.line()+" ("+note+")")
+		for _, in := range o.Inputs() {
+			visit(in, depth+1)
+		}
+		if j, ok := o.(*Join); ok && j.Fallback != nil && measured(j.Fallback) != "" {
+			visit(j.Fallback, depth+1)
+		}
+	}
+	visit(root, 0)
+	return lines
+}
