@@ -13,6 +13,8 @@ const (
 	NoSuchSavepoint   Code = 1113 // savepoint
 	NoPrimaryVindex   Code = 1114 // keyspace, table
 	TableDisabled     Code = 1116 // table
+	InvalidView       Code = 1125 // keyspace, view
+	MissingTable      Code = 1126 // keyspace, table
 	SchemaDrift       Code = 1130 // object, difference
 	SchemaUnavailable Code = 1131 // keyspace
 )
@@ -67,6 +69,14 @@ func nameErrors() []Info {
 			Cause: "The table's routing rule has no target. This happens while a table is being moved or is about to " +
 				"be dropped.",
 			Hint: "Check \"pelorus routing-rules show\". Use the table's new keyspace, or remove the rule."},
+		{Code: InvalidView, Errno: 1356, State: "HY000", RPC: FailedPrecondition,
+			Text: "view '%s.%s' cannot be expanded", Args: []string{"keyspace", "view"},
+			Cause: "The view refers to objects that no longer exist, or the gateway cannot read its definition.",
+			Hint:  "Check it with SHOW CREATE VIEW, and create it again."},
+		{Code: MissingTable, Errno: 1146, State: "42S02", RPC: NotFound,
+			Text: "table '%s.%s' doesn't exist", Args: []string{"keyspace", "table"},
+			Cause: "The vschema lists the table, but the servers do not have it.",
+			Hint:  "Create the table through a gateway."},
 		{Code: SchemaDrift, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
 			Text: "the shards disagree about %s: %s; finish or revert the schema change with USE `KEYSPACE:SHARD` " +
 				"(see SHOW PELORUS DRIFT)",

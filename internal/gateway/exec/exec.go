@@ -10,6 +10,7 @@ import (
 	"context"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -35,6 +36,8 @@ type Limits struct {
 	// Reserve reserves gateway memory until the statement ends. If it is nil, no reservation is
 	// needed.
 	Reserve func(bytes int) error
+	// Spill is the memory that all plan.Spill operators share; nil means unlimited.
+	Spill *budget.Budget
 }
 
 // Session gives the executor access to the client session's transaction, settings and connections.
@@ -225,6 +228,8 @@ func (r *run) openOperator(ctx context.Context, op plan.Op) (stream, error) {
 		return r.openRoute(ctx, x, 0)
 	case *plan.Gather:
 		return r.openGather(ctx, x)
+	case *plan.Spill:
+		return r.openSpill(ctx, x)
 	case *plan.Join:
 		return r.openJoin(ctx, x)
 	case *plan.Merge:
@@ -255,8 +260,6 @@ func (r *run) openOperator(ctx context.Context, op plan.Op) (stream, error) {
 			return nil, err
 		}
 		return &stripStream{stream: in, hidden: x.Hidden}, nil
-	case *plan.Finish:
-		return r.openFinish(ctx, x)
 	}
 	return nil, errcode.New(errcode.InternalFault, "plan uses an operator that returns no rows as a row source")
 }

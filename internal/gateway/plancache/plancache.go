@@ -18,6 +18,7 @@ type Key struct {
 	Scope       *route.Scope // interned
 	Mode        parse.Mode
 	Conversion  shardkey.Session
+	SelectLimit plan.SelectLimit
 }
 
 // Entry is a cached plan, or a parsed statement without literals that the session handles itself

@@ -85,6 +85,7 @@ func (s *Session) queryOnce(sql, raw []byte, more bool) error {
 	}
 	key := plancache.Key{
 		Fingerprint: fingerprint, Scope: s.back.Route.Scope, Mode: s.back.Mode, Conversion: s.vars.Conversion(),
+		SelectLimit: s.vars.SelectLimit(),
 	}
 	e := s.shared.Plans.Get(key, snap.Version)
 	if e == nil || e.Plan != nil && (!e.Plan.MatchesGuards(sql, slots) || s.back.NeedsPreEvaluation(e.Plan)) {
@@ -247,6 +248,7 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 	return plan.Env{
 		VSchema: snap.VSchema, Keyspace: s.back.Route.Scope.Keyspace, Mode: s.back.Mode,
 		Catalog: snap.Catalog, Conversion: s.vars.Conversion(),
+		SelectLimit: s.vars.SelectLimit(),
 		ForcedShard: s.back.Route.Scope.Shard,
 		Replica:     s.back.Route.Scope.Type != "" && s.back.Route.Scope.Type != "primary",
 		TabletType:  s.back.Route.Scope.Type,

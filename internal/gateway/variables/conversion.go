@@ -2,23 +2,27 @@ package variables
 
 import (
 	"cmp"
+	"strconv"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 )
 
-// conversion caches the result of Conversion for one set of system variables.
+// conversion caches the results of Conversion and SelectLimit for one set of system variables.
 type conversion struct {
 	settings *pool.Settings
 	session  shardkey.Session
+	limit    plan.SelectLimit
 }
 
 // Conversion returns the settings that affect how a server converts key values. It allocates only
 // after a system variable has changed.
 func (v *Variables) Conversion() shardkey.Session {
 	if v.conversion.settings != v.back.Settings {
-		v.conversion = conversion{v.back.Settings, v.system.conversion()}
+		v.conversion = conversion{v.back.Settings, v.system.conversion(), v.system.selectLimit()}
 	}
 	return v.conversion.session
 }
@@ -46,4 +50,18 @@ func (v *SystemVars) conversion() shardkey.Session {
 		s.Charset = ""
 	}
 	return s
+}
+
+// SelectLimit returns the session's sql_select_limit.
+func (v *Variables) SelectLimit() plan.SelectLimit {
+	v.Conversion()
+	return v.conversion.limit
+}
+
+func (v *SystemVars) selectLimit() plan.SelectLimit {
+	rows, err := strconv.ParseUint(v.Value("sql_select_limit"), 10, 63)
+	if err != nil { // unset, or too large to have an effect
+		return plan.SelectLimit{}
+	}
+	return plan.SelectLimit{Set: true, Rows: rows}
 }

@@ -131,6 +131,14 @@ type Limit struct {
 type LockClause struct {
 	Span
 	Update bool // FOR UPDATE; otherwise shared
+	Parts  []LockPart
+}
+
+// LockPart is one of several consecutive locking clauses.
+type LockPart struct {
+	Strength string // "FOR UPDATE", "FOR SHARE" or "LOCK IN SHARE MODE"
+	Of       []TableName
+	Wait     string // "", " NOWAIT", " SKIP LOCKED" or " WAIT n"
 }
 
 // Into is SELECT ... INTO.

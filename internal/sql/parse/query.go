@@ -389,30 +389,36 @@ func (p *parser) lock() *LockClause {
 	start := p.start()
 	var l *LockClause
 	for {
-		update := false
+		var part LockPart
 		switch {
 		case p.accept2("FOR", "UPDATE"):
-			update = true
+			part.Strength = "FOR UPDATE"
 		case p.accept2("FOR", "SHARE"):
+			part.Strength = "FOR SHARE"
 		case p.is("LOCK") && p.isAhead(1, "IN"):
 			p.i += 2
 			p.expect("SHARE")
 			p.expect("MODE")
+			part.Strength = "LOCK IN SHARE MODE"
 		default:
 			return l
 		}
 		if p.accept("OF") {
-			p.tableNames()
+			part.Of = p.tableNames()
 		}
 		switch {
-		case p.accept("NOWAIT"), p.accept2("SKIP", "LOCKED"):
+		case p.accept("NOWAIT"):
+			part.Wait = " NOWAIT"
+		case p.accept2("SKIP", "LOCKED"):
+			part.Wait = " SKIP LOCKED"
 		case p.accept("WAIT"):
+			part.Wait = " WAIT " + string(p.text(p.tok()))
 			p.expr(bpPredicate)
 		}
 		if l == nil {
 			l = &LockClause{}
 		}
-		l.Update = l.Update || update
+		l.Update, l.Parts = l.Update || part.Strength == "FOR UPDATE", append(l.Parts, part)
 		l.Span = p.from(start)
 	}
 }

@@ -3,7 +3,6 @@ package plan
 import (
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -79,11 +78,7 @@ func classOf(stmt parse.Statement) Class {
 // anyShardPlan sends the statement to any shard of the session's keyspace, or of any keyspace if
 // none is selected.
 func (b *builder) anyShardPlan(c Class, reason string) *Plan {
-	ks := b.env.Keyspace
-	if isSystemSchema(ks) {
-		ks = ""
-	}
-	return &Plan{Class: c, Fast: b.anyShard(ks), Strategy: "push", Reason: reason}
+	return &Plan{Class: c, Fast: b.anyShard(b.env.Keyspace), Strategy: "push", Reason: reason}
 }
 
 // push returns a plan that pushes the whole statement down to one shard.
@@ -91,48 +86,6 @@ func (b *builder) push(c Class, v *routing, rewrite *Text) *Plan {
 	f := *v.fast
 	f.Rewrite = rewrite
 	return &Plan{Class: c, Fast: &f, Guards: b.guards, Strategy: "push", Reason: v.reason}
-}
-
-// qualify returns the edits that every shard query needs. They rewrite table names that the server
-// would not resolve as the client wrote them.
-func (b *builder) qualify(stmt parse.Node, relations []*relation) *editor {
-	e := &editor{b: b}
-	renamed := map[string]*relation{}
-	for _, i := range relations {
-		if i.kind == relSystem && i.ref != nil && i.ref.Table.Schema.Name == "" {
-			e.insert(i.ref.Table.Start, quoteName(b.env.Keyspace)+".")
-		}
-		if i.ref == nil || i.table == nil {
-			continue
-		}
-		written := i.ref.Table
-		schema := written.Schema.Name
-		if schema == "" {
-			schema = b.env.Keyspace
-		}
-		if schema == i.table.Keyspace.Name && written.Name.Name == i.table.Name {
-			continue
-		}
-		e.replace(written.Span, quoteName(i.table.Keyspace.Name)+"."+quoteName(i.table.Name))
-		if i.ref.Alias.Name == "" {
-			if written.Name.Name != i.table.Name {
-				e.insert(written.End, " AS "+quoteName(written.Name.Name))
-			}
-			renamed[written.Name.Name] = i
-		}
-	}
-	if len(renamed) > 0 {
-		parse.Walk(stmt, func(n parse.Node) bool {
-			c, ok := n.(*parse.ColumnRef)
-			if ok && c.Table.Schema.Name != "" {
-				if i := renamed[c.Table.Name.Name]; i != nil && c.Table.Schema.Name == i.ref.Table.Schema.Name {
-					e.replace(c.Table.Span, quoteName(c.Table.Name.Name))
-				}
-			}
-			return true
-		})
-	}
-	return e
 }
 
 // rewrite compiles the edits for a whole statement. It returns nil if the original text can be sent
@@ -155,80 +108,4 @@ func (b *builder) statementSpan() parse.Span {
 // quoteName quotes an identifier.
 func quoteName(name string) string {
 	return "`" + strings.ReplaceAll(name, "`", "``") + "`"
-}
-
-// query plans a statement that returns rows.
-func (b *builder) query(q parse.Query) (*Plan, error) {
-	if p, err := b.nextValue(q); p != nil || err != nil {
-		return p, err
-	}
-	a := &analysis{b: b}
-	in, err := a.query(q, nil, nil, "")
-	if err != nil {
-		return nil, err
-	}
-	if in != nil {
-		a.top, a.scope = in.block, in.scope
-	}
-	lock := locks(q)
-	if lock && b.env.Replica {
-		return nil, errcode.New(errcode.NotOnReplica, "SELECT with a locking clause")
-	}
-	if p := b.systemPlan(a, in, q); p != nil {
-		p.Class = Read
-		return p, nil
-	}
-	v, err := b.routeQuery(a, q)
-	if err != nil {
-		return nil, err
-	}
-	ed := b.qualify(q, a.relations)
-	if v.fast != nil {
-		p := b.push(Read, v, ed.rewrite(b.statementSpan()))
-		p.Locks = lock
-		return p, nil
-	}
-	var p *Plan
-	switch x := unparen(q).(type) {
-	case *parse.SelectStmt:
-		p, err = b.selectPlan(a, in, x, v, ed)
-	default:
-		p, err = b.unionPlan(a, q, v, ed)
-	}
-	if err != nil {
-		return nil, err
-	}
-	p.Class, p.Locks = Read, lock
-	markLock(p.Root, lock)
-	return p, nil
-}
-
-// markLock sets the lock flag of the routes of a tree.
-func markLock(o Op, lock bool) {
-	if r, ok := o.(*Route); ok {
-		r.Lock = lock
-	}
-	for _, in := range o.Inputs() {
-		markLock(in, lock)
-	}
-}
-
-// routeQuery determines the shards for a query. Each arm of a multi-shard set operation is checked
-// separately.
-func (b *builder) routeQuery(a *analysis, q parse.Query) (*routing, error) {
-	sharded, v, err := a.keyspaces()
-	if err != nil {
-		return nil, err
-	}
-	if len(sharded) == 0 {
-		return v, nil
-	}
-	if a.top != nil {
-		return a.route()
-	}
-	if f := a.singleDestination(sharded); f != nil {
-		f.Keyspace = sharded[0].table.Keyspace.Name
-		return &routing{keyspace: f.Keyspace, fast: f, reason: "all tables are bound to one value"}, nil
-	}
-	return b.routeSetOperation(a, q)
 }

@@ -17,6 +17,11 @@ func (b *builder) ddl(x *parse.DDLStmt) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
+	if x.Query != nil && x.Object == "VIEW" {
+		if err := b.checkView(x.Query, ks.Name); err != nil {
+			return nil, err
+		}
+	}
 	if !ks.Sharded {
 		return &Plan{
 			Class: DDL, Fast: &Fast{Keyspace: ks.Name, Kind: Unsharded}, Strategy: "push", Reason: "unsharded keyspace",

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -21,8 +23,7 @@ type dmlPlanner struct {
 	span    parse.Span // WHERE clause with its keyword
 	returns []parse.SelectItem
 	a       *analysis
-	sc      *scope
-	targets []*relation // tables whose rows change
+	targets []*semantics.Source // tables whose rows change
 }
 
 // update plans UPDATE.
@@ -31,16 +32,13 @@ func (b *builder) update(x *parse.UpdateStmt) (*Plan, error) {
 		b: b, stmt: x, verb: "UPDATE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan,
 		returns: x.Returning,
 	}
-	if err := c.analyze(x.With, x.Tables); err != nil {
+	if err := c.analyze(); err != nil {
 		return nil, err
 	}
-	for _, s := range x.Set {
-		if err := c.a.expr(s.Value, c.sc, c.a.top); err != nil {
-			return nil, err
-		}
-		i := c.sc.owner(&s.Column)
-		if i == nil && len(c.sc.relations) > 0 {
-			i = c.sc.relations[0]
+	for n, s := range x.Set {
+		i := c.a.Root.Block.Sources[0]
+		if column := c.a.ColumnOf(&x.Set[n].Column); column != nil {
+			i = column.Source
 		}
 		c.addTarget(i)
 		if err := c.checkVindexUpdate(i, s); err != nil {
@@ -56,49 +54,40 @@ func (b *builder) delete(x *parse.DeleteStmt) (*Plan, error) {
 		b: b, stmt: x, verb: "DELETE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan,
 		returns: x.Returning,
 	}
-	if err := c.analyze(x.With, x.From); err != nil {
+	if err := c.analyze(); err != nil {
 		return nil, err
 	}
 	for _, t := range x.Targets {
 		found := false
-		for _, i := range c.sc.relations {
-			if i.name == t.Name.Name {
+		for _, i := range c.a.Root.Block.Sources {
+			if i.Name == t.Name.Name {
 				c.addTarget(i)
 				found = true
 			}
 		}
-		if !found && !x.Multi && len(c.sc.relations) > 0 {
-			c.addTarget(c.sc.relations[0])
+		if !found && !x.Multi && len(c.a.Root.Block.Sources) > 0 {
+			c.addTarget(c.a.Root.Block.Sources[0])
 		}
 	}
-	if len(c.targets) == 0 && len(c.sc.relations) > 0 {
-		c.addTarget(c.sc.relations[0])
+	if len(c.targets) == 0 && len(c.a.Root.Block.Sources) > 0 {
+		c.addTarget(c.a.Root.Block.Sources[0])
 	}
 	return c.plan(nil)
 }
 
-// analyze analyzes the tables and the WHERE clause.
-func (c *dmlPlanner) analyze(with *parse.With, tables []parse.TableExpr) error {
+func (c *dmlPlanner) analyze() (err error) {
 	if c.b.env.Replica {
 		return errcode.New(errcode.NotOnReplica, c.verb)
 	}
-	c.a = &analysis{b: c.b, top: &block{}}
-	c.sc = &scope{parent: withCTEs(nil, with)}
-	if err := c.a.from(tables, c.sc, c.a.top); err != nil {
-		return err
-	}
-	if err := c.a.where(c.where, c.sc, c.a.top); err != nil {
-		return err
-	}
-	for _, o := range c.order {
-		if err := c.a.expr(o.Expr, c.sc, c.a.top); err != nil {
-			return err
-		}
-	}
-	return nil
+	c.a, err = c.b.analyze(c.stmt)
+	return err
 }
 
-func (c *dmlPlanner) addTarget(i *relation) {
+func viewWriteError() error {
+	return errcode.New(errcode.Unsupported, "writing through a view", "write to its table")
+}
+
+func (c *dmlPlanner) addTarget(i *semantics.Source) {
 	for _, t := range c.targets {
 		if t == i {
 			return
@@ -111,11 +100,11 @@ func (c *dmlPlanner) addTarget(i *relation) {
 
 // checkVindexUpdate rejects an assignment to a vindex column unless the value stays the same. Owned
 // lookup vindexes are exempt.
-func (c *dmlPlanner) checkVindexUpdate(i *relation, s parse.Assignment) error {
-	if i == nil || i.kind != relSharded || isSelfAssignment(s) {
+func (c *dmlPlanner) checkVindexUpdate(i *semantics.Source, s parse.Assignment) error {
+	if i == nil || i.Kind != semantics.Sharded || isSelfAssignment(s) {
 		return nil
 	}
-	for _, cv := range i.table.ColumnVindexes {
+	for _, cv := range i.Table.ColumnVindexes {
 		if _, ok := cv.Vindex.(vindex.Lookup); ok && cv.Owned {
 			continue
 		}
@@ -123,7 +112,7 @@ func (c *dmlPlanner) checkVindexUpdate(i *relation, s parse.Assignment) error {
 			continue
 		}
 		if v, ok := c.b.valueOf(s.Value); ok {
-			if old, bound := i.block.equalities().value(i.column(s.Column.Name.Name)); bound {
+			if old, bound := c.a.constant(i.Column(s.Column.Name.Name)); bound {
 				if same, guard := c.b.sameValue(v, old); same {
 					if guard {
 						c.b.guardSlot(v.Slot)
@@ -133,7 +122,7 @@ func (c *dmlPlanner) checkVindexUpdate(i *relation, s parse.Assignment) error {
 				}
 			}
 		}
-		return errcode.New(errcode.ShardingKeyChange, s.Column.Name.Name, i.table.Name)
+		return errcode.New(errcode.ShardingKeyChange, s.Column.Name.Name, i.Table.Name)
 	}
 	return nil
 }
@@ -141,15 +130,18 @@ func (c *dmlPlanner) checkVindexUpdate(i *relation, s parse.Assignment) error {
 // plan routes the statement. set is nil for a DELETE.
 func (c *dmlPlanner) plan(set []parse.Assignment) (*Plan, error) {
 	for _, t := range c.targets {
-		if hasCopies(t) && t.table != nil {
+		if t.IsView() {
+			return nil, viewWriteError()
+		}
+		if hasCopies(t) && t.Table != nil {
 			return c.reference(t)
 		}
 	}
-	v, err := c.a.route()
-	if err != nil {
-		return nil, err
+	v := c.a.route()
+	if v == nil {
+		return nil, errcode.New(errcode.CrossShardJoin, strings.Join(c.b.tableNames(), ", "))
 	}
-	ed := c.b.qualify(c.stmt, c.a.relations)
+	ed := c.a.qualify()
 	lookups, err := c.affectedLookups(set)
 	if err != nil {
 		return nil, err
@@ -164,10 +156,7 @@ func (c *dmlPlanner) plan(set []parse.Assignment) (*Plan, error) {
 	if err := c.checkMultiShard(r); err != nil {
 		return nil, err
 	}
-	if in := c.list(r); in != nil {
-		ed.putList(in)
-		r.Split = true
-	}
+	r.Split = r.Dest.Lookup == nil && c.a.splitIn(ed, v)
 	r.Text = ed.compile(c.b.statementSpan())
 	p := &Plan{Class: Write, Root: r, Strategy: "write", Reason: v.reason}
 	if len(lookups) > 0 {
@@ -175,13 +164,6 @@ func (c *dmlPlanner) plan(set []parse.Assignment) (*Plan, error) {
 		p.Reason = "owned lookup vindexes must be updated"
 	}
 	return p, err
-}
-
-func (c *dmlPlanner) list(r *Route) *parse.InExpr {
-	if r.Dest.Kind != DestIn || r.Dest.Lookup != nil {
-		return nil
-	}
-	return topIn(c.where, r.Dest.Values, c.b)
 }
 
 // destOf turns the destination of a fast plan into that of a route.
@@ -221,28 +203,28 @@ func (c *dmlPlanner) checkMultiShard(r *Route) error {
 }
 
 // reference plans a change to every copy of a reference table.
-func (c *dmlPlanner) reference(t *relation) (*Plan, error) {
-	if hasShardSpecificRows(without(c.a.relations, t)) {
+func (c *dmlPlanner) reference(t *semantics.Source) (*Plan, error) {
+	if c.a.readsDistributed(t) {
 		return nil, errcode.New(errcode.Unsupported, c.verb+" of a reference table using a non-reference table",
 			"select the rows first and identify them by key")
 	}
-	return c.b.writeAllCopies(t, c.stmt, c.a.relations)
+	return c.b.writeAllCopies(t, c.a)
 }
 
 // affectedLookups returns the owned lookup vindexes that the statement must maintain.
 func (c *dmlPlanner) affectedLookups(set []parse.Assignment) ([]vschema.ColumnVindex, error) {
 	var out []vschema.ColumnVindex
 	for _, t := range c.targets {
-		if t.table == nil {
+		if t.Table == nil {
 			continue
 		}
-		for _, cv := range ownedLookups(t.table) {
+		for _, cv := range ownedLookups(t.Table) {
 			if set == nil || assigns(set, cv.Columns) {
 				out = append(out, cv)
 			}
 		}
 	}
-	if len(out) > 0 && (len(c.sc.relations) != 1 || c.limit != nil || len(c.order) > 0 || len(c.returns) > 0) {
+	if len(out) > 0 && (len(c.a.Root.Block.Sources) != 1 || c.limit != nil || len(c.order) > 0 || len(c.returns) > 0) {
 		return nil, errcode.New(errcode.Unsupported,
 			c.verb+" with joins, LIMIT or RETURNING of a table that owns lookup vindexes",
 			"identify the rows by key in the WHERE clause")
@@ -312,15 +294,15 @@ func checkLookupAssignments(set []parse.Assignment, lookups []vschema.ColumnVind
 func (c *dmlPlanner) withLookupMaintenance(
 	r *Route, lookups []vschema.ColumnVindex, set []parse.Assignment, ed *editor,
 ) (Op, error) {
-	t := c.sc.relations[0]
-	op := &Change{Route: r, Table: t.table, Delete: set == nil}
+	t := c.a.Root.Block.Sources[0]
+	op := &Change{Route: r, Table: t.Table, Delete: set == nil}
 	read := &Text{}
 	sep := "SELECT "
 	column := func(name string) {
 		read.add(piece{kind: pieceFixed, fixed: sep + quoteName(name)})
 		sep = ", "
 	}
-	for _, name := range t.table.ColumnVindexes[0].Columns {
+	for _, name := range t.Table.ColumnVindexes[0].Columns {
 		column(name)
 		op.KeyCols++
 	}
@@ -346,7 +328,7 @@ func (c *dmlPlanner) withLookupMaintenance(
 		}
 	}
 	read.add(piece{kind: pieceFixed, fixed: " FROM "})
-	read.append(ed.compile(t.ref.Span))
+	read.append(ed.compile(t.Ref.Span))
 	if c.span.End > c.span.Start {
 		read.add(piece{kind: pieceFixed, fixed: " "})
 		read.append(ed.compile(c.span))

@@ -1,7 +1,9 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
+	"regexp"
 	"strings"
 )
 
@@ -132,10 +134,7 @@ func (c Column) String() string {
 func keyNames(keys []Key) string {
 	names := make([]string, 0, len(keys))
 	for _, k := range keys {
-		n := k.Col.String()
-		if k.Weight != NoColumn {
-			n += " by " + k.Weight.String()
-		}
+		n := cmp.Or(k.Name, k.Col.String())
 		if k.Desc {
 			n += " desc"
 		}
@@ -147,7 +146,7 @@ func keyNames(keys []Key) string {
 func (m *Merge) line() string { return "Merge " + keyNames(m.Keys) }
 func (d *Dedup) line() string { return "Dedup " + keyNames(d.Keys) }
 func (s *Sort) line() string  { return "Sort " + keyNames(s.Keys) }
-func (s *Strip) line() string { return fmt.Sprintf("Strip %d", s.Hidden) }
+func (s *Strip) line() string { return fmt.Sprintf("Strip %d hidden", s.Hidden) }
 
 func (l *Limit) line() string {
 	out := fmt.Sprintf("Limit %d offset %d", l.Count, l.Offset)
@@ -157,35 +156,57 @@ func (l *Limit) line() string {
 	return out
 }
 
-var aggNames = [...]string{
-	"", "count", "sum", "min", "max", "avg", "bit_and", "bit_or", "bit_xor", "count_distinct", "sum_distinct",
-	"avg_distinct", "concat",
-}
-
 func (g *Group) line() string {
-	out := "Group"
-	if g.Scalar {
-		out = "Group to one row"
-	}
+	out := "Group to one row"
 	if len(g.Keys) > 0 {
-		out += " by " + keyNames(g.Keys)
+		out = "Group by " + keyNames(g.Keys)
 	}
+	separator := ": "
 	for _, a := range g.Aggs {
-		out += fmt.Sprintf("; %s %s", a.Col, aggNames[a.Kind])
-		for _, c := range []Column{a.Weight, a.Sum, a.Count} {
-			if c != NoColumn {
-				out += " " + c.String()
-			}
-		}
-		if len(a.Args) > 0 {
-			out += " of " + keyNames(a.Args)
-		}
+		out, separator = out+separator+a.Name, ", "
 	}
 	return out
 }
 
-func (f *Finish) line() string {
-	return fmt.Sprintf("Finish on %s: %s FROM (%d columns)%s", f.Keyspace, f.Head, f.Columns, f.Tail)
+func (g *Gather) line() string { return "Gather on " + g.Keyspace + ": " + g.Final.String() }
+
+func (t *GatherTable) line() string {
+	var names []string
+	for _, c := range t.Columns {
+		names = append(names, c.Name)
+	}
+	out := fmt.Sprintf("Table %s for %s (%s)", tableLabel(t.Number), t.Label, cmp.Or(strings.Join(names, ", "), "*"))
+	for _, p := range t.Probes {
+		out += "; probe " + readable(p.Column+" "+p.Operator+" "+p.Source) + p.routing()
+	}
+	return out
+}
+
+func (p *Probe) routing() string {
+	if p.Vindex == nil {
+		return ""
+	}
+	return " routed by " + p.Vindex.Name()
+}
+
+func (j *Join) line() string {
+	kind := "Join"
+	if j.Outer {
+		kind = "LeftJoin"
+	}
+	return kind + " on " + readable(j.On) + j.Probe.routing()
+}
+
+var quotedName = regexp.MustCompile("`[^`]*`")
+
+// readable puts SQL on one line and removes the quotes around simple names.
+func readable(sql string) string {
+	return quotedName.ReplaceAllStringFunc(strings.Join(strings.Fields(sql), " "), func(name string) string {
+		if strings.ContainsAny(name, " (+-*/") {
+			return name
+		}
+		return name[1 : len(name)-1]
+	})
 }
 
 func (i *Insert) line() string {

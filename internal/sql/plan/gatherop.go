@@ -27,6 +27,7 @@ type Origin struct{ Keyspace, Table, OrgTable, OrgName string }
 
 // GatherTable is a temporary table of a Gather.
 type GatherTable struct {
+	Number  int    // position in Gather.Tables
 	Label   string // aliases of the tables that it replaces, for messages
 	Input   *Route // returns one value per column, as written by transferText
 	Columns []GatherColumn
@@ -54,6 +55,7 @@ type Probe struct {
 	// Values is a query over earlier temporary tables. It returns one column of distinct values
 	// without NULL, as written by transferText. A LIMIT clause can be appended.
 	Values   *Text
+	Source   string         // what Values returns, for EXPLAIN
 	After    []int          // the tables that Values reads
 	Type     catalog.Type   // of the values: an integer, DECIMAL, DATE, DATETIME or string type
 	Column   string         // qualified and quoted for the route's query
@@ -69,9 +71,10 @@ type Probe struct {
 type Join struct {
 	Left                Op
 	Right               *Route
-	LeftKeys, RightKeys []int // never ZEROFILL, so equal values have equal text; NULL matches nothing
-	Probe               Probe // for the first key; Values and After are unset
-	Outer               bool  // LEFT JOIN
+	LeftKeys, RightKeys []int  // never ZEROFILL, so equal values have equal text; NULL matches nothing
+	Probe               Probe  // for the first key; Values and After are unset
+	Outer               bool   // LEFT JOIN
+	On                  string // the condition, for EXPLAIN
 	Columns             []JoinColumn
 	// Fallback returns the same rows. It runs instead if the inputs do not fit in memory. It is nil
 	// for a Join that is the Left of another.
@@ -99,10 +102,6 @@ func (t *GatherTable) Inputs() []Op { return []Op{t.Input} }
 
 // Inputs implements Op.
 func (j *Join) Inputs() []Op { return []Op{j.Left, j.Right} }
-
-func (g *Gather) line() string      { return "Gather" }
-func (t *GatherTable) line() string { return "Table" }
-func (j *Join) line() string        { return "Join" }
 
 // tableLabel names the n-th temporary table of a Gather in EXPLAIN.
 func tableLabel(n int) string { return "$" + strconv.Itoa(n+1) }

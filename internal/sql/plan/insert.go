@@ -3,6 +3,9 @@ package plan
 import (
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
+
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -14,126 +17,68 @@ func (b *builder) insert(x *parse.InsertStmt) (*Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, "INSERT")
 	}
-	target, err := b.newRelation(&parse.TableRef{Span: x.Table.Span, Table: x.Table})
+	a, err := b.analyze(x)
 	if err != nil {
 		return nil, err
 	}
-	t := target.table
+	target := a.Sources[0]
+	t := target.Table
 	if t == nil {
 		return b.anyShardPlan(Write, "system table"), nil
 	}
 	switch {
+	case target.IsView():
+		return nil, viewWriteError()
+	case hasCopies(target) && a.readsDistributed(target):
+		return nil, errcode.New(errcode.Unsupported, "INSERT into a reference table from a non-reference table",
+			"select the rows first and insert them as values")
 	case hasCopies(target):
-		return b.insertReference(x, target)
-	case target.kind == relUnsharded && t.AutoIncrement == nil, target.kind == relPinned && t.AutoIncrement == nil:
-		return b.insertSingleShard(x, target)
+		return b.writeAllCopies(target, a)
+	case target.Kind == semantics.Unsharded && t.AutoIncrement == nil,
+		target.Kind == semantics.Pinned && t.AutoIncrement == nil:
+		if v := a.route(); v != nil && v.fast != nil {
+			return b.push(Write, v, a.qualify().rewrite(b.statementSpan())), nil
+		}
 	}
 	if x.Query != nil {
-		if p, ok, err := b.insertSelectLocal(x, target); ok || err != nil {
+		if p, ok, err := b.insertSelectLocal(x, target, a.qualify()); ok || err != nil {
 			return p, err
 		}
 	}
-	return b.insertRows(x, target)
-}
-
-// insertSingleShard sends the statement to the table's only shard, if its SELECT can run there too.
-func (b *builder) insertSingleShard(x *parse.InsertStmt, target *relation) (*Plan, error) {
-	a, sc := &analysis{b: b, top: &block{}}, &scope{}
-	a.add(target, sc, a.top)
-	if err := a.insertParts(x, sc, a.top); err != nil {
-		return nil, err
-	}
-	v, err := a.route()
-	if err != nil {
-		if x.Query != nil {
-			return b.insertRows(x, target)
-		}
-		return nil, err
-	}
-	if v.fast == nil {
-		return b.insertRows(x, target)
-	}
-	return b.push(Write, v, b.qualify(x, a.relations).rewrite(b.statementSpan())), nil
-}
-
-// insertParts analyzes the subqueries of an INSERT. sc contains the target table.
-func (a *analysis) insertParts(x *parse.InsertStmt, sc *scope, blk *block) error {
-	if x.Query != nil {
-		if _, err := a.query(x.Query, &scope{}, blk, "of the INSERT"); err != nil {
-			return err
-		}
-	}
-	return a.insertValues(x, sc, blk)
-}
-
-// insertValues analyzes the subqueries in the values and assignments of an INSERT.
-func (a *analysis) insertValues(x *parse.InsertStmt, sc *scope, blk *block) error {
-	for _, r := range x.Rows {
-		for _, e := range r.Values {
-			if err := a.expr(e, sc, blk); err != nil {
-				return err
-			}
-		}
-	}
-	for _, s := range append(append([]parse.Assignment(nil), x.Set...), x.OnDuplicate...) {
-		if err := a.expr(s.Value, sc, blk); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// insertReference plans an INSERT into every copy of a reference table.
-func (b *builder) insertReference(x *parse.InsertStmt, target *relation) (*Plan, error) {
-	a, sc := &analysis{b: b}, &scope{}
-	a.add(target, sc, &block{})
-	if err := a.insertParts(x, sc, target.block); err != nil {
-		return nil, err
-	}
-	if hasShardSpecificRows(without(a.relations, target)) {
-		return nil, errcode.New(errcode.Unsupported, "INSERT into a reference table from a non-reference table",
-			"select the rows first and insert them as values")
-	}
-	return b.writeAllCopies(target, x, a.relations)
+	return b.insertRows(x, target, a.qualify())
 }
 
 // insertSelectLocal pushes down an INSERT ... SELECT that reads and writes the same shard. ok is
 // false if rows may cross shards.
-func (b *builder) insertSelectLocal(x *parse.InsertStmt, target *relation) (p *Plan, ok bool, err error) {
-	if target.table.AutoIncrement != nil || len(ownedLookups(target.table)) > 0 || insertHasQuery(x) {
+func (b *builder) insertSelectLocal(
+	x *parse.InsertStmt, target *semantics.Source, ed *editor,
+) (p *Plan, ok bool, err error) {
+	if target.Table.AutoIncrement != nil || len(ownedLookups(target.Table)) > 0 || insertHasQuery(x) {
 		return nil, false, nil
 	}
-	a := &analysis{b: b}
-	in, err := a.query(x.Query, nil, nil, "")
+	a, err := b.analyze(x.Query)
 	if err != nil {
 		return nil, false, err
 	}
-	if in == nil || len(a.relations) == 0 {
-		return nil, false, nil
-	}
-	a.top = in.block
-	v, err := a.route()
-	if err != nil || v.fast == nil || v.fast.Kind != ByValue || v.keyspace != target.table.Keyspace.Name {
+	v, in := a.route(), a.Root.Unparen().Block
+	if in == nil || v == nil || v.fast == nil || v.fast.Kind != ByValue || v.keyspace != target.Table.Keyspace.Name {
 		return nil, false, nil
 	}
 	// The selected value of the target's primary vindex must be the value that the SELECT is bound
 	// to.
-	pv := target.table.ColumnVindexes[0]
-	if v.fast.Vindex == nil || pv.Vindex != vindex.Vindex(v.fast.Vindex) || len(pv.Columns) != 1 ||
+	pv := target.Table.ColumnVindexes[0]
+	if v.fast.Vindex == nil || !shardkey.Colocated(b.env.Key(target.Table, &pv), a.SingleShard(a.Sources).Key) ||
+		len(pv.Columns) != 1 ||
 		len(x.Columns) == 0 {
 		return nil, false, nil
 	}
 	n := columnIndex(x.Columns, pv.Columns[0])
-	if n < 0 || n >= len(in.sel.Items) || in.sel.Items[n].Star {
+	if n < 0 || n >= len(in.Outputs) || in.Open {
 		return nil, false, nil
 	}
-	item := unparenExpr(in.sel.Items[n].Expr)
-	if c, isCol := item.(*parse.ColumnRef); isCol {
-		k, found := in.scope.find(c)
-		if !found {
-			return nil, false, nil
-		}
-		val, bound := in.block.equalities().value(k)
+	item := unparenExpr(in.Outputs[n].Expr)
+	if c := in.Outputs[n].Column; c != nil {
+		val, bound := a.constant(c)
 		if !bound || val.Slot != v.fast.Value.Slot || val.Param != v.fast.Value.Param {
 			return nil, false, nil
 		}
@@ -145,11 +90,11 @@ func (b *builder) insertSelectLocal(x *parse.InsertStmt, target *relation) (p *P
 		b.guardSlot(val.Slot)
 		b.guardSlot(v.fast.Value.Slot)
 	}
-	if err := b.checkUpsert(x, target.table); err != nil {
+	if err := b.checkUpsert(x, target.Table); err != nil {
 		return nil, false, err
 	}
 	v.fast.Strict = true
-	return b.push(Write, v, b.qualify(x, append(a.relations, target)).rewrite(b.statementSpan())), true, nil
+	return b.push(Write, v, ed.rewrite(b.statementSpan())), true, nil
 }
 
 func columnIndex(columns []parse.Ident, name string) int {
@@ -206,8 +151,8 @@ func isVindexColumn(t *vschema.Table, name string) bool {
 }
 
 // insertRows plans an INSERT row by row.
-func (b *builder) insertRows(x *parse.InsertStmt, target *relation) (*Plan, error) {
-	t := target.table
+func (b *builder) insertRows(x *parse.InsertStmt, target *semantics.Source, ed *editor) (*Plan, error) {
+	t := target.Table
 	if err := b.checkUpsert(x, t); err != nil {
 		return nil, err
 	}
@@ -220,11 +165,9 @@ func (b *builder) insertRows(x *parse.InsertStmt, target *relation) (*Plan, erro
 		return nil, errcode.New(errcode.Unsupported, "INSERT ... SELECT ... RETURNING",
 			"select the rows first and insert them with VALUES")
 	}
-	relations, err := b.insertQueries(x, target)
-	if err != nil {
+	if err := b.checkInsertQueries(x); err != nil {
 		return nil, err
 	}
-	ed := b.qualify(x, relations)
 	if p := b.insertOne(x, target, ed); p != nil {
 		return p, nil
 	}
@@ -240,14 +183,9 @@ func (b *builder) insertRows(x *parse.InsertStmt, target *relation) (*Plan, erro
 		}
 	}
 	if x.Query != nil {
-		sub := &builder{src: b.src, slots: b.slots, env: b.env, subSpan: x.Query.Range()}
-		p, err := sub.query(x.Query)
+		p, err := b.subplan((&editor{b: b}).compile(x.Query.Range()))
 		if err != nil {
 			return nil, err
-		}
-		b.guards = append(b.guards, sub.guards...)
-		for n := range sub.seen {
-			b.seen[n] = true
 		}
 		op.Select = p
 	}
@@ -257,45 +195,32 @@ func (b *builder) insertRows(x *parse.InsertStmt, target *relation) (*Plan, erro
 	}, nil
 }
 
-// insertQueries rejects subqueries in values and assignments that need a shard other than the
-// inserted row's. It returns the statement's tables, excluding the source tables of INSERT ...
-// SELECT.
-func (b *builder) insertQueries(x *parse.InsertStmt, target *relation) ([]*relation, error) {
-	relations := []*relation{target}
+// checkInsertQueries rejects subqueries in values and assignments that need a shard other than the
+// inserted row's.
+func (b *builder) checkInsertQueries(x *parse.InsertStmt) error {
 	if !insertHasQuery(x) {
-		return relations, nil
+		return nil
 	}
-	if len(x.Rows) < 2 || insertHasQuery(&parse.InsertStmt{OnDuplicate: x.OnDuplicate}) {
-		return b.insertQueriesOf(x, target)
-	}
-	for i := range x.Rows { // each row has its own sharding key
+	for i := range max(1, len(x.Rows)) { // each row has its own sharding key
 		one := *x
-		one.Rows = x.Rows[i : i+1]
-		of, err := b.insertQueriesOf(&one, target)
+		one.Rows, one.Query = x.Rows[i:min(i+1, len(x.Rows))], nil
+		a, err := b.analyze(&one)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		relations = append(relations, without(of, target)...)
-	}
-	return relations, nil
-}
-
-func (b *builder) insertQueriesOf(x *parse.InsertStmt, target *relation) ([]*relation, error) {
-	a, sc := &analysis{b: b, top: &block{}}, &scope{}
-	a.add(target, sc, a.top)
-	if key := target.table.Primary(); target.kind == relSharded && key != nil && len(key.Columns) == 1 {
-		if e := keyValue(x, target.table); e != nil {
-			a.constant(&parse.ColumnRef{Name: parse.Ident{Name: key.Columns[0]}}, e, sc, a.top)
+		target := a.Sources[0]
+		if key := target.Table.Primary(); key != nil && len(key.Columns) == 1 {
+			a.Assume(target.Column(key.Columns[0]), semantics.Expr{Unit: a.Unit, Node: keyValue(&one, target.Table)})
 		}
+		if a.route() != nil {
+			continue
+		}
+		if !hasParams(x) {
+			return errcode.New(errcode.CrossShardSubquery, "in an expression")
+		}
+		b.needsParamValues = true // the parameters may be equal
 	}
-	if err := a.insertValues(x, sc, a.top); err != nil {
-		return nil, err
-	}
-	_, err := a.route()
-	if err != nil && hasParams(x) { // the parameters may be equal; replan once they are bound
-		b.needsParamValues, err = true, nil
-	}
-	return a.relations, err
+	return nil
 }
 
 func hasParams(n parse.Node) bool {
@@ -429,10 +354,10 @@ func alwaysMaps(v vindex.Vindex, lit *parse.Literal) bool {
 
 // insertOne plans a single-row INSERT whose shard is a function of one literal or parameter. It
 // returns nil if the INSERT needs the general plan.
-func (b *builder) insertOne(x *parse.InsertStmt, target *relation, ed *editor) *Plan {
-	t := target.table
+func (b *builder) insertOne(x *parse.InsertStmt, target *semantics.Source, ed *editor) *Plan {
+	t := target.Table
 	if len(t.ColumnVindexes) == 0 || len(t.ColumnVindexes[0].Columns) != 1 || len(t.ColumnVindexes) > 1 ||
-		t.AutoIncrement != nil || target.kind != relSharded || b.env.Unbound {
+		t.AutoIncrement != nil || target.Kind != semantics.Sharded || b.env.Unbound {
 		return nil
 	}
 	f, ok := b.env.Key(t, t.Primary()).Writer().(vindex.Functional)

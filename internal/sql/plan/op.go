@@ -143,21 +143,6 @@ type Limit struct {
 	Parameterized bool // Count or Offset is a parameter; the plan gives routing but cannot run
 }
 
-// Finish runs a final query over its input rows on any shard of the keyspace. This lets a server
-// evaluate the parts that the gateway cannot, such as HAVING and expressions over aggregates. The
-// input rows are inlined as the derived table FinishName, with columns c0, c1, ...
-type Finish struct {
-	Input      Op
-	Keyspace   string
-	Direct     []int    // input column for each result column; -1 for an expression
-	ExprInputs []int    // input columns used in expressions or ORDER BY
-	Columns    int      // number of leading input columns to inline
-	Collate    []Column // per column, the column with its collation name, or NoColumn
-	Scale      []Column // input columns whose scales go into Bindings.Scale
-	Head       *Text    // text before the derived table
-	Tail       *Text    // text after the derived table
-}
-
 // Inputs implements Op.
 func (r *Route) Inputs() []Op {
 	var out []Op
@@ -184,9 +169,6 @@ func (s *Strip) Inputs() []Op { return []Op{s.Input} }
 
 // Inputs implements Op.
 func (l *Limit) Inputs() []Op { return []Op{l.Input} }
-
-// Inputs implements Op.
-func (f *Finish) Inputs() []Op { return []Op{f.Input} }
 
 // InsertValue is one column of one row of an Insert.
 type InsertValue struct {

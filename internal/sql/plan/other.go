@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -14,21 +16,20 @@ func (b *builder) load(x *parse.LoadDataStmt) (*Plan, error) {
 	if b.env.Replica {
 		return nil, errcode.New(errcode.NotOnReplica, "LOAD DATA")
 	}
-	i, err := b.newRelation(&parse.TableRef{Span: x.Table.Span, Table: x.Table})
+	i, err := b.source(x.Table)
 	if err != nil {
 		return nil, err
 	}
-	if i.table == nil {
+	if i.Table == nil {
 		return b.anyShardPlan(Write, "system table"), nil
 	}
-	f := &Fast{
-		Keyspace: i.table.Keyspace.Name, Kind: Unsharded,
-		Rewrite: b.qualify(x, []*relation{i}).rewrite(b.statementSpan()),
-	}
-	switch i.kind {
-	case relUnsharded:
-	case relPinned:
-		f.Kind, f.ID = Pinned, i.table.Pinned
+	ed := &editor{b: b}
+	ed.qualifyTable(i)
+	f := &Fast{Keyspace: i.Table.Keyspace.Name, Kind: Unsharded, Rewrite: ed.rewrite(b.statementSpan())}
+	switch i.Kind {
+	case semantics.Unsharded:
+	case semantics.Pinned:
+		f.Kind, f.ID = Pinned, i.Table.Pinned
 	default:
 		return nil, errcode.New(errcode.Unsupported, "LOAD DATA of a file into a sharded table",
 			"use LOAD DATA LOCAL or INSERT")
@@ -57,7 +58,7 @@ func (b *builder) show(x *parse.ShowStmt) (*Plan, error) {
 // onKeyspace sends the statement to one shard of keyspace ks. An empty ks means the session's
 // keyspace.
 func (b *builder) onKeyspace(ks string, c Class, reason string) (*Plan, error) {
-	if ks == "" || isSystemSchema(ks) {
+	if ks == "" || semantics.IsSystemSchema(ks) {
 		return b.anyShardPlan(c, reason), nil
 	}
 	if b.keyspace(ks) == nil {
@@ -107,6 +108,12 @@ func (b *builder) explainPlan(x *parse.ExplainStmt) (*Plan, error) {
 	b.seen = sub.seen
 	inner.Tables = b.tableNames()
 	inner.Guards = sub.guards
+	if x.Analyze && inner.Class == Read {
+		return &Plan{
+			Class: Read, Root: &Profile{Plan: inner}, Locks: inner.Locks, NoCache: true, Strategy: inner.Strategy,
+			Reason: inner.Reason,
+		}, nil
+	}
 	lines := strings.Split(strings.TrimSuffix(inner.Explain(), "\n"), "\n")
 	return &Plan{
 		Class: Show, Root: &Lines{Name: "plan", Text: lines}, NoCache: true, Strategy: "push",
@@ -116,11 +123,12 @@ func (b *builder) explainPlan(x *parse.ExplainStmt) (*Plan, error) {
 
 // explainAny runs EXPLAIN for a multi-shard statement on one shard.
 func (b *builder) explainAny(x *parse.ExplainStmt) (*Plan, error) {
-	a := &analysis{b: b}
-	if q, ok := x.Stmt.(parse.Query); ok {
-		if _, err := a.query(q, nil, nil, ""); err != nil {
-			return nil, err
-		}
+	a, err := b.analyze(x.Stmt)
+	if err != nil {
+		return nil, err
+	}
+	if _, query := x.Stmt.(parse.Query); query && x.Analyze || a.SpansKeyspaces() {
+		return b.explainPlan(x)
 	}
 	if x.Analyze {
 		return nil, errcode.New(errcode.Unsupported, "EXPLAIN ANALYZE across shards",
@@ -132,7 +140,7 @@ func (b *builder) explainAny(x *parse.ExplainStmt) (*Plan, error) {
 	}
 	p, err := b.onKeyspace(ks, Show, "explained on one of its shards")
 	if err == nil && p.Fast != nil {
-		p.Fast.Rewrite = b.qualify(x.Stmt, a.relations).rewrite(b.statementSpan())
+		p.Fast.Rewrite = a.qualify().rewrite(b.statementSpan())
 	}
 	return p, err
 }
@@ -148,19 +156,19 @@ func (b *builder) other(x *parse.OtherStmt) (*Plan, error) {
 		return b.anyShardPlan(Other, "no table is named"), nil
 	}
 	keyspaces := map[string]bool{}
-	var first *relation
+	var first *semantics.Source
 	for i := range x.Tables {
-		in, err := b.newRelation(&parse.TableRef{Span: x.Tables[i].Span, Table: x.Tables[i]})
+		in, err := b.source(x.Tables[i])
 		if err != nil {
 			return nil, err
 		}
-		if in.table == nil {
+		if in.Table == nil {
 			continue
 		}
-		if first == nil || in.kind == relSharded {
+		if first == nil || in.Kind == semantics.Sharded {
 			first = in
 		}
-		keyspaces[in.table.Keyspace.Name] = true
+		keyspaces[in.Table.Keyspace.Name] = true
 	}
 	if first == nil {
 		return b.anyShardPlan(Other, "system tables"), nil
@@ -172,15 +180,15 @@ func (b *builder) other(x *parse.OtherStmt) (*Plan, error) {
 		}
 		return nil, errcode.New(errcode.CrossKeyspace, strings.Join(list, ", "))
 	}
-	ks := first.table.Keyspace.Name
-	switch first.kind {
-	case relUnsharded:
+	ks := first.Table.Keyspace.Name
+	switch first.Kind {
+	case semantics.Unsharded:
 		return &Plan{
 			Class: Other, Fast: &Fast{Keyspace: ks, Kind: Unsharded}, Strategy: "push", Reason: "unsharded keyspace",
 		}, nil
-	case relPinned:
+	case semantics.Pinned:
 		return &Plan{
-			Class: Other, Fast: &Fast{Keyspace: ks, Kind: Pinned, ID: first.table.Pinned}, Strategy: "push",
+			Class: Other, Fast: &Fast{Keyspace: ks, Kind: Pinned, ID: first.Table.Pinned}, Strategy: "push",
 			Reason: "pinned table",
 		}, nil
 	}
@@ -214,12 +222,10 @@ func (b *builder) call(x *parse.CallStmt) (*Plan, error) {
 	return b.onKeyspace(ks, Other, "a procedure of an unsharded keyspace")
 }
 
-// do sends DO to any shard, if it reads no table.
+// do plans DO like a query whose result is discarded.
 func (b *builder) do(x *parse.DoStmt) (*Plan, error) {
-	for _, e := range x.Exprs {
-		if containsQuery(e) {
-			return nil, errcode.New(errcode.Unsupported, "DO with a subquery", "use SELECT")
-		}
+	if slices.ContainsFunc(x.Exprs, containsQuery) {
+		return b.read(x)
 	}
 	return b.anyShardPlan(Other, "no table is named"), nil
 }

@@ -22,6 +22,7 @@ type Env struct {
 	Conversion  shardkey.Session // settings that affect how key values are converted
 	Keyspace    string           // the session's default keyspace; "" when none was chosen
 	Mode        parse.Mode
+	SelectLimit SelectLimit
 	SafeUpdates bool   // sql_safe_updates
 	ForcedShard string // the shard from USE ks:shard; receives every statement
 	Replica     bool   // reads go to replicas
@@ -82,7 +83,7 @@ type Plan struct {
 	Guards   []Guard
 	NoCache  bool     // valid for this statement only
 	Tables   []string // all tables used, as sorted "keyspace.table" names
-	Strategy string   // "push", "scatter", "merge", "write": for EXPLAIN
+	Strategy string   // "push", "scatter", "merge", "join", "gather", "write": for EXPLAIN
 	Reason   string   // short explanation of Strategy
 	Locks    bool     // takes row locks: needs the primary
 	Uses     Uses

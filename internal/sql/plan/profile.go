@@ -12,21 +12,21 @@ func (*Profile) Inputs() []Op { return nil }
 func (*Profile) line() string { return "Profile" }
 
 // Annotate returns one indented line per operator, followed by the result of measured. An empty
-// result means that the operator did not run.
+// result means that the operator did not run to completion.
 func Annotate(root Op, measured func(Op) string) []string {
 	var lines []string
 	var visit func(o Op, depth int)
 	visit = func(o Op, depth int) {
 		note := measured(o)
 		if note == "" {
-			note = "never executed"
+			note = "not completed"
 		}
 		lines = append(lines, strings.Repeat("  ", depth)+o.line()+" ("+note+")")
 		for _, in := range o.Inputs() {
 			visit(in, depth+1)
 		}
-		if j, ok := o.(*Join); ok && j.Fallback != nil && measured(j.Fallback) != "" {
-			visit(j.Fallback, depth+1)
+		if f := fallbackOf(o); f != nil && measured(f) != "" {
+			visit(f, depth+1)
 		}
 	}
 	visit(root, 0)

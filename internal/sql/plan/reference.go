@@ -3,21 +3,22 @@ package plan
 import (
 	"slices"
 
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // hasCopies reports whether the table is a reference table or the source of one.
-func hasCopies(i *relation) bool {
-	return i.kind == relReference || i.table != nil && len(i.table.ReferencedBy) > 0
+func hasCopies(i *semantics.Source) bool {
+	return i.Kind == semantics.Reference || i.Table != nil && len(i.Table.ReferencedBy) > 0
 }
 
 // writeAllCopies plans a write to every copy of a table in one transaction. It writes the source
 // first, and then every shard of the copies in other keyspaces.
-func (b *builder) writeAllCopies(target *relation, stmt parse.Node, relations []*relation) (*Plan, error) {
-	original := target.table
-	defer func() { target.table = original }()
+func (b *builder) writeAllCopies(target *semantics.Source, a *analysis) (*Plan, error) {
+	original := target.Table
+	defer func() { target.Table = original }()
 	source := original
 	if original.Source != nil {
 		source = original.Source
@@ -29,11 +30,11 @@ func (b *builder) writeAllCopies(target *relation, stmt parse.Node, relations []
 	}
 	var first *Route
 	for _, tableCopy := range append([]*vschema.Table{source}, source.ReferencedBy...) {
-		target.table = tableCopy
+		target.Table = tableCopy
 		b.recordTable(tableCopy.Keyspace.Name, tableCopy.Name)
 		r := &Route{
 			Keyspace: tableCopy.Keyspace.Name, Dest: Dest{Kind: DestAll},
-			Text: b.qualify(stmt, relations).compile(b.statementSpan()), Write: true, CountOnce: true,
+			Text: a.qualify().compile(b.statementSpan()), Write: true, CountOnce: true,
 		}
 		if first == nil {
 			first = r
@@ -46,6 +47,9 @@ func (b *builder) writeAllCopies(target *relation, stmt parse.Node, relations []
 	}, nil
 }
 
-func without(relations []*relation, one *relation) []*relation {
-	return slices.DeleteFunc(slices.Clone(relations), func(i *relation) bool { return i == one })
+// readsDistributed reports whether a table other than target lacks some rows on some shard.
+func (a *analysis) readsDistributed(target *semantics.Source) bool {
+	return slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
+		return s != target && s.Stored() && s.Kind != semantics.Reference
+	})
 }

@@ -1,8 +1,12 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/logical"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -40,69 +44,67 @@ func schemaColumn(table string) string {
 // systemSchemas lists the system schemas, formatted for an IN list.
 const systemSchemas = "'information_schema', 'mysql', 'performance_schema', 'sys'"
 
-// systemPlan plans an information_schema query, and returns nil for any other query. Each server
-// knows only its own keyspace and has a sidecar database that clients must not see. One server per
-// keyspace therefore returns the rows for that keyspace.
-func (b *builder) systemPlan(a *analysis, in *arm, q parse.Query) *Plan {
-	var tables []*relation
-	for _, i := range a.relations {
-		if i.table != nil {
-			return nil
-		}
-		if b.schemaColumn(i) != "" {
-			tables = append(tables, i)
-		}
+// databaseColumn returns the column of s that has the database name, or "" unless s is an
+// information_schema table with such a column.
+func databaseColumn(s *semantics.Source) string {
+	if s.Kind != semantics.System || !strings.EqualFold(s.Schema, "information_schema") {
+		return ""
 	}
-	if len(tables) == 0 {
-		return nil
-	}
-	if ks := b.onlyKeyspace(tables); ks != "" {
-		b.recordTable(ks, "information_schema")
-		return b.push(Read, &routing{fast: b.anyShard(ks), reason: "the condition names the keyspace"},
-			b.qualify(q, a.relations).rewrite(b.statementSpan()))
-	}
-	names := b.keyspaceNames()
-	if sel, ok := unparen(q).(*parse.SelectStmt); ok && in != nil && len(names) > 1 &&
-		slices.ContainsFunc(in.block.relations, func(i *relation) bool { return slices.Contains(tables, i) }) {
-		v := &routing{
-			keyspace: names[0], dest: Dest{Kind: DestEachKeyspace, Keyspaces: names},
-			reason: "each keyspace returns its own metadata",
-		}
-		guards := b.guards
-		p, err := b.selectPlan(a, in, sel, v, b.filterSchemas(a, q, tables, piece{kind: pieceSchemas}))
-		if err == nil {
-			return p
-		}
-		b.guards = guards
-	}
-	all := systemSchemas
-	for _, n := range names {
-		all += ", " + quoteText(n)
-	}
-	ks := b.env.Keyspace
-	if isSystemSchema(ks) {
-		ks = ""
-	}
-	ed := b.filterSchemas(a, q, tables, piece{kind: pieceFixed, fixed: all})
-	b.preserveColumnNames(ed, q)
-	return b.push(Read, &routing{fast: b.anyShard(ks), reason: "one server returns its own metadata"},
-		ed.rewrite(b.statementSpan()))
+	return schemaColumn(s.Ref.Table.Name.Name)
 }
 
-// schemaColumn returns the relation's database name column, or "" if it is not an
-// information_schema table with such a column.
-func (b *builder) schemaColumn(i *relation) string {
-	if i.kind != relSystem || i.ref == nil {
-		return ""
+func (a *analysis) metadataTables() []*semantics.Source {
+	return slices.DeleteFunc(slices.Clone(a.Sources), func(s *semantics.Source) bool { return databaseColumn(s) == "" })
+}
+
+// routeSystem adjusts a query's routing, which may be nil, for information_schema. It also returns
+// the edits for the shards. Each server knows only its own keyspace and has a sidecar database that
+// clients must not see. One server per keyspace therefore returns the rows for that keyspace.
+func (a *analysis) routeSystem(v *routing) (*routing, *editor) {
+	tables := a.metadataTables()
+	if len(tables) == 0 || v == nil {
+		return v, a.qualify()
 	}
-	schema := i.ref.Table.Schema.Name
-	if schema == "" {
-		schema = b.env.Keyspace
+	mixed := slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool { return s.Table != nil })
+	if ks := a.onlyKeyspace(tables); ks != "" && (!mixed || ks == v.keyspace) {
+		if a.b.recordTable(ks, "information_schema"); !mixed {
+			v = &routing{fast: a.b.anyShard(ks), reason: "the condition names the keyspace"}
+		}
+		return v, a.qualify()
 	}
-	if !strings.EqualFold(schema, "information_schema") {
-		return ""
+	list, names := piece{kind: pieceSchemas}, a.b.keyspaceNames()
+	switch top := a.Root.Unparen().Block; {
+	case slices.ContainsFunc(tables, func(s *semantics.Source) bool { return s.Block.View != nil }):
+		return nil, nil
+	case len(names) <= 1:
+		list = piece{kind: pieceFixed, fixed: systemSchemas + ", " + quoteText(strings.Join(names, ""))}
+		v.reason = "one server returns its own metadata"
+	case len(a.Sources) == 1 && tables[0].Block == top:
+		v = a.routeEachKeyspace()
+		v.stages = logical.Stages{Groups: !top.Grouped(), Windows: len(top.Windows) == 0, Distinct: !top.Distinct()}
+	default:
+		return nil, nil
 	}
-	return schemaColumn(i.ref.Table.Name.Name)
+	ed, done := &editor{b: a.b}, map[parse.Node]bool{}
+	for _, s := range a.Sources {
+		if slices.Contains(tables, s) {
+			ed.filterDatabases(s, list)
+		} else if s.Block.View == nil && !done[s.Node] {
+			done[s.Node] = ed.qualifyTable(s)
+		}
+	}
+	ed.dropSchemas(a.Root.Node, func(t parse.TableName) bool {
+		return strings.EqualFold(t.Schema.Name, "information_schema")
+	})
+	return v, ed
+}
+
+func (a *analysis) routeEachKeyspace() *routing {
+	names := a.b.keyspaceNames()
+	return &routing{
+		keyspace: cmp.Or(names...), dest: Dest{Kind: DestEachKeyspace, Keyspaces: names},
+		reason: "each keyspace returns its own metadata",
+	}
 }
 
 func (b *builder) keyspaceNames() []string {
@@ -117,65 +119,41 @@ func (b *builder) keyspaceNames() []string {
 
 // onlyKeyspace returns the single keyspace to which the predicates restrict all the tables, or ""
 // if there is none.
-func (b *builder) onlyKeyspace(tables []*relation) string {
-	found := ""
-	var slots []int
-	for _, i := range tables {
-		v, ok := i.block.equalities().value(i.column(b.schemaColumn(i)))
+func (a *analysis) onlyKeyspace(tables []*semantics.Source) string {
+	found, b := "", a.b.root()
+	for _, s := range tables {
+		v, ok := a.constant(s.Column(databaseColumn(s)))
 		if !ok || v.Param >= 0 {
 			return ""
 		}
+		b.guardSlot(v.Slot)
 		val, err := v.Resolve(b.src, b.slots, nil)
 		if err != nil || val.Kind != vindex.Text || b.keyspace(string(val.Raw)) == nil ||
 			found != "" && found != string(val.Raw) {
 			return ""
 		}
 		found = string(val.Raw)
-		if v.Const == nil {
-			slots = append(slots, v.Slot)
-		}
-	}
-	for _, s := range slots {
-		b.guardSlot(s)
 	}
 	return found
 }
 
-// filterSchemas replaces each table with a derived table that is restricted to the databases in
+// filterDatabases replaces a table with a derived table that is restricted to the databases in
 // list.
-func (b *builder) filterSchemas(a *analysis, q parse.Query, tables []*relation, list piece) *editor {
-	e := &editor{b: b}
-	for _, i := range tables {
-		t := i.ref.Table
-		name := quoteName(t.Name.Name)
-		head := "(SELECT * FROM information_schema." + name + " WHERE " + b.schemaColumn(i) + " IN ("
-		tail := "))"
-		if i.ref.Alias.Name == "" {
-			tail += " AS " + name
-		}
-		e.put(t.Span, piece{kind: pieceFixed, fixed: head}, list, piece{kind: pieceFixed, fixed: tail})
+func (e *editor) filterDatabases(s *semantics.Source, list piece) {
+	name := quoteName(s.Ref.Table.Name.Name)
+	head, tail := "(SELECT * FROM information_schema."+name+" WHERE "+databaseColumn(s)+" IN (", "))"
+	if s.Ref.Alias.Name == "" {
+		tail += " AS " + name
 	}
-	for _, i := range a.relations {
-		if i.kind == relSystem && i.ref != nil && b.schemaColumn(i) == "" && i.ref.Table.Schema.Name == "" {
-			e.insert(i.ref.Table.Start, quoteName(b.env.Keyspace)+".")
-		}
-	}
-	parse.Walk(q, func(n parse.Node) bool {
-		c, ok := n.(*parse.ColumnRef)
-		if ok && strings.EqualFold(c.Table.Schema.Name, "information_schema") {
-			e.replace(c.Table.Span, quoteName(c.Table.Name.Name))
-		}
-		return true
-	})
-	return e
+	e.put(s.Ref.Table.Span, piece{kind: pieceFixed, fixed: head}, list, piece{kind: pieceFixed, fixed: tail})
 }
 
-// preserveColumnNames aliases result columns to the names that the client wrote. MariaDB would
-// otherwise use the derived table's spelling. This must be the last edit, so that the aliases are
-// not copied into the text of individual expressions.
-func (b *builder) preserveColumnNames(e *editor, q parse.Query) {
-	sel, ok := unparen(q).(*parse.SelectStmt)
-	if !ok || !b.env.Mode.MariaDB {
+// preserveColumnNames aliases result columns to the names that the client wrote, if filterDatabases
+// was applied. MariaDB would otherwise use the derived table's spelling. It must be called after
+// the texts of individual expressions have been compiled.
+func (a *analysis) preserveColumnNames(e *editor) {
+	sel, ok := a.Root.Unparen().Node.(*parse.SelectStmt)
+	if !ok || !a.b.env.Mode.MariaDB || len(e.edits) == 0 || len(a.metadataTables()) == 0 {
 		return
 	}
 	for _, it := range sel.Items {

@@ -2,7 +2,6 @@ package plan
 
 import (
 	"sort"
-	"strconv"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -18,16 +17,13 @@ type Text struct {
 type pieceKind uint8
 
 const (
-	pieceFixed      pieceKind = iota // constant text
-	pieceSlot                        // the text of a slot
-	pieceList                        // the members of the IN list that belong to the shard
-	pieceSchemas                     // the databases that the shard reports in information_schema
-	pieceWeight                      // hidden sort key: WEIGHT_STRING(expr), or expr+0 for a MariaDB ENUM
-	pieceRoundStart                  // opens a ROUND call to the scale reported by the shards
-	pieceRoundEnd                    // closes the ROUND call
-	pieceFlavor                      // alternative texts for MySQL and MariaDB
-	pieceTable                       // the name of a temporary table of a Gather
-	pieceFilter                      // the condition of a Probe
+	pieceFixed   pieceKind = iota // constant text
+	pieceSlot                     // the text of a slot
+	pieceList                     // the members of the IN list that belong to the shard
+	pieceSchemas                  // the databases that the shard reports in information_schema
+	pieceWeight                   // hidden sort key: WEIGHT_STRING(expr), or expr+0 for a MariaDB ENUM
+	pieceTable                    // the name of a temporary table of a Gather
+	pieceFilter                   // the condition of a Probe
 )
 
 type piece struct {
@@ -45,8 +41,6 @@ type Bindings struct {
 	Keyspace      string   // the keyspace that the shard reports; "" if hidden from the client
 	SystemSchemas bool     // the shard also reports the system schemas
 	NumericKeys   uint64   // if bit n is set, hidden sort key n is rendered as expr+0
-	Scale         []int    // scale of each rounded number; -1 if it is not a DECIMAL
-	MariaDB       bool     // the target server is MariaDB
 	Tables        []string // quoted names of the temporary tables of a Gather
 	Filter        []byte   // condition built from Probes; empty means TRUE
 }
@@ -80,20 +74,6 @@ func (t *Text) Fill(dst []byte, f Bindings) []byte {
 			}
 		case pieceWeight:
 			dst = p.appendWeight(dst, f)
-		case pieceRoundStart:
-			if f.Scale[p.slot] >= 0 {
-				dst = append(dst, "ROUND("...)
-			}
-		case pieceRoundEnd:
-			if n := f.Scale[p.slot]; n >= 0 {
-				dst = append(strconv.AppendInt(append(dst, ", "...), int64(n), 10), ')')
-			}
-		case pieceFlavor:
-			if f.MariaDB {
-				dst = p.texts[1].Fill(dst, f)
-			} else {
-				dst = p.texts[0].Fill(dst, f)
-			}
 		}
 	}
 	return dst
@@ -127,15 +107,12 @@ func (p *piece) appendWeight(dst []byte, f Bindings) []byte {
 	return weightOf(p.texts[0]).Fill(dst, f)
 }
 
-// weightOf returns a WEIGHT_STRING expression that is identical for values that the server
-// considers equal. It trims trailing spaces if the collation ignores them, which it detects by
-// comparing the value with its trimmed form.
+// weightOf returns the expression by which the gateway compares the string e. Its value is the
+// weight with which the collation pads the shorter of two strings (empty for NO PAD), the byte
+// 0xff, and the weights of e without the trailing spaces that the collation ignores.
 func weightOf(e *Text) *Text {
-	out := wrap("WEIGHT_STRING(IF(", e, " = RTRIM(")
-	out.append(e)
-	out.append(wrap("), RTRIM(", e, "), "))
-	out.append(wrap("", e, "))"))
-	return out
+	return substitute("CONCAT(IFNULL(WEIGHT_STRING(RPAD(LEFT(?, 0), LEFT(?, 0) = ' ', ' ')), x''), x'ff', "+
+		"WEIGHT_STRING(IF(LEFT(?, 0) = ' ', RTRIM(?), CONCAT(?))))", e)
 }
 
 // String renders the template for EXPLAIN, with placeholders for slots and per-shard values.
@@ -158,15 +135,9 @@ func (t *Text) String() string {
 			out = append(out, "::own"...)
 		case pieceWeight:
 			out = append(out, "WEIGHT_STRING("+p.texts[0].String()+")"...)
-		case pieceRoundStart:
-			out = append(out, "ROUND("...)
-		case pieceRoundEnd:
-			out = append(out, ", ::digits)"...)
-		case pieceFlavor:
-			out = append(out, p.texts[0].String()...)
 		}
 	}
-	return string(out)
+	return readable(string(out))
 }
 
 // edit replaces a span of the statement; an empty span inserts.
@@ -230,8 +201,12 @@ func (e *editor) compile(within parse.Span) *Text {
 func (t *Text) source(b *builder, from, to int) {
 	i := sort.Search(len(b.slots), func(i int) bool { return int(b.slots[i].Start) >= from })
 	for ; i < len(b.slots) && int(b.slots[i].End) <= to; i++ {
+		slot, ok := b.clientSlot(i)
+		if !ok {
+			continue
+		}
 		t.add(piece{kind: pieceFixed, fixed: string(b.src[from:b.slots[i].Start])})
-		t.add(piece{kind: pieceSlot, slot: i})
+		t.add(piece{kind: pieceSlot, slot: slot})
 		from = int(b.slots[i].End)
 	}
 	if from < to {
@@ -263,10 +238,17 @@ func FixedText(s string) *Text {
 // Empty reports whether t has no pieces.
 func (t *Text) Empty() bool { return len(t.pieces) == 0 }
 
-// fixed returns the text of a constant template. ok is false for any other template.
-func (t *Text) fixed() (text string, ok bool) {
-	if len(t.pieces) != 1 || t.pieces[0].kind != pieceFixed {
-		return "", false
+// append adds all pieces of another text.
+func (t *Text) append(o *Text) {
+	for _, p := range o.pieces {
+		t.add(p)
 	}
-	return t.pieces[0].fixed, true
+}
+
+// wrap surrounds t with fixed text.
+func wrap(before string, t *Text, after string) *Text {
+	out := FixedText(before)
+	out.append(t)
+	out.add(piece{kind: pieceFixed, fixed: after})
+	return out
 }

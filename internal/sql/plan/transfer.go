@@ -9,8 +9,12 @@ import (
 
 // transferText returns the select item that reads e, of type t, without loss. See exact.Select.
 func transferText(e *Text, t *catalog.Type) *Text {
-	const marker = "\x00"
-	parts := strings.Split(exact.Select(marker, t), marker)
+	return substitute(exact.Select("?", t), e)
+}
+
+// substitute replaces each question mark in template with e.
+func substitute(template string, e *Text) *Text {
+	parts := strings.Split(template, "?")
 	out := FixedText(parts[0])
 	for _, part := range parts[1:] {
 		out.append(wrap("", e, part))

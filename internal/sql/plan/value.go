@@ -202,6 +202,12 @@ func (b *builder) guardSlot(i int) {
 	if i < 0 {
 		return
 	}
+	if b.client != nil {
+		if slot, ok := b.clientSlot(i); ok {
+			b.client.guardSlot(slot)
+		}
+		return
+	}
 	for _, g := range b.guards {
 		if g.Slot == i {
 			return

@@ -1,0 +1,402 @@
+// Package logical decides which parts of a bound statement the shards can evaluate.
+//
+// Build turns each query block into a tree of joins and derives the facts that hold for their rows.
+// The rules in placement.go use the facts to prove that a whole statement runs on one shard, or on
+// each shard independently. For any other statement, Split merges subtrees into routes and pushes
+// filters, projections, partial aggregates and limits into them. Package plan generates the SQL.
+package logical
+
+import (
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Context connects the rules to the plan that is being built. A plan is reused for statements with
+// other literals, so the rules report each literal whose value they rely on.
+type Context interface {
+	// Key returns a vindex of a table, bound to the types of its columns.
+	Key(t *vschema.Table, cv *vschema.ColumnVindex) *shardkey.Key
+	// Routable reports whether e is a constant that a vindex can map.
+	Routable(e semantics.Expr) bool
+	// SameValue reports whether two routable constants are equal whenever the plan is used.
+	SameValue(x, y semantics.Expr) bool
+	// Guard restricts the plan to statements in which e has the same literals.
+	Guard(e semantics.Expr)
+	// EffectOfCall classifies a function call.
+	EffectOfCall(f *parse.FuncCall) Effect
+}
+
+// Effect says how freely an expression can be moved between servers.
+type Effect uint8
+
+// Effects, from the least restrictive.
+const (
+	Pure     Effect = iota
+	Volatile        // each evaluation may differ, as with RAND() or a stored function
+	Serial          // evaluations share state, as with RAND(1) or @a := @a + 1
+)
+
+// Tree is the logical form of a statement.
+type Tree struct {
+	*semantics.Statement
+	Selects map[*semantics.Block]*Select
+	Effect  Effect // the strongest in the statement
+
+	ctx  Context
+	home map[*semantics.Source]*Join
+	keys map[*semantics.Source][]key
+}
+
+// Select is a query block. Its clauses apply grouping, windows, projection, ordering and a limit to
+// the rows of Join.
+type Select struct {
+	*semantics.Block
+	Join *Join
+	// Merged is true if Split combined tables, so that FROM and WHERE must be generated from Join.
+	Merged bool
+
+	asSet  bool             // duplicate result rows do not matter, as in IN and EXISTS
+	exists bool             // the result columns do not matter
+	union  *semantics.Query // an enclosing UNION ALL whose LIMIT bounds this block
+}
+
+// Join is the product of Inputs, left-joined with each of Outer in turn and filtered by Conds. For
+// a member of Outer, Conds is the ON condition. Every nesting of joins has this normal form.
+type Join struct {
+	Inputs []*semantics.Source
+	Outer  []*Join
+	Conds  []*Cond
+
+	parent *Join                  // its facts also hold here
+	links  [][2]*semantics.Column // equate result columns with columns of the enclosing query
+	known  *facts
+}
+
+// Cond is a conjunct of WHERE or ON, or an equality from USING.
+type Cond struct {
+	semantics.Expr
+	Pair   [2]*semantics.Column // if Node is nil
+	Pushed bool                 // a route applies it, so the final query need not
+}
+
+// Sources returns the sources of j and of its outer joins.
+func (j *Join) Sources() []*semantics.Source {
+	out := slices.Clone(j.Inputs)
+	for _, o := range j.Outer {
+		out = append(out, o.Sources()...)
+	}
+	return out
+}
+
+// Each visits j and its outer joins.
+func (j *Join) Each(visit func(*Join)) {
+	visit(j)
+	for _, o := range j.Outer {
+		o.Each(visit)
+	}
+}
+
+// Build returns the logical form of s.
+func Build(s *semantics.Statement, ctx Context) *Tree {
+	t := &Tree{
+		Statement: s, ctx: ctx, Selects: map[*semantics.Block]*Select{}, home: map[*semantics.Source]*Join{},
+		keys: map[*semantics.Source][]key{},
+	}
+	t.Effect = t.inspect(s.Unit, s.Root.Node).effect
+	t.query(s.Root, consumer{})
+	return t
+}
+
+// consumer describes how the result of a query is used.
+type consumer struct {
+	join          *Join
+	columns       []*semantics.Column // a result row matters only if it equals these; entries may be nil
+	notNull       bool                // columns applies only to result columns that cannot be NULL
+	asSet, exists bool
+	union         *semantics.Query
+}
+
+func (t *Tree) query(q *semantics.Query, use consumer) {
+	for _, sub := range q.Subqueries {
+		t.query(sub, consumer{})
+	}
+	if q.Limit != nil || q.Open || t.Effect == Serial {
+		use = consumer{join: use.join}
+	}
+	if q.Block != nil {
+		t.block(q.Block, use)
+		return
+	}
+	if op, ok := q.Node.(*parse.SetOpStmt); ok {
+		use.asSet, use.exists = op.Op == "UNION" && (use.asSet || !op.All), false
+		use.columns = slices.Clone(use.columns)
+		for i := range use.columns {
+			if q.OutputType(i) == nil || use.notNull {
+				use.columns[i] = nil
+			}
+		}
+		if !isUnionAll(q) {
+			use.union = nil
+		} else if q.Limit != nil {
+			use.union = q
+		}
+	}
+	for _, arm := range q.Arms {
+		t.query(arm, use)
+	}
+}
+
+func isUnionAll(q *semantics.Query) bool {
+	op, ok := q.Node.(*parse.SetOpStmt)
+	return ok && op.Op == "UNION" && op.All
+}
+
+func (t *Tree) block(b *semantics.Block, use consumer) {
+	s := &Select{Block: b, Join: &Join{parent: use.join}, asSet: use.asSet, exists: use.exists, union: use.union}
+	t.Selects[b] = s
+	t.flatten(b.Unit, b.From, s.Join)
+	s.Join.add(b.Unit, b.Where)
+	for i, outer := range use.columns[:min(len(use.columns), len(b.Outputs))] {
+		if c := b.Outputs[i].Column; outer != nil && s.commutes(c) && (!use.notNull || t.notNull(c)) {
+			s.Join.links = append(s.Join.links, [2]*semantics.Column{outer, c})
+		}
+	}
+	for _, src := range b.Sources {
+		switch {
+		case src.Kind == semantics.Function:
+			t.subqueries(b.Unit, src.Node, nil)
+		case src.Query == nil:
+		case t.recursive(src):
+			t.query(src.Query, consumer{})
+		default:
+			t.query(src.Query, consumer{join: t.home[src], columns: src.Columns})
+		}
+	}
+	s.Join.Each(func(j *Join) {
+		for _, c := range j.Conds {
+			t.condition(c, j)
+		}
+	})
+	within := s.Join
+	if b.Select == nil && t.assignsTo(s.Join) || b.Rollup() || b.Grouped() && len(b.Group) == 0 && b.Parent != nil {
+		within = use.join // the expressions also see values that did not pass WHERE
+	}
+	for _, e := range b.Exprs {
+		t.subqueries(b.Unit, e, within)
+	}
+	for _, q := range b.Nested {
+		t.query(q, consumer{})
+	}
+}
+
+// assignsTo reports whether an assignment changes a column that j's conditions use, before another
+// assignment is evaluated.
+func (t *Tree) assignsTo(j *Join) bool {
+	update, ok := t.Root.Node.(*parse.UpdateStmt)
+	for i := 0; ok && i < len(update.Set)-1; i++ {
+		c := t.ColumnOf(&update.Set[i].Column)
+		if slices.ContainsFunc(j.Conds, func(x *Cond) bool { return slices.Contains(t.inspectCond(x).columns, c) }) {
+			return true
+		}
+	}
+	return false
+}
+
+func (t *Tree) recursive(s *semantics.Source) bool {
+	return s.CTE != nil && slices.ContainsFunc(t.Sources, func(x *semantics.Source) bool { return x.Target == s })
+}
+
+// commutes reports whether filtering the block's result by c equals filtering its input.
+func (s *Select) commutes(c *semantics.Column) bool {
+	return c != nil && c.Source.Block == s.Block && !s.Rollup() && (!s.Grouped() || s.groupsBy(c)) &&
+		!slices.ContainsFunc(s.Windows, func(w *parse.Over) bool { return !slices.Contains(s.partition(w), c) })
+}
+
+func (s *Select) groupsBy(c *semantics.Column) bool {
+	return slices.ContainsFunc(s.Group, func(g semantics.Term) bool { return g.Column == c })
+}
+
+// partition returns the columns of a window's PARTITION BY, with nil for other expressions.
+func (s *Select) partition(w *parse.Over) (columns []*semantics.Column) {
+	for _, e := range w.PartitionBy {
+		columns = append(columns, s.ColumnOf(e))
+	}
+	return columns
+}
+
+func (t *Tree) notNull(c *semantics.Column) bool {
+	if c == nil || c.Def == nil || c.Def.Nullable {
+		return false
+	}
+	return t.home[c.Source] == t.Selects[c.Source.Block].Join
+}
+
+func (t *Tree) flatten(u *semantics.Unit, f *semantics.From, j *Join) {
+	if f == nil {
+		return
+	}
+	if f.Source != nil {
+		j.Inputs, t.home[f.Source] = append(j.Inputs, f.Source), j
+		return
+	}
+	t.flatten(u, f.Left, j)
+	if f.Outer {
+		j = &Join{parent: j}
+		j.parent.Outer = append(j.parent.Outer, j)
+	}
+	t.flatten(u, f.Right, j)
+	j.add(u, f.On)
+	for _, pair := range f.Using {
+		j.Conds = append(j.Conds, &Cond{Pair: pair})
+	}
+}
+
+func (j *Join) add(u *semantics.Unit, e parse.Expr) {
+	for _, c := range operands("AND", e) {
+		j.Conds = append(j.Conds, &Cond{Expr: semantics.Expr{Unit: u, Node: c}})
+	}
+}
+
+// operands splits e, which may be nil, at a logical operator.
+func operands(op string, e parse.Expr) []parse.Expr {
+	if e == nil {
+		return nil
+	}
+	if x, ok := semantics.Unparen(e).(*parse.Binary); ok && x.Op == op {
+		return append(operands(op, x.Left), operands(op, x.Right)...)
+	}
+	return []parse.Expr{semantics.Unparen(e)}
+}
+
+// members returns the items of a row constructor, or else e itself.
+func members(e parse.Expr) []parse.Expr {
+	if row, ok := semantics.Unparen(e).(*parse.Tuple); ok {
+		return row.Items
+	}
+	return []parse.Expr{e}
+}
+
+// condition builds the subqueries of a conjunct. For IN, only the rows that equal the left side
+// matter. The same is true of NOT IN if neither side can be NULL.
+func (t *Tree) condition(c *Cond, j *Join) {
+	in, ok := c.Node.(*parse.InExpr)
+	if !ok || in.Query == nil {
+		t.subqueries(c.Unit, c.Node, j)
+		return
+	}
+	use := consumer{join: j, asSet: true, notNull: in.Not}
+	for _, e := range members(in.Expr) {
+		col := c.ColumnOf(e)
+		if in.Not && (!t.notNull(col) || t.home[col.Source] != j) {
+			col = nil
+		}
+		use.columns = append(use.columns, col)
+	}
+	t.subqueries(c.Unit, in.Expr, j)
+	t.query(c.Queries[in.Query], use)
+}
+
+func (t *Tree) subqueries(u *semantics.Unit, root parse.Node, j *Join) {
+	parse.Walk(root, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.Subquery:
+			t.query(u.Queries[x.Query], consumer{join: j, asSet: x.Kind != "", exists: x.Kind == "EXISTS"})
+		case parse.Query: // of IN
+			t.query(u.Queries[x], consumer{join: j, asSet: true})
+		default:
+			return true
+		}
+		return false
+	})
+}
+
+// traits summarizes an expression.
+type traits struct {
+	columns    []*semantics.Column // those that come from outside the expression
+	tables     []*semantics.Source // of its subqueries
+	effect     Effect
+	subquery   bool
+	aggregated bool // has an aggregate of an enclosing block
+	scoped     bool // depends on its place in the statement, as an alias or a window function does
+}
+
+func (t *Tree) inspectCond(c *Cond) traits {
+	if c.Node == nil {
+		return traits{columns: c.Pair[:]}
+	}
+	return t.inspect(c.Unit, c.Node)
+}
+
+func (t *Tree) inspect(unit *semantics.Unit, root parse.Node) (out traits) {
+	blocks, outputs := map[*semantics.Block]bool{}, map[*semantics.Output]bool{}
+	unit.Walk(root, func(u *semantics.Unit, n parse.Node) bool {
+		if s := u.Tables[n]; s != nil {
+			out.tables, out.scoped = append(out.tables, s), out.scoped || s.CTE != nil
+		}
+		switch x := n.(type) {
+		case parse.Query:
+			out.subquery, blocks[u.Queries[x].Block] = true, true
+			for _, o := range u.Queries[x].Outputs {
+				outputs[o] = true
+			}
+		case *parse.ColumnRef:
+			if ref := u.Refs[x]; ref.Column == nil {
+				out.scoped = out.scoped || !outputs[ref.Output]
+			} else if !blocks[ref.Column.Source.Block] {
+				out.columns = append(out.columns, ref.Column)
+			}
+		case *parse.Default:
+			out.scoped = true
+		case *parse.Variable: // the session has substituted the variables that are constant
+			if !x.System {
+				out.effect = Serial
+			}
+		case *parse.FuncCall:
+			out.effect = max(out.effect, t.ctx.EffectOfCall(x))
+			out.scoped = out.scoped || x.Over != nil || x.Name == "GROUPING"
+			out.aggregated = out.aggregated || u.Aggregates[x] != nil && !blocks[u.Aggregates[x]]
+		}
+		return true
+	})
+	return out
+}
+
+// over reports whether the expression can be evaluated in another query that reads the sources.
+func (x traits) over(sources []*semantics.Source) bool {
+	return x.effect == Pure && !x.scoped && !x.aggregated &&
+		all(x.columns, func(c *semantics.Column) bool { return slices.Contains(sources, c.Source) })
+}
+
+// plain reports whether e is a pure function of one row of the sources.
+func (t *Tree) plain(u *semantics.Unit, e parse.Expr, sources []*semantics.Source) bool {
+	x := t.inspect(u, e)
+	return x.over(sources) && !x.subquery
+}
+
+// IsConstant reports whether e has the same value for all rows.
+func (t *Tree) IsConstant(e semantics.Expr) bool { return t.plain(e.Unit, e.Node, nil) }
+
+// EffectOf returns the strongest effect in a part of the statement.
+func (t *Tree) EffectOf(u *semantics.Unit, n parse.Node) Effect { return t.inspect(u, n).effect }
+
+// Same reports whether two expressions of a unit are spelled alike and use the same columns.
+func (t *Tree) Same(u *semantics.Unit, x, y parse.Expr) bool {
+	x, y = semantics.Unparen(x), semantics.Unparen(y)
+	if x == nil || y == nil || x == y {
+		return x != nil && y != nil
+	}
+	if !parse.SameExpr(u.Src, x, u.Src, y) || !slices.Equal(t.inspect(u, x).columns, t.inspect(u, y).columns) {
+		return false
+	}
+	t.ctx.Guard(semantics.Expr{Unit: u, Node: x})
+	t.ctx.Guard(semantics.Expr{Unit: u, Node: y})
+	return true
+}
+
+func all[T any](list []T, ok func(T) bool) bool {
+	return !slices.ContainsFunc(list, func(x T) bool { return !ok(x) })
+}

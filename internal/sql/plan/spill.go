@@ -1,0 +1,34 @@
+package plan
+
+// Spill runs Input, which keeps rows in the gateway's memory. If they do not fit, it runs Fallback,
+// which returns the same rows.
+type Spill struct{ Input, Fallback Op }
+
+// Inputs implements Op.
+func (s *Spill) Inputs() []Op { return []Op{s.Input} }
+
+func (*Spill) line() string { return "Gather instead if too large" }
+
+// fallbackOf returns the operator that runs if o exceeds its memory, or nil.
+func fallbackOf(o Op) Op {
+	if j, ok := o.(*Join); ok && j.Fallback != nil {
+		return j.Fallback
+	}
+	if s, ok := o.(*Spill); ok {
+		return s.Fallback
+	}
+	return nil
+}
+
+// AsGather returns the Gather that returns the same columns as o, or nil if o has none.
+func AsGather(o Op) *Gather {
+	switch x := o.(type) {
+	case nil:
+		return nil
+	case *Gather:
+		return x
+	case *Limit:
+		return AsGather(x.Input)
+	}
+	return AsGather(fallbackOf(o))
+}

@@ -1,0 +1,248 @@
+package semantics
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// clause is the part of a block that an expression is in. It determines which names are visible.
+type clause uint8
+
+const (
+	inWhere clause = iota // also FROM
+	inItems
+	inGroup
+	inHaving
+	inWindow
+	inOrder
+)
+
+// scope is one level of name resolution: a clause of a block, a WITH clause, or a query's result.
+type scope struct {
+	parent *scope
+	unit   *Unit
+
+	block  *Block
+	from   *From // the visible tables
+	clause clause
+
+	ctes     *parse.With
+	declared int       // number of visible entries of ctes
+	defining []*Source // the uses of ctes whose definitions are being bound
+
+	result *Query
+}
+
+func (s *scope) in(c clause) *scope {
+	out := *s
+	out.clause = c
+	return &out
+}
+
+func (s *scope) over(f *From) *scope {
+	out := *s
+	out.from = f
+	return &out
+}
+
+func (s *scope) with(w *parse.With) *scope {
+	if w == nil {
+		return s
+	}
+	return &scope{parent: s, unit: s.unit, ctes: w, declared: len(w.CTEs)}
+}
+
+func (b *binder) unresolved(name string) { b.Unresolved[strings.ToLower(name)] = true }
+
+func (b *binder) record(c *parse.ColumnRef, sc *scope, ref Ref) Ref {
+	if sc.unit.Refs[c] = ref; ref == (Ref{}) {
+		b.unresolved(c.Name.Name)
+	}
+	return ref
+}
+
+func isOpen(s *Source) bool { return s.Open }
+
+func (c *Column) invisible() bool { return c.Def != nil && c.Def.Invisible }
+
+// visible returns the columns and sources of f that a qualifier, which may be empty, selects.
+func (b *binder) visible(f *From, table parse.TableName) (columns []*Column, sources []*Source) {
+	if f == nil {
+		return nil, nil
+	}
+	if table.Name.Name == "" {
+		return f.columns, f.sources
+	}
+	for _, s := range f.sources {
+		if b.sameName(s, s.Name, table.Name.Name) &&
+			(table.Schema.Name == "" || s.Schema == "" || b.sameName(s, s.Schema, table.Schema.Name)) {
+			columns, sources = append(columns, s.Columns...), append(sources, s)
+		}
+	}
+	return columns, sources
+}
+
+// sameName compares table or database names as the servers of s do.
+func (b *binder) sameName(s *Source, x, y string) bool {
+	if x == y || !strings.EqualFold(x, y) {
+		return x == y
+	}
+	name := b.env.Keyspace
+	if s.Table != nil {
+		name = s.Table.Keyspace.Name
+	}
+	k := b.env.Catalog.Keyspace(name)
+	return s.Kind == System || k != nil && k.FoldNames
+}
+
+// The lookup functions report found if the search must not continue. The Ref is then zero if the
+// name is ambiguous or may belong to a source with unknown columns.
+
+// lookupColumn searches the tables of one scope.
+func (b *binder) lookupColumn(c *parse.ColumnRef, s *scope) (ref Ref, found bool) {
+	columns, sources := b.visible(s.from, c.Table)
+	if col, n := findColumn(columns, c.Name.Name); n > 0 {
+		return Ref{Column: col}, true
+	}
+	first := slices.IndexFunc(sources, isOpen)
+	if first < 0 {
+		return Ref{}, false
+	}
+	item, named := lookupOutput(c, s.block.Outputs)
+	alias := named && s.clause > inItems && (item.Column == nil || !strings.EqualFold(item.Column.Name, c.Name.Name))
+	if alias || slices.ContainsFunc(sources[first+1:], isOpen) || c.Table.Name.Name == "" && s.block.Parent != nil {
+		return Ref{}, true
+	}
+	return Ref{Column: sources[first].assume(c.Name.Name)}, true
+}
+
+// assume returns the named column of an open source, and adds it if necessary.
+func (s *Source) assume(name string) *Column {
+	if s.Column(name) == nil {
+		s.Columns = append(s.Columns, &Column{Source: s, Name: name})
+	}
+	return s.Column(name)
+}
+
+// findColumn returns the number of columns with the name, and the column if there is exactly one.
+func findColumn(columns []*Column, name string) (match *Column, n int) {
+	for _, c := range columns {
+		if c != nil && c != match && strings.EqualFold(c.Name, name) {
+			match = c
+			n++
+		}
+	}
+	if n > 1 {
+		return nil, n
+	}
+	return match, n
+}
+
+// lookupOutput searches the names of a select list.
+func lookupOutput(c *parse.ColumnRef, outputs []*Output) (ref Ref, found bool) {
+	for _, o := range outputs {
+		switch {
+		case c.Table.Name.Name != "" || !strings.EqualFold(o.Name, c.Name.Name):
+		case !found:
+			ref, found = Ref{Column: o.Column, Output: o}, true
+		case o.Column == nil || o.Column != ref.Column:
+			return Ref{}, true
+		}
+	}
+	return ref, found
+}
+
+// lookupAmong searches a subset of the block's columns.
+func (b *binder) lookupAmong(c *parse.ColumnRef, columns []*Column) (Ref, bool) {
+	col, n := findColumn(slices.DeleteFunc(columns, func(x *Column) bool {
+		return x == nil || c.Table.Name.Name != "" && !b.sameName(x.Source, x.Source.Name, c.Table.Name.Name)
+	}), c.Name.Name)
+	return Ref{Column: col}, n > 0
+}
+
+// lookupSelected searches a select list by alias, and then by the names behind the aliases.
+func (b *binder) lookupSelected(c *parse.ColumnRef, blk *Block) (Ref, bool) {
+	if ref, found := lookupOutput(c, blk.Outputs); found {
+		return ref, true
+	}
+	var columns []*Column
+	for _, o := range blk.Outputs {
+		columns = append(columns, o.Column)
+	}
+	return b.lookupAmong(c, columns)
+}
+
+// lookupHaving searches the grouping columns and then the select list.
+func (b *binder) lookupHaving(c *parse.ColumnRef, s *scope) (Ref, bool) {
+	var columns []*Column
+	for _, t := range s.block.Group {
+		columns = append(columns, t.Column)
+	}
+	grouped, inGroup := b.lookupAmong(c, columns)
+	selected, inList := b.lookupSelected(c, s.block)
+	switch {
+	case inGroup && inList && grouped.Column != selected.Column:
+		return Ref{}, true
+	case inList:
+		return selected, true
+	case inGroup:
+		return grouped, true
+	}
+	_, found := b.lookupColumn(c, s) // valid only within an aggregate in a subquery
+	return Ref{}, found
+}
+
+// resolve binds a column in an expression, searching from the innermost scope outwards.
+func (b *binder) resolve(c *parse.ColumnRef, sc *scope) Ref {
+	for s := sc; s != nil; s = s.parent {
+		switch {
+		case s.result != nil:
+			if ref, _ := lookupOutput(c, s.result.Outputs); len(s.result.Arms) == 2 {
+				return ref
+			}
+			return Ref{}
+		case s.block == nil:
+			continue
+		case s.clause == inHaving:
+			if ref, found := b.lookupHaving(c, s); found {
+				return ref
+			}
+			continue
+		}
+		ref, found := b.lookupColumn(c, s)
+		item, named := lookupOutput(c, s.block.Outputs)
+		switch {
+		case found && s.clause == inWindow && (named && item.Column != ref.Column || !named && s.hasAlias(c)):
+			return Ref{} // the flavors disagree about the precedence
+		case found:
+			return ref
+		case named && s.clause != inWhere && (s.clause != inItems || s != sc):
+			return item
+		}
+	}
+	return Ref{}
+}
+
+// hasAlias reports whether a select item, which may not be bound yet, has c as its alias.
+func (s *scope) hasAlias(c *parse.ColumnRef) bool {
+	return c.Table.Name.Name == "" && s.block.Select != nil && slices.ContainsFunc(s.block.Select.Items,
+		func(item parse.SelectItem) bool { return strings.EqualFold(item.Alias.Name, c.Name.Name) })
+}
+
+// resolveTerm binds a name that is a whole key. ORDER BY prefers the select list, and GROUP BY
+// prefers the tables.
+func (b *binder) resolveTerm(c *parse.ColumnRef, sc *scope) Ref {
+	item, named := b.lookupSelected(c, sc.block)
+	if !named || c.Table.Name.Name != "" {
+		return b.resolve(c, sc)
+	}
+	if item == (Ref{}) || sc.clause != inGroup && item.Output != nil {
+		return item
+	}
+	if ref, _ := b.lookupColumn(c, sc); ref.Column != nil {
+		return ref
+	}
+	return item
+}
