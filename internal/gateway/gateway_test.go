@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/test/harness/orders"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -36,7 +37,7 @@ type fixture struct {
 
 const shopVSchema = `{"sharded": true,
  "vindexes": {"hash": {"type": "hash"}, "xxhash": {"type": "xxhash"}, "binary": {"type": "binary"}, "loose": {"type": "unicode_loose_md5"}},
- "tables": {
+ "tables": {` + orders.Tables + `,
   "sbtest1": {"column_vindexes": [{"column": "id", "name": "hash"}]},
   "customer": {"column_vindexes": [{"column": "id", "name": "hash"}], "auto_increment": {"column": "id", "sequence": "main.customer_seq"}},
   "orders": {"column_vindexes": [{"column": "customer_id", "name": "hash"}]},

@@ -24,6 +24,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/test/harness/orders"
 )
 
 const (
@@ -62,7 +63,7 @@ keyspaces:
 const vschemaJSON = `{
   "sharded": true,
   "vindexes": {"hash": {"type": "hash"}},
-  "tables": {"sbtest1": {"column_vindexes": [{"column": "id", "name": "hash"}]}}
+  "tables": {"sbtest1": {"column_vindexes": [{"column": "id", "name": "hash"}]}, ` + orders.Tables + `}
 }
 `
 

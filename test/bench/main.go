@@ -45,6 +45,8 @@ const (
 	maxWrites  = 100_000
 	maxThreads = 1024
 	maxRows    = 10_000_000
+
+	minLineItems = 12_000
 )
 
 // config holds the settings of a run.
@@ -57,9 +59,10 @@ type config struct {
 	Modes     []string `json:"modes"`
 	Targets   []string `json:"targets"`
 	Rows      int      `json:"rows"`
-	// What selects the benchmarks: gateway overhead, data movement or both.
-	What  []string `json:"-"`
-	moved rows.Config
+	// What selects the benchmarks: gateway overhead, cross-shard joins and data movement.
+	What      []string `json:"-"`
+	moved     rows.Config
+	lineItems int
 	// MaxOtherCPU is the percentage of CPU that unrelated processes may use before a measurement is
 	// repeated.
 	MaxOtherCPU float64 `json:"max_other_cpu_percent"`
@@ -91,12 +94,18 @@ func main() {
 const (
 	whatGateway = "gateway"
 	whatRows    = "rows"
+	whatJoins   = "joins"
 )
 
 // runAll runs the selected benchmarks in sequence.
 func runAll(ctx context.Context, cfg *config, w io.Writer) error {
 	if slices.Contains(cfg.What, whatGateway) {
 		if err := runGatewayBench(ctx, cfg, w); err != nil {
+			return err
+		}
+	}
+	if slices.Contains(cfg.What, whatJoins) {
+		if err := runJoinBench(ctx, cfg, w); err != nil {
 			return err
 		}
 	}
@@ -141,8 +150,9 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	fs.IntVar(&c.Rows, "rows", 100_000, "number of rows in the sysbench table")
 	fs.Float64Var(&c.MaxOtherCPU, "max-other-cpu", 100,
 		"repeat a measurement, up to 10 times, if other processes used more than this percentage of CPU")
-	fs.StringVar(&what, "what", whatGateway+","+whatRows,
-		"comma-separated benchmarks: gateway (query overhead), rows (resharding throughput)")
+	fs.StringVar(&what, "what", whatGateway+","+whatJoins+","+whatRows,
+		"comma-separated benchmarks: gateway (query overhead), joins (cross-shard queries), rows (resharding)")
+	fs.IntVar(&c.lineItems, "line-items", 600_000, "number of line items in the joins benchmark")
 	fs.IntVar(&c.moved.Rows, "moved-rows", 2_000_000, "number of rows to reshard")
 	fs.IntVar(&c.moved.Changes, "backlog", 1_000_000, "number of row changes in the catch-up backlog")
 	fs.IntVar(&c.moved.Writes, "moved-writes", 200,
@@ -213,7 +223,7 @@ func (c *config) validate() error {
 		given, want []string
 	}{
 		{"flavor", []string{c.Flavor}, []string{flavorMySQL, flavorMariaDB}},
-		{"what", c.What, []string{whatGateway, whatRows}}, {"workload", c.Workloads, workloads()},
+		{"what", c.What, []string{whatGateway, whatJoins, whatRows}}, {"workload", c.Workloads, workloads()},
 		{"mode", c.Modes, modes()}, {"target", c.Targets, targetNames()},
 	} {
 		for _, g := range l.given {
@@ -231,6 +241,9 @@ func (c *config) validate() error {
 		if n.v < 1 || n.v > n.top {
 			return fmt.Errorf("%s is %d, want 1 to %d", n.what, n.v, n.top)
 		}
+	}
+	if c.lineItems < minLineItems || c.lineItems > maxRows {
+		return fmt.Errorf("line-items is %d, want %d to %d", c.lineItems, minLineItems, maxRows)
 	}
 	if c.moved.Writes < 0 || c.moved.Writes > maxWrites {
 		return fmt.Errorf("moved-writes is %d, want 0 to %d", c.moved.Writes, maxWrites)

@@ -16,7 +16,8 @@ import (
 type keyCompare struct {
 	col     int
 	typ     value.Type
-	raw     bool // compare bytes: for weight strings and equality checks
+	raw     bool // compare bytes
+	weight  bool // the values are collation weights; see splitWeight
 	desc    bool
 	sortKey func(text []byte) [16]byte // set for types that do not sort as text
 }
@@ -102,7 +103,7 @@ func comparers(
 			c.col = columnIndex(k.Weight, len(cols))
 			c.typ = typeOf(&cols[c.col])
 		case kind == value.KindString && hasWeight:
-			c.col, c.raw = columnIndex(k.Weight, len(cols)), true
+			c.col, c.weight = columnIndex(k.Weight, len(cols)), true
 		case !kind.Comparable():
 			c.raw = true
 		}
@@ -145,10 +146,42 @@ func compareValues(a, b []byte, k *keyCompare) int {
 		x, y := k.sortKey(a), k.sortKey(b)
 		return bytes.Compare(x[:], y[:])
 	}
+	if k.weight && a != nil && b != nil {
+		return compareWeights(a, b)
+	}
 	if k.raw && a != nil && b != nil {
 		return bytes.Compare(a, b)
 	}
 	return value.Compare(a, b, &k.typ)
+}
+
+// splitWeight decodes the weight column of a plan.Key. It returns the weight of the collation's
+// padding, which is empty for NO PAD, and the string's weights without trailing padding.
+func splitWeight(v []byte) (pad, weights []byte) {
+	pad, weights, _ = bytes.Cut(v, []byte{0xff})
+	for len(pad) > 0 && bytes.HasSuffix(weights, pad) {
+		weights = weights[:len(weights)-len(pad)]
+	}
+	return pad, weights
+}
+
+// compareWeights pads the shorter string as the server does. With PAD SPACE, "a\t" sorts before
+// "a".
+func compareWeights(a, b []byte) int {
+	pad, a := splitWeight(a)
+	_, b = splitWeight(b)
+	n := min(len(a), len(b))
+	if len(pad) == 0 || len(a) == len(b) || !bytes.Equal(a[:n], b[:n]) {
+		return bytes.Compare(a, b)
+	}
+	rest, sign := a[n:], 1
+	if len(rest) == 0 {
+		rest, sign = b[n:], -1
+	}
+	for bytes.HasPrefix(rest, pad) {
+		rest = rest[len(pad):]
+	}
+	return sign * bytes.Compare(rest, pad)
 }
 
 // appendGroupKey appends an encoding of the row's keys. Two rows have the same encoding if and only
@@ -162,6 +195,9 @@ func appendGroupKey(dst []byte, row [][]byte, keys []keyCompare) []byte {
 		}
 		if kind := keys[i].typ.Kind(); !keys[i].raw && kind.Numeric() {
 			v = canonicalZero(v)
+		}
+		if keys[i].weight {
+			_, v = splitWeight(v)
 		}
 		dst = append(dst, 1)
 		dst = strconv.AppendInt(dst, int64(len(v)), 10)

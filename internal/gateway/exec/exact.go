@@ -10,8 +10,8 @@ import (
 )
 
 // openExact is like open for a query with width columns, but the values are encoded by
-// exact.Select. It returns their types, for exact.AppendLiteral. op must be a Route, Gather or Join.
-// The query becomes a derived table, so it needs a LIMIT for MariaDB to keep its order.
+// exact.Select. It returns their types, for exact.AppendLiteral. op must be a Route, Gather or
+// Join. The query becomes a derived table, so it needs a LIMIT for MariaDB to keep its order.
 func (r *run) openExact(ctx context.Context, op plan.Op, width int) (stream, []gather.Column, error) {
 	wrap := func(sql []byte, items, limit string) []byte {
 		out := []byte("WITH _pelorus_in (c0")
@@ -21,6 +21,8 @@ func (r *run) openExact(ctx context.Context, op plan.Op, width int) (stream, []g
 		return fmt.Appendf(out, ") AS (%s\n) SELECT %s FROM _pelorus_in%s", sql, items, limit)
 	}
 	switch x := op.(type) {
+	case *plan.Spill:
+		return r.openExact(ctx, x.Fallback, width)
 	case *plan.Join:
 		return r.openExact(ctx, x.Fallback, width)
 	case *plan.Gather:

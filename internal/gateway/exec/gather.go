@@ -84,7 +84,13 @@ func (r *run) openGather(ctx context.Context, op *plan.Gather) (stream, error) {
 }
 
 // loadTables creates and fills all tables. On success, the caller must call final or close.
-func (r *run) loadTables(ctx context.Context, op *plan.Gather) (_ *gathering, err error) {
+func (r *run) loadTables(ctx context.Context, op *plan.Gather) (*gathering, error) {
+	return r.buildTables(ctx, op, (*gathering).loadTable)
+}
+
+func (r *run) buildTables(
+	ctx context.Context, op *plan.Gather, build func(*gathering, context.Context, int) error,
+) (_ *gathering, err error) {
 	g := &gathering{run: r, op: op, loaded: map[[sha256.Size]byte]loadedTable{}}
 	if g.session, err = r.gatherer(); err != nil {
 		return nil, err
@@ -96,7 +102,7 @@ func (r *run) loadTables(ctx context.Context, op *plan.Gather) (_ *gathering, er
 		return nil, err
 	}
 	for i := range op.Tables {
-		if err := g.loadTable(ctx, i); err != nil {
+		if err := build(g, ctx, i); err != nil {
 			return nil, g.close(err)
 		}
 	}
@@ -138,8 +144,8 @@ func (g *gathering) loadTable(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
-	table := &gather.Table{Name: tableName(i), Indexes: op.Indexes}
-	if table.Columns, err = g.columns(ctx, op, sources[0].shard); err != nil {
+	table, err := g.define(ctx, i, sources[0].shard)
+	if err != nil {
 		return err
 	}
 	identity := sha256.New()
@@ -178,6 +184,11 @@ func selectList(columns []gather.Column) string {
 		items[i] = exact.Select(value.Ident(columns[i].Name), &columns[i].Type)
 	}
 	return strings.Join(items, ", ")
+}
+
+func (g *gathering) define(ctx context.Context, i int, sh ShardRef) (*gather.Table, error) {
+	columns, err := g.columns(ctx, g.op.Tables[i], sh)
+	return &gather.Table{Name: tableName(i), Columns: columns, Indexes: g.op.Tables[i].Indexes}, err
 }
 
 // columns returns the definitions of a table's columns. It asks sh for those that the plan lacks.
@@ -256,7 +267,12 @@ func (g *gathering) final(ctx context.Context, sql []byte) (stream, error) {
 	if err != nil {
 		return nil, g.close(err)
 	}
-	cols := slices.Clone(rows.Columns())
+	return &gatherStream{stream: rows, g: g, cols: g.resultColumns(rows.Columns())}, nil
+}
+
+// resultColumns returns the columns of the final query as the client must see them.
+func (g *gathering) resultColumns(cols []wire.Column) []wire.Column {
+	cols = slices.Clone(cols)
 	for i := range cols {
 		var origin plan.Origin
 		if len(g.op.Origins) == len(cols) {
@@ -264,7 +280,7 @@ func (g *gathering) final(ctx context.Context, sql []byte) (stream, error) {
 		}
 		g.restoreOrigin(&cols[i], origin)
 	}
-	return &gatherStream{stream: rows, g: g, cols: cols}, nil
+	return cols
 }
 
 func mayHaveOffset(sql []byte) bool {

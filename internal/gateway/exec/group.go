@@ -246,8 +246,9 @@ func (g *grouping) addMinMax(a *plan.Agg, acc *accumulator, row [][]byte) error 
 	}
 	if k.sortKey = customSortKey(&g.cols[at]); k.sortKey != nil {
 		k.raw = true
-	} else if kind := k.typ.Kind(); kind == value.KindString && a.Weight != plan.NoColumn {
-		w, k.raw = row[g.col(a.Weight)], true
+	} else if kind := k.typ.Kind(); a.Weight != plan.NoColumn &&
+		(kind == value.KindString || kind == value.KindEnum || kind == value.KindSet) { // by label, unlike ORDER BY
+		w, k.weight = row[g.col(a.Weight)], true
 	} else if !kind.Comparable() {
 		k.raw = true
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -15,8 +14,7 @@ const maxJoinBytes = 2 << 20
 // openJoin reads both inputs of a join, or runs its fallback if they are too large.
 func (r *run) openJoin(ctx context.Context, j *plan.Join) (stream, error) {
 	st, err := r.hashJoin(ctx, j)
-	if j.Fallback != nil && (errcode.Has(err, errcode.ByteLimit) || errcode.Has(err, errcode.RowLimit) ||
-		errcode.Has(err, errcode.MemoryLimit)) {
+	if j.Fallback != nil && isOutOfMemory(err) {
 		return r.open(ctx, j.Fallback)
 	}
 	return st, err
@@ -25,7 +23,7 @@ func (r *run) openJoin(ctx context.Context, j *plan.Join) (stream, error) {
 func (r *run) hashJoin(ctx context.Context, j *plan.Join) (stream, error) {
 	mem := &memTracker{limits: r.mem.limits}
 	mem.limits.MaxBytes = maxJoinBytes
-	left, err := r.readJoinInput(ctx, j.Left, mem)
+	left, err := r.readAll(ctx, j.Left, mem)
 	if err != nil {
 		return nil, err
 	}
@@ -72,8 +70,8 @@ func (r *run) hashJoin(ctx context.Context, j *plan.Join) (stream, error) {
 	return s, nil
 }
 
-// readJoinInput reads all rows of op into memory.
-func (r *run) readJoinInput(ctx context.Context, op plan.Op, mem *memTracker) (*memoryStream, error) {
+// readAll reads all rows of op into memory.
+func (r *run) readAll(ctx context.Context, op plan.Op, mem *memTracker) (*memoryStream, error) {
 	if route, ok := op.(*plan.Route); ok {
 		sources, err := r.sources(ctx, route, nil)
 		if err != nil {

@@ -82,10 +82,10 @@ func (k *keyList) vindexValue(i int32) (_ vindex.Value, ok bool) {
 	switch k.Type.Kind {
 	case value.KindBytes:
 		return vindex.Value{Kind: vindex.Binary, Raw: v}, true
-	case value.KindString: // a vindex reads text in the client's character set
+	case value.KindString:
 		ascii := !bytes.ContainsFunc(v, func(r rune) bool { return r > '~' })
-		return vindex.Value{Kind: vindex.Text, Raw: v},
-			ascii && (strings.HasPrefix(k.Type.Charset, "utf8") || k.Type.Charset == "latin1" ||
+		return vindex.Value{Kind: vindex.Text, Raw: v, UTF8: true},
+			strings.HasPrefix(k.Type.Charset, "utf8") || ascii && (k.Type.Charset == "latin1" ||
 				k.Type.Charset == "ascii")
 	case value.KindInt, value.KindUint:
 		kind := vindex.Int

@@ -94,6 +94,16 @@ func (w *Workspace) Describe(ctx context.Context, query []byte) ([]Column, error
 	return Describe(ctx, w.conn, query)
 }
 
+// ResultColumns returns the result metadata of a query over the workspace's tables, without running
+// it. The workspace must be Ready.
+func (w *Workspace) ResultColumns(ctx context.Context, query []byte) ([]wire.Column, error) {
+	s, err := w.conn.Prepare(ctx, string(query))
+	if err != nil {
+		return nil, err
+	}
+	return s.Columns, s.Close(ctx)
+}
+
 // markJSON finds the columns that have the constraint by which MariaDB recognizes JSON.
 func markJSON(ctx context.Context, c *client.Conn, columns []Column) error {
 	_, rows, err := c.QueryAll(ctx, "SET STATEMENT sql_quote_show_create = 1 FOR SHOW CREATE TABLE "+probeTable)

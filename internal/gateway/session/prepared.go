@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
@@ -74,6 +75,18 @@ func (s *Session) prepareOnce(payload []byte) error {
 	if p.Class == plan.DDL {
 		return s.registerPrepared(st, nil, nil)
 	}
+	if g := plan.AsGather(p.Root); g != nil && (g.Session || spansKeyspaces(p)) { // no server has all its tables
+		cols, err := exec.Describe(s.ctx, g, exec.Input{Src: sql, Slots: slots}, s.back.Statement(snap))
+		if err != nil {
+			return s.fail(s.back.HandleError(err))
+		}
+		return s.registerPrepared(st, nil, cols)
+	}
+	if p.Fast == nil || p.Fast.Rewrite != nil {
+		if described, keyspace := plan.Describe(text, s.env(snap)); described != nil {
+			text, p = described, &plan.Plan{Fast: &plan.Fast{Keyspace: keyspace}}
+		}
+	}
 	sh, err := s.back.Route.AnyShardForPlan(snap, p)
 	if err != nil {
 		return s.fail(err)
@@ -85,6 +98,14 @@ func (s *Session) prepareOnce(payload []byte) error {
 		return s.fail(err)
 	}
 	return s.registerPrepared(st, params, cols)
+}
+
+func spansKeyspaces(p *plan.Plan) bool {
+	if len(p.Tables) == 0 {
+		return false
+	}
+	first, _, _ := strings.Cut(p.Tables[0], ".")
+	return !strings.HasPrefix(p.Tables[len(p.Tables)-1], first+".")
 }
 
 // registerPrepared stores the statement and sends the response to COM_STMT_PREPARE.
