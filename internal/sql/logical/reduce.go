@@ -125,7 +125,10 @@ func (p *Split) decomposes(r *Route, f *parse.FuncCall) bool {
 		return column != nil && class != semantics.Unknown
 	case "SUM", "AVG":
 		p.ctx.Guard(semantics.Expr{Unit: s.Unit, Node: f})
-		return class == semantics.Exact || class == semantics.Inexact && r.size() >= largeTable &&
+		if class == semantics.Exact {
+			return f.Name == "SUM" || s.TypeOf(f.Args[0]).Scale <= 10 && p.UseOfAverage(s, f) != Computed
+		}
+		return class == semantics.Inexact && r.size() >= largeTable &&
 			all(p.inspect(s.Unit, f.Args[0]).columns, func(c *semantics.Column) bool { // not FLOAT(M,D)
 				return semantics.Classify(c.Type).Class != semantics.Inexact || c.Type.Length == 0
 			})

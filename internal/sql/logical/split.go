@@ -277,7 +277,7 @@ func (p *Split) pushDisjunction(r *Route, c *Cond) {
 func (t *Tree) comparison(c *Cond) (column *semantics.Column, constants []parse.Expr) {
 	switch x := c.Node.(type) {
 	case *parse.Binary:
-		if !slices.Contains([]string{"=", "<>", "<", "<=", ">", ">="}, x.Op) {
+		if !isComparison(x.Op) {
 			break
 		}
 		if column, constants = c.ColumnOf(x.Left), []parse.Expr{x.Right}; column == nil {

@@ -231,7 +231,12 @@ func (a *analysis) Guard(e semantics.Expr) { a.owner(e.Unit).guard(e.Node.Range(
 // EffectOfCall implements logical.Context.
 func (a *analysis) EffectOfCall(f *parse.FuncCall) logical.Effect {
 	generates, listed := nondeterministicFuncs[f.Name]
+	stored := a.b.env.Catalog.Keyspace(cmp.Or(f.Schema.Name, a.b.env.Keyspace)).Function(f.Name)
 	switch {
+	case stored != nil && containsWord([]byte(strings.Join(strings.Fields(stored.Body), " ")), "FETCH GROUP NEXT"):
+		return logical.Serial // a stored aggregate function of MariaDB
+	case stored != nil && a.b.env.changesState(f):
+		return logical.Serial
 	case listed && !generates, f.Name == "ROWNUM", strings.HasSuffix(f.Name, "VALUE FOR"),
 		len(f.Args) > 0 && (f.Name == "RAND" || f.Name == "LAST_INSERT_ID"):
 		return logical.Serial

@@ -178,7 +178,8 @@ func (g *gatherer) table(r *logical.Route) *GatherTable {
 	for _, p := range r.Probes {
 		t.Probes = append(t.Probes, g.probe(p))
 	}
-	t.Indexes, t.Input = g.indexes(r, primary), g.fetch(r, t.items, len(t.Probes) > 0)
+	t.Indexes = g.indexes(r, primary, t.tieBreaker(r, primary))
+	t.Input = g.fetch(r, t.items, len(t.Probes) > 0)
 	return t.GatherTable
 }
 
@@ -228,15 +229,20 @@ func (g *gatherer) partial(t *tableBuilder, r *logical.Route, f *parse.FuncCall)
 	case f.Name == "COUNT":
 		return "CAST(COALESCE(SUM(" + count() + "), 0) AS SIGNED)"
 	}
-	typ := "double"
-	if x := u.TypeOf(f.Args[0]); x.Class == semantics.Exact {
+	typ, x := "double", u.TypeOf(f.Args[0])
+	if x.Class == semantics.Exact {
 		typ = fmt.Sprintf("decimal(%d,%d)", min(x.Digits+x.Scale+semantics.SumDigits, semantics.MaxPrecision), x.Scale)
 	}
 	sum := "SUM(" + column("SUM", catalog.ParseType(typ, "")) + ")"
-	if f.Name == "AVG" {
+	if f.Name == "SUM" {
+		return sum
+	}
+	use := g.UseOfAverage(r.Select, f)
+	if use == logical.Printed || x.Class != semantics.Exact || g.b.env.Mode.MariaDB {
 		return "(" + sum + " / SUM(" + count() + "))"
 	}
-	return sum
+	// MySQL rounds a quotient to its scale, but truncates an average to a multiple of nine digits.
+	return fmt.Sprintf("TRUNCATE(%s * 1.0000000000000000 / SUM(%s), %d)", sum, count(), (x.Scale+12)/9*9)
 }
 
 func (g *gatherer) probe(p logical.Probe) Probe {
@@ -248,7 +254,7 @@ func (g *gatherer) probe(p logical.Probe) Probe {
 	var values *Text
 	switch {
 	case p.From != nil:
-		out.Source = columnName(p.From)
+		out.Source, out.Copied = columnName(p.From), g.names[p.From]
 		values = wrap("DISTINCT "+quoteName(g.names[p.From])+" AS v FROM ", g.tableName(p.After[0]), "")
 	case p.Type != nil:
 		values = wrap("(", g.finalText(p.Query.Unit, p.Query.Node), ") AS v")

@@ -28,7 +28,7 @@ func fitsKey(columns ...*semantics.Column) bool {
 		}
 		size += max(16, 4*c.Type.Length)
 	}
-	return size <= maxKeyBytes && len(columns) <= maxKeyColumns
+	return size <= maxKeyBytes && len(columns) < maxKeyColumns
 }
 
 func indexColumns(s *semantics.Source, x *catalog.Index) (columns []*semantics.Column) {
@@ -38,23 +38,39 @@ func indexColumns(s *semantics.Source, x *catalog.Index) (columns []*semantics.C
 	return columns
 }
 
-// primaryKey returns the key that keeps r's rows in the order of their table, or nil. It includes
-// the sharding key, because other keys may be unique only within a shard.
+// primaryKey returns the key that keeps r's rows in the order of their table, or nil.
 func primaryKey(r *logical.Route) []*semantics.Column {
 	s := r.Inputs[0]
 	if r.Grouped || len(r.Sources()) > 1 || s.Def.PrimaryKey() == nil || s.Def.Versioned {
 		return nil
 	}
 	columns := indexColumns(s, s.Def.PrimaryKey())
-	for _, c := range s.Columns {
-		if s.Kind == semantics.Sharded && s.Table.Primary().Index(c.Name) >= 0 && !slices.Contains(columns, c) {
-			columns = append(columns, c)
-		}
-	}
-	if !fitsKey(columns...) || slices.ContainsFunc(columns, func(c *semantics.Column) bool { return c.Def.Nullable }) {
+	if !fitsKey(columns...) {
 		return nil
 	}
 	return columns
+}
+
+// tieBreaker adds a digest of the sharding key to t if two shards may have the same primary key. It
+// returns the text that extends the key's column list.
+func (t *tableBuilder) tieBreaker(r *logical.Route, primary []*semantics.Column) string {
+	var parts []string
+	s := r.Inputs[0]
+	for _, c := range s.Columns {
+		if s.Kind == semantics.Sharded && s.Table.Primary().Index(c.Name) >= 0 &&
+			(!slices.Contains(primary, c) || c.Type.Collation != "") {
+			parts = append(parts, "HEX("+columnName(c)+")")
+		}
+	}
+	if primary == nil || parts == nil {
+		return ""
+	}
+	c := GatherColumn{
+		Name: "_key" + strconv.Itoa(t.Number+1), Type: catalog.ParseType("int unsigned", ""),
+		Attributes: " DEFAULT 0" + invisible,
+	}
+	t.add(c, FixedText("CRC32(CONCAT_WS(',', "+strings.Join(parts, ", ")+"))"))
+	return ", " + c.Name
 }
 
 // findJoinColumns finds the columns that the final query equates with values from other rows.
@@ -89,7 +105,7 @@ func (g *gatherer) findJoinColumns() {
 	}
 }
 
-func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column) (out []string) {
+func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column, tieBreaker string) (out []string) {
 	leading := map[*semantics.Column]bool{}
 	add := func(kind string, columns ...*semantics.Column) {
 		names := make([]string, len(columns))
@@ -102,10 +118,12 @@ func (g *gatherer) indexes(r *logical.Route, primary []*semantics.Column) (out [
 	}
 	if primary != nil {
 		add("PRIMARY KEY", primary...)
+		out[0] = strings.TrimSuffix(out[0], ")") + tieBreaker + ")"
 	}
 	for _, x := range r.Inputs[0].Def.Indexes {
 		columns := indexColumns(r.Inputs[0], &x)
-		if g.split.Dependencies && x.Unique && fitsKey(columns...) && !slices.Equal(columns, primary) &&
+		if g.split.Dependencies && x.Unique && fitsKey(columns...) &&
+			(tieBreaker != "" || !slices.Equal(columns, primary)) &&
 			!slices.ContainsFunc(columns, func(c *semantics.Column) bool { return g.names[c] == "" }) {
 			add("UNIQUE KEY", columns...)
 		}

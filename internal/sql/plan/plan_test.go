@@ -8,6 +8,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
+
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -41,7 +44,7 @@ func testCluster(t testing.TB) *vschema.Cluster {
 // explain plans a statement and prints the plan or the error.
 func explain(c *vschema.Cluster, sql string) string {
 	src := []byte(sql)
-	env := plan.Env{VSchema: c, Keyspace: "shop", Mode: parse.Mode{Version: 90700}}
+	env := plan.Env{VSchema: c, Catalog: testCatalog(), Keyspace: "shop", Mode: parse.Mode{Version: 90700}}
 	if ks, rest, ok := strings.Cut(sql, "| "); ok && !strings.Contains(ks, " ") {
 		env.Keyspace, src = ks, []byte(rest)
 		if ks == "-" {
@@ -95,4 +98,18 @@ func TestGolden(t *testing.T) {
 			}
 		})
 	}
+}
+
+func testCatalog() *catalog.Catalog {
+	const columns = " (id bigint primary key, customer_id bigint, a int, b varchar(9), c int, d decimal(9,2), x int, "
+	return catalogtest.New(map[string][]string{
+		"shop": {
+			"orders" + columns + "country int, created datetime)", "item" + columns + "f float)",
+			"customer (id bigint primary key, name varchar(20), email varchar(20), phone varchar(20))",
+			"event (id bigint primary key, a int)", "page (path varbinary(99))", "region_row (region int, id int)",
+			"country (id int primary key, name varchar(20))", "settings (name varchar(20), a int)",
+			"totals (id, n) as select customer_id as id, count(0) as n from orders group by customer_id",
+		},
+		"main": {"log (id bigint primary key, a int)"},
+	})
 }
