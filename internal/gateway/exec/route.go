@@ -204,10 +204,6 @@ func (r *run) mapValues(
 		return out, r.readLookup(ctx, lk, table, groups, lock, out)
 	}
 	for i, g := range groups {
-		if len(g) == 1 && vindex.IsFractional(g[0]) {
-			out[i] = []vindex.Dest{{Kind: vindex.DestRange}}
-			continue
-		}
 		d, err := mapFunctional(v, g)
 		switch {
 		case err != nil:

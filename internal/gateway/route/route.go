@@ -78,7 +78,7 @@ func Parse(snap *discovery.Snapshot, currentKeyspace, name string) (Scope, error
 	case k == nil && !SystemSchema(ks):
 		return Scope{}, errcode.New(errcode.NoSuchKeyspace, ks)
 	case k != nil && shard != "" && k.Shard(shard) == nil:
-		return Scope{}, errcode.New(errcode.NoSuchShard, ks, shard)
+		return Scope{}, k.MissingShard(shard)
 	}
 	return Scope{ks, shard, typ}, nil
 }
@@ -139,7 +139,7 @@ func (r *Router) Find(
 		if sh := ks.Shard(name); sh != nil {
 			return sh, nil
 		}
-		return nil, errcode.New(errcode.NoSuchShard, f.Keyspace, name)
+		return nil, ks.MissingShard(name)
 	}
 	switch f.Kind {
 	case plan.Unsharded, plan.AnyShard:
@@ -176,7 +176,7 @@ func (r *Router) locate(
 ) (d vindex.Dest, empty bool, err error) {
 	if f.Vindex != nil {
 		v, err := f.Value.Resolve(sql, slots, params)
-		if err != nil || vindex.IsFractional(v) {
+		if err != nil {
 			return d, false, ErrNotFast
 		}
 		if d, err = f.Vindex.Map(v, r.scratch[:0]); err != nil {

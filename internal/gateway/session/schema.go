@@ -40,7 +40,7 @@ func (s *Session) buildPlan(sql []byte, slots []parse.Slot, stmt parse.Statement
 		}
 	}
 	switch {
-	case err != nil || mismatch:
+	case err != nil || mismatch || p.Fast == nil && hasUnknownColumn(stmt, p, env):
 		s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Mismatch, keyspaces)
 	case p.Fast == nil && p.Class != plan.DDL:
 		s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Precaution, keyspaces)
@@ -63,7 +63,7 @@ func catalogUse(sql []byte, p *plan.Plan, env plan.Env) (keyspaces []string, mis
 		}
 		return keyspaces, false
 	}
-	if p.Uses&plan.CallsStored != 0 && env.VSchema.Keyspace(env.Keyspace) != nil {
+	if (p.Uses&plan.CallsStored != 0 || p.Class == plan.Other) && env.VSchema.Keyspace(env.Keyspace) != nil {
 		keyspaces = append(keyspaces, env.Keyspace)
 	}
 	for _, qualified := range p.Tables {
@@ -78,6 +78,35 @@ func catalogUse(sql []byte, p *plan.Plan, env plan.Env) (keyspaces []string, mis
 		}
 	}
 	return keyspaces, mismatch
+}
+
+// hasUnknownColumn reports whether a statement uses a name that is neither an alias nor a column of
+// the plan's tables. The planner leaves that error to a server, which may see only gathered
+// columns.
+func hasUnknownColumn(stmt parse.Statement, p *plan.Plan, env plan.Env) bool {
+	isAlias := map[string]bool{} // has all names, in lower case
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.ColumnRef:
+			if name := strings.ToLower(x.Name.Name); !isAlias[name] {
+				isAlias[name] = false
+			}
+		case *parse.SelectStmt:
+			for _, item := range x.Items {
+				isAlias[strings.ToLower(item.Alias.Name)] = true
+			}
+		}
+		return true
+	})
+	for name, alias := range isAlias {
+		if !alias && !slices.ContainsFunc(p.Tables, func(qualified string) bool {
+			keyspace, table, _ := strings.Cut(qualified, ".")
+			return env.Catalog.Table(keyspace, table).Column(name) != nil
+		}) {
+			return true
+		}
+	}
+	return false
 }
 
 // loadKeyspace waits for the first load of a keyspace. If its servers are down and the schema is

@@ -124,10 +124,11 @@ func TestNoRows(t *testing.T) {
 		v    Value
 		want bool
 	}{
-		{Value{Int, []byte("-1")}, true}, {Value{Null, nil}, true}, {Value{Int, []byte("1")}, false},
-		{Value{Text, []byte("1")}, false},
-		{Value{Text, []byte("1abc")}, false}, {Value{Decimal, []byte("1.0")}, false},
-		{Value{HexLiteral, []byte("0x31")}, false},
+		{Value{Kind: Int, Raw: []byte("-1")}, true}, {Value{Kind: Null, Raw: nil}, true},
+		{Value{Kind: Int, Raw: []byte("1")}, false},
+		{Value{Kind: Text, Raw: []byte("1")}, false},
+		{Value{Kind: Text, Raw: []byte("1abc")}, false}, {Value{Kind: Decimal, Raw: []byte("1.0")}, false},
+		{Value{Kind: HexLiteral, Raw: []byte("0x31")}, false},
 	} {
 		d, err := f.Map(test.v, nil)
 		if err != nil || NoRows(d, test.v) != test.want {
@@ -458,16 +459,20 @@ func benchmarkMap(b *testing.B, typ string, v Value) {
 	}
 }
 
-func BenchmarkHash(b *testing.B)    { benchmarkMap(b, "hash", Value{Int, []byte("1234567890123")}) }
-func BenchmarkNumeric(b *testing.B) { benchmarkMap(b, "numeric", Value{Int, []byte("1234567890123")}) }
+func BenchmarkHash(b *testing.B) {
+	benchmarkMap(b, "hash", Value{Kind: Int, Raw: []byte("1234567890123")})
+}
+func BenchmarkNumeric(b *testing.B) {
+	benchmarkMap(b, "numeric", Value{Kind: Int, Raw: []byte("1234567890123")})
+}
 func BenchmarkXXHash(b *testing.B) {
-	benchmarkMap(b, "xxhash", Value{Text, []byte("someone@example.com")})
+	benchmarkMap(b, "xxhash", Value{Kind: Text, Raw: []byte("someone@example.com")})
 }
 func BenchmarkMD5(b *testing.B) {
-	benchmarkMap(b, "binary_md5", Value{Text, []byte("someone@example.com")})
+	benchmarkMap(b, "binary_md5", Value{Kind: Text, Raw: []byte("someone@example.com")})
 }
 func BenchmarkLoose(b *testing.B) {
-	benchmarkMap(b, "unicode_loose_xxhash", Value{Text, []byte("Someone@Example.com")})
+	benchmarkMap(b, "unicode_loose_xxhash", Value{Kind: Text, Raw: []byte("Someone@Example.com")})
 }
 
 // TestMapAllocatesNothing checks that the fast path does not allocate in the steady state.
@@ -478,14 +483,16 @@ func TestMapAllocatesNothing(t *testing.T) {
 		"unicode_loose_xxhash", "null",
 	} {
 		f := mustNew(t, typ, nil).(Functional)
-		for _, v := range []Value{{Int, []byte("1234567890123")}, {Text, []byte("Someone@Example.com")}} {
+		for _, v := range []Value{
+			{Kind: Int, Raw: []byte("1234567890123")}, {Kind: Text, Raw: []byte("Someone@Example.com")},
+		} {
 			if n := testing.AllocsPerRun(100, func() { _, _ = f.Map(v, scratch) }); n != 0 {
 				t.Errorf("%s of %s allocates %v times", typ, v.Raw, n)
 			}
 		}
 	}
 	m := mustNew(t, "multicol", map[string]string{"column_count": "2"}).(MultiColumn)
-	vs := []Value{{Int, []byte("1")}, {Int, []byte("2")}}
+	vs := []Value{{Kind: Int, Raw: []byte("1")}, {Kind: Int, Raw: []byte("2")}}
 	if n := testing.AllocsPerRun(100, func() { _, _ = m.MapMulti(vs, scratch) }); n != 0 {
 		t.Errorf("multicol allocates %v times", n)
 	}
