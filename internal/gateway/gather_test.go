@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -104,7 +105,7 @@ func (b *fixture) gatherValues(t *testing.T) {
 		{"decimal(65,30)", "-" + strings.Repeat("9", 35) + "." + strings.Repeat("1", 30)},
 		{"bigint unsigned", "18446744073709551615"}, {"int(5) zerofill", "8"}, {"year", "0", "2155"},
 		{"bit(64)", "0", "18446744073709551615"}, {"enum('2','1','','a''\\\\')", "1", "2", "3", "4", "'bad'"},
-		{"enum('😀','😁','?') CHARSET utf8mb4", "2", "1", "3"}, {"set('b','é') CHARSET latin1", "0", "3", "2"},
+		{"enum('😀','😁','?') COLLATE utf8mb4_bin", "2", "1", "3"}, {"set('b','é') CHARSET latin1", "0", "3", "2"},
 		{"date", "0", "'2020-02-31'", "'2020-00-00'"}, {"datetime(6)", "0", "'9999-12-31 23:59:59.999999'"},
 		{"time(2)", "'-838:59:59'", "'-00:00:00.01'"},
 		{"timestamp(3) NULL", "0", "'2020-10-25 01:30:00.5'", "'2020-10-25 00:30:00.5'"},
@@ -141,7 +142,7 @@ func (b *fixture) gatherValues(t *testing.T) {
 		}
 	}
 	for _, settings := range []string{
-		"time_zone = 'Fold'", "NAMES latin1, sql_select_limit = 4", "NAMES sjis", "character_set_results = NULL",
+		"time_zone = 'Fold'", "NAMES latin1, sql_select_limit = 4", "NAMES koi8r", "character_set_results = NULL",
 		"sql_mode = 'TRADITIONAL,ANSI,NO_BACKSLASH_ESCAPES,PAD_CHAR_TO_FULL_LENGTH'",
 	} {
 		t.Run(settings, func(t *testing.T) {
@@ -197,7 +198,9 @@ func (b *fixture) gatherSession(t *testing.T) {
 		"INSERT INTO main.picked VALUES (1, 1000001), (4, 2)")
 	const temporary = "SELECT i.v + p.f + @x FROM main.picked p JOIN item i ON i.k = p.k ORDER BY 1"
 	w.same(temporary, "@exec "+temporary)
-	w.exec("ROLLBACK")
+	w.exec("ROLLBACK", "START TRANSACTION READ ONLY")
+	expect(t, w.sharded, temporary, "error 1792") // the session must survive
+	w.exec("COMMIT")
 	w.same(temporary)
 }
 
@@ -232,7 +235,7 @@ func (b *fixture) gatherServers(t *testing.T) {
 	for _, p := range b.gw.targets.Pools() {
 		p.Scratch().DropIdle()
 	}
-	w.same(gatherJoin, "SELECT v, RANK() OVER (ORDER BY COUNT(*)) FROM item GROUP BY v ORDER BY v")
+	w.same(gatherJoin, "SELECT v, RANK() OVER (ORDER BY COUNT(*)) FROM item GROUP BY v ORDER BY 2, v")
 }
 
 func (b *fixture) gatherKill(t *testing.T) {
@@ -279,8 +282,17 @@ func (b *fixture) gatherOrders(t *testing.T) {
 	for _, sql := range append(orders.Queries(), orders.SelectiveJoin(7),
 		// Exceeds a Join.
 		"SELECT l.*, p.name FROM line l JOIN product p ON p.id = l.product_id ORDER BY l.sale_id, l.pos",
-		"SELECT COUNT(*) FROM line a JOIN line b ON a.price = b.price") {
+		"SELECT COUNT(*), SUM(a.qty * b.qty) FROM line a JOIN line b ON a.product_id = b.sale_id") {
 		w.same(sql, "@exec "+sql)
+	}
+	// More keys than one batch holds, and two lists of keys for one index.
+	w.exec("CREATE TABLE word (k varchar(20) PRIMARY KEY, n int, m int, KEY (n, m))",
+		"INSERT INTO word (k, n, m) SELECT CONCAT('é', sale_id * 4 + pos), sale_id * 4 + pos, sale_id FROM line")
+	w.same("SELECT COUNT(*), SUM(a.m * b.n) FROM word a JOIN word b ON b.n = a.n AND b.m = a.m")
+	// A selective join must not read whole tables.
+	profile := runLine(w.sharded, "EXPLAIN ANALYZE FORMAT=PELORUS "+orders.SelectiveJoin(7))
+	if !strings.Contains(profile, "keys=") || regexp.MustCompile(`rows=\d\d`).MatchString(profile) {
+		t.Errorf("the selective join ran as %s", profile)
 	}
 	const tooLarge = "SELECT RANK() OVER (ORDER BY a.price + b.price + c.price) FROM line a " +
 		"JOIN line b ON b.sale_id = a.sale_id JOIN line c ON c.sale_id = a.sale_id"

@@ -317,6 +317,11 @@ func (h *memTracker) copyRow(values [][]byte) ([][]byte, error) {
 	if err := h.add(1, n+24*len(values)); err != nil {
 		return nil, err
 	}
+	return cloneRow(values, n), nil
+}
+
+// cloneRow copies a row whose values have n bytes in total.
+func cloneRow(values [][]byte, n int) [][]byte {
 	buf := make([]byte, 0, n)
 	out := make([][]byte, len(values))
 	for i, v := range values {
@@ -327,7 +332,7 @@ func (h *memTracker) copyRow(values [][]byte) ([][]byte, error) {
 		buf = append(buf, v...)
 		out[i] = buf[from:len(buf):len(buf)]
 	}
-	return out, nil
+	return out
 }
 
 func (h *memTracker) add(rows, bytes int) error {

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -24,6 +25,8 @@ type serverSession struct {
 	cluster *vschema.Cluster
 	mode    parse.Mode
 	mariadb bool
+	catalog *catalog.Catalog
+	scratch *client.Conn // for temporary tables
 	limits  exec.Limits
 	seqs    *exec.Sequences
 	plans   map[parse.Digest]*plan.Plan // cached by fingerprint, as in the gateway
@@ -76,6 +79,7 @@ func newServerSession(t *testing.T, srv *servers.Server) *serverSession {
 	for _, db := range []string{"shop", "s1", "s2", "main"} {
 		mustExec(t, admin, "CREATE DATABASE "+db+" CHARACTER SET utf8mb4")
 	}
+	f.scratch = f.open(t, "s1")
 	for ref, db := range databases {
 		f.conns[ref] = f.open(t, db)
 	}
@@ -242,7 +246,9 @@ func (f *serverSession) run(ctx context.Context, sql string) (*result, *plan.Pla
 		if err != nil {
 			return nil, nil, err
 		}
-		p, err = plan.Build(src, slots, stmt, plan.Env{VSchema: f.cluster, Keyspace: "shop", Mode: f.mode})
+		p, err = plan.Build(src, slots, stmt, plan.Env{
+			VSchema: f.cluster, Catalog: f.catalog, Keyspace: "shop", Mode: f.mode,
+		})
 		if err != nil {
 			return nil, nil, err
 		}

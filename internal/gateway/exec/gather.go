@@ -59,13 +59,19 @@ type gathering struct {
 	finisher Finisher
 	names    []string                          // quoted
 	loaded   map[[sha256.Size]byte]loadedTable // by definition and queries
+	tables   []loadedTable                     // by position
 	warnings uint16                            // of the inputs
 }
 
 type loadedTable struct {
 	table       *gather.Table
 	rows, bytes int64
+	kept        [][][]byte // all rows of a small table, from which probes get keys without a round trip
 }
+
+// maxKeptBytes limits loadedTable.kept. Its keys must fit in one batch, because they are distinct
+// only as bytes.
+const maxKeptBytes = 32 << 10
 
 func (r *run) gatherer() (Gatherer, error) {
 	if s, ok := r.s.(Gatherer); ok {
@@ -170,6 +176,7 @@ func (g *gathering) loadTable(ctx context.Context, i int) error {
 	if err == nil && g.finisher.Workspace().Shared() { // the next input needs the session's settings
 		err = g.finisher.Workspace().Ready(ctx)
 	}
+	g.tables = append(g.tables, loadedTable{table, done.rows, done.bytes, done.kept})
 	g.measure(op, measurement{rows: done.rows, bytes: done.bytes, time: time.Since(began)})
 	return err
 }
@@ -222,7 +229,8 @@ func (g *gathering) stream(
 	for i := range writers {
 		writers[i] = space.Writer(table, i, len(sources))
 	}
-	var size atomic.Int64
+	var size, keptSize atomic.Int64
+	kept := make([][][][]byte, len(sources))
 	add := func(i int, row [][]byte) error {
 		if len(row) < len(table.Columns) {
 			return errcode.New(errcode.InternalFault, "a shard returned fewer columns than the plan needs")
@@ -236,6 +244,9 @@ func (g *gathering) stream(
 		}
 		if err := quota.Add(1, int64(n)); err != nil {
 			return err
+		}
+		if keptSize.Add(int64(n+24*len(row))) <= maxKeptBytes {
+			kept[i] = append(kept[i], cloneRow(row, n))
 		}
 		return writers[i].Add(ctx, row)
 	}
@@ -254,7 +265,7 @@ func (g *gathering) stream(
 		err = writers[i].Close(ctx, got.rows)
 	}
 	g.warnings += got.ok.Warnings
-	return loadedTable{table, got.rows, size.Load()}, err
+	return loadedTable{table, got.rows, size.Load(), slices.Concat(kept...)}, err
 }
 
 // final starts the final query. Closing the stream ends the gathering.

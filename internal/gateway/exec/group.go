@@ -3,7 +3,6 @@ package exec
 import (
 	"bytes"
 	"context"
-	"slices"
 	"strconv"
 	"time"
 
@@ -28,7 +27,7 @@ func (r *run) openGroupFor(ctx context.Context, g *plan.Group, order []plan.Key)
 	if err != nil {
 		return nil, closeWithError(in, err)
 	}
-	gr := &grouping{run: r, op: g, cols: exactColumns(g, in.Columns()), keys: keys, groups: map[string]*group{}}
+	gr := &grouping{run: r, op: g, cols: in.Columns(), keys: keys, groups: map[string]*group{}}
 	for in.Next() {
 		if err := gr.addRow(in.Values()); err != nil {
 			return nil, closeWithError(in, err)
@@ -49,27 +48,6 @@ func (r *run) openGroupFor(ctx context.Context, g *plan.Group, order []plan.Key)
 		b.rows = append(b.rows, row)
 	}
 	return b, nil
-}
-
-// exactColumns widens the scale of exact averages to the precision that servers use internally for
-// a quotient: a multiple of nine digits.
-func exactColumns(g *plan.Group, cols []wire.Column) []wire.Column {
-	if !slices.ContainsFunc(g.Aggs, func(a plan.Agg) bool { return a.Exact }) {
-		return cols
-	}
-	cols = slices.Clone(cols)
-	for _, a := range g.Aggs {
-		if !a.Exact {
-			continue
-		}
-		c := &cols[columnIndex(a.Col, len(cols))]
-		if t := typeOf(c); t.Kind() != value.KindDecimal {
-			c.Decimals = 31 // full precision for a double
-			continue
-		}
-		c.Decimals = min((c.Decimals+8)/9*9, 27)
-	}
-	return cols
 }
 
 // openWithEnumOrder opens op. If op is a route and a sort key turns out to be an ENUM or SET, it
@@ -126,7 +104,6 @@ type accumulator struct {
 	hasValue bool // a non-NULL value was seen
 	weight   []byte
 	best     []byte
-	distinct map[string]bool
 }
 
 // addRow adds a shard's row to its group.
@@ -145,12 +122,6 @@ func (g *grouping) addRow(row [][]byte) error {
 		x = &group{row: copied, accs: make([]accumulator, len(g.op.Aggs))}
 		g.groups[string(g.buf)] = x
 		g.order = append(g.order, x)
-	} else {
-		for i, v := range row {
-			if x.row[i] == nil && v != nil {
-				x.row[i] = append([]byte{}, v...)
-			}
-		}
 	}
 	for i := range g.op.Aggs {
 		if err := g.add(&g.op.Aggs[i], &x.accs[i], row); err != nil {
@@ -171,10 +142,7 @@ func (g *grouping) col(c plan.Column) int { return columnIndex(c, len(g.cols)) }
 // add adds one row to an accumulator.
 func (g *grouping) add(a *plan.Agg, acc *accumulator, row [][]byte) error {
 	v := row[g.col(a.Col)]
-	switch a.Kind {
-	case plan.AggCountDistinct, plan.AggSumDistinct, plan.AggAvgDistinct:
-		return g.addDistinct(a, acc, row)
-	case plan.AggAvg:
+	if a.Kind == plan.AggAvg {
 		if acc.avg == nil {
 			t := typeOf(&g.cols[g.col(a.Sum)])
 			acc.avg = value.NewAvg(&t)
@@ -192,12 +160,7 @@ func (g *grouping) add(a *plan.Agg, acc *accumulator, row [][]byte) error {
 		}
 		acc.count += n
 	case plan.AggSum:
-		if a.Sum != plan.NoColumn {
-			v = row[g.col(a.Sum)]
-		}
 		return g.sum(a, acc, v)
-	case plan.AggConcat:
-		return g.concat(acc, v)
 	case plan.AggMin, plan.AggMax:
 		return g.addMinMax(a, acc, row)
 	case plan.AggBitAnd, plan.AggBitOr, plan.AggBitXor:
@@ -222,18 +185,6 @@ func (acc *accumulator) addBits(kind plan.AggKind, n uint64) {
 		acc.bits ^= n
 	}
 	acc.hasValue = true
-}
-
-// concat appends a shard's GROUP_CONCAT result.
-func (g *grouping) concat(acc *accumulator, v []byte) error {
-	if acc.hasValue {
-		acc.best = append(acc.best, ',')
-	} else {
-		acc.best = []byte{}
-	}
-	acc.hasValue = true
-	acc.best = append(acc.best, v...)
-	return g.run.mem.add(0, len(v)+1)
 }
 
 // addMinMax keeps the minimum or maximum value. The first of equal values wins.
@@ -264,35 +215,6 @@ func (g *grouping) addMinMax(a *plan.Agg, acc *accumulator, row [][]byte) error 
 	return nil
 }
 
-// addDistinct adds a row to a DISTINCT aggregate, unless its arguments were seen before.
-func (g *grouping) addDistinct(a *plan.Agg, acc *accumulator, row [][]byte) error {
-	keys, _, err := comparers(a.Args, g.cols, true)
-	if err != nil {
-		return err
-	}
-	for _, k := range a.Args {
-		if row[g.col(k.Col)] == nil {
-			return nil
-		}
-	}
-	id := appendGroupKey(nil, row, keys)
-	if acc.distinct[string(id)] {
-		return nil
-	}
-	if acc.distinct == nil {
-		acc.distinct = map[string]bool{}
-	}
-	if err := g.run.mem.add(1, len(id)+48); err != nil {
-		return err
-	}
-	acc.distinct[string(id)] = true
-	acc.count++
-	if a.Kind == plan.AggCountDistinct {
-		return nil
-	}
-	return g.sum(a, acc, row[g.col(a.Args[0].Col)])
-}
-
 // sum adds v to the running sum, which has the type of the aggregate's column.
 func (g *grouping) sum(a *plan.Agg, acc *accumulator, v []byte) error {
 	if acc.sum == nil {
@@ -307,15 +229,10 @@ func (g *grouping) finish(x *group) ([][]byte, error) {
 	for i := range g.op.Aggs {
 		a, acc := &g.op.Aggs[i], &x.accs[i]
 		at := g.col(a.Col)
-		decimals, guardDigits := int(g.cols[at].Decimals), 0
-		if a.Exact && decimals <= 27 {
-			guardDigits = 9 // to truncate instead of rounding, as servers do
-		}
-		v, err := g.result(a, acc, decimals+guardDigits)
+		v, err := g.result(a, acc, int(g.cols[at].Decimals))
 		if err != nil {
 			return nil, err
 		}
-		v = v[:max(0, len(v)-guardDigits)]
 		x.row[at] = v
 		if w := g.weightColumn(a); w >= 0 && acc.hasValue {
 			x.row[w] = acc.weight
@@ -328,9 +245,9 @@ func (g *grouping) finish(x *group) ([][]byte, error) {
 func (g *grouping) result(a *plan.Agg, acc *accumulator, decimals int) (out []byte, err error) {
 	ok := true
 	switch a.Kind {
-	case plan.AggCount, plan.AggCountDistinct:
+	case plan.AggCount:
 		out = strconv.AppendInt(nil, acc.count, 10)
-	case plan.AggSum, plan.AggSumDistinct:
+	case plan.AggSum:
 		if acc.sum == nil {
 			return nil, nil
 		}
@@ -340,9 +257,7 @@ func (g *grouping) result(a *plan.Agg, acc *accumulator, decimals int) (out []by
 			return nil, nil
 		}
 		out, ok, err = acc.avg.Append(nil, decimals)
-	case plan.AggAvgDistinct:
-		return g.averageDistinct(acc, a, decimals)
-	case plan.AggMin, plan.AggMax, plan.AggConcat:
+	case plan.AggMin, plan.AggMax:
 		if acc.hasValue {
 			out = acc.best
 		}
@@ -352,28 +267,6 @@ func (g *grouping) result(a *plan.Agg, acc *accumulator, decimals int) (out []by
 		}
 		out = strconv.AppendUint(nil, acc.bits, 10)
 	}
-	if !ok {
-		out = nil
-	}
-	return out, err
-}
-
-// averageDistinct divides the sum of the distinct values by their number.
-func (g *grouping) averageDistinct(acc *accumulator, a *plan.Agg, decimals int) ([]byte, error) {
-	if acc.sum == nil {
-		return nil, nil
-	}
-	// Keep full precision; only the average is rounded.
-	sum, ok, err := acc.sum.Append(nil, 31)
-	if err != nil || !ok {
-		return nil, err
-	}
-	t := typeOf(&g.cols[g.col(a.Col)])
-	avg := value.NewAvg(&t)
-	if err := avg.Add(sum, strconv.AppendInt(nil, acc.count, 10)); err != nil {
-		return nil, err
-	}
-	out, ok, err := avg.Append(nil, decimals)
 	if !ok {
 		out = nil
 	}

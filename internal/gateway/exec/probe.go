@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -55,13 +56,14 @@ func (k *keyList) all() []int32 {
 	return out
 }
 
-// appendCondition appends the probe's condition for some of its keys.
-func (k *keyList) appendCondition(dst []byte, keys []int32) (_ []byte, err error) {
+// appendCondition appends the probe's condition for some of its keys. ranges is the number of
+// index ranges that the server would derive from it and the other conditions.
+func (k *keyList) appendCondition(dst []byte, keys []int32, ranges int) (_ []byte, err error) {
 	if len(keys) == 0 {
 		return append(dst, "FALSE"...), nil
 	}
 	end := ")"
-	if len(keys) > probeBatch { // hide it from the range optimizer
+	if ranges > probeBatch { // hide it from the range optimizer
 		dst, end = append(dst, "IF("...), "), 1, 0)"
 	}
 	dst = append(dst, k.Column+" "+k.Operator+" ("...)
@@ -105,9 +107,7 @@ func (g *gathering) readProbes(ctx context.Context, t *plan.GatherTable) ([]*key
 	keysLeft, bytesLeft := maxProbeKeys, maxProbeBytes
 	for i := range t.Probes {
 		k, usable := &keyList{Probe: &t.Probes[i]}, true
-		sql := fmt.Appendf(g.fill(k.Values), " LIMIT %d", keysLeft+1)
-		err := g.finisher.Workspace().Scan(ctx, sql, func(row [][]byte) {
-			v := row[0]
+		err := g.scanKeys(ctx, k.Probe, keysLeft+1, func(v []byte) {
 			usable = usable && len(k.ends) < keysLeft && len(k.data)+len(v) <= bytesLeft && exact.Comparable(v, &k.Type)
 			if usable && v != nil {
 				k.add(v)
@@ -126,6 +126,26 @@ func (g *gathering) readProbes(ctx context.Context, t *plan.GatherTable) ([]*key
 	return out, nil
 }
 
+// scanKeys calls f for the keys of a probe. It may stop after limit keys.
+func (g *gathering) scanKeys(ctx context.Context, p *plan.Probe, limit int, f func(key []byte)) error {
+	if p.Copied != "" {
+		from := g.tables[p.After[0]]
+		at := slices.IndexFunc(from.table.Columns, func(c gather.Column) bool { return c.Name == p.Copied })
+		if at >= 0 && int64(len(from.kept)) == from.rows {
+			seen := map[string]bool{}
+			for _, row := range from.kept {
+				if v := row[at]; v != nil && !seen[string(v)] {
+					seen[string(v)] = true
+					f(v)
+				}
+			}
+			return nil
+		}
+	}
+	sql := fmt.Appendf(g.fill(p.Values), " LIMIT %d", limit)
+	return g.finisher.Workspace().Scan(ctx, sql, func(row [][]byte) { f(row[0]) })
+}
+
 // sources returns the queries that read the rows of a route that match all probes. It returns at
 // least one, so that a server checks the query and describes its columns.
 func (r *run) sources(ctx context.Context, route *plan.Route, probes []*keyList) ([]source, error) {
@@ -133,13 +153,18 @@ func (r *run) sources(ctx context.Context, route *plan.Route, probes []*keyList)
 	lead := slices.IndexFunc(probes, func(k *keyList) bool {
 		return len(k.ends) == 0 || k.Operator == "IN" && (k.Indexed || k.Vindex != nil)
 	})
+	ranges := 1
+	if lead >= 0 {
+		ranges = min(len(probes[lead].ends), probeBatch)
+	}
 	var filter []byte
 	var err error
 	for i, k := range probes {
 		if r.measure(route, measurement{keys: len(k.ends)}); i == lead {
 			continue
 		}
-		if filter, err = k.appendCondition(filter, k.all()); err != nil {
+		ranges = min(ranges*len(k.ends), probeBatch+1) // lists on the columns of one index multiply
+		if filter, err = k.appendCondition(filter, k.all(), ranges); err != nil {
 			return nil, err
 		}
 		filter = append(filter, " AND "...)
@@ -167,7 +192,7 @@ func (r *run) sources(ctx context.Context, route *plan.Route, probes []*keyList)
 	for i, t := range targets {
 		s := source{shard: t.shard}
 		for keys := range slices.Chunk(lists[i], batch) {
-			condition, err := k.appendCondition(filter, keys)
+			condition, err := k.appendCondition(filter, keys, len(keys))
 			if err != nil {
 				return nil, err
 			}

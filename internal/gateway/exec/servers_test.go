@@ -8,8 +8,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -46,6 +47,7 @@ func load(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 			}
 		}
 	}
+	f.readCatalog(t)
 	rng := testenv.Rand(t)
 	texts := []string{"'apple'", "'Apple'", "'banana'", "'cherry '", "'cherry'", "NULL", "'zebra'", "'a'", "'B'", "''"}
 	var orders, items []string
@@ -98,14 +100,21 @@ func expectSame(t *testing.T, f *serverSession, oracleConn *client.Conn, sql str
 	}
 	var wantCols, gotCols []string
 	for _, c := range want.cols {
-		wantCols = append(wantCols, fmt.Sprintf("%s %d .%d", c.Name, c.Type, c.Decimals))
+		wantCols = append(wantCols, describeColumn(c))
 	}
 	for _, c := range got.cols {
-		gotCols = append(gotCols, fmt.Sprintf("%s %d .%d", c.Name, c.Type, c.Decimals))
+		gotCols = append(gotCols, describeColumn(c))
 	}
 	if d := cmp.Diff(wantCols, gotCols); d != "" {
 		t.Errorf("%s: columns differ (-one server +shards)\n%s", sql, d)
 	}
+}
+
+func describeColumn(c wire.Column) string {
+	if c.Type == wire.TypeVarString {
+		c.Decimals = 0 // depends on the server's execution plan
+	}
+	return fmt.Sprintf("%s %d .%d", c.Name, c.Type, c.Decimals)
 }
 
 var queries = []string{
@@ -202,6 +211,8 @@ var queries = []string{
 	"SELECT 1, 'x'", "SELECT * FROM country ORDER BY id",
 	"SELECT id FROM orders WHERE customer_id = NULL", "SELECT COUNT(*) FROM orders WHERE customer_id = NULL",
 	"SELECT * FROM orders ORDER BY id LIMIT 0",
+	"SELECT e, COUNT(*) FROM orders GROUP BY e HAVING COUNT(*) > 3 ORDER BY e",
+	"SELECT MIN(JSON_ARRAY(id, b)) FROM orders",
 }
 
 func TestResultsMatchSingleServer(t *testing.T) {
@@ -213,21 +224,16 @@ func TestResultsMatchSingleServer(t *testing.T) {
 			expectSame(t, f, oracleConn, sql)
 			expectSame(t, f, oracleConn, strings.NewReplacer("= 5", "= 6", "> 5", "> 6", "(1, 2", "(8, 2").Replace(sql))
 		}
-		t.Run("enum order", func(t *testing.T) {
-			_, _, err := f.run(t.Context(), "SELECT e, COUNT(*) FROM orders GROUP BY e HAVING COUNT(*) > 3 ORDER BY e")
-			if !errcode.Has(err, errcode.Unsupported) {
-				t.Errorf("ORDER BY an ENUM after aggregation: got %v, want an unsupported error", err)
-			}
+		t.Run("spill", func(t *testing.T) {
+			defer func(l exec.Limits) { f.limits = l }(f.limits)
+			f.limits.MaxRows = 3
+			expectSame(t, f, oracleConn, "SELECT a, COUNT(*), AVG(c) FROM orders GROUP BY a ORDER BY a")
+			expectSame(t, f, oracleConn, "SELECT DISTINCT b FROM orders")
+			expectSame(t, f, oracleConn, "SELECT o.id, i.id FROM orders o LEFT JOIN item i ON i.id = o.b")
 		})
-		t.Run("MIN of JSON", func(t *testing.T) {
-			if f.mariadb {
-				t.Skip("MariaDB stores JSON as text")
-			}
-			_, _, err := f.run(t.Context(), "SELECT MIN(JSON_ARRAY(a, b)) FROM orders")
-			if !errcode.Has(err, errcode.AggregateScatter) {
-				t.Errorf("MIN of JSON across shards: got %v, want an error because the gateway cannot compare JSON",
-					err)
-			}
+		t.Run("join", func(t *testing.T) {
+			expectSame(t, f, oracleConn, "SELECT o.id, i.id FROM orders o LEFT JOIN item i ON i.customer_id = o.b")
+			expectSame(t, f, oracleConn, "SELECT o.id, i.id FROM orders o JOIN item i ON i.id = o.id AND i.qty = o.b")
 		})
 		t.Run("random", func(t *testing.T) { randomQueries(t, f, oracleConn) })
 		t.Run("tricky", func(t *testing.T) { tricky(t, f, oracleConn) })
@@ -266,9 +272,6 @@ func randomQueries(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 					"", " HAVING COUNT(*) > 3", " ORDER BY " + col, " ORDER BY 1 LIMIT 3",
 					" HAVING MAX(b) > 5 ORDER BY " + col,
 				})
-		}
-		if strings.HasPrefix(sql, "SELECT e, ") && strings.Contains(sql, "ORDER BY") {
-			continue // unsupported; see the "enum order" subtest
 		}
 		expectSame(t, f, oracleConn, sql)
 	}

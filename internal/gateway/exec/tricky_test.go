@@ -4,12 +4,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
 // trickyQueries return wrong results if the planner infers too much from equality predicates. Each
-// must either be rejected as unsupported or match the result of a single server.
+// must match the result of a single server.
 var trickyQueries = []string{
 	"SELECT o.id, i.id FROM orders o LEFT JOIN item i ON i.customer_id = 5",
 	"SELECT o.id, i.id FROM orders o LEFT JOIN item i ON o.customer_id = i.customer_id AND o.customer_id = 5",
@@ -120,11 +119,6 @@ func tricky(t *testing.T, f *serverSession, oracleConn *client.Conn) {
 	for _, sql := range trickyQueries {
 		if strings.HasPrefix(sql, "TABLE") && f.mariadb {
 			continue // MariaDB has no such statement
-		}
-		_, _, err := f.run(t.Context(), sql)
-		if e, ok := errcode.Of(err); ok && e.Errno() == 1235 {
-			t.Logf("refused: %s: %v", sql, err)
-			continue
 		}
 		expectSame(t, f, oracleConn, sql)
 	}

@@ -33,7 +33,7 @@ func DescribeUnlocked(ctx context.Context, c *client.Conn, settings string, quer
 	w := NewWorkspace(c, settings, false)
 	w.beginLoad()
 	w.endLoad()
-	w.push("SET autocommit = 1, lock_wait_timeout = LEAST(@@lock_wait_timeout, 30)",
+	w.push("SET autocommit = 1, lock_wait_timeout = 30",
 		"SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE")
 	if err := w.flush(ctx); err != nil {
 		return nil, err

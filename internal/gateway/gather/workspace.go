@@ -229,5 +229,8 @@ func (w *Workspace) Close(ctx context.Context) (reusable bool) {
 	if w.shared {
 		w.endLoad()
 	}
-	return w.flush(ctx) == nil
+	const errnoReadOnlyTransaction = 1792 // it could not create the tables either
+	err := w.flush(ctx)
+	my, ok := errors.AsType[*wire.MySQLError](err)
+	return err == nil || ok && w.shared && my.Errno == errnoReadOnlyTransaction
 }

@@ -120,6 +120,9 @@ func (w *Writer) Close(ctx context.Context, rows int64) error {
 	w.space.mu.Lock()
 	defer w.space.mu.Unlock()
 	w.space.create(w.table, rows >= minIndexedRows)
+	if len(w.batch.sql) == 0 && len(w.space.queue) >= maxQueued {
+		return w.space.flush(ctx)
+	}
 	if len(w.batch.sql) == 0 {
 		return w.space.err
 	}

@@ -56,6 +56,7 @@ type Probe struct {
 	// without NULL, as written by transferText. A LIMIT clause can be appended.
 	Values   *Text
 	Source   string         // what Values returns, for EXPLAIN
+	Copied   string         // if set, Values returns the values of this column of table After[0]
 	After    []int          // the tables that Values reads
 	Type     catalog.Type   // of the values: an integer, DECIMAL, DATE, DATETIME or string type
 	Column   string         // qualified and quoted for the route's query

@@ -96,10 +96,6 @@ const (
 	AggBitAnd
 	AggBitOr
 	AggBitXor
-	AggCountDistinct // from the columns Args
-	AggSumDistinct
-	AggAvgDistinct
-	AggConcat // comma-joined, like GROUP_CONCAT without ORDER BY
 )
 
 // Agg merges one column of a Group.
@@ -108,10 +104,8 @@ type Agg struct {
 	Name   string // the call, for EXPLAIN
 	Col    Column
 	Weight Column // AggMin, AggMax: weight string of Col
-	Sum    Column // AggAvg: partial sum; AggSum: a more precise Col, or NoColumn
+	Sum    Column // AggAvg: partial sum
 	Count  Column // AggAvg
-	Args   []Key  // argument columns of a DISTINCT aggregate
-	Exact  bool   // averages: use the server's internal precision
 }
 
 // Group combines rows with equal Keys from all shards into one row. Without Keys it produces

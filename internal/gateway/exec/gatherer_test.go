@@ -1,0 +1,73 @@
+package exec_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+)
+
+// readCatalog reads the table definitions from the server.
+func (f *serverSession) readCatalog(t *testing.T) {
+	t.Helper()
+	var keyspaces []*catalog.Keyspace
+	for _, name := range []string{"shop", "main"} {
+		shard, err := infoschema.Reader{DBName: name, Query: func(sql string, row func([]string)) error {
+			_, rows, err := f.scratch.QueryAll(t.Context(), sql)
+			for _, values := range rows {
+				fields := make([]string, len(values))
+				for i, v := range values {
+					fields[i] = v.String()
+				}
+				row(fields)
+			}
+			return err
+		}}.Shard("0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		keyspaces = append(keyspaces, catalog.Merge(name, shard))
+	}
+	f.catalog = catalog.New(1, keyspaces...)
+}
+
+func (f *serverSession) HoldsConns() bool          { return true }
+func (f *serverSession) Interrupted() error        { return nil }
+func (f *serverSession) Catalog() *catalog.Catalog { return f.catalog }
+
+func (f *serverSession) ColumnTypes(ctx context.Context, sh exec.ShardRef, query []byte) ([]gather.Column, error) {
+	return gather.Describe(ctx, f.conns[sh], query)
+}
+
+func (f *serverSession) Finisher(ctx context.Context, _ string, _ bool) (exec.Finisher, error) {
+	quota, err := gather.NewManager(gather.Limits{Rows: 1 << 20, Bytes: 1 << 30}, prometheus.NewRegistry()).Admit(ctx,
+		true)
+	return &finisher{f.scratch, gather.NewWorkspace(f.scratch, "SET NAMES utf8mb4", false), quota}, err
+}
+
+type finisher struct {
+	conn  *client.Conn
+	space *gather.Workspace
+	quota *gather.Quota
+}
+
+func (f *finisher) Workspace() *gather.Workspace { return f.space }
+func (f *finisher) Quota() *gather.Quota         { return f.quota }
+
+func (f *finisher) Final(ctx context.Context, sql []byte, _ func(string) string, _ *uint64) (exec.Rows, error) {
+	return f.conn.QueryBytes(ctx, sql)
+}
+
+func (f *finisher) Close(err error) error {
+	if !f.space.Close(context.Background()) {
+		return errors.Join(err, errors.New("the temporary tables were not dropped"))
+	}
+	return err
+}
