@@ -105,6 +105,8 @@ func (p *parser) joinKind() string {
 		if p.is("LEFT") || p.is("RIGHT") {
 			kind = "NATURAL " + p.next().word
 			p.accept("OUTER")
+		} else if p.accept("STRAIGHT_JOIN") {
+			return kind
 		} else {
 			p.accept("INNER")
 		}

@@ -225,7 +225,8 @@ func (g *gatherer) cteName(s *semantics.Source) string {
 		gathers = gathers || g.split.RouteOf[u.Tables[n]] != nil
 		return !gathers
 	})
-	if !gathers {
+	first := slices.IndexFunc(g.Sources, func(o *semantics.Source) bool { return o.CTE == s.CTE })
+	if !gathers || g.Sources[first] == s {
 		return quoteName(s.CTE.Name.Name)
 	}
 	return "_cte" + strconv.Itoa(slices.Index(g.Sources, s)+1)
@@ -235,6 +236,9 @@ func (g *gatherer) finalWith(q *semantics.Query) *Text {
 	var definitions []*Text
 	for i := range q.With.CTEs {
 		c, previous := &q.With.CTEs[i], ""
+		if len(q.Uses[c]) == 0 { // the server may lack its tables, but must still check its name
+			definitions = append(definitions, FixedText(quoteName(c.Name.Name)+" AS (SELECT 1)"))
+		}
 		for _, s := range q.Uses[c] {
 			name := g.cteName(s)
 			if name == previous {

@@ -164,7 +164,10 @@ func (g *gatherer) table(r *logical.Route) *GatherTable {
 	}
 	for i, f := range r.Partials {
 		call := semantics.Expr{Unit: u, Node: f}
-		if at := slices.IndexFunc(r.Partials[:i], func(o *parse.FuncCall) bool { return g.Same(u, f, o) }); at >= 0 {
+		same := func(o *parse.FuncCall) bool {
+			return g.Same(u, f, o) && (f.Name != "AVG" || g.UseOfAverage(r.Select, f) == g.UseOfAverage(r.Select, o))
+		}
+		if at := slices.IndexFunc(r.Partials[:i], same); at >= 0 {
 			g.computed[call] = g.computed[semantics.Expr{Unit: u, Node: r.Partials[at]}]
 		} else {
 			g.computed[call] = g.partial(t, r, f)

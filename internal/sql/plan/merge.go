@@ -260,6 +260,11 @@ func (m *merger) group(r *Route) Op {
 	m.require(blk.Having() == nil && !blk.Distinct() && !blk.Rollup() && len(blk.Windows) == 0 && !blk.Open)
 	g := &Group{Input: r, Scalar: len(blk.Group) == 0}
 	for _, t := range blk.Group {
+		parse.Walk(t.Expr, func(n parse.Node) bool { // a hidden copy would change the server's error
+			f, _ := n.(*parse.FuncCall)
+			m.require(m.Aggregates[f] == nil)
+			return true
+		})
 		g.Keys = append(g.Keys, m.key(t))
 	}
 	for i, o := range blk.Outputs {
