@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 )
 
 // killAllSessions kills all sessions on a server, as happens when a primary is demoted.
@@ -43,6 +45,8 @@ func (b *fixture) procedures(t *testing.T) {
 		mustExec(t, c, "BEGIN")
 		expect(t, c, "CALL off()", "error 1644")
 		mustExec(t, c, "ROLLBACK")
+		expect(t, c, "SELECT @@autocommit", "0")
+		mustExec(t, c, "SET autocommit = 1")
 		other := b.dial(t, "main")
 		mustExec(t, other, fmt.Sprintf("INSERT INTO half VALUES (%d)", 10+i))
 		_ = other.Close()
@@ -64,7 +68,7 @@ func (b *fixture) functions(t *testing.T) {
 		"CREATE FUNCTION leaving(n INT) RETURNS INT DETERMINISTIC BEGIN SET @left = 7, SESSION sql_select_limit = 0; "+
 			"RETURN n; END")
 	for range 3 {
-		expect(t, c, "SELECT leaving(1)", "1")
+		expect(t, c, "SELECT leaving(1) LIMIT 1", "1")
 		expect(t, b.dial(t, "main"), "SELECT @left := IFNULL(@left, 0) + 1", "1")
 		expect(t, b.dial(t, "main"), "SELECT @@sql_select_limit > 0", "1")
 	}
@@ -194,4 +198,28 @@ func (b *fixture) unsafeSettings(t *testing.T) {
 	expect(t, c, "SET character_set_client = 28", "error 1115")
 	expect(t, c, "SET SESSION `sort_buffer_size = 262144, sql_log_bin` = 0", "error 1193")
 	mustExec(t, c, "SET NAMES latin1")
+}
+
+// undoneStatements checks that statements which the gateway fails after they began leave no rows.
+func (b *fixture) undoneStatements(t *testing.T) {
+	c := b.dial(t, "shop")
+	mustExec(t, c, "DROP TABLE IF EXISTS sbtest1; CREATE TABLE sbtest1 (id BIGINT PRIMARY KEY)")
+	mustExec(t, c, "CREATE TRIGGER total AFTER INSERT ON sbtest1 FOR EACH ROW SET @sum = @sum + NEW.id")
+	const returning = "INSERT INTO sbtest1 (id) VALUES (1) RETURNING (SELECT 1 UNION SELECT 2)"
+	failsInReturning := func(c *client.Conn, q string) {
+		if b.flavor == "mariadb" && !strings.Contains(runLine(c, q), "error 1242 21000") {
+			t.Errorf("%s did not fail", q)
+		}
+	}
+	direct := connect(t, b.servers[0].Addr, "shop")
+	mustExec(t, direct, "SET sql_log_bin = 0")
+	failsInReturning(direct, returning)
+	for _, begin := range []string{"DO 0", "BEGIN"} {
+		mustExec(t, c, begin)
+		expect(t, c, "INSERT INTO sbtest1 (id) VALUES (1), (4)", "error 1235")
+		failsInReturning(c, returning)
+		failsInReturning(c, "@exec "+returning)
+		expect(t, c, "SELECT COUNT(*) FROM sbtest1", "0")
+	}
+	mustExec(t, c, "DROP TABLE sbtest1")
 }

@@ -44,6 +44,8 @@ func TestDifferential(t *testing.T) {
 		mustExec(t, d, "CREATE DATABASE shop")
 		mustExec(t, d, "CREATE DATABASE main")
 		b.runScripts(t, "testdata/differential/sharded/*.sql", dedicated.Addr, "shop")
+		t.Run("undone statements", b.undoneStatements)
+		t.Run("db name", func(t *testing.T) { b.databaseName(t, dedicated.Addr) })
 	})
 }
 

@@ -29,6 +29,7 @@ type fixture struct {
 	flavor  string
 	servers []*servers.Server
 	gw      *gateway
+	topo    *topo.Topo
 	addr    string
 	stop    context.CancelFunc
 	done    chan error
@@ -96,6 +97,7 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	top := topo.New(mem.New())
+	b.topo = top
 	b.populateTopo(t, ctx, top)
 	cfg := DefaultConfig()
 	change(&cfg)

@@ -31,7 +31,7 @@ var pure = []string{
 	"internal/errcode", "internal/fact",
 	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",
-	"internal/sql/semantics", "internal/sql/logical",
+	"internal/sql/semantics", "internal/sql/logical", "internal/sql/effects",
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact",
 	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership",
 	"internal/redo", "internal/workflow", "internal/move",

@@ -28,7 +28,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// Config is shared by all sessions of a gateway. It is immutable.
+// Config is shared by all sessions of a gateway. Its exported fields are immutable.
 type Config struct {
 	Targets       *discovery.Watcher
 	Sequences     *exec.Sequences
@@ -41,6 +41,8 @@ type Config struct {
 	WaitPrimary   time.Duration        // how long a statement is buffered without a primary
 	MariaDB       bool                 // the servers' flavor
 	Log           *slog.Logger
+
+	lockHolders sync.Map // client ID to server connection ID
 }
 
 // Backend is the server side of one session. Only the session's goroutine may call its methods,
@@ -52,9 +54,11 @@ type Backend struct {
 	Settings *pool.Settings
 	Mode     parse.Mode
 	Tx       Txn
+	State    State
 	Memory   budget.Account // the session's memory reservations
 
 	cfg          *Config
+	id           uint32
 	ctx          context.Context
 	pinned       []*pool.Conn // one entry per call to Pin
 	commandBytes atomic.Int64 // bytes reserved until the command ends
@@ -80,11 +84,10 @@ type waitState struct {
 	cancel context.CancelCauseFunc
 }
 
-// New creates the backend for a session. ctx bounds its lifetime. id is any number that differs
-// between sessions.
+// New creates the backend for a session. ctx bounds its lifetime. id is the client's connection ID.
 func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backend {
 	b := &Backend{
-		cfg: cfg, ctx: ctx, Route: route.Router{
+		cfg: cfg, id: id, ctx: ctx, Route: route.Router{
 			Targets: cfg.Targets, WaitPrimary: cfg.WaitPrimary, ReplicaSeed: id, Scope: scope,
 			Limiter: cfg.BufferLimiter,
 		},
@@ -442,6 +445,7 @@ type Warning struct {
 	Level string
 	Code  uint16
 	Text  string
+	State string // SQLSTATE; known only for errors
 }
 
 // MaxWarnings is the number of warnings kept per statement, like max_error_count.
@@ -461,7 +465,7 @@ func (b *Backend) Warnings(c *pool.Conn, to []Warning) []Warning {
 			break
 		}
 		code, _ := strconv.ParseUint(string(v[1]), 10, 16) // 0 if not numeric
-		to = append(to, Warning{string(v[0]), uint16(code), string(v[2])})
+		to = append(to, Warning{Level: string(v[0]), Code: uint16(code), Text: string(v[2])})
 	}
 	return to
 }

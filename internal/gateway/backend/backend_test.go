@@ -85,7 +85,8 @@ func TestTxnActive(t *testing.T) {
 
 // With transaction_mode=single, a transaction may read from any shard but write to only one.
 func TestSingleModeAllowsOneWriteShard(t *testing.T) {
-	a, c := &discovery.Shard{Name: "-80"}, &discovery.Shard{Name: "80-"}
+	k := &discovery.Keyspace{Name: "shop"}
+	a, c := &discovery.Shard{Keyspace: k, Name: "-80"}, &discovery.Shard{Keyspace: k, Name: "80-"}
 	b := newTestBackend(t, nil)
 	b.Tx.Mode = txn.Single
 	b.Tx.shardSessions = []*ShardSession{{shard: a, wrote: true}, {shard: c}}
@@ -143,13 +144,11 @@ func TestTxnLimits(t *testing.T) {
 	if e, ok := errcode.Of(b.Savepoint("x")); !ok || e.Code() != errcode.StatementLimit {
 		t.Errorf("one more savepoint: %v", e)
 	}
-	for i := range maxSetTransaction {
-		if err := errors.Join(b.Tx.SetNext(strings.Repeat("n", i+1)), b.Tx.SetNext("n")); err != nil {
-			t.Fatal(err)
-		}
+	for _, c := range []string{"READ ONLY", "ISOLATION LEVEL SERIALIZABLE", "READ WRITE", "READ ONLY"} {
+		b.Tx.SetNext(c)
 	}
-	if e, ok := errcode.Of(b.Tx.SetNext("x")); !ok || e.Code() != errcode.StatementLimit {
-		t.Errorf("one more SET TRANSACTION: %v", e)
+	if len(b.Tx.next) != 2 || b.Tx.next[1] != "SET TRANSACTION READ ONLY" {
+		t.Errorf("pending characteristics: %q", b.Tx.next)
 	}
 }
 

@@ -25,7 +25,7 @@ func MayOpenTxn(p *plan.Plan) bool { return p != nil && p.Class == plan.Other }
 
 // DirtiesConn reports whether the connection must be reset after the statement, before another
 // session uses it. A stored procedure, a stored function or a LOAD DATA column list can set
-// variables or take named locks. Side effects of triggers are not detected.
+// variables or take named locks. PushState covers triggers and views.
 func DirtiesConn(p *plan.Plan) bool {
 	return MayOpenTxn(p) || p != nil && p.Uses.TaintsConnection()
 }
@@ -51,15 +51,22 @@ const untrackedLock = ""
 // or released some. The statement's result is not sufficient: it can be any expression, and a lock
 // acquired twice must be released twice.
 func (b *Backend) refreshNamedLocks(p *ShardSession, sql []byte, locks rewrite.Locks) {
-	names := slices.Clone(p.namedLocks)
-	if locks == rewrite.AcquiresLock {
-		names = append(names, lockNames(sql, b.Mode)...)
-		slices.Sort(names)
-		names = slices.Compact(names)
+	switch locks {
+	case rewrite.AcquiresLock:
+		b.checkNamedLocks(p, lockNames(sql, b.Mode))
+	case rewrite.ReleasesLock:
+		b.checkNamedLocks(p, nil)
 	}
-	if len(names) == 0 || locks < rewrite.ReleasesLock {
+}
+
+// checkNamedLocks keeps those of the known and the acquired locks that the connection holds.
+func (b *Backend) checkNamedLocks(p *ShardSession, acquired []string) {
+	names := slices.Concat(p.namedLocks, acquired)
+	slices.Sort(names)
+	if names = slices.Compact(names); len(names) == 0 {
 		return
 	}
+	b.cfg.lockHolders.Store(b.id, p.Conn.ConnectionID())
 	if len(names) > maxNamedLocks || names[0] == untrackedLock {
 		p.namedLocks = []string{untrackedLock}
 		return
@@ -74,6 +81,9 @@ func (b *Backend) refreshNamedLocks(p *ShardSession, sql []byte, locks rewrite.L
 				p.namedLocks = append(p.namedLocks, name)
 			}
 		}
+	}
+	if len(p.namedLocks) == 0 {
+		b.cfg.lockHolders.Delete(b.id)
 	}
 }
 

@@ -38,6 +38,7 @@ func (r *Statement) Catalog() *catalog.Catalog { return r.snap.Catalog }
 // finisher implements exec.Finisher.
 type finisher struct {
 	r     *Statement
+	shard *discovery.Shard
 	conn  *pool.Conn
 	owner *ShardSession // set if conn is the session's own connection
 	space *gather.Workspace
@@ -74,10 +75,11 @@ func (f *finisher) connect(ctx context.Context, keyspace string, session bool) e
 		if err := b.BeginOn(b.ctx, f.owner); err != nil {
 			return r.handleTxnError(f.owner, err, false)
 		}
-		f.conn = f.owner.Conn
+		f.conn, f.shard = f.owner.Conn, sh
 		return nil
 	}
 	for _, sh := range shards { // the inputs may not need a shard that is down
+		f.shard = sh
 		if f.conn, err = r.scratchConn(ctx, sh); err == nil || ctx.Err() != nil {
 			break
 		}
@@ -146,6 +148,10 @@ func (f *finisher) Final(
 	if err := b.Interrupted(); err != nil {
 		return nil, err
 	}
+	sql, err := b.ForServer(f.shard, sql)
+	if err != nil {
+		return nil, err
+	}
 	if c.Dirty = c.Dirty || DirtiesConn(r.plan); f.owner != nil {
 		b.track(c, true)
 	}
@@ -154,6 +160,7 @@ func (f *finisher) Final(
 		return nil, err
 	}
 	return &shardRows{Rows: rows, b: b, conn: c, done: func(err error) error {
+		defer b.PullAfter(c, r.plan, err)
 		if err != nil {
 			return err
 		}
@@ -215,6 +222,9 @@ func (f *finisher) Close(err error) error {
 func (r *Statement) ColumnTypes(ctx context.Context, ref exec.ShardRef, query []byte) ([]gather.Column, error) {
 	b := r.b
 	sh, err := r.shard(ref)
+	if err == nil {
+		query, err = r.b.ForServer(sh, query)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -14,7 +14,15 @@ import (
 
 // read sends a statement on c. The text of a FLOAT has only six digits, so a query whose client
 // expects binary rows is read in binary if it may return one.
-func (r *Statement) read(ctx context.Context, c *pool.Conn, sql []byte) (*client.Rows, error) {
+func (r *Statement) read(ctx context.Context, c *pool.Conn, sql []byte) (_ *client.Rows, err error) {
+	if err := r.b.PushState(c, r.plan); err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			r.b.PullAfter(c, r.plan, err)
+		}
+	}()
 	if r.binary && r.plan != nil && r.plan.Class == plan.Read && slices.ContainsFunc(r.plan.Tables, r.hasFloat) {
 		return c.QueryExactFloats(ctx, sql)
 	}

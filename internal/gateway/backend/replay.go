@@ -66,6 +66,10 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	if w.Plan != nil {
 		p.markReplayUnsafe(b.replayUnsafeReason(p, &w))
 	}
+	if w.Plan != nil && w.Plan.Effects != nil && p.pushed != "" {
+		b.Tx.redoBytes += len(p.pushed)
+		p.appendRedo(redo.Statement{SQL: []byte(p.pushed)})
+	}
 	p.appendRedo(st)
 }
 

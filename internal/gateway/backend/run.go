@@ -20,11 +20,17 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 		r.binary = s.Binary()
 	}
 	if p.Fast == nil {
+		if err := r.b.AdmitEffects(nil, p); err != nil {
+			return wire.OK{}, err
+		}
 		return exec.Run(ctx, p, exec.Input{Src: sql, Slots: slots}, r, sink)
 	}
 	sh, err := r.b.Route.Find(r.snap, p.Fast, sql, slots, nil)
 	if errors.Is(err, route.ErrNotFast) {
 		return exec.Run(ctx, p, exec.Input{Src: sql, Slots: slots}, r, sink)
+	}
+	if err == nil {
+		err = r.b.AdmitEffects(sh, p)
 	}
 	if err != nil {
 		return wire.OK{}, err

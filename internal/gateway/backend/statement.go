@@ -29,6 +29,8 @@ type Statement struct {
 	binary bool
 	// locks describes how the statement uses named locks.
 	locks rewrite.Locks
+	// stateShards maps keyspaces to the shard that may change connection state.
+	stateShards map[string]string
 	// InsertID is the new value of LAST_INSERT_ID(), or 0 if it is unchanged.
 	InsertID uint64
 	// Found is the new value of FOUND_ROWS() if HasFound is set.
@@ -87,7 +89,7 @@ func (r *Statement) Shards(keyspace string) ([]vschema.ShardInfo, error) {
 		infos = append(infos, vschema.ShardInfo{Name: sh.Name, Range: sh.Range})
 	}
 	if len(infos) == 0 {
-		return nil, errcode.New(errcode.NoSuchShard, keyspace, r.b.Route.Scope.Shard)
+		return nil, ks.MissingShard(r.b.Route.Scope.Shard)
 	}
 	return infos, nil
 }
@@ -95,7 +97,13 @@ func (r *Statement) Shards(keyspace string) ([]vschema.ShardInfo, error) {
 // Query runs one statement on one shard. Calls for different shards may be concurrent.
 func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) (exec.Rows, error) {
 	sh, err := r.shard(ref)
+	if err == nil {
+		q.SQL, err = r.b.ForServer(sh, q.SQL)
+	}
 	if err != nil {
+		return nil, err
+	}
+	if err := r.claimState(sh, q.Write); err != nil {
 		return nil, err
 	}
 	b := r.b
@@ -131,6 +139,7 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 	}
 	return &shardRows{Rows: rows, b: b, conn: p.Conn, done: func(err error) error {
 		b.track(p.Conn, false)
+		r.finishQuery(p.Conn, rows.OK(), err)
 		if err != nil {
 			return r.handleTxnError(p, err, q.Write)
 		}
@@ -143,9 +152,6 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 				Plan: r.plan, SQL: q.SQL, Began: began, OK: ok, Rows: len(rows.Columns()) > 0,
 				Committed: b.Autocommits(p, nil),
 			})
-		}
-		if ok.Warnings > 0 {
-			r.Warnings = b.Warnings(p.Conn, r.Warnings)
 		}
 		return nil
 	}}, nil
@@ -174,6 +180,7 @@ func (r *Statement) queryAutocommit(
 		if err == nil {
 			return &shardRows{
 				Rows: rows, b: b, conn: c, done: func(err error) error {
+					r.finishQuery(c, rows.OK(), err)
 					return r.finishAutocommit(sh, c, rows.OK(), err, q.Write)
 				},
 			}, nil
@@ -225,9 +232,6 @@ func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.
 	}
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
-	if ok.Warnings > 0 {
-		r.Warnings = b.Warnings(c, r.Warnings)
-	}
 	if ok.Status&wire.StatusInTrans != 0 {
 		b.track(c, false)
 		b.Tx.shardSessions = append(b.Tx.shardSessions, adoptedShardSession(sh, c))
@@ -247,6 +251,11 @@ func (r *Statement) WithConn(
 ) (wire.OK, error) {
 	b := r.b
 	r.plan = pl
+	if pl != nil {
+		if err := b.AdmitEffects(sh, pl); err != nil {
+			return wire.OK{}, err
+		}
+	}
 	if err := b.CheckShardAllowed(sh, q.Write); err != nil {
 		return wire.OK{}, err
 	}
@@ -414,6 +423,9 @@ func (r *Statement) enterStatement(ctx context.Context) (func(error) error, erro
 // Autonomous runs a statement outside the transaction.
 func (r *Statement) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Query) (exec.Rows, error) {
 	sh, err := r.shard(ref)
+	if err == nil {
+		q.SQL, err = r.b.ForServer(sh, q.SQL)
+	}
 	if err != nil {
 		return nil, err
 	}

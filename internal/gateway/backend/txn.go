@@ -27,6 +27,7 @@ type ShardSession struct {
 	begun        bool // START TRANSACTION was sent, or the server reports an open transaction
 	maybeBegun   bool // a statement failed with autocommit=0; ERR packets carry no status
 	wrote        bool
+	pushed       string // the SET statement of the last PushState
 	redo         []redo.Statement
 	redoSettings *pool.Settings // settings of the first redo statement
 	// unsafeReason is why the transaction is unsafe for replay, or "" if it is safe. tempTables is
@@ -84,23 +85,34 @@ func (t *Txn) Open() bool {
 // Locked reports whether LOCK TABLES is in effect.
 func (t *Txn) Locked() bool { return t.locked }
 
-// Chain begins the next transaction, as COMMIT AND CHAIN does after the commit.
-func (t *Txn) Chain() { t.explicit = true }
-
-// maxSetTransaction limits the distinct SET TRANSACTION statements pending for the next
-// transaction. There are only six isolation levels and access modes.
-const maxSetTransaction = 12
-
-// SetNext stores a SET TRANSACTION statement for the next transaction.
-func (t *Txn) SetNext(text string) error {
-	if slices.Contains(t.next, text) {
-		return nil
+// EndTxn commits or rolls back. If chain is set, it then begins a transaction with the same
+// isolation level and access mode.
+func (b *Backend) EndTxn(commit, chain bool) error {
+	t := &b.Tx
+	next, begin := t.next, t.begin
+	if !commit {
+		b.Rollback()
+	} else if err := b.Commit(); err != nil {
+		return err
 	}
-	if len(t.next) >= maxSetTransaction {
-		return errcode.New(errcode.StatementLimit, "SET TRANSACTION statements per transaction", maxSetTransaction)
+	if chain {
+		t.explicit, t.next, t.begin = true, next, begin
 	}
-	t.next = append(slices.Clone(t.next), text)
 	return nil
+}
+
+// SetNext sets the isolation level ("ISOLATION LEVEL ...") or the access mode ("READ ONLY" or "READ
+// WRITE") of the next transaction.
+func (t *Txn) SetNext(characteristic string) {
+	t.ClearNext(characteristic)
+	t.next = append(t.next, "SET TRANSACTION "+characteristic)
+}
+
+// ClearNext removes the pending characteristic of the same kind as the given one.
+func (t *Txn) ClearNext(characteristic string) {
+	t.next = slices.DeleteFunc(slices.Clone(t.next), func(s string) bool {
+		return strings.Contains(s, "ISOLATION") == strings.Contains(characteristic, "ISOLATION")
+	})
 }
 
 func (t *Txn) find(sh *discovery.Shard) *ShardSession {
@@ -158,9 +170,13 @@ func (b *Backend) LockTables(shards []*discovery.Shard, sql string) error {
 	b.Tx.reserved, b.Tx.locked = true, true
 	for _, sh := range shards {
 		p, err := b.ShardSession(b.WaitContext(), sh, false)
+		text := []byte(sql)
+		if err == nil {
+			text, err = b.ForServer(sh, text)
+		}
 		if err == nil {
 			b.track(p.Conn, true)
-			_, err = p.Conn.Exec(b.ctx, sql)
+			_, err = p.Conn.Exec(b.ctx, string(text))
 			b.track(p.Conn, false)
 			p.tableLocks = err == nil // on failure the server has released the previous table locks
 		}
@@ -368,8 +384,8 @@ func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 				"the rows of "+p.shard.Keyspace.Name+"/"+p.shard.Name+" have moved to other shards")
 			return b.abortErr
 		}
-		if write && b.Tx.Mode == txn.Single && p.wrote && p.shard.Name != sh.Name {
-			return errcode.New(errcode.MultiShardInSingle, p.shard.Name, sh.Name)
+		if write && b.Tx.Mode == txn.Single && p.wrote && !sameShard(p.shard, sh) {
+			return errcode.New(errcode.MultiShardInSingle, p.name(), sh.Keyspace.Name+"/"+sh.Name)
 		}
 	}
 	return nil
@@ -416,7 +432,11 @@ func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, 
 		p.begun = true
 	case p.mayBeInTxn() || !b.Tx.needsBegin():
 		// The statement committed implicitly, or opened no transaction at all.
+		next, unused := b.Tx.next, !p.mayBeInTxn() && pl != nil && !pl.Writes() && len(pl.Tables) == 0
 		b.endShardTxn(p)
+		if unused { // a query without tables is not a transaction
+			b.Tx.next = next
+		}
 	}
 }
 
@@ -536,6 +556,7 @@ func (b *Backend) closeReservedConns() {
 		p.Conn.Discard()
 	}
 	b.Tx.shardSessions = nil
+	b.cfg.lockHolders.Delete(b.id)
 }
 
 // beginSQL returns the START TRANSACTION statement with the client's options, without any comments
@@ -560,6 +581,9 @@ func beginSQL(st *parse.TxnStmt) string {
 // StartTxn handles BEGIN. Pending SET TRANSACTION statements apply to the new transaction.
 func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 	next := b.Tx.next
+	if b.Tx.Open() && b.cfg.MariaDB {
+		next = nil // only MySQL keeps those of the transaction that ends here
+	}
 	if err := b.Commit(); err != nil {
 		return err
 	}
@@ -585,4 +609,12 @@ func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 		}
 	}
 	return nil
+}
+
+// AfterPlan is called after a plan succeeded outside the fast path. An autocommit statement on
+// tables consumes the pending transaction characteristics.
+func (b *Backend) AfterPlan(p *plan.Plan) {
+	if b.ReleaseIdleConns(); len(p.Tables) > 0 && !b.Tx.Open() {
+		b.Tx.next = nil
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -242,4 +243,13 @@ func (k *Keyspace) sameShards(o *Keyspace) bool {
 	return o != nil && k.rulesVersion == o.rulesVersion && slices.EqualFunc(k.Shards, o.Shards, func(a, b *Shard) bool {
 		return a.Name == b.Name
 	})
+}
+
+// MissingShard returns the error for a shard name that is not among the serving shards.
+func (k *Keyspace) MissingShard(name string) error {
+	if slices.ContainsFunc(k.nonServing, func(s *Shard) bool { return s.Name == name }) {
+		return errcode.New(errcode.Unsupported, "using shard "+k.Name+"/"+name+", which exists but is not serving,",
+			"choose a shard from SHOW PELORUS SHARDS, or switch traffic to this one")
+	}
+	return errcode.New(errcode.NoSuchShard, k.Name, name)
 }

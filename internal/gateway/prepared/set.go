@@ -99,6 +99,9 @@ func (s *Set) Clear() {
 	for _, st := range s.byID {
 		s.Drop(st)
 	}
+	for name, text := range s.named {
+		s.texts.Remove(len(name) + len(text))
+	}
 	s.named = nil
 }
 
@@ -134,6 +137,8 @@ func (s *Set) HoldsLong() bool { return s.long.Reserved() > 0 }
 
 // AddNamed validates and stores the text of PREPARE name FROM text.
 func (s *Set) AddNamed(name, text string, mode parse.Mode) error {
+	name = strings.ToLower(name)
+	_ = s.DropNamed(name) // even a failed PREPARE drops the old statement, if there is one
 	stmt, err := parse.Parse([]byte(text), mode)
 	if err != nil {
 		return errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
@@ -147,7 +152,10 @@ func (s *Set) AddNamed(name, text string, mode parse.Mode) error {
 	if s.named == nil {
 		s.named = map[string]string{}
 	}
-	s.named[strings.ToLower(name)] = text
+	if err := s.texts.Add(len(name) + len(text)); err != nil {
+		return err
+	}
+	s.named[name] = text
 	return nil
 }
 
@@ -165,7 +173,9 @@ func (s *Set) DropNamed(name string) error {
 	if _, err := s.Named(name); err != nil {
 		return err
 	}
-	delete(s.named, strings.ToLower(name))
+	name = strings.ToLower(name)
+	s.texts.Remove(len(name) + len(s.named[name]))
+	delete(s.named, name)
 	return nil
 }
 
@@ -182,19 +192,22 @@ func CheckNotNested(stmt parse.Statement) error {
 	return nil
 }
 
-// BindUserVars replaces the placeholders in text with user variables, as EXECUTE ... USING does.
-// user maps lower-case variable names to SQL literals.
-func BindUserVars(text string, mode parse.Mode, names []string, user map[string]string) ([]byte, error) {
+// Bind replaces the placeholders in text with literals, as EXECUTE ... USING does. using contains
+// the expressions from which the values came. Result columns keep their names.
+func Bind(text string, mode parse.Mode, using []parse.Expr, values [][]byte) ([]byte, error) {
+	if stmt, err := parse.Parse([]byte(text), mode); err == nil && len(values) > 0 {
+		text = string(rewrite.NameParams(stmt, []byte(text), mode))
+		if _, call := stmt.(*parse.CallStmt); call { // a variable may be an OUT parameter
+			for i, e := range using {
+				if v, ok := e.(*parse.Variable); ok && !v.System {
+					values[i] = []byte("@" + rewrite.Ident(v.Name))
+				}
+			}
+		}
+	}
 	_, slots, ok := parse.Fingerprint([]byte(text), mode, nil)
 	if !ok {
 		return nil, errcode.New(errcode.SyntaxError, "cannot tokenize the prepared statement")
-	}
-	values := make([][]byte, len(names))
-	for i, name := range names {
-		values[i] = []byte("NULL")
-		if literal, ok := user[strings.ToLower(name)]; ok {
-			values[i] = []byte(literal)
-		}
 	}
 	full, n := rewrite.Params([]byte(text), slots, values)
 	if n != len(values) {

@@ -1,6 +1,7 @@
 package prepared
 
 import (
+	"bytes"
 	"encoding/binary"
 	"strings"
 	"testing"
@@ -102,22 +103,35 @@ func TestNamed(t *testing.T) {
 	wantCode(t, "DEALLOCATE again", s.DropNamed("q"), errcode.UnknownStatement)
 }
 
-func TestBindUserVars(t *testing.T) {
-	user := map[string]string{"a": "1", "b": "'it''s'"}
-	for _, c := range []struct{ text, names, want string }{
+func TestNamedMemory(t *testing.T) {
+	a := budget.New(8<<20, time.Second).Account()
+	s := NewSet(&Config{Table: NewTable(), Max: 1}, &a)
+	for range 2 {
+		if err := s.AddNamed("q", "SELECT 1"+strings.Repeat(" ", 1<<20), parse.Mode{}); err != nil ||
+			a.Reserved() == 0 {
+			t.Fatalf("reserved %d bytes: %v", a.Reserved(), err)
+		}
+	}
+	if s.Clear(); a.Reserved() != 0 {
+		t.Errorf("%d bytes remain reserved", a.Reserved())
+	}
+}
+
+func TestBind(t *testing.T) {
+	for _, c := range []struct{ text, values, want string }{
 		{"SELECT 1", "", "SELECT 1"},
-		{"SELECT ?, '?'", "A", "SELECT 1, '?'"},
-		{"SELECT ? + ?", "b none", "SELECT 'it''s' + NULL"},
+		{"SELECT ?, '?'", "1", "SELECT 1 AS `?`, '?'"},
+		{"SELECT ? + ?", "'it''s' NULL", "SELECT 'it''s' + NULL AS `? + ?`"},
 		{"SELECT ?", "", "error"},
 		{"SELECT ?", "a b", "error"},
 	} {
-		got, err := BindUserVars(c.text, parse.Mode{}, strings.Fields(c.names), user)
+		got, err := Bind(c.text, parse.Mode{}, nil, bytes.Fields([]byte(c.values)))
 		if err != nil {
 			wantCode(t, c.text, err, errcode.BadParameterCount)
 			got = []byte("error")
 		}
 		if string(got) != c.want {
-			t.Errorf("%s using %s: %s, want %s", c.text, c.names, got, c.want)
+			t.Errorf("%s using %s: %s, want %s", c.text, c.values, got, c.want)
 		}
 	}
 }

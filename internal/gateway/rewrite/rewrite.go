@@ -8,6 +8,7 @@
 package rewrite
 
 import (
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -32,14 +33,18 @@ type Values struct {
 	MaxPacket    int // maximum command size in bytes
 	// UserVars maps lower-case names to SQL literals.
 	UserVars map[string]string
+	// KeepVars leaves user variables in the text, for a server to which they are copied.
+	KeepVars   bool
+	Completion string // completion_type
+	// LockHolders maps server connection IDs to client IDs. It may be nil.
+	LockHolders func() map[uint32]uint32
 }
 
 // Result describes a rewritten statement and its use of session state.
 type Result struct {
-	SQL     []byte   // the changed text; nil when nothing was changed
-	Assigns []string // user variables the statement assigns; read back afterwards
-	Reads   []string // user variables an assigning statement reads; set beforehand
-	Locks   Locks
+	SQL          []byte // the changed text; nil when nothing was changed
+	ReplacedVars bool   // user variables were replaced by their values
+	Locks        Locks
 	// CalcFoundRows is true if the statement has SQL_CALC_FOUND_ROWS.
 	CalcFoundRows bool
 }
@@ -58,7 +63,10 @@ const (
 // Statement replaces references to session state with their values. It adds aliases so that the
 // result column names stay the same. sql is the text of stmt; neither is modified.
 func Statement(stmt parse.Statement, sql []byte, mode parse.Mode, v *Values) *Result {
-	return rewrite(stmt, sql, topItems(stmt), mode, v)
+	if d, ok := stmt.(*parse.DDLStmt); ok && d.Object == "VIEW" {
+		return &Result{} // the definition must not keep this session's values
+	}
+	return rewrite(stmt, sql, namedItems(stmt), mode, v)
 }
 
 // Expr returns an expression's text with session state substituted, and its use of named locks.
@@ -79,68 +87,133 @@ func Expr(e parse.Expr, sql []byte, mode parse.Mode, v *Values) (string, Locks, 
 
 // rewrite performs the substitution and adds an alias to each of items whose column name would
 // change.
-func rewrite(stmt parse.Statement, sql []byte, items []*parse.SelectItem, mode parse.Mode, v *Values) *Result {
-	w := &rewriter{v: v, out: &Result{}, assigned: map[string]bool{}}
+func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode parse.Mode, v *Values) *Result {
+	w := &rewriter{v: v, out: &Result{}, mariaDB: mode.MariaDB, plain: map[parse.Node]bool{}}
 	parse.Walk(stmt, w.collect)
-	for name := range w.assigned {
-		w.out.Assigns = append(w.out.Assigns, name)
-	}
-	slices.Sort(w.out.Assigns)
 	var edits parse.Edits
-	changed := false
+	var changed []parse.Span
 	parse.Walk(stmt, func(n parse.Node) bool {
+		if f, ok := n.(*parse.FuncCall); ok && f.Name == "IS_USED_LOCK" && f.Schema.Name == "" {
+			edits.Insert(f.Start, "CAST(CASE COALESCE(")
+			edits.Insert(f.End, ", 0)"+w.lockHolderCases())
+			changed = append(changed, f.Span)
+		}
 		text, ok := w.value(n)
-		if !ok {
-			return true
+		if ok {
+			edits.Replace(n.Range(), text)
+			changed = append(changed, n.Range())
 		}
-		edits.Replace(n.Range(), text)
-		changed = true
-		for _, it := range items {
-			if it.Alias.Name == "" && !it.Star && it.Start <= n.Range().Start && n.Range().End <= it.End {
-				edits.Insert(it.End, " AS "+Ident(parse.ColumnName(sql, *it, mode)))
-				it.Alias.Name = "-" // add the alias only once
-			}
-		}
-		return false
+		return !ok
 	})
-	if changed {
+	if len(changed) > 0 {
+		keepNames(&edits, sql, items, changed, mode)
 		w.out.SQL = edits.Apply(nil, sql)
 	}
 	return w.out
 }
 
+// keepNames adds an alias to each item that contains a changed span.
+func keepNames(edits *parse.Edits, sql []byte, items []parse.SelectItem, changed []parse.Span, mode parse.Mode) {
+	for _, it := range items {
+		inside := func(s parse.Span) bool { return it.Start <= s.Start && s.End <= it.End }
+		if !it.Star && it.End == it.Expr.Range().End && slices.ContainsFunc(changed, inside) {
+			edits.Insert(it.End, " AS "+Ident(parse.ColumnName(sql, it, mode)))
+		}
+	}
+}
+
+// lockHolderCases translates the server's ID of a lock holder to the ID that clients know. A holder
+// that is not a client of this gateway gets the highest ID.
+func (w *rewriter) lockHolderCases() string {
+	text := fmt.Appendf(nil, " WHEN 0 THEN NULL WHEN CONNECTION_ID() THEN %d", w.v.ConnectionID)
+	if w.v.LockHolders != nil {
+		for server, client := range w.v.LockHolders() {
+			text = fmt.Appendf(text, " WHEN %d THEN %d", server, client)
+		}
+	}
+	if w.mariaDB {
+		return string(text) + " ELSE 2147483647 END AS SIGNED)"
+	}
+	return string(text) + " ELSE 4294967295 END AS UNSIGNED)"
+}
+
 // rewriter holds the state for rewriting one statement.
 type rewriter struct {
-	v        *Values
-	out      *Result
-	assigned map[string]bool // lower-case names of user variables that the statement assigns
+	v            *Values
+	out          *Result
+	mariaDB      bool
+	assigned     []string // lower-case names of user variables that the statement assigns
+	setsInsertID bool
+	// plain contains the values that are only compared or stored. Their type does not matter, and
+	// the planner needs a literal to route by them.
+	plain map[parse.Node]bool
+}
+
+func (w *rewriter) markPlain(list ...parse.Expr) {
+	for _, e := range list {
+		switch x := e.(type) {
+		case *parse.Paren:
+			w.markPlain(x.Expr)
+		case *parse.FuncCall, *parse.Variable:
+			w.plain[e] = true
+		}
+	}
+}
+
+// unsigned returns a BIGINT UNSIGNED expression to replace n.
+func (w *rewriter) unsigned(n parse.Node, value uint64) string {
+	if w.plain[n] {
+		return strconv.FormatUint(value, 10)
+	}
+	return fmt.Sprintf("(%d | 0)", value)
+}
+
+// signed returns an expression with the type and the deprecation warning of the call n.
+func (w *rewriter) signed(n *parse.FuncCall, value int64) string {
+	if w.plain[n] {
+		return strconv.FormatInt(value, 10)
+	}
+	return fmt.Sprintf("COALESCE(%d, %s())", value, n.Name)
 }
 
 // collect records the statement's variable assignments, named lock functions and
 // SQL_CALC_FOUND_ROWS.
 func (w *rewriter) collect(n parse.Node) bool {
 	switch x := n.(type) {
+	case *parse.InsertStmt:
+		for _, row := range x.Rows {
+			w.markPlain(row.Values...)
+		}
+		for _, a := range x.Set {
+			w.markPlain(a.Value)
+		}
+	case *parse.UpdateStmt:
+		for _, a := range x.Set {
+			w.markPlain(a.Value)
+		}
+	case *parse.InExpr:
+		w.markPlain(x.List...)
 	case *parse.Binary:
+		if x.Op == "=" || x.Op == "<=>" {
+			w.markPlain(x.Left, x.Right)
+		}
 		if v, ok := x.Left.(*parse.Variable); ok && x.Op == ":=" && !v.System {
-			w.assigned[strings.ToLower(v.Name)] = true
+			w.assigned = append(w.assigned, strings.ToLower(v.Name))
 		}
 	case *parse.SelectStmt:
-		if x.Into != nil {
-			for _, v := range x.Into.Vars {
-				w.assigned[strings.ToLower(v)] = true
-			}
-		}
 		for _, o := range x.Options {
 			w.out.CalcFoundRows = w.out.CalcFoundRows || o.Name == "SQL_CALC_FOUND_ROWS"
 		}
 	case *parse.CallStmt:
 		for _, a := range x.Args { // a variable argument may be an OUT parameter
 			if v, ok := a.(*parse.Variable); ok && !v.System {
-				w.assigned[strings.ToLower(v.Name)] = true
+				w.assigned = append(w.assigned, strings.ToLower(v.Name))
 			}
 		}
 	case *parse.FuncCall:
 		switch x.Name {
+		case "LAST_INSERT_ID":
+			w.setsInsertID = w.setsInsertID || len(x.Args) > 0
 		case "GET_LOCK":
 			w.out.Locks = AcquiresLock
 		case "RELEASE_LOCK", "RELEASE_ALL_LOCKS":
@@ -152,17 +225,34 @@ func (w *rewriter) collect(n parse.Node) bool {
 	return true
 }
 
-// topItems returns copies of the select items whose names the client sees.
-func topItems(stmt parse.Statement) []*parse.SelectItem {
+// namedItems returns the select items that give columns their names.
+func namedItems(stmt parse.Statement) []parse.SelectItem {
+	items := slices.Clone(topItems(stmt))
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.Derived:
+			items = append(items, topItems(x.Query)...)
+		case *parse.SelectStmt:
+			for i := 0; x.With != nil && i < len(x.With.CTEs); i++ {
+				items = append(items, topItems(x.With.CTEs[i].Query)...)
+			}
+		}
+		return true
+	})
+	return items
+}
+
+func topItems(stmt parse.Statement) []parse.SelectItem {
 	for {
 		switch q := stmt.(type) {
 		case *parse.SelectStmt:
-			items := make([]*parse.SelectItem, len(q.Items))
-			for i := range q.Items {
-				it := q.Items[i]
-				items[i] = &it
-			}
-			return items
+			return q.Items
+		case *parse.InsertStmt:
+			return q.Returning
+		case *parse.DeleteStmt:
+			return q.Returning
+		case *parse.DDLStmt:
+			stmt = q.Query
 		case *parse.SetOpStmt:
 			stmt = q.Left
 		case *parse.ParenQuery:
@@ -180,7 +270,7 @@ func (w *rewriter) value(n parse.Node) (string, bool) {
 		if x.System {
 			return w.systemVariable(x)
 		}
-		return w.userVariable(strings.ToLower(x.Name))
+		return w.userVariable(x)
 	case *parse.FuncCall:
 		if x.Schema.Name != "" {
 			return "", false
@@ -194,16 +284,12 @@ func (w *rewriter) value(n parse.Node) (string, bool) {
 	return "", false
 }
 
-func (w *rewriter) userVariable(name string) (string, bool) {
-	if w.assigned[name] {
+func (w *rewriter) userVariable(x *parse.Variable) (string, bool) {
+	name := strings.ToLower(x.Name)
+	if w.v.KeepVars || slices.Contains(w.assigned, name) {
 		return "", false
 	}
-	if len(w.assigned) > 0 {
-		if !slices.Contains(w.out.Reads, name) {
-			w.out.Reads = append(w.out.Reads, name)
-		}
-		return "", false
-	}
+	w.out.ReplacedVars = true
 	if v, ok := w.v.UserVars[name]; ok {
 		return "(" + v + ")", true
 	}
@@ -214,15 +300,18 @@ func (w *rewriter) function(x *parse.FuncCall) (string, bool) {
 	v := w.v
 	switch x.Name {
 	case "LAST_INSERT_ID":
-		if len(x.Args) == 0 {
-			return strconv.FormatUint(v.LastInsertID, 10), true
+		if len(x.Args) == 0 && !w.setsInsertID {
+			return w.unsigned(x, v.LastInsertID), true
 		}
 	case "ROW_COUNT":
-		return strconv.FormatInt(v.RowCount, 10), true
+		return w.signed(x, v.RowCount), true
 	case "FOUND_ROWS":
-		return strconv.FormatUint(v.FoundRows, 10), true
+		return w.signed(x, int64(v.FoundRows)), true
 	case "CONNECTION_ID":
-		return strconv.FormatUint(uint64(v.ConnectionID), 10), true
+		if w.mariaDB && !w.plain[x] { // INT UNSIGNED
+			return fmt.Sprintf("CAST(%d AS UNSIGNED)", v.ConnectionID), true
+		}
+		return w.unsigned(x, uint64(v.ConnectionID)), true
 	case "DATABASE", "SCHEMA":
 		if len(x.Args) == 0 {
 			if v.Keyspace == "" {
@@ -251,16 +340,18 @@ func (w *rewriter) systemVariable(x *parse.Variable) (string, bool) {
 		return String("Pelorus"), true
 	case "hostname":
 		return String("pelorus"), true
+	case "completion_type":
+		return String(v.Completion), x.Scope != "GLOBAL"
 	case "transaction_mode":
 		return String(v.TxnMode), true
 	case "last_insert_id", "identity":
-		return strconv.FormatUint(v.LastInsertID, 10), true
+		return w.unsigned(x, v.LastInsertID), true
 	case "warning_count":
-		return strconv.Itoa(v.Warnings), true
+		return w.unsigned(x, uint64(v.Warnings)), true
 	case "error_count":
-		return strconv.Itoa(v.Errors), true
+		return w.unsigned(x, uint64(v.Errors)), true
 	case "wait_timeout":
-		return strconv.Itoa(int(v.WaitTimeout.Seconds())), true
+		return w.unsigned(x, uint64(v.WaitTimeout.Seconds())), true
 	case "max_allowed_packet":
 		return "LEAST(@@max_allowed_packet, " + strconv.Itoa(v.MaxPacket) + ")", true
 	case "read_only", "super_read_only", "innodb_read_only":
@@ -270,7 +361,7 @@ func (w *rewriter) systemVariable(x *parse.Variable) (string, bool) {
 	case "gtid_executed", "gtid_purged":
 		return "''", true
 	case "pseudo_thread_id":
-		return strconv.FormatUint(uint64(v.ConnectionID), 10), true
+		return w.unsigned(x, uint64(v.ConnectionID)), true
 	}
 	return "", false
 }
@@ -308,4 +399,18 @@ func EndsTransaction(st parse.Statement) bool {
 func IsTemporaryDDL(st parse.Statement) bool {
 	d, ok := st.(*parse.DDLStmt)
 	return ok && d.Temporary
+}
+
+// NameParams adds aliases, so that columns keep their names when placeholders become literals.
+func NameParams(stmt parse.Statement, sql []byte, mode parse.Mode) []byte {
+	var params []parse.Span
+	parse.Walk(stmt, func(n parse.Node) bool {
+		if p, ok := n.(*parse.Param); ok {
+			params = append(params, p.Span)
+		}
+		return true
+	})
+	var edits parse.Edits
+	keepNames(&edits, sql, namedItems(stmt), params, mode)
+	return edits.Apply(nil, sql)
 }

@@ -1,7 +1,6 @@
 package rewrite
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -118,22 +117,24 @@ func TestStatement(t *testing.T) {
 	for sql, want := range map[string]string{
 		"SELECT 1": "",
 		"SELECT id FROM t WHERE id = LAST_INSERT_ID()": "SELECT id FROM t WHERE id = 5",
-		"SELECT LAST_INSERT_ID()":                      "SELECT 5 AS `LAST_INSERT_ID()`",
-		"SELECT LAST_INSERT_ID() AS x":                 "SELECT 5 AS x",
+		"SELECT LAST_INSERT_ID()":                      "SELECT (5 | 0) AS `LAST_INSERT_ID()`",
+		"SELECT LAST_INSERT_ID() AS x":                 "SELECT (5 | 0) AS x",
 		"SELECT LAST_INSERT_ID(8)":                     "",
 		"SELECT @A + 1, @b, @none": "SELECT (7) + 1 AS `@A + 1`, ('it''s') AS " +
 			"`@b`, NULL AS `@none`",
 		"SELECT USER(), CURRENT_USER, DATABASE()": "SELECT 'ann@10.0.0.1' AS `USER()`, 'ann@%' " +
 			"AS `CURRENT_USER`, 'shop' AS `DATABASE()`",
-		"SELECT FOUND_ROWS(), ROW_COUNT(), CONNECTION_ID()": "SELECT 3 AS `FOUND_ROWS()`, -1 AS " +
-			"`ROW_COUNT()`, 9 AS `CONNECTION_ID()`",
+		"SELECT FOUND_ROWS(), ROW_COUNT(), CONNECTION_ID()": "SELECT COALESCE(3, FOUND_ROWS()) " +
+			"AS `FOUND_ROWS()`, COALESCE(-1, ROW_COUNT()) AS " +
+			"`ROW_COUNT()`, (9 | 0) AS `CONNECTION_ID()`",
 		"SELECT VERSION(), @@version_comment": "SELECT '10.11.19-MariaDB-pelorus' AS " +
 			"`VERSION()`, 'Pelorus' AS `@@version_comment`",
-		"SELECT @@warning_count, @@error_count, @@max_allowed_packet": "SELECT 2 AS `@@warning_count`, 1 AS " +
+		"SELECT @@warning_count, @@error_count, @@max_allowed_packet": "SELECT (2 | 0) AS `@@warning_count`, " +
+			"(1 | 0) AS " +
 			"`@@error_count`, LEAST(@@max_allowed_packet, 0) AS `@@max_allowed_packet`",
 		"SELECT s.USER(), 'LAST_INSERT_ID()', `@a` FROM t": "",
 		"INSERT INTO t VALUES (@a, LAST_INSERT_ID())":      "INSERT INTO t VALUES ((7), 5)",
-		"SELECT * FROM (SELECT @a) x":                      "SELECT * FROM (SELECT (7)) x",
+		"SELECT * FROM (SELECT @a) x":                      "SELECT * FROM (SELECT (7) AS `@a`) x",
 		"SELECT @@transaction_mode UNION SELECT @a": "SELECT 'atomic' AS `@@transaction_mode` " +
 			"UNION SELECT (7)",
 	} {
@@ -150,9 +151,6 @@ func TestStatement(t *testing.T) {
 func TestStatementSessionUsage(t *testing.T) {
 	for sql, want := range map[string]string{
 		"SELECT 1":                                    "",
-		"SELECT @a := @b + 1":                         "assigns a; reads b; ",
-		"SELECT id, v INTO @X, @y FROM t":             "assigns x,y; ",
-		"CALL p(@out, 1)":                             "assigns out; ",
 		"SELECT SQL_CALC_FOUND_ROWS id FROM t":        "counts; ",
 		"SELECT GET_LOCK('x', 1), IS_FREE_LOCK('x')":  "takes locks; ",
 		"SELECT IS_FREE_LOCK('x')":                    "asks locks; ",
@@ -164,12 +162,6 @@ func TestStatementSessionUsage(t *testing.T) {
 		}
 		r := Statement(stmt, []byte(sql), parse.Mode{}, &Values{})
 		got := ""
-		if len(r.Assigns) > 0 {
-			got += "assigns " + strings.Join(r.Assigns, ",") + "; "
-		}
-		if len(r.Reads) > 0 {
-			got += "reads " + strings.Join(r.Reads, ",") + "; "
-		}
 		if r.CalcFoundRows {
 			got += "counts; "
 		}

@@ -29,6 +29,17 @@ func (e *fencedError) Unwrap() error { return e.my }
 // byte.
 func (s *Session) runFast(sh *discovery.Shard, p *plan.Plan, body, raw []byte) error {
 	s.mayCommitPartly = backend.MayOpenTxn(p)
+	s.fastPlan, s.header.database = p, backend.DatabaseOf(sh.Keyspace)
+	if s.header.database.Affects(body) {
+		text, err := s.back.ForServer(sh, body)
+		if err != nil {
+			return s.fail(err)
+		}
+		body, raw = text, nil
+	}
+	if err := s.back.AdmitEffects(sh, p); err != nil {
+		return s.fail(err)
+	}
 	if s.back.Tx.Active() {
 		return s.runInTxn(sh, p, body, raw)
 	}
@@ -39,6 +50,9 @@ func (s *Session) runFast(sh *discovery.Shard, p *plan.Plan, body, raw []byte) e
 	s.fastShard = sh
 	return s.runAutocommit(sh, ep, p.Writes(), func(c *pool.Conn) error {
 		c.Dirty = c.Dirty || backend.DirtiesConn(p)
+		if err := s.back.PushState(c, p); err != nil {
+			return err
+		}
 		if err := s.send(c, body, raw); err != nil {
 			return err
 		}
@@ -149,6 +163,7 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 	w := c.Wire()
 	s.back.Watch(c)
 	s.scan.Reset(kind, c.Caps())
+	s.header.reset(kind)
 	sent := false
 	for {
 		// Reading the responses to pipelined statements may have buffered part of this one.
@@ -187,7 +202,7 @@ func (s *Session) forward(c *pool.Conn, kind wire.ResponseKind, release bool) er
 			return s.finishResponse(c, n, release)
 		}
 		sent = true
-		if err := s.resp.Conn.WriteRaw(chunk); err != nil {
+		if err := s.resp.Conn.WriteRaw(s.header.patch(chunk)); err != nil {
 			// The client cannot receive the rest of the result. Closing the connection makes the
 			// server stop sending it.
 			s.back.Unwatch(c)
@@ -270,12 +285,15 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	} else {
 		s.recordCounts()
 	}
+	if p := s.fastPlan; p != nil && (p.Effects != nil || p.Offset != nil) {
+		s.recordState(c, p)
+	}
 	w.Release()
 	if !s.registerCursor() && release {
 		s.releaseConn(c)
 	}
 	s.publishDDL(!s.scan.IsErr)
-	return s.resp.Conn.WriteRaw(response)
+	return s.resp.Conn.WriteRaw(s.header.patch(response))
 }
 
 // patchKillError replaces a trailing "query interrupted" error in response with the gateway's
@@ -300,7 +318,7 @@ func (s *Session) patchKillError(response []byte) []byte {
 func (s *Session) recordError(end []byte) {
 	w := backend.Warning{Level: "Error", Code: s.scan.Errno}
 	if my := s.trailingError(end); my != nil {
-		w.Text = my.Message
+		w.Text, w.State = my.Message, my.State
 	}
 	s.warnings = append(s.warnings[:0], w)
 }
@@ -311,7 +329,7 @@ func (s *Session) recordCounts() {
 	if s.detached {
 		return // no statement was executed
 	}
-	if len(s.warnings) > 0 && !s.scan.IsErr {
+	if len(s.warnings) > 0 && !s.scan.IsErr && !s.keepsWarnings(s.fastPlan) {
 		s.warnings = s.warnings[:0]
 	}
 	if s.scan.HadResultSet {
@@ -320,6 +338,23 @@ func (s *Session) recordCounts() {
 	} else {
 		s.rowCount = int64(s.scan.Affected)
 	}
+}
+
+// recordState updates the connection state that the response does not show.
+func (s *Session) recordState(c *pool.Conn, p *plan.Plan) {
+	switch offset := s.offset(p, s.body, s.slots); {
+	case s.scan.IsErr:
+	case offset > 0 && s.scan.Rows > 0:
+		s.foundRows += offset
+	case offset > 0, p.Class == plan.Other && s.scan.HadResultSet:
+		s.pullFoundRows(c)
+	case p.Class == plan.Read && !s.scan.HadResultSet: // SELECT ... INTO
+		s.foundRows = s.scan.Affected
+	}
+	if p.Class == plan.Other && s.scan.Results > 1 && !s.scan.IsErr { // CALL ends with an OK packet
+		s.rowCount = int64(s.scan.Affected)
+	}
+	s.back.PullState(c, p)
 }
 
 // recordFullResult handles a result with an error, warnings or an insert ID. It fetches the

@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/loaddata"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -62,6 +63,7 @@ func (s *Session) loadData(snap *discovery.Snapshot, st *parse.LoadDataStmt, sql
 			Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, Uses: plan.SetsUserVars,
 			ReplayUnsafeReason: "LOAD DATA",
 		}
+		p.Effects = plan.EffectsOf(p, sql, st, s.env(snap))
 		sh, err := s.back.Route.Find(snap, p.Fast, sql, nil, nil)
 		if err != nil {
 			return s.fail(err)
@@ -88,7 +90,12 @@ func (s *Session) loadSharded(st *parse.LoadDataStmt) error {
 	var into loaddata.Target
 	err = s.back.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
 		var err error
-		into, err = loaddata.TargetOf(ctx, c, st)
+		onServer := *st
+		if k := s.back.Route.Snapshot().Keyspaces[st.Table.Schema.Name]; k != nil {
+			onServer.Table.Schema.Name = k.DBName
+		}
+		into, err = loaddata.TargetOf(ctx, c, &onServer)
+		into.Table = rewrite.Table(st.Table)
 		return err
 	})
 	if err != nil {

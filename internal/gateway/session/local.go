@@ -22,10 +22,10 @@ func (s *Session) isLocal(stmt parse.Statement) bool {
 	case *parse.ShowStmt:
 		return showKind(st) == "VARIABLES" || isLocalShow(st)
 	case *parse.ExplainStmt:
-		return st.Format == "PELORUS"
+		return st.Format == "PELORUS" && !st.Analyze
 	case *parse.OtherStmt:
 		return len(st.Words) > 0 && (st.Words[0] == "FLUSH" || st.Words[0] == "XA" || st.Words[0] == "SHUTDOWN" ||
-			st.Words[0] == "RESET")
+			st.Words[0] == "RESET" || st.Words[0] == "GET")
 	}
 	return false
 }
@@ -79,7 +79,7 @@ func (s *Session) runLocal(snap *discovery.Snapshot, stmt parse.Statement, sql [
 	case *parse.LockTablesStmt:
 		return s.lockTables(snap, st, sql, more)
 	case *parse.PrepareStmt:
-		return s.sqlPrepare(st, more)
+		return s.sqlPrepare(snap, st, sql, more)
 	case *parse.ExecuteStmt:
 		return s.sqlExecute(snap, st, sql, more)
 	case *parse.DeallocateStmt:
@@ -90,7 +90,7 @@ func (s *Session) runLocal(snap *discovery.Snapshot, stmt parse.Statement, sql [
 		return s.loadData(snap, st, sql, more)
 	case *parse.DoStmt:
 		for _, e := range st.Exprs {
-			if _, err := s.vars.Evaluate(snap, e, sql); err != nil {
+			if err := s.vars.Do(snap, e, sql); err != nil {
 				return s.fail(err)
 			}
 		}
@@ -100,6 +100,9 @@ func (s *Session) runLocal(snap *discovery.Snapshot, stmt parse.Statement, sql [
 	case *parse.ExplainStmt:
 		return s.explain(snap, st, sql, more)
 	case *parse.OtherStmt:
+		if st.Words[0] == "GET" {
+			return s.getDiagnostics(st.Text(sql), more)
+		}
 		return s.runServerAdmin(st, more)
 	}
 	return s.fail(errcode.New(errcode.InternalFault, "no handler for a locally executed statement"))
@@ -108,8 +111,11 @@ func (s *Session) runLocal(snap *discovery.Snapshot, stmt parse.Statement, sql [
 // sendOK responds with OK to a statement that changed no rows.
 func (s *Session) sendOK(more bool) error {
 	s.rowCount = 0
-	s.warnings = s.warnings[:0]
-	return s.resp.OK(wire.OK{}, more)
+	n := len(s.evaluated)
+	if n > 0 || !s.shared.MariaDB {
+		s.warnings, s.evaluated = append(s.warnings[:0], s.evaluated...), nil
+	}
+	return s.resp.OK(wire.OK{Warnings: uint16(n)}, more)
 }
 
 // sendOutcome responds with err, or with OK if err is nil.

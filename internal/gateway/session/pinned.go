@@ -3,7 +3,6 @@ package session
 import (
 	"context"
 	"math"
-	"slices"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -24,7 +23,7 @@ func (s *Session) Values() *rewrite.Values {
 		ConnectionID: s.id,
 		LastInsertID: s.lastInsertID, FoundRows: s.foundRows, RowCount: s.rowCount, TxnMode: s.back.Tx.Mode.String(),
 		Warnings: len(s.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(),
-		MaxPacket: s.shared.Limits.MaxPacket,
+		MaxPacket: s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
 	}
 	for _, w := range s.warnings {
 		if w.Level == "Error" {
@@ -38,53 +37,56 @@ func (s *Session) Values() *rewrite.Values {
 // connection.
 func needsPinnedConn(u *rewrite.Result, p *plan.Plan) bool {
 	// The executor counts multi-shard results itself.
-	return len(u.Assigns) > 0 || u.Locks != rewrite.NoLocks || u.CalcFoundRows && p.Fast != nil
+	return u.Locks != rewrite.NoLocks || u.CalcFoundRows && p.Fast != nil
 }
 
-// runPinned runs a statement that assigns user variables, uses named locks or has
-// SQL_CALC_FOUND_ROWS. It runs on a single shard. The variables are set beforehand and read back
-// afterwards on the same connection.
-func (s *Session) runPinned(
-	snap *discovery.Snapshot, p *plan.Plan, stmt parse.Statement, u *rewrite.Result, sql []byte,
-	slots []parse.Slot, more bool,
-) error {
+// readPinned runs a statement that uses named locks or has SQL_CALC_FOUND_ROWS on a single shard.
+func (s *Session) readPinned(snap *discovery.Snapshot, b *bound, sink exec.Sink) (wire.OK, error) {
+	p, locks, sql := b.plan, b.uses.Locks, b.sql
 	if p.Fast == nil {
-		if u.Locks != rewrite.NoLocks {
-			return s.fail(errcode.New(errcode.Unsupported, "a named lock in a statement over several shards",
-				"take the lock in a separate statement"))
-		}
-		return s.fail(errcode.New(errcode.Unsupported, "assigning user variables in a statement over several shards",
-			"select the values and set the variables with SET"))
+		return wire.OK{}, errcode.New(errcode.Unsupported, "a named lock in a statement over several shards",
+			"take the lock in a separate statement")
 	}
-	sh, err := s.pinnedShard(snap, p, u, sql, slots)
+	sh, err := s.pinnedShard(snap, p, b.uses, sql, b.slots)
+	if err == nil {
+		err = s.authorize(p)
+	}
 	if err != nil {
-		return s.fail(err)
+		return wire.OK{}, err
 	}
-	if err := s.authorize(p); err != nil {
-		return s.fail(err)
+	if p.Fast.Rewrite != nil {
+		sql = p.Fast.Rewrite.Append(nil, sql, b.slots)
 	}
-	if u.Locks == rewrite.AcquiresLock {
+	if sql, err = s.back.ForServer(sh, sql); err != nil {
+		return wire.OK{}, err
+	}
+	if locks == rewrite.AcquiresLock {
 		s.back.ReserveConn()
 	}
 	s.applyQueryTimeout(p)
-	out := s.resp.Rows(s.binary, more)
 	s.warnings = s.warnings[:0]
-	var replay [][]byte
-	if set := s.setUserVarsSQL(u); set != "" {
-		replay = append(replay, []byte(set))
-	}
-	replay = append(replay, sql)
-	q := exec.Query{SQL: sql, Write: p.Writes(), Lock: u.Locks != rewrite.NoLocks}
-	ok, err := s.back.LockingStatement(snap, u.Locks).WithConn(sh, p, q,
-		replay, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
-			return s.queryPinned(ctx, c, u, sql, out)
+	q := exec.Query{SQL: sql, Write: p.Writes(), Lock: locks != rewrite.NoLocks}
+	ok, err := s.back.LockingStatement(snap, locks).WithConn(sh, p, q,
+		[][]byte{sql}, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
+			return s.queryPinned(ctx, c, p, sql, sink)
 		})
 	if err != nil {
-		return s.fail(s.back.HandleError(err))
+		err = s.back.HandleError(err)
+	}
+	return ok, err
+}
+
+// runPinned sends the result of readPinned to the client.
+func (s *Session) runPinned(snap *discovery.Snapshot, b *bound, more bool) error {
+	out := s.resp.Rows(s.binary, more)
+	out.names = resultNamesOf(snap, b.plan)
+	ok, err := s.readPinned(snap, b, out)
+	if err != nil {
+		return s.fail(err)
 	}
 	if out.Started() {
 		s.rowCount = -1
-		if !u.CalcFoundRows {
+		if !b.uses.CalcFoundRows {
 			s.foundRows = out.Count()
 		}
 		return out.Finish(ok, more)
@@ -117,16 +119,14 @@ func (s *Session) pinnedShard(
 	return sh, err
 }
 
-// queryPinned sets the user variables on c, runs the statement and reads the variables back.
+// queryPinned runs a statement on c and reads back the state that it changed.
 func (s *Session) queryPinned(
-	ctx context.Context, c *pool.Conn, u *rewrite.Result, sql []byte, out *rowWriter,
+	ctx context.Context, c *pool.Conn, p *plan.Plan, sql []byte, out exec.Sink,
 ) (ok wire.OK, err error) {
-	c.Dirty = c.Dirty || len(u.Assigns) > 0
-	if set := s.setUserVarsSQL(u); set != "" {
-		if _, err := c.Exec(ctx, set); err != nil {
-			return ok, err
-		}
+	if err := s.back.PushState(c, p); err != nil {
+		return ok, err
 	}
+	defer func() { s.back.PullAfter(c, p, err) }()
 	rows, err := c.QueryBytes(ctx, sql)
 	if err != nil {
 		return ok, err
@@ -139,32 +139,24 @@ func (s *Session) queryPinned(
 		return ok, err
 	}
 	ok = rows.OK()
-	if ok.Warnings > 0 && !u.CalcFoundRows { // SHOW WARNINGS would change FOUND_ROWS()
+	if ok.Warnings > 0 {
 		s.warnings = s.back.Warnings(c, s.warnings[:0])
 	}
-	if out.Started() {
+	if p.Uses&plan.CalcsFoundRows != 0 {
+		s.pullFoundRows(c)
+	}
+	if len(rows.Columns()) > 0 {
 		ok.Affected = math.MaxUint64 // -1: a result set has no count for a replay to verify
 	}
 	s.explicitID = ok.InsertID > 0 && !s.isGeneratedID(c, ok.InsertID)
-	return ok, s.pullUserVars(ctx, c, u)
+	return ok, nil
 }
 
-// setUserVarsSQL returns the SET statement that copies the statement's defined user variables to a
-// connection.
-func (s *Session) setUserVarsSQL(u *rewrite.Result) string {
-	return s.vars.PushSQL(slices.Concat(u.Reads, u.Assigns)...)
-}
-
-// pullUserVars reads back the assigned user variables and FOUND_ROWS().
-func (s *Session) pullUserVars(ctx context.Context, c *pool.Conn, u *rewrite.Result) error {
-	if u.CalcFoundRows {
-		_, rows, err := backend.QueryAll(ctx, c, "SELECT FOUND_ROWS()", 1)
-		if err != nil {
-			return err
-		}
+// pullFoundRows reads FOUND_ROWS() from c. The next use of c detects a broken connection.
+func (s *Session) pullFoundRows(c *pool.Conn) {
+	if _, rows, err := backend.QueryAll(s.ctx, c, "SELECT FOUND_ROWS() LIMIT 1", 1); err == nil && len(rows) == 1 {
 		s.foundRows = parseUint(rows[0][0])
 	}
-	return s.vars.Pull(ctx, c, u.Assigns)
 }
 
 // Read runs a query with the user's permissions and sends its rows to sink.
@@ -174,17 +166,25 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 	if err != nil {
 		return err
 	}
-	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
+	b, err := s.bind(snap, stmt, sql, slots)
+	if err == nil {
+		err = s.authorize(b.plan)
+	}
 	if err != nil {
 		return err
 	}
-	if err := s.authorize(p); err != nil {
+	if needsPinnedConn(b.uses, b.plan) {
+		_, err := s.readPinned(snap, b, sink)
 		return err
 	}
-	_, err = s.runPlan(s.back.Statement(snap), p, sql, slots, sink)
-	if err != nil {
+	r := s.back.Statement(snap)
+	if _, err = s.runPlan(r, b.plan, b.sql, b.slots, sink); err != nil {
 		return s.back.HandleError(err)
 	}
+	if s.back.AfterPlan(b.plan); len(b.plan.Tables) > 0 {
+		s.warnings = s.warnings[:0]
+	}
+	s.evaluated = append(s.evaluated, r.Warnings[:min(len(r.Warnings), backend.MaxWarnings-len(s.evaluated))]...)
 	return nil
 }
 

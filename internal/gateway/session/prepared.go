@@ -1,6 +1,7 @@
 package session
 
 import (
+	"bytes"
 	"errors"
 	"strings"
 	"time"
@@ -72,6 +73,10 @@ func (s *Session) prepareOnce(payload []byte) error {
 	if u.SQL == nil && !needsPinnedConn(u, p) && p.Fast != nil && p.Fast.Rewrite == nil && p.Class != plan.DDL {
 		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
 	}
+	if st.Plan == nil && st.Params > 0 { // it runs as text
+		st.SQL = rewrite.NameParams(stmt, sql, s.back.Mode)
+		_, st.Slots, _ = parse.Fingerprint(st.SQL, s.back.Mode, nil)
+	}
 	if p.Class == plan.DDL {
 		return s.registerPrepared(st, nil, nil)
 	}
@@ -91,13 +96,20 @@ func (s *Session) prepareOnce(payload []byte) error {
 	if err != nil {
 		return s.fail(err)
 	}
+	translated, err := s.back.ForServer(sh, text)
+	if err != nil {
+		return s.fail(err)
+	}
+	if !bytes.Equal(translated, text) || needsDecoding(snap, p) {
+		st.Plan, text = nil, translated
+	}
 	st.Text = s.shared.Prepared.Table.Retain(string(text))
 	params, cols, err := s.back.Describe(sh, st.Text)
 	if err != nil {
 		s.shared.Prepared.Table.Release(st.Text)
 		return s.fail(err)
 	}
-	return s.registerPrepared(st, params, cols)
+	return s.registerPrepared(st, params, resultNamesOf(snap, p).columns(cols))
 }
 
 func spansKeyspaces(p *plan.Plan) bool {
@@ -229,6 +241,10 @@ func (s *Session) preparedPlan(snap *discovery.Snapshot, st *prepared.Statement)
 func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.Statement, ex *wire.Execute) error {
 	write := p.Writes()
 	s.body, s.slots, s.mayCommitPartly = st.SQL, append(s.slots[:0], st.Slots...), backend.MayOpenTxn(p)
+	s.fastPlan, s.header.database = p, backend.DatabaseOf(sh.Keyspace)
+	if err := s.back.AdmitEffects(sh, p); err != nil {
+		return s.fail(err)
+	}
 	if s.back.Tx.Active() {
 		if err := s.back.CheckShardAllowed(sh, write); err != nil {
 			return s.fail(s.back.HandleError(err))
@@ -241,6 +257,9 @@ func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.St
 			return s.handleTxnConnLost(pt, p, err)
 		}
 		s.back.NoteLocking(pt, p)
+		if err := s.back.PushState(pt.Conn, p); err != nil {
+			return s.handleTxnConnLost(pt, p, err)
+		}
 		began := time.Now()
 		if err := s.executeOn(pt.Conn, st, ex, s.wantsCursor(p, ex), false); err != nil {
 			var my *wire.MySQLError
@@ -268,6 +287,9 @@ func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.St
 	s.fastShard = sh
 	return s.runAutocommit(sh, ep, write, func(c *pool.Conn) error {
 		c.Dirty = c.Dirty || backend.DirtiesConn(p)
+		if err := s.back.PushState(c, p); err != nil {
+			return err
+		}
 		err := s.executeOn(c, st, ex, s.wantsCursor(p, ex), true)
 		if err != nil && isPrepareError(err) {
 			c.Release()
@@ -337,8 +359,15 @@ func (s *Session) executeText(st *prepared.Statement, ex *wire.Execute) error {
 // Statements prepared with SQL PREPARE are stored as text. EXECUTE substitutes the variables'
 // values into that text.
 
-func (s *Session) sqlPrepare(st *parse.PrepareStmt, more bool) error {
+func (s *Session) sqlPrepare(snap *discovery.Snapshot, st *parse.PrepareStmt, sql []byte, more bool) error {
 	text := st.Text
+	if st.Expr != nil {
+		literal, err := s.vars.Evaluate(snap, st.Expr, sql)
+		if err != nil {
+			return s.fail(err)
+		}
+		text = rewrite.Unquote(literal, s.back.Mode)
+	}
 	if st.Var != "" {
 		v, ok := s.vars.User()[strings.ToLower(st.Var)]
 		if !ok || v == "NULL" {
@@ -366,7 +395,15 @@ func (s *Session) sqlExecute(snap *discovery.Snapshot, st *parse.ExecuteStmt, sq
 	if err != nil {
 		return s.fail(err)
 	}
-	full, err := prepared.BindUserVars(text, s.back.Mode, st.Vars, s.vars.User())
+	values := make([][]byte, len(st.Using))
+	for i, e := range st.Using {
+		literal, err := s.vars.Parameter(snap, e, sql)
+		if err != nil {
+			return s.fail(err)
+		}
+		values[i] = []byte(literal)
+	}
+	full, err := prepared.Bind(text, s.back.Mode, st.Using, values)
 	if err != nil {
 		return s.fail(err)
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
-	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
@@ -54,6 +53,9 @@ func (s *Session) multiQuery(sql, raw []byte) error {
 		}
 		if s.failed {
 			return s.resp.Conn.Flush()
+		}
+		if err := s.vars.Settle(); err != nil {
+			return s.flushErr(err)
 		}
 		sql, raw = sql[rest:], nil
 		s.continuation = true
@@ -106,7 +108,7 @@ func (s *Session) run(
 	if err := s.authorize(p); err != nil {
 		return s.fail(err)
 	}
-	if p.Fast != nil && !more && !s.binary && !s.continuation {
+	if p.Fast != nil && !more && !s.binary && !s.continuation && !needsDecoding(snap, p) {
 		sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 		if err == nil {
 			if p.Fast.Rewrite != nil {
@@ -167,25 +169,14 @@ func (s *Session) planAndRun(
 		}
 		return s.runLocal(snap, stmt, sql, more)
 	}
-	sub := rewrite.Statement(stmt, sql, s.back.Mode, s.Values())
-	if sub.SQL != nil {
-		// The SQL now contains session-specific values, so parse it again and do not cache the
-		// plan.
-		sql, raw, key = sub.SQL, nil, nil
-		if _, slots, _ = parse.Fingerprint(sql, s.back.Mode, nil); slots == nil {
-			slots = []parse.Slot{}
-		}
-		s.body, s.slots = sql, slots
-		if stmt, err = parse.Parse(sql, s.back.Mode); err != nil {
-			return s.fail(err)
-		}
-	}
-	if err := variables.CheckStatementSet(stmt); err != nil {
-		return s.fail(err)
-	}
-	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
+	b, err := s.bind(snap, stmt, sql, slots)
 	if err != nil {
 		return s.fail(err)
+	}
+	p, sub := b.plan, b.uses
+	if sub.SQL != nil { // the text contains this session's values, so the plan is not cached
+		stmt, sql, slots, raw, key = b.stmt, b.sql, b.slots, nil, nil
+		s.body, s.slots = sql, slots
 	}
 	if s.back.NeedsPreEvaluation(p) {
 		text, err := s.back.PreEvaluate(stmt, sql)
@@ -211,7 +202,7 @@ func (s *Session) planAndRun(
 	s.ddl = s.schemaChange(stmt, p)
 	defer s.publishDDL(false)
 	if needsPinnedConn(sub, p) {
-		return s.runPinned(snap, p, stmt, sub, sql, slots, more)
+		return s.runPinned(snap, b, more)
 	}
 	e := &plancache.Entry{Plan: p}
 	if key != nil && !p.NoCache && p.Class != plan.DDL { // the steps above must run for every DDL statement
@@ -233,6 +224,7 @@ func (s *Session) runUnparsed(
 		return s.fail(errcode.New(errcode.SyntaxError, parse.ErrorDetail(err)))
 	}
 	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, NoCache: true}
+	p.Effects = plan.EffectsOf(p, sql, nil, s.env(snap))
 	sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 	if err != nil {
 		return s.fail(err)
@@ -261,6 +253,7 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 		return s.fail(err)
 	}
 	out := s.resp.Rows(s.binary, more)
+	out.names = resultNamesOf(snap, p)
 	r := s.back.Statement(snap)
 	retryable := !s.back.Tx.Active() && !backend.MayOpenTxn(p) // a procedure may have partly committed
 	deadline := time.Now().Add(s.shared.Backend.WaitPrimary)
@@ -289,8 +282,10 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 		}
 		return s.fail(err)
 	}
-	s.back.ReleaseIdleConns()
-	s.warnings = append(s.warnings[:0], r.Warnings...)
+	s.back.AfterPlan(p)
+	if len(r.Warnings) > 0 || !s.keepsWarnings(p) {
+		s.warnings = append(s.warnings[:0], r.Warnings...)
+	}
 	if r.InsertID != 0 {
 		s.lastInsertID = r.InsertID
 	}
@@ -301,11 +296,13 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 		}
 		return out.Finish(ok, more)
 	}
-	s.rowCount = int64(ok.Affected)
+	if s.rowCount = int64(ok.Affected); p.Class == plan.Read { // SELECT ... INTO
+		s.foundRows = ok.Affected
+	}
 	if r.InsertID != 0 {
 		ok.InsertID = r.InsertID
 	}
-	if ok.InsertID != 0 && !s.explicitID {
+	if ok.InsertID != 0 && !s.explicitID && (p.Effects == nil || !p.Effects.SetsInsertID) {
 		s.lastInsertID = ok.InsertID
 	}
 	ok.Status = 0
@@ -317,6 +314,9 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 func (s *Session) runClientPlan(
 	r *backend.Statement, p *plan.Plan, sql []byte, slots []parse.Slot, out *rowWriter,
 ) (wire.OK, error) {
+	if p.Uses&plan.ReturnsExpression != 0 {
+		return s.runReturning(r, p, sql, slots, out)
+	}
 	if p.Fast == nil || p.Class != plan.Write {
 		return s.runPlan(r, p, sql, slots, out)
 	}
@@ -327,11 +327,14 @@ func (s *Session) runClientPlan(
 	if p.Fast.Rewrite != nil {
 		sql = p.Fast.Rewrite.Append(nil, sql, slots)
 	}
+	if sql, err = s.back.ForServer(sh, sql); err != nil {
+		return wire.OK{}, err
+	}
 	autocommit := !s.back.Tx.Active()
 	return r.WithConn(sh, p, exec.Query{SQL: sql, Write: true},
 		[][]byte{sql}, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
 			s.warnings = s.warnings[:0]
-			ok, err := s.queryPinned(ctx, c, &rewrite.Result{}, sql, out)
+			ok, err := s.queryPinned(ctx, c, p, sql, out)
 			r.Warnings = s.warnings
 			my, fromServer := errors.AsType[*wire.MySQLError](err)
 			if err != nil && autocommit && (!fromServer || route.IsDisconnect(my)) &&

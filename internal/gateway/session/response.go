@@ -111,6 +111,7 @@ type rowWriter struct {
 	more    bool
 	cols    []wire.Column
 	started bool
+	names   resultNames
 	n       uint64
 }
 
@@ -128,6 +129,7 @@ func (r *rowWriter) Columns(cols []wire.Column) error {
 	if r.started {
 		return nil
 	}
+	cols = r.names.columns(cols)
 	r.started, r.cols = true, cols
 	r.c.buf = wire.AppendLenencInt(r.c.buf[:0], uint64(len(cols)))
 	if err := r.write(r.c.buf); err != nil {
@@ -143,6 +145,9 @@ func (r *rowWriter) Columns(cols []wire.Column) error {
 // Row sends one row; nil values are NULL.
 func (r *rowWriter) Row(values [][]byte) error {
 	r.n++
+	if r.names.report {
+		values = r.names.row(r.cols, values)
+	}
 	if r.binary {
 		var err error
 		if r.c.buf, err = wire.AppendBinaryRow(r.c.buf[:0], r.cols, values); err != nil {
@@ -156,7 +161,7 @@ func (r *rowWriter) Row(values [][]byte) error {
 
 // RawRow sends one row that is encoded as text already.
 func (r *rowWriter) RawRow(row []byte) error {
-	if r.binary {
+	if r.binary || r.names.report {
 		values, err := wire.ParseTextRow(row, make([][]byte, len(r.cols)))
 		if err != nil {
 			return err
@@ -217,6 +222,9 @@ func (c *responseWriter) textResult(t *textResult, binary, more bool) error {
 	cols := make([]wire.Column, len(t.Names))
 	for i, n := range t.Names {
 		cols[i] = wire.Column{Name: n, Charset: 45, Length: 1024, Type: wire.TypeVarString, Decimals: 31}
+	}
+	for _, i := range t.Numeric {
+		cols[i] = wire.Column{Name: t.Names[i], Charset: 63, Length: 5, Type: wire.TypeLong, Flags: wire.FlagUnsigned}
 	}
 	if err := out.Columns(cols); err != nil {
 		return err

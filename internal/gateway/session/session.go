@@ -19,6 +19,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
@@ -100,7 +102,9 @@ type Session struct {
 	rowCount     int64
 	foundRows    uint64
 	warnings     []backend.Warning
+	evaluated    []backend.Warning // from the expressions of the running SET or DO
 
+	fastPlan  *plan.Plan           // the plan of the current fast-path statement
 	fastShard *discovery.Shard     // the shard of the current fast-path statement
 	ddl       *schemanotify.Change // of the running statement; see publishDDL
 	killed    atomic.Bool
@@ -108,6 +112,7 @@ type Session struct {
 
 	ex              wire.Execute
 	scan            wire.Scanner
+	header          headerPatcher
 	slots           []parse.Slot
 	out             []byte // small encode buffer
 	head            [5]byte
@@ -161,6 +166,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 	s.client = sh.Clients.Add(id, s)
 	s.prepared, s.cursors = prepared.NewSet(sh.Prepared, &s.back.Memory), prepared.NewCursors(s.back)
 	s.vars = variables.New(sh.Variables, s, s.back, s.client)
+	s.back.State = s.vars
 	defer s.close()
 	s.resp.Conn.SetMeter(&s.back.Memory)
 	stop := context.AfterFunc(ctx, func() { s.Kill(false) })
@@ -299,6 +305,9 @@ func (s *Session) loop() error {
 		if errors.Is(err, route.ErrMoved) {
 			err = s.flushErr(err)
 		}
+		if err == nil {
+			err = s.vars.Settle()
+		}
 		s.client.End()
 		s.back.EndCommand()
 		s.releaseBuffers(len(payload))
@@ -312,7 +321,7 @@ func (s *Session) loop() error {
 // retain a large statement. Small buffers are kept for reuse.
 func (s *Session) releaseBuffers(bytes int) {
 	const keep, slot = 64 << 10, 12
-	s.body = nil
+	s.body, s.fastPlan, s.evaluated = nil, nil, nil
 	clear(s.ex.Params)
 	if max(bytes, cap(s.out), cap(s.rewritten), slot*cap(s.slots)) > keep {
 		s.ex, s.out, s.rewritten, s.slots = wire.Execute{}, nil, nil, nil
@@ -477,7 +486,9 @@ func (s *Session) flushErr(err error) error {
 func (s *Session) sendErr(err error) error {
 	s.failed = true
 	my := s.withKillReason(toMySQLError(err))
-	s.warnings = append(s.warnings[:0], backend.Warning{Level: "Error", Code: my.Errno, Text: my.Message})
+	s.warnings = append(s.warnings[:0], backend.Warning{
+		Level: "Error", Code: my.Errno, Text: my.Message, State: my.State,
+	})
 	s.rowCount = -1
 	s.shared.Errors.Inc()
 	return s.resp.Err(my)

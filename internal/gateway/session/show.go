@@ -13,6 +13,9 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte,
 	if showKind(st) == "VARIABLES" {
 		return s.showVariables(snap, st, sql, more)
 	}
+	if kind := showKind(st); kind == "WARNINGS" || kind == "ERRORS" {
+		return s.showConditions(st, sql, more)
+	}
 	return s.sendTextResult(more, localShow(st, &showContext{
 		Snapshot: snap, Keyspace: s.back.Route.Scope.Keyspace, User: s.login.User, Warnings: s.warnings,
 		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
@@ -45,6 +48,7 @@ func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt, sq
 	out := s.resp.Rows(s.binary, more)
 	sink := &showVariablesSink{
 		Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket,
+		Completion: s.vars.CompletionType(),
 	}
 	if _, err := s.runPlan(s.back.Statement(snap), p, sql, slots, sink); err != nil {
 		return s.fail(s.back.HandleError(err))

@@ -17,10 +17,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// textResult is a result set in which all columns are text.
+// textResult is a result set whose values are given as text.
 type textResult struct {
-	Names []string
-	Rows  [][]textValue
+	Names   []string
+	Numeric []int // positions of INT UNSIGNED columns
+	Rows    [][]textValue
 }
 
 // textValue is one value in a textResult.

@@ -13,6 +13,7 @@ import (
 // that describe that server rather than the cluster.
 type showVariablesSink struct {
 	exec.Sink
+	Completion  string        // completion_type
 	Version     string        // as announced to clients
 	WaitTimeout time.Duration // the session's idle timeout
 	MaxPacket   int           // maximum command size in bytes
@@ -38,6 +39,8 @@ func (v *showVariablesSink) override(name string) (string, bool) {
 		return "OFF", true
 	case "gtid_executed", "gtid_purged", "gtid_binlog_pos", "gtid_current_pos", "gtid_slave_pos":
 		return "", true
+	case "completion_type":
+		return v.Completion, true
 	case "version":
 		return rewrite.ShownVersion(v.Version), true
 	case "version_comment":

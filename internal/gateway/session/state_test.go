@@ -188,26 +188,22 @@ func TestIdleClientsReleaseBuffers(t *testing.T) {
 // TestLastInsertID checks that an explicitly inserted ID does not change LAST_INSERT_ID(), and that
 // the query for the ID does not clear the warnings.
 func TestLastInsertID(t *testing.T) {
-	const parent, log, assigning = "INSERT INTO t(n) VALUES(1)", "INSERT INTO log(id) VALUES(7)",
-		"INSERT INTO log(id) VALUES(@a := 7)"
+	const parent, log = "INSERT INTO t(n) VALUES(1)", "INSERT INTO log(id) VALUES(7)"
 	var h queryLog
 	addr := gatewayOver(t, scriptedServer{respond: func(id uint32, sql string) *scriptedResponse {
 		h.record(id, sql)
 		switch sql {
 		case parent:
 			return &scriptedResponse{ok: wire.OK{Affected: 1, InsertID: 3}}
-		case log, assigning:
+		case log:
 			return &scriptedResponse{ok: wire.OK{Affected: 1, InsertID: 7, Warnings: 1}}
 		case "SELECT LAST_INSERT_ID()":
 			return &scriptedResponse{row: []byte("\x013")}
-		case "SELECT @`a`":
-			return &scriptedResponse{row: []byte("\x017")}
 		}
 		return nil
 	}}.start)
 	for name, f := range map[string]func(*testing.T, *client.Conn){
-		"one by one":           func(t *testing.T, c *client.Conn) { runStatements(t, c, parent, log) },
-		"assigning a variable": func(t *testing.T, c *client.Conn) { runStatements(t, c, parent, assigning) },
+		"one by one": func(t *testing.T, c *client.Conn) { runStatements(t, c, parent, log) },
 		"in one command": func(t *testing.T, c *client.Conn) {
 			if err := c.SetOption(t.Context(), 0); err != nil { // enable multi-statements
 				t.Fatal(err)
@@ -301,8 +297,8 @@ func TestDirtyConnectionIsReset(t *testing.T) {
 		sql  string
 		want int32
 	}{
-		{"DELETE FROM t WHERE a = ABS(1)", 0}, {load, 1}, {"DELETE FROM t WHERE a = f(1)", 1}, {"SET @a = f(1)", 1},
-		{"SET @a = ABS(1)", 0}, {"SET @a = (@b := ABS(1))", 1},
+		{"DELETE FROM t WHERE a = ABS(1)", 0}, {load, 1}, {"DELETE FROM t WHERE a = f(1)", 1}, {"DO f(1)", 1},
+		{"DO ABS(1)", 0},
 	} {
 		t.Run(c.sql, func(t *testing.T) {
 			for _, begin := range []string{"DO 0", "BEGIN"} {

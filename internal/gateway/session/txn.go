@@ -22,6 +22,9 @@ func (s *Session) runInTxn(sh *discovery.Shard, p *plan.Plan, body, raw []byte) 
 		return s.fail(err)
 	}
 	s.back.NoteLocking(pt, p)
+	if err := s.back.PushState(pt.Conn, p); err != nil {
+		return s.handleTxnConnLost(pt, p, err)
+	}
 	began := time.Now()
 	n, err := s.back.PipelineBegin(pt)
 	if err == nil {
@@ -81,13 +84,13 @@ func (s *Session) handleTxnConnLost(p *backend.ShardSession, pl *plan.Plan, err 
 // txnStmt runs BEGIN, COMMIT, ROLLBACK and savepoints.
 func (s *Session) txnStmt(st *parse.TxnStmt, more bool) error {
 	var err error
+	var chain, release bool
 	switch st.Kind {
 	case "BEGIN":
 		err = s.back.StartTxn(st)
-	case "COMMIT":
-		err = s.back.Commit()
-	case "ROLLBACK":
-		s.back.Rollback()
+	case "COMMIT", "ROLLBACK":
+		chain, release = s.vars.Completion(st)
+		err = s.back.EndTxn(st.Kind == "COMMIT", chain)
 	case "SAVEPOINT":
 		err = s.back.Savepoint(st.Name.Name)
 	case "ROLLBACK TO":
@@ -98,13 +101,10 @@ func (s *Session) txnStmt(st *parse.TxnStmt, more bool) error {
 	if err != nil {
 		return s.txnFailed(err)
 	}
-	if st.Chain && (st.Kind == "COMMIT" || st.Kind == "ROLLBACK") {
-		s.back.Tx.Chain()
-	}
 	if err := s.sendOK(more); err != nil {
 		return err
 	}
-	if st.Release && (st.Kind == "COMMIT" || st.Kind == "ROLLBACK") {
+	if release {
 		return errQuit
 	}
 	return nil

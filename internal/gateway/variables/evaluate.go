@@ -1,6 +1,7 @@
 package variables
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -26,18 +27,36 @@ func (v *Variables) Value(snap *discovery.Snapshot, e parse.Expr, sql []byte) (s
 	return v.Evaluate(snap, e, sql)
 }
 
-// userValue returns the literal to assign to a user variable. Text whose meaning depends on
-// sql_mode is evaluated by a server immediately.
-func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
-	switch x := e.(type) {
-	case *parse.ColumnRef:
-		return v.Evaluate(snap, e, sql)
-	case *parse.Literal:
-		if strings.ContainsAny(string(x.Text(sql)), "\"\\") {
-			return v.Evaluate(snap, e, sql)
-		}
+// resultVariable receives the value of an expression on the server, which converts it as SET would.
+const resultVariable = "pelorus.result"
+
+// userValue returns the value to assign to a user variable. Text whose meaning depends on sql_mode
+// or the character set is evaluated by a server immediately.
+func (v *Variables) userValue(snap *discovery.Snapshot, e parse.Expr, sql []byte) (userValue, error) {
+	_, word := e.(*parse.ColumnRef)
+	special := func(r rune) bool { return r == '"' || r > '~' }
+	if text, ok := ConstantText(e, sql); ok && !word && text != "" && !strings.ContainsFunc(text, special) {
+		return userValue{literal: text}, nil
 	}
-	return v.Value(snap, e, sql)
+	q := "SELECT " + string(e.Range().Text(sql))
+	if _, uses := v.analyze(q); uses&plan.UsesLocks != 0 {
+		text, err := v.Evaluate(snap, e, sql)
+		return userValue{literal: text}, err
+	}
+	v.result = userValue{literal: "NULL"}
+	defer func() { v.result = userValue{} }()
+	err := v.session.Read(snap, []byte(q+" INTO @"+rewrite.Ident(resultVariable)+" LIMIT 1"), &singleValueSink{})
+	return v.result, err
+}
+
+// Do evaluates an expression for its side effects and warnings.
+func (v *Variables) Do(snap *discovery.Snapshot, e parse.Expr, sql []byte) error {
+	q := "SELECT " + string(e.Range().Text(sql)) + " LIMIT 1"
+	if _, uses := v.analyze(q); uses&plan.UsesLocks != 0 {
+		_, err := v.Evaluate(snap, e, sql)
+		return err
+	}
+	return v.session.Read(snap, []byte(q), &singleValueSink{})
 }
 
 // Evaluate evaluates an expression on a server, with the session's variables substituted, and
@@ -47,14 +66,13 @@ func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 	if err != nil {
 		return "", err
 	}
-	q := "SELECT " + text
-	readsTables, dirtiesConn := v.analyze(q)
-	if readsTables {
-		return v.evaluateRows(snap, q)
+	q := "SELECT " + text + " LIMIT 1"
+	readsTables, uses := v.analyze(q)
+	if readsTables || uses.TaintsConnection() || uses&plan.SetsLastInsertID != 0 {
+		return v.evaluateRows(snap, "SELECT "+string(e.Range().Text(sql))+" LIMIT 1")
 	}
 	var out string
 	query := func(ctx context.Context, c *pool.Conn) error {
-		c.Dirty = c.Dirty || dirtiesConn
 		cols, rows, err := backend.QueryAll(ctx, c, q, 2)
 		if err != nil {
 			return err
@@ -73,19 +91,18 @@ func (v *Variables) Evaluate(snap *discovery.Snapshot, e parse.Expr, sql []byte)
 	return out, err
 }
 
-// analyze reports whether any SELECT in q has a FROM clause, and whether the connection must be
-// reset after q.
-func (v *Variables) analyze(q string) (readsTables, dirtiesConn bool) {
+// analyze reports whether any SELECT in q has a FROM clause, and the session features of q.
+func (v *Variables) analyze(q string) (readsTables bool, uses plan.Uses) {
 	stmt, err := parse.Parse([]byte(q), v.back.Mode)
 	if err != nil {
-		return false, true // let the server report the syntax error
+		return false, 0 // let the server report the syntax error
 	}
 	parse.Walk(stmt, func(n parse.Node) bool {
 		sel, ok := n.(*parse.SelectStmt)
 		readsTables = readsTables || ok && len(sel.From) > 0
 		return true
 	})
-	return readsTables, plan.UsesOf(stmt, v.back.Mode).TaintsConnection()
+	return readsTables, plan.UsesOf(stmt, v.back.Mode)
 }
 
 // evaluateRows evaluates an expression that reads tables by planning and running it as a normal
@@ -155,4 +172,19 @@ func (o *singleValueSink) RawRow(row []byte) error {
 		return err
 	}
 	return o.Row(values)
+}
+
+// Parameter returns the literal for one value of EXECUTE ... USING.
+func (v *Variables) Parameter(snap *discovery.Snapshot, e parse.Expr, sql []byte) (string, error) {
+	if x, ok := e.(*parse.Variable); ok && !x.System {
+		return cmp.Or(v.user[strings.ToLower(x.Name)], "NULL"), nil
+	}
+	if !v.cfg.MariaDB {
+		return "", errcode.New(errcode.SyntaxError, "EXECUTE ... USING takes only user variables")
+	}
+	if _, ok := e.(*parse.Default); ok {
+		return "DEFAULT", nil
+	}
+	value, err := v.userValue(snap, e, sql)
+	return value.literal, err
 }

@@ -1,6 +1,7 @@
 package variables
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -75,11 +76,11 @@ type pendingSet struct {
 // addAssignment evaluates one assignment and adds it to ch.
 func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *parse.SetItem, sql []byte) error {
 	if !it.Var.System {
-		literal, err := v.userValue(snap, it.Value, sql)
+		value, err := v.userValue(snap, it.Value, sql)
 		if err != nil {
 			return err
 		}
-		ch.after = append(ch.after, func() error { return v.SetUser(it.Var.Name, literal) })
+		ch.after = append(ch.after, func() error { return v.store(it.Var.Name, value) })
 		return nil
 	}
 	switch it.Var.Scope {
@@ -97,6 +98,12 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 			return err
 		}
 		ch.after = append(ch.after, func() error { return v.setAutocommit(on) })
+	case "completion_type":
+		member, err := parseEnum(name, cmp.Or(value, "0"), "NO_CHAIN", "CHAIN", "RELEASE")
+		ch.after = append(ch.after, func() error { v.completion = member; return nil })
+		return err
+	case "transaction_isolation", "transaction_read_only", "tx_isolation", "tx_read_only":
+		return v.addCharacteristic(ch, name, value, it.Var.Scope == "" && sql[it.Start] == '@')
 	case "transaction_mode":
 		return v.setMode(value)
 	case "last_insert_id", "identity":
@@ -250,7 +257,13 @@ func (v *Variables) setTransaction(st *parse.SetStmt) error {
 		if v.back.Tx.Open() {
 			return errcode.New(errcode.TxnStateChange)
 		}
-		return v.back.Tx.SetNext("SET TRANSACTION " + strings.Join(st.Args, ", "))
+		for _, c := range st.Args {
+			v.back.Tx.SetNext(c)
+		}
+		return nil
+	}
+	for _, c := range st.Args {
+		v.overrideNext(c)
 	}
 	next := v.system
 	next.SetTransaction(st.Args, v.cfg.MariaDB)

@@ -7,7 +7,6 @@
 package variables
 
 import (
-	"context"
 	"strings"
 	"time"
 
@@ -17,7 +16,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
-	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 )
 
@@ -49,6 +47,11 @@ type Variables struct {
 	system     SystemVars
 	conversion conversion
 	user       map[string]string // lower-case name to SQL literal
+	typed      map[string]string // see userValue
+	result     userValue         // of resultVariable
+	completion string            // completion_type; "" is the default
+	before     map[string]string // system variables at the last Push
+	unsettled  []string          // assignments for Settle
 	bytes      budget.Retained   // memory used by user variables
 }
 
@@ -68,9 +71,9 @@ func New(cfg *Config, session Session, back *backend.Backend, client *clients.Cl
 // handshake, or "".
 func (v *Variables) Reset(names string, ignoreSpace bool) {
 	for name, literal := range v.user {
-		v.bytes.Remove(len(name) + len(literal))
+		v.bytes.Remove(len(name) + len(literal) + len(v.typed[name]))
 	}
-	v.user = nil
+	v.user, v.typed, v.completion, v.unsettled = nil, nil, "", nil
 	v.client.SetIdleTimeout(v.cfg.IdleTimeout)
 	v.system = SystemVars{}
 	v.system.SetNames(names)
@@ -86,56 +89,33 @@ func (v *Variables) User() map[string]string { return v.user }
 
 // SetUser sets a user variable to an SQL literal.
 func (v *Variables) SetUser(name, literal string) error {
-	name = strings.ToLower(name)
+	return v.store(name, userValue{literal: literal})
+}
+
+// userValue is the value of a user variable.
+type userValue struct {
+	literal string // a plain literal, by which the planner can route
+	typed   string // an expression with the exact type and collation; "" if literal has them
+}
+
+func (v *Variables) store(name string, value userValue) error {
+	if name = strings.ToLower(name); name == resultVariable {
+		v.result = value
+		return nil
+	}
 	if v.user == nil {
-		v.user = map[string]string{}
+		v.user, v.typed = map[string]string{}, map[string]string{}
 	}
 	old, ok := v.user[name]
 	if !ok && len(v.user) >= v.cfg.MaxUser {
 		return errcode.New(errcode.StatementLimit, "user variables", v.cfg.MaxUser)
 	}
-	if err := v.bytes.Add(len(name) + len(literal)); err != nil {
+	if err := v.bytes.Add(len(name) + len(value.literal) + len(value.typed)); err != nil {
 		return err
 	}
 	if ok {
-		v.bytes.Remove(len(name) + len(old))
+		v.bytes.Remove(len(name) + len(old) + len(v.typed[name]))
 	}
-	v.user[name] = literal
-	return nil
-}
-
-// PushSQL returns the SET statement that copies the named user variables to a connection. It skips
-// unset variables and returns "" if all are unset.
-func (v *Variables) PushSQL(names ...string) string {
-	var sets []string
-	for _, name := range names {
-		if literal, ok := v.user[name]; ok {
-			sets = append(sets, "@"+rewrite.Ident(name)+" = "+literal)
-		}
-	}
-	if len(sets) == 0 {
-		return ""
-	}
-	return "SET " + strings.Join(sets, ", ")
-}
-
-// Pull reads the named user variables from a connection into the session.
-func (v *Variables) Pull(ctx context.Context, c *pool.Conn, names []string) error {
-	if len(names) == 0 {
-		return nil
-	}
-	refs := make([]string, len(names))
-	for i, n := range names {
-		refs[i] = "@" + rewrite.Ident(n)
-	}
-	cols, rows, err := backend.QueryAll(ctx, c, "SELECT "+strings.Join(refs, ", "), 1)
-	if err != nil {
-		return err
-	}
-	for i, n := range names {
-		if err := v.SetUser(n, rewrite.Literal(cols[i], rows[0][i])); err != nil {
-			return err
-		}
-	}
+	v.user[name], v.typed[name] = value.literal, value.typed
 	return nil
 }

@@ -59,11 +59,8 @@ func TestSetNeedsNoServer(t *testing.T) {
 			t.Errorf("%s: %v", sql, err)
 		}
 	}
-	if got := v.PushSQL("a", "b", "c"); got != "SET @`a` = -2, @`b` = 'x'" {
-		t.Errorf("the user variables are %s", got)
-	}
-	if got := v.PushSQL("c"); got != "" {
-		t.Errorf("a variable that is not set is pushed: %s", got)
+	if got := v.User(); len(got) != 2 || got["a"] != "-2" || got["b"] != "'x'" {
+		t.Errorf("the user variables are %v", got)
 	}
 	if s.lastID != 77 || v.client.IdleTimeout() != 30*time.Second || v.back.Tx.Autocommit ||
 		v.back.Tx.Mode != txn.Single {

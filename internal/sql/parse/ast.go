@@ -576,6 +576,8 @@ type TxnStmt struct {
 	Snapshot  bool // WITH CONSISTENT SNAPSHOT
 	Chain     bool
 	Release   bool
+	NoChain   bool // AND NO CHAIN, which overrides completion_type
+	NoRelease bool
 }
 
 // ExplainStmt is EXPLAIN or DESCRIBE, of a statement, a connection or a table.

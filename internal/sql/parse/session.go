@@ -144,13 +144,14 @@ func (p *parser) finishTransaction(start int) Statement {
 		if p.is("AND") {
 			p.next()
 			s.Chain = !p.accept("NO")
+			s.NoChain = !s.Chain
 			p.expect("CHAIN")
 		}
 		no := p.is("NO") && p.isAhead(1, "RELEASE")
 		if no {
 			p.next()
 		}
-		s.Release = p.accept("RELEASE") && !no
+		s.Release, s.NoRelease = p.accept("RELEASE") && !no, no
 	}
 	s.Span = p.from(start)
 	return s

@@ -296,6 +296,9 @@ func (a *analysis) routeTo(t *logical.Target) *routing {
 
 func (a *analysis) routeSingle(t *logical.Target) *routing {
 	v := a.routeTo(t)
+	if t.Keyspace == nil {
+		v.keyspace = cmp.Or(a.functionKeyspace(), v.keyspace)
+	}
 	f := a.b.anyShard(v.keyspace)
 	v.fast, v.keyspace = f, f.Keyspace
 	switch {

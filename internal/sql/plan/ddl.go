@@ -84,6 +84,10 @@ func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
 		names[name] = true
 		b.recordTable(name, t.Name.Name)
 	}
+	if name := x.Name.Schema.Name; name != "" { // a routine, trigger or event
+		names[name] = true
+		b.recordTable(name, "*")
+	}
 	if len(names) == 0 {
 		if b.env.Keyspace == "" {
 			return nil, errcode.New(errcode.NoKeyspace)

@@ -8,6 +8,7 @@ package plan
 
 import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/effects"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -54,7 +55,7 @@ func (c Class) String() string {
 
 // Uses is the set of session features that a statement uses. The session consults it to pin
 // connections or substitute values.
-type Uses uint16
+type Uses uint32
 
 // Session features.
 const (
@@ -73,6 +74,8 @@ const (
 	CreatesTempTable                    // CREATE TEMPORARY TABLE
 	UsesNondeterminism                  // RAND(), UUID() and others whose results differ between servers
 	CallsStored                         // stored or loadable functions, which may change session state
+	UsesTables                          // any table, including system and derived tables
+	ReturnsExpression                   // INSERT ... RETURNING of more than plain columns
 )
 
 // Plan describes how to run a statement and others with the same fingerprint.
@@ -87,7 +90,9 @@ type Plan struct {
 	Reason   string   // short explanation of Strategy
 	Locks    bool     // takes row locks: needs the primary
 	Uses     Uses
-	Env      Env // for converting keys during execution; zero when Fast is set
+	Effects  *effects.Set // connection state to copy to and from the server; nil for most plans
+	Offset   *ValueRef    // the OFFSET of a query, which counts toward FOUND_ROWS(); nil if absent
+	Env      Env          // for converting keys during execution; zero when Fast is set
 
 	// These fields matter to cross-shard transactions, whose writes may be replayed during
 	// recovery. ReplayUnsafeReason names the construct that could make a replay differ, or is
@@ -158,6 +163,7 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(stmt)) > 0
 	}
 	p.Tables = b.tableNames()
+	p.Effects, p.Offset = EffectsOf(p, src, stmt, env), b.offsetOf(stmt)
 	if p.Fast == nil {
 		p.Env = env
 	}

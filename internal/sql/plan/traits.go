@@ -39,6 +39,11 @@ func (u Uses) TaintsConnection() bool { return u&(CallsStored|SetsUserVars) != 0
 func UsesOf(stmt parse.Statement, mode parse.Mode) Uses {
 	var u Uses
 	parse.Walk(stmt, func(n parse.Node) bool {
+		if q, ok := n.(parse.Query); ok {
+			if into := semantics.ClausesOf(q).Into; into != nil && len(into.Vars) > 0 {
+				u |= SetsUserVars
+			}
+		}
 		switch x := n.(type) {
 		case *parse.FuncCall:
 			u |= functionUses[x.Name]
@@ -52,6 +57,14 @@ func UsesOf(stmt parse.Statement, mode parse.Mode) Uses {
 					u |= UsesLastInsertID
 				}
 			}
+		case *parse.TableRef, *parse.Derived:
+			u |= UsesTables
+		case *parse.InsertStmt:
+			for _, item := range x.Returning {
+				if _, column := item.Expr.(*parse.ColumnRef); !column && !item.Star {
+					u |= ReturnsExpression
+				}
+			}
 		case *parse.Variable:
 			if x.System {
 				u |= UsesSystemVars
@@ -63,9 +76,6 @@ func UsesOf(stmt parse.Statement, mode parse.Mode) Uses {
 				u |= SetsUserVars
 			}
 		case *parse.SelectStmt:
-			if x.Into != nil && len(x.Into.Vars) > 0 {
-				u |= SetsUserVars
-			}
 			for _, o := range x.Options {
 				if o.Name == "SQL_CALC_FOUND_ROWS" {
 					u |= CalcsFoundRows

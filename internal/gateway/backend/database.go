@@ -1,0 +1,33 @@
+package backend
+
+import (
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+)
+
+// DatabaseOf returns the names of a keyspace for clients and for servers.
+func DatabaseOf(k *discovery.Keyspace) rewrite.Database {
+	return rewrite.Database{Keyspace: k.Name, Name: k.DBName}
+}
+
+// ForServer translates keyspace names in sql to the shard's database name. Plans contain only
+// keyspace names, so every statement must pass through it exactly once.
+func (b *Backend) ForServer(sh *discovery.Shard, sql []byte) ([]byte, error) {
+	d := DatabaseOf(sh.Keyspace)
+	if !d.Affects(sql) {
+		return sql, nil
+	}
+	return d.Translate(sql, b.Mode, func(table string) (names []string, err error) {
+		c, err := (&Statement{b: b}).scratchConn(b.WaitContext(), sh)
+		if err != nil {
+			return nil, err
+		}
+		defer b.release(c)
+		c.Dirty = c.Dirty || !b.Tx.Autocommit
+		cols, _, err := QueryAll(b.ctx, c, "SELECT * FROM information_schema."+rewrite.Ident(table)+" LIMIT 0", 0)
+		for i := range cols {
+			names = append(names, cols[i].Name)
+		}
+		return names, err
+	})
+}

@@ -1,0 +1,147 @@
+package backend
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/effects"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// State is the part of a session that can be copied between server connections.
+type State interface {
+	// Push copies the state in e to c. It returns the SET statement that it ran, or "".
+	Push(ctx context.Context, c *pool.Conn, e *effects.Set) (string, error)
+	// Pull reads back the state that e may have changed.
+	Pull(ctx context.Context, c *pool.Conn, e *effects.Set) error
+}
+
+// AdmitEffects must be called before a plan runs. It reserves the connection if stored code may
+// leave named locks or temporary tables on it. sh is nil if the plan has no single shard.
+func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
+	e := p.Effects
+	if e == nil || !e.Locks && !e.TempTables {
+		return nil
+	}
+	if sh == nil {
+		return errcode.New(errcode.Unsupported, "stored code with named locks or temporary tables on several shards",
+			"restrict the statement to one shard")
+	}
+	if e.Locks {
+		home, err := route.NamedLockShard(b.Route.Snapshot())
+		if err != nil {
+			return err
+		}
+		if !sameShard(home, sh) || !b.Route.Scope.Primary() {
+			return errcode.New(errcode.Unsupported,
+				"a named lock in stored code outside the primary of "+home.Keyspace.Name+"/"+home.Name,
+				"take the lock in a separate statement")
+		}
+	}
+	b.ReserveConn()
+	return nil
+}
+
+func sameShard(a, b *discovery.Shard) bool {
+	return a.Name == b.Name && a.Keyspace.Name == b.Keyspace.Name
+}
+
+// PushState copies the state that a plan uses to c. p may be nil. An error is a *ConnLostError.
+func (b *Backend) PushState(c *pool.Conn, p *plan.Plan) error {
+	if p == nil || p.Effects == nil {
+		return nil
+	}
+	e := p.Effects
+	// LAST_INSERT_ID() needs no reset, because it is set for every statement that reads it.
+	c.Dirty = c.Dirty || len(e.Variables)+len(e.Settings) > 0 || e.Dynamic || e.Locks || e.TempTables
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
+	sql, err := b.State.Push(b.ctx, c, e)
+	if err != nil {
+		return &ConnLostError{Err: err}
+	}
+	if owner := b.ShardSessionOf(c); owner != nil {
+		owner.pushed = sql
+	}
+	return nil
+}
+
+// PullState reads back the state that a plan changed on c, which persists even if the statement
+// failed. It clears the connection's warnings. If it fails, the session ends at its next command.
+func (b *Backend) PullState(c *pool.Conn, p *plan.Plan) {
+	if p == nil || !p.Effects.Changes() || c.Broken() {
+		return
+	}
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
+	if owner := b.ShardSessionOf(c); owner != nil {
+		owner.tempTables = owner.tempTables || p.Effects.TempTables
+		if p.Effects.Locks {
+			b.checkNamedLocks(owner, p.Effects.LockNames)
+		}
+	}
+	if err := b.State.Pull(b.ctx, c, p.Effects); err != nil && b.Interrupted() == nil {
+		b.cfg.Log.Info("cannot read back session state", "server", c.Pool().Addr(), "error", err)
+		b.stateLost = true
+	}
+}
+
+// PullAfter is PullState for a statement that ended with err, which may be nil.
+func (b *Backend) PullAfter(c *pool.Conn, p *plan.Plan, err error) {
+	if my, ok := errors.AsType[*wire.MySQLError](err); err == nil || ok && !route.IsReparentError(my) {
+		b.PullState(c, p)
+	}
+}
+
+// claimState rejects a statement that would change connection state on two shards of a keyspace,
+// because the outcome depends on the order of all rows.
+func (r *Statement) claimState(sh *discovery.Shard, write bool) error {
+	p := r.plan
+	if p == nil || !p.Effects.Changes() || plan.AsGather(p.Root) != nil || p.Class == plan.Write && !write {
+		return nil
+	}
+	r.b.txMu.Lock()
+	defer r.b.txMu.Unlock()
+	if r.stateShards == nil {
+		r.stateShards = map[string]string{}
+	}
+	first := cmp.Or(r.stateShards[sh.Keyspace.Name], sh.Name)
+	if r.stateShards[sh.Keyspace.Name] = first; first != sh.Name {
+		return errcode.New(errcode.Unsupported,
+			"assigning variables or LAST_INSERT_ID() on several shards, directly or in stored code",
+			"use one statement per shard")
+	}
+	return nil
+}
+
+// finishQuery collects the warnings and connection state of a query that ended with err.
+func (r *Statement) finishQuery(c *pool.Conn, ok wire.OK, err error) {
+	if err == nil && ok.Warnings > 0 {
+		r.b.txMu.Lock()
+		r.Warnings = r.b.Warnings(c, r.Warnings)
+		r.b.txMu.Unlock()
+	}
+	if err == nil && r.plan != nil && r.plan.Fast != nil && r.plan.Offset != nil {
+		found, ferr := readFoundRows(r.b.ctx, c.Conn)
+		r.Found, r.HasFound = found, ferr == nil
+	}
+	if r.plan != nil && plan.AsGather(r.plan.Root) == nil {
+		r.b.PullAfter(c, r.plan, err)
+	}
+}
+
+// LockHolders maps the server connection IDs that hold named locks to this gateway's client IDs.
+func (b *Backend) LockHolders() map[uint32]uint32 {
+	out := map[uint32]uint32{}
+	for key, value := range b.cfg.lockHolders.Range {
+		server, _ := value.(uint32)
+		out[server], _ = key.(uint32)
+	}
+	return out
+}

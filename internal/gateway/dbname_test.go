@@ -1,0 +1,55 @@
+package gateway
+
+import (
+	"errors"
+	"net"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// databaseName compares keyspace legacy, whose database is olddb, with a database called legacy on
+// the reference server.
+func (b *fixture) databaseName(t *testing.T, reference string) {
+	ctx, server, alias := t.Context(), b.servers[1], topo.Alias("zone1", 900)
+	mustExec(t, connect(t, reference, ""), "CREATE DATABASE legacy")
+	mustExec(t, connect(t, server.Addr, ""), "CREATE DATABASE olddb")
+	host, port, _ := net.SplitHostPort(server.Addr)
+	n, _ := strconv.Atoi(port)
+	if err := errors.Join(
+		b.topo.CreateKeyspace(ctx, &topov1.Keyspace{Name: ptr("legacy"), DbName: ptr("olddb")}),
+		b.topo.CreateShard(ctx, &topov1.Shard{
+			Keyspace: ptr("legacy"), Name: ptr("-"), Term: ptr(uint64(1)), Primary: ptr(alias), Serving: ptr(true),
+		}),
+		b.topo.CreateShard(ctx, &topov1.Shard{Keyspace: ptr("legacy"), Name: ptr("-80")}),
+		b.topo.CreateTablet(ctx, &topov1.Tablet{
+			Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uint32(900)), Keyspace: ptr("legacy"), Shard: ptr("-"),
+			Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(uint32(n)),
+			Flavor: ptr(b.flavor), ServerVersion: ptr(server.Version),
+		}),
+	); err != nil {
+		t.Fatal(err)
+	}
+	c := b.dial(t, "main")
+	b.waitFor(t, "keyspace legacy", func() bool { return outcome(runLine(c, "SHOW TABLES FROM legacy")) == "ok\n" })
+	b.runScript(t, "testdata/dbname.sql", reference, "legacy")
+	for _, q := range []string{"SELECT id FROM legacy.notes", "SELECT n.id FROM legacy.notes n, main.near"} {
+		result, err := c.Query(ctx, q)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := result.Columns()[0].Schema; result.Close() != nil || got != "legacy" {
+			t.Errorf("%s: the column is in database %q", q, got)
+		}
+	}
+	if err := c.InitDB(ctx, "legacy:-80"); err == nil || !strings.Contains(err.Error(), "not serving") {
+		t.Errorf("USE of a shard that is not serving: %v", err)
+	}
+	mustExec(t, c, "SET transaction_mode = single; BEGIN; DELETE FROM main.near")
+	if _, err := c.Exec(ctx, "DELETE FROM legacy.notes"); err == nil || !strings.Contains(err.Error(), "legacy/-") {
+		t.Errorf("transaction_mode=single with equal shard names in two keyspaces: %v", err)
+	}
+}

@@ -1,0 +1,174 @@
+package rewrite
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// Database translates statements for a keyspace whose database has another name on the servers.
+type Database struct {
+	Keyspace, Name string
+}
+
+// Affects reports whether Translate may change sql. It does not allocate.
+func (d Database) Affects(sql []byte) bool {
+	return d.Name != d.Keyspace && d.Name != "" &&
+		(bytes.Contains(sql, []byte(d.Keyspace)) || containsFold(sql, "_schema"))
+}
+
+// Translate replaces the keyspace name wherever it names a database, including in routine bodies.
+// It makes information_schema report the keyspace name; columns lists the columns of such a table.
+func (d Database) Translate(sql []byte, mode parse.Mode, columns func(table string) ([]string, error)) ([]byte, error) {
+	t := translation{Database: d, isDatabase: map[int]bool{}}
+	stmt, err := parse.Parse(sql, mode)
+	if err != nil {
+		stmt = &parse.OtherStmt{} // the tokens decide
+	}
+	parse.Walk(stmt, t.classify)
+	tokens := parse.Lexemes(sql, mode)
+	t.replaceNames(tokens)
+	if show, ok := stmt.(*parse.ShowStmt); ok && show.Where != nil {
+		t.replaceInShow(tokens)
+	}
+	var known []string
+	if ddl, ok := stmt.(*parse.DDLStmt); !ok || ddl.Object != "VIEW" {
+		for _, ref := range t.metadata {
+			names, err := columns(ref.Table.Name.Name)
+			if err != nil {
+				return nil, err
+			}
+			t.replaceMetadata(ref, names)
+			known = append(known, names...)
+		}
+	}
+	items := namedItems(stmt)
+	for i, it := range items { // a derived table changes how servers spell column names
+		c, ok := it.Expr.(*parse.ColumnRef)
+		switch {
+		case !ok || it.Alias.Name != "" || !slices.Contains(known, strings.ToUpper(c.Name.Name)):
+		case mode.MariaDB:
+			t.changed = append(t.changed, c.Span)
+		default:
+			t.edits.Insert(it.End, " AS "+Ident(strings.ToUpper(c.Name.Name)))
+			items[i].Star = true // exempt from keepNames
+		}
+	}
+	keepNames(&t.edits, sql, items, t.changed, mode)
+	return t.edits.Apply(nil, sql), nil
+}
+
+type translation struct {
+	Database
+	isDatabase map[int]bool // by offset, for the identifiers that the syntax tree explains
+	metadata   []*parse.TableRef
+	edits      parse.Edits
+	changed    []parse.Span
+}
+
+func (t *translation) replace(span parse.Span, text string) {
+	t.edits.Replace(span, text)
+	t.changed = append(t.changed, span)
+}
+
+func (t *translation) markTables(tables ...parse.TableName) {
+	for _, table := range tables {
+		t.isDatabase[table.Schema.Start], t.isDatabase[table.Name.Start] = true, false
+	}
+}
+
+func (t *translation) classify(n parse.Node) bool {
+	switch x := n.(type) {
+	case *parse.TableRef:
+		if t.markTables(x.Table); strings.EqualFold(x.Table.Schema.Name, "information_schema") {
+			t.metadata = append(t.metadata, x)
+		}
+	case *parse.ColumnRef:
+		if t.markTables(x.Table); strings.EqualFold(x.Table.Schema.Name, "information_schema") {
+			t.replace(x.Table.Span, Ident(x.Table.Name.Name))
+		}
+	case *parse.DeleteStmt:
+		t.markTables(x.Targets...)
+	case *parse.LockTablesStmt:
+		t.markTables(x.Tables...)
+	case *parse.ExplainStmt:
+		t.markTables(x.Table, parse.TableName{Schema: x.Schema})
+	case *parse.ShowStmt:
+		t.markTables(x.Table, parse.TableName{Schema: x.DB})
+	case *parse.DDLStmt:
+		t.markTables(x.Name, x.Like)
+		if t.markTables(x.Tables...); x.Object == "DATABASE" && len(x.Tables) > 0 {
+			t.isDatabase[x.Tables[0].Start] = true
+		}
+	}
+	return true
+}
+
+// replaceNames replaces the keyspace name. Without a syntax tree, a.b names a table unless the text
+// also has a table or alias called a. In that case the neighboring tokens decide.
+func (t *translation) replaceNames(tokens []parse.Lexeme) {
+	word := func(i int) string {
+		if i < 0 || i >= len(tokens) {
+			return ""
+		}
+		return tokens[i].Word
+	}
+	shadowed := false
+	for i, x := range tokens {
+		shadowed = shadowed || x.Name == t.Keyspace && word(i+1) != "."
+	}
+	beforeTable := strings.Fields("FROM JOIN STRAIGHT_JOIN INTO INSERT REPLACE UPDATE IGNORE TABLE TRUNCATE EXISTS " +
+		"REFERENCES CALL HANDLER FOR")
+	for i, x := range tokens {
+		if x.Name != t.Keyspace {
+			continue
+		}
+		database, known := t.isDatabase[x.Start]
+		if !known && word(i+1) == "." && word(i-1) != "." {
+			database = !shadowed || word(i+3) == "." || word(i+3) == "(" || slices.Contains(beforeTable, word(i-1))
+		}
+		if database || word(i+1) == "." && slices.Contains([]string{"NEXTVAL", "LASTVAL", "SETVAL"}, word(i-2)) {
+			t.replace(x.Span, Ident(t.Name))
+		}
+	}
+}
+
+// replaceInShow translates the WHERE clause of SHOW.
+func (t *translation) replaceInShow(tokens []parse.Lexeme) {
+	column := ""
+	for _, x := range tokens {
+		switch {
+		case strings.EqualFold(x.Name, "Tables_in_"+t.Keyspace):
+			t.replace(x.Span, Ident("Tables_in_"+t.Name))
+		case x.Value == t.Keyspace && (column == "DB" || column == "DATABASE"):
+			t.replace(x.Span, String(t.Name))
+		case x.Name != "" && x.Word != "IN" && x.Word != "LIKE" && x.Word != "NOT":
+			column = strings.ToUpper(x.Name)
+		}
+	}
+}
+
+// replaceMetadata replaces an information_schema table with a derived table that renames the
+// database. It hides an unrelated database that has the keyspace's name.
+func (t *translation) replaceMetadata(ref *parse.TableRef, columns []string) {
+	items, where := make([]string, len(columns)), ""
+	for i, name := range columns {
+		c := Ident(name)
+		if items[i] = c; strings.HasSuffix(name, "_SCHEMA") || name == "SCHEMA_NAME" {
+			items[i] = "IF(" + c + " = " + String(t.Name) + ", " + String(t.Keyspace) + ", " + c + ") AS " + c
+			if where == "" {
+				where = " WHERE " + c + " <> " + String(t.Keyspace)
+			}
+		}
+	}
+	if where == "" {
+		return
+	}
+	text := "(SELECT " + strings.Join(items, ", ") + " FROM " + Table(ref.Table) + where + ")"
+	if ref.Alias.Name == "" {
+		text += " AS " + Ident(ref.Table.Name.Name)
+	}
+	t.replace(ref.Table.Span, text)
+}

@@ -1,0 +1,124 @@
+package session
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// resultNames replaces database names with keyspace names in a result.
+type resultNames struct {
+	databases []rewrite.Database
+	report    bool // the rows come from SHOW or table maintenance, and may contain the names
+}
+
+func renamed(k *discovery.Keyspace) bool { return k != nil && k.DBName != k.Name && k.DBName != "" }
+
+func isReport(p *plan.Plan) bool { return p.Class == plan.Show || p.Class == plan.DDL }
+
+// needsDecoding reports whether the response to a single-shard plan cannot be forwarded as it is.
+func needsDecoding(snap *discovery.Snapshot, p *plan.Plan) bool {
+	return p.Uses&plan.ReturnsExpression != 0 ||
+		isReport(p) && p.Fast != nil && renamed(snap.Keyspaces[p.Fast.Keyspace])
+}
+
+func resultNamesOf(snap *discovery.Snapshot, p *plan.Plan) (n resultNames) {
+	tables := p.Tables
+	if p.Fast != nil {
+		tables = []string{p.Fast.Keyspace}
+	}
+	for _, table := range tables {
+		if name, _, _ := strings.Cut(table, "."); renamed(snap.Keyspaces[name]) {
+			n.databases, n.report = append(n.databases, backend.DatabaseOf(snap.Keyspaces[name])), isReport(p)
+		}
+	}
+	return n
+}
+
+func (n resultNames) columns(cols []wire.Column) []wire.Column {
+	for _, d := range n.databases {
+		cols = slices.Clone(cols)
+		for i := range cols {
+			if cols[i].Schema == d.Name {
+				cols[i].Schema = d.Keyspace
+			}
+			if rest, ok := strings.CutPrefix(cols[i].Name, "Tables_in_"+d.Name); ok && n.report {
+				cols[i].Name = "Tables_in_" + d.Keyspace + rest
+			}
+		}
+	}
+	return cols
+}
+
+func (n resultNames) row(cols []wire.Column, values [][]byte) [][]byte {
+	d, values := n.databases[0], slices.Clone(values)
+	from, to := rewrite.Ident(d.Name), rewrite.Ident(d.Keyspace)
+	for i, v := range values {
+		switch name := cols[i].Name; {
+		case len(v) == 0:
+		case (name == "Db" || name == "Database") && string(v) == d.Name,
+			name == "Table" && bytes.HasPrefix(v, []byte(d.Name+".")):
+			values[i] = append([]byte(d.Keyspace), v[len(d.Name):]...)
+		case name == "Create Database":
+			values[i] = bytes.Replace(v, []byte(from), []byte(to), 1)
+		case strings.HasPrefix(name, "Create "), strings.HasSuffix(name, "Statement"):
+			values[i] = bytes.ReplaceAll(v, []byte(from+"."), []byte(to+"."))
+		}
+	}
+	return values
+}
+
+// headerPatcher replaces the database name in the column definitions that begin a forwarded
+// response. It reuses its buffers, and does nothing if the keyspace has the name of its database.
+type headerPatcher struct {
+	database     rewrite.Database
+	left         int // definitions still to come; -1 before the column count
+	partial, out []byte
+}
+
+func (h *headerPatcher) reset(kind wire.ResponseKind) {
+	h.left, h.partial = 0, h.partial[:0]
+	if kind == wire.ResponseQuery && h.database.Name != h.database.Keyspace && h.database.Name != "" {
+		h.left = -1
+	}
+}
+
+// patch returns the bytes to send for the next chunk. It withholds an incomplete definition.
+func (h *headerPatcher) patch(chunk []byte) []byte {
+	if h.left == 0 {
+		return chunk
+	}
+	const header, schemaAt = 4, 8 // the schema follows the length-encoded string "def"
+	h.partial, h.out = append(h.partial, chunk...), h.out[:0]
+	in, from, to := h.partial, h.database.Name, h.database.Keyspace
+	for h.left != 0 && len(in) >= header {
+		size := int(in[0]) | int(in[1])<<8 | int(in[2])<<16
+		if len(in) < header+size {
+			break
+		}
+		packet, end := in[:header+size], schemaAt+1+len(from)
+		in = in[len(packet):]
+		if h.left--; h.left < 0 {
+			if h.left = 0; size > 0 && size <= 3 && packet[header] != 0xff { // longer packets are not a count
+				n, _ := wire.LenencInt(packet[header:])
+				h.left = int(n)
+			}
+		} else if len(packet) > end && int(packet[schemaAt]) == len(from) && string(packet[schemaAt+1:end]) == from {
+			size += len(to) - len(from)
+			h.out = append(append(h.out, byte(size), byte(size>>8), byte(size>>16)), packet[3:schemaAt]...)
+			h.out, packet = wire.AppendLenencString(h.out, to), packet[end:]
+		}
+		h.out = append(h.out, packet...)
+	}
+	if h.left == 0 {
+		h.out, in = append(h.out, in...), nil
+	}
+	h.partial = append(h.partial[:0], in...)
+	return h.out
+}

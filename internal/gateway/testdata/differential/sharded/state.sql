@@ -1,0 +1,17 @@
+@loose DROP TABLE IF EXISTS sbtest1
+CREATE TABLE sbtest1 (id BIGINT PRIMARY KEY, who VARCHAR(20))
+CREATE TRIGGER stamp BEFORE INSERT ON sbtest1 FOR EACH ROW SET NEW.who = @who
+SET @who = 'ann', @k = 2 + 4, @n = 0
+INSERT INTO sbtest1 (id) VALUES (1), (4)
+BEGIN
+INSERT INTO sbtest1 (id) VALUES (@k)
+DO LAST_INSERT_ID(2)
+INSERT INTO sbtest1 (id) VALUES (LAST_INSERT_ID())
+COMMIT
+SELECT id, who, @n := @n + 1 FROM sbtest1 ORDER BY id
+SELECT SUM(id), LAST_INSERT_ID(MAX(id)) INTO @sum, @max FROM sbtest1
+SET @avg = (SELECT AVG(id) FROM sbtest1)
+SELECT @n, @sum, @max, @avg, LAST_INSERT_ID()
+SELECT id FROM sbtest1 ORDER BY id LIMIT 1, 2
+SELECT FOUND_ROWS()
+DROP TABLE sbtest1

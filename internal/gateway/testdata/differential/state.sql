@@ -1,0 +1,153 @@
+# LAST_INSERT_ID()
+CREATE TABLE job (id INT AUTO_INCREMENT PRIMARY KEY, owner VARCHAR(20))
+CREATE TABLE step (n INT)
+CREATE PROCEDURE add_step() INSERT INTO step VALUES (LAST_INSERT_ID())
+CREATE PROCEDURE add_job() BEGIN INSERT INTO job (owner) VALUES (@who); CALL add_step(); END
+CREATE VIEW last_job AS SELECT LAST_INSERT_ID() AS id
+INSERT INTO job (owner) VALUES ('ann')
+@conn b
+INSERT INTO job (owner) VALUES ('bob')
+@conn a
+CALL add_step()
+@exec CALL add_step()
+SELECT * FROM last_job
+CALL add_job(); SELECT LAST_INSERT_ID(), ROW_COUNT()
+SELECT * FROM step
+SELECT LAST_INSERT_ID(55)
+SELECT LAST_INSERT_ID()
+DO LAST_INSERT_ID(56)
+SELECT LAST_INSERT_ID(), LAST_INSERT_ID(57), LAST_INSERT_ID()
+SET @x = LAST_INSERT_ID(58)
+SELECT LAST_INSERT_ID(), @x
+UPDATE step SET n = LAST_INSERT_ID(0)
+SELECT LAST_INSERT_ID()
+# User variables in stored code
+CREATE TABLE visit (who VARCHAR(20) PRIMARY KEY, prev VARCHAR(20))
+CREATE TRIGGER visit_chain BEFORE INSERT ON visit FOR EACH ROW SET NEW.prev = @who, @who = NEW.who
+CREATE TRIGGER step_visit AFTER DELETE ON step FOR EACH ROW INSERT INTO visit (who) VALUES ('step')
+SET @who = 'first'
+INSERT INTO visit (who) VALUES ('ann')
+@conn b
+INSERT INTO visit (who) VALUES ('bob')
+INSERT INTO visit (who) VALUES ('ann')
+SELECT @who
+@conn a
+BEGIN
+@exec INSERT INTO visit (who) VALUES ('cy')
+SET @who = NULL; INSERT INTO visit (who) VALUES ('di'); SELECT @who
+DELETE FROM step LIMIT 1
+COMMIT
+SELECT *, @who FROM visit
+CREATE FUNCTION bump() RETURNS INT DETERMINISTIC BEGIN SET @n = IFNULL(@n, 0) + 1; RETURN @n; END
+CREATE VIEW bumped AS SELECT bump() AS n
+SELECT * FROM bumped
+SELECT bump(), @n
+DO bump()
+SET @m = bump()
+SELECT @m, @n
+CREATE PROCEDURE dyn(q TEXT) BEGIN SET @q = q; PREPARE s FROM @q; EXECUTE s; END
+CALL dyn('SELECT @n + 1 INTO @fresh')
+SELECT @fresh
+CREATE PROCEDURE twice(INOUT n INT) SET n = n * 2
+PREPARE s FROM 'CALL twice(?)'
+EXECUTE s USING @fresh
+SELECT @fresh
+@mariadb BEGIN NOT ATOMIC SET @n = @n + 10; END
+SELECT @n
+SET @x = (@nested := 5)
+INSERT INTO job VALUES (@id := 50, 'z')
+SELECT @nested, @id, LAST_INSERT_ID()
+@conn b
+SELECT @nested, @id, @n
+@conn a
+# Types
+SET @d = 1e0 + 1, @u = CAST(1 AS UNSIGNED), @t = DATE '2020-01-02' + INTERVAL 1 DAY, @c = 'é' COLLATE utf8mb4_bin, @q = 1 / 3, @h = 0x41
+SELECT @d / 3, @t, @t + 0, COLLATION(@c), HEX(@c), COERCIBILITY(@c), @q, @h + 0
+SELECT @u - 2
+SELECT @unset, @unset + 1, CHARSET(@unset)
+SET @w = 1 + 'x'
+SHOW WARNINGS
+DO 1 / 0
+SELECT CONNECTION_ID() * 0 - 1
+SELECT LAST_INSERT_ID() * 0 - 1
+SELECT * FROM (SELECT LAST_INSERT_ID()) d ORDER BY LAST_INSERT_ID()
+# Settings, locks and temporary tables in stored code
+CREATE PROCEDURE setup() BEGIN DECLARE n INT; SET n = 1, time_zone = '+03:00', @@session.div_precision_increment = 7; DO GET_LOCK('inner', 0); CREATE TEMPORARY TABLE scratch SELECT 1 AS a; END
+CALL setup()
+SELECT @@time_zone, 1 / 3, a, IS_USED_LOCK('inner') = CONNECTION_ID() FROM scratch
+UPDATE step SET n = CONNECTION_ID()
+@conn b
+SELECT @@time_zone, 1 / 3, IS_USED_LOCK('inner') = CONNECTION_ID(), IS_USED_LOCK('inner') = n, IS_USED_LOCK('none') FROM step
+SELECT * FROM scratch
+DO GET_LOCK('import', 0)
+SELECT IS_USED_LOCK('import') = CONNECTION_ID()
+@reset
+@conn a
+@reset
+@conn c
+# Transaction characteristics
+SET completion_type = 1
+BEGIN
+COMMIT
+DELETE FROM visit
+ROLLBACK AND NO CHAIN
+SELECT COUNT(*), @@completion_type FROM visit
+SHOW VARIABLES LIKE 'completion_type'
+START TRANSACTION READ ONLY
+COMMIT
+DELETE FROM visit
+SET completion_type = 7
+SET completion_type = DEFAULT
+COMMIT
+SET TRANSACTION READ ONLY
+SET TRANSACTION READ WRITE
+SET TRANSACTION READ ONLY
+SELECT 1
+BEGIN
+DELETE FROM visit
+BEGIN
+DELETE FROM visit
+ROLLBACK
+@mysql SET @@transaction_isolation = 'SERIALIZABLE', @@transaction_read_only = 1
+@mariadb SET @@tx_isolation = 'SERIALIZABLE', @@tx_read_only = 1
+BEGIN
+DELETE FROM visit
+COMMIT
+@mysql SELECT @@transaction_isolation, @@transaction_read_only
+@mariadb SELECT @@tx_isolation, @@tx_read_only
+@conn d
+# Diagnostics
+SELECT 1 + 'a', 1 + 'b' FROM visit LIMIT 1
+@conn e
+SELECT * FROM missing
+@conn d
+SHOW WARNINGS LIMIT 1, 1
+GET DIAGNOSTICS @count = NUMBER
+GET DIAGNOSTICS CONDITION @count @text = MESSAGE_TEXT, @code = MYSQL_ERRNO
+SELECT @count, @text, @code
+SET @a = 1
+SHOW WARNINGS
+@conn e
+GET DIAGNOSTICS CONDITION 1 @state = RETURNED_SQLSTATE
+SELECT @state
+GET DIAGNOSTICS CONDITION 5 @code = MYSQL_ERRNO
+# FOUND_ROWS()
+SELECT who FROM visit ORDER BY who LIMIT 2 OFFSET 2
+SELECT FOUND_ROWS()
+SELECT who FROM visit ORDER BY who LIMIT 2 OFFSET 20
+SELECT FOUND_ROWS()
+@exec SELECT who FROM visit ORDER BY who LIMIT 1, 2
+SELECT FOUND_ROWS()
+SELECT who FROM visit ORDER BY who LIMIT 4, 2; SELECT FOUND_ROWS()
+INSERT INTO job VALUES (1 + 1, 'x') ON DUPLICATE KEY UPDATE owner = 'y'
+INSERT INTO job SELECT id + 100, owner FROM job
+SELECT LAST_INSERT_ID()
+@mariadb INSERT INTO job (owner) VALUES ('r') RETURNING id
+SELECT LAST_INSERT_ID()
+@mariadb INSERT INTO job (owner) VALUES ('r') RETURNING id + 1
+SELECT LAST_INSERT_ID()
+@mariadb EXECUTE IMMEDIATE 'SELECT ? + 1, ?' USING 2, CONCAT('a', 'b')
+@mariadb PREPARE s FROM CONCAT('SELECT ', '?')
+@mariadb EXECUTE s USING 1 + 1
+DROP VIEW last_job, bumped
+DROP TABLE IF EXISTS job, step, visit

@@ -1,0 +1,146 @@
+package variables
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/effects"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// Push implements backend.State.
+func (v *Variables) Push(ctx context.Context, c *pool.Conn, e *effects.Set) (string, error) {
+	v.before = readSettings(ctx, c, e.Settings)
+	names := e.Variables
+	if e.Dynamic {
+		names = slices.AppendSeq(slices.Clone(names), maps.Keys(v.user))
+	}
+	var sets []string
+	for _, name := range names {
+		if _, ok := v.user[name]; ok { // the others are not set on any of the connections
+			sets = append(sets, "@"+rewrite.Ident(name)+" = "+cmp.Or(v.typed[name], v.user[name]))
+		}
+	}
+	if e.InsertID {
+		sets = append(sets, fmt.Sprint("last_insert_id = ", v.session.Values().LastInsertID))
+	}
+	if len(sets) == 0 {
+		return "", nil
+	}
+	sql := "SET " + strings.Join(sets, ", ")
+	_, err := c.Exec(ctx, sql)
+	return sql, err
+}
+
+// Pull implements backend.State. Changed system variables take effect in Settle.
+func (v *Variables) Pull(ctx context.Context, c *pool.Conn, e *effects.Set) error {
+	names := e.Assigned
+	if e.Dynamic {
+		names = slices.AppendSeq(slices.Concat(e.Variables, v.listUser(ctx, c)), maps.Keys(v.user))
+		slices.Sort(names)
+		names = slices.Compact(names)
+	}
+	const width = 4 // columns per variable
+	items := []string{"LAST_INSERT_ID()"}
+	for _, name := range names {
+		items = append(items, fmt.Sprintf("%s, CAST(%[1]s AS BINARY), CAST(CHARSET(%[1]s) AS BINARY), "+
+			"CAST(COLLATION(%[1]s) AS BINARY)", "@"+rewrite.Ident(name)))
+	}
+	cols, rows, err := backend.QueryAll(ctx, c, "SELECT "+strings.Join(items, ", ")+" LIMIT 1", 1)
+	if err != nil || len(rows) != 1 || len(cols) != 1+width*len(names) {
+		return cmp.Or(err, wire.ErrMalformed)
+	}
+	if id, err := strconv.ParseUint(string(rows[0][0]), 10, 64); err == nil && e.SetsInsertID {
+		v.session.SetLastInsertID(id)
+	}
+	for i, name := range names {
+		if err := v.store(name, decodeUser(cols[1+width*i], rows[0][1+width*i:])); err != nil {
+			return err
+		}
+	}
+	after := readSettings(ctx, c, e.Settings)
+	for _, name := range e.Settings {
+		if value := after[name]; value != "" && value != v.before[name] {
+			v.unsettled = append(v.unsettled, "SESSION "+rewrite.Ident(name)+" = "+value)
+		}
+	}
+	return nil
+}
+
+// decodeUser converts a variable's text, bytes, character set and collation.
+func decodeUser(col wire.Column, fields [][]byte) userValue {
+	value := userValue{literal: rewrite.Literal(col, fields[0])}
+	switch col.Type {
+	case wire.TypeDouble, wire.TypeFloat:
+		if value.typed = value.literal + " * 1e0"; fields[0] != nil && !strings.Contains(value.literal, "e") {
+			value = userValue{literal: value.literal + "e0"}
+		}
+	case wire.TypeLongLong, wire.TypeLong:
+		if value.typed = "CAST(" + value.literal + " AS SIGNED)"; col.Unsigned() {
+			value.typed = "CAST(" + value.literal + " AS UNSIGNED)"
+		}
+	case wire.TypeNewDecimal:
+		if !strings.Contains(value.literal, ".") {
+			value.typed = "CAST(" + value.literal + " AS DECIMAL(65))"
+		}
+	default:
+		if fields[0] != nil {
+			value.typed = fmt.Sprintf("_%s x'%x' COLLATE `%s`", fields[2], fields[1], fields[3])
+		}
+	}
+	return value
+}
+
+// listUser returns the user variables of a connection, or none if the server cannot list them.
+func (v *Variables) listUser(ctx context.Context, c *pool.Conn) (names []string) {
+	from := "performance_schema.user_variables_by_thread WHERE thread_id = PS_CURRENT_THREAD_ID()"
+	if v.cfg.MariaDB {
+		from = "information_schema.user_variables"
+	}
+	query := fmt.Sprint("SELECT variable_name FROM ", from, " LIMIT ", v.cfg.MaxUser)
+	_, rows, _ := backend.QueryAll(ctx, c, query, v.cfg.MaxUser) // the table is optional
+	for _, row := range rows {
+		names = append(names, strings.ToLower(string(row[0])))
+	}
+	return names
+}
+
+// readSettings returns system variables as literals. It skips names that the server does not know,
+// and variables that change by themselves.
+func readSettings(ctx context.Context, c *pool.Conn, names []string) map[string]string {
+	values := map[string]string{}
+	for _, name := range names {
+		if name == "timestamp" || name == "insert_id" || name == "last_insert_id" || name == "identity" {
+			continue
+		}
+		cols, rows, err := backend.QueryAll(ctx, c, "SELECT @@SESSION."+rewrite.Ident(name)+" LIMIT 1", 1)
+		if err == nil && len(rows) == 1 {
+			values[name] = rewrite.Literal(cols[0], rows[0][0])
+		}
+	}
+	return values
+}
+
+// Settle applies the system variables that stored code changed, as if the client had set them. It
+// must be called between statements.
+func (v *Variables) Settle() error {
+	if len(v.unsettled) == 0 {
+		return nil
+	}
+	sql := []byte("SET " + strings.Join(v.unsettled, ", "))
+	v.unsettled = nil
+	stmt, err := parse.Parse(sql, v.back.Mode)
+	if set, ok := stmt.(*parse.SetStmt); ok && err == nil {
+		return v.Set(v.back.Route.Snapshot(), set, sql)
+	}
+	return err
+}

@@ -1,0 +1,34 @@
+package parse
+
+// Lexeme is a token, for callers that inspect text without a syntax tree, such as a routine body.
+type Lexeme struct {
+	Span
+	Word     string // an unquoted word in upper case, or an operator
+	Name     string // a word or quoted identifier, without quotes
+	Variable string // a user variable, without the @
+	Value    string // the value of a string literal
+}
+
+// Lexemes splits src into tokens. It stops at the first invalid token.
+func Lexemes(src []byte, mode Mode) []Lexeme {
+	var out []Lexeme
+	l := lexer{src: src, mode: mode}
+	for t, ok := l.next(); ok && t.kind != kindEOF; t, ok = l.next() {
+		x, text := Lexeme{Span: t.span()}, src[t.start:t.end]
+		switch t.kind {
+		case kindIdent:
+			x.Name = string(text)
+			x.Word = upperASCII(x.Name)
+		case kindQuoted:
+			x.Name = name(text)
+		case kindUserVar:
+			x.Variable = userVar(text)
+		case kindString:
+			x.Value = l.value(t)
+		case kindPunct, kindSysVar:
+			x.Word = string(text)
+		}
+		out = append(out, x)
+	}
+	return out
+}
