@@ -241,7 +241,7 @@ func (b *binder) resolveTerm(c *parse.ColumnRef, sc *scope) Ref {
 	if item == (Ref{}) || sc.clause != inGroup && item.Output != nil {
 		return item
 	}
-	if ref, _ := b.lookupColumn(c, sc); ref.Column != nil {
+	if ref, _ := b.lookupColumn(c, sc); ref.Column != nil || item.Output == nil {
 		return ref
 	}
 	return item

@@ -22,6 +22,7 @@ func TestBind(t *testing.T) {
 		Catalog: catalogtest.New(map[string][]string{"k": {"t (id int, a int)", "u (id int, b int)"}}),
 	}
 	for sql, want := range map[string]string{
+		"select t.id as x from t, u order by id":                "t.id ?",
 		"select id, a, b, c from t, u":                          "? t.a u.b ?",
 		"select id from t right join u using (id)":              "u.id",
 		"select 1 from t, u join u v on a":                      "?",

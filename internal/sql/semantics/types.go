@@ -8,7 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
-// Class is a family of types whose values the planner treats alike.
+// Class is a group of types whose values the planner treats alike.
 type Class uint8
 
 // Classes. The numeric ones are ordered so that arithmetic yields the greater class.
