@@ -158,6 +158,10 @@ func (b *fixture) gatherValues(t *testing.T) {
 					"JSON_TYPE(JSON_EXTRACT(%[1]s, '$[3]')), JSON_TYPE(JSON_EXTRACT(%[1]s, '$[4]'))"+from, json))
 		})
 	}
+	// Text that the gateway derives from a binary double must equal the server's text.
+	const large = "SELECT c2 FROM sbtest1 WHERE id = 2"
+	expect(t, w.single, large, "1234567890123456.8")
+	expect(t, w.sharded, "@exec "+large, "1234567890123456.8")
 	w.exec("UPDATE sbtest1 SET big = REPEAT(x'00275c', 3500000) WHERE id IN (3, 4)")
 	w.same("SELECT CRC32(CONCAT(big, k)) FROM sbtest1 JOIN item ON v = id ORDER BY k")
 }
@@ -193,6 +197,17 @@ func (b *fixture) gatherSession(t *testing.T) {
 	if got := runLine(w.sharded, "EXPLAIN ANALYZE FORMAT=PELORUS "+gatherJoin); !strings.Contains(got,
 		"(rows=9 time=") {
 		t.Errorf("EXPLAIN ANALYZE returned %s", got)
+	}
+	st, err := w.sharded.Prepare(t.Context(), strings.Replace(gatherJoin, "ORDER", "WHERE a.k > ? ORDER", 1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	rows, err := st.OpenCursor(t.Context(), wire.Param{Type: wire.TypeTiny, Raw: []byte{7}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := formatResults(rows); !strings.Contains(got, "ok rows 2 ") { // the gateway opens no cursor
+		t.Errorf("a request for a cursor returned %s", got)
 	}
 	w.exec("SET @x = 3", "CREATE TEMPORARY TABLE main.picked (k int, f float)", "BEGIN",
 		"INSERT INTO main.picked VALUES (1, 1000001), (4, 2)")
@@ -267,6 +282,10 @@ func (b *fixture) gatherKill(t *testing.T) {
 	if _, err := w.sharded.Exec(t.Context(), "SELECT ~a.k * b.k FROM item a JOIN item b ON b.k = a.v"); err == nil ||
 		!strings.Contains(err.Error(), "out of range") || strings.Contains(err.Error(), "_pelorus") {
 		t.Errorf("overflow: %v", err)
+	}
+	const overflow = "SELECT ~a.k * b.k FROM item a JOIN item c ON c.k = a.k JOIN item b ON b.k = c.v"
+	if _, err := w.sharded.Exec(t.Context(), overflow); err == nil || !strings.Contains(err.Error(), "`a`.`k`") {
+		t.Errorf("overflow in a join: %v", err)
 	}
 	if b.flavor == servers.MySQL {
 		await("SELECT 1 FROM information_schema.innodb_temp_table_info", false)

@@ -92,6 +92,9 @@ func (g *gateway) evictionLoop(ctx context.Context) {
 			if n := p.Stats().Waiting; n > 0 {
 				g.evictions.forConnection.Add(int64(evictStalled(all, p, n)))
 			}
+			if n := g.shared.Backend.Gather.Waiting(); n > 0 {
+				g.evictions.forConnection.Add(int64(evictStalled(all, p.Scratch(), n)))
+			}
 		}
 		if n := g.memory.Stats().Waiting; n > 0 {
 			g.evictions.forMemory.Add(int64(evictStalled(all, nil, n)))

@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -129,8 +130,12 @@ func (g *gathering) rename(text string) string {
 	for i, t := range g.op.Tables {
 		text = strings.ReplaceAll(text, tableName(i), t.Label)
 	}
-	return text
+	return joinedColumn.ReplaceAllString(text, "`$1`.`")
 }
+
+// joinedColumn matches the start of `_t1`.`alias.column`, which is how the final query names a
+// column of a table that replaces a join.
+var joinedColumn = regexp.MustCompile("`_t[0-9]+`\\.`([^`.]+)\\.")
 
 func (g *gathering) close(err error) error {
 	if my, ok := errors.AsType[*wire.MySQLError](err); ok {

@@ -23,9 +23,10 @@ type Limits struct {
 // Manager holds what all statements of a gateway share: the limits, the cached column types and
 // the metrics. It is safe for concurrent use.
 type Manager struct {
-	limits Limits
-	slots  chan struct{}
-	turn   atomic.Uint32
+	limits  Limits
+	slots   chan struct{}
+	waiting atomic.Int64
+	turn    atomic.Uint32
 
 	running              prometheus.Gauge
 	rows, bytes, refused prometheus.Counter
@@ -64,6 +65,9 @@ func NewManager(limits Limits, reg prometheus.Registerer) *Manager {
 // Pick returns a number below n, in rotation. It spreads workspaces over servers.
 func (m *Manager) Pick(n int) int { return int(m.turn.Add(1) % uint32(n)) }
 
+// Waiting returns the number of statements that wait for their turn.
+func (m *Manager) Waiting() int { return int(m.waiting.Load()) }
+
 // Quota counts what one statement has gathered. It is safe for concurrent use.
 type Quota struct {
 	m           *Manager
@@ -91,6 +95,8 @@ func (m *Manager) acquire(ctx context.Context) error {
 		return nil
 	default:
 	}
+	m.waiting.Add(1)
+	defer m.waiting.Add(-1)
 	select {
 	case m.slots <- struct{}{}:
 		return nil

@@ -85,7 +85,7 @@ func (g generator) pick(words string) string {
 }
 
 func (g generator) note() string {
-	const words = "call before delivery leave at door fragile gift wrap late refund repeat order checked twice"
+	const words = "call before delivery leave at reception fragile gift wrap late refund repeat order checked twice"
 	return g.pick(words) + " " + g.pick(words) + " " + g.pick(words) + " " + g.pick(words) + " " + g.pick(words)
 }
 
@@ -118,7 +118,7 @@ func (g generator) tables() []table {
 		{"product", key + "name varchar(50) NOT NULL, brand char(10) NOT NULL, kind varchar(25) NOT NULL, " +
 			"size int NOT NULL, pack char(10) NOT NULL", g.products, func(i int) []any {
 			return []any{
-				i, g.pick(woods) + " " + g.pick("chair desk shelf bed"), fmt.Sprint("Brand ", g.id(25)),
+				i, g.pick(woods) + " " + g.pick("chair desk shelf stool"), fmt.Sprint("Brand ", g.id(25)),
 				g.pick("budget basic plus deluxe outlet") + " " + g.pick("raw oiled waxed painted stained"), g.id(50),
 				g.pick("box bag crate tube tray roll"),
 			}
