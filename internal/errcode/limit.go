@@ -42,6 +42,13 @@ func limitErrors() []Info {
 			Cause: "The rows of a cross-shard INSERT ... SELECT and of lookup vindex updates pass through the " +
 				"gateway, up to a limit.",
 			Hint: "Split the statement by key, or raise the limit."},
+		{Code: ClientStalled, Errno: 1161, State: "08S01", RPC: DeadlineExceeded, Closes: true,
+			Text: "the client stalled for %v while other sessions waited for %s",
+			Args: []string{"duration", "a connection or memory"},
+			Cause: "The client stopped reading its results or did not finish sending a large command. It was using a " +
+				"pooled connection or memory that other sessions needed.",
+			Hint: "Find out what blocks the client. It should read results as they arrive and send each command " +
+				"without pausing."},
 		{Code: GatherLimit, Errno: 1104, State: "42000", RPC: ResourceExhausted,
 			Text: "the statement gathers more than %d %s from the shards (%s)", Args: []string{"limit", "unit", "flag"},
 			Cause: "No shard can answer the query alone, so the gateway copies the rows that it needs to one " +
@@ -57,12 +64,5 @@ func limitErrors() []Info {
 			Cause: "The column's type has just changed, two shards have the same value of a unique key, or a " +
 				"JSON document contains a value taken from a BLOB or BIT column.",
 			Hint: "Retry after a schema change. Otherwise correct the rows, or query one shard."},
-		{Code: ClientStalled, Errno: 1161, State: "08S01", RPC: DeadlineExceeded, Closes: true,
-			Text: "the client stalled for %v while other sessions waited for %s",
-			Args: []string{"duration", "a connection or memory"},
-			Cause: "The client stopped reading its results or did not finish sending a large command. It was using a " +
-				"pooled connection or memory that other sessions needed.",
-			Hint: "Find out what blocks the client. It should read results as they arrive and send each command " +
-				"without pausing."},
 	}
 }
