@@ -212,8 +212,11 @@ func (b *fixture) undoneStatements(t *testing.T) {
 		}
 	}
 	direct := connect(t, b.servers[0].Addr, "shop")
-	mustExec(t, direct, "SET sql_log_bin = 0")
-	failsInReturning(direct, returning)
+	mustExec(t, direct, "CREATE USER plain@'127.0.0.1'") // copying state must need no privileges
+	if err := direct.ChangeUser(t.Context(), "plain", "", ""); err != nil {
+		t.Fatal(err)
+	}
+	mustExec(t, direct, "SET last_insert_id = 1")
 	for _, begin := range []string{"DO 0", "BEGIN"} {
 		mustExec(t, c, begin)
 		expect(t, c, "INSERT INTO sbtest1 (id) VALUES (1), (4)", "error 1235")

@@ -45,6 +45,16 @@ func (b *fixture) databaseName(t *testing.T, reference string) {
 			t.Errorf("%s: the column is in database %q", q, got)
 		}
 	}
+	rules := `{"rules": [{"from_table": "main.notes", "to_tables": ["legacy.notes"]}]}`
+	if _, err := b.topo.PutRoutingRules(ctx, &topov1.RoutingRules{Json: &rules}, 0); err != nil {
+		t.Fatal(err)
+	}
+	b.waitFor(t, "the routing rule", func() bool { return outcome(runLine(c, "SELECT * FROM notes")) == "ok\n" })
+	d := b.open(t, "main", "")
+	run(t, d, "INSERT INTO notes VALUES (?, 'routed')", 9)
+	if got := rows(t, d, "SELECT main.notes.v, ? FROM main.notes WHERE id = ?", 1, 9); got != "routed\t1\n" {
+		t.Errorf("routed table: %q", got)
+	}
 	if err := c.InitDB(ctx, "legacy:-80"); err == nil || !strings.Contains(err.Error(), "not serving") {
 		t.Errorf("USE of a shard that is not serving: %v", err)
 	}

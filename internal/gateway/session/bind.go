@@ -21,7 +21,7 @@ type bound struct {
 }
 
 // bind substitutes session state and plans the result. User variables stay in the text, which keeps
-// their types exact, unless their values may be needed for routing.
+// their types exact, unless their values may be needed for routing or to track a named lock.
 func (s *Session) bind(snap *discovery.Snapshot, stmt parse.Statement, sql []byte, slots []parse.Slot) (*bound, error) {
 	if err := variables.CheckStatementSet(stmt); err != nil {
 		return nil, err
@@ -44,7 +44,7 @@ func (s *Session) bind(snap *discovery.Snapshot, stmt parse.Statement, sql []byt
 		return b, err
 	}
 	p := b.plan
-	routed := p.Fast == nil || p.Fast.Kind == plan.ByValue ||
+	routed := b.uses.Locks == rewrite.AcquiresLock || p.Fast == nil || p.Fast.Kind == plan.ByValue ||
 		slices.ContainsFunc(p.Tables, func(t string) bool { return strings.HasSuffix(t, ".information_schema") })
 	if routed && (!p.Effects.Changes() || p.Uses&plan.CallsStored == 0) {
 		return b, nil

@@ -81,8 +81,8 @@ func (s *Session) getDiagnostics(sql []byte, more bool) error {
 	return s.fail(errcode.New(errcode.SyntaxError, "expected GET DIAGNOSTICS [CONDITION n] @variable = item, ..."))
 }
 
-// runReturning runs an INSERT whose RETURNING clause can fail. With the binary log enabled, MariaDB
-// 10.11 keeps the row and lists such an error only among the warnings.
+// runReturning runs an INSERT whose RETURNING clause can fail. MariaDB 10.11 can keep the row and
+// list such an error only among the warnings.
 func (s *Session) runReturning(
 	r *backend.Statement, p *plan.Plan, sql []byte, slots []parse.Slot, out *rowWriter,
 ) (wire.OK, error) {

@@ -1,6 +1,7 @@
 package variables
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -95,6 +97,10 @@ func decodeUser(col wire.Column, fields [][]byte) userValue {
 	default:
 		if fields[0] != nil {
 			value.typed = fmt.Sprintf("_%s x'%x' COLLATE `%s`", fields[2], fields[1], fields[3])
+		}
+		// Text in the current character set would change its meaning after SET NAMES.
+		if string(fields[2]) != "binary" && (!utf8.Valid(fields[0]) || !bytes.Equal(fields[0], fields[1])) {
+			value.literal = fmt.Sprintf("_%s x'%x'", fields[2], fields[1])
 		}
 	}
 	return value

@@ -169,6 +169,14 @@ func (g *gatherer) keepNames(ed *editor, b *semantics.Block) {
 			b != first.Block && utf8.RuneCountInString(o.Name) > maxName {
 			continue
 		}
+		if x, ok := o.Expr.(*parse.ColumnRef); ok && !g.b.env.Mode.MariaDB {
+			// MySQL reports the columns of information_schema in upper case.
+			if c := b.Unit.Refs[x].Column; c != nil && databaseColumn(c.Source) != "" ||
+				c == nil && len(b.Sources) > 0 && databaseColumn(b.Sources[0]) != "" {
+				ed.insert(o.Item.End, " AS "+quoteName(strings.ToUpper(o.Name)))
+				continue
+			}
+		}
 		if slices.ContainsFunc(ed.edits, func(e edit) bool {
 			return e.span.Start >= o.Item.Start && e.span.End <= o.Item.End
 		}) {

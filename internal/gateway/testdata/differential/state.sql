@@ -149,5 +149,24 @@ SELECT LAST_INSERT_ID()
 @mariadb EXECUTE IMMEDIATE 'SELECT ? + 1, ?' USING 2, CONCAT('a', 'b')
 @mariadb PREPARE s FROM CONCAT('SELECT ', '?')
 @mariadb EXECUTE s USING 1 + 1
+SET NAMES latin1
+SET @l = _latin1 x'e9', @j = JSON_OBJECT('a', 1), @big = 18446744073709551615 + 0, @none = NULL + 1
+SET @l = CONCAT(@l, 'x'), @bits = b'101' + 0, @empty = LEFT('a', 0)
+SET NAMES utf8mb4
+SELECT @l, CHARSET(@l), @j, @big, @none, @bits, @empty
+SET sql_select_limit = 0
+SET @z = 1 + 1
+SELECT @z LIMIT 1
+SET sql_select_limit = DEFAULT, autocommit = 0
+SET @z = @z + 1
+SELECT 1 FROM job WHERE id < 0 INTO @z
+SELECT @z, FOUND_ROWS(), ROW_COUNT()
+SET autocommit = 1
+CREATE TEMPORARY TABLE kept SELECT @z, LAST_INSERT_ID()
+SET @z = (SELECT COUNT(*) FROM kept)
+SELECT *, @z FROM kept
+SET @z = (SELECT id FROM job)
+SET @got = GET_LOCK(@l, 0)
+SELECT @got, RELEASE_LOCK(@l)
 DROP VIEW last_job, bumped
 DROP TABLE IF EXISTS job, step, visit
