@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/test/harness/orders"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -28,6 +29,7 @@ type fixture struct {
 	flavor  string
 	servers []*servers.Server
 	gw      *gateway
+	topo    *topo.Topo
 	addr    string
 	stop    context.CancelFunc
 	done    chan error
@@ -36,7 +38,7 @@ type fixture struct {
 
 const shopVSchema = `{"sharded": true,
  "vindexes": {"hash": {"type": "hash"}, "xxhash": {"type": "xxhash"}, "binary": {"type": "binary"}, "loose": {"type": "unicode_loose_md5"}},
- "tables": {
+ "tables": {` + orders.Tables + `,
   "sbtest1": {"column_vindexes": [{"column": "id", "name": "hash"}]},
   "customer": {"column_vindexes": [{"column": "id", "name": "hash"}], "auto_increment": {"column": "id", "sequence": "main.customer_seq"}},
   "orders": {"column_vindexes": [{"column": "customer_id", "name": "hash"}]},
@@ -95,6 +97,7 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	top := topo.New(mem.New())
+	b.topo = top
 	b.populateTopo(t, ctx, top)
 	cfg := DefaultConfig()
 	change(&cfg)

@@ -3,6 +3,7 @@ package exec
 import (
 	"context"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -25,7 +26,12 @@ func (r *run) openRoute(ctx context.Context, route *plan.Route, numericKeys uint
 	if err != nil {
 		return nil, err
 	}
-	c := &concatStream{run: r, lock: route.Lock, targets: targets, opened: make([]*pendingQuery, len(targets))}
+	r.measure(route, measurement{queries: len(targets)})
+	return r.openTargets(ctx, targets, route.Lock)
+}
+
+func (r *run) openTargets(ctx context.Context, targets []target, lock bool) (_ stream, err error) {
+	c := &concatStream{run: r, lock: lock, targets: targets, opened: make([]*pendingQuery, len(targets))}
 	c.ctx, c.cancel = context.WithCancel(ctx)
 	for i := range min(len(targets), maxParallel) {
 		c.start(i)
@@ -33,7 +39,7 @@ func (r *run) openRoute(ctx context.Context, route *plan.Route, numericKeys uint
 	if c.cur, err = c.await(0); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	c.cols = c.cur.Columns()
+	c.cols = slices.Clone(c.cur.Columns()) // they outlive the first shard's connection
 	return c, nil
 }
 
@@ -97,7 +103,9 @@ func (c *concatStream) Next() bool {
 			c.cur = nil
 			return false
 		}
-		c.cur, c.err = c.await(c.next)
+		if c.cur, c.err = c.await(c.next); c.err == nil {
+			c.err = sameShape(c.cols, c.cur.Columns())
+		}
 	}
 	return false
 }
@@ -148,6 +156,11 @@ func (r *run) openAll(ctx context.Context, targets []target, lock bool) ([]Rows,
 	}
 	if err := g.Wait(); err != nil {
 		return nil, errors.Join(err, closeAll(rows))
+	}
+	for _, other := range rows {
+		if err := sameShape(rows[0].Columns(), other.Columns()); err != nil {
+			return nil, errors.Join(err, closeAll(rows))
+		}
 	}
 	return rows, nil
 }

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"bytes"
 	"errors"
 	"strings"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
@@ -61,7 +63,7 @@ func (s *Session) prepareOnce(payload []byte) error {
 	if u.SQL != nil {
 		text = u.SQL
 	}
-	p, err := plan.Build(sql, slots, stmt, s.env(snap))
+	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
 	if err == nil {
 		err = s.authorize(p)
 	}
@@ -69,14 +71,37 @@ func (s *Session) prepareOnce(payload []byte) error {
 		return s.fail(err)
 	}
 	if u.SQL == nil && !needsPinnedConn(u, p) && p.Fast != nil && p.Fast.Rewrite == nil && p.Class != plan.DDL {
-		st.Plan, st.Version = p, snap.Version
+		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
+	}
+	if st.Plan == nil && st.Params > 0 { // it runs as text
+		st.SQL = rewrite.NameParams(stmt, sql, s.back.Mode)
+		_, st.Slots, _ = parse.Fingerprint(st.SQL, s.back.Mode, nil)
 	}
 	if p.Class == plan.DDL {
 		return s.registerPrepared(st, nil, nil)
 	}
+	if g := plan.AsGather(p.Root); g != nil && (g.Session || spansKeyspaces(p)) { // no server has all its tables
+		cols, err := exec.Describe(s.ctx, g, exec.Input{Src: sql, Slots: slots}, s.back.Statement(snap))
+		if err != nil {
+			return s.fail(s.back.HandleError(err))
+		}
+		return s.registerPrepared(st, nil, cols)
+	}
+	if p.Fast == nil || p.Fast.Rewrite != nil {
+		if described, keyspace := plan.Describe(text, s.env(snap)); described != nil {
+			text, p = described, &plan.Plan{Fast: &plan.Fast{Keyspace: keyspace}}
+		}
+	}
 	sh, err := s.back.Route.AnyShardForPlan(snap, p)
 	if err != nil {
 		return s.fail(err)
+	}
+	translated, err := s.back.ForServer(sh, text)
+	if err != nil {
+		return s.fail(err)
+	}
+	if !bytes.Equal(translated, text) || needsDecoding(snap, p) {
+		st.Plan, text = nil, translated
 	}
 	st.Text = s.shared.Prepared.Table.Retain(string(text))
 	params, cols, err := s.back.Describe(sh, st.Text)
@@ -84,7 +109,15 @@ func (s *Session) prepareOnce(payload []byte) error {
 		s.shared.Prepared.Table.Release(st.Text)
 		return s.fail(err)
 	}
-	return s.registerPrepared(st, params, cols)
+	return s.registerPrepared(st, params, resultNamesOf(snap, p).columns(cols))
+}
+
+func spansKeyspaces(p *plan.Plan) bool {
+	if len(p.Tables) == 0 {
+		return false
+	}
+	first, _, _ := strings.Cut(p.Tables[0], ".")
+	return !strings.HasPrefix(p.Tables[len(p.Tables)-1], first+".")
 }
 
 // registerPrepared stores the statement and sends the response to COM_STMT_PREPARE.
@@ -186,16 +219,16 @@ func (s *Session) preparedPlan(snap *discovery.Snapshot, st *prepared.Statement)
 	if st.Plan == nil || st.Scope != s.back.Route.Scope || st.Mode != s.back.Mode {
 		return nil
 	}
-	if st.Version != snap.Version {
+	if st.Version != snap.Version || st.Conversion != s.vars.Conversion() {
 		stmt, err := parse.Parse(st.SQL, st.Mode)
 		if err != nil {
 			return nil
 		}
-		p, err := plan.Build(st.SQL, st.Slots, stmt, s.env(snap))
-		if err != nil || p.Fast == nil || p.Fast.Rewrite != nil {
+		p, err := s.buildPlan(st.SQL, st.Slots, stmt, s.env(snap))
+		if err != nil || p.Fast == nil || p.Fast.Rewrite != nil || s.authorize(p) != nil {
 			return nil
 		}
-		st.Plan, st.Version = p, snap.Version
+		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
 	}
 	if s.back.NeedsPreEvaluation(st.Plan) {
 		return nil
@@ -208,6 +241,10 @@ func (s *Session) preparedPlan(snap *discovery.Snapshot, st *prepared.Statement)
 func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.Statement, ex *wire.Execute) error {
 	write := p.Writes()
 	s.body, s.slots, s.mayCommitPartly = st.SQL, append(s.slots[:0], st.Slots...), backend.MayOpenTxn(p)
+	s.fastPlan, s.header.database = p, backend.DatabaseOf(sh.Keyspace)
+	if err := s.back.AdmitEffects(sh, p); err != nil {
+		return s.fail(err)
+	}
 	if s.back.Tx.Active() {
 		if err := s.back.CheckShardAllowed(sh, write); err != nil {
 			return s.fail(s.back.HandleError(err))
@@ -220,6 +257,9 @@ func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.St
 			return s.handleTxnConnLost(pt, p, err)
 		}
 		s.back.NoteLocking(pt, p)
+		if err := s.back.PushState(pt.Conn, p); err != nil {
+			return s.handleTxnConnLost(pt, p, err)
+		}
 		began := time.Now()
 		if err := s.executeOn(pt.Conn, st, ex, s.wantsCursor(p, ex), false); err != nil {
 			var my *wire.MySQLError
@@ -247,6 +287,9 @@ func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.St
 	s.fastShard = sh
 	return s.runAutocommit(sh, ep, write, func(c *pool.Conn) error {
 		c.Dirty = c.Dirty || backend.DirtiesConn(p)
+		if err := s.back.PushState(c, p); err != nil {
+			return err
+		}
 		err := s.executeOn(c, st, ex, s.wantsCursor(p, ex), true)
 		if err != nil && isPrepareError(err) {
 			c.Release()
@@ -316,8 +359,15 @@ func (s *Session) executeText(st *prepared.Statement, ex *wire.Execute) error {
 // Statements prepared with SQL PREPARE are stored as text. EXECUTE substitutes the variables'
 // values into that text.
 
-func (s *Session) sqlPrepare(st *parse.PrepareStmt, more bool) error {
+func (s *Session) sqlPrepare(snap *discovery.Snapshot, st *parse.PrepareStmt, sql []byte, more bool) error {
 	text := st.Text
+	if st.Expr != nil {
+		literal, err := s.vars.Evaluate(snap, st.Expr, sql)
+		if err != nil {
+			return s.fail(err)
+		}
+		text = rewrite.Unquote(literal, s.back.Mode)
+	}
 	if st.Var != "" {
 		v, ok := s.vars.User()[strings.ToLower(st.Var)]
 		if !ok || v == "NULL" {
@@ -345,7 +395,15 @@ func (s *Session) sqlExecute(snap *discovery.Snapshot, st *parse.ExecuteStmt, sq
 	if err != nil {
 		return s.fail(err)
 	}
-	full, err := prepared.BindUserVars(text, s.back.Mode, st.Vars, s.vars.User())
+	values := make([][]byte, len(st.Using))
+	for i, e := range st.Using {
+		literal, err := s.vars.Parameter(snap, e, sql)
+		if err != nil {
+			return s.fail(err)
+		}
+		values[i] = []byte(literal)
+	}
+	full, err := prepared.Bind(text, s.back.Mode, st.Using, values)
 	if err != nil {
 		return s.fail(err)
 	}

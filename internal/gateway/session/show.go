@@ -6,13 +6,15 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // show handles the SHOW statements that describe the cluster or session rather than one server.
 func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
 	if showKind(st) == "VARIABLES" {
 		return s.showVariables(snap, st, sql, more)
+	}
+	if kind := showKind(st); kind == "WARNINGS" || kind == "ERRORS" {
+		return s.showConditions(st, sql, more)
 	}
 	return s.sendTextResult(more, localShow(st, &showContext{
 		Snapshot: snap, Keyspace: s.back.Route.Scope.Keyspace, User: s.login.User, Warnings: s.warnings,
@@ -39,13 +41,14 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte,
 // showVariables returns one server's variables, overriding those that the gateway defines.
 func (s *Session) showVariables(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte, more bool) error {
 	_, slots, _ := parse.Fingerprint(sql, s.back.Mode, nil)
-	p, err := plan.Build(sql, slots, st, s.env(snap))
+	p, err := s.buildPlan(sql, slots, st, s.env(snap))
 	if err != nil {
 		return s.fail(err)
 	}
 	out := s.resp.Rows(s.binary, more)
 	sink := &showVariablesSink{
 		Sink: out, Version: s.shared.Version, WaitTimeout: s.client.IdleTimeout(), MaxPacket: s.shared.Limits.MaxPacket,
+		Completion: s.vars.CompletionType(),
 	}
 	if _, err := s.runPlan(s.back.Statement(snap), p, sql, slots, sink); err != nil {
 		return s.fail(s.back.HandleError(err))

@@ -17,10 +17,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// textResult is a result set in which all columns are text.
+// textResult is a result set whose values are given as text.
 type textResult struct {
-	Names []string
-	Rows  [][]textValue
+	Names   []string
+	Numeric []int // positions of INT UNSIGNED columns
+	Rows    [][]textValue
 }
 
 // textValue is one value in a textResult.
@@ -110,6 +111,7 @@ var showHandlers = map[string]func(st *parse.ShowStmt, f *showContext) *textResu
 	"PELORUS KEYSPACES": showKeyspaces,
 	"PELORUS SHARDS":    showShards,
 	"PELORUS TABLETS":   showTablets,
+	"PELORUS DRIFT":     showDrift,
 	"PELORUS POOLS":     showPools,
 	"PELORUS PLANS": func(_ *parse.ShowStmt, f *showContext) *textResult {
 		return singleColumnResult("Plans", strconv.Itoa(f.Plans()))

@@ -131,6 +131,14 @@ type Limit struct {
 type LockClause struct {
 	Span
 	Update bool // FOR UPDATE; otherwise shared
+	Parts  []LockPart
+}
+
+// LockPart is one of several consecutive locking clauses.
+type LockPart struct {
+	Strength string // "FOR UPDATE", "FOR SHARE" or "LOCK IN SHARE MODE"
+	Of       []TableName
+	Wait     string // "", " NOWAIT", " SKIP LOCKED" or " WAIT n"
 }
 
 // Into is SELECT ... INTO.
@@ -568,6 +576,8 @@ type TxnStmt struct {
 	Snapshot  bool // WITH CONSISTENT SNAPSHOT
 	Chain     bool
 	Release   bool
+	NoChain   bool // AND NO CHAIN, which overrides completion_type
+	NoRelease bool
 }
 
 // ExplainStmt is EXPLAIN or DESCRIBE, of a statement, a connection or a table.

@@ -17,6 +17,11 @@ func (b *builder) ddl(x *parse.DDLStmt) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
+	if x.Query != nil && x.Object == "VIEW" {
+		if err := b.checkView(x.Query, ks.Name); err != nil {
+			return nil, err
+		}
+	}
 	if !ks.Sharded {
 		return &Plan{
 			Class: DDL, Fast: &Fast{Keyspace: ks.Name, Kind: Unsharded}, Strategy: "push", Reason: "unsharded keyspace",
@@ -78,6 +83,10 @@ func (b *builder) ddlKeyspace(x *parse.DDLStmt) (*vschema.Keyspace, error) {
 		}
 		names[name] = true
 		b.recordTable(name, t.Name.Name)
+	}
+	if name := x.Name.Schema.Name; name != "" { // a routine, trigger or event
+		names[name] = true
+		b.recordTable(name, "*")
 	}
 	if len(names) == 0 {
 		if b.env.Keyspace == "" {

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -63,6 +64,8 @@ type Key struct {
 	Weight Column // column with the server's weight string of Col; NoColumn when there is none
 	Number int    // sort key index for Bindings.NumericKeys, or -1
 	Desc   bool
+	Name   string        // the expression, for EXPLAIN
+	Type   *catalog.Type // nil unless the key is a table column
 }
 
 // NoColumn denotes an absent column.
@@ -93,21 +96,16 @@ const (
 	AggBitAnd
 	AggBitOr
 	AggBitXor
-	AggCountDistinct // from the columns Args
-	AggSumDistinct
-	AggAvgDistinct
-	AggConcat // comma-joined, like GROUP_CONCAT without ORDER BY
 )
 
 // Agg merges one column of a Group.
 type Agg struct {
 	Kind   AggKind
+	Name   string // the call, for EXPLAIN
 	Col    Column
 	Weight Column // AggMin, AggMax: weight string of Col
-	Sum    Column // AggAvg: partial sum; AggSum: a more precise Col, or NoColumn
+	Sum    Column // AggAvg: partial sum
 	Count  Column // AggAvg
-	Args   []Key  // argument columns of a DISTINCT aggregate
-	Exact  bool   // averages: use the server's internal precision
 }
 
 // Group combines rows with equal Keys from all shards into one row. Without Keys it produces
@@ -139,21 +137,6 @@ type Limit struct {
 	Parameterized bool // Count or Offset is a parameter; the plan gives routing but cannot run
 }
 
-// Finish runs a final query over its input rows on any shard of the keyspace. This lets a server
-// evaluate the parts that the gateway cannot, such as HAVING and expressions over aggregates. The
-// input rows are inlined as the derived table FinishName, with columns c0, c1, ...
-type Finish struct {
-	Input      Op
-	Keyspace   string
-	Direct     []int    // input column for each result column; -1 for an expression
-	ExprInputs []int    // input columns used in expressions or ORDER BY
-	Columns    int      // number of leading input columns to inline
-	Collate    []Column // per column, the column with its collation name, or NoColumn
-	Scale      []Column // input columns whose scales go into Bindings.Scale
-	Head       *Text    // text before the derived table
-	Tail       *Text    // text after the derived table
-}
-
 // Inputs implements Op.
 func (r *Route) Inputs() []Op {
 	var out []Op
@@ -180,9 +163,6 @@ func (s *Strip) Inputs() []Op { return []Op{s.Input} }
 
 // Inputs implements Op.
 func (l *Limit) Inputs() []Op { return []Op{l.Input} }
-
-// Inputs implements Op.
-func (f *Finish) Inputs() []Op { return []Op{f.Input} }
 
 // InsertValue is one column of one row of an Insert.
 type InsertValue struct {

@@ -7,7 +7,10 @@
 package plan
 
 import (
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/effects"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -16,13 +19,21 @@ import (
 // can share a plan only if their Envs are equal.
 type Env struct {
 	VSchema     *vschema.Cluster
-	Keyspace    string // the session's default keyspace; "" when none was chosen
+	Catalog     *catalog.Catalog // table definitions; nil if unknown
+	Conversion  shardkey.Session // settings that affect how key values are converted
+	Keyspace    string           // the session's default keyspace; "" when none was chosen
 	Mode        parse.Mode
+	SelectLimit SelectLimit
 	SafeUpdates bool   // sql_safe_updates
 	ForcedShard string // the shard from USE ks:shard; receives every statement
 	Replica     bool   // reads go to replicas
 	TabletType  string // selects the routing rules; empty means vschema.Primary
 	Unbound     bool   // do not route by constants, because a vindex cannot map one of them
+}
+
+// Key returns one of t's column vindexes, bound to the types of its columns.
+func (e Env) Key(t *vschema.Table, cv *vschema.ColumnVindex) *shardkey.Key {
+	return shardkey.New(e.Catalog, t, cv, e.Conversion)
 }
 
 // Class is a category of statements that a session handles in the same way.
@@ -44,7 +55,7 @@ func (c Class) String() string {
 
 // Uses is the set of session features that a statement uses. The session consults it to pin
 // connections or substitute values.
-type Uses uint16
+type Uses uint32
 
 // Session features.
 const (
@@ -63,6 +74,8 @@ const (
 	CreatesTempTable                    // CREATE TEMPORARY TABLE
 	UsesNondeterminism                  // RAND(), UUID() and others whose results differ between servers
 	CallsStored                         // stored or loadable functions, which may change session state
+	UsesTables                          // any table, including system and derived tables
+	ReturnsExpression                   // INSERT ... RETURNING of more than plain columns
 )
 
 // Plan describes how to run a statement and others with the same fingerprint.
@@ -73,10 +86,13 @@ type Plan struct {
 	Guards   []Guard
 	NoCache  bool     // valid for this statement only
 	Tables   []string // all tables used, as sorted "keyspace.table" names
-	Strategy string   // "push", "scatter", "merge", "write": for EXPLAIN
+	Strategy string   // "push", "scatter", "merge", "join", "gather", "write": for EXPLAIN
 	Reason   string   // short explanation of Strategy
 	Locks    bool     // takes row locks: needs the primary
 	Uses     Uses
+	Effects  *effects.Set // connection state to copy to and from the server; nil for most plans
+	Offset   *ValueRef    // the OFFSET of a query, which counts toward FOUND_ROWS(); nil if absent
+	Env      Env          // for converting keys during execution; zero when Fast is set
 
 	// These fields matter to cross-shard transactions, whose writes may be replayed during
 	// recovery. ReplayUnsafeReason names the construct that could make a replay differ, or is
@@ -147,6 +163,13 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(stmt)) > 0
 	}
 	p.Tables = b.tableNames()
+	p.Effects, p.Offset = EffectsOf(p, src, stmt, env), b.offsetOf(stmt)
+	if p.Fast == nil {
+		p.Env = env
+	}
+	if err := checkDrift(p, stmt, env); err != nil {
+		return nil, err
+	}
 	p.NoCache = p.NoCache || b.needsParamValues
 	if p.Fast == nil && p.Guards == nil && !p.NoCache {
 		p.Guards = b.guards

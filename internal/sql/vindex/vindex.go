@@ -5,8 +5,7 @@
 // the table and builds its SQL statements, and the executor runs them.
 //
 // The package performs no I/O. Files named by vindex parameters are read through Options.ReadFile.
-// It also does not convert between SQL types, so the planner must decide how to interpret a literal
-// before mapping it.
+// It also does not convert between SQL types, which is the task of package shardkey.
 package vindex
 
 import "bytes"
@@ -35,6 +34,7 @@ const (
 // Value is a column value passed to a vindex. It consists of a kind and the unquoted text or bytes.
 type Value struct {
 	Kind ValueKind
+	UTF8 bool   // Text is in UTF-8 even if the session uses another character set
 	Raw  []byte // decimal text for numbers, the bytes themselves for strings
 }
 
