@@ -89,11 +89,6 @@ func Describe(ctx context.Context, c *client.Conn, query []byte) (columns []Colu
 	return columns, err
 }
 
-// Describe describes a query over the workspace's tables. The workspace must be Ready.
-func (w *Workspace) Describe(ctx context.Context, query []byte) ([]Column, error) {
-	return Describe(ctx, w.conn, query)
-}
-
 // ResultColumns returns the result metadata of a query over the workspace's tables, without running
 // it. The workspace must be Ready.
 func (w *Workspace) ResultColumns(ctx context.Context, query []byte) ([]wire.Column, error) {
