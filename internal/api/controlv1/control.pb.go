@@ -15,18 +15,16 @@
 package controlv1
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
+	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
-
-	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
-	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	reflect "reflect"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -2105,8 +2103,7 @@ type ShardSchemaResult struct {
 	Shard          *string                `protobuf:"bytes,1,opt,name=shard" json:"shard,omitempty"`
 	Tablet         *string                `protobuf:"bytes,2,opt,name=tablet" json:"tablet,omitempty"`
 	StatementsDone *uint32                `protobuf:"varint,3,opt,name=statements_done,json=statementsDone" json:"statements_done,omitempty"`
-	// error is the error of the first statement that did not complete. It is absent if all
-	// succeeded.
+	// error is the error of the first statement that did not complete. It is absent if all succeeded.
 	Error         *string              `protobuf:"bytes,4,opt,name=error" json:"error,omitempty"`
 	Duration      *durationpb.Duration `protobuf:"bytes,5,opt,name=duration" json:"duration,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2182,8 +2179,8 @@ type CreateShardRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	Name     *string                `protobuf:"bytes,2,opt,name=name" json:"name,omitempty"`
-	// serving sets whether gateways route statements to the shard. If absent, the shard serves
-	// unless its key range overlaps that of a serving shard.
+	// serving sets whether gateways route statements to the shard. If absent, the shard serves unless
+	// its key range overlaps that of a serving shard.
 	Serving       *bool `protobuf:"varint,3,opt,name=serving" json:"serving,omitempty"`
 	IfNotExists   *bool `protobuf:"varint,4,opt,name=if_not_exists,json=ifNotExists" json:"if_not_exists,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2829,13 +2826,12 @@ type InitShardRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
 	Name     *string                `protobuf:"bytes,2,opt,name=name" json:"name,omitempty"`
-	// primary is the alias of the tablet to promote; absent means the replica with the lowest
-	// alias.
+	// primary is the alias of the tablet to promote; absent means the replica with the lowest alias.
 	Primary *string              `protobuf:"bytes,3,opt,name=primary" json:"primary,omitempty"`
 	Timeout *durationpb.Duration `protobuf:"bytes,4,opt,name=timeout" json:"timeout,omitempty"`
 	DryRun  *bool                `protobuf:"varint,5,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
-	// force accepts servers with different transactions. The new primary's data is used, and
-	// servers that differ are not attached as replicas.
+	// force accepts servers with different transactions. The new primary's data is used, and servers
+	// that differ are not attached as replicas.
 	Force         *bool `protobuf:"varint,6,opt,name=force" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5310,11 +5306,11 @@ type Upgrade struct {
 	// newest is the newest release among the known components.
 	Newest     *string             `protobuf:"bytes,1,opt,name=newest" json:"newest,omitempty"`
 	Components []*UpgradeComponent `protobuf:"bytes,2,rep,name=components" json:"components,omitempty"`
-	// next lists the remaining upgrades in the order that docs/guides/upgrades.md recommends. The
-	// first can be done now.
+	// next lists the remaining upgrades in the order that docs/guides/upgrades.md recommends. The first
+	// can be done now.
 	Next []*UpgradeStep `protobuf:"bytes,3,rep,name=next" json:"next,omitempty"`
-	// incomplete_analyses lists the detection rules that work only partially, because agents do not
-	// report the facts that they need.
+	// incomplete_analyses lists the detection rules that work only partially, because agents do not report the
+	// facts that they need.
 	IncompleteAnalyses []*IncompleteAnalysis `protobuf:"bytes,4,rep,name=incomplete_analyses,json=incompleteAnalyses" json:"incomplete_analyses,omitempty"`
 	// unknown_releases describes the components whose release cannot be determined.
 	UnknownReleases []string `protobuf:"bytes,5,rep,name=unknown_releases,json=unknownReleases" json:"unknown_releases,omitempty"`
@@ -6383,9 +6379,7 @@ var (
 
 func file_pelorus_control_v1_control_proto_rawDescGZIP() []byte {
 	file_pelorus_control_v1_control_proto_rawDescOnce.Do(func() {
-		file_pelorus_control_v1_control_proto_rawDescData = protoimpl.X.CompressGZIP(
-			unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_control_proto_rawDesc),
-				len(file_pelorus_control_v1_control_proto_rawDesc)))
+		file_pelorus_control_v1_control_proto_rawDescData = protoimpl.X.CompressGZIP(unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_control_proto_rawDesc), len(file_pelorus_control_v1_control_proto_rawDesc)))
 	})
 	return file_pelorus_control_v1_control_proto_rawDescData
 }
@@ -6590,41 +6584,29 @@ var file_pelorus_control_v1_control_proto_depIdxs = []int32{
 	2,   // 73: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
 	7,   // 74: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
 	10,  // 75: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
-	// 76: pelorus.control.v1.ClusterService.GetRoutingRules:input_type ->
-	// pelorus.control.v1.GetRoutingRulesRequest.
-	13,
-	// 77: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type ->
-	// pelorus.control.v1.ApplyRoutingRulesRequest.
-	15,
-	17, // 78: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
-	19, // 79: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
-	21, // 80: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
-	23, // 81: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
-	25, // 82: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
-	27, // 83: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
-	29, // 84: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
-	31, // 85: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
-	33, // 86: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
-	49, // 87: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
-	36, // 88: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
-	38, // 89: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
-	40, // 90: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
-	42, // 91: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
-	44, // 92: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
-	47, // 93: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
-	51, // 94: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
-	// 95: pelorus.control.v1.ShardService.ReparentEmergency:input_type ->
-	// pelorus.control.v1.ReparentEmergencyRequest.
-	53,
-	// 96: pelorus.control.v1.ShardService.ListTransactions:input_type ->
-	// pelorus.control.v1.ListTransactionsRequest.
-	55,
-	// 97: pelorus.control.v1.ShardService.RetryTransaction:input_type ->
-	// pelorus.control.v1.RetryTransactionRequest.
-	57,
-	// 98: pelorus.control.v1.ShardService.DiscardTransaction:input_type ->
-	// pelorus.control.v1.DiscardTransactionRequest.
-	59,
+	13,  // 76: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
+	15,  // 77: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
+	17,  // 78: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
+	19,  // 79: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
+	21,  // 80: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
+	23,  // 81: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
+	25,  // 82: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
+	27,  // 83: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
+	29,  // 84: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
+	31,  // 85: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
+	33,  // 86: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
+	49,  // 87: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
+	36,  // 88: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
+	38,  // 89: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
+	40,  // 90: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
+	42,  // 91: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
+	44,  // 92: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
+	47,  // 93: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
+	51,  // 94: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
+	53,  // 95: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
+	55,  // 96: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
+	57,  // 97: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
+	59,  // 98: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
 	61,  // 99: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
 	63,  // 100: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
 	65,  // 101: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
@@ -6642,65 +6624,37 @@ var file_pelorus_control_v1_control_proto_depIdxs = []int32{
 	85,  // 113: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
 	87,  // 114: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
 	89,  // 115: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
-	// 116: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type ->
-	// pelorus.control.v1.ResumeWorkflowRequest.
-	91,
-	// 117: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type ->
-	// pelorus.control.v1.CancelWorkflowRequest.
-	93,
-	3,  // 118: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
-	8,  // 119: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
-	11, // 120: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
-	// 121: pelorus.control.v1.ClusterService.GetRoutingRules:output_type ->
-	// pelorus.control.v1.GetRoutingRulesResponse.
-	14,
-	// 122: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type ->
-	// pelorus.control.v1.ApplyRoutingRulesResponse.
-	16,
-	// 123: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type ->
-	// pelorus.control.v1.CreateKeyspaceResponse.
-	18,
-	// 124: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type ->
-	// pelorus.control.v1.ListKeyspacesResponse.
-	20,
-	22, // 125: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
-	// 126: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type ->
-	// pelorus.control.v1.UpdateKeyspaceResponse.
-	24,
-	// 127: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type ->
-	// pelorus.control.v1.DeleteKeyspaceResponse.
-	26,
-	28, // 128: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
-	30, // 129: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
-	32, // 130: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
-	34, // 131: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
-	50, // 132: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
-	37, // 133: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
-	39, // 134: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
-	41, // 135: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
-	43, // 136: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
-	45, // 137: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
-	48, // 138: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
-	// 139: pelorus.control.v1.ShardService.ReparentPlanned:output_type ->
-	// pelorus.control.v1.ReparentPlannedResponse.
-	52,
-	// 140: pelorus.control.v1.ShardService.ReparentEmergency:output_type ->
-	// pelorus.control.v1.ReparentEmergencyResponse.
-	54,
-	// 141: pelorus.control.v1.ShardService.ListTransactions:output_type ->
-	// pelorus.control.v1.ListTransactionsResponse.
-	56,
-	// 142: pelorus.control.v1.ShardService.RetryTransaction:output_type ->
-	// pelorus.control.v1.RetryTransactionResponse.
-	58,
-	// 143: pelorus.control.v1.ShardService.DiscardTransaction:output_type ->
-	// pelorus.control.v1.DiscardTransactionResponse.
-	60,
-	62, // 144: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
-	64, // 145: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
-	// 146: pelorus.control.v1.FleetService.GetTabletStatus:output_type ->
-	// pelorus.control.v1.GetTabletStatusResponse.
-	66,
+	91,  // 116: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
+	93,  // 117: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
+	3,   // 118: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
+	8,   // 119: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
+	11,  // 120: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
+	14,  // 121: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
+	16,  // 122: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
+	18,  // 123: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
+	20,  // 124: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
+	22,  // 125: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
+	24,  // 126: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
+	26,  // 127: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
+	28,  // 128: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
+	30,  // 129: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
+	32,  // 130: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
+	34,  // 131: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
+	50,  // 132: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
+	37,  // 133: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
+	39,  // 134: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
+	41,  // 135: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
+	43,  // 136: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
+	45,  // 137: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
+	48,  // 138: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
+	52,  // 139: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
+	54,  // 140: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
+	56,  // 141: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
+	58,  // 142: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
+	60,  // 143: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
+	62,  // 144: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
+	64,  // 145: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
+	66,  // 146: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
 	68,  // 147: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
 	70,  // 148: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
 	72,  // 149: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
@@ -6712,19 +6666,11 @@ var file_pelorus_control_v1_control_proto_depIdxs = []int32{
 	79,  // 155: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
 	82,  // 156: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
 	84,  // 157: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
-	// 158: pelorus.control.v1.WorkflowService.ListWorkflows:output_type ->
-	// pelorus.control.v1.ListWorkflowsResponse.
-	86,
-	88, // 159: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
-	// 160: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type ->
-	// pelorus.control.v1.PauseWorkflowResponse.
-	90,
-	// 161: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type ->
-	// pelorus.control.v1.ResumeWorkflowResponse.
-	92,
-	// 162: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type ->
-	// pelorus.control.v1.CancelWorkflowResponse.
-	94,
+	86,  // 158: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
+	88,  // 159: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
+	90,  // 160: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
+	92,  // 161: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
+	94,  // 162: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
 	118, // [118:163] is the sub-list for method output_type
 	73,  // [73:118] is the sub-list for method input_type
 	73,  // [73:73] is the sub-list for extension type_name
@@ -6741,8 +6687,7 @@ func file_pelorus_control_v1_control_proto_init() {
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
-			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_control_proto_rawDesc),
-				len(file_pelorus_control_v1_control_proto_rawDesc)),
+			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_control_proto_rawDesc), len(file_pelorus_control_v1_control_proto_rawDesc)),
 			NumEnums:      2,
 			NumMessages:   104,
 			NumExtensions: 0,
