@@ -17,7 +17,10 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/fitness"
 	"github.com/pelorusdb/pelorus/internal/agent/health"
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
 	"github.com/pelorusdb/pelorus/internal/agent/lease/keeper"
@@ -43,7 +46,7 @@ func newBareAgent(t *testing.T) (*Agent, *service, *partitionableStore) {
 		log: slog.New(slog.NewTextHandler(io.Discard, nil)), topo: topo.New(topoStore),
 		op: make(chan struct{}, 1), wake: make(chan struct{}, 1), voter: lease.NewVoter(keeper.Boottime()),
 	}
-	a.watchdog = a.newWatchdog(dba.Config{})
+	a.watchdog, a.fitness = a.newWatchdog(dba.Config{}), fitness.New(nil, a.cfg.Dir)
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -233,7 +236,8 @@ func TestGrantedTermIsPersisted(t *testing.T) {
 // clients while Demote is draining them.
 func TestReconcileDoesNotFenceDuringDemote(t *testing.T) {
 	a, _, _ := newBareAgent(t)
-	a.srv = newServer(t, a.cfg.Dir)
+	a.srv, a.registry = newServer(t, a.cfg.Dir), prometheus.NewRegistry()
+	a.rewinder = a.newRewinder()
 	a.view = &topo.ShardView{
 		Shard: &topov1.Shard{Term: proto.Uint64(5), Primary: &a.cfg.Alias},
 		Tablets: map[string]*topov1.Tablet{

@@ -128,15 +128,14 @@ func deferredByFailover() []Code {
 
 // rules lists all rules, highest priority first. It is never modified.
 var rules = slices.Concat(
-	failedPrimaryRules(), stalledPrimaryRules(),
+	shardRecordRules(), failedPrimaryRules(), stalledPrimaryRules(),
 	unresponsivePrimaryRules(), splitBrainRules(), degradedPrimaryRules(),
 	misconfiguredPrimaryRules(), gtidRules(), replicationRules(), replicaServerRules(), fitnessRules(),
 	agentAndDiskRules(),
 	versionRules(), timingRules())
 
-// failedPrimaryRules returns the rules for a primary that is missing, dead or unreachable from its
-// replicas.
-func failedPrimaryRules() []rule {
+// shardRecordRules returns the rules for a shard record that names no valid primary.
+func shardRecordRules() []rule {
 	return []rule{
 		{
 			code: NoPrimary, description: "the shard has never had a primary",
@@ -169,6 +168,12 @@ func failedPrimaryRules() []rule {
 			preconditionText: "the tablet has stored the primary of that term, that primary is registered, and all " +
 				"other tablets report the same term and primary",
 		},
+	}
+}
+
+// failedPrimaryRules returns the rules for a primary that is dead or unreachable from its replicas.
+func failedPrimaryRules() []rule {
+	return []rule{
 		{
 			code: PrimaryServerDead, description: "the primary's agent reports that its server is down",
 			when: func(s *analyzer, p *evidence.Tablet) fact.Truth {
