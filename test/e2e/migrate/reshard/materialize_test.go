@@ -45,8 +45,9 @@ keyspaces:
 					return nil
 				})
 			}
-			waitEqual("SELECT CONCAT_WS(' ', LEFT(name, 6), COUNT(*), SUM(n), COUNT(NULLIF(n, 0))) FROM item WHERE "+
-				"id % 10 < 5 GROUP BY LEFT(name, 6)",
+			waitEqual(
+				"SELECT CONCAT_WS(' ', MIN(LEFT(name, 6)), COUNT(*), SUM(n), COUNT(NULLIF(n, 0))) FROM item WHERE "+
+					"id % 10 < 5 GROUP BY LEFT(name, 6)",
 				"SELECT CONCAT_WS(' ', kind, how_many, total, touched) FROM kinds")
 			waitEqual("SELECT CONCAT(id, UPPER(name)) FROM item WHERE n > 1", "SELECT CONCAT(id, name) FROM names")
 			fx.Pelorus("materialize", "verify", "reports.kinds", "--wait")
