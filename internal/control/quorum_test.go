@@ -13,6 +13,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/control"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -45,7 +46,7 @@ func (q *quorumStore) List(ctx context.Context, prefix string) ([]topo.KV, int64
 // TestWithoutQuorum checks that the calls operators use during an outage return promptly and name
 // the topology as the cause.
 func TestWithoutQuorum(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		store := &quorumStore{Store: mem.New()}
 		defer store.Close()
 		log := slog.New(slog.DiscardHandler)

@@ -2,8 +2,9 @@ package hostpause
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 func TestPausedSince(t *testing.T) {
@@ -36,7 +37,7 @@ func TestRead(t *testing.T) {
 	if second := Read(); second.PausedSince(first) > time.Second || first.Suspended < -time.Second {
 		t.Errorf("%+v, then %+v", first, second)
 	}
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		first := Read()
 		<-time.After(time.Hour)
 		if got := Read().PausedSince(first); got > time.Second {

@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
 	et "github.com/pelorusdb/pelorus/internal/orch/evidence/evidencetest"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -102,7 +103,7 @@ func (g *outageStore) Get(ctx context.Context, key string) (topo.KV, error) {
 
 // runFixture runs test on a fixture whose healthy shard has been watched for a few seconds.
 func runFixture(t *testing.T, test func(b *fixture)) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		b := newFixture(t)
 		b.start()
 		defer func() { b.kill() }() // the test may replace b.kill

@@ -14,6 +14,7 @@ import (
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 
@@ -158,7 +159,7 @@ func (c *cluster) owners() (none, one, several int) {
 }
 
 func TestMembers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		c := newCluster(t, "c1", "c2")
 		after := func(d time.Duration) { <-time.After(d); synctest.Wait() }
 		after(time.Second)

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
@@ -88,7 +87,7 @@ func TestPartitionedOwner(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	for name, partitioned := range map[string]bool{"partitioned": true, "healthy": false} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				b := newFixture(t)
 				owner, other, stop := b.startPeers(partitioned)
 				defer stop()

@@ -7,8 +7,9 @@ import (
 	"math"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 const ms = time.Millisecond
@@ -18,7 +19,7 @@ func TestSleep(t *testing.T) {
 		d, want time.Duration
 		wantErr error
 	}{{-ms, 0, nil}, {10 * ms, 10 * ms, nil}, {time.Hour, 25 * ms, context.DeadlineExceeded}} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 25*ms)
 			defer cancel()
 			start := time.Now()
@@ -45,7 +46,7 @@ func TestPoll(t *testing.T) {
 		{"already expired", 0, nil, 1, context.DeadlineExceeded},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), tt.timeout)
 				defer cancel()
 				start := time.Now()

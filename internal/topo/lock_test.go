@@ -8,12 +8,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 )
 
 func TestLockMutualExclusion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		tp, _ := newTopo(t)
 		first, err := tp.Lock(t.Context(), "shard/shop/-80", "ann", 3*time.Second)
 		must(t, err)
@@ -58,7 +59,7 @@ func TestLockMutualExclusion(t *testing.T) {
 }
 
 func TestLockLostWhenStoreUnavailable(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		store := mem.New()
 		tp := topo.New(store).WithLogger(quiet)
 		l, err := tp.Lock(t.Context(), "a", "ann", 3*time.Second)

@@ -4,10 +4,10 @@ import (
 	"context"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 
 	"google.golang.org/protobuf/proto"
@@ -38,7 +38,7 @@ func (s *restoredStore) Watch(ctx context.Context, _ string, _ int64) (<-chan []
 // TestWatchDetectsRestoredStore checks that a watch picks up restored records, even if their
 // revision was previously used for a different value.
 func TestWatchDetectsRestoredStore(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := &restoredStore{term: 9, rev: 100}
 		ctx, cancel := context.WithCancel(t.Context())
 		views := topo.New(s).WithLogger(quiet).WatchShard(ctx, "shop", "0")

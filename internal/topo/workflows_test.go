@@ -9,6 +9,7 @@ import (
 	"time"
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 
@@ -121,7 +122,7 @@ func TestWatchWorkflow(t *testing.T) {
 }
 
 func TestWatchReleases(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		tp, store := newTopo(t)
 		defer store.Close()
 		ctx, cancel := context.WithCancel(t.Context())

@@ -180,8 +180,11 @@ func TestNoSleep(t *testing.T) {
 	for _, f := range tr.files {
 		f.selectors(func(pkg, name string, at token.Pos) {
 			if pkg == "time" && name == "Sleep" && sleepExceptions[f.path] == "" {
-				t.Errorf("%s: time.Sleep: wait for the condition, for a timer with ctx, or use testing/synctest",
+				t.Errorf("%s: time.Sleep: wait for the condition, for a timer with ctx, or use testenv.Bubble",
 					tr.at(at))
+			}
+			if pkg == "testing/synctest" && name == "Test" && !strings.HasSuffix(f.pkg, "testenv") {
+				t.Errorf("%s: synctest.Test can crash the race detector: use testenv.Bubble", tr.at(at))
 			}
 		})
 	}

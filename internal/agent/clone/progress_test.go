@@ -7,14 +7,14 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 func TestStalledTransferIsCanceled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		dir, rounds := t.TempDir(), 0
 		err := whileProgressing(t.Context(), dir, func(uint64) {}, func(ctx context.Context) error {
 			// Overwrite one page slowly for much longer than the timeout, and then hang.
@@ -34,7 +34,7 @@ func TestStalledTransferIsCanceled(t *testing.T) {
 }
 
 func TestBlockedRecipientIsDetected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r, w := io.Pipe()
 		_, err := watchedWriter{w, func() { r.CloseWithError(errStalled) }}.Write([]byte("page"))
 		if !errors.Is(err, errStalled) {

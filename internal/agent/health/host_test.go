@@ -5,11 +5,11 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/hostpause"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // hostStatus returns a status filled in by the monitor.
@@ -59,7 +59,7 @@ func TestHostPauses(t *testing.T) {
 }
 
 func TestWatchClock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		v := NewHostMonitor()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -73,7 +73,7 @@ func TestWatchClock(t *testing.T) {
 // TestWatchClockDetectsSuspend verifies that a suspend is reported as a pause although Go's
 // monotonic clock does not show it.
 func TestWatchClockDetectsSuspend(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		v, readings, resumed := NewHostMonitor(), 0, 0
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()

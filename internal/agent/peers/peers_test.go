@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -17,6 +16,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 const (
@@ -204,7 +204,7 @@ func TestPeersAreLimited(t *testing.T) {
 // TestProbeDuringLocalPauseIsDiscarded verifies that a probe during which this agent was paused is
 // ignored, and that the next one is recorded.
 func TestProbeDuringLocalPauseIsDiscarded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		p := New(Account{})
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -232,7 +232,7 @@ func TestProbeDuringLocalPauseIsDiscarded(t *testing.T) {
 // TestInvalidate verifies that results from before a host pause are dropped, including that of a
 // probe in flight.
 func TestInvalidate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		p := New(Account{})
 		p.Set(map[string]*topov1.Tablet{"a-1": tablet(1, 1)})
 		c := &p.known["a-1"].agent

@@ -2,16 +2,16 @@ package streamer
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/move/copier"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // The first chunks of a copy are tiny, so their rate does not predict the remaining time.
 func TestCopyRate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		var status streamStatus
 		status.start(map[string]uint64{"t": 1_000_000})
 		rows := uint64(0)

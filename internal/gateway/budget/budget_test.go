@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 const testTimeout = 10 * time.Second
@@ -38,7 +39,7 @@ func isBlocked(done <-chan error) bool {
 }
 
 func TestReserveWaitsForMemory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		b := New(100, testTimeout)
 		x, y := b.Account(), b.Account()
 		mustReserve(t, &x, 60)
@@ -61,7 +62,7 @@ func TestReserveWaitsForMemory(t *testing.T) {
 }
 
 func TestReserveTimesOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		b := New(100, testTimeout)
 		x, y, z := b.Account(), b.Account(), b.Account()
 		mustReserve(t, &x, 70)
@@ -90,7 +91,7 @@ func TestReserveTimesOut(t *testing.T) {
 }
 
 func TestExistingHoldersHavePriority(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		b := New(100, testTimeout)
 		holder, other, next := b.Account(), b.Account(), b.Account()
 		mustReserve(t, &holder, 35)

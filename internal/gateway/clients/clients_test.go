@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // fakeSession records the calls it receives.
@@ -32,7 +34,7 @@ func (v *fakeSession) recorded() string {
 }
 
 func TestIdleAndQueryTimeouts(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r := New()
 		var idle, noTimeout, slow, write fakeSession
 		ctx, cancel := context.WithCancel(t.Context())
@@ -74,7 +76,7 @@ func TestIdleAndQueryTimeouts(t *testing.T) {
 }
 
 func TestInfo(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		r := New()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 
@@ -25,7 +26,7 @@ import (
 func TestBufferUsesSingleProber(t *testing.T) {
 	for name, first := range map[string]string{"rejected by the old primary": "10.0.0.1:3306", "new": "10.0.0.2:3306"} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { testBufferUsesSingleProber(t, first) })
+			testenv.Bubble(t, func(t *testing.T) { testBufferUsesSingleProber(t, first) })
 		})
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/fence"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // server is a fake server whose clients reconnect immediately. Commits never get an ACK and block
@@ -195,7 +196,7 @@ func TestFenceNeverReturnsOKForUnacknowledgedCommit(t *testing.T) {
 		"the session breaks": {waiting: 2, hangs: []string{"BEGIN NOT ATOMIC"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				err := fence.Server{Flavor: mariaDB(t), Apps: []string{"app"}, Session: s.session}.Fence(t.Context())
 				if (err != nil) != (s.hangs != nil) || !s.readOnly {
 					t.Errorf("read-only: %v, %v, after %v", s.readOnly, err, s.executed)
@@ -245,7 +246,7 @@ func TestFailedFenceCancelsPendingStatement(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 				defer cancel()
 				err := fence.Server{
@@ -270,7 +271,7 @@ func TestFailedFenceCancelsPendingStatement(t *testing.T) {
 
 // TestStopAfterCompletion checks that Stop reports a statement that had already succeeded.
 func TestStopAfterCompletion(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := &server{}
 		err := s.session(t.Context(), func(c fence.Conn) error {
 			r := fence.Start(t.Context(), c, "SET GLOBAL read_only=ON")

@@ -90,7 +90,7 @@ func TestFleetTracksTablets(t *testing.T) {
 // TestKeyspaceRecreated checks that a deleted and recreated keyspace is visible even if the first
 // watch exits late.
 func TestKeyspaceRecreated(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		log := slog.New(slog.NewTextHandler(io.Discard, nil))
 		store := mem.New()
 		defer store.Close()
@@ -149,7 +149,7 @@ func singleTabletFleet(t *testing.T) (*orchtest.Model, *discovery.Fleet, *topov1
 
 // TestPoll checks that Poll updates the status immediately, unless the agent's stream is down.
 func TestPoll(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, f, rec := singleTabletFleet(t)
 		f.Poll(t.Context(), rec)
 		eventually(t, "a report", func() bool { return f.Observe(rec).Status != nil })
@@ -171,7 +171,7 @@ func TestPoll(t *testing.T) {
 // TestRefused checks that a refused connection is distinguished from silence. Only a refusal is
 // evidence that the process is dead.
 func TestRefused(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		w, f, rec := singleTabletFleet(t)
 		eventually(t, "a report", func() bool { return f.Observe(rec).Status != nil })
 		w.Do("zone1-101", (*orchtest.Server).Mute)
@@ -199,7 +199,7 @@ func (s slowKeyspaces) List(ctx context.Context, prefix string) ([]topo.KV, int6
 }
 
 func TestListedWaitsForKeyspaces(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		tp := topo.New(slowKeyspaces{mem.New()})
 		if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
 			t.Fatal(err)

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -21,7 +21,7 @@ func newRefresher(t *testing.T) (discovery.Refresher, *orchtest.Model) {
 }
 
 func TestRefresh(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s, w := newRefresher(t)
 		w.Do(silent, (*orchtest.Server).Mute)
 		state, err := s.Refresh(t.Context(), "shop", "0")
@@ -59,7 +59,7 @@ func TestPollOrder(t *testing.T) {
 		{"at once", func(ctx context.Context, s *discovery.Shard) { s.PollConcurrently(ctx, timeout) }, 1},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				s, w := newRefresher(t)
 				w.Do(silent, func(s *orchtest.Server) { s.Hang("GetFullStatus", true) })
 				state, err := s.Records(t.Context(), "shop", "0")

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
@@ -235,7 +234,7 @@ func TestOutcomes(t *testing.T) {
 		}, want: failed, saved: true, wantText: "no such call"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				s := newFixture(t)
 				if tt.prepare != nil {
 					tt.prepare(t, s)
@@ -278,7 +277,7 @@ func TestLastAckerStaysInService(t *testing.T) {
 		topov1.Durability_DURABILITY_UNSPECIFIED, topov1.Durability_DURABILITY_SEMI_SYNC,
 	} {
 		t.Run(durability.String(), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				s := newFixture(t)
 				s.Do(a, func(m *orchtest.Server) { m.RequireAcks(true) })
 				ks, rev, err := s.Topo.Keyspace(t.Context(), "shop")
@@ -319,7 +318,7 @@ func (l spyAgents) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
 // TestInstallationWaits makes the other replica miss one poll when the clone is ready. The install
 // step must still succeed on its first attempt.
 func TestInstallationWaits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := newFixture(t)
 		var silent atomic.Bool
 		s.deps.Agents = spyAgents{s.Agents, func(alias string) {
@@ -354,7 +353,7 @@ func TestTabletDeletedDuringClone(t *testing.T) {
 		"reset type":               workflowv1.State_STATE_DONE,
 	} {
 		t.Run(step, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				s := newFixture(t)
 				var deleted atomic.Bool
 				w := s.performWith(t, request(analysis.Clone, "", nil), func(p run.Point) error {
@@ -419,7 +418,7 @@ func TestStopsWaitingForStuckReplica(t *testing.T) {
 		}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				s := newFixture(t)
 				s.deps.StuckTimeout = 100 * time.Millisecond
 				var polls atomic.Int32
@@ -459,7 +458,7 @@ func TestPrimaryChanges(t *testing.T) {
 	for _, step := range []string{"save errant transactions", "clone", "install clone", "wait until it replicates"} {
 		for _, late := range []bool{false, true} {
 			t.Run(fmt.Sprint(step, late), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
+				testenv.Bubble(t, func(t *testing.T) {
 					s := newFixture(t)
 					var changed atomic.Bool
 					w := s.performWith(t, request(analysis.Clone, "", nil), func(p run.Point) error {

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
@@ -19,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/repair"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/version"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -230,7 +230,7 @@ func TestRepairs(t *testing.T) {
 	for _, f := range faults() {
 		for _, named := range []bool{true, false} {
 			t.Run(fmt.Sprintf("%s of %s, named %v", f.code, f.tablet, named), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) {
+				testenv.Bubble(t, func(t *testing.T) {
 					s := newFixture(t)
 					f.inject(t, s)
 					req := request(f.action, f.code, f.tablet)
@@ -256,7 +256,7 @@ func TestRepairs(t *testing.T) {
 
 // TestNothingToDo checks that a repair changes no server if its finding has cleared.
 func TestNothingToDo(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		for _, f := range faults() {
 			s := newFixture(t)
 			before := s.state(t)
@@ -320,7 +320,7 @@ func TestRefuses(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				s := newFixture(t)
 				req := request(tt.problem.action, tt.problem.code, tt.problem.tablet)
 				tt.problem.inject(t, s)
@@ -364,7 +364,7 @@ func TestRestoresOnlyWhatIsCertain(t *testing.T) {
 			"precondition not met"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				s := newFixture(t)
 				f.inject(t, s)
 				tt.also(t, s)
@@ -385,7 +385,7 @@ func TestRestoresOnlyWhatIsCertain(t *testing.T) {
 
 // TestOlderAgent checks that the error for an unsupported RPC names the agent's release.
 func TestOlderAgent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := newFixture(t)
 		s.Do(b, func(s *orchtest.Server) { s.SendAcks(false); s.DowngradeAgent() })
 		w := s.perform(t, request(analysis.SetSemiSync, analysis.ReplicaSemiSyncOff, b))
@@ -403,7 +403,7 @@ func TestPreemptedByPrimaryFailure(t *testing.T) {
 		"its server dies": (*orchtest.Server).Kill, "its agent falls silent": (*orchtest.Server).Mute,
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				s := newFixture(t)
 				s.Do(b, func(s *orchtest.Server) { s.Replicate(c); s.Hang("SetSource", true) })
 				ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -441,7 +441,7 @@ func TestFenceWithoutAgent(t *testing.T) {
 		"no method available": {older, false, workflowv1.State_STATE_FAILED},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				s := newFixture(t)
 				s.Do(b, func(s *orchtest.Server) { s.MakeWritable(); s.Mute() })
 				if tt.peers != nil {
@@ -475,7 +475,6 @@ func TestKilled(t *testing.T) {
 		}
 		tried[f.action] = true
 		t.Run(string(f.action), func(t *testing.T) {
-			t.Parallel()
 			workflowtest.Sweep(t, workflowtest.Options{Random: 5, Synctest: true},
 				func(t *testing.T) workflowtest.Trial {
 					s := newFixture(t)
@@ -507,7 +506,7 @@ func TestKilled(t *testing.T) {
 // TestTabletDeletedDuringCancel checks that a canceled repair terminates, and so releases the
 // shard, even if the tablet record is deleted.
 func TestTabletDeletedDuringCancel(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		i := slices.IndexFunc(faults(), func(f fault) bool { return f.action == analysis.SetType })
 		f, s := faults()[i], newFixture(t)
 		f.inject(t, s)
@@ -560,7 +559,7 @@ func TestEveryActionHasKind(t *testing.T) {
 // TestSpec checks that an incomplete spec is rejected and that repairs take the same lock as
 // reparents.
 func TestSpec(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		s := newFixture(t)
 		r := s.runner(t)
 		for _, unset := range []func(*orchv1.RecoverySpec){

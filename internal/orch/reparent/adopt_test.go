@@ -2,12 +2,12 @@ package reparent_test
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 
 	"google.golang.org/protobuf/proto"
@@ -16,7 +16,7 @@ import (
 // TestAdopt checks that an older release's interrupted reparent is rolled back once its control
 // node is gone and all agents respond.
 func TestAdopt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newIdleFixture(t, false)
 		adopter := &reparent.Adopter{Topo: f.topo, Agents: f.deps.Agents, Owner: "test", Log: quiet}
 		marks := func() int {

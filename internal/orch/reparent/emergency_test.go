@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
@@ -18,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 
@@ -60,7 +60,7 @@ func noted(w *workflowv1.Workflow, target, text string) bool {
 }
 
 func TestEmergencyDeadServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.holdLease(a, 1) // its agent is still running
 		// c has received more than b.
@@ -82,7 +82,7 @@ func TestEmergencyDeadServer(t *testing.T) {
 // TestEmergencyBusyAgent checks that the most advanced replica is promoted even if its agent missed
 // the first status poll.
 func TestEmergencyBusyAgent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(b, (*orchtest.Server).StopReceiving)
 		f.Do(a, (*orchtest.Server).Write)
@@ -101,7 +101,7 @@ func TestEmergencyBusyAgent(t *testing.T) {
 }
 
 func TestEmergencyNeedsEveryAcknowledger(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(a, (*orchtest.Server).Kill)
 		f.Do(c, failRPC("StopReceiver"))
@@ -129,7 +129,7 @@ func TestEmergencyNeedsEveryAcknowledger(t *testing.T) {
 // TestEmergencyRecordsUnresponsiveCandidate checks that a candidate that fails after selection is
 // recorded, so that its return counts as new evidence.
 func TestEmergencyRecordsUnresponsiveCandidate(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.readOnlyTablet(c)
 		f.Do(b, (*orchtest.Server).StopReceiving)
@@ -147,7 +147,7 @@ func TestEmergencyRecordsUnresponsiveCandidate(t *testing.T) {
 // TestPromotionPositionRecorded checks that the shard record has the promotion position, including
 // transactions fetched from another replica.
 func TestPromotionPositionRecorded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		want := func(term uint64, alias string) {
 			t.Helper()
@@ -181,7 +181,7 @@ func TestPromotionPositionRecorded(t *testing.T) {
 // TestSuccessorDies checks that the workflow does not wait for a new primary that dies during
 // promotion, which would delay the next recovery.
 func TestSuccessorDies(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(a, killProcesses)
 		f.Do(b, func(s *orchtest.Server) { s.Hang("Promote", true) })
@@ -201,7 +201,7 @@ func TestSuccessorDies(t *testing.T) {
 // TestEmergencyIgnoresRestoringReplica checks that a replica that is down for a restore neither
 // delays nor fails an emergency reparent.
 func TestEmergencyIgnoresRestoringReplica(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		policy := topov1.Durability_DURABILITY_SEMI_SYNC
 		must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
@@ -220,7 +220,7 @@ func TestEmergencyIgnoresRestoringReplica(t *testing.T) {
 // TestEmergencyUnneeded checks that an automatic failover, such as one resumed by another node,
 // does not replace a primary that accepts writes again.
 func TestEmergencyUnneeded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		w, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
 			s.Cause = proto.String(string(analysis.PrimaryServerDead))
@@ -236,7 +236,7 @@ func TestEmergencyUnneeded(t *testing.T) {
 // TestEmergencyWithoutAgent checks that a healthy server without an agent is fenced before the
 // replicas stop sending ACKs.
 func TestEmergencyWithoutAgent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(a, (*orchtest.Server).Close)
 		_, err := f.perform(reparent.Emergency, func(s *orchv1.RecoverySpec) {
@@ -254,7 +254,7 @@ func TestEmergencyWithoutAgent(t *testing.T) {
 // TestRollbackWithSlowTopology checks that the old primary is reinstated even if the topology is
 // slow.
 func TestRollbackWithSlowTopology(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.store.hangLeaseUnblock = true
 		f.Do(a, (*orchtest.Server).Kill)
@@ -270,7 +270,7 @@ func TestRollbackWithSlowTopology(t *testing.T) {
 // TestEmergencyFencesALivePrimary checks that the old primary's final position makes up for an
 // unresponsive semi-sync replica.
 func TestEmergencyFencesALivePrimary(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(c, failRPC("StopReceiver"))
 		_, err := f.perform(reparent.Emergency, nil)
@@ -280,7 +280,7 @@ func TestEmergencyFencesALivePrimary(t *testing.T) {
 }
 
 func TestEmergencySkipsErrant(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(b, (*orchtest.Server).Write)
 		f.Do(a, (*orchtest.Server).Kill)
@@ -295,7 +295,7 @@ func TestEmergencySkipsErrant(t *testing.T) {
 // TestEmergencySkipsSlowNonAcker checks that the reparent does not wait for a tablet whose position
 // it does not need.
 func TestEmergencySkipsSlowNonAcker(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newIdleFixture(t, false)
 		f.deps.RepointTimeout = 0 // use the production default
 		f.startRunner(t)
@@ -315,7 +315,7 @@ func TestEmergencySkipsSlowNonAcker(t *testing.T) {
 // TestEmergencyPrimaryComesBack has the old primary's agent reacquire its lease just before the
 // record swap. The swap must fail and succeed only after a new check.
 func TestEmergencyPrimaryComesBack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.holdLease(a, 1)
 		f.Do(a, killProcesses)
@@ -339,7 +339,7 @@ func TestEmergencyPrimaryComesBack(t *testing.T) {
 // TestEmergencyCatchesUp checks that the candidate catches up from a more advanced non-promotable
 // replica.
 func TestEmergencyCatchesUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.readOnlyTablet(c)
 		f.Do(b, (*orchtest.Server).StopReceiving)
@@ -359,7 +359,7 @@ func TestEmergencyCatchesUp(t *testing.T) {
 }
 
 func TestEmergencyDryRun(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(a, (*orchtest.Server).Kill)
 		list, err := f.node.DryRun(t.Context(), f.request(reparent.Emergency, nil))
@@ -381,7 +381,7 @@ func TestEmergencyDryRun(t *testing.T) {
 }
 
 func TestEmergencyRefusedByTheRecords(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		_, err := f.perform(reparent.Emergency, to(a))
 		wantCode(t, err, errcode.RefusedByState)
@@ -399,7 +399,7 @@ func TestEmergencyRefusedByTheRecords(t *testing.T) {
 // TestEmergencyAppliesRelayLogFirst checks that the candidate gets a bounded time to apply its
 // relay log before the record swap.
 func TestEmergencyAppliesRelayLogFirst(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(c, (*orchtest.Server).StopReceiving)
 		f.Do(b, (*orchtest.Server).StopApplying)
@@ -417,7 +417,7 @@ func TestEmergencyAppliesRelayLogFirst(t *testing.T) {
 // TestEmergencyCandidateLosesRelayLog checks that a candidate is not promoted if it loses its relay
 // log during the reparent, as MariaDB does on restart.
 func TestEmergencyCandidateLosesRelayLog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(c, (*orchtest.Server).StopReceiving)
 		f.Do(b, (*orchtest.Server).StopApplying)

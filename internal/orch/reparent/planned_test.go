@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
@@ -15,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 
@@ -24,7 +24,7 @@ import (
 )
 
 func TestInitial(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, true)
 		_, err := f.perform(reparent.Initial, nil)
 		must(t, err)
@@ -43,7 +43,7 @@ func TestInitial(t *testing.T) {
 // TestInitialAfterTopologyLoss checks that the first term is higher than any term that the agents
 // have stored.
 func TestInitialAfterTopologyLoss(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, true)
 		f.SetPrimary(b, 4)
 		f.Do(c, func(s *orchtest.Server) { s.StoreTerm(6, "") })
@@ -54,7 +54,7 @@ func TestInitialAfterTopologyLoss(t *testing.T) {
 }
 
 func TestInitialRefusesDifferentServers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, true)
 		f.Do(c, (*orchtest.Server).Write)
 		_, err := f.perform(reparent.Initial, nil)
@@ -72,7 +72,7 @@ func TestInitialRefusesDifferentServers(t *testing.T) {
 }
 
 func TestInitialNeedsAllAgents(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, true)
 		f.Do(b, (*orchtest.Server).Mute)
 		_, err := f.perform(reparent.Initial, nil)
@@ -81,7 +81,7 @@ func TestInitialNeedsAllAgents(t *testing.T) {
 }
 
 func TestPlanned(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		_, err := f.perform(reparent.Planned, to(c))
 		must(t, err)
@@ -111,7 +111,7 @@ func TestPlanned(t *testing.T) {
 // TestPlannedWaitsForCommits checks that transactions still committing on the primary are not
 // treated as errant on the replicas.
 func TestPlannedWaitsForCommits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(a, func(s *orchtest.Server) { s.Commit(3) })
 		_, err := f.perform(reparent.Planned, to(b))
@@ -123,7 +123,7 @@ func TestPlannedWaitsForCommits(t *testing.T) {
 // TestPlannedRecordsIdleSessions checks that the shard record lists the idle sessions of the
 // previous term only.
 func TestPlannedRecordsIdleSessions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(a, func(s *orchtest.Server) { s.IdleSessions = []uint32{7, 9} })
 		_, err := f.perform(reparent.Planned, to(b))
@@ -148,7 +148,7 @@ func TestPlannedRecordsIdleSessions(t *testing.T) {
 }
 
 func TestPlannedRejectsWrongTerm(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		_, err := f.perform(reparent.Planned, func(s *orchv1.RecoverySpec) { s.Term = proto.Uint64(7) })
 		wantCode(t, err, errcode.RefusedByState)
@@ -157,7 +157,7 @@ func TestPlannedRejectsWrongTerm(t *testing.T) {
 }
 
 func TestPlannedDryRunTouchesNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		list, err := f.node.DryRun(t.Context(), f.request(reparent.Planned, to(b)))
 		must(t, err)
@@ -203,7 +203,7 @@ func TestPlannedRefusals(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				f := newFixture(t, false)
 				tt.setup(f)
 				_, err := f.perform(reparent.Planned, to(tt.requested))
@@ -222,7 +222,7 @@ func TestPlannedRefusals(t *testing.T) {
 // TestRestoredTopology checks that a shard record from an old backup blocks reparents, which would
 // reuse a term.
 func TestRestoredTopology(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		for _, kind := range []string{reparent.Planned, reparent.Emergency} {
 			f := newFixture(t, false)
 			f.SetPrimary(b, 2) // not reflected in the record
@@ -258,7 +258,7 @@ func TestPlannedFailureRollsBack(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				f := newFixture(t, false)
 				tt.setup(f)
 				_, err := f.perform(reparent.Planned, func(s *orchv1.RecoverySpec) {
@@ -283,7 +283,7 @@ func TestUncertainSwap(t *testing.T) {
 		"conflict":    func(func() (int64, error)) (int64, error) { return 0, topo.ErrConflict },
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				f := newFixture(t, false)
 				f.store.onRecord = fault
 				_, err := f.perform(reparent.Planned, to(b))
@@ -295,7 +295,7 @@ func TestUncertainSwap(t *testing.T) {
 }
 
 func TestNoRollbackAfterSwap(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(b, func(s *orchtest.Server) {
 			s.Fail("Promote", connect.NewError(connect.CodeFailedPrecondition, errors.New("boom")))
@@ -317,7 +317,7 @@ func TestNoRollbackAfterSwap(t *testing.T) {
 
 // TestOneAtATime checks that a second recovery of a shard is rejected while the first is running.
 func TestOneAtATime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		lock, err := f.topo.Lock(t.Context(), topo.ShardLock("shop", "0"), "other node", 5*time.Second)
 		must(t, err)
@@ -347,7 +347,7 @@ func TestPlannedWithoutPreattach(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				f := newFixture(t, false)
 				f.Do(c, setup)
 				_, err := f.perform(reparent.Planned, to(b))
@@ -361,7 +361,7 @@ func TestPlannedWithoutPreattach(t *testing.T) {
 // TestPreattachRollback checks that a rollback points the preattached replica back at the old
 // primary, even if it sends no ACKs to that primary.
 func TestPreattachRollback(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(rec *topov1.Keyspace) error {
 			rec.Durability = topov1.Durability_DURABILITY_CROSS_CELL.Enum()

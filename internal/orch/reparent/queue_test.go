@@ -3,12 +3,13 @@ package reparent
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 func TestPlannedQueue(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		queue := newPlannedQueue()
 		begin := time.Now()
 		waited := func(what string, want time.Duration) {

@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
@@ -17,6 +16,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 
 	"connectrpc.com/connect"
@@ -27,7 +27,7 @@ import (
 // TestEmergencyDeadHostProcesses checks that the reparent does not wait for the lease if both the
 // server and the agent refuse connections.
 func TestEmergencyDeadHostProcesses(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.holdLease(a, 1)
 		f.Do(a, killProcesses)
@@ -43,7 +43,7 @@ func TestEmergencyDeadHostProcesses(t *testing.T) {
 // TestEmergencyHostPartitioned checks that no time is spent polling a primary whose host does not
 // respond to TCP connections.
 func TestEmergencyHostPartitioned(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(a, func(s *orchtest.Server) { s.Hang("GetFullStatus", true); s.Hang("Demote", true) })
 		rec, _, err := f.topo.Tablet(t.Context(), "shop", "0", a)
@@ -63,7 +63,7 @@ func TestEmergencyHostPartitioned(t *testing.T) {
 // TestEmergencySilentPrimary checks that a silent primary is replaced only after its lease and all
 // lease grants have expired.
 func TestEmergencySilentPrimary(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		end := f.holdLease(a, 1)
 		f.Do(a, (*orchtest.Server).Mute)
@@ -100,7 +100,7 @@ func (f *fixture) downgradeAgent(alias string) {
 // TestEmergencySilentOlderPrimary checks that replacing a silent primary without lease support
 // requires force.
 func TestEmergencySilentOlderPrimary(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.downgradeAgent(a)
 		f.Do(a, (*orchtest.Server).Mute)
@@ -122,7 +122,7 @@ func TestEmergencySilentOlderPrimary(t *testing.T) {
 // TestEmergencyReceiverOfOlderReplica covers a replica whose receiver cannot be stopped. A silent
 // primary may still count it as a voter, unless the replica's agent supports lease grants.
 func TestEmergencyReceiverOfOlderReplica(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		for _, older := range []bool{false, true} {
 			f := newFixture(t, false)
 			f.readOnlyTablet(c)
@@ -146,7 +146,7 @@ func TestEmergencyReceiverOfOlderReplica(t *testing.T) {
 // TestEmergencySilentAgent covers a paused agent, which has lost its lease but has not fenced its
 // server. The server's handshake reveals this.
 func TestEmergencySilentAgent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newIdleFixture(t, false)
 		f.deps.SendsHandshake = func(context.Context, string) bool { return true }
 		policy := topov1.Durability_DURABILITY_NONE
@@ -168,7 +168,7 @@ func TestEmergencySilentAgent(t *testing.T) {
 // TestEmergencyLateHandshake checks that a server that misses the first probe but returns before
 // the lease expires is also fenced.
 func TestEmergencyLateHandshake(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newIdleFixture(t, false)
 		var probes atomic.Int32
 		f.deps.SendsHandshake = func(context.Context, string) bool { return probes.Add(1) > 1 }
@@ -236,7 +236,7 @@ func TestSendsHandshake(t *testing.T) {
 // TestEmergencyIsolatedPrimary checks that the lease of an unreachable agent that keeps renewing it
 // is revoked and cannot be reacquired.
 func TestEmergencyIsolatedPrimary(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		const ttl = time.Second
 		id, err := f.acquire(a, 1, ttl)
@@ -271,7 +271,7 @@ func TestEmergencyIsolatedPrimary(t *testing.T) {
 func TestEmergencyResumesAfterLeaseRevocation(t *testing.T) {
 	for _, ttl := range []time.Duration{2 * time.Second, time.Minute} {
 		t.Run(ttl.String(), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				f := newFixture(t, false)
 				_, err := f.acquire(a, 1, ttl)
 				must(t, err)
@@ -307,7 +307,7 @@ func TestEmergencyResumesAfterLeaseRevocation(t *testing.T) {
 // TestEmergencyTimesOutWhileLeaseHeld checks that no replica is promoted without force while an
 // unreachable primary holds its lease.
 func TestEmergencyTimesOutWhileLeaseHeld(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.holdLease(a, 1)
 		f.Do(a, func(s *orchtest.Server) { s.Hang("Demote", true); s.Hang("GetFullStatus", true) })
@@ -330,7 +330,7 @@ func TestEmergencyTimesOutWhileLeaseHeld(t *testing.T) {
 // TestEmergencyFencesRemotely checks that a server whose agent is dead is fenced remotely, however
 // long ago its lease expired.
 func TestEmergencyFencesRemotely(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(a, (*orchtest.Server).Close)
 		f.Do(b, failRPC("FenceServer"))
@@ -356,7 +356,7 @@ func TestEmergencyPartialRemoteFence(t *testing.T) {
 		"commits get no semi-sync ACK": {flavor: "mariadb", fenced: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				f := newIdleFixture(t, false)
 				must(t, f.topo.UpdateKeyspace(t.Context(), "shop", func(k *topov1.Keyspace) error {
 					k.Durability = &test.durability
@@ -407,7 +407,7 @@ func TestEmergencyRollbackUnfences(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
 				f := newIdleFixture(t, false)
 				f.deps.Unfence = func(_ context.Context, tablet *topov1.Tablet, since time.Duration) error {
 					if tablet.GetAlias() != a || since <= 0 || since > time.Minute {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -15,12 +14,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
 // TestEmergencyLongLease checks that a failover outlasts the longest lease, renewed or not.
 func TestEmergencyLongLease(t *testing.T) {
 	for _, renewed := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		testenv.Bubble(t, func(t *testing.T) {
 			f := newFixture(t, false)
 			var timeout time.Duration
 			must(t, f.topo.UpdateTablet(t.Context(), a, func(rec *topov1.Tablet) error {
@@ -45,7 +45,7 @@ func TestEmergencyLongLease(t *testing.T) {
 
 // TestPlannedStopsWaitingForHungAgent checks that the hang ends the reparent, not its timeout.
 func TestPlannedStopsWaitingForHungAgent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newFixture(t, false)
 		f.Do(a, func(s *orchtest.Server) { s.Hang("Demote", true) })
 		go func() {
@@ -61,7 +61,7 @@ func TestPlannedStopsWaitingForHungAgent(t *testing.T) {
 
 // TestSlowRepointIsNoError checks that a successful reparent reports no error for a slow replica.
 func TestSlowRepointIsNoError(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		f := newIdleFixture(t, false)
 		f.deps.RepointTimeout = time.Second
 		f.startRunner(t)

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"log/slog"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 )
@@ -43,7 +43,7 @@ func TestDiagnose(t *testing.T) {
 
 // TestDeletionOfAllKeys covers the loss that breaks neither a connection nor a lease.
 func TestDeletionOfAllKeys(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		ctx, store := t.Context(), mem.New()
 		defer store.Close()
 		g := NewGuard(store, Config{AssignID: true, Log: slog.New(slog.DiscardHandler)})

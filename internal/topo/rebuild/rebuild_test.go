@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
@@ -66,7 +66,7 @@ func (s *failingStore) Txn(ctx context.Context, cmps []topo.Cmp, ops []topo.Op) 
 
 // TestInterruptedImport interrupts an import before each of its transactions and repeats it.
 func TestInterruptedImport(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		ctx, source := t.Context(), topo.New(mem.New())
 		must(t, source.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("k")}),
 			errorOf(source.PutVSchema(ctx, "k", &topov1.VSchema{Json: new(strings.Repeat(" ", batchBytes))}, 0)))
@@ -92,7 +92,7 @@ func TestInterruptedImport(t *testing.T) {
 
 // TestImportWithoutCopies imports old journals into a cluster whose agents report only terms.
 func TestImportWithoutCopies(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		ctx, source, target := t.Context(), topo.New(mem.New()), topo.New(mem.New())
 		must(t, source.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("k")}),
 			source.CreateShard(ctx, &topov1.Shard{

@@ -12,6 +12,7 @@ import (
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -24,7 +25,7 @@ import (
 // bubble runs a test with synctest's fake clock.
 func bubble(t *testing.T, fn func(t *testing.T, tp *topo.Topo)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		store := mem.New()
 		defer store.Close()
 		fn(t, topo.New(store).WithLogger(quiet))

@@ -13,7 +13,6 @@ import (
 	"io"
 	"log/slog"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -329,7 +328,7 @@ func (s *sweep) try(t *testing.T, w scenario) (out outcome) {
 func (s *sweep) withTrial(t *testing.T, f func(*testing.T, Trial)) {
 	t.Helper()
 	if s.opts.Synctest {
-		synctest.Test(t, func(t *testing.T) { f(t, s.open(t)) })
+		testenv.Bubble(t, func(t *testing.T) { f(t, s.open(t)) })
 		return
 	}
 	f(t, s.open(t))

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -16,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/lease"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
@@ -46,7 +46,7 @@ func (h *hangingStore) Grant(ctx context.Context, ttl time.Duration) (topo.Lease
 // TestKeeper runs a keeper with an in-memory topology and a fake clock. It covers acquiring the
 // lease, an outage bridged by grants, fencing when isolated, and recovery.
 func TestKeeper(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	testenv.Bubble(t, func(t *testing.T) {
 		store := &hangingStore{Store: mem.New()}
 		defer store.Close()
 		tp := topo.New(store)
