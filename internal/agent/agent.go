@@ -84,7 +84,7 @@ type Agent struct {
 	op chan struct{}
 	// died signals that the server process has just exited.
 	died chan struct{}
-	// opened signals that the server has just become the writable primary.
+	// opened signals that the server has just started to accept application writes.
 	opened chan struct{}
 	// wake triggers an immediate reconcile pass.
 	wake chan struct{}

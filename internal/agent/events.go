@@ -64,5 +64,9 @@ func (a *Agent) lockApplications(ctx context.Context, rp *repl.Repl, lock bool) 
 			return false, err
 		}
 	}
-	return a.accountLock.Set(ctx, rp.Flavor(), lock)
+	changed, err = a.accountLock.Set(ctx, rp.Flavor(), lock)
+	if changed && !lock {
+		a.signalOpened()
+	}
+	return changed, err
 }

@@ -546,15 +546,20 @@ func (a *Agent) serverDown() bool {
 	return errors.Is(err, mysqld.ErrNotRunning) || a.hostMonitor.Starting() || a.srv.Dying()
 }
 
+// signalOpened makes the agent publish its status without waiting for the next interval.
+func (a *Agent) signalOpened() {
+	select {
+	case a.opened <- struct{}{}:
+	default:
+	}
+}
+
 // markWritable records that the server is the writable primary.
 func (a *Agent) markWritable() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.fenceReason != "" {
-		select {
-		case a.opened <- struct{}{}:
-		default:
-		}
+		a.signalOpened()
 	}
 	a.fenceReason, a.ownType, a.roleKnown = "", topov1.TabletType_TABLET_TYPE_PRIMARY, true
 }

@@ -167,7 +167,10 @@ func (b *fixture) catalogDrift(t *testing.T) {
 	expect(t, c, "SELECT * FROM sbtest1 WHERE id = 1", "1|1")
 	expect(t, c, "SHOW PELORUS DRIFT",
 		"shop|table|sbtest1|column extra is missing on shard -80, compared with shard 80-")
-	mustExec(t, second, "ALTER TABLE sbtest1 DROP extra")
+	mustExec(t, second, "ALTER TABLE sbtest1 DROP extra, MODIFY v bigint")
+	mustExec(t, c, "INSERT INTO sbtest1 VALUES (2, 2), (6, 6)")
+	mustExec(t, c, "DELETE FROM sbtest1 WHERE id IN (2, 6)")
+	mustExec(t, second, "ALTER TABLE sbtest1 MODIFY v int")
 	expect(t, c, "SHOW PELORUS DRIFT", "")
 	expect(t, c, "SELECT * FROM sbtest1", "1|1 4|4")
 

@@ -314,8 +314,9 @@ func TestDirtyConnectionIsReset(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				runStatements(t, one, "COMMIT")
-				runStatements(t, mustDial(t, addr, "plain"), "DELETE FROM t")
+				// A session returns its connection after it responds. The next statement waits for that.
+				runStatements(t, one, "COMMIT", "SHOW WARNINGS")
+				runStatements(t, mustDial(t, addr, "plain"), "DELETE FROM t", "SHOW WARNINGS")
 				if got := resets.Load(); got != c.want {
 					t.Errorf("after %s: %d resets before the next client's statement, want %d", begin, got, c.want)
 				}

@@ -34,13 +34,20 @@ func checkDrift(p *Plan, stmt parse.Statement, env Env) error {
 		d := t.Drift
 		named := slices.ContainsFunc(d.Columns, func(c string) bool {
 			return use.star || use.positional || use.columns[strings.ToLower(c)]
-		})
+		}) && (d.Shape || !insertsValues(stmt))
 		if d.Shape && use.positional || !oneShard &&
 			(d.Whole || named || d.Shape && use.star || d.Writes && p.Class == Write || d.Inserts && use.defaults) {
 			return errcode.New(errcode.SchemaDrift, d.Kind+" "+name, d.Detail)
 		}
 	}
 	return nil
+}
+
+// insertsValues reports whether stmt only stores the rows that it lists. Each shard then converts
+// its own rows, so the shards need not agree on column types.
+func insertsValues(stmt parse.Statement) bool {
+	x, ok := stmt.(*parse.InsertStmt)
+	return ok && len(x.Returning) == 0 && x.Query == nil
 }
 
 // schemaUse summarizes the parts of the schema that a statement and its views refer to.

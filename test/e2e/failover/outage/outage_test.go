@@ -1,6 +1,7 @@
 package outage
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
 	"encoding/json"
@@ -8,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"os"
 	"regexp"
 	"strings"
 	"sync"
@@ -15,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -115,6 +118,16 @@ func (fx *fixture) pause(aliases ...string) (resume func()) {
 	signal(syscall.SIGSTOP)
 	resume = sync.OnceFunc(func() { signal(syscall.SIGCONT) })
 	fx.t.Cleanup(resume)
+	ctx, cancel := context.WithTimeout(fx.t.Context(), time.Minute)
+	defer cancel()
+	for _, alias := range aliases { // threads keep running until one of them handles the signal
+		if err := retry.Poll(ctx, time.Millisecond, func() (bool, error) {
+			status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pids["mysqld-"+alias]))
+			return bytes.Contains(status, []byte("(stopped)")), err
+		}); err != nil {
+			fx.t.Fatalf("wait for the server of %s to stop: %v", alias, err)
+		}
+	}
 	return resume
 }
 
