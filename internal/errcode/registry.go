@@ -18,7 +18,7 @@ func areas() []area {
 		{1300, "Shards, servers and backend connections", servingErrors()},
 		{1400, "Clients, accounts and the protocol", clientErrors()},
 		{1500, "Limits", limitErrors()},
-		{1600, "Sharding keys, vindexes and sequences", vindexErrors()},
+		{1600, "Sharding keys, vindexes and sequences", slices.Concat(vindexErrors(), constraintErrors())},
 		{1700, "Topology, terms and control", topoErrors()},
 		{1800, "MySQL and MariaDB servers", serverErrors()},
 		{1900, "Internal errors", internalErrors()},

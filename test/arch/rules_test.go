@@ -18,7 +18,7 @@ var layers = [][]string{
 	{"atomicfile", "errcode", "fact", "filelock", "hostpause", "obs", "retry", "testenv", "version"},
 	{"mysql"},
 	{"sql"},
-	{"api", "topo", "redo", "workflow", "move", "backup"},
+	{"api", "topo", "redo", "autoinc", "workflow", "move", "backup"},
 	{"gateway", "agent", "orch", "migrate"},
 	{"control", "cli", "web", "devcluster"},
 }
@@ -31,7 +31,7 @@ var pure = []string{
 	"internal/errcode", "internal/fact",
 	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",
-	"internal/sql/semantics", "internal/sql/logical", "internal/sql/effects",
+	"internal/sql/semantics", "internal/sql/logical", "internal/sql/effects", "internal/sql/constraint",
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact",
 	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership",
 	"internal/redo", "internal/workflow", "internal/move",

@@ -131,6 +131,14 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 	case privileges[p.creds.Stream.User] != "Y":
 		return "the stream account lacks privileges on " + database, nil
 	}
+	r, err = p.db.Query(ctx, "SELECT COUNT(*) FROM mysql.tables_priv WHERE db = '"+SidecarDatabase+
+		"' AND table_name = 'meta' AND user = "+value.String(p.creds.App.User))
+	if err != nil {
+		return "", fmt.Errorf("check grants: %w", err)
+	}
+	if r.Text(0, 0) == "0" {
+		return "the application account cannot use AUTO_INCREMENT counters", nil
+	}
 	for _, acc := range p.accounts() {
 		if !p.canLogIn(ctx, acc) {
 			return "the password of " + acc.User + " was changed", nil

@@ -1711,8 +1711,10 @@ type ApplyVSchemaRequest struct {
 	Json     *string                `protobuf:"bytes,2,opt,name=json" json:"json,omitempty"`
 	// revision, if set, must match the revision of the current vschema. 0 requires that no vschema
 	// exists.
-	Revision      *int64 `protobuf:"varint,3,opt,name=revision" json:"revision,omitempty"`
-	DryRun        *bool  `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	Revision *int64 `protobuf:"varint,3,opt,name=revision" json:"revision,omitempty"`
+	DryRun   *bool  `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	// force accepts a change to the placement of existing rows, or one that cannot be checked.
+	Force         *bool `protobuf:"varint,5,opt,name=force" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1771,6 +1773,13 @@ func (x *ApplyVSchemaRequest) GetRevision() int64 {
 func (x *ApplyVSchemaRequest) GetDryRun() bool {
 	if x != nil && x.DryRun != nil {
 		return *x.DryRun
+	}
+	return false
+}
+
+func (x *ApplyVSchemaRequest) GetForce() bool {
+	if x != nil && x.Force != nil {
+		return *x.Force
 	}
 	return false
 }
@@ -6044,12 +6053,13 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x129\n" +
 	"\n" +
-	"updated_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\"z\n" +
+	"updated_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\"\x90\x01\n" +
 	"\x13ApplyVSchemaRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\tR\x04json\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"b\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12\x14\n" +
+	"\x05force\x18\x05 \x01(\bR\x05force\"b\n" +
 	"\x14ApplyVSchemaResponse\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\tR\x04json\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x1a\n" +

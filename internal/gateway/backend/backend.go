@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -42,6 +43,7 @@ type Config struct {
 	MariaDB       bool                 // the servers' flavor
 	Log           *slog.Logger
 
+	counters    autoinc.Counters
 	lockHolders sync.Map // client ID to server connection ID
 }
 

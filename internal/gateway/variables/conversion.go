@@ -41,7 +41,12 @@ func (v *SystemVars) conversion() shardkey.Session {
 		Charset: cmp.Or(unquote(v.Value("character_set_client")), names), TimeZone: unquote(v.Value("time_zone")),
 		OtherRounding: strings.Contains(mode, "_FRACTIONAL"),
 		EmptyIsNull:   strings.Contains(mode, "EMPTY_STRING_IS_NULL"),
+		KeepsZero:     strings.Contains(mode, "NO_AUTO_VALUE_ON_ZERO"),
+		Lenient:       mode != "" && !strings.Contains(mode, "STRICT_"),
 	}
+	// ParseUint returns 0 for an unset variable, and clamps like a server.
+	s.Increment, _ = strconv.ParseUint(v.Value("auto_increment_increment"), 10, 16)
+	s.Offset, _ = strconv.ParseUint(v.Value("auto_increment_offset"), 10, 16)
 	connection, _, _ := strings.Cut(unquote(v.Value("collation_connection")), "_")
 	connection = cmp.Or(connection, unquote(v.Value("character_set_connection")), names)
 	if connection != s.Charset && !(strings.HasPrefix(connection, "utf8") && strings.HasPrefix(s.Charset, "utf8")) {

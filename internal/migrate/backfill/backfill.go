@@ -266,7 +266,7 @@ func (j *job) setWriteOnly(enabled bool) func(context.Context, *run.Work) error 
 		if delete(v.Params, WriteOnly); enabled {
 			v.Params[WriteOnly] = "true"
 		}
-		text := doc.Encode()
+		text := doc.Stored()
 		return w.Act(ctx, j.spec.GetKeyspace(), fmt.Sprintf("set write_only of vindex %s to %v",
 			j.spec.GetVindex(), enabled), func(ctx context.Context) error {
 			_, err := j.Topo.PutVSchema(ctx, j.spec.GetKeyspace(),

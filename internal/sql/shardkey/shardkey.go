@@ -24,6 +24,10 @@ type Session struct {
 	// OtherRounding is true if sql_mode has TIME_TRUNCATE_FRACTIONAL or TIME_ROUND_FRACTIONAL.
 	OtherRounding bool
 	EmptyIsNull   bool // sql_mode has EMPTY_STRING_IS_NULL
+	KeepsZero     bool // sql_mode has NO_AUTO_VALUE_ON_ZERO
+	Lenient       bool // sql_mode is not strict
+	// Increment and Offset are auto_increment_increment and auto_increment_offset, or 0 if unset.
+	Increment, Offset uint64
 }
 
 // Key is a vindex together with the types of the columns that it maps. It is immutable.

@@ -286,7 +286,7 @@ func Apply(text string, a Alter) (string, error) {
 	if err := doc.alter(a); err != nil {
 		return "", err
 	}
-	return doc.Encode(), nil
+	return doc.Stored(), nil
 }
 
 // alter modifies the document in place. After an error, the document must be discarded.

@@ -156,7 +156,7 @@ func (b *builder) addKeyspace(name string, in Input) {
 		k.broken = b.problem(k, "vschema", err)
 		return
 	}
-	b.docs[name] = doc
+	b.docs[name], k.local = doc, doc.ShardLocal
 	k.Sharded, k.RequireExplicitRouting, k.ForeignKeyMode = doc.Sharded, doc.RequireExplicitRouting, doc.ForeignKeyMode
 	if split && !k.Sharded {
 		k.broken = b.problem(k, "sharded", fmt.Errorf("is false, but the keyspace has the shards %s",
@@ -169,7 +169,7 @@ func (b *builder) addTables(k *Keyspace, doc *Document) {
 		td := doc.Tables[name]
 		t := &Table{
 			Keyspace: k, Name: name, Type: td.Type, Reference: td.Type == TypeReference,
-			Authoritative: td.ColumnListAuthoritative,
+			Authoritative: td.ColumnListAuthoritative, local: td.ShardLocal,
 		}
 		k.tables[name] = t
 		if td.Pinned != "" {

@@ -37,6 +37,7 @@ type Keyspace struct {
 	RequireExplicitRouting bool        // exclude its tables from global routing
 	ForeignKeyMode         string      // "" or unspecified, disallow, unmanaged, managed
 
+	local    []Feature
 	tables   map[string]*Table
 	vindexes map[string]vindex.Vindex
 	broken   error // set if the whole vschema is invalid
@@ -62,6 +63,7 @@ type Table struct {
 	Columns        []Column       // the columns listed in the vschema
 	Authoritative  bool           // Columns is complete and in table order
 
+	local  []Feature
 	broken error // set if the table's definition is invalid
 }
 

@@ -22,6 +22,7 @@ type Document struct {
 	Vindexes        map[string]VindexDoc `json:"vindexes,omitempty"`
 	Tables          map[string]TableDoc  `json:"tables,omitempty"`
 	MultiTenantSpec *MultiTenantDoc      `json:"multi_tenant_spec,omitempty"`
+	ShardLocal      []Feature            `json:"shard_local,omitempty"`
 	// Warnings describes the parts of the text that were left out, each with its path.
 	Warnings []string `json:"-"`
 }
@@ -42,6 +43,7 @@ type TableDoc struct {
 	Pinned                  string            `json:"pinned,omitempty"` // keyspace id in hexadecimal
 	ColumnListAuthoritative bool              `json:"column_list_authoritative,omitempty"`
 	Source                  string            `json:"source,omitempty"` // keyspace.table of a reference table's source
+	ShardLocal              []Feature         `json:"shard_local,omitempty"`
 }
 
 // ColumnVindexDoc ties columns to a vindex: Column for one, Columns for several, not both.
@@ -94,7 +96,9 @@ func Parse(text string) (*Document, error) {
 	if len(text) > maxDocument {
 		return nil, fmt.Errorf("the vschema has %d bytes, at most %d are accepted", len(text), maxDocument)
 	}
-	return doc, doc.decode(node{raw: json.RawMessage(text), warnings: &doc.Warnings})
+	err := doc.decode(node{raw: json.RawMessage(text), warnings: &doc.Warnings})
+	doc.restoreLocal()
+	return doc, err
 }
 
 // Encode returns the document in its canonical form: snake_case, fields in a fixed order, names
@@ -114,6 +118,7 @@ func (d *Document) decode(n node) error {
 	return n.object(map[string]func(node) error{
 		"sharded":                  func(n node) error { return n.value(&d.Sharded, "true or false") },
 		"require_explicit_routing": func(n node) error { return n.value(&d.RequireExplicitRouting, "true or false") },
+		"shard_local":              func(n node) error { return n.features(&d.ShardLocal) },
 		"foreign_key_mode": func(n node) error {
 			if n.numbered(&d.ForeignKeyMode, foreignKeyModes) {
 				return nil
@@ -180,6 +185,7 @@ func (t *TableDoc) decode(n node) error {
 		"pinned":                    func(n node) error { return n.hexadecimal(&t.Pinned) },
 		"column_list_authoritative": func(n node) error { return n.value(&t.ColumnListAuthoritative, "true or false") },
 		"source":                    func(n node) error { return n.text(&t.Source) },
+		"shard_local":               func(n node) error { return n.features(&t.ShardLocal) },
 		"column_vindexes": func(n node) error {
 			return n.items(func(n node) error {
 				var c ColumnVindexDoc
