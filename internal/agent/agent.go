@@ -211,6 +211,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	group.Go(func() error { a.statusLoop(ctx); return nil })
 	group.Go(func() error { a.heartbeatLoop(ctx); return nil })
 	group.Go(func() error { a.ackLoop(ctx); return nil })
+	group.Go(func() error { a.publishFitnessLoop(ctx); return nil })
 	group.Go(func() error { a.events.Run(ctx); return nil })
 	group.Go(func() error { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate); return nil })
 	group.Go(func() error { a.watchdog.Run(ctx); return nil })

@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/fitness"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/durability"
@@ -77,6 +78,31 @@ func (a *Agent) reportFitness(ctx context.Context, s *tabletv1.FullStatus) {
 	var err error
 	if s.Fitness, err = a.checkFitness(ctx); err != nil {
 		s.Unknowns["fitness"] = err.Error()
+	}
+}
+
+// publishFitnessLoop copies the server's fitness into the tablet record, where gateways read it,
+// until ctx is done.
+func (a *Agent) publishFitnessLoop(ctx context.Context) {
+	for retry.Sleep(ctx, ackPollInterval) == nil {
+		own, _ := a.hub.Last()
+		view, _ := a.shardView()
+		if own.GetFitness() == nil || view == nil {
+			continue
+		}
+		unfit := own.GetFitness().GetSettings() != "" || own.GetFitness().GetDivergence() != ""
+		if rec := view.Tablets[a.cfg.Alias]; rec == nil || rec.GetUnfit() == unfit {
+			continue
+		}
+		attempt, cancel := context.WithTimeout(ctx, topoTimeout)
+		err := a.topo.UpdateTablet(attempt, a.cfg.Alias, func(rec *topov1.Tablet) error {
+			rec.Unfit = &unfit
+			return nil
+		})
+		cancel()
+		if err != nil && ctx.Err() == nil {
+			a.log.Warn("failed to update the fitness in the tablet record", "error", err)
+		}
 	}
 }
 

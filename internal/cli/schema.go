@@ -261,6 +261,7 @@ func (a *app) userSet() *cobra.Command {
 	var keyspaces []string
 	var passwordFile string
 	var readOnly, noPassword bool
+	var splitting splitFlags
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or update a user",
 		Example: "  pelorus user set app --password-file app.pw --keyspaces commerce",
@@ -275,6 +276,9 @@ func (a *app) userSet() *cobra.Command {
 					keyspaces = nil
 				}
 				req.Keyspaces = &controlv1.KeyspaceList{Names: keyspaces}
+			}
+			if err := splitting.apply(cmd, req); err != nil {
+				return err
 			}
 			if noPassword {
 				req.Password = new(string)
@@ -292,6 +296,9 @@ func (a *app) userSet() *cobra.Command {
 				req.Password = &password
 			}
 			res, err := call(cmd.Context(), a, a.control().Users.SetUser, req)
+			if err == nil {
+				err = checkSplittingSaved(req, res.GetUser())
+			}
 			if err != nil {
 				return err
 			}
@@ -305,6 +312,7 @@ func (a *app) userSet() *cobra.Command {
 		"comma-separated keyspaces that the user may access, or '*' for all (a new user may access all)")
 	cmd.Flags().BoolVar(&noPassword, "no-password", false, "allow the user to log in without a password")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "restrict the user to read-only statements")
+	splitting.register(cmd)
 	return cmd
 }
 
@@ -327,9 +335,10 @@ func (a *app) userList() *cobra.Command {
 				}
 				rows = append(rows, []string{
 					u.GetName(), fmt.Sprint(u.GetHasPassword()), keyspaces, fmt.Sprint(u.GetReadOnly()),
+					splittingText(u),
 				})
 			}
-			return a.printTable([]string{"USER", "PASSWORD", "KEYSPACES", "READ ONLY"}, rows)
+			return a.printTable([]string{"USER", "PASSWORD", "KEYSPACES", "READ ONLY", "READ SPLITTING"}, rows)
 		},
 	}
 	a.jsonFlag(cmd)

@@ -1,13 +1,16 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/topo"
 
@@ -48,6 +51,9 @@ func (s userService) SetUser(
 			return nil, err
 		}
 	}
+	if err := checkSplitting(m); err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, err)
+	}
 	var err error
 	for range maxSetUserAttempts {
 		var rec *topov1.User
@@ -59,6 +65,16 @@ func (s userService) SetUser(
 		}
 	}
 	return nil, err
+}
+
+func checkSplitting(m *controlv1.SetUserRequest) error {
+	if _, err := split.ParseMode(m.GetReadSplitting()); m.ReadSplitting != nil && err != nil {
+		return err
+	}
+	if m.MaxReplicaLagSeconds == nil {
+		return nil
+	}
+	return split.CheckMaxLag(time.Duration(m.GetMaxReplicaLagSeconds()) * time.Second)
 }
 
 // setUser updates the fields that are set in the request and keeps the rest.
@@ -83,6 +99,8 @@ func (s userService) setUser(ctx context.Context, m *controlv1.SetUserRequest) (
 	if m.ReadOnly != nil {
 		rec.ReadOnly = m.ReadOnly
 	}
+	rec.ReadSplitting = cmp.Or(m.ReadSplitting, rec.ReadSplitting)
+	rec.MaxReplicaLagSeconds = cmp.Or(m.MaxReplicaLagSeconds, rec.MaxReplicaLagSeconds)
 	_, err = s.Topo.PutUser(ctx, rec, rev)
 	return rec, err
 }
@@ -92,6 +110,7 @@ func userInfo(rec *topov1.User) *controlv1.UserInfo {
 		Name:        rec.Name,
 		HasPassword: proto.Bool(len(rec.GetNativeHash())+len(rec.GetSha2Hash())+len(rec.GetEd25519Key()) > 0),
 		Keyspaces:   rec.GetKeyspaces(), ReadOnly: proto.Bool(rec.GetReadOnly()),
+		ReadSplitting: rec.ReadSplitting, MaxReplicaLagSeconds: rec.MaxReplicaLagSeconds,
 	}
 }
 

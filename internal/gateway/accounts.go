@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -50,6 +51,12 @@ func (a *accounts) Account(user string) (wire.Account, bool) {
 		return wire.Account{}, false
 	}
 	return wire.Account{NativeHash: u.GetNativeHash(), SHA2Hash: u.GetSha2Hash(), Ed25519Key: u.GetEd25519Key()}, true
+}
+
+// splitting returns the read/write splitting policy of user.
+func (a *accounts) splitting(user string) split.Policy {
+	u := a.find(user)
+	return split.UserPolicy(u.GetReadSplitting(), u.GetMaxReplicaLagSeconds())
 }
 
 // canAccess reports whether user may use keyspace. An empty keyspace list allows all keyspaces.

@@ -33,6 +33,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
+	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -69,8 +70,12 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	defer wg.Wait()
 	defer stopGuard()
 	wg.Go(func() { guard.Run(guardCtx) })
-	g := newGateway(cfg, creds, topo.New(guard).WithLogger(log), log)
-	return g.run(ctx)
+	return Serve(ctx, cfg, creds, topo.New(guard).WithLogger(log), log)
+}
+
+// Serve is like Run for a caller that has opened the topology and validated cfg.
+func Serve(ctx context.Context, cfg Config, creds credentials.Credentials, t *topo.Topo, log *slog.Logger) error {
+	return newGateway(cfg, creds, t, log).run(ctx)
 }
 
 func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *slog.Logger) *gateway {
@@ -129,6 +134,7 @@ func (g *gateway) run(ctx context.Context) error {
 		return err
 	}
 	defer g.shared.Backend.Committer.Close()
+	defer g.shared.Backend.Replicas.Close()
 	wg.Go(func() { g.shared.Clients.Run(workCtx, g.cfg.QueryTimeout) })
 	wg.Go(func() { g.evictionLoop(workCtx) })
 	g.ready.Store(true)
@@ -241,7 +247,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 			Merge: exec.Limits{
 				MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes, Spill: budget.New(exec.SpillBytes, 0),
 			},
-			MaxRedoBytes: 24 << 20,
+			MaxRedoBytes: 24 << 20, Replicas: split.NewMonitor(g.targets, g.reg),
 			Gather: gather.NewManager(gather.Limits{
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: g.cfg.GatherConcurrency,
 				Wait: g.cfg.PoolWait,
@@ -257,7 +263,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 		},
 		Clients: reg, Server: server,
 		Errors: g.registerSessionMetrics(reg, plans), Admin: g, CanAccess: g.accounts.canAccess,
-		Restrictions: g.accounts.restrictions,
+		Restrictions: g.accounts.restrictions, Splitting: g.accounts.splitting,
 		Limits: session.Limits{
 			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout,
 			QueryTimeout: g.cfg.QueryTimeout,

@@ -4443,10 +4443,13 @@ type SetUserRequest struct {
 	Password *string `protobuf:"bytes,2,opt,name=password" json:"password,omitempty"`
 	// keyspaces lists the keyspaces that the user may access. Absent means unchanged, and an empty
 	// list means all.
-	Keyspaces     *KeyspaceList `protobuf:"bytes,3,opt,name=keyspaces" json:"keyspaces,omitempty"`
-	ReadOnly      *bool         `protobuf:"varint,4,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Keyspaces *KeyspaceList `protobuf:"bytes,3,opt,name=keyspaces" json:"keyspaces,omitempty"`
+	ReadOnly  *bool         `protobuf:"varint,4,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
+	// The next two fields are described in pelorus.topo.v1.User. Absent means unchanged.
+	ReadSplitting        *string `protobuf:"bytes,7,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
+	MaxReplicaLagSeconds *uint32 `protobuf:"varint,8,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *SetUserRequest) Reset() {
@@ -4505,6 +4508,20 @@ func (x *SetUserRequest) GetReadOnly() bool {
 		return *x.ReadOnly
 	}
 	return false
+}
+
+func (x *SetUserRequest) GetReadSplitting() string {
+	if x != nil && x.ReadSplitting != nil {
+		return *x.ReadSplitting
+	}
+	return ""
+}
+
+func (x *SetUserRequest) GetMaxReplicaLagSeconds() uint32 {
+	if x != nil && x.MaxReplicaLagSeconds != nil {
+		return *x.MaxReplicaLagSeconds
+	}
+	return 0
 }
 
 type KeyspaceList struct {
@@ -4597,13 +4614,15 @@ func (x *SetUserResponse) GetUser() *UserInfo {
 
 // UserInfo describes a user without any password hashes or keys.
 type UserInfo struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	HasPassword   *bool                  `protobuf:"varint,2,opt,name=has_password,json=hasPassword" json:"has_password,omitempty"`
-	Keyspaces     []string               `protobuf:"bytes,3,rep,name=keyspaces" json:"keyspaces,omitempty"`
-	ReadOnly      *bool                  `protobuf:"varint,4,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state                protoimpl.MessageState `protogen:"open.v1"`
+	Name                 *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	HasPassword          *bool                  `protobuf:"varint,2,opt,name=has_password,json=hasPassword" json:"has_password,omitempty"`
+	Keyspaces            []string               `protobuf:"bytes,3,rep,name=keyspaces" json:"keyspaces,omitempty"`
+	ReadOnly             *bool                  `protobuf:"varint,4,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
+	ReadSplitting        *string                `protobuf:"bytes,7,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
+	MaxReplicaLagSeconds *uint32                `protobuf:"varint,8,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *UserInfo) Reset() {
@@ -4662,6 +4681,20 @@ func (x *UserInfo) GetReadOnly() bool {
 		return *x.ReadOnly
 	}
 	return false
+}
+
+func (x *UserInfo) GetReadSplitting() string {
+	if x != nil && x.ReadSplitting != nil {
+		return *x.ReadSplitting
+	}
+	return ""
+}
+
+func (x *UserInfo) GetMaxReplicaLagSeconds() uint32 {
+	if x != nil && x.MaxReplicaLagSeconds != nil {
+		return *x.MaxReplicaLagSeconds
+	}
+	return 0
 }
 
 type ListUsersRequest struct {
@@ -6226,21 +6259,25 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x13DeleteTabletRequest\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x16\n" +
-	"\x14DeleteTabletResponse\"\x9d\x01\n" +
+	"\x14DeleteTabletResponse\"\xfb\x01\n" +
 	"\x0eSetUserRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword\x12>\n" +
 	"\tkeyspaces\x18\x03 \x01(\v2 .pelorus.control.v1.KeyspaceListR\tkeyspaces\x12\x1b\n" +
-	"\tread_only\x18\x04 \x01(\bR\breadOnly\"$\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12%\n" +
+	"\x0eread_splitting\x18\a \x01(\tR\rreadSplitting\x125\n" +
+	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\"$\n" +
 	"\fKeyspaceList\x12\x14\n" +
 	"\x05names\x18\x01 \x03(\tR\x05names\"C\n" +
 	"\x0fSetUserResponse\x120\n" +
-	"\x04user\x18\x01 \x01(\v2\x1c.pelorus.control.v1.UserInfoR\x04user\"|\n" +
+	"\x04user\x18\x01 \x01(\v2\x1c.pelorus.control.v1.UserInfoR\x04user\"\xda\x01\n" +
 	"\bUserInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fhas_password\x18\x02 \x01(\bR\vhasPassword\x12\x1c\n" +
 	"\tkeyspaces\x18\x03 \x03(\tR\tkeyspaces\x12\x1b\n" +
-	"\tread_only\x18\x04 \x01(\bR\breadOnly\"\x12\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12%\n" +
+	"\x0eread_splitting\x18\a \x01(\tR\rreadSplitting\x125\n" +
+	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\"\x12\n" +
 	"\x10ListUsersRequest\"G\n" +
 	"\x11ListUsersResponse\x122\n" +
 	"\x05users\x18\x01 \x03(\v2\x1c.pelorus.control.v1.UserInfoR\x05users\"'\n" +

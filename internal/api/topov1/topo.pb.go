@@ -640,7 +640,10 @@ type Tablet struct {
 	// restore is set by the workflow that clones the tablet. It is ignored unless type is RESTORE.
 	Restore *Restore `protobuf:"bytes,30,opt,name=restore" json:"restore,omitempty"`
 	// lease_seconds is the agent's --lease. It sizes the timeouts of a failover and proves nothing.
-	LeaseSeconds  *uint32 `protobuf:"varint,25,opt,name=lease_seconds,json=leaseSeconds" json:"lease_seconds,omitempty"`
+	LeaseSeconds *uint32 `protobuf:"varint,25,opt,name=lease_seconds,json=leaseSeconds" json:"lease_seconds,omitempty"`
+	// unfit is set by the agent while the server's data may differ from the primary's. Gateways then
+	// send it no split reads. Older agents never set it.
+	Unfit         *bool `protobuf:"varint,41,opt,name=unfit" json:"unfit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -792,6 +795,13 @@ func (x *Tablet) GetLeaseSeconds() uint32 {
 		return *x.LeaseSeconds
 	}
 	return 0
+}
+
+func (x *Tablet) GetUnfit() bool {
+	if x != nil && x.Unfit != nil {
+		return *x.Unfit
+	}
+	return false
 }
 
 // TabletLocator maps a tablet alias to the location of its record.
@@ -956,10 +966,14 @@ type User struct {
 	// ed25519_key is the public key, 32 bytes.
 	Ed25519Key []byte `protobuf:"bytes,4,opt,name=ed25519_key,json=ed25519Key" json:"ed25519_key,omitempty"`
 	// keyspaces lists the keyspaces that the user may access; empty means all.
-	Keyspaces     []string `protobuf:"bytes,5,rep,name=keyspaces" json:"keyspaces,omitempty"`
-	ReadOnly      *bool    `protobuf:"varint,6,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Keyspaces []string `protobuf:"bytes,5,rep,name=keyspaces" json:"keyspaces,omitempty"`
+	ReadOnly  *bool    `protobuf:"varint,6,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
+	// read_splitting is "off", "eventual" or "read_your_writes". Any other value means "off".
+	ReadSplitting *string `protobuf:"bytes,7,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
+	// max_replica_lag_seconds is the lag limit for split reads. If absent, gateways use their default.
+	MaxReplicaLagSeconds *uint32 `protobuf:"varint,8,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *User) Reset() {
@@ -1032,6 +1046,20 @@ func (x *User) GetReadOnly() bool {
 		return *x.ReadOnly
 	}
 	return false
+}
+
+func (x *User) GetReadSplitting() string {
+	if x != nil && x.ReadSplitting != nil {
+		return *x.ReadSplitting
+	}
+	return ""
+}
+
+func (x *User) GetMaxReplicaLagSeconds() uint32 {
+	if x != nil && x.MaxReplicaLagSeconds != nil {
+		return *x.MaxReplicaLagSeconds
+	}
+	return 0
 }
 
 // Cell is a failure domain.
@@ -1336,7 +1364,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x121\n" +
 	"\x04idle\x18\x02 \x01(\v2\x1d.pelorus.topo.v1.IdleSessionsR\x04idle\" \n" +
 	"\fIdleSessions\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xe3\x04\n" +
+	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xf9\x04\n" +
 	"\x06Tablet\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\tR\x04cell\x12\x10\n" +
@@ -1357,7 +1385,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\tpromotion\x18\x0e \x01(\x0e2\x1a.pelorus.topo.v1.PromotionR\tpromotion\x122\n" +
 	"\x06leases\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\x06leases\x122\n" +
 	"\arestore\x18\x1e \x01(\v2\x18.pelorus.topo.v1.RestoreR\arestore\x12#\n" +
-	"\rlease_seconds\x18\x19 \x01(\rR\fleaseSeconds\"A\n" +
+	"\rlease_seconds\x18\x19 \x01(\rR\fleaseSeconds\x12\x14\n" +
+	"\x05unfit\x18) \x01(\bR\x05unfit\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\"X\n" +
@@ -1366,7 +1395,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
 	"updated_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\"\"\n" +
 	"\fRoutingRules\x12\x12\n" +
-	"\x04json\x18\x01 \x01(\tR\x04json\"\xb4\x01\n" +
+	"\x04json\x18\x01 \x01(\tR\x04json\"\x92\x02\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
 	"\vnative_hash\x18\x02 \x01(\fR\n" +
@@ -1375,7 +1404,9 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\ved25519_key\x18\x04 \x01(\fR\n" +
 	"ed25519Key\x12\x1c\n" +
 	"\tkeyspaces\x18\x05 \x03(\tR\tkeyspaces\x12\x1b\n" +
-	"\tread_only\x18\x06 \x01(\bR\breadOnly\"\x1a\n" +
+	"\tread_only\x18\x06 \x01(\bR\breadOnly\x12%\n" +
+	"\x0eread_splitting\x18\a \x01(\tR\rreadSplitting\x125\n" +
+	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\"\x1a\n" +
 	"\x04Cell\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\xa1\x01\n" +
 	"\bReparent\x12\x1a\n" +

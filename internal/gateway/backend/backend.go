@@ -23,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -36,6 +37,7 @@ type Config struct {
 	Committer     *txn.Committer
 	Merge         exec.Limits // memory limits for a multi-shard statement
 	Gather        *gather.Manager
+	Replicas      *split.Monitor
 	MaxRedoBytes  int // limit on one transaction's redo statements
 	Memory        *budget.Budget
 	BufferLimiter *route.BufferLimiter // failover buffer; nil means unlimited
@@ -57,6 +59,7 @@ type Backend struct {
 	Mode     parse.Mode
 	Tx       Txn
 	State    State
+	Split    Splitting
 	Memory   budget.Account // the session's memory reservations
 
 	cfg          *Config
@@ -116,6 +119,7 @@ func (b *Backend) BeginCommand(bytes int) {
 // EndCommand must be called after each command. It releases the command's memory reservations and
 // discards its memoized side effects.
 func (b *Backend) EndCommand() {
+	b.settleWrites()
 	b.effects = effectMemo{}
 	if n := b.commandBytes.Load(); n > 0 {
 		b.commandBytes.Store(0)
@@ -311,6 +315,7 @@ func (b *Backend) releaseFailed(c *pool.Conn, p *plan.Plan) {
 // Endpoint selects the shard's server for the current statement. It waits if the shard has no
 // primary.
 func (b *Backend) Endpoint(sh *discovery.Shard, write bool) (*discovery.Endpoint, error) {
+	b.noteWrite(write)
 	ep, err := b.Route.Endpoint(b.WaitContext(), sh, write)
 	if err != nil {
 		return nil, b.orInterrupted(err)
@@ -328,6 +333,9 @@ func (b *Backend) Get(ep *discovery.Endpoint, write bool) (*pool.Conn, error) {
 func (b *Backend) BufferIfUnreachable(
 	waitCtx context.Context, h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, err error,
 ) (*discovery.Endpoint, bool) {
+	if next := b.Fallback(waitCtx, h, sh, ep); next != nil {
+		return next, true
+	}
 	if !route.IsUnreachable(err) {
 		return nil, false
 	}
@@ -443,12 +451,7 @@ func QueryAll(ctx context.Context, c *pool.Conn, sql string, limit int) ([]wire.
 }
 
 // Warning is one row of SHOW WARNINGS.
-type Warning struct {
-	Level string
-	Code  uint16
-	Text  string
-	State string // SQLSTATE; known only for errors
-}
+type Warning = exec.Warning
 
 // MaxWarnings is the number of warnings kept per statement, like max_error_count.
 const MaxWarnings = 1024

@@ -25,7 +25,12 @@ type State interface {
 // AdmitEffects must be called before a plan runs. It reserves the connection if stored code may
 // leave named locks or temporary tables on it. sh is nil if the plan has no single shard.
 func (b *Backend) AdmitEffects(sh *discovery.Shard, p *plan.Plan) error {
+	b.noteWrite(!p.ReplicaSafe && p.Class != plan.Show)
 	e := p.Effects
+	if e != nil && e.Unavailable != "" {
+		return errcode.New(errcode.Unsupported, e.Unavailable+" in stored code",
+			"pass the value as an argument or in a user variable")
+	}
 	if e == nil || !e.Locks && !e.TempTables {
 		return nil
 	}
@@ -59,7 +64,7 @@ func (b *Backend) PushState(c *pool.Conn, p *plan.Plan) error {
 	}
 	e := p.Effects
 	// LAST_INSERT_ID() needs no reset, because it is set for every statement that reads it.
-	c.Dirty = c.Dirty || len(e.Variables)+len(e.Settings) > 0 || e.Dynamic || e.Locks || e.TempTables
+	c.Dirty = c.Dirty || len(e.Variables)+len(e.Settings) > 0 || e.Dynamic || e.ReadsAll || e.Locks || e.TempTables
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	sql, err := b.State.Push(b.ctx, c, e)
@@ -104,6 +109,9 @@ func (b *Backend) PullAfter(c *pool.Conn, p *plan.Plan, err error) {
 func (r *Statement) claimState(sh *discovery.Shard, write bool) error {
 	p := r.plan
 	if p == nil || !p.Effects.Changes() || plan.AsGather(p.Root) != nil || p.Class == plan.Write && !write {
+		return nil
+	}
+	if _, ok := p.Root.(*plan.Modify); ok { // it changes one row at a time
 		return nil
 	}
 	r.b.txMu.Lock()

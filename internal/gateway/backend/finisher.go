@@ -59,6 +59,9 @@ func (r *Statement) Finisher(ctx context.Context, keyspace string, session bool)
 		return nil, err
 	}
 	f.space = gather.NewWorkspace(f.conn.Conn, f.conn.SettingsSQL(), f.owner != nil)
+	if err := r.setClock(ctx, f.conn, false); err != nil { // probes run before the final query
+		return nil, f.Close(err)
+	}
 	return f, nil
 }
 
@@ -126,16 +129,23 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 // scratchConn returns a tracked connection from the scratch pool of one of the shard's servers.
 func (r *Statement) scratchConn(ctx context.Context, sh *discovery.Shard) (*pool.Conn, error) {
 	b := r.b
-	ep, err := b.Route.Endpoint(ctx, sh, false)
+	ep, err := r.endpoint(ctx, sh, false)
 	if err != nil {
 		return nil, b.orInterrupted(err)
 	}
-	c, err := ep.Pool.Scratch().Get(ctx, b.Class, b.Settings)
-	if err != nil {
-		return nil, b.ConnectError(ep, err)
+	var tried route.BufferState
+	for {
+		c, err := ep.Pool.Scratch().Get(ctx, b.Class, b.Settings)
+		if err == nil {
+			b.track(c, true)
+			return c, nil
+		}
+		next := b.Fallback(ctx, &tried, sh, ep)
+		if next == nil {
+			return nil, b.ConnectError(ep, err)
+		}
+		ep = next
 	}
-	b.track(c, true)
-	return c, nil
 }
 
 func (f *finisher) Workspace() *gather.Workspace { return f.space }
@@ -155,7 +165,7 @@ func (f *finisher) Final(
 	if c.Dirty = c.Dirty || DirtiesConn(r.plan); f.owner != nil {
 		b.track(c, true)
 	}
-	rows, err := r.read(ctx, c, sql)
+	rows, err := r.read(ctx, c, exec.Query{SQL: sql})
 	if err != nil {
 		return nil, err
 	}
@@ -236,7 +246,9 @@ func (r *Statement) ColumnTypes(ctx context.Context, ref exec.ShardRef, query []
 		b.noteFailure(p, nil) // with autocommit off, a transaction may have begun
 		return columns, nil
 	}
-	key := fmt.Appendf(nil, "%d %q %v %s", r.snap.Catalog.Version(), ref.Keyspace, b.Settings, query)
+	// A replica target may see an older schema than the catalog has.
+	key := fmt.Appendf(nil, "%d %q %q %v %s", r.snap.Catalog.Version(), ref.Keyspace, b.Route.Scope.Type,
+		b.Settings, query)
 	return b.cfg.Gather.Types(key, func() ([]gather.Column, error) {
 		c, err := r.scratchConn(b.WaitContext(), sh)
 		if err != nil {

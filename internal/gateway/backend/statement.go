@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -13,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -31,6 +33,14 @@ type Statement struct {
 	locks rewrite.Locks
 	// stateShards maps keyspaces to the shard that may change connection state.
 	stateShards map[string]string
+	// split is true if queries may use a replica that satisfies request.
+	split       bool
+	request     split.Request
+	usedReplica atomic.Bool
+	// depth is the number of open savepoints of the statement.
+	depth int
+	// now is the value of NOW() in microseconds since the epoch, or 0; see setClock.
+	now atomic.Int64
 	// InsertID is the new value of LAST_INSERT_ID(), or 0 if it is unchanged.
 	InsertID uint64
 	// Found is the new value of FOUND_ROWS() if HasFound is set.
@@ -103,7 +113,7 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 	if err != nil {
 		return nil, err
 	}
-	if err := r.claimState(sh, q.Write); err != nil {
+	if err := r.claimState(sh, q.Write && !q.Internal); err != nil {
 		return nil, err
 	}
 	b := r.b
@@ -113,7 +123,7 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 	waitCtx, end := b.waitContextWithin(ctx)
 	defer end()
 	if !active {
-		ep, err := b.Route.Endpoint(waitCtx, sh, q.Write || q.Lock)
+		ep, err := r.endpoint(waitCtx, sh, q.Write || q.Lock)
 		if err != nil {
 			return nil, b.orInterrupted(err)
 		}
@@ -132,14 +142,16 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 	p.noteLocking(r.plan, q.Lock)
 	b.track(p.Conn, true)
 	began := time.Now()
-	rows, err := r.read(ctx, p.Conn, q.SQL)
+	rows, err := r.read(ctx, p.Conn, q)
 	if err != nil {
 		b.track(p.Conn, false)
 		return nil, r.handleTxnError(p, err, q.Write)
 	}
 	return &shardRows{Rows: rows, b: b, conn: p.Conn, done: func(err error) error {
 		b.track(p.Conn, false)
-		r.finishQuery(p.Conn, rows.OK(), err)
+		if !q.Internal {
+			r.finishQuery(p.Conn, rows.OK(), err)
+		}
 		if err != nil {
 			return r.handleTxnError(p, err, q.Write)
 		}
@@ -149,7 +161,7 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 		p.begun, p.maybeBegun = ok.Status&wire.StatusInTrans != 0, false
 		if q.Write {
 			b.RecordWrite(p, WriteRecord{
-				Plan: r.plan, SQL: q.SQL, Began: began, OK: ok, Rows: len(rows.Columns()) > 0,
+				Plan: r.plan, SQL: q.SQL, Began: r.timeOf(began), OK: ok, Rows: len(rows.Columns()) > 0,
 				Committed: b.Autocommits(p, nil),
 			})
 		}
@@ -176,11 +188,13 @@ func (r *Statement) queryAutocommit(
 		c.KillHard.Store(q.Write && b.cfg.MariaDB)
 		c.Dirty = c.Dirty || DirtiesConn(r.plan)
 		b.track(c, true)
-		rows, err := r.read(ctx, c, q.SQL)
+		rows, err := r.read(ctx, c, q)
 		if err == nil {
 			return &shardRows{
 				Rows: rows, b: b, conn: c, done: func(err error) error {
-					r.finishQuery(c, rows.OK(), err)
+					if !q.Internal {
+						r.finishQuery(c, rows.OK(), err)
+					}
 					return r.finishAutocommit(sh, c, rows.OK(), err, q.Write)
 				},
 			}, nil
@@ -193,6 +207,10 @@ func (r *Statement) queryAutocommit(
 		c.Discard()
 		if q.Write && !b.Route.WriteNotApplied(waitCtx, sh, c, err) {
 			return nil, errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
+		}
+		if next := b.Fallback(waitCtx, &buffering, sh, ep); next != nil {
+			ep = next
+			continue
 		}
 		if ctx.Err() != nil || b.Interrupted() != nil || pool.StallCause(err) != nil {
 			return nil, errcode.Wrap(errcode.ServerLost, err, ep.Addr)
@@ -260,7 +278,7 @@ func (r *Statement) WithConn(
 		return wire.OK{}, err
 	}
 	if !b.Tx.Active() {
-		ep, err := b.Route.Endpoint(b.WaitContext(), sh, q.Write || q.Lock)
+		ep, err := r.endpoint(b.WaitContext(), sh, q.Write || q.Lock)
 		if err != nil {
 			return wire.OK{}, b.orInterrupted(err)
 		}
@@ -356,21 +374,20 @@ func (b *Backend) RollbackIfAborted() {
 	b.ReleaseIdleConns()
 }
 
-const stmtSavepoint = "SAVEPOINT pelorus_stmt"
-
 // EnterTxn makes the following queries atomic across shards until the returned function is called.
 // Inside an open transaction, a failed statement is rolled back to a savepoint.
 func (r *Statement) EnterTxn(ctx context.Context) (func(error) error, error) {
 	b := r.b
-	if b.Tx.implicit > 0 {
+	if b.Tx.implicit > 0 || r.depth > 0 {
 		return func(err error) error { return err }, nil
 	}
 	if b.Tx.explicit || !b.Tx.Autocommit {
-		return r.enterStatement(ctx)
+		return r.enterSavepoint(ctx)
 	}
 	b.Tx.implicit++
 	return func(err error) error {
 		b.Tx.implicit--
+		r.resetClocks()
 		if err != nil {
 			b.abortErr = nil
 			b.Rollback()
@@ -380,20 +397,21 @@ func (r *Statement) EnterTxn(ctx context.Context) (func(error) error, error) {
 	}, nil
 }
 
-func (r *Statement) enterStatement(ctx context.Context) (func(error) error, error) {
+func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, error) {
 	b := r.b
-	redoLen := map[*ShardSession]int{}
+	name, redoLen := r.savepointName(), map[*ShardSession]int{}
 	for _, p := range b.Tx.shardSessions {
 		if !p.mayBeInTxn() {
 			continue
 		}
-		if _, err := p.Conn.Exec(ctx, stmtSavepoint); err != nil {
+		if _, err := p.Conn.Exec(ctx, "SAVEPOINT "+name); err != nil {
 			return nil, r.handleTxnError(p, err, false)
 		}
 		redoLen[p] = len(p.redo)
 	}
+	r.depth++
 	return func(err error) error {
-		if err == nil || b.abortErr != nil {
+		if r.depth--; err == nil || b.abortErr != nil {
 			return err
 		}
 		for _, p := range b.Tx.shardSessions {
@@ -403,7 +421,7 @@ func (r *Statement) enterStatement(ctx context.Context) (func(error) error, erro
 			n, hasSavepoint := redoLen[p]
 			q := "ROLLBACK"
 			if hasSavepoint {
-				q = "ROLLBACK TO pelorus_stmt"
+				q = "ROLLBACK TO " + name
 			}
 			if _, rerr := p.Conn.Exec(ctx, q); rerr != nil {
 				b.abortErr = errcode.Wrap(errcode.TxnRolledBack, rerr,

@@ -210,6 +210,7 @@ const beginText = "START TRANSACTION"
 // ShardSession returns the shard session for sh, creating it if necessary. ctx bounds the wait for
 // a connection.
 func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write bool) (*ShardSession, error) {
+	b.noteWrite(write)
 	t := &b.Tx
 	b.txMu.Lock()
 	p := t.find(sh)

@@ -30,6 +30,7 @@ type Endpoint struct {
 	socket string // path of the server's Unix socket if it is on this machine
 	Type   string // "primary", "replica", "rdonly"
 	Pool   *pool.Pool
+	Unfit  bool // the replica's agent reports that its data may differ
 
 	// The following fields are set only for primaries. term is the primary's term, latestTerm is
 	// the newest term seen for its shard, and writable is the signal for this term.

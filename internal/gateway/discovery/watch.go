@@ -502,7 +502,9 @@ func (w *Watcher) attachTablets(
 		if t.GetType() == topov1.TabletType_TABLET_TYPE_RDONLY {
 			kind = rdonly
 		}
-		sh.Replicas = append(sh.Replicas, &Endpoint{Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool})
+		sh.Replicas = append(sh.Replicas, &Endpoint{
+			Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool, Unfit: t.GetUnfit(),
+		})
 	}
 }
 

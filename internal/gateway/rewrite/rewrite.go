@@ -19,23 +19,27 @@ import (
 
 // Values is the session state available for substitution.
 type Values struct {
-	User, Host   string
-	Keyspace     string // "" when none is selected
-	Version      string // as announced; a 5.5.5- prefix is dropped
-	ConnectionID uint32
-	LastInsertID uint64
-	FoundRows    uint64
-	RowCount     int64  // -1 after a result set or an error
-	TxnMode      string // transaction_mode
-	Warnings     int    // count for all levels
-	Errors       int    // count for level Error
-	WaitTimeout  time.Duration
-	MaxPacket    int // maximum command size in bytes
+	User, Host    string
+	Keyspace      string // "" when none is selected
+	Version       string // as announced; a 5.5.5- prefix is dropped
+	ConnectionID  uint32
+	LastInsertID  uint64
+	FoundRows     uint64
+	RowCount      int64  // -1 after a result set or an error
+	TxnMode       string // transaction_mode
+	ReadSplitting string
+	MaxReplicaLag time.Duration
+	Warnings      int // count for all levels
+	Errors        int // count for level Error
+	WaitTimeout   time.Duration
+	MaxPacket     int // maximum command size in bytes
 	// UserVars maps lower-case names to SQL literals.
 	UserVars map[string]string
 	// KeepVars leaves user variables in the text, for a server to which they are copied.
-	KeepVars   bool
-	Completion string // completion_type
+	KeepVars bool
+	// KeyVarsOnly replaces only the user variables that are compared with a column for equality.
+	KeyVarsOnly bool
+	Completion  string // completion_type
 	// LockHolders maps server connection IDs to client IDs. It may be nil.
 	LockHolders func() map[uint32]uint32
 }
@@ -88,7 +92,9 @@ func Expr(e parse.Expr, sql []byte, mode parse.Mode, v *Values) (string, Locks, 
 // rewrite performs the substitution and adds an alias to each of items whose column name would
 // change.
 func rewrite(stmt parse.Statement, sql []byte, items []parse.SelectItem, mode parse.Mode, v *Values) *Result {
-	w := &rewriter{v: v, out: &Result{}, mariaDB: mode.MariaDB, plain: map[parse.Node]bool{}}
+	w := &rewriter{
+		v: v, out: &Result{}, mariaDB: mode.MariaDB, plain: map[parse.Node]bool{}, keys: map[parse.Node]bool{},
+	}
 	parse.Walk(stmt, w.collect)
 	var edits parse.Edits
 	var changed []parse.Span
@@ -147,6 +153,16 @@ type rewriter struct {
 	// plain contains the values that are only compared or stored. Their type does not matter, and
 	// the planner needs a literal to route by them.
 	plain map[parse.Node]bool
+	keys  map[parse.Node]bool // the variables that are compared with a column
+}
+
+func (w *rewriter) markKeys(column parse.Expr, values ...parse.Expr) {
+	_, ok := column.(*parse.ColumnRef)
+	for _, e := range values {
+		if _, variable := e.(*parse.Variable); ok && variable {
+			w.keys[e] = true
+		}
+	}
 }
 
 func (w *rewriter) markPlain(list ...parse.Expr) {
@@ -193,9 +209,12 @@ func (w *rewriter) collect(n parse.Node) bool {
 		}
 	case *parse.InExpr:
 		w.markPlain(x.List...)
+		w.markKeys(x.Expr, x.List...)
 	case *parse.Binary:
 		if x.Op == "=" || x.Op == "<=>" {
 			w.markPlain(x.Left, x.Right)
+			w.markKeys(x.Left, x.Right)
+			w.markKeys(x.Right, x.Left)
 		}
 		if v, ok := x.Left.(*parse.Variable); ok && x.Op == ":=" && !v.System {
 			w.assigned = append(w.assigned, strings.ToLower(v.Name))
@@ -286,7 +305,7 @@ func (w *rewriter) value(n parse.Node) (string, bool) {
 
 func (w *rewriter) userVariable(x *parse.Variable) (string, bool) {
 	name := strings.ToLower(x.Name)
-	if w.v.KeepVars || slices.Contains(w.assigned, name) {
+	if w.v.KeepVars || w.v.KeyVarsOnly && !w.keys[x] || slices.Contains(w.assigned, name) {
 		return "", false
 	}
 	w.out.ReplacedVars = true
@@ -342,6 +361,10 @@ func (w *rewriter) systemVariable(x *parse.Variable) (string, bool) {
 		return String("pelorus"), true
 	case "completion_type":
 		return String(v.Completion), x.Scope != "GLOBAL"
+	case "read_splitting":
+		return String(v.ReadSplitting), true
+	case "max_replica_lag":
+		return w.unsigned(x, uint64(v.MaxReplicaLag.Seconds())), true
 	case "transaction_mode":
 		return String(v.TxnMode), true
 	case "last_insert_id", "identity":

@@ -1,8 +1,10 @@
 package route
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -84,6 +86,23 @@ func (h *BufferState) ErrOr(err error) error {
 		return h.stopErr
 	}
 	return err
+}
+
+// NextReplica returns the shard's next tablet of the same type as ep, which has failed. It returns
+// nil once the statement has tried them all.
+func (h *BufferState) NextReplica(sh *discovery.Shard, ep *discovery.Endpoint) *discovery.Endpoint {
+	h.firstAddr = cmp.Or(h.firstAddr, ep.Addr)
+	from := slices.Index(sh.Replicas, ep) + 1
+	for i := range sh.Replicas {
+		next := sh.Replicas[(from+i)%len(sh.Replicas)]
+		if next.Addr == h.firstAddr {
+			break
+		}
+		if next.Type == ep.Type && next.Pool.Hung() == nil {
+			return next
+		}
+	}
+	return nil
 }
 
 // IsReadOnly reports whether the server rejected a write because it is read-only.

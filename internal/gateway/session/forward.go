@@ -43,7 +43,7 @@ func (s *Session) runFast(sh *discovery.Shard, p *plan.Plan, body, raw []byte) e
 	if s.back.Tx.Active() {
 		return s.runInTxn(sh, p, body, raw)
 	}
-	ep, err := s.back.Endpoint(sh, p.Writes())
+	ep, err := s.back.EndpointFor(sh, p)
 	if err != nil {
 		return s.fail(err)
 	}
@@ -94,6 +94,9 @@ func (s *Session) retryTarget(
 	h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint, c *pool.Conn, write bool, attempt int, err error,
 ) (*discovery.Endpoint, error) {
 	if fenced, ok := errors.AsType[*fencedError](err); ok { // c was already discarded
+		if next := s.back.Fallback(s.back.WaitContext(), h, sh, ep); next != nil {
+			return next, nil
+		}
 		next, ok := s.back.Route.Buffer(s.back.WaitContext(), h, sh, ep)
 		if !ok {
 			return nil, s.fail(h.ErrOr(fenced.my))
@@ -105,6 +108,9 @@ func (s *Session) retryTarget(
 		return nil, err
 	}
 	c.Discard()
+	if next := s.back.Fallback(s.back.WaitContext(), h, sh, ep); next != nil {
+		return next, nil
+	}
 	write = write && lost.Sent && (lost.NoRetry || !s.back.WriteNotApplied(sh, c, lost.Err))
 	if write || s.back.Interrupted() != nil || pool.StallCause(lost) != nil {
 		return nil, s.reportConnLost(ep.Addr, lost, write)
@@ -380,7 +386,7 @@ func (s *Session) isGeneratedID(c *pool.Conn, id uint64) bool {
 	if !rewrite.ContainsNumber(s.body, s.slots, s.ex.Params, id) {
 		return true
 	}
-	_, rows, err := backend.QueryAll(s.ctx, c, "SELECT LAST_INSERT_ID()", 1)
+	_, rows, err := backend.QueryAll(s.ctx, c, "SELECT LAST_INSERT_ID() LIMIT 1", 1)
 	return err == nil && len(rows) == 1 && parseUint(rows[0][0]) == id
 }
 

@@ -20,7 +20,7 @@ import (
 func (s *Session) Values() *rewrite.Values {
 	v := &rewrite.Values{
 		User: s.login.User, Host: s.host, Keyspace: s.back.Route.Scope.Keyspace, Version: s.shared.Version,
-		ConnectionID: s.id,
+		ConnectionID: s.id, ReadSplitting: s.back.Split.Mode.String(), MaxReplicaLag: s.back.Split.MaxLag,
 		LastInsertID: s.lastInsertID, FoundRows: s.foundRows, RowCount: s.rowCount, TxnMode: s.back.Tx.Mode.String(),
 		Warnings: len(s.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(),
 		MaxPacket: s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
@@ -66,10 +66,16 @@ func (s *Session) readPinned(snap *discovery.Snapshot, b *bound, sink exec.Sink)
 	s.applyQueryTimeout(p)
 	s.warnings = s.warnings[:0]
 	q := exec.Query{SQL: sql, Write: p.Writes(), Lock: locks != rewrite.NoLocks}
-	ok, err := s.back.LockingStatement(snap, locks).WithConn(sh, p, q,
-		[][]byte{sql}, func(ctx context.Context, c *pool.Conn) (wire.OK, error) {
-			return s.queryPinned(ctx, c, p, sql, sink)
-		})
+	query := func(ctx context.Context, c *pool.Conn) (wire.OK, error) { return s.queryPinned(ctx, c, p, sql, sink) }
+	r := s.back.LockingStatement(snap, locks)
+	out, toClient := sink.(*rowWriter)
+	if toClient {
+		r.Split(p)
+	}
+	ok, err := r.WithConn(sh, p, q, [][]byte{sql}, query)
+	if toClient && !out.Started() && r.RetryOnPrimary(err) {
+		ok, err = r.WithConn(sh, p, q, [][]byte{sql}, query)
+	}
 	if err != nil {
 		err = s.back.HandleError(err)
 	}
@@ -184,8 +190,13 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 	if s.back.AfterPlan(b.plan); len(b.plan.Tables) > 0 {
 		s.warnings = s.warnings[:0]
 	}
-	s.evaluated = append(s.evaluated, r.Warnings[:min(len(r.Warnings), backend.MaxWarnings-len(s.evaluated))]...)
+	s.AddWarnings(r.Warnings)
 	return nil
+}
+
+// AddWarnings adds to the warnings of a statement that the session runs itself.
+func (s *Session) AddWarnings(list []backend.Warning) {
+	s.evaluated = append(s.evaluated, list[:min(len(list), backend.MaxWarnings-len(s.evaluated))]...)
 }
 
 // SetLastInsertID sets the value of LAST_INSERT_ID().

@@ -3,6 +3,7 @@ package session
 import (
 	"bytes"
 	"errors"
+	"math"
 	"strings"
 	"time"
 
@@ -37,7 +38,7 @@ func (s *Session) prepareOnce(payload []byte) error {
 		return s.fail(err)
 	}
 	snap := s.back.Route.Snapshot()
-	_, slots, ok := parse.Fingerprint(sql, s.back.Mode, nil)
+	slots, ok := parse.Slots(sql, s.back.Mode)
 	if !ok {
 		return s.fail(errcode.New(errcode.SyntaxError, "cannot tokenize the statement"))
 	}
@@ -52,6 +53,11 @@ func (s *Session) prepareOnce(payload []byte) error {
 		return s.fail(errcode.New(errcode.SyntaxError, parse.ErrorDetail(err)))
 	}
 	st := prepared.New(sql, slots, s.back.Route.Scope, s.back.Mode)
+	if st.Params > math.MaxUint16 {
+		return s.fail(&wire.MySQLError{
+			Errno: 1390, State: "HY000", Message: "Prepared statement contains too many placeholders",
+		})
+	}
 	if s.isLocal(stmt) {
 		return s.registerPrepared(st, nil, nil)
 	}
@@ -75,7 +81,7 @@ func (s *Session) prepareOnce(payload []byte) error {
 	}
 	if st.Plan == nil && st.Params > 0 { // it runs as text
 		st.SQL = rewrite.NameParams(stmt, sql, s.back.Mode)
-		_, st.Slots, _ = parse.Fingerprint(st.SQL, s.back.Mode, nil)
+		st.Slots, _ = parse.Slots(st.SQL, s.back.Mode)
 	}
 	if p.Class == plan.DDL {
 		return s.registerPrepared(st, nil, nil)
@@ -280,7 +286,7 @@ func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.St
 		s.back.AfterStatement(pt, p, s.scan.Status, s.scan.IsErr, s.scan.Errno)
 		return nil
 	}
-	ep, err := s.back.Endpoint(sh, write)
+	ep, err := s.back.EndpointFor(sh, p)
 	if err != nil {
 		return s.fail(err)
 	}
@@ -315,9 +321,9 @@ func (s *Session) executeOn(c *pool.Conn, st *prepared.Statement, ex *wire.Execu
 	if err != nil {
 		return err
 	}
-	var flags byte
+	flags, response := byte(0), wire.ResponseQuery
 	if withCursor {
-		flags = wire.CursorReadOnly
+		flags, response = wire.CursorReadOnly, wire.ResponseCursor
 		s.cursors.BeginOpen(c, st, id)
 		defer s.cursors.CancelOpen()
 	}
@@ -328,7 +334,7 @@ func (s *Session) executeOn(c *pool.Conn, st *prepared.Statement, ex *wire.Execu
 	if err := s.sendPacket(c); err != nil {
 		return err
 	}
-	return s.forward(c, wire.ResponseQuery, release)
+	return s.forward(c, response, release)
 }
 
 // sendPacket sends the command in s.out to a server.
@@ -375,22 +381,61 @@ func (s *Session) sqlPrepare(snap *discovery.Snapshot, st *parse.PrepareStmt, sq
 		}
 		text = rewrite.Unquote(v, s.back.Mode)
 	}
-	if err := s.prepared.AddNamed(st.Name.Name, text, s.back.Mode); err != nil {
+	if err := s.checkPreparable(snap, []byte(text)); err != nil {
+		_ = s.prepared.DropNamed(st.Name.Name) // a failed PREPARE drops the old statement, if there is one
+		return s.fail(err)
+	}
+	if err := s.prepared.AddNamed(st.Name.Name, text, s.back.Route.Scope, s.back.Mode); err != nil {
 		return s.fail(err)
 	}
 	s.rowCount, s.warnings = 0, s.warnings[:0]
 	return s.resp.OK(wire.OK{Info: "Statement prepared"}, more)
 }
 
+// checkPreparable returns the error with which a server would reject PREPARE. It checks statements
+// that one shard runs unchanged. The others report their errors at EXECUTE.
+func (s *Session) checkPreparable(snap *discovery.Snapshot, sql []byte) error {
+	if err := s.reserveForParse(sql); err != nil {
+		return err
+	}
+	slots, _ := parse.Slots(sql, s.back.Mode)
+	stmt, err := parse.Parse(sql, s.back.Mode)
+	if err != nil || s.isLocal(stmt) || rewrite.ReferencesSidecar(sql, slots) ||
+		variables.CheckStatementSet(stmt) != nil || rewrite.Statement(stmt, sql, s.back.Mode, s.Values()).SQL != nil {
+		return nil
+	}
+	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
+	if err != nil || p.Fast == nil || p.Fast.Rewrite != nil {
+		return nil
+	}
+	if err := s.authorize(p); err != nil {
+		return err
+	}
+	sh, err := s.back.Route.AnyShardForPlan(snap, p)
+	if err == nil {
+		sql, err = s.back.ForServer(sh, sql)
+	}
+	if err != nil {
+		return err
+	}
+	text := s.shared.Prepared.Table.Retain(string(sql))
+	defer s.shared.Prepared.Table.Release(text)
+	_, _, err = s.back.Describe(sh, text)
+	return err
+}
+
 func (s *Session) sqlExecute(snap *discovery.Snapshot, st *parse.ExecuteStmt, sql []byte, more bool) error {
 	var text string
 	var err error
+	scope := s.back.Route.Scope
 	if st.Immediate != nil {
 		if text, err = s.vars.Value(snap, st.Immediate, sql); err == nil {
 			text = rewrite.Unquote(text, s.back.Mode)
 		}
 	} else {
-		text, err = s.prepared.Named(st.Name.Name)
+		var named prepared.Named
+		named, err = s.prepared.Named(st.Name.Name)
+		text, scope = named.SQL, named.Scope
 	}
 	if err != nil {
 		return s.fail(err)
@@ -406,6 +451,10 @@ func (s *Session) sqlExecute(snap *discovery.Snapshot, st *parse.ExecuteStmt, sq
 	full, err := prepared.Bind(text, s.back.Mode, st.Using, values)
 	if err != nil {
 		return s.fail(err)
+	}
+	if current := s.back.Route.Scope; scope != current { // it runs in the keyspace in which it was prepared
+		s.back.Route.Scope = scope
+		defer func() { s.back.Route.Scope = current }()
 	}
 	s.executing = true
 	defer func() { s.executing = false }()

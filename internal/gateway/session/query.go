@@ -257,7 +257,11 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 	r := s.back.Statement(snap)
 	retryable := !s.back.Tx.Active() && !backend.MayOpenTxn(p) // a procedure may have partly committed
 	deadline := time.Now().Add(s.shared.Backend.WaitPrimary)
+	r.Split(p)
 	ok, err := s.runClientPlan(r, p, sql, slots, out)
+	if !out.Started() && r.RetryOnPrimary(err) {
+		ok, err = s.runClientPlan(r, p, sql, slots, out)
+	}
 	for err != nil && retryable && !out.Started() && s.back.Route.BufferPlan(s.back.WaitContext(), deadline, err) {
 		s.back.RollbackIfAborted() // roll back the failed attempt
 		s.back.MarkRetry()

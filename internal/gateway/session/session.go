@@ -19,6 +19,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -60,6 +61,8 @@ type Shared struct {
 	// Restrictions reports whether a user is restricted to certain keyspaces and whether the user
 	// is read-only.
 	Restrictions func(user string) (restricted, readOnly bool)
+	// Splitting returns a user's read/write splitting policy. If it is nil, reads are not split.
+	Splitting func(user string) split.Policy
 	// CanAccess reports whether a user may use a keyspace.
 	CanAccess func(user, keyspace string) bool
 	Limits    Limits
@@ -219,6 +222,9 @@ func (s *Session) applyLogin(login *wire.Login) error {
 // options.
 func (s *Session) reset() {
 	s.back.Reset()
+	if s.shared.Splitting != nil {
+		s.back.Split.Reset(s.shared.Splitting(s.login.User))
+	}
 	s.clearPrepared()
 	ignoreSpace := s.resp.Caps&wire.ClientIgnoreSpace != 0
 	s.back.Mode = parse.Mode{

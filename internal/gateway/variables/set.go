@@ -3,6 +3,7 @@ package variables
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -14,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -104,6 +106,10 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		return err
 	case "transaction_isolation", "transaction_read_only", "tx_isolation", "tx_read_only":
 		return v.addCharacteristic(ch, name, value, it.Var.Scope == "" && sql[it.Start] == '@')
+	case "read_splitting":
+		return v.addSplitMode(ch, value)
+	case "max_replica_lag":
+		return v.addMaxLag(ch, value)
 	case "transaction_mode":
 		return v.setMode(value)
 	case "last_insert_id", "identity":
@@ -168,10 +174,10 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	old := v.back.Settings
 	v.back.Settings = to
 	err := v.back.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
-		if !modeChanged {
-			return nil
+		if err := v.collectWarnings(ctx, c, next); err != nil || !modeChanged {
+			return err
 		}
-		_, rows, err := backend.QueryAll(ctx, c, "SELECT @@sql_mode", 1)
+		_, rows, err := backend.QueryAll(ctx, c, "SELECT @@sql_mode LIMIT 1", 1)
 		if err == nil && len(rows) == 1 {
 			sqlMode = string(rows[0][0])
 		}
@@ -194,6 +200,28 @@ func (v *Variables) applySettings(next *SystemVars) error {
 	v.system = *next
 	v.back.Settings = v.cfg.Settings.Intern(next)
 	return v.back.ApplySettings(before.ChangeSQL(next))
+}
+
+// collectWarnings repeats the changed assignments on c, which already has the settings next, and
+// reports their warnings. A server warns when it adjusts a value that is out of range.
+func (v *Variables) collectWarnings(ctx context.Context, c *pool.Conn, next *SystemVars) error {
+	var changed []string
+	for _, s := range next.list {
+		if s.value != v.system.Value(s.name) {
+			changed = append(changed, "SESSION "+s.name+" = "+s.value)
+		}
+	}
+	if changed == nil {
+		return nil
+	}
+	ok, err := c.Exec(ctx, "SET "+strings.Join(changed, ", "))
+	if my, rejected := errors.AsType[*wire.MySQLError](err); rejected && !route.IsReparentError(my) {
+		return nil // the value is not valid syntax under the new sql_mode
+	}
+	if ok.Warnings > 0 {
+		v.session.AddWarnings(v.back.Warnings(c, nil))
+	}
+	return err
 }
 
 // portableSQLMode removes MySQL 5.7 modes that newer servers reject, because the session may later

@@ -5,6 +5,7 @@
 package effects
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -21,8 +22,11 @@ type Set struct {
 	SetsInsertID bool     // it is changed in a way that the response does not show
 	Locks        bool     // stored code uses named locks
 	LockNames    []string // the locks that it acquires, as SQL literals; "" if not constant
-	TempTables   bool     // stored code creates temporary tables
+	TempTables   bool     // stored code creates temporary tables, or HANDLER opens a table
 	Dynamic      bool     // stored code is hidden or builds SQL, so it may use any user variable
+	ReadsAll     bool     // an XPath expression may read any user variable
+	// Unavailable describes a use of state that cannot be copied to a server, or is "".
+	Unavailable string
 }
 
 // Changes reports whether the statement may change state. s may be nil.
@@ -35,6 +39,8 @@ type Finder struct {
 	Mode parse.Mode // the session's mode
 
 	set     Set
+	primary bool // see NeedsPrimary
+	depth   int  // of nested stored code
 	seen    map[any]bool
 	strings []fragment // literals, which dynamic SQL may execute
 }
@@ -49,7 +55,7 @@ func (f *Finder) Result() *Set {
 	for i := 0; f.set.Dynamic && i < len(f.strings); i++ {
 		f.body(f.strings[i].keyspace, f.strings[i].text, "", nil)
 	}
-	if !f.set.Changes() && !f.set.InsertID && len(f.set.Variables) == 0 {
+	if !f.set.Changes() && !f.set.InsertID && len(f.set.Variables) == 0 && !f.set.ReadsAll && f.set.Unavailable == "" {
 		return nil
 	}
 	set := f.set
@@ -101,7 +107,14 @@ func (f *Finder) Routine(k *catalog.Keyspace, r *catalog.Routine) {
 // Statement adds the client's text, which runs in k. A compound statement counts as stored code.
 func (f *Finder) Statement(k *catalog.Keyspace, sql []byte, write, compound bool) {
 	t := tokens(parse.Lexemes(sql, f.Mode))
+	if compound {
+		f.depth++
+		defer func() { f.depth-- }()
+	}
 	f.scan(k, t, write, compound)
+	if t.at(0).Word == "HANDLER" && (t.at(2).Word == "OPEN" || t.at(4).Word == "OPEN") {
+		f.set.TempTables = true
+	}
 	if compound {
 		f.set.Settings = append(f.set.Settings, t.settings(nil)...)
 	}
@@ -128,7 +141,12 @@ func (f *Finder) body(k *catalog.Keyspace, text, sqlMode string, params []catalo
 		f.set.Dynamic, f.set.InsertID = true, true
 	}
 	t := f.tokens(text, sqlMode)
+	if f.depth == 0 {
+		f.set.Unavailable = cmp.Or(f.set.Unavailable, t.callerCount())
+	}
+	f.depth++
 	f.scan(k, t, slices.ContainsFunc(t, isWrite), true)
+	f.depth--
 	f.set.Settings = append(f.set.Settings, t.settings(params)...)
 }
 
@@ -161,6 +179,8 @@ func (f *Finder) scan(k *catalog.Keyspace, t tokens, write, stored bool) {
 			targets = false
 		case "CALL", "DIAGNOSTICS", "INFILE", "EXECUTE":
 			targets = true
+		case "EXTRACTVALUE", "UPDATEXML":
+			s.ReadsAll = true
 		case "INTO":
 			targets = targets || t.at(i+2).Word == ","
 		case "LAST_INSERT_ID", "IDENTITY":
@@ -168,6 +188,7 @@ func (f *Finder) scan(k *catalog.Keyspace, t tokens, write, stored bool) {
 		}
 		if stored {
 			s.addResources(t, i)
+			f.primary = f.primary || t.needsPrimary(k, i)
 		}
 	}
 }
@@ -184,6 +205,12 @@ func (s *Set) addResources(t tokens, i int) {
 		s.Locks, s.LockNames = true, append(s.LockNames, literal)
 	case "RELEASE_LOCK", "RELEASE_ALL_LOCKS", "IS_USED_LOCK", "IS_FREE_LOCK":
 		s.Locks = true
+	case "CONNECTION_ID":
+		for j := i; j >= 0 && t[j].Word != ";" && t.at(i+1).Word == "("; j-- {
+			if t[j].Word == "WHERE" {
+				s.Unavailable = "selecting rows by CONNECTION_ID()"
+			}
+		}
 	case "TEMPORARY":
 		s.TempTables = s.TempTables || t.at(i-1).Word == "CREATE" || t.at(i-1).Word == "REPLACE"
 	case "EXECUTE":
@@ -198,6 +225,23 @@ func (t tokens) at(i int) parse.Lexeme {
 		return parse.Lexeme{}
 	}
 	return t[i]
+}
+
+// callerCount describes a call of ROW_COUNT() or FOUND_ROWS() in the first statement of a body,
+// which refers to the client's previous statement. It returns "" if there is none.
+func (t tokens) callerCount() string {
+	declaration := false
+	for i, x := range t {
+		switch {
+		case x.Word == "HANDLER", x.Word == ";" && !declaration:
+			return ""
+		case x.Word == ";", x.Word == "DECLARE":
+			declaration = x.Word == "DECLARE"
+		case (x.Word == "ROW_COUNT" || x.Word == "FOUND_ROWS") && t.at(i+1).Word == "(":
+			return "reading the caller's " + x.Word + "()"
+		}
+	}
+	return ""
 }
 
 func isWrite(x parse.Lexeme) bool {

@@ -94,6 +94,11 @@ type Plan struct {
 	Offset   *ValueRef    // the OFFSET of a query, which counts toward FOUND_ROWS(); nil if absent
 	Env      Env          // for converting keys during execution; zero when Fast is set
 
+	// ReplicaSafe is true if read/write splitting may send the statement to replicas.
+	ReplicaSafe bool
+	// UsesClock is true if the queries of Root must all see the same NOW().
+	UsesClock bool
+
 	// These fields matter to cross-shard transactions, whose writes may be replayed during
 	// recovery. ReplayUnsafeReason names the construct that could make a replay differ, or is
 	// empty. HasNondeterministicValues is true if NondeterministicCalls finds calls in the
@@ -160,12 +165,16 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 	p.Uses |= UsesOf(stmt, env.Mode)
 	if p.Class == Write {
 		p.ReplayUnsafeReason, p.OrderDependentKeys = replayUnsafeReason(stmt), hasOrderDependentKeys(stmt)
+		if m, ok := p.Root.(*Modify); ok {
+			p.ReplayUnsafeReason = m.unsafeReason
+		}
 		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(stmt)) > 0
 	}
 	p.Tables = b.tableNames()
 	p.Effects, p.Offset = EffectsOf(p, src, stmt, env), b.offsetOf(stmt)
+	p.ReplicaSafe = replicaSafe(p, stmt, env)
 	if p.Fast == nil {
-		p.Env = env
+		p.Env, p.UsesClock = env, p.Class != DDL && usesClock(p, stmt, env)
 	}
 	if err := checkDrift(p, stmt, env); err != nil {
 		return nil, err

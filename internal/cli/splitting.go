@@ -1,0 +1,56 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/gateway/split"
+)
+
+// splitFlags holds the read/write splitting flags of "user set".
+type splitFlags struct {
+	mode   string
+	maxLag time.Duration
+}
+
+func (f *splitFlags) register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.mode, "read-splitting", split.Off.String(),
+		"send reads to replicas: off, eventual or read-your-writes")
+	cmd.Flags().DurationVar(&f.maxLag, "max-replica-lag", split.DefaultMaxLag,
+		"send no split reads to a replica that lags by more than this")
+}
+
+// apply copies the flags that were given into req.
+func (f *splitFlags) apply(cmd *cobra.Command, req *controlv1.SetUserRequest) error {
+	mode, err := split.ParseMode(f.mode)
+	if err = cmp.Or(err, split.CheckMaxLag(f.maxLag)); err != nil {
+		return usagef("%v", err)
+	}
+	req.ReadSplitting = flagIfSet(cmd, "read-splitting", mode.String())
+	req.MaxReplicaLagSeconds = flagIfSet(cmd, "max-replica-lag", uint32(f.maxLag.Seconds()))
+	return nil
+}
+
+// checkSplittingSaved returns an error if an older control node ignored the splitting options.
+func checkSplittingSaved(req *controlv1.SetUserRequest, saved *controlv1.UserInfo) error {
+	if (req.ReadSplitting != nil || req.MaxReplicaLagSeconds != nil) &&
+		saved.GetReadSplitting() == "" && saved.GetMaxReplicaLagSeconds() == 0 {
+		return errors.New("the user was saved without read splitting, which the control node does not support; " +
+			"upgrade it")
+	}
+	return nil
+}
+
+// splittingText describes a user's read splitting for a table cell.
+func splittingText(u *controlv1.UserInfo) string {
+	p := split.UserPolicy(u.GetReadSplitting(), u.GetMaxReplicaLagSeconds())
+	if p.Mode == split.Off {
+		return p.Mode.String()
+	}
+	return fmt.Sprintf("%s (%s)", p.Mode, p.MaxLag)
+}

@@ -1,0 +1,119 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/split"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// Splitting is a session's read/write splitting state.
+type Splitting struct {
+	split.Policy
+	Default split.Policy // the user's policy
+
+	writing atomic.Bool // a write may have run since wroteAt
+	wroteAt time.Time   // all earlier writes were committed or rolled back before this time
+}
+
+// Reset applies the user's policy. It counts as a write, so that a client that reconnects sees the
+// writes of its previous connection.
+func (s *Splitting) Reset(user split.Policy) { s.Policy, s.Default, s.wroteAt = user, user, time.Now() }
+
+// noteWrite records that the running statement may write. It is safe for concurrent use.
+func (b *Backend) noteWrite(write bool) {
+	if write {
+		b.Split.writing.Store(true)
+	}
+}
+
+// settleWrites records the time if the session's writes have just ended. It must be called between
+// statements.
+func (b *Backend) settleWrites() {
+	if s := &b.Split; s.writing.Load() && !b.Tx.Active() {
+		s.writing.Store(false)
+		s.wroteAt = time.Now()
+	}
+}
+
+// replicaRequest returns the requirements on a replica that runs p. ok is false if the statement is
+// not split.
+func (b *Backend) replicaRequest(p *plan.Plan) (req split.Request, ok bool) {
+	if b.Split.Mode == split.Off || !p.ReplicaSafe || b.Route.Scope.Type != "" || b.Tx.Active() {
+		return req, false
+	}
+	req = split.Request{MaxLag: b.Split.MaxLag, Seed: b.Route.ReplicaSeed}
+	if b.settleWrites(); b.Split.Mode == split.ReadYourWrites {
+		req.After = b.Split.wroteAt
+	}
+	return req, true
+}
+
+// EndpointFor is Endpoint with read/write splitting, for a plan that runs on one shard.
+func (b *Backend) EndpointFor(sh *discovery.Shard, p *plan.Plan) (*discovery.Endpoint, error) {
+	if req, ok := b.replicaRequest(p); ok {
+		if ep := b.cfg.Replicas.Pick(b.WaitContext(), sh, req); ep != nil {
+			return ep, nil
+		}
+	}
+	return b.Endpoint(sh, p.Writes())
+}
+
+// Fallback returns the server on which to repeat a read after ep failed. That is the primary for a
+// split read, and another replica for a replica target. It returns nil if ep is a primary or there
+// is no such server.
+func (b *Backend) Fallback(
+	ctx context.Context, h *route.BufferState, sh *discovery.Shard, ep *discovery.Endpoint,
+) *discovery.Endpoint {
+	switch {
+	case ep.Type == "primary" || ctx.Err() != nil:
+		return nil
+	case b.Route.Scope.Primary():
+		b.cfg.Replicas.CountRetry()
+		return sh.Primary
+	}
+	return h.NextReplica(sh, ep)
+}
+
+// Split lets the statement read from replicas, if p and the session allow it. If the statement then
+// fails, the caller should consult RetryOnPrimary.
+func (r *Statement) Split(p *plan.Plan) { r.request, r.split = r.b.replicaRequest(p) }
+
+// endpoint selects the shard's server for a query outside a transaction.
+func (r *Statement) endpoint(ctx context.Context, sh *discovery.Shard, write bool) (*discovery.Endpoint, error) {
+	if r.b.noteWrite(write); r.split && !write {
+		if ep := r.b.cfg.Replicas.Pick(ctx, sh, r.request); ep != nil {
+			r.usedReplica.Store(true)
+			return ep, nil
+		}
+	}
+	return r.b.Route.Endpoint(ctx, sh, write)
+}
+
+// RetryOnPrimary reports whether a replica may have caused err. If so, it prepares the statement to
+// run again without replicas.
+func (r *Statement) RetryOnPrimary(err error) bool {
+	if err == nil || !r.usedReplica.Swap(false) || r.b.Interrupted() != nil || !isServerFailure(err) {
+		return false
+	}
+	r.split, r.Warnings = false, nil
+	r.b.cfg.Replicas.CountRetry()
+	return true
+}
+
+// isServerFailure reports whether err describes a server's condition rather than the statement.
+func isServerFailure(err error) bool {
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok {
+		return route.IsReadOnly(my) || route.IsUnreachable(my)
+	}
+	e, coded := errcode.Of(err)
+	return !coded || e.Code() == errcode.ServerLost || e.Code() == errcode.ServerUnreachable ||
+		e.Code() == errcode.ServerStalled
+}

@@ -1,0 +1,157 @@
+package split
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+)
+
+// outcome is the result of selecting a replica. Greater values are closer to success.
+type outcome int
+
+const (
+	noReplica outcome = iota
+	unfit
+	unknownLag
+	lagging
+	behind // within the lag limit, but it may lack a write or schema change that the read needs
+	selected
+)
+
+type shardKey struct{ keyspace, shard string }
+
+// Monitor tracks the replicas of shards that have had split reads recently. It is safe for
+// concurrent use, and is a prometheus.Collector.
+type Monitor struct {
+	targets *discovery.Watcher
+	ctx     context.Context
+	cancel  context.CancelFunc
+	wg      sync.WaitGroup
+
+	reads   [selected + 1]prometheus.Counter
+	retries prometheus.Counter
+	lag     *prometheus.Desc
+
+	mu     sync.RWMutex
+	shards map[shardKey]*tracker
+}
+
+// NewMonitor creates a Monitor and registers its metrics. It contacts no server until Pick is
+// called.
+func NewMonitor(targets *discovery.Watcher, reg prometheus.Registerer) *Monitor {
+	m := &Monitor{
+		targets: targets, shards: map[shardKey]*tracker{},
+		retries: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pelorus_gateway_split_retries_total", Help: "Reads repeated on a primary after a replica failed.",
+		}),
+		lag: prometheus.NewDesc("pelorus_gateway_replica_lag_seconds",
+			"Upper bound of a replica's lag. Absent if unknown.", []string{"keyspace", "shard", "tablet"}, nil),
+	}
+	m.ctx, m.cancel = context.WithCancel(context.Background())
+	reads := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "pelorus_gateway_split_reads_total",
+		Help: "Shard queries that could use a replica. Any outcome but replica is a reason for using the primary.",
+	}, []string{"outcome"})
+	for i, name := range []string{"no_replica", "unfit", "unknown_lag", "lagging", "behind", "replica"} {
+		m.reads[i] = reads.WithLabelValues(name)
+	}
+	reg.MustRegister(reads, m.retries, m)
+	return m
+}
+
+// Close stops all tracking. Pick must not be called during or after it.
+func (m *Monitor) Close() {
+	m.cancel()
+	m.wg.Wait()
+}
+
+// Request describes the replica that a read needs.
+type Request struct {
+	MaxLag time.Duration
+	After  time.Time // the replica must have all transactions committed before this time; may be zero
+	Seed   uint32    // selects among the suitable replicas
+}
+
+// Pick returns a suitable replica of sh, or nil if the read must use the primary. It waits up to
+// 50 ms for a replica that is about to become suitable. It does not allocate if one already is.
+func (m *Monitor) Pick(ctx context.Context, sh *discovery.Shard, req Request) *discovery.Endpoint {
+	var ep *discovery.Endpoint
+	result := noReplica
+	if t := m.tracker(shardKey{sh.Keyspace.Name, sh.Name}); t != nil && !m.targets.Moved(sh) {
+		ep, result = t.await(ctx, req)
+	}
+	m.reads[result].Inc()
+	return ep
+}
+
+// CountRetry records that a read failed on a replica and is repeated on the primary.
+func (m *Monitor) CountRetry() { m.retries.Inc() }
+
+// tracker returns the shard's tracker, which it starts if necessary. It returns nil if the shard
+// lacks a primary or replicas.
+func (m *Monitor) tracker(key shardKey) *tracker {
+	m.mu.RLock()
+	t := m.shards[key]
+	m.mu.RUnlock()
+	if t != nil && t.refresh(m.targets.Current()) {
+		return t
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	snap := m.targets.Current()
+	if t := m.shards[key]; t != nil && t.refresh(snap) {
+		return t
+	}
+	sh := key.find(snap)
+	if sh == nil || len(sh.Replicas) == 0 {
+		return nil
+	}
+	started := newTracker(sh, snap.Version)
+	m.shards[key] = started
+	m.wg.Go(func() {
+		started.run(m.ctx, m.targets)
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if m.shards[key] == started {
+			delete(m.shards, key)
+		}
+	})
+	return started
+}
+
+// find returns the shard if it is serving and has a primary.
+func (k shardKey) find(snap *discovery.Snapshot) *discovery.Shard {
+	if ks := snap.Keyspaces[k.keyspace]; ks != nil {
+		if sh := ks.Shard(k.shard); sh != nil && sh.Primary != nil {
+			return sh
+		}
+	}
+	return nil
+}
+
+// Describe implements prometheus.Collector.
+func (m *Monitor) Describe(ch chan<- *prometheus.Desc) { ch <- m.lag }
+
+// Collect implements prometheus.Collector.
+func (m *Monitor) Collect(ch chan<- prometheus.Metric) {
+	var metrics []prometheus.Metric
+	m.mu.RLock()
+	for key, t := range m.shards {
+		t.mu.Lock()
+		for _, r := range t.replicas {
+			if !r.applied.at.IsZero() {
+				metrics = append(metrics, prometheus.MustNewConstMetric(m.lag, prometheus.GaugeValue,
+					time.Since(r.applied.at).Seconds(), key.keyspace, key.shard, r.endpoint.Alias))
+			}
+		}
+		t.mu.Unlock()
+	}
+	m.mu.RUnlock()
+	for _, metric := range metrics {
+		ch <- metric
+	}
+}

@@ -1,0 +1,201 @@
+package split
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
+
+const (
+	// sampleInterval is the time between samples while no read is waiting for one.
+	sampleInterval = 250 * time.Millisecond
+	// catchUpTimeout is how long a read waits for a replica.
+	catchUpTimeout = 50 * time.Millisecond
+	// idleTimeout is how long a shard is tracked after its last split read.
+	idleTimeout = 10 * time.Minute
+)
+
+// tracker maintains the watermarks of one shard's replicas. It ends when the shard's primary term
+// or its servers change.
+type tracker struct {
+	shard    *discovery.Shard
+	replicas []*replica
+	wake     chan struct{} // requests a sample
+
+	mu      sync.Mutex
+	history history
+	version uint64 // of the newest snapshot seen
+	// floor is when that snapshot was seen. Plans assume its schema and row placement, which a
+	// replica with an older watermark may lack.
+	floor   time.Time
+	usedAt  time.Time
+	failing bool // the last attempt to sample the primary failed
+	ended   bool
+	changed chan struct{} // closed and replaced after each poll of a replica
+}
+
+// replica is the state of one replica. tracker.mu guards applied and slow.
+type replica struct {
+	endpoint *discovery.Endpoint
+	wake     chan struct{}
+	applied  sample // its time is the watermark
+	slow     bool   // it did not apply the last sample within catchUpTimeout
+}
+
+func newTracker(sh *discovery.Shard, version uint64) *tracker {
+	now := time.Now()
+	t := &tracker{
+		shard: sh, version: version, floor: now, usedAt: now,
+		wake: make(chan struct{}, 1), changed: make(chan struct{}),
+	}
+	for _, ep := range sh.Replicas {
+		if ep.Type == "replica" {
+			t.replicas = append(t.replicas, &replica{endpoint: ep, wake: make(chan struct{}, 1)})
+		}
+	}
+	return t
+}
+
+// refresh accounts for a snapshot and reports whether the tracker is still valid.
+func (t *tracker) refresh(snap *discovery.Snapshot) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if snap.Version > t.version && !t.ended {
+		t.version, t.floor = snap.Version, time.Now()
+		sh := shardKey{t.shard.Keyspace.Name, t.shard.Name}.find(snap)
+		t.ended = sh == nil || sh.Term != t.shard.Term || sh.Primary.Pool != t.shard.Primary.Pool ||
+			!slices.EqualFunc(sh.Replicas, t.shard.Replicas, func(a, b *discovery.Endpoint) bool { return *a == *b })
+	}
+	return !t.ended
+}
+
+// classify reports whether r suits a request at time now. The caller must hold t.mu.
+func (t *tracker) classify(r *replica, req Request, now time.Time) outcome {
+	switch at := r.applied.at; {
+	case r.endpoint.Unfit:
+		return unfit
+	case at.IsZero():
+		return unknownLag
+	case now.Sub(at) > req.MaxLag:
+		return lagging
+	case !at.After(req.After) || at.Before(t.floor):
+		return behind
+	}
+	return selected
+}
+
+// pick selects a replica. If none is suitable but a new sample may change that, it returns a
+// channel to wait on.
+func (t *tracker) pick(req Request, now time.Time) (_ *discovery.Endpoint, best outcome, changed <-chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.usedAt = now
+	suitable := make([]*discovery.Endpoint, 0, 16)
+	for _, r := range t.replicas {
+		result := t.classify(r, req, now)
+		if best = max(best, result); result == selected {
+			suitable = append(suitable, r.endpoint)
+		} else if result != unfit && !r.slow && !t.failing {
+			changed = t.changed
+		}
+	}
+	if best == selected {
+		return suitable[req.Seed%uint32(len(suitable))], best, nil
+	}
+	return nil, best, changed
+}
+
+// await is pick with a bounded wait. Concurrent reads share one sample.
+func (t *tracker) await(ctx context.Context, req Request) (*discovery.Endpoint, outcome) {
+	var timeout <-chan time.Time
+	for {
+		ep, result, changed := t.pick(req, time.Now())
+		if changed == nil {
+			return ep, result
+		}
+		if timeout == nil {
+			timeout = time.After(catchUpTimeout)
+			signal(t.wake)
+		}
+		select {
+		case <-changed:
+		case <-timeout:
+			return nil, result
+		case <-ctx.Done():
+			return nil, result
+		}
+	}
+}
+
+func signal(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}
+
+// run samples the primary until the tracker ends or ctx is done.
+func (t *tracker) run(ctx context.Context, targets *discovery.Watcher) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	for _, r := range t.replicas {
+		wg.Go(func() { t.poll(ctx, r) })
+	}
+	primary := server{pool: t.shard.Primary.Pool}
+	defer primary.close()
+	for ctx.Err() == nil && t.refresh(targets.Current()) {
+		at := time.Now() // before the query, so that the position covers all earlier commits
+		position := primary.committed(ctx)
+		t.mu.Lock()
+		if t.failing = !position.Known(); !t.failing {
+			t.history = t.history.add(sample{at, position})
+		}
+		t.ended = t.ended || at.Sub(t.usedAt) > idleTimeout
+		t.mu.Unlock()
+		for _, r := range t.replicas {
+			signal(r.wake)
+		}
+		select {
+		case <-t.wake:
+		case <-time.After(sampleInterval):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// poll updates a replica's watermark after each sample, until ctx is done.
+func (t *tracker) poll(ctx context.Context, r *replica) {
+	s := server{pool: r.endpoint.Pool}
+	defer s.close()
+	for {
+		select {
+		case <-r.wake:
+		case <-ctx.Done():
+			return
+		}
+		var target sample
+		t.mu.Lock()
+		if n := len(t.history); n > 0 {
+			target = t.history[n-1]
+		}
+		t.mu.Unlock()
+		position := s.applied(ctx, target)
+		t.mu.Lock()
+		if r.slow = !target.in(position); !r.slow {
+			r.applied = target
+		}
+		r.applied = t.history.applied(position, r.applied)
+		close(t.changed)
+		t.changed = make(chan struct{})
+		t.mu.Unlock()
+		if !position.Known() && retry.Sleep(ctx, sampleInterval) != nil {
+			return
+		}
+	}
+}
