@@ -24,6 +24,7 @@ func TestCatalog(t *testing.T) {
 		t.Run("contents", b.catalogContents)
 		t.Run("other gateway", b.catalogOfOtherGateway)
 		t.Run("direct changes", b.catalogDirectChanges)
+		t.Run("many parameters", b.manyParameters)
 		t.Run("drift", b.catalogDrift)
 		t.Run("keys", b.catalogKeys)
 		t.Run("lookups", b.catalogLookups)

@@ -149,7 +149,7 @@ func (b *fixture) cursors(t *testing.T, deprecate bool) {
 		for _, n := range from {
 			params = append(params, wire.IntParam(n))
 		}
-		p.expectSame("execute", wire.ResponseQuery, st, func(id uint32) []byte {
+		p.expectSame("execute", wire.ResponseCursor, st, func(id uint32) []byte {
 			return wire.AppendStmtExecute(nil, id, wire.CursorReadOnly, params, nil, 0)
 		})
 	}

@@ -170,7 +170,7 @@ func isInteger(text []byte) bool {
 // prepared.
 func (st *Statement) WithParams(ex *wire.Execute, mode parse.Mode, current *pool.Settings) ([]byte, error) {
 	if mode != st.Mode {
-		if _, slots, ok := parse.Fingerprint(st.SQL, mode, nil); !ok || !slices.Equal(slots, st.Slots) {
+		if slots, ok := parse.Slots(st.SQL, mode); !ok || !slices.Equal(slots, st.Slots) {
 			return nil, &wire.MySQLError{
 				Errno: 1615, State: "HY000",
 				Message: "Prepared statement needs to be re-prepared: a change of sql_mode has changed its meaning",
@@ -209,4 +209,10 @@ func sendsUTF8(s *pool.Settings) bool {
 		set = strings.TrimPrefix(strings.TrimPrefix(s.SQL, "SET NAMES "), "SET CHARACTER SET ")
 	}
 	return strings.HasPrefix(strings.ToLower(strings.TrimLeft(set, `'"`)), "utf8")
+}
+
+// size returns the bytes that the statement's text and slots occupy.
+func (st *Statement) size() int {
+	const slotBytes = 12
+	return len(st.SQL) + slotBytes*len(st.Slots)
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
@@ -29,7 +30,7 @@ type Set struct {
 	cfg   *Config
 	byID  map[uint32]*Statement
 	last  uint32
-	named map[string]string // lower-case name to text
+	named map[string]Named // by lower-case name
 	texts budget.Retained
 	long  budget.Retained
 }
@@ -50,7 +51,7 @@ func (s *Set) CheckLimit() error {
 // Add stores a statement and assigns its ID. The set takes ownership of the reference to st.Text,
 // even on error.
 func (s *Set) Add(st *Statement) error {
-	if err := s.texts.Add(len(st.SQL)); err != nil {
+	if err := s.texts.Add(st.size()); err != nil {
 		s.dropText(st)
 		return err
 	}
@@ -83,7 +84,7 @@ func (s *Set) Lookup(payload []byte) (*Statement, error) {
 // Drop removes a statement.
 func (s *Set) Drop(st *Statement) {
 	s.DropLong(st)
-	s.texts.Remove(len(st.SQL))
+	s.texts.Remove(st.size())
 	s.dropText(st)
 	delete(s.byID, st.ID)
 }
@@ -99,8 +100,8 @@ func (s *Set) Clear() {
 	for _, st := range s.byID {
 		s.Drop(st)
 	}
-	for name, text := range s.named {
-		s.texts.Remove(len(name) + len(text))
+	for name, st := range s.named {
+		s.texts.Remove(len(name) + len(st.SQL))
 	}
 	s.named = nil
 }
@@ -136,7 +137,7 @@ func (s *Set) DropLong(st *Statement) {
 func (s *Set) HoldsLong() bool { return s.long.Reserved() > 0 }
 
 // AddNamed validates and stores the text of PREPARE name FROM text.
-func (s *Set) AddNamed(name, text string, mode parse.Mode) error {
+func (s *Set) AddNamed(name, text string, scope *route.Scope, mode parse.Mode) error {
 	name = strings.ToLower(name)
 	_ = s.DropNamed(name) // even a failed PREPARE drops the old statement, if there is one
 	stmt, err := parse.Parse([]byte(text), mode)
@@ -150,22 +151,28 @@ func (s *Set) AddNamed(name, text string, mode parse.Mode) error {
 		return errcode.New(errcode.TooManyStatements, s.cfg.Max)
 	}
 	if s.named == nil {
-		s.named = map[string]string{}
+		s.named = map[string]Named{}
 	}
 	if err := s.texts.Add(len(name) + len(text)); err != nil {
 		return err
 	}
-	s.named[name] = text
+	s.named[name] = Named{text, scope}
 	return nil
 }
 
-// Named returns the SQL of a named statement. It fails with errcode.UnknownStatement.
-func (s *Set) Named(name string) (string, error) {
-	text, ok := s.named[strings.ToLower(name)]
+// Named is a statement created by SQL PREPARE.
+type Named struct {
+	SQL   string
+	Scope *route.Scope // at prepare time
+}
+
+// Named returns a named statement. It fails with errcode.UnknownStatement.
+func (s *Set) Named(name string) (Named, error) {
+	st, ok := s.named[strings.ToLower(name)]
 	if !ok {
-		return "", errcode.New(errcode.UnknownStatement, name)
+		return st, errcode.New(errcode.UnknownStatement, name)
 	}
-	return text, nil
+	return st, nil
 }
 
 // DropNamed removes a named statement. It fails with errcode.UnknownStatement.
@@ -174,7 +181,7 @@ func (s *Set) DropNamed(name string) error {
 		return err
 	}
 	name = strings.ToLower(name)
-	s.texts.Remove(len(name) + len(s.named[name]))
+	s.texts.Remove(len(name) + len(s.named[name].SQL))
 	delete(s.named, name)
 	return nil
 }
@@ -205,7 +212,7 @@ func Bind(text string, mode parse.Mode, using []parse.Expr, values [][]byte) ([]
 			}
 		}
 	}
-	_, slots, ok := parse.Fingerprint([]byte(text), mode, nil)
+	slots, ok := parse.Slots([]byte(text), mode)
 	if !ok {
 		return nil, errcode.New(errcode.SyntaxError, "cannot tokenize the prepared statement")
 	}

@@ -90,13 +90,13 @@ func TestSetLongData(t *testing.T) {
 
 func TestNamed(t *testing.T) {
 	s := NewSet(&Config{Table: NewTable(), Max: 1}, &budget.Account{})
-	if err := s.AddNamed("Q", "SELECT 1", parse.Mode{}); err != nil {
+	if err := s.AddNamed("Q", "SELECT 1", nil, parse.Mode{}); err != nil {
 		t.Fatal(err)
 	}
-	if text, err := s.Named("q"); text != "SELECT 1" {
-		t.Errorf("%q, %v", text, err)
+	if text, err := s.Named("q"); text.SQL != "SELECT 1" {
+		t.Errorf("%q, %v", text.SQL, err)
 	}
-	wantCode(t, "over the limit", s.AddNamed("r", "SELECT 2", parse.Mode{}), errcode.TooManyStatements)
+	wantCode(t, "over the limit", s.AddNamed("r", "SELECT 2", nil, parse.Mode{}), errcode.TooManyStatements)
 	if err := s.DropNamed("Q"); err != nil {
 		t.Error(err)
 	}
@@ -107,7 +107,7 @@ func TestNamedMemory(t *testing.T) {
 	a := budget.New(8<<20, time.Second).Account()
 	s := NewSet(&Config{Table: NewTable(), Max: 1}, &a)
 	for range 2 {
-		if err := s.AddNamed("q", "SELECT 1"+strings.Repeat(" ", 1<<20), parse.Mode{}); err != nil ||
+		if err := s.AddNamed("q", "SELECT 1"+strings.Repeat(" ", 1<<20), nil, parse.Mode{}); err != nil ||
 			a.Reserved() == 0 {
 			t.Fatalf("reserved %d bytes: %v", a.Reserved(), err)
 		}

@@ -44,12 +44,17 @@ func (s *Session) bind(snap *discovery.Snapshot, stmt parse.Statement, sql []byt
 		return b, err
 	}
 	p := b.plan
-	routed := b.uses.Locks == rewrite.AcquiresLock || p.Fast == nil || p.Fast.Kind == plan.ByValue ||
+	needsValues := b.uses.Locks == rewrite.AcquiresLock ||
 		slices.ContainsFunc(p.Tables, func(t string) bool { return strings.HasSuffix(t, ".information_schema") })
-	if routed && (!p.Effects.Changes() || p.Uses&plan.CallsStored == 0) {
+	routed := needsValues || p.Fast == nil || p.Fast.Kind == plan.ByValue
+	switch {
+	case !routed, p.Effects.Changes() && p.Uses&plan.CallsStored != 0:
+		values.KeepVars = true
+	case p.Class == plan.Read && !needsValues:
+		values.KeyVarsOnly = true
+	default:
 		return b, nil
 	}
-	values.KeepVars = true
 	return attempt()
 }
 

@@ -84,7 +84,8 @@ type headerPatcher struct {
 
 func (h *headerPatcher) reset(kind wire.ResponseKind) {
 	h.left, h.partial = 0, h.partial[:0]
-	if kind == wire.ResponseQuery && h.database.Name != h.database.Keyspace && h.database.Name != "" {
+	if (kind == wire.ResponseQuery || kind == wire.ResponseCursor) &&
+		h.database.Name != h.database.Keyspace && h.database.Name != "" {
 		h.left = -1
 	}
 }

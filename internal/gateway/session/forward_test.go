@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -141,7 +142,10 @@ func listPackets(caps wire.Capability, n int) [][]byte {
 
 // oneRow returns a complete result set with one row.
 func oneRow(caps wire.Capability, row []byte) []byte {
-	packets := append([][]byte{{1}}, listPackets(caps, 1)...)
+	values, _ := wire.ParseTextRow(row, nil)
+	n := max(len(values), 1)
+	last := listPackets(caps, 1)
+	packets := slices.Concat([][]byte{{byte(n)}}, slices.Repeat(last[:1], n-1), last)
 	packets = append(packets, row)
 	if caps&wire.ClientDeprecateEOF != 0 {
 		packets = append(packets, wire.AppendOK(nil, wire.OK{Status: wire.StatusAutocommit}, caps, true))

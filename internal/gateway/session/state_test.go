@@ -92,7 +92,7 @@ func TestNestedExecuteIsRejected(t *testing.T) {
 			t.Errorf("%s: error %d, want %d", q, got, refused)
 		}
 	}
-	if got := runStatements(t, c, "PREPARE s FROM 'DELETE FROM t'", "EXECUTE s", "EXECUTE IMMEDIATE 'DELETE FROM t'",
+	if got := runStatements(t, c, "PREPARE s FROM 'SET @a = 1'", "EXECUTE s", "EXECUTE IMMEDIATE 'DELETE FROM t'",
 		"EXECUTE s"); got != 0 {
 		t.Errorf("ordinary prepared statement: error %d", got)
 	}
@@ -197,7 +197,7 @@ func TestLastInsertID(t *testing.T) {
 			return &scriptedResponse{ok: wire.OK{Affected: 1, InsertID: 3}}
 		case log:
 			return &scriptedResponse{ok: wire.OK{Affected: 1, InsertID: 7, Warnings: 1}}
-		case "SELECT LAST_INSERT_ID()":
+		case "SELECT LAST_INSERT_ID() LIMIT 1":
 			return &scriptedResponse{row: []byte("\x013")}
 		}
 		return nil
@@ -223,7 +223,7 @@ func TestLastInsertID(t *testing.T) {
 			c := mustDial(t, addr, "plain")
 			f(t, c)
 			received := h.take()
-			idQuery, warnings := slices.Index(received, "SELECT LAST_INSERT_ID()"),
+			idQuery, warnings := slices.Index(received, "SELECT LAST_INSERT_ID() LIMIT 1"),
 				slices.Index(received, "SHOW WARNINGS")
 			if warnings < 0 || idQuery < warnings {
 				t.Errorf("warnings were not fetched first: %q", received)
@@ -288,6 +288,8 @@ func TestDirtyConnectionIsReset(t *testing.T) {
 		switch {
 		case sql == load:
 			return &scriptedResponse{file: true, ok: wire.OK{Affected: 1}}
+		case strings.HasPrefix(sql, "SELECT LAST_INSERT_ID(), @`v`"): // the variable is read back
+			return &scriptedResponse{row: []byte("\x010\x011\x011\x06binary\x06binary")}
 		case strings.Contains(sql, "(1)") && strings.HasPrefix(sql, "SELECT"):
 			return &scriptedResponse{row: []byte("\x011")}
 		}
@@ -314,9 +316,10 @@ func TestDirtyConnectionIsReset(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				// A session returns its connection after it responds. The next statement waits for that.
-				runStatements(t, one, "COMMIT", "SHOW WARNINGS")
-				runStatements(t, mustDial(t, addr, "plain"), "DELETE FROM t", "SHOW WARNINGS")
+				if errno := runStatements(t, one, "COMMIT"); errno != 0 {
+					t.Fatalf("COMMIT: error %d", errno)
+				}
+				runStatements(t, mustDial(t, addr, "plain"), "DELETE FROM t")
 				if got := resets.Load(); got != c.want {
 					t.Errorf("after %s: %d resets before the next client's statement, want %d", begin, got, c.want)
 				}

@@ -23,6 +23,14 @@ type systemVar struct {
 // Set sets the variable with the given lower-case name to a SQL value. An empty value restores the
 // default.
 func (v *SystemVars) Set(name, value string) {
+	switch name {
+	case "optimizer_switch", "optimizer_trace", "optimizer_trace_features":
+		value = mergeFlags(v.Value(name), value)
+	case "max_join_size": // the server derives the second variable from the first
+		v.Set("sql_big_selects", "")
+	case "character_set_connection", "character_set_server", "character_set_database":
+		v.Set("collation_"+strings.TrimPrefix(name, "character_set_"), "")
+	}
 	i := slices.IndexFunc(v.list, func(s systemVar) bool { return s.name == name })
 	switch {
 	case i >= 0 && value == "":
@@ -34,6 +42,28 @@ func (v *SystemVars) Set(name, value string) {
 		v.list = append(slices.Clone(v.list), systemVar{name, value})
 		slices.SortFunc(v.list, func(a, b systemVar) int { return strings.Compare(a.name, b.name) })
 	}
+}
+
+// mergeFlags combines two values of a variable such as optimizer_switch, where an assignment
+// changes only the flags that it lists.
+func mergeFlags(old, value string) string {
+	split := func(literal string) []string {
+		const allowed = "abcdefghijklmnopqrstuvwxyz0123456789_=,"
+		list := strings.ToLower(strings.Trim(literal, `'"`))
+		if len(list) != len(literal)-2 || strings.Trim(list, allowed) != "" {
+			return nil
+		}
+		return strings.Split(list, ",")
+	}
+	kept, flags := split(old), split(value)
+	if kept == nil || flags == nil || slices.Contains(flags, "default") {
+		return value
+	}
+	kept = slices.DeleteFunc(kept, func(flag string) bool {
+		name, _, _ := strings.Cut(flag, "=")
+		return slices.ContainsFunc(flags, func(f string) bool { return strings.HasPrefix(f, name+"=") })
+	})
+	return "'" + strings.Trim(strings.Join(append(kept, flags...), ","), ",") + "'"
 }
 
 // SetNames sets all character set variables from a clause (NAMES 'x' or CHARACTER SET 'x'). An
@@ -77,13 +107,14 @@ func (v *SystemVars) SQL() string {
 // ChangeSQL returns the SET statement that changes a connection from v to next.
 func (v *SystemVars) ChangeSQL(next *SystemVars) string {
 	var b strings.Builder
-	b.WriteString(next.SQL())
+	b.WriteString("SET ")
 	for _, s := range v.list {
 		gone := !slices.ContainsFunc(next.list, func(o systemVar) bool { return o.name == s.name })
 		if gone && !isSetByNames(s.name) {
-			b.WriteString(", SESSION " + s.name + " = DEFAULT")
+			b.WriteString("SESSION " + s.name + " = DEFAULT, ") // first, because next may derive it
 		}
 	}
+	b.WriteString(strings.TrimPrefix(next.SQL(), "SET "))
 	return b.String()
 }
 

@@ -32,7 +32,7 @@ func TestSystemVars(t *testing.T) {
 		t.Error("a copy changes with its original")
 	}
 	if got, want := before.ChangeSQL(&v),
-		"SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, SESSION autocommit = 0, SESSION time_zone = DEFAULT"; got !=
+		"SET SESSION time_zone = DEFAULT, NAMES utf8mb4 COLLATE utf8mb4_general_ci, SESSION autocommit = 0"; got !=
 		want {
 		t.Errorf("the change is %s, want %s", got, want)
 	}

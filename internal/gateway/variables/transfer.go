@@ -23,7 +23,7 @@ import (
 func (v *Variables) Push(ctx context.Context, c *pool.Conn, e *effects.Set) (string, error) {
 	v.before = readSettings(ctx, c, e.Settings)
 	names := e.Variables
-	if e.Dynamic {
+	if e.Dynamic || e.ReadsAll {
 		names = slices.AppendSeq(slices.Clone(names), maps.Keys(v.user))
 	}
 	var sets []string

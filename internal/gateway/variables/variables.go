@@ -33,6 +33,8 @@ type Session interface {
 	Values() *rewrite.Values
 	// Read runs a query with the user's permissions and sends its rows to sink.
 	Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) error
+	// AddWarnings adds to the warnings of the current statement.
+	AddWarnings([]backend.Warning)
 	// SetLastInsertID sets the value of LAST_INSERT_ID().
 	SetLastInsertID(n uint64)
 }

@@ -23,9 +23,10 @@ func (s *fakeSession) Values() *rewrite.Values { return &rewrite.Values{} }
 func (s *fakeSession) Read(*discovery.Snapshot, []byte, exec.Sink) error {
 	return errcode.New(errcode.NotReady, "no server")
 }
-func (s *fakeSession) SetLastInsertID(n uint64) { s.lastID = n }
-func (s *fakeSession) Kill(bool)                {}
-func (s *fakeSession) TimeOut(time.Duration)    {}
+func (s *fakeSession) AddWarnings([]backend.Warning) {}
+func (s *fakeSession) SetLastInsertID(n uint64)      { s.lastID = n }
+func (s *fakeSession) Kill(bool)                     {}
+func (s *fakeSession) TimeOut(time.Duration)         {}
 
 // newTestVariables returns variables for a session without servers, so any SET that needs a server
 // fails.

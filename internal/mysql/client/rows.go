@@ -21,6 +21,7 @@ type Rows struct {
 	ok     wire.OK
 	err    error
 	binary bool
+	cursor bool   // the request asked for a cursor; see wire.ResponseCursor
 	inRows bool   // the current result has unread rows
 	out    uint16 // status flags to add to the end of the result, see wire.AfterOutParams
 	closed bool
@@ -47,12 +48,12 @@ func (c *Conn) QueryBytes(ctx context.Context, sql []byte) (*Rows, error) {
 	if err != nil {
 		return nil, err
 	}
-	return k.rows(false)
+	return k.rows(false, false)
 }
 
 // rows reads the header of the first result.
-func (k *call) rows(binary bool) (*Rows, error) {
-	r := &Rows{k: k, binary: binary}
+func (k *call) rows(binary, cursor bool) (*Rows, error) {
+	r := &Rows{k: k, binary: binary, cursor: cursor}
 	k.c.busy = true
 	if r.readHeader(); r.err != nil {
 		return nil, r.err
@@ -110,7 +111,7 @@ func (r *Rows) readColumns(p []byte) error {
 		return err
 	}
 	r.out = wire.AfterOutParams(ok.Status)
-	if ok.Status&wire.StatusCursorExists != 0 {
+	if r.cursor && ok.Status&wire.StatusCursorExists != 0 {
 		r.endResult(p)
 	}
 	return nil

@@ -139,7 +139,7 @@ func scanPrepared(t *testing.T, c *client.Conn, chunkSize int) {
 		if tt.rows == 0 {
 			continue
 		}
-		r = scan(t, c, wire.ResponseQuery, chunkSize,
+		r = scan(t, c, wire.ResponseCursor, chunkSize,
 			wire.AppendStmtExecute(nil, id, wire.CursorReadOnly, params, nil, c.Caps()))
 		if r.IsErr || r.Rows != 0 || r.Status&wire.StatusCursorExists == 0 {
 			t.Errorf("cursor of %s: %+v", tt.sql, r)

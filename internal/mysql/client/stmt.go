@@ -112,7 +112,7 @@ func (s *Stmt) execute(ctx context.Context, flags byte, params []wire.Param) (*R
 	if err != nil {
 		return nil, err
 	}
-	return k.rows(true)
+	return k.rows(true, flags&wire.CursorReadOnly != 0)
 }
 
 // Fetch reads up to n rows from an open cursor. The cursor is exhausted when the OK packet of the

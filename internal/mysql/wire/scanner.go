@@ -21,6 +21,10 @@ const (
 	ResponseFieldList
 	// ResponseText is the response to COM_STATISTICS: one text packet.
 	ResponseText
+	// ResponseCursor is the response to a COM_STMT_EXECUTE that requests a cursor. Only there does
+	// StatusCursorExists mean that no rows follow. MariaDB also sets the flag on ordinary results
+	// while a stored program has a cursor open.
+	ResponseCursor
 )
 
 type scanState uint8
@@ -181,7 +185,7 @@ func (s *Scanner) packet() error {
 			return err
 		}
 		s.state = scanRows
-		if s.Status&StatusCursorExists != 0 {
+		if s.kind == ResponseCursor && s.Status&StatusCursorExists != 0 {
 			s.resultDone()
 		}
 	case scanRows:
@@ -304,7 +308,7 @@ func (s *Scanner) ok(head []byte) error {
 // resultDone finishes one result. The response also ends unless StatusMoreResults is set.
 func (s *Scanner) resultDone() {
 	s.Results++
-	if s.kind == ResponseQuery && s.Status&StatusMoreResults != 0 {
+	if (s.kind == ResponseQuery || s.kind == ResponseCursor) && s.Status&StatusMoreResults != 0 {
 		s.state = scanFirst
 		return
 	}

@@ -190,6 +190,7 @@ func (a *responseBuilder) results(r *rand.Rand, last OK) {
 		a.ok(last)
 	case 3:
 		// A cursor response has no rows. Its only terminator follows the column definitions.
+		a.kind = ResponseCursor
 		last.Status |= StatusCursorExists
 		a.packet(AppendColumnCount(nil, 1, a.caps))
 		a.packet(AppendColumn(nil, &Column{Name: "c"}, a.caps))
@@ -472,12 +473,8 @@ func (w *walker) result(n int, defs bool) int {
 		if w.ended {
 			return 0
 		}
-		ok, err := parseEOF(p)
-		if err != nil {
+		if _, err := parseEOF(p); err != nil {
 			return -1
-		}
-		if ok.Status&StatusCursorExists != 0 {
-			return int(ok.Status)
 		}
 	}
 	return w.rows()

@@ -21,12 +21,23 @@ func Fingerprint(src []byte, mode Mode, slots []Slot) (Digest, []Slot, bool) {
 	if len(src) > math.MaxInt32 {
 		return Digest{}, slots, false
 	}
-	f := fingerprinter{src: src, slots: slots, first: len(slots), a: seedA, b: seedB}
+	f := fingerprinter{src: src, slots: slots, limit: len(slots) + maxSlots, a: seedA, b: seedB}
 	if !f.scan(&mode) {
 		return Digest{}, f.slots, false
 	}
 	f.hash(f.done, len(src), markEnd)
 	return f.digest(), f.slots, true
+}
+
+// maxPreparedSlots leaves room for the protocol's 65,535 parameters and the literals between them.
+const maxPreparedSlots = 1 << 19
+
+// Slots returns the slots of a statement that is to be prepared. It fails like Fingerprint, but
+// accepts up to 524,288 slots.
+func Slots(src []byte, mode Mode) ([]Slot, bool) {
+	f := fingerprinter{src: src, limit: maxPreparedSlots}
+	ok := len(src) <= math.MaxInt32 && f.scan(&mode)
+	return f.slots, ok
 }
 
 // Seeds and multipliers of the two lanes: odd, with about half of their bits set, otherwise
@@ -44,7 +55,7 @@ const (
 type fingerprinter struct {
 	src   []byte
 	slots []Slot
-	first int // initial length of slots
+	limit int // maximum length of slots
 	done  int // offset of the first unprocessed byte
 	a, b  uint64
 }
@@ -85,7 +96,7 @@ func (f *fingerprinter) digest() Digest {
 func (f *fingerprinter) add(start, end int, kind SlotKind, mark uint64, escaped bool) bool {
 	f.hash(f.done, start, mark)
 	f.done = end
-	if len(f.slots)-f.first >= maxSlots {
+	if len(f.slots) >= f.limit {
 		return false
 	}
 	f.slots = append(f.slots, Slot{Start: int32(start), End: int32(end), Kind: kind, Escaped: escaped})

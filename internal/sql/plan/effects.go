@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/effects"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
@@ -90,8 +91,34 @@ func (a *analysis) functionKeyspace() (name string) {
 // contain the ID of an updated or copied row instead.
 func hidesInsertID(p *Plan, stmt parse.Statement, env Env) bool {
 	x, ok := stmt.(*parse.InsertStmt)
-	if !ok || p.Fast == nil || x.Query == nil && len(x.OnDuplicate)+len(x.Returning) == 0 && p.Uses&UsesUserVars == 0 {
+	if !ok || p.Fast == nil {
 		return false
 	}
-	return env.Catalog.Table(p.Fast.Keyspace, x.Table.Name.Name).AutoIncrement() != nil
+	t := env.Catalog.Table(p.Fast.Keyspace, x.Table.Name.Name)
+	return t.AutoIncrement() != nil &&
+		(x.Query != nil || len(x.OnDuplicate)+len(x.Returning) > 0 || p.Uses&UsesUserVars != 0 || computesID(x, t))
+}
+
+// computesID reports whether the last row gives the AUTO_INCREMENT column of t as an expression.
+// The response then contains its value, which looks like a generated one.
+func computesID(x *parse.InsertStmt, t *catalog.Table) bool {
+	name := t.AutoIncrement().Name
+	at := slices.IndexFunc(x.Columns, func(c parse.Ident) bool { return strings.EqualFold(c.Name, name) })
+	if len(x.Columns) == 0 {
+		at = slices.IndexFunc(t.Columns, func(c catalog.Column) bool { return c.Name == name })
+	}
+	var value parse.Expr
+	if n := len(x.Rows); n > 0 && at >= 0 && at < len(x.Rows[n-1].Values) {
+		value = x.Rows[n-1].Values[at]
+	}
+	for _, a := range x.Set {
+		if strings.EqualFold(a.Column.Name.Name, name) {
+			value = a.Value
+		}
+	}
+	switch value.(type) {
+	case nil, *parse.Literal, *parse.Param, *parse.Default:
+		return false
+	}
+	return true
 }

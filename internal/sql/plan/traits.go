@@ -23,6 +23,7 @@ func containsQuery(e parse.Expr) bool {
 
 // functionUses maps functions to the session features that they use.
 var functionUses = map[string]Uses{
+	"EXTRACTVALUE": UsesUserVars, "UPDATEXML": UsesUserVars, // as $@name in the XPath expression
 	"FOUND_ROWS": UsesFoundRows, "ROW_COUNT": UsesRowCount,
 	"GET_LOCK": UsesLocks, "RELEASE_LOCK": UsesLocks, "RELEASE_ALL_LOCKS": UsesLocks, "IS_FREE_LOCK": UsesLocks,
 	"IS_USED_LOCK":  UsesLocks,

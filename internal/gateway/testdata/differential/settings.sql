@@ -117,3 +117,16 @@ SET character_set_client = utf8mb4
 SET character_set_client = @saved_cs_client
 SELECT @@character_set_client
 SET NAMES utf8mb4
+# Assignments that depend on earlier ones
+@conn ordered
+SET optimizer_switch = 'index_merge=off'
+SET optimizer_switch = "derived_merge=off,semijoin=off"
+SET optimizer_switch = 'semijoin=on'
+SELECT @@optimizer_switch
+SET optimizer_switch = 'default,semijoin=off'
+SELECT @@optimizer_switch
+SET collation_connection = utf8mb4_bin, sql_big_selects = 1
+SET character_set_connection = latin1, max_join_size = 100
+SELECT @@collation_connection, @@sql_big_selects
+SET div_precision_increment = 99
+SHOW WARNINGS

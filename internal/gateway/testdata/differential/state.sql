@@ -170,3 +170,29 @@ SET @got = GET_LOCK(@l, 0)
 SELECT @got, RELEASE_LOCK(@l)
 DROP VIEW last_job, bumped
 DROP TABLE IF EXISTS job, step, visit
+# An ID that an expression gives is not a generated one.
+@conn computed
+CREATE TABLE slip (id INT AUTO_INCREMENT PRIMARY KEY)
+INSERT INTO slip VALUES (5 + 5)
+SELECT LAST_INSERT_ID()
+INSERT INTO slip SET id = 5 - 5
+SELECT LAST_INSERT_ID()
+# PREPARE checks its statement and keeps its database.
+PREPARE p FROM 'SELECT nothing FROM slip'
+PREPARE p FROM 'SELECT DATABASE(), COUNT(*) FROM slip'
+USE information_schema
+EXECUTE p
+# An open handler belongs to its client.
+@conn handler
+HANDLER slip OPEN
+@conn b
+HANDLER slip READ FIRST
+@conn handler
+HANDLER slip READ FIRST
+HANDLER slip READ NEXT
+HANDLER slip CLOSE
+DROP TABLE slip
+# An XPath expression can read user variables.
+SET @i = 1, @j = 2
+SELECT ExtractValue('<a><b>x</b><b>y</b></a>', '/a/b[$@i]') AS v
+SELECT ExtractValue('<a><b>x</b><b>y</b></a>', '/a/b[$@j]') AS v

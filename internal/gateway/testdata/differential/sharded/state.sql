@@ -8,6 +8,11 @@ INSERT INTO sbtest1 (id) VALUES (@k)
 DO LAST_INSERT_ID(2)
 INSERT INTO sbtest1 (id) VALUES (LAST_INSERT_ID())
 COMMIT
+SET @u = CAST(1 AS UNSIGNED), @pos = 2, @s = 'a' COLLATE utf8mb4_bin
+SELECT id, -id, @s = 'A', @u FROM sbtest1 ORDER BY @pos, id
+SELECT @s = 'A', @u, @unset FROM sbtest1 WHERE id = @k
+SELECT SUM(id * @pos), COUNT(*) + @u FROM sbtest1 WHERE id > @u
+SELECT a.id, @s FROM sbtest1 a JOIN sbtest1 b ON a.id = b.id + @pos WHERE b.id > @u ORDER BY 1
 SELECT id, who, @n := @n + 1 FROM sbtest1 ORDER BY id
 SELECT SUM(id), LAST_INSERT_ID(MAX(id)) INTO @sum, @max FROM sbtest1
 SET @avg = (SELECT AVG(id) FROM sbtest1)
