@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -14,7 +15,10 @@ import (
 
 // read sends a statement on c. The text of a FLOAT has only six digits, so a query whose client
 // expects binary rows is read in binary if it may return one.
-func (r *Statement) read(ctx context.Context, c *pool.Conn, sql []byte) (_ *client.Rows, err error) {
+func (r *Statement) read(ctx context.Context, c *pool.Conn, q exec.Query) (_ *client.Rows, err error) {
+	if err := r.setClock(ctx, c, q.Write); err != nil {
+		return nil, err
+	}
 	if err := r.b.PushState(c, r.plan); err != nil {
 		return nil, err
 	}
@@ -24,9 +28,9 @@ func (r *Statement) read(ctx context.Context, c *pool.Conn, sql []byte) (_ *clie
 		}
 	}()
 	if r.binary && r.plan != nil && r.plan.Class == plan.Read && slices.ContainsFunc(r.plan.Tables, r.hasFloat) {
-		return c.QueryExactFloats(ctx, sql)
+		return c.QueryExactFloats(ctx, q.SQL)
 	}
-	return c.QueryBytes(ctx, sql)
+	return c.QueryBytes(ctx, q.SQL)
 }
 
 func (r *Statement) hasFloat(table string) bool {

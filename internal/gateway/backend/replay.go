@@ -60,7 +60,7 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	if w.Rows {
 		st.Affected = -1
 	}
-	if b.Settings != nil && strings.Contains(b.Settings.SQL, "SESSION timestamp = ") {
+	if b.setsTimestamp() {
 		st.UnixMicro = 0 // the settings contain the client's own timestamp
 	}
 	if w.Plan != nil {

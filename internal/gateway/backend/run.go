@@ -16,6 +16,7 @@ import (
 func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.Sink) (wire.OK, error) {
 	ctx := r.b.ctx
 	r.plan = p
+	defer r.resetClocks()
 	if s, ok := sink.(interface{ Binary() bool }); ok {
 		r.binary = s.Binary()
 	}
@@ -23,7 +24,7 @@ func (r *Statement) Run(p *plan.Plan, sql []byte, slots []parse.Slot, sink exec.
 		if err := r.b.AdmitEffects(nil, p); err != nil {
 			return wire.OK{}, err
 		}
-		return exec.Run(ctx, p, exec.Input{Src: sql, Slots: slots}, r, sink)
+		return r.runContended(ctx, p, exec.Input{Src: sql, Slots: slots}, sink)
 	}
 	sh, err := r.b.Route.Find(r.snap, p.Fast, sql, slots, nil)
 	if errors.Is(err, route.ErrNotFast) {

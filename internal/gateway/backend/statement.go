@@ -113,7 +113,7 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 	if err != nil {
 		return nil, err
 	}
-	if err := r.claimState(sh, q.Write && !q.Internal); err != nil {
+	if err := r.claimState(sh, q.Write && !q.Internal && !q.Serial); err != nil {
 		return nil, err
 	}
 	b := r.b

@@ -27,6 +27,11 @@ type Query struct {
 	Write   bool // changes rows
 	Lock    bool // locking read: must run on the primary, in the transaction
 	MaxRows int  // the most rows the caller will read; 0 means all
+	// Internal discards the warnings of the query and its changes to connection state.
+	Internal bool
+	// Serial declares that the writes run in the order of their rows if they change connection
+	// state. They may then do so on several shards.
+	Serial bool
 }
 
 // Limits bounds the gateway memory that one statement may use.
@@ -117,13 +122,15 @@ type Input struct {
 
 // run is the state of one plan execution.
 type run struct {
-	in        Input
-	env       *plan.Env
-	s         Session
-	mem       memTracker
-	found     uint64 // row count before LIMIT, if calcFound is set
-	calcFound bool
-	measured  map[plan.Op]*measurement // nil unless the plan is being profiled
+	in           Input
+	env          *plan.Env
+	s            Session
+	mem          memTracker
+	found        uint64 // row count before LIMIT, if calcFound is set
+	calcFound    bool
+	changesState bool                     // the plan may change connection state
+	ordered      bool                     // lock one shard at a time; see parallelism
+	measured     map[plan.Op]*measurement // nil unless the plan is being profiled
 }
 
 // Run executes a plan. For a statement that returns rows, the OK contains only status, warnings and
@@ -131,7 +138,7 @@ type run struct {
 func Run(ctx context.Context, p *plan.Plan, in Input, s Session, sink Sink) (wire.OK, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := &run{in: in, env: &p.Env, s: s, mem: memTracker{limits: s.Limits()}}
+	r := &run{in: in, env: &p.Env, s: s, mem: memTracker{limits: s.Limits()}, changesState: p.Effects.Changes()}
 	ok, err := r.execRoot(ctx, p, sink)
 	if f, is := s.(FoundRows); is && err == nil && r.calcFound {
 		f.SetFoundRows(r.found)
@@ -148,8 +155,8 @@ func (r *run) execRoot(ctx context.Context, p *plan.Plan, sink Sink) (wire.OK, e
 	switch x := op.(type) {
 	case *plan.Insert:
 		return r.insert(ctx, x, sink)
-	case *plan.Change:
-		return r.change(ctx, x)
+	case *plan.Modify:
+		return r.modify(ctx, x, sink)
 	case *plan.Broadcast:
 		return r.broadcast(ctx, x)
 	case *plan.Profile:

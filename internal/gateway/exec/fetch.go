@@ -57,7 +57,7 @@ func (r *run) fetch(
 	ctx, f.abandon = abandonable(ctx, f.session)
 	defer f.abandon()
 	var g errgroup.Group
-	g.SetLimit(maxParallel)
+	g.SetLimit(r.parallelism(route.Lock))
 	for i, s := range sources {
 		r.measure(route, measurement{queries: len(s.queries)})
 		g.Go(func() error {

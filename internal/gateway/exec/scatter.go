@@ -33,7 +33,7 @@ func (r *run) openRoute(ctx context.Context, route *plan.Route, numericKeys uint
 func (r *run) openTargets(ctx context.Context, targets []target, lock bool) (_ stream, err error) {
 	c := &concatStream{run: r, lock: lock, targets: targets, opened: make([]*pendingQuery, len(targets))}
 	c.ctx, c.cancel = context.WithCancel(ctx)
-	for i := range min(len(targets), maxParallel) {
+	for i := range min(len(targets), r.parallelism(lock)) {
 		c.start(i)
 	}
 	if c.cur, err = c.await(0); err != nil {
@@ -80,7 +80,7 @@ func (c *concatStream) start(i int) {
 // await waits for the result of shard i, which becomes the current shard.
 func (c *concatStream) await(i int) (Rows, error) {
 	c.next = i + 1
-	if ahead := i + maxParallel; i > 0 && ahead-1 < len(c.targets) && c.opened[ahead-1] == nil {
+	if ahead := i + c.run.parallelism(c.lock); i > 0 && ahead-1 < len(c.targets) && c.opened[ahead-1] == nil {
 		c.start(ahead - 1)
 	}
 	o := c.opened[i]
@@ -147,7 +147,7 @@ func (c *concatStream) Close() error {
 func (r *run) openAll(ctx context.Context, targets []target, lock bool) ([]Rows, error) {
 	rows := make([]Rows, len(targets))
 	var g errgroup.Group
-	g.SetLimit(maxParallel)
+	g.SetLimit(r.parallelism(lock))
 	for i, t := range targets {
 		g.Go(func() (err error) {
 			rows[i], err = r.s.Query(ctx, t.shard, Query{SQL: t.sql, Lock: lock})

@@ -150,6 +150,7 @@ func (p *Pool) Max() int { return p.cfg.Max }
 // Conn is a connection checked out from a pool. Except for Kill, it is not safe for concurrent use.
 type Conn struct {
 	*client.Conn
+	clock    int64 // see SetClock
 	pool     *Pool
 	class    Class
 	settings *Settings
@@ -360,7 +361,7 @@ func (p *Pool) Put(c *Conn) {
 	if c.discarded {
 		return
 	}
-	if c.Broken() || c.KillPending || c.invalidated.Load() {
+	if c.ResetClock(); c.Broken() || c.KillPending || c.invalidated.Load() {
 		c.Discard()
 		return
 	}

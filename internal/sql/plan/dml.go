@@ -4,166 +4,247 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pelorusdb/pelorus/internal/sql/semantics"
-
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/logical"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
-	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// dmlPlanner contains the planning state shared by UPDATE and DELETE.
+// dmlPlanner plans an UPDATE or DELETE. See docs/design/writes.md.
 type dmlPlanner struct {
-	b       *builder
-	stmt    parse.Statement
+	*analysis
 	verb    string
-	where   parse.Expr
-	order   []parse.OrderItem
-	limit   *parse.Limit
-	span    parse.Span // WHERE clause with its keyword
+	options []parse.SelectOption
+	from    []parse.TableExpr
 	returns []parse.SelectItem
-	a       *analysis
-	targets []*semantics.Source // tables whose rows change
+	history bool // DELETE HISTORY
+	targets []*dmlTarget
+	invalid bool // a target is not a table or a column of one
+}
+
+// dmlTarget is a table whose rows change. It may be inside a view.
+type dmlTarget struct {
+	*semantics.Source
+	set     []assignment
+	changed []string // the columns that can get another value
+}
+
+type assignment struct {
+	column *semantics.Column
+	value  parse.Expr
 }
 
 // update plans UPDATE.
 func (b *builder) update(x *parse.UpdateStmt) (*Plan, error) {
-	c := &dmlPlanner{
-		b: b, stmt: x, verb: "UPDATE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan,
-		returns: x.Returning,
-	}
-	if err := c.analyze(); err != nil {
+	c := &dmlPlanner{verb: "UPDATE", options: x.Options, from: slices.Concat(x.Tables, x.From), returns: x.Returning}
+	if err := c.analyze(b, x); err != nil {
 		return nil, err
 	}
-	for n, s := range x.Set {
-		i := c.a.Root.Block.Sources[0]
-		if column := c.a.ColumnOf(&x.Set[n].Column); column != nil {
-			i = column.Source
+	for i, s := range x.Set {
+		named := c.ColumnOf(&x.Set[i].Column)
+		column := baseColumn(named)
+		if column == nil || !column.Source.Stored() {
+			c.invalid = true
+			continue
 		}
-		c.addTarget(i)
-		if err := c.checkVindexUpdate(i, s); err != nil {
-			return nil, err
+		t := c.target(column.Source)
+		if t.set = append(t.set, assignment{column, s.Value}); !c.keepsValue(named, s.Value) {
+			t.changed = append(t.changed, column.Name)
 		}
 	}
-	return c.plan(x.Set)
+	for _, t := range c.targets {
+		t.addImplicitChanges(b.env.Mode)
+	}
+	return c.plan()
 }
 
 // delete plans DELETE.
 func (b *builder) delete(x *parse.DeleteStmt) (*Plan, error) {
-	c := &dmlPlanner{
-		b: b, stmt: x, verb: "DELETE", where: x.Where, order: x.OrderBy, limit: x.Limit, span: x.WhereSpan,
-		returns: x.Returning,
-	}
-	if err := c.analyze(); err != nil {
+	c := &dmlPlanner{verb: "DELETE", options: x.Options, from: x.From, returns: x.Returning, history: x.History}
+	if err := c.analyze(b, x); err != nil {
 		return nil, err
 	}
-	for _, t := range x.Targets {
-		found := false
-		for _, i := range c.a.Root.Block.Sources {
-			if i.Name == t.Name.Name {
-				c.addTarget(i)
-				found = true
-			}
+	for _, name := range x.Targets {
+		s := c.Root.Block.Sources[0]
+		if x.Multi {
+			s = c.sourceNamed(name)
 		}
-		if !found && !x.Multi && len(c.a.Root.Block.Sources) > 0 {
-			c.addTarget(c.a.Root.Block.Sources[0])
+		for s != nil && updatable(s) && len(s.Query.Unparen().Block.Sources) == 1 {
+			s = s.Query.Unparen().Block.Sources[0]
 		}
+		if s == nil || !s.Stored() {
+			c.invalid = true
+			continue
+		}
+		c.target(s)
 	}
-	if len(c.targets) == 0 && len(c.a.Root.Block.Sources) > 0 {
-		c.addTarget(c.a.Root.Block.Sources[0])
-	}
-	return c.plan(nil)
+	return c.plan()
 }
 
-func (c *dmlPlanner) analyze() (err error) {
-	if c.b.env.Replica {
+func (c *dmlPlanner) analyze(b *builder, stmt parse.Statement) (err error) {
+	if b.env.Replica {
 		return errcode.New(errcode.NotOnReplica, c.verb)
 	}
-	c.a, err = c.b.analyze(c.stmt)
+	c.analysis, err = b.analyze(stmt)
 	return err
 }
 
-func viewWriteError() error {
-	return errcode.New(errcode.Unsupported, "writing through a view", "write to its table")
+// sourceNamed returns the table of FROM that a target of a multi-table DELETE names, or nil.
+func (c *dmlPlanner) sourceNamed(name parse.TableName) (found *semantics.Source) {
+	for _, s := range c.Root.Block.Sources {
+		if strings.EqualFold(s.Name, name.Name.Name) && (name.Schema.Name == "" || s.Schema == name.Schema.Name) &&
+			(found == nil || s.Name == name.Name.Name && (found.Name != s.Name || s.Schema == c.b.env.Keyspace)) {
+			found = s
+		}
+	}
+	return found
 }
 
-func (c *dmlPlanner) addTarget(i *semantics.Source) {
-	for _, t := range c.targets {
-		if t == i {
-			return
+func (c *dmlPlanner) target(s *semantics.Source) *dmlTarget {
+	at := slices.IndexFunc(c.targets, func(t *dmlTarget) bool { return t.Source == s })
+	if at < 0 {
+		at, c.targets = len(c.targets), append(c.targets, &dmlTarget{Source: s})
+	}
+	return c.targets[at]
+}
+
+// keepsValue reports whether assigning e leaves a key column as it is, as in id = id or in
+// SET id = 5 WHERE id = 5.
+func (c *dmlPlanner) keepsValue(column *semantics.Column, e parse.Expr) bool {
+	if f, ok := unparenExpr(e).(*parse.FuncCall); ok && f.Name == "LAST_INSERT_ID" && len(f.Args) == 1 &&
+		(column.Type == nil || strings.HasSuffix(column.Type.Base, "int")) {
+		return c.ColumnOf(f.Args[0]) == column
+	}
+	s := column.Source
+	if c.ColumnOf(e) == column || s.Kind != semantics.Sharded {
+		return c.ColumnOf(e) == column
+	}
+	class, primary := semantics.Classify(column.Type).Class, s.Table.Primary()
+	switch {
+	case column.Type != nil && class != c.TypeOf(e).Class:
+		return false
+	case class == semantics.Text: // the spelling may change, which only the primary vindex can ignore
+		if len(s.Table.ColumnVindexes) > 1 || !c.Key(s.Table, primary).Exact() || s.Def.PrimaryKey() == nil {
+			return false
 		}
 	}
-	if i != nil {
-		c.targets = append(c.targets, i)
+	if !c.tracks(&dmlTarget{Source: s, changed: []string{column.Name}}) {
+		return false // a guard would cost more than it saves
+	}
+	old, bound := c.Constant(column)
+	value := semantics.Expr{Unit: c.Unit, Node: e}
+	return bound && c.Routable(value) && c.SameValue(old, value)
+}
+
+// addImplicitChanges adds the columns that the server itself may change in an UPDATE.
+func (t *dmlTarget) addImplicitChanges(mode parse.Mode) {
+	for i := 0; t.Def != nil && i < len(t.Def.Columns); i++ {
+		c := &t.Def.Columns[i]
+		if c.OnUpdate != "" || triggerAssigns(t.Def, c.Name, mode) || t.changesAt(columnsIn(t.Def, c.Generated)) {
+			t.changed = append(t.changed, c.Name)
+		}
 	}
 }
 
-// checkVindexUpdate rejects an assignment to a vindex column unless the value stays the same. Owned
-// lookup vindexes are exempt.
-func (c *dmlPlanner) checkVindexUpdate(i *semantics.Source, s parse.Assignment) error {
-	if i == nil || i.Kind != semantics.Sharded || isSelfAssignment(s) {
-		return nil
-	}
-	for _, cv := range i.Table.ColumnVindexes {
-		if _, ok := cv.Vindex.(vindex.Lookup); ok && cv.Owned {
+// triggerAssigns reports whether a BEFORE UPDATE trigger may assign the column.
+func triggerAssigns(def *catalog.Table, column string, mode parse.Mode) bool {
+	for _, t := range def.Triggers {
+		if t.Timing != "BEFORE" || t.Event != "UPDATE" {
 			continue
 		}
-		if cv.Index(s.Column.Name.Name) < 0 {
-			continue
-		}
-		if v, ok := c.b.valueOf(s.Value); ok {
-			if old, bound := c.a.constant(i.Column(s.Column.Name.Name)); bound {
-				if same, guard := c.b.sameValue(v, old); same {
-					if guard {
-						c.b.guardSlot(v.Slot)
-						c.b.guardSlot(old.Slot)
-					}
-					continue
-				}
+		words, calls := parse.Lexemes([]byte(t.Body), mode), false
+		for i := 1; i+3 < len(words); i++ {
+			before, after := words[i-1].Word, words[i+3].Word
+			calls = before == "CALL" || calls && before != ";"
+			if strings.EqualFold(words[i].Name, "NEW") && strings.EqualFold(words[i+2].Name, column) &&
+				(calls || after == ":=" || after == "=" && (before == "SET" || before == ",")) {
+				return true
 			}
 		}
-		return errcode.New(errcode.ShardingKeyChange, s.Column.Name.Name, i.Table.Name)
 	}
-	return nil
+	return false
 }
 
-// plan routes the statement. set is nil for a DELETE.
-func (c *dmlPlanner) plan(set []parse.Assignment) (*Plan, error) {
+func (t *dmlTarget) changes(columns ...string) bool {
+	return slices.ContainsFunc(columns, func(a string) bool {
+		return slices.ContainsFunc(t.changed, func(b string) bool { return strings.EqualFold(a, b) })
+	})
+}
+
+func (t *dmlTarget) changesAt(positions []int) bool {
+	return slices.ContainsFunc(positions, func(i int) bool { return t.changes(t.Def.Columns[i].Name) })
+}
+
+// changedKeys returns those of keys whose values can change.
+func (t *dmlTarget) changedKeys(keys []UniqueKey) []UniqueKey {
+	return slices.DeleteFunc(keys, func(k UniqueKey) bool { return !t.changesAt(k.Columns) })
+}
+
+// tracks reports whether the gateway must see the old and new values of t's rows.
+func (c *dmlPlanner) tracks(t *dmlTarget) bool {
+	if c.verb == "DELETE" {
+		return len(t.Table.Owned()) > 0 && !c.history
+	}
+	return t.Kind == semantics.Sharded && (len(t.changedKeys(c.b.env.GlobalKeys(t.Table))) > 0 ||
+		slices.ContainsFunc(t.Table.ColumnVindexes, func(cv vschema.ColumnVindex) bool {
+			return t.changes(cv.Columns...)
+		}))
+}
+
+// raisesCounter reports whether the statement assigns a column that gateways generate.
+func (c *dmlPlanner) raisesCounter(t *dmlTarget) bool {
+	counted := c.b.env.Counted(t.Table)
+	return counted != nil && t.changes(counted.Name)
+}
+
+// plan sends the statement to the shards if each can run it alone, and otherwise returns a Modify.
+func (c *dmlPlanner) plan() (*Plan, error) {
+	v, byRow := c.route(), false
+	var copied *dmlTarget
 	for _, t := range c.targets {
-		if t.IsView() {
-			return nil, viewWriteError()
+		if err := c.b.checkCopies(t.Table, c.verb); err != nil {
+			return nil, err
 		}
-		if hasCopies(t) && t.Table != nil {
-			return c.reference(t)
+		if byRow = byRow || c.tracks(t) || c.raisesCounter(t); hasCopies(t.Source) {
+			copied = t
 		}
 	}
-	v := c.a.route()
-	if v == nil {
-		return nil, errcode.New(errcode.CrossShardJoin, strings.Join(c.b.tableNames(), ", "))
+	switch {
+	case c.invalid && (v == nil || v.fast == nil || slices.ContainsFunc(c.Sources, func(s *semantics.Source) bool {
+		return hasCopies(s) || s.Kind == semantics.Sharded
+	})):
+		return c.modifyPlan(&Modify{Check: c.check()}, "a server reports why the statement is invalid"), nil
+	case copied != nil:
+		return c.reference(copied, byRow)
+	case byRow:
+		return c.modify(nil, "keys or lookup vindexes must be maintained")
+	case v == nil:
+		return c.modify(nil, "the statement combines rows of several shards")
+	case v.fast != nil:
+		return c.b.push(Write, v, c.qualify().rewrite(c.b.statementSpan())), nil
 	}
-	ed := c.a.qualify()
-	lookups, err := c.affectedLookups(set)
-	if err != nil {
-		return nil, err
-	}
-	if v.fast != nil && len(lookups) == 0 {
-		return c.b.push(Write, v, ed.rewrite(c.b.statementSpan())), nil
-	}
-	if v.fast != nil {
-		v.dest = destOf(v.fast)
-	}
+	ed := c.qualify()
 	r := &Route{Keyspace: v.keyspace, Dest: v.dest, Write: true}
-	if err := c.checkMultiShard(r); err != nil {
-		return nil, err
-	}
-	r.Split = r.Dest.Lookup == nil && c.a.splitIn(ed, v)
+	r.Split = r.Dest.Lookup == nil && c.splitIn(ed, v)
 	r.Text = ed.compile(c.b.statementSpan())
-	p := &Plan{Class: Write, Root: r, Strategy: "write", Reason: v.reason}
-	if len(lookups) > 0 {
-		p.Root, err = c.withLookupMaintenance(r, lookups, set, ed)
-		p.Reason = "owned lookup vindexes must be updated"
+	switch {
+	case r.Dest.Kind == DestValue && r.Dest.Vindex.Unique():
+	case c.Root.Limit != nil || len(c.returns) > 0 || c.changesState():
+		return c.modify(nil, "the order of rows matters across shards")
+	case replayUnsafeReason(c.Root.Node) != "":
+		if p, err := c.modify(r, "a transaction must be able to replay the statement"); err == nil {
+			return p, nil
+		}
 	}
-	return p, err
+	return &Plan{Class: Write, Root: r, Strategy: "write", Reason: v.reason}, nil
+}
+
+// changesState reports whether one row can affect the next through connection state.
+func (c *dmlPlanner) changesState() bool {
+	p := &Plan{Class: Write, Tables: c.b.tableNames(), Uses: UsesOf(c.Root.Node, c.b.env.Mode)}
+	return c.Effect == logical.Serial || EffectsOf(p, c.b.src, c.Root.Node, c.b.env).Changes()
 }
 
 // destOf turns the destination of a fast plan into that of a route.
@@ -180,160 +261,4 @@ func destOf(f *Fast) Dest {
 		return Dest{Kind: DestOneShard, Shard: f.Shard}
 	}
 	return Dest{Kind: DestAny}
-}
-
-// checkMultiShard rejects statements that cannot run independently on several shards.
-func (c *dmlPlanner) checkMultiShard(r *Route) error {
-	one := r.Dest.Kind == DestPinned || r.Dest.Kind == DestOneShard || r.Dest.Kind == DestAny ||
-		r.Dest.Kind == DestValue && r.Dest.Vindex.Unique()
-	if one {
-		return nil
-	}
-	if c.limit != nil {
-		return errcode.New(errcode.CrossShardLimit, c.verb)
-	}
-	if len(c.returns) > 0 {
-		return errcode.New(errcode.Unsupported, c.verb+" ... RETURNING across shards",
-			"filter on the sharding key in the WHERE clause")
-	}
-	if c.b.env.SafeUpdates && r.Dest.Kind == DestAll && c.where == nil {
-		return errcode.New(errcode.UnsafeUpdate)
-	}
-	return nil
-}
-
-// reference plans a change to every copy of a reference table.
-func (c *dmlPlanner) reference(t *semantics.Source) (*Plan, error) {
-	if c.a.readsDistributed(t) {
-		return nil, errcode.New(errcode.Unsupported, c.verb+" of a reference table using a non-reference table",
-			"select the rows first and identify them by key")
-	}
-	return c.b.writeAllCopies(t, c.a)
-}
-
-// affectedLookups returns the owned lookup vindexes that the statement must maintain.
-func (c *dmlPlanner) affectedLookups(set []parse.Assignment) ([]vschema.ColumnVindex, error) {
-	var out []vschema.ColumnVindex
-	for _, t := range c.targets {
-		if t.Table == nil {
-			continue
-		}
-		for _, cv := range ownedLookups(t.Table) {
-			if set == nil || assigns(set, cv.Columns) {
-				out = append(out, cv)
-			}
-		}
-	}
-	if len(out) > 0 && (len(c.a.Root.Block.Sources) != 1 || c.limit != nil || len(c.order) > 0 || len(c.returns) > 0) {
-		return nil, errcode.New(errcode.Unsupported,
-			c.verb+" with joins, LIMIT or RETURNING of a table that owns lookup vindexes",
-			"identify the rows by key in the WHERE clause")
-	}
-	return out, checkLookupAssignments(set, out)
-}
-
-func assigns(set []parse.Assignment, columns []string) bool {
-	for _, s := range set {
-		for _, c := range columns {
-			if strings.EqualFold(s.Column.Name.Name, c) {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// newValue returns the expression assigned to column, or nil if the column is not assigned.
-func newValue(set []parse.Assignment, column string, ed *editor) *Text {
-	var out *Text
-	for _, s := range set {
-		if strings.EqualFold(s.Column.Name.Name, column) {
-			out = ed.compile(s.Value.Range())
-		}
-	}
-	return out
-}
-
-// checkLookupAssignments rejects new values for lookup columns that the preliminary SELECT and the
-// UPDATE could evaluate differently. The lookup rows would then not match the owner rows.
-func checkLookupAssignments(set []parse.Assignment, lookups []vschema.ColumnVindex) error {
-	for n, s := range set {
-		if !slices.ContainsFunc(lookups, func(cv vschema.ColumnVindex) bool {
-			return cv.Index(s.Column.Name.Name) >= 0
-		}) {
-			continue
-		}
-		reason := ""
-		parse.Walk(s.Value, func(x parse.Node) bool {
-			switch x := x.(type) {
-			case *parse.FuncCall:
-				if isNondeterministic(x) || x.Schema.Name != "" {
-					reason = x.Name + "()"
-				}
-			case *parse.Binary:
-				if x.Op == ":=" {
-					reason = "the assignment of a variable"
-				}
-			case *parse.ColumnRef:
-				if assigns(set[:n], []string{x.Name.Name}) {
-					reason = "column " + x.Name.Name + ", which is assigned earlier in the same SET,"
-				}
-			}
-			return reason == ""
-		})
-		if reason != "" {
-			return errcode.New(errcode.Unsupported,
-				reason+" in the new value of "+s.Column.Name.Name+", which has a lookup vindex,",
-				"select the value first and set it as a constant")
-		}
-	}
-	return nil
-}
-
-// withLookupMaintenance wraps the route in an operator that maintains the lookup rows.
-func (c *dmlPlanner) withLookupMaintenance(
-	r *Route, lookups []vschema.ColumnVindex, set []parse.Assignment, ed *editor,
-) (Op, error) {
-	t := c.a.Root.Block.Sources[0]
-	op := &Change{Route: r, Table: t.Table, Delete: set == nil}
-	read := &Text{}
-	sep := "SELECT "
-	column := func(name string) {
-		read.add(piece{kind: pieceFixed, fixed: sep + quoteName(name)})
-		sep = ", "
-	}
-	for _, name := range t.Table.ColumnVindexes[0].Columns {
-		column(name)
-		op.KeyCols++
-	}
-	for _, cv := range lookups {
-		lk, ok := cv.Vindex.(vindex.Lookup)
-		if !ok {
-			continue
-		}
-		op.Owned = append(op.Owned, Owned{Vindex: lk, Table: cv.Lookup, Columns: cv.Columns})
-		for _, name := range cv.Columns {
-			column(name)
-		}
-		for _, name := range cv.Columns {
-			if set == nil {
-				continue
-			}
-			value := newValue(set, name, ed)
-			if value == nil {
-				column(name)
-				continue
-			}
-			read.append(wrap(sep+"(", value, ")"))
-		}
-	}
-	read.add(piece{kind: pieceFixed, fixed: " FROM "})
-	read.append(ed.compile(t.Ref.Span))
-	if c.span.End > c.span.Start {
-		read.add(piece{kind: pieceFixed, fixed: " "})
-		read.append(ed.compile(c.span))
-	}
-	read.add(piece{kind: pieceFixed, fixed: " FOR UPDATE"})
-	op.Read = read
-	return op, nil
 }

@@ -209,33 +209,6 @@ func readable(sql string) string {
 	})
 }
 
-func (i *Insert) line() string {
-	rows := fmt.Sprintf("%d rows", len(i.Rows))
-	if i.Select != nil {
-		rows = "the rows of a query"
-	}
-	if i.Bulk != nil {
-		rows = fmt.Sprintf("%d batches of rows", len(i.Bulk))
-	}
-	out := fmt.Sprintf("Insert %s into %s", rows, i.Table)
-	if i.Table.AutoIncrement != nil {
-		out += " with " + i.Table.AutoIncrement.Sequence.String()
-	}
-	return out
-}
-
-func (c *Change) line() string {
-	verb := "Update"
-	if c.Delete {
-		verb = "Delete"
-	}
-	out := verb + " " + c.Table.String() + " maintaining"
-	for _, o := range c.Owned {
-		out += " " + o.Table.String()
-	}
-	return out + " after " + c.Read.String()
-}
-
 func (b *Broadcast) line() string {
 	return "Broadcast to " + b.Keyspace + ": " + b.Text.String()
 }

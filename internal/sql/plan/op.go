@@ -2,7 +2,6 @@ package plan
 
 import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
-	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -163,59 +162,6 @@ func (s *Strip) Inputs() []Op { return []Op{s.Input} }
 
 // Inputs implements Op.
 func (l *Limit) Inputs() []Op { return []Op{l.Input} }
-
-// InsertValue is one column of one row of an Insert.
-type InsertValue struct {
-	Text       *Text    // as it was written; nil for the keyword DEFAULT
-	Value      ValueRef // set when Known
-	Known      bool     // the text is a constant
-	Standalone bool     // not a constant, but a server can compute it without the rest of the statement
-	Default    bool     // the keyword DEFAULT
-}
-
-// Insert writes rows, each to its own shard.
-type Insert struct {
-	Table     *vschema.Table
-	Replace   bool
-	Ignore    bool
-	Upsert    bool     // with ON DUPLICATE KEY UPDATE
-	Head      *Text    // text before the column list
-	Columns   []string // nil if the table's column order must be queried
-	Rows      [][]InsertValue
-	Bulk      []parse.Span // replaces Rows in a large statement; see BulkRows
-	Select    *Plan        // row source of INSERT ... SELECT
-	Tail      *Text        // text after the rows, including ON DUPLICATE KEY UPDATE
-	Returning bool
-}
-
-// Inputs implements Op.
-func (i *Insert) Inputs() []Op {
-	if i.Select != nil && i.Select.Root != nil {
-		return []Op{i.Select.Root}
-	}
-	return nil
-}
-
-// Owned is an owned lookup vindex that a write must maintain.
-type Owned struct {
-	Vindex  vindex.Lookup
-	Table   *vschema.Table // the lookup table
-	Columns []string       // owner columns; Change.Read returns their old and, for UPDATE, new values
-}
-
-// Change is an UPDATE or DELETE of a table that owns lookup vindexes. The executor reads and locks
-// the affected rows, updates their lookup rows, and then runs the statement.
-type Change struct {
-	Route   *Route
-	Table   *vschema.Table
-	Read    *Text // SELECT of KeyCols, then for each Owned its columns and their new values, FOR UPDATE
-	KeyCols int   // columns of the primary vindex at the start of each row of Read
-	Owned   []Owned
-	Delete  bool
-}
-
-// Inputs implements Op.
-func (c *Change) Inputs() []Op { return []Op{c.Route} }
 
 // Broadcast runs a statement, such as DDL, on every shard of a keyspace.
 type Broadcast struct {

@@ -163,8 +163,11 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 		return nil, err
 	}
 	p.Uses |= UsesOf(stmt, env.Mode)
+	if err := b.placeStoredCode(p, stmt); err != nil {
+		return nil, err
+	}
 	if p.Class == Write {
-		p.ReplayUnsafeReason, p.OrderDependentKeys = replayUnsafeReason(stmt), hasOrderDependentKeys(stmt)
+		p.ReplayUnsafeReason, p.OrderDependentKeys = replayUnsafeReason(stmt, env), hasOrderDependentKeys(stmt)
 		if m, ok := p.Root.(*Modify); ok {
 			p.ReplayUnsafeReason = m.unsafeReason
 		}

@@ -2,7 +2,12 @@ package plan
 
 import (
 	"slices"
+	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/effects"
+	"github.com/pelorusdb/pelorus/internal/sql/logical"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -52,4 +57,116 @@ func (a *analysis) readsDistributed(target *semantics.Source) bool {
 	return slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
 		return s != target && s.Stored() && s.Kind != semantics.Reference
 	})
+}
+
+// reference plans an UPDATE or DELETE of a table with copies. It changes the rows by key, because a
+// condition could select other rows on each copy while another write is committing.
+func (c *dmlPlanner) reference(t *dmlTarget, byRow bool) (*Plan, error) {
+	for _, target := range c.targets {
+		for _, table := range Copies(target.Table) {
+			c.b.recordTable(table.Keyspace.Name, table.Name)
+		}
+	}
+	var direct *Route
+	if !byRow && len(c.Sources) == 1 && c.Effect == logical.Pure && c.Root.Limit == nil && len(c.returns) == 0 {
+		p, err := c.b.writeAllCopies(t.Source, c.analysis)
+		if err != nil || t.Def == nil || c.history {
+			return p, err
+		}
+		direct, _ = p.Root.(*Route)
+	}
+	return c.modify(direct, "every copy of a reference table must be written")
+}
+
+// checkCopies refuses a write to t that could make the copies of a reference table differ. events
+// lists the kinds of triggers that the write fires; none means all.
+func (b *builder) checkCopies(t *vschema.Table, events ...string) error {
+	if source := b.hiddenSource(t, 0); source != nil {
+		return errcode.New(errcode.Unsupported,
+			"writing through view "+t.String()+", which uses the source of a reference table,",
+			"write to "+source.String())
+	}
+	var first []string
+	for i, table := range Copies(t) {
+		if table.Keyspace.Sharded && !table.Reference {
+			return errcode.New(errcode.Unsupported,
+				"writing the copies of "+table.String()+", which is itself sharded,",
+				"make its source a table of an unsharded keyspace")
+		}
+		k := b.env.Catalog.Keyspace(table.Keyspace.Name)
+		def := k.Table(table.Name)
+		if def == nil || table.ShardLocal(vschema.Triggers) {
+			return nil
+		}
+		var bodies []string
+		for _, g := range def.Triggers {
+			if len(events) > 0 && !slices.Contains(events, g.Event) {
+				continue
+			}
+			assigns := g.Timing == "BEFORE" && g.Event != "DELETE"
+			if (assigns || table.Keyspace.Sharded) && b.varies(k, g.Body) {
+				return errcode.New(errcode.CopiesDiffer, t.String(), "trigger "+g.Name+" is nondeterministic")
+			}
+			if assigns {
+				bodies = append(bodies, g.Event+g.Body)
+			}
+		}
+		if i == 0 {
+			first = bodies
+		} else if !slices.Equal(first, bodies) {
+			return errcode.New(errcode.CopiesDiffer, t.String(),
+				table.String()+" has other BEFORE triggers than its source")
+		}
+	}
+	return nil
+}
+
+// maxStoredDepth limits how far checkCopies follows views.
+const maxStoredDepth = 8
+
+// hiddenSource returns the source of a reference table that t uses, if t is a view of an unsharded
+// keyspace. The binder does not expand such views.
+func (b *builder) hiddenSource(t *vschema.Table, depth int) *vschema.Table {
+	def := b.env.Catalog.Table(t.Keyspace.Name, t.Name)
+	if def == nil || def.View == nil || t.Keyspace.Sharded || depth > maxStoredDepth {
+		return nil
+	}
+	seen := map[string]bool{t.Name: true}
+	for _, x := range parse.Lexemes([]byte(def.View.Definition), parse.Mode{}) {
+		if seen[x.Name] {
+			continue
+		}
+		seen[x.Name] = true
+		if used := t.Keyspace.Table(x.Name); used != nil && len(used.ReferencedBy) > 0 {
+			return used
+		}
+		if source := b.hiddenSource(&vschema.Table{Keyspace: t.Keyspace, Name: x.Name}, depth+1); source != nil {
+			return source
+		}
+	}
+	return nil
+}
+
+// varies reports whether stored code, or a routine of k that it names, may give another result on
+// each server.
+func (b *builder) varies(k *catalog.Keyspace, body string) bool {
+	f := effects.Finder{Mode: b.env.Mode}
+	if f.Routine(k, &catalog.Routine{Body: body}); f.Result().Changes() {
+		return true
+	}
+	seen := map[*catalog.Routine]bool{nil: true}
+	for bodies := []string{body}; len(bodies) > 0; bodies = bodies[1:] {
+		for _, x := range parse.Lexemes([]byte(bodies[0]), b.env.Mode) {
+			if _, listed := nondeterministicFuncs[x.Word]; listed || x.Word == "CONNECTION_ID" ||
+				strings.HasPrefix(x.Word, "@@") {
+				return true
+			}
+			for _, r := range []*catalog.Routine{k.Function(x.Name), k.Procedure(x.Name)} {
+				if !seen[r] {
+					seen[r], bodies = true, append(bodies, r.Body)
+				}
+			}
+		}
+	}
+	return false
 }

@@ -1,0 +1,62 @@
+package backend
+
+import (
+	"context"
+	"strconv"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+)
+
+var _ exec.Stepper = (*Statement)(nil)
+
+// EnterStep implements exec.Stepper.
+func (r *Statement) EnterStep(ctx context.Context) (func(error) error, error) {
+	exit, err := r.enterSavepoint(ctx)
+	warnings := len(r.Warnings)
+	return func(err error) error {
+		if err != nil {
+			r.Warnings = r.Warnings[:min(warnings, len(r.Warnings))]
+		}
+		return exit(err)
+	}, err
+}
+
+// savepointName returns the name of the savepoint for the current nesting depth.
+func (r *Statement) savepointName() string {
+	if r.depth == 0 {
+		return "pelorus_stmt"
+	}
+	return "pelorus_step" + strconv.Itoa(r.depth)
+}
+
+// Validate implements exec.Stepper.
+func (r *Statement) Validate(ctx context.Context, ref exec.ShardRef, sql []byte) error {
+	b := r.b
+	sh, err := r.shard(ref)
+	if err == nil {
+		sql, err = b.ForServer(sh, sql)
+	}
+	if err != nil {
+		return err
+	}
+	p, err := b.ShardSession(b.WaitContext(), sh, true)
+	if err != nil {
+		return err
+	}
+	b.track(p.Conn, true)
+	s, err := p.Conn.Conn.Prepare(ctx, string(sql))
+	if err == nil {
+		err = s.Close(ctx)
+	}
+	if b.track(p.Conn, false); err != nil {
+		return r.handleTxnError(p, err, false)
+	}
+	return nil
+}
+
+// Diagnostics implements exec.Stepper.
+func (r *Statement) Diagnostics() *[]Warning { return &r.Warnings }
+
+// CountsMatchedRows implements exec.Stepper.
+func (r *Statement) CountsMatchedRows() bool { return r.b.Class&pool.FoundRows != 0 }

@@ -1,0 +1,194 @@
+package exec
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// modification is the state of one plan.Modify.
+type modification struct {
+	*run
+	op       *plan.Modify
+	session  Stepper
+	selected memoryStream // the result of op.Select
+	returned memoryStream // the rows of RETURNING, which are sent after the commit
+	totals
+	home ShardRef // a shard that the statement uses, for questions about the session
+}
+
+// totals are the numbers in the response to a write.
+type totals struct{ affected, matched, updated, warnings, insertID, statements uint64 }
+
+var errTooManyRows = errors.New("the selected rows do not fit in memory")
+
+// modify runs an UPDATE or DELETE that the shards cannot run independently.
+func (r *run) modify(ctx context.Context, op *plan.Modify, sink Sink) (ok wire.OK, err error) {
+	if op.Direct != nil && !op.Direct.CountOnce && !r.s.InTransaction() {
+		return r.write(ctx, op.Direct, sink)
+	}
+	m := &modification{run: r, op: op}
+	if m.session, err = r.stepper(); err != nil {
+		return ok, err
+	}
+	r.ordered = true
+	err = r.atomic(ctx, true, func() error {
+		err := m.execute(ctx)
+		if ok = m.response(); !errors.Is(err, errTooManyRows) {
+			return err
+		}
+		if op.Direct == nil || !op.Direct.CountOnce {
+			return errcode.New(errcode.WriteRowLimit, len(m.selected.rows))
+		}
+		ok, err = r.write(ctx, op.Direct, nil)
+		return err
+	})
+	r.calcFound = false
+	for _, t := range op.Targets {
+		if err == nil && t.Counted && m.updated > 0 {
+			r.syncCounter(ctx, t.Table)
+		}
+	}
+	if err != nil || m.returned.cols == nil || sink == nil {
+		return ok, err
+	}
+	m.returned.ok = wire.OK{Warnings: ok.Warnings}
+	return sendRows(&m.returned, sink)
+}
+
+func (m *modification) response() wire.OK {
+	ok := wire.OK{Affected: m.affected, InsertID: m.insertID, Warnings: uint16(min(m.warnings, math.MaxUint16))}
+	if !m.op.Delete {
+		ok.Info = fmt.Sprintf("Rows matched: %d  Changed: %d  Warnings: %d", m.matched, m.updated, m.warnings)
+	}
+	return ok
+}
+
+func (m *modification) execute(ctx context.Context) error {
+	check, err := m.targets(ctx, m.op.Check, 0)
+	if err != nil {
+		return err
+	}
+	if m.home = check[0].shard; !m.op.Simple {
+		if err := m.validate(ctx, check[0].sql); err != nil {
+			return err
+		}
+	}
+	if m.op.Select == nil {
+		return errcode.New(errcode.Unsupported, "changing this view or column across shards", "write to its table")
+	}
+	if m.op.Unrestricted {
+		if err := m.failIf(ctx, "@@sql_safe_updates", errcode.New(errcode.UnsafeUpdate)); err != nil {
+			return err
+		}
+	}
+	if err := m.selectRows(ctx); err != nil {
+		return err
+	}
+	if m.op.Simple && len(m.selected.rows) == 0 {
+		if err := m.validate(ctx, check[0].sql); err != nil {
+			return err
+		}
+	}
+	// All rows are identified before any changes, because two targets can be the same table.
+	var writers []*rowWriter
+	for _, t := range m.op.Targets {
+		w, err := m.newRowWriter(ctx, t)
+		if err != nil {
+			return err
+		}
+		writers = append(writers, w)
+	}
+	for _, w := range writers {
+		if err := w.writeAll(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// validate returns the error that a single server would report before it reads any row.
+func (m *modification) validate(ctx context.Context, sql []byte) error {
+	if len(sql) == 0 {
+		return nil
+	}
+	err := m.session.Validate(ctx, m.home, sql)
+	// The stand-ins for other keyspaces' tables lack their collations, indexes and functions. The
+	// server may also be at its limit of prepared statements.
+	if hasErrno(err, 1253, 1267, 1270, 1271, 1191, 1214, 1461) || hasErrno(err, 1305) && !m.op.Simple {
+		return nil
+	}
+	return err
+}
+
+// selectRows runs op.Select and keeps its rows.
+func (m *modification) selectRows(ctx context.Context) error {
+	earlier := len(*m.session.Diagnostics())
+	in, err := m.open(ctx, m.op.Select.Root)
+	if err != nil {
+		return err
+	}
+	m.selected.cols = slices.Clone(in.Columns())
+	for in.Next() {
+		row, err := m.mem.copyRow(in.Values())
+		if err != nil {
+			return closeWithError(in, errTooManyRows)
+		}
+		m.selected.rows = append(m.selected.rows, row)
+	}
+	if err := closeWithError(in, in.Err()); err != nil {
+		return err
+	}
+	warnings := (*m.session.Diagnostics())[earlier:]
+	m.warnings = uint64(max(int(in.OK().Warnings), len(warnings)))
+	if m.op.Ignore || m.op.Delete && m.s.MariaDB() {
+		return nil
+	}
+	return m.applyStrictMode(ctx, warnings)
+}
+
+// strictState returns the SQLSTATE of a warning that strict mode makes an error in a write, or "".
+func strictState(code uint16) string {
+	switch code {
+	case 1292, 1367, 1918: // incorrect value
+		return "22007"
+	case 1365: // division by zero
+		return "22012"
+	case 1441: // overflow in date arithmetic
+		return "22008"
+	case 1264, 1916: // out of range
+		return "22003"
+	case 3020: // invalid logarithm
+		return "2201E"
+	case 1260, 1300, 1301, 1366, 1411, 1977: // truncated result, invalid string or argument
+		return "HY000"
+	}
+	return ""
+}
+
+// applyStrictMode returns the error that the warnings of a query would have been in a write.
+func (m *modification) applyStrictMode(ctx context.Context, warnings []Warning) error {
+	at := slices.IndexFunc(warnings, func(w Warning) bool { return w.Level == "Warning" && strictState(w.Code) != "" })
+	if at < 0 {
+		return nil
+	}
+	w := warnings[at]
+	return m.failIf(ctx, "LOCATE('STRICT_', @@sql_mode)",
+		&wire.MySQLError{Errno: w.Code, State: strictState(w.Code), Message: w.Text})
+}
+
+// failIf returns failure if a condition on the session's settings holds.
+func (m *modification) failIf(ctx context.Context, condition string, failure error) error {
+	q := Query{SQL: []byte("SELECT 1 FROM DUAL WHERE " + condition + " LIMIT 1"), Lock: true, Internal: true}
+	return m.forEachQueryRow(ctx, m.home, q, func([][]byte) error { return failure })
+}
+
+func (m *modification) warn(level string, code uint16, text string) {
+	*m.session.Diagnostics() = append(*m.session.Diagnostics(), Warning{Level: level, Code: code, Text: text})
+}

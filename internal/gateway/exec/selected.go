@@ -1,0 +1,66 @@
+package exec
+
+import (
+	"bytes"
+	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// selectedLiteral returns an expression with the value and type of v in row.
+func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) ([]byte, error) {
+	text, kind := row[v.At], typeOf(&cols[v.At]).Kind()
+	switch {
+	case text == nil:
+		return []byte("NULL"), nil
+	case v.Type != nil:
+		return exact.AppendLiteral(nil, text, v.Type)
+	case v.Precise != 0 && (kind == value.KindFloat || kind == value.KindDouble || kind == value.KindDecimal ||
+		kind == value.KindEnum || kind == value.KindSet):
+		text, kind = row[v.Precise], typeOf(&cols[v.Precise]).Kind()
+		if kind == value.KindDecimal && bytes.Contains(text, []byte(".")) { // zeros beyond its own scale
+			text = text[:min(len(text), max(len(bytes.TrimRight(text, "0")), len(row[v.At])))]
+		}
+	}
+	t := &catalog.Type{Kind: kind}
+	format := "(%s)"
+	switch kind {
+	case value.KindInt, value.KindDecimal, value.KindFloat, value.KindDouble, value.KindYear:
+	case value.KindUint:
+		format = "CAST(%s AS UNSIGNED)"
+	case value.KindDate:
+		format = "DATE%s"
+	case value.KindDateTime:
+		format = "TIMESTAMP%s"
+	case value.KindTime:
+		format = "TIME%s"
+	case value.KindBit:
+		return fmt.Appendf(nil, "0x%x", text), nil
+	default:
+		return r.stringLiteral(v, cols, row), nil
+	}
+	if !exact.Comparable(text, t) { // a typed literal cannot hold an invalid date
+		format = "%s"
+	}
+	literal, err := exact.AppendLiteral(nil, text, t)
+	return fmt.Appendf(nil, format, literal), err
+}
+
+func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) []byte {
+	c := &cols[v.At]
+	switch {
+	case v.Bytes == 0 || c.Type == wire.TypeString && isPlainASCII(row[v.At]) && len(row[v.Bytes]) < len(row[v.At]):
+		return r.literal(nil, columnValue(c, row[v.At])) // the bytes of a MariaDB UUID or address are not its text
+	case c.Type == wire.TypeJSON:
+		return fmt.Appendf(nil, "CAST(_utf8mb4 x'%x' AS JSON)", row[v.Bytes])
+	}
+	return fmt.Appendf(nil, "_%s x'%x'", row[v.Bytes+1], row[v.Bytes])
+}
+
+func isPlainASCII(text []byte) bool {
+	return !bytes.ContainsFunc(text, func(c rune) bool { return c < ' ' || c > '~' })
+}

@@ -1,0 +1,224 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/logical"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+)
+
+// splitter divides the expressions of one target between Modify.Select and the row's own shard. The
+// shard keeps all that it can compute, so that its conversions and warnings are the usual ones.
+type splitter struct {
+	*modifier
+	target   *dmlTarget
+	out      *ModifyTarget
+	assigned []*semantics.Column // by the assignments so far
+}
+
+func (s *splitter) split() {
+	var set, returning []*Text
+	for _, a := range s.target.set {
+		set = append(set, wrap(quoteName(a.column.Name)+" = ", s.local(a.value, a.column), ""))
+		s.assigned = append(s.assigned, a.column)
+	}
+	for _, o := range s.Root.Outputs {
+		item := FixedText("NULL")
+		if o.Expr != nil {
+			item = s.local(o.Expr, nil)
+			s.b.guard(o.Item.Span)
+		} else if c := baseColumn(o.Column); c != nil && c.Source == s.target.Source {
+			item = FixedText(quoteName(c.Name))
+		} else {
+			s.refuse("RETURNING * of a view with computed columns")
+		}
+		returning = append(returning, wrap("", item, " AS "+quoteName(o.Name)))
+	}
+	s.out.Set, s.out.Returning = new(Text).clause("", ", ", set), new(Text).clause(" RETURNING ", ", ", returning)
+}
+
+func (s *splitter) refuse(what string) {
+	s.err = cmp.Or[error](s.err, errcode.New(errcode.Unsupported, "across shards, "+what, "split the statement"))
+}
+
+// sequential reports whether an assignment sees the results of the earlier ones. A server that
+// joins tables updates only the first in place, and only if it does not read that table again.
+func (s *splitter) sequential() bool {
+	for t := s.target.Source; t != nil; t = t.Block.View {
+		if t != t.Block.Sources[0] {
+			return false
+		}
+	}
+	return !slices.ContainsFunc(s.Sources, func(o *semantics.Source) bool {
+		return o != s.target.Source && o.Def == s.target.Def &&
+			(o.Block == s.target.Block || s.b.env.Mode.MariaDB && o.Block.Parent != nil)
+	})
+}
+
+// needs describes where an expression can be evaluated.
+type needs struct {
+	selected bool // it has a part that only Select can compute
+	row      bool // it depends on the progress of the update
+	inexact  bool // its text may be rounded, or may be the label of a number
+}
+
+func (s *splitter) needsOf(e parse.Node) (n needs) {
+	copied := hasCopies(s.target.Source)
+	parse.Walk(e, func(node parse.Node) bool {
+		switch x := node.(type) {
+		case parse.Query:
+			n.selected = true
+		case *parse.ColumnRef:
+			s.columnNeeds(s.ColumnOf(x), &n)
+		case *parse.Default:
+			n.row = true
+		case *parse.Variable:
+			if x.System || s.changesState() { // the copies must not each read their own
+				n.selected, n.row = n.selected || copied, n.row || !copied && !x.System
+			}
+		case *parse.Binary:
+			n.inexact = n.inexact || x.Op == "/"
+		case *parse.FuncCall:
+			n.inexact = n.inexact || x.Name == "AVG"
+			if x.Name == "LAST_INSERT_ID" && len(x.Args) > 0 {
+				n.row = true
+			} else if s.EffectOfCall(x) != logical.Pure && (copied || !isStored(x, s.b.env.Mode)) {
+				n.selected = true
+			}
+		}
+		return true
+	})
+	return n
+}
+
+func (s *splitter) columnNeeds(named *semantics.Column, n *needs) {
+	c := baseColumn(named)
+	switch {
+	case c == nil || c.Source != s.target.Source:
+		n.selected = true
+		n.row = n.row || s.sequential() && s.readsAssigned(named)
+	case !slices.Contains(s.assigned, c):
+	case s.sequential():
+		n.row = true
+	default:
+		n.selected = true
+	}
+	if named != nil && named.Type != nil {
+		n.inexact = n.inexact || named.Type.Kind == value.KindFloat || named.Type.Values != nil
+	}
+}
+
+// readsAssigned reports whether a column of a view is computed from an assigned column.
+func (s *splitter) readsAssigned(c *semantics.Column) (found bool) {
+	if c == nil || !updatable(c.Source) {
+		return slices.Contains(s.assigned, c)
+	}
+	q := c.Source.Query
+	parse.Walk(q.Outputs[slices.Index(c.Source.Columns, c)].Expr, func(n parse.Node) bool {
+		if ref, ok := n.(*parse.ColumnRef); ok {
+			found = found || s.readsAssigned(q.ColumnOf(ref))
+		}
+		return !found
+	})
+	return found
+}
+
+// local returns e as the row's shard evaluates it. column receives the value, and may be nil.
+func (s *splitter) local(e parse.Expr, column *semantics.Column) *Text {
+	ed, operands := &editor{b: s.b}, map[parse.Node]bool{}
+	parse.Walk(e, func(node parse.Node) bool {
+		n := s.needsOf(node)
+		whole := n.selected && !n.row
+		switch x := node.(type) {
+		case parse.Query:
+			s.refuse("a subquery that uses a column or variable that the same SET assigns")
+			return false
+		case *parse.Tuple, *parse.Interval, *parse.Collate, *parse.RawExpr:
+			return true
+		case *parse.Paren:
+			operands[x.Expr] = operands[x]
+			return true
+		case *parse.Subquery:
+			whole = whole && (x.Kind == "EXISTS" || x.Kind == "" && len(s.Queries[x.Query].Outputs) < 2)
+		case *parse.Binary:
+			if n.inexact && slices.Contains([]string{"+", "-", "*", "/"}, x.Op) { // keep the hidden digits
+				operands[x.Left], operands[x.Right] = true, true
+				return true
+			}
+		}
+		x, ok := node.(parse.Expr)
+		if !ok || !whole {
+			s.keep(ed, node, column)
+			return true
+		}
+		numeric := operands[x] || column != nil && holdsNumbers(column.Type)
+		ed.substitute(x.Range(), s.selectValue(x, numeric && n.inexact))
+		return false
+	})
+	return ed.compile(e.Range())
+}
+
+// keep adapts a node that stays in the shard's statement, which names only the target's table.
+func (s *splitter) keep(ed *editor, node parse.Node, column *semantics.Column) {
+	copied := hasCopies(s.target.Source)
+	switch x := node.(type) {
+	case *parse.ColumnRef:
+		if c := baseColumn(s.ColumnOf(x)); c != nil {
+			ed.substitute(x.Span, FixedText(quoteName(c.Name)))
+		} else {
+			s.refuse("a computed column of a view that uses a column that the same SET assigns")
+		}
+	case *parse.Default:
+		if x.Column.Name != "" {
+			if column = s.target.Column(x.Column.Name); column == nil || s.op.Joined || len(s.exposed) > 0 {
+				s.refuse("DEFAULT(column) in a join or view")
+				return
+			}
+			ed.replace(x.Span, "DEFAULT("+quoteName(column.Name)+")")
+		}
+		if copied && column != nil && column.Def.DefaultIsExpr && s.b.varies(nil, column.Def.Default) {
+			s.err = errcode.New(errcode.CopiesDiffer, s.target.Table.String(),
+				"the default of "+column.Name+" is nondeterministic")
+		}
+	case *parse.Binary:
+		if x.Op == ":=" && copied {
+			s.refuse("assigning a variable from an updated column of a reference table")
+		}
+	case *parse.FuncCall:
+		if x.Name == "LAST_INSERT_ID" || s.EffectOfCall(x) == logical.Pure {
+			return
+		}
+		if copied || !isStored(x, s.b.env.Mode) {
+			s.refuse(x.Name + "() of a column that the same SET assigns")
+		} else if x.Schema.Name != "" {
+			s.op.unsafeReason = "the stored function " + x.Name
+		}
+	}
+}
+
+func holdsNumbers(t *catalog.Type) bool {
+	return semantics.Classify(t).Numeric() || t.Kind == value.KindBit || t.Kind == value.KindYear
+}
+
+// selectValue adds e to Select and returns its placeholder. precise requests SelectedValue.Precise.
+func (s *splitter) selectValue(e parse.Expr, precise bool) *Text {
+	text, class := wrap("(", s.ed.compile(e.Range()), ")"), s.TypeOf(e).Class
+	v, c := SelectedValue{At: len(s.items)}, s.ColumnOf(e)
+	switch {
+	case c != nil && c.Type != nil && (class == semantics.Text || c.Type.Kind == value.KindJSON):
+		v.Type, s.items = c.Type, append(s.items, transferText(text, c.Type))
+	case precise && class != semantics.Text && s.EffectOf(s.Unit, e) != logical.Serial:
+		v.Precise, s.items = v.At+1, append(s.items, text, wrap("", text, " * 1.000000000000000000"))
+	default:
+		if s.items = append(s.items, text); class == semantics.Unknown || class == semantics.Text {
+			v.Bytes = -1 // the position is known when all items are
+		}
+	}
+	s.out.Values = append(s.out.Values, v)
+	return &Text{pieces: []piece{{kind: pieceTable, slot: len(s.out.Values) - 1}}}
+}

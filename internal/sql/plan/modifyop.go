@@ -1,0 +1,99 @@
+package plan
+
+import (
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Modify is an UPDATE or DELETE in two phases. Select finds and locks the rows, and computes the
+// values that their shards cannot. The shards then change the rows by key.
+type Modify struct {
+	Select  *Plan // nil if the statement is invalid
+	Targets []*ModifyTarget
+	// Check is the original statement, which a server prepares to report its errors. If Simple is
+	// set, that is needed only when no row matches.
+	Check  *Route
+	Simple bool
+	// Direct is the original statement, if the shards can also run it. For a reference table, it is
+	// used if the rows do not fit in memory. For other tables, it is used outside transactions.
+	Direct *Route
+
+	Delete, Ignore bool
+	Joined         bool // Select can return a row repeatedly, or NULLs in its place
+	Unrestricted   bool // sql_safe_updates forbids the statement
+
+	unsafeReason string // see Plan.ReplayUnsafeReason
+}
+
+// ModifyTarget is a table whose rows a Modify changes.
+type ModifyTarget struct {
+	Table *vschema.Table
+	// At is the first of the target's columns in Select. They are its RowKey, encoded by
+	// exact.Select, and then the VindexItem of each column of its primary vindex.
+	At        int
+	Set       *Text           // the assignments; Bindings.Tables holds the literals of Values
+	Returning *Text           // the RETURNING clause, likewise; may be empty
+	Values    []SelectedValue // parts of the expressions that Select computes
+
+	Stepwise bool        // rows must change one at a time, in the order of Select
+	Tracked  bool        // vindexes and Unique need the old and new rows
+	Moves    bool        // the sharding key can change
+	Counted  bool        // the AUTO_INCREMENT counter must be raised afterwards
+	Unique   []UniqueKey // to check on the other shards
+	// Ambiguous is true if a row of NULLs can be either stored or the result of an outer join.
+	Ambiguous bool
+	// Kept and Assigned are the columns of the RowKey that identify a changed row, by their old and
+	// new values. Columns that the server computes are in neither.
+	Kept, Assigned []int
+}
+
+// SelectedValue locates one value in a row of Modify.Select. Optional positions are 0 if absent.
+type SelectedValue struct {
+	At      int
+	Type    *catalog.Type // if set, the value is encoded by exact.Select
+	Precise int           // the value as a number, with the digits that its text omits
+	Bytes   int           // the value's stored bytes, followed by a column with their character set
+}
+
+// Inputs implements Op.
+func (m *Modify) Inputs() (out []Op) {
+	if m.Select != nil {
+		out = append(out, m.Select.Root)
+	}
+	for _, t := range m.Targets {
+		out = append(out, t)
+	}
+	return out
+}
+
+func (m *Modify) line() string {
+	if m.Select == nil {
+		return "Prepare on " + m.Check.Keyspace + ": " + m.Check.Text.String()
+	}
+	return "Lock rows, then change them by key"
+}
+
+// Inputs implements Op.
+func (*ModifyTarget) Inputs() []Op { return nil }
+
+func (t *ModifyTarget) line() string {
+	out := "Delete from " + t.Table.String()
+	if !t.Set.Empty() {
+		out = "Update " + t.Table.String() + " SET " + t.Set.String()
+	}
+	out += t.Returning.String()
+	for _, note := range []struct {
+		applies bool
+		text    string
+	}{
+		{t.Stepwise, "row by row"},
+		{Copies(t.Table) != nil, "on every copy"},
+		{t.Moves, "move rows between shards"},
+		{t.Tracked && len(t.Table.Owned()) > 0, "maintain lookup vindexes"},
+	} {
+		if note.applies {
+			out += "; " + note.text
+		}
+	}
+	return out + DescribeKeys(t.Unique)
+}

@@ -1,0 +1,53 @@
+package plan
+
+import (
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// RowKey returns the positions of the columns that identify a row of t on one server. They are
+// those of the first unique key without NULLs. If there is none, unique is false and they are all
+// columns that are not generated, because rows that agree in those are interchangeable.
+func RowKey(t *catalog.Table) (columns []int, unique bool) {
+	for _, index := range t.Indexes {
+		columns = nil
+		for _, part := range index.Parts {
+			if i := t.ColumnIndex(part.Column); i >= 0 && !t.Columns[i].Nullable {
+				columns = append(columns, i)
+			}
+		}
+		if index.Unique && len(columns) == len(index.Parts) {
+			return columns, true
+		}
+	}
+	columns = nil
+	for i := range t.Columns {
+		if t.Columns[i].Generated == "" {
+			columns = append(columns, i)
+		}
+	}
+	return columns, false
+}
+
+// VindexItem returns the select item that reads a column of type t as the input of a vindex. Text
+// is returned as bytes in UTF-8, whatever the session's character set is.
+func VindexItem(column string, t *catalog.Type) string {
+	if t.Collation != "" {
+		return "CONVERT(CONVERT(" + column + " USING utf8mb4) USING binary)"
+	}
+	return column
+}
+
+// Copies returns the tables that must receive every write to t, with the source first. It returns
+// nil unless t is a reference table or the source of one.
+func Copies(t *vschema.Table) []*vschema.Table {
+	if t.Source != nil {
+		t = t.Source
+	}
+	if len(t.ReferencedBy) == 0 && (!t.Reference || !t.Keyspace.Sharded) {
+		return nil
+	}
+	return slices.Concat([]*vschema.Table{t}, t.ReferencedBy)
+}
