@@ -37,6 +37,7 @@ func (a *app) vschemaCommand() *cobra.Command {
 	a.jsonFlag(show) // the output is always JSON
 	var file string
 	var dryRun bool
+	var force bool
 	apply := &cobra.Command{
 		Use: "apply KEYSPACE", Short: "Validate and replace a keyspace's vschema",
 		Example: "  pelorus vschema apply commerce --file vschema.json",
@@ -62,7 +63,7 @@ func (a *app) vschemaCommand() *cobra.Command {
 				fmt.Fprintln(a.Err, "warning:", w)
 			}
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.ApplyVSchema,
-				&controlv1.ApplyVSchemaRequest{Keyspace: &args[0], Json: &doc, DryRun: &dryRun})
+				&controlv1.ApplyVSchemaRequest{Keyspace: &args[0], Json: &doc, DryRun: &dryRun, Force: &force})
 			if err != nil {
 				return err
 			}
@@ -79,6 +80,7 @@ func (a *app) vschemaCommand() *cobra.Command {
 	a.jsonFlag(apply)
 	apply.Flags().StringVar(&file, "file", "", "vschema JSON file, or - for standard input (required)")
 	apply.Flags().BoolVar(&dryRun, "dry-run", false, "validate the vschema without applying it")
+	apply.Flags().BoolVar(&force, "force", false, "apply it even if it hides existing rows or breaks constraints")
 	cmd.AddCommand(show, apply)
 	return cmd
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
 )
 
@@ -51,7 +52,9 @@ func (s *Server) readCatalog(ctx context.Context, keyspace string, only ...strin
 			if shards[i], err = r.Shard(p.shard); err != nil {
 				return fmt.Errorf("schema of %s/%s: %w", keyspace, p.shard, err)
 			}
-			return nil
+			events, err := r.Events()
+			shards[i].Routines = append(shards[i].Routines, events...)
+			return err
 		})
 	}
 	if err := g.Wait(); err != nil {
@@ -107,7 +110,7 @@ func (s *Server) checkSchemas(ctx context.Context, f *doctor.Findings, status *c
 				shards = append(shards, shard.GetName())
 			}
 		}
-		if k := vschemas.Keyspace(ks.GetName()); k == nil || !k.Sharded || shards == nil {
+		if !constraint.Applies(vschemas.Keyspace(ks.GetName())) || shards == nil {
 			continue
 		}
 		k, err := s.readCatalog(ctx, ks.GetName(), shards...)

@@ -120,6 +120,13 @@ func (s keyspaceService) ApplySchema(
 	if err := s.checkWritable(ctx, m.GetKeyspace(), primaries); err != nil {
 		return nil, err
 	}
+	vschemas, err := CompileVSchemas(ctx, s.Topo)
+	if err == nil && len(m.GetShards()) == 0 {
+		err = s.checkDDL(ctx, vschemas, m.GetKeyspace(), statements)
+	}
+	if err != nil {
+		return nil, err
+	}
 	resp := &controlv1.ApplySchemaResponse{Statements: statements, Complete: proto.Bool(true)}
 	if m.GetDryRun() {
 		resp.Complete = proto.Bool(false)
@@ -140,6 +147,8 @@ func (s keyspaceService) ApplySchema(
 		})
 	}
 	wg.Wait()
+	s.resetCounters(ctx, vschemas.Keyspace(m.GetKeyspace()), database, primaries,
+		statements[:resp.Results[0].GetStatementsDone()])
 	s.announceSchemaChange(ctx, m.GetKeyspace())
 	for _, r := range resp.Results {
 		if r.Error != nil {

@@ -33,8 +33,12 @@ func (s keyspaceService) GetVSchema(
 	if err != nil {
 		return nil, err
 	}
+	text := rec.GetJson()
+	if doc, err := vschema.Parse(text); err == nil && doc.Stored() != doc.Encode() {
+		text = doc.Encode()
+	}
 	return connect.NewResponse(&controlv1.GetVSchemaResponse{
-		Json: proto.String(rec.GetJson()), Revision: &rev, UpdatedAt: rec.GetUpdatedAt(),
+		Json: &text, Revision: &rev, UpdatedAt: rec.GetUpdatedAt(),
 	}), nil
 }
 
@@ -77,8 +81,15 @@ func (s keyspaceService) ApplyVSchema(
 		return nil, errcode.New(errcode.TopoConflict, fmt.Sprintf("the vschema of %s (revision %d, not %d)",
 			m.GetKeyspace(), rev, m.GetRevision()))
 	}
+	if !m.GetForce() {
+		unchecked, err := s.checkVSchemaAgainstServers(ctx, m.GetKeyspace(), before, after)
+		if err != nil {
+			return nil, err
+		}
+		warnings = append(warnings, unchecked...)
+	}
 	if !m.GetDryRun() {
-		rec := &topov1.VSchema{Json: &text, UpdatedAt: timestamppb.New(time.Now())}
+		rec := &topov1.VSchema{Json: new(doc.Stored()), UpdatedAt: timestamppb.New(time.Now())}
 		if rev, err = s.Topo.PutVSchema(ctx, m.GetKeyspace(), rec, rev); err != nil {
 			return nil, err
 		}

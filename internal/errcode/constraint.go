@@ -6,6 +6,7 @@ const (
 	PlacementChange    Code = 1661 // table, change, next step
 	ForeignKeysRefused Code = 1662 // keyspace
 	CounterUnavailable Code = 1663 // table
+	NoSuchProcedure    Code = 1664 // keyspace, procedure
 )
 
 func constraintErrors() []Info {
@@ -17,7 +18,7 @@ func constraintErrors() []Info {
 				"needs rows of other shards.",
 			Hint: "Change the object or the vschema as described in docs/guides/constraints.md."},
 		{Code: PlacementChange, Errno: 1235, State: "42000", RPC: FailedPrecondition,
-			Text:  "table %s has rows that queries would miss after %s; %s",
+			Text:  "table %s has rows that would be misplaced or inconsistent after %s; %s",
 			Args:  []string{"table", "change", "next step"},
 			Cause: "The change assigns existing rows to other shards, but does not move them.",
 			Hint:  "Copy the rows into a table with the new definition, or use pelorus movetables."},
@@ -26,6 +27,9 @@ func constraintErrors() []Info {
 			Args:  []string{"keyspace"},
 			Cause: "The vschema forbids new foreign keys.",
 			Hint:  "Leave the foreign key out, or remove foreign_key_mode from the vschema."},
+		{Code: NoSuchProcedure, Errno: 1305, State: "42000", RPC: NotFound,
+			Text: "PROCEDURE %s.%s does not exist", Args: []string{"keyspace", "procedure"},
+			Cause: "No shard of the keyspace has the procedure.", Hint: "Check the name, or create the procedure."},
 		{Code: CounterUnavailable, Errno: 1467, State: "HY000", RPC: Unavailable,
 			Text: "cannot use the AUTO_INCREMENT counter of table %s", Args: []string{"table"},
 			Cause: "The keyspace's first shard stores the counter. It is down, or its agent runs release 0.2. " +

@@ -159,6 +159,9 @@ func (g *gateway) AlterVSchema(ctx context.Context, keyspace, sql string) error 
 			vindex.Options{}); len(problems) > 0 {
 			return errcode.New(errcode.InvalidVSchema, keyspace, errors.Join(problems...).Error())
 		}
+		if err := g.checkVSchemaChange(ctx, keyspace, rec.GetJson(), text); err != nil {
+			return err
+		}
 		_, err = g.topo.PutVSchema(ctx, keyspace, &topov1.VSchema{Json: &text}, rev)
 		if err == nil || !errors.Is(err, topo.ErrConflict) {
 			return err

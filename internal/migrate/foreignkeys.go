@@ -9,14 +9,16 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
-// CheckForeignKeys rejects foreign keys between a moved table and one that is not moved. If sharded
-// is true, it also rejects those whose parent and child rows would be on different shards. query
-// must see all databases, which the stream account cannot (see Job.PagedAdminQuery).
+// CheckForeignKeys rejects foreign keys between a moved table and one that is not moved. It also
+// rejects those whose parent and child rows can be on different shards, unless the target vschema
+// is nil or opts out. query must see all databases, which the stream account cannot (see
+// Job.PagedAdminQuery).
 func CheckForeignKeys(
-	query func(sql string) ([][]string, error), database string, list []*reshardv1.MovedTable, sharded bool,
+	query func(sql string) ([][]string, error), database string, list []*reshardv1.MovedTable, target *vschema.Document,
 ) error {
 	schemaLiteral := value.String(database)
 	rows, err := query(
@@ -49,29 +51,23 @@ func CheckForeignKeys(
 		case (a == nil) != (b == nil):
 			return refused("foreign key %s links table %s.%s to %s.%s; move both tables or drop the key",
 				first[0], first[1], first[2], first[3], first[4])
-		case a != nil && sharded && !colocated(a.GetOnTargets(), b.GetOnTargets(), columns):
+		case a != nil && target != nil && !target.IsShardLocal(first[2], vschema.ForeignKeys) &&
+			!colocated(a.GetOnTargets(), b.GetOnTargets(), columns):
 			return refused("foreign key %s links table %s to %s, and the vschema places their rows on different "+
-				"shards; give both the same vindex on the key's columns or drop the key", first[0], first[2], first[4])
+				"shards; give both the same vindex on the key's columns, drop the key, or give the child "+
+				`"shard_local": ["foreign_keys"] in the vschema`, first[0], first[2], first[4])
 		}
 	}
 	return nil
 }
 
-// colocated reports whether child rows are on the same shard as their parents. Sharding columns
-// outside the foreign key are assumed to be equal if they have the same name, such as a tenant ID
-// in both tables.
+// colocated reports whether child rows are on the same shard as their parents.
 func colocated(child, parent *reshardv1.Placement, columns map[string]string) bool {
 	if parent == nil {
 		return true // every shard has all parent rows
 	}
 	return child != nil && child.GetVindex() == parent.GetVindex() && maps.Equal(child.GetParams(),
 		parent.GetParams()) && slices.EqualFunc(child.GetColumns(), parent.GetColumns(), func(a, b string) bool {
-		a, b = strings.ToLower(a), strings.ToLower(b)
-		for _, referenced := range columns {
-			if referenced == b {
-				return columns[a] == b
-			}
-		}
-		return a == b
+		return columns[strings.ToLower(a)] == strings.ToLower(b)
 	})
 }

@@ -7,6 +7,7 @@ import (
 	reshardv1 "github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 
 	"google.golang.org/protobuf/proto"
@@ -44,9 +45,10 @@ func TestCheckForeignKeys(t *testing.T) {
 			}
 			return out, err
 		}
-		try := func(want string, sharded bool, list ...*reshardv1.MovedTable) {
+		strict := &vschema.Document{}
+		try := func(want string, target *vschema.Document, list ...*reshardv1.MovedTable) {
 			t.Helper()
-			if err := migrate.CheckForeignKeys(query, "shop", list, sharded); want == "" && err != nil ||
+			if err := migrate.CheckForeignKeys(query, "shop", list, target); want == "" && err != nil ||
 				want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 				t.Errorf("%v: %v, want %q", list, err, want)
 			}
@@ -56,19 +58,21 @@ func TestCheckForeignKeys(t *testing.T) {
 		run("CREATE TABLE shop.customer (id INT PRIMARY KEY)")
 		run("CREATE TABLE shop.orders (id INT PRIMARY KEY, customer INT, CONSTRAINT buys FOREIGN KEY (customer) " +
 			"REFERENCES customer (id))")
-		try("buys links table orders to customer, and the vschema places their rows on different shards", true,
+		try("buys links table orders to customer, and the vschema places their rows on different shards", strict,
 			by("customer", "id"), by("orders", "id"))
-		try("", false, by("customer", "id"), by("orders", "id"))
-		try("", true, by("customer", "id"), by("orders", "customer"))
-		try("", true, by("customer", ""), by("orders", "id"))
-		try("links table shop.orders to shop.customer; move both", true, by("orders", "id"))
+		try("", nil, by("customer", "id"), by("orders", "id"))
+		try("", strict, by("customer", "id"), by("orders", "customer"))
+		try("", strict, by("customer", ""), by("orders", "id"))
+		try("links table shop.orders to shop.customer; move both", strict, by("orders", "id"))
 		run("CREATE TABLE shop.item (id INT PRIMARY KEY, tenant INT, orders INT, CONSTRAINT part FOREIGN KEY " +
 			"(orders) REFERENCES orders (id))")
-		try("", true, by("customer", ""), by("orders", "tenant"), by("item", "tenant"))
-		try("part links table item to orders", true, by("customer", ""), by("orders", "tenant"), by("item", "id"))
+		try("part links", strict, by("customer", ""), by("orders", "tenant"), by("item", "tenant"))
+		try("", &vschema.Document{ForeignKeyMode: "unmanaged"}, by("customer", ""), by("orders", "tenant"),
+			by("item", "tenant"))
+		try("part links table item to orders", strict, by("customer", ""), by("orders", "tenant"), by("item", "id"))
 		run("DROP TABLE shop.item")
 		run("CREATE TABLE other.customer (id INT PRIMARY KEY, CONSTRAINT same FOREIGN KEY (id) REFERENCES " +
 			"shop.customer (id))")
-		try("same links table other.customer to shop.customer", true, by("customer", "id"), by("orders", "customer"))
+		try("same links table other.customer to shop.customer", strict, by("customer", "id"), by("orders", "customer"))
 	})
 }

@@ -191,12 +191,12 @@ func AutoIncrementColumns(ctx context.Context, conn *client.Conn, database strin
 	return out, err
 }
 
-// ReferenceAutoIncrementError returns the permanent error for a reference table with an
-// AUTO_INCREMENT column on several shards.
-func ReferenceAutoIncrementError(table, column string) error {
+// LocalAutoIncrementError returns the permanent error for a table whose rows cannot be merged,
+// because each shard numbers its own.
+func LocalAutoIncrementError(table, column string) error {
 	return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-		"column %s of reference table %s is AUTO_INCREMENT, so each shard would assign different values; supply the "+
-			"values from the application and remove AUTO_INCREMENT", column, table)))
+		"column %s of table %s is AUTO_INCREMENT, and each shard would generate values independently; "+
+			"remove auto_increment from shard_local in the vschema", column, table)))
 }
 
 // Placement returns the vindex and columns that shard a table in a keyspace, or an error if the

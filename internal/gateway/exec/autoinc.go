@@ -43,6 +43,7 @@ type autoValues struct {
 	autoPosition
 	previous    autoPosition // before the current row
 	hasExplicit bool
+	reserved    [][2]uint64 // the first and last value of each reservation; see rewind
 }
 
 type autoPosition struct {
@@ -88,7 +89,7 @@ func (a *autoValues) next(ctx context.Context, v vindex.Value) (_ vindex.Value, 
 	}
 	n := a.series.After(a.used)
 	if n > a.end {
-		if n, err = a.reserve(ctx); err != nil {
+		if n, err = a.reserveOnce(ctx); err != nil {
 			return v, false, err
 		}
 	}
@@ -106,6 +107,32 @@ func (a *autoValues) next(ctx context.Context, v vindex.Value) (_ vindex.Value, 
 func (a *autoValues) rejects(v vindex.Value) bool {
 	f, err := strconv.ParseFloat(strings.TrimSpace(string(v.Raw)), 64)
 	return !a.run.env.Conversion.Lenient && !a.ignore && (err != nil && v.Kind == vindex.Text || f <= -1)
+}
+
+// mark returns the position for rewind. a may be nil.
+func (a *autoValues) mark() autoValues { return *cmp.Or(a, &autoValues{}) }
+
+// rewind undoes the calls since mark. The values that they reserved are used again.
+func (a *autoValues) rewind(to autoValues) {
+	if a != nil {
+		to.reserved = a.reserved
+		*a = to
+	}
+}
+
+// reserveOnce is reserve, unless a reservation is left from before a rewind.
+func (a *autoValues) reserveOnce(ctx context.Context) (first uint64, err error) {
+	for _, r := range a.reserved {
+		if r[0] > max(a.used, a.end) {
+			a.reservations, a.expected = a.reservations+1, (r[1]-r[0])/a.series.Increment+1
+			a.end, a.previous.used = r[1], r[0]-1
+			return r[0], nil
+		}
+	}
+	if first, err = a.reserve(ctx); err == nil {
+		a.reserved = append(a.reserved, [2]uint64{first, a.end})
+	}
+	return first, err
 }
 
 func (a *autoValues) reserve(ctx context.Context) (first uint64, err error) {
@@ -137,7 +164,7 @@ func (a *autoValues) reserve(ctx context.Context) (first uint64, err error) {
 
 // skip declares that the row last passed to next was not inserted. The next row reuses its value.
 func (a *autoValues) skip() {
-	if a.table.AutoIncrement != nil {
+	if a == nil || a.table.AutoIncrement != nil {
 		return
 	}
 	if a.explicit == a.previous.explicit || a.reservations == 0 {
@@ -185,27 +212,7 @@ func (a *autoValues) withCounter(
 }
 
 // largestValue returns the largest value that a server generates for a column.
-func largestValue(c *catalog.Column) uint64 {
-	bits := 64
-	switch c.Base {
-	case "float":
-		return 1 << 24
-	case "double":
-		return 1 << 53
-	case "tinyint":
-		bits = 8
-	case "smallint":
-		bits = 16
-	case "mediumint":
-		bits = 24
-	case "int":
-		bits = 32
-	}
-	if !c.Unsigned {
-		bits--
-	}
-	return min(uint64(math.MaxUint64)>>(64-bits), math.MaxUint64-1)
-}
+func largestValue(c *catalog.Column) uint64 { return min(c.MaxInteger(), math.MaxUint64-1) }
 
 // exhausted returns the server's error for a column that has no values left.
 func (a *autoValues) exhausted() error {

@@ -97,10 +97,11 @@ func (r *sequenceRange) reserve(ctx context.Context, s Session, seq *vschema.Tab
 	if err != nil {
 		return err
 	}
-	if len(shards) != 1 {
-		return errcode.New(errcode.SequenceMissing, seq.String(), "its keyspace does not have exactly one shard")
+	i := vschema.Locate(shards, seq.Pinned)
+	if i < 0 {
+		return errcode.New(errcode.SequenceMissing, seq.String(), "its shard is not serving")
 	}
-	at := ShardRef{seq.Keyspace.Name, shards[0].Name}
+	at := ShardRef{seq.Keyspace.Name, shards[i].Name}
 	table := value.Ident(seq.Keyspace.Name) + "." + value.Ident(seq.Name)
 	for range maxReserveAttempts {
 		next, cache, err := readSequence(ctx, s, at, seq, table)

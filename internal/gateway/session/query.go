@@ -199,6 +199,9 @@ func (s *Session) planAndRun(
 		}
 		s.back.ReserveConn()
 	}
+	if err := s.admitDDL(snap, p, stmt, sql); err != nil {
+		return s.fail(err)
+	}
 	s.ddl = s.schemaChange(stmt, p)
 	defer s.publishDDL(false)
 	if needsPinnedConn(sub, p) {
@@ -257,6 +260,9 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 	r := s.back.Statement(snap)
 	retryable := !s.back.Tx.Active() && !backend.MayOpenTxn(p) // a procedure may have partly committed
 	deadline := time.Now().Add(s.shared.Backend.WaitPrimary)
+	if p.Fast == nil && p.ReplicaSafe { // it has no side effects
+		defer s.killOnHangUp()()
+	}
 	r.Split(p)
 	ok, err := s.runClientPlan(r, p, sql, slots, out)
 	if !out.Started() && r.RetryOnPrimary(err) {
@@ -306,7 +312,8 @@ func (s *Session) execute(snap *discovery.Snapshot, p *plan.Plan, sql []byte, sl
 	if r.InsertID != 0 {
 		ok.InsertID = r.InsertID
 	}
-	if ok.InsertID != 0 && !s.explicitID && (p.Effects == nil || !p.Effects.SetsInsertID) {
+	_, inserted := p.Root.(*plan.Insert) // it reports a generated value in r.InsertID
+	if ok.InsertID != 0 && !s.explicitID && !inserted && (p.Effects == nil || !p.Effects.SetsInsertID) {
 		s.lastInsertID = ok.InsertID
 	}
 	ok.Status = 0

@@ -164,6 +164,7 @@ func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *schemanotify
 // publishDDL updates the catalogs of all gateways if the running statement is DDL. It must be
 // called before the client receives the end of the response. Further calls do nothing.
 func (s *Session) publishDDL(succeeded bool) {
+	s.resetCounters(succeeded)
 	if c := s.ddl; c != nil {
 		s.ddl, c.Succeeded = nil, succeeded
 		s.shared.Schemas.Changed(s.ctx, *c)

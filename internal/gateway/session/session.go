@@ -84,6 +84,7 @@ type Session struct {
 	resp   responseWriter
 	client *clients.Client
 	login  *wire.Login
+	socket net.Conn // below TLS and compression
 	id     uint32
 	host   string
 	log    *slog.Logger
@@ -107,11 +108,12 @@ type Session struct {
 	warnings     []backend.Warning
 	evaluated    []backend.Warning // from the expressions of the running SET or DO
 
-	fastPlan  *plan.Plan           // the plan of the current fast-path statement
-	fastShard *discovery.Shard     // the shard of the current fast-path statement
-	ddl       *schemanotify.Change // of the running statement; see publishDDL
-	killed    atomic.Bool
-	drain     clients.DrainState
+	fastPlan     *plan.Plan           // the plan of the current fast-path statement
+	fastShard    *discovery.Shard     // the shard of the current fast-path statement
+	ddl          *schemanotify.Change // of the running statement; see publishDDL
+	counterReset counterReset
+	killed       atomic.Bool
+	drain        clients.DrainState
 
 	ex              wire.Execute
 	scan            wire.Scanner
@@ -162,7 +164,7 @@ func Serve(ctx, acceptCtx context.Context, nc net.Conn, sh *Shared) {
 		host = "localhost"
 	}
 	s := &Session{
-		shared: sh, id: id, host: host, log: log, ctx: ctx, login: login,
+		shared: sh, id: id, host: host, log: log, ctx: ctx, login: login, socket: nc,
 		back: backend.New(ctx, sh.Backend, id, sh.Scopes.Intern(route.Scope{})),
 	}
 	s.resp = responseWriter{Conn: wc2, Caps: login.Caps, Status: s.status, OnDisconnect: s.back.Abandon}

@@ -165,7 +165,7 @@ func (j *job) checkKeysUnique(
 	ctx context.Context, p *migrate.Primary, database string, t *move.Table, doc *vschema.Document,
 ) error {
 	if len(j.spec.GetSourceShards()) < 2 || doc.Tables[t.Name].AutoIncrement != nil ||
-		doc.Tables[t.Name].Type == vschema.TypeReference {
+		doc.Tables[t.Name].Type == vschema.TypeReference || !doc.IsShardLocal(t.Name, vschema.AutoIncrement) {
 		return nil
 	}
 	conn, err := migrate.Dial(ctx, p.Tablet, j.Login)
@@ -180,8 +180,7 @@ func (j *job) checkKeysUnique(
 	}
 	for _, r := range rows {
 		if key := t.KeyColumns(); len(key) == 1 && strings.EqualFold(key[0], r[0].String()) {
-			return refused("column %s of table %s is AUTO_INCREMENT on each shard, so keys can collide; give the "+
-				"table an `auto_increment` with a sequence in the vschema of %s", r[0], t.Name, j.spec.GetSource())
+			return migrate.LocalAutoIncrementError(t.Name, r[0].String())
 		}
 	}
 	return nil

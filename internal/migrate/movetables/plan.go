@@ -210,7 +210,7 @@ func (j *job) tables(
 	if err := j.checkAutoIncrement(ctx, conn, database, out, from, to); err != nil {
 		return nil, err
 	}
-	return out, migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, true)
+	return out, migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, to)
 }
 
 // checkVSchemaReferences rejects tables that gateways access in a fixed keyspace: lookup tables and
@@ -277,7 +277,7 @@ func (j *job) checkNewDependents(ctx context.Context, w *run.Work) error {
 			if err := j.checkDependents(ctx, p, database, migrate.TableNames(m)); err != nil {
 				return err
 			}
-			return migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, m.GetTables(), false)
+			return migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, m.GetTables(), nil)
 		})
 }
 
@@ -310,26 +310,20 @@ func (j *job) checkAutoIncrement(
 	for _, t := range list {
 		name := t.GetName()
 		if err := checkTableAutoIncrement(name, autoIncColumns[name], from.Tables[name], to.Tables[name],
-			len(j.spec.GetTargetShards())); err != nil {
+			len(j.spec.GetTargetShards()) > 1 && to.IsShardLocal(name, vschema.AutoIncrement)); err != nil {
 			return fmt.Errorf("keyspace %s: %w", j.spec.GetTarget(), err)
 		}
 	}
 	return nil
 }
 
-// checkTableAutoIncrement checks one table. column is its AUTO_INCREMENT column, or "".
-func checkTableAutoIncrement(name, column string, from, to vschema.TableDoc, shards int) error {
+// checkTableAutoIncrement checks one table. column is its AUTO_INCREMENT column, or "". perShard is
+// true if several target shards would generate their own values.
+func checkTableAutoIncrement(name, column string, from, to vschema.TableDoc, perShard bool) error {
 	switch {
-	case to.Type == vschema.TypeReference && column != "" && shards > 1:
-		return migrate.ReferenceAutoIncrementError(name, column)
-	case to.Type == vschema.TypeReference && column == "" && from.AutoIncrement != nil:
-		return refused("table %s takes %s from a sequence, but reference tables cannot use sequences; supply the "+
-			"values from the application and remove `auto_increment` from the source vschema", name,
-			from.AutoIncrement.Column)
 	case to.AutoIncrement != nil:
-	case column != "" && shards > 1:
-		return refused("column %s of table %s is AUTO_INCREMENT, and each shard would generate values independently; "+
-			"give the table an `auto_increment` with a sequence in the target vschema", column, name)
+	case column != "" && perShard && to.Type != vschema.TypeReference:
+		return migrate.LocalAutoIncrementError(name, column)
 	case column == "" && from.AutoIncrement != nil:
 		return refused("table %s takes %s from a sequence but has none on the target; give the table an "+
 			"`auto_increment` in the target vschema", name, from.AutoIncrement.Column)

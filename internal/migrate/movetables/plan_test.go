@@ -95,7 +95,7 @@ func TestCheckTableAutoIncrement(t *testing.T) {
 	for _, c := range []struct {
 		column   string
 		from, to vschema.TableDoc
-		shards   int
+		shards   int // that generate their own values
 		want     string
 	}{
 		{"", vschema.TableDoc{}, vschema.TableDoc{}, 2, ""}, {"id", vschema.TableDoc{}, vschema.TableDoc{}, 1, ""},
@@ -105,10 +105,10 @@ func TestCheckTableAutoIncrement(t *testing.T) {
 		{"id", vschema.TableDoc{}, vschema.TableDoc{}, 2, "each shard would generate values independently"},
 		{"", withSequence, vschema.TableDoc{}, 1, "has none on the target"},
 		{"", withSequence, vschema.TableDoc{}, 2, "has none on the target"},
-		{"id", vschema.TableDoc{}, reference, 2, "different values"},
-		{"", withSequence, reference, 1, "cannot use sequences"},
+		{"id", vschema.TableDoc{}, reference, 2, ""},
+		{"", withSequence, reference, 1, "has none on the target"},
 	} {
-		if err := checkTableAutoIncrement("item", c.column, c.from, c.to, c.shards); c.want == "" && err != nil ||
+		if err := checkTableAutoIncrement("item", c.column, c.from, c.to, c.shards > 1); c.want == "" && err != nil ||
 			c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%+v: %v", c, err)
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
@@ -95,7 +96,8 @@ func (j *job) sequenceTables(ctx context.Context, m *reshardv1.Movement) ([]sequ
 			return nil, err
 		}
 		for _, s := range shards {
-			if !s.GetServing() {
+			keys, err := vindex.ParseShardName(s.GetName())
+			if err != nil || !s.GetServing() || !keys.Contains(c.autoInc.Sequence.Pinned) {
 				continue
 			}
 			if c.primary, err = migrate.FindPrimary(ctx, j.Topo, at, s.GetName()); err != nil {

@@ -110,6 +110,9 @@ func (j *job) StopWrites(ctx context.Context, w *run.Work, m *reshardv1.Movement
 	if err := j.checkNoNewTables(ctx, w, m); err != nil {
 		return err
 	}
+	if err := j.copyCounters(ctx, w, m); err != nil {
+		return err
+	}
 	return j.waitForCommits(ctx, w, m, 0)
 }
 

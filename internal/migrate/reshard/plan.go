@@ -154,18 +154,21 @@ func (j *job) tables(
 	if err := errors.Join(errs...); err != nil {
 		return nil, run.Permanent(fmt.Errorf("%s: %w", p.Path(), err))
 	}
-	if err := migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out,
-		len(j.spec.GetTargetShards()) > 1); err != nil {
+	splitBy := doc
+	if len(j.spec.GetTargetShards()) == 1 {
+		splitBy = nil
+	}
+	if err := migrate.CheckForeignKeys(j.PagedAdminQuery(ctx, p), database, out, splitBy); err != nil {
 		return nil, err
 	}
-	return out, j.checkAutoIncrement(ctx, conn, p, database, out, doc)
+	return out, j.checkAutoIncrement(ctx, conn, database, out, doc)
 }
 
 // checkAutoIncrement rejects tables for which several shards would generate the same AUTO_INCREMENT
 // values, because those rows could not be merged. Sharding columns are exempt, since their values
 // are known before the row reaches a shard.
 func (j *job) checkAutoIncrement(
-	ctx context.Context, conn *client.Conn, p *migrate.Primary, database string, list []*reshardv1.MovedTable,
+	ctx context.Context, conn *client.Conn, database string, list []*reshardv1.MovedTable,
 	doc *vschema.Document,
 ) error {
 	if len(j.spec.GetSourceShards()) == 1 && len(j.spec.GetTargetShards()) == 1 {
@@ -177,17 +180,12 @@ func (j *job) checkAutoIncrement(
 	}
 	for _, t := range list {
 		column, hasAutoInc := autoIncColumns[t.GetName()]
-		if hasAutoInc && t.GetOnSources() == nil && len(j.spec.GetSourceShards()) == 1 {
-			return migrate.ReferenceAutoIncrementError(t.GetName(), column)
-		}
 		isShardingColumn := slices.ContainsFunc(t.GetOnSources().GetColumns(), func(c string) bool {
 			return strings.EqualFold(c, column)
 		})
-		if hasAutoInc && !isShardingColumn && t.GetOnSources() != nil && doc.Tables[t.GetName()].AutoIncrement == nil {
-			return run.Permanent(errcode.New(errcode.RefusedByState, fmt.Sprintf(
-				"column %s of table %s is AUTO_INCREMENT, and each shard of %s would generate values independently; "+
-					"give the table an `auto_increment` with a sequence in the vschema", column, t.GetName(),
-				p.Shard.GetKeyspace())))
+		if hasAutoInc && !isShardingColumn && t.GetOnSources() != nil && doc.Tables[t.GetName()].AutoIncrement == nil &&
+			doc.IsShardLocal(t.GetName(), vschema.AutoIncrement) {
+			return migrate.LocalAutoIncrementError(t.GetName(), column)
 		}
 	}
 	return nil

@@ -124,11 +124,7 @@ func (v *shardCheck) compareReplica(ctx context.Context, t *topov1.Tablet) error
 			var wrong []finding
 			for _, d := range p.Differences {
 				v.markDiverged(ctx, t, d.Table.Name)
-				row := "(" + d.Row.Printable() + ") is " + string(d.Kind)
-				if d.Row == nil {
-					row = "the table is " + string(d.Kind)
-				}
-				wrong = append(wrong, finding{v.path() + " " + d.Table.Name, row, t.GetAlias()})
+				wrong = append(wrong, finding{v.path() + " " + d.Table.Name, describe(d), t.GetAlias()})
 			}
 			return v.record(ctx, table, p, wrong)
 		})
@@ -163,13 +159,14 @@ func (v *shardCheck) waitCaughtUp(ctx context.Context, replica *client.Conn) err
 	return nil
 }
 
-// checkPlacement checks that the primary's rows belong to this shard.
+// checkPlacement checks that the primary's rows belong to this shard, and that its reference tables
+// equal the other copies.
 func (v *shardCheck) checkPlacement(ctx context.Context, alias string) error {
 	if v.keyspace == nil {
 		return nil
 	}
 	keyRange, err := vindex.ParseShardName(v.shard.GetName())
-	if err != nil || keyRange.IsComplete() {
+	if err != nil || keyRange.IsComplete() && !v.keyspace.HasCopies {
 		return err
 	}
 	scope := v.path() + " " + alias
@@ -178,16 +175,21 @@ func (v *shardCheck) checkPlacement(ctx context.Context, alias string) error {
 		if !todo {
 			continue
 		}
-		known := v.keyspace.Table(t.Name)
-		if known == nil || known.Primary() == nil {
-			continue // a reference table, or not in the vschema
+		switch known := v.keyspace.Table(t.Name); {
+		case known == nil:
+		case known.Reference:
+			err = v.compareCopy(ctx, known, t, after)
+		case known.Pinned != nil && !keyRange.Contains(known.Pinned):
+			err = v.checkEmpty(ctx, t)
+		case known.Primary() != nil && !keyRange.IsComplete():
+			p, unusable := t.Placement(known.Primary().Vindex, known.Primary().Columns)
+			if unusable != nil {
+				v.checkpoint.skip(scope, unusable)
+				continue
+			}
+			err = v.findMisplaced(ctx, t, p, keyRange, after, alias)
 		}
-		p, err := t.Placement(known.Primary().Vindex, known.Primary().Columns)
 		if err != nil {
-			v.checkpoint.skip(scope, err)
-			continue
-		}
-		if err := v.findMisplaced(ctx, t, p, keyRange, after, alias); err != nil {
 			return fmt.Errorf("check %s for misplaced rows: %w", t, err)
 		}
 	}

@@ -85,6 +85,7 @@ type Keyspace struct {
 	tables   map[string]*Table
 	routines map[string]*Routine
 	drifts   []*Drift
+	children map[string][]Child
 }
 
 // Table returns the named table or view, or nil.
@@ -147,4 +148,31 @@ func sortedValues[T any](m map[string]T) []T {
 		out = append(out, m[name])
 	}
 	return out
+}
+
+// Child is a foreign key as seen from its parent.
+type Child struct {
+	Table string
+	Key   *ForeignKey
+}
+
+// Children returns the foreign keys that refer to a table on any shard.
+func (k *Keyspace) Children(parent string) []Child {
+	if k == nil {
+		return nil
+	}
+	return k.children[k.fold(parent)]
+}
+
+func (k *Keyspace) indexChildren() {
+	k.children = map[string][]Child{}
+	for _, table := range k.Tables() {
+		for _, t := range table.Versions() {
+			for i, key := range t.ForeignKeys {
+				if parent := k.fold(key.ParentTable); key.ParentDatabase == "" {
+					k.children[parent] = append(k.children[parent], Child{t.Name, &t.ForeignKeys[i]})
+				}
+			}
+		}
+	}
 }

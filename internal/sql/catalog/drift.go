@@ -50,6 +50,7 @@ func Merge(name string, shards ...*Shard) *Keyspace {
 	for key, copies := range routines {
 		k.routines[key] = k.mergeRoutine(copies, shards)
 	}
+	k.indexChildren()
 	slices.SortFunc(k.drifts, func(a, b *Drift) int {
 		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.Name, b.Name))
 	})

@@ -88,6 +88,7 @@ type Trigger struct {
 const (
 	Function  = "FUNCTION"
 	Procedure = "PROCEDURE"
+	Event     = "EVENT" // only in the catalogs that control nodes read
 )
 
 // Routine is a stored function or procedure.
@@ -150,4 +151,15 @@ func (t *Table) AutoIncrement() *Column {
 		return &t.Columns[i]
 	}
 	return nil
+}
+
+// Versions returns the definitions that the shards have of the table.
+func (t *Table) Versions() []*Table {
+	switch {
+	case t == nil:
+		return nil
+	case t.Drift == nil:
+		return []*Table{t}
+	}
+	return append([]*Table{t}, t.Drift.Variants...)
 }

@@ -140,3 +140,26 @@ func members(list string) []string {
 	}
 	return out
 }
+
+// MaxInteger returns the number up to which an integer or floating-point type holds every integer.
+func (t *Type) MaxInteger() uint64 {
+	bits := 64
+	switch t.Base {
+	case "float":
+		return 1 << 24
+	case "double":
+		return 1 << 53
+	case "tinyint":
+		bits = 8
+	case "smallint":
+		bits = 16
+	case "mediumint":
+		bits = 24
+	case "int":
+		bits = 32
+	}
+	if !t.Unsigned {
+		bits--
+	}
+	return ^uint64(0) >> (64 - bits)
+}

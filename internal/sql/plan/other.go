@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -210,16 +211,16 @@ func (b *builder) setStatement(x *parse.SetStmt) (*Plan, error) {
 	return inner, err
 }
 
-// call sends CALL to an unsharded keyspace.
+// call sends CALL to the procedure's keyspace. In a sharded one, placeStoredCode selects the shard.
 func (b *builder) call(x *parse.CallStmt) (*Plan, error) {
-	ks := x.Name.Schema.Name
-	if ks == "" {
-		ks = b.env.Keyspace
+	ks := cmp.Or(x.Name.Schema.Name, b.env.Keyspace)
+	if k := b.keyspace(ks); k == nil || !k.Sharded {
+		return b.onKeyspace(ks, Other, "a procedure of an unsharded keyspace")
 	}
-	if k := b.keyspace(ks); k != nil && k.Sharded {
-		return nil, errcode.New(errcode.Unsupported, "CALL", "choose one shard with USE `KEYSPACE:SHARD`")
+	if b.env.Catalog.Keyspace(ks).Procedure(x.Name.Name.Name) == nil {
+		return nil, errcode.New(errcode.NoSuchProcedure, ks, x.Name.Name.Name)
 	}
-	return b.onKeyspace(ks, Other, "a procedure of an unsharded keyspace")
+	return b.onKeyspace(ks, Other, "the procedure uses no sharded table")
 }
 
 // do plans DO like a query whose result is discarded.

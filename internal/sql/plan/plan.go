@@ -171,13 +171,16 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 		if m, ok := p.Root.(*Modify); ok {
 			p.ReplayUnsafeReason = m.unsafeReason
 		}
+		if op, ok := p.Root.(*Insert); ok {
+			op.adjustReplay(p, stmt, env)
+		}
 		p.HasNondeterministicValues = p.ReplayUnsafeReason != "" && len(NondeterministicCalls(stmt)) > 0
 	}
 	p.Tables = b.tableNames()
 	p.Effects, p.Offset = EffectsOf(p, src, stmt, env), b.offsetOf(stmt)
 	p.ReplicaSafe = replicaSafe(p, stmt, env)
 	if p.Fast == nil {
-		p.Env, p.UsesClock = env, p.Class != DDL && usesClock(p, stmt, env)
+		p.Env, p.UsesClock = env, usesClock(p, stmt, env)
 	}
 	if err := checkDrift(p, stmt, env); err != nil {
 		return nil, err

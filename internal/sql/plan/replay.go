@@ -22,7 +22,7 @@ func isNondeterministic(f *parse.FuncCall) bool {
 // replayUnsafeReason names the construct that could make a replay of the write on the same rows
 // produce a different result. It returns "" if there is none. It cannot detect the effects of
 // triggers or column defaults.
-func replayUnsafeReason(stmt parse.Statement) string {
+func replayUnsafeReason(stmt parse.Statement, env Env) string {
 	found := ""
 	record := func(what string) {
 		if found == "" {
@@ -32,10 +32,10 @@ func replayUnsafeReason(stmt parse.Statement) string {
 	parse.Walk(stmt, func(n parse.Node) bool {
 		switch x := n.(type) {
 		case *parse.FuncCall:
-			if x.Schema.Name != "" {
-				record("the stored function " + x.Name)
-			} else if isNondeterministic(x) {
+			if isNondeterministic(x) {
 				record(x.Name + "()")
+			} else if isStored(x, env.Mode) && !env.repeatable(x) {
+				record("the stored function " + x.Name)
 			}
 		case *parse.UpdateStmt:
 			if x.Limit != nil {

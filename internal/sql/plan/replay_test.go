@@ -33,7 +33,7 @@ func TestReplaySafety(t *testing.T) {
 		for _, f := range NondeterministicCalls(stmt) {
 			calls = append(calls, string(f.Range().Text([]byte(c.sql))))
 		}
-		if got := replayUnsafeReason(stmt); got != c.reason || strings.Join(calls, " ") != c.calls {
+		if got := replayUnsafeReason(stmt, Env{}); got != c.reason || strings.Join(calls, " ") != c.calls {
 			t.Errorf("%s: %q, calls %v; want %q, calls %s", c.sql, got, calls, c.reason, c.calls)
 		}
 	}

@@ -18,13 +18,15 @@ type column struct {
 	input         vindex.Input
 	session       Session
 	mariaDB       bool
+	nullable      bool
 	trims         bool // trailing spaces are not part of the canonical key
 	offset        int  // of the session's time zone, in seconds east of UTC
 	offsetKnown   bool
 	// exactSpelling is the user's promise that a key is always written with the same bytes.
 	exactSpelling bool
 	exact         bool
-	variants      []column // other shards' definitions
+	doubtful      func(rune) bool // see doubtfulRunes; may be nil
+	variants      []column        // other shards' definitions
 }
 
 func (c *column) bind(t *catalog.Type, mariaDB, serverUTC bool) {
@@ -112,8 +114,8 @@ func isExactNumber(t *catalog.Type) bool {
 
 // hashesExactly reports whether equal values of the column have the same keyspace ID.
 func (c *column) hashesExactly() bool {
-	return c.Type == nil || c.Kind != value.KindString || c.input != vindex.InputBytes || isBinary(c.Type) ||
-		c.exactSpelling
+	return c.Type == nil || c.Kind != value.KindString || c.input == vindex.InputNumber || isBinary(c.Type) ||
+		c.exactSpelling || c.input == vindex.InputLoose && foldsLikeVindex(c.Collation)
 }
 
 // foundIn reports whether searching a lookup column of type t finds all equal values of c.
@@ -131,8 +133,9 @@ func (c *column) comparesLike(t *catalog.Type, unconverted bool) bool {
 	case c.Kind != t.Kind:
 		return false
 	case c.Kind == value.KindString:
-		return c.Collation == t.Collation ||
-			c.input != vindex.InputBytes || isBinary(c.Type) && isBinary(t) && c.PadSpace() == t.PadSpace()
+		return c.Collation == t.Collation || c.input == vindex.InputNumber ||
+			c.input == vindex.InputLoose && (isBinary(t) || foldsLikeVindex(t.Collation)) ||
+			isBinary(c.Type) && isBinary(t) && c.PadSpace() == t.PadSpace()
 	case c.Kind == value.KindBytes:
 		return true
 	case c.Kind == value.KindDateTime || c.Kind == value.KindTime:

@@ -291,3 +291,20 @@ func (c *column) toBits(v vindex.Value, u use, buf []byte) (vindex.Value, bool) 
 	}
 	return vindex.Value{Kind: vindex.Binary, Raw: buf}, ok
 }
+
+// Separable reports whether column IN (values) matches the same rows as the equalities with each
+// value. MySQL may compare a list with strings or floats as DOUBLE, where a long number also equals
+// its neighbors. It does not if all values are quoted integers that fit in BIGINT.
+func Separable(values []vindex.Value) bool {
+	long, approximate, uniform := false, false, true
+	for _, v := range values {
+		n, _ := parseNumber(v.Raw)
+		long = long || n.clean && n.width()+len(n.fraction) > doubleDigits
+		approximate = approximate || isString(v) || isHexOrBits(v) || v.Kind == vindex.Float
+		if uniform = uniform && isString(v) && n.clean; uniform {
+			_, err := strconv.ParseUint(string(v.Raw), 10, 63)
+			uniform = err == nil
+		}
+	}
+	return !long || !approximate || uniform
+}

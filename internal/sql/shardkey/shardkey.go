@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -51,7 +52,12 @@ func New(c *catalog.Catalog, t *vschema.Table, cv *vschema.ColumnVindex, s Sessi
 		}
 		if def := table.Column(name); def != nil {
 			col.bind(&def.Type, keyspace.Flavor.IsMariaDB(), keyspace.UTC)
+			col.nullable = def.Nullable
 			col.variants = variants(col, table.Drift, keyspace.UTC)
+			if col.input == vindex.InputLoose && col.Kind == value.KindString && !col.exactSpelling &&
+				col.variants == nil {
+				col.doubtful = doubtfulRunes(col.Collation)
+			}
 		}
 		if lookup, ok := cv.Vindex.(vindex.Lookup); ok && col.input == vindex.InputBytes && cv.Lookup != nil {
 			from := c.Table(cv.Lookup.Keyspace.Name, cv.Lookup.Name).Column(lookup.Table().FromColumns[i])
@@ -85,7 +91,7 @@ func variants(col column, d *catalog.Drift, utc bool) (out []column) {
 func ForRows(v vindex.Vindex, types []catalog.Type) vindex.Vindex {
 	k := &Key{vindex: v, columns: make([]column, max(len(types), 1))}
 	for i := range types {
-		k.columns[i].input = vindex.InputOf(v, i)
+		k.columns[i].input, k.columns[i].nullable = vindex.InputOf(v, i), true
 		k.columns[i].bind(&types[i], false, true)
 	}
 	return k.wrap(storedRow)
@@ -189,6 +195,9 @@ func (s *single) Map(v vindex.Value, scratch []byte) (vindex.Dest, error) {
 		return s.column.uncertain(v, s.use)
 	}
 	d, err := s.Functional.Map(key, scratch)
+	if key.Kind == vindex.Null && s.column.nullable && (err != nil || d.Kind != vindex.DestID) {
+		return nullDest(), nil
+	}
 	if s.use == comparison && (err != nil || d.Kind == vindex.DestNone && !vindex.NoRows(d, key)) {
 		return vindex.Dest{Kind: vindex.DestRange}, nil
 	}
@@ -210,6 +219,12 @@ func (m *multi) MapMulti(vs []vindex.Value, scratch []byte) (vindex.Dest, error)
 		}
 	}
 	d, err := m.MultiColumn.MapMulti(keys, scratch)
+	for i := 0; m.use != comparison && (err != nil || d.Kind == vindex.DestNone) && i < len(keys); i++ {
+		if keys[i].Kind == vindex.Null && i < len(m.columns) && m.columns[i].nullable { // prefixes still find it
+			keys[i] = vindex.Value{Kind: vindex.Int, Raw: []byte("0")}
+			d, err = m.MultiColumn.MapMulti(keys, scratch)
+		}
+	}
 	if m.use == comparison && (err != nil || d.Kind == vindex.DestNone) {
 		return vindex.Dest{Kind: vindex.DestRange}, nil
 	}
@@ -219,10 +234,12 @@ func (m *multi) MapMulti(vs []vindex.Value, scratch []byte) (vindex.Dest, error)
 // key returns the canonical key of the rows that v matches or creates. ok is false if there is no
 // single such key. The result may alias v or buf.
 func (c *column) key(v vindex.Value, u use, buf []byte) (key vindex.Value, ok bool) {
-	if u == comparison && !c.exact {
+	if u == assignment && v.Kind == vindex.Null && c.Type != nil && !c.nullable {
+		return v, false // the server may store the implicit default
+	}
+	if key, ok = c.convertAndNormalize(v, u, buf); u == comparison && !c.routes(key.Raw) {
 		return v, false
 	}
-	key, ok = c.convertAndNormalize(v, u, buf)
 	for i := range c.variants {
 		other, same := c.variants[i].convertAndNormalize(v, u, nil)
 		ok = ok && same && bytes.Equal(key.Raw, other.Raw)

@@ -1,7 +1,12 @@
 package shardkey
 
 import (
+	"bytes"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -11,3 +16,43 @@ func StoredNumber(def *catalog.Column, v vindex.Value, s Session, mariaDB bool) 
 	k.columns[0].bind(&def.Type, mariaDB, true)
 	return k.Stored(0, v)
 }
+
+// ForVariables returns the key for values that pass through variables of the given types, one per
+// column. A variable is compared with a column in the column's collation.
+func (k *Key) ForVariables(types []catalog.Type) *Key {
+	out := *k
+	out.columns = slices.Clone(k.columns)
+	for i, t := range types {
+		c := &out.columns[i]
+		if c.Type != nil && t.Charset == c.Charset {
+			t.Collation = c.Collation
+		}
+		c.Type, c.trims, c.variants = &t, c.trims || t.Base == "char", nil
+	}
+	return &out
+}
+
+// Predict returns the value that a column stores for v, which must not be NULL. The result has the
+// stored bytes of a string, and the text of any other value. ok is false unless that is certain in
+// every sql_mode that accepts v.
+func Predict(def *catalog.Column, v vindex.Value, s Session, mariaDB bool) (_ vindex.Value, ok bool) {
+	c := column{name: def.Name, session: s}
+	c.bind(&def.Type, mariaDB, true)
+	if v, ok = c.convert(v, assignment, nil); !ok || v.Kind == vindex.Null {
+		return v, false
+	}
+	switch c.Kind {
+	case value.KindInt, value.KindUint, value.KindDecimal, value.KindBytes:
+		return v, true
+	case value.KindDate, value.KindDateTime:
+		return v, c.Base != "timestamp" && exact.Comparable(v.Raw, c.Type)
+	case value.KindString:
+		given, valid := toUTF8(v.Raw, c.charsetOf(v))
+		stored, ok := toUTF8(v.Raw, c.Charset)
+		return v, valid && ok && bytes.Equal(given, stored)
+	}
+	return v, false
+}
+
+// nullDest returns the place of the rows whose key is NULL, if the vindex itself has none.
+func nullDest() vindex.Dest { return vindex.Dest{Kind: vindex.DestID, ID: make([]byte, 8)} }

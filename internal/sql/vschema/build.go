@@ -381,6 +381,7 @@ func (b *builder) columnVindex(t *Table, d ColumnVindexDoc, doc *Document) (Colu
 	}
 	lookup, ok := cv.Vindex.(vindex.Lookup)
 	if !ok {
+		cv.Mapping = fmt.Sprint(vd.Type, vd.Params)
 		return cv, nil
 	}
 	cv.Owned = vd.Owner == t.Name
@@ -393,7 +394,7 @@ func (b *builder) columnVindex(t *Table, d ColumnVindexDoc, doc *Document) (Colu
 	if err != nil {
 		return cv, fmt.Errorf("vindex %s: lookup table %s: %w", d.Name, name, err)
 	}
-	cv.Lookup = table
+	cv.Lookup, cv.Mapping = table, fmt.Sprint(table, lt.FromColumns)
 	return cv, nil
 }
 
@@ -439,7 +440,7 @@ func (b *builder) addSequences(k *Keyspace, doc *Document) {
 		switch {
 		case err != nil:
 			err = fmt.Errorf("sequence %q: %w", d.Sequence, err)
-		case seq.Type != TypeSequence:
+		case seq.Type != TypeSequence && (seq.Keyspace.Sharded || seq == t):
 			err = unresolvedError{
 				fmt.Errorf(`table %s is not declared with "type": "sequence"`, seq),
 			}
@@ -463,6 +464,9 @@ func (b *builder) addSources(k *Keyspace, doc *Document) {
 			continue
 		}
 		source, err := b.resolve(k, name)
+		if source == t && !strings.Contains(name, ".") {
+			source, err = b.findSource(t.Name)
+		}
 		switch {
 		case err != nil:
 		case source.Keyspace == k:
@@ -479,7 +483,8 @@ func (b *builder) addSources(k *Keyspace, doc *Document) {
 			b.invalidateTable(t, ".source", err)
 			continue
 		}
-		t.Source = source
+		t.Source, k.HasCopies, source.Keyspace.HasCopies = source, true, true
+		source.Keyspace.tables[source.Name] = source // writes to an undeclared source must find its copies
 		source.ReferencedBy = append(source.ReferencedBy, t)
 	}
 }
@@ -489,4 +494,20 @@ func (b *builder) sourceOf(t *Table) string {
 		return doc.Tables[t.Name].Source
 	}
 	return ""
+}
+
+// findSource returns the only table of the given name that is not a copy.
+func (b *builder) findSource(name string) (*Table, error) {
+	var found []*Table
+	for _, k := range b.cluster.Keyspaces() {
+		if t := k.tables[name]; t != nil && b.sourceOf(t) == "" {
+			found = append(found, t)
+		}
+	}
+	if len(found) != 1 {
+		return nil, unresolvedError{
+			fmt.Errorf("%d keyspaces declare a source %s: write it as keyspace.table", len(found), name),
+		}
+	}
+	return found[0], nil
 }

@@ -36,6 +36,7 @@ type Keyspace struct {
 	Shards                 []ShardInfo // sorted by range; a snapshot from when the Cluster was built
 	RequireExplicitRouting bool        // exclude its tables from global routing
 	ForeignKeyMode         string      // "" or unspecified, disallow, unmanaged, managed
+	HasCopies              bool        // one of its tables is a copy or the source of a reference table
 
 	local    []Feature
 	tables   map[string]*Table
@@ -80,6 +81,7 @@ type ColumnVindex struct {
 	Name    string // vindex name
 	Columns []string
 	Vindex  vindex.Vindex
+	Mapping string // equal for vindexes that map values alike, also across Clusters
 	Owned   bool   // writes of this table maintain the lookup table
 	Lookup  *Table // the lookup table; nil for functional vindexes
 }

@@ -77,17 +77,42 @@ func Import(text string, opts vindex.Options) (*Document, error) {
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Tables)) {
-		d.Tables[name] = d.importTable(name, d.Tables[name])
+		t := d.importTable(name, d.Tables[name])
+		delete(d.Tables, name)
+		if _, duplicated := d.Tables[unquoted(name)]; duplicated {
+			return nil, fmt.Errorf("tables.%s: is duplicated", name)
+		}
+		d.Tables[unquoted(name)] = t
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Vindexes)) {
 		v := d.Vindexes[name]
-		if err := checkOwner(d, name, v.Owner); v.Owner != "" && err != nil {
+		v.Owner = unquoted(v.Owner)
+		d.Vindexes[name] = v
+		if strings.Contains(v.Type, "lookup") && v.Params["table"] == "" && !d.uses(name) {
+			d.ignore("vindexes."+name, "the vindex has no lookup table, and no table uses it")
+			delete(d.Vindexes, name)
+		} else if err := checkOwner(d, name, v.Owner); v.Owner != "" && err != nil {
 			d.ignore("vindexes."+name+".owner", err.Error()+", so no table maintains the vindex")
 			v.Owner = ""
 			d.Vindexes[name] = v
 		}
 	}
 	return d, nil
+}
+
+// unquoted removes the backticks around a name.
+func unquoted(name string) string {
+	if len(name) > 2 && name[0] == '`' && name[len(name)-1] == '`' {
+		return strings.ReplaceAll(name[1:len(name)-1], "``", "`")
+	}
+	return name
+}
+
+// uses reports whether a table has the named vindex.
+func (d *Document) uses(name string) bool {
+	return slices.ContainsFunc(sortedByName(d.Tables), func(t TableDoc) bool {
+		return slices.ContainsFunc(t.ColumnVindexes, func(cv ColumnVindexDoc) bool { return cv.Name == name })
+	})
 }
 
 func (d *Document) ignore(path, reason string) {
@@ -122,10 +147,15 @@ func (d *Document) importTable(name string, t TableDoc) TableDoc {
 	}
 	var used []string
 	if t.AutoIncrement != nil {
+		t.AutoIncrement.Column = unquoted(t.AutoIncrement.Column)
 		used = append(used, t.AutoIncrement.Column)
 	}
 	for i := range t.ColumnVindexes {
 		cv := &t.ColumnVindexes[i]
+		cv.Column = unquoted(cv.Column)
+		for j := range cv.Columns {
+			cv.Columns[j] = unquoted(cv.Columns[j])
+		}
 		if len(cv.Columns) > 1 {
 			def := d.Vindexes[cv.Name]
 			v, _ := vindex.New(def.Type, cv.Name, def.Params, vindex.Options{}) // NewCluster reports errors

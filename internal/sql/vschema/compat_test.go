@@ -60,3 +60,45 @@ func TestDeferrable(t *testing.T) {
 		t.Error("only a new table may refer to a missing sequence")
 	}
 }
+
+func TestVitessSpellings(t *testing.T) {
+	doc, err := Import(strings.ReplaceAll(`{"sharded": true, "foreignKeyMode": "FK_UNMANAGED",
+		"vindexes": {"h": {"type": "hash"}, "draft": {"type": "lookup_unique"}},
+		"tables": {
+			"unit": {"type": "reference", "source": "unit"},
+			"rate": {"type": "reference", "source": "'old-db'.rate"},
+			"'order'": {"columnVindexes": [{"column": "'key'", "name": "h"}],
+				"autoIncrement": {"column": "'key'", "sequence": "'old-db'.'ids'"}}}}`, "'", "`"), vindex.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c, problems := NewCluster(map[string]Input{
+		"ks": {JSON: doc.Stored()}, "old-db": {JSON: `{"tables": {"unit": {}}}`},
+	}, "", 0)
+	if problems != nil {
+		t.Fatal(problems)
+	}
+	if order := c.Keyspace("ks").Table("order"); order.Primary().Index("key") != 0 || !order.ShardLocal(ForeignKeys) {
+		t.Errorf("misread: %s", doc.Encode())
+	}
+	for _, name := range []string{"unit", "rate"} {
+		if source, err := c.FindTable("old-db", "", name); err != nil || len(source.ReferencedBy) != 1 {
+			t.Errorf("%s does not know its copy: %v", name, err)
+		}
+	}
+}
+
+func TestStoredShardLocal(t *testing.T) {
+	doc, err := Parse(`{"shard_local": ["routines"], "tables": {"t": {"shard_local": ["triggers"]}, "u": {}}}`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if strings.Contains(doc.Stored(), `"shard_local"`) {
+		t.Errorf("release 0.2 would reject %s", doc.Stored())
+	}
+	again, err := Parse(doc.Stored())
+	if err != nil || again.Encode() != doc.Encode() || !again.IsShardLocal("u", Routines) ||
+		!again.IsShardLocal("t", Triggers) || again.IsShardLocal("u", Triggers) {
+		t.Errorf("got %s, %v", again.Encode(), err)
+	}
+}

@@ -123,6 +123,9 @@ func (d *Document) decode(n node) error {
 			if n.numbered(&d.ForeignKeyMode, foreignKeyModes) {
 				return nil
 			}
+			// Vitess once spelled the names like FK_MANAGED.
+			n.raw = bytes.Replace(bytes.ToLower(n.raw), []byte(`"fk_`), []byte(`"`), 1)
+			n.raw = bytes.Replace(n.raw, []byte(`"default"`), []byte(`"unspecified"`), 1)
 			return n.oneOf(&d.ForeignKeyMode, "", "unspecified", "disallow", "unmanaged", "managed")
 		},
 		"vindexes": func(n node) error {

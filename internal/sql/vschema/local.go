@@ -76,3 +76,11 @@ func (d *Document) restoreLocal() {
 		d.Tables[name] = t
 	}
 }
+
+// IsShardLocal is like Table.ShardLocal for a table of the document.
+func (d *Document) IsShardLocal(table string, f Feature) bool {
+	t := Table{
+		Keyspace: &Keyspace{ForeignKeyMode: d.ForeignKeyMode, local: d.ShardLocal}, local: d.Tables[table].ShardLocal,
+	}
+	return t.ShardLocal(f)
+}

@@ -63,6 +63,9 @@ func (r Reader) originalBody(body, show string) string {
 	}
 	head, original := strings.TrimSpace(body[:quote]), body
 	_ = r.Query(show, func(f []string) { // the object may have been dropped meanwhile
+		if len(f) > 0 && strings.HasPrefix(show, "SHOW CREATE "+catalog.Event) {
+			f = f[1:] // it has an additional column for the time zone
+		}
 		if len(f) < 3 || len(f[2]) < len(body) {
 			return
 		}

@@ -159,3 +159,16 @@ func (r Reader) Tables(f *flavor.Flavor, names []string) (map[string]*catalog.Ta
 	}
 	return l.tables, err
 }
+
+// Events reads the scheduled events as routines of kind catalog.Event.
+func (r Reader) Events() ([]*catalog.Routine, error) {
+	var out []*catalog.Routine
+	err := r.scan("EVENT_NAME, EVENT_DEFINITION, SQL_MODE", "EVENTS", r.where("EVENT_SCHEMA", "", nil),
+		func(f []string) {
+			out = append(out, &catalog.Routine{Kind: catalog.Event, Name: f[0], Body: f[1], SQLMode: f[2]})
+		})
+	for _, e := range out {
+		e.Body = r.originalBody(e.Body, r.showCreate(e.Kind, e.Name))
+	}
+	return out, err
+}

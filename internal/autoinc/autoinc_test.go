@@ -1,0 +1,110 @@
+package autoinc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+func dial(t *testing.T, s *servers.Server) Server {
+	t.Helper()
+	c, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root", InitSQL: []string{SessionSQL}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = c.Close() })
+	return func(_ context.Context, sql string) (res Result, _ error) {
+		rows, err := c.Query(t.Context(), sql)
+		if err != nil {
+			return res, err
+		}
+		if rows.Next() {
+			res.Value = string(rows.Values()[0])
+		}
+		err = rows.Close()
+		res.Affected, res.InsertID = rows.OK().Affected, rows.OK().InsertID
+		return res, err
+	}
+}
+
+func TestCounters(t *testing.T) {
+	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
+		admin := dial(t, s)
+		run := func(sql string) string {
+			res, err := admin(t.Context(), sql)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return res.Value
+		}
+		run("CREATE DATABASE _pelorus")
+		run("CREATE TABLE " + Store + " (name varbinary(64) PRIMARY KEY, value varbinary(1024))")
+		run("CREATE TABLE _pelorus.t (id BIGINT AUTO_INCREMENT PRIMARY KEY)")
+		var gateways [3]Counters
+		var tables [3]Table
+		for i := range tables {
+			tables[i] = Table{
+				Database: "_pelorus", Name: "t", Column: "id", Max: math.MaxInt64, Shards: []Server{dial(t, s)},
+			}
+		}
+		one := Request{Series: Series{1, 1}, Count: 1}
+		next := func(i int) uint64 {
+			n, err := gateways[i].Next(t.Context(), &tables[i], one)
+			if err != nil {
+				t.Error(err)
+			}
+			return n
+		}
+
+		// Leases leave no gaps while there is one gateway.
+		last := uint64(0)
+		for last < 2000 || !strings.Contains(run("SELECT value FROM "+Store), " ") {
+			if last++; next(0) != last || last > 1e6 {
+				t.Fatalf("value %d was skipped, or no lease was taken", last)
+			}
+		}
+		run(fmt.Sprintf("INSERT INTO _pelorus.t VALUES (%d)", last+1))
+		if gateways[1].Advance(t.Context(), &tables[1], last+1); next(0) <= last+1 {
+			t.Error("a leased value was generated after another gateway had stored it")
+		}
+
+		// The last gateway runs every statement twice, as after a lost response.
+		once := tables[2].Shards[0]
+		tables[2].Shards[0] = func(ctx context.Context, sql string) (Result, error) {
+			_, first := once(ctx, sql)
+			res, err := once(ctx, sql)
+			return res, errors.Join(first, err)
+		}
+		var seen sync.Map
+		var finished atomic.Uint64
+		var wg sync.WaitGroup
+		for i := range 9 {
+			wg.Go(func() {
+				for range 300 {
+					earlier := finished.Load()
+					n := next(i % 3)
+					if _, again := seen.LoadOrStore(n, true); again || n <= earlier {
+						t.Errorf("got %d (repeated: %v) after %d", n, again, earlier)
+					}
+					finished.Store(n)
+				}
+			})
+		}
+		wg.Wait()
+
+		// An asynchronous failover loses updates of the record, but another shard has the rows.
+		run("INSERT INTO _pelorus.t VALUES (5000000)")
+		run("UPDATE " + Store + " SET value = '3'")
+		if tables[0].Term++; next(0) != 5000001 {
+			t.Error("the counter was not recovered from the rows")
+		}
+	})
+}

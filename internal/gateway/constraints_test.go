@@ -1,0 +1,167 @@
+package gateway
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+const constraintsVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "xxhash": {"type": "xxhash"}}, "tables": {
+	"auto": {"column_vindexes": [{"column": "id", "name": "hash"}]},
+	"gen": {"column_vindexes": [{"column": "id", "name": "hash"}]},
+	"person": {"column_vindexes": [{"column": "id", "name": "hash"}]},
+	"ticket": {"column_vindexes": [{"column": "owner", "name": "hash"}]},
+	"trail": {"column_vindexes": [{"column": "owner", "name": "hash"}]},
+	"word": {"column_vindexes": [{"column": "k", "name": "xxhash"}]},
+	"own": {"column_vindexes": [{"column": "owner", "name": "hash"}], "shard_local": ["auto_increment"]},
+	"ids": {"type": "sequence", "pinned": "90"},
+	"kind": {"type": "reference"}}}`
+
+func TestConstraints(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b, single := newFixture(t, flavor), servers.Start(t, flavor)
+		mustExec(t, connect(t, single.Addr, ""), "CREATE DATABASE shop")
+		_, rev, err := b.topo.VSchema(t.Context(), "shop")
+		if err == nil {
+			_, err = b.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: ptr(constraintsVSchema)}, rev)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		awaitCatalog(t, "the vschema", func() bool {
+			return b.gw.targets.Current().VSchema.Keyspace("shop").Table("auto") != nil
+		})
+		b.runScripts(t, "testdata/constraints/*.sql", single.Addr, "shop")
+		t.Run("refusals", b.constraintRefusals)
+		t.Run("placement", b.placementChanges)
+		t.Run("two gateways", b.sharedCounter)
+	})
+}
+
+// runOrRefuse runs one statement per line. After " => ", a line has part of the expected error.
+func runOrRefuse(t *testing.T, c *client.Conn, script string) {
+	t.Helper()
+	for line := range strings.Lines(script) {
+		sql, want, refused := strings.Cut(strings.TrimSpace(line), " => ")
+		if _, err := c.Exec(t.Context(), sql); (err != nil) != refused || !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%s: got %v, want %q", sql, err, want)
+		}
+	}
+}
+
+// constraintRefusals uses the objects of local.sql.
+func (b *fixture) constraintRefusals(t *testing.T) {
+	const (
+		trigger  = "CREATE TRIGGER copy AFTER INSERT ON gen FOR EACH ROW INSERT INTO trail (owner) VALUES (NEW.id + 3)"
+		function = "CREATE FUNCTION people() RETURNS INT READS SQL DATA RETURN (SELECT COUNT(*) FROM person)"
+		columns  = " (id BIGINT PRIMARY KEY, who BIGINT, FOREIGN KEY (who) REFERENCES person (id))"
+	)
+	c := b.dial(t, "shop")
+	runOrRefuse(t, c, `CREATE TABLE gen`+columns+` => "shard_local": ["foreign_keys"]
+		CREATE TABLE gen (id BIGINT PRIMARY KEY, who BIGINT)
+		`+trigger+` => "shard_local": ["triggers"]
+		`+function+` => "shard_local": ["routines"]
+		CREATE TABLE late`+columns+`
+		ALTER VSCHEMA ON late ADD VINDEX hash(id) => PLR1660
+		ALTER VSCHEMA ON late ADD VINDEX hash(who)
+		SELECT tickets(1), tickets(1)
+		SELECT tickets(1), tickets(4) => another shard
+		SELECT tickets(4) FROM person WHERE id = 2 => another shard
+		SELECT tickets(total) FROM person => another shard
+		SELECT tickets(a.id) FROM person a JOIN person b ON a.name = b.name => another shard
+		CALL note(1, (SELECT MAX(id) FROM person)) => subquery
+		CREATE FUNCTION dice() RETURNS INT NO SQL RETURN RAND() * 6
+		BEGIN
+		UPDATE person SET total = 100 + dice() WHERE id = 2
+		UPDATE person SET total = 100 + dice() WHERE id = 4
+		COMMIT => stored function DICE`)
+	db, n := b.open(t, "shop", ""), 0
+	for _, q := range []string{"SELECT tickets(?) + 0 * ?", "SELECT tickets(?) FROM person WHERE id = ?"} {
+		if err := db.QueryRow(q, 4, 4).Scan(&n); err != nil || n != 2 {
+			t.Errorf("%s: %d, %v", q, n, err)
+		}
+	}
+	if err := db.QueryRow("SELECT tickets(?) FROM person WHERE id = ?", 4, 2).Scan(&n); err == nil {
+		t.Errorf("a function ran on the wrong shard and returned %d", n)
+	}
+	for _, shard := range []string{"shop:-80", "shop:80-"} {
+		runOrRefuse(t, b.dial(t, shard),
+			trigger+"\n"+function+"\nALTER TABLE gen ADD FOREIGN KEY (who) REFERENCES person (id)")
+	}
+	runOrRefuse(t, c, `INSERT INTO gen (id) VALUES (1) => trigger shop.copy
+		INSERT INTO gen (id) SELECT id FROM person => trigger shop.copy
+		DROP TRIGGER copy
+		INSERT INTO gen VALUES (4, 2) => foreign key
+		DELETE FROM person WHERE id = 2 => foreign key
+		UPDATE person SET name = 'x' WHERE id = 2
+		SELECT people() => function shop.people
+		DO people() => function shop.people
+		SET @n = people() => function shop.people
+		CREATE VIEW census AS SELECT people()
+		SELECT * FROM census => function shop.people
+		ALTER TABLE gen ADD extra INT
+		DROP TABLE gen`)
+}
+
+func (b *fixture) placementChanges(t *testing.T) {
+	c := b.dial(t, "shop")
+	runOrRefuse(t, c, `CREATE TABLE word (k DATE, id INT)
+		ALTER TABLE word MODIFY k INT
+		INSERT INTO word VALUES (1, 8), (2, 7), (3, 6), (4, 5), (5, 4), (6, 3), (7, 2), (800, 1)
+		ALTER TABLE word MODIFY k BIGINT UNSIGNED NOT NULL
+		ALTER TABLE word MODIFY k DECIMAL(9, 2) => PLR1661
+		ALTER TABLE word MODIFY k VARCHAR(9) COLLATE utf8mb4_bin
+		INSERT INTO word VALUES ('09 ', 0)
+		ALTER TABLE word MODIFY k INT => PLR1661
+		ALTER TABLE word CONVERT TO CHARACTER SET binary => PLR1661
+		ALTER TABLE word CHANGE k id VARCHAR(9), CHANGE id k INT => PLR1661
+		ALTER TABLE word DROP k, ADD k INT => PLR1661
+		ALTER TABLE word ADD n INT AUTO_INCREMENT PRIMARY KEY => PLR1661
+		ALTER TABLE kind ADD u CHAR(36) DEFAULT (UUID()) => PLR1661
+		RENAME TABLE word TO gen => PLR1661
+		RENAME TABLE word TO parked
+		RENAME TABLE parked TO gen => PLR1661
+		ALTER VSCHEMA ON parked ADD VINDEX hash(id) => PLR1661
+		ALTER VSCHEMA ON parked ADD VINDEX xxhash(k)
+		RENAME TABLE parked TO word
+		SET sql_mode = ''
+		ALTER TABLE word MODIFY k VARCHAR(2) COLLATE utf8mb4_bin => PLR1661
+		CREATE TABLE main.by_id (id INT PRIMARY KEY, ksid VARBINARY(8))
+		ALTER VSCHEMA ON word ADD VINDEX by_id(id) USING lookup WITH table=main.by_id, from=id, to=ksid => backfill`)
+	expect(t, c, "SELECT id FROM word WHERE k = '800'", "1")
+}
+
+func (b *fixture) sharedCounter(t *testing.T) {
+	gateways := []*fixture{b, b.peerGateway(t)}
+	c, other := b.dial(t, "shop"), gateways[1].dial(t, "shop")
+	runOrRefuse(t, c, `CREATE TABLE auto (id BIGINT AUTO_INCREMENT PRIMARY KEY)
+		CREATE TABLE own (id INT AUTO_INCREMENT PRIMARY KEY, owner INT)
+		INSERT INTO own (owner) VALUES (1), (4)
+		CREATE TABLE ids (id INT PRIMARY KEY, next_id BIGINT, cache BIGINT)
+		INSERT INTO ids VALUES (0, 7, 10)`)
+	expect(t, c, "SELECT id FROM own", "1 1")
+	expect(t, c, "SELECT NEXT VALUE FOR ids", "7")
+	const generate = "INSERT INTO auto VALUES (NULL)"
+	mustExec(t, b.dial(t, "shop:80-"), "INSERT INTO auto VALUES (4)")
+	mustExec(t, c, generate)
+	mustExec(t, other, generate)
+	mustExec(t, other, "INSERT INTO auto VALUES (7), (9)")
+	mustExec(t, c, generate)
+	expect(t, c, "SELECT id FROM auto ORDER BY id", "4 5 6 7 9 10")
+	mustExec(t, other, "TRUNCATE auto")
+	for users, want := range []string{"400|400", "800|800"} {
+		var wg sync.WaitGroup
+		for i := range 4 {
+			conn := gateways[i%(users+1)].dial(t, "shop")
+			wg.Go(func() { runOrRefuse(t, conn, strings.Repeat(generate+"\n", 100)) })
+		}
+		wg.Wait()
+		// Only a second gateway can cause gaps.
+		expect(t, c, "SELECT COUNT(*), LEAST(MAX(id), 800) FROM auto", want)
+	}
+}

@@ -1,0 +1,77 @@
+package session
+
+import (
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// counterReset names the AUTO_INCREMENT counters to reset if the running statement succeeds.
+type counterReset struct {
+	keyspace string
+	tables   []string
+}
+
+// admitDDL refuses DDL that would break a constraint or hide rows, and notes the counters that it
+// resets. A session that targets one shard is not checked.
+func (s *Session) admitDDL(snap *discovery.Snapshot, p *plan.Plan, stmt parse.Statement, sql []byte) error {
+	x, ok := stmt.(*parse.DDLStmt)
+	if !ok || s.shared.Schemas == nil || s.back.Route.Scope.Shard != "" || s.authorize(p) != nil {
+		return nil
+	}
+	name := s.back.Route.Scope.Keyspace
+	if len(p.Tables) > 0 {
+		name, _, _ = strings.Cut(p.Tables[0], ".")
+	}
+	k := snap.VSchema.Keyspace(name)
+	if k == nil || !constraint.Applies(k) && k.ForeignKeyMode != "disallow" {
+		return nil
+	}
+	if x.Verb == "CREATE" || x.Verb == "ALTER" || x.Verb == "RENAME" {
+		if err := s.loadKeyspace(name, true); err != nil {
+			return err
+		}
+		s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Precaution, []string{name})
+		if err := s.env(s.back.Route.Snapshot()).Schema().CheckDDL(name, []string{string(sql)},
+			s.queryShards); err != nil {
+			return s.back.HandleError(err)
+		}
+	}
+	s.counterReset = counterReset{name, constraint.ResetTables(sql, stmt, s.back.Mode)}
+	return nil
+}
+
+// queryShards implements constraint.Query on the session's connections, which may hold table locks.
+func (s *Session) queryShards(keyspace, sql string) (map[string][]string, error) {
+	r, out := s.back.Statement(s.back.Route.Snapshot()), map[string][]string{}
+	shards, err := r.Shards(keyspace)
+	if err != nil {
+		return nil, err
+	}
+	for _, sh := range shards {
+		rows, err := r.Query(s.ctx, exec.ShardRef{Keyspace: keyspace, Shard: sh.Name},
+			exec.Query{SQL: []byte(sql), Lock: true})
+		if err != nil {
+			return nil, err
+		}
+		for out[sh.Name] = nil; rows.Next(); {
+			out[sh.Name] = append(out[sh.Name], string(rows.Values()[0]))
+		}
+		if err := rows.Close(); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+func (s *Session) resetCounters(succeeded bool) {
+	for i := 0; succeeded && i < len(s.counterReset.tables); i++ {
+		s.back.ResetCounter(s.counterReset.keyspace, s.counterReset.tables[i])
+	}
+	s.counterReset = counterReset{}
+}

@@ -1,0 +1,69 @@
+package gateway
+
+import (
+	"context"
+	"maps"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// vschemaCheckTimeout limits the time that ALTER VSCHEMA spends on reading schemas and rows.
+const vschemaCheckTimeout = 30 * time.Second
+
+// checkVSchemaChange refuses a vschema that would break a constraint or hide rows.
+func (g *gateway) checkVSchemaChange(ctx context.Context, keyspace, from, to string) error {
+	ctx, cancel := context.WithTimeout(ctx, vschemaCheckTimeout)
+	defer cancel()
+	compile := func(text string) *vschema.Cluster {
+		inputs := maps.Clone(g.targets.VSchemas())
+		inputs[keyspace] = vschema.Input{JSON: text, Shards: inputs[keyspace].Shards}
+		c, _ := vschema.NewCluster(inputs, "", 0) // the caller has reported the problems
+		return c
+	}
+	before, after := compile(from), compile(to)
+	if !constraint.Applies(after.Keyspace(keyspace)) {
+		return nil
+	}
+	movements, err := g.topo.Movements(ctx)
+	if err == nil {
+		err = move.CheckVSchemaChange(movements, before.Keyspace(keyspace), after.Keyspace(keyspace))
+	}
+	if err != nil {
+		return err
+	}
+	if err := g.schemas.Load(ctx, keyspace, vschemaCheckTimeout); err != nil {
+		return errcode.Wrap(errcode.SchemaUnavailable, err, keyspace)
+	}
+	g.schemas.Check(ctx, schematrack.Precaution, []string{keyspace})
+	snap := g.targets.Current()
+	schema := constraint.Schema{VSchema: before, Catalog: snap.Catalog}
+	return schema.CheckVSchema(after, func(keyspace, sql string) (_ map[string][]string, err error) {
+		k, out := snap.Keyspaces[keyspace], map[string][]string{}
+		for i := 0; k != nil && err == nil && i < len(k.Shards); i++ {
+			out[k.Shards[i].Name], err = readColumn(ctx, k.Shards[i], sql)
+		}
+		return out, err
+	})
+}
+
+func readColumn(ctx context.Context, sh *discovery.Shard, sql string) (values []string, _ error) {
+	if sh.Primary == nil {
+		return nil, errcode.New(errcode.NoPrimary, sh.Keyspace.Name+"/"+sh.Name)
+	}
+	conn, err := sh.Primary.Pool.DialUnpooled(ctx, "SET NAMES utf8mb4")
+	if err != nil {
+		return nil, errcode.Wrap(errcode.ServerUnreachable, err, sh.Primary.Addr)
+	}
+	defer conn.Close()
+	_, rows, err := conn.QueryAll(ctx, sql)
+	for _, row := range rows {
+		values = append(values, row[0].String())
+	}
+	return values, err
+}

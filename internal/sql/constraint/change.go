@@ -1,0 +1,328 @@
+package constraint
+
+import (
+	"cmp"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// SampleRows is the number of rows per shard that must fit a table's first vschema entry.
+const SampleRows = 1000
+
+// Query runs a query with one column on each serving primary of a keyspace, in its database. It
+// returns the values by shard name, with an entry for every shard.
+type Query func(keyspace, sql string) (map[string][]string, error)
+
+// change is a proposed change to a schema or vschema.
+type change struct {
+	before, after Schema
+	query         Query
+	advice        string
+}
+
+// CheckDDL returns an error if running the statements on all shards of a keyspace would create a
+// Fault or hide rows. It ignores statements that are not DDL or do not parse.
+func (s Schema) CheckDDL(keyspace string, statements []string, query Query) error {
+	k, current := s.VSchema.Keyspace(keyspace), s.Catalog.Keyspace(keyspace)
+	if k == nil || current == nil || !Applies(k) && k.ForeignKeyMode != "disallow" {
+		return nil
+	}
+	d := newDraft(current, s.Mode)
+	for _, text := range statements {
+		stmt, err := parse.Parse([]byte(text), s.Mode)
+		if x, ok := stmt.(*parse.DDLStmt); ok && err == nil {
+			d.apply([]byte(text), x)
+			s.Session.Lenient = s.Session.Lenient || tokenize([]byte(text), s.Mode).take(3).has("IGNORE")
+		}
+	}
+	if d.addsKey && k.ForeignKeyMode == "disallow" {
+		return errcode.New(errcode.ForeignKeysRefused, keyspace)
+	}
+	c := change{
+		s, s, query, "copy the rows into a new table, or run the statement on each shard with USE `KEYSPACE:SHARD`",
+	}
+	c.after.Catalog = catalog.New(0, append(s.Catalog.Keyspaces(), catalog.Merge(keyspace, &d.Shard))...)
+	return c.check(k, d.origins)
+}
+
+// CheckVSchema is like CheckDDL for new vschemas. It checks the keyspaces that the catalog has.
+func (s Schema) CheckVSchema(next *vschema.Cluster, query Query) error {
+	c := change{s, s, query, "move the rows with pelorus movetables, or use pelorus vschema apply --force"}
+	c.after.VSchema = next
+	for _, current := range s.Catalog.Keyspaces() {
+		if k := next.Keyspace(current.Name); k != nil && s.VSchema.Keyspace(k.Name) != nil {
+			if err := c.check(k, newDraft(current, s.Mode).origins); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (c *change) check(k *vschema.Keyspace, origins map[string]*origin) error {
+	for _, t := range k.Tables() {
+		o, def := origins[t.Name], c.after.def(t)
+		if o == nil || def == nil || def.View != nil || t.Err() != nil || !k.Sharded {
+			continue
+		}
+		r := rowCheck{change: c, origin: o, table: t, old: c.before.Catalog.Table(k.Name, o.table)}
+		if r.placement(); def != r.old {
+			r.columns(def)
+		}
+		if r.err != nil {
+			return r.err
+		}
+	}
+	known := map[string]bool{}
+	for _, f := range c.before.Faults(k.Name) {
+		known[f.Object] = !f.Deferred
+	}
+	for _, f := range c.after.Faults(k.Name) {
+		if !f.Deferred && !known[f.Object] {
+			return f.Err()
+		}
+	}
+	return nil
+}
+
+// rowCheck tests the existing rows of one table. Its methods do nothing after a failure.
+type rowCheck struct {
+	*change
+	origin *origin
+	table  *vschema.Table // after the change
+	old    *catalog.Table
+	err    error
+}
+
+func (r *rowCheck) read(keyspace, table, item, where string, limit int) (rows map[string][]string) {
+	if r.err == nil {
+		rows, r.err = r.query(keyspace, fmt.Sprintf("SELECT %s FROM %s WHERE %s LIMIT %d",
+			item, value.Ident(table), where, limit))
+	}
+	return rows
+}
+
+func (r *rowCheck) rows(item, where string, limit int) map[string][]string {
+	return r.read(r.table.Keyspace.Name, r.old.Name, item, where, limit)
+}
+
+func hasRows(shards map[string][]string) bool {
+	for _, rows := range shards {
+		if len(rows) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+func (r *rowCheck) refuse(what string) {
+	if r.err == nil {
+		r.err = errcode.New(errcode.PlacementChange, r.table.String(), what, r.advice)
+	}
+}
+
+// refuseRows refuses the change if a row matches. One shard has all rows wherever they belong, but
+// lookup tables also store their keyspace IDs.
+func (r *rowCheck) refuseRows(where, what string) {
+	if rows := r.rows("1", where, 1); hasRows(rows) && (len(rows) > 1 || len(r.table.Owned()) > 0) {
+		r.refuse(what)
+	}
+}
+
+// SamePlacement reports whether two vschema entries give every row the same keyspace ID.
+func SamePlacement(a, b *vschema.Table) bool { return (&origin{}).samePlacement(a, b) }
+
+func (o *origin) samePlacement(old, t *vschema.Table) bool {
+	if old.Primary() != nil && t.Primary() != nil {
+		return o.sameVindex(old.Primary(), t.Primary())
+	}
+	return old.Primary() == t.Primary() && old.Reference == t.Reference && slices.Equal(old.Pinned, t.Pinned)
+}
+
+func (o *origin) sameVindex(old, cv *vschema.ColumnVindex) bool {
+	return old.Mapping == cv.Mapping &&
+		slices.EqualFunc(old.Columns, cv.Columns, func(a, b string) bool { return strings.EqualFold(a, o.column(b)) })
+}
+
+func (r *rowCheck) placement() {
+	t, k := r.table, r.before.VSchema.Keyspace(r.table.Keyspace.Name)
+	old := declared(k, r.old.Name)
+	missing := func(name string) bool { return r.old.Column(name) == nil }
+	switch {
+	case old != nil && r.origin.samePlacement(old, t):
+	case old != nil && k.Sharded && (old.Primary() == nil || !slices.ContainsFunc(old.Primary().Columns, missing)):
+		r.refuseRows("TRUE", "a change of its primary vindex or type")
+	case !k.Sharded:
+	case t.Primary() != nil:
+		r.sample(t.Primary())
+	default:
+		r.sampleWhole()
+	}
+	for i := 1; i < len(t.ColumnVindexes); i++ {
+		cv := &t.ColumnVindexes[i]
+		lookup, isLookup := cv.Vindex.(vindex.Lookup)
+		switch {
+		case old != nil && slices.ContainsFunc(old.ColumnVindexes, func(o vschema.ColumnVindex) bool {
+			return r.origin.sameVindex(&o, cv)
+		}):
+		case !isLookup:
+			r.sample(cv)
+		case lookup.Table().WriteOnly || r.before.def(cv.Lookup) == nil || missing(r.origin.column(cv.Columns[0])):
+		case hasRows(r.rows("1", value.Ident(r.origin.column(cv.Columns[0]))+" IS NOT NULL", 1)) &&
+			!hasRows(r.read(cv.Lookup.Keyspace.Name, cv.Lookup.Name, "1", "TRUE", 1)):
+			r.advice = `set its parameter "write_only" to "true" and backfill it`
+			r.refuse("adding the empty lookup vindex " + cv.Name)
+		}
+	}
+}
+
+// sampleWhole checks that the rows of a reference or pinned table are on the right shards.
+func (r *rowCheck) sampleWhole() {
+	count := -1
+	for shard, rows := range r.rows("1", "TRUE", SampleRows) {
+		if r.table.Reference && count >= 0 && count != len(rows) ||
+			!r.table.Reference && len(rows) > 0 && !holds(shard, r.table.Pinned) {
+			r.refuse("becoming a reference or pinned table")
+		}
+		count = len(rows)
+	}
+}
+
+func holds(shard string, id []byte) bool {
+	keys, err := vindex.ParseShardName(shard)
+	return err != nil || keys.Contains(id)
+}
+
+// sample checks that a functional vindex maps some rows of each shard to that shard.
+func (r *rowCheck) sample(cv *vschema.ColumnVindex) {
+	var items []string
+	var types []catalog.Type
+	for _, name := range cv.Columns {
+		c := r.old.Column(r.origin.column(name))
+		if c == nil || c.Base == "timestamp" { // its text depends on the time zone
+			return
+		}
+		item := value.Ident(c.Name)
+		if c.Kind != value.KindBytes && c.Kind != value.KindBit {
+			item = "CONVERT(" + item + " USING utf8mb4)"
+		}
+		items, types = append(items, "HEX(CAST("+item+" AS BINARY))"), append(types, c.Type)
+	}
+	v, item := shardkey.ForRows(cv.Vindex, types), "CONCAT("+strings.Join(items, ", ',', ")+")"
+	for shard, rows := range r.rows(item, item+" IS NOT NULL", SampleRows) {
+		for _, row := range rows {
+			if d := mapRow(v, types, row); d.Kind == vindex.DestID && !holds(shard, d.ID) {
+				r.refuse("getting vindex " + cv.Name + ", which assigns them to other shards")
+			}
+		}
+	}
+}
+
+var valueKinds = map[value.Kind]vindex.ValueKind{
+	value.KindInt: vindex.Int, value.KindUint: vindex.Uint, value.KindDecimal: vindex.Decimal,
+	value.KindFloat: vindex.Float, value.KindDouble: vindex.Float, value.KindBytes: vindex.Binary,
+	value.KindBit: vindex.Binary,
+}
+
+// mapRow maps comma-separated hexadecimal values. It returns no ID if that fails.
+func mapRow(v vindex.Vindex, types []catalog.Type, row string) (d vindex.Dest) {
+	var values []vindex.Value
+	for i, field := range strings.SplitN(row, ",", len(types)) {
+		raw, _ := hex.DecodeString(field)
+		values = append(values, vindex.Value{Kind: cmp.Or(valueKinds[types[i].Kind], vindex.Text), Raw: raw})
+	}
+	switch v := v.(type) {
+	case vindex.MultiColumn:
+		d, _ = v.MapMulti(values, nil)
+	case vindex.Functional:
+		d, _ = v.Map(values[0], nil)
+	}
+	return d
+}
+
+// columns checks the values that an ALTER TABLE computes on each shard.
+func (r *rowCheck) columns(def *catalog.Table) {
+	for i := range def.Columns {
+		c := &def.Columns[i]
+		old, cv := r.old.Column(r.origin.column(c.Name)), vindexOn(r.table, c.Name)
+		numbered := c.AutoIncrement && r.table.Primary() != nil &&
+			(cv != nil || !r.table.ShardLocal(vschema.AutoIncrement))
+		if old == nil {
+			if numbered || cv != nil && (cv == r.table.Primary() || c.Default+c.Generated != "") ||
+				r.table.Reference && varies(c.Default, r.before.Mode) {
+				r.refuseRows("TRUE", "each shard fills column "+c.Name)
+			}
+			continue
+		}
+		if numbered && !old.AutoIncrement {
+			r.refuseRows("COALESCE("+value.Ident(old.Name)+", 0) = 0", "each shard fills column "+c.Name)
+		}
+		if where := keyChanges(old, c, r.before.Session.Lenient); cv != nil && where != "" {
+			r.refuseRows(where, "the conversion of vindex column "+c.Name)
+		}
+	}
+}
+
+// keyChanges returns the condition for the rows whose canonical key may change when a column is
+// redefined, or "" if there are none. Unless lenient is set, servers reject values that do not fit.
+func keyChanges(from, to *catalog.Column, lenient bool) string {
+	name := value.Ident(from.Name)
+	exact := func(c *catalog.Column) bool {
+		return c.Kind == value.KindInt || c.Kind == value.KindUint || c.Kind == value.KindDecimal
+	}
+	text := func(c *catalog.Column) bool { return c.Kind == value.KindString || c.Kind == value.KindBytes }
+	trims := func(c *catalog.Column) bool { return c.Base == "char" || c.PadSpace() }
+	var conditions []string
+	when := func(applies bool, format string, args ...any) {
+		if applies {
+			conditions = append(conditions, fmt.Sprintf(format, args...))
+		}
+	}
+	switch {
+	case to.Generated != "" && to.Generated != from.Generated:
+		return "TRUE"
+	case from.Definition() == to.Definition():
+	case exact(to) && (exact(from) || from.Kind == value.KindString) && from.Scale == to.Scale:
+		when(!exact(from), "%s NOT REGEXP '^(0|-?[1-9][0-9]*)$'", name)
+		when(lenient && to.Kind == value.KindDecimal, "ABS(%s) >= 1e%d", name, cmp.Or(to.Length, 10)-to.Scale)
+		when(lenient && to.Kind != value.KindDecimal, "ABS(%s) > %d", name, to.MaxInteger())
+		when(lenient && to.Unsigned, "%s < 0", name)
+	case text(to) && (text(from) || exact(from) && !from.Zerofill || from.Kind == value.KindEnum):
+		when(to.Base == "binary", "LENGTH(%s) <> %d", name, to.Length)
+		when(trims(from) != trims(to) || to.Length < from.Length && !trims(to), "%s LIKE '%% '", name)
+		when(lenient && to.Length > 0, "CHAR_LENGTH(%s) > %d", name, to.Length)
+		recoded := from.Kind != to.Kind && !strings.HasPrefix(from.Charset+to.Charset, "utf8") ||
+			lenient && from.Charset != to.Charset && to.Charset != "utf8mb4"
+		when(recoded, "HEX(%s) NOT REGEXP '^([0-7].)*$'", name)
+	case from.Kind == value.KindEnum && to.Kind == from.Kind &&
+		!slices.ContainsFunc(from.Values, func(v string) bool { return !slices.Contains(to.Values, v) }):
+	default:
+		return name + " IS NOT NULL"
+	}
+	return strings.Join(conditions, " OR ")
+}
+
+// ResetTables returns the tables whose AUTO_INCREMENT counters a statement resets.
+func ResetTables(src []byte, stmt parse.Statement, mode parse.Mode) (names []string) {
+	x, ok := stmt.(*parse.DDLStmt)
+	if !ok || x.Object != "TABLE" || x.Temporary || x.IfNotExists {
+		return nil
+	}
+	if slices.Contains([]string{"CREATE", "DROP", "TRUNCATE", "RENAME"}, x.Verb) ||
+		x.Verb == "ALTER" && (len(x.Tables) > 1 || tokenize(src, mode).has("AUTO_INCREMENT")) {
+		for _, t := range x.Tables {
+			names = append(names, strings.Clone(t.Name.Name))
+		}
+	}
+	return names
+}

@@ -1,0 +1,481 @@
+package constraint
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/logical"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Routine says where stored code can run. With neither Key nor Pinned, any shard can run it.
+type Routine struct {
+	Fault  *Fault
+	Key    *shardkey.Key // maps the arguments at Params to the shard; it has the parameters' types
+	Params []int
+	Pinned []byte
+	Writes bool
+	// Unproven is true if only an opt-out made the code acceptable.
+	Unproven bool
+
+	varies  bool // its result can differ between servers
+	running bool // its analysis is in progress
+}
+
+// Routine analyzes a function or procedure of a keyspace.
+func (s Schema) Routine(k *vschema.Keyspace, r *catalog.Routine) *Routine {
+	return s.checker().routine(k, r, false)
+}
+
+// code is the state of the analysis of one body. It implements logical.Context, with the variables
+// that can select the shard as the only constants.
+type code struct {
+	*checker
+	*program
+	result   *Routine
+	object   string
+	keyspace *vschema.Keyspace
+	mode     parse.Mode
+
+	params     []catalog.Param
+	table      *vschema.Table // of a trigger
+	everyShard bool           // an event, or a procedure that it calls
+	recursive  bool
+}
+
+type routineUse struct {
+	*catalog.Routine
+	everyShard bool
+}
+
+func (c *checker) routine(k *vschema.Keyspace, r *catalog.Routine, everyShard bool) *Routine {
+	use := routineUse{r, everyShard}
+	if c.routines[use] == nil {
+		c.routines[use] = &Routine{running: true}
+		(&code{
+			checker: c, result: c.routines[use], keyspace: k, params: r.Params, everyShard: everyShard,
+			object: strings.ToLower(r.Kind) + " " + k.Name + "." + r.Name,
+		}).analyze(r.Body, r.SQLMode)
+	}
+	return c.routines[use]
+}
+
+func (c *checker) trigger(t *vschema.Table, def *catalog.Trigger) *Fault {
+	if f, done := c.triggers[def]; done || t.ShardLocal(vschema.Triggers) {
+		return f
+	}
+	c.triggers[def] = nil
+	x := &code{
+		checker: c, result: &Routine{Pinned: t.Pinned}, keyspace: t.Keyspace, table: t,
+		object: "trigger " + t.Keyspace.Name + "." + def.Name,
+	}
+	x.analyze(def.Body, def.SQLMode)
+	w := Write{Table: t, Event: Update}
+	for _, name := range slices.Sorted(maps.Keys(x.assigned)) {
+		if column, ok := strings.CutPrefix(name, "new."); ok {
+			w.Columns = append(w.Columns, column)
+		}
+	}
+	x.fail(t, c.unmaintained(w))
+	if t.Reference && t.Keyspace.Sharded && x.result.varies {
+		x.fail(t, oneCopy(t))
+	}
+	c.triggers[def] = x.result.Fault
+	return x.result.Fault
+}
+
+// fail records a fault, which may be nil, unless the vschema opts out. t is the table that causes
+// it, or nil.
+func (x *code) fail(t *vschema.Table, f *Fault) {
+	if f == nil {
+		return
+	}
+	hint := optOut(vschema.Routines, "the keyspace")
+	switch {
+	case x.table != nil:
+		hint = optOut(vschema.Triggers, "table "+x.table.Name)
+	case x.keyspace.ShardLocal(vschema.Routines) || t != nil && t.ShardLocal(vschema.Routines):
+		x.result.Unproven = true
+		return
+	case t != nil:
+		hint = optOut(vschema.Routines, "table "+t.Name)
+	}
+	f.Object, f.OptOut = cmp.Or(f.Object, x.object), cmp.Or(f.OptOut, hint)
+	if old := x.result.Fault; old == nil || old.Deferred && !f.Deferred {
+		x.result.Fault = f
+	}
+}
+
+// unknown records a construct that cannot be analyzed. An unsharded keyspace may use any.
+func (x *code) unknown(what string) {
+	if x.keyspace.Sharded {
+		x.fail(nil, &Fault{Reason: what + " may need other shards", Fix: "run that code in the application"})
+	}
+}
+
+func (x *code) analyze(body, sqlMode string) {
+	k := x.Catalog.Keyspace(x.keyspace.Name)
+	x.mode = parse.Mode{
+		MariaDB: k.Flavor.IsMariaDB(), Version: ModeOf(k).Version, ANSIQuotes: strings.Contains(sqlMode, "ANSI_QUOTES"),
+		NoBackslashEscapes: strings.Contains(sqlMode, "NO_BACKSLASH_ESCAPES"),
+		PipesAsConcat:      strings.Contains(sqlMode, "PIPES_AS_CONCAT"),
+	}
+	x.program, x.result.varies = parseProgram(body, x.mode), varies(body, x.mode)
+	if body == "" {
+		x.unknown("its body, which the server hides,")
+	}
+	parsed := make([]parse.Statement, len(x.statements))
+	for i, text := range x.statements {
+		if stmt, err := parse.Parse([]byte(text), x.mode); err == nil {
+			x.resolve(stmt, k)
+			parsed[i] = stmt
+		}
+	}
+	for i, stmt := range parsed {
+		switch s := stmt.(type) {
+		case *parse.TxnStmt, *parse.ShowStmt:
+		case *parse.CallStmt:
+			x.statement(x.statements[i], &parse.DoStmt{Exprs: s.Args})
+			x.call(s.Name.Schema.Name, k.Procedure(s.Name.Name.Name), s.Args, nil)
+		case parse.Query, *parse.DoStmt, *parse.InsertStmt, *parse.UpdateStmt, *parse.DeleteStmt:
+			x.statement(x.statements[i], stmt)
+		default:
+			if ddl, ok := stmt.(*parse.DDLStmt); !ok || !x.everyShard || ddl.Query != nil {
+				x.unknown(fmt.Sprintf("the statement %.40q", x.statements[i]))
+			}
+		}
+	}
+	if x.result.running = false; x.recursive && x.result.Key != nil {
+		x.unknown("a recursive call")
+	}
+}
+
+// variableMark starts the name of a column reference that means a variable. No column matches it.
+const variableMark = "\x00"
+
+// resolve marks the variables in a statement, and replaces the database with the keyspace.
+func (x *code) resolve(stmt parse.Statement, k *catalog.Keyspace) {
+	targets := map[*parse.ColumnRef]bool{}
+	assigns := func(list []parse.Assignment) {
+		for i := range list {
+			targets[&list[i].Column] = true
+		}
+	}
+	rename := func(t *parse.TableName) {
+		if t.Schema.Name == k.DBName {
+			t.Schema.Name = k.Name
+		}
+	}
+	parse.Walk(stmt, func(n parse.Node) bool {
+		switch n := n.(type) {
+		case *parse.TableRef:
+			rename(&n.Table)
+		case *parse.UpdateStmt:
+			assigns(n.Set)
+		case *parse.InsertStmt:
+			rename(&n.Table)
+			assigns(n.Set)
+			assigns(n.OnDuplicate)
+		case *parse.ColumnRef:
+			rename(&n.Table)
+			switch row, name := strings.ToLower(n.Table.Name.Name), strings.ToLower(n.Name.Name); {
+			case targets[n]:
+			case row == "" && (x.locals[name] || x.param(name) >= 0):
+				n.Name.Name = variableMark + name
+			case x.locals[row] || x.table != nil && (row == "new" || row == "old"):
+				n.Name.Name = variableMark + row + "." + name
+			}
+		}
+		return true
+	})
+	if call, ok := stmt.(*parse.CallStmt); ok {
+		r := k.Procedure(call.Name.Name.Name)
+		for i := 0; r != nil && i < min(len(call.Args), len(r.Params)); i++ {
+			if r.Params[i].Mode != "IN" {
+				x.assigned[variable(call.Args[i])] = true
+			}
+		}
+	}
+}
+
+// variable returns the name of the variable that e, which may be nil, refers to, or "".
+func variable(e parse.Expr) string {
+	if c, ok := semantics.Unparen(e).(*parse.ColumnRef); ok && strings.HasPrefix(c.Name.Name, variableMark) {
+		return c.Name.Name[1:]
+	}
+	return ""
+}
+
+func (x *code) param(name string) int {
+	return slices.IndexFunc(x.params, func(p catalog.Param) bool { return strings.EqualFold(p.Name, name) })
+}
+
+// Key implements logical.Context.
+func (x *code) Key(t *vschema.Table, cv *vschema.ColumnVindex) *shardkey.Key { return x.key(t, cv) }
+
+// Routable implements logical.Context.
+func (x *code) Routable(e semantics.Expr) bool {
+	name := variable(e.Node)
+	row, column, _ := strings.Cut(name, ".")
+	if name == "" || x.assigned[name] || x.locals[row] || x.everyShard {
+		return false
+	}
+	if x.table != nil {
+		return x.table.Primary() != nil && x.table.Primary().Index(column) >= 0
+	}
+	i := x.param(name)
+	return i >= 0 && x.params[i].Mode != "OUT"
+}
+
+// SameValue implements logical.Context.
+func (*code) SameValue(a, b semantics.Expr) bool { return variable(a.Node) == variable(b.Node) }
+
+// Guard implements logical.Context.
+func (*code) Guard(semantics.Expr) {}
+
+// EffectOfCall implements logical.Context.
+func (*code) EffectOfCall(*parse.FuncCall) logical.Effect { return logical.Pure }
+
+// here reports whether key maps the values to the shard that runs the code. The first such question
+// about a routine selects its shard.
+func (x *code) here(key *shardkey.Key, values []parse.Expr) bool {
+	var names []string
+	for _, e := range values {
+		if !x.Routable(semantics.Expr{Node: e}) {
+			return false
+		}
+		names = append(names, variable(e))
+	}
+	if t := x.table; t != nil {
+		row, _, _ := strings.Cut(names[0], ".")
+		return shardkey.Colocated(key, x.key(t, t.Primary())) &&
+			slices.EqualFunc(names, t.Primary().Columns, func(name, column string) bool {
+				return strings.EqualFold(name, row+"."+column)
+			})
+	}
+	var params []int
+	var types []catalog.Type
+	for _, name := range names {
+		params, types = append(params, x.param(name)), append(types, x.params[x.param(name)].Type)
+	}
+	r := x.result
+	if r.Key == nil && r.Pinned == nil && !key.Writer().NeedsLookup() {
+		r.Key, r.Params = key.ForVariables(types), params
+	}
+	return r.Key != nil && slices.Equal(r.Params, params) && shardkey.Colocated(r.Key, key)
+}
+
+// pinnedHere is like here for a keyspace ID.
+func (x *code) pinnedHere(id []byte) bool {
+	if r := x.result; x.table == nil && !x.everyShard && r.Key == nil && r.Pinned == nil {
+		r.Pinned = id
+	}
+	return slices.Equal(x.result.Pinned, id)
+}
+
+func (x *code) elsewhere(what string) *Fault {
+	f := &Fault{Reason: what + " may need other shards", Fix: "run that code in the application"}
+	switch {
+	case x.everyShard:
+		f.Fix = "use only UPDATE and DELETE without LIMIT, which each shard can run"
+	case x.table == nil:
+		f.Fix = "equate each sharding key with the same unmodified parameter"
+	case x.table.Primary() != nil:
+		f.Fix = "equate the sharding key with NEW." + x.table.Primary().Columns[0] + " and use the same vindex"
+	}
+	return f
+}
+
+func (x *code) statement(text string, stmt parse.Statement) {
+	bound, err := semantics.Bind([]byte(text), stmt, semantics.Env{
+		VSchema: x.VSchema, Catalog: x.Catalog, Keyspace: x.keyspace.Name, Mode: x.mode,
+	})
+	if err != nil {
+		if x.keyspace.Sharded {
+			x.fail(nil, &Fault{
+				Reason: "it uses a table that the vschema does not place (" + errcode.Force(err).Error() + ")",
+				Fix:    "add that table", Deferred: true,
+			})
+		}
+		return
+	}
+	tree := logical.Build(bound, x)
+	for _, s := range bound.Sources {
+		if s.Stored() && x.keyspace.Sharded && !x.divides(tree) && !x.local(tree, s) {
+			f := x.elsewhere("its use of table " + s.Table.Name)
+			f.Deferred = s.Open || x.lacksKey(s.Table)
+			x.fail(s.Table, f)
+		}
+	}
+	for _, w := range writesOf(bound) {
+		x.write(w)
+	}
+	bound.Walk(stmt, func(u *semantics.Unit, n parse.Node) bool {
+		if f, ok := n.(*parse.FuncCall); ok {
+			if f.Name == "NEXT VALUE FOR" || f.Name == "NEXTVAL" && x.mode.MariaDB {
+				x.unknown("a server's sequence")
+			}
+			x.call(f.Schema.Name, x.Catalog.Keyspace(x.keyspace.Name).Function(f.Name), f.Args, u)
+		}
+		return true
+	})
+}
+
+// divides reports whether all shards together run a statement of an event as a single server would.
+func (x *code) divides(tree *logical.Tree) bool {
+	switch tree.Root.Node.(type) {
+	case *parse.UpdateStmt, *parse.DeleteStmt:
+		return x.everyShard && tree.Root.Limit == nil && tree.Scatter() != nil
+	}
+	return false
+}
+
+// local reports whether the rows that a statement uses of s are on the shard that runs the code.
+func (x *code) local(tree *logical.Tree, s *semantics.Source) bool {
+	switch {
+	case s.Table.Keyspace != x.keyspace:
+		return false
+	case s.Kind == semantics.Reference:
+		return true
+	case s.Kind == semantics.Pinned:
+		return x.pinnedHere(s.Table.Pinned)
+	}
+	insert, _ := tree.Root.Node.(*parse.InsertStmt)
+	if s != tree.Sources[0] {
+		insert = nil
+	}
+	key := s.Table.Primary()
+	for row := 0; row == 0 || insert != nil && row < len(insert.Rows); row++ {
+		values := make([]parse.Expr, len(key.Columns))
+		for i, name := range key.Columns {
+			if insert != nil {
+				values[i] = inserted(tree, insert, row, name)
+			} else if e, ok := tree.Constant(s.Column(name)); ok {
+				values[i] = e.Node
+			}
+		}
+		if !x.here(x.key(s.Table, key), values) {
+			return false
+		}
+	}
+	return true
+}
+
+// inserted returns the value of a column in one row of an INSERT, or nil.
+func inserted(tree *logical.Tree, insert *parse.InsertStmt, row int, column string) parse.Expr {
+	var names []string
+	var values []parse.Expr
+	for _, c := range insert.Columns {
+		names = append(names, c.Name)
+	}
+	for _, a := range insert.Set {
+		names, values = append(names, a.Column.Name.Name), append(values, a.Value)
+	}
+	if def := tree.Sources[0].Def; names == nil && def != nil {
+		for _, c := range def.Columns {
+			if !c.Invisible {
+				names = append(names, c.Name)
+			}
+		}
+	}
+	if row < len(insert.Rows) {
+		values = insert.Rows[row].Values
+	}
+	for _, q := range tree.Root.Block.Nested {
+		for i := 0; !q.Open && i < len(q.Outputs); i++ {
+			e, _ := tree.Constant(q.Outputs[i].Column)
+			values = append(values, cmp.Or(e.Node, q.Outputs[i].Expr))
+		}
+	}
+	if i := indexFold(names, column); i >= 0 && i < len(values) {
+		return values[i]
+	}
+	return nil
+}
+
+func (x *code) write(w Write) {
+	t := w.Table
+	x.result.Writes = true
+	// A trigger of a reference table runs on every shard of its keyspace.
+	if hasCopies(t) && (x.table == nil || !x.table.Reference || t.Source != nil || len(t.ReferencedBy) > 0) {
+		x.fail(t, oneCopy(t))
+	}
+	if def := x.def(t); w.Event == Insert && def != nil {
+		column := ""
+		if c := Counted(x.Catalog, t); c != nil {
+			column = c.Name
+		} else if t.AutoIncrement != nil && t.Keyspace.Sharded {
+			column = t.AutoIncrement.Column
+		}
+		// A trigger copies its row's key, but an argument can be NULL.
+		if f, isKey := generates(t), vindexOn(t, column) != nil; column != "" && (x.table == nil || !isKey) {
+			if isKey {
+				f.OptOut = ""
+			}
+			x.fail(t, f)
+		}
+		for _, c := range def.Columns {
+			x.result.varies = x.result.varies || varies(c.Default, parse.Mode{})
+		}
+	}
+	x.fail(t, x.unmaintained(w))
+	x.fail(t, x.reactions(w))
+}
+
+// call checks a call of r, which is nil unless it is a routine of the keyspace. u binds the
+// arguments of a function.
+func (x *code) call(database string, r *catalog.Routine, args []parse.Expr, u *semantics.Unit) {
+	if r == nil || database != "" && database != x.Catalog.Keyspace(x.keyspace.Name).DBName {
+		return
+	}
+	callee := x.routine(x.keyspace, r, x.everyShard && r.Kind == catalog.Procedure)
+	if callee.running {
+		if x.recursive = true; callee != x.result {
+			x.unknown("a recursive call")
+		}
+		return
+	}
+	x.fail(nil, callee.Fault)
+	own := x.result
+	own.Writes, own.varies = own.Writes || callee.Writes, own.varies || callee.varies
+	own.Unproven = own.Unproven || callee.Unproven
+	values := callee.Arguments(args)
+	if callee.Pinned != nil && !x.pinnedHere(callee.Pinned) ||
+		values != nil && (u == nil || !x.IsKey(callee.Key, u, values)) && !x.here(callee.Key, values) {
+		x.fail(nil, x.elsewhere("its call of "+r.Name))
+	}
+}
+
+// Arguments returns the arguments that select the shard. It returns nil if none do, or if some are
+// missing, which a server will report.
+func (r *Routine) Arguments(args []parse.Expr) (values []parse.Expr) {
+	for _, i := range r.Params {
+		if i >= len(args) {
+			return nil
+		}
+		values = append(values, args[i])
+	}
+	return values
+}
+
+// IsKey reports whether values are the sharding key of a row, and key maps them to that row's
+// shard.
+func (s Schema) IsKey(key *shardkey.Key, u *semantics.Unit, values []parse.Expr) bool {
+	first := u.ColumnOf(values[0])
+	if first == nil || first.Source.Kind != semantics.Sharded {
+		return false
+	}
+	t := first.Source.Table
+	return shardkey.Colocated(key, s.key(t, t.Primary())) &&
+		slices.EqualFunc(values, t.Primary().Columns, func(e parse.Expr, name string) bool {
+			return u.ColumnOf(e) != nil && u.ColumnOf(e) == first.Source.Column(name)
+		})
+}

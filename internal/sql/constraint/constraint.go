@@ -1,0 +1,207 @@
+// Package constraint decides whether foreign keys, triggers, routines and events keep their meaning
+// on shards, and whether a change to a schema or vschema would hide existing rows.
+//
+// A server runs these objects on its own rows only. An object is accepted if every row that it uses
+// is provably on that shard, and if it writes nothing that gateways maintain. Anything else is a
+// Fault, unless the vschema opts out. See docs/design/constraints.md.
+package constraint
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Schema is the vschemas of a cluster together with its catalog.
+type Schema struct {
+	VSchema *vschema.Cluster
+	Catalog *catalog.Catalog
+	Mode    parse.Mode       // of the client's text
+	Session shardkey.Session // the client's settings
+}
+
+// Fault explains why an object cannot work on shards.
+type Fault struct {
+	Object      string // such as "trigger shop.audit"
+	Reason, Fix string
+	OptOut      string // the vschema setting that accepts the object
+	// Deferred is true if the object may be created, so that only its use is refused. It usually
+	// names a table that is not declared yet.
+	Deferred bool
+}
+
+// Err returns the error for a client, or nil if f is nil.
+func (f *Fault) Err() error {
+	if f == nil {
+		return nil
+	}
+	return errcode.New(errcode.NotShardLocal, f.Object, f.Reason, f.Fix, f.OptOut)
+}
+
+func optOut(f vschema.Feature, where string) string {
+	return fmt.Sprintf(`"shard_local": [%q] on %s in the vschema`, f, where)
+}
+
+// Applies reports whether the objects of a keyspace, which may be nil, need to be checked.
+func Applies(k *vschema.Keyspace) bool { return k != nil && (k.Sharded || k.HasCopies) }
+
+// checker holds the results of one question, which may reach an object several times.
+type checker struct {
+	Schema
+	triggers map[*catalog.Trigger]*Fault
+	routines map[routineUse]*Routine
+	cascades map[cascade]bool
+}
+
+func (s Schema) checker() *checker {
+	return &checker{s, map[*catalog.Trigger]*Fault{}, map[routineUse]*Routine{}, map[cascade]bool{}}
+}
+
+func (s Schema) def(t *vschema.Table) *catalog.Table { return s.Catalog.Table(t.Keyspace.Name, t.Name) }
+
+func (s Schema) key(t *vschema.Table, cv *vschema.ColumnVindex) *shardkey.Key {
+	return shardkey.New(s.Catalog, t, cv, s.Session)
+}
+
+// declared returns a table whose placement is known, or nil.
+func declared(k *vschema.Keyspace, name string) *vschema.Table {
+	switch t := k.Table(name); {
+	case t != nil && t.Err() == nil:
+		return t
+	case k.Sharded:
+		return nil
+	}
+	return &vschema.Table{Keyspace: k, Name: name}
+}
+
+// Faults returns the faults of all objects in a keyspace.
+func (s Schema) Faults(keyspace string) (out []*Fault) {
+	k, c := s.VSchema.Keyspace(keyspace), s.checker()
+	if !Applies(k) {
+		return nil
+	}
+	add := func(f *Fault) {
+		if f != nil && !slices.Contains(out, f) {
+			out = append(out, f)
+		}
+	}
+	for _, def := range s.Catalog.Keyspace(keyspace).Tables() {
+		t := declared(k, def.Name)
+		if t == nil {
+			continue
+		}
+		for _, version := range def.Versions() {
+			for i := range version.ForeignKeys {
+				key := &version.ForeignKeys[i]
+				add(cmp.Or(c.foreignKey(t, key), c.action(t, key, Delete)))
+			}
+			for i := range version.Triggers {
+				add(c.trigger(t, &version.Triggers[i]))
+			}
+		}
+	}
+	for _, r := range s.Catalog.Keyspace(keyspace).Routines() {
+		add(c.routine(k, r, r.Kind == catalog.Event).Fault)
+	}
+	return out
+}
+
+// unmaintained explains why only a gateway can make a change to t. It returns nil if a server can.
+func (s Schema) unmaintained(w Write) *Fault {
+	t, def := w.Table, s.def(w.Table)
+	for i, cv := range t.ColumnVindexes {
+		switch changed := w.assigns(def, cv.Columns...); {
+		case i == 0 && changed:
+			return &Fault{
+				Reason: "it changes the sharding key of table " + t.Name, Fix: "set that column in the application",
+			}
+		case i > 0 && (changed || w.Event == Insert || w.Event == Delete && cv.Owned):
+			return &Fault{
+				Reason: "it changes table " + t.Name + " without maintaining vindex " + cv.Name,
+				Fix:    "make that change in the application",
+			}
+		}
+	}
+	if c := Counted(s.Catalog, t); c != nil && w.assigns(def, c.Name) {
+		return generates(t)
+	}
+	if def == nil || t.Primary() == nil || t.ShardLocal(vschema.UniqueKeys) {
+		return nil
+	}
+	for _, index := range def.Indexes {
+		changed := w.Event == Insert || slices.ContainsFunc(index.Parts, func(p catalog.IndexPart) bool {
+			return w.assigns(def, append(mentioned(p.Expression), p.Column)...)
+		})
+		if changed && s.spansShards(t, index) {
+			return &Fault{
+				Reason: "it writes table " + t.Name + " without checking unique key " + index.Name + " on other shards",
+				Fix:    "add the sharding column to that key", OptOut: optOut(vschema.UniqueKeys, "table "+t.Name),
+			}
+		}
+	}
+	return nil
+}
+
+func generates(t *vschema.Table) *Fault {
+	f := &Fault{
+		Reason: "it bypasses the AUTO_INCREMENT counter or sequence of table " + t.Name,
+		Fix:    "write that table in the application",
+	}
+	if t.AutoIncrement == nil && !hasCopies(t) {
+		f.OptOut = optOut(vschema.AutoIncrement, "table "+t.Name)
+	}
+	return f
+}
+
+// spansShards reports whether rows on different shards can violate an index of a sharded table.
+func (s Schema) spansShards(t *vschema.Table, index catalog.Index) bool {
+	lacks := func(column string) bool {
+		return !slices.ContainsFunc(index.Parts, func(p catalog.IndexPart) bool {
+			return p.Prefix == 0 && strings.EqualFold(p.Column, column)
+		})
+	}
+	if c := s.def(t).AutoIncrement(); !index.Unique || c != nil && !lacks(c.Name) &&
+		t.ShardLocal(vschema.AutoIncrement) {
+		return false
+	}
+	return slices.ContainsFunc(t.Primary().Columns, lacks) || !s.key(t, t.Primary()).Exact()
+}
+
+// mentioned returns the names in an expression of the catalog.
+func mentioned(expression string) (names []string) {
+	for _, x := range parse.Lexemes([]byte(expression), parse.Mode{}) {
+		if x.Name != "" {
+			names = append(names, x.Name)
+		}
+	}
+	return names
+}
+
+func indexFold(names []string, name string) int {
+	return slices.IndexFunc(names, func(n string) bool { return strings.EqualFold(n, name) })
+}
+
+// varies reports whether SQL text uses something whose value differs between servers.
+func varies(sql string, mode parse.Mode) bool {
+	t := tokenize([]byte(sql), mode)
+	for ; !t.empty(); t.next() {
+		if t.at(1).Word == "(" && t.is("RAND", "RANDOM_BYTES", "SYSDATE", "SYS_GUID", "UUID", "UUID_SHORT", "UUID_V4",
+			"UUID_V7", "CONNECTION_ID", "NEXTVAL") || t.is("SERVER_ID", "SERVER_UUID") {
+			return true
+		}
+	}
+	return false
+}
+
+// ModeOf returns the default lexical mode of a keyspace's servers.
+func ModeOf(k *catalog.Keyspace) parse.Mode {
+	v := k.Flavor.Version()
+	return parse.Mode{MariaDB: k.Flavor.IsMariaDB(), Version: v.Major*10000 + v.Minor*100 + v.Patch}
+}

@@ -1,0 +1,249 @@
+package constraint
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Kinds of writes, as in catalog.Trigger.Event.
+const (
+	Insert = "INSERT"
+	Update = "UPDATE"
+	Delete = "DELETE"
+)
+
+// Write is one kind of change to a table.
+type Write struct {
+	Table   *vschema.Table
+	Event   string
+	Columns []string // those that an Update assigns
+}
+
+// assigns reports whether w changes one of the columns, possibly through a generated column.
+func (w Write) assigns(def *catalog.Table, columns ...string) bool {
+	changed := slices.Clip(w.Columns)
+	isChanged := func(name string) bool { return indexFold(changed, name) >= 0 }
+	for i := 0; def != nil && len(changed) > 0 && i < len(def.Columns); i++ {
+		if c := &def.Columns[i]; slices.ContainsFunc(mentioned(c.Generated), isChanged) {
+			changed = append(changed, c.Name)
+		}
+	}
+	return slices.ContainsFunc(columns, isChanged)
+}
+
+// writesOf returns the changes that a statement makes. A doubtful target counts as changed.
+func writesOf(s *semantics.Statement) (out []Write) {
+	var add func(source *semantics.Source, event, column string)
+	add = func(source *semantics.Source, event, column string) {
+		switch c := source.Column(column); {
+		case column != "" && c == nil && !source.Open:
+		case source.Stored() && column != "":
+			out = append(out, Write{source.Table, event, []string{column}})
+		case source.Stored():
+			out = append(out, Write{source.Table, event, nil})
+		case c != nil && c.Origin() != c:
+			add(c.Origin().Source, event, c.Origin().Name)
+		case source.IsView() && source.Query.Unparen().Block != nil:
+			for _, base := range source.Query.Unparen().Block.Sources {
+				add(base, event, column)
+			}
+		}
+	}
+	if _, query := s.Root.Node.(parse.Query); query {
+		return nil
+	}
+	for _, source := range s.Root.Block.Sources {
+		var assignments []parse.Assignment
+		switch x := s.Root.Node.(type) {
+		case *parse.InsertStmt:
+			if add(source, Insert, ""); x.Replace {
+				add(source, Delete, "")
+			}
+			assignments = x.OnDuplicate
+		case *parse.UpdateStmt:
+			assignments = x.Set
+		case *parse.DeleteStmt:
+			if !x.Multi || slices.ContainsFunc(x.Targets, func(t parse.TableName) bool {
+				return indexFold([]string{source.Name}, t.Name.Name) == 0
+			}) {
+				add(source, Delete, "")
+			}
+		}
+		for i := range assignments {
+			if c := s.ColumnOf(&assignments[i].Column); c == nil || c.Source == source {
+				add(source, Update, assignments[i].Column.Name.Name)
+			}
+		}
+	}
+	return out
+}
+
+// Reacts reports whether a write to a table can involve a trigger or a foreign key.
+func (s Schema) Reacts(keyspace, table string) bool {
+	k := s.Catalog.Keyspace(keyspace)
+	return Applies(s.VSchema.Keyspace(keyspace)) && (len(k.Children(table)) > 0 ||
+		slices.ContainsFunc(k.Table(table).Versions(), func(t *catalog.Table) bool {
+			return len(t.Triggers)+len(t.ForeignKeys) > 0
+		}))
+}
+
+// CheckWrites returns the fault of a trigger or foreign key that a client's statement relies on.
+func (s Schema) CheckWrites(stmt *semantics.Statement) *Fault {
+	c := s.checker()
+	for _, w := range writesOf(stmt) {
+		source := cmp.Or(w.Table.Source, w.Table)
+		for _, w.Table = range append([]*vschema.Table{source}, source.ReferencedBy...) {
+			if f := c.reactions(w); f != nil {
+				return f
+			}
+		}
+	}
+	return nil
+}
+
+// reactions checks the triggers and foreign keys that a write involves.
+func (c *checker) reactions(w Write) (f *Fault) {
+	if !Applies(w.Table.Keyspace) {
+		return nil
+	}
+	for _, def := range c.def(w.Table).Versions() {
+		for i := range def.Triggers {
+			if def.Triggers[i].Event == w.Event {
+				f = cmp.Or(f, c.trigger(w.Table, &def.Triggers[i]))
+			}
+		}
+		for i := range def.ForeignKeys {
+			if key := &def.ForeignKeys[i]; w.Event == Insert || w.assigns(def, key.Columns...) {
+				f = cmp.Or(f, c.foreignKey(w.Table, key))
+			}
+		}
+	}
+	return cmp.Or(f, c.children(w))
+}
+
+type cascade struct {
+	key   *catalog.ForeignKey
+	event string
+}
+
+// children checks the foreign keys that refer to the changed rows, and follows their cascades.
+func (c *checker) children(w Write) (f *Fault) {
+	for _, ref := range c.Catalog.Keyspace(w.Table.Keyspace.Name).Children(w.Table.Name) {
+		child, step := declared(w.Table.Keyspace, ref.Table), cascade{ref.Key, w.Event}
+		if child == nil || c.cascades[step] ||
+			w.Event != Delete && !w.assigns(c.def(w.Table), ref.Key.ParentColumns...) {
+			continue
+		}
+		c.cascades[step] = true
+		f = cmp.Or(f, c.foreignKey(child, ref.Key), c.action(child, ref.Key, w.Event))
+		if next, rule := actionOf(child, ref.Key, w.Event); rule != "" {
+			f = cmp.Or(f, c.children(next))
+		}
+		c.cascades[step] = f == nil
+	}
+	return f
+}
+
+// actionOf returns the change to a child that follows an event on its parent, or an empty rule.
+func actionOf(child *vschema.Table, key *catalog.ForeignKey, event string) (_ Write, rule string) {
+	if rule = key.OnUpdate; event == Delete {
+		rule = key.OnDelete
+	}
+	switch {
+	case rule == "CASCADE" && event == Delete:
+		return Write{child, Delete, nil}, rule
+	case rule == "CASCADE" || rule == "SET NULL":
+		return Write{child, Update, key.Columns}, rule
+	}
+	return Write{}, ""
+}
+
+func keyFault(child *vschema.Table, key *catalog.ForeignKey, f *Fault) *Fault {
+	if f == nil || child.ShardLocal(vschema.ForeignKeys) {
+		return nil
+	}
+	f.Object = "foreign key " + key.Name + " of table " + child.String()
+	f.OptOut = optOut(vschema.ForeignKeys, "table "+child.Name)
+	return f
+}
+
+// foreignKey checks that each child row is on a shard that has its parent.
+func (c *checker) foreignKey(child *vschema.Table, key *catalog.ForeignKey) *Fault {
+	f := &Fault{
+		Reason: "a row and its parent in table " + key.ParentTable + " can be on different shards",
+		Fix: "shard both tables by the key's columns with the same vindex and an exact collation, make the parent " +
+			"a reference table, drop the key",
+	}
+	switch parent := declared(child.Keyspace, key.ParentTable); {
+	case !child.Keyspace.Sharded:
+		return nil
+	case key.ParentDatabase != "":
+	case parent == nil:
+		f = undeclared(key.ParentTable)
+	case parent.Reference, parent.Pinned != nil && slices.Equal(parent.Pinned, child.Pinned),
+		c.follows(child, parent, key):
+		return nil
+	case len(key.ParentColumns) == 0, c.lacksKey(child), c.lacksKey(parent):
+		f.Deferred = true
+	}
+	return keyFault(child, key, f)
+}
+
+func undeclared(table string) *Fault {
+	return &Fault{Reason: "the vschema has no table " + table, Fix: "add that table", Deferred: true}
+}
+
+// follows reports whether a foreign key equates the child's sharding key with a vindex of the
+// parent.
+func (c *checker) follows(child, parent *vschema.Table, key *catalog.ForeignKey) bool {
+	own := child.Primary()
+	return own != nil && slices.ContainsFunc(parent.ColumnVindexes, func(cv vschema.ColumnVindex) bool {
+		return slices.EqualFunc(own.Columns, cv.Columns, func(a, b string) bool {
+			i := indexFold(key.Columns, a)
+			return i >= 0 && i == indexFold(key.ParentColumns, b)
+		}) && shardkey.Colocated(c.key(child, own), c.key(parent, &cv))
+	})
+}
+
+// action checks the ON DELETE or ON UPDATE clause of a foreign key.
+func (c *checker) action(child *vschema.Table, key *catalog.ForeignKey, event string) *Fault {
+	w, rule := actionOf(child, key, event)
+	if rule == "" {
+		return nil
+	}
+	if parent := declared(child.Keyspace, key.ParentTable); rule == "CASCADE" && parent != nil &&
+		c.follows(child, parent, key) && !child.Primary().Vindex.NeedsLookup() {
+		// The children get the parent's key, and a parent with children cannot leave its shard.
+		w.Columns = slices.DeleteFunc(slices.Clone(w.Columns), func(name string) bool {
+			return child.Primary().Index(name) >= 0 && len(child.ColumnVindexes) == 1
+		})
+	}
+	f := c.unmaintained(w)
+	if child.Source != nil || len(child.ReferencedBy) > 0 {
+		f = oneCopy(child)
+	}
+	if f != nil {
+		f.Reason, f.Fix = "with ON "+event+" "+rule+", "+f.Reason, "use RESTRICT and change the children first"
+	}
+	return keyFault(child, key, f)
+}
+
+func oneCopy(t *vschema.Table) *Fault {
+	return &Fault{
+		Reason: "it makes the copies of reference table " + t.Name + " differ",
+		Fix:    "make that change in the application",
+	}
+}
+
+// lacksKey reports whether the vschema has yet to follow the rename of a sharding column.
+func (s Schema) lacksKey(t *vschema.Table) bool {
+	def := s.def(t)
+	return def != nil && t.Primary() != nil &&
+		slices.ContainsFunc(t.Primary().Columns, func(name string) bool { return def.Column(name) == nil })
+}
