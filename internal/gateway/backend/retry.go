@@ -8,6 +8,7 @@ type effectMemo struct {
 	current  []effect                    // effects of the current attempt
 	previous map[[sha256.Size]byte][]any // results of earlier attempts not yet reused
 	retry    bool                        // the next statement is a retry of this one
+	keep     bool                        // the next statement continues this one
 }
 
 // effect holds the hash of an operation and its result.
@@ -22,8 +23,15 @@ type effect struct {
 // another client.
 func (b *Backend) MarkRetry() { b.effects.retry = true }
 
+// KeepEffects declares that the next statement continues the previous one. A retry repeats both.
+func (b *Backend) KeepEffects() { b.effects.keep = true }
+
 // begin discards the effects of the previous statement, unless the new statement is a retry of it.
 func (d *effectMemo) begin() {
+	if d.keep && !d.retry {
+		d.keep = false
+		return
+	}
 	if !d.retry {
 		*d = effectMemo{}
 		return
@@ -36,6 +44,14 @@ func (d *effectMemo) begin() {
 		previous[key] = append(previous[key], result...)
 	}
 	*d = effectMemo{previous: previous}
+}
+
+// repeatFrom starts a retry of the operations that follow the first n.
+func (d *effectMemo) repeatFrom(n int) {
+	kept := d.current[:n:n]
+	d.current, d.retry = d.current[n:], true
+	d.begin()
+	d.current = kept
 }
 
 // Memoized returns the result that an earlier attempt memoized under key. Each memoized result is

@@ -2,8 +2,11 @@ package exec
 
 import (
 	"context"
+	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
@@ -17,6 +20,44 @@ func Describe(ctx context.Context, op *plan.Gather, in Input, s Session) ([]wire
 	}
 	cols, err := g.finisher.Workspace().ResultColumns(ctx, g.fill(op.Final))
 	return g.resultColumns(cols), g.close(err)
+}
+
+// DefineColumns returns the column definitions that CREATE TABLE ... SELECT derives from a Gather
+// with LIMIT 0, separated by commas.
+func DefineColumns(ctx context.Context, op *plan.Gather, in Input, s Session) (string, error) {
+	g, err := (&run{in: in, s: s}).buildTables(ctx, op, (*gathering).createEmpty)
+	if err != nil {
+		return "", err
+	}
+	columns, err := g.finisher.Workspace().Describe(ctx, g.fill(op.Final))
+	definitions := make([]string, len(columns))
+	for i, c := range columns {
+		sql := value.Ident(c.Name) + " " + c.Definition()
+		if !c.Nullable {
+			sql += " NOT"
+		}
+		if definitions[i] = sql + " NULL"; len(op.Origins) != len(columns) {
+			continue
+		}
+		o := op.Origins[i]
+		if def := g.session.Catalog().Table(o.Keyspace, o.OrgTable).Column(o.OrgName); def != nil {
+			definitions[i] += defaultClause(def)
+		}
+	}
+	return strings.Join(definitions, ", "), g.close(err)
+}
+
+// defaultClause returns the DEFAULT clause for a copy of a column, or a space if it has none.
+func defaultClause(c *catalog.Column) string {
+	switch {
+	case c.AutoIncrement:
+		return " DEFAULT 0"
+	case c.DefaultIsExpr && !strings.HasPrefix(strings.ToUpper(c.Default), "CURRENT_TIMESTAMP"):
+		return " DEFAULT (" + c.Default + ")"
+	case c.Default != "":
+		return " DEFAULT " + c.Default
+	}
+	return " "
 }
 
 func (g *gathering) createEmpty(ctx context.Context, i int) error {

@@ -195,12 +195,12 @@ type lookupWriter struct {
 }
 
 // params returns the statement parameters for a lookup row. ok is false if no lookup row is needed
-// because a value is NULL and NULLs are ignored.
+// because of a NULL. No search uses the lookup table to find NULL in its first column.
 func (c *lookupWriter) params(row lookupRow) (params []vindex.Value, ok bool, err error) {
 	t := c.lk.Table()
 	for _, v := range row.values {
 		if v.Kind == vindex.Null {
-			if t.IgnoreNulls || len(row.values) > 1 {
+			if t.IgnoreNulls || row.values[0].Kind == vindex.Null {
 				return nil, false, nil
 			}
 			return nil, false, errcode.New(errcode.VindexColumnNull, c.lk.Name())
@@ -310,7 +310,7 @@ func (c *lookupWriter) exec(ctx context.Context, shard ShardRef, sql string, par
 	if c.lk.Table().Autocommit {
 		query = c.run.s.Autonomous
 	}
-	rows, err := query(ctx, shard, Query{SQL: c.run.bind(sql, params), Write: true})
+	rows, err := query(ctx, shard, Query{SQL: c.run.bind(sql, params), Write: true, Internal: true})
 	if err != nil {
 		return err
 	}

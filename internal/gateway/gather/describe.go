@@ -141,3 +141,8 @@ func readMembers(ctx context.Context, c *client.Conn, column *Column) error {
 	}
 	return nil
 }
+
+// Describe is the function Describe for a query over the workspace's tables, which must be Ready.
+func (w *Workspace) Describe(ctx context.Context, query []byte) ([]Column, error) {
+	return Describe(ctx, w.conn, query)
+}

@@ -15,6 +15,7 @@ type Column struct {
 	catalog.Type
 	Nullable   bool
 	Attributes string // rest of the definition, with a leading space
+	Generated  string // expression of a generated column, which is always nullable
 	// JSONText marks a string that MariaDB's JSON functions embed without quoting it.
 	JSONText bool
 }
@@ -52,6 +53,8 @@ func (t *Table) createSQL(indexed bool) []byte {
 	for _, c := range fitRow(t.Columns, t.Indexes) {
 		sql := value.Ident(c.Name) + " " + c.Definition()
 		switch {
+		case c.Generated != "":
+			sql += " AS (" + c.Generated + ")"
 		case c.Nullable:
 			sql += " NULL"
 		case c.Base == "timestamp" && !strings.Contains(c.Attributes, "DEFAULT"):

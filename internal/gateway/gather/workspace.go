@@ -204,6 +204,9 @@ func (w *Workspace) Scan(ctx context.Context, sql []byte, f func(row [][]byte)) 
 // Shared reports whether the connection also runs the session's own statements.
 func (w *Workspace) Shared() bool { return w.shared }
 
+// Retire makes Close give up the connection, because a query has stored many rows on it.
+func (w *Workspace) Retire() { w.sent += maxReusedBytes }
+
 // Lost reports whether the connection failed during loading.
 func (w *Workspace) Lost() bool { return errors.Is(w.err, errLost) }
 

@@ -1,12 +1,19 @@
 package loaddata
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
 	"io"
+	"slices"
+	"strconv"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 )
 
-// Limits for one batch. Each batch is a single atomic INSERT.
+// Limits for one batch.
 const (
 	batchRows  = 2000
 	batchBytes = 512 << 10
@@ -14,55 +21,92 @@ const (
 
 // Target describes how the rows of a file map to a table.
 type Target struct {
-	Table   string   // as SQL text
-	Columns []string // as SQL text, in field order; "" discards the field
-	// Missing holds, as SQL text, each column's value for rows with too few fields; "" means NULL.
-	// MySQL does not use the column default in this case. It stores NULL if the default is NULL,
-	// and the type's zero value otherwise. INSERT IGNORE of NULL or an empty string has the same
-	// effect. Missing is nil or as long as Columns.
-	Missing []string
-	Charset string // MySQL name of the file's character set
-	Replace bool   // replace duplicates; by default LOAD DATA LOCAL ignores them
-	Skip    uint64 // leading lines to ignore
+	Table     string   // as SQL text
+	Columns   []string // as SQL text, in field order; "" discards the field
+	Missing   []string // as SQL text, by field: the value for a row with too few fields
+	Variables []string // by field: the user variable that receives it, or ""
+	Set       []Assignment
+	Charset   string // MySQL name of the file's character set
+	Replace   bool   // replace duplicates; by default LOAD DATA LOCAL ignores them
+	Skip      uint64 // leading lines to ignore
 }
 
-// Insert reads all rows and passes them to insert as batched statements. It returns the number of
-// rows read, even if the reader or insert fails, and returns their errors unwrapped. insert must
-// not retain sql.
-func Insert(rows *Reader, t Target, insert func(sql []byte) error) (read uint64, err error) {
+// Assignment is an assignment of the SET clause. Its expression is Text, with the value of one of
+// the Fields between each two elements.
+type Assignment struct {
+	Column string
+	Text   []string
+	Fields []int
+}
+
+// Batch is an INSERT statement for consecutive rows of the file.
+type Batch struct {
+	SQL      []byte
+	Rows     int
+	before   int               // rows in earlier batches
+	warnings []backend.Warning // about the number of fields
+}
+
+// Explain translates the warnings of the statement to those of LOAD DATA.
+func (b *Batch) Explain(warnings []backend.Warning) []backend.Warning {
+	const marker = " at row "
+	out := slices.Clone(b.warnings)
+	for _, w := range warnings {
+		if at := strings.LastIndex(w.Text, marker); at >= 0 {
+			if row, err := strconv.Atoi(w.Text[at+len(marker):]); err == nil {
+				w.Text = w.Text[:at] + marker + strconv.Itoa(b.before+row)
+			}
+		}
+		out = append(out, w)
+	}
+	return out
+}
+
+func (b *Batch) warn(code uint16, text string) {
+	if len(b.warnings) < backend.MaxWarnings {
+		b.warnings = append(b.warnings, backend.Warning{
+			Level: "Warning", Code: code, Text: fmt.Sprintf("Row %d %s", b.before+b.Rows, text),
+		})
+	}
+}
+
+// Insert reads all rows and passes them to insert in batches. It returns the statement that gives
+// the user variables their last values, or nil. Errors of the reader and of insert are not wrapped.
+func Insert(rows *Reader, t Target, insert func(Batch) error) (assign []byte, err error) {
 	for range t.Skip {
 		if err := rows.SkipLine(); err != nil {
-			return 0, ignoreEOF(err)
+			return nil, ignoreEOF(err)
 		}
 	}
-	head := t.head()
-	batch := []byte(head)
-	n := 0
-	flush := func() error {
-		if n == 0 {
-			return nil
-		}
-		err := insert(batch)
-		batch, n = append(batch[:0], head...), 0
-		return err
-	}
+	const tooFew, tooMany = 1261, 1262
+	b := Batch{SQL: []byte(t.head())}
 	for {
 		fields, err := rows.Next()
-		if errors.Is(err, io.EOF) {
-			return read, flush()
+		if errors.Is(err, io.EOF) && b.Rows > 0 {
+			return assign, insert(b)
 		}
 		if err != nil {
-			return read, err
+			return assign, ignoreEOF(err)
 		}
-		if n > 0 {
-			batch = append(batch, ',')
+		if b.Rows++; b.Rows > 1 {
+			b.SQL = append(b.SQL, ',')
 		}
-		batch = t.appendRow(batch, fields)
-		read++
-		if n++; n >= batchRows || len(batch) >= batchBytes {
-			if err := flush(); err != nil {
-				return read, err
+		b.SQL, assign = t.appendRow(b.SQL, fields), t.assignVariables(assign[:0], fields)
+		for i := len(fields); i < len(t.Columns); i++ {
+			if t.Variables[i] == "" {
+				b.warn(tooFew, "doesn't contain data for all columns")
 			}
+		}
+		// A server ignores a terminator after the last field.
+		if extra := fields[min(len(t.Columns), len(fields)):]; len(extra) > 1 ||
+			len(extra) == 1 && len(extra[0].Data) > 0 {
+			b.warn(tooMany, "was truncated; it contained more data than there were input columns")
+		}
+		if b.Rows >= batchRows || len(b.SQL) >= batchBytes {
+			if err := insert(b); err != nil {
+				return nil, err
+			}
+			b = Batch{SQL: []byte(t.head()), before: b.before + b.Rows}
 		}
 	}
 }
@@ -86,28 +130,45 @@ func (t *Target) head() string {
 			names = append(names, c)
 		}
 	}
+	for _, a := range t.Set {
+		names = append(names, a.Column)
+	}
 	return verb + t.Table + " (" + strings.Join(names, ", ") + ") VALUES "
 }
 
 func (t *Target) appendRow(dst []byte, fields []Field) []byte {
 	dst = append(dst, '(')
-	first := true
 	for i, c := range t.Columns {
-		if c == "" {
-			continue
-		}
-		if !first {
-			dst = append(dst, ',')
-		}
-		first = false
-		switch {
-		case i < len(fields) && !fields[i].Null:
-			dst = AppendValue(dst, fields[i].Data, t.Charset)
-		case i >= len(fields) && i < len(t.Missing) && t.Missing[i] != "":
-			dst = append(dst, t.Missing[i]...)
-		default:
-			dst = append(dst, "NULL"...)
+		if c != "" {
+			dst = append(t.appendField(dst, fields, i), ',')
 		}
 	}
-	return append(dst, ')')
+	for _, a := range t.Set {
+		for i, field := range a.Fields {
+			dst = append(t.appendField(append(dst, a.Text[i]+" "...), fields, field), ' ')
+		}
+		dst = append(dst, a.Text[len(a.Fields)]+","...)
+	}
+	return append(bytes.TrimSuffix(dst, []byte(",")), ')')
+}
+
+func (t *Target) appendField(dst []byte, fields []Field, i int) []byte {
+	switch {
+	case i >= len(fields):
+		return append(dst, t.Missing[i]...)
+	case fields[i].Null:
+		return append(dst, "NULL"...)
+	}
+	return AppendValue(dst, fields[i].Data, t.Charset)
+}
+
+// assignVariables appends a statement that assigns the fields to their variables, if they have any.
+func (t *Target) assignVariables(dst []byte, fields []Field) []byte {
+	separator := "DO @"
+	for i, name := range t.Variables {
+		if name != "" {
+			dst, separator = t.appendField(append(dst, separator+rewrite.Ident(name)+" := "...), fields, i), ", @"
+		}
+	}
+	return dst
 }

@@ -17,30 +17,33 @@ func TestInsert(t *testing.T) {
 		return r
 	}
 	target := Target{
-		Table: "`t`", Columns: []string{"`a`", "", "`b`"}, Missing: []string{"", "", "''"}, Charset: "utf8mb4", Skip: 1,
+		Table: "`t`", Columns: []string{"`a`", "", "`b`"}, Missing: []string{"NULL", "NULL", "''"},
+		Charset: "utf8mb4", Skip: 1,
+		Variables: []string{"", "v", ""},
 	}
 	var got []string
-	keep := func(sql []byte) error { got = append(got, string(sql)); return nil }
-	n, err := Insert(reader("head\n1,x,2\n\\N,x,3\n4\n"), target, keep)
+	n := 0
+	keep := func(b Batch) error { got, n = append(got, string(b.SQL)), n+b.Rows; return nil }
+	_, err := Insert(reader("head\n1,x,2\n\\N,x,3\n4\n"), target, keep)
 	if want := []string{"INSERT IGNORE INTO `t` (`a`, `b`) VALUES ('1','2'),(NULL,'3'),('4','')"}; err != nil ||
 		n != 3 || !slices.Equal(got, want) {
 		t.Errorf("%d rows, %v, %q, want %q", n, err, got, want)
 	}
-	got = nil
+	got, n = nil, 0
 	target.Skip, target.Replace = 0, true
-	n, err = Insert(reader(strings.Repeat("1,x,2\n", 2*batchRows+1)), target, keep)
+	_, err = Insert(reader(strings.Repeat("1,x,2\n", 2*batchRows+1)), target, keep)
 	if err != nil || n != 2*batchRows+1 || len(got) != 3 || got[2] != "REPLACE INTO `t` (`a`, `b`) VALUES ('1','2')" {
 		t.Errorf("%d rows in %d statements: %v", n, len(got), err)
 	}
 	for _, file := range []string{"", "only the head"} {
 		got, target.Skip = nil, 5
-		if n, err := Insert(reader(file), target, keep); n != 0 || err != nil || len(got) > 0 {
+		if _, err := Insert(reader(file), target, keep); err != nil || len(got) > 0 {
 			t.Errorf("%q: %d rows, %v, %q", file, n, err, got)
 		}
 	}
 	target.Skip = 0
 	refused := errors.New("refused")
-	if _, err := Insert(reader("1,x,2\n"), target, func([]byte) error { return refused }); !errors.Is(err, refused) {
+	if _, err := Insert(reader("1,x,2\n"), target, func(Batch) error { return refused }); !errors.Is(err, refused) {
 		t.Errorf("insert error was not returned: %v", err)
 	}
 }

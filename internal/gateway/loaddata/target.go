@@ -1,18 +1,16 @@
 package loaddata
 
 import (
-	"context"
+	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/backend"
-	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
-
-// maxColumns is the maximum number of columns per table in MySQL and MariaDB.
-const maxColumns = 4096
 
 // FormatOf returns the file format that the statement specifies.
 func FormatOf(st *parse.LoadDataStmt) Format {
@@ -22,48 +20,108 @@ func FormatOf(st *parse.LoadDataStmt) Format {
 	}
 }
 
-// TargetOf queries a server for the table's columns, in field order, and determines the file's
-// character set. The default is the database's character set.
-func TargetOf(ctx context.Context, c *pool.Conn, st *parse.LoadDataStmt) (Target, error) {
-	to := Target{
-		Table: rewrite.Table(st.Table), Charset: strings.ToLower(st.Charset), Replace: st.Duplicate == "REPLACE",
-		Skip: st.IgnoreLines,
+// TargetOf maps the fields of a file to the columns of the statement's table, which is in k. src is
+// the statement's text. The default character set of the file is that of the database.
+func TargetOf(k *catalog.Keyspace, st *parse.LoadDataStmt, src []byte, mode parse.Mode) (Target, error) {
+	def := k.Table(st.Table.Name.Name)
+	if def == nil {
+		return Target{}, errcode.New(errcode.MissingTable, k.Name, st.Table.Name.Name)
 	}
-	if to.Charset == "" {
-		_, rows, err := backend.QueryAll(ctx, c, "SELECT @@character_set_database", 1)
-		if err != nil {
-			return to, err
-		}
-		to.Charset = string(rows[0][0])
+	charset, _, _ := strings.Cut(k.Collation, "_")
+	to := Target{
+		Table: rewrite.Table(st.Table), Charset: cmp.Or(strings.ToLower(st.Charset), charset),
+		Replace: st.Duplicate == "REPLACE", Skip: st.IgnoreLines,
 	}
 	if !isCharset(to.Charset) {
 		return to, errcode.New(errcode.BadVariableValue, "CHARACTER SET", to.Charset)
 	}
-	_, rows, err := backend.QueryAll(ctx, c, "SHOW COLUMNS FROM "+to.Table, maxColumns)
-	if err != nil {
-		return to, err
+	rest := src[st.Table.End:]
+	if words := parse.Lexemes(rest, mode); len(words) > 0 && words[0].Word == "PARTITION" {
+		end := slices.IndexFunc(words, func(w parse.Lexeme) bool { return w.Word == ")" })
+		to.Table += " " + string(rest[:words[max(end, 0)].End])
 	}
-	var names []string
-	for _, c := range st.Columns {
-		names = append(names, c.Column.Name)
-	}
-	zero := map[string]bool{} // by lower-case name: nullable with a non-NULL default
-	for _, r := range rows {  // name, type, nullable, key, default, extra
-		if len(st.Columns) == 0 {
-			names = append(names, string(r[0]))
-		}
-		zero[strings.ToLower(string(r[0]))] = string(r[2]) == "YES" && r[4] != nil
-	}
-	to.Columns, to.Missing = make([]string, len(names)), make([]string, len(names))
-	for i, n := range names {
-		if n != "" {
-			to.Columns[i] = rewrite.Ident(n)
-		}
-		if zero[strings.ToLower(n)] {
-			to.Missing[i] = "''"
+	fields := st.Columns
+	for i := 0; len(st.Columns) == 0 && i < len(def.Columns); i++ {
+		if c := &def.Columns[i]; !c.Invisible {
+			fields = append(fields, parse.LoadColumn{Column: parse.Ident{Name: c.Name}})
 		}
 	}
-	return to, nil
+	for _, f := range fields {
+		c, column, missing := def.Column(f.Column.Name), "", "NULL"
+		if c == nil && f.Var == "" {
+			return to, errcode.New(errcode.InsertUnknownColumn, f.Column.Name)
+		}
+		if c != nil && c.Generated == "" && !assigned(st.Set, c.Name) {
+			column, missing = rewrite.Ident(c.Name), missingValue(c)
+		}
+		to.Columns, to.Missing = append(to.Columns, column), append(to.Missing, missing)
+		to.Variables = append(to.Variables, strings.ToLower(f.Var))
+	}
+	return to, to.addAssignments(st.Set, src, fields)
+}
+
+func assigned(set []parse.Assignment, column string) bool {
+	return slices.ContainsFunc(set, func(a parse.Assignment) bool {
+		return strings.EqualFold(a.Column.Name.Name, column)
+	})
+}
+
+// missingValue returns what a server stores for a row with too few fields. That is not the default,
+// but NULL if the default is NULL, and otherwise the type's zero value.
+func missingValue(c *catalog.Column) string {
+	switch {
+	case c.Nullable && c.Default == "":
+		return "NULL"
+	case c.Base == "timestamp" && !c.Nullable:
+		return "NOW(6)"
+	case c.Kind == value.KindEnum:
+		return "1"
+	case c.Kind.Numeric():
+		return "0"
+	}
+	return "''"
+}
+
+// addAssignments divides the expressions of the SET clause at the variables that fields fill.
+func (t *Target) addAssignments(set []parse.Assignment, src []byte, fields []parse.LoadColumn) (err error) {
+	for i, a := range set {
+		var uses []*parse.Variable
+		parse.Walk(a.Value, func(n parse.Node) bool {
+			switch x := n.(type) {
+			case *parse.Variable:
+				if !x.System && slices.Contains(t.Variables, strings.ToLower(x.Name)) {
+					uses = append(uses, x)
+				}
+			case *parse.ColumnRef:
+				if assigned(set[i:], x.Name.Name) && slices.ContainsFunc(fields, func(f parse.LoadColumn) bool {
+					return strings.EqualFold(f.Column.Name, x.Name.Name)
+				}) {
+					err = errcode.New(errcode.Unsupported, "LOAD DATA that reads and then assigns column "+x.Name.Name,
+						"load the field into a user variable")
+				}
+			}
+			return true
+		})
+		slices.SortFunc(uses, func(x, y *parse.Variable) int { return x.Start - y.Start })
+		out, from := Assignment{Column: rewrite.Ident(a.Column.Name.Name)}, a.Value.Range().Start
+		for _, v := range uses {
+			out.Text, from = append(out.Text, string(src[from:v.Start])), v.End
+			out.Fields = append(out.Fields, t.fieldOf(v.Name))
+		}
+		out.Text = append(out.Text, string(src[from:a.Value.Range().End]))
+		t.Set = append(t.Set, out)
+	}
+	return err
+}
+
+// fieldOf returns the last field that fills a variable.
+func (t *Target) fieldOf(variable string) (field int) {
+	for i, name := range t.Variables {
+		if strings.EqualFold(name, variable) {
+			field = i
+		}
+	}
+	return field
 }
 
 // isCharset reports whether name is safe to embed in SQL as a character set name.

@@ -1,21 +1,17 @@
 package session
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/loaddata"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
-	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // relayInfile forwards a server's LOCAL INFILE request to the client, the file to the server, and
@@ -58,7 +54,11 @@ func (s *Session) loadData(snap *discovery.Snapshot, st *parse.LoadDataStmt, sql
 	if ks == nil {
 		return s.fail(errcode.New(errcode.NoSuchKeyspace, name))
 	}
-	if len(ks.Shards) == 1 || s.back.Route.Scope.Shard != "" {
+	var table *vschema.Table
+	if k := snap.VSchema.Keyspace(name); k != nil {
+		table = k.Table(st.Table.Name.Name)
+	}
+	if len(ks.Shards) == 1 && !needsRouting(s.env(snap), table) || s.back.Route.Scope.Shard != "" {
 		p := &plan.Plan{
 			Class: plan.Write, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, Uses: plan.SetsUserVars,
 			ReplayUnsafeReason: "LOAD DATA",
@@ -70,14 +70,13 @@ func (s *Session) loadData(snap *discovery.Snapshot, st *parse.LoadDataStmt, sql
 		}
 		return s.runFast(sh, p, sql, nil)
 	}
-	return s.loadSharded(st)
+	return s.loadSharded(st, sql, name)
 }
 
-// loadSharded parses the client's file and inserts the rows in batches. Each batch is one atomic
-// statement, or part of the client's open transaction.
-func (s *Session) loadSharded(st *parse.LoadDataStmt) error {
-	if st.XML || len(st.Set) > 0 {
-		return s.fail(errcode.New(errcode.Unsupported, "LOAD DATA with SET or LOAD XML into a sharded table",
+// loadSharded parses the client's file and inserts the rows in batches.
+func (s *Session) loadSharded(st *parse.LoadDataStmt, sql []byte, keyspace string) error {
+	if st.XML {
+		return s.fail(errcode.New(errcode.Unsupported, "LOAD XML into a sharded table",
 			"load into an unsharded table and INSERT .. SELECT from it"))
 	}
 	in := loaddata.NewFile(s.resp.Conn)
@@ -87,80 +86,29 @@ func (s *Session) loadSharded(st *parse.LoadDataStmt) error {
 			"load into an unsharded table and INSERT .. SELECT from it"))
 	}
 	rows.Reserve = s.back.TryReserveMemory
-	var into loaddata.Target
-	err = s.back.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
-		var err error
-		onServer := *st
-		if k := s.back.Route.Snapshot().Keyspaces[st.Table.Schema.Name]; k != nil {
-			onServer.Table.Schema.Name = k.DBName
-		}
-		into, err = loaddata.TargetOf(ctx, c, &onServer)
-		into.Table = rewrite.Table(st.Table)
-		return err
-	})
+	if err := s.loadKeyspace(keyspace, true); err != nil {
+		return s.fail(err)
+	}
+	s.shared.Schemas.Check(s.back.WaitContext(), schematrack.Mismatch, []string{keyspace})
+	into, err := loaddata.TargetOf(s.back.Route.Snapshot().Catalog.Keyspace(keyspace), st, sql, s.back.Mode)
 	if err != nil {
 		return s.fail(err)
 	}
 	if err := s.resp.Packet(append([]byte{0xfb}, st.File...)); err != nil {
 		return err
 	}
-	s.warnings = s.warnings[:0]
-	var total wire.OK
-	read, loadErr := loaddata.Insert(rows, into, func(sql []byte) error {
-		ok, err := s.insertBatch(sql)
-		total.Affected += ok.Affected
-		return err
-	})
+	ok, loadErr := s.loadRows(rows, into)
 	if err := in.Drain(); err != nil {
 		return fmt.Errorf("read local file: %w", err)
 	}
-	if errors.Is(loadErr, loaddata.ErrRowTooLarge) {
-		loadErr = errcode.New(errcode.PacketTooLarge, loaddata.MaxRow)
-	}
 	if loadErr != nil {
-		return s.flushErr(s.back.HandleError(loadErr)) // no retry: the client sends its file only once
+		return s.flushErr(loadErr) // no retry: the client sends its file only once
 	}
-	s.rowCount = int64(total.Affected)
-	total.Info = fmt.Sprintf("Records: %d  Deleted: 0  Skipped: %d  Warnings: %d",
-		read, read-min(read, total.Affected), len(s.warnings))
-	return s.resp.OK(total, false)
+	s.rowCount = int64(ok.Affected)
+	return s.resp.OK(ok, false)
 }
 
-// insertBatch runs one INSERT of a LOAD DATA, and retries it after a cutover or reparent.
-func (s *Session) insertBatch(sql []byte) (wire.OK, error) {
-	autocommit, deadline := !s.back.Tx.Active(), time.Now().Add(s.shared.Backend.WaitPrimary)
-	for {
-		ok, err := s.insertBatchOnce(sql)
-		if err == nil || !autocommit || !errors.Is(err, route.ErrMoved) &&
-			!s.back.Route.BufferPlan(s.back.WaitContext(), deadline, err) {
-			return ok, err
-		}
-		s.back.RollbackIfAborted()
-		s.back.MarkRetry()
-	}
-}
-
-func (s *Session) insertBatchOnce(sql []byte) (wire.OK, error) {
-	snap := s.back.Route.Snapshot()
-	if len(sql) >= largeText {
-		n := parse.EstimateMemory(sql, s.back.Mode) + textCopies*len(sql)
-		if err := s.back.Memory.Reserve(n); err != nil {
-			return wire.OK{}, err
-		}
-		defer s.back.Memory.Release(n)
-	}
-	_, slots, _ := parse.Fingerprint(sql, s.back.Mode, nil)
-	stmt, err := parse.Parse(sql, s.back.Mode)
-	if err != nil {
-		return wire.OK{}, err
-	}
-	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
-	if err != nil {
-		return wire.OK{}, err
-	}
-	r := s.back.Statement(snap)
-	ok, err := s.runPlan(r, p, sql, slots, s.resp.Rows(false, false))
-	s.back.ReleaseIdleConns()
-	s.warnings = append(s.warnings, r.Warnings[:min(len(r.Warnings), backend.MaxWarnings-len(s.warnings))]...)
-	return ok, err
+// needsRouting reports whether the gateway must see the rows of a table, even on a single shard.
+func needsRouting(env plan.Env, t *vschema.Table) bool {
+	return t != nil && (plan.Copies(t) != nil || env.AutoColumn(t) != "" || len(t.Owned()) > 0)
 }

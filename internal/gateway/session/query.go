@@ -192,6 +192,9 @@ func (s *Session) planAndRun(
 			return s.fail(err)
 		}
 	}
+	if op, ok := p.Root.(*plan.CreateSelect); ok {
+		return s.createSelect(b, op, more)
+	}
 	if rewrite.IsTemporaryDDL(stmt) {
 		if p.Fast == nil {
 			return s.fail(errcode.New(errcode.Unsupported, "a temporary table in a sharded keyspace",
@@ -242,7 +245,7 @@ func (s *Session) runUnparsed(
 func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 	return plan.Env{
 		VSchema: snap.VSchema, Keyspace: s.back.Route.Scope.Keyspace, Mode: s.back.Mode,
-		Catalog: snap.Catalog, Conversion: s.vars.Conversion(),
+		Catalog: snap.Catalog, Variables: s.vars.User(), Conversion: s.vars.Conversion(),
 		SelectLimit: s.vars.SelectLimit(),
 		ForcedShard: s.back.Route.Scope.Shard,
 		Replica:     s.back.Route.Scope.Type != "" && s.back.Route.Scope.Type != "primary",

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -329,8 +330,15 @@ func (d *draft) add(table *catalog.Table, t *tokens) {
 func addUnique(table *catalog.Table, name string, t *tokens) {
 	index := catalog.Index{Name: name, Unique: true}
 	t.until("(")
-	for _, column := range t.names() {
-		index.Parts = append(index.Parts, catalog.IndexPart{Column: column})
+	for _, item := range t.group().items() {
+		var part catalog.IndexPart
+		if item.is("(") {
+			part.Expression = "(" + item.group().text() + ")"
+		} else {
+			part.Column = item.next().Name
+			part.Prefix, _ = strconv.Atoi(item.group().text()) // 0 without a prefix
+		}
+		index.Parts = append(index.Parts, part)
 	}
 	table.Indexes = append(table.Indexes, index)
 }
@@ -340,6 +348,7 @@ func (d *draft) column(table *catalog.Table, t *tokens) catalog.Column {
 	c := catalog.Column{Name: t.next().Name}
 	own := t.until("REFERENCES")
 	c.AutoIncrement, c.Invisible = own.has("AUTO_INCREMENT", "SERIAL"), own.has("INVISIBLE")
+	c.Nullable = !own.has("NOT", "PRIMARY")
 	if own.has("UNIQUE", "KEY", "SERIAL") {
 		index := catalog.Index{Name: "PRIMARY", Unique: true, Parts: []catalog.IndexPart{{Column: c.Name}}}
 		if !own.has("PRIMARY") {

@@ -47,6 +47,20 @@ func (b *builder) clientSlot(i int) (slot int, ok bool) {
 // subplan plans a query that was assembled from parts of the statement. The plan has a Root, runs
 // with the bindings of the client's statement, and ignores sql_select_limit.
 func (b *builder) subplan(t *Text) (*Plan, error) {
+	sub, stmt, err := b.derive(t)
+	if err != nil {
+		return nil, err
+	}
+	p, err := sub.read(stmt)
+	if err == nil && p.Fast != nil {
+		p.Root = &Route{Keyspace: p.Fast.Keyspace, Dest: destOf(p.Fast), Text: cmp.Or(p.Fast.Rewrite, t), Lock: p.Locks}
+		p.Fast = nil
+	}
+	return p, err
+}
+
+// derive parses generated text and returns a builder for it.
+func (b *builder) derive(t *Text) (*builder, parse.Statement, error) {
 	client := b.root()
 	sub := &builder{env: b.env, client: client, origin: map[int32]int{}}
 	for i, p := range t.pieces {
@@ -56,20 +70,15 @@ func (b *builder) subplan(t *Text) (*Plan, error) {
 		sub.src = (&Text{pieces: t.pieces[i : i+1]}).Append(sub.src, client.src, client.slots)
 	}
 	var ok bool
-	if _, sub.slots, ok = parse.Fingerprint(sub.src, b.env.Mode, nil); !ok {
+	if sub.slots, ok = parse.Slots(sub.src, b.env.Mode); !ok {
 		sub.slots, client.needsParamValues = nil, true
 	}
 	stmt, err := parse.Parse(sub.src, b.env.Mode)
 	if err != nil {
-		return nil, errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
+		return nil, nil, errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
 	}
 	sub.env.SelectLimit.Rows = allRows
-	p, err := sub.read(stmt)
-	if err == nil && p.Fast != nil {
-		p.Root = &Route{Keyspace: p.Fast.Keyspace, Dest: destOf(p.Fast), Text: cmp.Or(p.Fast.Rewrite, t), Lock: p.Locks}
-		p.Fast = nil
-	}
-	return p, err
+	return sub, stmt, nil
 }
 
 func (b *builder) names() semantics.Env {
@@ -354,12 +363,39 @@ func (a *analysis) qualify() *editor {
 			done[s.Node], moved[[2]string{s.Schema, s.Name}] = true, true
 		}
 	}
+	a.dropUnusedCTEs(ed)
 	if len(moved) > 0 {
 		ed.dropSchemas(a.Root.Node, func(t parse.TableName) bool {
 			return moved[[2]string{t.Schema.Name, t.Name.Name}]
 		})
 	}
 	return ed
+}
+
+// dropUnusedCTEs empties unused common table expressions that name another keyspace. MariaDB opens
+// their tables, which the shard lacks.
+func (a *analysis) dropUnusedCTEs(ed *editor) {
+	with, home, foreign := a.Root.With, a.b.env.Keyspace, false
+	if with == nil || !a.b.env.Mode.MariaDB {
+		return
+	}
+	if i := slices.IndexFunc(a.Sources, (*semantics.Source).Stored); i >= 0 {
+		home = a.Sources[i].Table.Keyspace.Name
+	}
+	for i := range with.CTEs {
+		c := &with.CTEs[i]
+		if len(a.Uses[c]) > 0 {
+			continue
+		}
+		parse.Walk(c.Query, func(n parse.Node) bool {
+			t, ok := n.(*parse.TableRef)
+			foreign = foreign || ok && cmp.Or(t.Table.Schema.Name, a.b.env.Keyspace) != home
+			return true
+		})
+		if foreign { // later definitions may refer to this one
+			ed.substitute(c.Span, FixedText(quoteName(c.Name.Name)+" AS (SELECT 1)"))
+		}
+	}
 }
 
 // dropSchemas removes the database name from the qualifiers of columns and stars that match.

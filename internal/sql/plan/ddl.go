@@ -22,14 +22,16 @@ func (b *builder) ddl(x *parse.DDLStmt) (*Plan, error) {
 			return nil, err
 		}
 	}
-	if !ks.Sharded {
+	if x.Query != nil && x.Object == "TABLE" && (!x.Temporary || !ks.Sharded) {
+		if p, err := b.createSelect(x, ks); p != nil || err != nil {
+			return p, err
+		}
+	}
+	then := b.truncateDependents(x, ks)
+	if !ks.Sharded && then == nil {
 		return &Plan{
 			Class: DDL, Fast: &Fast{Keyspace: ks.Name, Kind: Unsharded}, Strategy: "push", Reason: "unsharded keyspace",
 		}, nil
-	}
-	if x.Query != nil && x.Object == "TABLE" {
-		return nil, errcode.New(errcode.Unsupported, "CREATE TABLE ... SELECT",
-			"create the table, then INSERT ... SELECT")
 	}
 	if x.Temporary {
 		return nil, errcode.New(errcode.Unsupported, "CREATE TEMPORARY TABLE",
@@ -51,7 +53,7 @@ func (b *builder) ddl(x *parse.DDLStmt) (*Plan, error) {
 			Reason: "each shard reports on its part of the table",
 		}, nil
 	}
-	op := &Broadcast{Keyspace: ks.Name, Text: text, RetryHint: ddlRetryHint(x)}
+	op := &Broadcast{Keyspace: ks.Name, Text: text, RetryHint: ddlRetryHint(x), Then: then}
 	return &Plan{
 		Class: DDL, Root: op, NoCache: true, Strategy: "write", Reason: "a schema change applies to every shard",
 	}, nil

@@ -167,7 +167,8 @@ func (l *Limit) Inputs() []Op { return []Op{l.Input} }
 type Broadcast struct {
 	Keyspace  string
 	Text      *Text
-	RetryHint string // instructions for the user after a partial failure
+	RetryHint string       // instructions for the user after a partial failure
+	Then      []*Broadcast // run in order if this one succeeds
 }
 
 // Inputs implements Op.

@@ -24,11 +24,13 @@ type Env struct {
 	Keyspace    string           // the session's default keyspace; "" when none was chosen
 	Mode        parse.Mode
 	SelectLimit SelectLimit
-	SafeUpdates bool   // sql_safe_updates
 	ForcedShard string // the shard from USE ks:shard; receives every statement
 	Replica     bool   // reads go to replicas
 	TabletType  string // selects the routing rules; empty means vschema.Primary
 	Unbound     bool   // do not route by constants, because a vindex cannot map one of them
+	// Variables has the user variables as literals, by lower-case name. A plan that uses one is not
+	// cached.
+	Variables map[string]string
 }
 
 // Key returns one of t's column vindexes, bound to the types of its columns.
@@ -158,6 +160,7 @@ type Fast struct {
 // carry errcode codes. The plan keeps no reference to src.
 func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan, error) {
 	b := &builder{src: src, slots: slots, env: env}
+	env.Variables = nil // plans are shared between sessions
 	p, err := b.statement(stmt)
 	if err != nil {
 		return nil, err

@@ -118,7 +118,7 @@ func (l *tableReader) views() error {
 }
 
 func (l *tableReader) indexes() error {
-	return l.each("INDEX_NAME, NON_UNIQUE, INDEX_TYPE, SEQ_IN_INDEX, COLUMN_NAME, SUB_PART /*!80013 , EXPRESSION */",
+	err := l.each("INDEX_NAME, NON_UNIQUE, INDEX_TYPE, SEQ_IN_INDEX, COLUMN_NAME, SUB_PART /*!80013 , EXPRESSION */",
 		"STATISTICS", "", func(t *catalog.Table, f []string) {
 			at := slices.IndexFunc(t.Indexes, func(index catalog.Index) bool { return index.Name == f[0] })
 			if at < 0 {
@@ -131,6 +131,34 @@ func (l *tableReader) indexes() error {
 			part := catalog.IndexPart{Column: f[4], Prefix: number(f[5]), Expression: l.expression(f[6])}
 			t.Indexes[at].Parts = place(t.Indexes[at].Parts, f[3], part)
 		})
+	for _, t := range l.tables {
+		if err == nil && !l.mariaDB {
+			err = l.orderUniqueKeys(t)
+		}
+	}
+	return err
+}
+
+// orderUniqueKeys restores the order in which MySQL checks the keys, and which selects the row that
+// an upsert updates. information_schema sorts them by name.
+func (l *tableReader) orderUniqueKeys(t *catalog.Table) error {
+	second := 1
+	if t.PrimaryKey() != nil {
+		second++
+	}
+	if len(t.Indexes) <= second || !t.Indexes[second].Unique {
+		return nil
+	}
+	var names []string
+	err := l.Query("SHOW INDEX FROM "+value.Ident(l.DBName)+"."+value.Ident(t.Name), func(f []string) {
+		if len(f) > 2 { // Table, Non_unique, Key_name, ...
+			names = append(names, f[2])
+		}
+	})
+	slices.SortStableFunc(t.Indexes[second-1:], func(a, b catalog.Index) int {
+		return slices.Index(names, a.Name) - slices.Index(names, b.Name)
+	})
+	return err
 }
 
 func (l *tableReader) foreignKeys() error {

@@ -1,0 +1,163 @@
+package backend
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/exact"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+var _ exec.Peeker = (*Statement)(nil)
+
+// peekSQL limits the wait for a table, because DDL in the queue may wait for the session itself.
+const peekSQL = "SET " + exact.StoreSettings + ", autocommit = 1, lock_wait_timeout = 1, " +
+	"SESSION /*!80000 transaction_isolation */ /*M! tx_isolation */ = "
+
+// Locking reads take no gap locks at these isolation levels.
+var (
+	peekUncommitted = &pool.Settings{SQL: peekSQL + "'READ-UNCOMMITTED'", Key: "peek uncommitted"}
+	peekCommitted   = &pool.Settings{SQL: peekSQL + "'READ-COMMITTED'", Key: "peek committed"}
+)
+
+// Peek implements exec.Peeker. It uses a scratch connection, so that the shard does not join the
+// transaction.
+func (r *Statement) Peek(
+	ctx context.Context, ref exec.ShardRef, sql []byte, mode exec.PeekMode,
+) (found bool, err error) {
+	b := r.b
+	sh, err := r.shard(ref)
+	if err != nil {
+		return false, err
+	}
+	b.txMu.Lock()
+	p := b.Tx.find(sh)
+	own := p != nil && (p.tableLocks || mode == exec.PeekOwn && p.mayBeInTxn())
+	b.txMu.Unlock()
+	if own || mode >= exec.PeekSettled {
+		sql = append(sql, " /*!80000 FOR SHARE */ /*M! LOCK IN SHARE MODE */ NOWAIT"...)
+	}
+	var rows exec.Rows
+	if !own {
+		found, err = r.peekScratch(ctx, sh, sql, mode)
+	} else if rows, err = r.Query(ctx, ref, exec.Query{SQL: sql, Lock: true, Internal: true}); err == nil {
+		found = rows.Next()
+		err = rows.Close()
+	}
+	const errnoLockTimeout, errnoNoWait = 1205, 3572
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok &&
+		(my.Errno == errnoLockTimeout || my.Errno == errnoNoWait || !own && my.Errno == errnoDeadlock) {
+		return false, exec.ErrLocked
+	}
+	return found && err == nil, err
+}
+
+func (r *Statement) peekScratch(
+	ctx context.Context, sh *discovery.Shard, sql []byte, mode exec.PeekMode,
+) (bool, error) {
+	b, settings := r.b, peekUncommitted
+	if mode == exec.PeekCommitted {
+		settings = peekCommitted
+	}
+	sql, err := b.ForServer(sh, sql)
+	if err != nil {
+		return false, err
+	}
+	waitCtx, end := b.waitContextWithin(ctx)
+	defer end()
+	ep, err := b.Route.Primary(waitCtx, sh)
+	if err != nil {
+		return false, b.orInterrupted(err)
+	}
+	c, err := ep.Pool.Scratch().Get(waitCtx, b.Class, settings)
+	if err != nil {
+		return false, b.ConnectError(ep, err)
+	}
+	b.track(c, true)
+	defer b.release(c)
+	_, rows, err := c.QueryAll(ctx, string(sql))
+	if err != nil && (isConnBroken(err) || route.IsUnreachable(err)) {
+		c.Discard()
+		err = b.orInterrupted(errcode.Wrap(errcode.ServerUnreachable, err, ep.Addr))
+	}
+	return len(rows) > 0, err
+}
+
+// deadlockWait is how long a transaction that holds row locks waits for a key value on another
+// shard. No server sees this wait, so none could detect a deadlock that includes it. A random part
+// of up to the same length is added, so that usually one member of a deadlock survives.
+const deadlockWait = 2 * time.Second
+
+// runContended runs an operator tree, and runs it again for as long as it races with another
+// transaction for the value of a unique key.
+func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Input, sink exec.Sink) (wire.OK, error) {
+	var began time.Time
+	earlier := len(r.b.effects.current)
+	for attempt := 1; ; attempt++ {
+		ok, err := exec.Run(ctx, p, in, r, sink)
+		contended, is := errors.AsType[*exec.ContendedError](err)
+		if !is {
+			return ok, err
+		}
+		if attempt == 1 {
+			began = time.Now()
+		}
+		if err := r.awaitKey(ctx, contended, began, attempt); err != nil {
+			return wire.OK{}, err
+		}
+		r.Warnings, r.stateShards = nil, nil
+		r.b.effects.repeatFrom(earlier)
+	}
+}
+
+// awaitKey waits until the other transaction has ended. The delays are random, because two writers
+// that see each other both give way.
+func (r *Statement) awaitKey(ctx context.Context, c *exec.ContendedError, began time.Time, attempt int) error {
+	b := r.b
+	holdsLocks := slices.ContainsFunc(b.Tx.shardSessions, func(p *ShardSession) bool { return p.wrote || p.rowLocks })
+	deadlock, timeout := deadlockWait+rand.N(deadlockWait), sync.OnceValues(b.lockWaitTimeout)
+	for ; ; attempt++ {
+		delay := retry.Backoff{Min: 2 * time.Millisecond, Max: 100 * time.Millisecond}.Delay(attempt)
+		if err := retry.Sleep(b.WaitContext(), rand.N(delay)); err != nil {
+			return b.orInterrupted(err)
+		}
+		if waited := time.Since(began); holdsLocks && waited > deadlock {
+			b.abortErr = errcode.New(errcode.KeyDeadlock, c.Key)
+			return b.abortErr
+		} else if waited > time.Second {
+			if limit, err := timeout(); err != nil || waited > limit {
+				return cmp.Or(err, errcode.New(errcode.KeyWaitTimeout, c.Key))
+			}
+		}
+		if c.Pending == nil {
+			return nil
+		}
+		if pending, err := c.Pending(ctx); err != nil || !pending {
+			return err
+		}
+	}
+}
+
+// lockWaitTimeout returns the session's innodb_lock_wait_timeout.
+func (b *Backend) lockWaitTimeout() (timeout time.Duration, err error) {
+	err = b.WithPooledConn(func(ctx context.Context, c *pool.Conn) error {
+		_, rows, err := QueryAll(ctx, c, "SELECT CAST(@@innodb_lock_wait_timeout AS BINARY) LIMIT 1", 1)
+		if err == nil && len(rows) == 1 {
+			timeout, err = time.ParseDuration(string(rows[0][0]) + "s")
+		}
+		return err
+	})
+	return timeout, err
+}

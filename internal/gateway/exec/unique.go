@@ -1,0 +1,193 @@
+package exec
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// This file enforces unique keys across shards. A writer first writes its row and then probes the
+// other shards, so of two racing writers at least one sees the other. See docs/design/insert.md.
+
+// PeekMode selects the version of the rows that Peeker.Peek reads.
+type PeekMode uint8
+
+// Modes of Peeker.Peek.
+const (
+	PeekUncommitted PeekMode = iota // the latest version, even if it is uncommitted
+	PeekCommitted                   // the latest committed version
+	PeekSettled                     // the latest version; ErrLocked if a transaction may change it
+	PeekOwn                         // like PeekSettled, but the session's own locks are no obstacle
+)
+
+// Peeker is implemented by sessions that can enforce unique keys across shards.
+type Peeker interface {
+	// Peek reports whether a query returns a row on the shard's primary. It never waits for a row
+	// lock, and only PeekOwn can leave one.
+	Peek(ctx context.Context, sh ShardRef, sql []byte, mode PeekMode) (bool, error)
+}
+
+// ErrLocked is returned by Peeker.Peek.
+var ErrLocked = errors.New("the row is locked")
+
+// ContendedError means that the outcome of a write depends on another transaction that uses the
+// same value of a unique key. The statement was undone. The caller should run it again.
+type ContendedError struct {
+	Key string // keyspace.table.key
+	// Pending reports whether the other transaction is still undecided. It is nil if that
+	// transaction has ended.
+	Pending func(context.Context) (bool, error)
+}
+
+func (e *ContendedError) Error() string { return "another transaction is writing key " + e.Key }
+
+// Limits of one probe.
+const (
+	uniqueBatchRows  = 500
+	uniqueBatchBytes = 512 << 10
+)
+
+// checkUnique returns error 1062 if a row has the same value of one of the keys as a row on another
+// shard, or a *ContendedError if that is undecided. It reads only the keys' columns of the rows.
+func (r *run) checkUnique(ctx context.Context, t *vschema.Table, keys []plan.UniqueKey, rows []storedRow) error {
+	for i := range keys {
+		k := r.keySearch(t, &keys[i])
+		for batch := range k.batches(rows) {
+			err := r.onShards(t, func(_ int, sh ShardRef) error {
+				return k.check(ctx, sh, slices.DeleteFunc(slices.Clone(batch), func(row storedRow) bool {
+					return row.shard == sh
+				}))
+			})
+			if taken, ok := errors.AsType[*takenError](err); ok {
+				return k.duplicate(ctx, taken.row)
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// takenError identifies a row whose key value exists on another shard.
+type takenError struct{ row storedRow }
+
+func (*takenError) Error() string { return "the key value exists on another shard" }
+
+// onShards calls f concurrently for the shards of t, and returns the error of the first in order.
+func (r *run) onShards(t *vschema.Table, f func(int, ShardRef) error) error {
+	shards, err := r.s.Shards(t.Keyspace.Name)
+	if err != nil {
+		return err
+	}
+	errs := make([]error, len(shards))
+	var g errgroup.Group
+	g.SetLimit(maxParallel)
+	for i := range shards {
+		g.Go(func() error {
+			errs[i] = f(i, ShardRef{t.Keyspace.Name, shards[i].Name})
+			return nil
+		})
+	}
+	return cmp.Or(g.Wait(), cmp.Or(errs...))
+}
+
+// check probes one shard. Unless the shard has none of the values, it bisects the rows.
+func (k *keySearch) check(ctx context.Context, sh ShardRef, rows []storedRow) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	found, err := k.peek(ctx, sh, rows, PeekSettled)
+	locked := errors.Is(err, ErrLocked)
+	if !found && !locked {
+		return err
+	}
+	if locked && !k.pointLookup() { // a scan also meets the locks of other values
+		if found, err = k.peek(ctx, sh, rows, PeekUncommitted); err == nil && !found {
+			found, err = k.peek(ctx, sh, rows, PeekCommitted)
+		}
+		if !found && !errors.Is(err, ErrLocked) {
+			return err
+		}
+	}
+	if half := len(rows) / 2; half > 0 {
+		if err := k.check(ctx, sh, rows[:half]); err != nil {
+			return err
+		}
+		return k.check(ctx, sh, rows[half:])
+	}
+	if locked {
+		found, err = k.settle(ctx, sh, rows)
+	}
+	switch {
+	case errors.Is(err, ErrLocked):
+		return &ContendedError{Key: k.table.String() + "." + k.Name, Pending: func(ctx context.Context) (bool, error) {
+			err := k.check(ctx, sh, rows)
+			_, taken := errors.AsType[*takenError](err)
+			if _, pending := errors.AsType[*ContendedError](err); pending || taken {
+				return pending, nil
+			}
+			return false, err
+		}}
+	case found:
+		return &takenError{rows[0]}
+	}
+	return err
+}
+
+// settle reports whether a shard has a value that some transaction has locked. It returns ErrLocked
+// if that depends on another transaction.
+func (k *keySearch) settle(ctx context.Context, sh ShardRef, row []storedRow) (bool, error) {
+	for _, mode := range []PeekMode{PeekUncommitted, PeekCommitted} {
+		found, err := k.peek(ctx, sh, row, mode)
+		if err != nil && !errors.Is(err, ErrLocked) {
+			return false, err
+		}
+		if !found {
+			return k.peek(ctx, sh, row, PeekOwn)
+		}
+	}
+	return true, nil // whether the holder commits or rolls back
+}
+
+// peek reports whether a shard has the key value of any of the rows.
+func (k *keySearch) peek(ctx context.Context, sh ShardRef, rows []storedRow, mode PeekMode) (bool, error) {
+	s, ok := k.run.s.(Peeker)
+	if !ok {
+		return false, errcode.New(errcode.InternalFault, "the session cannot probe unique keys")
+	}
+	where, err := k.condition(rows)
+	if err != nil {
+		return false, err
+	}
+	query := func(hint string) (bool, error) {
+		return s.Peek(ctx, sh, fmt.Appendf(nil, "SELECT 1 FROM %s%s WHERE %s LIMIT 1",
+			qualifiedName(k.table), hint, where), mode)
+	}
+	const errNoSuchIndex = 1176 // it is invisible
+	found, err := query(" FORCE INDEX (" + value.Ident(k.Name) + ")")
+	if hasErrno(err, errNoSuchIndex) {
+		return query("")
+	}
+	return found, err
+}
+
+func qualifiedName(t *vschema.Table) string {
+	return value.Ident(t.Keyspace.Name) + "." + value.Ident(t.Name)
+}
+
+// hasErrno reports whether a server returned err with one of the numbers.
+func hasErrno(err error, numbers ...uint16) bool {
+	my, ok := errors.AsType[*wire.MySQLError](err)
+	return ok && slices.Contains(numbers, my.Errno)
+}

@@ -1,0 +1,229 @@
+package gateway
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+const insertVSchema = `{"sharded": true,
+ "vindexes": {"hash": {"type": "hash"}, "xxhash": {"type": "xxhash"},
+  "by_u": {"type": "lookup_unique", "owner": "owner", "params": {"table": "main.by_u", "from": "u", "to": "id"}},
+  "by_v": {"type": "lookup", "owner": "owner", "params": {"table": "shop.by_v", "from": "v", "to": "id"}}},
+ "tables": {
+  "t": {"column_vindexes": [{"column": "k", "name": "hash"}]},
+  "s": {"column_vindexes": [{"column": "k", "name": "hash"}]},
+  "x": {"column_vindexes": [{"column": "k", "name": "xxhash"}]},
+  "loose": {"column_vindexes": [{"column": "k", "name": "hash"}], "shard_local": ["unique_keys"]},
+  "by_v": {"column_vindexes": [{"column": "v", "name": "hash"}]},
+  "owner": {"column_vindexes": [{"column": "k", "name": "hash"}, {"column": "u", "name": "by_u"}, {"column": "v", "name": "by_v"}]},
+  "ref": {"type": "reference", "source": "main.currency"}}}`
+
+// insertPair runs statements on a single server and through the gateway.
+type insertPair struct {
+	*fixture
+	single, sharded *client.Conn
+}
+
+// TestInsert compares inserts and unique keys on two shards with a single server.
+func TestInsert(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixture(t, flavor)
+		_, version, err := b.topo.VSchema(t.Context(), "shop")
+		if err == nil {
+			_, err = b.topo.PutVSchema(t.Context(), "shop", &topov1.VSchema{Json: ptr(insertVSchema)}, version)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		addr := servers.Start(t, flavor).Addr
+		mustExec(t, connect(t, addr, ""), "CREATE DATABASE shop; CREATE DATABASE main; SET GLOBAL local_infile = 1")
+		p := &insertPair{b, b.dialWithLocalFile(t, addr, "shop"), b.dialWithLocalFile(t, b.addr, "shop")}
+		t.Run("script", p.script)
+		t.Run("random", p.random)
+		t.Run("races", p.races)
+		t.Run("waits", p.waits)
+	})
+}
+
+var (
+	insertTargetRE = regexp.MustCompile(`^(?:@exec )?(?:INSERT|REPLACE|LOAD|UPDATE)(?:.*? INTO)?(?: TABLE)? ([\w.]+)`)
+	ownWordingRE   = regexp.MustCompile(`^error (1052|1054|1136)`)
+	errorPrefixRE  = regexp.MustCompile(`PLR\d+:? `)
+)
+
+// answer returns the response to a line. For a write it adds the diagnostics, LAST_INSERT_ID() and
+// the rows of the table.
+func (p *insertPair) answer(c *client.Conn, line string) string {
+	out, m := runLine(c, line), insertTargetRE.FindStringSubmatch(line)
+	if m == nil {
+		return out
+	}
+	warnings := runLine(c, "SHOW WARNINGS")
+	if !strings.HasPrefix(out, "error") {
+		out += sortLines(warnings) + runLine(c, "SELECT LAST_INSERT_ID()")
+	} else if runLine(c, "DO LAST_INSERT_ID(0)"); !ownWordingRE.MatchString(out) {
+		_, first, _ := strings.Cut(warnings, `"Error"|"`+strings.Fields(out)[1])
+		first, _, _ = strings.Cut(first, "\n")
+		out += errorPrefixRE.ReplaceAllString(first, "") + "\n"
+	}
+	return out + sortLines(runLine(c, "SELECT * FROM "+m[1]))
+}
+
+func (p *insertPair) same(t *testing.T, line string) bool {
+	t.Helper()
+	want, got := p.answer(p.single, line), p.answer(p.sharded, line)
+	if got != want {
+		t.Errorf("%s\n--- only the server:\n%.1500s--- only the gateway:\n%.1500s",
+			line, linesNotIn(want, got), linesNotIn(got, want))
+	}
+	return got == want
+}
+
+func linesNotIn(a, b string) (out string) {
+	for line := range strings.Lines(a) {
+		if len(out) < 2000 && strings.Count(a, line) > strings.Count(b, line) {
+			out += line
+		}
+	}
+	return out
+}
+
+// findsRows checks that a search by each value of a column finds its rows.
+func (p *insertPair) findsRows(t *testing.T, table, column string) {
+	t.Helper()
+	_, values, err := p.single.QueryAll(t.Context(), "SELECT DISTINCT QUOTE("+column+") FROM "+table+" LIMIT 50")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, v := range values {
+		p.same(t, fmt.Sprintf("SELECT COUNT(*) FROM %s WHERE %s <=> %s", table, column, v[0].String()))
+	}
+}
+
+// script runs testdata/insert.sql. It has the directives of TestDifferential for flavors, and:
+//
+//	@table NAME DEFINITION   replace a table
+//	@find TABLE COLUMN       see findsRows
+//	@gateway ERRNO SQL       run only through the gateway; 0 is success
+//	@file "TEXT"             set the file for LOAD DATA
+func (p *insertPair) script(t *testing.T) {
+	text, err := os.ReadFile("testdata/insert.sql")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(string(text)) {
+		line = strings.TrimPrefix(strings.TrimSpace(line), "@"+p.flavor+" ")
+		verb, rest, _ := strings.Cut(line, " ")
+		first, rest, _ := strings.Cut(rest, " ")
+		switch verb {
+		case "", "#", "@mysql", "@mariadb":
+		case "@table":
+			p.createTable(t, first, rest)
+		case "@find":
+			p.findsRows(t, first, rest)
+		case "@file":
+			if p.file, err = strconv.Unquote(line[len("@file "):]); err != nil {
+				t.Fatal(err)
+			}
+		case "@gateway":
+			if _, err := p.sharded.Exec(t.Context(), rest); fmt.Sprint(insertErrno(err)) != first {
+				t.Errorf("%s: got %v", line, err)
+			}
+		default:
+			p.same(t, line)
+		}
+	}
+}
+
+func insertErrno(err error) int {
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok {
+		return int(my.Errno)
+	} else if err != nil {
+		return -1
+	}
+	return 0
+}
+
+func (p *insertPair) createTable(t *testing.T, name, definition string) {
+	t.Helper()
+	if name == "owner" {
+		p.createTable(t, "main.by_u", "(u VARCHAR(4) PRIMARY KEY, id VARBINARY(8))")
+		p.createTable(t, "by_v", "(v INT, id VARBINARY(8), PRIMARY KEY (v, id))")
+	}
+	for _, c := range []*client.Conn{p.single, p.sharded} {
+		mustExec(t, c, "DO LAST_INSERT_ID(0); DROP TABLE IF EXISTS "+name)
+		mustExec(t, c, "CREATE TABLE "+name+" "+definition)
+	}
+}
+
+// random runs statements whose values come from small sets, so that most of them have duplicates.
+func (p *insertPair) random(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	rng := testenv.Rand(t)
+	for _, table := range []string{
+		"t (k INT PRIMARY KEY, u VARCHAR(4), v INT, w TINYINT NOT NULL)",
+		"t (k INT PRIMARY KEY, u VARCHAR(4) UNIQUE, v INT, w TINYINT NOT NULL DEFAULT 3)",
+		"t (k INT, u VARCHAR(4), v INT NOT NULL DEFAULT 2, w TINYINT, UNIQUE a (u(1)), UNIQUE z (v))",
+		"t (k INT AUTO_INCREMENT PRIMARY KEY, u VARCHAR(4) NOT NULL UNIQUE, v INT, w TINYINT)",
+		"t (k INT NOT NULL, u VARCHAR(4), v INT AUTO_INCREMENT PRIMARY KEY, w TINYINT, UNIQUE (k, w))",
+		"t (k INT AUTO_INCREMENT PRIMARY KEY, u VARCHAR(4), v INT, w TINYINT)",
+		"owner (k INT PRIMARY KEY, u VARCHAR(4) UNIQUE, v INT, w TINYINT)",
+	} {
+		name, definition, _ := strings.Cut(table, " ")
+		for _, mode := range []string{"DEFAULT", "''", "DEFAULT"} {
+			p.same(t, "SET sql_mode = "+mode)
+			p.createTable(t, name, definition)
+			for i := range 40 {
+				if i%10 == 9 {
+					p.same(t, []string{"BEGIN", "COMMIT"}[i/10%2])
+					p.same(t, "DELETE FROM "+name+" WHERE k % 3 <> 0")
+				}
+				before := runLine(p.single, "SELECT * FROM "+name)
+				if !p.same(t, randomInsert(rng, name)) {
+					t.Logf("sql_mode %s, %s: %s", mode, table, strings.NewReplacer("\n", " ", `"`, "").Replace(before))
+					break
+				}
+			}
+			for i := 0; i < 3 && !t.Failed(); i++ {
+				p.findsRows(t, name, "kuv"[i:i+1])
+			}
+		}
+	}
+}
+
+func randomInsert(rng *rand.Rand, table string) string {
+	pick := func(list ...string) string { return list[rng.IntN(len(list))] }
+	number := func() string {
+		n := fmt.Sprint(1 + rng.IntN(12))
+		return pick(n, n, n, n, n, "'"+n+"'", pick(n+" + 1", n+".4"), pick("NULL", "DEFAULT", "0"))
+	}
+	var rows []string
+	for range 1 + rng.IntN(2)*rng.IntN(5) {
+		u := fmt.Sprintf("'%c'", "abcdefghABC"[rng.IntN(11)])
+		rows = append(rows,
+			fmt.Sprintf("(%s, %s, %s, %s)", number(), pick(u, u, u, u, u, pick("NULL", "'abcdef'", "UPPER("+u+")")),
+				number(), pick("1", "2", "1", "2", "1", "2", pick("NULL", "300"))))
+	}
+	source := " INTO " + table + " VALUES " + strings.Join(rows, ", ")
+	if rng.IntN(6) == 0 {
+		source = fmt.Sprintf(
+			" INTO %s SELECT * FROM (SELECT k + %d a, u b, v + 1 c, w d FROM %[1]s) o ORDER BY 1, 2, 3, 4 LIMIT 4",
+			table, rng.IntN(4))
+	}
+	update := " ON DUPLICATE KEY UPDATE " + pick("w = w + 1", "w = VALUES(w)", "k = VALUES(k), w = VALUES(w)", "k = k",
+		"u = VALUES(u)", "k = k + 3", "v = v + VALUES(w), u = VALUES(u)")
+	return pick("", "@exec ") + pick("INSERT"+source, "INSERT IGNORE"+source, "REPLACE"+source, "INSERT"+source+update,
+		pick("INSERT", "INSERT IGNORE")+source+update)
+}

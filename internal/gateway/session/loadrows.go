@@ -1,0 +1,141 @@
+package session
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/loaddata"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// rowLoader runs the INSERT statements of one LOAD DATA. Under autocommit it collects as many as
+// one cross-shard transaction can hold, so that it can repeat them after a cutover or reparent.
+type rowLoader struct {
+	s          *Session
+	autocommit bool
+	pending    []loaddata.Batch
+	size       int // of pending, in bytes
+	loadTotals
+}
+
+type loadTotals struct {
+	records, affected, firstID uint64
+	warningCount               int
+	warnings                   []backend.Warning
+}
+
+const loadSavepoint = "pelorus_load"
+
+// loadRows inserts the rows of a file and returns the response.
+func (s *Session) loadRows(rows *loaddata.Reader, into loaddata.Target) (wire.OK, error) {
+	l := &rowLoader{s: s, autocommit: s.back.Tx.Autocommit && !s.back.Tx.Open()}
+	defer func() { s.back.Memory.Release(l.size) }()
+	if err := s.back.Savepoint(loadSavepoint); err != nil {
+		return wire.OK{}, err
+	}
+	assign, err := loaddata.Insert(rows, into, l.add)
+	if err == nil {
+		err = l.commit()
+	}
+	if errors.Is(err, loaddata.ErrRowTooLarge) {
+		err = errcode.New(errcode.PacketTooLarge, loaddata.MaxRow)
+	}
+	if err == nil && assign != nil {
+		_, _, err = s.runStep(assign)
+	}
+	if err != nil {
+		return wire.OK{}, l.undo(err)
+	}
+	s.warnings, s.lastInsertID = append(s.warnings[:0], l.warnings...), cmp.Or(l.firstID, s.lastInsertID)
+	both := min(l.records, l.affected)
+	return wire.OK{
+		Affected: l.affected, Warnings: uint16(min(l.warningCount, math.MaxUint16)),
+		Info: fmt.Sprintf("Records: %d  Deleted: %d  Skipped: %d  Warnings: %d",
+			l.records, l.affected-both, l.records-both, l.warningCount),
+	}, nil
+}
+
+// undo rolls back what it can after a failure, and returns the error for the client.
+func (l *rowLoader) undo(err error) error {
+	b := l.s.back
+	switch err = b.HandleError(err); {
+	case l.autocommit && l.records > 0:
+		return errcode.New(errcode.PartialLoad, l.records, err.Error())
+	case !l.autocommit && b.Tx.Open() && b.RollbackTo(loadSavepoint) != nil:
+		b.Rollback()
+		return errcode.Wrap(errcode.TxnRolledBack, err, "cannot roll back only the failed LOAD DATA")
+	}
+	return err
+}
+
+func (l *rowLoader) add(batch loaddata.Batch) error {
+	if !l.autocommit {
+		return l.insert(batch)
+	}
+	if l.size+len(batch.SQL) > l.s.shared.Backend.MaxRedoBytes/4 { // the shards' statements are longer
+		if err := l.commit(); err != nil {
+			return err
+		}
+	}
+	if err := l.s.back.Memory.Reserve(len(batch.SQL)); err != nil {
+		return err
+	}
+	l.pending, l.size = append(l.pending, batch), l.size+len(batch.SQL)
+	return nil
+}
+
+// commit inserts the pending batches in one transaction.
+func (l *rowLoader) commit() error {
+	b, before := l.s.back, l.loadTotals
+	retryable, deadline := !b.Tx.Active(), time.Now().Add(l.s.shared.Backend.WaitPrimary)
+	for len(l.pending) > 0 {
+		err := l.insertPending()
+		if err == nil {
+			break
+		}
+		l.loadTotals = before
+		if !retryable || !errors.Is(err, route.ErrMoved) && !b.Route.BufferPlan(b.WaitContext(), deadline, err) {
+			return err
+		}
+		b.RollbackIfAborted()
+		b.MarkRetry()
+	}
+	b.Memory.Release(l.size)
+	l.pending, l.size = nil, 0
+	return nil
+}
+
+func (l *rowLoader) insertPending() error {
+	if len(l.pending) == 1 {
+		return l.insert(l.pending[0])
+	}
+	b := l.s.back
+	err := b.StartTxn(&parse.TxnStmt{})
+	for i := 0; err == nil && i < len(l.pending); i++ {
+		if i > 0 {
+			b.KeepEffects()
+		}
+		err = l.insert(l.pending[i])
+	}
+	return cmp.Or(err, b.EndTxn(err == nil, false))
+}
+
+func (l *rowLoader) insert(batch loaddata.Batch) error {
+	ok, r, err := l.s.runStep(batch.SQL)
+	if err != nil {
+		return err
+	}
+	warnings := batch.Explain(r.Warnings)
+	l.warningCount += int(ok.Warnings) + len(warnings) - len(r.Warnings)
+	l.warnings = append(l.warnings, warnings[:min(len(warnings), backend.MaxWarnings-len(l.warnings))]...)
+	l.records, l.affected, l.firstID = l.records+uint64(batch.Rows), l.affected+ok.Affected,
+		cmp.Or(l.firstID, r.InsertID)
+	return nil
+}

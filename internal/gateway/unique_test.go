@@ -1,0 +1,84 @@
+package gateway
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/testenv"
+)
+
+// races lets several sessions write the same values of a unique key at once, each to its own shard.
+func (p *insertPair) races(t *testing.T) {
+	const workers, values = 6, 30
+	for _, c := range []struct {
+		table, sql     string
+		successes, sum int // per value
+	}{
+		{"t", "INSERT INTO t VALUES (%d, %d, 1)", 1, 1},
+		{"t", "BEGIN; INSERT INTO t VALUES (%d, %d, 1); COMMIT", 1, 1},
+		{"t", "INSERT IGNORE INTO t VALUES (%d, %d, 1)", workers, 1},
+		{"t", "INSERT INTO t VALUES (%d, %d, 1) ON DUPLICATE KEY UPDATE u = VALUES(u), v = v + 1", workers, workers},
+		{"t", "REPLACE INTO t VALUES (%d, %d, 1)", workers, 1},
+		{"owner", "INSERT INTO owner VALUES (%d, %d, 1) ON DUPLICATE KEY UPDATE v = v + 1", workers, workers},
+	} {
+		p.createTable(t, c.table, "(k INT PRIMARY KEY, u VARCHAR(4) UNIQUE, v INT)")
+		var successes, deadlocks atomic.Int64
+		var wg sync.WaitGroup
+		for w := range workers {
+			conn := connect(t, p.addr, "shop")
+			wg.Go(func() {
+				for v := 0; v < values; v++ {
+					switch _, err := conn.Exec(t.Context(), fmt.Sprintf(c.sql, v*workers+w, v)); insertErrno(err) {
+					case 0:
+						successes.Add(1)
+					case 1062:
+						runLine(conn, "ROLLBACK")
+					case 1213: // detected, as among the writers of one value on a single server
+						deadlocks.Add(1)
+						v--
+					default:
+						t.Errorf("%s: %v", c.sql, err)
+						return
+					}
+				}
+			})
+		}
+		wg.Wait()
+		t.Logf("%s: %d deadlocks", c.sql, deadlocks.Load())
+		got := rows(t, p.open(t, "shop", ""), fmt.Sprintf("SELECT COUNT(*), SUM(v), %d FROM %s",
+			successes.Load(), c.table))
+		if want := fmt.Sprintf("%d\t%d\t%d\n", values, values*c.sum, values*c.successes); got != want {
+			t.Errorf("%s: rows, sum and successes are %q, want %q", c.sql, got, want)
+		}
+	}
+}
+
+// waits checks which writers wait for an open transaction.
+func (p *insertPair) waits(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	a, b := connect(t, p.addr, "shop"), connect(t, p.addr, "shop")
+	for _, key := range []string{"u", "u(2)"} {
+		p.createTable(t, "t", "(k INT PRIMARY KEY, u VARCHAR(4), UNIQUE ("+key+"))")
+		mustExec(t, b, "INSERT INTO t VALUES (5, 'z'); SET innodb_lock_wait_timeout = 1")
+		mustExec(t, a, "BEGIN; INSERT INTO t VALUES (1, 'b'); DELETE FROM t WHERE k = 5")
+		for _, u := range []string{"b", "z"} {
+			if _, err := b.Exec(t.Context(), "INSERT INTO t VALUES (4, '"+u+"')"); insertErrno(err) != 1205 {
+				t.Errorf("key %s: the undecided value %s gave %v, want a timeout", key, u, err)
+			}
+		}
+		// Neighboring values on either shard do not wait.
+		mustExec(t, b, "SET innodb_lock_wait_timeout = DEFAULT; BEGIN; INSERT IGNORE INTO t VALUES (4, 'a'), (2, 'c')")
+		mustExec(t, a, "INSERT INTO t VALUES (6, 'aa'), (3, 'ab')")
+		outcome := make(chan string, 1)
+		go func() { outcome <- runLine(a, "INSERT INTO t VALUES (9, 'a')") }()
+		if got := []string{runLine(b, "INSERT INTO t VALUES (7, 'b')"), <-outcome}; !slices.Contains(got,
+			"error 1213 40001\n") {
+			t.Errorf("key %s: a deadlock gave %q", key, got)
+		}
+		mustExec(t, a, "ROLLBACK")
+		mustExec(t, b, "ROLLBACK")
+	}
+}

@@ -1,0 +1,37 @@
+package exact
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
+)
+
+// AppendOperand is like AppendLiteral, but the result can replace the column in an expression. It
+// has the column's collation, signedness or temporal type. An ENUM or SET is its text.
+func AppendOperand(dst, v []byte, t *catalog.Type) ([]byte, error) {
+	literal, err := AppendLiteral(nil, v, t)
+	switch {
+	case err != nil || v == nil || t.Base != "timestamp" && !Comparable(v, t):
+	case t.Kind == value.KindString && t.Collation != "":
+		return fmt.Appendf(dst, "(%s COLLATE %s)", literal, t.Collation), nil
+	case t.Kind == value.KindUint:
+		return fmt.Appendf(dst, "CAST(%s AS UNSIGNED)", literal), nil
+	case t.Base == "datetime" || t.Base == "time":
+		return fmt.Appendf(dst, "CAST(%s AS %s(%d))", literal, t.Base, t.Scale), nil
+	case t.Kind == value.KindDate || t.Kind == value.KindFloat || t.Kind == value.KindNull:
+		return fmt.Appendf(dst, "CAST(%s AS %s)", literal, t.Base), nil
+	case t.Kind == value.KindEnum || t.Kind == value.KindSet:
+		n, err := strconv.ParseUint(string(literal), 10, 64)
+		var members []string
+		for i, member := range t.Values {
+			if t.Kind == value.KindEnum && n == uint64(i+1) || t.Kind == value.KindSet && n>>i&1 != 0 {
+				members = append(members, member)
+			}
+		}
+		return fmt.Appendf(dst, "_utf8mb4 x'%x'", strings.Join(members, ",")), err
+	}
+	return fmt.Appendf(dst, "(%s)", literal), err
+}

@@ -1,0 +1,110 @@
+package plan
+
+import (
+	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// InsertValue is one column of one row of an Insert.
+type InsertValue struct {
+	Text    *Text    // as it was written; nil for the keyword DEFAULT
+	Value   ValueRef // set when Known
+	Known   bool     // the text is a constant
+	Default bool     // the keyword DEFAULT
+}
+
+// Insert writes rows, each to its own shard. See docs/design/insert.md.
+type Insert struct {
+	Table   *vschema.Table
+	Copies  []*vschema.Table // see Copies; Table is the first
+	Replace bool
+	Ignore  bool
+	Upsert  *Upsert // nil without ON DUPLICATE KEY UPDATE
+
+	Head      *Text    // text before the table name
+	Partition *Text    // may be empty
+	Columns   []string // nil if the statement lists none and the catalog lacks the table
+	Returning *Text    // with the keyword; may be empty
+
+	Rows [][]InsertValue
+	Bulk []parse.Span // replaces Rows in a large statement; see BulkRows
+	// Source loads the tables that the values read. If Select is set, its Final is the query of
+	// INSERT ... SELECT. Otherwise Final is nil, or the rows with their numbers as first values.
+	Source *Gather
+	Select bool
+	// Staged is true if one server must evaluate the rows before the shards can store them.
+	Staged bool
+
+	Keys []UniqueKey
+	// Searches is true if the gateway must find the existing rows that conflict with a new row.
+	Searches bool
+	// Needed has the positions in the catalog of the columns whose values the gateway needs.
+	Needed   []int
+	Defaults map[int]ValueRef // of those Needed columns whose default is a constant
+}
+
+// Resolves reports whether a duplicate key is not an error.
+func (i *Insert) Resolves() bool { return i.Replace || i.Ignore || i.Upsert != nil }
+
+// adjustReplay accounts for the constants that shards receive instead of staged expressions.
+func (i *Insert) adjustReplay(p *Plan, stmt parse.Statement, env Env) {
+	if x, ok := stmt.(*parse.InsertStmt); ok && i.Staged {
+		p.OrderDependentKeys = false
+		p.ReplayUnsafeReason = replayUnsafeReason(&parse.InsertStmt{OnDuplicate: x.OnDuplicate}, env)
+	}
+}
+
+// Inputs implements Op.
+func (i *Insert) Inputs() []Op {
+	if i.Staged && i.Source.Final != nil {
+		return []Op{i.Source}
+	}
+	return nil
+}
+
+func (i *Insert) line() string {
+	rows := fmt.Sprintf("%d rows", len(i.Rows))
+	if i.Select {
+		rows = "the rows of a query"
+	}
+	if i.Bulk != nil {
+		rows = fmt.Sprintf("%d batches of rows", len(i.Bulk))
+	}
+	out := fmt.Sprintf("Insert %s into %s", rows, i.Table)
+	if len(i.Copies) > 0 {
+		out += " and its copies"
+	}
+	if i.Table.AutoIncrement != nil {
+		out += " with " + i.Table.AutoIncrement.Sequence.String()
+	}
+	if i.Searches {
+		out += "; find conflicting rows"
+	}
+	return out + DescribeKeys(i.Keys)
+}
+
+// Upsert is an ON DUPLICATE KEY UPDATE clause.
+type Upsert struct {
+	Alias         string // of the new row; may be empty
+	ColumnAliases []string
+	Parts         []UpsertPart // the assignments
+	// Sources is the number of columns that were added to the query for the assignments to read.
+	Sources int
+	// Remote is true if the shard of the existing row cannot evaluate the assignments by itself.
+	Remote bool
+	// Changes is true if the assignments compute a vindex column or a unique key that spans shards.
+	// Copied lists the positions of such columns that only receive the value of the new row.
+	Changes     bool
+	Copied      []int
+	SetsCounter bool // the AUTO_INCREMENT column may change
+	ValuesCalls int  // uses of VALUES()
+}
+
+// UpsertPart is a piece of the assignments of an Upsert.
+type UpsertPart struct {
+	Text     *Text
+	Inserted int // Text reads the column of the new row at this position in the catalog; or -1
+	Source   int // Text reads this one of the Upsert.Sources; or -1
+}
