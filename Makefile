@@ -20,6 +20,8 @@ AREA ?=
 FUZZ_TIME ?= 45s
 # ROUNDS is how often "make table" injects each fault.
 ROUNDS ?= 20
+# STATEMENTS is how many statements "make fuzz-sql" generates, for both flavors together.
+STATEMENTS ?= 200000
 
 .PHONY: help
 help: ## list the targets
@@ -56,10 +58,12 @@ test: setup lint ## run the commit gate: lint, unit tests, simulator, end-to-end
 
 .PHONY: test-full
 test-full: setup ## also run crash sweeps and fault matrices (AREA=migrate selects an area)
+	@scripts/setup.sh apps
 	@scripts/scratch.sh scripts/test.sh full $(AREA)
 
 .PHONY: test-long
 test-long: setup ## run exhaustive sweeps, long outages and fuzzing; takes many hours without AREA
+	@scripts/setup.sh apps
 	@scripts/test.sh long $(AREA)
 	@$(if $(filter fault,$(or $(AREA),fault)),$(MAKE) --no-print-directory table)
 	@scripts/fuzz.sh $(FUZZ_TIME) $$(scripts/test.sh packages $(AREA))
@@ -70,6 +74,11 @@ TABLE_TESTS = ^(TestTable|TestFullDisk|TestShards|TestCrossCell)$$$(if $(TABLE),
 table: ## measure write downtime for each fault (TABLE=mysql/paused ROUNDS=5 selects one)
 	@PELORUS_TIER=long PELORUS_ROUNDS=$(ROUNDS) go test -count=1 -timeout 6h -v \
 	  -run '$(TABLE_TESTS)' ./test/fault | awk -f test/fault/table.awk
+
+.PHONY: fuzz-sql
+fuzz-sql: setup ## compare 200,000 random statements on shards with a single server
+	@PELORUS_SEED=$${PELORUS_SEED:-$$((RANDOM + 1))} scripts/scratch.sh \
+	  go test -count=1 -timeout 12h -v -run TestSQL//random ./test/sqlfuzz -statements $(STATEMENTS)
 
 .PHONY: bench
 bench: build ## compare the gateway and resharding with their peers (BENCH=-quick takes two minutes)

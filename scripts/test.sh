@@ -9,8 +9,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 declare -A areas=(
-  [sql]="./internal/sql/... ./internal/mysql/... ./test/conformance/server"
-  [gateway]="./internal/gateway/... ./test/conformance/drivers ./examples/..."
+  [sql]="./internal/sql/... ./internal/mysql/... ./test/conformance/server ./test/sqlfuzz/..."
+  [gateway]="./internal/gateway/... ./test/conformance/drivers ./test/conformance/apps
+    ./test/e2e/replicas ./examples/..."
   [txn]="./internal/redo ./internal/gateway/txn ./internal/agent/txresolver ./test/e2e/txn"
   [agent]="./internal/agent/..."
   [failover]="./internal/orch/... ./test/e2e/failover/..."

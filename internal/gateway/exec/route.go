@@ -8,6 +8,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/shardkey"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -126,6 +127,10 @@ func (r *run) shardsForValues(
 			return nil, nil, err
 		}
 		values[i] = v
+	}
+	if d.Kind == plan.DestIn && len(values) > 1 && !shardkey.Separable(values) {
+		all, err := shardsForDest(shards, vindex.Dest{Kind: vindex.DestRange}, route.Keyspace)
+		return all, nil, err
 	}
 	groups := [][]vindex.Value{values}
 	if d.Kind == plan.DestIn {

@@ -235,46 +235,10 @@ func TestResultsMatchSingleServer(t *testing.T) {
 			expectSame(t, f, oracleConn, "SELECT o.id, i.id FROM orders o LEFT JOIN item i ON i.customer_id = o.b")
 			expectSame(t, f, oracleConn, "SELECT o.id, i.id FROM orders o JOIN item i ON i.id = o.id AND i.qty = o.b")
 		})
-		t.Run("random", func(t *testing.T) { randomQueries(t, f, oracleConn) })
 		t.Run("tricky", func(t *testing.T) { tricky(t, f, oracleConn) })
 		t.Run("writes", func(t *testing.T) { writes(t, f, oracleConn) })
 		t.Run("lookup", func(t *testing.T) { lookups(t, f) })
 	})
-}
-
-// randomQueries compares the results of random queries.
-func randomQueries(t *testing.T, f *serverSession, oracleConn *client.Conn) {
-	rng := testenv.Rand(t)
-	pick := func(list []string) string { return list[rng.IntN(len(list))] }
-	wheres := []string{
-		"", " WHERE b > 0", " WHERE a = 'apple'", " WHERE c IS NULL OR d < 1", " WHERE customer_id IN (1, 5, 9, 30)",
-		" WHERE customer_id = 7",
-		" WHERE customer_id BETWEEN 3 AND 9", " WHERE a LIKE 'c%' AND e = 'm'", " WHERE id > 1000",
-	}
-	columns := []string{"a", "b", "c", "e", "dt", "country", "b % 3", "YEAR(dt)"}
-	aggs := []string{
-		"COUNT(*)", "COUNT(a)", "SUM(b)", "SUM(c)", "MIN(a)", "MAX(a)", "MIN(b)", "MAX(dt)", "AVG(b)", "AVG(c)",
-		"COUNT(DISTINCT a)", "COUNT(DISTINCT b)",
-		"SUM(b) + COUNT(*)", "COALESCE(MAX(c), 0)", "ROUND(AVG(d), 2)",
-	}
-	for range 120 {
-		var sql string
-		if rng.IntN(2) == 0 {
-			col := pick(columns)
-			sql = "SELECT id, " + col + " FROM orders" + pick(wheres) + " ORDER BY " + col +
-				pick([]string{"", " DESC"}) + ", id" +
-				pick([]string{"", " LIMIT 5", " LIMIT 3, 9", " LIMIT 400"})
-		} else {
-			col := pick(columns)
-			sql = "SELECT " + col + ", " + pick(aggs) + ", " + pick(aggs) + " FROM orders" + pick(wheres) +
-				" GROUP BY " + col +
-				pick([]string{
-					"", " HAVING COUNT(*) > 3", " ORDER BY " + col, " ORDER BY 1 LIMIT 3",
-					" HAVING MAX(b) > 5 ORDER BY " + col,
-				})
-		}
-		expectSame(t, f, oracleConn, sql)
-	}
 }
 
 // writes runs DML through the executor and on the oracle, and compares the resulting tables.

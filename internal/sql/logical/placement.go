@@ -44,7 +44,7 @@ func (t *Tree) keysOf(s *semantics.Source) []key {
 		for _, name := range cv.Columns {
 			k.columns = append(k.columns, s.Column(name))
 		}
-		if k.Exact() && !slices.Contains(k.columns, nil) {
+		if k.Routes() && !slices.Contains(k.columns, nil) {
 			keys = append(keys, k)
 		}
 	}
@@ -158,7 +158,9 @@ func pinnedWith(s *semantics.Source, others []*semantics.Source) bool {
 func (l *locality) add(s *semantics.Source) {
 	l.local[s] = true
 	for _, k := range l.keysOf(s) {
-		l.addKey(k)
+		if k.Exact() {
+			l.addKey(k)
+		}
 	}
 }
 

@@ -23,6 +23,11 @@ func Describe(src []byte, env Env) (text []byte, keyspace string) {
 	if err != nil {
 		return nil, ""
 	}
+	if a.SpansKeyspaces() {
+		if text, keyspace = describeModify(src, stmt, env); text != nil {
+			return text, keyspace
+		}
+	}
 	tables := slices.DeleteFunc(slices.Clone(a.Sources), func(s *semantics.Source) bool {
 		return s.Table == nil || s.Block.View != nil
 	})
@@ -40,7 +45,7 @@ func Describe(src []byte, env Env) (text []byte, keyspace string) {
 		}
 		done[s.Node], changed[[2]string{s.Schema, s.Name}] = true, true
 	}
-	if len(changed) == 0 {
+	if a.dropUnusedCTEs(ed); len(ed.edits) == 0 {
 		return nil, ""
 	}
 	ed.dropSchemas(stmt, func(t parse.TableName) bool { return changed[[2]string{t.Schema.Name, t.Name.Name}] })
@@ -51,7 +56,11 @@ func standIn(s *semantics.Source) string {
 	var items []string
 	for i := 0; s.Def != nil && i < len(s.Def.Columns); i++ {
 		if c := &s.Def.Columns[i]; !c.Invisible {
-			items = append(items, "CAST(NULL AS "+castTarget(&c.Type)+") AS "+quoteName(c.Name))
+			item := "CAST(NULL AS " + castTarget(&c.Type) + ")"
+			if c.Collation != "" {
+				item = "CONVERT(" + item + " USING " + c.Charset + ") COLLATE " + c.Collation
+			}
+			items = append(items, item+" AS "+quoteName(c.Name))
 		}
 	}
 	return " (SELECT " + strings.Join(items, ", ") + ") AS " + quoteName(s.Name) + " "

@@ -21,7 +21,7 @@ func (n *insertPlanner) pushDown() *Plan {
 		n.b.env.Unbound || n.keyPosition() < 0 || n.hasSubquery() {
 		return nil
 	}
-	if c := n.def.Column(t.Primary().Columns[0]); c != nil && c.Generated != "" {
+	if c := n.def.Column(t.Primary().Columns[0]); c != nil && (c.Generated != "" || !shardkey.KnowsCharset(c.Charset)) {
 		return nil
 	}
 	if op.Select {

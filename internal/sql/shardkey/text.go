@@ -69,6 +69,13 @@ func encodes(charset string, r rune) bool {
 	return true
 }
 
+// KnowsCharset reports whether Key.Writer knows which characters a column's character set lacks. If
+// not, it must get text that a server has stored, because the server replaces those characters.
+func KnowsCharset(charset string) bool {
+	return isUTF8(charset) || singleByte(charset) != nil ||
+		slices.Contains([]string{"ascii", "ucs2", "utf16", "utf16le", "utf32", "gb18030"}, charset)
+}
+
 // charsetOf returns the character set in which a text column interprets v.
 func (c *column) charsetOf(v vindex.Value) string {
 	if v.UTF8 {

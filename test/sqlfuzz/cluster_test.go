@@ -1,0 +1,195 @@
+package sqlfuzz
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/gateway"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
+)
+
+const hangTimeout = 2 * time.Minute
+
+// server is a database server with a direct connection in UTC.
+type server struct {
+	*servers.Server
+	conn *client.Conn
+}
+
+// fleet holds the servers of one flavor, which successive clusters reuse.
+type fleet struct {
+	t       *testing.T
+	flavor  string
+	servers []server
+}
+
+// take returns n servers with empty databases, and starts those that are missing.
+func (f *fleet) take(t *testing.T, n int) []server {
+	for len(f.servers) < n {
+		s := server{Server: servers.Start(f.t, f.flavor)}
+		var err error
+		s.conn, err = client.Dial(t.Context(), client.Config{
+			Addr: s.Addr, User: "root", MultiStatements: true, InitSQL: []string{"SET time_zone = '+00:00'"},
+		})
+		must(t, err)
+		f.t.Cleanup(func() { _ = s.conn.Close() })
+		execute(t, s.conn, bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, 1)...)
+		f.servers = append(f.servers, s)
+	}
+	for _, s := range f.servers[:n] {
+		for _, db := range []string{script.Sharded, script.Unsharded} {
+			execute(t, s.conn, "DROP DATABASE IF EXISTS "+db, "CREATE DATABASE "+db+" CHARACTER SET utf8mb4")
+		}
+	}
+	return f.servers[:n]
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func execute(t *testing.T, c *client.Conn, statements ...string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
+	defer cancel()
+	for _, sql := range statements {
+		if _, err := c.Exec(ctx, sql); err != nil {
+			t.Fatalf("%s: %v", sql, err)
+		}
+	}
+}
+
+// cluster is a schema on a reference server and behind a gateway.
+type cluster struct {
+	t         *testing.T
+	reference server
+	unsharded server
+	shards    []server
+	addr      string
+	tables    []*table
+	want, got *session // on the reference server and on the gateway
+	stats     *stats
+	applied   []string // statements that have run without a difference since the tables were emptied
+	// tamper, if not nil, changes the statements that the gateway receives.
+	tamper *strings.Replacer
+}
+
+// start creates the schema of s behind a new gateway, which stops when t ends.
+func (f *fleet) start(t *testing.T, s script.Script) *cluster {
+	all := f.take(t, s.Shards+2)
+	c := &cluster{t: t, reference: all[0], unsharded: all[1], shards: all[2:], stats: newStats()}
+	top, inputs := topo.New(mem.New()), map[string]vschema.Input{}
+	for i, keyspace := range []string{script.Unsharded, script.Sharded} {
+		inputs[keyspace] = c.createKeyspace(top, keyspace, s.VSchemas[keyspace], uint32(100*(i+1)))
+	}
+	_, err := top.PutUser(t.Context(), &topov1.User{Name: new("root")}, 0)
+	must(t, err)
+	cfg, done := gateway.DefaultConfig(), make(chan error, 1)
+	c.addr = fmt.Sprint("127.0.0.1:", servers.FreePort(t))
+	cfg.Listen, cfg.HTTP, cfg.DrainTime, cfg.StallTimeout = c.addr, "127.0.0.1:0", 0, 0
+	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
+	go func() {
+		done <- gateway.Serve(t.Context(), cfg, credentials.Credentials{App: credentials.Login{User: "root"}}, top, log)
+	}()
+	t.Cleanup(func() {
+		c.disconnect()
+		must(t, <-done)
+	})
+	c.want, c.got = c.connect(c.reference.Addr), c.connect(c.addr)
+	execute(t, c.want.conn, s.Schema...)
+	execute(t, c.got.conn, s.Schema...)
+	c.describeTables(inputs)
+	return c
+}
+
+func (c *cluster) serversOf(keyspace string) []server {
+	if keyspace == script.Unsharded {
+		return []server{c.unsharded}
+	}
+	return c.shards
+}
+
+func (c *cluster) createKeyspace(top *topo.Topo, name, doc string, uid uint32) vschema.Input {
+	t, ctx, input := c.t, c.t.Context(), vschema.Input{JSON: doc}
+	must(t, top.CreateKeyspace(ctx, &topov1.Keyspace{Name: &name}))
+	if doc != "" {
+		_, err := top.PutVSchema(ctx, name, &topov1.VSchema{Json: &doc}, 0)
+		must(t, err)
+	}
+	ranges, err := vindex.SplitEven(len(c.serversOf(name)))
+	must(t, err)
+	for i, s := range c.serversOf(name) {
+		uid++
+		alias, shard := topo.Alias("zone1", uid), ranges[i].Name()
+		input.Shards = append(input.Shards, shard)
+		must(t, top.CreateShard(ctx, &topov1.Shard{
+			Keyspace: &name, Name: &shard, Term: new(uint64(1)), Primary: &alias, Serving: new(true),
+		}))
+		must(t, top.CreateTablet(ctx, &topov1.Tablet{
+			Alias: &alias, Cell: new("zone1"), Uid: new(uid), Keyspace: &name, Shard: &shard,
+			Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: new("127.0.0.1"), MysqlPort: new(uint32(s.Port)),
+			Flavor: &s.Flavor, ServerVersion: &s.Version,
+		}))
+	}
+	return input
+}
+
+func (c *cluster) connect(addr string) *session {
+	ctx, cancel := context.WithTimeout(c.t.Context(), hangTimeout)
+	defer cancel()
+	s := &session{prepared: map[string]*client.Stmt{}}
+	var err error
+	_ = retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) { // err is the cause of a timeout
+		s.conn, err = client.Dial(ctx, client.Config{
+			Addr: addr, User: "root", Database: script.Sharded, DeprecateEOF: true,
+		})
+		return err == nil, nil
+	})
+	must(c.t, err)
+	return s
+}
+
+func (c *cluster) disconnect() {
+	for _, s := range []*session{c.want, c.got} {
+		if s != nil {
+			_ = s.conn.Close()
+		}
+	}
+}
+
+// reset starts new sessions and empties the tables. TRUNCATE is slow, so it is used only to restart
+// AUTO_INCREMENT.
+func (c *cluster) reset() {
+	c.disconnect()
+	c.want, c.got, c.applied = c.connect(c.reference.Addr), c.connect(c.addr), nil
+	for _, t := range c.tables {
+		if !t.written {
+			continue
+		}
+		for _, s := range append([]server{c.reference}, c.serversOf(t.Keyspace.Name)...) {
+			execute(c.t, s.conn, "DELETE FROM "+t.String())
+		}
+		if t.written = t.lookup; t.auto {
+			execute(c.t, c.want.conn, "TRUNCATE "+t.String())
+			execute(c.t, c.got.conn, "TRUNCATE "+t.String())
+		}
+	}
+}

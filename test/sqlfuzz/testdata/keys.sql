@@ -1,0 +1,39 @@
+# Keys that a server compares or stores differently from how they are written.
+@vschema shop {"sharded": true, "vindexes": {"h": {"type": "hash"}, "l": {"type": "unicode_loose_md5"}}, "tables": {"t1": {"column_vindexes": [{"column": "id", "name": "h"}]}, "t2": {"column_vindexes": [{"column": "k", "name": "l"}]}, "t3": {"column_vindexes": [{"column": "k", "name": "l"}]}}}
+CREATE TABLE t1 (id bigint)
+CREATE TABLE t2 (k varchar(9) COLLATE utf8mb4_general_ci)
+CREATE TABLE t3 (k varchar(9) COLLATE greek_bin)
+
+INSERT INTO t1 VALUES (1), (90071992547409920), (90071992547409921), (90071992547409922), (90071992547409923), (90071992547409924), (90071992547409925)
+SELECT id FROM t1 WHERE id IN ('90071992547409921', 1)
+SELECT id FROM t1 WHERE id IN ('90071992547409921', '1')
+SELECT id FROM t1 WHERE id IN ('90071992547409921', 'x')
+SELECT id FROM t1 WHERE id IN ('90071992547409921', NULL)
+SELECT id FROM t1 WHERE id IN ('90071992547409921', 1.5)
+SELECT id FROM t1 WHERE id IN (90071992547409921, 1e0)
+SELECT id FROM t1 WHERE id IN (90071992547409921, '1')
+SELECT id FROM t1 WHERE (id, 1) IN (('90071992547409921', 1), ('1', 1))
+@exec SELECT id FROM t1 WHERE id IN (?{'90071992547409921'}, ?{'1'})
+
+INSERT INTO t2 VALUES ('s'), ('ß'), ('as'), ('aß'), ('bs'), ('bß'), ('😀'), ('😁'), ('😂'), ('a')
+SELECT k FROM t2 WHERE k = 's'
+@exec SELECT k FROM t2 WHERE k = ?{'aß'}
+SELECT k FROM t2 WHERE k IN ('A', 'bs', '😀')
+SELECT COUNT(*) FROM t2 GROUP BY k
+SELECT * FROM t2 a JOIN t2 b ON a.k = b.k
+DELETE FROM t2 WHERE k = 'as'
+
+INSERT INTO t3 VALUES ('α'), ('β')
+INSERT INTO t3 VALUES ('я')
+INSERT IGNORE INTO t3 VALUES ('я')
+INSERT IGNORE INTO t3 VALUES ('ю')
+INSERT IGNORE INTO t3 VALUES ('é')
+INSERT IGNORE INTO t3 VALUES ('ж')
+SET sql_mode = ''
+INSERT INTO t3 VALUES ('aя')
+INSERT INTO t3 VALUES ('bя')
+INSERT INTO t3 VALUES ('cя')
+INSERT INTO t3 VALUES ('dя')
+INSERT INTO t3 VALUES ('aю'), ('aé'), ('aж')
+UPDATE t3 SET k = 'γя' WHERE k = 'α'
+SELECT k FROM t3 WHERE k IN ('?', 'a?', 'β')
