@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // setsTimestamp reports whether the client has set the timestamp variable itself.
@@ -20,7 +21,7 @@ func (r *Statement) setClock(ctx context.Context, c *pool.Conn, write bool) erro
 	if r.plan == nil || !r.plan.UsesClock || b.setsTimestamp() {
 		return nil
 	}
-	if write && r.depth == 0 && b.Tx.implicit == 0 && r.now.Load() == 0 {
+	if write && r.plan.Class == plan.Write && r.depth == 0 && b.Tx.implicit == 0 && r.now.Load() == 0 {
 		return nil // a write outside EnterTxn is the statement's only one
 	}
 	r.now.CompareAndSwap(0, time.Now().UnixMicro())

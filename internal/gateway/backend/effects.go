@@ -111,9 +111,6 @@ func (r *Statement) claimState(sh *discovery.Shard, write bool) error {
 	if p == nil || !p.Effects.Changes() || plan.AsGather(p.Root) != nil || p.Class == plan.Write && !write {
 		return nil
 	}
-	if _, ok := p.Root.(*plan.Modify); ok { // it changes one row at a time
-		return nil
-	}
 	r.b.txMu.Lock()
 	defer r.b.txMu.Unlock()
 	if r.stateShards == nil {

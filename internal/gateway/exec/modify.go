@@ -1,6 +1,7 @@
 package exec
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,7 +27,15 @@ type modification struct {
 // totals are the numbers in the response to a write.
 type totals struct{ affected, matched, updated, warnings, insertID, statements uint64 }
 
-var errTooManyRows = errors.New("the selected rows do not fit in memory")
+const (
+	// batchOverhead estimates the bytes that a rowWriter needs for each selected row.
+	batchOverhead = 200
+	// maxCopiedRows is the number of rows of a reference table above which plan.Modify.Direct runs.
+	// The keys would otherwise fill the redo record once for each copy.
+	maxCopiedRows = 10_000
+)
+
+var errTooManyRows = errors.New("too many rows to change by key")
 
 // modify runs an UPDATE or DELETE that the shards cannot run independently.
 func (r *run) modify(ctx context.Context, op *plan.Modify, sink Sink) (ok wire.OK, err error) {
@@ -81,10 +90,21 @@ func (m *modification) execute(ctx context.Context) error {
 		}
 	}
 	if m.op.Select == nil {
-		return errcode.New(errcode.Unsupported, "changing this view or column across shards", "write to its table")
+		if len(check[0].sql) > 0 { // MariaDB finds some errors only when it optimizes the statement
+			q := Query{SQL: append([]byte("EXPLAIN "), check[0].sql...), Lock: true, Internal: true}
+			err = m.forEachQueryRow(ctx, m.home, q, func([][]byte) error { return nil })
+		}
+		return cmp.Or[error](err,
+			errcode.New(errcode.Unsupported, "changing this view or column", "write to its table"))
 	}
 	if m.op.Unrestricted {
 		if err := m.failIf(ctx, "@@sql_safe_updates", errcode.New(errcode.UnsafeUpdate)); err != nil {
+			return err
+		}
+	}
+	if m.op.Sequential {
+		if err := m.failIf(ctx, "LOCATE('SIMULTANEOUS', @@sql_mode)", errcode.New(errcode.Unsupported,
+			"this UPDATE under SIMULTANEOUS_ASSIGNMENT", "remove that mode from sql_mode")); err != nil {
 			return err
 		}
 	}
@@ -95,6 +115,10 @@ func (m *modification) execute(ctx context.Context) error {
 		if err := m.validate(ctx, check[0].sql); err != nil {
 			return err
 		}
+	}
+	if m.op.KeylessView {
+		m.warnings++
+		m.s.Note(1355, "View being updated does not have complete key of underlying table in it")
 	}
 	// All rows are identified before any changes, because two targets can be the same table.
 	var writers []*rowWriter
@@ -137,7 +161,8 @@ func (m *modification) selectRows(ctx context.Context) error {
 	m.selected.cols = slices.Clone(in.Columns())
 	for in.Next() {
 		row, err := m.mem.copyRow(in.Values())
-		if err != nil {
+		if err != nil || m.mem.add(0, batchOverhead*len(m.op.Targets)) != nil ||
+			len(m.selected.rows) == maxCopiedRows && m.op.Direct != nil && m.op.Direct.CountOnce {
 			return closeWithError(in, errTooManyRows)
 		}
 		m.selected.rows = append(m.selected.rows, row)
@@ -187,8 +212,4 @@ func (m *modification) applyStrictMode(ctx context.Context, warnings []Warning) 
 func (m *modification) failIf(ctx context.Context, condition string, failure error) error {
 	q := Query{SQL: []byte("SELECT 1 FROM DUAL WHERE " + condition + " LIMIT 1"), Lock: true, Internal: true}
 	return m.forEachQueryRow(ctx, m.home, q, func([][]byte) error { return failure })
-}
-
-func (m *modification) warn(level string, code uint16, text string) {
-	*m.session.Diagnostics() = append(*m.session.Diagnostics(), Warning{Level: level, Code: code, Text: text})
 }

@@ -70,8 +70,6 @@ func (s *storedTable) checkMovable() error {
 		return s.cannotMove("the table is system-versioned")
 	case s.def.Drift != nil:
 		return s.cannotMove("the shards disagree about the table's definition")
-	case s.def.Engine != "" && s.def.Engine != "InnoDB":
-		return s.cannotMove("the table does not use InnoDB")
 	}
 	k := s.env.Catalog.Keyspace(s.table.Keyspace.Name)
 	for _, t := range s.def.Triggers {

@@ -48,7 +48,7 @@ type tableCopy struct {
 // keyBatch is rows of one shard that get the same assignments.
 type keyBatch struct {
 	shard ShardRef
-	row   [][]byte // the first selected row, which supplies the values; nil for none
+	row   [][]byte // the first selected row, which supplies the values
 	keys  [][][]byte
 }
 
@@ -169,11 +169,20 @@ func (w *rowWriter) readBatch(ctx context.Context, b *keyBatch, columns []int, l
 	return w.readSome(ctx, b.shard, where, limit)
 }
 
-func (b *keyBatch) limit() string { return " LIMIT " + strconv.Itoa(max(1, len(b.keys))) }
+func (b *keyBatch) limit() string { return " LIMIT " + strconv.Itoa(len(b.keys)) }
 
 func (w *rowWriter) writeAll(ctx context.Context) error {
 	if len(w.batches) == 0 && !w.op.Returning.Empty() { // the client still needs the columns
-		return w.send(ctx, &keyBatch{shard: ShardRef{w.table.Keyspace.Name, w.shards[0].Name}})
+		items := w.op.Returning.Fill(nil, plan.Bindings{
+			Src: w.in.Src, Slots: w.in.Slots, Tables: slices.Repeat([]string{"NULL"}, len(w.op.Values)),
+		})
+		rows, err := w.s.Query(ctx, w.m.home, Query{
+			SQL: fmt.Appendf(nil, "SELECT %s FROM %s LIMIT 0", items, value.Ident(w.op.Table.Name)), Lock: true,
+		})
+		if err != nil {
+			return err
+		}
+		return w.m.addResult(rows)
 	}
 	for _, b := range w.batches {
 		err := w.m.session.Interrupted()
@@ -205,9 +214,10 @@ func (w *rowWriter) trackOrIgnore(ctx context.Context, b *keyBatch) error {
 	if w.m.matched++; w.m.session.CountsMatchedRows() {
 		w.m.affected++
 	}
-	if !w.s.MariaDB() || my.Errno != errnoDuplicateKey {
+	if !w.s.MariaDB() {
 		w.m.warnings++
-		w.m.warn("Warning", my.Errno, my.Message)
+		list := w.m.session.Diagnostics()
+		*list = append(*list, Warning{Level: "Warning", Code: my.Errno, Text: my.Message})
 	}
 	return nil
 }
@@ -242,6 +252,7 @@ func (w *rowWriter) track(ctx context.Context, b *keyBatch) error {
 		return orphaned
 	}
 	for _, c := range changes {
+		w.lastUpdated = c.after
 		keys := slices.DeleteFunc(slices.Clone(w.op.Unique), func(k plan.UniqueKey) bool {
 			return digest(b.shard, pick(c.before.values, k.Columns)) == digest(b.shard, pick(c.after.values, k.Columns))
 		})
@@ -263,22 +274,15 @@ func (w *rowWriter) sendMovable(
 	if !w.op.Moves || len(w.def.ForeignKeys) == 0 {
 		return nil, w.send(ctx, b)
 	}
-	// The list of warnings is bounded, so this statement gets an empty one.
 	start, warnings := w.m.totals, w.m.session.Diagnostics()
-	earlier := *warnings
-	*warnings = nil
-	err = w.send(ctx, b)
-	raised := *warnings
-	*warnings = earlier
-	if at := slices.IndexFunc(raised, func(x Warning) bool { return x.Code == errnoNoParent }); at >= 0 {
-		err = &wire.MySQLError{Errno: errnoNoParent, State: "23000", Message: raised[at].Text}
+	earlier := len(*warnings)
+	if err = w.send(ctx, b); err == nil && w.m.op.Ignore && w.m.updated == start.updated {
+		err = w.ignoredOrphan(ctx, b)
 	}
 	if !hasErrno(err, errnoNoParent) {
-		for _, x := range raised {
-			w.m.warn(x.Level, x.Code, x.Text)
-		}
 		return nil, err
 	}
+	*warnings = (*warnings)[:earlier]
 	orphaned, _ = errors.AsType[*wire.MySQLError](err)
 	if err := w.forEachChild(ctx, before[0], func(child *storedTable, _ *storedRow) error {
 		return w.cannotMove("its shard lacks the new parent, and rows of " + child.table.Name + " refer to it")
@@ -287,6 +291,28 @@ func (w *rowWriter) sendMovable(
 	}
 	w.m.totals = start
 	return orphaned, w.send(ctx, b, noForeignKeyChecks)
+}
+
+// ignoredOrphan returns the error about a missing parent that IGNORE has suppressed, or nil. It
+// tries the statement without IGNORE and undoes it, because MariaDB gives no warning.
+func (w *rowWriter) ignoredOrphan(ctx context.Context, b *keyBatch) error {
+	_, tail, err := w.statement(b, nil)
+	if err != nil {
+		return err
+	}
+	undo := errors.New("undo")
+	err = w.attempt(ctx, func() error {
+		_, err := w.writeInternal(ctx, b.shard, append([]byte("UPDATE "+value.Ident(w.table.Name)), tail...))
+		if my, ok := errors.AsType[*wire.MySQLError](err); err == nil ||
+			ok && my.Errno != errnoNoParent && (strings.HasPrefix(my.State, "2") || strictState(my.Errno) != "") {
+			return undo // IGNORE covers other errors about data and constraints
+		}
+		return err
+	})
+	if errors.Is(err, undo) {
+		return nil
+	}
+	return err
 }
 
 // keyVariable names the user variable in which an UPDATE leaves the new value of a key column.
@@ -341,11 +367,9 @@ func (w *rowWriter) pair(ctx context.Context, b *keyBatch, changes []rowChange) 
 func (w *rowWriter) statement(b *keyBatch, settings []string) (head string, tail []byte, err error) {
 	fill := plan.Bindings{Src: w.in.Src, Slots: w.in.Slots}
 	for _, v := range w.op.Values {
-		literal := []byte("NULL")
-		if b.row != nil {
-			if literal, err = w.selectedLiteral(v, w.m.selected.cols, b.row); err != nil {
-				return "", nil, errcode.Wrap(errcode.GatherValue, err)
-			}
+		literal, err := w.selectedLiteral(v, w.m.selected.cols, b.row)
+		if err != nil {
+			return "", nil, errcode.Wrap(errcode.GatherValue, err)
 		}
 		fill.Tables = append(fill.Tables, string(literal))
 	}
@@ -362,7 +386,10 @@ func (w *rowWriter) statement(b *keyBatch, settings []string) (head string, tail
 			name, keyVariable(i), exact.Select(name, &w.def.Columns[i].Type))
 	}
 	where, err := w.match(w.key, b.keys...)
-	tail = fmt.Appendf(tail, " WHERE %s%s", cmp.Or(string(where), "FALSE"), b.limit())
+	tail = fmt.Appendf(tail, " WHERE %s%s", where, b.limit())
+	if !w.op.Returning.Empty() {
+		tail = append(tail, " RETURNING "...)
+	}
 	return head, w.op.Returning.Fill(tail, fill), err
 }
 
@@ -373,20 +400,25 @@ func (w *rowWriter) send(ctx context.Context, b *keyBatch, settings ...string) e
 		return err
 	}
 	sql := func(table string) []byte { return append([]byte(head+value.Ident(table)), tail...) }
-	earlier := len(*w.m.session.Diagnostics())
-	rows, err := w.s.Query(ctx, b.shard, Query{SQL: sql(w.table.Name), Write: true})
+	earlier, start := len(*w.m.session.Diagnostics()), w.m.totals
+	rows, err := w.s.Query(ctx, b.shard, Query{SQL: sql(cmp.Or(w.op.View, w.table.Name)), Write: true, Serial: true})
 	if err != nil {
 		return err
 	}
 	if err := w.m.addResult(rows); err != nil {
 		return err
 	}
+	raised := w.m.warnings - start.warnings
 	w.dropDeprecations(earlier)
 	var g errgroup.Group
 	g.SetLimit(maxParallel)
 	for _, c := range w.copies {
 		g.Go(func() error {
-			_, err := w.writeInternal(ctx, c.shard, sql(c.name))
+			ok, err := w.writeInternal(ctx, c.shard, sql(c.name))
+			if err == nil && w.m.op.Ignore &&
+				(ok.Affected != w.m.affected-start.affected || uint64(ok.Warnings) != raised) {
+				return errcode.New(errcode.CopiesDiffer, w.table.String(), "IGNORE skips a row on only some shards")
+			}
 			return err
 		})
 	}

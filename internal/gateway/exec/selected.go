@@ -22,8 +22,12 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 	case v.Precise != 0 && (kind == value.KindFloat || kind == value.KindDouble || kind == value.KindDecimal ||
 		kind == value.KindEnum || kind == value.KindSet):
 		text, kind = row[v.Precise], typeOf(&cols[v.Precise]).Kind()
-		if kind == value.KindDecimal && bytes.Contains(text, []byte(".")) { // zeros beyond its own scale
-			text = text[:min(len(text), max(len(bytes.TrimRight(text, "0")), len(row[v.At])))]
+		if point := bytes.IndexByte(text, '.'); kind == value.KindDecimal && point >= 0 {
+			scale := int(cols[v.At].Decimals)
+			if v.Padded {
+				scale = (scale + 8) / 9 * 9
+			}
+			text = text[:min(len(text), max(len(bytes.TrimRight(text, "0")), point+1+scale))]
 		}
 	}
 	t := &catalog.Type{Kind: kind}

@@ -254,7 +254,7 @@ func (s *storedTable) maintain(ctx context.Context, cv *vschema.ColumnVindex, re
 		if err := w.delete(ctx, removed); err != nil {
 			return err
 		}
-		return w.insert(ctx, added)
+		return s.lookupError(cv, w.insert(ctx, added))
 	}
 	if cv == s.table.Primary() || isLookup && (lk.Table().WriteOnly || cv.Lookup == nil) ||
 		!isLookup && !cv.Vindex.Unique() {

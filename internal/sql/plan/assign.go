@@ -3,6 +3,7 @@ package plan
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
@@ -19,13 +20,21 @@ type splitter struct {
 	target   *dmlTarget
 	out      *ModifyTarget
 	assigned []*semantics.Column // by the assignments so far
+	// known holds the literals that assigned columns are certain to contain.
+	known map[*semantics.Column]parse.Expr
 }
 
 func (s *splitter) split() {
 	var set, returning []*Text
+	s.known = map[*semantics.Column]parse.Expr{}
 	for _, a := range s.target.set {
 		set = append(set, wrap(quoteName(a.column.Name)+" = ", s.local(a.value, a.column), ""))
-		s.assigned = append(s.assigned, a.column)
+		s.assigned, s.known[a.column] = append(s.assigned, a.column), nil
+		if x, ok := a.value.(*parse.Literal); ok && x.Kind == parse.LitInt &&
+			strings.HasSuffix(a.column.Type.Base, "int") &&
+			!a.column.Type.Zerofill && x.End-x.Start < semantics.Classify(a.column.Type).Digits-1 && s.sequential() {
+			s.known[a.column] = x
+		}
 	}
 	for _, o := range s.Root.Outputs {
 		item := FixedText("NULL")
@@ -39,7 +48,7 @@ func (s *splitter) split() {
 		}
 		returning = append(returning, wrap("", item, " AS "+quoteName(o.Name)))
 	}
-	s.out.Set, s.out.Returning = new(Text).clause("", ", ", set), new(Text).clause(" RETURNING ", ", ", returning)
+	s.out.Set, s.out.Returning = new(Text).clause("", ", ", set), new(Text).clause("", ", ", returning)
 }
 
 func (s *splitter) refuse(what string) {
@@ -102,7 +111,7 @@ func (s *splitter) columnNeeds(named *semantics.Column, n *needs) {
 	case c == nil || c.Source != s.target.Source:
 		n.selected = true
 		n.row = n.row || s.sequential() && s.readsAssigned(named)
-	case !slices.Contains(s.assigned, c):
+	case !slices.Contains(s.assigned, c) || s.known[c] != nil:
 	case s.sequential():
 		n.row = true
 	default:
@@ -130,7 +139,7 @@ func (s *splitter) readsAssigned(c *semantics.Column) (found bool) {
 
 // local returns e as the row's shard evaluates it. column receives the value, and may be nil.
 func (s *splitter) local(e parse.Expr, column *semantics.Column) *Text {
-	ed, operands := &editor{b: s.b}, map[parse.Node]bool{}
+	ed, operands := s.uncommented(), map[parse.Node]bool{}
 	parse.Walk(e, func(node parse.Node) bool {
 		n := s.needsOf(node)
 		whole := n.selected && !n.row
@@ -157,7 +166,12 @@ func (s *splitter) local(e parse.Expr, column *semantics.Column) *Text {
 			return true
 		}
 		numeric := operands[x] || column != nil && holdsNumbers(column.Type)
-		ed.substitute(x.Range(), s.selectValue(x, numeric && n.inexact))
+		if c := s.ColumnOf(e); c != nil && c.Type != nil && c.Type.Kind == value.KindFloat && !s.b.env.Mode.MariaDB {
+			numeric = true // MySQL stores all digits even in a string column
+		}
+		padded := !numeric && column != nil && x == unparenExpr(e) && s.isQuotient(x)
+		ed.substitute(x.Range(), s.selectValue(x, padded || numeric && n.inexact))
+		s.out.Values[len(s.out.Values)-1].Padded = padded
 		return false
 	})
 	return ed.compile(e.Range())
@@ -175,8 +189,11 @@ func (s *splitter) keep(ed *editor, node parse.Node, column *semantics.Column) {
 		}
 	case *parse.Default:
 		if x.Column.Name != "" {
-			if column = s.target.Column(x.Column.Name); column == nil || s.op.Joined || len(s.exposed) > 0 {
-				s.refuse("DEFAULT(column) in a join or view")
+			if column = s.target.Column(x.Column.Name); column == nil ||
+				slices.ContainsFunc(s.Root.Block.Sources, func(o *semantics.Source) bool {
+					return o.Def != s.target.Def && o.Column(x.Column.Name) != nil
+				}) {
+				s.refuse("DEFAULT() of a column of another table or a view")
 				return
 			}
 			ed.replace(x.Span, "DEFAULT("+quoteName(column.Name)+")")
@@ -195,10 +212,17 @@ func (s *splitter) keep(ed *editor, node parse.Node, column *semantics.Column) {
 		}
 		if copied || !isStored(x, s.b.env.Mode) {
 			s.refuse(x.Name + "() of a column that the same SET assigns")
-		} else if x.Schema.Name != "" {
+		} else if !s.b.env.repeatable(x) {
 			s.op.unsafeReason = "the stored function " + x.Name
 		}
 	}
+}
+
+func (s *splitter) isQuotient(e parse.Expr) bool {
+	if sub, ok := e.(*parse.Subquery); ok && len(s.Queries[sub.Query].Outputs) == 1 {
+		e = s.Queries[sub.Query].Outputs[0].Expr
+	}
+	return s.TypeOf(e).Class == semantics.Quotient
 }
 
 func holdsNumbers(t *catalog.Type) bool {
@@ -207,6 +231,17 @@ func holdsNumbers(t *catalog.Type) bool {
 
 // selectValue adds e to Select and returns its placeholder. precise requests SelectedValue.Precise.
 func (s *splitter) selectValue(e parse.Expr, precise bool) *Text {
+	parse.Walk(e, func(n parse.Node) bool {
+		if ref, ok := n.(*parse.ColumnRef); ok {
+			if c := baseColumn(s.ColumnOf(ref)); s.known[c] != nil {
+				s.op.Sequential = s.b.env.Mode.MariaDB
+				s.b.guard(s.known[c].Range())
+				s.ed.substitute(ref.Span,
+					wrap("CAST(", s.ed.compile(s.known[c].Range()), " AS "+castTarget(c.Type)+")"))
+			}
+		}
+		return true
+	})
 	text, class := wrap("(", s.ed.compile(e.Range()), ")"), s.TypeOf(e).Class
 	v, c := SelectedValue{At: len(s.items)}, s.ColumnOf(e)
 	switch {

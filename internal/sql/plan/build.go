@@ -24,6 +24,9 @@ func (b *builder) statement(stmt parse.Statement) (*Plan, error) {
 	case *parse.DeleteStmt:
 		return b.delete(x)
 	case *parse.DDLStmt:
+		if err := b.checkNewColumns(x); err != nil {
+			return nil, err
+		}
 		return b.ddl(x)
 	case *parse.LoadDataStmt:
 		return b.load(x)

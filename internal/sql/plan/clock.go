@@ -21,6 +21,9 @@ func readsClock(name string) bool {
 // usesClock reports whether the statement of p may depend on its start time, also through views,
 // column defaults and stored code.
 func usesClock(p *Plan, stmt parse.Statement, env Env) bool {
+	if x, ok := stmt.(*parse.DDLStmt); ok { // a new column gets its default in the existing rows
+		return x.Verb == "ALTER" && x.Object == "TABLE"
+	}
 	found, defaults := p.Uses&CallsStored != 0, false
 	parse.Walk(stmt, func(n parse.Node) bool {
 		switch x := n.(type) {

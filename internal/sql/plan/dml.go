@@ -215,12 +215,12 @@ func (c *dmlPlanner) plan() (*Plan, error) {
 	case c.invalid && (v == nil || v.fast == nil || slices.ContainsFunc(c.Sources, func(s *semantics.Source) bool {
 		return hasCopies(s) || s.Kind == semantics.Sharded
 	})):
-		return c.modifyPlan(&Modify{Check: c.check()}, "a server reports why the statement is invalid"), nil
+		return c.invalidPlan(), nil
 	case copied != nil:
 		return c.reference(copied, byRow)
 	case byRow:
 		return c.modify(nil, "keys or lookup vindexes must be maintained")
-	case v == nil:
+	case v == nil || c.outdatesFacts():
 		return c.modify(nil, "the statement combines rows of several shards")
 	case v.fast != nil:
 		return c.b.push(Write, v, c.qualify().rewrite(c.b.statementSpan())), nil
@@ -233,12 +233,38 @@ func (c *dmlPlanner) plan() (*Plan, error) {
 	case r.Dest.Kind == DestValue && r.Dest.Vindex.Unique():
 	case c.Root.Limit != nil || len(c.returns) > 0 || c.changesState():
 		return c.modify(nil, "the order of rows matters across shards")
-	case replayUnsafeReason(c.Root.Node) != "":
+	case replayUnsafeReason(c.Root.Node, c.b.env) != "":
 		if p, err := c.modify(r, "a transaction must be able to replay the statement"); err == nil {
 			return p, nil
 		}
 	}
 	return &Plan{Class: Write, Root: r, Strategy: "write", Reason: v.reason}, nil
+}
+
+// outdatesFacts reports whether a subquery on a sharded table uses the new value of a column that a
+// condition restricts. Its route may then rely on the old value.
+func (c *dmlPlanner) outdatesFacts() bool {
+	inspect := func(root parse.Node, column *semantics.Column) (uses, sharded bool) {
+		c.Walk(root, func(u *semantics.Unit, n parse.Node) bool {
+			ref, ok := n.(*parse.ColumnRef)
+			uses = uses || ok && baseColumn(u.ColumnOf(ref)) == column
+			sharded = sharded || u.Tables[n] != nil && u.Tables[n].Kind == semantics.Sharded
+			return true
+		})
+		return uses, sharded
+	}
+	for _, t := range c.targets {
+		for i, later := range t.set {
+			for n := 0; n < i && containsQuery(later.value); n++ {
+				uses, sharded := inspect(later.value, t.set[n].column)
+				restricted, _ := inspect(c.Root.Block.Where, t.set[n].column)
+				if uses && sharded && (restricted || len(t.Block.Sources) > 1 || t.Block.View != nil) {
+					return true
+				}
+			}
+		}
+	}
+	return false
 }
 
 // changesState reports whether one row can affect the next through connection state.

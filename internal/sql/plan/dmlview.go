@@ -97,3 +97,43 @@ func (m *modifier) viewQuery(view *semantics.Source) *Text {
 	lockNested(ed, q.Node)
 	return wrap("", ed.compile(q.Node.Range()), " FOR UPDATE")
 }
+
+func checksRows(view *semantics.Source) bool {
+	return cmp.Or(view.Def.View.CheckOption, "NONE") != "NONE"
+}
+
+// checkingView returns ModifyTarget.View. The view must read only the target, contain its key, and
+// rename none of its columns.
+func (m *modifier) checkingView(t *dmlTarget) string {
+	view, checks := t.Source, false
+	for view.Block.View != nil {
+		if slices.ContainsFunc(m.Sources, func(s *semantics.Source) bool {
+			return s != view && s.Block.View == view.Block.View
+		}) {
+			return ""
+		}
+		view = view.Block.View
+		checks = checks || checksRows(view)
+	}
+	key, _ := RowKey(t.Def)
+	if !checks || m.op.Delete || view.Table.Keyspace != t.Table.Keyspace || hasCopies(t.Source) ||
+		slices.ContainsFunc(key, func(i int) bool {
+			return baseColumn(view.Column(t.Columns[i].Name)) != t.Columns[i]
+		}) ||
+		slices.ContainsFunc(view.Columns, func(c *semantics.Column) bool {
+			return baseColumn(c) != nil && baseColumn(c).Name != c.Name
+		}) {
+		return ""
+	}
+	return view.Table.Name
+}
+
+// hidesKeys reports whether the statement reaches t through a view that lacks a column of its key.
+func (m *modifier) hidesKeys(t *dmlTarget) bool {
+	key, _ := RowKey(t.Def)
+	return t.Block.View != nil && slices.ContainsFunc(key, func(i int) bool {
+		return !slices.ContainsFunc(m.Root.Block.Sources[0].Columns, func(c *semantics.Column) bool {
+			return baseColumn(c) == t.Columns[i]
+		})
+	})
+}

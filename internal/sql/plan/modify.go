@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
 	"strconv"
@@ -31,12 +32,20 @@ func (c *dmlPlanner) modifyPlan(op *Modify, reason string) *Plan {
 	return &Plan{Class: Write, Root: op, Strategy: "write", Reason: reason}
 }
 
+func (c *dmlPlanner) invalidPlan() *Plan {
+	return c.modifyPlan(&Modify{Check: c.check()}, "a server reports why the statement is invalid")
+}
+
 // modify plans the statement as a Modify. direct may be nil.
 func (c *dmlPlanner) modify(direct *Route, reason string) (_ *Plan, err error) {
-	m := &modifier{dmlPlanner: c, ed: &editor{b: c.b}, exposed: map[*semantics.Source][]string{}}
+	if c.Root.Block.Grouped() || len(c.Root.Block.Windows) > 0 ||
+		slices.ContainsFunc(c.Root.Block.Order, func(t semantics.Term) bool { return t.Expr == nil }) {
+		return c.invalidPlan(), nil // a query would accept these
+	}
+	m := &modifier{dmlPlanner: c, ed: c.uncommented(), exposed: map[*semantics.Source][]string{}}
 	m.op = &Modify{
 		Check: c.check(), Direct: direct, Delete: c.verb == "DELETE", Unrestricted: c.unrestricted(),
-		Ignore: slices.ContainsFunc(c.options, func(o parse.SelectOption) bool { return o.Name == "IGNORE" }),
+		Ignore: c.ignores(),
 		Simple: len(c.Blocks) == 1 && len(c.Sources) == 1 && len(c.Unresolved)+len(c.Positions) == 0 &&
 			c.Root.Limit == nil && len(c.Root.OrderBy) == 0,
 	}
@@ -57,6 +66,26 @@ func (c *dmlPlanner) modify(direct *Route, reason string) (_ *Plan, err error) {
 	return c.modifyPlan(m.op, reason), nil
 }
 
+func (c *dmlPlanner) ignores() bool {
+	return slices.ContainsFunc(c.options, func(o parse.SelectOption) bool { return o.Name == "IGNORE" })
+}
+
+// uncommented returns an editor that removes the delimiters of executable comments, which a part of
+// the statement may contain unpaired.
+func (c *dmlPlanner) uncommented() *editor {
+	ed, src := &editor{b: c.b}, c.b.src
+	if !bytes.Contains(src, []byte("/*!")) && !bytes.Contains(src, []byte("/*M!")) {
+		return ed
+	}
+	words := parse.Lexemes(src, c.b.env.Mode)
+	for i := 1; i < len(words); i++ {
+		if gap := (parse.Span{Start: words[i-1].End, End: words[i].Start}); bytes.ContainsRune(gap.Text(src), '*') {
+			ed.replace(gap, " ")
+		}
+	}
+	return ed
+}
+
 // checkTarget refuses a table whose rows cannot be changed by key.
 func (m *modifier) checkTarget(t *dmlTarget) error {
 	unsupported := func(what, next string) error { return errcode.New(errcode.Unsupported, m.verb+" "+what, next) }
@@ -66,6 +95,8 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 			"copy the rows that it needs into a temporary table first")
 	case t.Def == nil:
 		return errcode.New(errcode.MissingTable, t.Table.Keyspace.Name, t.Table.Name)
+	case !m.op.Delete && m.tracks(t) && cmp.Or(t.Def.Engine, "InnoDB") != "InnoDB":
+		return unsupported("of a key of a table that cannot roll back", "use ENGINE=InnoDB")
 	case m.history || containsWord(t.Ref.Extra.Text(t.Block.Src), "PORTION"):
 		return unsupported("of history or of a portion of a period, in this form,", "change one shard at a time")
 	}
@@ -73,7 +104,7 @@ func (m *modifier) checkTarget(t *dmlTarget) error {
 	for s := t.Source; s != nil; s = s.Block.View {
 		m.op.Joined = m.op.Joined || len(s.Block.Sources) > 1
 		outer = outer || !slices.Contains(m.Selects[s.Block].Join.Inputs, s)
-		if s.IsView() && (!m.op.Delete && cmp.Or(s.Def.View.CheckOption, "NONE") != "NONE" ||
+		if s.IsView() && (!m.op.Delete && checksRows(s) && m.checkingView(t) == "" ||
 			len(s.Query.Unparen().OrderBy) > 0 && m.Root.Limit != nil && len(m.Root.OrderBy) == 0) {
 			return unsupported("across shards through a view with CHECK OPTION or ORDER BY", "write to its table")
 		}
@@ -91,6 +122,7 @@ func (m *modifier) lower(t *dmlTarget) *ModifyTarget {
 		Table: t.Table, At: len(m.items), Tracked: m.tracks(t), Counted: m.raisesCounter(t),
 		Unique: t.changedKeys(env.GlobalKeys(t.Table)), Ambiguous: slices.Contains(m.optional, t.Source),
 	}
+	out.View, m.op.KeylessView = m.checkingView(t), m.Root.Limit != nil && m.hidesKeys(t)
 	key, unique := RowKey(t.Def)
 	for _, i := range key {
 		c := t.Columns[i]
@@ -99,7 +131,7 @@ func (m *modifier) lower(t *dmlTarget) *ModifyTarget {
 			out.Kept = append(out.Kept, i)
 		} else if out.Tracked && c.Def.Generated == "" && !triggerAssigns(t.Def, c.Name, env.Mode) &&
 			slices.ContainsFunc(t.set, func(a assignment) bool { return a.column == c }) {
-			out.Assigned = append(out.Assigned, i)
+			out.Assigned, m.op.Sequential = append(out.Assigned, i), env.Mode.MariaDB
 		}
 	}
 	if t.Kind == semantics.Sharded {
@@ -110,7 +142,8 @@ func (m *modifier) lower(t *dmlTarget) *ModifyTarget {
 		}
 		out.Moves = t.changes(t.Table.Primary().Columns...)
 	}
-	out.Stepwise = !unique || out.Moves || len(m.returns) > 0 || m.changesState() || out.Tracked && m.op.Ignore ||
+	out.Stepwise = !unique || out.Moves || len(m.returns) > 0 || m.changesState() ||
+		m.op.Ignore && (out.Tracked || hasCopies(t.Source)) ||
 		len(t.changedKeys(env.UniqueKeys(t.Table))) > 0 ||
 		slices.ContainsFunc(t.Def.Triggers, func(g catalog.Trigger) bool { return g.Event == m.verb }) ||
 		slices.ContainsFunc(t.Def.ForeignKeys, func(k catalog.ForeignKey) bool { return k.ParentTable == t.Def.Name })
@@ -257,4 +290,31 @@ func (c *dmlPlanner) check() *Route {
 	}
 	r.Text = ed.compile(c.b.statementSpan())
 	return r
+}
+
+// describeModify is Describe for an UPDATE or DELETE that runs as a Modify, whose targets must not
+// be replaced by derived tables. It returns nil for other statements.
+func describeModify(src []byte, stmt parse.Statement, env Env) (text []byte, keyspace string) {
+	b := &builder{src: src, env: env}
+	var p *Plan
+	switch stmt.(type) {
+	case *parse.UpdateStmt, *parse.DeleteStmt:
+		p, _ = b.statement(stmt) // execution reports the error
+	}
+	if p == nil {
+		return nil, ""
+	}
+	m, ok := p.Root.(*Modify)
+	if !ok {
+		return nil, ""
+	}
+	if text = m.Check.Text.Append(nil, src, nil); len(text) == 0 {
+		text = []byte("DO 0")
+		for _, x := range parse.Lexemes(src, env.Mode) {
+			if string(x.Text(src)) == "?" {
+				text = append(text, ", ?"...)
+			}
+		}
+	}
+	return text, m.Check.Keyspace
 }

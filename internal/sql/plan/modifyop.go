@@ -15,12 +15,14 @@ type Modify struct {
 	Check  *Route
 	Simple bool
 	// Direct is the original statement, if the shards can also run it. For a reference table, it is
-	// used if the rows do not fit in memory. For other tables, it is used outside transactions.
+	// used if many rows match. For other tables, it is used outside transactions.
 	Direct *Route
 
 	Delete, Ignore bool
 	Joined         bool // Select can return a row repeatedly, or NULLs in its place
 	Unrestricted   bool // sql_safe_updates forbids the statement
+	KeylessView    bool // LIMIT applies to a view that hides the keys of its table
+	Sequential     bool // the plan is wrong under MariaDB's SIMULTANEOUS_ASSIGNMENT
 
 	unsafeReason string // see Plan.ReplayUnsafeReason
 }
@@ -28,11 +30,12 @@ type Modify struct {
 // ModifyTarget is a table whose rows a Modify changes.
 type ModifyTarget struct {
 	Table *vschema.Table
+	View  string // if set, the rows change through this view, which enforces its CHECK OPTION
 	// At is the first of the target's columns in Select. They are its RowKey, encoded by
 	// exact.Select, and then the VindexItem of each column of its primary vindex.
 	At        int
 	Set       *Text           // the assignments; Bindings.Tables holds the literals of Values
-	Returning *Text           // the RETURNING clause, likewise; may be empty
+	Returning *Text           // the items of RETURNING, likewise; may be empty
 	Values    []SelectedValue // parts of the expressions that Select computes
 
 	Stepwise bool        // rows must change one at a time, in the order of Select
@@ -52,6 +55,7 @@ type SelectedValue struct {
 	At      int
 	Type    *catalog.Type // if set, the value is encoded by exact.Select
 	Precise int           // the value as a number, with the digits that its text omits
+	Padded  bool          // a quotient that is stored as text, with a multiple of nine decimals
 	Bytes   int           // the value's stored bytes, followed by a column with their character set
 }
 
@@ -81,7 +85,9 @@ func (t *ModifyTarget) line() string {
 	if !t.Set.Empty() {
 		out = "Update " + t.Table.String() + " SET " + t.Set.String()
 	}
-	out += t.Returning.String()
+	if !t.Returning.Empty() {
+		out += " RETURNING " + t.Returning.String()
+	}
 	for _, note := range []struct {
 		applies bool
 		text    string

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -16,47 +17,22 @@ import (
 
 // hasCopies reports whether the table is a reference table or the source of one.
 func hasCopies(i *semantics.Source) bool {
-	return i.Kind == semantics.Reference || i.Table != nil && len(i.Table.ReferencedBy) > 0
+	return i.Table != nil && Copies(i.Table) != nil
 }
 
-// writeAllCopies plans a write to every copy of a table in one transaction. It writes the source
-// first, and then every shard of the copies in other keyspaces.
-func (b *builder) writeAllCopies(target *semantics.Source, a *analysis) (*Plan, error) {
+// onAllCopies returns the route that runs the whole statement on every copy of target.
+func (a *analysis) onAllCopies(target *semantics.Source) *Route {
 	original := target.Table
 	defer func() { target.Table = original }()
-	source := original
-	if original.Source != nil {
-		source = original.Source
+	var routes []*Route
+	for _, target.Table = range Copies(original) {
+		routes = append(routes, &Route{
+			Keyspace: target.Table.Keyspace.Name, Dest: Dest{Kind: DestAll},
+			Text: a.qualify().compile(a.b.statementSpan()), Write: true, CountOnce: true,
+		})
 	}
-	if source.Keyspace.Sharded && !source.Reference {
-		return nil, errcode.New(errcode.Unsupported,
-			"writing the copies of "+source.String()+", which is itself sharded,",
-			"make its source a table of an unsharded keyspace")
-	}
-	var first *Route
-	for _, tableCopy := range append([]*vschema.Table{source}, source.ReferencedBy...) {
-		target.Table = tableCopy
-		b.recordTable(tableCopy.Keyspace.Name, tableCopy.Name)
-		r := &Route{
-			Keyspace: tableCopy.Keyspace.Name, Dest: Dest{Kind: DestAll},
-			Text: a.qualify().compile(b.statementSpan()), Write: true, CountOnce: true,
-		}
-		if first == nil {
-			first = r
-			continue
-		}
-		first.Copies = append(first.Copies, r)
-	}
-	return &Plan{
-		Class: Write, Root: first, Strategy: "write", Reason: "every copy of a reference table must be written",
-	}, nil
-}
-
-// readsDistributed reports whether a table other than target lacks some rows on some shard.
-func (a *analysis) readsDistributed(target *semantics.Source) bool {
-	return slices.ContainsFunc(a.Sources, func(s *semantics.Source) bool {
-		return s != target && s.Stored() && s.Kind != semantics.Reference
-	})
+	routes[0].Copies = routes[1:]
+	return routes[0]
 }
 
 // reference plans an UPDATE or DELETE of a table with copies. It changes the rows by key, because a
@@ -67,15 +43,34 @@ func (c *dmlPlanner) reference(t *dmlTarget, byRow bool) (*Plan, error) {
 			c.b.recordTable(table.Keyspace.Name, table.Name)
 		}
 	}
+	const reason = "every copy of a reference table must be written"
 	var direct *Route
-	if !byRow && len(c.Sources) == 1 && c.Effect == logical.Pure && c.Root.Limit == nil && len(c.returns) == 0 {
-		p, err := c.b.writeAllCopies(t.Source, c.analysis)
-		if err != nil || t.Def == nil || c.history {
-			return p, err
+	if !byRow && len(c.Sources) == 1 && c.Effect == logical.Pure && c.Root.Limit == nil && len(c.returns) == 0 &&
+		!c.ignores() && UsesOf(c.Root.Node, c.b.env.Mode)&UsesSystemVars == 0 {
+		if direct = c.onAllCopies(t.Source); t.Def == nil || c.history {
+			return &Plan{Class: Write, Root: direct, Strategy: "write", Reason: reason}, nil
 		}
-		direct, _ = p.Root.(*Route)
 	}
-	return c.modify(direct, "every copy of a reference table must be written")
+	return c.modify(direct, reason)
+}
+
+// checkNewColumns refuses to add a column whose default would differ between the copies of a table.
+func (b *builder) checkNewColumns(x *parse.DDLStmt) error {
+	if x.Verb != "ALTER" || x.Object != "TABLE" || len(x.Tables) == 0 {
+		return nil
+	}
+	t, _ := b.names().FindTable(cmp.Or(x.Tables[0].Schema.Name, b.env.Keyspace), x.Tables[0].Name.Name)
+	if t == nil || Copies(t) == nil {
+		return nil
+	}
+	words, adds := parse.Lexemes(b.src, b.env.Mode), false
+	for i := 1; i < len(words); i++ {
+		adds = adds || words[i].Word == "ADD"
+		if _, listed := nondeterministicFuncs[words[i-1].Word]; adds && listed && words[i].Word == "(" {
+			return errcode.New(errcode.CopiesDiffer, t.String(), "the default of a new column is nondeterministic")
+		}
+	}
+	return nil
 }
 
 // checkCopies refuses a write to t that could make the copies of a reference table differ. events
@@ -121,14 +116,14 @@ func (b *builder) checkCopies(t *vschema.Table, events ...string) error {
 	return nil
 }
 
-// maxStoredDepth limits how far checkCopies follows views.
-const maxStoredDepth = 8
+// maxViewDepth limits how far checkCopies follows views.
+const maxViewDepth = 8
 
 // hiddenSource returns the source of a reference table that t uses, if t is a view of an unsharded
 // keyspace. The binder does not expand such views.
 func (b *builder) hiddenSource(t *vschema.Table, depth int) *vschema.Table {
 	def := b.env.Catalog.Table(t.Keyspace.Name, t.Name)
-	if def == nil || def.View == nil || t.Keyspace.Sharded || depth > maxStoredDepth {
+	if def == nil || def.View == nil || t.Keyspace.Sharded || depth > maxViewDepth {
 		return nil
 	}
 	seen := map[string]bool{t.Name: true}

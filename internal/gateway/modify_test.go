@@ -1,0 +1,329 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+const modifyVSchema = `{"sharded": true,
+ "vindexes": {"hash": {"type": "hash"}, "loose": {"type": "unicode_loose_md5"},
+  "by_email": {"type": "lookup_unique", "owner": "account",
+   "params": {"table": "shop.by_email", "from": "email", "to": "ksid", "ignore_nulls": "true"}},
+  "by_tag": {"type": "lookup", "owner": "account", "params": {"table": "shop.by_tag", "from": "tag", "to": "ksid"}}},
+ "tables": {
+  "customer": {"column_vindexes": [{"column": "id", "name": "hash"}]},
+  "orders": {"column_vindexes": [{"column": "customer_id", "name": "hash"}]},
+  "account": {"column_vindexes": [{"column": "k", "name": "hash"}, {"column": "email", "name": "by_email"},
+   {"column": "tag", "name": "by_tag"}]},
+  "by_tag": {"column_vindexes": [{"column": "tag", "name": "hash"}]},
+  "by_email": {"column_vindexes": [{"column": "email", "name": "loose"}]},
+  "heap": {"column_vindexes": [{"column": "k", "name": "hash"}]},
+  "typed": {"column_vindexes": [{"column": "k", "name": "hash"}]},
+  "parent": {"column_vindexes": [{"column": "k", "name": "hash"}]},
+  "child": {"column_vindexes": [{"column": "k", "name": "hash"}]},
+  "fired": {"column_vindexes": [{"column": "k", "name": "hash"}]},
+  "word": {"column_vindexes": [{"column": "k", "name": "loose"}]},
+  "rate": {"type": "reference"},
+  "unit_copy": {"type": "reference", "source": "main.unit"}}}`
+
+// routedColumns lists the vindex columns of the tables in testdata/modify.sql.
+var routedColumns = map[string][]string{
+	"customer": {"id"}, "orders": {"customer_id"}, "account": {"k", "email", "tag"}, "heap": {"k"}, "typed": {"k"},
+	"parent": {"k"}, "child": {"k"}, "fired": {"k"}, "word": {"k"}, "rate": nil, "main.unit": nil, "main.price": nil,
+}
+
+// TestModify compares UPDATE and DELETE on two shards with a single server.
+func TestModify(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		b := newFixtureWith(t, flavor, func(c *Config) { c.MergeRows = 20_000 })
+		for keyspace, text := range map[string]string{
+			"shop": modifyVSchema, "main": `{"tables": {"unit": {}}}`,
+		} {
+			_, revision, err := b.topo.VSchema(t.Context(), keyspace)
+			if err == nil {
+				_, err = b.topo.PutVSchema(t.Context(), keyspace, &topov1.VSchema{Json: &text}, revision)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		single, gw := connect(t, servers.Start(t, flavor).Addr, ""), connect(t, b.addr, "shop")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for !strings.Contains(runLine(gw, "EXPLAIN FORMAT=PELORUS DELETE FROM main.unit"), "unit_copy") {
+			if err := retry.Sleep(ctx, 20*time.Millisecond); err != nil {
+				t.Fatal("the gateway has not loaded the vschemas")
+			}
+		}
+		for _, q := range []string{"CREATE DATABASE main", "CREATE DATABASE shop", "USE shop"} {
+			mustExec(t, single, q)
+		}
+		t.Run("script", func(t *testing.T) { b.modifyScript(t, single, gw) })
+		t.Run("one time", b.oneTime)
+		t.Run("copies", b.identicalCopies)
+		t.Run("concurrent", b.concurrentModify)
+		t.Run("replay", b.replayModify)
+		t.Run("large", b.largeModify)
+	})
+}
+
+// modifyScript runs testdata/modify.sql. Each UPDATE or DELETE runs in a transaction that is rolled
+// back after the tables are compared. A line may start with @mysql or @mariadb, and then with:
+//
+//	@plain     run once, without starting a transaction
+//	@refused   the gateway must refuse the statement and change nothing
+func (b *fixture) modifyScript(t *testing.T, single, gw *client.Conn) {
+	script, err := os.ReadFile("testdata/modify.sql")
+	if err != nil {
+		t.Fatal(err)
+	}
+	writes := regexp.MustCompile(`^(UPDATE|DELETE|WITH)`)
+	for n, line := range strings.Split(string(script), "\n") {
+		line, plain := strings.CutPrefix(strings.TrimPrefix(line, "@"+b.flavor+" "), "@plain ")
+		line, refused := strings.CutPrefix(line, "@refused ")
+		if line == "" || line[0] == '#' || line[0] == '@' {
+			continue
+		}
+		same := func(q string) bool {
+			want, got := runLine(single, q), runLine(gw, q)
+			if strings.HasPrefix(q, "SELECT *") {
+				want, got = sortLines(want), sortLines(got)
+			}
+			if got != want {
+				t.Errorf("line %d: %s\n%.30s\n--- server:\n%s--- gateway:\n%s%s", n+1, line, q, want, got,
+					runLine(gw, "SHOW WARNINGS"))
+			}
+			return got == want
+		}
+		if !writes.MatchString(line) || plain {
+			_ = same(line) && plain && sameTables(t, gw, line, same)
+			continue
+		}
+		for _, protocol := range []string{"", "@exec "} {
+			same("BEGIN")
+			if refused {
+				if got := runLine(gw, protocol+line); !strings.HasPrefix(got, "error 1235") {
+					t.Errorf("line %d: %s: got %s, want a refusal", n+1, line, got)
+				}
+			}
+			ok := (refused || same(protocol+line)) && sameTables(t, gw, line, same)
+			if same("ROLLBACK"); !ok {
+				break
+			}
+		}
+	}
+}
+
+// sameTables compares the tables that a statement may have changed. It also reads them through each
+// vindex, which misses misplaced rows.
+func sameTables(t *testing.T, gw *client.Conn, statement string, same func(string) bool) bool {
+	statement = strings.ReplaceAll(statement, "parent", "parent child")
+	for table, columns := range routedColumns {
+		if !strings.Contains(statement, strings.TrimPrefix(table, "main.")) {
+			continue
+		}
+		all := "SELECT * FROM " + table
+		if table == "typed" || table == "heap" {
+			all = "SELECT *, f + 0e0, HEX(s) FROM " + table
+		}
+		if !same(all) {
+			return false
+		}
+		for _, c := range columns {
+			_, values, err := gw.QueryAll(t.Context(), "SELECT DISTINCT QUOTE("+c+") FROM "+table)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, v := range values {
+				if !same(all + " WHERE " + c + " = " + v[0].String()) {
+					return false
+				}
+			}
+		}
+		if table == "account" && runLine(gw, "SELECT COUNT(email) n FROM account")+
+			runLine(gw, "SELECT COUNT(*) n FROM account") !=
+			runLine(gw, "SELECT COUNT(*) n FROM shop.by_email")+runLine(gw, "SELECT COUNT(*) n FROM by_tag") {
+			t.Errorf("%s left obsolete lookup rows", statement)
+		}
+	}
+	return true
+}
+
+func wantValue(t *testing.T, c *client.Conn, q, want string) {
+	t.Helper()
+	if _, got, err := c.QueryAll(t.Context(), q); err != nil || len(got) != 1 || got[0][0].String() != want {
+		t.Errorf("%s: got %q, %v; want %s", q, got, err, want)
+	}
+}
+
+func (b *fixture) oneTime(t *testing.T) {
+	c := connect(t, b.addr, "shop")
+	mustExec(t, c, "ALTER TABLE orders ADD seen DATETIME(6) DEFAULT NOW(6) ON UPDATE NOW(6)")
+	mustExec(t, c, "CREATE VIEW timed AS SELECT id, NOW(6) AS at FROM orders")
+	for _, begin := range []string{"DO 0", "BEGIN"} {
+		mustExec(t, c, begin)
+		for _, q := range []string{
+			"UPDATE orders SET seen = NOW(6)", "UPDATE orders SET qty = qty + 1", "UPDATE orders SET seen = DEFAULT",
+			"UPDATE orders SET customer_id = customer_id + 1",
+			"UPDATE orders SET seen = IF(id = 1, NOW(6), (SELECT MAX(NOW(6)) FROM customer))",
+			"REPLACE INTO orders (id, customer_id, qty) SELECT id, customer_id, qty FROM orders",
+		} {
+			mustExec(t, c, q)
+			wantValue(t, c, "SELECT COUNT(DISTINCT seen) FROM orders", "1")
+			for id := range 7 { // the clocks run again
+				wantValue(t, c, fmt.Sprint("SELECT COUNT(*) FROM orders WHERE seen >= NOW(6) AND customer_id = ", id),
+					"0")
+			}
+		}
+		wantValue(t, c, "SELECT COUNT(DISTINCT at) FROM timed", "1")
+		_, times, err := c.QueryAll(t.Context(), "SELECT CURRENT_TIMESTAMP(6) FROM customer")
+		if err != nil || times[0][0].String() != times[len(times)-1][0].String() {
+			t.Errorf("a scatter query returned %q, %v", times, err)
+		}
+	}
+	mustExec(t, c, "COMMIT")
+}
+
+func (b *fixture) checkCopies(t *testing.T, after string) {
+	t.Helper()
+	first, second := connect(t, b.servers[0].Addr, "shop"), connect(t, b.servers[1].Addr, "shop")
+	for _, pair := range [][2]string{{"rate", "rate"}, {"main.unit", "unit_copy"}, {"unit_copy", "unit_copy"}} {
+		if x, y := runLine(first, "SELECT * FROM "+pair[0]), runLine(second, "SELECT * FROM "+pair[1]); x != y {
+			t.Fatalf("after %s, the copies differ:\n%s\n%s", after, x, y)
+		}
+	}
+}
+
+func (b *fixture) identicalCopies(t *testing.T) {
+	c := connect(t, b.addr, "shop")
+	for _, q := range []string{
+		"UPDATE rate SET v = 2", "UPDATE rate SET v = RAND() * 1000, s = UUID()", "UPDATE rate SET s = SYSDATE(6)",
+		"UPDATE rate SET v = v + 1, s = CONCAT(v, RAND()) ORDER BY RAND() LIMIT 2", "UPDATE rate SET v = @@port",
+		"INSERT INTO rate (id, v) VALUES (20, RAND() * 1000)", "INSERT INTO rate (id) SELECT id + 30 FROM customer",
+		"DELETE FROM rate WHERE id > 3 AND RAND() < 0.5", "INSERT INTO unit_copy VALUES (8, UUID()), (9, NOW(6))",
+		"UPDATE unit_copy SET unit_copy.s = UUID()", "DELETE FROM unit_copy LIMIT 1",
+		"DELETE FROM main.unit WHERE id = 9",
+		"UPDATE unit_copy u JOIN customer c USING (id) SET u.s = c.name",
+		"ALTER TABLE rate ADD added DATETIME(6) DEFAULT NOW(6)",
+	} {
+		mustExec(t, c, "BEGIN")
+		mustExec(t, c, q)
+		mustExec(t, c, "COMMIT")
+		b.checkCopies(t, q)
+	}
+	if got := runLine(c, "ALTER TABLE rate ADD u CHAR(36) DEFAULT (UUID())"); !strings.HasPrefix(got, "error 1235") {
+		t.Errorf("adding a column with random values: %s", got)
+	}
+}
+
+// concurrentModify checks that writers wait for each other and see each other's commits.
+func (b *fixture) concurrentModify(t *testing.T) {
+	c, other := connect(t, b.addr, "shop"), connect(t, b.addr, "shop")
+	mustExec(t, c, "UPDATE orders SET customer_id = id - 11 WHERE id > 1") // some stay on the first shard
+	mustExec(t, c, "BEGIN")
+	mustExec(t, c, "SELECT * FROM customer")
+	mustExec(t, other, "INSERT INTO customer (id) VALUES (99)")
+	mustExec(t, c, "UPDATE orders SET qty = (SELECT MAX(id) FROM customer), amount = 0 LIMIT 100")
+	mustExec(t, c, "COMMIT")
+	wantValue(t, c, "SELECT MIN(qty) FROM orders", "99")
+	mustExec(t, c, "UPDATE rate SET v = 1")
+
+	const workers, rounds = 4, 10
+	var wg sync.WaitGroup
+	random := testenv.Rand(t)
+	for range workers {
+		c, step := connect(t, b.addr, "shop"), 1+random.IntN(9)
+		wg.Go(func() {
+			for range rounds {
+				for _, q := range []string{
+					"UPDATE orders SET amount = amount + 1 ORDER BY amount LIMIT 1",
+					"UPDATE orders SET customer_id = customer_id + $, amount = amount + 1 WHERE id + 0 = 1",
+					"UPDATE rate SET v = (v * 3 + $) % 1009",
+				} {
+					got := "error 1213"
+					for strings.HasPrefix(got, "error 1213") {
+						got = runLine(c, strings.ReplaceAll(q, "$", fmt.Sprint(step)))
+					}
+					if !strings.HasPrefix(got, "ok") {
+						t.Errorf("%s: %s", q, got)
+						return
+					}
+				}
+			}
+		})
+	}
+	wg.Wait()
+	wantValue(t, c, "SELECT SUM(amount) FROM orders", fmt.Sprint(2*workers*rounds))
+	b.checkCopies(t, "concurrent updates")
+}
+
+// largeModify changes more rows than fit in one batch, and more than fit in memory.
+func (b *fixture) largeModify(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	c := connect(t, b.addr, "shop")
+	for i := range b.servers {
+		direct := connect(t, b.servers[i].Addr, "shop")
+		mustExec(t, direct,
+			"INSERT INTO rate (id, v, s, at, added) WITH RECURSIVE n AS (SELECT 0 i UNION ALL SELECT i + 1 "+
+				"FROM n WHERE i < 149) SELECT 1000 + a.i * 150 + b.i, 0, '', '2020-01-01', NULL FROM n a, n b")
+	}
+	for _, step := range [][2]string{
+		{"INSERT INTO customer (id) SELECT id FROM rate WHERE id BETWEEN 1000 AND 5999", "affected 5000 "},
+		{"UPDATE customer a JOIN customer b ON a.id = b.id + 1 SET a.name = b.id WHERE b.id >= 1000", "affected 4999 "},
+		{"UPDATE customer SET id = id + 10000 WHERE id >= 5000", "affected 1000 "},
+		{"DELETE FROM customer ORDER BY id DESC LIMIT 5000", "affected 5000 "},
+		{"UPDATE rate SET v = RAND()", "error 1104"},
+		{"DELETE FROM rate WHERE id >= 1000", "affected 22500 "},
+	} {
+		began := time.Now()
+		if got := runLine(c, step[0]); !strings.Contains(got, step[1]) {
+			t.Errorf("%s: got %s, want %s", step[0], got, step[1])
+		}
+		t.Logf("%s: %v", step[0], time.Since(began))
+	}
+	b.checkCopies(t, "large writes")
+}
+
+// replayModify checks that the redo record of the second shard reproduces its rows.
+func (b *fixture) replayModify(t *testing.T) {
+	c, shard := connect(t, b.addr, "shop"), connect(t, b.servers[1].Addr, "shop")
+	mustExec(t, shard, "CREATE TABLE _pelorus.kept LIKE _pelorus.redo")
+	mustExec(t, shard,
+		"CREATE TRIGGER _pelorus.keep AFTER INSERT ON _pelorus.redo FOR EACH ROW INSERT IGNORE INTO kept "+
+			"SET txn_id = NEW.txn_id, seq = NEW.seq, statement = NEW.statement, ts_micro = NEW.ts_micro")
+	mustExec(t, shard, "CREATE TEMPORARY TABLE saved SELECT * FROM orders")
+	for _, q := range []string{
+		"BEGIN", "UPDATE customer SET city = 'first' WHERE id = 1", "UPDATE orders SET qty = RAND() * 1e6",
+		"UPDATE IGNORE orders SET id = id + 1", "UPDATE orders SET customer_id = customer_id + 4, id = id + 100",
+		"DELETE FROM orders ORDER BY RAND() LIMIT 1", "COMMIT",
+	} {
+		mustExec(t, c, q)
+	}
+	mustExec(t, shard, "DROP TRIGGER _pelorus.keep")
+	want := runLine(shard, "SELECT * FROM orders")
+	_, redo, err := shard.QueryAll(t.Context(), "SELECT ts_micro, statement FROM _pelorus.kept ORDER BY seq")
+	if err != nil || len(redo) == 0 {
+		t.Fatalf("no redo record: %v", err)
+	}
+	mustExec(t, shard, "DELETE FROM orders")
+	mustExec(t, shard, "INSERT INTO orders SELECT * FROM saved")
+	for _, st := range redo {
+		mustExec(t, shard, "SET timestamp = "+st[0].String()+" * 0.000001")
+		mustExec(t, shard, st[1].String())
+	}
+	if got := runLine(shard, "SELECT * FROM orders"); got != want {
+		t.Errorf("the replay stored\n%s\nwant\n%s", got, want)
+	}
+}
