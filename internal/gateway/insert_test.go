@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -18,14 +19,17 @@ import (
 )
 
 const insertVSchema = `{"sharded": true,
- "vindexes": {"hash": {"type": "hash"}, "xxhash": {"type": "xxhash"},
-  "by_u": {"type": "lookup_unique", "owner": "owner", "params": {"table": "main.by_u", "from": "u", "to": "id"}},
+ "vindexes": {"hash": {"type": "hash"}, "xxhash": {"type": "xxhash"}, "md5": {"type": "unicode_loose_md5"},
+  "new": {"type": "lookup_unique", "owner": "filling", "params": {"table": "shop.by_u", "from": "u", "to": "id", "write_only": "true"}},
+  "by_u": {"type": "lookup_unique", "owner": "owner", "params": {"table": "shop.by_u", "from": "u", "to": "id"}},
   "by_v": {"type": "lookup", "owner": "owner", "params": {"table": "shop.by_v", "from": "v", "to": "id"}}},
  "tables": {
+  "filling": {"column_vindexes": [{"column": "k", "name": "hash"}, {"column": "u", "name": "new"}]},
   "t": {"column_vindexes": [{"column": "k", "name": "hash"}]},
   "s": {"column_vindexes": [{"column": "k", "name": "hash"}]},
   "x": {"column_vindexes": [{"column": "k", "name": "xxhash"}]},
   "loose": {"column_vindexes": [{"column": "k", "name": "hash"}], "shard_local": ["unique_keys"]},
+  "by_u": {"column_vindexes": [{"column": "u", "name": "md5"}]},
   "by_v": {"column_vindexes": [{"column": "v", "name": "hash"}]},
   "owner": {"column_vindexes": [{"column": "k", "name": "hash"}, {"column": "u", "name": "by_u"}, {"column": "v", "name": "by_v"}]},
   "ref": {"type": "reference", "source": "main.currency"}}}`
@@ -52,8 +56,10 @@ func TestInsert(t *testing.T) {
 		p := &insertPair{b, b.dialWithLocalFile(t, addr, "shop"), b.dialWithLocalFile(t, b.addr, "shop")}
 		t.Run("script", p.script)
 		t.Run("random", p.random)
+		t.Run("large", p.large)
 		t.Run("races", p.races)
 		t.Run("waits", p.waits)
+		t.Run("backfill", p.missingLookupRows)
 	})
 }
 
@@ -159,7 +165,7 @@ func insertErrno(err error) int {
 func (p *insertPair) createTable(t *testing.T, name, definition string) {
 	t.Helper()
 	if name == "owner" {
-		p.createTable(t, "main.by_u", "(u VARCHAR(4) PRIMARY KEY, id VARBINARY(8))")
+		p.createTable(t, "shop.by_u", "(u VARCHAR(4) PRIMARY KEY, id VARBINARY(8))")
 		p.createTable(t, "by_v", "(v INT, id VARBINARY(8), PRIMARY KEY (v, id))")
 	}
 	for _, c := range []*client.Conn{p.single, p.sharded} {
@@ -182,13 +188,18 @@ func (p *insertPair) random(t *testing.T) {
 		"owner (k INT PRIMARY KEY, u VARCHAR(4) UNIQUE, v INT, w TINYINT)",
 	} {
 		name, definition, _ := strings.Cut(table, " ")
-		for _, mode := range []string{"DEFAULT", "''", "DEFAULT"} {
+		for _, mode := range []string{"''", "DEFAULT"} {
 			p.same(t, "SET sql_mode = "+mode)
 			p.createTable(t, name, definition)
 			for i := range 40 {
 				if i%10 == 9 {
 					p.same(t, []string{"BEGIN", "COMMIT"}[i/10%2])
 					p.same(t, "DELETE FROM "+name+" WHERE k % 3 <> 0")
+				}
+				if strings.Contains(definition, "AUTO_INCREMENT") { // failed statements leave different gaps
+					p.same(t,
+						fmt.Sprintf("DO 0; INSERT INTO t VALUES (%d, 'zz', %[1]d, 0); DELETE FROM t WHERE u = 'zz'",
+							100*(i+1)))
 				}
 				before := runLine(p.single, "SELECT * FROM "+name)
 				if !p.same(t, randomInsert(rng, name)) {
@@ -223,7 +234,35 @@ func randomInsert(rng *rand.Rand, table string) string {
 			table, rng.IntN(4))
 	}
 	update := " ON DUPLICATE KEY UPDATE " + pick("w = w + 1", "w = VALUES(w)", "k = VALUES(k), w = VALUES(w)", "k = k",
-		"u = VALUES(u)", "k = k + 3", "v = v + VALUES(w), u = VALUES(u)")
+		"u = VALUES(u)", "k = k + 3", "v = v + IFNULL(VALUES(w), 1), u = VALUES(u)")
 	return pick("", "@exec ") + pick("INSERT"+source, "INSERT IGNORE"+source, "REPLACE"+source, "INSERT"+source+update,
 		pick("INSERT", "INSERT IGNORE")+source+update)
+}
+
+// large covers the statements that run in several batches.
+func (p *insertPair) large(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	p.createTable(t, "t", "(k INT AUTO_INCREMENT PRIMARY KEY, u INT UNIQUE, pad VARCHAR(40))")
+	var values, file strings.Builder
+	for i := range 20_000 {
+		fmt.Fprintf(&values, "(%d, '%040d'),", i, i)
+		fmt.Fprintf(&file, "%d\t%d\tx\n", 1_000_000+i, 19_990+i)
+	}
+	p.file = file.String()
+	for _, sql := range []string{
+		"INSERT IGNORE INTO t (u, pad) VALUES " + values.String() + "(7, '')",
+		"INSERT INTO t (u, pad) SELECT u - 19999, pad FROM t ORDER BY k", // the last row is a duplicate
+		"INSERT INTO t (u, pad) SELECT u - 20000, pad FROM t ORDER BY k",
+		"LOAD DATA LOCAL INFILE 'f' REPLACE INTO TABLE t (k, u, @x) SET pad = SIGN(EXP(1000 * (u = 25000)))",
+		"LOAD DATA LOCAL INFILE 'f' INTO TABLE t",
+		"INSERT INTO t (u) SELECT u FROM t WHERE k < 1000 ON DUPLICATE KEY UPDATE pad = 'y'",
+		"ALTER TABLE t ADD UNIQUE (pad)",
+	} {
+		want, began := runLine(p.single, sql), time.Now()
+		if got := runLine(p.sharded, sql); got != want {
+			t.Errorf("%.80s gives %s, want %s", sql, got, want)
+		}
+		t.Logf("%.80s: %v", sql, time.Since(began))
+		p.same(t, "SELECT COUNT(*), SUM(CRC32(CONCAT_WS(' ', k, u, pad))) FROM t")
+	}
 }

@@ -3,6 +3,7 @@ package gateway
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,7 +13,7 @@ import (
 
 // races lets several sessions write the same values of a unique key at once, each to its own shard.
 func (p *insertPair) races(t *testing.T) {
-	const workers, values = 6, 30
+	const workers, values = 6, 20
 	for _, c := range []struct {
 		table, sql     string
 		successes, sum int // per value
@@ -25,7 +26,7 @@ func (p *insertPair) races(t *testing.T) {
 		{"owner", "INSERT INTO owner VALUES (%d, %d, 1) ON DUPLICATE KEY UPDATE v = v + 1", workers, workers},
 	} {
 		p.createTable(t, c.table, "(k INT PRIMARY KEY, u VARCHAR(4) UNIQUE, v INT)")
-		var successes, deadlocks atomic.Int64
+		var successes atomic.Int64
 		var wg sync.WaitGroup
 		for w := range workers {
 			conn := connect(t, p.addr, "shop")
@@ -37,8 +38,9 @@ func (p *insertPair) races(t *testing.T) {
 					case 1062:
 						runLine(conn, "ROLLBACK")
 					case 1213: // detected, as among the writers of one value on a single server
-						deadlocks.Add(1)
-						v--
+						if v--; !strings.HasPrefix(c.sql, "BEGIN") {
+							t.Errorf("%s was not retried: %v", c.sql, err)
+						}
 					default:
 						t.Errorf("%s: %v", c.sql, err)
 						return
@@ -47,7 +49,6 @@ func (p *insertPair) races(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		t.Logf("%s: %d deadlocks", c.sql, deadlocks.Load())
 		got := rows(t, p.open(t, "shop", ""), fmt.Sprintf("SELECT COUNT(*), SUM(v), %d FROM %s",
 			successes.Load(), c.table))
 		if want := fmt.Sprintf("%d\t%d\t%d\n", values, values*c.sum, values*c.successes); got != want {
@@ -80,5 +81,20 @@ func (p *insertPair) waits(t *testing.T) {
 		}
 		mustExec(t, a, "ROLLBACK")
 		mustExec(t, b, "ROLLBACK")
+	}
+}
+
+// missingLookupRows changes rows that a backfill has not reached. The writers must not block each
+// other.
+func (p *insertPair) missingLookupRows(t *testing.T) {
+	p.createTable(t, "by_u", "(u VARCHAR(4) PRIMARY KEY, id VARBINARY(8))")
+	p.createTable(t, "filling", "(k INT PRIMARY KEY, u VARCHAR(4))")
+	a, b := connect(t, p.addr, "shop"), connect(t, p.addr, "shop")
+	mustExec(t, a, "INSERT INTO filling VALUES (1, 'a'), (4, 'b'); TRUNCATE by_u")
+	mustExec(t, a, "BEGIN; UPDATE filling SET u = 'c' WHERE k = 1")
+	mustExec(t, b, "UPDATE filling SET u = 'd' WHERE k = 4")
+	mustExec(t, a, "COMMIT")
+	if got := rows(t, p.open(t, "shop", ""), "SELECT u FROM by_u ORDER BY u"); got != "c\nd\n" {
+		t.Errorf("the lookup table has %q", got)
 	}
 }

@@ -106,7 +106,7 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 	var began time.Time
 	earlier := len(r.b.effects.current)
 	for attempt := 1; ; attempt++ {
-		ok, err := exec.Run(ctx, p, in, r, sink)
+		ok, err := r.runUndoable(ctx, p, in, sink)
 		contended, is := errors.AsType[*exec.ContendedError](err)
 		if !is {
 			return ok, err
@@ -120,6 +120,28 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 		r.Warnings, r.stateShards = nil, nil
 		r.b.effects.repeatFrom(earlier)
 	}
+}
+
+// runUndoable is one attempt of runContended.
+func (r *Statement) runUndoable(ctx context.Context, p *plan.Plan, in exec.Input, sink exec.Sink) (wire.OK, error) {
+	if p.Class == plan.Write && (r.b.Tx.implicit > 0 || r.depth > 0) { // the plan's EnterTxn would do nothing
+		exit, err := r.EnterStep(ctx)
+		if err != nil {
+			return wire.OK{}, err
+		}
+		ok, err := exec.Run(ctx, p, in, r, sink)
+		return ok, exit(err)
+	}
+	autocommit := !r.b.Tx.Active()
+	ok, err := exec.Run(ctx, p, in, r, sink)
+	// When a writer gives way, those that wait for its row on the same shard can deadlock.
+	if my, is := errors.AsType[*wire.MySQLError](err); is && my.Errno == errnoDeadlock && autocommit &&
+		!p.Effects.Changes() {
+		if op, is := p.Root.(*plan.Insert); is && (op.Searches || plan.DescribeKeys(op.Keys) != "") {
+			return ok, &exec.ContendedError{Key: op.Table.String()}
+		}
+	}
+	return ok, err
 }
 
 // awaitKey waits until the other transaction has ended. The delays are random, because two writers

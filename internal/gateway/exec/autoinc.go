@@ -43,6 +43,7 @@ type autoValues struct {
 	autoPosition
 	previous    autoPosition // before the current row
 	hasExplicit bool
+	frozen      bool        // next fails instead of making a reservation
 	reserved    [][2]uint64 // the first and last value of each reservation; see rewind
 }
 
@@ -122,6 +123,9 @@ func (a *autoValues) rewind(to autoValues) {
 
 // reserveOnce is reserve, unless a reservation is left from before a rewind.
 func (a *autoValues) reserveOnce(ctx context.Context) (first uint64, err error) {
+	if a.frozen {
+		return 0, errConflict
+	}
 	for _, r := range a.reserved {
 		if r[0] > max(a.used, a.end) {
 			a.reservations, a.expected = a.reservations+1, (r[1]-r[0])/a.series.Increment+1

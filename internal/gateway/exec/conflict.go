@@ -1,6 +1,8 @@
 package exec
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -210,11 +212,31 @@ func (n *inserter) update(ctx context.Context, row *insertRow, existing conflict
 	}
 	if c := n.def.AutoIncrement(); c != nil && n.lastID == 0 && (changed || !n.single) {
 		at := n.def.ColumnIndex(c.Name)
-		if n.lastID = parseID(existing.values[at]); slices.Contains(n.op.Upsert.Copied, at) {
-			n.lastID = parseID(row.values[at])
+		if n.lastID = parseID(existing.values[at]); changed && n.lastUpdated != nil && n.lastUpdated.values[at] != nil {
+			n.lastID = parseID(n.lastUpdated.values[at])
 		}
 	}
+	if n.op.Ignore && !changed && n.s.MariaDB() && !n.changesState && n.transactional() {
+		return n.warnIgnored(ctx, bytes.Replace(sql, []byte("IGNORE "), nil, 1))
+	}
 	return nil
+}
+
+// warnIgnored adds the warning for a duplicate key that MariaDB gives in an upsert, but not in
+// UPDATE IGNORE. sql is the UPDATE without IGNORE.
+func (n *inserter) warnIgnored(ctx context.Context, sql []byte) error {
+	err := n.attempt(ctx, func() error {
+		_, err := n.runStatement(ctx, sql)
+		return cmp.Or(err, errConflict) // always undo it
+	})
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok && my.Errno == errDuplicate {
+		n.warnings++
+		*n.warningList() = append(*n.warningList(), Warning{Level: "Warning", Code: my.Errno, Text: my.Message})
+	}
+	if isRowError(err) || errors.Is(err, errConflict) {
+		return nil
+	}
+	return err
 }
 
 func (n *inserter) updateSQL(row *insertRow, existing conflict) (sql []byte, err error) {
@@ -253,8 +275,9 @@ func (r *run) runStatement(ctx context.Context, sql []byte) (wire.OK, error) {
 		if err != nil {
 			return wire.OK{}, err
 		}
-		ok, err := Run(ctx, p, Input{Src: sql}, r.s, nil)
-		if env.Unbound || !errors.Is(err, ErrNeedsScatter) {
+		part := &run{in: Input{Src: sql}, env: &env, s: r.s, mem: memTracker{limits: r.s.Limits()}}
+		ok, err := part.execRoot(ctx, p, nil)
+		if r.lastUpdated = part.lastUpdated; env.Unbound || !errors.Is(err, ErrNeedsScatter) {
 			return ok, err
 		}
 	}

@@ -126,7 +126,8 @@ type run struct {
 	env          *plan.Env
 	s            Session
 	mem          memTracker
-	found        uint64 // row count before LIMIT, if calcFound is set
+	found        uint64     // row count before LIMIT, if calcFound is set
+	lastUpdated  *storedRow // the last row whose keys an UPDATE has changed
 	calcFound    bool
 	changesState bool                     // the plan may change connection state
 	ordered      bool                     // lock one shard at a time; see parallelism

@@ -38,6 +38,7 @@ type serverSession struct {
 	begun    map[exec.ShardRef]bool
 	insertID uint64
 	queries  int
+	steps    int
 	last     []string // the latest queries, at most ten
 }
 
@@ -139,6 +140,9 @@ func (f *serverSession) Query(ctx context.Context, sh exec.ShardRef, q exec.Quer
 func (f *serverSession) InTransaction() bool { return true }
 
 func (f *serverSession) EnterTxn(ctx context.Context) (func(error) error, error) {
+	if f.inTxn {
+		return func(err error) error { return err }, nil
+	}
 	f.inTxn, f.begun = true, map[exec.ShardRef]bool{}
 	return func(err error) error {
 		end := "COMMIT"

@@ -3,6 +3,7 @@ package exec_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -70,4 +71,38 @@ func (f *finisher) Close(err error) error {
 		return errors.Join(err, errors.New("the temporary tables were not dropped"))
 	}
 	return err
+}
+
+// EnterStep sets a savepoint on every shard.
+func (f *serverSession) EnterStep(ctx context.Context) (func(error) error, error) {
+	f.steps++
+	name := fmt.Sprint("step", f.steps)
+	everywhere := func(sql string) (err error) {
+		for sh, c := range f.conns {
+			if !f.begun[sh] && err == nil {
+				f.begun[sh] = true
+				_, err = c.Exec(ctx, "BEGIN")
+			}
+			if err == nil {
+				_, err = c.Exec(ctx, sql)
+			}
+		}
+		return err
+	}
+	return func(err error) error {
+		if err != nil {
+			return errors.Join(err, everywhere("ROLLBACK TO "+name))
+		}
+		return nil
+	}, everywhere("SAVEPOINT " + name)
+}
+
+func (f *serverSession) Validate(context.Context, exec.ShardRef, []byte) error { return nil }
+func (f *serverSession) Diagnostics() *[]exec.Warning                          { return new([]exec.Warning) }
+func (f *serverSession) CountsMatchedRows() bool                               { return false }
+
+// Peek uses the session's own connection, because there is no other writer.
+func (f *serverSession) Peek(ctx context.Context, sh exec.ShardRef, sql []byte, _ exec.PeekMode) (bool, error) {
+	_, rows, err := f.conns[sh].QueryAll(ctx, string(sql))
+	return len(rows) > 0, err
 }

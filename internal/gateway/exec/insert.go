@@ -14,7 +14,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
-	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // inserter is the execution state of one Insert. See docs/design/insert.md.
@@ -175,10 +174,15 @@ func (n *inserter) write(ctx context.Context, rows []*insertRow) error {
 		n.auto.missing = countMissing(rows)
 	}
 	start := n.auto.mark()
-	if err := n.place(ctx, rows); err != nil && !isRowError(err) {
+	if count, err := n.coveredRows(ctx, rows); err != nil {
 		return err
-	} else if err == nil && n.oneStatement(rows) {
-		return n.writePlaced(ctx, rows)
+	} else if count == len(rows) {
+		if err := n.place(ctx, rows); err != nil {
+			return err
+		}
+		if n.oneStatement(rows) {
+			return n.writePlaced(ctx, rows)
+		}
 	}
 	n.auto.rewind(start)
 	return n.atomic(ctx, true, func() error { return n.writeInOrder(ctx, rows) })
@@ -192,7 +196,7 @@ func (n *inserter) oneStatement(rows []*insertRow) bool {
 	}
 	return !slices.ContainsFunc(rows, func(row *insertRow) bool { return row.shard != rows[0].shard }) &&
 		!slices.ContainsFunc(n.op.Keys, func(k plan.UniqueKey) bool {
-			return k.Scope == plan.GlobalKey && len(n.candidates(&k, rows)) > 0
+			return k.Scope == plan.GlobalKey && len(n.shards) > 1 && len(n.candidates(&k, rows)) > 0
 		})
 }
 
@@ -215,9 +219,42 @@ const (
 	maxSerialRows = 256
 )
 
-// writeInOrder has the effect of inserting the rows one after another. It first tries to write them
-// together. If the outcome depends on their order, it undoes that and divides them.
+// coveredRows returns how many of the rows, at least one, need no AUTO_INCREMENT reservation but
+// that of the first. A later one would leave a different gap if an earlier row is not inserted.
+func (n *inserter) coveredRows(ctx context.Context, rows []*insertRow) (int, error) {
+	if n.auto == nil || n.table.AutoIncrement != nil {
+		return len(rows), nil
+	}
+	defer n.auto.rewind(n.auto.mark())
+	for i, row := range rows {
+		if _, _, err := n.auto.next(ctx, row.requested); err != nil && i == 0 {
+			return 0, err
+		} else if err != nil {
+			return i, nil //nolint:nilerr // the row reports it in its turn
+		}
+		n.auto.frozen = true
+	}
+	return len(rows), nil
+}
+
+// writeInOrder has the effect of inserting the rows one after another.
 func (n *inserter) writeInOrder(ctx context.Context, rows []*insertRow) error {
+	for len(rows) > 0 {
+		count, err := n.coveredRows(ctx, rows)
+		if err = cmp.Or(err, n.interrupted()); err == nil {
+			err = n.writeOrDivide(ctx, rows[:count])
+		}
+		if err != nil {
+			return err
+		}
+		rows = rows[count:]
+	}
+	return nil
+}
+
+// writeOrDivide first tries to write the rows together. If the outcome depends on their order, it
+// undoes that and divides them.
+func (n *inserter) writeOrDivide(ctx context.Context, rows []*insertRow) error {
 	if len(rows) == 1 {
 		return n.writeRow(ctx, rows[0])
 	}
@@ -233,7 +270,7 @@ func (n *inserter) writeInOrder(ctx context.Context, rows []*insertRow) error {
 		n.insertTotals = totals
 	}
 	for part := range slices.Chunk(rows, (len(rows)+insertFanout-1)/insertFanout) {
-		if err := cmp.Or(n.interrupted(), n.writeInOrder(ctx, part)); err != nil {
+		if err := n.writeInOrder(ctx, part); err != nil {
 			return err
 		}
 	}
@@ -330,7 +367,8 @@ func (n *inserter) complete(ctx context.Context, rows []*insertRow, replaced []*
 // candidates returns the rows whose value of a key may exist already.
 func (n *inserter) candidates(k *plan.UniqueKey, rows []*insertRow) (out []storedRow) {
 	search := n.keySearch(n.table, k)
-	hasCounter := n.auto != nil && slices.Contains(k.Columns, n.def.ColumnIndex(n.auto.column))
+	hasCounter := n.auto != nil && slices.Contains(k.Columns, n.def.ColumnIndex(n.auto.column)) &&
+		(n.single || n.op.Upsert == nil || !n.op.Upsert.SetsCounter)
 	for _, row := range rows {
 		if (!hasCounter || row.generated == 0 || k.Scope == plan.LocalKey && n.table.AutoIncrement != nil) &&
 			!search.hasNull(row.storedRow) {
@@ -374,7 +412,7 @@ func (n *inserter) updateVindexes(ctx context.Context, rows []*insertRow, replac
 			}
 		}
 		if err := n.maintain(ctx, cv, removed, added); err != nil {
-			return n.lookupError(ctx, cv, rows, err)
+			return err
 		}
 	}
 	return nil
@@ -385,20 +423,6 @@ func formatLookup(row lookupRow) (out string) {
 		out += fmt.Sprintf("%t%q", v.Kind == vindex.Null, v.Raw)
 	}
 	return out
-}
-
-// lookupError reports a duplicate in a lookup table as one of the table's own key.
-func (n *inserter) lookupError(ctx context.Context, cv *vschema.ColumnVindex, rows []*insertRow, err error) error {
-	my, ok := errors.AsType[*wire.MySQLError](err)
-	if !ok || my.Errno != errDuplicate || len(rows) > 1 {
-		return err
-	}
-	for i, k := range n.op.Keys {
-		if slices.Equal(k.Columns, slices.Sorted(slices.Values(n.positions(cv.Columns)))) {
-			return n.keySearch(n.table, &n.op.Keys[i]).duplicate(ctx, rows[0].storedRow)
-		}
-	}
-	return errcode.New(errcode.CrossShardDuplicate, duplicateValue(my.Message), cv.Name)
 }
 
 // errDuplicate is MySQL's number for a duplicate key.

@@ -253,10 +253,16 @@ func (n *inserter) respond(sink Sink) (wire.OK, error) {
 				"(INSERT INTO ... VALUES (...) AS alias) and replace VALUES(col) in the ON DUPLICATE KEY UPDATE " +
 				"clause with alias.col instead"}}, u.ValuesCalls), *n.warningList()...)
 	}
+	if s, ok := sink.(interface{ Binary() bool }); ok && s.Binary() { // PREPARE has given these
+		list := n.warningList()
+		n.warnings -= len(*list)
+		*list = slices.DeleteFunc(*list, func(w Warning) bool { return w.Code == warnDeprecated })
+		n.warnings += len(*list)
+	}
 	ok := wire.OK{Affected: n.affected, InsertID: n.firstID, Warnings: uint16(min(n.warnings, math.MaxUint16))}
 	if n.firstID != 0 {
 		n.s.SetInsertID(n.firstID)
-	} else if n.affected > 0 || n.changesState {
+	} else if n.affected > 0 && (!n.op.Select || n.op.Upsert == nil) || n.changesState {
 		ok.InsertID = n.lastID
 	}
 	if len(n.cols) > 0 {

@@ -2,6 +2,7 @@ package exec
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"slices"
@@ -152,10 +153,13 @@ func (k *keySearch) duplicate(ctx context.Context, row storedRow) error {
 	}); err != nil {
 		return err
 	}
+	return k.run.duplicateError(k.table, k.Name, strings.Join(parts, "-"))
+}
+
+func (r *run) duplicateError(t *vschema.Table, name, entry string) error {
 	const maxEntry = 64 // characters
-	entry, name := strings.Join(parts, "-"), k.Name
-	if !k.run.s.MariaDB() {
-		name = k.table.Name + "." + name
+	if !r.s.MariaDB() {
+		name = t.Name + "." + name
 	} else if utf8.RuneCountInString(entry) > maxEntry {
 		entry = fmt.Sprintf("%.*s...", maxEntry-3, entry)
 	}
@@ -176,4 +180,20 @@ func printable(v []byte, binary bool) string {
 		}
 	}
 	return string(out)
+}
+
+// lookupError reports a duplicate in the lookup table of cv as one of the owner's key on the same
+// columns. Without such a key it names the vindex.
+func (s *storedTable) lookupError(cv *vschema.ColumnVindex, err error) error {
+	my, ok := errors.AsType[*wire.MySQLError](err)
+	if !ok || my.Errno != errDuplicate {
+		return err
+	}
+	name := cv.Name
+	for _, k := range slices.Backward(s.env.UniqueKeys(s.table)) {
+		if slices.Equal(k.Columns, slices.Sorted(slices.Values(s.positions(cv.Columns)))) {
+			name = k.Name
+		}
+	}
+	return s.duplicateError(s.table, name, duplicateValue(my.Message))
 }

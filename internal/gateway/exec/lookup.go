@@ -294,7 +294,19 @@ func (c *lookupWriter) delete(ctx context.Context, rows []lookupRow) error {
 		if err != nil {
 			return err
 		}
+		// A backfill may not have written the row yet. Deleting a missing row would lock its gap,
+		// and two such transactions would deadlock when they insert their new values.
+		if c.lk.Table().WriteOnly {
+			if shards, err = c.run.lookupShards(c.table, params[0], (*shardkey.Key).Writer); err != nil {
+				return err
+			}
+		}
 		for _, shard := range shards {
+			if c.lk.Table().WriteOnly {
+				if err := c.exec(ctx, shard, c.lk.Table().InsertSQL(1, true), params); err != nil {
+					return err
+				}
+			}
 			if err := c.exec(ctx, shard, c.lk.Table().DeleteSQL(), params); err != nil {
 				return err
 			}

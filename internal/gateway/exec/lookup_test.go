@@ -8,7 +8,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 )
 
@@ -63,7 +62,7 @@ func lookups(t *testing.T, f *serverSession) {
 	rows("SELECT COUNT(*) FROM customer WHERE email = 'none'", "0")
 
 	_, _, err := f.run(t.Context(), "INSERT INTO customer (email, name) VALUES ('e@x', 'eve'), ('a@x', 'adam')")
-	if !errcode.Has(err, errcode.CrossShardDuplicate) {
+	if !strings.Contains(fmt.Sprint(err), "Duplicate entry 'a@x'") {
 		t.Errorf("a second row of a unique lookup value gives %v, want a duplicate key", err)
 	}
 	want("SELECT email FROM email_idx", "a@x", "b@x", "c@x", "d@x")

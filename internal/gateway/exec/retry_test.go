@@ -2,10 +2,10 @@ package exec_test
 
 import (
 	"context"
-	"errors"
 	"testing"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/catalogtest"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -15,6 +15,7 @@ import (
 // lookup table.
 type retrySession struct {
 	*fake
+	exec.Stepper
 	memo   map[string]any
 	lookup []string // statements sent to the lookup table
 }
@@ -31,6 +32,12 @@ func (r *retrySession) Autonomous(_ context.Context, sh exec.ShardRef, q exec.Qu
 	r.open++
 	return &fakeRows{f: r.fake, write: true}, nil
 }
+
+func (*retrySession) EnterStep(context.Context) (func(error) error, error) {
+	return func(err error) error { return err }, nil
+}
+
+func (*retrySession) Diagnostics() *[]exec.Warning { return new([]exec.Warning) }
 
 // TestRetriedInsertSkipsWrittenLookupRows checks that a retry does not insert the lookup rows of an
 // earlier attempt again, even if the lookup table was resharded in between.
@@ -53,12 +60,12 @@ func TestRetriedInsertSkipsWrittenLookupRows(t *testing.T) {
 	src := []byte("INSERT INTO person (id, mail) VALUES (1, 'a@x'), (2, 'b@x'), (3, 'c@x'), (4, 'd@x')")
 	_, slots, _ := parse.Fingerprint(src, parse.Mode{}, nil)
 	p := must(plan.Build(src, slots, must(parse.Parse(src, parse.Mode{})),
-		plan.Env{VSchema: cluster, Keyspace: "shop"}))
-	rejected := errors.New("no more writes")
+		plan.Env{VSchema: cluster, Keyspace: "shop", Catalog: catalogtest.New(map[string][]string{
+			"shop": {"person (id bigint primary key, mail varchar(9))"},
+		})}))
 	s := &retrySession{fake: newFake(t, "-"), memo: map[string]any{}}
-	s.queryErr["-"] = rejected
-	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); !errors.Is(err,
-		rejected) || len(s.lookup) != 1 {
+	if _, err := exec.Run(t.Context(), p, exec.Input{Src: src, Slots: slots}, s, &result{}); err != nil ||
+		len(s.lookup) != 1 {
 		t.Fatalf("first attempt: %v, lookup statements %q", err, s.lookup)
 	}
 	s.shards = newFake(t, "-80", "80-").shards

@@ -254,7 +254,8 @@ func (w *rowWriter) track(ctx context.Context, b *keyBatch) error {
 	for _, c := range changes {
 		w.lastUpdated = c.after
 		keys := slices.DeleteFunc(slices.Clone(w.op.Unique), func(k plan.UniqueKey) bool {
-			return digest(b.shard, pick(c.before.values, k.Columns)) == digest(b.shard, pick(c.after.values, k.Columns))
+			return digest(b.shard, pick(c.before.values, k.Columns)) ==
+				digest(c.after.shard, pick(c.after.values, k.Columns))
 		})
 		if len(keys) > 0 {
 			if err := w.checkUnique(ctx, w.table, keys, []storedRow{*c.after}); err != nil {

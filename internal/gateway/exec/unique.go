@@ -172,7 +172,7 @@ func (k *keySearch) peek(ctx context.Context, sh ShardRef, rows []storedRow, mod
 	}
 	query := func(hint string) (bool, error) {
 		return s.Peek(ctx, sh, fmt.Appendf(nil, "SELECT 1 FROM %s%s WHERE %s LIMIT 1",
-			qualifiedName(k.table), hint, where), mode)
+			value.Ident(k.table.Name), hint, where), mode)
 	}
 	const errNoSuchIndex = 1176 // it is invisible
 	found, err := query(" FORCE INDEX (" + value.Ident(k.Name) + ")")

@@ -182,3 +182,48 @@ SELECT @k
 @file "90\tloaded\n"
 @gateway 0 LOAD DATA LOCAL INFILE 'f' INTO TABLE main.currency
 @gateway 1062 INSERT INTO t (k) SELECT k FROM s JOIN ref ON ref.id = 90 WHERE k = 4
+
+# Session settings, triggers, foreign keys and partitions.
+@table x (k VARCHAR(9) CHARACTER SET latin1 COLLATE latin1_bin PRIMARY KEY, é VARCHAR(9) UNIQUE DEFAULT 'ü', n INT NOT NULL)
+INSERT IGNORE INTO x VALUES ('日本', 'ä', 1), ('ö', DEFAULT, NULL), ('a', 'Ü', 1), ('b', 'Ü', 1)
+SET sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES', sql_select_limit = 50, sql_safe_updates = 1
+INSERT INTO x VALUES ('c\', 'c\', NULL), ('d' || 'e', 'f', 1), ('本', 'g', 2)
+INSERT INTO x (k, é) VALUES ('h', 'c\'), ('i', 'i') ON DUPLICATE KEY UPDATE "k" = VALUES(k) || '\'
+REPLACE INTO x SELECT k || 'z', é, n FROM x
+SET sql_mode = DEFAULT, sql_select_limit = DEFAULT, sql_safe_updates = DEFAULT
+@find x k
+@table x (k VARCHAR(9) CHARACTER SET greek COLLATE greek_bin PRIMARY KEY)
+INSERT IGNORE INTO x VALUES ('日本')
+INSERT IGNORE INTO x VALUES ('本α')
+@find x k
+@table t (k INT, ts TIMESTAMP NULL UNIQUE, d DATE UNIQUE, c INT NOT NULL CHECK (c < 50), g INT AS (c + 1) VIRTUAL, UNIQUE (g), note TEXT NOT NULL)
+CREATE TRIGGER fill BEFORE INSERT ON t FOR EACH ROW SET NEW.note = IFNULL(NEW.note, 'filled')
+SET time_zone = '+05:00', autocommit = 0
+INSERT INTO t (k, ts, c, note) VALUES (1, '2020-01-01', 1, NULL), (4, NULL, 2, 'a')
+INSERT INTO t (k, ts, c, note) VALUES (6, '2020-01-01', 3, NULL)
+INSERT INTO t (k, c, note) VALUES (6, 1, NULL) ON DUPLICATE KEY UPDATE note = CONCAT(note, VALUES(note))
+INSERT IGNORE INTO t (k, c, note) VALUES (6, 99, ''), (2, 2, ''), (7, 7, '')
+INSERT INTO t (k, c, note) SELECT n, n + 10, NULL FROM s ORDER BY s.k LIMIT 4
+SET time_zone = DEFAULT, autocommit = 1
+DROP TRIGGER fill
+INSERT IGNORE INTO t (k, d, c, note) VALUES (1, 0, 20, ''), (4, 0, 21, '')
+@table t (k BIGINT, id INT PRIMARY KEY, FOREIGN KEY (k) REFERENCES s (k))
+INSERT IGNORE INTO t VALUES (1, 1), (99, 2), (4, 1), (4, 2)
+INSERT INTO t VALUES (4, 1) ON DUPLICATE KEY UPDATE k = VALUES(k)
+@table t (k INT, id INT PRIMARY KEY) PARTITION BY HASH (id) PARTITIONS 2
+INSERT LOW_PRIORITY INTO t PARTITION (p0) VALUES (1, 2), (2 + 2, 4) /* end */;
+INSERT INTO t PARTITION (p0) VALUES (1, 6), (4, 7)
+CREATE FUNCTION twice(n INT) RETURNS INT DETERMINISTIC RETURN 2 * n
+INSERT INTO t VALUES (twice(2), twice(5))
+INSERT INTO t SELECT twice(k), id + 100 FROM t
+SET @i = 200
+@mariadb INSERT INTO t SELECT k, @i := @i + 1 FROM s ORDER BY k
+INSERT INTO t SELECT k, ROW_NUMBER() OVER (ORDER BY k) + 300 FROM s
+INSERT INTO t SELECT 1, COUNT(*) + 400 FROM information_schema.tables WHERE table_schema = 'shop' AND table_name = 's'
+@mariadb INSERT INTO t SELECT seq, seq + 500 FROM main.seq_1_to_5
+@mariadb SET STATEMENT sql_mode = '' FOR INSERT INTO t VALUES (1, 600), (4, 601)
+PREPARE p FROM 'INSERT INTO t SELECT n + ?, ? + k + 500 FROM s ON DUPLICATE KEY UPDATE t.k = ?'
+EXECUTE p USING @i, @i, @i
+EXECUTE p USING @i, @i, @i
+@gateway 0 EXPLAIN INSERT INTO t SELECT n, k FROM s
+@find t k

@@ -250,6 +250,8 @@ func (n *insertPlanner) viewTable() (table *semantics.Source, err error) {
 			}
 			if block := c.Source.Query.Unparen().Block; block == nil || len(block.Sources) != 1 {
 				return nil, refuse("of several tables")
+			} else if block.Where != nil && n.stmt.Replace && !n.b.env.Mode.MariaDB {
+				return nil, refuse("with WHERE by REPLACE") // MySQL protects the rows that it hides
 			}
 		}
 		if c == nil || !c.Source.Stored() || seen[c] {

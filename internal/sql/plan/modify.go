@@ -140,7 +140,9 @@ func (m *modifier) lower(t *dmlTarget) *ModifyTarget {
 				m.items = append(m.items, FixedText(VindexItem(m.expose(c), c.Type)))
 			}
 		}
-		out.Moves = t.changes(t.Table.Primary().Columns...)
+		if out.Moves = t.changes(t.Table.Primary().Columns...); out.Moves {
+			out.Unique = env.GlobalKeys(t.Table) // another writer's probe can miss a row that moves
+		}
 	}
 	out.Stepwise = !unique || out.Moves || len(m.returns) > 0 || m.changesState() ||
 		m.op.Ignore && (out.Tracked || hasCopies(t.Source)) ||

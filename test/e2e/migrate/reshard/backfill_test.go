@@ -60,12 +60,7 @@ func TestBackfill(t *testing.T) {
 				"ALTER VSCHEMA CREATE VINDEX by_name USING consistent_lookup WITH owner=item, table=shop.item_name, "+
 					"from=name, to=keyspace_id, write_only=true",
 				"ALTER VSCHEMA ON item ADD VINDEX by_name(name)")
-			// Concurrent updates of the vindex column can deadlock each other while the lookup
-			// table is nearly empty. The model uses one connection, so that any deadlock involves
-			// the backfill.
-			serial := fx.DB("shop")
-			serial.SetMaxOpenConns(1)
-			m := startModel(t, serial, seedRows)
+			m := startModel(t, fx.DB("shop"), seedRows)
 			release := fx.keepLocked(fmt.Sprint("UPDATE item SET n = n + 1 + SLEEP(0.05) WHERE id = ", hot))
 			defer release()
 			fx.PelorusWithin(backfillTimeout, "backfill", "shop.by_name", "--wait")
