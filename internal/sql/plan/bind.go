@@ -25,6 +25,7 @@ type builder struct {
 	guards           []Guard
 	seen             map[string]bool // "keyspace.table"
 	needsParamValues bool            // parameter values affect more than routing
+	exactLimit       bool            // see dmlPlanner.limitIsDeterministic
 
 	// For generated text, client plans the client's statement. origin maps the offset of each
 	// literal that was copied from that statement to its slot there.
@@ -387,13 +388,17 @@ func (a *analysis) dropUnusedCTEs(ed *editor) {
 		if len(a.Uses[c]) > 0 {
 			continue
 		}
+		body := "SELECT 1"
 		parse.Walk(c.Query, func(n parse.Node) bool {
+			if _, ok := n.(*parse.Param); ok {
+				body += " + ?"
+			}
 			t, ok := n.(*parse.TableRef)
 			foreign = foreign || ok && cmp.Or(t.Table.Schema.Name, a.b.env.Keyspace) != home
 			return true
 		})
 		if foreign { // later definitions may refer to this one
-			ed.substitute(c.Span, FixedText(quoteName(c.Name.Name)+" AS (SELECT 1)"))
+			ed.substitute(c.Span, FixedText(quoteName(c.Name.Name)+" AS ("+body+")"))
 		}
 	}
 }

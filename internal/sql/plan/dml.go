@@ -202,6 +202,7 @@ func (c *dmlPlanner) raisesCounter(t *dmlTarget) bool {
 // plan sends the statement to the shards if each can run it alone, and otherwise returns a Modify.
 func (c *dmlPlanner) plan() (*Plan, error) {
 	v, byRow := c.route(), false
+	c.b.exactLimit = c.limitIsDeterministic()
 	var copied *dmlTarget
 	for _, t := range c.targets {
 		if err := c.b.checkCopies(t.Table, c.verb); err != nil {
@@ -239,6 +240,25 @@ func (c *dmlPlanner) plan() (*Plan, error) {
 		}
 	}
 	return &Plan{Class: Write, Root: r, Strategy: "write", Reason: v.reason}, nil
+}
+
+// limitIsDeterministic reports whether the conditions and ORDER BY together fix a unique key, so
+// that LIMIT selects the same rows in a replay.
+func (c *dmlPlanner) limitIsDeterministic() bool {
+	if c.Root.Limit == nil || len(c.Root.Block.Sources) != 1 {
+		return false
+	}
+	s := c.Root.Block.Sources[0]
+	if !s.Stored() || s.Def == nil {
+		return false
+	}
+	key, unique := RowKey(s.Def)
+	return unique && !slices.ContainsFunc(key, func(i int) bool {
+		_, fixed := c.Constant(s.Columns[i])
+		return !fixed && !slices.ContainsFunc(c.Root.Block.Order, func(t semantics.Term) bool {
+			return t.Column == s.Columns[i]
+		})
+	})
 }
 
 // outdatesFacts reports whether a subquery on a sharded table uses the new value of a column that a
@@ -287,4 +307,20 @@ func destOf(f *Fast) Dest {
 		return Dest{Kind: DestOneShard, Shard: f.Shard}
 	}
 	return Dest{Kind: DestAny}
+}
+
+// forReplay returns stmt without its LIMIT, if that is known to be safe for replay.
+func (b *builder) forReplay(stmt parse.Statement) parse.Statement {
+	if !b.exactLimit {
+		return stmt
+	}
+	switch x := stmt.(type) {
+	case *parse.UpdateStmt:
+		x = new(*x)
+		stmt, x.Limit = x, nil
+	case *parse.DeleteStmt:
+		x = new(*x)
+		stmt, x.Limit = x, nil
+	}
+	return stmt
 }

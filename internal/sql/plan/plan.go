@@ -170,7 +170,8 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 		return nil, err
 	}
 	if p.Class == Write {
-		p.ReplayUnsafeReason, p.OrderDependentKeys = replayUnsafeReason(stmt, env), hasOrderDependentKeys(stmt)
+		p.ReplayUnsafeReason = replayUnsafeReason(b.forReplay(stmt), env)
+		p.OrderDependentKeys = hasOrderDependentKeys(stmt)
 		if m, ok := p.Root.(*Modify); ok {
 			p.ReplayUnsafeReason = m.unsafeReason
 		}
