@@ -12,6 +12,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -299,10 +300,9 @@ func (b *fixture) largeModify(t *testing.T) {
 // replayModify checks that the redo record of the second shard reproduces its rows.
 func (b *fixture) replayModify(t *testing.T) {
 	c, shard := connect(t, b.addr, "shop"), connect(t, b.servers[1].Addr, "shop")
-	mustExec(t, shard, "CREATE TABLE _pelorus.kept LIKE _pelorus.redo")
-	mustExec(t, shard,
-		"CREATE TRIGGER _pelorus.keep AFTER INSERT ON _pelorus.redo FOR EACH ROW INSERT IGNORE INTO kept "+
-			"SET txn_id = NEW.txn_id, seq = NEW.seq, statement = NEW.statement, ts_micro = NEW.ts_micro")
+	mustExec(t, shard, "CREATE TABLE _pelorus.kept (statement LONGBLOB)")
+	mustExec(t, shard, "CREATE TRIGGER _pelorus.keep AFTER INSERT ON _pelorus.redo FOR EACH ROW "+
+		"INSERT INTO kept VALUES (NEW.statement)")
 	mustExec(t, shard, "CREATE TEMPORARY TABLE saved SELECT * FROM orders")
 	for _, q := range []string{
 		"BEGIN", "UPDATE customer SET city = 'first' WHERE id = 1", "UPDATE orders SET qty = RAND() * 1e6",
@@ -313,15 +313,20 @@ func (b *fixture) replayModify(t *testing.T) {
 	}
 	mustExec(t, shard, "DROP TRIGGER _pelorus.keep")
 	want := runLine(shard, "SELECT * FROM orders")
-	_, redo, err := shard.QueryAll(t.Context(), "SELECT ts_micro, statement FROM _pelorus.kept ORDER BY seq")
-	if err != nil || len(redo) == 0 {
-		t.Fatalf("no redo record: %v", err)
+	_, records, err := shard.QueryAll(t.Context(), "SELECT statement FROM _pelorus.kept")
+	if err != nil || len(records) != 1 {
+		t.Fatalf("%d redo records: %v", len(records), err)
+	}
+	statements, err := redo.Unpack(records[0][0])
+	if err != nil {
+		t.Fatal(err)
 	}
 	mustExec(t, shard, "DELETE FROM orders")
 	mustExec(t, shard, "INSERT INTO orders SELECT * FROM saved")
-	for _, st := range redo {
-		mustExec(t, shard, "SET timestamp = "+st[0].String()+" * 0.000001")
-		mustExec(t, shard, st[1].String())
+	for _, st := range statements {
+		for _, q := range append(st.SetupSQL(), string(st.SQL)) {
+			mustExec(t, shard, q)
+		}
 	}
 	if got := runLine(shard, "SELECT * FROM orders"); got != want {
 		t.Errorf("the replay stored\n%s\nwant\n%s", got, want)

@@ -57,14 +57,10 @@ func (r *run) selectedLiteral(v plan.SelectedValue, cols []wire.Column, row [][]
 func (r *run) stringLiteral(v plan.SelectedValue, cols []wire.Column, row [][]byte) []byte {
 	c := &cols[v.At]
 	switch {
-	case v.Bytes == 0 || c.Type == wire.TypeString && isPlainASCII(row[v.At]) && len(row[v.Bytes]) < len(row[v.At]):
+	case v.Bytes == 0 || customSortKey(c) != nil:
 		return r.literal(nil, columnValue(c, row[v.At])) // the bytes of a MariaDB UUID or address are not its text
 	case c.Type == wire.TypeJSON:
 		return fmt.Appendf(nil, "CAST(_utf8mb4 x'%x' AS JSON)", row[v.Bytes])
 	}
 	return fmt.Appendf(nil, "_%s x'%x'", row[v.Bytes+1], row[v.Bytes])
-}
-
-func isPlainASCII(text []byte) bool {
-	return !bytes.ContainsFunc(text, func(c rune) bool { return c < ' ' || c > '~' })
 }

@@ -244,6 +244,15 @@ DELETE FROM main.unit WHERE id IN (SELECT qty FROM orders)
 @plain UPDATE IGNORE customer SET id = id + 1
 @plain UPDATE child SET k = 5 - k
 
+BEGIN
+@plain UPDATE orders SET amount = amount + 2 WHERE customer_id = 2 ORDER BY id LIMIT 1
+@plain UPDATE orders SET amount = amount + 2 WHERE customer_id = 4 ORDER BY qty, id LIMIT 1
+@plain UPDATE customer SET city = 1 WHERE id = 1 LIMIT 1
+@plain DELETE FROM customer WHERE id = 8 LIMIT 1
+COMMIT
+@mariadb ALTER TABLE word ADD ip INET6
+@mariadb UPDATE word a JOIN word b ON a.n = b.n + 1 SET a.ip = COALESCE(b.ip, '::1')
+
 # Settings
 SET time_zone = '+05:30'
 UPDATE heap SET k = k + 3
