@@ -23,7 +23,8 @@ import (
 
 const (
 	// SessionSQL sets up the connections of a Server. MySQL otherwise caches AUTO_INCREMENT values.
-	SessionSQL = "SET NAMES utf8mb4, autocommit = 1, sql_mode = '' /*!80003 , information_schema_stats_expiry = 0 */"
+	SessionSQL = "SET NAMES utf8mb4, autocommit = 1, sql_mode = '', lock_wait_timeout = 10 " +
+		"/*!80003 , information_schema_stats_expiry = 0 */"
 
 	// syncInterval is how often a counter in use is compared with the shards, which may have
 	// received rows from other writers.

@@ -27,13 +27,13 @@ func constraintErrors() []Info {
 			Args:  []string{"keyspace"},
 			Cause: "The vschema forbids new foreign keys.",
 			Hint:  "Leave the foreign key out, or remove foreign_key_mode from the vschema."},
-		{Code: NoSuchProcedure, Errno: 1305, State: "42000", RPC: NotFound,
-			Text: "PROCEDURE %s.%s does not exist", Args: []string{"keyspace", "procedure"},
-			Cause: "No shard of the keyspace has the procedure.", Hint: "Check the name, or create the procedure."},
 		{Code: CounterUnavailable, Errno: 1467, State: "HY000", RPC: Unavailable,
 			Text: "cannot use the AUTO_INCREMENT counter of table %s", Args: []string{"table"},
 			Cause: "The keyspace's first shard stores the counter. It is down, or its agent runs release 0.2. " +
 				"A gateway's first use of a counter needs all shards.",
 			Hint: "Restore the shard or upgrade its agents, and repeat the statement."},
+		{Code: NoSuchProcedure, Errno: 1305, State: "42000", RPC: NotFound,
+			Text: "PROCEDURE %s.%s does not exist", Args: []string{"keyspace", "procedure"},
+			Cause: "No shard of the keyspace has the procedure.", Hint: "Check the name, or create the procedure."},
 	}
 }

@@ -19,6 +19,7 @@ const constraintsVSchema = `{"sharded": true, "vindexes": {"hash": {"type": "has
 	"trail": {"column_vindexes": [{"column": "owner", "name": "hash"}]},
 	"word": {"column_vindexes": [{"column": "k", "name": "xxhash"}]},
 	"own": {"column_vindexes": [{"column": "owner", "name": "hash"}], "shard_local": ["auto_increment"]},
+	"unit": {"type": "reference", "source": "main.unit"},
 	"ids": {"type": "sequence", "pinned": "90"},
 	"kind": {"type": "reference"}}}`
 
@@ -69,6 +70,7 @@ func (b *fixture) constraintRefusals(t *testing.T) {
 		CREATE TABLE late`+columns+`
 		ALTER VSCHEMA ON late ADD VINDEX hash(id) => PLR1660
 		ALTER VSCHEMA ON late ADD VINDEX hash(who)
+		UPDATE person SET id = 6 WHERE id = 3 => trigger
 		SELECT tickets(1), tickets(1)
 		SELECT tickets(1), tickets(4) => another shard
 		SELECT tickets(4) FROM person WHERE id = 2 => another shard
@@ -122,7 +124,7 @@ func (b *fixture) placementChanges(t *testing.T) {
 		ALTER TABLE word CHANGE k id VARCHAR(9), CHANGE id k INT => PLR1661
 		ALTER TABLE word DROP k, ADD k INT => PLR1661
 		ALTER TABLE word ADD n INT AUTO_INCREMENT PRIMARY KEY => PLR1661
-		ALTER TABLE kind ADD u CHAR(36) DEFAULT (UUID()) => PLR1661
+		ALTER TABLE kind ADD u CHAR(36) DEFAULT (UUID()) => shop.kind
 		RENAME TABLE word TO gen => PLR1661
 		RENAME TABLE word TO parked
 		RENAME TABLE parked TO gen => PLR1661
@@ -134,6 +136,21 @@ func (b *fixture) placementChanges(t *testing.T) {
 		CREATE TABLE main.by_id (id INT PRIMARY KEY, ksid VARBINARY(8))
 		ALTER VSCHEMA ON word ADD VINDEX by_id(id) USING lookup WITH table=main.by_id, from=id, to=ksid => backfill`)
 	expect(t, c, "SELECT id FROM word WHERE k = '800'", "1")
+	runOrRefuse(t, c, `TRUNCATE word
+		ALTER VSCHEMA ON word ADD VINDEX by_id(id) USING lookup_unique WITH owner=word, table=main.by_id, from=id, to=ksid
+		INSERT INTO word VALUES ('a', 1)
+		TRUNCATE word
+		INSERT INTO word VALUES ('b', 1)
+		DROP TABLE word
+		CREATE TABLE main.unit (id INT AUTO_INCREMENT PRIMARY KEY)
+		CREATE TABLE unit (id INT AUTO_INCREMENT PRIMARY KEY)
+		INSERT INTO unit VALUES (), ()
+		TRUNCATE main.unit
+		INSERT INTO unit VALUES (), ()
+		TRUNCATE unit
+		INSERT INTO main.unit VALUES ()`)
+	expect(t, c, "SELECT COUNT(*) FROM main.by_id", "0")
+	expect(t, b.dial(t, "shop:80-"), "SELECT id FROM unit", "1")
 }
 
 func (b *fixture) sharedCounter(t *testing.T) {

@@ -30,6 +30,12 @@ func (r *run) broadcast(ctx context.Context, b *plan.Broadcast) (wire.OK, error)
 		})
 	}
 	if g.Wait() == nil {
+		for _, next := range b.Then {
+			if _, err := r.broadcast(ctx, next); err != nil {
+				return wire.OK{}, errcode.New(errcode.PartialDDL, b.Keyspace, next.Keyspace+" ("+errorMessage(err)+")",
+					next.RetryHint)
+			}
+		}
 		return oks[0], nil
 	}
 	var done, failed []string

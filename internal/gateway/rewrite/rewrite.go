@@ -224,6 +224,7 @@ func (w *rewriter) collect(n parse.Node) bool {
 			w.out.CalcFoundRows = w.out.CalcFoundRows || o.Name == "SQL_CALC_FOUND_ROWS"
 		}
 	case *parse.CallStmt:
+		w.markPlain(x.Args...)
 		for _, a := range x.Args { // a variable argument may be an OUT parameter
 			if v, ok := a.(*parse.Variable); ok && !v.System {
 				w.assigned = append(w.assigned, strings.ToLower(v.Name))

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
@@ -9,13 +10,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
-
-// counterReset names the AUTO_INCREMENT counters to reset if the running statement succeeds.
-type counterReset struct {
-	keyspace string
-	tables   []string
-}
 
 // admitDDL refuses DDL that would break a constraint or hide rows, and notes the counters that it
 // resets. A session that targets one shard is not checked.
@@ -24,8 +20,11 @@ func (s *Session) admitDDL(snap *discovery.Snapshot, p *plan.Plan, stmt parse.St
 	if !ok || s.shared.Schemas == nil || s.back.Route.Scope.Shard != "" || s.authorize(p) != nil {
 		return nil
 	}
-	name := s.back.Route.Scope.Keyspace
-	if len(p.Tables) > 0 {
+	name := cmp.Or(x.Name.Schema.Name, s.back.Route.Scope.Keyspace)
+	if len(x.Tables) > 0 {
+		name = cmp.Or(x.Tables[0].Schema.Name, name)
+	}
+	if name == "" && len(p.Tables) > 0 {
 		name, _, _ = strings.Cut(p.Tables[0], ".")
 	}
 	k := snap.VSchema.Keyspace(name)
@@ -42,7 +41,10 @@ func (s *Session) admitDDL(snap *discovery.Snapshot, p *plan.Plan, stmt parse.St
 			return s.back.HandleError(err)
 		}
 	}
-	s.counterReset = counterReset{name, constraint.ResetTables(sql, stmt, s.back.Mode)}
+	for _, table := range constraint.ResetTables(sql, stmt, s.back.Mode) {
+		t := cmp.Or(k.Table(table), &vschema.Table{Keyspace: k, Name: table})
+		s.counters = append(s.counters, cmp.Or(t.Source, t))
+	}
 	return nil
 }
 
@@ -70,8 +72,8 @@ func (s *Session) queryShards(keyspace, sql string) (map[string][]string, error)
 }
 
 func (s *Session) resetCounters(succeeded bool) {
-	for i := 0; succeeded && i < len(s.counterReset.tables); i++ {
-		s.back.ResetCounter(s.counterReset.keyspace, s.counterReset.tables[i])
+	for i := 0; succeeded && i < len(s.counters); i++ {
+		s.back.ResetCounter(s.counters[i].Keyspace.Name, s.counters[i].Name)
 	}
-	s.counterReset = counterReset{}
+	s.counters = nil
 }

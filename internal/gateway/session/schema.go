@@ -30,7 +30,11 @@ func (s *Session) buildPlan(sql []byte, slots []parse.Slot, stmt parse.Statement
 	if s.shared.Schemas == nil || env.ForcedShard != "" {
 		return p, err
 	}
-	keyspaces, mismatch := catalogUse(sql, p, env)
+	mentions := sql
+	if errcode.Has(err, errcode.MissingTable) { // a routing rule may have led to another keyspace
+		mentions = []byte(err.Error())
+	}
+	keyspaces, mismatch := catalogUse(mentions, p, env)
 	for _, name := range keyspaces {
 		if env.Catalog.Keyspace(name) != nil {
 			continue

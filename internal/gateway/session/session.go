@@ -21,6 +21,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
@@ -108,12 +109,12 @@ type Session struct {
 	warnings     []backend.Warning
 	evaluated    []backend.Warning // from the expressions of the running SET or DO
 
-	fastPlan     *plan.Plan           // the plan of the current fast-path statement
-	fastShard    *discovery.Shard     // the shard of the current fast-path statement
-	ddl          *schemanotify.Change // of the running statement; see publishDDL
-	counterReset counterReset
-	killed       atomic.Bool
-	drain        clients.DrainState
+	fastPlan  *plan.Plan           // the plan of the current fast-path statement
+	fastShard *discovery.Shard     // the shard of the current fast-path statement
+	ddl       *schemanotify.Change // of the running statement; see publishDDL
+	counters  []*vschema.Table     // to reset if the running DDL succeeds
+	killed    atomic.Bool
+	drain     clients.DrainState
 
 	ex              wire.Execute
 	scan            wire.Scanner

@@ -76,6 +76,9 @@ func (v *shardCheck) run(ctx context.Context) error {
 	}
 	v.tables, err = diff.Tables(ctx, v.primary, cmp.Or(keyspace.GetDbName(), keyspace.GetName()), v.spec.GetTables())
 	if errors.Is(err, diff.ErrNoTable) {
+		if !v.shard.GetServing() && len(v.spec.GetShards()) == 0 {
+			return nil // it is empty before or after a reshard
+		}
 		return run.Permanent(err)
 	}
 	if err != nil {

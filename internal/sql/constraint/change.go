@@ -78,6 +78,7 @@ func (c *change) check(k *vschema.Keyspace, origins map[string]*origin) error {
 		r := rowCheck{change: c, origin: o, table: t, old: c.before.Catalog.Table(k.Name, o.table)}
 		if r.placement(); def != r.old {
 			r.columns(def)
+			r.uniqueKeys(def)
 		}
 		if r.err != nil {
 			return r.err

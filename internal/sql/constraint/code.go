@@ -85,11 +85,26 @@ func (c *checker) trigger(t *vschema.Table, def *catalog.Trigger) *Fault {
 		}
 	}
 	x.fail(t, c.unmaintained(w))
+	if auto := Counted(c.Catalog, t); auto != nil && def.Timing == "BEFORE" && def.Event == Insert &&
+		readsNew(tokenize([]byte(def.Body), x.mode), auto.Name) {
+		x.fail(t, &Fault{
+			Reason: "NEW." + auto.Name + " would be the generated value instead of 0", Fix: "use AFTER INSERT",
+		})
+	}
 	if t.Reference && t.Keyspace.Sharded && x.result.varies {
 		x.fail(t, oneCopy(t))
 	}
 	c.triggers[def] = x.result.Fault
 	return x.result.Fault
+}
+
+func readsNew(t *tokens, column string) bool {
+	for !t.empty() {
+		if variableName(t) == "new."+strings.ToLower(column) {
+			return true
+		}
+	}
+	return false
 }
 
 // fail records a fault, which may be nil, unless the vschema opts out. t is the table that causes

@@ -64,6 +64,7 @@ $T a $E SET NEW.v = NEW.id, @n = 1
 $T a $E SET NEW.v = 1, new.ID := 2 => sharding key
 CREATE PROCEDURE o(OUT n INT) SET n = 1 && $T a $E CALL o(NEW.id) => sharding key
 ALTER TABLE a MODIFY id INT AS (v + 1) STORED && $T a $E SET NEW.v = 1 => sharding key
+CREATE TRIGGER g BEFORE INSERT ON num $E SET @a = NEW.v => instead of 0
 $T mail $E SET NEW.v = 1 => vindex m
 $T a $E SET NEW.v = 1 && CREATE UNIQUE INDEX u ON a (v) => unique key u
 $T a $E INSERT INTO b VALUES (OLD.id, 1, 1), (NEW.id, 2, 2) ON DUPLICATE KEY UPDATE v = v + 1

@@ -342,7 +342,11 @@ func lower(s string) string {
 // column parses [[schema.]table.]column, or schema.function(..).
 func (p *parser) column(start int) Expr {
 	p.accept(".") // .table.column
+	quoted := p.tok().kind == kindQuoted
 	c := &ColumnRef{Name: p.identAfterDot()}
+	if quoted && p.is("(") {
+		return p.call(start, Ident{}, c.Name)
+	}
 	if p.is(".") {
 		p.next()
 		second := p.identAfterDot()

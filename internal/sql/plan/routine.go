@@ -118,6 +118,9 @@ func (s *codePlacer) place(k *vschema.Keyspace, def *catalog.Routine, u *semanti
 // runsWithRows reports whether each expression is evaluated on the shard that stores its row.
 func (s *codePlacer) runsWithRows(writes bool) bool {
 	p := s.plan
+	if m, ok := p.Root.(*Modify); ok && m.Direct != nil {
+		p.Root = m.Direct
+	}
 	if r, ok := p.Root.(*Route); p.Fast != nil || ok && r.Write {
 		return true
 	}
@@ -133,9 +136,13 @@ func (s *codePlacer) routeBy(key *shardkey.Key, u *semantics.Unit, values []pars
 	f, refs := s.plan.Fast, make([]ValueRef, len(values))
 	for i, e := range values {
 		var ok bool
-		if refs[i], ok = s.value(semantics.Expr{Unit: u, Node: e}); !ok || s.b.env.Unbound {
+		if refs[i], ok = s.argument(u, e); !ok || s.b.env.Unbound {
 			return false
 		}
+	}
+	if c := refs[0].Const; f.Kind == AnyShard && c != nil && c.Kind == vindex.Null {
+		f.Kind, f.ID = Pinned, []byte{0} // the place of NULL keys
+		return true
 	}
 	if f.Kind == AnyShard {
 		f.Kind, s.key, s.plan.Reason = ByValue, key, "an argument of the routine selects the shard"
@@ -153,16 +160,50 @@ func (s *codePlacer) routeBy(key *shardkey.Key, u *semantics.Unit, values []pars
 	} else if _, insert := s.Root.Node.(*parse.InsertStmt); insert && s.Sources[0].Kind == semantics.Sharded {
 		chosen = s.Key(s.Sources[0].Table, s.Sources[0].Table.Primary())
 	}
-	s.plan.NoCache = true // it depends on the values
+	s.planEachTime()
 	return chosen != nil && f.Kind == ByValue && shardkey.Colocated(key, chosen) &&
 		slices.EqualFunc(refs, f.refs(), func(x, y ValueRef) bool {
-			if x.Param >= 0 || y.Param >= 0 { // a rewritten statement is planned again with its values
-				f.Rewrite = cmp.Or(f.Rewrite, (&editor{b: s.b}).compile(s.b.statementSpan()))
+			if x.Param >= 0 || y.Param >= 0 {
 				return true
 			}
 			same, _ := s.b.sameValue(x, y)
 			return same
 		})
+}
+
+// planEachTime keeps the plan out of the cache, and makes a prepared statement run as text.
+func (s *codePlacer) planEachTime() {
+	s.plan.NoCache = true
+	s.plan.Fast.Rewrite = cmp.Or(s.plan.Fast.Rewrite, (&editor{b: s.b}).compile(s.b.statementSpan()))
+}
+
+// argument returns the value of a constant, or of a user variable that cannot change before the
+// call.
+func (s *codePlacer) argument(u *semantics.Unit, e parse.Expr) (ValueRef, bool) {
+	v, ok := semantics.Unparen(e).(*parse.Variable)
+	if !ok || v.System || s.assignsVariables() || s.plan.Class == Write {
+		return s.value(semantics.Expr{Unit: u, Node: e})
+	}
+	s.planEachTime()
+	b := &builder{src: []byte("DO " + cmp.Or(s.b.env.Variables[strings.ToLower(v.Name)], "NULL")), env: s.b.env}
+	stmt, err := parse.Parse(b.src, b.env.Mode)
+	if do, ok := stmt.(*parse.DoStmt); ok && err == nil {
+		return b.valueOf(do.Exprs[0])
+	}
+	return ValueRef{}, false
+}
+
+func (s *codePlacer) assignsVariables() (found bool) {
+	s.Walk(s.Root.Node, func(_ *semantics.Unit, n parse.Node) bool {
+		switch x := n.(type) {
+		case *parse.Binary:
+			found = found || x.Op == ":="
+		case *parse.FuncCall:
+			found = found || s.b.env.changesState(x)
+		}
+		return !found
+	})
+	return found
 }
 
 // repeatable reports whether a stored function provably depends only on its arguments, the session

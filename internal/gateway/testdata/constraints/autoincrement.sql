@@ -54,7 +54,9 @@ DROP TABLE auto
 
 # It is another column.
 CREATE TABLE ticket (id BIGINT AUTO_INCREMENT PRIMARY KEY, owner BIGINT, code INT UNIQUE)
+LOCK TABLES ticket WRITE
 INSERT INTO ticket (owner) VALUES (1), (4)
+UNLOCK TABLES
 SELECT id FROM ticket ORDER BY id
 INSERT IGNORE INTO ticket (owner, code) VALUES (1, 1), (4, 1), (4, 2)
 INSERT IGNORE INTO ticket VALUES (50, 4, 1)

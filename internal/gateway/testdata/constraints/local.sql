@@ -36,6 +36,11 @@ CALL report(@who, @s)
 @exec CALL report(4, @s)
 CALL report(4)
 CALL missing()
+CALL note(LAST_INSERT_ID(), NULL)
+CREATE VIEW busy AS SELECT id, tickets(id) AS n FROM person
+SELECT * FROM busy WHERE id = 4
+SELECT * FROM busy ORDER BY id
+UPDATE person SET total = tickets(id) WHERE id < 0
 CALL note(@who, 'variable')
 BEGIN
 CALL note(4, 'undone')
@@ -52,3 +57,16 @@ DELETE FROM person WHERE id = 1
 SELECT * FROM ticket ORDER BY owner, n
 CREATE EVENT tidy ON SCHEDULE EVERY 1 DAY DISABLE DO DELETE FROM trail WHERE what = ''
 DROP EVENT tidy
+
+# Triggers of a reference table run once per copy.
+CREATE TRIGGER capped BEFORE UPDATE ON kind FOR EACH ROW SET NEW.rate = LEAST(NEW.rate + 1, 50)
+UPDATE kind SET rate = rate * 2
+SELECT id, rate_of(1) FROM person ORDER BY id
+CREATE TRIGGER removed AFTER DELETE ON person FOR EACH ROW INSERT INTO trail VALUES (OLD.id, OLD.name)
+CREATE TRIGGER renamed AFTER UPDATE ON person FOR EACH ROW INSERT INTO trail VALUES (NEW.id, OLD.name)
+INSERT INTO person (id, name) VALUES (3, 'x'), (6, 'y'), (NULL, 'z') ON DUPLICATE KEY UPDATE name = VALUES(name)
+REPLACE INTO person (id, name) VALUES (3, 'r'), (6, 's')
+UPDATE person SET total = tickets(id)
+DELETE FROM person ORDER BY id DESC LIMIT 2
+SELECT * FROM person ORDER BY id
+SELECT * FROM trail ORDER BY owner, what

@@ -53,7 +53,7 @@ keyspaces:
 				fx.expect(0, "movetables "+verb+" shop.in --wait")
 			}
 			fx.expect(0, "reparent planned shop/-")
-			fx.Pelorus("local", "add-shards", "shop", "--replicas=0", "--", "-80,80-")
+			fx.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", fx.Dir)
 			fx.expect(0, "reshard create shop.r --source-shards=- --target-shards=-80,80- --wait")
 			fx.expect(3, byXXHash, "workflow")
 			for _, verb := range []string{"switch-traffic", "reverse-traffic", "switch-traffic", "complete"} {
@@ -81,13 +81,19 @@ keyspaces:
 			if out, err := fx.Try("doctor"); !strings.Contains(out, "event shop.e cannot work on shards: its use of") {
 				t.Errorf("doctor: %s, %v", out, err)
 			}
-			fx.expect(0, "schema apply shop"+file("TRUNCATE ticket"))
+			fx.expect(0, "schema apply shop --shards=-80,80-"+file("TRUNCATE ticket"))
 			fx.exec("INSERT INTO ticket (owner) VALUES (4)")
 			if id := fx.count("SELECT id FROM ticket"); id != 1 {
 				t.Errorf("got ID %d after TRUNCATE", id)
 			}
 			fx.exec("DELETE FROM ticket")
 			fx.expect(0, byXXHash)
+
+			fx.Kill("topo")
+			fx.exec("INSERT INTO rates (v) VALUES (5)")
+			if id := fx.count("SELECT id FROM rates WHERE v = 5"); id != 3 {
+				t.Errorf("got ID %d without etcd", id)
+			}
 		})
 	}
 }
