@@ -51,7 +51,7 @@ func (b *fixture) testReplaySafety(t *testing.T) {
 	}
 	run(t, d, "UPDATE customer SET name = 'before'")
 	const (
-		limited     = "UPDATE customer SET name = 'after' WHERE id = ? LIMIT 1"
+		limited     = "UPDATE customer SET name = (SELECT 'after' LIMIT 1) WHERE id = ?"
 		plain       = "UPDATE customer SET name = 'after' WHERE id = ?"
 		random      = "UPDATE customer SET name = UUID() WHERE id = ?"
 		insertRand  = "INSERT INTO orders VALUES (?, 7, RAND() * 100)"
