@@ -103,9 +103,9 @@ func (n *inserter) resolve(ctx context.Context, row *insertRow) error {
 	}
 	// The server finds the locked row and does not insert the new one.
 	row.shard = existing.shard
-	before := n.affected
+	before, duplicates := n.affected, n.duplicates
 	if _, err = n.send(ctx, []*insertRow{row}); n.affected == before+1 { // CLIENT_FOUND_ROWS
-		n.duplicates++
+		n.duplicates = duplicates + 1
 	}
 	if c := n.def.AutoIncrement(); c != nil && n.op.Upsert != nil && !n.single && n.affected != before+2 {
 		n.lastID = parseID(existing.values[n.def.ColumnIndex(c.Name)])

@@ -163,8 +163,8 @@ func (n *inserter) writeValues(ctx context.Context, values [][]plan.InsertValue)
 // isRowError reports whether a server rejected the values of a row.
 func isRowError(err error) bool {
 	my, ok := errors.AsType[*wire.MySQLError](err)
-	const noDefault, incorrectValue, checkViolated = 1364, 1366, 3819
-	return ok && (hasErrno(err, noDefault, incorrectValue, checkViolated) ||
+	const noDefault, incorrectValue = 1364, 1366
+	return ok && (hasErrno(err, noDefault, incorrectValue, errCheckMySQL) ||
 		slices.Contains([]string{"01", "22", "23", "45"}, my.State[:min(2, len(my.State))]))
 }
 

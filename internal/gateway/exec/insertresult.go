@@ -19,6 +19,7 @@ import (
 // insertTotals is the response to the rows that have been written so far.
 type insertTotals struct {
 	records, duplicates, warnings int
+	rejected                      int // rows that IGNORE skipped and that the info string omits
 	affected                      uint64
 	firstID                       uint64 // the first generated value of a row that was inserted
 	lastID                        uint64 // the insert ID if none was generated
@@ -71,6 +72,11 @@ func (n *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, er
 	for _, part := range parts {
 		if my, ok := errors.AsType[*wire.MySQLError](part.err); ok {
 			my.Message, _ = renumber(my.Message, part.rows)
+			if my.Errno == errCheckMariaDB && len(part.rows) == 1 && n.op.Ignore && !n.single {
+				// IGNORE skips it unless it is the only row.
+				part.err, part.ok.Warnings = nil, 1
+				part.warnings = []Warning{{Level: "Warning", Code: my.Errno, Text: my.Message}}
+			}
 		}
 		err = cmp.Or(err, part.err)
 	}
@@ -175,13 +181,8 @@ func (n *inserter) add(parts []*shardInsert) (allNew bool) {
 	var returned []numbered[[][]byte]
 	allNew = true
 	for _, p := range parts {
-		// The response to a single row has no info string.
-		var records, duplicates int
-		if _, err := fmt.Sscanf(p.ok.Info, "Records: %d Duplicates: %d", &records, &duplicates); err != nil {
-			if duplicates = max(int(p.ok.Affected)-len(p.rows), 0); n.op.Ignore {
-				duplicates = max(len(p.rows)-int(p.ok.Affected), 0)
-			}
-		}
+		records, duplicates := n.counts(p)
+		n.rejected += len(p.rows) - records
 		allNew = allNew && (!n.op.Resolves() || duplicates == 0 && int(p.ok.Affected) == len(p.rows))
 		n.records, n.duplicates, n.affected = n.records+len(p.rows), n.duplicates+duplicates, n.affected+p.ok.Affected
 		n.warnings += int(p.ok.Warnings)
@@ -205,9 +206,40 @@ func (n *inserter) add(parts []*shardInsert) (allNew bool) {
 	return allNew
 }
 
+// counts returns the numbers of the info string. The response to a single row has none.
+func (n *inserter) counts(p *shardInsert) (records, duplicates int) {
+	if _, err := fmt.Sscanf(p.ok.Info, "Records: %d Duplicates: %d", &records, &duplicates); err == nil {
+		return records, duplicates
+	}
+	records, affected := len(p.rows), int(p.ok.Affected)
+	switch {
+	case affected == 0 && slices.ContainsFunc(p.warnings, func(w Warning) bool {
+		return w.Code == errCheckMySQL || w.Code == errCheckMariaDB || w.Code == errnoNoParent && !n.s.MariaDB()
+	}):
+		return 0, 0
+	case affected == 1 && n.foundUnchanged(p):
+		return records, 1
+	case n.op.Ignore:
+		return records, max(records-affected, 0)
+	}
+	return records, max(affected-records, 0)
+}
+
+// foundUnchanged reports whether the one affected row of an upsert is an existing row, which
+// CLIENT_FOUND_ROWS counts. The insert ID then is not the new row's.
+func (n *inserter) foundUnchanged(p *shardInsert) bool {
+	s, ok := n.s.(Stepper)
+	id := p.rows[0].generated
+	return ok && n.op.Upsert != nil && len(n.cols) == 0 && s.CountsMatchedRows() && id != 0 && p.ok.InsertID != id &&
+		(p.ok.InsertID != 0 || n.def.AutoIncrement() != nil)
+}
+
+// Server errors and warnings.
 const (
-	warnDeprecated = 1287
-	warnNoDefault  = 1364
+	errCheckMySQL   = 3819
+	errCheckMariaDB = 4025
+	warnDeprecated  = 1287
+	warnNoDefault   = 1364
 )
 
 // concernsText reports whether a server gives w once per statement.
@@ -217,11 +249,18 @@ func concernsText(w Warning) bool {
 		w.Code)
 }
 
+// aboutOmitted reports whether w says that a column outside the column list has no default.
+func (n *inserter) aboutOmitted(w Warning) bool {
+	_, rest, _ := strings.Cut(w.Text, "'")
+	column, _, _ := strings.Cut(rest, "' ")
+	return w.Code == warnNoDefault && indexOfName(n.listed, column) < 0
+}
+
 // repeats reports whether an earlier step of the statement has given the same warning.
 func (n *inserter) repeats(w Warning, p *shardInsert) bool {
 	const outOfRange, truncated, incorrect = 1264, 1265, 1292 // for zero dates and invalid ENUM values
 	converts := w.Code == outOfRange || w.Code == truncated || w.Code == incorrect
-	inValues := w.Code == warnDeprecated && n.op.Upsert == nil
+	inValues := w.Code == warnDeprecated && n.op.Upsert == nil || w.Code == warnNoDefault && !n.aboutOmitted(w)
 	return n.sent && concernsText(w) && !inValues || p.rows[0].staged &&
 		(w.Code == warnNoDefault && n.stagesConstraints() || converts && n.op.Upsert == nil && len(n.def.Triggers) == 0)
 }
@@ -253,12 +292,15 @@ func (n *inserter) respond(sink Sink) (wire.OK, error) {
 				"(INSERT INTO ... VALUES (...) AS alias) and replace VALUES(col) in the ON DUPLICATE KEY UPDATE " +
 				"clause with alias.col instead"}}, u.ValuesCalls), *n.warningList()...)
 	}
-	if s, ok := sink.(interface{ Binary() bool }); ok && s.Binary() { // PREPARE has given these
-		list := n.warningList()
-		n.warnings -= len(*list)
-		*list = slices.DeleteFunc(*list, func(w Warning) bool { return w.Code == warnDeprecated })
-		n.warnings += len(*list)
-	}
+	binary, is := sink.(interface{ Binary() bool })
+	list, seen := n.warningList(), map[string]bool{}
+	n.warnings -= len(*list)
+	*list = slices.DeleteFunc(*list, func(w Warning) bool {
+		again := seen[w.Text]
+		seen[w.Text] = true
+		return again && n.aboutOmitted(w) || w.Code == warnDeprecated && is && binary.Binary() // PREPARE gave it
+	})
+	n.warnings += len(*list)
 	ok := wire.OK{Affected: n.affected, InsertID: n.firstID, Warnings: uint16(min(n.warnings, math.MaxUint16))}
 	if n.firstID != 0 {
 		n.s.SetInsertID(n.firstID)
@@ -269,7 +311,8 @@ func (n *inserter) respond(sink Sink) (wire.OK, error) {
 		return sendRows(&memoryStream{cols: n.cols, rows: n.returned, ok: wire.OK{Warnings: ok.Warnings}}, sink)
 	}
 	if !n.single {
-		ok.Info = fmt.Sprintf("Records: %d  Duplicates: %d  Warnings: %d", n.records, n.duplicates, n.warnings)
+		ok.Info = fmt.Sprintf("Records: %d  Duplicates: %d  Warnings: %d",
+			n.records-n.rejected, n.duplicates, n.warnings)
 	}
 	return ok, nil
 }

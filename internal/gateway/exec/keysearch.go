@@ -1,6 +1,7 @@
 package exec
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -68,7 +69,8 @@ func (k *keySearch) batches(rows []storedRow) iter.Seq[[]storedRow] {
 
 // condition matches the rows that have the same key value as any of rows.
 func (k *keySearch) condition(rows []storedRow) (out []byte, err error) {
-	if len(k.Parts) == 1 && k.pointLookup() {
+	if len(k.Parts) == 1 && k.pointLookup() &&
+		!slices.ContainsFunc(rows, func(row storedRow) bool { return k.invalidDate(row, k.Columns[0]) }) {
 		c := &k.def.Columns[k.Columns[0]]
 		out = append(value.AppendIdent(out, c.Name), " IN ("...)
 		for _, row := range rows {
@@ -92,9 +94,20 @@ func (k *keySearch) condition(rows []storedRow) (out []byte, err error) {
 	return out, nil
 }
 
+// invalidDate reports whether sql_mode can forbid a comparison with the literal of a value.
+func (k *keySearch) invalidDate(row storedRow, column int) bool {
+	v, t := row.values[column], &k.def.Columns[column].Type
+	return !exact.Comparable(v, t) && (t.Base != "timestamp" || len(bytes.Trim(v, "0.")) == 0)
+}
+
 func (k *keySearch) appendEquality(dst []byte, p catalog.IndexPart, row storedRow) ([]byte, error) {
 	name := value.Ident(p.Column)
-	if at := k.def.ColumnIndex(p.Column); at >= 0 && p.Prefix == 0 {
+	if at := k.def.ColumnIndex(p.Column); at >= 0 && k.invalidDate(row, at) {
+		if len(bytes.Trim(row.values[at], "0-:. ")) == 0 {
+			return append(dst, name+" = 0"...), nil
+		}
+		return appendEquals(dst, &k.def.Columns[at], row.values[at], false)
+	} else if at >= 0 && p.Prefix == 0 {
 		return exact.AppendLiteral(append(dst, name+" = "...), row.values[at], &k.def.Columns[at].Type)
 	}
 	v, err := k.partValue(p, row)

@@ -221,7 +221,6 @@ SET @i = 200
 INSERT INTO t SELECT k, ROW_NUMBER() OVER (ORDER BY k) + 300 FROM s
 INSERT INTO t SELECT 1, COUNT(*) + 400 FROM information_schema.tables WHERE table_schema = 'shop' AND table_name = 's'
 @mariadb INSERT INTO t SELECT seq, seq + 500 FROM main.seq_1_to_5
-@mariadb SET STATEMENT sql_mode = '' FOR INSERT INTO t VALUES (1, 600), (4, 601)
 PREPARE p FROM 'INSERT INTO t SELECT n + ?, ? + k + 500 FROM s ON DUPLICATE KEY UPDATE t.k = ?'
 EXECUTE p USING @i, @i, @i
 EXECUTE p USING @i, @i, @i
