@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Usage: setup.sh server|bench|all
+# Usage: setup.sh server|bench|all|apps
 #
 # Installs missing packages from the Debian or Ubuntu archive. Go must already be installed.
 #   server  MariaDB, unless a server is installed; enough for "pelorus up" and "make demo"
 #   bench   also MySQL, MySQL Router and sysbench
 #   all     both flavors, and the clients, drivers and ORMs that the tests run
+#   apps    WordPress and MediaWiki, unpacked into bin/apps, and the PHP modules that they need
 # An ordinary user needs sudo only for apt-get.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -14,7 +15,7 @@ what=${1:-all}
 has() { PATH=/usr/local/sbin:/usr/sbin:/sbin:$PATH command -v "$1" >/dev/null 2>&1; }
 python_has() { [ -x /usr/bin/python3 ] && /usr/bin/python3 -c "import $1" >/dev/null 2>&1; }
 perl_has() { [ -x /usr/bin/perl ] && /usr/bin/perl -M"$1" -e 1 >/dev/null 2>&1; }
-php_has() { has php && php -m 2>/dev/null | grep -qix "$1"; }
+php_has() { has php && php -m 2>/dev/null | grep -ix "$1" >/dev/null; }
 
 missing=()
 need() { # need PACKAGE CHECK...: records the package if the check fails
@@ -46,12 +47,18 @@ need_all() {
   need nodejs has node
   need npm has npm
 }
+need_apps() {
+  need php-cli has php
+  need php-mysql php_has mysqli
+  for module in intl mbstring xml; do need "php-$module" php_has $module; done
+}
 
 case $what in
 server) { ! has mariadbd && [ -x "${PELORUS_MYSQLD:-/nonexistent}" ]; } || need_server ;;
 bench) need_server; need sysbench has sysbench ;;
 all) need_all ;;
-*) echo "usage: setup.sh server|bench|all" >&2; exit 2 ;;
+apps) need_apps ;;
+*) echo "usage: setup.sh server|bench|all|apps" >&2; exit 2 ;;
 esac
 
 as_root() {
@@ -87,7 +94,25 @@ install_missing() {
   fi
 }
 
+# The applications are unpacked, because installing them would also install a web server.
+unpack_apps() (
+  echo "setup: unpacking $* into bin/apps"
+  rm -rf bin/apps.new
+  mkdir -p bin/apps.new
+  cd bin/apps.new
+  apt-get -qq download "$@" 2>/dev/null || { as_root apt-get -qq update && apt-get -qq download "$@"; }
+  for deb in *.deb; do dpkg-deb -x "$deb" .; done
+  rm ./*.deb
+  find . -lname '/*' | while read -r link; do
+    ln -sfn "$(realpath -ms --relative-to "$(dirname "$link")" ".$(readlink "$link")")" "$link"
+  done
+  mv ../apps.new ../apps
+)
+
 [ ${#missing[@]} = 0 ] || install_missing
+if [ "$what" = apps ] && [ ! -d bin/apps ]; then
+  unpack_apps wordpress mediawiki mediawiki-classes
+fi
 if [ "$what" = all ] || [ "$what" = bench ]; then
   scripts/fetch-mysql.sh >/dev/null
 fi

@@ -1,4 +1,4 @@
-// Command shop loads the sample shop database and runs five queries against it. It is an ordinary
+// Command shop loads the sample shop database and runs seven queries against it. It is an ordinary
 // gateway client: it uses the standard Go MySQL driver and is unaware of sharding. The files
 // cluster.yaml, shop.sql and shop.json define its cluster.
 //
@@ -110,6 +110,13 @@ var sampleQueries = []struct{ about, sql string }{
 	{"top cities by revenue: joined on each shard, then merged, sorted and limited by the gateway",
 		"SELECT c.city, SUM(o.total) AS revenue FROM customer c JOIN orders o ON o.customer_id = c.id GROUP BY " +
 			"c.city ORDER BY revenue DESC LIMIT 3"},
+	{"customers who bought the same products as customer 42: a cross-shard join",
+		"SELECT other.customer_id, COUNT(DISTINCT other.product_id) AS products FROM order_item own JOIN order_item " +
+			"other ON other.product_id = own.product_id WHERE own.customer_id = 42 AND other.customer_id <> 42 " +
+			"GROUP BY other.customer_id ORDER BY products DESC, other.customer_id LIMIT 3"},
+	{"cities ranked by customers: one server applies a window function to the rows of all shards",
+		"SELECT city, COUNT(*) AS customers, RANK() OVER (ORDER BY COUNT(*) DESC) AS place FROM customer " +
+			"GROUP BY city ORDER BY place, city LIMIT 3"},
 }
 
 func runSampleQueries(ctx context.Context, db *sql.DB, w io.Writer) error {

@@ -200,7 +200,8 @@ func selectList(columns []gather.Column) string {
 
 func (g *gathering) define(ctx context.Context, i int, sh ShardRef) (*gather.Table, error) {
 	columns, err := g.columns(ctx, g.op.Tables[i], sh)
-	return &gather.Table{Name: tableName(i), Columns: columns, Indexes: g.op.Tables[i].Indexes}, err
+	op := g.op.Tables[i]
+	return &gather.Table{Name: tableName(i), Columns: columns, Indexes: op.Indexes, Clone: op.Clone}, err
 }
 
 // columns returns the definitions of a table's columns. It asks sh for those that the plan lacks.

@@ -25,6 +25,7 @@ type Table struct {
 	Name    string
 	Columns []Column
 	Indexes []string // definitions for CREATE TABLE
+	Clone   string   // if set, the table on the same server whose definition is copied
 
 	created bool // guarded by Workspace.mu
 }
@@ -40,7 +41,8 @@ const maxRowBytes = 65_000
 
 // numbered reports whether the table needs rowColumn.
 func (t *Table) numbered() bool {
-	return !slices.ContainsFunc(t.Indexes, func(s string) bool { return strings.HasPrefix(s, "PRIMARY") })
+	return t.Clone == "" &&
+		!slices.ContainsFunc(t.Indexes, func(s string) bool { return strings.HasPrefix(s, "PRIMARY") })
 }
 
 // Shape returns a string that is equal for tables between which Workspace.Copy can copy rows.
@@ -49,6 +51,9 @@ func (t *Table) Shape() string { return fmt.Sprint(t.numbered(), len(t.Columns))
 // createSQL returns the statement that creates the table under exact.StoreSettings. Unless indexed
 // is set, it omits the indexes that are not unique.
 func (t *Table) createSQL(indexed bool) []byte {
+	if t.Clone != "" {
+		return fmt.Appendf(nil, "CREATE TEMPORARY TABLE %s LIKE %s", value.Ident(t.Name), value.Ident(t.Clone))
+	}
 	var parts []string
 	for _, c := range fitRow(t.Columns, t.Indexes) {
 		sql := value.Ident(c.Name) + " " + c.Definition()

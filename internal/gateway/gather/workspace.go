@@ -41,6 +41,7 @@ type Workspace struct {
 
 	mu      sync.Mutex
 	loading bool // the connection has exact.StoreSettings instead of the session's
+	cloned  bool // a table has Clone set
 	tables  []string
 	queue   []statement
 	queued  int   // bytes in queue
@@ -87,8 +88,25 @@ func (w *Workspace) create(t *Table, indexed bool) {
 	w.beginLoad()
 	if !t.created {
 		t.created = true
+		w.cloned = w.cloned || t.Clone != ""
+		w.forgetEngines()
+		if t.Clone != "" {
+			w.push("SET sql_mode = CONCAT(@@sql_mode, ',NO_AUTO_VALUE_ON_ZERO')")
+			if !w.shared { // the session itself may have locked the original
+				w.push("SET lock_wait_timeout = 30")
+				defer w.push("SET lock_wait_timeout = DEFAULT")
+			}
+		}
 		w.tables = append(w.tables, value.Ident(t.Name))
 		w.queue = append(w.queue, statement{t.createSQL(indexed), anyWarnings})
+	}
+}
+
+// forgetEngines prevents MySQL's warning about writing to two storage engines in one transaction.
+// For temporary tables it ignores autocommit.
+func (w *Workspace) forgetEngines() {
+	if w.cloned && !w.shared {
+		w.push("COMMIT AND NO CHAIN")
 	}
 }
 
@@ -219,6 +237,7 @@ func (w *Workspace) Close(ctx context.Context) (reusable bool) {
 	}
 	w.queue, w.loading, w.err = nil, false, nil
 	w.beginLoad()
+	w.forgetEngines()
 	if len(w.tables) > 0 {
 		w.push("DROP TEMPORARY TABLE IF EXISTS " + strings.Join(w.tables, ", "))
 	}

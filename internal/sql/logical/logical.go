@@ -45,6 +45,8 @@ type Tree struct {
 	*semantics.Statement
 	Selects map[*semantics.Block]*Select
 	Effect  Effect // the strongest in the statement
+	// Whole lists the tables whose routes must return all rows. The caller sets it before Split.
+	Whole []*semantics.Source
 
 	ctx  Context
 	home map[*semantics.Source]*Join

@@ -147,7 +147,7 @@ func probeable(c *semantics.Column) bool {
 
 // probes returns the probes that would be valid for r if their routes were fetched first.
 func (p *Split) probes(r *Route) (out []Probe) {
-	if r.Limit > 0 {
+	if r.Limit > 0 || p.isWhole(r.Inputs[0]) {
 		return nil
 	}
 	known := []*facts{p.facts(r.within)}

@@ -52,7 +52,7 @@ func ignoresDuplicates(f *parse.FuncCall) bool {
 // pushGrouping has routes combine rows that the final query cannot tell apart. If the number of
 // such rows matters, only one route does so, and it computes partial aggregates.
 func (p *Split) pushGrouping(s *Select) {
-	if len(p.Unresolved) > 0 || p.Effect != Pure ||
+	if len(p.Unresolved)+len(p.Whole) > 0 || p.Effect != Pure ||
 		!s.Grouped() && (len(s.Windows) > 0 || !s.asSet && !s.Distinct()) {
 		return
 	}
@@ -185,6 +185,9 @@ func (p *Split) pushLimit(r *Route) {
 	s := r.Select
 	if r.Grouped && len(r.Columns)+len(r.Partials) == 0 {
 		r.Grouped, r.Limit = false, 1
+		return
+	}
+	if p.isWhole(r.Inputs[0]) {
 		return
 	}
 	if !r.drives() || r.Grouped || s.Grouped() || s.Distinct() || len(s.Windows) > 0 || s.Having() != nil ||

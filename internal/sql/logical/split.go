@@ -73,6 +73,10 @@ func (t *Tree) Split(fetch func(*semantics.Source) bool, dependencies bool) *Spl
 		s := t.Selects[b]
 		routes := p.splitJoin(s, s.Join, fetch)
 		for _, r := range routes {
+			if p.isWhole(r.Inputs[0]) {
+				r.Target = Target{Keyspace: r.Inputs[0].Table.Keyspace}
+				continue
+			}
 			p.pushFilters(r)
 			r.Target = t.target(r.Inputs)
 		}
@@ -90,6 +94,8 @@ func (t *Tree) Split(fetch func(*semantics.Source) bool, dependencies bool) *Spl
 	p.schedule()
 	return p
 }
+
+func (t *Tree) isWhole(s *semantics.Source) bool { return slices.Contains(t.Whole, s) }
 
 // Omits reports whether n is a condition that the final query need not evaluate.
 func (p *Split) Omits(u *semantics.Unit, n parse.Node) bool { return p.pushed[boundNode{n, u}] }
@@ -133,7 +139,7 @@ func (p *Split) splitJoin(s *Select, j *Join, fetch func(*semantics.Source) bool
 func (p *Split) mergeable(s *Select) bool {
 	names := map[string]bool{}
 	named := func(o *semantics.Output) bool { return o.Expr == nil || o.Column != nil || o.Item.Alias.Name != "" }
-	return len(p.Unresolved) == 0 && !p.Dependencies && all(s.Sources, func(src *semantics.Source) bool {
+	return len(p.Unresolved)+len(p.Whole) == 0 && !p.Dependencies && all(s.Sources, func(src *semantics.Source) bool {
 		repeated := names[src.Name]
 		names[src.Name] = true
 		return !repeated && !src.Open && !src.Lateral && (src.Query == nil || all(src.Query.Outputs, named))
@@ -223,7 +229,7 @@ func (p *Split) pushFilters(r *Route) {
 	sources := r.Sources()
 	for _, c := range r.within.Conds {
 		x := p.inspectCond(c)
-		if c.Pushed {
+		if c.Pushed || slices.ContainsFunc(x.tables, p.isWhole) {
 			continue
 		}
 		if !x.over(sources) || x.subquery && (sources[0].Open || p.colocate(sources, x.tables) == nil) {

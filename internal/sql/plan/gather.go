@@ -66,7 +66,7 @@ func (g *gatherer) chooseServer() error {
 		if s.Open && k.Sharded {
 			return errcode.New(errcode.MissingTable, k.Name, s.Table.Name)
 		}
-		if s.Open {
+		if s.Open || slices.Contains(g.Whole, s) {
 			required[k.Name] = true
 		}
 		if g.op.Keyspace == "" || k.Name == g.b.env.Keyspace {
@@ -147,6 +147,11 @@ func (g *gatherer) table(r *logical.Route) *GatherTable {
 	if s := r.Inputs[0]; s.Kind == semantics.System {
 		t.Like = "SELECT * FROM information_schema." + quoteName(s.Ref.Table.Name.Name) + " LIMIT 0"
 		t.Input = g.fetch(r, []*Text{FixedText("*")}, false)
+		return t.GatherTable
+	}
+	if slices.Contains(g.Whole, r.Inputs[0]) {
+		g.clone(t, r.Inputs[0])
+		t.Input = g.fetch(r, t.items, false)
 		return t.GatherTable
 	}
 	primary := primaryKey(r)

@@ -32,6 +32,7 @@ type GatherTable struct {
 	Input   *Route // returns one value per column, as written by transferText
 	Columns []GatherColumn
 	Like    string // replaces Columns: a query without rows, for CREATE TEMPORARY TABLE ... AS
+	Clone   string // if set, the table of Gather.Keyspace whose definition is copied
 	// Indexes are definitions for CREATE TABLE. A primary key makes the server scan the rows in the
 	// order of the original table. ONLY_FULL_GROUP_BY needs the unique keys.
 	Indexes []string

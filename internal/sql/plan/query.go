@@ -49,6 +49,9 @@ func (b *builder) read(stmt parse.Statement) (*Plan, error) {
 		return nil, errcode.New(errcode.NotOnReplica, "SELECT with a locking clause")
 	}
 	v, ed := a.routeSystem(a.route())
+	if a.copyRankedSources() {
+		v = nil
+	}
 	fast := v != nil && v.fast != nil
 	if _, ok := stmt.(parse.Query); ok && b.env.SelectLimit.Set && a.Root.Unparen().Limit == nil &&
 		(!fast || b.client != nil) {
@@ -103,23 +106,12 @@ func (a *analysis) combine(v *routing, ed *editor) (*Plan, error) {
 
 // checkDistributable refuses the constructs whose result depends on the server that runs them.
 func (a *analysis) checkDistributable() (err error) {
-	truth := map[parse.Node]bool{} // expressions of which only the truth value is used
-	a.Walk(a.Root.Node, func(u *semantics.Unit, n parse.Node) bool {
-		for _, e := range a.conditionsIn(u, n) {
-			truth[semantics.Unparen(e)] = true
-		}
-		switch x := n.(type) {
-		case parse.Query:
+	err = a.checkFullText()
+	a.Walk(a.Root.Node, func(_ *semantics.Unit, n parse.Node) bool {
+		if x, ok := n.(parse.Query); ok {
 			if into := semantics.ClausesOf(x).Into; into != nil && into.File {
 				err = errcode.New(errcode.Unsupported, "SELECT ... INTO a file across shards",
 					"write the file in the client")
-			}
-		case *parse.Match:
-			if c := u.ColumnOf(x.Columns[0]); c != nil && c.Source.Kind == semantics.Sharded &&
-				(!truth[x] || containsWord(u.Src[x.Against.Range().End:x.End], "EXPANSION")) {
-				err = errcode.New(errcode.Unsupported,
-					"full-text relevance, which depends on each shard's word counts,",
-					"use MATCH only as a condition, or keep the table in an unsharded keyspace")
 			}
 		}
 		return true

@@ -1,0 +1,26 @@
+package session
+
+import (
+	"context"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
+
+// hangUpInterval is the time between checks of the client's socket during a multi-shard read.
+const hangUpInterval = time.Second
+
+// killOnHangUp ends the session if its client disconnects before stop is called. An abandoned query
+// would otherwise keep its temporary tables and connections until it produced a row.
+func (s *Session) killOnHangUp() (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	timer := time.AfterFunc(hangUpInterval, func() {
+		for !peerClosed(s.socket) {
+			if retry.Sleep(ctx, hangUpInterval) != nil {
+				return
+			}
+		}
+		s.Kill(false)
+	})
+	return func() { timer.Stop(); cancel() }
+}

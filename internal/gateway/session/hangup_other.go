@@ -1,0 +1,8 @@
+//go:build !linux
+
+package session
+
+import "net"
+
+// peerClosed returns false, because only Linux reports a close without a read.
+func peerClosed(net.Conn) bool { return false }
