@@ -51,6 +51,9 @@ func (p *ShardSession) clearTxn() {
 
 // Txn is a session's transaction and the connections that it holds.
 type Txn struct {
+	// RollbackWarnings says that the last EndTxn could not undo changes to nontransactional tables.
+	RollbackWarnings []Warning
+
 	Autocommit    bool
 	Mode          txn.Mode // how multi-shard writes are committed
 	explicit      bool     // the client sent BEGIN
@@ -90,6 +93,7 @@ func (t *Txn) Locked() bool { return t.locked }
 func (b *Backend) EndTxn(commit, chain bool) error {
 	t := &b.Tx
 	next, begin := t.next, t.begin
+	t.RollbackWarnings = nil
 	if !commit {
 		b.Rollback()
 	} else if err := b.Commit(); err != nil {
@@ -537,7 +541,11 @@ func (b *Backend) rollbackMatching(match func(*ShardSession) bool) {
 	kept := t.shardSessions[:0]
 	for _, p := range t.shardSessions {
 		if match(p) {
-			if _, err := p.Conn.Exec(ctx, "ROLLBACK"); err != nil {
+			ok, err := p.Conn.Exec(ctx, "ROLLBACK")
+			if ok.Warnings > 0 {
+				t.RollbackWarnings = b.Warnings(p.Conn, nil)
+			}
+			if err != nil {
 				b.stateLost = b.stateLost || p.reserved()
 				p.Conn.Discard()
 				continue

@@ -369,6 +369,9 @@ func (s *Session) recordFullResult(c *pool.Conn) {
 	s.recordCounts()
 	if s.scan.IsErr {
 		s.rowCount = -1
+		if p := s.fastPlan; p != nil && p.Class == plan.Other && p.Effects != nil {
+			s.recordConditions(c)
+		}
 		return
 	}
 	if s.scan.Warnings > 0 { // first, because any other query would clear them
@@ -376,6 +379,17 @@ func (s *Session) recordFullResult(c *pool.Conn) {
 	}
 	if !s.scan.HadResultSet && s.scan.InsertID > 0 && s.isGeneratedID(c, s.scan.InsertID) {
 		s.lastInsertID = s.scan.InsertID
+	}
+}
+
+// recordConditions adds the conditions that a stored program raised besides the recorded error.
+func (s *Session) recordConditions(c *pool.Conn) {
+	failure, all := s.warnings[0], s.back.Warnings(c, nil)
+	for i, w := range slices.Backward(all) {
+		if w.Code == failure.Code {
+			all[i], s.warnings = failure, all // SHOW WARNINGS lacks the SQLSTATE
+			return
+		}
 	}
 }
 

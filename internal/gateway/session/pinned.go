@@ -170,7 +170,7 @@ func (s *Session) Read(snap *discovery.Snapshot, sql []byte, sink exec.Sink) err
 	_, slots, _ := parse.Fingerprint(sql, s.back.Mode, nil)
 	stmt, err := parse.Parse(sql, s.back.Mode)
 	if err != nil {
-		return err
+		return errcode.New(errcode.SyntaxError, parse.ErrorDetail(err))
 	}
 	b, err := s.bind(snap, stmt, sql, slots)
 	if err == nil {

@@ -91,6 +91,7 @@ func (s *Session) txnStmt(st *parse.TxnStmt, more bool) error {
 	case "COMMIT", "ROLLBACK":
 		chain, release = s.vars.Completion(st)
 		err = s.back.EndTxn(st.Kind == "COMMIT", chain)
+		s.AddWarnings(s.back.Tx.RollbackWarnings)
 	case "SAVEPOINT":
 		err = s.back.Savepoint(st.Name.Name)
 	case "ROLLBACK TO":
