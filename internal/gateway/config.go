@@ -66,6 +66,9 @@ type Config struct {
 	DrainTime time.Duration
 	// TLSCert and TLSKey are PEM files. If they are empty, TLS is disabled.
 	TLSCert, TLSKey string
+	// LazySchemaChecks omits the check for unannounced DDL that precedes each new multi-shard plan.
+	// It has no flag. The SQL fuzzer sets it, because nearly all of its plans are new.
+	LazySchemaChecks bool
 	// Profiling serves Go profiles under /debug/pprof/ on the HTTP address. There is no
 	// authentication, so enable it only on a trusted network.
 	Profiling bool

@@ -122,6 +122,7 @@ func (g *gateway) run(ctx context.Context) error {
 	defer g.targets.Close()
 	wg.Go(func() { g.targets.Run(workCtx) })
 	g.schemas = schematrack.New(g.targets, g.topo, g.log)
+	g.schemas.Lazy = g.cfg.LazySchemaChecks
 	g.reg.MustRegister(g.schemas)
 	wg.Go(func() { g.schemas.Run(workCtx) })
 	wg.Go(func() { g.accounts.watch(workCtx, g.topo) })

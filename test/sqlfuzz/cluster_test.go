@@ -41,7 +41,10 @@ type fleet struct {
 // take returns n servers with empty databases, and starts those that are missing.
 func (f *fleet) take(t *testing.T, n int) []server {
 	for len(f.servers) < n {
-		s := server{Server: servers.Start(f.t, f.flavor)}
+		s := server{Server: servers.StartWith(f.t, f.flavor, servers.Options{Extra: []string{ // these save CPU time
+			"loose-innodb-log-writer-threads = OFF", "innodb-sync-spin-loops = 0", "innodb-stats-persistent = OFF",
+			"innodb-file-per-table = OFF",
+		}})}
 		var err error
 		s.conn, err = client.Dial(t.Context(), client.Config{
 			Addr: s.Addr, User: "root", MultiStatements: true, InitSQL: []string{"SET time_zone = '+00:00'"},
@@ -105,6 +108,7 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	cfg, done := gateway.DefaultConfig(), make(chan error, 1)
 	c.addr = fmt.Sprint("127.0.0.1:", servers.FreePort(t))
 	cfg.Listen, cfg.HTTP, cfg.DrainTime, cfg.StallTimeout = c.addr, "127.0.0.1:0", 0, 0
+	cfg.LazySchemaChecks = true
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	go func() {
 		done <- gateway.Serve(t.Context(), cfg, credentials.Credentials{App: credentials.Login{User: "root"}}, top, log)
@@ -146,7 +150,7 @@ func (c *cluster) createKeyspace(top *topo.Topo, name, doc string, uid uint32) v
 		must(t, top.CreateTablet(ctx, &topov1.Tablet{
 			Alias: &alias, Cell: new("zone1"), Uid: new(uid), Keyspace: &name, Shard: &shard,
 			Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: new("127.0.0.1"), MysqlPort: new(uint32(s.Port)),
-			Flavor: &s.Flavor, ServerVersion: &s.Version,
+			MysqlSocket: &s.Socket, Flavor: &s.Flavor, ServerVersion: &s.Version,
 		}))
 	}
 	return input

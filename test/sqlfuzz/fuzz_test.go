@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"testing"
 
@@ -26,6 +27,7 @@ const scriptLength, scriptsPerSchema = 50, 20
 
 func TestSQL(t *testing.T) {
 	testenv.Require(t, testenv.Gate)
+	debug.SetGCPercent(400)
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			t.Parallel()

@@ -177,7 +177,7 @@ func appendEquals(dst []byte, c *catalog.Column, v []byte, identical bool) (_ []
 // keyspaceID maps the values of a functional vindex's columns.
 func (s *storedTable) keyspaceID(cv *vschema.ColumnVindex, values []vindex.Value) ([]byte, error) {
 	if s.mappers[cv] == nil {
-		s.mappers[cv] = s.env.Key(s.table, cv).Writer()
+		s.mappers[cv] = s.env.Key(s.table, cv).Converted()
 	}
 	d, err := mapFunctional(s.mappers[cv], values)
 	if err != nil {

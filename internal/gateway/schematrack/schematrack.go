@@ -30,6 +30,9 @@ const (
 
 // Tracker maintains the catalog. It is safe for concurrent use.
 type Tracker struct {
+	// Lazy makes Check ignore a Precaution. It must be set before the first use.
+	Lazy bool
+
 	targets *discovery.Watcher
 	store   topo.Store
 	log     *slog.Logger
@@ -181,6 +184,9 @@ const (
 // Check looks for unannounced changes in the given keyspaces and publishes them. It skips shards
 // that are down, slow or over their rate limit.
 func (t *Tracker) Check(ctx context.Context, u Urgency, keyspaces []string) {
+	if t.Lazy && u == Precaution {
+		return
+	}
 	maxBacklog, timeout := precautionBacklog, 250*time.Millisecond
 	if u == Mismatch {
 		maxBacklog, timeout = mismatchBacklog, 3*time.Second

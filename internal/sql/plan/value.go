@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"bytes"
 	"fmt"
 	"strings"
 
@@ -161,6 +162,9 @@ func (b *builder) inlineIfNoSlot(v ValueRef, lit *parse.Literal) ValueRef {
 		}
 	case parse.LitHex, parse.LitBit:
 		s.Kind = parse.SlotHexBit
+		if lit.Introducer != "" {
+			s.Start = s.End - int32(len(bytes.TrimSpace(lit.Text(b.src)[1+len(lit.Introducer):])))
+		}
 	}
 	v.Slot = 0
 	val, err := v.Resolve(b.src, []parse.Slot{s}, nil)

@@ -40,6 +40,11 @@ func (c *column) convert(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok 
 	switch {
 	case v.Kind == vindex.Null || u == storedRow:
 		return v, true
+	case u == serverText:
+		if c.Type != nil && c.Base != "timestamp" && (c.Kind == value.KindDate || c.Kind == value.KindDateTime) {
+			return v, true
+		}
+		return c.convert(v, assignment, buf)
 	case c.Type == nil:
 		return v, u == assignment || !vindex.IsFractional(v)
 	case c.session.EmptyIsNull && v.Kind == vindex.Text && len(v.Raw) == 0:
@@ -55,7 +60,10 @@ func (c *column) convert(v vindex.Value, u use, buf []byte) (_ vindex.Value, ok 
 	case value.KindBit:
 		return c.toBits(v, u, buf)
 	case value.KindYear:
-		return toYear(v, buf)
+		if v, ok = toYear(v, buf); ok && c.Length == 2 { // MariaDB's YEAR(2) prints two digits
+			v.Raw, ok = v.Raw[2:], u != comparison
+		}
+		return v, ok
 	case value.KindDate, value.KindDateTime:
 		return c.toDateTime(v, u, buf)
 	case value.KindTime:

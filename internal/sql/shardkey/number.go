@@ -237,11 +237,17 @@ func (c *column) toDecimal(v vindex.Value, u use, buf []byte) (vindex.Value, boo
 // toFloat handles values that need no clamping and no rounding to a declared scale.
 func (c *column) toFloat(v vindex.Value, buf []byte) (vindex.Value, bool) {
 	n, _, ok := c.numberOf(v)
-	if !ok || !n.clean || n.negative && c.Unsigned ||
-		c.Length > 0 && (!n.fits(c.Scale) || n.width() > c.Length-c.Scale) {
+	text := v.Raw
+	switch {
+	case n.negative && c.Unsigned:
 		return v, false
+	case !ok && v.Kind == vindex.Float && c.Length == 0: // beyond the range of DECIMAL
+	case !ok || !n.clean || c.Length > 0 && (!n.fits(c.Scale) || n.width() > c.Length-c.Scale):
+		return v, false
+	default:
+		text = n.format(buf, max(len(n.fraction)-n.exponent, 0))
 	}
-	f, err := strconv.ParseFloat(string(n.format(buf, max(len(n.fraction)-n.exponent, 0))), 64)
+	f, err := strconv.ParseFloat(string(text), 64)
 	decimals := 31 // not fixed
 	if c.Length > 0 {
 		decimals = c.Scale

@@ -110,6 +110,10 @@ func (k *Key) Reader() vindex.Vindex { return k.wrap(comparison) }
 // errcode.KeyConversion if the stored value is not certain. A lookup vindex is returned as it is.
 func (k *Key) Writer() vindex.Vindex { return k.wrap(assignment) }
 
+// Converted is like Writer for values that a server has stored or Predict has returned. It also
+// maps dates such as 2024-00-00, which only some SQL modes keep.
+func (k *Key) Converted() vindex.Vindex { return k.wrap(serverText) }
+
 // Stored returns v as the key's i-th column would store it, in the session's character set and time
 // zone. It assumes a non-strict sql_mode, because a strict server rejects the value on any shard.
 // The result may alias v.
@@ -145,6 +149,7 @@ type use uint8
 const (
 	comparison use = iota
 	assignment
+	serverText // an assignment that a server or Predict has converted
 	storedRow
 )
 

@@ -82,6 +82,9 @@ func (g *Generator) createTable(name string, key *domain) *table {
 	t.base, t.primary = t, pick(g.shape, []*column{id}, []*column{id}, []*column{k, id}, []*column{id, k},
 		[]*column{k}, nil)
 	lines := []string{"id " + id.typ + " NOT NULL", k.name + " " + k.typ + " NOT NULL"}
+	if !slices.Contains(t.primary, k) && g.chance(30) {
+		k.notNull, k.optional, lines[1] = false, true, k.name+" "+k.typ+" NULL"
+	}
 	if len(t.primary) > 0 && t.primary[0] == id && g.chance(35) {
 		t.auto, lines[0] = id, lines[0]+" AUTO_INCREMENT"
 	}

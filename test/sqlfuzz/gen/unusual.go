@@ -82,6 +82,9 @@ WITH p AS (SELECT a.id FROM $A WHERE $P), q AS (SELECT MAX(id) AS m FROM p) SELE
 func (g *Generator) fromTemplate() string {
 	g.hidden = []*table{}
 	t, o := g.readable(), g.readable()
+	if g.mariaDB { // it loses references from subqueries to the grouping columns of a view
+		t = t.base
+	}
 	a, b := scopeOf(t, "a."), scopeOf(o, "b.")
 	all := strings.Split(templates, "\n")
 	if t.primary != nil { // the other columns depend on the primary key

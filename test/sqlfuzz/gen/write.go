@@ -117,11 +117,18 @@ func (g *Generator) insert(t *table) string {
 			return !c.optional || g.chance(70)
 		})
 	}
+	if t.auto != nil && !g.gaps[t.base] && g.chance(70) {
+		g.gaps[t.base], columns = true, filter(columns, func(c *column) bool { return c != t.auto })
+	}
 	names := " (" + commas(columns, columnName) + ")"
 	if slices.Equal(columns, t.columns) {
 		names = ""
 	}
 	switch n := g.shape.IntN(100); {
+	case n >= 90 && verb == "INSERT" && t.auto == nil: // the order of the rows does not matter
+		from, s := g.named()
+		return sql + names + " SELECT " + commas(columns, func(c *column) string { return g.assigned(t, c, s) }) +
+			" FROM " + from + g.where(100, s, s.columns[0].sql+" MOD 3 = "+g.count(3))
 	case n < 10:
 		sql += " SET " + commas(columns, func(c *column) string { return c.name + " = " + g.assigned(t, c, nil) })
 	case n < 40 && (t.stored() || verb != "INSERT"): // MySQL loses the values of such an upsert into a view
@@ -158,6 +165,9 @@ func (g *Generator) insert(t *table) string {
 func (g *Generator) update(t *table) string {
 	s := scopeOf(t, t.name+".")
 	columns := some(g.shape, g.between(1, 2), t.writable())
+	if g.chance(10) && t.stored() { // subqueries may read the table, which MySQL mostly rejects
+		g.hidden = g.hidden[:1]
+	}
 	var set []string
 	for _, c := range columns {
 		value := g.assigned(t, c, s)

@@ -6,7 +6,7 @@ INSERT INTO main.t2 VALUES (1), (4)
 
 # MariaDB opens the tables of an unused common table expression.
 WITH c AS (SELECT * FROM main.t2) SELECT id FROM t1
-@exec WITH c AS (SELECT * FROM t1) SELECT id FROM main.t2
+@exec WITH c AS (SELECT * FROM t1 LIMIT ?{1}) SELECT id FROM main.t2 WHERE id > ?{2}
 
 # Types that depend on the plan.
 SELECT id, COUNT(*) FROM t1 GROUP BY id WITH ROLLUP
