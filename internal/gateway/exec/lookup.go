@@ -131,11 +131,7 @@ func (r *run) lookupShards(
 	return out, nil
 }
 
-// forEachRow runs a statement on one shard and calls f for its rows.
-func (r *run) forEachRow(ctx context.Context, shard ShardRef, sql []byte, f func(row [][]byte) error) error {
-	return r.forEachQueryRow(ctx, shard, Query{SQL: sql}, f)
-}
-
+// forEachQueryRow runs a statement on one shard and calls f for its rows.
 func (r *run) forEachQueryRow(ctx context.Context, shard ShardRef, q Query, f func(row [][]byte) error) error {
 	rows, err := r.s.Query(ctx, shard, q)
 	if err != nil {
@@ -195,15 +191,12 @@ type lookupWriter struct {
 }
 
 // params returns the statement parameters for a lookup row. ok is false if no lookup row is needed
-// because of a NULL. No search uses the lookup table to find NULL in its first column.
+// because a value is NULL. No search uses the lookup table to find such a row.
 func (c *lookupWriter) params(row lookupRow) (params []vindex.Value, ok bool, err error) {
 	t := c.lk.Table()
 	for _, v := range row.values {
 		if v.Kind == vindex.Null {
-			if t.IgnoreNulls || row.values[0].Kind == vindex.Null {
-				return nil, false, nil
-			}
-			return nil, false, errcode.New(errcode.VindexColumnNull, c.lk.Name())
+			return nil, false, nil
 		}
 		from, err := t.FromValue(v)
 		if err != nil {
