@@ -108,7 +108,11 @@ func (m *modification) execute(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := m.selectRows(ctx); err != nil {
+	const errnoSubqueryRows = 1242
+	if err := m.selectRows(ctx); m.op.Ignore && hasErrno(err, errnoSubqueryRows) {
+		return errcode.New(errcode.Unsupported, "IGNORE for a scalar subquery that returns several rows",
+			"make the subquery return one row")
+	} else if err != nil {
 		return err
 	}
 	if m.op.Simple && len(m.selected.rows) == 0 {

@@ -219,6 +219,13 @@ UPDATE checked_orders SET amount = amount - 4 ORDER BY amount LIMIT 2
 UPDATE checked_orders SET customer_id = 4
 UPDATE summed_orders SET qty = 1
 DELETE FROM summed_orders
+CREATE ALGORITHM = TEMPTABLE VIEW copied_orders AS SELECT * FROM orders
+CREATE VIEW nested_orders AS SELECT * FROM copied_orders
+CREATE VIEW outer_orders AS SELECT o.amount, c.name FROM orders o LEFT JOIN customer c ON c.id = o.qty
+UPDATE nested_orders SET customer_id = 4
+DELETE FROM nested_orders LIMIT 1
+UPDATE outer_orders SET amount = 0 WHERE name IS NULL
+@refused DELETE IGNORE FROM orders WHERE qty = (SELECT id FROM customer)
 UPDATE low_rate SET v = v + 1
 
 # Reference tables

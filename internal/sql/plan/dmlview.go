@@ -15,7 +15,7 @@ import (
 
 // updatable reports whether s is a view whose rows correspond to rows of its tables.
 func updatable(s *semantics.Source) bool {
-	if !s.IsView() {
+	if !s.IsView() || !s.Def.View.Updatable {
 		return false
 	}
 	b := s.Query.Unparen().Block
