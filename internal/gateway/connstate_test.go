@@ -157,8 +157,8 @@ func (b *fixture) lostSession(t *testing.T) {
 	}
 }
 
-// insertWithSubquery checks that an INSERT can read rows with its own sharding key, even if the key
-// is known only at execution time.
+// insertWithSubquery checks that an INSERT can read rows of any shard, even if their key is
+// known only at execution time.
 func (b *fixture) insertWithSubquery(t *testing.T) {
 	d := b.open(t, "shop", "")
 	run(t, d, "DROP TABLE IF EXISTS orders")
@@ -169,9 +169,9 @@ func (b *fixture) insertWithSubquery(t *testing.T) {
 	if got := rows(t, d, "SELECT customer_id FROM orders WHERE a = customer_id ORDER BY customer_id"); got != "1\n4\n" {
 		t.Errorf("the rows have %q", got)
 	}
-	if _, err := d.Exec("INSERT INTO orders (customer_id, a) VALUES (?, (SELECT v FROM sbtest1 WHERE id = ?))", 2,
-		6); err == nil {
-		t.Error("INSERT with a subquery on another shard succeeded")
+	run(t, d, "INSERT INTO orders (customer_id, a) VALUES (?, (SELECT v FROM sbtest1 WHERE id = ?))", 2, 6)
+	if got := rows(t, d, "SELECT a FROM orders WHERE customer_id = 2"); got != "6\n" {
+		t.Errorf("a subquery on another shard gave %q", got)
 	}
 	run(t, d, "DROP TABLE orders")
 }
@@ -219,7 +219,7 @@ func (b *fixture) undoneStatements(t *testing.T) {
 	mustExec(t, direct, "SET last_insert_id = 1")
 	for _, begin := range []string{"DO 0", "BEGIN"} {
 		mustExec(t, c, begin)
-		expect(t, c, "INSERT INTO sbtest1 (id) VALUES (1), (4)", "error 1235")
+		expect(t, c, "INSERT INTO sbtest1 (id) VALUES (1), (4), (1)", "error 1062")
 		failsInReturning(c, returning)
 		failsInReturning(c, "@exec "+returning)
 		expect(t, c, "SELECT COUNT(*) FROM sbtest1", "0")

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"database/sql"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -56,6 +57,7 @@ func TestInsert(t *testing.T) {
 		p := &insertPair{b, b.dialWithLocalFile(t, addr, "shop"), b.dialWithLocalFile(t, b.addr, "shop")}
 		t.Run("script", p.script)
 		t.Run("random", p.random)
+		t.Run("found rows", func(t *testing.T) { p.foundRows(t, addr) })
 		t.Run("large", p.large)
 		t.Run("races", p.races)
 		t.Run("waits", p.waits)
@@ -264,5 +266,30 @@ func (p *insertPair) large(t *testing.T) {
 		}
 		t.Logf("%.80s: %v", sql, time.Since(began))
 		p.same(t, "SELECT COUNT(*), SUM(CRC32(CONCAT_WS(' ', k, u, pad))) FROM t")
+	}
+}
+
+// foundRows runs upserts on connections that count unchanged rows. addr is the single server.
+func (p *insertPair) foundRows(t *testing.T, addr string) {
+	p.same(t, "CREATE TABLE IF NOT EXISTS s (k INT)")
+	for _, key := range []string{"u", "k, u"} {
+		p.createTable(t, "t", "(id INT AUTO_INCREMENT, k INT, u INT, KEY (id), UNIQUE ("+key+"))")
+		var answers [2]string
+		for i, addr := range []string{addr, p.addr} {
+			d, err := sql.Open("mysql", "root@tcp("+addr+")/shop?clientFoundRows=true")
+			if err != nil {
+				t.Fatal(err)
+			}
+			t.Cleanup(func() { _ = d.Close() })
+			for _, values := range []string{"VALUES (?, ?)", "VALUES (?, ?)", "VALUES (?, ?), (4, 2)",
+				"SELECT ? + 3, u + ? FROM (SELECT MAX(u) u FROM t) m", "VALUES (? + 0, (SELECT MIN(k) + ? FROM s))"} {
+				r := run(t, d, "INSERT INTO t (k, u) "+values+" ON DUPLICATE KEY UPDATE u = VALUES(u)", 1, 1)
+				answers[i] += fmt.Sprintln(r.RowsAffected()) + fmt.Sprintln(r.LastInsertId())
+			}
+			answers[i] += rows(t, d, "SELECT * FROM t ORDER BY id")
+		}
+		if answers[0] != answers[1] {
+			t.Errorf("key (%s): the server gives %q, the gateway %q", key, answers[0], answers[1])
+		}
 	}
 }

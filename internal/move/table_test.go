@@ -120,8 +120,8 @@ func TestPlacement(t *testing.T) {
 	if err != nil || err2 != nil || !ok || !slices.Equal(id, want.ID) {
 		t.Errorf("%x (%v, %v), want %x (%v)", id, ok, err, want.ID, err2)
 	}
-	if _, ok, err := p.KeyspaceID([][]byte{[]byte("7"), nil}, nil); ok || err != nil {
-		t.Errorf("NULL has a keyspace ID (%v)", err)
+	if id, _, err := p.KeyspaceID([][]byte{[]byte("7"), nil}, nil); !slices.Equal(id, make([]byte, 8)) || err != nil {
+		t.Errorf("NULL has keyspace ID %x (%v), want 0", id, err)
 	}
 	if _, err := tbl.Placement(hash, []string{"gone"}); err == nil {
 		t.Error("an unknown column was accepted")

@@ -148,7 +148,10 @@ func (n *inserter) replace(ctx context.Context, row *insertRow, conflicts []conf
 	case err == nil && n.affected > most && n.transactional():
 		return n.raced()
 	case err == nil && (inserted || n.op.Replace):
-		err = n.complete(ctx, rows, replaced)
+		if err = n.complete(ctx, rows, replaced); hasErrno(err, errDuplicate) && len(n.table.Owned()) == 0 &&
+			n.transactional() {
+			return n.raced()
+		}
 	case err == nil:
 		n.auto.skip()
 	}

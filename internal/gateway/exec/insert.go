@@ -259,7 +259,8 @@ func (n *inserter) writeOrDivide(ctx context.Context, rows []*insertRow) error {
 		return n.writeRow(ctx, rows[0])
 	}
 	undoable := n.transactional()
-	if !n.changesState &&
+	// The response to RETURNING does not show which rows were duplicates.
+	if !n.changesState && (!n.op.Searches || n.op.Returning.Empty()) &&
 		(undoable || len(rows) > maxSerialRows && !n.op.Resolves() && len(n.env.GlobalKeys(n.table)) == 0) {
 		start, totals := n.auto.mark(), n.insertTotals
 		err := n.attempt(ctx, func() error { return n.writeTogether(ctx, rows) })

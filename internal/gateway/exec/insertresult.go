@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
 // insertTotals is the response to the rows that have been written so far.
@@ -50,7 +51,10 @@ func (n *inserter) send(ctx context.Context, rows []*insertRow) (allNew bool, er
 	}
 	var mu sync.Mutex // guards the warnings and the memory tracker
 	var g errgroup.Group
-	g.SetLimit(n.parallelism(n.op.Resolves()))
+	contended := n.op.Resolves() || slices.ContainsFunc(n.op.Keys, func(k plan.UniqueKey) bool {
+		return k.Scope != plan.LocalKey
+	})
+	g.SetLimit(n.parallelism(contended))
 	var parts []*shardInsert
 	for _, sh := range sortedShards(byShard) {
 		part := byShard[sh]

@@ -101,6 +101,7 @@ INSERT INTO t (name, value) VALUES ('c', '') ON DUPLICATE KEY UPDATE k = LAST_IN
 @mysql INSERT INTO t (name, value) VALUES ('c', '9') AS n ON DUPLICATE KEY UPDATE value = n.value + k
 @mariadb INSERT INTO t (name, value) VALUES ('c', '9'), ('e', '') ON DUPLICATE KEY UPDATE value = 8 RETURNING *
 @mariadb INSERT IGNORE INTO t (name, value) VALUES ('c', '9'), ('f', '') RETURNING *
+@mariadb INSERT INTO t (name, value) VALUES ('g', '9'), ('g', ''), ('h', '') ON DUPLICATE KEY UPDATE value = 8 RETURNING *
 @table t (k INT, a VARCHAR(20), b BLOB, f FLOAT, e ENUM('x','y'), d DATETIME, UNIQUE (a(3)), UNIQUE (b(2)), UNIQUE (f, e, d))
 INSERT INTO t VALUES (1, 'a|%def', x'00ff01', 1.1, 'y', '2020-01-01')
 INSERT INTO t (k, a) VALUES (4, 'A|%xyz')
@@ -134,6 +135,7 @@ REPLACE INTO owner VALUES (1, 'b', 5), (8, 'a', 1)
 INSERT INTO owner VALUES (3, 'c', 9) ON DUPLICATE KEY UPDATE v = VALUES(v), u = 'd'
 @find owner u
 @find owner v
+DELETE FROM owner WHERE k = 2
 
 # Reference tables.
 @table main.currency (id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(40))

@@ -326,11 +326,7 @@ func (f *filler) entry(row [][]byte) (e entry, shard int, err error) {
 	var from []string
 	for i, v := range values {
 		if v.Kind == vindex.Null {
-			if t.IgnoreNulls || len(values) > 1 {
-				return e, -1, nil
-			}
-			return e, -1, fmt.Errorf("a row of %s has NULL in %s; set the vindex parameter ignore_nulls",
-				f.owner, f.from[i])
+			return e, -1, nil
 		}
 		if values[i], err = t.FromValue(v); err != nil {
 			return e, -1, err

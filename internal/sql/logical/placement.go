@@ -348,7 +348,12 @@ func (t *Tree) VindexOn(c *semantics.Column) (*shardkey.Key, *vschema.Table) {
 		cv := &s.Table.ColumnVindexes[i]
 		if lookup, ok := cv.Vindex.(vindex.Lookup); ok && !lookup.Table().WriteOnly && cv.Lookup != nil &&
 			cv.Index(c.Name) == 0 {
-			if k := t.ctx.Key(s.Table, cv); k.Exact() {
+			// A row with NULL in any of the columns has no lookup row.
+			incomplete := slices.ContainsFunc(cv.Columns[1:], func(name string) bool {
+				def := s.Def.Column(name)
+				return def != nil && def.Nullable
+			})
+			if k := t.ctx.Key(s.Table, cv); k.Exact() && !incomplete {
 				return k, cv.Lookup
 			}
 		}

@@ -214,6 +214,7 @@ func (n *insertPlanner) findNeeded() {
 		u.Copied = nil // the existing row is on the shard of the new row's whole key
 	}
 	op.Searches = op.Resolves() && !n.selfContained() || u != nil && (u.Remote || u.Changes || len(u.Copied) > 0)
+	op.Searches = op.Searches || u != nil && !op.Returning.Empty() && n.b.env.AutoColumn(op.Table) != ""
 	op.Needed, op.Defaults = n.keyColumns(op.Searches), map[int]ValueRef{}
 	if at := n.def.ColumnIndex(n.b.env.AutoColumn(op.Table)); at >= 0 {
 		op.Needed = append(op.Needed, at)

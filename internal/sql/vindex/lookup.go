@@ -33,7 +33,7 @@ type LookupTable struct {
 	Consistent           bool // consistent_lookup: insert before and delete after the owner's transaction
 	Autocommit           bool // written outside the transaction and never deleted; orphans are harmless
 	MultiShardAutocommit bool // like Autocommit, and shards may commit an insert independently
-	IgnoreNulls          bool // rows whose value is NULL have no lookup row
+	IgnoreNulls          bool // no effect: rows with NULL never have a lookup row
 	WriteOnly            bool // backfill in progress: maintained, but reads scatter
 	NoVerify             bool // inserts into non-owner tables are not verified
 	BatchLookup          bool // batch lookups regardless of the value type
@@ -192,7 +192,7 @@ func (t *LookupTable) FromValue(v Value) (Value, error) {
 }
 
 // The following methods build SQL with quoted identifiers and "?" placeholders in the documented
-// order. Values are never NULL: the executor either skips a NULL (IgnoreNulls) or rejects it.
+// order. Values are never NULL: the executor skips such rows.
 
 // SelectSQL returns a query that selects (from, to) for n values of the first from column. The
 // parameters are the n values. If lock is true, the query applies ReadLock.

@@ -27,14 +27,15 @@ func TestKeysAndSchemaAfterSplit(t *testing.T) {
 				Flavor: flavor, Args: []string{"--keyspace=shop", "--shards=-", "--replicas=0"},
 			})}
 			fx.db = fx.DB("shop")
-			var tables []string
+			fx.exec("CREATE TABLE optional (id int PRIMARY KEY, k int)")
+			tables := []string{`"optional": {"columnVindexes": [{"column": "k", "name": "h"}]}`}
 			for i, k := range keys {
 				fx.exec(fmt.Sprintf("CREATE TABLE t%d (k %s PRIMARY KEY)", i, k[0]))
 				tables = append(tables, fmt.Sprintf(`"t%d": {"columnVindexes": [{"column": "k", "name": "x"}]}`, i))
 			}
 			file := filepath.Join(t.TempDir(), "vschema.json")
-			if err := os.WriteFile(file, []byte(`{"sharded": true, "draft": 1, "vindexes": {"x": {"type": "xxhash"}}, `+
-				`"tables": {`+strings.Join(tables, ", ")+`}}`), 0o600); err != nil {
+			if err := os.WriteFile(file, []byte(`{"sharded": true, "draft": 1, "vindexes": {"x": {"type": "xxhash"}, `+
+				`"h": {"type": "hash"}}, "tables": {`+strings.Join(tables, ", ")+`}}`), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			contains := func(out, want string) {
@@ -46,6 +47,10 @@ func TestKeysAndSchemaAfterSplit(t *testing.T) {
 			contains(fx.Pelorus("vschema", "apply", "shop", "--file", file, "--json"), "draft: unknown field")
 			// A repeated key is ignored only if it reaches the shard that has it.
 			insert := func(last int) {
+				fx.exec(fmt.Sprintf("INSERT INTO optional VALUES (%d, NULL)", last))
+				if n := fx.count("SELECT COUNT(*) FROM optional GROUP BY k"); n != last/8 {
+					t.Errorf("%d rows have a NULL key, want %d", n, last/8)
+				}
 				for i, k := range keys {
 					for n := 1; n <= last; n++ {
 						fx.exec(fmt.Sprintf("INSERT IGNORE INTO t%d (k) VALUES (%s)",
