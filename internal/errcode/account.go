@@ -2,25 +2,26 @@ package errcode
 
 // Errors about gateway accounts and their privileges.
 const (
-	TableDenied        Code = 1450 // privilege, account, table
-	AccountOperation   Code = 1451 // statement, account, reason
-	NoSuchGrant        Code = 1452 // account
-	NoSuchTableGrant   Code = 1453 // account, table
-	GrantToUnknown     Code = 1454 // account
-	NoSuchAccount      Code = 1455 // account
-	TablePrivilege     Code = 1456 // privilege
-	GlobalPrivilege    Code = 1457 // privilege
-	AccountDenied      Code = 1458 // account, reason
-	AccountLocked      Code = 1459 // account
-	UserLimit          Code = 1460 // user, resource, limit
-	LoginThrottled     Code = 1461 // host
-	IdleTransaction    Code = 1462 // timeout
-	BadPasswordHash    Code = 1463 // plugin
-	UnknownAuthPlugin  Code = 1464 // plugin
-	WrongOldPassword   Code = 1465
-	BadAccountValue    Code = 1466 // detail
-	GatewaysSilent     Code = 1467 // gateways
-	AccountStoreFailed Code = 1468 // cause
+	TableDenied         Code = 1450 // privilege, account, table
+	AccountOperation    Code = 1451 // statement, account, reason
+	NoSuchGrant         Code = 1452 // account
+	NoSuchTableGrant    Code = 1453 // account, table
+	GrantToUnknown      Code = 1454 // account
+	NoSuchAccount       Code = 1455 // account
+	TablePrivilege      Code = 1456 // privilege
+	GlobalPrivilege     Code = 1457 // privilege
+	AccountDenied       Code = 1458 // account, reason
+	AccountLocked       Code = 1459 // account
+	UserLimit           Code = 1460 // user, resource, limit
+	LoginThrottled      Code = 1461 // host
+	IdleTransaction     Code = 1462 // timeout
+	BadPasswordHash     Code = 1463 // plugin
+	UnknownAuthPlugin   Code = 1464 // plugin
+	WrongOldPassword    Code = 1465
+	BadAccountValue     Code = 1466 // detail
+	GatewaysSilent      Code = 1467 // gateways
+	AccountStoreFailed  Code = 1468 // cause
+	AmbiguousConnection Code = 1469 // id
 )
 
 func accountErrors() []Info {
@@ -34,7 +35,7 @@ func accountErrors() []Info {
 			Text:  "operation %s failed for %s: %s",
 			Args:  []string{"statement", "account", "reason"},
 			Cause: "The account already exists or does not exist. No account was changed.",
-			Hint:  "Check the user and the host with SHOW PELORUS USERS."},
+			Hint:  "Check the user and the host in mysql.user or with \"pelorus user list\"."},
 		{Code: NoSuchGrant, Errno: 1141, State: "42000", RPC: NotFound,
 			Text:  "there is no such grant defined for user %s",
 			Args:  []string{"account"},
@@ -54,7 +55,7 @@ func accountErrors() []Info {
 			Text:  "account %s does not exist",
 			Args:  []string{"account"},
 			Cause: "The statement named an unknown account.",
-			Hint:  "Check the user and the host with SHOW PELORUS USERS."},
+			Hint:  "Check the user and the host in mysql.user or with \"pelorus user list\"."},
 		{Code: TablePrivilege, Errno: 1144, State: "42000", RPC: InvalidArgument,
 			Text:  "%s cannot be granted on a table",
 			Args:  []string{"privilege"},
@@ -119,5 +120,9 @@ func accountErrors() []Info {
 			Args:  []string{"cause"},
 			Cause: "etcd is unavailable or refused the request. A change may have been applied.",
 			Hint:  "Check etcd, then check the account and repeat the statement."},
+		{Code: AmbiguousConnection, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
+			Text: "several gateways have a connection with ID %d", Args: []string{"id"},
+			Cause: "A gateway's range of IDs was reassigned while the gateway could not reach etcd.",
+			Hint:  "Run \"pelorus user kill\" with --gateway."},
 	}
 }

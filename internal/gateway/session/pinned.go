@@ -20,7 +20,7 @@ import (
 func (s *Session) Values() *rewrite.Values {
 	v := &rewrite.Values{
 		User: s.login.User, Host: s.host, Keyspace: s.back.Route.Scope.Keyspace, Version: s.shared.Version,
-		ConnectionID: s.id,
+		ConnectionID: s.id, AccountHost: s.account.Name.Host, SystemTable: s.systemTables(),
 		LastInsertID: s.lastInsertID, FoundRows: s.foundRows, RowCount: s.rowCount, TxnMode: s.back.Tx.Mode.String(),
 		Warnings: len(s.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(),
 		MaxPacket: s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,

@@ -64,9 +64,6 @@ func (s *Session) prepareOnce(payload []byte) error {
 		text = u.SQL
 	}
 	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
-	if err == nil {
-		err = s.authorize(p)
-	}
 	if err != nil {
 		return s.fail(err)
 	}
@@ -225,12 +222,12 @@ func (s *Session) preparedPlan(snap *discovery.Snapshot, st *prepared.Statement)
 			return nil
 		}
 		p, err := s.buildPlan(st.SQL, st.Slots, stmt, s.env(snap))
-		if err != nil || p.Fast == nil || p.Fast.Rewrite != nil || s.authorize(p) != nil {
+		if err != nil || p.Fast == nil || p.Fast.Rewrite != nil {
 			return nil
 		}
 		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
 	}
-	if s.back.NeedsPreEvaluation(st.Plan) {
+	if s.back.NeedsPreEvaluation(st.Plan) || s.authorize(st.Plan) != nil {
 		return nil
 	}
 	return st.Plan

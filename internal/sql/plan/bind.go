@@ -25,6 +25,7 @@ type builder struct {
 	guards           []Guard
 	seen             map[string]bool // "keyspace.table"
 	needsParamValues bool            // parameter values affect more than routing
+	private          bool            // the plan depends on Env.Hidden
 
 	// For generated text, client plans the client's statement. origin maps the offset of each
 	// literal that was copied from that statement to its slot there.

@@ -29,6 +29,8 @@ type Env struct {
 	Replica     bool   // reads go to replicas
 	TabletType  string // selects the routing rules; empty means vschema.Primary
 	Unbound     bool   // do not route by constants, because a vindex cannot map one of them
+
+	Hidden []string // keyspaces that information_schema must omit for this user
 }
 
 // Key returns one of t's column vindexes, bound to the types of its columns.
@@ -93,6 +95,8 @@ type Plan struct {
 	Effects  *effects.Set // connection state to copy to and from the server; nil for most plans
 	Offset   *ValueRef    // the OFFSET of a query, which counts toward FOUND_ROWS(); nil if absent
 	Env      Env          // for converting keys during execution; zero when Fast is set
+
+	Needs []Need // set by Require
 
 	// These fields matter to cross-shard transactions, whose writes may be replayed during
 	// recovery. ReplayUnsafeReason names the construct that could make a replay differ, or is
@@ -170,7 +174,7 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 	if err := checkDrift(p, stmt, env); err != nil {
 		return nil, err
 	}
-	p.NoCache = p.NoCache || b.needsParamValues
+	p.NoCache = p.NoCache || b.needsParamValues || b.private
 	if p.Fast == nil && p.Guards == nil && !p.NoCache {
 		p.Guards = b.guards
 	}
