@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pelorusdb/pelorus/internal/agent/accounts"
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/events"
@@ -32,6 +33,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/rewind"
+	"github.com/pelorusdb/pelorus/internal/agent/servertls"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	"github.com/pelorusdb/pelorus/internal/agent/streamer"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
@@ -39,7 +41,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -74,12 +78,18 @@ type Agent struct {
 
 	termCheck termCheck
 
+	node  *transport.Node
+	audit *audit.Log
+	// serverTLS is nil for an adopted server and without certificates.
+	serverTLS *servertls.Manager
+
 	// srv is nil for an adopted server.
 	srv *mysqld.Server
 	db  *dba.DB
 	// provisioner bootstraps the server. accountLock locks and unlocks its application account.
 	provisioner *bootstrap.Provisioner
 	accountLock *bootstrap.AccountLock
+	accounts    accountState
 	// op is a semaphore that serializes operations on the server.
 	op chan struct{}
 	// died signals that the server process has just exited.
@@ -180,6 +190,8 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	if err != nil {
 		return err
 	}
+	ctx = a.node.WithServerPolicy(ctx)
+	defer a.audit.Close()
 	defer a.db.Close()
 	defer a.fenceDB.Close()
 	if a.rejoin, err = a.newRejoin(); err != nil {
@@ -187,7 +199,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	}
 	defer a.rejoin.Close()
 	a.rewinder = a.newRewinder()
-	deps, closeStores, err := openStores(cfg, log, deps)
+	deps, closeStores, err := openStores(cfg, a.node, log, deps)
 	if err != nil {
 		return err
 	}
@@ -211,6 +223,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	group.Go(func() error { a.statusLoop(ctx); return nil })
 	group.Go(func() error { a.heartbeatLoop(ctx); return nil })
 	group.Go(func() error { a.ackLoop(ctx); return nil })
+	group.Go(func() error { a.accountsLoop(ctx); return nil })
 	group.Go(func() error { a.events.Run(ctx); return nil })
 	group.Go(func() error { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate); return nil })
 	group.Go(func() error { a.watchdog.Run(ctx); return nil })
@@ -222,6 +235,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 		group.Go(func() error { a.hostMonitor.WatchDisk(ctx, a.cfg.Dir, a.log); return nil })
 		group.Go(func() error { a.restartHungServer(ctx); return nil })
 		group.Go(func() error { a.watchServer(ctx); return nil })
+		group.Go(func() error { a.serverTLS.Run(ctx, a.db, a.srv.Binary().Flavor.IsMariaDB(), a.log); return nil })
 	}
 	err = group.Wait()
 	if errors.Is(err, context.Canceled) {
@@ -232,7 +246,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 
 // openStores connects to etcd unless a store was injected. It opens one connection for general use
 // and one for the lease.
-func openStores(cfg Config, log *slog.Logger, deps Deps) (Deps, func(), error) {
+func openStores(cfg Config, node *transport.Node, log *slog.Logger, deps Deps) (Deps, func(), error) {
 	var opened []topo.Store
 	closeAll := func() {
 		for _, s := range opened {
@@ -241,7 +255,9 @@ func openStores(cfg Config, log *slog.Logger, deps Deps) (Deps, func(), error) {
 	}
 	if deps.Store == nil {
 		for _, p := range []*topo.Store{&deps.Store, &deps.LeaseStore} {
-			store, err := etcd.Open(etcd.Config{Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log})
+			store, err := etcd.Open(etcd.Config{
+				Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log, Auth: cfg.EtcdAuth, Node: node,
+			})
 			if err != nil {
 				closeAll()
 				return deps, nil, err
@@ -257,7 +273,10 @@ func openStores(cfg Config, log *slog.Logger, deps Deps) (Deps, func(), error) {
 }
 
 func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Agent, error) {
-	creds, err := credentials.Load(cfg.Credentials)
+	creds, err := credentials.Watch(ctx, cfg.Credentials, log)
+	if err == nil && creds.GatewayOnly() {
+		err = fmt.Errorf("credentials %s: %w", cfg.Credentials, credentials.ErrGatewayOnly)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -278,8 +297,11 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		hub:       health.NewHub(), registry: prometheus.NewRegistry(), hostMonitor: health.NewHostMonitor(),
 		hidden: hidden,
 		voter:  lease.NewVoter(keeper.Boottime()),
-		peers:  peers.New(peers.Account{User: creds.DBA.User, Password: creds.DBA.Password}),
 	}
+	if err := a.openSecurity(); err != nil {
+		return nil, err
+	}
+	a.peers = peers.New(creds.DBA, a.node)
 	// The data directory of an adopted server is unknown, so its disk cannot be monitored.
 	network, addr, dir := "unix", cfg.Adopt, ""
 	if cfg.Adopt == "" {
@@ -291,7 +313,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 			Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort, Bind: cfg.ServerBind,
 			ServerID: uid, ReportHost: cfg.Host, BufferPoolBytes: cfg.BufferPoolBytes,
 			PerformanceSchema: cfg.PerformanceSchema,
-			Extra:             cfg.ServerOptions,
+			Extra:             append(a.serverTLS.Options(), cfg.ServerOptions...),
 		})
 		if err != nil {
 			return nil, err
@@ -300,7 +322,12 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	} else if !strings.HasPrefix(cfg.Adopt, "/") {
 		network = "tcp"
 	}
-	dbConfig := dba.Config{Network: network, Addr: addr, User: creds.DBA.User, Password: creds.DBA.Password}
+	if a.accounts.password, err = accounts.OpenLastPassword(cfg.Dir, creds.DBA); err != nil {
+		return nil, err
+	}
+	dbConfig := dba.Config{
+		Network: network, Addr: addr, User: creds.DBA.User, Passwords: a.accounts.password.Candidates,
+	}
 	a.db, a.fenceDB = dba.Open(dbConfig), dba.Open(dbConfig)
 	a.provisioner, a.accountLock = bootstrap.NewProvisioner(a.db, creds, a.srv == nil),
 		bootstrap.NewAccountLock(a.db, creds.App.User)
@@ -382,6 +409,7 @@ func (a *Agent) tabletRecord(l net.Listener) (*topov1.Tablet, error) {
 		Host: &a.cfg.Host, MysqlPort: proto.Uint32(uint32(a.cfg.ServerPort)),
 		AgentPort: proto.Uint32(uint32(l.Addr().(*net.TCPAddr).Port)), RegisteredAt: timestamppb.Now(),
 	}
+	rec.UserAccounts = rec.RegisteredAt
 	rec.Leases, rec.LeaseSeconds = rec.RegisteredAt, proto.Uint32(uint32(a.cfg.Lease/time.Second))
 	if a.srv != nil {
 		rec.Flavor, rec.ServerVersion = proto.String(a.srv.Binary().FlavorName), proto.String(a.srv.Binary().Version)

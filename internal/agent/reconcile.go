@@ -306,7 +306,9 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	if err := errors.Join(a.fitness.Load(), a.rejoin.Started(ctx, fl)); err != nil {
 		return err
 	}
+	a.setUpAccounts(ctx, fl, database)
 	rp := repl.New(a.db, fl, a.creds, a.log).WithAdopted(a.srv == nil).WithPositionStore(a.stateFile)
+	rp.WithSecurity(sourceSecurity{a})
 	if a.srv != nil {
 		rp.WithIdentity(a.srv).WithRelayLogFiles(a.srv)
 	}

@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -46,6 +48,10 @@ func (a *app) roleCommand(
 			if err != nil {
 				return &codedError{Code: exitUsage, Err: err}
 			}
+			// Roles reload their files by themselves. Unlike signal.Ignore, a handler is not
+			// inherited.
+			signal.Reset(syscall.SIGHUP)
+			signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 			ctx := cmd.Context()
 			if err := run(ctx, log); err != nil && !(ctx.Err() != nil && errors.Is(err, ctx.Err())) {
 				return err
@@ -100,13 +106,23 @@ func etcdFlags(f *pflag.FlagSet, endpoints *[]string, prefix *string) {
 
 func (a *app) topoCommand() *cobra.Command {
 	cfg := embed.DefaultConfig()
-	cmd := a.roleCommand("topo", "Run a single-node embedded etcd, or export and import the topology",
+	cmd := a.roleCommand("topo", "Run an embedded etcd member, or export and import the topology",
 		"  pelorus topo --data-dir /var/lib/pelorus/topo",
 		func(f *pflag.FlagSet) {
 			f.StringVar(&cfg.DataDir, "data-dir", cfg.DataDir, "etcd data directory")
 			f.StringVar(&cfg.Host, "host", cfg.Host, "address to listen on")
 			f.IntVar(&cfg.ClientPort, "client-port", cfg.ClientPort, "port for etcd client connections")
 			f.IntVar(&cfg.PeerPort, "peer-port", cfg.PeerPort, "port for etcd peer traffic")
+			f.StringSliceVar(&cfg.Members, "members", nil,
+				"peer addresses of all members as NAME=HOST:PORT,... (default: a single member)")
+			f.StringVar(&cfg.Name, "name", "", "name of this member in --members")
+			f.BoolVar(&cfg.Join, "join", false, "join a running cluster after etcdctl member add")
+			f.StringVar(&cfg.Prefix, "etcd-prefix", etcd.DefaultPrefix,
+				"key prefix within which agents and gateways may write")
+			f.BoolVar(&cfg.RestrictGateways, "restrict-gateways", false,
+				"let only the control API change users and vschemas; disables CREATE USER, GRANT and ALTER VSCHEMA")
+			listenerFlags(f, &cfg.Security)
+			f.StringVar(&cfg.AuditLog, "audit-log", "", auditLogHelp)
 		}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
 			return embed.Run(ctx, cfg, log)
 		})

@@ -62,7 +62,10 @@ func (s clusterService) RunDoctor(
 	}
 	f.CheckWorkflows(s.listWorkflows(topoCtx, run.Filter{Keyspace: req.Msg.GetKeyspace()}))
 	resp.Upgrade = s.checkReleases(ctx, f, status)
+	s.checkUsers(topoCtx, f, status)
 	s.checkSchemas(ctx, f, status)
+	s.checkSecurity(ctx, f, status)
+	s.checkPrivileges(ctx, f, status.GetKeyspaces())
 	slices.SortStableFunc(f.List, func(a, b *controlv1.Finding) int {
 		return int(b.GetSeverity()) - int(a.GetSeverity())
 	})

@@ -53,7 +53,7 @@ func TestWithoutQuorum(t *testing.T) {
 		if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
 			t.Fatal(err)
 		}
-		dialer := discovery.NewDialer()
+		dialer := discovery.NewDialer(nil)
 		defer dialer.Close()
 		watch := discovery.NewFleet(tp, dialer, log)
 		ctx, cancel := context.WithCancel(t.Context())

@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 
 // callTimeout limits a small request to a local process.
@@ -30,9 +31,9 @@ type controlClient struct {
 	users     controlv1connect.UserServiceClient
 }
 
-func newControlClient(addr string) *controlClient {
+func (d *directory) newControlClient(addr string) *controlClient {
 	base := "http://" + addr
-	c := http.DefaultClient
+	c := adminClient{d, certs.Control}
 	return &controlClient{
 		base: base, cluster: controlv1connect.NewClusterServiceClient(c, base),
 		keyspaces: controlv1connect.NewKeyspaceServiceClient(c, base),
@@ -50,15 +51,15 @@ func (a *controlClient) ready(ctx context.Context) error {
 	return err
 }
 
-func agentClient(p *process) tabletv1connect.TabletServiceClient {
-	return tabletv1connect.NewTabletServiceClient(http.DefaultClient, "http://"+addr(p))
+func (d *directory) agentClient(p *process) tabletv1connect.TabletServiceClient {
+	return tabletv1connect.NewTabletServiceClient(adminClient{d, certs.Tablet}, "http://"+addr(p))
 }
 
 // agentStatus fetches an agent's full status.
-func agentStatus(ctx context.Context, p *process) (*tabletv1.FullStatus, error) {
+func (d *directory) agentStatus(ctx context.Context, p *process) (*tabletv1.FullStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := agentClient(p).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	res, err := d.agentClient(p).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return nil, err
 	}
@@ -67,8 +68,8 @@ func agentStatus(ctx context.Context, p *process) (*tabletv1.FullStatus, error) 
 
 // checkServer returns nil if the MySQL server responds to its agent. If the agent's release does
 // not report this, the agent's /healthz must pass instead.
-func checkServer(ctx context.Context, p *process) error {
-	st, err := agentStatus(ctx, p)
+func (d *directory) checkServer(ctx context.Context, p *process) error {
+	st, err := d.agentStatus(ctx, p)
 	switch server := st.GetServer(); {
 	case err != nil:
 		return err
@@ -81,10 +82,10 @@ func checkServer(ctx context.Context, p *process) error {
 }
 
 // startServer asks an agent to start its server and returns once the server sends a handshake.
-func startServer(ctx context.Context, p *process) error {
+func (d *directory) startServer(ctx context.Context, p *process) error {
 	ctx, cancel := context.WithTimeout(ctx, serverStopTimeout)
 	defer cancel()
-	if _, err := agentClient(p).StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{})); err != nil {
+	if _, err := d.agentClient(p).StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{})); err != nil {
 		return fmt.Errorf("start the server of %s: %w", p.Tablet, err)
 	}
 	return nil
@@ -143,7 +144,7 @@ func (a *controlClient) createRoot(ctx context.Context) error {
 		}
 	}
 	if _, err := a.users.SetUser(ctx,
-		connect.NewRequest(&controlv1.SetUserRequest{Name: proto.String("root")})); err != nil {
+		connect.NewRequest(&controlv1.SetUserRequest{Name: proto.String("root"), Password: new("")})); err != nil {
 		return fmt.Errorf("create gateway user root: %w", err)
 	}
 	return nil

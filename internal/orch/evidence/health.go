@@ -57,6 +57,8 @@ type Observation struct {
 	// only if Unreachable is set.
 	Refused        bool
 	Since, TriedAt time.Time
+	// Rejected is true if authentication failed, which is no evidence about the agent.
+	Rejected bool
 }
 
 // Stale reports whether the report is missing or older than MaxAge.

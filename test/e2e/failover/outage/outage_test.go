@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"regexp"
 	"strings"
 	"sync"
@@ -15,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -156,7 +156,7 @@ func (fx *fixture) waitDown(pattern string) {
 }
 
 func (fx *fixture) get(path string) string {
-	res, err := http.Get("http://" + fx.Control + path)
+	res, err := fx.HTTP(certs.Control).Get("http://" + fx.Control + path)
 	if err != nil {
 		fx.t.Fatal(err)
 	}

@@ -219,6 +219,7 @@ func (fx *fixture) adopt(addr, keyspace, alias string) {
 	cmd := exec.Command(fx.Bin, "tablet", "--alias="+alias, "--keyspace="+keyspace, "--shard=-", "--adopt="+addr,
 		"--dir="+filepath.Join(fx.t.TempDir(), "agent"),
 		"--lease="+cluster.LongLease.String(), "--etcd="+etcd, "--credentials="+file,
+		"--certs-dir="+string(fx.Access().Certs),
 		"--port="+strconv.Itoa(servers.FreePort(fx.t)))
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
