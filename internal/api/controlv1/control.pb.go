@@ -1972,10 +1972,12 @@ type ApplySchemaRequest struct {
 	// sql holds one or more statements, separated by semicolons.
 	Sql *string `protobuf:"bytes,2,opt,name=sql" json:"sql,omitempty"`
 	// shards selects the shards to change; empty means all.
-	Shards        []string `protobuf:"bytes,3,rep,name=shards" json:"shards,omitempty"`
-	DryRun        *bool    `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Shards []string `protobuf:"bytes,3,rep,name=shards" json:"shards,omitempty"`
+	DryRun *bool    `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	// reassign_definers replaces sql. See TabletService.ReassignDefiners.
+	ReassignDefiners *bool `protobuf:"varint,60,opt,name=reassign_definers,json=reassignDefiners" json:"reassign_definers,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ApplySchemaRequest) Reset() {
@@ -2032,6 +2034,13 @@ func (x *ApplySchemaRequest) GetShards() []string {
 func (x *ApplySchemaRequest) GetDryRun() bool {
 	if x != nil && x.DryRun != nil {
 		return *x.DryRun
+	}
+	return false
+}
+
+func (x *ApplySchemaRequest) GetReassignDefiners() bool {
+	if x != nil && x.ReassignDefiners != nil {
+		return *x.ReassignDefiners
 	}
 	return false
 }
@@ -4430,12 +4439,24 @@ type SetUserRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// password is sent in cleartext, so the connection must be trusted. Only hashes are stored. If
-	// absent, the password is unchanged, and a new user gets an empty password.
+	// absent, the password is unchanged. A new user needs this field, which may be empty.
 	Password *string `protobuf:"bytes,2,opt,name=password" json:"password,omitempty"`
 	// keyspaces lists the keyspaces that the user may access. Absent means unchanged, and an empty
 	// list means all.
-	Keyspaces     *KeyspaceList `protobuf:"bytes,3,opt,name=keyspaces" json:"keyspaces,omitempty"`
-	ReadOnly      *bool         `protobuf:"varint,4,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
+	Keyspaces *KeyspaceList `protobuf:"bytes,3,opt,name=keyspaces" json:"keyspaces,omitempty"`
+	ReadOnly  *bool         `protobuf:"varint,4,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
+	// host selects the account; absent means "%".
+	Host *string `protobuf:"bytes,20,opt,name=host" json:"host,omitempty"`
+	// require is "NONE", "SSL" or "X509".
+	Require        *string `protobuf:"bytes,21,opt,name=require" json:"require,omitempty"`
+	Locked         *bool   `protobuf:"varint,22,opt,name=locked" json:"locked,omitempty"`
+	MaxConnections *uint32 `protobuf:"varint,23,opt,name=max_connections,json=maxConnections" json:"max_connections,omitempty"`
+	// auth_plugin selects how password is stored.
+	AuthPlugin *string `protobuf:"bytes,24,opt,name=auth_plugin,json=authPlugin" json:"auth_plugin,omitempty"`
+	// admin replaces the grants with ALL PRIVILEGES ON *.* WITH GRANT OPTION.
+	Admin *bool `protobuf:"varint,25,opt,name=admin" json:"admin,omitempty"`
+	// no_grants removes all grants.
+	NoGrants      *bool `protobuf:"varint,26,opt,name=no_grants,json=noGrants" json:"no_grants,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4498,6 +4519,55 @@ func (x *SetUserRequest) GetReadOnly() bool {
 	return false
 }
 
+func (x *SetUserRequest) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *SetUserRequest) GetRequire() string {
+	if x != nil && x.Require != nil {
+		return *x.Require
+	}
+	return ""
+}
+
+func (x *SetUserRequest) GetLocked() bool {
+	if x != nil && x.Locked != nil {
+		return *x.Locked
+	}
+	return false
+}
+
+func (x *SetUserRequest) GetMaxConnections() uint32 {
+	if x != nil && x.MaxConnections != nil {
+		return *x.MaxConnections
+	}
+	return 0
+}
+
+func (x *SetUserRequest) GetAuthPlugin() string {
+	if x != nil && x.AuthPlugin != nil {
+		return *x.AuthPlugin
+	}
+	return ""
+}
+
+func (x *SetUserRequest) GetAdmin() bool {
+	if x != nil && x.Admin != nil {
+		return *x.Admin
+	}
+	return false
+}
+
+func (x *SetUserRequest) GetNoGrants() bool {
+	if x != nil && x.NoGrants != nil {
+		return *x.NoGrants
+	}
+	return false
+}
+
 type KeyspaceList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Names         []string               `protobuf:"bytes,1,rep,name=names" json:"names,omitempty"`
@@ -4545,6 +4615,8 @@ func (x *KeyspaceList) GetNames() []string {
 type SetUserResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          *UserInfo              `protobuf:"bytes,1,opt,name=user" json:"user,omitempty"`
+	Created       *bool                  `protobuf:"varint,20,opt,name=created" json:"created,omitempty"`
+	Warnings      []string               `protobuf:"bytes,21,rep,name=warnings" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4586,13 +4658,35 @@ func (x *SetUserResponse) GetUser() *UserInfo {
 	return nil
 }
 
+func (x *SetUserResponse) GetCreated() bool {
+	if x != nil && x.Created != nil {
+		return *x.Created
+	}
+	return false
+}
+
+func (x *SetUserResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 // UserInfo describes a user without any password hashes or keys.
 type UserInfo struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
-	HasPassword   *bool                  `protobuf:"varint,2,opt,name=has_password,json=hasPassword" json:"has_password,omitempty"`
-	Keyspaces     []string               `protobuf:"bytes,3,rep,name=keyspaces" json:"keyspaces,omitempty"`
-	ReadOnly      *bool                  `protobuf:"varint,4,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Name           *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	HasPassword    *bool                  `protobuf:"varint,2,opt,name=has_password,json=hasPassword" json:"has_password,omitempty"`
+	Keyspaces      []string               `protobuf:"bytes,3,rep,name=keyspaces" json:"keyspaces,omitempty"`
+	ReadOnly       *bool                  `protobuf:"varint,4,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
+	Host           *string                `protobuf:"bytes,20,opt,name=host" json:"host,omitempty"`
+	Require        *string                `protobuf:"bytes,21,opt,name=require" json:"require,omitempty"`
+	Locked         *bool                  `protobuf:"varint,22,opt,name=locked" json:"locked,omitempty"`
+	MaxConnections *uint32                `protobuf:"varint,23,opt,name=max_connections,json=maxConnections" json:"max_connections,omitempty"`
+	AuthPlugin     *string                `protobuf:"bytes,24,opt,name=auth_plugin,json=authPlugin" json:"auth_plugin,omitempty"`
+	// grants are the rows of SHOW GRANTS. keyspaces and read_only summarize them; keyspaces is empty
+	// for all and ["-"] for none.
+	Grants        []string `protobuf:"bytes,25,rep,name=grants" json:"grants,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4655,6 +4749,48 @@ func (x *UserInfo) GetReadOnly() bool {
 	return false
 }
 
+func (x *UserInfo) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *UserInfo) GetRequire() string {
+	if x != nil && x.Require != nil {
+		return *x.Require
+	}
+	return ""
+}
+
+func (x *UserInfo) GetLocked() bool {
+	if x != nil && x.Locked != nil {
+		return *x.Locked
+	}
+	return false
+}
+
+func (x *UserInfo) GetMaxConnections() uint32 {
+	if x != nil && x.MaxConnections != nil {
+		return *x.MaxConnections
+	}
+	return 0
+}
+
+func (x *UserInfo) GetAuthPlugin() string {
+	if x != nil && x.AuthPlugin != nil {
+		return *x.AuthPlugin
+	}
+	return ""
+}
+
+func (x *UserInfo) GetGrants() []string {
+	if x != nil {
+		return x.Grants
+	}
+	return nil
+}
+
 type ListUsersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -4692,10 +4828,12 @@ func (*ListUsersRequest) Descriptor() ([]byte, []int) {
 }
 
 type ListUsersResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Users         []*UserInfo            `protobuf:"bytes,1,rep,name=users" json:"users,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Users []*UserInfo            `protobuf:"bytes,1,rep,name=users" json:"users,omitempty"`
+	// supports_accounts is the capability for hosts, grants and connections.
+	SupportsAccounts *bool `protobuf:"varint,20,opt,name=supports_accounts,json=supportsAccounts" json:"supports_accounts,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ListUsersResponse) Reset() {
@@ -4735,9 +4873,18 @@ func (x *ListUsersResponse) GetUsers() []*UserInfo {
 	return nil
 }
 
+func (x *ListUsersResponse) GetSupportsAccounts() bool {
+	if x != nil && x.SupportsAccounts != nil {
+		return *x.SupportsAccounts
+	}
+	return false
+}
+
 type DeleteUserRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	// host selects one account; absent means all accounts of the user.
+	Host          *string `protobuf:"bytes,20,opt,name=host" json:"host,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4779,8 +4926,16 @@ func (x *DeleteUserRequest) GetName() string {
 	return ""
 }
 
+func (x *DeleteUserRequest) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
 type DeleteUserResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Warnings      []string               `protobuf:"bytes,20,rep,name=warnings" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4815,6 +4970,476 @@ func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
 	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{82}
 }
 
+func (x *DeleteUserResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type RenameUserRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	// host defaults to "%", and new_host to host.
+	Host          *string `protobuf:"bytes,2,opt,name=host" json:"host,omitempty"`
+	NewName       *string `protobuf:"bytes,3,opt,name=new_name,json=newName" json:"new_name,omitempty"`
+	NewHost       *string `protobuf:"bytes,4,opt,name=new_host,json=newHost" json:"new_host,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenameUserRequest) Reset() {
+	*x = RenameUserRequest{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenameUserRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenameUserRequest) ProtoMessage() {}
+
+func (x *RenameUserRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenameUserRequest.ProtoReflect.Descriptor instead.
+func (*RenameUserRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{83}
+}
+
+func (x *RenameUserRequest) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *RenameUserRequest) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *RenameUserRequest) GetNewName() string {
+	if x != nil && x.NewName != nil {
+		return *x.NewName
+	}
+	return ""
+}
+
+func (x *RenameUserRequest) GetNewHost() string {
+	if x != nil && x.NewHost != nil {
+		return *x.NewHost
+	}
+	return ""
+}
+
+type RenameUserResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Warnings      []string               `protobuf:"bytes,1,rep,name=warnings" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenameUserResponse) Reset() {
+	*x = RenameUserResponse{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenameUserResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenameUserResponse) ProtoMessage() {}
+
+func (x *RenameUserResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenameUserResponse.ProtoReflect.Descriptor instead.
+func (*RenameUserResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{84}
+}
+
+func (x *RenameUserResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type ChangeGrantsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	// host defaults to "%".
+	Host *string `protobuf:"bytes,2,opt,name=host" json:"host,omitempty"`
+	// privileges are SQL names, such as "SELECT", "ALL" and "GRANT OPTION".
+	Privileges []string `protobuf:"bytes,3,rep,name=privileges" json:"privileges,omitempty"`
+	// object is "*.*", "KEYSPACE.*" or "KEYSPACE.TABLE", without quotes.
+	Object        *string `protobuf:"bytes,4,opt,name=object" json:"object,omitempty"`
+	Revoke        *bool   `protobuf:"varint,5,opt,name=revoke" json:"revoke,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeGrantsRequest) Reset() {
+	*x = ChangeGrantsRequest{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeGrantsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeGrantsRequest) ProtoMessage() {}
+
+func (x *ChangeGrantsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeGrantsRequest.ProtoReflect.Descriptor instead.
+func (*ChangeGrantsRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{85}
+}
+
+func (x *ChangeGrantsRequest) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *ChangeGrantsRequest) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *ChangeGrantsRequest) GetPrivileges() []string {
+	if x != nil {
+		return x.Privileges
+	}
+	return nil
+}
+
+func (x *ChangeGrantsRequest) GetObject() string {
+	if x != nil && x.Object != nil {
+		return *x.Object
+	}
+	return ""
+}
+
+func (x *ChangeGrantsRequest) GetRevoke() bool {
+	if x != nil && x.Revoke != nil {
+		return *x.Revoke
+	}
+	return false
+}
+
+type ChangeGrantsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          *UserInfo              `protobuf:"bytes,1,opt,name=user" json:"user,omitempty"`
+	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeGrantsResponse) Reset() {
+	*x = ChangeGrantsResponse{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeGrantsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeGrantsResponse) ProtoMessage() {}
+
+func (x *ChangeGrantsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeGrantsResponse.ProtoReflect.Descriptor instead.
+func (*ChangeGrantsResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{86}
+}
+
+func (x *ChangeGrantsResponse) GetUser() *UserInfo {
+	if x != nil {
+		return x.User
+	}
+	return nil
+}
+
+func (x *ChangeGrantsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type ListConnectionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// user limits the response; absent means all.
+	User          *string `protobuf:"bytes,1,opt,name=user" json:"user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListConnectionsRequest) Reset() {
+	*x = ListConnectionsRequest{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListConnectionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListConnectionsRequest) ProtoMessage() {}
+
+func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListConnectionsRequest.ProtoReflect.Descriptor instead.
+func (*ListConnectionsRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{87}
+}
+
+func (x *ListConnectionsRequest) GetUser() string {
+	if x != nil && x.User != nil {
+		return *x.User
+	}
+	return ""
+}
+
+type ListConnectionsResponse struct {
+	state         protoimpl.MessageState     `protogen:"open.v1"`
+	Connections   []*topov1.ClientConnection `protobuf:"bytes,1,rep,name=connections" json:"connections,omitempty"`
+	Warnings      []string                   `protobuf:"bytes,2,rep,name=warnings" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListConnectionsResponse) Reset() {
+	*x = ListConnectionsResponse{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListConnectionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListConnectionsResponse) ProtoMessage() {}
+
+func (x *ListConnectionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListConnectionsResponse.ProtoReflect.Descriptor instead.
+func (*ListConnectionsResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{88}
+}
+
+func (x *ListConnectionsResponse) GetConnections() []*topov1.ClientConnection {
+	if x != nil {
+		return x.Connections
+	}
+	return nil
+}
+
+func (x *ListConnectionsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type KillConnectionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At least one of id and user is required.
+	Id      *uint32 `protobuf:"varint,1,opt,name=id" json:"id,omitempty"`
+	User    *string `protobuf:"bytes,2,opt,name=user" json:"user,omitempty"`
+	Gateway *string `protobuf:"bytes,3,opt,name=gateway" json:"gateway,omitempty"`
+	// query_only ends the running statement and keeps the connection.
+	QueryOnly     *bool `protobuf:"varint,4,opt,name=query_only,json=queryOnly" json:"query_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KillConnectionsRequest) Reset() {
+	*x = KillConnectionsRequest{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KillConnectionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KillConnectionsRequest) ProtoMessage() {}
+
+func (x *KillConnectionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KillConnectionsRequest.ProtoReflect.Descriptor instead.
+func (*KillConnectionsRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{89}
+}
+
+func (x *KillConnectionsRequest) GetId() uint32 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *KillConnectionsRequest) GetUser() string {
+	if x != nil && x.User != nil {
+		return *x.User
+	}
+	return ""
+}
+
+func (x *KillConnectionsRequest) GetGateway() string {
+	if x != nil && x.Gateway != nil {
+		return *x.Gateway
+	}
+	return ""
+}
+
+func (x *KillConnectionsRequest) GetQueryOnly() bool {
+	if x != nil && x.QueryOnly != nil {
+		return *x.QueryOnly
+	}
+	return false
+}
+
+type KillConnectionsResponse struct {
+	state         protoimpl.MessageState     `protogen:"open.v1"`
+	Connections   []*topov1.ClientConnection `protobuf:"bytes,1,rep,name=connections" json:"connections,omitempty"`
+	Warnings      []string                   `protobuf:"bytes,2,rep,name=warnings" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KillConnectionsResponse) Reset() {
+	*x = KillConnectionsResponse{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KillConnectionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KillConnectionsResponse) ProtoMessage() {}
+
+func (x *KillConnectionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KillConnectionsResponse.ProtoReflect.Descriptor instead.
+func (*KillConnectionsResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{90}
+}
+
+func (x *KillConnectionsResponse) GetConnections() []*topov1.ClientConnection {
+	if x != nil {
+		return x.Connections
+	}
+	return nil
+}
+
+func (x *KillConnectionsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 type ListWorkflowsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// keyspace and kind limit the response; absent means all.
@@ -4828,7 +5453,7 @@ type ListWorkflowsRequest struct {
 
 func (x *ListWorkflowsRequest) Reset() {
 	*x = ListWorkflowsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4840,7 +5465,7 @@ func (x *ListWorkflowsRequest) String() string {
 func (*ListWorkflowsRequest) ProtoMessage() {}
 
 func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4853,7 +5478,7 @@ func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{83}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ListWorkflowsRequest) GetKeyspace() string {
@@ -4886,7 +5511,7 @@ type ListWorkflowsResponse struct {
 
 func (x *ListWorkflowsResponse) Reset() {
 	*x = ListWorkflowsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4898,7 +5523,7 @@ func (x *ListWorkflowsResponse) String() string {
 func (*ListWorkflowsResponse) ProtoMessage() {}
 
 func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4911,7 +5536,7 @@ func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{84}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ListWorkflowsResponse) GetWorkflows() []*workflowv1.Workflow {
@@ -4934,7 +5559,7 @@ type GetWorkflowRequest struct {
 
 func (x *GetWorkflowRequest) Reset() {
 	*x = GetWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4946,7 +5571,7 @@ func (x *GetWorkflowRequest) String() string {
 func (*GetWorkflowRequest) ProtoMessage() {}
 
 func (x *GetWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4959,7 +5584,7 @@ func (x *GetWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*GetWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{85}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *GetWorkflowRequest) GetId() string {
@@ -4992,7 +5617,7 @@ type GetWorkflowResponse struct {
 
 func (x *GetWorkflowResponse) Reset() {
 	*x = GetWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5004,7 +5629,7 @@ func (x *GetWorkflowResponse) String() string {
 func (*GetWorkflowResponse) ProtoMessage() {}
 
 func (x *GetWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5017,7 +5642,7 @@ func (x *GetWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*GetWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{86}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *GetWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5036,7 +5661,7 @@ type PauseWorkflowRequest struct {
 
 func (x *PauseWorkflowRequest) Reset() {
 	*x = PauseWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5048,7 +5673,7 @@ func (x *PauseWorkflowRequest) String() string {
 func (*PauseWorkflowRequest) ProtoMessage() {}
 
 func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5061,7 +5686,7 @@ func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{87}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *PauseWorkflowRequest) GetId() string {
@@ -5080,7 +5705,7 @@ type PauseWorkflowResponse struct {
 
 func (x *PauseWorkflowResponse) Reset() {
 	*x = PauseWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5092,7 +5717,7 @@ func (x *PauseWorkflowResponse) String() string {
 func (*PauseWorkflowResponse) ProtoMessage() {}
 
 func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5105,7 +5730,7 @@ func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{88}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *PauseWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5124,7 +5749,7 @@ type ResumeWorkflowRequest struct {
 
 func (x *ResumeWorkflowRequest) Reset() {
 	*x = ResumeWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5136,7 +5761,7 @@ func (x *ResumeWorkflowRequest) String() string {
 func (*ResumeWorkflowRequest) ProtoMessage() {}
 
 func (x *ResumeWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5149,7 +5774,7 @@ func (x *ResumeWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*ResumeWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{89}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ResumeWorkflowRequest) GetId() string {
@@ -5168,7 +5793,7 @@ type ResumeWorkflowResponse struct {
 
 func (x *ResumeWorkflowResponse) Reset() {
 	*x = ResumeWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5180,7 +5805,7 @@ func (x *ResumeWorkflowResponse) String() string {
 func (*ResumeWorkflowResponse) ProtoMessage() {}
 
 func (x *ResumeWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5193,7 +5818,7 @@ func (x *ResumeWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*ResumeWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{90}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ResumeWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5214,7 +5839,7 @@ type CancelWorkflowRequest struct {
 
 func (x *CancelWorkflowRequest) Reset() {
 	*x = CancelWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5226,7 +5851,7 @@ func (x *CancelWorkflowRequest) String() string {
 func (*CancelWorkflowRequest) ProtoMessage() {}
 
 func (x *CancelWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5239,7 +5864,7 @@ func (x *CancelWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*CancelWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{91}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *CancelWorkflowRequest) GetId() string {
@@ -5265,7 +5890,7 @@ type CancelWorkflowResponse struct {
 
 func (x *CancelWorkflowResponse) Reset() {
 	*x = CancelWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5277,7 +5902,7 @@ func (x *CancelWorkflowResponse) String() string {
 func (*CancelWorkflowResponse) ProtoMessage() {}
 
 func (x *CancelWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5290,7 +5915,7 @@ func (x *CancelWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*CancelWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{92}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *CancelWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5320,7 +5945,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5332,7 +5957,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5345,7 +5970,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{93}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Upgrade) GetNewest() string {
@@ -5400,7 +6025,7 @@ type UpgradeComponent struct {
 
 func (x *UpgradeComponent) Reset() {
 	*x = UpgradeComponent{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +6037,7 @@ func (x *UpgradeComponent) String() string {
 func (*UpgradeComponent) ProtoMessage() {}
 
 func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +6050,7 @@ func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeComponent.ProtoReflect.Descriptor instead.
 func (*UpgradeComponent) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{94}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *UpgradeComponent) GetKind() string {
@@ -5465,7 +6090,7 @@ type Capabilities struct {
 
 func (x *Capabilities) Reset() {
 	*x = Capabilities{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5477,7 +6102,7 @@ func (x *Capabilities) String() string {
 func (*Capabilities) ProtoMessage() {}
 
 func (x *Capabilities) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5490,7 +6115,7 @@ func (x *Capabilities) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Capabilities.ProtoReflect.Descriptor instead.
 func (*Capabilities) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{95}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Capabilities) GetNames() []string {
@@ -5513,7 +6138,7 @@ type UpgradeStep struct {
 
 func (x *UpgradeStep) Reset() {
 	*x = UpgradeStep{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5525,7 +6150,7 @@ func (x *UpgradeStep) String() string {
 func (*UpgradeStep) ProtoMessage() {}
 
 func (x *UpgradeStep) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5538,7 +6163,7 @@ func (x *UpgradeStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeStep.ProtoReflect.Descriptor instead.
 func (*UpgradeStep) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{96}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *UpgradeStep) GetKind() string {
@@ -5575,7 +6200,7 @@ type IncompleteAnalysis struct {
 
 func (x *IncompleteAnalysis) Reset() {
 	*x = IncompleteAnalysis{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +6212,7 @@ func (x *IncompleteAnalysis) String() string {
 func (*IncompleteAnalysis) ProtoMessage() {}
 
 func (x *IncompleteAnalysis) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +6225,7 @@ func (x *IncompleteAnalysis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IncompleteAnalysis.ProtoReflect.Descriptor instead.
 func (*IncompleteAnalysis) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{97}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *IncompleteAnalysis) GetCode() string {
@@ -5639,7 +6264,7 @@ type CloneTabletRequest struct {
 
 func (x *CloneTabletRequest) Reset() {
 	*x = CloneTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5651,7 +6276,7 @@ func (x *CloneTabletRequest) String() string {
 func (*CloneTabletRequest) ProtoMessage() {}
 
 func (x *CloneTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5664,7 +6289,7 @@ func (x *CloneTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneTabletRequest.ProtoReflect.Descriptor instead.
 func (*CloneTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{98}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *CloneTabletRequest) GetAlias() string {
@@ -5704,7 +6329,7 @@ type CloneTabletResponse struct {
 
 func (x *CloneTabletResponse) Reset() {
 	*x = CloneTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5716,7 +6341,7 @@ func (x *CloneTabletResponse) String() string {
 func (*CloneTabletResponse) ProtoMessage() {}
 
 func (x *CloneTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5729,7 +6354,7 @@ func (x *CloneTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneTabletResponse.ProtoReflect.Descriptor instead.
 func (*CloneTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{99}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *CloneTabletResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5748,7 +6373,7 @@ type ListErrantRequest struct {
 
 func (x *ListErrantRequest) Reset() {
 	*x = ListErrantRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5760,7 +6385,7 @@ func (x *ListErrantRequest) String() string {
 func (*ListErrantRequest) ProtoMessage() {}
 
 func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5773,7 +6398,7 @@ func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantRequest.ProtoReflect.Descriptor instead.
 func (*ListErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{100}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ListErrantRequest) GetAlias() string {
@@ -5792,7 +6417,7 @@ type ListErrantResponse struct {
 
 func (x *ListErrantResponse) Reset() {
 	*x = ListErrantResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5804,7 +6429,7 @@ func (x *ListErrantResponse) String() string {
 func (*ListErrantResponse) ProtoMessage() {}
 
 func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5817,7 +6442,7 @@ func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantResponse.ProtoReflect.Descriptor instead.
 func (*ListErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{101}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ListErrantResponse) GetFiles() []*tabletv1.ErrantFile {
@@ -5839,7 +6464,7 @@ type ReadErrantRequest struct {
 
 func (x *ReadErrantRequest) Reset() {
 	*x = ReadErrantRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5851,7 +6476,7 @@ func (x *ReadErrantRequest) String() string {
 func (*ReadErrantRequest) ProtoMessage() {}
 
 func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5864,7 +6489,7 @@ func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantRequest.ProtoReflect.Descriptor instead.
 func (*ReadErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{102}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ReadErrantRequest) GetAlias() string {
@@ -5898,7 +6523,7 @@ type ReadErrantResponse struct {
 
 func (x *ReadErrantResponse) Reset() {
 	*x = ReadErrantResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5910,7 +6535,7 @@ func (x *ReadErrantResponse) String() string {
 func (*ReadErrantResponse) ProtoMessage() {}
 
 func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5923,7 +6548,7 @@ func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantResponse.ProtoReflect.Descriptor instead.
 func (*ReadErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{103}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ReadErrantResponse) GetData() []byte {
@@ -6062,12 +6687,13 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x03 \x01(\tR\x06tablet\x126\n" +
-	"\x06tables\x18\x04 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"s\n" +
+	"\x06tables\x18\x04 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"\xa0\x01\n" +
 	"\x12ApplySchemaRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12\x16\n" +
 	"\x06shards\x18\x03 \x03(\tR\x06shards\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"\x92\x01\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12+\n" +
+	"\x11reassign_definers\x18< \x01(\bR\x10reassignDefiners\"\x92\x01\n" +
 	"\x13ApplySchemaResponse\x12\x1e\n" +
 	"\n" +
 	"statements\x18\x01 \x03(\tR\n" +
@@ -6216,27 +6842,79 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x13DeleteTabletRequest\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x16\n" +
-	"\x14DeleteTabletResponse\"\x9d\x01\n" +
+	"\x14DeleteTabletResponse\"\xe0\x02\n" +
 	"\x0eSetUserRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword\x12>\n" +
 	"\tkeyspaces\x18\x03 \x01(\v2 .pelorus.control.v1.KeyspaceListR\tkeyspaces\x12\x1b\n" +
-	"\tread_only\x18\x04 \x01(\bR\breadOnly\"$\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x12\n" +
+	"\x04host\x18\x14 \x01(\tR\x04host\x12\x18\n" +
+	"\arequire\x18\x15 \x01(\tR\arequire\x12\x16\n" +
+	"\x06locked\x18\x16 \x01(\bR\x06locked\x12'\n" +
+	"\x0fmax_connections\x18\x17 \x01(\rR\x0emaxConnections\x12\x1f\n" +
+	"\vauth_plugin\x18\x18 \x01(\tR\n" +
+	"authPlugin\x12\x14\n" +
+	"\x05admin\x18\x19 \x01(\bR\x05admin\x12\x1b\n" +
+	"\tno_grants\x18\x1a \x01(\bR\bnoGrants\"$\n" +
 	"\fKeyspaceList\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"C\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"y\n" +
 	"\x0fSetUserResponse\x120\n" +
-	"\x04user\x18\x01 \x01(\v2\x1c.pelorus.control.v1.UserInfoR\x04user\"|\n" +
+	"\x04user\x18\x01 \x01(\v2\x1c.pelorus.control.v1.UserInfoR\x04user\x12\x18\n" +
+	"\acreated\x18\x14 \x01(\bR\acreated\x12\x1a\n" +
+	"\bwarnings\x18\x15 \x03(\tR\bwarnings\"\xa4\x02\n" +
 	"\bUserInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fhas_password\x18\x02 \x01(\bR\vhasPassword\x12\x1c\n" +
 	"\tkeyspaces\x18\x03 \x03(\tR\tkeyspaces\x12\x1b\n" +
-	"\tread_only\x18\x04 \x01(\bR\breadOnly\"\x12\n" +
-	"\x10ListUsersRequest\"G\n" +
+	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x12\n" +
+	"\x04host\x18\x14 \x01(\tR\x04host\x12\x18\n" +
+	"\arequire\x18\x15 \x01(\tR\arequire\x12\x16\n" +
+	"\x06locked\x18\x16 \x01(\bR\x06locked\x12'\n" +
+	"\x0fmax_connections\x18\x17 \x01(\rR\x0emaxConnections\x12\x1f\n" +
+	"\vauth_plugin\x18\x18 \x01(\tR\n" +
+	"authPlugin\x12\x16\n" +
+	"\x06grants\x18\x19 \x03(\tR\x06grants\"\x12\n" +
+	"\x10ListUsersRequest\"t\n" +
 	"\x11ListUsersResponse\x122\n" +
-	"\x05users\x18\x01 \x03(\v2\x1c.pelorus.control.v1.UserInfoR\x05users\"'\n" +
+	"\x05users\x18\x01 \x03(\v2\x1c.pelorus.control.v1.UserInfoR\x05users\x12+\n" +
+	"\x11supports_accounts\x18\x14 \x01(\bR\x10supportsAccounts\";\n" +
 	"\x11DeleteUserRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x14\n" +
-	"\x12DeleteUserResponse\"b\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04host\x18\x14 \x01(\tR\x04host\"0\n" +
+	"\x12DeleteUserResponse\x12\x1a\n" +
+	"\bwarnings\x18\x14 \x03(\tR\bwarnings\"q\n" +
+	"\x11RenameUserRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x19\n" +
+	"\bnew_name\x18\x03 \x01(\tR\anewName\x12\x19\n" +
+	"\bnew_host\x18\x04 \x01(\tR\anewHost\"0\n" +
+	"\x12RenameUserResponse\x12\x1a\n" +
+	"\bwarnings\x18\x01 \x03(\tR\bwarnings\"\x8d\x01\n" +
+	"\x13ChangeGrantsRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x1e\n" +
+	"\n" +
+	"privileges\x18\x03 \x03(\tR\n" +
+	"privileges\x12\x16\n" +
+	"\x06object\x18\x04 \x01(\tR\x06object\x12\x16\n" +
+	"\x06revoke\x18\x05 \x01(\bR\x06revoke\"d\n" +
+	"\x14ChangeGrantsResponse\x120\n" +
+	"\x04user\x18\x01 \x01(\v2\x1c.pelorus.control.v1.UserInfoR\x04user\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\",\n" +
+	"\x16ListConnectionsRequest\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\"z\n" +
+	"\x17ListConnectionsResponse\x12C\n" +
+	"\vconnections\x18\x01 \x03(\v2!.pelorus.topo.v1.ClientConnectionR\vconnections\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"u\n" +
+	"\x16KillConnectionsRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x18\n" +
+	"\agateway\x18\x03 \x01(\tR\agateway\x12\x1d\n" +
+	"\n" +
+	"query_only\x18\x04 \x01(\bR\tqueryOnly\"z\n" +
+	"\x17KillConnectionsResponse\x12C\n" +
+	"\vconnections\x18\x01 \x03(\v2!.pelorus.topo.v1.ClientConnectionR\vconnections\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"b\n" +
 	"\x14ListWorkflowsRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1a\n" +
@@ -6359,12 +7037,17 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\n" +
 	"ListErrant\x12%.pelorus.control.v1.ListErrantRequest\x1a&.pelorus.control.v1.ListErrantResponse\x12[\n" +
 	"\n" +
-	"ReadErrant\x12%.pelorus.control.v1.ReadErrantRequest\x1a&.pelorus.control.v1.ReadErrantResponse2\x98\x02\n" +
+	"ReadErrant\x12%.pelorus.control.v1.ReadErrantRequest\x1a&.pelorus.control.v1.ReadErrantResponse2\xb0\x05\n" +
 	"\vUserService\x12R\n" +
 	"\aSetUser\x12\".pelorus.control.v1.SetUserRequest\x1a#.pelorus.control.v1.SetUserResponse\x12X\n" +
 	"\tListUsers\x12$.pelorus.control.v1.ListUsersRequest\x1a%.pelorus.control.v1.ListUsersResponse\x12[\n" +
 	"\n" +
-	"DeleteUser\x12%.pelorus.control.v1.DeleteUserRequest\x1a&.pelorus.control.v1.DeleteUserResponse2\x8f\x04\n" +
+	"DeleteUser\x12%.pelorus.control.v1.DeleteUserRequest\x1a&.pelorus.control.v1.DeleteUserResponse\x12[\n" +
+	"\n" +
+	"RenameUser\x12%.pelorus.control.v1.RenameUserRequest\x1a&.pelorus.control.v1.RenameUserResponse\x12a\n" +
+	"\fChangeGrants\x12'.pelorus.control.v1.ChangeGrantsRequest\x1a(.pelorus.control.v1.ChangeGrantsResponse\x12j\n" +
+	"\x0fListConnections\x12*.pelorus.control.v1.ListConnectionsRequest\x1a+.pelorus.control.v1.ListConnectionsResponse\x12j\n" +
+	"\x0fKillConnections\x12*.pelorus.control.v1.KillConnectionsRequest\x1a+.pelorus.control.v1.KillConnectionsResponse2\x8f\x04\n" +
 	"\x0fWorkflowService\x12d\n" +
 	"\rListWorkflows\x12(.pelorus.control.v1.ListWorkflowsRequest\x1a).pelorus.control.v1.ListWorkflowsResponse\x12^\n" +
 	"\vGetWorkflow\x12&.pelorus.control.v1.GetWorkflowRequest\x1a'.pelorus.control.v1.GetWorkflowResponse\x12d\n" +
@@ -6385,7 +7068,7 @@ func file_pelorus_control_v1_control_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_control_v1_control_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_control_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
+var file_pelorus_control_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 112)
 var file_pelorus_control_v1_control_proto_goTypes = []any{
 	(Health)(0),                        // 0: pelorus.control.v1.Health
 	(Severity)(0),                      // 1: pelorus.control.v1.Severity
@@ -6472,210 +7155,230 @@ var file_pelorus_control_v1_control_proto_goTypes = []any{
 	(*ListUsersResponse)(nil),          // 82: pelorus.control.v1.ListUsersResponse
 	(*DeleteUserRequest)(nil),          // 83: pelorus.control.v1.DeleteUserRequest
 	(*DeleteUserResponse)(nil),         // 84: pelorus.control.v1.DeleteUserResponse
-	(*ListWorkflowsRequest)(nil),       // 85: pelorus.control.v1.ListWorkflowsRequest
-	(*ListWorkflowsResponse)(nil),      // 86: pelorus.control.v1.ListWorkflowsResponse
-	(*GetWorkflowRequest)(nil),         // 87: pelorus.control.v1.GetWorkflowRequest
-	(*GetWorkflowResponse)(nil),        // 88: pelorus.control.v1.GetWorkflowResponse
-	(*PauseWorkflowRequest)(nil),       // 89: pelorus.control.v1.PauseWorkflowRequest
-	(*PauseWorkflowResponse)(nil),      // 90: pelorus.control.v1.PauseWorkflowResponse
-	(*ResumeWorkflowRequest)(nil),      // 91: pelorus.control.v1.ResumeWorkflowRequest
-	(*ResumeWorkflowResponse)(nil),     // 92: pelorus.control.v1.ResumeWorkflowResponse
-	(*CancelWorkflowRequest)(nil),      // 93: pelorus.control.v1.CancelWorkflowRequest
-	(*CancelWorkflowResponse)(nil),     // 94: pelorus.control.v1.CancelWorkflowResponse
-	(*Upgrade)(nil),                    // 95: pelorus.control.v1.Upgrade
-	(*UpgradeComponent)(nil),           // 96: pelorus.control.v1.UpgradeComponent
-	(*Capabilities)(nil),               // 97: pelorus.control.v1.Capabilities
-	(*UpgradeStep)(nil),                // 98: pelorus.control.v1.UpgradeStep
-	(*IncompleteAnalysis)(nil),         // 99: pelorus.control.v1.IncompleteAnalysis
-	(*CloneTabletRequest)(nil),         // 100: pelorus.control.v1.CloneTabletRequest
-	(*CloneTabletResponse)(nil),        // 101: pelorus.control.v1.CloneTabletResponse
-	(*ListErrantRequest)(nil),          // 102: pelorus.control.v1.ListErrantRequest
-	(*ListErrantResponse)(nil),         // 103: pelorus.control.v1.ListErrantResponse
-	(*ReadErrantRequest)(nil),          // 104: pelorus.control.v1.ReadErrantRequest
-	(*ReadErrantResponse)(nil),         // 105: pelorus.control.v1.ReadErrantResponse
-	(*timestamppb.Timestamp)(nil),      // 106: google.protobuf.Timestamp
-	(*workflowv1.Workflow)(nil),        // 107: pelorus.workflow.v1.Workflow
-	(*topov1.Keyspace)(nil),            // 108: pelorus.topo.v1.Keyspace
-	(*topov1.Shard)(nil),               // 109: pelorus.topo.v1.Shard
-	(*topov1.Tablet)(nil),              // 110: pelorus.topo.v1.Tablet
-	(*tabletv1.FullStatus)(nil),        // 111: pelorus.tablet.v1.FullStatus
-	(topov1.Durability)(0),             // 112: pelorus.topo.v1.Durability
-	(*tabletv1.TableSchema)(nil),       // 113: pelorus.tablet.v1.TableSchema
-	(*durationpb.Duration)(nil),        // 114: google.protobuf.Duration
-	(*tabletv1.Transaction)(nil),       // 115: pelorus.tablet.v1.Transaction
-	(topov1.TabletType)(0),             // 116: pelorus.topo.v1.TabletType
-	(topov1.Promotion)(0),              // 117: pelorus.topo.v1.Promotion
-	(*tabletv1.ErrantFile)(nil),        // 118: pelorus.tablet.v1.ErrantFile
+	(*RenameUserRequest)(nil),          // 85: pelorus.control.v1.RenameUserRequest
+	(*RenameUserResponse)(nil),         // 86: pelorus.control.v1.RenameUserResponse
+	(*ChangeGrantsRequest)(nil),        // 87: pelorus.control.v1.ChangeGrantsRequest
+	(*ChangeGrantsResponse)(nil),       // 88: pelorus.control.v1.ChangeGrantsResponse
+	(*ListConnectionsRequest)(nil),     // 89: pelorus.control.v1.ListConnectionsRequest
+	(*ListConnectionsResponse)(nil),    // 90: pelorus.control.v1.ListConnectionsResponse
+	(*KillConnectionsRequest)(nil),     // 91: pelorus.control.v1.KillConnectionsRequest
+	(*KillConnectionsResponse)(nil),    // 92: pelorus.control.v1.KillConnectionsResponse
+	(*ListWorkflowsRequest)(nil),       // 93: pelorus.control.v1.ListWorkflowsRequest
+	(*ListWorkflowsResponse)(nil),      // 94: pelorus.control.v1.ListWorkflowsResponse
+	(*GetWorkflowRequest)(nil),         // 95: pelorus.control.v1.GetWorkflowRequest
+	(*GetWorkflowResponse)(nil),        // 96: pelorus.control.v1.GetWorkflowResponse
+	(*PauseWorkflowRequest)(nil),       // 97: pelorus.control.v1.PauseWorkflowRequest
+	(*PauseWorkflowResponse)(nil),      // 98: pelorus.control.v1.PauseWorkflowResponse
+	(*ResumeWorkflowRequest)(nil),      // 99: pelorus.control.v1.ResumeWorkflowRequest
+	(*ResumeWorkflowResponse)(nil),     // 100: pelorus.control.v1.ResumeWorkflowResponse
+	(*CancelWorkflowRequest)(nil),      // 101: pelorus.control.v1.CancelWorkflowRequest
+	(*CancelWorkflowResponse)(nil),     // 102: pelorus.control.v1.CancelWorkflowResponse
+	(*Upgrade)(nil),                    // 103: pelorus.control.v1.Upgrade
+	(*UpgradeComponent)(nil),           // 104: pelorus.control.v1.UpgradeComponent
+	(*Capabilities)(nil),               // 105: pelorus.control.v1.Capabilities
+	(*UpgradeStep)(nil),                // 106: pelorus.control.v1.UpgradeStep
+	(*IncompleteAnalysis)(nil),         // 107: pelorus.control.v1.IncompleteAnalysis
+	(*CloneTabletRequest)(nil),         // 108: pelorus.control.v1.CloneTabletRequest
+	(*CloneTabletResponse)(nil),        // 109: pelorus.control.v1.CloneTabletResponse
+	(*ListErrantRequest)(nil),          // 110: pelorus.control.v1.ListErrantRequest
+	(*ListErrantResponse)(nil),         // 111: pelorus.control.v1.ListErrantResponse
+	(*ReadErrantRequest)(nil),          // 112: pelorus.control.v1.ReadErrantRequest
+	(*ReadErrantResponse)(nil),         // 113: pelorus.control.v1.ReadErrantResponse
+	(*timestamppb.Timestamp)(nil),      // 114: google.protobuf.Timestamp
+	(*workflowv1.Workflow)(nil),        // 115: pelorus.workflow.v1.Workflow
+	(*topov1.Keyspace)(nil),            // 116: pelorus.topo.v1.Keyspace
+	(*topov1.Shard)(nil),               // 117: pelorus.topo.v1.Shard
+	(*topov1.Tablet)(nil),              // 118: pelorus.topo.v1.Tablet
+	(*tabletv1.FullStatus)(nil),        // 119: pelorus.tablet.v1.FullStatus
+	(topov1.Durability)(0),             // 120: pelorus.topo.v1.Durability
+	(*tabletv1.TableSchema)(nil),       // 121: pelorus.tablet.v1.TableSchema
+	(*durationpb.Duration)(nil),        // 122: google.protobuf.Duration
+	(*tabletv1.Transaction)(nil),       // 123: pelorus.tablet.v1.Transaction
+	(topov1.TabletType)(0),             // 124: pelorus.topo.v1.TabletType
+	(topov1.Promotion)(0),              // 125: pelorus.topo.v1.Promotion
+	(*topov1.ClientConnection)(nil),    // 126: pelorus.topo.v1.ClientConnection
+	(*tabletv1.ErrantFile)(nil),        // 127: pelorus.tablet.v1.ErrantFile
 }
 var file_pelorus_control_v1_control_proto_depIdxs = []int32{
-	106, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
+	114, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
 	4,   // 1: pelorus.control.v1.GetStatusResponse.keyspaces:type_name -> pelorus.control.v1.KeyspaceStatus
 	9,   // 2: pelorus.control.v1.GetStatusResponse.topology:type_name -> pelorus.control.v1.Finding
-	107, // 3: pelorus.control.v1.GetStatusResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
-	108, // 4: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	115, // 3: pelorus.control.v1.GetStatusResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	116, // 4: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
 	5,   // 5: pelorus.control.v1.KeyspaceStatus.shards:type_name -> pelorus.control.v1.ShardStatus
-	109, // 6: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
+	117, // 6: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
 	6,   // 7: pelorus.control.v1.ShardStatus.tablets:type_name -> pelorus.control.v1.TabletStatus
 	0,   // 8: pelorus.control.v1.ShardStatus.health:type_name -> pelorus.control.v1.Health
-	110, // 9: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
-	111, // 10: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
-	106, // 11: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
+	118, // 9: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
+	119, // 10: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
+	114, // 11: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
 	0,   // 12: pelorus.control.v1.TabletStatus.health:type_name -> pelorus.control.v1.Health
 	9,   // 13: pelorus.control.v1.RunDoctorResponse.findings:type_name -> pelorus.control.v1.Finding
-	95,  // 14: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
+	103, // 14: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
 	1,   // 15: pelorus.control.v1.Finding.severity:type_name -> pelorus.control.v1.Severity
 	12,  // 16: pelorus.control.v1.GetVersionResponse.components:type_name -> pelorus.control.v1.ComponentVersion
-	112, // 17: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	108, // 18: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	109, // 19: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	108, // 20: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
-	108, // 21: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	109, // 22: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	112, // 23: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	108, // 24: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	106, // 25: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
-	113, // 26: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	120, // 17: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	116, // 18: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	117, // 19: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	116, // 20: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
+	116, // 21: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	117, // 22: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	120, // 23: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	116, // 24: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	114, // 25: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
+	121, // 26: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
 	35,  // 27: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
-	114, // 28: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
-	109, // 29: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	109, // 30: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
+	122, // 28: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
+	117, // 29: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	117, // 30: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
 	5,   // 31: pelorus.control.v1.ListShardsResponse.statuses:type_name -> pelorus.control.v1.ShardStatus
-	109, // 32: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	110, // 33: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
+	117, // 32: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	118, // 33: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
 	0,   // 34: pelorus.control.v1.GetShardResponse.health:type_name -> pelorus.control.v1.Health
-	109, // 35: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	106, // 36: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
-	114, // 37: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
-	114, // 38: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
-	109, // 39: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	117, // 35: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	114, // 36: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
+	122, // 37: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
+	122, // 38: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
+	117, // 39: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
 	46,  // 40: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
-	114, // 41: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
-	107, // 42: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	114, // 43: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
-	109, // 44: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
+	122, // 41: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
+	115, // 42: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	122, // 43: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
+	117, // 44: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
 	46,  // 45: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
-	114, // 46: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
-	109, // 47: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
+	122, // 46: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
+	117, // 47: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
 	46,  // 48: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
-	115, // 49: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
+	123, // 49: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
 	6,   // 50: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
 	6,   // 51: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
-	111, // 52: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
-	116, // 53: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
-	110, // 54: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	117, // 55: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
-	110, // 56: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	119, // 52: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
+	124, // 53: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
+	118, // 54: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	125, // 55: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
+	118, // 56: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
 	78,  // 57: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
 	80,  // 58: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
 	80,  // 59: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
-	107, // 60: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
-	106, // 61: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
-	114, // 62: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
-	107, // 63: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	107, // 64: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	107, // 65: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	107, // 66: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	96,  // 67: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
-	98,  // 68: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
-	99,  // 69: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
-	97,  // 70: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
-	107, // 71: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	118, // 72: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	2,   // 73: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
-	7,   // 74: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
-	10,  // 75: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
-	13,  // 76: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
-	15,  // 77: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
-	17,  // 78: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
-	19,  // 79: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
-	21,  // 80: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
-	23,  // 81: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
-	25,  // 82: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
-	27,  // 83: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
-	29,  // 84: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
-	31,  // 85: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
-	33,  // 86: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
-	49,  // 87: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
-	36,  // 88: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
-	38,  // 89: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
-	40,  // 90: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
-	42,  // 91: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
-	44,  // 92: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
-	47,  // 93: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
-	51,  // 94: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
-	53,  // 95: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
-	55,  // 96: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
-	57,  // 97: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
-	59,  // 98: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
-	61,  // 99: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
-	63,  // 100: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
-	65,  // 101: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
-	67,  // 102: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
-	69,  // 103: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
-	71,  // 104: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
-	73,  // 105: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
-	75,  // 106: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
-	100, // 107: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
-	102, // 108: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
-	104, // 109: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
-	77,  // 110: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
-	81,  // 111: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
-	83,  // 112: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
-	85,  // 113: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
-	87,  // 114: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
-	89,  // 115: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
-	91,  // 116: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
-	93,  // 117: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
-	3,   // 118: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
-	8,   // 119: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
-	11,  // 120: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
-	14,  // 121: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
-	16,  // 122: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
-	18,  // 123: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
-	20,  // 124: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
-	22,  // 125: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
-	24,  // 126: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
-	26,  // 127: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
-	28,  // 128: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
-	30,  // 129: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
-	32,  // 130: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
-	34,  // 131: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
-	50,  // 132: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
-	37,  // 133: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
-	39,  // 134: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
-	41,  // 135: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
-	43,  // 136: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
-	45,  // 137: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
-	48,  // 138: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
-	52,  // 139: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
-	54,  // 140: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
-	56,  // 141: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
-	58,  // 142: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
-	60,  // 143: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
-	62,  // 144: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
-	64,  // 145: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
-	66,  // 146: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
-	68,  // 147: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
-	70,  // 148: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
-	72,  // 149: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
-	74,  // 150: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
-	76,  // 151: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
-	101, // 152: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
-	103, // 153: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
-	105, // 154: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
-	79,  // 155: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
-	82,  // 156: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
-	84,  // 157: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
-	86,  // 158: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
-	88,  // 159: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
-	90,  // 160: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
-	92,  // 161: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
-	94,  // 162: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
-	118, // [118:163] is the sub-list for method output_type
-	73,  // [73:118] is the sub-list for method input_type
-	73,  // [73:73] is the sub-list for extension type_name
-	73,  // [73:73] is the sub-list for extension extendee
-	0,   // [0:73] is the sub-list for field type_name
+	80,  // 60: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
+	126, // 61: pelorus.control.v1.ListConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	126, // 62: pelorus.control.v1.KillConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	115, // 63: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	114, // 64: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
+	122, // 65: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
+	115, // 66: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	115, // 67: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	115, // 68: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	115, // 69: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	104, // 70: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
+	106, // 71: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
+	107, // 72: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
+	105, // 73: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
+	115, // 74: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	127, // 75: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	2,   // 76: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
+	7,   // 77: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
+	10,  // 78: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
+	13,  // 79: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
+	15,  // 80: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
+	17,  // 81: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
+	19,  // 82: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
+	21,  // 83: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
+	23,  // 84: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
+	25,  // 85: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
+	27,  // 86: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
+	29,  // 87: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
+	31,  // 88: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
+	33,  // 89: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
+	49,  // 90: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
+	36,  // 91: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
+	38,  // 92: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
+	40,  // 93: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
+	42,  // 94: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
+	44,  // 95: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
+	47,  // 96: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
+	51,  // 97: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
+	53,  // 98: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
+	55,  // 99: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
+	57,  // 100: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
+	59,  // 101: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
+	61,  // 102: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
+	63,  // 103: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
+	65,  // 104: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
+	67,  // 105: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
+	69,  // 106: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
+	71,  // 107: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
+	73,  // 108: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
+	75,  // 109: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
+	108, // 110: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
+	110, // 111: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
+	112, // 112: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
+	77,  // 113: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
+	81,  // 114: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
+	83,  // 115: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
+	85,  // 116: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
+	87,  // 117: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
+	89,  // 118: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
+	91,  // 119: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
+	93,  // 120: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
+	95,  // 121: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
+	97,  // 122: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
+	99,  // 123: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
+	101, // 124: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
+	3,   // 125: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
+	8,   // 126: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
+	11,  // 127: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
+	14,  // 128: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
+	16,  // 129: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
+	18,  // 130: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
+	20,  // 131: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
+	22,  // 132: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
+	24,  // 133: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
+	26,  // 134: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
+	28,  // 135: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
+	30,  // 136: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
+	32,  // 137: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
+	34,  // 138: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
+	50,  // 139: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
+	37,  // 140: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
+	39,  // 141: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
+	41,  // 142: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
+	43,  // 143: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
+	45,  // 144: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
+	48,  // 145: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
+	52,  // 146: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
+	54,  // 147: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
+	56,  // 148: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
+	58,  // 149: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
+	60,  // 150: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
+	62,  // 151: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
+	64,  // 152: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
+	66,  // 153: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
+	68,  // 154: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
+	70,  // 155: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
+	72,  // 156: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
+	74,  // 157: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
+	76,  // 158: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
+	109, // 159: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
+	111, // 160: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
+	113, // 161: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
+	79,  // 162: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
+	82,  // 163: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
+	84,  // 164: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
+	86,  // 165: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
+	88,  // 166: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
+	90,  // 167: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
+	92,  // 168: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
+	94,  // 169: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
+	96,  // 170: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
+	98,  // 171: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
+	100, // 172: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
+	102, // 173: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
+	125, // [125:174] is the sub-list for method output_type
+	76,  // [76:125] is the sub-list for method input_type
+	76,  // [76:76] is the sub-list for extension type_name
+	76,  // [76:76] is the sub-list for extension extendee
+	0,   // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_control_proto_init() }
@@ -6689,7 +7392,7 @@ func file_pelorus_control_v1_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_control_proto_rawDesc), len(file_pelorus_control_v1_control_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   104,
+			NumMessages:   112,
 			NumExtensions: 0,
 			NumServices:   6,
 		},

@@ -117,6 +117,9 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 		}
 	}
 	readOnly := strings.Contains(r.b.Tx.begin, "READ ONLY") // it could not create the tables
+	if account := r.b.account.Load(); account != nil && account.Grants.ReadOnly() {
+		readOnly = true
+	}
 	if r.b.Tx.Active() && !readOnly && r.plan != nil && r.plan.Uses&plan.CallsStored != 0 {
 		return shards[0]
 	}
@@ -130,7 +133,11 @@ func (r *Statement) scratchConn(ctx context.Context, sh *discovery.Shard) (*pool
 	if err != nil {
 		return nil, b.orInterrupted(err)
 	}
-	c, err := ep.Pool.Scratch().Get(ctx, b.Class, b.Settings)
+	var c *pool.Conn
+	err = b.awaitAccount(ctx, ep, b.identity, func(id *pool.Identity) (err error) {
+		c, err = ep.Pool.Scratch().GetAs(ctx, id, b.Class, b.Settings)
+		return err
+	})
 	if err != nil {
 		return nil, b.ConnectError(ep, err)
 	}

@@ -116,6 +116,7 @@ func (s *Session) refreshAccount() error {
 
 // applyAccount derives the session's permissions from s.account.
 func (s *Session) applyAccount() {
+	s.back.SetAccount(s.account)
 	grants := s.account.Grants
 	s.global, s.readOnly = grants.Global(), grants.ReadOnly()
 	s.back.Route.Visible = nil

@@ -43,6 +43,11 @@ func (s *Session) buildPlan(sql []byte, slots []parse.Slot, stmt parse.Statement
 		env.Catalog = current
 		needs = plan.NeedsOf(stmt, env)
 	}
+	if _, set := stmt.(*parse.SetStmt); set && liftsReadOnly(stmt) {
+		if p.NoCache = true; s.readOnly {
+			return nil, errcode.New(errcode.PrivilegeNeeded, "write")
+		}
+	}
 	p.Require(needs)
 	return p, s.authorize(p)
 }
@@ -97,7 +102,7 @@ func (s *Session) checkNeeds(needs []plan.Need) error {
 func (s *Session) mayBeTemporary(o grant.Object) bool {
 	snap := s.shared.Targets.Current()
 	k := snap.VSchema.Keyspace(o.Keyspace)
-	return s.back.Route.Scope.Shard != "" || k != nil && !k.Sharded &&
+	return (s.back.Route.Scope.Shard != "" || k != nil && !k.Sharded) &&
 		snap.Catalog.Keyspace(o.Keyspace) != nil && snap.Catalog.Table(o.Keyspace, o.Table) == nil
 }
 

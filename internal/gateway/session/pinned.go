@@ -108,7 +108,8 @@ func (s *Session) pinnedShard(
 		return s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 	}
 	lockShard, err := route.NamedLockShard(snap)
-	if err != nil || len(p.Tables) == 0 {
+	// A plan for one named shard lists no tables, but it has their privileges.
+	if err != nil || len(p.Tables)+len(p.Needs) == 0 && p.Class == plan.Read && p.Uses&plan.CallsStored == 0 {
 		return lockShard, err
 	}
 	sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)

@@ -248,7 +248,7 @@ func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.St
 		}
 		pt, err := s.back.ShardSession(s.back.WaitContext(), sh, write)
 		if err != nil {
-			return s.fail(err)
+			return s.fail(s.back.HandleError(err))
 		}
 		if err := s.back.BeginOn(s.ctx, pt); err != nil {
 			return s.handleTxnConnLost(pt, p, err)

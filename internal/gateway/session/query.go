@@ -156,6 +156,9 @@ func (s *Session) planAndRun(
 		}
 		return s.runLocal(snap, stmt, sql, more)
 	}
+	if text := s.withOwnDefiner(stmt, sql); text != nil {
+		return s.query(text, nil, more)
+	}
 	b, err := s.bind(snap, stmt, sql, slots)
 	if err != nil {
 		return s.fail(err)
