@@ -10,7 +10,7 @@ cd "$(dirname "$0")/.."
 
 declare -A areas=(
   [sql]="./internal/sql/... ./internal/mysql/... ./test/conformance/server"
-  [gateway]="./internal/gateway/... ./test/conformance/drivers ./examples/..."
+  [gateway]="./test/e2e/users ./internal/gateway/... ./test/conformance/drivers ./examples/..."
   [txn]="./internal/redo ./internal/gateway/txn ./internal/agent/txresolver ./test/e2e/txn"
   [agent]="./internal/agent/..."
   [failover]="./internal/orch/... ./test/e2e/failover/..."

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 
@@ -132,16 +134,15 @@ func (a *controlClient) createKeyspace(ctx context.Context, k KeyspaceConfig) (d
 	return d != 0 && res.Msg.GetKeyspace().GetDurability() != d, nil
 }
 
-// createRoot creates the gateway user root, without a password, unless it exists.
+// createRoot creates the gateway user root, without a password, in a cluster without users. It
+// does not bring back a root that an administrator has dropped.
 func (a *controlClient) createRoot(ctx context.Context) error {
 	list, err := a.users.ListUsers(ctx, connect.NewRequest(&controlv1.ListUsersRequest{}))
 	if err != nil {
 		return fmt.Errorf("list the gateway's users: %w", err)
 	}
-	for _, u := range list.Msg.GetUsers() {
-		if u.GetName() == "root" {
-			return nil
-		}
+	if len(list.Msg.GetUsers()) > 0 {
+		return nil
 	}
 	if _, err := a.users.SetUser(ctx,
 		connect.NewRequest(&controlv1.SetUserRequest{Name: proto.String("root"), Password: new("")})); err != nil {
@@ -166,11 +167,11 @@ func checkShard(ctx context.Context, gateway, keyspace, shard string) error {
 	defer cancel()
 	conn, err := client.Dial(ctx, client.Config{Addr: gateway, User: "root", ConnectTimeout: callTimeout})
 	if err != nil {
-		return err
+		return unlessRootRefused(err)
 	}
 	defer conn.Close()
 	if err := conn.InitDB(ctx, keyspace+":"+shard); err != nil {
-		return err
+		return unlessRootRefused(err)
 	}
 	// The gateway cannot answer this query itself, so success proves that it reaches a server.
 	_, rows, err := conn.QueryAll(ctx, "SELECT @@server_id")
@@ -181,4 +182,15 @@ func checkShard(ctx context.Context, gateway, keyspace, shard string) error {
 		return errors.New("the query returned no row")
 	}
 	return nil
+}
+
+// unlessRootRefused returns nil if a gateway refused root, which an administrator may have secured.
+// The refusal shows that the gateway is serving.
+func unlessRootRefused(err error) error {
+	const noKeyspace, denied, locked, lockedMariaDB = 1044, 1045, 3118, 4151
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok &&
+		slices.Contains([]uint16{noKeyspace, denied, locked, lockedMariaDB}, my.Errno) {
+		return nil
+	}
+	return err
 }

@@ -56,15 +56,15 @@ func (f *Findings) CheckKeyspace(ks *controlv1.KeyspaceStatus) {
 			serving = append(serving, shard.GetName())
 		}
 	}
-	if problem := partitionProblem(serving); problem != "" {
+	if problem := PartitionProblem(serving); problem != "" {
 		f.Add(Failure, "serving_shards", ks.GetName(), problem,
 			"correct the set of serving shards with pelorus shard set")
 	}
 }
 
-// partitionProblem describes a gap or overlap in serving shards, which must be sorted by key range.
+// PartitionProblem describes a gap or overlap in serving shards, which must be sorted by key range.
 // It returns "" if every keyspace ID belongs to exactly one shard.
-func partitionProblem(serving []string) string {
+func PartitionProblem(serving []string) string {
 	if len(serving) == 0 {
 		return "no shard is serving"
 	}

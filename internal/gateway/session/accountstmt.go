@@ -95,6 +95,8 @@ func (s *Session) addConditions(level string, errs ...error) {
 func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*textResult, error) {
 	manages := s.global.Has(grant.CreateUser)
 	switch a := s.shared.Accounts.Find(name); {
+	case name != s.account.Name && !manages && !s.shared.MariaDB:
+		return nil, errcode.New(errcode.TableDenied, grant.Select, s.account.Name, "user")
 	case name != s.account.Name && !manages:
 		return nil, errcode.New(errcode.KeyspaceDenied, s.login.User, "mysql")
 	case a == nil && verb == grant.VerbShowGrants:

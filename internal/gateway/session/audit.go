@@ -95,6 +95,12 @@ func (s *Session) auditDDL(stmt parse.Statement, sql []byte) {
 		if scope.Shard != "" {
 			detail = "on shard " + scope.Shard
 		}
-		s.beginAudit(x.Verb+" "+x.Object, strings.Join(names, ", "), detail)
+		if names == nil {
+			names = []string{scope.Keyspace}
+		}
+		const perEntry, maxNames = 6, 6000 // an entry has room for six long names
+		for some := range slices.Chunk(names[:min(len(names), maxNames)], perEntry) {
+			s.beginAudit(x.Verb+" "+x.Object, strings.Join(some, ", "), detail)
+		}
 	}
 }

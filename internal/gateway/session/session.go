@@ -358,6 +358,7 @@ func (s *Session) nextCommand() (payload, raw []byte, err error) {
 	if s.back.Tx.Open() || s.back.Tx.Locked() {
 		return s.readInTransaction()
 	}
+	s.idleDeadline = time.Time{}
 	active := s.drain.MarkIdle()
 	if !active {
 		_ = s.resp.Conn.NetConn().SetReadDeadline(time.Now().Add(drainReadTimeout)) // if this fails, the read fails too

@@ -131,6 +131,17 @@ var byteTemplates = []string{
 	"@\"~\\\", 2 -- \"", "1 + /*!080000~+ */ 1", "1 a~'', 2", "1 $~$, 2 $~$",
 }
 
+// nestings combine comments in ways that random choice rarely finds.
+var nestings = []string{
+	"2 /*! +1 /* a */ */* 3 -- */", "2 /*! +1 /*!99999 a */ */* 3 -- */", "2 /*! +1 /*! +1 */ */* 3 */ 5",
+	"2 /*! +1 /*! +1 */ */",
+	"2 /*! +1 /*!99999 a */ */* 3 */ 5 -- */", "1 /*!99999 /* /* */ */, 2 -- */", "1 /*! # */\n, 2 */",
+	"1 /*!99999 /*/ */, 2 -- */",
+	"/*+ QB_NAME(`*/ 1 -- `) */ 2", "/*+ SET_VAR(sql_mode='*/ 1 -- ') */ 2", "/*+ /* */ 1 -- */ 2",
+	"1 /*! /* /* */, 2 */ -- */",
+	"1 /*!99997 , 2 */", "1 /*M!50700 , 2 */", "1 + /*!1000001 + */ 1", "1 --;", "1;#\x00\n, 2",
+}
+
 var fragments = []string{
 	"1", ", 2", ", 3", "+4", " ", " ", "\n", "\r", "\x00", "'", "'", "\"", "`", "\\", "--", "-- ", "#",
 	"/*", "*/", "*/",
@@ -153,7 +164,10 @@ func TestTokenizerAgreesWithServer(t *testing.T) {
 							}
 						}
 					}
-					for range 3000 {
+					for _, items := range nestings {
+						o.check(t, items)
+					}
+					for range 1500 {
 						items := []byte("1 "[:random.IntN(3)])
 						for range 1 + random.IntN(8) {
 							if items = append(items, fragments[random.IntN(len(fragments))]...); random.IntN(10) == 0 {

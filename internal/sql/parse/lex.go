@@ -158,10 +158,14 @@ const (
 func comment(src []byte, i int, m *Mode) (end int, what commentKind) {
 	rest := src[i:]
 	switch {
-	case rest[0] == '#', rest[0] == '-' && len(rest) == 2 && rest[1] == '-',
+	case rest[0] == '#',
+		// A server trims the end of a statement first.
+		rest[0] == '-' && len(rest) > 1 && rest[1] == '-' && len(bytes.TrimLeft(rest[2:], "; \t\n\v\f\r")) == 0,
 		rest[0] == '-' && len(rest) > 2 && rest[1] == '-' && rest[2] <= ' ':
-		for i < len(src) && src[i] != '\n' {
-			i++
+		for ; i < len(src) && src[i] != '\n'; i++ {
+			if src[i] == 0 { // it ends the comment and possibly the statement
+				return len(src), commentUnterminated
+			}
 		}
 		return i, commentLine
 	case rest[0] == '-' && len(rest) > 2 && rest[1] == '-' && rest[2] >= 0x7f:

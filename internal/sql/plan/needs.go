@@ -244,7 +244,7 @@ func (n *needs) statement(stmt parse.Statement, sc needScope) {
 		}
 	case *parse.OtherStmt:
 		for _, t := range x.Tables {
-			n.table(t, 0)
+			n.table(t, grant.Select)
 		}
 	}
 }
@@ -273,7 +273,8 @@ func (n *needs) targets(
 		if _, ok := node.(*parse.ColumnRef); ok {
 			columns++
 		}
-		return true
+		_, subquery := node.(parse.Query) // the server checks its outer references
+		return !subquery
 	})
 	if len(refs) == 1 && columns == assigned {
 		n.writeOnly = refs[0]
@@ -302,7 +303,7 @@ func (n *needs) ddl(x *parse.DDLStmt) {
 	case x.Verb == "RENAME":
 		p = grant.Alter
 	default:
-		p = grant.Named(x.Verb) // none for table maintenance
+		p = cmp.Or(grant.Named(x.Verb), grant.Select) // table maintenance reads
 	}
 	for i, t := range x.Tables {
 		if p == grant.Alter && i%2 == 1 { // the new name
@@ -312,7 +313,12 @@ func (n *needs) ddl(x *parse.DDLStmt) {
 		}
 	}
 	n.table(x.Like, grant.Select)
-	if x.Name.Name.Name != "" {
+	switch {
+	case x.Object == "EVENT":
+		n.keyspace(x.Name.Schema.Name, grant.Event)
+	case x.Verb == "CREATE" && (x.Object == "FUNCTION" || x.Object == "PROCEDURE"):
+		n.keyspace(x.Name.Schema.Name, grant.CreateRoutine)
+	case x.Name.Name.Name != "":
 		n.keyspace(x.Name.Schema.Name, 0)
 	}
 }

@@ -63,6 +63,9 @@ func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 		return nil // the actor's own password
 	}
 	if !actor.Grants.Global().Has(grant.CreateUser) {
+		if st.Verb == grant.VerbSetPassword {
+			return errcode.New(errcode.KeyspaceDenied, actor.Name.User, "mysql")
+		}
 		return errcode.New(errcode.PrivilegeNeeded, "CREATE USER")
 	}
 	for _, user := range st.Users() {

@@ -42,7 +42,9 @@ func Accounts(rec *topov1.User) []Account {
 			Grants: BasicGrants(user, rec.GetKeyspaces(), rec.GetReadOnly()),
 		}
 		if len(rec.GetNativeHash())+len(rec.GetSha2Hash())+len(rec.GetEd25519Key()) > 0 {
-			a.Password = &topov1.Password{NativeHash: rec.NativeHash, Sha2Hash: rec.Sha2Hash, Ed25519Key: rec.Ed25519Key}
+			a.Password = &topov1.Password{
+				NativeHash: rec.NativeHash, Sha2Hash: rec.Sha2Hash, Ed25519Key: rec.Ed25519Key,
+			}
 		}
 		return []Account{a}
 	}
@@ -52,7 +54,8 @@ func Accounts(rec *topov1.User) []Account {
 		for _, g := range a.GetGrants() {
 			o := grant.Object{Keyspace: g.GetKeyspace(), Table: g.GetTable()}
 			for _, name := range g.GetPrivileges() {
-				if p := grant.Named(name) & (o.All() | grant.GrantOption); p != 0 && (o.Keyspace != "" || o.Table == "") {
+				if p := grant.Named(name) & (o.All() | grant.GrantOption); p != 0 &&
+					(o.Keyspace != "" || o.Table == "") {
 					grants[o] |= p
 				}
 			}
