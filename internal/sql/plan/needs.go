@@ -29,12 +29,12 @@ type Need struct {
 // Servers make the complete check. This one covers what a gateway does without them or with its own
 // rights, such as EXPLAIN, lookups and sequences.
 func NeedsOf(stmt parse.Statement, env Env) []Need {
-	n := &needs{env: (&builder{env: env}).names(), routed: env.ForcedShard == ""}
+	n := &needFinder{env: (&builder{env: env}).names(), routed: env.ForcedShard == ""}
 	n.walk(stmt, needScope{})
 	return n.list
 }
 
-type needs struct {
+type needFinder struct {
 	env        semantics.Env
 	routed     bool // routing rules apply
 	explaining bool
@@ -54,14 +54,14 @@ type cteScope struct {
 	outer   *cteScope
 }
 
-func (n *needs) cteKey(name string) string {
+func (n *needFinder) cteKey(name string) string {
 	if n.env.Mode.MariaDB {
 		return strings.ToLower(name)
 	}
 	return name
 }
 
-func (n *needs) isCTE(t parse.TableName, sc needScope) bool {
+func (n *needFinder) isCTE(t parse.TableName, sc needScope) bool {
 	for c := sc.ctes; c != nil && t.Schema.Name == ""; c = c.outer {
 		if i, ok := c.index[n.cteKey(t.Name.Name)]; ok && i < c.visible {
 			return true
@@ -70,7 +70,7 @@ func (n *needs) isCTE(t parse.TableName, sc needScope) bool {
 	return false
 }
 
-func (n *needs) add(need Need) {
+func (n *needFinder) add(need Need) {
 	if semantics.IsSystemSchema(need.Keyspace) {
 		if need.Object != (grant.Object{Keyspace: "mysql", Table: "user"}) {
 			return
@@ -85,7 +85,7 @@ func (n *needs) add(need Need) {
 	}
 }
 
-func (n *needs) resolve(t parse.TableName) Need {
+func (n *needFinder) resolve(t parse.TableName) Need {
 	o := grant.Object{Keyspace: cmp.Or(t.Schema.Name, n.env.Keyspace), Table: t.Name.Name}
 	need := Need{Object: o, Inferred: o.Keyspace == ""}
 	if (n.routed || need.Inferred) && !semantics.IsSystemSchema(o.Keyspace) {
@@ -99,7 +99,7 @@ func (n *needs) resolve(t parse.TableName) Need {
 	return need
 }
 
-func (n *needs) table(t parse.TableName, anyOf grant.Privilege) {
+func (n *needFinder) table(t parse.TableName, anyOf grant.Privilege) {
 	if t.Name.Name == "" {
 		return
 	}
@@ -112,18 +112,18 @@ func (n *needs) table(t parse.TableName, anyOf grant.Privilege) {
 	}
 }
 
-func (n *needs) tableIf(condition bool, t parse.TableName, anyOf grant.Privilege) {
+func (n *needFinder) tableIf(condition bool, t parse.TableName, anyOf grant.Privilege) {
 	if condition {
 		n.table(t, anyOf)
 	}
 }
 
-func (n *needs) keyspace(name string, anyOf grant.Privilege) {
+func (n *needFinder) keyspace(name string, anyOf grant.Privilege) {
 	n.add(Need{Object: grant.Object{Keyspace: cmp.Or(name, n.env.Keyspace)}, AnyOf: anyOf})
 }
 
 // walk visits a statement, with a new scope for each statement nested in it.
-func (n *needs) walk(stmt parse.Statement, sc needScope) {
+func (n *needFinder) walk(stmt parse.Statement, sc needScope) {
 	var with *parse.With
 	switch x := stmt.(type) {
 	case parse.Query:
@@ -179,7 +179,7 @@ func (n *needs) walk(stmt parse.Statement, sc needScope) {
 	})
 }
 
-func (n *needs) read(ref *parse.TableRef, sc needScope) {
+func (n *needFinder) read(ref *parse.TableRef, sc needScope) {
 	if n.isCTE(ref.Table, sc) {
 		return
 	}
@@ -197,7 +197,7 @@ func refersTo(ref *parse.TableRef) func(parse.TableName) bool {
 }
 
 // statement adds the needs of a statement's own targets.
-func (n *needs) statement(stmt parse.Statement, sc needScope) {
+func (n *needFinder) statement(stmt parse.Statement, sc needScope) {
 	switch x := stmt.(type) {
 	case *parse.TableStmt:
 		n.read(&parse.TableRef{Table: x.Table}, sc)
@@ -251,7 +251,7 @@ func (n *needs) statement(stmt parse.Statement, sc needScope) {
 
 // targets handles the tables that an UPDATE or DELETE changes. assigned is the number of column
 // references that are only assigned to.
-func (n *needs) targets(
+func (n *needFinder) targets(
 	stmt parse.Statement, from []parse.TableExpr, sc needScope, assigned int, p grant.Privilege,
 	changes func(*parse.TableRef) bool,
 ) {
@@ -281,7 +281,7 @@ func (n *needs) targets(
 	}
 }
 
-func (n *needs) ddl(x *parse.DDLStmt) {
+func (n *needFinder) ddl(x *parse.DDLStmt) {
 	n.routed = false
 	var p grant.Privilege
 	switch {
