@@ -333,7 +333,7 @@ func (t *Table) create(ctx context.Context, r record) error {
 	n, err := t.highest(ctx)
 	if err == nil {
 		_, err = r.server(ctx, fmt.Sprintf("INSERT IGNORE INTO %s (name, value) VALUES (%s, '%d %s!')",
-			Store, r.name, n, rand.Text()))
+			View, r.name, n, rand.Text()))
 	}
 	return err
 }

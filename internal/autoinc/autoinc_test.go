@@ -14,9 +14,9 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
-func dial(t *testing.T, s *servers.Server) Server {
+func dial(t *testing.T, s *servers.Server, user string) Server {
 	t.Helper()
-	c, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: "root", InitSQL: []string{SessionSQL}})
+	c, err := client.Dial(t.Context(), client.Config{Addr: s.Addr, User: user, InitSQL: []string{SessionSQL}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func dial(t *testing.T, s *servers.Server) Server {
 
 func TestCounters(t *testing.T) {
 	servers.ForEach(t, func(t *testing.T, s *servers.Server) {
-		admin := dial(t, s)
+		admin := dial(t, s, "root")
 		run := func(sql string) string {
 			res, err := admin(t.Context(), sql)
 			if err != nil {
@@ -47,12 +47,13 @@ func TestCounters(t *testing.T) {
 		}
 		run("CREATE DATABASE _pelorus")
 		run("CREATE TABLE " + Store + " (name varbinary(64) PRIMARY KEY, value varbinary(1024))")
+		run("CREATE " + ViewDefinition)
 		run("CREATE TABLE _pelorus.t (id BIGINT AUTO_INCREMENT PRIMARY KEY)")
 		var gateways [3]Counters
 		var tables [3]Table
 		for i := range tables {
 			tables[i] = Table{
-				Database: "_pelorus", Name: "t", Column: "id", Max: math.MaxInt64, Shards: []Server{dial(t, s)},
+				Database: "_pelorus", Name: "t", Column: "id", Max: math.MaxInt64, Shards: []Server{dial(t, s, "root")},
 			}
 		}
 		one := Request{Series: Series{1, 1}, Count: 1}
@@ -105,6 +106,15 @@ func TestCounters(t *testing.T) {
 		run("UPDATE " + Store + " SET value = '3'")
 		if tables[0].Term++; next(0) != 5000001 {
 			t.Error("the counter was not recovered from the rows")
+		}
+
+		// The view's definer must not let a gateway write to a fenced server.
+		run("CREATE USER app, app@localhost")
+		run("GRANT SELECT, UPDATE ON " + View + " TO app, app@localhost")
+		run("SET GLOBAL read_only = ON")
+		if _, _, err := recordOf(dial(t, s, "app"), "_pelorus", "t").add(t.Context(), one,
+			math.MaxInt64); !strings.Contains(fmt.Sprint(err), "read-only") {
+			t.Errorf("update on a read-only server: %v", err)
 		}
 	})
 }

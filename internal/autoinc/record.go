@@ -19,6 +19,11 @@ const (
 	Store = flavor.Sidecar + ".meta"
 	// IsCounter is the SQL condition that selects the counters in Store.
 	IsCounter = "name LIKE 'counter %'"
+	// View gives gateways access to the counters, but not to the other rows of Store.
+	View = flavor.Sidecar + ".counters"
+	// ViewDefinition is the part of View's definition that follows CREATE and its options.
+	ViewDefinition = "VIEW " + View + " AS SELECT name, value FROM " + Store + " WHERE " + IsCounter +
+		" WITH CHECK OPTION"
 
 	// leaseTime is how long a gateway relies on a record without reading it again.
 	leaseTime = 50 * time.Millisecond
@@ -49,12 +54,12 @@ func recordOf(server Server, database, table string) record {
 
 // read returns the value, or "" if there is no row.
 func (r record) read(ctx context.Context) (string, error) {
-	res, err := r.server(ctx, "SELECT value FROM "+Store+" WHERE name = "+r.name)
+	res, err := r.server(ctx, "SELECT value FROM "+View+" WHERE name = "+r.name)
 	return res.Value, err
 }
 
 func (r record) update(ctx context.Context, to, condition string) (Result, error) {
-	return r.server(ctx, "UPDATE "+Store+" SET value = "+to+" WHERE name = "+r.name+" AND "+condition)
+	return r.server(ctx, "UPDATE "+View+" SET value = "+to+" WHERE name = "+r.name+" AND "+condition)
 }
 
 func (r record) swap(ctx context.Context, from, to string) (bool, error) {
@@ -111,6 +116,6 @@ func Reset(ctx context.Context, first Server, database, table string) error {
 	if err := retry.Sleep(ctx, leaseWait); err != nil {
 		return err
 	}
-	_, err = first(ctx, "DELETE FROM "+Store+" WHERE name = "+r.name+" AND value = "+value.String(text))
+	_, err = first(ctx, "DELETE FROM "+View+" WHERE name = "+r.name+" AND value = "+value.String(text))
 	return err
 }

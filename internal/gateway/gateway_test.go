@@ -15,6 +15,7 @@ import (
 	_ "github.com/go-sql-driver/mysql"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -81,6 +82,7 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 		for _, q := range []string{
 			"CREATE DATABASE main", "CREATE DATABASE shop", "CREATE DATABASE _pelorus",
 			"CREATE TABLE _pelorus.meta (name varbinary(64) PRIMARY KEY, value varbinary(1024) NOT NULL)",
+			"CREATE " + autoinc.ViewDefinition,
 			"CREATE TABLE _pelorus.redo (txn_id varbinary(64) NOT NULL, seq int unsigned NOT NULL, term bigint " +
 				"unsigned NOT NULL, participant varbinary(160) NOT NULL, statement longblob NOT NULL, settings blob, " +
 				"conn_id bigint unsigned NOT NULL DEFAULT 0, created_at timestamp(6) NOT NULL DEFAULT " +

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/gateway"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/retry"
@@ -52,6 +53,7 @@ func (f *fleet) take(t *testing.T, n int) []server {
 		must(t, err)
 		f.t.Cleanup(func() { _ = s.conn.Close() })
 		execute(t, s.conn, bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, 1)...)
+		execute(t, s.conn, "CREATE "+autoinc.ViewDefinition)
 		f.servers = append(f.servers, s)
 	}
 	for _, s := range f.servers[:n] {

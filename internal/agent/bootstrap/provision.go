@@ -131,14 +131,6 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 	case privileges[p.creds.Stream.User] != "Y":
 		return "the stream account lacks privileges on " + database, nil
 	}
-	r, err = p.db.Query(ctx, "SELECT COUNT(*) FROM mysql.tables_priv WHERE db = '"+SidecarDatabase+
-		"' AND table_name = 'meta' AND user = "+value.String(p.creds.App.User))
-	if err != nil {
-		return "", fmt.Errorf("check grants: %w", err)
-	}
-	if r.Text(0, 0) == "0" {
-		return "the application account cannot use AUTO_INCREMENT counters", nil
-	}
 	for _, acc := range p.accounts() {
 		if !p.canLogIn(ctx, acc) {
 			return "the password of " + acc.User + " was changed", nil
@@ -152,6 +144,9 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 		return "semi-sync is not installed", nil
 	}
 	if missing, err := p.missingBodiesProcedure(ctx); missing != "" || err != nil {
+		return missing, err
+	}
+	if missing, err := p.missingCountersView(ctx); missing != "" || err != nil {
 		return missing, err
 	}
 	return p.missingSchedulerProcedure(ctx, fl)
@@ -187,7 +182,7 @@ func (p *Provisioner) Restore(
 ) (problems []string, err error) {
 	r, err := p.db.Query(ctx,
 		"SELECT @@GLOBAL.server_id, (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = '"+
-			SidecarDatabase+"')")
+			SidecarDatabase+"' AND table_type <> 'VIEW')")
 	if err != nil {
 		return nil, fmt.Errorf("check server_id and the sidecar tables: %w", err)
 	}
@@ -247,6 +242,7 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 				statements = append(statements, create...)
 				statements = append(statements, fl.Grants(acc, database)...)
 			}
+			statements = append(statements, p.createCountersView()...)
 			if err := c.Exec(ctx, append(statements, p.createBodiesProcedure(database)...)...); err != nil {
 				return fmt.Errorf("set up accounts and sidecar: %w", err)
 			}

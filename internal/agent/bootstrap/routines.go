@@ -11,13 +11,9 @@ import (
 // createBodiesProcedure returns the statements that let gateways read the bodies of the database's
 // routines. The accounts must exist.
 func (p *Provisioner) createBodiesProcedure(database string) []string {
-	definer := value.String(p.creds.DBA.User) + "@'%'"
-	if p.adopted {
-		definer = "CURRENT_USER"
-	}
 	return []string{
 		"DROP PROCEDURE IF EXISTS " + infoschema.BodiesProcedure,
-		"CREATE DEFINER = " + definer + " PROCEDURE " + infoschema.BodiesProcedure +
+		"CREATE DEFINER = " + p.definer() + " PROCEDURE " + infoschema.BodiesProcedure +
 			infoschema.BodiesDefinition(database),
 		"GRANT EXECUTE ON PROCEDURE " + infoschema.BodiesProcedure + " TO " + value.String(p.creds.App.User) + "@'%'",
 	}
@@ -34,4 +30,12 @@ func (p *Provisioner) missingBodiesProcedure(ctx context.Context) (string, error
 		return "the procedure " + infoschema.BodiesProcedure + " is missing", nil
 	}
 	return "", nil
+}
+
+// definer returns the administrator's account for a DEFINER clause.
+func (p *Provisioner) definer() string {
+	if p.adopted {
+		return "CURRENT_USER"
+	}
+	return value.String(p.creds.DBA.User) + "@'%'"
 }

@@ -171,10 +171,7 @@ func (a *autoValues) skip() {
 	if a == nil || a.table.AutoIncrement != nil {
 		return
 	}
-	if a.explicit == a.previous.explicit || a.reservations == 0 {
-		a.used = a.previous.used
-	}
-	a.explicit = a.previous.explicit
+	a.autoPosition = a.previous
 }
 
 // finish advances the counter past the client's values. outcome is the error of the writes. a may

@@ -60,6 +60,7 @@ UNLOCK TABLES
 SELECT id FROM ticket ORDER BY id
 INSERT IGNORE INTO ticket (owner, code) VALUES (1, 1), (4, 1), (4, 2)
 INSERT IGNORE INTO ticket VALUES (50, 4, 1)
+INSERT IGNORE INTO ticket VALUES (NULL, 1, 8), (60, 4, 1), (NULL, 4, 9)
 INSERT INTO ticket (owner, code) VALUES (1, 1) ON DUPLICATE KEY UPDATE code = 3
 REPLACE INTO ticket (owner, code) VALUES (4, 3)
 UPDATE ticket SET id = 70 WHERE id = 1 AND owner = 1
