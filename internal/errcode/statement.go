@@ -4,9 +4,7 @@ package errcode
 const (
 	Unsupported        Code = 1001 // feature, workaround
 	SyntaxError        Code = 1002 // detail
-	CrossShardJoin     Code = 1003
 	CrossShardSubquery Code = 1004 // location
-	CrossShardLimit    Code = 1005 // verb
 	CrossKeyspace      Code = 1006 // keyspaces
 	EmptyQuery         Code = 1008
 	NotOnReplica       Code = 1009
@@ -32,23 +30,12 @@ func statementErrors() []Info {
 			Cause: "The gateway cannot parse the statement well enough to route it.",
 			Hint: "Correct the statement. On an unsharded keyspace, statements are forwarded without parsing, so " +
 				"the client sees the server's error instead."},
-		{Code: CrossShardJoin, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text: "cross-shard join is not supported: %s", Args: []string{"tables"},
-			Cause: "The tables are not joined on their sharding keys, so matching rows may be on different shards.",
-			Hint: "Join on the columns of the primary vindexes, make the small table a reference table, or read the " +
-				"tables in two statements."},
 		{Code: CrossShardSubquery, Errno: 1235, State: "42000", RPC: Unimplemented,
 			Text:  "the subquery %s needs rows from different shards than the outer statement",
 			Args:  []string{"location"},
 			Cause: "No equality between sharding keys ties the subquery and the outer statement to the same shard.",
 			Hint: "Correlate them on their primary vindex columns, or run the subquery first and substitute " +
 				"its results."},
-		{Code: CrossShardLimit, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text: "%s with LIMIT is not supported across shards", Args: []string{"verb"},
-			Cause: "The limit applies to the rows of all shards together, so an individual shard cannot determine " +
-				"which rows to change.",
-			Hint: "Filter on the sharding key in the WHERE clause, or select the keys first and change the " +
-				"rows by key."},
 		{Code: CrossKeyspace, Errno: 1235, State: "42000", RPC: Unimplemented,
 			Text:  "the statement uses tables from several keyspaces (%s), which are on different servers",
 			Args:  []string{"keyspaces"},

@@ -5,13 +5,8 @@ const (
 	NoShardForValue     Code = 1601 // table, column, value
 	CrossShardDuplicate Code = 1602 // value, key
 	SequenceMissing     Code = 1603 // sequence
-	VindexColumnMissing Code = 1604 // column, table
-	ShardingKeyChange   Code = 1605 // column, table
 	VindexValue         Code = 1607 // value, vindex
-	VindexColumnNull    Code = 1608 // column
 	SequenceExhausted   Code = 1609 // sequence
-	UpsertShardingKey   Code = 1610 // column
-	VindexNotConstant   Code = 1611 // column
 	LookupTable         Code = 1612 // table
 	SequenceCount       Code = 1615
 	KeyConversion       Code = 1630 // value, column, type, next step
@@ -25,44 +20,22 @@ func vindexErrors() []Info {
 				"lookup table, or has the wrong type.",
 			Hint: "Add the value to the map or the lookup table, or correct the value."},
 		{Code: CrossShardDuplicate, Errno: 1062, State: "23000", RPC: AlreadyExists,
-			Text: "Duplicate entry '%s' for key '%s'", Args: []string{"value", "vindex"},
-			Cause: "A unique lookup vindex already has the value, for a row that may be on another shard.",
-			Hint:  "Use another value, or change the existing row."},
+			Text: "Duplicate entry '%s' for key '%s'", Args: []string{"value", "key"},
+			Cause: "Existing rows, which may be on different shards, violate the key that DDL would create.",
+			Hint:  "Change or delete one of the rows."},
 		{Code: SequenceMissing, Errno: 1467, State: "HY000", RPC: FailedPrecondition,
 			Text: "sequence %s is not usable: %s", Args: []string{"sequence", "reason"},
 			Cause: "The sequence table does not exist, is in a sharded keyspace, or has no row with id 0.",
 			Hint: "Create it in an unsharded keyspace with columns id, next_id and cache, and insert the row " +
 				"(0, 1, 1000)."},
-		{Code: VindexColumnMissing, Errno: 1364, State: "HY000", RPC: InvalidArgument,
-			Text: "vindex column '%s' of table '%s' has no value", Args: []string{"column", "table"},
-			Cause: "An INSERT does not name a column of the primary vindex, and no sequence fills it.",
-			Hint:  "Give the column a value, or give the table an auto_increment with a sequence in the vschema."},
-		{Code: ShardingKeyChange, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text:  "vindex column '%s' of table '%s' cannot be changed by this statement",
-			Args:  []string{"column", "table"},
-			Cause: "Changing it would move the row to another shard.",
-			Hint:  "Insert the row with the new value and delete the old one in one transaction."},
 		{Code: VindexValue, Errno: 1366, State: "22007", RPC: InvalidArgument,
 			Text: "incorrect value %s for vindex '%s'", Args: []string{"value", "vindex"},
 			Cause: "The value has the wrong type or length for the vindex.",
 			Hint:  "Correct the value, or use a vindex that fits the column's type."},
-		{Code: VindexColumnNull, Errno: 1048, State: "23000", RPC: InvalidArgument,
-			Text: "vindex column '%s' cannot be null", Args: []string{"column"},
-			Cause: "The vindex has no keyspace id for NULL.",
-			Hint:  "Give the column a value."},
 		{Code: SequenceExhausted, Errno: 1467, State: "HY000", RPC: OutOfRange,
 			Text: "sequence %s has run out of values", Args: []string{"sequence"},
 			Cause: "next_id has reached the end of the signed 64-bit range.",
 			Hint:  "Check the row in the sequence table. Most likely, next_id was set incorrectly."},
-		{Code: UpsertShardingKey, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text: "ON DUPLICATE KEY UPDATE cannot change vindex column '%s'", Args: []string{"column"},
-			Cause: "The duplicate row would have to move to another shard.",
-			Hint:  "Leave the column out of the update, or delete and insert in one transaction."},
-		{Code: VindexNotConstant, Errno: 1235, State: "42000", RPC: Unimplemented,
-			Text:  "the value of vindex column '%s' must be a literal or parameter, not an expression",
-			Args:  []string{"column"},
-			Cause: "The gateway needs the value to route the row, before any server evaluates the expression.",
-			Hint:  "Evaluate the expression first, and send the result."},
 		{Code: LookupTable, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
 			Text: "the table of lookup vindex '%s' is not usable: %s", Args: []string{"vindex", "reason"},
 			Cause: "The lookup table does not exist or lacks a column that the vschema names.",

@@ -21,10 +21,13 @@ import (
 
 const insertVSchema = `{"sharded": true,
  "vindexes": {"hash": {"type": "hash"}, "xxhash": {"type": "xxhash"}, "md5": {"type": "unicode_loose_md5"},
+  "early": {"type": "lookup_unique", "owner": "retried", "params": {"table": "shop.by_u", "from": "u", "to": "id", "autocommit": "true"}},
+  "late": {"type": "lookup", "owner": "retried", "params": {"table": "shop.by_v", "from": "v", "to": "id"}},
   "new": {"type": "lookup_unique", "owner": "filling", "params": {"table": "shop.by_u", "from": "u", "to": "id", "write_only": "true"}},
   "by_u": {"type": "lookup_unique", "owner": "owner", "params": {"table": "shop.by_u", "from": "u", "to": "id"}},
   "by_v": {"type": "lookup", "owner": "owner", "params": {"table": "shop.by_v", "from": "v", "to": "id"}}},
  "tables": {
+  "retried": {"column_vindexes": [{"column": "k", "name": "hash"}, {"column": "u", "name": "early"}, {"column": "v", "name": "late"}]},
   "filling": {"column_vindexes": [{"column": "k", "name": "hash"}, {"column": "u", "name": "new"}]},
   "t": {"column_vindexes": [{"column": "k", "name": "hash"}]},
   "s": {"column_vindexes": [{"column": "k", "name": "hash"}]},
@@ -61,6 +64,7 @@ func TestInsert(t *testing.T) {
 		t.Run("large", p.large)
 		t.Run("races", p.races)
 		t.Run("waits", p.waits)
+		t.Run("retry", p.retryWithAutocommitLookup)
 		t.Run("backfill", p.missingLookupRows)
 	})
 }
@@ -166,7 +170,7 @@ func insertErrno(err error) int {
 
 func (p *insertPair) createTable(t *testing.T, name, definition string) {
 	t.Helper()
-	if name == "owner" {
+	if name == "owner" || name == "retried" {
 		p.createTable(t, "shop.by_u", "(u VARCHAR(4) PRIMARY KEY, id VARBINARY(8))")
 		p.createTable(t, "by_v", "(v INT, id VARBINARY(8), PRIMARY KEY (v, id))")
 	}

@@ -1,13 +1,17 @@
 package gateway
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
@@ -97,4 +101,30 @@ func (p *insertPair) missingLookupRows(t *testing.T) {
 	if got := rows(t, p.open(t, "shop", ""), "SELECT u FROM by_u ORDER BY u"); got != "c\nd\n" {
 		t.Errorf("the lookup table has %q", got)
 	}
+}
+
+// retryWithAutocommitLookup checks that a retried INSERT does not conflict with its own lookup row,
+// even if a server generates its key and a layout change forces a new plan.
+func (p *insertPair) retryWithAutocommitLookup(t *testing.T) {
+	p.createTable(t, "retried", "(k BIGINT UNSIGNED PRIMARY KEY, u VARCHAR(4), v INT)")
+	mustExec(t, p.sharded,
+		"CREATE TRIGGER fence BEFORE INSERT ON by_v FOR EACH ROW SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836")
+	const insert, signals = "INSERT INTO retried VALUES (UUID_SHORT(), 'a', 1)", "SHOW GLOBAL STATUS LIKE 'Com_signal'"
+	c, server, outcome := connect(t, p.addr, "shop"), connect(t, p.servers[0].Addr, ""), make(chan string, 1)
+	before := runLine(server, signals)
+	go func() { outcome <- runLine(c, insert) }()
+	if err := cmp.Or(
+		retry.Poll(t.Context(), 10*time.Millisecond, func() (bool, error) {
+			return runLine(server, signals) != before || len(outcome) > 0, nil
+		}),
+		p.topo.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: ptr("another")}),
+	); err != nil {
+		t.Fatal(err)
+	}
+	mustExec(t, p.sharded, "DROP TRIGGER fence")
+	if got := <-outcome; !strings.HasPrefix(got, "ok") {
+		t.Errorf("the retried INSERT gave %s", got)
+	}
+	expect(t, c, "SELECT v FROM retried WHERE u = 'a'", "1")
+	expect(t, c, insert, "error 1062")
 }
