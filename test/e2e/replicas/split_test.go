@@ -1,6 +1,7 @@
 package replicas
 
 import (
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -106,15 +107,20 @@ func testRouting(fx fixture) {
 func testLag(fx fixture) {
 	const read = "SELECT n FROM item WHERE id = 1"
 	writer, reader := fx.connect("writer", "app"), fx.connect("reader", "app")
-	writer.exec("UPDATE item SET n = 1")
-	fx.await(writer, true, point)
-	resume := fx.stall()
-	writer.exec("UPDATE item SET n = -1")
-	writer.expect("-1", read)
-	fx.connect("writer", "app").expect("-1", read)
-	if reader.value(read) == "-1" {
-		fx.t.Error("an eventual read did not use the stalled replica")
-	}
+	resume := func() {}
+	fx.WaitFor("a stale eventual read", func() error { // a catalog refresh can send it to the primary
+		resume()
+		writer.exec("UPDATE item SET n = 1")
+		fx.await(writer, true, point)
+		resume = fx.stall()
+		writer.exec("UPDATE item SET n = -1")
+		writer.expect("-1", read)
+		fx.connect("writer", "app").expect("-1", read)
+		if reader.value(read) == "-1" {
+			return errors.New("it did not use the stalled replica")
+		}
+		return nil
+	})
 	reader.exec("SET max_replica_lag = 1")
 	fx.await(reader, false, point)
 	reader.expect("-1", read)
