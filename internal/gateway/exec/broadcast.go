@@ -36,6 +36,10 @@ func (r *run) broadcast(ctx context.Context, b *plan.Broadcast) (wire.OK, error)
 					next.RetryHint)
 			}
 		}
+		if b.Disjoint {
+			sum := sumOK(oks)
+			oks[0].Affected, oks[0].Info = sum.Affected, sum.Info
+		}
 		return oks[0], nil
 	}
 	var done, failed []string

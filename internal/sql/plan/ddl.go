@@ -54,6 +54,10 @@ func (b *builder) ddl(x *parse.DDLStmt) (*Plan, error) {
 		}, nil
 	}
 	op := &Broadcast{Keyspace: ks.Name, Text: text, RetryHint: ddlRetryHint(x), Then: then}
+	if len(x.Tables) > 0 && x.Verb == "ALTER" {
+		t := ks.Table(x.Tables[0].Name.Name)
+		op.Disjoint = t != nil && t.Primary() != nil
+	}
 	return &Plan{
 		Class: DDL, Root: op, NoCache: true, Strategy: "write", Reason: "a schema change applies to every shard",
 	}, nil

@@ -169,6 +169,7 @@ type Broadcast struct {
 	Text      *Text
 	RetryHint string       // instructions for the user after a partial failure
 	Then      []*Broadcast // run in order if this one succeeds
+	Disjoint  bool         // the shards hold different rows, so their row counts add up
 }
 
 // Inputs implements Op.

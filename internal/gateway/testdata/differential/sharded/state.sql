@@ -8,6 +8,7 @@ INSERT INTO sbtest1 (id) VALUES (@k)
 DO LAST_INSERT_ID(2)
 INSERT INTO sbtest1 (id) VALUES (LAST_INSERT_ID())
 COMMIT
+ALTER TABLE sbtest1 FORCE, ALGORITHM = COPY
 SET @u = CAST(1 AS UNSIGNED), @pos = 2, @s = 'a' COLLATE utf8mb4_bin
 SELECT id, -id, @s = 'A', @u FROM sbtest1 ORDER BY @pos, id
 SELECT @s = 'A', @u, @unset FROM sbtest1 WHERE id = @k
