@@ -33,7 +33,8 @@ func (b *Backend) Commit() error {
 			return err
 		}
 	}
-	if len(writers) > 1 && t.Mode == txn.Atomic {
+	// Under LOCK TABLES, a connection cannot write the records of an atomic commit.
+	if len(writers) > 1 && t.Mode == txn.Atomic && !t.locked {
 		return b.commitAtomic(writers)
 	}
 	b.commitReaders(false)

@@ -38,6 +38,7 @@ type ShardSession struct {
 	// is true after LOCK TABLES. namedLocks lists the named locks held, as SQL expressions.
 	rowLocks, tableLocks bool
 	namedLocks           []string
+	autocommitOff        bool // the gateway disabled autocommit for one statement under LOCK TABLES
 }
 
 // mayBeInTxn reports whether a transaction may be open on the server.
@@ -300,6 +301,9 @@ func (b *Backend) beginStatements(p *ShardSession) []string {
 	if begin == "" {
 		begin = beginText
 	}
+	if p.tableLocks { // START TRANSACTION would release them
+		begin, p.autocommitOff = "SET autocommit = 0", b.Tx.Autocommit
+	}
 	if len(b.Tx.next) == 0 && len(b.Tx.savepoints) == 0 && begin == beginText {
 		return plainBegin
 	}
@@ -512,6 +516,10 @@ func (b *Backend) releaseConns() {
 	t := &b.Tx
 	kept := t.shardSessions[:0]
 	for _, p := range t.shardSessions {
+		if p.autocommitOff {
+			_, err := p.Conn.Exec(b.ctx, "SET autocommit = 1")
+			p.autocommitOff, b.stateLost = false, b.stateLost || err != nil
+		}
 		if p.reserved() {
 			p.clearTxn()
 			kept = append(kept, p)
@@ -595,6 +603,11 @@ func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 	}
 	if err := b.Commit(); err != nil {
 		return err
+	}
+	if b.Tx.locked {
+		if err := b.UnlockTables(); err != nil {
+			return err
+		}
 	}
 	b.Tx.explicit, b.Tx.next = true, next
 	b.Tx.begin = beginSQL(st)

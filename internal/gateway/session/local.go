@@ -2,13 +2,18 @@ package session
 
 import (
 	"bytes"
+	"cmp"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/vindex"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // isLocal reports whether the session handles stmt itself instead of passing it to the planner.
@@ -204,7 +209,34 @@ func (s *Session) lockTables(snap *discovery.Snapshot, st *parse.LockTablesStmt,
 			return s.fail(errcode.New(errcode.CrossKeyspace, ks.Name+", "+t.Schema.Name))
 		}
 	}
-	return s.sendOutcome(s.back.LockTables(ks.Shards, string(sql)), more)
+	return s.sendOutcome(s.back.LockTables(ks.Shards, withLookupLocks(snap.VSchema.Keyspace(ks.Name), st, sql)), more)
+}
+
+// withLookupLocks adds the lookup tables of the locked tables to LOCK TABLES, because a connection
+// can use only the tables that it has locked. k may be nil.
+func withLookupLocks(k *vschema.Keyspace, st *parse.LockTablesStmt, sql []byte) string {
+	if k == nil || len(st.Tables) == 0 {
+		return string(sql)
+	}
+	mode, added, locked := " READ, ", "", map[string]bool{}
+	if slices.ContainsFunc(parse.Lexemes(sql, parse.Mode{}), func(l parse.Lexeme) bool { return l.Word == "WRITE" }) {
+		mode = " WRITE, "
+	}
+	for _, name := range st.Tables {
+		locked[name.Name.Name] = true
+	}
+	for _, name := range st.Tables {
+		for _, cv := range cmp.Or(k.Table(name.Name.Name), &vschema.Table{}).ColumnVindexes {
+			if lookup, ok := cv.Vindex.(vindex.Lookup); !ok || lookup.Table().Autocommit {
+				continue // another connection writes it
+			}
+			if t := cv.Lookup; t != nil && t.Keyspace == k && !locked[t.Name] {
+				added, locked[t.Name] = added+rewrite.Ident(t.Name)+mode, true
+			}
+		}
+	}
+	at := st.Tables[0].Start
+	return string(sql[:at]) + added + string(sql[at:])
 }
 
 // kill runs KILL [QUERY] id.

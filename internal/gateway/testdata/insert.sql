@@ -228,3 +228,26 @@ EXECUTE p USING @i, @i, @i
 EXECUTE p USING @i, @i, @i
 @gateway 0 EXPLAIN INSERT INTO t SELECT n, k FROM s
 @find t k
+# Table locks outlive writes that need a transaction. Reading s fails for as long as they are held.
+@table t (id INT AUTO_INCREMENT PRIMARY KEY, k BIGINT, u INT UNIQUE)
+LOCK TABLES t WRITE, owner WRITE
+ALTER TABLE t DISABLE KEYS
+INSERT INTO t VALUES (1, 1, 1), (2, 4, 2)
+SELECT COUNT(*) FROM s WHERE k = 1
+INSERT INTO t (k, u) VALUES (1 + 1, 3), (6, 4)
+INSERT INTO t VALUES (5, 1, 5), (6, 4, 1)
+REPLACE INTO t VALUES (7, 4, 1)
+UPDATE t SET k = k + 1 ORDER BY id LIMIT 3
+DELETE FROM t ORDER BY id LIMIT 1
+INSERT INTO owner (k, u, v) VALUES (901, 'lk1', 1), (902, 'lk2', 2), (903, 'lk3', 3)
+@find owner u
+DELETE FROM owner WHERE u = 'lk1'
+SELECT @@autocommit
+SET autocommit = 0
+UPDATE t SET u = u + 100
+COMMIT
+SET autocommit = 1
+SELECT COUNT(*) FROM s WHERE k = 4
+BEGIN
+SELECT COUNT(*) FROM s
+COMMIT
