@@ -12,7 +12,7 @@ import (
 
 var (
 	optimization = regexp.MustCompile(`\b(semijoin|materialization|derived_merge|\w*condition_pushdown\w*|` +
-		`split_materialized|exists_to_in|subquery_cache|table_elimination|derived_with_keys)=on`)
+		`split_materialized|exists_to_in|subquery_cache|table_elimination|derived_with_keys|outer_join_with_cache|block_nested_loop)=on`)
 	tableReference = regexp.MustCompile(`((FROM|JOIN|,) \(?(main\.)?t\d( a\d*| b)?)([ ,)]|$)`)
 )
 
@@ -24,12 +24,15 @@ func (c *cluster) otherPlans(st script.Statement) (answers []answer) {
 	scan := st
 	scan.SQL = tableReference.ReplaceAllString(st.SQL, "$1 USE INDEX ()$5")
 	for _, setting := range []string{
-		"big_tables = 1", "sql_buffer_result = 1", "optimizer_switch = '" + switches + "'",
+		"big_tables = 1", "sql_buffer_result = 1",
+		"optimizer_switch = '" + switches + "' /*M! , join_cache_level = 0 */",
 	} {
 		execute(c.t, c.want.conn, "SET "+setting)
 		s := &session{c.want.conn, map[string]*client.Stmt{}}
 		answers = append(answers, s.run(c.t.Context(), st), s.run(c.t.Context(), scan))
-		execute(c.t, c.want.conn, "SET big_tables = 0, sql_buffer_result = 0, optimizer_switch = DEFAULT")
+		execute(c.t, c.want.conn,
+			"SET big_tables = 0, sql_buffer_result = 0, optimizer_switch = DEFAULT /*M! , join_cache_level "+
+				"= DEFAULT */")
 	}
 	return answers
 }
@@ -73,10 +76,21 @@ func (c *cluster) dependsOnPlan(st script.Statement, d *difference, want, got an
 	return false
 }
 
-// otherWidth reports whether two columns are computed integers that differ only in width. The width
+// otherWidth reports whether two columns are computed and differ only in width. The width
 // depends on plans that no setting selects, such as those for an empty input.
 func otherWidth(st script.Statement, want, got wire.Column) bool {
-	whole := func(c wire.Column) bool { return isInteger(c) || c.Type == wire.TypeYear }
-	return whole(want) && whole(got) && want.Unsigned() == got.Unsigned() &&
+	return formatType(widened(want)) == formatType(widened(got)) &&
 		(want.OrgTable == "" || got.OrgTable == "" || strings.Contains(st.SQL, "ROLLUP"))
+}
+
+func widened(c wire.Column) wire.Column {
+	switch {
+	case isInteger(c) || c.Type == wire.TypeYear:
+		c.Type = wire.TypeLongLong
+	case c.Type == wire.TypeFloat:
+		c.Type = wire.TypeDouble
+	case c.Type >= wire.TypeEnum && c.Type <= wire.TypeString:
+		c.Type = wire.TypeBlob
+	}
+	return c
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -203,7 +204,11 @@ func strictState(code uint16) string {
 
 // applyStrictMode returns the error that the warnings of a query would have been in a write.
 func (m *modification) applyStrictMode(ctx context.Context, warnings []Warning) error {
-	at := slices.IndexFunc(warnings, func(w Warning) bool { return w.Level == "Warning" && strictState(w.Code) != "" })
+	at := slices.IndexFunc(warnings, func(w Warning) bool {
+		// MySQL warns about a zero date when a partial aggregate starts with NULL.
+		partial := strings.Contains(w.Text, " 'MIN(`") || strings.Contains(w.Text, " 'MAX(`")
+		return w.Level == "Warning" && strictState(w.Code) != "" && !partial
+	})
 	if at < 0 {
 		return nil
 	}

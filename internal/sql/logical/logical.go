@@ -66,6 +66,12 @@ type Select struct {
 	union  *semantics.Query // an enclosing UNION ALL whose LIMIT bounds this block
 }
 
+// FiltersOuterJoin reports whether s is an IN, EXISTS or ANY subquery of an outer join's condition.
+func (s *Select) FiltersOuterJoin() bool {
+	j := s.Join.parent
+	return s.asSet && s.Parent != nil && j != nil && j.parent != nil && slices.Contains(j.parent.Outer, j)
+}
+
 // Join is the product of Inputs, left-joined with each of Outer in turn and filtered by Conds. For
 // a member of Outer, Conds is the ON condition. Every nesting of joins has this normal form.
 type Join struct {

@@ -88,6 +88,11 @@ func (g *gatherer) finalClauses(ed *editor, q *semantics.Query) {
 // merged, it also writes FROM and WHERE, and adds their nodes to generated.
 func (g *gatherer) finalBlock(ed *editor, s *logical.Select, generated map[parse.Node]bool) {
 	sel := s.Block.Select
+	// As a semijoin over tables without indexes, MySQL can repeat the rows that have no match.
+	if text := sel.Text(s.Src); s.FiltersOuterJoin() && !g.b.env.Mode.MariaDB && sel.With == nil &&
+		!bytes.Contains(text, []byte("/*")) {
+		ed.insert(sel.Start+len("SELECT"), " /*+ SUBQUERY(MATERIALIZATION) */")
+	}
 	for i := range sel.Items {
 		if item := &sel.Items[i]; item.Star {
 			g.finalStar(ed, s, item)

@@ -59,7 +59,7 @@ func (t *tableBuilder) tieBreaker(r *logical.Route, primary []*semantics.Column)
 	for _, c := range s.Columns {
 		if s.Kind == semantics.Sharded && s.Table.Primary().Index(c.Name) >= 0 &&
 			(!slices.Contains(primary, c) || c.Type.Collation != "") {
-			parts = append(parts, "HEX("+columnName(c)+")")
+			parts = append(parts, "HEX(CAST("+columnName(c)+" AS BINARY))")
 		}
 	}
 	if primary == nil || parts == nil {

@@ -80,7 +80,7 @@ func (g *Generator) statement(writes int) string {
 	case g.chance(1):
 		return "SET " + g.oneOf("time_zone = '+05:30'", "time_zone = '-08:00'", "sql_mode = ''", "sql_mode = DEFAULT",
 			"div_precision_increment = 6", "character_set_results = latin1", "character_set_results = NULL")
-	case g.chance(writes / 20):
+	case g.chance(writes/10) && len(g.gaps) == 0: // it is undefined after a failed INSERT
 		return prefix + "SELECT LAST_INSERT_ID()"
 	case g.chance(writes):
 		return prefix + g.write()

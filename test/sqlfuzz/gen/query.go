@@ -16,7 +16,8 @@ type request struct {
 	final     bool      // the client receives the result
 	scalar    bool      // at most one row
 	unlimited bool      // no ORDER BY or LIMIT
-	distinct  bool      // the result is sorted or deduplicated as a whole
+	noOffset  bool
+	distinct  bool // the result is sorted or deduplicated as a whole
 }
 
 type query struct {
@@ -28,6 +29,7 @@ func (g *Generator) topQuery() string {
 	var with string
 	switch n := g.shape.IntN(100); {
 	case n < 8:
+		g.reading = !g.mariaDB // it reports conflicting collations even if the expression is unused
 		q := g.query(request{})
 		if strings.Contains(q.sql, "EXCEPT") || strings.Contains(q.sql, "INTERSECT") {
 			break // MySQL ignores the operation in the second use of the expression
@@ -43,7 +45,7 @@ func (g *Generator) topQuery() string {
 func (g *Generator) recursive() string {
 	first, a := g.named()
 	next, b := g.named()
-	g.budget = 0
+	g.budget, g.reading = 0, false // strict mode applies to a recursive query
 	value := func(s *scope) string { return g.asInteger(g.value(s)).sql }
 	g.ctes = []*table{
 		{name: "cte", columns: []*column{{name: "id", domain: g.integer}, {name: "depth", domain: g.integer}}},
@@ -167,10 +169,14 @@ func (g *Generator) block(r request) query {
 		sel = g.grouped(r, s)
 	} else if sel = g.ungrouped(r, s); g.chance(15) {
 		q.sql, r.distinct, sel.hidden = q.sql+script.Optional("DISTINCT "), true, nil
+		r.noOffset = g.mariaDB // it skips rows before it removes duplicates of constants
 	}
 	var items []string
 	var total []expr
 	for i, e := range sel.items {
+		if r.distinct && g.mariaDB && e.name == "bits" { // some plans turn it into digits
+			e = g.asInteger(e)
+		}
 		if r.distinct {
 			e = g.distinguished(e)
 		}
@@ -275,7 +281,11 @@ func (g *Generator) count(limit int) string {
 }
 
 func (g *Generator) orderLimit(r request, hidden *scope, total []expr) string {
-	order, limit := " ORDER BY "+g.order(hidden, total), " LIMIT "+g.count(12)+g.maybe(30, " OFFSET "+g.count(4))
+	offset := 30
+	if r.noOffset {
+		offset = 0
+	}
+	order, limit := " ORDER BY "+g.order(hidden, total), " LIMIT "+g.count(12)+g.maybe(offset, " OFFSET "+g.count(4))
 	switch {
 	case r.scalar:
 		return order + " LIMIT 1"

@@ -170,7 +170,7 @@ func (g *Generator) createViews() {
 	g.ddl("CREATE VIEW %s AS SELECT * FROM %s WHERE %s",
 		view.name, view.base.name, g.oneOf("id > 2", "id MOD 3 <> 0", "id <> 4"))
 	g.tables = append(g.tables, &view)
-	g.variants, g.budget = true, 2
+	g.variants, g.budget, g.names = true, 2, 100
 	q := g.query(request{})
 	g.ddl("CREATE VIEW v1 AS %s", q.sql)
 	g.tables = append(g.tables, &table{name: "v1", columns: q.columns})

@@ -165,7 +165,8 @@ func (g *Generator) insert(t *table) string {
 func (g *Generator) update(t *table) string {
 	s := scopeOf(t, t.name+".")
 	columns := some(g.shape, g.between(1, 2), t.writable())
-	if g.chance(10) && t.stored() { // subqueries may read the table, which MySQL mostly rejects
+	ignore := g.maybe(12, "IGNORE ")
+	if g.chance(10) && t.stored() && ignore == "" { // subqueries may read the table, which MySQL mostly rejects
 		g.hidden = g.hidden[:1]
 	}
 	var set []string
@@ -181,7 +182,7 @@ func (g *Generator) update(t *table) string {
 	if !slices.ContainsFunc(columns, t.isUnique) {
 		order = g.maybe(25, order)
 	}
-	return "UPDATE " + g.maybe(12, "IGNORE ") + t.name + " SET " + reducibleList(set) + g.where(85, s) + order
+	return "UPDATE " + ignore + t.name + " SET " + reducibleList(set) + g.where(85, s) + order
 }
 
 // multiTable returns an UPDATE or DELETE of a join. It assigns to no unique key, and reads the
@@ -197,7 +198,11 @@ func (g *Generator) multiTable(t *table) string {
 	join, where := t.name+" a"+g.oneOf(" JOIN ", " JOIN ", " LEFT JOIN ")+o.name+" b ON "+on, g.where(75, a.with(b))
 	var set []string
 	assign := func(t *table, qualifier string, s *scope) {
-		for _, c := range some(g.shape, 1, filter(t.writable(), func(c *column) bool { return !t.isUnique(c) })) {
+		for _, c := range some(g.shape, 1, filter(t.writable(), func(c *column) bool {
+			// MariaDB changes the wrong rows if it updates both tables and a column of the join.
+			return !t.isUnique(c) &&
+				!(both && g.mariaDB && (c.name == "id" || strings.Contains(on+where, qualifier+c.name)))
+		})) {
 			set = append(set, qualifier+c.name+" = "+g.assigned(t, c, s))
 		}
 	}
