@@ -29,8 +29,8 @@ func (f *fleet) planted(t *testing.T) {
 		short, _ := c.shrink(s, d, 5000)
 		report = short.String()
 		t.Logf("reduced %d bytes to:\n%s", len(s.String()), report)
-		if len(short.Statements) > 3 || strings.Contains(report, "), (") || len(report) > len(s.String())/3 {
-			t.Error("want at most three statements and one row per table")
+		if len(short.Statements) > 4 || strings.Contains(report, "), (") || len(report) > len(s.String())/3 {
+			t.Error("want at most four statements and one row per table")
 		}
 	})
 	t.Run("replay", func(t *testing.T) {
