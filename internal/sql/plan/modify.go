@@ -63,6 +63,9 @@ func (c *dmlPlanner) modify(direct *Route, reason string) (_ *Plan, err error) {
 	if m.op.Select, err = c.b.subplan(query); err != nil {
 		return nil, err
 	}
+	if c.b.env.Mode.MariaDB && correlatesByText(c.Tree.Statement) {
+		disableSubqueryCache(m.op.Select.Root)
+	}
 	return c.modifyPlan(m.op, reason), nil
 }
 

@@ -36,7 +36,7 @@ func list(s string) []string { return strings.Split(s, "|") }
 func integerDomain() *domain {
 	return &domain{
 		name: "n", kind: integer, group: "number", types: list("int|int|bigint|bigint|smallint|tinyint|mediumint"),
-		values: list("1|2|3|4|5|6|7|8|9|11|0|-1"), converted: list("'2'|'04'|3.0|6e0|' 7'|TRUE|'1.0'|(2 + 2)|12"),
+		values: list("1|2|3|4|5|6|7|8|9|11|0|-1"), converted: list("'2'|'04'|3.0|6e0|' 7'|TRUE|'+1'|(2 + 2)|12"),
 		vindexes: list("hash|hash|xxhash|binary_md5"),
 	}
 }
@@ -54,6 +54,9 @@ func (g *Generator) textDomain(name string) *domain {
 		vindexes: list("xxhash|unicode_loose_md5|unicode_loose_xxhash|binary_md5"),
 	}
 	for _, t := range list("varchar(12)|varchar(12)|varchar(40)|char(12)|text") {
+		if collation == "utf8mb4_uca1400_as_cs" { // some sorts cut longer keys off before the weights for case
+			t = "varchar(12)"
+		}
 		if t != "char(12)" || !strings.Contains(collation, "nopad") && !strings.Contains(collation, "0900") {
 			d.types = append(d.types, t+" COLLATE "+collation) // indexes and scans disagree about CHAR with NO PAD
 		}

@@ -180,7 +180,11 @@ func (g *Generator) link(left, right *scope) string {
 		}
 		return a.sql + " " + op + " " + b.sql
 	}
-	return g.asInteger(g.value(left)).sql + " " + op + " " + g.asInteger(g.value(right)).sql
+	a, b := g.asInteger(g.value(left)), g.asInteger(g.value(right))
+	if g.mariaDB && g.variants { // its subquery cache confuses equal strings of different lengths
+		b.sql = strings.ReplaceAll(b.sql, "CHAR_LENGTH(", "ISNULL(")
+	}
+	return a.sql + " " + op + " " + b.sql
 }
 
 func (g *Generator) condition(s *scope) string {

@@ -155,8 +155,11 @@ func (g *Generator) insert(t *table) string {
 	if verb == "INSERT" && g.chance(55) {
 		sql += script.Optional(" ON DUPLICATE KEY UPDATE " + commas(some(g.shape, g.between(1, 2), columns),
 			func(c *column) string {
-				return c.name + " = " + g.oneOf("VALUES("+t.name+"."+c.name+")",
-					g.assigned(t, c, scopeOf(t, t.name+".")))
+				value := g.assigned(t, c, scopeOf(t, t.name+"."))
+				if !g.mariaDB && !c.notNull && strings.Contains(value, " MOD ") {
+					value = "COALESCE(" + value + ", 1)" // MySQL can count an unchanged row if it computes NULL
+				}
+				return c.name + " = " + g.oneOf("VALUES("+t.name+"."+c.name+")", value)
 			}))
 	}
 	return sql + g.returning(t)
