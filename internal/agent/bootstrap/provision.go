@@ -141,6 +141,9 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 	if missing, err := p.missingBodiesProcedure(ctx); missing != "" || err != nil {
 		return missing, err
 	}
+	if missing, err := p.missingCountersView(ctx); missing != "" || err != nil {
+		return missing, err
+	}
 	return p.missingSchedulerProcedure(ctx, fl)
 }
 
@@ -166,7 +169,7 @@ func (p *Provisioner) Restore(
 ) (problems []string, err error) {
 	r, err := p.db.Query(ctx,
 		"SELECT @@GLOBAL.server_id, (SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = '"+
-			SidecarDatabase+"')")
+			SidecarDatabase+"' AND table_type <> 'VIEW')")
 	if err != nil {
 		return nil, fmt.Errorf("check server_id and the sidecar tables: %w", err)
 	}
@@ -224,6 +227,7 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 				}
 				statements = append(statements, fl.Grants(acc, database)...)
 			}
+			statements = append(statements, p.createCountersView()...)
 			if err := c.Exec(ctx, append(statements, p.createBodiesProcedure(database)...)...); err != nil {
 				return fmt.Errorf("set up accounts and sidecar: %w", err)
 			}
