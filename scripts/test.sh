@@ -20,7 +20,7 @@ declare -A areas=(
   [migrate]="./internal/move/... ./internal/migrate/... ./test/e2e/migrate/..."
   [upgrade]="./test/e2e/upgrade"
   [control]="./internal/cli ./internal/control/... ./internal/devcluster/... ./internal/topo/...
-    ./internal/workflow/... ./test/harness/..."
+    ./internal/workflow/... ./test/harness/... ./internal/security/... ./test/e2e/tls"
 )
 
 fail() {

@@ -24,12 +24,18 @@ type controlClient struct {
 	Reshards controlv1connect.ReshardServiceClient
 }
 
-// control returns a client for the control API.
-func (a *app) control() *controlClient {
+// controlURL returns the base URL of the control API. controlHTTP decides whether TLS is used.
+func (a *app) controlURL() string {
 	base := a.ControlAddr
 	if !strings.Contains(base, "://") {
 		base = "http://" + base
 	}
+	return strings.TrimSuffix(base, "/")
+}
+
+// control returns a client for the control API.
+func (a *app) control() *controlClient {
+	base := a.controlURL()
 	h := controlHTTP{a}
 	return &controlClient{
 		Cluster:      controlv1connect.NewClusterServiceClient(h, base),

@@ -102,7 +102,7 @@ func (a *app) root() *cobra.Command {
 		a.backfillCommand(), a.changesCommand())
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
-	root.AddCommand(a.certsCommand(), a.tokenCommand())
+	root.AddCommand(a.certsCommand(), a.tokenCommand(), a.auditCommand())
 	root.AddCommand(a.credentialsCommand(), a.versionCommand())
 	addDeprecatedFlags(root)
 	return root

@@ -2,9 +2,11 @@ package control
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -46,6 +48,12 @@ func openSecurity(cfg Config, log *slog.Logger) (s Security, err error) {
 	s.Etcd = etcd.Config{Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log, Auth: cfg.EtcdAuth, Node: s.Node}
 	s.Audit, err = audit.Open(cfg.AuditLog, log)
 	return s, err
+}
+
+// listAudit serves this node's recent audit entries as a JSON array, newest first.
+func (s *Server) listAudit(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(append([]audit.Entry{}, s.Security.Audit.Recent()...)) // the client may have left
 }
 
 // securedProcess is a process whose transport.Report the doctor fetches.

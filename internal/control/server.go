@@ -119,6 +119,7 @@ func (s *Server) Handler() http.Handler {
 			connect.WithHandlerOptions(opts...), connect.WithReadMaxBytes(archive.MaxBytes)))
 	}
 	mount("GET /{$}", web.Page(s.pageData))
+	mount("GET /audit", http.HandlerFunc(s.listAudit))
 	mount("GET /security", s.Security.Node.ReportHandler())
 	return access.NewGuard(s.Security.Node, access.ControlRules(), s.Security.Tokens, s.Security.Audit).Wrap(mux)
 }

@@ -37,10 +37,11 @@ func common() Rules {
 }
 
 // ControlRules returns the rules of a control node. A viewer sees state but no row data. An
-// operator keeps the cluster available. Only an admin can read rows, run SQL, change users or
-// routing, or drop data.
+// operator keeps the cluster available. Only an admin can read rows, run SQL, change users, or drop
+// data.
 func ControlRules() Rules {
 	r := common()
+	r["/audit"] = quiet(certs.Admin)
 	r["/"] = Rule{Roles: certs.UserRoles(), Quiet: true, Page: true}
 	for _, s := range []struct{ service, viewer, operator, admin string }{{
 		service: "Cluster",

@@ -60,7 +60,7 @@ func (d Dialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	conn := tls.Client(raw, d.config(hostOf(addr)))
+	conn := tls.Client(raw, d.Config(addr))
 	if err = conn.HandshakeContext(ctx); err == nil {
 		return secureConn{conn}, nil
 	}
@@ -79,10 +79,11 @@ func (d Dialer) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return nil, fmt.Errorf("TLS handshake with %s: %w", addr, err)
 }
 
-func (d Dialer) config(host string) *tls.Config {
+// Config returns the TLS configuration that Dial uses for addr.
+func (d Dialer) Config(addr string) *tls.Config {
 	m := d.Node.material()
 	cfg := &tls.Config{
-		MinVersion: tls.VersionTLS12, RootCAs: m.roots, ServerName: host,
+		MinVersion: tls.VersionTLS12, RootCAs: m.roots, ServerName: hostOf(addr),
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &m.cert, nil },
 		VerifyConnection: func(s tls.ConnectionState) error {
 			err := checkRole(s.PeerCertificates[0], d.Role)

@@ -155,10 +155,11 @@ func TestRulesMatchDescriptors(t *testing.T) {
 func TestLocalClusterIsSecured(t *testing.T) {
 	t.Setenv("PELORUS_GATEWAY_PROFILING", "true")
 	c := cluster.Start(t, cluster.Options{Args: []string{"--shards=-", "--replicas=0"}})
-	t.Run("every route", func(t *testing.T) { attach(t, c).checkRoutes() })
 	t.Run("agent SQL", func(t *testing.T) { attach(t, c).checkAgentSQL() })
 	t.Run("foreign logins", func(t *testing.T) { attach(t, c).checkForeignLogins() })
 	t.Run("command line", func(t *testing.T) { attach(t, c).checkCommandLine() })
+	// This runs last, because it exhausts the rate at which anonymous denials are audited.
+	t.Run("every route", func(t *testing.T) { attach(t, c).checkRoutes() })
 }
 
 // checkRoutes requests every RPC, every pattern that the source registers with a mux, and the paths
@@ -275,6 +276,7 @@ func (fx *fixture) checkCommandLine() {
 	if out := fx.Pelorus("local", "env", "--dir", fx.Dir); !strings.Contains(out, fx.Access().AdminToken) {
 		fx.t.Errorf("local env prints %s", out)
 	}
+	fx.Pelorus("sql", "--gateway-ca", fx.Access().Certs.CA(), "-e", "SELECT REPEAT('x', 200000)")
 	link := regexp.MustCompile(`/\?token=\S+`).FindString(fx.Pelorus("up", "--detach", "--dir", fx.Dir))
 	if status, page := fx.send(caller{}, certs.Control, http.MethodGet, link, ""); !strings.Contains(page, "commerce") {
 		fx.t.Errorf("the printed link gives %d %s", status, page)
@@ -288,6 +290,9 @@ func (fx *fixture) checkCommandLine() {
 	if _, err := fx.Try("schema", "apply", "commerce", "--sql", "CREATE TABLE t (id INT PRIMARY KEY)", "--token",
 		token); !strings.Contains(fmt.Sprint(err), "operator:ops may not") {
 		fx.t.Errorf("an operator's schema change gives %v", err)
+	}
+	if out := fx.Pelorus("audit", "list"); !regexp.MustCompile(`operator:ops +SetMode +cluster +ok`).MatchString(out) {
+		fx.t.Errorf("audit list prints %.1000s", out)
 	}
 	fx.waitSecurityFindings()
 	must(fx.t, fx.ca().Renew(time.Hour, fx.Access().Certs))

@@ -145,7 +145,9 @@ func (e *enforcer) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, 
 				return resp, err
 			}
 		}
-		err = c.verdict(allowed, "Txn", object)
+		if err = c.verdict(allowed, "Txn", object); err == nil {
+			return c.commit(r, next)
+		}
 	default:
 		err = c.verdict(false, fmt.Sprintf("%T", req), "etcd")
 	}
@@ -153,6 +155,22 @@ func (e *enforcer) unary(ctx context.Context, req any, _ *grpc.UnaryServerInfo, 
 		return nil, err
 	}
 	return next(ctx, req)
+}
+
+// commit runs an authorized transaction. It audits changes to users and vschemas, which a stolen
+// gateway key could otherwise make without a trace.
+func (c *check) commit(r *pb.TxnRequest, next grpc.UnaryHandler) (any, error) {
+	resp, err := next(c.ctx, r)
+	for _, key := range writtenKeys(r) {
+		switch class := topo.Classify(strings.TrimPrefix(key, c.prefix)); {
+		case class != topo.ClassUser && class != topo.ClassVSchema:
+		case err == nil && resp.(*pb.TxnResponse).Succeeded:
+			c.record(c.ctx, "Write", key, audit.OK)
+		default:
+			c.record(c.ctx, "Write", key, audit.Failed)
+		}
+	}
+	return resp, err
 }
 
 // writtenKeys returns the keys that a request may write, or the start of a range.
