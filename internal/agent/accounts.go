@@ -98,9 +98,10 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 		if wait = accountsRetry; err != nil {
 			continue
 		}
-		if database := a.database(); d == nil || d.Databases[a.cfg.Keyspace] != database {
+		_, keyspace := a.shardView() // it may name the database
+		if database := a.database(); d == nil || d.Users == nil || d.Databases[a.cfg.Keyspace] != database {
 			d = &accounts.Desired{Databases: map[string]string{a.cfg.Keyspace: database}}
-			if global != nil && documents != nil {
+			if global != nil && documents != nil && keyspace != nil {
 				d.Users, d.Links = global.Users, privilege.NewLinks(documents, global.RoutingRules)
 				a.accounts.desired.Store(d)
 			}

@@ -199,7 +199,7 @@ func (b *fixture) testConnectionChangesUser(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		expectAll(t, c.Conn, "SELECT CURRENT_USER() => "+a.Name+"@%", "SELECT IFNULL(@x, 1 / 4) + 0 => 0.25",
+		expectAll(t, c.Conn, "SELECT CURRENT_USER() => "+a.Name+"@%", "SELECT @x IS NULL => 1",
 			"SET @x = 1, sql_select_limit = 0")
 		if len(a.Grants) == 0 {
 			expectAll(t, c.Conn, "1142 SELECT * FROM shop.w")

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -61,6 +62,7 @@ type Manager struct {
 
 	records   map[flavor.Account]*record
 	auditedAt time.Time
+	hasBodies bool // package bootstrap has installed infoschema.BodiesProcedure
 }
 
 // record is the result of an account's last examination.
@@ -105,6 +107,11 @@ func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more
 		m.scheduleAudit()
 	}
 	system := systemAccounts(fl, m.creds, d, m.cfg.Adopted)
+	for _, a := range system {
+		if a.keepGrants = d.Users == nil; a.User == m.creds.App.User && m.hasBodies {
+			a.grants.execute(infoschema.BodiesProcedure)
+		}
+	}
 	_, err = m.reconcile(ctx, system, found)
 	if err == nil && m.cfg.Applied != nil {
 		err = m.cfg.Applied(m.creds.DBA.Password)

@@ -15,7 +15,8 @@ import (
 type Desired struct {
 	// Databases maps keyspaces to their databases on the server.
 	Databases map[string]string
-	// Users is nil while it is unknown. The users' accounts are then left alone.
+	// Users is nil while it is unknown. The users' accounts are then left alone. No account
+	// loses grants either, because Databases may be a guess.
 	Users map[string]*topov1.User
 	Links privilege.Links
 }
@@ -27,6 +28,8 @@ type account struct {
 	grants    grants
 	// internal accounts are named in the credentials file. They keep additional grants.
 	internal bool
+	// keepGrants suspends revocation.
+	keepGrants bool
 	// gateway accounts are locked on the primary of a non-serving shard.
 	gateway bool
 	// retired accounts belong to users that were dropped.

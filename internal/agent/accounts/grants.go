@@ -88,7 +88,7 @@ func (g grants) beyond(other grants) (out []string) {
 // grantChanges returns the statements that give a its grants. A privilege that it keeps is never
 // revoked in between, because its sessions and stored code are running.
 func (a *account) grantChanges(have grants) (statements []string) {
-	if !a.internal {
+	if !a.internal && !a.keepGrants {
 		for _, s := range have.beyond(a.grants) {
 			statements = append(statements, "REVOKE "+s+" FROM "+a.sql())
 		}

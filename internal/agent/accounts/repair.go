@@ -182,8 +182,8 @@ func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked boo
 	}
 	options := flavor.PasswordOptions{Protect: !ch.internal}
 	if m.fl.IsMariaDB() {
-		r, err := c.Query(ctx, "SELECT @@secure_auth, COUNT(*) FROM information_schema.PLUGINS "+
-			"WHERE PLUGIN_TYPE = 'PASSWORD VALIDATION' AND PLUGIN_STATUS = 'ACTIVE'", 1)
+		r, err := c.Query(ctx, "SELECT @@secure_auth, (SELECT COUNT(*) FROM information_schema.PLUGINS "+
+			"WHERE PLUGIN_TYPE = 'PASSWORD VALIDATION' AND PLUGIN_STATUS = 'ACTIVE')", 1)
 		if err != nil {
 			return err
 		}

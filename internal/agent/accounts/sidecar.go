@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
 )
 
 // syncSidecar installs the procedures that are missing or of another release, and the commit keys.
@@ -19,6 +20,7 @@ func (m *Manager) syncSidecar(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("list the procedures of %s: %w", flavor.Sidecar, err)
 	}
+	_, m.hasBodies = installed.Pairs()[infoschema.BodiesProcedure]
 	var statements []string
 	for _, p := range []struct{ name, definer, definition string }{
 		{redo.ProofProcedure, flavor.CommitAccount, redo.ProofDefinition(m.fl.IsMariaDB())},
