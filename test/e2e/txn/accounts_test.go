@@ -185,13 +185,14 @@ func (c *accountsCluster) definers() {
 
 func (c *accountsCluster) repair() {
 	for _, damage := range []string{
-		"ALTER USER pelorus_app IDENTIFIED BY 'mine'", "REVOKE ALL ON bank.* FROM pelorus_app", "DROP USER pelorus_app",
+		"ALTER USER pelorus_app IDENTIFIED BY 'mine'", "REVOKE SELECT ON _pelorus.redo FROM pelorus_app",
+		"DROP USER pelorus_app",
 	} {
 		c.admin("SET sql_log_bin = 0", damage)
 		c.waitLogin(c.credentials().App)
 	}
 	// Only an operator undoes this.
-	c.admin("SET sql_log_bin = 0", "ALTER USER pelorus_app REQUIRE SUBJECT '/CN=nobody'")
+	c.admin("SET sql_log_bin = 0", "ALTER USER pelorus_app REQUIRE SUBJECT '/CN=other'")
 	c.waitDoctor("unable to log in", true)
 	c.admin("SET sql_log_bin = 0", "ALTER USER pelorus_app REQUIRE NONE")
 	c.waitDoctor("unable to log in", false)
@@ -243,7 +244,7 @@ func (c *accountsCluster) replacedPasswords() {
 	agent, creds := "tablet-"+primaryOf(c.t, c.Cluster, "-80"), credentials.Generate()
 	c.Kill(agent)
 	c.must(creds.Save(c.file()))
-	c.Pelorus("local", "restart", agent)
+	c.Pelorus("local", "restart", agent, "--dir", c.Dir)
 	c.waitLogin(creds.DBA)
 	c.WaitFor("a transfer", func() error { return c.transfer(-1) })
 }
