@@ -76,7 +76,8 @@ type Agent struct {
 	guard *lineage.Guard
 	deps  Deps
 
-	termCheck termCheck
+	termCheck  termCheck
+	deployment deploymentState
 
 	node  *transport.Node
 	audit *audit.Log
@@ -181,6 +182,9 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("invalid tablet configuration: %w", err)
 	}
+	if err := cfg.checkBindAddresses(ctx); err != nil {
+		return fmt.Errorf("invalid tablet configuration: %w", err)
+	}
 	lock, err := statefile.Lock(ctx, cfg.Dir)
 	if err != nil {
 		return err
@@ -231,6 +235,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	group.Go(func() error { a.rejoin.Run(ctx); return nil })
 	group.Go(func() error { a.reconnector.Run(ctx); return nil })
 	group.Go(func() error { a.streamer.Run(ctx); return nil })
+	go a.checkDeployment(ctx) // it reads a file, and a stalled disk must not delay the exit
 	if a.srv != nil {
 		group.Go(func() error { a.hostMonitor.WatchDisk(ctx, a.cfg.Dir, a.log); return nil })
 		group.Go(func() error { a.restartHungServer(ctx); return nil })

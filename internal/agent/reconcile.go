@@ -56,6 +56,7 @@ func (a *Agent) recordReconcileResult(ctx context.Context, err error) {
 	changed := a.lastError != text
 	a.lastError, a.ready = text, a.ready && err == nil
 	a.mu.Unlock()
+	a.deployment.initializing.Store(false)
 	if changed && ctx.Err() == nil {
 		if err != nil {
 			a.log.Warn("server is not in its desired state", "error", err)
@@ -256,6 +257,7 @@ func (a *Agent) initDataDir(ctx context.Context, d desiredState, role mysqld.Rol
 		}
 	}
 	a.resetServerCache()
+	a.deployment.initializing.Store(true) // until this reconcile pass ends
 	return a.srv.Initialize(ctx)
 }
 

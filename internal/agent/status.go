@@ -131,6 +131,7 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	a.rejoin.Report(s)
 	a.reportStreams(s)
 	a.reportAccounts(s)
+	a.deployment.report(s)
 	s.EventsError = new(a.events.Problem())
 	a.mu.Lock()
 	a.reportLeaseGrants(s.Lease)

@@ -20,8 +20,8 @@ import (
 )
 
 // roleCommand builds the command for a server role. Each flag can also be set with the environment
-// variable PELORUS_ROLE_FLAG. run must return when ctx is canceled; the cancellation error is not
-// treated as a failure.
+// variable PELORUS_ROLE_FLAG or in the file of --config. run must return when ctx is canceled; the
+// cancellation error is not treated as a failure.
 func (a *app) roleCommand(
 	role, short, example string, flags func(*pflag.FlagSet), validate func() error,
 	run func(context.Context, *slog.Logger) error,
@@ -33,12 +33,16 @@ func (a *app) roleCommand(
 		Long: short +
 			".\n\nThe process runs until it receives SIGTERM or SIGINT.\n\nEvery flag can also be set with an " +
 			"environment variable. For example, --log-level\ncorresponds to " + envName(role, "log-level") +
-			". Flags take precedence.",
+			", and to the key log-level in the YAML\nfile of --config. Flags override the environment, which " +
+			"overrides the file.",
 		Example: example,
 		GroupID: groupRoles,
 		Args:    noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := fromEnvironment(cmd, role, os.LookupEnv); err != nil {
+				return err
+			}
+			if err := fromConfigFile(cmd); err != nil {
 				return err
 			}
 			if err := validate(); err != nil {
@@ -47,6 +51,9 @@ func (a *app) roleCommand(
 			log, err := obs.NewLogger(a.Err, logs, slog.String("role", role))
 			if err != nil {
 				return &codedError{Code: exitUsage, Err: err}
+			}
+			if err := checkFileModes(cmd.Flags(), log); err != nil {
+				return err
 			}
 			// Roles reload their files by themselves. Unlike signal.Ignore, a handler is not
 			// inherited.
@@ -60,6 +67,7 @@ func (a *app) roleCommand(
 		},
 	}
 	flags(cmd.Flags())
+	cmd.Flags().String("config", "", "YAML file whose keys are the names of these flags")
 	cmd.Flags().StringVar(&logs.Format, "log-format", logs.Format, "log format: text or json")
 	cmd.Flags().StringVar(&logs.Level, "log-level", logs.Level, "minimum log level: debug, info, warn or error")
 	return cmd

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 
 	"github.com/spf13/cobra"
@@ -71,7 +72,13 @@ func (a *app) gatewayCommand() *cobra.Command {
 		f.StringVar(&cfg.TLSKey, "tls-key", cfg.TLSKey, "PEM private key file for --tls-cert")
 		f.BoolVar(&cfg.Profiling, "profiling", cfg.Profiling,
 			"serve /debug/pprof/ on the --http address; with --certs-dir it needs an admin certificate")
-	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
+	}, func() error {
+		if err := cfg.Validate(); err != nil || cfg.CredentialsFile != "" {
+			return err
+		}
+		return errors.New(
+			"a gateway needs --credentials to log in to the servers; see `pelorus credentials init --help`")
+	}, func(ctx context.Context, log *slog.Logger) error {
 		return gateway.Run(ctx, cfg, log)
 	})
 	cmd.Long += "\n\n" + sizeHelp

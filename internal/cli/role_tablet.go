@@ -67,7 +67,7 @@ func (a *app) tabletRole() *cobra.Command {
 	const example = "  pelorus tablet --alias zone1-101 --keyspace commerce --shard=-80 \\\n" +
 		"    --dir /var/lib/pelorus/zone1-101 --server-binary /usr/sbin/mysqld --buffer-pool-bytes 8GiB \\\n" +
 		"    --etcd https://etcd1:2379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
-	cmd := a.roleCommand("tablet", "Run a tablet agent (with --alias), or manage tablets", example,
+	cmd := a.roleCommand("tablet", "Run a tablet agent (with --alias or --config), or manage tablets", example,
 		a.tabletRoleFlags(&cfg, &bind, &port),
 		func() error {
 			cfg.Listen = net.JoinHostPort(bind, strconv.Itoa(port))
@@ -79,7 +79,8 @@ func (a *app) tabletRole() *cobra.Command {
 	cmd.Long += "\n\n" + sizeHelp
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if !cmd.Flags().Changed("alias") && os.Getenv(envName("tablet", "alias")) == "" {
+		given := func(flag string) bool { return cmd.Flags().Changed(flag) || os.Getenv(envName("tablet", flag)) != "" }
+		if !given("alias") && !given("config") {
 			return helpOnly(cmd, args)
 		}
 		return run(cmd, args)

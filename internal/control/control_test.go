@@ -403,7 +403,7 @@ func TestStatusDoctorAndVersion(t *testing.T) {
 		return out
 	}
 	// Fake agents report only some of the fields that real ones do.
-	if got := doctor(); !slices.Equal(got, []string{"analyses_limited"}) {
+	if got := doctor(); !slices.Equal(got, []string{"no_gateway_registered", "analyses_limited"}) {
 		t.Errorf("a healthy cluster has findings: %v", got)
 	}
 	versions := call(t, a.cluster.GetVersion, &controlv1.GetVersionRequest{Cluster: proto.Bool(true)})

@@ -61,6 +61,13 @@ func (s clusterService) RunDoctor(
 		}
 	}
 	f.CheckWorkflows(s.listWorkflows(topoCtx, run.Filter{Keyspace: req.Msg.GetKeyspace()}))
+	status.Gateways, status.GatewaysUnknown = s.gateways(topoCtx)
+	f.CheckDeployment(status)
+	if s.Orchestrator != nil && s.DBA.User == "" {
+		f.Add(doctor.Warning, "control_without_credentials", s.Name,
+			"this control node cannot move data, or fence a server whose agent is down",
+			"restart it with --credentials")
+	}
 	resp.Upgrade = s.checkReleases(ctx, f, status)
 	s.checkUsers(topoCtx, f, status)
 	s.checkSchemas(ctx, f, status)
@@ -110,6 +117,9 @@ func (s *Server) checkReleases(
 				cluster.Tablets = append(cluster.Tablets, tabletRelease(shard, t))
 			}
 		}
+	}
+	for _, g := range status.GetGateways() {
+		cluster.Gateways = append(cluster.Gateways, doctor.Node{Name: g.GetName(), Release: g.GetRelease()})
 	}
 	for _, rule := range analysis.Rules() {
 		cluster.Needs = append(cluster.Needs, doctor.AnalysisNeeds{Code: string(rule.Code), Facts: rule.Needs})

@@ -70,6 +70,10 @@ func (s *Server) checkSecurity(ctx context.Context, f *doctor.Findings, status *
 		return
 	}
 	f.CheckSecurity(s.Name, doctor.Security(node.Report()), time.Now())
+	gateways, _ := s.registeredGateways(ctx) // an unreachable topology has its own finding
+	for _, g := range gateways {
+		f.CheckSecurity(g.Name, doctor.Security(g.Security), time.Now())
+	}
 	if node.Mode() == transport.Off {
 		return // it has no certificate to ask the others with
 	}

@@ -35,6 +35,7 @@ func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Ad
 	host, _ := os.Hostname() // the address alone also serves as a name
 	m := &gatewaybus.Member{
 		Topo: g.topo, Name: host + "/" + listen.String(), Log: g.log, Handle: g.handleRequest,
+		Describe: func() gatewaybus.Info { return g.describe(listen) },
 		Joined: func(number uint32) {
 			g.shared.Clients.SetRange(number)
 			joined()

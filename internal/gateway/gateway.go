@@ -111,6 +111,7 @@ type gateway struct {
 	memory    *budget.Budget       // for large statements
 	buffer    *route.BufferLimiter // statements buffered during a failover
 	evictions evictionCounts
+	logins    loginCheck
 	conns     atomic.Int64
 	ready     atomic.Bool
 	draining  atomic.Bool // shutdown has started
@@ -151,6 +152,7 @@ func (g *gateway) run(ctx context.Context) error {
 	defer g.shared.Backend.Committer.Close()
 	wg.Go(func() { g.shared.Clients.Run(workCtx, g.cfg.QueryTimeout) })
 	wg.Go(func() { g.evictionLoop(workCtx) })
+	wg.Go(func() { g.checkLogins(workCtx) })
 	g.joinBus(workCtx, &wg, lis.Addr())
 	g.ready.Store(true)
 	g.log.Info("gateway is serving", "listen", lis.Addr().String(), "version", g.shared.Version)

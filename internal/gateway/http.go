@@ -71,6 +71,9 @@ func (g *gateway) notReadyReason() string {
 	if !g.ready.Load() {
 		return "the server version is not known yet"
 	}
+	if g.logins.misconfigured() {
+		return "no server has accepted the gateway's login; check --credentials and the certificates"
+	}
 	for _, ks := range g.targets.Current().Keyspaces {
 		for _, sh := range ks.Shards {
 			if sh.Primary == nil {

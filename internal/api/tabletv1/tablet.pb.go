@@ -850,8 +850,14 @@ type FullStatus struct {
 	// writes_suspended is true if the primary is fenced because no replica can acknowledge its commits
 	// until one has been cloned.
 	WritesSuspended *bool `protobuf:"varint,70,opt,name=writes_suspended,json=writesSuspended" json:"writes_suspended,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// address_error is the reason why the server is not available at its advertised address, or empty.
+	AddressError *string `protobuf:"bytes,80,opt,name=address_error,json=addressError" json:"address_error,omitempty"`
+	// pending_options names the changed server options that need a restart, separated by commas.
+	PendingOptions *string `protobuf:"bytes,81,opt,name=pending_options,json=pendingOptions" json:"pending_options,omitempty"`
+	// initializing is true while the agent creates a data directory and first starts the server on it.
+	Initializing  *bool `protobuf:"varint,82,opt,name=initializing" json:"initializing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FullStatus) Reset() {
@@ -1111,6 +1117,27 @@ func (x *FullStatus) GetCredentialsFingerprint() string {
 func (x *FullStatus) GetWritesSuspended() bool {
 	if x != nil && x.WritesSuspended != nil {
 		return *x.WritesSuspended
+	}
+	return false
+}
+
+func (x *FullStatus) GetAddressError() string {
+	if x != nil && x.AddressError != nil {
+		return *x.AddressError
+	}
+	return ""
+}
+
+func (x *FullStatus) GetPendingOptions() string {
+	if x != nil && x.PendingOptions != nil {
+		return *x.PendingOptions
+	}
+	return ""
+}
+
+func (x *FullStatus) GetInitializing() bool {
+	if x != nil && x.Initializing != nil {
+		return *x.Initializing
 	}
 	return false
 }
@@ -5823,7 +5850,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x14\n" +
 	"\x12WatchStatusRequest\"L\n" +
 	"\x13WatchStatusResponse\x125\n" +
-	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\xe9\f\n" +
+	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\xdb\r\n" +
 	"\n" +
 	"FullStatus\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x1a\n" +
@@ -5860,7 +5887,10 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\fevents_error\x18B \x01(\tR\veventsError\x12%\n" +
 	"\x0eaccounts_error\x18< \x01(\tR\raccountsError\x127\n" +
 	"\x17credentials_fingerprint\x18= \x01(\tR\x16credentialsFingerprint\x12)\n" +
-	"\x10writes_suspended\x18F \x01(\bR\x0fwritesSuspended\x1a;\n" +
+	"\x10writes_suspended\x18F \x01(\bR\x0fwritesSuspended\x12#\n" +
+	"\raddress_error\x18P \x01(\tR\faddressError\x12'\n" +
+	"\x0fpending_options\x18Q \x01(\tR\x0ependingOptions\x12\"\n" +
+	"\finitializing\x18R \x01(\bR\finitializing\x1a;\n" +
 	"\rUnknownsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"p\n" +

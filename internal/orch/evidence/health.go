@@ -126,6 +126,9 @@ func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 			return down(outage, why)
 		}
 	}
+	if o.Status.GetInitializing() && !server.GetResponding() {
+		return down(NoOutage, "the server is initializing")
+	}
 	if why := StallReason(o.Status); why != "" {
 		return down(NoOutage, why)
 	}

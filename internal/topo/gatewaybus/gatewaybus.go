@@ -3,6 +3,7 @@
 // leases.
 //
 //	gatewaybus/members/NUMBER      the name of a gateway
+//	gatewaybus/info/NUMBER         its Info, as JSON
 //	gatewaybus/requests/ID         a topov1.GatewayRequest
 //	gatewaybus/replies/ID/NUMBER   a topov1.GatewayReply
 package gatewaybus

@@ -32,6 +32,8 @@ type Member struct {
 	Joined func(number uint32)
 	// Handle runs a request and returns the connections that it selected. Calls do not overlap.
 	Handle func(context.Context, *topov1.GatewayRequest) ([]*topov1.ClientConnection, error)
+	// Describe, if set, returns the registration. Changes are published within four seconds.
+	Describe func() Info
 
 	number int
 	lease  topo.LeaseID
@@ -95,10 +97,14 @@ func (m *Member) serve(ctx context.Context) {
 	go func() {
 		defer close(renewing)
 		defer cancel()
+		var published Info
 		_ = retry.Poll(ctx, leaseTTL/3, func() (bool, error) { // after an error, Run joins again
 			ctx, cancel := context.WithTimeout(ctx, leaseTTL)
 			defer cancel()
 			_, err := m.Topo.KeepAlive(ctx, m.lease)
+			if err == nil {
+				_ = m.publish(ctx, &published) // the next renewal tries again
+			}
 			return false, err
 		})
 	}()
