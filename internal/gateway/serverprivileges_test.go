@@ -80,6 +80,13 @@ func (b *fixture) testServerPrivileges(t *testing.T) {
 	reader := b.confinedUser(t, "peeker", "shop:-80", "SELECT ON shop.*")
 	writer := b.confinedUser(t, "poker", "shop:-80", "ALL ON shop.*")
 	admin := b.confinedUser(t, "boss", "shop:-80", "ALL ON *.*")
+	t.Run("tablespace query of mysqldump", func(t *testing.T) {
+		const files = "SELECT DISTINCT TABLESPACE_NAME, FILE_NAME, LOGFILE_GROUP_NAME, EXTENT_SIZE, INITIAL_SIZE, " +
+			"ENGINE FROM INFORMATION_SCHEMA.FILES WHERE FILE_TYPE = 'DATAFILE' AND TABLESPACE_NAME IN (SELECT " +
+			"DISTINCT TABLESPACE_NAME FROM INFORMATION_SCHEMA.PARTITIONS WHERE TABLE_SCHEMA IN ('shop')) " +
+			"ORDER BY TABLESPACE_NAME, LOGFILE_GROUP_NAME"
+		expectAll(t, connect(t, b.addr, ""), files, "USE shop", files)
+	})
 	t.Run("named locks", func(t *testing.T) {
 		expectAll(t, reader.gateway, "0 SELECT v, IS_FREE_LOCK('x') FROM pay", "SELECT GET_LOCK('x', 0) => 1")
 		expectAll(t, writer.gateway, "0 UPDATE pay SET v = 'changed' WHERE IS_FREE_LOCK('y')",

@@ -12,8 +12,8 @@ import (
 // Links lists the tables that the gateway uses on behalf of a statement on another table.
 type Links []link
 
-// link gives whoever has any of the privileges when on from the privileges gives on to. If gives is
-// 0, they get those of when that they have. Objects without a table link two whole keyspaces.
+// link extends grants: any of `when` on `from` implies `gives` on `to`. If gives is 0, the matching
+// privileges are copied. Objects without a table link two whole keyspaces.
 type link struct {
 	from, to    grant.Object
 	when, gives grant.Privilege

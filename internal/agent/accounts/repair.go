@@ -149,7 +149,7 @@ func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked boo
 	if ch.drop {
 		return c.Exec(ctx, m.fl.DropAccount(ch.Account))
 	}
-	// A connection keeps the grants of its login, so nobody may log in while they are incomplete.
+	// A connection keeps the grants of its login, so logins must fail while they are incomplete.
 	block := m.fl.CreateAccount(flavor.Account{User: ch.User, Password: rand.Text() + "-aA1"})
 	switch {
 	case ch.create && locked && ch.gateway:

@@ -31,6 +31,13 @@ func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
 			rows = s.privilegesTable(grant.KeyspaceLevel, "TABLE_SCHEMA VARCHAR(64)")
 		case name == "information_schema.table_privileges":
 			rows = s.privilegesTable(grant.TableLevel, "TABLE_SCHEMA VARCHAR(64)", "TABLE_NAME VARCHAR(64)")
+		case name == "information_schema.files" && !s.shared.MariaDB:
+			// mysqldump looks for NDB tablespaces, and a server would demand PROCESS.
+			rows = &rewrite.Rows{Columns: []string{
+				"FILE_NAME VARCHAR(255)", "FILE_TYPE VARCHAR(64)", "TABLESPACE_NAME VARCHAR(268)",
+				"LOGFILE_GROUP_NAME VARCHAR(64)", "ENGINE VARCHAR(64)", "TOTAL_EXTENTS BIGINT", "EXTENT_SIZE BIGINT",
+				"INITIAL_SIZE BIGINT", "EXTRA VARCHAR(255)",
+			}}
 		case name == "mysql.user" && s.global.Has(grant.CreateUser):
 			rows = userTable(s.shared.Accounts.All())
 		default:

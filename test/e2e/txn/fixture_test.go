@@ -223,7 +223,7 @@ func (n *node) queryValue(sql string) (string, error) {
 // killSessions kills all gateway sessions, ignoring those that have already ended.
 func (n *node) killSessions() error {
 	ids, err := n.queryValue("SELECT GROUP_CONCAT(ID) FROM information_schema.PROCESSLIST WHERE USER = '" +
-		app.User + "'")
+		app.User + "' OR " + flavor.HasPrefixSQL("USER", flavor.AccountPrefix))
 	if err != nil {
 		return err
 	}
