@@ -75,7 +75,8 @@ func TestWithoutQuorum(t *testing.T) {
 			"WorkflowService/ListWorkflows": "PLR1701",
 			"KeyspaceService/ListKeyspaces": "PLR1701", "ClusterService/GetStatus": "shop",
 		} {
-			req := httptest.NewRequest("POST", "/pelorus.control.v1."+procedure, strings.NewReader("{}"))
+			req := httptest.NewRequest("POST", "http://localhost/pelorus.control.v1."+procedure,
+				strings.NewReader("{}"))
 			req.Header.Set("Content-Type", "application/json")
 			res, began := httptest.NewRecorder(), time.Now()
 			h.ServeHTTP(res, req)

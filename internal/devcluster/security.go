@@ -26,7 +26,7 @@ import (
 const (
 	// securityDir holds the CA, the certificates and the API tokens.
 	securityDir = "security"
-	// certValidity is long because nobody monitors a local cluster. `up` replaces a certificate
+	// certValidity is long because a local cluster is not monitored. `up` replaces a certificate
 	// that has less than renewBefore left.
 	certValidity, renewBefore = 5 * certs.DefaultValidity, 60 * 24 * time.Hour
 )

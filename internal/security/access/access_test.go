@@ -80,7 +80,7 @@ func TestRevocation(t *testing.T) {
 		t.Errorf("audit log: %v", e)
 	}
 	must(t, os.WriteFile(path, []byte("tokns: []"), 0o600))
-	eventually(t, "an invalid file admits nobody", func() bool { return who(t, tokens, bob) == "anonymous" })
+	eventually(t, "an invalid file admits no token", func() bool { return who(t, tokens, bob) == "anonymous" })
 }
 
 func TestOIDC(t *testing.T) {

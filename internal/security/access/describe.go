@@ -170,7 +170,8 @@ func (d *description) addValue(f protoreflect.FieldDescriptor, v protoreflect.Va
 		case "keyspace", "shard", "name", "user", "alias", "id", "txn_id", "table":
 			d.object = append(d.object, v.String())
 			return
-		case "host", "new_name", "new_host", "new_primary", "privileges", "object", "gateway", "keyspaces", "names",
+		case "host", "new_name", "new_host", "new_primary", "primary", "source_alias", "privileges", "object",
+			"gateway", "keyspaces", "names",
 			"shards", "tables",
 			"source_shards", "target_shards", "source_keyspace", "database", "for":
 			text = v.String()

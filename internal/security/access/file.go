@@ -20,7 +20,7 @@ import (
 )
 
 // File is the YAML file that defines the identities of the control API. It is not part of the
-// topology, so access to etcd cannot create one and an etcd outage locks nobody out.
+// topology, so access to etcd cannot create one and an etcd outage locks no operator out.
 type File struct {
 	Tokens []Token `yaml:"tokens"`
 	OIDC   *OIDC   `yaml:"oidc,omitempty"`

@@ -63,7 +63,7 @@ func OpenTokens(accessFile, tokenFile string, log *slog.Logger) (*Tokens, error)
 }
 
 func (t *Tokens) authenticate(ctx context.Context, token string) (certs.Identity, error) {
-	ids, err := t.files.Get()
+	ids, err := t.files.Current()
 	if err != nil {
 		return certs.Identity{}, errors.New("the control node cannot load its tokens; see its log")
 	}
@@ -90,10 +90,10 @@ func (ids *identities) lookup(token string) (certs.Identity, bool) {
 // cancelWhenRevoked ends a running call, such as a change feed, once its token is revoked, expires
 // or changes role. It leaves OIDC tokens alone, which are often shorter-lived than a schema change.
 func (t *Tokens) cancelWhenRevoked(ctx context.Context, token string, cancel func()) {
-	ids, _ := t.files.Get()
+	ids, _ := t.files.Current()
 	first, listed := ids.lookup(token)
 	for listed && retry.Sleep(ctx, reload.Interval) == nil {
-		ids, _ = t.files.Get()
+		ids, _ = t.files.Current()
 		if id, _ := ids.lookup(token); id != first {
 			cancel()
 		}

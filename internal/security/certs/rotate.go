@@ -18,8 +18,8 @@ type issued struct {
 	id   Identity
 }
 
-// list returns the certificates in dirs. Each must be signed by a trusted CA. Otherwise whoever can
-// write to a directory could have any identity signed at the next rotation.
+// list returns the certificates in dirs. Each must be signed by a trusted CA. Otherwise a host that
+// can write to a directory could have any identity signed at the next rotation.
 func (a Authority) list(dirs []Dir) ([]issued, error) {
 	trusted, err := Read(Dir(a).CA())
 	if err != nil {

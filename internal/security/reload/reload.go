@@ -41,9 +41,9 @@ func New[T any](log *slog.Logger, parse func(files [][]byte) (T, error), paths .
 	return v, err
 }
 
-// Get returns the last value that could be loaded. If the files are unusable now, it also returns
-// the reason.
-func (v *Value[T]) Get() (T, error) {
+// Current returns the last value that could be loaded. If the files are unusable now, it also
+// returns the reason.
+func (v *Value[T]) Current() (T, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if !v.reading && time.Since(v.readAt) >= Interval {

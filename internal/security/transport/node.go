@@ -156,7 +156,7 @@ func checkRole(cert *x509.Certificate, want certs.Role) error {
 
 // material returns the last usable version of the files. Report exposes a failed reload.
 func (n *Node) material() *material {
-	m, _ := n.files.Get()
+	m, _ := n.files.Current()
 	return m
 }
 

@@ -32,7 +32,7 @@ type Report struct {
 func (n *Node) Report() Report {
 	r := Report{Mode: n.Mode()}
 	if r.Mode != Off {
-		m, err := n.files.Get()
+		m, err := n.files.Current()
 		if r.NotBefore, r.NotAfter = m.notBefore, m.notAfter; err != nil {
 			r.ReloadError = err.Error()
 		}

@@ -18,11 +18,10 @@ import (
 	"testing"
 	"time"
 
-	_ "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	_ "github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/api/changev1"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/certs/certstest"
@@ -91,6 +90,7 @@ func (fx *fixture) withCert(cert, key string) *transport.Node {
 
 // procedures returns the path of every RPC in the linked descriptors, by the role that serves it.
 func procedures() map[certs.Role][]string {
+	_ = changev1.File_pelorus_change_v1_change_proto // the harness links the other descriptors
 	all := map[certs.Role][]string{}
 	protoregistry.GlobalFiles.RangeFiles(func(f protoreflect.FileDescriptor) bool {
 		role := certs.Topo

@@ -200,7 +200,7 @@ func (fx *fixture) checkAgentSQLIsRefused() {
 }
 
 // The primary's agent and server get a certificate of another CA. The agent loses its lease, and
-// nobody can connect to either of them, but both are alive.
+// no process can connect to either of them, but both are alive.
 func TestWrongCertificateIsNotAFailure(t *testing.T) {
 	forFlavors(t, func(t *testing.T, flavor string) {
 		s := site.Start(t, site.Options{Flavor: flavor})
