@@ -82,6 +82,9 @@ func (e *entry) admits(w *wire.Login) error {
 	return errcode.New(errcode.AccountDenied, e.Name, "the account requires "+e.Require)
 }
 
+// Admitted returns the account as of the last successful call of Admit or Current.
+func (l *Login) Admitted() *users.Account { return &l.entry.Account }
+
 // Current returns the latest version of an admitted account. The pointer changes only if the user's
 // record has changed. An error means that the connection must end. Current does not allocate.
 func (l *Login) Current() (*users.Account, error) {

@@ -36,10 +36,10 @@ func (sh *Shared) admit(auth *logins.Login, l *wire.Login) error {
 	if err := auth.Admit(l); err != nil {
 		return err
 	}
-	account, err := auth.Current()
-	if err == nil && l.Database != "" {
-		_, err = sh.resolve(account, "", l.Database)
+	if l.Database == "" {
+		return nil
 	}
+	_, err := sh.resolve(auth.Admitted(), "", l.Database)
 	if err != nil {
 		auth.Close() // before the client can try again
 	}
@@ -73,8 +73,8 @@ func (sh *Shared) auditLogin(auth *logins.Login, remote net.Addr, login *wire.Lo
 	e := audit.Entry{Actor: user, Peer: remote.String(), Action: "LOGIN", Result: audit.OK}
 	if err != nil {
 		e.Result, e.Detail = audit.Denied, err.Error()
-	} else if account, err := auth.Current(); err == nil {
-		e.Actor, e.Object = actorName(account.Name), login.Database
+	} else {
+		e.Actor, e.Object = actorName(auth.Admitted().Name), login.Database
 	}
 	sh.Audit.Record(e)
 }
@@ -105,7 +105,7 @@ func (s *Session) refreshAccount() error {
 		return errors.Join(s.flushErr(s.shared.accountError(err)), errQuit)
 	}
 	if account != s.account {
-		if s.account != nil && !account.Grants.Covers(s.account.Grants) {
+		if !account.Grants.Covers(s.account.Grants) {
 			s.cursors.CloseAll()
 		}
 		s.account = account

@@ -37,9 +37,7 @@ func (s *Session) endAudit(failure *wire.MySQLError) {
 		result, reason = audit.Failed, fmt.Sprint("; error ", failure.Errno)
 	}
 	for _, e := range s.audited {
-		if e.Actor = s.login.User; s.account != nil {
-			e.Actor = actorName(s.account.Name)
-		}
+		e.Actor = actorName(s.account.Name)
 		e.Peer, e.Result = s.resp.Conn.NetConn().RemoteAddr().String(), result
 		e.Detail = strings.Trim(e.Detail+reason, "; ")
 		s.shared.Audit.Record(e)

@@ -220,9 +220,8 @@ func (s *Session) applyLogin(login *wire.Login) error {
 	}
 	s.multi = s.resp.Caps&wire.ClientMultiStatements != 0
 	s.qattrs = s.resp.Caps&wire.ClientQueryAttributes != 0
-	if err := s.refreshAccount(); err != nil {
-		return err
-	}
+	s.account = s.auth.Admitted()
+	s.applyAccount()
 	s.reset()
 	defer s.publishIdentity()
 	if login.Database != "" {

@@ -34,6 +34,10 @@ func NeedsOf(stmt parse.Statement, env Env) []Need {
 	return n.list
 }
 
+// maxMatched limits the lists of tables that are matched with each other. No server joins as many,
+// so in a longer list every table counts as a match.
+const maxMatched = 64
+
 type needs struct {
 	env        semantics.Env
 	routed     bool // routing rules apply
@@ -185,7 +189,8 @@ func (n *needs) read(ref *parse.TableRef, sc needScope) {
 	}
 	n.table(ref.Table, grant.Select)
 	n.tableIf(sc.lock != nil && slices.ContainsFunc(sc.lock.Parts, func(p parse.LockPart) bool {
-		return p.Strength == "FOR UPDATE" && (len(p.Of) == 0 || slices.ContainsFunc(p.Of, refersTo(ref)))
+		return len(sc.lock.Parts) > maxMatched || p.Strength == "FOR UPDATE" &&
+			(len(p.Of) == 0 || len(p.Of) > maxMatched || slices.ContainsFunc(p.Of, refersTo(ref)))
 	}), ref.Table, grant.Update|grant.Delete|grant.LockTables)
 }
 
@@ -266,7 +271,7 @@ func (n *needs) targets(
 		})
 	}
 	for _, ref := range refs {
-		n.tableIf(len(refs) == 1 || changes(ref), ref.Table, p)
+		n.tableIf(len(refs) == 1 || len(refs) > maxMatched || changes(ref), ref.Table, p)
 	}
 	columns := 0
 	parse.Walk(stmt, func(node parse.Node) bool {
@@ -331,10 +336,14 @@ func (p *Plan) Require(named []Need) {
 		o := grant.Object{Keyspace: next.Sequence.Keyspace.Name, Table: next.Sequence.Name}
 		p.Needs = append(p.Needs, Need{Object: o, AnyOf: grant.Insert})
 	}
+	isNamed := map[grant.Object]bool{}
+	for _, n := range named {
+		isNamed[n.Object] = true
+	}
 	for _, qualified := range p.Tables {
 		var need Need
 		need.Keyspace, need.Table, _ = strings.Cut(qualified, ".")
-		if slices.ContainsFunc(named, func(n Need) bool { return n.Object == need.Object }) {
+		if isNamed[need.Object] {
 			continue
 		}
 		if AsGather(p.Root) != nil && need.Table != "information_schema" {

@@ -58,8 +58,8 @@ func (e *Edit) Authorize(actor *Account, st *grant.Statement) error {
 		return errcode.New(errcode.AccountDenied, actor.Name, "it lacks "+missing.String()+" on *.*")
 	}
 	if t := st.Targets[0]; len(st.Targets) == 1 && t.Name == actor.Name && st.Options == (grant.Options{}) &&
-		(st.Verb == grant.VerbAlter || st.Verb == grant.VerbSetPassword) &&
-		t.Credential != nil && t.Credential.Plugin == "" {
+		(st.Verb == grant.VerbSetPassword ||
+			st.Verb == grant.VerbAlter && t.Credential != nil && t.Credential.Plugin == "") {
 		return nil // the actor's own password
 	}
 	if !actor.Grants.Global().Has(grant.CreateUser) {
