@@ -2,9 +2,11 @@ package control
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -48,6 +50,12 @@ func openSecurity(cfg Config, log *slog.Logger) (s Security, err error) {
 	return s, err
 }
 
+// listAudit serves this node's recent audit entries as a JSON array, newest first.
+func (s *Server) listAudit(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(append([]audit.Entry{}, s.Security.Audit.Recent()...)) // the client may have left
+}
+
 // securedProcess is a process whose transport.Report the doctor fetches.
 type securedProcess struct {
 	scope, addr string
@@ -62,6 +70,10 @@ func (s *Server) checkSecurity(ctx context.Context, f *doctor.Findings, status *
 		return
 	}
 	f.CheckSecurity(s.Name, doctor.Security(node.Report()), time.Now())
+	gateways, _ := s.registeredGateways(ctx) // an unreachable topology has its own finding
+	for _, g := range gateways {
+		f.CheckSecurity(g.Name, doctor.Security(g.Security), time.Now())
+	}
 	if node.Mode() == transport.Off {
 		return // it has no certificate to ask the others with
 	}

@@ -149,7 +149,7 @@ func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked boo
 	if ch.drop {
 		return c.Exec(ctx, m.fl.DropAccount(ch.Account))
 	}
-	// A connection keeps the grants of its login, so nobody may log in while they are incomplete.
+	// A connection keeps the grants of its login, so logins must fail while they are incomplete.
 	block := m.fl.CreateAccount(flavor.Account{User: ch.User, Password: rand.Text() + "-aA1"})
 	switch {
 	case ch.create && locked && ch.gateway:
@@ -182,8 +182,8 @@ func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked boo
 	}
 	options := flavor.PasswordOptions{Protect: !ch.internal}
 	if m.fl.IsMariaDB() {
-		r, err := c.Query(ctx, "SELECT @@secure_auth, COUNT(*) FROM information_schema.PLUGINS "+
-			"WHERE PLUGIN_TYPE = 'PASSWORD VALIDATION' AND PLUGIN_STATUS = 'ACTIVE'", 1)
+		r, err := c.Query(ctx, "SELECT @@secure_auth, (SELECT COUNT(*) FROM information_schema.PLUGINS "+
+			"WHERE PLUGIN_TYPE = 'PASSWORD VALIDATION' AND PLUGIN_STATUS = 'ACTIVE')", 1)
 		if err != nil {
 			return err
 		}
