@@ -106,8 +106,9 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 	b.topo = top
 	b.populateTopo(t, ctx, top)
 	creds := credentials.Generate()
-	for _, s := range b.servers {
+	for i, s := range b.servers {
 		provision.New(t, s, creds, map[string]string{"main": "main", "shop": "shop"}).Follow(t, top)
+		run(t, b.direct(t, i, ""), "GRANT SELECT, INSERT, UPDATE, DELETE ON "+autoinc.View+" TO "+creds.App.User)
 	}
 	cfg := DefaultConfig()
 	change(&cfg)

@@ -30,13 +30,23 @@ type Account struct {
 // gateway needs to run the user's statements.
 func ForUser(user grant.Name, grants grant.Set, keyspace string, links Links) Account {
 	within := links.extend(grants).Within(keyspace)
-	for _, p := range within {
-		if p.Has(grant.Select) {
-			within = within.With(grant.Object{Keyspace: keyspace}, grant.CreateTemporaryTables)
-			break
-		}
+	here, whole := union(within), grant.Object{Keyspace: keyspace}
+	if here&(grant.Select|grant.Insert) != 0 {
+		within = within.With(whole, grant.CreateTemporaryTables)
+	}
+	// A write across shards reads all joined tables FOR UPDATE, for which MySQL wants more than
+	// SELECT.
+	if here.Has(grant.Select) && union(grants)&(DML&^grant.Select) != 0 {
+		within = within.With(whole, grant.LockTables)
 	}
 	return Account{Name: accountName(user, keyspace), Grants: within, SeesRoutines: grants.Global().Has(grant.Select)}
+}
+
+func union(grants grant.Set) (all grant.Privilege) {
+	for _, p := range grants {
+		all |= p
+	}
+	return all
 }
 
 // accountName returns at most 32 characters. The start of the user's name helps to read a process

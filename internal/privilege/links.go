@@ -32,7 +32,7 @@ func NewLinks(vschemas map[string]string, rules string) Links {
 	for _, k := range cluster.Keyspaces() {
 		for _, t := range k.Tables() {
 			if t.Source != nil {
-				links = append(links, link{object(t.Source), object(t), DML, 0})
+				links = append(links, link{object(t.Source), object(t), DML | grant.Drop, 0})
 			}
 			for _, v := range t.ColumnVindexes {
 				if v.Lookup == nil {
@@ -41,6 +41,7 @@ func NewLinks(vschemas map[string]string, rules string) Links {
 				writes := grant.Update // MySQL requires it for FOR UPDATE
 				if v.Owned {
 					writes = DML
+					links = append(links, link{object(t), object(v.Lookup), grant.Drop, 0}) // for TRUNCATE
 				}
 				links = append(links, link{object(t), object(v.Lookup), DML, grant.Select},
 					link{object(t), object(v.Lookup), DML &^ grant.Select, writes})

@@ -33,7 +33,8 @@ func TestLinks(t *testing.T) {
 	}{
 		{"shop.t", "main.idx", grant.Select, grant.Select},
 		{"shop.t", "main.idx", grant.Insert, DML},
-		{"shop.t", "main.idx", grant.Drop, 0},
+		{"shop.t", "main.idx", grant.Drop, grant.Drop},
+		{"shop.t", "main.idx", grant.Alter, 0},
 		{"old.", "shop.t", grant.KeyspaceLevel, DML},
 		{"old.", "shop.currency", grant.KeyspaceLevel, 0},
 		{"old.t", "main.idx", grant.Select, grant.Select},

@@ -138,11 +138,7 @@ func (r *Statement) scratchConn(ctx context.Context, sh *discovery.Shard) (*pool
 	}
 	var tried route.BufferState
 	for {
-		var c *pool.Conn
-		err = b.awaitAccount(ctx, ep, b.identity, func(id *pool.Identity) (err error) {
-			c, err = ep.Pool.Scratch().GetAs(ctx, id, b.Class, b.Settings)
-			return err
-		})
+		c, err := b.connectScratch(ctx, ep, b.identity, b.Class, b.Settings)
 		if err == nil {
 			b.track(c, true)
 			return c, nil

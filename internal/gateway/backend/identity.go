@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
@@ -86,20 +87,26 @@ func (b *Backend) identity(realm discovery.Realm) *pool.Identity {
 	return last.identity
 }
 
-// sequenceIdentity reserves sequence values for all users. It cannot reach the sidecar database,
-// because a user may have replaced a sequence table with a view.
 var sequenceIdentity = &pool.Identity{Account: flavor.SequenceAccount}
 
-// sequenceSession runs autonomous statements as sequenceIdentity.
+// SharedIdentity returns the identity that uses application tables for all users. It can neither
+// reach the sidecar database nor call routines, because a user may have replaced a table with a
+// view.
+func SharedIdentity(realm discovery.Realm) *pool.Identity {
+	if realm.Enforced {
+		return sequenceIdentity
+	}
+	return nil
+}
+
+// gatewayIdentity selects the gateway's own account, which must not open application tables.
+func gatewayIdentity(discovery.Realm) *pool.Identity { return nil }
+
+// sequenceSession runs autonomous statements as SharedIdentity.
 type sequenceSession struct{ *Statement }
 
 func (s sequenceSession) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Query) (exec.Rows, error) {
-	return s.autonomous(ctx, ref, q, func(realm discovery.Realm) *pool.Identity {
-		if realm.Enforced {
-			return sequenceIdentity
-		}
-		return nil
-	})
+	return s.autonomous(ctx, ref, q, SharedIdentity)
 }
 
 // identify selects an identity.
@@ -114,6 +121,29 @@ func (b *Backend) connect(
 		return err
 	})
 	return c, err
+}
+
+// connectScratch returns a connection from the scratch pool of ep.
+func (b *Backend) connectScratch(
+	ctx context.Context, ep *discovery.Endpoint, as identify, class pool.Class, settings *pool.Settings,
+) (c *pool.Conn, err error) {
+	err = b.awaitAccount(ctx, ep, as, func(id *pool.Identity) (err error) {
+		c, err = ep.Pool.Scratch().GetAs(ctx, id, class, settings)
+		return err
+	})
+	return c, err
+}
+
+// ExplainDenial adds the reason to a server's refusal of a query that the gateway derived from the
+// client's statement. It returns other errors unchanged.
+func (b *Backend) ExplainDenial(err error) error {
+	const errnoTableDenied, errnoColumnDenied = 1142, 1143
+	my, ok := errors.AsType[*wire.MySQLError](err)
+	if account := b.account.Load(); ok && account != nil &&
+		(my.Errno == errnoTableDenied || my.Errno == errnoColumnDenied) {
+		my.Message += "; across shards, this statement needs that privilege: grant it to " + account.Name.SQL()
+	}
+	return err
 }
 
 // awaitAccount repeats login while the server refuses it, because its agent may be about to apply

@@ -401,12 +401,12 @@ func (s *Session) checkPreparable(snap *discovery.Snapshot, sql []byte) error {
 		variables.CheckStatementSet(stmt) != nil || rewrite.Statement(stmt, sql, s.back.Mode, s.Values()).SQL != nil {
 		return nil
 	}
+	if err := s.checkNeeds(plan.NeedsOf(stmt, s.env(snap))); err != nil {
+		return err
+	}
 	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
 	if err != nil || p.Fast == nil || p.Fast.Rewrite != nil {
 		return nil
-	}
-	if err := s.authorize(p); err != nil {
-		return err
 	}
 	sh, err := s.back.Route.AnyShardForPlan(snap, p)
 	if err == nil {

@@ -8,6 +8,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/semantics"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // Need is a privilege that a statement requires.
@@ -316,6 +317,7 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 		} else {
 			n.table(t, p)
 		}
+		n.tableIf(p == grant.Create && x.Query != nil, t, grant.Insert)
 	}
 	n.table(x.Like, grant.Select)
 	switch {
@@ -329,28 +331,69 @@ func (n *needFinder) ddl(x *parse.DDLStmt) {
 }
 
 // Require sets p.Needs to the needs of its statement and those that only the plan shows. A plan
-// that gathers rows reads the tables of a view itself, without the rights of the view's definer.
+// that gathers or routes rows uses the tables of a view itself, without the rights of the view's
+// definer. The grants on the source of a reference table cover its copies.
 func (p *Plan) Require(named []Need) {
 	p.Needs = named
-	if next, ok := p.Root.(*NextValue); ok {
-		o := grant.Object{Keyspace: next.Sequence.Keyspace.Name, Table: next.Sequence.Name}
-		p.Needs = append(p.Needs, Need{Object: o, AnyOf: grant.Insert})
-	}
-	isNamed := map[grant.Object]bool{}
-	for _, n := range named {
-		isNamed[n.Object] = true
-	}
+	copies := map[string]bool{}
+	p.forEachTarget(func(t *vschema.Table, privilege grant.Privilege) {
+		for _, c := range Copies(t) {
+			copies[c.String()] = true
+		}
+		t = cmp.Or(t.Source, t)
+		o := grant.Object{Keyspace: t.Keyspace.Name, Table: t.Name}
+		if !slices.ContainsFunc(named, func(n Need) bool { return n.Object == o && n.AnyOf == privilege }) {
+			p.Needs = append(p.Needs, Need{Object: o, AnyOf: privilege})
+		}
+	})
+	covered, reads := p.Needs, gathers(p.Root)
 	for _, qualified := range p.Tables {
 		var need Need
 		need.Keyspace, need.Table, _ = strings.Cut(qualified, ".")
-		if isNamed[need.Object] {
+		if copies[qualified] || slices.ContainsFunc(covered, func(n Need) bool { return n.Object == need.Object }) {
 			continue
 		}
-		if AsGather(p.Root) != nil && need.Table != "information_schema" {
+		if reads && need.Table != "information_schema" {
 			need.AnyOf = grant.Select
 		}
 		p.Needs = append(p.Needs, need)
 	}
+}
+
+// forEachTarget calls f for the tables that the gateway changes with statements of its own.
+func (p *Plan) forEachTarget(f func(*vschema.Table, grant.Privilege)) {
+	switch op := p.Root.(type) {
+	case *NextValue:
+		f(op.Sequence, grant.Insert)
+	case *Insert:
+		if f(op.Table, grant.Insert); op.Replace {
+			f(op.Table, grant.Delete)
+		} else if op.Upsert != nil {
+			f(op.Table, grant.Update)
+		}
+	case *Modify:
+		for _, t := range op.Targets {
+			if op.Delete {
+				f(t.Table, grant.Delete)
+			} else {
+				f(t.Table, grant.Update)
+			}
+		}
+	case *Broadcast:
+		for _, n := range p.Needs {
+			if k := p.Env.VSchema.Keyspace(n.Keyspace); k != nil && op.Then != nil && k.Table(n.Table) != nil {
+				f(k.Table(n.Table), grant.Drop)
+			}
+		}
+	}
+}
+
+// gathers reports whether an operator or one of its inputs may gather rows.
+func gathers(o Op) bool {
+	if profile, ok := o.(*Profile); ok {
+		o = profile.Plan.Root
+	}
+	return o != nil && (AsGather(o) != nil || slices.ContainsFunc(o.Inputs(), gathers))
 }
 
 // hidden reports whether the user must not learn of a keyspace. A plan that depends on that is not
