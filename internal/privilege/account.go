@@ -17,6 +17,10 @@ import (
 // DML holds the privileges on rows.
 const DML = grant.Select | grant.Insert | grant.Update | grant.Delete
 
+// ProbeTable is the temporary table from which the gateway reads the column types of a query.
+// MySQL's SHOW COLUMNS omits the columns of a temporary table unless a grant covers its name.
+const ProbeTable = "_pelorus_probe"
+
 // Account is an account on the servers of one keyspace.
 type Account struct {
 	Name string
@@ -33,6 +37,9 @@ func ForUser(user grant.Name, grants grant.Set, keyspace string, links Links) Ac
 	here, whole := union(within), grant.Object{Keyspace: keyspace}
 	if here&(grant.Select|grant.Insert) != 0 {
 		within = within.With(whole, grant.CreateTemporaryTables)
+		if !within[whole].Has(grant.Select) {
+			within = within.With(grant.Object{Keyspace: keyspace, Table: ProbeTable}, grant.Select)
+		}
 	}
 	// A write across shards reads all joined tables FOR UPDATE, for which MySQL wants more than
 	// SELECT.
