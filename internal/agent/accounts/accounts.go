@@ -98,7 +98,10 @@ func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more
 		return false, err
 	}
 	if time.Since(m.auditedAt) >= auditInterval {
-		if err := m.syncSidecar(ctx); err != nil {
+		if err := m.syncSidecar(ctx, found); err != nil {
+			return false, err
+		}
+		if found, err = m.readAccounts(ctx, "%"); err != nil {
 			return false, err
 		}
 		if err := m.syncRoot(ctx); err != nil {

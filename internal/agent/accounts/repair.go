@@ -144,13 +144,18 @@ func (m *Manager) checkLogin(ctx context.Context, a *account, found authenticati
 	return nil
 }
 
+// blockLogin returns a CREATE USER and an ALTER USER statement with a password that is discarded.
+func (m *Manager) blockLogin(user string) []string {
+	return m.fl.CreateAccount(flavor.Account{User: user, Password: rand.Text() + "-aA1"})
+}
+
 // apply sets the password last, because it tells gateways that the grants are complete.
 func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked bool) error {
 	if ch.drop {
 		return c.Exec(ctx, m.fl.DropAccount(ch.Account))
 	}
 	// A connection keeps the grants of its login, so logins must fail while they are incomplete.
-	block := m.fl.CreateAccount(flavor.Account{User: ch.User, Password: rand.Text() + "-aA1"})
+	block := m.blockLogin(ch.User)
 	switch {
 	case ch.create && locked && ch.gateway:
 		block = []string{block[0] + " ACCOUNT LOCK"}

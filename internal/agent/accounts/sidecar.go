@@ -14,7 +14,7 @@ import (
 )
 
 // syncSidecar installs the procedures that are missing or of another release, and the commit keys.
-func (m *Manager) syncSidecar(ctx context.Context) error {
+func (m *Manager) syncSidecar(ctx context.Context, found map[string]authentication) error {
 	installed, err := m.cfg.DB.Query(ctx, "SELECT CONCAT(ROUTINE_SCHEMA, '.', ROUTINE_NAME), ROUTINE_COMMENT "+
 		"FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = '"+flavor.Sidecar+"'")
 	if err != nil {
@@ -22,6 +22,9 @@ func (m *Manager) syncSidecar(ctx context.Context) error {
 	}
 	_, m.hasBodies = installed.Pairs()[infoschema.BodiesProcedure]
 	var statements []string
+	if _, ok := found[flavor.CommitAccount]; !ok { // MySQL needs another privilege once it is a definer
+		statements = m.blockLogin(flavor.CommitAccount)[:1]
+	}
 	for _, p := range []struct{ name, definer, definition string }{
 		{redo.ProofProcedure, flavor.CommitAccount, redo.ProofDefinition(m.fl.IsMariaDB())},
 		{redo.CommitProcedure, flavor.CommitAccount, redo.StepDefinition()},
