@@ -235,6 +235,12 @@ func (g *Generator) grouped(r request, s *scope) (sel selection) {
 	rollup := r.final && g.chance(12)
 	for !r.scalar && g.chance(70-35*len(keys)) {
 		k := g.key(s)
+		// MySQL rejects some such subqueries in a SELECT, with which the gateway finds the rows of
+		// a write.
+		if plain := filter(s.columns, sortable); k.column == nil && r.domains != nil && !g.reading && !g.mariaDB &&
+			len(plain) > 0 {
+			k = plain[0]
+		}
 		if r.final && !rollup && g.chance(12) {
 			k = g.converted(s)
 		}
