@@ -71,7 +71,8 @@ func StepDefinition() string {
 // ProofDefinition returns the parameter list and body of ProofProcedure. Its definer must lack the
 // UPDATE privilege.
 func ProofDefinition(mariaDB bool) string {
-	const meta, tableDenied, accessDenied = "_pelorus.meta", "1142", 1227
+	const meta, accessDenied = "_pelorus.meta", 1227
+	const tableDenied = "1142, 1290" // by privileges or by read_only
 	deny := signal(accessDenied, "Access denied; the proof does not match the app password of this server")
 	body := "BEGIN DECLARE k varbinary(64); DECLARE message longblob DEFAULT " +
 		"CONCAT(CONNECTION_ID() & 4294967295, ':', HEX(step), ':', HEX(id), ':', HEX(shards)); "

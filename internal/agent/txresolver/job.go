@@ -31,9 +31,9 @@ type job struct {
 	// when the job ends.
 	ready, done chan struct{}
 	readyOnce   sync.Once
-	// unsigned is true if the record has no valid signature, so its replay was deferred until the
-	// server is writable.
-	unsigned bool
+	// deferred is true if the replay must wait until the server is writable. The record has no
+	// valid signature, or it runs stored code whose definer is subject to read_only.
+	deferred bool
 	// changed describes the first replayed statement that affected a different number of rows than
 	// it did originally.
 	changed string
@@ -158,6 +158,7 @@ func (j *job) run(ctx context.Context) (redo.Decision, error) {
 	}
 	if v != redo.Abort {
 		if j.changed, err = replay(ctx, c, statements); err != nil {
+			j.deferred = errno(err) == errReadOnly
 			return v, err
 		}
 	}
@@ -250,7 +251,7 @@ func (j *job) read(ctx context.Context) ([]string, error) {
 	if j.opening && !slices.ContainsFunc(j.r.cfg.App.Accepted(), func(password string) bool {
 		return redo.VerifySignature(redo.Key(password), h.txnID, h.participant, h.coordinator, r[0], r[1], []byte(r[2]))
 	}) {
-		j.unsigned = true
+		j.deferred = true
 		return nil, errUnsigned
 	}
 	return r, nil
