@@ -17,6 +17,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -218,7 +220,8 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return a.serve(ctx, listener) })
-	group.Go(func() error { a.detectNewTablet(ctx); a.register(ctx, listener); return nil })
+	empty := a.srv != nil && !a.srv.Initialized()
+	group.Go(func() error { a.detectNewTablet(ctx); return a.register(ctx, listener, empty) })
 	group.Go(func() error { runGuards(ctx, listener); return nil })
 	group.Go(func() error { a.watchTopology(ctx); return nil })
 	group.Go(func() error { a.lease.Run(ctx); return nil })
@@ -366,12 +369,13 @@ func (a *Agent) detectNewTablet(ctx context.Context) {
 	}
 }
 
-// register writes the tablet record to the topology, retrying until it succeeds.
-func (a *Agent) register(ctx context.Context, l net.Listener) {
+// register writes the tablet record to the topology, retrying until it succeeds. It fails if
+// etcd refuses a tablet that is empty. An agent with data keeps running to manage its server.
+func (a *Agent) register(ctx context.Context, l net.Listener, empty bool) error {
 	rec, err := a.tabletRecord(l)
 	if err != nil {
 		a.log.Error("cannot register the tablet", "error", err)
-		return
+		return nil
 	}
 	for lastLogged := ""; ; {
 		attempt, cancel := context.WithTimeout(ctx, topoTimeout)
@@ -380,22 +384,25 @@ func (a *Agent) register(ctx context.Context, l net.Listener) {
 		if err == nil {
 			a.log.Info("tablet_registered", "keyspace", a.cfg.Keyspace, "shard", a.cfg.Shard)
 			if rec.ServerVersion != nil {
-				return
+				return nil
 			}
 			for err = a.provisioner.FillVersion(ctx, rec); err != nil; err = a.provisioner.FillVersion(ctx, rec) {
 				a.log.Warn("failed to read the adopted server's version; retrying", "error", err)
 				if retry.Sleep(ctx, registerRetryDelay) != nil {
-					return
+					return nil
 				}
 			}
 			continue
+		}
+		if empty && status.Code(err) == codes.PermissionDenied {
+			return fmt.Errorf("%w; check --etcd-prefix, and that no tablet on another host has this alias", err)
 		}
 		if lastLogged != err.Error() { // log once: a removed tablet retries forever
 			lastLogged = err.Error()
 			a.log.Warn("failed to register the tablet; retrying", "error", err)
 		}
 		if retry.Sleep(ctx, registerRetryDelay) != nil {
-			return
+			return nil
 		}
 	}
 }

@@ -177,6 +177,7 @@ func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.Resta
 	if d.Role == rolePrimary || (d.Role == roleFenced && d.Primary == a.cfg.Alias) {
 		role = mysqld.RolePrimary
 	}
+	a.deployment.initializing.Store(role == mysqld.RoleReplica && !a.srv.Initialized()) // until this pass ends
 	upgraded, err := a.srv.RefreshBinary(ctx)
 	if err == nil {
 		err = a.rewinder.Disarm()
@@ -257,7 +258,6 @@ func (a *Agent) initDataDir(ctx context.Context, d desiredState, role mysqld.Rol
 		}
 	}
 	a.resetServerCache()
-	a.deployment.initializing.Store(true) // until this reconcile pass ends
 	return a.srv.Initialize(ctx)
 }
 

@@ -136,10 +136,16 @@ func (s *Server) checkReleases(
 		}
 	}
 	if n := len(advice.GetIncompleteAnalyses()); n > 0 {
+		hint := "the agents are up to date, and a new tablet reports more once it has a role"
+		if slices.ContainsFunc(cluster.Tablets, func(t doctor.Tablet) bool {
+			return t.Status != nil && t.Status.GetAgentVersion() != advice.GetNewest()
+		}) {
+			hint = "upgrade these agents"
+		}
 		f.Add(doctor.Info, "analyses_limited", "cluster",
 			fmt.Sprintf("%d of %d analyses are limited because some agents do not report the facts they need",
 				n, len(cluster.Needs)),
-			"upgrade these agents; the orchestrator does not act on missing facts")
+			hint+"; the orchestrator does not act on missing facts")
 	}
 	return advice
 }

@@ -135,7 +135,7 @@ func (fx *fixture) awaitTablets(what string, ok func(*controlv1.TabletStatus) bo
 func (fx *fixture) awaitServers() {
 	fx.t.Helper()
 	fx.awaitTablets("three servers", func(t *controlv1.TabletStatus) bool {
-		return t.GetStatus().GetServer().GetResponding() && t.GetStatus().GetFenced()
+		return t.GetStatus().GetServer().GetResponding() && t.GetStatus().Fenced != nil
 	})
 }
 

@@ -53,7 +53,7 @@ func TestSecureRunningCluster(t *testing.T) {
 			r := &rollout{fixture: newFixture(t, flavor, bin)}
 			r.startCluster(old)
 			r.roll(bin, "--certs-dir ~/../db$N --tls-mode permissive")
-			r.run(r.workstation, "export PELORUS_CA=~/ca/ca.pem")
+			r.run(r.workstation, "export PELORUS_CONTROL=10.0.0.2:15000 PELORUS_CA=~/ca/ca.pem")
 			r.awaitFinding("role_unsecured")
 			if flavor == servers.MariaDB {
 				r.awaitFinding("server_without_tls")
@@ -85,7 +85,7 @@ func (r *rollout) startCluster(old string) {
 		for n in 1 2 3; do
 			pelorus certs issue --ca-dir ca --dir ../db$n --roles topo,control,tablet,gateway --hosts db$n,10.0.0.$n
 		done
-		export PELORUS_CONTROL=10.0.0.2:15000 PELORUS_TOKEN=the-token-of-the-old-cluster
+		export PELORUS_CONTROL=http://10.0.0.2:15000 PELORUS_TOKEN=the-token-of-the-old-cluster
 		echo $PELORUS_TOKEN >../token`)
 	for _, p := range slices.Backward(rollingOrder) {
 		r.restart(p, old, "")
@@ -93,7 +93,7 @@ func (r *rollout) startCluster(old string) {
 	r.run(r.workstation, `until pelorus status; do sleep 1; done
 		pelorus keyspace create commerce --shards=- --durability semi_sync
 		echo secret >password
-		`+old+` user set app --password-file password --keyspaces commerce`)
+		`+old+` --control 10.0.0.2:15000 user set app --password-file password --keyspaces commerce`)
 	r.awaitServers()
 	r.run(r.workstation,
 		"pelorus shard init commerce/- --primary zone1-101; pelorus schema apply commerce --sql '"+workload.DDL+"'")
