@@ -164,7 +164,10 @@ func (a *app) userRename() *cobra.Command {
 }
 
 func (a *app) userConnections() *cobra.Command {
-	cmd := &cobra.Command{Use: "connections", Short: "List the client connections of all gateways", Args: noArgs}
+	cmd := &cobra.Command{
+		Use: "connections", Short: "List the client connections of all gateways", Args: noArgs,
+		Example: "  pelorus user connections --user app",
+	}
 	user := cmd.Flags().String("user", "", "list only this user's connections")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		res, err := call(cmd.Context(), a, a.control().Users.ListConnections,
