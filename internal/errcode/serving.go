@@ -30,12 +30,6 @@ func servingErrors() []Info {
 			Cause: "All connections in the gateway's pool for the server were busy or reserved for other users, " +
 				"and the statement timed out waiting for one.",
 			Hint: "Look for slow statements and long transactions (SHOW PROCESSLIST), or raise the pool size."},
-		{Code: AccountNotReady, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
-			Text: "the server of tablet %s does not accept the gateway's login as %s",
-			Args: []string{"tablet", "account"},
-			Cause: "The tablet's agent has not applied the user's current grants, or the agent and the gateway " +
-				"have different app passwords.",
-			Hint: "Run pelorus doctor. Check that the agent is running and that both can reach etcd."},
 		{Code: ServerUnreachable, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
 			Text: "cannot connect to the server at %s", Args: []string{"address"},
 			Cause: "The server is down or unreachable over the network.",
