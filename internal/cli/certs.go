@@ -18,7 +18,6 @@ func (a *app) certsCommand() *cobra.Command {
 		Long: "Create and rotate the cluster's TLS certificates.\n\nThese commands only change files. Running " +
 			"processes reload them within seconds.\nKeep --ca-dir off the cluster's hosts.",
 	}
-	cmd.PersistentFlags().StringVar((*string)(ca), "ca-dir", "./pelorus-ca", "directory of the CA and its private key")
 	cmd.AddCommand(&cobra.Command{
 		Use: "init", Short: "Create a certificate authority", Args: noArgs, Example: "  pelorus certs init --ca-dir ca",
 		RunE: func(*cobra.Command, []string) error {
@@ -29,6 +28,9 @@ func (a *app) certsCommand() *cobra.Command {
 			return nil
 		},
 	}, a.certsIssueCommand(ca), a.certsRotateCommand(ca))
+	for _, sub := range cmd.Commands() {
+		sub.Flags().StringVar((*string)(ca), "ca-dir", "./pelorus-ca", "directory of the CA and its private key")
+	}
 	return cmd
 }
 
@@ -74,7 +76,7 @@ func (a *app) certsRotateCommand(ca *certs.Authority) *cobra.Command {
 		validity time.Duration
 	)
 	cmd := &cobra.Command{
-		Use: "rotate DIR...", Short: "Renew certificates, or replace the CA",
+		Use: "rotate DIR...", Args: cobra.ArbitraryArgs, Short: "Renew certificates, or replace the CA",
 		Long: "Replace the keys and certificates in each DIR, keeping their identities.\n\nTo replace the CA, run " +
 			"the steps add, switch and retire. After each step, copy the\ndirectories to all hosts and wait " +
 			"30 seconds.",

@@ -20,7 +20,6 @@ func (a *app) tokenCommand() *cobra.Command {
 		Long: "Manage the tokens of the control API.\n\nThese commands edit the access file, which holds only " +
 			"hashes. Copy it to every\ncontrol node. A change applies within a second.",
 	}
-	cmd.PersistentFlags().StringVar(&path, "access-file", "/etc/pelorus/access.yaml", "the control nodes' access file")
 	create := &cobra.Command{
 		Use: "create NAME", Short: "Create a token and print it", Args: exactArgs("NAME"),
 		Example: "  pelorus token create ann --role operator --valid-for 720h",
@@ -61,6 +60,9 @@ func (a *app) tokenCommand() *cobra.Command {
 			return err
 		},
 	})
+	for _, sub := range cmd.Commands() {
+		sub.Flags().StringVar(&path, "access-file", "/etc/pelorus/access.yaml", "the control nodes' access file")
+	}
 	return cmd
 }
 
