@@ -212,7 +212,7 @@ func (s *Session) planAndRun(
 func (s *Session) runUnparsed(
 	snap *discovery.Snapshot, sql, raw []byte, slots []parse.Slot, err error, more bool,
 ) error {
-	if rewrite.Blank(sql) {
+	if rewrite.Blank(bytes.TrimSuffix(sql, []byte{0})) { // servers ignore a final zero byte
 		return s.fail(errcode.New(errcode.EmptyQuery))
 	}
 	ks := snap.Keyspaces[s.back.Route.Scope.Keyspace]
