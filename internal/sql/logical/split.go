@@ -64,7 +64,8 @@ func (t *Tree) Split(fetch func(*semantics.Source) bool, dependencies bool) *Spl
 		inside: map[*semantics.Block]bool{},
 	}
 	for _, b := range t.Blocks {
-		p.Dependencies = p.Dependencies || dependencies && len(t.ungrouped(t.Selects[b])) > 0
+		p.Dependencies = p.Dependencies ||
+			dependencies && (len(t.ungrouped(t.Selects[b])) > 0 || t.Selects[b].comparesGroupExpr())
 	}
 	for _, b := range t.Blocks { // outer blocks come first
 		if p.inside[b] {
@@ -407,4 +408,11 @@ func (p *Split) Equijoin() (pairs [][2]*semantics.Column) {
 		return nil
 	}
 	return pairs
+}
+
+// comparesGroupExpr reports whether s is a subquery, as of IN, that groups by an expression and has
+// HAVING. MySQL adds the comparison to that clause, and then checks the expression's columns.
+func (s *Select) comparesGroupExpr() bool {
+	return s.asSet && s.Parent != nil && s.Having() != nil &&
+		slices.ContainsFunc(s.Group, func(g semantics.Term) bool { return g.Column == nil })
 }

@@ -66,6 +66,10 @@ func (g *Generator) textDomain(name string) *domain {
 
 func (g *Generator) otherDomains() []*domain {
 	hashed := list("xxhash|binary_md5")
+	year := "year"
+	if g.mariaDB { // it propagates YEAR constants into other comparisons wrongly
+		year = "smallint unsigned"
+	}
 	all := []*domain{
 		g.textDomain("w"),
 		{name: "z", types: list("int(4) zerofill"), values: list("0|1|2|4|77|12345"), vindexes: list("hash|xxhash")},
@@ -107,7 +111,7 @@ func (g *Generator) otherDomains() []*domain {
 		{name: "tm", types: list("time(2)"), vindexes: hashed,
 			values: list("'00:00:00'|'-10:00:00'|'09:30:00.25'|'100:00:00'|'-00:00:01.50'|'23:59:59'")},
 		{
-			name: "y", types: list("year"), values: list("1901|1999|2000|2024|2155"), converted: list("'2024'"),
+			name: "y", types: list(year), values: list("1901|1999|2000|2024|2155"), converted: list("'2024'"),
 			vindexes: list("hash|xxhash"),
 		},
 		{name: "e", types: list("enum('z','m','a','k')"), values: list("'z'|'m'|'a'|'k'"), converted: list("'M'")},

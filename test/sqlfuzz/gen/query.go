@@ -75,9 +75,13 @@ func (g *Generator) query(r request) query {
 		if !arm.unlimited {
 			left.sql, right.sql = "("+left.sql+")", "("+right.sql+")"
 		}
+		exceptAll := " EXCEPT ALL "
+		if r.domains != nil && !g.mariaDB { // MySQL loses rows of NOT IN
+			exceptAll = " UNION "
+		}
 		left.sql += g.oneOf(" UNION ", " UNION ", " UNION ALL ", " UNION ALL ", " UNION ALL ", " EXCEPT ",
 			" INTERSECT ",
-			" EXCEPT ALL ") + right.sql + g.orderLimit(r, nil, scopeOf(&table{columns: left.columns}, "").columns)
+			exceptAll) + right.sql + g.orderLimit(r, nil, scopeOf(&table{columns: left.columns}, "").columns)
 		break
 	}
 	return left

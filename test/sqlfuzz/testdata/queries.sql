@@ -19,3 +19,6 @@ SELECT MIN(f), MAX(f) FROM t1
 SELECT n, MIN(f), MAX(s) FROM t1 GROUP BY n
 SELECT m, MIN(f), MAX(s) FROM t1 GROUP BY m
 SELECT id, MIN(f) FROM t1 GROUP BY id
+
+# MySQL accepts the subquery only because of its equality.
+SELECT id FROM main.t2 WHERE id IN (SELECT IF(6 > m, n, m) FROM t1 WHERE n = m GROUP BY IF(6 > m, n, m), n HAVING COUNT(n) IN (2))
