@@ -17,6 +17,7 @@ const (
 	MissingTable      Code = 1126 // keyspace, table
 	SchemaDrift       Code = 1130 // object, difference
 	SchemaUnavailable Code = 1131 // keyspace
+	SettingRefused    Code = 1139 // setting, workaround
 )
 
 func nameErrors() []Info {
@@ -90,5 +91,9 @@ func nameErrors() []Info {
 			Cause: "No server of the keyspace has responded since the gateway started. The gateway needs the " +
 				"column types to route statements in a sharded keyspace.",
 			Hint: "Check \"pelorus status\", and retry when a server is up."},
+		{Code: SettingRefused, Errno: 1235, State: "42000", RPC: Unimplemented,
+			Text: "SET %s is not supported through a gateway; %s", Args: []string{"setting", "workaround"},
+			Cause: "The setting links consecutive statements of a server connection, which clients share.",
+			Hint:  "Use the workaround in the message."},
 	}
 }

@@ -122,6 +122,13 @@ func (b *fixture) placementChanges(t *testing.T) {
 		ALTER TABLE word MODIFY k INT => PLR1661
 		ALTER TABLE word CONVERT TO CHARACTER SET binary => PLR1661
 		ALTER TABLE word CHANGE k id VARCHAR(9), CHANGE id k INT => PLR1661
+		ALTER TABLE word RENAME COLUMN k TO j => which vindex xxhash uses
+		ALTER TABLE word CHANGE k j VARCHAR(9) => which vindex xxhash uses
+		ALTER TABLE word DROP COLUMN K => which vindex xxhash uses
+		ALTER TABLE word ADD KEY k (k), ADD KEY j (k, id), ALTER k SET DEFAULT 'a'
+		ALTER TABLE word DROP INDEX k, ALTER k DROP DEFAULT
+		ALTER TABLE word RENAME INDEX j TO k, RENAME COLUMN k TO K
+		ALTER TABLE word RENAME KEY k TO j, RENAME COLUMN K TO k
 		ALTER TABLE word DROP k, ADD k INT => PLR1661
 		ALTER TABLE word ADD n INT AUTO_INCREMENT PRIMARY KEY => PLR1661
 		ALTER TABLE kind ADD u CHAR(36) DEFAULT (UUID()) => shop.kind
@@ -139,6 +146,7 @@ func (b *fixture) placementChanges(t *testing.T) {
 	runOrRefuse(t, c, `TRUNCATE word
 		ALTER VSCHEMA ON word ADD VINDEX by_id(id) USING lookup_unique WITH owner=word, table=main.by_id, from=id, to=ksid
 		INSERT INTO word VALUES ('a', 1)
+		ALTER TABLE word DROP id => which vindex by_id uses
 		TRUNCATE word
 		INSERT INTO word VALUES ('b', 1)
 		DROP TABLE word
@@ -162,6 +170,12 @@ func (b *fixture) sharedCounter(t *testing.T) {
 		CREATE TABLE ids (id INT PRIMARY KEY, next_id BIGINT, cache BIGINT)
 		INSERT INTO ids VALUES (0, 7, 10)`)
 	expect(t, c, "SELECT id FROM own", "1 1")
+	runOrRefuse(t, c, `SET sql_auto_is_null = ON => PLR1139
+		SET @@sql_auto_is_null = 2 - 1 => PLR1139
+		SET sql_auto_is_null = OFF, @old = @@sql_auto_is_null
+		SET sql_auto_is_null = @old
+		SET sql_auto_is_null = 0
+		SET sql_auto_is_null = DEFAULT`)
 	expect(t, c, "SELECT NEXT VALUE FOR ids", "7")
 	const generate = "INSERT INTO auto VALUES (NULL)"
 	mustExec(t, b.dial(t, "shop:80-"), "INSERT INTO auto VALUES (4)")

@@ -122,7 +122,17 @@ func (v *Variables) addAssignment(ch *pendingSet, snap *discovery.Snapshot, it *
 		}
 		ch.after = append(ch.after, func() error { v.client.SetIdleTimeout(limit); return nil })
 	case "insert_id":
-		return errcode.New(errcode.Unsupported, "SET insert_id", "specify the id in the INSERT statement")
+		return errcode.New(errcode.SettingRefused, name, "specify the id in the INSERT statement")
+	case "sql_auto_is_null": // IS NULL would find the row that another client has inserted
+		on, err := ParseBool(name, cmp.Or(value, "0"))
+		if err != nil {
+			return err
+		}
+		if on {
+			return errcode.New(errcode.SettingRefused, name+" = 1", "compare the column with LAST_INSERT_ID()")
+		}
+		ch.next.Set(name, value)
+		ch.changed = true
 	case "sql_log_bin", "gtid_next", "pseudo_slave_mode", "pseudo_replica_mode", "server_id":
 		return errcode.New(errcode.PrivilegeNeeded, "SUPER")
 	case "character_set_client":

@@ -84,7 +84,8 @@ func TestSetRefused(t *testing.T) {
 		"SET GLOBAL TRANSACTION READ ONLY": errcode.PrivilegeNeeded,
 		"SET sql_log_bin = 0":              errcode.PrivilegeNeeded,
 		"SET PASSWORD = 'x'":               errcode.AccountManaged,
-		"SET insert_id = 4":                errcode.Unsupported,
+		"SET insert_id = 4":                errcode.SettingRefused,
+		"SET SQL_AUTO_IS_NULL = 1":         errcode.SettingRefused,
 		"SET transaction_mode = 'maybe'":   errcode.BadVariableValue,
 		"SET @a = 1, @b = 1, @c = 1":       errcode.StatementLimit,
 	} {

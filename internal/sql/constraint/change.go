@@ -77,6 +77,7 @@ func (c *change) check(k *vschema.Keyspace, origins map[string]*origin) error {
 		}
 		r := rowCheck{change: c, origin: o, table: t, old: c.before.Catalog.Table(k.Name, o.table)}
 		if r.placement(); def != r.old {
+			r.vindexColumns(def)
 			r.columns(def)
 			r.uniqueKeys(def)
 		}
@@ -249,6 +250,20 @@ func mapRow(v vindex.Vindex, types []catalog.Type, row string) (d vindex.Dest) {
 		d, _ = v.Map(values[0], nil)
 	}
 	return d
+}
+
+// vindexColumns checks that a table with rows keeps the columns that its vschema entry names.
+// Gateways cannot write the table without them.
+func (r *rowCheck) vindexColumns(def *catalog.Table) {
+	for _, cv := range r.table.ColumnVindexes {
+		for _, name := range cv.Columns {
+			if r.old.Column(name) != nil && def.Column(name) == nil && hasRows(r.rows("1", "TRUE", 1)) {
+				r.err = errcode.New(errcode.Unsupported,
+					fmt.Sprintf("dropping or renaming column %s.%s, which vindex %s uses,", r.table, name, cv.Name),
+					"run the statement on each shard with USE `KEYSPACE:SHARD`, then update the vschema")
+			}
+		}
+	}
 }
 
 // columns checks the values that an ALTER TABLE computes on each shard.
