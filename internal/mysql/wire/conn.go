@@ -196,6 +196,11 @@ func (c *Conn) Release() {
 // with ErrWindowFull if 64 KiB are already buffered, so a caller that forwards bytes must consume
 // them.
 func (c *Conn) Fill() ([]byte, error) {
+	if c.in == nil && !c.raw.usable() {
+		// fillFirst would split a short response, and the caller would forward the start of an
+		// error that it must withhold.
+		c.in, c.r, c.w, c.inFilled = takeSmall(), 0, 0, false
+	}
 	if err := c.fill(); err != nil {
 		return nil, err
 	}

@@ -130,7 +130,7 @@ func (r *rollout) restart(p process, bin, flags string) {
 			"--server-bind $IP --server-binary /usr/sbin/mysqld" + common,
 	}
 	r.run(r.hosts[p.host], fmt.Sprintf(`IP=10.0.0.$N role=%s
-		if [ -e $role.pid ]; then kill $(<$role.pid); tail --pid $(<$role.pid) -s 0.05 -f /dev/null; fi
+		if [ -e $role.pid ]; then kill $(<$role.pid); while [ -e /proc/$(<$role.pid)/exe ]; do sleep 0.05; done; fi
 		XDG_CACHE_HOME=~/../cache %s $role %s %s >>$role.log 2>&1 &
 		echo $! >$role.pid`, p.role, bin, args[p.role], flags))
 }
