@@ -195,6 +195,7 @@ func (a *app) userKill() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "kill [ID]", Short: "End a client connection, or all those of a user, on any gateway",
 		Example: "  pelorus user kill 4194311\n  pelorus user kill --user app",
+		Args:    cobra.ArbitraryArgs,
 	}
 	user := cmd.Flags().String("user", "", "end all connections of this user")
 	gateway := cmd.Flags().String("gateway", "", "act only on this gateway, as named by user connections")
