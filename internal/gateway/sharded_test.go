@@ -495,7 +495,7 @@ func (b *fixture) referenceTableWrites(t *testing.T) {
 	mustExec(t, c, "DROP TABLE main.currency")
 }
 
-// adminStatementsRejected checks that clients cannot manage databases and accounts with SQL,
+// adminStatementsRejected checks that clients cannot manage databases and roles with SQL,
 // because Pelorus manages them.
 func (b *fixture) adminStatementsRejected(t *testing.T) {
 	for _, ks := range []string{"main", "shop", "shop:-80"} {
