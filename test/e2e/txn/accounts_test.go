@@ -250,7 +250,7 @@ func (c *accountsCluster) replacedPasswords() {
 }
 
 func (c *accountsCluster) reparent() {
-	c.waitDoctor("errant|degraded|tablet_unknown|credentials_differ", false)
+	c.waitDoctor(`"code":\s*"\w*(errant|degraded|tablet_unknown|credentials_differ)`, false)
 	c.Pelorus("reparent", "planned", "bank/-80")
 	c.must(c.transfer(-2))
 	c.as("writer", "bank:-80", "INSERT INTO n VALUES ('y')", "SELECT v FROM orphan")
