@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -39,8 +40,9 @@ type fleet struct {
 	servers []server
 }
 
-// take returns n servers with empty databases, and starts those that are missing.
+// take returns n servers with empty databases, and replaces those that have crashed.
 func (f *fleet) take(t *testing.T, n int) []server {
+	f.servers = slices.DeleteFunc(f.servers, func(s server) bool { return s.conn.Ping(t.Context()) != nil })
 	for len(f.servers) < n {
 		s := server{Server: servers.StartWith(f.t, f.flavor, servers.Options{Extra: []string{ // these save CPU time
 			"loose-innodb-log-writer-threads = OFF", "innodb-sync-spin-loops = 0", "innodb-stats-persistent = OFF",
@@ -166,6 +168,7 @@ func (c *cluster) connect(addr string) *session {
 	_ = retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) { // err is the cause of a timeout
 		s.conn, err = client.Dial(ctx, client.Config{
 			Addr: addr, User: "root", Database: script.Sharded, DeprecateEOF: true,
+			InitSQL: []string{"SET timestamp = 1700000000"}, // MariaDB stores the time for a NULL TIMESTAMP
 		})
 		return err == nil, nil
 	})

@@ -76,6 +76,9 @@ func (c *cluster) step(line string) *difference {
 	} else {
 		want := c.want.run(ctx, st)
 		c.stats.add(st, want)
+		if c.want.conn.Broken() {
+			c.t.Skipf("the reference server crashed: %s", st.SQL)
+		}
 		if st.Query && want.outcome() == "1030/HY000" { // an internal error, so there is no answer to compare
 			return nil
 		}

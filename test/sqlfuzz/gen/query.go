@@ -270,8 +270,10 @@ func (g *Generator) grouped(r request, s *scope) (sel selection) {
 	}
 	if sel.single = keys == nil; !sel.single {
 		sel.grouping = " GROUP BY " + commas(keys, exprSQL)
-		// MariaDB miscounts distinct values in the rows that ROLLUP adds.
-		if rollup = rollup && !(g.mariaDB && strings.Contains(commas(sel.items, exprSQL), "DISTINCT")); rollup {
+		// Under ROLLUP, MariaDB miscounts distinct values and can corrupt computed keys.
+		unreliable := strings.Contains(commas(sel.items, exprSQL), "DISTINCT") ||
+			slices.ContainsFunc(keys, func(k expr) bool { return k.column == nil })
+		if rollup = rollup && !(g.mariaDB && unreliable); rollup {
 			sel.grouping += script.Optional(" WITH ROLLUP")
 		}
 		if g.mariaDB && r.final && (rollup || g.chance(30)) { // it sorts groups, and allows no ORDER BY after ROLLUP

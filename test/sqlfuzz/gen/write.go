@@ -156,8 +156,10 @@ func (g *Generator) insert(t *table) string {
 		sql += script.Optional(" ON DUPLICATE KEY UPDATE " + commas(some(g.shape, g.between(1, 2), columns),
 			func(c *column) string {
 				value := g.assigned(t, c, scopeOf(t, t.name+"."))
-				if !g.mariaDB && !c.notNull && strings.Contains(value, " MOD ") {
-					value = "COALESCE(" + value + ", 1)" // MySQL can count an unchanged row if it computes NULL
+				if !c.notNull && strings.Contains(value, " MOD ") {
+					value = "COALESCE(" + value + ", 1)" // a server can miscount a row that stays NULL
+				} else if g.mariaDB && !c.notNull && value == "NULL" {
+					value = t.name + "." + c.name
 				}
 				return c.name + " = " + g.oneOf("VALUES("+t.name+"."+c.name+")", value)
 			}))
