@@ -272,7 +272,7 @@ func (g *Generator) grouped(r request, s *scope) (sel selection) {
 		sel.grouping = " GROUP BY " + commas(keys, exprSQL)
 		// Under ROLLUP, MariaDB miscounts distinct values and can corrupt computed keys.
 		unreliable := strings.Contains(commas(sel.items, exprSQL), "DISTINCT") ||
-			slices.ContainsFunc(keys, func(k expr) bool { return k.column == nil })
+			slices.ContainsFunc(keys, func(k expr) bool { return k.column == nil || k.column.typ == "" })
 		if rollup = rollup && !(g.mariaDB && unreliable); rollup {
 			sel.grouping += script.Optional(" WITH ROLLUP")
 		}

@@ -158,7 +158,7 @@ func (g *Generator) insert(t *table) string {
 				value := g.assigned(t, c, scopeOf(t, t.name+"."))
 				if !c.notNull && strings.Contains(value, " MOD ") {
 					value = "COALESCE(" + value + ", 1)" // a server can miscount a row that stays NULL
-				} else if g.mariaDB && !c.notNull && value == "NULL" {
+				} else if g.mariaDB && !c.notNull && value == script.Parameter("NULL") {
 					value = t.name + "." + c.name
 				}
 				return c.name + " = " + g.oneOf("VALUES("+t.name+"."+c.name+")", value)
@@ -187,7 +187,12 @@ func (g *Generator) update(t *table) string {
 	if !slices.ContainsFunc(columns, t.isUnique) {
 		order = g.maybe(25, order)
 	}
-	return "UPDATE " + ignore + t.name + " SET " + reducibleList(set) + g.where(85, s) + order
+	where := g.where(85, s)
+	if !g.mariaDB && len(set) > 1 && strings.Contains(set[1], "."+columns[0].name) &&
+		strings.Contains(where, "SELECT") {
+		set = set[:1] // in a semijoin, MySQL can evaluate all assignments on the old row
+	}
+	return "UPDATE " + ignore + t.name + " SET " + reducibleList(set) + where + order
 }
 
 // multiTable returns an UPDATE or DELETE of a join. It assigns to no unique key, and reads the
