@@ -138,6 +138,22 @@ func (n *inserter) sendCopies(ctx context.Context, rows []*insertRow) error {
 	return nil
 }
 
+// onlyUpdated reports whether an upsert of the given number of rows inserted none. The insert ID in
+// its response then belongs to an existing row.
+func (n *inserter) onlyUpdated(rows uint64, ok wire.OK) bool {
+	if n.op.Upsert == nil {
+		return false
+	}
+	var records, duplicates uint64
+	if _, err := fmt.Sscanf(ok.Info, "Records: %d Duplicates: %d", &records, &duplicates); err != nil || n.op.Ignore {
+		return ok.Affected == 2*rows
+	}
+	if s, is := n.s.(Stepper); is && s.CountsMatchedRows() { // unchanged rows count as duplicates too
+		return duplicates == records
+	}
+	return ok.Affected == 2*duplicates
+}
+
 // noteInsertID records the insert ID in ok, which is the response for the last of rows.
 func (n *inserter) noteInsertID(rows []*insertRow, ok wire.OK) {
 	n.lastID = ok.InsertID
@@ -148,7 +164,7 @@ func (n *inserter) noteInsertID(rows []*insertRow, ok wire.OK) {
 	at := n.def.ColumnIndex(c.Name)
 	if n.auto == nil && slices.ContainsFunc(rows, func(row *insertRow) bool { // the server generates the values
 		return row.values[at] == nil || string(row.values[at]) == "0"
-	}) {
+	}) && !n.onlyUpdated(uint64(len(rows)), ok) {
 		n.firstID = cmp.Or(n.firstID, ok.InsertID)
 	}
 	if ok.InsertID == 0 && !n.single {

@@ -205,8 +205,9 @@ func strictState(code uint16) string {
 // applyStrictMode returns the error that the warnings of a query would have been in a write.
 func (m *modification) applyStrictMode(ctx context.Context, warnings []Warning) error {
 	at := slices.IndexFunc(warnings, func(w Warning) bool {
-		// MySQL warns about a zero date when a partial aggregate starts with NULL.
-		partial := strings.Contains(w.Text, " 'MIN(`") || strings.Contains(w.Text, " 'MAX(`")
+		// MySQL warns about a zero date when an aggregate starts with NULL.
+		partial := strings.Contains(w.Text, " 'MIN(`") || strings.Contains(w.Text, " 'MAX(`") ||
+			strings.Contains(w.Text, "'0000-00-00") && strings.Contains(w.Text, "' for column ")
 		return w.Level == "Warning" && strictState(w.Code) != "" && !partial
 	})
 	if at < 0 {
