@@ -208,7 +208,15 @@ func (p *insertPair) random(t *testing.T) {
 							100*(i+1)))
 				}
 				before := runLine(p.single, "SELECT * FROM "+name)
-				if !p.same(t, randomInsert(rng, name)) {
+				sql := randomInsert(rng, name)
+				if _, update, ok := strings.Cut(sql, "KEY UPDATE"); ok && p.flavor == servers.MySQL {
+					for _, c := range []string{"k", "v"} { // a listed difference in the insert ID
+						if strings.Contains(table, c+" INT AUTO_INCREMENT") && strings.Contains(update, c+" = ") {
+							sql = strings.Replace(sql, "IGNORE ", "", 1)
+						}
+					}
+				}
+				if !p.same(t, sql) {
 					t.Logf("sql_mode %s, %s: %s", mode, table, strings.NewReplacer("\n", " ", `"`, "").Replace(before))
 					break
 				}
