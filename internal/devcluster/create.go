@@ -51,14 +51,8 @@ func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, ru
 	if err := alloc.reserveAll(d.state, running); err != nil {
 		return err
 	}
-	if err := d.secure(ctx, o, len(running) == 0); err != nil {
-		return err
-	}
 	d.state.Stopped = false
-	if err := d.save(); err != nil {
-		return err
-	}
-	return d.createCredentials()
+	return d.save()
 }
 
 // checkExternalEtcd checks that at least one endpoint accepts connections. An empty list means
@@ -125,7 +119,7 @@ func (d *directory) create(ctx context.Context, o Options, alloc *allocator) err
 // would delete. An empty logs directory is allowed, because a start that is killed before its first
 // save leaves one.
 func (d *directory) checkUnused() error {
-	for _, name := range []string{tabletsDir, topoDir, logsDir, securityDir} {
+	for _, name := range []string{tabletsDir, topoDir, logsDir} {
 		entries, err := os.ReadDir(filepath.Join(d.path, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("list %s: %w", d.path, err)

@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +9,7 @@ import (
 	"net/http/pprof"
 	"runtime/debug"
 	"syscall"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -19,7 +19,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
-	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -46,19 +45,16 @@ func (g *gateway) serveHTTP() (stop func(), err error) {
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
 		mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
 	}
-	g.node.Register(g.reg)
-	mux.Handle("GET /security", g.node.ReportHandler())
-	handler := access.NewGuard(g.node, access.GatewayRules(), nil, g.audit).Wrap(mux)
-	ctx, cancel := context.WithCancel(context.Background())
+	srv := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if err := g.node.Serve(ctx, lis, handler, 0); err != nil {
+		if err := srv.Serve(lis); !errors.Is(err, http.ErrServerClosed) {
 			g.log.Error("metrics server failed", "error", err)
 		}
 	}()
 	return func() {
-		cancel()
+		_ = srv.Close()
 		<-done
 	}, nil
 }
@@ -70,9 +66,6 @@ func (g *gateway) notReadyReason() string {
 	}
 	if !g.ready.Load() {
 		return "the server version is not known yet"
-	}
-	if g.logins.misconfigured() {
-		return "no server has accepted the gateway's login; check --credentials and the certificates"
 	}
 	for _, ks := range g.targets.Current().Keyspaces {
 		for _, sh := range ks.Shards {
@@ -146,10 +139,7 @@ func stack() string { return string(debug.Stack()) }
 func (g *gateway) AlterVSchema(ctx context.Context, keyspace, sql string) error {
 	alter, err := vschema.ParseAlter(sql)
 	if err != nil {
-		return errcode.Wrap(errcode.SyntaxError, err)
-	}
-	if keyspace = cmp.Or(alter.Keyspace, keyspace); g.targets.Current().Keyspaces[keyspace] == nil {
-		return errcode.New(errcode.NoSuchKeyspace, keyspace)
+		return err
 	}
 	const tries = 5
 	for range tries {
@@ -163,7 +153,7 @@ func (g *gateway) AlterVSchema(ctx context.Context, keyspace, sql string) error 
 		}
 		text, err := vschema.Apply(doc, alter)
 		if err != nil {
-			return errcode.Wrap(errcode.InvalidVSchema, err, keyspace)
+			return err
 		}
 		if problems := vschema.Check(g.targets.VSchemas(), g.targets.RoutingRules(), keyspace, text,
 			vindex.Options{}); len(problems) > 0 {

@@ -24,9 +24,8 @@ type ShardSession struct {
 	Conn         *pool.Conn
 	shard        *discovery.Shard
 	server       *pool.Pool
-	endpoint     *discovery.Endpoint // nil if a procedure began the transaction
-	begun        bool                // START TRANSACTION was sent, or the server reports an open transaction
-	maybeBegun   bool                // a statement failed with autocommit=0; ERR packets carry no status
+	begun        bool // START TRANSACTION was sent, or the server reports an open transaction
+	maybeBegun   bool // a statement failed with autocommit=0; ERR packets carry no status
 	wrote        bool
 	pushed       string // the SET statement of the last PushState
 	redo         []redo.Statement
@@ -163,12 +162,6 @@ func (b *Backend) ApplySettings(sql string) error {
 		if _, err := p.Conn.Exec(b.ctx, sql); err != nil {
 			return err
 		}
-		if p.Conn.ReadOnly() {
-			if _, err := p.Conn.Exec(b.ctx, "SET SESSION TRANSACTION READ ONLY"); err != nil {
-				_ = p.Conn.Kill() // it may be closed already
-				return err
-			}
-		}
 		if p.mayBeInTxn() {
 			p.appendRedo(redo.Statement{SQL: []byte(sql)})
 		}
@@ -194,7 +187,7 @@ func (b *Backend) LockTables(shards []*discovery.Shard, sql string) error {
 		}
 		if err != nil {
 			_ = b.UnlockTables() // closes connections that it cannot unlock
-			return b.HandleError(err)
+			return err
 		}
 	}
 	return nil
@@ -233,9 +226,6 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 				return nil, b.orInterrupted(errcode.Wrap(errcode.ServerStalled, err))
 			}
 		}
-		if err := b.refreshGrants(ctx, p); err != nil {
-			return nil, err
-		}
 		p.Conn.SetWriting(write)
 		return p, nil
 	}
@@ -247,7 +237,7 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 	if err != nil {
 		return nil, err
 	}
-	p = &ShardSession{shard: sh, server: ep.Pool, endpoint: ep, Conn: c}
+	p = &ShardSession{shard: sh, server: ep.Pool, Conn: c}
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	if old := t.find(sh); old != nil {
@@ -263,15 +253,15 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 func (b *Backend) getBuffered(
 	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
-	return b.getBufferedWith(ctx, sh, ep, b.identity, b.Settings, write)
+	return b.getBufferedWith(ctx, sh, ep, b.Settings, write)
 }
 
 func (b *Backend) getBufferedWith(
-	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, as identify, settings *pool.Settings, write bool,
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, settings *pool.Settings, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
 	var buffering route.BufferState
 	for {
-		c, err := b.connect(ctx, ep, as, settings, write)
+		c, err := ep.GetFor(ctx, b.Class, settings, write)
 		if err == nil {
 			return c, ep, nil
 		}
@@ -299,7 +289,7 @@ func (b *Backend) beginStatements(p *ShardSession) []string {
 			if len(b.Tx.next) > 0 {
 				p.Conn.Dirty = true // after a failure the characteristics apply to the next statement
 			}
-			return keepReadOnly(p.Conn, b.Tx.next)
+			return b.Tx.next
 		}
 		// With autocommit off the server begins the transaction implicitly, but it lacks the
 		// savepoints and pending SET TRANSACTION statements.
@@ -321,7 +311,7 @@ func (b *Backend) beginStatements(p *ShardSession) []string {
 	for _, sp := range b.Tx.savepoints {
 		sqls = append(sqls, "SAVEPOINT "+sp)
 	}
-	return keepReadOnly(p.Conn, sqls)
+	return sqls
 }
 
 // plainBegin must not be modified.
@@ -637,7 +627,7 @@ func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 		}
 		if err != nil {
 			b.Rollback()
-			return b.HandleError(err)
+			return err
 		}
 	}
 	return nil

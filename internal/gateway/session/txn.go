@@ -19,7 +19,7 @@ func (s *Session) runInTxn(sh *discovery.Shard, p *plan.Plan, body, raw []byte) 
 	}
 	pt, err := s.back.ShardSession(s.back.WaitContext(), sh, p.Writes())
 	if err != nil {
-		return s.fail(s.back.HandleError(err))
+		return s.fail(err)
 	}
 	s.back.NoteLocking(pt, p)
 	if err := s.back.PushState(pt.Conn, p); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"os"
 	"os/exec"
@@ -168,7 +169,7 @@ func (fx *fixture) address(name string) string {
 // store opens a direct connection to etcd.
 func (fx *fixture) store() *topo.Topo {
 	fx.t.Helper()
-	s, err := etcd.Open(fx.EtcdConfig())
+	s, err := etcd.Open(etcd.Config{Endpoints: []string{fx.address("topo")}, Logger: slog.New(slog.DiscardHandler)})
 	fx.must(err)
 	fx.t.Cleanup(func() { s.Close() })
 	return topo.New(s)
