@@ -31,6 +31,10 @@ help: ## list the targets
 build: ## build bin/pelorus
 	go build -o $(BIN) ./cmd/pelorus
 
+.PHONY: dist
+dist: ## build archives, deb and rpm packages in dist/ (ARCHS=amd64 selects one architecture)
+	@scripts/dist.sh dist $(or $(ARCHS),amd64 arm64)
+
 .PHONY: setup
 setup: ## install the servers, clients and drivers that the tests need
 	@scripts/setup.sh all
@@ -100,6 +104,6 @@ generate: ## regenerate the protobuf code and the reference pages
 	PELORUS_TIER=unit go test ./internal/cli ./internal/errcode ./internal/orch/analysis -rewrite
 
 .PHONY: clean
-clean: ## stop the demo cluster (its data is kept) and remove bin/
+clean: ## stop the demo cluster (its data is kept) and remove bin/ and dist/
 	@if [ -x $(BIN) ] && [ -d $(DEMO_DIR) ]; then $(BIN) down --dir $(DEMO_DIR); fi
-	rm -rf bin
+	rm -rf bin dist

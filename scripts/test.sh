@@ -11,7 +11,7 @@ cd "$(dirname "$0")/.."
 declare -A areas=(
   [sql]="./internal/sql/... ./internal/mysql/... ./test/conformance/server ./test/sqlfuzz/..."
   [gateway]="./internal/gateway/... ./test/conformance/drivers ./test/conformance/apps
-    ./test/e2e/replicas ./examples/..."
+    ./test/e2e/replicas ./test/e2e/users ./examples/..."
   [txn]="./internal/redo ./internal/gateway/txn ./internal/agent/txresolver ./test/e2e/txn"
   [agent]="./internal/agent/..."
   [failover]="./internal/orch/... ./test/e2e/failover/..."
@@ -19,9 +19,9 @@ declare -A areas=(
   [chaos]="./test/chaos"
   [sim]="./test/sim/..."
   [migrate]="./internal/move/... ./internal/migrate/... ./test/e2e/migrate/..."
-  [upgrade]="./test/e2e/upgrade"
+  [upgrade]="./test/e2e/upgrade ./test/e2e/deploy"
   [control]="./internal/cli ./internal/control/... ./internal/devcluster/... ./internal/topo/...
-    ./internal/workflow/... ./test/harness/..."
+    ./internal/workflow/... ./test/harness/... ./internal/security/... ./test/e2e/tls"
 )
 
 fail() {
@@ -85,7 +85,7 @@ none='^$'
 # would only slow them down.
 pure='^./internal/orch/(analysis|decision)$'
 # These packages saturate the machine or need short leases, so they run one at a time.
-exclusive='^./test/(chaos|fault|sim|e2e/upgrade|e2e/txn)$'
+exclusive='^./test/(chaos|fault|sim|e2e/deploy|e2e/upgrade|e2e/txn)$'
 case $tier in
 unit) exclusive=$none packages=$(grep -vE '^./(examples|test/(chaos|e2e|fault|conformance))' <<<"$packages") ||
   fail "the selected packages have no unit tests" ;;

@@ -17,9 +17,12 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"github.com/pelorusdb/pelorus/internal/agent/accounts"
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/events"
@@ -32,6 +35,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/rewind"
+	"github.com/pelorusdb/pelorus/internal/agent/servertls"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
 	"github.com/pelorusdb/pelorus/internal/agent/streamer"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
@@ -39,7 +43,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -72,7 +78,13 @@ type Agent struct {
 	guard *lineage.Guard
 	deps  Deps
 
-	termCheck termCheck
+	termCheck  termCheck
+	deployment deploymentState
+
+	node  *transport.Node
+	audit *audit.Log
+	// serverTLS is nil for an adopted server and without certificates.
+	serverTLS *servertls.Manager
 
 	// srv is nil for an adopted server.
 	srv *mysqld.Server
@@ -80,6 +92,7 @@ type Agent struct {
 	// provisioner bootstraps the server. accountLock locks and unlocks its application account.
 	provisioner *bootstrap.Provisioner
 	accountLock *bootstrap.AccountLock
+	accounts    accountState
 	// op is a semaphore that serializes operations on the server.
 	op chan struct{}
 	// died signals that the server process has just exited.
@@ -171,6 +184,9 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("invalid tablet configuration: %w", err)
 	}
+	if err := cfg.checkBindAddresses(ctx); err != nil {
+		return fmt.Errorf("invalid tablet configuration: %w", err)
+	}
 	lock, err := statefile.Lock(ctx, cfg.Dir)
 	if err != nil {
 		return err
@@ -180,6 +196,8 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	if err != nil {
 		return err
 	}
+	ctx = a.node.WithServerPolicy(ctx)
+	defer a.audit.Close()
 	defer a.db.Close()
 	defer a.fenceDB.Close()
 	if a.rejoin, err = a.newRejoin(); err != nil {
@@ -187,7 +205,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	}
 	defer a.rejoin.Close()
 	a.rewinder = a.newRewinder()
-	deps, closeStores, err := openStores(cfg, log, deps)
+	deps, closeStores, err := openStores(cfg, a.node, log, deps)
 	if err != nil {
 		return err
 	}
@@ -202,7 +220,8 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return a.serve(ctx, listener) })
-	group.Go(func() error { a.detectNewTablet(ctx); a.register(ctx, listener); return nil })
+	empty := a.srv != nil && !a.srv.Initialized()
+	group.Go(func() error { a.detectNewTablet(ctx); return a.register(ctx, listener, empty) })
 	group.Go(func() error { runGuards(ctx, listener); return nil })
 	group.Go(func() error { a.watchTopology(ctx); return nil })
 	group.Go(func() error { a.lease.Run(ctx); return nil })
@@ -212,6 +231,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	group.Go(func() error { a.heartbeatLoop(ctx); return nil })
 	group.Go(func() error { a.ackLoop(ctx); return nil })
 	group.Go(func() error { a.publishFitnessLoop(ctx); return nil })
+	group.Go(func() error { a.accountsLoop(ctx); return nil })
 	group.Go(func() error { a.events.Run(ctx); return nil })
 	group.Go(func() error { a.hostMonitor.WatchClock(ctx, a.peers.Invalidate); return nil })
 	group.Go(func() error { a.watchdog.Run(ctx); return nil })
@@ -219,10 +239,12 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	group.Go(func() error { a.rejoin.Run(ctx); return nil })
 	group.Go(func() error { a.reconnector.Run(ctx); return nil })
 	group.Go(func() error { a.streamer.Run(ctx); return nil })
+	go a.checkDeployment(ctx) // it reads a file, and a stalled disk must not delay the exit
 	if a.srv != nil {
 		group.Go(func() error { a.hostMonitor.WatchDisk(ctx, a.cfg.Dir, a.log); return nil })
 		group.Go(func() error { a.restartHungServer(ctx); return nil })
 		group.Go(func() error { a.watchServer(ctx); return nil })
+		group.Go(func() error { a.serverTLS.Run(ctx, a.db, a.srv.Binary().Flavor.IsMariaDB(), a.log); return nil })
 	}
 	err = group.Wait()
 	if errors.Is(err, context.Canceled) {
@@ -233,7 +255,7 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 
 // openStores connects to etcd unless a store was injected. It opens one connection for general use
 // and one for the lease.
-func openStores(cfg Config, log *slog.Logger, deps Deps) (Deps, func(), error) {
+func openStores(cfg Config, node *transport.Node, log *slog.Logger, deps Deps) (Deps, func(), error) {
 	var opened []topo.Store
 	closeAll := func() {
 		for _, s := range opened {
@@ -242,7 +264,9 @@ func openStores(cfg Config, log *slog.Logger, deps Deps) (Deps, func(), error) {
 	}
 	if deps.Store == nil {
 		for _, p := range []*topo.Store{&deps.Store, &deps.LeaseStore} {
-			store, err := etcd.Open(etcd.Config{Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log})
+			store, err := etcd.Open(etcd.Config{
+				Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log, Auth: cfg.EtcdAuth, Node: node,
+			})
 			if err != nil {
 				closeAll()
 				return deps, nil, err
@@ -258,7 +282,10 @@ func openStores(cfg Config, log *slog.Logger, deps Deps) (Deps, func(), error) {
 }
 
 func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Agent, error) {
-	creds, err := credentials.Load(cfg.Credentials)
+	creds, err := credentials.Watch(ctx, cfg.Credentials, log)
+	if err == nil && creds.GatewayOnly() {
+		err = fmt.Errorf("credentials %s: %w", cfg.Credentials, credentials.ErrGatewayOnly)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -279,8 +306,11 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		hub:       health.NewHub(), registry: prometheus.NewRegistry(), hostMonitor: health.NewHostMonitor(),
 		hidden: hidden,
 		voter:  lease.NewVoter(keeper.Boottime()),
-		peers:  peers.New(peers.Account{User: creds.DBA.User, Password: creds.DBA.Password}),
 	}
+	if err := a.openSecurity(); err != nil {
+		return nil, err
+	}
+	a.peers = peers.New(creds.DBA, a.node)
 	// The data directory of an adopted server is unknown, so its disk cannot be monitored.
 	network, addr, dir := "unix", cfg.Adopt, ""
 	if cfg.Adopt == "" {
@@ -292,7 +322,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 			Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort, Bind: cfg.ServerBind,
 			ServerID: uid, ReportHost: cfg.Host, BufferPoolBytes: cfg.BufferPoolBytes,
 			PerformanceSchema: cfg.PerformanceSchema,
-			Extra:             cfg.ServerOptions,
+			Extra:             append(a.serverTLS.Options(), cfg.ServerOptions...),
 		})
 		if err != nil {
 			return nil, err
@@ -301,7 +331,12 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 	} else if !strings.HasPrefix(cfg.Adopt, "/") {
 		network = "tcp"
 	}
-	dbConfig := dba.Config{Network: network, Addr: addr, User: creds.DBA.User, Password: creds.DBA.Password}
+	if a.accounts.password, err = accounts.OpenLastPassword(cfg.Dir, creds.DBA); err != nil {
+		return nil, err
+	}
+	dbConfig := dba.Config{
+		Network: network, Addr: addr, User: creds.DBA.User, Passwords: a.accounts.password.Candidates,
+	}
 	a.db, a.fenceDB = dba.Open(dbConfig), dba.Open(dbConfig)
 	a.provisioner, a.accountLock = bootstrap.NewProvisioner(a.db, creds, a.srv == nil),
 		bootstrap.NewAccountLock(a.db, creds.App.User)
@@ -335,12 +370,13 @@ func (a *Agent) detectNewTablet(ctx context.Context) {
 	}
 }
 
-// register writes the tablet record to the topology, retrying until it succeeds.
-func (a *Agent) register(ctx context.Context, l net.Listener) {
+// register writes the tablet record to the topology, retrying until it succeeds. It fails if
+// etcd refuses a tablet that is empty. An agent with data keeps running to manage its server.
+func (a *Agent) register(ctx context.Context, l net.Listener, empty bool) error {
 	rec, err := a.tabletRecord(l)
 	if err != nil {
 		a.log.Error("cannot register the tablet", "error", err)
-		return
+		return nil
 	}
 	for lastLogged := ""; ; {
 		attempt, cancel := context.WithTimeout(ctx, topoTimeout)
@@ -349,22 +385,25 @@ func (a *Agent) register(ctx context.Context, l net.Listener) {
 		if err == nil {
 			a.log.Info("tablet_registered", "keyspace", a.cfg.Keyspace, "shard", a.cfg.Shard)
 			if rec.ServerVersion != nil {
-				return
+				return nil
 			}
 			for err = a.provisioner.FillVersion(ctx, rec); err != nil; err = a.provisioner.FillVersion(ctx, rec) {
 				a.log.Warn("failed to read the adopted server's version; retrying", "error", err)
 				if retry.Sleep(ctx, registerRetryDelay) != nil {
-					return
+					return nil
 				}
 			}
 			continue
+		}
+		if empty && status.Code(err) == codes.PermissionDenied {
+			return fmt.Errorf("%w; check --etcd-prefix, and that no tablet on another host has this alias", err)
 		}
 		if lastLogged != err.Error() { // log once: a removed tablet retries forever
 			lastLogged = err.Error()
 			a.log.Warn("failed to register the tablet; retrying", "error", err)
 		}
 		if retry.Sleep(ctx, registerRetryDelay) != nil {
-			return
+			return nil
 		}
 	}
 }
@@ -383,6 +422,7 @@ func (a *Agent) tabletRecord(l net.Listener) (*topov1.Tablet, error) {
 		Host: &a.cfg.Host, MysqlPort: proto.Uint32(uint32(a.cfg.ServerPort)),
 		AgentPort: proto.Uint32(uint32(l.Addr().(*net.TCPAddr).Port)), RegisteredAt: timestamppb.Now(),
 	}
+	rec.UserAccounts = rec.RegisteredAt
 	rec.Leases, rec.LeaseSeconds = rec.RegisteredAt, proto.Uint32(uint32(a.cfg.Lease/time.Second))
 	if a.srv != nil {
 		rec.Flavor, rec.ServerVersion = proto.String(a.srv.Binary().FlavorName), proto.String(a.srv.Binary().Version)

@@ -17,7 +17,9 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 )
 
@@ -42,6 +44,11 @@ type Config struct {
 	// default.
 	Etcd   []string
 	Prefix string
+	// EtcdAuth holds the credentials for an external etcd, and Security the TLS settings.
+	EtcdAuth etcd.Auth
+	Security transport.Config
+	// AuditLog is the file of the audit log. The default is the process log.
+	AuditLog string
 	// Credentials is the path of the file that defines the database accounts.
 	Credentials string
 
@@ -136,7 +143,11 @@ func (c *Config) Validate() error {
 		"reconcile interval %v is not between 100ms and 1h", c.ReconcileInterval)
 	bad(c.Lease < topo.MinLockTTL || c.Lease > leadership.MaxLeaseTTL || c.Lease%time.Second != 0,
 		"lease %v is not a whole number of seconds between 2s and 1m", c.Lease)
-	return errors.Join(errs...)
+	listen := []string{c.Listen}
+	if c.Adopt == "" {
+		listen = append(listen, c.ServerBind)
+	}
+	return errors.Join(append(errs, c.Security.Validate(listen...))...)
 }
 
 // ParseType parses the name of a type that a tablet may register with.

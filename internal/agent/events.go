@@ -1,10 +1,10 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"time"
 
-	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/events"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
@@ -17,12 +17,7 @@ const eventWriteTimeout = 2 * time.Second
 
 // newEvents creates the manager of scheduled events.
 func (a *Agent) newEvents() *events.Manager {
-	admin := a.db
-	if a.srv != nil && !a.srv.Binary().Flavor.IsMariaDB() {
-		// Only root may name other definers. Bootstrap gave it the DBA password. The manager uses
-		// only dedicated sessions, so the pool needs no Close.
-		admin = dba.Open(a.db.As("root", a.creds.DBA.Password))
-	}
+	admin := cmp.Or(a.rootDB(), a.db) // only root may name root as a definer or kill its events
 	return events.New(events.Config{DB: a.db, Admin: admin, Mode: a.eventsMode, Log: a.log})
 }
 

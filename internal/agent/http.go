@@ -2,41 +2,28 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
-	"time"
 
+	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
+	"github.com/pelorusdb/pelorus/internal/security/access"
 )
-
-// readHeaderTimeout bounds how long a client may take to send a request's header.
-const readHeaderTimeout = 10 * time.Second
 
 // serve serves the agent's RPCs, /healthz and /metrics until ctx is done.
 func (a *Agent) serve(ctx context.Context, l net.Listener) error {
+	audited := connect.WithInterceptors(access.Interceptor{Object: a.cfg.Alias, Audit: a.audit})
 	mux := http.NewServeMux()
-	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}))
-	mux.Handle(a.streamer.Handler())
+	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}, audited))
+	mux.Handle(a.streamer.Handler(audited))
 	mux.HandleFunc("GET /healthz", a.healthz)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(a.registry, promhttp.HandlerOpts{}))
-	protocols := new(http.Protocols)
-	protocols.SetHTTP1(true)
-	protocols.SetUnencryptedHTTP2(true)
-	srv := &http.Server{
-		Handler: mux, Protocols: protocols, ReadHeaderTimeout: readHeaderTimeout,
-		BaseContext: func(net.Listener) context.Context { return ctx },
-	}
-	stop := context.AfterFunc(ctx, func() { srv.Close() })
-	defer stop()
+	mux.Handle("GET /security", a.node.ReportHandler(a.reportServerTLS))
 	a.log.Info("agent_listening", "addr", l.Addr().String())
-	if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("serve agent RPCs: %w", err)
-	}
-	return nil
+	return a.node.Serve(ctx, l, access.NewGuard(a.node, access.AgentRules(), nil, a.audit).Wrap(mux), 0)
 }
 
 // healthz reports success only if the server has its assigned role and enough free disk space.

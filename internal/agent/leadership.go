@@ -354,7 +354,7 @@ func (s *service) FenceServer(
 	ctx, cancel := context.WithDeadline(ctx, limit)
 	defer cancel()
 	addr := net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
-	open, err := fence.Remote(ctx, addr, fence.Account{User: a.creds.DBA.User, Password: a.creds.DBA.Password},
+	open, err := fence.Remote(ctx, addr, fence.Account{User: a.creds.DBA.User, Password: a.creds.DBA.Secret()},
 		[]string{a.creds.App.User}, req.Msg.GetGracePeriod().AsDuration())
 	if err != nil && !errors.Is(err, fence.ErrBlocked) {
 		return nil, fenceError(err, open)

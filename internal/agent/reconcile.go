@@ -56,6 +56,7 @@ func (a *Agent) recordReconcileResult(ctx context.Context, err error) {
 	changed := a.lastError != text
 	a.lastError, a.ready = text, a.ready && err == nil
 	a.mu.Unlock()
+	a.deployment.initializing.Store(false)
 	if changed && ctx.Err() == nil {
 		if err != nil {
 			a.log.Warn("server is not in its desired state", "error", err)
@@ -176,6 +177,7 @@ func (a *Agent) startServer(ctx context.Context, d desiredState, r *mysqld.Resta
 	if d.Role == rolePrimary || (d.Role == roleFenced && d.Primary == a.cfg.Alias) {
 		role = mysqld.RolePrimary
 	}
+	a.deployment.initializing.Store(role == mysqld.RoleReplica && !a.srv.Initialized()) // until this pass ends
 	upgraded, err := a.srv.RefreshBinary(ctx)
 	if err == nil {
 		err = a.rewinder.Disarm()
@@ -306,7 +308,9 @@ func (a *Agent) ensureSetup(ctx context.Context) error {
 	if err := errors.Join(a.fitness.Load(), a.rejoin.Started(ctx, fl)); err != nil {
 		return err
 	}
+	a.setUpAccounts(ctx, fl, database)
 	rp := repl.New(a.db, fl, a.creds, a.log).WithAdopted(a.srv == nil).WithPositionStore(a.stateFile)
+	rp.WithSecurity(sourceSecurity{a})
 	if a.srv != nil {
 		rp.WithIdentity(a.srv).WithRelayLogFiles(a.srv)
 	}

@@ -20,7 +20,7 @@ const cloneInstallTimeout = 12 * time.Minute
 func (a *Agent) newRejoin() (*rejoin.Rejoin, error) {
 	return rejoin.New(rejoin.Config{
 		Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: a.srv, DB: a.db, DBA: a.creds.DBA,
-		Tablet: rejoinAdapter{a}, Log: a.log,
+		Tablet: rejoinAdapter{a}, Log: a.log, DonorTLS: sourceSecurity{a}.SourceTLS,
 		OnTruncated: func(gtids string) { a.rewinder.Rewound(gtids) },
 		BeforeSwap:  func() error { return repl.RecordDataLoss(a.stateFile) },
 	})

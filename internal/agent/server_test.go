@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -423,8 +424,8 @@ func grantDBA(t *testing.T, db *dba.DB, flavor string, creds credentials.Credent
 	if flavor == servers.MySQL {
 		plugin = "IDENTIFIED WITH caching_sha2_password BY"
 	}
-	err := db.Exec(t.Context(), "CREATE USER '"+creds.DBA.User+"'@'%' "+plugin+" '"+creds.DBA.Password+"'",
-		"GRANT ALL ON *.* TO '"+creds.DBA.User+"'@'%' WITH GRANT OPTION")
+	create := "CREATE USER '" + creds.DBA.User + "'@'%' " + plugin + " '" + creds.DBA.Password + "'"
+	err := db.Exec(t.Context(), append([]string{create}, provision.AdoptionGrants(t, flavor, "shop")...)...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -555,7 +555,8 @@ func (s *service) ExecuteSql(
 		limit = defaultMaxRows
 	}
 	var r *dba.Result
-	err := s.agent.db.Session(ctx, func(c *dba.Conn) (err error) {
+	account, sql := s.agent.executor(req.Msg)
+	err := account.Session(ctx, func(c *dba.Conn) (err error) {
 		var before []string
 		if db := req.Msg.GetDatabase(); db != "" {
 			before = append(before, "USE "+value.Ident(db))
@@ -571,7 +572,7 @@ func (s *service) ExecuteSql(
 		if err := c.Exec(ctx, before...); err != nil {
 			return err
 		}
-		r, err = c.Query(ctx, req.Msg.GetSql(), min(limit, dba.MaxRows))
+		r, err = c.Query(ctx, sql, min(limit, dba.MaxRows))
 		return err
 	})
 	if err != nil {

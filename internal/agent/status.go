@@ -130,6 +130,8 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	s.Peers = a.peers.Report(s.Unknowns)
 	a.rejoin.Report(s)
 	a.reportStreams(s)
+	a.reportAccounts(s)
+	a.deployment.report(s)
 	s.EventsError = new(a.events.Problem())
 	a.mu.Lock()
 	a.reportLeaseGrants(s.Lease)

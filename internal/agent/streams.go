@@ -14,9 +14,10 @@ import (
 func (a *Agent) newStreamer() *streamer.Streamer {
 	dialLocal := func(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
 		return func(ctx context.Context, initial []string) (*client.Conn, error) {
-			c := a.db.As(as.User, as.Password)
+			c := a.db.As(as.User, as.Secret())
 			return client.Dial(ctx, client.Config{
 				Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password, InitSQL: initial,
+				TLSPolicy: a.node.ServerPolicy,
 			})
 		}
 	}

@@ -13,11 +13,11 @@ import (
 
 // newResolver creates the resolver that completes cross-shard transactions on this server.
 func (a *Agent) newResolver() *txresolver.Resolver {
-	local := a.db.As(a.creds.App.User, a.creds.App.Password)
+	local := a.db.As(a.creds.App.User, a.creds.App.Secret())
 	return txresolver.New(txresolver.Config{
 		Network: local.Network, Addr: local.Addr, App: a.creds.App, Admin: a.creds.DBA, Stream: a.creds.Stream,
 		Shards: txresolver.Primaries{Topo: a.topo},
-		Log:    a.log, Timings: txresolver.DefaultTimings(), Registerer: a.registry,
+		Log:    a.log, Timings: txresolver.DefaultTimings(), Registerer: a.registry, TLS: a.node.ServerPolicy,
 	})
 }
 

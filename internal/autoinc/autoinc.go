@@ -47,6 +47,7 @@ type Table struct {
 	Keyspace, Database, Name, Column string
 	Max                              uint64   // the column's largest value
 	Shards                           []Server // serving primaries in key range order
+	Records                          Server   // the first of them, with access to View
 	// Layout changes when rows may have moved. Term is the primary term of the first shard.
 	Layout, Term uint64
 }
@@ -230,7 +231,7 @@ func (c *counter) serve(ctx context.Context, t *Table, own *waiter) {
 
 // reserve applies q to the counter and returns the value before q.Count was added.
 func (c *counter) reserve(ctx context.Context, t *Table, q Request) (uint64, error) {
-	r := recordOf(t.Shards[0], t.Database, t.Name)
+	r := recordOf(t.Records, t.Database, t.Name)
 	for range maxAttempts {
 		if q.Count > 0 {
 			n, err := c.sync(ctx, t)

@@ -55,6 +55,7 @@ func TestCounters(t *testing.T) {
 			tables[i] = Table{
 				Database: "_pelorus", Name: "t", Column: "id", Max: math.MaxInt64, Shards: []Server{dial(t, s, "root")},
 			}
+			tables[i].Records = tables[i].Shards[0]
 		}
 		one := Request{Series: Series{1, 1}, Count: 1}
 		next := func(i int) uint64 {
@@ -78,8 +79,8 @@ func TestCounters(t *testing.T) {
 		}
 
 		// The last gateway runs every statement twice, as after a lost response.
-		once := tables[2].Shards[0]
-		tables[2].Shards[0] = func(ctx context.Context, sql string) (Result, error) {
+		once := tables[2].Records
+		tables[2].Records = func(ctx context.Context, sql string) (Result, error) {
 			_, first := once(ctx, sql)
 			res, err := once(ctx, sql)
 			return res, errors.Join(first, err)

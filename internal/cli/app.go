@@ -23,6 +23,10 @@ type app struct {
 	Token       string
 	Timeout     time.Duration
 	JSON        bool
+	// CA verifies the control node. Cert and Key are an optional client certificate.
+	CA, Cert, Key string
+
+	connection controlConnection
 }
 
 // envOr returns the value of an environment variable, or fallback if it is unset or empty.

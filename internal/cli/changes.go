@@ -40,7 +40,6 @@ func (a *app) changesCommand() *cobra.Command {
 					Name: &name, Columns: strings.FieldsFunc(columns, func(r rune) bool { return r == ',' }),
 				})
 			}
-			a.authorize(req.Header())
 			stream, err := a.control().Reshards.WatchChanges(cmd.Context(), req)
 			for err == nil && stream.Receive() {
 				err = printChanges(a.Out, stream.Msg())

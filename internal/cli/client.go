@@ -1,9 +1,7 @@
 package cli
 
 import (
-	"cmp"
 	"context"
-	"net/http"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -26,38 +24,29 @@ type controlClient struct {
 	Reshards controlv1connect.ReshardServiceClient
 }
 
-// control returns a client for the control API.
-func (a *app) control() *controlClient {
+// controlURL returns the base URL of the control API. controlHTTP decides whether TLS is used.
+func (a *app) controlURL() string {
 	base := a.ControlAddr
 	if !strings.Contains(base, "://") {
 		base = "http://" + base
 	}
-	opt := connect.WithInterceptors(connect.UnaryInterceptorFunc(func(next connect.UnaryFunc) connect.UnaryFunc {
-		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
-			a.authorize(req.Header())
-			return next(ctx, req)
-		}
-	}))
-	h := http.DefaultClient
-	return &controlClient{
-		Cluster:      controlv1connect.NewClusterServiceClient(h, base, opt),
-		Keyspaces:    controlv1connect.NewKeyspaceServiceClient(h, base, opt),
-		Shards:       controlv1connect.NewShardServiceClient(h, base, opt),
-		Fleet:        controlv1connect.NewFleetServiceClient(h, base, opt),
-		Users:        controlv1connect.NewUserServiceClient(h, base, opt),
-		Workflows:    controlv1connect.NewWorkflowServiceClient(h, base, opt),
-		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base, opt),
-		Topology:     controlv1connect.NewTopologyServiceClient(h, base, opt),
-		Reshards:     controlv1connect.NewReshardServiceClient(h, base, opt),
-	}
+	return strings.TrimSuffix(base, "/")
 }
 
-// authorize adds the API token, if any, to a request. Only streaming calls need to call it; an
-// interceptor handles unary calls.
-func (a *app) authorize(h http.Header) {
-	if token := cmp.Or(a.Token, envOr("PELORUS_TOKEN", "")); token != "" {
-		// Not the flag's default, which --help would print.
-		h.Set("Authorization", "Bearer "+token)
+// control returns a client for the control API.
+func (a *app) control() *controlClient {
+	base := a.controlURL()
+	h := controlHTTP{a}
+	return &controlClient{
+		Cluster:      controlv1connect.NewClusterServiceClient(h, base),
+		Keyspaces:    controlv1connect.NewKeyspaceServiceClient(h, base),
+		Shards:       controlv1connect.NewShardServiceClient(h, base),
+		Fleet:        controlv1connect.NewFleetServiceClient(h, base),
+		Users:        controlv1connect.NewUserServiceClient(h, base),
+		Workflows:    controlv1connect.NewWorkflowServiceClient(h, base),
+		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base),
+		Topology:     controlv1connect.NewTopologyServiceClient(h, base),
+		Reshards:     controlv1connect.NewReshardServiceClient(h, base),
 	}
 }
 

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
 
 // Exit codes. Scripts depend on these values.
@@ -65,7 +67,13 @@ func formatError(err error) string {
 	var remote *connect.Error
 	if errors.As(err, &remote) && err == error(remote) {
 		text := remote.Message()
-		if remote.Code() == connect.CodeUnavailable && !connect.IsWireError(err) {
+		if remote.Code() == connect.CodeUnauthenticated {
+			text = "the control node refused the credentials: " + text +
+				"; pass a valid token with --token or PELORUS_TOKEN, and the CA with --control-ca or PELORUS_CA " +
+				"(`pelorus local env` prints both for a local cluster)"
+		} else if errors.Is(err, transport.ErrHandshake) {
+			text += "; check --control and --control-ca or PELORUS_CA"
+		} else if remote.Code() == connect.CodeUnavailable && !connect.IsWireError(err) {
 			// A wire error means that the node responded.
 			text = "cannot reach the control node: " + text +
 				"; check that it is running and that --control or PELORUS_CONTROL is correct"

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
@@ -59,6 +60,15 @@ func (a *app) keyspaceCreate() *cobra.Command {
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.CreateKeyspace, req)
 			if err != nil {
 				return err
+			}
+			var names []string
+			for _, shard := range res.GetShards() {
+				if shard.GetServing() {
+					names = append(names, shard.GetName())
+				}
+			}
+			if problem := doctor.PartitionProblem(names); problem != "" && len(shards) > 0 {
+				a.warn(problem + "; rows in a gap cannot be stored until pelorus shard create fills it")
 			}
 			return a.printOutcome(res, "keyspace %s created with %d shards", args[0], len(res.GetShards()))
 		},

@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
 
@@ -34,12 +35,13 @@ func (a *app) localCommand() *cobra.Command {
 	}
 	cmd.AddCommand(a.upCommand("pelorus local up"), a.downCommand("pelorus local down"), a.psCommand(),
 		a.addShardsCommand(), a.addTabletCommand(),
-		a.restartCommand())
+		a.restartCommand(), a.envCommand())
 	return cmd
 }
 
 // upFlags are the flags of `up`.
 type upFlags struct {
+	tlsMode, serverTLS                                     string
 	dir, flavor, mysqld, config, keyspace, schema, vschema string
 	shards, cells, etcd, bins                              []string
 	replicas, gatewayPort, controlPort                     int
@@ -92,6 +94,11 @@ func (a *app) upCommand(path string) *cobra.Command {
 	fl.StringSliceVar(&f.etcd, "etcd", nil, "endpoints of an external etcd to use instead of the embedded one")
 	fl.StringArrayVar(&f.bins, "bin", nil,
 		"run a role (topo, control, gateway or tablet) from another pelorus binary, given as ROLE=PATH (repeatable)")
+	fl.StringVar(&f.tlsMode, "tls-mode", "",
+		"required, or permissive to admit older releases and anonymous callers (default: required unless "+
+			"--bin is older)")
+	fl.StringVar(&f.serverTLS, "server-tls", "",
+		"required makes the servers and all roles insist on verified TLS even on loopback (default auto)")
 	fl.BoolVar(&f.detach, "detach", false, "run the cluster in the background and return once it is ready")
 	return cmd
 }
@@ -100,7 +107,10 @@ func (a *app) upCommand(path string) *cobra.Command {
 // they were set explicitly, so that a plain `up` can restart any existing cluster.
 func (f *upFlags) options(cmd *cobra.Command) (devcluster.Options, error) {
 	changed := cmd.Flags().Changed
-	o := devcluster.Options{Dir: f.dir, Mysqld: f.mysqld, Etcd: f.etcd}
+	o := devcluster.Options{Dir: f.dir, Mysqld: f.mysqld, Etcd: f.etcd, TLSMode: f.tlsMode, ServerTLS: f.serverTLS}
+	if err := (transport.Config{CertsDir: defaultDir, Mode: f.tlsMode, ServerTLS: f.serverTLS}).Validate(); err != nil {
+		return o, err
+	}
 	if f.dir == "" {
 		return o, errors.New("--dir must not be empty")
 	}
@@ -257,7 +267,7 @@ func (a *app) printCluster(c *devcluster.Cluster) {
 		{"SQL", fmt.Sprintf("mysql -h %s -P %s -u root %s", host, port, keyspace)},
 		{"", fmt.Sprintf("%s sql --gateway %s --keyspace %s", a.Name, c.Gateway, keyspace)},
 		{"status", a.Name + control + " status"},
-		{"web", "http://" + c.Control + "/"},
+		{"web", c.Page},
 		{"processes", a.Name + " local ps" + dir},
 		{"logs", c.Dir + "/logs"},
 		{"etcd", strings.Join(c.Etcd, ",")},

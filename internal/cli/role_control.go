@@ -13,15 +13,17 @@ import (
 func (a *app) controlCommand() *cobra.Command {
 	cfg := control.DefaultConfig()
 	const short = "Run a control node (admin API, orchestrator and web UI)"
-	const example = "  pelorus control --listen 10.0.0.5:15000 --token-file /etc/pelorus/token \\\n" +
-		"    --etcd http://etcd1:2379 --credentials /etc/pelorus/credentials.yaml"
+	const example = "  pelorus control --listen 10.0.0.5:15000 --access-file /etc/pelorus/access.yaml \\\n" +
+		"    --etcd https://etcd1:2379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
 	return a.roleCommand("control", short, example, func(f *pflag.FlagSet) {
 		f.StringVar(&cfg.Listen, "listen", cfg.Listen,
 			"HOST:PORT to serve the API (gRPC, Connect, JSON) and the web UI on")
 		f.StringVar(&cfg.Name, "name", cfg.Name,
 			"name of this node in locks and logs (default: derived from the host and listen address)")
 		f.StringVar(&cfg.TokenFile, "token-file", cfg.TokenFile,
-			"file containing the token that API clients must present (default: no authentication)")
+			"file containing one admin token in plaintext")
+		f.StringVar(&cfg.AccessFile, "access-file", "",
+			"YAML file of API tokens and the OIDC issuer (see pelorus token)")
 		f.StringVar(&cfg.HooksFile, "hooks", cfg.HooksFile,
 			"YAML file of commands and webhooks to notify about findings and recoveries")
 		f.StringVar(&cfg.CredentialsFile, "credentials", cfg.CredentialsFile,
@@ -30,6 +32,8 @@ func (a *app) controlCommand() *cobra.Command {
 		f.BoolVar(&cfg.Observe, "observe", cfg.Observe,
 			"detect problems but start no automatic recovery from this node")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
+		securityFlags(f, &cfg.Security, &cfg.EtcdAuth)
+		f.StringVar(&cfg.AuditLog, "audit-log", "", auditLogHelp)
 	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
 		return control.Run(ctx, cfg, log)
 	})

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 
 	"github.com/spf13/cobra"
@@ -14,12 +15,13 @@ func (a *app) gatewayCommand() *cobra.Command {
 	cfg := gateway.DefaultConfig()
 	const short = "Run a gateway, the MySQL endpoint for applications"
 	const example = "  pelorus gateway --listen 0.0.0.0:15306 --cell zone1 --memory 4GiB \\\n" +
-		"    --etcd http://etcd1:2379 --credentials /etc/pelorus/credentials.yaml"
+		"    --etcd https://etcd1:2379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
 	cmd := a.roleCommand("gateway", short, example, func(f *pflag.FlagSet) {
 		f.StringVar(&cfg.Listen, "listen", cfg.Listen, "HOST:PORT to accept MySQL connections on")
 		f.StringVar(&cfg.HTTP, "http", cfg.HTTP, "HOST:PORT to serve /metrics and /healthz on")
 		f.StringVar(&cfg.Cell, "cell", cfg.Cell, "cell that this gateway runs in")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
+		securityFlags(f, &cfg.Security, &cfg.EtcdAuth)
 		f.StringVar(&cfg.CredentialsFile, "credentials", cfg.CredentialsFile,
 			"file of credentials for the accounts on the MySQL servers")
 		f.StringVar(&cfg.Version, "server-version", cfg.Version,
@@ -64,13 +66,33 @@ func (a *app) gatewayCommand() *cobra.Command {
 		f.DurationVar(&cfg.DrainTime, "drain-time", cfg.DrainTime,
 			"time allowed at shutdown for running statements and transactions to finish before clients are "+
 				"disconnected")
-		f.StringVar(&cfg.TLSCert, "tls-cert", cfg.TLSCert, "PEM certificate file for TLS connections from clients")
+		f.StringVar(&cfg.TLSCert, "tls-cert", cfg.TLSCert,
+			"PEM certificate file for TLS connections from clients (default: the one in --certs-dir)")
+		gatewayLoginFlags(f, &cfg)
 		f.StringVar(&cfg.TLSKey, "tls-key", cfg.TLSKey, "PEM private key file for --tls-cert")
 		f.BoolVar(&cfg.Profiling, "profiling", cfg.Profiling,
-			"serve /debug/pprof/ on the --http address, without authentication")
-	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
+			"serve /debug/pprof/ on the --http address; with --certs-dir it needs an admin certificate")
+	}, func() error {
+		if err := cfg.Validate(); err != nil || cfg.CredentialsFile != "" {
+			return err
+		}
+		return errors.New(
+			"a gateway needs --credentials to log in to the servers; see `pelorus credentials init --help`")
+	}, func(ctx context.Context, log *slog.Logger) error {
 		return gateway.Run(ctx, cfg, log)
 	})
 	cmd.Long += "\n\n" + sizeHelp
 	return cmd
+}
+
+func gatewayLoginFlags(f *pflag.FlagSet, cfg *gateway.Config) {
+	f.BoolVar(&cfg.RequireTLS, "require-tls", cfg.RequireTLS, "refuse clients that do not use TLS")
+	f.StringVar(&cfg.TLSClientCA, "tls-client-ca", cfg.TLSClientCA,
+		"PEM file with the CAs whose client certificates satisfy REQUIRE X509")
+	f.IntVar(&cfg.MaxUserConnections, "max-user-connections", cfg.MaxUserConnections,
+		"connection limit for each account that has no MAX_USER_CONNECTIONS (0 means none)")
+	f.DurationVar(&cfg.IdleTransactionTimeout, "idle-transaction-timeout", cfg.IdleTransactionTimeout,
+		"roll back and disconnect a client that is idle in a transaction for this long (0 means never)")
+	f.StringVar(&cfg.AuditLog, "audit-log", cfg.AuditLog,
+		"file for the audit log, in JSON lines (default: the process log)")
 }

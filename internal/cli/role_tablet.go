@@ -24,6 +24,8 @@ func (a *app) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 		f.IntVar(port, "port", *port, "port that the agent listens on")
 		f.StringVar(&cfg.Host, "host", cfg.Host, "host name or IP address that other nodes use to reach this tablet")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
+		securityFlags(f, &cfg.Security, &cfg.EtcdAuth)
+		f.StringVar(&cfg.AuditLog, "audit-log", "", auditLogHelp)
 		f.StringVar(&cfg.Credentials, "credentials", cfg.Credentials,
 			"file of credentials for the accounts on the MySQL servers")
 		f.StringVar(&cfg.ServerBinary, "server-binary", cfg.ServerBinary,
@@ -64,8 +66,8 @@ func (a *app) tabletRole() *cobra.Command {
 	bind, port := "127.0.0.1", 15100
 	const example = "  pelorus tablet --alias zone1-101 --keyspace commerce --shard=-80 \\\n" +
 		"    --dir /var/lib/pelorus/zone1-101 --server-binary /usr/sbin/mysqld --buffer-pool-bytes 8GiB \\\n" +
-		"    --etcd http://etcd1:2379 --credentials /etc/pelorus/credentials.yaml"
-	cmd := a.roleCommand("tablet", "Run a tablet agent (with --alias), or manage tablets", example,
+		"    --etcd https://etcd1:2379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
+	cmd := a.roleCommand("tablet", "Run a tablet agent (with --alias or --config), or manage tablets", example,
 		a.tabletRoleFlags(&cfg, &bind, &port),
 		func() error {
 			cfg.Listen = net.JoinHostPort(bind, strconv.Itoa(port))
@@ -77,7 +79,8 @@ func (a *app) tabletRole() *cobra.Command {
 	cmd.Long += "\n\n" + sizeHelp
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if !cmd.Flags().Changed("alias") && os.Getenv(envName("tablet", "alias")) == "" {
+		given := func(flag string) bool { return cmd.Flags().Changed(flag) || os.Getenv(envName("tablet", flag)) != "" }
+		if !given("alias") && !given("config") {
 			return helpOnly(cmd, args)
 		}
 		return run(cmd, args)

@@ -82,6 +82,11 @@ func (a *app) root() *cobra.Command {
 	flags.StringVar(&a.ControlAddr, "control", envOr("PELORUS_CONTROL", "127.0.0.1:15000"),
 		"HOST:PORT of a control node (env PELORUS_CONTROL)")
 	flags.StringVar(&a.Token, "token", "", "authentication token for the control API (env PELORUS_TOKEN)")
+	flags.StringVar(&a.CA, "control-ca", envOr("PELORUS_CA", ""),
+		"PEM file of the CAs that verify the control node; enables TLS (env PELORUS_CA)")
+	flags.StringVar(&a.Cert, "control-cert", envOr("PELORUS_CERT", ""),
+		"client certificate to use instead of a token (env PELORUS_CERT)")
+	flags.StringVar(&a.Key, "control-key", envOr("PELORUS_KEY", ""), "private key of --control-cert (env PELORUS_KEY)")
 	flags.DurationVar(&a.Timeout, "timeout", defaultTimeout,
 		"maximum time to wait for a response from the control node")
 	// These are shortcuts for `local up` and `local down`.
@@ -97,7 +102,8 @@ func (a *app) root() *cobra.Command {
 		a.backfillCommand(), a.changesCommand())
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
-	root.AddCommand(a.versionCommand())
+	root.AddCommand(a.certsCommand(), a.tokenCommand(), a.auditCommand())
+	root.AddCommand(a.credentialsCommand(), a.versionCommand())
 	addDeprecatedFlags(root)
 	return root
 }

@@ -177,7 +177,7 @@ func (a *app) schemaShow() *cobra.Command {
 func (a *app) schemaApply() *cobra.Command {
 	var sql, file string
 	var shards []string
-	var dryRun bool
+	var dryRun, reassign bool
 	cmd := &cobra.Command{
 		Use: "apply KEYSPACE", Short: "Run DDL statements on the primary of every shard",
 		Long: "Run DDL statements on the primary of every shard.\n\n" +
@@ -188,14 +188,18 @@ func (a *app) schemaApply() *cobra.Command {
 		Args:    exactArgs("KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			text, err := a.readStatements(sql, file)
-			if err != nil {
+			if reassign && sql+file != "" {
+				return usagef("--reassign-definers excludes --sql and --file")
+			} else if err != nil && !reassign {
 				return err
 			}
 			if !cmd.Flags().Changed("timeout") {
 				a.Timeout = schemaApplyTimeout
 			}
 			res, err := call(cmd.Context(), a, a.control().Keyspaces.ApplySchema,
-				&controlv1.ApplySchemaRequest{Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun})
+				&controlv1.ApplySchemaRequest{
+					Keyspace: &args[0], Sql: &text, Shards: shards, DryRun: &dryRun, ReassignDefiners: &reassign,
+				})
 			if err != nil {
 				return err
 			}
@@ -217,6 +221,8 @@ func (a *app) schemaApply() *cobra.Command {
 	cmd.Flags().StringSliceVar(&shards, "shards", nil,
 		"comma-separated shards to change (default: all except those that a reshard is replicating to)")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "print the statements without running them")
+	cmd.Flags().BoolVar(&reassign, "reassign-definers", false,
+		"give the keyspace's owner the views, routines, triggers and events of foreign or dropped definers")
 	return cmd
 }
 
@@ -255,7 +261,9 @@ func (a *app) userCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "user", Short: "Manage the users that can log in to gateways", GroupID: groupCluster, RunE: helpOnly,
 	}
-	cmd.AddCommand(a.userSet(), a.userList(), a.userDelete())
+	cmd.AddCommand(a.userSet(), a.userList(), a.userShow(), a.userRename(), a.userDelete(),
+		a.userGrant("grant", "Grant privileges on *.*, KEYSPACE.* or KEYSPACE.TABLE"),
+		a.userGrant("revoke", "Revoke privileges"), a.userConnections(), a.userKill())
 	return cmd
 }
 
@@ -264,6 +272,7 @@ func (a *app) userSet() *cobra.Command {
 	var passwordFile string
 	var readOnly, noPassword bool
 	var splitting splitFlags
+	var extra func() *controlv1.SetUserRequest
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or update a user",
 		Example: "  pelorus user set app --password-file app.pw --keyspaces commerce",
@@ -282,6 +291,9 @@ func (a *app) userSet() *cobra.Command {
 			if err := splitting.apply(cmd, req); err != nil {
 				return err
 			}
+			if noPassword && passwordFile != "" {
+				return usagef("--no-password and --password-file exclude each other")
+			}
 			if noPassword {
 				req.Password = new(string)
 			}
@@ -297,14 +309,7 @@ func (a *app) userSet() *cobra.Command {
 				}
 				req.Password = &password
 			}
-			res, err := call(cmd.Context(), a, a.control().Users.SetUser, req)
-			if err == nil {
-				err = checkSplittingSaved(req, res.GetUser())
-			}
-			if err != nil {
-				return err
-			}
-			return a.printOutcome(res, "user %s saved", args[0])
+			return a.setUser(cmd, req, extra())
 		},
 	}
 	a.jsonFlag(cmd)
@@ -315,6 +320,7 @@ func (a *app) userSet() *cobra.Command {
 	cmd.Flags().BoolVar(&noPassword, "no-password", false, "allow the user to log in without a password")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "restrict the user to read-only statements")
 	splitting.register(cmd)
+	extra = accountFlags(cmd)
 	return cmd
 }
 
@@ -338,9 +344,12 @@ func (a *app) userList() *cobra.Command {
 				rows = append(rows, []string{
 					u.GetName(), fmt.Sprint(u.GetHasPassword()), keyspaces, fmt.Sprint(u.GetReadOnly()),
 					splittingText(u),
+					cmp.Or(u.GetHost(), "%"), u.GetRequire(), fmt.Sprint(u.GetLocked()), u.GetAuthPlugin(),
 				})
 			}
-			return a.printTable([]string{"USER", "PASSWORD", "KEYSPACES", "READ ONLY", "READ SPLITTING"}, rows)
+			return a.printTable([]string{
+				"USER", "PASSWORD", "KEYSPACES", "READ ONLY", "READ SPLITTING", "HOST", "REQUIRE", "LOCKED", "PLUGIN",
+			}, rows)
 		},
 	}
 	a.jsonFlag(cmd)
@@ -348,19 +357,27 @@ func (a *app) userList() *cobra.Command {
 }
 
 func (a *app) userDelete() *cobra.Command {
+	var host string
 	cmd := &cobra.Command{
 		Use: "delete NAME", Short: "Delete a user",
 		Example: "  pelorus user delete app",
 		Args:    exactArgs("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if cmd.Flags().Changed("host") {
+				if _, err := a.listAccounts(cmd.Context()); err != nil {
+					return err
+				}
+			}
 			res, err := call(cmd.Context(), a, a.control().Users.DeleteUser,
-				&controlv1.DeleteUserRequest{Name: &args[0]})
+				&controlv1.DeleteUserRequest{Name: &args[0], Host: flagIfSet(cmd, "host", host)})
 			if err != nil {
 				return err
 			}
+			a.warn(res.GetWarnings()...)
 			return a.printOutcome(res, "user %s deleted", args[0])
 		},
 	}
+	cmd.Flags().StringVar(&host, "host", "", "delete only the account with this host part")
 	a.jsonFlag(cmd)
 	return cmd
 }

@@ -3,10 +3,12 @@ package cli
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"encoding/base64"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,6 +18,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 )
@@ -30,11 +34,13 @@ const (
 var errStatementTooLong = usagef("statement exceeds %d bytes", maxStatementBytes)
 
 // gatewayFlags holds the flags for connecting to a gateway.
-type gatewayFlags struct{ addr, user, passwordFile, keyspace string }
+type gatewayFlags struct{ addr, user, passwordFile, keyspace, ca string }
 
 func (g *gatewayFlags) add(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&g.addr, "gateway", envOr("PELORUS_GATEWAY", "127.0.0.1:15306"),
 		"HOST:PORT of a gateway (env PELORUS_GATEWAY)")
+	cmd.Flags().StringVar(&g.ca, "gateway-ca", envOr("PELORUS_GATEWAY_CA", ""),
+		"PEM file of the CAs that verify the gateway (env PELORUS_GATEWAY_CA; default: unverified TLS if offered)")
 	cmd.Flags().StringVar(&g.user, "user", "root", "user name to log in with")
 	cmd.Flags().StringVar(&g.passwordFile, "password-file", "", "file containing the password")
 	cmd.Flags().StringVar(&g.keyspace, "keyspace", "", "default keyspace, or KEYSPACE:SHARD to target a single shard")
@@ -48,6 +54,16 @@ func (a *app) dial(ctx context.Context, g *gatewayFlags) (*client.Conn, error) {
 			return nil, err
 		}
 		cfg.Password = strings.TrimRight(text, "\r\n")
+	}
+	cfg.TLSPolicy = func(string) (*tls.Config, client.TLSUse) {
+		return &tls.Config{MinVersion: tls.VersionTLS12, InsecureSkipVerify: true}, client.TLSIfOffered
+	}
+	if g.ca != "" {
+		node, err := transport.OpenFiles(g.ca, "", "", slog.New(slog.DiscardHandler))
+		if err != nil {
+			return nil, err
+		}
+		cfg.TLS = transport.Dialer{Node: node, Role: certs.Gateway, External: true}.Config(g.addr)
 	}
 	conn, err := client.Dial(ctx, cfg)
 	if err != nil {

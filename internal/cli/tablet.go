@@ -230,7 +230,8 @@ func (a *app) tabletDelete() *cobra.Command {
 func (a *app) statusCommand() *cobra.Command {
 	var keyspace string
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show the health of all shards and tablets", GroupID: groupCluster, Args: noArgs,
+		Use: "status", Short: "Show the health of all shards, tablets and gateways",
+		GroupID: groupCluster, Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := call(cmd.Context(), a, a.control().Cluster.GetStatus,
 				&controlv1.GetStatusRequest{Keyspace: flagIfSet(cmd, "keyspace", keyspace)})
@@ -263,6 +264,9 @@ func (a *app) statusCommand() *cobra.Command {
 			}
 			fmt.Fprintln(a.Out)
 			if err := a.tabletTable(tablets); err != nil {
+				return err
+			}
+			if err := a.printGateways(res); err != nil {
 				return err
 			}
 			for _, k := range res.GetKeyspaces() {

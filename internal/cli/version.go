@@ -26,7 +26,7 @@ func (a *app) versionCommand() *cobra.Command {
 	}
 	a.jsonFlag(cmd)
 	cmd.Flags().BoolVar(&cluster, "cluster", false,
-		"show the versions of the control node and of all agents and MySQL servers")
+		"show the versions of the control node and of all gateways, agents and MySQL servers")
 	return cmd
 }
 
@@ -42,6 +42,9 @@ func (a *app) clusterVersion(cmd *cobra.Command) error {
 	rows := [][]string{{"control", res.GetControlVersion(), "", ""}}
 	for _, c := range res.GetComponents() {
 		rows = append(rows, []string{c.GetTablet(), c.GetAgentVersion(), c.GetFlavor(), c.GetServerVersion()})
+	}
+	for _, g := range res.GetGateways() {
+		rows = append(rows, []string{"gateway " + g.GetName(), g.GetRelease(), "", ""})
 	}
 	return a.printTable([]string{"COMPONENT", "PELORUS", "FLAVOR", "SERVER"}, rows)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
@@ -31,7 +32,10 @@ func (s clusterService) GetStatus(
 	if err != nil {
 		return nil, err
 	}
+	var wg sync.WaitGroup // both wait for a timeout while etcd is down
+	wg.Go(func() { resp.Gateways, resp.GatewaysUnknown = s.gateways(ctx) })
 	s.addWorkflowStatus(ctx, req.Msg.GetKeyspace(), resp)
+	wg.Wait()
 	return connect.NewResponse(resp), nil
 }
 
@@ -108,6 +112,7 @@ func (s clusterService) GetVersion(
 	if err != nil {
 		return nil, err
 	}
+	resp.Gateways, _ = s.gateways(ctx) // status reports why they are unknown
 	slices.SortFunc(tablets, func(a, b *topov1.Tablet) int { return strings.Compare(a.GetAlias(), b.GetAlias()) })
 	for _, t := range tablets {
 		c := &controlv1.ComponentVersion{Tablet: t.Alias, Flavor: t.Flavor, ServerVersion: t.ServerVersion}

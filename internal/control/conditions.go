@@ -183,7 +183,7 @@ func (c workflowCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
 
 // Collect implements prometheus.Collector. It reports nothing if the workflows cannot be read.
 func (c workflowCollector) Collect(ch chan<- prometheus.Metric) {
-	list, err := c.server.probeWorkflows(context.Background(), "")
+	list, err := c.server.probeWorkflows(c.server.Security.Node.WithServerPolicy(context.Background()), "")
 	if err != nil {
 		return
 	}

@@ -8,7 +8,6 @@
 package control
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
@@ -17,10 +16,10 @@ import (
 	"sync"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
-	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -35,9 +34,13 @@ type Config struct {
 	// Etcd lists the etcd endpoints. Prefix is the cluster's key prefix; empty selects the default.
 	Etcd   []string
 	Prefix string
-	// TokenFile, if set, contains a secret that every caller must send as a bearer token or basic
-	// auth password.
-	TokenFile string
+	// EtcdAuth holds the credentials for an external etcd, and Security the TLS settings.
+	EtcdAuth etcd.Auth
+	Security transport.Config
+	// AuditLog is the file of the audit log. The default is the process log.
+	AuditLog string
+	// AccessFile, if set, is an access.File. TokenFile, if set, contains one more admin token.
+	AccessFile, TokenFile string
 	// Name identifies this node in locks and logs. It defaults to the host and port.
 	Name string
 	// HooksFile, if set, lists the commands and webhooks to notify about findings and recoveries.
@@ -66,35 +69,18 @@ func (c Config) Validate() error {
 	if err := (etcd.Config{Endpoints: c.Etcd, Prefix: c.Prefix}).Validate(); err != nil {
 		return errcode.Wrap(errcode.BadConfig, err, "topology")
 	}
-	return nil
+	return c.Security.Validate(c.Listen)
 }
 
-// maxTokenBytes limits the size of the token.
-const maxTokenBytes = 4096
-
-// token reads the API token. It returns "" if no file is configured.
-func (c Config) token() (string, error) {
-	if c.TokenFile == "" {
-		return "", nil
-	}
-	b, err := os.ReadFile(c.TokenFile)
-	if err != nil {
-		return "", errcode.Wrap(errcode.BadConfig, err, "cannot read the token file")
-	}
-	b = bytes.TrimSpace(b)
-	if len(b) < 16 || len(b) > maxTokenBytes {
-		return "", errcode.New(errcode.BadConfig, fmt.Sprintf("the token in %s must be 16 to %d bytes long",
-			c.TokenFile, maxTokenBytes))
-	}
-	return string(b), nil
-}
-
-// credentials reads the MySQL credentials. They are empty if no file is configured.
-func (c Config) credentials() (credentials.Credentials, error) {
+// credentials watches the MySQL credentials. They are empty if no file is configured.
+func (c Config) credentials(ctx context.Context, log *slog.Logger) (credentials.Credentials, error) {
 	if c.CredentialsFile == "" {
 		return credentials.Credentials{}, nil
 	}
-	creds, err := credentials.Load(c.CredentialsFile)
+	creds, err := credentials.Watch(ctx, c.CredentialsFile, log)
+	if err == nil && creds.GatewayOnly() {
+		err = credentials.ErrGatewayOnly
+	}
 	if err != nil {
 		return creds, errcode.Wrap(errcode.BadConfig, err, "cannot read the credentials file")
 	}
@@ -106,11 +92,13 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	if err := cfg.Validate(); err != nil {
 		return err
 	}
-	token, err := cfg.token()
+	security, err := openSecurity(cfg, log)
 	if err != nil {
 		return err
 	}
-	store, err := etcd.Open(etcd.Config{Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log})
+	defer security.Audit.Close()
+	ctx = security.Node.WithServerPolicy(ctx)
+	store, err := etcd.Open(security.Etcd)
 	if err != nil {
 		return fmt.Errorf("control: %w", err)
 	}
@@ -133,14 +121,15 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 		host, _ := os.Hostname() // on error, the address alone names the node
 		name = "control " + host + " " + ln.Addr().String()
 	}
-	creds, err := cfg.credentials()
+	creds, err := cfg.credentials(ctx, log)
 	if err != nil {
 		return err
 	}
-	dialer := discovery.NewDialer()
+	dialer := discovery.NewDialer(security.Node)
 	defer dialer.Close()
 	o, err := newOrchestrator(cfg, node{
-		name: name, address: ln.Addr().String(), hooks: hooks.New(hookConfig, name, log), accounts: creds,
+		name: name, address: security.Node.Advertise(ln.Addr().String()), hooks: hooks.New(hookConfig, name, log),
+		accounts: creds,
 	}, tp, dialer, log)
 	if err != nil {
 		return err
@@ -158,12 +147,12 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	adopter := &reparent.Adopter{Topo: tp, Agents: dialer, Owner: name, Log: log}
 	wg.Go(func() { adopter.Run(ctx) })
 	srv := New(Parts{
-		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Token: token, Name: name, Workflows: o.workflows,
+		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Security: security, Name: name, Workflows: o.workflows,
 		Hooks: o.hooks, Orchestrator: o.loop,
 		Streams: creds.Stream, DBA: creds.DBA, Guard: guard, Rebuilder: rebuilder,
 	})
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)
-	if err := obs.Serve(ctx, ln, srv.Handler()); err != nil {
+	if err := security.Node.Serve(ctx, ln, srv.Handler(), stopTimeout); err != nil {
 		return fmt.Errorf("control: serve on %s: %w", cfg.Listen, err)
 	}
 	return nil

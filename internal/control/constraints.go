@@ -96,16 +96,20 @@ func (s *Server) shardQuery(ctx context.Context, vschemas *vschema.Cluster) cons
 		primaries, err := s.primaries(ctx, keyspace, servingShardNames(vschemas.Keyspace(keyspace)))
 		out := map[string][]string{}
 		for i := 0; err == nil && i < len(primaries); i++ {
-			out[primaries[i].shard], err = s.readColumn(ctx, primaries[i], cmp.Or(record.GetDbName(), keyspace), sql)
+			out[primaries[i].shard], err = s.readColumn(ctx, primaries[i], cmp.Or(record.GetDbName(), keyspace), sql,
+				true)
 		}
 		return out, err
 	}
 }
 
-// readColumn runs a statement and returns the first column of its rows.
-func (s *Server) readColumn(ctx context.Context, p shardPrimary, database, sql string) (values []string, _ error) {
+// readColumn runs a statement and returns the first column of its rows. A statement on
+// application tables must set asOwner, because a user may have replaced one with a view.
+func (s *Server) readColumn(
+	ctx context.Context, p shardPrimary, database, sql string, asOwner bool,
+) (values []string, _ error) {
 	resp, err := s.Agents.Agent(p.tablet).ExecuteSql(ctx, connect.NewRequest(&tabletv1.ExecuteSqlRequest{
-		Sql: &sql, Database: &database, MaxRows: new(uint32(constraint.SampleRows)),
+		Sql: &sql, Database: &database, MaxRows: new(uint32(constraint.SampleRows)), AsOwner: &asOwner,
 	}))
 	if err != nil {
 		return nil, fmt.Errorf("query shard %s: %w", p.shard, err)
@@ -124,7 +128,7 @@ func (s *Server) resetCounters(
 		return constraint.Applies(k) && len(k.Shards) > 0 && p.shard == k.Shards[0].Name
 	})
 	first := func(ctx context.Context, sql string) (autoinc.Result, error) {
-		values, err := s.readColumn(ctx, primaries[at], database, sql)
+		values, err := s.readColumn(ctx, primaries[at], database, sql, false)
 		return autoinc.Result{Value: strings.Join(values, "")}, err
 	}
 	for _, sql := range statements {

@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -21,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/orchtest"
 	"github.com/pelorusdb/pelorus/internal/orch/reparent"
+	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/internal/version"
@@ -53,7 +56,7 @@ func newAPI(t *testing.T, token string, opts ...connect.ClientOption) *api {
 	store := mem.New()
 	t.Cleanup(func() { store.Close() })
 	tp := topo.New(store).WithLogger(log)
-	dialer := discovery.NewDialer()
+	dialer := discovery.NewDialer(nil)
 	t.Cleanup(dialer.Close)
 	watch := discovery.NewFleet(tp, dialer, log)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -69,7 +72,7 @@ func newAPI(t *testing.T, token string, opts ...connect.ClientOption) *api {
 	go func() { defer close(runnerDone); runner.Run(ctx) }()
 	t.Cleanup(func() { cancel(); <-runnerDone })
 	srv := httptest.NewUnstartedServer(control.New(control.Parts{
-		Topo: tp, Fleet: watch, Agents: dialer, Log: log, Token: token,
+		Topo: tp, Fleet: watch, Agents: dialer, Log: log, Security: control.Security{Tokens: openTokens(t, token)},
 		Name: "test", Workflows: runner,
 	}).Handler())
 	srv.Config.Protocols = new(http.Protocols)
@@ -400,7 +403,7 @@ func TestStatusDoctorAndVersion(t *testing.T) {
 		return out
 	}
 	// Fake agents report only some of the fields that real ones do.
-	if got := doctor(); !slices.Equal(got, []string{"analyses_limited"}) {
+	if got := doctor(); !slices.Equal(got, []string{"no_gateway_registered", "analyses_limited"}) {
 		t.Errorf("a healthy cluster has findings: %v", got)
 	}
 	versions := call(t, a.cluster.GetVersion, &controlv1.GetVersionRequest{Cluster: proto.Bool(true)})
@@ -511,11 +514,12 @@ func TestApplySchema(t *testing.T) {
 func TestUsers(t *testing.T) {
 	a := newAPI(t, "")
 	set := func(m *controlv1.SetUserRequest) *controlv1.UserInfo { return call(t, a.users.SetUser, m).GetUser() }
-	if u := set(&controlv1.SetUserRequest{Name: proto.String("root")}); u.GetHasPassword() {
+	wantRPCError(t, connect.CodeInvalidArgument, a.users.SetUser, &controlv1.SetUserRequest{Name: new("root")})
+	if u := set(&controlv1.SetUserRequest{Name: proto.String("root"), Password: new("")}); u.GetHasPassword() {
 		t.Error("a user without a password has one")
 	}
 	set(&controlv1.SetUserRequest{
-		Name: proto.String("root"), Password: proto.String("secret"),
+		Name: proto.String("root"), Password: proto.String("secret"), AuthPlugin: new(wire.PluginNative),
 		Keyspaces: &controlv1.KeyspaceList{Names: []string{"shop"}},
 	})
 	// Unset fields keep their values.
@@ -623,4 +627,20 @@ func TestToken(t *testing.T) {
 	if code, _ := get(t, a.http, a.url+"/metrics"); code != http.StatusOK {
 		t.Errorf("the metrics need no token: %d", code)
 	}
+}
+
+// openTokens returns nil for an empty token.
+func openTokens(t *testing.T, token string) *access.Tokens {
+	if token == "" {
+		return nil
+	}
+	file := filepath.Join(t.TempDir(), "token")
+	if err := os.WriteFile(file, []byte(token), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	tokens, err := access.OpenTokens("", file, slog.Default())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return tokens
 }

@@ -61,8 +61,18 @@ func (s clusterService) RunDoctor(
 		}
 	}
 	f.CheckWorkflows(s.listWorkflows(topoCtx, run.Filter{Keyspace: req.Msg.GetKeyspace()}))
+	status.Gateways, status.GatewaysUnknown = s.gateways(topoCtx)
+	f.CheckDeployment(status)
+	if s.Orchestrator != nil && s.DBA.User == "" {
+		f.Add(doctor.Warning, "control_without_credentials", s.Name,
+			"this control node cannot move data, or fence a server whose agent is down",
+			"restart it with --credentials")
+	}
 	resp.Upgrade = s.checkReleases(ctx, f, status)
+	s.checkUsers(topoCtx, f, status)
 	s.checkSchemas(ctx, f, status)
+	s.checkSecurity(ctx, f, status)
+	s.checkPrivileges(ctx, f, status.GetKeyspaces())
 	slices.SortStableFunc(f.List, func(a, b *controlv1.Finding) int {
 		return int(b.GetSeverity()) - int(a.GetSeverity())
 	})
@@ -108,6 +118,9 @@ func (s *Server) checkReleases(
 			}
 		}
 	}
+	for _, g := range status.GetGateways() {
+		cluster.Gateways = append(cluster.Gateways, doctor.Node{Name: g.GetName(), Release: g.GetRelease()})
+	}
 	for _, rule := range analysis.Rules() {
 		cluster.Needs = append(cluster.Needs, doctor.AnalysisNeeds{Code: string(rule.Code), Facts: rule.Needs})
 	}
@@ -123,10 +136,16 @@ func (s *Server) checkReleases(
 		}
 	}
 	if n := len(advice.GetIncompleteAnalyses()); n > 0 {
+		hint := "the agents are up to date, and a new tablet reports more once it has a role"
+		if slices.ContainsFunc(cluster.Tablets, func(t doctor.Tablet) bool {
+			return t.Status != nil && t.Status.GetAgentVersion() != advice.GetNewest()
+		}) {
+			hint = "upgrade these agents"
+		}
 		f.Add(doctor.Info, "analyses_limited", "cluster",
 			fmt.Sprintf("%d of %d analyses are limited because some agents do not report the facts they need",
 				n, len(cluster.Needs)),
-			"upgrade these agents; the orchestrator does not act on missing facts")
+			hint+"; the orchestrator does not act on missing facts")
 	}
 	return advice
 }

@@ -80,7 +80,7 @@ func (s *Server) shardStatus(ctx context.Context, v *topo.KeyspaceView, name str
 func (s *Server) inspect(ctx context.Context, t *topov1.Tablet, probe *evidence.Probe) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	conn, err := client.Dial(ctx, client.Config{Addr: serverAddr(t), User: s.DBA.User, Password: s.DBA.Password})
+	conn, err := client.Dial(ctx, client.Config{Addr: serverAddr(t), User: s.DBA.User, Password: s.DBA.Secret()})
 	if err != nil {
 		return
 	}

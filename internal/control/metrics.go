@@ -39,7 +39,8 @@ func (c *shardCollector) Collect(ch chan<- prometheus.Metric) {
 	healths := []evidence.Health{evidence.OK, evidence.Degraded, evidence.Down, evidence.Unknown}
 	for name, view := range c.server.Fleet.Keyspaces() {
 		shards, tablets := map[controlv1.Health]int{}, map[controlv1.Health]int{}
-		for _, shard := range c.server.keyspaceStatus(context.Background(), view).GetShards() {
+		for _, shard := range c.server.keyspaceStatus(c.server.Security.Node.WithServerPolicy(context.Background()),
+			view).GetShards() {
 			for _, t := range shard.GetTablets() {
 				tablets[t.GetHealth()]++
 			}

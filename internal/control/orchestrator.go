@@ -133,7 +133,7 @@ func (n node) reopen() func(context.Context, *topov1.Tablet, time.Duration) erro
 }
 
 func (n node) admin() fence.Account {
-	return fence.Account{User: n.accounts.DBA.User, Password: n.accounts.DBA.Password}
+	return fence.Account{User: n.accounts.DBA.User, Password: n.accounts.DBA.Secret()}
 }
 
 func serverAddr(t *topov1.Tablet) string {

@@ -54,7 +54,7 @@ func TestWithoutQuorum(t *testing.T) {
 		if err := tp.CreateKeyspace(t.Context(), &topov1.Keyspace{Name: proto.String("shop")}); err != nil {
 			t.Fatal(err)
 		}
-		dialer := discovery.NewDialer()
+		dialer := discovery.NewDialer(nil)
 		defer dialer.Close()
 		watch := discovery.NewFleet(tp, dialer, log)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -76,7 +76,8 @@ func TestWithoutQuorum(t *testing.T) {
 			"WorkflowService/ListWorkflows": "PLR1701",
 			"KeyspaceService/ListKeyspaces": "PLR1701", "ClusterService/GetStatus": "shop",
 		} {
-			req := httptest.NewRequest("POST", "/pelorus.control.v1."+procedure, strings.NewReader("{}"))
+			req := httptest.NewRequest("POST", "http://localhost/pelorus.control.v1."+procedure,
+				strings.NewReader("{}"))
 			req.Header.Set("Content-Type", "application/json")
 			res, began := httptest.NewRecorder(), time.Now()
 			h.ServeHTTP(res, req)

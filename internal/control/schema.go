@@ -109,6 +109,9 @@ func (s keyspaceService) ApplySchema(
 	if err != nil {
 		return nil, err
 	}
+	if m.GetReassignDefiners() {
+		return s.reassignDefiners(ctx, m)
+	}
 	statements, err := splitStatements(m.GetSql())
 	if err != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
@@ -202,7 +205,8 @@ func (s *Server) applyTo(
 	agent := s.Agents.Agent(p.tablet)
 	for _, sql := range statements {
 		if _, err := agent.ExecuteSql(ctx,
-			connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &database})); err != nil {
+			connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &sql, Database: &database,
+				AsOwner: new(true)})); err != nil {
 			out.Error = proto.String(err.Error())
 			break
 		}

@@ -2,7 +2,6 @@ package control
 
 import (
 	"context"
-	"crypto/subtle"
 	"errors"
 	"log/slog"
 	"net/http"
@@ -15,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
+	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -37,6 +37,8 @@ const (
 	// topoTimeout limits calls that only read the topology. An etcd election takes 3s and a long
 	// listing a few more. A longer wait means that etcd has lost quorum.
 	topoTimeout = 8 * time.Second
+	// stopTimeout is how long canceled calls have to finish at shutdown.
+	stopTimeout = 3 * time.Second
 	// probeTimeout limits quick checks, such as the topology read for /healthz.
 	probeTimeout = time.Second
 	// catchUpTimeout is how long a replica may take to reach the primary's current position.
@@ -61,10 +63,9 @@ type Parts struct {
 	Hooks        *hooks.Hooks
 	Orchestrator *orch.Orchestrator
 	// Name identifies this node as a lock holder.
-	Name string
-	Log  *slog.Logger
-	// Token is the secret that callers must present. An empty token disables authentication.
-	Token string
+	Name     string
+	Log      *slog.Logger
+	Security Security
 }
 
 // Server implements the control API.
@@ -84,6 +85,7 @@ func New(parts Parts) *Server {
 		}, []string{"procedure", "code"}),
 	}
 	s.registry.MustRegister(s.calls, s.suspendedGauge(), newShardCollector(s), newWorkflowCollector(s))
+	s.Security.Node.Register(s.registry)
 	if s.Hooks != nil {
 		s.registry.MustRegister(s.Hooks.Collector())
 	}
@@ -97,9 +99,10 @@ func New(parts Parts) *Server {
 func (s *Server) Handler() http.Handler {
 	mux := obs.NewMux(s.registry, s.ready)
 	opts := []connect.HandlerOption{
-		connect.WithInterceptors(s.interceptor(), s.suspensionInterceptor()), connect.WithReadMaxBytes(maxRequestBytes),
+		connect.WithInterceptors(access.Interceptor{Audit: s.Security.Audit}, s.interceptor(),
+			s.suspensionInterceptor()), connect.WithReadMaxBytes(maxRequestBytes),
 	}
-	mount := func(path string, h http.Handler) { mux.Handle(path, s.requireToken(h)) }
+	mount := mux.Handle
 	mount(controlv1connect.NewClusterServiceHandler(clusterService{s}, opts...))
 	mount(controlv1connect.NewKeyspaceServiceHandler(keyspaceService{s}, opts...))
 	mount(controlv1connect.NewShardServiceHandler(shardService{s}, opts...))
@@ -116,7 +119,9 @@ func (s *Server) Handler() http.Handler {
 			connect.WithHandlerOptions(opts...), connect.WithReadMaxBytes(archive.MaxBytes)))
 	}
 	mount("GET /{$}", web.Page(s.pageData))
-	return mux
+	mount("GET /audit", http.HandlerFunc(s.listAudit))
+	mount("GET /security", s.Security.Node.ReportHandler())
+	return access.NewGuard(s.Security.Node, access.ControlRules(), s.Security.Tokens, s.Security.Audit).Wrap(mux)
 }
 
 // orchestratorService returns the handler for OrchestratorService.
@@ -145,26 +150,6 @@ func (s *Server) ready(ctx context.Context) error {
 	defer cancel()
 	_, err := s.Topo.Keyspaces(ctx)
 	return err
-}
-
-// requireToken rejects requests without the token. The token is accepted as a bearer token or, for
-// browsers, as the basic auth password.
-func (s *Server) requireToken(h http.Handler) http.Handler {
-	if s.Token == "" {
-		return h
-	}
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		given, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
-		if !ok {
-			_, given, _ = r.BasicAuth()
-		}
-		if subtle.ConstantTimeCompare([]byte(given), []byte(s.Token)) != 1 {
-			w.Header().Set("WWW-Authenticate", `Basic realm="pelorus"`)
-			http.Error(w, "missing or invalid token", http.StatusUnauthorized)
-			return
-		}
-		h.ServeHTTP(w, r)
-	})
 }
 
 // interceptor applies a timeout to each call, maps errors to API codes, records metrics and logs

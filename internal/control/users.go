@@ -5,66 +5,128 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"math"
+	"net"
+	"slices"
+	"strings"
 	"time"
 
+	"connectrpc.com/connect"
+
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/control/doctor"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/split"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo"
-
-	"connectrpc.com/connect"
-	"google.golang.org/protobuf/proto"
-)
-
-const (
-	// maxPassword is the longest password that MySQL clients send without truncation.
-	maxPassword = 256
-	// maxUserKeyspaces limits the length of a user's keyspace list.
-	maxUserKeyspaces = 1000
-	// maxSetUserAttempts limits the attempts to update a user record that is being changed
-	// concurrently.
-	maxSetUserAttempts = 5
+	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 // userService implements UserService.
 type userService struct{ *Server }
 
+func accountName(user string, host *string) grant.Name {
+	return grant.Name{User: user, Host: strings.ToLower(*cmp.Or(host, new(grant.AnyHost)))}
+}
+
+// update changes users, waits until the gateways enforce the change, and returns warnings. It also
+// warns of those of the keyspaces that do not exist.
+func (s userService) update(
+	ctx context.Context, names, keyspaces []string, change func(*users.Edit) error,
+) (*users.Edit, []string, error) {
+	edit, err := users.Update(ctx, s.Topo, names, change)
+	if err != nil || s.topologyPhase() != lineage.Active {
+		return edit, nil, err
+	}
+	warnings := messages(gatewaybus.AwaitUsers(ctx, s.Topo, names))
+	for _, name := range keyspaces {
+		if _, _, err := s.Topo.Keyspace(ctx, name); errors.Is(err, topo.ErrNotFound) {
+			warnings = append(warnings, "keyspace "+name+" does not exist; the privileges apply once it is created")
+		}
+	}
+	return edit, warnings, nil
+}
+
+func messages(errs []error) (list []string) {
+	for _, err := range errs {
+		list = append(list, err.Error())
+	}
+	return list
+}
+
 // SetUser implements the API.
 func (s userService) SetUser(
 	ctx context.Context, req *connect.Request[controlv1.SetUserRequest],
 ) (*connect.Response[controlv1.SetUserResponse], error) {
-	m := req.Msg
-	if err := topo.ValidateUserName(m.GetName()); err != nil {
+	m, created := req.Msg, false
+	st, err := setUserStatement(m)
+	if err != nil {
+		return nil, errcode.Wrap(errcode.BadAccountValue, err)
+	}
+	name := st.Targets[0].Name
+	edit, warnings, err := s.update(ctx, st.Users(), m.GetKeyspaces().GetNames(), func(e *users.Edit) error {
+		if st.Verb, created = grant.VerbAlter, e.Find(name) == nil; created {
+			st.Verb = grant.VerbCreate
+		}
+		if created && m.Password == nil {
+			return errcode.New(errcode.BadAccountValue,
+				name.String()+" does not exist; to create it, pass --password-file or --no-password")
+		}
+		if err := e.Apply(st); err != nil {
+			return err
+		}
+		if created {
+			e.Find(name).Grants = users.BasicGrants(name.User, nil, false)
+		}
+		a := e.Find(name)
+		a.ReadSplitting = cmp.Or(m.ReadSplitting, a.ReadSplitting)
+		a.MaxReplicaLagSeconds = cmp.Or(m.MaxReplicaLagSeconds, a.MaxReplicaLagSeconds)
+		return setGrants(a, m)
+	})
+	if err != nil {
 		return nil, err
 	}
-	if len(m.GetPassword()) > maxPassword {
-		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("password exceeds %d bytes", maxPassword))
+	if n := len(edit.Accounts[name.User]); n > 1 {
+		warnings = append(warnings, fmt.Sprintf("user %s has %d accounts; this command applied only to %s",
+			name.User, n, name))
 	}
-	if len(m.GetKeyspaces().GetNames()) > maxUserKeyspaces {
-		return nil, connect.NewError(connect.CodeInvalidArgument,
-			fmt.Errorf("keyspace list exceeds %d entries", maxUserKeyspaces))
+	return connect.NewResponse(&controlv1.SetUserResponse{
+		User: userInfo(edit.Find(name)), Created: &created, Warnings: warnings,
+	}), nil
+}
+
+// setUserStatement validates a request and converts everything but its grants.
+func setUserStatement(m *controlv1.SetUserRequest) (*grant.Statement, error) {
+	st := &grant.Statement{
+		Targets: []grant.Target{{Name: accountName(m.GetName(), m.Host)}},
+		Options: grant.Options{Locked: m.Locked, MaxConnections: m.MaxConnections},
+	}
+	if m.Password != nil {
+		st.Targets[0].Credential = &grant.Credential{Plugin: m.GetAuthPlugin(), Secret: m.GetPassword()}
+	}
+	switch require := strings.ToUpper(m.GetRequire()); {
+	case m.AuthPlugin != nil && m.GetPassword() == "":
+		return nil, errors.New("an authentication plugin can be set only together with a password")
+	case m.GetAdmin() && m.GetNoGrants(),
+		(m.GetAdmin() || m.GetNoGrants()) && (m.Keyspaces != nil || m.ReadOnly != nil):
+		return nil, errors.New("--admin and --no-grants exclude each other, --keyspaces and --read-only")
+	case m.GetMaxConnections() > math.MaxInt32:
+		return nil, errors.New("the connection limit is too large")
+	case slices.Contains([]string{"NONE", "SSL", "X509"}, require):
+		st.Options.Require = new(strings.TrimPrefix(require, "NONE"))
+	case m.Require != nil:
+		return nil, fmt.Errorf("require is %q, want none, ssl or x509", m.GetRequire())
 	}
 	for _, name := range m.GetKeyspaces().GetNames() {
 		if err := topo.ValidateKeyspaceName(name); err != nil {
 			return nil, err
 		}
 	}
-	if err := checkSplitting(m); err != nil {
-		return nil, connect.NewError(connect.CodeInvalidArgument, err)
-	}
-	var err error
-	for range maxSetUserAttempts {
-		var rec *topov1.User
-		if rec, err = s.setUser(ctx, m); err == nil {
-			return connect.NewResponse(&controlv1.SetUserResponse{User: userInfo(rec)}), nil
-		}
-		if !errors.Is(err, topo.ErrConflict) {
-			break
-		}
-	}
-	return nil, err
+	return st, checkSplitting(m)
 }
 
 func checkSplitting(m *controlv1.SetUserRequest) error {
@@ -77,40 +139,43 @@ func checkSplitting(m *controlv1.SetUserRequest) error {
 	return split.CheckMaxLag(time.Duration(m.GetMaxReplicaLagSeconds()) * time.Second)
 }
 
-// setUser updates the fields that are set in the request and keeps the rest.
-func (s userService) setUser(ctx context.Context, m *controlv1.SetUserRequest) (*topov1.User, error) {
-	rec, rev, err := s.Topo.User(ctx, m.GetName())
-	if errors.Is(err, topo.ErrNotFound) {
-		rec, rev, err = &topov1.User{Name: m.Name}, 0, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	if m.Password != nil {
-		rec.NativeHash, rec.Sha2Hash, rec.Ed25519Key = nil, nil, nil
-		if m.GetPassword() != "" {
-			rec.NativeHash, rec.Sha2Hash = wire.HashNative(m.GetPassword()), wire.HashSHA2(m.GetPassword())
-			rec.Ed25519Key = wire.Ed25519PublicKey(m.GetPassword())
-		}
-	}
+// setGrants applies the shorthands of SetUser. They never widen grants that were made one by one.
+func setGrants(a *users.Account, m *controlv1.SetUserRequest) error {
+	keyspaces, _ := a.Grants.Keyspaces()
+	readOnly := len(a.Grants) > 0 && a.Grants.ReadOnly()
+	basic := maps.Equal(a.Grants, users.BasicGrants(a.Name.User, keyspaces, readOnly))
 	if m.Keyspaces != nil {
-		rec.Keyspaces = m.GetKeyspaces().GetNames()
+		keyspaces, basic = m.GetKeyspaces().GetNames(), basic || len(a.Grants) == 0
 	}
-	if m.ReadOnly != nil {
-		rec.ReadOnly = m.ReadOnly
+	switch wanted := users.BasicGrants(a.Name.User, keyspaces, *cmp.Or(m.ReadOnly, &readOnly)); {
+	case m.GetAdmin():
+		a.Grants = grant.Administrator()
+	case m.GetNoGrants():
+		a.Grants = nil
+	case m.Keyspaces == nil && m.ReadOnly == nil:
+	case basic || a.Grants.Covers(wanted):
+		a.Grants = wanted
+	case m.Keyspaces == nil && m.GetReadOnly():
+		for o := range a.Grants {
+			a.Grants = a.Grants.Without(o, ^grant.Reading)
+		}
+	default:
+		return errcode.New(errcode.AccountOperation, "user set", a.Name,
+			"--keyspaces or --read-only would widen its individual grants; use pelorus user grant or revoke")
 	}
-	rec.ReadSplitting = cmp.Or(m.ReadSplitting, rec.ReadSplitting)
-	rec.MaxReplicaLagSeconds = cmp.Or(m.MaxReplicaLagSeconds, rec.MaxReplicaLagSeconds)
-	_, err = s.Topo.PutUser(ctx, rec, rev)
-	return rec, err
+	return nil
 }
 
-func userInfo(rec *topov1.User) *controlv1.UserInfo {
+func userInfo(a *users.Account) *controlv1.UserInfo {
+	keyspaces, all := a.Grants.Keyspaces()
+	if !all && len(keyspaces) == 0 {
+		keyspaces = []string{"-"}
+	}
 	return &controlv1.UserInfo{
-		Name:        rec.Name,
-		HasPassword: proto.Bool(len(rec.GetNativeHash())+len(rec.GetSha2Hash())+len(rec.GetEd25519Key()) > 0),
-		Keyspaces:   rec.GetKeyspaces(), ReadOnly: proto.Bool(rec.GetReadOnly()),
-		ReadSplitting: rec.ReadSplitting, MaxReplicaLagSeconds: rec.MaxReplicaLagSeconds,
+		Name: &a.Name.User, Host: &a.Name.Host, HasPassword: new(a.Password != nil), AuthPlugin: new(a.Plugin()),
+		Keyspaces: keyspaces, ReadOnly: new(a.Grants.ReadOnly()), Grants: a.Grants.Statements(a.Name),
+		Require: new(cmp.Or(a.Require, "NONE")), Locked: &a.Locked, MaxConnections: &a.MaxConnections,
+		ReadSplitting: a.ReadSplitting, MaxReplicaLagSeconds: a.MaxReplicaLagSeconds,
 	}
 }
 
@@ -118,13 +183,15 @@ func userInfo(rec *topov1.User) *controlv1.UserInfo {
 func (s userService) ListUsers(
 	ctx context.Context, _ *connect.Request[controlv1.ListUsersRequest],
 ) (*connect.Response[controlv1.ListUsersResponse], error) {
-	users, err := s.Topo.Users(ctx)
+	records, err := s.Topo.Users(ctx)
 	if err != nil {
 		return nil, err
 	}
-	resp := &controlv1.ListUsersResponse{}
-	for _, rec := range users {
-		resp.Users = append(resp.Users, userInfo(rec))
+	resp := &controlv1.ListUsersResponse{SupportsAccounts: new(true)}
+	for _, rec := range records {
+		for _, a := range users.Accounts(rec) {
+			resp.Users = append(resp.Users, userInfo(&a))
+		}
 	}
 	return connect.NewResponse(resp), nil
 }
@@ -133,15 +200,146 @@ func (s userService) ListUsers(
 func (s userService) DeleteUser(
 	ctx context.Context, req *connect.Request[controlv1.DeleteUserRequest],
 ) (*connect.Response[controlv1.DeleteUserResponse], error) {
-	_, rev, err := s.Topo.User(ctx, req.Msg.GetName())
-	if errors.Is(err, topo.ErrNotFound) {
-		return nil, errcode.Wrap(errcode.RecordMissing, err, "user", req.Msg.GetName())
-	}
+	name := accountName(req.Msg.GetName(), req.Msg.Host)
+	_, warnings, err := s.update(ctx, []string{name.User}, nil, func(e *users.Edit) error {
+		if len(e.Accounts[name.User]) == 0 {
+			return errcode.New(errcode.RecordMissing, "user", name.User)
+		}
+		if req.Msg.Host != nil {
+			return e.Apply(&grant.Statement{Verb: grant.VerbDrop, Targets: []grant.Target{{Name: name}}})
+		}
+		e.Accounts[name.User] = nil
+		return nil
+	})
 	if err != nil {
 		return nil, err
 	}
-	if err := s.Topo.DeleteUser(ctx, req.Msg.GetName(), rev); err != nil {
+	return connect.NewResponse(&controlv1.DeleteUserResponse{Warnings: warnings}), nil
+}
+
+// RenameUser implements the API.
+func (s userService) RenameUser(
+	ctx context.Context, req *connect.Request[controlv1.RenameUserRequest],
+) (*connect.Response[controlv1.RenameUserResponse], error) {
+	m := req.Msg
+	st := &grant.Statement{Verb: grant.VerbRename, Targets: []grant.Target{{
+		Name: accountName(m.GetName(), m.Host), NewName: accountName(m.GetNewName(), cmp.Or(m.NewHost, m.Host)),
+	}}}
+	_, warnings, err := s.update(ctx, st.Users(), nil, func(e *users.Edit) error { return e.Apply(st) })
+	if err != nil {
 		return nil, err
 	}
-	return connect.NewResponse(&controlv1.DeleteUserResponse{}), nil
+	return connect.NewResponse(&controlv1.RenameUserResponse{Warnings: warnings}), nil
+}
+
+// ChangeGrants implements the API.
+func (s userService) ChangeGrants(
+	ctx context.Context, req *connect.Request[controlv1.ChangeGrantsRequest],
+) (*connect.Response[controlv1.ChangeGrantsResponse], error) {
+	m, name := req.Msg, accountName(req.Msg.GetName(), req.Msg.Host)
+	st := &grant.Statement{Verb: grant.VerbGrant, Targets: []grant.Target{{Name: name}}}
+	var granted []string
+	switch keyspace, table, _ := strings.Cut(m.GetObject(), "."); {
+	case m.GetObject() == "*.*":
+	case keyspace == "" || table == "":
+		return nil, errcode.New(errcode.BadAccountValue, "the object must be *.*, KEYSPACE.* or KEYSPACE.TABLE")
+	default:
+		if st.Object.Keyspace, granted = keyspace, []string{keyspace}; table != "*" {
+			st.Object.Table = table
+		}
+	}
+	if m.GetRevoke() {
+		st.Verb, granted = grant.VerbRevoke, nil
+	}
+	var err error
+	if st.Privileges, err = grant.Resolve(m.GetPrivileges(), st.Object); err != nil {
+		return nil, err
+	}
+	edit, warnings, err := s.update(ctx, st.Users(), granted, func(e *users.Edit) error { return e.Apply(st) })
+	if err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(&controlv1.ChangeGrantsResponse{User: userInfo(edit.Find(name)), Warnings: warnings}),
+		nil
+}
+
+// ListConnections implements the API.
+func (s userService) ListConnections(
+	ctx context.Context, req *connect.Request[controlv1.ListConnectionsRequest],
+) (*connect.Response[controlv1.ListConnectionsResponse], error) {
+	res, err := gatewaybus.Ask(ctx, s.Topo, &topov1.GatewayRequest{List: new(true), User: req.Msg.User})
+	if err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(&controlv1.ListConnectionsResponse{
+		Connections: res.Connections, Warnings: messages(res.Warnings),
+	}), nil
+}
+
+// KillConnections implements the API.
+func (s userService) KillConnections(
+	ctx context.Context, req *connect.Request[controlv1.KillConnectionsRequest],
+) (*connect.Response[controlv1.KillConnectionsResponse], error) {
+	m := req.Msg
+	kill := &topov1.GatewayRequest{
+		Kill: new(!m.GetQueryOnly()), KillQuery: m.QueryOnly, ConnectionId: m.Id, User: m.User, Gateway: m.Gateway,
+	}
+	if m.Id != nil {
+		c, err := gatewaybus.Find(ctx, s.Topo, m.GetId(), m.GetGateway())
+		if err != nil {
+			return nil, err
+		}
+		kill.Gateway = c.Gateway
+	} else if m.GetUser() == "" {
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("a connection ID or a user is required"))
+	}
+	res, err := gatewaybus.Ask(ctx, s.Topo, kill)
+	if err != nil {
+		return nil, err
+	}
+	return connect.NewResponse(&controlv1.KillConnectionsResponse{
+		Connections: res.Connections, Warnings: messages(res.Warnings),
+	}), nil
+}
+
+// checkUsers reports weak passwords. It gives counts, because a viewer must not learn which names
+// need no password.
+func (s *Server) checkUsers(ctx context.Context, f *doctor.Findings, status *controlv1.GetStatusResponse) {
+	records, _ := s.Topo.Users(ctx) // another check reports an unreachable topology
+	var open, unsalted int
+	for _, rec := range records {
+		for _, a := range users.Accounts(rec) {
+			switch {
+			case a.Unsalted():
+				unsalted++
+			case a.Password != nil, a.Locked, a.Require == "X509":
+			case a.Name.User != "root" || !onLoopback(status): // a local cluster's root has no password
+				open++
+			}
+		}
+	}
+	if open > 0 {
+		f.Add(doctor.Warning, "user_without_password", "cluster",
+			fmt.Sprint("accounts that log in without a password: ", open),
+			"find them with pelorus user list, then run pelorus user set NAME --password-file FILE")
+	}
+	if unsalted > 0 {
+		f.Add(doctor.Info, "user_password_unsalted", "cluster",
+			fmt.Sprint("accounts with unsalted password hashes: ", unsalted),
+			"once no gateway runs release 0.2.0, set their passwords with --auth-plugin caching_sha2_password")
+	}
+}
+
+// onLoopback reports whether all tablets have loopback addresses.
+func onLoopback(status *controlv1.GetStatusResponse) bool {
+	for _, k := range status.GetKeyspaces() {
+		for _, shard := range k.GetShards() {
+			for _, t := range shard.GetTablets() {
+				if host := t.GetTablet().GetHost(); host != "localhost" && !net.ParseIP(host).IsLoopback() {
+					return false
+				}
+			}
+		}
+	}
+	return true
 }

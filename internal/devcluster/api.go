@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -15,6 +16,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 )
 
 // callTimeout limits a small request to a local process.
@@ -30,9 +33,9 @@ type controlClient struct {
 	users     controlv1connect.UserServiceClient
 }
 
-func newControlClient(addr string) *controlClient {
+func (d *directory) newControlClient(addr string) *controlClient {
 	base := "http://" + addr
-	c := http.DefaultClient
+	c := adminClient{d, certs.Control}
 	return &controlClient{
 		base: base, cluster: controlv1connect.NewClusterServiceClient(c, base),
 		keyspaces: controlv1connect.NewKeyspaceServiceClient(c, base),
@@ -50,15 +53,15 @@ func (a *controlClient) ready(ctx context.Context) error {
 	return err
 }
 
-func agentClient(p *process) tabletv1connect.TabletServiceClient {
-	return tabletv1connect.NewTabletServiceClient(http.DefaultClient, "http://"+addr(p))
+func (d *directory) agentClient(p *process) tabletv1connect.TabletServiceClient {
+	return tabletv1connect.NewTabletServiceClient(adminClient{d, certs.Tablet}, "http://"+addr(p))
 }
 
 // agentStatus fetches an agent's full status.
-func agentStatus(ctx context.Context, p *process) (*tabletv1.FullStatus, error) {
+func (d *directory) agentStatus(ctx context.Context, p *process) (*tabletv1.FullStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := agentClient(p).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	res, err := d.agentClient(p).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
 		return nil, err
 	}
@@ -67,8 +70,8 @@ func agentStatus(ctx context.Context, p *process) (*tabletv1.FullStatus, error) 
 
 // checkServer returns nil if the MySQL server responds to its agent. If the agent's release does
 // not report this, the agent's /healthz must pass instead.
-func checkServer(ctx context.Context, p *process) error {
-	st, err := agentStatus(ctx, p)
+func (d *directory) checkServer(ctx context.Context, p *process) error {
+	st, err := d.agentStatus(ctx, p)
 	switch server := st.GetServer(); {
 	case err != nil:
 		return err
@@ -81,10 +84,10 @@ func checkServer(ctx context.Context, p *process) error {
 }
 
 // startServer asks an agent to start its server and returns once the server sends a handshake.
-func startServer(ctx context.Context, p *process) error {
+func (d *directory) startServer(ctx context.Context, p *process) error {
 	ctx, cancel := context.WithTimeout(ctx, serverStopTimeout)
 	defer cancel()
-	if _, err := agentClient(p).StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{})); err != nil {
+	if _, err := d.agentClient(p).StartServer(ctx, connect.NewRequest(&tabletv1.StartServerRequest{})); err != nil {
 		return fmt.Errorf("start the server of %s: %w", p.Tablet, err)
 	}
 	return nil
@@ -131,19 +134,18 @@ func (a *controlClient) createKeyspace(ctx context.Context, k KeyspaceConfig) (d
 	return d != 0 && res.Msg.GetKeyspace().GetDurability() != d, nil
 }
 
-// createRoot creates the gateway user root, without a password, unless it exists.
+// createRoot creates the gateway user root, without a password, in a cluster without users. It
+// does not bring back a root that an administrator has dropped.
 func (a *controlClient) createRoot(ctx context.Context) error {
 	list, err := a.users.ListUsers(ctx, connect.NewRequest(&controlv1.ListUsersRequest{}))
 	if err != nil {
 		return fmt.Errorf("list the gateway's users: %w", err)
 	}
-	for _, u := range list.Msg.GetUsers() {
-		if u.GetName() == "root" {
-			return nil
-		}
+	if len(list.Msg.GetUsers()) > 0 {
+		return nil
 	}
 	if _, err := a.users.SetUser(ctx,
-		connect.NewRequest(&controlv1.SetUserRequest{Name: proto.String("root")})); err != nil {
+		connect.NewRequest(&controlv1.SetUserRequest{Name: proto.String("root"), Password: new("")})); err != nil {
 		return fmt.Errorf("create gateway user root: %w", err)
 	}
 	return nil
@@ -165,11 +167,11 @@ func checkShard(ctx context.Context, gateway, keyspace, shard string) error {
 	defer cancel()
 	conn, err := client.Dial(ctx, client.Config{Addr: gateway, User: "root", ConnectTimeout: callTimeout})
 	if err != nil {
-		return err
+		return unlessRootRefused(err)
 	}
 	defer conn.Close()
 	if err := conn.InitDB(ctx, keyspace+":"+shard); err != nil {
-		return err
+		return unlessRootRefused(err)
 	}
 	// The gateway cannot answer this query itself, so success proves that it reaches a server.
 	_, rows, err := conn.QueryAll(ctx, "SELECT @@server_id")
@@ -180,4 +182,15 @@ func checkShard(ctx context.Context, gateway, keyspace, shard string) error {
 		return errors.New("the query returned no row")
 	}
 	return nil
+}
+
+// unlessRootRefused returns nil if a gateway refused root, which an administrator may have secured.
+// The refusal shows that the gateway is serving.
+func unlessRootRefused(err error) error {
+	const noKeyspace, denied, locked, lockedMariaDB = 1044, 1045, 3118, 4151
+	if my, ok := errors.AsType[*wire.MySQLError](err); ok &&
+		slices.Contains([]uint16{noKeyspace, denied, locked, lockedMariaDB}, my.Errno) {
+		return nil
+	}
+	return err
 }

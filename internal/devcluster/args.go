@@ -46,8 +46,15 @@ func (d *directory) args(p *process) []string {
 // environment returns the settings for which older binaries (--bin) have no flag. They ignore
 // unknown environment variables.
 func (d *directory) environment(p *process) []string {
+	env, prefix := d.access().Environment(p.Role), "PELORUS_"+strings.ToUpper(p.Role)
 	if p.Role == RoleControl {
-		return []string{"PELORUS_CONTROL_CREDENTIALS=" + d.credentials()}
+		env = append(env, prefix+"_CREDENTIALS="+d.credentials())
 	}
-	return nil
+	if d.state.ServerTLS != "" {
+		env = append(env, prefix+"_SERVER_TLS="+d.state.ServerTLS)
+	}
+	if len(d.state.Etcd) > 0 && strings.HasPrefix(d.state.Etcd[0], "http://") {
+		env = append(env, prefix+"_INSECURE=true") // the operator chose a plaintext etcd
+	}
+	return env
 }

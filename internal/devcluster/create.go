@@ -51,8 +51,14 @@ func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, ru
 	if err := alloc.reserveAll(d.state, running); err != nil {
 		return err
 	}
+	if err := d.secure(ctx, o, len(running) == 0); err != nil {
+		return err
+	}
 	d.state.Stopped = false
-	return d.save()
+	if err := d.save(); err != nil {
+		return err
+	}
+	return d.createCredentials()
 }
 
 // checkExternalEtcd checks that at least one endpoint accepts connections. An empty list means
@@ -119,7 +125,7 @@ func (d *directory) create(ctx context.Context, o Options, alloc *allocator) err
 // would delete. An empty logs directory is allowed, because a start that is killed before its first
 // save leaves one.
 func (d *directory) checkUnused() error {
-	for _, name := range []string{tabletsDir, topoDir, logsDir} {
+	for _, name := range []string{tabletsDir, topoDir, logsDir, securityDir} {
 		entries, err := os.ReadDir(filepath.Join(d.path, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("list %s: %w", d.path, err)

@@ -84,7 +84,7 @@ func (d *directory) down(ctx context.Context, purge bool, w io.Writer) error {
 // lock are deleted last, so that an interrupted purge can be repeated.
 func (d *directory) remove() (left bool, err error) {
 	names := []string{
-		tabletsDir, topoDir, logsDir, secretsFile, secretsFile + atomicfile.TempSuffix, stateFile,
+		tabletsDir, topoDir, logsDir, securityDir, secretsFile, secretsFile + atomicfile.TempSuffix, stateFile,
 		stateFile + atomicfile.TempSuffix, lockFile,
 	}
 	for _, name := range names {
@@ -175,7 +175,7 @@ func (d *directory) stopServers(ctx context.Context, running pidMap) {
 			ctx, cancel := context.WithTimeout(ctx, serverStopTimeout)
 			defer cancel()
 			// Ignore the error: a server that is still running gets a signal.
-			_, _ = agentClient(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{}))
+			_, _ = d.agentClient(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{}))
 		})
 	}
 	wg.Wait()

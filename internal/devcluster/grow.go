@@ -14,6 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
@@ -78,7 +79,7 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 				return err
 			}
 		}
-		api := newControlClient(s.control())
+		api := st.d.newControlClient(s.control())
 		for _, name := range shards {
 			req := &controlv1.CreateShardRequest{Keyspace: &keyspace, Name: &name, IfNotExists: proto.Bool(true)}
 			if _, err := api.shards.CreateShard(ctx, connect.NewRequest(req)); err != nil {
@@ -171,6 +172,9 @@ func Restart(ctx context.Context, dir, name, bin string, w io.Writer) error {
 			if !isExecutable(path) {
 				return fmt.Errorf("%s is not executable", path)
 			}
+			if st.d.state.TLSMode == transport.Required && predatesTLS(ctx, path) {
+				return errPredatesTLS(path)
+			}
 			p.Binary = path
 			if err := st.d.save(); err != nil {
 				return err
@@ -204,7 +208,7 @@ func (st *starter) awaitRole(ctx context.Context, p *process) error {
 		return st.await(ctx, roleStartTimeout, all, "etcd is ready", checkEtcd)
 	case RoleControl:
 		return st.await(ctx, roleStartTimeout, all, "the control node is ready",
-			func(ctx context.Context, p *process) error { return newControlClient(addr(p)).ready(ctx) })
+			func(ctx context.Context, p *process) error { return st.d.newControlClient(addr(p)).ready(ctx) })
 	case RoleTablet:
 		return st.awaitServers(ctx, all)
 	default:
@@ -223,7 +227,7 @@ func (st *starter) restartServer(ctx context.Context, name, bin string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*serverStopTimeout)
 	defer cancel()
-	if _, err := agentClient(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{})); err != nil {
+	if _, err := st.d.agentClient(p).StopServer(ctx, connect.NewRequest(&tabletv1.StopServerRequest{})); err != nil {
 		return fmt.Errorf("stop the server of %s: %w", p.Tablet, err)
 	}
 	if err := st.awaitRole(ctx, p); err != nil {

@@ -108,7 +108,7 @@ func (st *starter) awaitPrimary(ctx context.Context, keyspace, shard string) err
 			if p.Keyspace != keyspace || p.Shard != shard {
 				continue
 			}
-			if s, err := agentStatus(wait, p); err == nil && s.GetPrimaryAlias() == p.Tablet && s.Fenced != nil &&
+			if s, err := st.d.agentStatus(wait, p); err == nil && s.GetPrimaryAlias() == p.Tablet && s.Fenced != nil &&
 				!s.GetFenced() {
 				return true, nil
 			}
@@ -245,7 +245,7 @@ func (st *starter) awaitShards(ctx context.Context) error {
 	}
 	// A reshard may have replaced some shards. If the control node does not respond, wait for all
 	// of them.
-	if res, err := newControlClient(st.d.state.control()).shards.ListShards(ctx,
+	if res, err := st.d.newControlClient(st.d.state.control()).shards.ListShards(ctx,
 		connect.NewRequest(&controlv1.ListShardsRequest{})); err == nil {
 		names = slices.DeleteFunc(names, func(name string) bool {
 			return !slices.ContainsFunc(res.Msg.GetShards(), func(s *topov1.Shard) bool {

@@ -42,6 +42,8 @@ type Options struct {
 	Etcd []string
 	// Binaries maps roles to the pelorus binaries that run them.
 	Binaries map[string]string
+	// TLSMode and ServerTLS are the Mode and ServerTLS of transport.Config for all roles.
+	TLSMode, ServerTLS string
 }
 
 // chooseServer returns the flavor and path of the server binary.

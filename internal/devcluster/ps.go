@@ -95,7 +95,7 @@ func (d *directory) tabletTypes(ctx context.Context) map[string]string {
 	out := map[string]string{}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	res, err := newControlClient(d.state.control()).fleet.ListTablets(ctx,
+	res, err := d.newControlClient(d.state.control()).fleet.ListTablets(ctx,
 		connect.NewRequest(&controlv1.ListTabletsRequest{}))
 	if err != nil {
 		return out

@@ -20,6 +20,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
 	"github.com/pelorusdb/pelorus/internal/filelock"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
 
 // Process roles, as shown by `local ps`.
@@ -78,6 +79,9 @@ type state struct {
 	// cluster's key prefix.
 	Etcd   []string `json:"etcd,omitempty"`
 	Prefix string   `json:"prefix,omitempty"`
+	// TLSMode is described at Access. ServerTLS is the --server-tls of all roles.
+	TLSMode   string `json:"tls_mode,omitempty"`
+	ServerTLS string `json:"server_tls,omitempty"`
 	// Loaded lists the keyspaces whose schema and vschema files have been applied. Loading tracks
 	// the keyspace in progress.
 	Loaded  []string        `json:"loaded,omitempty"`
@@ -101,6 +105,8 @@ type directory struct {
 	created bool // by openDir
 	// createdSecrets is true if this run created the credentials file.
 	createdSecrets bool
+	// clients holds an *http.Client for each certs.Role.
+	clients sync.Map
 
 	mu    sync.Mutex // guards state.json against concurrent saves
 	state *state
@@ -251,9 +257,12 @@ func (s *state) endpoints() []string {
 	if len(s.Etcd) > 0 {
 		return s.Etcd
 	}
-	var out []string
+	out, scheme := []string(nil), "http://"
+	if s.TLSMode == transport.Required {
+		scheme = "https://"
+	}
 	for _, p := range s.byRole(RoleTopo) {
-		out = append(out, fmt.Sprintf("http://127.0.0.1:%d", p.Port))
+		out = append(out, scheme+addr(p))
 	}
 	return out
 }

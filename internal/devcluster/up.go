@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
 
@@ -35,8 +36,10 @@ type Cluster struct {
 	Gateway string // HOST:PORT of the first gateway
 	Control string // HOST:PORT of the first control node
 	Etcd    []string
-	Flavor  string
-	Mysqld  string
+	// Page is a link to the status page, with a read-only token.
+	Page   string
+	Flavor string
+	Mysqld string
 	// Shards lists KEYSPACE/SHARD names in configuration order.
 	Shards []string
 	// Servers is the number of MySQL servers.
@@ -98,6 +101,13 @@ func Up(ctx context.Context, o Options, w io.Writer) (*Cluster, error) {
 	if g := s.byRole(RoleGateway); len(g) > 0 {
 		c.Gateway = fmt.Sprintf("127.0.0.1:%d", g[0].Port)
 	}
+	c.Page = "http://" + c.Control + "/"
+	if s.TLSMode == transport.Required {
+		c.Page += "?token=" + d.access().ViewerToken
+	} else {
+		st.logf("warning: the cluster accepts unauthenticated callers; once no process needs an older release, " +
+			"secure it with `pelorus down` and `pelorus up`")
+	}
 	c.Shards, c.Servers = s.shards(), len(s.byRole(RoleTablet))
 	return c, nil
 }
@@ -149,9 +159,9 @@ func (st *starter) up(ctx context.Context, o Options) error {
 			return err
 		}
 	}
-	api := newControlClient(s.control())
+	api := st.d.newControlClient(s.control())
 	if err := st.await(ctx, roleStartTimeout, s.byRole(RoleControl), "the control node is ready",
-		func(ctx context.Context, p *process) error { return newControlClient(addr(p)).ready(ctx) }); err != nil {
+		func(ctx context.Context, p *process) error { return st.d.newControlClient(addr(p)).ready(ctx) }); err != nil {
 		return err
 	}
 	st.logf("control ready")
@@ -273,7 +283,7 @@ func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
 	var suspended sync.Once
 	return st.await(ctx, serversStartTimeout, tablets, "the MySQL server is ready",
 		func(ctx context.Context, p *process) error {
-			s, err := agentStatus(ctx, p)
+			s, err := st.d.agentStatus(ctx, p)
 			if err != nil {
 				return err
 			}
@@ -284,11 +294,11 @@ func (st *starter) awaitServers(ctx context.Context, tablets []*process) error {
 				}
 			}
 			if srv := s.GetServer(); srv != nil && srv.Running != nil && !srv.GetRunning() {
-				if err := startServer(ctx, p); err != nil {
+				if err := st.d.startServer(ctx, p); err != nil {
 					return err
 				}
 			}
-			return checkServer(ctx, p)
+			return st.d.checkServer(ctx, p)
 		})
 }
 

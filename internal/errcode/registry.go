@@ -16,7 +16,7 @@ func areas() []area {
 		{1100, "Names and vschemas", nameErrors()},
 		{1200, "Transactions and outcomes", txnErrors()},
 		{1300, "Shards, servers and backend connections", servingErrors()},
-		{1400, "Clients, accounts and the protocol", clientErrors()},
+		{1400, "Clients, accounts and the protocol", append(clientErrors(), accountErrors()...)},
 		{1500, "Limits", limitErrors()},
 		{1600, "Sharding keys, vindexes and sequences",
 			slices.Concat(vindexErrors(), writeErrors(), insertErrors(), constraintErrors())},

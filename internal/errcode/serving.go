@@ -4,7 +4,7 @@ package errcode
 const (
 	NoPrimary          Code = 1301 // shard
 	NoReplica          Code = 1302 // type, shard
-	PoolExhausted      Code = 1303 // shard, size
+	PoolExhausted      Code = 1303 // tablet, size
 	ServerUnreachable  Code = 1304 // address
 	BufferFull         Code = 1306 // shard
 	KeyspaceIncomplete Code = 1308 // keyspace, missing key range
@@ -12,6 +12,7 @@ const (
 	NotReady           Code = 1312
 	ServerFull         Code = 1313 // address
 	ServerStalled      Code = 1314 // cause
+	AccountNotReady    Code = 1790 // tablet, account
 )
 
 func servingErrors() []Info {
@@ -25,9 +26,9 @@ func servingErrors() []Info {
 			Cause: "The shard has no tablets of this type, or all of them are down or lagging too far behind.",
 			Hint:  "See \"pelorus tablet list\", add replicas, or read from the primary."},
 		{Code: PoolExhausted, Errno: 1041, State: "HY000", RPC: ResourceExhausted, Retry: true,
-			Text: "no free connection to shard %s: all %d are in use", Args: []string{"shard", "size"},
-			Cause: "All connections in the gateway's pool for the shard were busy, and the statement timed out " +
-				"waiting for one.",
+			Text: "no free connection to tablet %s in a pool of %d", Args: []string{"tablet", "size"},
+			Cause: "All connections in the gateway's pool for the server were busy or reserved for other users, " +
+				"and the statement timed out waiting for one.",
 			Hint: "Look for slow statements and long transactions (SHOW PROCESSLIST), or raise the pool size."},
 		{Code: ServerUnreachable, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
 			Text: "cannot connect to the server at %s", Args: []string{"address"},

@@ -79,13 +79,11 @@ func statementErrors() []Info {
 				"own servers.",
 			Hint: "Run the command in the message. CREATE DATABASE IF NOT EXISTS succeeds for an existing keyspace, " +
 				"and DROP DATABASE IF EXISTS succeeds for a nonexistent one."},
-		{Code: AccountManaged, Errno: 1227, State: "42000", RPC: PermissionDenied,
-			Text: "%s: users are kept in the topology, not on the servers; use \"pelorus user set\", \"list\" " +
-				"or \"delete\"", Args: []string{"statement"},
-			Cause: "The statement manages the accounts or privileges of a single server. Gateway users are separate " +
-				"from server accounts.",
-			Hint: "Create users with \"pelorus user set NAME\". Its flags control keyspace access and write " +
-				"permission."},
+		{Code: AccountManaged, Errno: 1235, State: "42000", RPC: InvalidArgument,
+			Text: "%s is not supported for gateway accounts", Args: []string{"feature"},
+			Cause: "Gateway accounts are separate from server accounts. They have no roles, column or routine " +
+				"privileges, password policies or privileges that administer a server.",
+			Hint: "See the users guide for the supported statements and privileges."},
 		{Code: PartialDDL, Errno: 1105, State: "HY000", RPC: Aborted,
 			Text: "the schema change succeeded on shards %s, but failed on %s; %s",
 			Args: []string{"shards", "shards with their errors", "next step"},

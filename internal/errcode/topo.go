@@ -68,5 +68,11 @@ func topoErrors() []Info {
 			Text: "refused: %s", Args: []string{"reason"},
 			Cause: "The cluster is not in the state that the command needs.",
 			Hint:  "Resolve the problem described in the message, then retry."},
+		{Code: AccountNotReady, Errno: 3168, State: "HY000", RPC: Unavailable, Retry: true,
+			Text: "the server of tablet %s does not accept the gateway's login as %s",
+			Args: []string{"tablet", "account"},
+			Cause: "The tablet's agent has not applied the user's current grants, or the agent and the gateway " +
+				"have different app passwords.",
+			Hint: "Run pelorus doctor. Check that the agent is running and that both can reach etcd."},
 	}
 }

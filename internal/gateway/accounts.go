@@ -2,76 +2,95 @@ package gateway
 
 import (
 	"context"
-	"slices"
-	"sync/atomic"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net"
+	"os"
+	"strings"
+	"sync"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
-	"github.com/pelorusdb/pelorus/internal/gateway/split"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
-	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
 )
 
-// accounts caches the gateway's user accounts from the topology.
-type accounts struct {
-	users  atomic.Pointer[map[string]*topov1.User]
-	loaded chan struct{} // closed after the first load
+// The rate of account statements and cross-gateway KILLs for all users who are not administrators.
+const topoRate, topoBurst = 10, 50
+
+// watchAccounts keeps the accounts up to date until ctx is done.
+func (g *gateway) watchAccounts(ctx context.Context) {
+	for view := range g.topo.WatchGlobal(ctx) {
+		g.accounts.Load(view.Users)
+	}
 }
 
-// watch keeps the accounts up to date until ctx is done.
-func (a *accounts) watch(ctx context.Context, t *topo.Topo) {
-	for view := range t.WatchGlobal(ctx) {
-		users := view.Users
-		if a.users.Swap(&users) == nil {
-			close(a.loaded)
+// joinBus starts to answer the requests of other gateways and control nodes. It waits briefly for
+// the gateway's range of connection IDs.
+func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Addr) {
+	waiting, joined := context.WithTimeout(ctx, 3*time.Second)
+	defer joined()
+	host, _ := os.Hostname() // the address alone also serves as a name
+	m := &gatewaybus.Member{
+		Topo: g.topo, Name: host + "/" + listen.String(), Log: g.log, Handle: g.handleRequest,
+		Describe: func() gatewaybus.Info { return g.describe(listen) },
+		Joined: func(number uint32) {
+			g.shared.Clients.SetRange(number)
+			joined()
+		},
+	}
+	wg.Go(func() { m.Run(ctx) })
+	<-waiting.Done()
+}
+
+func (g *gateway) handleRequest(ctx context.Context, req *topov1.GatewayRequest) ([]*topov1.ClientConnection, error) {
+	kill := req.GetKill() || req.GetKillQuery()
+	if !kill && !req.GetList() {
+		return nil, g.accounts.Await(ctx, g.topo, req.GetReloadUsers()...)
+	}
+	var list []*topov1.ClientConnection
+	for _, c := range g.shared.Clients.List() {
+		info := c.Info()
+		if req.ConnectionId != nil && req.GetConnectionId() != info.ID ||
+			req.User != nil && req.GetUser() != info.User {
+			continue
 		}
+		if kill {
+			c.Session().Kill(!req.GetKill())
+		}
+		list = append(list, &topov1.ClientConnection{
+			Id: &info.ID, User: &info.User, Host: &info.Host, Keyspace: new(strings.ToValidUTF8(info.Keyspace, "?")),
+			Command: &info.Command, Seconds: new(int64(info.Time.Seconds())),
+		})
 	}
+	return list, nil
 }
 
-// waitLoaded waits for the first load of the accounts. It returns false if ctx is done first.
-func (a *accounts) waitLoaded(ctx context.Context) bool {
-	select {
-	case <-a.loaded:
-		return true
-	case <-ctx.Done():
-		return false
+// restrictClientTLS applies RequireTLS and TLSClientCA to the client listener.
+func (c *Config) restrictClientTLS(sc *wire.ServerConfig) error {
+	if sc.TLS == nil && (c.RequireTLS || c.TLSClientCA != "") {
+		return errcode.New(errcode.BadConfig, "require-tls and tls-client-ca need tls-cert or certs-dir")
 	}
-}
-
-func (a *accounts) find(user string) *topov1.User {
-	if m := a.users.Load(); m != nil {
-		return (*m)[user]
+	if sc.RequireTLS = c.RequireTLS; c.TLSClientCA == "" {
+		return nil
 	}
-	return nil
-}
-
-// Account returns the credentials used to authenticate user.
-func (a *accounts) Account(user string) (wire.Account, bool) {
-	u := a.find(user)
-	if u == nil {
-		return wire.Account{}, false
+	base := sc.TLS.Clone()
+	// The file is read for each handshake, so that it can be replaced without a restart.
+	sc.TLS.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
+		text, err := os.ReadFile(c.TLSClientCA)
+		if err != nil {
+			return nil, fmt.Errorf("read the CA for client certificates: %w", err)
+		}
+		cfg := base.Clone()
+		cfg.ClientAuth, cfg.ClientCAs, cfg.SessionTicketsDisabled = tls.VerifyClientCertIfGiven,
+			x509.NewCertPool(), true
+		if !cfg.ClientCAs.AppendCertsFromPEM(text) {
+			return nil, fmt.Errorf("read the CA for client certificates: %s has no PEM certificate", c.TLSClientCA)
+		}
+		return cfg, nil
 	}
-	return wire.Account{NativeHash: u.GetNativeHash(), SHA2Hash: u.GetSha2Hash(), Ed25519Key: u.GetEd25519Key()}, true
-}
-
-// splitting returns the read/write splitting policy of user.
-func (a *accounts) splitting(user string) split.Policy {
-	u := a.find(user)
-	return split.UserPolicy(u.GetReadSplitting(), u.GetMaxReplicaLagSeconds())
-}
-
-// canAccess reports whether user may use keyspace. An empty keyspace list allows all keyspaces.
-func (a *accounts) canAccess(user, keyspace string) bool {
-	u := a.find(user)
-	if u == nil {
-		return false
-	}
-	list := u.GetKeyspaces()
-	return len(list) == 0 || slices.Contains(list, keyspace)
-}
-
-// restrictions reports whether user is restricted to certain keyspaces and whether user is
-// read-only.
-func (a *accounts) restrictions(user string) (restricted, readOnly bool) {
-	u := a.find(user)
-	return len(u.GetKeyspaces()) > 0, u.GetReadOnly()
+	_, err := sc.TLS.GetConfigForClient(nil)
+	return err
 }

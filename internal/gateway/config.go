@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
+	"github.com/pelorusdb/pelorus/internal/topo/etcd"
 )
 
 // Config is the gateway's startup configuration. Flags, environment variables and configuration
@@ -19,6 +21,9 @@ type Config struct {
 	// Etcd lists the topology endpoints. Prefix is the cluster's key prefix.
 	Etcd   []string
 	Prefix string
+	// EtcdAuth holds the credentials for an external etcd, and Security the TLS settings.
+	EtcdAuth etcd.Auth
+	Security transport.Config
 	// CredentialsFile is the file with the credentials for the database servers.
 	CredentialsFile string
 	// Version is the server version announced to clients. If empty, the servers' version is used.
@@ -64,13 +69,25 @@ type Config struct {
 	// DrainTime is how long clients have to finish a running statement or open transaction at
 	// shutdown. 0 disconnects them immediately.
 	DrainTime time.Duration
-	// TLSCert and TLSKey are PEM files. If they are empty, TLS is disabled.
+	// TLSCert and TLSKey are PEM files. They default to the gateway's own certificate.
 	TLSCert, TLSKey string
 	// LazySchemaChecks omits the check for unannounced DDL that precedes each new multi-shard plan.
 	// It has no flag. The SQL fuzzer sets it, because nearly all of its plans are new.
 	LazySchemaChecks bool
-	// Profiling serves Go profiles under /debug/pprof/ on the HTTP address. There is no
-	// authentication, so enable it only on a trusted network.
+	// RequireTLS refuses clients that do not use TLS.
+	RequireTLS bool
+	// TLSClientCA is a PEM file with the CAs whose client certificates satisfy REQUIRE X509.
+	TLSClientCA string
+	// MaxUserConnections limits the connections of each account without its own limit. 0 disables
+	// it.
+	MaxUserConnections int
+	// IdleTransactionTimeout disconnects a client that is idle for this long in a transaction or
+	// under LOCK TABLES. 0 disables it.
+	IdleTransactionTimeout time.Duration
+	// AuditLog is the file for the audit log. If it is empty, entries go to the process log.
+	AuditLog string
+	// Profiling serves Go profiles under /debug/pprof/ on the HTTP address. With certificates, only
+	// an admin may read them.
 	Profiling bool
 }
 
@@ -84,6 +101,7 @@ func DefaultConfig() Config {
 		GatherRows: 5_000_000, GatherBytes: 1 << 30, GatherConcurrency: 64,
 		WaitPrimary: 10 * time.Second, BufferStatements: 5000, BufferBytes: 64 << 20, WriteTimeout: time.Minute,
 		IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second, StallTimeout: 10 * time.Second,
+		IdleTransactionTimeout: 5 * time.Minute,
 	}
 }
 
@@ -99,6 +117,7 @@ func (c *Config) Validate() error {
 		v, lo, hi int
 	}{
 		{"max-connections", c.MaxConnections, 1, 100_000},
+		{"max-user-connections", c.MaxUserConnections, 0, 100_000},
 		{"pool-size", c.PoolSize, 1, 10_000},
 		{"max-packet", c.MaxPacket, 64 << 10, 1 << 30},
 		{"merge-rows", c.MergeRows, 1, 1 << 30},
@@ -119,7 +138,7 @@ func (c *Config) Validate() error {
 		v    time.Duration
 	}{
 		{"pool-wait", c.PoolWait}, {"pool-idle", c.PoolIdle}, {"buffer-timeout", c.WaitPrimary},
-		{"write-timeout", c.WriteTimeout},
+		{"write-timeout", c.WriteTimeout}, {"idle-transaction-timeout", c.IdleTransactionTimeout},
 		{"idle-timeout", c.IdleTimeout}, {"query-timeout", c.QueryTimeout}, {"drain-time", c.DrainTime},
 	} {
 		if d.v < 0 {
@@ -135,5 +154,5 @@ func (c *Config) Validate() error {
 	if (c.TLSCert == "") != (c.TLSKey == "") {
 		return errcode.New(errcode.BadConfig, "tls-cert and tls-key must be set together")
 	}
-	return nil
+	return c.validateSecurity()
 }

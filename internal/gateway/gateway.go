@@ -8,9 +8,9 @@ import (
 	"context"
 	"crypto/rand"
 	"crypto/rsa"
-	"crypto/tls"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"log/slog"
 	"net"
 	"strings"
@@ -20,6 +20,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"golang.org/x/time/rate"
+
+	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
@@ -27,6 +30,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
+	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
@@ -39,6 +43,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -54,11 +60,18 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	creds := credentials.Credentials{App: credentials.Login{User: "pelorus_app"}}
 	if cfg.CredentialsFile != "" {
 		var err error
-		if creds, err = credentials.Load(cfg.CredentialsFile); err != nil {
+		if creds, err = credentials.Watch(ctx, cfg.CredentialsFile, log); err != nil {
 			return err
 		}
 	}
-	store, err := etcd.Open(etcd.Config{Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log})
+	node, err := transport.Open(cfg.Security, certs.Gateway, log)
+	if err != nil {
+		return err
+	}
+	ctx = node.WithServerPolicy(ctx)
+	store, err := etcd.Open(etcd.Config{
+		Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log, Auth: cfg.EtcdAuth, Node: node,
+	})
 	if err != nil {
 		return err
 	}
@@ -70,7 +83,9 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	defer wg.Wait()
 	defer stopGuard()
 	wg.Go(func() { guard.Run(guardCtx) })
-	return Serve(ctx, cfg, creds, topo.New(guard).WithLogger(log), log)
+	g := newGateway(cfg, creds, topo.New(guard).WithLogger(log), log)
+	g.node = node
+	return g.run(ctx)
 }
 
 // Serve is like Run for a caller that has opened the topology and validated cfg.
@@ -81,13 +96,14 @@ func Serve(ctx context.Context, cfg Config, creds credentials.Credentials, t *to
 func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *slog.Logger) *gateway {
 	return &gateway{
 		cfg: cfg, log: log, creds: creds, topo: t, reg: prometheus.NewRegistry(),
-		accounts: accounts{loaded: make(chan struct{})},
+		accounts: logins.NewDirectory(cfg.MaxUserConnections),
 		memory:   budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
 		buffer:   route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes),
 	}
 }
 
 type gateway struct {
+	node      *transport.Node
 	cfg       Config
 	log       *slog.Logger
 	creds     credentials.Credentials
@@ -95,11 +111,13 @@ type gateway struct {
 	reg       *prometheus.Registry
 	targets   *discovery.Watcher
 	schemas   *schematrack.Tracker
-	accounts  accounts
+	accounts  *logins.Directory
+	audit     *audit.Log
 	shared    *session.Shared
 	memory    *budget.Budget       // for large statements
 	buffer    *route.BufferLimiter // statements buffered during a failover
 	evictions evictionCounts
+	logins    loginCheck
 	conns     atomic.Int64
 	ready     atomic.Bool
 	draining  atomic.Bool // shutdown has started
@@ -116,6 +134,10 @@ func (g *gateway) run(ctx context.Context) error {
 		return fmt.Errorf("listen for clients: %w", err)
 	}
 	defer lis.Close()
+	if g.audit, err = audit.Open(g.cfg.AuditLog, g.log); err != nil {
+		return err
+	}
+	defer g.audit.Close()
 	g.targets = discovery.NewWatcher(g.topo, discovery.Config{
 		NewPool: g.newPool, ReapInterval: reapInterval(g.cfg.PoolIdle), Log: g.log,
 	})
@@ -125,7 +147,7 @@ func (g *gateway) run(ctx context.Context) error {
 	g.schemas.Lazy = g.cfg.LazySchemaChecks
 	g.reg.MustRegister(g.schemas)
 	wg.Go(func() { g.schemas.Run(workCtx) })
-	wg.Go(func() { g.accounts.watch(workCtx, g.topo) })
+	wg.Go(func() { g.watchAccounts(workCtx) })
 	stopHTTP, err := g.serveHTTP()
 	if err != nil {
 		return err
@@ -138,6 +160,8 @@ func (g *gateway) run(ctx context.Context) error {
 	defer g.shared.Backend.Replicas.Close()
 	wg.Go(func() { g.shared.Clients.Run(workCtx, g.cfg.QueryTimeout) })
 	wg.Go(func() { g.evictionLoop(workCtx) })
+	wg.Go(func() { g.checkLogins(workCtx) })
+	g.joinBus(workCtx, &wg, lis.Addr())
 	g.ready.Store(true)
 	g.log.Info("gateway is serving", "listen", lis.Addr().String(), "version", g.shared.Version)
 	acceptCtx, stopAccepting := context.WithCancel(ctx)
@@ -186,12 +210,12 @@ func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 	}
 	return pool.New(pool.Config{
 		Dial: client.Config{
-			Addr: addr, Socket: socket, User: g.creds.App.User, Password: g.creds.App.Password, Database: db,
-			LocalFiles: true, ConnectTimeout: 5 * time.Second, MaxPacket: 1 << 30,
+			Addr: addr, Socket: socket, Database: db,
+			LocalFiles: true, ConnectTimeout: 5 * time.Second, MaxPacket: 1 << 30, TLSPolicy: g.node.ServerPolicy,
 			Attrs: map[string]string{"program_name": "pelorus-gateway"},
 		},
 		Max: g.cfg.PoolSize, Wait: g.cfg.PoolWait, IdleTimeout: g.cfg.PoolIdle, MaxHandles: 50,
-		StallTimeout: g.cfg.StallTimeout, Log: g.log,
+		Login: g.creds.App, StallTimeout: g.cfg.StallTimeout, Log: g.log,
 	})
 }
 
@@ -233,8 +257,8 @@ func (g *gateway) initShared(ctx context.Context) error {
 			return nil
 		}
 	}
-	if !g.accounts.waitLoaded(ctx) {
-		return nil
+	if g.accounts.Await(ctx, g.topo) != nil {
+		return nil // ctx is done
 	}
 	mariaDB := flavor == "mariadb" || flavor == "" && strings.Contains(version, "MariaDB")
 	server, err := g.serverConfig(version, mariaDB)
@@ -248,7 +272,8 @@ func (g *gateway) initShared(ctx context.Context) error {
 			Merge: exec.Limits{
 				MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes, Spill: budget.New(exec.SpillBytes, 0),
 			},
-			MaxRedoBytes: 24 << 20, Replicas: split.NewMonitor(g.targets, g.reg),
+			MaxRedoBytes: 24 << 20, FindAccount: g.accounts.Find, AccountWait: g.cfg.PoolWait,
+			Replicas: split.NewMonitor(g.targets, g.reg),
 			Gather: gather.NewManager(gather.Limits{
 				Rows: g.cfg.GatherRows, Bytes: g.cfg.GatherBytes, Concurrency: g.cfg.GatherConcurrency,
 				Wait: g.cfg.PoolWait,
@@ -263,11 +288,12 @@ func (g *gateway) initShared(ctx context.Context) error {
 			Settings: variables.NewSettingsTable(), MaxUser: 10_000, IdleTimeout: g.cfg.IdleTimeout, MariaDB: mariaDB,
 		},
 		Clients: reg, Server: server,
-		Errors: g.registerSessionMetrics(reg, plans), Admin: g, CanAccess: g.accounts.canAccess,
-		Restrictions: g.accounts.restrictions, Splitting: g.accounts.splitting,
+		Errors: g.registerSessionMetrics(reg, plans), Admin: g, Accounts: g.accounts, Audit: g.audit,
+		Topo: g.topo, TopoRate: rate.NewLimiter(topoRate, topoBurst),
+		FingerprintSeed: maphash.String(maphash.MakeSeed(), "fingerprint"),
 		Limits: session.Limits{
 			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout,
-			QueryTimeout: g.cfg.QueryTimeout,
+			QueryTimeout: g.cfg.QueryTimeout, IdleTransaction: g.cfg.IdleTransactionTimeout,
 		},
 		Cell: g.cfg.Cell, MariaDB: mariaDB, Version: version, Log: g.log,
 	}
@@ -302,7 +328,7 @@ func (g *gateway) serverConfig(version string, mariaDB bool) (*wire.ServerConfig
 		wire.ClientCompress
 	sc := &wire.ServerConfig{
 		Version: version, Charset: 45, DefaultAuth: wire.PluginSHA2, RSAKey: key, AllowCleartextOverUnix: true,
-		Auth: &g.accounts, Admit: g.admit, HandshakeTimeout: 10 * time.Second,
+		HandshakeTimeout: 10 * time.Second,
 	}
 	if mariaDB {
 		caps &^= wire.ClientMySQL // a cleared bit identifies MariaDB
@@ -311,26 +337,13 @@ func (g *gateway) serverConfig(version string, mariaDB bool) (*wire.ServerConfig
 		caps |= wire.ClientQueryAttributes
 	}
 	sc.Caps = caps
-	if g.cfg.TLSCert != "" {
-		cert, err := tls.LoadX509KeyPair(g.cfg.TLSCert, g.cfg.TLSKey)
-		if err != nil {
-			return nil, fmt.Errorf("load TLS certificate for client connections: %w", err)
-		}
-		sc.TLS = &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12}
+	if sc.TLS, err = g.clientTLS(); err != nil {
+		return nil, err
+	}
+	if sc.TLS != nil {
 		sc.Caps |= wire.ClientSSL
 	}
-	return sc, nil
-}
-
-// admit rejects a login to a keyspace or shard that does not exist or that the user may not use.
-func (g *gateway) admit(l *wire.Login) error {
-	if l.Database == "" {
-		return nil
-	}
-	if err := g.shared.Admit(l.User, l.Database); err != nil {
-		return mysqlError(err)
-	}
-	return nil
+	return sc, g.cfg.restrictClientTLS(sc)
 }
 
 func mysqlError(err error) *wire.MySQLError {

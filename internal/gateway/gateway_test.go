@@ -14,6 +14,8 @@ import (
 
 	_ "github.com/go-sql-driver/mysql"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/testenv"
@@ -21,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
 	"github.com/pelorusdb/pelorus/test/harness/orders"
+	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -102,6 +105,11 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 	top := topo.New(mem.New())
 	b.topo = top
 	b.populateTopo(t, ctx, top)
+	creds := credentials.Generate()
+	for i, s := range b.servers {
+		provision.New(t, s, creds, map[string]string{"main": "main", "shop": "shop"}).Follow(t, top)
+		run(t, b.direct(t, i, ""), "GRANT SELECT, INSERT, UPDATE, DELETE ON "+autoinc.View+" TO "+creds.App.User)
+	}
 	cfg := DefaultConfig()
 	change(&cfg)
 	cfg.Listen, cfg.HTTP = "127.0.0.1:"+strconv.Itoa(servers.FreePort(t)),
@@ -111,7 +119,7 @@ func newFixtureWith(t *testing.T, flavor string, change func(*Config)) *fixture 
 		level = slog.LevelDebug
 	}
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level}))
-	b.gw = newGateway(cfg, credentials.Credentials{App: credentials.Login{User: "root"}}, top, log)
+	b.gw = newGateway(cfg, creds, top, log)
 	b.addr, b.stop, b.done = cfg.Listen, cancel, make(chan error, 1)
 	go func() { b.done <- b.gw.run(ctx) }()
 	t.Cleanup(func() {
@@ -152,6 +160,7 @@ func (b *fixture) populateTopo(t *testing.T, ctx context.Context, top *topo.Topo
 				Alias: ptr(alias), Cell: ptr("zone1"), Uid: ptr(uid), Keyspace: ptr(ks.name), Shard: ptr(sh),
 				Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: ptr(host), MysqlPort: ptr(uint32(n)),
 				Flavor: ptr(b.flavor), ServerVersion: ptr(b.servers[i].Version),
+				UserAccounts: timestamppb.Now(),
 			}))
 		}
 	}
@@ -193,7 +202,7 @@ func (b *fixture) open(t *testing.T, keyspace, params string) *sql.DB {
 
 func (b *fixture) waitReady(t *testing.T) {
 	t.Helper()
-	d := b.open(t, "shop", "")
+	d := b.open(t, "shop", "tls=preferred")
 	deadline := time.Now().Add(time.Minute)
 	for {
 		err := d.Ping()
@@ -284,6 +293,7 @@ func TestGateway(t *testing.T) {
 		t.Run("atomic", b.testAtomic)
 		t.Run("session", b.testSession)
 		t.Run("replay safety", b.testReplaySafety)
+		t.Run("server privileges", b.testServerPrivileges)
 	})
 }
 

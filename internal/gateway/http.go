@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +10,6 @@ import (
 	"net/http/pprof"
 	"runtime/debug"
 	"syscall"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
+	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -45,16 +46,19 @@ func (g *gateway) serveHTTP() (stop func(), err error) {
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
 		mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
 	}
-	srv := &http.Server{Handler: mux, ReadHeaderTimeout: 5 * time.Second}
+	g.node.Register(g.reg)
+	mux.Handle("GET /security", g.node.ReportHandler())
+	handler := access.NewGuard(g.node, access.GatewayRules(), nil, g.audit).Wrap(mux)
+	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if err := srv.Serve(lis); !errors.Is(err, http.ErrServerClosed) {
+		if err := g.node.Serve(ctx, lis, handler, 0); err != nil {
 			g.log.Error("metrics server failed", "error", err)
 		}
 	}()
 	return func() {
-		_ = srv.Close()
+		cancel()
 		<-done
 	}, nil
 }
@@ -66,6 +70,9 @@ func (g *gateway) notReadyReason() string {
 	}
 	if !g.ready.Load() {
 		return "the server version is not known yet"
+	}
+	if g.logins.misconfigured() {
+		return "no server has accepted the gateway's login; check --credentials and the certificates"
 	}
 	for _, ks := range g.targets.Current().Keyspaces {
 		for _, sh := range ks.Shards {
@@ -139,7 +146,10 @@ func stack() string { return string(debug.Stack()) }
 func (g *gateway) AlterVSchema(ctx context.Context, keyspace, sql string) error {
 	alter, err := vschema.ParseAlter(sql)
 	if err != nil {
-		return err
+		return errcode.Wrap(errcode.SyntaxError, err)
+	}
+	if keyspace = cmp.Or(alter.Keyspace, keyspace); g.targets.Current().Keyspaces[keyspace] == nil {
+		return errcode.New(errcode.NoSuchKeyspace, keyspace)
 	}
 	const tries = 5
 	for range tries {
@@ -153,7 +163,7 @@ func (g *gateway) AlterVSchema(ctx context.Context, keyspace, sql string) error 
 		}
 		text, err := vschema.Apply(doc, alter)
 		if err != nil {
-			return err
+			return errcode.Wrap(errcode.InvalidVSchema, err, keyspace)
 		}
 		if problems := vschema.Check(g.targets.VSchemas(), g.targets.RoutingRules(), keyspace, text,
 			vindex.Options{}); len(problems) > 0 {

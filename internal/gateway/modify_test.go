@@ -30,6 +30,8 @@ const modifyVSchema = `{"sharded": true,
    {"column": "tag", "name": "by_tag"}]},
   "by_tag": {"column_vindexes": [{"column": "tag", "name": "hash"}]},
   "by_email": {"column_vindexes": [{"column": "email", "name": "loose"}]},
+  "ticket": {"column_vindexes": [{"column": "k", "name": "hash"}]},
+  "ticket_copy": {"column_vindexes": [{"column": "k", "name": "hash"}]},
   "heap": {"column_vindexes": [{"column": "k", "name": "hash"}]},
   "typed": {"column_vindexes": [{"column": "k", "name": "hash"}]},
   "parent": {"column_vindexes": [{"column": "k", "name": "hash"}]},
@@ -77,6 +79,7 @@ func TestModify(t *testing.T) {
 		t.Run("concurrent", b.concurrentModify)
 		t.Run("replay", b.replayModify)
 		t.Run("large", b.largeModify)
+		t.Run("least privilege", b.leastPrivilege)
 	})
 }
 

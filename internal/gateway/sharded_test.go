@@ -391,13 +391,8 @@ func (b *fixture) shardedUsers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(time.Minute); b.gw.accounts.find("reader") == nil ||
-		b.gw.accounts.find("bound") == nil; <-tick.C {
-		if time.Now().After(end) {
-			t.Fatal("gateway did not load the new users")
-		}
+	if err := b.gw.accounts.Await(t.Context(), b.topo, "reader", "bound"); err != nil {
+		t.Fatal(err)
 	}
 	for _, l := range [][3]string{
 		{"main", "bound", "wrong"}, {"main", "bound", ""}, {"shop", "bound", "secret"}, {"", "missing", ""},
@@ -421,7 +416,6 @@ func (b *fixture) shardedUsers(t *testing.T) {
 		"@exec SELECT * FROM shop.sbtest1 WHERE id = 1", "DROP TABLE shop.sbtest1", "CREATE TABLE shop.x (id int)",
 		"ALTER TABLE shop.sbtest1 ADD COLUMN n int",
 		"SHOW TABLES FROM shop", "SHOW CREATE TABLE shop.sbtest1", "DESCRIBE shop.sbtest1",
-		"SELECT table_name FROM information_schema.tables WHERE table_schema = 'shop'",
 	} {
 		if got := runLine(c, q); !strings.Contains(got, "error") {
 			t.Errorf("user restricted to main: %s: %s", q, got)
@@ -501,7 +495,7 @@ func (b *fixture) referenceTableWrites(t *testing.T) {
 	mustExec(t, c, "DROP TABLE main.currency")
 }
 
-// adminStatementsRejected checks that clients cannot manage databases and accounts with SQL,
+// adminStatementsRejected checks that clients cannot manage databases and roles with SQL,
 // because Pelorus manages them.
 func (b *fixture) adminStatementsRejected(t *testing.T) {
 	for _, ks := range []string{"main", "shop", "shop:-80"} {
@@ -513,12 +507,9 @@ func (b *fixture) adminStatementsRejected(t *testing.T) {
 			expectRejected(t, c, q, 1044, "pelorus keyspace ")
 		}
 		for _, q := range []string{
-			"CREATE USER x IDENTIFIED BY 'y'", "ALTER USER root IDENTIFIED BY 'y'", "DROP USER IF EXISTS x",
-			"CREATE ROLE r", "RENAME USER a TO b",
-			"GRANT SELECT ON *.* TO x", "REVOKE SELECT ON main.t FROM x", "SET PASSWORD = 'x'",
-			"SET PASSWORD FOR root = 'x'",
+			"CREATE ROLE r", "SET ROLE r", "GRANT SUPER ON *.* TO root", "GRANT SELECT (v) ON main.t TO root",
 		} {
-			expectRejected(t, c, q, 1227, "pelorus user ")
+			expectRejected(t, c, q, 1235, "gateway accounts")
 		}
 	}
 }

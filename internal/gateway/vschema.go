@@ -6,7 +6,9 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/sql/constraint"
@@ -56,11 +58,12 @@ func readColumn(ctx context.Context, sh *discovery.Shard, sql string) (values []
 	if sh.Primary == nil {
 		return nil, errcode.New(errcode.NoPrimary, sh.Keyspace.Name+"/"+sh.Name)
 	}
-	conn, err := sh.Primary.Pool.DialUnpooled(ctx, "SET NAMES utf8mb4")
+	conn, err := sh.Primary.Pool.Scratch().GetAs(ctx, backend.SharedIdentity(sh.Primary.Realm), 0,
+		&pool.Settings{SQL: "SET NAMES utf8mb4", Key: "row check"})
 	if err != nil {
 		return nil, errcode.Wrap(errcode.ServerUnreachable, err, sh.Primary.Addr)
 	}
-	defer conn.Close()
+	defer conn.Discard() // a view may have changed its state
 	_, rows, err := conn.QueryAll(ctx, sql)
 	for _, row := range rows {
 		values = append(values, row[0].String())

@@ -21,7 +21,7 @@ import (
 func Dial(ctx context.Context, t *topov1.Tablet, login credentials.Login) (*client.Conn, error) {
 	return client.Dial(ctx, client.Config{
 		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: login.User,
-		Password: login.Password, InitSQL: move.SessionSQL(),
+		Password: login.Secret(), InitSQL: move.SessionSQL(),
 	})
 }
 

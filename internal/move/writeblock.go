@@ -16,7 +16,7 @@ import (
 const WriteBlockPrefix = infoschema.WriteBlockPrefix
 
 // BypassWriteBlockSQL lets a session write to blocked tables. It is used to complete transactions
-// that were prepared before the block.
+// that were prepared before the block. It has no effect for the account of a gateway user.
 const BypassWriteBlockSQL = "SET @_pelorus_bypass = 1"
 
 // blockedEvents lists the operations that a write block rejects, with the suffix of each trigger
@@ -41,7 +41,8 @@ func BlockWritesSQL(database, table string, exemptUsers ...string) []string {
 	for _, e := range blockedEvents {
 		out = append(out, "CREATE TRIGGER "+writeBlockTrigger(database, table, e.letter)+" BEFORE "+e.event+" ON "+
 			value.Ident(database)+"."+value.Ident(table)+
-			" FOR EACH ROW IF @_pelorus_bypass IS NULL AND SUBSTRING_INDEX(USER(), '@', 1) NOT IN ("+
+			" FOR EACH ROW IF (@_pelorus_bypass IS NULL OR "+flavor.HasPrefixSQL("USER()", flavor.UserAccountPrefix)+
+			") AND SUBSTRING_INDEX(USER(), '@', 1) NOT IN ("+
 			strings.Join(names, ", ")+
 			") THEN SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = 1836, MESSAGE_TEXT = 'The table is read-only here: its "+
 			"rows are being moved'; END IF")

@@ -2,9 +2,7 @@ package obs
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"time"
 
@@ -54,44 +52,4 @@ func NewMux(reg *prometheus.Registry, ready Ready) *http.ServeMux {
 		fmt.Fprintln(w, "ok")
 	})
 	return mux
-}
-
-// Limits of the HTTP servers: slow or huge requests must not hold memory or goroutines.
-const (
-	headerTimeout  = 5 * time.Second
-	idleTimeout    = 2 * time.Minute
-	maxHeaderBytes = 64 << 10
-	stopTimeout    = 3 * time.Second
-)
-
-// Serve serves HTTP/1 and cleartext HTTP/2 on ln until ctx is canceled. Open requests are then
-// canceled and get three seconds to finish. Serve closes the listener and returns nil if it stopped
-// because of ctx.
-func Serve(ctx context.Context, ln net.Listener, h http.Handler) error {
-	protocols := new(http.Protocols)
-	protocols.SetHTTP1(true)
-	protocols.SetUnencryptedHTTP2(true)
-	srv := &http.Server{
-		Handler: h, ReadHeaderTimeout: headerTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes,
-		Protocols:   protocols,
-		BaseContext: func(net.Listener) context.Context { return ctx },
-	}
-	stopped := make(chan error, 1)
-	end := context.AfterFunc(ctx, func() {
-		shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
-		defer cancel()
-		err := srv.Shutdown(shutdownCtx)
-		if err != nil {
-			err = srv.Close()
-		}
-		stopped <- err
-	})
-	err := srv.Serve(ln)
-	if end() {
-		return fmt.Errorf("serve http on %v: %w", ln.Addr(), err)
-	}
-	if err := <-stopped; err != nil && !errors.Is(err, http.ErrServerClosed) {
-		return fmt.Errorf("stop http on %v: %w", ln.Addr(), err)
-	}
-	return nil
 }

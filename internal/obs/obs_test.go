@@ -5,9 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -82,45 +80,5 @@ func TestMux(t *testing.T) {
 	if code, body := get(t, mux, "/metrics"); code != 200 || !strings.Contains(body, "pelorus_x 0") ||
 		!strings.Contains(body, `role="gateway"`) || !strings.Contains(body, "go_goroutines") {
 		t.Errorf("metrics %d %.200q", code, body)
-	}
-}
-
-func TestServe(t *testing.T) {
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() {
-		done <- Serve(ctx, ln, NewMux(NewRegistry("test"), func(context.Context) error { return nil }))
-	}()
-	for _, http2 := range []bool{false, true} {
-		p := new(http.Protocols)
-		p.SetHTTP1(!http2)
-		p.SetUnencryptedHTTP2(http2)
-		tr := &http.Transport{Protocols: p}
-		resp, err := (&http.Client{Transport: tr}).Get("http://" + ln.Addr().String() + "/healthz")
-		if err != nil {
-			t.Fatal(err)
-		}
-		body, err := io.ReadAll(resp.Body)
-		resp.Body.Close()
-		tr.CloseIdleConnections()
-		if err != nil || string(body) != "ok\n" || (resp.ProtoMajor == 2) != http2 {
-			t.Errorf("HTTP/%d answered %q, %v", resp.ProtoMajor, body, err)
-		}
-	}
-	cancel()
-	if err := <-done; err != nil {
-		t.Errorf("Serve ended with %v", err)
-	}
-	closed, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	closed.Close()
-	if err := Serve(t.Context(), closed, http.NotFoundHandler()); err == nil {
-		t.Error("a closed listener gave no error")
 	}
 }

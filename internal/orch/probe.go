@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -38,7 +39,7 @@ func (p Prober) Probe(ctx context.Context, t *topov1.Tablet) error {
 	}
 	addr := net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10))
 	conn, err := client.Dial(ctx, client.Config{
-		Addr: addr, User: p.Login.User, Password: p.Login.Password, ConnectTimeout: probeTimeout,
+		Addr: addr, User: p.Login.User, Password: p.Login.Secret(), ConnectTimeout: probeTimeout,
 	})
 	var serverErr *wire.MySQLError
 	switch {
@@ -127,8 +128,9 @@ func (w *watcher) probeOnce(ctx context.Context, t *topov1.Tablet) (evidence.Con
 	now := time.Now()
 	c := evidence.Contact{Reachability: reachabilityOf(err), Since: now}
 	// If the probe far exceeded its timeout, this node was paused, and the result is no evidence
-	// about the server.
-	return c, ctx.Err() == nil && now.Sub(began) < 2*probeTimeout && !errors.Is(err, ErrNoAddress)
+	// about the server. Neither is a rejected certificate.
+	return c, ctx.Err() == nil && now.Sub(began) < 2*probeTimeout && !errors.Is(err, ErrNoAddress) &&
+		!transport.Rejected(err)
 }
 
 // reachabilityOf converts the result of a probe to a reachability.

@@ -239,7 +239,7 @@ func TestFootprintOfThousandShards(t *testing.T) {
 	empty := liveMemory()
 	n := &node{t: t, started: map[string]time.Time{}}
 	tp := n.records(shards, n.spawn(shards))
-	dialer := discovery.NewDialer()
+	dialer := discovery.NewDialer(nil)
 	defer dialer.Close()
 	log := slog.New(slog.NewTextHandler(io.Discard, nil))
 	f := discovery.NewFleet(tp, dialer, log)

@@ -137,8 +137,10 @@ func SelectHeaders(limit int, excluded ...string) string {
 // except on MySQL 5.7, where it waits. An empty result means that the transaction is finished on
 // this shard.
 func LockRecord(txnID string) string {
-	return SelectRecord(txnID) + " FOR UPDATE /*!80001 NOWAIT *//*M!100300 NOWAIT */"
+	return SelectRecord(txnID) + forUpdate
 }
+
+const forUpdate = " FOR UPDATE /*!80001 NOWAIT *//*M!100300 NOWAIT */"
 
 // SelectRecord is like LockRecord but neither takes nor waits for the lock.
 func SelectRecord(txnID string) string {
@@ -215,12 +217,6 @@ func DeleteDecisions(txnIDs []string) string {
 // restarted server exposes commits that may not have reached any replica. id must be unused.
 func Barrier(id string) []string {
 	return []string{"BEGIN", InsertDecision(id, Abort, nil), DeleteDecision(id), "COMMIT"}
-}
-
-// SelectReplaySettings returns a query for the db and settings that a session needs before it
-// begins a replay.
-func SelectReplaySettings(txnID string) string {
-	return "SELECT db, settings FROM " + redoTable + whereTxn(txnID) + " AND seq = 0"
 }
 
 // SelectSessions returns a query that lists which of the connection IDs exist. The list must not be

@@ -147,7 +147,7 @@ func testRecords(t *testing.T, srv *servers.Server) {
 					len(c.rows(redo.SelectHeaders(10, "k/x", r.Coordinator))) != 0 {
 					t.Error("SelectHeaders must omit exactly the excluded coordinators")
 				}
-				if got := c.rows(redo.SelectReplaySettings(r.TxnID)); len(got) != 1 ||
+				if got := c.rows(redo.SelectRecord(r.TxnID)); len(got) != 1 ||
 					got[0][0].String() != r.Database || got[0][1].String() != r.Settings {
 					t.Fatalf("session %q", got)
 				}

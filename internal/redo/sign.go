@@ -8,9 +8,8 @@ import (
 	"strings"
 )
 
-// Any user who can write to a database can also insert redo records, through stored programs that
-// the gateway does not inspect. An agent replays records with administrator privileges before it
-// makes a server writable, so it accepts only records signed by a gateway. The signature is a SQL
+// Through a gateway of release 0.2.0 or older, stored programs can insert redo records. An agent
+// therefore replays a record on a fenced server only if a gateway signed it. The signature is a SQL
 // comment after the settings, which releases without signature support ignore.
 
 const (

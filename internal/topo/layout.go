@@ -15,6 +15,9 @@ import (
 // all records, so a client that deletes the keys in order removes these first.
 const MetaPrefix = "_meta/"
 
+// GatewayBusPrefix holds the keys of package gatewaybus.
+const GatewayBusPrefix = "gatewaybus/"
+
 // Class is the type of record stored at a key. It serves code that copies records in encoded form.
 type Class uint8
 
@@ -44,6 +47,7 @@ var classPrefixes = []struct {
 }{
 	{MetaPrefix, ClassTransient}, {locksPrefix, ClassTransient}, {leasesPrefix, ClassTransient},
 	{leaseBlocksPrefix, ClassTransient}, {nodesPrefix, ClassTransient}, {reparentsPrefix, ClassTransient},
+	{GatewayBusPrefix, ClassTransient},
 	{namesPrefix, ClassIndex}, {tabletsPrefix, ClassIndex}, {claimsPrefix, ClassIndex},
 	{usersPrefix, ClassUser}, {routingRulesKey, ClassRoutingRules}, {policyKey, ClassPolicy},
 	{movementsPrefix, ClassMovement}, {openPrefix, ClassOpenWorkflow}, {finishedPrefix, ClassFinishedWorkflow},
@@ -63,7 +67,7 @@ func Classify(key string) Class {
 	return ClassOther
 }
 
-// Prefixes of the key ranges that are copied or cleared as a whole.
+// Prefixes of the key ranges that are copied, cleared or authorized as a whole.
 const (
 	NamesRange        = namesPrefix
 	KeyspacesRange    = keyspacesPrefix
@@ -71,6 +75,8 @@ const (
 	RoutingRulesRange = routingRulesKey
 	PolicyRange       = policyKey
 	MovementsRange    = movementsPrefix
+	LeasesRange       = leasesPrefix
+	LocatorsRange     = tabletsPrefix
 	LocksRange        = locksPrefix
 	ReparentsRange    = reparentsPrefix
 )

@@ -346,10 +346,10 @@ func (t *Topo) User(ctx context.Context, name string) (*topov1.User, int64, erro
 
 // PutUser writes a user if it is still at revision rev. A rev of 0 creates it.
 func (t *Topo) PutUser(ctx context.Context, rec *topov1.User, rev int64) (int64, error) {
-	if err := ValidateUserName(rec.GetName()); err != nil {
+	if err := ValidateUserName(UserName(rec)); err != nil {
 		return 0, err
 	}
-	return t.write(ctx, "user "+rec.GetName(), userKey(rec.GetName()), rec, rev)
+	return t.write(ctx, "user "+UserName(rec), userKey(UserName(rec)), rec, rev)
 }
 
 // DeleteUser deletes a user if it is still at revision rev.

@@ -45,6 +45,7 @@ func Page(source Source) http.Handler {
 		w.Header().Set("Content-Type", "text/html; charset=utf-8")
 		w.Header().Set("Cache-Control", "no-store")
 		w.Header().Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'")
+		w.Header().Set("Referrer-Policy", "no-referrer") // the URL may contain a token
 		cluster, err := source(r.Context())
 		if err != nil {
 			w.WriteHeader(http.StatusServiceUnavailable)

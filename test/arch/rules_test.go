@@ -15,10 +15,10 @@ import (
 // layers lists the packages under internal/ by layer, lowest first. A package may import its own
 // layer and lower ones. Every package must be assigned to a layer here.
 var layers = [][]string{
-	{"atomicfile", "errcode", "fact", "filelock", "hostpause", "obs", "retry", "testenv", "version"},
+	{"atomicfile", "audit", "errcode", "fact", "filelock", "hostpause", "obs", "retry", "testenv", "version"},
 	{"mysql"},
 	{"sql"},
-	{"api", "topo", "redo", "autoinc", "workflow", "move", "backup"},
+	{"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup"},
 	{"gateway", "agent", "orch", "migrate"},
 	{"control", "cli", "web", "devcluster"},
 }
@@ -32,9 +32,10 @@ var pure = []string{
 	"internal/mysql/value", "internal/mysql/gtid", "internal/mysql/flavor", "internal/mysql/binlog/event",
 	"internal/sql/parse", "internal/sql/vindex", "internal/sql/vschema", "internal/sql/plan",
 	"internal/sql/semantics", "internal/sql/logical", "internal/sql/effects", "internal/sql/constraint",
+	"internal/sql/grant",
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact",
-	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership",
-	"internal/redo", "internal/workflow", "internal/move",
+	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership", "internal/topo/acl",
+	"internal/privilege", "internal/redo", "internal/workflow", "internal/move",
 	"internal/gateway/rewrite", "internal/agent/lease", "internal/control/doctor",
 	"internal/orch/evidence", "internal/orch/analysis", "internal/orch/recovery", "internal/orch/decision",
 	"internal/orch/policy",

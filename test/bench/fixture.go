@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"os"
@@ -23,6 +24,8 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/orders"
 )
@@ -375,17 +378,25 @@ func (b *fixture) startProfile(ctx context.Context, cfg *config) func() error {
 		}
 	}
 	done := make(chan error, 1)
-	go func() { done <- saveProfile(ctx, port, seconds, cfg.profile) }()
+	go func() { done <- b.saveProfile(ctx, port, seconds, cfg.profile) }()
 	return func() error { return <-done }
 }
 
-func saveProfile(ctx context.Context, port, seconds int, path string) error {
+func (b *fixture) saveProfile(ctx context.Context, port, seconds int, path string) error {
 	url := fmt.Sprintf("http://127.0.0.1:%d/debug/pprof/profile?seconds=%d", port, seconds)
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return err
 	}
-	res, err := http.DefaultClient.Do(req)
+	local, err := devcluster.ReadAccess(b.dir)
+	if err != nil {
+		return err
+	}
+	admin, err := transport.Open(transport.Config{CertsDir: string(local.Certs)}, certs.Admin, slog.Default())
+	if err != nil {
+		return err
+	}
+	res, err := transport.Dialer{Node: admin, Role: certs.Gateway}.Client().Do(req)
 	if err != nil {
 		return fmt.Errorf("profile the gateway: %w", err)
 	}

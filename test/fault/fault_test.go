@@ -183,7 +183,7 @@ func (w *fixture) server(p devcluster.Process) *sql.DB {
 // appConnections counts the gateways' connections to a server.
 func appConnections(ctx context.Context, db *sql.DB) (n int, err error) {
 	err = db.QueryRowContext(ctx,
-		"SELECT COUNT(*) FROM information_schema.processlist WHERE user = 'pelorus_app'").Scan(
+		"SELECT COUNT(*) FROM information_schema.processlist WHERE LEFT(user, 4) = 'plr_'").Scan(
 		&n)
 	return n, err
 }

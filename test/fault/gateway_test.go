@@ -37,7 +37,7 @@ func (w *fixture) startGateway(args ...string) *gateway {
 	}
 	args = append([]string{
 		"gateway", "--listen", sub.Gateway, "--http", g.http, "--credentials", filepath.Join(w.Dir, "credentials.yaml"),
-		"--etcd", fmt.Sprintf("http://127.0.0.1:%d", w.process("topo").Port),
+		"--etcd", fmt.Sprintf("http://127.0.0.1:%d", w.process("topo").Port), "--certs-dir", string(w.Access().Certs),
 	}, args...)
 	logFile, err := os.Create(g.log)
 	if err != nil {

@@ -425,7 +425,7 @@ func countOpenTransactions(t testing.TB, servers []*sql.DB) int {
 		var n int
 		err := db.QueryRow(
 			"SELECT COUNT(*) FROM information_schema.innodb_trx t JOIN information_schema.processlist p " +
-				"ON p.id = t.trx_mysql_thread_id WHERE p.user = 'pelorus_app'").Scan(&n)
+				"ON p.id = t.trx_mysql_thread_id WHERE LEFT(p.user, 4) = 'plr_'").Scan(&n)
 		if err != nil {
 			t.Fatalf("count transactions: %v", err)
 		}

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/timestamppb"
+
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/autoinc"
@@ -21,6 +23,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 	"github.com/pelorusdb/pelorus/test/sqlfuzz/script"
 )
@@ -38,10 +41,14 @@ type fleet struct {
 	t       *testing.T
 	flavor  string
 	servers []server
+	creds   credentials.Credentials
 }
 
 // take returns n servers with empty databases, and replaces those that have crashed.
 func (f *fleet) take(t *testing.T, n int) []server {
+	if len(f.servers) == 0 {
+		f.creds = credentials.Generate()
+	}
 	f.servers = slices.DeleteFunc(f.servers, func(s server) bool { return s.conn.Ping(t.Context()) != nil })
 	for len(f.servers) < n {
 		s := server{Server: servers.StartWith(f.t, f.flavor, servers.Options{Extra: []string{ // these save CPU time
@@ -55,7 +62,11 @@ func (f *fleet) take(t *testing.T, n int) []server {
 		must(t, err)
 		f.t.Cleanup(func() { _ = s.conn.Close() })
 		execute(t, s.conn, bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, 1)...)
-		execute(t, s.conn, "CREATE "+autoinc.ViewDefinition)
+		accounts := provision.New(f.t, s.Server, f.creds,
+			map[string]string{script.Sharded: script.Sharded, script.Unsharded: script.Unsharded})
+		must(t, accounts.Sync(t.Context(), map[string]*topov1.User{"root": {Name: new("root")}}, nil))
+		execute(t, s.conn, "CREATE "+autoinc.ViewDefinition,
+			"GRANT SELECT, INSERT, UPDATE, DELETE ON "+autoinc.View+" TO "+f.creds.App.User)
 		f.servers = append(f.servers, s)
 	}
 	for _, s := range f.servers[:n] {
@@ -115,7 +126,7 @@ func (f *fleet) start(t *testing.T, s script.Script) *cluster {
 	cfg.LazySchemaChecks = true
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError}))
 	go func() {
-		done <- gateway.Serve(t.Context(), cfg, credentials.Credentials{App: credentials.Login{User: "root"}}, top, log)
+		done <- gateway.Serve(t.Context(), cfg, f.creds, top, log)
 	}()
 	t.Cleanup(func() {
 		c.disconnect()
@@ -154,7 +165,7 @@ func (c *cluster) createKeyspace(top *topo.Topo, name, doc string, uid uint32) v
 		must(t, top.CreateTablet(ctx, &topov1.Tablet{
 			Alias: &alias, Cell: new("zone1"), Uid: new(uid), Keyspace: &name, Shard: &shard,
 			Type: topov1.TabletType_TABLET_TYPE_PRIMARY.Enum(), Host: new("127.0.0.1"), MysqlPort: new(uint32(s.Port)),
-			MysqlSocket: &s.Socket, Flavor: &s.Flavor, ServerVersion: &s.Version,
+			MysqlSocket: &s.Socket, Flavor: &s.Flavor, ServerVersion: &s.Version, UserAccounts: timestamppb.Now(),
 		}))
 	}
 	return input

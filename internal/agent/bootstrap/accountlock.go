@@ -12,7 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
-// AccountLock locks and unlocks the application account on a server. The primary of a non-serving
+// AccountLock locks and unlocks the gateways' accounts on a server. The primary of a non-serving
 // shard accepts only Pelorus streams, so that a gateway with stale routing cannot write to it. The
 // lock is not written to the binlog, because a promoted replica manages its own.
 type AccountLock struct {
@@ -56,14 +56,22 @@ func (l *AccountLock) Set(ctx context.Context, fl *flavor.Flavor, locked bool) (
 	if current {
 		return false, nil
 	}
-	account := flavor.Account{User: l.user}
-	r, err := l.db.Query(ctx, fl.AccountLocked(account))
-	if err != nil {
-		return false, fmt.Errorf("check whether account %s is locked: %w", l.user, err)
+	r, err := l.db.Query(ctx, fl.GatewayAccounts(l.user))
+	if err == nil && r.Truncated {
+		err = fmt.Errorf("there are more than %d", dba.MaxRows)
 	}
-	// An earlier attempt may have locked the account without killing its sessions.
-	if changed = (r.Text(0, 0) == "1") != locked; changed || locked {
-		if err := l.apply(ctx, fl, account, locked); err != nil {
+	if err != nil {
+		return false, fmt.Errorf("check whether the gateways' accounts are locked: %w", err)
+	}
+	var differing []string
+	for user, state := range r.Pairs() {
+		if (state == "1") != locked {
+			differing = append(differing, user)
+		}
+	}
+	// An earlier attempt may have locked the accounts without killing their sessions.
+	if changed = len(differing) > 0; changed || locked {
+		if err := l.apply(ctx, fl, differing, locked); err != nil {
 			return false, err
 		}
 	}
@@ -73,10 +81,13 @@ func (l *AccountLock) Set(ctx context.Context, fl *flavor.Flavor, locked bool) (
 	return changed, nil
 }
 
-func (l *AccountLock) apply(ctx context.Context, fl *flavor.Flavor, account flavor.Account, locked bool) error {
+func (l *AccountLock) apply(ctx context.Context, fl *flavor.Flavor, users []string, locked bool) error {
 	return l.db.Session(ctx, func(c *dba.Conn) error {
 		err := repl.WithoutSuperReadOnly(ctx, c, fl, func() error {
-			return c.Exec(ctx, fl.NoBinlog(), fl.LockAccount(account, locked))
+			if len(users) == 0 {
+				return nil
+			}
+			return c.Exec(ctx, fl.NoBinlog(), fl.LockAccounts(locked, users...))
 		})
 		if err != nil {
 			return fmt.Errorf("update account %s (locked=%v): %w", l.user, locked, err)

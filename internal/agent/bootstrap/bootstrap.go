@@ -76,7 +76,7 @@ func (p *Provisioner) InitialSetup(ctx context.Context, database string) (*flavo
 		return nil, err
 	}
 	p.db.Reset() // connections keep the privileges they had at login
-	return fl, lockRoot(ctx, root, fl, p.creds.DBA.Password)
+	return fl, lockRoot(ctx, root, fl, p.creds.DBA.Secret())
 }
 
 // lockRoot restricts root to users who already have full access: the operating system's root user

@@ -71,7 +71,7 @@ func (p *Provisioner) FillVersion(ctx context.Context, rec *topov1.Tablet) error
 
 func (p *Provisioner) accounts() []flavor.Account {
 	account := func(l credentials.Login, role flavor.Role) flavor.Account {
-		return flavor.Account{User: l.User, Password: l.Password, Role: role}
+		return flavor.Account{User: l.User, Password: l.Secret(), Role: role}
 	}
 	return []flavor.Account{
 		account(p.creds.DBA, flavor.RoleDBA), account(p.creds.App, flavor.RoleApp),
@@ -131,11 +131,6 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 	case privileges[p.creds.Stream.User] != "Y":
 		return "the stream account lacks privileges on " + database, nil
 	}
-	for _, acc := range p.accounts() {
-		if !p.canLogIn(ctx, acc) {
-			return "the password of " + acc.User + " was changed", nil
-		}
-	}
 	r, err = p.db.Query(ctx, fl.SemiSyncVariablesQuery())
 	if err != nil {
 		return "", fmt.Errorf("check the semi-sync plugin: %w", err)
@@ -150,14 +145,6 @@ func (p *Provisioner) Missing(ctx context.Context, fl *flavor.Flavor, database s
 		return missing, err
 	}
 	return p.missingSchedulerProcedure(ctx, fl)
-}
-
-// canLogIn returns false only if the server rejects the account's password.
-func (p *Provisioner) canLogIn(ctx context.Context, acc flavor.Account) bool {
-	db := dba.Open(p.db.As(acc.User, acc.Password))
-	defer db.Close()
-	_, err := db.Query(ctx, "SELECT 1")
-	return dba.Errno(err) != ErrAccessDenied
 }
 
 // CheckCanReplicate returns an error for an adopted server that is writable and has never been the
@@ -232,14 +219,12 @@ func (p *Provisioner) SetUp(ctx context.Context, db *dba.DB, fl *flavor.Flavor, 
 			statements = append(statements, fl.NoBinlog())
 			statements = append(statements, p.createSchedulerProcedure(fl)...)
 			for _, acc := range p.accounts() {
-				if p.adopted && acc.Role == flavor.RoleDBA {
-					continue // created by the operator with all privileges
+				if db == p.db && acc.Role == flavor.RoleDBA {
+					continue // it cannot give itself anything
 				}
-				create := fl.CreateAccount(acc)
-				if users.Pairs()[acc.User] != "" {
-					create = create[1:] // MySQL rejects CREATE USER IF NOT EXISTS for the definer of a view or routine
+				if users.Pairs()[acc.User] == "" || db != p.db { // package accounts changes passwords
+					statements = append(statements, fl.CreateAccount(acc)...)
 				}
-				statements = append(statements, create...)
 				statements = append(statements, fl.Grants(acc, database)...)
 			}
 			statements = append(statements, p.createCountersView()...)

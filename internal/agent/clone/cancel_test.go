@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -30,7 +31,10 @@ func TestCancelMySQLClone(t *testing.T) {
 	}
 	recipient, db := start(1)
 	donor, _ := start(2)
-	cfg := Config{Dir: t.TempDir(), Server: recipient.Server, DB: db, User: "root", Log: slog.New(slog.DiscardHandler)}
+	cfg := Config{
+		Dir: t.TempDir(), Server: recipient.Server, DB: db, Login: credentials.Login{User: "root"},
+		Log: slog.New(slog.DiscardHandler),
+	}
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

@@ -30,6 +30,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 // Errors that callers can test with errors.Is.
@@ -120,13 +121,15 @@ type record struct {
 
 // Config configures a Cloner.
 type Config struct {
+	// DonorTLS, if set, returns the CA file with which MySQL must verify a donor, or "".
+	DonorTLS func(ctx context.Context, addr string) (encrypt bool, caFile string, err error)
 	// Dir is the tablet's directory.
 	Dir string
 	// Server is the recipient, whose data is replaced. DB is its connection pool.
 	Server *mysqld.Server
 	DB     *dba.DB
-	// User and Password are the credentials for donor servers.
-	User, Password string
+	// Login is the account on donor servers.
+	Login credentials.Login
 	// Release is called after the server has stopped, and returns nil if its data may be discarded.
 	// It may be called again after it succeeds. An error that wraps ErrMustKeepData aborts the
 	// clone. After any other error the server stays down and the call is retried.

@@ -20,6 +20,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 const (
@@ -37,7 +38,7 @@ func (s Source) addr() string {
 
 // dial returns a connection pool for the donor's server at addr. The caller must close it.
 func (c *Cloner) dial(addr string) *dba.DB {
-	return dba.Open(dba.Config{Network: "tcp", Addr: addr, User: c.cfg.User, Password: c.cfg.Password})
+	return dba.Open(dba.Config{Network: "tcp", Addr: addr, User: c.cfg.Login.User, Password: c.cfg.Login.Secret()})
 }
 
 // queryDonor runs a query that returns a single value on the donor's server.
@@ -127,15 +128,32 @@ func (c *Cloner) fetchMySQL(ctx context.Context, rec record, src Source) error {
 	// clones meanwhile. Servers before 8.0.24 lack the variable, so an error is ignored.
 	_ = c.execOnDonor(ctx, src, "SET GLOBAL clone_donor_timeout_after_network_failure=0")
 	err := c.cfg.DB.Session(ctx, func(conn *dba.Conn) error {
+		requireTLS, err := c.secureClone(ctx, conn, src)
+		if err != nil {
+			return err
+		}
 		return conn.Exec(ctx, "SET GLOBAL clone_valid_donor_list="+value.String(src.addr()),
-			"CLONE INSTANCE FROM "+value.String(c.cfg.User)+"@"+value.String(src.Host)+":"+
+			"CLONE INSTANCE FROM "+value.String(c.cfg.Login.User)+"@"+value.String(src.Host)+":"+
 				strconv.FormatUint(uint64(src.Port), 10)+
-				" IDENTIFIED BY "+value.String(c.cfg.Password)+" DATA DIRECTORY="+value.String(c.siblingPath(rec.Dir)))
+				" IDENTIFIED BY "+value.String(c.cfg.Login.Secret())+" DATA DIRECTORY="+
+				value.String(c.siblingPath(rec.Dir))+requireTLS)
 	})
 	if err != nil && ctx.Err() != nil {
-		return errors.Join(redactPassword(err, c.cfg.Password), c.cancelServerClone(context.WithoutCancel(ctx)))
+		return errors.Join(redactPassword(err, c.cfg.Login.Secret()), c.cancelServerClone(context.WithoutCancel(ctx)))
 	}
-	return redactPassword(err, c.cfg.Password)
+	return redactPassword(err, c.cfg.Login.Secret())
+}
+
+// secureClone sets the CA for the donor and returns the TLS clause of CLONE INSTANCE.
+func (c *Cloner) secureClone(ctx context.Context, conn *dba.Conn, src Source) (clause string, _ error) {
+	if c.cfg.DonorTLS == nil {
+		return "", nil
+	}
+	encrypt, caFile, err := c.cfg.DonorTLS(ctx, src.addr())
+	if err != nil || !encrypt {
+		return "", err
+	}
+	return " REQUIRE SSL", conn.Exec(ctx, "SET GLOBAL clone_ssl_ca="+value.String(caFile))
 }
 
 // redactPassword removes the password from an error that quotes a statement.
@@ -225,16 +243,16 @@ func readPosition(dir string) (string, error) {
 // Donor sends physical copies of a MariaDB server, one at a time.
 type Donor struct {
 	Server *mysqld.Server
-	// User and Password are the DBA credentials.
-	User, Password string
+	// Login is the DBA account.
+	Login credentials.Login
 	// Dir is for temporary files.
 	Dir string
 	sem chan struct{}
 }
 
 // NewDonor creates a Donor.
-func NewDonor(server *mysqld.Server, user, password, dir string) *Donor {
-	return &Donor{Server: server, User: user, Password: password, Dir: dir, sem: make(chan struct{}, 1)}
+func NewDonor(server *mysqld.Server, login credentials.Login, dir string) *Donor {
+	return &Donor{Server: server, Login: login, Dir: dir, sem: make(chan struct{}, 1)}
 }
 
 // Send writes a backup in mbstream format that is consistent as of the end of the call. It returns
@@ -259,8 +277,8 @@ func (d *Donor) Send(ctx context.Context, to io.Writer) error {
 	}
 	defer os.RemoveAll(tmp)
 	options := filepath.Join(tmp, "options.cnf")
-	quoted := strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(d.Password)
-	text := "[mariadb-backup]\nuser=" + d.User + "\npassword=\"" + quoted + "\"\nsocket=" + d.Server.Socket() +
+	quoted := strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(d.Login.Secret())
+	text := "[mariadb-backup]\nuser=" + d.Login.User + "\npassword=\"" + quoted + "\"\nsocket=" + d.Server.Socket() +
 		"\ndatadir=" + d.Server.DataDir() + "\n"
 	if err := os.WriteFile(options, []byte(text), 0o600); err != nil {
 		return fmt.Errorf("write the backup option file: %w", err)

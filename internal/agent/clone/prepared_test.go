@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -116,11 +117,12 @@ func TestPreparedOnDonor(t *testing.T) {
 				"transaction to commit'") > 0
 	})
 	b := newFixture(t)
-	donor := NewDonor(replica.Server, "root", "", t.TempDir())
+	donor := NewDonor(replica.Server, credentials.Login{User: "root"}, t.TempDir())
 	cfg := Config{
 		Dir: b.dir, Server: b.srv, DB: dba.Open(dba.Config{Network: "unix", Addr: b.srv.Socket(), User: "root"}),
-		Log:  slog.New(slog.DiscardHandler),
-		User: "root", BeforeSwap: func() error { return nil }, Release: func(context.Context) error {
+		Log:   slog.New(slog.DiscardHandler),
+		Login: credentials.Login{User: "root"}, BeforeSwap: func() error { return nil },
+		Release: func(context.Context) error {
 			b.releaseCalls++
 			return nil
 		},

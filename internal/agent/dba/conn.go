@@ -19,10 +19,22 @@ type Conn struct {
 	dialed, used time.Time
 }
 
-func (d *DB) dial(ctx context.Context) (*Conn, error) {
+func (d *DB) dial(ctx context.Context) (c *Conn, err error) {
+	if d.cfg.Passwords == nil {
+		return d.login(ctx, d.cfg.Password)
+	}
+	for _, password := range d.cfg.Passwords() {
+		if c, err = d.login(ctx, password); !client.IsLoginDenied(err) {
+			break
+		}
+	}
+	return c, err
+}
+
+func (d *DB) login(ctx context.Context, password string) (*Conn, error) {
 	dialed := time.Now()
 	c, err := client.Dial(ctx, client.Config{
-		Network: d.cfg.Network, Addr: d.cfg.Addr, User: d.cfg.User, Password: d.cfg.Password,
+		Network: d.cfg.Network, Addr: d.cfg.Addr, User: d.cfg.User, Password: password,
 		ConnectTimeout: dialTimeout,
 	})
 	if err != nil {

@@ -34,6 +34,8 @@ type Config struct {
 	// Network is "unix" or "tcp", Addr a path or host:port.
 	Network, Addr  string
 	User, Password string
+	// Passwords replaces Password if it is set. Each login tries its results in order.
+	Passwords func() []string
 }
 
 // Column describes a column of a result, in the protocol's terms.
@@ -226,6 +228,6 @@ func (d *DB) put(c *Conn) {
 // As returns the pool's configuration with different credentials.
 func (d *DB) As(user, password string) Config {
 	c := d.cfg
-	c.User, c.Password = user, password
+	c.User, c.Password, c.Passwords = user, password, nil
 	return c
 }

@@ -9,6 +9,7 @@ package health
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -109,7 +110,11 @@ func (r *Reader) Read(ctx context.Context, out *tabletv1.FullStatus) {
 
 func (r *Reader) disk(g *statusBuilder) {
 	var fs unix.Statfs_t
-	if err := unix.Statfs(r.dir, &fs); err != nil {
+	err := errors.New("the disk of an adopted server is not monitored")
+	if r.dir != "" {
+		err = unix.Statfs(r.dir, &fs)
+	}
+	if err != nil {
 		g.unknown("server.disk_free_bytes", err)
 		g.unknown("server.disk_total_bytes", err)
 		g.unknown("server.disk_read_only", err)

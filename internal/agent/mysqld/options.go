@@ -51,6 +51,8 @@ func (s *Server) optionLines(uid int) []string {
 		fmt.Sprintf("report-port = %d", c.Port),
 		"skip-name-resolve = ON",
 		"local-infile = ON",
+		// Only the agent grants privileges.
+		"automatic-sp-privileges = OFF",
 		fmt.Sprintf("max-allowed-packet = %d", maxAllowedPacket),
 		fmt.Sprintf("max-prepared-stmt-count = %d", maxPreparedStatements),
 		"character-set-server = utf8mb4",

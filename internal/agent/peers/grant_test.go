@@ -103,7 +103,7 @@ func TestRequestGrant(t *testing.T) {
 				handler.ServeHTTP(w, r)
 			}))
 			defer server.Close()
-			answer, inferred, err := New(Account{}).RequestGrant(t.Context(),
+			answer, inferred, err := New(Account{}, nil).RequestGrant(t.Context(),
 				tablet(port(t, server.Listener.Addr().String()), 0), "zone1-1", own, 7)
 			if (err != nil) != tt.bad || inferred != tt.inferred ||
 				(answer.GetConfirmedFor().AsDuration() == leadership.GrantTTL) != tt.confirms ||

@@ -29,6 +29,9 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 const (
@@ -37,8 +40,6 @@ const (
 	// staleAfter is the maximum age of a reported result: one interval plus one probe, doubled for
 	// a busy machine.
 	staleAfter = 4 * time.Second
-	// idleConnTimeout is how long idle connections to other agents are kept.
-	idleConnTimeout = time.Minute
 	// maxPeers limits the probed peers, and thus the open connections to their servers. Other peers
 	// are not reported.
 	maxPeers = 32
@@ -47,7 +48,7 @@ const (
 )
 
 // Account holds the DBA credentials for the peers' servers.
-type Account struct{ User, Password string }
+type Account = credentials.Login
 
 // Peers monitors the other tablets of one shard. It is safe for concurrent use.
 type Peers struct {
@@ -82,13 +83,10 @@ type contact struct {
 }
 
 // New returns a monitor with no peers.
-func New(dba Account) *Peers {
+func New(dba Account, node *transport.Node) *Peers {
 	return &Peers{
 		dba: dba, changed: make(chan struct{}, 1),
-		http: &http.Client{Transport: &http.Transport{
-			DialContext: (&net.Dialer{Timeout: probeTimeout}).DialContext, IdleConnTimeout: idleConnTimeout,
-			MaxIdleConnsPerHost: 2,
-		}},
+		http: transport.Dialer{Node: node, Role: certs.Tablet, Timeout: probeTimeout}.Client(),
 	}
 }
 
@@ -202,8 +200,9 @@ func (p *Peers) probeLoop(ctx context.Context, c *contact, probe func(context.Co
 		cancel()
 		now := time.Now()
 		// Discard a probe that far exceeded its timeout: this agent was paused, so the result does
-		// not reflect the peer.
-		if ctx.Err() == nil && now.Sub(begin) < 2*probeTimeout && !errors.Is(err, errNoAddress) {
+		// not reflect the peer. Neither does a rejected certificate.
+		if ctx.Err() == nil && now.Sub(begin) < 2*probeTimeout && !errors.Is(err, errNoAddress) &&
+			!transport.Rejected(err) {
 			p.mu.Lock()
 			if p.generation == generation {
 				c.record(reachability(err), now)
@@ -269,7 +268,7 @@ func (p *Peers) probeServer(ctx context.Context, known *peer) error {
 	}
 	known.disconnect()
 	conn, err := client.Dial(ctx, client.Config{
-		Addr: serverAddr(known.record), User: p.dba.User, Password: p.dba.Password, ConnectTimeout: probeTimeout,
+		Addr: serverAddr(known.record), User: p.dba.User, Password: p.dba.Secret(), ConnectTimeout: probeTimeout,
 	})
 	if err != nil {
 		return fmt.Errorf("probe the server of %s: %w", known.record.GetAlias(), err)

@@ -153,7 +153,7 @@ func TestPeers(t *testing.T) {
 		c.Close()
 	})
 	unresponsive := listen(t, func(net.Conn) {})
-	p := New(Account{User: "dba"})
+	p := New(Account{User: "dba"}, nil)
 	unknowns := map[string]string{}
 	if got := p.Report(unknowns); got != nil || unknowns["peers"] == "" {
 		t.Errorf("before the topology is read: %v, %v", got, unknowns)
@@ -191,7 +191,7 @@ func TestPeers(t *testing.T) {
 }
 
 func TestPeersAreLimited(t *testing.T) {
-	p, many := New(Account{}), map[string]*topov1.Tablet{}
+	p, many := New(Account{}, nil), map[string]*topov1.Tablet{}
 	for i := range maxPeers + 3 {
 		many[fmt.Sprintf("a-%02d", i)] = tablet(1, 1)
 	}
@@ -205,7 +205,7 @@ func TestPeersAreLimited(t *testing.T) {
 // ignored, and that the next one is recorded.
 func TestProbeDuringLocalPauseIsDiscarded(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		p := New(Account{})
+		p := New(Account{}, nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		var c contact
@@ -233,7 +233,7 @@ func TestProbeDuringLocalPauseIsDiscarded(t *testing.T) {
 // probe in flight.
 func TestInvalidate(t *testing.T) {
 	testenv.Bubble(t, func(t *testing.T) {
-		p := New(Account{})
+		p := New(Account{}, nil)
 		p.Set(map[string]*topov1.Tablet{"a-1": tablet(1, 1)})
 		c := &p.known["a-1"].agent
 		ctx, cancel := context.WithCancel(t.Context())

@@ -69,6 +69,8 @@ type Config struct {
 	DB     *dba.DB
 	DBA    credentials.Login
 	Tablet Tablet
+	// DonorTLS is passed to clone.Config.
+	DonorTLS func(ctx context.Context, addr string) (encrypt bool, caFile string, err error)
 	// BeforeSwap is passed to clone.Config.
 	BeforeSwap func() error
 	// OnTruncated is called with the GTIDs that MariaDB truncated and the primary lacks. It may be
@@ -107,13 +109,13 @@ func New(cfg Config) (*Rejoin, error) {
 	}
 	var err error
 	r.clones, err = clone.Open(clone.Config{
-		Dir: cfg.Dir, Server: cfg.Server, DB: cfg.DB, User: cfg.DBA.User, Password: cfg.DBA.Password,
-		Release: r.release, BeforeSwap: cfg.BeforeSwap, Log: cfg.Log,
+		Dir: cfg.Dir, Server: cfg.Server, DB: cfg.DB, Login: cfg.DBA,
+		Release: r.release, BeforeSwap: cfg.BeforeSwap, DonorTLS: cfg.DonorTLS, Log: cfg.Log,
 	})
 	if err != nil {
 		return nil, err
 	}
-	r.donor = clone.NewDonor(cfg.Server, cfg.DBA.User, cfg.DBA.Password, cfg.Dir)
+	r.donor = clone.NewDonor(cfg.Server, cfg.DBA, cfg.Dir)
 	r.binlogs.Dir = cfg.Server.DataDir()
 	if err := r.loadPending(); err != nil { // not fatal: the server can still run
 		cfg.Log.Error("preserved_binlogs_unknown", "error", err,
@@ -351,7 +353,7 @@ func (r *Rejoin) primaryHistory(ctx context.Context, p Primary) (out errant.Prim
 	defer cancel()
 	fl := r.cfg.Server.Binary().Flavor
 	addr := net.JoinHostPort(p.Host, strconv.FormatUint(uint64(p.Port), 10))
-	db := dba.Open(dba.Config{Network: "tcp", Addr: addr, User: r.cfg.DBA.User, Password: r.cfg.DBA.Password})
+	db := dba.Open(dba.Config{Network: "tcp", Addr: addr, User: r.cfg.DBA.User, Password: r.cfg.DBA.Secret()})
 	defer db.Close()
 	res, err := db.Query(ctx, "SELECT MAX(term) FROM "+flavor.Sidecar+".reign")
 	if err != nil {

@@ -47,7 +47,7 @@ func (r *Repl) AcknowledgeReceived(ctx context.Context) error {
 	}
 	c, err := client.Dial(ctx, client.Config{
 		Network: "tcp", Addr: net.JoinHostPort(row["Master_Host"], row["Master_Port"]),
-		User: r.login.User, Password: r.login.Password,
+		User: r.login.User, Password: r.login.Secret(),
 	})
 	if err != nil {
 		return fmt.Errorf("connect to the source: %w", err)

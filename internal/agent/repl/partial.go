@@ -76,7 +76,7 @@ func (r *Repl) killSystemThread(ctx context.Context, threadID string) error {
 	}
 	err = r.db.Exec(ctx, r.fl.Kill(id))
 	if dba.Errno(err) == errKillDenied && !r.adopted {
-		root := dba.Open(r.db.As("root", r.dba.Password))
+		root := dba.Open(r.db.As("root", r.dba.Secret()))
 		defer root.Close()
 		err = root.Exec(ctx, r.fl.Kill(id))
 	}

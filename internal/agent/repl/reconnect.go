@@ -158,7 +158,7 @@ func (c *Reconnector) waitReachable(ctx context.Context, addr string) bool {
 	for attempt := 1; ; attempt++ {
 		probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 		conn, err := client.Dial(probeCtx, client.Config{
-			Addr: addr, User: c.dba.User, Password: c.dba.Password, ConnectTimeout: probeTimeout,
+			Addr: addr, User: c.dba.User, Password: c.dba.Secret(), ConnectTimeout: probeTimeout,
 		})
 		cancel()
 		if err == nil {

@@ -105,6 +105,8 @@ type Repl struct {
 	beforeDisconnect func()
 	settings         SemiSyncReader
 	positions        PositionStore // nil: nothing is persisted
+	security         Security      // nil: the TLS settings are never changed
+	securedAt        time.Time     // the last attempt to change them
 	identity         Identity      // nil: server_id is never changed
 	relayFiles       RelayLogFiles // nil: no relay log recovery
 	relayRecovery    atomic.Pointer[relayRecovery]
@@ -113,6 +115,7 @@ type Repl struct {
 	idVerifiedStart atomic.Uint64
 
 	mu              sync.Mutex
+	sourcePassword  string    // the replication password that the server is assumed to have stored
 	ackRetries      int       // consecutive retries by restoreAcks
 	ackRetryAt      time.Time // next attempt; zero while ACKs are being sent
 	threadRetriedAt time.Time
@@ -246,10 +249,15 @@ func (r *Repl) connect(ctx context.Context, src Source, restartReceiver bool) (c
 	if err != nil {
 		return false, err
 	}
-	target := flavor.Source{Host: src.Host, Port: int(src.Port), User: r.login.User, Password: r.login.Password}
+	target := flavor.Source{Host: src.Host, Port: int(src.Port), User: r.login.User, Password: r.login.Secret()}
 	// It may have an old password.
 	lockedOut := text(rs.Receiver) != "Yes" && num(rs.LastIOErrno) == errAccessDenied && r.allowThreadRetry()
-	if configured && hasSource(rs, src) && !lockedOut {
+	outdatedTLS, err := r.secure(ctx, &target, rs, src)
+	if err != nil {
+		return false, err
+	}
+	if rotated := r.passwordRotated(rs, src); configured && hasSource(rs, src) && !lockedOut && !rotated &&
+		!outdatedTLS {
 		hasGap, err := r.hasPersistentGap(rs)
 		if err == nil && hasGap && text(rs.Receiver) == "Yes" && text(rs.Applier) == "Yes" && r.allowThreadRetry() {
 			return r.refetchGap(ctx, target)
@@ -305,7 +313,7 @@ func (r *Repl) checkTempSource(ctx context.Context, rs flavor.ReplicaStatus, src
 // dialSource returns a DBA connection pool for the source. The caller must close it.
 func (r *Repl) dialSource(src Source) (db *dba.DB, addr string) {
 	addr = net.JoinHostPort(src.Host, strconv.FormatUint(uint64(src.Port), 10))
-	return dba.Open(dba.Config{Network: "tcp", Addr: addr, User: r.dba.User, Password: r.dba.Password}), addr
+	return dba.Open(dba.Config{Network: "tcp", Addr: addr, User: r.dba.User, Password: r.dba.Secret()}), addr
 }
 
 // stopReceiverAndCheck stops the receiver and verifies that the next source has all received

@@ -30,7 +30,7 @@ func (r *Repl) SuspendWrites(ctx context.Context) error {
 	}
 	if !isReadOnly(st) {
 		err := r.session(ctx, func(c fence.Conn) error {
-			return killSessions(ctx, c, r.fl.SessionCommandsQuery([]string{r.login.User}), func(string) bool {
+			return killSessions(ctx, c, r.fl.AccountSessionsQuery(r.login.User), func(string) bool {
 				return true
 			})
 		})

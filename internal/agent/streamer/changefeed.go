@@ -38,8 +38,8 @@ const (
 var errNotPrimary = errors.New("the tablet is not its shard's primary")
 
 // Handler returns the path and the HTTP handler of the change feed service.
-func (m *Streamer) Handler() (string, http.Handler) {
-	return changev1connect.NewChangeServiceHandler(m)
+func (m *Streamer) Handler(opts ...connect.HandlerOption) (string, http.Handler) {
+	return changev1connect.NewChangeServiceHandler(m, opts...)
 }
 
 // ReadChanges implements the ReadChanges RPC. It returns FailedPrecondition for errors that are not

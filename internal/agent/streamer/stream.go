@@ -330,7 +330,7 @@ func (s *stream) dial(ctx context.Context, to *reshardv1.MovementEnd) (*client.C
 	session := append(applier.SessionSQL(), "SET SESSION wait_timeout = 60")
 	return client.Dial(ctx, client.Config{
 		Addr: net.JoinHostPort(t.GetHost(), strconv.FormatUint(uint64(t.GetMysqlPort()), 10)), User: s.cfg.Login.User,
-		Password:  s.cfg.Login.Password,
+		Password:  s.cfg.Login.Secret(),
 		FoundRows: true, LocalFiles: true, InitSQL: session,
 	})
 }

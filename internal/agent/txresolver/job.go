@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -18,9 +19,10 @@ import (
 type job struct {
 	r      *Resolver
 	header header
+	// login reads the record. The replay runs under a less privileged account; see dialReplay.
 	login  credentials.Login
 	cancel context.CancelFunc
-	// opening is true for a job started by BeforeOpen. It uses the DBA account and takes the row
+	// opening is true for a job started by BeforeOpen. It ignores read_only and takes the row
 	// locks before it queries the coordinator.
 	opening bool
 	// hasWaitSlot is true if the job has one of the maxWaiting slots. It is guarded by Resolver.mu.
@@ -29,9 +31,9 @@ type job struct {
 	// when the job ends.
 	ready, done chan struct{}
 	readyOnce   sync.Once
-	// unsigned is true if the record has no valid signature, so its replay was deferred until the
-	// server is writable.
-	unsigned bool
+	// deferred is true if the replay must wait until the server is writable. The record has no
+	// valid signature, or it runs stored code whose definer is subject to read_only.
+	deferred bool
 	// changed describes the first replayed statement that affected a different number of rows than
 	// it did originally.
 	changed string
@@ -156,6 +158,7 @@ func (j *job) run(ctx context.Context) (redo.Decision, error) {
 	}
 	if v != redo.Abort {
 		if j.changed, err = replay(ctx, c, statements); err != nil {
+			j.deferred = errno(err) == errReadOnly
 			return v, err
 		}
 	}
@@ -179,7 +182,7 @@ func (j *job) dropUnreadable(ctx context.Context, cause error) (redo.Decision, e
 	if err != nil || v != redo.Abort {
 		return v, errors.Join(cause, err)
 	}
-	c, err := dial(ctx, j.r.cfg.Network, j.r.cfg.Addr, j.login, lockWaitSeconds*time.Second)
+	c, err := j.dialReplay(ctx)
 	if err != nil {
 		return v, err
 	}
@@ -193,20 +196,24 @@ func (j *job) dropUnreadable(ctx context.Context, cause error) (redo.Decision, e
 func (j *job) lock(ctx context.Context) (*client.Conn, []redo.Statement, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*localTimeout)
 	defer cancel()
+	record, err := j.read(ctx)
+	if err != nil || record == nil {
+		return nil, nil, err
+	}
 	limit := time.Now().Add(busyTimeout)
 	for {
-		c, err := dial(ctx, j.r.cfg.Network, j.r.cfg.Addr, j.login, lockWaitSeconds*time.Second)
+		c, err := j.dialReplay(ctx)
 		if err != nil {
 			return nil, nil, err
 		}
-		statements, err := j.begin(ctx, c)
+		statements, err := j.begin(ctx, c, record)
 		if err == nil && statements != nil {
 			return c, statements, nil
 		}
 		if errors.Is(err, errBusy) && j.header.age >= j.r.cfg.Timings.KillAfter {
 			j.r.cfg.Log.Warn("txn_given_up", "txn", j.header.txnID, "age", j.header.age.Round(time.Millisecond),
 				"conn", j.header.connID)
-			err = errors.Join(err, kill(ctx, c, j.header.connID))
+			err = errors.Join(err, j.killHolder(ctx))
 		}
 		_ = c.Close() // nothing was done on it
 		if !j.opening || !errors.Is(err, errBusy) || time.Now().After(limit) ||
@@ -228,32 +235,57 @@ const (
 var errUnsigned = errors.New("the redo record has no valid gateway signature, so its replay is deferred until the " +
 	"server is writable")
 
-// verifySignature authenticates a redo record before it is replayed with DBA privileges.
-func (j *job) verifySignature(ctx context.Context, c *client.Conn) error {
+// read returns the columns of redo.SelectRecord, or nil if there is no record. Records never
+// change. A record needs a signature to be replayed on a fenced server.
+func (j *job) read(ctx context.Context) ([]string, error) {
+	c, err := dial(ctx, j.r.cfg.Network, j.r.cfg.Addr, j.login, time.Second)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
 	rows, err := query(ctx, c, redo.SelectRecord(j.header.txnID))
-	if err != nil || len(rows) == 0 {
-		return err
-	}
-	h, r := &j.header, rows[0]
-	if !redo.VerifySignature(redo.Key(j.r.cfg.App.Password), h.txnID, h.participant, h.coordinator, r[0], r[1],
-		[]byte(r[2])) {
-		return errUnsigned
-	}
-	return nil
-}
-
-func (j *job) begin(ctx context.Context, c *client.Conn) ([]redo.Statement, error) {
-	if j.opening {
-		if err := j.verifySignature(ctx, c); err != nil {
-			j.unsigned = errors.Is(err, errUnsigned)
-			return nil, err
-		}
-	}
-	rows, err := query(ctx, c, redo.SelectReplaySettings(j.header.txnID))
 	if err != nil || len(rows) == 0 {
 		return nil, err
 	}
-	db, settings := rows[0][0], rows[0][1]
+	h, r := &j.header, rows[0]
+	if j.opening && !slices.ContainsFunc(j.r.cfg.App.Accepted(), func(password string) bool {
+		return redo.VerifySignature(redo.Key(password), h.txnID, h.participant, h.coordinator, r[0], r[1], []byte(r[2]))
+	}) {
+		j.deferred = true
+		return nil, errUnsigned
+	}
+	return r, nil
+}
+
+// dialReplay connects with an account that is limited to the keyspace.
+func (j *job) dialReplay(ctx context.Context) (*client.Conn, error) {
+	account := flavor.OwnerAccount
+	if j.opening {
+		account = flavor.RecoveryAccount
+	}
+	return dial(ctx, j.r.cfg.Network, j.r.cfg.Addr, j.r.cfg.Admin.Derive(account, ""), lockWaitSeconds*time.Second)
+}
+
+func (j *job) steps(c *client.Conn) redo.Steps {
+	s := redo.Steps{Procedure: redo.CommitProcedure, Key: redo.Key(j.r.cfg.App.Secret()), ConnID: c.ConnectionID()}
+	if j.opening {
+		s.Procedure = redo.RecoveryProcedure
+	}
+	return s
+}
+
+// killHolder kills the connection of the original transaction.
+func (j *job) killHolder(ctx context.Context) error {
+	c, err := dial(ctx, j.r.cfg.Network, j.r.cfg.Addr, j.login, time.Second)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return kill(ctx, c, j.header.connID)
+}
+
+func (j *job) begin(ctx context.Context, c *client.Conn, record []string) ([]redo.Statement, error) {
+	db, settings := record[0], record[1]
 	setup := []string{"SET NAMES utf8mb4 COLLATE utf8mb4_general_ci"}
 	if settings != "" {
 		setup = append(setup, settings)
@@ -272,14 +304,16 @@ func (j *job) begin(ctx context.Context, c *client.Conn) ([]redo.Statement, erro
 	if _, err := c.Exec(ctx, "START TRANSACTION"); err != nil {
 		return nil, fmt.Errorf("begin: %w", err)
 	}
-	rows, err = query(ctx, c, redo.LockRecord(j.header.txnID))
+	_, err := c.Exec(ctx, j.steps(c).Lock(j.header.txnID))
 	if n := errno(err); n == redo.NoWaitMySQL || n == redo.NoWaitMariaDB {
 		return nil, errBusy
 	}
-	if err != nil || len(rows) == 0 {
+	if errno(err) == redo.NoRecord {
+		return nil, nil
+	} else if err != nil {
 		return nil, err
 	}
-	statements, err := redo.Unpack([]byte(rows[0][2]))
+	statements, err := redo.Unpack([]byte(record[2]))
 	if err != nil {
 		return nil, &replayError{fmt.Errorf("read the redo record of %s: %w", j.header.txnID, err)}
 	}
@@ -360,11 +394,11 @@ func (j *job) commit(ctx context.Context, c *client.Conn) error {
 	defer j.r.commits.RUnlock()
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
-	ok, err := c.Exec(ctx, redo.DeleteRecord(j.header.txnID))
-	if err != nil {
+	_, err := c.Exec(ctx, j.steps(c).Delete(j.header.txnID))
+	if err != nil && errno(err) != redo.NoRecord {
 		return fmt.Errorf("delete the redo record before the commit: %w", err)
 	}
-	if ok.Affected != 1 {
+	if err != nil {
 		return fmt.Errorf("the redo record locked by this session no longer exists: %w", errBusy)
 	}
 	if _, err := c.Exec(ctx, "COMMIT"); err != nil {
@@ -379,8 +413,8 @@ func (j *job) drop(ctx context.Context, c *client.Conn) error {
 	defer j.r.commits.RUnlock()
 	ctx, cancel := context.WithTimeout(ctx, commitTimeout)
 	defer cancel()
-	for _, sql := range []string{"ROLLBACK", "SET autocommit = 1", redo.DeleteRecord(j.header.txnID)} {
-		if _, err := c.Exec(ctx, sql); err != nil {
+	for _, sql := range []string{"ROLLBACK", "SET autocommit = 1", j.steps(c).Delete(j.header.txnID)} {
+		if _, err := c.Exec(ctx, sql); err != nil && errno(err) != redo.NoRecord {
 			return fmt.Errorf("delete the redo record: %w", err)
 		}
 	}

@@ -61,7 +61,7 @@ func (r *Resolver) takeLocks(ctx context.Context, heads []header) int {
 	for _, j := range jobs {
 		select {
 		case <-j.ready:
-			if j.unsigned {
+			if j.deferred {
 				unlocked++
 			}
 		case <-ctx.Done():

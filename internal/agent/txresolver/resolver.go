@@ -5,8 +5,8 @@
 // decisions that are no longer needed.
 //
 // Until the coordinator responds, a transaction stays unresolved with its row locks held. A record
-// whose replay fails is never deleted automatically. Except during BeforeOpen, writes use the
-// application account, so a fenced server rejects them.
+// whose replay fails is never deleted automatically. Except during BeforeOpen, writes use
+// accounts that a fenced server rejects.
 package txresolver
 
 import (
@@ -81,6 +81,8 @@ const (
 
 // Config configures a Resolver.
 type Config struct {
+	// TLS applies to all connections. It may be nil.
+	TLS client.TLSPolicy
 	// Network and Addr locate the local server: "unix" and a path, or "tcp" and HOST:PORT.
 	Network, Addr string
 	// App is the gateways' account on all servers. Admin is the agent's account. Stream is the
@@ -103,7 +105,7 @@ type Resolver struct {
 	wg     sync.WaitGroup
 
 	// commits is held for reading while a job commits, and for writing by Stop, so that nothing is
-	// committed by the administrator's account once a demotion has begun.
+	// committed by the recovery account once a demotion has begun.
 	commits sync.RWMutex
 
 	mu      sync.Mutex
@@ -123,7 +125,7 @@ type phase int
 
 const (
 	phaseIdle    phase = iota // not the primary: no work is done
-	phaseOpening              // fenced primary: only BeforeOpen acts, as the DBA
+	phaseOpening              // fenced primary: only BeforeOpen acts
 	phaseOpen                 // writable primary
 )
 
@@ -143,7 +145,7 @@ func New(cfg Config) *Resolver {
 		cfg: cfg, jobs: map[string]*job{}, retries: map[string]*retryState{}, unreachable: map[string]time.Time{},
 		metrics: newMetrics(cfg.Registerer),
 	}
-	r.base, r.cancel = context.WithCancel(context.Background())
+	r.base, r.cancel = context.WithCancel(client.WithTLSPolicy(context.Background(), cfg.TLS))
 	return r
 }
 

@@ -9,7 +9,6 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/move"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -17,15 +16,14 @@ import (
 
 // MySQL error numbers.
 const (
-	errDuplicate    = 1062
-	errLockWait     = 1205
-	errDeadlock     = 1213
-	errNoSuchThread = 1094
-	errKillDenied   = 1095
-	errReadOnly     = 1290
-	errOffline      = 3032
-	errShutdown     = 1053
-	errKilled       = 1317
+	errDuplicate  = 1062
+	errLockWait   = 1205
+	errDeadlock   = 1213
+	errKillDenied = 1095
+	errReadOnly   = 1290
+	errOffline    = 3032
+	errShutdown   = 1053
+	errKilled     = 1317
 )
 
 func errno(err error) uint16 {
@@ -78,7 +76,7 @@ func dial(
 	ctx context.Context, network, addr string, login credentials.Login, wait time.Duration,
 ) (*client.Conn, error) {
 	c, err := client.Dial(ctx, client.Config{
-		Network: network, Addr: addr, User: login.User, Password: login.Password, ConnectTimeout: localTimeout,
+		Network: network, Addr: addr, User: login.User, Password: login.Secret(), ConnectTimeout: localTimeout,
 		InitSQL: []string{
 			fmt.Sprintf("SET time_zone = 'SYSTEM', innodb_lock_wait_timeout = %d", int(wait.Seconds())),
 			move.BypassWriteBlockSQL,
@@ -171,15 +169,10 @@ func (r *Resolver) liveSessions(ctx context.Context, heads []header) (map[uint64
 	return out, nil
 }
 
-// kill kills a connection of the same account. It ignores one that has ended or belongs to another
+// kill kills an application's connection. It ignores one that has ended or belongs to another
 // account.
 func kill(ctx context.Context, c *client.Conn, connID uint64) error {
-	fl, _, err := flavor.Detect(c.ServerVersion())
-	if err != nil {
-		return fmt.Errorf("kill connection %d: %w", connID, err)
-	}
-	_, err = c.Exec(ctx, fl.Kill(connID))
-	if n := errno(err); err != nil && n != errNoSuchThread && n != errKillDenied {
+	if err := c.KillSession(ctx, connID, true); err != nil && errno(err) != errKillDenied {
 		return fmt.Errorf("kill connection %d: %w", connID, err)
 	}
 	return nil

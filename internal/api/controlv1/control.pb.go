@@ -202,8 +202,12 @@ type GetStatusResponse struct {
 	Workflows []*workflowv1.Workflow `protobuf:"bytes,11,rep,name=workflows" json:"workflows,omitempty"`
 	// workflows_unknown explains why the workflows could not be checked.
 	WorkflowsUnknown *string `protobuf:"bytes,12,opt,name=workflows_unknown,json=workflowsUnknown" json:"workflows_unknown,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// gateways lists the registered gateways. Those of release 0.2.0 and earlier do not register.
+	Gateways []*GatewayStatus `protobuf:"bytes,20,rep,name=gateways" json:"gateways,omitempty"`
+	// gateways_unknown explains why the gateways could not be listed.
+	GatewaysUnknown *string `protobuf:"bytes,21,opt,name=gateways_unknown,json=gatewaysUnknown" json:"gateways_unknown,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GetStatusResponse) Reset() {
@@ -278,6 +282,116 @@ func (x *GetStatusResponse) GetWorkflowsUnknown() string {
 	return ""
 }
 
+func (x *GetStatusResponse) GetGateways() []*GatewayStatus {
+	if x != nil {
+		return x.Gateways
+	}
+	return nil
+}
+
+func (x *GetStatusResponse) GetGatewaysUnknown() string {
+	if x != nil && x.GatewaysUnknown != nil {
+		return *x.GatewaysUnknown
+	}
+	return ""
+}
+
+// GatewayStatus is what a running gateway reports about itself.
+type GatewayStatus struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	Release *string                `protobuf:"bytes,2,opt,name=release" json:"release,omitempty"`
+	Cell    *string                `protobuf:"bytes,3,opt,name=cell" json:"cell,omitempty"`
+	// address takes MySQL connections, and http_address serves health checks. Both are HOST:PORT.
+	Address     *string `protobuf:"bytes,4,opt,name=address" json:"address,omitempty"`
+	HttpAddress *string `protobuf:"bytes,5,opt,name=http_address,json=httpAddress" json:"http_address,omitempty"`
+	// tls_mode is "required", "permissive" or "off".
+	TlsMode *string `protobuf:"bytes,6,opt,name=tls_mode,json=tlsMode" json:"tls_mode,omitempty"`
+	// problem is the reason why the gateway cannot log in to a primary, or empty.
+	Problem       *string `protobuf:"bytes,7,opt,name=problem" json:"problem,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GatewayStatus) Reset() {
+	*x = GatewayStatus{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GatewayStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GatewayStatus) ProtoMessage() {}
+
+func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
+func (*GatewayStatus) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *GatewayStatus) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *GatewayStatus) GetRelease() string {
+	if x != nil && x.Release != nil {
+		return *x.Release
+	}
+	return ""
+}
+
+func (x *GatewayStatus) GetCell() string {
+	if x != nil && x.Cell != nil {
+		return *x.Cell
+	}
+	return ""
+}
+
+func (x *GatewayStatus) GetAddress() string {
+	if x != nil && x.Address != nil {
+		return *x.Address
+	}
+	return ""
+}
+
+func (x *GatewayStatus) GetHttpAddress() string {
+	if x != nil && x.HttpAddress != nil {
+		return *x.HttpAddress
+	}
+	return ""
+}
+
+func (x *GatewayStatus) GetTlsMode() string {
+	if x != nil && x.TlsMode != nil {
+		return *x.TlsMode
+	}
+	return ""
+}
+
+func (x *GatewayStatus) GetProblem() string {
+	if x != nil && x.Problem != nil {
+		return *x.Problem
+	}
+	return ""
+}
+
 // KeyspaceStatus is a keyspace and its shards, ordered by key range. The keyspace record is absent
 // if tablets registered in a keyspace that was never created.
 type KeyspaceStatus struct {
@@ -292,7 +406,7 @@ type KeyspaceStatus struct {
 
 func (x *KeyspaceStatus) Reset() {
 	*x = KeyspaceStatus{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[2]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -304,7 +418,7 @@ func (x *KeyspaceStatus) String() string {
 func (*KeyspaceStatus) ProtoMessage() {}
 
 func (x *KeyspaceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[2]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -317,7 +431,7 @@ func (x *KeyspaceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceStatus.ProtoReflect.Descriptor instead.
 func (*KeyspaceStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *KeyspaceStatus) GetName() string {
@@ -366,7 +480,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[3]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -378,7 +492,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[3]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -391,7 +505,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ShardStatus) GetKeyspace() string {
@@ -463,7 +577,7 @@ type TabletStatus struct {
 
 func (x *TabletStatus) Reset() {
 	*x = TabletStatus{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -475,7 +589,7 @@ func (x *TabletStatus) String() string {
 func (*TabletStatus) ProtoMessage() {}
 
 func (x *TabletStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -488,7 +602,7 @@ func (x *TabletStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TabletStatus.ProtoReflect.Descriptor instead.
 func (*TabletStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TabletStatus) GetTablet() *topov1.Tablet {
@@ -549,7 +663,7 @@ type RunDoctorRequest struct {
 
 func (x *RunDoctorRequest) Reset() {
 	*x = RunDoctorRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -561,7 +675,7 @@ func (x *RunDoctorRequest) String() string {
 func (*RunDoctorRequest) ProtoMessage() {}
 
 func (x *RunDoctorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -574,7 +688,7 @@ func (x *RunDoctorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunDoctorRequest.ProtoReflect.Descriptor instead.
 func (*RunDoctorRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *RunDoctorRequest) GetKeyspace() string {
@@ -597,7 +711,7 @@ type RunDoctorResponse struct {
 
 func (x *RunDoctorResponse) Reset() {
 	*x = RunDoctorResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -609,7 +723,7 @@ func (x *RunDoctorResponse) String() string {
 func (*RunDoctorResponse) ProtoMessage() {}
 
 func (x *RunDoctorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -622,7 +736,7 @@ func (x *RunDoctorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunDoctorResponse.ProtoReflect.Descriptor instead.
 func (*RunDoctorResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RunDoctorResponse) GetFindings() []*Finding {
@@ -668,7 +782,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -680,7 +794,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -693,7 +807,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Finding) GetSeverity() Severity {
@@ -741,7 +855,7 @@ type GetVersionRequest struct {
 
 func (x *GetVersionRequest) Reset() {
 	*x = GetVersionRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -753,7 +867,7 @@ func (x *GetVersionRequest) String() string {
 func (*GetVersionRequest) ProtoMessage() {}
 
 func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -766,7 +880,7 @@ func (x *GetVersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionRequest.ProtoReflect.Descriptor instead.
 func (*GetVersionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetVersionRequest) GetCluster() bool {
@@ -780,13 +894,14 @@ type GetVersionResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	ControlVersion *string                `protobuf:"bytes,1,opt,name=control_version,json=controlVersion" json:"control_version,omitempty"`
 	Components     []*ComponentVersion    `protobuf:"bytes,2,rep,name=components" json:"components,omitempty"`
+	Gateways       []*GatewayStatus       `protobuf:"bytes,3,rep,name=gateways" json:"gateways,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetVersionResponse) Reset() {
 	*x = GetVersionResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -798,7 +913,7 @@ func (x *GetVersionResponse) String() string {
 func (*GetVersionResponse) ProtoMessage() {}
 
 func (x *GetVersionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -811,7 +926,7 @@ func (x *GetVersionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVersionResponse.ProtoReflect.Descriptor instead.
 func (*GetVersionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetVersionResponse) GetControlVersion() string {
@@ -824,6 +939,13 @@ func (x *GetVersionResponse) GetControlVersion() string {
 func (x *GetVersionResponse) GetComponents() []*ComponentVersion {
 	if x != nil {
 		return x.Components
+	}
+	return nil
+}
+
+func (x *GetVersionResponse) GetGateways() []*GatewayStatus {
+	if x != nil {
+		return x.Gateways
 	}
 	return nil
 }
@@ -841,7 +963,7 @@ type ComponentVersion struct {
 
 func (x *ComponentVersion) Reset() {
 	*x = ComponentVersion{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -853,7 +975,7 @@ func (x *ComponentVersion) String() string {
 func (*ComponentVersion) ProtoMessage() {}
 
 func (x *ComponentVersion) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -866,7 +988,7 @@ func (x *ComponentVersion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComponentVersion.ProtoReflect.Descriptor instead.
 func (*ComponentVersion) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ComponentVersion) GetTablet() string {
@@ -905,7 +1027,7 @@ type GetRoutingRulesRequest struct {
 
 func (x *GetRoutingRulesRequest) Reset() {
 	*x = GetRoutingRulesRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -917,7 +1039,7 @@ func (x *GetRoutingRulesRequest) String() string {
 func (*GetRoutingRulesRequest) ProtoMessage() {}
 
 func (x *GetRoutingRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -930,7 +1052,7 @@ func (x *GetRoutingRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRoutingRulesRequest.ProtoReflect.Descriptor instead.
 func (*GetRoutingRulesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{12}
 }
 
 type GetRoutingRulesResponse struct {
@@ -945,7 +1067,7 @@ type GetRoutingRulesResponse struct {
 
 func (x *GetRoutingRulesResponse) Reset() {
 	*x = GetRoutingRulesResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -957,7 +1079,7 @@ func (x *GetRoutingRulesResponse) String() string {
 func (*GetRoutingRulesResponse) ProtoMessage() {}
 
 func (x *GetRoutingRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -970,7 +1092,7 @@ func (x *GetRoutingRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRoutingRulesResponse.ProtoReflect.Descriptor instead.
 func (*GetRoutingRulesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetRoutingRulesResponse) GetJson() string {
@@ -999,7 +1121,7 @@ type ApplyRoutingRulesRequest struct {
 
 func (x *ApplyRoutingRulesRequest) Reset() {
 	*x = ApplyRoutingRulesRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1011,7 +1133,7 @@ func (x *ApplyRoutingRulesRequest) String() string {
 func (*ApplyRoutingRulesRequest) ProtoMessage() {}
 
 func (x *ApplyRoutingRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1024,7 +1146,7 @@ func (x *ApplyRoutingRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRoutingRulesRequest.ProtoReflect.Descriptor instead.
 func (*ApplyRoutingRulesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ApplyRoutingRulesRequest) GetJson() string {
@@ -1058,7 +1180,7 @@ type ApplyRoutingRulesResponse struct {
 
 func (x *ApplyRoutingRulesResponse) Reset() {
 	*x = ApplyRoutingRulesResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1070,7 +1192,7 @@ func (x *ApplyRoutingRulesResponse) String() string {
 func (*ApplyRoutingRulesResponse) ProtoMessage() {}
 
 func (x *ApplyRoutingRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1083,7 +1205,7 @@ func (x *ApplyRoutingRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyRoutingRulesResponse.ProtoReflect.Descriptor instead.
 func (*ApplyRoutingRulesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ApplyRoutingRulesResponse) GetJson() string {
@@ -1115,7 +1237,7 @@ type CreateKeyspaceRequest struct {
 
 func (x *CreateKeyspaceRequest) Reset() {
 	*x = CreateKeyspaceRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1127,7 +1249,7 @@ func (x *CreateKeyspaceRequest) String() string {
 func (*CreateKeyspaceRequest) ProtoMessage() {}
 
 func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1140,7 +1262,7 @@ func (x *CreateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CreateKeyspaceRequest) GetName() string {
@@ -1188,7 +1310,7 @@ type CreateKeyspaceResponse struct {
 
 func (x *CreateKeyspaceResponse) Reset() {
 	*x = CreateKeyspaceResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1200,7 +1322,7 @@ func (x *CreateKeyspaceResponse) String() string {
 func (*CreateKeyspaceResponse) ProtoMessage() {}
 
 func (x *CreateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1213,7 +1335,7 @@ func (x *CreateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*CreateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CreateKeyspaceResponse) GetKeyspace() *topov1.Keyspace {
@@ -1238,7 +1360,7 @@ type ListKeyspacesRequest struct {
 
 func (x *ListKeyspacesRequest) Reset() {
 	*x = ListKeyspacesRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1250,7 +1372,7 @@ func (x *ListKeyspacesRequest) String() string {
 func (*ListKeyspacesRequest) ProtoMessage() {}
 
 func (x *ListKeyspacesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1263,7 +1385,7 @@ func (x *ListKeyspacesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeyspacesRequest.ProtoReflect.Descriptor instead.
 func (*ListKeyspacesRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{18}
 }
 
 type ListKeyspacesResponse struct {
@@ -1275,7 +1397,7 @@ type ListKeyspacesResponse struct {
 
 func (x *ListKeyspacesResponse) Reset() {
 	*x = ListKeyspacesResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1409,7 @@ func (x *ListKeyspacesResponse) String() string {
 func (*ListKeyspacesResponse) ProtoMessage() {}
 
 func (x *ListKeyspacesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1422,7 @@ func (x *ListKeyspacesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeyspacesResponse.ProtoReflect.Descriptor instead.
 func (*ListKeyspacesResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListKeyspacesResponse) GetKeyspaces() []*topov1.Keyspace {
@@ -1319,7 +1441,7 @@ type GetKeyspaceRequest struct {
 
 func (x *GetKeyspaceRequest) Reset() {
 	*x = GetKeyspaceRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1453,7 @@ func (x *GetKeyspaceRequest) String() string {
 func (*GetKeyspaceRequest) ProtoMessage() {}
 
 func (x *GetKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[19]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1466,7 @@ func (x *GetKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*GetKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetKeyspaceRequest) GetName() string {
@@ -1364,7 +1486,7 @@ type GetKeyspaceResponse struct {
 
 func (x *GetKeyspaceResponse) Reset() {
 	*x = GetKeyspaceResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1376,7 +1498,7 @@ func (x *GetKeyspaceResponse) String() string {
 func (*GetKeyspaceResponse) ProtoMessage() {}
 
 func (x *GetKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[20]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1389,7 +1511,7 @@ func (x *GetKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*GetKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetKeyspaceResponse) GetKeyspace() *topov1.Keyspace {
@@ -1416,7 +1538,7 @@ type UpdateKeyspaceRequest struct {
 
 func (x *UpdateKeyspaceRequest) Reset() {
 	*x = UpdateKeyspaceRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1428,7 +1550,7 @@ func (x *UpdateKeyspaceRequest) String() string {
 func (*UpdateKeyspaceRequest) ProtoMessage() {}
 
 func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[21]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1441,7 +1563,7 @@ func (x *UpdateKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *UpdateKeyspaceRequest) GetName() string {
@@ -1467,7 +1589,7 @@ type UpdateKeyspaceResponse struct {
 
 func (x *UpdateKeyspaceResponse) Reset() {
 	*x = UpdateKeyspaceResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1479,7 +1601,7 @@ func (x *UpdateKeyspaceResponse) String() string {
 func (*UpdateKeyspaceResponse) ProtoMessage() {}
 
 func (x *UpdateKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[22]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1492,7 +1614,7 @@ func (x *UpdateKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*UpdateKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *UpdateKeyspaceResponse) GetKeyspace() *topov1.Keyspace {
@@ -1516,7 +1638,7 @@ type DeleteKeyspaceRequest struct {
 
 func (x *DeleteKeyspaceRequest) Reset() {
 	*x = DeleteKeyspaceRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1528,7 +1650,7 @@ func (x *DeleteKeyspaceRequest) String() string {
 func (*DeleteKeyspaceRequest) ProtoMessage() {}
 
 func (x *DeleteKeyspaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[23]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1541,7 +1663,7 @@ func (x *DeleteKeyspaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeyspaceRequest.ProtoReflect.Descriptor instead.
 func (*DeleteKeyspaceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DeleteKeyspaceRequest) GetName() string {
@@ -1573,7 +1695,7 @@ type DeleteKeyspaceResponse struct {
 
 func (x *DeleteKeyspaceResponse) Reset() {
 	*x = DeleteKeyspaceResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1585,7 +1707,7 @@ func (x *DeleteKeyspaceResponse) String() string {
 func (*DeleteKeyspaceResponse) ProtoMessage() {}
 
 func (x *DeleteKeyspaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[24]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1598,7 +1720,7 @@ func (x *DeleteKeyspaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteKeyspaceResponse.ProtoReflect.Descriptor instead.
 func (*DeleteKeyspaceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{25}
 }
 
 type GetVSchemaRequest struct {
@@ -1610,7 +1732,7 @@ type GetVSchemaRequest struct {
 
 func (x *GetVSchemaRequest) Reset() {
 	*x = GetVSchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1622,7 +1744,7 @@ func (x *GetVSchemaRequest) String() string {
 func (*GetVSchemaRequest) ProtoMessage() {}
 
 func (x *GetVSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[25]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1635,7 +1757,7 @@ func (x *GetVSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetVSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GetVSchemaRequest) GetKeyspace() string {
@@ -1656,7 +1778,7 @@ type GetVSchemaResponse struct {
 
 func (x *GetVSchemaResponse) Reset() {
 	*x = GetVSchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1668,7 +1790,7 @@ func (x *GetVSchemaResponse) String() string {
 func (*GetVSchemaResponse) ProtoMessage() {}
 
 func (x *GetVSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[26]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1681,7 +1803,7 @@ func (x *GetVSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVSchemaResponse.ProtoReflect.Descriptor instead.
 func (*GetVSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetVSchemaResponse) GetJson() string {
@@ -1721,7 +1843,7 @@ type ApplyVSchemaRequest struct {
 
 func (x *ApplyVSchemaRequest) Reset() {
 	*x = ApplyVSchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1733,7 +1855,7 @@ func (x *ApplyVSchemaRequest) String() string {
 func (*ApplyVSchemaRequest) ProtoMessage() {}
 
 func (x *ApplyVSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[27]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1746,7 +1868,7 @@ func (x *ApplyVSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyVSchemaRequest.ProtoReflect.Descriptor instead.
 func (*ApplyVSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ApplyVSchemaRequest) GetKeyspace() string {
@@ -1796,7 +1918,7 @@ type ApplyVSchemaResponse struct {
 
 func (x *ApplyVSchemaResponse) Reset() {
 	*x = ApplyVSchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1808,7 +1930,7 @@ func (x *ApplyVSchemaResponse) String() string {
 func (*ApplyVSchemaResponse) ProtoMessage() {}
 
 func (x *ApplyVSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[28]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1821,7 +1943,7 @@ func (x *ApplyVSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplyVSchemaResponse.ProtoReflect.Descriptor instead.
 func (*ApplyVSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ApplyVSchemaResponse) GetJson() string {
@@ -1858,7 +1980,7 @@ type GetSchemaRequest struct {
 
 func (x *GetSchemaRequest) Reset() {
 	*x = GetSchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1870,7 +1992,7 @@ func (x *GetSchemaRequest) String() string {
 func (*GetSchemaRequest) ProtoMessage() {}
 
 func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[29]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1883,7 +2005,7 @@ func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetSchemaRequest) GetKeyspace() string {
@@ -1919,7 +2041,7 @@ type GetSchemaResponse struct {
 
 func (x *GetSchemaResponse) Reset() {
 	*x = GetSchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1931,7 +2053,7 @@ func (x *GetSchemaResponse) String() string {
 func (*GetSchemaResponse) ProtoMessage() {}
 
 func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[30]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1944,7 +2066,7 @@ func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*GetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetSchemaResponse) GetKeyspace() string {
@@ -1981,15 +2103,17 @@ type ApplySchemaRequest struct {
 	// sql holds one or more statements, separated by semicolons.
 	Sql *string `protobuf:"bytes,2,opt,name=sql" json:"sql,omitempty"`
 	// shards selects the shards to change; empty means all.
-	Shards        []string `protobuf:"bytes,3,rep,name=shards" json:"shards,omitempty"`
-	DryRun        *bool    `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Shards []string `protobuf:"bytes,3,rep,name=shards" json:"shards,omitempty"`
+	DryRun *bool    `protobuf:"varint,4,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	// reassign_definers replaces sql. See TabletService.ReassignDefiners.
+	ReassignDefiners *bool `protobuf:"varint,60,opt,name=reassign_definers,json=reassignDefiners" json:"reassign_definers,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ApplySchemaRequest) Reset() {
 	*x = ApplySchemaRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2001,7 +2125,7 @@ func (x *ApplySchemaRequest) String() string {
 func (*ApplySchemaRequest) ProtoMessage() {}
 
 func (x *ApplySchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[31]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2014,7 +2138,7 @@ func (x *ApplySchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySchemaRequest.ProtoReflect.Descriptor instead.
 func (*ApplySchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ApplySchemaRequest) GetKeyspace() string {
@@ -2045,6 +2169,13 @@ func (x *ApplySchemaRequest) GetDryRun() bool {
 	return false
 }
 
+func (x *ApplySchemaRequest) GetReassignDefiners() bool {
+	if x != nil && x.ReassignDefiners != nil {
+		return *x.ReassignDefiners
+	}
+	return false
+}
+
 type ApplySchemaResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// statements are the individual statements parsed from sql.
@@ -2058,7 +2189,7 @@ type ApplySchemaResponse struct {
 
 func (x *ApplySchemaResponse) Reset() {
 	*x = ApplySchemaResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2070,7 +2201,7 @@ func (x *ApplySchemaResponse) String() string {
 func (*ApplySchemaResponse) ProtoMessage() {}
 
 func (x *ApplySchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[32]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2083,7 +2214,7 @@ func (x *ApplySchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApplySchemaResponse.ProtoReflect.Descriptor instead.
 func (*ApplySchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{32}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ApplySchemaResponse) GetStatements() []string {
@@ -2121,7 +2252,7 @@ type ShardSchemaResult struct {
 
 func (x *ShardSchemaResult) Reset() {
 	*x = ShardSchemaResult{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2133,7 +2264,7 @@ func (x *ShardSchemaResult) String() string {
 func (*ShardSchemaResult) ProtoMessage() {}
 
 func (x *ShardSchemaResult) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[33]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2146,7 +2277,7 @@ func (x *ShardSchemaResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardSchemaResult.ProtoReflect.Descriptor instead.
 func (*ShardSchemaResult) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{33}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ShardSchemaResult) GetShard() string {
@@ -2198,7 +2329,7 @@ type CreateShardRequest struct {
 
 func (x *CreateShardRequest) Reset() {
 	*x = CreateShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2210,7 +2341,7 @@ func (x *CreateShardRequest) String() string {
 func (*CreateShardRequest) ProtoMessage() {}
 
 func (x *CreateShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[34]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2223,7 +2354,7 @@ func (x *CreateShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShardRequest.ProtoReflect.Descriptor instead.
 func (*CreateShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{34}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *CreateShardRequest) GetKeyspace() string {
@@ -2263,7 +2394,7 @@ type CreateShardResponse struct {
 
 func (x *CreateShardResponse) Reset() {
 	*x = CreateShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2275,7 +2406,7 @@ func (x *CreateShardResponse) String() string {
 func (*CreateShardResponse) ProtoMessage() {}
 
 func (x *CreateShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[35]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2288,7 +2419,7 @@ func (x *CreateShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateShardResponse.ProtoReflect.Descriptor instead.
 func (*CreateShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{35}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CreateShardResponse) GetShard() *topov1.Shard {
@@ -2308,7 +2439,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2320,7 +2451,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[36]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2333,7 +2464,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{36}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ListShardsRequest) GetKeyspace() string {
@@ -2354,7 +2485,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2366,7 +2497,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[37]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2379,7 +2510,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{37}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ListShardsResponse) GetShards() []*topov1.Shard {
@@ -2406,7 +2537,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2418,7 +2549,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[38]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2431,7 +2562,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{38}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetShardRequest) GetKeyspace() string {
@@ -2462,7 +2593,7 @@ type GetShardResponse struct {
 
 func (x *GetShardResponse) Reset() {
 	*x = GetShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2474,7 +2605,7 @@ func (x *GetShardResponse) String() string {
 func (*GetShardResponse) ProtoMessage() {}
 
 func (x *GetShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[39]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2487,7 +2618,7 @@ func (x *GetShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardResponse.ProtoReflect.Descriptor instead.
 func (*GetShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{39}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetShardResponse) GetShard() *topov1.Shard {
@@ -2538,7 +2669,7 @@ type UpdateShardRequest struct {
 
 func (x *UpdateShardRequest) Reset() {
 	*x = UpdateShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2550,7 +2681,7 @@ func (x *UpdateShardRequest) String() string {
 func (*UpdateShardRequest) ProtoMessage() {}
 
 func (x *UpdateShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[40]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2563,7 +2694,7 @@ func (x *UpdateShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShardRequest.ProtoReflect.Descriptor instead.
 func (*UpdateShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{40}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *UpdateShardRequest) GetKeyspace() string {
@@ -2603,7 +2734,7 @@ type UpdateShardResponse struct {
 
 func (x *UpdateShardResponse) Reset() {
 	*x = UpdateShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2615,7 +2746,7 @@ func (x *UpdateShardResponse) String() string {
 func (*UpdateShardResponse) ProtoMessage() {}
 
 func (x *UpdateShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[41]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2628,7 +2759,7 @@ func (x *UpdateShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateShardResponse.ProtoReflect.Descriptor instead.
 func (*UpdateShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{41}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *UpdateShardResponse) GetShard() *topov1.Shard {
@@ -2652,7 +2783,7 @@ type DeleteShardRequest struct {
 
 func (x *DeleteShardRequest) Reset() {
 	*x = DeleteShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2664,7 +2795,7 @@ func (x *DeleteShardRequest) String() string {
 func (*DeleteShardRequest) ProtoMessage() {}
 
 func (x *DeleteShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[42]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2677,7 +2808,7 @@ func (x *DeleteShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShardRequest.ProtoReflect.Descriptor instead.
 func (*DeleteShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{42}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DeleteShardRequest) GetKeyspace() string {
@@ -2716,7 +2847,7 @@ type DeleteShardResponse struct {
 
 func (x *DeleteShardResponse) Reset() {
 	*x = DeleteShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2728,7 +2859,7 @@ func (x *DeleteShardResponse) String() string {
 func (*DeleteShardResponse) ProtoMessage() {}
 
 func (x *DeleteShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[43]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2741,7 +2872,7 @@ func (x *DeleteShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShardResponse.ProtoReflect.Descriptor instead.
 func (*DeleteShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{43}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{44}
 }
 
 // Step is an action that an operation performed or, in a dry run, would perform.
@@ -2761,7 +2892,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2773,7 +2904,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[44]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2786,7 +2917,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{44}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Step) GetName() string {
@@ -2848,7 +2979,7 @@ type InitShardRequest struct {
 
 func (x *InitShardRequest) Reset() {
 	*x = InitShardRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2860,7 +2991,7 @@ func (x *InitShardRequest) String() string {
 func (*InitShardRequest) ProtoMessage() {}
 
 func (x *InitShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[45]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2873,7 +3004,7 @@ func (x *InitShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitShardRequest.ProtoReflect.Descriptor instead.
 func (*InitShardRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{45}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *InitShardRequest) GetKeyspace() string {
@@ -2928,7 +3059,7 @@ type InitShardResponse struct {
 
 func (x *InitShardResponse) Reset() {
 	*x = InitShardResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2940,7 +3071,7 @@ func (x *InitShardResponse) String() string {
 func (*InitShardResponse) ProtoMessage() {}
 
 func (x *InitShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[46]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2953,7 +3084,7 @@ func (x *InitShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InitShardResponse.ProtoReflect.Descriptor instead.
 func (*InitShardResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{46}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *InitShardResponse) GetShard() *topov1.Shard {
@@ -2986,7 +3117,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2998,7 +3129,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[47]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3011,7 +3142,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{47}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *VerifyRequest) GetKeyspace() string {
@@ -3058,7 +3189,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3070,7 +3201,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[48]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3083,7 +3214,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{48}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *VerifyResponse) GetWorkflow() *workflowv1.Workflow {
@@ -3109,7 +3240,7 @@ type ReparentPlannedRequest struct {
 
 func (x *ReparentPlannedRequest) Reset() {
 	*x = ReparentPlannedRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3121,7 +3252,7 @@ func (x *ReparentPlannedRequest) String() string {
 func (*ReparentPlannedRequest) ProtoMessage() {}
 
 func (x *ReparentPlannedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[49]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3134,7 +3265,7 @@ func (x *ReparentPlannedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentPlannedRequest.ProtoReflect.Descriptor instead.
 func (*ReparentPlannedRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{49}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ReparentPlannedRequest) GetKeyspace() string {
@@ -3189,7 +3320,7 @@ type ReparentPlannedResponse struct {
 
 func (x *ReparentPlannedResponse) Reset() {
 	*x = ReparentPlannedResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3201,7 +3332,7 @@ func (x *ReparentPlannedResponse) String() string {
 func (*ReparentPlannedResponse) ProtoMessage() {}
 
 func (x *ReparentPlannedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[50]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3214,7 +3345,7 @@ func (x *ReparentPlannedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentPlannedResponse.ProtoReflect.Descriptor instead.
 func (*ReparentPlannedResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{50}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReparentPlannedResponse) GetShard() *topov1.Shard {
@@ -3247,7 +3378,7 @@ type ReparentEmergencyRequest struct {
 
 func (x *ReparentEmergencyRequest) Reset() {
 	*x = ReparentEmergencyRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3259,7 +3390,7 @@ func (x *ReparentEmergencyRequest) String() string {
 func (*ReparentEmergencyRequest) ProtoMessage() {}
 
 func (x *ReparentEmergencyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[51]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3272,7 +3403,7 @@ func (x *ReparentEmergencyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentEmergencyRequest.ProtoReflect.Descriptor instead.
 func (*ReparentEmergencyRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{51}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ReparentEmergencyRequest) GetKeyspace() string {
@@ -3327,7 +3458,7 @@ type ReparentEmergencyResponse struct {
 
 func (x *ReparentEmergencyResponse) Reset() {
 	*x = ReparentEmergencyResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3339,7 +3470,7 @@ func (x *ReparentEmergencyResponse) String() string {
 func (*ReparentEmergencyResponse) ProtoMessage() {}
 
 func (x *ReparentEmergencyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[52]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3352,7 +3483,7 @@ func (x *ReparentEmergencyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReparentEmergencyResponse.ProtoReflect.Descriptor instead.
 func (*ReparentEmergencyResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{52}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ReparentEmergencyResponse) GetShard() *topov1.Shard {
@@ -3381,7 +3512,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3393,7 +3524,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[53]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3406,7 +3537,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{53}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListTransactionsRequest) GetKeyspace() string {
@@ -3439,7 +3570,7 @@ type ListTransactionsResponse struct {
 
 func (x *ListTransactionsResponse) Reset() {
 	*x = ListTransactionsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3451,7 +3582,7 @@ func (x *ListTransactionsResponse) String() string {
 func (*ListTransactionsResponse) ProtoMessage() {}
 
 func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[54]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3464,7 +3595,7 @@ func (x *ListTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*ListTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{54}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListTransactionsResponse) GetTransactions() []*tabletv1.Transaction {
@@ -3485,7 +3616,7 @@ type RetryTransactionRequest struct {
 
 func (x *RetryTransactionRequest) Reset() {
 	*x = RetryTransactionRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3497,7 +3628,7 @@ func (x *RetryTransactionRequest) String() string {
 func (*RetryTransactionRequest) ProtoMessage() {}
 
 func (x *RetryTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[55]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3510,7 +3641,7 @@ func (x *RetryTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryTransactionRequest.ProtoReflect.Descriptor instead.
 func (*RetryTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{55}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RetryTransactionRequest) GetKeyspace() string {
@@ -3542,7 +3673,7 @@ type RetryTransactionResponse struct {
 
 func (x *RetryTransactionResponse) Reset() {
 	*x = RetryTransactionResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3554,7 +3685,7 @@ func (x *RetryTransactionResponse) String() string {
 func (*RetryTransactionResponse) ProtoMessage() {}
 
 func (x *RetryTransactionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[56]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3567,7 +3698,7 @@ func (x *RetryTransactionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryTransactionResponse.ProtoReflect.Descriptor instead.
 func (*RetryTransactionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{56}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{57}
 }
 
 type DiscardTransactionRequest struct {
@@ -3581,7 +3712,7 @@ type DiscardTransactionRequest struct {
 
 func (x *DiscardTransactionRequest) Reset() {
 	*x = DiscardTransactionRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3593,7 +3724,7 @@ func (x *DiscardTransactionRequest) String() string {
 func (*DiscardTransactionRequest) ProtoMessage() {}
 
 func (x *DiscardTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[57]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3606,7 +3737,7 @@ func (x *DiscardTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardTransactionRequest.ProtoReflect.Descriptor instead.
 func (*DiscardTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{57}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *DiscardTransactionRequest) GetKeyspace() string {
@@ -3638,7 +3769,7 @@ type DiscardTransactionResponse struct {
 
 func (x *DiscardTransactionResponse) Reset() {
 	*x = DiscardTransactionResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3650,7 +3781,7 @@ func (x *DiscardTransactionResponse) String() string {
 func (*DiscardTransactionResponse) ProtoMessage() {}
 
 func (x *DiscardTransactionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[58]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3663,7 +3794,7 @@ func (x *DiscardTransactionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardTransactionResponse.ProtoReflect.Descriptor instead.
 func (*DiscardTransactionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{58}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{59}
 }
 
 type ListTabletsRequest struct {
@@ -3677,7 +3808,7 @@ type ListTabletsRequest struct {
 
 func (x *ListTabletsRequest) Reset() {
 	*x = ListTabletsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3689,7 +3820,7 @@ func (x *ListTabletsRequest) String() string {
 func (*ListTabletsRequest) ProtoMessage() {}
 
 func (x *ListTabletsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[59]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3702,7 +3833,7 @@ func (x *ListTabletsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTabletsRequest.ProtoReflect.Descriptor instead.
 func (*ListTabletsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{59}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ListTabletsRequest) GetKeyspace() string {
@@ -3735,7 +3866,7 @@ type ListTabletsResponse struct {
 
 func (x *ListTabletsResponse) Reset() {
 	*x = ListTabletsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3747,7 +3878,7 @@ func (x *ListTabletsResponse) String() string {
 func (*ListTabletsResponse) ProtoMessage() {}
 
 func (x *ListTabletsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[60]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3760,7 +3891,7 @@ func (x *ListTabletsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTabletsResponse.ProtoReflect.Descriptor instead.
 func (*ListTabletsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{60}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ListTabletsResponse) GetTablets() []*TabletStatus {
@@ -3779,7 +3910,7 @@ type GetTabletRequest struct {
 
 func (x *GetTabletRequest) Reset() {
 	*x = GetTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3791,7 +3922,7 @@ func (x *GetTabletRequest) String() string {
 func (*GetTabletRequest) ProtoMessage() {}
 
 func (x *GetTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[61]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3804,7 +3935,7 @@ func (x *GetTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletRequest.ProtoReflect.Descriptor instead.
 func (*GetTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{61}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetTabletRequest) GetAlias() string {
@@ -3823,7 +3954,7 @@ type GetTabletResponse struct {
 
 func (x *GetTabletResponse) Reset() {
 	*x = GetTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3835,7 +3966,7 @@ func (x *GetTabletResponse) String() string {
 func (*GetTabletResponse) ProtoMessage() {}
 
 func (x *GetTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[62]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3848,7 +3979,7 @@ func (x *GetTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletResponse.ProtoReflect.Descriptor instead.
 func (*GetTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{62}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GetTabletResponse) GetTablet() *TabletStatus {
@@ -3867,7 +3998,7 @@ type GetTabletStatusRequest struct {
 
 func (x *GetTabletStatusRequest) Reset() {
 	*x = GetTabletStatusRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3879,7 +4010,7 @@ func (x *GetTabletStatusRequest) String() string {
 func (*GetTabletStatusRequest) ProtoMessage() {}
 
 func (x *GetTabletStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[63]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3892,7 +4023,7 @@ func (x *GetTabletStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetTabletStatusRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{63}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetTabletStatusRequest) GetAlias() string {
@@ -3911,7 +4042,7 @@ type GetTabletStatusResponse struct {
 
 func (x *GetTabletStatusResponse) Reset() {
 	*x = GetTabletStatusResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3923,7 +4054,7 @@ func (x *GetTabletStatusResponse) String() string {
 func (*GetTabletStatusResponse) ProtoMessage() {}
 
 func (x *GetTabletStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[64]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3936,7 +4067,7 @@ func (x *GetTabletStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTabletStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetTabletStatusResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{64}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetTabletStatusResponse) GetStatus() *tabletv1.FullStatus {
@@ -3956,7 +4087,7 @@ type SetTabletTypeRequest struct {
 
 func (x *SetTabletTypeRequest) Reset() {
 	*x = SetTabletTypeRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3968,7 +4099,7 @@ func (x *SetTabletTypeRequest) String() string {
 func (*SetTabletTypeRequest) ProtoMessage() {}
 
 func (x *SetTabletTypeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[65]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3981,7 +4112,7 @@ func (x *SetTabletTypeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTabletTypeRequest.ProtoReflect.Descriptor instead.
 func (*SetTabletTypeRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{65}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SetTabletTypeRequest) GetAlias() string {
@@ -4007,7 +4138,7 @@ type SetTabletTypeResponse struct {
 
 func (x *SetTabletTypeResponse) Reset() {
 	*x = SetTabletTypeResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4019,7 +4150,7 @@ func (x *SetTabletTypeResponse) String() string {
 func (*SetTabletTypeResponse) ProtoMessage() {}
 
 func (x *SetTabletTypeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[66]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4032,7 +4163,7 @@ func (x *SetTabletTypeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTabletTypeResponse.ProtoReflect.Descriptor instead.
 func (*SetTabletTypeResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{66}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *SetTabletTypeResponse) GetTablet() *topov1.Tablet {
@@ -4055,7 +4186,7 @@ type UpdateTabletRequest struct {
 
 func (x *UpdateTabletRequest) Reset() {
 	*x = UpdateTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4067,7 +4198,7 @@ func (x *UpdateTabletRequest) String() string {
 func (*UpdateTabletRequest) ProtoMessage() {}
 
 func (x *UpdateTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[67]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4080,7 +4211,7 @@ func (x *UpdateTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTabletRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{67}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *UpdateTabletRequest) GetAlias() string {
@@ -4113,7 +4244,7 @@ type UpdateTabletResponse struct {
 
 func (x *UpdateTabletResponse) Reset() {
 	*x = UpdateTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4125,7 +4256,7 @@ func (x *UpdateTabletResponse) String() string {
 func (*UpdateTabletResponse) ProtoMessage() {}
 
 func (x *UpdateTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[68]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4138,7 +4269,7 @@ func (x *UpdateTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTabletResponse.ProtoReflect.Descriptor instead.
 func (*UpdateTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{68}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *UpdateTabletResponse) GetTablet() *topov1.Tablet {
@@ -4160,7 +4291,7 @@ type StartTabletRequest struct {
 
 func (x *StartTabletRequest) Reset() {
 	*x = StartTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4172,7 +4303,7 @@ func (x *StartTabletRequest) String() string {
 func (*StartTabletRequest) ProtoMessage() {}
 
 func (x *StartTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[69]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4185,7 +4316,7 @@ func (x *StartTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartTabletRequest.ProtoReflect.Descriptor instead.
 func (*StartTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{69}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *StartTabletRequest) GetAlias() string {
@@ -4210,7 +4341,7 @@ type StartTabletResponse struct {
 
 func (x *StartTabletResponse) Reset() {
 	*x = StartTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4222,7 +4353,7 @@ func (x *StartTabletResponse) String() string {
 func (*StartTabletResponse) ProtoMessage() {}
 
 func (x *StartTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[70]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4235,7 +4366,7 @@ func (x *StartTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartTabletResponse.ProtoReflect.Descriptor instead.
 func (*StartTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{70}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{71}
 }
 
 type StopTabletRequest struct {
@@ -4251,7 +4382,7 @@ type StopTabletRequest struct {
 
 func (x *StopTabletRequest) Reset() {
 	*x = StopTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4263,7 +4394,7 @@ func (x *StopTabletRequest) String() string {
 func (*StopTabletRequest) ProtoMessage() {}
 
 func (x *StopTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[71]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4276,7 +4407,7 @@ func (x *StopTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopTabletRequest.ProtoReflect.Descriptor instead.
 func (*StopTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{71}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *StopTabletRequest) GetAlias() string {
@@ -4311,7 +4442,7 @@ type StopTabletResponse struct {
 
 func (x *StopTabletResponse) Reset() {
 	*x = StopTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4323,7 +4454,7 @@ func (x *StopTabletResponse) String() string {
 func (*StopTabletResponse) ProtoMessage() {}
 
 func (x *StopTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[72]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4336,7 +4467,7 @@ func (x *StopTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopTabletResponse.ProtoReflect.Descriptor instead.
 func (*StopTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{72}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *StopTabletResponse) GetKilled() bool {
@@ -4357,7 +4488,7 @@ type DeleteTabletRequest struct {
 
 func (x *DeleteTabletRequest) Reset() {
 	*x = DeleteTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4369,7 +4500,7 @@ func (x *DeleteTabletRequest) String() string {
 func (*DeleteTabletRequest) ProtoMessage() {}
 
 func (x *DeleteTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[73]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4382,7 +4513,7 @@ func (x *DeleteTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTabletRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{73}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DeleteTabletRequest) GetAlias() string {
@@ -4407,7 +4538,7 @@ type DeleteTabletResponse struct {
 
 func (x *DeleteTabletResponse) Reset() {
 	*x = DeleteTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4419,7 +4550,7 @@ func (x *DeleteTabletResponse) String() string {
 func (*DeleteTabletResponse) ProtoMessage() {}
 
 func (x *DeleteTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[74]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4432,14 +4563,14 @@ func (x *DeleteTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTabletResponse.ProtoReflect.Descriptor instead.
 func (*DeleteTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{74}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{75}
 }
 
 type SetUserRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// password is sent in cleartext, so the connection must be trusted. Only hashes are stored. If
-	// absent, the password is unchanged, and a new user gets an empty password.
+	// absent, the password is unchanged. A new user needs this field, which may be empty.
 	Password *string `protobuf:"bytes,2,opt,name=password" json:"password,omitempty"`
 	// keyspaces lists the keyspaces that the user may access. Absent means unchanged, and an empty
 	// list means all.
@@ -4448,13 +4579,25 @@ type SetUserRequest struct {
 	// The next two fields are described in pelorus.topo.v1.User. Absent means unchanged.
 	ReadSplitting        *string `protobuf:"bytes,7,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
 	MaxReplicaLagSeconds *uint32 `protobuf:"varint,8,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// host selects the account; absent means "%".
+	Host *string `protobuf:"bytes,20,opt,name=host" json:"host,omitempty"`
+	// require is "NONE", "SSL" or "X509".
+	Require        *string `protobuf:"bytes,21,opt,name=require" json:"require,omitempty"`
+	Locked         *bool   `protobuf:"varint,22,opt,name=locked" json:"locked,omitempty"`
+	MaxConnections *uint32 `protobuf:"varint,23,opt,name=max_connections,json=maxConnections" json:"max_connections,omitempty"`
+	// auth_plugin selects how password is stored.
+	AuthPlugin *string `protobuf:"bytes,24,opt,name=auth_plugin,json=authPlugin" json:"auth_plugin,omitempty"`
+	// admin replaces the grants with ALL PRIVILEGES ON *.* WITH GRANT OPTION.
+	Admin *bool `protobuf:"varint,25,opt,name=admin" json:"admin,omitempty"`
+	// no_grants removes all grants.
+	NoGrants      *bool `protobuf:"varint,26,opt,name=no_grants,json=noGrants" json:"no_grants,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetUserRequest) Reset() {
 	*x = SetUserRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4466,7 +4609,7 @@ func (x *SetUserRequest) String() string {
 func (*SetUserRequest) ProtoMessage() {}
 
 func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[75]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4479,7 +4622,7 @@ func (x *SetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserRequest.ProtoReflect.Descriptor instead.
 func (*SetUserRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{75}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SetUserRequest) GetName() string {
@@ -4524,6 +4667,55 @@ func (x *SetUserRequest) GetMaxReplicaLagSeconds() uint32 {
 	return 0
 }
 
+func (x *SetUserRequest) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *SetUserRequest) GetRequire() string {
+	if x != nil && x.Require != nil {
+		return *x.Require
+	}
+	return ""
+}
+
+func (x *SetUserRequest) GetLocked() bool {
+	if x != nil && x.Locked != nil {
+		return *x.Locked
+	}
+	return false
+}
+
+func (x *SetUserRequest) GetMaxConnections() uint32 {
+	if x != nil && x.MaxConnections != nil {
+		return *x.MaxConnections
+	}
+	return 0
+}
+
+func (x *SetUserRequest) GetAuthPlugin() string {
+	if x != nil && x.AuthPlugin != nil {
+		return *x.AuthPlugin
+	}
+	return ""
+}
+
+func (x *SetUserRequest) GetAdmin() bool {
+	if x != nil && x.Admin != nil {
+		return *x.Admin
+	}
+	return false
+}
+
+func (x *SetUserRequest) GetNoGrants() bool {
+	if x != nil && x.NoGrants != nil {
+		return *x.NoGrants
+	}
+	return false
+}
+
 type KeyspaceList struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Names         []string               `protobuf:"bytes,1,rep,name=names" json:"names,omitempty"`
@@ -4533,7 +4725,7 @@ type KeyspaceList struct {
 
 func (x *KeyspaceList) Reset() {
 	*x = KeyspaceList{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4545,7 +4737,7 @@ func (x *KeyspaceList) String() string {
 func (*KeyspaceList) ProtoMessage() {}
 
 func (x *KeyspaceList) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[76]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4558,7 +4750,7 @@ func (x *KeyspaceList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceList.ProtoReflect.Descriptor instead.
 func (*KeyspaceList) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{76}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *KeyspaceList) GetNames() []string {
@@ -4571,13 +4763,15 @@ func (x *KeyspaceList) GetNames() []string {
 type SetUserResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          *UserInfo              `protobuf:"bytes,1,opt,name=user" json:"user,omitempty"`
+	Created       *bool                  `protobuf:"varint,20,opt,name=created" json:"created,omitempty"`
+	Warnings      []string               `protobuf:"bytes,21,rep,name=warnings" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SetUserResponse) Reset() {
 	*x = SetUserResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4589,7 +4783,7 @@ func (x *SetUserResponse) String() string {
 func (*SetUserResponse) ProtoMessage() {}
 
 func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[77]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4602,12 +4796,26 @@ func (x *SetUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetUserResponse.ProtoReflect.Descriptor instead.
 func (*SetUserResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{77}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SetUserResponse) GetUser() *UserInfo {
 	if x != nil {
 		return x.User
+	}
+	return nil
+}
+
+func (x *SetUserResponse) GetCreated() bool {
+	if x != nil && x.Created != nil {
+		return *x.Created
+	}
+	return false
+}
+
+func (x *SetUserResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -4621,13 +4829,21 @@ type UserInfo struct {
 	ReadOnly             *bool                  `protobuf:"varint,4,opt,name=read_only,json=readOnly" json:"read_only,omitempty"`
 	ReadSplitting        *string                `protobuf:"bytes,7,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
 	MaxReplicaLagSeconds *uint32                `protobuf:"varint,8,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	Host                 *string                `protobuf:"bytes,20,opt,name=host" json:"host,omitempty"`
+	Require              *string                `protobuf:"bytes,21,opt,name=require" json:"require,omitempty"`
+	Locked               *bool                  `protobuf:"varint,22,opt,name=locked" json:"locked,omitempty"`
+	MaxConnections       *uint32                `protobuf:"varint,23,opt,name=max_connections,json=maxConnections" json:"max_connections,omitempty"`
+	AuthPlugin           *string                `protobuf:"bytes,24,opt,name=auth_plugin,json=authPlugin" json:"auth_plugin,omitempty"`
+	// grants are the rows of SHOW GRANTS. keyspaces and read_only summarize them; keyspaces is empty
+	// for all and ["-"] for none.
+	Grants        []string `protobuf:"bytes,25,rep,name=grants" json:"grants,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UserInfo) Reset() {
 	*x = UserInfo{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4639,7 +4855,7 @@ func (x *UserInfo) String() string {
 func (*UserInfo) ProtoMessage() {}
 
 func (x *UserInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[78]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4652,7 +4868,7 @@ func (x *UserInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserInfo.ProtoReflect.Descriptor instead.
 func (*UserInfo) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{78}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *UserInfo) GetName() string {
@@ -4697,6 +4913,48 @@ func (x *UserInfo) GetMaxReplicaLagSeconds() uint32 {
 	return 0
 }
 
+func (x *UserInfo) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *UserInfo) GetRequire() string {
+	if x != nil && x.Require != nil {
+		return *x.Require
+	}
+	return ""
+}
+
+func (x *UserInfo) GetLocked() bool {
+	if x != nil && x.Locked != nil {
+		return *x.Locked
+	}
+	return false
+}
+
+func (x *UserInfo) GetMaxConnections() uint32 {
+	if x != nil && x.MaxConnections != nil {
+		return *x.MaxConnections
+	}
+	return 0
+}
+
+func (x *UserInfo) GetAuthPlugin() string {
+	if x != nil && x.AuthPlugin != nil {
+		return *x.AuthPlugin
+	}
+	return ""
+}
+
+func (x *UserInfo) GetGrants() []string {
+	if x != nil {
+		return x.Grants
+	}
+	return nil
+}
+
 type ListUsersRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -4705,7 +4963,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4717,7 +4975,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[79]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4730,19 +4988,21 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{79}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{80}
 }
 
 type ListUsersResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Users         []*UserInfo            `protobuf:"bytes,1,rep,name=users" json:"users,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Users []*UserInfo            `protobuf:"bytes,1,rep,name=users" json:"users,omitempty"`
+	// supports_accounts is the capability for hosts, grants and connections.
+	SupportsAccounts *bool `protobuf:"varint,20,opt,name=supports_accounts,json=supportsAccounts" json:"supports_accounts,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ListUsersResponse) Reset() {
 	*x = ListUsersResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4754,7 +5014,7 @@ func (x *ListUsersResponse) String() string {
 func (*ListUsersResponse) ProtoMessage() {}
 
 func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[80]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4767,7 +5027,7 @@ func (x *ListUsersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersResponse.ProtoReflect.Descriptor instead.
 func (*ListUsersResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{80}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ListUsersResponse) GetUsers() []*UserInfo {
@@ -4777,16 +5037,25 @@ func (x *ListUsersResponse) GetUsers() []*UserInfo {
 	return nil
 }
 
+func (x *ListUsersResponse) GetSupportsAccounts() bool {
+	if x != nil && x.SupportsAccounts != nil {
+		return *x.SupportsAccounts
+	}
+	return false
+}
+
 type DeleteUserRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	// host selects one account; absent means all accounts of the user.
+	Host          *string `protobuf:"bytes,20,opt,name=host" json:"host,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4798,7 +5067,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[81]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4811,7 +5080,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{81}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -4821,15 +5090,23 @@ func (x *DeleteUserRequest) GetName() string {
 	return ""
 }
 
+func (x *DeleteUserRequest) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
 type DeleteUserResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Warnings      []string               `protobuf:"bytes,20,rep,name=warnings" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeleteUserResponse) Reset() {
 	*x = DeleteUserResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4841,7 +5118,7 @@ func (x *DeleteUserResponse) String() string {
 func (*DeleteUserResponse) ProtoMessage() {}
 
 func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[82]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4854,7 +5131,477 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{82}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{83}
+}
+
+func (x *DeleteUserResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type RenameUserRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	// host defaults to "%", and new_host to host.
+	Host          *string `protobuf:"bytes,2,opt,name=host" json:"host,omitempty"`
+	NewName       *string `protobuf:"bytes,3,opt,name=new_name,json=newName" json:"new_name,omitempty"`
+	NewHost       *string `protobuf:"bytes,4,opt,name=new_host,json=newHost" json:"new_host,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenameUserRequest) Reset() {
+	*x = RenameUserRequest{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenameUserRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenameUserRequest) ProtoMessage() {}
+
+func (x *RenameUserRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenameUserRequest.ProtoReflect.Descriptor instead.
+func (*RenameUserRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{84}
+}
+
+func (x *RenameUserRequest) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *RenameUserRequest) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *RenameUserRequest) GetNewName() string {
+	if x != nil && x.NewName != nil {
+		return *x.NewName
+	}
+	return ""
+}
+
+func (x *RenameUserRequest) GetNewHost() string {
+	if x != nil && x.NewHost != nil {
+		return *x.NewHost
+	}
+	return ""
+}
+
+type RenameUserResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Warnings      []string               `protobuf:"bytes,1,rep,name=warnings" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenameUserResponse) Reset() {
+	*x = RenameUserResponse{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenameUserResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenameUserResponse) ProtoMessage() {}
+
+func (x *RenameUserResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenameUserResponse.ProtoReflect.Descriptor instead.
+func (*RenameUserResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{85}
+}
+
+func (x *RenameUserResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type ChangeGrantsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
+	// host defaults to "%".
+	Host *string `protobuf:"bytes,2,opt,name=host" json:"host,omitempty"`
+	// privileges are SQL names, such as "SELECT", "ALL" and "GRANT OPTION".
+	Privileges []string `protobuf:"bytes,3,rep,name=privileges" json:"privileges,omitempty"`
+	// object is "*.*", "KEYSPACE.*" or "KEYSPACE.TABLE", without quotes.
+	Object        *string `protobuf:"bytes,4,opt,name=object" json:"object,omitempty"`
+	Revoke        *bool   `protobuf:"varint,5,opt,name=revoke" json:"revoke,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeGrantsRequest) Reset() {
+	*x = ChangeGrantsRequest{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeGrantsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeGrantsRequest) ProtoMessage() {}
+
+func (x *ChangeGrantsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeGrantsRequest.ProtoReflect.Descriptor instead.
+func (*ChangeGrantsRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{86}
+}
+
+func (x *ChangeGrantsRequest) GetName() string {
+	if x != nil && x.Name != nil {
+		return *x.Name
+	}
+	return ""
+}
+
+func (x *ChangeGrantsRequest) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *ChangeGrantsRequest) GetPrivileges() []string {
+	if x != nil {
+		return x.Privileges
+	}
+	return nil
+}
+
+func (x *ChangeGrantsRequest) GetObject() string {
+	if x != nil && x.Object != nil {
+		return *x.Object
+	}
+	return ""
+}
+
+func (x *ChangeGrantsRequest) GetRevoke() bool {
+	if x != nil && x.Revoke != nil {
+		return *x.Revoke
+	}
+	return false
+}
+
+type ChangeGrantsResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          *UserInfo              `protobuf:"bytes,1,opt,name=user" json:"user,omitempty"`
+	Warnings      []string               `protobuf:"bytes,2,rep,name=warnings" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeGrantsResponse) Reset() {
+	*x = ChangeGrantsResponse{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeGrantsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeGrantsResponse) ProtoMessage() {}
+
+func (x *ChangeGrantsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeGrantsResponse.ProtoReflect.Descriptor instead.
+func (*ChangeGrantsResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{87}
+}
+
+func (x *ChangeGrantsResponse) GetUser() *UserInfo {
+	if x != nil {
+		return x.User
+	}
+	return nil
+}
+
+func (x *ChangeGrantsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type ListConnectionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// user limits the response; absent means all.
+	User          *string `protobuf:"bytes,1,opt,name=user" json:"user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListConnectionsRequest) Reset() {
+	*x = ListConnectionsRequest{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListConnectionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListConnectionsRequest) ProtoMessage() {}
+
+func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListConnectionsRequest.ProtoReflect.Descriptor instead.
+func (*ListConnectionsRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{88}
+}
+
+func (x *ListConnectionsRequest) GetUser() string {
+	if x != nil && x.User != nil {
+		return *x.User
+	}
+	return ""
+}
+
+type ListConnectionsResponse struct {
+	state         protoimpl.MessageState     `protogen:"open.v1"`
+	Connections   []*topov1.ClientConnection `protobuf:"bytes,1,rep,name=connections" json:"connections,omitempty"`
+	Warnings      []string                   `protobuf:"bytes,2,rep,name=warnings" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListConnectionsResponse) Reset() {
+	*x = ListConnectionsResponse{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListConnectionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListConnectionsResponse) ProtoMessage() {}
+
+func (x *ListConnectionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListConnectionsResponse.ProtoReflect.Descriptor instead.
+func (*ListConnectionsResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{89}
+}
+
+func (x *ListConnectionsResponse) GetConnections() []*topov1.ClientConnection {
+	if x != nil {
+		return x.Connections
+	}
+	return nil
+}
+
+func (x *ListConnectionsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
+type KillConnectionsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At least one of id and user is required.
+	Id      *uint32 `protobuf:"varint,1,opt,name=id" json:"id,omitempty"`
+	User    *string `protobuf:"bytes,2,opt,name=user" json:"user,omitempty"`
+	Gateway *string `protobuf:"bytes,3,opt,name=gateway" json:"gateway,omitempty"`
+	// query_only ends the running statement and keeps the connection.
+	QueryOnly     *bool `protobuf:"varint,4,opt,name=query_only,json=queryOnly" json:"query_only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KillConnectionsRequest) Reset() {
+	*x = KillConnectionsRequest{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KillConnectionsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KillConnectionsRequest) ProtoMessage() {}
+
+func (x *KillConnectionsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KillConnectionsRequest.ProtoReflect.Descriptor instead.
+func (*KillConnectionsRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{90}
+}
+
+func (x *KillConnectionsRequest) GetId() uint32 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *KillConnectionsRequest) GetUser() string {
+	if x != nil && x.User != nil {
+		return *x.User
+	}
+	return ""
+}
+
+func (x *KillConnectionsRequest) GetGateway() string {
+	if x != nil && x.Gateway != nil {
+		return *x.Gateway
+	}
+	return ""
+}
+
+func (x *KillConnectionsRequest) GetQueryOnly() bool {
+	if x != nil && x.QueryOnly != nil {
+		return *x.QueryOnly
+	}
+	return false
+}
+
+type KillConnectionsResponse struct {
+	state         protoimpl.MessageState     `protogen:"open.v1"`
+	Connections   []*topov1.ClientConnection `protobuf:"bytes,1,rep,name=connections" json:"connections,omitempty"`
+	Warnings      []string                   `protobuf:"bytes,2,rep,name=warnings" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *KillConnectionsResponse) Reset() {
+	*x = KillConnectionsResponse{}
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *KillConnectionsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*KillConnectionsResponse) ProtoMessage() {}
+
+func (x *KillConnectionsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use KillConnectionsResponse.ProtoReflect.Descriptor instead.
+func (*KillConnectionsResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{91}
+}
+
+func (x *KillConnectionsResponse) GetConnections() []*topov1.ClientConnection {
+	if x != nil {
+		return x.Connections
+	}
+	return nil
+}
+
+func (x *KillConnectionsResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type ListWorkflowsRequest struct {
@@ -4870,7 +5617,7 @@ type ListWorkflowsRequest struct {
 
 func (x *ListWorkflowsRequest) Reset() {
 	*x = ListWorkflowsRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4882,7 +5629,7 @@ func (x *ListWorkflowsRequest) String() string {
 func (*ListWorkflowsRequest) ProtoMessage() {}
 
 func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[83]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4895,7 +5642,7 @@ func (x *ListWorkflowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsRequest.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{83}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ListWorkflowsRequest) GetKeyspace() string {
@@ -4928,7 +5675,7 @@ type ListWorkflowsResponse struct {
 
 func (x *ListWorkflowsResponse) Reset() {
 	*x = ListWorkflowsResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4940,7 +5687,7 @@ func (x *ListWorkflowsResponse) String() string {
 func (*ListWorkflowsResponse) ProtoMessage() {}
 
 func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[84]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4953,7 +5700,7 @@ func (x *ListWorkflowsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWorkflowsResponse.ProtoReflect.Descriptor instead.
 func (*ListWorkflowsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{84}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListWorkflowsResponse) GetWorkflows() []*workflowv1.Workflow {
@@ -4976,7 +5723,7 @@ type GetWorkflowRequest struct {
 
 func (x *GetWorkflowRequest) Reset() {
 	*x = GetWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4988,7 +5735,7 @@ func (x *GetWorkflowRequest) String() string {
 func (*GetWorkflowRequest) ProtoMessage() {}
 
 func (x *GetWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[85]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5001,7 +5748,7 @@ func (x *GetWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*GetWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{85}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *GetWorkflowRequest) GetId() string {
@@ -5034,7 +5781,7 @@ type GetWorkflowResponse struct {
 
 func (x *GetWorkflowResponse) Reset() {
 	*x = GetWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5046,7 +5793,7 @@ func (x *GetWorkflowResponse) String() string {
 func (*GetWorkflowResponse) ProtoMessage() {}
 
 func (x *GetWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[86]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5059,7 +5806,7 @@ func (x *GetWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*GetWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{86}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *GetWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5078,7 +5825,7 @@ type PauseWorkflowRequest struct {
 
 func (x *PauseWorkflowRequest) Reset() {
 	*x = PauseWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5090,7 +5837,7 @@ func (x *PauseWorkflowRequest) String() string {
 func (*PauseWorkflowRequest) ProtoMessage() {}
 
 func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[87]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5103,7 +5850,7 @@ func (x *PauseWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{87}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *PauseWorkflowRequest) GetId() string {
@@ -5122,7 +5869,7 @@ type PauseWorkflowResponse struct {
 
 func (x *PauseWorkflowResponse) Reset() {
 	*x = PauseWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5134,7 +5881,7 @@ func (x *PauseWorkflowResponse) String() string {
 func (*PauseWorkflowResponse) ProtoMessage() {}
 
 func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[88]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5147,7 +5894,7 @@ func (x *PauseWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PauseWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*PauseWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{88}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *PauseWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5166,7 +5913,7 @@ type ResumeWorkflowRequest struct {
 
 func (x *ResumeWorkflowRequest) Reset() {
 	*x = ResumeWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5178,7 +5925,7 @@ func (x *ResumeWorkflowRequest) String() string {
 func (*ResumeWorkflowRequest) ProtoMessage() {}
 
 func (x *ResumeWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[89]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5191,7 +5938,7 @@ func (x *ResumeWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*ResumeWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{89}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ResumeWorkflowRequest) GetId() string {
@@ -5210,7 +5957,7 @@ type ResumeWorkflowResponse struct {
 
 func (x *ResumeWorkflowResponse) Reset() {
 	*x = ResumeWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5222,7 +5969,7 @@ func (x *ResumeWorkflowResponse) String() string {
 func (*ResumeWorkflowResponse) ProtoMessage() {}
 
 func (x *ResumeWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[90]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5235,7 +5982,7 @@ func (x *ResumeWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*ResumeWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{90}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ResumeWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5256,7 +6003,7 @@ type CancelWorkflowRequest struct {
 
 func (x *CancelWorkflowRequest) Reset() {
 	*x = CancelWorkflowRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5268,7 +6015,7 @@ func (x *CancelWorkflowRequest) String() string {
 func (*CancelWorkflowRequest) ProtoMessage() {}
 
 func (x *CancelWorkflowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[91]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5281,7 +6028,7 @@ func (x *CancelWorkflowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelWorkflowRequest.ProtoReflect.Descriptor instead.
 func (*CancelWorkflowRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{91}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *CancelWorkflowRequest) GetId() string {
@@ -5307,7 +6054,7 @@ type CancelWorkflowResponse struct {
 
 func (x *CancelWorkflowResponse) Reset() {
 	*x = CancelWorkflowResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5319,7 +6066,7 @@ func (x *CancelWorkflowResponse) String() string {
 func (*CancelWorkflowResponse) ProtoMessage() {}
 
 func (x *CancelWorkflowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[92]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5332,7 +6079,7 @@ func (x *CancelWorkflowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelWorkflowResponse.ProtoReflect.Descriptor instead.
 func (*CancelWorkflowResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{92}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *CancelWorkflowResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5362,7 +6109,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5374,7 +6121,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[93]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5387,7 +6134,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{93}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Upgrade) GetNewest() string {
@@ -5442,7 +6189,7 @@ type UpgradeComponent struct {
 
 func (x *UpgradeComponent) Reset() {
 	*x = UpgradeComponent{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5454,7 +6201,7 @@ func (x *UpgradeComponent) String() string {
 func (*UpgradeComponent) ProtoMessage() {}
 
 func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[94]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5467,7 +6214,7 @@ func (x *UpgradeComponent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeComponent.ProtoReflect.Descriptor instead.
 func (*UpgradeComponent) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{94}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *UpgradeComponent) GetKind() string {
@@ -5507,7 +6254,7 @@ type Capabilities struct {
 
 func (x *Capabilities) Reset() {
 	*x = Capabilities{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5519,7 +6266,7 @@ func (x *Capabilities) String() string {
 func (*Capabilities) ProtoMessage() {}
 
 func (x *Capabilities) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[95]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5532,7 +6279,7 @@ func (x *Capabilities) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Capabilities.ProtoReflect.Descriptor instead.
 func (*Capabilities) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{95}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Capabilities) GetNames() []string {
@@ -5555,7 +6302,7 @@ type UpgradeStep struct {
 
 func (x *UpgradeStep) Reset() {
 	*x = UpgradeStep{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5567,7 +6314,7 @@ func (x *UpgradeStep) String() string {
 func (*UpgradeStep) ProtoMessage() {}
 
 func (x *UpgradeStep) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[96]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5580,7 +6327,7 @@ func (x *UpgradeStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeStep.ProtoReflect.Descriptor instead.
 func (*UpgradeStep) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{96}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *UpgradeStep) GetKind() string {
@@ -5617,7 +6364,7 @@ type IncompleteAnalysis struct {
 
 func (x *IncompleteAnalysis) Reset() {
 	*x = IncompleteAnalysis{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5629,7 +6376,7 @@ func (x *IncompleteAnalysis) String() string {
 func (*IncompleteAnalysis) ProtoMessage() {}
 
 func (x *IncompleteAnalysis) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[97]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5642,7 +6389,7 @@ func (x *IncompleteAnalysis) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IncompleteAnalysis.ProtoReflect.Descriptor instead.
 func (*IncompleteAnalysis) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{97}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *IncompleteAnalysis) GetCode() string {
@@ -5681,7 +6428,7 @@ type CloneTabletRequest struct {
 
 func (x *CloneTabletRequest) Reset() {
 	*x = CloneTabletRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5693,7 +6440,7 @@ func (x *CloneTabletRequest) String() string {
 func (*CloneTabletRequest) ProtoMessage() {}
 
 func (x *CloneTabletRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[98]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5706,7 +6453,7 @@ func (x *CloneTabletRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneTabletRequest.ProtoReflect.Descriptor instead.
 func (*CloneTabletRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{98}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *CloneTabletRequest) GetAlias() string {
@@ -5746,7 +6493,7 @@ type CloneTabletResponse struct {
 
 func (x *CloneTabletResponse) Reset() {
 	*x = CloneTabletResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5758,7 +6505,7 @@ func (x *CloneTabletResponse) String() string {
 func (*CloneTabletResponse) ProtoMessage() {}
 
 func (x *CloneTabletResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[99]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5771,7 +6518,7 @@ func (x *CloneTabletResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneTabletResponse.ProtoReflect.Descriptor instead.
 func (*CloneTabletResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{99}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *CloneTabletResponse) GetWorkflow() *workflowv1.Workflow {
@@ -5790,7 +6537,7 @@ type ListErrantRequest struct {
 
 func (x *ListErrantRequest) Reset() {
 	*x = ListErrantRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5802,7 +6549,7 @@ func (x *ListErrantRequest) String() string {
 func (*ListErrantRequest) ProtoMessage() {}
 
 func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[100]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5815,7 +6562,7 @@ func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantRequest.ProtoReflect.Descriptor instead.
 func (*ListErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{100}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *ListErrantRequest) GetAlias() string {
@@ -5834,7 +6581,7 @@ type ListErrantResponse struct {
 
 func (x *ListErrantResponse) Reset() {
 	*x = ListErrantResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5846,7 +6593,7 @@ func (x *ListErrantResponse) String() string {
 func (*ListErrantResponse) ProtoMessage() {}
 
 func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[101]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5859,7 +6606,7 @@ func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantResponse.ProtoReflect.Descriptor instead.
 func (*ListErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{101}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ListErrantResponse) GetFiles() []*tabletv1.ErrantFile {
@@ -5881,7 +6628,7 @@ type ReadErrantRequest struct {
 
 func (x *ReadErrantRequest) Reset() {
 	*x = ReadErrantRequest{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5893,7 +6640,7 @@ func (x *ReadErrantRequest) String() string {
 func (*ReadErrantRequest) ProtoMessage() {}
 
 func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[102]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5906,7 +6653,7 @@ func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantRequest.ProtoReflect.Descriptor instead.
 func (*ReadErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{102}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ReadErrantRequest) GetAlias() string {
@@ -5940,7 +6687,7 @@ type ReadErrantResponse struct {
 
 func (x *ReadErrantResponse) Reset() {
 	*x = ReadErrantResponse{}
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5952,7 +6699,7 @@ func (x *ReadErrantResponse) String() string {
 func (*ReadErrantResponse) ProtoMessage() {}
 
 func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_control_proto_msgTypes[103]
+	mi := &file_pelorus_control_v1_control_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5965,7 +6712,7 @@ func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantResponse.ProtoReflect.Descriptor instead.
 func (*ReadErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{103}
+	return file_pelorus_control_v1_control_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ReadErrantResponse) GetData() []byte {
@@ -5981,7 +6728,7 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\n" +
 	" pelorus/control/v1/control.proto\x12\x12pelorus.control.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1epelorus/tablet/v1/tablet.proto\x1a\x1apelorus/topo/v1/topo.proto\x1a\"pelorus/workflow/v1/workflow.proto\".\n" +
 	"\x10GetStatusRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xd8\x02\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xc2\x03\n" +
 	"\x11GetStatusResponse\x12'\n" +
 	"\x0fcontrol_version\x18\x01 \x01(\tR\x0econtrolVersion\x125\n" +
 	"\btaken_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\atakenAt\x12@\n" +
@@ -5989,7 +6736,17 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\btopology\x18\n" +
 	" \x01(\v2\x1b.pelorus.control.v1.FindingR\btopology\x12;\n" +
 	"\tworkflows\x18\v \x03(\v2\x1d.pelorus.workflow.v1.WorkflowR\tworkflows\x12+\n" +
-	"\x11workflows_unknown\x18\f \x01(\tR\x10workflowsUnknown\"\xb5\x01\n" +
+	"\x11workflows_unknown\x18\f \x01(\tR\x10workflowsUnknown\x12=\n" +
+	"\bgateways\x18\x14 \x03(\v2!.pelorus.control.v1.GatewayStatusR\bgateways\x12)\n" +
+	"\x10gateways_unknown\x18\x15 \x01(\tR\x0fgatewaysUnknown\"\xc3\x01\n" +
+	"\rGatewayStatus\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\arelease\x18\x02 \x01(\tR\arelease\x12\x12\n" +
+	"\x04cell\x18\x03 \x01(\tR\x04cell\x12\x18\n" +
+	"\aaddress\x18\x04 \x01(\tR\aaddress\x12!\n" +
+	"\fhttp_address\x18\x05 \x01(\tR\vhttpAddress\x12\x19\n" +
+	"\btls_mode\x18\x06 \x01(\tR\atlsMode\x12\x18\n" +
+	"\aproblem\x18\a \x01(\tR\aproblem\"\xb5\x01\n" +
 	"\x0eKeyspaceStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
 	"\bkeyspace\x18\x02 \x01(\v2\x19.pelorus.topo.v1.KeyspaceR\bkeyspace\x127\n" +
@@ -6027,12 +6784,13 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\amessage\x18\x04 \x01(\tR\amessage\x12\x12\n" +
 	"\x04cure\x18\x05 \x01(\tR\x04cure\"-\n" +
 	"\x11GetVersionRequest\x12\x18\n" +
-	"\acluster\x18\x01 \x01(\bR\acluster\"\x83\x01\n" +
+	"\acluster\x18\x01 \x01(\bR\acluster\"\xc2\x01\n" +
 	"\x12GetVersionResponse\x12'\n" +
 	"\x0fcontrol_version\x18\x01 \x01(\tR\x0econtrolVersion\x12D\n" +
 	"\n" +
 	"components\x18\x02 \x03(\v2$.pelorus.control.v1.ComponentVersionR\n" +
-	"components\"\x8e\x01\n" +
+	"components\x12=\n" +
+	"\bgateways\x18\x03 \x03(\v2!.pelorus.control.v1.GatewayStatusR\bgateways\"\x8e\x01\n" +
 	"\x10ComponentVersion\x12\x16\n" +
 	"\x06tablet\x18\x01 \x01(\tR\x06tablet\x12#\n" +
 	"\ragent_version\x18\x02 \x01(\tR\fagentVersion\x12\x16\n" +
@@ -6105,12 +6863,13 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x03 \x01(\tR\x06tablet\x126\n" +
-	"\x06tables\x18\x04 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"s\n" +
+	"\x06tables\x18\x04 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"\xa0\x01\n" +
 	"\x12ApplySchemaRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\x12\x16\n" +
 	"\x06shards\x18\x03 \x03(\tR\x06shards\x12\x17\n" +
-	"\adry_run\x18\x04 \x01(\bR\x06dryRun\"\x92\x01\n" +
+	"\adry_run\x18\x04 \x01(\bR\x06dryRun\x12+\n" +
+	"\x11reassign_definers\x18< \x01(\bR\x10reassignDefiners\"\x92\x01\n" +
 	"\x13ApplySchemaResponse\x12\x1e\n" +
 	"\n" +
 	"statements\x18\x01 \x03(\tR\n" +
@@ -6259,31 +7018,83 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\x13DeleteTabletRequest\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x16\n" +
-	"\x14DeleteTabletResponse\"\xfb\x01\n" +
+	"\x14DeleteTabletResponse\"\xbe\x03\n" +
 	"\x0eSetUserRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword\x12>\n" +
 	"\tkeyspaces\x18\x03 \x01(\v2 .pelorus.control.v1.KeyspaceListR\tkeyspaces\x12\x1b\n" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12%\n" +
 	"\x0eread_splitting\x18\a \x01(\tR\rreadSplitting\x125\n" +
-	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\"$\n" +
+	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\x12\x12\n" +
+	"\x04host\x18\x14 \x01(\tR\x04host\x12\x18\n" +
+	"\arequire\x18\x15 \x01(\tR\arequire\x12\x16\n" +
+	"\x06locked\x18\x16 \x01(\bR\x06locked\x12'\n" +
+	"\x0fmax_connections\x18\x17 \x01(\rR\x0emaxConnections\x12\x1f\n" +
+	"\vauth_plugin\x18\x18 \x01(\tR\n" +
+	"authPlugin\x12\x14\n" +
+	"\x05admin\x18\x19 \x01(\bR\x05admin\x12\x1b\n" +
+	"\tno_grants\x18\x1a \x01(\bR\bnoGrants\"$\n" +
 	"\fKeyspaceList\x12\x14\n" +
-	"\x05names\x18\x01 \x03(\tR\x05names\"C\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"y\n" +
 	"\x0fSetUserResponse\x120\n" +
-	"\x04user\x18\x01 \x01(\v2\x1c.pelorus.control.v1.UserInfoR\x04user\"\xda\x01\n" +
+	"\x04user\x18\x01 \x01(\v2\x1c.pelorus.control.v1.UserInfoR\x04user\x12\x18\n" +
+	"\acreated\x18\x14 \x01(\bR\acreated\x12\x1a\n" +
+	"\bwarnings\x18\x15 \x03(\tR\bwarnings\"\x82\x03\n" +
 	"\bUserInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fhas_password\x18\x02 \x01(\bR\vhasPassword\x12\x1c\n" +
 	"\tkeyspaces\x18\x03 \x03(\tR\tkeyspaces\x12\x1b\n" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12%\n" +
 	"\x0eread_splitting\x18\a \x01(\tR\rreadSplitting\x125\n" +
-	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\"\x12\n" +
-	"\x10ListUsersRequest\"G\n" +
+	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\x12\x12\n" +
+	"\x04host\x18\x14 \x01(\tR\x04host\x12\x18\n" +
+	"\arequire\x18\x15 \x01(\tR\arequire\x12\x16\n" +
+	"\x06locked\x18\x16 \x01(\bR\x06locked\x12'\n" +
+	"\x0fmax_connections\x18\x17 \x01(\rR\x0emaxConnections\x12\x1f\n" +
+	"\vauth_plugin\x18\x18 \x01(\tR\n" +
+	"authPlugin\x12\x16\n" +
+	"\x06grants\x18\x19 \x03(\tR\x06grants\"\x12\n" +
+	"\x10ListUsersRequest\"t\n" +
 	"\x11ListUsersResponse\x122\n" +
-	"\x05users\x18\x01 \x03(\v2\x1c.pelorus.control.v1.UserInfoR\x05users\"'\n" +
+	"\x05users\x18\x01 \x03(\v2\x1c.pelorus.control.v1.UserInfoR\x05users\x12+\n" +
+	"\x11supports_accounts\x18\x14 \x01(\bR\x10supportsAccounts\";\n" +
 	"\x11DeleteUserRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"\x14\n" +
-	"\x12DeleteUserResponse\"b\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04host\x18\x14 \x01(\tR\x04host\"0\n" +
+	"\x12DeleteUserResponse\x12\x1a\n" +
+	"\bwarnings\x18\x14 \x03(\tR\bwarnings\"q\n" +
+	"\x11RenameUserRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x19\n" +
+	"\bnew_name\x18\x03 \x01(\tR\anewName\x12\x19\n" +
+	"\bnew_host\x18\x04 \x01(\tR\anewHost\"0\n" +
+	"\x12RenameUserResponse\x12\x1a\n" +
+	"\bwarnings\x18\x01 \x03(\tR\bwarnings\"\x8d\x01\n" +
+	"\x13ChangeGrantsRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\x12\x1e\n" +
+	"\n" +
+	"privileges\x18\x03 \x03(\tR\n" +
+	"privileges\x12\x16\n" +
+	"\x06object\x18\x04 \x01(\tR\x06object\x12\x16\n" +
+	"\x06revoke\x18\x05 \x01(\bR\x06revoke\"d\n" +
+	"\x14ChangeGrantsResponse\x120\n" +
+	"\x04user\x18\x01 \x01(\v2\x1c.pelorus.control.v1.UserInfoR\x04user\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\",\n" +
+	"\x16ListConnectionsRequest\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\"z\n" +
+	"\x17ListConnectionsResponse\x12C\n" +
+	"\vconnections\x18\x01 \x03(\v2!.pelorus.topo.v1.ClientConnectionR\vconnections\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"u\n" +
+	"\x16KillConnectionsRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x18\n" +
+	"\agateway\x18\x03 \x01(\tR\agateway\x12\x1d\n" +
+	"\n" +
+	"query_only\x18\x04 \x01(\bR\tqueryOnly\"z\n" +
+	"\x17KillConnectionsResponse\x12C\n" +
+	"\vconnections\x18\x01 \x03(\v2!.pelorus.topo.v1.ClientConnectionR\vconnections\x12\x1a\n" +
+	"\bwarnings\x18\x02 \x03(\tR\bwarnings\"b\n" +
 	"\x14ListWorkflowsRequest\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1a\n" +
@@ -6406,12 +7217,17 @@ const file_pelorus_control_v1_control_proto_rawDesc = "" +
 	"\n" +
 	"ListErrant\x12%.pelorus.control.v1.ListErrantRequest\x1a&.pelorus.control.v1.ListErrantResponse\x12[\n" +
 	"\n" +
-	"ReadErrant\x12%.pelorus.control.v1.ReadErrantRequest\x1a&.pelorus.control.v1.ReadErrantResponse2\x98\x02\n" +
+	"ReadErrant\x12%.pelorus.control.v1.ReadErrantRequest\x1a&.pelorus.control.v1.ReadErrantResponse2\xb0\x05\n" +
 	"\vUserService\x12R\n" +
 	"\aSetUser\x12\".pelorus.control.v1.SetUserRequest\x1a#.pelorus.control.v1.SetUserResponse\x12X\n" +
 	"\tListUsers\x12$.pelorus.control.v1.ListUsersRequest\x1a%.pelorus.control.v1.ListUsersResponse\x12[\n" +
 	"\n" +
-	"DeleteUser\x12%.pelorus.control.v1.DeleteUserRequest\x1a&.pelorus.control.v1.DeleteUserResponse2\x8f\x04\n" +
+	"DeleteUser\x12%.pelorus.control.v1.DeleteUserRequest\x1a&.pelorus.control.v1.DeleteUserResponse\x12[\n" +
+	"\n" +
+	"RenameUser\x12%.pelorus.control.v1.RenameUserRequest\x1a&.pelorus.control.v1.RenameUserResponse\x12a\n" +
+	"\fChangeGrants\x12'.pelorus.control.v1.ChangeGrantsRequest\x1a(.pelorus.control.v1.ChangeGrantsResponse\x12j\n" +
+	"\x0fListConnections\x12*.pelorus.control.v1.ListConnectionsRequest\x1a+.pelorus.control.v1.ListConnectionsResponse\x12j\n" +
+	"\x0fKillConnections\x12*.pelorus.control.v1.KillConnectionsRequest\x1a+.pelorus.control.v1.KillConnectionsResponse2\x8f\x04\n" +
 	"\x0fWorkflowService\x12d\n" +
 	"\rListWorkflows\x12(.pelorus.control.v1.ListWorkflowsRequest\x1a).pelorus.control.v1.ListWorkflowsResponse\x12^\n" +
 	"\vGetWorkflow\x12&.pelorus.control.v1.GetWorkflowRequest\x1a'.pelorus.control.v1.GetWorkflowResponse\x12d\n" +
@@ -6432,297 +7248,320 @@ func file_pelorus_control_v1_control_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_control_v1_control_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_control_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
+var file_pelorus_control_v1_control_proto_msgTypes = make([]protoimpl.MessageInfo, 113)
 var file_pelorus_control_v1_control_proto_goTypes = []any{
 	(Health)(0),                        // 0: pelorus.control.v1.Health
 	(Severity)(0),                      // 1: pelorus.control.v1.Severity
 	(*GetStatusRequest)(nil),           // 2: pelorus.control.v1.GetStatusRequest
 	(*GetStatusResponse)(nil),          // 3: pelorus.control.v1.GetStatusResponse
-	(*KeyspaceStatus)(nil),             // 4: pelorus.control.v1.KeyspaceStatus
-	(*ShardStatus)(nil),                // 5: pelorus.control.v1.ShardStatus
-	(*TabletStatus)(nil),               // 6: pelorus.control.v1.TabletStatus
-	(*RunDoctorRequest)(nil),           // 7: pelorus.control.v1.RunDoctorRequest
-	(*RunDoctorResponse)(nil),          // 8: pelorus.control.v1.RunDoctorResponse
-	(*Finding)(nil),                    // 9: pelorus.control.v1.Finding
-	(*GetVersionRequest)(nil),          // 10: pelorus.control.v1.GetVersionRequest
-	(*GetVersionResponse)(nil),         // 11: pelorus.control.v1.GetVersionResponse
-	(*ComponentVersion)(nil),           // 12: pelorus.control.v1.ComponentVersion
-	(*GetRoutingRulesRequest)(nil),     // 13: pelorus.control.v1.GetRoutingRulesRequest
-	(*GetRoutingRulesResponse)(nil),    // 14: pelorus.control.v1.GetRoutingRulesResponse
-	(*ApplyRoutingRulesRequest)(nil),   // 15: pelorus.control.v1.ApplyRoutingRulesRequest
-	(*ApplyRoutingRulesResponse)(nil),  // 16: pelorus.control.v1.ApplyRoutingRulesResponse
-	(*CreateKeyspaceRequest)(nil),      // 17: pelorus.control.v1.CreateKeyspaceRequest
-	(*CreateKeyspaceResponse)(nil),     // 18: pelorus.control.v1.CreateKeyspaceResponse
-	(*ListKeyspacesRequest)(nil),       // 19: pelorus.control.v1.ListKeyspacesRequest
-	(*ListKeyspacesResponse)(nil),      // 20: pelorus.control.v1.ListKeyspacesResponse
-	(*GetKeyspaceRequest)(nil),         // 21: pelorus.control.v1.GetKeyspaceRequest
-	(*GetKeyspaceResponse)(nil),        // 22: pelorus.control.v1.GetKeyspaceResponse
-	(*UpdateKeyspaceRequest)(nil),      // 23: pelorus.control.v1.UpdateKeyspaceRequest
-	(*UpdateKeyspaceResponse)(nil),     // 24: pelorus.control.v1.UpdateKeyspaceResponse
-	(*DeleteKeyspaceRequest)(nil),      // 25: pelorus.control.v1.DeleteKeyspaceRequest
-	(*DeleteKeyspaceResponse)(nil),     // 26: pelorus.control.v1.DeleteKeyspaceResponse
-	(*GetVSchemaRequest)(nil),          // 27: pelorus.control.v1.GetVSchemaRequest
-	(*GetVSchemaResponse)(nil),         // 28: pelorus.control.v1.GetVSchemaResponse
-	(*ApplyVSchemaRequest)(nil),        // 29: pelorus.control.v1.ApplyVSchemaRequest
-	(*ApplyVSchemaResponse)(nil),       // 30: pelorus.control.v1.ApplyVSchemaResponse
-	(*GetSchemaRequest)(nil),           // 31: pelorus.control.v1.GetSchemaRequest
-	(*GetSchemaResponse)(nil),          // 32: pelorus.control.v1.GetSchemaResponse
-	(*ApplySchemaRequest)(nil),         // 33: pelorus.control.v1.ApplySchemaRequest
-	(*ApplySchemaResponse)(nil),        // 34: pelorus.control.v1.ApplySchemaResponse
-	(*ShardSchemaResult)(nil),          // 35: pelorus.control.v1.ShardSchemaResult
-	(*CreateShardRequest)(nil),         // 36: pelorus.control.v1.CreateShardRequest
-	(*CreateShardResponse)(nil),        // 37: pelorus.control.v1.CreateShardResponse
-	(*ListShardsRequest)(nil),          // 38: pelorus.control.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),         // 39: pelorus.control.v1.ListShardsResponse
-	(*GetShardRequest)(nil),            // 40: pelorus.control.v1.GetShardRequest
-	(*GetShardResponse)(nil),           // 41: pelorus.control.v1.GetShardResponse
-	(*UpdateShardRequest)(nil),         // 42: pelorus.control.v1.UpdateShardRequest
-	(*UpdateShardResponse)(nil),        // 43: pelorus.control.v1.UpdateShardResponse
-	(*DeleteShardRequest)(nil),         // 44: pelorus.control.v1.DeleteShardRequest
-	(*DeleteShardResponse)(nil),        // 45: pelorus.control.v1.DeleteShardResponse
-	(*Step)(nil),                       // 46: pelorus.control.v1.Step
-	(*InitShardRequest)(nil),           // 47: pelorus.control.v1.InitShardRequest
-	(*InitShardResponse)(nil),          // 48: pelorus.control.v1.InitShardResponse
-	(*VerifyRequest)(nil),              // 49: pelorus.control.v1.VerifyRequest
-	(*VerifyResponse)(nil),             // 50: pelorus.control.v1.VerifyResponse
-	(*ReparentPlannedRequest)(nil),     // 51: pelorus.control.v1.ReparentPlannedRequest
-	(*ReparentPlannedResponse)(nil),    // 52: pelorus.control.v1.ReparentPlannedResponse
-	(*ReparentEmergencyRequest)(nil),   // 53: pelorus.control.v1.ReparentEmergencyRequest
-	(*ReparentEmergencyResponse)(nil),  // 54: pelorus.control.v1.ReparentEmergencyResponse
-	(*ListTransactionsRequest)(nil),    // 55: pelorus.control.v1.ListTransactionsRequest
-	(*ListTransactionsResponse)(nil),   // 56: pelorus.control.v1.ListTransactionsResponse
-	(*RetryTransactionRequest)(nil),    // 57: pelorus.control.v1.RetryTransactionRequest
-	(*RetryTransactionResponse)(nil),   // 58: pelorus.control.v1.RetryTransactionResponse
-	(*DiscardTransactionRequest)(nil),  // 59: pelorus.control.v1.DiscardTransactionRequest
-	(*DiscardTransactionResponse)(nil), // 60: pelorus.control.v1.DiscardTransactionResponse
-	(*ListTabletsRequest)(nil),         // 61: pelorus.control.v1.ListTabletsRequest
-	(*ListTabletsResponse)(nil),        // 62: pelorus.control.v1.ListTabletsResponse
-	(*GetTabletRequest)(nil),           // 63: pelorus.control.v1.GetTabletRequest
-	(*GetTabletResponse)(nil),          // 64: pelorus.control.v1.GetTabletResponse
-	(*GetTabletStatusRequest)(nil),     // 65: pelorus.control.v1.GetTabletStatusRequest
-	(*GetTabletStatusResponse)(nil),    // 66: pelorus.control.v1.GetTabletStatusResponse
-	(*SetTabletTypeRequest)(nil),       // 67: pelorus.control.v1.SetTabletTypeRequest
-	(*SetTabletTypeResponse)(nil),      // 68: pelorus.control.v1.SetTabletTypeResponse
-	(*UpdateTabletRequest)(nil),        // 69: pelorus.control.v1.UpdateTabletRequest
-	(*UpdateTabletResponse)(nil),       // 70: pelorus.control.v1.UpdateTabletResponse
-	(*StartTabletRequest)(nil),         // 71: pelorus.control.v1.StartTabletRequest
-	(*StartTabletResponse)(nil),        // 72: pelorus.control.v1.StartTabletResponse
-	(*StopTabletRequest)(nil),          // 73: pelorus.control.v1.StopTabletRequest
-	(*StopTabletResponse)(nil),         // 74: pelorus.control.v1.StopTabletResponse
-	(*DeleteTabletRequest)(nil),        // 75: pelorus.control.v1.DeleteTabletRequest
-	(*DeleteTabletResponse)(nil),       // 76: pelorus.control.v1.DeleteTabletResponse
-	(*SetUserRequest)(nil),             // 77: pelorus.control.v1.SetUserRequest
-	(*KeyspaceList)(nil),               // 78: pelorus.control.v1.KeyspaceList
-	(*SetUserResponse)(nil),            // 79: pelorus.control.v1.SetUserResponse
-	(*UserInfo)(nil),                   // 80: pelorus.control.v1.UserInfo
-	(*ListUsersRequest)(nil),           // 81: pelorus.control.v1.ListUsersRequest
-	(*ListUsersResponse)(nil),          // 82: pelorus.control.v1.ListUsersResponse
-	(*DeleteUserRequest)(nil),          // 83: pelorus.control.v1.DeleteUserRequest
-	(*DeleteUserResponse)(nil),         // 84: pelorus.control.v1.DeleteUserResponse
-	(*ListWorkflowsRequest)(nil),       // 85: pelorus.control.v1.ListWorkflowsRequest
-	(*ListWorkflowsResponse)(nil),      // 86: pelorus.control.v1.ListWorkflowsResponse
-	(*GetWorkflowRequest)(nil),         // 87: pelorus.control.v1.GetWorkflowRequest
-	(*GetWorkflowResponse)(nil),        // 88: pelorus.control.v1.GetWorkflowResponse
-	(*PauseWorkflowRequest)(nil),       // 89: pelorus.control.v1.PauseWorkflowRequest
-	(*PauseWorkflowResponse)(nil),      // 90: pelorus.control.v1.PauseWorkflowResponse
-	(*ResumeWorkflowRequest)(nil),      // 91: pelorus.control.v1.ResumeWorkflowRequest
-	(*ResumeWorkflowResponse)(nil),     // 92: pelorus.control.v1.ResumeWorkflowResponse
-	(*CancelWorkflowRequest)(nil),      // 93: pelorus.control.v1.CancelWorkflowRequest
-	(*CancelWorkflowResponse)(nil),     // 94: pelorus.control.v1.CancelWorkflowResponse
-	(*Upgrade)(nil),                    // 95: pelorus.control.v1.Upgrade
-	(*UpgradeComponent)(nil),           // 96: pelorus.control.v1.UpgradeComponent
-	(*Capabilities)(nil),               // 97: pelorus.control.v1.Capabilities
-	(*UpgradeStep)(nil),                // 98: pelorus.control.v1.UpgradeStep
-	(*IncompleteAnalysis)(nil),         // 99: pelorus.control.v1.IncompleteAnalysis
-	(*CloneTabletRequest)(nil),         // 100: pelorus.control.v1.CloneTabletRequest
-	(*CloneTabletResponse)(nil),        // 101: pelorus.control.v1.CloneTabletResponse
-	(*ListErrantRequest)(nil),          // 102: pelorus.control.v1.ListErrantRequest
-	(*ListErrantResponse)(nil),         // 103: pelorus.control.v1.ListErrantResponse
-	(*ReadErrantRequest)(nil),          // 104: pelorus.control.v1.ReadErrantRequest
-	(*ReadErrantResponse)(nil),         // 105: pelorus.control.v1.ReadErrantResponse
-	(*timestamppb.Timestamp)(nil),      // 106: google.protobuf.Timestamp
-	(*workflowv1.Workflow)(nil),        // 107: pelorus.workflow.v1.Workflow
-	(*topov1.Keyspace)(nil),            // 108: pelorus.topo.v1.Keyspace
-	(*topov1.Shard)(nil),               // 109: pelorus.topo.v1.Shard
-	(*topov1.Tablet)(nil),              // 110: pelorus.topo.v1.Tablet
-	(*tabletv1.FullStatus)(nil),        // 111: pelorus.tablet.v1.FullStatus
-	(topov1.Durability)(0),             // 112: pelorus.topo.v1.Durability
-	(*tabletv1.TableSchema)(nil),       // 113: pelorus.tablet.v1.TableSchema
-	(*durationpb.Duration)(nil),        // 114: google.protobuf.Duration
-	(*tabletv1.Transaction)(nil),       // 115: pelorus.tablet.v1.Transaction
-	(topov1.TabletType)(0),             // 116: pelorus.topo.v1.TabletType
-	(topov1.Promotion)(0),              // 117: pelorus.topo.v1.Promotion
-	(*tabletv1.ErrantFile)(nil),        // 118: pelorus.tablet.v1.ErrantFile
+	(*GatewayStatus)(nil),              // 4: pelorus.control.v1.GatewayStatus
+	(*KeyspaceStatus)(nil),             // 5: pelorus.control.v1.KeyspaceStatus
+	(*ShardStatus)(nil),                // 6: pelorus.control.v1.ShardStatus
+	(*TabletStatus)(nil),               // 7: pelorus.control.v1.TabletStatus
+	(*RunDoctorRequest)(nil),           // 8: pelorus.control.v1.RunDoctorRequest
+	(*RunDoctorResponse)(nil),          // 9: pelorus.control.v1.RunDoctorResponse
+	(*Finding)(nil),                    // 10: pelorus.control.v1.Finding
+	(*GetVersionRequest)(nil),          // 11: pelorus.control.v1.GetVersionRequest
+	(*GetVersionResponse)(nil),         // 12: pelorus.control.v1.GetVersionResponse
+	(*ComponentVersion)(nil),           // 13: pelorus.control.v1.ComponentVersion
+	(*GetRoutingRulesRequest)(nil),     // 14: pelorus.control.v1.GetRoutingRulesRequest
+	(*GetRoutingRulesResponse)(nil),    // 15: pelorus.control.v1.GetRoutingRulesResponse
+	(*ApplyRoutingRulesRequest)(nil),   // 16: pelorus.control.v1.ApplyRoutingRulesRequest
+	(*ApplyRoutingRulesResponse)(nil),  // 17: pelorus.control.v1.ApplyRoutingRulesResponse
+	(*CreateKeyspaceRequest)(nil),      // 18: pelorus.control.v1.CreateKeyspaceRequest
+	(*CreateKeyspaceResponse)(nil),     // 19: pelorus.control.v1.CreateKeyspaceResponse
+	(*ListKeyspacesRequest)(nil),       // 20: pelorus.control.v1.ListKeyspacesRequest
+	(*ListKeyspacesResponse)(nil),      // 21: pelorus.control.v1.ListKeyspacesResponse
+	(*GetKeyspaceRequest)(nil),         // 22: pelorus.control.v1.GetKeyspaceRequest
+	(*GetKeyspaceResponse)(nil),        // 23: pelorus.control.v1.GetKeyspaceResponse
+	(*UpdateKeyspaceRequest)(nil),      // 24: pelorus.control.v1.UpdateKeyspaceRequest
+	(*UpdateKeyspaceResponse)(nil),     // 25: pelorus.control.v1.UpdateKeyspaceResponse
+	(*DeleteKeyspaceRequest)(nil),      // 26: pelorus.control.v1.DeleteKeyspaceRequest
+	(*DeleteKeyspaceResponse)(nil),     // 27: pelorus.control.v1.DeleteKeyspaceResponse
+	(*GetVSchemaRequest)(nil),          // 28: pelorus.control.v1.GetVSchemaRequest
+	(*GetVSchemaResponse)(nil),         // 29: pelorus.control.v1.GetVSchemaResponse
+	(*ApplyVSchemaRequest)(nil),        // 30: pelorus.control.v1.ApplyVSchemaRequest
+	(*ApplyVSchemaResponse)(nil),       // 31: pelorus.control.v1.ApplyVSchemaResponse
+	(*GetSchemaRequest)(nil),           // 32: pelorus.control.v1.GetSchemaRequest
+	(*GetSchemaResponse)(nil),          // 33: pelorus.control.v1.GetSchemaResponse
+	(*ApplySchemaRequest)(nil),         // 34: pelorus.control.v1.ApplySchemaRequest
+	(*ApplySchemaResponse)(nil),        // 35: pelorus.control.v1.ApplySchemaResponse
+	(*ShardSchemaResult)(nil),          // 36: pelorus.control.v1.ShardSchemaResult
+	(*CreateShardRequest)(nil),         // 37: pelorus.control.v1.CreateShardRequest
+	(*CreateShardResponse)(nil),        // 38: pelorus.control.v1.CreateShardResponse
+	(*ListShardsRequest)(nil),          // 39: pelorus.control.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),         // 40: pelorus.control.v1.ListShardsResponse
+	(*GetShardRequest)(nil),            // 41: pelorus.control.v1.GetShardRequest
+	(*GetShardResponse)(nil),           // 42: pelorus.control.v1.GetShardResponse
+	(*UpdateShardRequest)(nil),         // 43: pelorus.control.v1.UpdateShardRequest
+	(*UpdateShardResponse)(nil),        // 44: pelorus.control.v1.UpdateShardResponse
+	(*DeleteShardRequest)(nil),         // 45: pelorus.control.v1.DeleteShardRequest
+	(*DeleteShardResponse)(nil),        // 46: pelorus.control.v1.DeleteShardResponse
+	(*Step)(nil),                       // 47: pelorus.control.v1.Step
+	(*InitShardRequest)(nil),           // 48: pelorus.control.v1.InitShardRequest
+	(*InitShardResponse)(nil),          // 49: pelorus.control.v1.InitShardResponse
+	(*VerifyRequest)(nil),              // 50: pelorus.control.v1.VerifyRequest
+	(*VerifyResponse)(nil),             // 51: pelorus.control.v1.VerifyResponse
+	(*ReparentPlannedRequest)(nil),     // 52: pelorus.control.v1.ReparentPlannedRequest
+	(*ReparentPlannedResponse)(nil),    // 53: pelorus.control.v1.ReparentPlannedResponse
+	(*ReparentEmergencyRequest)(nil),   // 54: pelorus.control.v1.ReparentEmergencyRequest
+	(*ReparentEmergencyResponse)(nil),  // 55: pelorus.control.v1.ReparentEmergencyResponse
+	(*ListTransactionsRequest)(nil),    // 56: pelorus.control.v1.ListTransactionsRequest
+	(*ListTransactionsResponse)(nil),   // 57: pelorus.control.v1.ListTransactionsResponse
+	(*RetryTransactionRequest)(nil),    // 58: pelorus.control.v1.RetryTransactionRequest
+	(*RetryTransactionResponse)(nil),   // 59: pelorus.control.v1.RetryTransactionResponse
+	(*DiscardTransactionRequest)(nil),  // 60: pelorus.control.v1.DiscardTransactionRequest
+	(*DiscardTransactionResponse)(nil), // 61: pelorus.control.v1.DiscardTransactionResponse
+	(*ListTabletsRequest)(nil),         // 62: pelorus.control.v1.ListTabletsRequest
+	(*ListTabletsResponse)(nil),        // 63: pelorus.control.v1.ListTabletsResponse
+	(*GetTabletRequest)(nil),           // 64: pelorus.control.v1.GetTabletRequest
+	(*GetTabletResponse)(nil),          // 65: pelorus.control.v1.GetTabletResponse
+	(*GetTabletStatusRequest)(nil),     // 66: pelorus.control.v1.GetTabletStatusRequest
+	(*GetTabletStatusResponse)(nil),    // 67: pelorus.control.v1.GetTabletStatusResponse
+	(*SetTabletTypeRequest)(nil),       // 68: pelorus.control.v1.SetTabletTypeRequest
+	(*SetTabletTypeResponse)(nil),      // 69: pelorus.control.v1.SetTabletTypeResponse
+	(*UpdateTabletRequest)(nil),        // 70: pelorus.control.v1.UpdateTabletRequest
+	(*UpdateTabletResponse)(nil),       // 71: pelorus.control.v1.UpdateTabletResponse
+	(*StartTabletRequest)(nil),         // 72: pelorus.control.v1.StartTabletRequest
+	(*StartTabletResponse)(nil),        // 73: pelorus.control.v1.StartTabletResponse
+	(*StopTabletRequest)(nil),          // 74: pelorus.control.v1.StopTabletRequest
+	(*StopTabletResponse)(nil),         // 75: pelorus.control.v1.StopTabletResponse
+	(*DeleteTabletRequest)(nil),        // 76: pelorus.control.v1.DeleteTabletRequest
+	(*DeleteTabletResponse)(nil),       // 77: pelorus.control.v1.DeleteTabletResponse
+	(*SetUserRequest)(nil),             // 78: pelorus.control.v1.SetUserRequest
+	(*KeyspaceList)(nil),               // 79: pelorus.control.v1.KeyspaceList
+	(*SetUserResponse)(nil),            // 80: pelorus.control.v1.SetUserResponse
+	(*UserInfo)(nil),                   // 81: pelorus.control.v1.UserInfo
+	(*ListUsersRequest)(nil),           // 82: pelorus.control.v1.ListUsersRequest
+	(*ListUsersResponse)(nil),          // 83: pelorus.control.v1.ListUsersResponse
+	(*DeleteUserRequest)(nil),          // 84: pelorus.control.v1.DeleteUserRequest
+	(*DeleteUserResponse)(nil),         // 85: pelorus.control.v1.DeleteUserResponse
+	(*RenameUserRequest)(nil),          // 86: pelorus.control.v1.RenameUserRequest
+	(*RenameUserResponse)(nil),         // 87: pelorus.control.v1.RenameUserResponse
+	(*ChangeGrantsRequest)(nil),        // 88: pelorus.control.v1.ChangeGrantsRequest
+	(*ChangeGrantsResponse)(nil),       // 89: pelorus.control.v1.ChangeGrantsResponse
+	(*ListConnectionsRequest)(nil),     // 90: pelorus.control.v1.ListConnectionsRequest
+	(*ListConnectionsResponse)(nil),    // 91: pelorus.control.v1.ListConnectionsResponse
+	(*KillConnectionsRequest)(nil),     // 92: pelorus.control.v1.KillConnectionsRequest
+	(*KillConnectionsResponse)(nil),    // 93: pelorus.control.v1.KillConnectionsResponse
+	(*ListWorkflowsRequest)(nil),       // 94: pelorus.control.v1.ListWorkflowsRequest
+	(*ListWorkflowsResponse)(nil),      // 95: pelorus.control.v1.ListWorkflowsResponse
+	(*GetWorkflowRequest)(nil),         // 96: pelorus.control.v1.GetWorkflowRequest
+	(*GetWorkflowResponse)(nil),        // 97: pelorus.control.v1.GetWorkflowResponse
+	(*PauseWorkflowRequest)(nil),       // 98: pelorus.control.v1.PauseWorkflowRequest
+	(*PauseWorkflowResponse)(nil),      // 99: pelorus.control.v1.PauseWorkflowResponse
+	(*ResumeWorkflowRequest)(nil),      // 100: pelorus.control.v1.ResumeWorkflowRequest
+	(*ResumeWorkflowResponse)(nil),     // 101: pelorus.control.v1.ResumeWorkflowResponse
+	(*CancelWorkflowRequest)(nil),      // 102: pelorus.control.v1.CancelWorkflowRequest
+	(*CancelWorkflowResponse)(nil),     // 103: pelorus.control.v1.CancelWorkflowResponse
+	(*Upgrade)(nil),                    // 104: pelorus.control.v1.Upgrade
+	(*UpgradeComponent)(nil),           // 105: pelorus.control.v1.UpgradeComponent
+	(*Capabilities)(nil),               // 106: pelorus.control.v1.Capabilities
+	(*UpgradeStep)(nil),                // 107: pelorus.control.v1.UpgradeStep
+	(*IncompleteAnalysis)(nil),         // 108: pelorus.control.v1.IncompleteAnalysis
+	(*CloneTabletRequest)(nil),         // 109: pelorus.control.v1.CloneTabletRequest
+	(*CloneTabletResponse)(nil),        // 110: pelorus.control.v1.CloneTabletResponse
+	(*ListErrantRequest)(nil),          // 111: pelorus.control.v1.ListErrantRequest
+	(*ListErrantResponse)(nil),         // 112: pelorus.control.v1.ListErrantResponse
+	(*ReadErrantRequest)(nil),          // 113: pelorus.control.v1.ReadErrantRequest
+	(*ReadErrantResponse)(nil),         // 114: pelorus.control.v1.ReadErrantResponse
+	(*timestamppb.Timestamp)(nil),      // 115: google.protobuf.Timestamp
+	(*workflowv1.Workflow)(nil),        // 116: pelorus.workflow.v1.Workflow
+	(*topov1.Keyspace)(nil),            // 117: pelorus.topo.v1.Keyspace
+	(*topov1.Shard)(nil),               // 118: pelorus.topo.v1.Shard
+	(*topov1.Tablet)(nil),              // 119: pelorus.topo.v1.Tablet
+	(*tabletv1.FullStatus)(nil),        // 120: pelorus.tablet.v1.FullStatus
+	(topov1.Durability)(0),             // 121: pelorus.topo.v1.Durability
+	(*tabletv1.TableSchema)(nil),       // 122: pelorus.tablet.v1.TableSchema
+	(*durationpb.Duration)(nil),        // 123: google.protobuf.Duration
+	(*tabletv1.Transaction)(nil),       // 124: pelorus.tablet.v1.Transaction
+	(topov1.TabletType)(0),             // 125: pelorus.topo.v1.TabletType
+	(topov1.Promotion)(0),              // 126: pelorus.topo.v1.Promotion
+	(*topov1.ClientConnection)(nil),    // 127: pelorus.topo.v1.ClientConnection
+	(*tabletv1.ErrantFile)(nil),        // 128: pelorus.tablet.v1.ErrantFile
 }
 var file_pelorus_control_v1_control_proto_depIdxs = []int32{
-	106, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
-	4,   // 1: pelorus.control.v1.GetStatusResponse.keyspaces:type_name -> pelorus.control.v1.KeyspaceStatus
-	9,   // 2: pelorus.control.v1.GetStatusResponse.topology:type_name -> pelorus.control.v1.Finding
-	107, // 3: pelorus.control.v1.GetStatusResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
-	108, // 4: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	5,   // 5: pelorus.control.v1.KeyspaceStatus.shards:type_name -> pelorus.control.v1.ShardStatus
-	109, // 6: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
-	6,   // 7: pelorus.control.v1.ShardStatus.tablets:type_name -> pelorus.control.v1.TabletStatus
-	0,   // 8: pelorus.control.v1.ShardStatus.health:type_name -> pelorus.control.v1.Health
-	110, // 9: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
-	111, // 10: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
-	106, // 11: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
-	0,   // 12: pelorus.control.v1.TabletStatus.health:type_name -> pelorus.control.v1.Health
-	9,   // 13: pelorus.control.v1.RunDoctorResponse.findings:type_name -> pelorus.control.v1.Finding
-	95,  // 14: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
-	1,   // 15: pelorus.control.v1.Finding.severity:type_name -> pelorus.control.v1.Severity
-	12,  // 16: pelorus.control.v1.GetVersionResponse.components:type_name -> pelorus.control.v1.ComponentVersion
-	112, // 17: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	108, // 18: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	109, // 19: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	108, // 20: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
-	108, // 21: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	109, // 22: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
-	112, // 23: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
-	108, // 24: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
-	106, // 25: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
-	113, // 26: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	35,  // 27: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
-	114, // 28: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
-	109, // 29: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	109, // 30: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
-	5,   // 31: pelorus.control.v1.ListShardsResponse.statuses:type_name -> pelorus.control.v1.ShardStatus
-	109, // 32: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	110, // 33: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
-	0,   // 34: pelorus.control.v1.GetShardResponse.health:type_name -> pelorus.control.v1.Health
-	109, // 35: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	106, // 36: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
-	114, // 37: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
-	114, // 38: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
-	109, // 39: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
-	46,  // 40: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
-	114, // 41: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
-	107, // 42: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	114, // 43: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
-	109, // 44: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
-	46,  // 45: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
-	114, // 46: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
-	109, // 47: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
-	46,  // 48: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
-	115, // 49: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	6,   // 50: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
-	6,   // 51: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
-	111, // 52: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
-	116, // 53: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
-	110, // 54: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	117, // 55: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
-	110, // 56: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
-	78,  // 57: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
-	80,  // 58: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
-	80,  // 59: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
-	107, // 60: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
-	106, // 61: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
-	114, // 62: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
-	107, // 63: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	107, // 64: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	107, // 65: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	107, // 66: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	96,  // 67: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
-	98,  // 68: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
-	99,  // 69: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
-	97,  // 70: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
-	107, // 71: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	118, // 72: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	2,   // 73: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
-	7,   // 74: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
-	10,  // 75: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
-	13,  // 76: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
-	15,  // 77: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
-	17,  // 78: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
-	19,  // 79: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
-	21,  // 80: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
-	23,  // 81: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
-	25,  // 82: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
-	27,  // 83: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
-	29,  // 84: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
-	31,  // 85: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
-	33,  // 86: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
-	49,  // 87: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
-	36,  // 88: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
-	38,  // 89: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
-	40,  // 90: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
-	42,  // 91: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
-	44,  // 92: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
-	47,  // 93: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
-	51,  // 94: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
-	53,  // 95: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
-	55,  // 96: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
-	57,  // 97: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
-	59,  // 98: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
-	61,  // 99: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
-	63,  // 100: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
-	65,  // 101: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
-	67,  // 102: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
-	69,  // 103: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
-	71,  // 104: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
-	73,  // 105: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
-	75,  // 106: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
-	100, // 107: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
-	102, // 108: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
-	104, // 109: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
-	77,  // 110: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
-	81,  // 111: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
-	83,  // 112: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
-	85,  // 113: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
-	87,  // 114: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
-	89,  // 115: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
-	91,  // 116: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
-	93,  // 117: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
-	3,   // 118: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
-	8,   // 119: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
-	11,  // 120: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
-	14,  // 121: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
-	16,  // 122: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
-	18,  // 123: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
-	20,  // 124: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
-	22,  // 125: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
-	24,  // 126: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
-	26,  // 127: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
-	28,  // 128: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
-	30,  // 129: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
-	32,  // 130: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
-	34,  // 131: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
-	50,  // 132: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
-	37,  // 133: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
-	39,  // 134: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
-	41,  // 135: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
-	43,  // 136: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
-	45,  // 137: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
-	48,  // 138: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
-	52,  // 139: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
-	54,  // 140: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
-	56,  // 141: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
-	58,  // 142: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
-	60,  // 143: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
-	62,  // 144: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
-	64,  // 145: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
-	66,  // 146: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
-	68,  // 147: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
-	70,  // 148: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
-	72,  // 149: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
-	74,  // 150: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
-	76,  // 151: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
-	101, // 152: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
-	103, // 153: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
-	105, // 154: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
-	79,  // 155: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
-	82,  // 156: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
-	84,  // 157: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
-	86,  // 158: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
-	88,  // 159: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
-	90,  // 160: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
-	92,  // 161: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
-	94,  // 162: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
-	118, // [118:163] is the sub-list for method output_type
-	73,  // [73:118] is the sub-list for method input_type
-	73,  // [73:73] is the sub-list for extension type_name
-	73,  // [73:73] is the sub-list for extension extendee
-	0,   // [0:73] is the sub-list for field type_name
+	115, // 0: pelorus.control.v1.GetStatusResponse.taken_at:type_name -> google.protobuf.Timestamp
+	5,   // 1: pelorus.control.v1.GetStatusResponse.keyspaces:type_name -> pelorus.control.v1.KeyspaceStatus
+	10,  // 2: pelorus.control.v1.GetStatusResponse.topology:type_name -> pelorus.control.v1.Finding
+	116, // 3: pelorus.control.v1.GetStatusResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	4,   // 4: pelorus.control.v1.GetStatusResponse.gateways:type_name -> pelorus.control.v1.GatewayStatus
+	117, // 5: pelorus.control.v1.KeyspaceStatus.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	6,   // 6: pelorus.control.v1.KeyspaceStatus.shards:type_name -> pelorus.control.v1.ShardStatus
+	118, // 7: pelorus.control.v1.ShardStatus.shard:type_name -> pelorus.topo.v1.Shard
+	7,   // 8: pelorus.control.v1.ShardStatus.tablets:type_name -> pelorus.control.v1.TabletStatus
+	0,   // 9: pelorus.control.v1.ShardStatus.health:type_name -> pelorus.control.v1.Health
+	119, // 10: pelorus.control.v1.TabletStatus.tablet:type_name -> pelorus.topo.v1.Tablet
+	120, // 11: pelorus.control.v1.TabletStatus.status:type_name -> pelorus.tablet.v1.FullStatus
+	115, // 12: pelorus.control.v1.TabletStatus.received_at:type_name -> google.protobuf.Timestamp
+	0,   // 13: pelorus.control.v1.TabletStatus.health:type_name -> pelorus.control.v1.Health
+	10,  // 14: pelorus.control.v1.RunDoctorResponse.findings:type_name -> pelorus.control.v1.Finding
+	104, // 15: pelorus.control.v1.RunDoctorResponse.upgrade:type_name -> pelorus.control.v1.Upgrade
+	1,   // 16: pelorus.control.v1.Finding.severity:type_name -> pelorus.control.v1.Severity
+	13,  // 17: pelorus.control.v1.GetVersionResponse.components:type_name -> pelorus.control.v1.ComponentVersion
+	4,   // 18: pelorus.control.v1.GetVersionResponse.gateways:type_name -> pelorus.control.v1.GatewayStatus
+	121, // 19: pelorus.control.v1.CreateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	117, // 20: pelorus.control.v1.CreateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	118, // 21: pelorus.control.v1.CreateKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	117, // 22: pelorus.control.v1.ListKeyspacesResponse.keyspaces:type_name -> pelorus.topo.v1.Keyspace
+	117, // 23: pelorus.control.v1.GetKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	118, // 24: pelorus.control.v1.GetKeyspaceResponse.shards:type_name -> pelorus.topo.v1.Shard
+	121, // 25: pelorus.control.v1.UpdateKeyspaceRequest.durability:type_name -> pelorus.topo.v1.Durability
+	117, // 26: pelorus.control.v1.UpdateKeyspaceResponse.keyspace:type_name -> pelorus.topo.v1.Keyspace
+	115, // 27: pelorus.control.v1.GetVSchemaResponse.updated_at:type_name -> google.protobuf.Timestamp
+	122, // 28: pelorus.control.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	36,  // 29: pelorus.control.v1.ApplySchemaResponse.results:type_name -> pelorus.control.v1.ShardSchemaResult
+	123, // 30: pelorus.control.v1.ShardSchemaResult.duration:type_name -> google.protobuf.Duration
+	118, // 31: pelorus.control.v1.CreateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	118, // 32: pelorus.control.v1.ListShardsResponse.shards:type_name -> pelorus.topo.v1.Shard
+	6,   // 33: pelorus.control.v1.ListShardsResponse.statuses:type_name -> pelorus.control.v1.ShardStatus
+	118, // 34: pelorus.control.v1.GetShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	119, // 35: pelorus.control.v1.GetShardResponse.tablets:type_name -> pelorus.topo.v1.Tablet
+	0,   // 36: pelorus.control.v1.GetShardResponse.health:type_name -> pelorus.control.v1.Health
+	118, // 37: pelorus.control.v1.UpdateShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	115, // 38: pelorus.control.v1.Step.started_at:type_name -> google.protobuf.Timestamp
+	123, // 39: pelorus.control.v1.Step.duration:type_name -> google.protobuf.Duration
+	123, // 40: pelorus.control.v1.InitShardRequest.timeout:type_name -> google.protobuf.Duration
+	118, // 41: pelorus.control.v1.InitShardResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 42: pelorus.control.v1.InitShardResponse.steps:type_name -> pelorus.control.v1.Step
+	123, // 43: pelorus.control.v1.VerifyRequest.every:type_name -> google.protobuf.Duration
+	116, // 44: pelorus.control.v1.VerifyResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	123, // 45: pelorus.control.v1.ReparentPlannedRequest.timeout:type_name -> google.protobuf.Duration
+	118, // 46: pelorus.control.v1.ReparentPlannedResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 47: pelorus.control.v1.ReparentPlannedResponse.steps:type_name -> pelorus.control.v1.Step
+	123, // 48: pelorus.control.v1.ReparentEmergencyRequest.timeout:type_name -> google.protobuf.Duration
+	118, // 49: pelorus.control.v1.ReparentEmergencyResponse.shard:type_name -> pelorus.topo.v1.Shard
+	47,  // 50: pelorus.control.v1.ReparentEmergencyResponse.steps:type_name -> pelorus.control.v1.Step
+	124, // 51: pelorus.control.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
+	7,   // 52: pelorus.control.v1.ListTabletsResponse.tablets:type_name -> pelorus.control.v1.TabletStatus
+	7,   // 53: pelorus.control.v1.GetTabletResponse.tablet:type_name -> pelorus.control.v1.TabletStatus
+	120, // 54: pelorus.control.v1.GetTabletStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
+	125, // 55: pelorus.control.v1.SetTabletTypeRequest.type:type_name -> pelorus.topo.v1.TabletType
+	119, // 56: pelorus.control.v1.SetTabletTypeResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	126, // 57: pelorus.control.v1.UpdateTabletRequest.promotion:type_name -> pelorus.topo.v1.Promotion
+	119, // 58: pelorus.control.v1.UpdateTabletResponse.tablet:type_name -> pelorus.topo.v1.Tablet
+	79,  // 59: pelorus.control.v1.SetUserRequest.keyspaces:type_name -> pelorus.control.v1.KeyspaceList
+	81,  // 60: pelorus.control.v1.SetUserResponse.user:type_name -> pelorus.control.v1.UserInfo
+	81,  // 61: pelorus.control.v1.ListUsersResponse.users:type_name -> pelorus.control.v1.UserInfo
+	81,  // 62: pelorus.control.v1.ChangeGrantsResponse.user:type_name -> pelorus.control.v1.UserInfo
+	127, // 63: pelorus.control.v1.ListConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	127, // 64: pelorus.control.v1.KillConnectionsResponse.connections:type_name -> pelorus.topo.v1.ClientConnection
+	116, // 65: pelorus.control.v1.ListWorkflowsResponse.workflows:type_name -> pelorus.workflow.v1.Workflow
+	115, // 66: pelorus.control.v1.GetWorkflowRequest.changed_since:type_name -> google.protobuf.Timestamp
+	123, // 67: pelorus.control.v1.GetWorkflowRequest.wait:type_name -> google.protobuf.Duration
+	116, // 68: pelorus.control.v1.GetWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	116, // 69: pelorus.control.v1.PauseWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	116, // 70: pelorus.control.v1.ResumeWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	116, // 71: pelorus.control.v1.CancelWorkflowResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	105, // 72: pelorus.control.v1.Upgrade.components:type_name -> pelorus.control.v1.UpgradeComponent
+	107, // 73: pelorus.control.v1.Upgrade.next:type_name -> pelorus.control.v1.UpgradeStep
+	108, // 74: pelorus.control.v1.Upgrade.incomplete_analyses:type_name -> pelorus.control.v1.IncompleteAnalysis
+	106, // 75: pelorus.control.v1.UpgradeComponent.capabilities:type_name -> pelorus.control.v1.Capabilities
+	116, // 76: pelorus.control.v1.CloneTabletResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	128, // 77: pelorus.control.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	2,   // 78: pelorus.control.v1.ClusterService.GetStatus:input_type -> pelorus.control.v1.GetStatusRequest
+	8,   // 79: pelorus.control.v1.ClusterService.RunDoctor:input_type -> pelorus.control.v1.RunDoctorRequest
+	11,  // 80: pelorus.control.v1.ClusterService.GetVersion:input_type -> pelorus.control.v1.GetVersionRequest
+	14,  // 81: pelorus.control.v1.ClusterService.GetRoutingRules:input_type -> pelorus.control.v1.GetRoutingRulesRequest
+	16,  // 82: pelorus.control.v1.ClusterService.ApplyRoutingRules:input_type -> pelorus.control.v1.ApplyRoutingRulesRequest
+	18,  // 83: pelorus.control.v1.KeyspaceService.CreateKeyspace:input_type -> pelorus.control.v1.CreateKeyspaceRequest
+	20,  // 84: pelorus.control.v1.KeyspaceService.ListKeyspaces:input_type -> pelorus.control.v1.ListKeyspacesRequest
+	22,  // 85: pelorus.control.v1.KeyspaceService.GetKeyspace:input_type -> pelorus.control.v1.GetKeyspaceRequest
+	24,  // 86: pelorus.control.v1.KeyspaceService.UpdateKeyspace:input_type -> pelorus.control.v1.UpdateKeyspaceRequest
+	26,  // 87: pelorus.control.v1.KeyspaceService.DeleteKeyspace:input_type -> pelorus.control.v1.DeleteKeyspaceRequest
+	28,  // 88: pelorus.control.v1.KeyspaceService.GetVSchema:input_type -> pelorus.control.v1.GetVSchemaRequest
+	30,  // 89: pelorus.control.v1.KeyspaceService.ApplyVSchema:input_type -> pelorus.control.v1.ApplyVSchemaRequest
+	32,  // 90: pelorus.control.v1.KeyspaceService.GetSchema:input_type -> pelorus.control.v1.GetSchemaRequest
+	34,  // 91: pelorus.control.v1.KeyspaceService.ApplySchema:input_type -> pelorus.control.v1.ApplySchemaRequest
+	50,  // 92: pelorus.control.v1.KeyspaceService.Verify:input_type -> pelorus.control.v1.VerifyRequest
+	37,  // 93: pelorus.control.v1.ShardService.CreateShard:input_type -> pelorus.control.v1.CreateShardRequest
+	39,  // 94: pelorus.control.v1.ShardService.ListShards:input_type -> pelorus.control.v1.ListShardsRequest
+	41,  // 95: pelorus.control.v1.ShardService.GetShard:input_type -> pelorus.control.v1.GetShardRequest
+	43,  // 96: pelorus.control.v1.ShardService.UpdateShard:input_type -> pelorus.control.v1.UpdateShardRequest
+	45,  // 97: pelorus.control.v1.ShardService.DeleteShard:input_type -> pelorus.control.v1.DeleteShardRequest
+	48,  // 98: pelorus.control.v1.ShardService.InitShard:input_type -> pelorus.control.v1.InitShardRequest
+	52,  // 99: pelorus.control.v1.ShardService.ReparentPlanned:input_type -> pelorus.control.v1.ReparentPlannedRequest
+	54,  // 100: pelorus.control.v1.ShardService.ReparentEmergency:input_type -> pelorus.control.v1.ReparentEmergencyRequest
+	56,  // 101: pelorus.control.v1.ShardService.ListTransactions:input_type -> pelorus.control.v1.ListTransactionsRequest
+	58,  // 102: pelorus.control.v1.ShardService.RetryTransaction:input_type -> pelorus.control.v1.RetryTransactionRequest
+	60,  // 103: pelorus.control.v1.ShardService.DiscardTransaction:input_type -> pelorus.control.v1.DiscardTransactionRequest
+	62,  // 104: pelorus.control.v1.FleetService.ListTablets:input_type -> pelorus.control.v1.ListTabletsRequest
+	64,  // 105: pelorus.control.v1.FleetService.GetTablet:input_type -> pelorus.control.v1.GetTabletRequest
+	66,  // 106: pelorus.control.v1.FleetService.GetTabletStatus:input_type -> pelorus.control.v1.GetTabletStatusRequest
+	68,  // 107: pelorus.control.v1.FleetService.SetTabletType:input_type -> pelorus.control.v1.SetTabletTypeRequest
+	70,  // 108: pelorus.control.v1.FleetService.UpdateTablet:input_type -> pelorus.control.v1.UpdateTabletRequest
+	72,  // 109: pelorus.control.v1.FleetService.StartTablet:input_type -> pelorus.control.v1.StartTabletRequest
+	74,  // 110: pelorus.control.v1.FleetService.StopTablet:input_type -> pelorus.control.v1.StopTabletRequest
+	76,  // 111: pelorus.control.v1.FleetService.DeleteTablet:input_type -> pelorus.control.v1.DeleteTabletRequest
+	109, // 112: pelorus.control.v1.FleetService.CloneTablet:input_type -> pelorus.control.v1.CloneTabletRequest
+	111, // 113: pelorus.control.v1.FleetService.ListErrant:input_type -> pelorus.control.v1.ListErrantRequest
+	113, // 114: pelorus.control.v1.FleetService.ReadErrant:input_type -> pelorus.control.v1.ReadErrantRequest
+	78,  // 115: pelorus.control.v1.UserService.SetUser:input_type -> pelorus.control.v1.SetUserRequest
+	82,  // 116: pelorus.control.v1.UserService.ListUsers:input_type -> pelorus.control.v1.ListUsersRequest
+	84,  // 117: pelorus.control.v1.UserService.DeleteUser:input_type -> pelorus.control.v1.DeleteUserRequest
+	86,  // 118: pelorus.control.v1.UserService.RenameUser:input_type -> pelorus.control.v1.RenameUserRequest
+	88,  // 119: pelorus.control.v1.UserService.ChangeGrants:input_type -> pelorus.control.v1.ChangeGrantsRequest
+	90,  // 120: pelorus.control.v1.UserService.ListConnections:input_type -> pelorus.control.v1.ListConnectionsRequest
+	92,  // 121: pelorus.control.v1.UserService.KillConnections:input_type -> pelorus.control.v1.KillConnectionsRequest
+	94,  // 122: pelorus.control.v1.WorkflowService.ListWorkflows:input_type -> pelorus.control.v1.ListWorkflowsRequest
+	96,  // 123: pelorus.control.v1.WorkflowService.GetWorkflow:input_type -> pelorus.control.v1.GetWorkflowRequest
+	98,  // 124: pelorus.control.v1.WorkflowService.PauseWorkflow:input_type -> pelorus.control.v1.PauseWorkflowRequest
+	100, // 125: pelorus.control.v1.WorkflowService.ResumeWorkflow:input_type -> pelorus.control.v1.ResumeWorkflowRequest
+	102, // 126: pelorus.control.v1.WorkflowService.CancelWorkflow:input_type -> pelorus.control.v1.CancelWorkflowRequest
+	3,   // 127: pelorus.control.v1.ClusterService.GetStatus:output_type -> pelorus.control.v1.GetStatusResponse
+	9,   // 128: pelorus.control.v1.ClusterService.RunDoctor:output_type -> pelorus.control.v1.RunDoctorResponse
+	12,  // 129: pelorus.control.v1.ClusterService.GetVersion:output_type -> pelorus.control.v1.GetVersionResponse
+	15,  // 130: pelorus.control.v1.ClusterService.GetRoutingRules:output_type -> pelorus.control.v1.GetRoutingRulesResponse
+	17,  // 131: pelorus.control.v1.ClusterService.ApplyRoutingRules:output_type -> pelorus.control.v1.ApplyRoutingRulesResponse
+	19,  // 132: pelorus.control.v1.KeyspaceService.CreateKeyspace:output_type -> pelorus.control.v1.CreateKeyspaceResponse
+	21,  // 133: pelorus.control.v1.KeyspaceService.ListKeyspaces:output_type -> pelorus.control.v1.ListKeyspacesResponse
+	23,  // 134: pelorus.control.v1.KeyspaceService.GetKeyspace:output_type -> pelorus.control.v1.GetKeyspaceResponse
+	25,  // 135: pelorus.control.v1.KeyspaceService.UpdateKeyspace:output_type -> pelorus.control.v1.UpdateKeyspaceResponse
+	27,  // 136: pelorus.control.v1.KeyspaceService.DeleteKeyspace:output_type -> pelorus.control.v1.DeleteKeyspaceResponse
+	29,  // 137: pelorus.control.v1.KeyspaceService.GetVSchema:output_type -> pelorus.control.v1.GetVSchemaResponse
+	31,  // 138: pelorus.control.v1.KeyspaceService.ApplyVSchema:output_type -> pelorus.control.v1.ApplyVSchemaResponse
+	33,  // 139: pelorus.control.v1.KeyspaceService.GetSchema:output_type -> pelorus.control.v1.GetSchemaResponse
+	35,  // 140: pelorus.control.v1.KeyspaceService.ApplySchema:output_type -> pelorus.control.v1.ApplySchemaResponse
+	51,  // 141: pelorus.control.v1.KeyspaceService.Verify:output_type -> pelorus.control.v1.VerifyResponse
+	38,  // 142: pelorus.control.v1.ShardService.CreateShard:output_type -> pelorus.control.v1.CreateShardResponse
+	40,  // 143: pelorus.control.v1.ShardService.ListShards:output_type -> pelorus.control.v1.ListShardsResponse
+	42,  // 144: pelorus.control.v1.ShardService.GetShard:output_type -> pelorus.control.v1.GetShardResponse
+	44,  // 145: pelorus.control.v1.ShardService.UpdateShard:output_type -> pelorus.control.v1.UpdateShardResponse
+	46,  // 146: pelorus.control.v1.ShardService.DeleteShard:output_type -> pelorus.control.v1.DeleteShardResponse
+	49,  // 147: pelorus.control.v1.ShardService.InitShard:output_type -> pelorus.control.v1.InitShardResponse
+	53,  // 148: pelorus.control.v1.ShardService.ReparentPlanned:output_type -> pelorus.control.v1.ReparentPlannedResponse
+	55,  // 149: pelorus.control.v1.ShardService.ReparentEmergency:output_type -> pelorus.control.v1.ReparentEmergencyResponse
+	57,  // 150: pelorus.control.v1.ShardService.ListTransactions:output_type -> pelorus.control.v1.ListTransactionsResponse
+	59,  // 151: pelorus.control.v1.ShardService.RetryTransaction:output_type -> pelorus.control.v1.RetryTransactionResponse
+	61,  // 152: pelorus.control.v1.ShardService.DiscardTransaction:output_type -> pelorus.control.v1.DiscardTransactionResponse
+	63,  // 153: pelorus.control.v1.FleetService.ListTablets:output_type -> pelorus.control.v1.ListTabletsResponse
+	65,  // 154: pelorus.control.v1.FleetService.GetTablet:output_type -> pelorus.control.v1.GetTabletResponse
+	67,  // 155: pelorus.control.v1.FleetService.GetTabletStatus:output_type -> pelorus.control.v1.GetTabletStatusResponse
+	69,  // 156: pelorus.control.v1.FleetService.SetTabletType:output_type -> pelorus.control.v1.SetTabletTypeResponse
+	71,  // 157: pelorus.control.v1.FleetService.UpdateTablet:output_type -> pelorus.control.v1.UpdateTabletResponse
+	73,  // 158: pelorus.control.v1.FleetService.StartTablet:output_type -> pelorus.control.v1.StartTabletResponse
+	75,  // 159: pelorus.control.v1.FleetService.StopTablet:output_type -> pelorus.control.v1.StopTabletResponse
+	77,  // 160: pelorus.control.v1.FleetService.DeleteTablet:output_type -> pelorus.control.v1.DeleteTabletResponse
+	110, // 161: pelorus.control.v1.FleetService.CloneTablet:output_type -> pelorus.control.v1.CloneTabletResponse
+	112, // 162: pelorus.control.v1.FleetService.ListErrant:output_type -> pelorus.control.v1.ListErrantResponse
+	114, // 163: pelorus.control.v1.FleetService.ReadErrant:output_type -> pelorus.control.v1.ReadErrantResponse
+	80,  // 164: pelorus.control.v1.UserService.SetUser:output_type -> pelorus.control.v1.SetUserResponse
+	83,  // 165: pelorus.control.v1.UserService.ListUsers:output_type -> pelorus.control.v1.ListUsersResponse
+	85,  // 166: pelorus.control.v1.UserService.DeleteUser:output_type -> pelorus.control.v1.DeleteUserResponse
+	87,  // 167: pelorus.control.v1.UserService.RenameUser:output_type -> pelorus.control.v1.RenameUserResponse
+	89,  // 168: pelorus.control.v1.UserService.ChangeGrants:output_type -> pelorus.control.v1.ChangeGrantsResponse
+	91,  // 169: pelorus.control.v1.UserService.ListConnections:output_type -> pelorus.control.v1.ListConnectionsResponse
+	93,  // 170: pelorus.control.v1.UserService.KillConnections:output_type -> pelorus.control.v1.KillConnectionsResponse
+	95,  // 171: pelorus.control.v1.WorkflowService.ListWorkflows:output_type -> pelorus.control.v1.ListWorkflowsResponse
+	97,  // 172: pelorus.control.v1.WorkflowService.GetWorkflow:output_type -> pelorus.control.v1.GetWorkflowResponse
+	99,  // 173: pelorus.control.v1.WorkflowService.PauseWorkflow:output_type -> pelorus.control.v1.PauseWorkflowResponse
+	101, // 174: pelorus.control.v1.WorkflowService.ResumeWorkflow:output_type -> pelorus.control.v1.ResumeWorkflowResponse
+	103, // 175: pelorus.control.v1.WorkflowService.CancelWorkflow:output_type -> pelorus.control.v1.CancelWorkflowResponse
+	127, // [127:176] is the sub-list for method output_type
+	78,  // [78:127] is the sub-list for method input_type
+	78,  // [78:78] is the sub-list for extension type_name
+	78,  // [78:78] is the sub-list for extension extendee
+	0,   // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_control_proto_init() }
@@ -6736,7 +7575,7 @@ func file_pelorus_control_v1_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_control_proto_rawDesc), len(file_pelorus_control_v1_control_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   104,
+			NumMessages:   113,
 			NumExtensions: 0,
 			NumServices:   6,
 		},

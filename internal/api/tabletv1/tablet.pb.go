@@ -842,11 +842,22 @@ type FullStatus struct {
 	Fitness     *FitnessStatus `protobuf:"bytes,65,opt,name=fitness" json:"fitness,omitempty"`
 	// events_error is the reason why scheduled events do not run as they should, or empty.
 	EventsError *string `protobuf:"bytes,66,opt,name=events_error,json=eventsError" json:"events_error,omitempty"`
+	// accounts_error is the reason why the server's accounts cannot be brought up to date, or empty.
+	AccountsError *string `protobuf:"bytes,60,opt,name=accounts_error,json=accountsError" json:"accounts_error,omitempty"`
+	// credentials_fingerprint identifies the credentials file that the server's accounts match. It is
+	// empty until the agent has verified them.
+	CredentialsFingerprint *string `protobuf:"bytes,61,opt,name=credentials_fingerprint,json=credentialsFingerprint" json:"credentials_fingerprint,omitempty"`
 	// writes_suspended is true if the primary is fenced because no replica can acknowledge its commits
 	// until one has been cloned.
 	WritesSuspended *bool `protobuf:"varint,70,opt,name=writes_suspended,json=writesSuspended" json:"writes_suspended,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// address_error is the reason why the server is not available at its advertised address, or empty.
+	AddressError *string `protobuf:"bytes,80,opt,name=address_error,json=addressError" json:"address_error,omitempty"`
+	// pending_options names the changed server options that need a restart, separated by commas.
+	PendingOptions *string `protobuf:"bytes,81,opt,name=pending_options,json=pendingOptions" json:"pending_options,omitempty"`
+	// initializing is true while the agent creates a data directory and first starts the server on it.
+	Initializing  *bool `protobuf:"varint,82,opt,name=initializing" json:"initializing,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FullStatus) Reset() {
@@ -1089,9 +1100,44 @@ func (x *FullStatus) GetEventsError() string {
 	return ""
 }
 
+func (x *FullStatus) GetAccountsError() string {
+	if x != nil && x.AccountsError != nil {
+		return *x.AccountsError
+	}
+	return ""
+}
+
+func (x *FullStatus) GetCredentialsFingerprint() string {
+	if x != nil && x.CredentialsFingerprint != nil {
+		return *x.CredentialsFingerprint
+	}
+	return ""
+}
+
 func (x *FullStatus) GetWritesSuspended() bool {
 	if x != nil && x.WritesSuspended != nil {
 		return *x.WritesSuspended
+	}
+	return false
+}
+
+func (x *FullStatus) GetAddressError() string {
+	if x != nil && x.AddressError != nil {
+		return *x.AddressError
+	}
+	return ""
+}
+
+func (x *FullStatus) GetPendingOptions() string {
+	if x != nil && x.PendingOptions != nil {
+		return *x.PendingOptions
+	}
+	return ""
+}
+
+func (x *FullStatus) GetInitializing() bool {
+	if x != nil && x.Initializing != nil {
+		return *x.Initializing
 	}
 	return false
 }
@@ -4221,20 +4267,113 @@ func (x *WaitPositionResponse) GetPosition() string {
 	return ""
 }
 
+type ReassignDefinersRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// dry_run only lists the objects.
+	DryRun        *bool `protobuf:"varint,1,opt,name=dry_run,json=dryRun" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReassignDefinersRequest) Reset() {
+	*x = ReassignDefinersRequest{}
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReassignDefinersRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReassignDefinersRequest) ProtoMessage() {}
+
+func (x *ReassignDefinersRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReassignDefinersRequest.ProtoReflect.Descriptor instead.
+func (*ReassignDefinersRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *ReassignDefinersRequest) GetDryRun() bool {
+	if x != nil && x.DryRun != nil {
+		return *x.DryRun
+	}
+	return false
+}
+
+type ReassignDefinersResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// objects holds entries such as "VIEW prices (pelorus_dba@%)".
+	Objects       []string `protobuf:"bytes,1,rep,name=objects" json:"objects,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReassignDefinersResponse) Reset() {
+	*x = ReassignDefinersResponse{}
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReassignDefinersResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReassignDefinersResponse) ProtoMessage() {}
+
+func (x *ReassignDefinersResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReassignDefinersResponse.ProtoReflect.Descriptor instead.
+func (*ReassignDefinersResponse) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *ReassignDefinersResponse) GetObjects() []string {
+	if x != nil {
+		return x.Objects
+	}
+	return nil
+}
+
 type ExecuteSqlRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Sql      *string                `protobuf:"bytes,1,opt,name=sql" json:"sql,omitempty"`
 	Database *string                `protobuf:"bytes,2,opt,name=database" json:"database,omitempty"`
 	// no_binlog keeps the statement out of the binary log.
-	NoBinlog      *bool   `protobuf:"varint,3,opt,name=no_binlog,json=noBinlog" json:"no_binlog,omitempty"`
-	MaxRows       *uint32 `protobuf:"varint,4,opt,name=max_rows,json=maxRows" json:"max_rows,omitempty"`
+	NoBinlog *bool   `protobuf:"varint,3,opt,name=no_binlog,json=noBinlog" json:"no_binlog,omitempty"`
+	MaxRows  *uint32 `protobuf:"varint,4,opt,name=max_rows,json=maxRows" json:"max_rows,omitempty"`
+	// as_owner runs the statement with privileges on the keyspace only, if every tablet of the shard
+	// has the owner's account.
+	AsOwner       *bool `protobuf:"varint,60,opt,name=as_owner,json=asOwner" json:"as_owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ExecuteSqlRequest) Reset() {
 	*x = ExecuteSqlRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4246,7 +4385,7 @@ func (x *ExecuteSqlRequest) String() string {
 func (*ExecuteSqlRequest) ProtoMessage() {}
 
 func (x *ExecuteSqlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4259,7 +4398,7 @@ func (x *ExecuteSqlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteSqlRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteSqlRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{55}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ExecuteSqlRequest) GetSql() string {
@@ -4290,6 +4429,13 @@ func (x *ExecuteSqlRequest) GetMaxRows() uint32 {
 	return 0
 }
 
+func (x *ExecuteSqlRequest) GetAsOwner() bool {
+	if x != nil && x.AsOwner != nil {
+		return *x.AsOwner
+	}
+	return false
+}
+
 type ExecuteSqlResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Columns       []*Column              `protobuf:"bytes,1,rep,name=columns" json:"columns,omitempty"`
@@ -4303,7 +4449,7 @@ type ExecuteSqlResponse struct {
 
 func (x *ExecuteSqlResponse) Reset() {
 	*x = ExecuteSqlResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4315,7 +4461,7 @@ func (x *ExecuteSqlResponse) String() string {
 func (*ExecuteSqlResponse) ProtoMessage() {}
 
 func (x *ExecuteSqlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4328,7 +4474,7 @@ func (x *ExecuteSqlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteSqlResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteSqlResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{56}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ExecuteSqlResponse) GetColumns() []*Column {
@@ -4378,7 +4524,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4390,7 +4536,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4403,7 +4549,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{57}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Column) GetName() string {
@@ -4443,7 +4589,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4455,7 +4601,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4468,7 +4614,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{58}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Row) GetValues() []*Value {
@@ -4488,7 +4634,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4500,7 +4646,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4513,7 +4659,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{59}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Value) GetText() []byte {
@@ -4532,7 +4678,7 @@ type GetSchemaRequest struct {
 
 func (x *GetSchemaRequest) Reset() {
 	*x = GetSchemaRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4544,7 +4690,7 @@ func (x *GetSchemaRequest) String() string {
 func (*GetSchemaRequest) ProtoMessage() {}
 
 func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4557,7 +4703,7 @@ func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{60}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetSchemaRequest) GetTables() []string {
@@ -4577,7 +4723,7 @@ type GetSchemaResponse struct {
 
 func (x *GetSchemaResponse) Reset() {
 	*x = GetSchemaResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4589,7 +4735,7 @@ func (x *GetSchemaResponse) String() string {
 func (*GetSchemaResponse) ProtoMessage() {}
 
 func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4602,7 +4748,7 @@ func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*GetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{61}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *GetSchemaResponse) GetDatabase() string {
@@ -4633,7 +4779,7 @@ type TableSchema struct {
 
 func (x *TableSchema) Reset() {
 	*x = TableSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4645,7 +4791,7 @@ func (x *TableSchema) String() string {
 func (*TableSchema) ProtoMessage() {}
 
 func (x *TableSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4658,7 +4804,7 @@ func (x *TableSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableSchema.ProtoReflect.Descriptor instead.
 func (*TableSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{62}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *TableSchema) GetName() string {
@@ -4718,7 +4864,7 @@ type ColumnSchema struct {
 
 func (x *ColumnSchema) Reset() {
 	*x = ColumnSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4730,7 +4876,7 @@ func (x *ColumnSchema) String() string {
 func (*ColumnSchema) ProtoMessage() {}
 
 func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4743,7 +4889,7 @@ func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ColumnSchema.ProtoReflect.Descriptor instead.
 func (*ColumnSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{63}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ColumnSchema) GetName() string {
@@ -4805,7 +4951,7 @@ type SaveErrantRequest struct {
 
 func (x *SaveErrantRequest) Reset() {
 	*x = SaveErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4817,7 +4963,7 @@ func (x *SaveErrantRequest) String() string {
 func (*SaveErrantRequest) ProtoMessage() {}
 
 func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4830,7 +4976,7 @@ func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantRequest.ProtoReflect.Descriptor instead.
 func (*SaveErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{64}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SaveErrantRequest) GetTerm() uint64 {
@@ -4858,7 +5004,7 @@ type SaveErrantResponse struct {
 
 func (x *SaveErrantResponse) Reset() {
 	*x = SaveErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4870,7 +5016,7 @@ func (x *SaveErrantResponse) String() string {
 func (*SaveErrantResponse) ProtoMessage() {}
 
 func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4883,7 +5029,7 @@ func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantResponse.ProtoReflect.Descriptor instead.
 func (*SaveErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{65}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *SaveErrantResponse) GetPosition() string {
@@ -4943,7 +5089,7 @@ type ErrantFile struct {
 
 func (x *ErrantFile) Reset() {
 	*x = ErrantFile{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4955,7 +5101,7 @@ func (x *ErrantFile) String() string {
 func (*ErrantFile) ProtoMessage() {}
 
 func (x *ErrantFile) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4968,7 +5114,7 @@ func (x *ErrantFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantFile.ProtoReflect.Descriptor instead.
 func (*ErrantFile) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{66}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ErrantFile) GetName() string {
@@ -5047,7 +5193,7 @@ type ErrantTable struct {
 
 func (x *ErrantTable) Reset() {
 	*x = ErrantTable{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5059,7 +5205,7 @@ func (x *ErrantTable) String() string {
 func (*ErrantTable) ProtoMessage() {}
 
 func (x *ErrantTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5072,7 +5218,7 @@ func (x *ErrantTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantTable.ProtoReflect.Descriptor instead.
 func (*ErrantTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{67}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ErrantTable) GetName() string {
@@ -5111,7 +5257,7 @@ type ListErrantRequest struct {
 
 func (x *ListErrantRequest) Reset() {
 	*x = ListErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5123,7 +5269,7 @@ func (x *ListErrantRequest) String() string {
 func (*ListErrantRequest) ProtoMessage() {}
 
 func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5136,7 +5282,7 @@ func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantRequest.ProtoReflect.Descriptor instead.
 func (*ListErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
 }
 
 type ListErrantResponse struct {
@@ -5148,7 +5294,7 @@ type ListErrantResponse struct {
 
 func (x *ListErrantResponse) Reset() {
 	*x = ListErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5160,7 +5306,7 @@ func (x *ListErrantResponse) String() string {
 func (*ListErrantResponse) ProtoMessage() {}
 
 func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5173,7 +5319,7 @@ func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantResponse.ProtoReflect.Descriptor instead.
 func (*ListErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListErrantResponse) GetFiles() []*ErrantFile {
@@ -5194,7 +5340,7 @@ type ReadErrantRequest struct {
 
 func (x *ReadErrantRequest) Reset() {
 	*x = ReadErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5206,7 +5352,7 @@ func (x *ReadErrantRequest) String() string {
 func (*ReadErrantRequest) ProtoMessage() {}
 
 func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5219,7 +5365,7 @@ func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantRequest.ProtoReflect.Descriptor instead.
 func (*ReadErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ReadErrantRequest) GetName() string {
@@ -5246,7 +5392,7 @@ type ReadErrantResponse struct {
 
 func (x *ReadErrantResponse) Reset() {
 	*x = ReadErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5258,7 +5404,7 @@ func (x *ReadErrantResponse) String() string {
 func (*ReadErrantResponse) ProtoMessage() {}
 
 func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5271,7 +5417,7 @@ func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantResponse.ProtoReflect.Descriptor instead.
 func (*ReadErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ReadErrantResponse) GetData() []byte {
@@ -5294,7 +5440,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5306,7 +5452,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5319,7 +5465,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *CloneRequest) GetTerm() uint64 {
@@ -5352,7 +5498,7 @@ type CloneResponse struct {
 
 func (x *CloneResponse) Reset() {
 	*x = CloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5364,7 +5510,7 @@ func (x *CloneResponse) String() string {
 func (*CloneResponse) ProtoMessage() {}
 
 func (x *CloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5377,7 +5523,7 @@ func (x *CloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneResponse.ProtoReflect.Descriptor instead.
 func (*CloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *CloneResponse) GetClone() *CloneStatus {
@@ -5400,7 +5546,7 @@ type InstallCloneRequest struct {
 
 func (x *InstallCloneRequest) Reset() {
 	*x = InstallCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +5558,7 @@ func (x *InstallCloneRequest) String() string {
 func (*InstallCloneRequest) ProtoMessage() {}
 
 func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +5571,7 @@ func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneRequest.ProtoReflect.Descriptor instead.
 func (*InstallCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *InstallCloneRequest) GetTerm() uint64 {
@@ -5458,7 +5604,7 @@ type InstallCloneResponse struct {
 
 func (x *InstallCloneResponse) Reset() {
 	*x = InstallCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5470,7 +5616,7 @@ func (x *InstallCloneResponse) String() string {
 func (*InstallCloneResponse) ProtoMessage() {}
 
 func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5483,7 +5629,7 @@ func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneResponse.ProtoReflect.Descriptor instead.
 func (*InstallCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *InstallCloneResponse) GetClone() *CloneStatus {
@@ -5502,7 +5648,7 @@ type AbandonCloneRequest struct {
 
 func (x *AbandonCloneRequest) Reset() {
 	*x = AbandonCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5514,7 +5660,7 @@ func (x *AbandonCloneRequest) String() string {
 func (*AbandonCloneRequest) ProtoMessage() {}
 
 func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5527,7 +5673,7 @@ func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneRequest.ProtoReflect.Descriptor instead.
 func (*AbandonCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *AbandonCloneRequest) GetId() string {
@@ -5545,7 +5691,7 @@ type AbandonCloneResponse struct {
 
 func (x *AbandonCloneResponse) Reset() {
 	*x = AbandonCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5557,7 +5703,7 @@ func (x *AbandonCloneResponse) String() string {
 func (*AbandonCloneResponse) ProtoMessage() {}
 
 func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5570,7 +5716,7 @@ func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneResponse.ProtoReflect.Descriptor instead.
 func (*AbandonCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{77}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{79}
 }
 
 type SendDataRequest struct {
@@ -5583,7 +5729,7 @@ type SendDataRequest struct {
 
 func (x *SendDataRequest) Reset() {
 	*x = SendDataRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5595,7 +5741,7 @@ func (x *SendDataRequest) String() string {
 func (*SendDataRequest) ProtoMessage() {}
 
 func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5608,7 +5754,7 @@ func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataRequest.ProtoReflect.Descriptor instead.
 func (*SendDataRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{78}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SendDataRequest) GetFor() string {
@@ -5630,7 +5776,7 @@ type SendDataResponse struct {
 
 func (x *SendDataResponse) Reset() {
 	*x = SendDataResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5642,7 +5788,7 @@ func (x *SendDataResponse) String() string {
 func (*SendDataResponse) ProtoMessage() {}
 
 func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5655,7 +5801,7 @@ func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataResponse.ProtoReflect.Descriptor instead.
 func (*SendDataResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{79}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *SendDataResponse) GetData() []byte {
@@ -5704,7 +5850,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x14\n" +
 	"\x12WatchStatusRequest\"L\n" +
 	"\x13WatchStatusResponse\x125\n" +
-	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\x89\f\n" +
+	"\x06status\x18\x01 \x01(\v2\x1d.pelorus.tablet.v1.FullStatusR\x06status\"\xdb\r\n" +
 	"\n" +
 	"FullStatus\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x1a\n" +
@@ -5738,8 +5884,13 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x05clone\x182 \x01(\v2\x1e.pelorus.tablet.v1.CloneStatusR\x05clone\x127\n" +
 	"\x06errant\x183 \x01(\v2\x1f.pelorus.tablet.v1.ErrantStatusR\x06errant\x12:\n" +
 	"\afitness\x18A \x01(\v2 .pelorus.tablet.v1.FitnessStatusR\afitness\x12!\n" +
-	"\fevents_error\x18B \x01(\tR\veventsError\x12)\n" +
-	"\x10writes_suspended\x18F \x01(\bR\x0fwritesSuspended\x1a;\n" +
+	"\fevents_error\x18B \x01(\tR\veventsError\x12%\n" +
+	"\x0eaccounts_error\x18< \x01(\tR\raccountsError\x127\n" +
+	"\x17credentials_fingerprint\x18= \x01(\tR\x16credentialsFingerprint\x12)\n" +
+	"\x10writes_suspended\x18F \x01(\bR\x0fwritesSuspended\x12#\n" +
+	"\raddress_error\x18P \x01(\tR\faddressError\x12'\n" +
+	"\x0fpending_options\x18Q \x01(\tR\x0ependingOptions\x12\"\n" +
+	"\finitializing\x18R \x01(\bR\finitializing\x1a;\n" +
 	"\rUnknownsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"p\n" +
@@ -6003,12 +6154,17 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\atimeout\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\atimeout\"L\n" +
 	"\x14WaitPositionResponse\x12\x18\n" +
 	"\areached\x18\x01 \x01(\bR\areached\x12\x1a\n" +
-	"\bposition\x18\x02 \x01(\tR\bposition\"y\n" +
+	"\bposition\x18\x02 \x01(\tR\bposition\"2\n" +
+	"\x17ReassignDefinersRequest\x12\x17\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"4\n" +
+	"\x18ReassignDefinersResponse\x12\x18\n" +
+	"\aobjects\x18\x01 \x03(\tR\aobjects\"\x94\x01\n" +
 	"\x11ExecuteSqlRequest\x12\x10\n" +
 	"\x03sql\x18\x01 \x01(\tR\x03sql\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x1b\n" +
 	"\tno_binlog\x18\x03 \x01(\bR\bnoBinlog\x12\x19\n" +
-	"\bmax_rows\x18\x04 \x01(\rR\amaxRows\"\xd5\x01\n" +
+	"\bmax_rows\x18\x04 \x01(\rR\amaxRows\x12\x19\n" +
+	"\bas_owner\x18< \x01(\bR\aasOwner\"\xd5\x01\n" +
 	"\x12ExecuteSqlResponse\x123\n" +
 	"\acolumns\x18\x01 \x03(\v2\x19.pelorus.tablet.v1.ColumnR\acolumns\x12*\n" +
 	"\x04rows\x18\x02 \x03(\v2\x16.pelorus.tablet.v1.RowR\x04rows\x12#\n" +
@@ -6128,7 +6284,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"STALL_HUNG\x10\x02\x12\x0e\n" +
 	"\n" +
 	"STALL_DISK\x10\x03\x12\x10\n" +
-	"\fSTALL_COMMIT\x10\x042\x8c\x14\n" +
+	"\fSTALL_COMMIT\x10\x042\xf9\x14\n" +
 	"\rTabletService\x12b\n" +
 	"\rGetFullStatus\x12'.pelorus.tablet.v1.GetFullStatusRequest\x1a(.pelorus.tablet.v1.GetFullStatusResponse\x12^\n" +
 	"\vWatchStatus\x12%.pelorus.tablet.v1.WatchStatusRequest\x1a&.pelorus.tablet.v1.WatchStatusResponse0\x01\x12\\\n" +
@@ -6147,7 +6303,8 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\vSetSemiSync\x12%.pelorus.tablet.v1.SetSemiSyncRequest\x1a&.pelorus.tablet.v1.SetSemiSyncResponse\x12_\n" +
 	"\fWaitPosition\x12&.pelorus.tablet.v1.WaitPositionRequest\x1a'.pelorus.tablet.v1.WaitPositionResponse\x12Y\n" +
 	"\n" +
-	"ExecuteSql\x12$.pelorus.tablet.v1.ExecuteSqlRequest\x1a%.pelorus.tablet.v1.ExecuteSqlResponse\x12V\n" +
+	"ExecuteSql\x12$.pelorus.tablet.v1.ExecuteSqlRequest\x1a%.pelorus.tablet.v1.ExecuteSqlResponse\x12k\n" +
+	"\x10ReassignDefiners\x12*.pelorus.tablet.v1.ReassignDefinersRequest\x1a+.pelorus.tablet.v1.ReassignDefinersResponse\x12V\n" +
 	"\tGetSchema\x12#.pelorus.tablet.v1.GetSchemaRequest\x1a$.pelorus.tablet.v1.GetSchemaResponse\x12k\n" +
 	"\x10ListTransactions\x12*.pelorus.tablet.v1.ListTransactionsRequest\x1a+.pelorus.tablet.v1.ListTransactionsResponse\x12k\n" +
 	"\x10RetryTransaction\x12*.pelorus.tablet.v1.RetryTransactionRequest\x1a+.pelorus.tablet.v1.RetryTransactionResponse\x12q\n" +
@@ -6177,7 +6334,7 @@ func file_pelorus_tablet_v1_tablet_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_tablet_v1_tablet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
 var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(TransactionState)(0),              // 0: pelorus.tablet.v1.TransactionState
 	(ClonePhase)(0),                    // 1: pelorus.tablet.v1.ClonePhase
@@ -6238,53 +6395,55 @@ var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(*SetSemiSyncResponse)(nil),        // 56: pelorus.tablet.v1.SetSemiSyncResponse
 	(*WaitPositionRequest)(nil),        // 57: pelorus.tablet.v1.WaitPositionRequest
 	(*WaitPositionResponse)(nil),       // 58: pelorus.tablet.v1.WaitPositionResponse
-	(*ExecuteSqlRequest)(nil),          // 59: pelorus.tablet.v1.ExecuteSqlRequest
-	(*ExecuteSqlResponse)(nil),         // 60: pelorus.tablet.v1.ExecuteSqlResponse
-	(*Column)(nil),                     // 61: pelorus.tablet.v1.Column
-	(*Row)(nil),                        // 62: pelorus.tablet.v1.Row
-	(*Value)(nil),                      // 63: pelorus.tablet.v1.Value
-	(*GetSchemaRequest)(nil),           // 64: pelorus.tablet.v1.GetSchemaRequest
-	(*GetSchemaResponse)(nil),          // 65: pelorus.tablet.v1.GetSchemaResponse
-	(*TableSchema)(nil),                // 66: pelorus.tablet.v1.TableSchema
-	(*ColumnSchema)(nil),               // 67: pelorus.tablet.v1.ColumnSchema
-	(*SaveErrantRequest)(nil),          // 68: pelorus.tablet.v1.SaveErrantRequest
-	(*SaveErrantResponse)(nil),         // 69: pelorus.tablet.v1.SaveErrantResponse
-	(*ErrantFile)(nil),                 // 70: pelorus.tablet.v1.ErrantFile
-	(*ErrantTable)(nil),                // 71: pelorus.tablet.v1.ErrantTable
-	(*ListErrantRequest)(nil),          // 72: pelorus.tablet.v1.ListErrantRequest
-	(*ListErrantResponse)(nil),         // 73: pelorus.tablet.v1.ListErrantResponse
-	(*ReadErrantRequest)(nil),          // 74: pelorus.tablet.v1.ReadErrantRequest
-	(*ReadErrantResponse)(nil),         // 75: pelorus.tablet.v1.ReadErrantResponse
-	(*CloneRequest)(nil),               // 76: pelorus.tablet.v1.CloneRequest
-	(*CloneResponse)(nil),              // 77: pelorus.tablet.v1.CloneResponse
-	(*InstallCloneRequest)(nil),        // 78: pelorus.tablet.v1.InstallCloneRequest
-	(*InstallCloneResponse)(nil),       // 79: pelorus.tablet.v1.InstallCloneResponse
-	(*AbandonCloneRequest)(nil),        // 80: pelorus.tablet.v1.AbandonCloneRequest
-	(*AbandonCloneResponse)(nil),       // 81: pelorus.tablet.v1.AbandonCloneResponse
-	(*SendDataRequest)(nil),            // 82: pelorus.tablet.v1.SendDataRequest
-	(*SendDataResponse)(nil),           // 83: pelorus.tablet.v1.SendDataResponse
-	nil,                                // 84: pelorus.tablet.v1.FullStatus.UnknownsEntry
-	(*durationpb.Duration)(nil),        // 85: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 86: google.protobuf.Timestamp
-	(topov1.TabletType)(0),             // 87: pelorus.topo.v1.TabletType
-	(topov1.Durability)(0),             // 88: pelorus.topo.v1.Durability
-	(*topov1.IdleSessions)(nil),        // 89: pelorus.topo.v1.IdleSessions
+	(*ReassignDefinersRequest)(nil),    // 59: pelorus.tablet.v1.ReassignDefinersRequest
+	(*ReassignDefinersResponse)(nil),   // 60: pelorus.tablet.v1.ReassignDefinersResponse
+	(*ExecuteSqlRequest)(nil),          // 61: pelorus.tablet.v1.ExecuteSqlRequest
+	(*ExecuteSqlResponse)(nil),         // 62: pelorus.tablet.v1.ExecuteSqlResponse
+	(*Column)(nil),                     // 63: pelorus.tablet.v1.Column
+	(*Row)(nil),                        // 64: pelorus.tablet.v1.Row
+	(*Value)(nil),                      // 65: pelorus.tablet.v1.Value
+	(*GetSchemaRequest)(nil),           // 66: pelorus.tablet.v1.GetSchemaRequest
+	(*GetSchemaResponse)(nil),          // 67: pelorus.tablet.v1.GetSchemaResponse
+	(*TableSchema)(nil),                // 68: pelorus.tablet.v1.TableSchema
+	(*ColumnSchema)(nil),               // 69: pelorus.tablet.v1.ColumnSchema
+	(*SaveErrantRequest)(nil),          // 70: pelorus.tablet.v1.SaveErrantRequest
+	(*SaveErrantResponse)(nil),         // 71: pelorus.tablet.v1.SaveErrantResponse
+	(*ErrantFile)(nil),                 // 72: pelorus.tablet.v1.ErrantFile
+	(*ErrantTable)(nil),                // 73: pelorus.tablet.v1.ErrantTable
+	(*ListErrantRequest)(nil),          // 74: pelorus.tablet.v1.ListErrantRequest
+	(*ListErrantResponse)(nil),         // 75: pelorus.tablet.v1.ListErrantResponse
+	(*ReadErrantRequest)(nil),          // 76: pelorus.tablet.v1.ReadErrantRequest
+	(*ReadErrantResponse)(nil),         // 77: pelorus.tablet.v1.ReadErrantResponse
+	(*CloneRequest)(nil),               // 78: pelorus.tablet.v1.CloneRequest
+	(*CloneResponse)(nil),              // 79: pelorus.tablet.v1.CloneResponse
+	(*InstallCloneRequest)(nil),        // 80: pelorus.tablet.v1.InstallCloneRequest
+	(*InstallCloneResponse)(nil),       // 81: pelorus.tablet.v1.InstallCloneResponse
+	(*AbandonCloneRequest)(nil),        // 82: pelorus.tablet.v1.AbandonCloneRequest
+	(*AbandonCloneResponse)(nil),       // 83: pelorus.tablet.v1.AbandonCloneResponse
+	(*SendDataRequest)(nil),            // 84: pelorus.tablet.v1.SendDataRequest
+	(*SendDataResponse)(nil),           // 85: pelorus.tablet.v1.SendDataResponse
+	nil,                                // 86: pelorus.tablet.v1.FullStatus.UnknownsEntry
+	(*durationpb.Duration)(nil),        // 87: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 88: google.protobuf.Timestamp
+	(topov1.TabletType)(0),             // 89: pelorus.topo.v1.TabletType
+	(topov1.Durability)(0),             // 90: pelorus.topo.v1.Durability
+	(*topov1.IdleSessions)(nil),        // 91: pelorus.topo.v1.IdleSessions
 }
 var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	6,   // 0: pelorus.tablet.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	85,  // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
+	87,  // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
 	0,   // 2: pelorus.tablet.v1.Transaction.state:type_name -> pelorus.tablet.v1.TransactionState
 	15,  // 3: pelorus.tablet.v1.GetFullStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
 	15,  // 4: pelorus.tablet.v1.WatchStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
 	29,  // 5: pelorus.tablet.v1.FullStatus.capabilities:type_name -> pelorus.tablet.v1.Capabilities
-	86,  // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
-	86,  // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
-	87,  // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
-	87,  // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
+	88,  // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
+	88,  // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
+	89,  // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
+	89,  // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
 	30,  // 10: pelorus.tablet.v1.FullStatus.server:type_name -> pelorus.tablet.v1.ServerStatus
 	31,  // 11: pelorus.tablet.v1.FullStatus.replication:type_name -> pelorus.tablet.v1.ReplicationStatus
 	32,  // 12: pelorus.tablet.v1.FullStatus.semi_sync:type_name -> pelorus.tablet.v1.SemiSyncStatus
-	84,  // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
+	86,  // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
 	33,  // 14: pelorus.tablet.v1.FullStatus.lag:type_name -> pelorus.tablet.v1.LagStatus
 	34,  // 15: pelorus.tablet.v1.FullStatus.redo:type_name -> pelorus.tablet.v1.RedoStatus
 	23,  // 16: pelorus.tablet.v1.FullStatus.host:type_name -> pelorus.tablet.v1.HostStatus
@@ -6294,54 +6453,54 @@ var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	21,  // 20: pelorus.tablet.v1.FullStatus.clone:type_name -> pelorus.tablet.v1.CloneStatus
 	22,  // 21: pelorus.tablet.v1.FullStatus.errant:type_name -> pelorus.tablet.v1.ErrantStatus
 	16,  // 22: pelorus.tablet.v1.FullStatus.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
-	85,  // 23: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
+	87,  // 23: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
 	20,  // 24: pelorus.tablet.v1.StreamsStatus.list:type_name -> pelorus.tablet.v1.StreamStatus
-	85,  // 25: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
-	85,  // 26: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
+	87,  // 25: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
+	87,  // 26: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
 	1,   // 27: pelorus.tablet.v1.CloneStatus.phase:type_name -> pelorus.tablet.v1.ClonePhase
-	86,  // 28: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
-	85,  // 29: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
-	86,  // 30: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
-	85,  // 31: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
-	85,  // 32: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
+	88,  // 28: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
+	87,  // 29: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
+	88,  // 30: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
+	87,  // 31: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
+	87,  // 32: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
 	25,  // 33: pelorus.tablet.v1.LeaseStatus.confirmations:type_name -> pelorus.tablet.v1.Confirmations
-	85,  // 34: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
-	86,  // 35: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
+	87,  // 34: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
+	88,  // 35: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
 	26,  // 36: pelorus.tablet.v1.Confirmations.list:type_name -> pelorus.tablet.v1.Confirmation
-	85,  // 37: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
+	87,  // 37: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
 	28,  // 38: pelorus.tablet.v1.Peers.list:type_name -> pelorus.tablet.v1.Peer
 	2,   // 39: pelorus.tablet.v1.Peer.agent:type_name -> pelorus.tablet.v1.Contact
 	2,   // 40: pelorus.tablet.v1.Peer.server:type_name -> pelorus.tablet.v1.Contact
-	85,  // 41: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
-	85,  // 42: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
-	85,  // 43: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
-	85,  // 44: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
-	85,  // 45: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
+	87,  // 41: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
+	87,  // 42: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
+	87,  // 43: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
+	87,  // 44: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
+	87,  // 45: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
 	3,   // 46: pelorus.tablet.v1.ServerStatus.stall:type_name -> pelorus.tablet.v1.Stall
-	86,  // 47: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
-	85,  // 48: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
-	85,  // 49: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
-	85,  // 50: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
-	85,  // 51: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
-	86,  // 52: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
-	88,  // 53: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
-	85,  // 54: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
-	85,  // 55: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
-	89,  // 56: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
-	85,  // 57: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
+	88,  // 47: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
+	87,  // 48: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
+	87,  // 49: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
+	87,  // 50: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
+	87,  // 51: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
+	88,  // 52: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
+	90,  // 53: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
+	87,  // 54: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
+	87,  // 55: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
+	91,  // 56: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
+	87,  // 57: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
 	16,  // 58: pelorus.tablet.v1.StopReceiverResponse.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
-	85,  // 59: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
-	85,  // 60: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
-	85,  // 61: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
-	61,  // 62: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
-	62,  // 63: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
-	63,  // 64: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
-	66,  // 65: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	67,  // 66: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
-	70,  // 67: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
-	86,  // 68: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
-	71,  // 69: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
-	70,  // 70: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	87,  // 59: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
+	87,  // 60: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
+	87,  // 61: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
+	63,  // 62: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
+	64,  // 63: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
+	65,  // 64: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
+	68,  // 65: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	69,  // 66: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
+	72,  // 67: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
+	88,  // 68: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
+	73,  // 69: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
+	72,  // 70: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
 	21,  // 71: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
 	21,  // 72: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
 	11,  // 73: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
@@ -6358,48 +6517,50 @@ var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	53,  // 84: pelorus.tablet.v1.TabletService.FenceServer:input_type -> pelorus.tablet.v1.FenceServerRequest
 	55,  // 85: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
 	57,  // 86: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
-	59,  // 87: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
-	64,  // 88: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
-	4,   // 89: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
-	7,   // 90: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
-	9,   // 91: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
-	68,  // 92: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
-	72,  // 93: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
-	74,  // 94: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
-	76,  // 95: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
-	78,  // 96: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
-	80,  // 97: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
-	82,  // 98: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
-	17,  // 99: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
-	12,  // 100: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
-	14,  // 101: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
-	36,  // 102: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
-	38,  // 103: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
-	40,  // 104: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
-	42,  // 105: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
-	44,  // 106: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
-	46,  // 107: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
-	48,  // 108: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
-	50,  // 109: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
-	52,  // 110: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
-	54,  // 111: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
-	56,  // 112: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
-	58,  // 113: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
-	60,  // 114: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
-	65,  // 115: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
-	5,   // 116: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
-	8,   // 117: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
-	10,  // 118: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
-	69,  // 119: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
-	73,  // 120: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
-	75,  // 121: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
-	77,  // 122: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
-	79,  // 123: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
-	81,  // 124: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
-	83,  // 125: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
-	18,  // 126: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
-	100, // [100:127] is the sub-list for method output_type
-	73,  // [73:100] is the sub-list for method input_type
+	61,  // 87: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
+	59,  // 88: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
+	66,  // 89: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
+	4,   // 90: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
+	7,   // 91: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
+	9,   // 92: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
+	70,  // 93: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
+	74,  // 94: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
+	76,  // 95: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
+	78,  // 96: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
+	80,  // 97: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
+	82,  // 98: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
+	84,  // 99: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
+	17,  // 100: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
+	12,  // 101: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
+	14,  // 102: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
+	36,  // 103: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
+	38,  // 104: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
+	40,  // 105: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
+	42,  // 106: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
+	44,  // 107: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
+	46,  // 108: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
+	48,  // 109: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
+	50,  // 110: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
+	52,  // 111: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
+	54,  // 112: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
+	56,  // 113: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
+	58,  // 114: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
+	62,  // 115: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
+	60,  // 116: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
+	67,  // 117: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
+	5,   // 118: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
+	8,   // 119: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
+	10,  // 120: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
+	71,  // 121: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
+	75,  // 122: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
+	77,  // 123: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
+	79,  // 124: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
+	81,  // 125: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
+	83,  // 126: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
+	85,  // 127: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
+	18,  // 128: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
+	101, // [101:129] is the sub-list for method output_type
+	73,  // [73:101] is the sub-list for method input_type
 	73,  // [73:73] is the sub-list for extension type_name
 	73,  // [73:73] is the sub-list for extension extendee
 	0,   // [0:73] is the sub-list for field type_name
@@ -6416,7 +6577,7 @@ func file_pelorus_tablet_v1_tablet_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_tablet_v1_tablet_proto_rawDesc), len(file_pelorus_tablet_v1_tablet_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   81,
+			NumMessages:   83,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -643,7 +643,9 @@ type Tablet struct {
 	LeaseSeconds *uint32 `protobuf:"varint,25,opt,name=lease_seconds,json=leaseSeconds" json:"lease_seconds,omitempty"`
 	// unfit is set by the agent while the server's data may differ from the primary's. Gateways then
 	// send it no split reads. Older agents never set it.
-	Unfit         *bool `protobuf:"varint,41,opt,name=unfit" json:"unfit,omitempty"`
+	Unfit *bool `protobuf:"varint,41,opt,name=unfit" json:"unfit,omitempty"`
+	// user_accounts equals registered_at if the registered agent keeps a server account for each user.
+	UserAccounts  *timestamppb.Timestamp `protobuf:"bytes,60,opt,name=user_accounts,json=userAccounts" json:"user_accounts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -802,6 +804,13 @@ func (x *Tablet) GetUnfit() bool {
 		return *x.Unfit
 	}
 	return false
+}
+
+func (x *Tablet) GetUserAccounts() *timestamppb.Timestamp {
+	if x != nil {
+		return x.UserAccounts
+	}
+	return nil
 }
 
 // TabletLocator maps a tablet alias to the location of its record.
@@ -972,8 +981,13 @@ type User struct {
 	ReadSplitting *string `protobuf:"bytes,7,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
 	// max_replica_lag_seconds is the lag limit for split reads. If absent, gateways use their default.
 	MaxReplicaLagSeconds *uint32 `protobuf:"varint,8,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// accounts has one entry per host. If there are any, fields 2 to 6 serve only release 0.2.0 and
+	// name has a suffix; see docs/design/users.md. Otherwise those fields describe 'name'@'%'.
+	Accounts []*Account `protobuf:"bytes,20,rep,name=accounts" json:"accounts,omitempty"`
+	// account_id is Account.id for a record without accounts.
+	AccountId     *uint64 `protobuf:"fixed64,21,opt,name=account_id,json=accountId" json:"account_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *User) Reset() {
@@ -1062,6 +1076,511 @@ func (x *User) GetMaxReplicaLagSeconds() uint32 {
 	return 0
 }
 
+func (x *User) GetAccounts() []*Account {
+	if x != nil {
+		return x.Accounts
+	}
+	return nil
+}
+
+func (x *User) GetAccountId() uint64 {
+	if x != nil && x.AccountId != nil {
+		return *x.AccountId
+	}
+	return 0
+}
+
+// Account is one 'user'@'host'.
+type Account struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Host  *string                `protobuf:"bytes,1,opt,name=host" json:"host,omitempty"`
+	// id is random. It distinguishes the account from a dropped one with the same name.
+	Id *uint64 `protobuf:"fixed64,2,opt,name=id" json:"id,omitempty"`
+	// password is absent for an empty password.
+	Password *Password `protobuf:"bytes,3,opt,name=password" json:"password,omitempty"`
+	Grants   []*Grant  `protobuf:"bytes,4,rep,name=grants" json:"grants,omitempty"`
+	// require is empty, "SSL" or "X509".
+	Require *string `protobuf:"bytes,5,opt,name=require" json:"require,omitempty"`
+	Locked  *bool   `protobuf:"varint,6,opt,name=locked" json:"locked,omitempty"`
+	// max_connections applies to each gateway; 0 means the gateway's default.
+	MaxConnections *uint32 `protobuf:"varint,7,opt,name=max_connections,json=maxConnections" json:"max_connections,omitempty"`
+	// The next two fields are described in User.
+	ReadSplitting        *string `protobuf:"bytes,10,opt,name=read_splitting,json=readSplitting" json:"read_splitting,omitempty"`
+	MaxReplicaLagSeconds *uint32 `protobuf:"varint,11,opt,name=max_replica_lag_seconds,json=maxReplicaLagSeconds" json:"max_replica_lag_seconds,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
+}
+
+func (x *Account) Reset() {
+	*x = Account{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Account) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Account) ProtoMessage() {}
+
+func (x *Account) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Account.ProtoReflect.Descriptor instead.
+func (*Account) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *Account) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *Account) GetId() uint64 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *Account) GetPassword() *Password {
+	if x != nil {
+		return x.Password
+	}
+	return nil
+}
+
+func (x *Account) GetGrants() []*Grant {
+	if x != nil {
+		return x.Grants
+	}
+	return nil
+}
+
+func (x *Account) GetRequire() string {
+	if x != nil && x.Require != nil {
+		return *x.Require
+	}
+	return ""
+}
+
+func (x *Account) GetLocked() bool {
+	if x != nil && x.Locked != nil {
+		return *x.Locked
+	}
+	return false
+}
+
+func (x *Account) GetMaxConnections() uint32 {
+	if x != nil && x.MaxConnections != nil {
+		return *x.MaxConnections
+	}
+	return 0
+}
+
+func (x *Account) GetReadSplitting() string {
+	if x != nil && x.ReadSplitting != nil {
+		return *x.ReadSplitting
+	}
+	return ""
+}
+
+func (x *Account) GetMaxReplicaLagSeconds() uint32 {
+	if x != nil && x.MaxReplicaLagSeconds != nil {
+		return *x.MaxReplicaLagSeconds
+	}
+	return 0
+}
+
+// Password holds either salted_hash or some of the unsalted hashes that User describes.
+type Password struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// salted_hash is the authentication string of MySQL's caching_sha2_password, 70 bytes.
+	SaltedHash    []byte `protobuf:"bytes,1,opt,name=salted_hash,json=saltedHash" json:"salted_hash,omitempty"`
+	NativeHash    []byte `protobuf:"bytes,2,opt,name=native_hash,json=nativeHash" json:"native_hash,omitempty"`
+	Sha2Hash      []byte `protobuf:"bytes,3,opt,name=sha2_hash,json=sha2Hash" json:"sha2_hash,omitempty"`
+	Ed25519Key    []byte `protobuf:"bytes,4,opt,name=ed25519_key,json=ed25519Key" json:"ed25519_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Password) Reset() {
+	*x = Password{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Password) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Password) ProtoMessage() {}
+
+func (x *Password) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Password.ProtoReflect.Descriptor instead.
+func (*Password) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Password) GetSaltedHash() []byte {
+	if x != nil {
+		return x.SaltedHash
+	}
+	return nil
+}
+
+func (x *Password) GetNativeHash() []byte {
+	if x != nil {
+		return x.NativeHash
+	}
+	return nil
+}
+
+func (x *Password) GetSha2Hash() []byte {
+	if x != nil {
+		return x.Sha2Hash
+	}
+	return nil
+}
+
+func (x *Password) GetEd25519Key() []byte {
+	if x != nil {
+		return x.Ed25519Key
+	}
+	return nil
+}
+
+// Grant holds the privileges on one object. An empty keyspace or table means all.
+type Grant struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Keyspace *string                `protobuf:"bytes,1,opt,name=keyspace" json:"keyspace,omitempty"`
+	Table    *string                `protobuf:"bytes,2,opt,name=table" json:"table,omitempty"`
+	// privileges are SQL names, such as "SELECT" and "GRANT OPTION".
+	Privileges    []string `protobuf:"bytes,3,rep,name=privileges" json:"privileges,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Grant) Reset() {
+	*x = Grant{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Grant) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Grant) ProtoMessage() {}
+
+func (x *Grant) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Grant.ProtoReflect.Descriptor instead.
+func (*Grant) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Grant) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *Grant) GetTable() string {
+	if x != nil && x.Table != nil {
+		return *x.Table
+	}
+	return ""
+}
+
+func (x *Grant) GetPrivileges() []string {
+	if x != nil {
+		return x.Privileges
+	}
+	return nil
+}
+
+// GatewayRequest is a request to all running gateways. It is attached to an etcd lease.
+type GatewayRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// reload_users asks for a reply once the gateway enforces the current records of these users.
+	ReloadUsers []string `protobuf:"bytes,1,rep,name=reload_users,json=reloadUsers" json:"reload_users,omitempty"`
+	// list asks for the connections that match the filters below.
+	List *bool `protobuf:"varint,2,opt,name=list" json:"list,omitempty"`
+	// kill ends the matching connections, and kill_query only their running statements.
+	Kill      *bool `protobuf:"varint,3,opt,name=kill" json:"kill,omitempty"`
+	KillQuery *bool `protobuf:"varint,4,opt,name=kill_query,json=killQuery" json:"kill_query,omitempty"`
+	// The filters. An absent filter matches every connection.
+	ConnectionId  *uint32 `protobuf:"varint,5,opt,name=connection_id,json=connectionId" json:"connection_id,omitempty"`
+	User          *string `protobuf:"bytes,6,opt,name=user" json:"user,omitempty"`
+	Gateway       *string `protobuf:"bytes,7,opt,name=gateway" json:"gateway,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GatewayRequest) Reset() {
+	*x = GatewayRequest{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GatewayRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GatewayRequest) ProtoMessage() {}
+
+func (x *GatewayRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GatewayRequest.ProtoReflect.Descriptor instead.
+func (*GatewayRequest) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *GatewayRequest) GetReloadUsers() []string {
+	if x != nil {
+		return x.ReloadUsers
+	}
+	return nil
+}
+
+func (x *GatewayRequest) GetList() bool {
+	if x != nil && x.List != nil {
+		return *x.List
+	}
+	return false
+}
+
+func (x *GatewayRequest) GetKill() bool {
+	if x != nil && x.Kill != nil {
+		return *x.Kill
+	}
+	return false
+}
+
+func (x *GatewayRequest) GetKillQuery() bool {
+	if x != nil && x.KillQuery != nil {
+		return *x.KillQuery
+	}
+	return false
+}
+
+func (x *GatewayRequest) GetConnectionId() uint32 {
+	if x != nil && x.ConnectionId != nil {
+		return *x.ConnectionId
+	}
+	return 0
+}
+
+func (x *GatewayRequest) GetUser() string {
+	if x != nil && x.User != nil {
+		return *x.User
+	}
+	return ""
+}
+
+func (x *GatewayRequest) GetGateway() string {
+	if x != nil && x.Gateway != nil {
+		return *x.Gateway
+	}
+	return ""
+}
+
+// GatewayReply answers a GatewayRequest.
+type GatewayReply struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Connections []*ClientConnection    `protobuf:"bytes,1,rep,name=connections" json:"connections,omitempty"`
+	// omitted counts the matching connections that did not fit in the reply.
+	Omitted       *uint32 `protobuf:"varint,2,opt,name=omitted" json:"omitted,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GatewayReply) Reset() {
+	*x = GatewayReply{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GatewayReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GatewayReply) ProtoMessage() {}
+
+func (x *GatewayReply) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GatewayReply.ProtoReflect.Descriptor instead.
+func (*GatewayReply) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *GatewayReply) GetConnections() []*ClientConnection {
+	if x != nil {
+		return x.Connections
+	}
+	return nil
+}
+
+func (x *GatewayReply) GetOmitted() uint32 {
+	if x != nil && x.Omitted != nil {
+		return *x.Omitted
+	}
+	return 0
+}
+
+// ClientConnection describes a connection to a gateway. It has no SQL text, which may be sensitive.
+type ClientConnection struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Id       *uint32                `protobuf:"varint,1,opt,name=id" json:"id,omitempty"`
+	Gateway  *string                `protobuf:"bytes,2,opt,name=gateway" json:"gateway,omitempty"`
+	User     *string                `protobuf:"bytes,3,opt,name=user" json:"user,omitempty"`
+	Host     *string                `protobuf:"bytes,4,opt,name=host" json:"host,omitempty"`
+	Keyspace *string                `protobuf:"bytes,5,opt,name=keyspace" json:"keyspace,omitempty"`
+	Command  *string                `protobuf:"bytes,6,opt,name=command" json:"command,omitempty"`
+	// seconds is the time since the command started or the connection became idle.
+	Seconds       *int64 `protobuf:"varint,7,opt,name=seconds" json:"seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClientConnection) Reset() {
+	*x = ClientConnection{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClientConnection) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClientConnection) ProtoMessage() {}
+
+func (x *ClientConnection) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
+func (*ClientConnection) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ClientConnection) GetId() uint32 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *ClientConnection) GetGateway() string {
+	if x != nil && x.Gateway != nil {
+		return *x.Gateway
+	}
+	return ""
+}
+
+func (x *ClientConnection) GetUser() string {
+	if x != nil && x.User != nil {
+		return *x.User
+	}
+	return ""
+}
+
+func (x *ClientConnection) GetHost() string {
+	if x != nil && x.Host != nil {
+		return *x.Host
+	}
+	return ""
+}
+
+func (x *ClientConnection) GetKeyspace() string {
+	if x != nil && x.Keyspace != nil {
+		return *x.Keyspace
+	}
+	return ""
+}
+
+func (x *ClientConnection) GetCommand() string {
+	if x != nil && x.Command != nil {
+		return *x.Command
+	}
+	return ""
+}
+
+func (x *ClientConnection) GetSeconds() int64 {
+	if x != nil && x.Seconds != nil {
+		return *x.Seconds
+	}
+	return 0
+}
+
 // Cell is a failure domain.
 type Cell struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1072,7 +1591,7 @@ type Cell struct {
 
 func (x *Cell) Reset() {
 	*x = Cell{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1084,7 +1603,7 @@ func (x *Cell) String() string {
 func (*Cell) ProtoMessage() {}
 
 func (x *Cell) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1097,7 +1616,7 @@ func (x *Cell) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cell.ProtoReflect.Descriptor instead.
 func (*Cell) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Cell) GetName() string {
@@ -1126,7 +1645,7 @@ type Reparent struct {
 
 func (x *Reparent) Reset() {
 	*x = Reparent{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1138,7 +1657,7 @@ func (x *Reparent) String() string {
 func (*Reparent) ProtoMessage() {}
 
 func (x *Reparent) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1151,7 +1670,7 @@ func (x *Reparent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reparent.ProtoReflect.Descriptor instead.
 func (*Reparent) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Reparent) GetKeyspace() string {
@@ -1205,7 +1724,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1217,7 +1736,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1230,7 +1749,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Lease) GetAlias() string {
@@ -1276,7 +1795,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1288,7 +1807,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1301,7 +1820,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -1364,7 +1883,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x121\n" +
 	"\x04idle\x18\x02 \x01(\v2\x1d.pelorus.topo.v1.IdleSessionsR\x04idle\" \n" +
 	"\fIdleSessions\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xf9\x04\n" +
+	"\x03ids\x18\x01 \x03(\rR\x03ids\"\xba\x05\n" +
 	"\x06Tablet\x12\x14\n" +
 	"\x05alias\x18\x01 \x01(\tR\x05alias\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\tR\x04cell\x12\x10\n" +
@@ -1386,7 +1905,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x06leases\x18\x0f \x01(\v2\x1a.google.protobuf.TimestampR\x06leases\x122\n" +
 	"\arestore\x18\x1e \x01(\v2\x18.pelorus.topo.v1.RestoreR\arestore\x12#\n" +
 	"\rlease_seconds\x18\x19 \x01(\rR\fleaseSeconds\x12\x14\n" +
-	"\x05unfit\x18) \x01(\bR\x05unfit\"A\n" +
+	"\x05unfit\x18) \x01(\bR\x05unfit\x12?\n" +
+	"\ruser_accounts\x18< \x01(\v2\x1a.google.protobuf.TimestampR\fuserAccounts\"A\n" +
 	"\rTabletLocator\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\"X\n" +
@@ -1395,7 +1915,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
 	"updated_at\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\tupdatedAt\"\"\n" +
 	"\fRoutingRules\x12\x12\n" +
-	"\x04json\x18\x01 \x01(\tR\x04json\"\x92\x02\n" +
+	"\x04json\x18\x01 \x01(\tR\x04json\"\xe7\x02\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
 	"\vnative_hash\x18\x02 \x01(\fR\n" +
@@ -1406,7 +1926,55 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\tkeyspaces\x18\x05 \x03(\tR\tkeyspaces\x12\x1b\n" +
 	"\tread_only\x18\x06 \x01(\bR\breadOnly\x12%\n" +
 	"\x0eread_splitting\x18\a \x01(\tR\rreadSplitting\x125\n" +
-	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\"\x1a\n" +
+	"\x17max_replica_lag_seconds\x18\b \x01(\rR\x14maxReplicaLagSeconds\x124\n" +
+	"\baccounts\x18\x14 \x03(\v2\x18.pelorus.topo.v1.AccountR\baccounts\x12\x1d\n" +
+	"\n" +
+	"account_id\x18\x15 \x01(\x06R\taccountId\"\xcd\x02\n" +
+	"\aAccount\x12\x12\n" +
+	"\x04host\x18\x01 \x01(\tR\x04host\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x06R\x02id\x125\n" +
+	"\bpassword\x18\x03 \x01(\v2\x19.pelorus.topo.v1.PasswordR\bpassword\x12.\n" +
+	"\x06grants\x18\x04 \x03(\v2\x16.pelorus.topo.v1.GrantR\x06grants\x12\x18\n" +
+	"\arequire\x18\x05 \x01(\tR\arequire\x12\x16\n" +
+	"\x06locked\x18\x06 \x01(\bR\x06locked\x12'\n" +
+	"\x0fmax_connections\x18\a \x01(\rR\x0emaxConnections\x12%\n" +
+	"\x0eread_splitting\x18\n" +
+	" \x01(\tR\rreadSplitting\x125\n" +
+	"\x17max_replica_lag_seconds\x18\v \x01(\rR\x14maxReplicaLagSeconds\"\x8a\x01\n" +
+	"\bPassword\x12\x1f\n" +
+	"\vsalted_hash\x18\x01 \x01(\fR\n" +
+	"saltedHash\x12\x1f\n" +
+	"\vnative_hash\x18\x02 \x01(\fR\n" +
+	"nativeHash\x12\x1b\n" +
+	"\tsha2_hash\x18\x03 \x01(\fR\bsha2Hash\x12\x1f\n" +
+	"\ved25519_key\x18\x04 \x01(\fR\n" +
+	"ed25519Key\"Y\n" +
+	"\x05Grant\x12\x1a\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
+	"\n" +
+	"privileges\x18\x03 \x03(\tR\n" +
+	"privileges\"\xcd\x01\n" +
+	"\x0eGatewayRequest\x12!\n" +
+	"\freload_users\x18\x01 \x03(\tR\vreloadUsers\x12\x12\n" +
+	"\x04list\x18\x02 \x01(\bR\x04list\x12\x12\n" +
+	"\x04kill\x18\x03 \x01(\bR\x04kill\x12\x1d\n" +
+	"\n" +
+	"kill_query\x18\x04 \x01(\bR\tkillQuery\x12#\n" +
+	"\rconnection_id\x18\x05 \x01(\rR\fconnectionId\x12\x12\n" +
+	"\x04user\x18\x06 \x01(\tR\x04user\x12\x18\n" +
+	"\agateway\x18\a \x01(\tR\agateway\"m\n" +
+	"\fGatewayReply\x12C\n" +
+	"\vconnections\x18\x01 \x03(\v2!.pelorus.topo.v1.ClientConnectionR\vconnections\x12\x18\n" +
+	"\aomitted\x18\x02 \x01(\rR\aomitted\"\xb4\x01\n" +
+	"\x10ClientConnection\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\rR\x02id\x12\x18\n" +
+	"\agateway\x18\x02 \x01(\tR\agateway\x12\x12\n" +
+	"\x04user\x18\x03 \x01(\tR\x04user\x12\x12\n" +
+	"\x04host\x18\x04 \x01(\tR\x04host\x12\x1a\n" +
+	"\bkeyspace\x18\x05 \x01(\tR\bkeyspace\x12\x18\n" +
+	"\acommand\x18\x06 \x01(\tR\acommand\x12\x18\n" +
+	"\aseconds\x18\a \x01(\x03R\aseconds\"\x1a\n" +
 	"\x04Cell\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\xa1\x01\n" +
 	"\bReparent\x12\x1a\n" +
@@ -1462,7 +2030,7 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
@@ -1478,35 +2046,46 @@ var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(*VSchema)(nil),               // 11: pelorus.topo.v1.VSchema
 	(*RoutingRules)(nil),          // 12: pelorus.topo.v1.RoutingRules
 	(*User)(nil),                  // 13: pelorus.topo.v1.User
-	(*Cell)(nil),                  // 14: pelorus.topo.v1.Cell
-	(*Reparent)(nil),              // 15: pelorus.topo.v1.Reparent
-	(*Lease)(nil),                 // 16: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 17: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
+	(*Account)(nil),               // 14: pelorus.topo.v1.Account
+	(*Password)(nil),              // 15: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 16: pelorus.topo.v1.Grant
+	(*GatewayRequest)(nil),        // 17: pelorus.topo.v1.GatewayRequest
+	(*GatewayReply)(nil),          // 18: pelorus.topo.v1.GatewayReply
+	(*ClientConnection)(nil),      // 19: pelorus.topo.v1.ClientConnection
+	(*Cell)(nil),                  // 20: pelorus.topo.v1.Cell
+	(*Reparent)(nil),              // 21: pelorus.topo.v1.Reparent
+	(*Lease)(nil),                 // 22: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 23: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 24: google.protobuf.Timestamp
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	18, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	18, // 2: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	18, // 3: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	24, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	24, // 2: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	24, // 3: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
 	7,  // 4: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
 	6,  // 5: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
 	5,  // 6: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
 	8,  // 7: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
 	0,  // 8: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	18, // 9: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	24, // 9: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
 	2,  // 10: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	18, // 11: pelorus.topo.v1.Tablet.leases:type_name -> google.protobuf.Timestamp
-	17, // 12: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	18, // 13: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	18, // 14: pelorus.topo.v1.Reparent.started_at:type_name -> google.protobuf.Timestamp
-	18, // 15: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 16: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	24, // 11: pelorus.topo.v1.Tablet.leases:type_name -> google.protobuf.Timestamp
+	23, // 12: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	24, // 13: pelorus.topo.v1.Tablet.user_accounts:type_name -> google.protobuf.Timestamp
+	24, // 14: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	14, // 15: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	15, // 16: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	16, // 17: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	19, // 18: pelorus.topo.v1.GatewayReply.connections:type_name -> pelorus.topo.v1.ClientConnection
+	24, // 19: pelorus.topo.v1.Reparent.started_at:type_name -> google.protobuf.Timestamp
+	24, // 20: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 21: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	22, // [22:22] is the sub-list for method output_type
+	22, // [22:22] is the sub-list for method input_type
+	22, // [22:22] is the sub-list for extension type_name
+	22, // [22:22] is the sub-list for extension extendee
+	0,  // [0:22] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -1520,7 +2099,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   15,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -56,15 +56,15 @@ func (f *Findings) CheckKeyspace(ks *controlv1.KeyspaceStatus) {
 			serving = append(serving, shard.GetName())
 		}
 	}
-	if problem := partitionProblem(serving); problem != "" {
+	if problem := PartitionProblem(serving); problem != "" {
 		f.Add(Failure, "serving_shards", ks.GetName(), problem,
 			"correct the set of serving shards with pelorus shard set")
 	}
 }
 
-// partitionProblem describes a gap or overlap in serving shards, which must be sorted by key range.
+// PartitionProblem describes a gap or overlap in serving shards, which must be sorted by key range.
 // It returns "" if every keyspace ID belongs to exactly one shard.
-func partitionProblem(serving []string) string {
+func PartitionProblem(serving []string) string {
 	if len(serving) == 0 {
 		return "no shard is serving"
 	}
@@ -161,6 +161,10 @@ func hasOwnCheck(code analysis.Code) bool {
 // CheckTablet checks a tablet's health, free disk space and clock.
 func (f *Findings) CheckTablet(t *controlv1.TabletStatus) {
 	alias := t.GetTablet().GetAlias()
+	if t.GetStatus().GetInitializing() && !t.GetStale() {
+		f.Add(Info, "tablet_initializing", alias, "the server is initializing", "wait; this can take a minute")
+		return
+	}
 	switch t.GetHealth() {
 	case controlv1.Health_HEALTH_DOWN:
 		hint := "check the server's error log, then start it: pelorus tablet start " + alias
@@ -173,7 +177,9 @@ func (f *Findings) CheckTablet(t *controlv1.TabletStatus) {
 			"for details, run: pelorus tablet status "+alias)
 	case controlv1.Health_HEALTH_UNKNOWN:
 		f.Add(Warning, "tablet_unknown", alias, strings.Join(t.GetReasons(), "; "),
-			"restart the tablet's agent; this does not affect its MySQL server")
+			fmt.Sprintf("restart the tablet's agent; this does not affect its MySQL server. If the agent runs, "+
+				"check its --host and --bind and the firewall for %s port %d", t.GetTablet().GetHost(),
+				t.GetTablet().GetAgentPort()))
 	}
 	st := t.GetStatus()
 	if t.GetStale() || st == nil {

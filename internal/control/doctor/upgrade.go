@@ -25,11 +25,12 @@ const (
 // Component kinds.
 const (
 	KindControl = "control"
+	KindGateway = "gateway"
 	KindAgent   = "agent"
 	KindServer  = "server"
 )
 
-// Node is a control node registered in the topology. Nodes of release 0.1.0 do not register.
+// Node is a control node or gateway that is registered in the topology.
 type Node struct {
 	Name, Release string
 	Capabilities  []string
@@ -61,9 +62,10 @@ type AnalysisNeeds struct {
 
 // Cluster is the input of PlanUpgrade.
 type Cluster struct {
-	Nodes   []Node
-	Tablets []Tablet
-	Needs   []AnalysisNeeds
+	Nodes    []Node
+	Gateways []Node
+	Tablets  []Tablet
+	Needs    []AnalysisNeeds
 }
 
 // Skew is a version difference between components.
@@ -82,8 +84,8 @@ func PlanUpgrade(c Cluster) (*controlv1.Upgrade, []Skew) {
 		IncompleteAnalyses: c.limitedAnalyses(newest),
 	}
 	out.UnknownReleases = append(out.UnknownReleases,
-		"the releases of gateways and of 0.1.0 control nodes, which do not register; see pelorus_build_info in "+
-			"their /metrics")
+		"whether gateways before 0.3.0 or control nodes of 0.1.0 are running; they do not register, "+
+			"and such gateways bypass grants")
 	for _, n := range c.Nodes {
 		if parseRelease(n.Release) == nil {
 			out.UnknownReleases = append(out.UnknownReleases, "the release of control node "+n.Name)
@@ -144,7 +146,7 @@ func (c Cluster) newest() string {
 			newest = release
 		}
 	}
-	for _, n := range c.Nodes {
+	for _, n := range slices.Concat(c.Nodes, c.Gateways) {
 		consider(n.Release)
 	}
 	for _, t := range c.Tablets {
@@ -168,6 +170,9 @@ func (c Cluster) components() []*controlv1.UpgradeComponent {
 	for _, n := range c.Nodes {
 		add(KindControl, n.Name, n.Release, n.Capabilities)
 	}
+	for _, g := range c.Gateways {
+		add(KindGateway, g.Name, g.Release, nil)
+	}
 	for _, t := range c.Tablets {
 		add(KindAgent, t.Alias, t.release(), t.Status.GetCapabilities().GetNames())
 	}
@@ -175,7 +180,7 @@ func (c Cluster) components() []*controlv1.UpgradeComponent {
 }
 
 // nextSteps lists the outdated components in upgrade order: unhealthy tablets to repair first,
-// replica agents, primary agents, then control nodes.
+// replica agents, primary agents, gateways, then control nodes.
 func (c Cluster) nextSteps(newest string) []*controlv1.UpgradeStep {
 	var out []*controlv1.UpgradeStep
 	add := func(kind string, names []string, advice string) {
@@ -183,7 +188,7 @@ func (c Cluster) nextSteps(newest string) []*controlv1.UpgradeStep {
 			out = append(out, &controlv1.UpgradeStep{Kind: &kind, Names: names, Advice: &advice})
 		}
 	}
-	var replicas, primaries, unhealthy, nodes []string
+	var replicas, primaries, unhealthy, gateways, nodes []string
 	for _, t := range c.Tablets {
 		switch {
 		case !isOlder(t.release(), newest):
@@ -200,6 +205,11 @@ func (c Cluster) nextSteps(newest string) []*controlv1.UpgradeStep {
 			nodes = append(nodes, n.Name)
 		}
 	}
+	for _, g := range c.Gateways {
+		if isOlder(g.Release, newest) {
+			gateways = append(gateways, g.Name)
+		}
+	}
 	add(KindAgent, unhealthy,
 		"repair these tablets or their shards first: restarting an agent in an unhealthy shard discards evidence "+
 			"that recovery needs")
@@ -209,6 +219,8 @@ func (c Cluster) nextSteps(newest string) []*controlv1.UpgradeStep {
 			"keep running")
 	add(KindAgent, primaries, "restart the agents of these primaries with release "+newest+
 		", one at a time, starting each as soon as the old one has exited; queries keep running")
+	add(KindGateway, gateways,
+		"restart these gateways with release "+newest+", one at a time, behind your load balancer")
 	add(KindControl, nodes,
 		"restart these control nodes with release "+newest+", one at a time, after all agents and gateways")
 	return out
@@ -239,6 +251,9 @@ func (c Cluster) skews(newest string) []Skew {
 	}
 	for _, n := range c.Nodes {
 		check("control node", n.Name, n.Release, maxControlBehind)
+	}
+	for _, g := range c.Gateways {
+		check("gateway", g.Name, g.Release, maxControlBehind)
 	}
 	for _, t := range c.Tablets {
 		check("agent", t.Alias, t.release(), maxAgentBehind)
@@ -298,7 +313,9 @@ func (c Cluster) limitedAnalyses(newest string) []*controlv1.IncompleteAnalysis 
 	}
 	missing := map[string][]string{} // tablet aliases by fact
 	reported := map[string]bool{}    // keyed by release and fact
-	reporting := slices.DeleteFunc(slices.Clone(c.Tablets), func(t Tablet) bool { return t.Status == nil })
+	reporting := slices.DeleteFunc(slices.Clone(c.Tablets), func(t Tablet) bool {
+		return t.Status == nil || t.Status.GetInitializing()
+	})
 	for _, t := range reporting {
 		for f := range facts {
 			if presenceOf(t.Status, f) == present {

@@ -110,7 +110,7 @@ func TestUnknownReleases(t *testing.T) {
 	got, _ := doctor.PlanUpgrade(c)
 	text := strings.Join(got.GetUnknownReleases(), "\n")
 	for _, want := range []string{
-		"gateways and of 0.1.0 control nodes, which do not register", "control node c2", "zone1-100, ", "and 2 more",
+		"they do not register", "control node c2", "zone1-100, ", "and 2 more",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is not in\n%s", want, text)

@@ -26,8 +26,10 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/split"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 // Config is shared by all sessions of a gateway. Its exported fields are immutable.
@@ -44,8 +46,13 @@ type Config struct {
 	WaitPrimary   time.Duration        // how long a statement is buffered without a primary
 	MariaDB       bool                 // the servers' flavor
 	Log           *slog.Logger
+	// FindAccount returns a user's newest account, or nil. AccountWait is how long a statement
+	// waits for a server to get it.
+	FindAccount func(grant.Name) *users.Account
+	AccountWait time.Duration
 
 	counters    autoinc.Counters
+	bindings    bindings
 	lockHolders sync.Map // client ID to server connection ID
 }
 
@@ -68,6 +75,8 @@ type Backend struct {
 	pinned       []*pool.Conn // one entry per call to Pin
 	commandBytes atomic.Int64 // bytes reserved until the command ends
 	wait         atomic.Pointer[waitState]
+	account      atomic.Pointer[users.Account]
+	bound        atomic.Pointer[binding] // the last result of identity
 
 	txMu      sync.Mutex // guards Tx.shardSessions during parallel execution
 	abortErr  error      // client error if a server aborted the transaction mid-statement
@@ -325,7 +334,7 @@ func (b *Backend) Endpoint(sh *discovery.Shard, write bool) (*discovery.Endpoint
 
 // Get returns a connection to ep with the session's settings, for use by one statement.
 func (b *Backend) Get(ep *discovery.Endpoint, write bool) (*pool.Conn, error) {
-	return ep.GetFor(b.WaitContext(), b.Class, b.Settings, write)
+	return b.connect(b.WaitContext(), ep, b.identity, b.Settings, write)
 }
 
 // BufferIfUnreachable buffers the statement after Get failed with err, and returns the endpoint to
@@ -336,7 +345,7 @@ func (b *Backend) BufferIfUnreachable(
 	if next := b.Fallback(waitCtx, h, sh, ep); next != nil {
 		return next, true
 	}
-	if !route.IsUnreachable(err) {
+	if !route.IsUnreachable(err) || errcode.Has(err, errcode.AccountNotReady) {
 		return nil, false
 	}
 	return b.Route.Buffer(waitCtx, h, sh, ep)
@@ -361,6 +370,9 @@ func (b *Backend) ConnectError(ep *discovery.Endpoint, err error) error {
 	}
 	if stall := pool.StallCause(err); stall != nil {
 		return errcode.Wrap(errcode.ServerStalled, stall)
+	}
+	if errcode.Has(err, errcode.AccountNotReady) {
+		return err
 	}
 	if errors.Is(err, pool.ErrFull) {
 		return errcode.Wrap(errcode.ServerFull, err, ep.Alias+" ("+ep.Addr+")")

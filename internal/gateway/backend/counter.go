@@ -28,8 +28,9 @@ func (r *Statement) WithCounter(
 		return errcode.New(errcode.KeyspaceIncomplete, t.Keyspace, "any key")
 	}
 	t.Database, t.Layout, t.Term = k.DBName, r.snap.Layout, k.Shards[0].Term
+	t.Records = r.b.counterServer(k.Shards[0], gatewayIdentity)
 	for _, sh := range k.Shards {
-		t.Shards = append(t.Shards, r.b.counterServer(sh))
+		t.Shards = append(t.Shards, r.b.counterServer(sh, SharedIdentity))
 	}
 	ctx, end := r.b.waitContextWithin(ctx)
 	defer end()
@@ -47,14 +48,14 @@ func (b *Backend) ResetCounter(keyspace, table string) {
 	}
 	ctx, cancel := context.WithTimeout(b.ctx, resetTimeout)
 	defer cancel()
-	if err := autoinc.Reset(ctx, b.counterServer(k.Shards[0]), k.DBName, table); err != nil {
+	if err := autoinc.Reset(ctx, b.counterServer(k.Shards[0], gatewayIdentity), k.DBName, table); err != nil {
 		b.cfg.Log.Info("cannot reset an AUTO_INCREMENT counter", "keyspace", keyspace, "table", table, "error", err)
 	}
 	b.cfg.counters.Suspect(&autoinc.Table{Keyspace: keyspace, Name: table})
 }
 
 // counterServer returns access to a shard's primary, with failover buffering.
-func (b *Backend) counterServer(sh *discovery.Shard) autoinc.Server {
+func (b *Backend) counterServer(sh *discovery.Shard, as identify) autoinc.Server {
 	return func(ctx context.Context, sql string) (autoinc.Result, error) {
 		ep, err := b.Route.Primary(ctx, sh)
 		if err != nil {
@@ -62,7 +63,7 @@ func (b *Backend) counterServer(sh *discovery.Shard) autoinc.Server {
 		}
 		var buffering route.BufferState
 		for {
-			res, err := queryCounter(ctx, ep.Pool, sql)
+			res, err := b.queryCounter(ctx, ep, as, sql)
 			if err == nil || ctx.Err() != nil || pool.StallCause(err) != nil {
 				return res, err
 			}
@@ -81,13 +82,15 @@ func (b *Backend) counterServer(sh *discovery.Shard) autoinc.Server {
 
 // queryCounter uses a scratch connection, because transactions that wait for the counter may hold
 // all others.
-func queryCounter(ctx context.Context, p *pool.Pool, sql string) (res autoinc.Result, err error) {
+func (b *Backend) queryCounter(
+	ctx context.Context, ep *discovery.Endpoint, as identify, sql string,
+) (res autoinc.Result, err error) {
 	write := !strings.HasPrefix(sql, "SELECT")
-	if err := p.Stalled(); write && err != nil {
+	if err := ep.Pool.Stalled(); write && err != nil {
 		return res, err
 	}
 	var class pool.Class
-	c, err := p.Scratch().Get(ctx, class, counterSettings)
+	c, err := b.connectScratch(ctx, ep, as, class, counterSettings)
 	if err != nil {
 		return res, err
 	}

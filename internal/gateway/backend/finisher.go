@@ -120,6 +120,9 @@ func (r *Statement) sessionShard(shards []*discovery.Shard) *discovery.Shard {
 		}
 	}
 	readOnly := strings.Contains(r.b.Tx.begin, "READ ONLY") // it could not create the tables
+	if account := r.b.account.Load(); account != nil && account.Grants.ReadOnly() {
+		readOnly = true
+	}
 	if r.b.Tx.Active() && !readOnly && r.plan != nil && r.plan.Uses&plan.CallsStored != 0 {
 		return shards[0]
 	}
@@ -135,7 +138,7 @@ func (r *Statement) scratchConn(ctx context.Context, sh *discovery.Shard) (*pool
 	}
 	var tried route.BufferState
 	for {
-		c, err := ep.Pool.Scratch().Get(ctx, b.Class, b.Settings)
+		c, err := b.connectScratch(ctx, ep, b.identity, b.Class, b.Settings)
 		if err == nil {
 			b.track(c, true)
 			return c, nil

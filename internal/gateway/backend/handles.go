@@ -13,6 +13,9 @@ import (
 // Describe prepares a statement on the shard and returns its parameter and column definitions.
 func (b *Backend) Describe(sh *discovery.Shard, text *pool.Statement) (params, cols []wire.Column, err error) {
 	if p := b.Tx.find(sh); p != nil {
+		if err := b.refreshGrants(b.WaitContext(), p); err != nil {
+			return nil, nil, b.HandleError(err)
+		}
 		if params, cols, err = b.describeOn(p.Conn, text); err != nil {
 			err = b.describeFailed(p, err)
 		}

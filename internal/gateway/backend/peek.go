@@ -35,7 +35,7 @@ var (
 // Peek implements exec.Peeker. It uses a scratch connection, so that the shard does not join the
 // transaction.
 func (r *Statement) Peek(
-	ctx context.Context, ref exec.ShardRef, sql []byte, mode exec.PeekMode,
+	ctx context.Context, ref exec.ShardRef, sql []byte, mode exec.PeekMode, trusted bool,
 ) (found bool, err error) {
 	b := r.b
 	sh, err := r.shard(ref)
@@ -51,7 +51,7 @@ func (r *Statement) Peek(
 	}
 	var rows exec.Rows
 	if !own {
-		found, err = r.peekScratch(ctx, sh, sql, mode)
+		found, err = r.peekScratch(ctx, sh, sql, mode, trusted)
 	} else if rows, err = r.Query(ctx, ref, exec.Query{SQL: sql, Lock: true, Internal: true}); err == nil {
 		found = rows.Next()
 		err = rows.Close()
@@ -65,7 +65,7 @@ func (r *Statement) Peek(
 }
 
 func (r *Statement) peekScratch(
-	ctx context.Context, sh *discovery.Shard, sql []byte, mode exec.PeekMode,
+	ctx context.Context, sh *discovery.Shard, sql []byte, mode exec.PeekMode, trusted bool,
 ) (bool, error) {
 	b, settings := r.b, peekUncommitted
 	if mode == exec.PeekCommitted {
@@ -81,7 +81,11 @@ func (r *Statement) peekScratch(
 	if err != nil {
 		return false, b.orInterrupted(err)
 	}
-	c, err := ep.Pool.Scratch().Get(waitCtx, b.Class, settings)
+	as := b.identity
+	if trusted {
+		as = SharedIdentity
+	}
+	c, err := b.connectScratch(waitCtx, ep, as, b.Class, settings)
 	if err != nil {
 		return false, b.ConnectError(ep, err)
 	}
@@ -109,7 +113,7 @@ func (r *Statement) runContended(ctx context.Context, p *plan.Plan, in exec.Inpu
 		ok, err := r.runUndoable(ctx, p, in, sink)
 		contended, is := errors.AsType[*exec.ContendedError](err)
 		if !is {
-			return ok, err
+			return ok, r.b.ExplainDenial(err)
 		}
 		if attempt == 1 {
 			began = time.Now()

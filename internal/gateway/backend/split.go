@@ -115,5 +115,5 @@ func isServerFailure(err error) bool {
 	}
 	e, coded := errcode.Of(err)
 	return !coded || e.Code() == errcode.ServerLost || e.Code() == errcode.ServerUnreachable ||
-		e.Code() == errcode.ServerStalled
+		e.Code() == errcode.ServerStalled || e.Code() == errcode.AccountNotReady
 }

@@ -177,7 +177,7 @@ func (r *Statement) queryAutocommit(
 	b := r.b
 	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
-		c, err := ep.GetFor(waitCtx, b.Class, b.Settings, q.Write)
+		c, err := b.connect(waitCtx, ep, b.identity, b.Settings, q.Write)
 		if err != nil {
 			if next, ok := b.BufferIfUnreachable(waitCtx, &buffering, sh, ep, err); ok {
 				ep = next
@@ -440,6 +440,10 @@ func (r *Statement) enterSavepoint(ctx context.Context) (func(error) error, erro
 
 // Autonomous runs a statement outside the transaction.
 func (r *Statement) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Query) (exec.Rows, error) {
+	return r.autonomous(ctx, ref, q, r.b.identity)
+}
+
+func (r *Statement) autonomous(ctx context.Context, ref exec.ShardRef, q exec.Query, as identify) (exec.Rows, error) {
 	sh, err := r.shard(ref)
 	if err == nil {
 		q.SQL, err = r.b.ForServer(sh, q.SQL)
@@ -453,7 +457,7 @@ func (r *Statement) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Qu
 	if err != nil {
 		return nil, r.b.orInterrupted(err)
 	}
-	c, _, err := r.b.getBufferedWith(waitCtx, sh, ep, nil, q.Write)
+	c, _, err := r.b.getBufferedWith(waitCtx, sh, ep, as, nil, q.Write)
 	if err != nil {
 		return nil, err
 	}
@@ -480,7 +484,7 @@ func (r *Statement) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Qu
 // Sequence reserves n values of a sequence.
 func (r *Statement) Sequence(ctx context.Context, seq *vschema.Table, n int64) (int64, error) {
 	return exec.Once(r, fmt.Sprint(seq, n), func() (int64, error) {
-		return r.b.cfg.Sequences.Next(ctx, r, r.b.cfg.Targets.Current().Layout, seq, n)
+		return r.b.cfg.Sequences.Next(ctx, sequenceSession{r}, r.b.cfg.Targets.Current().Layout, seq, n)
 	})
 }
 

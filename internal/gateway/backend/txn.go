@@ -24,8 +24,9 @@ type ShardSession struct {
 	Conn         *pool.Conn
 	shard        *discovery.Shard
 	server       *pool.Pool
-	begun        bool // START TRANSACTION was sent, or the server reports an open transaction
-	maybeBegun   bool // a statement failed with autocommit=0; ERR packets carry no status
+	endpoint     *discovery.Endpoint // nil if a procedure began the transaction
+	begun        bool                // START TRANSACTION was sent, or the server reports an open transaction
+	maybeBegun   bool                // a statement failed with autocommit=0; ERR packets carry no status
 	wrote        bool
 	pushed       string // the SET statement of the last PushState
 	redo         []redo.Statement
@@ -162,6 +163,12 @@ func (b *Backend) ApplySettings(sql string) error {
 		if _, err := p.Conn.Exec(b.ctx, sql); err != nil {
 			return err
 		}
+		if p.Conn.ReadOnly() {
+			if _, err := p.Conn.Exec(b.ctx, "SET SESSION TRANSACTION READ ONLY"); err != nil {
+				_ = p.Conn.Kill() // it may be closed already
+				return err
+			}
+		}
 		if p.mayBeInTxn() {
 			p.appendRedo(redo.Statement{SQL: []byte(sql)})
 		}
@@ -187,7 +194,7 @@ func (b *Backend) LockTables(shards []*discovery.Shard, sql string) error {
 		}
 		if err != nil {
 			_ = b.UnlockTables() // closes connections that it cannot unlock
-			return err
+			return b.HandleError(err)
 		}
 	}
 	return nil
@@ -226,6 +233,9 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 				return nil, b.orInterrupted(errcode.Wrap(errcode.ServerStalled, err))
 			}
 		}
+		if err := b.refreshGrants(ctx, p); err != nil {
+			return nil, err
+		}
 		p.Conn.SetWriting(write)
 		return p, nil
 	}
@@ -237,7 +247,7 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 	if err != nil {
 		return nil, err
 	}
-	p = &ShardSession{shard: sh, server: ep.Pool, Conn: c}
+	p = &ShardSession{shard: sh, server: ep.Pool, endpoint: ep, Conn: c}
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	if old := t.find(sh); old != nil {
@@ -253,15 +263,15 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 func (b *Backend) getBuffered(
 	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
-	return b.getBufferedWith(ctx, sh, ep, b.Settings, write)
+	return b.getBufferedWith(ctx, sh, ep, b.identity, b.Settings, write)
 }
 
 func (b *Backend) getBufferedWith(
-	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, settings *pool.Settings, write bool,
+	ctx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, as identify, settings *pool.Settings, write bool,
 ) (*pool.Conn, *discovery.Endpoint, error) {
 	var buffering route.BufferState
 	for {
-		c, err := ep.GetFor(ctx, b.Class, settings, write)
+		c, err := b.connect(ctx, ep, as, settings, write)
 		if err == nil {
 			return c, ep, nil
 		}
@@ -289,7 +299,7 @@ func (b *Backend) beginStatements(p *ShardSession) []string {
 			if len(b.Tx.next) > 0 {
 				p.Conn.Dirty = true // after a failure the characteristics apply to the next statement
 			}
-			return b.Tx.next
+			return keepReadOnly(p.Conn, b.Tx.next)
 		}
 		// With autocommit off the server begins the transaction implicitly, but it lacks the
 		// savepoints and pending SET TRANSACTION statements.
@@ -311,7 +321,7 @@ func (b *Backend) beginStatements(p *ShardSession) []string {
 	for _, sp := range b.Tx.savepoints {
 		sqls = append(sqls, "SAVEPOINT "+sp)
 	}
-	return sqls
+	return keepReadOnly(p.Conn, sqls)
 }
 
 // plainBegin must not be modified.
@@ -627,7 +637,7 @@ func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 		}
 		if err != nil {
 			b.Rollback()
-			return err
+			return b.HandleError(err)
 		}
 	}
 	return nil

@@ -5,6 +5,7 @@ package clients
 
 import (
 	"context"
+	"regexp"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -126,6 +127,9 @@ func (c *Client) User() string {
 	return c.identity.user
 }
 
+// beforePassword matches the keywords after which a statement may contain a password.
+var beforePassword = regexp.MustCompile(`(?is)IDENTIFIED\b|SET\b.*?PASSWORD\b`)
+
 // Info returns a snapshot of the client's state.
 func (c *Client) Info() Info {
 	c.mu.Lock()
@@ -136,6 +140,9 @@ func (c *Client) Info() Info {
 	}
 	if c.command != "" {
 		i.Command, i.Text = c.command, string(c.text)
+		if at := beforePassword.FindIndex(c.text); at != nil {
+			i.Text = i.Text[:at[1]] + " <secret>"
+		}
 	}
 	return i
 }
@@ -151,6 +158,7 @@ type Registry struct {
 	started time.Time
 	clock   atomic.Int64 // nanoseconds since started, as of the last tick
 	lastID  atomic.Uint32
+	idRange atomic.Uint32
 	mu      sync.Mutex
 	m       map[uint32]*Client
 }
@@ -158,10 +166,23 @@ type Registry struct {
 // New creates an empty registry. Its clock does not advance until Run is called.
 func New() *Registry { return &Registry{started: time.Now(), m: map[uint32]*Client{}} }
 
+// rangeBits is the size of a gateway's range of connection IDs. 512 ranges fit in a signed 32-bit
+// integer, which some drivers use for the ID.
+const rangeBits = 22
+
+// SetRange selects the range, from 0 to 511, of later connection IDs. Gateways use different
+// ranges, so that an ID identifies a connection in the cluster.
+func (r *Registry) SetRange(n uint32) { r.idRange.Store(n) }
+
+// IsForeign reports whether id may belong to another gateway.
+func (r *Registry) IsForeign(id uint64) bool {
+	return id < 1<<31 && uint32(id)>>rangeBits != r.idRange.Load()
+}
+
 // NextID returns an unused, nonzero connection ID.
 func (r *Registry) NextID() uint32 {
 	for {
-		if id := r.lastID.Add(1); id != 0 && r.Find(uint64(id)) == nil {
+		if id := r.idRange.Load()<<rangeBits | r.lastID.Add(1)%(1<<rangeBits); id != 0 && r.Find(uint64(id)) == nil {
 			return id
 		}
 	}

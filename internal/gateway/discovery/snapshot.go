@@ -17,6 +17,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -31,12 +32,21 @@ type Endpoint struct {
 	Type   string // "primary", "replica", "rdonly"
 	Pool   *pool.Pool
 	Unfit  bool // the replica's agent reports that its data may differ
+	// Realm selects a user's account on the server.
+	Realm Realm
 
 	// The following fields are set only for primaries. term is the primary's term, latestTerm is
 	// the newest term seen for its shard, and writable is the signal for this term.
 	term       uint64
 	latestTerm *atomic.Uint64
 	writable   *writableSignal
+}
+
+// Realm is a set of servers on which a user has the same account.
+type Realm struct {
+	Keyspace string
+	// Enforced is false if an agent of the shard keeps no accounts for users.
+	Enforced bool
 }
 
 // ErrSuperseded means that the server was its shard's primary in a term that has ended.
@@ -54,10 +64,16 @@ var ErrNotWritable = errors.New("the server is read-only, so it is no longer or 
 // It fails with ErrSuperseded if the gateway has seen a newer term, regardless of which snapshot e
 // came from. Connections returned earlier are invalidated when that term is seen.
 func (e *Endpoint) Get(ctx context.Context, class pool.Class, settings *pool.Settings) (*pool.Conn, error) {
+	return e.getAs(ctx, nil, class, settings)
+}
+
+func (e *Endpoint) getAs(
+	ctx context.Context, id *pool.Identity, class pool.Class, settings *pool.Settings,
+) (*pool.Conn, error) {
 	if err := e.checkTerm(); err != nil {
 		return nil, err
 	}
-	c, err := e.Pool.Get(ctx, class, settings)
+	c, err := e.Pool.GetAs(ctx, id, class, settings)
 	if err != nil {
 		return nil, err
 	}
@@ -82,17 +98,17 @@ func (e *Endpoint) Get(ctx context.Context, class pool.Class, settings *pool.Set
 	return c, nil
 }
 
-// GetFor is like Get for a statement that may write. It fails with a *pool.StallError if the
+// GetFor is like Get for a user's statement that may write. It fails with a *pool.StallError if the
 // statement writes and the server's commits are blocked.
 func (e *Endpoint) GetFor(
-	ctx context.Context, class pool.Class, settings *pool.Settings, write bool,
+	ctx context.Context, id *pool.Identity, class pool.Class, settings *pool.Settings, write bool,
 ) (*pool.Conn, error) {
 	if write && e.checkTerm() == nil {
 		if err := e.Pool.AdmitWrite(ctx); err != nil {
 			return nil, err
 		}
 	}
-	c, err := e.Get(ctx, class, settings)
+	c, err := e.getAs(ctx, id, class, settings)
 	if err != nil {
 		return nil, err
 	}
@@ -154,6 +170,7 @@ type Snapshot struct {
 	Keyspaces map[string]*Keyspace
 	VSchema   *vschema.Cluster
 	Catalog   *catalog.Catalog // see Watcher.SetCatalog
+	Links     *privilege.Links // replaced only when a vschema or routing rule changes
 	// Layout is incremented when the set of serving shards or the routing rules change. Plans built
 	// for an earlier layout are invalid.
 	Layout uint64

@@ -16,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -49,6 +50,8 @@ type Watcher struct {
 	inputs         map[string]vschema.Input // for the latest snapshot; immutable once built
 	endpoints      map[string]*Endpoint     // by address and database
 	terms          map[string]*termState    // by keyspace/shard
+	linked         map[string]string        // the vschemas behind Snapshot.Links
+	linkedRules    string
 	version        uint64
 	changed        chan struct{} // closed and replaced at each new snapshot
 }
@@ -73,7 +76,7 @@ func NewWatcher(t *topo.Topo, cfg Config) *Watcher {
 		changed: make(chan struct{}),
 	}
 	vs, _ := vschema.NewCluster(nil, "", 0)
-	w.cur.Store(&Snapshot{Keyspaces: map[string]*Keyspace{}, VSchema: vs})
+	w.cur.Store(&Snapshot{Keyspaces: map[string]*Keyspace{}, VSchema: vs, Links: &privilege.Links{}})
 	return w
 }
 
@@ -258,6 +261,7 @@ func (w *Watcher) rebuild() {
 		w.inputs[name] = ks.vschemaInput(view.VSchema)
 	}
 	snap.VSchema, snap.Problems = vschema.NewCluster(w.inputs, w.rules, w.version)
+	snap.Links = w.links()
 	w.addReadViews(snap)
 	snap.Layout = w.layout(snap)
 	for _, r := range snap.byTabletType {
@@ -280,6 +284,19 @@ func (w *Watcher) rebuild() {
 	for _, p := range superseded {
 		p.Invalidate()
 	}
+}
+
+// links returns the value of Snapshot.Links. The caller must hold w.mu.
+func (w *Watcher) links() *privilege.Links {
+	vschemas := make(map[string]string, len(w.views))
+	for name, view := range w.views {
+		vschemas[name] = view.VSchema
+	}
+	if w.rules == w.linkedRules && maps.Equal(vschemas, w.linked) {
+		return w.Current().Links
+	}
+	w.linked, w.linkedRules = vschemas, w.rules
+	return new(privilege.NewLinks(vschemas, w.rules))
 }
 
 // layout returns the layout version for snap.
@@ -479,6 +496,7 @@ func (w *Watcher) attachTablets(
 		aliases = append(aliases, a)
 	}
 	slices.Sort(aliases)
+	realm := Realm{sh.Keyspace.Name, topo.EnforcesPrivileges(sh.Name, view.Tablets)}
 	for _, a := range aliases {
 		t := view.Tablets[a]
 		if t.GetShard() != sh.Name || t.GetMysqlPort() == 0 {
@@ -491,7 +509,9 @@ func (w *Watcher) attachTablets(
 		}
 		e := w.endpoint(t, sh.Keyspace.DBName, used)
 		if primary {
-			sh.Primary = &Endpoint{Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool}
+			sh.Primary = &Endpoint{
+				Alias: a, Addr: e.Addr, socket: e.socket, Type: "primary", Pool: e.Pool, Realm: realm,
+			}
 			if managed := t.GetMysqlSocket() != ""; managed && !snap.Managed ||
 				managed == snap.Managed && isNewerVersion(t.GetServerVersion(), snap.ServerVersion) {
 				snap.ServerVersion, snap.Flavor, snap.Managed = t.GetServerVersion(), t.GetFlavor(), managed
@@ -503,7 +523,7 @@ func (w *Watcher) attachTablets(
 			kind = rdonly
 		}
 		sh.Replicas = append(sh.Replicas, &Endpoint{
-			Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool, Unfit: t.GetUnfit(),
+			Alias: a, Addr: e.Addr, socket: e.socket, Type: kind, Pool: e.Pool, Unfit: t.GetUnfit(), Realm: realm,
 		})
 	}
 }

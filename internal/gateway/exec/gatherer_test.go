@@ -102,7 +102,7 @@ func (f *serverSession) Diagnostics() *[]exec.Warning                          {
 func (f *serverSession) CountsMatchedRows() bool                               { return false }
 
 // Peek uses the session's own connection, because there is no other writer.
-func (f *serverSession) Peek(ctx context.Context, sh exec.ShardRef, sql []byte, _ exec.PeekMode) (bool, error) {
+func (f *serverSession) Peek(ctx context.Context, sh exec.ShardRef, sql []byte, _ exec.PeekMode, _ bool) (bool, error) {
 	_, rows, err := f.conns[sh].QueryAll(ctx, string(sql))
 	return len(rows) > 0, err
 }

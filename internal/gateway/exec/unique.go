@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -33,8 +34,9 @@ const (
 // Peeker is implemented by sessions that can enforce unique keys across shards.
 type Peeker interface {
 	// Peek reports whether a query returns a row on the shard's primary. It never waits for a row
-	// lock, and only PeekOwn can leave one.
-	Peek(ctx context.Context, sh ShardRef, sql []byte, mode PeekMode) (bool, error)
+	// lock, and only PeekOwn can leave one. A trusted query may run without the user's SELECT
+	// privilege. It must fail on a view, and contain no expression that a user wrote.
+	Peek(ctx context.Context, sh ShardRef, sql []byte, mode PeekMode, trusted bool) (bool, error)
 }
 
 // ErrLocked is returned by Peeker.Peek.
@@ -170,11 +172,12 @@ func (k *keySearch) peek(ctx context.Context, sh ShardRef, rows []storedRow, mod
 	if err != nil {
 		return false, err
 	}
+	plain := !slices.ContainsFunc(k.Parts, func(p catalog.IndexPart) bool { return p.Column == "" })
 	query := func(hint string) (bool, error) {
 		return s.Peek(ctx, sh, fmt.Appendf(nil, "SELECT 1 FROM %s%s WHERE %s LIMIT 1",
-			value.Ident(k.table.Name), hint, where), mode)
+			value.Ident(k.table.Name), hint, where), mode, plain && hint != "")
 	}
-	const errNoSuchIndex = 1176 // it is invisible
+	const errNoSuchIndex = 1176 // it is invisible, or the table has become a view
 	found, err := query(" FORCE INDEX (" + value.Ident(k.Name) + ")")
 	if hasErrno(err, errNoSuchIndex) {
 		return query("")

@@ -10,10 +10,11 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/privilege"
 	"github.com/pelorusdb/pelorus/internal/sql/catalog"
 )
 
-const probeTable = "_pelorus_probe"
+const probeTable = privilege.ProbeTable
 
 // Incomplete reports whether information_schema may omit part of a type, so that Describe is
 // needed. It shows MariaDB's JSON as LONGTEXT, and the characters of ENUM and SET members that are

@@ -72,7 +72,7 @@ func (p *Pool) getOverflow(ctx context.Context, timeout <-chan time.Time) (*clie
 		if c != nil || err != nil {
 			return c, err
 		}
-		c, err = p.login(ctx, p.cfg.Dial)
+		c, err = p.login(ctx, p.ownConfig())
 		if err == nil {
 			return c, nil
 		}
@@ -147,7 +147,7 @@ func (p *Pool) DialUnpooled(ctx context.Context, initSQL string) (*client.Conn, 
 	if err := p.Hung(); err != nil {
 		return nil, err
 	}
-	cfg := p.cfg.Dial
+	cfg := p.ownConfig()
 	cfg.InitSQL = []string{initSQL}
 	return client.Dial(ctx, cfg)
 }

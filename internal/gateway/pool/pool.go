@@ -1,10 +1,10 @@
 // Package pool implements the gateway's bounded connection pools, one per server. Connections are
 // reused in LIFO order, so that a few stay warm and the rest time out.
 //
-// A connection has a class and settings. The class consists of protocol options that affect the
-// wire format and cannot change after login. The settings (session variables, character set,
-// database) can change. Get prefers an idle connection that matches both. Otherwise it opens a new
-// connection if the pool is below its limit, or reconfigures an idle one.
+// A connection has an identity, a class and settings. The class consists of protocol options that
+// affect the wire format and cannot change after login. The settings (session variables, character
+// set, database) can change. Get prefers an idle connection that matches all three. Otherwise it
+// opens a new connection if the pool is below its limit, or reconfigures an idle one.
 //
 // The pool itself sends statements only to apply settings, to kill a statement, to check
 // read_only and to detect a stalled server.
@@ -22,9 +22,9 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
-	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 // Class is the set of protocol options that affect the bytes forwarded to a client.
@@ -62,6 +62,8 @@ var (
 // Config configures a Pool.
 type Config struct {
 	Dial client.Config // address, account and database; the pool sets the class options
+	// Login is the gateway's account. It defaults to the one in Dial.
+	Login credentials.Login
 	// Max is how many connections may be open at once, in use and idle.
 	Max int
 	// Wait is how long Get waits when all connections are in use or the server is at its connection
@@ -90,6 +92,7 @@ type Stats struct {
 type stackKey struct {
 	class    Class
 	settings *Settings
+	identity *Identity
 }
 
 type stack struct {
@@ -99,11 +102,11 @@ type stack struct {
 
 // Pool is the set of connections to one server. Safe for concurrent use.
 type Pool struct {
-	cfg       Config
-	recordKey []byte
+	cfg    Config
+	shares shares
 
 	mu        sync.Mutex
-	stacks    []*stack // few: one per class and settings in use
+	stacks    map[stackKey]*stack
 	open      int
 	idle      int
 	waiters   []chan grant // first in, first out
@@ -124,8 +127,12 @@ type Pool struct {
 
 // New creates a pool. Connections are opened on demand.
 func New(cfg Config) *Pool {
+	if cfg.Login.User == "" {
+		cfg.Login = credentials.Login{User: cfg.Dial.User, Password: cfg.Dial.Password}
+	}
 	p := &Pool{
-		cfg: cfg, recordKey: redo.Key(cfg.Dial.Password), all: map[*Conn]struct{}{},
+		cfg: cfg, stacks: map[stackKey]*stack{}, all: map[*Conn]struct{}{},
+		shares:    shares{max: cfg.Max, users: map[string]*share{}},
 		killSlots: make(chan struct{}, maxKillConns),
 		overflow:  overflowSet{slots: make(chan struct{}, maxOverflowConns), busy: map[*client.Conn]*usage{}},
 		logins:    map[*usage]context.CancelFunc{}, closing: make(chan struct{}),
@@ -154,7 +161,8 @@ type Conn struct {
 	pool     *Pool
 	class    Class
 	settings *Settings
-	db       string
+	identity *Identity
+	share    *share // set while a user has the connection
 	idleAt   time.Time
 	handles  handles
 	usage    usage
@@ -169,6 +177,7 @@ type Conn struct {
 	// ACK.
 	KillHard    atomic.Bool
 	writable    bool        // read_only was off when checked on this connection
+	refreshed   bool        // its grants changed after login
 	discarded   bool        // closed, and its slot released
 	invalidated atomic.Bool // aborted, or opened during a primary term that has ended
 }
@@ -203,7 +212,7 @@ func (c *Conn) Writable(ctx context.Context) (bool, error) {
 }
 
 // RecordKey returns the key that signs the redo records of multi-shard transactions.
-func (p *Pool) RecordKey() []byte { return p.recordKey }
+func (p *Pool) RecordKey() []byte { return redo.Key(p.cfg.Login.Secret()) }
 
 // MarkSettings records that the caller has applied s to the connection. Statements prepared earlier
 // may have a different meaning under s, so a change marks the connection dirty to keep other
@@ -213,19 +222,24 @@ func (c *Conn) MarkSettings(s *Settings) {
 	c.settings = s
 }
 
-// Get returns a connection with the given class and settings. If a matching connection is idle, no
-// network round trip is needed.
+// Get returns a connection of the gateway's account with the given class and settings. If a
+// matching connection is idle, no network round trip is needed.
 func (p *Pool) Get(ctx context.Context, class Class, settings *Settings) (*Conn, error) {
-	var w waiter
+	return p.get(ctx, waiter{}, stackKey{class, settings, nil})
+}
+
+func (p *Pool) get(ctx context.Context, w waiter, key stackKey) (*Conn, error) {
+	class, settings := key.class, key.settings
 	for {
-		c, err := p.take(ctx, &w, class, settings)
-		if err == nil && c != nil && c.class != class {
+		c, err := p.take(ctx, &w, key)
+		if err == nil && c != nil &&
+			(c.class != class || c.identity != key.identity && !c.changeUser(ctx, key.identity, settings)) {
 			// The class cannot change after login, so close the connection and reuse its slot.
 			c.closeOnly()
 			c = nil
 		}
 		if err == nil && c == nil {
-			c, err = p.dial(ctx, class, settings)
+			c, err = p.dial(ctx, key)
 			if isTooManyConnections(err) {
 				p.markFull(&w, err)
 				continue
@@ -259,14 +273,14 @@ func (p *Pool) Get(ctx context.Context, class Class, settings *Settings) (*Conn,
 
 // take returns the best matching idle connection, which may be of any class. A nil connection
 // without an error means that a slot is reserved and the caller must dial.
-func (p *Pool) take(ctx context.Context, w *waiter, class Class, settings *Settings) (*Conn, error) {
+func (p *Pool) take(ctx context.Context, w *waiter, key stackKey) (*Conn, error) {
 	for {
 		p.mu.Lock()
 		if p.closed {
 			p.mu.Unlock()
 			return nil, ErrClosed
 		}
-		if c := p.takeMatching(class, settings); c != nil {
+		if c := p.takeMatching(key); c != nil {
 			p.mu.Unlock()
 			return c, nil
 		}
@@ -275,7 +289,7 @@ func (p *Pool) take(ctx context.Context, w *waiter, class Class, settings *Setti
 			p.mu.Unlock()
 			return nil, nil
 		}
-		if c := p.steal(class); c != nil {
+		if c := p.steal(key.class); c != nil {
 			p.mu.Unlock()
 			return c, nil
 		}
@@ -289,24 +303,19 @@ func (p *Pool) take(ctx context.Context, w *waiter, class Class, settings *Setti
 	}
 }
 
-// takeMatching removes and returns the most recently used idle connection with the given class and
-// settings. The caller must hold p.mu.
-func (p *Pool) takeMatching(class Class, settings *Settings) *Conn {
-	for _, st := range p.stacks {
-		if st.key.class != class || st.key.settings != settings {
-			continue
-		}
-		n := len(st.conns)
-		if n == 0 {
-			return nil
-		}
-		c := st.conns[n-1]
-		st.conns[n-1] = nil
-		st.conns = st.conns[:n-1]
-		p.idle--
-		return c
+// takeMatching removes and returns the most recently used idle connection of a stack. The caller
+// must hold p.mu.
+func (p *Pool) takeMatching(key stackKey) *Conn {
+	st := p.stacks[key]
+	if st == nil || len(st.conns) == 0 {
+		return nil
 	}
-	return nil
+	n := len(st.conns)
+	c := st.conns[n-1]
+	st.conns[n-1] = nil
+	st.conns = st.conns[:n-1]
+	p.idle--
+	return c
 }
 
 // steal removes and returns a least recently used idle connection, preferably of the given class.
@@ -315,9 +324,11 @@ func (p *Pool) steal(class Class) *Conn {
 	var best *stack
 	for _, st := range p.stacks {
 		if len(st.conns) == 0 {
+			delete(p.stacks, st.key)
 			continue
 		}
-		if best == nil || (st.key.class == class) && (best.key.class != class) {
+		if same := st.key.class == class; best == nil || same && best.key.class != class ||
+			same == (best.key.class == class) && st.conns[0].idleAt.Before(best.conns[0].idleAt) {
 			best = st
 		}
 	}
@@ -331,22 +342,18 @@ func (p *Pool) steal(class Class) *Conn {
 }
 
 // dial opens a connection in a slot that take has reserved.
-func (p *Pool) dial(ctx context.Context, class Class, settings *Settings) (*Conn, error) {
-	cfg := p.cfg.Dial
-	cfg.DeprecateEOF = class&DeprecateEOF != 0
-	cfg.SessionTrack = class&SessionTrack != 0
-	cfg.FoundRows = class&FoundRows != 0
-	cc, err := p.login(ctx, cfg)
+func (p *Pool) dial(ctx context.Context, key stackKey) (*Conn, error) {
+	cc, err := p.loginAs(ctx, key.identity, key.class)
 	if err != nil {
 		p.releaseSlot()
 		return nil, fmt.Errorf("connect to server %s: %w", p.Addr(), err)
 	}
-	c := &Conn{Conn: cc, pool: p, class: class, db: cfg.Database, handles: newHandles(p.cfg.MaxHandles)}
+	c := &Conn{Conn: cc, pool: p, class: key.class, identity: key.identity, handles: newHandles(p.cfg.MaxHandles)}
 	p.mu.Lock()
 	p.all[c] = struct{}{}
 	p.mu.Unlock()
-	if settings != nil {
-		if err := c.apply(ctx, settings); err != nil {
+	if key.settings != nil || c.ReadOnly() {
+		if err := c.apply(ctx, key.settings); err != nil {
 			c.Discard()
 			return nil, err
 		}
@@ -361,7 +368,8 @@ func (p *Pool) Put(c *Conn) {
 	if c.discarded {
 		return
 	}
-	if c.ResetClock(); c.Broken() || c.KillPending || c.invalidated.Load() {
+	defer p.shares.release(c.takeShare())
+	if c.ResetClock(); c.Broken() || c.KillPending || c.refreshed || c.invalidated.Load() {
 		c.Discard()
 		return
 	}
@@ -380,16 +388,13 @@ func (p *Pool) Put(c *Conn) {
 		return
 	}
 	c.idleAt = coarseNow()
-	key := stackKey{c.class, c.settings}
-	for _, st := range p.stacks {
-		if st.key == key {
-			st.conns = append(st.conns, c)
-			p.idle++
-			p.mu.Unlock()
-			return
-		}
+	key := stackKey{c.class, c.settings, c.identity}
+	st := p.stacks[key]
+	if st == nil {
+		st = &stack{key: key}
+		p.stacks[key] = st
 	}
-	p.stacks = append(p.stacks, &stack{key: key, conns: []*Conn{c}})
+	st.conns = append(st.conns, c)
 	p.idle++
 	p.mu.Unlock()
 }
@@ -413,7 +418,6 @@ func (p *Pool) releaseSlot() {
 func (p *Pool) Reap(now time.Time) {
 	var old []*Conn
 	p.mu.Lock()
-	kept := p.stacks[:0]
 	for _, st := range p.stacks {
 		n := 0
 		for n < len(st.conns) && now.Sub(st.conns[n].idleAt) > p.cfg.IdleTimeout {
@@ -421,17 +425,16 @@ func (p *Pool) Reap(now time.Time) {
 		}
 		old = append(old, st.conns[:n]...)
 		st.conns = slices.Delete(st.conns, 0, n)
-		if len(st.conns) > 0 {
-			kept = append(kept, st)
+		if len(st.conns) == 0 {
+			delete(p.stacks, st.key)
 		}
 	}
-	clear(p.stacks[len(kept):])
-	p.stacks = kept
 	p.idle -= len(old)
 	p.mu.Unlock()
 	for _, c := range old {
 		c.Discard()
 	}
+	p.shares.prune()
 	p.reapOverflow(now.Add(-p.cfg.IdleTimeout))
 	if s := p.scratch.Load(); s != nil {
 		s.Reap(now)
@@ -498,6 +501,7 @@ func (p *Pool) Stats() Stats {
 	s := Stats{Open: p.open, Idle: p.idle, Waiting: len(p.waiters)}
 	p.mu.Unlock()
 	s.Dials, s.Waits, s.Timeouts = p.dials.Load(), p.waits.Load(), p.timeouts.Load()
+	s.Waiting += p.shares.waiting()
 	s.Refused = p.refused.Load()
 	s.Resets, s.StaleDiscarded = p.resets.Load(), p.stale.Load()
 	return s
@@ -514,6 +518,7 @@ func (c *Conn) Discard() {
 	c.discarded = true
 	c.closeOnly()
 	c.pool.releaseSlot()
+	c.pool.shares.release(c.takeShare())
 }
 
 func (c *Conn) closeOnly() {
@@ -533,28 +538,13 @@ func (p *Pool) Kill(ctx context.Context, id uint32, hard bool) error {
 	case <-ctx.Done():
 		return fmt.Errorf("kill a statement on %s: %w", p.Addr(), ctx.Err())
 	}
-	cc, err := client.Dial(ctx, p.cfg.Dial)
+	cc, err := client.Dial(ctx, p.ownConfig())
 	if err != nil {
 		return fmt.Errorf("connect to server %s to kill a statement: %w", p.Addr(), err)
 	}
 	defer cc.Close()
-	fl, _, err := flavor.Detect(cc.ServerVersion())
-	if err != nil {
-		return fmt.Errorf("kill a statement on %s: %w", p.Addr(), err)
-	}
-	kill := fl.KillQuery
-	if hard {
-		kill = fl.Kill
-	}
-	_, err = cc.Exec(ctx, kill(uint64(id)))
-	var my *wire.MySQLError
-	if errors.As(err, &my) && my.Errno == errnoNoSuchThread {
-		return nil // the connection has already ended
-	}
-	return err
+	return cc.KillSession(ctx, uint64(id), hard)
 }
-
-const errnoNoSuchThread = 1094
 
 // resetTo resets the connection and applies new settings.
 func (c *Conn) resetTo(ctx context.Context, settings *Settings) error {
@@ -574,7 +564,7 @@ func (c *Conn) apply(ctx context.Context, settings *Settings) error {
 	if settings != nil {
 		sql = settings.SQL
 	}
-	if _, err := c.Exec(ctx, sql); err != nil {
+	if _, err := c.Exec(ctx, c.restrict(sql)); err != nil {
 		return fmt.Errorf("apply session settings on connection to %s: %w", c.pool.Addr(), err)
 	}
 	c.settings = settings

@@ -23,9 +23,9 @@ func (p *Pool) Scratch() *Pool {
 // SettingsSQL returns the statement that gives a new connection the settings of c.
 func (c *Conn) SettingsSQL() string {
 	if c.settings == nil {
-		return baseSQL
+		return c.restrict(baseSQL)
 	}
-	return c.settings.SQL
+	return c.restrict(c.settings.SQL)
 }
 
 // maxIdleScratch is the number of idle scratch connections from which Get reconfigures one instead

@@ -80,7 +80,7 @@ func isSilence(err error) bool {
 }
 
 func (w *watchdog) probe(ctx context.Context) (r probeResult) {
-	cfg := w.pool.cfg.Dial
+	cfg := w.pool.ownConfig()
 	cfg.ConnectTimeout, cfg.Database = w.pool.cfg.StallTimeout, "" // selecting a database can wait for DDL
 	ctx, cancel := context.WithTimeout(ctx, cfg.ConnectTimeout)
 	defer cancel()

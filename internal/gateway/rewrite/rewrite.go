@@ -8,6 +8,7 @@
 package rewrite
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -20,6 +21,7 @@ import (
 // Values is the session state available for substitution.
 type Values struct {
 	User, Host    string
+	AccountHost   string // the host pattern of the account; "" means %
 	Keyspace      string // "" when none is selected
 	Version       string // as announced; a 5.5.5- prefix is dropped
 	ConnectionID  uint32
@@ -42,6 +44,8 @@ type Values struct {
 	Completion  string // completion_type
 	// LockHolders maps server connection IDs to client IDs. It may be nil.
 	LockHolders func() map[uint32]uint32
+	// SystemTable returns the rows of a table that the gateway provides, or nil. It may be nil.
+	SystemTable func(parse.TableName) *Rows
 }
 
 // Result describes a rewritten statement and its use of session state.
@@ -296,9 +300,11 @@ func (w *rewriter) value(n parse.Node) (string, bool) {
 			return "", false
 		}
 		return w.function(x)
+	case *parse.TableRef:
+		return w.systemTable(x)
 	case *parse.ColumnRef:
 		if x.Table.Name.Name == "" && strings.EqualFold(x.Name.Name, "CURRENT_USER") {
-			return String(w.v.User + "@%"), true
+			return String(w.v.User + "@" + cmp.Or(w.v.AccountHost, "%")), true
 		}
 	}
 	return "", false
@@ -344,7 +350,7 @@ func (w *rewriter) function(x *parse.FuncCall) (string, bool) {
 			return String(v.User + "@" + v.Host), true
 		}
 	case "CURRENT_USER":
-		return String(v.User + "@%"), true
+		return String(v.User + "@" + cmp.Or(v.AccountHost, "%")), true
 	case "VERSION":
 		return String(ShownVersion(v.Version)), true
 	}

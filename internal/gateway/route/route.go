@@ -6,6 +6,7 @@
 package route
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -205,15 +206,20 @@ func (r *Router) AnyShard(snap *discovery.Snapshot) (*discovery.Shard, error) {
 	if ks := snap.Keyspaces[r.Scope.Keyspace]; ks != nil && len(ks.Shards) > 0 {
 		return ks.Shards[0], nil
 	}
+	var hidden *discovery.Shard // a user without grants can still evaluate expressions
 	for _, n := range snap.Names() {
-		if r.Visible != nil && !r.Visible(n) {
-			continue
-		}
 		for _, sh := range snap.Keyspaces[n].Shards {
-			if sh.Primary != nil {
+			if sh.Primary == nil {
+				continue
+			}
+			if r.Visible == nil || r.Visible(n) {
 				return sh, nil
 			}
+			hidden = cmp.Or(hidden, sh)
 		}
+	}
+	if hidden != nil {
+		return hidden, nil
 	}
 	return nil, errcode.New(errcode.NotReady, "no keyspace has a serving shard")
 }

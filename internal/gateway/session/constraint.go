@@ -59,7 +59,7 @@ func (s *Session) queryShards(keyspace, sql string) (map[string][]string, error)
 		rows, err := r.Query(s.ctx, exec.ShardRef{Keyspace: keyspace, Shard: sh.Name},
 			exec.Query{SQL: []byte(sql), Lock: true})
 		if err != nil {
-			return nil, err
+			return nil, s.back.ExplainDenial(err)
 		}
 		for out[sh.Name] = nil; rows.Next(); {
 			out[sh.Name] = append(out[sh.Name], string(rows.Values()[0]))

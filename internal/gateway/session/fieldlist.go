@@ -7,6 +7,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
@@ -15,6 +16,9 @@ import (
 func (s *Session) comFieldList(payload []byte) error {
 	if s.back.Route.Scope.Keyspace == "" {
 		return s.fail(errcode.New(errcode.NoKeyspace))
+	}
+	if ks := s.back.Route.Scope.Keyspace; !s.sees(ks) && !route.SystemSchema(ks) {
+		return s.fail(errcode.New(errcode.KeyspaceDenied, s.login.User, ks))
 	}
 	var clientErr error // error on the client connection
 	err := s.back.WithPooledConn(func(_ context.Context, c *pool.Conn) error {

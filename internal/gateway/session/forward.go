@@ -299,6 +299,7 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 		s.releaseConn(c)
 	}
 	s.publishDDL(!s.scan.IsErr)
+	s.auditForwarded()
 	return s.resp.Conn.WriteRaw(s.header.patch(response))
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/logins"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
@@ -259,13 +260,13 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 			Merge:        exec.Limits{MaxRows: 1000, MaxBytes: 1 << 20},
 			MaxRedoBytes: 1 << 20, WaitPrimary: testTimeout, Log: log,
 		},
-		Errors:    prometheus.NewCounter(prometheus.CounterOpts{Name: "errors"}),
-		CanAccess: func(string, string) bool { return true }, Restrictions: func(string) (bool, bool) {
-			return false, false
-		},
-		Limits:  Limits{MaxPacket: 1 << 20, WriteTimeout: time.Minute},
-		Version: "9.7.4-pelorus", Log: log,
+		Errors:   prometheus.NewCounter(prometheus.CounterOpts{Name: "errors"}),
+		Accounts: logins.NewDirectory(0),
+		Limits:   Limits{MaxPacket: 1 << 20, WriteTimeout: time.Minute, IdleTransaction: time.Hour},
+		Version:  "9.7.4-pelorus", Log: log,
 	}
+	// The keyspace list makes the allocation tests cover the checks of grants.
+	sh.Accounts.Load(map[string]*topov1.User{"root": {Name: new("root"), Keyspaces: []string{"plain", "sharded"}}})
 	return listen(t, func(nc net.Conn) { Serve(ctx, ctx, nc, sh) }), top
 }
 

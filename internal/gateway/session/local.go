@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
@@ -18,6 +19,9 @@ import (
 
 // isLocal reports whether the session handles stmt itself instead of passing it to the planner.
 func (s *Session) isLocal(stmt parse.Statement) bool {
+	if grant.IsStatement(stmt) {
+		return true
+	}
 	switch st := stmt.(type) {
 	case *parse.SetStmt:
 		return st.Special != "STATEMENT"
@@ -25,7 +29,7 @@ func (s *Session) isLocal(stmt parse.Statement) bool {
 		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt:
 		return true
 	case *parse.ShowStmt:
-		return showKind(st) == "VARIABLES" || isLocalShow(st)
+		return showKind(st) == "VARIABLES" || showKind(st) == "PELORUS CONNECTIONS" || isLocalShow(st)
 	case *parse.ExplainStmt:
 		return st.Format == "PELORUS" && !st.Analyze
 	case *parse.OtherStmt:
@@ -35,37 +39,13 @@ func (s *Session) isLocal(stmt parse.Statement) bool {
 	return false
 }
 
-// authorizeLocal checks a locally handled statement against the permissions of a restricted user.
-func (s *Session) authorizeLocal(stmt parse.Statement) error {
-	var tables []parse.TableName
-	switch st := stmt.(type) {
-	case *parse.VSchemaStmt:
-		return errcode.New(errcode.PrivilegeNeeded, "ALTER VSCHEMA")
-	case *parse.LoadDataStmt:
-		if s.readOnly {
-			return errcode.New(errcode.PrivilegeNeeded, "write")
-		}
-		tables = append(tables, st.Table)
-	case *parse.LockTablesStmt:
-		if s.readOnly && !st.Unlock {
-			return errcode.New(errcode.PrivilegeNeeded, "LOCK TABLES")
-		}
-		tables = st.Tables
-	}
-	for _, t := range tables {
-		if ks := t.Schema.Name; ks != "" && !s.shared.CanAccess(s.login.User, ks) {
-			return errcode.New(errcode.KeyspaceDenied, s.login.User, ks)
-		}
-	}
-	return nil
-}
-
 // runLocal runs a statement for which isLocal is true.
 func (s *Session) runLocal(snap *discovery.Snapshot, stmt parse.Statement, sql []byte, more bool) error {
-	if s.restricted || s.readOnly {
-		if err := s.authorizeLocal(stmt); err != nil {
-			return s.fail(err)
-		}
+	if err := s.authorizeLocal(snap, stmt); err != nil {
+		return s.fail(err)
+	}
+	if grant.IsStatement(stmt) {
+		return s.accountStatement(snap, sql, more)
 	}
 	if s.executing {
 		if err := prepared.CheckNotNested(stmt); err != nil {
@@ -138,6 +118,9 @@ func (s *Session) runServerAdmin(st *parse.OtherStmt, more bool) error {
 	case "XA":
 		return s.fail(errcode.New(errcode.XAForbidden))
 	case "FLUSH":
+		if len(st.Words) == 2 && st.Words[1] == "PRIVILEGES" {
+			return s.sendOutcome(s.back.Commit(), more) // account changes apply without it
+		}
 		if len(st.Words) > 1 && (st.Words[1] == "TABLES" || st.Words[1] == "TABLE" || st.Words[1] == "STATUS" ||
 			st.Words[1] == "LOCAL" || st.Words[1] == "NO_WRITE_TO_BINLOG") &&
 			(len(st.Words) < 3 || st.Words[2] != "WITH") {
@@ -241,6 +224,9 @@ func withLookupLocks(k *vschema.Keyspace, st *parse.LockTablesStmt, sql []byte) 
 
 // kill runs KILL [QUERY] id.
 func (s *Session) kill(snap *discovery.Snapshot, st *parse.KillStmt, sql []byte, more bool) error {
+	if st.User {
+		return s.fail(errcode.New(errcode.AccountManaged, "KILL USER (use \"pelorus user kill --user\")"))
+	}
 	text, err := s.vars.Value(snap, st.ID, sql)
 	if err != nil {
 		return s.fail(err)
@@ -251,10 +237,10 @@ func (s *Session) kill(snap *discovery.Snapshot, st *parse.KillStmt, sql []byte,
 func (s *Session) killStatement(id uint64, queryOnly, more bool) error {
 	victim := s.shared.Clients.Find(id)
 	if victim == nil {
-		return s.fail(errcode.New(errcode.NoSuchThread, id))
+		return s.sendOutcome(s.killElsewhere(id, queryOnly), more)
 	}
-	if victim.User() != s.login.User {
-		return s.fail(errcode.New(errcode.NotThreadOwner, id))
+	if err := s.checkKill(id, victim.User()); err != nil {
+		return s.fail(err)
 	}
 	if victim == s.client { // as in MySQL, the KILL statement interrupts itself
 		if err := s.fail(errcode.New(errcode.Killed)); err != nil || queryOnly {

@@ -20,7 +20,8 @@ import (
 func (s *Session) Values() *rewrite.Values {
 	v := &rewrite.Values{
 		User: s.login.User, Host: s.host, Keyspace: s.back.Route.Scope.Keyspace, Version: s.shared.Version,
-		ConnectionID: s.id, ReadSplitting: s.back.Split.Mode.String(), MaxReplicaLag: s.back.Split.MaxLag,
+		ConnectionID: s.id, AccountHost: s.account.Name.Host, SystemTable: s.systemTables(),
+		ReadSplitting: s.back.Split.Mode.String(), MaxReplicaLag: s.back.Split.MaxLag,
 		LastInsertID: s.lastInsertID, FoundRows: s.foundRows, RowCount: s.rowCount, TxnMode: s.back.Tx.Mode.String(),
 		Warnings: len(s.warnings), UserVars: s.vars.User(), WaitTimeout: s.client.IdleTimeout(),
 		MaxPacket: s.shared.Limits.MaxPacket, Completion: s.vars.CompletionType(), LockHolders: s.back.LockHolders,
@@ -114,7 +115,8 @@ func (s *Session) pinnedShard(
 		return s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 	}
 	lockShard, err := route.NamedLockShard(snap)
-	if err != nil || len(p.Tables) == 0 {
+	// A plan for one named shard lists no tables, but it has their privileges.
+	if err != nil || len(p.Tables)+len(p.Needs) == 0 && p.Class == plan.Read && p.Uses&plan.CallsStored == 0 {
 		return lockShard, err
 	}
 	sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)

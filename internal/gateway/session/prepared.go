@@ -70,9 +70,6 @@ func (s *Session) prepareOnce(payload []byte) error {
 		text = u.SQL
 	}
 	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
-	if err == nil {
-		err = s.authorize(p)
-	}
 	if err != nil {
 		return s.fail(err)
 	}
@@ -231,12 +228,12 @@ func (s *Session) preparedPlan(snap *discovery.Snapshot, st *prepared.Statement)
 			return nil
 		}
 		p, err := s.buildPlan(st.SQL, st.Slots, stmt, s.env(snap))
-		if err != nil || p.Fast == nil || p.Fast.Rewrite != nil || s.authorize(p) != nil {
+		if err != nil || p.Fast == nil || p.Fast.Rewrite != nil {
 			return nil
 		}
 		st.Plan, st.Version, st.Conversion = p, snap.Version, s.vars.Conversion()
 	}
-	if s.back.NeedsPreEvaluation(st.Plan) {
+	if s.back.NeedsPreEvaluation(st.Plan) || s.authorize(st.Plan) != nil {
 		return nil
 	}
 	return st.Plan
@@ -257,7 +254,7 @@ func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.St
 		}
 		pt, err := s.back.ShardSession(s.back.WaitContext(), sh, write)
 		if err != nil {
-			return s.fail(err)
+			return s.fail(s.back.HandleError(err))
 		}
 		if err := s.back.BeginOn(s.ctx, pt); err != nil {
 			return s.handleTxnConnLost(pt, p, err)
@@ -404,12 +401,12 @@ func (s *Session) checkPreparable(snap *discovery.Snapshot, sql []byte) error {
 		variables.CheckStatementSet(stmt) != nil || rewrite.Statement(stmt, sql, s.back.Mode, s.Values()).SQL != nil {
 		return nil
 	}
+	if err := s.checkNeeds(plan.NeedsOf(stmt, s.env(snap))); err != nil {
+		return err
+	}
 	p, err := s.buildPlan(sql, slots, stmt, s.env(snap))
 	if err != nil || p.Fast == nil || p.Fast.Rewrite != nil {
 		return nil
-	}
-	if err := s.authorize(p); err != nil {
-		return err
 	}
 	sh, err := s.back.Route.AnyShardForPlan(snap, p)
 	if err == nil {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -16,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
@@ -59,6 +59,9 @@ func (s *Session) multiQuery(sql, raw []byte) error {
 		}
 		sql, raw = sql[rest:], nil
 		s.continuation = true
+		if err := s.refreshAccount(); err != nil {
+			return err
+		}
 	}
 }
 
@@ -67,7 +70,8 @@ func (s *Session) multiQuery(sql, raw []byte) error {
 // before the statement has any effect, it is retried on the new shards.
 func (s *Session) query(sql, raw []byte, more bool) error {
 	for {
-		if err := s.queryOnce(sql, raw, more); !errors.Is(err, route.ErrMoved) {
+		err := s.queryOnce(sql, raw, more)
+		if s.finishAudit(err); !errors.Is(err, route.ErrMoved) {
 			return err
 		}
 	}
@@ -90,13 +94,14 @@ func (s *Session) queryOnce(sql, raw []byte, more bool) error {
 		SelectLimit: s.vars.SelectLimit(),
 	}
 	e := s.shared.Plans.Get(key, snap.Version)
-	if e == nil || e.Plan != nil && (!e.Plan.MatchesGuards(sql, slots) || s.back.NeedsPreEvaluation(e.Plan)) {
+	if e == nil || e.Plan != nil && (!e.Plan.MatchesGuards(sql, slots) || s.back.NeedsPreEvaluation(e.Plan) ||
+		s.authorize(e.Plan) != nil) { // this user gets another plan or the error
 		return s.planAndRun(snap, sql, raw, slots, &key, more)
 	}
 	return s.run(snap, e, sql, raw, slots, more)
 }
 
-// run executes a cached entry.
+// run executes an entry whose plan the caller has authorized.
 func (s *Session) run(
 	snap *discovery.Snapshot, e *plancache.Entry, sql, raw []byte, slots []parse.Slot, more bool,
 ) error {
@@ -105,9 +110,6 @@ func (s *Session) run(
 	}
 	p := e.Plan
 	s.applyQueryTimeout(p)
-	if err := s.authorize(p); err != nil {
-		return s.fail(err)
-	}
 	if p.Fast != nil && !more && !s.binary && !s.continuation && !needsDecoding(snap, p) {
 		sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 		if err == nil {
@@ -131,22 +133,6 @@ func (s *Session) applyQueryTimeout(p *plan.Plan) {
 	}
 }
 
-// authorize checks a plan against the user's permissions.
-func (s *Session) authorize(p *plan.Plan) error {
-	if !s.restricted && !s.readOnly {
-		return nil
-	}
-	if s.readOnly && p.Class != plan.Read && p.Class != plan.Show {
-		return errcode.New(errcode.PrivilegeNeeded, "write")
-	}
-	for _, t := range p.Tables {
-		if ks, _, _ := strings.Cut(t, "."); !s.shared.CanAccess(s.login.User, ks) {
-			return errcode.New(errcode.KeyspaceDenied, s.login.User, ks)
-		}
-	}
-	return nil
-}
-
 // planAndRun parses and plans a statement, caches the plan if it is reusable, and runs it.
 func (s *Session) planAndRun(
 	snap *discovery.Snapshot, sql, raw []byte, slots []parse.Slot, key *plancache.Key, more bool,
@@ -161,6 +147,7 @@ func (s *Session) planAndRun(
 	if err != nil {
 		return s.runUnparsed(snap, sql, raw, slots, err, more)
 	}
+	s.auditDDL(stmt, sql)
 	if s.isLocal(stmt) {
 		if key != nil && len(slots) == 0 {
 			if _, ok := stmt.(*parse.TxnStmt); ok {
@@ -168,6 +155,9 @@ func (s *Session) planAndRun(
 			}
 		}
 		return s.runLocal(snap, stmt, sql, more)
+	}
+	if text := s.withOwnDefiner(stmt, sql); text != nil {
+		return s.query(text, nil, more)
 	}
 	b, err := s.bind(snap, stmt, sql, slots)
 	if err != nil {
@@ -222,13 +212,15 @@ func (s *Session) planAndRun(
 func (s *Session) runUnparsed(
 	snap *discovery.Snapshot, sql, raw []byte, slots []parse.Slot, err error, more bool,
 ) error {
-	if rewrite.Blank(sql) {
+	if rewrite.Blank(bytes.TrimSuffix(sql, []byte{0})) { // servers ignore a final zero byte
 		return s.fail(errcode.New(errcode.EmptyQuery))
 	}
 	ks := snap.Keyspaces[s.back.Route.Scope.Keyspace]
-	if ks == nil || (len(ks.Shards) != 1 && s.back.Route.Scope.Shard == "") || s.restricted || s.readOnly {
+	if ks == nil || (len(ks.Shards) != 1 && s.back.Route.Scope.Shard == "") ||
+		!s.global.Has(grant.KeyspaceLevel) || !parse.Tokenizes(sql, s.back.Mode) {
 		return s.fail(errcode.New(errcode.SyntaxError, parse.ErrorDetail(err)))
 	}
+	s.beginAudit("UNPARSED STATEMENT", ks.Name, "") // it may be DDL
 	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, NoCache: true}
 	p.Effects = plan.EffectsOf(p, sql, nil, s.env(snap))
 	sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)
@@ -250,6 +242,7 @@ func (s *Session) env(snap *discovery.Snapshot) plan.Env {
 		ForcedShard: s.back.Route.Scope.Shard,
 		Replica:     s.back.Route.Scope.Type != "" && s.back.Route.Scope.Type != "primary",
 		TabletType:  s.back.Route.Scope.Type,
+		Hidden:      s.hiddenKeyspaces(snap),
 	}
 }
 

@@ -240,5 +240,5 @@ func (c *responseWriter) textResult(t *textResult, binary, more bool) error {
 			return err
 		}
 	}
-	return out.Finish(wire.OK{}, more)
+	return out.Finish(wire.OK{Warnings: t.Warnings}, more)
 }

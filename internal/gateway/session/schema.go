@@ -12,6 +12,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/topo/schemanotify"
@@ -23,9 +24,11 @@ const (
 	catalogRetry   = 250 * time.Millisecond
 )
 
-// buildPlan is plan.Build with an up-to-date catalog. It waits for keyspaces that are not loaded
-// yet, and has the servers checked for schema changes if the outcome could depend on one.
-func (s *Session) buildPlan(sql []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env) (*plan.Plan, error) {
+// planWithCatalog is plan.Build with an up-to-date catalog. It waits for keyspaces that are not
+// loaded yet, and has the servers checked for schema changes if the outcome could depend on one.
+func (s *Session) planWithCatalog(
+	sql []byte, slots []parse.Slot, stmt parse.Statement, env plan.Env,
+) (*plan.Plan, error) {
 	p, err := plan.Build(sql, slots, stmt, env)
 	if s.shared.Schemas == nil || env.ForcedShard != "" {
 		return p, err
@@ -134,7 +137,7 @@ func (s *Session) loadKeyspace(name string, required bool) error {
 
 // schemaChange describes what a statement may change in the catalog, or returns nil.
 func (s *Session) schemaChange(stmt parse.Statement, p *plan.Plan) *schemanotify.Change {
-	if p.Class == plan.Read || p.Class == plan.Write || s.shared.Schemas == nil || s.authorize(p) != nil {
+	if p.Class == plan.Read || p.Class == plan.Write || s.shared.Schemas == nil {
 		return nil
 	}
 	var ddl *parse.DDLStmt
@@ -183,7 +186,9 @@ func showDrift(_ *parse.ShowStmt, f *showContext) *textResult {
 			continue
 		}
 		for _, d := range k.Drifts() {
-			rows = append(rows, []string{k.Name, d.Kind, d.Name, d.Detail})
+			if f.Grants.On(k.Name, d.Name)&grant.KeyspaceLevel != 0 {
+				rows = append(rows, []string{k.Name, d.Kind, d.Name, d.Detail})
+			}
 		}
 	}
 	return newTextResult([]string{"Keyspace", "Type", "Name", "Difference"}, rows...)

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -13,21 +12,16 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte,
 	if showKind(st) == "VARIABLES" {
 		return s.showVariables(snap, st, sql, more)
 	}
+	if showKind(st) == "PELORUS CONNECTIONS" {
+		return s.showConnections(more)
+	}
 	if kind := showKind(st); kind == "WARNINGS" || kind == "ERRORS" {
 		return s.showConditions(st, sql, more)
 	}
 	return s.sendTextResult(more, localShow(st, &showContext{
-		Snapshot: snap, Keyspace: s.back.Route.Scope.Keyspace, User: s.login.User, Warnings: s.warnings,
+		Snapshot: snap, Keyspace: s.back.Route.Scope.Keyspace, Grants: s.account.Grants, Warnings: s.warnings,
 		Visible: s.back.Route.Visible, Plans: s.shared.Plans.Len,
-		Clients: func() []clients.Info {
-			var list []clients.Info
-			for _, c := range s.shared.Clients.List() {
-				if c.User() == s.login.User || !s.restricted {
-					list = append(list, c.Info())
-				}
-			}
-			return list
-		},
+		Clients: s.visibleClients,
 		Pools: func() map[string]pool.Stats {
 			stats := map[string]pool.Stats{}
 			for server, p := range s.shared.Targets.Pools() {

@@ -12,16 +12,18 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
 // textResult is a result set whose values are given as text.
 type textResult struct {
-	Names   []string
-	Numeric []int // positions of INT UNSIGNED columns
-	Rows    [][]textValue
+	Names    []string
+	Numeric  []int // positions of INT UNSIGNED columns
+	Rows     [][]textValue
+	Warnings uint16
 }
 
 // textValue is one value in a textResult.
@@ -71,7 +73,7 @@ func planResult(p *plan.Plan, to *discovery.Shard) *textResult {
 type showContext struct {
 	Snapshot *discovery.Snapshot
 	Keyspace string // current keyspace; "" if none
-	User     string
+	Grants   grant.Set
 	Warnings []backend.Warning          // from the last statement
 	Visible  func(keyspace string) bool // filters keyspaces for the user; nil allows all
 	Clients  func() []clients.Info
@@ -105,7 +107,6 @@ var showHandlers = map[string]func(st *parse.ShowStmt, f *showContext) *textResu
 		return showProcesslist(f.Clients(), 100)
 	},
 	"FULL PROCESSLIST":  func(_ *parse.ShowStmt, f *showContext) *textResult { return showProcesslist(f.Clients(), 0) },
-	"GRANTS":            showGrants,
 	"VSCHEMA TABLES":    showVSchemaTables,
 	"VSCHEMA VINDEXES":  showVindexes,
 	"PELORUS KEYSPACES": showKeyspaces,
@@ -138,8 +139,7 @@ func localShow(st *parse.ShowStmt, f *showContext) *textResult {
 }
 
 func showDatabases(st *parse.ShowStmt, f *showContext) *textResult {
-	hidden := func(keyspace string) bool { return f.Visible != nil && !f.Visible(keyspace) }
-	names := append(slices.DeleteFunc(f.Snapshot.Names(), hidden), "information_schema", "performance_schema",
+	names := append(f.keyspaces(), "information_schema", "performance_schema",
 		"mysql", "sys")
 	slices.Sort(names)
 	title := "Database"
@@ -182,14 +182,22 @@ func showProcesslist(list []clients.Info, length int) *textResult {
 	return t
 }
 
-func showGrants(_ *parse.ShowStmt, f *showContext) *textResult {
-	return singleColumnResult("Grants for "+f.User+"@%", "GRANT ALL PRIVILEGES ON *.* TO "+rewrite.Ident(f.User)+"@`%`")
+// keyspaces returns the names of the keyspaces that the user sees.
+func (f *showContext) keyspaces() []string {
+	return slices.DeleteFunc(f.Snapshot.Names(), func(name string) bool { return f.Visible != nil && !f.Visible(name) })
+}
+
+// tables returns the tables of a vschema on which the user has a privilege.
+func (f *showContext) tables(ks *vschema.Keyspace) []*vschema.Table {
+	return slices.DeleteFunc(slices.Clone(ks.Tables()), func(t *vschema.Table) bool {
+		return f.Grants.On(ks.Name, t.Name)&grant.TableLevel == 0
+	})
 }
 
 func showVSchemaTables(_ *parse.ShowStmt, f *showContext) *textResult {
 	t := singleColumnResult("Tables")
 	if ks := f.Snapshot.VSchema.Keyspace(f.Keyspace); ks != nil {
-		for _, x := range ks.Tables() {
+		for _, x := range f.tables(ks) {
 			t.Rows = append(t.Rows, []textValue{{Text: x.Name}})
 		}
 	}
@@ -199,7 +207,7 @@ func showVSchemaTables(_ *parse.ShowStmt, f *showContext) *textResult {
 func showVindexes(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
 	if ks := f.Snapshot.VSchema.Keyspace(f.Keyspace); ks != nil {
-		for _, t := range ks.Tables() {
+		for _, t := range f.tables(ks) {
 			for _, cv := range t.ColumnVindexes {
 				rows = append(rows, []string{
 					t.Name, strings.Join(cv.Columns, ", "), cv.Vindex.Name(), cv.Vindex.Type(),
@@ -212,24 +220,24 @@ func showVindexes(_ *parse.ShowStmt, f *showContext) *textResult {
 
 func showKeyspaces(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
-	for _, n := range f.Snapshot.Names() {
+	for _, n := range f.keyspaces() {
 		rows = append(rows, []string{n, strconv.Itoa(len(f.Snapshot.Keyspaces[n].Shards))})
 	}
 	return newTextResult([]string{"Keyspace", "Shards"}, rows...)
 }
 
-// servingShards returns the serving shards of all keyspaces, in order.
-func servingShards(snap *discovery.Snapshot) []*discovery.Shard {
+// servingShards returns the serving shards of the visible keyspaces, in order.
+func servingShards(f *showContext) []*discovery.Shard {
 	var all []*discovery.Shard
-	for _, n := range snap.Names() {
-		all = append(all, snap.Keyspaces[n].Shards...)
+	for _, n := range f.keyspaces() {
+		all = append(all, f.Snapshot.Keyspaces[n].Shards...)
 	}
 	return all
 }
 
 func showShards(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
-	for _, sh := range servingShards(f.Snapshot) {
+	for _, sh := range servingShards(f) {
 		primary := cmp.Or(sh.Primary, &discovery.Endpoint{})
 		rows = append(rows, []string{
 			sh.Keyspace.Name, sh.Name, strconv.FormatUint(sh.Term, 10), primary.Alias, primary.Addr,
@@ -241,7 +249,7 @@ func showShards(_ *parse.ShowStmt, f *showContext) *textResult {
 
 func showTablets(_ *parse.ShowStmt, f *showContext) *textResult {
 	var rows [][]string
-	for _, sh := range servingShards(f.Snapshot) {
+	for _, sh := range servingShards(f) {
 		if sh.Primary != nil {
 			rows = append(rows, []string{sh.Primary.Alias, sh.Keyspace.Name, sh.Name, "primary", sh.Primary.Addr})
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 )
 
@@ -27,7 +28,7 @@ func testShowContext() *showContext {
 	}
 	return &showContext{
 		Snapshot: &discovery.Snapshot{Keyspaces: map[string]*discovery.Keyspace{"shop": shop, "main": main}},
-		Keyspace: "shop", User: "ann",
+		Keyspace: "shop", Grants: grant.Administrator(),
 		Warnings: []backend.Warning{{Level: "Note", Code: 1051, Text: "n"}, {Level: "Error", Code: 1062, Text: "e"}},
 		Visible:  func(ks string) bool { return ks == "shop" },
 		Plans:    func() int { return 17 },
@@ -70,11 +71,10 @@ func TestLocalShow(t *testing.T) {
 		"SHOW ERRORS":             "Level|Code|Message\nError|1062|e",
 		"SHOW COUNT(*) WARNINGS":  "@@session.warning_count\n2",
 		"SHOW COUNT(*) ERRORS":    "@@session.error_count\n1",
-		"SHOW GRANTS":             "Grants for ann@%\nGRANT ALL PRIVILEGES ON *.* TO `ann`@`%`",
 		"SHOW BINARY LOGS":        "File|Position|Binlog_Do_DB|Binlog_Ignore_DB",
-		"SHOW PELORUS  KEYSPACES": "Keyspace|Shards\nmain|1\nshop|2",
-		"SHOW PELORUS SHARDS":     "Keyspace|Shard|Term|Primary|Address|Replicas\nmain|0|1|z1-300|h:3|0\nshop|-80|3|z1-100|h:1|0\nshop|80-|4|||1",
-		"SHOW PELORUS TABLETS":    "Alias|Keyspace|Shard|Type|Address\nz1-300|main|0|primary|h:3\nz1-100|shop|-80|primary|h:1\nz1-201|shop|80-|rdonly|h:2",
+		"SHOW PELORUS  KEYSPACES": "Keyspace|Shards\nshop|2",
+		"SHOW PELORUS SHARDS":     "Keyspace|Shard|Term|Primary|Address|Replicas\nshop|-80|3|z1-100|h:1|0\nshop|80-|4|||1",
+		"SHOW PELORUS TABLETS":    "Alias|Keyspace|Shard|Type|Address\nz1-100|shop|-80|primary|h:1\nz1-201|shop|80-|rdonly|h:2",
 		"SHOW PELORUS PLANS":      "Plans\n17",
 		"SHOW PELORUS POOLS":      "Server|Open|Idle|Waiting|Dials|Resets|Waits|Timeouts\nh:1|5|4|1|0|0|0|0\nh:2|2|0|0|0|0|0|0",
 		"SHOW PROCESSLIST": processlistHeader +

@@ -19,7 +19,7 @@ func (s *Session) runInTxn(sh *discovery.Shard, p *plan.Plan, body, raw []byte) 
 	}
 	pt, err := s.back.ShardSession(s.back.WaitContext(), sh, p.Writes())
 	if err != nil {
-		return s.fail(err)
+		return s.fail(s.back.HandleError(err))
 	}
 	s.back.NoteLocking(pt, p)
 	if err := s.back.PushState(pt.Conn, p); err != nil {

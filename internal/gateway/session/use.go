@@ -1,16 +1,20 @@
 package session
 
 import (
+	"cmp"
+	"strings"
+
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
 )
 
 // use changes the keyspace: "ks", "ks:shard", "ks@replica" or "ks:shard@replica", or a system
 // schema.
 func (s *Session) use(name string) error {
-	sc, err := s.shared.resolve(s.login.User, s.back.Route.Scope.Keyspace, name)
+	sc, err := s.shared.resolve(s.account, s.back.Route.Scope.Keyspace, name)
 	if err != nil {
 		return err
 	}
@@ -19,18 +23,16 @@ func (s *Session) use(name string) error {
 	return nil
 }
 
-// Admit returns an error if user may not log in to the named database.
-func (sh *Shared) Admit(user, name string) error {
-	_, err := sh.resolve(user, "", name)
-	return err
-}
-
-// resolve parses a target name and checks that user may access it. An omitted keyspace means
-// currentKeyspace.
-func (sh *Shared) resolve(user, currentKeyspace, name string) (route.Scope, error) {
+// resolve parses a target name and checks that the account may use it. An omitted keyspace means
+// currentKeyspace. The error does not reveal whether a forbidden keyspace exists.
+func (sh *Shared) resolve(a *users.Account, currentKeyspace, name string) (route.Scope, error) {
 	sc, err := route.Parse(sh.Targets.Current(), currentKeyspace, name)
-	if err == nil && !route.SystemSchema(sc.Keyspace) && !sh.CanAccess(user, sc.Keyspace) {
-		err = errcode.New(errcode.KeyspaceDenied, user, sc.Keyspace)
+	keyspace := sc.Keyspace
+	if err != nil {
+		keyspace = cmp.Or(name[:strings.IndexAny(name+":", ":@/")], currentKeyspace)
+	}
+	if keyspace != "" && !route.SystemSchema(keyspace) && !a.Grants.Sees(keyspace) {
+		err = errcode.New(errcode.KeyspaceDenied, a.Name.User, keyspace)
 	}
 	return sc, err
 }

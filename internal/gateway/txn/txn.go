@@ -143,7 +143,10 @@ func (c *Committer) Commit(ctx context.Context, parts []Participant) (broken []*
 		}
 	} else if err != nil {
 		c.abort(ctx, id, parts)
-		return nil, err
+		if parts[0].Conn.OwnAccount() { // its user may have seen the proof for a commit decision
+			broken = []*pool.Conn{parts[0].Conn}
+		}
+		return broken, err
 	}
 	c.failpoint("decided")
 	broken = append(broken, c.finish(ctx, id, parts[1:])...)
@@ -176,7 +179,7 @@ func (c *Committer) prepare(ctx context.Context, id string, parts []Participant)
 			return prepareError(p, err)
 		}
 		c.failpoint("saved")
-		ok, err := p.Conn.Exec(ctx, redo.DeleteRecord(id))
+		ok, err := deleteRecord(ctx, p.Conn, id)
 		if err != nil {
 			return prepareError(p, err)
 		}
@@ -203,7 +206,7 @@ func prepareError(p *Participant, err error) error {
 // is true if the outcome is unknown.
 func (c *Committer) decide(ctx context.Context, id string, parts []Participant) (inDoubt bool, err error) {
 	conn := parts[0].Conn
-	if _, err := conn.Exec(ctx, redo.InsertDecision(id, redo.Commit, participantNames(parts))); err != nil {
+	if _, err := conn.Exec(ctx, decideSQL(conn, id, participantNames(parts))); err != nil {
 		var my *wire.MySQLError
 		if errors.As(err, &my) && my.Errno == errnoDuplicate {
 			return false, errcode.New(errcode.TxnRolledBack, "recovery aborted it as abandoned")

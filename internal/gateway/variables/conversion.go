@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
@@ -69,4 +70,10 @@ func (v *SystemVars) selectLimit() plan.SelectLimit {
 		return plan.SelectLimit{}
 	}
 	return plan.SelectLimit{Set: true, Rows: rows}
+}
+
+// space returns parse.Mode.Space for the client's character set.
+func (v *SystemVars) space() byte {
+	client, _, _ := strings.Cut(v.conversion().Charset, " ")
+	return parse.SpaceOf(client)
 }

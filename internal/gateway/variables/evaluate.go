@@ -99,7 +99,8 @@ func (v *Variables) analyze(q string) (readsTables bool, uses plan.Uses) {
 	}
 	parse.Walk(stmt, func(n parse.Node) bool {
 		sel, ok := n.(*parse.SelectStmt)
-		readsTables = readsTables || ok && len(sel.From) > 0
+		_, table := n.(*parse.TableStmt)
+		readsTables = readsTables || table || ok && len(sel.From) > 0
 		return true
 	})
 	return readsTables, plan.UsesOf(stmt, v.back.Mode)

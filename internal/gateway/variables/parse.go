@@ -34,6 +34,19 @@ func HandshakeNames(id uint8, mariaDB bool) string {
 	return "NAMES '" + c.Charset + "' COLLATE '" + c.Name + "'"
 }
 
+// CheckHandshakeCharset rejects a client whose character set the gateway cannot parse. Substituting
+// another one would allow SQL injection, because the client escapes strings for its own.
+func CheckHandshakeCharset(id uint8, mariaDB bool) error {
+	flavor := gtid.MySQL
+	if mariaDB {
+		flavor = gtid.MariaDB
+	}
+	if c, ok := value.CollationByID(flavor, uint16(id)); ok {
+		return CheckClientCharset(c.Charset)
+	}
+	return nil
+}
+
 // CheckClientCharset validates a client character set, given as a name or SQL literal; "" is the
 // default. It rejects character sets in which a multibyte character can contain a quote or
 // backslash byte, because the gateway and the server would disagree on where a string ends. It also
@@ -44,9 +57,9 @@ func CheckClientCharset(charset string) error {
 	case "", "default", "utf8mb4", "utf8mb3", "utf8", "binary", "ascii", "latin1", "latin2", "latin5", "latin7",
 		"cp1250", "cp1251", "cp1256", "cp1257", "cp850", "cp852", "cp866",
 		"armscii8", "dec8", "geostd8", "greek", "hebrew", "hp8", "keybcs2", "koi8r", "koi8u", "macce", "macroman",
-		"swe7", "tis620", "eucjpms", "euckr", "gb2312", "ujis":
+		"tis620", "eucjpms", "euckr", "gb2312", "ujis":
 		return nil
-	case "big5", "cp932", "gb18030", "gbk", "sjis", "ucs2", "utf16", "utf16le", "utf32":
+	case "big5", "cp932", "gb18030", "gbk", "sjis", "swe7", "ucs2", "utf16", "utf16le", "utf32":
 		return &wire.MySQLError{
 			Errno: 1231, State: "42000",
 			Message: "Variable 'character_set_client' can't be set to the value of '" + name +
@@ -82,16 +95,23 @@ func ConstantText(e parse.Expr, sql []byte) (text string, ok bool) {
 		return "", true
 	case *parse.Literal:
 		text = string(v.Text(sql))
-		return text, !strings.Contains(text, `\`)
+		return text, selfContained(text)
 	case *parse.ColumnRef:
 		text = string(v.Text(sql)) // a bare word: ON, utf8mb4, ANSI
-		return text, !strings.Contains(text, `\`)
+		return text, selfContained(text)
 	case *parse.Unary:
 		if lit, ok := v.Expr.(*parse.Literal); ok && v.Op == "-" {
-			return "-" + string(lit.Text(sql)), true
+			text = "-" + string(lit.Text(sql))
+			return text, selfContained(text)
 		}
 	}
 	return "", false
+}
+
+// selfContained reports whether a constant ends at the same byte in any statement and SQL mode. The
+// span of a constant can contain one end of an executable comment.
+func selfContained(text string) bool {
+	return !strings.Contains(text, `\`) && !strings.Contains(text, "/*") && !strings.Contains(text, "*/")
 }
 
 // CheckStatementSet rejects non-constant values in SET STATEMENT, because MariaDB 10.11 crashes

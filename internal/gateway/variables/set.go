@@ -187,9 +187,12 @@ func (v *Variables) applySettings(next *SystemVars) error {
 		if err := v.collectWarnings(ctx, c, next); err != nil || !modeChanged {
 			return err
 		}
-		_, rows, err := backend.QueryAll(ctx, c, "SELECT @@sql_mode LIMIT 1", 1)
+		_, rows, err := backend.QueryAll(ctx, c, "SELECT CAST(@@sql_mode AS BINARY) LIMIT 1", 1)
 		if err == nil && len(rows) == 1 {
 			sqlMode = string(rows[0][0])
+		}
+		if strings.Contains(sqlMode, "MSSQL") {
+			return errcode.New(errcode.BadVariableValue, "sql_mode", "MSSQL (the gateway cannot parse [quoted] names)")
 		}
 		return err
 	})
@@ -206,6 +209,7 @@ func (v *Variables) applySettings(next *SystemVars) error {
 			next.Set("sql_mode", rewrite.String(sqlMode)) // store the result: the expression may refer to the old value
 		}
 	}
+	v.back.Mode.Space = next.space()
 	before := v.system
 	v.system = *next
 	v.back.Settings = v.cfg.Settings.Intern(next)

@@ -79,6 +79,7 @@ func (v *Variables) Reset(names string, ignoreSpace bool) {
 	v.client.SetIdleTimeout(v.cfg.IdleTimeout)
 	v.system = SystemVars{}
 	v.system.SetNames(names)
+	v.back.Mode.Space = v.system.space()
 	if ignoreSpace {
 		v.system.Set("sql_mode", "concat(@@sql_mode,',IGNORE_SPACE')")
 	}

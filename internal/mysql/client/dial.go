@@ -39,6 +39,9 @@ type Config struct {
 
 	// TLS, if set, makes TLS mandatory.
 	TLS *tls.Config
+	// TLSPolicy applies if TLS is nil. It defaults to the policy of the context.
+	TLSPolicy   TLSPolicy
+	optionalTLS bool
 	// Charset is the collation ID sent in the handshake. The default is 45 (utf8mb4_general_ci),
 	// which all servers support.
 	Charset uint8
@@ -107,6 +110,10 @@ func Dial(ctx context.Context, cfg Config) (*Conn, error) {
 	if cfg.Network == "" {
 		cfg.Network = "tcp"
 	}
+	return dialWithPolicy(ctx, cfg)
+}
+
+func dialAddr(ctx context.Context, cfg Config) (*Conn, error) {
 	var d net.Dialer
 	nc, err := d.DialContext(ctx, cfg.Network, cfg.Addr)
 	if err != nil {
@@ -165,7 +172,10 @@ func (c *Conn) login(ctx context.Context) error {
 	c.greeting = *g
 	c.caps = g.Caps & c.cfg.requestedCaps()
 	if c.cfg.TLS != nil && !c.caps.Has(wire.ClientSSL) {
-		return errors.New("TLS is required, but the server does not offer TLS")
+		if !c.cfg.optionalTLS {
+			return fmt.Errorf("%w: the server does not offer TLS", ErrTLS)
+		}
+		c.cfg.TLS = nil
 	}
 	h := &wire.HandshakeResponse{
 		Caps: c.caps, MaxPacket: uint32(min(c.cfg.MaxPacket, defaultMaxPacket)), Charset: c.cfg.Charset,
@@ -176,6 +186,9 @@ func (c *Conn) login(ctx context.Context) error {
 			return err
 		}
 		w, err := c.w.StartTLS(ctx, c.tlsConfig())
+		if err != nil && IsTLSRefusal(err) {
+			return fmt.Errorf("%w: %w", ErrTLS, err)
+		}
 		if err != nil {
 			return fmt.Errorf("tls handshake: %w", err)
 		}

@@ -63,13 +63,12 @@ func (f *Flavor) DropAccount(a Account) string { return "DROP USER IF EXISTS " +
 // given keyspace database. The sidecar tables redo and decision must exist.
 func (f *Flavor) Grants(a Account, database string) []string {
 	to := " TO " + a.name()
-	db := "`" + grantPattern(database) + "`.*"
+	db := "`" + GrantPattern(database) + "`.*"
 	sidecar := "`" + Sidecar + "`"
 	switch a.Role {
 	case RoleApp:
 		// SESSION_VARIABLES_ADMIN is withheld because it would let an application bypass the binlog
-		// (sql_log_bin=0). mysqldump requires PROCESS, which reveals nothing that the account could
-		// not see in its other sessions.
+		// (sql_log_bin=0). Gateways need PROCESS to detect blocked commits.
 		out := []string{
 			"GRANT " + appPrivileges + " ON " + db + to,
 			"GRANT SELECT, INSERT, UPDATE, DELETE ON " + sidecar + ".`redo`" + to,
@@ -120,37 +119,38 @@ func (f *Flavor) dbaPrivileges() []string {
 			"REPLICATION SLAVE ADMIN",
 			"SLAVE MONITOR", "CONNECTION ADMIN", "READ_ONLY ADMIN", "SET USER")
 	}
+	common = append(common, f.definerPrivileges()...)
 	return append(common, "REPLICATION CLIENT", "BACKUP_ADMIN", "BINLOG_ADMIN", "CLONE_ADMIN", "CONNECTION_ADMIN",
 		"SERVICE_CONNECTION_ADMIN",
 		"REPLICATION_APPLIER", "REPLICATION_SLAVE_ADMIN", "SESSION_VARIABLES_ADMIN", "SYSTEM_VARIABLES_ADMIN",
 		"XA_RECOVER_ADMIN")
 }
 
-// grantPattern escapes a database name for GRANT, which treats _ and % as wildcards.
-func grantPattern(name string) string {
+// GrantPattern escapes a database name for GRANT, which treats _ and % as wildcards.
+func GrantPattern(name string) string {
 	return strings.NewReplacer("`", "``", "_", `\_`, "%", `\%`).Replace(name)
 }
 
-// AccountLocked returns a query that yields 1 if the account is locked and 0 otherwise.
-func (f *Flavor) AccountLocked(a Account) string {
-	host := a.Host
-	if host == "" {
-		host = "%"
-	}
-	where := " WHERE User = " + value.String(a.User) + " AND Host = " + value.String(host)
-	if f.IsMariaDB() {
-		return "SELECT IFNULL(JSON_VALUE(Priv, '$.account_locked'), 0) = 1 FROM mysql.global_priv" + where
-	}
-	return "SELECT account_locked = 'Y' FROM mysql.user" + where
+// GatewayAccounts returns a query for the name of each account that gateways log in to, and 1 if it
+// is locked or 0 otherwise. app is the application account.
+func (f *Flavor) GatewayAccounts(app string) string {
+	return "SELECT User, " + f.pick("account_locked = 'Y' FROM mysql.user",
+		"IFNULL(JSON_VALUE(Priv, '$.account_locked'), 0) = 1 FROM mysql.global_priv") +
+		" WHERE Host = '%' AND (User IN (" + value.String(app) + ", '" + SequenceAccount + "') OR " +
+		HasPrefixSQL("User", UserAccountPrefix) + ")"
 }
 
-// LockAccount returns the statement that locks or unlocks an account. Existing sessions are not
-// affected.
-func (f *Flavor) LockAccount(a Account, lock bool) string {
-	if lock {
-		return "ALTER USER " + a.name() + " ACCOUNT LOCK"
+// LockAccounts returns the statement that locks or unlocks one or more accounts. Existing sessions
+// are not affected.
+func (f *Flavor) LockAccounts(lock bool, users ...string) string {
+	names := make([]string, len(users))
+	for i, user := range users {
+		names[i] = Account{User: user}.name()
 	}
-	return "ALTER USER " + a.name() + " ACCOUNT UNLOCK"
+	if lock {
+		return "ALTER USER " + strings.Join(names, ", ") + " ACCOUNT LOCK"
+	}
+	return "ALTER USER " + strings.Join(names, ", ") + " ACCOUNT UNLOCK"
 }
 
 // Error codes for a login to a locked account.

@@ -67,9 +67,9 @@ func (f *Flavor) AdmitClients() []string {
 	return []string{"SET GLOBAL offline_mode=OFF"}
 }
 
-// DisconnectClients returns the statements that kill all sessions of the users. MySQL disconnects
-// all non-administrative clients and rejects them until AdmitClients or Unfence. On MariaDB,
-// commits that wait for an ACK stay blocked; see Kill.
+// DisconnectClients returns the statements that kill the sessions in SessionsQuery. MySQL
+// disconnects all non-administrative clients and rejects them until AdmitClients or Unfence. On
+// MariaDB, commits that wait for an ACK stay blocked; see Kill.
 func (f *Flavor) DisconnectClients(users []string) []string {
 	if !f.IsMariaDB() {
 		return []string{"SET GLOBAL offline_mode=ON"}
@@ -78,7 +78,9 @@ func (f *Flavor) DisconnectClients(users []string) []string {
 	for i, u := range users {
 		out[i] = "KILL SOFT USER " + value.String(u)
 	}
-	return out
+	// Error 1094 means that the session has ended meanwhile.
+	return append(out, "BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR 1094 BEGIN END; FOR s IN ("+
+		f.SessionsQuery(users)+") DO KILL SOFT CONNECTION s.ID; END FOR; END")
 }
 
 // Kill returns the statement that kills a session.
@@ -134,14 +136,20 @@ func (f *Flavor) IsWaitingForGlobalLock(state string) bool {
 		state == "Waiting for commit lock"
 }
 
-// SessionsQuery returns a query for the session IDs of the users. users must not be empty.
-func (f *Flavor) SessionsQuery(users []string) string { return sessions("ID", users) }
+// SessionsQuery returns a query for the IDs of application sessions: those of users, which must not
+// be empty, and those of all accounts with AccountPrefix.
+func (f *Flavor) SessionsQuery(users []string) string { return sessions("ID", users, true) }
 
-// SessionCommandsQuery returns a query for the ID and command of the users' sessions, active ones
+// AccountSessionsQuery returns a query for the ID and command of one account's sessions.
+func (f *Flavor) AccountSessionsQuery(user string) string {
+	return sessions("ID, COMMAND", []string{user}, false)
+}
+
+// SessionCommandsQuery returns a query for the ID and command of application sessions, active ones
 // first. users must not be empty. The command is Sleep once the server has sent the response to the
 // session's last statement.
 func (f *Flavor) SessionCommandsQuery(users []string) string {
-	return sessions("ID, COMMAND", users) + " ORDER BY COMMAND = 'Sleep'"
+	return sessions("ID, COMMAND", users, true) + " ORDER BY COMMAND = 'Sleep'"
 }
 
 // StatesQuery returns a query for the ID and thread state of all sessions, for use with
@@ -150,13 +158,16 @@ func (f *Flavor) StatesQuery() string {
 	return "SELECT ID, COALESCE(STATE, '') FROM information_schema.PROCESSLIST"
 }
 
-func sessions(columns string, users []string) string {
+func sessions(columns string, users []string, prefixed bool) string {
 	quoted := make([]string, len(users))
 	for i, u := range users {
 		quoted[i] = value.String(u)
 	}
-	return "SELECT " + columns + " FROM information_schema.PROCESSLIST WHERE USER IN (" +
-		strings.Join(quoted, ", ") + ")"
+	where := "USER IN (" + strings.Join(quoted, ", ") + ")"
+	if prefixed {
+		where = "(" + where + " OR " + HasPrefixSQL("USER", AccountPrefix) + ")"
+	}
+	return "SELECT " + columns + " FROM information_schema.PROCESSLIST WHERE " + where
 }
 
 // FencedStart returns the startup options that keep a server fenced until its role is decided.

@@ -19,6 +19,11 @@ type Source struct {
 	// receiver's delay between connection attempts (default 1s), rounded to whole seconds.
 	Heartbeat    time.Duration
 	ConnectRetry time.Duration
+	// TLS encrypts the connection. MariaDB falls back to plaintext unless CAFile is set, which
+	// makes both flavors verify the certificate and host name. Without TLS, the earlier settings
+	// remain.
+	TLS    bool
+	CAFile string
 }
 
 // hasReplicaSyntax reports whether the server supports START REPLICA and related statements.
@@ -78,6 +83,10 @@ func (f *Flavor) changeReceiver(s Source) string {
 	}
 	if !f.IsMariaDB() {
 		fmt.Fprintf(&b, ", %s_RETRY_COUNT=0", keyword)
+	}
+	if s.TLS {
+		fmt.Fprintf(&b, ", %[1]s_SSL=1, %[1]s_SSL_CA=%[2]s, %[1]s_SSL_VERIFY_SERVER_CERT=%[3]d",
+			keyword, value.String(s.CAFile), min(len(s.CAFile), 1))
 	}
 	retry := max(1, int(s.ConnectRetry.Round(time.Second)/time.Second))
 	fmt.Fprintf(&b, ", %[1]s_HEARTBEAT_PERIOD=%[2]s, %[1]s_CONNECT_RETRY=%[3]d", keyword, seconds(s.Heartbeat), retry)
@@ -229,6 +238,8 @@ type ReplicaStatus struct {
 	Heartbeats     *uint64 // MariaDB: heartbeats received
 	HeartbeatMS    *uint64 // MariaDB: heartbeat period
 	Delay          *uint32 // configured replication delay in seconds
+	TLS            bool    // the receiver is configured to use TLS
+	VerifiedCA     string  // the CA file if the receiver verifies the source's host name, or ""
 }
 
 // ParseReplicaStatus parses a row of ReplicaStatusQuery, keyed by column name with NULL columns
@@ -246,6 +257,9 @@ func (f *Flavor) ParseReplicaStatus(row map[string]string) ReplicaStatus {
 		LastIOErrno: r.uint32("Last_IO_Errno"), LastIOError: r.text("Last_IO_Error"),
 		LastSQLErrno: r.uint32("Last_SQL_Errno"), LastSQLError: r.text("Last_SQL_Error"),
 		SecondsBehind: r.uint64("Seconds_Behind_" + src), Delay: r.uint32("SQL_Delay"),
+	}
+	if s.TLS = row[src+"_SSL_Allowed"] == "Yes"; s.TLS && row[src+"_SSL_Verify_Server_Cert"] == "Yes" {
+		s.VerifiedCA = row[src+"_SSL_CA_File"]
 	}
 	if pos, ok := row["Read_"+src+"_Log_Pos"]; ok {
 		s.ReadPosition = row[src+"_Log_File"] + ":" + pos

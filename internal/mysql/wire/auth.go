@@ -24,6 +24,9 @@ type Account struct {
 	NativeHash []byte // SHA1(SHA1(password)), 20 bytes
 	SHA2Hash   []byte // SHA256(SHA256(password)), 32 bytes
 	Ed25519Key []byte // the public key that MariaDB stores, 32 bytes
+	// Verify, if set, checks a cleartext password, and SHA2Hash is only its cache. Plugin must then
+	// be PluginSHA2.
+	Verify func(password []byte) bool
 }
 
 // Accounts looks up accounts. Implementations must be safe for concurrent use.
@@ -32,7 +35,7 @@ type Accounts interface {
 }
 
 func (a *Account) empty() bool {
-	return len(a.NativeHash) == 0 && len(a.SHA2Hash) == 0 && len(a.Ed25519Key) == 0
+	return len(a.NativeHash) == 0 && len(a.SHA2Hash) == 0 && len(a.Ed25519Key) == 0 && a.Verify == nil
 }
 
 // supportsPlugin reports whether plugin can authenticate this account without the cleartext
@@ -49,9 +52,11 @@ func (a *Account) supportsPlugin(plugin string) bool {
 	return false
 }
 
-// matches checks a cleartext password against the first available hash.
-func (a *Account) matches(password []byte) bool {
+// Matches checks a cleartext password against the first available hash.
+func (a *Account) Matches(password []byte) bool {
 	switch {
+	case a.Verify != nil:
+		return a.Verify(password)
 	case len(a.SHA2Hash) > 0:
 		return subtle.ConstantTimeCompare(HashSHA2(string(password)), a.SHA2Hash) == 1
 	case len(a.NativeHash) > 0:

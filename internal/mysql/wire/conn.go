@@ -20,6 +20,7 @@ import (
 type Conn struct {
 	nc        net.Conn
 	raw       rawSocket
+	socket    *Conn       // the plain socket below TLS, or nil
 	frames    *compressed // compression layer, or nil
 	maxPacket int
 	seq       uint8
@@ -87,6 +88,9 @@ func (c *Conn) SetWriteTimeout(d time.Duration) { c.writeTimeout = d }
 // is reserved. Stalled may be called from any goroutine.
 func (c *Conn) Stalled(now time.Time) time.Duration {
 	since := c.stalled.Load()
+	if since == 0 && c.socket != nil {
+		return c.socket.Stalled(now)
+	}
 	if since == 0 {
 		return 0
 	}
@@ -95,13 +99,18 @@ func (c *Conn) Stalled(now time.Time) time.Duration {
 
 // Close closes the socket. The buffers are left to the collector, since another
 // goroutine may still be using them.
-func (c *Conn) Close() error { return c.nc.Close() }
+func (c *Conn) Close() error {
+	if c.socket != nil {
+		return c.socket.Close() // a TLS alert could block
+	}
+	return c.nc.Close()
+}
 
 // Abort closes the connection. Pending and later reads and writes fail with cause. It may be called
 // while another goroutine reads or writes.
 func (c *Conn) Abort(cause error) {
 	c.aborted.CompareAndSwap(nil, &cause)
-	_ = c.nc.Close() // it may be closed already
+	_ = c.Close() // it may be closed already
 }
 
 // ioError replaces a non-nil err with the cause passed to Abort, if there is one.
@@ -119,6 +128,9 @@ func (c *Conn) ioError(err error) error {
 // read. It may be called while another goroutine reads or writes. A connection that does not
 // support half-close is closed completely.
 func (c *Conn) CloseWrite() error {
+	if c.socket != nil {
+		return c.socket.CloseWrite()
+	}
 	nc := c.nc
 	if t, ok := nc.(*tls.Conn); ok {
 		nc = t.NetConn() // a TLS close_notify could block if the peer is not reading
@@ -184,6 +196,11 @@ func (c *Conn) Release() {
 // with ErrWindowFull if 64 KiB are already buffered, so a caller that forwards bytes must consume
 // them.
 func (c *Conn) Fill() ([]byte, error) {
+	if c.in == nil && !c.raw.usable() {
+		// fillFirst would split a short response, and the caller would forward the start of an
+		// error that it must withhold.
+		c.in, c.r, c.w, c.inFilled = takeSmall(), 0, 0, false
+	}
 	if err := c.fill(); err != nil {
 		return nil, err
 	}
@@ -295,6 +312,9 @@ func (c *Conn) CheckIdle() error {
 	if c.w > c.r {
 		return ErrUnexpectedData
 	}
+	if c.socket != nil {
+		return c.socket.raw.peek()
+	}
 	if !c.raw.usable() {
 		return nil
 	}
@@ -348,6 +368,8 @@ func (c *Conn) write(a, b []byte) error {
 	var err error
 	if c.raw.usable() {
 		err = c.raw.write(a, b)
+	} else if c.socket != nil {
+		err = c.writeTLS(a, b)
 	} else {
 		err = c.writePlain(a, b)
 	}

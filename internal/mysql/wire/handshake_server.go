@@ -39,6 +39,9 @@ type ServerConfig struct {
 	// can reject the login, for example for an unknown database or too many connections. A
 	// *MySQLError is sent to the client unchanged.
 	Admit func(*Login) error
+	// Throttle, if set, runs the one check of the password that decides a login. It may delay the
+	// check, or reject the login as Admit does.
+	Throttle func(check func() bool) (bool, error)
 	// HandshakeTimeout limits the whole handshake; 0 means 10 s.
 	HandshakeTimeout time.Duration
 }
@@ -51,6 +54,7 @@ type Login struct {
 	Attrs          map[string]string
 	MaxPacket      uint32 // the client's maximum packet size in bytes
 	TLS            bool
+	ClientCert     bool   // the client presented a certificate that ServerConfig.TLS trusts
 	Plugin         string // the plugin that authenticated the client
 
 	nonce []byte // from the greeting; reused by clients without plugin support
@@ -163,12 +167,16 @@ func handshake(c *Conn, connID uint32, cfg *ServerConfig) (*Login, *Conn, error)
 		return nil, c, badHandshake(c, err)
 	}
 	if cfg.RequireTLS && !isTLS {
+		cfg.Auth.Account(h.User) // tell Auth who was refused
 		return nil, c, c.refuse(&MySQLError{errnoNeedTLS, "HY000",
 			"Connections using insecure transport are prohibited; connect with TLS."})
 	}
 	login := &Login{
 		User: h.User, Database: h.Database, Caps: h.Caps, Charset: h.Charset,
 		Attrs: h.Attrs, MaxPacket: h.MaxPacket, TLS: isTLS, nonce: nonce, unix: unix,
+	}
+	if t, ok := c.NetConn().(*tls.Conn); ok {
+		login.ClientCert = len(t.ConnectionState().VerifiedChains) > 0
 	}
 	x := authExchange{c: c, cfg: cfg, login: login, nonce: nonce, response: h.Auth, offered: h.Plugin}
 	if h.Plugin == "" {
@@ -188,6 +196,7 @@ func ServerChangeUser(c *Conn, payload []byte, prev *Login, cfg *ServerConfig) (
 	login := &Login{
 		User: h.User, Database: h.Database, Caps: prev.Caps, Charset: h.Charset,
 		Attrs: h.Attrs, MaxPacket: prev.MaxPacket, TLS: prev.TLS, nonce: prev.nonce, unix: prev.unix,
+		ClientCert: prev.ClientCert,
 	}
 	x := authExchange{c: c, cfg: cfg, login: login, nonce: prev.nonce, response: h.Auth, offered: h.Plugin}
 	if prev.Caps.Has(ClientPluginAuth) {
@@ -211,6 +220,7 @@ type authExchange struct {
 	response []byte
 	offered  string // the client plugin that produced response
 	stale    bool   // response was computed from a previously used nonce
+	failed   bool   // a check of the password has failed
 }
 
 // run verifies the client and sends the last packet.
@@ -321,23 +331,38 @@ func (x *authExchange) emptyResponse() bool {
 // verify reports whether the response proves that the client knows the password.
 func (x *authExchange) verify(a *Account, plugin string) (bool, error) {
 	if x.emptyResponse() || a.empty() {
-		return x.emptyResponse() && a.empty(), nil
+		return x.check(func() bool { return x.emptyResponse() && a.empty() })
 	}
 	switch plugin {
 	case PluginNative:
-		return checkNative(x.response, x.nonce, a.NativeHash), nil
+		return x.check(func() bool { return checkNative(x.response, x.nonce, a.NativeHash) })
 	case PluginEd25519:
-		return checkEd25519(x.response, x.nonce, a.Ed25519Key), nil
+		return x.check(func() bool { return checkEd25519(x.response, x.nonce, a.Ed25519Key) })
 	case PluginSHA2:
 		if len(a.SHA2Hash) == 0 {
 			return x.fullAuth(a)
 		}
-		if !checkSHA2(x.response, x.nonce, a.SHA2Hash) {
-			return false, nil
+		ok, err := x.check(func() bool { return checkSHA2(x.response, x.nonce, a.SHA2Hash) })
+		if !ok && err == nil && a.Verify != nil {
+			return x.fullAuth(a) // it fails too, but does not reveal that the password was cached
+		}
+		if !ok {
+			return false, err
 		}
 		return true, x.c.send([]byte{packetMore, 3})
 	}
 	return false, nil
+}
+
+// check runs a comparison of the password. Only the first one of an exchange can succeed.
+func (x *authExchange) check(compare func() bool) (ok bool, err error) {
+	if x.failed || x.cfg.Throttle == nil {
+		ok = compare() && !x.failed
+	} else if ok, err = x.cfg.Throttle(compare); err != nil {
+		return false, x.c.refuse(asMySQLError(err))
+	}
+	x.failed = !ok
+	return ok, nil
 }
 
 // fullAuth performs caching_sha2_password full authentication. The client sends its password over
@@ -354,7 +379,7 @@ func (x *authExchange) fullAuth(a *Account) (bool, error) {
 		if n == 0 || x.response[n-1] != 0 {
 			return false, nil
 		}
-		return a.matches(x.response[:n-1]), nil
+		return x.check(func() bool { return a.Matches(x.response[:n-1]) })
 	}
 	if x.cfg.RSAKey == nil {
 		return false, nil
@@ -375,7 +400,7 @@ func (x *authExchange) fullAuth(a *Account) (bool, error) {
 	if err != nil || len(plain) == 0 || plain[len(plain)-1] != 0 {
 		return false, nil // treat a decryption failure as a wrong password
 	}
-	return a.matches(plain[:len(plain)-1]), nil
+	return x.check(func() bool { return a.Matches(plain[:len(plain)-1]) })
 }
 
 func (x *authExchange) denied() *MySQLError {

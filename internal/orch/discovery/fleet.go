@@ -27,6 +27,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 
 	"connectrpc.com/connect"
@@ -55,19 +57,11 @@ type Dialer struct {
 	bulk *http.Client
 }
 
-// NewDialer creates a Dialer. Call Close to release its idle connections.
-func NewDialer() *Dialer { return &Dialer{http: newClient(), bulk: newClient()} }
-
-func newClient() *http.Client {
-	protocols := new(http.Protocols)
-	protocols.SetUnencryptedHTTP2(true)
-	return &http.Client{Transport: &http.Transport{
-		Protocols:   protocols,
-		DialContext: (&net.Dialer{Timeout: 2 * time.Second, KeepAlive: 15 * time.Second}).DialContext,
-		// Pings detect a peer that disappeared without closing the connection.
-		HTTP2:           &http.HTTP2Config{SendPingTimeout: 3 * time.Second, PingTimeout: 3 * time.Second},
-		IdleConnTimeout: time.Minute,
-	}}
+// NewDialer creates a Dialer. A nil node means plaintext. Call Close to release its idle
+// connections.
+func NewDialer(node *transport.Node) *Dialer {
+	d := transport.Dialer{Node: node, Role: certs.Tablet, HTTP2: true, Timeout: 2 * time.Second}
+	return &Dialer{http: d.Client(), bulk: d.Client()}
 }
 
 // Agent returns a client for a tablet's agent. The client connects on first use.
@@ -122,10 +116,10 @@ type report struct {
 	status      *tabletv1.FullStatus
 	at          time.Time
 	unreachable string
-	// refused, since and triedAt describe the reconnection attempts.
-	refused        bool
-	since, triedAt time.Time
-	positions      positionHistory
+	// refused, rejected, since and triedAt describe the reconnection attempts.
+	refused, rejected bool
+	since, triedAt    time.Time
+	positions         positionHistory
 }
 
 // NewFleet creates an empty Fleet.
@@ -285,11 +279,12 @@ func (f *Fleet) markUnreachable(t *topov1.Tablet, err error) {
 	f.mu.Lock()
 	r := f.reports[t.GetAlias()]
 	first := r.unreachable == ""
-	changed := first || r.refused != refused
+	changed := first || r.refused != refused || r.rejected != transport.Rejected(err)
 	r.triedAt, r.refused, r.unreachable = now, refused, err.Error()
-	if first {
+	if first || r.rejected && changed {
 		r.since = now
 	}
+	r.rejected = transport.Rejected(err)
 	f.reports[t.GetAlias()] = r
 	f.mu.Unlock()
 	if first {
@@ -335,6 +330,6 @@ func (f *Fleet) Observe(t *topov1.Tablet) evidence.Observation {
 	r := f.reports[t.GetAlias()]
 	return evidence.Observation{
 		Record: t, Status: r.status, ReceivedAt: r.at, Unreachable: r.unreachable, Refused: r.refused, Since: r.since,
-		TriedAt: r.triedAt,
+		TriedAt: r.triedAt, Rejected: r.rejected,
 	}
 }

@@ -50,7 +50,7 @@ func TestFleetTracksTablets(t *testing.T) {
 	}
 	w := orchtest.New(t, tp, "shop", "0", "zone1-101", "zone1-102")
 	w.SetPrimary("zone1-101", 1)
-	dialer := discovery.NewDialer()
+	dialer := discovery.NewDialer(nil)
 	defer dialer.Close()
 	f := discovery.NewFleet(tp, dialer, log)
 	ctx, cancel := context.WithCancel(t.Context())

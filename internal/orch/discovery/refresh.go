@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/orch/recovery"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 
 	"connectrpc.com/connect"
@@ -109,7 +110,7 @@ func (s *Shard) poll(ctx context.Context, timeout time.Duration, include func(al
 			continue
 		}
 		wg.Go(func() {
-			t.Status, t.Unreachable = fetchStatus(ctx, s.agents.Agent(t.Record))
+			t.Status, t.Unreachable, t.Rejected = fetchStatus(ctx, s.agents.Agent(t.Record))
 			mu.Lock()
 			defer mu.Unlock()
 			results[alias] = t
@@ -121,12 +122,14 @@ func (s *Shard) poll(ctx context.Context, timeout time.Duration, include func(al
 	}
 }
 
-func fetchStatus(ctx context.Context, agent tabletv1connect.TabletServiceClient) (*tabletv1.FullStatus, string) {
+func fetchStatus(
+	ctx context.Context, agent tabletv1connect.TabletServiceClient,
+) (_ *tabletv1.FullStatus, unreachable string, rejected bool) {
 	resp, err := agent.GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
 	if err != nil {
-		return nil, err.Error()
+		return nil, err.Error(), transport.Rejected(err)
 	}
-	return resp.Msg.GetStatus(), ""
+	return resp.Msg.GetStatus(), "", false
 }
 
 // Agent returns a client for the agent of a tablet, which must be in Tablets.

@@ -269,6 +269,8 @@ func agentContact(in Input, o Observation, now time.Time) fact.Fact[Contact] {
 	switch {
 	case o.Unreachable != "" && o.TriedAt.Before(in.Resumed):
 		return fact.Missing[Contact](fact.Stale, "no connection attempt since this node resumed")
+	case o.Unreachable != "" && o.Rejected:
+		return fact.Missing[Contact](fact.QueryFailed, o.Unreachable)
 	case o.Unreachable != "" && o.Refused:
 		return fact.Known(Contact{Refused, o.Since}, o.TriedAt, in.Observer).Fresh(now, MaxContactAge)
 	case o.Unreachable != "":

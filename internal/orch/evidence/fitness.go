@@ -41,6 +41,12 @@ func (s *Summary) fitness(o Observation, primary string) {
 		o.Record.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA {
 		s.add(Degraded, "unfit for promotion, because it has a configured delay of %s", d)
 	}
+	if why := o.Status.GetAddressError(); why != "" {
+		s.add(Degraded, "%s", why)
+	}
+	if why := o.Status.GetAccountsError(); why != "" {
+		s.add(Degraded, "gateways may be unable to log in: %s", why)
+	}
 	if why := o.Status.GetEventsError(); why != "" {
 		s.add(Degraded, "scheduled events: %s", why)
 	}

@@ -57,6 +57,8 @@ type Observation struct {
 	// only if Unreachable is set.
 	Refused        bool
 	Since, TriedAt time.Time
+	// Rejected is true if authentication failed, which is no evidence about the agent.
+	Rejected bool
 }
 
 // Stale reports whether the report is missing or older than MaxAge.
@@ -123,6 +125,9 @@ func TabletHealth(o Observation, shard *topov1.Shard, now time.Time) Summary {
 		if outage, why := reportedOutage(o.Status, shard); outage != NoOutage {
 			return down(outage, why)
 		}
+	}
+	if o.Status.GetInitializing() && !server.GetResponding() {
+		return down(NoOutage, "the server is initializing")
 	}
 	if why := StallReason(o.Status); why != "" {
 		return down(NoOutage, why)

@@ -2,6 +2,7 @@ package evidence_test
 
 import (
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -86,6 +87,8 @@ func TestEveryFieldIsAFact(t *testing.T) {
 		case p.String() == "15": // the unknowns map
 		case p.String() == "24" || strings.HasPrefix(p.String(), "25"):
 			// Closed and streams are used only by migrations.
+		case slices.Contains([]string{"60", "61", "80", "81", "82"}, p.String()):
+			// Account and setup problems are only shown to operators.
 		case lost == 0:
 			t.Errorf("field %s maps to no fact", p)
 		case lost == 1:

@@ -30,7 +30,8 @@ func (o Observer) Findings(s Shard, alias string) []analysis.Finding {
 	for name, t := range s.Tablets {
 		in.Tablets = append(in.Tablets, t.Record)
 		in.Reports[name] = evidence.Observation{
-			Record: t.Record, Status: t.Status, ReceivedAt: o.Now, Unreachable: t.Unreachable, Since: o.Now,
+			Record: t.Record, Status: t.Status, ReceivedAt: o.Now, Unreachable: t.Unreachable,
+			Rejected: t.Rejected, Since: o.Now,
 			TriedAt: o.Now,
 		}
 	}

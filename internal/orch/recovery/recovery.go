@@ -28,6 +28,7 @@ type Tablet struct {
 	Record      *topov1.Tablet
 	Status      *tabletv1.FullStatus
 	Unreachable string
+	Rejected    bool // Unreachable is an authentication failure
 }
 
 // Shard holds the records and tablet statuses on which a decision is based.

@@ -81,7 +81,8 @@ func (r *attempt) refresh(ctx context.Context) (*analysis.Finding, error) {
 		shard.PollOne(ctx, statusTimeout, alias)
 		t := shard.Tablets[alias]
 		reports[alias] = evidence.Observation{
-			Record: t.Record, Status: t.Status, ReceivedAt: time.Now(), Unreachable: t.Unreachable, Since: polledAt,
+			Record: t.Record, Status: t.Status, ReceivedAt: time.Now(), Unreachable: t.Unreachable,
+			Rejected: t.Rejected, Since: polledAt,
 			TriedAt: polledAt,
 		}
 	}

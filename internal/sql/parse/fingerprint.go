@@ -21,7 +21,7 @@ func Fingerprint(src []byte, mode Mode, slots []Slot) (Digest, []Slot, bool) {
 	if len(src) > math.MaxInt32 {
 		return Digest{}, slots, false
 	}
-	f := fingerprinter{src: src, slots: slots, limit: len(slots) + maxSlots, a: seedA, b: seedB}
+	f := fingerprinter{src: src, slots: slots, limit: len(slots) + maxSlots, a: seedA ^ mode.Seed, b: seedB + mode.Seed}
 	if !f.scan(&mode) {
 		return Digest{}, f.slots, false
 	}
@@ -194,7 +194,7 @@ func (f *fingerprinter) scanRareToken(i int, m *Mode, code *bool) int {
 		}
 		return skipDotted(src, i)
 	case classAt:
-		return skipVariable(src, i)
+		return skipVariable(src, i, m)
 	case classStar:
 		if *code && i+1 < len(src) && src[i+1] == '/' {
 			*code = false

@@ -1,5 +1,7 @@
 package parse
 
+import "bytes"
+
 // Class of a byte at the start of a token.
 const (
 	classPunct = iota
@@ -149,19 +151,25 @@ const (
 	commentHint                     // /*+ */
 	commentIgnore                   // /*!99999 */ for a newer server; not executed, but must be preserved
 	commentCode                     // start of an executable /*! */; end is just after its version
-	commentUnterminated             // no closing */
+	commentUnterminated             // no closing */, or servers disagree on whether it is a comment
 )
 
 // comment returns the end and the kind of the comment that starts at i.
 func comment(src []byte, i int, m *Mode) (end int, what commentKind) {
 	rest := src[i:]
 	switch {
-	case rest[0] == '#', rest[0] == '-' && len(rest) == 2 && rest[1] == '-',
-		rest[0] == '-' && len(rest) > 2 && rest[1] == '-' && (rest[2] <= ' ' || rest[2] == 0x7f):
-		for i < len(src) && src[i] != '\n' {
-			i++
+	case rest[0] == '#',
+		// A server trims the end of a statement first.
+		rest[0] == '-' && len(rest) > 1 && rest[1] == '-' && len(bytes.TrimLeft(rest[2:], "; \t\n\v\f\r")) == 0,
+		rest[0] == '-' && len(rest) > 2 && rest[1] == '-' && rest[2] <= ' ':
+		for ; i < len(src) && src[i] != '\n'; i++ {
+			if src[i] == 0 { // it ends the comment and possibly the statement
+				return len(src), commentUnterminated
+			}
 		}
 		return i, commentLine
+	case rest[0] == '-' && len(rest) > 2 && rest[1] == '-' && rest[2] >= 0x7f:
+		return len(src), commentUnterminated // a space or control character in some character sets
 	case rest[0] != '/' || len(rest) < 2 || rest[1] != '*':
 		return i, commentNone
 	case len(rest) > 2 && rest[2] == '!':
@@ -191,6 +199,11 @@ func versioned(src []byte, i, skip int, m *Mode) (int, commentKind) {
 	digits := min(skipDigits(src, at)-at, 6)
 	if digits < 5 {
 		return at, commentCode
+	}
+	if digits == 6 && !m.MariaDB {
+		if at+6 == len(src) || class[src[at+6]] != classSpace {
+			digits = 5 // MySQL reads a sixth digit only before white space
+		}
 	}
 	version := 0
 	for _, c := range src[at : at+digits] {
@@ -335,17 +348,17 @@ func dollarQuoted(src []byte, i int, m *Mode) int {
 
 // skipVariable returns the end of the @name, @'name' or @@ at i, or -1. It also matches the host
 // part of an account name.
-func skipVariable(src []byte, i int) int {
+func skipVariable(src []byte, i int, m *Mode) int {
 	if i++; i == len(src) {
 		return i
 	}
 	switch c := src[i]; {
 	case c == '@':
 		return i + 1
-	case c == '\'' || c == '"':
-		end, _ := skipString(src, i, true)
+	case c == '\'' || c == '"' && !m.ANSIQuotes:
+		end, _ := skipString(src, i, !m.NoBackslashEscapes)
 		return end
-	case c == '`':
+	case c == '`' || c == '"':
 		return skipQuotedName(src, i)
 	}
 	for i < len(src) && (identByte[src[i]] || src[i] == '.') {
@@ -449,7 +462,7 @@ func (l *lexer) next() (t token, ok bool) {
 	case classParam:
 		t.kind, end = kindParam, i+1
 	case classAt:
-		t.kind, end = kindUserVar, skipVariable(src, i)
+		t.kind, end = kindUserVar, skipVariable(src, i, &l.mode)
 		if end == i+2 && src[i+1] == '@' {
 			t.kind = kindSysVar
 		}
@@ -465,11 +478,17 @@ func (l *lexer) next() (t token, ok bool) {
 		t.kind = kindPunct
 		end, t.word = operator(src, i)
 	}
-	if end < 0 {
+	if end < 0 || l.mode.Space != 0 && l.hasSpace(t.kind, src[i:end]) {
 		return t, false
 	}
 	l.finish(&t, end)
 	return t, true
+}
+
+// hasSpace reports whether a server would split an unquoted token at Mode.Space.
+func (l *lexer) hasSpace(kind tokenKind, text []byte) bool {
+	unquoted := kind == kindIdent || kind == kindDollar || kind == kindUserVar && !bytes.ContainsAny(text, "'\"`")
+	return unquoted && bytes.IndexByte(text, l.mode.Space) >= 0
 }
 
 // finish completes a token that ends at end.

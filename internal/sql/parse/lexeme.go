@@ -32,3 +32,13 @@ func Lexemes(src []byte, mode Mode) []Lexeme {
 	}
 	return out
 }
+
+// Tokenizes reports whether all of src consists of valid tokens.
+func Tokenizes(src []byte, mode Mode) bool {
+	l := lexer{src: src, mode: mode}
+	for {
+		if t, ok := l.next(); !ok || t.kind == kindEOF {
+			return ok
+		}
+	}
+}

@@ -18,6 +18,12 @@ type Mode struct {
 	HighNotPrecedence  bool // sql_mode HIGH_NOT_PRECEDENCE
 	MariaDB            bool // enables /*M! */ comments and MariaDB's reserved words
 	Version            int  // announced server version as in versioned comments, e.g. 80400 or 101119
+
+	// Space is the byte above 0x7f that the client's character set treats as white space, or 0. It
+	// is an error outside quotes and comments. See SpaceOf.
+	Space byte
+	// Seed keys the digests of Fingerprint, so that a client cannot construct a collision.
+	Seed uint64
 }
 
 // ErrSyntax is wrapped by every Parse error that is caused by an invalid statement.
@@ -45,3 +51,14 @@ type Slot struct {
 // Digest is a 128-bit hash of a statement, excluding the contents of its slots. Two statements with
 // the same digest and Mode differ only in their slots.
 type Digest struct{ Hi, Lo uint64 }
+
+// SpaceOf returns Mode.Space for a lower-case character set name.
+func SpaceOf(charset string) byte {
+	switch charset {
+	case "latin1", "latin2", "latin5", "latin7", "cp1250", "dec8", "greek", "hebrew", "armscii8", "geostd8":
+		return 0xa0
+	case "cp852", "cp866", "keybcs2":
+		return 0xff
+	}
+	return 0
+}

@@ -26,6 +26,7 @@ type builder struct {
 	seen             map[string]bool // "keyspace.table"
 	needsParamValues bool            // parameter values affect more than routing
 	exactLimit       bool            // see dmlPlanner.limitIsDeterministic
+	private          bool            // the plan depends on Env.Hidden
 
 	// For generated text, client plans the client's statement. origin maps the offset of each
 	// literal that was copied from that statement to its slot there.

@@ -31,6 +31,8 @@ type Env struct {
 	// Variables has the user variables as literals, by lower-case name. A plan that uses one is not
 	// cached.
 	Variables map[string]string
+
+	Hidden []string // keyspaces that information_schema must omit for this user
 }
 
 // Key returns one of t's column vindexes, bound to the types of its columns.
@@ -100,6 +102,7 @@ type Plan struct {
 	ReplicaSafe bool
 	// UsesClock is true if the queries of Root must all see the same NOW().
 	UsesClock bool
+	Needs     []Need // set by Require
 
 	// These fields matter to cross-shard transactions, whose writes may be replayed during
 	// recovery. ReplayUnsafeReason names the construct that could make a replay differ, or is
@@ -189,7 +192,7 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 	if err := checkDrift(p, stmt, env); err != nil {
 		return nil, err
 	}
-	p.NoCache = p.NoCache || b.needsParamValues
+	p.NoCache = p.NoCache || b.needsParamValues || b.private
 	if p.Fast == nil && p.Guards == nil && !p.NoCache {
 		p.Guards = b.guards
 	}

@@ -111,7 +111,9 @@ func (b *builder) keyspaceNames() []string {
 	var out []string
 	if b.env.VSchema != nil {
 		for _, k := range b.env.VSchema.Keyspaces() {
-			out = append(out, k.Name)
+			if !b.hidden(k.Name) {
+				out = append(out, k.Name)
+			}
 		}
 	}
 	return out
@@ -128,7 +130,7 @@ func (a *analysis) onlyKeyspace(tables []*semantics.Source) string {
 		}
 		b.guardSlot(v.Slot)
 		val, err := v.Resolve(b.src, b.slots, nil)
-		if err != nil || val.Kind != vindex.Text || b.keyspace(string(val.Raw)) == nil ||
+		if err != nil || val.Kind != vindex.Text || b.keyspace(string(val.Raw)) == nil || b.hidden(string(val.Raw)) ||
 			found != "" && found != string(val.Raw) {
 			return ""
 		}

@@ -14,6 +14,7 @@ import (
 	"gopkg.in/yaml.v3"
 
 	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
 // maxFileSize limits the file size. Four logins need a few hundred bytes.
@@ -21,8 +22,15 @@ const maxFileSize = 64 << 10
 
 // Login is one account.
 type Login struct {
-	User     string `yaml:"user" json:"user"`
+	User string `yaml:"user" json:"user"`
+	// Password is the value at load time. Log in with Secret, which follows reloads.
 	Password string `yaml:"password" json:"-"`
+	// Next and Previous are a second password that servers accept during a rotation. At most one is
+	// set.
+	Next     string `yaml:"next_password,omitempty" json:"-"`
+	Previous string `yaml:"previous_password,omitempty" json:"-"`
+
+	live *source // nil if the login never changes
 }
 
 // String keeps the password out of logs.
@@ -32,9 +40,9 @@ func (l Login) String() string { return l.User + ":(hidden)" }
 type Credentials struct {
 	// App is used by gateways, DBA by agents, Repl by replicas, and Stream by change streams.
 	App    Login `yaml:"app"`
-	DBA    Login `yaml:"dba"`
-	Repl   Login `yaml:"repl"`
-	Stream Login `yaml:"stream"`
+	DBA    Login `yaml:"dba,omitempty"`
+	Repl   Login `yaml:"repl,omitempty"`
+	Stream Login `yaml:"stream,omitempty"`
 }
 
 // Generate returns the default accounts with random passwords of 26 letters and digits (130 bits).
@@ -48,7 +56,7 @@ func Generate() Credentials {
 	}
 }
 
-// Validate returns an error for each missing or invalid login.
+// Validate returns an error for each missing or invalid login. A gateway's file has only App.
 func (c Credentials) Validate() error {
 	var errs []error
 	for _, a := range []struct {
@@ -56,11 +64,16 @@ func (c Credentials) Validate() error {
 		login Login
 	}{{"app", c.App}, {"dba", c.DBA}, {"repl", c.Repl}, {"stream", c.Stream}} {
 		switch {
+		case a.name != "app" && c.GatewayOnly():
+		case a.login.Next != "" && a.login.Previous != "":
+			errs = append(errs, fmt.Errorf("%s: next_password and previous_password exclude each other", a.name))
+		case strings.HasPrefix(a.login.User, flavor.AccountPrefix):
+			errs = append(errs, fmt.Errorf("%s: the prefix %s is reserved", a.name, flavor.AccountPrefix))
 		case a.login.User == "" || len(a.login.User) > 32:
 			errs = append(errs, fmt.Errorf("%s: the user must have 1 to 32 characters", a.name))
-		case strings.ContainsAny(a.login.User+a.login.Password, "\x00\r\n"):
+		case strings.ContainsAny(a.login.User+a.login.Password+a.login.Next+a.login.Previous, "\x00\r\n"):
 			errs = append(errs, fmt.Errorf("%s: control characters are not allowed", a.name))
-		case a.name == "repl" && len(a.login.Password) > 32:
+		case a.name == "repl" && max(len(a.login.Password), len(a.login.Next)) > 32:
 			errs = append(errs, fmt.Errorf("repl: a replication password must not exceed 32 characters"))
 		}
 	}

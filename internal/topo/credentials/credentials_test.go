@@ -44,7 +44,7 @@ func TestParseRejectsInvalidFiles(t *testing.T) {
 	}
 	for name, text := range map[string]string{
 		"empty":         "",
-		"missing":       "app: {user: a, password: p}",
+		"missing":       "app: {user: a, password: p}\ndba: {user: b, password: p}",
 		"misspelt":      good + "dbaa: {user: b}",
 		"long password": strings.Replace(good, "c, password: p", "c, password: "+strings.Repeat("p", 33), 1),
 		"line break":    strings.Replace(good, "a, password: p", `a, password: "p\n"`, 1),

@@ -7,13 +7,9 @@ package etcd
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/url"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -25,6 +21,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
@@ -51,11 +48,9 @@ type Config struct {
 	Endpoints []string
 	// Prefix separates clusters that share one etcd; DefaultPrefix if empty.
 	Prefix string
-	// Username and Password are set only if etcd requires authentication.
-	Username, Password string
-	// CAFile, CertFile and KeyFile enable TLS. CAFile defaults to the system roots. CertFile and
-	// KeyFile are the client certificate and its key.
-	CAFile, CertFile, KeyFile string
+	Auth
+	// Node, if it has certificates, secures the connection unless Auth names TLS files.
+	Node *transport.Node
 	// DialTimeout limits the initial connection when a password is used. The default is 5s.
 	DialTimeout time.Duration
 	// Logger receives the client's warnings. The default is slog.Default.
@@ -74,6 +69,9 @@ func (c Config) Validate() error {
 	}
 	if c.Prefix != "" && (!strings.HasPrefix(c.Prefix, "/") || strings.HasSuffix(c.Prefix, "/")) {
 		return fmt.Errorf("etcd: prefix %q must begin with a slash and not end with one: %w", c.Prefix, topo.ErrInvalid)
+	}
+	if (c.Username == "") != (c.PasswordFile == "") {
+		return fmt.Errorf("etcd: user and password file must be given together: %w", topo.ErrInvalid)
 	}
 	if (c.CertFile == "") != (c.KeyFile == "") {
 		return fmt.Errorf("etcd: certificate and key must be given together: %w", topo.ErrInvalid)
@@ -96,13 +94,17 @@ func Open(cfg Config) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	tlsConfig, err := cfg.tls()
-	if err != nil {
-		return nil, err
-	}
 	log := cfg.Logger
 	if log == nil {
 		log = slog.Default()
+	}
+	dial, err := cfg.dialer(log)
+	if err != nil {
+		return nil, err
+	}
+	password, err := cfg.password()
+	if err != nil {
+		return nil, err
 	}
 	prefix := cfg.Prefix
 	if prefix == "" {
@@ -113,7 +115,7 @@ func Open(cfg Config) (*Store, error) {
 		timeout = 5 * time.Second
 	}
 	config := clientv3.Config{
-		Endpoints: cfg.Endpoints, Username: cfg.Username, Password: cfg.Password, TLS: tlsConfig,
+		Endpoints: cfg.Endpoints, Username: cfg.Username, Password: password,
 		DialTimeout: timeout, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 3 * time.Second,
 		Logger: ZapLogger(log.With("client", "etcd"), slog.LevelError),
 		// Reconnect within a second after a long outage. gRPC's default backoff grows to two
@@ -125,7 +127,8 @@ func Open(cfg Config) (*Store, error) {
 			MinConnectTimeout: 3 * time.Second,
 		})},
 	}
-	members, err := watchMembers(&config, log)
+	config.DialOptions = append(config.DialOptions, cfg.credentials())
+	members, err := watchMembers(&config, dial, log)
 	if err != nil {
 		return nil, fmt.Errorf("etcd: %w", err)
 	}
@@ -137,38 +140,6 @@ func Open(cfg Config) (*Store, error) {
 		return nil, fmt.Errorf("etcd at %s: %w", strings.Join(cfg.Endpoints, ","), err)
 	}
 	return &Store{client: client, members: members, prefix: prefix + "/", connections: connections}, nil
-}
-
-// tls returns the TLS configuration, or nil if no endpoint or file requires TLS.
-func (c Config) tls() (*tls.Config, error) {
-	wanted := c.CAFile != "" || c.CertFile != ""
-	for _, e := range c.Endpoints {
-		if u, err := url.Parse(e); err == nil && u.Scheme == "https" {
-			wanted = true
-		}
-	}
-	if !wanted {
-		return nil, nil
-	}
-	out := &tls.Config{MinVersion: tls.VersionTLS12}
-	if c.CAFile != "" {
-		pem, err := os.ReadFile(c.CAFile)
-		if err != nil {
-			return nil, fmt.Errorf("etcd: read the CA: %w", err)
-		}
-		out.RootCAs = x509.NewCertPool()
-		if !out.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("etcd: %s contains no certificate: %w", c.CAFile, topo.ErrInvalid)
-		}
-	}
-	if c.CertFile != "" {
-		cert, err := tls.LoadX509KeyPair(c.CertFile, c.KeyFile)
-		if err != nil {
-			return nil, fmt.Errorf("etcd: load the client certificate: %w", err)
-		}
-		out.Certificates = []tls.Certificate{cert}
-	}
-	return out, nil
 }
 
 // Get implements topo.Store.

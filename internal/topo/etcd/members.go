@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"strings"
 	"sync"
 	"time"
 
@@ -45,6 +44,7 @@ const (
 type memberMonitor struct {
 	log     *slog.Logger
 	members []*member
+	connect dialFunc
 	wake    chan struct{}
 	stop    context.CancelFunc
 	done    chan struct{}
@@ -68,13 +68,15 @@ type member struct {
 
 // watchMembers starts monitoring the endpoints of cfg and installs the monitor's dialer in cfg. It
 // returns nil for a single endpoint, where failover is impossible.
-func watchMembers(cfg *clientv3.Config, log *slog.Logger) (*memberMonitor, error) {
+func watchMembers(cfg *clientv3.Config, dial dialFunc, log *slog.Logger) (*memberMonitor, error) {
 	if len(cfg.Endpoints) < 2 {
+		cfg.DialOptions = append(cfg.DialOptions, grpc.WithContextDialer(dial))
 		return nil, nil
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	ms := &memberMonitor{
-		log: log, wake: make(chan struct{}, 1), stop: stop, done: make(chan struct{}), conns: map[string]net.Conn{},
+		connect: dial, log: log, wake: make(chan struct{}, 1), stop: stop, done: make(chan struct{}),
+		conns:        map[string]net.Conn{},
 		unresponsive: map[string]bool{},
 	}
 	for _, endpoint := range cfg.Endpoints {
@@ -105,21 +107,12 @@ func watchMembers(cfg *clientv3.Config, log *slog.Logger) (*memberMonitor, error
 	return ms, nil
 }
 
-// dial connects to an address in gRPC's format.
-func dial(ctx context.Context, addr string) (net.Conn, error) {
-	network := "tcp"
-	if path, ok := strings.CutPrefix(addr, "unix:"); ok {
-		network, addr = "unix", strings.TrimPrefix(path, "//")
-	}
-	return new(net.Dialer).DialContext(ctx, network, addr)
-}
-
 // dial opens the store's connections. It refuses to connect to unresponsive members.
 func (ms *memberMonitor) dial(ctx context.Context, addr string) (net.Conn, error) {
 	if ms.isUnresponsive(addr) {
 		return nil, fmt.Errorf("etcd member %s is unresponsive", addr)
 	}
-	conn, err := dial(ctx, addr)
+	conn, err := ms.connect(ctx, addr)
 	if err != nil {
 		return nil, err
 	}

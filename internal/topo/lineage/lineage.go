@@ -28,6 +28,9 @@ const (
 	stampsPrefix = prefix + "stamps/"
 )
 
+// StateKey holds the State, and StampsPrefix starts the key of each Stamp.
+const StateKey, StampsPrefix = stateKey, stampsPrefix
+
 // Phase is the reason why the topology is suspended.
 type Phase string
 

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/orch/analysis"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/evidence"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
@@ -33,7 +34,7 @@ type observer struct {
 
 func newObserver(fx *fixture) *observer {
 	t, o := fx.t, &observer{fixture: fx, probeTimeout: time.Minute}
-	dialer := discovery.NewDialer()
+	dialer := discovery.NewDialer(fx.Node(certs.Control))
 	t.Cleanup(dialer.Close)
 	o.fleet = discovery.NewFleet(o.topo, dialer, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(context.Background())

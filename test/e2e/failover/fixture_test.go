@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/http"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -20,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -69,9 +69,7 @@ func newFixture(t *testing.T, flavor string, o options) *fixture {
 	c := cluster.Start(t, cluster.Options{Flavor: flavor, Config: config, ShortLease: o.shortLease})
 	fx := &fixture{t: t, Cluster: c, db: c.DB(keyspace)}
 	log := slog.New(slog.DiscardHandler)
-	store, err := etcd.Open(etcd.Config{
-		Endpoints: []string{fmt.Sprintf("http://127.0.0.1:%d", fx.process(devcluster.RoleTopo).Port)}, Logger: log,
-	})
+	store, err := etcd.Open(c.EtcdConfig())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -211,7 +209,7 @@ func (fx *fixture) waitHealthy() {
 		if err != nil || len(open) > 0 {
 			return errors.Join(err, fmt.Errorf("in progress: %s", formatWorkflows(open)))
 		}
-		res, err := controlv1connect.NewClusterServiceClient(http.DefaultClient, "http://"+fx.Control).GetStatus(
+		res, err := controlv1connect.NewClusterServiceClient(fx.HTTP(certs.Control), "http://"+fx.Control).GetStatus(
 			fx.t.Context(), connect.NewRequest(&controlv1.GetStatusRequest{}))
 		if err != nil {
 			return err

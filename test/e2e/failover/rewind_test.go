@@ -3,7 +3,6 @@ package failover
 import (
 	"cmp"
 	"fmt"
-	"net/http"
 	"os"
 	"strconv"
 	"strings"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -122,7 +122,8 @@ func (fx *fixture) setReceivers(running bool) {
 		if alias, ok := strings.CutPrefix(p.Name, "tablet-"); !ok || alias == record.GetPrimary() {
 			continue
 		}
-		agent := tabletv1connect.NewTabletServiceClient(http.DefaultClient, fmt.Sprintf("http://127.0.0.1:%d", p.Port))
+		agent := tabletv1connect.NewTabletServiceClient(fx.HTTP(certs.Tablet),
+			fmt.Sprintf("http://127.0.0.1:%d", p.Port))
 		if running { // a failover may overtake this request
 			_, _ = agent.StartReceiver(ctx, connect.NewRequest(&tabletv1.StartReceiverRequest{Term: record.Term}))
 			continue

@@ -30,8 +30,10 @@ func start(t *testing.T, flavor, shards string, replicas int) fixture {
 		"--schema=testdata/schema.sql", "--vschema=testdata/vschema.json",
 	}}), t}
 	fx.Pelorus("orchestrator", "mode", "observe")
-	fx.Pelorus("user", "set", "writer", "--read-splitting=read-your-writes", "--max-replica-lag=1h")
-	fx.Pelorus("user", "set", "reader", "--read-splitting=eventual", "--max-replica-lag=1h", "--read-only")
+	fx.Pelorus("user", "set", "writer", "--no-password",
+		"--read-splitting=read-your-writes", "--max-replica-lag=1h")
+	fx.Pelorus("user", "set", "reader", "--no-password",
+		"--read-splitting=eventual", "--max-replica-lag=1h", "--read-only")
 	fx.connect("root", "app").exec("INSERT INTO item (id, n) VALUES (1, 0), (4, 0)",
 		"INSERT INTO latch (id, n) VALUES (1, 0), (4, 0)")
 	return fx

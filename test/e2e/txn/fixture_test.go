@@ -16,8 +16,13 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -26,6 +31,10 @@ const waitTimeout = 2 * time.Minute
 
 // app is the MySQL account used by gateways. It gets the privileges that an agent would grant.
 var app = credentials.Login{User: "pelorus_app", Password: "p'w"}
+
+var admin = credentials.Login{User: "pelorus_dba", Password: "admin"}
+
+var identity = rootIdentity()
 
 // accounts is the number of bank accounts per shard. Each starts with a balance of 1000.
 const accounts = 10
@@ -142,6 +151,19 @@ func (n *node) setUp() {
 		statements = append(statements, fmt.Sprintf("INSERT INTO bank.account VALUES (%d, 1000)", i))
 	}
 	n.exec(statements...)
+	creds := credentials.Generate()
+	creds.App, creds.DBA = app, admin
+	records := map[string]*topov1.User{"root": {Name: new("root")}}
+	if err := provision.New(n.t, n.srv, creds, map[string]string{"bank": "bank"}).Sync(n.t.Context(), records,
+		nil); err != nil {
+		n.t.Fatal(err)
+	}
+}
+
+// rootIdentity returns the identity of the user that setUp creates.
+func rootIdentity() *pool.Identity {
+	a := privilege.ForUser(grant.Name{User: "root", Host: "%"}, grant.Administrator(), "bank", nil)
+	return &pool.Identity{User: "root", Account: a.Name, Version: a.Version()}
 }
 
 // startResolver creates and starts the resolver of a writable server.
@@ -149,7 +171,7 @@ func (n *node) startResolver(fx *fixture, timings txresolver.Timings) {
 	log := slog.New(slog.NewTextHandler(logWriter{n.t}, &slog.HandlerOptions{Level: slog.LevelInfo})).With("on", n.name)
 	n.metrics = prometheus.NewRegistry()
 	n.resolver = txresolver.New(txresolver.Config{
-		Network: "unix", Addr: n.srv.Socket, App: app, Admin: credentials.Login{User: "root"}, Shards: fx, Log: log,
+		Network: "unix", Addr: n.srv.Socket, App: app, Admin: admin, Shards: fx, Log: log,
 		Timings: timings, Registerer: n.metrics,
 	})
 	n.resolver.Start()
@@ -201,7 +223,7 @@ func (n *node) queryValue(sql string) (string, error) {
 // killSessions kills all gateway sessions, ignoring those that have already ended.
 func (n *node) killSessions() error {
 	ids, err := n.queryValue("SELECT GROUP_CONCAT(ID) FROM information_schema.PROCESSLIST WHERE USER = '" +
-		app.User + "'")
+		app.User + "' OR " + flavor.HasPrefixSQL("USER", flavor.AccountPrefix))
 	if err != nil {
 		return err
 	}

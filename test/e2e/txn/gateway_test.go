@@ -102,7 +102,7 @@ func (g *testGateway) run(ctx context.Context, tr transfer, hooks txn.Hooks) err
 		}
 	}()
 	for _, i := range []int{tr.First, 1 - tr.First} {
-		conn, err := g.pools[i].Get(ctx, 0, nil)
+		conn, err := g.pools[i].GetAs(ctx, identity, 0, nil)
 		if err != nil {
 			return err
 		}

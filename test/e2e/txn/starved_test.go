@@ -137,7 +137,7 @@ func (s *starvation) waitRecovered(replicas ...string) {
 // shard recovers.
 func (s *starvation) delayTransfer() {
 	t, db, coordinator := s.t, s.DB("bank"), primaryOf(s.t, s.Cluster, "-80")
-	const session = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = 'pelorus_app' AND INFO LIKE "
+	const session = "SELECT ID FROM information_schema.PROCESSLIST WHERE LEFT(USER, 4) = 'plr_' AND INFO LIKE "
 	transfer, direct := make(chan error, 1), make(chan error, 1)
 	err := s.servers[coordinator].Session(t.Context(), func(c *dba.Conn) error {
 		if err := c.Exec(t.Context(), "LOCK TABLES _pelorus.decision WRITE"); err != nil {

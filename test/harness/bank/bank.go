@@ -56,6 +56,8 @@ type Options struct {
 	Gateways, Controls, Replicas int
 	// ShortLease selects the production lease; see cluster.Options.
 	ShortLease bool
+	// Args are additional arguments for `up`.
+	Args []string
 }
 
 // StartCluster starts a cluster with a populated bank keyspace.
@@ -67,7 +69,8 @@ func StartCluster(t testing.TB, o Options) *cluster.Cluster {
 			t.Fatal(err)
 		}
 	}
-	c := cluster.Start(t, cluster.Options{Flavor: o.Flavor, ShortLease: o.ShortLease, Config: fmt.Sprintf(`
+	c := cluster.Start(t, cluster.Options{
+		Flavor: o.Flavor, ShortLease: o.ShortLease, Args: o.Args, Config: fmt.Sprintf(`
 gateways: %d
 controls: %d
 keyspaces:
@@ -76,7 +79,8 @@ keyspaces:
     replicas: %d
     schema: %s/schema.sql
     vschema: %s/vschema.json
-`, max(o.Gateways, 1), max(o.Controls, 1), o.Replicas, dir, dir)})
+`, max(o.Gateways, 1), max(o.Controls, 1), o.Replicas, dir, dir),
+	})
 	db := c.DB(Keyspace)
 	for i := range accounts {
 		if _, err := db.ExecContext(t.Context(), "INSERT INTO account VALUES (?, ?)", i, openingBalance); err != nil {

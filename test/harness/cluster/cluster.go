@@ -74,8 +74,11 @@ type Cluster struct {
 	Gateway, Control string
 	// UpDuration is how long the last Up took.
 	UpDuration time.Duration
+	// Env holds additional environment variables for commands.
+	Env []string
 
 	args       []string
+	clients    *sync.Map // see HTTP
 	shortLease bool
 }
 
@@ -124,7 +127,10 @@ func Start(t testing.TB, o Options) *Cluster {
 		o.Flavor = servers.MariaDB
 	}
 	server := servers.Binary(t, o.Flavor) // skips the test in the unit tier
-	c := &Cluster{t: t, Bin: Binary(t), Dir: servers.TempDir(t), Flavor: o.Flavor, shortLease: o.ShortLease}
+	c := &Cluster{
+		t: t, clients: new(sync.Map), Bin: Binary(t), Dir: servers.TempDir(t), Flavor: o.Flavor,
+		shortLease: o.ShortLease,
+	}
 	c.args = []string{
 		"up", "--detach", "--dir", c.Dir, "--flavor", o.Flavor, "--mysqld", server,
 		"--gateway-port", "0", "--control-port", "0",
@@ -185,7 +191,7 @@ func (c *Cluster) up(args ...string) {
 // it.
 func Attach(t testing.TB, bin, dir, flavor string) *Cluster {
 	t.Helper()
-	c := &Cluster{t: t, Bin: bin, Dir: dir, Flavor: flavor}
+	c := &Cluster{t: t, clients: new(sync.Map), Bin: bin, Dir: dir, Flavor: flavor}
 	c.discoverAddrs()
 	return c
 }
@@ -239,6 +245,7 @@ func (c *Cluster) command(limit time.Duration, args ...string) (string, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, c.Bin, args...)
 	cmd.Env = append(os.Environ(), "PELORUS_CONTROL="+c.Control, "PELORUS_GATEWAY="+c.Gateway)
+	cmd.Env = append(cmd.Env, c.Env...)
 	if !c.shortLease {
 		// Agents inherit the environment of the command that starts or restarts them.
 		cmd.Env = append(cmd.Env, "PELORUS_TABLET_LEASE="+LongLease.String())

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 )
 
@@ -49,7 +49,7 @@ func (n *Nemesis) WaitRecovered() {
 func (n *Nemesis) checkHealth(control devcluster.Process) error {
 	ctx, cancel := context.WithTimeout(n.t.Context(), hangTimeout)
 	defer cancel()
-	client := controlv1connect.NewClusterServiceClient(http.DefaultClient,
+	client := controlv1connect.NewClusterServiceClient(n.cluster.HTTP(certs.Control),
 		fmt.Sprintf("http://127.0.0.1:%d", control.Port))
 	res, err := client.GetStatus(ctx, connect.NewRequest(&controlv1.GetStatusRequest{}))
 	if err != nil {

@@ -65,11 +65,8 @@ func New(t testing.TB, c *cluster.Cluster, keyspace string) *Nemesis {
 	n := &Nemesis{
 		t: t, cluster: c, keyspace: keyspace, hitTerms: map[string]uint64{}, paused: map[mysqld.Process]int{},
 	}
-	var endpoints []string
 	for _, p := range c.Processes() {
 		switch {
-		case p.Role == devcluster.RoleTopo:
-			endpoints = append(endpoints, fmt.Sprintf("http://127.0.0.1:%d", p.Port))
 		case p.Tablet != "" && p.Keyspace != keyspace:
 			continue
 		case p.Tablet != "" && !slices.Contains(n.shards, p.Shard):
@@ -78,7 +75,7 @@ func New(t testing.TB, c *cluster.Cluster, keyspace string) *Nemesis {
 		n.processes = append(n.processes, p)
 	}
 	log := slog.New(slog.DiscardHandler)
-	store, err := etcd.Open(etcd.Config{Endpoints: endpoints, Logger: log})
+	store, err := etcd.Open(c.EtcdConfig())
 	if err != nil {
 		t.Fatal(err)
 	}

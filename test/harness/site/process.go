@@ -72,7 +72,7 @@ func (c *Cluster) CopyFiles(alias, dir string) error {
 		_, err := c.Server(alias).Exec("CLONE LOCAL DATA DIRECTORY = '" + dir + "'")
 		return err
 	}
-	cmd := exec.Command("mariadb-backup", "--no-defaults", "--backup", "--target-dir="+dir,
+	cmd := exec.Command("mariadb-backup", "--no-defaults", "--backup", "--ssl", "--target-dir="+dir,
 		"--datadir="+filepath.Join(c.TabletDir(alias), "server", "data"),
 		"--host="+host.Addr().String(), fmt.Sprintf("--port=%d", ServerPort), "--user="+c.creds.DBA.User,
 		"--password="+c.creds.DBA.Password)

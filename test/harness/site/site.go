@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/internal/topo/leadership"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
@@ -146,6 +147,10 @@ func Start(t testing.TB, o Options) *Cluster {
 			c.showLogs()
 		}
 	})
+	if err := c.CA().Init(); err != nil {
+		t.Fatal(err)
+	}
+	c.issue("admin", certs.Admin)
 	c.startAll()
 	return c
 }
@@ -178,7 +183,7 @@ func (c *Cluster) startAll() {
 	if c.options.Durability != "" {
 		c.Pelorus("keyspace", "set", Keyspace, "--durability", c.options.Durability)
 	}
-	c.Pelorus("user", "set", "root")
+	c.Pelorus("user", "set", "root", "--no-password")
 	c.initShards()
 	for i := range c.options.Gateways {
 		c.addHost(Gateway(i))
@@ -212,7 +217,24 @@ func (c *Cluster) initShards() {
 	}
 }
 
-func (c *Cluster) addHost(name string) { c.hosts[name] = c.Lan.Host(name) }
+func (c *Cluster) addHost(name string) {
+	c.hosts[name] = c.Lan.Host(name)
+	c.issue(name, certs.Role(c.args(name)[0]), c.hosts[name].Addr().String())
+}
+
+// CA returns the cluster's certificate authority.
+func (c *Cluster) CA() certs.Authority { return certs.Authority(filepath.Join(c.Dir, "ca")) }
+
+// Certs returns the certificate directory of a host.
+func (c *Cluster) Certs(name string) certs.Dir { return certs.Dir(filepath.Join(c.Dir, "certs", name)) }
+
+func (c *Cluster) issue(name string, role certs.Role, hosts ...string) {
+	if err := c.CA().Issue(c.Certs(name), certs.Request{
+		Identity: certs.Identity{Role: role, Name: name}, Hosts: hosts,
+	}); err != nil {
+		c.t.Fatal(err)
+	}
+}
 
 // For returns a copy of c bound to a subtest.
 func (c *Cluster) For(t testing.TB) *Cluster {
@@ -259,7 +281,7 @@ func (c *Cluster) log(name string) string { return filepath.Join(c.Dir, name+".l
 func (c *Cluster) args(name string) []string {
 	ip := c.hosts[name].Addr().String()
 	at := func(port int) string { return fmt.Sprintf("%s:%d", ip, port) }
-	etcd := fmt.Sprintf("--etcd=http://%s:%d", c.hosts[Topo].Addr(), topoPort)
+	etcd := fmt.Sprintf("--etcd=https://%s:%d", c.hosts[Topo].Addr(), topoPort)
 	role, _, _ := strings.Cut(name, "-")
 	switch role {
 	case "topo":
@@ -326,7 +348,8 @@ func (c *Cluster) StartBinary(name, binary string, extraArgs ...string) {
 		c.t.Fatal(err)
 	}
 	defer logFile.Close()
-	cmd := exec.Command(binary, append(c.args(name), extraArgs...)...) // dies with its host
+	args := append(c.args(name), "--certs-dir="+string(c.Certs(name)))
+	cmd := exec.Command(binary, append(args, extraArgs...)...) // dies with its host
 	if !c.options.ProductionTimeouts {
 		cmd.Env = append(os.Environ(), "PELORUS_TABLET_LEASE="+extendedLease.String(),
 			"PELORUS_GATEWAY_BUFFER_TIMEOUT="+extendedBufferTimeout.String(),
@@ -358,12 +381,13 @@ func (c *Cluster) TryAt(control int, args ...string) (string, error) {
 	defer cancel()
 	h := c.hosts[fmt.Sprintf("control-%d", control+1)]
 	cmd := exec.CommandContext(ctx, c.bin, args...)
-	gateway := ""
+	gateway, admin := "", c.Certs("admin")
 	if g := c.hosts[Gateway(0)]; g != nil {
 		gateway = fmt.Sprintf("%s:%d", g.Addr(), gatewayPort)
 	}
 	cmd.Env = append(os.Environ(), fmt.Sprintf("PELORUS_CONTROL=%s:%d", h.Addr(), controlPort),
-		"PELORUS_GATEWAY="+gateway)
+		"PELORUS_GATEWAY="+gateway, "PELORUS_CA="+admin.CA(), "PELORUS_CERT="+admin.Cert(certs.Admin),
+		"PELORUS_KEY="+admin.Key(certs.Admin))
 	var out, errOut bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errOut
 	if err := h.Run(cmd); err != nil {

@@ -47,6 +47,9 @@ func (c *Cluster) pool(
 		login.Password, database
 	cfg.DialFunc = func(ctx context.Context, _, addr string) (net.Conn, error) { return host.Dial(ctx, addr) }
 	cfg.Timeout, cfg.ReadTimeout, cfg.WriteTimeout = serverTimeout, ioTimeout, ioTimeout
+	if port == ServerPort {
+		cfg.TLSConfig = "skip-verify" // the servers refuse plaintext
+	}
 	cfg.Logger = nopLogger{}
 	connector, err := mysql.NewConnector(cfg)
 	if err != nil {

@@ -160,6 +160,17 @@ const (
 	UserServiceListUsersProcedure = "/pelorus.control.v1.UserService/ListUsers"
 	// UserServiceDeleteUserProcedure is the fully-qualified name of the UserService's DeleteUser RPC.
 	UserServiceDeleteUserProcedure = "/pelorus.control.v1.UserService/DeleteUser"
+	// UserServiceRenameUserProcedure is the fully-qualified name of the UserService's RenameUser RPC.
+	UserServiceRenameUserProcedure = "/pelorus.control.v1.UserService/RenameUser"
+	// UserServiceChangeGrantsProcedure is the fully-qualified name of the UserService's ChangeGrants
+	// RPC.
+	UserServiceChangeGrantsProcedure = "/pelorus.control.v1.UserService/ChangeGrants"
+	// UserServiceListConnectionsProcedure is the fully-qualified name of the UserService's
+	// ListConnections RPC.
+	UserServiceListConnectionsProcedure = "/pelorus.control.v1.UserService/ListConnections"
+	// UserServiceKillConnectionsProcedure is the fully-qualified name of the UserService's
+	// KillConnections RPC.
+	UserServiceKillConnectionsProcedure = "/pelorus.control.v1.UserService/KillConnections"
 	// WorkflowServiceListWorkflowsProcedure is the fully-qualified name of the WorkflowService's
 	// ListWorkflows RPC.
 	WorkflowServiceListWorkflowsProcedure = "/pelorus.control.v1.WorkflowService/ListWorkflows"
@@ -1374,6 +1385,14 @@ type UserServiceClient interface {
 	SetUser(context.Context, *connect.Request[controlv1.SetUserRequest]) (*connect.Response[controlv1.SetUserResponse], error)
 	ListUsers(context.Context, *connect.Request[controlv1.ListUsersRequest]) (*connect.Response[controlv1.ListUsersResponse], error)
 	DeleteUser(context.Context, *connect.Request[controlv1.DeleteUserRequest]) (*connect.Response[controlv1.DeleteUserResponse], error)
+	// The following methods exist if ListUsersResponse.supports_accounts is set.
+	RenameUser(context.Context, *connect.Request[controlv1.RenameUserRequest]) (*connect.Response[controlv1.RenameUserResponse], error)
+	// ChangeGrants grants or revokes privileges.
+	ChangeGrants(context.Context, *connect.Request[controlv1.ChangeGrantsRequest]) (*connect.Response[controlv1.ChangeGrantsResponse], error)
+	// ListConnections returns the client connections of all gateways.
+	ListConnections(context.Context, *connect.Request[controlv1.ListConnectionsRequest]) (*connect.Response[controlv1.ListConnectionsResponse], error)
+	// KillConnections ends one client connection or all those of a user.
+	KillConnections(context.Context, *connect.Request[controlv1.KillConnectionsRequest]) (*connect.Response[controlv1.KillConnectionsResponse], error)
 }
 
 // NewUserServiceClient constructs a client for the pelorus.control.v1.UserService service. By
@@ -1405,14 +1424,42 @@ func NewUserServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(userServiceMethods.ByName("DeleteUser")),
 			connect.WithClientOptions(opts...),
 		),
+		renameUser: connect.NewClient[controlv1.RenameUserRequest, controlv1.RenameUserResponse](
+			httpClient,
+			baseURL+UserServiceRenameUserProcedure,
+			connect.WithSchema(userServiceMethods.ByName("RenameUser")),
+			connect.WithClientOptions(opts...),
+		),
+		changeGrants: connect.NewClient[controlv1.ChangeGrantsRequest, controlv1.ChangeGrantsResponse](
+			httpClient,
+			baseURL+UserServiceChangeGrantsProcedure,
+			connect.WithSchema(userServiceMethods.ByName("ChangeGrants")),
+			connect.WithClientOptions(opts...),
+		),
+		listConnections: connect.NewClient[controlv1.ListConnectionsRequest, controlv1.ListConnectionsResponse](
+			httpClient,
+			baseURL+UserServiceListConnectionsProcedure,
+			connect.WithSchema(userServiceMethods.ByName("ListConnections")),
+			connect.WithClientOptions(opts...),
+		),
+		killConnections: connect.NewClient[controlv1.KillConnectionsRequest, controlv1.KillConnectionsResponse](
+			httpClient,
+			baseURL+UserServiceKillConnectionsProcedure,
+			connect.WithSchema(userServiceMethods.ByName("KillConnections")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
 // userServiceClient implements UserServiceClient.
 type userServiceClient struct {
-	setUser    *connect.Client[controlv1.SetUserRequest, controlv1.SetUserResponse]
-	listUsers  *connect.Client[controlv1.ListUsersRequest, controlv1.ListUsersResponse]
-	deleteUser *connect.Client[controlv1.DeleteUserRequest, controlv1.DeleteUserResponse]
+	setUser         *connect.Client[controlv1.SetUserRequest, controlv1.SetUserResponse]
+	listUsers       *connect.Client[controlv1.ListUsersRequest, controlv1.ListUsersResponse]
+	deleteUser      *connect.Client[controlv1.DeleteUserRequest, controlv1.DeleteUserResponse]
+	renameUser      *connect.Client[controlv1.RenameUserRequest, controlv1.RenameUserResponse]
+	changeGrants    *connect.Client[controlv1.ChangeGrantsRequest, controlv1.ChangeGrantsResponse]
+	listConnections *connect.Client[controlv1.ListConnectionsRequest, controlv1.ListConnectionsResponse]
+	killConnections *connect.Client[controlv1.KillConnectionsRequest, controlv1.KillConnectionsResponse]
 }
 
 // SetUser calls pelorus.control.v1.UserService.SetUser.
@@ -1430,11 +1477,39 @@ func (c *userServiceClient) DeleteUser(ctx context.Context, req *connect.Request
 	return c.deleteUser.CallUnary(ctx, req)
 }
 
+// RenameUser calls pelorus.control.v1.UserService.RenameUser.
+func (c *userServiceClient) RenameUser(ctx context.Context, req *connect.Request[controlv1.RenameUserRequest]) (*connect.Response[controlv1.RenameUserResponse], error) {
+	return c.renameUser.CallUnary(ctx, req)
+}
+
+// ChangeGrants calls pelorus.control.v1.UserService.ChangeGrants.
+func (c *userServiceClient) ChangeGrants(ctx context.Context, req *connect.Request[controlv1.ChangeGrantsRequest]) (*connect.Response[controlv1.ChangeGrantsResponse], error) {
+	return c.changeGrants.CallUnary(ctx, req)
+}
+
+// ListConnections calls pelorus.control.v1.UserService.ListConnections.
+func (c *userServiceClient) ListConnections(ctx context.Context, req *connect.Request[controlv1.ListConnectionsRequest]) (*connect.Response[controlv1.ListConnectionsResponse], error) {
+	return c.listConnections.CallUnary(ctx, req)
+}
+
+// KillConnections calls pelorus.control.v1.UserService.KillConnections.
+func (c *userServiceClient) KillConnections(ctx context.Context, req *connect.Request[controlv1.KillConnectionsRequest]) (*connect.Response[controlv1.KillConnectionsResponse], error) {
+	return c.killConnections.CallUnary(ctx, req)
+}
+
 // UserServiceHandler is an implementation of the pelorus.control.v1.UserService service.
 type UserServiceHandler interface {
 	SetUser(context.Context, *connect.Request[controlv1.SetUserRequest]) (*connect.Response[controlv1.SetUserResponse], error)
 	ListUsers(context.Context, *connect.Request[controlv1.ListUsersRequest]) (*connect.Response[controlv1.ListUsersResponse], error)
 	DeleteUser(context.Context, *connect.Request[controlv1.DeleteUserRequest]) (*connect.Response[controlv1.DeleteUserResponse], error)
+	// The following methods exist if ListUsersResponse.supports_accounts is set.
+	RenameUser(context.Context, *connect.Request[controlv1.RenameUserRequest]) (*connect.Response[controlv1.RenameUserResponse], error)
+	// ChangeGrants grants or revokes privileges.
+	ChangeGrants(context.Context, *connect.Request[controlv1.ChangeGrantsRequest]) (*connect.Response[controlv1.ChangeGrantsResponse], error)
+	// ListConnections returns the client connections of all gateways.
+	ListConnections(context.Context, *connect.Request[controlv1.ListConnectionsRequest]) (*connect.Response[controlv1.ListConnectionsResponse], error)
+	// KillConnections ends one client connection or all those of a user.
+	KillConnections(context.Context, *connect.Request[controlv1.KillConnectionsRequest]) (*connect.Response[controlv1.KillConnectionsResponse], error)
 }
 
 // NewUserServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -1462,6 +1537,30 @@ func NewUserServiceHandler(svc UserServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(userServiceMethods.ByName("DeleteUser")),
 		connect.WithHandlerOptions(opts...),
 	)
+	userServiceRenameUserHandler := connect.NewUnaryHandler(
+		UserServiceRenameUserProcedure,
+		svc.RenameUser,
+		connect.WithSchema(userServiceMethods.ByName("RenameUser")),
+		connect.WithHandlerOptions(opts...),
+	)
+	userServiceChangeGrantsHandler := connect.NewUnaryHandler(
+		UserServiceChangeGrantsProcedure,
+		svc.ChangeGrants,
+		connect.WithSchema(userServiceMethods.ByName("ChangeGrants")),
+		connect.WithHandlerOptions(opts...),
+	)
+	userServiceListConnectionsHandler := connect.NewUnaryHandler(
+		UserServiceListConnectionsProcedure,
+		svc.ListConnections,
+		connect.WithSchema(userServiceMethods.ByName("ListConnections")),
+		connect.WithHandlerOptions(opts...),
+	)
+	userServiceKillConnectionsHandler := connect.NewUnaryHandler(
+		UserServiceKillConnectionsProcedure,
+		svc.KillConnections,
+		connect.WithSchema(userServiceMethods.ByName("KillConnections")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/pelorus.control.v1.UserService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case UserServiceSetUserProcedure:
@@ -1470,6 +1569,14 @@ func NewUserServiceHandler(svc UserServiceHandler, opts ...connect.HandlerOption
 			userServiceListUsersHandler.ServeHTTP(w, r)
 		case UserServiceDeleteUserProcedure:
 			userServiceDeleteUserHandler.ServeHTTP(w, r)
+		case UserServiceRenameUserProcedure:
+			userServiceRenameUserHandler.ServeHTTP(w, r)
+		case UserServiceChangeGrantsProcedure:
+			userServiceChangeGrantsHandler.ServeHTTP(w, r)
+		case UserServiceListConnectionsProcedure:
+			userServiceListConnectionsHandler.ServeHTTP(w, r)
+		case UserServiceKillConnectionsProcedure:
+			userServiceKillConnectionsHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -1489,6 +1596,22 @@ func (UnimplementedUserServiceHandler) ListUsers(context.Context, *connect.Reque
 
 func (UnimplementedUserServiceHandler) DeleteUser(context.Context, *connect.Request[controlv1.DeleteUserRequest]) (*connect.Response[controlv1.DeleteUserResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.UserService.DeleteUser is not implemented"))
+}
+
+func (UnimplementedUserServiceHandler) RenameUser(context.Context, *connect.Request[controlv1.RenameUserRequest]) (*connect.Response[controlv1.RenameUserResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.UserService.RenameUser is not implemented"))
+}
+
+func (UnimplementedUserServiceHandler) ChangeGrants(context.Context, *connect.Request[controlv1.ChangeGrantsRequest]) (*connect.Response[controlv1.ChangeGrantsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.UserService.ChangeGrants is not implemented"))
+}
+
+func (UnimplementedUserServiceHandler) ListConnections(context.Context, *connect.Request[controlv1.ListConnectionsRequest]) (*connect.Response[controlv1.ListConnectionsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.UserService.ListConnections is not implemented"))
+}
+
+func (UnimplementedUserServiceHandler) KillConnections(context.Context, *connect.Request[controlv1.KillConnectionsRequest]) (*connect.Response[controlv1.KillConnectionsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.control.v1.UserService.KillConnections is not implemented"))
 }
 
 // WorkflowServiceClient is a client for the pelorus.control.v1.WorkflowService service.

@@ -78,6 +78,9 @@ const (
 	// TabletServiceExecuteSqlProcedure is the fully-qualified name of the TabletService's ExecuteSql
 	// RPC.
 	TabletServiceExecuteSqlProcedure = "/pelorus.tablet.v1.TabletService/ExecuteSql"
+	// TabletServiceReassignDefinersProcedure is the fully-qualified name of the TabletService's
+	// ReassignDefiners RPC.
+	TabletServiceReassignDefinersProcedure = "/pelorus.tablet.v1.TabletService/ReassignDefiners"
 	// TabletServiceGetSchemaProcedure is the fully-qualified name of the TabletService's GetSchema RPC.
 	TabletServiceGetSchemaProcedure = "/pelorus.tablet.v1.TabletService/GetSchema"
 	// TabletServiceListTransactionsProcedure is the fully-qualified name of the TabletService's
@@ -152,6 +155,9 @@ type TabletServiceClient interface {
 	WaitPosition(context.Context, *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error)
 	// ExecuteSql runs one statement as the dba (or app) account.
 	ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error)
+	// ReassignDefiners gives the keyspace's owner the stored objects whose definer is not limited to
+	// the keyspace or no longer exists. It needs the capability user_accounts_1.
+	ReassignDefiners(context.Context, *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error)
 	// GetSchema describes the tables of the keyspace's database.
 	GetSchema(context.Context, *connect.Request[tabletv1.GetSchemaRequest]) (*connect.Response[tabletv1.GetSchemaResponse], error)
 	// ListTransactions lists the unresolved cross-shard transactions on this primary.
@@ -288,6 +294,12 @@ func NewTabletServiceClient(httpClient connect.HTTPClient, baseURL string, opts 
 			connect.WithSchema(tabletServiceMethods.ByName("ExecuteSql")),
 			connect.WithClientOptions(opts...),
 		),
+		reassignDefiners: connect.NewClient[tabletv1.ReassignDefinersRequest, tabletv1.ReassignDefinersResponse](
+			httpClient,
+			baseURL+TabletServiceReassignDefinersProcedure,
+			connect.WithSchema(tabletServiceMethods.ByName("ReassignDefiners")),
+			connect.WithClientOptions(opts...),
+		),
 		getSchema: connect.NewClient[tabletv1.GetSchemaRequest, tabletv1.GetSchemaResponse](
 			httpClient,
 			baseURL+TabletServiceGetSchemaProcedure,
@@ -380,6 +392,7 @@ type tabletServiceClient struct {
 	setSemiSync        *connect.Client[tabletv1.SetSemiSyncRequest, tabletv1.SetSemiSyncResponse]
 	waitPosition       *connect.Client[tabletv1.WaitPositionRequest, tabletv1.WaitPositionResponse]
 	executeSql         *connect.Client[tabletv1.ExecuteSqlRequest, tabletv1.ExecuteSqlResponse]
+	reassignDefiners   *connect.Client[tabletv1.ReassignDefinersRequest, tabletv1.ReassignDefinersResponse]
 	getSchema          *connect.Client[tabletv1.GetSchemaRequest, tabletv1.GetSchemaResponse]
 	listTransactions   *connect.Client[tabletv1.ListTransactionsRequest, tabletv1.ListTransactionsResponse]
 	retryTransaction   *connect.Client[tabletv1.RetryTransactionRequest, tabletv1.RetryTransactionResponse]
@@ -467,6 +480,11 @@ func (c *tabletServiceClient) WaitPosition(ctx context.Context, req *connect.Req
 // ExecuteSql calls pelorus.tablet.v1.TabletService.ExecuteSql.
 func (c *tabletServiceClient) ExecuteSql(ctx context.Context, req *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
 	return c.executeSql.CallUnary(ctx, req)
+}
+
+// ReassignDefiners calls pelorus.tablet.v1.TabletService.ReassignDefiners.
+func (c *tabletServiceClient) ReassignDefiners(ctx context.Context, req *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error) {
+	return c.reassignDefiners.CallUnary(ctx, req)
 }
 
 // GetSchema calls pelorus.tablet.v1.TabletService.GetSchema.
@@ -568,6 +586,9 @@ type TabletServiceHandler interface {
 	WaitPosition(context.Context, *connect.Request[tabletv1.WaitPositionRequest]) (*connect.Response[tabletv1.WaitPositionResponse], error)
 	// ExecuteSql runs one statement as the dba (or app) account.
 	ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error)
+	// ReassignDefiners gives the keyspace's owner the stored objects whose definer is not limited to
+	// the keyspace or no longer exists. It needs the capability user_accounts_1.
+	ReassignDefiners(context.Context, *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error)
 	// GetSchema describes the tables of the keyspace's database.
 	GetSchema(context.Context, *connect.Request[tabletv1.GetSchemaRequest]) (*connect.Response[tabletv1.GetSchemaResponse], error)
 	// ListTransactions lists the unresolved cross-shard transactions on this primary.
@@ -700,6 +721,12 @@ func NewTabletServiceHandler(svc TabletServiceHandler, opts ...connect.HandlerOp
 		connect.WithSchema(tabletServiceMethods.ByName("ExecuteSql")),
 		connect.WithHandlerOptions(opts...),
 	)
+	tabletServiceReassignDefinersHandler := connect.NewUnaryHandler(
+		TabletServiceReassignDefinersProcedure,
+		svc.ReassignDefiners,
+		connect.WithSchema(tabletServiceMethods.ByName("ReassignDefiners")),
+		connect.WithHandlerOptions(opts...),
+	)
 	tabletServiceGetSchemaHandler := connect.NewUnaryHandler(
 		TabletServiceGetSchemaProcedure,
 		svc.GetSchema,
@@ -804,6 +831,8 @@ func NewTabletServiceHandler(svc TabletServiceHandler, opts ...connect.HandlerOp
 			tabletServiceWaitPositionHandler.ServeHTTP(w, r)
 		case TabletServiceExecuteSqlProcedure:
 			tabletServiceExecuteSqlHandler.ServeHTTP(w, r)
+		case TabletServiceReassignDefinersProcedure:
+			tabletServiceReassignDefinersHandler.ServeHTTP(w, r)
 		case TabletServiceGetSchemaProcedure:
 			tabletServiceGetSchemaHandler.ServeHTTP(w, r)
 		case TabletServiceListTransactionsProcedure:
@@ -895,6 +924,10 @@ func (UnimplementedTabletServiceHandler) WaitPosition(context.Context, *connect.
 
 func (UnimplementedTabletServiceHandler) ExecuteSql(context.Context, *connect.Request[tabletv1.ExecuteSqlRequest]) (*connect.Response[tabletv1.ExecuteSqlResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.TabletService.ExecuteSql is not implemented"))
+}
+
+func (UnimplementedTabletServiceHandler) ReassignDefiners(context.Context, *connect.Request[tabletv1.ReassignDefinersRequest]) (*connect.Response[tabletv1.ReassignDefinersResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("pelorus.tablet.v1.TabletService.ReassignDefiners is not implemented"))
 }
 
 func (UnimplementedTabletServiceHandler) GetSchema(context.Context, *connect.Request[tabletv1.GetSchemaRequest]) (*connect.Response[tabletv1.GetSchemaResponse], error) {

@@ -1,26 +1,28 @@
-// Package embed runs a single-node etcd inside the process, for local clusters and small
-// deployments. Writes are synced to disk, as in etcd's default configuration.
+// Package embed runs an etcd member inside the process. Writes are synced to disk, as in etcd's
+// default configuration.
 //
-// For a multi-node cluster, run etcd separately and point Pelorus at it.
+// The package serves the client and peer ports itself, in order to reload certificates and to
+// authorize each request by the caller's role. etcd's JSON gateway is not served.
 package embed
 
 import (
-	"context"
-	"errors"
+	"cmp"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/url"
-	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
-	"sync"
+	"strings"
 	"time"
 
+	"go.etcd.io/etcd/server/v3/embed"
+
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	etcdstore "github.com/pelorusdb/pelorus/internal/topo/etcd"
-	"go.etcd.io/etcd/server/v3/embed"
-	"google.golang.org/grpc"
 )
 
 const (
@@ -41,6 +43,19 @@ type Config struct {
 	// ClientPort serves the etcd API, /health and /metrics. PeerPort serves the peer protocol.
 	ClientPort int `json:"client_port" yaml:"client_port"`
 	PeerPort   int `json:"peer_port" yaml:"peer_port"`
+	// Members lists the peer addresses of all members as NAME=HOST:PORT, and Name selects this one.
+	// Without Members, etcd has a single member and PeerPort stays closed.
+	Name    string
+	Members []string
+	// Join makes a member without data join a running cluster, to which it must have been added.
+	Join bool
+	// Prefix is the key prefix of the cluster. Agents and gateways can write nothing outside it.
+	Prefix string
+	// RestrictGateways keeps gateways from changing users and vschemas.
+	RestrictGateways bool
+	Security         transport.Config
+	// AuditLog is the file for denied and administrative requests. The default is the process log.
+	AuditLog string
 }
 
 // DefaultConfig returns the configuration for a local cluster.
@@ -64,125 +79,99 @@ func (c Config) Validate() error {
 	if c.ClientPort == c.PeerPort {
 		return fmt.Errorf("topo: client and peer port are both %d: %w", c.PeerPort, topo.ErrInvalid)
 	}
+	if err := cmp.Or(c.validateMembers(), c.Security.Validate(c.Host)); err != nil {
+		return fmt.Errorf("topo: %w: %w", err, topo.ErrInvalid)
+	}
 	return nil
 }
 
 // Endpoint returns the node's client URL.
-func (c Config) Endpoint() string { return c.url(c.ClientPort) }
-
-func (c Config) url(port int) string {
-	return "http://" + net.JoinHostPort(c.Host, strconv.Itoa(port))
+func (c Config) Endpoint() string {
+	u := c.url(c.addr(c.ClientPort))
+	return u.String()
 }
 
-// Run runs the node until ctx ends or etcd fails.
-func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
-	node, err := Start(ctx, cfg, log)
-	if err != nil {
-		return err
+func (c Config) addr(port int) string { return net.JoinHostPort(c.Host, strconv.Itoa(port)) }
+
+func (c Config) url(addr string) url.URL {
+	if c.Security.CertsDir == "" {
+		return url.URL{Scheme: "http", Host: addr}
 	}
-	defer node.Stop()
-	log.InfoContext(ctx, "topology store ready", "endpoint", cfg.Endpoint(), "data_dir", cfg.DataDir)
-	select {
-	case <-ctx.Done():
-		return nil
-	case err := <-node.Err():
-		return fmt.Errorf("topo: etcd stopped: %w", err)
-	}
+	return url.URL{Scheme: "https", Host: addr}
 }
 
-// Node is a running etcd.
-type Node struct {
-	etcd    *embed.Etcd
-	servers *servers
+// index returns the position of this member in Members, or -1.
+func (c Config) index() int {
+	return slices.IndexFunc(c.Members, func(m string) bool { return strings.HasPrefix(m, c.Name+"=") })
 }
 
-// servers tracks etcd's gRPC servers so that Stop can terminate open watches. Otherwise etcd would
-// wait for watchers to disconnect, up to its request timeout.
-type servers struct {
-	mu   sync.Mutex
-	grpc []*grpc.Server
+// peerAddr returns the HOST:PORT at which the other members reach this one.
+func (c Config) peerAddr() string { return strings.TrimPrefix(c.Members[c.index()], c.Name+"=") }
+
+func (c Config) validateMembers() error {
+	for _, m := range c.Members {
+		name, addr, _ := strings.Cut(m, "=")
+		if _, _, err := net.SplitHostPort(addr); err != nil || name == "" {
+			return fmt.Errorf("member %q must be NAME=HOST:PORT", m)
+		}
+	}
+	switch {
+	case len(c.Members) == 0 && !c.Join:
+	case c.index() < 0:
+		return fmt.Errorf("--members must include this member's --name %q", c.Name)
+	case transport.IsLoopback(c.Host) && !transport.IsLoopback(c.peerAddr()) && net.ParseIP(c.peerHost()) != nil:
+		return fmt.Errorf("the other members cannot reach %s, because --host is %s", c.peerAddr(), c.Host)
+	case !strings.HasSuffix(c.peerAddr(), ":"+strconv.Itoa(c.PeerPort)):
+		return fmt.Errorf("--members has the address %s for this member, but --peer-port is %d",
+			c.peerAddr(), c.PeerPort)
+	}
+	return nil
 }
 
-func (s *servers) add(g *grpc.Server) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.grpc = append(s.grpc, g)
-}
-
-func (s *servers) stop() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, g := range s.grpc {
-		g.Stop()
-	}
-}
-
-// Start starts the node and waits until it is ready.
-func Start(ctx context.Context, cfg Config, log *slog.Logger) (*Node, error) {
-	if err := cfg.Validate(); err != nil {
-		return nil, err
-	}
-	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
-		return nil, fmt.Errorf("topo: create the data directory: %w", err)
-	}
-	ec, err := cfg.etcd(log)
-	if err != nil {
-		return nil, err
-	}
-	grpcServers := new(servers)
-	ec.ServiceRegister = grpcServers.add
-	e, err := embed.StartEtcd(ec)
-	if err != nil {
-		return nil, fmt.Errorf("topo: start etcd on %s: %w", cfg.Endpoint(), err)
-	}
-	node := &Node{etcd: e, servers: grpcServers}
-	ready, cancel := context.WithTimeout(ctx, readyTimeout)
-	defer cancel()
-	select {
-	case <-e.Server.ReadyNotify():
-		return node, nil
-	case err = <-e.Err():
-	case <-e.Server.StopNotify():
-		err = errors.New("etcd stopped unexpectedly")
-	case <-ready.Done():
-		err = ready.Err()
-	}
-	node.Stop()
-	return nil, fmt.Errorf("topo: etcd on %s did not become ready: %w", cfg.Endpoint(), err)
-}
-
-// Err returns a channel that delivers the node's fatal error.
-func (n *Node) Err() <-chan error { return n.etcd.Err() }
-
-// Stop shuts down the node and waits for it to finish. Clients are disconnected, so the outcome of
-// in-flight writes is unknown.
-func (n *Node) Stop() {
-	n.servers.stop()
-	n.etcd.Close()
+func (c Config) peerHost() string {
+	host, _, _ := net.SplitHostPort(c.peerAddr()) // see validateMembers
+	return host
 }
 
 // etcd builds the etcd server configuration.
-func (c Config) etcd(log *slog.Logger) (*embed.Config, error) {
-	client, err := url.Parse(c.url(c.ClientPort))
-	if err != nil {
-		return nil, fmt.Errorf("topo: %w", err)
-	}
-	peer, err := url.Parse(c.url(c.PeerPort))
-	if err != nil {
-		return nil, fmt.Errorf("topo: %w", err)
-	}
+func (c Config) etcd(log *slog.Logger) *embed.Config {
 	ec := embed.NewConfig()
 	ec.Name = "pelorus"
 	ec.Dir = filepath.Join(c.DataDir, "etcd")
-	ec.ListenClientUrls, ec.AdvertiseClientUrls = []url.URL{*client}, []url.URL{*client}
-	ec.ListenPeerUrls, ec.AdvertisePeerUrls = []url.URL{*peer}, []url.URL{*peer}
+	ec.ListenClientUrls, ec.ListenPeerUrls = nil, nil
+	ec.AdvertiseClientUrls = []url.URL{c.url(c.addr(c.ClientPort))}
+	ec.AdvertisePeerUrls = []url.URL{c.url(c.addr(c.PeerPort))}
 	ec.InitialCluster = ec.InitialClusterFromName(ec.Name)
 	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(etcdstore.ZapLogger(log, slog.LevelWarn))
 	ec.QuotaBackendBytes = quotaBytes
 	// An hour of history is enough for a watcher to reconnect. After a longer gap it relists.
 	ec.AutoCompactionMode, ec.AutoCompactionRetention = "periodic", "1h"
+	if len(c.Members) > 0 {
+		c.addMembers(ec)
+		return ec
+	}
 	// A single node has no peers to wait for.
 	ec.TickMs, ec.ElectionMs = 10, 100
 	ec.InitialElectionTickAdvance = true
-	return ec, nil
+	return ec
+}
+
+func (c Config) addMembers(ec *embed.Config) {
+	var members []string
+	for _, m := range c.Members {
+		name, addr, _ := strings.Cut(m, "=")
+		u := c.url(addr)
+		members = append(members, name+"="+u.String())
+	}
+	ec.Name, ec.InitialCluster = c.Name, strings.Join(members, ",")
+	ec.AdvertisePeerUrls = []url.URL{c.url(c.peerAddr())}
+	ec.AdvertiseClientUrls = []url.URL{c.url(net.JoinHostPort(c.peerHost(), strconv.Itoa(c.ClientPort)))}
+	if c.Join {
+		ec.ClusterState = embed.ClusterStateFlagExisting
+	}
+	if dir := certs.Dir(c.Security.CertsDir); dir != "" {
+		peer := &ec.PeerTLSInfo
+		peer.CertFile, peer.KeyFile = dir.Cert(certs.Topo), dir.Key(certs.Topo)
+		peer.TrustedCAFile, peer.ServerName = dir.CA(), certs.PeerName
+	}
 }

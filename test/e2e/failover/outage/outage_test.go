@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"regexp"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -169,7 +169,7 @@ func (fx *fixture) waitDown(pattern string) {
 }
 
 func (fx *fixture) get(path string) string {
-	res, err := http.Get("http://" + fx.Control + path)
+	res, err := fx.HTTP(certs.Control).Get("http://" + fx.Control + path)
 	if err != nil {
 		fx.t.Fatal(err)
 	}

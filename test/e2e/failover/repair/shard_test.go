@@ -142,7 +142,7 @@ func (f *partitionableStore) Watch(ctx context.Context, prefix string, revision 
 func newShard(t *testing.T, flavorKind string) *shard {
 	t.Helper()
 	s := &shard{
-		t: t, store: mem.New(), creds: credentials.Generate(), dialer: discovery.NewDialer(),
+		t: t, store: mem.New(), creds: credentials.Generate(), dialer: discovery.NewDialer(nil),
 		tablets: map[string]*tablet{},
 	}
 	s.topo = topo.New(s.store).WithLogger(slog.New(slog.DiscardHandler))

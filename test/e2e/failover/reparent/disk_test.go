@@ -177,7 +177,7 @@ func (fx *fixture) status(alias string) *tabletv1.FullStatus {
 	fx.t.Helper()
 	ctx, cancel := context.WithTimeout(fx.t.Context(), time.Minute)
 	defer cancel()
-	dialer := discovery.NewDialer()
+	dialer := discovery.NewDialer(nil)
 	defer dialer.Close()
 	rec, _, err := topo.New(fx.store).TabletByAlias(ctx, alias)
 	must(fx.t, err)

@@ -67,7 +67,7 @@ func start(t *testing.T, flavor string) *fixture {
 	fx := &fixture{t: t, store: mem.New(), creds: credentials.Generate(), tablets: make(map[string]*tablet)}
 	t.Cleanup(func() { fx.store.Close() })
 	tp := topo.New(fx.store).WithLogger(log)
-	dialer := discovery.NewDialer()
+	dialer := discovery.NewDialer(nil)
 	t.Cleanup(dialer.Close)
 	watch := discovery.NewFleet(tp, dialer, log)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -571,7 +571,7 @@ func (fx *fixture) tryEmergency() error {
 // stopReceiver stops a replica's receiver for the rest of the given term.
 func (fx *fixture) stopReceiver(alias string, term uint64) {
 	fx.t.Helper()
-	dialer := discovery.NewDialer()
+	dialer := discovery.NewDialer(nil)
 	defer dialer.Close()
 	rec, _, err := topo.New(fx.store).TabletByAlias(fx.t.Context(), alias)
 	if err != nil {

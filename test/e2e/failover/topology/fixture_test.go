@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"os"
 	"os/exec"
@@ -169,7 +168,7 @@ func (fx *fixture) address(name string) string {
 // store opens a direct connection to etcd.
 func (fx *fixture) store() *topo.Topo {
 	fx.t.Helper()
-	s, err := etcd.Open(etcd.Config{Endpoints: []string{fx.address("topo")}, Logger: slog.New(slog.DiscardHandler)})
+	s, err := etcd.Open(fx.EtcdConfig())
 	fx.must(err)
 	fx.t.Cleanup(func() { s.Close() })
 	return topo.New(s)

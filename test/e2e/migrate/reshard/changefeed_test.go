@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"net/http"
 	"os/exec"
 	"slices"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
@@ -248,10 +248,10 @@ func TestChangeFeed(t *testing.T) {
 // queryTablet reads one value from a tablet's server, bypassing the gateway.
 func (fx *fixture) queryTablet(alias, query string) string {
 	fx.t.Helper()
-	res, err := controlv1connect.NewFleetServiceClient(http.DefaultClient, "http://"+fx.Control).GetTablet(
+	res, err := controlv1connect.NewFleetServiceClient(fx.HTTP(certs.Control), "http://"+fx.Control).GetTablet(
 		fx.t.Context(), connect.NewRequest(&controlv1.GetTabletRequest{Alias: &alias}))
 	must(fx.t, err)
-	dialer := discovery.NewDialer()
+	dialer := discovery.NewDialer(fx.Node(certs.Control))
 	defer dialer.Close()
 	rows, err := dialer.Agent(res.Msg.GetTablet().GetTablet()).ExecuteSql(fx.t.Context(),
 		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: proto.String(query)}))

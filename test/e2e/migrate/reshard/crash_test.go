@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -23,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
 	"github.com/pelorusdb/pelorus/internal/migrate"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/workflow"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
@@ -153,6 +153,8 @@ func newCrashFixture(t *testing.T, flavor string) *crashFixture {
 			s.tablets[p.Shard] = append(s.tablets[p.Shard], p.Name)
 		}
 	}
+	local := s.Access()
+	s.Env = []string{"PELORUS_CA=" + local.Certs.CA(), "PELORUS_TOKEN=" + local.AdminToken}
 	var nodes sync.WaitGroup
 	t.Cleanup(nodes.Wait)
 	for i := range 2 {
@@ -164,7 +166,8 @@ func newCrashFixture(t *testing.T, flavor string) *crashFixture {
 			defer log.Close()
 			for t.Context().Err() == nil {
 				cmd := exec.CommandContext(t.Context(), binary, "control", "--etcd="+etcd, "--listen="+addr,
-					"--name="+name, "--trigger="+s.triggerFile,
+					"--name="+name, "--trigger="+s.triggerFile, "--certs-dir="+string(local.Certs),
+					"--access-file="+local.AccessFile,
 					"--credentials="+filepath.Join(s.Dir, "credentials.yaml"))
 				cmd.Stderr, cmd.SysProcAttr = log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 				_ = cmd.Run() // terminated by a signal
@@ -188,7 +191,8 @@ func (s *crashFixture) fetchWorkflow() (w *workflowv1.Workflow) {
 	s.WaitFor("a control node", func() (err error) {
 		for _, s.Control = range s.controls {
 			var res *connect.Response[controlv1.GetWorkflowResponse]
-			res, err = controlv1connect.NewWorkflowServiceClient(http.DefaultClient, "http://"+s.Control).GetWorkflow(
+			res, err = controlv1connect.NewWorkflowServiceClient(s.HTTP(certs.Control),
+				"http://"+s.Control).GetWorkflow(
 				s.t.Context(), connect.NewRequest(&controlv1.GetWorkflowRequest{Id: proto.String(workflowID)}))
 			if err == nil {
 				w = res.Msg.GetWorkflow()

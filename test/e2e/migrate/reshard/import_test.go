@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/provision"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
@@ -205,7 +206,15 @@ func (fx *fixture) adopt(addr, keyspace, alias string) {
 	}
 	root := openExternal(fx.t, addr, "")
 	execOn(fx.t, root, fmt.Sprintf("CREATE USER '%s'@'%%' IDENTIFIED BY '%s'", creds.DBA.User, creds.DBA.Password))
-	execOn(fx.t, root, fmt.Sprintf("GRANT ALL ON *.* TO '%s'@'%%' WITH GRANT OPTION", creds.DBA.User))
+	var version string
+	must(fx.t, root.QueryRow("SELECT VERSION()").Scan(&version))
+	kind := servers.MySQL
+	if strings.Contains(version, "MariaDB") {
+		kind = servers.MariaDB
+	} else if strings.HasPrefix(version, "5.") {
+		kind = "" // it has no dynamic privileges
+	}
+	execOn(fx.t, root, provision.AdoptionGrants(fx.t, kind, keyspace)...)
 	etcd := ""
 	for _, p := range fx.Processes() {
 		if p.Role == "topo" {
@@ -219,6 +228,7 @@ func (fx *fixture) adopt(addr, keyspace, alias string) {
 	cmd := exec.Command(fx.Bin, "tablet", "--alias="+alias, "--keyspace="+keyspace, "--shard=-", "--adopt="+addr,
 		"--dir="+filepath.Join(fx.t.TempDir(), "agent"),
 		"--lease="+cluster.LongLease.String(), "--etcd="+etcd, "--credentials="+file,
+		"--certs-dir="+string(fx.Access().Certs),
 		"--port="+strconv.Itoa(servers.FreePort(fx.t)))
 	cmd.Stdout, cmd.Stderr = log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

@@ -83,7 +83,7 @@ type testAgent struct {
 func newWorkflowEnv(t *testing.T, flavor, source string) *workflowEnv {
 	t.Helper()
 	w := &workflowEnv{
-		t: t, source: source, store: mem.New(), creds: credentials.Generate(), dialer: discovery.NewDialer(),
+		t: t, source: source, store: mem.New(), creds: credentials.Generate(), dialer: discovery.NewDialer(nil),
 		agents: map[string]*testAgent{},
 	}
 	t.Cleanup(func() { w.store.Close() })

@@ -7,7 +7,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"net/http"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -22,6 +21,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
@@ -202,7 +202,7 @@ func TestVerifyResumesAfterControlCrash(t *testing.T) {
 	fx := start(t, servers.MariaDB)
 	fx.corrupt("zone1-102", "DELETE FROM item ORDER BY id LIMIT 1")
 	// The CLI would wait, and the verification could finish before the kill.
-	res, err := controlv1connect.NewKeyspaceServiceClient(http.DefaultClient, "http://"+fx.Control).Verify(
+	res, err := controlv1connect.NewKeyspaceServiceClient(fx.HTTP(certs.Control), "http://"+fx.Control).Verify(
 		t.Context(), connect.NewRequest(&controlv1.VerifyRequest{Keyspace: new("commerce")}))
 	if err != nil {
 		t.Fatal(err)

@@ -39,6 +39,8 @@ func serve(args []string) error {
 	flags.StringVar(&cfg.Listen, "listen", cfg.Listen, "HOST:PORT")
 	flags.StringVar(&cfg.Name, "name", cfg.Name, "name of this control node")
 	flags.StringVar(&cfg.CredentialsFile, "credentials", "", "file with the MySQL account credentials")
+	flags.StringVar(&cfg.Security.CertsDir, "certs-dir", "", "directory with the certificates")
+	flags.StringVar(&cfg.AccessFile, "access-file", "", "file with the API tokens")
 	file := flags.String("trigger", "", "file that specifies the workflow point at which to crash")
 	if err := flags.Parse(args[1:]); err != nil {
 		return err

@@ -2,7 +2,7 @@
 CREATE TABLE orders (id int PRIMARY KEY, customer_id bigint NOT NULL, KEY byCustomer (customer_id))
 CREATE TABLE country (code char(2) PRIMARY KEY, title varchar(20) NOT NULL DEFAULT 'x')
 CREATE TABLE main.plain (id int PRIMARY KEY, n int)
-@bag SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME <> 'test'
+@bag SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN ('test', 'mysql', 'sys', 'performance_schema')
 @bag select schema_name from information_schema.schemata where schema_name in ('main', 'shop')
 SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = '_pelorus'
 SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') ORDER BY TABLE_SCHEMA, TABLE_NAME
@@ -52,6 +52,5 @@ SHOW INDEX FROM shop.country
 SHOW CREATE TABLE country
 SHOW CREATE DATABASE shop
 @mysql SELECT COUNT(*) FROM performance_schema.global_variables WHERE VARIABLE_NAME = 'autocommit'
-SELECT COUNT(*) FROM mysql.time_zone_name WHERE Name = 'nosuch'
 DROP TABLE orders, country
 DROP TABLE main.plain

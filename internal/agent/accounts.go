@@ -1,0 +1,195 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/agent/accounts"
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+const (
+	// accountsInterval is the time between checks of the server's accounts. accountsRetry replaces
+	// it until the server is set up.
+	accountsInterval, accountsRetry = time.Second, 50 * time.Millisecond
+	// accountsTimeout bounds one pass, including its wait for other operations on the server.
+	accountsTimeout = 30 * time.Second
+	// accountsFailures is the number of failed passes in a row from which the status reports them.
+	accountsFailures = 3
+)
+
+// accountState is what the agent knows about its server's accounts.
+type accountState struct {
+	password             *accounts.LastPassword
+	desired              atomic.Pointer[accounts.Desired]
+	problem, fingerprint atomic.Pointer[string]
+}
+
+// rootDB logs in as root, who has the DBA password on a managed MySQL server. It is nil for other
+// servers. Use only dedicated sessions, because the pool is never closed.
+func (a *Agent) rootDB() *dba.DB {
+	if a.srv == nil || a.srv.Binary().Flavor.IsMariaDB() {
+		return nil
+	}
+	cfg := a.db.As("root", "")
+	cfg.Passwords = a.accounts.password.Candidates
+	return dba.Open(cfg)
+}
+
+// newAccountManager returns a manager that calls lock before it writes.
+func (a *Agent) newAccountManager(lock func(context.Context) (func(), error)) *accounts.Manager {
+	return accounts.New(accounts.Config{
+		DB: a.db, Root: a.rootDB(), Credentials: a.creds, Adopted: a.srv == nil, Log: a.log,
+		Applied: a.accounts.password.Save,
+		Exclusive: func(ctx context.Context, f func(bool) error) error {
+			end, err := lock(ctx)
+			if err != nil {
+				return err
+			}
+			defer end()
+			locked, known := a.accountLock.Locked()
+			return f(locked && known)
+		},
+	})
+}
+
+// setUpAccounts creates the accounts that a promotion needs. The caller must hold op. A failure
+// does not keep the server from its role; accountsLoop retries and reports it.
+func (a *Agent) setUpAccounts(ctx context.Context, fl *flavor.Flavor, database string) {
+	m := a.newAccountManager(func(context.Context) (func(), error) { return func() {}, nil })
+	if _, err := m.Sync(ctx, fl,
+		&accounts.Desired{Databases: map[string]string{a.cfg.Keyspace: database}}); err != nil {
+		a.log.Warn("accounts_failing", "error", err)
+	}
+}
+
+// accountsLoop reconciles the accounts after each change of the users, vschemas or routing rules
+// and every accountsInterval, until ctx is done.
+func (a *Agent) accountsLoop(ctx context.Context) {
+	globals, vschemas := a.topo.WatchGlobal(ctx), a.topo.WatchVSchemas(ctx)
+	var global *topo.GlobalView
+	var documents map[string]string
+	var d *accounts.Desired
+	m := a.newAccountManager(a.lockOperation)
+	for wait, failures := accountsRetry, 0; ctx.Err() == nil; {
+		select {
+		case <-ctx.Done():
+		case global = <-globals:
+			d = nil
+		case documents = <-vschemas:
+			d = nil
+		case <-time.After(wait):
+		}
+		rp, err := a.currentRepl()
+		if wait = accountsRetry; err != nil {
+			continue
+		}
+		_, keyspace := a.shardView() // it may name the database
+		if database := a.database(); d == nil || d.Users == nil || d.Databases[a.cfg.Keyspace] != database {
+			d = &accounts.Desired{Databases: map[string]string{a.cfg.Keyspace: database}}
+			if global != nil && documents != nil && keyspace != nil {
+				d.Users, d.Links = global.Users, privilege.NewLinks(documents, global.RoutingRules)
+				a.accounts.desired.Store(d)
+			}
+		}
+		pass, cancel := context.WithTimeout(ctx, accountsTimeout)
+		more, err := m.Sync(pass, rp.Flavor(), d)
+		cancel()
+		if wait = accountsInterval; more {
+			wait = 0
+		} else if err == nil && d.Users != nil {
+			a.accounts.fingerprint.Store(new(m.Fingerprint()))
+		}
+		failures = a.recordAccountsResult(err, failures)
+	}
+}
+
+// recordAccountsResult returns the new number of failures in a row. Other status fields report a
+// server that does not respond or is at its connection limit.
+func (a *Agent) recordAccountsResult(err error, failures int) int {
+	const errTooManyConnections = 1040
+	if last, _ := a.hub.Last(); err == nil || !last.GetServer().GetResponding() ||
+		errors.Is(err, context.DeadlineExceeded) || dba.Errno(err) == errTooManyConnections {
+		a.accounts.problem.Store(nil)
+		return 0
+	}
+	if failures++; failures >= accountsFailures {
+		if a.accounts.problem.Swap(new(strings.ToValidUTF8(fmt.Sprintf("%.500s", err), "?"))) == nil {
+			a.log.Warn("accounts_failing", "error", err)
+		}
+	}
+	return failures
+}
+
+func (a *Agent) reportAccounts(s *tabletv1.FullStatus) {
+	s.AccountsError = cmp.Or(a.accounts.problem.Load(), new(""))
+	s.CredentialsFingerprint = cmp.Or(a.accounts.fingerprint.Load(), new(""))
+}
+
+// ownerExists reports whether every server of the shard has the account of the keyspace's owner.
+// Without a view it returns true, so that nothing runs as the administrator by mistake.
+func (a *Agent) ownerExists() bool {
+	view, _ := a.shardView()
+	return view == nil || !slices.ContainsFunc(slices.Collect(maps.Values(view.Tablets)), topo.LacksUserAccounts)
+}
+
+// executor returns the account and the statement for an ExecuteSql request.
+func (a *Agent) executor(req *tabletv1.ExecuteSqlRequest) (*dba.DB, string) {
+	sql := []byte(req.GetSql())
+	if !req.GetAsOwner() || !a.ownerExists() {
+		return a.db, req.GetSql()
+	}
+	if rp, err := a.currentRepl(); err == nil {
+		mode := parse.Mode{MariaDB: rp.Flavor().IsMariaDB(), Version: rp.Flavor().Version().Number()}
+		if d, ok := privilege.FindDefiner(sql, mode); ok {
+			sql = d.Replace(sql, "CURRENT_USER")
+		}
+	}
+	cfg := a.db.As(flavor.OwnerAccount, "")
+	cfg.Passwords = a.creds.DBA.Derive(cfg.User, "").Accepted
+	return dba.Open(cfg), string(sql)
+}
+
+// ReassignDefiners gives the keyspace's owner the stored objects of foreign definers.
+func (s *service) ReassignDefiners(
+	ctx context.Context, req *connect.Request[tabletv1.ReassignDefinersRequest],
+) (*connect.Response[tabletv1.ReassignDefinersResponse], error) {
+	a, d := s.agent, s.agent.accounts.desired.Load()
+	rp, err := a.currentRepl()
+	if err != nil || d == nil {
+		return nil, connect.NewError(connect.CodeUnavailable, errors.New("the agent is starting; retry"))
+	}
+	objects, err := accounts.ForeignDefiners(ctx, a.db, d, a.cfg.Keyspace, a.creds.Stream.User)
+	if err != nil {
+		return nil, executeError(err)
+	}
+	resp := &tabletv1.ReassignDefinersResponse{}
+	for _, o := range objects {
+		if resp.Objects = append(resp.Objects, o.String()); req.Msg.GetDryRun() {
+			continue
+		}
+		if !a.isWritablePrimary() || !a.ownerExists() {
+			return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New(
+				"definers can be reassigned only on a writable primary, after all agents of its shard are upgraded"))
+		}
+		err := accounts.Reassign(ctx, cmp.Or(a.rootDB(), a.db), rp.Flavor(), a.database(), o, a.log)
+		if err = cmp.Or(err, ctx.Err()); err != nil {
+			return nil, executeError(err)
+		}
+	}
+	return connect.NewResponse(resp), nil
+}

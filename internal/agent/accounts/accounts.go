@@ -1,0 +1,212 @@
+// Package accounts keeps a server's accounts in line with the credentials file and the users in the
+// topology. It also installs the procedures through which those accounts reach the sidecar
+// database, and reassigns the definers of stored objects. Only the latter is written to the binlog.
+// See docs/design/privileges.md.
+package accounts
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+)
+
+const (
+	// batchSize limits the users' accounts that one pass examines, and so the time for which it
+	// delays a role change or a newer grant.
+	batchSize = 25
+	// auditInterval is how often unchanged accounts are compared with the server: the system
+	// accounts, and auditSize accounts of users.
+	auditInterval, auditSize = 5 * time.Second, 50
+	// retryDelay is the time before an account whose repair failed is examined again.
+	retryDelay = 2 * time.Second
+	// keepRetired is how long the account of a dropped user stays for lagging replicas.
+	keepRetired = 24 * time.Hour
+)
+
+// Config configures a Manager.
+type Config struct {
+	DB *dba.DB
+	// Root logs in as root on a managed MySQL server, and is nil otherwise. Only root can change
+	// its own password and extend the DBA account.
+	Root        *dba.DB
+	Credentials credentials.Credentials
+	Adopted     bool
+	// Exclusive runs f while the server's role cannot change. locked is the state for new accounts
+	// of gateways.
+	Exclusive func(ctx context.Context, f func(locked bool) error) error
+	// Applied is called when the server accepts the given DBA password. It may be nil.
+	Applied func(password string) error
+	Log     *slog.Logger
+}
+
+// Manager reconciles the accounts of one server. It is not safe for concurrent use.
+type Manager struct {
+	cfg Config
+	fl  *flavor.Flavor
+
+	// users holds the accounts that follow from desired and creds.
+	desired *Desired
+	creds   credentials.Credentials
+	users   map[string]*account
+
+	records   map[flavor.Account]*record
+	auditedAt time.Time
+	hasBodies bool // package bootstrap has installed infoschema.BodiesProcedure
+}
+
+// record is the result of an account's last examination.
+type record struct {
+	passwords []string // a user's password also stands for its grants
+	found     authentication
+	since, at time.Time // first and last examination with these passwords
+	audit     bool      // due for another comparison
+	err       error
+}
+
+// New returns a Manager.
+func New(cfg Config) *Manager { return &Manager{cfg: cfg, records: map[flavor.Account]*record{}} }
+
+// Fingerprint identifies the credentials that the last Sync used.
+func (m *Manager) Fingerprint() string { return m.creds.Fingerprint() }
+
+// Sync makes one pass and reports whether more accounts are waiting. An account that cannot be
+// repaired does not hold up the others. It does not write to a server that is up to date.
+func (m *Manager) Sync(ctx context.Context, fl *flavor.Flavor, d *Desired) (more bool, err error) {
+	m.fl = fl
+	if creds := m.cfg.Credentials.Current(); creds != m.creds || d != m.desired {
+		if m.desired != nil && !maps.Equal(d.Databases, m.desired.Databases) {
+			clear(m.records)
+		}
+		if creds != m.creds || len(m.records) == 0 {
+			m.auditedAt = time.Time{}
+		}
+		m.creds, m.desired, m.users = creds, d, userAccounts(fl, creds.App, d)
+	}
+	found, err := m.readAccounts(ctx, "%")
+	if err != nil {
+		return false, err
+	}
+	if time.Since(m.auditedAt) >= auditInterval {
+		if err := m.syncSidecar(ctx, found); err != nil {
+			return false, err
+		}
+		if found, err = m.readAccounts(ctx, "%"); err != nil {
+			return false, err
+		}
+		if err := m.syncRoot(ctx); err != nil {
+			return false, err
+		}
+		m.scheduleAudit()
+	}
+	system := systemAccounts(fl, m.creds, d, m.cfg.Adopted)
+	for _, a := range system {
+		if a.keepGrants = d.Users == nil; a.User == m.creds.App.User && m.hasBodies {
+			a.grants.execute(infoschema.BodiesProcedure)
+		}
+	}
+	_, err = m.reconcile(ctx, system, found)
+	if err == nil && m.cfg.Applied != nil {
+		err = m.cfg.Applied(m.creds.DBA.Password)
+	}
+	if d.Users == nil {
+		return false, err
+	}
+	more, usersErr := m.reconcile(ctx, m.withRetired(found), found)
+	return more, cmp.Or(err, usersErr)
+}
+
+// withRetired returns the users' accounts and those that dropped users left on the server.
+func (m *Manager) withRetired(found map[string]authentication) []*account {
+	list := slices.Collect(maps.Values(m.users))
+	for name := range found {
+		if strings.HasPrefix(name, flavor.UserAccountPrefix) && m.users[name] == nil {
+			a := newAccount(m.fl, m.creds.DBA.Derive(name, ""))
+			a.passwords, a.retired = a.passwords[:1], true
+			list = append(list, a)
+		}
+	}
+	maps.DeleteFunc(m.records, func(a flavor.Account, _ *record) bool {
+		_, exists := found[a.User]
+		return strings.HasPrefix(a.User, flavor.UserAccountPrefix) && !exists && m.users[a.User] == nil
+	})
+	return list
+}
+
+// scheduleAudit selects the system accounts and the users' accounts that were examined least
+// recently.
+func (m *Manager) scheduleAudit() {
+	m.auditedAt = time.Now()
+	oldestFirst := func(a, b flavor.Account) int { return m.records[a].at.Compare(m.records[b].at) }
+	for i, a := range slices.SortedFunc(maps.Keys(m.records), oldestFirst) {
+		m.records[a].audit = i < auditSize || !strings.HasPrefix(a.User, flavor.UserAccountPrefix)
+	}
+}
+
+// syncRoot gives root the DBA passwords, unless an operator has given it another one.
+func (m *Manager) syncRoot(ctx context.Context) error {
+	root := newAccount(m.fl, m.creds.DBA)
+	root.Account, root.internal = flavor.Account{User: "root", Host: "localhost"}, true
+	if r := m.records[root.Account]; m.cfg.Root == nil ||
+		r != nil && r.err == nil && slices.Equal(r.passwords, root.passwords) {
+		return nil
+	}
+	if client.IsLoginDenied(m.cfg.Root.Session(ctx, func(*dba.Conn) error { return nil })) {
+		m.records[root.Account] = &record{passwords: root.passwords}
+		return nil
+	}
+	found, err := m.readAccounts(ctx, root.Host)
+	if err == nil {
+		_, err = m.reconcile(ctx, []*account{root}, found)
+	}
+	return err
+}
+
+// reconcile repairs one batch of the accounts, starting with those that are known to differ. It
+// returns the error of any account whose last repair failed.
+func (m *Manager) reconcile(
+	ctx context.Context, list []*account, found map[string]authentication,
+) (more bool, err error) {
+	var urgent, others []*account
+	for _, a := range list {
+		now, exists := found[a.User]
+		switch r := m.records[a.Account]; {
+		case r == nil && exists:
+			others = append(others, a)
+		case r == nil || !slices.Equal(r.passwords, a.passwords) || r.found != now:
+			urgent = append(urgent, a)
+		case r.audit || r.err != nil && time.Since(r.at) >= retryDelay:
+			others = append(others, a)
+		}
+	}
+	due := slices.Concat(urgent, others)
+	if len(due) > 0 {
+		if err := m.repair(ctx, due[:min(len(due), batchSize)], found); err != nil {
+			return false, err
+		}
+	}
+	for _, a := range list {
+		if r := m.records[a.Account]; r != nil && r.err != nil {
+			err = fmt.Errorf("update account %s: %w", a.User, r.err)
+		}
+	}
+	return len(due) > batchSize, err
+}
+
+func (m *Manager) remember(a *account, found authentication, err error) {
+	r := &record{passwords: a.passwords, found: found, since: time.Now(), at: time.Now(), err: err}
+	if old := m.records[a.Account]; old != nil && slices.Equal(old.passwords, a.passwords) {
+		r.since = old.since
+	}
+	m.records[a.Account] = r
+}

@@ -1,0 +1,147 @@
+package accounts
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
+)
+
+// Object is a view, routine, trigger or event.
+type Object struct {
+	Kind, Name, Definer string
+	table               string // of a trigger
+}
+
+func (o Object) String() string { return o.Kind + " " + o.Name + " (" + o.Definer + ")" }
+
+// ForeignDefiners lists the objects of a keyspace that run as an account other than its owner or
+// one of its users. It omits the triggers that workflows create with the stream account.
+func ForeignDefiners(ctx context.Context, db *dba.DB, d *Desired, keyspace, stream string) (out []Object, _ error) {
+	known := map[string]bool{flavor.OwnerAccount + "@%": true}
+	for _, rec := range d.Users {
+		for _, user := range users.Accounts(rec) {
+			known[privilege.ForUser(user.Name, nil, keyspace, nil).Name+"@%"] = true
+		}
+	}
+	for _, query := range []string{
+		"ROUTINE_TYPE, ROUTINE_NAME, DEFINER FROM information_schema.ROUTINES " +
+			"WHERE SECURITY_TYPE = 'DEFINER' AND ROUTINE_SCHEMA",
+		"'VIEW', TABLE_NAME, DEFINER FROM information_schema.VIEWS WHERE SECURITY_TYPE = 'DEFINER' AND TABLE_SCHEMA",
+		"'EVENT', EVENT_NAME, DEFINER FROM information_schema.EVENTS WHERE EVENT_SCHEMA",
+		"'TRIGGER', TRIGGER_NAME, DEFINER, EVENT_OBJECT_TABLE FROM information_schema.TRIGGERS WHERE DEFINER <> " +
+			value.String(stream+"@%") + " AND NOT " + flavor.HasPrefixSQL("TRIGGER_NAME", flavor.Sidecar) +
+			" AND EVENT_OBJECT_SCHEMA",
+	} {
+		r, err := db.Query(ctx, "SELECT "+query+" = "+value.String(d.Databases[keyspace]))
+		if err != nil {
+			return nil, fmt.Errorf("list definers: %w", err)
+		}
+		for i := range r.Rows {
+			if !known[r.Text(i, 2)] {
+				out = append(out, Object{r.Text(i, 0), r.Text(i, 1), r.Text(i, 2), r.Text(i, 3)})
+			}
+		}
+	}
+	return out, nil
+}
+
+// reassignTimeout bounds the replacement of one object, which a caller cannot cancel.
+const reassignTimeout = time.Minute
+
+const ownerSQL = "'" + flavor.OwnerAccount + "'@'%'"
+
+// Reassign makes the keyspace's owner the definer of an object, through the binlog. It logs a
+// definition before it drops the object, and restores the object if it cannot replace it.
+func Reassign(ctx context.Context, db *dba.DB, fl *flavor.Flavor, database string, o Object, log *slog.Logger) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reassignTimeout)
+	defer cancel()
+	return db.Session(ctx, func(c *dba.Conn) error {
+		if err := c.Exec(ctx, "USE "+value.Ident(database), "SET lock_wait_timeout = 10, sql_mode = ''"); err != nil {
+			return err
+		}
+		names, err := []string{o.Name}, error(nil)
+		if o.Kind == "TRIGGER" {
+			if names, err = lockTriggers(ctx, c, o); err != nil {
+				return err
+			}
+		}
+		for _, name := range names {
+			if err := recreate(ctx, c, fl, o.Kind, name, name == o.Name, log); err != nil {
+				return fmt.Errorf("reassign %s: %w", o, err)
+			}
+		}
+		return nil
+	})
+}
+
+// lockTriggers locks a trigger's table, so that no write misses it. It returns the trigger and
+// those that fire after it, which must be recreated too to keep their order.
+func lockTriggers(ctx context.Context, c *dba.Conn, o Object) (names []string, _ error) {
+	triggers := "(SELECT TRIGGER_NAME n, ACTION_ORDER o, ACTION_TIMING t, EVENT_MANIPULATION e FROM " +
+		"information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = DATABASE() AND EVENT_OBJECT_TABLE = " +
+		value.String(o.table) + ")"
+	r, err := c.Query(ctx, "SELECT b.n FROM "+triggers+" a JOIN "+triggers+" b USING (t, e) WHERE a.n = "+
+		value.String(o.Name)+" AND b.o >= a.o ORDER BY b.o", dba.MaxRows)
+	if err != nil {
+		return nil, err
+	}
+	for i := range r.Rows {
+		names = append(names, r.Text(i, 0))
+	}
+	return names, c.Exec(ctx, "LOCK TABLES "+value.Ident(o.table)+" WRITE")
+}
+
+// recreate replaces an object under the settings that it was created with.
+func recreate(
+	ctx context.Context, c *dba.Conn, fl *flavor.Flavor, kind, name string, reassign bool, log *slog.Logger,
+) error {
+	object := kind + " " + value.Ident(name)
+	if err := c.Exec(ctx, "SET NAMES utf8mb4, sql_mode = '', character_set_results = binary"); err != nil {
+		return err
+	}
+	r, err := c.Query(ctx, "SHOW CREATE "+object, 1)
+	if err != nil || len(r.Rows) == 0 {
+		return err
+	}
+	row := r.Map(0)
+	original := cmp.Or(row["Create View"], r.Text(0, 2))
+	settings := "SET sql_mode = " + value.String(row["sql_mode"]) + ", character_set_client = " +
+		value.String(row["character_set_client"]) + ", collation_connection = " +
+		value.String(row["collation_connection"])
+	if kind == "EVENT" { // ALTER EVENT needs a clause, and takes the character set from the session
+		r, err = c.Query(ctx, "SELECT CAST(CONVERT(CONCAT("+value.String("ALTER DEFINER = "+ownerSQL+" "+object)+
+			", ' ON COMPLETION ', ON_COMPLETION) USING "+value.String(row["character_set_client"])+") AS BINARY) FROM "+
+			"information_schema.EVENTS WHERE EVENT_SCHEMA = DATABASE() AND EVENT_NAME = "+value.String(name), 1)
+		if err != nil {
+			return err
+		}
+		return c.Exec(ctx, settings, r.Text(0, 0))
+	}
+	create := original
+	if d, ok := privilege.FindDefiner([]byte(original), parse.Mode{MariaDB: fl.IsMariaDB()}); !ok {
+		return errors.New("its definition has no DEFINER clause; recreate it with pelorus schema apply")
+	} else if reassign {
+		create = string(d.Replace([]byte(original), ownerSQL))
+	}
+	if kind == "VIEW" || fl.IsMariaDB() && kind != "TRIGGER" {
+		return c.Exec(ctx, settings, "CREATE OR REPLACE"+create[len("CREATE"):])
+	}
+	log.Info("definition_saved", "object", object, "settings", settings, "sql", original)
+	if err := c.Exec(ctx, settings, "SET character_set_client = utf8mb4", "DROP "+object); err != nil {
+		return err
+	}
+	if err := c.Exec(ctx, settings, create); err != nil {
+		return errors.Join(err, c.Exec(ctx, original))
+	}
+	return nil
+}

@@ -1,0 +1,254 @@
+package accounts
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/agent/repl"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+)
+
+// Server error numbers.
+const (
+	errNoSuchThread = 1094
+	errNoSuchTable  = 1146
+	errLockWait     = 1205
+	errOffline      = 3032
+)
+
+// writeTimeout bounds the time for which a repair keeps the server's role from changing.
+const writeTimeout = 10 * time.Second
+
+// authentication is a row of flavor.AuthenticationQuery. It is zero for a missing account.
+type authentication struct{ state, passwords, placeholder string }
+
+func (m *Manager) readAccounts(ctx context.Context, host string) (map[string]authentication, error) {
+	r, err := m.cfg.DB.Query(ctx, m.fl.AuthenticationQuery(host))
+	if err != nil {
+		return nil, fmt.Errorf("list accounts: %w", err)
+	}
+	if r.Truncated {
+		return nil, fmt.Errorf("list accounts: the server has more than the supported %d", dba.MaxRows)
+	}
+	out := make(map[string]authentication, len(r.Rows))
+	for i := range r.Rows {
+		out[r.Text(i, 0)] = authentication{r.Text(i, 1), r.Text(i, 2), r.Text(i, 3)}
+	}
+	return out, nil
+}
+
+// change is what one account needs.
+type change struct {
+	*account
+	create, setPassword, disconnect, drop bool
+	statements                            []string
+	err                                   error
+}
+
+// repair examines accounts of one host, changes those that differ, and verifies their logins.
+func (m *Manager) repair(ctx context.Context, list []*account, found map[string]authentication) error {
+	var changes []*change
+	err := m.session(ctx, m.cfg.DB, func(c *dba.Conn) error {
+		for _, a := range list {
+			switch ch, err := m.examine(ctx, c, a, found[a.User]); {
+			case err != nil && dba.Errno(err) == 0:
+				return err
+			case err == nil && (ch.setPassword || ch.drop || len(ch.statements) > 0):
+				changes = append(changes, ch)
+			default:
+				m.remember(a, found[a.User], err)
+			}
+		}
+		return nil
+	})
+	if err != nil || len(changes) == 0 {
+		return err
+	}
+	err = m.write(ctx, func(ctx context.Context, c *dba.Conn, locked bool) error {
+		for _, ch := range changes {
+			ch.err = m.apply(ctx, c, ch, locked)
+			if n := dba.Errno(ch.err); ch.err != nil && (n == 0 || n == errLockWait) { // the others would fail too
+				return fmt.Errorf("update account %s: %w", ch.User, ch.err)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if found, err = m.readAccounts(ctx, list[0].Host); err != nil {
+		return err
+	}
+	for _, ch := range changes {
+		if ch.err == nil && !ch.drop {
+			m.cfg.Log.Info("account_updated", "account", ch.User, "created", ch.create, "disconnected", ch.disconnect)
+			ch.err = m.checkLogin(ctx, ch.account, found[ch.User])
+		}
+		m.remember(ch.account, found[ch.User], ch.err)
+	}
+	return nil
+}
+
+func (m *Manager) examine(ctx context.Context, c *dba.Conn, a *account, found authentication) (*change, error) {
+	if found == (authentication{}) {
+		return &change{account: a, create: true, setPassword: true,
+			statements: slices.Concat(a.initial, a.grantChanges(nil))}, nil
+	}
+	res, err := c.Query(ctx, "SHOW GRANTS FOR "+a.sql(), dba.MaxRows)
+	if err != nil {
+		return nil, err
+	}
+	rows := make([]string, len(res.Rows))
+	for i := range rows {
+		rows[i] = res.Text(i, 0)
+	}
+	ch := &change{account: a, statements: a.grantChanges(parseGrants(rows))}
+	r := m.records[a.Account]
+	if r != nil && r.err == nil && r.found == found && slices.Equal(r.passwords, a.passwords) {
+		ch.drop = a.retired && time.Since(r.since) > keepRetired
+		return ch, nil
+	}
+	if err = m.checkLogin(ctx, a, found); client.IsLoginDenied(err) || errors.Is(err, errOtherPassword) {
+		ch.setPassword, ch.disconnect, err = true, a.retired || found.overwritten(), nil
+	}
+	return ch, err
+}
+
+// overwritten reports whether one of the account's sessions has run SET PASSWORD on MariaDB.
+func (a authentication) overwritten() bool {
+	return a.placeholder != flavor.PlaceholderHash && strings.Contains(a.state, "mysql_old_password")
+}
+
+var errOtherPassword = errors.New("the account has other passwords than it should")
+
+// checkLogin verifies that the account has its passwords and no others. Servers check the password
+// before an account lock or offline_mode.
+func (m *Manager) checkLogin(ctx context.Context, a *account, found authentication) error {
+	if found.passwords != strconv.Itoa(len(a.passwords)) || found.overwritten() {
+		return errOtherPassword
+	}
+	for _, password := range a.passwords {
+		err := dba.Open(m.cfg.DB.As(a.User, password)).Session(ctx, func(*dba.Conn) error { return nil })
+		if n := dba.Errno(err); err != nil && n != errOffline && !flavor.IsAccountLocked(n) {
+			return err
+		}
+	}
+	return nil
+}
+
+// blockLogin returns a CREATE USER and an ALTER USER statement with a password that is discarded.
+func (m *Manager) blockLogin(user string) []string {
+	return m.fl.CreateAccount(flavor.Account{User: user, Password: rand.Text() + "-aA1"})
+}
+
+// apply sets the password last, because it tells gateways that the grants are complete.
+func (m *Manager) apply(ctx context.Context, c *dba.Conn, ch *change, locked bool) error {
+	if ch.drop {
+		return c.Exec(ctx, m.fl.DropAccount(ch.Account))
+	}
+	// A connection keeps the grants of its login, so logins must fail while they are incomplete.
+	block := m.blockLogin(ch.User)
+	switch {
+	case ch.create && locked && ch.gateway:
+		block = []string{block[0] + " ACCOUNT LOCK"}
+	case ch.create:
+		block = block[:1]
+	case ch.setPassword && len(ch.statements) > 0 && !ch.internal:
+		block = block[1:]
+	default:
+		block = nil
+	}
+	if err := c.Exec(ctx, block...); err != nil {
+		return err
+	}
+	for _, s := range ch.statements {
+		err := c.Exec(ctx, s)
+		if parts := grantPattern.FindStringSubmatch(s); dba.Errno(err) == errNoSuchTable && parts != nil {
+			// A grant on a table that does not exist yet must include CREATE.
+			err = c.Exec(ctx, strings.Replace(s, "GRANT ", "GRANT CREATE, ", 1))
+			if err == nil && !slices.Contains(ch.grants[parts[2]], "CREATE") {
+				err = c.Exec(ctx, "REVOKE CREATE ON "+parts[2]+" FROM "+ch.sql())
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if !ch.setPassword {
+		return nil
+	}
+	options := flavor.PasswordOptions{Protect: !ch.internal}
+	if m.fl.IsMariaDB() {
+		r, err := c.Query(ctx, "SELECT @@secure_auth, (SELECT COUNT(*) FROM information_schema.PLUGINS "+
+			"WHERE PLUGIN_TYPE = 'PASSWORD VALIDATION' AND PLUGIN_STATUS = 'ACTIVE')", 1)
+		if err != nil {
+			return err
+		}
+		options.Plain = r.Text(0, 1) != "0"
+		options.Protect = options.Protect && r.Text(0, 0) == "1" && !options.Plain
+	}
+	if err := c.Exec(ctx, m.fl.SetPasswords(ch.Account, ch.passwords, options)...); err != nil || !ch.disconnect {
+		return err
+	}
+	return m.disconnect(ctx, c, ch.User)
+}
+
+func (m *Manager) disconnect(ctx context.Context, c *dba.Conn, user string) error {
+	r, err := c.Query(ctx, m.fl.AccountSessionsQuery(user), dba.MaxRows)
+	if err != nil {
+		return err
+	}
+	for i := range r.Rows {
+		id, err := strconv.ParseUint(r.Text(i, 0), 10, 64)
+		if err == nil {
+			err = c.Exec(ctx, m.fl.Kill(id))
+		}
+		if err != nil && dba.Errno(err) != errNoSuchThread {
+			return err
+		}
+	}
+	return nil
+}
+
+// session runs f with settings that do not depend on the server's defaults.
+func (m *Manager) session(ctx context.Context, db *dba.DB, f func(*dba.Conn) error) error {
+	mode := "STRICT_ALL_TABLES"
+	if m.fl.IsMariaDB() {
+		mode += ",NO_AUTO_CREATE_USER"
+	}
+	return db.Session(ctx, func(c *dba.Conn) error {
+		if err := c.Exec(ctx, "SET sql_mode = '"+mode+"', sql_quote_show_create = 1, autocommit = 1, "+
+			"lock_wait_timeout = 1, innodb_lock_wait_timeout = 1"); err != nil {
+			return err
+		}
+		return f(c)
+	})
+}
+
+// write runs f on a session that bypasses the binlog and can write to a replica.
+func (m *Manager) write(ctx context.Context, f func(ctx context.Context, c *dba.Conn, locked bool) error) error {
+	return m.cfg.Exclusive(ctx, func(locked bool) error {
+		ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+		defer cancel()
+		run := func(c *dba.Conn) error {
+			if err := c.Exec(ctx, m.fl.NoBinlog()); err != nil {
+				return err
+			}
+			return repl.WithoutSuperReadOnly(ctx, c, m.fl, func() error { return f(ctx, c, locked) })
+		}
+		if m.cfg.Root != nil {
+			if err := m.session(ctx, m.cfg.Root, run); !client.IsLoginDenied(err) {
+				return err
+			}
+		}
+		return m.session(ctx, m.cfg.DB, run)
+	})
+}

@@ -1,0 +1,72 @@
+package accounts_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
+	"github.com/pelorusdb/pelorus/test/harness/provision"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// TestThousandUsers creates, keeps and retires accounts on a read-only server.
+func TestThousandUsers(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	servers.ForEach(t, func(t *testing.T, srv *servers.Server) {
+		db, fl := dba.Open(dba.Config{Network: "unix", Addr: srv.Socket, User: "root"}), srv.Binary().Flavor
+		defer db.Close()
+		query := func(sql string) string {
+			t.Helper()
+			r, err := db.Query(t.Context(), sql)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return r.Text(0, 0) + " " + r.Text(0, 1)
+		}
+		for _, sql := range bootstrap.PlanSidecar(bootstrap.SidecarTables(), bootstrap.SidecarSchema{}, 1) {
+			query(sql)
+		}
+		creds, databases := credentials.Generate(), map[string]string{"shop": "my_shop"}
+		s, restarted := provision.New(t, srv, creds, databases), provision.New(t, srv, creds, databases)
+		query(fl.ReadOnly()[0])
+		binlog := query("SHOW BINARY LOGS")
+		records := map[string]*topov1.User{}
+		for i := range 1000 {
+			name, rec := fmt.Sprint("user", i), &topov1.User{}
+			grants := []grant.Set{grant.Administrator(), {{Keyspace: "shop", Table: "fu`ture"}: grant.Select},
+				{{Keyspace: "shop", Table: "t"}: grant.TableLevel}, nil}[i%4]
+			users.Encode(rec, []users.Account{{Name: grant.Name{User: name, Host: "%"}, Grants: grants}})
+			records[name] = rec
+		}
+		sync := func(what string, s *provision.Server) (statements string) {
+			began := time.Now()
+			if err := s.Sync(t.Context(), records, nil); err != nil {
+				t.Fatalf("%s: %v", what, err)
+			}
+			t.Logf("%s: %s", what, time.Since(began))
+			for _, counter := range []string{"grant", "revoke", "alter_user"} {
+				statements += query("SHOW GLOBAL STATUS LIKE 'Com_" + counter + "'")
+			}
+			return statements
+		}
+		if before, after := sync("create", s), sync("verify after a restart", restarted); before != after {
+			t.Errorf("an unchanged server was written to: %s, then %s", before, after)
+		}
+		delete(records, "user0")
+		sync("drop one", s)
+		if got := query(
+			"SELECT COUNT(*), SUM(Insert_priv = 'Y') FROM mysql.db WHERE User LIKE 'plr_u_%'"); got != "749 249" {
+			t.Errorf("grants on the database: %s", got)
+		}
+		if after := query("SHOW BINARY LOGS"); after != binlog {
+			t.Errorf("the binlog grew from %s to %s", binlog, after)
+		}
+	})
+}

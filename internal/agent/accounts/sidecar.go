@@ -1,0 +1,59 @@
+package accounts
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/sql/catalog/infoschema"
+)
+
+// syncSidecar installs the procedures that are missing or of another release, and the commit keys.
+func (m *Manager) syncSidecar(ctx context.Context, found map[string]authentication) error {
+	installed, err := m.cfg.DB.Query(ctx, "SELECT CONCAT(ROUTINE_SCHEMA, '.', ROUTINE_NAME), ROUTINE_COMMENT "+
+		"FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = '"+flavor.Sidecar+"'")
+	if err != nil {
+		return fmt.Errorf("list the procedures of %s: %w", flavor.Sidecar, err)
+	}
+	_, m.hasBodies = installed.Pairs()[infoschema.BodiesProcedure]
+	var statements []string
+	if _, ok := found[flavor.CommitAccount]; !ok { // MySQL needs another privilege once it is a definer
+		statements = m.blockLogin(flavor.CommitAccount)[:1]
+	}
+	for _, p := range []struct{ name, definer, definition string }{
+		{redo.ProofProcedure, flavor.CommitAccount, redo.ProofDefinition(m.fl.IsMariaDB())},
+		{redo.CommitProcedure, flavor.CommitAccount, redo.StepDefinition()},
+		{redo.RecoveryProcedure, m.creds.DBA.User, redo.StepDefinition()},
+		{flavor.KillProcedure, m.creds.DBA.User, m.fl.KillProcedureDefinition(m.creds.App.User)},
+	} {
+		create := "CREATE DEFINER = " + value.String(p.definer) + "@'%' PROCEDURE " + p.name + p.definition
+		if version := fmt.Sprintf("%x", sha256.Sum224([]byte(create))); installed.Pairs()[p.name] != version {
+			statements = append(statements, "DROP PROCEDURE IF EXISTS "+p.name, create,
+				"ALTER PROCEDURE "+p.name+" COMMENT '"+version+"'")
+			clear(m.records) // its grants may be gone
+		}
+	}
+	var keys []byte
+	for _, password := range slices.Sorted(slices.Values(m.creds.App.Accepted())) {
+		keys = append(keys, redo.Key(password)...)
+	}
+	const meta = flavor.Sidecar + ".meta"
+	stored, err := m.cfg.DB.Query(ctx, "SELECT value FROM "+meta+" WHERE name = '"+redo.KeysRow+"'")
+	if err != nil {
+		return fmt.Errorf("read the commit keys: %w", err)
+	}
+	if stored.Text(0, 0) != string(keys) {
+		// The variable keeps the keys out of error messages.
+		statements = append(statements, fmt.Sprintf("SET @password_keys = x'%x'", keys),
+			"REPLACE INTO "+meta+" (name, value) VALUES ('"+redo.KeysRow+"', @password_keys)")
+	}
+	if len(statements) == 0 {
+		return nil
+	}
+	return m.write(ctx, func(ctx context.Context, c *dba.Conn, _ bool) error { return c.Exec(ctx, statements...) })
+}

@@ -1,0 +1,19 @@
+package repl
+
+import (
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+)
+
+// passwordRotated returns true once after a rotation has switched the replication password. The
+// replica must then store the new one, or it could not reconnect after the old one is retired.
+func (r *Repl) passwordRotated(rs flavor.ReplicaStatus, src Source) bool {
+	if src.HoldReceiver || src.Temporary || text(rs.Receiver) != "Yes" || text(rs.Applier) != "Yes" {
+		return false
+	}
+	login := r.login.Current()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	rotated := login.Previous != "" && r.sourcePassword != login.Password
+	r.sourcePassword = login.Password
+	return rotated
+}

@@ -1,0 +1,69 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strconv"
+	"time"
+
+	"connectrpc.com/connect"
+	"github.com/spf13/cobra"
+
+	"github.com/pelorusdb/pelorus/internal/audit"
+)
+
+func (a *app) auditCommand() *cobra.Command {
+	list := &cobra.Command{
+		Use: "list", Short: "List the control node's recent audit entries, newest first", Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			entries, err := a.fetchAudit(cmd.Context())
+			if err != nil {
+				return err
+			}
+			if a.JSON {
+				return a.printJSON(entries)
+			}
+			var rows [][]string
+			for _, e := range entries {
+				row := []string{e.Time.Format(time.RFC3339), e.Actor, e.Action, e.Object, string(e.Result), e.Detail}
+				for i, cell := range row {
+					if !strconv.CanBackquote(cell) { // a denied caller must not write to the terminal
+						row[i] = strconv.Quote(cell)
+					}
+				}
+				rows = append(rows, row)
+			}
+			return a.printTable([]string{"TIME", "ACTOR", "ACTION", "OBJECT", "RESULT", "DETAIL"}, rows)
+		},
+	}
+	a.jsonFlag(list)
+	cmd := &cobra.Command{
+		Use: "audit", Short: "Show who did what through the control API", GroupID: groupCluster, RunE: helpOnly,
+	}
+	cmd.AddCommand(list)
+	return cmd
+}
+
+func (a *app) fetchAudit(ctx context.Context) (entries []audit.Entry, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, a.Timeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, a.controlURL()+"/audit", nil)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := controlHTTP{a}.Do(req)
+	if err != nil {
+		return nil, connect.NewError(connect.CodeUnavailable, err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return nil,
+			fmt.Errorf(
+				"read the audit log: %s; it needs a current control node and an admin's --token or PELORUS_TOKEN",
+				resp.Status)
+	}
+	err = json.NewDecoder(resp.Body).Decode(&entries)
+	return entries, err
+}

@@ -1,0 +1,104 @@
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+
+	"connectrpc.com/connect"
+	"github.com/spf13/cobra"
+
+	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
+)
+
+// controlConnection caches the client and token for the control node.
+type controlConnection struct {
+	mu     sync.Mutex
+	client *http.Client
+	token  string
+}
+
+// controlHTTP sends requests to the control node with the caller's credentials.
+type controlHTTP struct{ *app }
+
+// Do implements connect.HTTPClient.
+func (a controlHTTP) Do(r *http.Request) (*http.Response, error) {
+	client, token, err := a.credentials(r.URL)
+	if err != nil {
+		return nil, connect.NewError(connect.CodeInvalidArgument, err)
+	}
+	if token != "" {
+		r.Header.Set("Authorization", "Bearer "+token)
+	}
+	return client.Do(r)
+}
+
+// credentials uses the flags and the environment, and else the files of a running local cluster.
+func (a controlHTTP) credentials(u *url.URL) (*http.Client, string, error) {
+	c := &a.connection
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.client != nil {
+		return c.client, c.token, nil
+	}
+	// The token is not its flag's default, which --help would print.
+	ca, token := a.CA, cmp.Or(a.Token, envOr("PELORUS_TOKEN", ""))
+	if ca == "" {
+		if local, _ := devcluster.FindAccess(u.Host); local.TLSMode == transport.Required {
+			if ca = local.Certs.CA(); a.Cert == "" {
+				token = cmp.Or(token, local.AdminToken)
+			}
+		}
+	}
+	if ca == "" && a.Cert == "" && u.Scheme != "https" {
+		if token != "" && !transport.IsLoopback(u.Host) && !strings.HasPrefix(a.ControlAddr, "http://") {
+			return nil, "",
+				fmt.Errorf(
+					"refusing to send the token without TLS: set --control-ca or PELORUS_CA, or use "+
+						"--control http://%s", u.Host)
+		}
+		return http.DefaultClient, token, nil // not cached: a local control node may be restarting
+	}
+	if (a.Cert == "") != (a.Key == "") {
+		return nil, "", errors.New("--control-cert and --control-key must be given together")
+	}
+	node, err := transport.OpenFiles(ca, a.Cert, a.Key, slog.New(slog.DiscardHandler))
+	if err != nil {
+		return nil, "", err
+	}
+	c.client, c.token = transport.Dialer{Node: node, Role: certs.Control, External: true}.Client(), token
+	return c.client, c.token, nil
+}
+
+func (a *app) envCommand() *cobra.Command {
+	var dir string
+	cmd := &cobra.Command{
+		Use: "env", Short: "Print shell exports with the local cluster's addresses and credentials", Args: noArgs,
+		Example: "  pelorus local env --dir ./pelorus-data",
+		RunE: func(*cobra.Command, []string) error {
+			local, err := devcluster.ReadAccess(dir)
+			if err != nil {
+				return localError(err)
+			}
+			ca := ""
+			if local.TLSMode == transport.Required {
+				ca = local.Certs.CA()
+			}
+			for _, v := range [][2]string{
+				{"CONTROL", local.Control}, {"GATEWAY", local.Gateway}, {"CA", ca}, {"TOKEN", local.AdminToken},
+			} {
+				fmt.Fprintf(a.Out, "export PELORUS_%s='%s'\n", v[0], strings.ReplaceAll(v[1], "'", `'\''`))
+			}
+			return nil
+		},
+	}
+	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
+	return cmd
+}

@@ -1,0 +1,23 @@
+package cli
+
+import (
+	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+)
+
+// printGateways prints the gateway section of `status`. An older control node reports none.
+func (a *app) printGateways(res *controlv1.GetStatusResponse) error {
+	if why := res.GetGatewaysUnknown(); why != "" {
+		fmt.Fprintf(a.Out, "\nThe gateways cannot be listed: %s\n", why)
+	}
+	var rows [][]string
+	for _, g := range res.GetGateways() {
+		rows = append(rows, []string{g.GetName(), g.GetCell(), g.GetRelease(), g.GetProblem()})
+	}
+	if len(rows) == 0 {
+		return nil
+	}
+	fmt.Fprintln(a.Out)
+	return a.printTable([]string{"GATEWAY", "CELL", "RELEASE", "REMARKS"}, rows)
+}

@@ -1,0 +1,86 @@
+package cli
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pelorusdb/pelorus/internal/security/access"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+)
+
+func (a *app) tokenCommand() *cobra.Command {
+	var (
+		path, role string
+		validity   time.Duration
+	)
+	cmd := &cobra.Command{
+		Use: "token", Short: "Manage the tokens of the control API", GroupID: groupCluster, RunE: helpOnly,
+		Long: "Manage the tokens of the control API.\n\nThese commands edit the access file, which holds only " +
+			"hashes. Copy it to every\ncontrol node. A change applies within a second.",
+	}
+	create := &cobra.Command{
+		Use: "create NAME", Short: "Create a token and print it", Args: exactArgs("NAME"),
+		Example: "  pelorus token create ann --role operator --valid-for 720h",
+		RunE: func(_ *cobra.Command, args []string) error {
+			token, expires := "", time.Time{}
+			if validity != 0 {
+				expires = time.Now().Add(validity).UTC().Round(time.Second)
+			}
+			err := access.EditFile(path, func(f *access.File) error {
+				token = f.Add(args[0], certs.Role(role), expires)
+				return nil
+			})
+			if err == nil {
+				fmt.Fprintln(a.Out, token)
+			}
+			return err
+		},
+	}
+	create.Flags().StringVar(&role, "role", string(certs.Viewer), "viewer, operator or admin")
+	create.Flags().DurationVar(&validity, "valid-for", 0, "lifetime of the token (default: unlimited)")
+	list := &cobra.Command{
+		Use: "list", Short: "List the tokens", Args: noArgs,
+		RunE: func(*cobra.Command, []string) error { return a.listTokens(path) },
+	}
+	a.jsonFlag(list)
+	cmd.AddCommand(create, list, &cobra.Command{
+		Use: "revoke NAME", Short: "Revoke a token", Args: exactArgs("NAME"), Example: "  pelorus token revoke ann",
+		RunE: func(_ *cobra.Command, args []string) error {
+			err := access.EditFile(path, func(f *access.File) error {
+				if !f.Remove(args[0]) {
+					return fmt.Errorf("%s has no token %s", path, args[0])
+				}
+				return nil
+			})
+			if err == nil {
+				fmt.Fprintf(a.Out, "token %s revoked\n", args[0])
+			}
+			return err
+		},
+	})
+	for _, sub := range cmd.Commands() {
+		sub.Flags().StringVar(&path, "access-file", "/etc/pelorus/access.yaml", "the control nodes' access file")
+	}
+	return cmd
+}
+
+func (a *app) listTokens(path string) error {
+	f, err := access.LoadFile(path)
+	if err != nil {
+		return err
+	}
+	if a.JSON {
+		return a.printJSON(append([]access.Token{}, f.Tokens...))
+	}
+	var rows [][]string
+	for _, t := range f.Tokens {
+		expires := "never"
+		if !t.Expires.IsZero() {
+			expires = t.Expires.Format(time.RFC3339)
+		}
+		rows = append(rows, []string{t.Name, string(t.Role), expires})
+	}
+	return a.printTable([]string{"NAME", "ROLE", "EXPIRES"}, rows)
+}

@@ -1,0 +1,45 @@
+package doctor_test
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/control/doctor"
+)
+
+func TestGatewaysInUpgradeAdvice(t *testing.T) {
+	advice, skews := doctor.PlanUpgrade(doctor.Cluster{
+		Nodes:    nodes("0.4.0"),
+		Gateways: []doctor.Node{{Name: "old", Release: "0.3.0"}, {Name: "new", Release: "0.5.0"}, {Name: "unknown"}},
+	})
+	if next := advice.GetNext(); len(next) != 2 || !slices.Equal(next[0].GetNames(), []string{"old"}) {
+		t.Errorf("steps: %v", next)
+	}
+	if len(skews) != 2 || skews[0].Unsupported || !skews[1].Unsupported {
+		t.Errorf("skews: %v", skews)
+	}
+}
+
+func TestDeploymentFindings(t *testing.T) {
+	tablets := []*controlv1.TabletStatus{
+		{Health: controlv1.Health_HEALTH_DOWN.Enum(), Status: &tabletv1.FullStatus{Initializing: new(true)}},
+		{Status: &tabletv1.FullStatus{Unknowns: map[string]string{"server.disk_free_bytes": "adopted"}}},
+		{Tablet: &topov1.Tablet{Host: new("127.0.0.1")}},
+	}
+	var f doctor.Findings
+	f.CheckTablet(tablets[0])
+	f.CheckDeployment(&controlv1.GetStatusResponse{
+		GatewaysUnknown: new("timeout"),
+		Keyspaces:       []*controlv1.KeyspaceStatus{{Shards: []*controlv1.ShardStatus{{Tablets: tablets}}}},
+	})
+	var got []string
+	for _, finding := range f.List {
+		got = append(got, finding.GetCode())
+	}
+	if want := []string{"tablet_initializing", "disk_not_monitored", "loopback_address"}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}

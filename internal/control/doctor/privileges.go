@@ -1,0 +1,74 @@
+package doctor
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+// CheckAccounts reports shards whose servers do not enforce the users' grants, and tablets with
+// different credentials. It returns the responding primaries of the other shards.
+func (f *Findings) CheckAccounts(keyspaces []*controlv1.KeyspaceStatus) (primaries []*topov1.Tablet) {
+	fingerprints := map[string][]string{}
+	for _, ks := range keyspaces {
+		for _, shard := range ks.GetShards() {
+			var older []string
+			var primary *topov1.Tablet
+			for _, t := range shard.GetTablets() {
+				alias, st := t.GetTablet().GetAlias(), t.GetStatus()
+				if topo.LacksUserAccounts(t.GetTablet()) {
+					older = append(older, alias)
+				}
+				if t.GetStale() || !st.GetServer().GetResponding() {
+					continue
+				}
+				if id := st.GetCredentialsFingerprint(); id != "" {
+					fingerprints[id] = append(fingerprints[id], alias)
+				}
+				if alias == shard.GetShard().GetPrimary() &&
+					slices.Contains(st.GetCapabilities().GetNames(), "user_accounts_1") {
+					primary = t.GetTablet()
+				}
+			}
+			if len(older) > 0 {
+				f.Add(Warning, "privileges_not_enforced", shard.GetKeyspace()+"/"+shard.GetName(),
+					"all users share one server account, so crafted SQL can bypass their grants",
+					"upgrade the agents of these tablets, or remove the tablets: "+strings.Join(older, ", "))
+			} else if primary != nil {
+				primaries = append(primaries, primary)
+			}
+		}
+	}
+	if len(fingerprints) > 1 {
+		var groups []string
+		for _, id := range slices.Sorted(maps.Keys(fingerprints)) {
+			groups = append(groups, id+" on "+firstFew(fingerprints[id]))
+		}
+		f.Add(Warning, "credentials_differ", "cluster",
+			"tablets use different credentials files: "+strings.Join(groups, "; "),
+			"copy the same file to every host before the next step of a rotation")
+	}
+	return primaries
+}
+
+// CheckDefiners reports the objects that a primary's agent would reassign.
+func (f *Findings) CheckDefiners(primary *topov1.Tablet, objects []string) {
+	if len(objects) > 0 {
+		f.Add(Warning, "foreign_definer", primary.GetKeyspace()+"/"+primary.GetShard(),
+			"stored objects run as a dropped user or with privileges beyond the keyspace: "+firstFew(objects),
+			"review them, then run: pelorus schema apply "+primary.GetKeyspace()+" --reassign-definers")
+	}
+}
+
+func firstFew(names []string) string {
+	const shown = 5
+	if len(names) > shown {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
+	}
+	return strings.Join(names, ", ")
+}

@@ -1,0 +1,129 @@
+package control
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/control/doctor"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/security/access"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
+	"github.com/pelorusdb/pelorus/internal/topo/etcd"
+)
+
+// The doctor asks up to reportConcurrency processes at once how they are secured. Each has
+// reportTimeout to answer, and all together have topoTimeout.
+const reportConcurrency, reportTimeout = 64, 3 * time.Second
+
+// Security holds a control node's credentials. The zero value admits every caller.
+type Security struct {
+	Node   *transport.Node
+	Tokens *access.Tokens
+	Audit  *audit.Log
+	Etcd   etcd.Config
+}
+
+func openSecurity(cfg Config, log *slog.Logger) (s Security, err error) {
+	if host, _, _ := net.SplitHostPort(cfg.Listen); host != "" {
+		cfg.Security.AllowedHosts = append(slices.Clip(cfg.Security.AllowedHosts), host)
+	}
+	if s.Tokens, err = access.OpenTokens(cfg.AccessFile, cfg.TokenFile, log); err != nil {
+		return s, errcode.Wrap(errcode.BadConfig, err, "API identities")
+	}
+	if s.Node, err = transport.Open(cfg.Security, certs.Control, log); err != nil {
+		return s, errcode.Wrap(errcode.BadConfig, err, "TLS")
+	}
+	s.Etcd = etcd.Config{Endpoints: cfg.Etcd, Prefix: cfg.Prefix, Logger: log, Auth: cfg.EtcdAuth, Node: s.Node}
+	s.Audit, err = audit.Open(cfg.AuditLog, log)
+	return s, err
+}
+
+// listAudit serves this node's recent audit entries as a JSON array, newest first.
+func (s *Server) listAudit(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(append([]audit.Entry{}, s.Security.Audit.Recent()...)) // the client may have left
+}
+
+// securedProcess is a process whose transport.Report the doctor fetches.
+type securedProcess struct {
+	scope, addr string
+	dialer      transport.Dialer
+}
+
+// checkSecurity reports unsecured processes and expiring certificates. Other checks report
+// processes that do not respond.
+func (s *Server) checkSecurity(ctx context.Context, f *doctor.Findings, status *controlv1.GetStatusResponse) {
+	node := s.Security.Node
+	if node == nil {
+		return
+	}
+	f.CheckSecurity(s.Name, doctor.Security(node.Report()), time.Now())
+	gateways, _ := s.registeredGateways(ctx) // an unreachable topology has its own finding
+	for _, g := range gateways {
+		f.CheckSecurity(g.Name, doctor.Security(g.Security), time.Now())
+	}
+	if node.Mode() == transport.Off {
+		return // it has no certificate to ask the others with
+	}
+	list := s.securedProcesses(ctx, status)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), topoTimeout)
+	defer cancel()
+	found := make([]doctor.Findings, len(list))
+	var group errgroup.Group
+	group.SetLimit(reportConcurrency)
+	for i, p := range list {
+		group.Go(func() error {
+			ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+			defer cancel()
+			if r, err := p.dialer.FetchReport(ctx, p.addr); err == nil {
+				found[i].CheckSecurity(p.scope, doctor.Security(r), time.Now())
+			} else if transport.Rejected(err) {
+				found[i].AddRejection(p.scope, err)
+			}
+			return nil
+		})
+	}
+	_ = group.Wait() // no task returns an error
+	for _, one := range found {
+		f.List = append(f.List, one.List...)
+	}
+}
+
+func (s *Server) securedProcesses(ctx context.Context, status *controlv1.GetStatusResponse) (list []securedProcess) {
+	add := func(role certs.Role, scope, addr string) {
+		list = append(list, securedProcess{scope, addr, transport.Dialer{Node: s.Security.Node, Role: role}})
+	}
+	if dialer, err := s.Security.Etcd.Dialer(s.Log); err == nil {
+		for _, e := range s.Security.Etcd.Endpoints {
+			addr := strings.TrimPrefix(strings.TrimPrefix(e, "http://"), "https://")
+			list = append(list, securedProcess{"etcd " + addr, addr, dialer})
+		}
+	}
+	nodes, _ := s.Topo.Nodes(ctx) // an unreachable topology has its own finding
+	for _, n := range nodes {
+		if n.GetName() != s.Name {
+			add(certs.Control, n.GetName(), n.GetAddress())
+		}
+	}
+	for _, ks := range status.GetKeyspaces() {
+		for _, shard := range ks.GetShards() {
+			for _, t := range shard.GetTablets() {
+				rec := t.GetTablet()
+				add(certs.Tablet, rec.GetAlias(), net.JoinHostPort(rec.GetHost(), fmt.Sprint(rec.GetAgentPort())))
+			}
+		}
+	}
+	return list
+}

@@ -1,0 +1,217 @@
+package devcluster
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/atomicfile"
+	"github.com/pelorusdb/pelorus/internal/security/access"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
+)
+
+const (
+	// securityDir holds the CA, the certificates and the API tokens.
+	securityDir = "security"
+	// certValidity is long because a local cluster is not monitored. `up` replaces a certificate
+	// that has less than renewBefore left.
+	certValidity, renewBefore = 5 * certs.DefaultValidity, 60 * 24 * time.Hour
+)
+
+// Access holds what a client needs to reach a local cluster.
+type Access struct {
+	Control, Gateway string
+	// TLSMode is transport.Required or transport.Permissive. It is empty, like Certs, for a cluster
+	// that was started by release 0.2 or earlier.
+	TLSMode string
+	// Certs has a certificate for each process role and for role admin.
+	Certs certs.Dir
+	// The tokens and their file are set only in mode Required.
+	AccessFile, AdminToken, ViewerToken string
+}
+
+// ReadAccess returns the addresses and credentials of the cluster in dir.
+func ReadAccess(dir string) (Access, error) {
+	d, err := readDir(dir)
+	if err != nil {
+		return Access{}, err
+	}
+	return d.access(), nil
+}
+
+// FindAccess returns the credentials for the control node at HOST:PORT if it belongs to a local
+// cluster that the current user is running.
+func FindAccess(control string) (Access, bool) {
+	host, port, _ := net.SplitHostPort(control)
+	if host != "127.0.0.1" && host != "localhost" {
+		return Access{}, false
+	}
+	network, _ := os.Readlink("/proc/self/ns/net")
+	entries, _ := os.ReadDir("/proc") // without /proc there is no local cluster
+	for _, e := range entries {
+		pid, err := strconv.Atoi(e.Name())
+		if err != nil {
+			continue
+		}
+		proc := filepath.Join("/proc", e.Name())
+		cmdline, _ := os.ReadFile(proc + "/cmdline")
+		if !bytes.Contains(cmdline, []byte("\x00--listen=127.0.0.1:"+port+"\x00")) {
+			continue
+		}
+		// Another user's process must not choose the files that this one reads and sends.
+		status, _ := os.ReadFile(proc + "/status")
+		if ns, _ := os.Readlink(proc + "/ns/net"); ns != network ||
+			!bytes.Contains(status, fmt.Appendf(nil, "\nUid:\t%d\t", os.Geteuid())) {
+			continue
+		}
+		if dir, name := clusterOf(pid); roleOf(name) == RoleControl {
+			a, err := ReadAccess(dir)
+			return a, err == nil
+		}
+	}
+	return Access{}, false
+}
+
+func (d *directory) securityPath(name string) string { return filepath.Join(d.path, securityDir, name) }
+
+func (d *directory) certs() certs.Dir { return certs.Dir(d.securityPath("certs")) }
+
+func (d *directory) tokenFile(r certs.Role) string { return d.securityPath(string(r) + ".token") }
+
+func (d *directory) access() Access {
+	a := Access{Control: d.state.control(), TLSMode: d.state.TLSMode}
+	if g := d.state.byRole(RoleGateway); len(g) > 0 {
+		a.Gateway = addr(g[0])
+	}
+	if a.TLSMode != "" {
+		a.Certs = d.certs()
+	}
+	if a.TLSMode == transport.Required {
+		token := func(r certs.Role) string {
+			data, _ := os.ReadFile(d.tokenFile(r)) // the control node reports a missing token
+			return string(bytes.TrimSpace(data))
+		}
+		a.AccessFile, a.AdminToken, a.ViewerToken = d.securityPath("access.yaml"), token(certs.Admin),
+			token(certs.Viewer)
+	}
+	return a
+}
+
+// Environment returns the variables that secure a process of the given role as a member of the
+// cluster.
+func (a Access) Environment(role string) []string {
+	prefix := "PELORUS_" + strings.ToUpper(role)
+	env := []string{prefix + "_CERTS_DIR=" + string(a.Certs), prefix + "_TLS_MODE=" + a.TLSMode}
+	if role == RoleControl {
+		env = append(env, prefix+"_ACCESS_FILE="+a.AccessFile)
+	}
+	return env
+}
+
+// predatesTLS reports whether binary is a release without certificates.
+func predatesTLS(ctx context.Context, binary string) bool {
+	if binary == "" {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, roleStartTimeout)
+	defer cancel()
+	help, err := exec.CommandContext(ctx, binary, "help", RoleControl).Output()
+	return err == nil && !bytes.Contains(help, []byte("--certs-dir"))
+}
+
+func errPredatesTLS(binary string) error {
+	return fmt.Errorf("%s cannot join a cluster that requires TLS; first run `pelorus down` and `pelorus up "+
+		"--tls-mode permissive`: %w", binary, ErrConfigMismatch)
+}
+
+// secure chooses the TLS mode, which can change only while the cluster is stopped.
+func (d *directory) secure(ctx context.Context, o Options, stopped bool) error {
+	s, mode := d.state, cmp.Or(o.TLSMode, transport.Required)
+	for _, p := range s.Processes {
+		if mode == transport.Required && predatesTLS(ctx, p.Binary) {
+			// An old agent cannot undo the verification that its server's replication is set to.
+			if s.TLSMode == transport.Required || o.TLSMode == transport.Required {
+				return errPredatesTLS(p.Binary)
+			}
+			mode = transport.Permissive
+		}
+	}
+	if stopped {
+		s.TLSMode, s.ServerTLS = mode, cmp.Or(o.ServerTLS, s.ServerTLS)
+	} else if o.TLSMode != "" && o.TLSMode != s.TLSMode || o.ServerTLS != "" && o.ServerTLS != cmp.Or(s.ServerTLS,
+		transport.Auto) {
+		return fmt.Errorf("the TLS settings of a running cluster cannot change; run `pelorus down` first: %w",
+			ErrConfigMismatch)
+	}
+	return nil
+}
+
+// createCredentials creates the certificates and tokens that are missing.
+func (d *directory) createCredentials() error {
+	ca := certs.Authority(d.securityPath("ca"))
+	if err := ca.Init(); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	for _, role := range append(certs.ProcessRoles(), certs.Admin) {
+		if have, err := certs.Read(d.certs().Cert(role)); err == nil && time.Until(have[0].NotAfter) > renewBefore {
+			continue
+		}
+		if err := ca.Issue(d.certs(), certs.Request{
+			Identity: certs.Identity{Role: role, Name: "local"}, Hosts: []string{"127.0.0.1", "localhost"},
+			Validity: certValidity,
+		}); err != nil {
+			return err
+		}
+	}
+	for role, name := range map[certs.Role]string{certs.Admin: "local", certs.Viewer: "status-page"} {
+		if _, err := os.Stat(d.tokenFile(role)); err == nil {
+			continue
+		}
+		var token string
+		if err := access.EditFile(d.securityPath("access.yaml"), func(f *access.File) error {
+			f.Remove(name)
+			token = f.Add(name, role, time.Time{})
+			return nil
+		}); err != nil {
+			return err
+		}
+		if err := atomicfile.Write(d.tokenFile(role), []byte(token+"\n"), 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// adminClient calls the processes of one role with the admin certificate.
+type adminClient struct {
+	d    *directory
+	role certs.Role
+}
+
+// Do implements connect.HTTPClient.
+func (c adminClient) Do(r *http.Request) (*http.Response, error) {
+	client, ok := c.d.clients.Load(c.role)
+	if !ok {
+		a := c.d.access()
+		node, err := transport.Open(transport.Config{CertsDir: string(a.Certs), Mode: a.TLSMode}, certs.Admin,
+			slog.New(slog.DiscardHandler))
+		if err != nil {
+			return nil, err
+		}
+		client, _ = c.d.clients.LoadOrStore(c.role, transport.Dialer{Node: node, Role: c.role}.Client())
+	}
+	return client.(*http.Client).Do(r)
+}

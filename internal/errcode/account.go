@@ -1,0 +1,127 @@
+package errcode
+
+// Errors about gateway accounts and their privileges.
+const (
+	TableDenied         Code = 1450 // privilege, account, table
+	AccountOperation    Code = 1451 // statement, account, reason
+	NoSuchGrant         Code = 1452 // account
+	NoSuchTableGrant    Code = 1453 // account, table
+	GrantToUnknown      Code = 1454 // account
+	NoSuchAccount       Code = 1455 // account
+	TablePrivilege      Code = 1456 // privilege
+	GlobalPrivilege     Code = 1457 // privilege
+	AccountDenied       Code = 1458 // account, reason
+	AccountLocked       Code = 1459 // account
+	UserLimit           Code = 1460 // user, resource, limit
+	LoginThrottled      Code = 1461 // host
+	IdleTransaction     Code = 1462 // timeout
+	BadPasswordHash     Code = 1463 // plugin
+	UnknownAuthPlugin   Code = 1464 // plugin
+	WrongOldPassword    Code = 1465
+	BadAccountValue     Code = 1466 // detail
+	GatewaysSilent      Code = 1467 // gateways
+	AccountStoreFailed  Code = 1468 // cause
+	AmbiguousConnection Code = 1469 // id
+)
+
+func accountErrors() []Info {
+	return []Info{
+		{Code: TableDenied, Errno: 1142, State: "42000", RPC: PermissionDenied,
+			Text:  "%s command denied to user %s for table '%s'",
+			Args:  []string{"privilege", "account", "table"},
+			Cause: "The account lacks a privilege on the table.",
+			Hint:  "Compare SHOW GRANTS with the statement, and ask an administrator for the privilege."},
+		{Code: AccountOperation, Errno: 1396, State: "HY000", RPC: FailedPrecondition,
+			Text:  "operation %s failed for %s: %s",
+			Args:  []string{"statement", "account", "reason"},
+			Cause: "The account already exists or does not exist. No account was changed.",
+			Hint:  "Check the user and the host in mysql.user or with \"pelorus user list\"."},
+		{Code: NoSuchGrant, Errno: 1141, State: "42000", RPC: NotFound,
+			Text:  "there is no such grant defined for user %s",
+			Args:  []string{"account"},
+			Cause: "The account does not exist or has no privileges at exactly this level.",
+			Hint:  "Revoke a privilege at the level at which SHOW GRANTS lists it."},
+		{Code: NoSuchTableGrant, Errno: 1147, State: "42000", RPC: NotFound,
+			Text:  "there is no such grant defined for user %s on table '%s'",
+			Args:  []string{"account", "table"},
+			Cause: "The account has no privileges that were granted on this table.",
+			Hint:  "Revoke a privilege at the level at which SHOW GRANTS lists it."},
+		{Code: GrantToUnknown, Errno: 1410, State: "42000", RPC: NotFound,
+			Text:  "account %s does not exist, and GRANT does not create accounts",
+			Args:  []string{"account"},
+			Cause: "GRANT named an unknown account.",
+			Hint:  "Check the host part of the name, or run CREATE USER first."},
+		{Code: NoSuchAccount, Errno: 1133, State: "42000", RPC: NotFound,
+			Text: "account %s does not exist", Args: []string{"account"},
+			Cause: "The statement named an unknown account.",
+			Hint:  "Check the user and the host in mysql.user or with \"pelorus user list\"."},
+		{Code: TablePrivilege, Errno: 1144, State: "42000", RPC: InvalidArgument,
+			Text:  "%s cannot be granted on a table",
+			Args:  []string{"privilege"},
+			Cause: "The privilege applies to keyspaces or to the cluster.",
+			Hint:  "Grant it on a keyspace or globally."},
+		{Code: GlobalPrivilege, Errno: 1221, State: "HY000", RPC: InvalidArgument,
+			Text:  "%s cannot be granted on a keyspace",
+			Args:  []string{"privilege"},
+			Cause: "The privilege applies to the cluster.",
+			Hint:  "Grant it globally."},
+		{Code: AccountDenied, Errno: 1045, State: "28000", RPC: PermissionDenied,
+			Text:  "access denied for user %s: %s",
+			Args:  []string{"account", "reason"},
+			Cause: "The account was dropped, no longer admits this connection, or may not grant a global privilege.",
+			Hint:  "Connect again, or ask an administrator."},
+		{Code: AccountLocked, Errno: 3118, State: "HY000", RPC: PermissionDenied, Closes: true,
+			Text:  "access denied for user %s: account is locked",
+			Args:  []string{"account"},
+			Cause: "An administrator locked the account.",
+			Hint:  "Run ALTER USER ... ACCOUNT UNLOCK."},
+		{Code: UserLimit, Errno: 1226, State: "42000", RPC: ResourceExhausted,
+			Text:  "user '%s' has exceeded the '%s' resource (current value: %d)",
+			Args:  []string{"user", "resource", "limit"},
+			Cause: "The account has reached a limit on this gateway.",
+			Hint:  "Retry later. For connections, raise the limit with ALTER USER ... WITH MAX_USER_CONNECTIONS."},
+		{Code: LoginThrottled, Errno: 1129, State: "HY000", RPC: ResourceExhausted, Closes: true,
+			Text:  "host '%s' is temporarily blocked because of many failed logins",
+			Args:  []string{"host"},
+			Cause: "Too many logins from this address have failed or are waiting. The password was not checked.",
+			Hint:  "Correct the client that uses a wrong password, and retry in a few seconds."},
+		{Code: IdleTransaction, Errno: 4031, State: "HY000", RPC: Aborted, Closes: true,
+			Text:  "the gateway rolled back a transaction that was idle for %v and closed the connection",
+			Args:  []string{"timeout"},
+			Cause: "The client sent no statement within the gateway's --idle-transaction-timeout.",
+			Hint:  "Reconnect and retry the transaction. Commit before long pauses."},
+		{Code: BadPasswordHash, Errno: 1827, State: "HY000", RPC: InvalidArgument,
+			Text:  "the password hash does not have the format of %s",
+			Args:  []string{"plugin"},
+			Cause: "The hash is malformed or uses more than 100,000 rounds.",
+			Hint:  "Copy the hash from SHOW CREATE USER, or use IDENTIFIED BY."},
+		{Code: UnknownAuthPlugin, Errno: 1524, State: "HY000", RPC: InvalidArgument,
+			Text:  "authentication plugin '%s' is not supported",
+			Args:  []string{"plugin"},
+			Cause: "The gateway authenticates clients itself and has no such plugin.",
+			Hint:  "Use caching_sha2_password, mysql_native_password or ed25519."},
+		{Code: WrongOldPassword, Errno: 3891, State: "HY000", RPC: PermissionDenied,
+			Text:  "the password in the REPLACE clause is not the current password",
+			Cause: "The current password did not match.",
+			Hint:  "Correct or omit the REPLACE clause."},
+		{Code: BadAccountValue, Errno: 1525, State: "HY000", RPC: InvalidArgument,
+			Text:  "invalid account definition: %s",
+			Args:  []string{"detail"},
+			Cause: "A name, host, password or limit is not valid.",
+			Hint:  "Correct the value that the message names."},
+		{Code: GatewaysSilent, Errno: 1105, State: "HY000", RPC: Unavailable,
+			Text:  "these gateways did not answer: %s",
+			Args:  []string{"gateways"},
+			Cause: "A gateway has just stopped or cannot reach etcd. It applies account changes when it reconnects.",
+			Hint:  "If the gateway still serves clients and a change is urgent, stop the gateway."},
+		{Code: AccountStoreFailed, Errno: 1105, State: "HY000", RPC: Unavailable,
+			Text:  "cannot reach the accounts or the other gateways through etcd: %s",
+			Args:  []string{"cause"},
+			Cause: "etcd is unavailable or refused the request. A change may have been applied.",
+			Hint:  "Check etcd, then check the account and repeat the statement."},
+		{Code: AmbiguousConnection, Errno: 1105, State: "HY000", RPC: FailedPrecondition,
+			Text: "several gateways have a connection with ID %d", Args: []string{"id"},
+			Cause: "A gateway's range of IDs was reassigned while the gateway could not reach etcd.",
+			Hint:  "Run \"pelorus user kill\" with --gateway."},
+	}
+}

@@ -1,0 +1,211 @@
+package backend
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
+)
+
+// binding is a user's identity in a realm, with the inputs that it follows from. It is immutable.
+type binding struct {
+	account  *users.Account
+	realm    discovery.Realm
+	links    *privilege.Links
+	identity *pool.Identity
+}
+
+// bindings lets the sessions of a user share an identity, and thus pooled connections.
+type bindings struct {
+	mu     sync.Mutex
+	latest map[bindingKey]*binding
+}
+
+type bindingKey struct {
+	user  grant.Name
+	realm discovery.Realm
+}
+
+// maxBindings limits the entries that dropped users and keyspaces can leave behind.
+const maxBindings = 100_000
+
+func (t *bindings) get(account *users.Account, realm discovery.Realm, links *privilege.Links) *binding {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	key := bindingKey{account.Name, realm}
+	old := t.latest[key]
+	if old != nil && old.account == account && old.links == links {
+		return old
+	}
+	server := privilege.ForUser(account.Name, account.Grants, realm.Keyspace, *links)
+	id := &pool.Identity{
+		User: account.Name.SQL(), NoDatabase: len(server.Grants) == 0, ReadOnly: account.Grants.ReadOnly(),
+	}
+	if realm.Enforced {
+		id.Account, id.Version = server.Name, server.Version()
+	}
+	if old != nil && old.account == account && *old.identity == *id {
+		id = old.identity
+	}
+	if t.latest == nil || len(t.latest) >= maxBindings {
+		t.latest = map[bindingKey]*binding{}
+	}
+	t.latest[key] = &binding{account, realm, links, id}
+	return t.latest[key]
+}
+
+// SetAccount makes the following statements run with the grants of account. Until it is called,
+// they run as the gateway.
+func (b *Backend) SetAccount(account *users.Account) { b.account.Store(account) }
+
+// identity returns the session's identity in a realm. It allocates only after a change.
+func (b *Backend) identity(realm discovery.Realm) *pool.Identity {
+	account := b.account.Load()
+	if account == nil {
+		return nil
+	}
+	last, links := b.bound.Load(), b.cfg.Targets.Current().Links
+	if last == nil || last.account != account || last.links != links || last.realm != realm {
+		last = b.cfg.bindings.get(account, realm, links)
+		b.bound.Store(last)
+	}
+	return last.identity
+}
+
+var sequenceIdentity = &pool.Identity{Account: flavor.SequenceAccount}
+
+// SharedIdentity returns the identity that uses application tables for all users. It can neither
+// reach the sidecar database nor call routines, because a user may have replaced a table with a
+// view.
+func SharedIdentity(realm discovery.Realm) *pool.Identity {
+	if realm.Enforced {
+		return sequenceIdentity
+	}
+	return nil
+}
+
+// gatewayIdentity selects the gateway's own account, which must not open application tables.
+func gatewayIdentity(discovery.Realm) *pool.Identity { return nil }
+
+// sequenceSession runs autonomous statements as SharedIdentity.
+type sequenceSession struct{ *Statement }
+
+func (s sequenceSession) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Query) (exec.Rows, error) {
+	return s.autonomous(ctx, ref, q, SharedIdentity)
+}
+
+// identify selects an identity.
+type identify func(discovery.Realm) *pool.Identity
+
+// connect returns a pooled connection to ep.
+func (b *Backend) connect(
+	ctx context.Context, ep *discovery.Endpoint, as identify, settings *pool.Settings, write bool,
+) (c *pool.Conn, err error) {
+	err = b.awaitAccount(ctx, ep, as, func(id *pool.Identity) (err error) {
+		c, err = ep.GetFor(ctx, id, b.Class, settings, write)
+		return err
+	})
+	return c, err
+}
+
+// connectScratch returns a connection from the scratch pool of ep.
+func (b *Backend) connectScratch(
+	ctx context.Context, ep *discovery.Endpoint, as identify, class pool.Class, settings *pool.Settings,
+) (c *pool.Conn, err error) {
+	err = b.awaitAccount(ctx, ep, as, func(id *pool.Identity) (err error) {
+		c, err = ep.Pool.Scratch().GetAs(ctx, id, class, settings)
+		return err
+	})
+	return c, err
+}
+
+// ExplainDenial adds the reason to a server's refusal of a query that the gateway derived from the
+// client's statement. It returns other errors unchanged.
+func (b *Backend) ExplainDenial(err error) error {
+	const errnoTableDenied, errnoColumnDenied = 1142, 1143
+	my, ok := errors.AsType[*wire.MySQLError](err)
+	if account := b.account.Load(); ok && account != nil &&
+		(my.Errno == errnoTableDenied || my.Errno == errnoColumnDenied) {
+		my.Message += "; across shards, this statement needs that privilege: grant it to " + account.Name.SQL()
+	}
+	return err
+}
+
+// awaitAccount repeats login while the server refuses it, because its agent may be about to apply
+// new grants or passwords. The agent may also be ahead of the running statement.
+func (b *Backend) awaitAccount(
+	ctx context.Context, ep *discovery.Endpoint, as identify, login func(*pool.Identity) error,
+) error {
+	var deadline time.Time
+	for attempt := 1; ; attempt++ {
+		id := as(ep.Realm)
+		err := login(id)
+		if err == nil || id == nil || id.Account == "" || !client.IsLoginDenied(err) {
+			return err
+		}
+		if attempt == 1 {
+			deadline = time.Now().Add(b.cfg.AccountWait)
+		}
+		delay := retry.Backoff{Min: 5 * time.Millisecond, Max: 250 * time.Millisecond}.Delay(attempt)
+		if time.Now().After(deadline) || retry.Sleep(ctx, delay) != nil || !b.reloadAccount() {
+			// The cause is kept as text, because it is not a response to the statement.
+			return errcode.Wrap(errcode.AccountNotReady, errors.New(err.Error()), ep.Alias, id.Account)
+		}
+	}
+}
+
+// reloadAccount adopts the user's newest grants. It returns false if the user was dropped.
+func (b *Backend) reloadAccount() bool {
+	old := b.account.Load()
+	current := b.cfg.FindAccount(old.Name)
+	if current == nil || current.ID != old.ID {
+		return false
+	}
+	b.account.Store(current)
+	return true
+}
+
+// refreshGrants applies changed grants to a connection that the session holds. If that is
+// impossible, the connection is closed and the transaction is aborted.
+func (b *Backend) refreshGrants(ctx context.Context, p *ShardSession) error {
+	ep := cmp.Or(p.endpoint, p.shard.Primary)
+	if ep == nil || p.Conn.Identity() == nil || p.Conn.Identity() == b.identity(ep.Realm) {
+		return nil
+	}
+	err := b.awaitAccount(ctx, ep, b.identity, func(id *pool.Identity) error { return p.Conn.Refresh(b.ctx, id) })
+	if err == nil {
+		return nil
+	}
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
+	b.Drop(p)
+	b.abortErr = errcode.Wrap(errcode.TxnRolledBack, errors.New(err.Error()), "the user's grants have changed")
+	return b.abortErr
+}
+
+// keepReadOnly replaces the access mode in the statements that begin a transaction on a connection
+// of a read-only user.
+func keepReadOnly(c *pool.Conn, statements []string) []string {
+	for i, sql := range statements {
+		if c.ReadOnly() && strings.HasSuffix(sql, "READ WRITE") {
+			statements = slices.Clone(statements)
+			statements[i] = strings.TrimSuffix(sql, "WRITE") + "ONLY"
+		}
+	}
+	return statements
+}

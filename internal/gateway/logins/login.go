@@ -1,0 +1,110 @@
+package logins
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"net/netip"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
+)
+
+// Login ties one connection to its account, from the handshake until Close. It is not safe for
+// concurrent use.
+type Login struct {
+	dir     *Directory
+	addr    netip.Addr
+	claimed *string // the user name that the client sent
+	table   *table  // the version in which entry was last valid
+	entry   *entry
+	wire    *wire.Login // set once the connection counts against the limit
+}
+
+// Begin starts a login from a client address. The caller must call Close.
+func (d *Directory) Begin(remote net.Addr) *Login {
+	l := &Login{dir: d}
+	if tcp, ok := remote.(*net.TCPAddr); ok {
+		l.addr = tcp.AddrPort().Addr().Unmap()
+	}
+	return l
+}
+
+// Account implements wire.Accounts.
+func (l *Login) Account(user string) (wire.Account, bool) {
+	l.claimed, l.table = &user, l.dir.current.Load()
+	l.entry = l.table.match(user, l.addr)
+	return cmp.Or(l.entry, l.dir.decoy).verifier(), true
+}
+
+// Claimed returns the user name that the client sent. ok is false if it sent none.
+func (l *Login) Claimed() (user string, ok bool) {
+	if l.claimed == nil {
+		return "", false
+	}
+	return *l.claimed, true
+}
+
+// Throttle runs check, which compares the password, as soon as earlier failures allow it.
+func (l *Login) Throttle(ctx context.Context, check func() bool) (bool, error) {
+	user, _ := l.Claimed()
+	return l.dir.throttle.run(ctx, l.addr, user, func() bool { return check() && l.entry != nil })
+}
+
+// Admit completes a login whose password was correct.
+func (l *Login) Admit(w *wire.Login) error {
+	// The client can delay its response, so the password that it proved may be outdated.
+	l.table = l.dir.current.Load()
+	e := l.table.match(w.User, l.addr)
+	if e == nil || l.entry == nil || e.cached != l.entry.cached {
+		return errcode.New(errcode.AccountDenied, "'"+w.User+"'", "the account changed during the login")
+	}
+	if err := e.admits(w); err != nil {
+		return err
+	}
+	limit := cmp.Or(int(e.MaxConnections), l.dir.maxConnections)
+	if n := e.connections.Add(1); limit > 0 && n > int64(limit) {
+		e.connections.Add(-1)
+		return errcode.New(errcode.UserLimit, w.User, "max_user_connections", limit)
+	}
+	l.entry, l.wire = e, w
+	return nil
+}
+
+func (e *entry) admits(w *wire.Login) error {
+	switch {
+	case e.Locked:
+		return errcode.New(errcode.AccountLocked, e.Name)
+	case e.Require == "", e.Require == "SSL" && w.TLS, e.Require == "X509" && w.ClientCert:
+		return nil
+	}
+	return errcode.New(errcode.AccountDenied, e.Name, "the account requires "+e.Require)
+}
+
+// Admitted returns the account as of the last successful call of Admit or Current.
+func (l *Login) Admitted() *users.Account { return &l.entry.Account }
+
+// Current returns the latest version of an admitted account. The pointer changes only if the user's
+// record has changed. An error means that the connection must end. Current does not allocate.
+func (l *Login) Current() (*users.Account, error) {
+	if t := l.dir.current.Load(); t != l.table {
+		e := t.find(l.entry.Name)
+		if e == nil || e.connections != l.entry.connections {
+			return nil, errcode.New(errcode.AccountDenied, l.entry.Name, "the account was dropped or renamed")
+		}
+		if err := e.admits(l.wire); err != nil {
+			return nil, err
+		}
+		l.table, l.entry = t, e
+	}
+	return &l.entry.Account, nil
+}
+
+// Close releases the connection's share of the account's limit. Further calls do nothing.
+func (l *Login) Close() {
+	if l.wire != nil {
+		l.entry.connections.Add(-1)
+		l.wire = nil
+	}
+}

@@ -1,0 +1,122 @@
+package pool
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+)
+
+// Identity is the user for whom a connection runs statements. It is immutable, and a connection is
+// reused only for the same pointer. nil stands for the gateway itself.
+type Identity struct {
+	// User names the share of the pool that the connection counts against.
+	User string
+	// Account and Version select the user's server account; see privilege.Account. Account is empty
+	// if the server has none, and the gateway's account is used instead.
+	Account, Version string
+	// NoDatabase is set if the account has no privileges in the pool's database.
+	NoDatabase bool
+	// ReadOnly puts the connection into READ ONLY transaction mode.
+	ReadOnly bool
+}
+
+// Identity returns the connection's identity, which may be nil.
+func (c *Conn) Identity() *Identity { return c.identity }
+
+// OwnAccount reports whether the connection is logged in to a user's account, which has no
+// privileges on the sidecar tables.
+func (c *Conn) OwnAccount() bool { return c.identity != nil && c.identity.Account != "" }
+
+// ReadOnly reports whether the connection must stay in READ ONLY transaction mode.
+func (c *Conn) ReadOnly() bool { return c.identity != nil && c.identity.ReadOnly }
+
+// dialConfig returns the configuration for a login as id, and all passwords that it may have.
+func (p *Pool) dialConfig(id *Identity) (cfg client.Config, passwords []string) {
+	cfg, login := p.cfg.Dial, p.cfg.Login
+	if id != nil && id.Account != "" {
+		login = login.Derive(id.Account, id.Version)
+	}
+	if id != nil && id.NoDatabase {
+		cfg.Database = ""
+	}
+	passwords = login.Accepted()
+	cfg.User, cfg.Password = login.User, passwords[0]
+	return cfg, passwords
+}
+
+// ownConfig returns the configuration for a login as the gateway.
+func (p *Pool) ownConfig() client.Config {
+	cfg, _ := p.dialConfig(nil)
+	return cfg
+}
+
+// loginAs opens a connection. During a rotation, a user's account has either of two passwords.
+func (p *Pool) loginAs(ctx context.Context, id *Identity, class Class) (c *client.Conn, err error) {
+	cfg, passwords := p.dialConfig(id)
+	cfg.DeprecateEOF = class&DeprecateEOF != 0
+	cfg.SessionTrack = class&SessionTrack != 0
+	cfg.FoundRows = class&FoundRows != 0
+	for _, cfg.Password = range passwords {
+		if c, err = p.login(ctx, cfg); !client.IsLoginDenied(err) {
+			break
+		}
+	}
+	return c, err
+}
+
+// changeUser gives an idle connection to another user, which saves the TCP and TLS handshakes of a
+// new one. If it returns false, the caller must close the connection.
+func (c *Conn) changeUser(ctx context.Context, id *Identity, settings *Settings) bool {
+	const timeout = 250 * time.Millisecond // MariaDB delays a refusal by a second
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	cfg, _ := c.pool.dialConfig(id)
+	if c.ChangeUser(ctx, cfg.User, cfg.Password, cfg.Database) != nil {
+		return false
+	}
+	c.pool.resets.Add(1)
+	c.handles.clear()
+	c.identity, c.settings, c.Dirty, c.writable = id, nil, false, false // a fence may have missed it
+	return c.apply(ctx, settings) == nil
+}
+
+// ErrNeedsLogin means that changed grants cannot be applied to an open connection.
+var ErrNeedsLogin = errors.New("the connection cannot take on the new grants")
+
+// Refresh applies a newer identity of the same user to a connection that has a transaction or other
+// state. It fails with the server's login error until the server has the new grants.
+func (c *Conn) Refresh(ctx context.Context, id *Identity) error {
+	if id.ReadOnly != c.ReadOnly() || id.NoDatabase && !c.identity.NoDatabase {
+		return ErrNeedsLogin
+	}
+	if id.Account != c.identity.Account { // the shard has just been upgraded or downgraded
+		return nil
+	}
+	if *id != *c.identity && !id.NoDatabase {
+		probe, err := c.pool.loginAs(ctx, id, 0)
+		if err != nil {
+			return err
+		}
+		_ = probe.Close() // only the login matters
+		// The server reloads the grants on a database when it is selected.
+		if err := c.InitDB(ctx, c.pool.cfg.Dial.Database); err != nil {
+			return err
+		}
+		c.refreshed = true // it keeps its global privileges, so it must not return to the pool
+	}
+	c.identity = id
+	return nil
+}
+
+// restrict adds the connection's access mode to a SET statement.
+func (c *Conn) restrict(set string) string {
+	if !c.ReadOnly() {
+		return set
+	}
+	if c.IsMariaDB() {
+		return set + ", SESSION tx_read_only = 1"
+	}
+	return set + ", SESSION transaction_read_only = 1"
+}

@@ -1,0 +1,121 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/version"
+)
+
+const (
+	// A primary's login is tested every loginRetry until it works, and then every loginRecheck.
+	loginRetry, loginRecheck = 2 * time.Second, 30 * time.Second
+	loginTimeout             = 5 * time.Second
+	maxLoginTests            = 8
+	errAccessDenied          = 1045
+)
+
+// loginCheck is the result of testing the gateway's own login on the primaries.
+type loginCheck struct {
+	problem atomic.Pointer[string]
+	// accepted and rejected are true once any server has accepted or rejected the gateway.
+	accepted, rejected atomic.Bool
+}
+
+// misconfigured reports whether the password or TLS settings have never worked. A later failure
+// does not count, because it could remove all gateways from a load balancer at once.
+func (c *loginCheck) misconfigured() bool { return c.rejected.Load() && !c.accepted.Load() }
+
+// loginTest is the state of the test on one primary.
+type loginTest struct {
+	due      time.Time
+	failures int
+	problem  string
+}
+
+// checkLogins tests the login on each serving primary until ctx ends.
+func (g *gateway) checkLogins(ctx context.Context) {
+	var previous map[*pool.Pool]*loginTest
+	_ = retry.Poll(ctx, loginRetry, func() (bool, error) { // it ends only with ctx
+		tests := map[*pool.Pool]*loginTest{}
+		var group errgroup.Group
+		group.SetLimit(maxLoginTests)
+		for _, ks := range g.targets.Current().Keyspaces {
+			for _, sh := range ks.Shards {
+				if sh.Primary == nil || tests[sh.Primary.Pool] != nil {
+					continue
+				}
+				test := previous[sh.Primary.Pool]
+				if test == nil {
+					test = new(loginTest)
+				}
+				if tests[sh.Primary.Pool] = test; time.Now().After(test.due) {
+					group.Go(func() error { g.logins.run(ctx, test, sh.Primary.Pool, ks.Name+"/"+sh.Name); return nil })
+				}
+			}
+		}
+		_ = group.Wait() // the functions return nil
+		previous = tests
+		g.logins.problem.Store(new(summarizeLogins(tests)))
+		return false, nil
+	})
+}
+
+func (c *loginCheck) run(ctx context.Context, test *loginTest, p *pool.Pool, shard string) {
+	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
+	defer cancel()
+	conn, err := p.DialUnpooled(ctx, "DO 0")
+	if err == nil {
+		_ = conn.Close() // the login has worked
+		c.accepted.Store(true)
+		*test = loginTest{due: time.Now().Add(loginRecheck)}
+		return
+	}
+	if e, ok := errors.AsType[*wire.MySQLError](err); ok && e.Errno == errAccessDenied ||
+		errors.Is(err, client.ErrTLS) {
+		c.rejected.Store(true)
+	}
+	if test.failures++; test.failures > 1 { // one failure is normal during a reparent
+		test.problem = fmt.Sprintf("cannot log in to the primary of %s: %.300v", shard, err)
+	}
+}
+
+func summarizeLogins(tests map[*pool.Pool]*loginTest) string {
+	var problems []string
+	for _, test := range tests {
+		if test.problem != "" {
+			problems = append(problems, test.problem)
+		}
+	}
+	switch len(problems) {
+	case 0:
+		return ""
+	case 1:
+		return problems[0]
+	}
+	return fmt.Sprintf("%s (%d shards are affected)", slices.Min(problems), len(problems))
+}
+
+// describe returns the gateway's registration.
+func (g *gateway) describe(listen net.Addr) gatewaybus.Info {
+	info := gatewaybus.Info{
+		Release: version.Version, Cell: g.cfg.Cell, Security: g.node.Report(),
+		Address: g.node.Advertise(listen.String()), HTTP: g.node.Advertise(g.cfg.HTTP),
+	}
+	if problem := g.logins.problem.Load(); problem != nil {
+		info.Problem = *problem
+	}
+	return info
+}

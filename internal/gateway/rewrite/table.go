@@ -1,0 +1,38 @@
+package rewrite
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// Rows is the content of a system table that describes the gateway instead of a server.
+type Rows struct {
+	Columns []string // each a name and an SQL type
+	Values  [][]any  // strings, integers and nil
+}
+
+// systemTable returns a derived table to replace ref with, if the gateway provides its rows.
+func (w *rewriter) systemTable(ref *parse.TableRef) (string, bool) {
+	if w.v.SystemTable == nil {
+		return "", false
+	}
+	rows := w.v.SystemTable(ref.Table)
+	if rows == nil {
+		return "", false
+	}
+	doc, _ := json.Marshal(append([][]any{}, rows.Values...)) // these types always encode
+	columns := make([]string, len(rows.Columns))
+	for i, c := range rows.Columns {
+		name, sqlType, _ := strings.Cut(c, " ")
+		if strings.HasPrefix(sqlType, "VARCHAR") {
+			sqlType += " CHARACTER SET utf8mb4"
+		}
+		columns[i] = fmt.Sprintf("%s %s PATH '$[%d]'", Ident(name), sqlType, i)
+	}
+	return fmt.Sprintf("(SELECT * FROM JSON_TABLE(_utf8mb4 x'%x', '$[*]' COLUMNS (%s)) AS j) AS %s",
+		doc, strings.Join(columns, ", "), Ident(cmp.Or(ref.Alias.Name, ref.Table.Name.Name))), true
+}

@@ -1,0 +1,149 @@
+package session
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/logins"
+	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+)
+
+// loginConfig returns the handshake configuration for one login.
+func (sh *Shared) loginConfig(ctx context.Context, auth *logins.Login) *wire.ServerConfig {
+	cfg := *sh.Server
+	cfg.Auth = auth
+	cfg.Throttle = func(check func() bool) (bool, error) {
+		ok, err := auth.Throttle(ctx, check)
+		return ok, sh.accountError(err)
+	}
+	cfg.Admit = func(l *wire.Login) error { return sh.accountError(sh.admit(auth, l)) }
+	return &cfg
+}
+
+// admit checks everything about a login but the password.
+func (sh *Shared) admit(auth *logins.Login, l *wire.Login) error {
+	if err := variables.CheckHandshakeCharset(l.Charset, sh.MariaDB); err != nil {
+		return err
+	}
+	if err := auth.Admit(l); err != nil {
+		return err
+	}
+	if l.Database == "" {
+		return nil
+	}
+	_, err := sh.resolve(auth.Admitted(), "", l.Database)
+	if err != nil {
+		auth.Close() // before the client can try again
+	}
+	return err
+}
+
+// accountError converts an error, which may be nil, to the error number of the announced flavor.
+func (sh *Shared) accountError(err error) error {
+	if err == nil {
+		return nil
+	}
+	my := toMySQLError(err)
+	switch {
+	case !sh.MariaDB:
+	case errcode.Has(err, errcode.AccountLocked):
+		my.Errno = 4151
+	case errcode.Has(err, errcode.GrantToUnknown), errcode.Has(err, errcode.NoSuchAccount):
+		my.Errno, my.State = 1133, "28000"
+	case errcode.Has(err, errcode.BadPasswordHash):
+		my.Errno = 1372
+	}
+	return my
+}
+
+// auditLogin records a login unless the client left before it named a user.
+func (sh *Shared) auditLogin(auth *logins.Login, remote net.Addr, login *wire.Login, err error) {
+	user, ok := auth.Claimed()
+	if !ok {
+		return
+	}
+	e := audit.Entry{Actor: user, Peer: remote.String(), Action: "LOGIN", Result: audit.OK}
+	if err != nil {
+		e.Result, e.Detail = audit.Denied, err.Error()
+	} else {
+		e.Actor, e.Object = actorName(auth.Admitted().Name), login.Database
+	}
+	sh.Audit.Record(e)
+}
+
+func actorName(n grant.Name) string { return n.User + "@" + n.Host }
+
+// changeUser authenticates COM_CHANGE_USER. The session must end after an error.
+func (s *Session) changeUser(payload []byte) (*wire.Login, error) {
+	const timeout = 10 * time.Second
+	nc := s.resp.Conn.NetConn()
+	s.auth.Close()
+	s.auth = s.shared.Accounts.Begin(nc.RemoteAddr())
+	if err := nc.SetReadDeadline(time.Now().Add(timeout)); err != nil {
+		return nil, err
+	}
+	s.resp.Conn.SetMaxPacket(min(s.shared.Limits.MaxPacket, 64<<10))
+	defer s.resp.Conn.SetMaxPacket(s.shared.Limits.MaxPacket)
+	login, err := wire.ServerChangeUser(s.resp.Conn, payload, s.login, s.shared.loginConfig(s.ctx, s.auth))
+	s.shared.auditLogin(s.auth, nc.RemoteAddr(), login, err)
+	return login, errors.Join(err, nc.SetReadDeadline(time.Time{}))
+}
+
+// refreshAccount applies changes to the session's account. It runs before every statement. If the
+// account no longer admits the connection, it tells the client and returns errQuit.
+func (s *Session) refreshAccount() error {
+	account, err := s.auth.Current()
+	if err != nil {
+		return errors.Join(s.flushErr(s.shared.accountError(err)), errQuit)
+	}
+	if account != s.account {
+		if !account.Grants.Covers(s.account.Grants) {
+			s.cursors.CloseAll()
+		}
+		s.account = account
+		s.applyAccount()
+	}
+	return nil
+}
+
+// applyAccount derives the session's permissions from s.account.
+func (s *Session) applyAccount() {
+	s.back.SetAccount(s.account)
+	grants := s.account.Grants
+	s.global, s.readOnly = grants.Global(), grants.ReadOnly()
+	s.back.Route.Visible = nil
+	if names, all := grants.Keyspaces(); !all {
+		s.back.Route.Visible = func(keyspace string) bool { return slices.Contains(names, keyspace) }
+	}
+}
+
+// readInTransaction reads a command while the session may hold locks. It ends the session if none
+// arrives within the idle-transaction timeout. A ping does not restart the timeout.
+func (s *Session) readInTransaction() (payload, raw []byte, err error) {
+	limit, nc := s.shared.Limits.IdleTransaction, s.resp.Conn.NetConn()
+	if limit == 0 {
+		return s.resp.Conn.ReadCommand()
+	}
+	if s.idleDeadline.IsZero() {
+		s.idleDeadline = time.Now().Add(limit)
+	}
+	_ = nc.SetReadDeadline(s.idleDeadline) // if this fails, the read fails too
+	payload, raw, err = s.resp.Conn.ReadCommand()
+	_ = nc.SetReadDeadline(time.Time{})
+	if len(payload) == 0 || payload[0] != wire.ComPing {
+		s.idleDeadline = time.Time{}
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		err = errcode.New(errcode.IdleTransaction, limit)
+		_ = s.flushErr(err) // the client may have disconnected
+	}
+	return payload, raw, err
+}

@@ -1,0 +1,114 @@
+package session
+
+import (
+	"context"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/backend"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
+)
+
+const topoTimeout = 15 * time.Second
+
+// withTopo runs f, which uses etcd. Users who lack the given privilege share a rate limit, so that
+// they cannot overload etcd.
+func (s *Session) withTopo(exempt grant.Privilege, f func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(s.back.WaitContext(), topoTimeout)
+	defer cancel()
+	if limit := s.shared.TopoRate; !s.global.Has(exempt) && limit.Wait(ctx) != nil {
+		return errcode.New(errcode.UserLimit, s.login.User, "administrative statements per second", int(limit.Limit()))
+	}
+	err := f(ctx)
+	if _, coded := errcode.Of(err); err != nil && !coded {
+		return errcode.Wrap(errcode.AccountStoreFailed, err)
+	}
+	return err
+}
+
+// accountStatement runs a statement for which grant.IsStatement is true.
+func (s *Session) accountStatement(snap *discovery.Snapshot, sql []byte, more bool) error {
+	st, err := grant.Parse(sql, s.back.Mode, s.account.Name, s.back.Route.Scope.Keyspace)
+	if err != nil {
+		return s.fail(err)
+	}
+	if st.Verb == grant.VerbShowGrants || st.Verb == grant.VerbShowCreate {
+		result, err := s.showAccount(st.Verb, st.Targets[0].Name)
+		if err != nil {
+			return s.fail(err)
+		}
+		return s.sendTextResult(more, result)
+	}
+	for _, t := range st.Targets {
+		s.beginAudit(string(st.Verb), actorName(t.Name), st.Summary(t))
+	}
+	if err := s.back.Commit(); err != nil {
+		return s.fail(err)
+	}
+	err = s.withTopo(grant.CreateUser, func(ctx context.Context) error { return s.changeAccounts(ctx, st) })
+	if o := st.Object; err == nil && st.Verb == grant.VerbGrant && o.Keyspace != "" {
+		if k := snap.Catalog.Keyspace(o.Keyspace); snap.Keyspaces[o.Keyspace] == nil {
+			s.addConditions("Warning", errcode.New(errcode.NoSuchKeyspace, o.Keyspace))
+		} else if k != nil && o.Table != "" && k.Table(o.Table) == nil {
+			s.addConditions("Warning", errcode.New(errcode.NoSuchTable, o.Keyspace, o.Table))
+		}
+	}
+	s.warnings = s.warnings[:0]
+	return s.sendOutcome(s.shared.accountError(err), more)
+}
+
+// changeAccounts applies a statement and waits until the gateways enforce it.
+func (s *Session) changeAccounts(ctx context.Context, st *grant.Statement) error {
+	names, t := st.Users(), s.shared.Topo
+	edit, err := users.Update(ctx, t, append(st.Users(), s.login.User), func(e *users.Edit) error {
+		actor := e.Find(s.account.Name) // from the same transaction, so a concurrent REVOKE counts
+		if actor == nil || actor.ID != s.account.ID || actor.Locked {
+			return errcode.New(errcode.AccountDenied, s.account.Name, "the account was dropped or locked")
+		}
+		if err := e.Authorize(actor, st); err != nil {
+			return err
+		}
+		return e.Apply(st)
+	})
+	if err != nil {
+		return err
+	}
+	s.endAudit(nil)
+	s.addConditions("Note", edit.Notes...)
+	s.addConditions("Warning", gatewaybus.AwaitUsers(ctx, t, names)...)
+	return s.shared.Accounts.Await(ctx, t, names...)
+}
+
+// addConditions adds warnings to the response of sendOK.
+func (s *Session) addConditions(level string, errs ...error) {
+	for _, err := range errs[:min(len(errs), backend.MaxWarnings)] {
+		my := toMySQLError(err)
+		s.evaluated = append(s.evaluated, backend.Warning{
+			Level: level, Code: my.Errno, Text: my.Message, State: my.State,
+		})
+	}
+}
+
+func (s *Session) showAccount(verb grant.Verb, name grant.Name) (*textResult, error) {
+	manages := s.global.Has(grant.CreateUser)
+	switch a := s.shared.Accounts.Find(name); {
+	case name != s.account.Name && !manages && !s.shared.MariaDB:
+		return nil, errcode.New(errcode.TableDenied, grant.Select, s.account.Name, "user")
+	case name != s.account.Name && !manages:
+		return nil, errcode.New(errcode.KeyspaceDenied, s.login.User, "mysql")
+	case a == nil && verb == grant.VerbShowGrants:
+		return nil, errcode.New(errcode.NoSuchGrant, name)
+	case a == nil && s.shared.MariaDB:
+		return nil, s.shared.accountError(errcode.New(errcode.NoSuchAccount, name))
+	case a == nil:
+		return nil, errcode.New(errcode.AccountOperation, verb, name, "the account does not exist")
+	case verb == grant.VerbShowGrants:
+		return singleColumnResult("Grants for "+actorName(name), a.Grants.Statements(name)...), nil
+	default:
+		sql := a.CreateStatement(manages && s.account.Grants.Covers(a.Grants))
+		return singleColumnResult("CREATE USER for "+actorName(name), sql), nil
+	}
+}

@@ -1,0 +1,104 @@
+package session
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// deniedErrnos are the errors by which a server or the gateway refuses for lack of a privilege.
+var deniedErrnos = []uint16{1044, 1045, 1095, 1142, 1143, 1227, 1345, 1370}
+
+// beginAudit notes an action of the running statement, which endAudit records.
+func (s *Session) beginAudit(action, object, detail string) {
+	s.audited = append(s.audited, audit.Entry{Action: action, Object: object, Detail: detail})
+}
+
+// endAudit records the noted actions with the statement's outcome, which is nil for success. It
+// also records any other statement that was denied. It omits the messages of other errors, because
+// they can quote data.
+func (s *Session) endAudit(failure *wire.MySQLError) {
+	result, reason := audit.OK, ""
+	switch {
+	case failure == nil:
+	case slices.Contains(deniedErrnos, failure.Errno):
+		if result, reason = audit.Denied,
+			fmt.Sprint("; error ", failure.Errno, " ", failure.Message); s.audited == nil {
+			s.beginAudit("STATEMENT", s.back.Route.Scope.Keyspace, "")
+		}
+	case s.audited != nil:
+		result, reason = audit.Failed, fmt.Sprint("; error ", failure.Errno)
+	}
+	for _, e := range s.audited {
+		e.Actor = actorName(s.account.Name)
+		e.Peer, e.Result = s.resp.Conn.NetConn().RemoteAddr().String(), result
+		e.Detail = strings.Trim(e.Detail+reason, "; ")
+		s.shared.Audit.Record(e)
+	}
+	s.audited = nil
+}
+
+// auditForwarded is endAudit for a response that was forwarded from a server.
+func (s *Session) auditForwarded() {
+	if s.scan.IsErr {
+		s.endAudit(&wire.MySQLError{Errno: s.scan.Errno})
+	} else if s.audited != nil {
+		s.endAudit(nil)
+	}
+}
+
+// finishAudit records the actions that no response has completed. err is the result of the
+// statement's handler.
+func (s *Session) finishAudit(err error) {
+	const connectionLost = 2013 // the statement may have taken effect
+	switch {
+	case s.audited == nil:
+	case errors.Is(err, route.ErrMoved): // the statement runs again
+		s.audited = nil
+	case err != nil:
+		s.endAudit(&wire.MySQLError{Errno: connectionLost})
+	default:
+		s.endAudit(nil)
+	}
+}
+
+// auditDDL notes a statement that changes the schema or the vschema.
+func (s *Session) auditDDL(stmt parse.Statement, sql []byte) {
+	scope := s.back.Route.Scope
+	switch x := stmt.(type) {
+	case *parse.SetStmt:
+		s.auditDDL(x.Body, sql)
+	case *parse.VSchemaStmt:
+		s.beginAudit("ALTER VSCHEMA", scope.Keyspace, string(x.Text(sql)))
+	case *parse.DDLStmt:
+		if x.Temporary || x.Object == "USER" {
+			return
+		}
+		var names []string
+		for _, t := range append([]parse.TableName{x.Name}, x.Tables...) {
+			if name := t.Name.Name; name != "" && x.Object == "DATABASE" {
+				names = append(names, name)
+			} else if name != "" {
+				names = append(names, cmp.Or(t.Schema.Name, scope.Keyspace)+"."+name)
+			}
+		}
+		detail := ""
+		if scope.Shard != "" {
+			detail = "on shard " + scope.Shard
+		}
+		if names == nil {
+			names = []string{scope.Keyspace}
+		}
+		const perEntry, maxNames = 6, 6000 // an entry has room for six long names
+		for some := range slices.Chunk(names[:min(len(names), maxNames)], perEntry) {
+			s.beginAudit(x.Verb+" "+x.Object, strings.Join(some, ", "), detail)
+		}
+	}
+}

@@ -1,0 +1,82 @@
+package session
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+)
+
+// visibleClients returns the clients of this gateway that the user may see.
+func (s *Session) visibleClients() (list []clients.Info) {
+	for _, c := range s.shared.Clients.List() {
+		if info := c.Info(); info.User == s.login.User || s.global.Has(grant.Process) {
+			list = append(list, info)
+		}
+	}
+	return list
+}
+
+func (s *Session) checkKill(id uint64, owner string) error {
+	if owner == s.login.User {
+		return nil
+	}
+	if s.beginAudit("KILL", owner, fmt.Sprint("connection ", id)); !s.global.Has(grant.ConnectionAdmin) {
+		return errcode.New(errcode.NotThreadOwner, id)
+	}
+	return nil
+}
+
+// killElsewhere runs KILL for an ID that this gateway does not have.
+func (s *Session) killElsewhere(id uint64, queryOnly bool) error {
+	if !s.shared.Clients.IsForeign(id) {
+		return errcode.New(errcode.NoSuchThread, id)
+	}
+	return s.withTopo(grant.ConnectionAdmin, func(ctx context.Context) error {
+		c, err := gatewaybus.Find(ctx, s.shared.Topo, uint32(id), "")
+		if err != nil {
+			return err
+		}
+		if err := s.checkKill(id, c.GetUser()); err != nil {
+			return err
+		}
+		res, err := gatewaybus.Ask(ctx, s.shared.Topo, &topov1.GatewayRequest{
+			Kill: new(!queryOnly), KillQuery: &queryOnly, ConnectionId: c.Id, User: c.User, Gateway: c.Gateway,
+		})
+		if err == nil && len(res.Connections) == 0 {
+			err = append(res.Warnings, errcode.New(errcode.NoSuchThread, id))[0]
+		}
+		return err
+	})
+}
+
+// showConnections runs SHOW PELORUS CONNECTIONS, the process list of all gateways.
+func (s *Session) showConnections(more bool) error {
+	req := &topov1.GatewayRequest{List: new(true)}
+	if !s.global.Has(grant.Process) {
+		req.User = &s.login.User
+	}
+	var res *gatewaybus.Result
+	if err := s.withTopo(grant.Process, func(ctx context.Context) (err error) {
+		res, err = gatewaybus.Ask(ctx, s.shared.Topo, req)
+		return err
+	}); err != nil {
+		return s.fail(err)
+	}
+	var rows [][]string
+	for _, c := range res.Connections {
+		rows = append(rows, []string{
+			fmt.Sprint(c.GetId()), c.GetGateway(), c.GetUser(), c.GetHost(), c.GetKeyspace(), c.GetCommand(),
+			fmt.Sprint(c.GetSeconds()),
+		})
+	}
+	s.addConditions("Warning", res.Warnings...)
+	s.warnings, s.evaluated = s.evaluated, nil
+	result := newTextResult([]string{"Id", "Gateway", "User", "Host", "db", "Command", "Time"}, rows...)
+	result.Warnings = uint16(len(s.warnings))
+	return s.sendTextResult(more, result)
+}

@@ -1,0 +1,109 @@
+package session
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo/users"
+)
+
+// systemTables returns rewrite.Values.SystemTable for one statement. The servers' versions of these
+// tables describe server accounts and pooled connections, which mean nothing to clients.
+func (s *Session) systemTables() func(parse.TableName) *rewrite.Rows {
+	const maxUses = 8 // limits the growth of the statement; a server answers for any further ones
+	uses := 0
+	return func(t parse.TableName) (rows *rewrite.Rows) {
+		schema := cmp.Or(t.Schema.Name, s.back.Route.Scope.Keyspace)
+		if !route.SystemSchema(schema) || uses == maxUses {
+			return nil
+		}
+		switch name := strings.ToLower(schema + "." + t.Name.Name); {
+		case name == "information_schema.processlist", name == "performance_schema.processlist":
+			rows = s.processlistTable()
+		case name == "information_schema.user_privileges":
+			rows = s.privilegesTable(grant.GlobalLevel)
+		case name == "information_schema.schema_privileges":
+			rows = s.privilegesTable(grant.KeyspaceLevel, "TABLE_SCHEMA VARCHAR(64)")
+		case name == "information_schema.table_privileges":
+			rows = s.privilegesTable(grant.TableLevel, "TABLE_SCHEMA VARCHAR(64)", "TABLE_NAME VARCHAR(64)")
+		case name == "information_schema.files" && !s.shared.MariaDB:
+			// mysqldump looks for NDB tablespaces, and a server would demand PROCESS.
+			rows = &rewrite.Rows{Columns: []string{
+				"FILE_NAME VARCHAR(255)", "FILE_TYPE VARCHAR(64)", "TABLESPACE_NAME VARCHAR(268)",
+				"LOGFILE_GROUP_NAME VARCHAR(64)", "ENGINE VARCHAR(64)", "TOTAL_EXTENTS BIGINT", "EXTENT_SIZE BIGINT",
+				"INITIAL_SIZE BIGINT", "EXTRA VARCHAR(255)",
+			}}
+		case name == "mysql.user" && s.global.Has(grant.CreateUser):
+			rows = userTable(s.shared.Accounts.All())
+		default:
+			return nil
+		}
+		uses++
+		return rows
+	}
+}
+
+func (s *Session) processlistTable() *rewrite.Rows {
+	t := &rewrite.Rows{Columns: []string{
+		"ID BIGINT", "USER VARCHAR(128)", "HOST VARCHAR(64)", "DB VARCHAR(64)", "COMMAND VARCHAR(16)", "TIME INT",
+		"STATE VARCHAR(64)", "INFO VARCHAR(1100)",
+	}}
+	for _, cells := range showProcesslist(s.visibleClients(), 0).Rows {
+		row := make([]any, len(cells))
+		for i, c := range cells {
+			if !c.Null {
+				row[i] = c.Text
+			}
+		}
+		t.Values = append(t.Values, row)
+	}
+	return t
+}
+
+// privilegesTable lists the grants at one level, which objectColumns describe.
+func (s *Session) privilegesTable(level grant.Privilege, objectColumns ...string) *rewrite.Rows {
+	t := &rewrite.Rows{Columns: slices.Concat([]string{"GRANTEE VARCHAR(292)", "TABLE_CATALOG VARCHAR(64)"},
+		objectColumns, []string{"PRIVILEGE_TYPE VARCHAR(64)", "IS_GRANTABLE VARCHAR(3)"})}
+	accounts := []*users.Account{s.account}
+	if s.global.Has(grant.CreateUser) {
+		accounts = s.shared.Accounts.All()
+	}
+	for _, a := range accounts {
+		for _, o := range slices.Compact(append([]grant.Object{{}}, a.Grants.Objects()...)) {
+			if o.All() != level {
+				continue
+			}
+			grantable := "NO"
+			if a.Grants[o].Has(grant.GrantOption) {
+				grantable = "YES"
+			}
+			for name := range strings.SplitSeq((a.Grants[o] &^ grant.GrantOption).String(), ", ") {
+				row := []any{a.Name.String(), "def", o.Keyspace, o.Table}[:2+len(objectColumns)]
+				t.Values = append(t.Values, append(row, name, grantable))
+			}
+		}
+	}
+	return t
+}
+
+func userTable(accounts []*users.Account) *rewrite.Rows {
+	t := &rewrite.Rows{Columns: []string{
+		"Host VARCHAR(255)", "User VARCHAR(128)", "ssl_type VARCHAR(16)", "max_user_connections BIGINT",
+		"plugin VARCHAR(64)", "account_locked VARCHAR(1)",
+	}}
+	for _, a := range accounts {
+		locked := "N"
+		if a.Locked {
+			locked = "Y"
+		}
+		t.Values = append(t.Values, []any{
+			a.Name.Host, a.Name.User, strings.Replace(a.Require, "SSL", "ANY", 1), a.MaxConnections, a.Plugin(), locked,
+		})
+	}
+	return t
+}

@@ -1,0 +1,165 @@
+package flavor
+
+import (
+	"crypto/sha1"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+)
+
+// The accounts that agents derive from the topology and the credentials file. See
+// docs/design/privileges.md.
+const (
+	// AccountPrefix starts the name of every such account that application statements run under.
+	// The process list shows the definer while a session runs stored code.
+	AccountPrefix     = "plr_"
+	UserAccountPrefix = AccountPrefix + "u_"
+	SequenceAccount   = AccountPrefix + "sequence"
+	OwnerAccount      = AccountPrefix + "owner"
+	CommitAccount     = AccountPrefix + "commit"
+	// RecoveryAccount lacks the prefix, because its sessions must survive a fence.
+	RecoveryAccount = "pelorus_recovery"
+)
+
+// KillProcedure lets the application account kill a session of any user. Its arguments are the
+// connection ID, and true to kill the connection or false to kill its statement.
+const KillProcedure = Sidecar + ".kill_session"
+
+// KillProcedureDefinition returns the parameter list and body of KillProcedure.
+func (f *Flavor) KillProcedureDefinition(app string) string {
+	kill := f.pick("KILL", "KILL SOFT")
+	return "(victim bigint unsigned, whole bool) IF EXISTS (" + f.SessionsQuery([]string{app}) +
+		" AND ID = victim) THEN IF whole THEN " + kill + " CONNECTION victim; ELSE " + kill +
+		" QUERY victim; END IF; END IF"
+}
+
+// HasPrefixSQL returns a condition that an expression starts with an ASCII prefix.
+func HasPrefixSQL(expr, prefix string) string {
+	return fmt.Sprintf("LEFT(%s, %d) = %s", expr, len(prefix), value.String(prefix))
+}
+
+// definerPrivileges returns the MySQL privileges for reading stored code, naming its definer, and
+// creating or dropping an account that is a definer.
+func (f *Flavor) definerPrivileges() []string {
+	switch {
+	case f.mysqlAtLeast(8, 2, 0):
+		return []string{"SHOW_ROUTINE", "SET_ANY_DEFINER", "ALLOW_NONEXISTENT_DEFINER"}
+	case f.mysqlAtLeast(8, 0, 20):
+		return []string{"SHOW_ROUTINE", "SET_USER_ID"}
+	}
+	return nil
+}
+
+// RoutineReader returns the privilege that shows the bodies of other definers' routines, and the
+// object that it is granted on. Both are empty if there is none.
+func (f *Flavor) RoutineReader() (privilege, object string) {
+	switch {
+	case f.mysqlAtLeast(8, 0, 20):
+		return "SHOW_ROUTINE", "*.*"
+	case f.mysqlAtLeast(8, 0, 0):
+		return "", ""
+	}
+	return "SELECT", "`mysql`.`proc`"
+}
+
+// ReadOnlyBypass returns the global privilege for writing despite read_only, or "" if only SUPER
+// allows that.
+func (f *Flavor) ReadOnlyBypass() string {
+	switch {
+	case f.mysqlAtLeast(8, 0, 0):
+		return "CONNECTION_ADMIN"
+	case f.mariaDBAtLeast(10, 5, 2):
+		return "READ_ONLY ADMIN"
+	}
+	return ""
+}
+
+// MaxPasswords returns how many passwords SetPasswords can give an account.
+func (f *Flavor) MaxPasswords() int {
+	if f.IsMariaDB() || f.mysqlAtLeast(8, 0, 14) {
+		return 2
+	}
+	return 1
+}
+
+// AuthenticationQuery returns a query for the accounts of a host. The columns are the name, text
+// that changes with the account's login requirements, the number of passwords, and the hash in
+// MariaDB's placeholder method or "".
+func (f *Flavor) AuthenticationQuery(host string) string {
+	where := " WHERE Host = " + value.String(host)
+	if f.IsMariaDB() {
+		const placeholder = "(JSON_VALUE(Priv, '$.plugin') <=> 'mysql_old_password')"
+		return "SELECT User, CONCAT_WS(',', JSON_EXTRACT(Priv, '$.plugin', '$.authentication_string', '$.auth_or', " +
+			"'$.ssl_type'), JSON_VALUE(Priv, '$.password_last_changed') = 0), " +
+			"GREATEST(IFNULL(JSON_LENGTH(Priv, '$.auth_or'), 1), 1) - " + placeholder + ", IF(" + placeholder +
+			", JSON_VALUE(Priv, '$.authentication_string'), '') FROM mysql.global_priv" + where
+	}
+	count := "1"
+	if f.MaxPasswords() > 1 {
+		count = "1 + IFNULL(JSON_CONTAINS_PATH(User_attributes, 'one', '$.additional_password'), 0)"
+	}
+	return "SELECT User, CONCAT_WS(',', plugin, HEX(authentication_string), password_expired, ssl_type), " + count +
+		", '' FROM mysql.user" + where
+}
+
+// PlaceholderHash is the hash in the MariaDB authentication method that absorbs SET PASSWORD. No
+// password has it, and secure_auth rejects the method.
+const PlaceholderHash = "ffffffffffffffff"
+
+// PasswordOptions modifies SetPasswords.
+type PasswordOptions struct {
+	// Protect keeps the account's own sessions from replacing the passwords. On MariaDB it needs
+	// secure_auth.
+	Protect bool
+	// Plain sends passwords to MariaDB instead of hashes, as its validation plugins require. The
+	// process list shows them.
+	Plain bool
+}
+
+// SetPasswords returns the statements that make an account accept exactly the given passwords, of
+// which there are one to MaxPasswords. A password that is kept works throughout.
+func (f *Flavor) SetPasswords(a Account, passwords []string, o PasswordOptions) []string {
+	alter := "ALTER USER " + a.name()
+	if f.IsMariaDB() {
+		var methods []string
+		if o.Protect {
+			methods = append(methods, "mysql_old_password USING '"+PlaceholderHash+"'")
+		}
+		for _, p := range passwords {
+			once := sha1.Sum([]byte(p))
+			using := fmt.Sprintf("'*%X'", sha1.Sum(once[:]))
+			if o.Plain || p == "" {
+				using = "PASSWORD(" + value.String(p) + ")"
+			}
+			methods = append(methods, f.AuthPlugin()+" USING "+using)
+		}
+		return []string{alter + " IDENTIFIED VIA " + strings.Join(methods, " OR ") + " PASSWORD EXPIRE NEVER"}
+	}
+	options := " PASSWORD EXPIRE NEVER"
+	if f.mysqlAtLeast(8, 0, 14) {
+		options += " PASSWORD HISTORY 0 PASSWORD REUSE INTERVAL 0 DAY"
+		if o.Protect {
+			options += " PASSWORD REQUIRE CURRENT"
+		}
+	}
+	out := []string{alter + " IDENTIFIED WITH " + f.AuthPlugin() + " BY " + value.String(passwords[0]) + options}
+	if len(passwords) > 1 {
+		return append(out, alter+" IDENTIFIED BY "+value.String(passwords[1])+" RETAIN CURRENT PASSWORD")
+	}
+	if f.MaxPasswords() > 1 {
+		out = append(out, alter+" DISCARD OLD PASSWORD")
+	}
+	return out
+}
+
+// IsLoginDenied reports whether a login error code means that the account is missing, has another
+// or an expired password, or may not use the database. For an unknown account, a server imitates a
+// random authentication plugin, which may be disabled.
+func IsLoginDenied(errno uint16) bool {
+	const database, password, authMode, oldFormat, noPlugin, noPassword = 1044, 1045, 1251, 1275, 1524, 1698
+	const mustChange, expired = 1820, 1862
+	return slices.Contains(
+		[]uint16{database, password, authMode, oldFormat, noPlugin, noPassword, mustChange, expired}, errno)
+}

@@ -1,0 +1,106 @@
+package privilege
+
+import (
+	"cmp"
+	"maps"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// Links lists the tables that the gateway uses on behalf of a statement on another table.
+type Links []link
+
+// link extends grants: any of `when` on `from` implies `gives` on `to`. If gives is 0, the matching
+// privileges are copied. Objects without a table link two whole keyspaces.
+type link struct {
+	from, to    grant.Object
+	when, gives grant.Privilege
+}
+
+// NewLinks finds the links in the vschemas, given as JSON by keyspace, and the routing rules.
+// Invalid parts link nothing.
+func NewLinks(vschemas map[string]string, rules string) Links {
+	inputs := make(map[string]vschema.Input, len(vschemas))
+	for name, text := range vschemas {
+		inputs[name] = vschema.Input{JSON: text}
+	}
+	cluster, _ := vschema.NewCluster(inputs, rules, 0)
+	object := func(t *vschema.Table) grant.Object { return grant.Object{Keyspace: t.Keyspace.Name, Table: t.Name} }
+	links := ruleLinks(rules)
+	for _, k := range cluster.Keyspaces() {
+		for _, t := range k.Tables() {
+			if t.Source != nil {
+				links = append(links, link{object(t.Source), object(t), DML | grant.Drop, 0})
+			}
+			for _, v := range t.ColumnVindexes {
+				if v.Lookup == nil {
+					continue
+				}
+				writes := grant.Update // MySQL requires it for FOR UPDATE
+				if v.Owned {
+					writes = DML
+					links = append(links, link{object(t), object(v.Lookup), grant.Drop, 0}) // for TRUNCATE
+				}
+				links = append(links, link{object(t), object(v.Lookup), DML, grant.Select},
+					link{object(t), object(v.Lookup), DML &^ grant.Select, writes})
+			}
+		}
+	}
+	return links
+}
+
+func ruleLinks(text string) (links Links) {
+	rules, err := vschema.ParseRules(text)
+	if err != nil {
+		return nil
+	}
+	object := func(name string) (o grant.Object) {
+		name, _, _ = strings.Cut(strings.ReplaceAll(name, "`", ""), "@")
+		o.Keyspace, o.Table, _ = strings.Cut(name, ".")
+		return o
+	}
+	for _, r := range rules.Rules {
+		if r.FromKeyspace != "" && r.ToKeyspace != "" {
+			links = append(links, link{object(r.FromKeyspace), object(r.ToKeyspace), DML, 0})
+		}
+		for _, target := range r.ToTables {
+			from, to := object(r.FromTable), object(target)
+			if from.Table == "" || to.Table == "" {
+				continue
+			}
+			links = append(links, link{from, to, DML, 0})
+			if from.Table == to.Table { // a cutover reverses the rule, and must not wait for new grants
+				links = append(links, link{to, from, DML, 0})
+			}
+		}
+	}
+	return links
+}
+
+// extend returns grants with all that the links add, also through other links.
+func (links Links) extend(grants grant.Set) grant.Set {
+	out := maps.Clone(grants)
+	for grown := true; grown; {
+		grown = false
+		follow := func(l link) {
+			has := out.On(l.from.Keyspace, l.from.Table) & l.when
+			if p := cmp.Or(l.gives, has); has != 0 && l.to.Keyspace != "" && !out.On(l.to.Keyspace, l.to.Table).Has(p) {
+				out[l.to] |= p
+				grown = true
+			}
+		}
+		for _, l := range links {
+			if follow(l); l.from.Table != "" {
+				continue
+			}
+			for _, o := range out.Objects() {
+				if o.Keyspace == l.from.Keyspace {
+					follow(link{o, grant.Object{Keyspace: l.to.Keyspace, Table: o.Table}, l.when, 0})
+				}
+			}
+		}
+	}
+	return out
+}

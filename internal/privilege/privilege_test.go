@@ -1,0 +1,76 @@
+package privilege
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+)
+
+// TestDerivationIsStable pins what gateways and agents of different releases must agree on.
+func TestDerivationIsStable(t *testing.T) {
+	grants := grant.Set{{Keyspace: "shop", Table: "t"}: grant.Select | grant.Insert, {Keyspace: "other"}: grant.Drop}
+	a := ForUser(grant.Name{User: "reports", Host: "%"}, grants, "shop", nil)
+	password := credentials.Login{Password: "secret"}.Derive(a.Name, a.Version()).Secret()
+	if a.Name != "plr_u_reports_544b2z3jfjjdmb55" || password != "eb3538aec3cacad0a2a8f9fb2acb0f8f0b573ac2-aA1" {
+		t.Errorf("got %s with password %s", a.Name, password)
+	}
+}
+
+func TestLinks(t *testing.T) {
+	links := NewLinks(map[string]string{
+		"old": "", "main": `{"tables": {"idx": {}, "currency": {}}}`,
+		"shop": `{"sharded": true, "vindexes": {"hash": {"type": "hash"}, "by": {"type": "lookup_unique", "owner": "t",
+			"params": {"table": "main.idx", "from": "c", "to": "keyspace_id"}}}, "tables": {
+			"currency": {"type": "reference", "source": "main.currency"},
+			"t": {"column_vindexes": [{"column": "id", "name": "hash"}, {"column": "c", "name": "by"}]}}}`,
+	}, `{"rules": [{"from_table": "old.t", "to_tables": ["shop.t"]}]}`)
+	for _, c := range []struct {
+		from, to  string
+		has, want grant.Privilege
+	}{
+		{"shop.t", "main.idx", grant.Select, grant.Select},
+		{"shop.t", "main.idx", grant.Insert, DML},
+		{"shop.t", "main.idx", grant.Drop, grant.Drop},
+		{"shop.t", "main.idx", grant.Alter, 0},
+		{"old.", "shop.t", grant.KeyspaceLevel, DML},
+		{"old.", "shop.currency", grant.KeyspaceLevel, 0},
+		{"old.t", "main.idx", grant.Select, grant.Select},
+		{"main.currency", "shop.currency", grant.Update, grant.Update},
+		{"shop.currency", "main.currency", DML, 0},
+		{"main.idx", "shop.t", DML, 0},
+	} {
+		var from, to grant.Object
+		from.Keyspace, from.Table, _ = strings.Cut(c.from, ".")
+		to.Keyspace, to.Table, _ = strings.Cut(c.to, ".")
+		if got := links.extend(grant.Set{from: c.has}).On(to.Keyspace, to.Table); got != c.want {
+			t.Errorf("%s on %s gives %s on %s, want %s", c.has, c.from, got, c.to, c.want)
+		}
+	}
+}
+
+func FuzzDefiner(f *testing.F) {
+	mode := parse.Mode{Version: 90700}
+	for sql, want := range map[string]string{
+		"CREATE DEFINER=`a`@`%` VIEW v":                      "CREATE DEFINER=X  VIEW v",
+		"create or replace definer = 'a'@'h' event e":        "create or replace definer = X  event e",
+		"/*!50003 CREATE*/ /*!50017 DEFINER=a@h*/ TRIGGER t": "/*!50003 CREATE*/ /*!50017 DEFINER=X */ TRIGGER t",
+		"CREATE DEFINER = CURRENT_USER VIEW v":               "",
+		"CREATE VIEW v AS SELECT definer = a FROM t":         "",
+	} {
+		f.Add([]byte(sql))
+		if d, ok := FindDefiner([]byte(sql), mode); ok != (want != "") ||
+			ok && string(d.Replace([]byte(sql), "X")) != want {
+			f.Errorf("%s: got %+v, %t", sql, d, ok)
+		}
+	}
+	f.Fuzz(func(t *testing.T, sql []byte) {
+		if d, ok := FindDefiner(sql, mode); ok {
+			if _, again := FindDefiner(d.Replace(sql, "CURRENT_USER"), mode); again { // the gateway would loop
+				t.Errorf("%q still names a definer", sql)
+			}
+		}
+	})
+}

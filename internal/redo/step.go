@@ -1,0 +1,101 @@
+package redo
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// The accounts that run application statements have no privileges on the sidecar tables. They reach
+// them through a procedure that requires a proof from a gateway or an agent.
+
+// The procedures. CommitProcedure and RecoveryProcedure both have StepDefinition, but only the
+// definer of the latter can write to a read-only server.
+const (
+	CommitProcedure   = "_pelorus.commit_step"
+	RecoveryProcedure = "_pelorus.recovery_step"
+	ProofProcedure    = "_pelorus.check_proof"
+)
+
+// KeysRow names the row of _pelorus.meta with the one or two keys that a server accepts, one after
+// the other.
+const KeysRow = "commit_keys"
+
+// NoRecord is the error number of Steps.Lock and Steps.Delete if the record does not exist.
+const NoRecord = 1032
+
+// Steps builds the calls for one server connection. They fail on any other.
+type Steps struct {
+	Procedure string
+	Key       []byte // see the function Key
+	ConnID    uint32
+}
+
+// Lock returns the call that locks a record. If another session holds the lock, it fails at once
+// with NoWaitMySQL or NoWaitMariaDB, except on MySQL 5.7, where it waits.
+func (s Steps) Lock(txnID string) string {
+	// MariaDB allows no NOWAIT in a procedure.
+	return "/*M!100300 SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ " + s.call("lock", txnID, "")
+}
+
+// Delete returns the call that does the work of DeleteRecord.
+func (s Steps) Delete(txnID string) string { return s.call("delete", txnID, "") }
+
+// Decide returns the call that does the work of InsertDecision with Commit.
+func (s Steps) Decide(txnID string, participants []string) string {
+	return s.call("decide", txnID, strings.Join(participants, ","))
+}
+
+// call computes the proof as a nested hash, because the servers have no HMAC function.
+func (s Steps) call(step, txnID, participants string) string {
+	inner := sha256.Sum256(fmt.Appendf(nil, "%s%d:%X:%X:%X", s.Key, s.ConnID, step, txnID, participants))
+	return fmt.Sprintf("CALL %s(x'%x', x'%x', x'%x', x'%x')", s.Procedure, step, txnID, participants,
+		sha256.Sum256(slices.Concat(s.Key, inner[:])))
+}
+
+const stepParameters = "(step varbinary(8), id varbinary(64), shards longblob, proof varbinary(32)) "
+
+// StepDefinition returns the parameter list and body of CommitProcedure and RecoveryProcedure.
+func StepDefinition() string {
+	const record = " FROM " + redoTable + " WHERE txn_id = id AND seq = 0"
+	return stepParameters + "BEGIN DECLARE n int DEFAULT 1; CALL " + ProofProcedure + "(step, id, shards, proof); " +
+		"CASE step WHEN 'decide' THEN INSERT INTO " + decisionTable +
+		" (txn_id, state, participants) VALUES (id, 'commit', shards); " +
+		"WHEN 'delete' THEN DELETE" + record + "; SET n = ROW_COUNT(); " +
+		"WHEN 'lock' THEN SELECT COUNT(*) INTO n" + record +
+		" LIMIT 1 FOR UPDATE /*!80001 NOWAIT */; " +
+		"END CASE; IF n <> 1 THEN " + signal(NoRecord, "the redo record does not exist") + " END IF; END"
+}
+
+// ProofDefinition returns the parameter list and body of ProofProcedure. Its definer must lack the
+// UPDATE privilege.
+func ProofDefinition(mariaDB bool) string {
+	const meta, accessDenied = "_pelorus.meta", 1227
+	const tableDenied = "1142, 1290" // by privileges or by read_only
+	deny := signal(accessDenied, "Access denied; the proof does not match the app password of this server")
+	body := "BEGIN DECLARE k varbinary(64); DECLARE message longblob DEFAULT " +
+		"CONCAT(CONNECTION_ID() & 4294967295, ':', HEX(step), ':', HEX(id), ':', HEX(shards)); "
+	if mariaDB {
+		// Any user can rename a temporary table so that it hides one of these. Only a temporary
+		// table lets the UPDATE pass.
+		genuine := func(table, column string) string {
+			return "BEGIN DECLARE EXIT HANDLER FOR " + tableDenied + " BEGIN END; UPDATE " + table + " SET " + column +
+				" = '' WHERE 0; " + signal(accessDenied, "Access denied; a temporary table hides "+table) + " END; "
+		}
+		body += genuine(meta, "name") + "IF step = 'decide' THEN " + genuine(decisionTable, "txn_id") + "ELSE " +
+			genuine(redoTable, "txn_id") + "END IF; "
+	}
+	matches := func(key string) string {
+		return "proof = UNHEX(SHA2(CONCAT(" + key + ", UNHEX(SHA2(CONCAT(" + key + ", message), 256))), 256))"
+	}
+	read := "SELECT MAX(value) INTO k FROM " + meta + " WHERE name = '" + KeysRow + "' LIMIT 1"
+	ifWrong := "; IF (" + matches("LEFT(k, 32)") + " OR " + matches("RIGHT(k, 32)") + ") IS NOT TRUE THEN "
+	// The transaction's snapshot may be older than the key. A locking read sees the newest row.
+	return stepParameters + body + read + ifWrong + read + " LOCK IN SHARE MODE" + ifWrong + deny +
+		" END IF; END IF; END"
+}
+
+func signal(errno int, text string) string {
+	return fmt.Sprintf("SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = %d, MESSAGE_TEXT = '%s';", errno, text)
+}

@@ -1,0 +1,141 @@
+package access
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/rsa"
+	"encoding/base64"
+	"encoding/json"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+	"github.com/coreos/go-oidc/v3/oidc/oidctest"
+
+	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+)
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func eventually(t *testing.T, what string, cond func() bool) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	if retry.Poll(ctx, 20*time.Millisecond, func() (bool, error) { return cond(), nil }) != nil {
+		t.Fatalf("timed out waiting until %s", what)
+	}
+}
+
+func openFile(t *testing.T, edit func(*File)) (path string, _ *Tokens) {
+	path = filepath.Join(t.TempDir(), "access.yaml")
+	must(t, EditFile(path, func(f *File) error { edit(f); return nil }))
+	tokens, err := OpenTokens(path, "", slog.New(slog.DiscardHandler))
+	must(t, err)
+	return path, tokens
+}
+
+func who(t *testing.T, tokens *Tokens, token string) string {
+	id, _ := tokens.authenticate(t.Context(), token)
+	return id.String()
+}
+
+func TestRevocation(t *testing.T) {
+	var ann, bob, expired string
+	path, tokens := openFile(t, func(f *File) {
+		ann, bob = f.Add("ann", certs.Admin, time.Time{}), f.Add("bob", certs.Viewer, time.Now().Add(time.Hour))
+		expired = f.Add("old", certs.Admin, time.Now())
+	})
+	for token, want := range map[string]string{
+		ann: "admin:ann", bob: "viewer:bob", expired: "anonymous", hash(ann): "anonymous",
+	} {
+		if got := who(t, tokens, token); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+	log := audit.New(slog.New(slog.DiscardHandler))
+	feed := NewGuard(nil, ControlRules(), tokens, log).Wrap(
+		http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			must(t, EditFile(path, func(f *File) error { f.Remove("ann"); return nil }))
+			eventually(t, "the running call is canceled", func() bool { return r.Context().Err() != nil })
+		}))
+	req := httptest.NewRequest(http.MethodPost, "http://localhost/pelorus.control.v1.ReshardService/WatchChanges", nil)
+	req.Header.Set("Authorization", "Bearer "+ann)
+	feed.ServeHTTP(httptest.NewRecorder(), req)
+	feed.ServeHTTP(httptest.NewRecorder(), req)
+	if e := log.Recent(); len(e) != 2 || e[0].Result != audit.Denied || e[1].Actor != "admin:ann" {
+		t.Errorf("audit log: %v", e)
+	}
+	must(t, os.WriteFile(path, []byte("tokns: []"), 0o600))
+	eventually(t, "an invalid file admits no token", func() bool { return who(t, tokens, bob) == "anonymous" })
+}
+
+func TestOIDC(t *testing.T) {
+	key, err := rsa.GenerateKey(rand.Reader, 2048)
+	must(t, err)
+	issuer := &oidctest.Server{
+		PublicKeys: []oidctest.PublicKey{{PublicKey: key.Public(), KeyID: "k", Algorithm: oidc.RS256}},
+	}
+	srv := httptest.NewTLSServer(issuer)
+	defer srv.Close()
+	issuer.SetIssuer(srv.URL)
+	ca := filepath.Join(t.TempDir(), "ca.pem")
+	must(t, os.WriteFile(ca, certs.Encode(srv.Certificate()), 0o600))
+	_, tokens := openFile(t, func(f *File) {
+		f.OIDC = &OIDC{
+			Issuer: srv.URL, Audience: "pelorus", CAFile: ca, NameClaim: "email",
+			Roles: map[string]certs.Role{"dev": certs.Viewer, "dba": certs.Admin},
+		}
+	})
+	sign := func(claim string, value any) string {
+		claims := map[string]any{
+			"iss": srv.URL, "aud": "pelorus", "exp": time.Now().Add(time.Hour).Unix(), "email": "a@b",
+			"email_verified": true, "groups": []string{"dev", "dba"},
+		}
+		claims[claim] = value
+		text, err := json.Marshal(claims)
+		must(t, err)
+		return oidctest.SignIDToken(key, "k", oidc.RS256, string(text))
+	}
+	admin, viewer := sign("sub", "1"), sign("groups", "dev")
+	if a, v := who(t, tokens, admin), who(t, tokens, viewer); a != "admin:oidc/a@b" || v != "viewer:oidc/a@b" {
+		t.Errorf("got %s and %s", a, v)
+	}
+	parts := strings.Split(admin, ".")
+	for name, token := range map[string]string{
+		"audience": sign("aud", "other"), "issuer": sign("iss", "https://other"), "expired": sign("exp", 1),
+		"unmapped group": sign("groups", "admin"), "unverified email": sign("email_verified", false),
+		"signature": parts[0] + "." + parts[1] + "." + strings.Split(viewer, ".")[2],
+		"unsigned":  base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"none"}`)) + "." + parts[1] + ".",
+	} {
+		if got := who(t, tokens, token); got != "anonymous" {
+			t.Errorf("%s: accepted as %s", name, got)
+		}
+	}
+}
+
+func FuzzParseFile(f *testing.F) {
+	f.Add("tokens: [{name: a, role: control, sha256: " + hash("a") + "}]")
+	f.Add("oidc: {issuer: 'https://a', audience: b, roles: {c: admin}}")
+	f.Fuzz(func(t *testing.T, text string) {
+		file, err := ParseFile([]byte(text))
+		for _, token := range file.Tokens {
+			if err == nil && !slices.Contains(certs.UserRoles(), token.Role) {
+				t.Errorf("a token has role %q", token.Role)
+			}
+		}
+	})
+}

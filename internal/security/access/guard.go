@@ -1,0 +1,185 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"path"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"connectrpc.com/connect"
+	"golang.org/x/time/rate"
+
+	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/transport"
+)
+
+// Anonymous denials are audited at a limited rate, so that a flood cannot displace other entries.
+const denialsPerSecond, denialBurst = 2, 200
+
+// Guard applies Rules to the requests of one listener.
+type Guard struct {
+	node   *transport.Node
+	rules  Rules
+	tokens *Tokens
+	audit  *audit.Log
+
+	denials *rate.Limiter
+	omitted atomic.Int64
+}
+
+// NewGuard returns a Guard. If tokens is nil, only certificates authenticate a caller. Unless node
+// requires TLS, a caller without one may then do everything.
+func NewGuard(node *transport.Node, rules Rules, tokens *Tokens, log *audit.Log) *Guard {
+	return &Guard{
+		node: node, rules: rules, tokens: tokens, audit: log, denials: rate.NewLimiter(denialsPerSecond, denialBurst),
+	}
+}
+
+// request is what the Guard knows about an admitted request.
+type request struct {
+	caller certs.Identity
+	// entry is completed by Interceptor. It is nil for a request that is not audited.
+	entry *audit.Entry
+}
+
+type requestKey struct{}
+
+// Caller returns the identity behind a request that a Guard has admitted.
+func Caller(ctx context.Context) certs.Identity {
+	r, _ := ctx.Value(requestKey{}).(request)
+	return r.caller
+}
+
+// Wrap returns a handler that passes only authorized requests to h.
+func (g *Guard) Wrap(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		rule, known := g.rules[r.URL.EscapedPath()]
+		caller, err := g.admit(r, rule, known)
+		entry := audit.Entry{Actor: caller.String(), Peer: r.RemoteAddr, Action: action(r), Object: "cluster"}
+		switch {
+		case err != nil:
+			g.recordDenial(entry, caller, err)
+			deny(w, r, rule, err)
+			return
+		case !known:
+			http.NotFound(w, r)
+			return
+		}
+		admitted := request{caller: caller}
+		if !rule.Public && !rule.Quiet {
+			admitted.entry = &entry
+		}
+		ctx, cancel := context.WithCancel(context.WithValue(r.Context(), requestKey{}, admitted))
+		defer cancel()
+		if admitted.entry == nil {
+			h.ServeHTTP(w, r.WithContext(ctx))
+			return
+		}
+		if token := tokenOf(r, rule); token != "" && g.tokens != nil {
+			go g.tokens.cancelWhenRevoked(ctx, token, cancel)
+		}
+		status := &statusWriter{ResponseWriter: w}
+		defer func() { // also if h aborts with a panic
+			entry.Result = cmp.Or(entry.Result, status.result())
+			g.audit.Record(entry)
+		}()
+		h.ServeHTTP(status, r.WithContext(ctx))
+	})
+}
+
+// action returns the name of a procedure, or else the path.
+func action(r *http.Request) string {
+	if service, method := path.Split(r.URL.Path); strings.Contains(service, ".") {
+		return method
+	}
+	return r.URL.Path
+}
+
+func (g *Guard) admit(r *http.Request, rule Rule, known bool) (certs.Identity, *connect.Error) {
+	// A browser adds an Origin to every POST. etcd clients may therefore use any name for a member.
+	etcdClient := strings.HasPrefix(r.URL.Path, "/etcdserverpb.") && r.ProtoMajor == 2 &&
+		r.Method == http.MethodPost && r.Header["Origin"] == nil
+	if err := g.node.CheckHeaders(r); err != nil && !etcdClient {
+		return certs.Identity{}, connect.NewError(connect.CodePermissionDenied, err)
+	}
+	if rule.Public {
+		return certs.Identity{}, nil
+	}
+	caller, err := g.authenticate(r, rule)
+	if err != nil {
+		return caller, connect.NewError(connect.CodeUnauthenticated, err)
+	}
+	if caller.Role != "" && known && !slices.Contains(rule.Roles, caller.Role) {
+		return caller, connect.NewError(connect.CodePermissionDenied,
+			fmt.Errorf("%s may not call %s, which needs one of the roles %v", caller, action(r), rule.Roles))
+	}
+	return caller, nil
+}
+
+// authenticate returns the anonymous identity without an error only if no authentication applies.
+func (g *Guard) authenticate(r *http.Request, rule Rule) (none certs.Identity, _ error) {
+	peer, token := transport.PeerOf(r.Context()), tokenOf(r, rule)
+	required := g.node.Mode() == transport.Required
+	switch {
+	case peer.Err != nil:
+		return none, fmt.Errorf("the client certificate is not accepted: %w", peer.Err)
+	case required && !peer.TLS && !(rule.Page && transport.IsLoopback(r.RemoteAddr)):
+		return none, errors.New("this port requires TLS and authentication")
+	case token != "" && g.tokens != nil:
+		id, err := g.tokens.authenticate(r.Context(), token)
+		if exposed := rule.Page && r.URL.Query().Has("token") || required && !peer.TLS; err == nil && exposed &&
+			id.Role != certs.Viewer {
+			return none, errors.New("only a viewer's token is accepted in a URL or without TLS")
+		}
+		return id, err
+	case peer.Cert != nil:
+		return peer.Identity, nil
+	case g.tokens != nil:
+		return none, errors.New("a token or client certificate is required")
+	case required:
+		return none, errors.New("a client certificate is required")
+	}
+	return none, nil
+}
+
+// tokenOf returns the token in a page's URL, the bearer token or the basic auth password.
+func tokenOf(r *http.Request, rule Rule) string {
+	if rule.Page && r.URL.Query().Has("token") {
+		return r.URL.Query().Get("token")
+	}
+	if scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(scheme, "Bearer") {
+		return token
+	}
+	_, password, _ := r.BasicAuth()
+	return password
+}
+
+func (g *Guard) recordDenial(e audit.Entry, caller certs.Identity, err *connect.Error) {
+	if caller.Role == "" && !g.denials.Allow() {
+		g.omitted.Add(1)
+		return
+	}
+	e.Result, e.Detail = audit.Denied, err.Message()
+	if n := g.omitted.Swap(0); n > 0 {
+		e.Detail += fmt.Sprintf(" (%d earlier anonymous denials were not logged)", n)
+	}
+	g.audit.Record(e)
+}
+
+// deny writes err in the protocol of the request.
+func deny(w http.ResponseWriter, r *http.Request, rule Rule, err *connect.Error) {
+	if err.Code() == connect.CodeUnauthenticated {
+		// The next connection may have a renewed certificate.
+		w.Header().Set("Connection", "close")
+		if rule.Page {
+			w.Header().Set("WWW-Authenticate", `Basic realm="pelorus"`)
+		}
+	}
+	_ = connect.NewErrorWriter().Write(w, r, err) // the client may have disconnected
+}

@@ -1,0 +1,133 @@
+// Package access authenticates and authorizes the HTTP requests of control nodes, agents and
+// gateways, and writes them to the audit log. A path without a rule is not served.
+package access
+
+import (
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+)
+
+// Rule says who may request a path.
+type Rule struct {
+	// Public paths need no identity. Other paths need one of Roles.
+	Public bool
+	Roles  []certs.Role
+	// Quiet marks frequent requests that expose no row data. They are audited only if denied.
+	Quiet bool
+	// Page marks a web page. It accepts a viewer's token in the URL, and without TLS from loopback.
+	Page bool
+}
+
+// Rules maps exact paths to rules.
+type Rules map[string]Rule
+
+func (r Rules) add(prefix string, rule Rule, names string) {
+	for name := range strings.FieldsSeq(names) {
+		r[prefix+name] = rule
+	}
+}
+
+func allow(roles ...certs.Role) Rule { return Rule{Roles: roles} }
+
+func quiet(roles ...certs.Role) Rule { return Rule{Roles: roles, Quiet: true} }
+
+func common() Rules {
+	return Rules{"/healthz": {Public: true}, "/metrics": {Public: true}, "/security": quiet(certs.Control, certs.Admin)}
+}
+
+// ControlRules returns the rules of a control node. A viewer sees state but no row data. An
+// operator keeps the cluster available. Only an admin can read rows, run SQL, change users, or drop
+// data.
+func ControlRules() Rules {
+	r := common()
+	r["/audit"] = quiet(certs.Admin)
+	r["/"] = Rule{Roles: certs.UserRoles(), Quiet: true, Page: true}
+	for _, s := range []struct{ service, viewer, operator, admin string }{{
+		service: "Cluster",
+		viewer:  "GetStatus RunDoctor GetVersion GetRoutingRules",
+		admin:   "ApplyRoutingRules",
+	}, {
+		service:  "Keyspace",
+		viewer:   "ListKeyspaces GetKeyspace GetVSchema GetSchema",
+		operator: "Verify",
+		admin:    "CreateKeyspace UpdateKeyspace DeleteKeyspace ApplyVSchema ApplySchema",
+	}, {
+		service:  "Shard",
+		viewer:   "ListShards GetShard",
+		operator: "CreateShard InitShard ReparentPlanned ReparentEmergency RetryTransaction",
+		admin:    "UpdateShard DeleteShard ListTransactions DiscardTransaction",
+	}, {
+		service:  "Fleet",
+		viewer:   "ListTablets GetTablet GetTabletStatus ListErrant",
+		operator: "SetTabletType UpdateTablet StartTablet StopTablet DeleteTablet CloneTablet",
+		admin:    "ReadErrant",
+	}, {
+		service:  "User",
+		operator: "ListConnections KillConnections",
+		admin:    "ListUsers SetUser DeleteUser RenameUser ChangeGrants",
+	}, {
+		service:  "Workflow",
+		viewer:   "ListWorkflows GetWorkflow",
+		operator: "PauseWorkflow ResumeWorkflow",
+		admin:    "CancelWorkflow",
+	}, {
+		service:  "Orchestrator",
+		viewer:   "ListRecoveries GetRecovery ListFindings GetPolicy",
+		operator: "AcknowledgeRecovery SetMode StartMaintenance EndMaintenance",
+	}, {
+		service:  "Reshard",
+		viewer:   "GetReshard ListStreams",
+		operator: "CreateReshard PauseReshard ResumeReshard VerifyReshard SwitchTraffic ReverseTraffic",
+		admin: "CreateMoveTables CreateMaterialize BackfillLookup CompleteReshard CancelReshard FindOrphans " +
+			"WatchChanges",
+	}, {
+		service: "Topology",
+		admin:   "ExportTopology ImportTopology ResumeTopology",
+	}} {
+		prefix := "/pelorus.control.v1." + s.service + "Service/"
+		r.add(prefix, quiet(certs.UserRoles()...), s.viewer)
+		r.add(prefix, allow(certs.Operator, certs.Admin), s.operator)
+		r.add(prefix, allow(certs.Admin), s.admin)
+	}
+	return r
+}
+
+// AgentRules returns the rules of an agent. Other agents may read its status, request lease grants
+// and clone its data. A gateway may call nothing.
+func AgentRules() Rules {
+	const service = "/pelorus.tablet.v1.TabletService/"
+	r := common()
+	r.add(service, quiet(certs.Control, certs.Admin, certs.Tablet), "GetFullStatus WatchStatus")
+	r.add(service, quiet(certs.Tablet), "ConfirmLeadership")
+	r.add(service, allow(certs.Tablet), "SendData")
+	r.add(service, quiet(certs.Control, certs.Admin), "WaitPosition GetSchema ListErrant")
+	r.add(service, allow(certs.Control, certs.Admin), `StartServer StopServer Promote Demote UndoDemote SetSource
+		StopReceiver StartReceiver FenceServer SetSemiSync ExecuteSql ListTransactions RetryTransaction
+		DiscardTransaction SaveErrant ReadErrant Clone InstallClone AbandonClone SetDivergence ReassignDefiners`)
+	r["/pelorus.change.v1.ChangeService/ReadChanges"] = allow(certs.Control, certs.Admin)
+	return r
+}
+
+// GatewayRules returns the rules of a gateway's HTTP port.
+func GatewayRules() Rules {
+	r := common()
+	r["/debug/pprof/"] = allow(certs.Admin)
+	r.add("/debug/pprof/", allow(certs.Admin), "profile trace heap allocs goroutine block mutex threadcreate")
+	return r
+}
+
+// TopoRules returns the rules of the embedded etcd's client port. Package topo/acl further limits
+// the keys and leases of agents and gateways.
+func TopoRules() Rules {
+	r := common()
+	delete(r, "/healthz")
+	r["/health"] = Rule{Public: true}
+	r.add("/etcdserverpb.", quiet(certs.Control, certs.Admin, certs.Tablet, certs.Gateway), `KV/Range KV/Txn Watch/Watch
+		Lease/LeaseGrant Lease/LeaseKeepAlive Lease/LeaseRevoke Lease/LeaseTimeToLive`)
+	r.add("/etcdserverpb.", allow(certs.Admin), `KV/Put KV/DeleteRange KV/Compact Lease/LeaseLeases
+		Cluster/MemberAdd Cluster/MemberRemove Cluster/MemberUpdate Cluster/MemberList Cluster/MemberPromote
+		Maintenance/Alarm Maintenance/Status Maintenance/Defragment Maintenance/Hash Maintenance/HashKV
+		Maintenance/Snapshot Maintenance/MoveLeader Maintenance/Downgrade`)
+	return r
+}

@@ -1,0 +1,101 @@
+package access
+
+import (
+	"bytes"
+	"context"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/reload"
+)
+
+const minTokenBytes, maxTokenBytes = 16, 4096
+
+var errBadToken = errors.New("the token is unknown, revoked or expired")
+
+// Tokens authenticates bearer tokens. It reloads its files, and accepts no token while they are
+// invalid.
+type Tokens struct{ files *reload.Value[*identities] }
+
+type identities struct {
+	tokens   []Token
+	provider *provider // nil without OIDC
+}
+
+// OpenTokens loads a File and a file that holds one admin token in plaintext. Either path may be
+// empty. It returns nil if both are.
+func OpenTokens(accessFile, tokenFile string, log *slog.Logger) (*Tokens, error) {
+	if accessFile == "" && tokenFile == "" {
+		return nil, nil
+	}
+	if st, err := os.Stat(accessFile); err == nil && st.Mode()&0o002 != 0 {
+		return nil, fmt.Errorf("all users can write the access file %s; run chmod 600 on it", accessFile)
+	}
+	files, err := reload.New(log, func(files [][]byte) (*identities, error) {
+		f, err := ParseFile(files[0])
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", accessFile, err)
+		}
+		ids := &identities{tokens: f.Tokens}
+		if token := bytes.TrimSpace(files[1]); tokenFile != "" {
+			if len(token) < minTokenBytes || len(token) > maxTokenBytes {
+				return nil, fmt.Errorf("the token in %s must be %d to %d bytes long",
+					tokenFile, minTokenBytes, maxTokenBytes)
+			}
+			ids.tokens = append(ids.tokens, Token{Name: "token-file", Role: certs.Admin, SHA256: hash(string(token))})
+		}
+		if f.OIDC != nil {
+			ids.provider, err = newProvider(*f.OIDC)
+		}
+		return ids, err
+	}, accessFile, tokenFile)
+	if err != nil {
+		return nil, fmt.Errorf("load the API tokens: %w", err)
+	}
+	return &Tokens{files}, nil
+}
+
+func (t *Tokens) authenticate(ctx context.Context, token string) (certs.Identity, error) {
+	ids, err := t.files.Current()
+	if err != nil {
+		return certs.Identity{}, errors.New("the control node cannot load its tokens; see its log")
+	}
+	if id, ok := ids.lookup(token); ok {
+		return id, nil
+	}
+	if ids.provider != nil && strings.Count(token, ".") == 2 {
+		return ids.provider.authenticate(ctx, token)
+	}
+	return certs.Identity{}, errBadToken
+}
+
+func (ids *identities) lookup(token string) (certs.Identity, bool) {
+	sum := []byte(hash(token))
+	for _, t := range ids.tokens {
+		if subtle.ConstantTimeCompare(sum, []byte(t.SHA256)) == 1 &&
+			(t.Expires.IsZero() || time.Now().Before(t.Expires)) {
+			return certs.Identity{Role: t.Role, Name: t.Name}, true
+		}
+	}
+	return certs.Identity{}, false
+}
+
+// cancelWhenRevoked ends a running call, such as a change feed, once its token is revoked, expires
+// or changes role. It leaves OIDC tokens alone, which are often shorter-lived than a schema change.
+func (t *Tokens) cancelWhenRevoked(ctx context.Context, token string, cancel func()) {
+	ids, _ := t.files.Current()
+	first, listed := ids.lookup(token)
+	for listed && retry.Sleep(ctx, reload.Interval) == nil {
+		ids, _ = t.files.Current()
+		if id, _ := ids.lookup(token); id != first {
+			cancel()
+		}
+	}
+}

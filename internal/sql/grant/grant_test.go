@@ -1,0 +1,82 @@
+package grant
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+func TestHosts(t *testing.T) {
+	client, previous := netip.MustParseAddr("::ffff:127.0.0.1"), 0
+	for _, host := range []string{
+		"%", "127.%", "127.0.0._", "127.0.0.0/8", "127.0.0.0/255.255.0.0", "localhost", "127.0.0.1",
+	} {
+		rank := MatchHost(host, client)
+		if !ValidHost(host) || rank <= previous {
+			t.Errorf("%s: valid %v, rank %d after %d", host, ValidHost(host), rank, previous)
+		}
+		previous = rank
+	}
+	for host, valid := range map[string]bool{
+		"127.0.0.10": true, "127.0.0.1_": true, "::1": true, "fe80:%": true, "2001:db8::/32": true, "10.0.0.0/8": true,
+		"": false, "*": false, "%.example.com": false, "127.0.0.1/8": false, "127.0.0.0/255.0.255.0": false,
+		"127.0.0": false,
+	} {
+		if ValidHost(host) != valid || MatchHost(host, client) != 0 {
+			t.Errorf("%q: valid %v, rank %d", host, ValidHost(host), MatchHost(host, client))
+		}
+	}
+}
+
+var refused = map[string]errcode.Code{
+	"CREATE USER u IDENTIFIED BY 'hunter2' PASSWORD EXPIRE":        errcode.AccountManaged,
+	"CREATE USER u REQUIRE SUBJECT 'x'":                            errcode.AccountManaged,
+	"CREATE USER u WITH MAX_QUERIES_PER_HOUR 5":                    errcode.AccountManaged,
+	"CREATE USER u IDENTIFIED BY RANDOM PASSWORD":                  errcode.AccountManaged,
+	"ALTER USER u IDENTIFIED BY 'hunter2' RETAIN CURRENT PASSWORD": errcode.AccountManaged,
+	"GRANT ALL ON k.* TO u IDENTIFIED BY 'hunter2'":                errcode.AccountManaged,
+	"GRANT SELECT (c) ON k.t TO u":                                 errcode.AccountManaged,
+	"GRANT EXECUTE ON PROCEDURE k.p TO u":                          errcode.AccountManaged,
+	"GRANT SELECT ON `k%`.* TO u":                                  errcode.AccountManaged,
+	"GRANT FILE ON *.* TO u":                                       errcode.AccountManaged,
+	"GRANT r TO u":                                                 errcode.AccountManaged,
+	"GRANT SELECT ON * TO u":                                       errcode.NoKeyspace,
+	"GRANT SELECT ON k.`` TO u":                                    errcode.SyntaxError,
+	"GRANT SELECT ON ``.* TO u":                                    errcode.SyntaxError,
+	"GRANT SELECT ON k.* TO u\x00@localhost":                       errcode.SyntaxError,
+	"CREATE USER u IDENTIFIED BY hunter2":                          errcode.SyntaxError,
+	"CREATE USER u IDENTIFIED BY ?":                                errcode.SyntaxError,
+}
+
+func TestParseRefuses(t *testing.T) {
+	for sql, code := range refused {
+		if _, err := Parse([]byte(sql), parse.Mode{}, Name{}, ""); !errcode.Has(err, code) ||
+			strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%s: %v, want %v", sql, err, code)
+		}
+	}
+}
+
+// FuzzParse also checks that the output of SHOW GRANTS grants the same again.
+func FuzzParse(f *testing.F) {
+	for sql := range refused {
+		f.Add(sql)
+	}
+	f.Add("GRANT ALL ON k.`a``b` TO 'o''x'@'10.%' WITH GRANT OPTION")
+	f.Fuzz(func(t *testing.T, sql string) {
+		st, err := Parse([]byte(sql), parse.Mode{}, Name{"me", AnyHost}, "k")
+		if err != nil || st.Verb != VerbGrant || st.Privileges == 0 || st.Targets[0].Name.User == "" ||
+			strings.Contains(st.Object.Keyspace, "\\") {
+			return
+		}
+		rows := Set{}.With(st.Object, st.Privileges).Statements(st.Targets[0].Name)
+		again, err := Parse([]byte(rows[len(rows)-1]), parse.Mode{}, Name{}, "")
+		if err != nil || again.Object != st.Object || again.Privileges != st.Privileges ||
+			again.Targets[0] != st.Targets[0] {
+			t.Errorf("%q became %q: %+v, %v", sql, rows, again, err)
+		}
+	})
+}

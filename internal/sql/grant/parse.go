@@ -1,0 +1,364 @@
+package grant
+
+import (
+	"encoding/hex"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+const maxStatementBytes = 64 << 10
+
+// Parse parses an account statement in the syntax of MySQL or MariaDB. self is the meaning of
+// CURRENT_USER, and keyspace completes unqualified objects. A clause that the gateway would not
+// enforce is an error. Errors have errcode codes and never quote a password.
+func Parse(src []byte, mode parse.Mode, self Name, keyspace string) (*Statement, error) {
+	if len(src) > maxStatementBytes {
+		return nil, errcode.New(errcode.StatementLimit, "bytes in an account statement", maxStatementBytes)
+	}
+	if !parse.Tokenizes(src, mode) {
+		return nil, errcode.New(errcode.SyntaxError, "cannot tokenize the statement")
+	}
+	p := &parser{src: src, tokens: parse.Lexemes(src, mode), self: self, keyspace: keyspace, mariaDB: mode.MariaDB}
+	p.statement()
+	for p.accept(";") {
+	}
+	if len(p.tokens) > 0 {
+		p.fail("the end of the statement")
+	}
+	if p.err != nil {
+		return nil, p.err
+	}
+	return &p.out, nil
+}
+
+// parser consumes tokens. After the first error it has none left, so loops end.
+type parser struct {
+	src      []byte
+	tokens   []parse.Lexeme
+	self     Name
+	keyspace string
+	mariaDB  bool
+	out      Statement
+	err      error
+}
+
+func (p *parser) stop(err error) {
+	if p.err == nil {
+		p.err, p.tokens = err, nil
+	}
+}
+
+func (p *parser) unsupported(what string) { p.stop(errcode.New(errcode.AccountManaged, what)) }
+
+// unsupportedClauses are valid on a server.
+var unsupportedClauses = []string{
+	"DEFAULT ROLE", "PASSWORD EXPIRE", "PASSWORD HISTORY", "PASSWORD REUSE", "PASSWORD REQUIRE",
+	"FAILED_LOGIN_ATTEMPTS", "PASSWORD_LOCK_TIME", "COMMENT", "ATTRIBUTE", "RETAIN CURRENT PASSWORD",
+	"DISCARD OLD PASSWORD", "RANDOM PASSWORD", "TO RANDOM", "AND IDENTIFIED", "CIPHER", "ISSUER", "SUBJECT", "USING",
+	"AS", "OR",
+}
+
+func (p *parser) fail(want string) {
+	for _, clause := range unsupportedClauses {
+		if p.accept(clause) {
+			p.unsupported("the clause " + clause)
+		}
+	}
+	p.stop(errcode.New(errcode.SyntaxError, fmt.Sprintf("expected %s at byte %d", want, p.peek().Start+1)))
+}
+
+func (p *parser) peek() parse.Lexeme {
+	if len(p.tokens) == 0 {
+		return parse.Lexeme{Span: parse.Span{Start: len(p.src), End: len(p.src)}}
+	}
+	return p.tokens[0]
+}
+
+func (p *parser) next() parse.Lexeme {
+	t := p.peek()
+	p.tokens = p.tokens[min(1, len(p.tokens)):]
+	return t
+}
+
+// startsWith reports whether the next token begins with one of the bytes.
+func (p *parser) startsWith(bytes string) bool {
+	return len(p.tokens) > 0 && strings.IndexByte(bytes, p.src[p.peek().Start]) >= 0
+}
+
+// accept consumes the first of the phrases that comes next. Spaces separate a phrase's tokens.
+func (p *parser) accept(phrases ...string) bool {
+	for _, phrase := range phrases {
+		words, n := strings.Fields(phrase), 0
+		for n < min(len(words), len(p.tokens)) && p.tokens[n].Word == words[n] {
+			n++
+		}
+		if n == len(words) {
+			p.tokens = p.tokens[n:]
+			return true
+		}
+	}
+	return false
+}
+
+func (p *parser) expect(phrase string) {
+	if !p.accept(phrase) {
+		p.fail(phrase)
+	}
+}
+
+func (p *parser) text() string {
+	if !p.startsWith(`'"`) || p.peek().Name != "" {
+		p.fail("a string")
+	}
+	return p.next().Value
+}
+
+func (p *parser) identifier() string {
+	if p.peek().Name == "" {
+		p.fail("a name")
+	}
+	return p.next().Name
+}
+
+func (p *parser) nameOrText() string {
+	if p.peek().Name != "" {
+		return p.next().Name
+	}
+	return p.text()
+}
+
+func (p *parser) number() uint32 {
+	n, err := strconv.ParseUint(string(p.peek().Text(p.src)), 10, 31)
+	if err != nil {
+		p.fail("a number")
+	}
+	p.next()
+	return uint32(n)
+}
+
+func (p *parser) account() Name {
+	if p.accept("CURRENT_USER ( )", "CURRENT_USER", "USER ( )") {
+		return p.self
+	}
+	n := Name{User: p.nameOrText(), Host: AnyHost}
+	if p.startsWith("@") {
+		n.Host = strings.ToLower(p.next().Variable)
+	}
+	return n
+}
+
+// targets parses a list of accounts. rest, if not nil, parses what follows each name.
+func (p *parser) targets(rest func(*Target)) {
+	for more := true; more; more = p.accept(",") {
+		t := Target{Name: p.account()}
+		if rest != nil {
+			rest(&t)
+		}
+		p.out.Targets = append(p.out.Targets, t)
+	}
+}
+
+// optionalFor parses [FOR account].
+func (p *parser) optionalFor() {
+	if p.out.Targets = []Target{{Name: p.self}}; p.accept("FOR") {
+		p.out.Targets[0].Name = p.account()
+	}
+}
+
+func (p *parser) statement() {
+	st := &p.out
+	switch st.OrReplace = p.accept("CREATE OR REPLACE USER"); {
+	case st.OrReplace, p.accept("CREATE USER"):
+		st.Verb, st.Lenient = VerbCreate, !st.OrReplace && p.accept("IF NOT EXISTS")
+		p.targets(p.identified)
+		p.options()
+	case p.accept("ALTER USER"):
+		st.Verb, st.Lenient = VerbAlter, p.accept("IF EXISTS")
+		p.targets(p.identified)
+		p.options()
+	case p.accept("DROP USER"):
+		st.Verb, st.Lenient = VerbDrop, p.accept("IF EXISTS")
+		p.targets(nil)
+	case p.accept("RENAME USER"):
+		st.Verb = VerbRename
+		p.targets(func(t *Target) {
+			p.expect("TO")
+			t.NewName = p.account()
+		})
+	case p.accept("SET PASSWORD"):
+		p.setPassword()
+	case p.accept("GRANT"):
+		st.Verb = VerbGrant
+		p.privileges("TO")
+		if p.accept("WITH GRANT OPTION") {
+			st.Privileges |= GrantOption
+		}
+		if p.accept("IDENTIFIED", "REQUIRE", "WITH") {
+			p.unsupported("setting account properties with GRANT instead of CREATE USER or ALTER USER")
+		}
+	case p.accept("REVOKE"):
+		st.Verb, st.Lenient = VerbRevoke, p.accept("IF EXISTS")
+		if p.accept("ALL PRIVILEGES , GRANT OPTION FROM", "ALL , GRANT OPTION FROM") {
+			st.Verb = VerbRevokeAll
+			p.targets(nil)
+		} else {
+			p.privileges("FROM")
+		}
+		st.IgnoreUnknown = p.accept("IGNORE UNKNOWN USER")
+	case p.accept("SHOW GRANTS"):
+		st.Verb = VerbShowGrants
+		p.optionalFor()
+	case p.accept("SHOW CREATE USER"):
+		if st.Verb, st.Targets = VerbShowCreate, []Target{{Name: p.self}}; len(p.tokens) > 0 && !p.startsWith(";") {
+			st.Targets[0].Name = p.account()
+		}
+	case p.accept("CREATE ROLE", "CREATE OR REPLACE ROLE", "DROP ROLE"):
+		p.unsupported("a role")
+	default:
+		p.fail("an account statement")
+	}
+}
+
+const nativePlugin = "mysql_native_password"
+
+func (p *parser) setPassword() {
+	p.out.Verb = VerbSetPassword
+	p.optionalFor()
+	p.expect("=")
+	c := new(Credential)
+	if p.out.Targets[0].Credential = c; !p.passwordCall(c) {
+		c.Secret = p.text()
+		if p.mariaDB && c.Secret != "" { // MariaDB takes a hash here
+			c.Plugin, c.Hashed = nativePlugin, true
+		}
+	}
+	p.replace(c)
+}
+
+// passwordCall parses MariaDB's PASSWORD('text') if it comes next.
+func (p *parser) passwordCall(c *Credential) bool {
+	if !p.accept("PASSWORD (") {
+		return false
+	}
+	c.Secret = p.text()
+	p.expect(")")
+	return true
+}
+
+func (p *parser) replace(c *Credential) {
+	if p.accept("REPLACE") {
+		c.Current = new(p.text())
+	}
+}
+
+func (p *parser) identified(t *Target) {
+	if !p.accept("IDENTIFIED") {
+		return
+	}
+	c := new(Credential)
+	if t.Credential = c; p.accept("WITH", "VIA") {
+		c.Plugin = strings.ToLower(p.nameOrText())
+	}
+	switch {
+	case p.accept("BY PASSWORD"):
+		c.Plugin, c.Secret, c.Hashed = nativePlugin, p.text(), true
+	case p.accept("BY"):
+		c.Secret = p.text()
+		p.replace(c)
+	case c.Plugin == "":
+		p.fail("BY or WITH")
+	case p.accept("AS", "USING") && !p.passwordCall(c):
+		c.Secret, c.Hashed = p.hash(), true
+	}
+}
+
+func (p *parser) hash() string {
+	digits, isHex := strings.CutPrefix(string(p.peek().Text(p.src)), "0x")
+	if b, err := hex.DecodeString(digits); isHex && err == nil {
+		p.next()
+		return string(b)
+	}
+	return p.text()
+}
+
+// options parses the clauses that apply to all accounts of CREATE USER and ALTER USER. It accepts
+// the neutral forms of unsupported clauses, which a server's SHOW CREATE USER prints.
+func (p *parser) options() {
+	for o := &p.out.Options; ; {
+		switch word := p.peek().Word; {
+		case p.accept("REQUIRE NONE"):
+			o.Require = new("")
+		case p.accept("REQUIRE"):
+			if o.Require = new(p.peek().Word); !p.accept("SSL", "X509") {
+				p.fail("NONE, SSL or X509")
+			}
+		case p.accept("ACCOUNT LOCK"):
+			o.Locked = new(true)
+		case p.accept("ACCOUNT UNLOCK"):
+			o.Locked = new(false)
+		case p.accept("MAX_USER_CONNECTIONS"):
+			o.MaxConnections = new(p.number())
+		case p.accept("MAX_QUERIES_PER_HOUR", "MAX_UPDATES_PER_HOUR", "MAX_CONNECTIONS_PER_HOUR", "MAX_STATEMENT_TIME"):
+			if p.number() != 0 {
+				p.unsupported(word)
+			}
+		case p.accept("WITH", "PASSWORD EXPIRE DEFAULT", "PASSWORD EXPIRE NEVER", "PASSWORD HISTORY DEFAULT",
+			"PASSWORD REUSE INTERVAL DEFAULT", "PASSWORD REQUIRE CURRENT DEFAULT", "PASSWORD REQUIRE CURRENT OPTIONAL"):
+		default:
+			return
+		}
+	}
+}
+
+// privileges parses "privileges ON object", the preposition and the accounts.
+func (p *parser) privileges(preposition string) {
+	names := []string{""}
+	for p.err == nil && !p.accept("ON") {
+		switch {
+		case p.accept(","):
+			names = append(names, "")
+		case p.accept("("):
+			p.unsupported("a column privilege")
+		case p.accept("PROXY"):
+			p.unsupported("the privilege PROXY")
+		case p.accept(preposition), p.startsWith(`'"@`):
+			p.unsupported("a role")
+		default:
+			names[len(names)-1] += " " + p.identifier()
+		}
+	}
+	p.object()
+	var err error
+	if p.out.Privileges, err = Resolve(names, p.out.Object); err != nil {
+		p.stop(err)
+	}
+	p.expect(preposition)
+	p.targets(nil)
+}
+
+func (p *parser) object() {
+	if len(p.tokens) > 1 && p.tokens[1].Word != "." && p.accept("FUNCTION", "PROCEDURE") {
+		p.unsupported("a privilege on a single routine")
+	}
+	if p.accept("TABLE"); p.accept("* . *") {
+		return
+	}
+	o := &p.out.Object
+	if o.Keyspace = p.keyspace; !p.accept("*") {
+		if o.Table = p.identifier(); p.accept(".") {
+			if o.Keyspace, o.Table = strings.ReplaceAll(o.Table, `\_`, "_"), ""; !p.accept("*") {
+				o.Table = p.identifier()
+			}
+		}
+	}
+	switch {
+	case o.Keyspace == "":
+		p.stop(errcode.New(errcode.NoKeyspace))
+	case strings.Contains(o.Keyspace, "%"):
+		p.unsupported("a wildcard in a keyspace name")
+	}
+}

@@ -1,0 +1,142 @@
+package grant
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+)
+
+// Verb is the kind of an account statement.
+type Verb string
+
+// The account statements.
+const (
+	VerbCreate      Verb = "CREATE USER"
+	VerbAlter       Verb = "ALTER USER"
+	VerbDrop        Verb = "DROP USER"
+	VerbRename      Verb = "RENAME USER"
+	VerbSetPassword Verb = "SET PASSWORD"
+	VerbGrant       Verb = "GRANT"
+	VerbRevoke      Verb = "REVOKE"
+	VerbRevokeAll   Verb = "REVOKE ALL" // without ON: at every level
+	VerbShowGrants  Verb = "SHOW GRANTS"
+	VerbShowCreate  Verb = "SHOW CREATE USER"
+)
+
+// Statement is a statement about accounts.
+type Statement struct {
+	Verb    Verb
+	Targets []Target
+	// Lenient is IF EXISTS or IF NOT EXISTS. IgnoreUnknown is REVOKE's IGNORE UNKNOWN USER.
+	Lenient, IgnoreUnknown bool
+	OrReplace              bool
+	Options                Options
+	// Privileges and Object belong to GRANT and REVOKE.
+	Privileges Privilege
+	Object     Object
+}
+
+// Target is one account of a statement.
+type Target struct {
+	Name       Name
+	NewName    Name        // for RENAME USER
+	Credential *Credential // nil if the password stays
+}
+
+// Credential is an IDENTIFIED clause.
+type Credential struct {
+	Plugin  string // lower case; empty keeps the account's plugin
+	Secret  string // the password, or its hash if Hashed is set
+	Hashed  bool
+	Current *string // the REPLACE clause
+}
+
+// Options are the account properties that a statement sets. A nil field is unchanged.
+type Options struct {
+	Require        *string // "", "SSL" or "X509"
+	Locked         *bool
+	MaxConnections *uint32
+}
+
+// IsStatement reports whether stmt is about accounts or roles, and so belongs to Parse.
+func IsStatement(stmt parse.Statement) bool {
+	switch x := stmt.(type) {
+	case *parse.DDLStmt:
+		return x.Object == "USER" || x.Object == "ROLE"
+	case *parse.OtherStmt:
+		return len(x.Words) > 0 && (x.Words[0] == "GRANT" || x.Words[0] == "REVOKE")
+	case *parse.SetStmt:
+		return x.Special == "PASSWORD"
+	case *parse.ShowStmt:
+		return x.What == "GRANTS" || x.What == "CREATE USER"
+	}
+	return false
+}
+
+// Resolve converts privilege names, which may include ALL and USAGE, for use on an object.
+func Resolve(names []string, on Object) (Privilege, error) {
+	var all Privilege
+	for _, name := range names {
+		name = strings.ToUpper(strings.Join(strings.Fields(name), " "))
+		switch p := Named(name); {
+		case name == "USAGE":
+		case name == "ALL", name == "ALL PRIVILEGES":
+			all |= on.All()
+		case p == 0:
+			return 0, errcode.New(errcode.AccountManaged, "the privilege "+name)
+		case (on.All() | GrantOption).Has(p):
+			all |= p
+		case on.Table != "":
+			return 0, errcode.New(errcode.TablePrivilege, name)
+		default:
+			return 0, errcode.New(errcode.GlobalPrivilege, name)
+		}
+	}
+	return all, nil
+}
+
+// String returns the options as SQL clauses.
+func (o Options) String() string {
+	var clauses []string
+	if o.Require != nil {
+		clauses = append(clauses, "REQUIRE "+cmp.Or(*o.Require, "NONE"))
+	}
+	if o.MaxConnections != nil {
+		clauses = append(clauses, fmt.Sprint("WITH MAX_USER_CONNECTIONS ", *o.MaxConnections))
+	}
+	if o.Locked != nil && *o.Locked {
+		clauses = append(clauses, "ACCOUNT LOCK")
+	} else if o.Locked != nil {
+		clauses = append(clauses, "ACCOUNT UNLOCK")
+	}
+	return strings.Join(clauses, " ")
+}
+
+// Summary describes what the statement does to one of its targets, without any secret.
+func (st *Statement) Summary(t Target) string {
+	switch {
+	case st.Verb == VerbGrant, st.Verb == VerbRevoke:
+		return st.Privileges.String() + " ON " + st.Object.String()
+	case st.Verb == VerbRename:
+		return "TO " + t.NewName.String()
+	case t.Credential != nil && t.Credential.Secret == "":
+		return strings.TrimSpace("IDENTIFIED BY '' " + st.Options.String())
+	case t.Credential != nil:
+		return strings.TrimSpace("IDENTIFIED BY <secret> " + st.Options.String())
+	}
+	return st.Options.String()
+}
+
+// Users returns the user names that the statement mentions.
+func (st *Statement) Users() []string {
+	var names []string
+	for _, t := range st.Targets {
+		if names = append(names, t.Name.User); st.Verb == VerbRename {
+			names = append(names, t.NewName.User)
+		}
+	}
+	return names
+}

@@ -1,0 +1,153 @@
+// Package acl decides which topology keys an agent or gateway may write. The embedded etcd enforces
+// it. Every write that is not listed here is denied.
+package acl
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/lineage"
+	"github.com/pelorusdb/pelorus/internal/topo/mirror"
+)
+
+// Writer is an agent or gateway with a view of the store. Keys are relative to the cluster's
+// prefix.
+type Writer struct {
+	Role certs.Role
+	// Covers reports whether the writer's certificate is valid for a host. An agent owns the
+	// tablets on those hosts.
+	Covers func(host string) bool
+	// Restricted keeps a gateway from changing users and vschemas.
+	Restricted bool
+	// Get returns the stored value of a key, or nil.
+	Get func(key string) []byte
+}
+
+// Allows reports whether the writer may perform op, which is one of the operations in txn.
+func (w Writer) Allows(op topo.Op, txn []topo.Op) bool {
+	switch {
+	case strings.HasPrefix(op.Key, lineage.StampsPrefix):
+		return !op.Delete && op.Lease == 0
+	case w.Role == certs.Gateway && w.HoldsLease(op.Key):
+		return true
+	case w.Role == certs.Tablet && strings.HasPrefix(op.Key, topo.LeasesRange):
+		return !op.Delete && op.Lease != 0 && w.mayAcquire(op)
+	case op.Lease != 0: // the end of the lease would delete a durable record
+		return false
+	case w.Role == certs.Gateway:
+		class := topo.Classify(op.Key)
+		return !w.Restricted && (class == topo.ClassUser || class == topo.ClassVSchema && !op.Delete)
+	}
+	return w.Role == certs.Tablet && w.agentAllows(op, txn)
+}
+
+// HoldsLease reports whether the writer may renew or revoke the lease of a stored key.
+func (w Writer) HoldsLease(key string) bool {
+	if w.Role == certs.Gateway {
+		return slices.ContainsFunc([]string{
+			topo.MetaPrefix + "schema/", topo.MetaPrefix + "gateways/", topo.GatewayBusPrefix,
+		},
+			func(prefix string) bool { return strings.HasPrefix(key, prefix) })
+	}
+	return strings.HasPrefix(key, topo.LeasesRange) && w.owns(w.tablet(decode[topov1.Lease](w.Get(key)).GetAlias()))
+}
+
+func (w Writer) agentAllows(op topo.Op, txn []topo.Op) bool {
+	switch class := topo.Classify(op.Key); {
+	case class == topo.ClassTablet:
+		return w.mayWriteTablet(op)
+	case strings.HasPrefix(op.Key, topo.LocatorsRange): // only together with the record
+		to := decode[topov1.TabletLocator](op.Value)
+		key := topo.TabletKey(to.GetKeyspace(), to.GetShard(), strings.TrimPrefix(op.Key, topo.LocatorsRange))
+		return !op.Delete && slices.ContainsFunc(txn, func(o topo.Op) bool {
+			return o.Key == key && !o.Delete && w.mayWriteTablet(o)
+		})
+	case class == topo.ClassMovement:
+		return onlyRemovesCleanups(decode[reshardv1.Movement](w.Get(op.Key)), op)
+	case op.Key == lineage.StateKey: // an agent that notices lost records suspends the topology
+		was, next := state(w.Get(op.Key)), state(op.Value)
+		return (next.Phase == lineage.Lost || next.Phase == lineage.Restored) && was.Phase == lineage.Active &&
+			next.Epoch == was.Epoch && next.Archive == ""
+	case strings.HasPrefix(op.Key, mirror.UploadsPrefix):
+		t := w.tablet(strings.TrimPrefix(op.Key, mirror.UploadsPrefix))
+		return state(w.Get(lineage.StateKey)).Phase != lineage.Active && (t == nil || w.owns(t))
+	}
+	return false
+}
+
+// mayWriteTablet requires the writer to own the tablet both before and after the write.
+func (w Writer) mayWriteTablet(op topo.Op) bool {
+	stored := decode[topov1.Tablet](w.Get(op.Key))
+	if op.Delete || stored != nil && !w.owns(stored) {
+		return w.owns(stored)
+	}
+	t := decode[topov1.Tablet](op.Value)
+	if !w.owns(t) || op.Key != topo.TabletKey(t.GetKeyspace(), t.GetShard(), t.GetAlias()) {
+		return false
+	}
+	old := w.tablet(t.GetAlias())
+	return old == nil || w.owns(old)
+}
+
+// mayAcquire allows a primary lease only for the writer's own tablet, if the shard record names it.
+func (w Writer) mayAcquire(op topo.Op) bool {
+	keyspace, name, _ := strings.Cut(strings.TrimPrefix(op.Key, topo.LeasesRange), "/")
+	shard, lease := decode[topov1.Shard](w.Get(topo.ShardKey(keyspace, name))), decode[topov1.Lease](op.Value)
+	return shard.GetPrimary() == lease.GetAlias() && shard.GetTerm() == lease.GetTerm() &&
+		w.owns(w.tablet(lease.GetAlias()))
+}
+
+// onlyRemovesCleanups reports whether op changes nothing in a movement but finishes a cleanup.
+func onlyRemovesCleanups(old *reshardv1.Movement, op topo.Op) bool {
+	next := decode[reshardv1.Movement](op.Value)
+	switch {
+	case old == nil:
+		return false
+	case op.Delete:
+		return len(old.PendingCleanups) > 0 &&
+			!slices.ContainsFunc(old.PendingCleanups, func(c *reshardv1.PendingCleanup) bool {
+				first := old.PendingCleanups[0]
+				return c.GetKeyspace() != first.GetKeyspace() || c.GetShard() != first.GetShard()
+			})
+	}
+	old.PendingCleanups = slices.DeleteFunc(old.PendingCleanups, func(c *reshardv1.PendingCleanup) bool {
+		return !slices.ContainsFunc(next.GetPendingCleanups(), func(d *reshardv1.PendingCleanup) bool {
+			return proto.Equal(c, d)
+		})
+	})
+	return proto.Equal(old, next)
+}
+
+func (w Writer) owns(t *topov1.Tablet) bool { return t != nil && w.Covers(t.GetHost()) }
+
+// tablet returns the stored record of a tablet, or nil.
+func (w Writer) tablet(alias string) *topov1.Tablet {
+	at := decode[topov1.TabletLocator](w.Get(topo.LocatorsRange + alias))
+	return decode[topov1.Tablet](w.Get(topo.TabletKey(at.GetKeyspace(), at.GetShard(), alias)))
+}
+
+// decode returns nil for an empty or invalid value.
+func decode[T any, P interface {
+	*T
+	proto.Message
+}](value []byte) *T {
+	m := new(T)
+	if len(value) == 0 || proto.Unmarshal(value, P(m)) != nil {
+		return nil
+	}
+	return m
+}
+
+func state(value []byte) (s lineage.State) {
+	if json.Unmarshal(value, &s) != nil {
+		return lineage.State{}
+	}
+	return s
+}

@@ -1,0 +1,103 @@
+package users
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+	"unicode/utf8"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+const (
+	maxUsersPerUpdate = 90 // fits in one topology transaction
+	maxAttempts       = 20
+)
+
+// Update reads the named users, lets change edit their accounts, and writes the result in one
+// transaction. It starts again if any of these users was changed meanwhile.
+func Update(ctx context.Context, t *topo.Topo, names []string, change func(*Edit) error) (*Edit, error) {
+	if names = slices.Compact(slices.Sorted(slices.Values(names))); len(names) > maxUsersPerUpdate {
+		return nil, errcode.New(errcode.StatementLimit, "users in one statement", maxUsersPerUpdate)
+	}
+	for _, name := range names {
+		if err := topo.ValidateUserName(name); err != nil {
+			return nil, errcode.Wrap(errcode.BadAccountValue, err)
+		}
+		if !utf8.ValidString(name) {
+			return nil, errcode.New(errcode.BadAccountValue, fmt.Sprintf("user name %q is not UTF-8", name))
+		}
+	}
+	backoff := retry.Backoff{Min: 2 * time.Millisecond, Max: 200 * time.Millisecond}
+	for attempt := 1; ; attempt++ {
+		e, err := updateOnce(ctx, t, names, change)
+		if !errors.Is(err, topo.ErrConflict) || attempt == maxAttempts ||
+			retry.Sleep(ctx, backoff.Delay(attempt)) != nil {
+			return e, err
+		}
+	}
+}
+
+func updateOnce(ctx context.Context, t *topo.Topo, names []string, change func(*Edit) error) (*Edit, error) {
+	e := &Edit{Accounts: map[string][]Account{}}
+	records, revisions := map[string]*topov1.User{}, map[string]int64{}
+	for _, name := range names {
+		rec, rev, err := t.User(ctx, name)
+		if err != nil && !errors.Is(err, topo.ErrNotFound) {
+			return nil, err
+		}
+		records[name], revisions[name], e.Accounts[name] = rec, rev, Accounts(rec)
+	}
+	if err := change(e); err != nil {
+		return nil, err
+	}
+	var txn topo.Change
+	for _, name := range names {
+		rec, err := e.record(name, records)
+		if err != nil {
+			return nil, err
+		}
+		c, err := topo.UserChange(name, rec, revisions[name])
+		if err != nil {
+			return nil, errcode.Wrap(errcode.BadAccountValue, err)
+		}
+		if txn.If = append(txn.If, c.If...); rec != records[name] {
+			txn.Do = append(txn.Do, c.Do...)
+		}
+	}
+	if len(txn.Do) > 0 {
+		if _, err := t.Txn(ctx, txn.If, txn.Do); err != nil {
+			return nil, fmt.Errorf("write users: %w", err)
+		}
+	}
+	return e, nil
+}
+
+// record returns a user's new record: nil if it has no accounts, and the old one if it is
+// unchanged.
+func (e *Edit) record(name string, old map[string]*topov1.User) (*topov1.User, error) {
+	accounts := e.Accounts[name]
+	if len(accounts) == 0 {
+		return nil, nil
+	}
+	if slices.ContainsFunc(accounts, func(a Account) bool { return len(a.Grants) > maxGrants }) {
+		return nil, errcode.New(errcode.BadAccountValue,
+			fmt.Sprintf("an account can have at most %d grants", maxGrants))
+	}
+	rec := proto.CloneOf(cmp.Or(old[name], old[e.renamedFrom[name]], new(topov1.User)))
+	if Encode(rec, accounts); old[name] != nil {
+		before := proto.CloneOf(old[name])
+		if Encode(before, Accounts(before)); proto.Equal(before, rec) {
+			return old[name], nil
+		}
+	}
+	return rec, nil
+}

@@ -1,0 +1,164 @@
+package users
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"strings"
+	"sync"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/mem"
+)
+
+// run applies statements as a user, or without checks if the user is "".
+func run(t *testing.T, top *topo.Topo, user, script string) error {
+	actor := grant.Name{User: user, Host: grant.AnyHost}
+	for sql := range strings.SplitSeq(script, ";") {
+		st, err := grant.Parse([]byte(sql), parse.Mode{}, actor, "")
+		if err != nil {
+			return err
+		}
+		if _, err := Update(t.Context(), top, append(st.Users(), cmp.Or(user, "none")), func(e *Edit) error {
+			if user != "" {
+				if err := e.Authorize(e.Find(actor), st); err != nil {
+					return err
+				}
+			}
+			return e.Apply(st)
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func setUp(t *testing.T, script string) *topo.Topo {
+	top := topo.New(mem.New())
+	if err := run(t, top, "", script); err != nil {
+		t.Fatalf("%s: %v", script, err)
+	}
+	return top
+}
+
+func record(t *testing.T, top *topo.Topo) *topov1.User {
+	rec, _, err := top.User(t.Context(), "u")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return rec
+}
+
+func TestOlderReleaseNeverGetsMore(t *testing.T) {
+	const create = "CREATE USER u IDENTIFIED WITH mysql_native_password BY 'pw'; GRANT ALL ON k.* TO u;"
+	for change, want := range map[string]struct{ login, rewrite bool }{
+		"GRANT ALL ON j.* TO u":                                      {true, true},
+		"ALTER USER u IDENTIFIED BY 'pw'":                            {true, true},
+		"GRANT PROCESS ON *.* TO u":                                  {true, false},
+		"REVOKE ALL, GRANT OPTION FROM u":                            {},
+		"REVOKE DROP ON k.* FROM u":                                  {},
+		"GRANT SELECT ON j.t TO u":                                   {},
+		"ALTER USER u ACCOUNT LOCK":                                  {},
+		"ALTER USER u REQUIRE SSL":                                   {},
+		"ALTER USER u WITH MAX_USER_CONNECTIONS 1":                   {},
+		"RENAME USER u TO u@localhost":                               {},
+		"CREATE USER u@localhost":                                    {},
+		"ALTER USER u IDENTIFIED WITH caching_sha2_password BY 'pw'": {},
+	} {
+		rec := record(t, setUp(t, create+change))
+		old := wire.Account{NativeHash: rec.NativeHash, SHA2Hash: rec.Sha2Hash, Ed25519Key: rec.Ed25519Key}
+		login, rewrite := old.Matches([]byte("pw")), topo.ValidateUserName(rec.GetName()) == nil
+		if login != want.login || rewrite != want.rewrite || old.Matches(nil) ||
+			login && !Accounts(rec)[0].Grants.Covers(grant.ForKeyspaces(rec.Keyspaces, rec.GetReadOnly())) {
+			t.Errorf("%s: login %v, rewrite %v: %v", change, login, rewrite, rec)
+		}
+	}
+}
+
+func TestPasswordsAreSalted(t *testing.T) {
+	const create = "CREATE USER u IDENTIFIED BY 'hunter2'"
+	one, two := record(t, setUp(t, create)), record(t, setUp(t, create))
+	stored, _ := proto.Marshal(one)
+	unsalted := wire.NewAccount("hunter2")
+	for _, secret := range [][]byte{
+		[]byte("hunter2"), unsalted.NativeHash, unsalted.SHA2Hash, unsalted.Ed25519Key,
+		Accounts(two)[0].Password.SaltedHash,
+	} {
+		if bytes.Contains(stored, secret) {
+			t.Errorf("the record contains %q", secret)
+		}
+	}
+	if v := Accounts(one)[0].Verifier(); !v.Matches([]byte("hunter2")) || v.Matches([]byte("hunter3")) {
+		t.Error("the verifier is wrong")
+	}
+	if v := (&Account{Password: &topov1.Password{}}).Verifier(); v.Matches(nil) {
+		t.Error("a password in an unknown format counts as empty")
+	}
+}
+
+func TestNoEscalation(t *testing.T) {
+	top := setUp(t, "CREATE USER u, boss; GRANT ALL ON *.* TO boss; GRANT CREATE USER ON *.* TO u;"+
+		"GRANT SELECT ON k.* TO u WITH GRANT OPTION; GRANT ALL ON j.* TO u")
+	for _, sql := range []string{
+		"ALTER USER boss IDENTIFIED BY ''", "SET PASSWORD FOR boss = ''", "DROP USER boss", "RENAME USER boss TO x",
+		"CREATE USER boss@localhost", "RENAME USER u TO boss@localhost", "CREATE OR REPLACE USER boss",
+		"REVOKE ALL, GRANT OPTION FROM boss", "GRANT ALL ON k.t TO u", "GRANT SELECT ON j.t TO boss",
+		"GRANT USAGE ON *.* TO u WITH GRANT OPTION",
+	} {
+		if e, ok := errcode.Of(run(t, top, "u", sql)); !ok || e.RPC() != errcode.PermissionDenied {
+			t.Errorf("%s: %v", sql, e)
+		}
+	}
+	for _, keyspace := range []string{"_pelorus", "mysql", "MySQL", "performance_schema"} {
+		if run(t, top, "", "GRANT SELECT ON "+keyspace+".* TO u") == nil {
+			t.Errorf("granted on %s", keyspace)
+		}
+	}
+	// The name root confers nothing.
+	if err := run(t, top, "", "CREATE USER x; GRANT "+(grant.KeyspaceLevel|grant.VSchemaAdmin).String()+
+		" ON *.* TO x; RENAME USER x TO root"); err != nil {
+		t.Fatal(err)
+	}
+	if run(t, top, "root", "CREATE USER y") == nil {
+		t.Error("renaming a user to root made it an administrator")
+	}
+}
+
+func TestConcurrentGrantsAddUp(t *testing.T) {
+	top, want := setUp(t, "CREATE USER u"), grant.Set{}
+	var wg sync.WaitGroup
+	for i := range 10 {
+		o := grant.Object{Keyspace: fmt.Sprint("k", i)}
+		want[o] = grant.Select
+		wg.Go(func() {
+			if err := run(t, top, "", "GRANT SELECT ON "+o.String()+" TO u"); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	if wg.Wait(); !maps.Equal(Accounts(record(t, top))[0].Grants, want) {
+		t.Errorf("record %v", record(t, top))
+	}
+}
+
+func FuzzPasswordHash(f *testing.F) {
+	f.Add(string(wire.HashSalted("other")))
+	f.Add(fmt.Sprintf("*%X", wire.HashNative("other")))
+	f.Fuzz(func(t *testing.T, text string) {
+		for _, plugin := range []string{wire.PluginSHA2, wire.PluginNative, pluginEd25519} {
+			a := Account{Password: parseHash(plugin, text)}
+			if v := a.Verifier(); a.Password != nil && (a.Plugin() != plugin || v.Matches([]byte("guess"))) {
+				t.Errorf("%s accepts %q", plugin, text)
+			}
+		}
+	})
+}

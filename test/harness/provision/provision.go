@@ -1,0 +1,109 @@
+// Package provision gives a disposable server the accounts that an agent would, for tests that run
+// gateways or resolvers without agents.
+package provision
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/agent/accounts"
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/privilege"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+// Server keeps the accounts of one server, which must have the sidecar tables.
+type Server struct {
+	manager   *accounts.Manager
+	flavor    *flavor.Flavor
+	databases map[string]string
+}
+
+// New creates the system accounts. databases maps keyspaces to their databases.
+func New(t testing.TB, srv *servers.Server, creds credentials.Credentials, databases map[string]string) *Server {
+	t.Helper()
+	db := dba.Open(dba.Config{Network: "unix", Addr: srv.Socket, User: "root"})
+	t.Cleanup(db.Close)
+	s := &Server{flavor: srv.Binary().Flavor, databases: databases, manager: accounts.New(accounts.Config{
+		DB: db, Credentials: creds, Log: slog.New(slog.DiscardHandler),
+		Exclusive: func(_ context.Context, f func(bool) error) error { return f(false) },
+	})}
+	if err := s.Sync(t.Context(), nil, nil); err != nil {
+		t.Fatalf("create the system accounts: %v", err)
+	}
+	// This replaces the procedure for routine bodies, which serves only one database.
+	name, object := s.flavor.RoutineReader()
+	if err := db.Exec(t.Context(), "GRANT "+name+" ON "+object+" TO "+creds.App.User); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+// Sync creates the accounts of the users.
+func (s *Server) Sync(ctx context.Context, records map[string]*topov1.User, links privilege.Links) (err error) {
+	d := &accounts.Desired{Databases: s.databases, Users: records, Links: links}
+	for more := true; more && err == nil; {
+		more, err = s.manager.Sync(ctx, s.flavor, d)
+	}
+	return err
+}
+
+// Follow calls Sync after each change of the topology, until the test ends. The server gets the
+// accounts of all keyspaces.
+func (s *Server) Follow(t testing.TB, top *topo.Topo) {
+	ctx := t.Context()
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	wg.Go(func() {
+		globals, vschemas := top.WatchGlobal(ctx), top.WatchVSchemas(ctx)
+		for global, documents := <-globals, <-vschemas; ctx.Err() == nil; {
+			s.databases = map[string]string{}
+			for name := range documents {
+				rec, _, _ := top.Keyspace(ctx, name) // nil if it was just deleted
+				s.databases[name] = cmp.Or(rec.GetDbName(), name)
+			}
+			var again <-chan time.Time
+			if err := s.Sync(ctx, global.Users, privilege.NewLinks(documents, global.RoutingRules)); err != nil &&
+				ctx.Err() == nil {
+				t.Logf("update the accounts: %v", err)
+				again = time.After(time.Second)
+			}
+			select {
+			case global = <-globals:
+			case documents = <-vschemas:
+			case <-again:
+			}
+		}
+	})
+}
+
+// AdoptionGrants returns the statements that the import guide gives for a flavor, for the default
+// DBA account and the given database.
+func AdoptionGrants(t testing.TB, flavor, database string) (statements []string) {
+	t.Helper()
+	_, file, _, _ := runtime.Caller(0)
+	guide, err := os.ReadFile(filepath.Join(filepath.Dir(file), "../../../docs/guides/import.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range regexp.MustCompile(`(?m)^(?:-- (\w+).*\n)?(GRANT [^;]+);`).FindAllStringSubmatch(string(guide),
+		-1) {
+		if m[1] == "" || strings.EqualFold(m[1], flavor) {
+			statements = append(statements, strings.ReplaceAll(m[2], "legacy", database))
+		}
+	}
+	return statements
+}
