@@ -7,9 +7,9 @@ import (
 	"context"
 	"log/slog"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -94,8 +94,11 @@ func (s *Server) Follow(t testing.TB, top *topo.Topo) {
 // DBA account and the given database.
 func AdoptionGrants(t testing.TB, flavor, database string) (statements []string) {
 	t.Helper()
-	_, file, _, _ := runtime.Caller(0)
-	guide, err := os.ReadFile(filepath.Join(filepath.Dir(file), "../../../docs/guides/import.md"))
+	root, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}").Output()
+	if err != nil {
+		t.Fatalf("find the module's directory: %v", err)
+	}
+	guide, err := os.ReadFile(filepath.Join(strings.TrimSpace(string(root)), "docs/guides/import.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
