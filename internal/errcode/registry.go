@@ -25,6 +25,7 @@ func areas() []area {
 		{1900, "Internal errors", internalErrors()},
 		{2000, "Workflows", workflowErrors()},
 		{2100, "The orchestrator", recoveryErrors()},
+		{2300, "Backups", backupErrors()},
 	}
 }
 

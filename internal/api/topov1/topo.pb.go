@@ -12,6 +12,7 @@ package topov1
 import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	timestamppb "google.golang.org/protobuf/types/known/timestamppb"
 	reflect "reflect"
 	sync "sync"
@@ -205,11 +206,12 @@ type Keyspace struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  *string                `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// db_name is the database name on the servers. It defaults to the keyspace name.
-	DbName        *string                `protobuf:"bytes,2,opt,name=db_name,json=dbName" json:"db_name,omitempty"`
-	Durability    *Durability            `protobuf:"varint,3,opt,name=durability,enum=pelorus.topo.v1.Durability" json:"durability,omitempty"`
-	CreatedAt     *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created_at,json=createdAt" json:"created_at,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	DbName         *string                `protobuf:"bytes,2,opt,name=db_name,json=dbName" json:"db_name,omitempty"`
+	Durability     *Durability            `protobuf:"varint,3,opt,name=durability,enum=pelorus.topo.v1.Durability" json:"durability,omitempty"`
+	CreatedAt      *timestamppb.Timestamp `protobuf:"bytes,4,opt,name=created_at,json=createdAt" json:"created_at,omitempty"`
+	BackupSchedule *BackupSchedule        `protobuf:"bytes,20,opt,name=backup_schedule,json=backupSchedule" json:"backup_schedule,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Keyspace) Reset() {
@@ -270,6 +272,86 @@ func (x *Keyspace) GetCreatedAt() *timestamppb.Timestamp {
 	return nil
 }
 
+func (x *Keyspace) GetBackupSchedule() *BackupSchedule {
+	if x != nil {
+		return x.BackupSchedule
+	}
+	return nil
+}
+
+// BackupSchedule defines the automatic backups of a keyspace.
+type BackupSchedule struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// when is a five-field cron expression in UTC, or a descriptor such as "@daily" or "@every 6h".
+	When *string `protobuf:"bytes,1,opt,name=when" json:"when,omitempty"`
+	// keep and keep_for are described in pelorus.backup.v1.PruneSpec. If both are absent, no backup is
+	// deleted.
+	Keep    *uint32              `protobuf:"varint,2,opt,name=keep" json:"keep,omitempty"`
+	KeepFor *durationpb.Duration `protobuf:"bytes,3,opt,name=keep_for,json=keepFor" json:"keep_for,omitempty"`
+	// verify restores each new backup into scratch servers before older ones are deleted.
+	Verify        *bool `protobuf:"varint,4,opt,name=verify" json:"verify,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BackupSchedule) Reset() {
+	*x = BackupSchedule{}
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BackupSchedule) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BackupSchedule) ProtoMessage() {}
+
+func (x *BackupSchedule) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BackupSchedule.ProtoReflect.Descriptor instead.
+func (*BackupSchedule) Descriptor() ([]byte, []int) {
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *BackupSchedule) GetWhen() string {
+	if x != nil && x.When != nil {
+		return *x.When
+	}
+	return ""
+}
+
+func (x *BackupSchedule) GetKeep() uint32 {
+	if x != nil && x.Keep != nil {
+		return *x.Keep
+	}
+	return 0
+}
+
+func (x *BackupSchedule) GetKeepFor() *durationpb.Duration {
+	if x != nil {
+		return x.KeepFor
+	}
+	return nil
+}
+
+func (x *BackupSchedule) GetVerify() bool {
+	if x != nil && x.Verify != nil {
+		return *x.Verify
+	}
+	return false
+}
+
 // Shard is one key range of a keyspace. Only the holder of the shard lock writes this record.
 type Shard struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -299,7 +381,7 @@ type Shard struct {
 
 func (x *Shard) Reset() {
 	*x = Shard{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -311,7 +393,7 @@ func (x *Shard) String() string {
 func (*Shard) ProtoMessage() {}
 
 func (x *Shard) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[1]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -324,7 +406,7 @@ func (x *Shard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shard.ProtoReflect.Descriptor instead.
 func (*Shard) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{1}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Shard) GetKeyspace() string {
@@ -413,7 +495,7 @@ type PromotionPosition struct {
 
 func (x *PromotionPosition) Reset() {
 	*x = PromotionPosition{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -425,7 +507,7 @@ func (x *PromotionPosition) String() string {
 func (*PromotionPosition) ProtoMessage() {}
 
 func (x *PromotionPosition) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[2]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -438,7 +520,7 @@ func (x *PromotionPosition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromotionPosition.ProtoReflect.Descriptor instead.
 func (*PromotionPosition) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *PromotionPosition) GetTerm() uint64 {
@@ -466,7 +548,7 @@ type Reads struct {
 
 func (x *Reads) Reset() {
 	*x = Reads{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -478,7 +560,7 @@ func (x *Reads) String() string {
 func (*Reads) ProtoMessage() {}
 
 func (x *Reads) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[3]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -491,7 +573,7 @@ func (x *Reads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reads.ProtoReflect.Descriptor instead.
 func (*Reads) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Reads) GetReplica() bool {
@@ -521,7 +603,7 @@ type Switchover struct {
 
 func (x *Switchover) Reset() {
 	*x = Switchover{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -533,7 +615,7 @@ func (x *Switchover) String() string {
 func (*Switchover) ProtoMessage() {}
 
 func (x *Switchover) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[4]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -546,7 +628,7 @@ func (x *Switchover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Switchover.ProtoReflect.Descriptor instead.
 func (*Switchover) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Switchover) GetTerm() uint64 {
@@ -576,7 +658,7 @@ type IdleSessions struct {
 
 func (x *IdleSessions) Reset() {
 	*x = IdleSessions{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -588,7 +670,7 @@ func (x *IdleSessions) String() string {
 func (*IdleSessions) ProtoMessage() {}
 
 func (x *IdleSessions) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[5]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -601,7 +683,7 @@ func (x *IdleSessions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdleSessions.ProtoReflect.Descriptor instead.
 func (*IdleSessions) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *IdleSessions) GetIds() []uint32 {
@@ -652,7 +734,7 @@ type Tablet struct {
 
 func (x *Tablet) Reset() {
 	*x = Tablet{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +746,7 @@ func (x *Tablet) String() string {
 func (*Tablet) ProtoMessage() {}
 
 func (x *Tablet) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[6]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +759,7 @@ func (x *Tablet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tablet.ProtoReflect.Descriptor instead.
 func (*Tablet) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Tablet) GetAlias() string {
@@ -824,7 +906,7 @@ type TabletLocator struct {
 
 func (x *TabletLocator) Reset() {
 	*x = TabletLocator{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -836,7 +918,7 @@ func (x *TabletLocator) String() string {
 func (*TabletLocator) ProtoMessage() {}
 
 func (x *TabletLocator) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[7]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -849,7 +931,7 @@ func (x *TabletLocator) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TabletLocator.ProtoReflect.Descriptor instead.
 func (*TabletLocator) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TabletLocator) GetKeyspace() string {
@@ -877,7 +959,7 @@ type VSchema struct {
 
 func (x *VSchema) Reset() {
 	*x = VSchema{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -889,7 +971,7 @@ func (x *VSchema) String() string {
 func (*VSchema) ProtoMessage() {}
 
 func (x *VSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[8]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -902,7 +984,7 @@ func (x *VSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VSchema.ProtoReflect.Descriptor instead.
 func (*VSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VSchema) GetJson() string {
@@ -929,7 +1011,7 @@ type RoutingRules struct {
 
 func (x *RoutingRules) Reset() {
 	*x = RoutingRules{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -941,7 +1023,7 @@ func (x *RoutingRules) String() string {
 func (*RoutingRules) ProtoMessage() {}
 
 func (x *RoutingRules) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[9]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -954,7 +1036,7 @@ func (x *RoutingRules) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutingRules.ProtoReflect.Descriptor instead.
 func (*RoutingRules) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RoutingRules) GetJson() string {
@@ -992,7 +1074,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1004,7 +1086,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[10]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1017,7 +1099,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *User) GetName() string {
@@ -1113,7 +1195,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1125,7 +1207,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[11]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1138,7 +1220,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Account) GetHost() string {
@@ -1218,7 +1300,7 @@ type Password struct {
 
 func (x *Password) Reset() {
 	*x = Password{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1230,7 +1312,7 @@ func (x *Password) String() string {
 func (*Password) ProtoMessage() {}
 
 func (x *Password) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[12]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1243,7 +1325,7 @@ func (x *Password) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Password.ProtoReflect.Descriptor instead.
 func (*Password) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Password) GetSaltedHash() []byte {
@@ -1287,7 +1369,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1299,7 +1381,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[13]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1312,7 +1394,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Grant) GetKeyspace() string {
@@ -1356,7 +1438,7 @@ type GatewayRequest struct {
 
 func (x *GatewayRequest) Reset() {
 	*x = GatewayRequest{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1368,7 +1450,7 @@ func (x *GatewayRequest) String() string {
 func (*GatewayRequest) ProtoMessage() {}
 
 func (x *GatewayRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[14]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1381,7 +1463,7 @@ func (x *GatewayRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayRequest.ProtoReflect.Descriptor instead.
 func (*GatewayRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GatewayRequest) GetReloadUsers() []string {
@@ -1445,7 +1527,7 @@ type GatewayReply struct {
 
 func (x *GatewayReply) Reset() {
 	*x = GatewayReply{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1457,7 +1539,7 @@ func (x *GatewayReply) String() string {
 func (*GatewayReply) ProtoMessage() {}
 
 func (x *GatewayReply) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[15]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1470,7 +1552,7 @@ func (x *GatewayReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayReply.ProtoReflect.Descriptor instead.
 func (*GatewayReply) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *GatewayReply) GetConnections() []*ClientConnection {
@@ -1504,7 +1586,7 @@ type ClientConnection struct {
 
 func (x *ClientConnection) Reset() {
 	*x = ClientConnection{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1516,7 +1598,7 @@ func (x *ClientConnection) String() string {
 func (*ClientConnection) ProtoMessage() {}
 
 func (x *ClientConnection) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[16]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1529,7 +1611,7 @@ func (x *ClientConnection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClientConnection.ProtoReflect.Descriptor instead.
 func (*ClientConnection) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ClientConnection) GetId() uint32 {
@@ -1591,7 +1673,7 @@ type Cell struct {
 
 func (x *Cell) Reset() {
 	*x = Cell{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1603,7 +1685,7 @@ func (x *Cell) String() string {
 func (*Cell) ProtoMessage() {}
 
 func (x *Cell) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[17]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1616,7 +1698,7 @@ func (x *Cell) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cell.ProtoReflect.Descriptor instead.
 func (*Cell) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Cell) GetName() string {
@@ -1645,7 +1727,7 @@ type Reparent struct {
 
 func (x *Reparent) Reset() {
 	*x = Reparent{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1657,7 +1739,7 @@ func (x *Reparent) String() string {
 func (*Reparent) ProtoMessage() {}
 
 func (x *Reparent) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[18]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1670,7 +1752,7 @@ func (x *Reparent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reparent.ProtoReflect.Descriptor instead.
 func (*Reparent) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Reparent) GetKeyspace() string {
@@ -1724,7 +1806,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1736,7 +1818,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[19]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1749,7 +1831,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Lease) GetAlias() string {
@@ -1795,7 +1877,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1807,7 +1889,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[20]
+	mi := &file_pelorus_topo_v1_topo_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1820,7 +1902,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_topo_v1_topo_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Restore) GetPreviousType() TabletType {
@@ -1848,7 +1930,7 @@ var File_pelorus_topo_v1_topo_proto protoreflect.FileDescriptor
 
 const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\n" +
-	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xaf\x01\n" +
+	"\x1apelorus/topo/v1/topo.proto\x12\x0fpelorus.topo.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf9\x01\n" +
 	"\bKeyspace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\adb_name\x18\x02 \x01(\tR\x06dbName\x12;\n" +
@@ -1856,7 +1938,13 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"durability\x18\x03 \x01(\x0e2\x1b.pelorus.topo.v1.DurabilityR\n" +
 	"durability\x129\n" +
 	"\n" +
-	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\"\xb9\x03\n" +
+	"created_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\tcreatedAt\x12H\n" +
+	"\x0fbackup_schedule\x18\x14 \x01(\v2\x1f.pelorus.topo.v1.BackupScheduleR\x0ebackupSchedule\"\x86\x01\n" +
+	"\x0eBackupSchedule\x12\x12\n" +
+	"\x04when\x18\x01 \x01(\tR\x04when\x12\x12\n" +
+	"\x04keep\x18\x02 \x01(\rR\x04keep\x124\n" +
+	"\bkeep_for\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\akeepFor\x12\x16\n" +
+	"\x06verify\x18\x04 \x01(\bR\x06verify\"\xb9\x03\n" +
 	"\x05Shard\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -2030,62 +2118,66 @@ func file_pelorus_topo_v1_topo_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_topo_v1_topo_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
+var file_pelorus_topo_v1_topo_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_pelorus_topo_v1_topo_proto_goTypes = []any{
 	(TabletType)(0),               // 0: pelorus.topo.v1.TabletType
 	(Durability)(0),               // 1: pelorus.topo.v1.Durability
 	(Promotion)(0),                // 2: pelorus.topo.v1.Promotion
 	(*Keyspace)(nil),              // 3: pelorus.topo.v1.Keyspace
-	(*Shard)(nil),                 // 4: pelorus.topo.v1.Shard
-	(*PromotionPosition)(nil),     // 5: pelorus.topo.v1.PromotionPosition
-	(*Reads)(nil),                 // 6: pelorus.topo.v1.Reads
-	(*Switchover)(nil),            // 7: pelorus.topo.v1.Switchover
-	(*IdleSessions)(nil),          // 8: pelorus.topo.v1.IdleSessions
-	(*Tablet)(nil),                // 9: pelorus.topo.v1.Tablet
-	(*TabletLocator)(nil),         // 10: pelorus.topo.v1.TabletLocator
-	(*VSchema)(nil),               // 11: pelorus.topo.v1.VSchema
-	(*RoutingRules)(nil),          // 12: pelorus.topo.v1.RoutingRules
-	(*User)(nil),                  // 13: pelorus.topo.v1.User
-	(*Account)(nil),               // 14: pelorus.topo.v1.Account
-	(*Password)(nil),              // 15: pelorus.topo.v1.Password
-	(*Grant)(nil),                 // 16: pelorus.topo.v1.Grant
-	(*GatewayRequest)(nil),        // 17: pelorus.topo.v1.GatewayRequest
-	(*GatewayReply)(nil),          // 18: pelorus.topo.v1.GatewayReply
-	(*ClientConnection)(nil),      // 19: pelorus.topo.v1.ClientConnection
-	(*Cell)(nil),                  // 20: pelorus.topo.v1.Cell
-	(*Reparent)(nil),              // 21: pelorus.topo.v1.Reparent
-	(*Lease)(nil),                 // 22: pelorus.topo.v1.Lease
-	(*Restore)(nil),               // 23: pelorus.topo.v1.Restore
-	(*timestamppb.Timestamp)(nil), // 24: google.protobuf.Timestamp
+	(*BackupSchedule)(nil),        // 4: pelorus.topo.v1.BackupSchedule
+	(*Shard)(nil),                 // 5: pelorus.topo.v1.Shard
+	(*PromotionPosition)(nil),     // 6: pelorus.topo.v1.PromotionPosition
+	(*Reads)(nil),                 // 7: pelorus.topo.v1.Reads
+	(*Switchover)(nil),            // 8: pelorus.topo.v1.Switchover
+	(*IdleSessions)(nil),          // 9: pelorus.topo.v1.IdleSessions
+	(*Tablet)(nil),                // 10: pelorus.topo.v1.Tablet
+	(*TabletLocator)(nil),         // 11: pelorus.topo.v1.TabletLocator
+	(*VSchema)(nil),               // 12: pelorus.topo.v1.VSchema
+	(*RoutingRules)(nil),          // 13: pelorus.topo.v1.RoutingRules
+	(*User)(nil),                  // 14: pelorus.topo.v1.User
+	(*Account)(nil),               // 15: pelorus.topo.v1.Account
+	(*Password)(nil),              // 16: pelorus.topo.v1.Password
+	(*Grant)(nil),                 // 17: pelorus.topo.v1.Grant
+	(*GatewayRequest)(nil),        // 18: pelorus.topo.v1.GatewayRequest
+	(*GatewayReply)(nil),          // 19: pelorus.topo.v1.GatewayReply
+	(*ClientConnection)(nil),      // 20: pelorus.topo.v1.ClientConnection
+	(*Cell)(nil),                  // 21: pelorus.topo.v1.Cell
+	(*Reparent)(nil),              // 22: pelorus.topo.v1.Reparent
+	(*Lease)(nil),                 // 23: pelorus.topo.v1.Lease
+	(*Restore)(nil),               // 24: pelorus.topo.v1.Restore
+	(*timestamppb.Timestamp)(nil), // 25: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 26: google.protobuf.Duration
 }
 var file_pelorus_topo_v1_topo_proto_depIdxs = []int32{
 	1,  // 0: pelorus.topo.v1.Keyspace.durability:type_name -> pelorus.topo.v1.Durability
-	24, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
-	24, // 2: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
-	24, // 3: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
-	7,  // 4: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
-	6,  // 5: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
-	5,  // 6: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
-	8,  // 7: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
-	0,  // 8: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
-	24, // 9: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
-	2,  // 10: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
-	24, // 11: pelorus.topo.v1.Tablet.leases:type_name -> google.protobuf.Timestamp
-	23, // 12: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
-	24, // 13: pelorus.topo.v1.Tablet.user_accounts:type_name -> google.protobuf.Timestamp
-	24, // 14: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
-	14, // 15: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
-	15, // 16: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
-	16, // 17: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
-	19, // 18: pelorus.topo.v1.GatewayReply.connections:type_name -> pelorus.topo.v1.ClientConnection
-	24, // 19: pelorus.topo.v1.Reparent.started_at:type_name -> google.protobuf.Timestamp
-	24, // 20: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
-	0,  // 21: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
-	22, // [22:22] is the sub-list for method output_type
-	22, // [22:22] is the sub-list for method input_type
-	22, // [22:22] is the sub-list for extension type_name
-	22, // [22:22] is the sub-list for extension extendee
-	0,  // [0:22] is the sub-list for field type_name
+	25, // 1: pelorus.topo.v1.Keyspace.created_at:type_name -> google.protobuf.Timestamp
+	4,  // 2: pelorus.topo.v1.Keyspace.backup_schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	26, // 3: pelorus.topo.v1.BackupSchedule.keep_for:type_name -> google.protobuf.Duration
+	25, // 4: pelorus.topo.v1.Shard.primary_since:type_name -> google.protobuf.Timestamp
+	25, // 5: pelorus.topo.v1.Shard.created_at:type_name -> google.protobuf.Timestamp
+	8,  // 6: pelorus.topo.v1.Shard.switchover:type_name -> pelorus.topo.v1.Switchover
+	7,  // 7: pelorus.topo.v1.Shard.reads:type_name -> pelorus.topo.v1.Reads
+	6,  // 8: pelorus.topo.v1.Shard.promotion_position:type_name -> pelorus.topo.v1.PromotionPosition
+	9,  // 9: pelorus.topo.v1.Switchover.idle:type_name -> pelorus.topo.v1.IdleSessions
+	0,  // 10: pelorus.topo.v1.Tablet.type:type_name -> pelorus.topo.v1.TabletType
+	25, // 11: pelorus.topo.v1.Tablet.registered_at:type_name -> google.protobuf.Timestamp
+	2,  // 12: pelorus.topo.v1.Tablet.promotion:type_name -> pelorus.topo.v1.Promotion
+	25, // 13: pelorus.topo.v1.Tablet.leases:type_name -> google.protobuf.Timestamp
+	24, // 14: pelorus.topo.v1.Tablet.restore:type_name -> pelorus.topo.v1.Restore
+	25, // 15: pelorus.topo.v1.Tablet.user_accounts:type_name -> google.protobuf.Timestamp
+	25, // 16: pelorus.topo.v1.VSchema.updated_at:type_name -> google.protobuf.Timestamp
+	15, // 17: pelorus.topo.v1.User.accounts:type_name -> pelorus.topo.v1.Account
+	16, // 18: pelorus.topo.v1.Account.password:type_name -> pelorus.topo.v1.Password
+	17, // 19: pelorus.topo.v1.Account.grants:type_name -> pelorus.topo.v1.Grant
+	20, // 20: pelorus.topo.v1.GatewayReply.connections:type_name -> pelorus.topo.v1.ClientConnection
+	25, // 21: pelorus.topo.v1.Reparent.started_at:type_name -> google.protobuf.Timestamp
+	25, // 22: pelorus.topo.v1.Lease.acquired_at:type_name -> google.protobuf.Timestamp
+	0,  // 23: pelorus.topo.v1.Restore.previous_type:type_name -> pelorus.topo.v1.TabletType
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_topo_v1_topo_proto_init() }
@@ -2099,7 +2191,7 @@ func file_pelorus_topo_v1_topo_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_topo_v1_topo_proto_rawDesc), len(file_pelorus_topo_v1_topo_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   21,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
