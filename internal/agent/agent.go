@@ -23,6 +23,8 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/pelorusdb/pelorus/internal/agent/accounts"
+	"github.com/pelorusdb/pelorus/internal/agent/archiver"
+	"github.com/pelorusdb/pelorus/internal/agent/backups"
 	"github.com/pelorusdb/pelorus/internal/agent/bootstrap"
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/agent/events"
@@ -111,9 +113,12 @@ type Agent struct {
 	rewinder *rewind.Rewinder
 	// fenceDB is a connection pool reserved for fencing after the lease lapses, so other work
 	// cannot delay the fence.
-	fenceDB     *dba.DB
-	redo        *txresolver.Resolver
-	streamer    *streamer.Streamer
+	fenceDB  *dba.DB
+	redo     *txresolver.Resolver
+	streamer *streamer.Streamer
+	backups  *backups.Service
+	// archiver is nil without backup storage.
+	archiver    *archiver.Archiver
 	reconnector *repl.Reconnector
 	reader      *health.Reader
 	hub         *health.Hub
@@ -214,6 +219,9 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	a.redo = a.newResolver()
 	defer a.redo.Close()
 	a.streamer = a.newStreamer()
+	if err := a.setUpBackups(); err != nil {
+		return err
+	}
 	listener, err := net.Listen("tcp", cfg.Listen)
 	if err != nil {
 		return fmt.Errorf("listen for agent RPCs: %w", err)
@@ -239,6 +247,10 @@ func RunWith(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) error
 	group.Go(func() error { a.rejoin.Run(ctx); return nil })
 	group.Go(func() error { a.reconnector.Run(ctx); return nil })
 	group.Go(func() error { a.streamer.Run(ctx); return nil })
+	group.Go(func() error { a.backups.Run(ctx); return nil })
+	if a.archiver != nil {
+		group.Go(func() error { a.archiver.Run(ctx); return nil })
+	}
 	go a.checkDeployment(ctx) // it reads a file, and a stalled disk must not delay the exit
 	if a.srv != nil {
 		group.Go(func() error { a.hostMonitor.WatchDisk(ctx, a.cfg.Dir, a.log); return nil })
@@ -322,7 +334,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 			Dir: filepath.Join(cfg.Dir, "server"), Binary: cfg.ServerBinary, Port: cfg.ServerPort, Bind: cfg.ServerBind,
 			ServerID: uid, ReportHost: cfg.Host, BufferPoolBytes: cfg.BufferPoolBytes,
 			PerformanceSchema: cfg.PerformanceSchema,
-			Extra:             append(a.serverTLS.Options(), cfg.ServerOptions...),
+			Extra:             slices.Concat(a.serverTLS.Options(), cfg.ServerOptions, cfg.backupOptions()),
 		})
 		if err != nil {
 			return nil, err

@@ -17,6 +17,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/presence"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/etcd"
@@ -51,6 +52,8 @@ type Config struct {
 	AuditLog string
 	// Credentials is the path of the file that defines the database accounts.
 	Credentials string
+	// Backup locates the backup storage. With a URL, a primary archives its binlog.
+	Backup storage.Config
 
 	// ServerBinary is the absolute path of mysqld or mariadbd. It must be empty if Adopt is set.
 	ServerBinary string
@@ -147,7 +150,7 @@ func (c *Config) Validate() error {
 	if c.Adopt == "" {
 		listen = append(listen, c.ServerBind)
 	}
-	return errors.Join(append(errs, c.Security.Validate(listen...))...)
+	return errors.Join(append(errs, c.Security.Validate(listen...), c.Backup.Validate())...)
 }
 
 // ParseType parses the name of a type that a tablet may register with.

@@ -18,6 +18,7 @@ func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 	audited := connect.WithInterceptors(access.Interceptor{Object: a.cfg.Alias, Audit: a.audit})
 	mux := http.NewServeMux()
 	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}, audited))
+	mux.Handle(tabletv1connect.NewBackupServiceHandler(a.backups, audited))
 	mux.Handle(a.streamer.Handler(audited))
 	mux.HandleFunc("GET /healthz", a.healthz)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(a.registry, promhttp.HandlerOpts{}))

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/clone"
 	"github.com/pelorusdb/pelorus/internal/agent/rejoin"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
@@ -22,6 +23,7 @@ func (a *Agent) newRejoin() (*rejoin.Rejoin, error) {
 		Dir: a.cfg.Dir, Alias: a.cfg.Alias, Server: a.srv, DB: a.db, DBA: a.creds.DBA,
 		Tablet: rejoinAdapter{a}, Log: a.log, DonorTLS: sourceSecurity{a}.SourceTLS,
 		OnTruncated: func(gtids string) { a.rewinder.Rewound(gtids) },
+		FromBackup:  func(ctx context.Context) (clone.Source, error) { return a.backups.FromBackup(ctx) },
 		BeforeSwap:  func() error { return repl.RecordDataLoss(a.stateFile) },
 	})
 }

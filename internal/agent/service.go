@@ -201,6 +201,7 @@ func (s *service) StopServer(
 			errors.New("cannot stop an adopted server; use the service manager that runs it"))
 	}
 	defer a.triggerReconcile()
+	a.flushArchive(ctx)
 	killed, persistErr, err := a.terminate(ctx, req.Msg.GetKeepDown())
 	if err != nil {
 		return nil, err

@@ -130,6 +130,7 @@ func (a *Agent) agentStatus() *tabletv1.FullStatus {
 	s.Peers = a.peers.Report(s.Unknowns)
 	a.rejoin.Report(s)
 	a.reportStreams(s)
+	a.reportArchive(s)
 	a.reportAccounts(s)
 	a.deployment.report(s)
 	s.EventsError = new(a.events.Problem())

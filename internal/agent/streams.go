@@ -10,21 +10,23 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
+// dialLocal returns a function that connects to the local server and runs initial statements.
+func (a *Agent) dialLocal(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
+	return func(ctx context.Context, initial []string) (*client.Conn, error) {
+		c := a.db.As(as.User, as.Secret())
+		return client.Dial(ctx, client.Config{
+			Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password, InitSQL: initial,
+			TLSPolicy: a.node.ServerPolicy,
+		})
+	}
+}
+
 // newStreamer creates the component that streams this shard's rows to other shards.
 func (a *Agent) newStreamer() *streamer.Streamer {
-	dialLocal := func(as credentials.Login) func(context.Context, []string) (*client.Conn, error) {
-		return func(ctx context.Context, initial []string) (*client.Conn, error) {
-			c := a.db.As(as.User, as.Secret())
-			return client.Dial(ctx, client.Config{
-				Network: c.Network, Addr: c.Addr, User: c.User, Password: c.Password, InitSQL: initial,
-				TLSPolicy: a.node.ServerPolicy,
-			})
-		}
-	}
 	return streamer.New(streamer.Config{
 		Keyspace: a.cfg.Keyspace, Shard: a.cfg.Shard, Topo: a.topo, Login: a.creds.Stream,
 		IsPrimary: a.isWritablePrimary, InPlannedReparent: a.isDemotedPrimary, Agent: a.peers.Client, Log: a.log,
-		DialSource: dialLocal(a.creds.DBA), DialCleanup: dialLocal(a.creds.Stream),
+		DialSource: a.dialLocal(a.creds.DBA), DialCleanup: a.dialLocal(a.creds.Stream),
 	})
 }
 

@@ -18,6 +18,7 @@ type controlClient struct {
 	Users     controlv1connect.UserServiceClient
 	Workflows controlv1connect.WorkflowServiceClient
 	Topology  controlv1connect.TopologyServiceClient
+	Backups   controlv1connect.BackupServiceClient
 	// Orchestrator covers findings, recoveries and recovery policy.
 	Orchestrator controlv1connect.OrchestratorServiceClient
 	// Reshards covers the workflows that move rows between shards.
@@ -46,6 +47,7 @@ func (a *app) control() *controlClient {
 		Workflows:    controlv1connect.NewWorkflowServiceClient(h, base),
 		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base),
 		Topology:     controlv1connect.NewTopologyServiceClient(h, base),
+		Backups:      controlv1connect.NewBackupServiceClient(h, base),
 		Reshards:     controlv1connect.NewReshardServiceClient(h, base),
 	}
 }

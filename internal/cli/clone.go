@@ -10,11 +10,12 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/backup"
 )
 
 func (a *app) tabletClone() *cobra.Command {
 	var from string
-	var force, wait bool
+	var force, wait, fromBackup bool
 	cmd := &cobra.Command{
 		Use: "clone ALIAS", Short: "Replace a tablet's data with a clone of another tablet",
 		Example: "  pelorus tablet clone zone1-103 --from zone1-102",
@@ -26,6 +27,11 @@ func (a *app) tabletClone() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &controlv1.CloneTabletRequest{
 				Alias: &args[0], Donor: flagIfSet(cmd, "from", from), Force: &force, By: proto.String(currentUser()),
+			}
+			if fromBackup && req.Donor != nil {
+				return usagef("--from and --from-backup cannot be combined")
+			} else if fromBackup {
+				req.Donor = new(backup.Donor)
 			}
 			res, err := call(cmd.Context(), a, a.control().Fleet.CloneTablet, req)
 			if err != nil {
@@ -40,6 +46,8 @@ func (a *app) tabletClone() *cobra.Command {
 	a.jsonFlag(cmd)
 	cmd.Flags().StringVar(&from, "from", "",
 		"alias of the donor tablet (default: a replica in the same cell; the primary only as a last resort)")
+	cmd.Flags().BoolVar(&fromBackup, "from-backup", false,
+		"restore the shard's newest backup and its archived binlog instead of copying a tablet")
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the tablet replicates again")
 	cmd.Flags().BoolVar(&force, "force", false, "clone even if errant transactions cannot be saved (they will be lost)")
 	return cmd

@@ -16,6 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
@@ -46,6 +47,8 @@ type upFlags struct {
 	shards, cells, etcd, bins                              []string
 	replicas, gatewayPort, controlPort                     int
 	detach                                                 bool
+	backup                                                 storage.Config
+	restore                                                restoreFlags
 }
 
 func (a *app) upCommand(path string) *cobra.Command {
@@ -54,7 +57,8 @@ func (a *app) upCommand(path string) *cobra.Command {
 		Use: "up", Short: "Start a local cluster",
 		Example: "  " + path + "\n" +
 			"  " + path + " --detach --flavor mariadb --replicas 1\n" +
-			"  " + path + " --config examples/shop/cluster.yaml",
+			"  " + path + " --config examples/shop/cluster.yaml\n" +
+			"  " + path + " --dir ./restored --restore-from file:///backups --to-time 2027-01-05T14:30:00Z",
 		Args: noArgs,
 		Long: "Start a complete cluster on this machine.\n\nThe default cluster has the keyspace commerce with " +
 			"shards -80 and 80- (one primary\nand two replicas each), one control node, one gateway and an embedded " +
@@ -99,6 +103,9 @@ func (a *app) upCommand(path string) *cobra.Command {
 			"--bin is older)")
 	fl.StringVar(&f.serverTLS, "server-tls", "",
 		"required makes the servers and all roles insist on verified TLS even on loopback (default auto)")
+	backupFlags(fl, &f.backup)
+	fl.StringVar(&f.restore.from, "restore-from", "", "create the cluster from the backups at this URL")
+	f.restore.register(fl)
 	fl.BoolVar(&f.detach, "detach", false, "run the cluster in the background and return once it is ready")
 	return cmd
 }
@@ -128,6 +135,9 @@ func (f *upFlags) options(cmd *cobra.Command) (devcluster.Options, error) {
 		return o, err
 	}
 	if err := f.applyBinaries(&o); err != nil {
+		return o, err
+	}
+	if err := f.applyBackups(changed, &o); err != nil {
 		return o, err
 	}
 	if err := f.applySpec(changed, &o); err != nil {
@@ -190,7 +200,7 @@ func (f *upFlags) applyBinaries(o *devcluster.Options) error {
 // applySpec sets o.Spec if --config or any keyspace flag was given.
 func (f *upFlags) applySpec(changed func(string) bool, o *devcluster.Options) error {
 	short := []string{"keyspace", "shards", "replicas", "schema", "vschema"}
-	anyShort := slices.ContainsFunc(short, changed)
+	anyShort := slices.ContainsFunc(short, changed) && o.Restore == nil
 	switch {
 	case changed("config") && anyShort:
 		return fmt.Errorf("--config cannot be combined with --%s", strings.Join(short, ", --"))

@@ -93,7 +93,7 @@ func pastChecks(w *workflowv1.Workflow) bool {
 		return true
 	}
 	return w.GetState() == workflowv1.State_STATE_RUNNING && slices.Contains(
-		[]string{"verify", "compare", "wait", "fill", "clone"}, workflow.CurrentStep(w).GetName())
+		[]string{"verify", "compare", "wait", "fill", "clone", "copy", "restore"}, workflow.CurrentStep(w).GetName())
 }
 
 // outcomeError returns an error if the workflow's operation, or its cancellation if cancel is set,

@@ -102,7 +102,7 @@ func checkFileModes(flags *pflag.FlagSet, log *slog.Logger) error {
 		secret bool
 	}{
 		{"credentials", true}, {"token-file", true}, {"etcd-password-file", true}, {"etcd-key", true},
-		{"tls-key", true}, {"access-file", false}, {"config", false}, {"hooks", false},
+		{"tls-key", true}, {"backup-key-file", true}, {"access-file", false}, {"config", false}, {"hooks", false},
 	} {
 		path, _ := flags.GetString(file.flag) // not every role has the flag
 		switch info, err := os.Stat(path); {

@@ -33,6 +33,7 @@ func (a *app) controlCommand() *cobra.Command {
 			"detect problems but start no automatic recovery from this node")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
 		securityFlags(f, &cfg.Security, &cfg.EtcdAuth)
+		backupFlags(f, &cfg.Backup)
 		f.StringVar(&cfg.AuditLog, "audit-log", "", auditLogHelp)
 	}, func() error { return cfg.Validate() }, func(ctx context.Context, log *slog.Logger) error {
 		return control.Run(ctx, cfg, log)

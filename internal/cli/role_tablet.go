@@ -25,6 +25,7 @@ func (a *app) tabletRoleFlags(cfg *agent.Config, bind *string, port *int) func(*
 		f.StringVar(&cfg.Host, "host", cfg.Host, "host name or IP address that other nodes use to reach this tablet")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
 		securityFlags(f, &cfg.Security, &cfg.EtcdAuth)
+		backupFlags(f, &cfg.Backup)
 		f.StringVar(&cfg.AuditLog, "audit-log", "", auditLogHelp)
 		f.StringVar(&cfg.Credentials, "credentials", cfg.Credentials,
 			"file of credentials for the accounts on the MySQL servers")

@@ -99,7 +99,7 @@ func (a *app) root() *cobra.Command {
 	root.AddCommand(a.workflowCommand(), a.recoveryCommand(), a.orchestratorCommand(), a.maintenanceCommand(),
 		a.topCommand(), a.verifyCommand())
 	root.AddCommand(a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(),
-		a.backfillCommand(), a.changesCommand())
+		a.backfillCommand(), a.changesCommand(), a.backupCommand())
 	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
 	root.AddCommand(a.certsCommand(), a.tokenCommand(), a.auditCommand())

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/control/backups"
 	"github.com/pelorusdb/pelorus/internal/migrate/verify"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/workflow"
@@ -270,6 +271,9 @@ func progressLine(w *workflowv1.Workflow) string {
 	if n, ok := workflow.Facts(w.GetFacts()).Number(verify.FactRows); ok &&
 		(s.GetName() == "verify" || s.GetName() == "compare") {
 		line += fmt.Sprintf("; %d rows so far", n)
+	}
+	if text, ok := workflow.Facts(w.GetFacts()).Text(backups.FactProgress); ok {
+		line += "; " + text
 	}
 	return line
 }

@@ -38,6 +38,11 @@ func (s fleetService) CloneTablet(
 	if _, err := recovery.ChooseDonor(seen.Shard, m.GetAlias(), m.GetDonor()); err != nil {
 		return nil, err
 	}
+	if m.GetDonor() == recovery.FromBackup && s.Backups != nil {
+		if err := s.Backups.CheckClone(ctx, shard); err != nil {
+			return nil, err
+		}
+	}
 	title := "clone " + m.GetAlias()
 	if m.GetDonor() != "" {
 		title += " from " + m.GetDonor()

@@ -15,6 +15,7 @@ import (
 	"os"
 	"sync"
 
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
 	"github.com/pelorusdb/pelorus/internal/orch/hooks"
@@ -49,6 +50,8 @@ type Config struct {
 	// CredentialsFile contains the MySQL account credentials. Servers are probed even without it,
 	// because a rejected login shows that a server is alive.
 	CredentialsFile string
+	// Backup locates the backup storage.
+	Backup storage.Config
 	// Observe disables automatic recoveries on this node. It still carries out operator requests.
 	Observe bool
 	// Failpoint lets tests crash this node at a chosen point in a workflow. It is nil in
@@ -68,6 +71,9 @@ func (c Config) Validate() error {
 	}
 	if err := (etcd.Config{Endpoints: c.Etcd, Prefix: c.Prefix}).Validate(); err != nil {
 		return errcode.Wrap(errcode.BadConfig, err, "topology")
+	}
+	if err := c.Backup.Validate(); err != nil {
+		return errcode.Wrap(errcode.BadConfig, err, "backup storage")
 	}
 	return c.Security.Validate(c.Listen)
 }
@@ -129,7 +135,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	defer dialer.Close()
 	o, err := newOrchestrator(cfg, node{
 		name: name, address: security.Node.Advertise(ln.Addr().String()), hooks: hooks.New(hookConfig, name, log),
-		accounts: creds,
+		accounts: creds, cluster: func() string { return guard.Header().Cluster },
 	}, tp, dialer, log)
 	if err != nil {
 		return err
@@ -143,14 +149,14 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 	rebuilder := newRebuilder(guard, dialer, name, log)
 	wg.Go(func() { guard.Run(ctx) })
 	wg.Go(func() { rebuilder.Run(ctx) })
-	wg.Go(func() { o.run(ctx) })
 	adopter := &reparent.Adopter{Topo: tp, Agents: dialer, Owner: name, Log: log}
 	wg.Go(func() { adopter.Run(ctx) })
 	srv := New(Parts{
 		Topo: tp, Fleet: o.fleet, Agents: dialer, Log: log, Security: security, Name: name, Workflows: o.workflows,
 		Hooks: o.hooks, Orchestrator: o.loop,
-		Streams: creds.Stream, DBA: creds.DBA, Guard: guard, Rebuilder: rebuilder,
+		Streams: creds.Stream, DBA: creds.DBA, Guard: guard, Rebuilder: rebuilder, Backups: o.backups,
 	})
+	wg.Go(func() { o.run(ctx) }) // after New, which completes the backup workflows
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)
 	if err := security.Node.Serve(ctx, ln, srv.Handler(), stopTimeout); err != nil {
 		return fmt.Errorf("control: serve on %s: %w", cfg.Listen, err)

@@ -73,6 +73,9 @@ func (s clusterService) RunDoctor(
 	s.checkSchemas(ctx, f, status)
 	s.checkSecurity(ctx, f, status)
 	s.checkPrivileges(ctx, f, status.GetKeyspaces())
+	if s.Backups != nil {
+		s.Backups.Check(ctx, f, req.Msg.GetKeyspace())
+	}
 	slices.SortStableFunc(f.List, func(a, b *controlv1.Finding) int {
 		return int(b.GetSeverity()) - int(a.GetSeverity())
 	})

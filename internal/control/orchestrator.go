@@ -13,6 +13,7 @@ import (
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/control/backups"
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/migrate/backfill"
 	"github.com/pelorusdb/pelorus/internal/migrate/materialize"
@@ -46,6 +47,7 @@ type orchestrator struct {
 	workflows *run.Runner
 	loop      *orch.Orchestrator
 	hooks     *hooks.Hooks
+	backups   *backups.Manager
 	observe   bool
 }
 
@@ -54,6 +56,8 @@ type node struct {
 	name, address string
 	hooks         *hooks.Hooks
 	accounts      credentials.Credentials
+	// cluster returns the cluster's ID.
+	cluster func() string
 }
 
 // newOrchestrator creates an orchestrator without starting it.
@@ -71,8 +75,14 @@ func newOrchestrator(
 	rec.Capabilities.Names = append(rec.Capabilities.Names, lineage.Capability)
 	o.member = orch.NewMember(tp, rec, log)
 	var err error
+	if o.backups, err = backups.New(backups.Deps{
+		Storage: cfg.Backup, Cluster: n.cluster, Topo: tp, Agents: dialer, Fleet: o.fleet, Owns: o.member.Owns, Log: log,
+	}); err != nil {
+		return nil, fmt.Errorf("control: %w", err)
+	}
 	o.workflows, err = run.New(run.Config{
-		Topo: tp, Owner: n.name, Kinds: workflowKinds(n, tp, dialer, o.fleet), ShouldTakeOver: o.shouldTakeOver,
+		Topo: tp, Owner: n.name, ShouldTakeOver: o.shouldTakeOver,
+		Kinds: append(workflowKinds(n, tp, dialer, o.fleet), o.backups.Kinds()...),
 		Admit: o.hooks.Admit, OnStopped: o.hooks.NotifyOutcome, Failpoint: cfg.Failpoint, Log: log,
 	})
 	if err != nil {
@@ -160,6 +170,7 @@ func (o *orchestrator) run(ctx context.Context) {
 	wg.Go(func() { o.fleet.Run(ctx) })
 	wg.Go(func() { o.member.Run(ctx) })
 	wg.Go(func() { o.workflows.Run(ctx) })
+	wg.Go(func() { o.backups.Run(ctx) })
 	wg.Go(func() { o.hooks.Run(ctx) })
 	wg.Go(func() { o.loop.Run(ctx) })
 }

@@ -8,7 +8,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
+	"github.com/pelorusdb/pelorus/internal/control/backups"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/orch"
@@ -59,7 +61,8 @@ type Parts struct {
 	// Guard is the store of Topo. It and Rebuilder are either both set or both nil.
 	Guard     *lineage.Guard
 	Rebuilder *rebuild.Rebuilder
-	// Hooks and Orchestrator may be nil.
+	// Hooks, Orchestrator and Backups may be nil.
+	Backups      *backups.Manager
 	Hooks        *hooks.Hooks
 	Orchestrator *orch.Orchestrator
 	// Name identifies this node as a lock holder.
@@ -92,7 +95,18 @@ func New(parts Parts) *Server {
 	if s.Orchestrator != nil {
 		s.registry.MustRegister(s.Orchestrator.Collector())
 	}
+	if s.Backups != nil {
+		s.Backups.Control = backups.Control{Workflows: s.Workflows, InitShard: s.initShard, Steps: apiSteps}
+		s.registry.MustRegister(s.Backups)
+	}
 	return s
+}
+
+// initShard elects a tablet as its shard's first primary.
+func (s *Server) initShard(ctx context.Context, keyspace, shard, primary string) error {
+	_, err := shardService{s}.InitShard(ctx,
+		connect.NewRequest(&controlv1.InitShardRequest{Keyspace: &keyspace, Name: &shard, Primary: &primary}))
+	return err
 }
 
 // Handler serves the API, the web page, /healthz and /metrics.
@@ -114,6 +128,9 @@ func (s *Server) Handler() http.Handler {
 		Migrate: s.migrateDeps(), Workflows: s.Workflows,
 		Steps: apiSteps, Changes: s.Agents.Changes, Log: s.Log,
 	}, opts...))
+	if s.Backups != nil {
+		mount(controlv1connect.NewBackupServiceHandler(s.Backups, opts...))
+	}
 	if s.Rebuilder != nil {
 		mount(controlv1connect.NewTopologyServiceHandler(topologyService{s},
 			connect.WithHandlerOptions(opts...), connect.WithReadMaxBytes(archive.MaxBytes)))

@@ -31,6 +31,8 @@ type controlClient struct {
 	shards    controlv1connect.ShardServiceClient
 	fleet     controlv1connect.FleetServiceClient
 	users     controlv1connect.UserServiceClient
+	workflows controlv1connect.WorkflowServiceClient
+	backups   controlv1connect.BackupServiceClient
 }
 
 func (d *directory) newControlClient(addr string) *controlClient {
@@ -42,6 +44,8 @@ func (d *directory) newControlClient(addr string) *controlClient {
 		shards:    controlv1connect.NewShardServiceClient(c, base),
 		fleet:     controlv1connect.NewFleetServiceClient(c, base),
 		users:     controlv1connect.NewUserServiceClient(c, base),
+		workflows: controlv1connect.NewWorkflowServiceClient(c, base),
+		backups:   controlv1connect.NewBackupServiceClient(c, base),
 	}
 }
 

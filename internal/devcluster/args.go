@@ -50,6 +50,12 @@ func (d *directory) environment(p *process) []string {
 	if p.Role == RoleControl {
 		env = append(env, prefix+"_CREDENTIALS="+d.credentials())
 	}
+	if d.state.BackupURL != "" {
+		env = append(env, prefix+"_BACKUP_URL="+d.state.BackupURL)
+	}
+	if d.state.BackupKeyFile != "" {
+		env = append(env, prefix+"_BACKUP_KEY_FILE="+d.state.BackupKeyFile)
+	}
 	if d.state.ServerTLS != "" {
 		env = append(env, prefix+"_SERVER_TLS="+d.state.ServerTLS)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
@@ -42,6 +43,15 @@ func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, ru
 	}
 	if err := checkExternalEtcd(ctx, d.state.Etcd); err != nil {
 		return err
+	}
+	if o.Backup.URL != "" { // an existing cluster also starts during an outage of its storage
+		repo, err := storage.Open(storage.Config{URL: d.state.BackupURL, KeyFile: d.state.BackupKeyFile})
+		if err == nil {
+			err = repo.Init(ctx)
+		}
+		if err != nil {
+			return err
+		}
 	}
 	for role, bin := range o.Binaries {
 		for _, p := range d.state.byRole(role) {
@@ -97,10 +107,16 @@ func (d *directory) create(ctx context.Context, o Options, alloc *allocator) err
 	if len(o.Cells) > 0 {
 		spec.Cells = o.Cells
 	}
+	s := &state{BackupURL: o.Backup.URL, BackupKeyFile: o.Backup.KeyFile}
+	if o.Restore != nil {
+		var err error
+		if s.Restore, err = planRestore(ctx, o, &spec); err != nil {
+			return err
+		}
+	}
 	if err := errors.Join(spec.Validate(), spec.CheckFiles()); err != nil {
 		return err
 	}
-	s := &state{}
 	if err := plan(ctx, o, spec, alloc, s); err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"connectrpc.com/connect"
@@ -62,7 +63,7 @@ func AddShards(ctx context.Context, dir, keyspace string, shards []string, repli
 	}
 	return withCluster(ctx, dir, w, func(st *starter) error {
 		s := st.d.state
-		if !slices.ContainsFunc(s.Spec.Keyspaces, func(k KeyspaceConfig) bool { return k.Name == keyspace }) {
+		if !slices.ContainsFunc(s.shards(), func(path string) bool { return strings.HasPrefix(path, keyspace+"/") }) {
 			return fmt.Errorf("keyspace %s: %w", keyspace, ErrNotFound)
 		}
 		if err := st.checkControlRunning(); err != nil {

@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
 	"github.com/pelorusdb/pelorus/internal/devcluster/ports"
 )
 
@@ -44,6 +46,12 @@ type Options struct {
 	Binaries map[string]string
 	// TLSMode and ServerTLS are the Mode and ServerTLS of transport.Config for all roles.
 	TLSMode, ServerTLS string
+	// Backup locates the backup storage. An existing cluster keeps the fields that are empty.
+	Backup storage.Config
+	// Restore, if set, creates the cluster from backups. Replicas then overrides the archived number
+	// of replicas per shard.
+	Restore  *backupv1.RestoreSpec
+	Replicas *int
 }
 
 // chooseServer returns the flavor and path of the server binary.
@@ -229,6 +237,19 @@ func splitAlias(alias string) (cell string, uid int) {
 // adapt updates the settings of an existing cluster that may change: binaries and the ports of
 // stopped processes. All other options must match the cluster.
 func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running pidMap) error {
+	if o.Restore != nil && s.Restore == nil {
+		return fmt.Errorf("%s already contains a cluster, and a restore never overwrites data; choose another --dir: %w",
+			o.Dir, ErrConfigMismatch)
+	}
+	if o.Restore != nil {
+		if err := s.Restore.checkSame(o.Restore); err != nil {
+			return err
+		}
+		o.Spec = nil
+	}
+	if err := adaptBackup(o.Backup, s, running); err != nil {
+		return err
+	}
 	if o.Spec != nil && !sameLayout(*o.Spec, s.Spec) || len(o.Cells) > 0 && !slices.Equal(o.Cells, s.Spec.Cells) {
 		return fmt.Errorf("%s contains a cluster with a different layout (see `pelorus local ps`); start it without "+
 			"layout options, extend it with `pelorus local add-shards`, or delete it with `pelorus down --purge`: %w",
@@ -269,6 +290,17 @@ func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running p
 			return err
 		}
 	}
+	return nil
+}
+
+// adaptBackup changes the backup storage, which processes read at startup.
+func adaptBackup(cfg storage.Config, s *state, running pidMap) error {
+	url, key := cmp.Or(cfg.URL, s.BackupURL), cmp.Or(cfg.KeyFile, s.BackupKeyFile)
+	if (url != s.BackupURL || key != s.BackupKeyFile) && len(running) > 0 {
+		return fmt.Errorf("the cluster is running with other backup settings; stop it with `pelorus down` to change "+
+			"them: %w", ErrConfigMismatch)
+	}
+	s.BackupURL, s.BackupKeyFile = url, key
 	return nil
 }
 

@@ -113,7 +113,10 @@ func serverOf(args [][]byte, dir string) string {
 		for _, option := range []string{"--defaults-file=", "--datadir="} {
 			rest, ok := bytes.CutPrefix(a, []byte(option+filepath.Join(dir, tabletsDir)+"/"))
 			if ok && server {
-				alias, _, _ := strings.Cut(string(rest), "/")
+				alias, path, _ := strings.Cut(string(rest), "/")
+				if strings.Contains(path, "/"+mysqld.ScratchDir+"/") {
+					alias += "-" + mysqld.ScratchDir
+				}
 				return alias
 			}
 		}

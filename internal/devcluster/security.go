@@ -33,7 +33,8 @@ const (
 
 // Access holds what a client needs to reach a local cluster.
 type Access struct {
-	Control, Gateway string
+	// Dir is the cluster's directory.
+	Dir, Control, Gateway string
 	// TLSMode is transport.Required or transport.Permissive. It is empty, like Certs, for a cluster
 	// that was started by release 0.2 or earlier.
 	TLSMode string
@@ -92,7 +93,7 @@ func (d *directory) certs() certs.Dir { return certs.Dir(d.securityPath("certs")
 func (d *directory) tokenFile(r certs.Role) string { return d.securityPath(string(r) + ".token") }
 
 func (d *directory) access() Access {
-	a := Access{Control: d.state.control(), TLSMode: d.state.TLSMode}
+	a := Access{Dir: d.path, Control: d.state.control(), TLSMode: d.state.TLSMode}
 	if g := d.state.byRole(RoleGateway); len(g) > 0 {
 		a.Gateway = addr(g[0])
 	}

@@ -86,6 +86,11 @@ type state struct {
 	// the keyspace in progress.
 	Loaded  []string        `json:"loaded,omitempty"`
 	Loading *schemaProgress `json:"loading,omitempty"`
+	// BackupURL and BackupKeyFile are the flags of the same names. Restore is set until the cluster
+	// has been restored.
+	BackupURL     string          `json:"backup_url,omitempty"`
+	BackupKeyFile string          `json:"backup_key_file,omitempty"`
+	Restore       *pendingRestore `json:"restore,omitempty"`
 	// Stopped is set by `down` so that the supervisor does not restart processes.
 	Stopped   bool       `json:"stopped,omitempty"`
 	Processes []*process `json:"processes"`

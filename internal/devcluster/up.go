@@ -165,6 +165,14 @@ func (st *starter) up(ctx context.Context, o Options) error {
 		return err
 	}
 	st.logf("control ready")
+	if s.Restore != nil {
+		if err := st.awaitServers(ctx, s.byRole(RoleTablet)); err != nil {
+			return err
+		}
+		if err := st.restore(ctx, api); err != nil {
+			return err
+		}
+	}
 	if err := st.createKeyspaces(ctx, api); err != nil {
 		return err
 	}

@@ -165,6 +165,13 @@ func DeleteRecord(txnID string) string {
 	return "DELETE FROM " + redoTable + whereTxn(txnID) + " AND seq = 0"
 }
 
+// Reassign returns the statement that makes a shard both participant and coordinator of a restored
+// record, and detaches it from its connections. It invalidates the signature.
+func Reassign(txnID, shard string) string {
+	return "UPDATE " + redoTable + " SET participant = " + hex(shard) + ", coordinator = " + hex(shard) +
+		", conn_id = 0, coord_conn_id = 0" + whereTxn(txnID)
+}
+
 // CountRecord returns a query that checks whether a participant still has a transaction's record,
 // locked or not.
 func CountRecord(txnID string) string {

@@ -113,6 +113,8 @@ type record struct {
 	Inherited string `json:"inherited,omitempty"`
 	// Discard allows the old data to be replaced without calling Config.Release.
 	Discard bool `json:"discard,omitempty"`
+	// NewShard is described at Source.
+	NewShard bool `json:"new_shard,omitempty"`
 	// Starts counts the failed attempts to start the server on the clone.
 	Starts int `json:"starts,omitempty"`
 	// NoOldData is set during a rollback if the server had no data before the clone.
@@ -159,6 +161,13 @@ type Source struct {
 	// Fetch writes the backup stream from the donor's agent, and returns nil only if the stream was
 	// complete. It is used only for MariaDB.
 	Fetch func(ctx context.Context, to io.Writer) error
+	// Restore, if set, replaces the donor. It creates the data directory dir, of about Size bytes,
+	// and reports the bytes done. It returns the position and binlog state of MariaDB data.
+	Restore func(ctx context.Context, dir string, report func(bytes uint64)) (position, state string, err error)
+	Size    uint64
+	// NewShard is true if the data is for a shard that has never had a primary. The server has then
+	// acknowledged nothing, so Config.BeforeSwap is not called.
+	NewShard bool
 }
 
 // Cloner manages the clones of one recipient server. It is safe for concurrent use.
@@ -341,7 +350,7 @@ func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 	now := time.Now().UTC()
 	next := record{
 		ID: id, Donor: src.Alias, Phase: receiving, Dir: cloneDirPrefix + now.Format("20060102T150405.000000"),
-		StartedAt: now, Total: total, Inherited: c.current().Inherited,
+		StartedAt: now, Total: total, Inherited: c.current().Inherited, NewShard: src.NewShard,
 	}
 	if err := c.writeRecord(next); err != nil {
 		return err
@@ -361,6 +370,9 @@ func (c *Cloner) Begin(ctx context.Context, id string, src Source) error {
 // Inherited returns the transactions of an installed clone that has never replicated, as a MySQL
 // GTID set or a MariaDB binlog state. It returns "" for any other data.
 func (c *Cloner) Inherited() string { return c.current().Inherited }
+
+// NewShard reports whether the latest clone has Source.NewShard.
+func (c *Cloner) NewShard() bool { return c.current().NewShard }
 
 func (c *Cloner) hasID(id string) bool { return c.current().ID == id }
 
@@ -447,10 +459,15 @@ func (c *Cloner) receive(ctx context.Context, rec record, src Source) {
 	begin := time.Now()
 	c.cfg.Log.Info("clone_started", "id", rec.ID, "donor", rec.Donor, "bytes", rec.Total)
 	var at backupPosition
-	err := whileProgressing(ctx, c.siblingPath(rec.Dir), c.setBytes, func(ctx context.Context) (err error) {
-		at, err = c.fetch(ctx, rec, src)
-		return err
-	})
+	var err error
+	if src.Restore != nil {
+		at.position, at.state, err = src.Restore(ctx, c.siblingPath(rec.Dir), c.setBytes)
+	} else {
+		err = whileProgressing(ctx, c.siblingPath(rec.Dir), c.setBytes, func(ctx context.Context) (err error) {
+			at, err = c.fetch(ctx, rec, src)
+			return err
+		})
+	}
 	if err == nil && len(at.position)+len(at.state) > maxPositionBytes {
 		err = fmt.Errorf("the donor's GTID position is too long (%d bytes)", len(at.position)+len(at.state))
 	}

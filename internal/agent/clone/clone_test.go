@@ -385,11 +385,11 @@ func TestStateAt(t *testing.T) {
 		{"0-1-5,0-2-8", "0-3-9", "0-1-5,0-2-8,0-3-9"},
 		{"0-2-8,0-1-9", "0-1-9", "0-2-8,0-1-9"},
 	} {
-		if got, err := stateAt(tt.before, tt.position); err != nil || got != tt.want {
+		if got, err := StateAt(tt.before, tt.position); err != nil || got != tt.want {
 			t.Errorf("%q at %q: %q, %v", tt.before, tt.position, got, err)
 		}
 	}
-	if _, err := stateAt("rubbish", ""); err == nil {
+	if _, err := StateAt("rubbish", ""); err == nil {
 		t.Error("accepted an invalid binlog state")
 	}
 }
@@ -402,11 +402,11 @@ func TestMaxPosition(t *testing.T) {
 		{"0-2-9", "0-1-5", "0-2-9"},   // a primary's gtid_slave_pos dates from its promotion
 		{"1-1-4,0-1-9", "0-1-8,2-1-1", "0-1-9,1-1-4,2-1-1"},
 	} {
-		if got, err := maxPosition(tt.reported, tt.table); err != nil || got != tt.want {
+		if got, err := MaxPosition(tt.reported, tt.table); err != nil || got != tt.want {
 			t.Errorf("%q and %q: %q, %v", tt.reported, tt.table, got, err)
 		}
 	}
-	if _, err := maxPosition("0-1-9", "rubbish"); err == nil {
+	if _, err := MaxPosition("0-1-9", "rubbish"); err == nil {
 		t.Error("accepted an invalid position")
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
@@ -65,6 +66,9 @@ func (c *Cloner) execOnDonor(ctx context.Context, src Source, statement string) 
 
 // sizeOf asks a donor for the size of its tables, in bytes.
 func (c *Cloner) sizeOf(ctx context.Context, src Source) (uint64, error) {
+	if src.Restore != nil {
+		return src.Size, nil
+	}
 	text, err := c.queryDonor(ctx, src, c.cfg.Server.Binary().Flavor.TablespacesQuery())
 	if err != nil {
 		return 0, err
@@ -72,9 +76,9 @@ func (c *Cloner) sizeOf(ctx context.Context, src Source) (uint64, error) {
 	return strconv.ParseUint(text, 10, 64)
 }
 
-// stateAt derives the gtid_binlog_state at position from a state that was read shortly before. It
+// StateAt derives the gtid_binlog_state at position from a state that was read shortly before. It
 // assumes that only the servers named in position have committed transactions since.
-func stateAt(before, position string) (string, error) {
+func StateAt(before, position string) (string, error) {
 	earlier, err := gtid.ParseTriples(before)
 	if err != nil {
 		return "", fmt.Errorf("parse the donor's binlog state: %w", err)
@@ -97,8 +101,8 @@ func stateAt(before, position string) (string, error) {
 	return strings.Join(out, ","), nil
 }
 
-// maxPosition returns, for each domain, the later of two positions in the same history.
-func maxPosition(a, b string) (string, error) {
+// MaxPosition returns, for each domain, the later of two positions in the same history.
+func MaxPosition(a, b string) (string, error) {
 	last := map[uint32]gtid.Triple{}
 	for _, text := range []string{a, b} {
 		list, err := gtid.ParseTriples(text)
@@ -167,54 +171,67 @@ func redactPassword(err error, password string) error {
 // fetchMariaDB receives the backup stream from the donor's agent and prepares it as a data
 // directory.
 func (c *Cloner) fetchMariaDB(ctx context.Context, rec record, src Source) (at backupPosition, err error) {
-	unpack, err := c.cfg.Server.Binary().Tool("mbstream")
-	if err != nil {
-		return at, err
-	}
-	prepare, err := backupTool(c.cfg.Server.Binary())
-	if err != nil {
-		return at, err
-	}
 	before, err := c.queryDonor(ctx, src, c.cfg.Server.Binary().Flavor.BinlogStateQuery())
 	if err != nil {
 		return at, fmt.Errorf("query the binlog state of donor %s: %w", src.Alias, err)
 	}
 	dir := c.siblingPath(rec.Dir)
-	if err := os.Mkdir(dir, 0o750); err != nil {
-		return at, fmt.Errorf("create the clone directory: %w", err)
+	if err := Unpack(ctx, c.cfg.Server.Binary(), dir, src.Fetch); err != nil {
+		return at, fmt.Errorf("receive the data of %s: %w", src.Alias, err)
 	}
-	cmd := exec.CommandContext(ctx, unpack, "-x", "-C", dir)
+	if at.position, err = Prepare(ctx, c.cfg.Server, dir); err != nil {
+		return at, fmt.Errorf("prepare the data of %s: %w", src.Alias, err)
+	}
+	at.state, err = StateAt(before, at.position)
+	return at, err
+}
+
+// Unpack extracts the output of mariadb-backup, which fetch writes, into the new directory dir.
+func Unpack(ctx context.Context, b mysqld.Binary, dir string, fetch func(context.Context, io.Writer) error) error {
+	tool, err := b.Tool("mbstream")
+	if err != nil {
+		return err
+	}
+	if _, err := backupTool(b); err != nil { // fail before the transfer
+		return err
+	}
+	if err := os.Mkdir(dir, 0o750); err != nil {
+		return fmt.Errorf("create the data directory: %w", err)
+	}
+	cmd := exec.CommandContext(ctx, tool, "-x", "-C", dir)
 	output := &tailBuffer{}
 	cmd.Stdout, cmd.Stderr = output, output
 	in, err := cmd.StdinPipe()
-	if err != nil {
-		return at, fmt.Errorf("run %s: %w", unpack, err)
-	}
-	if err := cmd.Start(); err != nil {
-		return at, fmt.Errorf("run %s: %w", unpack, err)
-	}
-	err = src.Fetch(ctx, in)
-	err = errors.Join(err, in.Close())
-	if waitErr := cmd.Wait(); err == nil && waitErr != nil {
-		err = fmt.Errorf("%s: %w: %s", unpack, waitErr, output)
+	if err == nil {
+		err = cmd.Start()
 	}
 	if err != nil {
-		return at, fmt.Errorf("receive the data of %s: %w", src.Alias, err)
+		return fmt.Errorf("run %s: %w", tool, err)
 	}
-	output = &tailBuffer{}
-	cmd = exec.CommandContext(ctx, prepare, "--no-defaults", "--prepare", "--target-dir="+dir)
+	err = errors.Join(fetch(ctx, in), in.Close())
+	if waitErr := cmd.Wait(); waitErr != nil && (err == nil || errors.Is(err, syscall.EPIPE)) {
+		err = fmt.Errorf("%s: %w: %s", tool, waitErr, output)
+	}
+	return err
+}
+
+// Prepare turns the result of Unpack into a data directory, and returns the GTID position that the
+// backup reports. MaxPosition corrects it.
+func Prepare(ctx context.Context, server *mysqld.Server, dir string) (position string, _ error) {
+	tool, err := backupTool(server.Binary())
+	if err != nil {
+		return "", err
+	}
+	output := &tailBuffer{}
+	cmd := exec.CommandContext(ctx, tool, "--no-defaults", "--prepare", "--target-dir="+dir)
 	cmd.Stdout, cmd.Stderr = output, output
 	if err := cmd.Run(); err != nil || !strings.Contains(output.String(), backupSuccessMarker) {
-		return at, fmt.Errorf("prepare the data of %s: %w: %s", src.Alias, err, output)
+		return "", fmt.Errorf("%s: %w: %s", tool, err, output)
 	}
-	if err := c.cfg.Server.RollBackPrepared(ctx, dir, dir+".tmp"); err != nil {
-		return at, fmt.Errorf("prepare the data of %s: %w", src.Alias, err)
+	if err := server.RollBackPrepared(ctx, dir, dir+".tmp"); err != nil {
+		return "", err
 	}
-	if at.position, err = readPosition(dir); err != nil {
-		return at, err
-	}
-	at.state, err = stateAt(before, at.position)
-	return at, err
+	return readPosition(dir)
 }
 
 func backupTool(b mysqld.Binary) (string, error) { return b.Tool("mariadb-backup", "mariabackup") }

@@ -118,8 +118,10 @@ func (c *Cloner) swap(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := c.cfg.BeforeSwap(); err != nil {
-		return err
+	if !c.NewShard() {
+		if err := c.cfg.BeforeSwap(); err != nil {
+			return err
+		}
 	}
 	if err := c.rename(fresh, data); err != nil {
 		return err
@@ -185,11 +187,11 @@ func (c *Cloner) correctPosition(ctx context.Context, fl *flavor.Flavor) error {
 		return err
 	}
 	r := c.current()
-	position, err := maxPosition(r.Position, res.Text(0, 0))
+	position, err := MaxPosition(r.Position, res.Text(0, 0))
 	if err != nil || position == r.Position {
 		return err
 	}
-	state, err := stateAt(r.State, position)
+	state, err := StateAt(r.State, position)
 	if err != nil {
 		return err
 	}

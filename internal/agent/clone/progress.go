@@ -85,3 +85,10 @@ func (w watchedWriter) Write(b []byte) (int, error) {
 	defer time.AfterFunc(sendTimeout, w.onStall).Stop()
 	return w.to.Write(b)
 }
+
+// Measure returns the size of a directory tree in bytes and its latest modification time in Unix
+// nanoseconds.
+func Measure(dir string) (bytes uint64, modified int64) {
+	s := scanTree(dir)
+	return s.bytes, s.modified
+}

@@ -141,3 +141,16 @@ func recordUpdates(events []event, records map[string]string) (statements []stri
 	}
 	return statements
 }
+
+// Disable records every event as disabled, on a server that is not primary yet. Its first primary
+// term then disables them before it starts the scheduler.
+func Disable(ctx context.Context, db *dba.DB) error {
+	events, err := readEvents(ctx, db, "")
+	if err != nil {
+		return err
+	}
+	for i := range events {
+		events[i].status, events[i].settled = disabled, true
+	}
+	return db.Exec(ctx, recordUpdates(events, nil)...)
+}

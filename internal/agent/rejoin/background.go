@@ -139,8 +139,9 @@ func (r *Rejoin) BeforePromote(ctx context.Context, rp *repl.Repl, term uint64) 
 // OnPrimary is called while the server is primary. It schedules saving the transactions that were
 // truncated before the promotion.
 func (r *Rejoin) OnPrimary(term uint64) {
-	if preserved := r.pending(); len(preserved) > 0 {
-		_ = r.submit(task{preserved: preserved, primaryTerm: term}) // Run logs it
+	restored := r.clones != nil && r.clones.Joining() && r.clones.NewShard()
+	if preserved := r.pending(); len(preserved) > 0 || restored {
+		_ = r.submit(task{preserved: preserved, primaryTerm: term, joined: restored}) // Run logs it
 	}
 }
 

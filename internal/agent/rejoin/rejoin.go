@@ -71,6 +71,8 @@ type Config struct {
 	Tablet Tablet
 	// DonorTLS is passed to clone.Config.
 	DonorTLS func(ctx context.Context, addr string) (encrypt bool, caFile string, err error)
+	// FromBackup returns the source of a clone whose donor is backup.Donor.
+	FromBackup func(ctx context.Context) (clone.Source, error)
 	// BeforeSwap is passed to clone.Config.
 	BeforeSwap func() error
 	// OnTruncated is called with the GTIDs that MariaDB truncated and the primary lacks. It may be
@@ -123,6 +125,9 @@ func New(cfg Config) (*Rejoin, error) {
 	}
 	return r, nil
 }
+
+// Clones returns the recipient and donor sides of cloning. Both are nil for an adopted server.
+func (r *Rejoin) Clones() (*clone.Cloner, *clone.Donor) { return r.clones, r.donor }
 
 // Close cancels an incoming clone.
 func (r *Rejoin) Close() {
@@ -182,7 +187,7 @@ func (r *Rejoin) AdvanceClone(ctx context.Context, isPrimary bool) (changed bool
 	if isPrimary {
 		return false, r.clones.Withdraw()
 	}
-	if r.clones.Replacing() {
+	if r.clones.Replacing() && !r.clones.NewShard() {
 		// The errant transaction check needs the primary, so do not stop the server until the
 		// primary is reachable.
 		p, err := r.cfg.Tablet.ReplicationSource()

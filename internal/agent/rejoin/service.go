@@ -14,6 +14,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/errant"
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/backup"
 )
 
 // sendChunkSize is the number of backup bytes in one stream message.
@@ -114,18 +115,11 @@ func (r *Rejoin) Clone(
 	if _, err := r.checkRequest(ctx, req.Msg.GetTerm()); err != nil {
 		return nil, err
 	}
-	donor, err := r.cfg.Tablet.Peer(req.Msg.GetDonor())
+	source, err := r.source(ctx, req.Msg.GetDonor())
 	if err != nil {
-		return nil, connect.NewError(connect.CodeInvalidArgument, err)
+		return nil, err
 	}
-	if flavor := r.cfg.Server.Binary().FlavorName; donor.GetFlavor() != flavor {
-		return nil, failedPrecondition(fmt.Errorf("donor %s has flavor %q, but this server has flavor %q",
-			donor.GetAlias(), donor.GetFlavor(), flavor))
-	}
-	err = r.clones.Begin(ctx, req.Msg.GetId(), clone.Source{
-		Alias: donor.GetAlias(), Host: donor.GetHost(), Port: donor.GetMysqlPort(),
-		Fetch: func(ctx context.Context, to io.Writer) error { return r.fetch(ctx, donor, to) },
-	})
+	err = r.clones.Begin(ctx, req.Msg.GetId(), source)
 	switch {
 	case errors.Is(err, clone.ErrBusy), errors.Is(err, clone.ErrNoSpace):
 		return nil, failedPrecondition(err)
@@ -133,6 +127,29 @@ func (r *Rejoin) Clone(
 		return nil, unavailable(err)
 	}
 	return connect.NewResponse(&tabletv1.CloneResponse{Clone: r.clones.Status()}), nil
+}
+
+// source returns the source of a clone from the tablet with an alias, or from backup.Donor.
+func (r *Rejoin) source(ctx context.Context, alias string) (clone.Source, error) {
+	if alias == backup.Donor {
+		source, err := r.cfg.FromBackup(ctx)
+		if err != nil {
+			err = failedPrecondition(err)
+		}
+		return source, err
+	}
+	donor, err := r.cfg.Tablet.Peer(alias)
+	if err != nil {
+		return clone.Source{}, connect.NewError(connect.CodeInvalidArgument, err)
+	}
+	if flavor := r.cfg.Server.Binary().FlavorName; donor.GetFlavor() != flavor {
+		return clone.Source{}, failedPrecondition(fmt.Errorf("donor %s has flavor %q, but this server has flavor %q",
+			donor.GetAlias(), donor.GetFlavor(), flavor))
+	}
+	return clone.Source{
+		Alias: donor.GetAlias(), Host: donor.GetHost(), Port: donor.GetMysqlPort(),
+		Fetch: func(ctx context.Context, to io.Writer) error { return r.fetch(ctx, donor, to) },
+	}, nil
 }
 
 // fetch receives the backup stream from the donor's agent.

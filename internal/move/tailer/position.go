@@ -3,6 +3,7 @@ package tailer
 import (
 	"context"
 	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -15,7 +16,7 @@ import (
 func Position(ctx context.Context, conn *client.Conn) (gtid.Position, error) {
 	flavor, query := gtid.MySQL, "SELECT @@GLOBAL.gtid_executed"
 	if conn.IsMariaDB() {
-		at, err := snapshotMark(ctx, conn)
+		at, err := SnapshotMark(ctx, conn)
 		if err != nil {
 			return gtid.Position{}, err
 		}
@@ -102,4 +103,12 @@ func (t *Tracker) Position() (gtid.Position, error) {
 	t.base = gtid.FromSet(set.Union(more))
 	clear(t.intervals)
 	return t.base, nil
+}
+
+// String returns the GTID in the server's format.
+func (id ID) String() string {
+	if id.Number == 0 {
+		return id.Triple.String()
+	}
+	return id.SID.String() + ":" + strconv.FormatInt(id.Number, 10)
 }

@@ -329,13 +329,13 @@ func (tl *Tailer[T]) pollCommitted(ctx context.Context) error {
 		tl.committed, err = gtid.Parse(gtid.MySQL, rows[0][0].String())
 		return err
 	}
-	at, err := snapshotMark(ctx, tl.pollConn)
+	at, err := SnapshotMark(ctx, tl.pollConn)
 	tl.committedMark = at
 	return err
 }
 
-// snapshotMark returns the MariaDB binlog position up to which all transactions are visible.
-func snapshotMark(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
+// SnapshotMark returns the MariaDB binlog position up to which all transactions are visible.
+func SnapshotMark(ctx context.Context, conn *client.Conn) (event.Coordinates, error) {
 	if _, err := conn.Exec(ctx, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
 		return event.Coordinates{}, err
 	}

@@ -22,3 +22,26 @@ func (f *Flavor) ReplayRelayLog(file string, offset int64) []string {
 func (f *Flavor) EndRelayLogReplay() []string {
 	return []string{f.StopReplication(), "SET GLOBAL relay_log_purge=ON", "CHANGE MASTER TO MASTER_USE_GTID=slave_pos"}
 }
+
+// FirstRelayLog is the file that CreateRelayLog creates in a managed server's data directory.
+const FirstRelayLog = "relay.000001"
+
+// CreateRelayLog returns the statements that give a server without a source a relay log whose
+// first file is closed. The caller can then replace that file with any binlog.
+func (f *Flavor) CreateRelayLog() []string {
+	return []string{f.changeStatement() + f.sourceKeyword() + "_HOST='archive.invalid'" +
+		f.pick("", ", MASTER_USE_GTID=no"), "FLUSH RELAY LOGS"}
+}
+
+// ApplyFirstRelayLog returns the statements that start the applier at the beginning of
+// FirstRelayLog.
+func (f *Flavor) ApplyFirstRelayLog() []string {
+	return []string{f.changeStatement() + "RELAY_LOG_FILE='" + FirstRelayLog + "', RELAY_LOG_POS=4", f.StartApplier()}
+}
+
+func (f *Flavor) changeStatement() string {
+	if f.sourceKeyword() == "SOURCE" {
+		return "CHANGE REPLICATION SOURCE TO "
+	}
+	return "CHANGE MASTER TO "
+}

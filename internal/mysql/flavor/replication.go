@@ -71,11 +71,7 @@ func (f *Flavor) changeReceiver(s Source) string {
 	}
 	keyword := f.sourceKeyword()
 	var b strings.Builder
-	if keyword == "SOURCE" {
-		b.WriteString("CHANGE REPLICATION SOURCE TO ")
-	} else {
-		b.WriteString("CHANGE MASTER TO ")
-	}
+	b.WriteString(f.changeStatement())
 	fmt.Fprintf(&b, "%[1]s_HOST=%[2]s, %[1]s_PORT=%[3]d, %[1]s_USER=%[4]s, %[1]s_PASSWORD=%[5]s", keyword,
 		value.String(s.Host), s.Port, value.String(s.User), value.String(s.Password))
 	if f.mysqlAtLeast(8, 0, 4) {

@@ -71,6 +71,11 @@ func (d *Dialer) Agent(t *topov1.Tablet) tabletv1connect.TabletServiceClient {
 		connect.WithAcceptCompression("gzip", nil, nil))
 }
 
+// Backups returns a backup client for a tablet's agent.
+func (d *Dialer) Backups(t *topov1.Tablet) tabletv1connect.BackupServiceClient {
+	return tabletv1connect.NewBackupServiceClient(d.http, agentURL(t))
+}
+
 // Changes returns a change feed client for a tablet's agent.
 func (d *Dialer) Changes(t *topov1.Tablet) changev1connect.ChangeServiceClient {
 	return changev1connect.NewChangeServiceClient(d.bulk, agentURL(t), connect.WithReadMaxBytes(maxChangeBytes),

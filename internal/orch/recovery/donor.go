@@ -17,6 +17,9 @@ import (
 // ErrDonorBusy means that the donor is serving another clone. Both flavors serve one at a time.
 var ErrDonorBusy = errors.New("the donor is serving another clone")
 
+// FromBackup is the donor that selects the shard's newest backup. It equals backup.Donor.
+const FromBackup = "backup"
+
 // ChooseDonor selects the tablet to clone from. A replica is eligible if it replicates from the
 // primary and has no errant transactions. Tablets in the same cell and tablets that serve few reads
 // are preferred, and the primary is the last resort. A requested donor must pass the same checks.
@@ -25,7 +28,7 @@ var ErrDonorBusy = errors.New("the donor is serving another clone")
 // If the best donor is busy, ChooseDonor returns it together with an error that wraps ErrDonorBusy.
 func ChooseDonor(s Shard, alias, requested string) (string, error) {
 	donor, err := s.bestDonor(alias, requested)
-	if other := s.recipientOf(donor, alias); err == nil && other != "" {
+	if other := s.recipientOf(donor, alias); err == nil && other != "" && donor != FromBackup {
 		err = fmt.Errorf("%w: %s is sending its data to %s", ErrDonorBusy, donor, other)
 	}
 	return donor, err
@@ -49,6 +52,9 @@ func (s Shard) bestDonor(alias, requested string) (string, error) {
 	}
 	if _, ok := s.Tablets[alias]; !ok {
 		return "", errcode.New(errcode.RefusedByState, fmt.Sprintf("tablet %s is not in shard %s", alias, s.Path()))
+	}
+	if requested == FromBackup {
+		return requested, nil
 	}
 	if requested != "" {
 		if _, ok := s.Tablets[requested]; !ok || requested == alias {

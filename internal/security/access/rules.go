@@ -82,6 +82,11 @@ func ControlRules() Rules {
 		admin: "CreateMoveTables CreateMaterialize BackfillLookup CompleteReshard CancelReshard FindOrphans " +
 			"WatchChanges",
 	}, {
+		service:  "Backup",
+		viewer:   "ListBackups",
+		operator: "CreateBackup VerifyBackup",
+		admin:    "PruneBackups RestoreBackup SetBackupSchedule FindTransactions",
+	}, {
 		service: "Topology",
 		admin:   "ExportTopology ImportTopology ResumeTopology",
 	}} {
@@ -105,6 +110,9 @@ func AgentRules() Rules {
 	r.add(service, allow(certs.Control, certs.Admin), `StartServer StopServer Promote Demote UndoDemote SetSource
 		StopReceiver StartReceiver FenceServer SetSemiSync ExecuteSql ListTransactions RetryTransaction
 		DiscardTransaction SaveErrant ReadErrant Clone InstallClone AbandonClone SetDivergence ReassignDefiners`)
+	const backups = "/pelorus.tablet.v1.BackupService/"
+	r.add(backups, quiet(certs.Control, certs.Admin), "RunJob") // it is also the poll of a job
+	r.add(backups, allow(certs.Control, certs.Admin), "CancelJob StageRestore InstallRestore FinishRestore")
 	r["/pelorus.change.v1.ChangeService/ReadChanges"] = allow(certs.Control, certs.Admin)
 	return r
 }

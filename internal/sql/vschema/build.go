@@ -277,16 +277,26 @@ func (b *builder) findUnqualified(k *Keyspace, name string) *Table {
 	if t := k.tables[name]; t != nil {
 		return t
 	}
-	var found *Table
+	var found []*Table
 	for _, ks := range b.cluster.Keyspaces() {
 		if t := ks.tables[name]; t != nil {
-			if found != nil {
-				return nil
-			}
-			found = t
+			found = append(found, t)
 		}
 	}
-	return found
+	if found = preferGlobal(found); len(found) != 1 {
+		return nil
+	}
+	return found[0]
+}
+
+// preferGlobal drops the tables of keyspaces that require explicit routing, unless there are no
+// others. A restored copy of a keyspace thus makes no name in another vschema ambiguous.
+func preferGlobal(tables []*Table) []*Table {
+	global := slices.DeleteFunc(slices.Clone(tables), func(t *Table) bool { return t.Keyspace.RequireExplicitRouting })
+	if len(global) == 0 {
+		return tables
+	}
+	return global
 }
 
 // resolve finds a table that a vschema names as table or keyspace.table. A table in an unsharded
@@ -504,7 +514,7 @@ func (b *builder) findSource(name string) (*Table, error) {
 			found = append(found, t)
 		}
 	}
-	if len(found) != 1 {
+	if found = preferGlobal(found); len(found) != 1 {
 		return nil, unresolvedError{
 			fmt.Errorf("%d keyspaces declare a source %s: write it as keyspace.table", len(found), name),
 		}

@@ -58,6 +58,8 @@ type Config struct {
 	Heartbeat time.Duration
 	// Hub is the server's hub. If it is nil, the stream always uses a dedicated connection.
 	Hub *Hub
+	// KeepPartial is described at event.Decoder.
+	KeepPartial bool
 }
 
 // Stream is an open binlog stream. It is not safe for concurrent use, except for Close.
@@ -67,6 +69,7 @@ type Stream struct {
 	cancel  context.CancelFunc
 	decoder *event.Decoder
 	at      event.Coordinates
+	raw     []byte
 
 	// mu is held while waiting for an event. Exactly one of dedicated and shared is set while the
 	// stream is open, and neither after Close.
@@ -85,14 +88,16 @@ func Open(ctx context.Context, conn *client.Conn, cfg Config) (*Stream, error) {
 		conn.Close()
 		return nil, fmt.Errorf("open a replication stream: %w", err)
 	}
-	return &Stream{cfg: cfg, ctx: ctx, cancel: cancel, decoder: event.NewDecoder(), dedicated: dedicated}, nil
+	decoder := event.NewDecoder()
+	decoder.KeepPartial = cfg.KeepPartial
+	return &Stream{cfg: cfg, ctx: ctx, cancel: cancel, decoder: decoder, dedicated: dedicated}, nil
 }
 
 // Next waits for the next event, which may be a heartbeat and is valid until the next call. Any
 // error closes the stream. The error wraps ErrPurged, ErrDiverged, ErrConnectionLost, or an error
 // from the decoder, the context or the server.
 func (s *Stream) Next() (*event.Event, error) {
-	for {
+	for s.raw = nil; ; {
 		e, err := s.decoder.Next()
 		if e != nil && err == nil {
 			return e, nil
@@ -105,9 +110,14 @@ func (s *Stream) Next() (*event.Event, error) {
 			s.Close()
 			return nil, fmt.Errorf("read the replication stream: %w", err)
 		}
+		s.raw = p
 		s.decoder.Feed(p)
 	}
 }
+
+// Raw returns the last event as the server sent it. It is valid until the next call of Next. For a
+// compressed transaction, it returns the whole payload with the first event and nil with the others.
+func (s *Stream) Raw() []byte { return s.raw }
 
 // read returns the next raw event, using the hub's shared connection when possible.
 func (s *Stream) read() ([]byte, error) {

@@ -79,6 +79,9 @@ type Body interface{ body() }
 
 // Decoder decodes the payloads of one stream into events. It is not safe for concurrent use.
 type Decoder struct {
+	// KeepPartial returns partial JSON updates as Unknown events instead of failing with ErrPartial.
+	KeepPartial bool
+
 	format       Format
 	hasChecksums bool
 	// formatKnown is true once a format description event has been decoded.
@@ -243,7 +246,10 @@ func (d *Decoder) readBody(e *Event, data []byte, inner bool) (err error) {
 	case typeMariaAnnotate:
 		e.Body = &Annotation{Text: c.rest()}
 	case typePartialRows:
-		return ErrPartial
+		if !d.KeepPartial {
+			return ErrPartial
+		}
+		e.Body = &Unknown{Data: data}
 	case typeTransaction:
 		if inner {
 			return formatErrorf("nested compressed transaction")

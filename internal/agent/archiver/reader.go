@@ -1,0 +1,312 @@
+package archiver
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/move/tailer"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/dump"
+	"github.com/pelorusdb/pelorus/internal/mysql/binlog/event"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
+	"github.com/pelorusdb/pelorus/internal/redo"
+)
+
+const (
+	// maxBatchBytes and maxBatchTxns end a segment before flushInterval.
+	maxBatchBytes, maxBatchTxns = storage.ChunkBytes, 20_000
+	// bulkRows is the number of updated or deleted rows that makes a transaction notable.
+	bulkRows = 100
+	// maxMarkText limits the text of a mark in bytes.
+	maxMarkText = 1024
+)
+
+// errIncident means that the binlog does not describe all changes, so that replay cannot pass it.
+var errIncident = errors.New("the binlog has an incident or an unknown event")
+
+// txn is a transaction in a batch.
+type txn struct {
+	id              tailer.ID
+	size            uint64
+	time, notBefore int64
+	// end is where it ends in the binlog.
+	end   event.Coordinates
+	marks []*backupv1.Mark
+}
+
+// batch is consecutive transactions from one binlog file. A batch without transactions is a piece
+// of a large one, which continues in the next batch.
+type batch struct {
+	file   string
+	format []byte
+	events []byte
+	txns   []txn
+}
+
+// reader divides a binlog stream into batches and indexes them.
+type reader struct {
+	stream *dump.Stream
+	out    chan<- *batch
+	// urgent reports whether to flush without waiting for flushInterval.
+	urgent func() bool
+	// heartbeat is the time of the latest row in _pelorus.heartbeat, in Unix microseconds.
+	heartbeat int64
+
+	format []byte
+	batch  batch
+	// complete is the length of the complete transactions in batch.events.
+	complete int
+	// oldest is when the batch's first transaction arrived.
+	oldest time.Time
+	// current is the transaction being read, or nil.
+	current *openTxn
+}
+
+// openTxn is a transaction whose last event has not arrived yet.
+type openTxn struct {
+	txn
+	// length is the size that a MySQL GTID event announces, or 0.
+	length uint64
+	// begun is true if the transaction ends with a commit and not with its first statement.
+	begun bool
+	// split is true if a piece has been sent.
+	split bool
+	// changesData is true if it changes a table outside the sidecar database.
+	changesData bool
+	// deletedRedo describes the redo records that it deletes.
+	deletedRedo []*backupv1.Mark
+	// rows counts the updated and deleted rows. summary describes the first such change.
+	rows    int
+	summary string
+}
+
+func (r *reader) run(ctx context.Context) error {
+	for {
+		e, err := r.stream.Next()
+		if err == nil {
+			err = r.add(ctx, e)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// add processes one event and sends the batches that are due.
+func (r *reader) add(ctx context.Context, e *event.Event) error {
+	switch b := e.Body.(type) {
+	case *event.Format:
+		err := r.flush(ctx)
+		r.format = bytes.Clone(r.stream.Raw())
+		return err
+	case *event.Heartbeat, *event.Rotate:
+		if len(r.batch.txns) > 0 && (time.Since(r.oldest) >= flushInterval || r.urgent()) {
+			return r.flush(ctx)
+		}
+		return nil
+	case *event.GTID:
+		committed := int64(b.Committed)
+		if err := r.begin(&openTxn{length: b.Length, txn: txn{
+			id: tailer.ID{SID: b.SID, Number: b.Number}, time: committed, notBefore: committed,
+		}}); err != nil {
+			return err
+		}
+	case *event.MariaDBGTID:
+		if err := r.begin(&openTxn{begun: !b.Standalone, txn: txn{id: tailer.ID{Triple: b.GTID}}}); err != nil {
+			return err
+		}
+	}
+	t := r.current
+	if u, ok := e.Body.(*event.Unknown); t == nil && ok && !u.Skip {
+		return errors.Join(errIncident, r.flush(ctx))
+	} else if t == nil {
+		return nil
+	}
+	r.batch.file = r.stream.Coordinates().File
+	r.batch.events = append(r.batch.events, r.stream.Raw()...)
+	t.size += uint64(len(r.stream.Raw()))
+	last, err := r.index(t, e)
+	switch {
+	case err != nil:
+		return fmt.Errorf("index transaction %s: %w", t.id, err)
+	case last && t.size >= t.length:
+		return r.commit(ctx, t)
+	case len(r.batch.events) < maxBatchBytes:
+		return nil
+	}
+	if err := r.flush(ctx); err != nil || len(r.batch.events) < maxBatchBytes {
+		return err
+	}
+	t.split = true
+	return r.send(ctx, len(r.batch.events))
+}
+
+func (r *reader) begin(t *openTxn) error {
+	if r.current != nil {
+		return fmt.Errorf("transaction %s has no end: %w", r.current.id, errIncident)
+	}
+	r.current = t
+	return nil
+}
+
+// commit moves a complete transaction to the batch.
+func (r *reader) commit(ctx context.Context, t *openTxn) error {
+	now := time.Now()
+	if t.notBefore == 0 { // MariaDB logs no commit time
+		t.notBefore = r.heartbeat
+	}
+	if t.time == 0 {
+		t.time = now.UnixMicro()
+	}
+	if t.changesData {
+		t.marks = append(t.marks, t.deletedRedo...)
+	}
+	if t.rows >= bulkRows {
+		t.marks = append(t.marks, &backupv1.Mark{
+			Kind: backupv1.MarkKind_MARK_KIND_BULK.Enum(), Text: new(fmt.Sprintf("%s (%d rows)", t.summary, t.rows)),
+		})
+	}
+	if len(r.batch.txns) == 0 {
+		r.oldest = now
+	}
+	t.end = r.stream.Coordinates()
+	r.batch.txns, r.complete, r.current = append(r.batch.txns, t.txn), len(r.batch.events), nil
+	if t.split || r.complete >= maxBatchBytes || len(r.batch.txns) >= maxBatchTxns ||
+		now.Sub(r.oldest) >= flushInterval {
+		return r.flush(ctx)
+	}
+	return nil
+}
+
+// flush sends the complete transactions, if there are any.
+func (r *reader) flush(ctx context.Context) error {
+	if len(r.batch.txns) == 0 {
+		return nil
+	}
+	return r.send(ctx, r.complete)
+}
+
+// send passes the first n bytes of the batch and all its transactions to the uploader.
+func (r *reader) send(ctx context.Context, n int) error {
+	b := r.batch
+	r.batch, r.complete = batch{file: b.file, events: append(make([]byte, 0, len(b.events)), b.events[n:]...)}, 0
+	b.format, b.events = r.format, b.events[:n]
+	select {
+	case r.out <- &b:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// index adds an event's marks to its transaction, and reports whether it can be the last event.
+func (r *reader) index(t *openTxn, e *event.Event) (last bool, _ error) {
+	switch b := e.Body.(type) {
+	case *event.XID, *event.XAPrepare:
+		return true, nil
+	case *event.Unknown:
+		t.changesData = t.changesData || !b.Skip
+	case *event.Query:
+		return t.addStatement(b.Text), nil
+	case *event.Rows:
+		if b.Table.Database == flavor.Sidecar {
+			return false, r.indexSidecar(t, b)
+		}
+		if t.changesData = true; b.Change == event.Insert {
+			break
+		}
+		if t.summary == "" && b.Change == event.Delete {
+			t.summary = "DELETE FROM " + b.Table.Name
+		} else if t.summary == "" {
+			t.summary = "UPDATE " + b.Table.Name
+		}
+		for b.Next() { // an error only makes the count too low
+			t.rows++
+		}
+	}
+	return false, nil
+}
+
+// addStatement indexes a logged statement and reports whether it ends the transaction.
+func (t *openTxn) addStatement(text []byte) (last bool) {
+	statement := strings.ToValidUTF8(string(text[:min(len(text), maxMarkText)]), "?")
+	switch {
+	case statement == "BEGIN", strings.HasPrefix(statement, "XA START"):
+		t.begun = true
+		return false
+	case statement == "COMMIT", statement == "ROLLBACK":
+		return true
+	case slices.ContainsFunc([]string{"XA ", "SAVEPOINT ", "ROLLBACK TO "}, func(prefix string) bool {
+		return strings.HasPrefix(statement, prefix)
+	}), move.IsWriteBlockStatement(statement):
+	case !slices.ContainsFunc(t.marks, func(m *backupv1.Mark) bool { return m.Text != nil }):
+		t.changesData = true
+		t.marks = append(t.marks, &backupv1.Mark{Kind: backupv1.MarkKind_MARK_KIND_DDL.Enum(), Text: &statement})
+	}
+	return !t.begun
+}
+
+// indexSidecar records heartbeats and the steps of cross-shard transactions.
+func (r *reader) indexSidecar(t *openTxn, rows *event.Rows) error {
+	for rows.Next() {
+		row := &namedRow{Row: rows.After()}
+		switch table := rows.Table.Name; {
+		case table == "heartbeat" && rows.Change != event.Delete:
+			if r.heartbeat = max(r.heartbeat, row.micros("ts")); t.time == 0 {
+				t.time = r.heartbeat
+			}
+		case table == "decision" && rows.Change == event.Insert && row.text("state") == string(redo.Commit):
+			t.marks = append(t.marks, &backupv1.Mark{
+				Kind: backupv1.MarkKind_MARK_KIND_DECIDE.Enum(), TxnId: []byte(row.text("txn_id")),
+				Shards: strings.Split(row.text("participants"), ","),
+			})
+		case table == redo.Table && rows.Change == event.Insert:
+			t.marks = append(t.marks, row.redoMark(backupv1.MarkKind_MARK_KIND_SAVE))
+		case table == redo.Table && rows.Change == event.Delete:
+			row.Row = rows.Before()
+			t.deletedRedo = append(t.deletedRedo, row.redoMark(backupv1.MarkKind_MARK_KIND_COMMIT))
+		}
+		if row.err != nil {
+			return fmt.Errorf("read a row of %s.%s; binlog_row_image and binlog_row_metadata must be FULL: %w",
+				flavor.Sidecar, rows.Table.Name, row.err)
+		}
+	}
+	return rows.Err()
+}
+
+// namedRow reads columns by name and keeps the first error.
+type namedRow struct {
+	*event.Row
+	err error
+}
+
+func (r *namedRow) text(column string) string {
+	i := slices.IndexFunc(r.Table().Columns, func(c event.Column) bool { return c.Name == column })
+	if i < 0 || !r.Has(i) {
+		r.err = errors.Join(r.err, fmt.Errorf("column %s is missing", column))
+		return ""
+	}
+	text, err := r.AppendText(nil, i)
+	r.err = errors.Join(r.err, err)
+	return string(text)
+}
+
+func (r *namedRow) micros(column string) int64 {
+	t, err := time.Parse(time.DateTime, r.text(column))
+	r.err = errors.Join(r.err, err)
+	return t.UnixMicro()
+}
+
+func (r *namedRow) redoMark(kind backupv1.MarkKind) *backupv1.Mark {
+	return &backupv1.Mark{
+		Kind: &kind, TxnId: []byte(r.text("txn_id")), Shards: []string{r.text("coordinator")},
+		SavedAt: new(r.micros("created_at")),
+	}
+}

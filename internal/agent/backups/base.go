@@ -1,0 +1,257 @@
+package backups
+
+import (
+	"archive/tar"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/agent/clone"
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
+
+const (
+	// archiveTimeout is how long the archive may stay at one segment while a backup waits for it.
+	archiveTimeout      = time.Minute
+	archivePollInterval = 200 * time.Millisecond
+	// ackTimeout is how long a copy without progress may wait behind an unacknowledged commit.
+	ackTimeout = 5 * time.Second
+	// cleanupTimeout bounds the removal of a staged copy.
+	cleanupTimeout = time.Minute
+	// minFreeBytes is the disk space that a copy must leave.
+	minFreeBytes = 256 << 20
+	// userTables restricts a query of information_schema.TABLES to the tables with user data.
+	userTables = " FROM information_schema.TABLES WHERE TABLE_TYPE IN ('BASE TABLE', 'SYSTEM VERSIONED') AND " +
+		"TABLE_SCHEMA NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema', '_pelorus')"
+)
+
+// copyServer stores the shard's part of a backup. The copy's exact position is known only after a
+// restore, so the backup records positions from before and after it.
+func (s *Service) copyServer(ctx context.Context, j *job, archive backup.Archive, id string) error {
+	release, err := acquire(ctx, s.staging)
+	if err != nil {
+		return err
+	}
+	defer release()
+	rec, _ := s.cfg.Shard()
+	if rec.GetTerm() == 0 {
+		return errors.New("the shard has no primary")
+	}
+	binary, shard := s.cfg.Server.Binary(), backup.RefOf(rec)
+	log := archive.Log(shard)
+	before, state, err := s.position(ctx)
+	if err != nil {
+		return err
+	}
+	if _, err := awaitArchived(ctx, log, gtid.Position{}, 0); err != nil {
+		return err
+	}
+	size, err := s.cfg.DB.Query(ctx, binary.Flavor.TablespacesQuery())
+	if err != nil {
+		return fmt.Errorf("read the size of the tablespaces: %w", err)
+	}
+	total, _ := strconv.ParseUint(size.Text(0, 0), 10, 64) // only an estimate
+	j.total.Store(total)
+	base := &backupv1.Base{
+		Shard: shard, Tablet: &s.cfg.Alias, Flavor: &binary.FlavorName, ServerVersion: &binary.Version,
+		BinlogState: &state,
+	}
+	if base.Stream, err = s.upload(ctx, j, archive.Repo, archive.BaseDir(id, shard)); err != nil {
+		return err
+	}
+	j.total.Store(j.bytes.Load())
+	after, _, err := s.position(ctx)
+	if err != nil {
+		return err
+	}
+	if err := locateBase(ctx, log, base, before, after); err != nil {
+		return err
+	}
+	return storage.Retry(ctx, func() error { return archive.PutBase(ctx, id, base) })
+}
+
+// locateBase records where in the log a copy lies that was taken between two positions. It waits
+// until a restore from the copy is possible.
+func locateBase(ctx context.Context, log backup.Log, base *backupv1.Base, before, after gtid.Position) error {
+	if _, err := awaitArchived(ctx, log, after, 0); err != nil {
+		return err
+	}
+	chains, err := log.Chains(ctx)
+	if err != nil {
+		return err
+	}
+	if len(chains) == 0 {
+		return backup.ErrNotArchived
+	}
+	tail := chains[len(chains)-1].Tail()
+	first, err := log.Locate(ctx, tail, before)
+	if err != nil {
+		return fmt.Errorf("find position %s, at which the copy began, in the archive: %w", before, err)
+	}
+	last, err := log.Locate(ctx, tail, after)
+	if err != nil {
+		return fmt.Errorf("find position %s, at which the copy ended, in the archive: %w", after, err)
+	}
+	ready := time.UnixMicro(last.Segment.GetTransactions()[max(last.Index-1, 0)].GetTime())
+	base.FirstSeq, base.End, base.ReadyAt = &first.Ref.Seq, last.Location(), timestamppb.New(ready)
+	_, err = awaitArchived(ctx, log, gtid.Position{}, ready.Add(backup.ReadyMargin).UnixMicro())
+	return err
+}
+
+// awaitArchived waits until the log has a segment, reaches a time in Unix microseconds, and has a
+// position unless that is unknown.
+func awaitArchived(ctx context.Context, log backup.Log, position gtid.Position, t int64) (backup.SegmentRef, error) {
+	var seen backup.SegmentRef
+	changed, began := time.Now(), time.Now()
+	err := retry.Poll(ctx, archivePollInterval, func() (bool, error) {
+		head, ok, err := log.Head(ctx)
+		switch {
+		case time.Since(changed) > archiveTimeout && err != nil:
+			return false, err
+		case time.Since(changed) > archiveTimeout:
+			return false, errors.New("the primary is not archiving its binlog; see \"pelorus doctor\"")
+		case err != nil || !ok || head == seen:
+			return false, nil
+		}
+		if seen, changed = head, time.Now(); head.Time < t || !position.Known() {
+			return head.Time >= t, nil
+		}
+		s, err := log.Read(ctx, head)
+		if err != nil {
+			return false, err
+		}
+		archived, err := backup.ParsePosition(s.GetFlavor(), s.GetTo())
+		if err == nil && !backup.Covers(archived, position) && head.Time > began.Add(archiveTimeout).UnixMicro() {
+			err = fmt.Errorf("the server is at %s and has errant transactions that the archive lacks", position)
+		}
+		return backup.Covers(archived, position), err
+	})
+	return seen, err
+}
+
+// upload writes a physical copy of the server as a stream below dir.
+func (s *Service) upload(ctx context.Context, j *job, repo *storage.Repository, dir string) (*backupv1.Stream, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	w, mariaDB := repo.NewWriter(ctx, dir), s.cfg.Server.Binary().Flavor.IsMariaDB()
+	counted := &countingWriter{to: w}
+	go s.watchProgress(ctx, cancel, func() (uint64, int64) {
+		done, modified := counted.bytes.Load(), int64(0)
+		if !mariaDB { // each byte is copied twice
+			var staged uint64
+			staged, modified = clone.Measure(s.stagingDir())
+			done = (done + staged) / 2
+		}
+		j.bytes.Store(max(j.bytes.Load(), done))
+		return done, modified
+	})
+	var err error
+	if mariaDB {
+		err = s.cfg.Donor.Send(ctx, counted)
+	} else {
+		err = s.sendMySQL(ctx, counted, j.total.Load())
+	}
+	if err != nil && ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	stream, storageErr := w.Close()
+	if storageErr != nil && ctx.Err() == nil { // the copy failed because of it
+		return nil, storageErr
+	}
+	j.bytes.Store(counted.bytes.Load())
+	return stream, errors.Join(err, storageErr)
+}
+
+// watchProgress cancels a copy whose measurements stop changing.
+func (s *Service) watchProgress(ctx context.Context, cancel context.CancelCauseFunc, measure func() (uint64, int64)) {
+	var bytes uint64
+	var modified int64
+	for idle := time.Duration(0); retry.Sleep(ctx, time.Second) == nil; {
+		b, m := measure()
+		if idle += time.Second; b != bytes || m != modified {
+			bytes, modified, idle = b, m, 0
+		}
+		switch {
+		case idle >= ackTimeout && s.cfg.WaitingForAck():
+			cancel(errors.New("the backup lock waits behind a commit that no replica has acknowledged; " +
+				"repair the shard's semi-sync replicas"))
+		case idle >= clone.StallTimeout:
+			cancel(fmt.Errorf("the copy made no progress for %s; look for DDL or locks in SHOW PROCESSLIST", idle))
+		}
+	}
+}
+
+func (s *Service) stagingDir() string { return filepath.Join(s.cfg.Server.Dir(), "backup-staging") }
+
+// sendMySQL clones the server to a local directory and writes that as a tar file.
+func (s *Service) sendMySQL(ctx context.Context, to io.Writer, size uint64) (err error) {
+	res, err := s.cfg.DB.Query(ctx, "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME), ENGINE"+userTables+
+		" AND ENGINE NOT IN ('InnoDB', 'MEMORY', 'BLACKHOLE') LIMIT 1")
+	if err != nil {
+		return fmt.Errorf("check the storage engines: %w", err)
+	}
+	if len(res.Rows) > 0 {
+		return errcode.New(errcode.BackupRefused, fmt.Sprintf("table %s uses %s, whose rows MySQL's clone plugin "+
+			"does not copy; convert it with ALTER TABLE ... ENGINE=InnoDB", res.Text(0, 0), res.Text(0, 1)))
+	}
+	if err := s.removeStaging(ctx); err != nil {
+		return err
+	}
+	if err := s.checkDiskSpace(size); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, s.removeStaging(context.WithoutCancel(ctx))) }()
+	if err := s.cfg.DB.Exec(ctx, "CLONE LOCAL DATA DIRECTORY = "+value.String(s.stagingDir())); err != nil {
+		return fmt.Errorf("clone the server to %s: %w", s.stagingDir(), err)
+	}
+	w := tar.NewWriter(to)
+	if err := w.AddFS(os.DirFS(s.stagingDir())); err != nil {
+		return err
+	}
+	return w.Close()
+}
+
+// checkDiskSpace fails if the server's disk cannot hold size more bytes.
+func (s *Service) checkDiskSpace(size uint64) error {
+	var disk unix.Statfs_t
+	if err := unix.Statfs(s.cfg.Server.Dir(), &disk); err != nil {
+		return fmt.Errorf("check free disk space: %w", err)
+	}
+	if free, need := disk.Bavail*uint64(disk.Bsize), size+size/10+minFreeBytes; free < need {
+		return errcode.New(errcode.BackupRefused, fmt.Sprintf(
+			"a temporary copy of the data needs %d bytes in %s, but only %d are free", need, s.cfg.Server.Dir(), free))
+	}
+	return nil
+}
+
+// removeStaging ends a CLONE LOCAL, which outlives its client, and deletes its files.
+func (s *Service) removeStaging(ctx context.Context) error {
+	if _, err := os.Stat(s.stagingDir()); err != nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
+	defer cancel()
+	// A server that does not answer is not cloning, or fails once the files are gone.
+	_ = retry.Poll(ctx, archivePollInterval, func() (bool, error) {
+		res, err := s.cfg.DB.Query(ctx, "SELECT id FROM information_schema.processlist WHERE info LIKE 'CLONE LOCAL %'")
+		if err != nil || len(res.Rows) == 0 {
+			return true, err
+		}
+		return false, s.cfg.DB.Exec(ctx, "KILL QUERY "+res.Text(0, 0))
+	})
+	return os.RemoveAll(s.stagingDir())
+}

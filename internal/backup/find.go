@@ -1,0 +1,153 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/backup/cut"
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
+)
+
+// maxDDLSpread is how far apart two shards may finish the same DDL statement.
+const maxDDLSpread = time.Hour
+
+// Notable is an archived DDL statement or bulk change.
+type Notable struct {
+	Shard *backupv1.ShardRef
+	// Time is the estimated commit time in Unix microseconds.
+	Time       int64
+	GTID, Text string
+	seq        uint64
+	index      int
+}
+
+// Find returns the newest notable transactions of a keyspace's serving shards whose text matches,
+// up to limit and oldest first.
+func (c *Catalog) Find(
+	ctx context.Context, keyspace string, during Range, limit int, match func(text string) bool,
+) ([]Notable, error) {
+	inv, err := c.Inventory(ctx, keyspace)
+	if err != nil {
+		return nil, err
+	}
+	var all []Notable
+	for _, s := range inv.shards {
+		var refs []SegmentRef
+		for _, chain := range inv.chains[shardDir(s)] {
+			refs = append(refs, chain.between(during.From, during.To)...)
+		}
+		refs = reversed(slices.DeleteFunc(refs, func(r SegmentRef) bool { return !r.Notable }))
+		enough := len(all) + limit
+		err := c.Log(s).Each(ctx, refs, func(ref SegmentRef, seg *backupv1.Segment) error {
+			for _, m := range seg.GetMarks() {
+				t := seg.GetTransactions()[m.GetIndex()]
+				if m.Text != nil && during.contains(t.GetTime()) && c.servedAt(s, t.GetTime()) && match(m.GetText()) {
+					all = append(all, Notable{s, t.GetTime(), t.GetGtid(), m.GetText(), ref.Seq, int(m.GetIndex())})
+				}
+			}
+			if len(all) >= enough {
+				return errFound
+			}
+			return nil
+		})
+		if err != nil && !errors.Is(err, errFound) {
+			return nil, err
+		}
+	}
+	slices.SortStableFunc(all, func(a, b Notable) int { return cmp.Compare(a.Time, b.Time) })
+	return all[max(0, len(all)-limit):], nil
+}
+
+// omitted is a transaction that a restore must precede.
+type omitted struct {
+	shard *backupv1.ShardRef
+	seq   uint64
+	index int
+	// txnIDs names the cross-shard transaction that it is a part of, if any.
+	txnIDs []string
+}
+
+// locateBefore finds the transaction that the spec names and returns the time of the restore.
+func (p *planner) locateBefore(ctx context.Context) (t int64, err error) {
+	id := strings.TrimSpace(p.spec.GetBefore())
+	position, err := gtid.Parse(gtid.MariaDB, id)
+	if err != nil {
+		position, err = gtid.Parse(gtid.MySQL, id)
+	}
+	if set, _ := position.Set(); err != nil || position.Empty() || strings.Contains(id, ",") || set.Count() > 1 {
+		return 0, p.refuse("%q is not a single GTID; \"pelorus backup find\" lists transactions", id)
+	}
+	keyspaces := p.keyspaces
+	if len(keyspaces) == 0 {
+		if keyspaces, err = p.Keyspaces(ctx); err != nil {
+			return 0, err
+		}
+	}
+	for _, keyspace := range keyspaces {
+		inv, err := p.Inventory(ctx, keyspace)
+		if err != nil {
+			return 0, err
+		}
+		for _, s := range inv.shards {
+			for _, chain := range inv.chains[shardDir(s)] {
+				f, err := p.Log(s).Locate(ctx, chain, position)
+				if err == nil && f.Index > 0 {
+					return p.omitEverywhere(ctx, s, f)
+				}
+				if storage.IsUnavailable(err) ||
+					err != nil && !errors.Is(err, ErrNotArchived) && !errors.Is(err, ErrBeforeChain) {
+					return 0, err
+				}
+			}
+		}
+	}
+	return 0, p.refuse("transaction %s is not in the archive; \"pelorus backup find\" lists transactions", id)
+}
+
+// omitEverywhere omits the transaction before f, and the parts of the same statement on the other
+// shards of its keyspace. It returns the time of the earliest.
+func (p *planner) omitEverywhere(ctx context.Context, s *backupv1.ShardRef, f Found) (int64, error) {
+	named := omitted{shard: s, seq: f.Ref.Seq, index: f.Index - 1}
+	t, text, spread := f.Segment.GetTransactions()[named.index].GetTime(), "", cut.MaxSkew
+	for _, m := range f.Segment.GetMarks() {
+		switch {
+		case int(m.GetIndex()) != named.index:
+		case m.Text == nil:
+			named.txnIDs = append(named.txnIDs, string(m.GetTxnId()))
+		case m.GetKind() == backupv1.MarkKind_MARK_KIND_DDL:
+			text, spread = m.GetText(), maxDDLSpread
+		default:
+			text = withoutCounts(m.GetText())
+		}
+	}
+	if p.omit = append(p.omit, named); text == "" || len(named.txnIDs) > 0 {
+		return t, nil
+	}
+	const maxCopies = 100_000
+	copies, err := p.Find(ctx, s.GetKeyspace(), Range{t - spread.Microseconds(), t + spread.Microseconds()}, maxCopies,
+		func(other string) bool { return other == text || withoutCounts(other) == text })
+	// A statement may be run repeatedly, so only the nearest copy on each shard belongs to this one.
+	distance := func(n Notable) int64 { return max(n.Time-t, t-n.Time) }
+	slices.SortStableFunc(copies, func(a, b Notable) int { return cmp.Compare(distance(a), distance(b)) })
+	earliest := t
+	for _, n := range copies {
+		if !slices.ContainsFunc(p.omit, func(o omitted) bool { return SameShard(o.shard, n.Shard) }) {
+			p.omit, earliest = append(p.omit, omitted{shard: n.Shard, seq: n.seq, index: n.index}), min(earliest, n.Time)
+		}
+	}
+	return earliest, err
+}
+
+// withoutCounts removes the row count from the summary of a bulk change.
+func withoutCounts(text string) string {
+	if i := strings.LastIndex(text, " ("); i >= 0 && strings.HasSuffix(text, " rows)") {
+		return text[:i]
+	}
+	return text
+}

@@ -1,0 +1,130 @@
+package backup
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/backup/cut"
+)
+
+// Retain applies a retention to backups that are sorted oldest first. It keeps the newest keep
+// usable backups, at least one, and all that are needed to restore to any time after since. It
+// returns the index of the oldest backup to keep. ok is false if nothing may be deleted yet.
+func Retain(backups []Backup, keep int, since time.Time) (oldest int, ok bool) {
+	for i, b := range slices.Backward(backups) {
+		if !b.Usable() {
+			continue
+		}
+		if keep--; keep <= 0 && !b.GetFinishedAt().AsTime().After(since) {
+			return i, true
+		}
+	}
+	return 0, false
+}
+
+// DeleteBackup deletes a backup, or the objects of an unfinished one. The manifest goes first, so
+// an interruption leaves an unfinished backup.
+func (a Archive) DeleteBackup(ctx context.Context, keyspace, id string) error {
+	if err := a.Repo.Delete(ctx, a.manifestKey(keyspace, id)); err != nil {
+		return err
+	}
+	return a.Repo.DeleteDir(ctx, a.BackupDir(keyspace, id))
+}
+
+// RaiseHorizon makes the times before a backup unrestorable, so that their logs can be deleted.
+func (a Archive) RaiseHorizon(ctx context.Context, oldest *backupv1.Manifest) error {
+	horizon, err := a.horizon(ctx, oldest.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	for _, b := range oldest.GetBases() {
+		horizon = max(horizon, b.GetReadyAt().AsTime().UnixMicro())
+	}
+	return a.Repo.Replace(ctx, a.horizonKey(oldest.GetKeyspace()), timestamppb.New(time.UnixMicro(horizon)))
+}
+
+// Trim selects the segments of a chain whose numbers are below Before.
+type Trim struct {
+	Shard  *backupv1.ShardRef
+	Chain  int64
+	Before uint64
+	// Segments is how many these are.
+	Segments int
+	whole    bool
+}
+
+// Trims returns the logs that no restore from the kept backups needs. kept is sorted oldest first
+// and not empty. live reports whether a shard still exists, and so may extend its log.
+func (inv *Inventory) Trims(kept []Backup, live func(*backupv1.ShardRef) bool) (out []Trim) {
+	// A cut reads the logs for some time before its target.
+	needed := kept[0].GetStartedAt().AsTime().Add(-cut.Window).UnixMicro()
+	for _, s := range inv.shards {
+		chains := inv.chains[shardDir(s)]
+		trims := map[int64]Trim{} // the branches of a chain share their first segments
+		for i, c := range chains {
+			before := c.between(needed, needed)[0].Seq
+			switch {
+			case c.Last().Time < needed && !(i == len(chains)-1 && live(s)):
+				before = c.Last().Seq + 1
+			case BaseOf(kept[0].Manifest, s) == nil:
+				before = 0 // a later reshard's target, which is restored from its origin
+			}
+			for _, b := range kept {
+				if base := BaseOf(b.Manifest, s); base != nil && c.Has(base.GetEnd()) {
+					before = min(before, base.GetFirstSeq())
+				}
+			}
+			// A branch that is deleted completely does not limit the others.
+			if t, ok := trims[c.ID()]; !ok || t.whole || before < t.Before && before <= c.Last().Seq {
+				n, _ := c.index(before)
+				trims[c.ID()] = Trim{Shard: s, Chain: c.ID(), Before: before, Segments: n, whole: n == len(c)}
+			}
+		}
+		for _, id := range slices.Sorted(maps.Keys(trims)) {
+			if trims[id].Segments > 0 {
+				out = append(out, trims[id])
+			}
+		}
+	}
+	return out
+}
+
+// Trim deletes segments, including superseded ones and the events of unfinished ones.
+func (a Archive) Trim(ctx context.Context, t Trim) error {
+	l := a.Log(t.Shard)
+	names, err := a.Repo.List(ctx, l.dir, true)
+	if err != nil {
+		return err
+	}
+	var keys []string
+	for _, name := range names {
+		// Every name starts with TERM.ID.CHAIN.PARENT/NUMBER/SEQ.
+		f := strings.FieldsFunc(name, func(r rune) bool { return r == '.' || r == '/' })
+		if len(f) < 7 || f[2] != strconv.FormatInt(t.Chain, 10) {
+			continue
+		}
+		if seq, err := strconv.ParseUint(f[5], 10, 64); err == nil && seq < t.Before {
+			keys = append(keys, l.dir+"/"+name)
+		}
+	}
+	return a.Repo.Delete(ctx, keys...)
+}
+
+// DeleteAttempts deletes the streams that failed attempts have left next to a shard's base.
+func (a Archive) DeleteAttempts(ctx context.Context, id string, b *backupv1.Base) error {
+	dir := a.BaseDir(id, b.GetShard())
+	names, err := a.Repo.List(ctx, dir, false)
+	for _, name := range names {
+		if err == nil && name != baseName && name != b.GetStream().GetId() {
+			err = a.Repo.DeleteDir(ctx, dir+"/"+name)
+		}
+	}
+	return err
+}

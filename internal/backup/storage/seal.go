@@ -1,0 +1,140 @@
+package storage
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+
+	"filippo.io/age"
+	"github.com/klauspost/compress/zstd"
+)
+
+// An object is a zstd frame followed by a skippable frame (RFC 8878) that holds the SHA-256 of the
+// object's key and the first frame. The key in the hash detects a misplaced object. In an encrypted
+// repository the whole is an age file (age-encryption.org/v1). "age -d | zstd -d" reads any object.
+const (
+	checksumHeader = "\x50\x2a\x4d\x18\x20\x00\x00\x00"
+	ageHeader      = "age-encryption.org/"
+)
+
+// keyError means that an object is intact but cannot be read with the configured key.
+type keyError string
+
+func (e keyError) Error() string { return string(e) }
+
+// codec converts between contents and stored objects. It is safe for concurrent use.
+type codec struct {
+	encoder    *zstd.Encoder
+	decoder    *zstd.Decoder
+	identities []age.Identity
+	// recipient is nil without encryption.
+	recipient age.Recipient
+}
+
+// newCodec reads an age identity file, unless keyFile is empty. The first identity encrypts, and
+// all of them decrypt.
+func newCodec(keyFile string) (*codec, error) {
+	c := new(codec)
+	var err error
+	if c.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false),
+		zstd.WithEncoderConcurrency(streamWorkers), zstd.WithWindowSize(1<<20), zstd.WithZeroFrames(true)); err != nil {
+		return nil, err
+	}
+	if c.decoder, err = zstd.NewReader(nil, zstd.WithDecoderMaxMemory(maxObjectBytes),
+		zstd.WithDecoderConcurrency(streamWorkers)); err != nil || keyFile == "" {
+		return c, err
+	}
+	text, err := os.ReadFile(keyFile)
+	if err == nil {
+		c.identities, err = age.ParseIdentities(bytes.NewReader(text))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read the backup key %s, which \"pelorus backup keygen\" creates: %w", keyFile, err)
+	}
+	switch id := c.identities[0].(type) {
+	case *age.X25519Identity:
+		c.recipient = id.Recipient()
+	case *age.HybridIdentity:
+		c.recipient = id.Recipient()
+	default:
+		return nil, fmt.Errorf("the backup key %s has an unsupported type of age identity", keyFile)
+	}
+	return c, nil
+}
+
+// GenerateKey writes a new age identity to a file that must not exist.
+func GenerateKey(path string) error {
+	id, err := age.GenerateX25519Identity()
+	if err != nil {
+		return err
+	}
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return fmt.Errorf("create the backup key: %w", err)
+	}
+	_, err = fmt.Fprintf(f, "# Pelorus backup key. Backups cannot be restored without it.\n%s\n", id)
+	return errors.Join(err, f.Sync(), f.Close())
+}
+
+func checksum(key string, frame []byte) []byte {
+	h := sha256.New()
+	h.Write([]byte(key + "\x00"))
+	h.Write(frame)
+	return h.Sum([]byte(checksumHeader))
+}
+
+// buffers is reusable memory for one seal at a time.
+type buffers struct {
+	compressed []byte
+	encrypted  bytes.Buffer
+}
+
+// seal returns the stored form of an object, which is valid until buf is used again.
+func (c *codec) seal(key string, data []byte, buf *buffers) ([]byte, error) {
+	frame := c.encoder.EncodeAll(data, buf.compressed[:0])
+	buf.compressed = append(frame, checksum(key, frame)...)
+	if c.recipient == nil {
+		return buf.compressed, nil
+	}
+	buf.encrypted.Reset()
+	w, err := age.Encrypt(&buf.encrypted, c.recipient)
+	if err != nil {
+		return nil, err
+	}
+	if _, err = w.Write(buf.compressed); err == nil {
+		err = w.Close()
+	}
+	return buf.encrypted.Bytes(), err
+}
+
+// open verifies a stored object and appends its contents to dst.
+func (c *codec) open(key string, stored, dst []byte) ([]byte, error) {
+	switch encrypted := bytes.HasPrefix(stored, []byte(ageHeader)); {
+	case encrypted && c.recipient == nil:
+		return nil, keyError("it is encrypted, but no --backup-key-file was given")
+	case !encrypted && c.recipient != nil:
+		return nil, keyError("it is not encrypted, but a --backup-key-file was given")
+	case encrypted:
+		r, err := age.Decrypt(bytes.NewReader(stored), c.identities...)
+		if _, wrong := errors.AsType[*age.NoIdentityMatchError](err); wrong {
+			return nil, keyError("the key in --backup-key-file does not decrypt it")
+		}
+		plain := bytes.NewBuffer(slices.Grow([]byte(nil), len(stored)+bytes.MinRead))
+		if err == nil {
+			_, err = io.Copy(plain, r)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("it is corrupt: %w", err)
+		}
+		stored = plain.Bytes()
+	}
+	n := len(stored) - len(checksumHeader) - sha256.Size
+	if n < 0 || !bytes.Equal(stored[n:], checksum(key, stored[:n])) {
+		return nil, errors.New("it is corrupt: the checksum does not match")
+	}
+	return c.decoder.DecodeAll(stored[:n], dst)
+}

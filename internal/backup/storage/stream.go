@@ -1,0 +1,158 @@
+package storage
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"io"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+)
+
+const (
+	// ChunkBytes is the uncompressed size of a stream's objects.
+	ChunkBytes = 8 << 20
+	// streamWorkers is the number of chunks in flight, which bounds the memory of a stream.
+	streamWorkers = 4
+)
+
+// StreamDir returns the directory of a stream's chunks.
+func StreamDir(dir string, s *backupv1.Stream) string { return dir + "/" + s.GetId() }
+
+func chunkKey(dir string, s *backupv1.Stream, n uint64) string {
+	return fmt.Sprintf("%s/%08d", StreamDir(dir, s), n)
+}
+
+// chunk is the memory of one object in flight.
+type chunk struct {
+	data []byte
+	buffers
+}
+
+// Writer stores a stream as chunks in a new subdirectory. It is not safe for concurrent use.
+type Writer struct {
+	repo    *Repository
+	dir     string
+	ctx     context.Context
+	uploads *errgroup.Group
+	free    chan *chunk
+	current *chunk
+	stream  *backupv1.Stream
+	stored  atomic.Uint64
+}
+
+// NewWriter starts a stream below dir. The caller must call Close, also after an error.
+func (r *Repository) NewWriter(ctx context.Context, dir string) *Writer {
+	w := &Writer{
+		repo: r, dir: dir, free: make(chan *chunk, streamWorkers),
+		stream: &backupv1.Stream{Id: new(rand.Text()), Chunks: new(uint64), Bytes: new(uint64)},
+	}
+	w.uploads, w.ctx = errgroup.WithContext(ctx)
+	for range streamWorkers {
+		w.free <- new(chunk)
+	}
+	return w
+}
+
+// Write implements io.Writer. It blocks while all uploads are busy, and fails once one has failed.
+func (w *Writer) Write(p []byte) (int, error) {
+	for rest := p; len(rest) > 0; {
+		if w.current == nil {
+			select {
+			case w.current = <-w.free:
+			case <-w.ctx.Done():
+				return len(p) - len(rest), context.Cause(w.ctx)
+			}
+		}
+		c := w.current
+		n := min(len(rest), ChunkBytes-len(c.data))
+		if len(c.data) > 0 && cap(c.data) < ChunkBytes { // avoids the garbage of gradual growth
+			c.data = append(make([]byte, 0, ChunkBytes), c.data...)
+		}
+		if c.data, rest = append(c.data, rest[:n]...), rest[n:]; len(c.data) == ChunkBytes {
+			w.upload()
+		}
+	}
+	return len(p), nil
+}
+
+func (w *Writer) upload() {
+	c, key := w.current, chunkKey(w.dir, w.stream, w.stream.GetChunks())
+	*w.stream.Chunks++
+	*w.stream.Bytes += uint64(len(c.data))
+	w.current = nil
+	w.uploads.Go(func() error {
+		err := Retry(w.ctx, func() error {
+			n, err := w.repo.put(w.ctx, key, c.data, false, &c.buffers)
+			w.stored.Add(uint64(n))
+			return err
+		})
+		if c.data = c.data[:0]; err == nil {
+			w.free <- c
+		}
+		return err
+	})
+}
+
+// Close waits for all uploads. It describes the stream only if the storage confirmed every chunk.
+func (w *Writer) Close() (*backupv1.Stream, error) {
+	if w.current != nil {
+		w.upload()
+	}
+	if err := w.uploads.Wait(); err != nil {
+		return nil, err
+	}
+	w.stream.StoredBytes = new(w.stored.Load())
+	return w.stream, nil
+}
+
+// Copy writes a stream to w. It verifies each chunk before it writes any of its bytes.
+func (r *Repository) Copy(ctx context.Context, w io.Writer, dir string, s *backupv1.Stream) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	type result struct {
+		data []byte
+		err  error
+	}
+	var window [streamWorkers]chan result
+	fetch := func(n uint64, buf []byte) {
+		done := make(chan result, 1)
+		window[n%streamWorkers] = done
+		go func() {
+			var res result
+			res.err = Retry(ctx, func() (err error) {
+				res.data, err = r.get(ctx, chunkKey(dir, s, n), buf[:0])
+				return err
+			})
+			done <- res
+		}()
+	}
+	for n := range min(s.GetChunks(), streamWorkers) {
+		fetch(n, nil)
+	}
+	total := uint64(0)
+	for n := range s.GetChunks() {
+		res := <-window[n%streamWorkers]
+		if res.err != nil {
+			return res.err
+		}
+		if _, err := w.Write(res.data); err != nil {
+			return err
+		}
+		if total += uint64(len(res.data)); n+streamWorkers < s.GetChunks() {
+			fetch(n+streamWorkers, res.data)
+		}
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+	}
+	if total != s.GetBytes() {
+		return errcode.New(errcode.BackupDamaged, StreamDir(dir, s),
+			fmt.Sprintf("it has %d bytes instead of %d", total, s.GetBytes()))
+	}
+	return nil
+}

@@ -1,0 +1,273 @@
+package backup
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/topo/archive"
+)
+
+// cutoverMargin is the time on both sides of a cutover that a restore avoids, in microseconds. It
+// allows for the difference between the clocks of control nodes and primaries.
+const cutoverMargin = int64(time.Second / time.Microsecond)
+
+// Topology is the decoded form of a snapshot.
+type Topology struct {
+	Keyspaces map[string]*topov1.Keyspace
+	// Serving holds each keyspace's serving shards that have had a primary.
+	Serving map[string][]*topov1.Shard
+	Tablets []*topov1.Tablet
+	// VSchemas holds JSON documents by keyspace, and Rules the JSON routing rules.
+	VSchemas map[string]string
+	Rules    string
+	// Movements names the workflows that were moving rows.
+	Movements []string
+	// Global holds the records that belong to no keyspace, such as users and routing rules.
+	Global []archive.Record
+}
+
+// Archived reports whether a snapshot includes the record at a topology key.
+func Archived(key string) bool {
+	switch topo.Classify(key) {
+	case topo.ClassTransient, topo.ClassIndex, topo.ClassPolicy, topo.ClassOpenWorkflow, topo.ClassFinishedWorkflow:
+		return false
+	}
+	return true
+}
+
+func decodeTopology(records []archive.Record) (*Topology, error) {
+	t := &Topology{
+		Keyspaces: map[string]*topov1.Keyspace{}, Serving: map[string][]*topov1.Shard{}, VSchemas: map[string]string{},
+	}
+	for _, r := range records {
+		var err error
+		switch class := topo.Classify(r.Key); class {
+		case topo.ClassKeyspace:
+			k := new(topov1.Keyspace)
+			err = proto.Unmarshal(r.Value, k)
+			t.Keyspaces[k.GetName()] = k
+		case topo.ClassShard:
+			s := new(topov1.Shard)
+			if err = proto.Unmarshal(r.Value, s); (s.Serving == nil || s.GetServing()) && s.GetTerm() > 0 {
+				t.Serving[s.GetKeyspace()] = append(t.Serving[s.GetKeyspace()], s)
+			}
+		case topo.ClassTablet:
+			tablet := new(topov1.Tablet)
+			err = proto.Unmarshal(r.Value, tablet)
+			t.Tablets = append(t.Tablets, tablet)
+		case topo.ClassVSchema:
+			v := new(topov1.VSchema)
+			err = proto.Unmarshal(r.Value, v)
+			keyspace, _, _ := strings.Cut(strings.TrimPrefix(r.Key, topo.KeyspacesRange), "/")
+			t.VSchemas[keyspace] = v.GetJson()
+		case topo.ClassMovement:
+			t.Movements = append(t.Movements, strings.TrimPrefix(r.Key, topo.MovementsRange))
+		case topo.ClassRoutingRules:
+			rules := new(topov1.RoutingRules)
+			err = proto.Unmarshal(r.Value, rules)
+			t.Rules, t.Global = rules.GetJson(), append(t.Global, r)
+		default:
+			if Archived(r.Key) {
+				t.Global = append(t.Global, r)
+			}
+		}
+		if err != nil {
+			return nil, fmt.Errorf("decode the record %s: %w", r.Key, err)
+		}
+	}
+	return t, nil
+}
+
+// SnapshotRef is what a snapshot's key says about it.
+type SnapshotRef struct {
+	// Time is when the control node had read the records, in Unix microseconds.
+	Time int64
+	// Layout is a hash of the serving shards and the routing rules, and Content of all records.
+	Layout, Content string
+	// Moving is true if a workflow was moving rows, so that a cutover could follow at any time.
+	Moving bool
+}
+
+// Name returns the key below the topology directory.
+func (s SnapshotRef) Name() string {
+	return fmt.Sprintf("%016d.%s.%s.%t", s.Time, s.Layout, s.Content, s.Moving)
+}
+
+func parseSnapshot(name string) (s SnapshotRef, ok bool) {
+	f := strings.Split(name, ".")
+	if len(f) != 4 {
+		return s, false
+	}
+	s = SnapshotRef{Layout: f[1], Content: f[2], Moving: f[3] == "true"}
+	s.Time, _ = strconv.ParseInt(f[0], 10, 64) // the comparison below detects an error
+	return s, s.Name() == name
+}
+
+// NewSnapshot encodes the archived records of a topology export.
+func NewSnapshot(export *archive.Archive) (SnapshotRef, *backupv1.Snapshot, error) {
+	kept := *export
+	kept.Records = nil
+	content, layout := sha256.New(), sha256.New()
+	for _, r := range export.Records {
+		if Archived(r.Key) {
+			kept.Records = append(kept.Records, r)
+			fmt.Fprintf(content, "%q%q", r.Key, r.Value)
+		}
+	}
+	t, err := decodeTopology(kept.Records)
+	if err != nil {
+		return SnapshotRef{}, nil, err
+	}
+	serving := map[string][]string{}
+	for keyspace, shards := range t.Serving {
+		for _, s := range shards {
+			serving[keyspace] = append(serving[keyspace], shardDir(RefOf(s)))
+		}
+	}
+	fmt.Fprintf(layout, "%q%q", serving, t.Rules) // fmt sorts the keys
+	data, err := kept.Encode()
+	return SnapshotRef{
+		Time: export.TakenAt.UnixMicro(), Moving: len(t.Movements) > 0,
+		Layout: fmt.Sprintf("%.8x", layout.Sum(nil)), Content: fmt.Sprintf("%.8x", content.Sum(nil)),
+	}, &backupv1.Snapshot{Archive: data}, err
+}
+
+func (a Archive) topologyDir() string { return a.Cluster + "/topology" }
+
+// PutSnapshot stores a snapshot.
+func (a Archive) PutSnapshot(ctx context.Context, ref SnapshotRef, s *backupv1.Snapshot) error {
+	return a.Repo.Create(ctx, a.topologyDir()+"/"+ref.Name(), s)
+}
+
+// Confirm records that the newest snapshot was still current at t.
+func (a Archive) Confirm(ctx context.Context, t time.Time) error {
+	return a.Repo.Replace(ctx, a.topologyDir()+"/confirmed", timestamppb.New(t))
+}
+
+// Confirmed returns the time of the latest Confirm in Unix microseconds, or 0.
+func (a Archive) Confirmed(ctx context.Context) (int64, error) {
+	t := new(timestamppb.Timestamp)
+	err := a.Repo.Get(ctx, a.topologyDir()+"/confirmed", t)
+	return t.AsTime().UnixMicro(), unlessMissing(err)
+}
+
+// Snapshots lists the topology snapshots, oldest first.
+func (a Archive) Snapshots(ctx context.Context) ([]SnapshotRef, error) {
+	names, err := a.Repo.List(ctx, a.topologyDir(), false)
+	var out []SnapshotRef
+	for _, name := range names {
+		if s, ok := parseSnapshot(name); ok {
+			out = append(out, s)
+		}
+	}
+	return out, err
+}
+
+// Topology reads the snapshot with a name.
+func (a Archive) Topology(ctx context.Context, name string) (*Topology, error) {
+	t, _, err := a.readSnapshot(ctx, name)
+	return t, err
+}
+
+func (a Archive) readSnapshot(ctx context.Context, name string) (_ *Topology, previousUntil int64, _ error) {
+	s, key := new(backupv1.Snapshot), a.topologyDir()+"/"+name
+	if err := a.Repo.Get(ctx, key, s); err != nil {
+		return nil, 0, err
+	}
+	var t *Topology
+	export, err := archive.Decode(s.GetArchive())
+	if err == nil {
+		t, err = decodeTopology(export.Records)
+	}
+	if err != nil {
+		return nil, 0, errcode.Wrap(errcode.BackupDamaged, err, key)
+	}
+	return t, s.GetPreviousUntil().AsTime().UnixMicro(), nil
+}
+
+// period is a time in which the same shards served. A gap between two periods holds a cutover,
+// whose exact time is unknown.
+type period struct {
+	Range
+	// afterCutover is true if a gap precedes the period.
+	afterCutover bool
+	snapshots    []SnapshotRef
+	serving      map[string][]*topov1.Shard
+}
+
+// snapshotAt returns the name of the period's snapshot that was current at t.
+func (p period) snapshotAt(t int64) string {
+	current := p.snapshots[0]
+	for _, s := range p.snapshots {
+		if s.Time <= t {
+			current = s
+		}
+	}
+	return current.Name()
+}
+
+// TopologyKnownAt reports whether the archive shows which shards were serving at t.
+func (a Archive) TopologyKnownAt(ctx context.Context, t time.Time) (bool, error) {
+	snapshots, err := a.Snapshots(ctx)
+	if err != nil || len(snapshots) == 0 {
+		return false, err
+	}
+	if last := snapshots[len(snapshots)-1]; !last.Moving || last.Time-cutoverMargin >= t.UnixMicro() {
+		return true, nil
+	}
+	confirmed, err := a.Confirmed(ctx)
+	return confirmed-cutoverMargin >= t.UnixMicro(), err
+}
+
+// readPeriods returns the history of the layout, oldest first.
+func (a Archive) readPeriods(ctx context.Context) ([]period, error) {
+	snapshots, err := a.Snapshots(ctx)
+	if err != nil || len(snapshots) == 0 {
+		return nil, err
+	}
+	var out []period
+	for i, s := range snapshots {
+		if i == 0 || s.Layout != snapshots[i-1].Layout {
+			out = append(out, period{Range: Range{s.Time, math.MaxInt64}, afterCutover: i > 0 && snapshots[i-1].Moving})
+		}
+		out[len(out)-1].snapshots = append(out[len(out)-1].snapshots, s)
+	}
+	until := make([]int64, len(out))
+	if err := forEach(ctx, len(out), func(ctx context.Context, i int) error {
+		t, previousUntil, err := a.readSnapshot(ctx, out[i].snapshots[0].Name())
+		if err == nil {
+			out[i].serving, until[i] = t.Serving, previousUntil
+		}
+		if e, ok := errcode.Of(err); ok && e.Code() == errcode.BackupDamaged && i < len(out)-1 {
+			return nil // only this period is lost
+		}
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	for i := 1; i < len(out); i++ {
+		previous := &out[i-1]
+		if previous.To = out[i].From; out[i].afterCutover {
+			previous.To = max(until[i], previous.snapshots[len(previous.snapshots)-1].Time) - cutoverMargin
+			out[i].From += cutoverMargin
+		}
+	}
+	if last := snapshots[len(snapshots)-1]; last.Moving {
+		confirmed, err := a.Confirmed(ctx)
+		out[len(out)-1].To = max(confirmed, last.Time) - cutoverMargin
+		return out, err
+	}
+	return out, nil
+}

@@ -1,0 +1,77 @@
+package backup
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+)
+
+// DetachVSchema returns the vschema for a copy of keyspace from under the name into. The copy
+// takes no part in global routing, and writes to it never reach the tables of another keyspace.
+// Sequences in other keyspaces stay in use. notes describes what was removed.
+func DetachVSchema(text, from, into string) (out string, notes []string, _ error) {
+	doc := new(vschema.Document)
+	if text != "" {
+		var err error
+		if doc, err = vschema.Parse(text); err != nil {
+			return "", nil, fmt.Errorf("parse the archived vschema of %s: %w", from, err)
+		}
+	}
+	doc.RequireExplicitRouting = true
+	// own returns a table name for use in the copy, and whether the table is in the keyspace.
+	own := func(name string) (string, bool) {
+		keyspace, table, qualified := strings.Cut(strings.TrimSpace(name), ".")
+		if !qualified {
+			_, declared := doc.Tables[strings.Trim(keyspace, "`")]
+			return name, declared
+		}
+		if strings.Trim(keyspace, "`") == from {
+			return into + "." + table, true
+		}
+		return name, false
+	}
+	foreign := map[string]bool{}
+	for name, v := range doc.Vindexes {
+		if table, isLookup := v.Params["table"]; isLookup {
+			var ok bool
+			v.Params["table"], ok = own(table)
+			foreign[name] = !ok
+		}
+	}
+	primary := map[string]bool{}
+	for _, name := range slices.Sorted(maps.Keys(doc.Tables)) {
+		t := doc.Tables[name]
+		if t.AutoIncrement != nil {
+			t.AutoIncrement.Sequence, _ = own(t.AutoIncrement.Sequence)
+		}
+		if t.Source != "" {
+			notes = append(notes, fmt.Sprintf("reference table %s no longer follows its source %s", name, t.Source))
+			t.Source = ""
+		}
+		if len(t.ColumnVindexes) > 0 {
+			primary[t.ColumnVindexes[0].Name] = true
+			rest := slices.DeleteFunc(t.ColumnVindexes[1:], func(c vschema.ColumnVindexDoc) bool {
+				return foreign[c.Name]
+			})
+			t.ColumnVindexes = t.ColumnVindexes[:1+len(rest)]
+		}
+		doc.Tables[name] = t
+	}
+	for _, name := range slices.Sorted(maps.Keys(foreign)) {
+		switch v := doc.Vindexes[name]; {
+		case !foreign[name]:
+		case primary[name]:
+			notes = append(notes, fmt.Sprintf("vindex %s reads the live table %s", name, v.Params["table"]))
+			v.Owner = ""
+			doc.Vindexes[name] = v
+		default:
+			notes = append(notes, fmt.Sprintf("vindex %s is removed, because its table %s is in another keyspace",
+				name, v.Params["table"]))
+			delete(doc.Vindexes, name)
+		}
+	}
+	return doc.Encode(), notes, nil
+}

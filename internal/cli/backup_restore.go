@@ -1,0 +1,208 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/control/backups"
+	"github.com/pelorusdb/pelorus/internal/devcluster"
+)
+
+// restoreFlags select what a restore reads and where it ends.
+type restoreFlags struct {
+	from, cluster, toTime, before, backup string
+	keyspaces                             []string
+}
+
+func (r *restoreFlags) register(f *pflag.FlagSet) {
+	f.StringVar(&r.toTime, "to-time", "", "restore to this RFC 3339 time (default: the latest archived commit)")
+	f.StringVar(&r.before, "before", "", "restore to just before the transaction with this GTID (see pelorus backup find)")
+	f.StringVar(&r.backup, "backup", "", "start from this backup (default: the newest before the restore point)")
+	f.StringVar(&r.cluster, "cluster", "", "ID of the cluster to restore, if several have used the storage")
+	f.StringSliceVar(&r.keyspaces, "keyspaces", nil,
+		"comma-separated keyspaces to which a restore of the whole cluster is limited")
+}
+
+func (r *restoreFlags) spec() (spec *backupv1.RestoreSpec, err error) {
+	spec = &backupv1.RestoreSpec{
+		Source: &backupv1.Source{Url: &r.from, Cluster: &r.cluster}, Keyspaces: r.keyspaces, Before: &r.before,
+		Backup: &r.backup,
+	}
+	if r.toTime != "" && r.before != "" {
+		return nil, usagef("--to-time and --before cannot be combined")
+	}
+	if err := (storage.Config{URL: r.from}).Validate(); err != nil {
+		return nil, usagef("%v", err)
+	}
+	spec.ToTime, err = parseInstant("to-time", r.toTime)
+	return spec, err
+}
+
+func (a *app) backupRestore() *cobra.Command {
+	var opts operationFlags
+	var f restoreFlags
+	var into string
+	var all bool
+	var replicas int
+	cmd := &cobra.Command{
+		Use: "restore KEYSPACE --into KEYSPACE | --all", Short: "Restore a keyspace or a whole cluster to one instant",
+		Example: "  pelorus backup restore commerce --into commerce_old --to-time 2027-01-05T14:30:00Z --wait\n" +
+			"  pelorus backup restore commerce --into commerce_old --before 0-101-5512 --wait\n" +
+			"  pelorus backup restore --all --dry-run",
+		Long: "Restore a keyspace, or a whole cluster, to one instant.\n\nNo cross-shard transaction is half " +
+			"restored. A restore never overwrites data: --into\nnames a keyspace that does not exist, and --all " +
+			"needs a cluster without keyspaces.\n--all also restores the users and routing rules.\n\nThe restore " +
+			"waits for empty tablets in each new shard; --dry-run lists the shards.\nIn a local cluster, the command " +
+			"starts those tablets itself.",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			spec, err := f.spec()
+			switch {
+			case err != nil:
+				return err
+			case len(args) == 1 && into != "" && !all && len(f.keyspaces) == 0:
+				spec.Keyspaces, spec.Into = args, &into
+			case len(args) > 0 || into != "" || !all:
+				return usagef("specify either KEYSPACE and --into NEW_KEYSPACE, or --all; see `%s --help`",
+					cmd.CommandPath())
+			}
+			res, err := call(cmd.Context(), a, a.control().Backups.RestoreBackup,
+				&controlv1.RestoreBackupRequest{Spec: spec, DryRun: &opts.dryRun, By: new(currentUser())})
+			if err != nil {
+				return err
+			}
+			fmt.Fprintln(a.Err, "restore point:", backup.FormatTime(res.GetPlan().GetPoint().AsTime()))
+			for _, note := range res.GetPlan().GetNotes() {
+				fmt.Fprintln(a.Err, "note:", note)
+			}
+			if !opts.dryRun && spec.Into != nil {
+				if err := a.addLocalTablets(cmd, spec, res.GetPlan(), replicas); err != nil {
+					return fmt.Errorf("workflow %s is waiting for tablets, which could not be started: %w",
+						res.GetWorkflow().GetId(), localError(err))
+				}
+			}
+			return a.reportBackupWork(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "restore")
+		},
+	}
+	a.jsonFlag(cmd)
+	opts.register(cmd, "wait until the restored shards serve, and show the progress")
+	f.register(cmd.Flags())
+	cmd.Flags().StringVar(&into, "into", "", "name of the keyspace to create")
+	cmd.Flags().BoolVar(&all, "all", false, "restore all keyspaces, users and routing rules into an empty cluster")
+	cmd.Flags().StringVar(&f.from, "from", "", "backup URL to read (default: the cluster's own)")
+	cmd.Flags().IntVar(&replicas, "replicas", -1,
+		"replicas per shard that are started in a local cluster; -1 means as many as the original has")
+	return cmd
+}
+
+// addLocalTablets starts the tablets of a restored keyspace if the control node is part of a local
+// cluster.
+func (a *app) addLocalTablets(cmd *cobra.Command, spec *backupv1.RestoreSpec, plan *backupv1.Plan, replicas int) error {
+	u, err := url.Parse(a.controlURL())
+	if err != nil {
+		return err
+	}
+	local, ok := devcluster.FindAccess(u.Host)
+	if !ok {
+		return nil
+	}
+	shards := slices.Sorted(maps.Keys(backups.RestoredShards(spec, plan)))
+	for i := range shards {
+		shards[i] = strings.TrimPrefix(shards[i], spec.GetInto()+"/")
+	}
+	return devcluster.AddRestoreTablets(cmd.Context(), local.Dir, spec.GetKeyspaces()[0], spec.GetInto(), shards,
+		replicas, a.Err)
+}
+
+func (a *app) backupFind() *cobra.Command {
+	var from sourceFlags
+	var since, until string
+	req := &controlv1.FindTransactionsRequest{Limit: new(uint32)}
+	cmd := &cobra.Command{
+		Use: "find KEYSPACE [PATTERN]", Short: "Find a DDL statement or bulk change in the archived binlogs",
+		Example: "  pelorus backup find commerce 'DROP TABLE'\n  pelorus backup find commerce 'DELETE FROM orders'",
+		Long: "Find a DDL statement or bulk change in the archived binlogs.\n\nPATTERN is a regular expression " +
+			"that ignores case. A transaction that updates or\ndeletes at least 100 rows on a shard is listed as " +
+			"UPDATE or DELETE FROM with its\nfirst table. Pass a GTID to `pelorus backup restore --before`, which " +
+			"also omits the\nsame statement on the other shards.",
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if len(args) < 1 || len(args) > 2 {
+				return exactArgs("KEYSPACE", "and optionally a PATTERN")(cmd, nil)
+			}
+			req.Keyspace, req.Match = &args[0], new(strings.Join(args[1:], ""))
+			if req.Since, err = parseInstant("since", since); err != nil {
+				return err
+			}
+			if req.Until, err = parseInstant("until", until); err != nil {
+				return err
+			}
+			var res *controlv1.FindTransactionsResponse
+			var archive backup.Archive
+			if from.URL == "" {
+				res, err = call(cmd.Context(), a, a.control().Backups.FindTransactions, req)
+			} else if archive, err = from.open(cmd.Context()); err == nil {
+				res, err = backups.Find(cmd.Context(), archive, req)
+			}
+			if err != nil {
+				return err
+			}
+			if a.JSON {
+				return a.printProto(res)
+			}
+			var rows [][]string
+			for _, t := range res.GetTransactions() {
+				// The text comes from users, and must not control the terminal.
+				text := strings.Join(strings.FieldsFunc(t.GetText(), func(r rune) bool {
+					return unicode.IsSpace(r) || unicode.IsControl(r)
+				}), " ")
+				rows = append(rows, []string{
+					backup.FormatTime(t.GetTime().AsTime()), t.GetShard(), t.GetGtid(), fmt.Sprintf("%.120s", text),
+				})
+			}
+			return a.printTable([]string{"TIME", "SHARD", "GTID", "STATEMENT"}, rows)
+		},
+	}
+	a.jsonFlag(cmd)
+	from.register(cmd)
+	cmd.Flags().StringVar(&since, "since", "", "search only after this RFC 3339 time")
+	cmd.Flags().StringVar(&until, "until", "", "search only before this RFC 3339 time")
+	cmd.Flags().Uint32Var(req.Limit, "limit", 100, "number of newest matches to list")
+	return cmd
+}
+
+// applyBackups sets the storage and the restore of `up`.
+func (f *upFlags) applyBackups(changed func(string) bool, o *devcluster.Options) (err error) {
+	if o.Backup = f.backup; o.Backup.KeyFile != "" {
+		if o.Backup.KeyFile, err = readableFile(o.Backup.KeyFile); err != nil {
+			return fmt.Errorf("--backup-key-file: %w", err)
+		}
+	}
+	if err := o.Backup.Validate(); err != nil {
+		return err
+	}
+	if f.restore.from == "" {
+		if slices.ContainsFunc([]string{"to-time", "before", "backup", "cluster", "keyspaces"}, changed) {
+			return errors.New("--to-time, --before, --backup, --cluster and --keyspaces need --restore-from")
+		}
+		return nil
+	}
+	if slices.ContainsFunc([]string{"keyspace", "shards", "schema", "vschema"}, changed) {
+		return errors.New("--restore-from takes the keyspaces from the backup; select some with --keyspaces")
+	}
+	if changed("replicas") {
+		o.Replicas = &f.replicas
+	}
+	o.Restore, err = f.restore.spec()
+	return err
+}

@@ -1,0 +1,343 @@
+// Package backups is the control node's side of backups. It serves the backup API, archives the
+// topology, starts scheduled work, and defines the workflows that back up, verify, prune and
+// restore. Agents move the data; see package agent/backups.
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+	"github.com/dustin/go-humanize"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/anypb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/orch/discovery"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// Workflow kinds.
+const (
+	KindBackup  = "backup"
+	KindVerify  = "backup_verify"
+	KindPrune   = "backup_prune"
+	KindRestore = "restore"
+)
+
+// Workflow facts that clients display.
+const (
+	// FactProgress is a text with the bytes done and the time left.
+	FactProgress = "progress"
+	// FactResult is a text that summarizes the outcome.
+	FactResult = "result"
+	// FactPoint is the time before which every acknowledged transaction is restored.
+	FactPoint = "restore_point"
+)
+
+const (
+	// pollInterval is the time between two polls of an agent, and saveInterval between two
+	// progress reports in the journal.
+	pollInterval, saveInterval = 200 * time.Millisecond, 2 * time.Second
+	// callTimeout bounds a short call to an agent or the storage.
+	callTimeout = 10 * time.Second
+	// unreachableTimeout is how long a step waits for an agent that does not respond.
+	unreachableTimeout = 20 * time.Second
+	// stepTimeout bounds a step that moves no data, and copyTimeout one that does.
+	stepTimeout, copyTimeout = 10 * time.Minute, 7 * 24 * time.Hour
+	maxAttempts              = 3
+)
+
+// Deps holds the dependencies of a Manager.
+type Deps struct {
+	Storage storage.Config
+	// Cluster returns the cluster's ID, or "" until it is known.
+	Cluster func() string
+	Topo    *topo.Topo
+	Agents  *discovery.Dialer
+	Fleet   *discovery.Fleet
+	// Owns reports whether this node starts the scheduled work for a key.
+	Owns func(key string) bool
+	Log  *slog.Logger
+}
+
+// Control holds the parts of a control node that are created after the workflow kinds.
+type Control struct {
+	Workflows *run.Runner
+	// InitShard elects a shard's first primary.
+	InitShard func(ctx context.Context, keyspace, shard, primary string) error
+	// Steps converts the result of a dry run for the API.
+	Steps func([]*workflowv1.Step) []*controlv1.Step
+}
+
+// Manager implements controlv1connect.BackupServiceHandler. Set Control before any other use than
+// Kinds. It is safe for concurrent use.
+type Manager struct {
+	Deps
+	Control
+	// repo is nil without a storage URL.
+	repo *storage.Repository
+
+	mu     sync.Mutex
+	states map[string]*keyspaceState
+	// recorderErr is the reason why the topology is not archived, or nil.
+	recorderErr error
+}
+
+// New returns a Manager. It does not contact the storage.
+func New(d Deps) (m *Manager, err error) {
+	m = &Manager{Deps: d, states: map[string]*keyspaceState{}}
+	if d.Storage.URL != "" {
+		m.repo, err = storage.Open(d.Storage)
+	}
+	return m, err
+}
+
+// Run archives the topology and starts scheduled work until ctx is done.
+func (m *Manager) Run(ctx context.Context) {
+	if m.repo == nil {
+		return
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { (&recorder{Manager: m}).run(ctx) })
+	m.schedule(ctx)
+}
+
+// archive returns the cluster's own archive.
+func (m *Manager) archive() (backup.Archive, error) {
+	if m.repo == nil {
+		return backup.Archive{}, errcode.New(errcode.BackupsOff, "this control node")
+	}
+	id := m.Cluster()
+	if id == "" {
+		return backup.Archive{}, connect.NewError(connect.CodeUnavailable, errors.New("the topology has not been read yet"))
+	}
+	return backup.Archive{Repo: m.repo, Cluster: id}, nil
+}
+
+// kind is a workflow kind with one operation.
+type kind struct {
+	name, cancelHint string
+	steps            func() []run.Step
+}
+
+// Name implements run.Kind.
+func (k kind) Name() string { return k.name }
+
+// Operation implements run.Kind.
+func (k kind) Operation(w *workflowv1.Workflow, name string, _ *anypb.Any) (run.Operation, error) {
+	if name != run.FirstOperation {
+		return run.Operation{}, errcode.New(errcode.WorkflowRefused, w.GetId(), workflow.StateName(w.GetState()),
+			fmt.Sprintf("a %s has no operation %s", k.name, name))
+	}
+	return run.Operation{Steps: k.steps(), CancelHint: k.cancelHint}, nil
+}
+
+// Kinds returns the workflow kinds.
+func (m *Manager) Kinds() []run.Kind {
+	return []run.Kind{
+		kind{KindBackup, "delete the finished backup with \"pelorus backup delete\"", m.backupSteps},
+		kind{KindVerify, "", m.verifySteps},
+		kind{KindPrune, "let it finish; the remaining backups stay usable", m.pruneSteps},
+		kind{KindRestore, "let it finish, and then delete the restored keyspace", m.restoreSteps},
+	}
+}
+
+// withSpec adapts a step function that takes the workflow's spec. It makes the errors permanent
+// that a retry cannot resolve.
+func withSpec[S any, P interface {
+	*S
+	proto.Message
+}](f func(context.Context, *run.Work, P) error) func(context.Context, *run.Work) error {
+	return func(ctx context.Context, w *run.Work) error {
+		spec := P(new(S))
+		if err := w.Spec(spec); err != nil {
+			return err
+		}
+		err := f(ctx, w, spec)
+		if code := codeOf(err); code >= errcode.BackupDamaged && code <= errcode.BackupRefused {
+			return run.Permanent(err)
+		}
+		return err
+	}
+}
+
+var backupCode = regexp.MustCompile(`\bPLR(23\d\d): `)
+
+// codeOf returns the backup error code in err, or 0. An agent reports its errors as text.
+func codeOf(err error) errcode.Code {
+	if err == nil {
+		return 0
+	}
+	n := 0
+	if found := backupCode.FindStringSubmatch(err.Error()); found != nil {
+		n, _ = strconv.Atoi(found[1]) // four digits
+	}
+	return errcode.Code(n)
+}
+
+func refusef(format string, args ...any) error {
+	return errcode.New(errcode.BackupRefused, fmt.Sprintf(format, args...))
+}
+
+// setMessage stores a message as a fact.
+func setMessage(w *run.Work, name string, m proto.Message) error {
+	data, err := proto.Marshal(m)
+	if err != nil {
+		return err
+	}
+	return w.Set(name, workflow.Data(data))
+}
+
+// getMessage reads the result of setMessage.
+func getMessage(w *run.Work, name string, m proto.Message) error {
+	data, ok := w.Facts().Data(name)
+	if !ok {
+		return run.Permanent(fmt.Errorf("the workflow has no fact %q", name))
+	}
+	return proto.Unmarshal(data, m)
+}
+
+// progress adds up the progress of several tablets and reports it as FactProgress.
+type progress struct {
+	work  *run.Work
+	began time.Time
+
+	mu          sync.Mutex
+	done, total map[string]uint64
+	// first holds the bytes that were done when this attempt began.
+	first map[string]uint64
+	saved time.Time
+}
+
+func newProgress(w *run.Work) *progress {
+	now := time.Now()
+	return &progress{
+		work: w, began: now, saved: now.Add(-saveInterval / 2),
+		done: map[string]uint64{}, total: map[string]uint64{}, first: map[string]uint64{},
+	}
+}
+
+// update records one target's progress. A failure to save it does not matter to the work.
+func (p *progress) update(ctx context.Context, target string, done, total uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, seen := p.done[target]; !seen {
+		p.first[target] = done
+	}
+	p.done[target], p.total[target] = done, max(done, total)
+	if time.Since(p.saved) < saveInterval {
+		return
+	}
+	p.saved, done, total = time.Now(), 0, 0
+	left := time.Duration(-1) // the targets run in parallel, so the slowest decides
+	for t, n := range p.done {
+		if done, total = done+n, total+p.total[t]; n > p.first[t] {
+			left = max(left, time.Duration(float64(time.Since(p.began))*float64(p.total[t]-n)/float64(n-p.first[t])))
+		}
+	}
+	text := fmt.Sprintf("%s of about %s", humanize.IBytes(done), humanize.IBytes(total))
+	if left >= 0 {
+		text += fmt.Sprintf(" (%d%%), about %s left", done*100/max(total, 1), left.Round(time.Second))
+	}
+	if p.work.Set(FactProgress, workflow.Text(text)) == nil {
+		_ = p.work.Save(ctx)
+	}
+}
+
+// pollAgent calls poll until it is done. It tolerates an unavailable agent for unreachableTimeout.
+func pollAgent(ctx context.Context, poll func(context.Context) (done bool, _ error)) error {
+	responded := time.Now()
+	return retry.Poll(ctx, pollInterval, func() (bool, error) {
+		call, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		done, err := poll(call)
+		switch code := connect.CodeOf(err); {
+		case code != connect.CodeUnavailable && code != connect.CodeDeadlineExceeded:
+			responded = time.Now()
+		case time.Since(responded) < unreachableTimeout:
+			return false, nil
+		}
+		return done, err
+	})
+}
+
+// runJob runs a job on a tablet's agent to its end.
+func (m *Manager) runJob(
+	ctx context.Context, t *topov1.Tablet, req *tabletv1.RunJobRequest, p *progress,
+) (res *tabletv1.RunJobResponse, _ error) {
+	err := pollAgent(ctx, func(call context.Context) (bool, error) {
+		resp, err := m.Agents.Backups(t).RunJob(call, connect.NewRequest(req))
+		if err != nil {
+			return false, err
+		}
+		if res = resp.Msg; res.Error != nil {
+			return false, errors.New(res.GetError())
+		}
+		p.update(ctx, req.GetId(), res.GetBytes(), res.GetTotalBytes())
+		return res.GetDone(), nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("tablet %s: %w", t.GetAlias(), err)
+	}
+	return res, nil
+}
+
+// cancelJobs cancels a workflow's job for each shard on the tablets that may run it. An agent that
+// does not respond cancels its jobs by itself.
+func (m *Manager) cancelJobs(ctx context.Context, w *run.Work) {
+	jobs, _ := w.Facts().Texts(factJobs)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for _, job := range jobs {
+		wg.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, unreachableTimeout)
+			defer cancel()
+			alias, shard, _ := strings.Cut(job, " ")
+			t, _, err := m.Topo.TabletByAlias(ctx, alias)
+			if err == nil {
+				_, err = m.Agents.Backups(t).CancelJob(ctx,
+					connect.NewRequest(&tabletv1.CancelJobRequest{Id: jobID(w, shard)}))
+			}
+			if err != nil {
+				w.Note(alias, "the agent does not respond, and ends the job by itself")
+			}
+		})
+	}
+}
+
+// factJobs lists the jobs that a workflow has started, each as "ALIAS SHARD".
+const factJobs = "jobs"
+
+func jobID(w *run.Work, shard string) *string { return new(w.ID() + " " + shard) }
+
+// recordJobs saves the tablet of each shard's job before it starts.
+func recordJobs(ctx context.Context, w *run.Work, tablets map[string]*topov1.Tablet) error {
+	jobs, _ := w.Facts().Texts(factJobs)
+	for shard, t := range tablets {
+		jobs = append(jobs, t.GetAlias()+" "+shard)
+	}
+	slices.Sort(jobs)
+	if err := w.Set(factJobs, workflow.Texts(slices.Compact(jobs))); err != nil {
+		return err
+	}
+	return w.Save(ctx)
+}

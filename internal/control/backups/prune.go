@@ -1,0 +1,173 @@
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+const (
+	// factDelete lists the backups to delete. factOldest is the oldest one to keep, if older logs
+	// are to be deleted too.
+	factDelete, factOldest = "delete", "oldest"
+	// maxPruned bounds the backups that one workflow deletes.
+	maxPruned = 2000
+)
+
+func pruneRequest(spec *backupv1.PruneSpec, by string) run.Request {
+	title := "prune the backups of " + spec.GetKeyspace()
+	if spec.Id != nil {
+		title = "delete backup " + spec.GetId()
+	}
+	return run.Request{
+		ID: run.NewID(spec.GetKeyspace(), "backup-prune", time.Now()), Kind: KindPrune, Title: title, Spec: spec, By: by,
+		Claims: []string{"retention of " + spec.GetKeyspace()},
+	}
+}
+
+func (m *Manager) pruneSteps() []run.Step {
+	return []run.Step{{
+		Step: workflow.Step{Name: "select", Changes: "selects the backups to delete", ReadOnly: true, Tries: maxAttempts},
+		Do:   withSpec(m.selectPruned), Timeout: stepTimeout,
+	}, {
+		Step: workflow.Step{
+			Name: "delete", Changes: "deletes the backups, and the archived binlogs that only they need",
+			NoReturn: "deleted objects cannot be brought back",
+		},
+		Do: withSpec(m.prune), Timeout: copyTimeout,
+		Done: func(context.Context, *run.Work) fact.Truth { return fact.Unknown },
+	}}
+}
+
+// openWorkflows returns the unfinished workflows that write or read a keyspace's backups.
+func (m *Manager) openWorkflows(ctx context.Context, keyspace string) ([]*workflowv1.Workflow, error) {
+	all, err := m.Workflows.Journal().List(ctx, run.Filter{})
+	return slices.DeleteFunc(all, func(w *workflowv1.Workflow) bool {
+		spec, err := w.GetSpec().UnmarshalNew()
+		switch s := spec.(type) {
+		case *backupv1.RestoreSpec:
+			return len(s.GetKeyspaces()) > 0 && !slices.Contains(s.GetKeyspaces(), keyspace)
+		case *backupv1.BackupSpec:
+			return s.GetKeyspace() != keyspace
+		case *backupv1.VerifySpec:
+			return s.GetKeyspace() != keyspace
+		case *backupv1.PruneSpec:
+			return s.GetKeyspace() != keyspace
+		}
+		return err != nil || spec != nil
+	}), err
+}
+
+func (m *Manager) selectPruned(ctx context.Context, w *run.Work, spec *backupv1.PruneSpec) error {
+	a, err := m.archive()
+	if err != nil {
+		return err
+	}
+	backups, unfinished, err := a.Backups(ctx, spec.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	open, err := m.openWorkflows(ctx, spec.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	for _, other := range open {
+		if other.GetKind() == KindRestore || other.GetKind() == KindVerify {
+			return refusef("workflow %s is reading the backups of %s; wait for it or cancel it",
+				other.GetId(), spec.GetKeyspace())
+		}
+		unfinished = slices.DeleteFunc(unfinished, func(id string) bool { return id == other.GetId() })
+	}
+	var ids []string
+	if spec.Id != nil {
+		if ids, err = selectOne(backups, spec); err != nil {
+			return err
+		}
+	} else if oldest, ok := backup.Retain(backups, int(spec.GetKeep()),
+		time.Now().Add(-spec.GetKeepFor().AsDuration())); ok && (spec.Keep != nil || spec.KeepFor != nil) {
+		oldest = min(oldest, maxPruned)
+		for _, b := range backups[:oldest] {
+			ids = append(ids, b.GetId())
+		}
+		if backups[oldest].Usable() {
+			err = w.Set(factOldest, workflow.Text(backups[oldest].GetId()))
+		}
+	}
+	for _, id := range unfinished[:min(len(unfinished), maxPruned)] {
+		// The backup may have been published, and its workflow ended, since it was listed.
+		if _, err := a.Manifest(ctx, spec.GetKeyspace(), id); errors.Is(err, storage.ErrNotFound) && spec.Id == nil {
+			ids = append(ids, id)
+		}
+	}
+	return errors.Join(err, w.Set(factDelete, workflow.Texts(ids)))
+}
+
+// selectOne returns the backup that a spec names.
+func selectOne(backups []backup.Backup, spec *backupv1.PruneSpec) ([]string, error) {
+	i := slices.IndexFunc(backups, func(b backup.Backup) bool { return b.GetId() == spec.GetId() })
+	if i < 0 {
+		return nil, refusef("there is no backup %s; see \"pelorus backup list\"", spec.GetId())
+	}
+	if others := slices.Concat(backups[:i], backups[i+1:]); backups[i].Usable() && !spec.GetForce() &&
+		!slices.ContainsFunc(others, backup.Backup.Usable) {
+		return nil, refusef("%s is the only usable backup of %s; create another one first, or use --force",
+			spec.GetId(), spec.GetKeyspace())
+	}
+	return []string{spec.GetId()}, nil
+}
+
+// prune first ends the restorable times that it is about to break, so that an interruption leaves
+// nothing that is listed but cannot be restored.
+func (m *Manager) prune(ctx context.Context, w *run.Work, spec *backupv1.PruneSpec) error {
+	a, err := m.archive()
+	if err != nil {
+		return err
+	}
+	defer m.invalidate(spec.GetKeyspace())
+	inv, err := a.LogCatalog().Inventory(ctx, spec.GetKeyspace())
+	if err != nil {
+		return err
+	}
+	var trims []backup.Trim
+	oldest, _ := w.Facts().Text(factOldest)
+	if i := slices.IndexFunc(inv.Backups, func(b backup.Backup) bool { return b.GetId() == oldest && b.Usable() }); i >= 0 {
+		live, err := m.Topo.Shards(ctx, spec.GetKeyspace())
+		if err != nil {
+			return err
+		}
+		trims = inv.Trims(inv.Backups[i:], func(ref *backupv1.ShardRef) bool {
+			return slices.ContainsFunc(live, func(s *topov1.Shard) bool { return backup.SameShard(backup.RefOf(s), ref) })
+		})
+		if err := w.Act(ctx, spec.GetKeyspace(), "times before "+oldest+" stop being restorable",
+			func(ctx context.Context) error { return a.RaiseHorizon(ctx, inv.Backups[i].Manifest) }); err != nil {
+			return err
+		}
+	}
+	ids, _ := w.Facts().Texts(factDelete)
+	for _, id := range ids {
+		if err := w.Act(ctx, id, "delete the backup",
+			func(ctx context.Context) error { return a.DeleteBackup(ctx, spec.GetKeyspace(), id) }); err != nil {
+			return err
+		}
+	}
+	segments := 0
+	for _, t := range trims {
+		if err := w.Act(ctx, backup.Path(t.Shard), fmt.Sprintf("delete %d binlog segments", t.Segments),
+			func(ctx context.Context) error { return a.Trim(ctx, t) }); err != nil {
+			return err
+		}
+		segments += t.Segments
+	}
+	return w.Set(FactResult, workflow.Text(fmt.Sprintf("deleted %d backups and %d binlog segments", len(ids), segments)))
+}

@@ -1,0 +1,431 @@
+package backups
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/fact"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/topo"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+const (
+	// factPlan is the backupv1.Plan. factCreated is the creation time of the new keyspaces, by which
+	// the workflow recognizes their records.
+	factPlan, factCreated = "plan", "created_at"
+	// tabletsTimeout is how long a restore waits for its tablets before it waits for an operator.
+	tabletsTimeout = 10 * time.Minute
+)
+
+// restore is one execution of a restore step.
+type restore struct {
+	*Manager
+	work *run.Work
+	spec *backupv1.RestoreSpec
+	plan *backupv1.Plan
+	// cuts holds the restored shards by their new KEYSPACE/SHARD.
+	cuts map[string]*backupv1.Cut
+}
+
+func (m *Manager) restoreSteps() []run.Step {
+	step := func(s workflow.Step, limit time.Duration, do func(*restore, context.Context) error) run.Step {
+		return run.Step{Step: s, Timeout: limit, Do: m.withRestore(do)}
+	}
+	stage := step(workflow.Step{
+		Name: "restore", Tries: maxAttempts, WaitOnFailure: true,
+		Changes: "each tablet restores the backup into a separate directory and replays the archived binlog",
+	}, copyTimeout, (*restore).stage)
+	stage.Undo = m.withRestore((*restore).abandon)
+	create := step(workflow.Step{
+		Name: "create keyspaces", Changes: "creates the keyspaces with non-serving shards", Tries: maxAttempts,
+		NoReturn: "the restored data is being installed",
+	}, stepTimeout, (*restore).createRecords)
+	create.Done = m.recordsCreated
+	return []run.Step{
+		step(workflow.Step{Name: "check", Changes: "checks that nothing is overwritten", ReadOnly: true, Tries: maxAttempts},
+			stepTimeout, (*restore).check),
+		step(workflow.Step{
+			Name: "wait", Changes: "waits for an empty tablet in each new shard", ReadOnly: true, WaitOnFailure: true,
+		}, tabletsTimeout+time.Minute, (*restore).awaitTablets),
+		stage, create,
+		step(workflow.Step{Name: "install", Changes: "restarts the servers on the restored data"},
+			stepTimeout, (*restore).install),
+		step(workflow.Step{Name: "elect primaries", Changes: "elects the first primary of each shard"},
+			stepTimeout, (*restore).elect),
+		step(workflow.Step{
+			Name: "finish transactions", Changes: "commits decided cross-shard transactions and advances sequences",
+		}, copyTimeout, (*restore).finishTransactions),
+		step(workflow.Step{Name: "serve", Changes: "gateways start routing to the restored shards"},
+			stepTimeout, (*restore).serve),
+	}
+}
+
+func (m *Manager) withRestore(f func(*restore, context.Context) error) func(context.Context, *run.Work) error {
+	return withSpec(func(ctx context.Context, w *run.Work, spec *backupv1.RestoreSpec) error {
+		r := &restore{Manager: m, work: w, spec: spec, plan: new(backupv1.Plan)}
+		if err := getMessage(w, factPlan, r.plan); err != nil {
+			return err
+		}
+		r.cuts = RestoredShards(spec, r.plan)
+		return f(r, ctx)
+	})
+}
+
+// RestoredShards returns the cuts of the shards that a restore creates, by their new KEYSPACE/SHARD.
+func RestoredShards(spec *backupv1.RestoreSpec, plan *backupv1.Plan) map[string]*backupv1.Cut {
+	out := map[string]*backupv1.Cut{}
+	for _, c := range plan.GetCuts() {
+		if c.GetRestored() {
+			out[cmp.Or(spec.GetInto(), c.GetShard().GetKeyspace())+"/"+c.GetShard().GetName()] = c
+		}
+	}
+	return out
+}
+
+func (r *restore) shards() []string { return slices.Sorted(maps.Keys(r.cuts)) }
+
+// keyspaces maps the new names of the restored keyspaces to the original ones.
+func (r *restore) keyspaces() map[string]string {
+	out := map[string]string{}
+	for path, c := range r.cuts {
+		keyspace, _, _ := strings.Cut(path, "/")
+		out[keyspace] = c.GetShard().GetKeyspace()
+	}
+	return out
+}
+
+// topology reads the archived topology of the restore point.
+func (r *restore) topology(ctx context.Context) (*backup.Topology, error) {
+	repo, err := r.sourceRepo(r.spec.GetSource())
+	if err != nil {
+		return nil, err
+	}
+	return backup.Archive{Repo: repo, Cluster: r.plan.GetCluster()}.Topology(ctx, r.plan.GetSnapshot())
+}
+
+// sourceRepo returns the repository that a restore reads.
+func (m *Manager) sourceRepo(s *backupv1.Source) (*storage.Repository, error) {
+	if s.GetUrl() == "" {
+		a, err := m.archive()
+		return a.Repo, err
+	}
+	return storage.Open(storage.Config{URL: s.GetUrl(), KeyFile: m.Storage.KeyFile})
+}
+
+// checkTarget fails if a restore would replace anything.
+func (m *Manager) checkTarget(ctx context.Context, spec *backupv1.RestoreSpec) error {
+	existing, err := m.Topo.Keyspaces(ctx)
+	if err != nil {
+		return err
+	}
+	for _, name := range existing {
+		if spec.Into != nil && !strings.EqualFold(name, spec.GetInto()) {
+			continue
+		}
+		if _, _, err := m.Topo.Keyspace(ctx, name); errors.Is(err, topo.ErrNotFound) {
+			continue // only its tablets have registered
+		} else if err != nil {
+			return err
+		}
+		if spec.Into == nil {
+			return refusef("a whole cluster can only be restored into an empty one, but keyspace %s exists; "+
+				"restore single keyspaces with --into", name)
+		}
+		return refusef("keyspace %s exists, and a restore never overwrites data; choose a new name with --into", name)
+	}
+	return nil
+}
+
+func (r *restore) check(ctx context.Context) error {
+	if err := r.checkTarget(ctx, r.spec); err != nil {
+		return err
+	}
+	for _, path := range r.shards() {
+		c := r.cuts[path]
+		r.work.Note(path, fmt.Sprintf("start from %s and replay to position %s",
+			cmp.Or(c.GetBackup(), "an empty server"), c.GetPosition()))
+	}
+	return r.work.Set(factCreated, workflow.Time(time.Now()))
+}
+
+// tablets returns the registered tablets of each restored shard.
+func (r *restore) tablets(ctx context.Context) (map[string][]*topov1.Tablet, error) {
+	out := map[string][]*topov1.Tablet{}
+	for keyspace := range r.keyspaces() {
+		list, err := r.Topo.Tablets(ctx, keyspace, "")
+		if err != nil {
+			return nil, err
+		}
+		for _, t := range list {
+			if path := keyspace + "/" + t.GetShard(); r.cuts[path] != nil {
+				out[path] = append(out[path], t)
+			}
+		}
+	}
+	return out, nil
+}
+
+func (r *restore) status(ctx context.Context, t *topov1.Tablet) (*tabletv1.FullStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	res, err := r.Agents.Agent(t).GetFullStatus(ctx, connect.NewRequest(&tabletv1.GetFullStatusRequest{}))
+	if err != nil {
+		return nil, err
+	}
+	return res.Msg.GetStatus(), nil
+}
+
+// awaitTablets waits until each shard has a tablet, and all of its tablets respond.
+func (r *restore) awaitTablets(ctx context.Context) error {
+	if r.work.Dry() {
+		for _, path := range r.shards() {
+			keyspace, shard, _ := strings.Cut(path, "/")
+			r.work.Note(path, fmt.Sprintf("needs empty %s tablets with --keyspace %s --shard=%s",
+				r.cuts[path].GetFlavor(), keyspace, shard))
+		}
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, tabletsTimeout)
+	defer cancel()
+	var missing error
+	err := retry.Poll(ctx, pollInterval, func() (bool, error) {
+		err := r.checkTabletsReady(ctx)
+		if codeOf(err) != 0 {
+			return false, err
+		}
+		if err != nil && ctx.Err() == nil && (missing == nil || missing.Error() != err.Error()) {
+			if missing = err; r.work.Set(FactProgress, workflow.Text(err.Error())) == nil {
+				_ = r.work.Save(ctx) // only for display
+			}
+		}
+		return err == nil, nil
+	})
+	if ctx.Err() != nil {
+		return cmp.Or(missing, err)
+	}
+	return errors.Join(err, r.work.Set(FactProgress, nil))
+}
+
+func (r *restore) checkTabletsReady(ctx context.Context) error {
+	tablets, err := r.tablets(ctx)
+	if err != nil {
+		return err
+	}
+	for _, path := range r.shards() {
+		if len(tablets[path]) == 0 {
+			keyspace, shard, _ := strings.Cut(path, "/")
+			return fmt.Errorf("start an empty tablet with --keyspace %s --shard=%s", keyspace, shard)
+		}
+		for _, t := range tablets[path] {
+			st, err := r.status(ctx, t)
+			switch {
+			case err != nil || !st.GetServer().GetResponding():
+				return fmt.Errorf("tablet %s does not respond yet; start it or delete it", t.GetAlias())
+			case !slices.Contains(st.GetCapabilities().GetNames(), backup.Capability):
+				return refusef("the agent of %s is from release %s, which cannot restore; upgrade it",
+					t.GetAlias(), st.GetAgentVersion())
+			}
+		}
+	}
+	return nil
+}
+
+// eachTablet acts on all tablets of the restored shards in parallel.
+func (r *restore) eachTablet(ctx context.Context, detail string, f func(context.Context, *topov1.Tablet) error) error {
+	byShard, err := r.tablets(ctx)
+	if err != nil {
+		return err
+	}
+	byAlias := map[string]*topov1.Tablet{}
+	for _, list := range byShard {
+		for _, t := range list {
+			byAlias[t.GetAlias()] = t
+		}
+	}
+	return r.work.Each(ctx, slices.Sorted(maps.Keys(byAlias)), run.Quorum{}, detail,
+		func(ctx context.Context, alias string) error { return f(ctx, byAlias[alias]) })
+}
+
+// clone returns the status of this workflow's data on a tablet, which is nil if it has none.
+func (r *restore) clone(st *tabletv1.FullStatus) *tabletv1.CloneStatus {
+	if st.GetClone().GetId() != r.work.ID() {
+		return nil
+	}
+	return st.GetClone()
+}
+
+func (r *restore) stage(ctx context.Context) error {
+	if r.work.Dry() {
+		return nil
+	}
+	if err := r.checkTabletsReady(ctx); err != nil {
+		return err
+	}
+	p := newProgress(r.work)
+	err := r.eachTablet(ctx, "restore and replay", func(ctx context.Context, t *topov1.Tablet) error {
+		if _, err := r.Agents.Backups(t).StageRestore(ctx, connect.NewRequest(&tabletv1.StageRestoreRequest{
+			Id: new(r.work.ID()), Url: new(r.spec.GetSource().GetUrl()), Plan: r.plan,
+			Keyspace: new(r.keyspaces()[t.GetKeyspace()]),
+		})); err != nil {
+			return err
+		}
+		return pollAgent(ctx, func(call context.Context) (bool, error) {
+			st, err := r.status(call, t)
+			c := r.clone(st)
+			switch {
+			case err != nil:
+				return false, err
+			case c == nil || c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED:
+				return false, errors.New(cmp.Or(c.GetError(), "the agent no longer reports the restore"))
+			}
+			p.update(ctx, t.GetAlias(), c.GetBytes(), c.GetTotalBytes())
+			return c.GetPhase() != tabletv1.ClonePhase_CLONE_PHASE_RECEIVING, nil
+		})
+	})
+	return errors.Join(err, r.work.Set(FactProgress, nil))
+}
+
+// abandon removes the staged data. An unreachable agent removes it before its next restore.
+func (r *restore) abandon(ctx context.Context) error {
+	return r.eachTablet(ctx, "remove the restored data", func(ctx context.Context, t *topov1.Tablet) error {
+		call, cancel := context.WithTimeout(ctx, unreachableTimeout)
+		defer cancel()
+		if _, err := r.Agents.Agent(t).AbandonClone(call,
+			connect.NewRequest(&tabletv1.AbandonCloneRequest{Id: new(r.work.ID())})); err != nil {
+			r.work.Note(t.GetAlias(), "the staged data may remain: "+err.Error())
+		}
+		return ctx.Err()
+	})
+}
+
+// recordsCreated reports False if the step has changed nothing, and otherwise leaves it to be
+// repeated.
+func (m *Manager) recordsCreated(ctx context.Context, w *run.Work) (created fact.Truth) {
+	created = fact.False
+	if err := m.withRestore(func(r *restore, ctx context.Context) error {
+		for name := range r.keyspaces() {
+			rec, _, err := r.Topo.Keyspace(ctx, name)
+			if err != nil && !errors.Is(err, topo.ErrNotFound) || r.isOurs(rec) {
+				created = fact.Unknown
+			}
+		}
+		return nil
+	})(ctx, w); err != nil {
+		return fact.Unknown
+	}
+	return created
+}
+
+func (r *restore) createdAt() *timestamppb.Timestamp {
+	t, _ := r.work.Facts().Time(factCreated)
+	return timestamppb.New(t)
+}
+
+func (r *restore) isOurs(rec *topov1.Keyspace) bool {
+	return proto.Equal(rec.GetCreatedAt(), r.createdAt())
+}
+
+func (r *restore) createRecords(ctx context.Context) error {
+	archived, err := r.topology(ctx)
+	if err != nil {
+		return err
+	}
+	tablets, err := r.tablets(ctx)
+	if err != nil {
+		return err
+	}
+	for name, original := range r.keyspaces() {
+		rec := proto.CloneOf(cmp.Or(archived.Keyspaces[original], new(topov1.Keyspace)))
+		rec.Name, rec.CreatedAt = &name, r.createdAt()
+		vschema, notes := archived.VSchemas[original], []string(nil)
+		if name != original {
+			rec.DbName, rec.BackupSchedule = new(cmp.Or(rec.GetDbName(), original)), nil
+			if vschema, notes, err = backup.DetachVSchema(vschema, original, name); err != nil {
+				return run.Permanent(err)
+			}
+		}
+		if !r.work.Dry() && !r.canAcknowledge(rec, tablets) {
+			rec.Durability, notes = nil, append(notes, "it has too few replicas for its durability and gets the default")
+		}
+		for _, note := range notes {
+			r.work.Note(name, note)
+		}
+		if err := r.work.Act(ctx, name, "create the keyspace, its vschema and its shards",
+			func(ctx context.Context) error { return r.createKeyspace(ctx, rec, vschema) }); err != nil {
+			return err
+		}
+	}
+	if r.spec.Into != nil {
+		return nil
+	}
+	return r.work.Act(ctx, "cluster", "restore the users and routing rules", func(ctx context.Context) error {
+		for _, record := range archived.Global {
+			if _, err := r.Topo.Txn(ctx, r.work.Fence(), []topo.Op{{Key: record.Key, Value: record.Value}}); err != nil {
+				return fmt.Errorf("write %s: %w", record.Key, err)
+			}
+		}
+		return nil
+	})
+}
+
+// canAcknowledge reports whether every shard has the replica that the keyspace's durability needs.
+func (r *restore) canAcknowledge(rec *topov1.Keyspace, tablets map[string][]*topov1.Tablet) bool {
+	for path := range r.cuts {
+		list := tablets[path]
+		if !strings.HasPrefix(path, rec.GetName()+"/") || rec.GetDurability() == topov1.Durability_DURABILITY_NONE {
+			continue
+		}
+		if len(list) < 2 || rec.GetDurability() == topov1.Durability_DURABILITY_CROSS_CELL &&
+			!slices.ContainsFunc(list, func(t *topov1.Tablet) bool { return t.GetCell() != list[0].GetCell() }) {
+			return false
+		}
+	}
+	return true
+}
+
+func (r *restore) createKeyspace(ctx context.Context, rec *topov1.Keyspace, vschema string) error {
+	name := rec.GetName()
+	err := r.Topo.CreateKeyspace(ctx, rec)
+	if errors.Is(err, topo.ErrExists) {
+		var existing *topov1.Keyspace
+		if existing, _, err = r.Topo.Keyspace(ctx, name); err == nil && !r.isOurs(existing) {
+			return refusef("keyspace %s was created during the restore, which never overwrites data", name)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if vschema != "" {
+		_, err := r.Topo.PutVSchema(ctx, name, &topov1.VSchema{Json: &vschema, UpdatedAt: timestamppb.Now()}, 0)
+		if err != nil && !errors.Is(err, topo.ErrConflict) {
+			return err
+		}
+	}
+	for _, path := range r.shards() {
+		if shard, ok := strings.CutPrefix(path, name+"/"); ok {
+			if err := r.Topo.CreateShard(ctx, &topov1.Shard{
+				Keyspace: &name, Name: &shard, Term: new(uint64), Serving: new(false), CreatedAt: r.createdAt(),
+			}); err != nil && !errors.Is(err, topo.ErrExists) {
+				return err
+			}
+		}
+	}
+	return nil
+}

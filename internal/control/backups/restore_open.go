@@ -1,0 +1,223 @@
+package backups
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
+	"github.com/pelorusdb/pelorus/internal/sql/vschema"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+// This file has the steps of a restore that follow its point of no return.
+
+// installed reports whether a tablet's server runs on the restored data.
+func (r *restore) installed(st *tabletv1.FullStatus) bool {
+	phase := r.clone(st).GetPhase()
+	return st.GetServer().GetResponding() &&
+		(phase == tabletv1.ClonePhase_CLONE_PHASE_JOINING || phase == tabletv1.ClonePhase_CLONE_PHASE_DONE)
+}
+
+func (r *restore) install(ctx context.Context) error {
+	return r.eachTablet(ctx, "restart on the restored data", func(ctx context.Context, t *topov1.Tablet) error {
+		return pollAgent(ctx, func(ctx context.Context) (bool, error) {
+			st, err := r.status(ctx, t)
+			if err != nil {
+				return false, fmt.Errorf("%w; start or delete the tablet", err)
+			}
+			switch c := r.clone(st); {
+			case c == nil, c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_FAILED:
+				r.work.Note(t.GetAlias(), "it lacks the restored data and will be cloned from its primary")
+				return true, nil
+			case c.GetPhase() == tabletv1.ClonePhase_CLONE_PHASE_READY:
+				_, err = r.Agents.Backups(t).InstallRestore(ctx,
+					connect.NewRequest(&tabletv1.InstallRestoreRequest{Id: c.Id}))
+			}
+			return r.installed(st), err
+		})
+	})
+}
+
+// eachShard acts on all restored shards in parallel.
+func (r *restore) eachShard(ctx context.Context, detail string, f func(ctx context.Context, keyspace, shard string) error) error {
+	return r.work.Each(ctx, r.shards(), run.Quorum{}, detail, func(ctx context.Context, path string) error {
+		keyspace, shard, _ := strings.Cut(path, "/")
+		return f(ctx, keyspace, shard)
+	})
+}
+
+func (r *restore) elect(ctx context.Context) error {
+	return r.eachShard(ctx, "elect the first primary", func(ctx context.Context, keyspace, shard string) error {
+		rec, _, err := r.Topo.Shard(ctx, keyspace, shard)
+		if err != nil || rec.GetTerm() > 0 {
+			return err
+		}
+		tablets, err := r.Topo.Tablets(ctx, keyspace, shard)
+		if err != nil {
+			return err
+		}
+		for _, t := range tablets {
+			st, err := r.status(ctx, t)
+			if err == nil && r.installed(st) && t.GetType() == topov1.TabletType_TABLET_TYPE_REPLICA &&
+				t.GetPromotion() != topov1.Promotion_PROMOTION_MUST_NOT {
+				return r.InitShard(ctx, keyspace, shard, t.GetAlias())
+			}
+		}
+		return errors.New("no responding tablet of type replica has the restored data")
+	})
+}
+
+// primary returns a shard's primary once its status satisfies ready.
+func (r *restore) primary(
+	ctx context.Context, keyspace, shard string, ready func(*tabletv1.FullStatus) bool,
+) (t *topov1.Tablet, _ error) {
+	err := pollAgent(ctx, func(ctx context.Context) (bool, error) {
+		rec, _, err := r.Topo.Shard(ctx, keyspace, shard)
+		if err != nil {
+			return false, err
+		}
+		if t, _, err = r.Topo.Tablet(ctx, keyspace, shard, rec.GetPrimary()); err != nil {
+			return false, err
+		}
+		st, err := r.status(ctx, t)
+		return err == nil && st.Fenced != nil && !st.GetFenced() && st.GetCredentialsFingerprint() != "" && ready(st), err
+	})
+	return t, err
+}
+
+func anyStatus(*tabletv1.FullStatus) bool { return true }
+
+func (r *restore) finishTransactions(ctx context.Context) error {
+	if err := r.eachShard(ctx, "commit decided transactions", func(ctx context.Context, keyspace, shard string) error {
+		t, err := r.primary(ctx, keyspace, shard, anyStatus)
+		if err != nil {
+			return err
+		}
+		res, err := r.Agents.Backups(t).FinishRestore(ctx, connect.NewRequest(&tabletv1.FinishRestoreRequest{}))
+		if err == nil && res.Msg.GetCommitted() > 0 {
+			r.work.Note(keyspace+"/"+shard, fmt.Sprintf("committed %d transactions", res.Msg.GetCommitted()))
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	archived, err := r.topology(ctx)
+	if err != nil {
+		return err
+	}
+	return r.advanceSequences(ctx, archived)
+}
+
+// advanceSequences moves the restored sequences past the restored rows. A sequence is updated
+// outside the transactions that use its values, so its shard's cut can precede them.
+func (r *restore) advanceSequences(ctx context.Context, archived *backup.Topology) error {
+	inputs, renamed := map[string]vschema.Input{}, map[string]string{}
+	for keyspace, shards := range archived.Serving {
+		in := vschema.Input{JSON: archived.VSchemas[keyspace]}
+		for _, s := range shards {
+			in.Shards = append(in.Shards, s.GetName())
+		}
+		inputs[keyspace] = in
+	}
+	for name, original := range r.keyspaces() {
+		renamed[original] = name
+	}
+	// onShards returns the first value of a statement on each shard of a table.
+	onShards := func(ctx context.Context, t *vschema.Table, statement string) (values []string, _ error) {
+		keyspace := t.Keyspace.Name
+		for _, s := range archived.Serving[keyspace] {
+			v, err := r.execute(ctx, renamed[keyspace], s.GetName(),
+				cmp.Or(archived.Keyspaces[keyspace].GetDbName(), keyspace), statement)
+			if err != nil {
+				return nil, err
+			}
+			values = append(values, v)
+		}
+		return values, nil
+	}
+	cluster, _ := vschema.NewCluster(inputs, "", 0) // an invalid table had no rows from a sequence
+	for _, k := range cluster.Keyspaces() {
+		for _, t := range k.Tables() {
+			auto := t.AutoIncrement
+			if auto == nil || auto.Sequence == nil || renamed[k.Name] == "" || renamed[auto.Sequence.Keyspace.Name] == "" {
+				continue
+			}
+			if err := r.work.Act(ctx, auto.Sequence.String(), "advance past "+t.String(), func(ctx context.Context) error {
+				values, err := onShards(ctx, t, "SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.Name))
+				highest := int64(0)
+				for _, v := range values {
+					n, _ := strconv.ParseInt(v, 10, 63) // NULL counts as 0
+					highest = max(highest, n)
+				}
+				if err == nil {
+					_, err = onShards(ctx, auto.Sequence, fmt.Sprintf("UPDATE %s SET next_id = GREATEST(next_id, %d) "+
+						"WHERE id = 0", value.Ident(auto.Sequence.Name), highest+1))
+				}
+				return err
+			}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// noSuchObject matches the server's errors for an unknown table or column.
+var noSuchObject = regexp.MustCompile(`\bmysql error (1146|1054) `)
+
+// execute runs a statement on a primary and returns its first value. A table that did not exist at
+// the restore point gives "".
+func (r *restore) execute(ctx context.Context, keyspace, shard, database, statement string) (string, error) {
+	t, err := r.primary(ctx, keyspace, shard, anyStatus)
+	if err != nil {
+		return "", err
+	}
+	res, err := r.Agents.Agent(t).ExecuteSql(ctx,
+		connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: &statement, Database: &database, AsOwner: new(true)}))
+	if err != nil && !noSuchObject.MatchString(err.Error()) {
+		return "", err
+	}
+	if err != nil || len(res.Msg.GetRows()) == 0 {
+		return "", nil
+	}
+	return string(res.Msg.GetRows()[0].GetValues()[0].GetText()), nil
+}
+
+func (r *restore) serve(ctx context.Context) error {
+	if err := r.eachShard(ctx, "start serving", func(ctx context.Context, keyspace, shard string) error {
+		if err := r.Topo.UpdateShard(ctx, keyspace, shard, func(s *topov1.Shard) error {
+			s.Serving = new(true)
+			return nil
+		}); err != nil {
+			return err
+		}
+		_, err := r.primary(ctx, keyspace, shard, func(st *tabletv1.FullStatus) bool {
+			return st.AppAccountLocked != nil && !st.GetAppAccountLocked()
+		})
+		return err
+	}); err != nil || r.work.Dry() {
+		return err
+	}
+	for keyspace := range r.keyspaces() {
+		if r.repo == nil {
+			break
+		}
+		// The archive of a restored shard starts at the restore, so it needs a backup of its own.
+		if _, err := r.Workflows.Begin(ctx, backupRequest(keyspace, nil, "workflow "+r.work.ID())); err != nil {
+			r.work.Note(keyspace, "its first backup could not be started: "+err.Error())
+		}
+	}
+	return r.work.Set(FactResult, workflow.Text("restored every transaction that was acknowledged before "+
+		backup.FormatTime(r.plan.GetPoint().AsTime())))
+}

@@ -1,0 +1,127 @@
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+	"github.com/pelorusdb/pelorus/internal/workflow/run"
+)
+
+func verifyRequest(spec *backupv1.VerifySpec, by string) run.Request {
+	return run.Request{
+		ID: run.NewID(spec.GetKeyspace(), "backup-verify", time.Now()), Kind: KindVerify, Spec: spec, By: by,
+		Title: "verify backup " + spec.GetId(),
+	}
+}
+
+func (m *Manager) verifySteps() []run.Step {
+	return []run.Step{{
+		Step: workflow.Step{
+			Name: "verify", Tries: maxAttempts,
+			Changes: "restores each shard into a scratch server, replays its archived binlog and checks every table",
+		},
+		Do: withSpec(m.verify), Timeout: copyTimeout,
+		Undo: func(ctx context.Context, w *run.Work) error { m.cancelJobs(ctx, w); return ctx.Err() },
+	}}
+}
+
+// verifiers chooses a tablet for each shard of a backup. It prefers the shard's own tablets, which
+// have the right server version and enough disk.
+func (m *Manager) verifiers(manifest *backupv1.Manifest, wanted []string) (map[string]*topov1.Tablet, error) {
+	var everywhere []candidate
+	for _, keyspace := range slices.Sorted(maps.Keys(m.Fleet.Keyspaces())) {
+		everywhere = append(everywhere, m.candidates(keyspace, "")...)
+	}
+	out, load := map[string]*topov1.Tablet{}, map[string]int{}
+	for _, b := range manifest.GetBases() {
+		shard := b.GetShard().GetName()
+		groups := [][]candidate{
+			m.candidates(manifest.GetKeyspace(), shard), m.candidates(manifest.GetKeyspace(), ""), everywhere,
+		}
+		if len(wanted) > 0 {
+			groups = groups[2:]
+		}
+		var c candidate
+		var err error
+		for _, group := range groups {
+			if c, err = choose(group, wanted, load, func(c candidate) error {
+				if c.GetFlavor() != b.GetFlavor() {
+					return fmt.Errorf("%s does not run %s", c.GetAlias(), b.GetFlavor())
+				}
+				return c.checkStorage()
+			}); err == nil {
+				break
+			}
+		}
+		if err != nil {
+			return nil, fmt.Errorf("shard %s: %w", shard, err)
+		}
+		out[shard] = c.Tablet
+		load[c.GetAlias()]++
+	}
+	return out, nil
+}
+
+func (m *Manager) verify(ctx context.Context, w *run.Work, spec *backupv1.VerifySpec) error {
+	a, err := m.archive()
+	if err != nil {
+		return err
+	}
+	manifest, err := a.Manifest(ctx, spec.GetKeyspace(), spec.GetId())
+	if err := errors.Join(err, m.checkTablets("", spec.GetTablets())); err != nil {
+		return err
+	}
+	tablets, err := m.verifiers(manifest, spec.GetTablets())
+	if err != nil {
+		return err
+	}
+	shards := map[string]*backupv1.ShardRef{}
+	for _, b := range manifest.GetBases() {
+		name := b.GetShard().GetName()
+		if shards[name] = b.GetShard(); w.Dry() {
+			w.Note(name, "restore into a scratch server on the host of "+tablets[name].GetAlias())
+		}
+	}
+	if err := recordJobs(ctx, w, tablets); err != nil || w.Dry() {
+		return err
+	}
+	var tables, rows atomic.Uint64
+	p := newProgress(w)
+	err = w.Each(ctx, slices.Sorted(maps.Keys(shards)), run.Quorum{}, "restore and check",
+		func(ctx context.Context, shard string) error {
+			res, err := m.runJob(ctx, tablets[shard],
+				&tabletv1.RunJobRequest{Id: jobID(w, shard), Backup: spec.Id, Verify: shards[shard]}, p)
+			tables.Add(res.GetTables())
+			rows.Add(res.GetRows())
+			return err
+		})
+	if ctx.Err() != nil || codeOf(err) == errcode.BackupUnavailable {
+		return errors.Join(err, ctx.Err())
+	}
+	v := &backupv1.Verification{At: timestamppb.Now(), Tables: new(tables.Load()), Rows: new(rows.Load())}
+	if err != nil {
+		// With a damaged log, the backup is still good for earlier times.
+		v.Error = new(err.Error())
+		v.Damaged = new(codeOf(err) == errcode.BackupDamaged &&
+			strings.Contains(err.Error(), a.BackupDir(spec.GetKeyspace(), spec.GetId())))
+	} else {
+		err = w.Set(FactResult, workflow.Text(fmt.Sprintf(
+			"backup %s passed: it was restored, and %d tables with %d rows were checked",
+			spec.GetId(), v.GetTables(), v.GetRows())))
+	}
+	defer m.invalidate(spec.GetKeyspace())
+	return errors.Join(err, a.PutVerification(ctx, spec.GetKeyspace(), spec.GetId(), v), w.Set(FactProgress, nil))
+}

@@ -1,0 +1,211 @@
+package devcluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/backupv1"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/backup/storage"
+	"github.com/pelorusdb/pelorus/internal/control/backups"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/workflow"
+)
+
+// pendingRestore is a restore of the whole cluster that has not finished.
+type pendingRestore struct {
+	// Spec is a backupv1.RestoreSpec in JSON. Workflow is empty until it has been started.
+	Spec     string `json:"spec"`
+	Workflow string `json:"workflow,omitempty"`
+}
+
+// checkSame fails if a repeated `up` asks for another restore than the pending one.
+func (p *pendingRestore) checkSame(spec *backupv1.RestoreSpec) error {
+	pending := new(backupv1.RestoreSpec)
+	if err := protojson.Unmarshal([]byte(p.Spec), pending); err != nil {
+		return err
+	}
+	if spec.GetSource().GetCluster() == "" {
+		pending.Source.Cluster = new("")
+	}
+	if !proto.Equal(pending, spec) {
+		return fmt.Errorf("the directory holds an unfinished restore with other options; delete it with "+
+			"`pelorus down --purge`: %w", ErrConfigMismatch)
+	}
+	return nil
+}
+
+// planRestore gives a new cluster the flavor, cells, keyspaces and shards of the archived one.
+func planRestore(ctx context.Context, o Options, spec *Config) (*pendingRestore, error) {
+	repo, err := storage.Open(storage.Config{URL: o.Restore.GetSource().GetUrl(), KeyFile: o.Backup.KeyFile})
+	if err != nil {
+		return nil, err
+	}
+	a, err := backup.OpenArchive(ctx, repo, o.Restore.GetSource().GetCluster(), o.Restore.GetToTime())
+	if err != nil {
+		return nil, err
+	}
+	plan, err := a.Plan(ctx, o.Restore)
+	if err != nil {
+		return nil, err
+	}
+	archived, err := a.Topology(ctx, plan.GetSnapshot())
+	if err != nil {
+		return nil, err
+	}
+	keyspaces, cells := map[string]*KeyspaceConfig{}, map[string]bool{}
+	for _, c := range backups.RestoredShards(o.Restore, plan) {
+		if name := c.GetShard().GetKeyspace(); keyspaces[name] == nil {
+			keyspaces[name] = &KeyspaceConfig{Name: name, Replicas: new(0)}
+		}
+		k, tablets, rdonly := keyspaces[c.GetShard().GetKeyspace()], 0, 0
+		for _, t := range archived.Tablets {
+			if t.GetKeyspace() != k.Name || t.GetShard() != c.GetShard().GetName() {
+				continue
+			}
+			if cells[t.GetCell()], tablets = true, tablets+1; t.GetType() == topov1.TabletType_TABLET_TYPE_RDONLY {
+				rdonly++
+			}
+		}
+		k.Shards = append(k.Shards, c.GetShard().GetName())
+		slices.Sort(k.Shards)
+		if k.Replicas, k.Rdonly = new(max(*k.Replicas, tablets-rdonly-1)), max(k.Rdonly, rdonly); o.Replicas != nil {
+			k.Replicas, k.Rdonly = o.Replicas, 0
+		}
+		if spec.Flavor != FlavorAuto && spec.Flavor != c.GetFlavor() {
+			return nil, fmt.Errorf("shard %s was archived from %s, but the cluster's flavor is %s: %w",
+				backup.Path(c.GetShard()), c.GetFlavor(), spec.Flavor, ErrWrongServer)
+		}
+		spec.Flavor = c.GetFlavor()
+	}
+	if spec.Keyspaces = nil; len(o.Cells) == 0 && len(cells) > 0 {
+		spec.Cells = slices.Sorted(maps.Keys(cells))
+	}
+	for _, name := range slices.Sorted(maps.Keys(keyspaces)) {
+		spec.Keyspaces = append(spec.Keyspaces, *keyspaces[name])
+	}
+	o.Restore.Source.Cluster = &a.Cluster
+	text, err := protojson.Marshal(o.Restore)
+	return &pendingRestore{Spec: string(text)}, err
+}
+
+// restore starts or resumes the pending restore and waits for it.
+func (st *starter) restore(ctx context.Context, api *controlClient) error {
+	pending := st.d.state.Restore
+	w, err := st.beginRestore(ctx, api, pending)
+	for line := ""; err == nil && workflow.Next(w).Type != workflow.Nothing; {
+		progress, _ := workflow.Facts(w.GetFacts()).Text(backups.FactProgress)
+		if now := strings.TrimSpace(workflow.CurrentStep(w).GetName() + " " + progress); now != line && now != "" {
+			line = now
+			st.logf("restore: %s", line)
+		}
+		res, pollErr := api.workflows.GetWorkflow(ctx, connect.NewRequest(&controlv1.GetWorkflowRequest{
+			Id: w.Id, ChangedSince: w.GetUpdatedAt(), Wait: durationpb.New(time.Minute),
+		}))
+		if err = pollErr; err == nil {
+			w = res.Msg.GetWorkflow()
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("restore the cluster: %w", err)
+	}
+	if w.GetState() != workflowv1.State_STATE_DONE {
+		return fmt.Errorf("restore the cluster: workflow %s is %s: %s", w.GetId(), workflow.StateName(w.GetState()),
+			cmp.Or(w.GetOperation().GetError(), workflow.CurrentStep(w).GetLastError(), w.GetWaitingFor()))
+	}
+	result, _ := workflow.Facts(w.GetFacts()).Text(backups.FactResult)
+	st.logf("%s", result)
+	st.d.state.Restore = nil
+	return st.d.save()
+}
+
+// beginRestore returns the workflow of a pending restore. It starts a new one if the last was
+// rolled back.
+func (st *starter) beginRestore(
+	ctx context.Context, api *controlClient, pending *pendingRestore,
+) (*workflowv1.Workflow, error) {
+	open, err := api.workflows.ListWorkflows(ctx,
+		connect.NewRequest(&controlv1.ListWorkflowsRequest{Kind: new(backups.KindRestore)}))
+	if err != nil {
+		return nil, err
+	}
+	for _, w := range open.Msg.GetWorkflows() {
+		pending.Workflow = w.GetId() // the last start may have ended before it saved the ID
+	}
+	if pending.Workflow != "" {
+		// This fails unless the workflow waits for an operator.
+		_, _ = api.workflows.ResumeWorkflow(ctx, connect.NewRequest(&controlv1.ResumeWorkflowRequest{Id: &pending.Workflow}))
+		res, err := api.workflows.GetWorkflow(ctx, connect.NewRequest(&controlv1.GetWorkflowRequest{Id: &pending.Workflow}))
+		if err != nil {
+			return nil, err
+		}
+		if w := res.Msg.GetWorkflow(); !workflow.Final(w.GetState()) || w.GetState() == workflowv1.State_STATE_DONE {
+			return w, nil
+		}
+	}
+	spec := new(backupv1.RestoreSpec)
+	if err := protojson.Unmarshal([]byte(pending.Spec), spec); err != nil {
+		return nil, err
+	}
+	var res *connect.Response[controlv1.RestoreBackupResponse]
+	wait, cancel := context.WithTimeout(ctx, roleStartTimeout)
+	defer cancel()
+	_ = retry.Poll(wait, 4*requestPollInterval, func() (bool, error) { // the control node has just started
+		res, err = api.backups.RestoreBackup(ctx,
+			connect.NewRequest(&controlv1.RestoreBackupRequest{Spec: spec, By: new("pelorus up")}))
+		return connect.CodeOf(err) != connect.CodeUnavailable, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, note := range res.Msg.GetPlan().GetNotes() {
+		st.logf("note: %s", note)
+	}
+	pending.Workflow = res.Msg.GetWorkflow().GetId()
+	return res.Msg.GetWorkflow(), st.d.save()
+}
+
+// AddRestoreTablets starts empty tablets for the shards of a keyspace that a restore is about to
+// create. A negative replicas selects the number that the keyspace original has. It keeps tablets
+// that an earlier attempt has added.
+func AddRestoreTablets(
+	ctx context.Context, dir, original, keyspace string, shards []string, replicas int, w io.Writer,
+) error {
+	return withCluster(ctx, dir, w, func(st *starter) error {
+		s := st.d.state
+		for _, k := range s.Spec.Keyspaces {
+			if k.Name == original && replicas < 0 {
+				replicas = k.ReplicaCount()
+			}
+		}
+		if replicas = max(replicas, 0); replicas >= MaxTabletsPerShard {
+			return errors.New("too many replicas for a local cluster")
+		}
+		before := len(s.Processes)
+		alloc := newAllocator(st.d.statePath(), s)
+		defer alloc.close()
+		for _, name := range shards {
+			if !slices.Contains(s.shards(), keyspace+"/"+name) {
+				if err := planShard(s, alloc, KeyspaceConfig{Name: keyspace, Replicas: &replicas}, name); err != nil {
+					return err
+				}
+			}
+		}
+		return st.startNew(ctx, before)
+	})
+}
