@@ -60,7 +60,8 @@ func (s SegmentRef) stem() string {
 	return fmt.Sprintf("%s/%07d/%010d", s.Run.dir(), s.Seq/segmentsPerDir, s.Seq)
 }
 
-func (s SegmentRef) name() string {
+// Name returns the key below the log's directory.
+func (s SegmentRef) Name() string {
 	name := fmt.Sprintf("%s.%d.s", s.stem(), s.Time)
 	if s.Origin {
 		name += "o"
@@ -85,7 +86,7 @@ func parseSegment(name string) (s SegmentRef, ok bool) {
 		Run: Run{Term: uint64(n[0]), ID: n[1], Chain: n[2], Parent: n[3], Fork: strings.HasSuffix(f[3], forkSuffix)},
 		Seq: uint64(n[5]), Time: n[6], Origin: strings.Contains(f[7], "o"), Notable: strings.Contains(f[7], "n"),
 	}
-	return s, s.name() == name
+	return s, s.Name() == name
 }
 
 // Log is the archived binlog of one shard.
@@ -110,13 +111,13 @@ func (l Log) streamsDir(ref SegmentRef) string { return l.dir + "/" + ref.stem()
 
 // Append stores a segment, whose stream must be complete.
 func (l Log) Append(ctx context.Context, ref SegmentRef, s *backupv1.Segment) error {
-	return l.repo.Create(ctx, l.dir+"/"+ref.name(), s)
+	return l.repo.Create(ctx, l.dir+"/"+ref.Name(), s)
 }
 
 // Read returns a segment. It has at least one transaction, and its marks refer to them.
 func (l Log) Read(ctx context.Context, ref SegmentRef) (*backupv1.Segment, error) {
 	s := new(backupv1.Segment)
-	if err := storage.Retry(ctx, func() error { return l.repo.Get(ctx, l.dir+"/"+ref.name(), s) }); err != nil {
+	if err := storage.Retry(ctx, func() error { return l.repo.Get(ctx, l.dir+"/"+ref.Name(), s) }); err != nil {
 		return nil, err
 	}
 	if n := len(s.GetTransactions()); n == 0 ||
@@ -128,7 +129,7 @@ func (l Log) Read(ctx context.Context, ref SegmentRef) (*backupv1.Segment, error
 
 // Damaged returns the error for a segment that cannot be used.
 func (l Log) Damaged(ref SegmentRef, cause error) error {
-	return errcode.Wrap(errcode.BackupDamaged, cause, l.dir+"/"+ref.name())
+	return errcode.Wrap(errcode.BackupDamaged, cause, l.dir+"/"+ref.Name())
 }
 
 // Each reads segments ahead in parallel and visits them in order.

@@ -206,3 +206,22 @@ func (f *upFlags) applyBackups(changed func(string) bool, o *devcluster.Options)
 	o.Restore, err = f.restore.spec()
 	return err
 }
+
+// fillFromBackup replaces the data of a new local tablet with the shard's backup.
+func (a *app) fillFromBackup(cmd *cobra.Command, dir, alias string) error {
+	local, err := devcluster.ReadAccess(dir)
+	if err != nil {
+		return localError(err)
+	}
+	a.ControlAddr = local.Control
+	res, err := call(cmd.Context(), a, a.control().Fleet.CloneTablet,
+		&controlv1.CloneTabletRequest{Alias: &alias, Donor: new(backup.Donor), By: new(currentUser())})
+	if err != nil {
+		return err
+	}
+	w, err := a.follow(cmd, res.GetWorkflow())
+	if err != nil {
+		return err
+	}
+	return outcomeError(w, false)
+}

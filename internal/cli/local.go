@@ -377,6 +377,7 @@ func (a *app) addShardsCommand() *cobra.Command {
 
 func (a *app) addTabletCommand() *cobra.Command {
 	var dir, typ, cell string
+	var fromBackup bool
 	cmd := &cobra.Command{
 		Use: "add-tablet KEYSPACE/SHARD", Short: "Add a tablet to a shard",
 		Example: "  pelorus local add-tablet commerce/-80 --type rdonly",
@@ -393,13 +394,16 @@ func (a *app) addTabletCommand() *cobra.Command {
 			if err != nil {
 				return localError(err)
 			}
-			fmt.Fprintln(a.Out, alias)
+			if fmt.Fprintln(a.Out, alias); fromBackup {
+				return a.fillFromBackup(cmd, dir, alias)
+			}
 			return nil
 		},
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
 	cmd.Flags().StringVar(&typ, "type", "replica", "tablet type: replica, rdonly, spare or drained")
 	cmd.Flags().StringVar(&cell, "cell", "", "cell of the new tablet (default: the cluster's first cell)")
+	cmd.Flags().BoolVar(&fromBackup, "from-backup", false, "fill the tablet from the shard's newest backup")
 	return cmd
 }
 

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -15,6 +16,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/clone"
 	"github.com/pelorusdb/pelorus/internal/api/backupv1"
 	"github.com/pelorusdb/pelorus/internal/backup"
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/mysql/gtid"
 )
@@ -26,11 +28,13 @@ const (
 	maxRelayBytes = 128 << 20
 	// applyPollInterval is how often a running applier is checked for errors. After maxIdlePolls
 	// without work, it is not going to reach its position.
-	applyPollInterval, maxIdlePolls = 500 * time.Millisecond, 60
+	applyPollInterval, maxIdlePolls = 500 * time.Millisecond, 30
 	// busyAppliers counts the applier threads that are not waiting for the relay log.
 	busyAppliers = "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE USER = 'system user' AND " +
 		"STATE NOT REGEXP 'has read all relay log|Waiting for (an event from Coordinator|work from SQL thread)'"
 )
+
+var errNotReached = errors.New("the applier has read all of it without reaching position")
 
 // relayFile is a binlog file that the server's applier can run as a relay log.
 type relayFile struct {
@@ -57,7 +61,13 @@ func (s *scratchServer) replay(ctx context.Context, r *recipe, report func(uint6
 	})
 	group.Go(func() error {
 		for f := range files {
-			if err := s.apply(groupCtx, f); err != nil {
+			err := s.apply(groupCtx, f)
+			if _, stopped := s.Find(); err != nil && stopped != nil {
+				err = fmt.Errorf("the server crashed; its error log ends with: %s", s.LogTail(800))
+			}
+			if errors.Is(err, errNotReached) {
+				return errcode.Wrap(errcode.BackupDamaged, err, "log of "+backup.Path(r.shard))
+			} else if err != nil {
 				return fmt.Errorf("replay the binlog of %s: %w", backup.Path(r.shard), err)
 			}
 			report(r.start.Base.GetStream().GetBytes() + uint64(f.segments)*segmentWeight)
@@ -132,7 +142,7 @@ func (s *scratchServer) apply(ctx context.Context, f relayFile) error {
 	for idle := 0; idle < maxIdlePolls; {
 		res, err := s.db.Query(ctx, s.flavor.WaitPosition(f.end.String(), applyPollInterval))
 		if err != nil {
-			return errors.Join(err, fmt.Errorf("the server's error log ends with: %s", s.LogTail(400)))
+			return err
 		}
 		if reached, err := s.flavor.ParseWaitResult(res.Text(0, 0)); err != nil {
 			return err
@@ -143,7 +153,7 @@ func (s *scratchServer) apply(ctx context.Context, f relayFile) error {
 			return err
 		}
 		if st := s.flavor.ParseReplicaStatus(res.Map(0)); st.Applier != nil && *st.Applier == "No" {
-			return fmt.Errorf("the applier stopped; the server's error log ends with: %s", s.LogTail(1200))
+			return fmt.Errorf("the applier stopped: %s", s.applierError(st))
 		}
 		if res, err = s.db.Query(ctx, busyAppliers); err != nil {
 			return err
@@ -152,7 +162,21 @@ func (s *scratchServer) apply(ctx context.Context, f relayFile) error {
 			idle = 0
 		}
 	}
-	return fmt.Errorf("the applier has read the log without reaching position %s", f.end)
+	return fmt.Errorf("%w %s", errNotReached, f.end)
+}
+
+// applierError returns the reason why the applier has stopped. MySQL reports only a summary in the
+// replica status.
+func (s *scratchServer) applierError(st flavor.ReplicaStatus) string {
+	if s.flavor.IsMariaDB() && st.LastSQLError != nil {
+		return *st.LastSQLError
+	}
+	for line := range strings.Lines(s.LogTail(8 << 10)) {
+		if _, text, found := strings.Cut(line, "[ERROR] "); found {
+			return strings.TrimSpace(text)
+		}
+	}
+	return s.LogTail(400)
 }
 
 // relayWriter converts segments to relay log files. It omits the transactions that the backup has,

@@ -254,8 +254,11 @@ func (p *progress) update(ctx context.Context, target string, done, total uint64
 			left = max(left, time.Duration(float64(time.Since(p.began))*float64(p.total[t]-n)/float64(n-p.first[t])))
 		}
 	}
+	if total == 0 {
+		return
+	}
 	text := fmt.Sprintf("%s of about %s", humanize.IBytes(done), humanize.IBytes(total))
-	if left >= 0 {
+	if left >= 0 && done < total {
 		text += fmt.Sprintf(" (%d%%), about %s left", done*100/max(total, 1), left.Round(time.Second))
 	}
 	if p.work.Set(FactProgress, workflow.Text(text)) == nil {

@@ -36,7 +36,9 @@ func (f *Flavor) CreateRelayLog() []string {
 // ApplyFirstRelayLog returns the statements that start the applier at the beginning of
 // FirstRelayLog.
 func (f *Flavor) ApplyFirstRelayLog() []string {
-	return []string{f.changeStatement() + "RELAY_LOG_FILE='" + FirstRelayLog + "', RELAY_LOG_POS=4", f.StartApplier()}
+	// MariaDB's parallel applier crashes without the name of a source binlog.
+	return []string{f.changeStatement() + f.pick("", "MASTER_LOG_FILE='archive.000001', MASTER_LOG_POS=4, ") +
+		"RELAY_LOG_FILE='" + FirstRelayLog + "', RELAY_LOG_POS=4", f.StartApplier()}
 }
 
 func (f *Flavor) changeStatement() string {

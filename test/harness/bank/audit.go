@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -29,17 +30,7 @@ type snapshot struct {
 func (l *Load) Audit(t testing.TB, c *cluster.Cluster) {
 	t.Helper()
 	WaitResolved(c)
-	db := c.DB(Keyspace)
-	defer db.Close()
-	var s snapshot
-	c.WaitFor("the bank's tables to be read", func() error {
-		ctx, cancel := context.WithTimeout(t.Context(), transferTimeout)
-		defer cancel()
-		s = snapshot{map[string]int{}, map[string]int{}, map[string]int{}}
-		return errors.Join(sumByKey(ctx, db, "SELECT id, balance FROM account", s.balances),
-			sumByKey(ctx, db, "SELECT account, amount FROM log", s.changes),
-			sumByKey(ctx, db, "SELECT txn, 1 FROM log", s.sides))
-	})
+	s := read(t, c, Keyspace)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if found := s.violations(l.results); len(found) > 0 {
@@ -55,6 +46,49 @@ func (l *Load) Audit(t testing.TB, c *cluster.Cluster) {
 	if l.Commits() == 0 {
 		t.Error("no transfer was committed, so the test is inconclusive")
 	}
+}
+
+// AuditRestored is like Audit for a keyspace that was restored from the bank's backups. It must have
+// every transfer that was acknowledged before point, and none that began after limit.
+func (l *Load) AuditRestored(t testing.TB, c *cluster.Cluster, keyspace string, point, limit time.Time) {
+	t.Helper()
+	s := read(t, c, keyspace)
+	l.mu.Lock()
+	results := slices.Clone(l.results)
+	l.mu.Unlock()
+	required := 0
+	for i, r := range results {
+		switch {
+		case r.began.After(limit):
+			results[i].err = errors.New("it began after the restore point")
+		case r.err == nil && !r.at.Before(point):
+			results[i].err = errInDoubt
+		case r.err == nil:
+			required++
+		}
+	}
+	if found := s.violations(results); len(found) > 0 {
+		t.Errorf("%d violations:\n%s", len(found), strings.Join(found[:min(len(found), maxReported)], "\n"))
+	}
+	t.Logf("%d of %d transfers are restored; %d were required", len(s.sides), len(results), required)
+	if required == 0 {
+		t.Error("no transfer precedes the restore point, so the test is inconclusive")
+	}
+}
+
+// read returns the stored data of a keyspace. It retries failed reads.
+func read(t testing.TB, c *cluster.Cluster, keyspace string) (s snapshot) {
+	db := c.DB(keyspace)
+	defer db.Close()
+	c.WaitFor("the bank's tables to be read", func() error {
+		ctx, cancel := context.WithTimeout(t.Context(), transferTimeout)
+		defer cancel()
+		s = snapshot{map[string]int{}, map[string]int{}, map[string]int{}}
+		return errors.Join(sumByKey(ctx, db, "SELECT id, balance FROM account", s.balances),
+			sumByKey(ctx, db, "SELECT account, amount FROM log", s.changes),
+			sumByKey(ctx, db, "SELECT txn, 1 FROM log", s.sides))
+	})
+	return s
 }
 
 // sumByKey adds the second column of each row to the entry that its first column names.

@@ -127,8 +127,9 @@ type Load struct {
 
 // result is what a client was told about a transfer.
 type result struct {
-	id  string
-	at  time.Time
+	id string
+	// began and at are when the transfer started and ended.
+	began, at time.Time
 	err error
 }
 
@@ -144,10 +145,11 @@ func StartLoad(t testing.TB, gateways ...*sql.DB) *Load {
 			for n := 0; ctx.Err() == nil; n++ {
 				id := fmt.Sprintf("%d-%d", i, n)
 				l.active.RLock()
+				began := time.Now()
 				err := Transfer(t.Context(), gateways[i%len(gateways)], id, rng.IntN(accounts), rng.IntN(accounts),
 					1+rng.IntN(50))
 				l.mu.Lock()
-				l.results = append(l.results, result{id, time.Now(), err})
+				l.results = append(l.results, result{id, began, time.Now(), err})
 				l.mu.Unlock()
 				l.active.RUnlock()
 				if err != nil {
