@@ -63,11 +63,13 @@ test: setup lint ## run the commit gate: lint, unit tests, simulator, end-to-end
 .PHONY: test-full
 test-full: setup ## also run crash sweeps and fault matrices (AREA=migrate selects an area)
 	@scripts/setup.sh apps
+	@scripts/setup.sh s3
 	@scripts/scratch.sh scripts/test.sh full $(AREA)
 
 .PHONY: test-long
 test-long: setup ## run exhaustive sweeps, long outages and fuzzing; takes many hours without AREA
 	@scripts/setup.sh apps
+	@scripts/setup.sh s3
 	@scripts/test.sh long $(AREA)
 	@$(if $(filter fault,$(or $(AREA),fault)),$(MAKE) --no-print-directory table)
 	@scripts/fuzz.sh $(FUZZ_TIME) $$(scripts/test.sh packages $(AREA))

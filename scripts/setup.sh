@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Usage: setup.sh server|bench|all|apps
+# Usage: setup.sh server|bench|all|apps|s3
 #
 # Installs missing packages from the Debian or Ubuntu archive. Go must already be installed.
 #   server  MariaDB, unless a server is installed; enough for "pelorus up" and "make demo"
 #   bench   also MySQL, MySQL Router and sysbench
 #   all     both flavors, and the clients, drivers and ORMs that the tests run
 #   apps    WordPress and MediaWiki, unpacked into bin/apps, and the PHP modules that they need
+#   s3      SeaweedFS, an S3 server that Debian lacks, from conda-forge into bin/s3
 # An ordinary user needs sudo only for apt-get.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -58,7 +59,8 @@ server) { ! has mariadbd && [ -x "${PELORUS_MYSQLD:-/nonexistent}" ]; } || need_
 bench) need_server; need sysbench has sysbench ;;
 all) need_all ;;
 apps) need_apps ;;
-*) echo "usage: setup.sh server|bench|all|apps" >&2; exit 2 ;;
+s3) need zstd has zstd ;;
+*) echo "usage: setup.sh server|bench|all|apps|s3" >&2; exit 2 ;;
 esac
 
 as_root() {
@@ -119,4 +121,12 @@ fi
 if [ "$what" = all ] && ! cmp -s test/conformance/drivers/node/package-lock.json test/conformance/drivers/node/node_modules/.pelorus-lock; then
   echo "setup: installing the node driver that the tests run"
   (cd test/conformance/drivers/node && npm ci --silent --no-audit --no-fund --ignore-scripts && cp package-lock.json node_modules/.pelorus-lock)
+fi
+if [ "$what" = s3 ] && ! has weed && [ ! -x bin/s3/bin/weed ]; then
+  if conda=$(command -v micromamba mamba conda | head -n 1) && [ -n "$conda" ]; then
+    echo "setup: installing SeaweedFS into bin/s3"
+    "$conda" create -q -y -p "$PWD/bin/s3" --override-channels -c conda-forge seaweedfs >/dev/null
+  else
+    echo "setup: install micromamba or SeaweedFS to run the S3 test; it is skipped without them"
+  fi
 fi

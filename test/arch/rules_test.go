@@ -35,7 +35,7 @@ var pure = []string{
 	"internal/sql/grant",
 	"internal/sql/catalog", "internal/sql/shardkey", "internal/sql/exact",
 	"internal/api/presence", "internal/topo/durability", "internal/topo/leadership", "internal/topo/acl",
-	"internal/privilege", "internal/redo", "internal/workflow", "internal/move",
+	"internal/privilege", "internal/redo", "internal/workflow", "internal/move", "internal/backup/cut",
 	"internal/gateway/rewrite", "internal/agent/lease", "internal/control/doctor",
 	"internal/orch/evidence", "internal/orch/analysis", "internal/orch/recovery", "internal/orch/decision",
 	"internal/orch/policy",

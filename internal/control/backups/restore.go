@@ -49,7 +49,7 @@ func (m *Manager) restoreSteps() []run.Step {
 		return run.Step{Step: s, Timeout: limit, Do: m.withRestore(do)}
 	}
 	stage := step(workflow.Step{
-		Name: "restore", Tries: maxAttempts, WaitOnFailure: true,
+		Name: "restore", Tries: maxAttempts,
 		Changes: "each tablet restores the backup into a separate directory and replays the archived binlog",
 	}, copyTimeout, (*restore).stage)
 	stage.Undo = m.withRestore((*restore).abandon)
@@ -275,7 +275,8 @@ func (r *restore) stage(ctx context.Context) error {
 	if r.work.Dry() {
 		return nil
 	}
-	if err := r.checkTabletsReady(ctx); err != nil {
+	// An agent that restarted during an earlier attempt may not be back yet.
+	if err := r.awaitTablets(ctx); err != nil {
 		return err
 	}
 	p := newProgress(r.work)

@@ -242,9 +242,7 @@ func TestInterruptions(t *testing.T) {
 			s.Kill("tablet-" + alias)
 			s.Kill("control-1")
 			s.Up()
-			if _, err := s.Try("workflow", "show", "--wait", id); err != nil {
-				s.run("workflow resume --wait " + id)
-			}
+			s.run("workflow show --wait " + id)
 			s.expect("copy", "SELECT COUNT(*) FROM item", "13")
 			s.run("reparent planned copy/-")
 			s.exec(s.DB("copy"), "DELETE FROM item WHERE id = 1")

@@ -130,7 +130,7 @@ type result struct {
 	id string
 	// began and at are when the transfer started and ended.
 	began, at time.Time
-	err error
+	err       error
 }
 
 // StartLoad starts the clients, spread over the gateways. They run until Stop is called or the test
