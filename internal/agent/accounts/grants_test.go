@@ -2,11 +2,14 @@ package accounts
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
+	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
 // FuzzGrants checks that the statements for any table name read back as the same grants.
@@ -23,4 +26,42 @@ func FuzzGrants(f *testing.F) {
 			t.Errorf("got %q", got)
 		}
 	})
+}
+
+// TestForgedUser checks that a record, which any gateway can write, grants nothing beyond the
+// keyspace and cannot name a system account.
+func TestForgedUser(t *testing.T) {
+	privileges := append(grant.Administrator().Global().Names(), "FILE", "SUPER", "SELECT ON *.* TO x; --")
+	forged := &topov1.Account{Host: new("%")}
+	for _, keyspace := range []string{"", "shop", "mysql", flavor.Sidecar, "%"} {
+		for _, table := range []string{"", "*", "t` TO x; --"} {
+			forged.Grants = append(forged.Grants,
+				&topov1.Grant{Keyspace: &keyspace, Table: &table, Privileges: privileges})
+		}
+	}
+	creds := credentials.Generate()
+	for _, version := range []string{"8.4.0", "10.11.0-MariaDB"} {
+		fl, _, err := flavor.Detect(version)
+		if err != nil {
+			t.Fatal(err)
+		}
+		allowed := grants{}
+		allowed.on("shop", "", grant.KeyspaceLevel)
+		allowed.execute(redo.CommitProcedure)
+		allowed.add(fl.RoutineReader())
+		got := userAccounts(fl, creds.App, &Desired{
+			Databases: map[string]string{"shop": "shop"},
+			Users:     map[string]*topov1.User{"x": {Name: &creds.DBA.User, Accounts: []*topov1.Account{forged}}},
+		})
+		if len(got) != 1 {
+			t.Fatalf("%d accounts", len(got))
+		}
+		for name, a := range got {
+			extra := a.grants.beyond(allowed)
+			if len(extra) > 0 || !strings.HasPrefix(name, flavor.UserAccountPrefix) ||
+				strings.Contains(strings.Join(a.grantChanges(nil), ""), "GRANT OPTION") {
+				t.Errorf("%s: account %s gets %q", version, name, a.grantChanges(nil))
+			}
+		}
+	}
 }

@@ -146,6 +146,12 @@ func (h Header) Write(ctx context.Context, store topo.Store, next State) (Header
 // Contains reports whether the store has a write from the same cluster and epoch.
 func (h Header) Contains(s Stamp) bool { return h.stamps[s.Key] >= s.Revision }
 
+// Lacks reports whether the store is behind a checkpoint of its own cluster.
+func (h Header) Lacks(seen Checkpoint) bool {
+	return seen.At.After(topo.Position{Epoch: h.Epoch, Revision: h.Revision}) ||
+		h.Epoch == seen.At.Epoch && !h.Contains(seen.Stamp)
+}
+
 // diagnose returns the phase that an active store must enter, given what a process saw before it
 // read h. populated means that a shard in the store has a primary.
 func diagnose(seen Checkpoint, h Header, populated bool) Phase {
@@ -158,8 +164,7 @@ func diagnose(seen Checkpoint, h Header, populated bool) Phase {
 		return Active // a tablet that was moved here must not suspend a working cluster
 	case h.Cluster != seen.Cluster:
 		return Lost
-	case seen.At.After(topo.Position{Epoch: h.Epoch, Revision: h.Revision}),
-		h.Epoch == seen.At.Epoch && !h.Contains(seen.Stamp):
+	case h.Lacks(seen):
 		return Restored
 	}
 	return Active

@@ -8,10 +8,15 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/reshardv1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 )
@@ -37,6 +42,27 @@ type Copy struct {
 // Covers reports whether key belongs to a range. A prefix without a final slash is a single key.
 func Covers(prefix, key string) bool {
 	return key == prefix || strings.HasSuffix(prefix, "/") && strings.HasPrefix(key, prefix)
+}
+
+// Mirrors reports whether an agent would keep a range. A rebuild ignores any other in an upload.
+func (c Copy) Mirrors(prefix string) bool {
+	if rest, ok := strings.CutPrefix(prefix, topo.KeyspacesRange); ok {
+		name, _, _ := strings.Cut(rest, "/")
+		return prefix == topo.KeyspaceRange(name)
+	}
+	if topo.Classify(prefix) == topo.ClassOpenWorkflow {
+		return slices.ContainsFunc(slices.Collect(maps.Values(c.Ranges[topo.MovementsRange].Records)),
+			func(value []byte) bool {
+				mv := new(reshardv1.Movement)
+				return proto.Unmarshal(value, mv) == nil && prefix == topo.OpenWorkflowKey(mv.GetWorkflow())
+			})
+	}
+	return prefix == topo.MovementsRange || slices.Contains(globalRanges(), prefix)
+}
+
+// globalRanges lists the ranges that every agent mirrors as they are.
+func globalRanges() []string {
+	return []string{topo.NamesRange, topo.RoutingRulesRange, topo.UsersRange, topo.PolicyRange}
 }
 
 // Encode returns the encoded form of c.

@@ -76,10 +76,7 @@ func (m *Mirror) runEpoch(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if m.snapshot().Seen.Cluster != "" {
-		for _, prefix := range []string{
-			topo.KeyspaceRange(m.cfg.Keyspace), topo.NamesRange, topo.RoutingRulesRange, topo.UsersRange,
-			topo.PolicyRange,
-		} {
+		for _, prefix := range append(globalRanges(), topo.KeyspaceRange(m.cfg.Keyspace)) {
 			wg.Go(func() {
 				for r := range m.topo().WatchRange(ctx, prefix) {
 					m.update(func(ranges map[string]topo.Range) { ranges[prefix] = r })

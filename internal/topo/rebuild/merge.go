@@ -26,6 +26,8 @@ type sources struct {
 	archive *archive.Archive
 	// copies holds the uploads since the last change of State, by tablet alias.
 	copies map[string]mirror.Copy
+	// witnessed is true if this node saw a write that the store lacks.
+	witnessed bool
 }
 
 // cluster returns the ID of the cluster to rebuild. For an empty store, the tablets decide.
@@ -76,6 +78,8 @@ type Plan struct {
 	mirrored map[string]bool
 	// names lists the keyspaces according to the newest copy that is ahead of the base.
 	names []string
+	// doubtful is true if only tablets say that the store has lost anything.
+	doubtful bool
 	// leaseTTL is the longest lease of a primary that did not respond.
 	leaseTTL time.Duration
 	err      error
@@ -86,6 +90,9 @@ type Plan struct {
 func merge(src *sources) *Plan {
 	p := &Plan{src: src, records: map[string]topo.KV{}, mirrored: map[string]bool{}}
 	for key, kv := range src.stored {
+		if topo.Classify(key) == topo.ClassShard && kv.ModRevision < src.header.StateRevision {
+			p.doubtful = src.archive == nil && !src.witnessed
+		}
 		if kv.Lease == 0 && (src.archive == nil || topo.Classify(key) == topo.ClassTablet) {
 			p.records[key] = kv
 		}
@@ -119,6 +126,9 @@ func (p *Plan) newestRanges() map[string]topo.Range {
 		}
 		diverged := p.src.sharesRevisions(c.Seen.At) && !p.src.header.Contains(c.Seen.Stamp)
 		for prefix, r := range c.Ranges {
+			if !c.Mirrors(prefix) {
+				continue
+			}
 			// Never drop a whole keyspace on the evidence of a copy. The deletion may be the very
 			// accident that the operator is recovering from.
 			if name, ok := strings.CutPrefix(prefix, topo.KeyspacesRange); ok &&
@@ -151,7 +161,34 @@ func (p *Plan) replaceRange(prefix string, r topo.Range) {
 		}
 		if topo.Classify(key) != topo.ClassTablet {
 			p.correct("%s: %s", strings.TrimSuffix(key, "/record"), verb)
+			p.checkUndisputed(prefix, key)
 		}
+	}
+}
+
+// checkUndisputed leaves a correction to the operator if it rests on the word of some tablets
+// against that of others. One stolen agent key could otherwise report a loss and then supply any
+// record. Shard records are exempt, because tablets are the authority on terms in any case.
+func (p *Plan) checkUndisputed(prefix, key string) {
+	if !p.doubtful || topo.Classify(key) == topo.ClassShard {
+		return
+	}
+	taken, exists := p.records[key]
+	var agree, disagree []string
+	for _, alias := range slices.Sorted(maps.Keys(p.src.copies)) {
+		c := p.src.copies[alias]
+		r, mirrors := c.Ranges[prefix]
+		switch value, has := r.Records[key]; {
+		case !mirrors || c.Seen.Cluster != p.src.cluster():
+		case has == exists && bytes.Equal(value, taken.Value):
+			agree = append(agree, alias)
+		default:
+			disagree = append(disagree, alias)
+		}
+	}
+	if len(disagree) > 0 {
+		p.unproven("no control node saw etcd lose data, and the changes to %s that %s reported are unknown to %s",
+			prefix, strings.Join(agree, ", "), strings.Join(disagree, ", "))
 	}
 }
 

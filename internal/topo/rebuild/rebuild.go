@@ -236,6 +236,7 @@ func (r *Rebuilder) current(ctx context.Context) (*Plan, error) {
 
 // plan merges the sources and checks the result against the status of every tablet.
 func (r *Rebuilder) plan(ctx context.Context, src *sources) (*Plan, error) {
+	src.witnessed = src.header.Lacks(r.cfg.Guard.Checkpoint())
 	p, statuses := merge(src), map[string]*tabletv1.FullStatus{}
 	var mu sync.Mutex
 	var group errgroup.Group

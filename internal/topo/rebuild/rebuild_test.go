@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/topo/archive"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
 	"github.com/pelorusdb/pelorus/internal/topo/mem"
+	"github.com/pelorusdb/pelorus/internal/topo/mirror"
 )
 
 func must(t *testing.T, errs ...error) {
@@ -132,6 +133,51 @@ func TestImportWithoutCopies(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestForgedLoss lets one tablet suspend an intact store and upload records of its own making.
+func TestForgedLoss(t *testing.T) {
+	for _, c := range []struct {
+		name                string
+		allAgree, witnessed bool
+	}{{name: "forged"}, {name: "all tablets agree", allAgree: true}, {name: "control saw it", witnessed: true}} {
+		t.Run(c.name, func(t *testing.T) {
+			testenv.Bubble(t, func(t *testing.T) {
+				ctx, store := t.Context(), topo.New(mem.New())
+				r := newRebuilder(store, nil)
+				must(t, store.CreateKeyspace(ctx, &topov1.Keyspace{Name: new("k")}),
+					store.CreateShard(ctx, &topov1.Shard{Keyspace: new("k"), Name: new("0")}), r.cfg.Guard.Check(ctx))
+				h, seen := r.cfg.Guard.Header(), r.cfg.Guard.Checkpoint()
+				_, err := h.Write(ctx, store, lineage.State{Cluster: h.Cluster, Phase: lineage.Restored})
+				must(t, err)
+				user, foreign := topo.UsersRange+"eve", topo.OpenWorkflowKey("evil")
+				ahead := seen
+				ahead.At.Revision += 100
+				forged := mirror.Copy{Seen: ahead, Ranges: map[string]topo.Range{
+					topo.UsersRange: {At: ahead.At, Records: map[string][]byte{user: []byte("\n\x03eve")}},
+					foreign:         {At: ahead.At, Records: map[string][]byte{foreign: {}}},
+				}}
+				honest := mirror.Copy{Seen: seen, Ranges: map[string]topo.Range{topo.UsersRange: {At: seen.At}}}
+				if c.allAgree {
+					honest = forged
+				}
+				for alias, upload := range map[string]mirror.Copy{"z-1": forged, "z-2": honest} {
+					value, err := upload.Encode()
+					op := topo.Op{Key: mirror.UploadsPrefix + alias, Value: value}
+					must(t, err, errorOf(store.Txn(ctx, nil, []topo.Op{op})))
+				}
+				if c.witnessed {
+					r.cfg.Guard = lineage.NewGuard(store, lineage.Config{Seen: ahead, Log: r.cfg.Log})
+				}
+				p, err := r.locked(ctx, r.advance)
+				must(t, err)
+				_, err = store.Get(ctx, user)
+				if want := c.allAgree || c.witnessed; (err == nil) != want || len(p.Corrections) != 1 {
+					t.Errorf("reading the user: %v; corrections: %q; unproven: %q", err, p.Corrections, p.Unproven)
+				}
+			})
+		})
+	}
 }
 
 func TestTermProven(t *testing.T) {
