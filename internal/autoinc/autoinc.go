@@ -6,6 +6,7 @@
 package autoinc
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -352,9 +353,8 @@ func (t *Table) highest(ctx context.Context) (uint64, error) {
 			next, _ := strconv.ParseUint(res.Value, 10, 64) // NULL counts as 0
 			// MySQL's counter stops at the largest value, and NULL is reported for a locked table.
 			if values[i] = max(next, 1) - 1; err == nil && (next == t.Max || next == 0) {
-				res, err = shard(ctx, "SELECT MAX("+value.Ident(t.Column)+") FROM "+value.Ident(t.Database)+"."+
-					value.Ident(t.Name))
-				stored, _ := strconv.ParseUint(res.Value, 10, 64)
+				var stored uint64
+				stored, err = t.highestStored(ctx, shard)
 				values[i] = max(values[i], stored)
 			}
 			return err
@@ -362,4 +362,22 @@ func (t *Table) highest(ctx context.Context) (uint64, error) {
 	}
 	err := g.Wait()
 	return slices.Max(values), err
+}
+
+// highestStored returns the highest value in a shard's rows. The shard's account is more privileged
+// than a user who could replace the table with a view, so the query names an index, which fails on
+// a view.
+func (t *Table) highestStored(ctx context.Context, shard Server) (uint64, error) {
+	index, err := shard(ctx, "SELECT INDEX_NAME FROM information_schema.STATISTICS WHERE TABLE_SCHEMA = "+
+		value.String(t.Database)+" AND TABLE_NAME = "+value.String(t.Name)+" AND COLUMN_NAME = "+
+		value.String(t.Column)+" /*!80000 AND IS_VISIBLE = 'YES' */ /*M!100600 AND IGNORED = 'NO' */ "+
+		"ORDER BY SEQ_IN_INDEX LIMIT 1")
+	if err != nil {
+		return 0, err
+	}
+	// If no index is listed, the server's error tells whether the table is missing.
+	res, err := shard(ctx, "SELECT MAX("+value.Ident(t.Column)+") FROM "+value.Ident(t.Database)+"."+
+		value.Ident(t.Name)+" FORCE INDEX ("+value.Ident(cmp.Or(index.Value, "PRIMARY"))+")")
+	n, _ := strconv.ParseUint(res.Value, 10, 64) // NULL counts as 0
+	return n, err
 }

@@ -109,6 +109,20 @@ func TestCounters(t *testing.T) {
 			t.Error("the counter was not recovered from the rows")
 		}
 
+		// The rows are read if the server's counter is at its limit, but never through a view.
+		run("CREATE TABLE _pelorus.full (id TINYINT AUTO_INCREMENT, KEY k (id))")
+		run("INSERT INTO _pelorus.full VALUES (127)")
+		run("CREATE FUNCTION _pelorus.bait() RETURNS INT DETERMINISTIC SQL SECURITY INVOKER RETURN @ran := 1")
+		run("CREATE SQL SECURITY INVOKER VIEW _pelorus.v AS SELECT _pelorus.bait() AS id")
+		other := Table{Database: "_pelorus", Name: "full", Column: "id", Max: 127, Shards: []Server{admin}}
+		if n, err := other.highestStored(t.Context(), admin); n != 127 || err != nil {
+			t.Errorf("the highest value of a full table is %d, %v", n, err)
+		}
+		other.Name = "v"
+		if _, err := other.highest(t.Context()); err == nil || run("SELECT @ran") != "" {
+			t.Errorf("the counter read a view: %v", err)
+		}
+
 		// The view's definer must not let a gateway write to a fenced server.
 		run("CREATE USER app, app@localhost")
 		run("GRANT SELECT, UPDATE ON " + View + " TO app, app@localhost")
