@@ -76,6 +76,7 @@ type target struct {
 	port           int
 	proxy          int // PID of the proxy, or 0 for none
 	servers        []int
+	certs          string // directory with sysbench's certificates, or empty without TLS
 }
 
 // fixture is the running cluster and MySQL Router.
@@ -89,6 +90,7 @@ type fixture struct {
 	targets       map[string]*target
 	up            bool
 	env           []string
+	certs         string // the cluster's certificates, or empty without TLS
 }
 
 // newFixture starts all processes. The caller must close a non-nil fixture even if there is an
@@ -108,8 +110,11 @@ func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, er
 		}
 	}
 	b.up = true
-	if _, err := b.pelorus(ctx, "up", "--dir", b.dir, "--config", config, "--gateway-port", "0", "--control-port", "0",
-		"--detach"); err != nil {
+	args := []string{"up", "--dir", b.dir, "--config", config, "--gateway-port", "0", "--control-port", "0", "--detach"}
+	if cfg.TLS {
+		args, b.env = append(args, "--server-tls", "required"), append(b.env, "PELORUS_GATEWAY_REQUIRE_TLS=true")
+	}
+	if _, err := b.pelorus(ctx, args...); err != nil {
 		return b, err
 	}
 	out, err := b.pelorus(ctx, "local", "ps", "--dir", b.dir, "--json")
@@ -121,6 +126,11 @@ func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, er
 	}
 	if err := b.initTargets(); err != nil {
 		return b, err
+	}
+	if cfg.TLS {
+		if err := b.useTLS(dir); err != nil {
+			return b, err
+		}
 	}
 	if err := b.createUser(ctx); err != nil {
 		return b, err
@@ -185,6 +195,21 @@ func (b *fixture) initTargets() error {
 	return nil
 }
 
+// useTLS links certificates into dir under the names that sysbench expects.
+func (b *fixture) useTLS(dir string) error {
+	local, err := devcluster.ReadAccess(b.dir)
+	b.certs = string(local.Certs)
+	for link, name := range map[string]string{
+		"cacert.pem": "ca.pem", "client-cert.pem": "admin.pem", "client-key.pem": "admin-key.pem",
+	} {
+		err = errors.Join(err, os.Symlink(filepath.Join(b.certs, name), filepath.Join(dir, link)))
+	}
+	for _, t := range b.targets {
+		t.certs = dir
+	}
+	return err
+}
+
 func (b *fixture) target(name string) *target { return b.targets[name] }
 
 // createUser creates the account that sysbench uses to connect directly to the unsharded keyspace's
@@ -197,6 +222,9 @@ func (b *fixture) createUser(ctx context.Context) error {
 	c := mysql.NewConfig()
 	c.User, c.Passwd, c.Net, c.AllowNativePasswords = creds.DBA.User, creds.DBA.Password, "tcp", true
 	c.Addr = net.JoinHostPort("127.0.0.1", strconv.Itoa(b.targets[targetDirect].port))
+	if b.certs != "" {
+		c.TLSConfig = "skip-verify"
+	}
 	db, err := sql.Open("mysql", c.FormatDSN())
 	if err != nil {
 		return err
@@ -226,10 +254,21 @@ bind_port=%[3]d
 destinations=127.0.0.1:%[4]d
 routing_strategy=first-available
 protocol=classic
-client_ssl_mode=DISABLED
-server_ssl_mode=DISABLED
 max_connections=2000
 max_connect_errors=1000000
+`
+
+const routerPlain = `client_ssl_mode=DISABLED
+server_ssl_mode=DISABLED
+`
+
+// routerTLS makes Router terminate TLS and verify the server, as the gateway does.
+const routerTLS = `client_ssl_mode=REQUIRED
+client_ssl_cert=%[1]s/gateway.pem
+client_ssl_key=%[1]s/gateway-key.pem
+server_ssl_mode=REQUIRED
+server_ssl_verify=VERIFY_CA
+server_ssl_ca=%[1]s/ca.pem
 `
 
 // startRouter starts MySQL Router in front of the unsharded keyspace's server.
@@ -250,6 +289,11 @@ func (b *fixture) startRouter(ctx context.Context, binary, dir string) error {
 	}
 	conf := filepath.Join(dir, "router.conf")
 	text := fmt.Sprintf(routerConf, dir, plugins, port, b.targets[targetDirect].port)
+	if b.certs == "" {
+		text += routerPlain
+	} else {
+		text += fmt.Sprintf(routerTLS, b.certs)
+	}
 	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
 		return err
 	}

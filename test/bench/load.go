@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -164,6 +165,9 @@ func runSysbench(
 		"--mysql-port="+strconv.Itoa(t.port), "--mysql-user="+t.user, "--mysql-db="+t.db, "--db-ps-mode="+ps,
 		"--tables=1", "--table-size="+strconv.Itoa(rows), "--auto_inc=off", "--threads="+strconv.Itoa(threads),
 		"--time="+strconv.Itoa(seconds), command)
+	if t.certs != "" {
+		cmd.Dir, cmd.Args = t.certs, slices.Insert(cmd.Args, 2, "--mysql-ssl=on")
+	}
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Run(); err != nil {

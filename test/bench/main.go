@@ -59,6 +59,8 @@ type config struct {
 	Modes     []string `json:"modes"`
 	Targets   []string `json:"targets"`
 	Rows      int      `json:"rows"`
+	// TLS encrypts the connections of clients and of both proxies.
+	TLS bool `json:"tls"`
 	// What selects the benchmarks: gateway overhead, cross-shard joins and data movement.
 	What      []string `json:"-"`
 	moved     rows.Config
@@ -148,6 +150,8 @@ func parseFlags(args []string, w io.Writer) (*config, error) {
 	fs.StringVar(&ms, "modes", strings.Join(modes(), ","), "comma-separated protocols: text, prepared")
 	fs.StringVar(&targets, "targets", strings.Join(targetNames(), ","), "comma-separated targets to measure")
 	fs.IntVar(&c.Rows, "rows", 100_000, "number of rows in the sysbench table")
+	fs.BoolVar(&c.TLS, "tls", false,
+		"require TLS from sysbench to the proxies, and verified TLS from them to the servers")
 	fs.Float64Var(&c.MaxOtherCPU, "max-other-cpu", 100,
 		"repeat a measurement, up to 10 times, if other processes used more than this percentage of CPU")
 	fs.StringVar(&what, "what", whatGateway+","+whatJoins+","+whatRows,

@@ -147,7 +147,8 @@ func (r *report) print(w io.Writer) {
 		"\n%s\nserver %s, no replicas, no semi-sync, binlog and commit flushed to disk; %d rows in one table\n",
 		r.Machine, r.Server, r.Config.Rows)
 	if r.RouterVersion != "" {
-		fmt.Fprintf(w, "router %s, TLS off on both sides; both proxies reach the server over TCP\n", r.RouterVersion)
+		fmt.Fprintf(w, "router %s; both proxies reach the server over TCP; TLS on both sides: %v\n",
+			r.RouterVersion, r.Config.TLS)
 	} else if r.Config.Flavor == flavorMariaDB {
 		fmt.Fprintln(w, "MySQL Router does not support MariaDB: comparing with direct connections only")
 	}
