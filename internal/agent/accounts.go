@@ -108,6 +108,9 @@ func (a *Agent) accountsLoop(ctx context.Context) {
 		}
 		pass, cancel := context.WithTimeout(ctx, accountsTimeout)
 		more, err := m.Sync(pass, rp.Flavor(), d)
+		if last, _ := a.hub.Last(); err == nil && d.Users != nil && last.GetReplication().GetLastSqlErrno() != 0 {
+			err = m.Unblock(pass)
+		}
 		cancel()
 		if wait = accountsInterval; more {
 			wait = 0

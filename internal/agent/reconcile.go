@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/agent/mysqld"
 	"github.com/pelorusdb/pelorus/internal/agent/repl"
 	"github.com/pelorusdb/pelorus/internal/agent/statefile"
+	"github.com/pelorusdb/pelorus/internal/agent/txresolver"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/topo/lineage"
@@ -482,21 +483,28 @@ func (a *Agent) promote(ctx context.Context, rp *repl.Repl, d desiredState) (pos
 
 // enableWrites takes over unfinished cross-shard transactions and then opens the server to
 // application writes.
-func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d desiredState) error {
+func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d desiredState) (err error) {
 	if err := a.stateFile.RecordTerm(d.Term, ""); err != nil { // the term may not be on disk yet
 		return err
 	}
 	a.armRewind(ctx, d.Term)
-	if err := a.redo.BeforeOpen(ctx, a.db); err != nil {
+	storedCode, err := txresolver.MayRunStoredCode(ctx, a.db, a.database())
+	if storedCode {
+		defer func() {
+			if err != nil { // the next attempt must not take the server for an open primary
+				err = errors.Join(err, a.fenceNow(context.WithoutCancel(ctx), rp))
+			}
+		}()
+		err = a.admitDefiners(ctx, rp, d)
+	}
+	if err == nil {
+		err = a.redo.BeforeOpen(ctx, a.db)
+	}
+	if err != nil {
 		return fmt.Errorf("recover cross-shard transactions before enabling writes: %w", err)
 	}
-	if err := a.ensureLeadership(ctx, rp, d); err != nil {
+	if err := a.confirmPrimary(ctx, rp, d); err != nil {
 		return err
-	}
-	// A Demote call may have arrived while the server was starting or recovery was taking row
-	// locks. That call is waiting for this operation to finish.
-	if a.demoted(d.Term) {
-		return fmt.Errorf("the primary of term %d was demoted: %w", d.Term, repl.ErrRefused)
 	}
 	if _, err := a.accountLock.Set(ctx, rp.Flavor(), d.LockAppAccount); err != nil {
 		return err
@@ -511,6 +519,31 @@ func (a *Agent) enableWrites(ctx context.Context, rp *repl.Repl, d desiredState)
 	}
 	a.log.Info("primary_opened", "term", d.Term, "semi_sync", d.SemiSync)
 	return nil
+}
+
+// confirmPrimary fails unless the server may become writable now.
+func (a *Agent) confirmPrimary(ctx context.Context, rp *repl.Repl, d desiredState) error {
+	if err := a.ensureLeadership(ctx, rp, d); err != nil {
+		return err
+	}
+	// A Demote call may have arrived while the server was starting or recovery was taking row
+	// locks. That call is waiting for this operation to finish.
+	if a.demoted(d.Term) {
+		return fmt.Errorf("the primary of term %d was demoted: %w", d.Term, repl.ErrRefused)
+	}
+	return nil
+}
+
+// admitDefiners lets the stored code of replayed transactions write. It keeps gateways out by
+// locking their accounts instead of by read_only.
+func (a *Agent) admitDefiners(ctx context.Context, rp *repl.Repl, d desiredState) error {
+	if err := a.accountLock.LockBriefly(ctx, rp.Flavor()); err != nil {
+		return err
+	}
+	if err := a.confirmPrimary(ctx, rp, d); err != nil {
+		return err
+	}
+	return rp.EnableWrites(ctx)
 }
 
 // updateResolver starts the cross-shard transaction resolver. If the application account is locked

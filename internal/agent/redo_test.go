@@ -21,7 +21,8 @@ import (
 
 // TestRedoRecovery kills a participant's server during two-shard commits. It recovers once by a
 // restart and once by promoting a replica. Transactions with a commit decision must be applied and
-// the others rolled back. No other session may write their rows in between.
+// the others rolled back. No other session may write their rows in between. The
+// second recovery runs a trigger that writes and ignores errors.
 func TestRedoRecovery(t *testing.T) {
 	for _, flavorKind := range servers.Flavors() {
 		t.Run(flavorKind, func(t *testing.T) {
@@ -36,6 +37,9 @@ func TestRedoRecovery(t *testing.T) {
 			}
 			s.checkRecovered(a, 1, 2)
 
+			s.mustExec(a, "CREATE TABLE log (id INT PRIMARY KEY)",
+				"CREATE TRIGGER logs AFTER INSERT ON t FOR EACH ROW "+
+					"BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; INSERT INTO log VALUES (NEW.id); END")
 			s.prepareTransaction(a, coordinator, 3, true)
 			s.prepareTransaction(a, coordinator, 4, false)
 			a.kill()
@@ -46,6 +50,15 @@ func TestRedoRecovery(t *testing.T) {
 			s.checkRecovered(b, 3, 4)
 			if n := s.count(b); n != "4" { // 1 and 3 by replay, 2 and 4 by the test itself
 				t.Errorf("%s rows, want 4", n)
+			}
+			db := b.dba(s.creds)
+			defer db.Close()
+			r, err := db.Query(t.Context(), "SELECT GROUP_CONCAT(id ORDER BY id) FROM shop.log")
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := r.Text(0, 0); got != "3,4" {
+				t.Errorf("the trigger wrote %s, want 3,4", got)
 			}
 		})
 	}

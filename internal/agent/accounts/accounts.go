@@ -131,9 +131,7 @@ func (m *Manager) withRetired(found map[string]authentication) []*account {
 	list := slices.Collect(maps.Values(m.users))
 	for name := range found {
 		if strings.HasPrefix(name, flavor.UserAccountPrefix) && m.users[name] == nil {
-			a := newAccount(m.fl, m.creds.DBA.Derive(name, ""))
-			a.passwords, a.retired = a.passwords[:1], true
-			list = append(list, a)
+			list = append(list, m.retiredAccount(name))
 		}
 	}
 	maps.DeleteFunc(m.records, func(a flavor.Account, _ *record) bool {
@@ -141,6 +139,12 @@ func (m *Manager) withRetired(found map[string]authentication) []*account {
 		return strings.HasPrefix(a.User, flavor.UserAccountPrefix) && !exists && m.users[a.User] == nil
 	})
 	return list
+}
+
+func (m *Manager) retiredAccount(name string) *account {
+	a := newAccount(m.fl, m.creds.DBA.Derive(name, ""))
+	a.passwords, a.retired = a.passwords[:1], true
+	return a
 }
 
 // scheduleAudit selects the system accounts and the users' accounts that were examined least

@@ -56,6 +56,24 @@ func (l *AccountLock) Set(ctx context.Context, fl *flavor.Flavor, locked bool) (
 	if current {
 		return false, nil
 	}
+	if changed, err = l.converge(ctx, fl, locked); err != nil {
+		return false, err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.known, l.locked, l.checkedAt = true, locked, time.Now()
+	return changed, nil
+}
+
+// LockBriefly locks the accounts until the next Set. The state stays unknown meanwhile, so that a
+// cutover does not take this lock for its own.
+func (l *AccountLock) LockBriefly(ctx context.Context, fl *flavor.Flavor) error {
+	l.Invalidate()
+	_, err := l.converge(ctx, fl, true)
+	return err
+}
+
+func (l *AccountLock) converge(ctx context.Context, fl *flavor.Flavor, locked bool) (changed bool, err error) {
 	r, err := l.db.Query(ctx, fl.GatewayAccounts(l.user))
 	if err == nil && r.Truncated {
 		err = fmt.Errorf("there are more than %d", dba.MaxRows)
@@ -75,9 +93,6 @@ func (l *AccountLock) Set(ctx context.Context, fl *flavor.Flavor, locked bool) (
 			return false, err
 		}
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.known, l.locked, l.checkedAt = true, locked, time.Now()
 	return changed, nil
 }
 

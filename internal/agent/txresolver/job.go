@@ -32,7 +32,7 @@ type job struct {
 	ready, done chan struct{}
 	readyOnce   sync.Once
 	// deferred is true if the replay must wait until the server is writable. The record has no
-	// valid signature, or it runs stored code whose definer is subject to read_only.
+	// valid signature, or the server refused a write as read-only.
 	deferred bool
 	// changed describes the first replayed statement that affected a different number of rows than
 	// it did originally.

@@ -5,12 +5,30 @@ import (
 	"fmt"
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
+	"github.com/pelorusdb/pelorus/internal/mysql/value"
 	"github.com/pelorusdb/pelorus/internal/redo"
 )
 
+// MayRunStoredCode reports whether the server has redo records, and the database has triggers or
+// routines. Their definers are subject to read_only, so it must be off during BeforeOpen. Trying
+// the replay first would not do, because a condition handler can swallow the error.
+func MayRunStoredCode(ctx context.Context, db *dba.DB, database string) (bool, error) {
+	res, err := db.Query(ctx, redo.SelectHeaders(1))
+	if err == nil && len(res.Rows) > 0 {
+		res, err = db.Query(ctx, fmt.Sprintf(
+			"SELECT 1 FROM information_schema.TRIGGERS WHERE EVENT_OBJECT_SCHEMA = %s "+
+				"UNION ALL SELECT 1 FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA = %[1]s LIMIT 1",
+			value.String(database)))
+	}
+	if err != nil {
+		return false, fmt.Errorf("look for redo records and stored code: %w", err)
+	}
+	return len(res.Rows) > 0, nil
+}
+
 // BeforeOpen takes the row locks of all unresolved transactions, by replaying them in transactions
-// that stay open until their coordinators respond. The server must be fenced. It waits for neither
-// coordinators nor semi-sync ACKs.
+// that stay open until their coordinators respond. Applications must be unable to write. It waits
+// for neither coordinators nor semi-sync ACKs.
 //
 // If locks cannot be taken in time, it logs an error and proceeds. Those transactions are still
 // resolved later, but their rows are unprotected until then. Calling it again starts over.

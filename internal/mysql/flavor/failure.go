@@ -88,3 +88,13 @@ func ApplierFailure(errno uint32) Failure {
 	}
 	return OtherFailure
 }
+
+// ApplierErrorsQuery returns a query whose column Last_SQL_Error quotes the statement at which the
+// applier stopped. MySQL's replica status omits it if a parallel worker failed. Its replication
+// tables work even if the performance schema is off.
+func (f *Flavor) ApplierErrorsQuery() string {
+	if !f.mysqlAtLeast(8, 0, 0) {
+		return f.ReplicaStatusQuery()
+	}
+	return "SELECT LAST_ERROR_MESSAGE AS Last_SQL_Error FROM performance_schema.replication_applier_status_by_worker"
+}
