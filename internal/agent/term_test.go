@@ -113,6 +113,7 @@ var termRules = map[string]termRule{
 	"DiscardTransaction": termIndependent, // likewise, at the operator's request
 	"AbandonClone":       termIndependent, // affects only a clone that is not installed
 	"SetDivergence":      termIndependent, // describes the data, whichever tablet is primary
+	"ReassignDefiners":   termIndependent, // acts only on the writable primary
 }
 
 // TestEveryRPCHasTermRule verifies that every RPC with a term rejects stale and nonexistent terms
