@@ -193,7 +193,7 @@ func TestFenceNeverReturnsOKForUnacknowledgedCommit(t *testing.T) {
 	for name, s := range map[string]*server{
 		"clients": {waiting: 3}, "client reconnects": {waiting: 3, late: 1},
 		"a heartbeat": {waiting: 1, heartbeatWaiting: true}, "no blocked commits": {},
-		"the session breaks": {waiting: 2, hangs: []string{"BEGIN NOT ATOMIC"}},
+		"the session breaks": {waiting: 2, hangs: []string{mariaDB(t).UnblockSemiSyncWaiters()}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.Bubble(t, func(t *testing.T) {
