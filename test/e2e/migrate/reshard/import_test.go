@@ -74,7 +74,7 @@ func TestImportRejectsHashedUniqueKey(t *testing.T) {
 		"['-'], replicas: 0, durability: none}]}"
 	fx := &fixture{t: t, Cluster: cluster.Start(t, cluster.Options{Config: config})}
 	fx.Pelorus("keyspace", "create", "legacy", "--shards=-", "--durability=none")
-	fx.adopt(sourceAddr, "legacy", "zone1-9001")
+	fx.adopt(sourceAddr, "legacy", "legacy", "zone1-9001")
 	fx.WaitFor("the source to become primary", func() error {
 		_, err := fx.Try("shard", "init", "legacy/-")
 		return err
@@ -118,7 +118,7 @@ func runImport(t *testing.T, sourceAddr, flavor string, tableCases []edgeCase) {
 		fx.exec("ALTER VSCHEMA ON " + tc.name + " ADD VINDEX hash(id)")
 	}
 	fx.Pelorus("keyspace", "create", "legacy", "--shards=-", "--db-name=shopping", "--durability=none")
-	fx.adopt(sourceAddr, "legacy", "zone1-9001")
+	fx.adopt(sourceAddr, "legacy", "shopping", "zone1-9001")
 	var version string
 	if err := direct.QueryRow("SELECT VERSION()").Scan(&version); err != nil {
 		t.Fatal(err)
@@ -197,7 +197,7 @@ func execOn(t *testing.T, db *sql.DB, statements ...string) {
 
 // adopt adds an external server as an operator would: it creates the DBA account and starts an
 // agent.
-func (fx *fixture) adopt(addr, keyspace, alias string) {
+func (fx *fixture) adopt(addr, keyspace, database, alias string) {
 	fx.t.Helper()
 	file := filepath.Join(fx.Dir, "credentials.yaml")
 	creds, err := credentials.Load(file)
@@ -214,7 +214,7 @@ func (fx *fixture) adopt(addr, keyspace, alias string) {
 	} else if strings.HasPrefix(version, "5.") {
 		kind = "" // it has no dynamic privileges
 	}
-	execOn(fx.t, root, provision.AdoptionGrants(fx.t, kind, keyspace)...)
+	execOn(fx.t, root, provision.AdoptionGrants(fx.t, kind, database)...)
 	etcd := ""
 	for _, p := range fx.Processes() {
 		if p.Role == "topo" {
