@@ -163,7 +163,7 @@ func checkHealthyOutput(o *operator) {
 		o.waitOutput("doctor", "0 findings")
 	}
 	upgrade, _ := o.runJSON("doctor")["upgrade"].(map[string]any)
-	if parts, _ := upgrade["components"].([]any); len(parts) != 4 || upgrade["next"] != nil ||
+	if parts, _ := upgrade["components"].([]any); len(parts) != 5 || upgrade["next"] != nil ||
 		upgrade["incomplete_analyses"] != nil {
 		o.t.Errorf("upgrade: %v", upgrade)
 	}
