@@ -48,13 +48,13 @@ func (s keyspaceService) reassignDefiners(
 	return connect.NewResponse(resp), nil
 }
 
-// checkPrivileges reports where the servers do not confine users yet. Other checks report a primary
-// that does not respond.
+// checkPrivileges reports where the servers do not confine users yet, or cannot. Other checks
+// report a primary that does not respond.
 func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspaces []*controlv1.KeyspaceStatus) {
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
 	primaries := f.CheckAccounts(keyspaces)
-	objects := make([][]string, len(primaries))
+	objects, prepared := make([][]string, len(primaries)), make([]int, len(primaries))
 	var group errgroup.Group
 	group.SetLimit(maxParallelShards)
 	for i, t := range primaries {
@@ -64,11 +64,16 @@ func (s *Server) checkPrivileges(ctx context.Context, f *doctor.Findings, keyspa
 			if err == nil {
 				objects[i] = r.Msg.GetObjects()
 			}
+			if xa, err := s.Agents.Agent(t).ExecuteSql(ctx,
+				connect.NewRequest(&tabletv1.ExecuteSqlRequest{Sql: new("XA RECOVER")})); err == nil {
+				prepared[i] = len(xa.Msg.GetRows())
+			}
 			return nil
 		})
 	}
 	_ = group.Wait() // the functions return nil
 	for i, t := range primaries {
 		f.CheckDefiners(t, objects[i])
+		f.CheckPreparedXA(t, prepared[i])
 	}
 }

@@ -103,6 +103,13 @@ func (b *fixture) testServerPrivileges(t *testing.T) {
 			"SET SESSION TRANSACTION READ ONLY", "SET autocommit = 0", "SELECT v FROM w",
 			"SET SESSION TRANSACTION READ WRITE", write, "COMMIT", write, "SET autocommit = 1", write,
 			"SELECT v FROM w => 0")
+		variable := map[bool]string{false: "transaction_read_only", true: "tx_read_only"}[reader.server.IsMariaDB()]
+		for _, set := range []string{
+			"SET SESSION TRANSACTION READ WRITE", "SET " + variable + " = 0", "SET @@" + variable + " = 0",
+			"SET SESSION " + variable + " = DEFAULT, sql_mode = 'ANSI'",
+		} {
+			expectAll(t, reader.gateway, "SET SESSION TRANSACTION READ ONLY", set, write, "SELECT v FROM w => 0")
+		}
 	})
 	t.Run("sidecar and other users", func(t *testing.T) {
 		for _, u := range []confined{writer, admin} {

@@ -96,6 +96,7 @@ func (s *Server) optionLines(uid int) []string {
 		// and most servers in a shard have none.
 		l = append(l, "relay-log-recovery = ON", "max-relay-log-size = 64M", "gtid-domain-id = 0",
 			"loose-feedback = OFF",
+			"symbolic-links = OFF", // DATA DIRECTORY needs no privilege
 			"loose-rpl-semi-sync-slave-kill-conn-timeout = 1", "loose-slave-connections-needed-for-purge = 0")
 	} else {
 		// Disable the change buffer, as MySQL 8.4 and MariaDB do. It adds 10% CPU time to updates

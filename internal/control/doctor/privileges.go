@@ -65,6 +65,18 @@ func (f *Findings) CheckDefiners(primary *topov1.Tablet, objects []string) {
 	}
 }
 
+// CheckPreparedXA reports a primary's prepared XA transactions. Gateways refuse XA statements, but
+// stored code can run them. Agents cannot tell those from the transactions of a direct client, so
+// they roll back none.
+func (f *Findings) CheckPreparedXA(primary *topov1.Tablet, count int) {
+	if count > 0 {
+		f.Add(Warning, "prepared_xa", primary.GetKeyspace()+"/"+primary.GetShard(),
+			fmt.Sprintf("prepared XA transactions hold their locks until they are ended: %d", count),
+			"unless a direct client will end them, log in to the server of "+primary.GetAlias()+
+				" with the dba account, and run XA RECOVER and XA ROLLBACK")
+	}
+}
+
 func firstFew(names []string) string {
 	const shown = 5
 	if len(names) > shown {

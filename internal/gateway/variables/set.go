@@ -221,7 +221,8 @@ func (v *Variables) applySettings(next *SystemVars) error {
 func (v *Variables) collectWarnings(ctx context.Context, c *pool.Conn, next *SystemVars) error {
 	var changed []string
 	for _, s := range next.list {
-		if s.value != v.system.Value(s.name) {
+		// The pool may have overridden the access mode, which never causes a warning.
+		if s.value != v.system.Value(s.name) && !strings.HasSuffix(s.name, "_read_only") {
 			changed = append(changed, "SESSION "+s.name+" = "+s.value)
 		}
 	}

@@ -188,13 +188,13 @@ func checkPolicySurvivesRestart(o *operator) {
 			o.waitOutput("tablet status "+p.Tablet, `"receiver": "Yes"`, `"required_position": ""`)
 		}
 	}
-	o.waitOutput("orchestrator mode", "commerce  observe  ann")
+	o.waitOutput("orchestrator mode", "commerce  observe  admin:local (ann)")
 	o.waitOutput("maintenance list", id, o.shard, "freeze", "ann", "new disks")
 	windows, _ := o.runJSON("maintenance", "list")["windows"].([]any)
 	if len(windows) != 1 || windows[0].(map[string]any)["id"] != id {
 		o.t.Errorf("windows %v", windows)
 	}
-	o.waitOutput("top --once", "observe mode: commerce (by ann)", "freeze: "+o.shard)
+	o.waitOutput("top --once", "observe mode: commerce (by admin:local (ann))", "freeze: "+o.shard)
 	o.Pelorus("maintenance", "end", id)
 	_, _ = o.Try("recovery", "acknowledge", o.shard) // on a busy machine a repair may have failed during startup
 	for _, refused := range []string{
@@ -214,9 +214,9 @@ func checkObserveMode(o *operator) {
 	o.Pelorus("tablet", "stop", o.firstPrimary, "--force", "--fast")
 	o.waitOutput("orchestrator analyse "+o.shard, "primary_server_dead, the shard",
 		o.firstPrimary+" server.running: false ("+o.firstPrimary,
-		"not started: keyspace commerce is in observe mode (set by ann)")
+		"not started: keyspace commerce is in observe mode (set by admin:local (ann))")
 	out := o.waitOutput("recovery list commerce --declined", "primary_server_dead", "emergency_reparent", "declined",
-		"observe mode (set by ann)")
+		"observe mode (set by admin:local (ann))")
 	id := regexp.MustCompile(`commerce\.emergency\S+`).FindString(out)
 	o.waitOutput("recovery show "+id, "cause       primary_server_dead", "state       declined",
 		"(primary_server_dead)", "server.running", o.shard+", term 1")

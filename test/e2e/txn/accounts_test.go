@@ -36,6 +36,8 @@ func TestServerAccounts(t *testing.T) {
 		}{
 			{"own password", (*accountsCluster).ownPassword},
 			{"definers", (*accountsCluster).definers},
+			{"prepared XA", (*accountsCluster).preparedXA},
+			{"data directory", (*accountsCluster).dataDirectory},
 			{"repair", (*accountsCluster).repair},
 			{"rotation", (*accountsCluster).rotation},
 			{"replaced passwords", (*accountsCluster).replacedPasswords},
@@ -151,6 +153,27 @@ func (c *accountsCluster) ownPassword() {
 			}
 			return nil
 		})
+	}
+}
+
+func (c *accountsCluster) preparedXA() {
+	c.as("writer", "bank:-80", "CREATE TABLE x (id INT PRIMARY KEY)", "CREATE PROCEDURE x1() XA START 'x'",
+		"CREATE PROCEDURE x2() XA END 'x'", "CREATE PROCEDURE x3() XA PREPARE 'x'",
+		"CREATE PROCEDURE x() BEGIN CALL x1(); INSERT INTO x VALUES (1); CALL x2(); CALL x3(); END", "CALL x()")
+	c.waitDoctor("prepared_xa", true)
+	c.WaitFor("the rollback", func() error { // MariaDB refuses it until the user's connection has ended
+		_, err := c.query(c.primary(), c.credentials().DBA, "", "XA ROLLBACK 'x'")
+		return err
+	})
+	c.waitDoctor("prepared_xa", false)
+}
+
+func (c *accountsCluster) dataDirectory() {
+	dir := c.t.TempDir()
+	_, err := c.query(c.Gateway, credentials.Login{User: "writer"}, "bank:-80",
+		`CALL dyn("CREATE TABLE far (id INT PRIMARY KEY) DATA DIRECTORY = '`+dir+`'")`)
+	if files, _ := filepath.Glob(dir + "/*"); len(files) > 0 {
+		c.t.Errorf("the server created %v (%v)", files, err)
 	}
 }
 
