@@ -18,6 +18,8 @@ import (
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
 
+const primary, replica = "zone1-101", "zone1-102"
+
 // shop is an unsharded keyspace with one table, and its storage directory.
 type shop struct {
 	fixture
@@ -107,7 +109,8 @@ func TestDamage(t *testing.T) {
 				txn.Size = new(uint64)
 			}
 			last.rewrite(s.t)
-			s.fails("backup restore shop --into short --replicas 0 --wait --to-time "+rfc3339(later), "PLR2303")
+			s.fails("backup restore shop --into short --replicas 0 --wait --to-time "+rfc3339(later), "PLR2303",
+				"without reaching position")
 		})
 		s.sub("missing segment", func(s shop) {
 			later := s.awaitRestorable("shop")
@@ -158,14 +161,11 @@ func TestDamage(t *testing.T) {
 	})
 }
 
-// TestInterruptions kills processes and takes the storage and the replica away.
+// TestInterruptions kills processes during a backup and a restore.
 func TestInterruptions(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	eachFlavor(t, func(t *testing.T, flavor string) {
-		s := startShop(t, flavor, filepath.Join(servers.TempDir(t), "store"), 1,
-			"'binlog_expire_logs_seconds = 1', 'max_binlog_size = 4096'")
-		const primary, replica = "zone1-101", "zone1-102"
-		binlogs := func(alias string) int { return len(files(t, s.Dir+"/tablets/"+alias, "data/binlog.0")) }
+		s := startShop(t, flavor, servers.TempDir(t), 1, "")
 		s.sub("killed during a backup", func(s shop) {
 			id := s.started("backup create shop")
 			s.Kill("tablet-" + replica)
@@ -185,6 +185,39 @@ func TestInterruptions(t *testing.T) {
 				s.t.Errorf("the canceled backup left %v", left)
 			}
 		})
+		s.sub("replica from a backup", func(s shop) {
+			s.run("local add-tablet --dir " + s.Dir + " shop/- --from-backup")
+			s.run("reparent planned shop/- --new-primary zone1-103")
+			s.insert(21, "'on the new primary'")
+			s.expect("shop", "SELECT COUNT(*) FROM item", "2")
+			s.run("verify shop --wait")
+		})
+		s.sub("killed during a restore", func(s shop) {
+			const alias = "zone1-201"
+			id := s.started("backup restore shop --into copy --replicas 1")
+			s.Kill("tablet-" + alias)
+			s.Kill("control-1")
+			s.Up()
+			s.run("workflow show --wait " + id)
+			s.expect("copy", "SELECT COUNT(*) FROM item", "2")
+			s.run("reparent planned copy/-")
+			s.exec(s.DB("copy"), "DELETE FROM item WHERE id = 1")
+			s.run("verify copy --wait")
+			if left := files(s.t, s.Dir+"/tablets/"+alias, "/scratch/"); len(left) > 0 {
+				s.t.Errorf("the interrupted restore left %v", left)
+			}
+		})
+	})
+}
+
+// TestOutages takes the storage and the semi-sync replica away.
+func TestOutages(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	eachFlavor(t, func(t *testing.T, flavor string) {
+		s := startShop(t, flavor, filepath.Join(servers.TempDir(t), "store"), 1,
+			"'binlog_expire_logs_seconds = 1', 'max_binlog_size = 4096'")
+		binlogs := func(alias string) int { return len(files(t, s.Dir+"/tablets/"+alias, "data/binlog.0")) }
+		s.backUp("shop")
 		s.sub("storage outage", func(s shop) {
 			must(s.t, os.Rename(s.store, s.store+".away"))
 			for id := 10; id < 20; id++ {
@@ -208,6 +241,15 @@ func TestInterruptions(t *testing.T) {
 			})
 		})
 		s.sub("unacknowledged commit", func(s shop) {
+			s.run("keyspace set shop --durability semi_sync")
+			s.WaitFor("semi-sync", func() error {
+				log, err := os.ReadFile(s.Dir + "/logs/tablet-" + primary + ".log")
+				if !bytes.Contains(log, []byte("wanted=true")) {
+					return errors.Join(err, errors.New("the primary has not enabled it"))
+				}
+				return nil
+			})
+			s.insert(30, "'acknowledged by the replica'")
 			s.signal("tablet-"+replica, syscall.SIGSTOP)
 			s.signal("mysqld-"+replica, syscall.SIGSTOP)
 			done := make(chan error, 1)
@@ -228,28 +270,6 @@ func TestInterruptions(t *testing.T) {
 				_, err := s.DB("shop").ExecContext(s.t.Context(), "REPLACE INTO item VALUES (20, 'acknowledged')")
 				return err
 			})
-		})
-		s.sub("replica from a backup", func(s shop) {
-			s.run("local add-tablet --dir " + s.Dir + " shop/- --from-backup")
-			s.run("reparent planned shop/- --new-primary zone1-103")
-			s.insert(21, "'on the new primary'")
-			s.expect("shop", "SELECT COUNT(*) FROM item", "13")
-			s.run("verify shop --wait")
-		})
-		s.sub("killed during a restore", func(s shop) {
-			const alias = "zone1-201"
-			id := s.started("backup restore shop --into copy --replicas 1")
-			s.Kill("tablet-" + alias)
-			s.Kill("control-1")
-			s.Up()
-			s.run("workflow show --wait " + id)
-			s.expect("copy", "SELECT COUNT(*) FROM item", "13")
-			s.run("reparent planned copy/-")
-			s.exec(s.DB("copy"), "DELETE FROM item WHERE id = 1")
-			s.run("verify copy --wait")
-			if left := files(s.t, s.Dir+"/tablets/"+alias, "/scratch/"); len(left) > 0 {
-				s.t.Errorf("the interrupted restore left %v", left)
-			}
 		})
 	})
 }
