@@ -112,8 +112,10 @@ func TestRetention(t *testing.T) {
 	log := run(Run{ID: 1, Chain: 1}, 0, 9)
 	backups := []Backup{backupOf(s, log[2]), backupOf(s, log[5]), backupOf(s, log[8]), backupOf(s, log[9])}
 	backups[3].Verification = &backupv1.Verification{Damaged: new(true)}
-	for _, tt := range []struct{ keep, since, want int }{{1, 1000, 2}, {2, 1000, 1}, {0, 600, 1}, {1, 300, 0}, {4, 1000, -1}, {1, 100, -1}} {
-		if oldest, ok := Retain(backups, tt.keep, time.Unix(int64(tt.since), 0)); ok != (tt.want >= 0) || ok && oldest != tt.want {
+	for _, tt := range []struct{ keep, since, want int }{{1, 1000, 2}, {2, 1000, 1}, {0, 600, 1}, {1, 300, 0},
+		{4, 1000, -1}, {1, 100, -1}} {
+		if oldest, ok := Retain(backups, tt.keep, time.Unix(int64(tt.since), 0)); ok != (tt.want >= 0) || ok &&
+			oldest != tt.want {
 			t.Errorf("keep %d since %d: oldest %d, %v, want %d", tt.keep, tt.since, oldest, ok, tt.want)
 		}
 	}

@@ -132,13 +132,15 @@ func (p *planner) omitEverywhere(ctx context.Context, s *backupv1.ShardRef, f Fo
 	const maxCopies = 100_000
 	copies, err := p.Find(ctx, s.GetKeyspace(), Range{t - spread.Microseconds(), t + spread.Microseconds()}, maxCopies,
 		func(other string) bool { return other == text || withoutCounts(other) == text })
-	// A statement may be run repeatedly, so only the nearest copy on each shard belongs to this one.
+	// A statement may be run repeatedly, so only the nearest copy on each shard belongs to this
+	// one.
 	distance := func(n Notable) int64 { return max(n.Time-t, t-n.Time) }
 	slices.SortStableFunc(copies, func(a, b Notable) int { return cmp.Compare(distance(a), distance(b)) })
 	earliest := t
 	for _, n := range copies {
 		if !slices.ContainsFunc(p.omit, func(o omitted) bool { return SameShard(o.shard, n.Shard) }) {
-			p.omit, earliest = append(p.omit, omitted{shard: n.Shard, seq: n.seq, index: n.index}), min(earliest, n.Time)
+			p.omit, earliest = append(p.omit, omitted{shard: n.Shard, seq: n.seq, index: n.index}), min(earliest,
+				n.Time)
 		}
 	}
 	return earliest, err

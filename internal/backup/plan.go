@@ -201,7 +201,8 @@ func reversed[T any](list []T) []T {
 // chooseStart returns the newest start from which a shard reaches the target.
 func (p *planner) chooseStart(s *backupv1.ShardRef, target int64) (*Start, error) {
 	inv, wanted := p.inventories[s.GetKeyspace()], p.spec.GetBackup()
-	if keyspace, _, _ := strings.Cut(wanted, "."); keyspace != s.GetKeyspace() && slices.Contains(p.keyspaces, keyspace) {
+	if keyspace, _, _ := strings.Cut(wanted, "."); keyspace != s.GetKeyspace() &&
+		slices.Contains(p.keyspaces, keyspace) {
 		wanted = "" // it belongs to another restored keyspace
 	}
 	for _, b := range inv.Backups {
@@ -249,7 +250,8 @@ func (p *planner) load(ctx context.Context, period int, lo, target, slack int64)
 					return nil, 0, err
 				}
 				if windows[path] = other; other == nil {
-					p.notef("shard %s shares transactions with the restored shards, but its binlog is not archived", path)
+					p.notef("shard %s shares transactions with the restored shards, but its binlog is not archived",
+						path)
 					continue
 				}
 				if last := other.segments.Last().Time; last < w.Txns[m.At].Time-cut.MaxSkew.Microseconds() {

@@ -45,7 +45,8 @@ func (a *app) backupCommand() *cobra.Command {
 		Use: "backup", Short: "Create, verify and restore backups", GroupID: groupCluster, RunE: helpOnly,
 		Long: "Create, verify and restore backups.\n\nWith --backup-url on all agents and control nodes, each " +
 			"primary archives its binlog\ncontinuously. A backup and the binlogs after it restore all shards to any " +
-			"one instant.\nUse `pelorus workflow` to pause, resume or cancel an operation. See\ndocs/guides/backups.md.",
+			"one instant.\nUse `pelorus workflow` to pause, resume or cancel an operation. See\n" +
+			"docs/guides/backups.md.",
 		PersistentPreRun: func(cmd *cobra.Command, _ []string) {
 			if !cmd.Flags().Changed("timeout") {
 				a.Timeout = archiveTimeout
@@ -122,7 +123,9 @@ func (s *sourceFlags) open(ctx context.Context) (backup.Archive, error) {
 	return backup.OpenArchive(ctx, repo, s.cluster, nil)
 }
 
-func (a *app) listBackups(ctx context.Context, from sourceFlags, keyspace string) (*controlv1.ListBackupsResponse, error) {
+func (a *app) listBackups(
+	ctx context.Context, from sourceFlags, keyspace string,
+) (*controlv1.ListBackupsResponse, error) {
 	if from.URL != "" {
 		archive, err := from.open(ctx)
 		if err != nil {
@@ -142,10 +145,8 @@ func (a *app) backupList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list [KEYSPACE]", Short: "List backups and the restorable time ranges",
 		Example: "  pelorus backup list commerce\n  pelorus backup list --from s3://backups/prod",
+		Args:    rangeArgs(0, 1, "at most one KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) > 1 {
-				return exactArgs("at most one KEYSPACE")(cmd, args)
-			}
 			res, err := a.listBackups(cmd.Context(), from, strings.Join(args, ""))
 			if err != nil {
 				return err
@@ -181,7 +182,8 @@ func (a *app) printBackups(res *controlv1.ListBackupsResponse) error {
 				longest, lag = d, d.Round(100*time.Millisecond).String()
 			}
 			if s.Problem != nil {
-				notes = append(notes, fmt.Sprintf("%s/%s is not archived: %s", k.GetKeyspace(), s.GetShard(), s.GetProblem()))
+				notes = append(notes,
+					fmt.Sprintf("%s/%s is not archived: %s", k.GetKeyspace(), s.GetShard(), s.GetProblem()))
 			}
 		}
 		for _, r := range k.GetRestorable() {

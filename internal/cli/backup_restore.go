@@ -28,7 +28,8 @@ type restoreFlags struct {
 
 func (r *restoreFlags) register(f *pflag.FlagSet) {
 	f.StringVar(&r.toTime, "to-time", "", "restore to this RFC 3339 time (default: the latest archived commit)")
-	f.StringVar(&r.before, "before", "", "restore to just before the transaction with this GTID (see pelorus backup find)")
+	f.StringVar(&r.before, "before", "",
+		"restore to just before the transaction with this GTID (see pelorus backup find)")
 	f.StringVar(&r.backup, "backup", "", "start from this backup (default: the newest before the restore point)")
 	f.StringVar(&r.cluster, "cluster", "", "ID of the cluster to restore, if several have used the storage")
 	f.StringSliceVar(&r.keyspaces, "keyspaces", nil,
@@ -66,6 +67,7 @@ func (a *app) backupRestore() *cobra.Command {
 			"needs a cluster without keyspaces.\n--all also restores the users and routing rules.\n\nThe restore " +
 			"waits for empty tablets in each new shard; --dry-run lists the shards.\nIn a local cluster, the command " +
 			"starts those tablets itself.",
+		Args: rangeArgs(0, 1, "at most one KEYSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			spec, err := f.spec()
 			switch {
@@ -136,10 +138,8 @@ func (a *app) backupFind() *cobra.Command {
 			"that ignores case. A transaction that updates or\ndeletes at least 100 rows on a shard is listed as " +
 			"UPDATE or DELETE FROM with its\nfirst table. Pass a GTID to `pelorus backup restore --before`, which " +
 			"also omits the\nsame statement on the other shards.",
+		Args: rangeArgs(1, 2, "a KEYSPACE and optionally a PATTERN"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if len(args) < 1 || len(args) > 2 {
-				return exactArgs("KEYSPACE", "and optionally a PATTERN")(cmd, nil)
-			}
 			req.Keyspace, req.Match = &args[0], new(strings.Join(args[1:], ""))
 			if req.Since, err = parseInstant("since", since); err != nil {
 				return err

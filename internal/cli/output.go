@@ -81,6 +81,16 @@ func exactArgs(names ...string) cobra.PositionalArgs {
 	}
 }
 
+// rangeArgs requires from least to most positional arguments, which usage describes.
+func rangeArgs(least, most int, usage string) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) < least || len(args) > most {
+			return usagef("%s takes %s; see `%s --help`", cmd.CommandPath(), usage, cmd.CommandPath())
+		}
+		return nil
+	}
+}
+
 // printOutcome prints the outcome of a state-changing command: the response with --json, otherwise
 // a one-line message.
 func (a *app) printOutcome(res proto.Message, format string, args ...any) error {

@@ -76,7 +76,8 @@ func newOrchestrator(
 	o.member = orch.NewMember(tp, rec, log)
 	var err error
 	if o.backups, err = backups.New(backups.Deps{
-		Storage: cfg.Backup, Cluster: n.cluster, Topo: tp, Agents: dialer, Fleet: o.fleet, Owns: o.member.Owns, Log: log,
+		Storage: cfg.Backup, Cluster: n.cluster, Topo: tp, Agents: dialer, Fleet: o.fleet, Owns: o.member.Owns,
+		Log: log,
 	}); err != nil {
 		return nil, fmt.Errorf("control: %w", err)
 	}

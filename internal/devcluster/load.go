@@ -49,7 +49,8 @@ func (st *starter) ensurePrimaries(ctx context.Context, api *controlClient) erro
 		keyspace, shard, _ := strings.Cut(name, "/")
 		g.Go(func() error {
 			term, err := api.term(ctx, keyspace, shard)
-			if !slices.ContainsFunc(st.d.state.Spec.Keyspaces, func(k KeyspaceConfig) bool { return k.Name == keyspace }) &&
+			if !slices.ContainsFunc(st.d.state.Spec.Keyspaces,
+				func(k KeyspaceConfig) bool { return k.Name == keyspace }) &&
 				(term == 0 && err == nil || connect.CodeOf(err) == connect.CodeNotFound) {
 				return nil // a restore elects the primary, or its keyspace has been deleted
 			}

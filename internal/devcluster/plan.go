@@ -48,8 +48,8 @@ type Options struct {
 	TLSMode, ServerTLS string
 	// Backup locates the backup storage. An existing cluster keeps the fields that are empty.
 	Backup storage.Config
-	// Restore, if set, creates the cluster from backups. Replicas then overrides the archived number
-	// of replicas per shard.
+	// Restore, if set, creates the cluster from backups. Replicas then overrides the archived
+	// number of replicas per shard.
 	Restore  *backupv1.RestoreSpec
 	Replicas *int
 }
@@ -238,7 +238,8 @@ func splitAlias(alias string) (cell string, uid int) {
 // stopped processes. All other options must match the cluster.
 func adapt(ctx context.Context, o Options, s *state, alloc *allocator, running pidMap) error {
 	if o.Restore != nil && s.Restore == nil {
-		return fmt.Errorf("%s already contains a cluster, and a restore never overwrites data; choose another --dir: %w",
+		return fmt.Errorf("%s already contains a cluster, and a restore never overwrites data; "+
+			"choose another --dir: %w",
 			o.Dir, ErrConfigMismatch)
 	}
 	if o.Restore != nil {

@@ -149,8 +149,10 @@ func (st *starter) beginRestore(
 	}
 	if pending.Workflow != "" {
 		// This fails unless the workflow waits for an operator.
-		_, _ = api.workflows.ResumeWorkflow(ctx, connect.NewRequest(&controlv1.ResumeWorkflowRequest{Id: &pending.Workflow}))
-		res, err := api.workflows.GetWorkflow(ctx, connect.NewRequest(&controlv1.GetWorkflowRequest{Id: &pending.Workflow}))
+		_, _ = api.workflows.ResumeWorkflow(ctx,
+			connect.NewRequest(&controlv1.ResumeWorkflowRequest{Id: &pending.Workflow}))
+		res, err := api.workflows.GetWorkflow(ctx,
+			connect.NewRequest(&controlv1.GetWorkflowRequest{Id: &pending.Workflow}))
 		if err != nil {
 			return nil, err
 		}

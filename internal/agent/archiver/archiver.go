@@ -29,7 +29,8 @@ import (
 const (
 	// flushInterval is how long a transaction waits for others before it is uploaded.
 	flushInterval = 2 * time.Second
-	// pollInterval is how often the role is checked, and how often an idle server sends a heartbeat.
+	// pollInterval is how often the role is checked, and how often an idle server sends a
+	// heartbeat.
 	pollInterval = 100 * time.Millisecond
 	// readerID is the server_id of the binlog reader. It is above those of row streams.
 	readerID = 4_290_000_001
@@ -137,7 +138,10 @@ func (a *Archiver) Run(ctx context.Context) {
 	for retry.Sleep(ctx, backoff.Delay(failures+1)) == nil {
 		shard, primary := a.cfg.Shard()
 		if !primary {
-			a.update(func() { a.since, a.head, a.archived, a.err = time.Time{}, backup.SegmentRef{}, gtid.Position{}, nil })
+			a.update(func() {
+				a.since, a.head, a.archived, a.err = time.Time{}, backup.SegmentRef{}, gtid.Position{},
+					nil
+			})
 			failures, unreadable = 0, gtid.Position{}
 			continue
 		}
@@ -217,7 +221,8 @@ func (a *Archiver) session(
 	group.Go(func() error { return u.run(ctx, batches) })
 	group.Go(func() error {
 		return retry.Poll(ctx, pollInterval, func() (bool, error) {
-			// A fenced primary goes on until its term ends, so that a failed reparent costs nothing.
+			// A fenced primary goes on until its term ends, so that a failed reparent costs
+			// nothing.
 			if now, _ := a.cfg.Shard(); now.GetTerm() != shard.GetTerm() ||
 				!backup.SameShard(backup.RefOf(now), u.log.Shard) {
 				return false, errDemoted

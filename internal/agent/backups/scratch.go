@@ -252,7 +252,8 @@ func (s *scratchServer) resetAccounts(ctx context.Context) error {
 	}
 	var statements []string
 	for i := range res.Rows {
-		statements = append(statements, s.flavor.DropAccount(flavor.Account{User: res.Text(i, 0), Host: res.Text(i, 1)}))
+		statements = append(statements,
+			s.flavor.DropAccount(flavor.Account{User: res.Text(i, 0), Host: res.Text(i, 1)}))
 	}
 	if err := s.db.Exec(ctx, statements...); err != nil {
 		return err
@@ -279,7 +280,8 @@ func (s *Service) detach(ctx context.Context, db *dba.DB, a backup.Archive, plan
 	for i := range res.Rows {
 		statements = append(statements, "DROP TRIGGER "+value.Ident(res.Text(i, 0))+"."+value.Ident(res.Text(i, 1)))
 	}
-	res, err = db.Query(ctx, "SELECT txn_id, coordinator, ROUND(UNIX_TIMESTAMP(created_at) * 1000000) FROM "+sidecar+".redo")
+	res, err = db.Query(ctx,
+		"SELECT txn_id, coordinator, ROUND(UNIX_TIMESTAMP(created_at) * 1000000) FROM "+sidecar+".redo")
 	if err == nil && res.Truncated {
 		err = fmt.Errorf("there are more than %d; choose another time", dba.MaxRows)
 	}
@@ -297,7 +299,8 @@ func (s *Service) detach(ctx context.Context, db *dba.DB, a backup.Archive, plan
 		case err != nil:
 			return err
 		case decided:
-			statements = append(statements, redo.Reassign(id, self), redo.InsertDecision(id, redo.Commit, []string{self}))
+			statements = append(statements, redo.Reassign(id, self),
+				redo.InsertDecision(id, redo.Commit, []string{self}))
 		default:
 			statements = append(statements, redo.DeleteRecord(id))
 		}

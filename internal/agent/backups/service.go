@@ -281,7 +281,8 @@ func (s *Service) StageRestore(
 	}
 	var r *recipe
 	if err == nil {
-		r, err = recipeForCut(ctx, backup.Archive{Repo: repo, Cluster: m.GetPlan().GetCluster()}, m.GetPlan().GetCuts()[i])
+		r, err = recipeForCut(ctx, backup.Archive{Repo: repo, Cluster: m.GetPlan().GetCluster()},
+			m.GetPlan().GetCuts()[i])
 	}
 	if err == nil {
 		source := s.source(r, func(ctx context.Context, db *dba.DB) error {

@@ -164,8 +164,8 @@ func copyXbstream(to io.Writer, from io.Reader) error {
 	}
 }
 
-// backupOption matches the lines of a MariaDB backup's option file that are needed to open its data.
-// None can name a program, or a plugin outside the server's plugin directory.
+// backupOption matches the lines of a MariaDB backup's option file that are needed to open its
+// data. None can name a program, or a plugin outside the server's plugin directory.
 var backupOption = regexp.MustCompile(`^(\[mysqld\]|file_key_management\w*=.*|(plugin_load|innodb_(checksum_algorithm|` +
 	`data_file_path|log_file_size|page_size|undo_tablespaces|compression_level|encrypt_\w+))=[\w:;=.]*)$`)
 

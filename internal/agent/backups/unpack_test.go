@@ -51,7 +51,8 @@ func TestForgedBackup(t *testing.T) {
 
 	good := slices.Concat(xbFile("db/t.ibd"), xbChunk("R", "a", xbPath("b")...), xbChunk("S", "b", make([]byte, 8)...))
 	for _, forged := range [][]byte{
-		xbFile("../outside"), xbFile("/outside"), xbChunk("R", "a", xbPath("../outside")...), xbChunk("D", "../outside"),
+		xbFile("../outside"), xbFile("/outside"), xbChunk("R", "a", xbPath("../outside")...),
+		xbChunk("D", "../outside"),
 		xbChunk("?", "outside"), xbFile("a")[:20],
 	} {
 		var out bytes.Buffer

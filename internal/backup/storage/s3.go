@@ -94,7 +94,8 @@ func (b *bucket) List(ctx context.Context, dir string, recursive bool) ([]string
 		prefix += dir + "/"
 	}
 	var names []string
-	for o := range b.client.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix, Recursive: recursive}) {
+	for o := range b.client.ListObjectsIter(ctx, b.name,
+		minio.ListObjectsOptions{Prefix: prefix, Recursive: recursive}) {
 		if o.Err != nil {
 			return nil, o.Err
 		}

@@ -46,8 +46,9 @@ func (m *Manager) backupSteps() []run.Step {
 		},
 		Do: withSpec(m.checkBackup), Timeout: stepTimeout,
 	}, {
-		Step: workflow.Step{Name: "copy", Changes: "copies one server of each shard to the storage", Tries: maxAttempts},
-		Do:   withSpec(m.copyShards), Undo: withSpec(m.discardBackup), Timeout: copyTimeout,
+		Step: workflow.Step{Name: "copy", Changes: "copies one server of each shard to the storage",
+			Tries: maxAttempts},
+		Do: withSpec(m.copyShards), Undo: withSpec(m.discardBackup), Timeout: copyTimeout,
 	}, {
 		Step: workflow.Step{
 			Name: "publish", Changes: "writes the manifest, which makes the backup usable",

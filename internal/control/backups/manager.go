@@ -128,7 +128,8 @@ func (m *Manager) archive() (backup.Archive, error) {
 	}
 	id := m.Cluster()
 	if id == "" {
-		return backup.Archive{}, connect.NewError(connect.CodeUnavailable, errors.New("the topology has not been read yet"))
+		return backup.Archive{}, connect.NewError(connect.CodeUnavailable,
+			errors.New("the topology has not been read yet"))
 	}
 	return backup.Archive{Repo: m.repo, Cluster: id}, nil
 }

@@ -31,15 +31,17 @@ func pruneRequest(spec *backupv1.PruneSpec, by string) run.Request {
 		title = "delete backup " + spec.GetId()
 	}
 	return run.Request{
-		ID: run.NewID(spec.GetKeyspace(), "backup-prune", time.Now()), Kind: KindPrune, Title: title, Spec: spec, By: by,
+		ID: run.NewID(spec.GetKeyspace(), "backup-prune", time.Now()), Kind: KindPrune, Title: title, Spec: spec,
+		By:     by,
 		Claims: []string{"retention of " + spec.GetKeyspace()},
 	}
 }
 
 func (m *Manager) pruneSteps() []run.Step {
 	return []run.Step{{
-		Step: workflow.Step{Name: "select", Changes: "selects the backups to delete", ReadOnly: true, Tries: maxAttempts},
-		Do:   withSpec(m.selectPruned), Timeout: stepTimeout,
+		Step: workflow.Step{Name: "select", Changes: "selects the backups to delete", ReadOnly: true,
+			Tries: maxAttempts},
+		Do: withSpec(m.selectPruned), Timeout: stepTimeout,
 	}, {
 		Step: workflow.Step{
 			Name: "delete", Changes: "deletes the backups, and the archived binlogs that only they need",
@@ -141,13 +143,15 @@ func (m *Manager) prune(ctx context.Context, w *run.Work, spec *backupv1.PruneSp
 	}
 	var trims []backup.Trim
 	oldest, _ := w.Facts().Text(factOldest)
-	if i := slices.IndexFunc(inv.Backups, func(b backup.Backup) bool { return b.GetId() == oldest && b.Usable() }); i >= 0 {
+	if i := slices.IndexFunc(inv.Backups,
+		func(b backup.Backup) bool { return b.GetId() == oldest && b.Usable() }); i >= 0 {
 		live, err := m.Topo.Shards(ctx, spec.GetKeyspace())
 		if err != nil {
 			return err
 		}
 		trims = inv.Trims(inv.Backups[i:], func(ref *backupv1.ShardRef) bool {
-			return slices.ContainsFunc(live, func(s *topov1.Shard) bool { return backup.SameShard(backup.RefOf(s), ref) })
+			return slices.ContainsFunc(live,
+				func(s *topov1.Shard) bool { return backup.SameShard(backup.RefOf(s), ref) })
 		})
 		if err := w.Act(ctx, spec.GetKeyspace(), "times before "+oldest+" stop being restorable",
 			func(ctx context.Context) error { return a.RaiseHorizon(ctx, inv.Backups[i].Manifest) }); err != nil {
@@ -169,5 +173,6 @@ func (m *Manager) prune(ctx context.Context, w *run.Work, spec *backupv1.PruneSp
 		}
 		segments += t.Segments
 	}
-	return w.Set(FactResult, workflow.Text(fmt.Sprintf("deleted %d backups and %d binlog segments", len(ids), segments)))
+	return w.Set(FactResult,
+		workflow.Text(fmt.Sprintf("deleted %d backups and %d binlog segments", len(ids), segments)))
 }

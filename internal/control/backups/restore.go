@@ -27,8 +27,8 @@ import (
 )
 
 const (
-	// factPlan is the backupv1.Plan. factCreated is the creation time of the new keyspaces, by which
-	// the workflow recognizes their records.
+	// factPlan is the backupv1.Plan. factCreated is the creation time of the new keyspaces, by
+	// which the workflow recognizes their records.
 	factPlan, factCreated = "plan", "created_at"
 	// tabletsTimeout is how long a restore waits for its tablets before it waits for an operator.
 	tabletsTimeout = 10 * time.Minute
@@ -59,7 +59,8 @@ func (m *Manager) restoreSteps() []run.Step {
 	}, stepTimeout, (*restore).createRecords)
 	create.Done = m.recordsCreated
 	return []run.Step{
-		step(workflow.Step{Name: "check", Changes: "checks that nothing is overwritten", ReadOnly: true, Tries: maxAttempts},
+		step(workflow.Step{Name: "check", Changes: "checks that nothing is overwritten", ReadOnly: true,
+			Tries: maxAttempts},
 			stepTimeout, (*restore).check),
 		step(workflow.Step{
 			Name: "wait", Changes: "waits for an empty tablet in each new shard", ReadOnly: true, WaitOnFailure: true,
@@ -88,7 +89,8 @@ func (m *Manager) withRestore(f func(*restore, context.Context) error) func(cont
 	})
 }
 
-// RestoredShards returns the cuts of the shards that a restore creates, by their new KEYSPACE/SHARD.
+// RestoredShards returns the cuts of the shards that a restore creates, by their new
+// KEYSPACE/SHARD.
 func RestoredShards(spec *backupv1.RestoreSpec, plan *backupv1.Plan) map[string]*backupv1.Cut {
 	out := map[string]*backupv1.Cut{}
 	for _, c := range plan.GetCuts() {
@@ -363,7 +365,8 @@ func (r *restore) createRecords(ctx context.Context) error {
 			}
 		}
 		if !r.work.Dry() && !r.canAcknowledge(rec, tablets) {
-			rec.Durability, notes = nil, append(notes, "it has too few replicas for its durability and gets the default")
+			rec.Durability, notes = nil, append(notes,
+				"it has too few replicas for its durability and gets the default")
 		}
 		for _, note := range notes {
 			r.work.Note(name, note)
@@ -378,7 +381,8 @@ func (r *restore) createRecords(ctx context.Context) error {
 	}
 	return r.work.Act(ctx, "cluster", "restore the users and routing rules", func(ctx context.Context) error {
 		for _, record := range archived.Global {
-			if _, err := r.Topo.Txn(ctx, r.work.Fence(), []topo.Op{{Key: record.Key, Value: record.Value}}); err != nil {
+			if _, err := r.Topo.Txn(ctx, r.work.Fence(),
+				[]topo.Op{{Key: record.Key, Value: record.Value}}); err != nil {
 				return fmt.Errorf("write %s: %w", record.Key, err)
 			}
 		}

@@ -50,7 +50,9 @@ func (r *restore) install(ctx context.Context) error {
 }
 
 // eachShard acts on all restored shards in parallel.
-func (r *restore) eachShard(ctx context.Context, detail string, f func(ctx context.Context, keyspace, shard string) error) error {
+func (r *restore) eachShard(
+	ctx context.Context, detail string, f func(ctx context.Context, keyspace, shard string) error,
+) error {
 	return r.work.Each(ctx, r.shards(), run.Quorum{}, detail, func(ctx context.Context, path string) error {
 		keyspace, shard, _ := strings.Cut(path, "/")
 		return f(ctx, keyspace, shard)
@@ -91,7 +93,8 @@ func (r *restore) primary(
 			return false, err
 		}
 		st, err := r.status(ctx, t)
-		return err == nil && st.Fenced != nil && !st.GetFenced() && st.GetCredentialsFingerprint() != "" && ready(st), err
+		return err == nil && st.Fenced != nil && !st.GetFenced() && st.GetCredentialsFingerprint() != "" &&
+			ready(st), err
 	})
 	return t, err
 }
@@ -150,22 +153,24 @@ func (r *restore) advanceSequences(ctx context.Context, archived *backup.Topolog
 	for _, k := range cluster.Keyspaces() {
 		for _, t := range k.Tables() {
 			auto := t.AutoIncrement
-			if auto == nil || auto.Sequence == nil || renamed[k.Name] == "" || renamed[auto.Sequence.Keyspace.Name] == "" {
+			if auto == nil || auto.Sequence == nil || renamed[k.Name] == "" ||
+				renamed[auto.Sequence.Keyspace.Name] == "" {
 				continue
 			}
-			if err := r.work.Act(ctx, auto.Sequence.String(), "advance past "+t.String(), func(ctx context.Context) error {
-				values, err := onShards(ctx, t, "SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.Name))
-				highest := int64(0)
-				for _, v := range values {
-					n, _ := strconv.ParseInt(v, 10, 63) // NULL counts as 0
-					highest = max(highest, n)
-				}
-				if err == nil {
-					_, err = onShards(ctx, auto.Sequence, fmt.Sprintf("UPDATE %s SET next_id = GREATEST(next_id, %d) "+
-						"WHERE id = 0", value.Ident(auto.Sequence.Name), highest+1))
-				}
-				return err
-			}); err != nil {
+			if err := r.work.Act(ctx, auto.Sequence.String(), "advance past "+t.String(),
+				func(ctx context.Context) error {
+					values, err := onShards(ctx, t, "SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.Name))
+					highest := int64(0)
+					for _, v := range values {
+						n, _ := strconv.ParseInt(v, 10, 63) // NULL counts as 0
+						highest = max(highest, n)
+					}
+					if err == nil {
+						_, err = onShards(ctx, auto.Sequence, fmt.Sprintf("UPDATE %s SET next_id = GREATEST(next_id, %d) "+
+							"WHERE id = 0", value.Ident(auto.Sequence.Name), highest+1))
+					}
+					return err
+				}); err != nil {
 				return err
 			}
 		}

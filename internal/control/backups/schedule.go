@@ -188,7 +188,8 @@ func dueWork(rec *topov1.Keyspace, s *keyspaceState, pruned string, now time.Tim
 		req = verifyRequest(&backupv1.VerifySpec{Keyspace: &keyspace, Id: newest.Id}, scheduler)
 	case newest.Manifest != nil && (schedule.GetKeep() > 0 || schedule.GetKeepFor() != nil) && !failed &&
 		pruned != newest.GetId():
-		req = pruneRequest(&backupv1.PruneSpec{Keyspace: &keyspace, Keep: schedule.Keep, KeepFor: schedule.KeepFor}, scheduler)
+		req = pruneRequest(&backupv1.PruneSpec{Keyspace: &keyspace, Keep: schedule.Keep, KeepFor: schedule.KeepFor},
+			scheduler)
 	case !due.IsZero() && !due.After(now):
 		req = backupRequest(keyspace, nil, scheduler)
 	case len(s.backups) > 0 && len(s.withoutBase) > 0: // after a reshard, or a gap in the archive

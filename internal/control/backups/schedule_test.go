@@ -40,7 +40,8 @@ func TestDueWork(t *testing.T) {
 		"failed: no prune":  {careful, with(&backupv1.Verification{Error: new("no")}), 1, "", false},
 	} {
 		rec, now := &topov1.Keyspace{Name: new("k"), BackupSchedule: tt.schedule}, taken.Add(tt.hours*time.Hour)
-		if req, _ := dueWork(rec, tt.state, "", now); req.Kind != tt.want || (stale(rec, tt.state, now) != "") != tt.stale {
+		if req, _ := dueWork(rec, tt.state, "", now); req.Kind != tt.want ||
+			(stale(rec, tt.state, now) != "") != tt.stale {
 			t.Errorf("%s: starts %q, want %q; stale: %q", name, req.Kind, tt.want, stale(rec, tt.state, now))
 		}
 	}

@@ -40,7 +40,8 @@ func invalid(err error) error { return connect.NewError(connect.CodeInvalidArgum
 // List describes the backups and restorable times in an archive. only selects a keyspace, and ""
 // all. The keyspaces in extra are listed even if the archive lacks them.
 func List(ctx context.Context, a backup.Archive, only string, extra ...string) (*controlv1.ListBackupsResponse, error) {
-	res := &controlv1.ListBackupsResponse{Url: new(a.Repo.URL()), Encrypted: new(a.Repo.Encrypted()), Cluster: &a.Cluster}
+	res := &controlv1.ListBackupsResponse{Url: new(a.Repo.URL()), Encrypted: new(a.Repo.Encrypted()),
+		Cluster: &a.Cluster}
 	if err := a.Repo.Check(ctx); err != nil {
 		return nil, err
 	}
@@ -67,13 +68,15 @@ func List(ctx context.Context, a backup.Archive, only string, extra ...string) (
 		for _, b := range inv.Backups {
 			bytes, stored := sizes(b.Manifest)
 			k.Backups = append(k.Backups,
-				&controlv1.Backup{Manifest: b.Manifest, Bytes: &bytes, StoredBytes: &stored, Verification: b.Verification})
+				&controlv1.Backup{Manifest: b.Manifest, Bytes: &bytes, StoredBytes: &stored,
+					Verification: b.Verification})
 		}
 		for _, r := range catalog.Restorable(inv) {
 			// Clients show milliseconds, and a time that they show must be in the range.
 			from, to := time.UnixMilli((r.From+999)/1000), time.UnixMilli(r.To/1000)
 			if !to.Before(from) {
-				k.Restorable = append(k.Restorable, &controlv1.TimeRange{From: timestamppb.New(from), To: timestamppb.New(to)})
+				k.Restorable = append(k.Restorable,
+					&controlv1.TimeRange{From: timestamppb.New(from), To: timestamppb.New(to)})
 			}
 		}
 		res.Keyspaces = append(res.Keyspaces, k)
@@ -115,7 +118,9 @@ func (m *Manager) ListBackups(
 }
 
 // begin starts a workflow, or returns the steps of its dry run.
-func (m *Manager) begin(ctx context.Context, req run.Request, dry bool) (*workflowv1.Workflow, []*controlv1.Step, error) {
+func (m *Manager) begin(
+	ctx context.Context, req run.Request, dry bool,
+) (*workflowv1.Workflow, []*controlv1.Step, error) {
 	if dry {
 		steps, err := m.Workflows.DryRun(ctx, req)
 		return nil, m.Steps(steps), err

@@ -122,7 +122,8 @@ func choose(all []candidate, wanted []string, load map[string]int, check func(ca
 	}), nil
 }
 
-// checkTablets fails if an alias does not name a tablet of the keyspace. An empty keyspace means any.
+// checkTablets fails if an alias does not name a tablet of the keyspace. An empty keyspace means
+// any.
 func (m *Manager) checkTablets(keyspace string, aliases []string) error {
 	for _, alias := range aliases {
 		found := false

@@ -32,7 +32,8 @@ func startShop(t *testing.T, flavor, store string, replicas int, serverOptions s
 		Config: fmt.Sprintf("server_options: [%s]\nkeyspaces: [{name: shop, shards: ['-'], replicas: %d}]",
 			serverOptions, replicas),
 	}))}
-	s.exec(s.DB("shop"), "CREATE TABLE item (id int PRIMARY KEY, note longtext)", "INSERT INTO item VALUES (1, 'first')")
+	s.exec(s.DB("shop"), "CREATE TABLE item (id int PRIMARY KEY, note longtext)",
+		"INSERT INTO item VALUES (1, 'first')")
 	return s
 }
 
@@ -98,7 +99,8 @@ func TestDamage(t *testing.T) {
 			}
 		})
 		all := segments(t, s.store, "shop")
-		last := all[slices.IndexFunc(all, func(seg segment) bool { return bytes.Contains(seg.events(t), []byte("last")) })]
+		last := all[slices.IndexFunc(all,
+			func(seg segment) bool { return bytes.Contains(seg.events(t), []byte("last")) })]
 		s.sub("replay that applies too little", func(s shop) {
 			original, err := os.ReadFile(last.path(s.t))
 			must(s.t, err)
@@ -226,7 +228,8 @@ func TestOutages(t *testing.T) {
 			s.fails("backup create shop --wait", "PLR2302")
 			s.awaitOutput("doctor", "binlog archive is")
 			if binlogs(primary) < 10 || binlogs(replica) < 10 {
-				s.t.Errorf("binlogs were purged before they were archived: %d and %d", binlogs(primary), binlogs(replica))
+				s.t.Errorf("binlogs were purged before they were archived: %d and %d", binlogs(primary),
+					binlogs(replica))
 			}
 			must(s.t, os.Rename(s.store+".away", s.store))
 			s.awaitRestorable("shop")

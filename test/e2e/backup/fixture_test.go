@@ -83,7 +83,8 @@ func (f fixture) exec(db *sql.DB, statements ...string) {
 	}
 }
 
-// expect checks the value of a query. Gateways learn of a restored keyspace shortly after it serves.
+// expect checks the value of a query. Gateways learn of a restored keyspace shortly after it
+// serves.
 func (f fixture) expect(keyspace, query, want string) {
 	f.t.Helper()
 	db, got := f.DB(keyspace), sql.NullString{}

@@ -52,7 +52,8 @@ func shellBlocks(t *testing.T, path string) (blocks []string) {
 	return blocks
 }
 
-// TestDocuments runs the commands of the guide, destroys its cluster, and runs those of the runbook.
+// TestDocuments runs the commands of the guide, destroys its cluster, and runs those of the
+// runbook.
 func TestDocuments(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	guide, runbook := shellBlocks(t, "docs/guides/backups.md"), shellBlocks(t, "docs/runbooks/restore-cluster.md")
@@ -63,7 +64,8 @@ func TestDocuments(t *testing.T) {
 		dir, bin := servers.TempDir(t), cluster.Binary(t)
 		t.Cleanup(func() {
 			for _, name := range []string{"pelorus-data", "restored"} {
-				_ = exec.Command(bin, "down", "--dir", dir+"/"+name).Run() // the script has stopped them unless it failed
+				_ = exec.Command(bin, "down", "--dir",
+					dir+"/"+name).Run() // the script has stopped them unless it failed
 			}
 		})
 		port := func() int { return servers.FreePort(t) }

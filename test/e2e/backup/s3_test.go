@@ -37,7 +37,8 @@ func startS3(t *testing.T) string {
 	var endpoint string
 	for _, part := range []string{"master", "volume", "filer", "s3"} {
 		port := servers.FreePort(t)
-		args = append(args, fmt.Sprintf("-%s.port=%d", part, port), fmt.Sprintf("-%s.port.grpc=%d", part, servers.FreePort(t)))
+		args = append(args, fmt.Sprintf("-%s.port=%d", part, port),
+			fmt.Sprintf("-%s.port.grpc=%d", part, servers.FreePort(t)))
 		endpoint = fmt.Sprint("127.0.0.1:", port)
 	}
 	cmd := exec.Command(weed, args...)

@@ -48,8 +48,8 @@ func (l *Load) Audit(t testing.TB, c *cluster.Cluster) {
 	}
 }
 
-// AuditRestored is like Audit for a keyspace that was restored from the bank's backups. It must have
-// every transfer that was acknowledged before point, and none that began after limit.
+// AuditRestored is like Audit for a keyspace that was restored from the bank's backups. It must
+// have every transfer that was acknowledged before point, and none that began after limit.
 func (l *Load) AuditRestored(t testing.TB, c *cluster.Cluster, keyspace string, point, limit time.Time) {
 	t.Helper()
 	s := read(t, c, keyspace)

@@ -116,7 +116,8 @@ func (s *Stream) Next() (*event.Event, error) {
 }
 
 // Raw returns the last event as the server sent it. It is valid until the next call of Next. For a
-// compressed transaction, it returns the whole payload with the first event and nil with the others.
+// compressed transaction, it returns the whole payload with the first event and nil with the
+// others.
 func (s *Stream) Raw() []byte { return s.raw }
 
 // read returns the next raw event, using the hub's shared connection when possible.

@@ -79,7 +79,8 @@ type Body interface{ body() }
 
 // Decoder decodes the payloads of one stream into events. It is not safe for concurrent use.
 type Decoder struct {
-	// KeepPartial returns partial JSON updates as Unknown events instead of failing with ErrPartial.
+	// KeepPartial returns partial JSON updates as Unknown events instead of failing with
+	// ErrPartial.
 	KeepPartial bool
 
 	format       Format
