@@ -119,7 +119,7 @@ func (p *planner) outOfRange(t int64) error {
 		inv := p.inventories[keyspace]
 		ranges, hint := p.Restorable(inv), p.missingSegment(inv)
 		if len(p.spec.GetKeyspaces()) == 0 && len(p.keyspaces) > 1 {
-			hint += "; select the other keyspaces to restore without it"
+			hint += "; to restore without it, name the other keyspaces in --keyspaces"
 		}
 		switch {
 		case len(ranges) == 0:

@@ -165,7 +165,9 @@ func TestUnfinishedTransactions(t *testing.T) {
 		// The disaster strikes before the participant's commit is archived.
 		f.destroy()
 		steps.truncate(t)
-		r, _ := restoreCluster(t, flavor, "file://"+dir)
+		// The copy has no backup of its own.
+		f.fails("up --detach --dir "+t.TempDir()+"/new --restore-from file://"+dir, "undecided", "--keyspaces")
+		r, _ := restoreCluster(t, flavor, "file://"+dir, "--keyspaces", bank.Keyspace)
 		r.expect(bank.Keyspace, "SELECT CONCAT(COUNT(*), ' ', (SELECT MAX(balance) FROM account)) FROM log", "2 1005")
 		for _, shard := range bank.Shards() {
 			if out := r.run("transaction list bank/" + shard); strings.Count(out, "\n") != 1 {
