@@ -21,7 +21,8 @@ type Activity struct {
 }
 
 // Clusters lists the clusters that have archived logs in a repository, oldest first.
-func Clusters(ctx context.Context, repo *storage.Repository) (out []Activity, _ error) {
+// It omits those in except.
+func Clusters(ctx context.Context, repo *storage.Repository, except ...string) (out []Activity, _ error) {
 	if err := repo.Check(ctx); err != nil {
 		return nil, err
 	}
@@ -30,7 +31,7 @@ func Clusters(ctx context.Context, repo *storage.Repository) (out []Activity, _ 
 		return nil, err
 	}
 	for _, id := range ids {
-		if id == storage.MarkerKey {
+		if id == storage.MarkerKey || slices.Contains(except, id) {
 			continue
 		}
 		a := Archive{Repo: repo, Cluster: id}

@@ -115,19 +115,20 @@ func (s *sourceFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&s.cluster, "cluster", "", "ID of the cluster in --from (default: the one that ran last)")
 }
 
-func (s *sourceFlags) open(ctx context.Context) (backup.Archive, error) {
+// open returns the archive of the cluster that ran at a time, or that ran last if at is nil.
+func (s *sourceFlags) open(ctx context.Context, at *timestamppb.Timestamp) (backup.Archive, error) {
 	repo, err := storage.Open(s.Config)
 	if err != nil {
 		return backup.Archive{}, usagef("%v", err)
 	}
-	return backup.OpenArchive(ctx, repo, s.cluster, nil)
+	return backup.OpenArchive(ctx, repo, s.cluster, at)
 }
 
 func (a *app) listBackups(
 	ctx context.Context, from sourceFlags, keyspace string,
 ) (*controlv1.ListBackupsResponse, error) {
 	if from.URL != "" {
-		archive, err := from.open(ctx)
+		archive, err := from.open(ctx, nil)
 		if err != nil {
 			return nil, err
 		}
@@ -197,6 +198,11 @@ func (a *app) printBackups(res *controlv1.ListBackupsResponse) error {
 		if k.Schedule != nil {
 			notes = append(notes, formatSchedule(k.GetKeyspace(), k.GetSchedule(), k.GetNextBackupAt()))
 		}
+	}
+	for _, c := range res.GetOtherClusters() {
+		notes = append(notes, fmt.Sprintf(
+			"cluster %s archived here from %s to %s; read it with --from URL --cluster %[1]s",
+			c.GetId(), formatTime(c.GetActive().GetFrom()), formatTime(c.GetActive().GetTo())))
 	}
 	err := a.printTable([]string{"BACKUP", "FINISHED", "SHARDS", "SIZE", "STORED", "VERIFIED"}, list)
 	fmt.Fprintln(a.Out)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -90,8 +91,8 @@ func (a *app) backupRestore() *cobra.Command {
 			}
 			if !opts.dryRun && spec.Into != nil {
 				if err := a.addLocalTablets(cmd, spec, res.GetPlan(), replicas); err != nil {
-					return fmt.Errorf("workflow %s is waiting for tablets, which could not be started: %w",
-						res.GetWorkflow().GetId(), localError(err))
+					return fmt.Errorf("workflow %s is waiting for tablets, which could not be started: %w; "+
+						"cancel it with `pelorus workflow cancel`", res.GetWorkflow().GetId(), localError(err))
 				}
 			}
 			return a.reportBackupWork(cmd, opts, res, res.GetWorkflow(), res.GetSteps(), "restore")
@@ -102,7 +103,7 @@ func (a *app) backupRestore() *cobra.Command {
 	f.register(cmd.Flags())
 	cmd.Flags().StringVar(&into, "into", "", "name of the keyspace to create")
 	cmd.Flags().BoolVar(&all, "all", false, "restore all keyspaces, users and routing rules into an empty cluster")
-	cmd.Flags().StringVar(&f.from, "from", "", "backup URL to read (default: the cluster's own)")
+	cmd.Flags().StringVar(&f.from, "from", "", "backup URL to read (default: this cluster's archive in its own storage)")
 	cmd.Flags().IntVar(&replicas, "replicas", -1,
 		"replicas per shard that are started in a local cluster; -1 means as many as the original has")
 	return cmd
@@ -151,7 +152,7 @@ func (a *app) backupFind() *cobra.Command {
 			var archive backup.Archive
 			if from.URL == "" {
 				res, err = call(cmd.Context(), a, a.control().Backups.FindTransactions, req)
-			} else if archive, err = from.open(cmd.Context()); err == nil {
+			} else if archive, err = from.open(cmd.Context(), cmp.Or(req.Until, req.Since)); err == nil {
 				res, err = backups.Find(cmd.Context(), archive, req)
 			}
 			if err != nil {

@@ -35,7 +35,7 @@ func (a *app) localCommand() *cobra.Command {
 			"and runs each Pelorus role as a\nseparate process. All data and logs are kept in one directory (--dir).",
 	}
 	cmd.AddCommand(a.upCommand("pelorus local up"), a.downCommand("pelorus local down"), a.psCommand(),
-		a.addShardsCommand(), a.addTabletCommand(),
+		a.addShardsCommand(), a.addTabletCommand(), a.removeKeyspaceCommand(),
 		a.restartCommand(), a.envCommand())
 	return cmd
 }
@@ -372,6 +372,24 @@ func (a *app) addShardsCommand() *cobra.Command {
 	}
 	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
 	cmd.Flags().IntVar(&replicas, "replicas", 2, "number of replicas per shard, in addition to the primary")
+	return cmd
+}
+
+func (a *app) removeKeyspaceCommand() *cobra.Command {
+	var dir string
+	var force bool
+	cmd := &cobra.Command{
+		Use: "remove-keyspace KEYSPACE", Short: "Delete a restored keyspace with its tablets and their data",
+		Example: "  pelorus local remove-keyspace commerce_old --force", Args: exactArgs("KEYSPACE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !force {
+				return usagef("this deletes the data of keyspace %s; confirm with --force", args[0])
+			}
+			return localError(devcluster.RemoveKeyspace(cmd.Context(), dir, args[0], a.Out))
+		},
+	}
+	cmd.Flags().StringVar(&dir, "dir", defaultDir, "directory of the local cluster")
+	cmd.Flags().BoolVar(&force, "force", false, "confirm the deletion (the keyspace's data is lost)")
 	return cmd
 }
 

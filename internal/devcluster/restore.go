@@ -182,13 +182,16 @@ func (st *starter) beginRestore(
 	return res.Msg.GetWorkflow(), st.d.save()
 }
 
+// busyTimeout is how long a restore waits for another command that is changing the cluster.
+const busyTimeout = 5 * time.Minute
+
 // AddRestoreTablets starts empty tablets for the shards of a keyspace that a restore is about to
 // create. A negative replicas selects the number that the keyspace original has. It keeps tablets
 // that an earlier attempt has added.
 func AddRestoreTablets(
 	ctx context.Context, dir, original, keyspace string, shards []string, replicas int, w io.Writer,
 ) error {
-	return withCluster(ctx, dir, w, func(st *starter) error {
+	add := func(st *starter) error {
 		s := st.d.state
 		for _, k := range s.Spec.Keyspaces {
 			if k.Name == original && replicas < 0 {
@@ -209,5 +212,14 @@ func AddRestoreTablets(
 			}
 		}
 		return st.startNew(ctx, before)
+	}
+	// The workflow already waits for the tablets, so wait for another command instead of failing.
+	giveUp := time.Now().Add(busyTimeout)
+	return retry.Poll(ctx, time.Second, func() (bool, error) {
+		err := withCluster(ctx, dir, w, add)
+		if errors.Is(err, ErrBusy) && time.Now().Before(giveUp) {
+			return false, nil
+		}
+		return true, err
 	})
 }

@@ -76,10 +76,13 @@ func (x *ListBackupsRequest) GetKeyspace() string {
 type ListBackupsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// url is the storage location. It is absent if backups are not configured.
-	Url           *string            `protobuf:"bytes,1,opt,name=url" json:"url,omitempty"`
-	Encrypted     *bool              `protobuf:"varint,2,opt,name=encrypted" json:"encrypted,omitempty"`
-	Cluster       *string            `protobuf:"bytes,3,opt,name=cluster" json:"cluster,omitempty"`
-	Keyspaces     []*KeyspaceBackups `protobuf:"bytes,4,rep,name=keyspaces" json:"keyspaces,omitempty"`
+	Url       *string            `protobuf:"bytes,1,opt,name=url" json:"url,omitempty"`
+	Encrypted *bool              `protobuf:"varint,2,opt,name=encrypted" json:"encrypted,omitempty"`
+	Cluster   *string            `protobuf:"bytes,3,opt,name=cluster" json:"cluster,omitempty"`
+	Keyspaces []*KeyspaceBackups `protobuf:"bytes,4,rep,name=keyspaces" json:"keyspaces,omitempty"`
+	// other_clusters have archives in the same storage, such as the cluster that this one was
+	// restored from.
+	OtherClusters []*ArchivedCluster `protobuf:"bytes,5,rep,name=other_clusters,json=otherClusters" json:"other_clusters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -142,6 +145,66 @@ func (x *ListBackupsResponse) GetKeyspaces() []*KeyspaceBackups {
 	return nil
 }
 
+func (x *ListBackupsResponse) GetOtherClusters() []*ArchivedCluster {
+	if x != nil {
+		return x.OtherClusters
+	}
+	return nil
+}
+
+// ArchivedCluster is a cluster that has written to a storage.
+type ArchivedCluster struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            *string                `protobuf:"bytes,1,opt,name=id" json:"id,omitempty"`
+	Active        *TimeRange             `protobuf:"bytes,2,opt,name=active" json:"active,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArchivedCluster) Reset() {
+	*x = ArchivedCluster{}
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArchivedCluster) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArchivedCluster) ProtoMessage() {}
+
+func (x *ArchivedCluster) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArchivedCluster.ProtoReflect.Descriptor instead.
+func (*ArchivedCluster) Descriptor() ([]byte, []int) {
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *ArchivedCluster) GetId() string {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return ""
+}
+
+func (x *ArchivedCluster) GetActive() *TimeRange {
+	if x != nil {
+		return x.Active
+	}
+	return nil
+}
+
 // KeyspaceBackups is the backup state of one keyspace.
 type KeyspaceBackups struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -159,7 +222,7 @@ type KeyspaceBackups struct {
 
 func (x *KeyspaceBackups) Reset() {
 	*x = KeyspaceBackups{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[2]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -171,7 +234,7 @@ func (x *KeyspaceBackups) String() string {
 func (*KeyspaceBackups) ProtoMessage() {}
 
 func (x *KeyspaceBackups) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[2]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -184,7 +247,7 @@ func (x *KeyspaceBackups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyspaceBackups.ProtoReflect.Descriptor instead.
 func (*KeyspaceBackups) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{2}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *KeyspaceBackups) GetKeyspace() string {
@@ -244,7 +307,7 @@ type Backup struct {
 
 func (x *Backup) Reset() {
 	*x = Backup{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[3]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -256,7 +319,7 @@ func (x *Backup) String() string {
 func (*Backup) ProtoMessage() {}
 
 func (x *Backup) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[3]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -269,7 +332,7 @@ func (x *Backup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backup.ProtoReflect.Descriptor instead.
 func (*Backup) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{3}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Backup) GetManifest() *backupv1.Manifest {
@@ -311,7 +374,7 @@ type TimeRange struct {
 
 func (x *TimeRange) Reset() {
 	*x = TimeRange{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -323,7 +386,7 @@ func (x *TimeRange) String() string {
 func (*TimeRange) ProtoMessage() {}
 
 func (x *TimeRange) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[4]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -336,7 +399,7 @@ func (x *TimeRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TimeRange.ProtoReflect.Descriptor instead.
 func (*TimeRange) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{4}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *TimeRange) GetFrom() *timestamppb.Timestamp {
@@ -367,7 +430,7 @@ type ShardArchive struct {
 
 func (x *ShardArchive) Reset() {
 	*x = ShardArchive{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -379,7 +442,7 @@ func (x *ShardArchive) String() string {
 func (*ShardArchive) ProtoMessage() {}
 
 func (x *ShardArchive) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[5]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -392,7 +455,7 @@ func (x *ShardArchive) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardArchive.ProtoReflect.Descriptor instead.
 func (*ShardArchive) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{5}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ShardArchive) GetShard() string {
@@ -429,7 +492,7 @@ type CreateBackupRequest struct {
 
 func (x *CreateBackupRequest) Reset() {
 	*x = CreateBackupRequest{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -441,7 +504,7 @@ func (x *CreateBackupRequest) String() string {
 func (*CreateBackupRequest) ProtoMessage() {}
 
 func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[6]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -454,7 +517,7 @@ func (x *CreateBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupRequest.ProtoReflect.Descriptor instead.
 func (*CreateBackupRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{6}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CreateBackupRequest) GetKeyspace() string {
@@ -497,7 +560,7 @@ type CreateBackupResponse struct {
 
 func (x *CreateBackupResponse) Reset() {
 	*x = CreateBackupResponse{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -509,7 +572,7 @@ func (x *CreateBackupResponse) String() string {
 func (*CreateBackupResponse) ProtoMessage() {}
 
 func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[7]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -522,7 +585,7 @@ func (x *CreateBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateBackupResponse.ProtoReflect.Descriptor instead.
 func (*CreateBackupResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{7}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CreateBackupResponse) GetWorkflow() *workflowv1.Workflow {
@@ -558,7 +621,7 @@ type VerifyBackupRequest struct {
 
 func (x *VerifyBackupRequest) Reset() {
 	*x = VerifyBackupRequest{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -570,7 +633,7 @@ func (x *VerifyBackupRequest) String() string {
 func (*VerifyBackupRequest) ProtoMessage() {}
 
 func (x *VerifyBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[8]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -583,7 +646,7 @@ func (x *VerifyBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupRequest.ProtoReflect.Descriptor instead.
 func (*VerifyBackupRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{8}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *VerifyBackupRequest) GetSpec() *backupv1.VerifySpec {
@@ -617,7 +680,7 @@ type VerifyBackupResponse struct {
 
 func (x *VerifyBackupResponse) Reset() {
 	*x = VerifyBackupResponse{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -629,7 +692,7 @@ func (x *VerifyBackupResponse) String() string {
 func (*VerifyBackupResponse) ProtoMessage() {}
 
 func (x *VerifyBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[9]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -642,7 +705,7 @@ func (x *VerifyBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyBackupResponse.ProtoReflect.Descriptor instead.
 func (*VerifyBackupResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{9}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *VerifyBackupResponse) GetWorkflow() *workflowv1.Workflow {
@@ -671,7 +734,7 @@ type PruneBackupsRequest struct {
 
 func (x *PruneBackupsRequest) Reset() {
 	*x = PruneBackupsRequest{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -683,7 +746,7 @@ func (x *PruneBackupsRequest) String() string {
 func (*PruneBackupsRequest) ProtoMessage() {}
 
 func (x *PruneBackupsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[10]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -696,7 +759,7 @@ func (x *PruneBackupsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneBackupsRequest.ProtoReflect.Descriptor instead.
 func (*PruneBackupsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{10}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PruneBackupsRequest) GetSpec() *backupv1.PruneSpec {
@@ -730,7 +793,7 @@ type PruneBackupsResponse struct {
 
 func (x *PruneBackupsResponse) Reset() {
 	*x = PruneBackupsResponse{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -742,7 +805,7 @@ func (x *PruneBackupsResponse) String() string {
 func (*PruneBackupsResponse) ProtoMessage() {}
 
 func (x *PruneBackupsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[11]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -755,7 +818,7 @@ func (x *PruneBackupsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PruneBackupsResponse.ProtoReflect.Descriptor instead.
 func (*PruneBackupsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{11}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PruneBackupsResponse) GetWorkflow() *workflowv1.Workflow {
@@ -783,7 +846,7 @@ type RestoreBackupRequest struct {
 
 func (x *RestoreBackupRequest) Reset() {
 	*x = RestoreBackupRequest{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -795,7 +858,7 @@ func (x *RestoreBackupRequest) String() string {
 func (*RestoreBackupRequest) ProtoMessage() {}
 
 func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[12]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -808,7 +871,7 @@ func (x *RestoreBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupRequest.ProtoReflect.Descriptor instead.
 func (*RestoreBackupRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RestoreBackupRequest) GetSpec() *backupv1.RestoreSpec {
@@ -843,7 +906,7 @@ type RestoreBackupResponse struct {
 
 func (x *RestoreBackupResponse) Reset() {
 	*x = RestoreBackupResponse{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -855,7 +918,7 @@ func (x *RestoreBackupResponse) String() string {
 func (*RestoreBackupResponse) ProtoMessage() {}
 
 func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[13]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -868,7 +931,7 @@ func (x *RestoreBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreBackupResponse.ProtoReflect.Descriptor instead.
 func (*RestoreBackupResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *RestoreBackupResponse) GetWorkflow() *workflowv1.Workflow {
@@ -904,7 +967,7 @@ type SetBackupScheduleRequest struct {
 
 func (x *SetBackupScheduleRequest) Reset() {
 	*x = SetBackupScheduleRequest{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -916,7 +979,7 @@ func (x *SetBackupScheduleRequest) String() string {
 func (*SetBackupScheduleRequest) ProtoMessage() {}
 
 func (x *SetBackupScheduleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[14]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -929,7 +992,7 @@ func (x *SetBackupScheduleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBackupScheduleRequest.ProtoReflect.Descriptor instead.
 func (*SetBackupScheduleRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{14}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SetBackupScheduleRequest) GetKeyspace() string {
@@ -962,7 +1025,7 @@ type SetBackupScheduleResponse struct {
 
 func (x *SetBackupScheduleResponse) Reset() {
 	*x = SetBackupScheduleResponse{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -974,7 +1037,7 @@ func (x *SetBackupScheduleResponse) String() string {
 func (*SetBackupScheduleResponse) ProtoMessage() {}
 
 func (x *SetBackupScheduleResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[15]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -987,7 +1050,7 @@ func (x *SetBackupScheduleResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetBackupScheduleResponse.ProtoReflect.Descriptor instead.
 func (*SetBackupScheduleResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{15}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SetBackupScheduleResponse) GetNextBackupAt() *timestamppb.Timestamp {
@@ -1012,7 +1075,7 @@ type FindTransactionsRequest struct {
 
 func (x *FindTransactionsRequest) Reset() {
 	*x = FindTransactionsRequest{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1024,7 +1087,7 @@ func (x *FindTransactionsRequest) String() string {
 func (*FindTransactionsRequest) ProtoMessage() {}
 
 func (x *FindTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[16]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1037,7 +1100,7 @@ func (x *FindTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*FindTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{16}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *FindTransactionsRequest) GetKeyspace() string {
@@ -1085,7 +1148,7 @@ type FindTransactionsResponse struct {
 
 func (x *FindTransactionsResponse) Reset() {
 	*x = FindTransactionsResponse{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1097,7 +1160,7 @@ func (x *FindTransactionsResponse) String() string {
 func (*FindTransactionsResponse) ProtoMessage() {}
 
 func (x *FindTransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[17]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1110,7 +1173,7 @@ func (x *FindTransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindTransactionsResponse.ProtoReflect.Descriptor instead.
 func (*FindTransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{17}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *FindTransactionsResponse) GetTransactions() []*FoundTransaction {
@@ -1133,7 +1196,7 @@ type FoundTransaction struct {
 
 func (x *FoundTransaction) Reset() {
 	*x = FoundTransaction{}
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1145,7 +1208,7 @@ func (x *FoundTransaction) String() string {
 func (*FoundTransaction) ProtoMessage() {}
 
 func (x *FoundTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_control_v1_backup_proto_msgTypes[18]
+	mi := &file_pelorus_control_v1_backup_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1158,7 +1221,7 @@ func (x *FoundTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundTransaction.ProtoReflect.Descriptor instead.
 func (*FoundTransaction) Descriptor() ([]byte, []int) {
-	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_control_v1_backup_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *FoundTransaction) GetTime() *timestamppb.Timestamp {
@@ -1195,12 +1258,16 @@ const file_pelorus_control_v1_backup_proto_rawDesc = "" +
 	"\n" +
 	"\x1fpelorus/control/v1/backup.proto\x12\x12pelorus.control.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x1epelorus/backup/v1/backup.proto\x1a pelorus/control/v1/control.proto\x1a\x1apelorus/topo/v1/topo.proto\x1a\"pelorus/workflow/v1/workflow.proto\"0\n" +
 	"\x12ListBackupsRequest\x12\x1a\n" +
-	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xa2\x01\n" +
+	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\"\xee\x01\n" +
 	"\x13ListBackupsResponse\x12\x10\n" +
 	"\x03url\x18\x01 \x01(\tR\x03url\x12\x1c\n" +
 	"\tencrypted\x18\x02 \x01(\bR\tencrypted\x12\x18\n" +
 	"\acluster\x18\x03 \x01(\tR\acluster\x12A\n" +
-	"\tkeyspaces\x18\x04 \x03(\v2#.pelorus.control.v1.KeyspaceBackupsR\tkeyspaces\"\xdf\x02\n" +
+	"\tkeyspaces\x18\x04 \x03(\v2#.pelorus.control.v1.KeyspaceBackupsR\tkeyspaces\x12J\n" +
+	"\x0eother_clusters\x18\x05 \x03(\v2#.pelorus.control.v1.ArchivedClusterR\rotherClusters\"X\n" +
+	"\x0fArchivedCluster\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x125\n" +
+	"\x06active\x18\x02 \x01(\v2\x1d.pelorus.control.v1.TimeRangeR\x06active\"\xdf\x02\n" +
 	"\x0fKeyspaceBackups\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x124\n" +
 	"\abackups\x18\x02 \x03(\v2\x1a.pelorus.control.v1.BackupR\abackups\x12=\n" +
@@ -1293,88 +1360,91 @@ func file_pelorus_control_v1_backup_proto_rawDescGZIP() []byte {
 	return file_pelorus_control_v1_backup_proto_rawDescData
 }
 
-var file_pelorus_control_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_pelorus_control_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
 var file_pelorus_control_v1_backup_proto_goTypes = []any{
 	(*ListBackupsRequest)(nil),        // 0: pelorus.control.v1.ListBackupsRequest
 	(*ListBackupsResponse)(nil),       // 1: pelorus.control.v1.ListBackupsResponse
-	(*KeyspaceBackups)(nil),           // 2: pelorus.control.v1.KeyspaceBackups
-	(*Backup)(nil),                    // 3: pelorus.control.v1.Backup
-	(*TimeRange)(nil),                 // 4: pelorus.control.v1.TimeRange
-	(*ShardArchive)(nil),              // 5: pelorus.control.v1.ShardArchive
-	(*CreateBackupRequest)(nil),       // 6: pelorus.control.v1.CreateBackupRequest
-	(*CreateBackupResponse)(nil),      // 7: pelorus.control.v1.CreateBackupResponse
-	(*VerifyBackupRequest)(nil),       // 8: pelorus.control.v1.VerifyBackupRequest
-	(*VerifyBackupResponse)(nil),      // 9: pelorus.control.v1.VerifyBackupResponse
-	(*PruneBackupsRequest)(nil),       // 10: pelorus.control.v1.PruneBackupsRequest
-	(*PruneBackupsResponse)(nil),      // 11: pelorus.control.v1.PruneBackupsResponse
-	(*RestoreBackupRequest)(nil),      // 12: pelorus.control.v1.RestoreBackupRequest
-	(*RestoreBackupResponse)(nil),     // 13: pelorus.control.v1.RestoreBackupResponse
-	(*SetBackupScheduleRequest)(nil),  // 14: pelorus.control.v1.SetBackupScheduleRequest
-	(*SetBackupScheduleResponse)(nil), // 15: pelorus.control.v1.SetBackupScheduleResponse
-	(*FindTransactionsRequest)(nil),   // 16: pelorus.control.v1.FindTransactionsRequest
-	(*FindTransactionsResponse)(nil),  // 17: pelorus.control.v1.FindTransactionsResponse
-	(*FoundTransaction)(nil),          // 18: pelorus.control.v1.FoundTransaction
-	(*topov1.BackupSchedule)(nil),     // 19: pelorus.topo.v1.BackupSchedule
-	(*timestamppb.Timestamp)(nil),     // 20: google.protobuf.Timestamp
-	(*backupv1.Manifest)(nil),         // 21: pelorus.backup.v1.Manifest
-	(*backupv1.Verification)(nil),     // 22: pelorus.backup.v1.Verification
-	(*durationpb.Duration)(nil),       // 23: google.protobuf.Duration
-	(*workflowv1.Workflow)(nil),       // 24: pelorus.workflow.v1.Workflow
-	(*Step)(nil),                      // 25: pelorus.control.v1.Step
-	(*backupv1.VerifySpec)(nil),       // 26: pelorus.backup.v1.VerifySpec
-	(*backupv1.PruneSpec)(nil),        // 27: pelorus.backup.v1.PruneSpec
-	(*backupv1.RestoreSpec)(nil),      // 28: pelorus.backup.v1.RestoreSpec
-	(*backupv1.Plan)(nil),             // 29: pelorus.backup.v1.Plan
+	(*ArchivedCluster)(nil),           // 2: pelorus.control.v1.ArchivedCluster
+	(*KeyspaceBackups)(nil),           // 3: pelorus.control.v1.KeyspaceBackups
+	(*Backup)(nil),                    // 4: pelorus.control.v1.Backup
+	(*TimeRange)(nil),                 // 5: pelorus.control.v1.TimeRange
+	(*ShardArchive)(nil),              // 6: pelorus.control.v1.ShardArchive
+	(*CreateBackupRequest)(nil),       // 7: pelorus.control.v1.CreateBackupRequest
+	(*CreateBackupResponse)(nil),      // 8: pelorus.control.v1.CreateBackupResponse
+	(*VerifyBackupRequest)(nil),       // 9: pelorus.control.v1.VerifyBackupRequest
+	(*VerifyBackupResponse)(nil),      // 10: pelorus.control.v1.VerifyBackupResponse
+	(*PruneBackupsRequest)(nil),       // 11: pelorus.control.v1.PruneBackupsRequest
+	(*PruneBackupsResponse)(nil),      // 12: pelorus.control.v1.PruneBackupsResponse
+	(*RestoreBackupRequest)(nil),      // 13: pelorus.control.v1.RestoreBackupRequest
+	(*RestoreBackupResponse)(nil),     // 14: pelorus.control.v1.RestoreBackupResponse
+	(*SetBackupScheduleRequest)(nil),  // 15: pelorus.control.v1.SetBackupScheduleRequest
+	(*SetBackupScheduleResponse)(nil), // 16: pelorus.control.v1.SetBackupScheduleResponse
+	(*FindTransactionsRequest)(nil),   // 17: pelorus.control.v1.FindTransactionsRequest
+	(*FindTransactionsResponse)(nil),  // 18: pelorus.control.v1.FindTransactionsResponse
+	(*FoundTransaction)(nil),          // 19: pelorus.control.v1.FoundTransaction
+	(*topov1.BackupSchedule)(nil),     // 20: pelorus.topo.v1.BackupSchedule
+	(*timestamppb.Timestamp)(nil),     // 21: google.protobuf.Timestamp
+	(*backupv1.Manifest)(nil),         // 22: pelorus.backup.v1.Manifest
+	(*backupv1.Verification)(nil),     // 23: pelorus.backup.v1.Verification
+	(*durationpb.Duration)(nil),       // 24: google.protobuf.Duration
+	(*workflowv1.Workflow)(nil),       // 25: pelorus.workflow.v1.Workflow
+	(*Step)(nil),                      // 26: pelorus.control.v1.Step
+	(*backupv1.VerifySpec)(nil),       // 27: pelorus.backup.v1.VerifySpec
+	(*backupv1.PruneSpec)(nil),        // 28: pelorus.backup.v1.PruneSpec
+	(*backupv1.RestoreSpec)(nil),      // 29: pelorus.backup.v1.RestoreSpec
+	(*backupv1.Plan)(nil),             // 30: pelorus.backup.v1.Plan
 }
 var file_pelorus_control_v1_backup_proto_depIdxs = []int32{
-	2,  // 0: pelorus.control.v1.ListBackupsResponse.keyspaces:type_name -> pelorus.control.v1.KeyspaceBackups
-	3,  // 1: pelorus.control.v1.KeyspaceBackups.backups:type_name -> pelorus.control.v1.Backup
-	4,  // 2: pelorus.control.v1.KeyspaceBackups.restorable:type_name -> pelorus.control.v1.TimeRange
-	19, // 3: pelorus.control.v1.KeyspaceBackups.schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	20, // 4: pelorus.control.v1.KeyspaceBackups.next_backup_at:type_name -> google.protobuf.Timestamp
-	5,  // 5: pelorus.control.v1.KeyspaceBackups.archives:type_name -> pelorus.control.v1.ShardArchive
-	21, // 6: pelorus.control.v1.Backup.manifest:type_name -> pelorus.backup.v1.Manifest
-	22, // 7: pelorus.control.v1.Backup.verification:type_name -> pelorus.backup.v1.Verification
-	20, // 8: pelorus.control.v1.TimeRange.from:type_name -> google.protobuf.Timestamp
-	20, // 9: pelorus.control.v1.TimeRange.to:type_name -> google.protobuf.Timestamp
-	23, // 10: pelorus.control.v1.ShardArchive.lag:type_name -> google.protobuf.Duration
-	24, // 11: pelorus.control.v1.CreateBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	25, // 12: pelorus.control.v1.CreateBackupResponse.steps:type_name -> pelorus.control.v1.Step
-	26, // 13: pelorus.control.v1.VerifyBackupRequest.spec:type_name -> pelorus.backup.v1.VerifySpec
-	24, // 14: pelorus.control.v1.VerifyBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	25, // 15: pelorus.control.v1.VerifyBackupResponse.steps:type_name -> pelorus.control.v1.Step
-	27, // 16: pelorus.control.v1.PruneBackupsRequest.spec:type_name -> pelorus.backup.v1.PruneSpec
-	24, // 17: pelorus.control.v1.PruneBackupsResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	25, // 18: pelorus.control.v1.PruneBackupsResponse.steps:type_name -> pelorus.control.v1.Step
-	28, // 19: pelorus.control.v1.RestoreBackupRequest.spec:type_name -> pelorus.backup.v1.RestoreSpec
-	24, // 20: pelorus.control.v1.RestoreBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
-	25, // 21: pelorus.control.v1.RestoreBackupResponse.steps:type_name -> pelorus.control.v1.Step
-	29, // 22: pelorus.control.v1.RestoreBackupResponse.plan:type_name -> pelorus.backup.v1.Plan
-	19, // 23: pelorus.control.v1.SetBackupScheduleRequest.schedule:type_name -> pelorus.topo.v1.BackupSchedule
-	20, // 24: pelorus.control.v1.SetBackupScheduleResponse.next_backup_at:type_name -> google.protobuf.Timestamp
-	20, // 25: pelorus.control.v1.FindTransactionsRequest.since:type_name -> google.protobuf.Timestamp
-	20, // 26: pelorus.control.v1.FindTransactionsRequest.until:type_name -> google.protobuf.Timestamp
-	18, // 27: pelorus.control.v1.FindTransactionsResponse.transactions:type_name -> pelorus.control.v1.FoundTransaction
-	20, // 28: pelorus.control.v1.FoundTransaction.time:type_name -> google.protobuf.Timestamp
-	0,  // 29: pelorus.control.v1.BackupService.ListBackups:input_type -> pelorus.control.v1.ListBackupsRequest
-	6,  // 30: pelorus.control.v1.BackupService.CreateBackup:input_type -> pelorus.control.v1.CreateBackupRequest
-	8,  // 31: pelorus.control.v1.BackupService.VerifyBackup:input_type -> pelorus.control.v1.VerifyBackupRequest
-	10, // 32: pelorus.control.v1.BackupService.PruneBackups:input_type -> pelorus.control.v1.PruneBackupsRequest
-	12, // 33: pelorus.control.v1.BackupService.RestoreBackup:input_type -> pelorus.control.v1.RestoreBackupRequest
-	14, // 34: pelorus.control.v1.BackupService.SetBackupSchedule:input_type -> pelorus.control.v1.SetBackupScheduleRequest
-	16, // 35: pelorus.control.v1.BackupService.FindTransactions:input_type -> pelorus.control.v1.FindTransactionsRequest
-	1,  // 36: pelorus.control.v1.BackupService.ListBackups:output_type -> pelorus.control.v1.ListBackupsResponse
-	7,  // 37: pelorus.control.v1.BackupService.CreateBackup:output_type -> pelorus.control.v1.CreateBackupResponse
-	9,  // 38: pelorus.control.v1.BackupService.VerifyBackup:output_type -> pelorus.control.v1.VerifyBackupResponse
-	11, // 39: pelorus.control.v1.BackupService.PruneBackups:output_type -> pelorus.control.v1.PruneBackupsResponse
-	13, // 40: pelorus.control.v1.BackupService.RestoreBackup:output_type -> pelorus.control.v1.RestoreBackupResponse
-	15, // 41: pelorus.control.v1.BackupService.SetBackupSchedule:output_type -> pelorus.control.v1.SetBackupScheduleResponse
-	17, // 42: pelorus.control.v1.BackupService.FindTransactions:output_type -> pelorus.control.v1.FindTransactionsResponse
-	36, // [36:43] is the sub-list for method output_type
-	29, // [29:36] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	3,  // 0: pelorus.control.v1.ListBackupsResponse.keyspaces:type_name -> pelorus.control.v1.KeyspaceBackups
+	2,  // 1: pelorus.control.v1.ListBackupsResponse.other_clusters:type_name -> pelorus.control.v1.ArchivedCluster
+	5,  // 2: pelorus.control.v1.ArchivedCluster.active:type_name -> pelorus.control.v1.TimeRange
+	4,  // 3: pelorus.control.v1.KeyspaceBackups.backups:type_name -> pelorus.control.v1.Backup
+	5,  // 4: pelorus.control.v1.KeyspaceBackups.restorable:type_name -> pelorus.control.v1.TimeRange
+	20, // 5: pelorus.control.v1.KeyspaceBackups.schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	21, // 6: pelorus.control.v1.KeyspaceBackups.next_backup_at:type_name -> google.protobuf.Timestamp
+	6,  // 7: pelorus.control.v1.KeyspaceBackups.archives:type_name -> pelorus.control.v1.ShardArchive
+	22, // 8: pelorus.control.v1.Backup.manifest:type_name -> pelorus.backup.v1.Manifest
+	23, // 9: pelorus.control.v1.Backup.verification:type_name -> pelorus.backup.v1.Verification
+	21, // 10: pelorus.control.v1.TimeRange.from:type_name -> google.protobuf.Timestamp
+	21, // 11: pelorus.control.v1.TimeRange.to:type_name -> google.protobuf.Timestamp
+	24, // 12: pelorus.control.v1.ShardArchive.lag:type_name -> google.protobuf.Duration
+	25, // 13: pelorus.control.v1.CreateBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	26, // 14: pelorus.control.v1.CreateBackupResponse.steps:type_name -> pelorus.control.v1.Step
+	27, // 15: pelorus.control.v1.VerifyBackupRequest.spec:type_name -> pelorus.backup.v1.VerifySpec
+	25, // 16: pelorus.control.v1.VerifyBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	26, // 17: pelorus.control.v1.VerifyBackupResponse.steps:type_name -> pelorus.control.v1.Step
+	28, // 18: pelorus.control.v1.PruneBackupsRequest.spec:type_name -> pelorus.backup.v1.PruneSpec
+	25, // 19: pelorus.control.v1.PruneBackupsResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	26, // 20: pelorus.control.v1.PruneBackupsResponse.steps:type_name -> pelorus.control.v1.Step
+	29, // 21: pelorus.control.v1.RestoreBackupRequest.spec:type_name -> pelorus.backup.v1.RestoreSpec
+	25, // 22: pelorus.control.v1.RestoreBackupResponse.workflow:type_name -> pelorus.workflow.v1.Workflow
+	26, // 23: pelorus.control.v1.RestoreBackupResponse.steps:type_name -> pelorus.control.v1.Step
+	30, // 24: pelorus.control.v1.RestoreBackupResponse.plan:type_name -> pelorus.backup.v1.Plan
+	20, // 25: pelorus.control.v1.SetBackupScheduleRequest.schedule:type_name -> pelorus.topo.v1.BackupSchedule
+	21, // 26: pelorus.control.v1.SetBackupScheduleResponse.next_backup_at:type_name -> google.protobuf.Timestamp
+	21, // 27: pelorus.control.v1.FindTransactionsRequest.since:type_name -> google.protobuf.Timestamp
+	21, // 28: pelorus.control.v1.FindTransactionsRequest.until:type_name -> google.protobuf.Timestamp
+	19, // 29: pelorus.control.v1.FindTransactionsResponse.transactions:type_name -> pelorus.control.v1.FoundTransaction
+	21, // 30: pelorus.control.v1.FoundTransaction.time:type_name -> google.protobuf.Timestamp
+	0,  // 31: pelorus.control.v1.BackupService.ListBackups:input_type -> pelorus.control.v1.ListBackupsRequest
+	7,  // 32: pelorus.control.v1.BackupService.CreateBackup:input_type -> pelorus.control.v1.CreateBackupRequest
+	9,  // 33: pelorus.control.v1.BackupService.VerifyBackup:input_type -> pelorus.control.v1.VerifyBackupRequest
+	11, // 34: pelorus.control.v1.BackupService.PruneBackups:input_type -> pelorus.control.v1.PruneBackupsRequest
+	13, // 35: pelorus.control.v1.BackupService.RestoreBackup:input_type -> pelorus.control.v1.RestoreBackupRequest
+	15, // 36: pelorus.control.v1.BackupService.SetBackupSchedule:input_type -> pelorus.control.v1.SetBackupScheduleRequest
+	17, // 37: pelorus.control.v1.BackupService.FindTransactions:input_type -> pelorus.control.v1.FindTransactionsRequest
+	1,  // 38: pelorus.control.v1.BackupService.ListBackups:output_type -> pelorus.control.v1.ListBackupsResponse
+	8,  // 39: pelorus.control.v1.BackupService.CreateBackup:output_type -> pelorus.control.v1.CreateBackupResponse
+	10, // 40: pelorus.control.v1.BackupService.VerifyBackup:output_type -> pelorus.control.v1.VerifyBackupResponse
+	12, // 41: pelorus.control.v1.BackupService.PruneBackups:output_type -> pelorus.control.v1.PruneBackupsResponse
+	14, // 42: pelorus.control.v1.BackupService.RestoreBackup:output_type -> pelorus.control.v1.RestoreBackupResponse
+	16, // 43: pelorus.control.v1.BackupService.SetBackupSchedule:output_type -> pelorus.control.v1.SetBackupScheduleResponse
+	18, // 44: pelorus.control.v1.BackupService.FindTransactions:output_type -> pelorus.control.v1.FindTransactionsResponse
+	38, // [38:45] is the sub-list for method output_type
+	31, // [31:38] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_control_v1_backup_proto_init() }
@@ -1389,7 +1459,7 @@ func file_pelorus_control_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_control_v1_backup_proto_rawDesc), len(file_pelorus_control_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   20,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

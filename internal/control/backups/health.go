@@ -99,6 +99,11 @@ func (m *Manager) Check(ctx context.Context, f *doctor.Findings, only string) {
 			checkBackups(f, view.Record, s)
 		}
 	}
+	if m.repo != nil && !m.repo.Encrypted() {
+		f.Add(doctor.Warning, "backup_not_encrypted", "cluster",
+			"readers of the backup storage can see all rows, password hashes and MySQL's replication password",
+			"restrict access to the storage, or start a new one with --backup-key-file")
+	}
 	if storageErr != nil {
 		f.Add(doctor.Failure, "backup_storage_unavailable", "cluster", storageErr.Error(),
 			"repair the storage; servers keep their binlogs until they are archived")

@@ -107,6 +107,16 @@ func (r *restore) finishTransactions(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		// Users have other accounts in a renamed keyspace, and the transactions may fire triggers.
+		if r.keyspaces()[keyspace] != keyspace {
+			res, err := r.Agents.Agent(t).ReassignDefiners(ctx, connect.NewRequest(&tabletv1.ReassignDefinersRequest{}))
+			if err != nil {
+				return err
+			}
+			if n := len(res.Msg.GetObjects()); n > 0 {
+				r.work.Note(keyspace+"/"+shard, fmt.Sprintf("%d stored objects now run as the keyspace's owner", n))
+			}
+		}
 		res, err := r.Agents.Backups(t).FinishRestore(ctx, connect.NewRequest(&tabletv1.FinishRestoreRequest{}))
 		if err == nil && res.Msg.GetCommitted() > 0 {
 			r.work.Note(keyspace+"/"+shard, fmt.Sprintf("committed %d transactions", res.Msg.GetCommitted()))

@@ -45,6 +45,14 @@ func List(ctx context.Context, a backup.Archive, only string, extra ...string) (
 	if err := a.Repo.Check(ctx); err != nil {
 		return nil, err
 	}
+	others, _ := backup.Clusters(ctx, a.Repo, a.Cluster) // damage there must not hide this archive
+	for _, c := range others {
+		res.OtherClusters = append(res.OtherClusters, &controlv1.ArchivedCluster{
+			Id: &c.Cluster, Active: &controlv1.TimeRange{
+				From: timestamppb.New(time.UnixMicro(c.Range.From)), To: timestamppb.New(time.UnixMicro(c.Range.To)),
+			},
+		})
+	}
 	catalog, err := a.Catalog(ctx)
 	if err != nil {
 		return nil, err
@@ -378,6 +386,10 @@ func (m *Manager) RestoreBackup(
 	}
 	plan, err := a.Plan(ctx, spec)
 	if err != nil {
+		others, _ := backup.Clusters(ctx, a.Repo, a.Cluster) // only a hint
+		for _, c := range others {
+			err = fmt.Errorf("%w; --cluster %s reads the archive of another cluster (%s)", err, c.Cluster, c.Range)
+		}
 		return nil, err
 	}
 	data, err := proto.Marshal(plan)

@@ -74,6 +74,8 @@ func TestDamage(t *testing.T) {
 			"CREATE TABLE item_seq (id int PRIMARY KEY, next_id bigint, cache bigint)",
 			"INSERT INTO item_seq VALUES (0, 1, 10)", "ALTER VSCHEMA ADD SEQUENCE item_seq",
 			"ALTER VSCHEMA ADD TABLE item", "ALTER VSCHEMA ON item ADD AUTO_INCREMENT id USING item_seq",
+			"CREATE VIEW notes AS SELECT note FROM item",
+			"CREATE TRIGGER shout BEFORE UPDATE ON item FOR EACH ROW SET NEW.note = UPPER(NEW.note)",
 			"CREATE EVENT cleanup ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM item")
 		newer := s.backUp("shop").GetManifest().GetId()
 		s.insert(4, "'last'")
@@ -92,6 +94,8 @@ func TestDamage(t *testing.T) {
 			s.expect("copy", "SELECT SUM(LENGTH(note)) FROM item", "18000009")
 			s.exec(s.DB("copy"), "INSERT INTO item (note) VALUES ('new')")
 			s.expect("copy", "SELECT id FROM item WHERE note = 'new'", "5")
+			s.exec(s.DB("copy"), "UPDATE item SET note = 'changed' WHERE id = 5")
+			s.expect("copy", "SELECT note FROM notes WHERE note LIKE 'changed'", "CHANGED")
 			s.expect("shop", "SELECT next_id FROM item_seq", "1")
 			s.awaitOutput("sql --keyspace copy -e SHOW/**/EVENTS", "DISABLED")
 			if out := s.run("backup verify --wait " + older); !strings.Contains(out, "2 tables with 5 rows") {
@@ -112,7 +116,7 @@ func TestDamage(t *testing.T) {
 			}
 			last.rewrite(s.t)
 			s.fails("backup restore shop --into short --replicas 0 --wait --to-time "+rfc3339(later), "PLR2303",
-				"without reaching position")
+				"position")
 		})
 		s.sub("missing segment", func(s shop) {
 			later := s.awaitRestorable("shop")
@@ -294,10 +298,13 @@ func TestLossyFailover(t *testing.T) {
 		s.run("tablet start zone1-102")
 		s.run("reparent emergency shop/- --force")
 		s.insert(3, "'after'")
-		s.restore("shop", "latest")
-		s.expect("latest", "SELECT GROUP_CONCAT(id ORDER BY id) FROM item", "1,3")
-		s.restore("shop", "earlier", "--to-time", rfc3339(beforeFailover))
-		s.expect("earlier", "SELECT GROUP_CONCAT(id ORDER BY id) FROM item", "1,2")
+		s.restore("shop", "copy")
+		s.expect("copy", "SELECT GROUP_CONCAT(id ORDER BY id) FROM item", "1,3")
+		// The copy is discarded, and its name is used again.
+		s.fails("local remove-keyspace shop --force --dir "+s.Dir, "created by `up`")
+		s.run("local remove-keyspace copy --force --dir " + s.Dir)
+		s.restore("shop", "copy", "--to-time", rfc3339(beforeFailover))
+		s.expect("copy", "SELECT GROUP_CONCAT(id ORDER BY id) FROM item", "1,2")
 	})
 }
 

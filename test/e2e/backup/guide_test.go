@@ -72,6 +72,7 @@ func TestDocuments(t *testing.T) {
 		cmd := exec.CommandContext(t.Context(), "bash", "-c", prelude+strings.Join(guide, "")+`
 pelorus keyspace delete commerce_old --recursive --force
 pelorus sql --keyspace commerce -e "CREATE TABLE survivor (id INT PRIMARY KEY)"
+pelorus backup find commerce survivor # waits for the archive
 pelorus down --purge
 URL=file://$PWD/backups KEY=$PWD/backup.key
 `+runbook[0]+runbook[1]+fmt.Sprintf(hosts, port(), port(), port())+runbook[2]+fmt.Sprintf(tablet, port(), port())+

@@ -143,6 +143,11 @@ func TestDisaster(t *testing.T) {
 		}
 		must(t, bank.Transfer(t.Context(), r.DB(bank.Keyspace), "after", 1, 4, 5))
 		r.awaitRestorable(bank.Keyspace)
+		others := r.run("backup list")
+		if !strings.Contains(others, "--cluster") {
+			t.Errorf("the destroyed cluster is not listed:\n%s", others)
+		}
+		r.fails("backup restore bank --into old --to-time "+rfc3339(bounds[0]), "out of range", "--cluster")
 		r.Down()
 		again, _ := restoreCluster(t, flavor, url)
 		again.expect(bank.Keyspace, "SELECT COUNT(*) FROM log WHERE txn = 'after'", "2")

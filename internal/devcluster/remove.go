@@ -1,0 +1,73 @@
+package devcluster
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+)
+
+// RemoveKeyspace deletes a restored keyspace with its tablets and their data. It refuses a keyspace
+// of the cluster's configuration. An interrupted call can be repeated.
+func RemoveKeyspace(ctx context.Context, dir, keyspace string, w io.Writer) error {
+	return withCluster(ctx, dir, w, func(st *starter) error {
+		s := st.d.state
+		inKeyspace := func(p *process) bool { return p.Role == RoleTablet && p.Keyspace == keyspace }
+		switch {
+		case slices.ContainsFunc(s.Spec.Keyspaces, func(k KeyspaceConfig) bool { return k.Name == keyspace }):
+			return fmt.Errorf("keyspace %s was created by `up`, so only `down --purge` removes it: %w", keyspace,
+				ErrConfigMismatch)
+		case !slices.ContainsFunc(s.Processes, inKeyspace):
+			return fmt.Errorf("keyspace %s: %w", keyspace, ErrNotFound)
+		}
+		if err := st.checkControlRunning(); err != nil {
+			return err
+		}
+		api := st.d.newControlClient(s.control())
+		_, err := api.keyspaces.DeleteKeyspace(ctx,
+			connect.NewRequest(&controlv1.DeleteKeyspaceRequest{Name: &keyspace, Recursive: new(true), Force: new(true)}))
+		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+			return fmt.Errorf("delete keyspace %s: %w", keyspace, err)
+		}
+		for _, p := range s.Processes {
+			if inKeyspace(p) {
+				if err := st.removeTablet(ctx, api, p); err != nil {
+					return fmt.Errorf("remove tablet %s: %w", p.Tablet, err)
+				}
+				st.logf("%s removed", p.Tablet)
+			}
+		}
+		s.Processes = slices.DeleteFunc(s.Processes, inKeyspace)
+		return st.d.save()
+	})
+}
+
+// removeTablet stops a tablet's processes and deletes its record and its files.
+func (st *starter) removeTablet(ctx context.Context, api *controlClient, p *process) error {
+	for _, role := range []string{RoleTablet, RoleMysqld} { // the agent would restart its server
+		running, err := st.d.findProcesses()
+		if err != nil {
+			return err
+		}
+		maps.DeleteFunc(running, func(name string, _ int) bool {
+			return !strings.HasPrefix(name+"-", role+"-"+p.Tablet+"-")
+		})
+		if err := st.d.stopRoles(ctx, running, termTimeout, role); err != nil {
+			return err
+		}
+	}
+	// The agent may have registered again.
+	_, err := api.fleet.DeleteTablet(ctx,
+		connect.NewRequest(&controlv1.DeleteTabletRequest{Alias: &p.Tablet, Force: new(true)}))
+	if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
+		return err
+	}
+	return os.RemoveAll(st.d.tabletDir(p.Tablet))
+}
