@@ -64,3 +64,19 @@ func (s *shard) runAsShortLivedUser(m *member, name, sql string) {
 		s.t.Fatal(err)
 	}
 }
+
+func TestCheckDatabaseName(t *testing.T) {
+	for _, c := range []struct {
+		flag     string
+		keyspace *topov1.Keyspace
+		ok       bool
+	}{
+		{"old", nil, true}, {"old", &topov1.Keyspace{}, false}, {"shop", &topov1.Keyspace{}, true},
+		{"old", &topov1.Keyspace{DbName: new("old")}, true}, {"", &topov1.Keyspace{DbName: new("old")}, true},
+	} {
+		a := &Agent{cfg: Config{Keyspace: "shop", DBName: c.flag}, keyspace: c.keyspace}
+		if err := a.checkDatabaseName(); (err == nil) != c.ok {
+			t.Errorf("%+v: %v", c, err)
+		}
+	}
+}

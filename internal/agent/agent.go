@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -544,6 +545,16 @@ func (a *Agent) database() string {
 		return name
 	}
 	return a.cfg.Keyspace
+}
+
+// checkDatabaseName fails if --db-name contradicts the keyspace record, which gateways follow.
+func (a *Agent) checkDatabaseName() error {
+	_, keyspace := a.shardView()
+	if name := cmp.Or(keyspace.GetDbName(), a.cfg.Keyspace); keyspace != nil && name != a.database() {
+		return fmt.Errorf("--db-name is %s, but gateways use the keyspace's database %s; remove the flag, or create "+
+			"the keyspace with \"pelorus keyspace create --db-name\"", a.database(), name)
+	}
+	return nil
 }
 
 func (a *Agent) currentRepl() (*repl.Repl, error) {

@@ -117,8 +117,11 @@ func (a *Agent) applyDesiredState(ctx context.Context, d desiredState, r *mysqld
 	if err := a.ensureSetup(ctx); err != nil {
 		return err
 	}
-	if err := a.converge(ctx, d); err != nil || a.srv == nil || a.srv.Initialized() {
+	if err := a.converge(ctx, d); err != nil {
 		return err
+	}
+	if a.srv == nil || a.srv.Initialized() {
+		return a.checkDatabaseName()
 	}
 	return fmt.Errorf("data directory %s was deleted and the server will not survive a restart; reparent if it is "+
 		"the primary, then run \"pelorus tablet clone %s\"",

@@ -94,6 +94,10 @@ func (b *fixture) testServerPrivileges(t *testing.T) {
 		expectAll(t, root, "0 SELECT v, IS_FREE_LOCK('x') FROM pay")
 		expectAll(t, reader.gateway, "SELECT RELEASE_LOCK('x') => 1")
 	})
+	t.Run("flush", func(t *testing.T) {
+		expectAll(t, writer.gateway, "FLUSH TABLES w", "1227 FLUSH TABLES w WITH READ LOCK",
+			"1227 FLUSH LOCAL TABLES WITH READ LOCK", "1227 FLUSH TABLES w FOR EXPORT")
+	})
 	t.Run("read-only", func(t *testing.T) {
 		const write = "0 SELECT * FROM lends"
 		expectAll(t, reader.server, "1142 UPDATE w SET v = 7", "1142 SELECT * FROM main.pay", "1370 SELECT writes()")
@@ -194,6 +198,18 @@ func (b *fixture) testWorkOnBehalf(t *testing.T) {
 	guest := b.confinedUser(t, "visitor", "shop", "SELECT ON shop.badge")
 	const gathered = "SELECT SUM(a.code + 0) OVER () FROM badge a JOIN badge b ON a.code - 0 = b.id + 0 => 4"
 	expectAll(t, guest.gateway, "SELECT id FROM badge WHERE code = 5 => 4", gathered, "BEGIN", gathered, "COMMIT")
+
+	author := b.confinedUser(t, "author", "shop", "DELETE, TRIGGER ON shop.badge")
+	denied := func(u confined, sql, hint string) {
+		if _, err := u.gateway.Exec(t.Context(), sql); !strings.Contains(fmt.Sprint(err), hint) {
+			t.Errorf("%s: got %v, want the hint %q", sql, err, hint)
+		}
+	}
+	denied(author, "DELETE FROM badge", "grant it to `author`")
+	expectAll(t, author.gateway, "CREATE TRIGGER idle BEFORE INSERT ON badge FOR EACH ROW BEGIN END")
+	expectAll(t, connect(t, b.addr, ""), "REVOKE TRIGGER ON shop.badge FROM author")
+	expectAll(t, author.gateway, "USE `shop:-80`", "SELECT 1 + 1", "USE `shop:80-`", "SELECT 1 + 1") // await the agents
+	denied(clerk, "INSERT INTO badge (code) VALUES (7)", "is the definer")
 }
 
 // testConnectionChangesUser lets users take turns on a pool of one connection.

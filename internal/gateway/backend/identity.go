@@ -139,9 +139,18 @@ func (b *Backend) connectScratch(
 func (b *Backend) ExplainDenial(err error) error {
 	const errnoTableDenied, errnoColumnDenied = 1142, 1143
 	my, ok := errors.AsType[*wire.MySQLError](err)
-	if account := b.account.Load(); ok && account != nil &&
-		(my.Errno == errnoTableDenied || my.Errno == errnoColumnDenied) {
-		my.Message += "; across shards, this statement needs that privilege: grant it to " + account.Name.SQL()
+	account := b.account.Load()
+	if !ok || account == nil || my.Errno != errnoTableDenied && my.Errno != errnoColumnDenied {
+		return err
+	}
+	for keyspace := range b.cfg.Targets.Current().Keyspaces {
+		if strings.Contains(my.Message, privilege.ForUser(account.Name, nil, keyspace, nil).Name) {
+			my.Message += "; across shards, this statement needs that privilege: grant it to " + account.Name.SQL()
+			return err
+		}
+	}
+	if strings.Contains(my.Message, "'"+flavor.UserAccountPrefix) {
+		my.Message += "; that account is the definer of a trigger, routine or view; see \"pelorus doctor\""
 	}
 	return err
 }

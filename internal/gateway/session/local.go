@@ -88,7 +88,7 @@ func (s *Session) runLocal(snap *discovery.Snapshot, stmt parse.Statement, sql [
 		if st.Words[0] == "GET" {
 			return s.getDiagnostics(st.Text(sql), more)
 		}
-		return s.runServerAdmin(st, more)
+		return s.runServerAdmin(st, sql, more)
 	}
 	return s.fail(errcode.New(errcode.InternalFault, "no handler for a locally executed statement"))
 }
@@ -113,7 +113,7 @@ func (s *Session) sendOutcome(err error, more bool) error {
 
 // runServerAdmin handles XA, FLUSH, RESET and SHUTDOWN, which apply to a single server rather than
 // to a sharded database.
-func (s *Session) runServerAdmin(st *parse.OtherStmt, more bool) error {
+func (s *Session) runServerAdmin(st *parse.OtherStmt, sql []byte, more bool) error {
 	switch st.Words[0] {
 	case "XA":
 		return s.fail(errcode.New(errcode.XAForbidden))
@@ -123,13 +123,19 @@ func (s *Session) runServerAdmin(st *parse.OtherStmt, more bool) error {
 		}
 		if len(st.Words) > 1 && (st.Words[1] == "TABLES" || st.Words[1] == "TABLE" || st.Words[1] == "STATUS" ||
 			st.Words[1] == "LOCAL" || st.Words[1] == "NO_WRITE_TO_BINLOG") &&
-			(len(st.Words) < 3 || st.Words[2] != "WITH") {
+			!locksTables(sql, s.back.Mode) {
 			return s.sendOK(more) // a no-op: the servers close their files themselves
 		}
 		return s.fail(errcode.New(errcode.PrivilegeNeeded, "RELOAD"))
 	default:
 		return s.fail(errcode.New(errcode.PrivilegeNeeded, "SUPER"))
 	}
+}
+
+// locksTables reports whether a FLUSH statement has WITH READ LOCK or FOR EXPORT.
+func locksTables(sql []byte, mode parse.Mode) bool {
+	return slices.ContainsFunc(parse.Lexemes(sql, mode),
+		func(t parse.Lexeme) bool { return t.Word == "WITH" || t.Word == "FOR" })
 }
 
 // explain handles EXPLAIN FORMAT=PELORUS, which shows how a statement would be routed.
