@@ -112,7 +112,7 @@ func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, er
 	b.up = true
 	args := []string{"up", "--dir", b.dir, "--config", config, "--gateway-port", "0", "--control-port", "0", "--detach"}
 	if cfg.TLS {
-		args, b.env = append(args, "--server-tls", "required"), append(b.env, "PELORUS_GATEWAY_REQUIRE_TLS=true")
+		args = append(args, "--server-tls", "required")
 	}
 	if _, err := b.pelorus(ctx, args...); err != nil {
 		return b, err
@@ -128,7 +128,7 @@ func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, er
 		return b, err
 	}
 	if cfg.TLS {
-		if err := b.useTLS(dir); err != nil {
+		if err := b.useTLS(ctx, dir); err != nil {
 			return b, err
 		}
 	}
@@ -195,8 +195,9 @@ func (b *fixture) initTargets() error {
 	return nil
 }
 
-// useTLS links certificates into dir under the names that sysbench expects.
-func (b *fixture) useTLS(dir string) error {
+// useTLS links certificates into dir under the names that sysbench expects, and makes the gateway
+// refuse it without TLS.
+func (b *fixture) useTLS(ctx context.Context, dir string) error {
 	local, err := devcluster.ReadAccess(b.dir)
 	b.certs = string(local.Certs)
 	for link, name := range map[string]string{
@@ -207,6 +208,15 @@ func (b *fixture) useTLS(dir string) error {
 	for _, t := range b.targets {
 		t.certs = dir
 	}
+	if err != nil {
+		return err
+	}
+	db, err := sql.Open("mysql", fmt.Sprintf("root@tcp(127.0.0.1:%d)/", b.targets[targetPlain].port))
+	if err != nil {
+		return err
+	}
+	defer db.Close()
+	_, err = db.ExecContext(ctx, "ALTER USER root REQUIRE SSL")
 	return err
 }
 
