@@ -44,6 +44,7 @@ import (
 	tabletv1 "github.com/pelorusdb/pelorus/internal/api/tabletv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -303,7 +304,7 @@ func newAgent(ctx context.Context, cfg Config, log *slog.Logger, deps Deps) (*Ag
 		op:      make(chan struct{}, 1), wake: make(chan struct{}, 1), died: make(chan struct{}, 1),
 		opened:    make(chan struct{}, 1),
 		newTablet: make(chan bool, 1),
-		hub:       health.NewHub(), registry: prometheus.NewRegistry(), hostMonitor: health.NewHostMonitor(),
+		hub:       health.NewHub(), registry: obs.NewRegistry("tablet"), hostMonitor: health.NewHostMonitor(),
 		hidden: hidden,
 		voter:  lease.NewVoter(keeper.Boottime()),
 	}

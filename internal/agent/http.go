@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"time"
 
 	"connectrpc.com/connect"
+	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
@@ -15,7 +17,7 @@ import (
 
 // serve serves the agent's RPCs, /healthz and /metrics until ctx is done.
 func (a *Agent) serve(ctx context.Context, l net.Listener) error {
-	audited := connect.WithInterceptors(access.Interceptor{Object: a.cfg.Alias, Audit: a.audit})
+	audited := connect.WithInterceptors(access.Interceptor{Object: a.cfg.Alias, Audit: a.audit}, a.measureCalls())
 	mux := http.NewServeMux()
 	mux.Handle(tabletv1connect.NewTabletServiceHandler(&service{Rejoin: a.rejoin, agent: a}, audited))
 	mux.Handle(a.streamer.Handler(audited))
@@ -24,6 +26,28 @@ func (a *Agent) serve(ctx context.Context, l net.Listener) error {
 	mux.Handle("GET /security", a.node.ReportHandler(a.reportServerTLS))
 	a.log.Info("agent_listening", "addr", l.Addr().String())
 	return a.node.Serve(ctx, l, access.NewGuard(a.node, access.AgentRules(), nil, a.audit).Wrap(mux), 0)
+}
+
+// measureCalls registers the metric of the unary RPCs and returns the interceptor that updates it.
+func (a *Agent) measureCalls() connect.UnaryInterceptorFunc {
+	calls := prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		Name:        "pelorus_tablet_call_seconds",
+		Help:        "Duration of the agent's API calls in seconds, by procedure and status code.",
+		Buckets:     []float64{0.001, 0.01, 0.1, 1, 10, 100},
+		ConstLabels: prometheus.Labels{"tablet": a.cfg.Alias, "keyspace": a.cfg.Keyspace, "shard": a.cfg.Shard},
+	}, []string{"procedure", "code"})
+	a.registry.MustRegister(calls)
+	return func(next connect.UnaryFunc) connect.UnaryFunc {
+		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+			began, code := time.Now(), "ok"
+			resp, err := next(ctx, req)
+			if err != nil {
+				code = connect.CodeOf(err).String()
+			}
+			calls.WithLabelValues(req.Spec().Procedure, code).Observe(time.Since(began).Seconds())
+			return resp, err
+		}
+	}
 }
 
 // healthz reports success only if the server has its assigned role and enough free disk space.

@@ -17,6 +17,7 @@ type controlClient struct {
 	Fleet     controlv1connect.FleetServiceClient
 	Users     controlv1connect.UserServiceClient
 	Workflows controlv1connect.WorkflowServiceClient
+	Queries   controlv1connect.QueryServiceClient
 	Topology  controlv1connect.TopologyServiceClient
 	// Orchestrator covers findings, recoveries and recovery policy.
 	Orchestrator controlv1connect.OrchestratorServiceClient
@@ -45,6 +46,7 @@ func (a *app) control() *controlClient {
 		Users:        controlv1connect.NewUserServiceClient(h, base),
 		Workflows:    controlv1connect.NewWorkflowServiceClient(h, base),
 		Orchestrator: controlv1connect.NewOrchestratorServiceClient(h, base),
+		Queries:      controlv1connect.NewQueryServiceClient(h, base),
 		Topology:     controlv1connect.NewTopologyServiceClient(h, base),
 		Reshards:     controlv1connect.NewReshardServiceClient(h, base),
 	}

@@ -18,7 +18,8 @@ func (a *app) gatewayCommand() *cobra.Command {
 		"    --etcd https://etcd1:2379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
 	cmd := a.roleCommand("gateway", short, example, func(f *pflag.FlagSet) {
 		f.StringVar(&cfg.Listen, "listen", cfg.Listen, "HOST:PORT to accept MySQL connections on")
-		f.StringVar(&cfg.HTTP, "http", cfg.HTTP, "HOST:PORT to serve /metrics and /healthz on")
+		f.StringVar(&cfg.HTTP, "http", cfg.HTTP,
+			"HOST:PORT to serve /metrics, /healthz and query statistics on; control nodes should be able to reach it")
 		f.StringVar(&cfg.Cell, "cell", cfg.Cell, "cell that this gateway runs in")
 		etcdFlags(f, &cfg.Etcd, &cfg.Prefix)
 		securityFlags(f, &cfg.Security, &cfg.EtcdAuth)
@@ -69,6 +70,7 @@ func (a *app) gatewayCommand() *cobra.Command {
 		f.StringVar(&cfg.TLSCert, "tls-cert", cfg.TLSCert,
 			"PEM certificate file for TLS connections from clients (default: the one in --certs-dir)")
 		gatewayLoginFlags(f, &cfg)
+		gatewayInsightFlags(f, &cfg)
 		f.StringVar(&cfg.TLSKey, "tls-key", cfg.TLSKey, "PEM private key file for --tls-cert")
 		f.BoolVar(&cfg.Profiling, "profiling", cfg.Profiling,
 			"serve /debug/pprof/ on the --http address; with --certs-dir it needs an admin certificate")
@@ -95,4 +97,15 @@ func gatewayLoginFlags(f *pflag.FlagSet, cfg *gateway.Config) {
 		"roll back and disconnect a client that is idle in a transaction for this long (0 means never)")
 	f.StringVar(&cfg.AuditLog, "audit-log", cfg.AuditLog,
 		"file for the audit log, in JSON lines (default: the process log)")
+}
+
+func gatewayInsightFlags(f *pflag.FlagSet, cfg *gateway.Config) {
+	f.IntVar(&cfg.MaxDigests, "max-digests", cfg.MaxDigests,
+		"maximum number of combinations of digest, user and keyspace to keep statistics for")
+	f.DurationVar(&cfg.SlowQueryTime, "slow-query-time", cfg.SlowQueryTime,
+		"log statements that take this long, without their literals (0 disables)")
+	f.StringVar(&cfg.OTLPEndpoint, "otlp-endpoint", cfg.OTLPEndpoint,
+		"URL of an OTLP/gRPC receiver for traces, such as http://collector:4317 (default: no tracing)")
+	f.Float64Var(&cfg.TraceSampleRate, "trace-sample-rate", cfg.TraceSampleRate,
+		"fraction of the statements without a traceparent comment to trace, from 0 to 1")
 }

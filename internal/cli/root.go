@@ -100,7 +100,7 @@ func (a *app) root() *cobra.Command {
 		a.topCommand(), a.verifyCommand())
 	root.AddCommand(a.reshardCommand(), a.moveTablesCommand(), a.materializeCommand(), a.streamCommand(),
 		a.backfillCommand(), a.changesCommand())
-	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.vindexCommand())
+	root.AddCommand(a.sqlCommand(), a.explainCommand(), a.queriesCommand(), a.vindexCommand())
 	root.AddCommand(a.gatewayCommand(), a.controlCommand(), a.topoCommand())
 	root.AddCommand(a.certsCommand(), a.tokenCommand(), a.auditCommand())
 	root.AddCommand(a.credentialsCommand(), a.versionCommand())

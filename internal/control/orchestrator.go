@@ -13,6 +13,7 @@ import (
 	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
+	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/migrate"
 	"github.com/pelorusdb/pelorus/internal/migrate/backfill"
 	"github.com/pelorusdb/pelorus/internal/migrate/materialize"
@@ -68,7 +69,7 @@ func newOrchestrator(
 	if !cfg.Observe {
 		rec.Capabilities.Names = []string{orch.CapabilityOrchestrator}
 	}
-	rec.Capabilities.Names = append(rec.Capabilities.Names, lineage.Capability)
+	rec.Capabilities.Names = append(rec.Capabilities.Names, lineage.Capability, insight.Capability)
 	o.member = orch.NewMember(tp, rec, log)
 	var err error
 	o.workflows, err = run.New(run.Config{

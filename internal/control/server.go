@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/orch"
 	"github.com/pelorusdb/pelorus/internal/orch/discovery"
@@ -108,6 +109,8 @@ func (s *Server) Handler() http.Handler {
 	mount(controlv1connect.NewShardServiceHandler(shardService{s}, opts...))
 	mount(controlv1connect.NewFleetServiceHandler(fleetService{s}, opts...))
 	mount(controlv1connect.NewUserServiceHandler(userService{s}, opts...))
+	mount(controlv1connect.NewQueryServiceHandler(
+		queryService{s, insight.NewCluster(s.Topo, s.Security.Node, nil)}, opts...))
 	mount(controlv1connect.NewWorkflowServiceHandler(workflowService{s}, opts...))
 	mount(controlv1connect.NewOrchestratorServiceHandler(s.orchestratorService(), opts...))
 	mount(controlv1connect.NewReshardServiceHandler(ReshardService{
@@ -200,7 +203,8 @@ func readsOnlyTopology(procedure string) bool {
 // isReadOnly reports whether a procedure changes no state.
 func isReadOnly(procedure string) bool {
 	name := procedure[strings.LastIndexByte(procedure, '/')+1:]
-	return strings.HasPrefix(name, "Get") || strings.HasPrefix(name, "List") || strings.HasPrefix(name, "Run")
+	return strings.HasPrefix(name, "Get") || strings.HasPrefix(name, "List") || strings.HasPrefix(name, "Run") ||
+		strings.HasPrefix(name, "Explain")
 }
 
 // refused returns an error for a request that the cluster's current state does not allow.

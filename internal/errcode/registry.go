@@ -17,7 +17,7 @@ func areas() []area {
 		{1200, "Transactions and outcomes", txnErrors()},
 		{1300, "Shards, servers and backend connections", servingErrors()},
 		{1400, "Clients, accounts and the protocol", append(clientErrors(), accountErrors()...)},
-		{1500, "Limits", limitErrors()},
+		{1500, "Limits", append(limitErrors(), queryErrors()...)},
 		{1600, "Sharding keys, vindexes and sequences",
 			slices.Concat(vindexErrors(), writeErrors(), insertErrors(), constraintErrors())},
 		{1700, "Topology, terms and control", topoErrors()},

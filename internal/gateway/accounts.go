@@ -27,14 +27,18 @@ func (g *gateway) watchAccounts(ctx context.Context) {
 	}
 }
 
+func gatewayName(listen net.Addr) string {
+	host, _ := os.Hostname() // the address alone also serves as a name
+	return host + "/" + listen.String()
+}
+
 // joinBus starts to answer the requests of other gateways and control nodes. It waits briefly for
 // the gateway's range of connection IDs.
 func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Addr) {
 	waiting, joined := context.WithTimeout(ctx, 3*time.Second)
 	defer joined()
-	host, _ := os.Hostname() // the address alone also serves as a name
 	m := &gatewaybus.Member{
-		Topo: g.topo, Name: host + "/" + listen.String(), Log: g.log, Handle: g.handleRequest,
+		Topo: g.topo, Name: gatewayName(listen), Log: g.log, Handle: g.handleRequest,
 		Describe: func() gatewaybus.Info { return g.describe(listen) },
 		Joined: func(number uint32) {
 			g.shared.Clients.SetRange(number)
@@ -46,6 +50,9 @@ func (g *gateway) joinBus(ctx context.Context, wg *sync.WaitGroup, listen net.Ad
 }
 
 func (g *gateway) handleRequest(ctx context.Context, req *topov1.GatewayRequest) ([]*topov1.ClientConnection, error) {
+	if req.GetReloadQueryRules() {
+		return nil, g.reloadRules(ctx)
+	}
 	kill := req.GetKill() || req.GetKillQuery()
 	if !kill && !req.GetList() {
 		return nil, g.accounts.Await(ctx, g.topo, req.GetReloadUsers()...)

@@ -3,6 +3,7 @@ package gateway
 import (
 	"fmt"
 	"net"
+	"net/url"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
@@ -89,6 +90,14 @@ type Config struct {
 	// Profiling serves Go profiles under /debug/pprof/ on the HTTP address. With certificates, only
 	// an admin may read them.
 	Profiling bool
+	// MaxDigests limits the combinations of digest, user and keyspace that have statistics.
+	MaxDigests int
+	// SlowQueryTime is the duration from which a statement is logged as slow. 0 disables the log.
+	SlowQueryTime time.Duration
+	// OTLPEndpoint is the URL of an OTLP/gRPC receiver for traces. If it is empty, tracing is off.
+	OTLPEndpoint string
+	// TraceSampleRate is the fraction of the statements without a traceparent that are traced.
+	TraceSampleRate float64
 }
 
 // DefaultConfig returns the default gateway configuration.
@@ -101,7 +110,7 @@ func DefaultConfig() Config {
 		GatherRows: 5_000_000, GatherBytes: 1 << 30, GatherConcurrency: 64,
 		WaitPrimary: 10 * time.Second, BufferStatements: 5000, BufferBytes: 64 << 20, WriteTimeout: time.Minute,
 		IdleTimeout: 8 * time.Hour, DrainTime: 5 * time.Second, StallTimeout: 10 * time.Second,
-		IdleTransactionTimeout: 5 * time.Minute,
+		IdleTransactionTimeout: 5 * time.Minute, MaxDigests: 5000, SlowQueryTime: time.Second,
 	}
 }
 
@@ -118,6 +127,7 @@ func (c *Config) Validate() error {
 	}{
 		{"max-connections", c.MaxConnections, 1, 100_000},
 		{"max-user-connections", c.MaxUserConnections, 0, 100_000},
+		{"max-digests", c.MaxDigests, 16, 100_000},
 		{"pool-size", c.PoolSize, 1, 10_000},
 		{"max-packet", c.MaxPacket, 64 << 10, 1 << 30},
 		{"merge-rows", c.MergeRows, 1, 1 << 30},
@@ -140,6 +150,7 @@ func (c *Config) Validate() error {
 		{"pool-wait", c.PoolWait}, {"pool-idle", c.PoolIdle}, {"buffer-timeout", c.WaitPrimary},
 		{"write-timeout", c.WriteTimeout}, {"idle-transaction-timeout", c.IdleTransactionTimeout},
 		{"idle-timeout", c.IdleTimeout}, {"query-timeout", c.QueryTimeout}, {"drain-time", c.DrainTime},
+		{"slow-query-time", c.SlowQueryTime},
 	} {
 		if d.v < 0 {
 			return errcode.New(errcode.BadConfig, fmt.Sprintf("%s is %s, want 0 or more", d.name, d.v))
@@ -147,6 +158,13 @@ func (c *Config) Validate() error {
 	}
 	if c.StallTimeout != 0 && c.StallTimeout < 2*time.Second { // the process list shows whole seconds
 		return errcode.New(errcode.BadConfig, fmt.Sprintf("stall-timeout is %s, want 0 or at least 2s", c.StallTimeout))
+	}
+	if u, err := url.Parse(c.OTLPEndpoint); c.OTLPEndpoint != "" &&
+		(err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Port() == "") {
+		return errcode.New(errcode.BadConfig, "otlp-endpoint must be a URL such as http://collector:4317")
+	}
+	if r := c.TraceSampleRate; !(r >= 0 && r <= 1) || r > 0 && c.OTLPEndpoint == "" {
+		return errcode.New(errcode.BadConfig, "trace-sample-rate must be between 0 and 1, and needs otlp-endpoint")
 	}
 	if len(c.Etcd) == 0 {
 		return errcode.New(errcode.BadConfig, "no etcd endpoint is configured")

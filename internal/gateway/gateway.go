@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
@@ -35,13 +36,17 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/schematrack"
 	"github.com/pelorusdb/pelorus/internal/gateway/session"
 	"github.com/pelorusdb/pelorus/internal/gateway/split"
+	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
+	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/transport"
@@ -94,8 +99,10 @@ func Serve(ctx context.Context, cfg Config, creds credentials.Credentials, t *to
 }
 
 func newGateway(cfg Config, creds credentials.Credentials, t *topo.Topo, log *slog.Logger) *gateway {
+	reg := obs.NewRegistry("gateway")
 	return &gateway{
-		cfg: cfg, log: log, creds: creds, topo: t, reg: prometheus.NewRegistry(),
+		cfg: cfg, log: log, creds: creds, topo: t, reg: reg, started: time.Now(), insightKey: rand.Text(),
+		digests:  digests.New(digests.Config{MaxDigests: cfg.MaxDigests, SlowTime: cfg.SlowQueryTime, Log: log}, reg),
 		accounts: logins.NewDirectory(cfg.MaxUserConnections),
 		memory:   budget.New(int64(cfg.memory()/2), memoryWaitTimeout),
 		buffer:   route.NewBufferLimiter(cfg.BufferStatements, cfg.BufferBytes),
@@ -121,6 +128,12 @@ type gateway struct {
 	conns     atomic.Int64
 	ready     atomic.Bool
 	draining  atomic.Bool // shutdown has started
+
+	started    time.Time
+	insightKey string // see package insight
+	digests    *digests.Recorder
+	rules      rules.Set
+	rulesMu    sync.Mutex // serializes reloadRules
 }
 
 func (g *gateway) run(ctx context.Context) error {
@@ -158,7 +171,19 @@ func (g *gateway) run(ctx context.Context) error {
 	}
 	defer g.shared.Backend.Committer.Close()
 	defer g.shared.Backend.Replicas.Close()
-	wg.Go(func() { g.shared.Clients.Run(workCtx, g.cfg.QueryTimeout) })
+	if g.shared.Tracer, err = tracing.Open(workCtx, g.cfg.OTLPEndpoint, g.cfg.TraceSampleRate, g.log); err != nil {
+		return err
+	}
+	defer g.shared.Tracer.Close()
+	g.shared.Insight = insight.NewCluster(g.topo, g.node,
+		&insight.Gateway{Name: gatewayName(lis.Addr()), Service: insightService{g}})
+	defer g.shared.Insight.Close()
+	if err := g.reloadRules(ctx); err != nil {
+		g.log.Warn("cannot read the query rules; serving without them until etcd responds", "error", err)
+	}
+	wg.Go(func() { g.watchRules(workCtx) })
+	wg.Go(func() { g.digests.Run(workCtx) })
+	wg.Go(func() { g.shared.Clients.Run(workCtx) })
 	wg.Go(func() { g.evictionLoop(workCtx) })
 	wg.Go(func() { g.checkLogins(workCtx) })
 	g.joinBus(workCtx, &wg, lis.Addr())
@@ -289,7 +314,7 @@ func (g *gateway) initShared(ctx context.Context) error {
 		},
 		Clients: reg, Server: server,
 		Errors: g.registerSessionMetrics(reg, plans), Admin: g, Accounts: g.accounts, Audit: g.audit,
-		Topo: g.topo, TopoRate: rate.NewLimiter(topoRate, topoBurst),
+		Topo: g.topo, TopoRate: rate.NewLimiter(topoRate, topoBurst), Digests: g.digests, Rules: &g.rules,
 		FingerprintSeed: maphash.String(maphash.MakeSeed(), "fingerprint"),
 		Limits: session.Limits{
 			MaxPacket: g.cfg.MaxPacket, WriteTimeout: g.cfg.WriteTimeout,

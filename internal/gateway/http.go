@@ -11,27 +11,30 @@ import (
 	"runtime/debug"
 	"syscall"
 
+	"connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
 	"github.com/pelorusdb/pelorus/internal/gateway/plancache"
+	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 	"github.com/pelorusdb/pelorus/internal/topo"
 )
 
-// serveHTTP starts the server for metrics and health checks. The returned function stops it.
+// serveHTTP starts the server for metrics, health checks and query statistics. The returned
+// function stops it.
 func (g *gateway) serveHTTP() (stop func(), err error) {
 	lis, err := net.Listen("tcp", g.cfg.HTTP)
 	if err != nil {
 		return nil, fmt.Errorf("listen for metrics: %w", err)
 	}
-	g.reg.MustRegister(collectors.NewGoCollector(), poolCollector{g}, memoryCollector{g.memory, g.buffer, &g.evictions})
+	g.reg.MustRegister(&g.rules, poolCollector{g}, memoryCollector{g.memory, g.buffer, &g.evictions})
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(g.reg, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
@@ -41,6 +44,8 @@ func (g *gateway) serveHTTP() (stop func(), err error) {
 		}
 		_, _ = w.Write([]byte("ok\n"))
 	})
+	path, service := gatewayv1connect.NewInsightServiceHandler(insightService{g}, connect.WithReadMaxBytes(1<<20))
+	mux.Handle(path, insight.RequireKey(g.insightKey, service)) // the key is published once g.shared is set
 	if g.cfg.Profiling {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)
 		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)

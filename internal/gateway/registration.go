@@ -112,7 +112,8 @@ func summarizeLogins(tests map[*pool.Pool]*loginTest) string {
 func (g *gateway) describe(listen net.Addr) gatewaybus.Info {
 	info := gatewaybus.Info{
 		Release: version.Version, Cell: g.cfg.Cell, Security: g.node.Report(),
-		Address: g.node.Advertise(listen.String()), HTTP: g.node.Advertise(g.cfg.HTTP),
+		Address: g.node.Advertise(listen.String()), HTTP: g.httpAddress(),
+		InsightKey: g.insightKey, Started: g.started,
 	}
 	if problem := g.logins.problem.Load(); problem != nil {
 		info.Problem = *problem

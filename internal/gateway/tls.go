@@ -7,7 +7,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 )
 
-// validateSecurity checks the listeners. Without profiling, the HTTP port has only public paths.
+// validateSecurity checks the listeners. Without profiling, the paths of the HTTP port are public
+// or need the key from the topology.
 func (c *Config) validateSecurity() error {
 	var listen []string
 	if c.TLSCert == "" {

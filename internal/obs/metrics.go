@@ -17,15 +17,20 @@ import (
 // labeled with the role.
 func NewRegistry(role string) *prometheus.Registry {
 	reg := prometheus.NewRegistry()
+	reg.MustRegister(BuildInfo(role), collectors.NewGoCollector(),
+		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return reg
+}
+
+// BuildInfo returns the metric pelorus_build_info for a role.
+func BuildInfo(role string) prometheus.Collector {
 	in := version.Get()
 	build := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "pelorus_build_info", Help: "Always 1. The labels identify the running build.",
 		ConstLabels: prometheus.Labels{"role": role, "version": in.Version, "revision": in.Revision, "go": in.Go},
 	})
 	build.Set(1)
-	reg.MustRegister(build, collectors.NewGoCollector(),
-		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return reg
+	return build
 }
 
 // Ready is a readiness check. It returns nil if the role can serve, and it must return quickly.

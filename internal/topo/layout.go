@@ -73,6 +73,7 @@ const (
 	KeyspacesRange    = keyspacesPrefix
 	UsersRange        = usersPrefix
 	RoutingRulesRange = routingRulesKey
+	QueryRulesRange   = queryRulesKey
 	PolicyRange       = policyKey
 	MovementsRange    = movementsPrefix
 	LeasesRange       = leasesPrefix

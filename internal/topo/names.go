@@ -226,6 +226,7 @@ const (
 	nodesPrefix     = "nodes/"
 	policyKey       = "orchestrator_policy"
 	routingRulesKey = "routing_rules"
+	queryRulesKey   = "query_rules"
 	// The transaction that finishes a workflow moves its record from openPrefix to finishedPrefix
 	// and releases its claims.
 	workflowsPrefix = "workflows/"

@@ -18,7 +18,7 @@ var layers = [][]string{
 	{"atomicfile", "audit", "errcode", "fact", "filelock", "hostpause", "obs", "retry", "testenv", "version"},
 	{"mysql"},
 	{"sql"},
-	{"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup"},
+	{"api", "security", "topo", "privilege", "redo", "autoinc", "workflow", "move", "backup", "insight"},
 	{"gateway", "agent", "orch", "migrate"},
 	{"control", "cli", "web", "devcluster"},
 }

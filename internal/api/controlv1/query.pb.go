@@ -396,7 +396,7 @@ type QueryDigest struct {
 	// digest is 16 hexadecimal digits. It depends only on the normalized text.
 	Digest *string `protobuf:"bytes,1,opt,name=digest" json:"digest,omitempty"`
 	User   *string `protobuf:"bytes,2,opt,name=user" json:"user,omitempty"`
-	// keyspace is that of the statement's first table, or else the session's. It can be empty.
+	// keyspace is the session's default keyspace. It is empty if the session has none.
 	Keyspace *string `protobuf:"bytes,3,opt,name=keyspace" json:"keyspace,omitempty"`
 	// text is the statement with ? for each literal and without comments, such as
 	// "SELECT * FROM t WHERE id IN (...) AND a = ?". It is cut after 2,048 bytes.

@@ -72,13 +72,14 @@ func (x *QueryRules) GetRules() []*QueryRule {
 
 // QueryRule changes how gateways run the statements that it matches. A statement must match every
 // condition that is set. A rule needs digest or user, and at least one action. All matching rules
-// apply; the shortest timeout wins. Gateways of release 0.2.0 ignore rules.
+// apply; the shortest timeout wins. Gateways of release 0.2.0 ignore rules. No rule applies to
+// COMMIT, ROLLBACK, UNLOCK TABLES, KILL or SHOW PELORUS.
 type QueryRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// name has 1 to 64 letters, digits, dots, hyphens and underscores.
 	Name *string `protobuf:"bytes,1,opt,name=name" json:"name,omitempty"`
 	// The conditions. digest is 16 hexadecimal digits. user is a user name without a host. keyspace
-	// is the keyspace under which the statement's digest is listed.
+	// is the session's default keyspace.
 	Digest   *string `protobuf:"bytes,2,opt,name=digest" json:"digest,omitempty"`
 	User     *string `protobuf:"bytes,3,opt,name=user" json:"user,omitempty"`
 	Keyspace *string `protobuf:"bytes,4,opt,name=keyspace" json:"keyspace,omitempty"`
@@ -87,7 +88,7 @@ type QueryRule struct {
 	// max_concurrency limits the matching statements that run at once on each gateway. Others wait
 	// for up to a second and then fail.
 	MaxConcurrency *uint32 `protobuf:"varint,6,opt,name=max_concurrency,json=maxConcurrency" json:"max_concurrency,omitempty"`
-	// timeout aborts a matching statement. It is at least 100 ms.
+	// timeout aborts a matching read. It is at least 100 ms. Writes never time out.
 	Timeout *durationpb.Duration `protobuf:"bytes,7,opt,name=timeout" json:"timeout,omitempty"`
 	// use_replicas sends matching reads to replicas, which may lag. Writes, locking reads and
 	// statements in a transaction stay on the primary.

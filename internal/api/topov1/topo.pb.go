@@ -1347,11 +1347,13 @@ type GatewayRequest struct {
 	Kill      *bool `protobuf:"varint,3,opt,name=kill" json:"kill,omitempty"`
 	KillQuery *bool `protobuf:"varint,4,opt,name=kill_query,json=killQuery" json:"kill_query,omitempty"`
 	// The filters. An absent filter matches every connection.
-	ConnectionId  *uint32 `protobuf:"varint,5,opt,name=connection_id,json=connectionId" json:"connection_id,omitempty"`
-	User          *string `protobuf:"bytes,6,opt,name=user" json:"user,omitempty"`
-	Gateway       *string `protobuf:"bytes,7,opt,name=gateway" json:"gateway,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ConnectionId *uint32 `protobuf:"varint,5,opt,name=connection_id,json=connectionId" json:"connection_id,omitempty"`
+	User         *string `protobuf:"bytes,6,opt,name=user" json:"user,omitempty"`
+	Gateway      *string `protobuf:"bytes,7,opt,name=gateway" json:"gateway,omitempty"`
+	// reload_query_rules asks for a reply once the gateway applies the current query rules.
+	ReloadQueryRules *bool `protobuf:"varint,20,opt,name=reload_query_rules,json=reloadQueryRules" json:"reload_query_rules,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *GatewayRequest) Reset() {
@@ -1431,6 +1433,13 @@ func (x *GatewayRequest) GetGateway() string {
 		return *x.Gateway
 	}
 	return ""
+}
+
+func (x *GatewayRequest) GetReloadQueryRules() bool {
+	if x != nil && x.ReloadQueryRules != nil {
+		return *x.ReloadQueryRules
+	}
+	return false
 }
 
 // GatewayReply answers a GatewayRequest.
@@ -1954,7 +1963,7 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\n" +
 	"privileges\x18\x03 \x03(\tR\n" +
-	"privileges\"\xcd\x01\n" +
+	"privileges\"\xfb\x01\n" +
 	"\x0eGatewayRequest\x12!\n" +
 	"\freload_users\x18\x01 \x03(\tR\vreloadUsers\x12\x12\n" +
 	"\x04list\x18\x02 \x01(\bR\x04list\x12\x12\n" +
@@ -1963,7 +1972,8 @@ const file_pelorus_topo_v1_topo_proto_rawDesc = "" +
 	"kill_query\x18\x04 \x01(\bR\tkillQuery\x12#\n" +
 	"\rconnection_id\x18\x05 \x01(\rR\fconnectionId\x12\x12\n" +
 	"\x04user\x18\x06 \x01(\tR\x04user\x12\x18\n" +
-	"\agateway\x18\a \x01(\tR\agateway\"m\n" +
+	"\agateway\x18\a \x01(\tR\agateway\x12,\n" +
+	"\x12reload_query_rules\x18\x14 \x01(\bR\x10reloadQueryRules\"m\n" +
 	"\fGatewayReply\x12C\n" +
 	"\vconnections\x18\x01 \x03(\v2!.pelorus.topo.v1.ClientConnectionR\vconnections\x12\x18\n" +
 	"\aomitted\x18\x02 \x01(\rR\aomitted\"\xb4\x01\n" +

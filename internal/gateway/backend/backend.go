@@ -67,6 +67,7 @@ type Backend struct {
 	Tx       Txn
 	State    State
 	Split    Splitting
+	Visits   Visits
 	Memory   budget.Account // the session's memory reservations
 
 	cfg          *Config

@@ -8,12 +8,29 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
 // Commit commits the open transaction, if there is one.
 func (b *Backend) Commit() error {
+	var spans []tracing.ShardSpan
+	for _, p := range b.Tx.shardSessions {
+		if p.mayBeInTxn() {
+			if span := b.Visits.Begin("commit", p.shard); b.Visits.Span != nil {
+				spans = append(spans, span)
+			}
+		}
+	}
+	err := b.commit()
+	for _, span := range spans {
+		span.End(err != nil)
+	}
+	return err
+}
+
+func (b *Backend) commit() error {
 	t := &b.Tx
 	var writers []*ShardSession
 	for _, p := range t.shardSessions {

@@ -18,6 +18,7 @@ import (
 type Splitting struct {
 	split.Policy
 	Default split.Policy // the user's policy
+	ByRule  bool         // a query rule splits the running statement even if Mode is Off
 
 	writing atomic.Bool // a write may have run since wroteAt
 	wroteAt time.Time   // all earlier writes were committed or rolled back before this time
@@ -46,7 +47,7 @@ func (b *Backend) settleWrites() {
 // replicaRequest returns the requirements on a replica that runs p. ok is false if the statement is
 // not split.
 func (b *Backend) replicaRequest(p *plan.Plan) (req split.Request, ok bool) {
-	if b.Split.Mode == split.Off || !p.ReplicaSafe || b.Route.Scope.Type != "" || b.Tx.Active() {
+	if b.Split.Mode == split.Off && !b.Split.ByRule || !p.ReplicaSafe || b.Route.Scope.Type != "" || b.Tx.Active() {
 		return req, false
 	}
 	req = split.Request{MaxLag: b.Split.MaxLag, Seed: b.Route.ReplicaSeed}

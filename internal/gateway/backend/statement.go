@@ -15,6 +15,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/split"
+	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
@@ -106,6 +107,13 @@ func (r *Statement) Shards(keyspace string) ([]vschema.ShardInfo, error) {
 
 // Query runs one statement on one shard. Calls for different shards may be concurrent.
 func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) (exec.Rows, error) {
+	return r.visit(ref, q, func(sh *discovery.Shard, q exec.Query) (*shardRows, error) { return r.query(ctx, sh, q) })
+}
+
+// visit resolves the shard, runs query on it, and records the visit until the rows are closed.
+func (r *Statement) visit(
+	ref exec.ShardRef, q exec.Query, query func(*discovery.Shard, exec.Query) (*shardRows, error),
+) (exec.Rows, error) {
 	sh, err := r.shard(ref)
 	if err == nil {
 		q.SQL, err = r.b.ForServer(sh, q.SQL)
@@ -113,6 +121,17 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 	if err != nil {
 		return nil, err
 	}
+	span := r.b.Visits.Begin("query", sh)
+	rows, err := query(sh, q)
+	if err != nil {
+		span.End(true)
+		return nil, err
+	}
+	rows.span = span
+	return rows, nil
+}
+
+func (r *Statement) query(ctx context.Context, sh *discovery.Shard, q exec.Query) (*shardRows, error) {
 	if err := r.claimState(sh, q.Write && !q.Internal && !q.Serial); err != nil {
 		return nil, err
 	}
@@ -173,7 +192,7 @@ func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) 
 // rows are closed. waitCtx bounds every wait except the wait for the server's response.
 func (r *Statement) queryAutocommit(
 	ctx, waitCtx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, q exec.Query,
-) (exec.Rows, error) {
+) (*shardRows, error) {
 	b := r.b
 	var buffering route.BufferState
 	for attempt := 0; ; attempt++ {
@@ -266,9 +285,11 @@ func (r *Statement) finishAutocommit(sh *discovery.Shard, c *pool.Conn, ok wire.
 func (r *Statement) WithConn(
 	sh *discovery.Shard, pl *plan.Plan, q exec.Query, replay [][]byte,
 	f func(context.Context, *pool.Conn) (wire.OK, error),
-) (wire.OK, error) {
+) (_ wire.OK, failure error) {
 	b := r.b
 	r.plan = pl
+	span := b.Visits.Begin("query", sh)
+	defer func() { span.End(failure != nil) }()
 	if pl != nil {
 		if err := b.AdmitEffects(sh, pl); err != nil {
 			return wire.OK{}, err
@@ -444,13 +465,12 @@ func (r *Statement) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Qu
 }
 
 func (r *Statement) autonomous(ctx context.Context, ref exec.ShardRef, q exec.Query, as identify) (exec.Rows, error) {
-	sh, err := r.shard(ref)
-	if err == nil {
-		q.SQL, err = r.b.ForServer(sh, q.SQL)
-	}
-	if err != nil {
-		return nil, err
-	}
+	return r.visit(ref, q, func(sh *discovery.Shard, q exec.Query) (*shardRows, error) {
+		return r.queryAs(ctx, sh, q, as)
+	})
+}
+
+func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Query, as identify) (*shardRows, error) {
 	waitCtx, end := r.b.waitContextWithin(ctx)
 	defer end()
 	ep, err := r.b.Route.Primary(waitCtx, sh)
@@ -524,6 +544,7 @@ type shardRows struct {
 	conn *pool.Conn
 	// done releases the connection and returns the error for the client.
 	done   func(error) error
+	span   tracing.ShardSpan
 	closed bool
 }
 
@@ -542,5 +563,7 @@ func (r *shardRows) Close() error {
 	if e := r.Rows.Err(); e != nil {
 		err = e
 	}
-	return r.done(err)
+	err = r.done(err)
+	r.span.End(err != nil)
+	return err
 }

@@ -38,9 +38,10 @@ type Client struct {
 	reg     *Registry
 	session Session
 
-	since          atomic.Int64 // registry clock at the start of the statement or idle period
-	idleTimeout    atomic.Int64 // nanoseconds; 0: none
-	timeoutEnabled atomic.Bool  // the query timeout applies to the running statement
+	since       atomic.Int64 // registry clock at the start of the statement or idle period
+	idleTimeout atomic.Int64 // nanoseconds; 0: none
+	deadline    atomic.Int64 // of the running statement, on the registry clock; 0: none
+	limit       atomic.Int64 // the timeout from which deadline follows
 
 	mu       sync.Mutex // guards the fields below
 	identity identity
@@ -100,7 +101,7 @@ func (c *Client) IdleTimeout() time.Duration { return time.Duration(c.idleTimeou
 // Begin records the start of a command. It copies text into a reused buffer, so it does not
 // allocate in the steady state.
 func (c *Client) Begin(command string, text []byte) {
-	c.timeoutEnabled.Store(false)
+	c.deadline.Store(0)
 	c.since.Store(c.reg.clock.Load())
 	c.mu.Lock()
 	c.command = command
@@ -108,12 +109,15 @@ func (c *Client) Begin(command string, text []byte) {
 	c.mu.Unlock()
 }
 
-// EnableQueryTimeout applies the query timeout to the running command.
-func (c *Client) EnableQueryTimeout() { c.timeoutEnabled.Store(true) }
+// SetQueryTimeout aborts the running command if it runs for another limit.
+func (c *Client) SetQueryTimeout(limit time.Duration) {
+	c.limit.Store(int64(limit))
+	c.deadline.Store(int64(c.reg.Uptime() + limit))
+}
 
 // End records that the command has completed.
 func (c *Client) End() {
-	c.timeoutEnabled.Store(false)
+	c.deadline.Store(0)
 	c.since.Store(c.reg.clock.Load())
 	c.mu.Lock()
 	c.command = ""
@@ -238,9 +242,8 @@ func (r *Registry) List() []*Client {
 }
 
 // Run advances the clock and enforces timeouts until ctx is done. It disconnects clients that
-// exceed their idle timeout. It aborts statements that exceed queryTimeout (0 disables it) if
-// EnableQueryTimeout was called for them.
-func (r *Registry) Run(ctx context.Context, queryTimeout time.Duration) {
+// exceed their idle timeout. It aborts statements that exceed their query timeout.
+func (r *Registry) Run(ctx context.Context) {
 	t := time.NewTicker(tick)
 	defer t.Stop()
 	for {
@@ -250,22 +253,21 @@ func (r *Registry) Run(ctx context.Context, queryTimeout time.Duration) {
 		case <-t.C:
 		}
 		r.clock.Store(int64(time.Since(r.started)))
-		r.sweep(queryTimeout)
+		r.sweep()
 	}
 }
 
 // sweep checks the timeouts of every client. It takes about a millisecond for 10,000 clients.
-func (r *Registry) sweep(queryTimeout time.Duration) {
+func (r *Registry) sweep() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.clock.Load()
 	for _, c := range r.m {
 		age := time.Duration(now - c.since.Load())
-		idle := c.IdleTimeout()
+		idle, deadline := c.IdleTimeout(), c.deadline.Load()
 		switch {
-		case queryTimeout > 0 && age > queryTimeout && c.timeoutEnabled.Load():
-			c.timeoutEnabled.Store(false) // fire only once
-			c.session.TimeOut(queryTimeout)
+		case deadline > 0 && now > deadline && c.deadline.CompareAndSwap(deadline, 0):
+			c.session.TimeOut(time.Duration(c.limit.Load()))
 		case idle > 0 && age > idle && !c.busy():
 			c.session.Kill(false)
 		}

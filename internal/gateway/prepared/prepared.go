@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
@@ -28,6 +29,9 @@ type Statement struct {
 	Scope  *route.Scope    // at prepare time
 	Mode   parse.Mode      // at prepare time
 	Params int             // number of parameters
+	Shape  *digests.Shape
+	// Executed is true after the first execution. A trace context in SQL applies only to that one.
+	Executed bool
 	// Plan is the fast-path plan, valid for snapshot Version. If it is nil, the statement is
 	// executed as text.
 	Plan       *plan.Plan

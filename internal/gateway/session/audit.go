@@ -57,13 +57,12 @@ func (s *Session) auditForwarded() {
 // finishAudit records the actions that no response has completed. err is the result of the
 // statement's handler.
 func (s *Session) finishAudit(err error) {
-	const connectionLost = 2013 // the statement may have taken effect
 	switch {
 	case s.audited == nil:
 	case errors.Is(err, route.ErrMoved): // the statement runs again
 		s.audited = nil
 	case err != nil:
-		s.endAudit(&wire.MySQLError{Errno: connectionLost})
+		s.endAudit(&wire.MySQLError{Errno: errConnectionLost}) // the statement may have taken effect
 	default:
 		s.endAudit(nil)
 	}

@@ -28,6 +28,13 @@ func (e *fencedError) Unwrap() error { return e.my }
 // packet. If it is nil, a new packet is built from body, the COM_QUERY payload without the command
 // byte.
 func (s *Session) runFast(sh *discovery.Shard, p *plan.Plan, body, raw []byte) error {
+	span := s.back.Visits.Begin("query", sh)
+	err := s.forwardQuery(sh, p, body, raw)
+	span.End(err != nil || s.current.Errno != 0)
+	return err
+}
+
+func (s *Session) forwardQuery(sh *discovery.Shard, p *plan.Plan, body, raw []byte) error {
 	s.mayCommitPartly = backend.MayOpenTxn(p)
 	s.fastPlan, s.header.database = p, backend.DatabaseOf(sh.Keyspace)
 	if s.header.database.Affects(body) {
@@ -273,6 +280,12 @@ func (s *Session) finishResponse(c *pool.Conn, n int, release bool) error {
 	w := c.Wire()
 	if s.scan.IsErr {
 		s.recordError(w.Buffered()[:n])
+		s.noteError(s.scan.Errno, nil)
+	}
+	if s.scan.HadResultSet {
+		s.resp.returned += s.scan.Rows
+	} else {
+		s.resp.affected += s.scan.Affected
 	}
 	if s.detached && s.scan.LastPacket <= n {
 		s.patchStatus(w.Buffered()[n-s.scan.LastPacket : n])
@@ -315,6 +328,7 @@ func (s *Session) patchKillError(response []byte) []byte {
 		return response
 	}
 	s.warnings = append(s.warnings[:0], backend.Warning{Level: "Error", Code: patched.Errno, Text: patched.Message})
+	s.noteError(patched.Errno, nil)
 	packet := wire.AppendErr(nil, patched)
 	n := len(packet)
 	at := len(response) - s.scan.LastPacket

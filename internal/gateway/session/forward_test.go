@@ -19,6 +19,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
@@ -26,6 +27,8 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/gateway/prepared"
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/rules"
+	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/gateway/variables"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
@@ -261,10 +264,19 @@ func gatewayAndTopology(t testing.TB, server func(testing.TB) string) (string, *
 			MaxRedoBytes: 1 << 20, WaitPrimary: testTimeout, Log: log,
 		},
 		Errors:   prometheus.NewCounter(prometheus.CounterOpts{Name: "errors"}),
-		Accounts: logins.NewDirectory(0),
-		Limits:   Limits{MaxPacket: 1 << 20, WriteTimeout: time.Minute, IdleTransaction: time.Hour},
-		Version:  "9.7.4-pelorus", Log: log,
+		Accounts: logins.NewDirectory(0), Rules: new(rules.Set),
+		Digests: digests.New(digests.Config{MaxDigests: 64, SlowTime: time.Hour, Log: log}, prometheus.NewRegistry()),
+		Limits:  Limits{MaxPacket: 1 << 20, WriteTimeout: time.Minute, IdleTransaction: time.Hour},
+		Version: "9.7.4-pelorus", Log: log,
 	}
+	// The allocation tests also cover a rule that matches, and tracing that samples nothing.
+	sh.Rules.Load([]*topov1.QueryRule{{Name: new("r"), User: new("root"), MaxConcurrency: new(uint32(1000))}}, log)
+	tracer, err := tracing.Open(ctx, "http://127.0.0.1:1", 0, log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(tracer.Close)
+	sh.Tracer = tracer
 	// The keyspace list makes the allocation tests cover the checks of grants.
 	sh.Accounts.Load(map[string]*topov1.User{"root": {Name: new("root"), Keyspaces: []string{"plain", "sharded"}}})
 	return listen(t, func(nc net.Conn) { Serve(ctx, ctx, nc, sh) }), top

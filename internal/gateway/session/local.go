@@ -13,6 +13,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/sql/grant"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
 	"github.com/pelorusdb/pelorus/internal/sql/vindex"
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
@@ -29,7 +30,8 @@ func (s *Session) isLocal(stmt parse.Statement) bool {
 		*parse.ExecuteStmt, *parse.DeallocateStmt, *parse.VSchemaStmt, *parse.LoadDataStmt, *parse.DoStmt:
 		return true
 	case *parse.ShowStmt:
-		return showKind(st) == "VARIABLES" || showKind(st) == "PELORUS CONNECTIONS" || isLocalShow(st)
+		return slices.Contains([]string{"VARIABLES", "PELORUS CONNECTIONS", "PELORUS DIGESTS"}, showKind(st)) ||
+			isLocalShow(st)
 	case *parse.ExplainStmt:
 		return st.Format == "PELORUS" && !st.Analyze
 	case *parse.OtherStmt:
@@ -41,6 +43,7 @@ func (s *Session) isLocal(stmt parse.Statement) bool {
 
 // runLocal runs a statement for which isLocal is true.
 func (s *Session) runLocal(snap *discovery.Snapshot, stmt parse.Statement, sql []byte, more bool) error {
+	s.current.Type = plan.Local
 	if err := s.authorizeLocal(snap, stmt); err != nil {
 		return s.fail(err)
 	}
@@ -72,6 +75,7 @@ func (s *Session) runLocal(snap *discovery.Snapshot, stmt parse.Statement, sql [
 	case *parse.VSchemaStmt:
 		return s.alterVSchema(sql, more)
 	case *parse.LoadDataStmt:
+		s.current.Type = plan.MultiShard
 		return s.loadData(snap, st, sql, more)
 	case *parse.DoStmt:
 		for _, e := range st.Exprs {

@@ -64,7 +64,7 @@ func (s *Session) readPinned(snap *discovery.Snapshot, b *bound, sink exec.Sink)
 	if locks == rewrite.AcquiresLock {
 		s.back.ReserveConn()
 	}
-	s.applyQueryTimeout(p)
+	s.beginPlan(p)
 	s.warnings = s.warnings[:0]
 	q := exec.Query{SQL: sql, Write: p.Writes(), Lock: locks != rewrite.NoLocks}
 	query := func(ctx context.Context, c *pool.Conn) (wire.OK, error) { return s.queryPinned(ctx, c, p, sql, sink) }

@@ -53,6 +53,8 @@ func (s *Session) prepareOnce(payload []byte) error {
 		return s.fail(errcode.New(errcode.SyntaxError, parse.ErrorDetail(err)))
 	}
 	st := prepared.New(sql, slots, s.back.Route.Scope, s.back.Mode)
+	fingerprint, _, ok := parse.Fingerprint(sql, s.back.Mode, s.slots[:0])
+	st.Shape = s.shapeOf(sql, fingerprint, ok)
 	if st.Params > math.MaxUint16 {
 		return s.fail(&wire.MySQLError{
 			Errno: 1390, State: "HY000", Message: "Prepared statement contains too many placeholders",
@@ -176,18 +178,33 @@ func (s *Session) comExecute(payload []byte) error {
 	if err != nil {
 		return s.fail(err)
 	}
+	s.beginStatement()
+	err = s.executePrepared(st, payload)
+	s.endStatement(err)
+	return err
+}
+
+func (s *Session) executePrepared(st *prepared.Statement, payload []byte) error {
 	defer s.prepared.DropLong(st)
 	s.cursors.Close(st)
 	// The statement runs in the keyspace in which it was prepared.
 	savedScope := s.back.Route.Scope
 	s.back.Route.Scope = st.Scope
 	defer func() { s.back.Route.Scope = savedScope }()
+	var comments []parse.Slot
+	if !st.Executed {
+		comments, st.Executed = st.Slots, true
+	}
+	rejection := s.admit(st.Shape, st.SQL, comments)
 	if err := st.LongDataErr(); err != nil {
 		return s.fail(err)
 	}
 	ex := &s.ex
 	if err := st.Parse(ex, payload, s.resp.Caps); err != nil {
 		return s.fail(errcode.New(errcode.MalformedPacket, err.Error()))
+	}
+	if rejection != nil { // only now, because later executions may omit the parameter types
+		return s.fail(rejection)
 	}
 	for {
 		if err := s.executeOnce(st, ex); !errors.Is(err, route.ErrMoved) {
@@ -200,14 +217,17 @@ func (s *Session) comExecute(payload []byte) error {
 func (s *Session) executeOnce(st *prepared.Statement, ex *wire.Execute) error {
 	snap := s.back.Route.Snapshot()
 	if p := s.preparedPlan(snap, st); p != nil {
-		s.applyQueryTimeout(p)
+		s.beginPlan(p)
 		values, err := st.Values(ex)
 		if err != nil {
 			return s.fail(errcode.New(errcode.MalformedPacket, err.Error()))
 		}
 		sh, err := s.back.Route.Find(snap, p.Fast, st.SQL, st.Slots, values)
 		if err == nil {
-			return s.executeFast(sh, p, st, ex)
+			span := s.back.Visits.Begin("query", sh)
+			err = s.executeFast(sh, p, st, ex)
+			span.End(err != nil || s.current.Errno != 0)
+			return err
 		}
 		if !errors.Is(err, route.ErrNotFast) {
 			return s.fail(err)
@@ -453,7 +473,7 @@ func (s *Session) sqlExecute(snap *discovery.Snapshot, st *parse.ExecuteStmt, sq
 		s.back.Route.Scope = scope
 		defer func() { s.back.Route.Scope = current }()
 	}
-	s.executing = true
+	s.executing, s.current.Shape = true, nil // digests and rules apply to the prepared statement
 	defer func() { s.executing = false }()
 	return s.query(full, nil, more)
 }

@@ -33,7 +33,7 @@ func (s *Session) comQuery(payload, raw []byte) error {
 	if bytes.IndexByte(sql, ';') >= 0 {
 		return s.multiQuery(sql, raw)
 	}
-	return s.query(sql, raw, false)
+	return s.statement(sql, raw, false)
 }
 
 // multiQuery runs semicolon-separated statements, if the client has enabled multi-statements.
@@ -42,13 +42,13 @@ func (s *Session) multiQuery(sql, raw []byte) error {
 	for {
 		first, rest, err := parse.Split(sql, s.back.Mode)
 		if err != nil || rest >= len(sql) || rewrite.Blank(sql[rest:]) || !s.multi && rewrite.Empty(sql[rest:]) {
-			return s.query(sql, raw, false)
+			return s.statement(sql, raw, false)
 		}
 		if !s.multi {
 			return s.fail(errcode.New(errcode.MultiStatementsOff))
 		}
 		// The read buffer is not reused until the whole response has been sent, so sql stays valid.
-		if err := s.query(first.Text(sql), nil, true); err != nil {
+		if err := s.statement(first.Text(sql), nil, true); err != nil {
 			return err
 		}
 		if s.failed {
@@ -86,6 +86,11 @@ func (s *Session) queryOnce(sql, raw []byte, more bool) error {
 	snap := s.back.Route.Snapshot()
 	fingerprint, slots, ok := parse.Fingerprint(sql, s.back.Mode, s.slots[:0])
 	s.body, s.slots = sql, slots
+	if s.current.Shape == nil { // otherwise this is a retry, or the statement was rewritten
+		if err := s.admit(s.shapeOf(sql, fingerprint, ok), sql, slots); err != nil {
+			return s.fail(err)
+		}
+	}
 	if !ok {
 		return s.planAndRun(snap, sql, raw, nil, nil, more)
 	}
@@ -109,7 +114,7 @@ func (s *Session) run(
 		return s.runLocal(snap, e.Stmt, sql, more)
 	}
 	p := e.Plan
-	s.applyQueryTimeout(p)
+	s.beginPlan(p)
 	if p.Fast != nil && !more && !s.binary && !s.continuation && !needsDecoding(snap, p) {
 		sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 		if err == nil {
@@ -124,13 +129,6 @@ func (s *Session) run(
 		}
 	}
 	return s.execute(snap, p, sql, slots, more)
-}
-
-// applyQueryTimeout enables the query timeout for a non-locking read. Writes never time out.
-func (s *Session) applyQueryTimeout(p *plan.Plan) {
-	if s.shared.Limits.QueryTimeout > 0 && p.Class == plan.Read && !p.Locks {
-		s.client.EnableQueryTimeout()
-	}
 }
 
 // planAndRun parses and plans a statement, caches the plan if it is reusable, and runs it.
@@ -183,6 +181,7 @@ func (s *Session) planAndRun(
 		}
 	}
 	if op, ok := p.Root.(*plan.CreateSelect); ok {
+		s.beginPlan(p)
 		return s.createSelect(b, op, more)
 	}
 	if rewrite.IsTemporaryDDL(stmt) {
@@ -222,6 +221,7 @@ func (s *Session) runUnparsed(
 	}
 	s.beginAudit("UNPARSED STATEMENT", ks.Name, "") // it may be DDL
 	p := &plan.Plan{Class: plan.Other, Fast: &plan.Fast{Keyspace: ks.Name, Kind: plan.Unsharded}, NoCache: true}
+	s.beginPlan(p)
 	p.Effects = plan.EffectsOf(p, sql, nil, s.env(snap))
 	sh, err := s.back.Route.Find(snap, p.Fast, sql, slots, nil)
 	if err != nil {

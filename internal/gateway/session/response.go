@@ -23,6 +23,8 @@ type responseWriter struct {
 	OnDisconnect func()
 
 	buf []byte
+
+	returned, affected uint64 // rows of the running statement
 }
 
 // Packet writes one packet and flushes the connection.
@@ -36,6 +38,7 @@ func (c *responseWriter) Packet(payload []byte) error {
 // OK writes an OK packet, adding the session's status flags. It does not flush if more is set.
 func (c *responseWriter) OK(ok wire.OK, more bool) error {
 	ok.Status |= c.Status(more)
+	c.affected += ok.Affected
 	c.buf = wire.AppendOK(c.buf[:0], ok, c.Caps, false)
 	if more {
 		return c.Conn.WritePacket(c.buf)
@@ -194,6 +197,7 @@ func (r *rowWriter) write(packet []byte) error {
 // Finish ends the result set with the warning count of ok. It does not flush if more is set.
 func (r *rowWriter) Finish(ok wire.OK, more bool) error {
 	c := r.c
+	c.returned += r.n
 	c.encodeEOF(ok, more)
 	if more {
 		return c.Conn.WritePacket(c.buf)

@@ -22,7 +22,11 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/pelorusdb/pelorus/internal/gateway/digests"
+	"github.com/pelorusdb/pelorus/internal/gateway/rules"
 	"github.com/pelorusdb/pelorus/internal/gateway/split"
+	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
+	"github.com/pelorusdb/pelorus/internal/insight"
 
 	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/gateway/logins"
@@ -74,6 +78,10 @@ type Shared struct {
 	Audit     *audit.Log
 	Topo      *topo.Topo    // for account statements and requests to other gateways
 	TopoRate  *rate.Limiter // see withTopo
+	Digests   *digests.Recorder
+	Rules     *rules.Set
+	Insight   *insight.Cluster
+	Tracer    *tracing.Tracer // nil if tracing is off
 	Limits    Limits
 	Cell      string
 	MariaDB   bool   // announced flavor
@@ -107,6 +115,9 @@ type Session struct {
 	global       grant.Privilege // the account's privileges on *.*
 	audited      []audit.Entry   // actions of the running statement
 	idleDeadline time.Time       // see readInTransaction
+
+	current digests.Statement // the running statement; its Shape is nil until it is admitted
+	ticket  rules.Ticket
 
 	readOnly bool // the user may not write
 	multi    bool // the client may send several statements at once
@@ -255,6 +266,7 @@ func (s *Session) reset() {
 }
 
 func (s *Session) close() {
+	s.ticket.Release() // after a panic
 	s.auth.Close()
 	s.back.Close()
 	s.clearPrepared()
@@ -525,6 +537,7 @@ func (s *Session) sendErr(err error) error {
 	})
 	s.rowCount = -1
 	s.shared.Errors.Inc()
+	s.noteError(my.Errno, err)
 	s.endAudit(my)
 	return s.resp.Err(my)
 }

@@ -15,6 +15,9 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte,
 	if showKind(st) == "PELORUS CONNECTIONS" {
 		return s.showConnections(more)
 	}
+	if showKind(st) == "PELORUS DIGESTS" {
+		return s.showDigests(more)
+	}
 	if kind := showKind(st); kind == "WARNINGS" || kind == "ERRORS" {
 		return s.showConditions(st, sql, more)
 	}

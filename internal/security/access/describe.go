@@ -11,6 +11,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/pelorusdb/pelorus/internal/audit"
 )
@@ -157,7 +158,9 @@ func (d *description) addValue(f protoreflect.FieldDescriptor, v protoreflect.Va
 	name, text := string(f.Name()), ""
 	switch f.Kind() {
 	case protoreflect.MessageKind:
-		if !strings.HasPrefix(string(f.Message().FullName()), "google.") {
+		if duration, ok := v.Message().Interface().(*durationpb.Duration); ok {
+			d.detail = append(d.detail, name+"="+duration.AsDuration().String())
+		} else if !strings.HasPrefix(string(f.Message().FullName()), "google.") {
 			d.add(v.Message())
 		}
 		return
@@ -171,7 +174,7 @@ func (d *description) addValue(f protoreflect.FieldDescriptor, v protoreflect.Va
 			d.object = append(d.object, v.String())
 			return
 		case "host", "new_name", "new_host", "new_primary", "primary", "source_alias", "privileges", "object",
-			"gateway", "keyspaces", "names",
+			"gateway", "digest", "keyspaces", "names",
 			"shards", "tables",
 			"source_shards", "target_shards", "source_keyspace", "database", "for":
 			text = v.String()

@@ -82,6 +82,10 @@ func ControlRules() Rules {
 		admin: "CreateMoveTables CreateMaterialize BackfillLookup CompleteReshard CancelReshard FindOrphans " +
 			"WatchChanges",
 	}, {
+		service:  "Query",
+		viewer:   "ListDigests GetTraffic ListSlowQueries ExplainQuery ListQueryRules",
+		operator: "SetQueryRule DeleteQueryRule",
+	}, {
 		service: "Topology",
 		admin:   "ExportTopology ImportTopology ResumeTopology",
 	}} {
@@ -112,6 +116,8 @@ func AgentRules() Rules {
 // GatewayRules returns the rules of a gateway's HTTP port.
 func GatewayRules() Rules {
 	r := common()
+	r.add("/pelorus.gateway.v1.InsightService/", quiet(certs.Control, certs.Gateway),
+		"GetDigests GetTraffic GetSlowQueries GetRuleCounts Explain")
 	r["/debug/pprof/"] = allow(certs.Admin)
 	r.add("/debug/pprof/", allow(certs.Admin), "profile trace heap allocs goroutine block mutex threadcreate")
 	return r

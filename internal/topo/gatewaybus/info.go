@@ -1,11 +1,13 @@
 package gatewaybus
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/pelorusdb/pelorus/internal/security/transport"
 	"github.com/pelorusdb/pelorus/internal/topo"
@@ -22,12 +24,15 @@ type Info struct {
 	Address string `json:"address"`
 	HTTP    string `json:"http"`
 	Problem string `json:"problem,omitempty"`
-	// Security is included because control nodes need no route to gateways.
+	// InsightKey is the random key that callers of the gateway's InsightService must present.
+	InsightKey string    `json:"insight_key,omitempty"`
+	Started    time.Time `json:"started,omitzero"`
+	// Security is included because control nodes may have no route to gateways.
 	Security transport.Report `json:"security"`
 }
 
-// List returns the registered gateways, sorted by name. A gateway that died stays listed for up to
-// ten seconds. A record that cannot be decoded has its key as the name.
+// List returns the registered gateways, sorted by name and then newest first. A gateway that died
+// stays listed for up to ten seconds. A record that cannot be decoded has its key as the name.
 func List(ctx context.Context, t *topo.Topo) ([]Info, error) {
 	kvs, _, err := t.List(ctx, infoPrefix)
 	list := make([]Info, len(kvs))
@@ -36,7 +41,9 @@ func List(ctx context.Context, t *topo.Topo) ([]Info, error) {
 			list[i] = Info{Name: strconv.QuoteToASCII(kv.Key)}
 		}
 	}
-	slices.SortFunc(list, func(a, b Info) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(list, func(a, b Info) int {
+		return cmp.Or(strings.Compare(a.Name, b.Name), b.Started.Compare(a.Started))
+	})
 	return list, err
 }
 

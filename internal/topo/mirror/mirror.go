@@ -78,7 +78,7 @@ func (m *Mirror) runEpoch(ctx context.Context) {
 	if m.snapshot().Seen.Cluster != "" {
 		for _, prefix := range []string{
 			topo.KeyspaceRange(m.cfg.Keyspace), topo.NamesRange, topo.RoutingRulesRange, topo.UsersRange,
-			topo.PolicyRange,
+			topo.PolicyRange, topo.QueryRulesRange,
 		} {
 			wg.Go(func() {
 				for r := range m.topo().WatchRange(ctx, prefix) {

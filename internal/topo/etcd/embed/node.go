@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pelorusdb/pelorus/internal/audit"
+	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -190,6 +191,7 @@ func (n *Node) serveClients(ln net.Listener) {
 	e := &enforcer{cfg: n.cfg, server: n.etcd.Server, audit: n.audit, holders: map[int64]certs.Identity{}}
 	rpc := v3rpc.Server(n.etcd.Server, nil, e.unary, grpc.ChainStreamInterceptor(e.stream))
 	own := prometheus.NewRegistry()
+	own.MustRegister(obs.BuildInfo("topo")) // etcd registers the Go and process metrics
 	n.transport.Register(own)
 	mux := http.NewServeMux()
 	mux.Handle("/", rpc)

@@ -1,0 +1,217 @@
+package cli
+
+import (
+	"cmp"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/insight"
+)
+
+// maxQueryColumn is the number of characters of a statement that a table shows.
+const maxQueryColumn = 80
+
+func (a *app) queriesCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "queries", Short: "Find expensive statements, and block or limit them", GroupID: groupSQL, RunE: helpOnly,
+	}
+	cmd.AddCommand(a.queriesTop(), a.queriesShow(), a.queriesSlow(), a.queryRuleCommand())
+	return cmd
+}
+
+func (a *app) queriesTop() *cobra.Command {
+	req := &controlv1.ListDigestsRequest{}
+	var order string
+	cmd := &cobra.Command{
+		Use: "top", Short: "List the statements that took the most time, merged over all gateways", Args: noArgs,
+		Example: "  pelorus queries top --sort p99 --keyspace shop\n  pelorus queries top --plan-type scatter",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			n := controlv1.DigestOrder_value["DIGEST_ORDER_"+strings.ToUpper(strings.ReplaceAll(order, "-", "_"))]
+			if n == 0 {
+				return usagef("invalid --sort %q: use total-time, calls, errors, p99, rows, shards or last-seen", order)
+			}
+			req.Order = new(controlv1.DigestOrder(n))
+			res, err := call(cmd.Context(), a, a.control().Queries.ListDigests, req)
+			if err != nil {
+				return err
+			}
+			if a.warnOfMissing(res.GetGateways()); a.JSON {
+				return a.printProto(res)
+			}
+			return a.printDigests(res.GetDigests(), true)
+		},
+	}
+	a.jsonFlag(cmd)
+	f := cmd.Flags()
+	f.StringVar(&order, "sort", "total-time", "sort by total-time, calls, errors, p99, rows, shards or last-seen")
+	req.Limit = f.Uint32("limit", 20, "number of digests to list, at most 1000")
+	req.User = f.String("user", "", "list only this user's statements")
+	req.Keyspace = f.String("keyspace", "", "list only the statements of sessions in this keyspace")
+	req.PlanType = f.String("plan-type", "",
+		"list only this type of plan: single-shard, multi-shard, scatter, join, gather, local or none")
+	req.Search = f.String("search", "", "list only statements that contain this text")
+	return cmd
+}
+
+func (a *app) warnOfMissing(c *controlv1.GatewayCoverage) {
+	for _, g := range c.GetMissing() {
+		fmt.Fprintf(a.Err, "warning: the figures omit gateway %s: %s\n", inert(g.GetName()), inert(g.GetReason()))
+	}
+	if len(c.GetAnswered())+len(c.GetMissing()) == 0 {
+		fmt.Fprintln(a.Err, "warning: no gateway is registered; gateways of release 0.2.0 have no query statistics")
+	}
+}
+
+func (a *app) printDigests(list []*controlv1.QueryDigest, withText bool) error {
+	head := []string{"DIGEST", "USER", "KEYSPACE", "CALLS", "ERRORS", "TOTAL", "P50", "P99", "ROWS", "SHARDS", "PLAN"}
+	if withText {
+		head = append(head, "QUERY")
+	}
+	var rows [][]string
+	for _, d := range list {
+		rows = append(rows, []string{
+			d.GetDigest(), inert(d.GetUser()), cmp.Or(inert(d.GetKeyspace()), "-"), fmt.Sprint(d.GetCalls()),
+			fmt.Sprint(d.GetErrors()), formatLatency(d.GetTotalTime()), formatLatency(d.GetP50()),
+			formatLatency(d.GetP99()), fmt.Sprint(d.GetRowsReturned() + d.GetRowsAffected()),
+			fmt.Sprintf("%.1f", insight.ShardsPerCall(d)), d.GetPlanType(), shortQuery(d.GetText()),
+		}[:len(head)])
+	}
+	return a.printTable(head, rows)
+}
+
+// formatLatency rounds a duration to three digits.
+func formatLatency(d *durationpb.Duration) string {
+	unit := time.Microsecond
+	for d.AsDuration()/1000 >= unit {
+		unit *= 10
+	}
+	return d.AsDuration().Round(unit).String()
+}
+
+// inert replaces the characters with which a SQL client could control the operator's terminal.
+func inert(text string) string {
+	return strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return '?'
+		}
+		return r
+	}, text)
+}
+
+func shortQuery(text string) string {
+	if runes := []rune(text); len(runes) > maxQueryColumn {
+		text = string(runes[:maxQueryColumn-3]) + "..."
+	}
+	return inert(text)
+}
+
+func (a *app) queriesShow() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "show DIGEST", Short: "Show a digest's text, statistics, recent history, plan and advice",
+		Args: exactArgs("DIGEST"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if _, err := insight.ParseDigest(args[0]); err != nil {
+				return usagef("%v", err)
+			}
+			res, err := call(cmd.Context(), a, a.control().Queries.ListDigests,
+				&controlv1.ListDigestsRequest{Digest: &args[0], History: new(true)})
+			if err != nil {
+				return err
+			}
+			a.warnOfMissing(res.GetGateways())
+			if len(res.GetDigests()) == 0 {
+				return errcode.New(errcode.NoSuchDigest, args[0])
+			}
+			if a.JSON {
+				return a.printProto(res)
+			}
+			first := res.GetDigests()[0]
+			fmt.Fprintf(a.Out, "%s\n\n", inert(first.GetText()))
+			if err := a.printDigests(res.GetDigests(), false); err != nil {
+				return err
+			}
+			a.printHistory(res.GetDigests())
+			explained, err := call(cmd.Context(), a, a.control().Queries.ExplainQuery,
+				&controlv1.ExplainQueryRequest{Digest: &args[0], Keyspace: first.Keyspace})
+			if err != nil {
+				fmt.Fprintf(a.Out, "\nPlan: unknown: %s\n", inert(err.Error()))
+				return nil
+			}
+			p := explained.GetPlan()
+			fmt.Fprintf(a.Out, "\nPlan: %s (%s)\n", p.GetPlanType(), inert(p.GetReason()))
+			a.printPlanNode(p.GetRoot(), "  ")
+			for _, advice := range p.GetAdvice() {
+				fmt.Fprintf(a.Out, "\nAdvice: %s\n", inert(advice.GetText()))
+			}
+			return nil
+		},
+	}
+	a.jsonFlag(cmd)
+	return cmd
+}
+
+func (a *app) printHistory(list []*controlv1.QueryDigest) {
+	var calls [insight.HistoryMinutes]uint64
+	for _, d := range list {
+		for i, p := range d.GetHistory() {
+			calls[min(i, len(calls)-1)] += p.GetCalls()
+		}
+	}
+	fmt.Fprintf(a.Out, "\nCalls per minute, oldest first: %s\n", strings.Trim(fmt.Sprint(calls), "[]"))
+}
+
+func (a *app) printPlanNode(n *controlv1.PlanNode, indent string) {
+	line := strings.TrimSpace(n.GetOperator() + " " + n.GetDetail())
+	if n.GetSql() != "" {
+		line += ": " + n.GetSql()
+	}
+	fmt.Fprintln(a.Out, indent+inert(line))
+	for _, in := range n.GetInputs() {
+		a.printPlanNode(in, indent+"  ")
+	}
+}
+
+func (a *app) queriesSlow() *cobra.Command {
+	req := &controlv1.ListSlowQueriesRequest{}
+	cmd := &cobra.Command{
+		Use: "slow", Short: "List the latest statements that exceeded a gateway's --slow-query-time", Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			res, err := call(cmd.Context(), a, a.control().Queries.ListSlowQueries, req)
+			if err != nil {
+				return err
+			}
+			if a.warnOfMissing(res.GetGateways()); a.JSON {
+				return a.printProto(res)
+			}
+			var rows [][]string
+			for _, q := range res.GetQueries() {
+				errno := "-"
+				if q.Errno != nil {
+					errno = strconv.Itoa(int(q.GetErrno()))
+				}
+				rows = append(rows, []string{
+					formatTime(q.GetTime()), formatLatency(q.GetDuration()), q.GetDigest(), inert(q.GetUser()),
+					inert(q.GetClientHost()), fmt.Sprint(q.GetRowsReturned() + q.GetRowsAffected()),
+					fmt.Sprint(q.GetShards()), errno, shortQuery(q.GetText()),
+				})
+			}
+			return a.printTable(
+				[]string{"ENDED", "TOOK", "DIGEST", "USER", "CLIENT", "ROWS", "SHARDS", "ERROR", "QUERY"}, rows)
+		},
+	}
+	a.jsonFlag(cmd)
+	f := cmd.Flags()
+	req.Limit = f.Uint32("limit", 20, "number of statements to list, at most 1000")
+	req.Digest = f.String("digest", "", "list only this digest")
+	req.User = f.String("user", "", "list only this user's statements")
+	req.Keyspace = f.String("keyspace", "", "list only the statements of sessions in this keyspace")
+	return cmd
+}

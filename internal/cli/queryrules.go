@@ -1,0 +1,144 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/insight"
+)
+
+func (a *app) queryRuleCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "rule", Short: "Manage query rules, which block, limit or redirect statements", RunE: helpOnly,
+	}
+	cmd.AddCommand(a.queryRuleSet(), a.queryRuleList(), a.queryRuleDelete())
+	return cmd
+}
+
+func (a *app) queryRuleSet() *cobra.Command {
+	rule := &topov1.QueryRule{}
+	var timeout time.Duration
+	cmd := &cobra.Command{
+		Use: "set NAME", Short: "Create or replace a query rule", Args: exactArgs("NAME"),
+		Long: "Create or replace a query rule.\n\nA rule needs --digest or --user, and at least one action. It " +
+			"applies to the next\nstatement of every session. It does not stop running statements.\n\nGateways of " +
+			"release 0.2.0 ignore rules.",
+		Example: "  pelorus queries rule set bad-report --digest 5f0c2a9e41b7d3c8 --block --comment 'incident 412'\n" +
+			"  pelorus queries rule set analysts --user analyst --max-concurrency 4 --query-timeout 30s --use-replicas",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if rule.Name = &args[0]; timeout != 0 {
+				rule.Timeout = durationpb.New(timeout)
+			}
+			if err := insight.CheckRule(rule); err != nil {
+				return usagef("%v", err)
+			}
+			res, err := call(cmd.Context(), a, a.control().Queries.SetQueryRule,
+				&controlv1.SetQueryRuleRequest{Rule: rule, By: new(currentUser())})
+			if err != nil {
+				return err
+			}
+			a.warnOfUnconfirmed(res.GetWarnings())
+			return a.printOutcome(res, "query rule %s is set for %s: %s", args[0], ruleConditions(rule),
+				ruleActions(rule))
+		},
+	}
+	a.jsonFlag(cmd)
+	f := cmd.Flags()
+	rule.Digest = f.String("digest", "", "match the statements with this digest")
+	rule.User = f.String("user", "", "match the statements of this user name")
+	rule.Keyspace = f.String("keyspace", "", "match only in sessions with this default keyspace")
+	rule.Block = f.Bool("block", false, "reject the statements")
+	rule.MaxConcurrency = f.Uint32("max-concurrency", 0,
+		"run at most this many at once on each gateway; others wait for a second and then fail")
+	f.DurationVar(&timeout, "query-timeout", 0, "abort reads after this long; writes never time out")
+	rule.UseReplicas = f.Bool("use-replicas", false,
+		"send reads outside transactions to replicas, which may return stale rows")
+	rule.Comment = f.String("comment", "", "reason for the rule")
+	return cmd
+}
+
+func (a *app) warnOfUnconfirmed(warnings []string) {
+	for _, w := range warnings {
+		fmt.Fprintf(a.Err, "warning: %s\n", inert(w))
+	}
+}
+
+func ruleConditions(r *topov1.QueryRule) string {
+	var parts []string
+	for _, c := range [][2]string{{"digest", r.GetDigest()}, {"user", r.GetUser()}, {"keyspace", r.GetKeyspace()}} {
+		if c[1] != "" {
+			parts = append(parts, c[0]+" "+inert(c[1]))
+		}
+	}
+	return strings.Join(parts, ", ")
+}
+
+func ruleActions(r *topov1.QueryRule) string {
+	var parts []string
+	if r.GetBlock() {
+		parts = append(parts, "block")
+	}
+	if n := r.GetMaxConcurrency(); n > 0 {
+		parts = append(parts, fmt.Sprint(n, " at once"))
+	}
+	if r.GetTimeout() != nil {
+		parts = append(parts, "time out after "+r.GetTimeout().AsDuration().String())
+	}
+	if r.GetUseReplicas() {
+		parts = append(parts, "use replicas")
+	}
+	return strings.Join(parts, ", ")
+}
+
+func (a *app) queryRuleList() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "list", Short: "List the query rules and the statements that they have matched", Args: noArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			res, err := call(cmd.Context(), a, a.control().Queries.ListQueryRules, &controlv1.ListQueryRulesRequest{})
+			if err != nil {
+				return err
+			}
+			if a.warnOfMissing(res.GetGateways()); a.JSON {
+				return a.printProto(res)
+			}
+			var rows [][]string
+			for _, st := range res.GetRules() {
+				r, matched, rejected := st.GetRule(), "unknown", "unknown"
+				if st.Matched != nil {
+					matched, rejected = fmt.Sprint(st.GetMatched()), fmt.Sprint(st.GetRejected())
+				}
+				rows = append(rows, []string{
+					r.GetName(), ruleConditions(r), ruleActions(r), matched, rejected, inert(r.GetUpdatedBy()),
+					inert(r.GetComment()),
+				})
+			}
+			return a.printTable([]string{"NAME", "MATCHES", "ACTION", "MATCHED", "REJECTED", "SET BY", "COMMENT"}, rows)
+		},
+	}
+	a.jsonFlag(cmd)
+	return cmd
+}
+
+func (a *app) queryRuleDelete() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "delete NAME", Short: "Delete a query rule", Args: exactArgs("NAME"),
+		Example: "  pelorus queries rule delete bad-report",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			res, err := call(cmd.Context(), a, a.control().Queries.DeleteQueryRule,
+				&controlv1.DeleteQueryRuleRequest{Name: &args[0]})
+			if err != nil {
+				return err
+			}
+			a.warnOfUnconfirmed(res.GetWarnings())
+			return a.printOutcome(res, "query rule %s deleted", args[0])
+		},
+	}
+	a.jsonFlag(cmd)
+	return cmd
+}

@@ -1,0 +1,115 @@
+package control
+
+import (
+	"context"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+)
+
+// queryService implements QueryService.
+type queryService struct {
+	*Server
+	cluster *insight.Cluster
+}
+
+func (s queryService) rules(ctx context.Context) ([]*topov1.QueryRule, error) {
+	ctx, cancel := context.WithTimeout(ctx, topoTimeout)
+	defer cancel()
+	rules, _, err := s.Topo.QueryRules(ctx)
+	return rules, err
+}
+
+// ListDigests implements the API.
+func (s queryService) ListDigests(
+	ctx context.Context, req *connect.Request[controlv1.ListDigestsRequest],
+) (*connect.Response[controlv1.ListDigestsResponse], error) {
+	rules, err := s.rules(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return respond(s.cluster.Digests(ctx, req.Msg, rules))
+}
+
+// GetTraffic implements the API.
+func (s queryService) GetTraffic(
+	ctx context.Context, req *connect.Request[controlv1.GetTrafficRequest],
+) (*connect.Response[controlv1.GetTrafficResponse], error) {
+	return respond(s.cluster.Traffic(ctx, req.Msg))
+}
+
+// ListSlowQueries implements the API.
+func (s queryService) ListSlowQueries(
+	ctx context.Context, req *connect.Request[controlv1.ListSlowQueriesRequest],
+) (*connect.Response[controlv1.ListSlowQueriesResponse], error) {
+	return respond(s.cluster.SlowQueries(ctx, req.Msg))
+}
+
+// ExplainQuery implements the API.
+func (s queryService) ExplainQuery(
+	ctx context.Context, req *connect.Request[controlv1.ExplainQueryRequest],
+) (*connect.Response[controlv1.ExplainQueryResponse], error) {
+	p, err := s.cluster.Explain(ctx, req.Msg)
+	return respond(&controlv1.ExplainQueryResponse{Plan: p}, err)
+}
+
+// ListQueryRules implements the API.
+func (s queryService) ListQueryRules(
+	ctx context.Context, _ *connect.Request[controlv1.ListQueryRulesRequest],
+) (*connect.Response[controlv1.ListQueryRulesResponse], error) {
+	rules, err := s.rules(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return respond(s.cluster.RuleStatus(ctx, rules))
+}
+
+// SetQueryRule implements the API.
+func (s queryService) SetQueryRule(
+	ctx context.Context, req *connect.Request[controlv1.SetQueryRuleRequest],
+) (*connect.Response[controlv1.SetQueryRuleResponse], error) {
+	rule := req.Msg.GetRule()
+	if rule != nil {
+		rule.UpdatedBy, rule.UpdatedAt = req.Msg.By, timestamppb.Now()
+	}
+	if err := insight.CheckRule(rule); err != nil {
+		return nil, err
+	}
+	warnings, err := s.changeRules(ctx, func(ctx context.Context) error { return s.Topo.SetQueryRule(ctx, rule) })
+	return respond(&controlv1.SetQueryRuleResponse{Rule: rule, Warnings: warnings}, err)
+}
+
+// DeleteQueryRule implements the API.
+func (s queryService) DeleteQueryRule(
+	ctx context.Context, req *connect.Request[controlv1.DeleteQueryRuleRequest],
+) (*connect.Response[controlv1.DeleteQueryRuleResponse], error) {
+	warnings, err := s.changeRules(ctx, func(ctx context.Context) error {
+		return s.Topo.DeleteQueryRule(ctx, req.Msg.GetName())
+	})
+	return respond(&controlv1.DeleteQueryRuleResponse{Warnings: warnings}, err)
+}
+
+// changeRules runs change and waits for the gateways to apply the result.
+func (s queryService) changeRules(
+	ctx context.Context, change func(context.Context) error,
+) (warnings []string, _ error) {
+	writeCtx, cancel := context.WithTimeout(ctx, topoTimeout)
+	defer cancel()
+	if err := change(writeCtx); err != nil {
+		return nil, err
+	}
+	res, err := gatewaybus.Ask(ctx, s.Topo, &topov1.GatewayRequest{ReloadQueryRules: new(true)})
+	if err != nil {
+		return []string{errcode.Wrap(errcode.GatewaysSilent, err, "all").Error()}, nil
+	}
+	for _, w := range res.Warnings {
+		warnings = append(warnings, w.Error())
+	}
+	return warnings, nil
+}

@@ -1,0 +1,35 @@
+package errcode
+
+// Query statistics and query rules.
+const (
+	QueryBlocked      Code = 1540 // rule
+	QueryThrottled    Code = 1541 // rule, limit
+	BadQueryRequest   Code = 1542 // detail
+	NoSuchDigest      Code = 1543 // digest
+	StatisticsMissing Code = 1544 // gateway, reason
+)
+
+func queryErrors() []Info {
+	return []Info{
+		{Code: QueryBlocked, Errno: 1148, State: "42000", RPC: FailedPrecondition,
+			Text: "query rule %s blocks this statement", Args: []string{"rule"},
+			Cause: "An operator has blocked the statement's digest or its user.",
+			Hint:  "See the rule with `pelorus queries rule list`, and delete it if it is no longer needed."},
+		{Code: QueryThrottled, Errno: 1226, State: "42000", RPC: ResourceExhausted, Retry: true,
+			Text: "query rule %s allows only %d such statements at once", Args: []string{"rule", "limit"},
+			Cause: "The statement waited a second for its turn on this gateway and was not run.",
+			Hint:  "Retry later, lower the concurrency, or raise the rule's limit."},
+		{Code: BadQueryRequest, Errno: 1210, State: "HY000", RPC: InvalidArgument,
+			Text: "%s", Args: []string{"detail"},
+			Cause: "A query rule, digest or statement in a request is not valid.",
+			Hint:  "Correct the value that the message names."},
+		{Code: NoSuchDigest, Errno: 1105, State: "HY000", RPC: NotFound,
+			Text: "no gateway knows digest %s", Args: []string{"digest"},
+			Cause: "The statement has not run since the gateways started, or its digest was evicted.",
+			Hint:  "List the known digests with `pelorus queries top`."},
+		{Code: StatisticsMissing, Errno: 1105, State: "HY000", RPC: Unavailable,
+			Text: "cannot read the query statistics of a gateway (%s): %s", Args: []string{"gateway", "reason"},
+			Cause: "The gateway has just stopped, or its HTTP port is not reachable.",
+			Hint:  "Give each gateway an --http address that control nodes and other gateways can reach."},
+	}
+}

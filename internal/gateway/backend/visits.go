@@ -1,0 +1,47 @@
+package backend
+
+import (
+	"slices"
+	"sync"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
+)
+
+// Visits records the shards that the running statement uses, for its digest and its trace.
+type Visits struct {
+	Span *tracing.Span // of the statement; nil if it is not traced
+
+	mu     sync.Mutex
+	shards []*discovery.Shard
+	seen   map[*discovery.Shard]bool // the elements of shards after the first maxScanned
+}
+
+const maxScanned = 16
+
+// Begin records an operation on a shard. The caller must end the span. It is safe for concurrent
+// use.
+func (v *Visits) Begin(operation string, sh *discovery.Shard) tracing.ShardSpan {
+	v.mu.Lock()
+	if !slices.Contains(v.shards[:min(len(v.shards), maxScanned)], sh) && !v.seen[sh] {
+		if v.shards = append(v.shards, sh); len(v.shards) > maxScanned {
+			if v.seen == nil {
+				v.seen = map[*discovery.Shard]bool{}
+			}
+			v.seen[sh] = true
+		}
+	}
+	v.mu.Unlock()
+	return v.Span.Shard(operation, sh)
+}
+
+// Shards returns the shards that were used since Reset. No query may be running.
+func (v *Visits) Shards() []*discovery.Shard { return v.shards }
+
+// Reset forgets the shards and the span. No query may be running.
+func (v *Visits) Reset() {
+	clear(v.shards)
+	if v.Span, v.shards = nil, v.shards[:0]; v.seen != nil {
+		v.shards, v.seen = nil, nil
+	}
+}

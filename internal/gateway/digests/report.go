@@ -1,0 +1,114 @@
+package digests
+
+import (
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
+	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+)
+
+// validText returns text that protobuf and Prometheus accept.
+func validText(s string) string { return strings.ToValidUTF8(s, "?") }
+
+// Sample is a statement of a digest, with invented values.
+type Sample struct {
+	*Shape
+	Keyspace string
+	Mode     parse.Mode
+	Type     plan.Type
+}
+
+// Sample returns the digest's latest statement in keyspace, or in any keyspace if that is "".
+func (r *Recorder) Sample(id uint64, keyspace string) (s Sample, ok bool) {
+	st, latest := &r.stripes[id%stripes], int64(0)
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for k, e := range st.entries {
+		if k.id == id && (keyspace == "" || k.keyspace == keyspace) && e.last > latest {
+			s, ok, latest = Sample{e.shape, k.keyspace, e.mode, e.typ}, true, e.last
+		}
+	}
+	return s, ok
+}
+
+// Digests implements InsightService.GetDigests. It calls advise for each digest with details.
+func (r *Recorder) Digests(
+	req *gatewayv1.GetDigestsRequest, advise func(Sample) []*controlv1.VindexAdvice,
+) *gatewayv1.GetDigestsResponse {
+	filter, search, details := req.GetFilter(), strings.ToLower(req.GetFilter().GetSearch()), map[string]bool{}
+	for _, digest := range req.GetDetails() {
+		details[digest] = true
+	}
+	res := &gatewayv1.GetDigestsResponse{Evicted: new(uint64(0))}
+	var keys []key
+	var e entry
+	for i := range r.stripes {
+		st := &r.stripes[i]
+		st.mu.Lock()
+		*res.Evicted, keys = *res.Evicted+st.evicted, keys[:0]
+		for k := range st.entries {
+			keys = append(keys, k)
+		}
+		st.mu.Unlock()
+		for _, k := range keys { // statements wait for at most one copy
+			digest := insight.FormatDigest(k.id)
+			if len(details) > 0 && !details[digest] || !insight.Matches(filter, digest, k.user, k.keyspace) ||
+				!st.copyEntry(k, &e) || filter.GetPlanType() != "" && filter.GetPlanType() != e.typ.String() ||
+				search != "" && !strings.Contains(strings.ToLower(e.shape.Text), search) {
+				continue
+			}
+			d := e.report(k)
+			if len(details) > 0 {
+				d.Totals.Text, d.Totals.Advice = new(e.shape.Text), advise(Sample{e.shape, k.keyspace, e.mode, e.typ})
+				if filter.GetHistory() {
+					d.Minutes = e.history()
+				}
+			}
+			res.Digests = append(res.Digests, d)
+		}
+	}
+	return res
+}
+
+func (st *stripe) copyEntry(k key, to *entry) bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	e := st.entries[k]
+	if e != nil {
+		*to = *e
+	}
+	return e != nil
+}
+
+func (e *entry) report(k key) *gatewayv1.Digest {
+	totals := &controlv1.QueryDigest{
+		Digest: new(insight.FormatDigest(k.id)), User: new(validText(k.user)), Keyspace: new(validText(k.keyspace)),
+		PlanType: new(e.typ.String()), Calls: new(e.calls), Errors: new(e.errors),
+		TotalTime: durationpb.New(e.total), Max: durationpb.New(e.longest),
+		RowsReturned: new(e.returned), RowsAffected: new(e.affected), Shards: new(e.shards),
+		FirstSeen: timestamppb.New(time.Unix(0, e.first)), LastSeen: timestamppb.New(time.Unix(0, e.last)),
+	}
+	if e.errno != 0 {
+		totals.LastErrno = new(uint32(e.errno))
+	}
+	return &gatewayv1.Digest{Totals: totals, Latency: e.latency.Counts()}
+}
+
+func (e *entry) history() (out []*gatewayv1.Minute) {
+	for _, m := range e.minutes {
+		if m.calls > 0 {
+			out = append(out, &gatewayv1.Minute{
+				Number: &m.number, Calls: new(uint64(m.calls)), Errors: new(uint64(m.errors)),
+				TotalNanos: new(int64(m.total)), MaxNanos: new(int64(m.longest)),
+			})
+		}
+	}
+	return out
+}

@@ -1,0 +1,90 @@
+package digests
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
+	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
+
+const (
+	maxIntervals = int(insight.MaxWindow / insight.Step)
+	// loadIntervals is the number of intervals over which a shard's load is averaged.
+	loadIntervals = 6
+)
+
+type shardName struct{ keyspace, shard string }
+
+// traffic holds the completed intervals, oldest first. Its elements are immutable.
+type traffic struct {
+	mu        sync.Mutex
+	intervals []*gatewayv1.Interval
+	loads     []map[shardName]uint64
+}
+
+// Run completes a traffic interval at each multiple of insight.Step, until ctx is done.
+func (r *Recorder) Run(ctx context.Context) {
+	for {
+		start := time.Now().Truncate(insight.Step)
+		if retry.Sleep(ctx, time.Until(start.Add(insight.Step))) != nil {
+			return
+		}
+		now := time.Now()
+		r.epoch.Store(now.UnixNano() - int64(now.Sub(r.started))) // the wall clock may have been set
+		if !now.Truncate(insight.Step).Equal(start) {
+			r.completeInterval(start)
+		}
+	}
+}
+
+func (r *Recorder) completeInterval(start time.Time) {
+	var latency insight.Histogram
+	errs, load := uint64(0), map[shardName]uint64{}
+	for i := range r.stripes {
+		st := &r.stripes[i]
+		st.mu.Lock()
+		latency.Merge(st.latency[:])
+		errs += st.errors
+		for sh, n := range st.shards {
+			load[shardName{sh.Keyspace.Name, sh.Name}] += n
+		}
+		st.latency, st.errors = insight.Histogram{}, 0
+		clear(st.shards)
+		st.mu.Unlock()
+	}
+	for name, n := range load {
+		r.loads.WithLabelValues(name.keyspace, name.shard).Add(float64(n))
+	}
+	in := &gatewayv1.Interval{Start: new(start.Unix()), Errors: &errs, Latency: latency.Counts()}
+	t := &r.traffic
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.intervals, t.loads = last(append(t.intervals, in), maxIntervals), last(append(t.loads, load), loadIntervals)
+}
+
+func last[T any](list []T, n int) []T { return list[max(len(list)-n, 0):] }
+
+// Traffic implements InsightService.GetTraffic. The caller must not modify the intervals.
+func (r *Recorder) Traffic(intervals uint32) *gatewayv1.GetTrafficResponse {
+	t := &r.traffic
+	t.mu.Lock()
+	res, loads := &gatewayv1.GetTrafficResponse{Intervals: last(t.intervals, int(intervals))}, t.loads
+	t.mu.Unlock()
+	sums := map[shardName]uint64{}
+	for _, load := range loads {
+		for name, n := range load {
+			sums[name] += n
+		}
+	}
+	for name, n := range sums {
+		res.Shards = append(res.Shards, &controlv1.ShardLoad{
+			Keyspace: &name.keyspace, Shard: &name.shard,
+			QueriesPerSecond: new(float64(n) / (float64(len(loads)) * insight.Step.Seconds())),
+		})
+	}
+	return res
+}

@@ -1,0 +1,191 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
+	"github.com/pelorusdb/pelorus/internal/gateway/digests"
+	"github.com/pelorusdb/pelorus/internal/gateway/rewrite"
+	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/sql/plan"
+	"github.com/pelorusdb/pelorus/internal/topo"
+)
+
+const rulesTimeout = 3 * time.Second
+
+// watchRules keeps the query rules up to date until ctx is done. While etcd is unreachable, the
+// last rules stay in force.
+func (g *gateway) watchRules(ctx context.Context) {
+	for range g.topo.WatchRange(ctx, topo.QueryRulesRange) {
+		_ = retry.Poll(ctx, time.Second, func() (bool, error) { // it fails only with ctx
+			return g.reloadRules(ctx) == nil, nil
+		})
+	}
+}
+
+// reloadRules reads and applies the query rules. The lock keeps older rules from replacing newer.
+func (g *gateway) reloadRules(ctx context.Context) error {
+	g.rulesMu.Lock()
+	defer g.rulesMu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, rulesTimeout)
+	defer cancel()
+	records, _, err := g.topo.QueryRules(ctx)
+	if err == nil {
+		g.rules.Load(records, g.log)
+	}
+	return err
+}
+
+// httpAddress returns the address at which peers reach the HTTP port. If the port listens on all
+// interfaces and no certificate names the host, that is the interface towards etcd.
+func (g *gateway) httpAddress() string {
+	addr := g.node.Advertise(g.cfg.HTTP)
+	host, port, _ := net.SplitHostPort(addr) // Validate has checked it
+	if host != "" && !net.ParseIP(host).IsUnspecified() {
+		return addr
+	}
+	endpoint := g.cfg.Etcd[0]
+	if _, rest, ok := strings.Cut(endpoint, "://"); ok {
+		endpoint = rest
+	}
+	conn, err := net.DialTimeout("udp", endpoint, time.Second) // this sends nothing
+	if err != nil {
+		return addr
+	}
+	defer conn.Close()
+	return net.JoinHostPort(conn.LocalAddr().(*net.UDPAddr).IP.String(), port)
+}
+
+// insightService implements gatewayv1connect.InsightServiceHandler.
+type insightService struct{ g *gateway }
+
+// GetDigests implements the API.
+func (s insightService) GetDigests(
+	ctx context.Context, req *connect.Request[gatewayv1.GetDigestsRequest],
+) (*connect.Response[gatewayv1.GetDigestsResponse], error) {
+	return connect.NewResponse(s.g.digests.Digests(req.Msg, func(sample digests.Sample) []*controlv1.VindexAdvice {
+		if sample.Type < plan.Scatter || ctx.Err() != nil {
+			return nil
+		}
+		p, _ := s.g.explain(sample.Sample, sample.Keyspace, sample.Mode) // without a plan, there is no advice
+		return p.GetAdvice()
+	})), nil
+}
+
+// GetTraffic implements the API.
+func (s insightService) GetTraffic(
+	_ context.Context, req *connect.Request[gatewayv1.GetTrafficRequest],
+) (*connect.Response[gatewayv1.GetTrafficResponse], error) {
+	return connect.NewResponse(s.g.digests.Traffic(req.Msg.GetIntervals())), nil
+}
+
+// GetSlowQueries implements the API.
+func (s insightService) GetSlowQueries(
+	context.Context, *connect.Request[gatewayv1.GetSlowQueriesRequest],
+) (*connect.Response[gatewayv1.GetSlowQueriesResponse], error) {
+	return connect.NewResponse(&gatewayv1.GetSlowQueriesResponse{Queries: s.g.digests.SlowQueries()}), nil
+}
+
+// GetRuleCounts implements the API.
+func (s insightService) GetRuleCounts(
+	context.Context, *connect.Request[gatewayv1.GetRuleCountsRequest],
+) (*connect.Response[gatewayv1.GetRuleCountsResponse], error) {
+	list := s.g.rules.Status()
+	for _, st := range list {
+		if id, err := insight.ParseDigest(st.GetRule().GetDigest()); err == nil {
+			if sample, ok := s.g.digests.Sample(id, ""); ok {
+				st.Text = new(sample.Text)
+			}
+		}
+	}
+	return connect.NewResponse(&gatewayv1.GetRuleCountsResponse{Rules: list}), nil
+}
+
+// Explain implements the API.
+func (s insightService) Explain(
+	_ context.Context, req *connect.Request[gatewayv1.ExplainRequest],
+) (*connect.Response[gatewayv1.ExplainResponse], error) {
+	query, res := req.Msg.GetQuery(), new(gatewayv1.ExplainResponse)
+	id, err := insight.ParseDigest(query.GetDigest())
+	if err != nil {
+		mode := parse.Mode{MariaDB: s.g.shared.MariaDB, Version: rewrite.VersionNumber(s.g.shared.Version)}
+		res.Plan, err = s.g.explain(query.GetSql(), query.GetKeyspace(), mode)
+	} else if sample, known := s.g.digests.Sample(id, query.GetKeyspace()); known && sample.Type == plan.Local {
+		res.Plan = &controlv1.QueryPlan{
+			PlanType: new(plan.Local.String()), Reason: new("answered by the gateway"),
+			Root: &controlv1.PlanNode{Operator: new("Gateway")},
+		}
+	} else if known {
+		res.Plan, err = s.g.explain(sample.Sample, sample.Keyspace, sample.Mode)
+		hideLimits(res.Plan.GetRoot())
+	}
+	if err != nil {
+		res.Problem = validText(err.Error())
+	}
+	return connect.NewResponse(res), nil
+}
+
+// hideLimits removes the invented row counts from the plan of a sample.
+func hideLimits(n *controlv1.PlanNode) {
+	if n.GetOperator() == "Limit" {
+		n.Detail = nil
+	}
+	for _, in := range n.GetInputs() {
+		hideLimits(in)
+	}
+}
+
+// explain plans a statement as for a new session in keyspace. It contacts no server.
+func (g *gateway) explain(text, keyspace string, mode parse.Mode) (*controlv1.QueryPlan, error) {
+	sql := []byte(text)
+	slots, ok := parse.Slots(sql, mode)
+	if !ok || text == "" {
+		return nil, errors.New("it has a syntax error, or is too long to be kept")
+	}
+	stmt, err := parse.Parse(sql, mode)
+	if err != nil {
+		return nil, err
+	}
+	snap := g.targets.Current()
+	p, err := plan.Build(sql, slots, stmt,
+		plan.Env{VSchema: snap.VSchema, Catalog: snap.Catalog, Keyspace: keyspace, Mode: mode})
+	if err != nil {
+		return nil, err
+	}
+	out := &controlv1.QueryPlan{PlanType: new(p.Type().String()), Reason: validText(p.Reason), Root: planNode(p.Tree())}
+	for _, table := range p.Tables {
+		out.Tables = append(out.Tables, *validText(table))
+	}
+	for _, a := range plan.Advise(p, sql, stmt) {
+		out.Advice = append(out.Advice,
+			&controlv1.VindexAdvice{Table: validText(a.Table), Column: validText(a.Column), Text: validText(a.Text)})
+	}
+	return out, nil
+}
+
+func planNode(n plan.Node) *controlv1.PlanNode {
+	out := &controlv1.PlanNode{
+		Operator: &n.Operator, Detail: validText(n.Detail), Sql: validText(n.SQL), Scatter: &n.Scatter,
+	}
+	for _, in := range n.Inputs {
+		out.Inputs = append(out.Inputs, planNode(in))
+	}
+	return out
+}
+
+// validText returns s as a protobuf string, or nil if it is empty.
+func validText(s string) *string {
+	if s == "" {
+		return nil
+	}
+	return new(strings.ToValidUTF8(s, "?"))
+}

@@ -1,0 +1,367 @@
+package gateway
+
+import (
+	"context"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	rpc "connectrpc.com/connect"
+	collector "go.opentelemetry.io/proto/otlp/collector/trace/v1"
+	otlp "go.opentelemetry.io/proto/otlp/trace/v1"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/types/known/durationpb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
+	"github.com/pelorusdb/pelorus/internal/api/gatewayv1/gatewayv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/insight"
+	"github.com/pelorusdb/pelorus/internal/sql/parse"
+	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
+)
+
+// insightFixture has two gateways. Customer 1 is on shard -80 and customer 4 on 80-.
+type insightFixture struct {
+	*fixture
+	peer     *fixture
+	cluster  *insight.Cluster
+	receiver *traceReceiver
+}
+
+func TestInsight(t *testing.T) {
+	forEachFlavor(t, func(t *testing.T, flavor string) {
+		receiver, url := startTraceReceiver(t)
+		b := insightFixture{receiver: receiver, fixture: newFixtureWith(t, flavor, func(c *Config) {
+			c.OTLPEndpoint, c.SlowQueryTime = url, 50*time.Millisecond
+		})}
+		b.peer, b.cluster = b.peerWith(t, func(*Config) {}), insight.NewCluster(b.topo, nil, nil)
+		defer b.cluster.Close()
+		mustExec(t, b.dial(t, "shop"), "CREATE TABLE sbtest1 (id int PRIMARY KEY, v int, email varchar(40), KEY (email)); "+
+			"INSERT INTO sbtest1 VALUES (1, 1, 'secret1'), (4, 1, 'secret4')")
+		b.newUser(t, "app", "ALL ON shop.*")
+		awaitCatalog(t, "both registrations", func() bool {
+			list, _ := gatewaybus.List(t.Context(), b.topo)
+			return len(list) == 2
+		})
+		t.Run("digests", b.digests)
+		t.Run("plans", b.plans)
+		t.Run("block", b.block)
+		t.Run("limits", b.limits)
+		t.Run("traces", b.traces)
+		t.Run("no literals", b.noLiterals)
+		t.Run("coverage", b.coverage)
+	})
+}
+
+func digestOf(sql string) string {
+	n, _ := parse.Normalize([]byte(sql), parse.Mode{})
+	return insight.FormatDigest(n.ID)
+}
+
+// digest waits until the gateways have recorded a number of calls, which they do after responding.
+func (b insightFixture) digest(t *testing.T, user, sql string, calls uint64) (d *controlv1.QueryDigest) {
+	t.Helper()
+	awaitCatalog(t, fmt.Sprint(calls, " calls of ", sql), func() bool {
+		res, err := b.cluster.Digests(t.Context(),
+			&controlv1.ListDigestsRequest{Digest: new(digestOf(sql)), User: &user, History: new(true)}, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		d = append(res.GetDigests(), nil)[0]
+		return d.GetCalls() >= calls
+	})
+	return d
+}
+
+func summary(d *controlv1.QueryDigest) string {
+	return fmt.Sprintf("%s calls=%d errors=%d/%d rows=%d/%d shards=%d", d.GetPlanType(), d.GetCalls(), d.GetErrors(),
+		d.GetLastErrno(), d.GetRowsReturned(), d.GetRowsAffected(), d.GetShards())
+}
+
+func (b insightFixture) digests(t *testing.T) {
+	here, there := b.login(t, "app", "shop"), b.peer.login(t, "app", "shop")
+	mustExec(t, here, "SELECT v FROM sbtest1 WHERE id = 1 /* secret */")
+	mustExec(t, there, "select v from sbtest1 where id=4; SELECT v FROM sbtest1 WHERE id = -9")
+	mustExec(t, here, "PREPARE p FROM 'SELECT v FROM sbtest1 WHERE id = ?'; SET @a = 4; EXECUTE p USING @a")
+	expect(t, there, "@exec SELECT v FROM sbtest1 WHERE id = 1", "")
+	rows(t, b.open(t, "shop", ""), "SELECT v FROM sbtest1 WHERE id = ?", 1)
+	rows(t, b.open(t, "shop", ""), "SELECT v FROM sbtest1 WHERE v = ? ORDER BY id", 1)
+	mustExec(t, here, "SELECT id FROM sbtest1 WHERE id IN (1, 4); SELECT id FROM sbtest1 WHERE id IN (1, 4, 1)")
+	mustExec(t, here, "BEGIN; UPDATE sbtest1 SET v = v + 1; COMMIT")
+	expect(t, here, "INSERT INTO sbtest1 VALUES (1, 1, 'secret')", "error 1062")
+	for _, c := range []struct {
+		user, sql string
+		calls     uint64
+		want      string
+	}{
+		{"app", "SELECT v FROM sbtest1 WHERE id = ?", 5, "single-shard calls=5 errors=0/0 rows=4/0 shards=5"},
+		{"root", "SELECT v FROM sbtest1 WHERE id = ?", 1, "single-shard calls=1 errors=0/0 rows=1/0 shards=1"},
+		{"root", "SELECT v FROM sbtest1 WHERE v = ? ORDER BY id", 1, "scatter calls=1 errors=0/0 rows=2/0 shards=2"},
+		{"app", "SELECT id FROM sbtest1 WHERE id IN (?)", 2, "multi-shard calls=2 errors=0/0 rows=4/0 shards=4"},
+		{"app", "UPDATE sbtest1 SET v = v + ?", 1, "scatter calls=1 errors=0/0 rows=0/2 shards=2"},
+		{"app", "COMMIT", 1, "local calls=1 errors=0/0 rows=0/0 shards=2"},
+		{"app", "INSERT INTO sbtest1 VALUES (?)", 1, "single-shard calls=1 errors=1/1062 rows=0/0 shards=1"},
+	} {
+		d, recent := b.digest(t, c.user, c.sql, c.calls), uint64(0)
+		for _, p := range d.GetHistory() {
+			recent += p.GetCalls()
+		}
+		if got := summary(d); got != c.want || recent != c.calls || d.GetP50().AsDuration() <= 0 {
+			t.Errorf("%s: %s, want %s; %d recent calls, p50 %v", c.sql, got, c.want, recent, d.GetP50())
+		}
+	}
+	if own := runLine(there, "SHOW PELORUS DIGESTS"); !strings.Contains(own, "IN (...)") || strings.Contains(own, "root") {
+		t.Errorf("app sees, through the other gateway:\n%s", own)
+	}
+	if all := runLine(b.dial(t, ""), "SHOW PELORUS DIGESTS"); !strings.Contains(all, "app") {
+		t.Errorf("root sees:\n%s", all)
+	}
+}
+
+func (b insightFixture) plans(t *testing.T) {
+	const byEmail = "SELECT id FROM sbtest1 WHERE v = 2 AND email = 'secret1' ORDER BY id LIMIT 777"
+	mustExec(t, b.login(t, "app", "shop"), byEmail)
+	if advice := b.digest(t, "app", byEmail, 1).GetAdvice(); len(advice) != 1 || advice[0].GetColumn() != "email" {
+		t.Errorf("advice: %v", advice)
+	}
+	p, err := b.cluster.Explain(t.Context(), &controlv1.ExplainQueryRequest{Digest: new(digestOf(byEmail))})
+	leaf := p.GetRoot()
+	for len(leaf.GetInputs()) > 0 {
+		leaf = leaf.GetInputs()[0]
+	}
+	if text := p.String(); err != nil || leaf == p.GetRoot() || leaf.GetOperator() != "Route" || !leaf.GetScatter() ||
+		strings.Contains(text, "secret") || strings.Contains(text, "777") {
+		t.Errorf("plan of the digest: %v, %v", p, err)
+	}
+	for sql, want := range map[string]string{
+		"SELECT * FROM sbtest1 WHERE id = 1":                            "single-shard",
+		"SELECT * FROM sbtest1 WHERE id > 1":                            "scatter Add id =",
+		"DELETE FROM sbtest1 WHERE email IN ('a', 'b')":                 "scatter vindex on sbtest1.email",
+		"SELECT * FROM sbtest1 a JOIN sbtest1 b USING (id) WHERE b.v=1": "scatter vindex on sbtest1.v",
+	} {
+		p, err := b.cluster.Explain(t.Context(), &controlv1.ExplainQueryRequest{Sql: &sql, Keyspace: new("shop")})
+		typ, advice, _ := strings.Cut(want, " ")
+		if err != nil || p.GetPlanType() != typ || len(p.GetAdvice()) != min(len(advice), 1) ||
+			!strings.Contains(p.String(), advice) {
+			t.Errorf("%s: %v, %v; want %s", sql, p, err, want)
+		}
+	}
+	_, err = b.cluster.Explain(t.Context(), &controlv1.ExplainQueryRequest{Digest: new(digestOf("DO never"))})
+	if !errcode.Has(err, errcode.NoSuchDigest) {
+		t.Errorf("unknown digest: %v", err)
+	}
+}
+
+// setRule applies a rule until the test ends.
+func (b insightFixture) setRule(t *testing.T, rule *topov1.QueryRule) {
+	t.Helper()
+	await := func(err error, n int) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		awaitCatalog(t, "the rules", func() bool {
+			return len(b.gw.rules.Records()) == n && len(b.peer.gw.rules.Records()) == n
+		})
+	}
+	before := len(b.gw.rules.Records())
+	await(b.topo.SetQueryRule(t.Context(), rule), before+1)
+	t.Cleanup(func() { await(b.topo.DeleteQueryRule(context.Background(), rule.GetName()), before) })
+}
+
+func (b insightFixture) block(t *testing.T) {
+	const point = "SELECT email FROM sbtest1 WHERE id = 1"
+	app, root := b.peer.login(t, "app", "shop"), b.dial(t, "shop")
+	st, err := b.open(t, "shop", "").Prepare("SELECT email FROM sbtest1 WHERE id = ?")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Run("digest", func(t *testing.T) {
+		b.setRule(t, &topov1.QueryRule{Name: new("bad"), Digest: new(digestOf(point)), Block: new(true)})
+		expect(t, app, point, "error 1148")
+		expect(t, root, "DO 1; select `email` from sbtest1 where id=4 -- x", "error 1148")
+		expect(t, app, "PREPARE p FROM '"+point+"'; EXECUTE p", "error 1148")
+		if _, err := st.Exec(1); !strings.Contains(fmt.Sprint(err), "query rule bad") {
+			t.Errorf("prepared: %v", err)
+		}
+		expect(t, app, "SELECT v FROM sbtest1 WHERE id = 1", "")
+		res, err := b.cluster.RuleStatus(t.Context(), b.gw.rules.Records())
+		if err != nil || res.GetRules()[0].GetRejected() != 4 {
+			t.Errorf("status: %v, %v", res, err)
+		}
+	})
+	if _, err := st.Exec(1); err != nil {
+		t.Errorf("after the rule was deleted: %v", err)
+	}
+	mustExec(t, app, "BEGIN; UPDATE sbtest1 SET v = 7 WHERE id = 1")
+	b.setRule(t, &topov1.QueryRule{Name: new("user"), User: new("app"), Keyspace: new("shop"), Block: new(true)})
+	expect(t, app, "UPDATE sbtest1 SET v = 8 WHERE id = 1", "error 1148")
+	expect(t, app, "COMMIT", "")
+	expect(t, b.login(t, "app", ""), "SELECT 1", "")
+	if v := firstValue(t, root, "SELECT v FROM sbtest1 WHERE id = 1"); v != "7" {
+		t.Errorf("v = %s after a blocked update and COMMIT, want 7", v)
+	}
+}
+
+func (b insightFixture) limits(t *testing.T) {
+	const update = "UPDATE sbtest1 SET v = 3 WHERE id = 1"
+	b.setRule(t, &topov1.QueryRule{Name: new("one"), Digest: new(digestOf(update)), MaxConcurrency: new(uint32(1))})
+	b.setRule(t, &topov1.QueryRule{Name: new("brief"), User: new("app"), Timeout: durationpb.New(100 * time.Millisecond)})
+	release := b.holdLock(t, "shop", "SELECT * FROM sbtest1 FOR UPDATE")
+	results := make(chan string)
+	for range 2 {
+		c := b.login(t, "app", "shop")
+		go func() { results <- runLine(c, update) }()
+	}
+	if got := <-results; !strings.Contains(got, "error 1226") {
+		t.Errorf("the second update: %s", got)
+	}
+	app := b.login(t, "app", "shop")
+	expect(t, app, "SELECT v FROM sbtest1 WHERE id = 1 FOR UPDATE", "error 3024")
+	expect(t, app, "SELECT v FROM sbtest1 FOR UPDATE", "error 3024")
+	release()
+	if got := <-results; strings.Contains(got, "error") {
+		t.Errorf("the first update, which outlasted the timeout: %s", got)
+	}
+	expect(t, app, update, "")
+	awaitCatalog(t, "the slow query", func() bool {
+		res, _ := b.cluster.SlowQueries(t.Context(), &controlv1.ListSlowQueriesRequest{
+			Digest: new(digestOf("SELECT v FROM sbtest1 WHERE id = ? FOR UPDATE")),
+		})
+		return len(res.GetQueries()) == 1 && res.GetQueries()[0].GetErrno() == 3024
+	})
+}
+
+// traceReceiver is an OTLP/gRPC server.
+type traceReceiver struct {
+	collector.UnimplementedTraceServiceServer
+	mu    sync.Mutex
+	spans []*otlp.Span
+}
+
+func startTraceReceiver(t *testing.T) (r *traceReceiver, url string) {
+	lis, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, server := new(traceReceiver), grpc.NewServer()
+	collector.RegisterTraceServiceServer(server, r)
+	go func() { _ = server.Serve(lis) }()
+	t.Cleanup(server.Stop)
+	return r, "http://" + lis.Addr().String()
+}
+
+func (r *traceReceiver) Export(
+	_ context.Context, req *collector.ExportTraceServiceRequest,
+) (*collector.ExportTraceServiceResponse, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, resource := range req.GetResourceSpans() {
+		for _, scope := range resource.GetScopeSpans() {
+			r.spans = append(r.spans, scope.GetSpans()...)
+		}
+	}
+	return new(collector.ExportTraceServiceResponse), nil
+}
+
+func (r *traceReceiver) received() []*otlp.Span {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.spans)
+}
+
+func (b insightFixture) traces(t *testing.T) {
+	const parent = "b7ad6b7169203331"
+	traced := func(sql string, id int, flags string) string {
+		return fmt.Sprintf("%s /*secret='1',traceparent='00-%032x-%s-%s'*/", sql, id, parent, flags)
+	}
+	c := b.login(t, "app", "shop")
+	mustExec(t, c, traced("SELECT 1", 9, "00"))
+	mustExec(t, c, "SELECT '"+strings.ReplaceAll(traced("", 9, "01"), "'", "")+"' /*traceparent='00-garbage'*/")
+	mustExec(t, c, traced("SELECT * FROM sbtest1 WHERE email = 'secret1'", 1, "01"))
+	expect(t, c, traced("@exec SELECT v FROM sbtest1 WHERE id = 4", 2, "01"), "")
+	expect(t, c, traced("INSERT INTO sbtest1 VALUES (1, 1, 'secret')", 3, "01"), "error 1062")
+	mustExec(t, c, "BEGIN; UPDATE sbtest1 SET v = 5; "+traced("COMMIT", 4, "01"))
+	want := []string{
+		"1 SELECT shop", "1 SELECT shop > query shop/-80", "1 SELECT shop > query shop/80-",
+		"2 SELECT shop", "2 SELECT shop > query shop/80-",
+		"3 INSERT shop > query shop/-80 failed", "3 INSERT shop failed",
+		"4 COMMIT shop", "4 COMMIT shop > commit shop/-80", "4 COMMIT shop > commit shop/80-",
+	}
+	awaitCatalog(t, "the spans", func() bool { return len(b.receiver.received()) >= len(want) })
+	names := map[string]string{parent: ""}
+	for _, s := range b.receiver.received() {
+		names[hex.EncodeToString(s.GetSpanId())] = s.GetName() + " > "
+	}
+	var got []string
+	for _, s := range b.receiver.received() {
+		above, ok := names[hex.EncodeToString(s.GetParentSpanId())]
+		line := fmt.Sprintf("%d %s%s", s.GetTraceId()[15], above, s.GetName())
+		if s.GetStatus().GetCode() == otlp.Status_STATUS_CODE_ERROR {
+			line += " failed"
+		}
+		if got = append(got, line); !ok {
+			t.Errorf("span %s has an unknown parent", line)
+		}
+	}
+	if slices.Sort(got); !slices.Equal(got, want) {
+		t.Errorf("spans:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+}
+
+// noLiterals checks everything that the earlier subtests have left behind.
+func (b insightFixture) noLiterals(t *testing.T) {
+	root := b.dial(t, "shop")
+	mustExec(t, root, "CREATE USER x IDENTIFIED BY 'secret'; ALTER USER x IDENTIFIED BY 'secret'")
+	expect(t, root, "SELECT * FROM sbtest1 WHERE email = 'it's secret o'clock'", "error 1064")
+	expect(t, root, "SELECT 'secret", "error 1064")
+	mustExec(t, root, "SELECT SLEEP(0.1), 'secret'; DO 0")
+	list, _ := b.cluster.Digests(t.Context(), &controlv1.ListDigestsRequest{Limit: new(uint32(1000))}, nil)
+	slow, _ := b.cluster.SlowQueries(t.Context(), new(controlv1.ListSlowQueriesRequest))
+	res, err := http.Get("http://" + b.gw.cfg.HTTP + "/metrics")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer res.Body.Close()
+	metrics, _ := io.ReadAll(res.Body)
+	for want, text := range map[string]string{
+		"syntax error": list.String(), "SLEEP(?)": slow.String(), "email = ?": fmt.Sprint(b.receiver.received()),
+		`pelorus_gateway_query_errors_total{cause="rule",keyspace="shop"} 3`: string(metrics),
+	} {
+		if !strings.Contains(text, want) || strings.Contains(text, "secret") || strings.Contains(text, "pw-app") {
+			t.Errorf("want %s and no secret in:\n%s", want, text)
+		}
+	}
+}
+
+func (b insightFixture) coverage(t *testing.T) {
+	_, err := gatewayv1connect.NewInsightServiceClient(http.DefaultClient, "http://"+b.gw.cfg.HTTP).GetDigests(
+		t.Context(), rpc.NewRequest(new(gatewayv1.GetDigestsRequest)))
+	if !strings.Contains(fmt.Sprint(err), "unauthenticated") {
+		t.Errorf("a call without the key: %v", err)
+	}
+	dead := &gatewaybus.Member{
+		Topo: b.topo, Name: "dead", Log: b.gw.log, Joined: func(uint32) {},
+		Describe: func() gatewaybus.Info { return gatewaybus.Info{HTTP: "127.0.0.1:1", InsightKey: "k"} },
+	}
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait)
+	wg.Go(func() { dead.Run(t.Context()) })
+	awaitCatalog(t, "the dead gateway and the traffic", func() bool {
+		res, _ := b.cluster.Traffic(t.Context(), new(controlv1.GetTrafficRequest))
+		return len(res.GetGateways().GetAnswered()) == 2 && len(res.GetGateways().GetMissing()) == 1 &&
+			slices.ContainsFunc(res.GetPoints(), func(p *controlv1.TrafficPoint) bool { return p.GetP99() != nil })
+	})
+	if got := runLine(b.dial(t, ""), "SHOW PELORUS DIGESTS; SHOW WARNINGS"); !strings.Contains(got, "(dead)") {
+		t.Errorf("no warning about the dead gateway:\n%s", got)
+	}
+}

@@ -1,0 +1,189 @@
+// Package rules applies the cluster's query rules to a gateway's statements. It counts their
+// effects and enforces their concurrency limits. The session applies timeouts and selects replicas.
+package rules
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/protobuf/proto"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/insight"
+)
+
+// maxWait is how long a statement waits for all its concurrency limits together.
+const maxWait = time.Second
+
+type rule struct {
+	*topov1.QueryRule
+	running           chan struct{} // one element per running statement; nil without a limit
+	matched, rejected atomic.Uint64
+}
+
+// index is an immutable set of rules. A rule with a digest is only in byDigest.
+type index struct {
+	all      []*rule
+	byDigest map[uint64][]*rule
+	byUser   map[string][]*rule
+}
+
+// Set holds the current rules. The zero value has none. It is safe for concurrent use, except that
+// calls of Load must not overlap.
+type Set struct{ current atomic.Pointer[index] }
+
+func (s *Set) list() []*rule {
+	if x := s.current.Load(); x != nil {
+		return x.all
+	}
+	return nil
+}
+
+// Load replaces the rules. An unchanged rule keeps its counts and its running statements. An
+// invalid rule, such as one with only the actions of a later release, is logged and ignored.
+func (s *Set) Load(records []*topov1.QueryRule, log *slog.Logger) {
+	old := map[string]*rule{}
+	for _, r := range s.list() {
+		old[r.GetName()] = r
+	}
+	x := &index{byDigest: map[uint64][]*rule{}, byUser: map[string][]*rule{}}
+	for _, rec := range records {
+		if err := insight.CheckRule(rec); err != nil {
+			log.Warn("ignoring a query rule", "rule", rec.GetName(), "error", err)
+			continue
+		}
+		r := old[rec.GetName()]
+		if r == nil || !proto.Equal(r.QueryRule, rec) {
+			if r = (&rule{QueryRule: rec}); rec.GetMaxConcurrency() > 0 {
+				r.running = make(chan struct{}, rec.GetMaxConcurrency())
+			}
+		}
+		x.all = append(x.all, r)
+		if id, err := insight.ParseDigest(rec.GetDigest()); err == nil {
+			x.byDigest[id] = append(x.byDigest[id], r)
+		} else {
+			x.byUser[rec.GetUser()] = append(x.byUser[rec.GetUser()], r)
+		}
+	}
+	if x.all == nil {
+		x = nil
+	}
+	s.current.Store(x)
+}
+
+// Ticket is the result of the rules for a session's running statement. A session reuses one Ticket.
+type Ticket struct {
+	Timeout  time.Duration // 0 if no rule sets one
+	Replicas bool          // a read may use a replica
+
+	matched, held []*rule
+}
+
+// Release ends the statement's share of the concurrency limits and clears the ticket.
+func (t *Ticket) Release() {
+	for _, r := range t.held {
+		<-r.running
+	}
+	t.Timeout, t.Replicas, t.matched, t.held = 0, false, t.matched[:0], t.held[:0]
+}
+
+// Admit applies the rules to a statement and fills t, which must be clear. It returns an error if a
+// rule rejects the statement or ctx ends. The caller must call t.Release in either case. Admit does
+// not allocate in the steady state unless it waits or fails.
+func (s *Set) Admit(ctx context.Context, t *Ticket, digest uint64, user, keyspace string) error {
+	x := s.current.Load()
+	if x == nil {
+		return nil
+	}
+	for _, candidates := range [...][]*rule{x.byDigest[digest], x.byUser[user]} {
+		for _, r := range candidates {
+			if (r.GetUser() == "" || r.GetUser() == user) && (r.GetKeyspace() == "" || r.GetKeyspace() == keyspace) {
+				r.matched.Add(1)
+				t.matched = append(t.matched, r)
+			}
+		}
+	}
+	for _, r := range t.matched {
+		if r.GetBlock() {
+			r.rejected.Add(1)
+			return errcode.New(errcode.QueryBlocked, r.GetName())
+		}
+		if d := r.GetTimeout().AsDuration(); d > 0 && (t.Timeout == 0 || d < t.Timeout) {
+			t.Timeout = d
+		}
+		t.Replicas = t.Replicas || r.GetUseReplicas()
+	}
+	return t.acquire(ctx)
+}
+
+// acquire waits for each concurrency limit. All statements take the limits in the same order.
+func (t *Ticket) acquire(ctx context.Context) error {
+	var expired <-chan time.Time
+	for _, r := range t.matched {
+		if r.running == nil {
+			continue
+		}
+		select {
+		case r.running <- struct{}{}:
+		default:
+			if expired == nil {
+				expired = time.After(maxWait)
+			}
+			select {
+			case r.running <- struct{}{}:
+			case <-expired:
+				r.rejected.Add(1)
+				return errcode.New(errcode.QueryThrottled, r.GetName(), r.GetMaxConcurrency())
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			}
+		}
+		t.held = append(t.held, r)
+	}
+	return nil
+}
+
+// Records returns the rules. The caller must not modify them.
+func (s *Set) Records() (out []*topov1.QueryRule) {
+	for _, r := range s.list() {
+		out = append(out, r.QueryRule)
+	}
+	return out
+}
+
+// Status returns the rules with their counts.
+func (s *Set) Status() (out []*controlv1.QueryRuleStatus) {
+	for _, r := range s.list() {
+		out = append(out, &controlv1.QueryRuleStatus{
+			Rule: r.QueryRule, Matched: new(r.matched.Load()), Rejected: new(r.rejected.Load()),
+		})
+	}
+	return out
+}
+
+var (
+	matchedDesc = prometheus.NewDesc("pelorus_gateway_rule_matches_total",
+		"Statements that a query rule matched.", []string{"rule"}, nil)
+	rejectedDesc = prometheus.NewDesc("pelorus_gateway_rule_rejections_total",
+		"Statements that a query rule blocked or throttled.", []string{"rule"}, nil)
+)
+
+// Describe implements prometheus.Collector.
+func (s *Set) Describe(ch chan<- *prometheus.Desc) {
+	ch <- matchedDesc
+	ch <- rejectedDesc
+}
+
+// Collect implements prometheus.Collector.
+func (s *Set) Collect(ch chan<- prometheus.Metric) {
+	for _, r := range s.list() {
+		ch <- prometheus.MustNewConstMetric(matchedDesc, prometheus.CounterValue, float64(r.matched.Load()), r.GetName())
+		ch <- prometheus.MustNewConstMetric(rejectedDesc, prometheus.CounterValue, float64(r.rejected.Load()),
+			r.GetName())
+	}
+}

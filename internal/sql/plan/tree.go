@@ -1,0 +1,96 @@
+package plan
+
+import (
+	"slices"
+	"strings"
+)
+
+// Type classifies a plan by the shards that it uses, for query statistics.
+type Type uint8
+
+// Types of plans.
+const (
+	NoPlan      Type = iota // the statement failed before it had a plan
+	Local                   // the gateway answers
+	SingleShard             // one shard runs the statement
+	MultiShard              // a vindex selects the shards
+	Scatter                 // all shards run the statement
+	Joined                  // the gateway joins the rows of two routes
+	Gathered                // one server combines the rows of several shards
+)
+
+// String returns the name of the type in the API and in metrics.
+func (t Type) String() string {
+	return [...]string{"none", "local", "single-shard", "multi-shard", "scatter", "join", "gather"}[t]
+}
+
+// Type returns the plan's type. It does not allocate if Fast is set.
+func (p *Plan) Type() Type {
+	switch {
+	case p.Fast != nil:
+		return SingleShard
+	case p.Strategy == "join":
+		return Joined
+	case p.Strategy == "gather":
+		return Gathered
+	case p.scatters(p.Root):
+		return Scatter
+	}
+	switch o := p.Root.(type) {
+	case *Lines, *Note:
+		return Local
+	case *Route:
+		if o.Dest.Kind != DestIn && o.Dest.Kind != DestEachKeyspace && o.Dest.Lookup == nil && o.Copies == nil {
+			return SingleShard
+		}
+	}
+	return MultiShard
+}
+
+// scatters reports whether o or an operator below it uses all shards.
+func (p *Plan) scatters(o Op) bool {
+	return o != nil && (p.usesAllShards(o) || slices.ContainsFunc(o.Inputs(), p.scatters))
+}
+
+func (p *Plan) usesAllShards(o Op) bool {
+	switch o := o.(type) {
+	case *Broadcast:
+		return true
+	case *Route:
+		if o.Dest.Kind == DestAll {
+			k := p.Env.VSchema.Keyspace(o.Keyspace)
+			return k != nil && k.Sharded
+		}
+	}
+	return false
+}
+
+// Node is an operator in a form for display. See controlv1.PlanNode for the fields.
+type Node struct {
+	Operator, Detail, SQL string
+	Scatter               bool
+	Inputs                []Node
+}
+
+// Tree returns the lines of Explain as a tree.
+func (p *Plan) Tree() Node {
+	if p.Fast == nil {
+		return p.node(p.Root)
+	}
+	n := Node{Operator: "Route"}
+	n.Detail, n.SQL, _ = strings.Cut(p.Fast.line(), ": ")
+	return n
+}
+
+func (p *Plan) node(o Op) Node {
+	n := Node{Scatter: p.usesAllShards(o)}
+	n.Operator, n.Detail, _ = strings.Cut(o.line(), " ")
+	switch o.(type) {
+	case *Route, *Broadcast, *Gather:
+		n.Detail, n.SQL, _ = strings.Cut(n.Detail, ": ")
+	}
+	for _, in := range o.Inputs() {
+		n.Inputs = append(n.Inputs, p.node(in))
+	}
+	return n
+}
