@@ -11,6 +11,7 @@ umask: 0o022
 contents:
   - {src: pelorus, dst: /usr/bin/pelorus}
   - {src: systemd/*.service, dst: /usr/lib/systemd/system/}
+  - {src: prometheus/alerts.yaml, dst: /usr/share/pelorus/prometheus/alerts.yaml}
   - {src: doc, dst: /usr/share/doc/pelorus, type: tree}
 scripts:
   postinstall: postinstall.sh

@@ -4,7 +4,7 @@
 # Installs missing packages from the Debian or Ubuntu archive. Go must already be installed.
 #   server  MariaDB, unless a server is installed; enough for "pelorus up" and "make demo"
 #   bench   also MySQL, MySQL Router and sysbench
-#   all     both flavors, and the clients, drivers and ORMs that the tests run
+#   all     both flavors, and the clients, drivers, ORMs and promtool that the tests run
 #   apps    WordPress and MediaWiki, unpacked into bin/apps, and the PHP modules that they need
 # An ordinary user needs sudo only for apt-get.
 set -euo pipefail
@@ -109,7 +109,23 @@ unpack_apps() (
   mv ../apps.new ../apps
 )
 
+# promtool is unpacked, because the package that has it in Debian 12 also runs a Prometheus server.
+unpack_promtool() (
+  echo "setup: unpacking promtool into bin"
+  rm -rf bin/promtool.new
+  mkdir -p bin/promtool.new
+  cd bin/promtool.new
+  download() { apt-get -qq download promtool 2>/dev/null || apt-get -qq download prometheus; }
+  download 2>/dev/null || { as_root apt-get -qq update && download; }
+  dpkg-deb -x ./*.deb .
+  mv usr/bin/promtool ..
+  rm -rf "$PWD"
+)
+
 [ ${#missing[@]} = 0 ] || install_missing
+if [ "$what" = all ] && [ ! -x bin/promtool ] && ! has promtool; then
+  unpack_promtool
+fi
 if [ "$what" = apps ] && [ ! -d bin/apps ]; then
   unpack_apps wordpress mediawiki mediawiki-classes
 fi

@@ -11,7 +11,7 @@ import (
 	"runtime/debug"
 	"syscall"
 
-	"connectrpc.com/connect"
+	rpc "connectrpc.com/connect"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
@@ -44,7 +44,7 @@ func (g *gateway) serveHTTP() (stop func(), err error) {
 		}
 		_, _ = w.Write([]byte("ok\n"))
 	})
-	path, service := gatewayv1connect.NewInsightServiceHandler(insightService{g}, connect.WithReadMaxBytes(1<<20))
+	path, service := gatewayv1connect.NewInsightServiceHandler(insightService{g}, rpc.WithReadMaxBytes(1<<20))
 	mux.Handle(path, insight.RequireKey(g.insightKey, service)) // the key is published once g.shared is set
 	if g.cfg.Profiling {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)

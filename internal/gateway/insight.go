@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"connectrpc.com/connect"
+	rpc "connectrpc.com/connect"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
@@ -70,9 +70,9 @@ type insightService struct{ g *gateway }
 
 // GetDigests implements the API.
 func (s insightService) GetDigests(
-	ctx context.Context, req *connect.Request[gatewayv1.GetDigestsRequest],
-) (*connect.Response[gatewayv1.GetDigestsResponse], error) {
-	return connect.NewResponse(s.g.digests.Digests(req.Msg, func(sample digests.Sample) []*controlv1.VindexAdvice {
+	ctx context.Context, req *rpc.Request[gatewayv1.GetDigestsRequest],
+) (*rpc.Response[gatewayv1.GetDigestsResponse], error) {
+	return rpc.NewResponse(s.g.digests.Digests(req.Msg, func(sample digests.Sample) []*controlv1.VindexAdvice {
 		if sample.Type < plan.Scatter || ctx.Err() != nil {
 			return nil
 		}
@@ -83,22 +83,22 @@ func (s insightService) GetDigests(
 
 // GetTraffic implements the API.
 func (s insightService) GetTraffic(
-	_ context.Context, req *connect.Request[gatewayv1.GetTrafficRequest],
-) (*connect.Response[gatewayv1.GetTrafficResponse], error) {
-	return connect.NewResponse(s.g.digests.Traffic(req.Msg.GetIntervals())), nil
+	_ context.Context, req *rpc.Request[gatewayv1.GetTrafficRequest],
+) (*rpc.Response[gatewayv1.GetTrafficResponse], error) {
+	return rpc.NewResponse(s.g.digests.Traffic(req.Msg.GetIntervals())), nil
 }
 
 // GetSlowQueries implements the API.
 func (s insightService) GetSlowQueries(
-	context.Context, *connect.Request[gatewayv1.GetSlowQueriesRequest],
-) (*connect.Response[gatewayv1.GetSlowQueriesResponse], error) {
-	return connect.NewResponse(&gatewayv1.GetSlowQueriesResponse{Queries: s.g.digests.SlowQueries()}), nil
+	context.Context, *rpc.Request[gatewayv1.GetSlowQueriesRequest],
+) (*rpc.Response[gatewayv1.GetSlowQueriesResponse], error) {
+	return rpc.NewResponse(&gatewayv1.GetSlowQueriesResponse{Queries: s.g.digests.SlowQueries()}), nil
 }
 
 // GetRuleCounts implements the API.
 func (s insightService) GetRuleCounts(
-	context.Context, *connect.Request[gatewayv1.GetRuleCountsRequest],
-) (*connect.Response[gatewayv1.GetRuleCountsResponse], error) {
+	context.Context, *rpc.Request[gatewayv1.GetRuleCountsRequest],
+) (*rpc.Response[gatewayv1.GetRuleCountsResponse], error) {
 	list := s.g.rules.Status()
 	for _, st := range list {
 		if id, err := insight.ParseDigest(st.GetRule().GetDigest()); err == nil {
@@ -107,13 +107,13 @@ func (s insightService) GetRuleCounts(
 			}
 		}
 	}
-	return connect.NewResponse(&gatewayv1.GetRuleCountsResponse{Rules: list}), nil
+	return rpc.NewResponse(&gatewayv1.GetRuleCountsResponse{Rules: list}), nil
 }
 
 // Explain implements the API.
 func (s insightService) Explain(
-	_ context.Context, req *connect.Request[gatewayv1.ExplainRequest],
-) (*connect.Response[gatewayv1.ExplainResponse], error) {
+	_ context.Context, req *rpc.Request[gatewayv1.ExplainRequest],
+) (*rpc.Response[gatewayv1.ExplainResponse], error) {
 	query, res := req.Msg.GetQuery(), new(gatewayv1.ExplainResponse)
 	id, err := insight.ParseDigest(query.GetDigest())
 	if err != nil {
@@ -131,7 +131,7 @@ func (s insightService) Explain(
 	if err != nil {
 		res.Problem = validText(err.Error())
 	}
-	return connect.NewResponse(res), nil
+	return rpc.NewResponse(res), nil
 }
 
 // hideLimits removes the invented row counts from the plan of a sample.

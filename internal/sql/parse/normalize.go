@@ -92,8 +92,8 @@ func (n *normalizer) source(t token) []byte { return n.lex.src[t.start:t.end] }
 // emit appends a piece to the text and another to the sample. Either can be empty.
 func (n *normalizer) emit(text, sample string) {
 	if sample != "" && len(n.sample) <= maxNormalSample {
-		if n.prev.end != n.tok.start || n.tok.kind != kindPunct && n.prev.kind != kindPunct &&
-			n.prev.kind != kindSysVar {
+		words := n.tok.kind != kindPunct && n.prev.kind != kindPunct && n.prev.kind != kindSysVar
+		if len(n.sample) > 0 && (words || n.prev.end != n.tok.start) {
 			n.sample = append(n.sample, ' ')
 		}
 		n.sample = append(n.sample, sample...)

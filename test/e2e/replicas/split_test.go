@@ -18,6 +18,7 @@ func TestSplitting(t *testing.T) {
 			t.Parallel()
 			fx := start(t, flavor, "-", 1)
 			fx.step("routing", testRouting)
+			fx.step("query rule", testQueryRule)
 			fx.step("lag", testLag)
 		})
 	}
@@ -31,6 +32,7 @@ func TestSplittingAcrossShards(t *testing.T) {
 			fx.step("routing", testRouting)
 			fx.step("state", testState)
 			fx.step("writes", testWritePaths)
+			fx.step("query rule", testQueryRule)
 			fx.step("lag", testLag)
 			fx.step("unfit", testUnfit)
 			fx.step("disconnect", testGatherAfterDisconnect)
@@ -64,6 +66,31 @@ func TestSplittingAcrossCutover(t *testing.T) {
 			fx.await(c, false, point)
 			fx.expectCounted(`split_reads_total.outcome="no_replica`)
 		})
+	}
+}
+
+// testQueryRule sends the reads of a user without read splitting to replicas.
+func testQueryRule(fx fixture) {
+	fx.Pelorus("user", "set", "plain", "--no-password", "--max-replica-lag=1h")
+	c := fx.connect("plain", "app")
+	fx.await(c, false, point)
+	fx.Pelorus("queries", "rule", "set", "offload", "--user=plain", "--use-replicas")
+	for _, q := range []string{point, scattered} {
+		fx.await(c, true, q)
+		fx.await(c, true, q+" LIMIT ?", 1)
+	}
+	all := fx.servers()
+	for _, test := range []struct{ before, query string }{
+		{"UPDATE item SET n = n", point + " FOR UPDATE"}, {"BEGIN", point}, {"DO 0", scattered},
+	} {
+		if c.exec(test.before); all[c.value(test.query)].replica {
+			fx.t.Errorf("%s; %s ran on a replica", test.before, test.query)
+		}
+	}
+	c.exec("COMMIT")
+	fx.Pelorus("queries", "rule", "delete", "offload")
+	if all[c.value(point)].replica {
+		fx.t.Error("a read ran on a replica after the rule was deleted")
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3rpc"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/status"
 
 	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/obs"
@@ -189,9 +190,20 @@ func (n *Node) servePeers() error {
 
 func (n *Node) serveClients(ln net.Listener) {
 	e := &enforcer{cfg: n.cfg, server: n.etcd.Server, audit: n.audit, holders: map[int64]certs.Identity{}}
-	rpc := v3rpc.Server(n.etcd.Server, nil, e.unary, grpc.ChainStreamInterceptor(e.stream))
+	calls := prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		Name:    "pelorus_topo_call_seconds",
+		Help:    "Duration of unary etcd calls in seconds, by procedure and gRPC status code.",
+		Buckets: []float64{0.001, 0.01, 0.1, 1, 10},
+	}, []string{"procedure", "code"})
+	measured := func(ctx context.Context, req any, info *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
+		began := time.Now()
+		resp, err := e.unary(ctx, req, info, h)
+		calls.WithLabelValues(info.FullMethod, status.Code(err).String()).Observe(time.Since(began).Seconds())
+		return resp, err
+	}
+	rpc := v3rpc.Server(n.etcd.Server, nil, measured, grpc.ChainStreamInterceptor(e.stream))
 	own := prometheus.NewRegistry()
-	own.MustRegister(obs.BuildInfo("topo")) // etcd registers the Go and process metrics
+	own.MustRegister(calls, obs.BuildInfo("topo")) // etcd registers the Go and process metrics
 	n.transport.Register(own)
 	mux := http.NewServeMux()
 	mux.Handle("/", rpc)

@@ -1,0 +1,127 @@
+# Prometheus alert rules for one Pelorus cluster. See docs/guides/monitoring.md.
+groups:
+  - name: pelorus
+    rules:
+      - alert: PelorusShardDown
+        expr: max by (keyspace, shard) (pelorus_control_shard_down) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: Shard {{ $labels.keyspace }}/{{ $labels.shard }} takes no writes.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/no-primary.md
+      - alert: PelorusServerStalled
+        expr: max by (server) (pelorus_gateway_server_stalled) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: Gateways reject writes because server {{ $labels.server }} is hung or cannot commit.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/no-primary.md
+      - alert: PelorusShardDegraded
+        expr: max by (keyspace, health) (pelorus_control_shards{health=~"degraded|unknown"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Keyspace {{ $labels.keyspace }} has shards whose health is {{ $labels.health }}.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/broken-replica.md
+      - alert: PelorusFindingNeedsOperator
+        expr: max by (code) (pelorus_orchestrator_findings{status=~"observed|unconfirmed|suppressed"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The orchestrator does not repair the finding {{ $labels.code }}.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/failed-recovery.md
+      - alert: PelorusRecoveryFailed
+        expr: |
+          max by (action) (
+            increase(pelorus_orchestrator_recoveries_ended_total{outcome="failed"}[10m]) > 0
+            or (pelorus_orchestrator_recoveries_ended_total{outcome="failed"}
+              unless pelorus_orchestrator_recoveries_ended_total offset 10m)
+          )
+        labels: {severity: critical}
+        annotations:
+          summary: A recovery ({{ $labels.action }}) has failed.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/failed-recovery.md
+      - alert: PelorusReplicationLag
+        expr: max by (keyspace, shard, tablet) (pelorus_tablet_heartbeat_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Tablet {{ $labels.tablet }} is more than a minute behind its primary.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/broken-replica.md
+      - alert: PelorusDiskFilling
+        expr: |
+          min by (tablet) (pelorus_tablet_disk_free_bytes) < 2^30
+          or min by (tablet) (predict_linear(pelorus_tablet_disk_free_bytes[1h], 4 * 3600)) < 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of tablet {{ $labels.tablet }} is almost full, or will be within four hours.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/disk-full.md
+      - alert: PelorusTransactionUnresolved
+        expr: max by (keyspace, shard) (pelorus_tablet_redo_undecided) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Shard {{ $labels.keyspace }}/{{ $labels.shard }} has an unresolved cross-shard transaction.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/unresolved-transaction.md
+      - alert: PelorusWorkflowStalled
+        expr: max by (keyspace, condition) (pelorus_control_workflows{condition=~"stalled|failed"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A workflow of keyspace {{ $labels.keyspace }} is {{ $labels.condition }}.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/stalled-workflow.md
+      - alert: PelorusTopologySuspended
+        expr: max(pelorus_control_topology_suspended) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: etcd has lost data, and failover is off until the topology is rebuilt.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/etcd-outage.md
+      - alert: PelorusTopologyWithoutLeader
+        expr: etcd_server_has_leader == 0 and on (instance) pelorus_build_info{role="topo"}
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The etcd member {{ $labels.instance }} has no leader.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/etcd-outage.md
+      - alert: PelorusQueryErrors
+        expr: |
+          sum by (keyspace) (rate(pelorus_gateway_query_errors_total{cause="cluster"}[5m]))
+            / sum by (keyspace) (rate(pelorus_gateway_query_duration_seconds_count[5m])) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: More than 1 % of the statements in keyspace {{ $labels.keyspace }} fail for lack of a server or resource.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/slow-queries.md
+      - alert: PelorusQueryLatency
+        expr: |
+          histogram_quantile(0.99, sum by (keyspace, le) (
+            rate(pelorus_gateway_query_duration_seconds_bucket{plan_type="single-shard"}[5m])
+          )) > 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The p99 latency of single-shard statements in keyspace {{ $labels.keyspace }} exceeds a second.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/slow-queries.md
+      - alert: PelorusPoolExhausted
+        expr: sum by (server) (rate(pelorus_gateway_pool_events_total{event=~"timeout|refused"}[5m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Statements get no connection to server {{ $labels.server }}.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/slow-queries.md
+      - alert: PelorusProcessMissing
+        expr: max by (role, instance) (max_over_time(pelorus_build_info[1d])) and on (instance) up == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: The {{ $labels.role }} process at {{ $labels.instance }} does not answer.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/process-down.md
+      - alert: PelorusCertificateExpiring
+        expr: min by (instance) (pelorus_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A certificate of {{ $labels.instance }} expires within 14 days.
+          runbook_url: https://github.com/pelorusdb/pelorus/blob/main/docs/runbooks/process-down.md
