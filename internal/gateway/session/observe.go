@@ -104,7 +104,11 @@ func (s *Session) endStatement(err error) {
 }
 
 // showDigests runs SHOW PELORUS DIGESTS. Without the PROCESS privilege, a user sees only their own.
-func (s *Session) showDigests(more bool) error {
+func (s *Session) showDigests(st *parse.ShowStmt, more bool) error {
+	if st.HasLike || st.Where != nil || st.Limit != nil {
+		return s.fail(errcode.New(errcode.Unsupported, "LIKE, WHERE or LIMIT in SHOW PELORUS DIGESTS",
+			"use the filters of `pelorus queries top`"))
+	}
 	req := &controlv1.ListDigestsRequest{Limit: new(uint32(insight.MaxListed))}
 	all := s.global.Has(grant.Process)
 	if !all {

@@ -16,7 +16,7 @@ func (s *Session) show(snap *discovery.Snapshot, st *parse.ShowStmt, sql []byte,
 		return s.showConnections(more)
 	}
 	if showKind(st) == "PELORUS DIGESTS" {
-		return s.showDigests(more)
+		return s.showDigests(st, more)
 	}
 	if kind := showKind(st); kind == "WARNINGS" || kind == "ERRORS" {
 		return s.showConditions(st, sql, more)

@@ -25,13 +25,14 @@ type Normalized struct {
 	// "(...)", and only the first row after VALUES remains. It is cut after 2,048 bytes.
 	Text string
 	// Sample is the statement with an invented value of the same kind for each literal, so that it
-	// can be planned. Lists have at most two elements. It is empty if it exceeds 8,192 bytes.
+	// can be planned. It keeps the column positions in ORDER BY and GROUP BY, and two elements of a
+	// list. It is empty if it exceeds 8,192 bytes.
 	Sample string
 }
 
-// Normalize removes the literals and comments of src. It keeps the column positions in ORDER BY and
-// GROUP BY. A statement that is prepared with parameters has the same ID as one with literals. It
-// returns false if src cannot be tokenized. Its memory use does not depend on the length of src.
+// Normalize removes the literals and comments of src. Statements with the same Fingerprint have the
+// same ID and Text, and so does a statement that has parameters instead of the literals. It returns
+// false if src cannot be tokenized. Its memory use does not depend on the length of src.
 func Normalize(src []byte, mode Mode) (Normalized, bool) {
 	if len(src) > math.MaxInt32 {
 		return Normalized{}, false
@@ -134,7 +135,8 @@ func (n *normalizer) spaceBefore(text string) bool {
 func (n *normalizer) step() {
 	switch t := n.tok; {
 	case t.kind == kindInt && n.isPosition():
-		n.copyToken()
+		n.emit("?", string(n.source(t)))
+		n.advance()
 	case n.value():
 	case t.word == ";" && n.peek().kind == kindEOF:
 		n.advance()

@@ -21,7 +21,7 @@ var normalCases = []struct{ sql, text, sample string }{
 		"INSERT INTO t (a, b) VALUES (1, '2'), (3, NULL) ON DUPLICATE KEY UPDATE a = VALUES(a), b = 4"},
 	{"INSERT t VALUES (1, NOW()), (2, NOW())", "INSERT t VALUES (?, NOW())", ""},
 	{"SELECT a, COUNT(*) FROM s.t GROUP BY 1 ORDER BY 2 DESC, 3 * a, f(a, 4) LIMIT 5, 6",
-		"SELECT a, COUNT(*) FROM s.t GROUP BY 1 ORDER BY 2 DESC, ? * a, f(a, ?) LIMIT ?, ?",
+		"SELECT a, COUNT(*) FROM s.t GROUP BY ? ORDER BY ? DESC, ? * a, f(a, ?) LIMIT ?, ?",
 		"SELECT a, COUNT(*) FROM s.t GROUP BY 1 ORDER BY 2 DESC, 1 * a, f(a, 2) LIMIT 3, 4"},
 	{"CREATE USER 'secret'@'secret' IDENTIFIED BY secret", "CREATE USER ? @? IDENTIFIED ...", ""},
 	{"SET PASSWORD = 'secret'", "SET PASSWORD = ?", ""},
@@ -67,7 +67,7 @@ func TestNormalizedID(t *testing.T) {
 	}
 }
 
-// FuzzNormalize checks the limits, and that the content of a string or comment has no effect.
+// FuzzNormalize checks the limits, and that the content of a slot has no effect.
 func FuzzNormalize(f *testing.F) {
 	for _, c := range normalCases {
 		f.Add(c.sql)
@@ -83,13 +83,16 @@ func FuzzNormalize(f *testing.F) {
 		}
 		other := []byte(sql)
 		for _, s := range slots {
-			for i := s.Start; i < s.End && (s.Kind == SlotString || s.Kind == SlotComment); i++ {
-				if other[i] >= 'a' && other[i] <= 'y' {
+			for i := s.Start; i < s.End; i++ {
+				switch c := other[i]; {
+				case c >= 'a' && c <= 'y' && (s.Kind == SlotString || s.Kind == SlotComment):
 					other[i] = 'z'
+				case c >= '1' && c <= '8' && s.Kind == SlotNumber:
+					other[i] = '9'
 				}
 			}
 		}
-		if again, _ := Normalize(other, Mode{}); again != n {
+		if again, _ := Normalize(other, Mode{}); again.ID != n.ID || again.Text != n.Text {
 			t.Fatalf("%q gives %+v, but %q gives %+v", sql, n, other, again)
 		}
 	})

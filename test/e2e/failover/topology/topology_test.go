@@ -47,7 +47,9 @@ func TestImport(t *testing.T) {
 			}
 			fx := newFixture(t, flavor, threeTablets)
 			fx.underLoad(func(progress func()) {
+				fx.Pelorus("queries", "rule", "set", "exported", "--user=u", "--block")
 				fx.runbook(prepare)
+				fx.Pelorus("queries", "rule", "set", "mirrored", "--user=u", "--block")
 				if info, err := os.Stat(fx.export); err != nil || info.Mode().Perm() != 0o600 {
 					t.Errorf("the export is %v, %v; want mode 0600", info, err)
 				}
@@ -65,6 +67,10 @@ func TestImport(t *testing.T) {
 				fx.waitHealthy()
 				if got := fx.primary("commerce"); got != primary {
 					t.Errorf("the primary is %s, want %s", got, primary)
+				}
+				if out := fx.Pelorus("queries", "rule", "list"); !strings.Contains(out, "exported") ||
+					!strings.Contains(out, "mirrored") {
+					t.Errorf("a query rule was lost:\n%s", out)
 				}
 				fx.waitOutput("already imported", "topo", "import", "--file", fx.export)
 				fx.runbook(check)
