@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -26,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
 )
@@ -174,12 +176,13 @@ func (b insightFixture) setRule(t *testing.T, rule *topov1.QueryRule) {
 	t.Helper()
 	await := func(err error, n int) {
 		t.Helper()
-		if err != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute) // t.Context ends before a cleanup
+		defer cancel()
+		if err = errors.Join(err, retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) {
+			return len(b.gw.rules.Records()) == n && len(b.peer.gw.rules.Records()) == n, nil
+		})); err != nil {
 			t.Fatal(err)
 		}
-		awaitCatalog(t, "the rules", func() bool {
-			return len(b.gw.rules.Records()) == n && len(b.peer.gw.rules.Records()) == n
-		})
 	}
 	before := len(b.gw.rules.Records())
 	await(b.topo.SetQueryRule(t.Context(), rule), before+1)
@@ -236,7 +239,9 @@ func (b insightFixture) limits(t *testing.T) {
 	}
 	app := b.login(t, "app", "shop")
 	expect(t, app, "SELECT v FROM sbtest1 WHERE id = 1 FOR UPDATE", "error 3024")
-	expect(t, app, "SELECT v FROM sbtest1 FOR UPDATE", "error 3024")
+	if got := runLine(app, "SELECT v FROM sbtest1 FOR UPDATE"); !strings.Contains(got, "error 3024") {
+		t.Errorf("a scatter read: %s", got)
+	}
 	release()
 	if got := <-results; strings.Contains(got, "error") {
 		t.Errorf("the first update, which outlasted the timeout: %s", got)

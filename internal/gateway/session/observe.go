@@ -106,8 +106,8 @@ func (s *Session) endStatement(err error) {
 // showDigests runs SHOW PELORUS DIGESTS. Without the PROCESS privilege, a user sees only their own.
 func (s *Session) showDigests(st *parse.ShowStmt, more bool) error {
 	if st.HasLike || st.Where != nil || st.Limit != nil {
-		return s.fail(errcode.New(errcode.Unsupported, "LIKE, WHERE or LIMIT in SHOW PELORUS DIGESTS",
-			"use the filters of `pelorus queries top`"))
+		return s.fail(errcode.New(errcode.BadQueryRequest,
+			"SHOW PELORUS DIGESTS takes no LIKE, WHERE or LIMIT; use the filters of `pelorus queries top`"))
 	}
 	req := &controlv1.ListDigestsRequest{Limit: new(uint32(insight.MaxListed))}
 	all := s.global.Has(grant.Process)
