@@ -116,7 +116,7 @@ func shortQuery(text string) string {
 func (a *app) queriesShow() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "show DIGEST", Short: "Show a digest's text, statistics, recent history, plan and advice",
-		Args: exactArgs("DIGEST"),
+		Args: exactArgs("DIGEST"), Example: "  pelorus queries show 5f0c2a9e41b7d3c8",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if _, err := insight.ParseDigest(args[0]); err != nil {
 				return usagef("%v", err)
@@ -183,6 +183,7 @@ func (a *app) queriesSlow() *cobra.Command {
 	req := &controlv1.ListSlowQueriesRequest{}
 	cmd := &cobra.Command{
 		Use: "slow", Short: "List the latest statements that exceeded a gateway's --slow-query-time", Args: noArgs,
+		Example: "  pelorus queries slow --user analyst",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := call(cmd.Context(), a, a.control().Queries.ListSlowQueries, req)
 			if err != nil {

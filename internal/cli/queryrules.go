@@ -99,6 +99,7 @@ func ruleActions(r *topov1.QueryRule) string {
 func (a *app) queryRuleList() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list", Short: "List the query rules and the statements that they have matched", Args: noArgs,
+		Example: "  pelorus queries rule list --json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := call(cmd.Context(), a, a.control().Queries.ListQueryRules, &controlv1.ListQueryRulesRequest{})
 			if err != nil {

@@ -48,8 +48,8 @@ func TestInsight(t *testing.T) {
 		})}
 		b.peer, b.cluster = b.peerWith(t, func(*Config) {}), insight.NewCluster(b.topo, nil, nil)
 		defer b.cluster.Close()
-		mustExec(t, b.dial(t, "shop"), "CREATE TABLE sbtest1 (id int PRIMARY KEY, v int, email varchar(40), KEY (email)); "+
-			"INSERT INTO sbtest1 VALUES (1, 1, 'secret1'), (4, 1, 'secret4')")
+		mustExec(t, b.dial(t, "shop"), "CREATE TABLE sbtest1 (id int PRIMARY KEY, v int, email varchar(40), "+
+			"KEY (email)); INSERT INTO sbtest1 VALUES (1, 1, 'secret1'), (4, 1, 'secret4')")
 		b.newUser(t, "app", "ALL ON shop.*")
 		awaitCatalog(t, "both registrations", func() bool {
 			list, _ := gatewaybus.List(t.Context(), b.topo)
@@ -129,7 +129,8 @@ func (b insightFixture) digests(t *testing.T) {
 			t.Errorf("%s: %s, want %s; %d recent calls, p50 %v", c.sql, got, c.want, recent, d.GetP50())
 		}
 	}
-	if own := runLine(there, "SHOW PELORUS DIGESTS"); !strings.Contains(own, "IN (...)") || strings.Contains(own, "root") {
+	own := runLine(there, "SHOW PELORUS DIGESTS")
+	if !strings.Contains(own, "IN (...)") || strings.Contains(own, "root") {
 		t.Errorf("app sees, through the other gateway:\n%s", own)
 	}
 	if all := runLine(b.dial(t, ""), "SHOW PELORUS DIGESTS"); !strings.Contains(all, "app") {
@@ -227,7 +228,9 @@ func (b insightFixture) block(t *testing.T) {
 func (b insightFixture) limits(t *testing.T) {
 	const update = "UPDATE sbtest1 SET v = 3 WHERE id = 1"
 	b.setRule(t, &topov1.QueryRule{Name: new("one"), Digest: new(digestOf(update)), MaxConcurrency: new(uint32(1))})
-	b.setRule(t, &topov1.QueryRule{Name: new("brief"), User: new("app"), Timeout: durationpb.New(100 * time.Millisecond)})
+	b.setRule(t, &topov1.QueryRule{
+		Name: new("brief"), User: new("app"), Timeout: durationpb.New(100 * time.Millisecond),
+	})
 	release := b.holdLock(t, "shop", "SELECT * FROM sbtest1 FOR UPDATE")
 	results := make(chan string)
 	for range 2 {

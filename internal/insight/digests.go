@@ -130,10 +130,11 @@ func (all mergedDigests) addTotals(d *gatewayv1.Digest) {
 }
 
 func (all mergedDigests) addDetails(d *gatewayv1.Digest) {
-	if m := all[keyOf(d.GetTotals())]; m != nil {
-		m.out.Text, m.minutes = cmp.Or(m.out.Text, d.GetTotals().Text), append(m.minutes, d.GetMinutes()...)
+	in := d.GetTotals()
+	if m := all[keyOf(in)]; m != nil && in != nil {
+		m.out.Text, m.minutes = cmp.Or(m.out.Text, in.Text), append(m.minutes, d.GetMinutes()...)
 		if m.out.Advice == nil {
-			m.out.Advice = d.GetTotals().GetAdvice()
+			m.out.Advice = in.GetAdvice()
 		}
 	}
 }

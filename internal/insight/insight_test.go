@@ -59,7 +59,9 @@ func TestMergedTraffic(t *testing.T) {
 		parseText(t, new(gatewayv1.GetTrafficResponse), `intervals {start: 10 latency: [0, 5]}
 			shards {keyspace: "k" shard: "-" queries_per_second: 2}`),
 	}
-	got := &controlv1.GetTrafficResponse{Points: mergeIntervals(responses, time.Unix(14, 0)), Shards: mergeLoads(responses)}
+	got := &controlv1.GetTrafficResponse{
+		Points: mergeIntervals(responses, time.Unix(14, 0)), Shards: mergeLoads(responses),
+	}
 	want := parseText(t, new(controlv1.GetTrafficResponse), `
 		points {time {seconds: 5} queries_per_second: 0 errors_per_second: 0}
 		points {time {seconds: 10} queries_per_second: 3 errors_per_second: 1 p50 {nanos: 500} p99 {nanos: 1500}}

@@ -88,7 +88,8 @@ func mergeLoads(responses []*gatewayv1.GetTrafficResponse) (out []*controlv1.Sha
 			rates[[2]string{load.GetKeyspace(), load.GetShard()}] += load.GetQueriesPerSecond()
 		}
 	}
-	for _, k := range slices.SortedFunc(maps.Keys(rates), func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }) {
+	byName := func(a, b [2]string) int { return slices.Compare(a[:], b[:]) }
+	for _, k := range slices.SortedFunc(maps.Keys(rates), byName) {
 		out = append(out, &controlv1.ShardLoad{Keyspace: &k[0], Shard: &k[1], QueriesPerSecond: new(rates[k])})
 	}
 	return out
@@ -111,7 +112,9 @@ func (c *Cluster) SlowQueries(
 			}
 		}
 	}
-	slices.SortFunc(list, func(a, b *controlv1.SlowQuery) int { return b.GetTime().AsTime().Compare(a.GetTime().AsTime()) })
+	slices.SortFunc(list, func(a, b *controlv1.SlowQuery) int {
+		return b.GetTime().AsTime().Compare(a.GetTime().AsTime())
+	})
 	limit := int(min(cmp.Or(req.GetLimit(), defaultSlowQueries), MaxListed))
 	return &controlv1.ListSlowQueriesResponse{Queries: list[:min(len(list), limit)], Gateways: s.coverage()}, nil
 }

@@ -182,7 +182,8 @@ func (s *Set) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (s *Set) Collect(ch chan<- prometheus.Metric) {
 	for _, r := range s.list() {
-		ch <- prometheus.MustNewConstMetric(matchedDesc, prometheus.CounterValue, float64(r.matched.Load()), r.GetName())
+		ch <- prometheus.MustNewConstMetric(matchedDesc, prometheus.CounterValue, float64(r.matched.Load()),
+			r.GetName())
 		ch <- prometheus.MustNewConstMetric(rejectedDesc, prometheus.CounterValue, float64(r.rejected.Load()),
 			r.GetName())
 	}

@@ -27,7 +27,8 @@ var normalCases = []struct{ sql, text, sample string }{
 	{"SET PASSWORD = 'secret'", "SET PASSWORD = ?", ""},
 	{"SELECT @@session.time_zone, @a, `x y`", "SELECT @@session.time_zone, @a, `x y`",
 		"SELECT @@session.time_zone, @a, `x y`"},
-	{"CREATE FUNCTION f() RETURNS INT LANGUAGE js AS $$secret$$", "CREATE FUNCTION f() RETURNS INT LANGUAGE js AS ?", ""},
+	{"CREATE FUNCTION f() RETURNS INT LANGUAGE js AS $$secret$$",
+		"CREATE FUNCTION f() RETURNS INT LANGUAGE js AS ?", ""},
 	{"commit", "COMMIT", "commit"},
 }
 

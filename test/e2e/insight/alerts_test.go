@@ -64,7 +64,8 @@ func TestAlertRules(t *testing.T) {
 func TestAlertsHaveRunbooksAndTests(t *testing.T) {
 	tests, guide := readFile(t, alertTests), readFile(t, root+"docs/guides/monitoring.md")
 	for _, a := range alerts(t) {
-		runbook, ok := strings.CutPrefix(a.Annotations["runbook_url"], "https://github.com/pelorusdb/pelorus/blob/main/")
+		const repository = "https://github.com/pelorusdb/pelorus/blob/main/"
+		runbook, ok := strings.CutPrefix(a.Annotations["runbook_url"], repository)
 		if info, err := os.Stat(root + runbook); !ok || err != nil || info.IsDir() {
 			t.Errorf("%s links to %q, which is not a page of the manual", a.Alert, runbook)
 		}
