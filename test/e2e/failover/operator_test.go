@@ -158,12 +158,12 @@ func checkHealthyOutput(o *operator) {
 		doc["workflows"] == nil {
 		o.t.Errorf("top: %v", doc)
 	}
-	o.waitOutput("doctor", "release  ", "3 agents, 1 control node", "the releases of gateways")
+	o.waitOutput("doctor", "release  ", "3 agents, 1 control node, 1 gateway", "whether gateways")
 	if !full {
 		o.waitOutput("doctor", "0 findings")
 	}
 	upgrade, _ := o.runJSON("doctor")["upgrade"].(map[string]any)
-	if parts, _ := upgrade["components"].([]any); len(parts) != 4 || upgrade["next"] != nil ||
+	if parts, _ := upgrade["components"].([]any); len(parts) != 5 || upgrade["next"] != nil ||
 		upgrade["incomplete_analyses"] != nil {
 		o.t.Errorf("upgrade: %v", upgrade)
 	}
