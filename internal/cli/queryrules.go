@@ -22,7 +22,9 @@ func (a *app) queryRuleCommand() *cobra.Command {
 }
 
 func (a *app) queryRuleSet() *cobra.Command {
-	rule := &topov1.QueryRule{}
+	var digest, user, keyspace, comment string
+	var block, replicas bool
+	var concurrency uint32
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Create or replace a query rule", Args: exactArgs("NAME"),
@@ -32,7 +34,13 @@ func (a *app) queryRuleSet() *cobra.Command {
 		Example: "  pelorus queries rule set bad-report --digest 5f0c2a9e41b7d3c8 --block --comment 'incident 412'\n" +
 			"  pelorus queries rule set analysts --user analyst --max-concurrency 4 --query-timeout 30s --use-replicas",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if rule.Name = &args[0]; timeout != 0 {
+			rule := &topov1.QueryRule{
+				Name: &args[0], Digest: flagIfSet(cmd, "digest", digest), User: flagIfSet(cmd, "user", user),
+				Keyspace: flagIfSet(cmd, "keyspace", keyspace), Block: flagIfSet(cmd, "block", block),
+				MaxConcurrency: flagIfSet(cmd, "max-concurrency", concurrency),
+				UseReplicas:    flagIfSet(cmd, "use-replicas", replicas), Comment: flagIfSet(cmd, "comment", comment),
+			}
+			if timeout != 0 {
 				rule.Timeout = durationpb.New(timeout)
 			}
 			if err := insight.CheckRule(rule); err != nil {
@@ -50,16 +58,16 @@ func (a *app) queryRuleSet() *cobra.Command {
 	}
 	a.jsonFlag(cmd)
 	f := cmd.Flags()
-	rule.Digest = f.String("digest", "", "match the statements with this digest")
-	rule.User = f.String("user", "", "match the statements of this user name")
-	rule.Keyspace = f.String("keyspace", "", "match only in sessions with this default keyspace")
-	rule.Block = f.Bool("block", false, "reject the statements")
-	rule.MaxConcurrency = f.Uint32("max-concurrency", 0,
+	f.StringVar(&digest, "digest", "", "match the statements with this digest")
+	f.StringVar(&user, "user", "", "match the statements of this user name")
+	f.StringVar(&keyspace, "keyspace", "", "match only in sessions with this default keyspace")
+	f.BoolVar(&block, "block", false, "reject the statements")
+	f.Uint32Var(&concurrency, "max-concurrency", 0,
 		"run at most this many at once on each gateway; others wait for a second and then fail")
 	f.DurationVar(&timeout, "query-timeout", 0, "abort reads after this long; writes never time out")
-	rule.UseReplicas = f.Bool("use-replicas", false,
+	f.BoolVar(&replicas, "use-replicas", false,
 		"send reads outside transactions to replicas, which may return stale rows")
-	rule.Comment = f.String("comment", "", "reason for the rule")
+	f.StringVar(&comment, "comment", "", "reason for the rule")
 	return cmd
 }
 
