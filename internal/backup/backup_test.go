@@ -198,3 +198,26 @@ func FuzzNames(f *testing.F) {
 		}
 	})
 }
+
+func TestCounterpart(t *testing.T) {
+	at := func(seconds ...int64) (out []Notable) {
+		for _, s := range seconds {
+			out = append(out, Notable{Time: s * second})
+		}
+		return out
+	}
+	for name, c := range map[string]struct {
+		own, other []Notable
+		rank, want int
+	}{
+		"this shard was slow":       {at(8, 9), at(0, 9), 0, 0},
+		"the other shard was slow":  {at(0, 9), at(8, 9), 0, 0},
+		"the repetition":            {at(8, 9), at(0, 9), 1, 1},
+		"one failed on this shard":  {at(600), at(0, 601), 0, 1},
+		"the lists are out of step": {at(0, 600, 1200), at(599, 1199, 1799), 1, 0},
+	} {
+		if got := counterpart(c.own, c.rank, c.own[c.rank].Time, c.other); got.Time != c.other[c.want].Time {
+			t.Errorf("%s: got the execution at %d, want %d", name, got.Time, c.other[c.want].Time)
+		}
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -132,18 +133,38 @@ func (p *planner) omitEverywhere(ctx context.Context, s *backupv1.ShardRef, f Fo
 	const maxCopies = 100_000
 	copies, err := p.Find(ctx, s.GetKeyspace(), Range{t - spread.Microseconds(), t + spread.Microseconds()}, maxCopies,
 		func(other string) bool { return other == text || withoutCounts(other) == text })
-	// A statement may be run repeatedly, so only the nearest copy on each shard belongs to this
-	// one.
-	distance := func(n Notable) int64 { return max(n.Time-t, t-n.Time) }
-	slices.SortStableFunc(copies, func(a, b Notable) int { return cmp.Compare(distance(a), distance(b)) })
-	earliest := t
+	byShard := map[string][]Notable{}
 	for _, n := range copies {
-		if !slices.ContainsFunc(p.omit, func(o omitted) bool { return SameShard(o.shard, n.Shard) }) {
-			p.omit, earliest = append(p.omit, omitted{shard: n.Shard, seq: n.seq, index: n.index}), min(earliest,
-				n.Time)
+		byShard[shardDir(n.Shard)] = append(byShard[shardDir(n.Shard)], n)
+	}
+	own, earliest := byShard[shardDir(s)], t
+	rank := slices.IndexFunc(own, func(n Notable) bool { return n.seq == named.seq && n.index == named.index })
+	for _, dir := range slices.Sorted(maps.Keys(byShard)) {
+		if dir != shardDir(s) {
+			n := counterpart(own, rank, t, byShard[dir])
+			p.omit = append(p.omit, omitted{shard: n.Shard, seq: n.seq, index: n.index})
+			p.notef("on %s, the restore ends before the same statement, %s", Path(n.Shard), n.GTID)
+			earliest = min(earliest, n.Time)
 		}
 	}
 	return earliest, err
+}
+
+// counterpart returns the execution in other that belongs to own[rank], which committed at time t.
+// Both list the executions of one statement on a shard, oldest first. rank is -1 if own lacks it.
+//
+// The nearest in time is too late if the own shard was slow and the statement was then repeated.
+// Lists of equal length are therefore also paired by order, and the earlier choice wins.
+func counterpart(own []Notable, rank int, t int64, other []Notable) Notable {
+	distance := func(n Notable) int64 { return max(n.Time-t, t-n.Time) }
+	nearest := slices.MinFunc(other, func(a, b Notable) int { return cmp.Compare(distance(a), distance(b)) })
+	if rank >= 0 && len(own) == len(other) {
+		// A session starts an execution only after all shards have finished the previous one.
+		if n := other[rank]; n.Time < nearest.Time && (rank == 0 || n.Time > own[rank-1].Time) {
+			return n
+		}
+	}
+	return nearest
 }
 
 // withoutCounts removes the row count from the summary of a bulk change.

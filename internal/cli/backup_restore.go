@@ -103,7 +103,8 @@ func (a *app) backupRestore() *cobra.Command {
 	f.register(cmd.Flags())
 	cmd.Flags().StringVar(&into, "into", "", "name of the keyspace to create")
 	cmd.Flags().BoolVar(&all, "all", false, "restore all keyspaces, users and routing rules into an empty cluster")
-	cmd.Flags().StringVar(&f.from, "from", "", "backup URL to read (default: this cluster's archive in its own storage)")
+	cmd.Flags().StringVar(&f.from, "from", "",
+		"backup URL to read (default: this cluster's archive in its own storage)")
 	cmd.Flags().IntVar(&replicas, "replicas", -1,
 		"replicas per shard that are started in a local cluster; -1 means as many as the original has")
 	return cmd

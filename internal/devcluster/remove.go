@@ -32,7 +32,8 @@ func RemoveKeyspace(ctx context.Context, dir, keyspace string, w io.Writer) erro
 		}
 		api := st.d.newControlClient(s.control())
 		_, err := api.keyspaces.DeleteKeyspace(ctx,
-			connect.NewRequest(&controlv1.DeleteKeyspaceRequest{Name: &keyspace, Recursive: new(true), Force: new(true)}))
+			connect.NewRequest(&controlv1.DeleteKeyspaceRequest{Name: &keyspace, Recursive: new(true),
+				Force: new(true)}))
 		if err != nil && connect.CodeOf(err) != connect.CodeNotFound {
 			return fmt.Errorf("delete keyspace %s: %w", keyspace, err)
 		}

@@ -169,15 +169,17 @@ func (r *restore) advanceSequences(ctx context.Context, archived *backup.Topolog
 			}
 			if err := r.work.Act(ctx, auto.Sequence.String(), "advance past "+t.String(),
 				func(ctx context.Context) error {
-					values, err := onShards(ctx, t, "SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.Name))
+					values, err := onShards(ctx, t,
+						"SELECT MAX("+value.Ident(auto.Column)+") FROM "+value.Ident(t.Name))
 					highest := int64(0)
 					for _, v := range values {
 						n, _ := strconv.ParseInt(v, 10, 63) // NULL counts as 0
 						highest = max(highest, n)
 					}
 					if err == nil {
-						_, err = onShards(ctx, auto.Sequence, fmt.Sprintf("UPDATE %s SET next_id = GREATEST(next_id, %d) "+
-							"WHERE id = 0", value.Ident(auto.Sequence.Name), highest+1))
+						_, err = onShards(ctx, auto.Sequence,
+							fmt.Sprintf("UPDATE %s SET next_id = GREATEST(next_id, %d) "+
+								"WHERE id = 0", value.Ident(auto.Sequence.Name), highest+1))
 					}
 					return err
 				}); err != nil {
