@@ -2,6 +2,8 @@ module github.com/pelorusdb/pelorus
 
 go 1.26.0
 
+ignore node_modules
+
 require (
 	connectrpc.com/connect v1.21.1
 	filippo.io/edwards25519 v1.2.0

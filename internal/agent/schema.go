@@ -31,6 +31,15 @@ func describeSchema(ctx context.Context, c *dba.Conn, database string, only []st
 	return tables, nil
 }
 
+// currentSizes is listTables without MySQL's statistics cache, whose values can be a day old.
+func currentSizes(ctx context.Context, c *dba.Conn, database string, only []string) ([]*tabletv1.TableSchema, error) {
+	if _, err := c.Query(ctx, "SET SESSION sql_big_selects = 1 /*!80003 , information_schema_stats_expiry = 0 */",
+		1); err != nil {
+		return nil, fmt.Errorf("disable the statistics cache: %w", err)
+	}
+	return listTables(ctx, c, database, only)
+}
+
 func listTables(ctx context.Context, c *dba.Conn, database string, only []string) ([]*tabletv1.TableSchema, error) {
 	query := "SELECT table_name, data_length + index_length, table_rows FROM information_schema.tables WHERE " +
 		"table_schema = " + value.String(database)

@@ -597,7 +597,11 @@ func (s *service) GetSchema(
 	database := s.agent.database()
 	out := &tabletv1.GetSchemaResponse{Database: &database}
 	err := s.agent.db.Session(ctx, func(c *dba.Conn) (err error) {
-		out.Tables, err = describeSchema(ctx, c, database, req.Msg.GetTables())
+		if req.Msg.GetSizesOnly() {
+			out.Tables, err = currentSizes(ctx, c, database, req.Msg.GetTables())
+		} else {
+			out.Tables, err = describeSchema(ctx, c, database, req.Msg.GetTables())
+		}
 		return err
 	})
 	if err != nil {

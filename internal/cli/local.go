@@ -267,7 +267,7 @@ func (a *app) printCluster(c *devcluster.Cluster) {
 		{"SQL", fmt.Sprintf("mysql -h %s -P %s -u root %s", host, port, keyspace)},
 		{"", fmt.Sprintf("%s sql --gateway %s --keyspace %s", a.Name, c.Gateway, keyspace)},
 		{"status", a.Name + control + " status"},
-		{"web", c.Page},
+		{"console", c.Console},
 		{"processes", a.Name + " local ps" + dir},
 		{"logs", c.Dir + "/logs"},
 		{"etcd", strings.Join(c.Etcd, ",")},

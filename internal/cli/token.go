@@ -20,6 +20,7 @@ func (a *app) tokenCommand() *cobra.Command {
 		Long: "Manage the tokens of the control API.\n\nThese commands edit the access file, which holds only " +
 			"hashes. Copy it to every\ncontrol node. A change applies within a second.",
 	}
+	var loopbackHTTP bool
 	create := &cobra.Command{
 		Use: "create NAME", Short: "Create a token and print it", Args: exactArgs("NAME"),
 		Example: "  pelorus token create ann --role operator --valid-for 720h",
@@ -30,6 +31,9 @@ func (a *app) tokenCommand() *cobra.Command {
 			}
 			err := access.EditFile(path, func(f *access.File) error {
 				token = f.Add(args[0], certs.Role(role), expires)
+				if loopbackHTTP {
+					f.AllowLoopbackHTTP(args[0])
+				}
 				return nil
 			})
 			if err == nil {
@@ -40,6 +44,8 @@ func (a *app) tokenCommand() *cobra.Command {
 	}
 	create.Flags().StringVar(&role, "role", string(certs.Viewer), "viewer, operator or admin")
 	create.Flags().DurationVar(&validity, "valid-for", 0, "lifetime of the token (default: unlimited)")
+	create.Flags().BoolVar(&loopbackHTTP, "loopback-http", false,
+		"also accept the token without TLS from the control node's own machine, for the web console")
 	list := &cobra.Command{
 		Use: "list", Short: "List the tokens", Args: noArgs,
 		RunE: func(*cobra.Command, []string) error { return a.listTokens(path) },

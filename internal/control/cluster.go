@@ -12,7 +12,6 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/topo"
 	"github.com/pelorusdb/pelorus/internal/version"
-	"github.com/pelorusdb/pelorus/internal/web"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
@@ -77,27 +76,6 @@ func shardNames(v *topo.KeyspaceView) []string {
 	}
 	slices.SortFunc(names, topo.CompareShards)
 	return names
-}
-
-// pageData collects the data for the web page.
-func (s *Server) pageData(ctx context.Context) (web.Cluster, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	status, err := s.status(ctx, "")
-	if err != nil {
-		return web.Cluster{}, err
-	}
-	out := web.Cluster{Status: status}
-	o := s.orchestratorService()
-	// Omit the sections that are unavailable because etcd is down or this node runs no
-	// orchestrator.
-	if res, err := o.ListFindings(ctx, connect.NewRequest(&controlv1.ListFindingsRequest{})); err == nil {
-		out.Findings = res.Msg
-	}
-	if res, err := o.GetPolicy(ctx, connect.NewRequest(&controlv1.GetPolicyRequest{})); err == nil {
-		out.Policy = res.Msg
-	}
-	return out, nil
 }
 
 // GetVersion implements the API.

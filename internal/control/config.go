@@ -29,7 +29,7 @@ import (
 
 // Config configures a control node. Start from DefaultConfig.
 type Config struct {
-	// Listen is the HOST:PORT that serves gRPC, Connect, JSON, the web page, /healthz and /metrics.
+	// Listen is the HOST:PORT that serves gRPC, Connect, JSON, the console, /healthz and /metrics.
 	Listen string
 	// Etcd lists the etcd endpoints. Prefix is the cluster's key prefix; empty selects the default.
 	Etcd   []string
@@ -151,6 +151,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 		Hooks: o.hooks, Orchestrator: o.loop,
 		Streams: creds.Stream, DBA: creds.DBA, Guard: guard, Rebuilder: rebuilder,
 	})
+	wg.Go(func() { srv.sampleLag(ctx) })
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)
 	if err := security.Node.Serve(ctx, ln, srv.Handler(), stopTimeout); err != nil {
 		return fmt.Errorf("control: serve on %s: %w", cfg.Listen, err)

@@ -571,11 +571,9 @@ func TestPageAndMetrics(t *testing.T) {
 	a := newAPI(t, "")
 	withShard(t, a)
 	await(t, "readiness", func() bool { code, _ := get(t, a.http, a.url+"/healthz"); return code == http.StatusOK })
-	await(t, "the page with all tablets", func() bool {
-		code, body := get(t, a.http, a.url+"/")
-		return code == http.StatusOK && strings.Contains(body, "shop/0") && strings.Contains(body, "zone1-103") &&
-			strings.Contains(body, `<td class="primary">primary`)
-	})
+	if code, body := get(t, a.http, a.url+"/"); code != http.StatusOK || !strings.Contains(body, "/console/app.js") {
+		t.Errorf("the console gives %d %s", code, body)
+	}
 	await(t, "the metrics of a healthy shard", func() bool {
 		_, body := get(t, a.http, a.url+"/metrics")
 		return strings.Contains(body, `pelorus_control_shards{health="ok",keyspace="shop"} 1`) &&
@@ -618,11 +616,11 @@ func TestToken(t *testing.T) {
 	if _, err := a.keyspaces.ListKeyspaces(t.Context(), req); err != nil {
 		t.Error(err)
 	}
-	if code, _ := get(t, a.http, a.url+"/"); code != http.StatusUnauthorized {
-		t.Errorf("the page without token: %d", code)
+	if code, _ := get(t, a.http, a.url+"/audit"); code != http.StatusUnauthorized {
+		t.Errorf("the audit log without token: %d", code)
 	}
-	if code, _ := get(t, a.http, a.url+"/", "Authorization", "Bearer wrong"); code != http.StatusUnauthorized {
-		t.Errorf("the page with a wrong token: %d", code)
+	if code, _ := get(t, a.http, a.url+"/audit", "Authorization", "Bearer wrong"); code != http.StatusUnauthorized {
+		t.Errorf("the audit log with a wrong token: %d", code)
 	}
 	if code, _ := get(t, a.http, a.url+"/metrics"); code != http.StatusOK {
 		t.Errorf("the metrics need no token: %d", code)

@@ -41,7 +41,7 @@ func (s *Server) keyspaceStatus(ctx context.Context, v *topo.KeyspaceView) *cont
 	return out
 }
 
-// shardStatus is the only source of shard health for the API, the web page and the metrics.
+// shardStatus is the only source of shard health for the API, the console and the metrics.
 func (s *Server) shardStatus(ctx context.Context, v *topo.KeyspaceView, name string) *controlv1.ShardStatus {
 	rec, now := v.Shards[name], time.Now()
 	out := &controlv1.ShardStatus{Keyspace: &v.Name, Name: &name, Shard: rec}

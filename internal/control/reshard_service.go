@@ -366,10 +366,6 @@ func (s ReshardService) CancelReshard(
 	ctx context.Context, req *connect.Request[controlv1.CancelReshardRequest],
 ) (*connect.Response[controlv1.CancelReshardResponse], error) {
 	m := req.Msg
-	if m.GetDryRun() {
-		_, steps, err := s.operate(ctx, m.GetId(), run.CancelOperation, m.GetArgs(), true, m.GetBy())
-		return respond(&controlv1.CancelReshardResponse{Steps: steps}, err)
-	}
 	w, err := s.migrationWorkflow(ctx, m.GetId())
 	if err != nil {
 		return nil, err
@@ -381,6 +377,10 @@ func (s ReshardService) CancelReshard(
 	args := new(reshardv1.CancelArgs)
 	if err := mergeArgs(args, before, m.GetArgs()); err != nil {
 		return nil, err
+	}
+	if m.GetDryRun() {
+		steps, err := s.Workflows.DryCancel(ctx, m.GetId(), args)
+		return respond(&controlv1.CancelReshardResponse{Steps: s.Steps(steps)}, err)
 	}
 	w, err = s.Workflows.Cancel(ctx, m.GetId(), args, m.GetBy())
 	return respond(&controlv1.CancelReshardResponse{Workflow: w}, err)

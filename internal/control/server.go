@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
+	"github.com/pelorusdb/pelorus/internal/control/laghistory"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/obs"
 	"github.com/pelorusdb/pelorus/internal/orch"
@@ -73,6 +74,8 @@ type Server struct {
 	Parts
 	registry *prometheus.Registry
 	calls    *prometheus.HistogramVec
+	lags     laghistory.History
+	sizes    sizeCache
 }
 
 // New creates a Server.
@@ -95,7 +98,7 @@ func New(parts Parts) *Server {
 	return s
 }
 
-// Handler serves the API, the web page, /healthz and /metrics.
+// Handler serves the API, the web console, /healthz and /metrics.
 func (s *Server) Handler() http.Handler {
 	mux := obs.NewMux(s.registry, s.ready)
 	opts := []connect.HandlerOption{
@@ -118,7 +121,8 @@ func (s *Server) Handler() http.Handler {
 		mount(controlv1connect.NewTopologyServiceHandler(topologyService{s},
 			connect.WithHandlerOptions(opts...), connect.WithReadMaxBytes(archive.MaxBytes)))
 	}
-	mount("GET /{$}", web.Page(s.pageData))
+	mount(controlv1connect.NewConsoleServiceHandler(consoleService{s}, opts...))
+	web.Register(mux)
 	mount("GET /audit", http.HandlerFunc(s.listAudit))
 	mount("GET /security", s.Security.Node.ReportHandler())
 	return access.NewGuard(s.Security.Node, access.ControlRules(), s.Security.Tokens, s.Security.Audit).Wrap(mux)
@@ -190,7 +194,7 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 func readsOnlyTopology(procedure string) bool {
 	switch procedure[strings.LastIndexByte(procedure, '/')+1:] {
 	case "GetStatus", "GetVersion", "GetRoutingRules", "ListKeyspaces", "GetKeyspace", "GetVSchema", "ListShards",
-		"GetShard", "ListTablets", "GetTablet",
+		"GetShard", "ListTablets", "GetTablet", "GetSession", "GetClusterMap", "GetLagHistory",
 		"ListUsers", "ListWorkflows", "ListFindings", "GetPolicy", "ListRecoveries", "GetRecovery":
 		return true
 	}

@@ -58,7 +58,7 @@ func (d *directory) prepare(ctx context.Context, o Options, alloc *allocator, ru
 	if err := d.save(); err != nil {
 		return err
 	}
-	return d.createCredentials()
+	return d.createCredentials(len(running) == 0)
 }
 
 // checkExternalEtcd checks that at least one endpoint accepts connections. An empty list means

@@ -41,6 +41,9 @@ type Access struct {
 	Certs certs.Dir
 	// The tokens and their file are set only in mode Required.
 	AccessFile, AdminToken, ViewerToken string
+	// ConsoleToken is an admin token that works without TLS. Each start of a stopped cluster
+	// replaces it, because it remains in the history of the browser.
+	ConsoleToken string
 }
 
 // ReadAccess returns the addresses and credentials of the cluster in dir.
@@ -89,7 +92,7 @@ func (d *directory) securityPath(name string) string { return filepath.Join(d.pa
 
 func (d *directory) certs() certs.Dir { return certs.Dir(d.securityPath("certs")) }
 
-func (d *directory) tokenFile(r certs.Role) string { return d.securityPath(string(r) + ".token") }
+func (d *directory) tokenFile(name string) string { return d.securityPath(name + ".token") }
 
 func (d *directory) access() Access {
 	a := Access{Control: d.state.control(), TLSMode: d.state.TLSMode}
@@ -100,12 +103,12 @@ func (d *directory) access() Access {
 		a.Certs = d.certs()
 	}
 	if a.TLSMode == transport.Required {
-		token := func(r certs.Role) string {
-			data, _ := os.ReadFile(d.tokenFile(r)) // the control node reports a missing token
+		token := func(name string) string {
+			data, _ := os.ReadFile(d.tokenFile(name)) // the control node reports a missing token
 			return string(bytes.TrimSpace(data))
 		}
-		a.AccessFile, a.AdminToken, a.ViewerToken = d.securityPath("access.yaml"), token(certs.Admin),
-			token(certs.Viewer)
+		a.AccessFile = d.securityPath("access.yaml")
+		a.AdminToken, a.ViewerToken, a.ConsoleToken = token("admin"), token("viewer"), token("console")
 	}
 	return a
 }
@@ -159,8 +162,9 @@ func (d *directory) secure(ctx context.Context, o Options, stopped bool) error {
 	return nil
 }
 
-// createCredentials creates the certificates and tokens that are missing.
-func (d *directory) createCredentials() error {
+// createCredentials creates the certificates and tokens that are missing. If the cluster is
+// stopped, it also replaces the console's token.
+func (d *directory) createCredentials(stopped bool) error {
 	ca := certs.Authority(d.securityPath("ca"))
 	if err := ca.Init(); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
@@ -176,19 +180,25 @@ func (d *directory) createCredentials() error {
 			return err
 		}
 	}
-	for role, name := range map[certs.Role]string{certs.Admin: "local", certs.Viewer: "status-page"} {
-		if _, err := os.Stat(d.tokenFile(role)); err == nil {
+	for _, t := range []struct {
+		file, name string
+		role       certs.Role
+	}{{"admin", "local", certs.Admin}, {"viewer", "viewer", certs.Viewer}, {"console", "console", certs.Admin}} {
+		console := t.file == "console"
+		if _, err := os.Stat(d.tokenFile(t.file)); err == nil && !(console && stopped) {
 			continue
 		}
 		var token string
 		if err := access.EditFile(d.securityPath("access.yaml"), func(f *access.File) error {
-			f.Remove(name)
-			token = f.Add(name, role, time.Time{})
+			f.Remove(t.name)
+			if token = f.Add(t.name, t.role, time.Time{}); console {
+				f.AllowLoopbackHTTP(t.name)
+			}
 			return nil
 		}); err != nil {
 			return err
 		}
-		if err := atomicfile.Write(d.tokenFile(role), []byte(token+"\n"), 0o600); err != nil {
+		if err := atomicfile.Write(d.tokenFile(t.file), []byte(token+"\n"), 0o600); err != nil {
 			return err
 		}
 	}

@@ -36,10 +36,10 @@ type Cluster struct {
 	Gateway string // HOST:PORT of the first gateway
 	Control string // HOST:PORT of the first control node
 	Etcd    []string
-	// Page is a link to the status page, with a read-only token.
-	Page   string
-	Flavor string
-	Mysqld string
+	// Console is a link that signs in to the web console as an admin.
+	Console string
+	Flavor  string
+	Mysqld  string
 	// Shards lists KEYSPACE/SHARD names in configuration order.
 	Shards []string
 	// Servers is the number of MySQL servers.
@@ -101,9 +101,9 @@ func Up(ctx context.Context, o Options, w io.Writer) (*Cluster, error) {
 	if g := s.byRole(RoleGateway); len(g) > 0 {
 		c.Gateway = fmt.Sprintf("127.0.0.1:%d", g[0].Port)
 	}
-	c.Page = "http://" + c.Control + "/"
+	c.Console = "http://" + c.Control + "/"
 	if s.TLSMode == transport.Required {
-		c.Page += "?token=" + d.access().ViewerToken
+		c.Console += "#token=" + d.access().ConsoleToken
 	} else {
 		st.logf("warning: the cluster accepts unauthenticated callers; once no process needs an older release, " +
 			"secure it with `pelorus down` and `pelorus up`")

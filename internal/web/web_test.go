@@ -1,107 +1,79 @@
 package web
 
 import (
-	"context"
-	"errors"
+	"crypto/sha256"
+	"fmt"
+	"io/fs"
+	"net/http"
 	"net/http/httptest"
+	"os"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
-	"time"
-
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
-
-	"github.com/pelorusdb/pelorus/internal/api/controlv1"
-	orchv1 "github.com/pelorusdb/pelorus/internal/api/orchv1"
-	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 )
 
-func cluster() Cluster {
-	at := timestamppb.New(time.Date(2026, 11, 21, 12, 0, 0, 0, time.UTC))
-	shop := &orchv1.Scope{Keyspace: proto.String("shop")}
-	return Cluster{
-		Status: &controlv1.GetStatusResponse{
-			TakenAt: at, Keyspaces: []*controlv1.KeyspaceStatus{
-				{Name: proto.String("shop"), Keyspace: &topov1.Keyspace{}, Shards: []*controlv1.ShardStatus{
-					{
-						Keyspace: proto.String("shop"), Name: proto.String("-80"),
-						Health: controlv1.Health_HEALTH_DOWN.Enum(), Shard: &topov1.Shard{Term: proto.Uint64(7)},
-					},
-					{
-						Keyspace: proto.String("shop"), Name: proto.String("80-"),
-						Health: controlv1.Health_HEALTH_OK.Enum(), Shard: &topov1.Shard{},
-					},
-				}},
-			},
-		},
-		Findings: &controlv1.ListFindingsResponse{Shards: []*controlv1.ShardFindings{{
-			Keyspace: proto.String("shop"), Shard: proto.String("-80"), AnalyzedAt: at,
-			Running: proto.String("shop.fence-tablet-1"), Findings: []*controlv1.ShardFinding{
-				{
-					Code: proto.String("primary_server_dead"), Description: proto.String("it is <dead>"),
-					Status: controlv1.FindingStatus_FINDING_STATUS_SUPPRESSED.Enum(), Reason: proto.String("w"),
-					BlockedReason: proto.String("it must wait"),
-				},
-				{
-					Code: proto.String("type_mismatch"), Tablet: proto.String("zone1-103"),
-					Status: controlv1.FindingStatus_FINDING_STATUS_REPAIR.Enum(), Action: proto.String("set_type"),
-					Starts: proto.Bool(true),
-				},
-			},
-		}}},
-		Policy: &controlv1.GetPolicyResponse{
-			Modes: []*orchv1.Mode{
-				{Scope: shop, Observe: proto.Bool(true), By: proto.String("ann")},
-				{Observe: proto.Bool(false), By: proto.String("bob")},
-			},
-			Windows: []*orchv1.Window{
-				{
-					Scope: shop, Freeze: proto.Bool(true), Owner: proto.String("eve"),
-					Reason: proto.String("disks"), Until: at,
-				},
-			},
-		},
-	}
-}
-
-func page(c Cluster, err error) (int, string) {
-	w := httptest.NewRecorder()
-	Page(func(context.Context) (Cluster, error) { return c, err }).ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
-	return w.Code, w.Body.String()
-}
-
-func TestUnknownFindingIsNotShown(t *testing.T) {
-	c := cluster()
-	c.Findings.Shards[0].Findings[0].Status = controlv1.FindingStatus_FINDING_STATUS_UNKNOWN.Enum()
-	if _, body := page(c, nil); strings.Contains(body, "primary_server_dead") || !strings.Contains(body, "set_type") {
-		t.Error(body)
-	}
-}
-
-func TestPage(t *testing.T) {
-	code, body := page(cluster(), nil)
-	for _, want := range []string{
-		"observe mode: keyspace shop (by ann)", "freeze: keyspace shop until 2026-11-21 12:00:00 UTC (eve: disks)",
-		"in progress: shop.fence-tablet-1",
-		"<td>primary_server_dead</td><td></td><td>it is &lt;dead&gt;</td>", ">suppressed</td><td>it must wait</td>",
-		"<td>set_type is starting</td>", "term unknown",
-	} {
-		if !strings.Contains(body, want) {
-			t.Errorf("%q is not in\n%s", want, body)
+// TestBuildIsCurrent repeats the checksum that web/pack.mjs stores with each build.
+func TestBuildIsCurrent(t *testing.T) {
+	sources := os.DirFS("../../web")
+	paths := []string{"index.html", "pack.mjs", "package-lock.json", "vite.config.ts"}
+	if err := fs.WalkDir(sources, "src", func(path string, d fs.DirEntry, err error) error {
+		if err == nil && !d.IsDir() && !strings.HasPrefix(d.Name(), ".") {
+			paths = append(paths, path)
 		}
+		return err
+	}); err != nil {
+		t.Fatal(err)
 	}
-	if code != 200 || strings.Contains(body, "bob") || strings.Count(body, "<th>finding</th>") != 1 {
-		t.Errorf("%d:\n%s", code, body)
+	slices.Sort(paths)
+	sum := sha256.New()
+	for _, path := range paths {
+		text, err := fs.ReadFile(sources, path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if path == "package-lock.json" && strings.Contains(string(text), `"resolved"`) {
+			t.Error("web/package-lock.json contains registry addresses; web/.npmrc should prevent that")
+		}
+		fmt.Fprintf(sum, "%s %x\n", path, sha256.Sum256(text))
 	}
-	// Unavailable sections are omitted without a placeholder.
-	bare := cluster()
-	bare.Findings, bare.Policy = nil, nil
-	if code, body := page(bare, nil); code != 200 || !strings.Contains(body, "shop/-80") ||
-		strings.Contains(body, "finding") || strings.Contains(body, "observe") {
-		t.Errorf("%d:\n%s", code, body)
+	built, err := os.ReadFile("dist/sources.sha256")
+	if err != nil || string(built) != fmt.Sprintf("%x\n", sum.Sum(nil)) {
+		t.Errorf("internal/web/dist was not built from the current sources in web; run `make console` (%v)", err)
 	}
-	if code, body := page(Cluster{}, errors.New("etcd is down")); code != 503 ||
-		!strings.Contains(body, "etcd is down") {
-		t.Errorf("%d:\n%s", code, body)
+}
+
+func get(path string, header ...string) *httptest.ResponseRecorder {
+	mux, w, r := http.NewServeMux(), httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, path, nil)
+	for pair := range slices.Chunk(header, 2) {
+		r.Header.Set(pair[0], pair[1])
+	}
+	Register(mux)
+	mux.ServeHTTP(w, r)
+	return w
+}
+
+func TestFiles(t *testing.T) {
+	page := get("/")
+	policy := page.Header().Get("Content-Security-Policy")
+	if !strings.HasPrefix(policy, "default-src 'none'") || strings.Contains(policy, "unsafe") {
+		t.Errorf("the page has the policy %q", policy)
+	}
+	links := regexp.MustCompile(`(?:src|href)="([^"]*)"`).FindAllStringSubmatch(page.Body.String(), -1)
+	if len(links) < 3 {
+		t.Fatalf("the page lacks its script, style sheet or icon:\n%s", page.Body)
+	}
+	for _, link := range append(links, []string{"", "/console/licenses.txt"}) {
+		plain, packed := get(link[1]), get(link[1], "Accept-Encoding", "gzip, br")
+		if plain.Code != http.StatusOK || packed.Header().Get("Content-Encoding") != "gzip" ||
+			plain.Body.Len() <= packed.Body.Len() {
+			t.Errorf("%s: status %d, %d bytes, %d compressed", link[1], plain.Code, plain.Body.Len(), packed.Body.Len())
+		}
+		if w := get(link[1], "If-None-Match", plain.Header().Get("ETag")); w.Code != http.StatusNotModified {
+			t.Errorf("%s: status %d for a cached copy", link[1], w.Code)
+		}
+		if w := get(link[1], "If-None-Match", page.Header().Get("ETag")); w.Code != http.StatusOK {
+			t.Errorf("%s: status %d for an outdated copy", link[1], w.Code)
+		}
 	}
 }

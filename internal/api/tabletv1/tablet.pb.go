@@ -4670,8 +4670,10 @@ func (x *Value) GetText() []byte {
 }
 
 type GetSchemaRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Tables        []string               `protobuf:"bytes,1,rep,name=tables" json:"tables,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Tables []string               `protobuf:"bytes,1,rep,name=tables" json:"tables,omitempty"`
+	// sizes_only omits the definitions of the tables. Release 0.2.0 ignores it.
+	SizesOnly     *bool `protobuf:"varint,90,opt,name=sizes_only,json=sizesOnly" json:"sizes_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4711,6 +4713,13 @@ func (x *GetSchemaRequest) GetTables() []string {
 		return x.Tables
 	}
 	return nil
+}
+
+func (x *GetSchemaRequest) GetSizesOnly() bool {
+	if x != nil && x.SizesOnly != nil {
+		return *x.SizesOnly
+	}
+	return false
 }
 
 type GetSchemaResponse struct {
@@ -6180,9 +6189,11 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\x03Row\x120\n" +
 	"\x06values\x18\x01 \x03(\v2\x18.pelorus.tablet.v1.ValueR\x06values\"\x1b\n" +
 	"\x05Value\x12\x12\n" +
-	"\x04text\x18\x01 \x01(\fR\x04text\"*\n" +
+	"\x04text\x18\x01 \x01(\fR\x04text\"I\n" +
 	"\x10GetSchemaRequest\x12\x16\n" +
-	"\x06tables\x18\x01 \x03(\tR\x06tables\"g\n" +
+	"\x06tables\x18\x01 \x03(\tR\x06tables\x12\x1d\n" +
+	"\n" +
+	"sizes_only\x18Z \x01(\bR\tsizesOnly\"g\n" +
 	"\x11GetSchemaResponse\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x126\n" +
 	"\x06tables\x18\x02 \x03(\v2\x1e.pelorus.tablet.v1.TableSchemaR\x06tables\"\xec\x01\n" +

@@ -34,6 +34,9 @@ type Token struct {
 	SHA256 string `yaml:"sha256" json:"-"`
 	// Expires is zero for a token that does not expire.
 	Expires time.Time `yaml:"expires,omitempty" json:"expires,omitzero"`
+	// LoopbackHTTP accepts the token without TLS from the control node's own machine. It is for a
+	// browser that does not trust the cluster's CA.
+	LoopbackHTTP bool `yaml:"loopback_http,omitempty" json:"loopback_http,omitempty"`
 }
 
 func hash(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
@@ -74,6 +77,15 @@ func (f *File) Add(name string, role certs.Role, expires time.Time) string {
 	secret := "plr_" + rand.Text()
 	f.Tokens = append(f.Tokens, Token{Name: name, Role: role, SHA256: hash(secret), Expires: expires})
 	return secret
+}
+
+// AllowLoopbackHTTP sets Token.LoopbackHTTP for the named token.
+func (f *File) AllowLoopbackHTTP(name string) {
+	for i := range f.Tokens {
+		if f.Tokens[i].Name == name {
+			f.Tokens[i].LoopbackHTTP = true
+		}
+	}
 }
 
 // Remove removes a token and reports whether it existed.

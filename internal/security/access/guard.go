@@ -65,7 +65,7 @@ func (g *Guard) Wrap(h http.Handler) http.Handler {
 		switch {
 		case err != nil:
 			g.recordDenial(entry, caller, err)
-			deny(w, r, rule, err)
+			deny(w, r, err)
 			return
 		case !known:
 			http.NotFound(w, r)
@@ -81,7 +81,7 @@ func (g *Guard) Wrap(h http.Handler) http.Handler {
 			h.ServeHTTP(w, r.WithContext(ctx))
 			return
 		}
-		if token := tokenOf(r, rule); token != "" && g.tokens != nil {
+		if token := tokenOf(r); token != "" && g.tokens != nil {
 			go g.tokens.cancelWhenRevoked(ctx, token, cancel)
 		}
 		status := &statusWriter{ResponseWriter: w}
@@ -124,18 +124,17 @@ func (g *Guard) admit(r *http.Request, rule Rule, known bool) (certs.Identity, *
 
 // authenticate returns the anonymous identity without an error only if no authentication applies.
 func (g *Guard) authenticate(r *http.Request, rule Rule) (none certs.Identity, _ error) {
-	peer, token := transport.PeerOf(r.Context()), tokenOf(r, rule)
+	peer, token := transport.PeerOf(r.Context()), tokenOf(r)
 	required := g.node.Mode() == transport.Required
 	switch {
 	case peer.Err != nil:
 		return none, fmt.Errorf("the client certificate is not accepted: %w", peer.Err)
-	case required && !peer.TLS && !(rule.Page && transport.IsLoopback(r.RemoteAddr)):
+	case required && !peer.TLS && !(rule.Console && transport.IsLoopback(r.RemoteAddr)):
 		return none, errors.New("this port requires TLS and authentication")
 	case token != "" && g.tokens != nil:
 		id, err := g.tokens.authenticate(r.Context(), token)
-		if exposed := rule.Page && r.URL.Query().Has("token") || required && !peer.TLS; err == nil && exposed &&
-			id.Role != certs.Viewer {
-			return none, errors.New("only a viewer's token is accepted in a URL or without TLS")
+		if err == nil && required && !peer.TLS && id.Role != certs.Viewer && !g.tokens.allowsLoopbackHTTP(token) {
+			return none, errors.New("this token requires TLS; use https, or a token created with --loopback-http")
 		}
 		return id, err
 	case peer.Cert != nil:
@@ -148,11 +147,8 @@ func (g *Guard) authenticate(r *http.Request, rule Rule) (none certs.Identity, _
 	return none, nil
 }
 
-// tokenOf returns the token in a page's URL, the bearer token or the basic auth password.
-func tokenOf(r *http.Request, rule Rule) string {
-	if rule.Page && r.URL.Query().Has("token") {
-		return r.URL.Query().Get("token")
-	}
+// tokenOf returns the bearer token or the basic auth password.
+func tokenOf(r *http.Request) string {
 	if scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " "); strings.EqualFold(scheme, "Bearer") {
 		return token
 	}
@@ -173,13 +169,10 @@ func (g *Guard) recordDenial(e audit.Entry, caller certs.Identity, err *connect.
 }
 
 // deny writes err in the protocol of the request.
-func deny(w http.ResponseWriter, r *http.Request, rule Rule, err *connect.Error) {
+func deny(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	if err.Code() == connect.CodeUnauthenticated {
 		// The next connection may have a renewed certificate.
 		w.Header().Set("Connection", "close")
-		if rule.Page {
-			w.Header().Set("WWW-Authenticate", `Basic realm="pelorus"`)
-		}
 	}
 	_ = connect.NewErrorWriter().Write(w, r, err) // the client may have disconnected
 }

@@ -3,6 +3,8 @@
 package access
 
 import (
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/pelorusdb/pelorus/internal/security/certs"
@@ -15,8 +17,9 @@ type Rule struct {
 	Roles  []certs.Role
 	// Quiet marks frequent requests that expose no row data. They are audited only if denied.
 	Quiet bool
-	// Page marks a web page. It accepts a viewer's token in the URL, and without TLS from loopback.
-	Page bool
+	// Console marks what a browser requests. Even if TLS is required, a caller on the same machine
+	// may use plain HTTP with a viewer's token or one that has Token.LoopbackHTTP.
+	Console bool
 }
 
 // Rules maps exact paths to rules.
@@ -26,6 +29,14 @@ func (r Rules) add(prefix string, rule Rule, names string) {
 	for name := range strings.FieldsSeq(names) {
 		r[prefix+name] = rule
 	}
+}
+
+// Allowed returns the paths that a role may request, sorted. The empty role is that of a caller
+// that was admitted without authentication, which may request all.
+func (r Rules) Allowed(role certs.Role) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(r)), func(path string) bool {
+		return role != "" && !r[path].Public && !slices.Contains(r[path].Roles, role)
+	})
 }
 
 func allow(roles ...certs.Role) Rule { return Rule{Roles: roles} }
@@ -42,7 +53,8 @@ func common() Rules {
 func ControlRules() Rules {
 	r := common()
 	r["/audit"] = quiet(certs.Admin)
-	r["/"] = Rule{Roles: certs.UserRoles(), Quiet: true, Page: true}
+	r["/"] = Rule{Public: true}
+	r.add("/console/", Rule{Public: true}, "app.js app.css icon.svg licenses.txt")
 	for _, s := range []struct{ service, viewer, operator, admin string }{{
 		service: "Cluster",
 		viewer:  "GetStatus RunDoctor GetVersion GetRoutingRules",
@@ -82,6 +94,10 @@ func ControlRules() Rules {
 		admin: "CreateMoveTables CreateMaterialize BackfillLookup CompleteReshard CancelReshard FindOrphans " +
 			"WatchChanges",
 	}, {
+		service: "Console",
+		viewer:  "GetSession GetClusterMap GetSizes GetLagHistory",
+		admin:   "PlanCancel",
+	}, {
 		service: "Topology",
 		admin:   "ExportTopology ImportTopology ResumeTopology",
 	}} {
@@ -89,6 +105,11 @@ func ControlRules() Rules {
 		r.add(prefix, quiet(certs.UserRoles()...), s.viewer)
 		r.add(prefix, allow(certs.Operator, certs.Admin), s.operator)
 		r.add(prefix, allow(certs.Admin), s.admin)
+	}
+	for path, rule := range r {
+		rule.Console = path == "/audit" ||
+			strings.HasPrefix(path, "/pelorus.control.") && !strings.Contains(path, ".TopologyService/")
+		r[path] = rule
 	}
 	return r
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -74,6 +75,13 @@ func (t *Tokens) authenticate(ctx context.Context, token string) (certs.Identity
 		return ids.provider.authenticate(ctx, token)
 	}
 	return certs.Identity{}, errBadToken
+}
+
+// allowsLoopbackHTTP reports Token.LoopbackHTTP for a token that has been authenticated.
+func (t *Tokens) allowsLoopbackHTTP(token string) bool {
+	ids, err := t.files.Current()
+	sum := hash(token)
+	return err == nil && slices.ContainsFunc(ids.tokens, func(t Token) bool { return t.LoopbackHTTP && t.SHA256 == sum })
 }
 
 func (ids *identities) lookup(token string) (certs.Identity, bool) {

@@ -2,6 +2,7 @@ package run
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	workflowv1 "github.com/pelorusdb/pelorus/internal/api/workflowv1"
@@ -53,6 +54,52 @@ func (r *Runner) DryOperate(ctx context.Context, id, name string, args proto.Mes
 		return nil, err
 	}
 	return dryRun(ctx, w, op)
+}
+
+// DryCancel is the dry run of Cancel. While an operation is in progress, it lists the steps to roll
+// back and those of the cancel operation by their descriptions. It cannot run the latter, because
+// they depend on the result of the rollback.
+func (r *Runner) DryCancel(ctx context.Context, id string, args proto.Message) ([]*workflowv1.Step, error) {
+	packed, err := pack(args)
+	if err != nil {
+		return nil, err
+	}
+	w, err := r.journal.Get(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	ev, err := r.cancelEvent(w, packed, "")
+	if err != nil {
+		return nil, err
+	}
+	if _, starts := ev.(workflow.Start); starts {
+		return r.DryOperate(ctx, id, CancelOperation, args)
+	}
+	var steps []*workflowv1.Step
+	add := func(name, detail string) {
+		steps = append(steps, &workflowv1.Step{Name: &name, Parts: []*workflowv1.Part{{Target: &id, Detail: &detail}}})
+	}
+	if current := w.GetOperation(); !current.GetCancels() && w.GetState() != workflowv1.State_STATE_RESTING {
+		add("stop", "stops the operation "+current.GetName())
+		for _, step := range slices.Backward(current.GetSteps()) {
+			if !step.GetReadOnly() && step.GetState() > workflowv1.StepState_STEP_STATE_PENDING {
+				add("roll back "+step.GetName(), "undoes the step that "+step.GetChanges())
+			}
+		}
+	}
+	if w.GetStage() != "" {
+		op, err := r.kinds.operation(w, CancelOperation, packed)
+		if err != nil {
+			return nil, err
+		}
+		for _, step := range op.Steps {
+			add(step.Name, step.Changes)
+		}
+	}
+	if _, err := workflow.Apply(w, ev, time.Now()); err != nil {
+		return nil, err
+	}
+	return steps, nil
 }
 
 func dryRun(ctx context.Context, w *workflowv1.Workflow, op Operation) ([]*workflowv1.Step, error) {

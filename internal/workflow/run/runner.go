@@ -414,29 +414,34 @@ func (r *Runner) Cancel(ctx context.Context, id string, args proto.Message, by s
 		return nil, err
 	}
 	w, err := r.change(ctx, id, func(w *workflowv1.Workflow) (workflow.Event, error) {
-		if w.GetState() == workflowv1.State_STATE_RESTING && w.GetCancelling() == nil {
-			return r.start(w, CancelOperation, packed, by, 0)
-		}
-		if r.kinds[w.GetKind()] == nil {
-			return workflow.Cancel{By: by, Args: packed}, nil
-		}
-		if w.GetOperation().GetCancels() && packed != nil {
-			if err := r.checkSameSteps(w, packed); err != nil {
-				return nil, err
-			}
-		} else if w.GetStage() != "" && !w.GetOperation().GetCancels() {
-			// Accept the request only if the cancel operation can run once the current operation
-			// has rolled back.
-			if _, err := r.kinds.operation(w, CancelOperation, packed); err != nil {
-				return nil, err
-			}
-		}
-		return workflow.Cancel{By: by, Args: packed}, nil
+		return r.cancelEvent(w, packed, by)
 	})
 	if s := w.GetState(); s == workflowv1.State_STATE_CANCELLED || s == workflowv1.State_STATE_FAILED {
 		return w, nil
 	}
 	return w, err
+}
+
+// cancelEvent returns the event that cancels w.
+func (r *Runner) cancelEvent(w *workflowv1.Workflow, packed *anypb.Any, by string) (workflow.Event, error) {
+	if w.GetState() == workflowv1.State_STATE_RESTING && w.GetCancelling() == nil {
+		return r.start(w, CancelOperation, packed, by, 0)
+	}
+	if r.kinds[w.GetKind()] == nil {
+		return workflow.Cancel{By: by, Args: packed}, nil
+	}
+	if w.GetOperation().GetCancels() && packed != nil {
+		if err := r.checkSameSteps(w, packed); err != nil {
+			return nil, err
+		}
+	} else if w.GetStage() != "" && !w.GetOperation().GetCancels() {
+		// Accept the request only if the cancel operation can run once the current operation
+		// has rolled back.
+		if _, err := r.kinds.operation(w, CancelOperation, packed); err != nil {
+			return nil, err
+		}
+	}
+	return workflow.Cancel{By: by, Args: packed}, nil
 }
 
 // checkSameSteps rejects arguments that would change the steps of the current operation.

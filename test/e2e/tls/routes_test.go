@@ -165,8 +165,9 @@ func TestLocalClusterIsSecured(t *testing.T) {
 // checkRoutes requests every RPC, every pattern that the source registers with a mux, and the paths
 // of a standard etcd. The expectations are written here, independently of the rules.
 func (fx *fixture) checkRoutes() {
-	const public = `^/(healthz|health|metrics)$`
+	const public = `^/(healthz|health|metrics|console/(app.js|app.css|icon.svg|licenses.txt))?$`
 	const kv = `^/etcdserverpb.(KV/(Range|Txn)|Watch/Watch|Lease/Lease(Grant|Revoke|KeepAlive|TimeToLive))$`
+	const viewer = `^/pelorus.control.*/(Get|List|RunDoctor)`
 	foreign := certstest.Issue(fx.t, certstest.NewCA(fx.t), "127.0.0.1")
 	callers := map[string]struct {
 		caller
@@ -182,8 +183,10 @@ func (fx *fixture) checkRoutes() {
 		"gateway": {caller{node: fx.Node(certs.Gateway)}, kv},
 		"agent": {caller{node: fx.Node(certs.Tablet)},
 			kv + `|TabletService/(GetFullStatus|WatchStatus|ConfirmLeadership|SendData)$`},
-		"viewer": {caller{fx.withCert("", ""), fx.Access().ViewerToken},
-			`^/$|^/pelorus.control.*/(Get|List|RunDoctor)`},
+		"viewer":                 {caller{fx.withCert("", ""), fx.Access().ViewerToken}, viewer},
+		"plaintext viewer token": {caller{token: fx.Access().ViewerToken}, viewer},
+		"plaintext console token": {caller{token: fx.Access().ConsoleToken},
+			`^/audit$|^/pelorus.control.v1.([^T]|T[^o])`},
 	}
 	pages := scan(fx.t, "internal", ".go", `(?:Handle|HandleFunc|mount)\("(?:[A-Z]+ )?(/[^"{]*)`)
 	if !slices.Contains(pages, "/debug/pprof/trace") {
@@ -277,9 +280,10 @@ func (fx *fixture) checkCommandLine() {
 		fx.t.Errorf("local env prints %s", out)
 	}
 	fx.Pelorus("sql", "--gateway-ca", fx.Access().Certs.CA(), "-e", "SELECT REPEAT('x', 200000)")
-	link := regexp.MustCompile(`/\?token=\S+`).FindString(fx.Pelorus("up", "--detach", "--dir", fx.Dir))
-	if status, page := fx.send(caller{}, certs.Control, http.MethodGet, link, ""); !strings.Contains(page, "commerce") {
-		fx.t.Errorf("the printed link gives %d %s", status, page)
+	_, link, _ := strings.Cut(fx.Pelorus("up", "--detach", "--dir", fx.Dir), "/#token=")
+	if status, text := fx.send(caller{token: strings.Fields(link)[0]}, certs.Control, http.MethodPost,
+		"/pelorus.control.v1.ConsoleService/GetSession", "{}"); !strings.Contains(text, `"admin"`) {
+		fx.t.Errorf("the token in the printed link gives %d %s", status, text)
 	}
 	token := strings.TrimSpace(fx.Pelorus("token", "create", "ops", "--role=operator", "--access-file",
 		fx.Access().AccessFile))

@@ -1,0 +1,165 @@
+package control
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
+	"github.com/pelorusdb/pelorus/internal/control/laghistory"
+	"github.com/pelorusdb/pelorus/internal/orch/evidence"
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/security/access"
+	"github.com/pelorusdb/pelorus/internal/version"
+)
+
+const defaultLagWindow = 15 * time.Minute
+
+// consoleService implements ConsoleService. See sizes.go for GetSizes.
+type consoleService struct{ *Server }
+
+// GetSession implements the API.
+func (s consoleService) GetSession(
+	ctx context.Context, _ *connect.Request[controlv1.GetSessionRequest],
+) (*connect.Response[controlv1.GetSessionResponse], error) {
+	caller := access.Caller(ctx)
+	resp := &controlv1.GetSessionResponse{
+		Node: &s.Name, Release: proto.String(version.Version), Allowed: access.ControlRules().Allowed(caller.Role),
+	}
+	if caller.Role != "" {
+		resp.Name, resp.Role = &caller.Name, proto.String(string(caller.Role))
+	}
+	return connect.NewResponse(resp), nil
+}
+
+// GetClusterMap implements the API.
+func (s consoleService) GetClusterMap(
+	ctx context.Context, _ *connect.Request[controlv1.GetClusterMapRequest],
+) (*connect.Response[controlv1.GetClusterMapResponse], error) {
+	status, err := s.status(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	resp := &controlv1.GetClusterMapResponse{Topology: status.GetTopology()}
+	for _, ks := range status.GetKeyspaces() {
+		summary := &controlv1.KeyspaceSummary{Name: ks.Name}
+		if rec := ks.GetKeyspace(); rec != nil {
+			summary.Durability = rec.Durability
+		}
+		for _, shard := range ks.GetShards() {
+			summary.Shards = append(summary.Shards, summarizeShard(shard))
+		}
+		resp.Keyspaces = append(resp.Keyspaces, summary)
+	}
+	return connect.NewResponse(resp), nil
+}
+
+func summarizeShard(s *controlv1.ShardStatus) *controlv1.ShardSummary {
+	out := &controlv1.ShardSummary{Name: s.Name, Health: s.Health, Reasons: s.GetReasons(), Advice: s.Advice}
+	if rec := s.GetShard(); rec != nil {
+		out.Serving, out.Term, out.Primary = rec.Serving, rec.Term, rec.Primary
+	}
+	aliases := map[string]string{}
+	for _, t := range s.GetTablets() {
+		aliases[serverAddr(t.GetTablet())] = t.GetTablet().GetAlias()
+	}
+	for _, t := range s.GetTablets() {
+		out.Tablets = append(out.Tablets, summarizeTablet(t, out.GetPrimary(), aliases))
+	}
+	return out
+}
+
+// summarizeTablet leaves out everything that only a stale report says. aliases maps the server
+// addresses of the shard to its tablets.
+func summarizeTablet(t *controlv1.TabletStatus, primary string, aliases map[string]string) *controlv1.TabletSummary {
+	alias, kind := t.GetTablet().GetAlias(), t.GetTablet().GetType()
+	if alias == primary {
+		kind = topov1.TabletType_TABLET_TYPE_PRIMARY
+	} else if kind == topov1.TabletType_TABLET_TYPE_PRIMARY {
+		kind = topov1.TabletType_TABLET_TYPE_REPLICA // a former primary whose record is not updated yet
+	}
+	out := &controlv1.TabletSummary{Alias: &alias, Type: &kind, Health: t.Health, Reasons: t.GetReasons()}
+	if t.GetStale() {
+		return out
+	}
+	if lag, ok := evidence.Lag(t.GetStatus()); ok && alias != primary {
+		out.Lag = durationpb.New(lag)
+	}
+	if semiSync := t.GetStatus().GetSemiSync(); semiSync != nil {
+		out.Acknowledges = semiSync.ReplicaActive
+	}
+	switch r := t.GetStatus().GetReplication(); {
+	case r == nil || r.Configured == nil:
+	case !r.GetConfigured():
+		out.Source, out.Replicating = proto.String(""), proto.Bool(false)
+	default:
+		source := net.JoinHostPort(r.GetSourceHost(), fmt.Sprint(r.GetSourcePort()))
+		if name, ok := aliases[source]; ok {
+			source = name
+		}
+		out.Source = &source
+		if r.Receiver != nil && r.Applier != nil {
+			out.Replicating = proto.Bool(r.GetReceiver() == "Yes" && r.GetApplier() == "Yes")
+		}
+	}
+	return out
+}
+
+// sampleLag records the lag of all replicas until ctx is done.
+func (s *Server) sampleLag(ctx context.Context) {
+	for retry.Sleep(ctx, laghistory.Interval) == nil {
+		now, lags := time.Now(), map[laghistory.Replica]time.Duration{}
+		for _, view := range s.Fleet.Keyspaces() {
+			for alias, t := range view.Tablets {
+				o := s.Fleet.Observe(t)
+				if lag, ok := evidence.Lag(o.Status); ok && !o.Stale(now) &&
+					view.Shards[t.GetShard()].GetPrimary() != alias {
+					lags[laghistory.Replica{Keyspace: view.Name, Shard: t.GetShard(), Alias: alias}] = lag
+				}
+			}
+		}
+		s.lags.Add(now, lags)
+	}
+}
+
+// GetLagHistory implements the API.
+func (s consoleService) GetLagHistory(
+	_ context.Context, req *connect.Request[controlv1.GetLagHistoryRequest],
+) (*connect.Response[controlv1.GetLagHistoryResponse], error) {
+	m, window := req.Msg, defaultLagWindow
+	if m.GetWindow() != nil {
+		window = m.GetWindow().AsDuration()
+	}
+	times, series := s.lags.Read(time.Now().Add(-window), func(r laghistory.Replica) string {
+		switch {
+		case m.GetShard() == "":
+			return r.Keyspace
+		case r.Keyspace == m.GetKeyspace() && r.Shard == m.GetShard():
+			return r.Alias
+		}
+		return ""
+	})
+	resp := new(controlv1.GetLagHistoryResponse)
+	for _, at := range times {
+		resp.Times = append(resp.Times, timestamppb.New(at))
+	}
+	for _, one := range series {
+		resp.Series = append(resp.Series, &controlv1.LagSeries{Name: &one.Name, Seconds: one.Seconds})
+	}
+	return connect.NewResponse(resp), nil
+}
+
+// PlanCancel implements the API.
+func (s consoleService) PlanCancel(
+	ctx context.Context, req *connect.Request[controlv1.PlanCancelRequest],
+) (*connect.Response[controlv1.PlanCancelResponse], error) {
+	steps, err := s.Workflows.DryCancel(ctx, req.Msg.GetId(), nil)
+	return respond(&controlv1.PlanCancelResponse{Steps: apiSteps(steps)}, err)
+}

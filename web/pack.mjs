@@ -1,0 +1,23 @@
+// Compresses Vite's output into internal/web/dist and records a checksum of the sources, which
+// TestBuildIsCurrent in internal/web computes in the same way.
+import { createHash } from "node:crypto";
+import fs from "node:fs";
+import path from "node:path";
+import { gzipSync } from "node:zlib";
+
+const dist = "../internal/web/dist";
+const sha256 = (data) => createHash("sha256").update(data).digest("hex");
+const files = (dir) =>
+  fs
+    .readdirSync(dir, { recursive: true })
+    .map((name) => path.join(dir, name))
+    .filter((file) => fs.statSync(file).isFile() && !path.basename(file).startsWith("."));
+
+fs.rmSync(dist, { recursive: true, force: true });
+fs.mkdirSync(dist);
+for (const file of files("build")) {
+  fs.writeFileSync(`${dist}/${path.basename(file)}.gz`, gzipSync(fs.readFileSync(file), { level: 9 }));
+}
+const sources = ["index.html", "pack.mjs", "package-lock.json", "vite.config.ts", ...files("src")].sort();
+const list = sources.map((file) => `${file} ${sha256(fs.readFileSync(file))}\n`).join("");
+fs.writeFileSync(`${dist}/sources.sha256`, sha256(list) + "\n");

@@ -1,0 +1,260 @@
+import type { GetClusterMapResponse } from "@api/control/v1/console_pb";
+import { ClusterService, Health, Severity, WorkflowService } from "@api/control/v1/control_pb";
+import { OrchestratorService, RecoveryOutcome } from "@api/control/v1/orchestrator_pb";
+import { DigestOrder, type GetTrafficResponse, QueryService, type TrafficPoint } from "@api/control/v1/query_pb";
+import { Activity, LifeBuoy } from "lucide-react";
+import { useEffect } from "react";
+import { messageOf, useRead } from "../api";
+import { healthTone, isFailover, minutes, shardLag, useClusterMap, useWindow } from "../cluster";
+import { capitalize, compact, count, dateTime, duration, highest, plural, seconds, span, words } from "../format";
+import { href, withParams } from "../route";
+import { Card, Empty, Loaded, Notice, Page, Prose, show, Sql, Stat, Table, type Tone, ToneIcon, usePaged } from "../ui/basics";
+import { Chart, WindowPicker } from "../ui/Chart";
+import { LagChart } from "../ui/LagChart";
+import { Coverage, digestLink, PlanTag } from "./Queries";
+import { RecoveryTimeline } from "./Recoveries";
+import { WorkflowTable } from "./Workflows";
+
+export function Overview() {
+  const map = useClusterMap();
+  const traffic = useRead(QueryService.method.getTraffic, { window: minutes(useWindow()[0]) }, { every: 5000, keep: true });
+  const workflows = useRead(WorkflowService.method.listWorkflows, {}).data?.workflows ?? [];
+  const shards = map.data?.keyspaces.flatMap((k) => k.shards);
+  const now = traffic.data?.points.at(-1);
+  return (
+    <Page title="Overview" actions={<WindowPicker />}>
+      <Loaded query={map}>{(data) => <Problems map={data} />}</Loaded>
+      <div className="card stats">
+        <Stat label="Healthy shards">
+          {show(shards, (all) => (
+            <>
+              {count(all.filter((s) => s.health === Health.OK).length)} <small>of {count(all.length)}</small>
+            </>
+          ))}
+        </Stat>
+        <Stat label="Queries per second">{show(now?.queriesPerSecond, compact)}</Stat>
+        <Stat label="Errors per second">{show(now?.errorsPerSecond, compact)}</Stat>
+        <Stat label="Latency, p99">{now && !now.p99 ? "–" : show(duration(now?.p99))}</Stat>
+        <Stat label="Highest replica lag">
+          {shards?.every((s) => s.tablets.length < 2) ? "–" : show(shards && highest(shards.map(shardLag)), span)}
+        </Stat>
+      </div>
+      <Coverage gateways={traffic.data?.gateways} />
+      <div className="columns">
+        <Card title="Traffic" aside="per second">
+          <Loaded query={traffic}>
+            {(data) => (
+              <Chart
+                label="Traffic"
+                {...chartData(data, [
+                  ["queries", (p) => p.queriesPerSecond],
+                  ["errors", (p) => p.errorsPerSecond, "--bad"],
+                ])}
+                format={compact}
+                floor={4}
+                empty="No gateway has reported traffic"
+              />
+            )}
+          </Loaded>
+        </Card>
+        <Card title="Latency" aside="at the gateways">
+          <Loaded query={traffic}>
+            {(data) => (
+              <Chart
+                label="Latency"
+                {...chartData(data, [
+                  ["p50", (p) => seconds(p.p50)],
+                  ["p99", (p) => seconds(p.p99)],
+                ])}
+                format={span}
+                floor={0.001}
+                empty="No statements ran in this period"
+              />
+            )}
+          </Loaded>
+        </Card>
+        <Card title="Replication lag" aside="highest per keyspace">
+          <LagChart />
+        </Card>
+      </div>
+      <div className="columns wide-first">
+        <SlowestQueries />
+        <LastRecoveries />
+      </div>
+      {workflows.length > 0 && (
+        <Card title="Active workflows" flush>
+          <WorkflowTable workflows={workflows} />
+        </Card>
+      )}
+    </Page>
+  );
+}
+
+/** Converts traffic to series. An interval that was not measured becomes a gap. */
+function chartData(traffic: GetTrafficResponse, lines: [string, (p: TrafficPoint) => number | undefined, string?][]) {
+  const step = seconds(traffic.step) ?? 5;
+  const points: [time: number, point?: TrafficPoint][] = [];
+  for (const point of traffic.points) {
+    const time = seconds(point.time) ?? 0;
+    const previous = points.at(-1)?.[0];
+    if (previous && time - previous > 1.5 * step) points.push([previous + step]);
+    points.push([time, point]);
+  }
+  return {
+    times: points.map(([time]) => time),
+    series: lines.map(([name, value, color]) => ({ name, color, values: points.map(([, p]) => p && value(p)) })),
+  };
+}
+
+interface Problem {
+  tone: Tone;
+  scope: string;
+  message: string;
+  hint?: string;
+}
+
+/** Combines the live health of the shards with the doctor's slower checks and the recovery policy. */
+function useProblems(map: GetClusterMapResponse) {
+  const doctor = useRead(ClusterService.method.runDoctor, {}, { every: 15_000 });
+  const policy = useRead(OrchestratorService.method.getPolicy, {}, { every: 10_000 }).data;
+  const health = map.keyspaces.flatMap((k) => k.shards.map((s) => s.health + s.primary)).join();
+  useEffect(() => void doctor.refetch({ cancelRefetch: false }), [health]);
+
+  const problems: Problem[] = [];
+  for (const f of doctor.data?.findings ?? (map.topology ? [map.topology] : [])) {
+    const tone = f.severity === Severity.ERROR ? "bad" : f.severity === Severity.WARNING ? "warn" : "info";
+    problems.push({ tone, scope: f.scope, message: f.message, hint: f.cure });
+  }
+  const reported = new Set(problems.filter((p) => p.tone !== "info").map((p) => p.scope));
+  const links = new Map<string, string>();
+  for (const k of map.keyspaces) {
+    for (const s of k.shards) {
+      const scopes = [`${k.name}/${s.name}`, ...s.tablets.map((t) => t.alias)];
+      for (const scope of scopes) links.set(scope, href("topology", k.name, s.name));
+      const covered = s.health === Health.DEGRADED ? scopes.some((x) => reported.has(x)) : reported.has(scopes[0]);
+      if (s.health !== Health.OK && !covered) {
+        problems.push({ tone: healthTone(s.health), scope: scopes[0], message: s.reasons.join("; "), hint: s.advice });
+      }
+    }
+  }
+  const scopeOf = (s?: { keyspace: string; shard: string }) => [s?.keyspace, s?.shard].filter(Boolean).join("/") || "cluster";
+  for (const mode of policy?.modes.filter((m) => m.observe) ?? []) {
+    const message = `observe mode, set by ${mode.by}: no automatic recovery runs`;
+    problems.push({ tone: "info", scope: scopeOf(mode.scope), message, hint: "to end it: pelorus orchestrator mode act" });
+  }
+  for (const w of policy?.windows ?? []) {
+    const until = w.until ? ` until ${dateTime(seconds(w.until))}` : "";
+    const message = `${w.freeze ? "freeze" : "maintenance"}${until} (${w.owner}: ${w.reason})`;
+    problems.push({ tone: "info", scope: scopeOf(w.scope), message });
+  }
+  const order: Tone[] = ["bad", "warn", "unknown", "info"];
+  return { doctor, links, problems: problems.sort((a, b) => order.indexOf(a.tone) - order.indexOf(b.tone)) };
+}
+
+function Problems({ map }: { map: GetClusterMapResponse }) {
+  const { doctor, links, problems } = useProblems(map);
+  const [visible, more] = usePaged(problems, 4);
+  const faults = problems.filter((p) => p.tone === "bad" || p.tone === "warn").length;
+  const failed = doctor.errorUpdatedAt > doctor.dataUpdatedAt;
+  const [tone, headline]: [Tone, string] = faults
+    ? [problems[0].tone, `${plural(faults, "problem needs", "problems need")} attention`]
+    : failed || problems[0]?.tone === "unknown"
+      ? ["unknown", "The state of the cluster is partly unknown"]
+      : doctor.data
+        ? ["ok", "Everything is healthy"]
+        : ["busy", "Checking the cluster"];
+  return (
+    <section className="card verdict" data-tone={tone} aria-label="Problems">
+      <header>
+        <ToneIcon tone={tone} size={22} />
+        <h2 aria-live="polite">{headline}</h2>
+        {doctor.data && (
+          <span className="dim small">
+            Checked {plural(doctor.data.shardsChecked, "shard")} and {plural(doctor.data.tabletsChecked, "tablet")}
+          </span>
+        )}
+      </header>
+      {failed && (
+        <Notice tone="unknown" title="The checks did not finish">
+          {doctor.error && messageOf(doctor.error)}
+        </Notice>
+      )}
+      {visible.map((p, i) => (
+        <div key={i} className="problem">
+          <ToneIcon tone={p.tone} />
+          <b>{links.has(p.scope) ? <a href={links.get(p.scope)}>{p.scope}</a> : p.scope}</b>
+          <div>
+            <Prose text={p.message} />
+            {p.hint && (
+              <div className="dim">
+                <Prose text={capitalize(p.hint)} />
+              </div>
+            )}
+          </div>
+        </div>
+      ))}
+      {more}
+    </section>
+  );
+}
+
+function SlowestQueries() {
+  const slowest = useRead(QueryService.method.listDigests, { order: DigestOrder.P99, limit: 5 }, { every: 5000 });
+  return (
+    <Card title="Slowest queries" aside={<a href={withParams(href("queries"), { order: "p99" })}>All queries</a>} flush>
+      <Loaded query={slowest}>
+        {({ digests }) => (
+          <Table
+            rows={digests}
+            id={digestLink}
+            link={digestLink}
+            empty={
+              <Empty icon={Activity} title="No queries yet">
+                Statements appear here as clients send them to a gateway.
+              </Empty>
+            }
+            columns={[
+              { title: "Statement", kind: "wide", cell: (d) => <span className="clamp one"><Sql text={d.text} /></span> },
+              { title: "Plan", cell: (d) => <PlanTag type={d.planType} /> },
+              { title: "Calls", kind: "number", cell: (d) => compact(d.calls) },
+              { title: "p99", kind: "number", cell: (d) => <b>{show(duration(d.p99))}</b> },
+            ]}
+          />
+        )}
+      </Loaded>
+    </Card>
+  );
+}
+
+function LastRecoveries() {
+  const list = useRead(OrchestratorService.method.listRecoveries, { outcome: RecoveryOutcome.RUN }, { every: 5000 });
+  return (
+    <Card title="Recoveries" aside={<a href={href("recoveries")}>All recoveries</a>} flush>
+      <Loaded query={list}>
+        {({ recoveries }) => {
+          // The repairs that follow a failover must not push it off the list.
+          const failover = recoveries.find(isFailover);
+          const rest = recoveries.filter((r) => r !== failover).slice(0, failover ? 2 : 3);
+          return recoveries.length ? (
+            <>
+              {failover && (
+                <a className="last-failover" href={href("recoveries", failover.id)}>
+                  <span className="dim small">Last failover</span>
+                  <b>
+                    {failover.keyspace}/{failover.shard}: {words(failover.cause) || `requested by ${failover.createdBy}`}
+                  </b>
+                  <span className="dim small">{failover.beganAt && dateTime(seconds(failover.beganAt))}</span>
+                </a>
+              )}
+              <RecoveryTimeline recoveries={rest} brief />
+            </>
+          ) : (
+            <Empty icon={LifeBuoy} title="No recoveries">
+              No failover or repair has been necessary.
+            </Empty>
+          );
+        }}
+      </Loaded>
+    </Card>
+  );
+}
