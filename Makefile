@@ -49,6 +49,7 @@ demo: ## start a sharded, replicated cluster and load a sample shop
 	  "  mysql -h 127.0.0.1 -P 15306 -u root shop      (or: $(BIN) sql --keyspace shop)" \
 	  "  $(BIN) explain --keyspace shop 'SELECT * FROM orders WHERE customer_id = 7'" \
 	  '  $(BIN) status' \
+	  '  go run ./examples/shop -traffic      (then open the console link above to watch it)' \
 	  '  $(BIN) reparent planned shop/-80' \
 	  '  $(BIN) down --dir $(DEMO_DIR) --purge'
 
@@ -63,11 +64,13 @@ test: setup lint ## run the commit gate: lint, unit tests, simulator, end-to-end
 .PHONY: test-full
 test-full: setup ## also run crash sweeps and fault matrices (AREA=migrate selects an area)
 	@scripts/setup.sh apps
+	@scripts/setup.sh browser
 	@scripts/scratch.sh scripts/test.sh full $(AREA)
 
 .PHONY: test-long
 test-long: setup ## run exhaustive sweeps, long outages and fuzzing; takes many hours without AREA
 	@scripts/setup.sh apps
+	@scripts/setup.sh browser
 	@scripts/test.sh long $(AREA)
 	@$(if $(filter fault,$(or $(AREA),fault)),$(MAKE) --no-print-directory table)
 	@scripts/fuzz.sh $(FUZZ_TIME) $$(scripts/test.sh packages $(AREA))
@@ -102,6 +105,11 @@ lint: ## run gofmt, vet, staticcheck and the protobuf checks
 generate: ## regenerate the protobuf code and the reference pages
 	$(TOOL) buf generate
 	PELORUS_TIER=unit go test ./internal/cli ./internal/errcode ./internal/orch/analysis -rewrite
+
+.PHONY: console
+console: ## rebuild the web console in internal/web/dist from web/ (needs Node.js 20.19 or later)
+	@scripts/setup.sh npm
+	cd web && npm run --silent generate && npm run --silent check && npm run --silent build
 
 .PHONY: clean
 clean: ## stop the demo cluster (its data is kept) and remove bin/ and dist/

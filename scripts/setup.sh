@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Usage: setup.sh server|bench|all|apps
+# Usage: setup.sh server|bench|all|apps|npm|browser
 #
 # Installs missing packages from the Debian or Ubuntu archive. Go must already be installed.
 #   server  MariaDB, unless a server is installed; enough for "pelorus up" and "make demo"
 #   bench   also MySQL, MySQL Router and sysbench
 #   all     both flavors, and the clients, drivers and ORMs that the tests run
 #   apps    WordPress and MediaWiki, unpacked into bin/apps, and the PHP modules that they need
+#   npm     the npm packages of the web console
+#   browser also Chromium, for its tests
 # An ordinary user needs sudo only for apt-get.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -58,7 +60,9 @@ server) { ! has mariadbd && [ -x "${PELORUS_MYSQLD:-/nonexistent}" ]; } || need_
 bench) need_server; need sysbench has sysbench ;;
 all) need_all ;;
 apps) need_apps ;;
-*) echo "usage: setup.sh server|bench|all|apps" >&2; exit 2 ;;
+npm) need nodejs has node; need npm has npm ;;
+browser) need nodejs has node; need npm has npm; need chromium has "${PELORUS_CHROMIUM:-chromium}" ;;
+*) echo "usage: setup.sh server|bench|all|apps|npm|browser" >&2; exit 2 ;;
 esac
 
 as_root() {
@@ -116,7 +120,12 @@ fi
 if [ "$what" = all ] || [ "$what" = bench ]; then
   scripts/fetch-mysql.sh >/dev/null
 fi
-if [ "$what" = all ] && ! cmp -s test/conformance/drivers/node/package-lock.json test/conformance/drivers/node/node_modules/.pelorus-lock; then
-  echo "setup: installing the node driver that the tests run"
-  (cd test/conformance/drivers/node && npm ci --silent --no-audit --no-fund --ignore-scripts && cp package-lock.json node_modules/.pelorus-lock)
-fi
+install_npm() { # install_npm DIRECTORY DESCRIPTION: runs again when the lock file has changed
+  cmp -s "$1/package-lock.json" "$1/node_modules/.pelorus-lock" && return
+  echo "setup: installing $2"
+  (cd "$1" && npm ci --silent --no-audit --no-fund --ignore-scripts && cp package-lock.json node_modules/.pelorus-lock)
+}
+case $what in
+all) install_npm test/conformance/drivers/node "the node driver that the tests run" ;;
+npm | browser) install_npm web "the npm packages of the web console" ;;
+esac

@@ -19,6 +19,7 @@ declare -A areas=(
   [chaos]="./test/chaos"
   [sim]="./test/sim/..."
   [migrate]="./internal/move/... ./internal/migrate/... ./test/e2e/migrate/..."
+  [console]="./internal/web ./test/e2e/console"
   [upgrade]="./test/e2e/upgrade ./test/e2e/deploy"
   [control]="./internal/cli ./internal/control/... ./internal/devcluster/... ./internal/topo/...
     ./internal/workflow/... ./test/harness/... ./internal/security/... ./test/e2e/tls"

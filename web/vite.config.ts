@@ -14,6 +14,8 @@ export default defineConfig({
     chunkSizeWarningLimit: 1200,
     license: { fileName: "console/licenses.txt" },
     rolldownOptions: {
+      // The libraries' "use client" directives matter only to server-side rendering.
+      onLog: (level, log, report) => log.code === "MODULE_LEVEL_DIRECTIVE" || report(level, log),
       // The names are fixed, because the control node's access table lists exact paths.
       output: {
         entryFileNames: "console/app.js",

@@ -4,6 +4,8 @@
 //
 //	pelorus up --detach --config examples/shop/cluster.yaml
 //	go run ./examples/shop
+//
+// With -traffic, it simulates customers until it is interrupted.
 package main
 
 import (
@@ -30,16 +32,17 @@ const (
 
 func main() {
 	addr := flag.String("gateway", "127.0.0.1:15306", "HOST:PORT of the gateway")
+	traffic := flag.Bool("traffic", false, "simulate customers until interrupted, instead of running the sample queries")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	if err := run(ctx, *addr, os.Stdout); err != nil {
+	if err := run(ctx, *addr, *traffic, os.Stdout); err != nil {
 		fmt.Fprintln(os.Stderr, "shop:", err)
 		os.Exit(1)
 	}
 }
 
-func run(ctx context.Context, addr string, w io.Writer) error {
+func run(ctx context.Context, addr string, traffic bool, w io.Writer) error {
 	cfg := mysql.NewConfig()
 	cfg.Net, cfg.Addr, cfg.User, cfg.DBName = "tcp", addr, "root", "shop"
 	connector, err := mysql.NewConnector(cfg)
@@ -49,8 +52,13 @@ func run(ctx context.Context, addr string, w io.Writer) error {
 	db := sql.OpenDB(connector)
 	defer db.Close()
 	db.SetMaxOpenConns(workers)
+	db.SetMaxIdleConns(workers)
 	if err := populate(ctx, db, w); err != nil {
 		return err
+	}
+	if traffic {
+		simulateCustomers(ctx, db, w)
+		return nil
 	}
 	return runSampleQueries(ctx, db, w)
 }

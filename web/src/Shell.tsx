@@ -2,7 +2,25 @@ import { Health } from "@api/control/v1/control_pb";
 import { ActionIcon, Kbd, Modal, Tooltip, useComputedColorScheme, useMantineColorScheme } from "@mantine/core";
 import { useWindowEvent } from "@mantine/hooks";
 import { Spotlight, spotlight } from "@mantine/spotlight";
-import { Activity, Archive, Compass, Gauge, Keyboard, LifeBuoy, LogOut, type LucideIcon, Moon, Network, ScrollText, Search as SearchIcon, Split, Sun, Table2, Unplug, UserRound } from "lucide-react";
+import {
+  Activity,
+  Archive,
+  Compass,
+  Gauge,
+  Keyboard,
+  LifeBuoy,
+  LogOut,
+  type LucideIcon,
+  Moon,
+  Network,
+  ScrollText,
+  Search as SearchIcon,
+  Split,
+  Sun,
+  Table2,
+  Unplug,
+  UserRound,
+} from "lucide-react";
 import { Component, type ReactNode, useEffect, useMemo, useRef, useState } from "react";
 import { hasToken, setToken } from "./api";
 import { useClusterMap } from "./cluster";
@@ -54,7 +72,8 @@ export function Shell({ lostSince }: { lostSince?: number }) {
         {lostSince !== undefined && (
           <div className="banner" role="alert">
             <Unplug size={16} />
-            <b>Disconnected from the control node.</b> This is the state of {clock(lostSince)}. The console keeps trying.
+            <b>Disconnected from the control node.</b> This is the state of {clock(lostSince)}. The console keeps
+            trying.
           </div>
         )}
         <Boundary key={address}>
@@ -128,9 +147,7 @@ function Sidebar({ current, showHelp }: { current?: string; showHelp: () => void
           {session.node} · {session.release}
         </div>
         <div className="row">
-          {button(dark ? "Light mode" : "Dark mode", dark ? Sun : Moon, () =>
-            setColorScheme(dark ? "light" : "dark"),
-          )}
+          {button(dark ? "Light mode" : "Dark mode", dark ? Sun : Moon, () => setColorScheme(dark ? "light" : "dark"))}
           {button("Keyboard shortcuts", Keyboard, showHelp)}
           {hasToken() &&
             button("Sign out", LogOut, () => {

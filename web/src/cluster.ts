@@ -17,7 +17,13 @@ export function healthTone(health: Health): Tone {
 }
 
 export const healthLabel = (health: Health) =>
-  health === Health.OK ? "healthy" : health === Health.DEGRADED ? "degraded" : health === Health.DOWN ? "down" : "unknown";
+  health === Health.OK
+    ? "healthy"
+    : health === Health.DEGRADED
+      ? "degraded"
+      : health === Health.DOWN
+        ? "down"
+        : "unknown";
 
 export const shardLag = (shard: ShardSummary) => highest(shard.tablets.map((t) => seconds(t.lag)));
 

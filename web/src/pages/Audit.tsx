@@ -21,13 +21,17 @@ interface Entry {
 export function Audit() {
   const { node } = useSession().session;
   return (
-    <Page title="Audit log" about={`The latest 1,000 entries of ${node}. Other control nodes, agents and gateways keep their own.`}>
+    <Page
+      title="Audit log"
+      about={`The latest 1,000 entries of ${node}. Other control nodes, agents and gateways keep their own.`}
+    >
       {useAllowed("/audit") ? <Entries /> : <AdminOnly what="the audit log" />}
     </Page>
   );
 }
 
-const changesNothing = (e: Entry) => e.result === "ok" && (/^(List|Plan)/.test(e.action) || e.detail?.split(" ").includes("dry_run=true"));
+const changesNothing = (e: Entry) =>
+  e.result === "ok" && (/^(List|Plan)/.test(e.action) || e.detail?.split(" ").includes("dry_run=true"));
 
 function Entries() {
   const [filter, setFilter] = useParam("filter");
@@ -37,13 +41,18 @@ function Entries() {
     queryKey: ["audit"],
     refetchInterval: 5000,
     async queryFn({ signal }): Promise<Entry[]> {
-      const response = await fetch("/audit", { headers: authHeaders(), signal: AbortSignal.any([signal, AbortSignal.timeout(30_000)]) });
+      const response = await fetch("/audit", {
+        headers: authHeaders(),
+        signal: AbortSignal.any([signal, AbortSignal.timeout(30_000)]),
+      });
       if (!response.ok) throw new Error(`The control node answered with status ${response.status}.`);
       return response.json();
     },
   });
   const matches = (e: Entry) =>
-    (result === "all" || e.result === result) && !(changes && changesNothing(e)) && includes(Object.values(e).join(" "), filter);
+    (result === "all" || e.result === result) &&
+    !(changes && changesNothing(e)) &&
+    includes(Object.values(e).join(" "), filter);
   return (
     <>
       <div className="row">
@@ -62,13 +71,29 @@ function Entries() {
           {(entries) => (
             <Table
               rows={entries.filter(matches)}
-              empty={entries.length ? undefined : <Empty icon={ScrollText} title="Nothing was audited since this node started" />}
+              empty={
+                entries.length ? undefined : (
+                  <Empty icon={ScrollText} title="Nothing was audited since this node started" />
+                )
+              }
               columns={[
                 { title: "Time", cell: (e) => <span className="dim">{dateTime(Date.parse(e.time) / 1000)}</span> },
                 { title: "Actor", cell: (e) => <span title={e.peer}>{e.actor}</span> },
                 { title: "Action", cell: (e) => <b className="clamp short">{e.action}</b> },
-                { title: "Object", cell: (e) => <span className="clamp short" title={e.object}>{e.object}</span> },
-                { title: "Result", cell: (e) => <Tag tone={e.result === "ok" ? "ok" : e.result === "denied" ? "warn" : "bad"}>{e.result}</Tag> },
+                {
+                  title: "Object",
+                  cell: (e) => (
+                    <span className="clamp short" title={e.object}>
+                      {e.object}
+                    </span>
+                  ),
+                },
+                {
+                  title: "Result",
+                  cell: (e) => (
+                    <Tag tone={e.result === "ok" ? "ok" : e.result === "denied" ? "warn" : "bad"}>{e.result}</Tag>
+                  ),
+                },
                 { title: "Details", kind: "wide", cell: (e) => <span className="dim mono">{e.detail}</span> },
               ]}
             />

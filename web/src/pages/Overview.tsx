@@ -8,7 +8,21 @@ import { messageOf, useRead } from "../api";
 import { healthTone, isFailover, minutes, shardLag, useClusterMap, useWindow } from "../cluster";
 import { capitalize, compact, count, dateTime, duration, highest, plural, seconds, span, words } from "../format";
 import { href, withParams } from "../route";
-import { Card, Empty, Loaded, Notice, Page, Prose, show, Sql, Stat, Table, type Tone, ToneIcon, usePaged } from "../ui/basics";
+import {
+  Card,
+  Empty,
+  Loaded,
+  Notice,
+  Page,
+  Prose,
+  show,
+  Sql,
+  Stat,
+  Table,
+  type Tone,
+  ToneIcon,
+  usePaged,
+} from "../ui/basics";
 import { Chart, WindowPicker } from "../ui/Chart";
 import { LagChart } from "../ui/LagChart";
 import { Coverage, digestLink, PlanTag } from "./Queries";
@@ -17,7 +31,11 @@ import { WorkflowTable } from "./Workflows";
 
 export function Overview() {
   const map = useClusterMap();
-  const traffic = useRead(QueryService.method.getTraffic, { window: minutes(useWindow()[0]) }, { every: 5000, keep: true });
+  const traffic = useRead(
+    QueryService.method.getTraffic,
+    { window: minutes(useWindow()[0]) },
+    { every: 5000, keep: true },
+  );
   const workflows = useRead(WorkflowService.method.listWorkflows, {}).data?.workflows ?? [];
   const shards = map.data?.keyspaces.flatMap((k) => k.shards);
   const now = traffic.data?.points.at(-1);
@@ -137,10 +155,16 @@ function useProblems(map: GetClusterMapResponse) {
       }
     }
   }
-  const scopeOf = (s?: { keyspace: string; shard: string }) => [s?.keyspace, s?.shard].filter(Boolean).join("/") || "cluster";
+  const scopeOf = (s?: { keyspace: string; shard: string }) =>
+    [s?.keyspace, s?.shard].filter(Boolean).join("/") || "cluster";
   for (const mode of policy?.modes.filter((m) => m.observe) ?? []) {
     const message = `observe mode, set by ${mode.by}: no automatic recovery runs`;
-    problems.push({ tone: "info", scope: scopeOf(mode.scope), message, hint: "to end it: pelorus orchestrator mode act" });
+    problems.push({
+      tone: "info",
+      scope: scopeOf(mode.scope),
+      message,
+      hint: "to end it: pelorus orchestrator mode act",
+    });
   }
   for (const w of policy?.windows ?? []) {
     const until = w.until ? ` until ${dateTime(seconds(w.until))}` : "";
@@ -153,8 +177,15 @@ function useProblems(map: GetClusterMapResponse) {
 
 function Problems({ map }: { map: GetClusterMapResponse }) {
   const { doctor, links, problems } = useProblems(map);
-  const [visible, more] = usePaged(problems, 4);
-  const faults = problems.filter((p) => p.tone === "bad" || p.tone === "warn").length;
+  // A problem that many shards share is listed once.
+  const groups = new Map<string, Problem & { scopes: string[] }>();
+  for (const p of problems) {
+    const key = p.tone + p.message + p.hint;
+    if (!groups.has(key)) groups.set(key, { ...p, scopes: [] });
+    groups.get(key)!.scopes.push(p.scope);
+  }
+  const [visible, more] = usePaged([...groups.values()], 4);
+  const faults = [...groups.values()].filter((p) => p.tone === "bad" || p.tone === "warn").length;
   const failed = doctor.errorUpdatedAt > doctor.dataUpdatedAt;
   const [tone, headline]: [Tone, string] = faults
     ? [problems[0].tone, `${plural(faults, "problem needs", "problems need")} attention`]
@@ -182,9 +213,12 @@ function Problems({ map }: { map: GetClusterMapResponse }) {
       {visible.map((p, i) => (
         <div key={i} className="problem">
           <ToneIcon tone={p.tone} />
-          <b>{links.has(p.scope) ? <a href={links.get(p.scope)}>{p.scope}</a> : p.scope}</b>
+          <div className="scopes">
+{p.scopes.slice(0, 3).map((scope) => (<b key={scope}>{links.has(scope) ? <a href={links.get(scope)}>{scope}</a> : scope}</b>))}
+{p.scopes.length > 3 && <span className="dim">and {count(p.scopes.length - 3)} more</span>}
+</div>
           <div>
-            <Prose text={p.message} />
+            <Prose text={p.message.replace(/^(the|a|an|no) /, capitalize)} />
             {p.hint && (
               <div className="dim">
                 <Prose text={capitalize(p.hint)} />
@@ -214,7 +248,15 @@ function SlowestQueries() {
               </Empty>
             }
             columns={[
-              { title: "Statement", kind: "wide", cell: (d) => <span className="clamp one"><Sql text={d.text} /></span> },
+              {
+                title: "Statement",
+                kind: "wide",
+                cell: (d) => (
+                  <span className="clamp one">
+                    <Sql text={d.text} />
+                  </span>
+                ),
+              },
               { title: "Plan", cell: (d) => <PlanTag type={d.planType} /> },
               { title: "Calls", kind: "number", cell: (d) => compact(d.calls) },
               { title: "p99", kind: "number", cell: (d) => <b>{show(duration(d.p99))}</b> },
@@ -231,7 +273,8 @@ function LastRecoveries() {
   return (
     <Card title="Recoveries" aside={<a href={href("recoveries")}>All recoveries</a>} flush>
       <Loaded query={list}>
-        {({ recoveries }) => {
+        {(data) => {
+          const recoveries = data.recoveries.filter((r) => r.action !== "initial_reparent");
           // The repairs that follow a failover must not push it off the list.
           const failover = recoveries.find(isFailover);
           const rest = recoveries.filter((r) => r !== failover).slice(0, failover ? 2 : 3);
@@ -241,7 +284,8 @@ function LastRecoveries() {
                 <a className="last-failover" href={href("recoveries", failover.id)}>
                   <span className="dim small">Last failover</span>
                   <b>
-                    {failover.keyspace}/{failover.shard}: {words(failover.cause) || `requested by ${failover.createdBy}`}
+                    {failover.keyspace}/{failover.shard}:{" "}
+                    {words(failover.cause) || `requested by ${failover.createdBy}`}
                   </b>
                   <span className="dim small">{failover.beganAt && dateTime(seconds(failover.beganAt))}</span>
                 </a>

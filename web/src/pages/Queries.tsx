@@ -1,4 +1,12 @@
-import { DigestOrder, type GatewayCoverage, type PlanNode, type QueryDigest, type QueryPlan, QueryService, type SlowQuery } from "@api/control/v1/query_pb";
+import {
+  DigestOrder,
+  type GatewayCoverage,
+  type PlanNode,
+  type QueryDigest,
+  type QueryPlan,
+  QueryService,
+  type SlowQuery,
+} from "@api/control/v1/query_pb";
 import { Button, NativeSelect, Textarea } from "@mantine/core";
 import { useDebouncedValue, useInputState } from "@mantine/hooks";
 import { Activity, ArrowDown, SearchX, Snail, Workflow } from "lucide-react";
@@ -7,7 +15,23 @@ import { useRead } from "../api";
 import { useClusterMap } from "../cluster";
 import { capitalize, compact, count, dateTime, duration, plural, seconds, span } from "../format";
 import { href, useParam, withParams } from "../route";
-import { Card, Empty, Filter, Loaded, Meter, Notice, Page, Prose, show, Sql, Stat, Table, Tabs, Tag, When } from "../ui/basics";
+import {
+  Card,
+  Empty,
+  Filter,
+  Loaded,
+  Meter,
+  Notice,
+  Page,
+  Prose,
+  show,
+  Sql,
+  Stat,
+  Table,
+  Tabs,
+  Tag,
+  When,
+} from "../ui/basics";
 import { Chart } from "../ui/Chart";
 import { RuleActions, Rules } from "./QueryRules";
 
@@ -44,7 +68,9 @@ export function Coverage({ gateways }: { gateways?: GatewayCoverage }) {
   if (!gateways || (gateways.answered.length && !gateways.missing.length)) return null;
   return (
     <Notice tone="unknown" title="The query figures are incomplete">
-      {gateways.missing.length ? gateways.missing.map((g) => `${g.name}: ${g.reason}`).join("; ") : "No gateway is registered."}
+      {gateways.missing.length
+        ? gateways.missing.map((g) => `${g.name}: ${g.reason}`).join("; ")
+        : "No gateway is registered."}
     </Notice>
   );
 }
@@ -78,8 +104,26 @@ function Digests() {
     <>
       <div className="row">
         <Filter label="Search statements" value={filter} set={setFilter} />
-        <NativeSelect aria-label="Keyspace" data={[{ value: "", label: "All keyspaces" }, ...keyspaces]} value={keyspace} onChange={(e) => setKeyspace(e.currentTarget.value)} />
-        <NativeSelect aria-label="Plan" data={[{ value: "", label: "All plans" }, "single-shard", "multi-shard", "scatter", "join", "gather", "local"]} value={planType} onChange={(e) => setPlanType(e.currentTarget.value)} />
+        <NativeSelect
+          aria-label="Keyspace"
+          data={[{ value: "", label: "All keyspaces" }, ...keyspaces]}
+          value={keyspace}
+          onChange={(e) => setKeyspace(e.currentTarget.value)}
+        />
+        <NativeSelect
+          aria-label="Plan"
+          data={[
+            { value: "", label: "All plans" },
+            "single-shard",
+            "multi-shard",
+            "scatter",
+            "join",
+            "gather",
+            "local",
+          ]}
+          value={planType}
+          onChange={(e) => setPlanType(e.currentTarget.value)}
+        />
         {list.data && (
           <span className="dim push">
             {list.data.matched > list.data.digests.length && `Top ${list.data.digests.length} of `}
@@ -125,10 +169,18 @@ function Digests() {
                 { title: "Plan", cell: (d) => <PlanTag type={d.planType} /> },
                 { title: "30 min", cell: (d) => <Sparkline values={d.history.map((p) => Number(p.calls))} /> },
                 { title: sortable("Calls", "calls"), kind: "number", cell: (d) => compact(d.calls) },
-                { title: sortable("Errors", "errors"), kind: "number", cell: (d) => <span className={d.errors ? "bad" : "dim"}>{compact(d.errors)}</span> },
+                {
+                  title: sortable("Errors", "errors"),
+                  kind: "number",
+                  cell: (d) => <span className={d.errors ? "bad" : "dim"}>{compact(d.errors)}</span>,
+                },
                 { title: "p50", kind: "number", cell: (d) => show(duration(d.p50)) },
                 { title: sortable("p99", "p99"), kind: "number", cell: (d) => show(duration(d.p99)) },
-                { title: sortable("Rows", "rows"), kind: "number", cell: (d) => compact(d.rowsReturned + d.rowsAffected) },
+                {
+                  title: sortable("Rows", "rows"),
+                  kind: "number",
+                  cell: (d) => compact(d.rowsReturned + d.rowsAffected),
+                },
                 { title: sortable("Shards", "shards"), kind: "number", cell: (d) => perCall(d.shards, d) },
                 {
                   title: sortable("Total time", "time"),
@@ -189,8 +241,15 @@ function SlowTable({ queries, withText }: { queries: SlowQuery[]; withText?: boo
       columns={[
         ...(withText ? [{ title: "Statement", kind: "wide" as const, cell: statement }] : []),
         { title: "Time", cell: (q) => show(seconds(q.time), dateTime) },
-        { title: "Client", cell: (q) => <span title={`${q.gateway}, connection ${q.connectionId}`}>{`${q.user}@${q.clientHost}`}</span> },
-        { title: "Result", cell: (q) => (q.errno ? <Tag tone="bad">error {q.errno}</Tag> : plural(q.rowsReturned + q.rowsAffected, "row")) },
+        {
+          title: "Client",
+          cell: (q) => <span title={`${q.gateway}, connection ${q.connectionId}`}>{`${q.user}@${q.clientHost}`}</span>,
+        },
+        {
+          title: "Result",
+          cell: (q) =>
+            q.errno ? <Tag tone="bad">error {q.errno}</Tag> : plural(q.rowsReturned + q.rowsAffected, "row"),
+        },
         { title: "Shards", kind: "number", cell: (q) => q.shards },
         { title: "Duration", kind: "number", cell: (q) => <b>{show(duration(q.duration))}</b> },
       ]}
@@ -213,7 +272,8 @@ function DigestPage({ digest }: { digest: string }) {
         d && (
           <>
             Run by {d.user}
-            {d.keyspace && ` in ${d.keyspace}`} · first seen <When at={d.firstSeen} /> · last seen <When at={d.lastSeen} />
+            {d.keyspace && ` in ${d.keyspace}`} · first seen <When at={d.firstSeen} /> · last seen{" "}
+            <When at={d.lastSeen} />
           </>
         )
       }
@@ -317,7 +377,11 @@ function Digest({ digest: d, others }: { digest: QueryDigest; others: QueryDiges
 function Plan({ plan }: { plan: QueryPlan }) {
   const draw = (node: PlanNode, key: number) => (
     <li key={key}>
-      <div className="operator" data-route={node.operator === "Route" || undefined} data-scatter={node.scatter || undefined}>
+      <div
+        className="operator"
+        data-route={node.operator === "Route" || undefined}
+        data-scatter={node.scatter || undefined}
+      >
         <div className="row">
           <b>{node.operator}</b> <span className="dim">{node.detail}</span> {node.scatter && <PlanTag type="scatter" />}
         </div>
@@ -366,7 +430,12 @@ function Explain() {
             onKeyDown={(event) => event.key === "Enter" && (event.ctrlKey || event.metaKey) && setSql(text.trim())}
           />
           <div className="row">
-            <NativeSelect aria-label="Default keyspace" data={keyspaces} value={keyspace} onChange={(e) => setKeyspace(e.currentTarget.value)} />
+            <NativeSelect
+              aria-label="Default keyspace"
+              data={keyspaces}
+              value={keyspace}
+              onChange={(e) => setKeyspace(e.currentTarget.value)}
+            />
             <Button disabled={!text.trim()} onClick={() => setSql(text.trim())}>
               Explain
             </Button>

@@ -61,7 +61,9 @@ export function Rules() {
                         </a>
                       )}
                       <div className="dim small">
-                        {[rule.user ? `user ${rule.user}` : "all users", rule.keyspace, rule.comment].filter(Boolean).join(" · ")}
+                        {[rule.user ? `user ${rule.user}` : "all users", rule.keyspace, rule.comment]
+                          .filter(Boolean)
+                          .join(" · ")}
                       </div>
                     </>
                   ),
@@ -72,7 +74,13 @@ export function Rules() {
                 {
                   title: "",
                   cell: ({ rule }) => (
-                    <Action label="Delete" title={`Delete rule ${rule.name}`} method={deleteQueryRule} look="danger" small>
+                    <Action
+                      label="Delete"
+                      title={`Delete rule ${rule.name}`}
+                      method={deleteQueryRule}
+                      look="danger"
+                      small
+                    >
                       <Confirm
                         method={deleteQueryRule}
                         request={{ name: rule.name }}
@@ -106,7 +114,10 @@ function Effects({ rule }: { rule: QueryRule }) {
 }
 
 /** Lists the digests that the gateways have seen and that meet a rule's conditions. */
-async function previewMatches({ digest, user, keyspace }: { digest?: string; user?: string; keyspace?: string }, effect: string) {
+async function previewMatches(
+  { digest, user, keyspace }: { digest?: string; user?: string; keyspace?: string },
+  effect: string,
+) {
   const found = await call(listDigests, { digest, user, keyspace, limit: 5 });
   return (
     <div className="stack">
@@ -117,7 +128,15 @@ async function previewMatches({ digest, user, keyspace }: { digest?: string; use
         rows={found.digests}
         empty={<></>}
         columns={[
-          { title: "Statement", kind: "wide", cell: (d) => <span className="clamp"><Sql text={d.text} /></span> },
+          {
+            title: "Statement",
+            kind: "wide",
+            cell: (d) => (
+              <span className="clamp">
+                <Sql text={d.text} />
+              </span>
+            ),
+          },
           { title: "User", cell: (d) => d.user },
           { title: "Calls", kind: "number", cell: (d) => compact(d.calls) },
         ]}
@@ -141,7 +160,9 @@ export function RuleActions({ digest }: { digest: QueryDigest }) {
 }
 
 function RuleForm(props: { digest?: QueryDigest; block?: boolean }) {
-  const [name, setName] = useInputState(props.digest ? `${props.block ? "block" : "limit"}-${props.digest.digest.slice(0, 6)}` : "");
+  const [name, setName] = useInputState(
+    props.digest ? `${props.block ? "block" : "limit"}-${props.digest.digest.slice(0, 6)}` : "",
+  );
   const [digest, setDigest] = useInputState(props.digest?.digest ?? "");
   const [user, setUser] = useInputState("");
   const [comment, setComment] = useInputState("");
@@ -165,12 +186,16 @@ function RuleForm(props: { digest?: QueryDigest; block?: boolean }) {
         return (
           <div className="stack">
             {await previewMatches(rule, block ? "The rule rejects" : "The rule limits")}
-            {rules.some((r) => r.rule?.name === name) && <Notice tone="warn">It replaces the existing rule {name}.</Notice>}
+            {rules.some((r) => r.rule?.name === name) && (
+              <Notice tone="warn">It replaces the existing rule {name}.</Notice>
+            )}
           </div>
         );
       }}
       verb={block ? "Block" : "Save rule"}
-      danger={block && { name, warning: "Clients get an error for every matching statement until the rule is deleted." }}
+      danger={
+        block && { name, warning: "Clients get an error for every matching statement until the rule is deleted." }
+      }
       done={showWarnings}
     >
       <div className="fields">
@@ -178,13 +203,34 @@ function RuleForm(props: { digest?: QueryDigest; block?: boolean }) {
         {!props.digest && <TextInput label="Digest" placeholder="All statements" value={digest} onChange={setDigest} />}
         <TextInput label="User" placeholder="All users" value={user} onChange={setUser} />
       </div>
-      <TextInput label="Comment" placeholder="Why the rule exists" maxLength={200} value={comment} onChange={setComment} />
+      <TextInput
+        label="Comment"
+        placeholder="Why the rule exists"
+        maxLength={200}
+        value={comment}
+        onChange={setComment}
+      />
       {!props.digest && <Checkbox label="Block the statements" checked={block} onChange={setBlock} />}
       {!block && (
         <>
           <div className="fields">
-            <NumberInput label="Concurrent statements per gateway" placeholder="Unlimited" min={1} max={1e6} allowDecimal={false} value={concurrency} onChange={setConcurrency} />
-            <NumberInput label="Timeout in milliseconds" placeholder="None" min={100} allowDecimal={false} value={timeout} onChange={setTimeoutMs} />
+            <NumberInput
+              label="Concurrent statements per gateway"
+              placeholder="Unlimited"
+              min={1}
+              max={1e6}
+              allowDecimal={false}
+              value={concurrency}
+              onChange={setConcurrency}
+            />
+            <NumberInput
+              label="Timeout in milliseconds"
+              placeholder="None"
+              min={100}
+              allowDecimal={false}
+              value={timeout}
+              onChange={setTimeoutMs}
+            />
           </div>
           <Checkbox label="Send reads to replicas, which may lag" checked={useReplicas} onChange={setUseReplicas} />
         </>

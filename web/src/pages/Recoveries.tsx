@@ -7,7 +7,22 @@ import { isFailover, isFinal } from "../cluster";
 import { capitalize, dateTime, includes, plural, seconds, span, words } from "../format";
 import { href, useParam } from "../route";
 import { Action, Confirm } from "../ui/Action";
-import { Card, Empty, Filter, Loaded, NoMatch, Notice, Page, Prose, show, Stat, Tag, ToneIcon, usePaged, When } from "../ui/basics";
+import {
+  Card,
+  Empty,
+  Filter,
+  Loaded,
+  NoMatch,
+  Notice,
+  Page,
+  Prose,
+  show,
+  Stat,
+  Tag,
+  ToneIcon,
+  usePaged,
+  When,
+} from "../ui/basics";
 import { EvidenceCard, StateTag, stateTone, Steps } from "../ui/journal";
 
 const { listRecoveries, getRecovery, acknowledgeRecovery } = OrchestratorService.method;
@@ -52,6 +67,9 @@ function List() {
   );
 }
 
+const titleOf = (r: Recovery) =>
+  `${capitalize(words(r.action))} ${r.tablet && !r.action.endsWith("reparent") ? `of ${r.tablet} in` : "of"} ${r.keyspace}/${r.shard}`;
+
 const took = (r: Recovery) => r.beganAt && r.endedAt && span(Math.max(0, seconds(r.endedAt) - seconds(r.beganAt)));
 
 export function RecoveryTimeline({ recoveries, brief }: { recoveries: Recovery[]; brief?: boolean }) {
@@ -65,7 +83,7 @@ export function RecoveryTimeline({ recoveries, brief }: { recoveries: Recovery[]
             <ToneIcon tone={stateTone(r.state)} size={18} />
             <div>
               <a href={href("recoveries", r.id)} data-row>
-                {capitalize(words(r.action))} of {r.tablet || `${r.keyspace}/${r.shard}`}
+                {titleOf(r)}
               </a>{" "}
               {!brief && isFailover(r) && <Tag tone="info">failover</Tag>}
               <div className="dim">
@@ -96,13 +114,18 @@ function RecoveryPage({ id }: { id: string }) {
   const r = query.data?.recovery;
   return (
     <Page
-      title={r ? `${capitalize(words(r.action))} of ${r.tablet || `${r.keyspace}/${r.shard}`}` : id}
+      title={r ? titleOf(r) : id}
       parents={[["Recoveries", href("recoveries")]]}
       status={r && <StateTag state={r.state} />}
       about={r && id}
       actions={
         r?.state === State.FAILED && (
-          <Action label="Acknowledge" icon={Check} method={acknowledgeRecovery} unavailable={r.acknowledged && "Already acknowledged"}>
+          <Action
+            label="Acknowledge"
+            icon={Check}
+            method={acknowledgeRecovery}
+            unavailable={r.acknowledged && "Already acknowledged"}
+          >
             <Acknowledge recovery={r} />
           </Action>
         )
@@ -135,7 +158,9 @@ function Details({ recovery: r, workflow }: GetRecoveryResponse) {
           </a>
         </Stat>
         <Stat label="Started">{show(seconds(r.beganAt), dateTime)}</Stat>
-        <Stat label="Duration">{r.state === State.DECLINED ? "–" : isFinal(r.state) ? show(took(r)) : "in progress"}</Stat>
+        <Stat label="Duration">
+          {r.state === State.DECLINED ? "–" : isFinal(r.state) ? show(took(r)) : "in progress"}
+        </Stat>
         <Stat label="Decided in term">{show(known(r, "term"))}</Stat>
         <Stat label="Control node">{r.node || "–"}</Stat>
       </div>

@@ -52,7 +52,17 @@ export function Schema({ path }: { path: string[] }) {
   );
 }
 
-function Keyspace({ keyspace, keyspaces, view, table }: { keyspace: string; keyspaces: string[]; view?: string; table?: string }) {
+function Keyspace({
+  keyspace,
+  keyspaces,
+  view,
+  table,
+}: {
+  keyspace: string;
+  keyspaces: string[];
+  view?: string;
+  table?: string;
+}) {
   const stored = useRead(getVSchema, { keyspace }, { every: false });
   const missing = !!stored.error && codeOf(stored.error) === Code.NotFound;
   const vschema = missing ? {} : parse(stored.data?.json);
@@ -60,10 +70,24 @@ function Keyspace({ keyspace, keyspaces, view, table }: { keyspace: string; keys
   return (
     <Page
       title="Schema"
-      status={<NativeSelect size="xs" aria-label="Keyspace" data={keyspaces} value={keyspace} onChange={(e) => go(href("schema", e.currentTarget.value, ...(view ? [view] : [])))} />}
+      status={
+        <NativeSelect
+          size="xs"
+          aria-label="Keyspace"
+          data={keyspaces}
+          value={keyspace}
+          onChange={(e) => go(href("schema", e.currentTarget.value, ...(view ? [view] : [])))}
+        />
+      }
       actions={
         <>
-          <Action label="Edit vschema" title={`Edit the vschema of ${keyspace}`} icon={FileJson} method={applyVSchema} unavailable={!vschema && "The vschema has not been loaded"}>
+          <Action
+            label="Edit vschema"
+            title={`Edit the vschema of ${keyspace}`}
+            icon={FileJson}
+            method={applyVSchema}
+            unavailable={!vschema && "The vschema has not been loaded"}
+          >
             <EditVSchema keyspace={keyspace} stored={stored.data} />
           </Action>
           <Action label="Change schema" title={`Change the schema of ${keyspace}`} icon={Pencil} method={applySchema}>
@@ -110,13 +134,19 @@ function Placement({ vschema, table }: { vschema?: VSchema; table: string }) {
 
 function Tables({ keyspace, vschema }: { keyspace: string; vschema?: VSchema }) {
   const schema = useRead(getSchema, { keyspace }, { every: 60_000 });
-  const sizes = new Map(useRead(ConsoleService.method.getSizes, { keyspace }, { every: 15_000 }).data?.tables.map((t) => [t.name, t]));
+  const sizes = new Map(
+    useRead(ConsoleService.method.getSizes, { keyspace }, { every: 15_000 }).data?.tables.map((t) => [t.name, t]),
+  );
   const [filter, setFilter] = useParam("filter");
   return (
     <>
       <div className="row">
         <Filter label="Filter by table or column" value={filter} set={setFilter} />
-        {schema.data && <span className="dim push">Definitions from {schema.data.tablet}. Rows and sizes are estimates, summed over the serving shards.</span>}
+        {schema.data && (
+          <span className="dim push">
+            Definitions from {schema.data.tablet}. Rows and sizes are estimates, summed over the serving shards.
+          </span>
+        )}
       </div>
       <Card flush>
         <Loaded query={schema}>
@@ -128,7 +158,11 @@ function Tables({ keyspace, vschema }: { keyspace: string; vschema?: VSchema }) 
               columns={[
                 { title: "Table", cell: (t) => <b>{t.name}</b> },
                 { title: "Placement", cell: (t) => <Placement vschema={vschema} table={t.name} /> },
-                { title: "Columns", kind: "wide", cell: (t) => <span className="clamp one dim">{t.columns.map((c) => c.name).join(", ")}</span> },
+                {
+                  title: "Columns",
+                  kind: "wide",
+                  cell: (t) => <span className="clamp one dim">{t.columns.map((c) => c.name).join(", ")}</span>,
+                },
                 { title: "Rows", kind: "number", cell: (t) => show(sizes.get(t.name)?.rows, compact) },
                 { title: "Size", kind: "number", cell: (t) => show(sizes.get(t.name)?.bytes, bytes) },
               ]}
@@ -152,7 +186,13 @@ function TablePage({ keyspace, name, vschema }: { keyspace: string; name: string
       status={<Placement vschema={vschema} table={name} />}
     >
       <Loaded query={schema}>
-        {({ tables }) => (tables[0] ? <Definition table={tables[0]} routing={vschema?.tables?.[name]} /> : <Empty icon={SearchX} title="There is no such table" />)}
+        {({ tables }) =>
+          tables[0] ? (
+            <Definition table={tables[0]} routing={vschema?.tables?.[name]} />
+          ) : (
+            <Empty icon={SearchX} title="There is no such table" />
+          )
+        }
       </Loaded>
     </Page>
   );
@@ -212,7 +252,11 @@ function VSchemaView({ stored }: { stored: GetVSchemaResponse }) {
           columns={[
             { title: "Name", cell: ([name]) => <b>{name}</b> },
             { title: "Type", cell: ([, v]) => <Tag tone="info">{v.type}</Tag> },
-            { title: "Used by", kind: "wide", cell: ([name]) => <span className="mono">{users(name).join(", ")}</span> },
+            {
+              title: "Used by",
+              kind: "wide",
+              cell: ([name]) => <span className="mono">{users(name).join(", ")}</span>,
+            },
             { title: "Lookup table", cell: ([, v]) => v.params?.table ?? "–" },
           ]}
         />
@@ -265,7 +309,14 @@ function EditVSchema({ keyspace, stored }: { keyspace: string; stored?: GetVSche
       danger={{ name: keyspace, warning: "All gateways route statements by the new vschema at once." }}
       done={showWarnings}
     >
-      <Textarea aria-label="VSchema" rows={14} spellCheck={false} classNames={{ input: "mono" }} value={json} onChange={setJson} />
+      <Textarea
+        aria-label="VSchema"
+        rows={14}
+        spellCheck={false}
+        classNames={{ input: "mono" }}
+        value={json}
+        onChange={setJson}
+      />
     </Confirm>
   );
 }
@@ -287,10 +338,23 @@ function ChangeSchema({ keyspace }: { keyspace: string }) {
         );
       }}
       verb="Apply to all shards"
-      danger={{ name: keyspace, warning: "A schema change cannot be rolled back, and can fail on some shards only. Keep this page open until it ends." }}
+      danger={{
+        name: keyspace,
+        warning:
+          "A schema change cannot be rolled back, and can fail on some shards only. Keep this page open until it ends.",
+      }}
       done={(response) => <SchemaResults {...response} />}
     >
-      <Textarea label="Statements" placeholder="ALTER TABLE orders ADD COLUMN note VARCHAR(100)" rows={6} data-autofocus spellCheck={false} classNames={{ input: "mono" }} value={sql} onChange={setSql} />
+      <Textarea
+        label="Statements"
+        placeholder="ALTER TABLE orders ADD COLUMN note VARCHAR(100)"
+        rows={6}
+        data-autofocus
+        spellCheck={false}
+        classNames={{ input: "mono" }}
+        value={sql}
+        onChange={setSql}
+      />
     </Confirm>
   );
 }

@@ -40,7 +40,13 @@ export function Shard({ keyspace, name }: { keyspace: string; name: string }) {
             <Action label="Planned reparent" icon={ArrowLeftRight} method={reparentPlanned} unavailable={alone}>
               <Reparent keyspace={keyspace} shard={shard} />
             </Action>
-            <Action label="Emergency reparent" icon={Siren} method={reparentEmergency} unavailable={alone} look="danger">
+            <Action
+              label="Emergency reparent"
+              icon={Siren}
+              method={reparentEmergency}
+              unavailable={alone}
+              look="danger"
+            >
               <Reparent keyspace={keyspace} shard={shard} emergency />
             </Action>
           </>
@@ -48,7 +54,13 @@ export function Shard({ keyspace, name }: { keyspace: string; name: string }) {
       }
     >
       <Loaded query={map}>
-        {() => (shard ? <Details keyspace={keyspace} shard={shard} /> : <Empty icon={SearchX} title="There is no such shard" />)}
+        {() =>
+          shard ? (
+            <Details keyspace={keyspace} shard={shard} />
+          ) : (
+            <Empty icon={SearchX} title="There is no such shard" />
+          )
+        }
       </Loaded>
     </Page>
   );
@@ -136,7 +148,10 @@ function Tablets({ tablets, shard }: { tablets: TabletStatus[]; shard: ShardSumm
             </>
           ),
         },
-        { title: "Server", cell: (t) => show(t.tablet?.serverVersion.replace(/-.*/, "") || undefined, (v) => `${t.tablet?.flavor} ${v}`) },
+        {
+          title: "Server",
+          cell: (t) => show(t.tablet?.serverVersion.replace(/-.*/, "") || undefined, (v) => `${t.tablet?.flavor} ${v}`),
+        },
         { title: "Connections", kind: "number", cell: (t) => show(known(server(t), "threadsConnected")) },
         { title: "Free disk", kind: "number", cell: (t) => show(known(server(t), "diskFreeBytes"), bytes) },
         { title: "Reported", kind: "number", cell: (t) => <When at={t.receivedAt} /> },

@@ -8,7 +8,21 @@ import { type CSSProperties, memo, useLayoutEffect, useRef, useState } from "rea
 import { healthLabel, healthTone, keyRange, shardLag, type Usage, useClusterMap, useUsage } from "../cluster";
 import { bytes, compact, enumWords, highest, includes, plural, span, sum } from "../format";
 import { href, useParam } from "../route";
-import { Card, Empty, Filter, Loaded, Meter, NoMatch, Page, show, Tabs, Tag, type Tone, ToneIcon, usePaged } from "../ui/basics";
+import {
+  Card,
+  Empty,
+  Filter,
+  Loaded,
+  Meter,
+  NoMatch,
+  Page,
+  show,
+  Tabs,
+  Tag,
+  type Tone,
+  ToneIcon,
+  usePaged,
+} from "../ui/basics";
 import { ReplicationTree } from "../ui/ReplicationTree";
 import { Shard } from "./Shard";
 import { Versions } from "./Versions";
@@ -105,68 +119,85 @@ function Shards() {
 /** Above this number of shards, a keyspace is drawn as equal cells in key order instead of to scale. */
 const maxToScale = 16;
 
-const KeyRanges = memo(({ keyspace, usage, measure }: { keyspace: KeyspaceSummary; usage: Usage; measure?: Measure }) => {
-  const rows = rowsOf(keyspace, usage);
-  // Shards that do not serve may overlap others, so they get lanes of their own.
-  const lanes = [rows.filter((r) => r.shard.serving)];
-  for (const row of rows.filter((r) => !r.shard.serving)) {
-    const free = lanes.slice(1).find((l) => keyRange(l.at(-1)!.shard.name)[1] <= keyRange(row.shard.name)[0]);
-    if (free) free.push(row);
-    else lanes.push([row]);
-  }
-  const top = measure && Math.max(highest(rows.map((r) => r[measure])) ?? 0, measure === "lag" ? 5 : 1);
-  const total = lanes[0].every((r) => r.size !== undefined) && bytes(sum(lanes[0].map((r) => r.size!)));
-  const toScale = lanes.every((lane) => lane.length <= maxToScale);
-  return (
-    <div className="ranges">
-      <div className="row">
-        <b>{keyspace.name}</b>
-        <span className="dim small">
-          {[plural(lanes[0].length, "serving shard"), total, `durability ${enumWords(Durability, keyspace.durability)}`]
-            .filter(Boolean)
-            .join(" · ")}
-        </span>
-        {measure && (
-          <span className="dim small push row">
-            0 <span className="scale" /> {formats[measure](top!)}
+const KeyRanges = memo(
+  ({ keyspace, usage, measure }: { keyspace: KeyspaceSummary; usage: Usage; measure?: Measure }) => {
+    const rows = rowsOf(keyspace, usage);
+    // Shards that do not serve may overlap others, so they get lanes of their own.
+    const lanes = [rows.filter((r) => r.shard.serving)];
+    for (const row of rows.filter((r) => !r.shard.serving)) {
+      const free = lanes.slice(1).find((l) => keyRange(l.at(-1)!.shard.name)[1] <= keyRange(row.shard.name)[0]);
+      if (free) free.push(row);
+      else lanes.push([row]);
+    }
+    const top = measure && Math.max(highest(rows.map((r) => r[measure])) ?? 0, measure === "lag" ? 5 : 1);
+    const total = lanes[0].every((r) => r.size !== undefined) && bytes(sum(lanes[0].map((r) => r.size!)));
+    const toScale = lanes.every((lane) => lane.length <= maxToScale);
+    return (
+      <div className="ranges">
+        <div className="row">
+          <b>{keyspace.name}</b>
+          <span className="dim small">
+            {[
+              plural(lanes[0].length, "serving shard"),
+              total,
+              keyspace.durability ? `durability ${enumWords(Durability, keyspace.durability)}` : "default durability",
+            ]
+              .filter(Boolean)
+              .join(" · ")}
           </span>
-        )}
-      </div>
-      {lanes.map((lane, i) => (
-        <div key={i} className={toScale ? "lane" : "cells"} data-idle={i > 0 || undefined}>
-          {lane.map((row) => {
-            const { name, health } = row.shard;
-            const value = measure && row[measure];
-            const tone = !measure ? healthTone(health) : value === undefined ? "unknown" : "info";
-            const heat = value === undefined ? undefined : Math.round((20 * value) / top!) / 20;
-            const link = href("topology", keyspace.name, name);
-            if (!toScale) {
-              const text = measure ? (value === undefined ? "unknown" : formats[measure](value)) : healthLabel(health);
-              return <Cell key={name} link={link} tone={tone} heat={heat} title={`${name}: ${text}`} />;
-            }
-            const [from, to] = keyRange(name);
-            const style = { left: `${100 * from}%`, width: `calc(${100 * (to - from)}% - 3px)`, "--heat": heat };
-            const details = (measure === "lag" ? (["lag"] as const) : (["size", "load"] as const)).flatMap((m) =>
-              row[m] === undefined ? [] : formats[m](row[m]),
-            );
-            return (
-              <a key={name} href={link} data-tone={tone} data-heat={heat} style={style as CSSProperties} title={name}>
-                <b>
-                  <ToneIcon tone={healthTone(health)} size={13} /> {name}
-                </b>
-                <span>{(i > 0 ? ["not serving", ...details.slice(0, 1)] : details).join(" · ")}</span>
-              </a>
-            );
-          })}
+          {measure && (
+            <span className="dim small push row">
+              0 <span className="scale" /> {formats[measure](top!)}
+            </span>
+          )}
         </div>
-      ))}
-    </div>
-  );
-});
+        {lanes.map((lane, i) => (
+          <div key={i} className={toScale ? "lane" : "cells"} data-idle={i > 0 || undefined}>
+            {lane.map((row) => {
+              const { name, health } = row.shard;
+              const value = measure && row[measure];
+              const tone = !measure ? healthTone(health) : value === undefined ? "unknown" : "info";
+              const heat = value === undefined ? undefined : Math.round((20 * value) / top!) / 20;
+              const link = href("topology", keyspace.name, name);
+              if (!toScale) {
+                const text = measure
+                  ? value === undefined
+                    ? "unknown"
+                    : formats[measure](value)
+                  : healthLabel(health);
+                return <Cell key={name} link={link} tone={tone} heat={heat} title={`${name}: ${text}`} />;
+              }
+              const [from, to] = keyRange(name);
+              const style = { left: `${100 * from}%`, width: `calc(${100 * (to - from)}% - 3px)`, "--heat": heat };
+              const details = (measure === "lag" ? (["lag"] as const) : (["size", "load"] as const)).flatMap((m) =>
+                row[m] === undefined ? [] : formats[m](row[m]),
+              );
+              return (
+                <a key={name} href={link} data-tone={tone} data-heat={heat} style={style as CSSProperties} title={name}>
+                  <b>
+                    <ToneIcon tone={healthTone(health)} size={13} /> {from === 0 && to === 1 ? "all keys" : name}
+                  </b>
+                  <span>{(i > 0 ? ["not serving", ...details.slice(0, 1)] : details).join(" · ")}</span>
+                </a>
+              );
+            })}
+          </div>
+        ))}
+      </div>
+    );
+  },
+);
 
 // The list below has the same links, so the cells are not tab stops.
 const Cell = memo(({ link, tone, heat, title }: { link: string; tone: Tone; heat?: number; title: string }) => (
-  <a href={link} tabIndex={-1} title={title} data-tone={tone} data-heat={heat} style={{ "--heat": heat } as CSSProperties} />
+  <a
+    href={link}
+    tabIndex={-1}
+    title={title}
+    data-tone={tone}
+    data-heat={heat}
+    style={{ "--heat": heat } as CSSProperties}
+  />
 ));
 
 /** Renders only the rows near the viewport. */
@@ -174,7 +205,12 @@ function ShardList({ rows, all }: { rows: Row[]; all: Row[] }) {
   const list = useRef<HTMLDivElement>(null);
   const [offset, setOffset] = useState(0);
   useLayoutEffect(() => setOffset(Math.round(list.current!.getBoundingClientRect().top + scrollY)));
-  const virtual = useWindowVirtualizer({ count: rows.length, estimateSize: () => 96, overscan: 4, scrollMargin: offset });
+  const virtual = useWindowVirtualizer({
+    count: rows.length,
+    estimateSize: () => 96,
+    overscan: 4,
+    scrollMargin: offset,
+  });
   const [maxSize, maxLoad] = [highest(all.map((r) => r.size)) ?? 0, highest(all.map((r) => r.load)) ?? 0];
   return (
     <div ref={list} className="shard-list" style={{ height: virtual.getTotalSize() }}>

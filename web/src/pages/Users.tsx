@@ -139,7 +139,8 @@ function NewUser() {
         }
         return (
           <p>
-            Creates {account({ name, host })} with {readOnly ? "read-only" : "read and write"} access to {names.join(", ") || "all keyspaces"}.
+            Creates {account({ name, host })} with {readOnly ? "read-only" : "read and write"} access to{" "}
+            {names.join(", ") || "all keyspaces"}.
           </p>
         );
       }}
@@ -151,7 +152,16 @@ function NewUser() {
         <TextInput label="Host" value={host} onChange={setHost} />
         <PasswordInput label="Password" autoComplete="new-password" value={password} onChange={setPassword} />
       </div>
-      <MultiSelect label="Keyspaces" placeholder={names.length ? undefined : "All keyspaces"} searchable withScrollArea={false} limit={10} data={keyspaces} value={names} onChange={setNames} />
+      <MultiSelect
+        label="Keyspaces"
+        placeholder={names.length ? undefined : "All keyspaces"}
+        searchable
+        withScrollArea={false}
+        limit={10}
+        data={keyspaces}
+        value={names}
+        onChange={setNames}
+      />
       <Checkbox label="Read only" checked={readOnly} onChange={setReadOnly} />
     </Confirm>
   );

@@ -4,7 +4,7 @@ import { capitalize, count } from "../format";
 import { Card, Loaded, Notice, Prose, show, Table, Tag } from "../ui/basics";
 
 const abbreviate = (names: string[]) =>
-  names.slice(0, 8).join(", ") + (names.length > 8 ? ` and ${count(names.length - 8)} more` : "");
+  names.slice(0, 6).join(", ") + (names.length > 6 ? ` and ${count(names.length - 6)} more` : "");
 
 export function Versions() {
   const doctor = useRead(ClusterService.method.runDoctor, {}, { every: 15_000 });
@@ -23,7 +23,11 @@ export function Versions() {
         return (
           <>
             {upgrade?.next.map((step, i) => (
-              <Notice key={i} tone={i ? "plain" : "info"} title={`${i ? "Then" : "Next upgrade step"}: ${abbreviate(step.names)}`}>
+              <Notice
+                key={i}
+                tone={i ? "plain" : "info"}
+                title={`${i ? "Then" : "Next upgrade step"}: ${abbreviate(step.names)}`}
+              >
                 <Prose text={capitalize(step.advice)} />
               </Notice>
             ))}
@@ -47,12 +51,12 @@ export function Versions() {
                     ),
                   },
                   { title: "Processes", kind: "number", cell: (g) => count(g.names.length) },
-                  { title: "Names", kind: "wide", cell: (g) => <span className="dim">{abbreviate(g.names)}</span> },
+                  { title: "Names", kind: "wide", cell: (g) => <span className="dim">{abbreviate(g.names.sort())}</span> },
                 ]}
               />
             </Card>
             {!!upgrade?.unknownReleases.length && (
-              <Notice tone="unknown" title="Unknown releases">
+              <Notice tone="unknown" title="Not known">
                 {upgrade.unknownReleases.slice(0, 20).map((text) => (
                   <p key={text}>{capitalize(text)}</p>
                 ))}

@@ -32,16 +32,26 @@ export function CreateActions() {
 function Reshard() {
   const keyspaces = useClusterMap().data?.keyspaces ?? [];
   const [chosen, setChosen] = useState<string>();
-  const keyspace = keyspaces.find((k) => (chosen ? k.name === chosen : k.shards.some((s) => !s.serving))) ?? keyspaces.at(0);
+  const keyspace =
+    keyspaces.find((k) => (chosen ? k.name === chosen : k.shards.some((s) => !s.serving))) ?? keyspaces.at(0);
   const [name, setName] = useInputState("");
   const [targets, setTargets] = useState<string[]>([]);
   const spare = keyspace?.shards.filter((s) => !s.serving).map((s) => s.name) ?? [];
   const overlap = (a: string, b: string) => keyRange(a)[0] < keyRange(b)[1] && keyRange(b)[0] < keyRange(a)[1];
-  const sources = keyspace?.shards.filter((s) => s.serving && targets.some((t) => overlap(s.name, t))).map((s) => s.name);
+  const sources = keyspace?.shards
+    .filter((s) => s.serving && targets.some((t) => overlap(s.name, t)))
+    .map((s) => s.name);
   return (
     <Confirm
       method={m.createReshard}
-      request={!!name && targets.length > 0 && { id: `${keyspace?.name}.${name}`, sourceShards: sources, targetShards: spare.filter((s) => targets.includes(s)) }}
+      request={
+        !!name &&
+        targets.length > 0 && {
+          id: `${keyspace?.name}.${name}`,
+          sourceShards: sources,
+          targetShards: spare.filter((s) => targets.includes(s)),
+        }
+      }
       plan={dryRun(m.createReshard)}
       manual
       verb="Start copying"
@@ -60,7 +70,12 @@ function Reshard() {
         <TextInput label="Workflow name" placeholder="split" data-autofocus value={name} onChange={setName} />
       </div>
       {spare.length ? (
-        <Checkbox.Group label="Target shards" description="They must cover the same key range as their sources." value={targets} onChange={setTargets}>
+        <Checkbox.Group
+          label="Target shards"
+          description="They must cover the same key range as their sources."
+          value={targets}
+          onChange={setTargets}
+        >
           <div className="row choices">
             {spare.map((shard) => (
               <Checkbox key={shard} value={shard} label={shard} />
@@ -121,7 +136,15 @@ function MoveTables() {
   );
 }
 
-export function WorkflowActions({ workflow: w, moving, movement }: { workflow: Workflow; moving: boolean; movement?: Movement }) {
+export function WorkflowActions({
+  workflow: w,
+  moving,
+  movement,
+}: {
+  workflow: Workflow;
+  moving: boolean;
+  movement?: Movement;
+}) {
   if (isFinal(w.state)) return null;
   const { id } = w;
   if (!moving) {
@@ -140,7 +163,9 @@ export function WorkflowActions({ workflow: w, moving, movement }: { workflow: W
   }
   const busy = w.state !== State.RESTING && `The operation “${w.operation?.name}” has not finished`;
   const switched = w.stage === "switched";
-  const stopped = busy ? [State.PAUSED, State.WAITING].includes(w.state) : movement?.state === MovementState.STOPPED || w.condition?.critical;
+  const stopped = busy
+    ? [State.PAUSED, State.WAITING].includes(w.state)
+    : movement?.state === MovementState.STOPPED || w.condition?.critical;
   return (
     <>
       {stopped ? (
@@ -157,18 +182,38 @@ export function WorkflowActions({ workflow: w, moving, movement }: { workflow: W
       </Action>
       {w.kind !== "materialize" && (
         <>
-          <Action label="Switch traffic" icon={ArrowRightLeft} method={m.switchTraffic} unavailable={busy} look={switched ? undefined : "primary"}>
+          <Action
+            label="Switch traffic"
+            icon={ArrowRightLeft}
+            method={m.switchTraffic}
+            unavailable={busy}
+            look={switched ? undefined : "primary"}
+          >
             <Switch id={id} />
           </Action>
           <Action label="Reverse traffic" icon={Undo2} method={m.reverseTraffic} unavailable={busy}>
             <Switch id={id} reverse />
           </Action>
-          <Action label="Complete" title={`Complete ${id}`} icon={Flag} method={m.completeReshard} unavailable={busy || (!switched && "Switch traffic first")} look={switched ? "primary" : undefined}>
+          <Action
+            label="Complete"
+            title={`Complete ${id}`}
+            icon={Flag}
+            method={m.completeReshard}
+            unavailable={busy || (!switched && "Switch traffic first")}
+            look={switched ? "primary" : undefined}
+          >
             <Complete id={id} />
           </Action>
         </>
       )}
-      <Action label="Cancel" title={`Cancel ${id}`} icon={X} method={m.cancelReshard} unavailable={switched && "Reverse traffic first"} look="danger">
+      <Action
+        label="Cancel"
+        title={`Cancel ${id}`}
+        icon={X}
+        method={m.cancelReshard}
+        unavailable={switched && "Reverse traffic first"}
+        look="danger"
+      >
         <Cancel id={id} />
       </Action>
     </>
@@ -186,27 +231,57 @@ function Switch({ id, reverse }: { id: string; reverse?: boolean }) {
       plan={dryRun(method)}
       verb={reverse ? "Reverse traffic" : "Switch traffic"}
     >
-      <Checkbox label="Replica reads only" description="Writes and reads from primaries stay where they are." checked={readsOnly} onChange={setReadsOnly} />
+      <Checkbox
+        label="Replica reads only"
+        description="Writes and reads from primaries stay where they are."
+        checked={readsOnly}
+        onChange={setReadsOnly}
+      />
     </Confirm>
   );
 }
 
 function Complete({ id }: { id: string }) {
   const [keepData, setKeepData] = useInputState(false);
-  const warning = "Traffic cannot be reversed afterward." + (keepData ? "" : " The tables on the old shards are dropped.");
+  const warning =
+    "Traffic cannot be reversed afterward." + (keepData ? "" : " The tables on the old shards are dropped.");
   return (
-    <Confirm method={m.completeReshard} request={{ id, args: { keepData } }} plan={dryRun(m.completeReshard)} verb="Complete workflow" danger={{ name: id, warning }}>
-      <Checkbox label="Keep data" description="The old shards keep their tables." checked={keepData} onChange={setKeepData} />
+    <Confirm
+      method={m.completeReshard}
+      request={{ id, args: { keepData } }}
+      plan={dryRun(m.completeReshard)}
+      verb="Complete workflow"
+      danger={{ name: id, warning }}
+    >
+      <Checkbox
+        label="Keep data"
+        description="The old shards keep their tables."
+        checked={keepData}
+        onChange={setKeepData}
+      />
     </Confirm>
   );
 }
 
 function Cancel({ id }: { id: string }) {
   const [keepData, setKeepData] = useInputState(false);
-  const warning = keepData ? "The copies on the targets are no longer updated." : "The copied rows are removed from the targets.";
+  const warning = keepData
+    ? "The copies on the targets are no longer updated."
+    : "The copied rows are removed from the targets.";
   return (
-    <Confirm method={m.cancelReshard} request={{ id, args: { keepData } }} plan={dryRun(m.cancelReshard)} verb="Cancel workflow" danger={{ name: id, warning }}>
-      <Checkbox label="Keep data" description="The targets keep the tables that were copied." checked={keepData} onChange={setKeepData} />
+    <Confirm
+      method={m.cancelReshard}
+      request={{ id, args: { keepData } }}
+      plan={dryRun(m.cancelReshard)}
+      verb="Cancel workflow"
+      danger={{ name: id, warning }}
+    >
+      <Checkbox
+        label="Keep data"
+        description="The targets keep the tables that were copied."
+        checked={keepData}
+        onChange={setKeepData}
+      />
     </Confirm>
   );
 }

@@ -8,7 +8,25 @@ import { known, useRead } from "../api";
 import { isFinal } from "../cluster";
 import { capitalize, compact, count, duration, enumWords, includes, seconds, span, words } from "../format";
 import { href, useParam } from "../route";
-import { Card, Empty, Filter, Loaded, Meter, Notice, Page, Prose, show, Stat, Table, Tag, type Tone, ToneIcon, Unknown, usePaged, When } from "../ui/basics";
+import {
+  Card,
+  Empty,
+  Filter,
+  Loaded,
+  Meter,
+  Notice,
+  Page,
+  Prose,
+  show,
+  Stat,
+  Table,
+  Tag,
+  type Tone,
+  ToneIcon,
+  Unknown,
+  usePaged,
+  When,
+} from "../ui/basics";
 import { EvidenceCard, StateTag, Steps } from "../ui/journal";
 import { CreateActions, WorkflowActions } from "./WorkflowActions";
 
@@ -16,13 +34,19 @@ export const Workflows = ({ path }: { path: string[] }) => (path[0] ? <WorkflowP
 
 const movesRows = (w: Workflow) => ["reshard", "movetables", "materialize"].includes(w.kind);
 
+const operationName = (w: Workflow, name: string) => (name === "run" && movesRows(w) ? "create" : name);
+
 function List() {
   const list = useRead(WorkflowService.method.listWorkflows, { finished: true });
   const recoveries = useRead(OrchestratorService.method.listRecoveries, {}).data?.recoveries;
   const recoveryKinds = new Set(recoveries?.map((r) => r.action));
   const [filter, setFilter] = useParam("filter");
   return (
-    <Page title="Workflows" about="Operations that move or check data while the cluster serves." actions={<CreateActions />}>
+    <Page
+      title="Workflows"
+      about="Operations that move or check data while the cluster serves."
+      actions={<CreateActions />}
+    >
       <Filter label="Filter by name or kind" value={filter} set={setFilter} />
       <Loaded query={list}>
         {({ workflows }) => {
@@ -107,7 +131,12 @@ function WorkflowPage({ id }: { id: string }) {
             <>
               <ConditionNotice condition={w.condition} />
               {w.waitingFor && !w.condition && <Notice tone="bad">{w.waitingFor}</Notice>}
-              {moving && !isFinal(w.state) && <Loaded query={progress}>{(data) => <Progress {...data} workflow={w} />}</Loaded>}
+              {moving && !isFinal(w.state) && (
+                <Loaded query={progress}>{(data) => <Progress {...data} workflow={w} />}</Loaded>
+              )}
+              {!isFinal(w.state) && w.facts.progress?.kind.case === "text" && (
+                <Notice tone="busy">{w.facts.progress.kind.value}</Notice>
+              )}
               {facts.length > 0 && (
                 <div className="card stats">
                   {facts.sort().map(([name, { kind }]) => (
@@ -118,7 +147,11 @@ function WorkflowPage({ id }: { id: string }) {
                 </div>
               )}
               {w.operation && (
-                <Card title={`${w.operation.endedAt ? "Last" : "Current"} operation: ${w.operation.name}`} aside={w.operation.by} flush>
+                <Card
+                  title={`${w.operation.endedAt ? "Last" : "Current"} operation: ${operationName(w, w.operation.name)}`}
+                  aside={w.operation.by}
+                  flush
+                >
                   <Steps operation={w.operation} />
                 </Card>
               )}
@@ -145,18 +178,25 @@ function History({ workflow }: { workflow: Workflow }) {
       <Table
         rows={workflow.history.toReversed()}
         columns={[
-          { title: "Operation", cell: (h) => <b>{capitalize(h.name)}</b> },
+          { title: "Operation", cell: (h) => <b>{capitalize(operationName(workflow, h.name))}</b> },
           {
             title: "Result",
             kind: "wide",
             cell: (h) => (
               <>
-                <Tag tone={h.end === End.DONE ? "ok" : h.end === End.FAILED ? "bad" : "plain"}>{enumWords(End, h.end)}</Tag> {h.error}
+                <Tag tone={h.end === End.DONE ? "ok" : h.end === End.FAILED ? "bad" : "plain"}>
+                  {enumWords(End, h.end)}
+                </Tag>{" "}
+                {h.error}
               </>
             ),
           },
           { title: "By", cell: (h) => <span className="dim">{h.by}</span> },
-          { title: "Duration", kind: "number", cell: (h) => show(h.beganAt && h.endedAt && seconds(h.endedAt) - seconds(h.beganAt), span) },
+          {
+            title: "Duration",
+            kind: "number",
+            cell: (h) => show(h.beganAt && h.endedAt && seconds(h.endedAt) - seconds(h.beganAt), span),
+          },
           { title: "Ended", kind: "number", cell: (h) => <When at={h.endedAt} /> },
         ]}
       />
@@ -168,7 +208,11 @@ function Progress({ workflow: w, movement, streams }: GetReshardResponse & { wor
   const [visible, more] = usePaged(streams, 8);
   if (!movement) return null;
   const copied = streams.length > 0 && streams.every((s) => s.status?.copied);
-  const phases = ["Copy rows", "Replicate changes", ...(w.kind === "materialize" ? [] : ["Traffic switched", "Complete"])];
+  const phases = [
+    "Copy rows",
+    "Replicate changes",
+    ...(w.kind === "materialize" ? [] : ["Traffic switched", "Complete"]),
+  ];
   const phase = w.stage === "switched" ? 2 : copied ? 1 : 0;
   const ends = (list: Movement["sources"]) => (
     <span className="row">
@@ -209,7 +253,10 @@ function Progress({ workflow: w, movement, streams }: GetReshardResponse & { wor
 function Stream({ stream, movement, first }: { stream: ShardStream; movement: Movement; first: boolean }) {
   const s = stream.status;
   // A stream copies its tables in the order of their names.
-  const names = movement.tables.filter((t) => first || t.onSources).map((t) => t.name).sort();
+  const names = movement.tables
+    .filter((t) => first || t.onSources)
+    .map((t) => t.name)
+    .sort();
   const [tables, more] = usePaged(names, 12);
   const progress = (table: string): [share: number, text: string] | undefined => {
     if (!s) return undefined;
@@ -220,9 +267,20 @@ function Stream({ stream, movement, first }: { stream: ShardStream; movement: Mo
   };
   const activity = !s ? undefined : s.copied ? "replicating" : s.indexing ? "building indexes" : "copying";
   return (
-    <Card title={stream.shard} aside={<Tag tone={!s ? "unknown" : s.error ? "bad" : s.copied ? "ok" : "busy"}>{s?.error ? "stalled" : (activity ?? "unknown")}</Tag>}>
+    <Card
+      title={stream.shard}
+      aside={
+        <Tag tone={!s ? "unknown" : s.error ? "bad" : s.copied ? "ok" : "busy"}>
+          {s?.error ? "stalled" : (activity ?? "unknown")}
+        </Tag>
+      }
+    >
       <div className="stack">
-        {stream.condition ? <ConditionNotice condition={stream.condition} /> : stream.error && <Notice tone="unknown">{stream.error}</Notice>}
+        {stream.condition ? (
+          <ConditionNotice condition={stream.condition} />
+        ) : (
+          stream.error && <Notice tone="unknown">{stream.error}</Notice>
+        )}
         {s?.waitsFor && <Notice tone="info">Waiting: {words(s.waitsFor)}</Notice>}
         <div className="stats small-values bare">
           <Stat label="Rows copied">{show(known(s, "rows"), count)}</Stat>

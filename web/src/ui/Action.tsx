@@ -52,7 +52,13 @@ export function Action({ label, title, icon: Icon, method, unavailable, look, sm
           {label}
         </Button>
       </Tooltip>
-      <Modal opened={open} onClose={() => busy || close()} title={title ?? label} size={680} closeOnClickOutside={false}>
+      <Modal
+        opened={open}
+        onClose={() => busy || close()}
+        title={title ?? label}
+        size={680}
+        closeOnClickOutside={false}
+      >
         <CloseContext value={{ close, setBusy }}>{children}</CloseContext>
       </Modal>
     </>

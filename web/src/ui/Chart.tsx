@@ -30,6 +30,7 @@ const valid = (v: number | undefined): v is number => v !== undefined && !Number
 
 export function Chart({ label, times, series, format, floor, empty }: Props) {
   const { ref, width } = useElementSize<HTMLDivElement>();
+  const container = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>(null);
   const [cursor, setCursor] = useState<number | null>(null);
   const scheme = useComputedColorScheme();
@@ -84,7 +85,7 @@ export function Chart({ label, times, series, format, floor, empty }: Props) {
         hooks: { setCursor: [(u) => setCursor(u.cursor.idx ?? null)] },
       },
       [[], ...series.map(() => [])],
-      ref.current!,
+      container.current!,
     );
     plot.current = made;
     return () => {
@@ -100,7 +101,9 @@ export function Chart({ label, times, series, format, floor, empty }: Props) {
   const blank = !series.some((s) => s.values.some(valid));
   return (
     <figure className="chart" aria-label={label} data-blank={blank || undefined}>
-      <div ref={ref} className="plot" style={{ height }} />
+      <div ref={ref} className="plot" style={{ height }}>
+        <div ref={container} />
+      </div>
       {blank && <p className="dim small">{empty}</p>}
       <figcaption>
         {series.map((s, i) => {

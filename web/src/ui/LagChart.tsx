@@ -8,7 +8,11 @@ import { Chart } from "./Chart";
 /** Draws the lag of a shard's replicas, or the highest lag of each keyspace. It shows the six worst. */
 export function LagChart({ keyspace, shard }: { keyspace?: string; shard?: string }) {
   const window = minutes(useWindow()[0]);
-  const history = useRead(ConsoleService.method.getLagHistory, { keyspace, shard, window }, { every: 5000, keep: true });
+  const history = useRead(
+    ConsoleService.method.getLagHistory,
+    { keyspace, shard, window },
+    { every: 5000, keep: true },
+  );
   return (
     <Loaded query={history}>
       {({ times, series }) => {

@@ -4,7 +4,20 @@ import { Code } from "@connectrpc/connect";
 import { Button, Skeleton, TextInput } from "@mantine/core";
 import { useDocumentTitle } from "@mantine/hooks";
 import type { UseQueryResult } from "@tanstack/react-query";
-import { ChevronRight, CircleCheck, CircleHelp, CircleX, CloudAlert, Info, LoaderCircle, Lock, type LucideIcon, Search, SearchX, TriangleAlert } from "lucide-react";
+import {
+  ChevronRight,
+  CircleCheck,
+  CircleHelp,
+  CircleX,
+  CloudAlert,
+  Info,
+  LoaderCircle,
+  Lock,
+  type LucideIcon,
+  Search,
+  SearchX,
+  TriangleAlert,
+} from "lucide-react";
 import { Fragment, type ReactNode, useRef, useState } from "react";
 import { codeOf, messageOf } from "../api";
 import { ago, count, dateTime, seconds } from "../format";
@@ -300,19 +313,6 @@ export function Table<T>({ rows, columns, id, link, empty }: TableProps<T>) {
       </table>
       {more}
     </div>
-  );
-}
-
-export function Facts({ items }: { items: [label: string, value: ReactNode][] }) {
-  return (
-    <dl className="facts">
-      {items.map(([label, value]) => (
-        <Fragment key={label}>
-          <dt>{label}</dt>
-          <dd>{value}</dd>
-        </Fragment>
-      ))}
-    </dl>
   );
 }
 

@@ -95,7 +95,11 @@ export function EvidenceCard({ evidence }: { evidence: Evidence }) {
           { title: "Observed fact", cell: (o) => <code>{o.fact}</code> },
           { title: "Value", kind: "wide", cell: (o) => o.value },
           { title: "Source", cell: (o) => <span className="dim">{o.source}</span> },
-          { title: "Time", kind: "number", cell: (o) => <span className="dim">{o.at && clock(seconds(o.at), true)}</span> },
+          {
+            title: "Time",
+            kind: "number",
+            cell: (o) => <span className="dim">{o.at && clock(seconds(o.at), true)}</span>,
+          },
         ]}
       />
       {evidence.unknown.length > 0 && (

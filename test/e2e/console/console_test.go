@@ -1,0 +1,192 @@
+package console
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	"github.com/pelorusdb/pelorus/internal/api/controlv1"
+	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1"
+	"github.com/pelorusdb/pelorus/internal/api/tabletv1/tabletv1connect"
+	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/servers"
+)
+
+const (
+	schema  = "CREATE TABLE customer (id BIGINT PRIMARY KEY, name VARCHAR(50))"
+	vschema = `{"sharded": true, "vindexes": {"hash": {"type": "xxhash"}},
+		"tables": {"customer": {"column_vindexes": [{"column": "id", "name": "hash"}]}}}`
+	// markup runs a script if it is interpreted. It is short enough for a user name.
+	markup = "<img src=x onerror=alert(1)>"
+)
+
+func TestConsole(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	for _, flavor := range servers.Flavors() {
+		t.Run(flavor, func(t *testing.T) {
+			c := startShop(t, flavor)
+			link := regexp.MustCompile(`http://\S+#token=\S+`).FindString(c.Pelorus("up", "--detach", "--dir", c.Dir))
+			run := func(scenario, link string) {
+				t.Run(scenario, func(t *testing.T) { runScenario(t, scenario, link, fixture{c.For(t), t}.answer) })
+			}
+			for _, scenario := range []string{"signIn", "failover", "blockQuery", "markup", "disconnect"} {
+				run(scenario, link)
+			}
+			c.Pelorus("local", "add-shards", "shop", "-80,80-", "--replicas=0", "--dir", c.Dir)
+			c.Pelorus("reshard", "create", "shop.watched", "--source-shards=-", "--target-shards=-80,80-", "--wait")
+			run("viewer", "http://"+c.Control+"/#token="+c.Access().ViewerToken)
+			c.Pelorus("reshard", "cancel", "shop.watched", "--wait")
+			run("cancelReshard", link)
+			c.Pelorus("schema", "apply", "shop", "--shards=-80,80-", "--sql", "DROP TABLE IF EXISTS customer")
+			run("completeReshard", link)
+		})
+	}
+}
+
+// startShop starts one shard with two replicas and 200 customers.
+func startShop(t *testing.T, flavor string) *cluster.Cluster {
+	dir := t.TempDir()
+	must(t, os.WriteFile(filepath.Join(dir, "schema"), []byte(schema), 0o600))
+	must(t, os.WriteFile(filepath.Join(dir, "vschema"), []byte(vschema), 0o600))
+	c := cluster.Start(t, cluster.Options{Flavor: flavor, Args: []string{
+		"--keyspace=shop", "--shards=-", "--schema", filepath.Join(dir, "schema"),
+		"--vschema", filepath.Join(dir, "vschema"),
+	}})
+	var rows []string
+	for id := range 200 {
+		rows = append(rows, fmt.Sprintf("(%d, 'customer %[1]d')", id))
+	}
+	_, err := c.DB("shop").Exec("INSERT INTO customer (id, name) VALUES " + strings.Join(rows, ", "))
+	must(t, err)
+	return c
+}
+
+type fixture struct {
+	*cluster.Cluster
+	t *testing.T
+}
+
+// answer acts on the cluster for a scenario, or inspects it without the console.
+func (fx fixture) answer(words []string) string {
+	switch words[0] {
+	case "pelorus":
+		fx.Pelorus(words[1:]...)
+	case "token":
+		return map[string]string{"admin": fx.Access().AdminToken, "viewer": fx.Access().ViewerToken}[words[1]]
+	case "kill-primary":
+		return fx.killPrimary()
+	case "kill-control":
+		fx.Kill("control-1")
+	case "restart":
+		fx.Up()
+	case "state":
+		if _, err := fx.Try("workflow", "show", words[1]); err != nil {
+			return "absent"
+		}
+	case "target-rows":
+		return fx.targetRows()
+	case "slow-query":
+		// It takes longer than the default of --slow-query-time, and than any other statement here.
+		if _, err := fx.DB("shop").Exec("SELECT SLEEP(3) FROM customer WHERE id = 7"); err != nil {
+			return err.Error()
+		}
+	case "digest":
+		return fx.digestOf("SELECT name FROM customer WHERE id = 1", "name")
+	case "markup":
+		return markup
+	case "markup-query":
+		return fx.digestOf("SELECT name AS `"+markup+"` FROM customer ORDER BY 1 LIMIT 1", markup)
+	case "drop-markup-table":
+		fx.Pelorus("schema", "apply", "shop", "--sql", "DROP TABLE `"+markup+"`")
+	case "changing-calls":
+		return strings.Join(changingCalls(), " ")
+	default:
+		fx.t.Fatalf("unknown request %v", words)
+	}
+	return "ok"
+}
+
+// killPrimary kills the primary's agent and server, and returns its alias.
+func (fx fixture) killPrimary() string {
+	for _, p := range fx.Processes() {
+		if p.TabletType == "primary" {
+			fx.Kill("tablet-" + p.Tablet)
+			fx.Kill("mysqld-" + p.Tablet)
+			return p.Tablet
+		}
+	}
+	fx.t.Fatal("there is no primary")
+	return ""
+}
+
+// targetRows returns the number of customers on the target shards, or "absent" if neither has the
+// table.
+func (fx fixture) targetRows() string {
+	total, missing := 0, 0
+	for _, p := range fx.Processes() {
+		if p.Role != "tablet" || p.Shard == "-" {
+			continue
+		}
+		agent := tabletv1connect.NewTabletServiceClient(fx.HTTP(certs.Tablet), fmt.Sprint("http://127.0.0.1:", p.Port))
+		resp, err := agent.ExecuteSql(fx.t.Context(), connect.NewRequest(&tabletv1.ExecuteSqlRequest{
+			Sql: proto.String("SELECT id FROM shop.customer"), MaxRows: proto.Uint32(1000),
+		}))
+		if err != nil && strings.Contains(err.Error(), "doesn't exist") {
+			missing++
+			continue
+		}
+		must(fx.t, err)
+		total += len(resp.Msg.GetRows())
+	}
+	if missing == 2 {
+		return "absent"
+	}
+	return fmt.Sprint(total)
+}
+
+// digestOf runs a statement and returns the digest whose text contains search.
+func (fx fixture) digestOf(sql, search string) (digest string) {
+	_, err := fx.DB("shop").Exec(sql)
+	must(fx.t, err)
+	queries := controlv1connect.NewQueryServiceClient(fx.HTTP(certs.Control), "http://"+fx.Control)
+	fx.WaitFor("the digest", func() error {
+		resp, err := queries.ListDigests(fx.t.Context(), connect.NewRequest(&controlv1.ListDigestsRequest{
+			Search: &search, Order: controlv1.DigestOrder_DIGEST_ORDER_LAST_SEEN.Enum(),
+		}))
+		if err != nil || len(resp.Msg.GetDigests()) == 0 {
+			return fmt.Errorf("no digest contains %q: %v", search, err)
+		}
+		digest = resp.Msg.GetDigests()[0].GetDigest()
+		return nil
+	})
+	return digest
+}
+
+// changingCalls returns the path of each control RPC whose name does not mark it as a read. It does
+// not consult the access rules.
+func changingCalls() (paths []string) {
+	reads := regexp.MustCompile(`^(Get|List|RunDoctor|ExplainQuery)`)
+	protoregistry.GlobalFiles.RangeFilesByPackage("pelorus.control.v1", func(f protoreflect.FileDescriptor) bool {
+		for i := range f.Services().Len() {
+			for s, j := f.Services().Get(i), 0; j < s.Methods().Len(); j++ {
+				// No token is accepted for TopologyService without TLS.
+				if name := string(s.Methods().Get(j).Name()); !reads.MatchString(name) && s.Name() != "TopologyService" {
+					paths = append(paths, fmt.Sprintf("/%s/%s", s.FullName(), name))
+				}
+			}
+		}
+		return true
+	})
+	return paths
+}

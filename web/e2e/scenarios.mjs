@@ -1,0 +1,384 @@
+// Usage: node scenarios.mjs SCENARIO LINK
+//
+// test/e2e/console runs these scenarios. A scenario asks the Go test to act on the cluster by printing
+// "@REQUEST", and reads the answer from its standard input.
+import assert from "node:assert/strict";
+import { createInterface } from "node:readline";
+import { launch, openPage, settled } from "./browser.mjs";
+
+const [scenario, link] = process.argv.slice(2);
+const origin = new URL(link).origin;
+const answers = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
+
+async function ask(request) {
+  console.log(`@${request}`);
+  return (await answers.next()).value;
+}
+
+const problems = [];
+const browser = await launch();
+const page = await openPage(browser, link, problems);
+const dialog = page.getByRole("dialog");
+const heading = (name) => page.getByRole("heading", { name }).waitFor();
+const button = (name, within = page) => within.getByRole("button", { name, exact: true });
+const section = (name) => page.getByRole("navigation", { name: "Sections" }).getByRole("link", { name }).click();
+const card = (title) => page.locator("section.card", { has: page.getByRole("heading", { name: title, exact: true }) });
+
+/** Saves the page for review if PELORUS_SCREENSHOTS names a directory. */
+async function screenshot(name) {
+  const directory = process.env.PELORUS_SCREENSHOTS;
+  if (directory) await page.screenshot({ path: `${directory}/${scenario}-${name}.png`, animations: "disabled" });
+}
+
+async function visit(path) {
+  await page.goto("about:blank");
+  await page.goto(`${origin}/#${path}`);
+  await settled(page);
+}
+
+/** Opens an action's dialog and waits for its plan. Playwright waits until the button is enabled. */
+async function plan(label, text) {
+  await button(label).click();
+  await dialog.locator(".plan").getByText(text).first().waitFor();
+}
+
+/** Confirms the open dialog. With a name, it checks that nothing else unlocks the button. */
+async function confirm(verb, name) {
+  if (name) {
+    for (const wrong of ["", name.slice(0, -1)]) {
+      await dialog.getByLabel("to confirm").fill(wrong);
+      assert(await button(verb, dialog).isDisabled(), `${verb} is enabled with the name "${wrong}"`);
+    }
+    await dialog.getByLabel("to confirm").fill(name);
+  }
+  await screenshot(verb);
+  await button(verb, dialog).click();
+  await button(verb, dialog).waitFor({ state: "detached" });
+  if (await button("Done", dialog).isVisible()) await button("Done", dialog).click();
+  await dialog.waitFor({ state: "detached" });
+}
+
+async function createReshard(name) {
+  await section("Workflows");
+  await button("New reshard").click();
+  await dialog.getByLabel("Workflow name").fill(name);
+  await dialog.getByLabel("-80", { exact: true }).check();
+  await button("Dry run", dialog).click();
+  await dialog.getByText("This would fail").waitFor(); // one half does not cover the source
+  await dialog.getByLabel("80-", { exact: true }).check();
+  assert(await button("Start copying", dialog).isDisabled(), "a changed form needs a new dry run");
+  await button("Dry run", dialog).click();
+  await dialog.getByText("create tables").waitFor();
+  assert.equal(await ask(`state shop.${name}`), "absent", "the dry run created the workflow");
+  await confirm("Start copying");
+  await heading(`shop.${name}`);
+  await page.getByRole("listitem").filter({ hasText: "customer" }).getByText("copied", { exact: true }).waitFor();
+  await page.getByText("replicating", { exact: true }).waitFor();
+}
+
+const operationDone = (name) =>
+  card("History")
+    .getByRole("row", { name: new RegExp(`^${name} done`) })
+    .first()
+    .waitFor();
+
+const scenarios = {
+  async signIn() {
+    await heading("Overview");
+    assert.equal(page.url(), `${origin}/#/`, "the token is still in the address");
+    assert.deepEqual(await page.context().cookies(), []);
+
+    await page.keyboard.press("g");
+    await page.keyboard.press("t");
+    await page.getByRole("link", { name: "shop/-", exact: true }).waitFor();
+    await page.keyboard.press("j");
+    await page.keyboard.press("Enter");
+    await heading("shop/-");
+    await page.locator(".tree li li", { hasText: "lag" }).first().waitFor();
+    await page.locator(".stat", { hasText: /^Size[\d.]+ [KM]iB$/ }).waitFor();
+    await page.locator(".chart:not([data-blank])", { hasText: "zone1-102" }).waitFor();
+    await page.keyboard.press("Control+k");
+    await page.getByPlaceholder("Page, keyspace").fill("audit");
+    await page.keyboard.press("Enter");
+    await heading("Audit log");
+    await button("Dark mode").click();
+    await page.reload();
+    await button("Light mode").waitFor();
+
+    await button("Sign out").click();
+    for (const [token, refusal] of [
+      ["wrong", "unknown, revoked or expired"],
+      [await ask("token admin"), "requires TLS"],
+    ]) {
+      await page.getByLabel("API token").fill(token);
+      await button("Sign in").click();
+      await page.getByRole("alert").getByText(refusal).waitFor();
+    }
+    await screenshot("refused");
+    await page.getByLabel("API token").fill(await ask("token viewer"));
+    await button("Sign in").click();
+    await page.getByText("Only an admin can see the audit log").waitFor(); // the address was kept
+  },
+
+  async failover() {
+    // Observe mode holds the recovery back until the outage has been seen.
+    await heading("Everything is healthy");
+    await ask("pelorus orchestrator mode observe");
+    const old = await ask("kill-primary");
+    await page.getByRole("region", { name: "Problems" }).getByRole("link", { name: "shop/-" }).first().click();
+    await page.locator(".node[data-primary]:not([data-tone=ok])", { hasText: old }).waitFor();
+    await screenshot("down");
+    await ask("pelorus orchestrator mode act");
+    await page.locator(".node[data-primary][data-tone=ok]", { hasNotText: old }).waitFor();
+
+    await section("Overview");
+    await page.getByRole("link", { name: "Last failover" }).click(); // the only click from the overview
+    await page
+      .getByRole("region", { name: "Cause" })
+      .getByRole("heading", { name: /^Primary / })
+      .waitFor();
+    await card("Evidence").getByRole("cell", { name: old }).first().waitFor();
+    await page.locator(".title").getByText("done").waitFor();
+    assert((await page.locator(".steps li[data-tone=ok]").count()) > 2);
+
+    await screenshot("recovery");
+
+    await ask("restart");
+    await section("Overview");
+    await heading("Everything is healthy");
+    await visit("/topology/shop/-");
+    await button("Planned reparent").click();
+    await dialog.getByLabel("New primary").selectOption(old);
+    await dialog.locator(".plan").getByText(old).first().waitFor();
+    await confirm("Reparent");
+    await page.locator(".node[data-primary][data-tone=ok]", { hasText: old }).waitFor();
+  },
+
+  async cancelReshard() {
+    await createReshard("first");
+    await plan("Cancel", "drop");
+    assert.notEqual(await ask("target-rows"), "absent");
+    await confirm("Cancel workflow", "shop.first");
+    await page.locator(".title").getByText("canceled").waitFor();
+    assert.equal(await ask("target-rows"), "absent");
+
+    await createReshard("second");
+    await plan("Cancel", "drop");
+    await dialog.getByLabel("Keep data").check();
+    await confirm("Cancel workflow", "shop.second");
+    await page.locator(".title").getByText("canceled").waitFor();
+    assert.equal(await ask("target-rows"), "200");
+  },
+
+  async completeReshard() {
+    await createReshard("third");
+    for (const [label, operation] of [
+      ["Pause", "Pause streams"],
+      ["Resume", "Resume streams"],
+      ["Verify", "Verify"],
+      ["Switch traffic", "Switch traffic"],
+      ["Reverse traffic", "Reverse traffic"],
+      ["Switch traffic", "Switch traffic"],
+    ]) {
+      await plan(label, /./);
+      await confirm(label);
+      await operationDone(operation);
+    }
+    await page.locator(".title").getByText("traffic switched").waitFor();
+    await plan("Complete", "drop");
+    await confirm("Complete workflow", "shop.third");
+    await page.locator(".title").getByText("done").waitFor();
+    assert.equal(await ask("target-rows"), "200");
+  },
+
+  async blockQuery() {
+    assert.equal(await ask("slow-query"), "ok");
+    const slowest = card("Slowest queries").getByRole("row").nth(1);
+    await slowest.filter({ hasText: /sleep/i }).click(); // the only click from the overview
+    await page.getByRole("list", { name: "Plan" }).getByText("Route").first().waitFor();
+    await card("Recent slow executions").waitFor();
+    await plan("Block", /sleep/i);
+    assert.equal(await ask("slow-query"), "ok", "the preview blocked the query");
+    await dialog.getByLabel("Rule name").fill("no-sleep");
+    await confirm("Block", "no-sleep");
+    assert.match(await ask("slow-query"), /no-sleep/);
+
+    await page.getByRole("link", { name: "no-sleep" }).click();
+    await plan("Delete", /sleep/i);
+    await confirm("Delete rule", "no-sleep");
+    assert.equal(await ask("slow-query"), "ok");
+  },
+
+  async viewer() {
+    let actions = 0;
+    const digest = await ask("digest");
+    for (const path of [
+      "/topology/shop/-",
+      "/workflows",
+      "/workflows/shop.watched",
+      "/queries/rules",
+      `/queries/${digest}`,
+      "/schema/shop",
+      "/users",
+    ]) {
+      await visit(path);
+      await page.locator("[data-action]").first().waitFor();
+      for (const action of await page.locator("[data-action]").all()) {
+        assert(await action.isDisabled(), `${await action.textContent()} is enabled on ${path}`);
+        await action.dispatchEvent("click");
+        actions++;
+      }
+      assert.equal(await dialog.count(), 0);
+    }
+    assert(actions >= 15, `only ${actions} actions were found`);
+    await page.getByText("Only an admin can see the users").waitFor();
+
+    // The buttons are a courtesy. The control node must refuse the calls themselves.
+    const changes = (await ask("changing-calls")).split(" ");
+    const statuses = await page.evaluate(async (paths) => {
+      const headers = {
+        Authorization: `Bearer ${sessionStorage["pelorus.token"]}`,
+        "Content-Type": "application/json",
+      };
+      const result = {};
+      for (const path of paths) result[path] = (await fetch(path, { method: "POST", headers, body: "{}" })).status;
+      return result;
+    }, changes);
+    assert.deepEqual(statuses, Object.fromEntries(changes.map((path) => [path, 403])));
+  },
+
+  async markup() {
+    const markup = await ask("markup");
+    await visit("/schema/shop");
+    await button("Change schema").click();
+    await dialog
+      .getByLabel("Statements")
+      .fill(`CREATE TABLE \`${markup}\` (\`${markup}\` INT PRIMARY KEY) COMMENT '${markup}'`);
+    await button("Dry run", dialog).click();
+    await confirm("Apply to all shards", "shop");
+    await page.getByRole("link", { name: markup }).click();
+    await heading(markup);
+
+    await section("Users");
+    await button("New user").click();
+    await dialog.getByLabel("Name").fill(markup);
+    await dialog.getByLabel("Password", { exact: true }).fill("secret");
+    await button("Preview", dialog).click();
+    await confirm("Create user");
+
+    const digest = await ask("markup-query");
+    const name = encodeURIComponent(markup);
+    for (const path of [
+      "/users",
+      "/audit",
+      "/schema/shop",
+      `/schema/shop/tables/${name}`,
+      `/queries?filter=${name}`,
+      `/queries/${digest}`,
+      `/workflows/${name}`,
+      `/topology/${name}/-`,
+    ]) {
+      await visit(path);
+      await page.locator("main").getByText(markup).first().waitFor();
+      assert.equal(await page.locator("main img").count(), 0, `${path} interprets markup`);
+    }
+    // Even a bug in the console could not insert markup.
+    await assert.rejects(
+      page.evaluate((text) => (document.body.innerHTML = text), markup),
+      /TrustedHTML/,
+    );
+    problems.splice(0, Infinity, ...problems.filter((text) => !text.includes("TrustedHTML")));
+
+    await section("Users");
+    await button("Delete", page.getByRole("row", { name: markup })).click();
+    await confirm("Delete account", markup);
+    await page.getByRole("row", { name: markup }).waitFor({ state: "detached" });
+    await ask("drop-markup-table");
+  },
+
+  async disconnect() {
+    await visit("/topology/shop/-");
+    await ask("kill-control");
+    await page.getByText("Disconnected from the control node").waitFor();
+    assert(await button("Planned reparent").isDisabled());
+    assert(await page.locator(".node").first().isVisible(), "the last known state is gone");
+    await screenshot("banner");
+    await ask("restart");
+    await page.getByText("Disconnected from the control node").waitFor({ state: "detached" });
+    assert(await button("Planned reparent").isEnabled());
+  },
+
+  /** Runs against a fake API. */
+  async rareStates() {
+    await page.getByText("The checks did not finish").waitFor();
+    await page.getByText("the primary is dead").waitFor();
+    await card("Slowest queries").getByText("Could not load this").waitFor();
+    await screenshot("errors");
+
+    await visit("/topology?unhealthy=1");
+    const border = (alias) =>
+      page.locator(".node", { hasText: alias }).evaluate((node) => getComputedStyle(node).borderStyle);
+    assert.deepEqual([await border("fake-1-a"), await border("fake-2-a")], ["solid", "dashed"]);
+    assert.doesNotMatch(await page.locator(".node", { hasText: "fake-2-b" }).innerText(), /lag|not replicating/);
+    await page.locator(".node", { hasText: "fake-3-c" }).getByText("not replicating").waitFor();
+    await screenshot("unhealthy");
+
+    await visit("/backups");
+    for (const text of ["1 gap", "damaged", "passed", "not verified"]) await page.getByText(text).waitFor();
+    await page.locator(".stat", { hasText: "Archive lag" }).getByText("unknown").waitFor();
+    await screenshot("backups");
+  },
+
+  /** Runs against a fake API. It prints its timings and asserts only on the size of the document. */
+  async thousandShards() {
+    const time = async (what, act) => {
+      const began = performance.now();
+      await act();
+      console.log(`${what}: ${Math.round(performance.now() - began)} ms`);
+    };
+    await page.getByText("FAKE").waitFor();
+    await settled(page);
+    await page.evaluate(() => {
+      window.tasks = [];
+      new PerformanceObserver((list) => tasks.push(...list.getEntries().map((e) => e.duration))).observe({
+        type: "longtask",
+      });
+    });
+    const report = async (what) => {
+      const tasks = await page.evaluate(() => tasks.splice(0));
+      console.log(`${what}: ${tasks.length} tasks over 50 ms, the longest ${Math.max(0, ...tasks)} ms`);
+    };
+    await time("open the topology", async () => {
+      await page.keyboard.type("gt");
+      await page.locator(".cells a").nth(999).waitFor({ state: "attached" });
+    });
+    await report("opening");
+    await page.waitForTimeout(10_000);
+    await report("10 s of live updates");
+    await time("scroll to the last shard", async () => {
+      await page.waitForFunction(() => (scrollTo(0, 1e9), document.querySelector("[data-index='999']")));
+    });
+    assert((await page.locator(".shard-row").count()) < 40, "the list is not virtualized");
+    await time("filter", async () => {
+      await page.getByRole("searchbox").fill("fake-777-a");
+      await page.getByText("1 shard", { exact: true }).waitFor();
+    });
+    await time("color by load", async () => {
+      await page.getByRole("radiogroup").getByText("Load").click();
+      await page.locator(".cells a[data-heat]").first().waitFor();
+    });
+    await report("interaction");
+    await screenshot("load");
+    console.log(`elements: ${await page.locator("*").count()}`);
+  },
+};
+
+try {
+  await scenarios[scenario]();
+  assert.deepEqual(problems, []);
+} catch (error) {
+  console.log(error, problems, `\nat ${page.url()}:\n${await page.locator("body").innerText()}`);
+  process.exitCode = 1;
+}
+await browser.close();
+process.stdin.destroy();
