@@ -331,45 +331,39 @@ const scenarios = {
 
   /** Runs against a fake API. It prints its timings and asserts only on the size of the document. */
   async thousandShards() {
-    const time = async (what, act) => {
-      const began = performance.now();
-      await act();
-      console.log(`${what}: ${Math.round(performance.now() - began)} ms`);
-    };
     await page.getByText("FAKE").waitFor();
     await settled(page);
-    await page.evaluate(() => {
-      window.tasks = [];
-      new PerformanceObserver((list) => tasks.push(...list.getEntries().map((e) => e.duration))).observe({
-        type: "longtask",
-      });
-    });
-    const report = async (what) => {
-      const tasks = await page.evaluate(() => tasks.splice(0));
-      console.log(`${what}: ${tasks.length} tasks over 50 ms, the longest ${Math.max(0, ...tasks)} ms`);
+    // The CPU time of the page's main thread depends little on the machine's other work.
+    const devtools = await page.context().newCDPSession(page);
+    await devtools.send("Performance.enable", { timeDomain: "threadTicks" });
+    const cpu = async () =>
+      1000 * (await devtools.send("Performance.getMetrics")).metrics.find((m) => m.name === "TaskDuration").value;
+    const time = async (what, act) => {
+      const [used, began] = [await cpu(), performance.now()];
+      await act();
+      const elapsed = performance.now() - began;
+      console.log(`${what}: ${Math.round((await cpu()) - used)} ms of CPU, ${Math.round(elapsed)} ms elapsed`);
     };
     await time("open the topology", async () => {
       await page.keyboard.type("gt");
-      await page.locator(".cells a").nth(999).waitFor({ state: "attached" });
+      await page.waitForFunction(() => document.querySelectorAll(".cells a").length === 1000);
     });
-    await report("opening");
-    await page.waitForTimeout(10_000);
-    await report("10 s of live updates");
-    await time("scroll to the last shard", async () => {
-      await page.waitForFunction(() => (scrollTo(0, 1e9), document.querySelector("[data-index='999']")));
-    });
+    await screenshot("health");
+    await time("10 s of live updates", () => page.waitForTimeout(10_000));
+    await time("scroll to the last shard", () =>
+      page.waitForFunction(() => (scrollTo(0, 1e9), !!document.querySelector("[data-index='999']"))),
+    );
     assert((await page.locator(".shard-row").count()) < 40, "the list is not virtualized");
+    await page.keyboard.press("/");
     await time("filter", async () => {
-      await page.getByRole("searchbox").fill("fake-777-a");
-      await page.getByText("1 shard", { exact: true }).waitFor();
+      await page.keyboard.insertText("fake-777-a");
+      await page.waitForFunction(() => document.querySelectorAll(".shard-row").length === 1);
     });
     await time("color by load", async () => {
-      await page.getByRole("radiogroup").getByText("Load").click();
-      await page.locator(".cells a[data-heat]").first().waitFor();
+      await page.evaluate(() => document.querySelector("[value=load]").click());
+      await page.waitForFunction(() => !!document.querySelector(".cells a[data-heat]"));
     });
-    await report("interaction");
     await screenshot("load");
-    console.log(`elements: ${await page.locator("*").count()}`);
   },
 };
 

@@ -127,7 +127,9 @@ func fakeMap(poll int) *controlv1.GetClusterMapResponse {
 
 // fakeBackups has a gap in its restorable time, and a backup with each result of verification.
 func fakeBackups() *controlv1.ListBackupsResponse {
-	ago := func(hours time.Duration) *timestamppb.Timestamp { return timestamppb.New(time.Now().Add(-hours * time.Hour)) }
+	ago := func(hours time.Duration) *timestamppb.Timestamp {
+		return timestamppb.New(time.Now().Add(-hours * time.Hour))
+	}
 	state := &controlv1.KeyspaceBackups{
 		Keyspace: proto.String("fake"), Schedule: &topov1.BackupSchedule{When: proto.String("@daily")},
 		NextBackupAt: ago(-14),

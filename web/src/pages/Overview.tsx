@@ -214,9 +214,11 @@ function Problems({ map }: { map: GetClusterMapResponse }) {
         <div key={i} className="problem">
           <ToneIcon tone={p.tone} />
           <div className="scopes">
-{p.scopes.slice(0, 3).map((scope) => (<b key={scope}>{links.has(scope) ? <a href={links.get(scope)}>{scope}</a> : scope}</b>))}
-{p.scopes.length > 3 && <span className="dim">and {count(p.scopes.length - 3)} more</span>}
-</div>
+            {p.scopes.slice(0, 3).map((scope) => (
+              <b key={scope}>{links.has(scope) ? <a href={links.get(scope)}>{scope}</a> : scope}</b>
+            ))}
+            {p.scopes.length > 3 && <span className="dim">and {count(p.scopes.length - 3)} more</span>}
+          </div>
           <div>
             <Prose text={p.message.replace(/^(the|a|an|no) /, capitalize)} />
             {p.hint && (

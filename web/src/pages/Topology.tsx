@@ -140,7 +140,7 @@ const KeyRanges = memo(
             {[
               plural(lanes[0].length, "serving shard"),
               total,
-              keyspace.durability ? `durability ${enumWords(Durability, keyspace.durability)}` : "default durability",
+              keyspace.durability ? `durability ${enumWords(Durability, keyspace.durability)}` : "durability auto",
             ]
               .filter(Boolean)
               .join(" · ")}

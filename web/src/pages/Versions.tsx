@@ -51,7 +51,11 @@ export function Versions() {
                     ),
                   },
                   { title: "Processes", kind: "number", cell: (g) => count(g.names.length) },
-                  { title: "Names", kind: "wide", cell: (g) => <span className="dim">{abbreviate(g.names.sort())}</span> },
+                  {
+                    title: "Names",
+                    kind: "wide",
+                    cell: (g) => <span className="dim">{abbreviate(g.names.sort())}</span>,
+                  },
                 ]}
               />
             </Card>
