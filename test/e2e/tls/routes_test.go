@@ -167,7 +167,7 @@ func TestLocalClusterIsSecured(t *testing.T) {
 func (fx *fixture) checkRoutes() {
 	const public = `^/(healthz|health|metrics|console/(app.js|app.css|icon.svg|licenses.txt))?$`
 	const kv = `^/etcdserverpb.(KV/(Range|Txn)|Watch/Watch|Lease/Lease(Grant|Revoke|KeepAlive|TimeToLive))$`
-	const viewer = `^/pelorus.control.*/(Get|List|RunDoctor)`
+	const viewer = `^/pelorus.control.*/(Get|List|RunDoctor|ExplainQuery)`
 	foreign := certstest.Issue(fx.t, certstest.NewCA(fx.t), "127.0.0.1")
 	callers := map[string]struct {
 		caller
