@@ -12,12 +12,12 @@ import (
 
 func (a *app) controlCommand() *cobra.Command {
 	cfg := control.DefaultConfig()
-	const short = "Run a control node (admin API, orchestrator and web UI)"
+	const short = "Run a control node (admin API, orchestrator and web console)"
 	const example = "  pelorus control --listen 10.0.0.5:15000 --access-file /etc/pelorus/access.yaml \\\n" +
 		"    --etcd https://etcd1:2379 --certs-dir /etc/pelorus/certs --credentials /etc/pelorus/credentials.yaml"
 	return a.roleCommand("control", short, example, func(f *pflag.FlagSet) {
 		f.StringVar(&cfg.Listen, "listen", cfg.Listen,
-			"HOST:PORT to serve the API (gRPC, Connect, JSON) and the web UI on")
+			"HOST:PORT to serve the API (gRPC, Connect, JSON) and the web console on")
 		f.StringVar(&cfg.Name, "name", cfg.Name,
 			"name of this node in locks and logs (default: derived from the host and listen address)")
 		f.StringVar(&cfg.TokenFile, "token-file", cfg.TokenFile,

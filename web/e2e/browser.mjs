@@ -14,7 +14,7 @@ export function launch() {
 /** Opens a link in a new profile. Script errors, policy violations and native dialogs are added to problems. */
 export async function openPage(browser, link, problems, options = {}) {
   const page = await browser.newPage({ viewport: { width: 1440, height: 900 }, ...options });
-  page.setDefaultTimeout(120_000);
+  page.setDefaultTimeout(90_000);
   page.on("pageerror", (error) => problems.push(`script error: ${error.stack}`));
   page.on("dialog", (dialog) => {
     problems.push(`dialog: ${dialog.message()}`);

@@ -22,6 +22,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/audit"
 	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
+	"github.com/pelorusdb/pelorus/internal/security/certs/certstest"
 )
 
 func must(t testing.TB, err error) {
@@ -81,6 +82,36 @@ func TestRevocation(t *testing.T) {
 	}
 	must(t, os.WriteFile(path, []byte("tokns: []"), 0o600))
 	eventually(t, "an invalid file admits no token", func() bool { return who(t, tokens, bob) == "anonymous" })
+}
+
+func TestTokensWithoutTLS(t *testing.T) {
+	var admin, viewer, console string
+	_, tokens := openFile(t, func(f *File) {
+		admin, viewer = f.Add("ann", certs.Admin, time.Time{}), f.Add("bob", certs.Viewer, time.Time{})
+		console = f.Add("console", certs.Admin, time.Time{})
+		f.AllowLoopbackHTTP("console")
+	})
+	node := certstest.Node(t, certstest.Issue(t, certstest.NewCA(t), "127.0.0.1"), certs.Control)
+	guard := NewGuard(node, ControlRules(), tokens, nil).Wrap(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	const local, remote = "127.0.0.1:1", "192.0.2.1:1"
+	const read, change = "ClusterService/GetStatus", "UserService/SetUser"
+	for i, c := range []struct {
+		token, peer, call string
+		want              int
+	}{
+		{console, local, change, 200}, {console, remote, read, 401},
+		{console, local, "TopologyService/ExportTopology", 401},
+		{viewer, local, read, 200}, {viewer, local, change, 403}, {viewer, remote, read, 401},
+		{admin, local, read, 401}, {"", local, read, 401},
+	} {
+		req := httptest.NewRequest(http.MethodPost, "http://localhost/pelorus.control.v1."+c.call, nil)
+		req.RemoteAddr = c.peer
+		req.Header.Set("Authorization", "Bearer "+c.token)
+		w := httptest.NewRecorder()
+		if guard.ServeHTTP(w, req); w.Code != c.want {
+			t.Errorf("case %d: status %d, want %d", i, w.Code, c.want)
+		}
+	}
 }
 
 func TestOIDC(t *testing.T) {
