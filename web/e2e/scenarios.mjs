@@ -244,7 +244,8 @@ const scenarios = {
       for (const path of paths) result[path] = (await fetch(path, { method: "POST", headers, body: "{}" })).status;
       return result;
     }, changes);
-    assert.deepEqual(statuses, Object.fromEntries(changes.map((path) => [path, 403])));
+    assert.equal(statuses["/pelorus.control.v1.UserService/SetUser"], 403); // the token itself is accepted
+    assert.deepEqual(changes.filter((path) => ![401, 403].includes(statuses[path])), []);
   },
 
   async markup() {

@@ -180,8 +180,7 @@ func changingCalls() (paths []string) {
 	protoregistry.GlobalFiles.RangeFilesByPackage("pelorus.control.v1", func(f protoreflect.FileDescriptor) bool {
 		for i := range f.Services().Len() {
 			for s, j := f.Services().Get(i), 0; j < s.Methods().Len(); j++ {
-				// No token is accepted for TopologyService without TLS.
-				if name := string(s.Methods().Get(j).Name()); !reads.MatchString(name) && s.Name() != "TopologyService" {
+				if name := string(s.Methods().Get(j).Name()); !reads.MatchString(name) {
 					paths = append(paths, fmt.Sprintf("/%s/%s", s.FullName(), name))
 				}
 			}
