@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -26,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 	"github.com/pelorusdb/pelorus/internal/topo/gatewaybus"
 )
@@ -46,8 +48,8 @@ func TestInsight(t *testing.T) {
 		})}
 		b.peer, b.cluster = b.peerWith(t, func(*Config) {}), insight.NewCluster(b.topo, nil, nil)
 		defer b.cluster.Close()
-		mustExec(t, b.dial(t, "shop"), "CREATE TABLE sbtest1 (id int PRIMARY KEY, v int, email varchar(40), KEY (email)); "+
-			"INSERT INTO sbtest1 VALUES (1, 1, 'secret1'), (4, 1, 'secret4')")
+		mustExec(t, b.dial(t, "shop"), "CREATE TABLE sbtest1 (id int PRIMARY KEY, v int, email varchar(40), "+
+			"KEY (email)); INSERT INTO sbtest1 VALUES (1, 1, 'secret1'), (4, 1, 'secret4')")
 		b.newUser(t, "app", "ALL ON shop.*")
 		awaitCatalog(t, "both registrations", func() bool {
 			list, _ := gatewaybus.List(t.Context(), b.topo)
@@ -127,7 +129,8 @@ func (b insightFixture) digests(t *testing.T) {
 			t.Errorf("%s: %s, want %s; %d recent calls, p50 %v", c.sql, got, c.want, recent, d.GetP50())
 		}
 	}
-	if own := runLine(there, "SHOW PELORUS DIGESTS"); !strings.Contains(own, "IN (...)") || strings.Contains(own, "root") {
+	own := runLine(there, "SHOW PELORUS DIGESTS")
+	if !strings.Contains(own, "IN (...)") || strings.Contains(own, "root") {
 		t.Errorf("app sees, through the other gateway:\n%s", own)
 	}
 	if all := runLine(b.dial(t, ""), "SHOW PELORUS DIGESTS"); !strings.Contains(all, "app") {
@@ -174,12 +177,13 @@ func (b insightFixture) setRule(t *testing.T, rule *topov1.QueryRule) {
 	t.Helper()
 	await := func(err error, n int) {
 		t.Helper()
-		if err != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute) // t.Context ends before a cleanup
+		defer cancel()
+		if err = errors.Join(err, retry.Poll(ctx, 10*time.Millisecond, func() (bool, error) {
+			return len(b.gw.rules.Records()) == n && len(b.peer.gw.rules.Records()) == n, nil
+		})); err != nil {
 			t.Fatal(err)
 		}
-		awaitCatalog(t, "the rules", func() bool {
-			return len(b.gw.rules.Records()) == n && len(b.peer.gw.rules.Records()) == n
-		})
 	}
 	before := len(b.gw.rules.Records())
 	await(b.topo.SetQueryRule(t.Context(), rule), before+1)
@@ -224,7 +228,9 @@ func (b insightFixture) block(t *testing.T) {
 func (b insightFixture) limits(t *testing.T) {
 	const update = "UPDATE sbtest1 SET v = 3 WHERE id = 1"
 	b.setRule(t, &topov1.QueryRule{Name: new("one"), Digest: new(digestOf(update)), MaxConcurrency: new(uint32(1))})
-	b.setRule(t, &topov1.QueryRule{Name: new("brief"), User: new("app"), Timeout: durationpb.New(100 * time.Millisecond)})
+	b.setRule(t, &topov1.QueryRule{
+		Name: new("brief"), User: new("app"), Timeout: durationpb.New(100 * time.Millisecond),
+	})
 	release := b.holdLock(t, "shop", "SELECT * FROM sbtest1 FOR UPDATE")
 	results := make(chan string)
 	for range 2 {
@@ -236,7 +242,9 @@ func (b insightFixture) limits(t *testing.T) {
 	}
 	app := b.login(t, "app", "shop")
 	expect(t, app, "SELECT v FROM sbtest1 WHERE id = 1 FOR UPDATE", "error 3024")
-	expect(t, app, "SELECT v FROM sbtest1 FOR UPDATE", "error 3024")
+	if got := runLine(app, "SELECT v FROM sbtest1 FOR UPDATE"); !strings.Contains(got, "error 3024") {
+		t.Errorf("a scatter read: %s", got)
+	}
 	release()
 	if got := <-results; strings.Contains(got, "error") {
 		t.Errorf("the first update, which outlasted the timeout: %s", got)
