@@ -245,7 +245,10 @@ const scenarios = {
       return result;
     }, changes);
     assert.equal(statuses["/pelorus.control.v1.UserService/SetUser"], 403); // the token itself is accepted
-    assert.deepEqual(changes.filter((path) => ![401, 403].includes(statuses[path])), []);
+    assert.deepEqual(
+      changes.filter((path) => ![401, 403].includes(statuses[path])),
+      [],
+    );
   },
 
   async markup() {
@@ -328,6 +331,11 @@ const scenarios = {
     for (const text of ["1 gap", "damaged", "passed", "not verified"]) await page.getByText(text).waitFor();
     await page.locator(".stat", { hasText: "Archive lag" }).getByText("unknown").waitFor();
     await screenshot("backups");
+
+    await page.route("**/ListBackups", (route) => route.fulfill({ contentType: "application/proto", body: "" }));
+    await visit("/backups");
+    await page.getByText("Backups are not configured").waitFor();
+    await screenshot("no-backups");
   },
 
   /** Runs against a fake API. It prints its timings and asserts only on the size of the document. */

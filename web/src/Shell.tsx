@@ -143,9 +143,7 @@ function Sidebar({ current, showHelp }: { current?: string; showHelp: () => void
         <div className="identity">
           <b>{session.name || "No authentication"}</b> <span>{session.role}</span>
         </div>
-        <div className="small">
-          {session.node} · {session.release}
-        </div>
+        <div className="small">{[session.node, session.release].filter(Boolean).join(" · ")}</div>
         <div className="row">
           {button(dark ? "Light mode" : "Dark mode", dark ? Sun : Moon, () => setColorScheme(dark ? "light" : "dark"))}
           {button("Keyboard shortcuts", Keyboard, showHelp)}

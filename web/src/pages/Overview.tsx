@@ -5,7 +5,7 @@ import { DigestOrder, type GetTrafficResponse, QueryService, type TrafficPoint }
 import { Activity, LifeBuoy } from "lucide-react";
 import { useEffect } from "react";
 import { messageOf, useRead } from "../api";
-import { healthTone, isFailover, minutes, shardLag, useClusterMap, useWindow } from "../cluster";
+import { healthLabel, healthTone, isFailover, minutes, shardLag, useClusterMap, useWindow } from "../cluster";
 import { capitalize, compact, count, dateTime, duration, highest, plural, seconds, span, words } from "../format";
 import { href, withParams } from "../route";
 import {
@@ -151,7 +151,12 @@ function useProblems(map: GetClusterMapResponse) {
       for (const scope of scopes) links.set(scope, href("topology", k.name, s.name));
       const covered = s.health === Health.DEGRADED ? scopes.some((x) => reported.has(x)) : reported.has(scopes[0]);
       if (s.health !== Health.OK && !covered) {
-        problems.push({ tone: healthTone(s.health), scope: scopes[0], message: s.reasons.join("; "), hint: s.advice });
+        problems.push({
+          tone: healthTone(s.health),
+          scope: scopes[0],
+          message: s.reasons[0] ?? healthLabel(s.health),
+          hint: s.advice,
+        });
       }
     }
   }
@@ -220,7 +225,7 @@ function Problems({ map }: { map: GetClusterMapResponse }) {
             {p.scopes.length > 3 && <span className="dim">and {count(p.scopes.length - 3)} more</span>}
           </div>
           <div>
-            <Prose text={p.message.replace(/^(the|a|an|no) /, capitalize)} />
+            <Prose text={p.message.replace(/^(the|there|a|an|no|observe|freeze|maintenance) /, capitalize)} />
             {p.hint && (
               <div className="dim">
                 <Prose text={capitalize(p.hint)} />

@@ -224,7 +224,7 @@ function RuleForm(props: { digest?: QueryDigest; block?: boolean }) {
               onChange={setConcurrency}
             />
             <NumberInput
-              label="Timeout in milliseconds"
+              label="Timeout for reads, in milliseconds"
               placeholder="None"
               min={100}
               allowDecimal={false}

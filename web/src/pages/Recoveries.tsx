@@ -144,7 +144,7 @@ function Details({ recovery: r, workflow }: GetRecoveryResponse) {
       <section className="card cause" aria-label="Cause">
         <span className="dim small">Cause</span>
         <h2>{r.cause ? capitalize(words(r.cause)) : `Requested by ${r.createdBy || "an operator"}`}</h2>
-        {evidence?.decision && <p>{capitalize(evidence.decision)}</p>}
+        {evidence?.decision && <p>{capitalize(evidence.decision.replace(/^[a-z_]+(?=,)/, words))}</p>}
       </section>
       {r.reason && r.reason !== evidence?.decision && r.reason !== workflow?.operation?.error && (
         <Notice tone={r.state === State.DECLINED ? "plain" : "warn"}>

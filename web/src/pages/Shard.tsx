@@ -75,7 +75,7 @@ function Details({ keyspace, shard }: { keyspace: string; shard: ShardSummary })
   return (
     <>
       {shard.health !== Health.OK && (
-        <Notice tone={healthTone(shard.health)} title={shard.reasons.join("; ")}>
+        <Notice tone={healthTone(shard.health)} title={shard.reasons[0]}>
           <Prose text={capitalize(shard.advice)} />
         </Notice>
       )}

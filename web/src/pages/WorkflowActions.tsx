@@ -244,7 +244,7 @@ function Switch({ id, reverse }: { id: string; reverse?: boolean }) {
 function Complete({ id }: { id: string }) {
   const [keepData, setKeepData] = useInputState(false);
   const warning =
-    "Traffic cannot be reversed afterward." + (keepData ? "" : " The tables on the old shards are dropped.");
+    "Traffic cannot be reversed afterward." + (keepData ? "" : " The moved tables are dropped from the old shards.");
   return (
     <Confirm
       method={m.completeReshard}

@@ -186,7 +186,7 @@ export function Confirm<I extends DescMessage, O extends DescMessage>(props: Con
             {name}
           </Button>
         )}
-        <Button type="submit" color={danger ? "red" : undefined} disabled={!ready} loading={run.isPending}>
+        <Button type="submit" color={danger ? "red.8" : undefined} disabled={!ready} loading={run.isPending}>
           {props.verb}
         </Button>
       </div>

@@ -33,13 +33,14 @@ export function ReplicationTree({ shard }: { shard: ShardSummary }) {
 function Node({ tablet }: { tablet: TabletSummary }) {
   const primary = tablet.type === TabletType.PRIMARY;
   const tone = healthTone(tablet.health);
+  const stopped = !primary && tablet.health !== Health.DOWN && known(tablet, "replicating") === false;
+  const state = stopped ? "not replicating" : tablet.health !== Health.OK && healthLabel(tablet.health);
   return (
     <div className="node" data-tone={tone} data-primary={primary || undefined} title={tablet.reasons.join("\n")}>
       <ToneIcon tone={tone} size={14} />
       <b>{tablet.alias}</b>
       <span className="role">{enumWords(TabletType, tablet.type)}</span>
-      {tablet.health !== Health.OK && <span className="state">{healthLabel(tablet.health)}</span>}
-      {!primary && known(tablet, "replicating") === false && <span className="state">not replicating</span>}
+      {state && <span className="state">{state}</span>}
       {tablet.lag && <span className="dim">lag {duration(tablet.lag)}</span>}
       {!primary && tablet.acknowledges && (
         <span className="ack" title="Sends semi-sync ACKs">

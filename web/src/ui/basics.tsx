@@ -82,8 +82,8 @@ export function Notice({ tone, title, children }: { tone: Tone; title?: ReactNod
 /** Shows a message of the API, with its `quoted commands` as code. */
 export function Prose({ text }: { text: string }) {
   return text
-    .split(/(`[^`]+`|(?<=: )pelorus [^;`]+$)/)
-    .map((part, i) => (i % 2 ? <code key={i}>{part.replaceAll("`", "")}</code> : part));
+    .split(/(`[^`]+`|"pelorus [^"]+"|(?<=: )pelorus [^;`]+$)/)
+    .map((part, i) => (i % 2 ? <code key={i}>{part.replace(/^[`"](.*)[`"]$/s, "$1")}</code> : part));
 }
 
 interface PageProps {
@@ -268,10 +268,11 @@ interface TableProps<T> {
   /** link makes the first cell a link and the row clickable. */
   link?: (row: T) => string;
   empty?: ReactNode;
+  pageSize?: number;
 }
 
-export function Table<T>({ rows, columns, id, link, empty }: TableProps<T>) {
-  const [visible, more] = usePaged(rows, 100);
+export function Table<T>({ rows, columns, id, link, empty, pageSize = 100 }: TableProps<T>) {
+  const [visible, more] = usePaged(rows, pageSize);
   if (!rows.length) return empty ?? <NoMatch />;
   return (
     <div className="table">

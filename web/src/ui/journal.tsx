@@ -90,6 +90,7 @@ export function EvidenceCard({ evidence }: { evidence: Evidence }) {
     <Card title="Evidence" aside="What the control node knew when it decided" flush>
       <Table
         rows={evidence.observations}
+        pageSize={6}
         empty={<></>}
         columns={[
           { title: "Observed fact", cell: (o) => <code>{o.fact}</code> },
