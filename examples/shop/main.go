@@ -32,7 +32,7 @@ const (
 
 func main() {
 	addr := flag.String("gateway", "127.0.0.1:15306", "HOST:PORT of the gateway")
-	traffic := flag.Bool("traffic", false, "simulate customers until interrupted, instead of running the sample queries")
+	traffic := flag.Bool("traffic", false, "simulate customers until interrupted")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()

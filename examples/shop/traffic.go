@@ -46,8 +46,8 @@ func nextStatement(r *rand.Rand) string {
 		"GROUP BY other.customer_id ORDER BY products DESC, other.customer_id LIMIT 3", customer)
 }
 
-// simulateCustomers runs statements until ctx is done. It continues after errors, so that a failover
-// or a query rule can be watched.
+// simulateCustomers runs statements until ctx is done. It continues after errors, so that a
+// failover or a query rule can be watched.
 func simulateCustomers(ctx context.Context, db *sql.DB, w io.Writer) {
 	fmt.Fprintf(w, "Sending about %d statements per second. Press Ctrl-C to stop.\n", meanRate)
 	var sent, failed atomic.Int64

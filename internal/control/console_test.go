@@ -23,7 +23,8 @@ func TestClusterMap(t *testing.T) {
 		for _, ks := range call(t, console.GetClusterMap, &controlv1.GetClusterMapRequest{}).GetKeyspaces() {
 			for _, shard := range ks.GetShards() {
 				for _, tablet := range shard.GetTablets() {
-					tree = append(tree, fmt.Sprint(tablet.GetAlias(), "<", tablet.GetSource(), " ", tablet.GetReplicating()))
+					tree = append(tree,
+						fmt.Sprint(tablet.GetAlias(), "<", tablet.GetSource(), " ", tablet.GetReplicating()))
 				}
 			}
 		}

@@ -92,7 +92,8 @@ func TestTokensWithoutTLS(t *testing.T) {
 		f.AllowLoopbackHTTP("console")
 	})
 	node := certstest.Node(t, certstest.Issue(t, certstest.NewCA(t), "127.0.0.1"), certs.Control)
-	guard := NewGuard(node, ControlRules(), tokens, nil).Wrap(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	guard := NewGuard(node, ControlRules(), tokens, nil).Wrap(
+		http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	const local, remote = "127.0.0.1:1", "192.0.2.1:1"
 	const read, change = "ClusterService/GetStatus", "UserService/SetUser"
 	for i, c := range []struct {

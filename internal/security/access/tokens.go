@@ -81,7 +81,8 @@ func (t *Tokens) authenticate(ctx context.Context, token string) (certs.Identity
 func (t *Tokens) allowsLoopbackHTTP(token string) bool {
 	ids, err := t.files.Current()
 	sum := hash(token)
-	return err == nil && slices.ContainsFunc(ids.tokens, func(t Token) bool { return t.LoopbackHTTP && t.SHA256 == sum })
+	return err == nil &&
+		slices.ContainsFunc(ids.tokens, func(t Token) bool { return t.LoopbackHTTP && t.SHA256 == sum })
 }
 
 func (ids *identities) lookup(token string) (certs.Identity, bool) {

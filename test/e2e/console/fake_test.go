@@ -141,9 +141,13 @@ func fakeBackups() *controlv1.ListBackupsResponse {
 		{At: ago(30), Tables: proto.Uint64(4), Rows: proto.Uint64(100_000)}, nil,
 	} {
 		state.Backups = append(state.Backups, &controlv1.Backup{
-			Manifest: &backupv1.Manifest{Id: proto.String(fmt.Sprint("fake-", i)), FinishedAt: ago(time.Duration(58 - 24*i))},
-			Bytes:    proto.Uint64(90 << 30), StoredBytes: proto.Uint64(20 << 30), Verification: verification,
+			Manifest: &backupv1.Manifest{
+				Id: proto.String(fmt.Sprint("fake-", i)), FinishedAt: ago(time.Duration(58 - 24*i)),
+			},
+			Bytes: proto.Uint64(90 << 30), StoredBytes: proto.Uint64(20 << 30), Verification: verification,
 		})
 	}
-	return &controlv1.ListBackupsResponse{Url: proto.String("s3://fake"), Keyspaces: []*controlv1.KeyspaceBackups{state}}
+	return &controlv1.ListBackupsResponse{
+		Url: proto.String("s3://fake"), Keyspaces: []*controlv1.KeyspaceBackups{state},
+	}
 }
