@@ -21,3 +21,15 @@ for (const file of files("build")) {
 const sources = ["index.html", "pack.mjs", "package-lock.json", "vite.config.ts", ...files("src")].sort();
 const list = sources.map((file) => `${file} ${sha256(fs.readFileSync(file))}\n`).join("");
 fs.writeFileSync(`${dist}/sources.sha256`, sha256(list) + "\n");
+
+// The client decodes by field number. TestFieldsStillExist checks the fields that it was built with.
+let fields = "";
+for (const file of files("../proto").sort()) {
+  let owner;
+  for (const line of fs.readFileSync(file, "utf8").split("\n")) {
+    owner = /^(?:message|enum) (\w+)/.exec(line)?.[1] ?? owner;
+    const field = /^\s+([\w.<>, ]+ = \d+);/.exec(line)?.[1];
+    if (field) fields += `${owner} ${field}\n`;
+  }
+}
+fs.writeFileSync(`${dist}/fields.txt`, fields);

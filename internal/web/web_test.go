@@ -1,12 +1,14 @@
 package web
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"fmt"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -40,6 +42,34 @@ func TestBuildIsCurrent(t *testing.T) {
 	built, err := os.ReadFile("dist/sources.sha256")
 	if err != nil || string(built) != fmt.Sprintf("%x\n", sum.Sum(nil)) {
 		t.Errorf("internal/web/dist was not built from the current sources in web; run `make console` (%v)", err)
+	}
+}
+
+// TestFieldsStillExist fails if a protobuf field has changed or gone since the console was built.
+// A new field needs no new build.
+func TestFieldsStillExist(t *testing.T) {
+	paths, _ := filepath.Glob("../../proto/*/*/*/*.proto") // the pattern is valid
+	declaration := regexp.MustCompile(`(?m)^(?:(?:message|enum) (\w+)| +([\w.<>, ]+ = \d+);)`)
+	current := map[string]bool{}
+	for _, path := range paths {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		owner := ""
+		for _, m := range declaration.FindAllStringSubmatch(string(text), -1) {
+			owner = cmp.Or(m[1], owner)
+			current[owner+" "+m[2]+"\n"] = true
+		}
+	}
+	built, err := os.ReadFile("dist/fields.txt")
+	if err != nil || len(built) == 0 {
+		t.Fatalf("the build lists no fields: %v", err)
+	}
+	for field := range strings.Lines(string(built)) {
+		if !current[field] {
+			t.Errorf("the console was built with %q, which has changed; run `make console`", strings.TrimSpace(field))
+		}
 	}
 }
 
