@@ -499,9 +499,11 @@ func (x *Mark) GetText() string {
 // Location is the point before transaction index of segment seq. The index may equal the number
 // of transactions.
 type Location struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Seq           *uint64                `protobuf:"varint,1,opt,name=seq" json:"seq,omitempty"`
-	Index         *uint32                `protobuf:"varint,2,opt,name=index" json:"index,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Seq   *uint64                `protobuf:"varint,1,opt,name=seq" json:"seq,omitempty"`
+	Index *uint32                `protobuf:"varint,2,opt,name=index" json:"index,omitempty"`
+	// run is the archiver run that wrote the segment. It identifies a branch of the history.
+	Run           *int64 `protobuf:"varint,3,opt,name=run" json:"run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -550,6 +552,13 @@ func (x *Location) GetIndex() uint32 {
 	return 0
 }
 
+func (x *Location) GetRun() int64 {
+	if x != nil && x.Run != nil {
+		return *x.Run
+	}
+	return 0
+}
+
 // Base is the physical backup of one shard.
 type Base struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -561,14 +570,11 @@ type Base struct {
 	Stream *Stream `protobuf:"bytes,5,opt,name=stream" json:"stream,omitempty"`
 	// binlog_state is MariaDB's gtid_binlog_state from before the copy.
 	BinlogState *string `protobuf:"bytes,6,opt,name=binlog_state,json=binlogState" json:"binlog_state,omitempty"`
-	// chain is the archive chain that continues the backup. Replay starts in segment first_seq.
-	Chain    *int64  `protobuf:"varint,7,opt,name=chain" json:"chain,omitempty"`
-	FirstSeq *uint64 `protobuf:"varint,8,opt,name=first_seq,json=firstSeq" json:"first_seq,omitempty"`
-	// The backup contains nothing after end, whose segment was written by archiver run end_run.
-	// ready_at is the commit time at that point.
-	End           *Location              `protobuf:"bytes,9,opt,name=end" json:"end,omitempty"`
-	EndRun        *int64                 `protobuf:"varint,10,opt,name=end_run,json=endRun" json:"end_run,omitempty"`
-	ReadyAt       *timestamppb.Timestamp `protobuf:"bytes,11,opt,name=ready_at,json=readyAt" json:"ready_at,omitempty"`
+	// Replay starts in segment first_seq. The backup contains nothing after end, and ready_at is the
+	// commit time at that point.
+	FirstSeq      *uint64                `protobuf:"varint,7,opt,name=first_seq,json=firstSeq" json:"first_seq,omitempty"`
+	End           *Location              `protobuf:"bytes,8,opt,name=end" json:"end,omitempty"`
+	ReadyAt       *timestamppb.Timestamp `protobuf:"bytes,9,opt,name=ready_at,json=readyAt" json:"ready_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -645,13 +651,6 @@ func (x *Base) GetBinlogState() string {
 	return ""
 }
 
-func (x *Base) GetChain() int64 {
-	if x != nil && x.Chain != nil {
-		return *x.Chain
-	}
-	return 0
-}
-
 func (x *Base) GetFirstSeq() uint64 {
 	if x != nil && x.FirstSeq != nil {
 		return *x.FirstSeq
@@ -664,13 +663,6 @@ func (x *Base) GetEnd() *Location {
 		return x.End
 	}
 	return nil
-}
-
-func (x *Base) GetEndRun() int64 {
-	if x != nil && x.EndRun != nil {
-		return *x.EndRun
-	}
-	return 0
 }
 
 func (x *Base) GetReadyAt() *timestamppb.Timestamp {
@@ -894,15 +886,14 @@ func (x *Snapshot) GetPreviousUntil() *timestamppb.Timestamp {
 type Cut struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Shard *ShardRef              `protobuf:"bytes,1,opt,name=shard" json:"shard,omitempty"`
-	Chain *int64                 `protobuf:"varint,2,opt,name=chain" json:"chain,omitempty"`
-	End   *Location              `protobuf:"bytes,3,opt,name=end" json:"end,omitempty"`
+	End   *Location              `protobuf:"bytes,2,opt,name=end" json:"end,omitempty"`
 	// position is the GTID position at end.
-	Position *string `protobuf:"bytes,4,opt,name=position" json:"position,omitempty"`
+	Position *string `protobuf:"bytes,3,opt,name=position" json:"position,omitempty"`
 	// restored is false for a shard that only shares transactions with the restored ones.
-	Restored *bool `protobuf:"varint,5,opt,name=restored" json:"restored,omitempty"`
+	Restored *bool `protobuf:"varint,4,opt,name=restored" json:"restored,omitempty"`
 	// backup is the ID of the backup to start from. If it is empty, replay starts on an empty server.
-	Backup        *string `protobuf:"bytes,6,opt,name=backup" json:"backup,omitempty"`
-	Flavor        *string `protobuf:"bytes,7,opt,name=flavor" json:"flavor,omitempty"`
+	Backup        *string `protobuf:"bytes,5,opt,name=backup" json:"backup,omitempty"`
+	Flavor        *string `protobuf:"bytes,6,opt,name=flavor" json:"flavor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -942,13 +933,6 @@ func (x *Cut) GetShard() *ShardRef {
 		return x.Shard
 	}
 	return nil
-}
-
-func (x *Cut) GetChain() int64 {
-	if x != nil && x.Chain != nil {
-		return *x.Chain
-	}
-	return 0
 }
 
 func (x *Cut) GetEnd() *Location {
@@ -1457,23 +1441,21 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x06txn_id\x18\x03 \x01(\fR\x05txnId\x12\x16\n" +
 	"\x06shards\x18\x04 \x03(\tR\x06shards\x12\x19\n" +
 	"\bsaved_at\x18\x05 \x01(\x03R\asavedAt\x12\x12\n" +
-	"\x04text\x18\x06 \x01(\tR\x04text\"2\n" +
+	"\x04text\x18\x06 \x01(\tR\x04text\"D\n" +
 	"\bLocation\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\rR\x05index\"\x98\x03\n" +
+	"\x05index\x18\x02 \x01(\rR\x05index\x12\x10\n" +
+	"\x03run\x18\x03 \x01(\x03R\x03run\"\xe9\x02\n" +
 	"\x04Base\x121\n" +
 	"\x05shard\x18\x01 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x05shard\x12\x16\n" +
 	"\x06tablet\x18\x02 \x01(\tR\x06tablet\x12\x16\n" +
 	"\x06flavor\x18\x03 \x01(\tR\x06flavor\x12%\n" +
 	"\x0eserver_version\x18\x04 \x01(\tR\rserverVersion\x121\n" +
 	"\x06stream\x18\x05 \x01(\v2\x19.pelorus.backup.v1.StreamR\x06stream\x12!\n" +
-	"\fbinlog_state\x18\x06 \x01(\tR\vbinlogState\x12\x14\n" +
-	"\x05chain\x18\a \x01(\x03R\x05chain\x12\x1b\n" +
-	"\tfirst_seq\x18\b \x01(\x04R\bfirstSeq\x12-\n" +
-	"\x03end\x18\t \x01(\v2\x1b.pelorus.backup.v1.LocationR\x03end\x12\x17\n" +
-	"\aend_run\x18\n" +
-	" \x01(\x03R\x06endRun\x125\n" +
-	"\bready_at\x18\v \x01(\v2\x1a.google.protobuf.TimestampR\areadyAt\"\xdd\x01\n" +
+	"\fbinlog_state\x18\x06 \x01(\tR\vbinlogState\x12\x1b\n" +
+	"\tfirst_seq\x18\a \x01(\x04R\bfirstSeq\x12-\n" +
+	"\x03end\x18\b \x01(\v2\x1b.pelorus.backup.v1.LocationR\x03end\x125\n" +
+	"\bready_at\x18\t \x01(\v2\x1a.google.protobuf.TimestampR\areadyAt\"\xdd\x01\n" +
 	"\bManifest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1a\n" +
 	"\bkeyspace\x18\x02 \x01(\tR\bkeyspace\x129\n" +
@@ -1490,15 +1472,14 @@ const file_pelorus_backup_v1_backup_proto_rawDesc = "" +
 	"\x04rows\x18\x05 \x01(\x04R\x04rows\"g\n" +
 	"\bSnapshot\x12\x18\n" +
 	"\aarchive\x18\x01 \x01(\fR\aarchive\x12A\n" +
-	"\x0eprevious_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\rpreviousUntil\"\xe5\x01\n" +
+	"\x0eprevious_until\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\rpreviousUntil\"\xcf\x01\n" +
 	"\x03Cut\x121\n" +
-	"\x05shard\x18\x01 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x05shard\x12\x14\n" +
-	"\x05chain\x18\x02 \x01(\x03R\x05chain\x12-\n" +
-	"\x03end\x18\x03 \x01(\v2\x1b.pelorus.backup.v1.LocationR\x03end\x12\x1a\n" +
-	"\bposition\x18\x04 \x01(\tR\bposition\x12\x1a\n" +
-	"\brestored\x18\x05 \x01(\bR\brestored\x12\x16\n" +
-	"\x06backup\x18\x06 \x01(\tR\x06backup\x12\x16\n" +
-	"\x06flavor\x18\a \x01(\tR\x06flavor\"\xe4\x01\n" +
+	"\x05shard\x18\x01 \x01(\v2\x1b.pelorus.backup.v1.ShardRefR\x05shard\x12-\n" +
+	"\x03end\x18\x02 \x01(\v2\x1b.pelorus.backup.v1.LocationR\x03end\x12\x1a\n" +
+	"\bposition\x18\x03 \x01(\tR\bposition\x12\x1a\n" +
+	"\brestored\x18\x04 \x01(\bR\brestored\x12\x16\n" +
+	"\x06backup\x18\x05 \x01(\tR\x06backup\x12\x16\n" +
+	"\x06flavor\x18\x06 \x01(\tR\x06flavor\"\xe4\x01\n" +
 	"\x04Plan\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x122\n" +
 	"\x06target\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x06target\x120\n" +
