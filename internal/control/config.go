@@ -30,7 +30,7 @@ import (
 
 // Config configures a control node. Start from DefaultConfig.
 type Config struct {
-	// Listen is the HOST:PORT that serves gRPC, Connect, JSON, the web page, /healthz and /metrics.
+	// Listen is the HOST:PORT that serves gRPC, Connect, JSON, the console, /healthz and /metrics.
 	Listen string
 	// Etcd lists the etcd endpoints. Prefix is the cluster's key prefix; empty selects the default.
 	Etcd   []string
@@ -157,6 +157,7 @@ func Run(ctx context.Context, cfg Config, log *slog.Logger) error {
 		Streams: creds.Stream, DBA: creds.DBA, Guard: guard, Rebuilder: rebuilder, Backups: o.backups,
 	})
 	wg.Go(func() { o.run(ctx) }) // after New, which completes the backup workflows
+	wg.Go(func() { srv.sampleLag(ctx) })
 	log.InfoContext(ctx, "control ready", "listen", ln.Addr().String(), "name", name)
 	if err := security.Node.Serve(ctx, ln, srv.Handler(), stopTimeout); err != nil {
 		return fmt.Errorf("control: serve on %s: %w", cfg.Listen, err)

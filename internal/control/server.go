@@ -11,6 +11,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
 	"github.com/pelorusdb/pelorus/internal/control/backups"
+	"github.com/pelorusdb/pelorus/internal/control/laghistory"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/insight"
 	"github.com/pelorusdb/pelorus/internal/obs"
@@ -77,6 +78,8 @@ type Server struct {
 	Parts
 	registry *prometheus.Registry
 	calls    *prometheus.HistogramVec
+	lags     laghistory.History
+	sizes    sizeCache
 }
 
 // New creates a Server.
@@ -110,7 +113,7 @@ func (s *Server) initShard(ctx context.Context, keyspace, shard, primary string)
 	return err
 }
 
-// Handler serves the API, the web page, /healthz and /metrics.
+// Handler serves the API, the web console, /healthz and /metrics.
 func (s *Server) Handler() http.Handler {
 	mux := obs.NewMux(s.registry, s.ready)
 	opts := []connect.HandlerOption{
@@ -138,7 +141,8 @@ func (s *Server) Handler() http.Handler {
 		mount(controlv1connect.NewTopologyServiceHandler(topologyService{s},
 			connect.WithHandlerOptions(opts...), connect.WithReadMaxBytes(archive.MaxBytes)))
 	}
-	mount("GET /{$}", web.Page(s.pageData))
+	mount(controlv1connect.NewConsoleServiceHandler(consoleService{s}, opts...))
+	web.Register(mux)
 	mount("GET /audit", http.HandlerFunc(s.listAudit))
 	mount("GET /security", s.Security.Node.ReportHandler())
 	return access.NewGuard(s.Security.Node, access.ControlRules(), s.Security.Tokens, s.Security.Audit).Wrap(mux)
@@ -210,7 +214,7 @@ func (s *Server) interceptor() connect.UnaryInterceptorFunc {
 func readsOnlyTopology(procedure string) bool {
 	switch procedure[strings.LastIndexByte(procedure, '/')+1:] {
 	case "GetStatus", "GetVersion", "GetRoutingRules", "ListKeyspaces", "GetKeyspace", "GetVSchema", "ListShards",
-		"GetShard", "ListTablets", "GetTablet",
+		"GetShard", "ListTablets", "GetTablet", "GetSession", "GetClusterMap", "GetLagHistory",
 		"ListUsers", "ListWorkflows", "ListFindings", "GetPolicy", "ListRecoveries", "GetRecovery":
 		return true
 	}
