@@ -1,6 +1,7 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	topov1 "github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/move"
+	"github.com/pelorusdb/pelorus/internal/sql/constraint"
 	"github.com/pelorusdb/pelorus/internal/sql/parse"
 
 	"connectrpc.com/connect"
@@ -126,6 +128,9 @@ func (s keyspaceService) ApplySchema(
 	vschemas, err := CompileVSchemas(ctx, s.Topo)
 	if err == nil && len(m.GetShards()) == 0 {
 		err = s.checkDDL(ctx, vschemas, m.GetKeyspace(), statements)
+	}
+	for _, text := range statements { // MySQL would refuse the same statements
+		err = cmp.Or(err, constraint.CheckReplicable([]byte(text), parse.Mode{MariaDB: true}))
 	}
 	if err != nil {
 		return nil, err

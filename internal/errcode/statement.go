@@ -16,6 +16,7 @@ const (
 	DatabaseManaged    Code = 1019 // verb, name, command
 	AccountManaged     Code = 1020 // statement
 	PartialDDL         Code = 1021 // shards, failed shards, next step
+	UnsafeDefault      Code = 1022
 )
 
 func statementErrors() []Info {
@@ -91,5 +92,11 @@ func statementErrors() []Info {
 				"the others.",
 			Hint: "Fix the cause on the failed shards, then follow the instructions in the message. Until then, the " +
 				"schema differs between shards."},
+		{Code: UnsafeDefault, Errno: 1235, State: "42000", RPC: InvalidArgument,
+			Text: "cannot add a column whose default differs between servers; add it without the default, " +
+				"then use ALTER COLUMN ... SET DEFAULT and UPDATE",
+			Cause: "ALTER TABLE is logged as a statement. With a default such as UUID(), replicas and restores " +
+				"would compute other values for the existing rows.",
+			Hint: "Add the column without a default, set the default, and fill the existing rows with UPDATE."},
 	}
 }

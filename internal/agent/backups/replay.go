@@ -153,7 +153,9 @@ func (s *scratchServer) apply(ctx context.Context, f relayFile) error {
 			return err
 		}
 		if st := s.flavor.ParseReplicaStatus(res.Map(0)); st.Applier != nil && *st.Applier == "No" {
-			return fmt.Errorf("the applier stopped: %s", s.applierError(st))
+			at, _ := s.applied(ctx) // only for the message
+			return fmt.Errorf("the applier stopped after position %s: %s; restore to an earlier time or from a "+
+				"later backup, and take a new backup", at, s.applierError(st))
 		}
 		if res, err = s.db.Query(ctx, busyAppliers); err != nil {
 			return err

@@ -13,9 +13,20 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/vschema"
 )
 
-// admitDDL refuses DDL that would break a constraint or hide rows, and notes the counters that it
-// resets. A session that targets one shard is not checked.
+// admitDDL refuses DDL that would break a constraint, hide rows or make replicas diverge.
 func (s *Session) admitDDL(snap *discovery.Snapshot, p *plan.Plan, stmt parse.Statement, sql []byte) error {
+	if err := s.checkConstraints(snap, p, stmt, sql); err != nil {
+		return err
+	}
+	if x, ok := stmt.(*parse.DDLStmt); ok && x.Verb == "ALTER" && x.Object == "TABLE" {
+		return constraint.CheckReplicable(sql, s.back.Mode)
+	}
+	return nil
+}
+
+// checkConstraints refuses DDL that would break a constraint or hide rows, and notes the counters
+// that it resets. A session that targets one shard is not checked.
+func (s *Session) checkConstraints(snap *discovery.Snapshot, p *plan.Plan, stmt parse.Statement, sql []byte) error {
 	x, ok := stmt.(*parse.DDLStmt)
 	if !ok || s.shared.Schemas == nil || s.back.Route.Scope.Shard != "" || s.authorize(p) != nil {
 		return nil

@@ -80,6 +80,8 @@ func TestDamage(t *testing.T) {
 		newer := s.backUp("shop").GetManifest().GetId()
 		s.insert(4, "'last'")
 
+		s.fails("sql --keyspace shop -e ALTER/**/TABLE/**/item/**/ADD/**/u/**/CHAR(36)/**/DEFAULT(UUID())",
+			map[string]string{servers.MariaDB: "PLR1022", servers.MySQL: "unsafe"}[flavor])
 		s.sub("corrupt backup", func(s shop) {
 			chunk := files(s.t, s.store, newer+"/")[0]
 			data, err := os.ReadFile(chunk)
