@@ -120,6 +120,23 @@ const scenarios = {
     await page.getByText("Only an admin can see the audit log").waitFor(); // the address was kept
   },
 
+  async backups() {
+    const finished = () => page.locator(".title").getByText("done").waitFor();
+    await section("Backups");
+    await page.getByText("No backups yet").waitFor();
+    await plan("Back up now", "zone1-101");
+    await confirm("Start backup");
+    await finished();
+    await visit("/backups");
+    await page.getByText("not verified").waitFor();
+    await plan("Verify", "zone1-101");
+    await confirm("Verify");
+    await finished();
+    await visit("/backups");
+    await page.getByText("passed", { exact: true }).waitFor();
+    await screenshot("verified");
+  },
+
   async failover() {
     // Observe mode holds the recovery back until the outage has been seen.
     await heading("Everything is healthy");

@@ -36,7 +36,7 @@ func TestConsole(t *testing.T) {
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			c := startShop(t, flavor)
-			link := regexp.MustCompile(`http://\S+#token=\S+`).FindString(c.Pelorus("up", "--detach", "--dir", c.Dir))
+			link := signInLink(c)
 			run := func(scenario, link string) {
 				t.Run(scenario, func(t *testing.T) { runScenario(t, scenario, link, fixture{c.For(t), t}.answer) })
 			}
@@ -52,6 +52,18 @@ func TestConsole(t *testing.T) {
 			run("completeReshard", link)
 		})
 	}
+}
+
+func TestBackups(t *testing.T) {
+	testenv.Require(t, testenv.Full)
+	c := cluster.Start(t, cluster.Options{Flavor: servers.MariaDB, Args: []string{
+		"--shards=-", "--replicas=0", "--backup-url=file://" + servers.TempDir(t),
+	}})
+	runScenario(t, "backups", signInLink(c), fixture{c, t}.answer)
+}
+
+func signInLink(c *cluster.Cluster) string {
+	return regexp.MustCompile(`http://\S+#token=\S+`).FindString(c.Pelorus("up", "--detach", "--dir", c.Dir))
 }
 
 // startShop starts one shard with two replicas and 200 customers.
