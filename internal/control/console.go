@@ -67,11 +67,20 @@ func summarizeShard(s *controlv1.ShardStatus) *controlv1.ShardSummary {
 		out.Serving, out.Term, out.Primary = rec.Serving, rec.Term, rec.Primary
 	}
 	aliases := map[string]string{}
+	var waits *bool // whether the primary waits for ACKs
 	for _, t := range s.GetTablets() {
 		aliases[serverAddr(t.GetTablet())] = t.GetTablet().GetAlias()
+		if semiSync := t.GetStatus().GetSemiSync(); t.GetTablet().GetAlias() == out.GetPrimary() && !t.GetStale() &&
+			semiSync != nil {
+			waits = semiSync.SourceEnabled
+		}
 	}
 	for _, t := range s.GetTablets() {
-		out.Tablets = append(out.Tablets, summarizeTablet(t, out.GetPrimary(), aliases))
+		summary := summarizeTablet(t, out.GetPrimary(), aliases)
+		if summary.GetAcknowledges() {
+			summary.Acknowledges = waits
+		}
+		out.Tablets = append(out.Tablets, summary)
 	}
 	return out
 }

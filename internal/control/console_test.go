@@ -11,6 +11,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/api/controlv1"
 	"github.com/pelorusdb/pelorus/internal/api/controlv1/controlv1connect"
+	"github.com/pelorusdb/pelorus/internal/api/topov1"
 	"github.com/pelorusdb/pelorus/internal/workflow/run"
 )
 
@@ -33,6 +34,17 @@ func TestClusterMap(t *testing.T) {
 	session := call(t, console.GetSession, &controlv1.GetSessionRequest{})
 	if session.Role != nil || !slices.Contains(session.GetAllowed(), controlv1connect.UserServiceSetUserProcedure) {
 		t.Errorf("without authentication, the session is %v", session)
+	}
+}
+
+func TestRuleThatMatchesNothing(t *testing.T) {
+	a := newAPI(t, "")
+	queries := controlv1connect.NewQueryServiceClient(a.http, a.url)
+	got := strings.Join(call(t, queries.SetQueryRule, &controlv1.SetQueryRuleRequest{Rule: &topov1.QueryRule{
+		Name: new("r"), User: new("ann@%"), Keyspace: new("nope"), Block: new(true),
+	}}).GetWarnings(), "\n")
+	if !strings.Contains(got, `user "ann@%"`) || !strings.Contains(got, `keyspace "nope"`) {
+		t.Errorf("warnings: %s", got)
 	}
 }
 

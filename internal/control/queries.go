@@ -2,6 +2,8 @@ package control
 
 import (
 	"context"
+	"fmt"
+	"slices"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -82,7 +84,27 @@ func (s queryService) SetQueryRule(
 		return nil, err
 	}
 	warnings, err := s.changeRules(ctx, func(ctx context.Context) error { return s.Topo.SetQueryRule(ctx, rule) })
+	warnings = append(warnings, s.unknownNames(ctx, rule)...)
 	return respond(&controlv1.SetQueryRuleResponse{Rule: rule, Warnings: warnings}, err)
+}
+
+// unknownNames returns a warning for each condition of a rule that names nothing.
+func (s queryService) unknownNames(ctx context.Context, rule *topov1.QueryRule) (warnings []string) {
+	ctx, cancel := context.WithTimeout(ctx, topoTimeout)
+	defer cancel()
+	if name := rule.GetUser(); name != "" {
+		if all, err := s.Topo.Users(ctx); err == nil &&
+			!slices.ContainsFunc(all, func(u *topov1.User) bool { return u.GetName() == name }) {
+			warnings = append(warnings, fmt.Sprintf("the rule matches nothing until user %q exists; "+
+				"give the name without a host", name))
+		}
+	}
+	if name := rule.GetKeyspace(); name != "" {
+		if all, err := s.Topo.Keyspaces(ctx); err == nil && !slices.Contains(all, name) {
+			warnings = append(warnings, fmt.Sprintf("the rule matches nothing until keyspace %q exists", name))
+		}
+	}
+	return warnings
 }
 
 // DeleteQueryRule implements the API.

@@ -50,6 +50,9 @@ export function dateTime(s: number) {
   return `${d.getFullYear()}-${pad(d.getMonth() + 1)}-${pad(d.getDate())} ${clock(s)}`;
 }
 
+/** Formats Unix seconds in UTC as RFC 3339, which the CLI accepts. It rounds down. */
+export const utc = (s: number) => new Date(s * 1000).toISOString().replace(/\.\d+Z$/, "Z");
+
 export function ago(s: number) {
   const age = Math.round(Date.now() / 1000 - s);
   return Math.abs(age) < 2 ? "just now" : age > 0 ? `${span(age)} ago` : `in ${span(-age)}`;

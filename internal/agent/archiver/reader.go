@@ -305,8 +305,10 @@ func (r *namedRow) micros(column string) int64 {
 }
 
 func (r *namedRow) redoMark(kind backupv1.MarkKind) *backupv1.Mark {
-	return &backupv1.Mark{
-		Kind: &kind, TxnId: []byte(r.text("txn_id")), Shards: []string{r.text("coordinator")},
-		SavedAt: new(r.micros("created_at")),
+	m := &backupv1.Mark{Kind: &kind, TxnId: []byte(r.text("txn_id")), SavedAt: new(r.micros("created_at"))}
+	// A record that a restore has left is its own coordinator, and has no decision in this log.
+	if coordinator := r.text("coordinator"); coordinator != r.text("participant") {
+		m.Shards = []string{coordinator}
 	}
+	return m
 }

@@ -406,7 +406,7 @@ type TabletSummary struct {
 	Source *string `protobuf:"bytes,5,opt,name=source" json:"source,omitempty"`
 	// replicating is true if both the receiver and the applier run.
 	Replicating *bool `protobuf:"varint,6,opt,name=replicating" json:"replicating,omitempty"`
-	// acknowledges is true if the server sends semi-sync ACKs.
+	// acknowledges is true if the server sends semi-sync ACKs and its primary waits for them.
 	Acknowledges *bool `protobuf:"varint,7,opt,name=acknowledges" json:"acknowledges,omitempty"`
 	// lag is absent for a primary, and if unknown.
 	Lag           *durationpb.Duration `protobuf:"bytes,8,opt,name=lag" json:"lag,omitempty"`

@@ -172,7 +172,10 @@ func TestUnfinishedTransactions(t *testing.T) {
 		steps.truncate(t)
 		// The copy has no backup of its own.
 		f.fails("up --detach --dir "+t.TempDir()+"/new --restore-from file://"+dir, "undecided", "--keyspaces")
-		r, _ := restoreCluster(t, flavor, "file://"+dir, "--keyspaces", bank.Keyspace)
+		r, _ := restoreCluster(t, flavor, "file://"+dir, "--keyspaces", bank.Keyspace, "--backup-url", "file://"+dir)
+		// The commit by the restore must not hold back the cuts of the new archive.
+		r.awaitRestorable(bank.Keyspace)
+		r.run("backup restore bank --into again --dry-run")
 		r.expect(bank.Keyspace, "SELECT CONCAT(COUNT(*), ' ', (SELECT MAX(balance) FROM account)) FROM log", "2 1005")
 		for _, shard := range bank.Shards() {
 			if out := r.run("transaction list bank/" + shard); strings.Count(out, "\n") != 1 {

@@ -3,7 +3,7 @@ import type { Workflow } from "@api/workflow/v1/workflow_pb";
 import { Archive, Plus } from "lucide-react";
 import { useRead } from "../api";
 import { useClusterMap } from "../cluster";
-import { bytes, dateTime, duration, highest, plural, seconds, span } from "../format";
+import { bytes, duration, highest, plural, seconds, span, utc } from "../format";
 import { go, href } from "../route";
 import { Action, Confirm, dryRun } from "../ui/Action";
 import { Card, Empty, Loaded, Notice, Page, show, Stat, Table, Tag, usePaged, When } from "../ui/basics";
@@ -89,16 +89,20 @@ function Keyspace({ state }: { state: KeyspaceBackups }) {
       ))}
       {more}
       <div className="stats small-values">
-        <Stat label="Restorable from">{restorable.length ? show(seconds(restorable[0].from), dateTime) : "–"}</Stat>
-        <Stat label="Restorable to">{restorable.length ? show(seconds(restorable.at(-1)!.to), dateTime) : "–"}</Stat>
+        <Stat label="Restorable from">
+          {restorable.length ? show(seconds(restorable[0].from), (s) => utc(Math.ceil(s))) : "–"}
+        </Stat>
+        <Stat label="Restorable to">{restorable.length ? show(seconds(restorable.at(-1)!.to), utc) : "–"}</Stat>
         <Stat label="Archive lag">
           {lags.length ? show(lags.includes(undefined) ? undefined : highest(lags), span) : "–"}
         </Stat>
         <Stat
-          label="Schedule"
+          label="Schedule (UTC)"
           note={
             schedule &&
-            [schedule.keep && `keep ${schedule.keep}`, duration(schedule.keepFor)].filter(Boolean).join(", ")
+            [schedule.keep && `keep ${schedule.keep}`, schedule.keepFor && `keep for ${duration(schedule.keepFor)}`]
+              .filter(Boolean)
+              .join(", ")
           }
         >
           {schedule?.when ?? "none"}
@@ -112,7 +116,7 @@ function Keyspace({ state }: { state: KeyspaceBackups }) {
         empty={<Empty icon={Archive} title="No backups yet" />}
         columns={[
           { title: "Backup", cell: (b) => <b>{b.manifest?.id}</b> },
-          { title: "Finished", cell: (b) => show(seconds(b.manifest?.finishedAt), dateTime) },
+          { title: "Finished", cell: (b) => show(seconds(b.manifest?.finishedAt), utc) },
           { title: "Verification", kind: "wide", cell: (b) => <Verification backup={b} /> },
           { title: "Shards", kind: "number", cell: (b) => b.manifest?.bases.length },
           { title: "Size", kind: "number", cell: (b) => bytes(b.bytes) },
@@ -140,7 +144,7 @@ function Keyspace({ state }: { state: KeyspaceBackups }) {
 /** Draws the restorable periods and the backups on a time axis that ends now. */
 function Restorable({ state: { keyspace, restorable, backups } }: { state: KeyspaceBackups }) {
   const ranges = restorable.map((r) => [seconds(r.from) ?? 0, seconds(r.to) ?? 0]);
-  const marks = backups.flatMap((b) => seconds(b.manifest?.finishedAt) ?? []);
+  const marks = backups.filter((b) => !b.verification?.damaged).flatMap((b) => seconds(b.manifest?.finishedAt) ?? []);
   const start = Math.min(ranges[0][0], ...marks);
   const end = Math.max(Date.now() / 1000, ranges.at(-1)![1]);
   const percent = (length: number) => `${(100 * length) / (end - start)}%`;
@@ -150,12 +154,12 @@ function Restorable({ state: { keyspace, restorable, backups } }: { state: Keysp
         {ranges.map(([from, to]) => (
           <span
             key={from}
-            title={`${dateTime(from)} to ${dateTime(to)}`}
+            title={`${utc(from)} to ${utc(to)}`}
             style={{ left: percent(from - start), width: percent(to - from) }}
           />
         ))}
         {marks.map((at) => (
-          <i key={at} title={`Backup of ${dateTime(at)}`} style={{ left: percent(at - start) }} />
+          <i key={at} title={`Backup of ${utc(at)}`} style={{ left: percent(at - start) }} />
         ))}
       </div>
       <figcaption className="dim small">

@@ -43,7 +43,7 @@ function Node({ tablet }: { tablet: TabletSummary }) {
       {state && <span className="state">{state}</span>}
       {tablet.lag && <span className="dim">lag {duration(tablet.lag)}</span>}
       {!primary && tablet.acknowledges && (
-        <span className="ack" title="Sends semi-sync ACKs">
+        <span className="ack" title="Sends semi-sync ACKs, and the primary waits for them">
           ACK
         </span>
       )}
