@@ -161,22 +161,23 @@ func TestUnfinishedTransactions(t *testing.T) {
 	eachFlavor(t, func(t *testing.T, flavor string) {
 		dir := servers.TempDir(t)
 		f := on(t, bank.StartCluster(t, bank.Options{Flavor: flavor, Args: []string{"--backup-url", "file://" + dir}}))
+		f.awaitRestorable(bank.Keyspace) // so that the vschema is archived
 		must(t, bank.Transfer(t.Context(), f.DB(bank.Keyspace), "one", 1, 4, 5)) // accounts on different shards
 		f.awaitRestorable(bank.Keyspace)
 		steps := lastCommit(t, dir)
-		f.restore(bank.Keyspace, "undecided", "--before", steps.participant)
-		f.expect("undecided", "SELECT CONCAT(COUNT(*), ' ', (SELECT MAX(balance) FROM account)) FROM log", "0 1000")
+		f.destroy()
+		const state = "SELECT CONCAT(COUNT(*), ' ', (SELECT MAX(balance) FROM account)) FROM log"
+		undecided, _ := restoreCluster(t, flavor, "file://"+dir, "--before", steps.participant)
+		undecided.expect(bank.Keyspace, state, "0 1000")
+		undecided.Down()
 
 		// The disaster strikes before the participant's commit is archived.
-		f.destroy()
 		steps.truncate(t)
-		// The copy has no backup of its own.
-		f.fails("up --detach --dir "+t.TempDir()+"/new --restore-from file://"+dir, "undecided", "--keyspaces")
-		r, _ := restoreCluster(t, flavor, "file://"+dir, "--keyspaces", bank.Keyspace, "--backup-url", "file://"+dir)
+		r, _ := restoreCluster(t, flavor, "file://"+dir, "--backup-url", "file://"+dir)
 		// The commit by the restore must not hold back the cuts of the new archive.
 		r.awaitRestorable(bank.Keyspace)
 		r.run("backup restore bank --into again --dry-run")
-		r.expect(bank.Keyspace, "SELECT CONCAT(COUNT(*), ' ', (SELECT MAX(balance) FROM account)) FROM log", "2 1005")
+		r.expect(bank.Keyspace, state, "2 1005")
 		for _, shard := range bank.Shards() {
 			if out := r.run("transaction list bank/" + shard); strings.Count(out, "\n") != 1 {
 				t.Errorf("unresolved transactions:\n%s", out)
