@@ -89,6 +89,8 @@ func TestEveryFieldIsAFact(t *testing.T) {
 			// Closed and streams are used only by migrations.
 		case slices.Contains([]string{"60", "61", "80", "81", "82"}, p.String()):
 			// Account and setup problems are only shown to operators.
+		case strings.HasPrefix(p.String(), "100"):
+			// No recovery depends on the binlog archive.
 		case lost == 0:
 			t.Errorf("field %s maps to no fact", p)
 		case lost == 1:

@@ -294,6 +294,7 @@ func TestLossyFailover(t *testing.T) {
 		s.backUp("shop")
 		s.run("tablet stop zone1-102")
 		s.insert(2, "'lost'")
+		s.awaitRestorable("shop") // commit times are estimated, so leave a margin
 		beforeFailover := s.awaitRestorable("shop")
 		s.Kill("tablet-zone1-101")
 		s.Kill("mysqld-zone1-101")

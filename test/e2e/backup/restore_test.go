@@ -161,7 +161,7 @@ func TestUnfinishedTransactions(t *testing.T) {
 	eachFlavor(t, func(t *testing.T, flavor string) {
 		dir := servers.TempDir(t)
 		f := on(t, bank.StartCluster(t, bank.Options{Flavor: flavor, Args: []string{"--backup-url", "file://" + dir}}))
-		f.awaitRestorable(bank.Keyspace) // so that the vschema is archived
+		f.awaitRestorable(bank.Keyspace)                                         // so that the vschema is archived
 		must(t, bank.Transfer(t.Context(), f.DB(bank.Keyspace), "one", 1, 4, 5)) // accounts on different shards
 		f.awaitRestorable(bank.Keyspace)
 		steps := lastCommit(t, dir)
