@@ -22,6 +22,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/pelorusdb/pelorus/internal/api/changev1"
+	"github.com/pelorusdb/pelorus/internal/api/gatewayv1"
 	"github.com/pelorusdb/pelorus/internal/security/access"
 	"github.com/pelorusdb/pelorus/internal/security/certs"
 	"github.com/pelorusdb/pelorus/internal/security/certs/certstest"
@@ -90,12 +91,15 @@ func (fx *fixture) withCert(cert, key string) *transport.Node {
 
 // procedures returns the path of every RPC in the linked descriptors, by the role that serves it.
 func procedures() map[certs.Role][]string {
-	_ = changev1.File_pelorus_change_v1_change_proto // the harness links the other descriptors
+	// The harness links the other descriptors.
+	_, _ = changev1.File_pelorus_change_v1_change_proto, gatewayv1.File_pelorus_gateway_v1_gateway_proto
 	all := map[certs.Role][]string{}
 	protoregistry.GlobalFiles.RangeFiles(func(f protoreflect.FileDescriptor) bool {
 		role := certs.Topo
 		if f.Package() == "pelorus.control.v1" {
 			role = certs.Control
+		} else if f.Package() == "pelorus.gateway.v1" {
+			role = certs.Gateway
 		} else if strings.HasPrefix(string(f.Package()), "pelorus.") {
 			role = certs.Tablet
 		}
@@ -135,7 +139,7 @@ func rules() map[certs.Role]access.Rules {
 func TestRulesMatchDescriptors(t *testing.T) {
 	all := procedures()
 	if declared, linked := len(scan(t, "proto", ".proto", `(?m)^\s*rpc (\w+)`)),
-		len(all[certs.Control])+len(all[certs.Tablet]); declared != linked {
+		len(all[certs.Control])+len(all[certs.Tablet])+len(all[certs.Gateway]); declared != linked {
 		t.Errorf("the proto files declare %d RPCs, but %d are linked; import the new package", declared, linked)
 	}
 	for role, rules := range rules() {
@@ -145,7 +149,8 @@ func TestRulesMatchDescriptors(t *testing.T) {
 			}
 		}
 		for path := range rules {
-			if strings.Contains(path, ".") && !slices.Contains(all[role], path) {
+			if strings.Contains(path, ".") && !strings.HasPrefix(path, "/console/") &&
+				!slices.Contains(all[role], path) {
 				t.Errorf("the rule for %s matches no RPC", path)
 			}
 		}
@@ -180,7 +185,7 @@ func (fx *fixture) checkRoutes() {
 		"foreign CA": {caller{node: fx.withCert(foreign.Cert(certs.Admin), foreign.Key(certs.Admin))},
 			public},
 		"topo":    {caller{node: fx.Node(certs.Topo)}, public},
-		"gateway": {caller{node: fx.Node(certs.Gateway)}, kv},
+		"gateway": {caller{node: fx.Node(certs.Gateway)}, kv + `|^/pelorus.gateway.v1.InsightService/`},
 		"agent": {caller{node: fx.Node(certs.Tablet)},
 			kv + `|TabletService/(GetFullStatus|WatchStatus|ConfirmLeadership|SendData)$`},
 		"viewer":                 {caller{fx.withCert("", ""), fx.Access().ViewerToken}, viewer},

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"regexp"
 	"strings"
@@ -159,7 +160,7 @@ func (fx *fixture) waitDown(pattern string) {
 		{fx.Pelorus("shard", "list"), "app/- is down"},
 		{fx.Pelorus("shard", "show", "app/-"), "app/- is down"},
 		{fx.Pelorus("status", "--json"), `"advice"`},
-		{fx.get("/"), `app/- <span class="down">`},
+		{fx.get("/pelorus.control.v1.ConsoleService/GetClusterMap"), "HEALTH_DOWN"},
 		{fx.get("/metrics"), `pelorus_control_shard_down{keyspace="app",shard="-"} 1`},
 	} {
 		if !strings.Contains(r.got, r.want) {
@@ -168,8 +169,16 @@ func (fx *fixture) waitDown(pattern string) {
 	}
 }
 
+// get returns a page of the control node, or the result of an RPC without arguments.
 func (fx *fixture) get(path string) string {
-	res, err := fx.HTTP(certs.Control).Get("http://" + fx.Control + path)
+	client, url := fx.HTTP(certs.Control), "http://"+fx.Control+path
+	request := client.Get
+	if strings.HasPrefix(path, "/pelorus.") {
+		request = func(url string) (*http.Response, error) {
+			return client.Post(url, "application/json", strings.NewReader("{}"))
+		}
+	}
+	res, err := request(url)
 	if err != nil {
 		fx.t.Fatal(err)
 	}
