@@ -93,7 +93,7 @@ func (f fixture) write(db *sql.DB, round int) {
 		group.Go(func() {
 			for i := range writesInTurn {
 				id := 10 + (round*writers+writer)*writesInTurn + i
-				if _, err := db.Exec(fmt.Sprintf("INSERT INTO item VALUES (%d, REPEAT(MD5(%d), 4))", id,
+				if _, err := db.Exec(fmt.Sprintf("INSERT INTO item VALUES (%d, SHA2(%d, 512))", id,
 					id)); err != nil {
 					f.t.Error(err)
 					return
