@@ -13,6 +13,8 @@ const (
 	TxnStateChange      Code = 1213
 	NotReplayable       Code = 1215 // shard, reason
 	SessionLost         Code = 1216
+	Deadlock            Code = 1230
+	NoSnapshot          Code = 1231 // reason
 )
 
 func txnErrors() []Info {
@@ -26,7 +28,8 @@ func txnErrors() []Info {
 		{Code: OutcomeUnknown, Errno: 1180, State: "HY000", RPC: Unknown,
 			Text: "the outcome of the COMMIT is not known: %s", Args: []string{"detail"}, Closes: true,
 			Cause: "The gateway lost its connection to a server after sending COMMIT, or the server reported a " +
-				"shutdown or a killed statement. The transaction may or may not have committed.",
+				"shutdown or a killed statement. The transaction may or may not have committed. If the message " +
+				"says that it is committed, one of its shards was unavailable for 30 seconds afterward.",
 			Hint: "Reconnect and check whether the transaction's changes are present before retrying. An atomic " +
 				"transaction is committed or rolled back on all shards within seconds."},
 		// Errno 2013 would fit best, but MariaDB's client library treats a server error in the
@@ -78,5 +81,15 @@ func txnErrors() []Info {
 				"primary. Other sessions may have acquired the locks since. The statement that received this error " +
 				"did not run.",
 			Hint: "Reconnect, then reacquire the locks or recreate the temporary tables before continuing."},
+		{Code: Deadlock, Errno: 1213, State: "40001", RPC: Aborted, Retry: true,
+			Text: "Deadlock found when trying to get lock across shards; try restarting transaction",
+			Cause: "Transactions waited for each other's row locks on different shards. The gateway rolled back " +
+				"the youngest one on all shards.",
+			Hint: "Retry the whole transaction. Lock rows in a consistent order to avoid deadlocks."},
+		{Code: NoSnapshot, Errno: 1105, State: "HY000", RPC: Unavailable, Retry: true,
+			Text: "no consistent snapshot across shards: %s", Args: []string{"reason"},
+			Cause: "When the transaction started WITH CONSISTENT SNAPSHOT, a shard was unavailable or had not " +
+				"finished a committed cross-shard transaction.",
+			Hint: "Start the transaction again. If the error persists, see `pelorus transaction list`."},
 	}
 }

@@ -27,6 +27,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/backend"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
 	"github.com/pelorusdb/pelorus/internal/gateway/clients"
+	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/digests"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
@@ -184,6 +185,7 @@ func (g *gateway) run(ctx context.Context) error {
 	wg.Go(func() { g.watchRules(workCtx) })
 	wg.Go(func() { g.digests.Run(workCtx) })
 	wg.Go(func() { g.shared.Clients.Run(workCtx) })
+	wg.Go(func() { g.shared.Backend.Deadlocks.Run(workCtx) })
 	wg.Go(func() { g.evictionLoop(workCtx) })
 	wg.Go(func() { g.checkLogins(workCtx) })
 	g.joinBus(workCtx, &wg, lis.Addr())
@@ -244,6 +246,18 @@ func (g *gateway) newPool(addr, socket, db string) *pool.Pool {
 	})
 }
 
+// dialPrimary opens an unpooled connection to the primary at addr.
+func (g *gateway) dialPrimary(ctx context.Context, addr string) (*client.Conn, error) {
+	for _, ks := range g.targets.Current().Keyspaces {
+		for _, sh := range ks.Shards {
+			if sh.Primary != nil && sh.Primary.Pool.Addr() == addr {
+				return sh.Primary.Pool.DialUnpooled(ctx, "SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+			}
+		}
+	}
+	return nil, fmt.Errorf("the server at %s is not a serving primary", addr)
+}
+
 // reapInterval returns how often to scan the pools so that idle connections are closed soon after
 // the idle timeout.
 func reapInterval(idle time.Duration) time.Duration {
@@ -293,7 +307,8 @@ func (g *gateway) initShared(ctx context.Context) error {
 	reg, plans := clients.New(), plancache.New()
 	g.shared = &session.Shared{
 		Backend: &backend.Config{
-			Targets: g.targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(g.log, txn.Hooks{}),
+			Targets: g.targets, Sequences: exec.NewSequences(), Committer: txn.NewCommitter(g.log, commitHooks()),
+			Deadlocks: deadlock.New(deadlock.Config{Dial: g.dialPrimary, Log: g.log, Registerer: g.reg}),
 			Merge: exec.Limits{
 				MaxRows: g.cfg.MergeRows, MaxBytes: g.cfg.MergeBytes, Spill: budget.New(exec.SpillBytes, 0),
 			},

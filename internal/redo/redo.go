@@ -19,10 +19,11 @@
 package redo
 
 import (
-	"bytes"
 	"encoding/binary"
+	enchex "encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -102,20 +103,28 @@ const (
 )
 
 // InsertRecord returns the statement that saves a record.
-func InsertRecord(r *Record) []byte {
+func InsertRecord(r *Record) []byte { return AppendRecord(nil, RecordValues(r)) }
+
+// RecordValues encodes a record for AppendRecord.
+func RecordValues(r *Record) []byte {
 	packed, settings := Pack(r.Statements), r.Settings
 	if r.Key != nil {
 		settings = r.signedSettings(packed)
 	}
-	b := bytes.NewBuffer(make([]byte, 0, 2*len(packed)+512))
-	fmt.Fprintf(b,
-		"INSERT INTO "+redoTable+
-			" (txn_id, seq, term, participant, coordinator, conn_id, coord_conn_id, db, settings, statement)"+
-			" VALUES (%s, 0, %d, %s, %s, %d, %d, %s, %s, %s)", hex(r.TxnID), r.Term, hex(r.Participant),
-		hex(r.Coordinator),
-		r.ConnID, r.CoordConnID,
-		hex(r.Database), hex(settings), hex(packed))
-	return b.Bytes()
+	b := fmt.Appendf(make([]byte, 0, 2*(len(packed)+len(settings))+256), "(%s, 0, %d, %s, %s, %d, %d, %s, %s, x'",
+		hex(r.TxnID), r.Term, hex(r.Participant), hex(r.Coordinator), r.ConnID, r.CoordConnID, hex(r.Database),
+		hex(settings))
+	return append(enchex.AppendEncode(b, packed), "')"...)
+}
+
+// AppendRecord adds a record to a statement that saves records. An empty insert starts a new one.
+func AppendRecord(insert, values []byte) []byte {
+	separator := ", "
+	if len(insert) == 0 {
+		separator = "INSERT INTO " + redoTable +
+			" (txn_id, seq, term, participant, coordinator, conn_id, coord_conn_id, db, settings, statement) VALUES "
+	}
+	return append(append(slices.Grow(insert, len(separator)+len(values)), separator...), values...)
 }
 
 // SelectHeaders returns a query for the oldest records, without their statements. The columns are
@@ -323,5 +332,5 @@ func hex[T string | []byte](s T) string {
 	if len(s) == 0 {
 		return "''"
 	}
-	return fmt.Sprintf("x'%x'", s)
+	return "x'" + enchex.EncodeToString([]byte(s)) + "'"
 }

@@ -25,6 +25,9 @@ const KeysRow = "commit_keys"
 // NoRecord is the error number of Steps.Lock and Steps.Delete if the record does not exist.
 const NoRecord = 1032
 
+// NoStep is the error number for a step that the procedure of an older agent lacks.
+const NoStep = 1339
+
 // Steps builds the calls for one server connection. They fail on any other.
 type Steps struct {
 	Procedure string
@@ -47,6 +50,11 @@ func (s Steps) Decide(txnID string, participants []string) string {
 	return s.call("decide", txnID, strings.Join(participants, ","))
 }
 
+// Commit returns the call that does the work of Decide and then commits.
+func (s Steps) Commit(txnID string, participants []string) string {
+	return s.call("commit", txnID, strings.Join(participants, ","))
+}
+
 // call computes the proof as a nested hash, because the servers have no HMAC function.
 func (s Steps) call(step, txnID, participants string) string {
 	inner := sha256.Sum256(fmt.Appendf(nil, "%s%d:%X:%X:%X", s.Key, s.ConnID, step, txnID, participants))
@@ -54,14 +62,24 @@ func (s Steps) call(step, txnID, participants string) string {
 		sha256.Sum256(slices.Concat(s.Key, inner[:])))
 }
 
+const (
+	meta     = "_pelorus.meta"
+	readKeys = "SELECT MAX(value) INTO k FROM " + meta + " WHERE name = '" + KeysRow + "' LIMIT 1"
+	// plainEnd overrides completion_type.
+	plainEnd = " AND NO CHAIN NO RELEASE"
+)
+
 const stepParameters = "(step varbinary(8), id varbinary(64), shards longblob, proof varbinary(32)) "
 
 // StepDefinition returns the parameter list and body of CommitProcedure and RecoveryProcedure.
 func StepDefinition() string {
 	const record = " FROM " + redoTable + " WHERE txn_id = id AND seq = 0"
+	const decide = "INSERT INTO " + decisionTable + " (txn_id, state, participants) VALUES (id, 'commit', shards); "
 	return stepParameters + "BEGIN DECLARE n int DEFAULT 1; CALL " + ProofProcedure + "(step, id, shards, proof); " +
-		"CASE step WHEN 'decide' THEN INSERT INTO " + decisionTable +
-		" (txn_id, state, participants) VALUES (id, 'commit', shards); " +
+		"CASE step WHEN 'hold' THEN DELETE" + record + "; IF ROW_COUNT() = 1 THEN " + holdBody() +
+		" ELSE SET n = 0; END IF; " +
+		"WHEN 'commit' THEN " + decide + "COMMIT" + plainEnd + "; " +
+		"WHEN 'decide' THEN " + decide +
 		"WHEN 'delete' THEN DELETE" + record + "; SET n = ROW_COUNT(); " +
 		"WHEN 'lock' THEN SELECT COUNT(*) INTO n" + record +
 		" LIMIT 1 FOR UPDATE /*!80001 NOWAIT */; " +
@@ -71,7 +89,7 @@ func StepDefinition() string {
 // ProofDefinition returns the parameter list and body of ProofProcedure. Its definer must lack the
 // UPDATE privilege.
 func ProofDefinition(mariaDB bool) string {
-	const meta, accessDenied = "_pelorus.meta", 1227
+	const accessDenied = 1227
 	const tableDenied = "1142, 1290" // by privileges or by read_only
 	deny := signal(accessDenied, "Access denied; the proof does not match the app password of this server")
 	body := "BEGIN DECLARE k varbinary(64); DECLARE message longblob DEFAULT " +
@@ -83,16 +101,15 @@ func ProofDefinition(mariaDB bool) string {
 			return "BEGIN DECLARE EXIT HANDLER FOR " + tableDenied + " BEGIN END; UPDATE " + table + " SET " + column +
 				" = '' WHERE 0; " + signal(accessDenied, "Access denied; a temporary table hides "+table) + " END; "
 		}
-		body += genuine(meta, "name") + "IF step = 'decide' THEN " + genuine(decisionTable, "txn_id") + "ELSE " +
-			genuine(redoTable, "txn_id") + "END IF; "
+		body += genuine(meta, "name") + "IF step IN ('decide', 'commit') THEN " + genuine(decisionTable, "txn_id") +
+			"ELSE " + genuine(redoTable, "txn_id") + "END IF; "
 	}
 	matches := func(key string) string {
 		return "proof = UNHEX(SHA2(CONCAT(" + key + ", UNHEX(SHA2(CONCAT(" + key + ", message), 256))), 256))"
 	}
-	read := "SELECT MAX(value) INTO k FROM " + meta + " WHERE name = '" + KeysRow + "' LIMIT 1"
 	ifWrong := "; IF (" + matches("LEFT(k, 32)") + " OR " + matches("RIGHT(k, 32)") + ") IS NOT TRUE THEN "
 	// The transaction's snapshot may be older than the key. A locking read sees the newest row.
-	return stepParameters + body + read + ifWrong + read + " LOCK IN SHARE MODE" + ifWrong + deny +
+	return stepParameters + body + readKeys + ifWrong + readKeys + " LOCK IN SHARE MODE" + ifWrong + deny +
 		" END IF; END IF; END"
 }
 

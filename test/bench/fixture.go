@@ -38,9 +38,44 @@ const (
 	targetRouter = "router"
 	targetPlain  = "pelorus"
 	targetShards = "pelorus-2"
+	// targetMulti is targetShards with transaction_mode=multi, the limit for atomic commits.
+	targetMulti = "pelorus-2-multi"
+	targetFour  = "pelorus-4"
+	targetEight = "pelorus-8"
 )
 
-func targetNames() []string { return []string{targetDirect, targetRouter, targetPlain, targetShards} }
+func targetNames() []string {
+	return []string{targetDirect, targetRouter, targetPlain, targetShards, targetMulti, targetFour, targetEight}
+}
+
+// wideKeyspaces returns the numbers of shards of the targets that need a keyspace of their own. The
+// keyspace of n shards is named sharded<n>.
+func wideKeyspaces(targets []string) (shards []int) {
+	for n, name := range map[int]string{4: targetFour, 8: targetEight} {
+		if slices.Contains(targets, name) {
+			shards = append(shards, n)
+		}
+	}
+	slices.Sort(shards)
+	return shards
+}
+
+// clusterConfig returns the cluster's configuration file.
+func clusterConfig(cfg *config) string {
+	text := fmt.Sprintf(clusterYAML, cfg.Flavor)
+	for _, n := range wideKeyspaces(cfg.Targets) {
+		bounds, names := make([]string, n+1), make([]string, n)
+		for i := 1; i < n; i++ {
+			bounds[i] = fmt.Sprintf("%02x", i*256/n)
+		}
+		for i := range names {
+			names[i] = strconv.Quote(bounds[i] + "-" + bounds[i+1])
+		}
+		text += fmt.Sprintf("- {name: sharded%d, shards: [%s], replicas: 0, durability: none, vschema: vschema.json}\n",
+			n, strings.Join(names, ", "))
+	}
+	return text
+}
 
 const (
 	// stopTimeout limits the shutdown of the cluster and MySQL Router.
@@ -103,7 +138,7 @@ func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, er
 	}
 	config := filepath.Join(dir, "cluster.yaml")
 	for path, text := range map[string]string{
-		config: fmt.Sprintf(clusterYAML, cfg.Flavor), filepath.Join(dir, "vschema.json"): vschemaJSON,
+		config: clusterConfig(cfg), filepath.Join(dir, "vschema.json"): vschemaJSON,
 	} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			return nil, err
@@ -124,7 +159,7 @@ func newFixture(ctx context.Context, cfg *config, bin, dir string) (*fixture, er
 	if b.processes, err = parseProcesses(out); err != nil {
 		return b, err
 	}
-	if err := b.initTargets(); err != nil {
+	if err := b.initTargets(cfg); err != nil {
 		return b, err
 	}
 	if cfg.TLS {
@@ -169,28 +204,29 @@ func parseProcesses(out []byte) ([]devcluster.Process, error) {
 	return list, nil
 }
 
-func (b *fixture) initTargets() error {
-	direct := &target{name: targetDirect, user: benchUser, db: "plain"}
-	router := &target{name: targetRouter, user: benchUser, db: "plain"}
-	plain := &target{name: targetPlain, user: "root", db: "plain"}
-	shards := &target{name: targetShards, user: "root", db: "sharded"}
-	for _, p := range b.processes {
-		switch {
-		case p.Role == devcluster.RoleGateway:
-			plain.port, plain.proxy, shards.port, shards.proxy = p.Port, *p.Pid, p.Port, *p.Pid
-		case p.Role == devcluster.RoleMysqld && p.Keyspace == "plain":
-			direct.port = p.Port
-			direct.servers = []int{*p.Pid}
-			router.servers, plain.servers = direct.servers, direct.servers
-		case p.Role == devcluster.RoleMysqld:
-			shards.servers = append(shards.servers, *p.Pid)
+func (b *fixture) initTargets(cfg *config) error {
+	targets := []*target{
+		{name: targetDirect, user: benchUser, db: "plain"}, {name: targetRouter, user: benchUser, db: "plain"},
+		{name: targetPlain, user: "root", db: "plain"}, {name: targetShards, user: "root", db: "sharded"},
+		{name: targetMulti, user: "root", db: "sharded"},
+	}
+	for _, n := range wideKeyspaces(cfg.Targets) {
+		targets = append(targets, &target{name: fmt.Sprint("pelorus-", n), user: "root", db: fmt.Sprint("sharded", n)})
+	}
+	for _, t := range targets {
+		for _, p := range b.processes {
+			switch {
+			case p.Role == devcluster.RoleGateway && t.user != benchUser:
+				t.port, t.proxy = p.Port, *p.Pid
+			case p.Role == devcluster.RoleMysqld && p.Keyspace == t.db:
+				if t.servers = append(t.servers, *p.Pid); t.user == benchUser {
+					t.port = p.Port // startRouter replaces it for Router
+				}
+			}
 		}
-	}
-	if plain.port == 0 || direct.port == 0 || len(shards.servers) != 2 {
-		return errors.New("the cluster lacks a gateway or a server")
-	}
-	for _, t := range []*target{direct, router, plain, shards} {
-		b.targets[t.name] = t
+		if b.targets[t.name] = t; t.port == 0 || len(t.servers) == 0 {
+			return errors.New("the cluster lacks a gateway or a server")
+		}
 	}
 	return nil
 }

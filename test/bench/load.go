@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -36,9 +37,12 @@ type sample struct {
 	Ignored int `json:"ignored_errors"`
 }
 
-// prepare loads the sysbench table into both keyspaces through the gateway and warms them up.
+// prepare loads the sysbench table into each keyspace through the gateway and warms them up.
 func (b *fixture) prepare(ctx context.Context, cfg *config) error {
-	for _, name := range []string{targetPlain, targetShards} {
+	for _, name := range []string{targetPlain, targetShards, targetFour, targetEight} {
+		if b.target(name) == nil {
+			continue
+		}
 		if _, _, err := runSysbench(ctx, b.target(name), "point_select", "prepare", cfg.Rows, modeText, 1,
 			0); err != nil {
 			return err
@@ -153,6 +157,15 @@ func parseMachine(stat string) (busy, all time.Duration, err error) {
 	return busy, all, nil
 }
 
+// multiScript wraps one of sysbench's scripts, which has no option for a session setting.
+const multiScript = `require("%s")
+local init = thread_init
+function thread_init(...)
+  init(...)
+  con:query("SET transaction_mode = 'multi'")
+end
+`
+
 // runSysbench runs a sysbench script and returns its output and its own CPU time.
 func runSysbench(
 	ctx context.Context, t *target, load, command string, rows int, mode string, threads, seconds int,
@@ -161,7 +174,19 @@ func runSysbench(
 	if mode == modePrepared {
 		ps = "auto"
 	}
-	cmd := exec.CommandContext(ctx, "sysbench", "oltp_"+load, "--db-driver=mysql", "--mysql-host=127.0.0.1",
+	script := "oltp_" + load
+	if t.name == targetMulti {
+		dir, err := os.MkdirTemp("", "pelorus-bench-")
+		if err != nil {
+			return "", 0, err
+		}
+		defer os.RemoveAll(dir)
+		text := fmt.Appendf(nil, multiScript, script)
+		if script = filepath.Join(dir, "multi.lua"); os.WriteFile(script, text, 0o600) != nil {
+			return "", 0, fmt.Errorf("cannot write %s", script)
+		}
+	}
+	cmd := exec.CommandContext(ctx, "sysbench", script, "--db-driver=mysql", "--mysql-host=127.0.0.1",
 		"--mysql-port="+strconv.Itoa(t.port), "--mysql-user="+t.user, "--mysql-db="+t.db, "--db-ps-mode="+ps,
 		"--tables=1", "--table-size="+strconv.Itoa(rows), "--auto_inc=off", "--threads="+strconv.Itoa(threads),
 		"--time="+strconv.Itoa(seconds), command)

@@ -1,6 +1,6 @@
-// Command bench measures the overhead of Pelorus with sysbench. It compares four targets: a server
-// directly, MySQL Router in front of it, Pelorus in front of it (unsharded), and Pelorus in front
-// of two shards. The targets alternate within one run so that machine noise affects them equally.
+// Command bench measures the overhead of Pelorus with sysbench. It compares a server directly, MySQL
+// Router in front of it, Pelorus in front of it (unsharded), and Pelorus in front of two, four and
+// eight shards. The targets alternate within one run so that machine noise affects them equally.
 // The command starts its own cluster and Router on loopback and removes them on exit.
 //
 // No test depends on the results. The machine is not tuned, and results from different runs on a
@@ -197,7 +197,7 @@ func setQuick(fs *flag.FlagSet) error {
 	fs.Visit(func(f *flag.Flag) { given[f.Name] = true })
 	for name, v := range map[string]string{
 		"what": whatGateway, "seconds": "1", "rounds": "9", "workloads": "point_select", "modes": modeText,
-		"threads": "8,32",
+		"threads": "8,32", "targets": strings.Join(targetNames()[:4], ","),
 	} {
 		if given[name] {
 			continue

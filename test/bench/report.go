@@ -37,6 +37,7 @@ type row struct {
 	Max       float64 `json:"queries_per_second_max"`
 	ToDirect  float64 `json:"to_direct,omitempty"`
 	ToRouter  float64 `json:"to_router,omitempty"`
+	ToMulti   float64 `json:"to_multi,omitempty"` // for targetShards only
 	P95       float64 `json:"p95_milliseconds"`
 	ProxyCPU  float64 `json:"proxy_cpu_seconds_per_million"`
 	ServerCPU float64 `json:"server_cpu_seconds_per_million"`
@@ -108,7 +109,12 @@ func (r *report) row(load, mode string, threads int, target string) (row, bool) 
 		return out
 	}
 	qps := get(func(s *sample) float64 { return s.QPS })
+	var multi []sample
+	if target == targetShards {
+		multi = samplesOf(targetMulti)
+	}
 	return row{
+		ToMulti:  ratio(samples, multi),
 		Workload: load, Mode: mode, Threads: threads, Target: target,
 		Median: median(qps), Min: slices.Min(qps), Max: slices.Max(qps),
 		ToDirect: ratio(samples, samplesOf(targetDirect)), ToRouter: ratio(samples, samplesOf(targetRouter)),
@@ -164,11 +170,12 @@ func (r *report) print(w io.Writer) {
 	}
 	tw := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(tw,
-		"workload\tmode\tthreads\ttarget\tqueries/s\tmin-max\tx direct\tx router\tp95 ms\tproxy CPU\tserver CPU")
+		"workload\tmode\tthreads\ttarget\tqueries/s\tmin-max\tx direct\tx router\tx multi\tp95 ms\t"+
+			"proxy CPU\tserver CPU")
 	for _, rw := range r.Rows {
-		fmt.Fprintf(tw, "%s\t%s\t%d\t%s\t%.0f\t%.0f-%.0f\t%s\t%s\t%.2f\t%s\t%.1f\n",
+		fmt.Fprintf(tw, "%s\t%s\t%d\t%s\t%.0f\t%.0f-%.0f\t%s\t%s\t%s\t%.2f\t%s\t%.1f\n",
 			rw.Workload, rw.Mode, rw.Threads, rw.Target,
-			rw.Median, rw.Min, rw.Max, optional(rw.ToDirect), optional(rw.ToRouter), rw.P95,
+			rw.Median, rw.Min, rw.Max, optional(rw.ToDirect), optional(rw.ToRouter), optional(rw.ToMulti), rw.P95,
 			optional(rw.ProxyCPU), rw.ServerCPU)
 	}
 	fmt.Fprintln(tw)

@@ -64,6 +64,9 @@ func systemAccounts(fl *flavor.Flavor, c credentials.Credentials, d *Desired, ad
 	}
 	app.grants = parseGrants(app.initial)
 	app.grants.execute(flavor.KillProcedure)
+	if table := fl.LockWaitsTable(); table != "" {
+		app.grants.on("performance_schema", table, grant.Select)
+	}
 
 	owner := newAccount(fl, c.DBA.Derive(flavor.OwnerAccount, ""))
 	recovery := newAccount(fl, c.DBA.Derive(flavor.RecoveryAccount, ""))

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 )
 
 // Default sizes, chosen so that six servers fit in 2 GB of memory.
@@ -58,7 +60,6 @@ func (s *Server) optionLines(uid int) []string {
 		"character-set-server = utf8mb4",
 		fmt.Sprintf("max-connections = %d", orDefault(int64(c.MaxConnections), defaultMaxConnections)),
 		fmt.Sprintf("innodb-buffer-pool-size = %d", orDefault(c.BufferPoolBytes, defaultBufferPool)),
-		"performance-schema = " + onOff(c.PerformanceSchema),
 		// Lets a cutover find the transactions that write to a table without the Performance
 		// Schema.
 		"innodb-status-output-locks = ON",
@@ -76,6 +77,7 @@ func (s *Server) optionLines(uid int) []string {
 		// by 42 s on MySQL and 23 s on MariaDB. The minimum value reduces it to 6 s.
 		"net-retry-count = 1",
 	}
+	l = append(l, performanceSchemaOptions(f, c.PerformanceSchema)...)
 	l = append(l, f.ReplicationOptions(applierThreads)...)
 	if c.ReportHost != "" {
 		l = append(l, "report-host = "+c.ReportHost)
@@ -111,6 +113,32 @@ func (s *Server) optionLines(uid int) []string {
 	// this.
 	l = append(l, "event-scheduler = OFF")
 	return append(l, slices.DeleteFunc(slices.Clone(c.Extra), startsScheduler.MatchString)...)
+}
+
+// performanceSchemaOptions turns the Performance Schema on or off. MySQL reports lock waits only
+// there, and gateways need them to detect deadlocks. It is therefore left on without instruments
+// and buffers, which takes no additional memory.
+func performanceSchemaOptions(f *flavor.Flavor, on bool) []string {
+	if on || f.LockWaitsTable() == "" {
+		return []string{"performance-schema = " + onOff(on)}
+	}
+	l := []string{
+		"performance-schema = ON", "performance-schema-instrument = %=OFF",
+		"performance-schema-consumer-global-instrumentation = OFF",
+	}
+	for name := range strings.FieldsSeq(`accounts-size hosts-size users-size digests-size error-size
+		events-stages-history-long-size events-stages-history-size events-statements-history-long-size
+		events-statements-history-size events-transactions-history-long-size events-transactions-history-size
+		events-waits-history-long-size events-waits-history-size session-connect-attrs-size setup-actors-size
+		setup-objects-size max-cond-classes max-cond-instances max-digest-length max-file-classes max-file-handles
+		max-file-instances max-index-stat max-memory-classes max-metadata-locks max-mutex-classes
+		max-mutex-instances max-prepared-statements-instances max-program-instances max-rwlock-classes
+		max-rwlock-instances max-socket-classes max-socket-instances max-sql-text-length max-stage-classes
+		max-statement-classes max-table-handles max-table-instances max-table-lock-stat max-thread-classes
+		max-thread-instances`) {
+		l = append(l, "loose-performance-schema-"+name+" = 0")
+	}
+	return l
 }
 
 // startsScheduler matches an option line that starts the event scheduler with the server.

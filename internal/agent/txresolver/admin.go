@@ -18,7 +18,7 @@ var (
 	// ErrNoTransaction means that the server has no redo record for the transaction.
 	ErrNoTransaction = errors.New("no redo record for this transaction: it is already resolved or was never prepared")
 	// ErrInUse means that another session has the redo record locked.
-	ErrInUse = errors.New("a gateway is still committing this transaction; retry later (its connection is killed " +
+	ErrInUse = errors.New("a gateway is still committing this transaction; retry later (the agent takes it over " +
 		"after 30 seconds)")
 )
 
@@ -127,6 +127,9 @@ func (r *Resolver) Discard(ctx context.Context, txnID string) error {
 		return err
 	}
 	defer c.Close()
+	if err := r.abortOrphan(ctx, c, txnID); err != nil {
+		return fmt.Errorf("discard %s: %w", txnID, err)
+	}
 	ok, err := c.Exec(ctx, redo.DeleteRecord(txnID))
 	switch {
 	case errno(err) == errLockWait:

@@ -133,6 +133,14 @@ func (e *replayError) Unwrap() error { return e.err }
 // run resolves the transaction. It returns an empty decision and no error if the transaction was
 // already resolved.
 func (j *job) run(ctx context.Context) (redo.Decision, error) {
+	if j.header.abandonedInHold(j.r.cfg.Timings) {
+		return j.endHold(ctx)
+	}
+	return j.replayOrDrop(ctx)
+}
+
+// replayOrDrop is run for a transaction that no longer exists on the server.
+func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 	c, statements, err := j.lock(ctx)
 	var failed *replayError
 	if errors.As(err, &failed) {

@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
 )
 
@@ -39,7 +40,7 @@ type Timings struct {
 	// Grace is the age at which the resolver checks whether a record with a live connection is
 	// still locked. It covers the time between saving a record and locking it.
 	Grace time.Duration
-	// KillAfter is the age at which the connection that holds a record's lock is killed.
+	// KillAfter is the age at which a transaction is taken from a gateway that is still connected.
 	KillAfter time.Duration
 	// RemoteTimeout bounds one exchange with another shard.
 	RemoteTimeout time.Duration
@@ -265,12 +266,15 @@ func (r *Resolver) poll(ctx context.Context) (int, error) {
 		return 0, err
 	}
 	alive, err := r.liveSessions(ctx, heads)
+	if err == nil {
+		err = r.readHolds(ctx, heads)
+	}
 	if err != nil {
 		return len(heads), err
 	}
 	r.pruneRetries(heads)
 	for _, h := range heads {
-		if chooseAction(h.age, alive[h.connID], r.cfg.Timings) != actionSkip {
+		if chooseAction(h.age, alive[h.connID] && h.hold != redo.HoldOrphaned, r.cfg.Timings) != actionSkip {
 			r.startJob(h, false)
 		}
 	}

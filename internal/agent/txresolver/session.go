@@ -41,6 +41,8 @@ type header struct {
 	age                             time.Duration
 	// seen is when the age was read.
 	seen time.Time
+	// hold is the state of the original transaction in the hold step; see redo.SelectHolds.
+	hold string
 }
 
 // ageNow returns the current age of the record.

@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/autoinc"
 	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/budget"
+	"github.com/pelorusdb/pelorus/internal/gateway/deadlock"
 	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
 	"github.com/pelorusdb/pelorus/internal/gateway/exec"
 	"github.com/pelorusdb/pelorus/internal/gateway/gather"
@@ -37,7 +38,8 @@ type Config struct {
 	Targets       *discovery.Watcher
 	Sequences     *exec.Sequences
 	Committer     *txn.Committer
-	Merge         exec.Limits // memory limits for a multi-shard statement
+	Deadlocks     *deadlock.Detector // may be nil
+	Merge         exec.Limits        // memory limits for a multi-shard statement
 	Gather        *gather.Manager
 	Replicas      *split.Monitor
 	MaxRedoBytes  int // limit on one transaction's redo statements
@@ -79,6 +81,8 @@ type Backend struct {
 	account      atomic.Pointer[users.Account]
 	bound        atomic.Pointer[binding] // the last result of identity
 
+	waiter deadlock.Session
+
 	txMu      sync.Mutex // guards Tx.shardSessions during parallel execution
 	abortErr  error      // client error if a server aborted the transaction mid-statement
 	stateLost bool       // a reserved connection and its state were lost
@@ -108,6 +112,7 @@ func New(ctx context.Context, cfg *Config, id uint32, scope *route.Scope) *Backe
 		},
 		Memory: cfg.Memory.Account(),
 	}
+	b.waiter.Abort = func() { b.Kill(errcode.New(errcode.Deadlock)) }
 	b.resetWaitContext()
 	return b
 }
@@ -121,6 +126,7 @@ func (b *Backend) resetWaitContext() {
 // aimed at the previous command.
 func (b *Backend) BeginCommand(bytes int) {
 	b.Route.Bytes = bytes
+	b.waiter.Begin()
 	if b.wait.Load().ctx.Err() != nil && b.ctx.Err() == nil {
 		b.resetWaitContext()
 	}
@@ -129,6 +135,7 @@ func (b *Backend) BeginCommand(bytes int) {
 // EndCommand must be called after each command. It releases the command's memory reservations and
 // discards its memoized side effects.
 func (b *Backend) EndCommand() {
+	b.waiter.End()
 	b.settleWrites()
 	b.effects = effectMemo{}
 	if n := b.commandBytes.Load(); n > 0 {

@@ -21,8 +21,16 @@ func (r *Statement) setClock(ctx context.Context, c *pool.Conn, write bool) erro
 	if r.plan == nil || !r.plan.UsesClock || b.setsTimestamp() {
 		return nil
 	}
-	if write && r.plan.Class == plan.Write && r.depth == 0 && b.Tx.implicit == 0 && r.now.Load() == 0 {
-		return nil // a write outside EnterTxn is the statement's only one
+	// A write outside EnterTxn is the statement's only one.
+	only := write && r.plan.Class == plan.Write && r.depth == 0 && b.Tx.implicit == 0 && r.now.Load() == 0
+	if only || r.plan.Fast != nil {
+		b.txMu.Lock()
+		p := b.ShardSessionOf(c)
+		pins := p != nil && b.pinsClock(p, r.plan)
+		b.txMu.Unlock()
+		if !pins {
+			return nil
+		}
 	}
 	r.now.CompareAndSwap(0, time.Now().UnixMicro())
 	return c.SetClock(ctx, r.now.Load())
@@ -37,10 +45,19 @@ func (r *Statement) resetClocks() {
 	}
 }
 
-// timeOf returns the value of NOW() for a query that was sent at the given time.
-func (r *Statement) timeOf(sent time.Time) time.Time {
-	if now := r.now.Load(); now != 0 {
-		return time.UnixMicro(now)
+// pinsClock reports whether the statement of pl must run on p at a time that a replay can repeat.
+func (b *Backend) pinsClock(p *ShardSession, pl *plan.Plan) bool {
+	return pl != nil && pl.UsesClock && pl.Class == plan.Write && b.mayBeReplayed(p) && !b.setsTimestamp()
+}
+
+// PinClock fixes NOW() on p until AfterStatement, if the statement of pl may be replayed. An error
+// is a *ConnLostError.
+func (b *Backend) PinClock(p *ShardSession, pl *plan.Plan) error {
+	if !b.pinsClock(p, pl) {
+		return nil
 	}
-	return sent
+	if err := p.Conn.SetClock(b.ctx, time.Now().UnixMicro()); err != nil {
+		return &ConnLostError{Err: err}
+	}
+	return nil
 }

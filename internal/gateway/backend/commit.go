@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
 	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 )
 
@@ -32,6 +33,7 @@ func (b *Backend) Commit() error {
 
 func (b *Backend) commit() error {
 	t := &b.Tx
+	b.withdrawConns()
 	var writers []*ShardSession
 	for _, p := range t.shardSessions {
 		if p.mayBeInTxn() && p.wrote {
@@ -75,13 +77,21 @@ func (b *Backend) commit() error {
 // called before the writes are committed, and again afterwards with locks set, for shards that hold
 // row locks that the writes may depend on.
 func (b *Backend) commitReaders(locks bool) {
+	type reader struct {
+		*ShardSession
+		commit client.Pending
+	}
+	readers := make([]reader, 0, 8)
 	for _, p := range b.Tx.shardSessions {
 		if p.mayBeInTxn() && !p.wrote && (locks || !p.rowLocks) {
-			if _, err := p.Conn.Exec(b.ctx, "COMMIT"); err != nil {
-				p.Conn.Dirty = true
-			}
-			p.clearTxn()
+			readers = append(readers, reader{p, p.Conn.Send(b.ctx, []byte("COMMIT"))})
 		}
+	}
+	for _, p := range readers {
+		if _, err := p.commit.Wait(); err != nil {
+			p.Conn.Dirty = true
+		}
+		p.clearTxn()
 	}
 }
 
@@ -145,14 +155,13 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 		if p.redoSettings != nil {
 			list[i].Settings = p.redoSettings.SQL
 		}
-	}
-	coordinator := writers[0].shard
-	list[0].Primary = func(ctx context.Context) (*pool.Pool, error) {
-		ep, err := b.Route.Primary(ctx, coordinator)
-		if err != nil {
-			return nil, err
+		list[i].Primary = func(ctx context.Context) (*pool.Pool, error) {
+			ep, err := b.Route.Primary(ctx, p.shard)
+			if err != nil {
+				return nil, err
+			}
+			return ep.Pool, nil
 		}
-		return ep.Pool, nil
 	}
 	broken, err := b.cfg.Committer.Commit(b.ctx, list)
 	for _, c := range broken {
@@ -172,7 +181,7 @@ func (b *Backend) commitAtomic(writers []*ShardSession) error {
 	}
 	clientTxn := b.Tx.implicit == 0 // the caller retries single-statement transactions
 	b.Rollback()
-	if errors.Is(err, txn.ErrInDoubt) && !b.WriteNotAppliedOn(writers[0], err) {
+	if errors.Is(err, txn.ErrNotApplied) || errors.Is(err, txn.ErrInDoubt) && !b.WriteNotAppliedOn(writers[0], err) {
 		return errcode.New(errcode.OutcomeUnknown, err.Error())
 	}
 	my, ok := errors.AsType[*wire.MySQLError](err)

@@ -30,17 +30,16 @@ func DirtiesConn(p *plan.Plan) bool {
 	return MayOpenTxn(p) || p != nil && p.Uses.TaintsConnection()
 }
 
-// noteLocking records whether a statement may lock rows that it does not write.
-func (p *ShardSession) noteLocking(pl *plan.Plan, locks bool) {
-	p.rowLocks = p.rowLocks || locks || pl != nil && (pl.Locks || pl.Class == plan.Other)
-	p.Conn.Dirty = p.Conn.Dirty || DirtiesConn(pl)
+// NoteStatement records what a statement that is about to run on p may lock, read and change on the
+// connection. pl may be nil.
+func (b *Backend) NoteStatement(p *ShardSession, pl *plan.Plan) {
+	p.rowLocks = p.rowLocks || pl != nil && (pl.Locks || pl.Class == plan.Other)
+	p.Conn.Dirty, p.unused = p.Conn.Dirty || DirtiesConn(pl), false
 	if pl != nil && pl.Locks { // it may wait for the rows of a blocked commit
 		p.Conn.SetWriting(true)
 	}
+	b.noteReads(p, pl)
 }
-
-// NoteLocking records the possible locks and side effects of a statement that is about to run on p.
-func (b *Backend) NoteLocking(p *ShardSession, pl *plan.Plan) { p.noteLocking(pl, false) }
 
 // maxNamedLocks limits the named locks tracked per connection. Beyond it, the connection stays
 // reserved even after the locks are released.

@@ -45,7 +45,9 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		p.clearTxn()
 		return
 	}
-	p.wrote = true
+	if p.wrote = true; b.Tx.firstWriter == nil {
+		b.Tx.firstWriter = p
+	}
 	if b.Tx.Mode != txn.Atomic {
 		return
 	}
@@ -60,6 +62,9 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 	if w.Rows {
 		st.Affected = -1
 	}
+	if clock := p.Conn.Clock(); clock != 0 {
+		st.UnixMicro = clock
+	}
 	if b.setsTimestamp() {
 		st.UnixMicro = 0 // the settings contain the client's own timestamp
 	}
@@ -71,6 +76,9 @@ func (b *Backend) RecordWrite(p *ShardSession, w WriteRecord) {
 		p.appendRedo(redo.Statement{SQL: []byte(p.pushed)})
 	}
 	p.appendRedo(st)
+	if w.Plan != nil {
+		b.noteVolatile(p, &w)
+	}
 }
 
 // replayUnsafeReason returns why a write is unsafe for replay, or "" if it is safe.

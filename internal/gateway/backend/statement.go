@@ -158,7 +158,10 @@ func (r *Statement) query(ctx context.Context, sh *discovery.Shard, q exec.Query
 	if err := b.BeginOn(ctx, p); err != nil {
 		return nil, r.handleTxnError(p, err, false)
 	}
-	p.noteLocking(r.plan, q.Lock)
+	b.txMu.Lock()
+	b.NoteStatement(p, r.plan)
+	p.rowLocks = p.rowLocks || q.Lock
+	b.txMu.Unlock()
 	b.track(p.Conn, true)
 	began := time.Now()
 	rows, err := r.read(ctx, p.Conn, q)
@@ -180,7 +183,7 @@ func (r *Statement) query(ctx context.Context, sh *discovery.Shard, q exec.Query
 		p.begun, p.maybeBegun = ok.Status&wire.StatusInTrans != 0, false
 		if q.Write {
 			b.RecordWrite(p, WriteRecord{
-				Plan: r.plan, SQL: q.SQL, Began: r.timeOf(began), OK: ok, Rows: len(rows.Columns()) > 0,
+				Plan: r.plan, SQL: q.SQL, Began: began, OK: ok, Rows: len(rows.Columns()) > 0,
 				Committed: b.Autocommits(p, nil),
 			})
 		}
@@ -320,13 +323,17 @@ func (r *Statement) WithConn(
 	if err := b.BeginOn(b.ctx, p); err != nil {
 		return wire.OK{}, r.handleTxnError(p, err, false)
 	}
-	p.noteLocking(pl, false)
+	b.NoteStatement(p, pl)
+	if err := b.PinClock(p, pl); err != nil {
+		return wire.OK{}, r.handleTxnError(p, err, false)
+	}
 	b.track(p.Conn, true)
 	began := time.Now()
 	ok, err := f(b.ctx, p.Conn)
 	b.refreshNamedLocks(p, q.SQL, r.locks) // a failed statement keeps the locks it already acquired
 	b.track(p.Conn, false)
 	if err != nil {
+		p.Conn.ResetClock()
 		return ok, r.handleTxnError(p, err, q.Write)
 	}
 	if q.Write {

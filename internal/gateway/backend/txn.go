@@ -28,6 +28,7 @@ type ShardSession struct {
 	begun        bool                // START TRANSACTION was sent, or the server reports an open transaction
 	maybeBegun   bool                // a statement failed with autocommit=0; ERR packets carry no status
 	wrote        bool
+	unused       bool   // it has a consistent snapshot, but has run no statement
 	pushed       string // the SET statement of the last PushState
 	redo         []redo.Statement
 	redoSettings *pool.Settings // settings of the first redo statement
@@ -35,6 +36,8 @@ type ShardSession struct {
 	// true if the connection has temporary tables, which do not exist during a replay.
 	unsafeReason string
 	tempTables   bool
+	// volatile maps tables to the source of values in them that a replay would not repeat.
+	volatile map[string]string
 	// rowLocks is true if the transaction may have locked rows that it does not write. tableLocks
 	// is true after LOCK TABLES. namedLocks lists the named locks held, as SQL expressions.
 	rowLocks, tableLocks bool
@@ -49,6 +52,7 @@ func (p *ShardSession) mayBeInTxn() bool { return p.begun || p.maybeBegun }
 func (p *ShardSession) clearTxn() {
 	p.begun, p.maybeBegun, p.wrote, p.rowLocks, p.redo, p.redoSettings, p.unsafeReason = false, false, false,
 		false, nil, nil, ""
+	p.unused, p.volatile = false, nil
 }
 
 // Txn is a session's transaction and the connections that it holds.
@@ -67,6 +71,9 @@ type Txn struct {
 	shardSessions []*ShardSession
 	savepoints    []string
 	redoBytes     int
+	firstWriter   *ShardSession
+	// snapshot has the keyspaces of a consistent snapshot, each with nil or why it was left out.
+	snapshot map[string]error
 }
 
 // Active reports whether statements must run on the transaction's connections.
@@ -102,7 +109,8 @@ func (b *Backend) EndTxn(commit, chain bool) error {
 		return err
 	}
 	if chain {
-		t.explicit, t.next, t.begin = true, next, begin
+		t.explicit, t.next, t.begin = true, next, strings.Replace(begin, snapshotOption+", ", "", 1)
+		t.begin = strings.TrimSuffix(t.begin, " "+snapshotOption) // a chain keeps only the access mode
 	}
 	return nil
 }
@@ -217,7 +225,7 @@ func (b *Backend) UnlockTables() error {
 	return failed
 }
 
-const beginText = "START TRANSACTION"
+const beginText, snapshotOption = "START TRANSACTION", "WITH CONSISTENT SNAPSHOT"
 
 // ShardSession returns the shard session for sh, creating it if necessary. ctx bounds the wait for
 // a connection.
@@ -239,6 +247,9 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 		p.Conn.SetWriting(write)
 		return p, nil
 	}
+	if err := t.checkSnapshot(sh); err != nil {
+		return nil, err
+	}
 	ep, err := b.Route.Endpoint(ctx, sh, write)
 	if err != nil {
 		return nil, b.orInterrupted(err)
@@ -255,6 +266,7 @@ func (b *Backend) ShardSession(ctx context.Context, sh *discovery.Shard, write b
 		return old, nil
 	}
 	t.shardSessions = append(t.shardSessions, p)
+	b.publishConns()
 	return p, nil
 }
 
@@ -353,10 +365,13 @@ func (b *Backend) markBegun(p *ShardSession) {
 }
 
 // PipelineBegin writes the statements that begin the transaction without flushing, so that they
-// share a round trip with the next statement. It returns the number of responses to read with
-// ReadPipelined before that statement's response.
-func (b *Backend) PipelineBegin(p *ShardSession) (int, error) {
+// share a round trip with the statement of pl. It also does the work of PinClock. It returns the
+// number of responses to read with ReadPipelined before that statement's response.
+func (b *Backend) PipelineBegin(p *ShardSession, pl *plan.Plan) (int, error) {
 	sqls := b.beginStatements(p)
+	if b.pinsClock(p, pl) {
+		sqls = append(slices.Clip(sqls), p.Conn.MarkClock(time.Now().UnixMicro()))
+	}
 	w := p.Conn.Wire()
 	for _, q := range sqls {
 		w.SetSeq(0)
@@ -398,7 +413,7 @@ func (b *Backend) CheckShardAllowed(sh *discovery.Shard, write bool) error {
 	b.txMu.Lock()
 	defer b.txMu.Unlock()
 	for _, p := range b.Tx.shardSessions {
-		if p.mayBeInTxn() && b.shardReplaced(p.shard) {
+		if p.mayBeInTxn() && (!p.unused || sameShard(p.shard, sh)) && b.shardReplaced(p.shard) {
 			b.abortErr = errcode.New(errcode.TxnRolledBack,
 				"the rows of "+p.shard.Keyspace.Name+"/"+p.shard.Name+" have moved to other shards")
 			return b.abortErr
@@ -419,6 +434,10 @@ func (b *Backend) shardReplaced(sh *discovery.Shard) bool {
 // transaction was aborted, that error replaces err. Otherwise the client would continue, and its
 // COMMIT would succeed without its earlier writes.
 func (b *Backend) HandleError(err error) error {
+	if victim := b.deadlockError(); victim != nil && !errcode.Has(err, errcode.OutcomeUnknown) &&
+		!errcode.Has(err, errcode.OutcomeUnknownClose) {
+		b.abortErr, err = victim, victim
+	}
 	if b.abortErr != nil && (b.Tx.explicit || !b.Tx.Autocommit) {
 		err = b.abortErr
 	}
@@ -439,11 +458,11 @@ func (b *Backend) Autocommits(p *ShardSession, pl *plan.Plan) bool {
 // AfterStatement updates the transaction state from the status flags or error number of a
 // statement's response.
 func (b *Backend) AfterStatement(p *ShardSession, pl *plan.Plan, status uint16, isErr bool, errno uint16) {
-	if isErr {
+	if p.Conn.ResetClock(); isErr {
 		b.noteFailure(p, pl)
 	}
 	switch {
-	case isErr && b.endsTransaction(errno):
+	case isErr && (b.endsTransaction(errno) || errno == errnoInterrupted && b.deadlockError() != nil):
 		b.Rollback() // on p too, as a procedure may have signaled the errno
 	case isErr:
 		b.ReleaseIdleConns()
@@ -499,6 +518,8 @@ const (
 	errnoRecordChanged = 1020 // MariaDB with innodb_snapshot_isolation (default since 11.6.2)
 )
 
+const errnoInterrupted = 1317
+
 // endsTransaction reports whether errno means that the server rolled back the whole transaction.
 func (b *Backend) endsTransaction(errno uint16) bool {
 	return errno == errnoDeadlock || errno == errnoCommitFailed || errno == errnoLockTableFull ||
@@ -518,12 +539,14 @@ func (b *Backend) Drop(p *ShardSession) {
 func (b *Backend) finishTxn() {
 	t := &b.Tx
 	t.explicit, t.begin, t.next, t.savepoints, t.redoBytes = false, "", nil, nil, 0
+	t.snapshot, t.firstWriter = nil, nil
 	b.releaseConns()
 }
 
 // releaseConns releases all connections that are not reserved.
 func (b *Backend) releaseConns() {
 	t := &b.Tx
+	b.withdrawConns()
 	kept := t.shardSessions[:0]
 	for _, p := range t.shardSessions {
 		if p.autocommitOff {
@@ -539,6 +562,7 @@ func (b *Backend) releaseConns() {
 	}
 	clear(t.shardSessions[len(kept):])
 	t.shardSessions, t.reserved = kept, len(kept) > 0
+	b.publishConns()
 }
 
 // Rollback rolls back on every shard and releases the connections.
@@ -583,6 +607,7 @@ func (b *Backend) closeReservedConns() {
 		p.Conn.Discard()
 	}
 	b.Tx.shardSessions = nil
+	b.withdrawConns()
 	b.cfg.lockHolders.Delete(b.id)
 }
 
@@ -591,7 +616,7 @@ func (b *Backend) closeReservedConns() {
 func beginSQL(st *parse.TxnStmt) string {
 	var options []string
 	if st.Snapshot {
-		options = append(options, "WITH CONSISTENT SNAPSHOT")
+		options = append(options, snapshotOption)
 	}
 	if st.ReadOnly {
 		options = append(options, "READ ONLY")
@@ -621,24 +646,11 @@ func (b *Backend) StartTxn(st *parse.TxnStmt) error {
 	}
 	b.Tx.explicit, b.Tx.next = true, next
 	b.Tx.begin = beginSQL(st)
-	ks := b.Route.Snapshot().Keyspaces[b.Route.Scope.Keyspace]
-	if !st.Snapshot || ks == nil {
+	if !st.Snapshot {
 		return nil
 	}
-	// WITH CONSISTENT SNAPSHOT takes the snapshot immediately, so the transaction must begin on
-	// every shard now.
-	for _, sh := range ks.Shards {
-		if b.Route.Scope.Shard != "" && b.Route.Scope.Shard != sh.Name {
-			continue
-		}
-		p, err := b.ShardSession(b.WaitContext(), sh, false)
-		if err == nil {
-			err = b.BeginOn(b.ctx, p)
-		}
-		if err != nil {
-			b.Rollback()
-			return b.HandleError(err)
-		}
+	if err := b.startSnapshot(); err != nil {
+		return b.HandleError(err)
 	}
 	return nil
 }

@@ -33,35 +33,37 @@ type overflowConn struct {
 // callers that already hold a pooled connection, which could deadlock if they all waited for a
 // second one. The statement counts as a write, so it is not sent to a stalled server.
 func (p *Pool) ExecOverflow(ctx context.Context, sql []byte) (wire.OK, error) {
+	c, err := p.GetOverflow(ctx)
+	if err != nil {
+		return wire.OK{}, err
+	}
+	defer p.PutOverflow(c)
+	return c.Send(ctx, sql).Wait()
+}
+
+// GetOverflow is like ExecOverflow for several short statements. The caller must call PutOverflow.
+func (p *Pool) GetOverflow(ctx context.Context) (c *client.Conn, err error) {
 	timer := time.NewTimer(p.cfg.Wait)
 	defer timer.Stop()
 	select {
 	case p.overflow.slots <- struct{}{}:
-		defer func() { <-p.overflow.slots }()
 	case <-timer.C:
-		return wire.OK{}, fmt.Errorf("%w: all %d overflow connections to %s were busy for %s",
+		return nil, fmt.Errorf("%w: all %d overflow connections to %s were busy for %s",
 			ErrExhausted, maxOverflowConns, p.Addr(), p.cfg.Wait)
 	case <-ctx.Done():
-		return wire.OK{}, ctx.Err()
+		return nil, ctx.Err()
 	}
-	if err := p.Stalled(); err != nil {
-		return wire.OK{}, err
+	if err = p.Stalled(); err == nil {
+		c, err = p.getOverflow(ctx, timer.C)
 	}
-	c, err := p.getOverflow(ctx, timer.C)
 	if err != nil {
-		return wire.OK{}, err
+		<-p.overflow.slots
+		return nil, err
 	}
 	p.mu.Lock()
 	p.overflow.busy[c] = new(usage)
 	p.mu.Unlock()
-	rows, err := c.QueryBytes(ctx, sql)
-	var ok wire.OK
-	if err == nil {
-		err = rows.Close()
-		ok = rows.OK()
-	}
-	p.putOverflow(c)
-	return ok, err
+	return c, nil
 }
 
 // getOverflow returns a live idle overflow connection or dials a new one. If the server is at its
@@ -113,7 +115,10 @@ func (p *Pool) idleOverflow() (*client.Conn, error) {
 	}
 }
 
-func (p *Pool) putOverflow(c *client.Conn) {
+// PutOverflow returns a connection from GetOverflow. The caller must close it first if it has a
+// transaction or changed settings.
+func (p *Pool) PutOverflow(c *client.Conn) {
+	defer func() { <-p.overflow.slots }()
 	p.mu.Lock()
 	delete(p.overflow.busy, c)
 	keep := !p.closed && !c.Broken()

@@ -279,7 +279,10 @@ func (s *Session) executeFast(sh *discovery.Shard, p *plan.Plan, st *prepared.St
 		if err := s.back.BeginOn(s.ctx, pt); err != nil {
 			return s.handleTxnConnLost(pt, p, err)
 		}
-		s.back.NoteLocking(pt, p)
+		s.back.NoteStatement(pt, p)
+		if err := s.back.PinClock(pt, p); err != nil {
+			return s.handleTxnConnLost(pt, p, err)
+		}
 		if err := s.back.PushState(pt.Conn, p); err != nil {
 			return s.handleTxnConnLost(pt, p, err)
 		}

@@ -532,6 +532,7 @@ func (s *Session) flushErr(err error) error {
 func (s *Session) sendErr(err error) error {
 	s.failed = true
 	my := s.withKillReason(toMySQLError(err))
+	s.back.RollbackIfVictim(my)
 	s.warnings = append(s.warnings[:0], backend.Warning{
 		Level: "Error", Code: my.Errno, Text: my.Message, State: my.State,
 	})

@@ -21,12 +21,12 @@ func (s *Session) runInTxn(sh *discovery.Shard, p *plan.Plan, body, raw []byte) 
 	if err != nil {
 		return s.fail(s.back.HandleError(err))
 	}
-	s.back.NoteLocking(pt, p)
+	s.back.NoteStatement(pt, p)
 	if err := s.back.PushState(pt.Conn, p); err != nil {
 		return s.handleTxnConnLost(pt, p, err)
 	}
 	began := time.Now()
-	n, err := s.back.PipelineBegin(pt)
+	n, err := s.back.PipelineBegin(pt, p)
 	if err == nil {
 		err = s.send(pt.Conn, body, raw)
 	}
@@ -70,6 +70,7 @@ func (s *Session) lastWriteRecord(p *plan.Plan, sql []byte, began time.Time) bac
 func (s *Session) handleTxnConnLost(p *backend.ShardSession, pl *plan.Plan, err error) error {
 	lost, isLost := errors.AsType[*backend.ConnLostError](err)
 	if _, my := errors.AsType[*wire.MySQLError](err); my && !isLost {
+		p.Conn.ResetClock()
 		return s.fail(err)
 	}
 	addr, autocommit := p.Addr(), s.back.Autocommits(p, pl)

@@ -2,12 +2,14 @@ package txn
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
-	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/retry"
 )
@@ -16,6 +18,9 @@ const (
 	// resolveTimeout is how long a client waits for the outcome of an in-doubt commit. It covers a
 	// worst-case emergency reparent and is well below the minute for which decisions are retained.
 	resolveTimeout = 15 * time.Second
+	// applyTimeout is how long a client waits for a participant that failed after the decision. It
+	// also covers the restart of a server without replicas.
+	applyTimeout = 30 * time.Second
 	// resolveRetryDelay is the delay between attempts. The shard record may name a primary that is
 	// already fenced or not yet writable.
 	resolveRetryDelay = 20 * time.Millisecond
@@ -25,7 +30,9 @@ const (
 
 // errNoPrimaryLookup means that an in-doubt commit cannot be resolved because Participant.Primary
 // is nil.
-var errNoPrimaryLookup = errors.New("cannot locate the coordinator's primary to resolve the commit")
+var errNoPrimaryLookup = errors.New("cannot locate the shard's primary to resolve the commit")
+
+var errRecordRemains = errors.New("its agent has not committed the redo record yet")
 
 // resolve determines the outcome of a coordinator COMMIT whose response was lost, by querying the
 // coordinator's current primary. If no decision exists, it records an abort. The row's primary key
@@ -63,7 +70,7 @@ func resolveOnce(ctx context.Context, id string, coordinator *Participant, all [
 		return redo.Commit, err
 	}
 	_, err = primary.ExecOverflow(ctx, []byte(redo.InsertDecision(id, redo.Abort, all)))
-	if my, ok := errors.AsType[*wire.MySQLError](err); !ok || my.Errno != errnoDuplicate {
+	if !hasErrno(err, errnoDuplicate) {
 		return redo.Abort, err
 	}
 	// A decision was recorded concurrently, and it is final.
@@ -71,6 +78,55 @@ func resolveOnce(ctx context.Context, id string, coordinator *Participant, all [
 		return redo.Commit, err
 	}
 	return redo.Abort, nil
+}
+
+// awaitApplied waits until recovery has committed the participants that failed after the decision.
+func awaitApplied(ctx context.Context, id string, failed []*Participant) error {
+	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
+	defer cancel()
+	for _, p := range failed {
+		for attempt := 1; ; attempt++ {
+			err := checkApplied(ctx, id, p)
+			if err == nil || errors.Is(err, route.ErrMoved) { // a cutover waits for all redo records
+				break
+			}
+			delay := retry.Backoff{Min: resolveRetryDelay, Max: 10 * resolveRetryDelay}.Delay(attempt)
+			if p.Primary == nil || retry.Sleep(ctx, delay) != nil {
+				return fmt.Errorf("%s: %w", p.name(), err)
+			}
+		}
+	}
+	return nil
+}
+
+// checkApplied returns nil if a participant's primary durably lacks the redo record.
+func checkApplied(ctx context.Context, id string, p *Participant) error {
+	if p.Primary == nil {
+		return errNoPrimaryLookup
+	}
+	primary, err := p.Primary(ctx)
+	if err != nil {
+		return err
+	}
+	c, err := primary.GetOverflow(ctx)
+	if err != nil {
+		return err
+	}
+	defer primary.PutOverflow(c)
+	// A replica can lack the record because it lags, and a restarted server because of a commit
+	// that no replica has. The barrier excludes both for the second count.
+	count := redo.CountRecord(id)
+	for _, sql := range slices.Concat([]string{count}, redo.Barrier("barrier-"+rand.Text()), []string{count}) {
+		_, rows, err := c.QueryAll(ctx, sql)
+		if err != nil {
+			_ = c.Close() // it may have a transaction
+			return err
+		}
+		if sql == count && (len(rows) != 1 || rows[0][0].String() != "0") {
+			return errRecordRemains
+		}
+	}
+	return nil
 }
 
 func participantNames(parts []Participant) []string {

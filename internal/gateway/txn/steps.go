@@ -2,7 +2,6 @@ package txn
 
 import (
 	"context"
-	"errors"
 
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -20,7 +19,7 @@ func deleteRecord(ctx context.Context, c *pool.Conn, id string) (wire.OK, error)
 		return c.Exec(ctx, redo.DeleteRecord(id))
 	}
 	ok, err := c.Exec(ctx, steps(c).Delete(id))
-	if my, is := errors.AsType[*wire.MySQLError](err); is && my.Errno == redo.NoRecord {
+	if hasErrno(err, redo.NoRecord) {
 		return wire.OK{}, nil
 	}
 	ok.Affected = 1

@@ -46,10 +46,11 @@ type Participant struct {
 	// Settings is the SET statement for the session's settings, or "". A replay runs it first.
 	Settings string
 	Redo     []redo.Statement
-	// Primary waits until the shard has a primary and returns its pool. It is called only for the
-	// first participant, when the response to its COMMIT was lost. If it is nil, the commit stays
-	// in doubt.
+	// Primary waits until the shard has a primary and returns its pool. It is called only after the
+	// shard has failed to confirm its commit. If it is nil, the commit stays in doubt.
 	Primary func(ctx context.Context) (*pool.Pool, error)
+
+	hold *hold // set while the connection waits for the decision
 }
 
 func (p *Participant) name() string { return p.Keyspace + "/" + p.Shard }
@@ -57,6 +58,10 @@ func (p *Participant) name() string { return p.Keyspace + "/" + p.Shard }
 // ErrInDoubt is wrapped in the error when the transaction's outcome is not known yet. Recovery
 // resolves it.
 var ErrInDoubt = errors.New("the transaction's outcome is being decided")
+
+// ErrNotApplied is wrapped in the error when the transaction is committed, but a participant has
+// not confirmed its part. Recovery applies it.
+var ErrNotApplied = errors.New("the transaction is committed, so do not repeat it, but it may not be visible yet")
 
 // decisionTimeout limits the time from the first redo record to the decision. It is a second line
 // of defense, because recovery aborts a transaction with a decision row that is kept for an hour.
@@ -69,7 +74,22 @@ type Hooks struct {
 	// At is called with one of Steps. "saved" occurs concurrently, once for each participant except
 	// the first. The other steps occur once.
 	At func(step string)
+	// Active reports whether a fault is injected.
+	Active func(Fault) bool
 }
+
+// Fault is a defect that a test injects, to show that it would notice it.
+type Fault string
+
+// The faults.
+const (
+	NoHold           Fault = "no-hold"           // participants wait for the decision on idle connections
+	NoWait           Fault = "no-wait"           // COMMIT does not wait for failed participants
+	NoGate           Fault = "no-gate"           // snapshots ignore the commits in progress
+	LoseParticipants Fault = "lose-participants" // their connections break after the decision
+)
+
+func (h Hooks) has(f Fault) bool { return h.Active != nil && h.Active(f) }
 
 // Steps returns the steps of a commit in order:
 //   - begin: nothing has been written
@@ -86,6 +106,9 @@ type Committer struct {
 	log    *slog.Logger
 	hooks  Hooks
 	purger *decisionPurger
+	saver  saver
+	links  links
+	gate   gate
 }
 
 // NewCommitter creates a Committer. Close it before closing the participants' pools.
@@ -97,7 +120,11 @@ func NewCommitter(log *slog.Logger, hooks Hooks) *Committer {
 
 // Close deletes the queued decision rows, which takes a few seconds at most. The decisions of later
 // commits are left to recovery.
-func (c *Committer) Close() { c.purger.close() }
+func (c *Committer) Close() {
+	c.purger.close()
+	c.links.close()
+	c.gate.wg.Wait()
+}
 
 func (c *Committer) failpoint(step string) {
 	if c.hooks.At != nil {
@@ -107,49 +134,60 @@ func (c *Committer) failpoint(step string) {
 
 // Commit atomically commits the participants' open transactions.
 //
-// A nil error means that the commit decision is recorded. Recovery completes any participant whose
-// connection is in broken. An error that does not wrap ErrInDoubt means that nothing was committed,
-// and the caller must roll back every connection. The caller must always discard the connections in
-// broken.
+// A nil error means that every participant has committed. An error that wraps neither ErrInDoubt
+// nor ErrNotApplied means that nothing was committed, and the caller must roll back every
+// connection. The caller must always discard the connections in broken.
 func (c *Committer) Commit(ctx context.Context, parts []Participant) (broken []*pool.Conn, err error) {
-	// A client disconnect must not interrupt the commit.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), decisionTimeout)
-	defer cancel()
+	ctx = context.WithoutCancel(ctx) // a client disconnect must not interrupt the commit
 	id, err := newID()
 	if err != nil {
 		return nil, err
 	}
+	// One timer is cheaper than a context that every statement must watch.
+	timeout := time.AfterFunc(decisionTimeout, func() {
+		for i := range parts {
+			_ = parts[i].Conn.Kill() // it may be closed already
+		}
+	})
+	defer timeout.Stop()
 	start := time.Now()
 	c.failpoint("begin")
 	if err := c.prepare(ctx, id, parts); err != nil {
-		c.abort(ctx, id, parts)
-		return nil, err
+		return c.abort(ctx, id, parts), err
 	}
 	c.failpoint("prepared")
 	if time.Since(start) > decisionTimeout/2 {
-		c.abort(ctx, id, parts)
-		return nil, errcode.New(errcode.TxnRolledBack, "the prepare phase timed out")
+		return c.abort(ctx, id, parts), errcode.New(errcode.TxnRolledBack, "the prepare phase timed out")
 	}
 	if inDoubt, err := c.decide(ctx, id, parts); inDoubt {
 		broken = []*pool.Conn{parts[0].Conn}
 		decision, resolveErr := c.resolve(ctx, id, parts)
 		switch {
 		case resolveErr != nil:
-			return broken, fmt.Errorf("%w: %s on %s: %w", ErrInDoubt, id, parts[0].name(), errors.Join(err, resolveErr))
+			return append(broken, abandon(parts[1:])...),
+				fmt.Errorf("%w: %s on %s: %w", ErrInDoubt, id, parts[0].name(), errors.Join(err, resolveErr))
 		case decision == redo.Abort:
-			c.abort(ctx, id, parts)
-			return broken, errcode.Wrap(errcode.TxnRolledBack, err,
+			return append(broken, c.abort(ctx, id, parts)...), errcode.Wrap(errcode.TxnRolledBack, err,
 				"the connection to the server of "+parts[0].name()+" was lost during COMMIT")
 		}
 	} else if err != nil {
-		c.abort(ctx, id, parts)
+		broken = c.abort(ctx, id, parts)
 		if parts[0].Conn.OwnAccount() { // its user may have seen the proof for a commit decision
-			broken = []*pool.Conn{parts[0].Conn}
+			broken = append(broken, parts[0].Conn)
 		}
 		return broken, err
 	}
 	c.failpoint("decided")
-	broken = append(broken, c.finish(ctx, id, parts[1:])...)
+	failed := c.finish(ctx, id, parts[1:])
+	for _, p := range failed {
+		broken = append(broken, p.Conn)
+	}
+	if len(failed) > 0 && !c.hooks.has(NoWait) {
+		timeout.Stop()
+		if err := awaitApplied(ctx, id, failed); err != nil {
+			return broken, fmt.Errorf("%w: %s on %w", ErrNotApplied, id, err)
+		}
+	}
 	c.failpoint("committed")
 	if len(broken) == 0 {
 		c.purger.enqueue(id, parts[0].Conn.Pool())
@@ -162,8 +200,11 @@ func newID() (string, error) {
 	if _, err := rand.Read(b[:]); err != nil {
 		return "", fmt.Errorf("generate transaction ID: %w", err)
 	}
-	return fmt.Sprintf("%012x-%s", time.Now().UnixMicro(), hex.EncodeToString(b[:])), nil
+	return idPrefix(time.Now()) + hex.EncodeToString(b[:]), nil
 }
+
+// idPrefix returns the start of the IDs from time t, which orders them.
+func idPrefix(t time.Time) string { return fmt.Sprintf("%012x-", t.UnixMicro()) }
 
 // prepare saves a redo record for each participant except the first, in a separate transaction. It
 // then deletes the record inside the participant's transaction. This proves that the transaction is
@@ -175,11 +216,11 @@ func (c *Committer) prepare(ctx context.Context, id string, parts []Participant)
 			ConnID: uint64(p.Conn.ConnectionID()), CoordConnID: uint64(parts[0].Conn.ConnectionID()),
 			Database: p.Database, Settings: p.Settings, Statements: p.Redo, Key: p.Conn.Pool().RecordKey(),
 		}
-		if err := execAutocommit(ctx, p.Conn.Pool(), redo.InsertRecord(&r)); err != nil {
+		if err := c.saver.save(ctx, p.Conn.Pool(), &r); err != nil {
 			return prepareError(p, err)
 		}
 		c.failpoint("saved")
-		ok, err := deleteRecord(ctx, p.Conn, id)
+		ok, err := c.lockRecord(ctx, p, id)
 		if err != nil {
 			return prepareError(p, err)
 		}
@@ -205,13 +246,18 @@ func prepareError(p *Participant, err error) error {
 // decide inserts the commit decision in the first participant's transaction and commits it. inDoubt
 // is true if the outcome is unknown.
 func (c *Committer) decide(ctx context.Context, id string, parts []Participant) (inDoubt bool, err error) {
-	conn := parts[0].Conn
-	if _, err := conn.Exec(ctx, decideSQL(conn, id, participantNames(parts))); err != nil {
-		var my *wire.MySQLError
-		if errors.As(err, &my) && my.Errno == errnoDuplicate {
-			return false, errcode.New(errcode.TxnRolledBack, "recovery aborted it as abandoned")
+	conn, names := parts[0].Conn, participantNames(parts)
+	if conn.OwnAccount() {
+		// A COMMIT sent on a closed connection would have an unknown outcome.
+		if err := conn.Wire().CheckIdle(); err != nil {
+			return false, err
 		}
-		return false, err // not in doubt: without COMMIT the server rolls back
+		if _, err := conn.Exec(ctx, steps(conn).Commit(id, names)); !hasErrno(err, redo.NoStep) {
+			return err != nil && route.IsCommitInDoubt(err), decideError(err)
+		}
+	}
+	if _, err := conn.Exec(ctx, decideSQL(conn, id, names)); err != nil {
+		return false, decideError(err) // not in doubt: without COMMIT the server rolls back
 	}
 	if _, err := conn.Exec(ctx, "COMMIT"); err != nil {
 		return route.IsCommitInDoubt(err), err
@@ -219,46 +265,59 @@ func (c *Committer) decide(ctx context.Context, id string, parts []Participant) 
 	return false, nil
 }
 
-// finish commits the remaining participants. Recovery completes those that fail.
-func (c *Committer) finish(ctx context.Context, id string, parts []Participant) (broken []*pool.Conn) {
-	var mu sync.Mutex
-	_ = forEachParticipant(parts, func(p *Participant) error {
-		if _, err := p.Conn.Exec(ctx, "COMMIT"); err != nil {
+func decideError(err error) error {
+	if hasErrno(err, errnoDuplicate) {
+		return errcode.New(errcode.TxnRolledBack, "recovery aborted it as abandoned")
+	}
+	return err
+}
+
+func hasErrno(err error, errno uint16) bool {
+	my, ok := errors.AsType[*wire.MySQLError](err)
+	return ok && my.Errno == errno
+}
+
+// finish commits the remaining participants and returns those that fail. Recovery completes them.
+func (c *Committer) finish(ctx context.Context, id string, parts []Participant) (failed []*Participant) {
+	if c.hooks.has(LoseParticipants) {
+		abandon(parts)
+	}
+	for i, err := range end(ctx, id, parts, redo.Commit) {
+		if p := &parts[i]; err != nil {
 			c.log.Warn("participant failed to commit after the commit decision; leaving it to recovery", "txn", id,
 				"shard", p.name(), "error", err)
-			mu.Lock()
-			broken = append(broken, p.Conn)
-			mu.Unlock()
+			_ = p.Conn.Kill() // recovery cannot replay a transaction that is still open
+			failed = append(failed, p)
 		}
-		return nil
-	})
-	return broken
+	}
+	return failed
 }
 
 // abort rolls back all participants except the first, which unlocks their redo records, and then
 // deletes the records. Recovery cleans up after any failure.
-func (c *Committer) abort(ctx context.Context, id string, parts []Participant) {
-	_ = forEachParticipant(parts[1:], func(p *Participant) error {
-		_, err := p.Conn.Exec(ctx, "ROLLBACK")
+func (c *Committer) abort(ctx context.Context, id string, parts []Participant) (broken []*pool.Conn) {
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
+	defer cancel()
+	for i, err := range end(ctx, id, parts[1:], redo.Abort) {
+		p := &parts[i+1]
 		if err == nil {
-			err = execAutocommit(ctx, p.Conn.Pool(), []byte(redo.DeleteRecord(id)))
+			_, err = p.Conn.Pool().ExecOverflow(ctx, []byte(redo.DeleteRecord(id)))
+		} else {
+			broken = append(broken, p.Conn)
 		}
 		if err != nil {
 			c.log.Warn("cannot delete the redo record of an aborted transaction; leaving it to recovery", "txn", id,
 				"shard", p.name(), "error", err)
 		}
-		return nil
-	})
-}
-
-// execAutocommit runs a statement in its own transaction on an overflow connection.
-func execAutocommit(ctx context.Context, p *pool.Pool, sql []byte) error {
-	_, err := p.ExecOverflow(ctx, sql)
-	return err
+	}
+	return broken
 }
 
 // forEachParticipant runs f for all participants concurrently and joins their errors.
 func forEachParticipant(parts []Participant, f func(*Participant) error) error {
+	if len(parts) == 1 {
+		return f(&parts[0])
+	}
 	var wg sync.WaitGroup
 	errs := make([]error, len(parts))
 	for i := range parts {

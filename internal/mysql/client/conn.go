@@ -21,7 +21,9 @@ type Conn struct {
 	tls      bool
 	unix     bool // over a Unix socket
 	broken   bool
-	busy     bool // a Rows is open
+	busy     bool // a Rows or Pending is open
+
+	prepended []string // see Prepend
 }
 
 // ErrBusy indicates that the previous query's Rows has been neither fully read nor closed.
@@ -73,6 +75,8 @@ type call struct {
 	c    *Conn
 	ctx  context.Context
 	stop func() bool
+	// ahead is the number of unread responses to prepended statements.
+	ahead int
 }
 
 // begin starts an exchange by sending a command.
@@ -91,7 +95,10 @@ func (c *Conn) begin(ctx context.Context, command byte, body ...[]byte) (*call, 
 		w := c.w
 		k.stop = context.AfterFunc(ctx, func() { w.Close() })
 	}
-	err := c.w.WriteCommand(command, body...)
+	err := k.writePrepended()
+	if err == nil {
+		err = c.w.WriteCommand(command, body...)
+	}
 	if err != nil {
 		return nil, k.fail(fmt.Errorf("send command: %w", err))
 	}
@@ -121,6 +128,11 @@ func (k *call) fail(err error) error {
 
 // read reads a packet. An ERR packet is returned as a *wire.MySQLError and ends the response.
 func (k *call) read() ([]byte, error) {
+	if k.ahead > 0 {
+		if err := k.readPrepended(); err != nil {
+			return nil, err
+		}
+	}
 	for {
 		p, err := k.c.w.ReadPacket()
 		if err == nil && len(p) == 0 {

@@ -40,15 +40,7 @@ func (c *Conn) Query(ctx context.Context, sql string) (*Rows, error) {
 
 // QueryBytes is like Query but takes a byte slice, which it does not retain.
 func (c *Conn) QueryBytes(ctx context.Context, sql []byte) (*Rows, error) {
-	var attrs []byte
-	if c.caps.Has(wire.ClientQueryAttributes) {
-		attrs = []byte{0, 1} // parameter count 0, parameter set count 1
-	}
-	k, err := c.begin(ctx, wire.ComQuery, attrs, sql)
-	if err != nil {
-		return nil, err
-	}
-	return k.rows(false, false)
+	return c.Send(ctx, sql).Rows()
 }
 
 // rows reads the header of the first result.
@@ -221,14 +213,7 @@ func (r *Rows) Close() error {
 
 // Exec runs a statement and returns the OK of its last result; rows are skipped.
 func (c *Conn) Exec(ctx context.Context, sql string) (wire.OK, error) {
-	r, err := c.Query(ctx, sql)
-	if err != nil {
-		return wire.OK{}, err
-	}
-	if err := r.Close(); err != nil {
-		return wire.OK{}, err
-	}
-	return r.OK(), nil
+	return c.Send(ctx, []byte(sql)).Wait()
 }
 
 // Load runs a LOAD DATA LOCAL statement with r as the file. The connection must have

@@ -161,3 +161,12 @@ const (
 
 // IsAccountLocked reports whether a login error code means that the account is locked.
 func IsAccountLocked(errno uint16) bool { return errno == errLockedMySQL || errno == errLockedMariaDB }
+
+// LockWaitsTable returns the table of the Performance Schema that lists row lock waits. It returns
+// "" for servers that list them in information_schema.
+func (f *Flavor) LockWaitsTable() string {
+	if f.mysqlAtLeast(8, 0, 0) {
+		return "data_lock_waits"
+	}
+	return ""
+}

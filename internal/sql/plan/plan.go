@@ -100,7 +100,7 @@ type Plan struct {
 
 	// ReplicaSafe is true if read/write splitting may send the statement to replicas.
 	ReplicaSafe bool
-	// UsesClock is true if the queries of Root must all see the same NOW().
+	// UsesClock is true if the queries of Root, or a write and its replay, must see the same NOW().
 	UsesClock bool
 	Needs     []Need // set by Require
 
@@ -111,6 +111,7 @@ type Plan struct {
 	// query.
 	ReplayUnsafeReason                            string
 	HasNondeterministicValues, OrderDependentKeys bool
+	Volatility                                    Volatility // of a write
 }
 
 // Guard is a slot whose text the plan depends on. A statement with the same fingerprint can reuse
@@ -187,7 +188,11 @@ func Build(src []byte, slots []parse.Slot, stmt parse.Statement, env Env) (*Plan
 	p.Effects, p.Offset = EffectsOf(p, src, stmt, env), b.offsetOf(stmt)
 	p.ReplicaSafe = replicaSafe(p, stmt, env)
 	if p.Fast == nil {
-		p.Env, p.UsesClock = env, usesClock(p, stmt, env)
+		p.Env = env
+	}
+	p.UsesClock = (p.Fast == nil || p.Class == Write) && usesClock(p, stmt, env)
+	if p.Class == Write {
+		p.Volatility = volatilityOf(p, stmt, env)
 	}
 	if err := checkDrift(p, stmt, env); err != nil {
 		return nil, err

@@ -20,8 +20,8 @@ func isNondeterministic(f *parse.FuncCall) bool {
 }
 
 // replayUnsafeReason names the construct that could make a replay of the write on the same rows
-// produce a different result. It returns "" if there is none. It cannot detect the effects of
-// triggers or column defaults.
+// produce a different result. It returns "" if there is none. See volatilityOf for the effects of
+// triggers and column defaults.
 func replayUnsafeReason(stmt parse.Statement, env Env) string {
 	found := ""
 	record := func(what string) {

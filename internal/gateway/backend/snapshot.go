@@ -1,0 +1,180 @@
+package backend
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/txn"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/retry"
+)
+
+const (
+	// snapshotTimeout is how long a snapshot waits for the session's keyspace. It outlasts the
+	// transactions of a hung gateway.
+	snapshotTimeout = 45 * time.Second
+	// otherKeyspaceTimeout is how long it waits for the other keyspaces, which it then leaves out.
+	otherKeyspaceTimeout = 3 * time.Second
+)
+
+// startSnapshot begins the transaction on every shard now, for WITH CONSISTENT SNAPSHOT.
+func (b *Backend) startSnapshot() error {
+	scope := b.Route.Scope
+	if scope.Shard != "" || !scope.Primary() {
+		return b.beginOnKeyspace()
+	}
+	began, next, begin := time.Now(), b.Tx.next, b.Tx.begin
+	for attempt := 1; ; attempt++ {
+		keyspaces, err := b.trySnapshot()
+		failed := keyspaces[scope.Keyspace]
+		if time.Since(began) < otherKeyspaceTimeout {
+			for _, reason := range keyspaces {
+				failed = cmp.Or(failed, reason)
+			}
+		}
+		if err = cmp.Or(err, failed); err == nil {
+			b.Tx.snapshot = keyspaces
+			return nil
+		}
+		b.Rollback()
+		delay := retry.Backoff{Min: 5 * time.Millisecond, Max: 500 * time.Millisecond}.Delay(attempt)
+		if _, coded := errcode.Of(keyspaces[scope.Keyspace]); coded { // it has already waited
+			return keyspaces[scope.Keyspace]
+		}
+		if time.Since(began) > snapshotTimeout || retry.Sleep(b.WaitContext(), delay) != nil {
+			return b.orInterrupted(errcode.New(errcode.NoSnapshot, err.Error()))
+		}
+		b.Tx.explicit, b.Tx.next, b.Tx.begin = true, next, begin
+	}
+}
+
+// beginOnKeyspace begins the transaction on the replicas or the shard that the session targets.
+func (b *Backend) beginOnKeyspace() error {
+	ks := b.Route.Snapshot().Keyspaces[b.Route.Scope.Keyspace]
+	if ks == nil {
+		return nil
+	}
+	for _, sh := range ks.Shards {
+		if b.Route.Scope.Shard != "" && b.Route.Scope.Shard != sh.Name {
+			continue
+		}
+		p, err := b.ShardSession(b.WaitContext(), sh, false)
+		if err == nil {
+			err = b.BeginOn(b.ctx, p)
+		}
+		if err != nil {
+			b.Rollback()
+			return err
+		}
+	}
+	return nil
+}
+
+// trySnapshot takes snapshots in all keyspaces that the user can use. It maps each of them to nil,
+// or to the reason why it is not part of the snapshot.
+func (b *Backend) trySnapshot() (keyspaces map[string]error, err error) {
+	keyspaces = map[string]error{}
+	snap := b.Route.Snapshot()
+	var sessions []*ShardSession
+	for _, name := range snap.Names() {
+		if ks := snap.Keyspaces[name]; name == b.Route.Scope.Keyspace || b.mayUse(ks) {
+			joined, err := b.joinKeyspace(ks)
+			keyspaces[name], sessions = err, append(sessions, joined...)
+		}
+	}
+	begin := func(check func(string, *pool.Pool) error) {
+		for _, p := range sessions {
+			if err := check(p.name(), p.server); err != nil {
+				keyspaces[p.shard.Keyspace.Name] = fmt.Errorf("%s: %v", p.name(), err)
+			}
+		}
+		b.beginOnAll(sessions, keyspaces)
+	}
+	if len(sessions) <= 1 || keyspaces[b.Route.Scope.Keyspace] != nil {
+		begin(func(string, *pool.Pool) error { return nil })
+	} else {
+		err = b.cfg.Committer.Quiesce(b.WaitContext(), primariesOf(b.Route.Snapshot()), begin)
+	}
+	for _, p := range slices.Clone(b.Tx.shardSessions) {
+		if p.unused = true; keyspaces[p.shard.Keyspace.Name] != nil && !p.reserved() {
+			b.Drop(p)
+		}
+	}
+	return keyspaces, err
+}
+
+func primariesOf(snap *discovery.Snapshot) txn.Primaries {
+	primaries := txn.Primaries{}
+	for _, ks := range snap.Keyspaces {
+		for _, sh := range ks.Shards {
+			if sh.Primary != nil {
+				primaries[ks.Name+"/"+sh.Name] = sh.Primary.Pool
+			}
+		}
+	}
+	return primaries
+}
+
+// mayUse reports whether the user's statements can reach a keyspace, if only through a lookup
+// vindex.
+func (b *Backend) mayUse(ks *discovery.Keyspace) bool {
+	id := b.identity(discovery.Realm{Keyspace: ks.Name})
+	return id == nil || !id.NoDatabase
+}
+
+// joinKeyspace returns a shard session for each shard of a keyspace.
+func (b *Backend) joinKeyspace(ks *discovery.Keyspace) (sessions []*ShardSession, _ error) {
+	ctx := b.WaitContext()
+	if ks.Name != b.Route.Scope.Keyspace {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, otherKeyspaceTimeout)
+		defer cancel()
+	}
+	for _, sh := range ks.Shards {
+		p, err := b.ShardSession(ctx, sh, false)
+		if err != nil {
+			return nil, err
+		}
+		sessions = append(sessions, p)
+	}
+	return sessions, nil
+}
+
+// beginOnAll begins the transaction concurrently, and adds the failures to keyspaces.
+func (b *Backend) beginOnAll(sessions []*ShardSession, keyspaces map[string]error) {
+	pending := make([]client.Pending, len(sessions))
+	for i, p := range sessions {
+		statements := b.beginStatements(p)
+		last := len(statements) - 1
+		for _, sql := range statements[:last] {
+			p.Conn.Prepend(sql)
+		}
+		pending[i] = p.Conn.Send(b.ctx, []byte(statements[last]))
+	}
+	for i, p := range sessions {
+		if _, err := pending[i].Wait(); err != nil {
+			keyspaces[p.shard.Keyspace.Name] = fmt.Errorf("%s: %v", p.name(), err)
+			b.Drop(p)
+		} else {
+			b.markBegun(p)
+		}
+	}
+}
+
+// checkSnapshot returns an error if a shard that the transaction has not begun on should have been
+// part of its snapshot.
+func (t *Txn) checkSnapshot(sh *discovery.Shard) error {
+	reason, wanted := t.snapshot[sh.Keyspace.Name]
+	if !wanted {
+		return nil
+	}
+	reason = cmp.Or(reason, errors.New("the transaction has no snapshot of shard "+sh.Name))
+	return errcode.New(errcode.NoSnapshot, "keyspace "+sh.Keyspace.Name+" is not part of it: "+reason.Error())
+}

@@ -1,0 +1,114 @@
+package txn
+
+import (
+	"context"
+	"errors"
+
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+	"github.com/pelorusdb/pelorus/internal/redo"
+)
+
+// hold is a participant's running call of redo.Steps.Hold.
+type hold struct {
+	link   *link
+	ticket redo.Ticket
+	call   *client.Rows
+}
+
+// lockRecord deletes the redo record inside the participant's transaction, and leaves the connection
+// waiting for the decision in the hold step. If the shard has an agent without that step, the
+// connection stays idle instead. The result counts the deleted rows.
+func (c *Committer) lockRecord(ctx context.Context, p *Participant, id string) (wire.OK, error) {
+	if !p.Conn.OwnAccount() || c.hooks.has(NoHold) {
+		return deleteRecord(ctx, p.Conn, id)
+	}
+	l, ticket, err := c.links.ticket(p.Conn.Pool())
+	if err != nil {
+		return wire.OK{}, err
+	}
+	call, err := p.Conn.Query(ctx, steps(p.Conn).Hold(id, ticket))
+	if err == nil {
+		for call.Next() {
+		}
+		err = call.Err()
+	}
+	if err == nil {
+		p.hold = &hold{l, ticket, call}
+		return wire.OK{Affected: 1, Status: call.OK().Status}, nil
+	}
+	l.retire(ticket.Lock())
+	switch {
+	case hasErrno(err, redo.NoStep):
+		return deleteRecord(ctx, p.Conn, id)
+	case hasErrno(err, redo.NoRecord):
+		return wire.OK{}, nil
+	}
+	return wire.OK{}, err
+}
+
+// end commits or rolls back the participants concurrently and returns the error of each.
+func end(ctx context.Context, id string, parts []Participant, v redo.Decision) []error {
+	sql := []byte("ROLLBACK")
+	if v == redo.Commit {
+		sql = []byte("COMMIT")
+	}
+	signaling, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	idle := make([]client.Pending, len(parts))
+	for i := range parts {
+		if p := &parts[i]; p.hold == nil {
+			idle[i] = p.Conn.Send(ctx, sql)
+		} else {
+			server := p.Conn.Pool()
+			p.hold.link.signal(p.hold.ticket, v, func() { signalByKey(signaling, server, id, v) })
+		}
+	}
+	errs := make([]error, len(parts))
+	for i := range parts {
+		p := &parts[i]
+		if p.hold == nil {
+			_, errs[i] = idle[i].Wait()
+			continue
+		}
+		errs[i] = p.hold.call.Close()
+		p.hold.link.retire(p.hold.ticket.Outcome(v))
+		p.hold = nil
+		if hasErrno(errs[i], errnoInterrupted) {
+			// KILL QUERY leaves the transaction open. It may also have hit the commit, so the error
+			// stands.
+			_, err := p.Conn.Send(ctx, sql).Wait()
+			errs[i] = errors.Join(errs[i], err)
+		}
+	}
+	return errs
+}
+
+const errnoInterrupted = 1317
+
+// signalByKey signals a decision on a new connection, until ctx is done. If that fails, the agent
+// signals it.
+func signalByKey(ctx context.Context, p *pool.Pool, id string, v redo.Decision) {
+	if c, err := p.DialUnpooled(ctx, redo.Signal(id, v, p.RecordKey())); err == nil {
+		<-ctx.Done()
+		_ = c.Close() // this releases the lock in any case
+	}
+}
+
+// abandon leaves prepared participants to recovery, and returns their connections, which it has
+// closed. Those in the hold step keep their row locks.
+func abandon(parts []Participant) (broken []*pool.Conn) {
+	for i := range parts {
+		p := &parts[i]
+		_ = p.Conn.Kill() // it may be closed already
+		if p.hold != nil {
+			_ = p.hold.call.Close() // it fails, because the socket is closed
+			p.hold.link.retire(p.hold.ticket.Lock())
+			p.hold.link.wake()
+			p.hold = nil
+		}
+		broken = append(broken, p.Conn)
+	}
+	return broken
+}

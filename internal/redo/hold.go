@@ -1,0 +1,125 @@
+package redo
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"strings"
+)
+
+// A server rolls back the transaction of an idle connection whose client has gone, but it does not
+// interrupt a running procedure. A prepared participant therefore waits for the decision inside the
+// hold step, and keeps its row locks and its rows even if the gateway dies.
+//
+// Decisions reach the procedure through named locks. A gateway's signal connection holds a ticket,
+// for which the procedure waits. To signal, it takes the ticket's outcome lock and releases the
+// ticket. Any user can take named locks, so the procedure checks which connection has that lock. If
+// the ticket is released without a signal, the procedure polls for a lock whose name is derived
+// from the key.
+
+// Ticket is the name of a lock that a signal connection holds for one transaction.
+type Ticket string
+
+// NewTicket returns a ticket for the signal connection connID. random has up to 40 letters and
+// digits.
+func NewTicket(connID uint32, random string) Ticket { return Ticket(fmt.Sprint(connID, ".", random)) }
+
+// Lock returns the name of the ticket's own lock.
+func (t Ticket) Lock() string { return string(t) }
+
+// Outcome returns the name of the lock that signals v.
+func (t Ticket) Outcome(v Decision) string { return string(t) + "." + string(v) }
+
+// Hold returns the call that deletes a record like Delete, sends a result set, and then waits for a
+// signal. It commits or rolls back before it returns.
+func (s Steps) Hold(txnID string, t Ticket) string { return s.call("hold", txnID, string(t)) }
+
+// ChangeLocks returns the statement that takes named locks without waiting, and then releases
+// others. The names need no quoting, and there must be at least one.
+func ChangeLocks(take, release []string) string {
+	var b strings.Builder
+	separator := "DO "
+	for _, name := range take {
+		b.WriteString(separator + "GET_LOCK('" + name + "', 0)")
+		separator = ", "
+	}
+	for _, name := range release {
+		b.WriteString(separator + "RELEASE_LOCK('" + name + "')")
+		separator = ", "
+	}
+	return b.String()
+}
+
+// Signal returns the statement that signals a decision without a ticket. The connection must stay
+// open until the procedure has returned. keys must not be empty.
+func Signal(txnID string, v Decision, keys ...[]byte) string {
+	names := make([]string, len(keys))
+	for i, key := range keys {
+		names[i] = fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, string(key), string(v), txnID)))
+	}
+	return ChangeLocks(names, nil)
+}
+
+// The procedure takes these locks to show its state. They are only hints.
+const (
+	waitingLock  = "waiting"  // its first wait ended without a signal
+	orphanedLock = "orphaned" // its signal connection is gone
+)
+
+func stateLock(state, txnID string) string {
+	return "SHA2(CONCAT('" + state + "', " + txnID + "), 256)"
+}
+
+// SelectHolds returns a query with one row and a column per transaction. It is HoldOrphaned,
+// HoldWaiting or empty. The list must not be empty.
+func SelectHolds(txnIDs []string) string {
+	columns := make([]string, len(txnIDs))
+	for i, id := range txnIDs {
+		columns[i] = fmt.Sprintf("IF(IS_USED_LOCK(%s), '%s', IF(IS_USED_LOCK(%s), '%s', ''))",
+			stateLock(orphanedLock, hex(id)), HoldOrphaned, stateLock(waitingLock, hex(id)), HoldWaiting)
+	}
+	return "SELECT " + strings.Join(columns, ", ")
+}
+
+// States of a transaction in the hold step.
+const (
+	HoldWaiting  = waitingLock
+	HoldOrphaned = orphanedLock
+)
+
+// AwaitHold returns a query that yields 1 once a waiting or orphaned hold step has ended, or 0
+// after the timeout.
+func AwaitHold(txnID string, seconds int) string {
+	name := stateLock(waitingLock, hex(txnID))
+	return fmt.Sprintf("SELECT GET_LOCK(%s, %d) AND RELEASE_LOCK(%[1]s)", name, seconds)
+}
+
+// holdBody returns the statements of the hold step after the record is deleted. The parameter
+// shards has the ticket. Waits are short, because servers abort longer ones if the client is gone.
+func holdBody() string {
+	const free = "(GET_LOCK(shards, 1) AND RELEASE_LOCK(shards))"
+	byTicket := func(v Decision) string {
+		return "(IS_USED_LOCK(CONCAT(shards, '." + string(v) + "')) & 4294967295) = " +
+			"CAST(SUBSTRING_INDEX(shards, '.', 1) AS UNSIGNED)"
+	}
+	signaled := func(v Decision) string {
+		byKey := func(key string) string {
+			return " OR IS_USED_LOCK(SHA2(CONCAT(" + key + ", '" + string(v) + "', id), 256))"
+		}
+		return byTicket(v) + byKey("LEFT(k, 32)") + byKey("RIGHT(k, 32)")
+	}
+	waiting, orphaned := stateLock(waitingLock, "id"), stateLock(orphanedLock, "id")
+	return "SELECT 1 LIMIT 1; BEGIN DECLARE k varbinary(64); DECLARE outcome, alone int DEFAULT 0; " +
+		// No error may end the wait, because the connection may be closed afterwards.
+		"BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; " +
+		"SET outcome = IF(" + free + " IS TRUE AND " + byTicket(Commit) + ", 1, 0); " +
+		"IF NOT outcome <=> 1 THEN SET outcome = 0; " + readKeys + "; DO GET_LOCK(" + waiting + ", 0); " +
+		"WHILE outcome = 0 DO " +
+		"SET outcome = IF(" + signaled(Commit) + ", 2, IF(" + signaled(Abort) + ", 3, 0)); " +
+		"SET outcome = IFNULL(outcome, 0); " +
+		"IF outcome > 0 THEN BEGIN END; ELSEIF alone THEN DO SLEEP(0.02); " +
+		"ELSE SET alone = " + free + " IS TRUE; " +
+		"IF alone THEN DO GET_LOCK(" + orphaned + ", 0); END IF; END IF; " +
+		"END WHILE; END IF; END; " +
+		"IF outcome < 3 THEN COMMIT" + plainEnd + "; ELSE ROLLBACK" + plainEnd + "; END IF; " +
+		"IF outcome > 1 THEN DO RELEASE_LOCK(" + orphaned + "), RELEASE_LOCK(" + waiting + "); END IF; END;"
+}
