@@ -10,6 +10,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/test/harness/bank"
 	"github.com/pelorusdb/pelorus/test/harness/cluster"
+	"github.com/pelorusdb/pelorus/test/harness/history"
 	"github.com/pelorusdb/pelorus/test/harness/nemesis"
 	"github.com/pelorusdb/pelorus/test/harness/servers"
 )
@@ -19,15 +20,17 @@ const roundsPerCheck = 5
 
 // TestOverlappingFaults kills and pauses processes under cross-shard transfers and CPU pressure.
 // The cluster has the production lease and orchestrator settings, and gets no operator commands.
+// A second workload records a history, which must have no isolation anomalies.
 func TestOverlappingFaults(t *testing.T) {
 	testenv.Require(t, testenv.Full)
 	rounds, threads := setting(t, "PELORUS_CHAOS_ROUNDS", 30), setting(t, "PELORUS_CHAOS_CPU", runtime.GOMAXPROCS(0))
 	for _, flavor := range servers.Flavors() {
 		t.Run(flavor, func(t *testing.T) {
 			c := bank.StartCluster(t, bank.Options{
-				Flavor: flavor, Gateways: 2, Controls: 2, Replicas: 2, ShortLease: true,
+				Flavor: flavor, Gateways: 2, Controls: 2, Replicas: 2, ShortLease: true, Tables: history.Tables(),
 			})
 			load := bank.StartLoad(t, bank.Gateways(t, c)...)
+			recorder := history.Start(t, bank.Gateways(t, c)...)
 			faults := nemesis.New(t, c, bank.Keyspace)
 			faults.WaitRecovered()
 			load.WaitProgress(c)
@@ -43,6 +46,7 @@ func TestOverlappingFaults(t *testing.T) {
 					t.Logf("round %d: %d failovers, %d transfers during rounds",
 						round, faults.Reparents(), duringFaults)
 					check(t, c, faults, load)
+					requireNone(t, anomalies(t, c, recorder))
 				}
 			}
 			if n := faults.Reparents(); n < max(1, rounds/roundsPerCheck) || duringFaults < int64(rounds) {

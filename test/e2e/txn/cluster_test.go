@@ -2,6 +2,7 @@ package txn
 
 import (
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -21,6 +22,9 @@ func TestTransfersInFullCluster(t *testing.T) {
 
 func runClusterBank(t *testing.T, flavor string) {
 	c := bank.StartCluster(t, bank.Options{Flavor: flavor, Gateways: 1, Replicas: 0})
+	lock := func(id int) string { return fmt.Sprintf("SELECT * FROM account WHERE id = %d FOR UPDATE", id) }
+	runDeadlock(t, bank.Gateways(t, c), contender{holds: []string{lock(1)}, waits: lock(4)},
+		contender{holds: []string{lock(4)}, waits: lock(1)})
 	load := bank.StartLoad(t, bank.Gateways(t, c)...)
 	rng := testenv.Rand(t, "faults")
 	roles := []string{devcluster.RoleGateway, devcluster.RoleGateway}

@@ -40,7 +40,7 @@ const (
 
 const vschema = `{"sharded": true, "vindexes": {"hash": {"type": "hash"}}, "tables": {
  "account": {"column_vindexes": [{"column": "id", "name": "hash"}]},
- "log": {"column_vindexes": [{"column": "account", "name": "hash"}]}}}`
+ "log": {"column_vindexes": [{"column": "account", "name": "hash"}]}%s}}`
 
 const schema = `CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL);
 CREATE TABLE log (account int NOT NULL, txn varchar(40) NOT NULL, side int NOT NULL, amount int NOT NULL,
@@ -58,19 +58,28 @@ type Options struct {
 	ShortLease bool
 	// Args are additional arguments for `up`.
 	Args []string
+	// Failpoints is passed on to cluster.Options.
+	Failpoints bool
+	// Tables maps additional tables to their column lists. They are sharded by the column id.
+	Tables map[string]string
 }
 
 // StartCluster starts a cluster with a populated bank keyspace.
 func StartCluster(t testing.TB, o Options) *cluster.Cluster {
 	t.Helper()
 	dir := t.TempDir()
-	for name, text := range map[string]string{"vschema.json": vschema, "schema.sql": schema} {
+	vindexes, ddl := "", schema
+	for table, columns := range o.Tables {
+		vindexes += fmt.Sprintf(`, %q: {"column_vindexes": [{"column": "id", "name": "hash"}]}`, table)
+		ddl += fmt.Sprintf("\nCREATE TABLE %s (%s);", table, columns)
+	}
+	for name, text := range map[string]string{"vschema.json": fmt.Sprintf(vschema, vindexes), "schema.sql": ddl} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	c := cluster.Start(t, cluster.Options{
-		Flavor: o.Flavor, ShortLease: o.ShortLease, Args: o.Args, Config: fmt.Sprintf(`
+		Flavor: o.Flavor, ShortLease: o.ShortLease, Args: o.Args, Failpoints: o.Failpoints, Config: fmt.Sprintf(`
 gateways: %d
 controls: %d
 keyspaces:
@@ -202,8 +211,8 @@ var errInDoubt = errors.New("commit outcome is unknown")
 func Transfer(ctx context.Context, db *sql.DB, id string, from, to, amount int) error {
 	ctx, cancel := context.WithTimeout(ctx, transferTimeout)
 	defer cancel()
-	// Lock the lower account first. No server can detect a deadlock that spans shards, so it would
-	// stall the clients until the lock wait timeout.
+	// Lock the lower account first. Gateways of release 0.2.0 do not detect deadlocks that span
+	// shards.
 	if from > to {
 		from, to, amount = to, from, -amount
 	}

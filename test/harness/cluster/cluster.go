@@ -62,6 +62,8 @@ type Options struct {
 	// it kills or pauses the primary's agent. Restarts, planned reparents and failovers after the
 	// death of only the server do not wait for the lease.
 	ShortLease bool
+	// Failpoints selects a build in which gateways can inject faults; see Cluster.Failpoint.
+	Failpoints bool
 }
 
 // Cluster is a running cluster.
@@ -80,6 +82,7 @@ type Cluster struct {
 	args       []string
 	clients    *sync.Map // see HTTP
 	shortLease bool
+	failpoints string // directory
 }
 
 // builder builds the pelorus binary once.
@@ -130,6 +133,10 @@ func Start(t testing.TB, o Options) *Cluster {
 	c := &Cluster{
 		t: t, clients: new(sync.Map), Bin: Binary(t), Dir: servers.TempDir(t), Flavor: o.Flavor,
 		shortLease: o.ShortLease,
+	}
+	if o.Failpoints {
+		c.failpoints = servers.TempDir(t)
+		c.Bin, c.Env = failpointBuild(t), []string{"PELORUS_FAILPOINTS=" + c.failpoints}
 	}
 	c.args = []string{
 		"up", "--detach", "--dir", c.Dir, "--flavor", o.Flavor, "--mysqld", server,

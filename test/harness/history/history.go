@@ -1,0 +1,215 @@
+// Package history runs read-modify-write transactions and reads on a few registers across shards,
+// records what the clients saw, and checks the record for isolation anomalies.
+//
+// A register is a row with a version. A transaction locks and reads registers, and stores each
+// version plus one as a constant. It also inserts a receipt, which shows afterward whether a
+// transaction with an unknown outcome has committed.
+package history
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/retry"
+	"github.com/pelorusdb/pelorus/internal/testenv"
+)
+
+const (
+	writers = 4
+	// opTimeout only guards against hangs.
+	opTimeout = 3 * time.Minute
+	// pause follows each read and each failure.
+	pause = 20 * time.Millisecond
+)
+
+// Tables returns the column lists of the workload's tables, which must be sharded by id.
+func Tables() map[string]string {
+	return map[string]string{
+		"register": "id int PRIMARY KEY, version int NOT NULL",
+		"receipt":  "id int NOT NULL, txn varchar(40) NOT NULL, PRIMARY KEY (txn, id)",
+	}
+}
+
+// Recorder is a running workload. It is safe for concurrent use.
+type Recorder struct {
+	gateways []*sql.DB
+	done     sync.WaitGroup
+	active   sync.RWMutex // read-locked during each operation
+
+	mu     sync.Mutex
+	writes []Write
+	reads  []Read
+}
+
+// Start resets the tables and starts the clients. They run until the test ends.
+func Start(t testing.TB, gateways ...*sql.DB) *Recorder {
+	t.Helper()
+	statements := []string{"DELETE FROM receipt", "DELETE FROM register"}
+	for k := range Keys {
+		statements = append(statements, fmt.Sprintf("INSERT INTO register VALUES (%d, 0)", k))
+	}
+	for _, statement := range statements {
+		if _, err := gateways[0].ExecContext(t.Context(), statement); err != nil {
+			t.Fatal(err)
+		}
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	r := &Recorder{gateways: gateways}
+	t.Cleanup(func() { cancel(); r.done.Wait() })
+	for i := range writers {
+		rng := testenv.Rand(t, "writer", i)
+		r.client(ctx, func(ctx context.Context, n int) error {
+			if err := r.write(ctx, gateways[i%len(gateways)], fmt.Sprint(i, "-", n), rng); err != nil {
+				return err
+			}
+			return r.read(ctx, gateways[(i+1)%len(gateways)], false)
+		})
+	}
+	for _, db := range gateways {
+		r.client(ctx, func(ctx context.Context, _ int) error {
+			return errors.Join(r.read(ctx, db, true), retry.Sleep(ctx, pause))
+		})
+	}
+	return r
+}
+
+// client repeats op until ctx is done. That does not interrupt op.
+func (r *Recorder) client(ctx context.Context, op func(context.Context, int) error) {
+	r.done.Go(func() {
+		for n := 0; ctx.Err() == nil; n++ {
+			r.active.RLock()
+			limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), opTimeout)
+			err := op(limited, n)
+			cancel()
+			r.active.RUnlock()
+			if err != nil {
+				_ = retry.Sleep(ctx, pause) // the loop checks ctx
+			}
+		}
+	})
+}
+
+// write updates one or two registers. A few transactions lock them in an order that can deadlock.
+func (r *Recorder) write(ctx context.Context, db *sql.DB, id string, rng *rand.Rand) error {
+	keys := rng.Perm(Keys)[:min(2, 1+rng.IntN(4))]
+	if rng.IntN(50) > 0 {
+		slices.Sort(keys)
+	}
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer tx.Rollback() //nolint:errcheck // it fails after Commit
+	w := Write{ID: id}
+	for _, k := range keys {
+		err := tx.QueryRowContext(ctx, fmt.Sprintf("SELECT version + 1 FROM register WHERE id = %d FOR UPDATE", k)).
+			Scan(&w.Stored[k])
+		if err == nil {
+			_, err = tx.ExecContext(ctx, fmt.Sprintf("UPDATE register SET version = %d WHERE id = %d", w.Stored[k], k))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if _, err := tx.ExecContext(ctx, fmt.Sprintf("INSERT INTO receipt VALUES (%d, '%s')", keys[0], id)); err != nil {
+		return err
+	}
+	if err = tx.Commit(); err == nil {
+		w.Acknowledged, w.Committed = time.Now(), true
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.writes = append(r.writes, w)
+	return err
+}
+
+// read reads all registers. A snapshot reads each with its own statement.
+func (r *Recorder) read(ctx context.Context, db *sql.DB, snapshot bool) (err error) {
+	c, err := db.Conn(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	read := Read{Began: time.Now(), Snapshot: snapshot}
+	queries := []string{"SELECT id, version FROM register"}
+	if snapshot {
+		if _, err := c.ExecContext(ctx, "START TRANSACTION WITH CONSISTENT SNAPSHOT"); err != nil {
+			return err
+		}
+		defer c.ExecContext(ctx, "ROLLBACK") //nolint:errcheck // the driver then discards the connection
+		queries = make([]string, Keys)
+		for k := range Keys {
+			queries[k] = fmt.Sprint("SELECT id, version FROM register WHERE id = ", k)
+		}
+	}
+	for _, query := range queries {
+		var k, version int
+		if err := scan(ctx, c, query, func() { read.Seen[k] = version }, &k, &version); err != nil {
+			return err
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.reads = append(r.reads, read)
+	return nil
+}
+
+func scan(ctx context.Context, c *sql.Conn, query string, each func(), dest ...any) error {
+	rows, err := c.QueryContext(ctx, query)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	for rows.Next() {
+		if err := rows.Scan(dest...); err != nil {
+			return err
+		}
+		each()
+	}
+	return rows.Err()
+}
+
+// Counts returns the numbers of acknowledged writes and of completed snapshots.
+func (r *Recorder) Counts() (writes, snapshots int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, w := range r.writes {
+		if !w.Acknowledged.IsZero() {
+			writes++
+		}
+	}
+	for _, read := range r.reads {
+		if read.Snapshot {
+			snapshots++
+		}
+	}
+	return writes, snapshots
+}
+
+// Check pauses the clients and returns the violations so far.
+func (r *Recorder) Check(ctx context.Context) (map[Anomaly][]string, error) {
+	r.active.Lock()
+	defer r.active.Unlock()
+	c, err := r.gateways[0].Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	stored, id := map[string]bool{}, ""
+	if err := scan(ctx, c, "SELECT txn FROM receipt", func() { stored[id] = true }, &id); err != nil {
+		return nil, err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for i := range r.writes {
+		r.writes[i].Committed = r.writes[i].Committed || stored[r.writes[i].ID]
+	}
+	return Check(r.writes, r.reads), nil
+}
