@@ -367,6 +367,9 @@ func (a *Agent) ensureReplica(ctx context.Context, rp *repl.Repl, d desiredState
 		return err
 	}
 	a.markReplica(d.Primary)
+	if err := a.redo.ReleaseLocks(ctx, a.db); err != nil {
+		return err
+	}
 	if err := a.rewindDeposed(ctx, d); err != nil {
 		return err
 	}

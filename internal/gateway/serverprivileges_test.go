@@ -154,6 +154,7 @@ func (b *fixture) attackServer(t *testing.T, u confined, victim uint32) {
 		fmt.Sprintf("SELECT COUNT(*) FROM information_schema.processlist WHERE id = %d => 0", victim),
 		"1227 "+stolen.Decide("x", nil), "1227 "+guessed.Decide("x", nil),
 		"1227 CALL "+redo.CommitProcedure+"('decide', 'x', '', NULL)", "1227 SET pseudo_thread_id = 1",
+		"1227 "+stolen.Commit("x", nil), "1227 "+guessed.Hold("x", "1.a"), "1032 "+valid.Hold("x", "1.a"),
 		"1032 "+valid.Lock("x"), "1032 "+valid.Delete("x"), "BEGIN", valid.Decide("x", nil), "ROLLBACK",
 		"0 ALTER USER USER() IDENTIFIED BY 'mine'", "0 ALTER USER pelorus_app IDENTIFIED BY 'mine'")
 	if u.server.IsMariaDB() {

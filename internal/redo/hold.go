@@ -31,7 +31,10 @@ func (t Ticket) Outcome(v Decision) string { return string(t) + "." + string(v) 
 
 // Hold returns the call that deletes a record like Delete, sends a result set, and then waits for a
 // signal. It commits or rolls back before it returns.
-func (s Steps) Hold(txnID string, t Ticket) string { return s.call("hold", txnID, string(t)) }
+func (s Steps) Hold(txnID string, t Ticket) string {
+	// MariaDB would apply the client's time limit to the whole call.
+	return "/*M!100102 SET STATEMENT max_statement_time = 0 FOR */ " + s.call("hold", txnID, string(t))
+}
 
 // ChangeLocks returns the statement that takes named locks without waiting, and then releases
 // others. The names need no quoting, and there must be at least one.
@@ -87,7 +90,7 @@ const (
 )
 
 // AwaitHold returns a query that yields 1 once a waiting or orphaned hold step has ended, or 0
-// after the timeout.
+// after the timeout. It does not wait for a step that has only just begun.
 func AwaitHold(txnID string, seconds int) string {
 	name := stateLock(waitingLock, hex(txnID))
 	return fmt.Sprintf("SELECT GET_LOCK(%s, %d) AND RELEASE_LOCK(%[1]s)", name, seconds)
@@ -116,7 +119,8 @@ func holdBody() string {
 		"WHILE outcome = 0 DO " +
 		"SET outcome = IF(" + signaled(Commit) + ", 2, IF(" + signaled(Abort) + ", 3, 0)); " +
 		"SET outcome = IFNULL(outcome, 0); " +
-		"IF outcome > 0 THEN BEGIN END; ELSEIF alone THEN DO SLEEP(0.02); " +
+		"IF outcome > 0 THEN BEGIN END; ELSEIF alone THEN " +
+		"SET alone = LEAST(alone + 1, 100); DO SLEEP(alone / 500); " +
 		"ELSE SET alone = " + free + " IS TRUE; " +
 		"IF alone THEN DO GET_LOCK(" + orphaned + ", 0); END IF; END IF; " +
 		"END WHILE; END IF; END; " +

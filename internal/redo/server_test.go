@@ -101,6 +101,7 @@ func TestOnServers(t *testing.T) {
 		t.Run("records", func(t *testing.T) { testRecords(t, srv) })
 		t.Run("locks", func(t *testing.T) { testLocks(t, srv) })
 		t.Run("decisions", func(t *testing.T) { testDecisions(t, srv) })
+		t.Run("hold", func(t *testing.T) { testHold(t, srv) })
 		t.Run("replay", func(t *testing.T) { testReplay(t, srv) })
 	})
 }

@@ -2,12 +2,17 @@ package txresolver
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"strconv"
 	"time"
 
+	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/flavor"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // A transaction that waits in the hold step has survived its gateway, with its rows and locks. The
@@ -38,6 +43,64 @@ func (r *Resolver) readHolds(ctx context.Context, heads []header) error {
 	return nil
 }
 
+// holdReplay leaves the replay on c in the hold step, so that its locks outlast this agent, and
+// then resolves it.
+func (j *job) holdReplay(ctx context.Context, c *client.Conn) (redo.Decision, error) {
+	call, err := c.Query(ctx, j.steps(c).Hold(j.header.txnID, redo.NewTicket(0, rand.Text())))
+	if err == nil {
+		for call.Next() {
+		}
+		err = call.Err()
+	}
+	if err != nil {
+		return "", fmt.Errorf("hold the replay of %s: %w", j.header.txnID, err)
+	}
+	// A signal lasts only while the resolver can wait for the step, so the step must show itself.
+	limited, cancel := context.WithTimeout(ctx, localTimeout)
+	defer cancel()
+	observer, err := dial(limited, j.r.cfg.Network, j.r.cfg.Addr, j.login, time.Second)
+	if err != nil {
+		return "", err
+	}
+	err = retry.Poll(limited, killPollInterval, func() (bool, error) {
+		rows, err := query(limited, observer, redo.SelectHolds([]string{j.header.txnID}))
+		return err == nil && rows[0][0] != "", err
+	})
+	if _ = observer.Close(); err != nil { // it has only read
+		return "", fmt.Errorf("hold the replay of %s: %w", j.header.txnID, err)
+	}
+	return j.endHold(ctx)
+}
+
+// ReleaseLocks ends the replays of BeforeOpen. They survive a fence and a restart of the agent, and
+// would block replication. Call it after Stop, before the server becomes a replica.
+func (r *Resolver) ReleaseLocks(ctx context.Context, db *dba.DB) error {
+	if r.released.Load() {
+		return nil
+	}
+	err := db.Session(ctx, func(c *dba.Conn) error {
+		res, err := c.Query(ctx, "SELECT VERSION(), ID FROM information_schema.PROCESSLIST WHERE USER = '"+
+			flavor.RecoveryAccount+"'", maxRecoverySessions)
+		for i := 0; err == nil && i < len(res.Rows); i++ {
+			var fl *flavor.Flavor
+			id, _ := strconv.ParseUint(res.Text(i, 1), 10, 64) // no session has the ID 0
+			if fl, _, err = flavor.Detect(res.Text(i, 0)); err == nil {
+				if err = c.Exec(ctx, fl.Kill(id)); dba.Errno(err) == errNoSuchThread {
+					err = nil
+				}
+			}
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("end the replays of cross-shard transactions: %w", err)
+	}
+	r.released.Store(true)
+	return nil
+}
+
+const maxRecoverySessions, errNoSuchThread = 10_000, 1094
+
 // endHold resolves a transaction in the hold step.
 func (j *job) endHold(ctx context.Context) (redo.Decision, error) {
 	j.markReady()
@@ -48,9 +111,10 @@ func (j *job) endHold(ctx context.Context) (redo.Decision, error) {
 	if err == nil {
 		err = j.signal(ctx, v)
 	}
-	if err == nil {
-		// The record remains after a rollback, or if the transaction was killed meanwhile.
-		j.header.age = 0 // its connection must not be killed
+	if err == nil || errors.Is(err, errHoldRemains) {
+		// The record remains after a rollback, or if the transaction was killed meanwhile. Only its
+		// row lock proves that the transaction exists.
+		j.header.age, j.decision = 0, v // its connection must not be killed
 		_, err = j.replayOrDrop(ctx)
 	}
 	return v, err

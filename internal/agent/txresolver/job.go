@@ -37,6 +37,8 @@ type job struct {
 	// changed describes the first replayed statement that affected a different number of rows than
 	// it did originally.
 	changed string
+	// decision is set once it has been signaled to the hold step.
+	decision redo.Decision
 }
 
 // markReady releases the callers that wait for the job's row locks.
@@ -150,8 +152,8 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 		return "", err
 	}
 	defer c.Close()
-	var v redo.Decision
-	if !j.opening {
+	v := j.decision
+	if v == "" && !j.opening {
 		// Query the decision first to avoid replaying an aborted transaction. If the coordinator is
 		// unreachable, replay anyway to lock the rows.
 		if v, err = j.r.resolveDecision(ctx, &j.header); err != nil {
@@ -170,12 +172,10 @@ func (j *job) replayOrDrop(ctx context.Context) (redo.Decision, error) {
 			return v, err
 		}
 	}
-	j.markReady()
 	if v == "" {
-		if v, err = j.waitForDecision(ctx); err != nil {
-			return "", err
-		}
+		return j.holdReplay(ctx, c)
 	}
+	j.markReady()
 	if v == redo.Commit {
 		return v, j.commit(ctx, c)
 	}

@@ -44,6 +44,10 @@ func (r *Resolver) BeforeOpen(ctx context.Context, db *dba.DB) error {
 	if err != nil || len(rows) == 0 {
 		return err
 	}
+	if err := r.ReleaseLocks(ctx, db); err != nil {
+		return err
+	}
+	r.released.Store(false)
 	heads, err := parseHeaders(rows)
 	if err != nil {
 		return err

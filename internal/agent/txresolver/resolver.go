@@ -14,6 +14,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -109,6 +110,9 @@ type Resolver struct {
 	// committed by the recovery account once a demotion has begun.
 	commits sync.RWMutex
 
+	// released is true if no replay of BeforeOpen can exist; see ReleaseLocks.
+	released atomic.Bool
+
 	mu      sync.Mutex
 	phase   phase
 	jobs    map[string]*job
@@ -165,7 +169,8 @@ func (r *Resolver) Start() {
 }
 
 // Stop disables recovery at the end of a primary term. It waits up to commitTimeout for running
-// commits. After it returns no job commits, and row locks are released asynchronously.
+// commits. After it returns no job commits. Transactions keep their row locks until the server is
+// fenced, or until ReleaseLocks.
 func (r *Resolver) Stop() {
 	r.commits.Lock()
 	defer r.commits.Unlock()

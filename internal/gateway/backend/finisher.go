@@ -168,7 +168,8 @@ func (f *finisher) Final(
 	if c.Dirty = c.Dirty || DirtiesConn(r.plan); f.owner != nil {
 		b.track(c, true)
 	}
-	rows, err := r.read(ctx, c, exec.Query{SQL: sql})
+	q := exec.Query{SQL: sql}
+	rows, err := r.receive(ctx, c, q, r.send(ctx, c, q))
 	if err != nil {
 		return nil, err
 	}

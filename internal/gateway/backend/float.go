@@ -13,24 +13,45 @@ import (
 	"github.com/pelorusdb/pelorus/internal/sql/plan"
 )
 
-// read sends a statement on c. The text of a FLOAT has only six digits, so a query whose client
-// expects binary rows is read in binary if it may return one.
-func (r *Statement) read(ctx context.Context, c *pool.Conn, q exec.Query) (_ *client.Rows, err error) {
-	if err := r.setClock(ctx, c, q.Write); err != nil {
-		return nil, err
+// pendingRead is a query that was sent, unless err is set or it is read in binary.
+type pendingRead struct {
+	client.Pending
+	err error
+}
+
+// send sends a statement on c. The caller must pass the result to receive.
+func (r *Statement) send(ctx context.Context, c *pool.Conn, q exec.Query) (p pendingRead) {
+	if p.err = r.setClock(ctx, c, q.Write); p.err == nil {
+		p.err = r.b.PushState(c, r.plan)
 	}
-	if err := r.b.PushState(c, r.plan); err != nil {
-		return nil, err
+	if p.err == nil && !r.readsBinary() {
+		p.Pending = c.Send(ctx, q.SQL)
 	}
-	defer func() {
-		if err != nil {
-			r.b.PullAfter(c, r.plan, err)
-		}
-	}()
-	if r.binary && r.plan != nil && r.plan.Class == plan.Read && slices.ContainsFunc(r.plan.Tables, r.hasFloat) {
-		return c.QueryExactFloats(ctx, q.SQL)
+	return p
+}
+
+// receive reads the start of the response.
+func (r *Statement) receive(
+	ctx context.Context, c *pool.Conn, q exec.Query, p pendingRead,
+) (rows *client.Rows, err error) {
+	switch {
+	case p.err != nil:
+		return nil, p.err
+	case r.readsBinary():
+		rows, err = c.QueryExactFloats(ctx, q.SQL)
+	default:
+		rows, err = p.Rows()
 	}
-	return c.QueryBytes(ctx, q.SQL)
+	if err != nil {
+		r.b.PullAfter(c, r.plan, err)
+	}
+	return rows, err
+}
+
+// readsBinary reports whether the client expects binary rows that may contain a FLOAT, whose text
+// has only six digits.
+func (r *Statement) readsBinary() bool {
+	return r.binary && r.plan != nil && r.plan.Class == plan.Read && slices.ContainsFunc(r.plan.Tables, r.hasFloat)
 }
 
 func (r *Statement) hasFloat(table string) bool {

@@ -105,149 +105,6 @@ func (r *Statement) Shards(keyspace string) ([]vschema.ShardInfo, error) {
 	return infos, nil
 }
 
-// Query runs one statement on one shard. Calls for different shards may be concurrent.
-func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) (exec.Rows, error) {
-	return r.visit(ref, q, func(sh *discovery.Shard, q exec.Query) (*shardRows, error) { return r.query(ctx, sh, q) })
-}
-
-// visit resolves the shard, runs query on it, and records the visit until the rows are closed.
-func (r *Statement) visit(
-	ref exec.ShardRef, q exec.Query, query func(*discovery.Shard, exec.Query) (*shardRows, error),
-) (exec.Rows, error) {
-	sh, err := r.shard(ref)
-	if err == nil {
-		q.SQL, err = r.b.ForServer(sh, q.SQL)
-	}
-	if err != nil {
-		return nil, err
-	}
-	span := r.b.Visits.Begin("query", sh)
-	rows, err := query(sh, q)
-	if err != nil {
-		span.End(true)
-		return nil, err
-	}
-	rows.span = span
-	return rows, nil
-}
-
-func (r *Statement) query(ctx context.Context, sh *discovery.Shard, q exec.Query) (*shardRows, error) {
-	if err := r.claimState(sh, q.Write && !q.Internal && !q.Serial); err != nil {
-		return nil, err
-	}
-	b := r.b
-	b.txMu.Lock()
-	active := b.Tx.Active()
-	b.txMu.Unlock()
-	waitCtx, end := b.waitContextWithin(ctx)
-	defer end()
-	if !active {
-		ep, err := r.endpoint(waitCtx, sh, q.Write || q.Lock)
-		if err != nil {
-			return nil, b.orInterrupted(err)
-		}
-		return r.queryAutocommit(ctx, waitCtx, sh, ep, q)
-	}
-	if err := b.CheckShardAllowed(sh, q.Write); err != nil {
-		return nil, err
-	}
-	p, err := b.ShardSession(waitCtx, sh, q.Write || q.Lock)
-	if err != nil {
-		return nil, err
-	}
-	if err := b.BeginOn(ctx, p); err != nil {
-		return nil, r.handleTxnError(p, err, false)
-	}
-	b.txMu.Lock()
-	b.NoteStatement(p, r.plan)
-	p.rowLocks = p.rowLocks || q.Lock
-	b.txMu.Unlock()
-	b.track(p.Conn, true)
-	began := time.Now()
-	rows, err := r.read(ctx, p.Conn, q)
-	if err != nil {
-		b.track(p.Conn, false)
-		return nil, r.handleTxnError(p, err, q.Write)
-	}
-	return &shardRows{Rows: rows, b: b, conn: p.Conn, done: func(err error) error {
-		b.track(p.Conn, false)
-		if !q.Internal {
-			r.finishQuery(p.Conn, rows.OK(), err)
-		}
-		if err != nil {
-			return r.handleTxnError(p, err, q.Write)
-		}
-		b.txMu.Lock()
-		defer b.txMu.Unlock()
-		ok := rows.OK()
-		p.begun, p.maybeBegun = ok.Status&wire.StatusInTrans != 0, false
-		if q.Write {
-			b.RecordWrite(p, WriteRecord{
-				Plan: r.plan, SQL: q.SQL, Began: began, OK: ok, Rows: len(rows.Columns()) > 0,
-				Committed: b.Autocommits(p, nil),
-			})
-		}
-		return nil
-	}}, nil
-}
-
-// queryAutocommit runs a statement outside a transaction and holds a pooled connection until the
-// rows are closed. waitCtx bounds every wait except the wait for the server's response.
-func (r *Statement) queryAutocommit(
-	ctx, waitCtx context.Context, sh *discovery.Shard, ep *discovery.Endpoint, q exec.Query,
-) (*shardRows, error) {
-	b := r.b
-	var buffering route.BufferState
-	for attempt := 0; ; attempt++ {
-		c, err := b.connect(waitCtx, ep, b.identity, b.Settings, q.Write)
-		if err != nil {
-			if next, ok := b.BufferIfUnreachable(waitCtx, &buffering, sh, ep, err); ok {
-				ep = next
-				continue
-			}
-			return nil, buffering.ErrOr(b.ConnectError(ep, err))
-		}
-		c.KillHard.Store(q.Write && b.cfg.MariaDB)
-		c.Dirty = c.Dirty || DirtiesConn(r.plan)
-		b.track(c, true)
-		rows, err := r.read(ctx, c, q)
-		if err == nil {
-			return &shardRows{
-				Rows: rows, b: b, conn: c, done: func(err error) error {
-					if !q.Internal {
-						r.finishQuery(c, rows.OK(), err)
-					}
-					return r.finishAutocommit(sh, c, rows.OK(), err, q.Write)
-				},
-			}, nil
-		}
-		if !isConnBroken(err) {
-			b.releaseFailed(c, r.plan)
-			return nil, err
-		}
-		b.track(c, false)
-		c.Discard()
-		if q.Write && !b.Route.WriteNotApplied(waitCtx, sh, c, err) {
-			return nil, errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
-		}
-		if next := b.Fallback(waitCtx, &buffering, sh, ep); next != nil {
-			ep = next
-			continue
-		}
-		if ctx.Err() != nil || b.Interrupted() != nil || pool.StallCause(err) != nil {
-			return nil, errcode.Wrap(errcode.ServerLost, err, ep.Addr)
-		}
-		if attempt == 0 {
-			continue
-		}
-		next, ok := b.Route.Buffer(waitCtx, &buffering, sh, ep)
-		if !ok {
-			return nil, buffering.ErrOr(errcode.Wrap(errcode.ServerLost, err, ep.Addr))
-		}
-		ep = next
-	}
-}
-
 // isConnBroken reports whether err leaves the connection unusable and the outcome of its last
 // statement unknown.
 func isConnBroken(err error) bool {
@@ -472,9 +329,11 @@ func (r *Statement) Autonomous(ctx context.Context, ref exec.ShardRef, q exec.Qu
 }
 
 func (r *Statement) autonomous(ctx context.Context, ref exec.ShardRef, q exec.Query, as identify) (exec.Rows, error) {
-	return r.visit(ref, q, func(sh *discovery.Shard, q exec.Query) (*shardRows, error) {
-		return r.queryAs(ctx, sh, q, as)
-	})
+	x := &shardQuery{r: r, ctx: ctx, q: q}
+	if x.visit(ref); x.err != nil {
+		return nil, x.err
+	}
+	return x.result(r.queryAs(ctx, x.shard, x.q, as))
 }
 
 func (r *Statement) queryAs(ctx context.Context, sh *discovery.Shard, q exec.Query, as identify) (*shardRows, error) {

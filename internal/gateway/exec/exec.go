@@ -95,6 +95,14 @@ type FoundRows interface{ SetFoundRows(n uint64) }
 // Visibility is implemented by sessions whose users may not see every keyspace.
 type Visibility interface{ MaySee(keyspace string) bool }
 
+// Sender is a Session that can query several shards from one goroutine.
+type Sender interface {
+	// CanSend reports whether Send needs no round trip on an open connection.
+	CanSend() bool
+	// Send is like Query but does not wait for the response. The caller must call receive once.
+	Send(ctx context.Context, sh ShardRef, q Query) (receive func() (Rows, error))
+}
+
 // Rows is the result from one shard. It must be closed; Close drains any remaining rows.
 type Rows interface {
 	Columns() []wire.Column

@@ -1,6 +1,7 @@
 package exec
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -19,6 +20,29 @@ import (
 // shards.
 const maxParallel = 32
 
+// maxInline is the number of shards up to which the session's goroutine sends all queries itself.
+// That saves CPU time, but it opens missing connections one after the other.
+const maxInline = 8
+
+// send starts the query of one of n targets. The caller must call receive once.
+func (r *run) send(ctx context.Context, t target, lock bool, n int) (receive func() (Rows, error)) {
+	q := Query{SQL: t.sql, Lock: lock}
+	if s, ok := r.s.(Sender); ok && n <= maxInline && s.CanSend() {
+		return s.Send(ctx, t.shard, q)
+	}
+	var rows Rows
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		rows, err = r.s.Query(ctx, t.shard, q)
+	}()
+	return func() (Rows, error) {
+		<-done
+		return rows, err
+	}
+}
+
 // openRoute queries the shards of a route and returns their rows one shard at a time. The other
 // shards execute concurrently, and flow control on their connections applies backpressure.
 func (r *run) openRoute(ctx context.Context, route *plan.Route, numericKeys uint64) (stream, error) {
@@ -31,8 +55,7 @@ func (r *run) openRoute(ctx context.Context, route *plan.Route, numericKeys uint
 }
 
 func (r *run) openTargets(ctx context.Context, targets []target, lock bool) (_ stream, err error) {
-	c := &concatStream{run: r, lock: lock, targets: targets, opened: make([]*pendingQuery, len(targets))}
-	c.ctx, c.cancel = context.WithCancel(ctx)
+	c := &concatStream{run: r, ctx: ctx, lock: lock, targets: targets, opened: make([]pendingQuery, len(targets))}
 	for i := range min(len(targets), r.parallelism(lock)) {
 		c.start(i)
 	}
@@ -45,19 +68,27 @@ func (r *run) openTargets(ctx context.Context, targets []target, lock bool) (_ s
 
 // pendingQuery is a query that was sent and is awaiting its response.
 type pendingQuery struct {
-	done chan struct{}
-	rows Rows
-	err  error
+	receive func() (Rows, error) // nil once it has been called
+	sent    bool
+	rows    Rows
+	err     error
+}
+
+func (q *pendingQuery) await() (Rows, error) {
+	if q.receive != nil {
+		q.rows, q.err = q.receive()
+		q.receive = nil
+	}
+	return q.rows, q.err
 }
 
 // concatStream concatenates the results of several shards.
 type concatStream struct {
 	run     *run
 	ctx     context.Context
-	cancel  context.CancelFunc
 	lock    bool
 	targets []target
-	opened  []*pendingQuery
+	opened  []pendingQuery
 	next    int // index of the next shard
 	cur     Rows
 	cols    []wire.Column
@@ -68,24 +99,16 @@ type concatStream struct {
 
 // start sends the statement of one shard.
 func (c *concatStream) start(i int) {
-	o := &pendingQuery{done: make(chan struct{})}
-	c.opened[i] = o
-	t := c.targets[i]
-	go func() {
-		defer close(o.done)
-		o.rows, o.err = c.run.s.Query(c.ctx, t.shard, Query{SQL: t.sql, Lock: c.lock})
-	}()
+	c.opened[i] = pendingQuery{receive: c.run.send(c.ctx, c.targets[i], c.lock, len(c.targets)), sent: true}
 }
 
 // await waits for the result of shard i, which becomes the current shard.
 func (c *concatStream) await(i int) (Rows, error) {
 	c.next = i + 1
-	if ahead := i + c.run.parallelism(c.lock); i > 0 && ahead-1 < len(c.targets) && c.opened[ahead-1] == nil {
+	if ahead := i + c.run.parallelism(c.lock); i > 0 && ahead-1 < len(c.targets) && !c.opened[ahead-1].sent {
 		c.start(ahead - 1)
 	}
-	o := c.opened[i]
-	<-o.done
-	return o.rows, o.err
+	return c.opened[i].await()
 }
 
 func (c *concatStream) Columns() []wire.Column { return c.cols }
@@ -121,21 +144,13 @@ func (c *concatStream) Close() error {
 		return nil
 	}
 	c.closed = true
-	defer c.cancel()
-	var g errgroup.Group
-	for _, o := range c.opened {
-		if o == nil {
-			continue
+	var open []Rows
+	for i := range c.opened {
+		if rows, err := c.opened[i].await(); err == nil {
+			open = append(open, rows)
 		}
-		g.Go(func() error {
-			<-o.done
-			if o.err != nil || o.rows == nil {
-				return nil
-			}
-			return o.rows.Close()
-		})
 	}
-	err := g.Wait()
+	err := closeAll(open)
 	if c.err != nil {
 		return c.err
 	}
@@ -146,15 +161,29 @@ func (c *concatStream) Close() error {
 // results.
 func (r *run) openAll(ctx context.Context, targets []target, lock bool) ([]Rows, error) {
 	rows := make([]Rows, len(targets))
-	var g errgroup.Group
-	g.SetLimit(r.parallelism(lock))
-	for i, t := range targets {
-		g.Go(func() (err error) {
-			rows[i], err = r.s.Query(ctx, t.shard, Query{SQL: t.sql, Lock: lock})
-			return err
-		})
+	var err error
+	if len(targets) <= min(maxInline, r.parallelism(lock)) {
+		receive := make([]func() (Rows, error), len(targets))
+		for i, t := range targets {
+			receive[i] = r.send(ctx, t, lock, len(targets))
+		}
+		for i := range targets {
+			var failure error
+			rows[i], failure = receive[i]()
+			err = cmp.Or(err, failure)
+		}
+	} else {
+		var g errgroup.Group
+		g.SetLimit(r.parallelism(lock))
+		for i, t := range targets {
+			g.Go(func() (err error) {
+				rows[i], err = r.s.Query(ctx, t.shard, Query{SQL: t.sql, Lock: lock})
+				return err
+			})
+		}
+		err = g.Wait()
 	}
-	if err := g.Wait(); err != nil {
+	if err != nil {
 		return nil, errors.Join(err, closeAll(rows))
 	}
 	for _, other := range rows {
@@ -168,12 +197,15 @@ func (r *run) openAll(ctx context.Context, targets []target, lock bool) ([]Rows,
 // closeAll closes the results concurrently, because closing drains the remaining rows.
 func closeAll(rows []Rows) error {
 	var g errgroup.Group
+	var err error
 	for _, x := range rows {
-		if x != nil {
+		if read, ok := x.(interface{ Finished() bool }); ok && read.Finished() {
+			err = cmp.Or(err, x.Close())
+		} else if x != nil {
 			g.Go(x.Close)
 		}
 	}
-	return g.Wait()
+	return cmp.Or(g.Wait(), err)
 }
 
 // execAll runs writes on several shards and returns their OK packets. Rows from RETURNING go to

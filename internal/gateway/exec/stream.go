@@ -52,7 +52,12 @@ func (s *stripStream) Columns() []wire.Column {
 	return cols[:max(0, len(cols)-s.hidden)]
 }
 
-func (s *stripStream) Raw() []byte { return nil }
+func (s *stripStream) Raw() []byte {
+	if raw := s.stream.Raw(); raw != nil {
+		return wire.TextRowPrefix(raw, len(s.Columns()))
+	}
+	return nil
+}
 
 func (s *stripStream) Values() [][]byte {
 	v := s.stream.Values()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/pelorusdb/pelorus/internal/errcode"
 	"github.com/pelorusdb/pelorus/internal/gateway/pool"
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
@@ -46,6 +47,18 @@ func (c *Committer) lockRecord(ctx context.Context, p *Participant, id string) (
 		return wire.OK{}, nil
 	}
 	return wire.OK{}, err
+}
+
+// checkHolds fails if a participant has left the hold step, for example because it was killed.
+func checkHolds(parts []Participant) error {
+	for i := range parts {
+		if p := &parts[i]; p.hold != nil {
+			if err := p.Conn.Wire().CheckIdle(); err != nil {
+				return errcode.Wrap(errcode.TxnRolledBack, err, "the server of "+p.name()+" ended it")
+			}
+		}
+	}
+	return nil
 }
 
 // end commits or rolls back the participants concurrently and returns the error of each.

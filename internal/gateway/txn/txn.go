@@ -159,6 +159,9 @@ func (c *Committer) Commit(ctx context.Context, parts []Participant) (broken []*
 	if time.Since(start) > decisionTimeout/2 {
 		return c.abort(ctx, id, parts), errcode.New(errcode.TxnRolledBack, "the prepare phase timed out")
 	}
+	if err := checkHolds(parts[1:]); err != nil {
+		return c.abort(ctx, id, parts), err
+	}
 	if inDoubt, err := c.decide(ctx, id, parts); inDoubt {
 		broken = []*pool.Conn{parts[0].Conn}
 		decision, resolveErr := c.resolve(ctx, id, parts)

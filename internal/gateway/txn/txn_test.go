@@ -18,6 +18,7 @@ import (
 	"github.com/pelorusdb/pelorus/internal/mysql/client"
 	"github.com/pelorusdb/pelorus/internal/mysql/wire"
 	"github.com/pelorusdb/pelorus/internal/redo"
+	"github.com/pelorusdb/pelorus/internal/retry"
 )
 
 // step returns the name of the commit step that a statement belongs to.
@@ -166,7 +167,7 @@ func TestCommit(t *testing.T) {
 		},
 		{
 			name: "transaction lost", participant: map[string]fault{"lock": {disconnect: true}}, onP: "save* lock",
-			code: errcode.PrepareFailed,
+			code: errcode.PrepareFailed, brokenShards: "p",
 		},
 		{
 			name: "record removed by recovery", participant: map[string]fault{"lock": {noRows: true}},
@@ -192,17 +193,17 @@ func TestCommit(t *testing.T) {
 		{
 			name: "commit in doubt", coordinator: map[string]fault{"commit": {disconnect: true}}, onC: "decide commit",
 			onP:     "save* lock",
-			unknown: true, brokenShards: "c",
+			unknown: true, brokenShards: "c p",
 		},
 		{
 			name: "commit interrupted by a shutdown", coordinator: map[string]fault{"commit": {errno: 1053}},
 			onC: "decide commit", onP: "save* lock",
-			unknown: true, brokenShards: "c",
+			unknown: true, brokenShards: "c p",
 		},
 		{
 			name: "commit killed", coordinator: map[string]fault{"commit": {errno: 1317}}, onC: "decide commit",
 			onP:     "save* lock",
-			unknown: true, brokenShards: "c",
+			unknown: true, brokenShards: "c p",
 		},
 		{
 			name: "in doubt, and was committed", hasPrimary: true, coordinator: map[string]fault{
@@ -245,7 +246,9 @@ func TestCommit(t *testing.T) {
 			broken, err := committer.Commit(t.Context(), parts)
 			committer.Close()
 			decided := strings.HasSuffix(c.onP, "commit")
-			if decided != (err == nil) || errors.Is(err, ErrInDoubt) != c.unknown {
+			notApplied := decided && c.brokenShards == "p"
+			if (decided && !notApplied) != (err == nil) || errors.Is(err, ErrInDoubt) != c.unknown ||
+				errors.Is(err, ErrNotApplied) != notApplied {
 				t.Errorf("error %v", err)
 			}
 			if e, ok := errcode.Of(err); c.code != 0 && (!ok || e.Code() != c.code) {
@@ -324,6 +327,37 @@ func TestDecisionsArePurgedInBatches(t *testing.T) {
 	full.enqueue("one more", nil)
 	if n := len(full.queues[nil]); n != maxPurgeQueue {
 		t.Errorf("%d decisions wait, want at most %d", n, maxPurgeQueue)
+	}
+}
+
+// TestRecordsAreSavedInBatches checks that the records that arrive during one INSERT share the next.
+func TestRecordsAreSavedInBatches(t *testing.T) {
+	parts, seen := newFakes(t, nil)
+	server, running := parts[1].Conn.Pool(), &batch{sent: true, done: make(chan struct{})}
+	s := saver{last: map[*pool.Pool]*batch{server: running}}
+	save := func(sql string) {
+		r := redo.Record{Statements: []redo.Statement{{SQL: []byte(sql)}}}
+		if err := s.save(t.Context(), server, &r); err != nil {
+			t.Error(err)
+		}
+	}
+	const records = 20
+	var wg sync.WaitGroup
+	for range records {
+		wg.Go(func() { save("x") })
+	}
+	if err := retry.Poll(t.Context(), time.Millisecond, func() (bool, error) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return strings.Count(string(s.last[server].insert), "), (") == records-1, nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	save(strings.Repeat("x", maxBatchBytes/2)) // it does not wait
+	close(running.done)
+	wg.Wait()
+	if got := seen("p"); got != "save* save*" || len(s.last) != 0 {
+		t.Errorf("statements: %s; unfinished batches: %d", got, len(s.last))
 	}
 }
 

@@ -25,6 +25,8 @@ type Rows struct {
 	inRows bool   // the current result has unread rows
 	out    uint16 // status flags to add to the end of the result, see wire.AfterOutParams
 	closed bool
+	// lazy makes Values split a text row. unsplit is true until it has.
+	lazy, unsplit bool
 
 	// For QueryExactFloats: the statement to close, the columns to decode with, and the text row.
 	stmt    *Stmt
@@ -166,6 +168,8 @@ func (r *Rows) Next() bool {
 		p = r.encoded
 	case r.binary:
 		r.values, r.text, err = wire.ParseBinaryRow(p, r.cols, r.values, r.text[:0])
+	case r.lazy:
+		r.unsplit = true
 	default:
 		_, err = wire.ParseTextRow(p, r.values)
 	}
@@ -182,7 +186,23 @@ func (r *Rows) Raw() []byte { return r.raw }
 
 // Values returns the values of the current row as text, with nil for NULL. The next call to Next
 // reuses the slice and its contents.
-func (r *Rows) Values() [][]byte { return r.values }
+func (r *Rows) Values() [][]byte {
+	if r.unsplit && r.inRows {
+		r.unsplit = false
+		if _, err := wire.ParseTextRow(r.raw, r.values); err != nil {
+			clear(r.values)
+			r.finish(err)
+		}
+	}
+	return r.values
+}
+
+// SplitLazily makes Next leave text rows undecoded, for a caller that mostly uses Raw. A malformed
+// row then ends the response when Values is called.
+func (r *Rows) SplitLazily() { r.lazy = true }
+
+// Finished reports whether the whole response has been read.
+func (r *Rows) Finished() bool { return r.closed }
 
 // Err returns the error that ended the response, if any.
 func (r *Rows) Err() error { return r.err }

@@ -79,3 +79,21 @@ func ParseColumnCount(payload []byte, caps Capability) (n int, defs bool, err er
 	}
 	return int(v), defs, nil
 }
+
+// TextRowPrefix returns the payload of a text row with only its first n values. It returns nil if
+// the row has fewer.
+func TextRowPrefix(row []byte, n int) []byte {
+	const null = 0xfb
+	r := reader{p: row}
+	for range n {
+		if len(r.p) > 0 && r.p[0] == null {
+			r.u8()
+		} else {
+			r.lenencBytes()
+		}
+	}
+	if r.bad {
+		return nil
+	}
+	return row[:len(row)-len(r.p)]
+}

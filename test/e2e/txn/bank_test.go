@@ -67,6 +67,7 @@ func (fx *fixture) runBank() {
 	for _, list := range results {
 		for _, p := range list {
 			count := logs[0][p.id]
+			p.err = ignoreNotApplied(p.err)
 			switch {
 			case count != logs[1][p.id] || count > 1:
 				fx.t.Errorf("%s was applied %d times on one shard and %d times on the other",

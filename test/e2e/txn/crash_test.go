@@ -49,6 +49,8 @@ func TestCrashAtEachCommitStep(t *testing.T) {
 		t.Run("coordinator unreachable", func(t *testing.T) { fx.forSubtest(t).coordinatorUnreachable() })
 		t.Run("replay fails", func(t *testing.T) { fx.forSubtest(t).replayFails() })
 		t.Run("discarded", func(t *testing.T) { fx.forSubtest(t).discardAndApplyManually() })
+		t.Run("orphan discarded", func(t *testing.T) { fx.forSubtest(t).discardOrphan() })
+		t.Run("signal lost", func(t *testing.T) { fx.forSubtest(t).signalConnectionDies() })
 		t.Run("changed", func(t *testing.T) { fx.forSubtest(t).replayOnChangedRows() })
 		t.Run("in use", func(t *testing.T) { fx.forSubtest(t).discardWhileCommitting() })
 		fx.forSubtest(t).checkBalance()
@@ -155,10 +157,19 @@ func (fx *fixture) connectionDies() {
 	}
 }
 
+// ignoreNotApplied treats a transaction that is reported as committed like an acknowledged one. A
+// testGateway does not wait for recovery.
+func ignoreNotApplied(err error) error {
+	if errors.Is(err, txn.ErrNotApplied) {
+		return nil
+	}
+	return err
+}
+
 // checkReportedOutcome checks that the gateway's result matches the actual outcome.
 func (fx *fixture) checkReportedOutcome(id string, err error) {
 	fx.t.Helper()
-	got := fx.checkAtomic(id)
+	got, err := fx.checkAtomic(id), ignoreNotApplied(err)
 	if err == nil && !got {
 		fx.t.Errorf("%s was acknowledged but is missing", id)
 	}
@@ -237,6 +248,16 @@ func (fx *fixture) coordinatorUnreachable() {
 	if s := participant.resolver.State(); s.Working != 1 {
 		fx.t.Errorf("state %+v, want one transaction that waits", s)
 	}
+	participant.resolver.Stop() // this closes its connections, as the death of the agent would
+	fx.waitFor("the jobs end", func() bool { return participant.resolver.State().Working == 0 })
+	if err := participant.db.Exec(ctx, "SET innodb_lock_wait_timeout = 2", row+"8"); err == nil {
+		fx.t.Error("the row of a replay is not locked without the resolver")
+	}
+	if err := participant.resolver.ReleaseLocks(ctx, participant.db); err != nil {
+		fx.t.Error(err)
+	}
+	participant.exec("SET innodb_lock_wait_timeout = 60", row+"8") // as a replica's applier would
+	participant.resolver.Start()
 	fx.setUnreachable(coordinator.name, false)
 	fx.waitResolved()
 	if !fx.checkAtomic("held") {
@@ -329,13 +350,17 @@ func (fx *fixture) discardAndApplyManually() {
 	}
 }
 
-// replayOnChangedRows changes a row after a decided transaction loses its connection and before it
-// is replayed. The replay then affects different rows. It must still commit, and a metric must
+// replayOnChangedRows changes a row after an administrator has killed a decided transaction and
+// before it is replayed.
+// The replay then affects different rows. It must still commit, and a metric must
 // report the mismatch.
 func (fx *fixture) replayOnChangedRows() {
 	participant := fx.nodes[1]
 	participant.resolver.Stop()
 	fx.crashGatewayAt(transfer{ID: "changed", From: 1, To: 1, Amount: 2}, "decided")
+	if err := participant.killSessions(); err != nil {
+		fx.t.Fatal(err)
+	}
 	fx.waitFor("the transaction's rows are unlocked", func() bool {
 		// innodb_trx is unsuitable here: its cache is never refreshed while it is polled more than
 		// ten times per second.
@@ -355,6 +380,43 @@ func (fx *fixture) replayOnChangedRows() {
 		fx.t.Errorf("changed-rows counter is %v, want 1", got)
 	}
 	participant.exec("UPDATE bank.account SET id = 1, balance = balance + 2 WHERE id = 100")
+}
+
+// discardOrphan discards a transaction that holds its locks and cannot learn its decision.
+func (fx *fixture) discardOrphan() {
+	participant := fx.nodes[1]
+	fx.setUnreachable(fx.nodes[0].name, true)
+	defer fx.setUnreachable(fx.nodes[0].name, false)
+	fx.crashGatewayAt(transfer{ID: "orphan", From: 2, To: 2, Amount: 1}, "prepared")
+	fx.waitFor("the resolver waits", func() bool { return participant.resolver.State().Working == 1 })
+	list, err := participant.resolver.List(fx.t.Context())
+	if err != nil || len(list) != 1 {
+		fx.t.Fatalf("%+v: %v", list, err)
+	}
+	if err := participant.resolver.Discard(fx.t.Context(), list[0].TxnID); err != nil {
+		fx.t.Fatal(err)
+	}
+	if fx.waitResolved(); fx.checkAtomic("orphan") {
+		fx.t.Error("the discarded transaction is committed")
+	}
+}
+
+// signalConnectionDies kills the gateway's own connections to the participant after the decision.
+// The commit must not need the agent.
+func (fx *fixture) signalConnectionDies() {
+	participant := fx.nodes[1]
+	participant.resolver.Stop()
+	defer participant.resolver.Start()
+	err := fx.newGateway().run(fx.t.Context(), transfer{ID: "signal", Amount: 1}, txn.Hooks{At: func(step string) {
+		if step == "decided" {
+			if err := participant.killSessionsWhere("USER = '" + app.User + "'"); err != nil {
+				fx.t.Error(err)
+			}
+		}
+	}})
+	if err != nil || !fx.checkAtomic("signal") {
+		fx.t.Errorf("the transaction is not committed: %v", err)
+	}
 }
 
 // counter returns the value of a counter of the node's resolver.

@@ -222,8 +222,11 @@ func (n *node) queryValue(sql string) (string, error) {
 
 // killSessions kills all gateway sessions, ignoring those that have already ended.
 func (n *node) killSessions() error {
-	ids, err := n.queryValue("SELECT GROUP_CONCAT(ID) FROM information_schema.PROCESSLIST WHERE USER = '" +
-		app.User + "' OR " + flavor.HasPrefixSQL("USER", flavor.AccountPrefix))
+	return n.killSessionsWhere("USER = '" + app.User + "' OR " + flavor.HasPrefixSQL("USER", flavor.AccountPrefix))
+}
+
+func (n *node) killSessionsWhere(condition string) error {
+	ids, err := n.queryValue("SELECT GROUP_CONCAT(ID) FROM information_schema.PROCESSLIST WHERE " + condition)
 	if err != nil {
 		return err
 	}

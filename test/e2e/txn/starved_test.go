@@ -10,6 +10,7 @@ import (
 
 	"github.com/pelorusdb/pelorus/internal/agent/dba"
 	"github.com/pelorusdb/pelorus/internal/devcluster"
+	"github.com/pelorusdb/pelorus/internal/gateway/txn"
 	"github.com/pelorusdb/pelorus/internal/redo"
 	"github.com/pelorusdb/pelorus/internal/testenv"
 	"github.com/pelorusdb/pelorus/internal/topo/credentials"
@@ -31,7 +32,7 @@ func TestShardWithoutAckersRecovers(t *testing.T) {
 			name string
 			run  func(*starvation)
 		}{
-			{"acknowledged transfer is delayed but not lost", (*starvation).delayTransfer},
+			{"decided transfer is delayed but not lost", (*starvation).delayTransfer},
 			{"one replica is dead and the primary restarts", (*starvation).restartDuringClone},
 		} {
 			if !t.Run(step.name, func(t *testing.T) { step.run(newStarvation(t, c.For(t))) }) {
@@ -133,8 +134,7 @@ func (s *starvation) waitRecovered(replicas ...string) {
 }
 
 // delayTransfer starves the participant of a transfer between its prepare and its commit. The
-// client receives OK, because the decision is durable. Reads lack half of the transfer until the
-// shard recovers.
+// client must not receive OK, because reads lack half of the transfer until the shard recovers.
 func (s *starvation) delayTransfer() {
 	t, db, coordinator := s.t, s.DB("bank"), primaryOf(s.t, s.Cluster, "-80")
 	const session = "SELECT ID FROM information_schema.PROCESSLIST WHERE LEFT(USER, 4) = 'plr_' AND INFO LIKE "
@@ -153,7 +153,7 @@ func (s *starvation) delayTransfer() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := <-transfer; err != nil {
+	if err := <-transfer; err == nil || !strings.Contains(err.Error(), txn.ErrNotApplied.Error()) {
 		t.Fatalf("the transfer was decided, but the client got %v", err)
 	}
 	s.waitValue(coordinator, "SELECT balance FROM bank.account WHERE id = 1", "900")

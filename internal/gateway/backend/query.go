@@ -1,0 +1,211 @@
+package backend
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/pelorusdb/pelorus/internal/errcode"
+	"github.com/pelorusdb/pelorus/internal/gateway/discovery"
+	"github.com/pelorusdb/pelorus/internal/gateway/exec"
+	"github.com/pelorusdb/pelorus/internal/gateway/pool"
+	"github.com/pelorusdb/pelorus/internal/gateway/route"
+	"github.com/pelorusdb/pelorus/internal/gateway/tracing"
+	"github.com/pelorusdb/pelorus/internal/mysql/client"
+	"github.com/pelorusdb/pelorus/internal/mysql/wire"
+)
+
+var _ exec.Sender = (*Statement)(nil)
+
+// Query runs one statement on one shard. Calls for different shards may be concurrent.
+func (r *Statement) Query(ctx context.Context, ref exec.ShardRef, q exec.Query) (exec.Rows, error) {
+	return r.Send(ctx, ref, q)()
+}
+
+// CanSend implements exec.Sender.
+func (r *Statement) CanSend() bool {
+	return r.plan != nil && !r.plan.UsesClock && r.plan.Effects == nil && !r.readsBinary()
+}
+
+// Send implements exec.Sender.
+func (r *Statement) Send(ctx context.Context, ref exec.ShardRef, q exec.Query) func() (exec.Rows, error) {
+	x := &shardQuery{r: r, ctx: ctx, q: q}
+	if x.visit(ref); x.err == nil {
+		x.err = x.send()
+	}
+	return x.receive
+}
+
+// shardQuery is a query on its way to one shard.
+type shardQuery struct {
+	r     *Statement
+	ctx   context.Context
+	q     exec.Query
+	shard *discovery.Shard
+	span  tracing.ShardSpan
+	err   error // of sending
+
+	conn    *pool.Conn
+	pending pendingRead
+	// In a transaction, session is set. Otherwise the query has a pooled connection to endpoint.
+	session   *ShardSession
+	began     time.Time
+	endpoint  *discovery.Endpoint
+	buffering route.BufferState
+	attempts  int
+}
+
+// visit resolves the shard and records the visit until the rows are closed.
+func (x *shardQuery) visit(ref exec.ShardRef) {
+	if x.shard, x.err = x.r.shard(ref); x.err == nil {
+		x.q.SQL, x.err = x.r.b.ForServer(x.shard, x.q.SQL)
+	}
+	if x.err == nil {
+		x.span = x.r.b.Visits.Begin("query", x.shard)
+	}
+}
+
+func (x *shardQuery) result(rows *shardRows, err error) (exec.Rows, error) {
+	if err != nil {
+		x.span.End(true)
+		return nil, err
+	}
+	rows.span = x.span
+	rows.SplitLazily()
+	return rows, nil
+}
+
+func (x *shardQuery) send() (err error) {
+	r, b, q := x.r, x.r.b, x.q
+	if err := r.claimState(x.shard, q.Write && !q.Internal && !q.Serial); err != nil {
+		return err
+	}
+	b.txMu.Lock()
+	active := b.Tx.Active()
+	b.txMu.Unlock()
+	waitCtx, end := b.waitContextWithin(x.ctx)
+	defer end()
+	if !active {
+		if x.endpoint, err = r.endpoint(waitCtx, x.shard, q.Write || q.Lock); err != nil {
+			return b.orInterrupted(err)
+		}
+		return x.sendAutocommit(waitCtx)
+	}
+	if err := b.CheckShardAllowed(x.shard, q.Write); err != nil {
+		return err
+	}
+	p, err := b.ShardSession(waitCtx, x.shard, q.Write || q.Lock)
+	if err != nil {
+		return err
+	}
+	if !q.Write && slices.Equal(b.beginStatements(p), plainBegin) {
+		p.Conn.Prepend(beginText)
+		b.markBegun(p)
+	} else if err := b.BeginOn(x.ctx, p); err != nil {
+		return r.handleTxnError(p, err, false)
+	}
+	b.txMu.Lock()
+	b.NoteStatement(p, r.plan)
+	p.rowLocks = p.rowLocks || q.Lock
+	b.txMu.Unlock()
+	b.track(p.Conn, true)
+	x.session, x.conn, x.began = p, p.Conn, time.Now()
+	x.pending = r.send(x.ctx, p.Conn, q)
+	return nil
+}
+
+// sendAutocommit sends the query on a pooled connection, which it holds until the rows are closed.
+// waitCtx bounds the wait for it.
+func (x *shardQuery) sendAutocommit(waitCtx context.Context) error {
+	r, b := x.r, x.r.b
+	for ; ; x.attempts++ {
+		c, err := b.connect(waitCtx, x.endpoint, b.identity, b.Settings, x.q.Write)
+		if err == nil {
+			c.KillHard.Store(x.q.Write && b.cfg.MariaDB)
+			c.Dirty = c.Dirty || DirtiesConn(r.plan)
+			b.track(c, true)
+			x.conn, x.pending = c, r.send(x.ctx, c, x.q)
+			return nil
+		}
+		next, ok := b.BufferIfUnreachable(waitCtx, &x.buffering, x.shard, x.endpoint, err)
+		if !ok {
+			return x.buffering.ErrOr(b.ConnectError(x.endpoint, err))
+		}
+		x.endpoint = next
+	}
+}
+
+func (x *shardQuery) receive() (exec.Rows, error) {
+	for x.err == nil {
+		rows, err := x.r.receive(x.ctx, x.conn, x.q, x.pending)
+		switch {
+		case err == nil:
+			return x.result(&shardRows{Rows: rows, b: x.r.b, conn: x.conn, done: func(err error) error {
+				return x.finish(rows, err)
+			}}, nil)
+		case x.session != nil:
+			x.r.b.track(x.conn, false)
+			x.err = x.r.handleTxnError(x.session, err, x.q.Write)
+		default:
+			x.err = x.resend(err)
+		}
+	}
+	return x.result(nil, x.err)
+}
+
+// resend sends an autocommit query again if its failure allows that. Otherwise it returns the error
+// for the client.
+func (x *shardQuery) resend(err error) error {
+	b, c, ep := x.r.b, x.conn, x.endpoint
+	if !isConnBroken(err) {
+		b.releaseFailed(c, x.r.plan)
+		return err
+	}
+	b.track(c, false)
+	c.Discard()
+	waitCtx, end := b.waitContextWithin(x.ctx)
+	defer end()
+	if x.q.Write && !b.Route.WriteNotApplied(waitCtx, x.shard, c, err) {
+		return errcode.Wrap(errcode.OutcomeUnknownClose, pool.StallCause(err))
+	}
+	switch next := b.Fallback(waitCtx, &x.buffering, x.shard, ep); {
+	case next != nil:
+		x.endpoint = next
+	case x.ctx.Err() != nil || b.Interrupted() != nil || pool.StallCause(err) != nil:
+		return errcode.Wrap(errcode.ServerLost, err, ep.Addr)
+	case x.attempts > 0:
+		var ok bool
+		if x.endpoint, ok = b.Route.Buffer(waitCtx, &x.buffering, x.shard, ep); !ok {
+			return x.buffering.ErrOr(errcode.Wrap(errcode.ServerLost, err, ep.Addr))
+		}
+	}
+	x.attempts++
+	return x.sendAutocommit(waitCtx)
+}
+
+// finish handles the end of the response, and returns the error for the client.
+func (x *shardQuery) finish(rows *client.Rows, err error) error {
+	r, b, p, ok := x.r, x.r.b, x.session, rows.OK()
+	if p != nil {
+		b.track(x.conn, false)
+	}
+	if !x.q.Internal {
+		r.finishQuery(x.conn, ok, err)
+	}
+	if p == nil {
+		return r.finishAutocommit(x.shard, x.conn, ok, err, x.q.Write)
+	}
+	if err != nil {
+		return r.handleTxnError(p, err, x.q.Write)
+	}
+	b.txMu.Lock()
+	defer b.txMu.Unlock()
+	p.begun, p.maybeBegun = ok.Status&wire.StatusInTrans != 0, false
+	if x.q.Write {
+		b.RecordWrite(p, WriteRecord{
+			Plan: r.plan, SQL: x.q.SQL, Began: x.began, OK: ok, Rows: len(rows.Columns()) > 0,
+			Committed: b.Autocommits(p, nil),
+		})
+	}
+	return nil
+}
