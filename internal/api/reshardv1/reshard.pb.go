@@ -26,8 +26,8 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// OnDdl selects what a stream does when a moved table is altered or truncated on the source. The
-// default is ON_DDL_STOP.
+// OnDdl selects what a stream does when a moved table is altered on the source. The default is
+// ON_DDL_APPLY if Movement.adapts is true, and otherwise ON_DDL_STOP.
 type OnDdl int32
 
 const (
@@ -878,7 +878,21 @@ type Movement struct {
 	Priority   *int32 `protobuf:"varint,10,opt,name=priority" json:"priority,omitempty"`
 	// resumes counts the operator's resume requests. When it changes, agents retry failing streams
 	// immediately.
-	Resumes       *uint32 `protobuf:"varint,11,opt,name=resumes" json:"resumes,omitempty"`
+	Resumes *uint32 `protobuf:"varint,11,opt,name=resumes" json:"resumes,omitempty"`
+	// adapts is true if a stream suspends a table that it cannot follow instead of failing. A control
+	// node then requests a recopy (see Recopy). It is set only if all agents support this.
+	Adapts *bool `protobuf:"varint,20,opt,name=adapts" json:"adapts,omitempty"`
+	// joined_tables lists the tables that were added after the workflow was created. The workflow
+	// created them on the targets. dropped_tables lists those that were removed because the sources
+	// no longer have them.
+	JoinedTables  []string `protobuf:"bytes,21,rep,name=joined_tables,json=joinedTables" json:"joined_tables,omitempty"`
+	DroppedTables []string `protobuf:"bytes,22,rep,name=dropped_tables,json=droppedTables" json:"dropped_tables,omitempty"`
+	// obstacles maps the name of a table to the reason why it cannot join the movement or be copied
+	// again yet.
+	Obstacles map[string]string `protobuf:"bytes,23,rep,name=obstacles" json:"obstacles,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// reads_restored is why replica reads were last routed back to the shards that take writes. The
+	// next switch of reads clears it.
+	ReadsRestored *string `protobuf:"bytes,24,opt,name=reads_restored,json=readsRestored" json:"reads_restored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -990,6 +1004,41 @@ func (x *Movement) GetResumes() uint32 {
 	return 0
 }
 
+func (x *Movement) GetAdapts() bool {
+	if x != nil && x.Adapts != nil {
+		return *x.Adapts
+	}
+	return false
+}
+
+func (x *Movement) GetJoinedTables() []string {
+	if x != nil {
+		return x.JoinedTables
+	}
+	return nil
+}
+
+func (x *Movement) GetDroppedTables() []string {
+	if x != nil {
+		return x.DroppedTables
+	}
+	return nil
+}
+
+func (x *Movement) GetObstacles() map[string]string {
+	if x != nil {
+		return x.Obstacles
+	}
+	return nil
+}
+
+func (x *Movement) GetReadsRestored() string {
+	if x != nil && x.ReadsRestored != nil {
+		return *x.ReadsRestored
+	}
+	return ""
+}
+
 // MovementEnd is a source or target shard and the name of the database on its servers.
 type MovementEnd struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1075,7 +1124,9 @@ type MovedTable struct {
 	// keys holds the definitions of the indexes to build on the targets after the copy. They are
 	// taken from the first source when the target tables are created. If absent, the indexes are
 	// unknown.
-	Keys          *string `protobuf:"bytes,5,opt,name=keys" json:"keys,omitempty"`
+	Keys *string `protobuf:"bytes,5,opt,name=keys" json:"keys,omitempty"`
+	// recopy is the latest request to copy the table again, if there was one.
+	Recopy        *Recopy `protobuf:"bytes,20,opt,name=recopy" json:"recopy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1145,6 +1196,97 @@ func (x *MovedTable) GetKeys() string {
 	return ""
 }
 
+func (x *MovedTable) GetRecopy() *Recopy {
+	if x != nil {
+		return x.Recopy
+	}
+	return nil
+}
+
+// Recopy asks the streams to copy a table again. See docs/design/recopy.md.
+type Recopy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// number increases with each request. A stream saves the last number that it has completed.
+	Number *uint32 `protobuf:"varint,1,opt,name=number" json:"number,omitempty"`
+	Reason *string `protobuf:"bytes,2,opt,name=reason" json:"reason,omitempty"`
+	// preparing is true while a control node changes the table on the targets. Streams skip the table
+	// until it is false.
+	Preparing *bool `protobuf:"varint,3,opt,name=preparing" json:"preparing,omitempty"`
+	// definitions maps each source shard to the digest of the table definition for which the targets
+	// were prepared.
+	Definitions map[string]string `protobuf:"bytes,4,rep,name=definitions" json:"definitions,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// rebuilds is true while the result of a materialization is built in a second table, which
+	// replaces the result when the copy is complete.
+	Rebuilds      *bool `protobuf:"varint,5,opt,name=rebuilds" json:"rebuilds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Recopy) Reset() {
+	*x = Recopy{}
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Recopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Recopy) ProtoMessage() {}
+
+func (x *Recopy) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Recopy.ProtoReflect.Descriptor instead.
+func (*Recopy) Descriptor() ([]byte, []int) {
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *Recopy) GetNumber() uint32 {
+	if x != nil && x.Number != nil {
+		return *x.Number
+	}
+	return 0
+}
+
+func (x *Recopy) GetReason() string {
+	if x != nil && x.Reason != nil {
+		return *x.Reason
+	}
+	return ""
+}
+
+func (x *Recopy) GetPreparing() bool {
+	if x != nil && x.Preparing != nil {
+		return *x.Preparing
+	}
+	return false
+}
+
+func (x *Recopy) GetDefinitions() map[string]string {
+	if x != nil {
+		return x.Definitions
+	}
+	return nil
+}
+
+func (x *Recopy) GetRebuilds() bool {
+	if x != nil && x.Rebuilds != nil {
+		return *x.Rebuilds
+	}
+	return false
+}
+
 // Placement specifies a vindex by its type, parameters and input columns.
 type Placement struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1157,7 +1299,7 @@ type Placement struct {
 
 func (x *Placement) Reset() {
 	*x = Placement{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1169,7 +1311,7 @@ func (x *Placement) String() string {
 func (*Placement) ProtoMessage() {}
 
 func (x *Placement) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[12]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1182,7 +1324,7 @@ func (x *Placement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Placement.ProtoReflect.Descriptor instead.
 func (*Placement) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{12}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Placement) GetVindex() string {
@@ -1227,7 +1369,7 @@ type PendingCleanup struct {
 
 func (x *PendingCleanup) Reset() {
 	*x = PendingCleanup{}
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1239,7 +1381,7 @@ func (x *PendingCleanup) String() string {
 func (*PendingCleanup) ProtoMessage() {}
 
 func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[13]
+	mi := &file_pelorus_reshard_v1_reshard_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1252,7 +1394,7 @@ func (x *PendingCleanup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingCleanup.ProtoReflect.Descriptor instead.
 func (*PendingCleanup) Descriptor() ([]byte, []int) {
-	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{13}
+	return file_pelorus_reshard_v1_reshard_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *PendingCleanup) GetKeyspace() string {
@@ -1369,7 +1511,7 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"CancelArgs\x12\x1b\n" +
 	"\tkeep_data\x18\x01 \x01(\bR\bkeepData\x12+\n" +
 	"\x11force_unreachable\x18\x02 \x01(\bR\x10forceUnreachable\x12,\n" +
-	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\x85\x04\n" +
+	"\x12keep_routing_rules\x18\x03 \x01(\bR\x10keepRoutingRules\"\x99\x06\n" +
 	"\bMovement\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x127\n" +
 	"\x05state\x18\x02 \x01(\x0e2!.pelorus.reshard.v1.MovementStateR\x05state\x12\x1e\n" +
@@ -1385,12 +1527,20 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\x06on_ddl\x18\t \x01(\x0e2\x19.pelorus.reshard.v1.OnDdlR\x05onDdl\x12\x1a\n" +
 	"\bpriority\x18\n" +
 	" \x01(\x05R\bpriority\x12\x18\n" +
-	"\aresumes\x18\v \x01(\rR\aresumes\"\x82\x01\n" +
+	"\aresumes\x18\v \x01(\rR\aresumes\x12\x16\n" +
+	"\x06adapts\x18\x14 \x01(\bR\x06adapts\x12#\n" +
+	"\rjoined_tables\x18\x15 \x03(\tR\fjoinedTables\x12%\n" +
+	"\x0edropped_tables\x18\x16 \x03(\tR\rdroppedTables\x12I\n" +
+	"\tobstacles\x18\x17 \x03(\v2+.pelorus.reshard.v1.Movement.ObstaclesEntryR\tobstacles\x12%\n" +
+	"\x0ereads_restored\x18\x18 \x01(\tR\rreadsRestored\x1a<\n" +
+	"\x0eObstaclesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x82\x01\n" +
 	"\vMovementEnd\x12\x1a\n" +
 	"\bkeyspace\x18\x01 \x01(\tR\bkeyspace\x12\x14\n" +
 	"\x05shard\x18\x02 \x01(\tR\x05shard\x12\x1a\n" +
 	"\bdatabase\x18\x03 \x01(\tR\bdatabase\x12%\n" +
-	"\x0ecreated_tables\x18\x04 \x03(\tR\rcreatedTables\"\xc4\x01\n" +
+	"\x0ecreated_tables\x18\x04 \x03(\tR\rcreatedTables\"\xf8\x01\n" +
 	"\n" +
 	"MovedTable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12<\n" +
@@ -1399,7 +1549,17 @@ const file_pelorus_reshard_v1_reshard_proto_rawDesc = "" +
 	"\n" +
 	"on_targets\x18\x03 \x01(\v2\x1d.pelorus.reshard.v1.PlacementR\tonTargets\x12\x12\n" +
 	"\x04into\x18\x04 \x01(\tR\x04into\x12\x12\n" +
-	"\x04keys\x18\x05 \x01(\tR\x04keys\"\xbb\x01\n" +
+	"\x04keys\x18\x05 \x01(\tR\x04keys\x122\n" +
+	"\x06recopy\x18\x14 \x01(\v2\x1a.pelorus.reshard.v1.RecopyR\x06recopy\"\x81\x02\n" +
+	"\x06Recopy\x12\x16\n" +
+	"\x06number\x18\x01 \x01(\rR\x06number\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1c\n" +
+	"\tpreparing\x18\x03 \x01(\bR\tpreparing\x12M\n" +
+	"\vdefinitions\x18\x04 \x03(\v2+.pelorus.reshard.v1.Recopy.DefinitionsEntryR\vdefinitions\x12\x1a\n" +
+	"\brebuilds\x18\x05 \x01(\bR\brebuilds\x1a>\n" +
+	"\x10DefinitionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbb\x01\n" +
 	"\tPlacement\x12\x16\n" +
 	"\x06vindex\x18\x01 \x01(\tR\x06vindex\x12A\n" +
 	"\x06params\x18\x02 \x03(\v2).pelorus.reshard.v1.Placement.ParamsEntryR\x06params\x12\x18\n" +
@@ -1439,7 +1599,7 @@ func file_pelorus_reshard_v1_reshard_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_reshard_v1_reshard_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_pelorus_reshard_v1_reshard_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(OnDdl)(0),                    // 0: pelorus.reshard.v1.OnDdl
 	(MovementState)(0),            // 1: pelorus.reshard.v1.MovementState
@@ -1455,33 +1615,39 @@ var file_pelorus_reshard_v1_reshard_proto_goTypes = []any{
 	(*Movement)(nil),              // 11: pelorus.reshard.v1.Movement
 	(*MovementEnd)(nil),           // 12: pelorus.reshard.v1.MovementEnd
 	(*MovedTable)(nil),            // 13: pelorus.reshard.v1.MovedTable
-	(*Placement)(nil),             // 14: pelorus.reshard.v1.Placement
-	(*PendingCleanup)(nil),        // 15: pelorus.reshard.v1.PendingCleanup
-	nil,                           // 16: pelorus.reshard.v1.Placement.ParamsEntry
-	(*durationpb.Duration)(nil),   // 17: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil), // 18: google.protobuf.Timestamp
+	(*Recopy)(nil),                // 14: pelorus.reshard.v1.Recopy
+	(*Placement)(nil),             // 15: pelorus.reshard.v1.Placement
+	(*PendingCleanup)(nil),        // 16: pelorus.reshard.v1.PendingCleanup
+	nil,                           // 17: pelorus.reshard.v1.Movement.ObstaclesEntry
+	nil,                           // 18: pelorus.reshard.v1.Recopy.DefinitionsEntry
+	nil,                           // 19: pelorus.reshard.v1.Placement.ParamsEntry
+	(*durationpb.Duration)(nil),   // 20: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil), // 21: google.protobuf.Timestamp
 }
 var file_pelorus_reshard_v1_reshard_proto_depIdxs = []int32{
-	17, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
+	20, // 0: pelorus.reshard.v1.VerifySpec.every:type_name -> google.protobuf.Duration
 	0,  // 1: pelorus.reshard.v1.ReshardSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	0,  // 2: pelorus.reshard.v1.MoveTablesSpec.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	17, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
+	20, // 3: pelorus.reshard.v1.SwitchArgs.max_lag:type_name -> google.protobuf.Duration
 	0,  // 4: pelorus.reshard.v1.ResumeArgs.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
 	1,  // 5: pelorus.reshard.v1.Movement.state:type_name -> pelorus.reshard.v1.MovementState
 	12, // 6: pelorus.reshard.v1.Movement.sources:type_name -> pelorus.reshard.v1.MovementEnd
 	12, // 7: pelorus.reshard.v1.Movement.targets:type_name -> pelorus.reshard.v1.MovementEnd
 	13, // 8: pelorus.reshard.v1.Movement.tables:type_name -> pelorus.reshard.v1.MovedTable
-	15, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
+	16, // 9: pelorus.reshard.v1.Movement.pending_cleanups:type_name -> pelorus.reshard.v1.PendingCleanup
 	0,  // 10: pelorus.reshard.v1.Movement.on_ddl:type_name -> pelorus.reshard.v1.OnDdl
-	14, // 11: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
-	14, // 12: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
-	16, // 13: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
-	18, // 14: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	17, // 11: pelorus.reshard.v1.Movement.obstacles:type_name -> pelorus.reshard.v1.Movement.ObstaclesEntry
+	15, // 12: pelorus.reshard.v1.MovedTable.on_sources:type_name -> pelorus.reshard.v1.Placement
+	15, // 13: pelorus.reshard.v1.MovedTable.on_targets:type_name -> pelorus.reshard.v1.Placement
+	14, // 14: pelorus.reshard.v1.MovedTable.recopy:type_name -> pelorus.reshard.v1.Recopy
+	18, // 15: pelorus.reshard.v1.Recopy.definitions:type_name -> pelorus.reshard.v1.Recopy.DefinitionsEntry
+	19, // 16: pelorus.reshard.v1.Placement.params:type_name -> pelorus.reshard.v1.Placement.ParamsEntry
+	21, // 17: pelorus.reshard.v1.PendingCleanup.since:type_name -> google.protobuf.Timestamp
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_reshard_v1_reshard_proto_init() }
@@ -1495,7 +1661,7 @@ func file_pelorus_reshard_v1_reshard_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_reshard_v1_reshard_proto_rawDesc), len(file_pelorus_reshard_v1_reshard_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   15,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

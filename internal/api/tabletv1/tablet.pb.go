@@ -1469,7 +1469,9 @@ type StreamStatus struct {
 	Resumes *uint32 `protobuf:"varint,19,opt,name=resumes" json:"resumes,omitempty"`
 	// established is true if, since its start or last error, the stream has copied rows or applied
 	// its whole backlog.
-	Established   *bool `protobuf:"varint,20,opt,name=established" json:"established,omitempty"`
+	Established *bool `protobuf:"varint,20,opt,name=established" json:"established,omitempty"`
+	// recopies lists the tables that the stream has suspended or is copying again.
+	Recopies      []*TableRecopy `protobuf:"bytes,30,rep,name=recopies" json:"recopies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1644,6 +1646,84 @@ func (x *StreamStatus) GetEstablished() bool {
 	return false
 }
 
+func (x *StreamStatus) GetRecopies() []*TableRecopy {
+	if x != nil {
+		return x.Recopies
+	}
+	return nil
+}
+
+// TableRecopy describes a table whose rows on the targets are out of date.
+type TableRecopy struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Table  *string                `protobuf:"bytes,1,opt,name=table" json:"table,omitempty"`
+	Reason *string                `protobuf:"bytes,2,opt,name=reason" json:"reason,omitempty"`
+	// suspended is true while the stream skips the table and waits for a request to copy it again.
+	Suspended *bool `protobuf:"varint,3,opt,name=suspended" json:"suspended,omitempty"`
+	// rows counts the rows that were copied again so far.
+	Rows          *uint64 `protobuf:"varint,4,opt,name=rows" json:"rows,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TableRecopy) Reset() {
+	*x = TableRecopy{}
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TableRecopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TableRecopy) ProtoMessage() {}
+
+func (x *TableRecopy) ProtoReflect() protoreflect.Message {
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TableRecopy.ProtoReflect.Descriptor instead.
+func (*TableRecopy) Descriptor() ([]byte, []int) {
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *TableRecopy) GetTable() string {
+	if x != nil && x.Table != nil {
+		return *x.Table
+	}
+	return ""
+}
+
+func (x *TableRecopy) GetReason() string {
+	if x != nil && x.Reason != nil {
+		return *x.Reason
+	}
+	return ""
+}
+
+func (x *TableRecopy) GetSuspended() bool {
+	if x != nil && x.Suspended != nil {
+		return *x.Suspended
+	}
+	return false
+}
+
+func (x *TableRecopy) GetRows() uint64 {
+	if x != nil && x.Rows != nil {
+		return *x.Rows
+	}
+	return 0
+}
+
 // CloneStatus describes the current or most recent clone. It is absent if there has never been one.
 type CloneStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1663,7 +1743,7 @@ type CloneStatus struct {
 
 func (x *CloneStatus) Reset() {
 	*x = CloneStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1675,7 +1755,7 @@ func (x *CloneStatus) String() string {
 func (*CloneStatus) ProtoMessage() {}
 
 func (x *CloneStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[18]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1688,7 +1768,7 @@ func (x *CloneStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneStatus.ProtoReflect.Descriptor instead.
 func (*CloneStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{18}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CloneStatus) GetId() string {
@@ -1752,7 +1832,7 @@ type ErrantStatus struct {
 
 func (x *ErrantStatus) Reset() {
 	*x = ErrantStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1764,7 +1844,7 @@ func (x *ErrantStatus) String() string {
 func (*ErrantStatus) ProtoMessage() {}
 
 func (x *ErrantStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[19]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1777,7 +1857,7 @@ func (x *ErrantStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantStatus.ProtoReflect.Descriptor instead.
 func (*ErrantStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{19}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ErrantStatus) GetFiles() uint32 {
@@ -1810,7 +1890,7 @@ type HostStatus struct {
 
 func (x *HostStatus) Reset() {
 	*x = HostStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1822,7 +1902,7 @@ func (x *HostStatus) String() string {
 func (*HostStatus) ProtoMessage() {}
 
 func (x *HostStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[20]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1835,7 +1915,7 @@ func (x *HostStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostStatus.ProtoReflect.Descriptor instead.
 func (*HostStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{20}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *HostStatus) GetBootId() string {
@@ -1894,7 +1974,7 @@ type LeaseStatus struct {
 
 func (x *LeaseStatus) Reset() {
 	*x = LeaseStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1906,7 +1986,7 @@ func (x *LeaseStatus) String() string {
 func (*LeaseStatus) ProtoMessage() {}
 
 func (x *LeaseStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[21]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1919,7 +1999,7 @@ func (x *LeaseStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseStatus.ProtoReflect.Descriptor instead.
 func (*LeaseStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{21}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LeaseStatus) GetTopologyReachable() bool {
@@ -2008,7 +2088,7 @@ type Confirmations struct {
 
 func (x *Confirmations) Reset() {
 	*x = Confirmations{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2020,7 +2100,7 @@ func (x *Confirmations) String() string {
 func (*Confirmations) ProtoMessage() {}
 
 func (x *Confirmations) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[22]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2033,7 +2113,7 @@ func (x *Confirmations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirmations.ProtoReflect.Descriptor instead.
 func (*Confirmations) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{22}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Confirmations) GetList() []*Confirmation {
@@ -2057,7 +2137,7 @@ type Confirmation struct {
 
 func (x *Confirmation) Reset() {
 	*x = Confirmation{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2069,7 +2149,7 @@ func (x *Confirmation) String() string {
 func (*Confirmation) ProtoMessage() {}
 
 func (x *Confirmation) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[23]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2082,7 +2162,7 @@ func (x *Confirmation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Confirmation.ProtoReflect.Descriptor instead.
 func (*Confirmation) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{23}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Confirmation) GetAlias() string {
@@ -2115,7 +2195,7 @@ type Peers struct {
 
 func (x *Peers) Reset() {
 	*x = Peers{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2127,7 +2207,7 @@ func (x *Peers) String() string {
 func (*Peers) ProtoMessage() {}
 
 func (x *Peers) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[24]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2140,7 +2220,7 @@ func (x *Peers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peers.ProtoReflect.Descriptor instead.
 func (*Peers) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{24}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Peers) GetList() []*Peer {
@@ -2168,7 +2248,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2180,7 +2260,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[25]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2193,7 +2273,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{25}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Peer) GetAlias() string {
@@ -2247,7 +2327,7 @@ type Capabilities struct {
 
 func (x *Capabilities) Reset() {
 	*x = Capabilities{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2259,7 +2339,7 @@ func (x *Capabilities) String() string {
 func (*Capabilities) ProtoMessage() {}
 
 func (x *Capabilities) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[26]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2272,7 +2352,7 @@ func (x *Capabilities) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Capabilities.ProtoReflect.Descriptor instead.
 func (*Capabilities) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{26}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Capabilities) GetNames() []string {
@@ -2329,7 +2409,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2341,7 +2421,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[27]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2354,7 +2434,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{27}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ServerStatus) GetRunning() bool {
@@ -2591,7 +2671,7 @@ type ReplicationStatus struct {
 
 func (x *ReplicationStatus) Reset() {
 	*x = ReplicationStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2603,7 +2683,7 @@ func (x *ReplicationStatus) String() string {
 func (*ReplicationStatus) ProtoMessage() {}
 
 func (x *ReplicationStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[28]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2616,7 +2696,7 @@ func (x *ReplicationStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicationStatus.ProtoReflect.Descriptor instead.
 func (*ReplicationStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{28}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ReplicationStatus) GetConfigured() bool {
@@ -2805,7 +2885,7 @@ type SemiSyncStatus struct {
 
 func (x *SemiSyncStatus) Reset() {
 	*x = SemiSyncStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2817,7 +2897,7 @@ func (x *SemiSyncStatus) String() string {
 func (*SemiSyncStatus) ProtoMessage() {}
 
 func (x *SemiSyncStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[29]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2830,7 +2910,7 @@ func (x *SemiSyncStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SemiSyncStatus.ProtoReflect.Descriptor instead.
 func (*SemiSyncStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{29}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SemiSyncStatus) GetAvailable() bool {
@@ -2929,7 +3009,7 @@ type LagStatus struct {
 
 func (x *LagStatus) Reset() {
 	*x = LagStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2941,7 +3021,7 @@ func (x *LagStatus) String() string {
 func (*LagStatus) ProtoMessage() {}
 
 func (x *LagStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[30]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2954,7 +3034,7 @@ func (x *LagStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LagStatus.ProtoReflect.Descriptor instead.
 func (*LagStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{30}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LagStatus) GetSecondsBehind() uint64 {
@@ -2987,7 +3067,7 @@ type RedoStatus struct {
 
 func (x *RedoStatus) Reset() {
 	*x = RedoStatus{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2999,7 +3079,7 @@ func (x *RedoStatus) String() string {
 func (*RedoStatus) ProtoMessage() {}
 
 func (x *RedoStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[31]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3012,7 +3092,7 @@ func (x *RedoStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedoStatus.ProtoReflect.Descriptor instead.
 func (*RedoStatus) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{31}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RedoStatus) GetUndecided() uint32 {
@@ -3054,7 +3134,7 @@ type StartServerRequest struct {
 
 func (x *StartServerRequest) Reset() {
 	*x = StartServerRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3066,7 +3146,7 @@ func (x *StartServerRequest) String() string {
 func (*StartServerRequest) ProtoMessage() {}
 
 func (x *StartServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[32]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3079,7 +3159,7 @@ func (x *StartServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartServerRequest.ProtoReflect.Descriptor instead.
 func (*StartServerRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{32}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StartServerRequest) GetAcceptDataLoss() bool {
@@ -3097,7 +3177,7 @@ type StartServerResponse struct {
 
 func (x *StartServerResponse) Reset() {
 	*x = StartServerResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3109,7 +3189,7 @@ func (x *StartServerResponse) String() string {
 func (*StartServerResponse) ProtoMessage() {}
 
 func (x *StartServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[33]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3122,7 +3202,7 @@ func (x *StartServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartServerResponse.ProtoReflect.Descriptor instead.
 func (*StartServerResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{33}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{34}
 }
 
 type StopServerRequest struct {
@@ -3139,7 +3219,7 @@ type StopServerRequest struct {
 
 func (x *StopServerRequest) Reset() {
 	*x = StopServerRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3151,7 +3231,7 @@ func (x *StopServerRequest) String() string {
 func (*StopServerRequest) ProtoMessage() {}
 
 func (x *StopServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[34]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3164,7 +3244,7 @@ func (x *StopServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopServerRequest.ProtoReflect.Descriptor instead.
 func (*StopServerRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{34}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *StopServerRequest) GetFast() bool {
@@ -3192,7 +3272,7 @@ type StopServerResponse struct {
 
 func (x *StopServerResponse) Reset() {
 	*x = StopServerResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3204,7 +3284,7 @@ func (x *StopServerResponse) String() string {
 func (*StopServerResponse) ProtoMessage() {}
 
 func (x *StopServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[35]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3217,7 +3297,7 @@ func (x *StopServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopServerResponse.ProtoReflect.Descriptor instead.
 func (*StopServerResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{35}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *StopServerResponse) GetKilled() bool {
@@ -3241,7 +3321,7 @@ type PromoteRequest struct {
 
 func (x *PromoteRequest) Reset() {
 	*x = PromoteRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3253,7 +3333,7 @@ func (x *PromoteRequest) String() string {
 func (*PromoteRequest) ProtoMessage() {}
 
 func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[36]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3266,7 +3346,7 @@ func (x *PromoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteRequest.ProtoReflect.Descriptor instead.
 func (*PromoteRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{36}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PromoteRequest) GetTerm() uint64 {
@@ -3311,7 +3391,7 @@ type PromoteResponse struct {
 
 func (x *PromoteResponse) Reset() {
 	*x = PromoteResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3323,7 +3403,7 @@ func (x *PromoteResponse) String() string {
 func (*PromoteResponse) ProtoMessage() {}
 
 func (x *PromoteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[37]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3336,7 +3416,7 @@ func (x *PromoteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteResponse.ProtoReflect.Descriptor instead.
 func (*PromoteResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{37}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PromoteResponse) GetPosition() string {
@@ -3367,7 +3447,7 @@ type DemoteRequest struct {
 
 func (x *DemoteRequest) Reset() {
 	*x = DemoteRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3379,7 +3459,7 @@ func (x *DemoteRequest) String() string {
 func (*DemoteRequest) ProtoMessage() {}
 
 func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[38]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3392,7 +3472,7 @@ func (x *DemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteRequest.ProtoReflect.Descriptor instead.
 func (*DemoteRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{38}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DemoteRequest) GetTerm() uint64 {
@@ -3429,7 +3509,7 @@ type DemoteResponse struct {
 
 func (x *DemoteResponse) Reset() {
 	*x = DemoteResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3441,7 +3521,7 @@ func (x *DemoteResponse) String() string {
 func (*DemoteResponse) ProtoMessage() {}
 
 func (x *DemoteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[39]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +3534,7 @@ func (x *DemoteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DemoteResponse.ProtoReflect.Descriptor instead.
 func (*DemoteResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{39}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *DemoteResponse) GetPosition() string {
@@ -3487,7 +3567,7 @@ type UndoDemoteRequest struct {
 
 func (x *UndoDemoteRequest) Reset() {
 	*x = UndoDemoteRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3499,7 +3579,7 @@ func (x *UndoDemoteRequest) String() string {
 func (*UndoDemoteRequest) ProtoMessage() {}
 
 func (x *UndoDemoteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[40]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3512,7 +3592,7 @@ func (x *UndoDemoteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoDemoteRequest.ProtoReflect.Descriptor instead.
 func (*UndoDemoteRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{40}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *UndoDemoteRequest) GetTerm() uint64 {
@@ -3530,7 +3610,7 @@ type UndoDemoteResponse struct {
 
 func (x *UndoDemoteResponse) Reset() {
 	*x = UndoDemoteResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +3622,7 @@ func (x *UndoDemoteResponse) String() string {
 func (*UndoDemoteResponse) ProtoMessage() {}
 
 func (x *UndoDemoteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[41]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +3635,7 @@ func (x *UndoDemoteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndoDemoteResponse.ProtoReflect.Descriptor instead.
 func (*UndoDemoteResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{41}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{42}
 }
 
 type SetSourceRequest struct {
@@ -3572,7 +3652,7 @@ type SetSourceRequest struct {
 
 func (x *SetSourceRequest) Reset() {
 	*x = SetSourceRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3584,7 +3664,7 @@ func (x *SetSourceRequest) String() string {
 func (*SetSourceRequest) ProtoMessage() {}
 
 func (x *SetSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[42]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3597,7 +3677,7 @@ func (x *SetSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSourceRequest.ProtoReflect.Descriptor instead.
 func (*SetSourceRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{42}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SetSourceRequest) GetTerm() uint64 {
@@ -3643,7 +3723,7 @@ type SetSourceResponse struct {
 
 func (x *SetSourceResponse) Reset() {
 	*x = SetSourceResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3655,7 +3735,7 @@ func (x *SetSourceResponse) String() string {
 func (*SetSourceResponse) ProtoMessage() {}
 
 func (x *SetSourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[43]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3668,7 +3748,7 @@ func (x *SetSourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSourceResponse.ProtoReflect.Descriptor instead.
 func (*SetSourceResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{43}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{44}
 }
 
 type StopReceiverRequest struct {
@@ -3680,7 +3760,7 @@ type StopReceiverRequest struct {
 
 func (x *StopReceiverRequest) Reset() {
 	*x = StopReceiverRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3692,7 +3772,7 @@ func (x *StopReceiverRequest) String() string {
 func (*StopReceiverRequest) ProtoMessage() {}
 
 func (x *StopReceiverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[44]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3705,7 +3785,7 @@ func (x *StopReceiverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopReceiverRequest.ProtoReflect.Descriptor instead.
 func (*StopReceiverRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{44}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *StopReceiverRequest) GetTerm() uint64 {
@@ -3741,7 +3821,7 @@ type StopReceiverResponse struct {
 
 func (x *StopReceiverResponse) Reset() {
 	*x = StopReceiverResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3753,7 +3833,7 @@ func (x *StopReceiverResponse) String() string {
 func (*StopReceiverResponse) ProtoMessage() {}
 
 func (x *StopReceiverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[45]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3766,7 +3846,7 @@ func (x *StopReceiverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StopReceiverResponse.ProtoReflect.Descriptor instead.
 func (*StopReceiverResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{45}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *StopReceiverResponse) GetReceived() string {
@@ -3827,7 +3907,7 @@ type StartReceiverRequest struct {
 
 func (x *StartReceiverRequest) Reset() {
 	*x = StartReceiverRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3839,7 +3919,7 @@ func (x *StartReceiverRequest) String() string {
 func (*StartReceiverRequest) ProtoMessage() {}
 
 func (x *StartReceiverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[46]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3852,7 +3932,7 @@ func (x *StartReceiverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartReceiverRequest.ProtoReflect.Descriptor instead.
 func (*StartReceiverRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{46}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StartReceiverRequest) GetTerm() uint64 {
@@ -3870,7 +3950,7 @@ type StartReceiverResponse struct {
 
 func (x *StartReceiverResponse) Reset() {
 	*x = StartReceiverResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3882,7 +3962,7 @@ func (x *StartReceiverResponse) String() string {
 func (*StartReceiverResponse) ProtoMessage() {}
 
 func (x *StartReceiverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[47]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3895,7 +3975,7 @@ func (x *StartReceiverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartReceiverResponse.ProtoReflect.Descriptor instead.
 func (*StartReceiverResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{47}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{48}
 }
 
 type ConfirmLeadershipRequest struct {
@@ -3909,7 +3989,7 @@ type ConfirmLeadershipRequest struct {
 
 func (x *ConfirmLeadershipRequest) Reset() {
 	*x = ConfirmLeadershipRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3921,7 +4001,7 @@ func (x *ConfirmLeadershipRequest) String() string {
 func (*ConfirmLeadershipRequest) ProtoMessage() {}
 
 func (x *ConfirmLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[48]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3934,7 +4014,7 @@ func (x *ConfirmLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{48}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ConfirmLeadershipRequest) GetAlias() string {
@@ -3966,7 +4046,7 @@ type ConfirmLeadershipResponse struct {
 
 func (x *ConfirmLeadershipResponse) Reset() {
 	*x = ConfirmLeadershipResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3978,7 +4058,7 @@ func (x *ConfirmLeadershipResponse) String() string {
 func (*ConfirmLeadershipResponse) ProtoMessage() {}
 
 func (x *ConfirmLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[49]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3991,7 +4071,7 @@ func (x *ConfirmLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*ConfirmLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{49}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ConfirmLeadershipResponse) GetConfirmedFor() *durationpb.Duration {
@@ -4029,7 +4109,7 @@ type FenceServerRequest struct {
 
 func (x *FenceServerRequest) Reset() {
 	*x = FenceServerRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4041,7 +4121,7 @@ func (x *FenceServerRequest) String() string {
 func (*FenceServerRequest) ProtoMessage() {}
 
 func (x *FenceServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[50]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4054,7 +4134,7 @@ func (x *FenceServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceServerRequest.ProtoReflect.Descriptor instead.
 func (*FenceServerRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{50}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *FenceServerRequest) GetTerm() uint64 {
@@ -4093,7 +4173,7 @@ type FenceServerResponse struct {
 
 func (x *FenceServerResponse) Reset() {
 	*x = FenceServerResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4105,7 +4185,7 @@ func (x *FenceServerResponse) String() string {
 func (*FenceServerResponse) ProtoMessage() {}
 
 func (x *FenceServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[51]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4118,7 +4198,7 @@ func (x *FenceServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FenceServerResponse.ProtoReflect.Descriptor instead.
 func (*FenceServerResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{51}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *FenceServerResponse) GetReadOnly() bool {
@@ -4150,7 +4230,7 @@ type SetSemiSyncRequest struct {
 
 func (x *SetSemiSyncRequest) Reset() {
 	*x = SetSemiSyncRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4162,7 +4242,7 @@ func (x *SetSemiSyncRequest) String() string {
 func (*SetSemiSyncRequest) ProtoMessage() {}
 
 func (x *SetSemiSyncRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[52]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4175,7 +4255,7 @@ func (x *SetSemiSyncRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSemiSyncRequest.ProtoReflect.Descriptor instead.
 func (*SetSemiSyncRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{52}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SetSemiSyncRequest) GetTerm() uint64 {
@@ -4209,7 +4289,7 @@ type SetSemiSyncResponse struct {
 
 func (x *SetSemiSyncResponse) Reset() {
 	*x = SetSemiSyncResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4221,7 +4301,7 @@ func (x *SetSemiSyncResponse) String() string {
 func (*SetSemiSyncResponse) ProtoMessage() {}
 
 func (x *SetSemiSyncResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[53]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4234,7 +4314,7 @@ func (x *SetSemiSyncResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSemiSyncResponse.ProtoReflect.Descriptor instead.
 func (*SetSemiSyncResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{53}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetSemiSyncResponse) GetChanged() bool {
@@ -4254,7 +4334,7 @@ type WaitPositionRequest struct {
 
 func (x *WaitPositionRequest) Reset() {
 	*x = WaitPositionRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4266,7 +4346,7 @@ func (x *WaitPositionRequest) String() string {
 func (*WaitPositionRequest) ProtoMessage() {}
 
 func (x *WaitPositionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[54]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4279,7 +4359,7 @@ func (x *WaitPositionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitPositionRequest.ProtoReflect.Descriptor instead.
 func (*WaitPositionRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{54}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *WaitPositionRequest) GetPosition() string {
@@ -4306,7 +4386,7 @@ type WaitPositionResponse struct {
 
 func (x *WaitPositionResponse) Reset() {
 	*x = WaitPositionResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4318,7 +4398,7 @@ func (x *WaitPositionResponse) String() string {
 func (*WaitPositionResponse) ProtoMessage() {}
 
 func (x *WaitPositionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[55]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4331,7 +4411,7 @@ func (x *WaitPositionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WaitPositionResponse.ProtoReflect.Descriptor instead.
 func (*WaitPositionResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{55}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *WaitPositionResponse) GetReached() bool {
@@ -4358,7 +4438,7 @@ type ReassignDefinersRequest struct {
 
 func (x *ReassignDefinersRequest) Reset() {
 	*x = ReassignDefinersRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4370,7 +4450,7 @@ func (x *ReassignDefinersRequest) String() string {
 func (*ReassignDefinersRequest) ProtoMessage() {}
 
 func (x *ReassignDefinersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[56]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4383,7 +4463,7 @@ func (x *ReassignDefinersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReassignDefinersRequest.ProtoReflect.Descriptor instead.
 func (*ReassignDefinersRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{56}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReassignDefinersRequest) GetDryRun() bool {
@@ -4403,7 +4483,7 @@ type ReassignDefinersResponse struct {
 
 func (x *ReassignDefinersResponse) Reset() {
 	*x = ReassignDefinersResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4415,7 +4495,7 @@ func (x *ReassignDefinersResponse) String() string {
 func (*ReassignDefinersResponse) ProtoMessage() {}
 
 func (x *ReassignDefinersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[57]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4428,7 +4508,7 @@ func (x *ReassignDefinersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReassignDefinersResponse.ProtoReflect.Descriptor instead.
 func (*ReassignDefinersResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{57}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ReassignDefinersResponse) GetObjects() []string {
@@ -4454,7 +4534,7 @@ type ExecuteSqlRequest struct {
 
 func (x *ExecuteSqlRequest) Reset() {
 	*x = ExecuteSqlRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4466,7 +4546,7 @@ func (x *ExecuteSqlRequest) String() string {
 func (*ExecuteSqlRequest) ProtoMessage() {}
 
 func (x *ExecuteSqlRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[58]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4479,7 +4559,7 @@ func (x *ExecuteSqlRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteSqlRequest.ProtoReflect.Descriptor instead.
 func (*ExecuteSqlRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{58}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ExecuteSqlRequest) GetSql() string {
@@ -4530,7 +4610,7 @@ type ExecuteSqlResponse struct {
 
 func (x *ExecuteSqlResponse) Reset() {
 	*x = ExecuteSqlResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4542,7 +4622,7 @@ func (x *ExecuteSqlResponse) String() string {
 func (*ExecuteSqlResponse) ProtoMessage() {}
 
 func (x *ExecuteSqlResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[59]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4555,7 +4635,7 @@ func (x *ExecuteSqlResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExecuteSqlResponse.ProtoReflect.Descriptor instead.
 func (*ExecuteSqlResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{59}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ExecuteSqlResponse) GetColumns() []*Column {
@@ -4605,7 +4685,7 @@ type Column struct {
 
 func (x *Column) Reset() {
 	*x = Column{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4617,7 +4697,7 @@ func (x *Column) String() string {
 func (*Column) ProtoMessage() {}
 
 func (x *Column) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[60]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4630,7 +4710,7 @@ func (x *Column) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Column.ProtoReflect.Descriptor instead.
 func (*Column) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{60}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Column) GetName() string {
@@ -4670,7 +4750,7 @@ type Row struct {
 
 func (x *Row) Reset() {
 	*x = Row{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4682,7 +4762,7 @@ func (x *Row) String() string {
 func (*Row) ProtoMessage() {}
 
 func (x *Row) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[61]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4695,7 +4775,7 @@ func (x *Row) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Row.ProtoReflect.Descriptor instead.
 func (*Row) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{61}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Row) GetValues() []*Value {
@@ -4715,7 +4795,7 @@ type Value struct {
 
 func (x *Value) Reset() {
 	*x = Value{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4727,7 +4807,7 @@ func (x *Value) String() string {
 func (*Value) ProtoMessage() {}
 
 func (x *Value) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[62]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4740,7 +4820,7 @@ func (x *Value) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Value.ProtoReflect.Descriptor instead.
 func (*Value) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{62}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Value) GetText() []byte {
@@ -4761,7 +4841,7 @@ type GetSchemaRequest struct {
 
 func (x *GetSchemaRequest) Reset() {
 	*x = GetSchemaRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4773,7 +4853,7 @@ func (x *GetSchemaRequest) String() string {
 func (*GetSchemaRequest) ProtoMessage() {}
 
 func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[63]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4786,7 +4866,7 @@ func (x *GetSchemaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaRequest.ProtoReflect.Descriptor instead.
 func (*GetSchemaRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{63}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetSchemaRequest) GetTables() []string {
@@ -4813,7 +4893,7 @@ type GetSchemaResponse struct {
 
 func (x *GetSchemaResponse) Reset() {
 	*x = GetSchemaResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4825,7 +4905,7 @@ func (x *GetSchemaResponse) String() string {
 func (*GetSchemaResponse) ProtoMessage() {}
 
 func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[64]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4838,7 +4918,7 @@ func (x *GetSchemaResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSchemaResponse.ProtoReflect.Descriptor instead.
 func (*GetSchemaResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{64}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetSchemaResponse) GetDatabase() string {
@@ -4869,7 +4949,7 @@ type TableSchema struct {
 
 func (x *TableSchema) Reset() {
 	*x = TableSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4881,7 +4961,7 @@ func (x *TableSchema) String() string {
 func (*TableSchema) ProtoMessage() {}
 
 func (x *TableSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[65]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4894,7 +4974,7 @@ func (x *TableSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableSchema.ProtoReflect.Descriptor instead.
 func (*TableSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{65}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *TableSchema) GetName() string {
@@ -4954,7 +5034,7 @@ type ColumnSchema struct {
 
 func (x *ColumnSchema) Reset() {
 	*x = ColumnSchema{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4966,7 +5046,7 @@ func (x *ColumnSchema) String() string {
 func (*ColumnSchema) ProtoMessage() {}
 
 func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[66]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4979,7 +5059,7 @@ func (x *ColumnSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ColumnSchema.ProtoReflect.Descriptor instead.
 func (*ColumnSchema) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{66}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ColumnSchema) GetName() string {
@@ -5041,7 +5121,7 @@ type SaveErrantRequest struct {
 
 func (x *SaveErrantRequest) Reset() {
 	*x = SaveErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5053,7 +5133,7 @@ func (x *SaveErrantRequest) String() string {
 func (*SaveErrantRequest) ProtoMessage() {}
 
 func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[67]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5066,7 +5146,7 @@ func (x *SaveErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantRequest.ProtoReflect.Descriptor instead.
 func (*SaveErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{67}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *SaveErrantRequest) GetTerm() uint64 {
@@ -5094,7 +5174,7 @@ type SaveErrantResponse struct {
 
 func (x *SaveErrantResponse) Reset() {
 	*x = SaveErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5106,7 +5186,7 @@ func (x *SaveErrantResponse) String() string {
 func (*SaveErrantResponse) ProtoMessage() {}
 
 func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[68]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5119,7 +5199,7 @@ func (x *SaveErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SaveErrantResponse.ProtoReflect.Descriptor instead.
 func (*SaveErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{68}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SaveErrantResponse) GetPosition() string {
@@ -5179,7 +5259,7 @@ type ErrantFile struct {
 
 func (x *ErrantFile) Reset() {
 	*x = ErrantFile{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5191,7 +5271,7 @@ func (x *ErrantFile) String() string {
 func (*ErrantFile) ProtoMessage() {}
 
 func (x *ErrantFile) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[69]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5204,7 +5284,7 @@ func (x *ErrantFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantFile.ProtoReflect.Descriptor instead.
 func (*ErrantFile) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{69}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ErrantFile) GetName() string {
@@ -5283,7 +5363,7 @@ type ErrantTable struct {
 
 func (x *ErrantTable) Reset() {
 	*x = ErrantTable{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5295,7 +5375,7 @@ func (x *ErrantTable) String() string {
 func (*ErrantTable) ProtoMessage() {}
 
 func (x *ErrantTable) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[70]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5308,7 +5388,7 @@ func (x *ErrantTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrantTable.ProtoReflect.Descriptor instead.
 func (*ErrantTable) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{70}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ErrantTable) GetName() string {
@@ -5347,7 +5427,7 @@ type ListErrantRequest struct {
 
 func (x *ListErrantRequest) Reset() {
 	*x = ListErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5359,7 +5439,7 @@ func (x *ListErrantRequest) String() string {
 func (*ListErrantRequest) ProtoMessage() {}
 
 func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[71]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5372,7 +5452,7 @@ func (x *ListErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantRequest.ProtoReflect.Descriptor instead.
 func (*ListErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{71}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
 }
 
 type ListErrantResponse struct {
@@ -5384,7 +5464,7 @@ type ListErrantResponse struct {
 
 func (x *ListErrantResponse) Reset() {
 	*x = ListErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5396,7 +5476,7 @@ func (x *ListErrantResponse) String() string {
 func (*ListErrantResponse) ProtoMessage() {}
 
 func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[72]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5409,7 +5489,7 @@ func (x *ListErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListErrantResponse.ProtoReflect.Descriptor instead.
 func (*ListErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{72}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListErrantResponse) GetFiles() []*ErrantFile {
@@ -5430,7 +5510,7 @@ type ReadErrantRequest struct {
 
 func (x *ReadErrantRequest) Reset() {
 	*x = ReadErrantRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5442,7 +5522,7 @@ func (x *ReadErrantRequest) String() string {
 func (*ReadErrantRequest) ProtoMessage() {}
 
 func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[73]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5455,7 +5535,7 @@ func (x *ReadErrantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantRequest.ProtoReflect.Descriptor instead.
 func (*ReadErrantRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{73}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ReadErrantRequest) GetName() string {
@@ -5482,7 +5562,7 @@ type ReadErrantResponse struct {
 
 func (x *ReadErrantResponse) Reset() {
 	*x = ReadErrantResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5494,7 +5574,7 @@ func (x *ReadErrantResponse) String() string {
 func (*ReadErrantResponse) ProtoMessage() {}
 
 func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[74]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5507,7 +5587,7 @@ func (x *ReadErrantResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadErrantResponse.ProtoReflect.Descriptor instead.
 func (*ReadErrantResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{74}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ReadErrantResponse) GetData() []byte {
@@ -5531,7 +5611,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5543,7 +5623,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[75]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5556,7 +5636,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{75}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *CloneRequest) GetTerm() uint64 {
@@ -5589,7 +5669,7 @@ type CloneResponse struct {
 
 func (x *CloneResponse) Reset() {
 	*x = CloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5601,7 +5681,7 @@ func (x *CloneResponse) String() string {
 func (*CloneResponse) ProtoMessage() {}
 
 func (x *CloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[76]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5614,7 +5694,7 @@ func (x *CloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneResponse.ProtoReflect.Descriptor instead.
 func (*CloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{76}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *CloneResponse) GetClone() *CloneStatus {
@@ -5637,7 +5717,7 @@ type InstallCloneRequest struct {
 
 func (x *InstallCloneRequest) Reset() {
 	*x = InstallCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5649,7 +5729,7 @@ func (x *InstallCloneRequest) String() string {
 func (*InstallCloneRequest) ProtoMessage() {}
 
 func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[77]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5662,7 +5742,7 @@ func (x *InstallCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneRequest.ProtoReflect.Descriptor instead.
 func (*InstallCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{77}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *InstallCloneRequest) GetTerm() uint64 {
@@ -5695,7 +5775,7 @@ type InstallCloneResponse struct {
 
 func (x *InstallCloneResponse) Reset() {
 	*x = InstallCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5707,7 +5787,7 @@ func (x *InstallCloneResponse) String() string {
 func (*InstallCloneResponse) ProtoMessage() {}
 
 func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[78]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5720,7 +5800,7 @@ func (x *InstallCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InstallCloneResponse.ProtoReflect.Descriptor instead.
 func (*InstallCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{78}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *InstallCloneResponse) GetClone() *CloneStatus {
@@ -5739,7 +5819,7 @@ type AbandonCloneRequest struct {
 
 func (x *AbandonCloneRequest) Reset() {
 	*x = AbandonCloneRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5751,7 +5831,7 @@ func (x *AbandonCloneRequest) String() string {
 func (*AbandonCloneRequest) ProtoMessage() {}
 
 func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[79]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5764,7 +5844,7 @@ func (x *AbandonCloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneRequest.ProtoReflect.Descriptor instead.
 func (*AbandonCloneRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{79}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *AbandonCloneRequest) GetId() string {
@@ -5782,7 +5862,7 @@ type AbandonCloneResponse struct {
 
 func (x *AbandonCloneResponse) Reset() {
 	*x = AbandonCloneResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5794,7 +5874,7 @@ func (x *AbandonCloneResponse) String() string {
 func (*AbandonCloneResponse) ProtoMessage() {}
 
 func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[80]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5807,7 +5887,7 @@ func (x *AbandonCloneResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbandonCloneResponse.ProtoReflect.Descriptor instead.
 func (*AbandonCloneResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{80}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{81}
 }
 
 type SendDataRequest struct {
@@ -5820,7 +5900,7 @@ type SendDataRequest struct {
 
 func (x *SendDataRequest) Reset() {
 	*x = SendDataRequest{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5832,7 +5912,7 @@ func (x *SendDataRequest) String() string {
 func (*SendDataRequest) ProtoMessage() {}
 
 func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[81]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5845,7 +5925,7 @@ func (x *SendDataRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataRequest.ProtoReflect.Descriptor instead.
 func (*SendDataRequest) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{81}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *SendDataRequest) GetFor() string {
@@ -5867,7 +5947,7 @@ type SendDataResponse struct {
 
 func (x *SendDataResponse) Reset() {
 	*x = SendDataResponse{}
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5879,7 +5959,7 @@ func (x *SendDataResponse) String() string {
 func (*SendDataResponse) ProtoMessage() {}
 
 func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[82]
+	mi := &file_pelorus_tablet_v1_tablet_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5892,7 +5972,7 @@ func (x *SendDataResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendDataResponse.ProtoReflect.Descriptor instead.
 func (*SendDataResponse) Descriptor() ([]byte, []int) {
-	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{82}
+	return file_pelorus_tablet_v1_tablet_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *SendDataResponse) GetData() []byte {
@@ -6003,7 +6083,7 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"older_than\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\tolderThan\"\x17\n" +
 	"\x15SetDivergenceResponse\"D\n" +
 	"\rStreamsStatus\x123\n" +
-	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\x81\x05\n" +
+	"\x04list\x18\x01 \x03(\v2\x1f.pelorus.tablet.v1.StreamStatusR\x04list\"\xbd\x05\n" +
 	"\fStreamStatus\x12\x1a\n" +
 	"\bworkflow\x18\x01 \x01(\tR\bworkflow\x12\x1e\n" +
 	"\n" +
@@ -6030,7 +6110,13 @@ const file_pelorus_tablet_v1_tablet_proto_rawDesc = "" +
 	"\vstalled_for\x18\x12 \x01(\v2\x19.google.protobuf.DurationR\n" +
 	"stalledFor\x12\x18\n" +
 	"\aresumes\x18\x13 \x01(\rR\aresumes\x12 \n" +
-	"\vestablished\x18\x14 \x01(\bR\vestablished\"\xf0\x01\n" +
+	"\vestablished\x18\x14 \x01(\bR\vestablished\x12:\n" +
+	"\brecopies\x18\x1e \x03(\v2\x1e.pelorus.tablet.v1.TableRecopyR\brecopies\"m\n" +
+	"\vTableRecopy\x12\x14\n" +
+	"\x05table\x18\x01 \x01(\tR\x05table\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x1c\n" +
+	"\tsuspended\x18\x03 \x01(\bR\tsuspended\x12\x12\n" +
+	"\x04rows\x18\x04 \x01(\x04R\x04rows\"\xf0\x01\n" +
 	"\vCloneStatus\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05donor\x18\x02 \x01(\tR\x05donor\x123\n" +
@@ -6433,7 +6519,7 @@ func file_pelorus_tablet_v1_tablet_proto_rawDescGZIP() []byte {
 }
 
 var file_pelorus_tablet_v1_tablet_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 84)
+var file_pelorus_tablet_v1_tablet_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
 var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(TransactionState)(0),              // 0: pelorus.tablet.v1.TransactionState
 	(ClonePhase)(0),                    // 1: pelorus.tablet.v1.ClonePhase
@@ -6457,215 +6543,217 @@ var file_pelorus_tablet_v1_tablet_proto_goTypes = []any{
 	(*SetDivergenceResponse)(nil),      // 19: pelorus.tablet.v1.SetDivergenceResponse
 	(*StreamsStatus)(nil),              // 20: pelorus.tablet.v1.StreamsStatus
 	(*StreamStatus)(nil),               // 21: pelorus.tablet.v1.StreamStatus
-	(*CloneStatus)(nil),                // 22: pelorus.tablet.v1.CloneStatus
-	(*ErrantStatus)(nil),               // 23: pelorus.tablet.v1.ErrantStatus
-	(*HostStatus)(nil),                 // 24: pelorus.tablet.v1.HostStatus
-	(*LeaseStatus)(nil),                // 25: pelorus.tablet.v1.LeaseStatus
-	(*Confirmations)(nil),              // 26: pelorus.tablet.v1.Confirmations
-	(*Confirmation)(nil),               // 27: pelorus.tablet.v1.Confirmation
-	(*Peers)(nil),                      // 28: pelorus.tablet.v1.Peers
-	(*Peer)(nil),                       // 29: pelorus.tablet.v1.Peer
-	(*Capabilities)(nil),               // 30: pelorus.tablet.v1.Capabilities
-	(*ServerStatus)(nil),               // 31: pelorus.tablet.v1.ServerStatus
-	(*ReplicationStatus)(nil),          // 32: pelorus.tablet.v1.ReplicationStatus
-	(*SemiSyncStatus)(nil),             // 33: pelorus.tablet.v1.SemiSyncStatus
-	(*LagStatus)(nil),                  // 34: pelorus.tablet.v1.LagStatus
-	(*RedoStatus)(nil),                 // 35: pelorus.tablet.v1.RedoStatus
-	(*StartServerRequest)(nil),         // 36: pelorus.tablet.v1.StartServerRequest
-	(*StartServerResponse)(nil),        // 37: pelorus.tablet.v1.StartServerResponse
-	(*StopServerRequest)(nil),          // 38: pelorus.tablet.v1.StopServerRequest
-	(*StopServerResponse)(nil),         // 39: pelorus.tablet.v1.StopServerResponse
-	(*PromoteRequest)(nil),             // 40: pelorus.tablet.v1.PromoteRequest
-	(*PromoteResponse)(nil),            // 41: pelorus.tablet.v1.PromoteResponse
-	(*DemoteRequest)(nil),              // 42: pelorus.tablet.v1.DemoteRequest
-	(*DemoteResponse)(nil),             // 43: pelorus.tablet.v1.DemoteResponse
-	(*UndoDemoteRequest)(nil),          // 44: pelorus.tablet.v1.UndoDemoteRequest
-	(*UndoDemoteResponse)(nil),         // 45: pelorus.tablet.v1.UndoDemoteResponse
-	(*SetSourceRequest)(nil),           // 46: pelorus.tablet.v1.SetSourceRequest
-	(*SetSourceResponse)(nil),          // 47: pelorus.tablet.v1.SetSourceResponse
-	(*StopReceiverRequest)(nil),        // 48: pelorus.tablet.v1.StopReceiverRequest
-	(*StopReceiverResponse)(nil),       // 49: pelorus.tablet.v1.StopReceiverResponse
-	(*StartReceiverRequest)(nil),       // 50: pelorus.tablet.v1.StartReceiverRequest
-	(*StartReceiverResponse)(nil),      // 51: pelorus.tablet.v1.StartReceiverResponse
-	(*ConfirmLeadershipRequest)(nil),   // 52: pelorus.tablet.v1.ConfirmLeadershipRequest
-	(*ConfirmLeadershipResponse)(nil),  // 53: pelorus.tablet.v1.ConfirmLeadershipResponse
-	(*FenceServerRequest)(nil),         // 54: pelorus.tablet.v1.FenceServerRequest
-	(*FenceServerResponse)(nil),        // 55: pelorus.tablet.v1.FenceServerResponse
-	(*SetSemiSyncRequest)(nil),         // 56: pelorus.tablet.v1.SetSemiSyncRequest
-	(*SetSemiSyncResponse)(nil),        // 57: pelorus.tablet.v1.SetSemiSyncResponse
-	(*WaitPositionRequest)(nil),        // 58: pelorus.tablet.v1.WaitPositionRequest
-	(*WaitPositionResponse)(nil),       // 59: pelorus.tablet.v1.WaitPositionResponse
-	(*ReassignDefinersRequest)(nil),    // 60: pelorus.tablet.v1.ReassignDefinersRequest
-	(*ReassignDefinersResponse)(nil),   // 61: pelorus.tablet.v1.ReassignDefinersResponse
-	(*ExecuteSqlRequest)(nil),          // 62: pelorus.tablet.v1.ExecuteSqlRequest
-	(*ExecuteSqlResponse)(nil),         // 63: pelorus.tablet.v1.ExecuteSqlResponse
-	(*Column)(nil),                     // 64: pelorus.tablet.v1.Column
-	(*Row)(nil),                        // 65: pelorus.tablet.v1.Row
-	(*Value)(nil),                      // 66: pelorus.tablet.v1.Value
-	(*GetSchemaRequest)(nil),           // 67: pelorus.tablet.v1.GetSchemaRequest
-	(*GetSchemaResponse)(nil),          // 68: pelorus.tablet.v1.GetSchemaResponse
-	(*TableSchema)(nil),                // 69: pelorus.tablet.v1.TableSchema
-	(*ColumnSchema)(nil),               // 70: pelorus.tablet.v1.ColumnSchema
-	(*SaveErrantRequest)(nil),          // 71: pelorus.tablet.v1.SaveErrantRequest
-	(*SaveErrantResponse)(nil),         // 72: pelorus.tablet.v1.SaveErrantResponse
-	(*ErrantFile)(nil),                 // 73: pelorus.tablet.v1.ErrantFile
-	(*ErrantTable)(nil),                // 74: pelorus.tablet.v1.ErrantTable
-	(*ListErrantRequest)(nil),          // 75: pelorus.tablet.v1.ListErrantRequest
-	(*ListErrantResponse)(nil),         // 76: pelorus.tablet.v1.ListErrantResponse
-	(*ReadErrantRequest)(nil),          // 77: pelorus.tablet.v1.ReadErrantRequest
-	(*ReadErrantResponse)(nil),         // 78: pelorus.tablet.v1.ReadErrantResponse
-	(*CloneRequest)(nil),               // 79: pelorus.tablet.v1.CloneRequest
-	(*CloneResponse)(nil),              // 80: pelorus.tablet.v1.CloneResponse
-	(*InstallCloneRequest)(nil),        // 81: pelorus.tablet.v1.InstallCloneRequest
-	(*InstallCloneResponse)(nil),       // 82: pelorus.tablet.v1.InstallCloneResponse
-	(*AbandonCloneRequest)(nil),        // 83: pelorus.tablet.v1.AbandonCloneRequest
-	(*AbandonCloneResponse)(nil),       // 84: pelorus.tablet.v1.AbandonCloneResponse
-	(*SendDataRequest)(nil),            // 85: pelorus.tablet.v1.SendDataRequest
-	(*SendDataResponse)(nil),           // 86: pelorus.tablet.v1.SendDataResponse
-	nil,                                // 87: pelorus.tablet.v1.FullStatus.UnknownsEntry
-	(*durationpb.Duration)(nil),        // 88: google.protobuf.Duration
-	(*timestamppb.Timestamp)(nil),      // 89: google.protobuf.Timestamp
-	(topov1.TabletType)(0),             // 90: pelorus.topo.v1.TabletType
-	(topov1.Durability)(0),             // 91: pelorus.topo.v1.Durability
-	(*topov1.IdleSessions)(nil),        // 92: pelorus.topo.v1.IdleSessions
+	(*TableRecopy)(nil),                // 22: pelorus.tablet.v1.TableRecopy
+	(*CloneStatus)(nil),                // 23: pelorus.tablet.v1.CloneStatus
+	(*ErrantStatus)(nil),               // 24: pelorus.tablet.v1.ErrantStatus
+	(*HostStatus)(nil),                 // 25: pelorus.tablet.v1.HostStatus
+	(*LeaseStatus)(nil),                // 26: pelorus.tablet.v1.LeaseStatus
+	(*Confirmations)(nil),              // 27: pelorus.tablet.v1.Confirmations
+	(*Confirmation)(nil),               // 28: pelorus.tablet.v1.Confirmation
+	(*Peers)(nil),                      // 29: pelorus.tablet.v1.Peers
+	(*Peer)(nil),                       // 30: pelorus.tablet.v1.Peer
+	(*Capabilities)(nil),               // 31: pelorus.tablet.v1.Capabilities
+	(*ServerStatus)(nil),               // 32: pelorus.tablet.v1.ServerStatus
+	(*ReplicationStatus)(nil),          // 33: pelorus.tablet.v1.ReplicationStatus
+	(*SemiSyncStatus)(nil),             // 34: pelorus.tablet.v1.SemiSyncStatus
+	(*LagStatus)(nil),                  // 35: pelorus.tablet.v1.LagStatus
+	(*RedoStatus)(nil),                 // 36: pelorus.tablet.v1.RedoStatus
+	(*StartServerRequest)(nil),         // 37: pelorus.tablet.v1.StartServerRequest
+	(*StartServerResponse)(nil),        // 38: pelorus.tablet.v1.StartServerResponse
+	(*StopServerRequest)(nil),          // 39: pelorus.tablet.v1.StopServerRequest
+	(*StopServerResponse)(nil),         // 40: pelorus.tablet.v1.StopServerResponse
+	(*PromoteRequest)(nil),             // 41: pelorus.tablet.v1.PromoteRequest
+	(*PromoteResponse)(nil),            // 42: pelorus.tablet.v1.PromoteResponse
+	(*DemoteRequest)(nil),              // 43: pelorus.tablet.v1.DemoteRequest
+	(*DemoteResponse)(nil),             // 44: pelorus.tablet.v1.DemoteResponse
+	(*UndoDemoteRequest)(nil),          // 45: pelorus.tablet.v1.UndoDemoteRequest
+	(*UndoDemoteResponse)(nil),         // 46: pelorus.tablet.v1.UndoDemoteResponse
+	(*SetSourceRequest)(nil),           // 47: pelorus.tablet.v1.SetSourceRequest
+	(*SetSourceResponse)(nil),          // 48: pelorus.tablet.v1.SetSourceResponse
+	(*StopReceiverRequest)(nil),        // 49: pelorus.tablet.v1.StopReceiverRequest
+	(*StopReceiverResponse)(nil),       // 50: pelorus.tablet.v1.StopReceiverResponse
+	(*StartReceiverRequest)(nil),       // 51: pelorus.tablet.v1.StartReceiverRequest
+	(*StartReceiverResponse)(nil),      // 52: pelorus.tablet.v1.StartReceiverResponse
+	(*ConfirmLeadershipRequest)(nil),   // 53: pelorus.tablet.v1.ConfirmLeadershipRequest
+	(*ConfirmLeadershipResponse)(nil),  // 54: pelorus.tablet.v1.ConfirmLeadershipResponse
+	(*FenceServerRequest)(nil),         // 55: pelorus.tablet.v1.FenceServerRequest
+	(*FenceServerResponse)(nil),        // 56: pelorus.tablet.v1.FenceServerResponse
+	(*SetSemiSyncRequest)(nil),         // 57: pelorus.tablet.v1.SetSemiSyncRequest
+	(*SetSemiSyncResponse)(nil),        // 58: pelorus.tablet.v1.SetSemiSyncResponse
+	(*WaitPositionRequest)(nil),        // 59: pelorus.tablet.v1.WaitPositionRequest
+	(*WaitPositionResponse)(nil),       // 60: pelorus.tablet.v1.WaitPositionResponse
+	(*ReassignDefinersRequest)(nil),    // 61: pelorus.tablet.v1.ReassignDefinersRequest
+	(*ReassignDefinersResponse)(nil),   // 62: pelorus.tablet.v1.ReassignDefinersResponse
+	(*ExecuteSqlRequest)(nil),          // 63: pelorus.tablet.v1.ExecuteSqlRequest
+	(*ExecuteSqlResponse)(nil),         // 64: pelorus.tablet.v1.ExecuteSqlResponse
+	(*Column)(nil),                     // 65: pelorus.tablet.v1.Column
+	(*Row)(nil),                        // 66: pelorus.tablet.v1.Row
+	(*Value)(nil),                      // 67: pelorus.tablet.v1.Value
+	(*GetSchemaRequest)(nil),           // 68: pelorus.tablet.v1.GetSchemaRequest
+	(*GetSchemaResponse)(nil),          // 69: pelorus.tablet.v1.GetSchemaResponse
+	(*TableSchema)(nil),                // 70: pelorus.tablet.v1.TableSchema
+	(*ColumnSchema)(nil),               // 71: pelorus.tablet.v1.ColumnSchema
+	(*SaveErrantRequest)(nil),          // 72: pelorus.tablet.v1.SaveErrantRequest
+	(*SaveErrantResponse)(nil),         // 73: pelorus.tablet.v1.SaveErrantResponse
+	(*ErrantFile)(nil),                 // 74: pelorus.tablet.v1.ErrantFile
+	(*ErrantTable)(nil),                // 75: pelorus.tablet.v1.ErrantTable
+	(*ListErrantRequest)(nil),          // 76: pelorus.tablet.v1.ListErrantRequest
+	(*ListErrantResponse)(nil),         // 77: pelorus.tablet.v1.ListErrantResponse
+	(*ReadErrantRequest)(nil),          // 78: pelorus.tablet.v1.ReadErrantRequest
+	(*ReadErrantResponse)(nil),         // 79: pelorus.tablet.v1.ReadErrantResponse
+	(*CloneRequest)(nil),               // 80: pelorus.tablet.v1.CloneRequest
+	(*CloneResponse)(nil),              // 81: pelorus.tablet.v1.CloneResponse
+	(*InstallCloneRequest)(nil),        // 82: pelorus.tablet.v1.InstallCloneRequest
+	(*InstallCloneResponse)(nil),       // 83: pelorus.tablet.v1.InstallCloneResponse
+	(*AbandonCloneRequest)(nil),        // 84: pelorus.tablet.v1.AbandonCloneRequest
+	(*AbandonCloneResponse)(nil),       // 85: pelorus.tablet.v1.AbandonCloneResponse
+	(*SendDataRequest)(nil),            // 86: pelorus.tablet.v1.SendDataRequest
+	(*SendDataResponse)(nil),           // 87: pelorus.tablet.v1.SendDataResponse
+	nil,                                // 88: pelorus.tablet.v1.FullStatus.UnknownsEntry
+	(*durationpb.Duration)(nil),        // 89: google.protobuf.Duration
+	(*timestamppb.Timestamp)(nil),      // 90: google.protobuf.Timestamp
+	(topov1.TabletType)(0),             // 91: pelorus.topo.v1.TabletType
+	(topov1.Durability)(0),             // 92: pelorus.topo.v1.Durability
+	(*topov1.IdleSessions)(nil),        // 93: pelorus.topo.v1.IdleSessions
 }
 var file_pelorus_tablet_v1_tablet_proto_depIdxs = []int32{
 	6,   // 0: pelorus.tablet.v1.ListTransactionsResponse.transactions:type_name -> pelorus.tablet.v1.Transaction
-	88,  // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
+	89,  // 1: pelorus.tablet.v1.Transaction.age:type_name -> google.protobuf.Duration
 	0,   // 2: pelorus.tablet.v1.Transaction.state:type_name -> pelorus.tablet.v1.TransactionState
 	15,  // 3: pelorus.tablet.v1.GetFullStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
 	15,  // 4: pelorus.tablet.v1.WatchStatusResponse.status:type_name -> pelorus.tablet.v1.FullStatus
-	30,  // 5: pelorus.tablet.v1.FullStatus.capabilities:type_name -> pelorus.tablet.v1.Capabilities
-	89,  // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
-	89,  // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
-	90,  // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
-	90,  // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
-	31,  // 10: pelorus.tablet.v1.FullStatus.server:type_name -> pelorus.tablet.v1.ServerStatus
-	32,  // 11: pelorus.tablet.v1.FullStatus.replication:type_name -> pelorus.tablet.v1.ReplicationStatus
-	33,  // 12: pelorus.tablet.v1.FullStatus.semi_sync:type_name -> pelorus.tablet.v1.SemiSyncStatus
-	87,  // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
-	34,  // 14: pelorus.tablet.v1.FullStatus.lag:type_name -> pelorus.tablet.v1.LagStatus
-	35,  // 15: pelorus.tablet.v1.FullStatus.redo:type_name -> pelorus.tablet.v1.RedoStatus
-	24,  // 16: pelorus.tablet.v1.FullStatus.host:type_name -> pelorus.tablet.v1.HostStatus
-	25,  // 17: pelorus.tablet.v1.FullStatus.lease:type_name -> pelorus.tablet.v1.LeaseStatus
-	28,  // 18: pelorus.tablet.v1.FullStatus.peers:type_name -> pelorus.tablet.v1.Peers
+	31,  // 5: pelorus.tablet.v1.FullStatus.capabilities:type_name -> pelorus.tablet.v1.Capabilities
+	90,  // 6: pelorus.tablet.v1.FullStatus.agent_started_at:type_name -> google.protobuf.Timestamp
+	90,  // 7: pelorus.tablet.v1.FullStatus.taken_at:type_name -> google.protobuf.Timestamp
+	91,  // 8: pelorus.tablet.v1.FullStatus.topo_type:type_name -> pelorus.topo.v1.TabletType
+	91,  // 9: pelorus.tablet.v1.FullStatus.own_type:type_name -> pelorus.topo.v1.TabletType
+	32,  // 10: pelorus.tablet.v1.FullStatus.server:type_name -> pelorus.tablet.v1.ServerStatus
+	33,  // 11: pelorus.tablet.v1.FullStatus.replication:type_name -> pelorus.tablet.v1.ReplicationStatus
+	34,  // 12: pelorus.tablet.v1.FullStatus.semi_sync:type_name -> pelorus.tablet.v1.SemiSyncStatus
+	88,  // 13: pelorus.tablet.v1.FullStatus.unknowns:type_name -> pelorus.tablet.v1.FullStatus.UnknownsEntry
+	35,  // 14: pelorus.tablet.v1.FullStatus.lag:type_name -> pelorus.tablet.v1.LagStatus
+	36,  // 15: pelorus.tablet.v1.FullStatus.redo:type_name -> pelorus.tablet.v1.RedoStatus
+	25,  // 16: pelorus.tablet.v1.FullStatus.host:type_name -> pelorus.tablet.v1.HostStatus
+	26,  // 17: pelorus.tablet.v1.FullStatus.lease:type_name -> pelorus.tablet.v1.LeaseStatus
+	29,  // 18: pelorus.tablet.v1.FullStatus.peers:type_name -> pelorus.tablet.v1.Peers
 	20,  // 19: pelorus.tablet.v1.FullStatus.streams:type_name -> pelorus.tablet.v1.StreamsStatus
-	22,  // 20: pelorus.tablet.v1.FullStatus.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	23,  // 21: pelorus.tablet.v1.FullStatus.errant:type_name -> pelorus.tablet.v1.ErrantStatus
+	23,  // 20: pelorus.tablet.v1.FullStatus.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	24,  // 21: pelorus.tablet.v1.FullStatus.errant:type_name -> pelorus.tablet.v1.ErrantStatus
 	17,  // 22: pelorus.tablet.v1.FullStatus.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
 	16,  // 23: pelorus.tablet.v1.FullStatus.archive:type_name -> pelorus.tablet.v1.ArchiveStatus
-	88,  // 24: pelorus.tablet.v1.ArchiveStatus.lag:type_name -> google.protobuf.Duration
-	88,  // 25: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
+	89,  // 24: pelorus.tablet.v1.ArchiveStatus.lag:type_name -> google.protobuf.Duration
+	89,  // 25: pelorus.tablet.v1.SetDivergenceRequest.older_than:type_name -> google.protobuf.Duration
 	21,  // 26: pelorus.tablet.v1.StreamsStatus.list:type_name -> pelorus.tablet.v1.StreamStatus
-	88,  // 27: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
-	88,  // 28: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
-	1,   // 29: pelorus.tablet.v1.CloneStatus.phase:type_name -> pelorus.tablet.v1.ClonePhase
-	89,  // 30: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
-	88,  // 31: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
-	89,  // 32: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
-	88,  // 33: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
-	88,  // 34: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
-	26,  // 35: pelorus.tablet.v1.LeaseStatus.confirmations:type_name -> pelorus.tablet.v1.Confirmations
-	88,  // 36: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
-	89,  // 37: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
-	27,  // 38: pelorus.tablet.v1.Confirmations.list:type_name -> pelorus.tablet.v1.Confirmation
-	88,  // 39: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
-	29,  // 40: pelorus.tablet.v1.Peers.list:type_name -> pelorus.tablet.v1.Peer
-	2,   // 41: pelorus.tablet.v1.Peer.agent:type_name -> pelorus.tablet.v1.Contact
-	2,   // 42: pelorus.tablet.v1.Peer.server:type_name -> pelorus.tablet.v1.Contact
-	88,  // 43: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
-	88,  // 44: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
-	88,  // 45: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
-	88,  // 46: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
-	88,  // 47: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
-	3,   // 48: pelorus.tablet.v1.ServerStatus.stall:type_name -> pelorus.tablet.v1.Stall
-	89,  // 49: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
-	88,  // 50: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
-	88,  // 51: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
-	88,  // 52: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
-	88,  // 53: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
-	89,  // 54: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
-	91,  // 55: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
-	88,  // 56: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
-	88,  // 57: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
-	92,  // 58: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
-	88,  // 59: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
-	17,  // 60: pelorus.tablet.v1.StopReceiverResponse.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
-	88,  // 61: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
-	88,  // 62: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
-	88,  // 63: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
-	64,  // 64: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
-	65,  // 65: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
-	66,  // 66: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
-	69,  // 67: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
-	70,  // 68: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
-	73,  // 69: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
-	89,  // 70: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
-	74,  // 71: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
-	73,  // 72: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
-	22,  // 73: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	22,  // 74: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
-	11,  // 75: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
-	13,  // 76: pelorus.tablet.v1.TabletService.WatchStatus:input_type -> pelorus.tablet.v1.WatchStatusRequest
-	36,  // 77: pelorus.tablet.v1.TabletService.StartServer:input_type -> pelorus.tablet.v1.StartServerRequest
-	38,  // 78: pelorus.tablet.v1.TabletService.StopServer:input_type -> pelorus.tablet.v1.StopServerRequest
-	40,  // 79: pelorus.tablet.v1.TabletService.Promote:input_type -> pelorus.tablet.v1.PromoteRequest
-	42,  // 80: pelorus.tablet.v1.TabletService.Demote:input_type -> pelorus.tablet.v1.DemoteRequest
-	44,  // 81: pelorus.tablet.v1.TabletService.UndoDemote:input_type -> pelorus.tablet.v1.UndoDemoteRequest
-	46,  // 82: pelorus.tablet.v1.TabletService.SetSource:input_type -> pelorus.tablet.v1.SetSourceRequest
-	48,  // 83: pelorus.tablet.v1.TabletService.StopReceiver:input_type -> pelorus.tablet.v1.StopReceiverRequest
-	50,  // 84: pelorus.tablet.v1.TabletService.StartReceiver:input_type -> pelorus.tablet.v1.StartReceiverRequest
-	52,  // 85: pelorus.tablet.v1.TabletService.ConfirmLeadership:input_type -> pelorus.tablet.v1.ConfirmLeadershipRequest
-	54,  // 86: pelorus.tablet.v1.TabletService.FenceServer:input_type -> pelorus.tablet.v1.FenceServerRequest
-	56,  // 87: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
-	58,  // 88: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
-	62,  // 89: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
-	60,  // 90: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
-	67,  // 91: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
-	4,   // 92: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
-	7,   // 93: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
-	9,   // 94: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
-	71,  // 95: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
-	75,  // 96: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
-	77,  // 97: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
-	79,  // 98: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
-	81,  // 99: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
-	83,  // 100: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
-	85,  // 101: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
-	18,  // 102: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
-	12,  // 103: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
-	14,  // 104: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
-	37,  // 105: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
-	39,  // 106: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
-	41,  // 107: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
-	43,  // 108: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
-	45,  // 109: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
-	47,  // 110: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
-	49,  // 111: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
-	51,  // 112: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
-	53,  // 113: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
-	55,  // 114: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
-	57,  // 115: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
-	59,  // 116: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
-	63,  // 117: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
-	61,  // 118: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
-	68,  // 119: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
-	5,   // 120: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
-	8,   // 121: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
-	10,  // 122: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
-	72,  // 123: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
-	76,  // 124: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
-	78,  // 125: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
-	80,  // 126: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
-	82,  // 127: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
-	84,  // 128: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
-	86,  // 129: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
-	19,  // 130: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
-	103, // [103:131] is the sub-list for method output_type
-	75,  // [75:103] is the sub-list for method input_type
-	75,  // [75:75] is the sub-list for extension type_name
-	75,  // [75:75] is the sub-list for extension extendee
-	0,   // [0:75] is the sub-list for field type_name
+	89,  // 27: pelorus.tablet.v1.StreamStatus.lag:type_name -> google.protobuf.Duration
+	89,  // 28: pelorus.tablet.v1.StreamStatus.stalled_for:type_name -> google.protobuf.Duration
+	22,  // 29: pelorus.tablet.v1.StreamStatus.recopies:type_name -> pelorus.tablet.v1.TableRecopy
+	1,   // 30: pelorus.tablet.v1.CloneStatus.phase:type_name -> pelorus.tablet.v1.ClonePhase
+	90,  // 31: pelorus.tablet.v1.CloneStatus.started_at:type_name -> google.protobuf.Timestamp
+	89,  // 32: pelorus.tablet.v1.HostStatus.paused_for:type_name -> google.protobuf.Duration
+	90,  // 33: pelorus.tablet.v1.HostStatus.paused_until:type_name -> google.protobuf.Timestamp
+	89,  // 34: pelorus.tablet.v1.LeaseStatus.left:type_name -> google.protobuf.Duration
+	89,  // 35: pelorus.tablet.v1.LeaseStatus.leadership_left:type_name -> google.protobuf.Duration
+	27,  // 36: pelorus.tablet.v1.LeaseStatus.confirmations:type_name -> pelorus.tablet.v1.Confirmations
+	89,  // 37: pelorus.tablet.v1.LeaseStatus.granted_left:type_name -> google.protobuf.Duration
+	90,  // 38: pelorus.tablet.v1.LeaseStatus.lapsed_at:type_name -> google.protobuf.Timestamp
+	28,  // 39: pelorus.tablet.v1.Confirmations.list:type_name -> pelorus.tablet.v1.Confirmation
+	89,  // 40: pelorus.tablet.v1.Confirmation.left:type_name -> google.protobuf.Duration
+	30,  // 41: pelorus.tablet.v1.Peers.list:type_name -> pelorus.tablet.v1.Peer
+	2,   // 42: pelorus.tablet.v1.Peer.agent:type_name -> pelorus.tablet.v1.Contact
+	2,   // 43: pelorus.tablet.v1.Peer.server:type_name -> pelorus.tablet.v1.Contact
+	89,  // 44: pelorus.tablet.v1.Peer.agent_since:type_name -> google.protobuf.Duration
+	89,  // 45: pelorus.tablet.v1.Peer.server_since:type_name -> google.protobuf.Duration
+	89,  // 46: pelorus.tablet.v1.ServerStatus.probe_duration:type_name -> google.protobuf.Duration
+	89,  // 47: pelorus.tablet.v1.ServerStatus.disk_blocked_for:type_name -> google.protobuf.Duration
+	89,  // 48: pelorus.tablet.v1.ServerStatus.commit_blocked_for:type_name -> google.protobuf.Duration
+	3,   // 49: pelorus.tablet.v1.ServerStatus.stall:type_name -> pelorus.tablet.v1.Stall
+	90,  // 50: pelorus.tablet.v1.ReplicationStatus.last_heartbeat_at:type_name -> google.protobuf.Timestamp
+	89,  // 51: pelorus.tablet.v1.ReplicationStatus.heartbeat_period:type_name -> google.protobuf.Duration
+	89,  // 52: pelorus.tablet.v1.ReplicationStatus.silent_for:type_name -> google.protobuf.Duration
+	89,  // 53: pelorus.tablet.v1.ReplicationStatus.delay:type_name -> google.protobuf.Duration
+	89,  // 54: pelorus.tablet.v1.LagStatus.heartbeat_lag:type_name -> google.protobuf.Duration
+	90,  // 55: pelorus.tablet.v1.RedoStatus.oldest_at:type_name -> google.protobuf.Timestamp
+	92,  // 56: pelorus.tablet.v1.PromoteRequest.durability:type_name -> pelorus.topo.v1.Durability
+	89,  // 57: pelorus.tablet.v1.PromoteRequest.wait:type_name -> google.protobuf.Duration
+	89,  // 58: pelorus.tablet.v1.DemoteRequest.drain:type_name -> google.protobuf.Duration
+	93,  // 59: pelorus.tablet.v1.DemoteResponse.idle_sessions:type_name -> pelorus.topo.v1.IdleSessions
+	89,  // 60: pelorus.tablet.v1.StopReceiverResponse.confirmed_for:type_name -> google.protobuf.Duration
+	17,  // 61: pelorus.tablet.v1.StopReceiverResponse.fitness:type_name -> pelorus.tablet.v1.FitnessStatus
+	89,  // 62: pelorus.tablet.v1.ConfirmLeadershipResponse.confirmed_for:type_name -> google.protobuf.Duration
+	89,  // 63: pelorus.tablet.v1.FenceServerRequest.grace_period:type_name -> google.protobuf.Duration
+	89,  // 64: pelorus.tablet.v1.WaitPositionRequest.timeout:type_name -> google.protobuf.Duration
+	65,  // 65: pelorus.tablet.v1.ExecuteSqlResponse.columns:type_name -> pelorus.tablet.v1.Column
+	66,  // 66: pelorus.tablet.v1.ExecuteSqlResponse.rows:type_name -> pelorus.tablet.v1.Row
+	67,  // 67: pelorus.tablet.v1.Row.values:type_name -> pelorus.tablet.v1.Value
+	70,  // 68: pelorus.tablet.v1.GetSchemaResponse.tables:type_name -> pelorus.tablet.v1.TableSchema
+	71,  // 69: pelorus.tablet.v1.TableSchema.columns:type_name -> pelorus.tablet.v1.ColumnSchema
+	74,  // 70: pelorus.tablet.v1.SaveErrantResponse.file:type_name -> pelorus.tablet.v1.ErrantFile
+	90,  // 71: pelorus.tablet.v1.ErrantFile.saved_at:type_name -> google.protobuf.Timestamp
+	75,  // 72: pelorus.tablet.v1.ErrantFile.tables:type_name -> pelorus.tablet.v1.ErrantTable
+	74,  // 73: pelorus.tablet.v1.ListErrantResponse.files:type_name -> pelorus.tablet.v1.ErrantFile
+	23,  // 74: pelorus.tablet.v1.CloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	23,  // 75: pelorus.tablet.v1.InstallCloneResponse.clone:type_name -> pelorus.tablet.v1.CloneStatus
+	11,  // 76: pelorus.tablet.v1.TabletService.GetFullStatus:input_type -> pelorus.tablet.v1.GetFullStatusRequest
+	13,  // 77: pelorus.tablet.v1.TabletService.WatchStatus:input_type -> pelorus.tablet.v1.WatchStatusRequest
+	37,  // 78: pelorus.tablet.v1.TabletService.StartServer:input_type -> pelorus.tablet.v1.StartServerRequest
+	39,  // 79: pelorus.tablet.v1.TabletService.StopServer:input_type -> pelorus.tablet.v1.StopServerRequest
+	41,  // 80: pelorus.tablet.v1.TabletService.Promote:input_type -> pelorus.tablet.v1.PromoteRequest
+	43,  // 81: pelorus.tablet.v1.TabletService.Demote:input_type -> pelorus.tablet.v1.DemoteRequest
+	45,  // 82: pelorus.tablet.v1.TabletService.UndoDemote:input_type -> pelorus.tablet.v1.UndoDemoteRequest
+	47,  // 83: pelorus.tablet.v1.TabletService.SetSource:input_type -> pelorus.tablet.v1.SetSourceRequest
+	49,  // 84: pelorus.tablet.v1.TabletService.StopReceiver:input_type -> pelorus.tablet.v1.StopReceiverRequest
+	51,  // 85: pelorus.tablet.v1.TabletService.StartReceiver:input_type -> pelorus.tablet.v1.StartReceiverRequest
+	53,  // 86: pelorus.tablet.v1.TabletService.ConfirmLeadership:input_type -> pelorus.tablet.v1.ConfirmLeadershipRequest
+	55,  // 87: pelorus.tablet.v1.TabletService.FenceServer:input_type -> pelorus.tablet.v1.FenceServerRequest
+	57,  // 88: pelorus.tablet.v1.TabletService.SetSemiSync:input_type -> pelorus.tablet.v1.SetSemiSyncRequest
+	59,  // 89: pelorus.tablet.v1.TabletService.WaitPosition:input_type -> pelorus.tablet.v1.WaitPositionRequest
+	63,  // 90: pelorus.tablet.v1.TabletService.ExecuteSql:input_type -> pelorus.tablet.v1.ExecuteSqlRequest
+	61,  // 91: pelorus.tablet.v1.TabletService.ReassignDefiners:input_type -> pelorus.tablet.v1.ReassignDefinersRequest
+	68,  // 92: pelorus.tablet.v1.TabletService.GetSchema:input_type -> pelorus.tablet.v1.GetSchemaRequest
+	4,   // 93: pelorus.tablet.v1.TabletService.ListTransactions:input_type -> pelorus.tablet.v1.ListTransactionsRequest
+	7,   // 94: pelorus.tablet.v1.TabletService.RetryTransaction:input_type -> pelorus.tablet.v1.RetryTransactionRequest
+	9,   // 95: pelorus.tablet.v1.TabletService.DiscardTransaction:input_type -> pelorus.tablet.v1.DiscardTransactionRequest
+	72,  // 96: pelorus.tablet.v1.TabletService.SaveErrant:input_type -> pelorus.tablet.v1.SaveErrantRequest
+	76,  // 97: pelorus.tablet.v1.TabletService.ListErrant:input_type -> pelorus.tablet.v1.ListErrantRequest
+	78,  // 98: pelorus.tablet.v1.TabletService.ReadErrant:input_type -> pelorus.tablet.v1.ReadErrantRequest
+	80,  // 99: pelorus.tablet.v1.TabletService.Clone:input_type -> pelorus.tablet.v1.CloneRequest
+	82,  // 100: pelorus.tablet.v1.TabletService.InstallClone:input_type -> pelorus.tablet.v1.InstallCloneRequest
+	84,  // 101: pelorus.tablet.v1.TabletService.AbandonClone:input_type -> pelorus.tablet.v1.AbandonCloneRequest
+	86,  // 102: pelorus.tablet.v1.TabletService.SendData:input_type -> pelorus.tablet.v1.SendDataRequest
+	18,  // 103: pelorus.tablet.v1.TabletService.SetDivergence:input_type -> pelorus.tablet.v1.SetDivergenceRequest
+	12,  // 104: pelorus.tablet.v1.TabletService.GetFullStatus:output_type -> pelorus.tablet.v1.GetFullStatusResponse
+	14,  // 105: pelorus.tablet.v1.TabletService.WatchStatus:output_type -> pelorus.tablet.v1.WatchStatusResponse
+	38,  // 106: pelorus.tablet.v1.TabletService.StartServer:output_type -> pelorus.tablet.v1.StartServerResponse
+	40,  // 107: pelorus.tablet.v1.TabletService.StopServer:output_type -> pelorus.tablet.v1.StopServerResponse
+	42,  // 108: pelorus.tablet.v1.TabletService.Promote:output_type -> pelorus.tablet.v1.PromoteResponse
+	44,  // 109: pelorus.tablet.v1.TabletService.Demote:output_type -> pelorus.tablet.v1.DemoteResponse
+	46,  // 110: pelorus.tablet.v1.TabletService.UndoDemote:output_type -> pelorus.tablet.v1.UndoDemoteResponse
+	48,  // 111: pelorus.tablet.v1.TabletService.SetSource:output_type -> pelorus.tablet.v1.SetSourceResponse
+	50,  // 112: pelorus.tablet.v1.TabletService.StopReceiver:output_type -> pelorus.tablet.v1.StopReceiverResponse
+	52,  // 113: pelorus.tablet.v1.TabletService.StartReceiver:output_type -> pelorus.tablet.v1.StartReceiverResponse
+	54,  // 114: pelorus.tablet.v1.TabletService.ConfirmLeadership:output_type -> pelorus.tablet.v1.ConfirmLeadershipResponse
+	56,  // 115: pelorus.tablet.v1.TabletService.FenceServer:output_type -> pelorus.tablet.v1.FenceServerResponse
+	58,  // 116: pelorus.tablet.v1.TabletService.SetSemiSync:output_type -> pelorus.tablet.v1.SetSemiSyncResponse
+	60,  // 117: pelorus.tablet.v1.TabletService.WaitPosition:output_type -> pelorus.tablet.v1.WaitPositionResponse
+	64,  // 118: pelorus.tablet.v1.TabletService.ExecuteSql:output_type -> pelorus.tablet.v1.ExecuteSqlResponse
+	62,  // 119: pelorus.tablet.v1.TabletService.ReassignDefiners:output_type -> pelorus.tablet.v1.ReassignDefinersResponse
+	69,  // 120: pelorus.tablet.v1.TabletService.GetSchema:output_type -> pelorus.tablet.v1.GetSchemaResponse
+	5,   // 121: pelorus.tablet.v1.TabletService.ListTransactions:output_type -> pelorus.tablet.v1.ListTransactionsResponse
+	8,   // 122: pelorus.tablet.v1.TabletService.RetryTransaction:output_type -> pelorus.tablet.v1.RetryTransactionResponse
+	10,  // 123: pelorus.tablet.v1.TabletService.DiscardTransaction:output_type -> pelorus.tablet.v1.DiscardTransactionResponse
+	73,  // 124: pelorus.tablet.v1.TabletService.SaveErrant:output_type -> pelorus.tablet.v1.SaveErrantResponse
+	77,  // 125: pelorus.tablet.v1.TabletService.ListErrant:output_type -> pelorus.tablet.v1.ListErrantResponse
+	79,  // 126: pelorus.tablet.v1.TabletService.ReadErrant:output_type -> pelorus.tablet.v1.ReadErrantResponse
+	81,  // 127: pelorus.tablet.v1.TabletService.Clone:output_type -> pelorus.tablet.v1.CloneResponse
+	83,  // 128: pelorus.tablet.v1.TabletService.InstallClone:output_type -> pelorus.tablet.v1.InstallCloneResponse
+	85,  // 129: pelorus.tablet.v1.TabletService.AbandonClone:output_type -> pelorus.tablet.v1.AbandonCloneResponse
+	87,  // 130: pelorus.tablet.v1.TabletService.SendData:output_type -> pelorus.tablet.v1.SendDataResponse
+	19,  // 131: pelorus.tablet.v1.TabletService.SetDivergence:output_type -> pelorus.tablet.v1.SetDivergenceResponse
+	104, // [104:132] is the sub-list for method output_type
+	76,  // [76:104] is the sub-list for method input_type
+	76,  // [76:76] is the sub-list for extension type_name
+	76,  // [76:76] is the sub-list for extension extendee
+	0,   // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_pelorus_tablet_v1_tablet_proto_init() }
@@ -6679,7 +6767,7 @@ func file_pelorus_tablet_v1_tablet_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_pelorus_tablet_v1_tablet_proto_rawDesc), len(file_pelorus_tablet_v1_tablet_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   84,
+			NumMessages:   85,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
